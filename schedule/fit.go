@@ -157,7 +157,7 @@ func missingMetadata(m *Machine, u *Unit) map[string]string {
 	missing := map[string]string{}
 	for key, values := range u.Metadata {
 		_, has := m.Metadata[key]
-		if len(values) == 0 || has && !hasMetadata(m, u, key) {
+		if len(values) == 0 || has && !hasMetadata(m, key, u.Metadata[key]) {
 			return nil
 		}
 		if !has {

@@ -45,7 +45,7 @@ func (s *search) fillGreedy(groups []*group) {
 // placeByName is placeInOrder without regard to size.
 func (s *search) placeByName(groups []*group) {
 	s.placeInOrder(slices.SortedFunc(slices.Values(groups), func(a, b *group) int {
-		return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.eligible, b.eligible), cmp.Compare(a.name, b.name))
+		return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.eligible, b.eligible), cmp.Compare(a.order, b.order))
 	}))
 }
 

@@ -12,6 +12,7 @@ import (
 type group struct {
 	units    []*unit // each after its peers
 	name     string  // the least of the units
+	order    int     // position among the pending groups, by name
 	priority int     // the highest
 	eligible int     // number of machines that could run the group if they were empty, as log2
 	size     int32   // largest requested share of an average machine
@@ -33,7 +34,7 @@ func compareGroups(a, b *group) int {
 	case a.size != b.size:
 		return cmp.Compare(b.size, a.size)
 	}
-	return cmp.Compare(a.name, b.name)
+	return cmp.Compare(a.order, b.order)
 }
 
 // pendingGroups returns the groups that need a machine, in the order of placement. It
@@ -43,23 +44,24 @@ func (p *planner) pendingGroups(skip func(*unit) bool) []*group {
 	if len(pending) == 0 {
 		return nil
 	}
+	p.touch(pending) // in order of name, which saves changedUnits most of its sorting
 	average := averageCapacity(p.state)
 	sets := connected(pending)
 	all := make([]group, 0, len(sets))
 	groups := make([]*group, 0, len(sets))
-	for _, units := range sets {
+	for i, units := range sets {
 		if !slices.ContainsFunc(units, func(u *unit) bool { return !skip(u) }) {
 			continue
 		}
-		all = append(all, p.newGroup(units, average))
+		all = append(all, p.newGroup(units, i, average))
 		groups = append(groups, &all[len(all)-1])
 	}
 	slices.SortFunc(groups, compareGroups)
 	return groups
 }
 
-func (p *planner) newGroup(units []*unit, average amounts) group {
-	g := group{name: units[0].Name, priority: lowestPriority}
+func (p *planner) newGroup(units []*unit, order int, average amounts) group {
+	g := group{name: units[0].Name, order: order, priority: lowestPriority}
 	nodes := p.open.copyInto(p.scratch)
 	p.scratch = nodes
 	selective := false
@@ -134,7 +136,7 @@ func (p *planner) appendWithPeers(list []*unit, u *unit, visited map[*unit]bool)
 // should call it again, because more units may find a machine then.
 func (p *planner) placePending() (again bool) {
 	groups := p.pendingGroups(func(u *unit) bool { return u.noPlace == p.retryVersion })
-	p.assigned, p.replaced = p.assigned[:0], false
+	p.assigned, p.replaced = slices.Grow(p.assigned[:0], len(groups)), false
 	p.placeInOrder(groups)
 	if slices.ContainsFunc(groups, (*group).replaces) {
 		return p.replaced

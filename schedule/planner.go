@@ -72,14 +72,22 @@ func (p *planner) evict(u *unit, cause Code, by string) {
 	p.rebind(u, "", nil)
 }
 
-// assign places a group of units without a machine on a node.
-func (p *planner) assign(group []*unit, nd *node) {
-	p.batches++
-	for _, u := range group {
+// touch records that the plan may change units that have no machine.
+func (p *planner) touch(units []*unit) {
+	p.touched = slices.Grow(p.touched, len(units))
+	for _, u := range units {
 		if u.move == nil {
 			u.move = newUnitMove
 			p.touched = append(p.touched, u)
 		}
+	}
+}
+
+// assign places a group of units without a machine on a node.
+func (p *planner) assign(group []*unit, nd *node) {
+	p.batches++
+	p.touch(group)
+	for _, u := range group {
 		u.batch = p.batches
 		p.rebind(u, nd.ID, p.ports.choose(u, nd, group))
 		p.assigned = append(p.assigned, u)
@@ -143,7 +151,7 @@ func (p *planner) movedCount() int {
 
 // changedUnits returns the units whose machine has changed, sorted by name.
 func (p *planner) changedUnits() []*unit {
-	var changed []*unit
+	changed := make([]*unit, 0, len(p.touched))
 	for _, u := range p.touched {
 		if u.move.from != u.bound {
 			changed = append(changed, u)

@@ -147,24 +147,24 @@ func detailDedicated(_ *state, _ *unit, nodes []*node) string {
 }
 
 func acceptsMetadata(m *Machine, u *Unit) bool {
-	for key := range u.Metadata {
-		if !hasMetadata(m, u, key) {
+	for key, values := range u.Metadata {
+		if !hasMetadata(m, key, values) {
 			return false
 		}
 	}
 	return true
 }
 
-func hasMetadata(m *Machine, u *Unit, key string) bool {
+func hasMetadata(m *Machine, key string, values []string) bool {
 	v, ok := m.Metadata[key]
-	return ok && slices.Contains(u.Metadata[key], v)
+	return ok && slices.Contains(values, v)
 }
 
 // detailMetadata lists the keys that have a wrong value on at least one of the nodes.
 func detailMetadata(_ *state, u *unit, nodes []*node) string {
 	var parts []string
 	for _, key := range slices.Sorted(maps.Keys(u.Metadata)) {
-		if slices.ContainsFunc(nodes, func(nd *node) bool { return !hasMetadata(&nd.Machine, u.Unit, key) }) {
+		if slices.ContainsFunc(nodes, func(nd *node) bool { return !hasMetadata(&nd.Machine, key, u.Metadata[key]) }) {
 			parts = append(parts, fmt.Sprintf("%s is not in {%s}", key, strings.Join(u.Metadata[key], ", ")))
 		}
 	}

@@ -341,7 +341,7 @@ func (u *unit) preference(node int) int {
 // scan returns the best of the given nodes that have room for a request, the best node
 // first. The parameter want is the maximum number of results.
 func (sc *scorer) scan(nodes bitset, request amounts, want int) []ranked {
-	var best []ranked
+	best := make([]ranked, 0, 2*want)
 	worst := ranked{soft: math.MaxInt64} // of the first want, once there are as many
 	for i, word := range nodes {
 		for ; word != 0; word &= word - 1 {

@@ -151,6 +151,7 @@ func loadState(c Cluster) (*state, error) {
 		}
 	}
 	s.units = make(map[string]*unit, len(c.Units))
+	s.queue = make([]*unit, 0, max(0, len(c.Units)-len(c.Placed)))
 	for i := range c.Units {
 		v := &c.Units[i]
 		if s.units[v.Name] != nil {
@@ -185,8 +186,8 @@ func (s *state) setMachine(m Machine) {
 		return
 	}
 	nd = &node{Machine: m, index: len(s.nodes)}
-	if free := slices.Index(s.nodes, nil); len(s.byID) < len(s.nodes) && free >= 0 {
-		nd.index = free
+	if len(s.byID) < len(s.nodes) {
+		nd.index = slices.Index(s.nodes, nil)
 	} else {
 		s.nodes = append(s.nodes, nil)
 	}
@@ -442,6 +443,7 @@ func (s *state) unplaced() (bound, pending []*unit) {
 		return !u.queued
 	})
 	slices.SortFunc(s.queue, compareUnits)
+	pending = make([]*unit, 0, len(s.queue))
 	for _, u := range s.queue {
 		if u.bound != "" {
 			bound = append(bound, u)
