@@ -11,7 +11,7 @@
 // machine can run one. It is an http.Handler, and [Server.Serve] runs it with timeouts on a
 // listener.
 //
-// The API has no authentication, and its users can run any command as root on all machines.
+// Users of the API can run any command as root on all machines.
 // Serve it on a Unix socket and restrict access with the file mode of the socket.
 //
 //	/fleet/v1/units                GET

@@ -136,6 +136,10 @@ func (l *leader) schedule(ctx context.Context) bool {
 	l.machines = l.cache.Machines()
 	l.engine.counters.planned(duration, clusterStats(plan, l.machines, len(l.missing.until)))
 	ok := l.writePlan(ctx, plan.Steps)
+	if err := l.cache.PublishUnitLists(ctx); err != nil && ctx.Err() == nil {
+		l.log.Warn("failed to notify agents, retrying", "err", err)
+		ok = false
+	}
 	l.logProblems(plan)
 	if !rebalance || ctx.Err() != nil {
 		return ok

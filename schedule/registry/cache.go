@@ -62,6 +62,8 @@ type Cache struct {
 	running sync.WaitGroup
 	dirs    []*directory  // immutable
 	changed chan struct{} // has a value while changes is not empty
+	// machineChanged has a value after a change of a machine's keys, for followOwnUnits.
+	machineChanged chan struct{}
 
 	mu      sync.Mutex // guards all fields below, and directory.local
 	records records
@@ -93,6 +95,9 @@ type directory struct {
 	next  uint64        // index of the next event; used only by the directory's goroutine
 	pause time.Duration // before the next retry; used only by the directory's goroutine
 	local localWrites   // guarded by Cache.mu
+	// unwatched is true while the cache follows a unitList instead. The directory's goroutine
+	// writes it under Cache.mu.
+	unwatched bool
 }
 
 type nameSet map[string]struct{}
@@ -133,7 +138,11 @@ func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 		}
 	}
 	for _, d := range c.dirs {
-		c.running.Go(func() { c.follow(ctx, d) })
+		follow := c.follow
+		if scope.Machine != "" && !scope.States && d.key == r.keys.units() {
+			follow = c.followOwnUnits
+		}
+		c.running.Go(func() { follow(ctx, d) })
 	}
 	return c, nil
 }
@@ -141,13 +150,14 @@ func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 // newCache returns an empty cache that does not watch the store.
 func newCache(r *Registry, scope Scope) *Cache {
 	c := &Cache{
-		reg:      r,
-		scope:    scope,
-		changed:  make(chan struct{}, 1),
-		records:  newRecords(),
-		files:    make(map[unit.Hash]*unit.File),
-		units:    make(map[string]unitVersion),
-		machines: make(map[string]Machine),
+		reg:            r,
+		scope:          scope,
+		changed:        make(chan struct{}, 1),
+		machineChanged: make(chan struct{}, 1),
+		records:        newRecords(),
+		files:          make(map[unit.Hash]*unit.File),
+		units:          make(map[string]unitVersion),
+		machines:       make(map[string]Machine),
 	}
 	c.changes.units, c.changes.machines, c.changes.expired, c.changes.states = nameSet{}, nameSet{}, nameSet{}, nameSet{}
 	return c
@@ -258,6 +268,7 @@ func (c *Cache) loadDirectory(ctx context.Context, d *directory) error {
 	}
 	c.update(files, func() {
 		c.replace(c.reg.keys.parse(d.key).dir, loaded)
+		d.unwatched = false
 		d.local.forget(ev.Index)
 		for _, write := range d.local.events {
 			c.apply(write)
@@ -284,8 +295,8 @@ var (
 // follow watches a directory until ctx ends. If events were missed, it reads the directory
 // again.
 func (c *Cache) follow(ctx context.Context, d *directory) {
-	reload := false
-	for {
+	reload := d.unwatched
+	for ctx.Err() == nil {
 		var err error
 		if reload {
 			err = c.loadDirectory(ctx, d)
@@ -295,16 +306,20 @@ func (c *Cache) follow(ctx context.Context, d *directory) {
 			reload = errors.Is(err, kv.ErrHistoryCleared) || errors.Is(err, &kv.Error{Code: kv.CodeWatcherCleared}) ||
 				errors.Is(err, errStoreReset) || errors.Is(err, errDirRemoved)
 		}
-		if ctx.Err() != nil {
-			return
-		}
-		c.reg.log.Warn("registry watch failed, retrying", "key", d.key, "err", err)
-		d.pause = min(max(2*d.pause, minPause), maxPause)
-		select {
-		case <-time.After(d.pause):
-		case <-ctx.Done():
-			return
-		}
+		c.backOff(ctx, d, err)
+	}
+}
+
+// backOff logs an error and waits before the next retry.
+func (c *Cache) backOff(ctx context.Context, d *directory, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	c.reg.log.Warn("registry watch failed, retrying", "key", d.key, "err", err)
+	d.pause = min(max(2*d.pause, minPause), maxPause)
+	select {
+	case <-time.After(d.pause):
+	case <-ctx.Done():
 	}
 }
 
@@ -408,6 +423,9 @@ func (c *Cache) applyLocal(ev kv.Event, file *unit.File) {
 			files = map[unit.Hash]*unit.File{file.Hash(): file}
 		}
 		c.update(files, func() {
+			if d.unwatched {
+				return
+			}
 			for _, write := range d.local.add(ev) {
 				c.apply(write)
 			}
@@ -429,8 +447,13 @@ func (c *Cache) update(files map[unit.Hash]*unit.File, change func()) {
 	if len(c.changes.units)+len(c.changes.machines)+len(c.changes.states) == 0 && !c.changes.rebalance {
 		return
 	}
+	notify(c.changed)
+}
+
+// notify sends on a channel with capacity 1, unless the channel is full.
+func notify(c chan<- struct{}) {
 	select {
-	case c.changed <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -464,6 +487,9 @@ func (c *Cache) apply(ev kv.Event) {
 	c.records.set(p, n)
 	switch p.dir {
 	case unitsDir:
+		if rec := c.records.units[p.name]; rec != nil {
+			rec.changedAt(p, ev.Index)
+		}
 		c.noteUnit(p.name)
 	case machinesDir:
 		c.noteMachine(p.name, ev.Action == kv.ActionExpire)
@@ -539,6 +565,7 @@ func (c *Cache) noteUnit(name string) {
 // noteMachine adds a machine to changes if readers can see a difference. If the machine is
 // gone and expired is set, it also adds the machine to changes.expired.
 func (c *Cache) noteMachine(id string, expired bool) {
+	notify(c.machineChanged)
 	before, existed := c.machines[id]
 	now, exists := c.records.machine(id)
 	if existed == exists && before.equal(now) {
@@ -556,15 +583,17 @@ func (c *Cache) noteMachine(id string, expired bool) {
 	}
 }
 
-// inScope reports whether the scope includes the unit. An object written by fleet 1.0 does
-// not say whether the unit is global. Such a unit is included until the cache has its file.
+// inScope reports whether the scope includes the unit.
 func (c *Cache) inScope(rec *unitRecord) bool {
 	if rec.object == nil || rec.corrupt != nil {
 		return false
 	}
-	if c.scope.Machine == "" || rec.scheduled == c.scope.Machine {
-		return true
-	}
+	return c.scope.Machine == "" || rec.scheduled == c.scope.Machine || c.mayBeGlobal(rec)
+}
+
+// mayBeGlobal reports whether a unit is global. An object written by fleet 1.0 does not say so.
+// Such a unit counts as global until the cache has its file.
+func (c *Cache) mayBeGlobal(rec *unitRecord) bool {
 	if rec.object.Global == nil {
 		f, ok := c.files[rec.hash(c.scope.Machine)]
 		if !ok {

@@ -31,6 +31,7 @@ import (
 //	<root>/job/<unit>/ports/<machine>     dynamic ports of the unit on that machine
 //	<root>/job/<unit>/rollout             replacement of the unit's file
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
+//	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
 type layout string
 
@@ -55,6 +56,7 @@ const (
 
 	metadataKey     = "metadata"
 	machineStateKey = "state"
+	unitListKey     = "units"
 
 	rebalanceKey = "rebalance"
 )
@@ -81,6 +83,7 @@ func (l layout) machineObject(id string) string    { return l.key(machinesDir, i
 func (l layout) machineState(id string) string     { return l.key(machinesDir, id, machineStateKey) }
 
 func (l layout) metadata(id, key string) string { return l.key(machinesDir, id, metadataKey, key) }
+func (l layout) unitList(id string) string      { return l.key(machinesDir, id, unitListKey) }
 func (l layout) engine() string                 { return l.key(engineDir) }
 func (l layout) engineVersion() string          { return l.key(engineDir, "version") }
 func (l layout) rebalance() string              { return l.key(engineDir, rebalanceKey) }

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"encoding/json"
 	"maps"
 
 	"github.com/strakeproject/strake/kv"
@@ -30,6 +31,7 @@ type unitRecord struct {
 	object    *unitObject
 	corrupt   error             // why object is invalid, or nil
 	created   uint64            // CreatedIndex of object
+	version   uint64            // index of the last change, except changes of launched
 	desired   string            // desired state; may be invalid
 	scheduled string            // machine ID
 	launched  string            // machine ID
@@ -46,6 +48,7 @@ type machineRecord struct {
 	object   *Machine
 	metadata map[string]string // set at run time; overrides object.Metadata
 	state    string
+	units    unitList // immutable; nil if there is none
 }
 
 // addTree adds a node and all nodes below it.
@@ -81,7 +84,7 @@ func (r *records) set(p path, n *kv.Node) {
 			r.machines[p.name] = rec
 		}
 		rec.set(p, n)
-		if rec.object == nil && len(rec.metadata) == 0 && rec.state == "" {
+		if rec.object == nil && len(rec.metadata) == 0 && rec.state == "" && rec.units == nil {
 			delete(r.machines, p.name)
 		}
 	case statesDir:
@@ -116,6 +119,7 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 	value := ""
 	if n != nil {
 		value = n.Value
+		u.changedAt(p, n.ModifiedIndex)
 	}
 	switch {
 	case p.field == "" && n == nil:
@@ -155,6 +159,13 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 	}
 }
 
+// changedAt records that a key of the unit was written or removed at an index.
+func (u *unitRecord) changedAt(p path, index uint64) {
+	if p.field != launchedKey {
+		u.version = max(u.version, index)
+	}
+}
+
 // hash returns the hash of the unit file that a machine uses. During the rollout of a global unit
 // it depends on the machine. If the machine is empty, it is the hash in the unit's object.
 func (u *unitRecord) hash(machine string) unit.Hash {
@@ -186,6 +197,11 @@ func (m *machineRecord) set(p path, n *kv.Node) {
 			if o, err := decodeMachine(p.name, n.Value); err == nil {
 				m.object = &o
 			}
+		}
+	case p.field == unitListKey:
+		m.units = nil
+		if n != nil && json.Unmarshal([]byte(n.Value), &m.units) != nil {
+			m.units = nil
 		}
 	case p.field == machineStateKey:
 		m.state = ""
