@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -17,22 +18,33 @@ import (
 	"github.com/strakeproject/strake/examples/lab/netlab"
 )
 
-// buildFleet builds the programs of a cluster. The keys are their paths in machines.
-func buildFleet(t *testing.T) map[string]string {
+// programDir contains the compiled programs. TestMain removes it.
+var programDir string
+
+var compile = sync.OnceValue(func() (err error) {
+	if programDir, err = os.MkdirTemp("", "strake-programs-"); err != nil {
+		return err
+	}
+	if out, err := exec.Command("go", "build", "-o", programDir, "../../../cmd/...").CombinedOutput(); err != nil {
+		return fmt.Errorf("%s%w", out, err)
+	}
+	return nil
+})
+
+// programs returns all programs of Strake. The keys are their paths in machines.
+func programs(t *testing.T) map[string]string {
 	t.Helper()
 	if err := machinelab.Available(); err != nil {
 		t.Skip(err)
 	}
-	dir := t.TempDir()
-	programs := map[string]string{}
-	for _, name := range []string{"etcd", "fleetd", "fleetctl"} {
-		path := filepath.Join(dir, name)
-		if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", path, "../../../cmd/"+name).CombinedOutput(); err != nil {
-			t.Fatalf("%s%v", out, err)
-		}
-		programs["/usr/bin/"+name] = path
+	ok(t, compile())
+	entries, err := os.ReadDir(programDir)
+	ok(t, err)
+	paths := map[string]string{}
+	for _, e := range entries {
+		paths["/usr/bin/"+e.Name()] = filepath.Join(programDir, e.Name())
 	}
-	return programs
+	return paths
 }
 
 // example returns a file of examples/systemd.
@@ -57,7 +69,7 @@ func bootFleet(t *testing.T) *machinelab.Machine {
 	t.Helper()
 	m := boot(t, machinelab.Config{
 		Name:     "fleet",
-		Programs: buildFleet(t),
+		Programs: programs(t),
 		Files: map[string]machinelab.File{
 			"/etc/systemd/system/etcd.service":  {Content: example(t, "etcd.service")},
 			"/etc/systemd/system/fleet.socket":  {Content: example(t, "fleet.socket")},
@@ -70,10 +82,11 @@ func bootFleet(t *testing.T) *machinelab.Machine {
 	return m
 }
 
-// bootCluster boots three machines in one network. Each runs a member of etcd and fleetd.
-func bootCluster(t *testing.T) (*netlab.Network, []*netlab.Host, []*machinelab.Machine) {
+// bootCluster boots three machines in one network. Each runs a member of etcd and fleetd. For
+// root, see machinelab.Config.
+func bootCluster(t *testing.T, root string) (*netlab.Network, []*netlab.Host, []*machinelab.Machine) {
 	t.Helper()
-	programs := buildFleet(t)
+	programs := programs(t)
 	network, err := netlab.New(1)
 	ok(t, err)
 	t.Cleanup(network.Close)
@@ -90,7 +103,7 @@ func bootCluster(t *testing.T) (*netlab.Network, []*netlab.Host, []*machinelab.M
 	for i, h := range hosts {
 		booting.Go(func() {
 			machines[i] = boot(t, machinelab.Config{
-				Name: fmt.Sprintf("m%d", i+1), Host: h, Programs: programs,
+				Name: fmt.Sprintf("m%d", i+1), Root: root, Host: h, Programs: programs,
 				Files: map[string]machinelab.File{
 					"/etc/systemd/system/etcd.service": {Content: example(t, "etcd.service")},
 					"/etc/default/etcd": {Content: fmt.Sprintf("ETCD_INITIAL_CLUSTER=%s\nETCD_LISTEN_PEER_URLS=http://%[2]s:2380\nETCD_INITIAL_ADVERTISE_PEER_URLS=http://%[2]s:2380\n",
@@ -101,7 +114,7 @@ func bootCluster(t *testing.T) (*netlab.Network, []*netlab.Host, []*machinelab.M
 					"/root/hello.service":               {Content: hello},
 				},
 			})
-			run(t, machines[i], "systemctl start etcd fleet")
+			run(t, machines[i], "systemctl add-wants lab.target etcd fleet && systemctl start etcd fleet")
 		})
 	}
 	booting.Wait()
@@ -154,7 +167,7 @@ func TestFleetdRunsTheUnitsOfACluster(t *testing.T) {
 
 func TestUnitsMoveAwayFromALostMachine(t *testing.T) {
 	t.Parallel()
-	_, _, machines := bootCluster(t)
+	_, _, machines := bootCluster(t, "")
 	for _, m := range machines {
 		awaitOutput(t, m, "fleetctl list-machines --no-legend | wc -l", "3")
 	}
@@ -220,12 +233,12 @@ func startThree(t *testing.T, machines []*machinelab.Machine) {
 
 func TestUnitsKeepRunningWithoutEtcd(t *testing.T) {
 	t.Parallel()
-	_, _, machines := bootCluster(t)
+	_, _, machines := bootCluster(t, "")
 	startThree(t, machines)
 	before := processes(t, machines)
 	run(t, machines[0], "systemctl stop etcd")
 	run(t, machines[1], "systemctl stop etcd") // the third member has no quorum
-	time.Sleep(agentTTL + 5*time.Second)
+	time.Sleep(time.Minute)
 	run(t, machines[0], "systemctl start --no-block etcd")
 	run(t, machines[1], "systemctl start --no-block etcd")
 	awaitOutput(t, machines[0], "fleetctl list-machines --no-legend 2>/dev/null | wc -l", "3")
@@ -238,7 +251,7 @@ func TestUnitsKeepRunningWithoutEtcd(t *testing.T) {
 
 func TestAUnitRunsOnceAfterItsMachineWasCutOff(t *testing.T) {
 	t.Parallel()
-	network, hosts, machines := bootCluster(t)
+	network, hosts, machines := bootCluster(t, "")
 	startThree(t, machines)
 	for _, h := range hosts[:2] {
 		network.SetBoth(h, hosts[2], netlab.Link{Cut: true})
@@ -285,7 +298,7 @@ HealthGrace=3s
 
 func TestAnUpgradeIsRolledOutMachineByMachine(t *testing.T) {
 	t.Parallel()
-	_, _, machines := bootCluster(t)
+	_, _, machines := bootCluster(t, "")
 	m := machines[0]
 	awaitOutput(t, m, "fleetctl list-machines --no-legend | wc -l", "3")
 	for _, m := range machines {
@@ -344,9 +357,101 @@ func awaitOutput(t *testing.T, m *machinelab.Machine, command, want string) {
 	t.Helper()
 	got := ""
 	for deadline := time.Now().Add(enough); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		if got = strings.TrimSpace(run(t, m, command+"; true")); got == want {
+		out, err := m.Run(t.Context(), "", "sh", "-c", command+"; true") // fails while the machine reboots
+		if got = strings.TrimSpace(out); err == nil && got == want {
 			return
 		}
 	}
-	t.Fatalf("%s: got %q, want %q\n%s", command, got, want, run(t, m, "journalctl -u fleet -n 40 --no-pager"))
+	t.Fatalf("%s: got %q, want %q\n%s", command, got, want, run(t, m, "journalctl -n 60 --no-pager"))
+}
+
+// write writes a file in a machine.
+func write(t *testing.T, m *machinelab.Machine, path, content string) {
+	t.Helper()
+	_, err := m.Run(t.Context(), content, "install", "-D", "--mode=644", "/dev/stdin", path)
+	ok(t, err)
+}
+
+// transcript runs the lines that begin with "$ " in /root of a machine. The lines after each command
+// are regular expressions that its output must match.
+func transcript(t *testing.T, m *machinelab.Machine, text string) {
+	t.Helper()
+	for _, step := range strings.Split(text, "\n$ ")[1:] {
+		lines := strings.Split(strings.TrimSpace(step), "\n")
+		out, err := m.Run(t.Context(), "", "timeout", fmt.Sprint(enough.Seconds()), "bash", "-c", "exec 2>&1; cd /root; "+lines[0])
+		if err != nil {
+			t.Fatalf("%v\n%s\n%s", err, out, run(t, m, "journalctl -n 60"))
+		}
+		for _, pattern := range lines[1:] {
+			if !regexp.MustCompile("(?m)" + pattern).MatchString(out) {
+				t.Errorf("$ %s\n%swant a match of %s", lines[0], out, pattern)
+			}
+		}
+	}
+}
+
+func TestEveryCommandOfFleetctlWorks(t *testing.T) {
+	t.Parallel()
+	_, _, machines := bootCluster(t, "")
+	m := machines[0]
+	awaitOutput(t, m, "fleetctl list-machines --no-legend | wc -l", "3")
+	key := run(t, m, "rm -rf /root/.ssh && ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519 && cat /root/.ssh/id_ed25519.pub")
+	for _, m := range machines {
+		write(t, m, "/root/.ssh/authorized_keys", key)
+		run(t, m, "systemctl start ssh")
+	}
+	write(t, m, "/root/app/hello@.service", hello+"HealthGrace=1s\nCPU=300m\n")
+	transcript(t, m, `
+$ fleetctl version && fleetctl help start
+^fleetctl version 1.0.0$
+^Usage: fleetctl start
+$ fleetctl submit hello && fleetctl list-unit-files
+^hello.service\s+\w{7}\s+inactive\s+inactive\s+-$
+$ fleetctl cat hello
+^MachineMetadata=disk=ssd$
+$ fleetctl load hello
+^Unit hello.service loaded on
+$ fleetctl start hello && fleetctl restart hello && fleetctl status hello
+Active: active \(running\)
+$ fleetctl explain hello
+3 machines considered, 3 may run it
+$ fleetctl --strict-host-key-checking=false --ssh-username=root ssh hello systemctl is-active hello
+^active$
+$ fleetctl --strict-host-key-checking=false --ssh-username=root --tunnel=10.77.0.2 list-units --output=json
+"hello.service"
+$ fleetctl stop hello && fleetctl unload hello && fleetctl destroy hello
+^Unit hello.service loaded on
+^Unit hello.service inactive$
+^Destroyed hello.service$
+$ fleetctl cordon $(cat /etc/machine-id) && fleetctl start app/hello@{1..3} && ! fleetctl list-units | grep 10.77.0.1
+$ fleetctl uncordon $(cat /etc/machine-id) && fleetctl rebalance
+to .*/10.77.0.1$
+$ fleetctl drain $(cat /etc/machine-id)
+drained$
+$ sed -i s/hello/bye/ app/hello@.service && fleetctl start --replace app/hello@{1..3} && fleetctl rollout status
+^hello@3.service
+$ fleetctl journal 'hello@*' | grep -c ': bye$'
+^3$
+$ fleetctl rollout undo 'hello@*' && fleetctl cat hello@2
+echo hello
+$ mv hello.service app && rm app/hello@.service && fleetctl apply --prune app && fleetctl list-unit-files --no-legend --fields=unit,state | xargs
+^hello.service launched$
+`)
+}
+
+func TestUnitsKeepRunningWhileFleetdIsUpgraded(t *testing.T) {
+	t.Parallel()
+	_, _, machines := bootCluster(t, "")
+	startThree(t, machines)
+	before := processes(t, machines)
+	run(t, machines[0], `cd /root && cp hello.service load@.service && systemd-run --unit=client --same-dir sh -c `+
+		`'for i in $(seq 12); do until fleetctl start load@$$i; do sleep 0.2; done; sleep 0.3; done'`)
+	for _, m := range machines {
+		run(t, m, "cp /usr/bin/fleetd /usr/bin/fleetd.new && umount --lazy /usr/bin/fleetd && mv /usr/bin/fleetd.new /usr/bin/fleetd && systemctl restart fleet")
+	}
+	awaitActive(t, machines[0], "5 5 5")
+	if after := processes(t, machines); after != before {
+		t.Errorf("processes of the units before: %s, after: %s", before, after)
+	}
+	awaitOutput(t, machines[0], "fleetctl journal 'load@*' | grep -c ': hello$'", "12") // each has started once
 }

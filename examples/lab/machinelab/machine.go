@@ -10,7 +10,7 @@
 //
 // A [Machine] has its own systemd, D-Bus and journal, its own control groups, and a network
 // without connections. It sees the files of the host through an overlay. Its own writes go to a
-// temporary directory.
+// temporary directory. After "systemctl reboot" it boots again with the same files.
 //
 // It needs root, Linux, and the Debian packages systemd-container and dbus. If a test ends
 // without [Machine.Close], the kernel still ends all processes and mounts, but a directory and
@@ -19,6 +19,7 @@ package machinelab
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -32,34 +33,42 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/netlab"
 )
 
-// Machine is a running machine. All methods are safe for concurrent use.
-//
-// One goroutine starts systemd-nspawn and waits for its end. It is locked to a thread, and
-// systemd-nspawn has Pdeathsig set: if the test process dies, the kernel kills systemd-nspawn.
-// As systemd-nspawn is the first process of its own process and mount namespaces, this also ends
-// all processes and mounts of the machine.
+// Machine is a machine with its files. All methods except PowerOn are safe for concurrent use.
 type Machine struct {
-	name   string
-	dir    string // contains the upper and work directories of the overlay
-	groups cgroups
-	leader int // PID of the machine's systemd on the host; set by boot
-	nspawn *os.Process
-	ended  chan struct{} // closed when nspawn has ended; nil before it started
-	err    error         // result of systemd-nspawn; set before ended is closed
-	output lockedBuffer
-	close  sync.Once
+	cfg     Config
+	dir     string // contains the upper and work directories of the overlay
+	groups  cgroups
+	running atomic.Pointer[process] // set by PowerOn
+	output  lockedBuffer
+	close   sync.Once
+}
+
+// process is a shell that runs systemd-nspawn, and runs it again after each reboot.
+//
+// One goroutine starts the shell and waits for its end. It is locked to a thread, and the shell has
+// Pdeathsig set: if the test process dies, the kernel kills the shell. As the shell is the first
+// process of its own process and mount namespaces, this also ends all processes and mounts of the
+// machine.
+type process struct {
+	shell *os.Process
+	ended chan struct{} // closed when the shell has ended
+	err   error         // set before ended is closed
 }
 
 // Config describes a machine. The zero value has the files of the host, but none of its services.
 type Config struct {
 	// Name is the host name. Default: "machine".
 	Name string
+	// Root is a directory with the root file system, for example from examples/lab/debian-root.
+	// Such a machine can run Podman. Default: the files of the host.
+	Root string
 	// Files maps absolute paths in the machine to files that are written before the boot.
 	Files map[string]File
 	// Programs maps absolute paths in the machine to files of the host.
@@ -112,7 +121,7 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &Machine{name: c.Name, dir: dir}
+	m := &Machine{cfg: c, dir: dir}
 	if err := m.boot(ctx, c); err != nil {
 		err = fmt.Errorf("machinelab: boot %s: %w", c.Name, err)
 		if out := m.output.String(); out != "" {
@@ -125,7 +134,7 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 }
 
 func (m *Machine) boot(ctx context.Context, c Config) error {
-	for _, name := range []string{"upper", "work", "root"} {
+	for _, name := range []string{"upper", "work", "root", "containers"} {
 		if err := os.Mkdir(filepath.Join(m.dir, name), 0o755); err != nil {
 			return err
 		}
@@ -137,25 +146,41 @@ func (m *Machine) boot(ctx context.Context, c Config) error {
 	if m.groups, err = makeCgroups(filepath.Base(m.dir)); err != nil {
 		return err
 	}
+	return m.PowerOn(ctx)
+}
+
+// PowerOff kills all processes of the machine. Its files remain.
+func (m *Machine) PowerOff() {
+	if p := m.running.Load(); p != nil {
+		_ = p.shell.Kill() // fails if the machine is off
+		<-p.ended
+	}
+}
+
+// PowerOn boots the machine after PowerOff, and returns when systemd has reached its target.
+func (m *Machine) PowerOn(ctx context.Context) error {
 	ready, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(m.dir, "notify"), Net: "unixgram"})
 	if err != nil {
 		return err
 	}
 	defer ready.Close()
-	if err := m.start(c); err != nil {
+	defer os.Remove(ready.LocalAddr().String())
+	p, err := m.start(m.cfg)
+	if err != nil {
 		return err
 	}
+	m.running.Store(p)
 	stop := context.AfterFunc(ctx, func() { _ = ready.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 	go func() { // ends with the machine
-		<-m.ended
+		<-p.ended
 		_ = ready.Close()
 	}()
-	return m.await(ctx, ready)
+	return p.await(ctx, ready)
 }
 
 // await reads the notifications of systemd-nspawn until the machine has booted.
-func (m *Machine) await(ctx context.Context, ready *net.UnixConn) error {
+func (p *process) await(ctx context.Context, ready *net.UnixConn) error {
 	message := make([]byte, 4096)
 	for {
 		n, err := ready.Read(message)
@@ -163,27 +188,31 @@ func (m *Machine) await(ctx context.Context, ready *net.UnixConn) error {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			<-m.ended
-			return fmt.Errorf("systemd-nspawn ended: %w", m.err)
+			<-p.ended
+			return fmt.Errorf("systemd-nspawn ended: %w", p.err)
 		}
 		for line := range strings.Lines(string(message[:n])) {
 			line = strings.TrimSpace(line)
 			if line == "READY=1" {
-				return m.findLeader()
+				return nil
 			}
 		}
 	}
 }
 
-// findLeader finds the machine's systemd. It is the only child of systemd-nspawn.
-func (m *Machine) findLeader() error {
-	pid := strconv.Itoa(m.nspawn.Pid)
-	children, err := os.ReadFile(filepath.Join("/proc", pid, "task", pid, "children"))
-	if err != nil {
-		return err
+// PID returns the process ID of the machine's systemd on the host, for nsenter. It fails while the
+// machine is off or reboots.
+func (m *Machine) PID() (int, error) {
+	pid := m.running.Load().shell.Pid
+	for range 2 { // from the shell to systemd-nspawn, and from there to systemd
+		children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid))
+		pid, _ = strconv.Atoi(strings.TrimSpace(string(children)))
 	}
-	m.leader, err = strconv.Atoi(strings.TrimSpace(string(children)))
-	return err
+	// Until the process has become systemd, it can still see the files of the host.
+	if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); string(name) != "systemd\n" {
+		return 0, fmt.Errorf("machinelab: %s is not running", m.cfg.Name)
+	}
+	return pid, nil
 }
 
 // prepare writes files to the upper layer of the overlay. There they replace files of the host
@@ -196,7 +225,10 @@ func (m *Machine) prepare(c Config) error {
 	files := map[string]File{
 		"/etc/machine-id": {Content: hex.EncodeToString(id) + "\n"},
 		"/etc/hostname":   {Content: c.Name + "\n"},
+		"/etc/hosts":      {Content: "127.0.0.1 localhost\n"},
 		"/etc/fstab":      {},
+		// The host may keep the pids controller in cgroup v1.
+		"/etc/containers/containers.conf.d/lab.conf": {Content: "[containers]\npids_limit = 0\n"},
 		// The boot target starts only the journal and D-Bus.
 		"/etc/systemd/system/lab.target": {Content: "[Unit]\nDescription=Machine of a lab\n" +
 			"Requires=basic.target dbus.socket\nAfter=basic.target dbus.socket\nAllowIsolate=yes\n"},
@@ -226,32 +258,48 @@ func (m *Machine) prepare(c Config) error {
 
 // masked lists units of the host that are useless or fail in a container.
 var masked = []string{
-	"systemd-resolved.service", "systemd-timesyncd.service", "systemd-logind.service", "systemd-udevd.service",
+	"systemd-resolved.service", "systemd-timesyncd.service", "systemd-udevd.service",
 	"systemd-udev-trigger.service", "systemd-update-utmp.service", "systemd-pcrphase.service", "systemd-firstboot.service",
 	"apparmor.service", "getty.target", "remote-fs.target", "timers.target", "e2scrub_reap.service",
 	"networking.service", "systemd-networkd-wait-online.service", "dpkg-db-backup.timer",
+	// These would change settings of the kernel, which belongs to the host.
+	"systemd-sysctl.service", "systemd-binfmt.service", "systemd-modules-load.service", "systemd-pstore.service",
 }
 
 // start starts systemd-nspawn and the goroutine that waits for its end.
-func (m *Machine) start(c Config) error {
-	// The shell runs in new mount and process namespaces and becomes systemd-nspawn.
+func (m *Machine) start(c Config) (*process, error) {
 	// /run/systemd/nspawn contains locks by machine name. Each machine gets its own copy of this
 	// directory, so that two tests can use the same name.
 	const script = `set -e
-dir=$1; shift
-while [ "$1" != -- ]; do echo 0 >"$1/cgroup.procs"; shift; done; shift
+dir=$1 lower=$2; shift 2
 mount -t proc proc /proc
-mount -t overlay overlay -o "lowerdir=/,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
+mount -t overlay overlay -o "lowerdir=$lower,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
 mkdir -p /run/systemd/nspawn
 mount -t tmpfs tmpfs /run/systemd/nspawn
-exec $ENTER systemd-nspawn "$@"`
-	args := append([]string{"-c", script, "sh", m.dir}, m.groups...)
+boot() (
+	while [ "$1" != -- ]; do echo 0 >"$1/cgroup.procs" || exit; shift; done; shift
+	if [ -n "$ENTER" ]; then # the network namespace has outlived the last boot
+		$ENTER nft flush ruleset
+		for link in $($ENTER ip -brief link | sed -E '/^(lo|eth0) /d; s/[@ ].*//'); do $ENTER ip link delete "$link"; done
+	fi
+	exec $ENTER systemd-nspawn "$@"
+)
+until boot "$@"; do [ $? = 133 ]; done # 133 means reboot`
+	args := append([]string{"-c", script, "sh", m.dir, cmp.Or(c.Root, "/")}, m.groups...)
 	args = append(args, "--",
-		"--directory="+filepath.Join(m.dir, "root"), "--machine="+m.name, "--register=no", "--keep-unit",
+		"--directory="+filepath.Join(m.dir, "root"), "--machine="+c.Name, "--register=no", "--keep-unit",
 		"--notify-ready=yes", "--console=pipe", "--resolv-conf=off", "--timezone=off",
 	)
 	if c.Host == nil {
 		args = append(args, "--private-network")
+	}
+	env := []string{"NOTIFY_SOCKET=" + filepath.Join(m.dir, "notify"), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=0", "ENTER="}
+	if c.Root != "" {
+		// Podman needs cgroup v2, more system calls, the settings of the network, and a file system
+		// that is not an overlay.
+		env = append(env, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE=1")
+		args = append(args, "--system-call-filter=@keyring bpf", "--capability=CAP_NET_ADMIN",
+			"--bind="+filepath.Join(m.dir, "containers")+":/var/lib/containers")
 	}
 	for there, here := range c.Programs {
 		args = append(args, "--bind-ro="+here+":"+there)
@@ -262,37 +310,34 @@ exec $ENTER systemd-nspawn "$@"`
 	args = append(args, "--boot", "systemd.unit=lab.target", "systemd.show_status=no", "quiet")
 	args = append(args, c.Cmdline...)
 	cmd := exec.Command("/bin/sh", args...)
-	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+filepath.Join(m.dir, "notify"), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=0")
+	cmd.Env = append(os.Environ(), env...)
 	if c.Host != nil {
 		cmd.ExtraFiles = []*os.File{c.Host.Namespace()} // becomes file descriptor 3
 		cmd.Env = append(cmd.Env, "ENTER=nsenter --net=/proc/self/fd/3")
 	}
 	cmd.Stdout, cmd.Stderr = &m.output, &m.output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Setsid: true}
-	started, ended := make(chan error), make(chan struct{})
+	started, p := make(chan error), &process{ended: make(chan struct{})}
 	go func() {
 		runtime.LockOSThread() // never unlocked: Pdeathsig refers to this thread
 		err := cmd.Start()
 		started <- err
 		if err == nil {
-			m.err = cmd.Wait()
-			close(ended)
+			p.err = cmd.Wait()
+			close(p.ended)
 		}
 	}()
 	if err := <-started; err != nil {
-		return err
+		return nil, err
 	}
-	m.nspawn, m.ended = cmd.Process, ended
-	return nil
+	p.shell = cmd.Process
+	return p, nil
 }
 
 // Close kills the machine and deletes the files that it has written.
 func (m *Machine) Close() {
 	m.close.Do(func() {
-		if m.ended != nil {
-			_ = m.nspawn.Kill()
-			<-m.ended
-		}
+		m.PowerOff()
 		_ = m.groups.remove()
 		_ = os.RemoveAll(m.dir)
 	})
@@ -300,14 +345,18 @@ func (m *Machine) Close() {
 
 // Run runs a program in the machine and returns its stdout. The error contains its stderr.
 func (m *Machine) Run(ctx context.Context, stdin, program string, args ...string) (string, error) {
-	argv := append([]string{"--target", strconv.Itoa(m.leader), "--all", "--", program}, args...)
+	pid, err := m.PID()
+	if err != nil {
+		return "", err
+	}
+	argv := append([]string{"--target", strconv.Itoa(pid), "--all", "--", program}, args...)
 	cmd := exec.CommandContext(ctx, "nsenter", argv...)
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8"}
 	cmd.Stdin = strings.NewReader(stdin)
 	var out, errors bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errors
 	if err := cmd.Run(); err != nil {
-		return out.String(), fmt.Errorf("%s: %s %s: %w: %s", m.name, program, strings.Join(args, " "), err, bytes.TrimSpace(errors.Bytes()))
+		return out.String(), fmt.Errorf("%s: %s %s: %w: %s", m.cfg.Name, program, strings.Join(args, " "), err, bytes.TrimSpace(errors.Bytes()))
 	}
 	return out.String(), nil
 }

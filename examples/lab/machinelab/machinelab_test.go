@@ -19,12 +19,13 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[0] == cloudinit {
 		os.Exit(runCloudinit(os.Args[1:]))
 	}
-	os.Exit(m.Run()) // also in a machine: see inMachine
+	m.Run() // also in a machine: see inMachine
+	os.RemoveAll(programDir)
 }
 
-// enough is the time limit for anything that a test waits for. It is over ten times what a busy machine
+// enough is the time limit for anything that a test waits for. It is several times what a busy machine
 // needs.
-const enough = 5 * time.Minute
+const enough = 3 * time.Minute
 
 // boot boots a machine for a test.
 func boot(t *testing.T, c machinelab.Config) *machinelab.Machine {
