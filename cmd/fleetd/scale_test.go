@@ -121,6 +121,7 @@ func TestManyMachines(t *testing.T) {
 
 	if *large {
 		const idle = 2 * time.Minute
+		time.Sleep(3 * time.Minute) // until no watch searches the history of the start any more
 		e, s := cpuTime(leader), cpuTime(etcd)
 		time.Sleep(idle)
 		t.Logf("idle engine: %.1f %% of a core", 100*float64(cpuTime(leader)-e)/float64(idle))

@@ -189,7 +189,7 @@ type hub struct {
 	mu             sync.Mutex
 	err            *kv.Error  // set when the hub is closed
 	index          uint64     // the last index published
-	ring           ring       // the latest events, without gaps up to index
+	ring           ring       // the latest events up to index, except refreshes
 	first          uint64     // the ring has all events from this index
 	bytes          int        // sum of event.memory in the ring
 	floor          uint64     // the oldest index in the history
@@ -421,10 +421,10 @@ func (h *hub) publish(evs []event, index, floor uint64) {
 	h.index = index
 	for i := range evs {
 		ev := &evs[i]
-		ev.memory = ev.size()
-		h.ring.push(ev)
-		h.bytes += ev.memory
-		if !ev.refresh {
+		if !ev.refresh { // matches no watcher, and would push other events out of the ring
+			ev.memory = ev.size()
+			h.ring.push(ev)
+			h.bytes += ev.memory
 			h.wakeWatchers(ev)
 		}
 		// Wake the watchers in the order of events. A watcher starts to read at the first
