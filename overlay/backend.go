@@ -23,13 +23,13 @@ type Backend interface {
 	// Sync makes the devices and routes of the host match the leases. It removes peers of an
 	// earlier run that have no lease any more. It returns the MTU for containers in bytes,
 	// or 0 if it cannot configure the subnet of this host. If it fails for one peer, it
-	// continues with the others.
+	// continues with the others. It must not keep or modify the slice.
 	Sync(ctx context.Context, own Lease, peers []Lease) (mtu int, err error)
 	// Changed returns a channel that receives a value after another program has changed the
 	// network of the host. It may return nil.
 	Changed() <-chan struct{}
 	// Remove removes the devices and routes. The Network calls it before Close if the network
-	// config has changed.
+	// config has changed, and after ErrLeave.
 	Remove() error
 	// Close ends all goroutines.
 	Close() error
@@ -38,6 +38,7 @@ type Backend interface {
 // Publication is the part of a lease that the backend defines. Other hosts read it.
 type Publication struct {
 	PublicIP    netip.Addr      // replaces Config.PublicIP if it is valid
+	PublicIPv6  netip.Addr      // may be zero
 	BackendType string          // may be empty; hosts with different types ignore each other
 	BackendData json.RawMessage // JSON; nil if other hosts need only the public IP
 }

@@ -49,6 +49,11 @@ func TestBadConfigIsRefusedWithAReason(t *testing.T) {
 		{`{"Network":"10.1.0.0/16","SubnetMin":"10.1.5.1"}`, "SubnetMin is not on a SubnetLen boundary: 10.1.5.1"},
 		{`{"Network":"10.1.0.0/16","SubnetMin":"five"}`, `SubnetMin is not an IPv4 address: "five"`},
 		{`{"Network":"10.1.0.0/16","SubnetMin":"10.1.9.0","SubnetMax":"10.1.2.0"}`, "SubnetMin 10.1.9.0 is above SubnetMax 10.1.2.0"},
+		{`{"EnableIPv4":false}`, "EnableIPv4 cannot be false"},
+		{`{"Network":"10.1.0.0/16","EnableIPv6":true}`, "IPv6Network is missing"},
+		{`{"Network":"10.1.0.0/16","EnableIPv6":true,"IPv6Network":"fd00::/57"}`, "the IPv6 range is too small: it needs a /64 for each of the 255"},
+		{`{"Network":"10.1.0.0/16","EnableIPv6":true,"IPv6Network":"fd00::/56","IPv6SubnetLen":127}`, "IPv6SubnetLen 127 is not between /58 and /126"},
+		{`{"Network":"10.1.0.0/16","EnableIPv6":true,"IPv6Network":"fd00::/48","IPv6SubnetMin":"fd00::1"}`, "IPv6SubnetMin fd00::1 is not a subnet"},
 		{`{"Network":"10.1.0.0/16","Backend":"vxlan"}`, "error decoding Backend property of config: "},
 	} {
 		cfg, err := overlay.ParseNetworkConfig([]byte(c.json))
@@ -103,6 +108,7 @@ func TestSubnetEnvHasTheFormOfFlanneld(t *testing.T) {
 func FuzzParseNetworkConfig(f *testing.F) {
 	f.Add([]byte(`{ "Network": "10.1.0.0/16" }`))
 	f.Add([]byte(`{"Network":"10.1.0.0/28","SubnetLen":30,"SubnetMin":"10.1.0.4","SubnetMax":"10.1.0.12","Backend":{"Type":"vxlan"}}`))
+	f.Add([]byte(`{"Network":"10.1.0.0/16","EnableIPv6":true,"IPv6Network":"ff00::/8","IPv6SubnetLen":12}`))
 	f.Add([]byte(`{"Network":"0.0.0.0/0","Backend":null}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		cfg, err := overlay.ParseNetworkConfig(data)

@@ -18,8 +18,12 @@
 // lease, and tells the backend when other hosts join, change or leave. If the lease is
 // deleted, Run creates the same lease again, and traffic continues meanwhile.
 //
-// A Backend carries packets between the hosts. The backend [Alloc] does not: use it if
-// your network already routes the subnets. You can implement other backends.
+// A Backend carries packets between the hosts. Package dataplane selects the one that the network
+// config names: vxlan, hostgw, udp or wireguard. The backend [Alloc] carries none: use it if your
+// network already routes the subnets. You can implement other backends.
+//
+// While the store is unreachable, traffic continues, and the host repairs its devices and routes
+// with the leases that it knows.
 //
 // To stop Run, cancel its context. Do not edit the subnet file. If you set a machine id,
 // it must be unique.

@@ -24,7 +24,4 @@ var (
 	LeaseKey           = leaseKey
 	ParseLeaseKey      = parseLeaseKey
 	ParseNetworkConfig = parseNetworkConfig
-	ParseSubnetEnv     = parseSubnetEnv
 )
-
-type SubnetEnv = subnetEnv

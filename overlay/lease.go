@@ -40,6 +40,8 @@ type Attributes struct {
 	// PublicIP is the address to which other hosts send packets. It also identifies
 	// the host if MachineID is empty.
 	PublicIP netip.Addr
+	// PublicIPv6 is set if the backend needs an IPv6 address of the host.
+	PublicIPv6 netip.Addr
 	// BackendType is the type of the backend. Some backends, such as udp, leave it empty.
 	BackendType string
 	// BackendData is the data that other hosts need besides PublicIP, or nil. The
@@ -53,6 +55,7 @@ type Attributes struct {
 // attributesJSON is the JSON format of Attributes: the fields of flanneld, and MachineID.
 type attributesJSON struct {
 	PublicIP    netip.Addr
+	PublicIPv6  netip.Addr      `json:",omitzero"`
 	BackendType string          `json:",omitempty"`
 	BackendData json.RawMessage `json:",omitempty"`
 	MachineID   string          `json:",omitempty"`
@@ -86,7 +89,7 @@ func (a *Attributes) UnmarshalJSON(data []byte) error {
 }
 
 func (a Attributes) equal(b Attributes) bool {
-	return a.PublicIP == b.PublicIP && a.BackendType == b.BackendType &&
+	return a.PublicIP == b.PublicIP && a.PublicIPv6 == b.PublicIPv6 && a.BackendType == b.BackendType &&
 		a.MachineID == b.MachineID && bytes.Equal(a.BackendData, b.BackendData)
 }
 

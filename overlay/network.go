@@ -90,9 +90,13 @@ type Status struct {
 	Synced bool
 	// Taken is the number of leases, and Subnets the number of subnets that hosts can lease.
 	Taken, Subnets int
+	// LastSync is the time of the last successful Backend.Sync.
+	LastSync time.Time
+	// BackendError is the error of the backend while it fails.
+	BackendError string
 }
 
-// equal reports whether Notify need not be called. Taken changes too often.
+// equal reports whether Notify need not be called. It ignores fields that change often.
 func (s Status) equal(o Status) bool {
 	return s.Phase == o.Phase && s.MTU == o.MTU && s.Peers == o.Peers && s.Synced == o.Synced &&
 		s.Lease.Subnet == o.Lease.Subnet && s.Lease.index == o.Lease.index
@@ -100,6 +104,10 @@ func (s Status) equal(o Status) bool {
 
 // ErrAddressInUse: another running machine has the same public IP.
 var ErrAddressInUse = errors.New("public IP in use by two machines")
+
+// ErrLeave is a cause for [context.WithCancelCause]. If the context of Run ends with it, Run removes
+// the devices, the routes and the subnet files. It also removes the lease, unless it is a reservation.
+var ErrLeave = errors.New("leaving the network")
 
 const (
 	// renewRetry is the time until the next attempt after a failed renewal.
@@ -237,6 +245,9 @@ func (n *Network) runBackend(ctx context.Context, cfg NetworkConfig, backend Bac
 		if err == nil {
 			err = s.stay(ctx)
 		}
+		if errors.Is(context.Cause(ctx), ErrLeave) {
+			return s.leave(ctx)
+		}
 		changed, isChange := errors.AsType[*configChange](err)
 		if isChange && !changed.config.sameBackend(cfg) {
 			if err := backend.Remove(); err != nil {
@@ -256,7 +267,7 @@ func (n *Network) attributes(pub Publication) Attributes {
 	if !pub.PublicIP.IsValid() {
 		pub.PublicIP = n.cfg.PublicIP
 	}
-	return Attributes{PublicIP: pub.PublicIP, MachineID: n.cfg.MachineID, BackendType: pub.BackendType, BackendData: pub.BackendData}
+	return Attributes{PublicIP: pub.PublicIP, PublicIPv6: pub.PublicIPv6, MachineID: n.cfg.MachineID, BackendType: pub.BackendType, BackendData: pub.BackendData}
 }
 
 // previousSubnet returns the subnet of the previous run, or the zero Prefix.
@@ -266,9 +277,9 @@ func (n *Network) previousSubnet() netip.Prefix {
 		if path == "" || errors.Is(err, os.ErrNotExist) {
 			continue
 		}
-		var env subnetEnv
+		var env SubnetEnv
 		if err == nil {
-			env, err = parseSubnetEnv(data)
+			env, err = ParseSubnetEnv(data)
 		}
 		if err == nil {
 			return env.Subnet
@@ -314,9 +325,9 @@ type session struct {
 
 	peers        *peers      // empty until the first update
 	syncTimer    *time.Timer // runs refresh
-	syncSoon     bool        // syncTimer ends within syncDelay
+	syncAt       time.Time   // when syncTimer ends; zero if it is stopped
 	backendError lastError
-	env          subnetEnv // the last content of the subnet files
+	env          SubnetEnv // the last content of the subnet files
 	nearlyFull   bool      // a warning was logged
 }
 
@@ -388,10 +399,13 @@ func (s *session) stay(ctx context.Context) error {
 	}
 	s.scheduleRenewal(s.cfg.TTL)
 
+	// The backend must not sync before the leases are known, because it would remove all peers.
+	var changed <-chan struct{}
 	for {
 		var err error
 		select {
 		case u := <-updates:
+			changed = s.backend.Changed()
 			err = s.updatePeers(ctx, u)
 			if err == nil && s.observe(u) {
 				err = s.restore(ctx)
@@ -404,11 +418,8 @@ func (s *session) stay(ctx context.Context) error {
 			err = s.restore(ctx)
 		case <-s.syncTimer.C:
 			err = s.refresh(ctx)
-		case <-s.backend.Changed():
-			if !s.syncSoon {
-				s.syncSoon = true
-				s.syncTimer.Reset(syncDelay)
-			}
+		case <-changed:
+			s.refreshWithin(syncDelay)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -416,6 +427,18 @@ func (s *session) stay(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// leave removes everything that the session has created. ctx has ended.
+func (s *session) leave(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	defer cancel()
+	err := errors.Join(s.backend.Remove(), os.RemoveAll(s.cfg.SubnetFile), os.RemoveAll(s.cfg.StateFile))
+	if !s.lease.Reservation() {
+		// If this fails, the lease expires.
+		_, _ = s.cfg.Store.CompareAndDelete(ctx, s.lease.key, kv.Condition{PrevIndex: s.lease.index})
+	}
+	return err
 }
 
 // changeConfig returns a configChange if the config is new and its backend accepts it.
@@ -461,9 +484,17 @@ func (s *session) checkSpace() {
 	s.set(func(st *Status) { st.Taken, st.Subnets = taken, all })
 }
 
+// refreshWithin makes sure that refresh runs after d or earlier.
+func (s *session) refreshWithin(d time.Duration) {
+	if at := time.Now().Add(d); s.syncAt.IsZero() || at.Before(s.syncAt) {
+		s.syncAt = at
+		s.syncTimer.Reset(d)
+	}
+}
+
 // refresh publishes the data of this host again if it has changed, and syncs the backend.
 func (s *session) refresh(ctx context.Context) error {
-	s.syncSoon = false
+	s.syncAt = time.Time{}
 	pub, err := s.backend.Prepare(ctx)
 	if err != nil {
 		s.backendFailed(err)
@@ -480,11 +511,12 @@ func (s *session) refresh(ctx context.Context) error {
 // sync passes the leases to the backend, and writes the subnet files if their content has changed.
 // It returns an error only if it cannot write the files.
 func (s *session) sync(ctx context.Context) error {
-	mtu, err := s.backend.Sync(ctx, s.lease, s.peers.all())
+	mtu, err := s.backend.Sync(ctx, s.lease, s.peers.leases)
 	if err != nil {
 		s.backendFailed(err)
 	} else {
-		s.syncTimer.Reset(syncInterval)
+		s.refreshWithin(syncInterval)
+		s.set(func(st *Status) { st.LastSync, st.BackendError = time.Now(), "" })
 		if s.backendError.reset() {
 			s.log.Info("backend recovered", "backend", s.network.BackendType)
 		}
@@ -509,16 +541,19 @@ func (s *session) sync(ctx context.Context) error {
 
 // writeFiles writes the subnet files if their content has changed.
 func (s *session) writeFiles(mtu int) error {
-	env := subnetEnv{Network: s.network.Network, Subnet: s.lease.Subnet, MTU: mtu, IPMasq: s.cfg.IPMasq}
+	env := SubnetEnv{Network: s.network.Network, Subnet: s.lease.Subnet, MTU: mtu, IPMasq: s.cfg.IPMasq}
+	if subnets := s.network.SubnetsOf(s.lease); len(subnets) > 1 {
+		env.IPv6Network, env.IPv6Subnet = s.network.IPv6Network, subnets[1]
+	}
 	if env == s.env {
 		return nil
 	}
-	for _, path := range []string{s.cfg.SubnetFile, s.cfg.StateFile} {
-		if path == "" {
-			continue
-		}
-		if err := writeFile(path, env.String()); err != nil {
-			return err
+	if err := writeFile(s.cfg.SubnetFile, env.String()); err != nil {
+		return err
+	}
+	if s.cfg.StateFile != "" {
+		if err := writeFile(s.cfg.StateFile, env.String()); err != nil {
+			s.log.Warn("failed to save the subnet for the next boot", "err", err)
 		}
 	}
 	s.env = env
@@ -529,10 +564,11 @@ func (s *session) backendFailed(err error) {
 	if s.backendError.isNew(err) {
 		s.log.Error("backend failed, retrying", "backend", s.network.BackendType, "err", err)
 	}
-	s.syncTimer.Reset(syncRetry)
+	s.set(func(st *Status) { st.BackendError = err.Error() })
+	s.refreshWithin(syncRetry)
 }
 
-// observe reads the lease of this host from the store into n.stored. It reports whether
+// observe copies the lease of this host from an update to s.stored. It reports whether
 // another program has changed the lease of this host since the host last wrote it.
 func (s *session) observe(u update) bool {
 	i := slices.IndexFunc(u.Leases, func(l Lease) bool { return l.Subnet == s.lease.Subnet })

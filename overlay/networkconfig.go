@@ -1,12 +1,13 @@
 package overlay
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
+	"math/big"
 	"net/netip"
+	"reflect"
 	"strings"
 )
 
@@ -15,6 +16,10 @@ import (
 //
 //	{"Network": "10.1.0.0/16", "SubnetLen": 24, "SubnetMin": "10.1.1.0",
 //	 "SubnetMax": "10.1.255.0", "Backend": {"Type": "alloc"}}
+//
+// With "EnableIPv6": true and an "IPv6Network", each lease also includes an IPv6 subnet. It has the
+// same position in IPv6Network as the IPv4 subnet has in Network: 10.1.46.0/24 includes
+// fd00:1:0:2e::/64. So the IPv6 subnet needs no lease of its own, and cannot be taken twice.
 type NetworkConfig struct {
 	// Network is the address range of the network: IPv4, with host bits cleared.
 	Network netip.Prefix
@@ -24,12 +29,33 @@ type NetworkConfig struct {
 	// SubnetMin and SubnetMax are the addresses of the first and the last subnet
 	// that hosts can lease. Default: the second and the last subnet of the network.
 	SubnetMin, SubnetMax netip.Addr
-	// BackendType selects the backend, in lower case: "vxlan", "host-gw", "udp" or
+	// IPv6Network is the IPv6 range of the network, or zero without EnableIPv6.
+	IPv6Network netip.Prefix
+	// IPv6SubnetMin is the IPv6 subnet that belongs to SubnetMin. Its length is IPv6SubnetLen of
+	// the JSON, by default 64.
+	IPv6SubnetMin netip.Prefix
+	// BackendType selects the backend, in lower case: "vxlan", "host-gw", "udp", "wireguard" or
 	// "alloc". It is "udp" if the JSON has no Backend, and empty if the Backend has
 	// no Type.
 	BackendType string
 	// BackendOptions is the Backend object of the JSON, or nil.
 	BackendOptions json.RawMessage
+}
+
+// Networks returns Network, followed by IPv6Network if IPv6 is enabled.
+func (c *NetworkConfig) Networks() []netip.Prefix {
+	if c.IPv6Network.IsValid() {
+		return []netip.Prefix{c.Network, c.IPv6Network}
+	}
+	return []netip.Prefix{c.Network}
+}
+
+// SubnetsOf returns the subnet of a lease, followed by its IPv6 subnet if it has one.
+func (c *NetworkConfig) SubnetsOf(l Lease) []netip.Prefix {
+	if c.IPv6Network.IsValid() && c.allows(l.Subnet) {
+		return []netip.Prefix{l.Subnet, advance(c.IPv6SubnetMin, c.distance(c.SubnetMin, l.Subnet.Addr()))}
+	}
+	return []netip.Prefix{l.Subnet}
 }
 
 // defaultBackend is slow, but it is the default of flannel 0.11, and all hosts of a
@@ -47,6 +73,12 @@ type configJSON struct {
 	SubnetMin *string
 	SubnetMax *string
 	Backend   json.RawMessage
+
+	EnableIPv4                   *bool
+	EnableIPv6                   bool
+	IPv6Network                  netip.Prefix
+	IPv6SubnetLen                uint8
+	IPv6SubnetMin, IPv6SubnetMax netip.Addr
 }
 
 // parseNetworkConfig parses and validates a network config, and sets defaults.
@@ -57,7 +89,7 @@ func parseNetworkConfig(data []byte) (NetworkConfig, error) {
 	}
 	var c NetworkConfig
 	for _, step := range []func(*configJSON) error{
-		c.setNetwork, c.setSubnetLen, c.setRange, c.setBackend,
+		c.setNetwork, c.setSubnetLen, c.setRange, c.setIPv6, c.setBackend,
 	} {
 		if err := step(&in); err != nil {
 			return NetworkConfig{}, err
@@ -67,6 +99,9 @@ func parseNetworkConfig(data []byte) (NetworkConfig, error) {
 }
 
 func (c *NetworkConfig) setNetwork(in *configJSON) error {
+	if in.EnableIPv4 != nil && !*in.EnableIPv4 {
+		return errors.New("EnableIPv4 cannot be false: each lease needs an IPv4 subnet")
+	}
 	if in.Network == nil {
 		return errors.New("Network is missing")
 	}
@@ -133,6 +168,44 @@ func (c *NetworkConfig) setRange(in *configJSON) error {
 	return nil
 }
 
+func (c *NetworkConfig) setIPv6(in *configJSON) error {
+	if !in.EnableIPv6 {
+		return nil
+	}
+	if c.IPv6Network = in.IPv6Network.Masked(); !c.IPv6Network.Addr().Is6() {
+		return errors.New("IPv6Network is missing or not IPv6")
+	}
+	bits := int(in.IPv6SubnetLen)
+	if bits == 0 {
+		bits = max(64, c.IPv6Network.Bits()+2)
+	}
+	if bits > 126 || bits < c.IPv6Network.Bits()+2 {
+		return fmt.Errorf("IPv6SubnetLen %d is not between /%d and /126", bits, c.IPv6Network.Bits()+2)
+	}
+	c.IPv6SubnetMin = advance(netip.PrefixFrom(c.IPv6Network.Addr(), bits), c.distance(c.Network.Addr(), c.SubnetMin))
+	if in.IPv6SubnetMin.IsValid() {
+		c.IPv6SubnetMin = netip.PrefixFrom(in.IPv6SubnetMin, bits)
+		if !c.IPv6Network.Contains(in.IPv6SubnetMin) || c.IPv6SubnetMin != c.IPv6SubnetMin.Masked() {
+			return fmt.Errorf("IPv6SubnetMin %s is not a subnet of the IPv6Network", in.IPv6SubnetMin)
+		}
+	}
+	last := advance(c.IPv6SubnetMin, c.distance(c.SubnetMin, c.SubnetMax)).Addr()
+	if !c.IPv6Network.Contains(last) || in.IPv6SubnetMax.IsValid() && in.IPv6SubnetMax.Less(last) {
+		return fmt.Errorf("the IPv6 range is too small: it needs a /%d for each of the %d IPv4 subnets", bits, c.count())
+	}
+	return nil
+}
+
+// advance returns the nth IPv6 subnet after p, or zero if the addresses end before it.
+func advance(p netip.Prefix, n uint64) netip.Prefix {
+	sum := new(big.Int).SetUint64(n)
+	sum.Lsh(sum, uint(128-p.Bits())).Add(sum, new(big.Int).SetBytes(p.Addr().AsSlice()))
+	if !p.IsValid() || sum.BitLen() > 128 {
+		return netip.Prefix{}
+	}
+	return netip.PrefixFrom(netip.AddrFrom16([16]byte(sum.FillBytes(make([]byte, 16)))), p.Bits())
+}
+
 func (c *NetworkConfig) setBackend(in *configJSON) error {
 	if len(in.Backend) == 0 || string(in.Backend) == "null" {
 		c.BackendType = defaultBackend
@@ -148,12 +221,15 @@ func (c *NetworkConfig) setBackend(in *configJSON) error {
 }
 
 func (c *NetworkConfig) equal(o NetworkConfig) bool {
-	return c.sameBackend(o) && c.SubnetLen == o.SubnetLen && c.SubnetMin == o.SubnetMin && c.SubnetMax == o.SubnetMax
+	return c.sameBackend(o) && c.SubnetLen == o.SubnetLen && c.SubnetMin == o.SubnetMin && c.SubnetMax == o.SubnetMax &&
+		c.IPv6SubnetMin == o.IPv6SubnetMin
 }
 
 // sameBackend reports whether both configs need the same devices and routes.
 func (c *NetworkConfig) sameBackend(o NetworkConfig) bool {
-	return c.Network == o.Network && c.BackendType == o.BackendType && bytes.Equal(c.BackendOptions, o.BackendOptions)
+	var a, b any // decoded, because blanks and the order of fields must not interrupt the traffic
+	_, _ = json.Unmarshal(c.BackendOptions, &a), json.Unmarshal(o.BackendOptions, &b)
+	return c.Network == o.Network && c.IPv6Network == o.IPv6Network && c.BackendType == o.BackendType && reflect.DeepEqual(a, b)
 }
 
 // allows reports whether a host can lease the subnet with this config.
@@ -176,7 +252,12 @@ func (c *NetworkConfig) subnets() iter.Seq[netip.Prefix] {
 
 // count returns the number of subnets that hosts can lease.
 func (c *NetworkConfig) count() int {
-	return int((toInt(c.SubnetMax)-toInt(c.SubnetMin))/c.subnetSize()) + 1
+	return int(c.distance(c.SubnetMin, c.SubnetMax)) + 1
+}
+
+// distance returns the number of subnets from one address to a later one.
+func (c *NetworkConfig) distance(from, to netip.Addr) uint64 {
+	return (toInt(to) - toInt(from)) / c.subnetSize()
 }
 
 // subnetSize is the number of addresses in a subnet.

@@ -2,7 +2,6 @@ package overlay
 
 import (
 	"log/slog"
-	"maps"
 	"net/netip"
 	"slices"
 )
@@ -10,8 +9,8 @@ import (
 // peers tracks the other hosts of the network, and computes the changes for the backend.
 type peers struct {
 	network netip.Prefix
-	own     Lease // the lease of this host
-	leases  map[netip.Prefix]Lease
+	own     Lease                 // the lease of this host
+	leases  []Lease               // of the peers, ordered by subnet
 	taken   map[netip.Prefix]bool // subnets with a lease of any host
 	// otherBackend contains the subnets of hosts with another backend type, so that each
 	// of them is logged only once.
@@ -20,7 +19,7 @@ type peers struct {
 }
 
 func newPeers(network netip.Prefix, log *slog.Logger) *peers {
-	return &peers{network: network, leases: map[netip.Prefix]Lease{}, taken: map[netip.Prefix]bool{}, otherBackend: map[netip.Prefix]bool{}, log: log}
+	return &peers{network: network, taken: map[netip.Prefix]bool{}, otherBackend: map[netip.Prefix]bool{}, log: log}
 }
 
 // update applies a change of the leases. It returns the peers that the backend must add
@@ -28,9 +27,9 @@ func newPeers(network netip.Prefix, log *slog.Logger) *peers {
 // is in neither list.
 func (p *peers) update(u update) (add, remove []Lease) {
 	drop := func(subnet netip.Prefix) {
-		if l, ok := p.leases[subnet]; ok {
-			delete(p.leases, subnet)
-			remove = append(remove, l)
+		if i, ok := p.find(subnet); ok {
+			remove = append(remove, p.leases[i])
+			p.leases = slices.Delete(p.leases, i, i+1)
 		}
 	}
 	if u.Reset {
@@ -39,22 +38,27 @@ func (p *peers) update(u update) (add, remove []Lease) {
 	delete(p.taken, u.Removed)
 	for _, l := range u.Leases {
 		p.taken[l.Subnet] = true
-		old, known := p.leases[l.Subnet]
+		i, known := p.find(l.Subnet)
 		switch {
 		case !l.Attributes.valid():
 			// The value is damaged, but the host still runs and will restore it.
 		case !p.isPeer(l):
 			drop(l.Subnet)
+		case !known:
+			p.leases, add = slices.Insert(p.leases, i, l), append(add, l)
+		case !p.leases[i].Attributes.equal(l.Attributes):
+			p.leases[i], add = l, append(add, l)
 		default:
-			p.leases[l.Subnet] = l
-			if !known || !old.Attributes.equal(l.Attributes) {
-				add = append(add, l)
-			}
+			p.leases[i] = l
 		}
 	}
 	gone := []netip.Prefix{u.Removed}
 	if u.Reset {
-		gone = slices.DeleteFunc(p.subnets(), func(s netip.Prefix) bool { return p.taken[s] })
+		for _, l := range p.leases {
+			if !p.taken[l.Subnet] {
+				gone = append(gone, l.Subnet)
+			}
+		}
 	}
 	for _, subnet := range gone {
 		delete(p.otherBackend, subnet)
@@ -85,15 +89,7 @@ func (p *peers) isPeer(l Lease) bool {
 	return true
 }
 
-// all returns the peers, ordered by subnet.
-func (p *peers) all() []Lease {
-	var all []Lease
-	for _, subnet := range p.subnets() {
-		all = append(all, p.leases[subnet])
-	}
-	return all
-}
-
-func (p *peers) subnets() []netip.Prefix {
-	return slices.SortedFunc(maps.Keys(p.leases), netip.Prefix.Compare)
+// find returns the position of a subnet in leases.
+func (p *peers) find(subnet netip.Prefix) (int, bool) {
+	return slices.BinarySearchFunc(p.leases, subnet, func(l Lease, s netip.Prefix) int { return l.Subnet.Compare(s) })
 }

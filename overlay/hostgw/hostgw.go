@@ -26,8 +26,7 @@ type Config struct {
 // Backend implements [overlay.Backend].
 type Backend struct {
 	cfg   Config
-	watch *kernel.Watcher // nil before Prepare
-	table kernel.Table
+	table *kernel.Table
 	link  underlay.Interface // as Prepare has found it
 }
 
@@ -38,45 +37,49 @@ func New(cfg Config) *Backend {
 	if cfg.Interface == nil {
 		cfg.Interface = underlay.Follow(underlay.Options{})
 	}
-	return &Backend{cfg: cfg, table: kernel.Table{Network: cfg.Network.Network}}
+	return &Backend{cfg: cfg, table: kernel.NewTable(cfg.Network.Networks(), "")}
 }
 
 // Prepare implements [overlay.Backend].
 func (b *Backend) Prepare(context.Context) (overlay.Publication, error) {
-	var err error
-	if b.watch == nil {
-		if b.watch, err = kernel.Watch(); err != nil {
-			return overlay.Publication{}, err
-		}
-	}
-	if b.link, err = b.cfg.Interface(); err != nil {
+	link, err := b.cfg.Interface()
+	if err != nil {
 		return overlay.Publication{}, err
 	}
-	if b.link.PublicIP != b.link.Addr {
-		return overlay.Publication{}, fmt.Errorf("your PublicIP %s differs from the address %s of %s: host-gw cannot use it", b.link.PublicIP, b.link.Addr, b.link.Name)
+	if link.PublicIP != link.Addr {
+		return overlay.Publication{}, fmt.Errorf("your PublicIP %s differs from the address %s of %s: host-gw cannot use it", link.PublicIP, link.Addr, link.Name)
 	}
-	return overlay.Publication{PublicIP: b.link.PublicIP, BackendType: "host-gw"}, b.table.Read()
+	pub := overlay.Publication{PublicIP: link.PublicIP, BackendType: "host-gw"}
+	if b.cfg.Network.IPv6Network.IsValid() {
+		pub.PublicIPv6 = link.Addr6
+	}
+	b.link = link
+	return pub, b.table.Prepare(kernel.Device{})
 }
 
 // Sync implements [overlay.Backend].
 func (b *Backend) Sync(_ context.Context, _ overlay.Lease, peers []overlay.Lease) (int, error) {
 	routes := make(map[netip.Prefix]kernel.Route, len(peers))
 	for _, p := range peers {
-		routes[p.Subnet] = kernel.Route{Link: b.link.Index, Gateway: p.Attributes.PublicIP}
+		gateways := []netip.Addr{p.Attributes.PublicIP, p.Attributes.PublicIPv6}
+		for i, subnet := range b.cfg.Network.SubnetsOf(p) {
+			if gateways[i].IsValid() {
+				routes[subnet] = kernel.Route{Link: b.link.Index, Gateway: gateways[i]}
+			}
+		}
 	}
-	return b.link.MTU, b.table.Apply(kernel.Entries{Routes: routes})
+	err := b.table.Apply(kernel.Entries{Routes: routes})
+	if b.cfg.Network.IPv6Network.IsValid() && !b.link.Addr6.IsValid() {
+		err = fmt.Errorf("interface %s has no IPv6 address", b.link.Name)
+	}
+	return b.link.MTU, err
 }
 
 // Changed implements [overlay.Backend].
-func (b *Backend) Changed() <-chan struct{} { return b.watch.Changed() }
+func (b *Backend) Changed() <-chan struct{} { return b.table.Changed() }
 
 // Remove implements [overlay.Backend].
-func (b *Backend) Remove() error { return b.table.Apply(kernel.Entries{}) }
+func (b *Backend) Remove() error { return b.table.Remove() }
 
 // Close implements [overlay.Backend]. The routes stay.
-func (b *Backend) Close() error {
-	if b.watch == nil {
-		return nil
-	}
-	return b.watch.Close()
-}
+func (b *Backend) Close() error { return b.table.Close() }

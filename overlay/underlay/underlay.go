@@ -16,6 +16,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 // Options select an interface. The zero Options select the interface of the default route.
@@ -38,6 +40,7 @@ type Interface struct {
 	Index int
 	MTU   int        // bytes
 	Addr  netip.Addr // the IPv4 address of the interface
+	Addr6 netip.Addr // the first global IPv6 address of the interface, or zero
 	// PublicIP is the address at which other hosts reach this host: Options.PublicIP or Addr.
 	PublicIP netip.Addr
 }
@@ -77,18 +80,18 @@ func Find(o Options) (Interface, error) {
 //
 // The function is not safe for concurrent use.
 func Follow(o Options) func() (Interface, error) {
-	name := ""
+	var last Interface
 	return func() (Interface, error) {
-		if name != "" && len(o.Names) == 0 {
+		if last.Name != "" && len(o.Names) == 0 {
 			same := o
-			same.Names = []string{name}
+			same.Names = []string{last.Addr.String(), last.Name}
 			if i, err := Find(same); err == nil {
 				return i, nil
 			}
 		}
 		i, err := Find(o)
 		if err == nil {
-			name = i.Name
+			last = i
 		}
 		return i, err
 	}
@@ -104,7 +107,7 @@ func choose(all []candidate, o Options) (candidate, error) {
 	for _, name := range o.Names {
 		addr, err := netip.ParseAddr(name)
 		for _, i := range all {
-			if i.Name == name {
+			if i.Name == name && i.Addr.IsValid() {
 				return i, nil
 			}
 			if err == nil && slices.Contains(i.addrs, addr) {
@@ -129,11 +132,11 @@ func choose(all []candidate, o Options) (candidate, error) {
 			}
 		}
 	}
-	if len(o.Names)+len(o.Patterns) > 0 {
-		return candidate{}, ErrNoMatch
-	}
 	if o.CanReach.IsValid() {
 		return byRoute(all, o.CanReach)
+	}
+	if len(o.Names)+len(o.Patterns) > 0 {
+		return candidate{}, ErrNoMatch
 	}
 	for _, i := range all {
 		if slices.Contains(i.addrs, o.PublicIP) {
@@ -185,22 +188,26 @@ func byIndex(all []candidate, index int) (candidate, error) {
 // interfaces returns all interfaces. Their Addr is the first global address, or else the first
 // link-local one. Permanent addresses come before those of DHCP.
 func interfaces() ([]candidate, error) {
-	links, err := netlink.LinkList()
+	links, err := kernel.Dump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
+	addrs, err := kernel.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, fmt.Errorf("list addresses: %w", err)
+	}
+	slices.SortStableFunc(addrs, func(a, b netlink.Addr) int { return rank(a) - rank(b) })
 	var all []candidate
 	for _, l := range links {
 		attrs := l.Attrs()
-		addrs, err := netlink.AddrList(l, netlink.FAMILY_V4)
-		if err != nil {
-			return nil, fmt.Errorf("list addresses of %s: %w", attrs.Name, err)
-		}
-		slices.SortStableFunc(addrs, func(a, b netlink.Addr) int { return rank(a) - rank(b) })
 		i := candidate{Interface: Interface{Name: attrs.Name, Index: attrs.Index, MTU: attrs.MTU}}
 		for _, a := range addrs {
-			if ip, ok := netip.AddrFromSlice(a.IP); ok {
+			switch ip, _ := netip.AddrFromSlice(a.IP); {
+			case a.LinkIndex != i.Index:
+			case ip.Unmap().Is4():
 				i.addrs = append(i.addrs, ip.Unmap())
+			case ip.IsGlobalUnicast() && !i.Addr6.IsValid():
+				i.Addr6 = ip
 			}
 		}
 		if len(i.addrs) > 0 {

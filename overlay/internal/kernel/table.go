@@ -1,14 +1,18 @@
 //go:build linux
 
-// Package kernel keeps the routes, neighbors and forwarding entries of a backend in the kernel.
+// Package kernel keeps the device, routes, neighbors and forwarding entries of a backend in the kernel.
 package kernel
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -33,6 +37,8 @@ type Route struct {
 
 // Entries are what a backend needs in the kernel.
 type Entries struct {
+	// Subnets belong to this host. The device gets the first address of each.
+	Subnets []netip.Prefix
 	// Routes are keyed by their destination.
 	Routes map[netip.Prefix]Route
 	// Neighbors are the hardware addresses of IP addresses on the device.
@@ -41,149 +47,270 @@ type Entries struct {
 	Forwards map[MAC]netip.Addr
 }
 
-// Table makes the kernel match Entries. It is owned by one goroutine.
-type Table struct {
-	// Network contains the destinations of all routes of the table. Other tables can have
-	// routes to other networks.
-	Network netip.Prefix
-	// Device is the index of the interface with the neighbors and forwards; 0 if there are none.
-	Device int
-
-	actual Entries // in the kernel, as far as the table knows
+// Device describes the device of a backend.
+type Device struct {
+	MTU int
+	// Matches reports whether an existing device has the right kind and settings. Such a device
+	// stays, so that traffic continues during a restart.
+	Matches func(netlink.Link) bool
+	Create  func() error
 }
 
-// Read reads the entries from the kernel again.
-func (t *Table) Read() error {
-	t.actual = Entries{Routes: map[netip.Prefix]Route{}, Neighbors: map[netip.Addr]MAC{}, Forwards: map[MAC]netip.Addr{}}
-	routes, err := netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Protocol: Protocol}, netlink.RT_FILTER_PROTOCOL)
+// Table makes the kernel match Entries. Prepare reads the actual entries, and Apply writes the
+// differences. It is owned by one goroutine.
+type Table struct {
+	// Name is the name of the device, or empty if the backend has none. It is immutable.
+	Name string
+	// Link is the device as Prepare has found it.
+	Link netlink.LinkAttrs
+
+	networks []netip.Prefix // contain all routes and addresses of this table
+	lock     net.Listener   // held while this table owns the device; nil before Prepare
+	watcher  *Watcher
+	index    atomic.Uint32 // Link.Index, for the goroutine of watcher
+
+	// The entries in the kernel, as of the last Prepare and Apply.
+	addrs  map[netip.Prefix]bool
+	actual Entries
+}
+
+// NewTable returns a Table for the routes into the given networks. It does not change the host.
+func NewTable(networks []netip.Prefix, device string) *Table {
+	return &Table{Name: device, networks: networks, watcher: NewWatcher()}
+}
+
+// lockPrefix begins the names of the abstract sockets that serve as locks. Such a name is unique in
+// the network namespace, and the kernel frees it when the process ends.
+const lockPrefix = "@strake-overlay/"
+
+// Prepare creates or repairs the device, and reads the entries from the kernel.
+func (t *Table) Prepare(d Device) (err error) {
+	if t.lock == nil {
+		owned := t.Name
+		if owned == "" {
+			owned = t.networks[0].String()
+		}
+		if t.lock, err = net.Listen("unix", lockPrefix+owned); err != nil {
+			return fmt.Errorf("another network uses %s: each needs its own addresses, and its own VNI or port", owned)
+		}
+		const groups = unix.RTMGRP_LINK | unix.RTMGRP_NEIGH |
+			unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_IFADDR | unix.RTMGRP_IPV6_ROUTE
+		if err := t.watcher.Subscribe(unix.NETLINK_ROUTE, groups, t.isRelevant); err != nil {
+			return err
+		}
+	}
+	if t.Name != "" {
+		if err := t.prepareDevice(d); err != nil {
+			return fmt.Errorf("device %s: %w", t.Name, err)
+		}
+	}
+	return t.read()
+}
+
+// isRelevant reports whether a message of the kernel can mean that the entries need a repair.
+func (t *Table) isRelevant(kind uint16, data []byte) bool {
+	switch kind {
+	case unix.RTM_NEWNEIGH:
+		return false
+	case unix.RTM_DELNEIGH:
+		return binary.NativeEndian.Uint32(data[4:]) == t.index.Load() // ndm_ifindex
+	case unix.RTM_NEWROUTE:
+		return data[5] != Protocol // rtm_protocol
+	}
+	return true
+}
+
+func (t *Table) prepareDevice(d Device) error {
+	link, err := netlink.LinkByName(t.Name)
+	_, create := errors.AsType[netlink.LinkNotFoundError](err)
+	if err == nil && !d.Matches(link) {
+		if err := netlink.LinkDel(link); err != nil {
+			return err
+		}
+		create = true
+	}
+	if create {
+		if err := d.Create(); err != nil {
+			return err
+		}
+		// Without this, the host could get an IPv6 route from containers.
+		_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+t.Name+"/accept_ra", []byte("0"), 0o644) // fails without IPv6
+		link, err = netlink.LinkByName(t.Name)
+	}
 	if err != nil {
-		return fmt.Errorf("list routes: %w", err)
+		return err
+	}
+	t.Link = *link.Attrs()
+	t.index.Store(uint32(t.Link.Index))
+	if t.Link.MTU != d.MTU {
+		if err := netlink.LinkSetMTU(link, d.MTU); err != nil {
+			return fmt.Errorf("set MTU %d: %w", d.MTU, err)
+		}
+		t.Link.MTU = d.MTU
+	}
+	if t.Link.Flags&net.FlagUp == 0 {
+		return netlink.LinkSetUp(link)
+	}
+	return nil
+}
+
+func (t *Table) read() error {
+	t.addrs = map[netip.Prefix]bool{}
+	t.actual = Entries{Routes: map[netip.Prefix]Route{}, Neighbors: map[netip.Addr]MAC{}, Forwards: map[MAC]netip.Addr{}}
+	routes, err := listRoutes()
+	if err != nil {
+		return err
 	}
 	for _, r := range routes {
-		if dst := prefixOf(r.Dst); dst.IsValid() && t.Network.Overlaps(dst) {
-			t.actual.Routes[dst] = Route{Link: r.LinkIndex, Gateway: addrOf(r.Gw), OnLink: r.Flags&int(netlink.FLAG_ONLINK) != 0}
+		// The routes of flannel 0.11 have the protocol "boot".
+		own := r.Protocol == Protocol || r.Protocol == unix.RTPROT_BOOT && r.LinkIndex == t.Link.Index
+		if dst := prefixOf(r.Dst); own && r.Type == unix.RTN_UNICAST && t.contains(dst) {
+			t.actual.Routes[dst] = Route{Link: r.LinkIndex, Gateway: addrOf(r.Gw), OnLink: r.Flags&unix.RTNH_F_ONLINK != 0}
 		}
 	}
-	if t.Device == 0 {
+	if t.Name == "" {
 		return nil
 	}
-	neighbors, err := netlink.NeighList(t.Device, netlink.FAMILY_V4)
+	addrs, err := Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(t.device(), netlink.FAMILY_ALL) })
 	if err != nil {
-		return fmt.Errorf("list neighbors: %w", err)
+		return fmt.Errorf("list addresses: %w", err)
 	}
-	for _, n := range neighbors {
-		if n.State&netlink.NUD_PERMANENT != 0 && len(n.HardwareAddr) == 6 {
-			t.actual.Neighbors[addrOf(n.IP)] = MAC(n.HardwareAddr)
+	for _, a := range addrs {
+		if p := prefixOf(a.IPNet); t.contains(p) {
+			t.addrs[p] = true
 		}
 	}
-	forwards, err := netlink.NeighList(t.Device, unix.AF_BRIDGE)
-	if err != nil {
-		return fmt.Errorf("list forwarding entries: %w", err)
-	}
-	for _, f := range forwards {
-		if len(f.HardwareAddr) == 6 && f.IP != nil {
-			t.actual.Forwards[MAC(f.HardwareAddr)] = addrOf(f.IP)
+	for _, family := range []int{unix.AF_UNSPEC, unix.AF_BRIDGE} {
+		neighbors, err := Dump(func() ([]netlink.Neigh, error) { return netlink.NeighList(t.Link.Index, family) })
+		if err != nil {
+			return fmt.Errorf("list neighbors: %w", err)
+		}
+		for _, n := range neighbors {
+			switch {
+			case n.State&netlink.NUD_PERMANENT == 0 || len(n.HardwareAddr) != 6 || n.IP == nil:
+			case family == unix.AF_BRIDGE:
+				t.actual.Forwards[MAC(n.HardwareAddr)] = addrOf(n.IP)
+			default:
+				t.actual.Neighbors[addrOf(n.IP)] = MAC(n.HardwareAddr)
+			}
 		}
 	}
 	return nil
 }
 
-// Apply makes the kernel match want. It knows the entries of the last Read and Apply, so it writes
-// only the differences. If it fails for one entry, it continues with the others, and the next
-// Apply tries the entry again.
+func (t *Table) device() netlink.Link { return &netlink.Device{LinkAttrs: t.Link} }
+
+func (t *Table) contains(p netip.Prefix) bool {
+	return slices.ContainsFunc(t.networks, func(n netip.Prefix) bool { return n.Contains(p.Addr()) })
+}
+
+// Apply makes the kernel match want. If it fails for one entry, it continues with the others, and the
+// next Apply tries the entry again.
 func (t *Table) Apply(want Entries) error {
-	// Routes come last and leave first, so that no packet finds a route without its neighbor.
-	errs := []error{
-		remove(t.actual.Routes, want.Routes, t.removeRoute),
-		remove(t.actual.Neighbors, want.Neighbors, t.removeNeighbor),
-		remove(t.actual.Forwards, want.Forwards, t.removeForward),
-		set(t.actual.Neighbors, want.Neighbors, t.setNeighbor),
-		set(t.actual.Forwards, want.Forwards, t.setForward),
-		set(t.actual.Routes, want.Routes, t.setRoute),
+	addrs := map[netip.Prefix]bool{}
+	for _, s := range want.Subnets {
+		addrs[netip.PrefixFrom(s.Addr(), s.Addr().BitLen())] = true
 	}
-	return errors.Join(errs...)
+	link := linkIndex(t.Link.Index)
+	// Routes come last and leave first, so that no packet finds a route without its neighbor. A device
+	// loses its routes with its last address, so the new address comes before the old one leaves.
+	return send(slices.Concat(
+		additions(t.addrs, addrs, unix.RTM_NEWADDR, link.encodeAddr),
+		removals(t.addrs, addrs, unix.RTM_DELADDR, link.encodeAddr),
+		removals(t.actual.Routes, want.Routes, unix.RTM_DELROUTE, encodeOldRoute),
+		removals(t.actual.Neighbors, want.Neighbors, unix.RTM_DELNEIGH, link.encodeNeighbor),
+		removals(t.actual.Forwards, want.Forwards, unix.RTM_DELNEIGH, link.encodeForward),
+		additions(t.actual.Neighbors, want.Neighbors, unix.RTM_NEWNEIGH, link.encodeNeighbor),
+		additions(t.actual.Forwards, want.Forwards, unix.RTM_NEWNEIGH, link.encodeForward),
+		additions(t.actual.Routes, want.Routes, unix.RTM_NEWROUTE, encodeRoute),
+	))
 }
 
-// remove removes the entries of actual whose key is not in want.
-func remove[K, V comparable](actual, want map[K]V, do func(K, V) error) error {
-	var errs []error
-	for key, value := range maps.Clone(actual) {
-		if _, ok := want[key]; ok {
-			continue
+// ApplyTunnel gives the device its addresses, and routes the whole networks into it.
+func (t *Table) ApplyTunnel(subnets []netip.Prefix) error {
+	routes := map[netip.Prefix]Route{}
+	for _, n := range t.networks {
+		routes[n] = Route{Link: t.Link.Index}
+	}
+	return t.Apply(Entries{Subnets: subnets, Routes: routes})
+}
+
+// Changed returns a channel that receives a value after changes of the host's network.
+func (t *Table) Changed() <-chan struct{} { return t.watcher.Changed() }
+
+// Remove removes the entries and the device.
+func (t *Table) Remove() error {
+	err := t.Apply(Entries{})
+	if t.Name != "" {
+		err = errors.Join(err, netlink.LinkDel(t.device()))
+	}
+	return err
+}
+
+// Close releases the device. The device and the entries stay.
+func (t *Table) Close() error {
+	t.watcher.Close()
+	if t.lock == nil {
+		return nil
+	}
+	return t.lock.Close()
+}
+
+// RemoveAll removes the devices and routes of all tables. It fails if a table is open.
+func RemoveAll() error {
+	sockets, err := os.ReadFile("/proc/net/unix")
+	if err != nil {
+		return err
+	}
+	if strings.Contains(string(sockets), lockPrefix) {
+		return errors.New("a network is still running on this host: stop it first")
+	}
+	links, err := Dump(netlink.LinkList)
+	errs := []error{err}
+	for _, l := range links {
+		if strings.HasPrefix(l.Attrs().Name, "flannel") && slices.Contains([]string{"vxlan", "tuntap", "wireguard"}, l.Type()) {
+			errs = append(errs, netlink.LinkDel(l))
 		}
-		if err := do(key, value); err != nil && !isGone(err) {
-			errs = append(errs, fmt.Errorf("remove %v: %w", key, err))
-			continue
+	}
+	routes, err := listRoutes()
+	for _, r := range routes {
+		if r.Protocol == Protocol {
+			errs = append(errs, netlink.RouteDel(&r))
 		}
-		delete(actual, key)
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, err)...)
 }
 
-// set adds and replaces entries of want that differ from actual.
-func set[K, V comparable](actual, want map[K]V, do func(K, V) error) error {
-	var errs []error
-	for key, value := range want {
-		if old, ok := actual[key]; ok && old == value {
-			continue
+// SetBlackhole adds or removes a route that drops packets to a network. All other routes have
+// precedence, except those to larger networks, such as the default route.
+func SetBlackhole(network netip.Prefix, exists bool) error {
+	route := &netlink.Route{Dst: IPNet(network), Type: unix.RTN_BLACKHOLE, Protocol: Protocol, Priority: 65535}
+	if exists {
+		return netlink.RouteReplace(route)
+	}
+	if err := netlink.RouteDel(route); !isGone(err) {
+		return err
+	}
+	return nil
+}
+
+// Dump calls a function of package netlink that returns a list. It retries if the list has changed
+// meanwhile.
+func Dump[T any](list func() ([]T, error)) (all []T, err error) {
+	for range 10 {
+		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+			break
 		}
-		if err := do(key, value); err != nil {
-			errs = append(errs, fmt.Errorf("set %v: %w", key, err))
-			continue
-		}
-		actual[key] = value
 	}
-	return errors.Join(errs...)
+	return all, err
 }
 
-// isGone reports whether a removal failed because the entry or its interface does not exist.
-func isGone(err error) bool {
-	return errors.Is(err, unix.ESRCH) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENODEV)
-}
-
-func routeOf(dst netip.Prefix, r Route) *netlink.Route {
-	route := &netlink.Route{Dst: ipNetOf(dst), LinkIndex: r.Link, Protocol: Protocol}
-	if r.Gateway.IsValid() {
-		route.Gw = r.Gateway.AsSlice()
-	} else {
-		route.Scope = netlink.SCOPE_LINK
+func listRoutes() ([]netlink.Route, error) {
+	routes, err := Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, fmt.Errorf("list routes: %w", err)
 	}
-	if r.OnLink {
-		route.Flags = int(netlink.FLAG_ONLINK)
-	}
-	return route
-}
-
-func (t *Table) setRoute(dst netip.Prefix, r Route) error {
-	return netlink.RouteReplace(routeOf(dst, r))
-}
-
-func (t *Table) removeRoute(dst netip.Prefix, r Route) error {
-	return netlink.RouteDel(routeOf(dst, r))
-}
-
-func (t *Table) neighborOf(ip netip.Addr, mac MAC) *netlink.Neigh {
-	return &netlink.Neigh{LinkIndex: t.Device, State: netlink.NUD_PERMANENT, Type: unix.RTN_UNICAST, IP: ip.AsSlice(), HardwareAddr: mac[:]}
-}
-
-func (t *Table) setNeighbor(ip netip.Addr, mac MAC) error {
-	return netlink.NeighSet(t.neighborOf(ip, mac))
-}
-
-func (t *Table) removeNeighbor(ip netip.Addr, mac MAC) error {
-	return netlink.NeighDel(t.neighborOf(ip, mac))
-}
-
-func (t *Table) forwardOf(mac MAC, host netip.Addr) *netlink.Neigh {
-	return &netlink.Neigh{LinkIndex: t.Device, Family: unix.AF_BRIDGE, State: netlink.NUD_PERMANENT, Flags: netlink.NTF_SELF, IP: host.AsSlice(), HardwareAddr: mac[:]}
-}
-
-func (t *Table) setForward(mac MAC, host netip.Addr) error {
-	return netlink.NeighSet(t.forwardOf(mac, host))
-}
-
-func (t *Table) removeForward(mac MAC, host netip.Addr) error {
-	return netlink.NeighDel(t.forwardOf(mac, host))
+	return routes, nil
 }
 
 func addrOf(ip net.IP) netip.Addr {
@@ -199,6 +326,7 @@ func prefixOf(n *net.IPNet) netip.Prefix {
 	return netip.PrefixFrom(addrOf(n.IP), bits)
 }
 
-func ipNetOf(p netip.Prefix) *net.IPNet {
+// IPNet converts a prefix for libraries that use package net.
+func IPNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }

@@ -3,67 +3,79 @@
 package kernel
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
 
-// Watcher reports changes of interfaces, addresses, routes and neighbors by other programs.
+// Watcher joins notifications about changes into one channel. It has a goroutine for each source.
 type Watcher struct {
-	conn    *netlink.Conn
-	changed chan struct{} // capacity 1
-	done    chan struct{} // closed when run has returned
+	changed chan struct{}   // capacity 1
+	open    context.Context // ends with Close
+	cancel  context.CancelFunc
+	sources sync.WaitGroup
 }
 
-// Watch starts a Watcher.
-func Watch() (*Watcher, error) {
-	conn, err := netlink.Dial(unix.NETLINK_ROUTE, &netlink.Config{
-		Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_NEIGH,
-	})
+// NewWatcher returns a Watcher without sources.
+func NewWatcher() *Watcher {
+	w := &Watcher{changed: make(chan struct{}, 1)}
+	w.open, w.cancel = context.WithCancel(context.Background())
+	return w
+}
+
+// Subscribe adds the relevant messages of netlink groups as a source.
+func (w *Watcher) Subscribe(family int, groups uint32, relevant func(kind uint16, data []byte) bool) error {
+	conn, err := netlink.Dial(family, &netlink.Config{Groups: groups})
 	if err != nil {
-		return nil, fmt.Errorf("watch the network of the host: %w", err)
+		return fmt.Errorf("watch the network of the host: %w", err)
 	}
-	w := &Watcher{conn: conn, changed: make(chan struct{}, 1), done: make(chan struct{})}
-	go w.run()
-	return w, nil
+	context.AfterFunc(w.open, func() { conn.Close() })
+	w.sources.Go(func() {
+		for {
+			messages, err := conn.Receive()
+			lost := errors.Is(err, unix.ENOBUFS)
+			if err != nil && !lost {
+				return
+			}
+			if lost || slices.ContainsFunc(messages, func(m netlink.Message) bool { return relevant(uint16(m.Header.Type), m.Data) }) {
+				w.notify()
+			}
+		}
+	})
+	return nil
+}
+
+// Include adds a channel as a source.
+func (w *Watcher) Include(changed <-chan struct{}) {
+	w.sources.Go(func() {
+		for {
+			select {
+			case <-changed:
+				w.notify()
+			case <-w.open.Done():
+				return
+			}
+		}
+	})
+}
+
+func (w *Watcher) notify() {
+	select {
+	case w.changed <- struct{}{}:
+	default:
+	}
 }
 
 // Changed returns a channel that receives a value after changes.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
-// Close ends the Watcher.
-func (w *Watcher) Close() error {
-	err := w.conn.Close()
-	<-w.done
-	return err
+// Close ends all goroutines.
+func (w *Watcher) Close() {
+	w.cancel()
+	w.sources.Wait()
 }
-
-// run reads messages until the connection is closed.
-func (w *Watcher) run() {
-	defer close(w.done)
-	for {
-		messages, err := w.conn.Receive()
-		if err != nil && !isOverflow(err) {
-			return
-		}
-		relevant := err != nil // after an overflow the lost messages are unknown
-		for _, m := range messages {
-			switch m.Header.Type {
-			// New routes and neighbors are mostly the own ones.
-			case unix.RTM_NEWLINK, unix.RTM_DELLINK, unix.RTM_NEWADDR, unix.RTM_DELADDR, unix.RTM_DELROUTE, unix.RTM_DELNEIGH:
-				relevant = true
-			}
-		}
-		if relevant {
-			select {
-			case w.changed <- struct{}{}:
-			default:
-			}
-		}
-	}
-}
-
-// isOverflow reports whether the kernel has dropped messages because run was too slow.
-func isOverflow(err error) bool { return errors.Is(err, unix.ENOBUFS) }

@@ -1,0 +1,210 @@
+//go:build linux
+
+// Package nat writes the firewall rules of an overlay network with nftables:
+//
+//	cfg := nat.Config{Masquerade: true, Forward: true}
+//	err := nat.Apply(cfg, netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("10.1.5.0/24"))
+//
+// The masquerade rules have a table of their own: "nft list table ip flannel" shows them, each with
+// its purpose. They run just before the rules of Docker and Podman. So packets between containers
+// keep their source address, even if the container runtime masquerades its bridge.
+//
+// In nftables, a table cannot accept a packet that another table drops. So the forward rules are at
+// the end of iptables' chain FORWARD, if this chain exists. Docker sets its policy to DROP. With
+// iptables-legacy you have to add these two rules yourself.
+package nat
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+)
+
+// Config selects the rules. The zero Config selects none.
+type Config struct {
+	// Name distinguishes several networks of one host: "blue" has the table flannel-blue.
+	Name string
+	// Masquerade gives packets that leave or enter the network an address of this host.
+	Masquerade bool
+	// Except are destinations outside the network that see the addresses of containers.
+	Except []netip.Prefix
+	// KeepPorts keeps source ports where possible. Default: random ports, because the kernel drops
+	// a packet if two new connections choose the same port.
+	KeepPorts bool
+	// Forward accepts all forwarded packets from and to the network.
+	Forward bool
+}
+
+// owner begins the names of all tables and the comments of all rules of this package.
+const owner = "flannel"
+
+func (c Config) table() string { return strings.TrimSuffix(owner+"-"+c.Name, "-") }
+
+// family has the differences between IPv4 and IPv6.
+type family struct {
+	id                  nftables.TableFamily
+	source, destination uint32 // offsets in the header
+	multicast           netip.Prefix
+}
+
+func familyOf(p netip.Prefix) family {
+	if p.Addr().Is4() {
+		return family{nftables.TableFamilyIPv4, 12, 16, netip.MustParsePrefix("224.0.0.0/4")}
+	}
+	return family{nftables.TableFamilyIPv6, 8, 24, netip.MustParsePrefix("ff00::/8")}
+}
+
+// Apply makes the rules of a network match cfg, in one transaction. It writes nothing if they already
+// match. subnet is the part of the network that this host has. Call Apply once for IPv4 and once for
+// IPv6. To remove the rules, call it with a Config that has only the Name.
+func Apply(cfg Config, network, subnet netip.Prefix) error {
+	f, conn := familyOf(network), &nftables.Conn{}
+	chains, err := conn.ListChainsOfTableFamily(f.id)
+	if err != nil {
+		return fmt.Errorf("list nftables chains: %w", err)
+	}
+	postrouting := &nftables.Chain{
+		Table: &nftables.Table{Name: cfg.table(), Family: f.id}, Name: "postrouting", Type: nftables.ChainTypeNAT,
+		Hooknum: nftables.ChainHookPostrouting, Priority: new(*nftables.ChainPriorityNATSource - 1),
+	}
+	exists := false
+	for _, chain := range chains {
+		switch {
+		case isForward(chain):
+			err = errors.Join(err, replaceRules(conn, chain, cfg.table()+": ", cfg.forwardRules(network)))
+		case chain.Table.Name == cfg.table() && chain.Name == postrouting.Name:
+			exists = true
+		}
+	}
+	switch {
+	case cfg.Masquerade && exists:
+		err = errors.Join(err, replaceRules(conn, postrouting, "", cfg.masqueradeRules(network, subnet)))
+	case cfg.Masquerade:
+		conn.AddTable(postrouting.Table)
+		addRules(conn, conn.AddChain(postrouting), cfg.masqueradeRules(network, subnet))
+	case exists:
+		conn.DelTable(postrouting.Table)
+	}
+	if err = errors.Join(err, conn.Flush()); err != nil {
+		return fmt.Errorf("nftables rules of %s: %w", network, err)
+	}
+	return nil
+}
+
+// RemoveAll removes the rules of all networks.
+func RemoveAll() error {
+	conn := &nftables.Conn{}
+	chains, err := conn.ListChains()
+	for _, chain := range chains {
+		if isForward(chain) {
+			err = errors.Join(err, replaceRules(conn, chain, owner, nil))
+		} else if strings.HasPrefix(chain.Table.Name, owner) && chain.Name == "postrouting" {
+			conn.DelTable(chain.Table)
+		}
+	}
+	if err = errors.Join(err, conn.Flush()); err != nil {
+		return fmt.Errorf("remove nftables rules: %w", err)
+	}
+	return nil
+}
+
+func isForward(c *nftables.Chain) bool { return c.Table.Name == "filter" && c.Name == "FORWARD" }
+
+func (c Config) masqueradeRules(network, subnet netip.Prefix) []*nftables.Rule {
+	f := familyOf(network)
+	from := func(p netip.Prefix) []expr.Any { return match(f.source, expr.CmpOpEq, p) }
+	to := func(p netip.Prefix) []expr.Any { return match(f.destination, expr.CmpOpEq, p) }
+	notTo := func(p netip.Prefix) []expr.Any { return match(f.destination, expr.CmpOpNeq, p) }
+	mark := binaryutil.NativeEndian.PutUint32(0x4000)
+	marked := []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: mark, Xor: make([]byte, 4)},
+		&expr.Cmp{Register: 1, Data: mark},
+	}
+	ignore := []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}
+	masquerade := []expr.Any{&expr.Masq{FullyRandom: !c.KeepPorts}}
+	// keep translates the source to itself. The kernel then skips the NAT rules of other tables.
+	keep := []expr.Any{load(f.source, network), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.id), RegAddrMin: 1}}
+
+	rules := []*nftables.Rule{
+		c.rule("kube-proxy masquerades these", marked, ignore),
+		c.rule(fmt.Sprint("to this host's ", subnet), to(subnet), ignore),
+	}
+	for _, p := range append([]netip.Prefix{network}, c.Except...) {
+		if familyOf(p) == f {
+			rules = append(rules, c.rule(fmt.Sprint("keep the source towards ", p), from(network), to(p), keep))
+		}
+	}
+	return append(rules,
+		c.rule(fmt.Sprint("out of the network, random ports ", !c.KeepPorts), from(network), notTo(f.multicast), masquerade),
+		c.rule("from outside to another host, so that replies return here", to(network), masquerade),
+	)
+}
+
+func (c Config) forwardRules(network netip.Prefix) []*nftables.Rule {
+	if !c.Forward {
+		return nil
+	}
+	f, accept := familyOf(network), []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept}}
+	return []*nftables.Rule{
+		c.rule(fmt.Sprint("from ", network), match(f.source, expr.CmpOpEq, network), accept),
+		c.rule(fmt.Sprint("to ", network), match(f.destination, expr.CmpOpEq, network), accept),
+	}
+}
+
+// rule returns a rule with a comment. replaceRules compares only comments, so the comments of a chain
+// must contain all its parameters.
+func (c Config) rule(comment string, parts ...[]expr.Any) *nftables.Rule {
+	return &nftables.Rule{Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, c.table()+": "+comment)}
+}
+
+// load reads an address of the same family as p from the IP header.
+func load(offset uint32, p netip.Prefix) *expr.Payload {
+	return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(p.Addr().BitLen() / 8)}
+}
+
+// match compares an address in the IP header with a prefix.
+func match(offset uint32, op expr.CmpOp, p netip.Prefix) []expr.Any {
+	addr := load(offset, p)
+	return []expr.Any{
+		addr,
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: addr.Len, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, addr.Len)},
+		&expr.Cmp{Op: op, Register: 1, Data: p.Masked().Addr().AsSlice()},
+	}
+}
+
+// replaceRules replaces the rules of a chain whose comments begin with prefix, unless they equal want.
+func replaceRules(conn *nftables.Conn, chain *nftables.Chain, prefix string, want []*nftables.Rule) error {
+	actual, err := conn.GetRules(chain.Table, chain)
+	if err != nil {
+		return err
+	}
+	actual = slices.DeleteFunc(actual, func(r *nftables.Rule) bool {
+		comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
+		return !strings.HasPrefix(comment, prefix)
+	})
+	if slices.EqualFunc(actual, want, func(a, b *nftables.Rule) bool { return bytes.Equal(a.UserData, b.UserData) }) {
+		return nil
+	}
+	for _, r := range actual {
+		err = errors.Join(err, conn.DelRule(r))
+	}
+	addRules(conn, chain, want)
+	return err
+}
+
+func addRules(conn *nftables.Conn, chain *nftables.Chain, rules []*nftables.Rule) {
+	for _, r := range rules {
+		r.Table, r.Chain = chain.Table, chain
+		conn.AddRule(r)
+	}
+}
