@@ -5,7 +5,8 @@
 //	flanneld --ip-masq
 //
 // It writes the subnet to /run/flannel/subnet.env for the container runtime. Flags, variables
-// and keys are those of flannel 0.11. When flanneld stops, containers stay connected.
+// and keys are those of flannel 0.11. When flanneld stops, containers stay connected, except with
+// the backend udp.
 package main
 
 import (
@@ -15,6 +16,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 
 	"github.com/alecthomas/kong"
@@ -29,10 +31,16 @@ const version = "0.11.0"
 
 // cli has the flags and commands of flanneld.
 type cli struct {
-	storeFlags
+	globals
 	Version bool `help:"Print the version."`
 
-	Run runCmd `cmd:"" default:"withargs" help:"Join the network. This is the default command."`
+	Run           runCmd           `cmd:"" default:"withargs" help:"Join the network. This is the default command."`
+	Status        statusCmd        `cmd:"" help:"Show the state of the daemon on this host."`
+	Leases        leasesCmd        `cmd:"" help:"List the subnets of all hosts."`
+	Reserve       reserveCmd       `cmd:"" help:"Give a subnet to a host for ever."`
+	Cleanup       cleanupCmd       `cmd:"" help:"Remove all devices, routes, rules and subnet files from this host."`
+	DockerOpts    dockerOptsCmd    `cmd:"" help:"Write the options for dockerd, as mk-docker-opts.sh does."`
+	PodmanNetwork podmanNetworkCmd `cmd:"" help:"Create a Podman network with the subnet of this host."`
 }
 
 func main() {
@@ -53,9 +61,12 @@ func run(args []string, stdout, stderr io.Writer) int {
 	if completion.Print(stdout, parser.Model, os.Getenv) {
 		return 0
 	}
-	command, err := parser.Parse(normalize(parser.Model.Node, args))
+	command, err := parser.Parse(goflags.NormalizeCommands(parser.Model.Node, args))
 	if err != nil {
 		fmt.Fprintf(stderr, "flanneld: %v, see flanneld --help\n", err)
+		if strings.Contains(err.Error(), "envar FLANNELD_") {
+			return 1
+		}
 		return 2
 	}
 	if c.Version {
@@ -64,20 +75,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 	}
 	command.BindTo(ctx, (*context.Context)(nil))
 	command.BindTo(stdout, (*io.Writer)(nil))
-	if err := command.Run(&c.storeFlags); err != nil && !errors.Is(err, context.Canceled) {
+	if err := command.Run(&c.globals); err != nil && !errors.Is(err, context.Canceled) {
 		fmt.Fprintf(stderr, "flanneld: %v\n", err)
 		return 1
 	}
 	return 0
-}
-
-// normalize accepts flags in the style of flannel 0.11, such as -ip-masq.
-func normalize(root *kong.Node, args []string) []string {
-	node := root
-	for _, command := range root.Children {
-		if command.Name == "run" || len(args) > 0 && command.Name == args[0] {
-			node = command
-		}
-	}
-	return goflags.Normalize(node, args)
 }

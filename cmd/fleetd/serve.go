@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -21,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/api"
@@ -149,7 +149,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
-	tasks := []func(context.Context) error{a.Run, func(ctx context.Context) error { return watchdog(ctx, log) }}
+	tasks := []func(context.Context) error{a.Run, func(ctx context.Context) error { return service.Watchdog(ctx, log) }}
 	if !s.DisableEngine {
 		tasks = append(tasks, e.Run)
 	}
@@ -161,13 +161,13 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		go func() { ended <- task(running) }()
 	}
 	log.Info("fleetd started", "version", build.Version(), "machine", m.ID, "ip", m.PublicIP)
-	notify(log, daemon.SdNotifyReady)
+	service.Notify(log, daemon.SdNotifyReady)
 
 	left := len(tasks)
 	for waiting := true; waiting; {
 		select {
 		case <-ctx.Done():
-			notify(log, daemon.SdNotifyStopping)
+			service.Notify(log, daemon.SdNotifyStopping)
 			waiting = false
 		case received := <-p.signals:
 			if received == syscall.SIGUSR1 {
@@ -227,30 +227,4 @@ func dump(ctx context.Context, out io.Writer, machine string, runner unit.Runner
 		server.UnitStateGenerator.Subscribed = append(server.UnitStateGenerator.Subscribed, s.Name)
 	}
 	return json.NewEncoder(out).Encode(server)
-}
-
-// notify tells systemd about the state of the program.
-func notify(log *slog.Logger, state string) {
-	if _, err := daemon.SdNotify(false, state); err != nil {
-		log.Warn("failed to notify systemd", "err", err)
-	}
-}
-
-// watchdog sends a message to systemd twice per WatchdogSec= until ctx ends.
-func watchdog(ctx context.Context, log *slog.Logger) error {
-	interval, err := daemon.SdWatchdogEnabled(false)
-	if err != nil || interval == 0 {
-		<-ctx.Done()
-		return nil
-	}
-	tick := time.NewTicker(interval / 2)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			notify(log, daemon.SdNotifyWatchdog)
-		}
-	}
 }

@@ -9,6 +9,7 @@
 package goflags
 
 import (
+	"cmp"
 	"os"
 	"strings"
 
@@ -35,6 +36,23 @@ func Normalize(root *kong.Node, args []string) []string {
 		out = append(out, flag)
 	}
 	return append(out, args...)
+}
+
+// NormalizeCommands is Normalize for a program with one level of commands.
+func NormalizeCommands(root *kong.Node, args []string) []string {
+	node := cmp.Or(root.DefaultCmd, root)
+	var out []string
+	for len(args) > 0 && args[0] != "--" && IsFlag(args[0]) {
+		var flag string
+		flag, args = Take(node, args)
+		out = append(out, flag)
+	}
+	for _, command := range root.Children {
+		if len(args) > 0 && command.Name == args[0] {
+			node = command
+		}
+	}
+	return append(out, Normalize(node, args)...)
 }
 
 // Take removes the flag at the front of args, together with its value. It returns the flag as

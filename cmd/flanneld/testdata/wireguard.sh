@@ -1,0 +1,28 @@
+hosts 1 2
+backend '"Type": "wireguard", "PSK": "c3RyYWtlIHRlc3Qga2V5IG9mIDMyIGJ5dGVzIC4uLi4="'
+
+if ! ip link add probe type wireguard 2>/dev/null; then
+	prints 'this kernel has no WireGuard.*exit status 1' on h1 flanneld
+	# wireguard-go provides the devices. Each host needs its own /run for the control socket.
+	for n in 1 2; do
+		nsenter --net=/run/netns/h$n unshare --mount sh -c 'mount -t tmpfs tmpfs /run && exec wireguard-go -f flannel-wg' &>/dev/null &
+		mounts[n]=--mount=/proc/$!/ns/mnt
+		await test -e /proc/$!/root/run/wireguard/flannel-wg.sock
+	done
+fi
+start 1; start 2
+patience=30 await connected # a lost handshake is repeated after 5 seconds
+stream 10.1.2.2 -n 5M
+grep -q MTU=1420 h1/subnet.env
+prints '^600$' stat -c %a h1/state/wgkey
+restarts_without_loss
+heals 'ip route del 10.1.0.0/16'
+
+# A host with a new key replaces its old one.
+stop 2; rm h2/state/wgkey; start 2
+patience=30 await connected
+
+# A host without a lease is locked out.
+stop 2
+etcdctl rm $keys/subnets/10.1.2.0-24 >/dev/null
+await not connected

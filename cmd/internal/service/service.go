@@ -1,0 +1,43 @@
+// Package service has what the daemons share: messages to systemd, and an HTTP server.
+package service
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
+)
+
+// Notify sends a state such as "READY=1" to systemd, see sd_notify(3).
+func Notify(log *slog.Logger, state string) {
+	if _, err := daemon.SdNotify(false, state); err != nil {
+		log.Warn("failed to notify systemd", "err", err)
+	}
+}
+
+// Watchdog sends a message to systemd twice per WatchdogSec=. It returns nil when ctx ends.
+func Watchdog(ctx context.Context, log *slog.Logger) error {
+	interval, _ := daemon.SdWatchdogEnabled(false) // 0 after an error, and then Tick returns nil
+	for tick := time.Tick(interval / 2); ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick:
+			Notify(log, daemon.SdNotifyWatchdog)
+		}
+	}
+}
+
+// Serve serves HTTP. It returns nil when ctx ends.
+func Serve(ctx context.Context, l net.Listener, handler http.Handler) error {
+	server := &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
+	defer context.AfterFunc(ctx, func() { server.Close() })()
+	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
