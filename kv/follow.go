@@ -23,7 +23,7 @@ const retryInterval = time.Second
 //	}
 //
 // After an error Follow waits a second and reads the key again. If it has missed changes
-// because the history was cleared, it yields no error and reads the key again at once.
+// because the history was cleared, it yields no error and reads the key again immediately.
 //
 // Follow never yields an older state after a newer one. If the key changes several times
 // in quick succession, Follow may skip the states in between, but it always yields the
@@ -49,12 +49,11 @@ func Follow(ctx context.Context, store Store, key string) iter.Seq2[Node, error]
 	}
 }
 
-// readState reads a key, which need not exist. The result is at least as new as index.
+// readState reads a key as of the given store index or later. A missing key gives an empty node.
 func readState(ctx context.Context, store Store, key string, index uint64) (Event, error) {
 	var ev Event
 	var err error
-	// A lagging member may answer the first read with an older state. The second
-	// read is linearizable.
+	// Try a cheap local read first. If the member lags behind index, repeat it as a quorum read.
 	for _, quorum := range []bool{false, true} {
 		ev, err = store.Get(ctx, key, GetOptions{Recursive: true, Sorted: true, Quorum: quorum})
 		if missing, ok := errors.AsType[*Error](err); ok && missing.Code == CodeKeyNotFound {

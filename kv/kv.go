@@ -93,12 +93,12 @@ type Event struct {
 	// PrevNode is the node before the change. It is nil if the node did not exist, and
 	// in the result of a Get.
 	PrevNode *Node
-	// Index is the index of the change. In the result of a Get it is the store index,
-	// and the node is at least as new as this index.
+	// Index is the store index of the change. After a Get it is the store index of the read: a
+	// watch from Index+1 misses no change.
 	Index uint64
-	// Time is when the change took place. At this time the TTL of the node was Expiration
-	// minus Time. Only events of a watch have a Time, and only if Node or PrevNode has an
-	// Expiration. Time is zero if the store does not know it.
+	// Time is when the change took place. It serves to compute the node's TTL at that moment:
+	// Expiration minus Time. It is set only in watch events whose Node or PrevNode has an
+	// Expiration, and only if the store knows it.
 	Time time.Time
 }
 
@@ -177,13 +177,12 @@ type Watch struct {
 // Lister is a Store that can read a large directory without holding all of it in
 // memory. kv/member and kv/memory implement it.
 type Lister interface {
-	// List reads the same nodes as Get with the same options, but passes them one by
-	// one to the function each. In these nodes the field Nodes is empty. A directory
-	// comes before its children, and siblings are sorted by key.
+	// List reads the same nodes as Get, but passes them to the callback one by one, with
+	// Node.Nodes empty. A directory comes before its children, and siblings are sorted by key.
 	//
-	// All nodes show the store as it was at the given index. The store must keep this
-	// old state in memory until List returns, so the function each should not block.
-	// List stops when ctx ends or the function returns an error, and returns that error.
+	// All nodes come from one snapshot, whose store index the callback receives. The store
+	// must keep the snapshot until List returns, so the callback should not block. List stops
+	// when ctx ends or the callback returns an error, and returns that error.
 	List(ctx context.Context, key string, opts GetOptions, each func(index uint64, n Node) error) error
 }
 

@@ -29,25 +29,23 @@ type LockOptions struct {
 // renewalsPerTTL is how often the holder renews the lock within one TTL.
 const renewalsPerTTL = 5
 
-// Lock waits until it holds the lock, calls the function run, and releases the lock when
-// run returns. The key identifies the lock: only one process at a time holds the lock of a
-// key. Lock returns the error of run.
+// Lock waits until it holds the lock, runs the callback, releases the lock and returns the
+// callback's error. Only one process at a time holds the lock of a key.
 //
 //	err := kv.Lock(ctx, store, "/locks/backup", kv.LockOptions{Owner: hostname},
 //		func(ctx context.Context, _ uint64) error {
 //			return backup(ctx)
 //		})
 //
-// The context given to run ends when the lock is lost: after a store outage of nearly one
-// TTL, or because the key was removed. The function run must then return, and Lock returns
-// an error that matches [ErrLockLost]. If the store is unreachable before Lock holds the
-// lock, Lock retries until ctx ends. It fails at once if the store refuses the key.
+// The callback's context ends when the lock is lost: after a store outage of nearly one TTL,
+// or because the key was removed. The callback must then return, and Lock returns an error
+// that matches [ErrLockLost]. If the store is unreachable before Lock holds the lock, Lock
+// retries until ctx ends. It fails immediately if the store refuses the key.
 //
-// A process that was suspended may continue for a moment after its lock has expired. If
-// run writes to another system, use index as a fencing token: send it with each write, and
-// let the other system refuse a write whose index is lower than one it has already seen.
-// The index is the store index at which the lock was taken, so it is higher for each new
-// holder.
+// A process that was suspended may continue for a moment after its lock has expired. If the
+// callback writes to another system, use its index argument as a fencing token: send it with each
+// write, and let the other system refuse a write whose index is lower than one it has already seen.
+// The index is the store index at which the lock was taken, so it is higher for each new holder.
 func Lock(ctx context.Context, store Store, key string, opts LockOptions, run func(ctx context.Context, index uint64) error) error {
 	opts.TTL = cmp.Or(opts.TTL, 10*time.Second)
 	if opts.Logger == nil {
@@ -70,13 +68,13 @@ func Lock(ctx context.Context, store Store, key string, opts LockOptions, run fu
 	return err
 }
 
-// Lead takes part in the election of a leader: of all processes that call Lead with
-// the same key, one is the leader. When this process becomes the leader, Lead calls the
-// function lead. If the process loses the leadership, the context given to the function
-// ends. After the function has returned, Lead takes part in the next election.
+// Lead takes part in the election of a leader: of all processes that call Lead with the same
+// key, one is the leader. When this process becomes the leader, Lead runs the callback. If the
+// process loses the leadership, the callback's context ends. After the callback has returned,
+// Lead takes part in the next election.
 //
-// If the function returns while this process is still the leader, the process resigns, and
-// Lead returns the error of the function. Lead also returns when ctx ends.
+// If the callback returns while this process is still the leader, the process resigns, and
+// Lead returns the callback's error. Lead also returns when ctx ends.
 //
 // The term is higher for each new leader. It is a fencing token like the index of [Lock].
 // To learn who the leader is, [Follow] the key: its value is the LockOptions.Owner of the
@@ -125,8 +123,8 @@ func (l *lock) acquire(ctx context.Context) error {
 		case ok && e.Code < CodeRaftInternal:
 			return err // the store refuses the key, and would refuse it again
 		}
-		// Create may have created the key although it returned an error. Such a key
-		// expires, because no process renews it.
+		// A failed Create may still have created the key. No cleanup is needed: the key is
+		// never renewed and expires.
 		l.Logger.Warn("cannot take the lock, retrying", "key", l.key, "err", err)
 		if err := sleep(ctx, retryInterval); err != nil {
 			return err
@@ -134,8 +132,8 @@ func (l *lock) acquire(ctx context.Context) error {
 	}
 }
 
-// keep renews the lock until ctx ends or the lock is lost. If the store stays unreachable,
-// keep gives up the lock one interval before the key expires. This leaves time for the
+// keep renews the lock until ctx ends or the lock is lost. If the store stays unreachable, the
+// lock counts as lost one renewal interval before the key expires. This leaves time for the
 // holder to stop, and allows for a store whose clock runs faster than the local one.
 func (l *lock) keep(ctx context.Context) error {
 	interval := l.TTL / renewalsPerTTL
@@ -188,8 +186,8 @@ func (l *lock) release(ctx context.Context) {
 	}
 }
 
-// condition returns the condition for a write to the key. It reads the key each time,
-// because a renewal may change the key and still return an error.
+// condition returns a Condition that holds only while this process owns the lock. It reads the
+// key's ModifiedIndex anew each time, because a renewal that seemed to fail may have changed it.
 func (l *lock) condition(ctx context.Context) (Condition, error) {
 	ev, err := l.store.Get(ctx, l.key, GetOptions{Quorum: true})
 	switch {

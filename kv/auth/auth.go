@@ -120,8 +120,8 @@ func Open(ctx context.Context, cfg Config) (*Authority, error) {
 	return a, nil
 }
 
-// Close stops the watch. Later checks still work, but use the users and roles at the time
-// of Close.
+// Close stops watching for changes of users and roles. Permission checks still work, with the
+// last known users and roles.
 func (a *Authority) Close() {
 	a.stop()
 	<-a.done
@@ -166,7 +166,8 @@ func (a *Authority) CheckKey(ctx context.Context, cred Credentials, access Acces
 			return nil
 		}
 	case !cred.Given:
-		// Like etcd 3.4, ignore whether the access of a guest is recursive.
+		// For compatibility with etcd 3.4, check a guest's recursive request like a
+		// non-recursive one.
 		access.Recursive = false
 		if s.allows([]string{GuestRole}, access) {
 			return nil
@@ -271,8 +272,8 @@ func (a *Authority) Role(ctx context.Context, name string) (Role, error) {
 	return s.role(name)
 }
 
-// PutUser creates or changes a user. created is true only for a new user without roles: in
-// this case the v2 API responds with status 201 instead of 200.
+// PutUser creates or changes a user. The bool tells the v2 API to respond with status 201
+// instead of 200. It is true only for a new user without roles.
 func (a *Authority) PutUser(ctx context.Context, c UserChange) (u User, created bool, err error) {
 	var hash string
 	if c.Password != "" {
@@ -316,8 +317,8 @@ func (a *Authority) latest(ctx context.Context) (*state, error) {
 	return r.state, nil
 }
 
-// change reads the state, applies the function f and writes the result. If another Authority has
-// changed the state in the meantime, change starts again.
+// change modifies the stored users and roles with f, by compare-and-swap. It retries if
+// another Authority wrote them concurrently.
 func (a *Authority) change(ctx context.Context, what string, f func(*state) (*state, error)) error {
 	for {
 		old, err := a.read(ctx, kv.GetOptions{Quorum: true})
@@ -373,8 +374,8 @@ func (a *Authority) update(v version) {
 	}
 }
 
-// load reads the state and starts a watch for later changes. The context ctx is for the read, and
-// the context watching for the watch.
+// load reads the users and roles and starts a watch for later changes. The first context
+// limits the read, the second the watch.
 func (a *Authority) load(ctx, watching context.Context) (*kv.Watch, error) {
 	r, err := a.read(ctx, kv.GetOptions{})
 	if err != nil {

@@ -45,8 +45,8 @@ type checkKey struct {
 	mac  mac
 }
 
-// check is a running check. When the check has ended, the channel done is closed, and ok and err are
-// set.
+// A check is one bcrypt comparison in progress, shared by all callers that need its result.
+// Read `ok` and `err` only after `done` is closed.
 type check struct {
 	done chan struct{}
 	ok   bool
@@ -89,7 +89,8 @@ func (p *passwords) check(ctx context.Context, hash, password string) (bool, err
 		case <-ctx.Done():
 			return false, ctx.Err()
 		}
-		// Another caller ran this check, and its context has ended. Start the check again.
+		// Use the shared result, unless the caller that ran the check was canceled. In that
+		// case, retry.
 		if c.err == nil || errors.Is(c.err, ErrBusy) {
 			return c.ok, c.err
 		}
@@ -132,10 +133,9 @@ func (p *passwords) hash(ctx context.Context, password string) (hash string, err
 	return hash, err
 }
 
-// dummyHash returns a hash for an unknown user. No password matches this hash, but the check takes
-// as long as for a known user. So the response time does not reveal which users exist. Each name has
-// its own hash. Otherwise two concurrent checks with the same password would share one run of
-// bcrypt.
+// dummyHash returns a hash that no password matches. Unknown users are checked against it, so
+// that the response time does not reveal which users exist. The hash differs per name: with a
+// common hash, concurrent checks could share one bcrypt run and finish suspiciously fast.
 func (p *passwords) dummyHash(name string) string {
 	salt := p.sum(name)
 	return fmt.Sprintf("$2a$%02d$%x%s", p.cost, salt[:11], strings.Repeat(".", 31))

@@ -83,7 +83,8 @@ func (c *UserChange) Contradicts() bool { return c.Updates() && len(c.Roles) > 0
 
 var rootRole = Role{Name: RootRole, Permissions: everything}
 
-// everything allows access to all keys. The root matches only if it is written as "/", not as "".
+// everything grants read and write access to all keys. Its pattern "/*" matches the root key
+// "/", but not the root's other spelling, "".
 var everything = Permissions{KeyPatterns{Read: []string{"/*"}, Write: []string{"/*"}}}
 
 // updated returns the permissions after a change. Revoking a missing pattern has no effect.

@@ -346,8 +346,8 @@ func (c *Client) getJSON(ctx context.Context, path string, out any) error {
 	return nil
 }
 
-// change sends the value in as JSON, and decodes the response into the value out. Both values may
-// be nil.
+// change sends a request that modifies members, users or roles. `in` is the JSON request body
+// and `out` receives the JSON response; either may be nil.
 func (c *Client) change(ctx context.Context, method, path string, in, out any) error {
 	req := request{method: method, path: path}
 	if in != nil {

@@ -183,8 +183,8 @@ type request struct {
 	query  url.Values
 	form   url.Values // body of a PUT or POST on a key
 	json   []byte     // body of other requests
-	// stream is set for a watch: send does not read the body of a successful response, and
-	// returns it as response.stream.
+	// stream is set for a watch: the body of a successful response is left unread, in
+	// response.stream.
 	stream bool
 }
 
@@ -213,7 +213,7 @@ func (c *Client) send(ctx context.Context, req request) (*response, error) {
 			eps.current.Store(int64(n))
 			return resp, nil
 		}
-		// Later requests begin with the next endpoint, even if send does not retry this one.
+		// Switch later requests to the next endpoint, whether or not this request is retried.
 		eps.current.CompareAndSwap(int64(n), int64((n+1)%len(eps.urls)))
 		if err == nil && req.write() && !c.cfg.RepeatWrites {
 			return resp, nil
@@ -246,8 +246,8 @@ func (c *Client) send(ctx context.Context, req request) (*response, error) {
 
 var errTimeout = errors.New("Config.Timeout exceeded")
 
-// sendTo sends a request to one endpoint. sent reports whether the endpoint may have received
-// it.
+// sendTo sends a request to one endpoint. The bool reports whether the request may have
+// arrived there.
 func (c *Client) sendTo(ctx context.Context, endpoint *url.URL, req request) (resp *response, sent bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(c.cfg.Timeout, func() { cancel(errTimeout) })
@@ -260,8 +260,8 @@ func (c *Client) sendTo(ctx context.Context, endpoint *url.URL, req request) (re
 	var connected atomic.Bool
 	if req.write() {
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-			// The transport asks for another connection only if it has sent nothing on the
-			// first one.
+			// Resetting is safe: net/http retries a write on a new connection only if it sent
+			// nothing on the previous one.
 			GetConn: func(string) { connected.Store(false) },
 			GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
 		})

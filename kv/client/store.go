@@ -134,8 +134,8 @@ func content(value string, dir bool, ttl time.Duration) url.Values {
 	return form
 }
 
-// seconds rounds a TTL up to whole seconds. A negative TTL becomes 0, so the node expires at
-// once.
+// seconds rounds a TTL up to whole seconds. A negative TTL becomes 0, so the node expires
+// immediately.
 func seconds(ttl time.Duration) string {
 	s := ttl / time.Second
 	if ttl%time.Second > 0 {

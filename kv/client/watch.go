@@ -17,16 +17,17 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// If polls end at once without an event, the client pauses between them. The pause grows from
-// minPause to maxPause. While no endpoint can be reached, the pause grows only to maxRetryPause,
-// so that the client continues soon after an outage.
+// The backoff between polls that end early without an event doubles from minPause to maxPause.
+// While no endpoint is reachable, the limit is the lower maxRetryPause, so that the watch
+// resumes soon after an outage.
 const (
 	minPause      = 50 * time.Millisecond
 	maxRetryPause = time.Second
 	maxPause      = 5 * time.Second
 )
 
-// searchTime is how long a server may take to send an event from its history.
+// searchTime is the longest time that a server is assumed to need to find and send a past
+// event. After this much silence, the client concludes that there is no such event.
 const searchTime = 2 * time.Minute
 
 // watcher sends one long poll after the other:
@@ -132,13 +133,12 @@ func (w *watcher) read() (kv.Event, error) {
 	return ev, err
 }
 
-// renew is called after a poll without an event. It increases the field next, the index at which
-// the next poll starts. Otherwise this index could become older than the history of the server.
+// renew advances the start index of a quiet watch, so that the index does not fall out of the
+// server's history. It is called after each poll without an event.
 //
-// The watch never sees events before this index. So renew must be sure that none of them is for
-// the watched key. It waits for searchTime after the start of a poll. If no event has arrived by
-// then, there was none up to the store index at the start of the poll. A shorter time is not
-// enough: a broken network or a busy machine can delay an event for several polls.
+// Advancing must not skip an event, and a slow network or server can delay an event for
+// several polls. So renew lags by searchTime. Example: a poll begins at store index 100. If no
+// event has arrived searchTime later, the following polls start at 101.
 func (w *watcher) renew(ctx context.Context) {
 	w.empty = append(w.empty, emptyPoll{w.polled, time.Now().Add(-w.client.cfg.WatchRenewal)})
 	for len(w.empty) > 0 && time.Since(w.empty[0].began) >= searchTime {
@@ -146,8 +146,8 @@ func (w *watcher) renew(ctx context.Context) {
 		w.empty = w.empty[1:]
 	}
 	w.pause = 0
-	// If the endpoint knows no leader, this request fails, and the next poll goes to another
-	// endpoint.
+	// Leave a member that has lost its leader: it fails this request, which makes the client
+	// switch to another endpoint.
 	if _, err := w.client.Leader(ctx); err != nil && ctx.Err() == nil {
 		w.client.logger.Debug("endpoint of a watch knows no leader", "key", w.key, "err", err)
 	}
@@ -160,8 +160,8 @@ func (w *watcher) renew(ctx context.Context) {
 //   - removals of a directory whose name is only a string prefix of the watched key, such as "/ab"
 //     for "/abc".
 //
-// matches excludes both. But if the caller asked for a past index, matches accepts all events from
-// before the start of the watch, like the other implementations of kv.Store.
+// matches drops both kinds. It never drops events from before the call of Watch, because the
+// other implementations of kv.Store deliver them too.
 func (w *watcher) matches(ev *kv.Event) bool {
 	key := ev.Node.Key
 	switch {

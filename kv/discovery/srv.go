@@ -37,9 +37,9 @@ type SRV struct {
 // ErrNotInSRV: no SRV record belongs to this member.
 var ErrNotInSRV = errors.New("cannot find local etcd member")
 
-// Cluster returns the cluster in the format of --initial-cluster. The arguments are the name and the
-// peer URLs of this member. Cluster uses the URLs to find the record of this member. The other members
-// are called 0, 1 and so on. A proxy passes no peerURLs.
+// Cluster returns the cluster in the format of --initial-cluster. The record that matches
+// peerURLs is this member and gets the given name. The other members are named "0", "1" and so
+// on. A proxy passes no peerURLs.
 //
 // Cluster fails with ErrNotInSRV if no record belongs to this member. It also fails if neither https nor
 // http records are found.

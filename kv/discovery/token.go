@@ -233,8 +233,8 @@ func (t *Token) register(ctx context.Context, id string, self Self) (index uint6
 				return ErrDuplicateID
 			}
 		}
-		// If this attempt has created the file and only the response was lost, the next attempt
-		// finds the file.
+		// Create may have succeeded although its response was lost. The next attempt must not
+		// mistake that file for a duplicate.
 		mayExist = mayExist || errors.Is(err, kv.ErrOutcomeUnknown)
 		index = ev.Node.CreatedIndex
 		return err
@@ -308,7 +308,7 @@ func (t *Token) get(ctx context.Context, name string) (ev kv.Event, err error) {
 	return ev, err
 }
 
-// retry runs the function call until it succeeds or the service refuses the request.
+// retry repeats a request, with backoff, until it succeeds, the service refuses it or ctx ends.
 func (t *Token) retry(ctx context.Context, what string, call func(context.Context) error) error {
 	for wait := minWait; ; wait = min(2*wait, maxWait) {
 		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -343,8 +343,8 @@ func unreachable(err error) bool {
 	return down || errors.Is(err, kv.ErrInternal) || errors.Is(err, kv.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// refusal returns the error for a refused request. It returns errors of the store unchanged. Any other
-// error means that the server is not a discovery service, so refusal adds ErrBadEndpoint.
+// refusal wraps err in ErrBadEndpoint if the response was not an etcd error, because such a
+// server is not a discovery service.
 func refusal(err error) error {
 	if _, ok := errors.AsType[*kv.Error](err); ok || errors.Is(err, ErrDuplicateID) {
 		return err

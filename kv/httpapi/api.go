@@ -207,9 +207,9 @@ func Serve(ctx context.Context, cfg Config, listeners ...net.Listener) error {
 	return g.Wait()
 }
 
-// Serve serves l until ctx ends, and closes l. Watches then end at once, and other requests
-// may continue for Config.Grace. It returns nil when ctx has ended, and otherwise the error
-// of the listener. Serve may run for several listeners at the same time.
+// Serve serves l until ctx ends, and closes l. At shutdown, watches end immediately, and other
+// requests may continue for Config.Grace. It returns nil when ctx has ended, and otherwise the
+// error of the listener. Serve may run for several listeners at the same time.
 func (a *API) Serve(ctx context.Context, l net.Listener) error { return a.ServeBoth(ctx, l, nil) }
 
 // ServeBoth is like Serve, but clients may use HTTPS as well as HTTP on the same listener.
@@ -224,8 +224,8 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.route(w, r, context.Background())
 }
 
-// route passes a request to its handler. http.ServeMux cannot do this: it redirects unclean
-// paths with another status than etcd.
+// route passes a request to its handler. It replaces http.ServeMux, whose redirect for a path
+// like /a//b has a different status code than etcd's.
 func (a *API) route(w http.ResponseWriter, r *http.Request, shutdown context.Context) {
 	if len(a.cfg.CORS) > 0 {
 		a.setCORSHeaders(w.Header(), r)
@@ -319,8 +319,8 @@ func methodNotAllowed(w http.ResponseWriter, allow string) {
 // jsonType is shared by all responses, so it must not be modified.
 var jsonType = []string{"application/json"}
 
-// writeJSON responds with a whole body. It sets the length, because net/http does not know
-// it for HEAD requests and for large bodies.
+// writeJSON sends a complete JSON response. It sets Content-Length, which net/http would omit
+// for HEAD requests and large bodies.
 func writeJSON(w http.ResponseWriter, status int, body []byte) {
 	h := w.Header()
 	h["Content-Type"] = jsonType
@@ -340,8 +340,8 @@ func isGRPC(r *http.Request) bool {
 	return strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
 }
 
-// RefuseGRPC responds with an error to gRPC clients, which use the v3 API, and passes all
-// other requests to next. It is for proxies of the v2 API. An [API] does not need it.
+// RefuseGRPC is middleware that answers gRPC (v3 API) requests with an error and passes on all
+// others. It is for proxies; an [API] refuses gRPC itself.
 func RefuseGRPC(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isGRPC(r) {

@@ -14,10 +14,9 @@ import (
 
 const authPath = "/v2/auth"
 
-// credentials returns the user name and password of a request. If there is no Authorization
-// header and Config.ClientCertAuth is set, it returns the common name of the client
-// certificate. If the header is not of type Basic, the user name is empty. A user with an
-// empty name never exists.
+// credentials returns the identity that a request claims. It comes from the Authorization
+// header or, without that header and with Config.ClientCertAuth, from the client certificate.
+// A header other than Basic gives an empty user name, which matches no user.
 func (a *API) credentials(r *http.Request) auth.Credentials {
 	if r.Header.Get("Authorization") != "" {
 		name, password, _ := r.BasicAuth()

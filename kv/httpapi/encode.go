@@ -8,10 +8,10 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// appendEvent appends the JSON of an event and a newline, with the fields in the same order
-// as in etcd. The JSON field ttl is the time that the node had left at ev.Time, or now if
-// ev.Time is zero. It is negative only in the result of a get: the node has expired but was
-// not removed yet.
+// appendEvent appends an event as one line of JSON, in etcd's field order.
+//
+// "ttl" is computed as of ev.Time, if that is set. Only a get can show a negative "ttl", for a
+// node that has expired but is not removed yet.
 func appendEvent(b []byte, ev *kv.Event, now time.Time) []byte {
 	if !ev.Time.IsZero() {
 		now = ev.Time
@@ -99,9 +99,9 @@ func appendNodeTail(b []byte, n *kv.Node) []byte {
 	return append(b, '}')
 }
 
-// ttlLeft returns the remaining TTL in seconds, rounded up. One second after the expiration
-// it becomes negative. A request with ttl=0 is stored with a TTL of 1 ns. For this TTL
-// ttlLeft returns 0, not 1.
+// ttlLeft returns the remaining TTL in seconds, rounded up; it is negative from one second
+// after the expiration. It subtracts 1 ns first, because ttl=0 is stored as 1 ns and must be
+// reported as 0.
 func ttlLeft(expiration, now time.Time) int64 {
 	left := expiration.Sub(now) - 1
 	if left > 0 {

@@ -71,8 +71,8 @@ func (a *API) decodeHTTP(r *http.Request) (params, error) {
 	return decode(r.Method, r.URL.RawQuery, body)
 }
 
-// serveKey serves a request for a key. ctx ends when the client disconnects. Watches also
-// end when the context shutdown ends.
+// serveKey serves a request for a key. ctx ends when the client disconnects. The second
+// context ends watches when the server stops.
 //
 // The stack frames of serveKey and its callers stay in memory while a watch waits. If they
 // grow, a watch can need a stack of 8 KiB instead of 4 KiB. BenchmarkWaitingWatches measures
@@ -343,8 +343,8 @@ func (a *API) serveList(ctx context.Context, w fastpath.ResponseWriter, r *keyRe
 	return err
 }
 
-// A listing encodes nodes as the JSON of a get event. The store calls handle for each
-// directory before it calls handle for the children.
+// A listing streams the nodes from kv.Lister into the JSON of a get response. It relies on
+// each directory arriving before its children.
 type listing struct {
 	api     *API
 	w       fastpath.ResponseWriter
@@ -362,8 +362,8 @@ type openDir struct {
 	hasChildren       bool
 }
 
-// run lists the nodes. The request timeout applies only until the first node arrives. Later
-// the speed depends on the client.
+// run streams the listing to the client. The request timeout applies only until the first node
+// arrives, because from there on the client's reading speed sets the pace.
 func (l *listing) run(ctx context.Context, store kv.Lister, key string, opts kv.GetOptions) error {
 	if !opts.Quorum {
 		return store.List(ctx, key, opts, l.handle)

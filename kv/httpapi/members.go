@@ -110,8 +110,8 @@ func (a *API) serveMembers(w http.ResponseWriter, r *http.Request) {
 	change(w, r.WithContext(ctx), strings.TrimPrefix(below, "/"))
 }
 
-// changeOf returns the handler of an HTTP method that changes members, or nil if the method
-// does not change them. The handler gets the rest of the path as its argument id.
+// changeOf returns the handler that adds (POST), updates (PUT) or removes (DELETE) a member.
+// It returns nil for other methods, or if the cluster is not a Changer.
 func (a *API) changeOf(method string) func(w http.ResponseWriter, r *http.Request, id string) {
 	if a.changer == nil {
 		return nil

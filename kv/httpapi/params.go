@@ -75,8 +75,8 @@ func (q *params) condition() kv.Condition {
 func takesForm(method string) bool { return method == http.MethodPut || method == http.MethodPost }
 
 // decode parses and validates the parameters of a request for a key. Parameters in the body
-// take precedence over the query. If several parameters are invalid, the error is about the
-// same parameter as in etcd.
+// take precedence over the query. If several parameters are invalid, decode reports the one
+// that etcd would report.
 func decode(method, query, body string) (params, error) {
 	var f form
 	err := f.parse(body)
@@ -89,8 +89,7 @@ func decode(method, query, body string) (params, error) {
 	return f.check(method)
 }
 
-// parse adds the parameters of a query or body. If a parameter already has a value, it keeps
-// this value.
+// parse adds the parameters of a query or body. If a parameter is repeated, the first value wins.
 func (f *form) parse(s string) error {
 	for s != "" {
 		var pair string

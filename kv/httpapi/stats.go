@@ -191,12 +191,12 @@ var keyStatuses = [...]int{
 	http.StatusPreconditionFailed, http.StatusInternalServerError,
 }
 
-// Counts has counters of the requests for keys since New. Requests continue while the
-// counters are read, so the sums may differ a little.
+// Counts holds the counters of key requests since the API was created. It is not an atomic
+// snapshot, so related counters may disagree slightly.
 type Counts struct {
 	Methods    []MethodCounts
 	Operations []OperationCounts
-	// WatchRequests is the number of watches since New, Watches the number of open ones.
+	// WatchRequests counts all watches ever started. Watches counts those that are open now.
 	WatchRequests uint64
 	Watches       int64
 }

@@ -13,9 +13,8 @@ import (
 	"github.com/strakeproject/strake/raftstore"
 )
 
-// expireBatch is the largest number of expired nodes that one command removes. If more
-// nodes have expired, the next command is proposed only after the last one was applied, so
-// that other writes can be applied in between.
+// expireBatch is the largest number of expired nodes that one command removes. The limit lets
+// client writes proceed while many nodes expire.
 const expireBatch = 1000
 
 // lead runs the tasks of a leader. raftstore calls it when this member becomes leader and
@@ -35,8 +34,8 @@ func (m *Member) lead(ctx context.Context, _ uint64) {
 
 // expireNodes removes nodes whose TTL has passed on the cluster's clock.
 func (m *Member) expireNodes(ctx context.Context) {
-	// Without a leader, clients could not refresh their nodes for at least one election
-	// timeout. Wait as long, so that they can refresh them now.
+	// Clients could not refresh their TTLs while the cluster had no leader. Give them one
+	// election timeout to catch up before anything expires.
 	if !sleep(ctx, m.cfg.ElectionTimeout) {
 		return
 	}
@@ -61,8 +60,8 @@ func (m *Member) promoteLearners(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		for _, l := range m.node.Members() {
-			// Promote only members whose disk ID is recorded. Otherwise the loss of
-			// the disk, and of the votes on it, would not be noticed.
+			// Promote a learner only after the cluster has recorded its disk ID. The ID
+			// reveals a voter that comes back with an empty disk and has forgotten its votes.
 			if l.Learner && l.Storage != 0 && m.recentlyActive(l.ID) {
 				m.promote(ctx, l.ID)
 			}
@@ -75,8 +74,7 @@ func (m *Member) promoteLearners(ctx context.Context) {
 	}
 }
 
-// dropRemovedMembers deletes the published attributes of members that were removed
-// from the cluster.
+// dropRemovedMembers deletes the stored names and client URLs of removed members.
 func (m *Member) dropRemovedMembers(ctx context.Context) {
 	changes := m.node.Events(ctx)
 	m.dropStaleAttributes(ctx)
@@ -87,9 +85,8 @@ func (m *Member) dropRemovedMembers(ctx context.Context) {
 	}
 }
 
-// dropStaleAttributes deletes the published attributes of all IDs that are not
-// members. It reads the attributes before the members. Otherwise it could delete the
-// attributes of a member that was added in between.
+// dropStaleAttributes deletes the stored attributes (name and client URLs) of former members. It
+// reads the member list last, so that it cannot mistake a newly added member for a former one.
 func (m *Member) dropStaleAttributes(ctx context.Context) {
 	published, err := m.tree.Members()
 	if err != nil {

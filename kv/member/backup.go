@@ -54,9 +54,9 @@ func CopyDir(ctx context.Context, from string, to Config) error {
 // fails if the source creates or deletes a log segment while the log is copied.
 const maxCopyAttempts = 20
 
-// copyOnce makes one attempt to copy. retry reports whether the error may be due to a
-// change of the source during the copy. Such a change can look like damage, so retry is
-// also true for ErrCorrupt. If the source is really damaged, all attempts fail.
+// copyOnce makes one attempt to copy a member. The bool reports whether a retry may help,
+// because the source may have changed during the copy. That includes ErrCorrupt: a concurrent
+// change can look like corruption.
 func (c *Config) copyOnce(ctx context.Context, from string) (retry bool, err error) {
 	if err := os.MkdirAll(c.memberDir(), 0o700); err != nil {
 		return false, err
@@ -75,9 +75,8 @@ func (c *Config) copyOnce(ctx context.Context, from string) (retry bool, err err
 // be running. The backup contains the same data as a copy by CopyDir. Restore creates a
 // member from it.
 //
-// Backup first makes a copy in the directory scratch. This directory must not contain a
-// member. The caller must remove it afterwards. If Backup fails, the data written to w is
-// unusable.
+// Backup makes a temporary copy in the scratch directory, which must not contain a member. The
+// caller must remove that directory afterwards. If Backup fails, the data written to w is unusable.
 func Backup(ctx context.Context, from, scratch string, w io.Writer) error {
 	c := Config{DataDir: scratch}
 	if err := CopyDir(ctx, from, c); err != nil {
@@ -99,8 +98,9 @@ func Backup(ctx context.Context, from, scratch string, w io.Writer) error {
 	return errors.Join(err, node.Close(context.WithoutCancel(ctx)))
 }
 
-// Restore creates a member in to.DataDir from a backup. It uses `to` in the same way
-// as CopyDir. If Restore fails, it removes the new member.
+// Restore creates a member in to.DataDir from a backup. As with CopyDir, it is the only member
+// of a new cluster and gets the Name and AdvertisePeerURLs of `to`. If Restore fails, it
+// removes the new member.
 func Restore(ctx context.Context, r io.Reader, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err
@@ -120,7 +120,7 @@ func (c *Config) restore(ctx context.Context, r io.Reader) error {
 	return raftstore.Restore(ctx, r, offline)
 }
 
-// fillNew calls fill and checks that the directory of the member does not exist yet.
+// fillNew applies the defaults and checks that the member's directory does not exist yet.
 func (c *Config) fillNew() error {
 	if err := c.fill(); err != nil {
 		return err
@@ -237,9 +237,8 @@ func readJSONFiles(dir string) (map[string]string, error) {
 	return files, nil
 }
 
-// copyDatabase copies a Pebble database that may be in use, except its tables. It only
-// opens the tables and adds them to the map tables. The keys of this map are the paths at
-// which the caller must create the copies.
+// copyDatabase copies a Pebble database that may be in use, except its tables. It opens the table
+// files and adds them to the map, keyed by destination path, for the caller to copy later.
 //
 // The copy is consistent if the manifest, which lists the tables, did not change
 // meanwhile. An open table can still be read after Pebble deletes it.
@@ -285,8 +284,8 @@ func isTable(name string) bool {
 	return strings.HasSuffix(name, ".sst") || strings.HasSuffix(name, ".blob")
 }
 
-// manifests returns the sizes of the files that list the contents of a database. Any
-// change of the database changes them.
+// manifests returns the sizes of a Pebble database's manifest files. Comparing two results
+// shows whether the database changed in between.
 func manifests(dir string) (map[string]int64, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

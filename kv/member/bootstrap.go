@@ -137,9 +137,9 @@ func (c *Config) peers() []raftstore.InitialMember {
 	return slices.DeleteFunc(slices.Clone(c.InitialCluster), func(m raftstore.InitialMember) bool { return m.Name == c.Name })
 }
 
-// checkNotBootstrapped returns an error if a peer has seen this member before. The member
-// has then lost its data, including its raft votes, and could vote twice in one term. So it
-// must be removed from the cluster and added again.
+// checkNotBootstrapped refuses to start a member without data if a peer has seen it run
+// before. Such a member has lost its raft votes and could vote twice in one term. It must be
+// removed from the cluster and added again.
 func (c *Config) checkNotBootstrapped(ctx context.Context, self raftstore.InitialMember) error {
 	id := InitialID(self.URLs, c.InitialClusterToken)
 	client := c.peerClient()
@@ -280,7 +280,7 @@ func (c *Config) matchCluster(ctx context.Context, cluster raftstore.Cluster, se
 	return p, nil
 }
 
-// urlKey returns a string that is equal for URLs with the same addresses.
+// urlKey returns a key for comparing URL lists: the URLs with resolved host names, sorted.
 func urlKey(ctx context.Context, urls []string) (string, error) {
 	resolved, err := resolveAll(ctx, urls)
 	slices.Sort(resolved)
@@ -296,8 +296,8 @@ func describeCluster(c raftstore.Cluster) string {
 	return fmt.Sprintf("{ClusterID:%x Members:[%s]}", c.ID, strings.Join(ms, " "))
 }
 
-// Exists reports whether a data directory contains a member. Open then continues it
-// and ignores the cluster settings of its Config.
+// Exists reports whether a data directory contains a member. If so, Open restarts that member
+// and ignores the initial cluster settings.
 func Exists(dataDir string) (bool, error) {
 	c := Config{DataDir: dataDir}
 	return raftstore.HasMember(c.memberDir())

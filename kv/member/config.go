@@ -71,13 +71,12 @@ type Config struct {
 	// election. The actual time is random: one to two times this value. Default 1 s.
 	ElectionTimeout time.Duration
 
-	// LogRetainBytes is how much of the log is kept for members that lag behind. The
-	// state is flushed to disk after every 2*LogRetainBytes of log. So a restart applies
-	// at most 2*LogRetainBytes of log again. Default 64 MiB.
+	// LogRetainBytes is how much of the log is kept for members that lag behind. It also
+	// bounds the log replay after a restart: the state is flushed to disk after every
+	// 2*LogRetainBytes of log. Default 64 MiB.
 	LogRetainBytes int64
-	// LogCapBytes is how much of the log a leader keeps for a reachable member that lags
-	// further behind. A member that lags even further behind gets a snapshot. Default 1
-	// GiB.
+	// LogCapBytes is the most log that a leader keeps for a reachable member that lags by more
+	// than LogRetainBytes. Beyond this cap the member gets a snapshot. Default 1 GiB.
 	LogCapBytes int64
 
 	// Version is the server version that peers see. Default "3.4.0", the etcd release
@@ -187,8 +186,7 @@ func Listen(ctx context.Context, urls []string) ([]net.Listener, error) {
 	return ListenTLS(ctx, urls, nil)
 }
 
-// ListenTLS is like Listen, but also accepts https URLs. The argument settings is the
-// TLS configuration for these URLs.
+// ListenTLS is like Listen, but also accepts https URLs, which use the given TLS configuration.
 func ListenTLS(ctx context.Context, urls []string, settings *tls.Config) ([]net.Listener, error) {
 	var ls []net.Listener
 	for _, s := range urls {

@@ -61,17 +61,17 @@ var (
 	_ kv.Lister = (*Member)(nil)
 )
 
-// Open starts a member. If the data directory holds a member, Open continues it.
-// Otherwise it creates a member of a new cluster, or of an existing one if
-// cfg.Existing is set. ctx applies to Open only. The caller must call Close.
+// Open starts a member. If the data directory holds a member, Open restarts it. Otherwise it
+// creates a member of a new cluster, or of an existing one if cfg.Existing is set. ctx applies
+// to Open only. The caller must call Close.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := &Member{cfg: cfg, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{})}
 	if err := m.cfg.fill(); err != nil {
 		return nil, errors.Join(err, closeAll(cfg.PeerListeners))
 	}
 	m.transport = m.cfg.newTransport()
-	// Serve peers before the node is open. Members that start at the same time ask each
-	// other for the cluster. So they get an error at once, not after a timeout.
+	// Serve peers before the node is open. Members that start together query each other, and
+	// should get an immediate error instead of waiting for a timeout.
 	m.servePeers()
 	if err := m.open(ctx); err != nil {
 		_ = m.peers.Close() // closes the listeners
@@ -368,8 +368,8 @@ func (m *Member) RemoveMember(ctx context.Context, id uint64) error {
 }
 
 // UpdateMember changes the peer URLs of a member. The member must serve the new URLs now or
-// soon. With Config.PeerTLS call UpdateMember on another member, not on the member that
-// moves. Its new host is unknown to the others, so they refuse its certificate.
+// soon. With Config.PeerTLS, call UpdateMember on a member that does not move: peers refuse
+// the moved member's certificate until they know its new host.
 //
 // Errors: kv.ErrMemberNotFound, kv.ErrMemberExists if another member has one of the URLs, an
 // invalid URL, and the errors of a write.

@@ -289,8 +289,8 @@ func (s *Store) makeDirs(key string) (*node, error) {
 	return dir, nil
 }
 
-// modify changes an existing node. As in etcd 3.4, a directory keeps its ModifiedIndex, but the event
-// has the new index.
+// modify changes an existing node. For compatibility with etcd 3.4, a directory's new
+// ModifiedIndex appears only in the event and is not stored.
 func (s *Store) modify(action kv.Action, key, value string, cond kv.Condition, opts kv.UpdateOptions) (kv.Event, error) {
 	n, err := s.findWritable(key)
 	switch {

@@ -56,8 +56,8 @@ func (s *Store) oldest() uint64 {
 	return max(s.index, kept) - kept + 1
 }
 
-// enqueue adds an event to the queue of a watch. If the queue begins with an event that is older than
-// the history, the reader is too slow. Then enqueue adds nothing, and the watch will fail.
+// enqueue adds an event to the queue of a watch. It drops the event if the reader has fallen
+// behind the history, because that watch will fail anyway.
 func (s *Store) enqueue(w *watcher, ev kv.Event) {
 	if len(w.queue) == 0 || w.queue[0].Index >= s.oldest() {
 		w.queue = append(w.queue, ev)

@@ -54,8 +54,9 @@ func (p *Proxy) available() []*endpoint {
 	return slices.DeleteFunc(slices.Clone(p.endpoints), (*endpoint).failed)
 }
 
-// Run keeps the list of members up to date until ctx ends, and returns the context's error. It fails at
-// once if Config.File is invalid, or if neither Config.File nor Config.PeerURLs contains a URL.
+// Run keeps the list of members up to date until ctx ends, and returns the context's error. It
+// fails immediately if Config.File is invalid, or if neither Config.File nor Config.PeerURLs
+// contains a URL.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.members.CloseIdleConnections()
 	defer p.peers.CloseIdleConnections()

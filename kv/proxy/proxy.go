@@ -55,7 +55,7 @@ type Config struct {
 type Observer interface {
 	// Accepted is called at the start of a request.
 	Accepted(method string)
-	// Handled is called after the response of a member was forwarded. took is the total time.
+	// Handled is called after a member's response was forwarded, with the duration of the request.
 	Handled(method string, status int, took time.Duration)
 	// Dropped is called if a request got no response from a member. The reasons are those of etcd's
 	// metrics.
@@ -201,11 +201,13 @@ func (p *Proxy) send(r *http.Request, body []byte, endpoints []*endpoint) *http.
 	return nil
 }
 
-// sendTo sends a request to one endpoint. sent reports whether the endpoint may have received it.
+// sendTo sends a request to one endpoint. The bool reports whether the request may have
+// arrived there.
 func (p *Proxy) sendTo(r *http.Request, body []byte, e *endpoint) (resp *http.Response, sent bool, err error) {
 	var connected atomic.Bool
 	ctx := httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{
-		// The transport asks for another connection only if it has sent nothing on the first one.
+		// Resetting is safe: net/http retries a write on a new connection only if it sent
+		// nothing on the previous one.
 		GetConn: func(string) { connected.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
 	})

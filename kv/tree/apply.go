@@ -14,9 +14,9 @@ import (
 	"github.com/strakeproject/strake/raftstore"
 )
 
-// A txn applies the commands of one call of Apply. It collects the writes in a Pebble
-// batch and in the record cache, so that each command sees the changes of earlier ones.
-// It collects the events in scratch, and commit publishes them.
+// A txn applies the commands of one call of Apply. It collects the writes in a Pebble batch
+// and in the record cache, so that each command sees the changes of earlier ones. The events
+// reach watchers only when the txn commits.
 type txn struct {
 	t         *Tree
 	b         *pebble.Batch
@@ -28,8 +28,8 @@ type txn struct {
 	hubLocked bool   // the txn holds hub.mu, from the first removal of a directory or from commit
 }
 
-// retainBatch is the largest batch whose memory Pebble keeps for reuse. A batch is
-// three to four times as large as its commands.
+// retainBatch is the size in bytes up to which Pebble reuses the memory of a batch. It allows
+// for batches being three to four times as large as the commands that they apply.
 const retainBatch = 8 << 20
 
 // scratch is memory that the next Apply reuses.
@@ -83,8 +83,8 @@ func (t *Tree) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte
 	return results, nil
 }
 
-// readableBatch returns the batch as an indexed batch, which can be read. The batch is
-// converted only on the first call, because writes to an indexed batch are slower.
+// readableBatch converts the txn's batch, if necessary, to an indexed Pebble batch, which
+// supports reads. A txn starts with a write-only batch because that is faster.
 func (x *txn) readableBatch() (*pebble.Batch, error) {
 	if !x.readable {
 		b := x.t.db.NewIndexedBatch()
@@ -154,8 +154,8 @@ func (x *txn) commit() error {
 // If the wall clock jumps by more than clockJumpAlarm, a warning is logged.
 const clockJumpAlarm = 10 * time.Second
 
-// setWallOffset publishes the offset to readers and logs a warning if the wall clock
-// jumped.
+// setWallOffset gives readers the new offset from cluster time to wall time. It logs a warning
+// if the wall clock jumped.
 func (t *Tree) setWallOffset(wallOffset int64) {
 	old := t.wallOffset.Swap(wallOffset)
 	if by := time.Duration(wallOffset - old); by.Abs() > clockJumpAlarm && t.state.clock != 0 {
@@ -390,8 +390,8 @@ func (x *txn) expire(c *Command) error {
 		if err != nil {
 			return err
 		}
-		// The entry is stale if the node was removed with its directory. Another
-		// node may have the key now.
+		// Skip stale expiry entries. Removing a directory leaves the entries of its children
+		// behind, and their keys may have been reused since.
 		if r == nil || r.expires != at {
 			continue
 		}

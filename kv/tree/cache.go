@@ -79,8 +79,8 @@ func (e *cacheEntry) touch() {
 	}
 }
 
-// put stores the record of a key. The record must not be modified afterwards. pending
-// means that the record is not committed yet.
+// put stores the record of a key. The record must not be modified afterwards. A pending
+// (uncommitted) record is visible only to Apply.
 func (c *recordCache) put(key string, r *record, pending bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,9 +11,9 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// An eventBatch is one record of the changelog: consecutive events of one log entry
-// and one history segment. Batches are therefore the same on all members and are
-// deleted together with their segment.
+// An eventBatch is one record of the changelog and holds consecutive events. It never spans
+// raft log entries, so all members form the same batches. It never spans history segments, so
+// a segment can be deleted whole.
 //
 // The key of a batch is the index of its last event, so a seek to index i finds the
 // batch that contains event i.
@@ -29,8 +29,8 @@ type eventBatch struct {
 // decoded to read one event.
 const eventBatchBytes = 16 << 10
 
-// emit increases the store index, adds the event of that change, and returns the event
-// as the result of the command.
+// emit records a change: it increments the store index and queues an event for the changelog
+// and the watchers. It returns the event, which is the command's result.
 func (x *txn) emit(action kv.Action, node kv.Node, prev *kv.Node, refresh bool) (kv.Event, error) {
 	x.state.index++
 	s := &x.t.scratch
@@ -88,17 +88,16 @@ func (x *txn) writeEvents() error {
 // event.
 var errHistory = errors.New("history cleared")
 
-// readHistory calls fn for each stored event from index lo to index hi until fn
-// returns false. It fails with errHistory if lo is below the floor.
+// readHistory calls fn for each stored event with an index in [lo, hi] until fn returns false.
+// It fails with errHistory if the history no longer reaches back to lo.
 func (t *Tree) readHistory(lo, hi uint64, fn func(event) bool) error {
 	db, err := t.acquire()
 	if err != nil {
 		return err
 	}
 	defer db.users.Done()
-	// readEvents takes a snapshot before it calls this function. The floor is raised
-	// before events are deleted. So if the snapshot lacks events, the floor is already
-	// above lo.
+	// Check the floor (the oldest index kept) after readEvents has taken its snapshot. Pruning
+	// raises the floor before it deletes events, so this check cannot miss a concurrent deletion.
 	return db.readEvents(lo, hi, func() error {
 		if lo < t.floor.Load() {
 			return errHistory
@@ -107,9 +106,9 @@ func (t *Tree) readHistory(lo, hi uint64, fn func(event) bool) error {
 	}, fn)
 }
 
-// readEvents calls fn for each event from index lo to index hi until fn returns false. It
-// first takes a snapshot of the database, and then calls the function check. If check
-// fails, readEvents returns this error.
+// readEvents calls fn for each event with an index in [lo, hi] until fn returns false. It
+// reads from a snapshot. check() runs right after the snapshot is taken and can abort the read
+// with an error.
 func (db *database) readEvents(lo, hi uint64, check func() error, fn func(event) bool) error {
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: eventKey(lo), UpperBound: tableEnd(tableEvent)})
 	if err != nil {
@@ -148,9 +147,9 @@ func decodeEventBatch(b []byte) ([]event, error) {
 	}
 }
 
-// limits say how much history is kept. An event is kept if it is one of the latest
-// `events` or younger than `age`, as long as the history is not larger than `bytes`.
-// The ring limits apply to the copy of the latest events in memory.
+// limits bounds the event history. An event is kept while it is recent by count or by age,
+// unless the history exceeds its size in bytes. ringEvents and ringBytes bound the in-memory
+// copy of the latest events.
 type limits struct {
 	events uint64
 	age    time.Duration
@@ -187,20 +186,20 @@ type history struct {
 	saved uint64 // the last index covered by the stored segments
 }
 
-// A segment covers the store indexes first to last. The next segment begins at last+1.
-// Its key in the database contains first.
+// A segment is the unit in which history is deleted: the events with indexes in [first, last].
+// Segments have no gaps between them, and each is stored under its first index.
 type segment struct {
 	first, last uint64
 	bytes       int64
 	stamp       int64 // cluster time of the last event
 }
 
-// A segment that reaches segmentBytes ends early. So each deletion is small even if the
-// events are large.
+// segmentBytes is the size at which a new segment begins. It keeps each deletion small even if
+// the events are large.
 const segmentBytes = 4 << 20
 
-// floor returns the oldest index from which the history is complete. index is the
-// store index.
+// floor returns the oldest index in the history. For an empty history it returns the given
+// store index plus one.
 func (h *history) floor(index uint64) uint64 {
 	if len(h.segs) == 0 {
 		return index + 1
@@ -284,8 +283,8 @@ func (h *history) load(r pebble.Reader) error {
 	})
 }
 
-// An event is a kv.Event with two fields for this package. The changelog stores it and
-// the hub publishes it. It is immutable once emitted.
+// An event is a kv.Event plus internal bookkeeping. It is stored in the changelog and
+// delivered to watchers, and is immutable once emitted.
 type event struct {
 	kv.Event
 	refresh bool // only the TTL changed: not delivered to watchers

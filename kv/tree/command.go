@@ -15,8 +15,8 @@ import (
 // Op is the operation of a Command. The values are stored in the log.
 type Op uint8
 
-// The operations: the writes of kv.Store, then the removal of expired nodes, then
-// storing and deleting the published attributes of a member.
+// The operations. Most correspond to a write method of kv.Store. The others remove expired
+// nodes, or store or delete a member's name and client URLs.
 const (
 	OpSet Op = 1 + iota
 	OpCreate
@@ -51,7 +51,7 @@ type Command struct {
 	Key string // of all operations on a node; must be clean, see kv.Clean
 
 	Value     string        // set, create, update and swap
-	TTL       time.Duration // set, create, update and swap; 0 is no TTL, negative expires at once
+	TTL       time.Duration // set, create, update and swap; 0 is no TTL, negative is already expired
 	Dir       bool          // set and create: make a directory; delete: allow an empty directory
 	Refresh   bool          // set, update and swap: change only the TTL and wake no watcher
 	Recursive bool          // delete: allow a directory with children
@@ -382,8 +382,8 @@ func (w *Writer) CompareAndDelete(ctx context.Context, key string, cond kv.Condi
 	})
 }
 
-// A decoder reads values from the front of a byte slice. After a failure it returns
-// zero values and failed stays true, so one check at the end is enough.
+// A decoder reads values from the front of a byte slice. Errors are sticky: after one, all
+// reads return zero values, so the caller checks d.failed once at the end.
 type decoder struct {
 	b      []byte
 	all    string // the initial b; decoded strings share its memory. If empty, each string is copied

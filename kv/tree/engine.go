@@ -161,7 +161,7 @@ func (t *Tree) options(f *failure) *pebble.Options {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	o.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
-	// Large files, because creating a file costs as much as writing 100 records.
+	// Use large table files: creating a file costs as much as writing 100 records.
 	o.TargetFileSizes[0] = 8 << 20
 	o.Experimental.SpanPolicyFunc = storagePolicy
 	o.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy {
@@ -192,8 +192,8 @@ func storagePolicy(start []byte) (pebble.SpanPolicy, []byte, error) {
 	return together, nil, nil
 }
 
-// linkFS copies a file if the file system has no hard links. Pebble could do this itself,
-// but guard would treat the failed link as a disk failure.
+// linkFS falls back to copying if the file system has no hard links. Pebble's own fallback
+// comes too late: guardFS would already have treated the failed link as a disk failure.
 type linkFS struct{ vfs.FS }
 
 // Link implements vfs.FS.
@@ -232,8 +232,8 @@ func (f *failure) report(err error) {
 	})
 }
 
-// The method or returns the recorded storage error. If there is none, it returns err. After
-// a storage error no result of Pebble can be trusted, not even success.
+// f.or(err) returns the recorded storage error if there is one, else err. Pass Pebble's
+// results through it: after a storage error, Pebble may falsely report success.
 func (f *failure) or(err error) error {
 	select {
 	case <-f.failed:
@@ -266,15 +266,15 @@ func (l engineLogger) Fatalf(format string, args ...any) {
 // write error, often in its own goroutines, where the caller cannot recover. guard therefore
 // hides disk errors from Pebble. At the first error of an operation that changes the disk:
 //
-//  1. guard calls the function failed with the error. It does so only once. failed must not
+//  1. guard reports the error to the callback, only once. The callback must not
 //     use the database.
 //  2. guard stops changing the disk. The files are then as after a power loss, and Pebble
 //     can open them again.
 //  3. guard keeps later writes in memory, so that the database works until it is closed.
 //
-// Pebble then reports success for data that is not on disk. So the caller must check
-// whether failed was called after each flush, after each checkpoint and after each read
-// with OnlyReadGuaranteedDurable.
+// Pebble then reports success for data that is not on disk. So the caller must check for a
+// reported disk error after each flush, after each checkpoint and after each read with
+// OnlyReadGuaranteedDurable.
 //
 // guard also syncs a directory before a marker file in it is created or removed. Pebble 2.1
 // does not, so on some file systems a crash could leave a marker that names a missing file.
@@ -294,7 +294,7 @@ type guardFS struct {
 	memory *vfs.MemFS  // files written after the first error, all in one directory
 }
 
-// check reports whether err is a disk error, and freezes the file system if it is.
+// check reports whether err is a disk error, and if so stops all further writes to the disk.
 // fs.ErrNotExist and fs.ErrExist are not disk errors.
 func (f *guardFS) check(op, path string, err error) bool {
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrExist) {
@@ -304,16 +304,16 @@ func (f *guardFS) check(op, path string, err error) bool {
 		if !strings.Contains(err.Error(), path) { // errors of the operating system contain the path
 			err = fmt.Errorf("%s %s: %w", op, path, err)
 		}
-		// Report the error before frozen is set. Once frozen is set, writes succeed without
-		// reaching the disk.
+		// Report the error first. Once f.frozen is set, writes succeed without reaching the
+		// disk, and callers must already know not to trust them.
 		f.failed(err)
 		f.frozen.Store(true)
 	})
 	return true
 }
 
-// change runs an operation that changes the disk. It returns false if the disk is frozen
-// or has just failed. The caller must then use f.memory instead.
+// change runs an operation that modifies the disk. It returns false if the disk has failed,
+// now or earlier; the caller must fall back to f.memory.
 func (f *guardFS) change(op, path string, do func() error) (bool, error) {
 	if f.frozen.Load() {
 		return false, nil
@@ -427,7 +427,7 @@ func (f *guardFS) syncBeforeMarker(name string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// Remove implements vfs.FS. An error does not freeze the disk, since a file that remains
+// Remove implements vfs.FS. An error does not count as a disk failure, since a leftover file
 // does no harm.
 func (f *guardFS) Remove(name string) error {
 	if err := f.syncBeforeMarker(name); err != nil {

@@ -40,9 +40,8 @@ func (e *expiryTimer) signal() {
 	}
 }
 
-// load reads the earliest expiry from the database. It holds mu while it reads. A
-// concurrent commit may set an earlier expiry that load does not see. The commit then
-// calls add, which waits for mu and corrects the timer.
+// load sets the timer to the earliest expiry in the database. It holds mu during the read, so
+// that it cannot overwrite an earlier expiry that a concurrent commit adds.
 func (e *expiryTimer) load(r pebble.Reader) (at int64, closed bool, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -82,14 +81,16 @@ func (e *expiryTimer) close() {
 	e.signal()
 }
 
-// maxWait is the longest time between commands while a node has a TTL. Commands store the
-// cluster's clock, which continues from the last stored time after a restart.
+// maxWait limits how stale the stored cluster clock gets while nodes have a TTL. Only commands
+// store the clock, and a restart resumes from the stored time. So WaitDue asks for a command
+// at least this often.
 const maxWait = time.Hour
 
-// WaitDue blocks until a node has expired. While nodes with a TTL exist, it returns after
-// an hour at the latest. The caller must then propose an OpExpire command. clock must be
-// the clock that stamps commands. WaitDue notices expiries that are set while it waits.
-// Only one goroutine may call it at a time.
+// WaitDue blocks until the caller must propose an OpExpire command: when a node has expired,
+// or after an hour if any node has a TTL. The hourly command saves the cluster's clock.
+//
+// Pass the clock that timestamps commands. WaitDue notices expiries that are set while it
+// waits. Only one goroutine may call it at a time.
 func (t *Tree) WaitDue(ctx context.Context, clock func() int64) error {
 	latest := clock() + int64(maxWait)
 	for {

@@ -29,8 +29,9 @@ func readRecord(r pebble.Reader, key string) (*record, error) {
 	return &rec, nil
 }
 
-// notFoundError returns the error for a key that does not exist. The error names the
-// first missing directory of the path, or a file that is in the place of a directory.
+// notFoundError returns the error for a key that does not exist. It names the point where the
+// path breaks: for /a/b/c, "key not found: /a" if /a is missing, and "not a directory: /a" if
+// /a is a file.
 func notFoundError(read func(key string) (*record, error), key string, index uint64) error {
 	for {
 		parent := kv.Parent(key)
@@ -80,7 +81,7 @@ func (x *txn) limitCache() error {
 	return err
 }
 
-// notFound returns the notFoundError of a key in the state of the txn.
+// notFound is like notFoundError, but also sees the txn's uncommitted writes.
 func (x *txn) notFound(key string) error { return notFoundError(x.record, key, x.state.index) }
 
 // existing returns the record of a key, or an error if the key does not exist.
@@ -92,8 +93,8 @@ func (x *txn) existing(key string) (*record, error) {
 	return r, err
 }
 
-// makeParents creates the missing directories above key. They get the index of the
-// write to key and have no event of their own.
+// makeParents creates the missing directories above key, like mkdir -p. They share the store
+// index of the current write and cause no events.
 func (x *txn) makeParents(key string) error {
 	var missing []string
 	for dir := kv.Parent(key); dir != "/"; dir = kv.Parent(dir) {
@@ -185,8 +186,8 @@ func (x *txn) removeNode(action kv.Action, key string, old *record) (kv.Event, e
 // the next compaction.
 const maxPointDeletes = 1024
 
-// removeBelow removes all nodes below a directory. It leaves their entries in the
-// expiry table; expire skips entries whose node is gone.
+// removeBelow removes all nodes below a directory. Their entries stay in the expiry table and
+// are skipped when they become due.
 func (x *txn) removeBelow(dir string) error {
 	if !x.hubLocked {
 		x.t.hub.mu.Lock()
@@ -360,8 +361,8 @@ const (
 	tableMeta   = 'm'
 )
 
-// expiryNode is the byte after the time in a key of the expiry table. It means that the
-// entry is the expiry of a node. Other kinds of entries can be added later.
+// expiryNode is the type tag for nodes in keys of the expiry table. It is the only tag so far,
+// and leaves room for other things that expire.
 const expiryNode = 'n'
 
 var (

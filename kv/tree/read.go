@@ -35,8 +35,8 @@ func (t *Tree) Get(key string, opts kv.GetOptions) (kv.Event, error) {
 	return getFromSnapshot(snap, key, index, t.wallOffset.Load(), opts.Recursive)
 }
 
-// readFile returns the record of a key if it is a file, else nil. A file takes one
-// read. Directories and missing keys take several, which must come from one snapshot.
+// readFile is the fast path of Get and List: a file takes a single lookup and so needs no
+// snapshot. It returns nil for a directory or a missing key.
 func (t *Tree) readFile(db *database, key string) (*record, error) {
 	if key == "/" {
 		return nil, nil
@@ -83,8 +83,8 @@ func getEvent(node kv.Node, index uint64) kv.Event {
 	return kv.Event{Action: kv.ActionGet, Node: node, Index: index}
 }
 
-// A lister reads a directory in one pass over its subtree. The descendants of a child
-// follow it, but other keys may be in between: "/a", "/a-b", "/a/c".
+// A lister reads a directory in one pass over its subtree. In key order, a sibling can come
+// between a directory and its children: "/a", "/a-b", "/a/c".
 type lister struct {
 	recursive  bool
 	wallOffset int64 // state.wallOffset
@@ -108,8 +108,8 @@ func (l *lister) run(r pebble.Reader, dir string) error {
 	return it.Error()
 }
 
-// list returns the children of a directory. prefix is the node key of the directory and a
-// slash. list reads from the position of the iterator to the last key with this prefix.
+// list returns the children of a directory and advances the iterator past them. The prefix is
+// the directory's database key plus "/".
 func (l *lister) list(prefix []byte) ([]kv.Node, error) {
 	var nodes []kv.Node
 	for l.it.Valid() && bytes.HasPrefix(l.it.Key(), prefix) {
@@ -146,9 +146,9 @@ func (l *lister) list(prefix []byte) ([]kv.Node, error) {
 	return nodes, nil
 }
 
-// List calls the function each for a file, or for a directory and then for its children;
-// see kv.Lister. It ignores opts.Quorum, like [Tree.Get]. While List runs, Pebble cannot
-// free the disk space of overwritten data.
+// List passes a file, or a directory followed by its children, to the callback; see kv.Lister.
+// It ignores opts.Quorum, like [Tree.Get]. While List runs, Pebble cannot free the disk space
+// of overwritten data.
 func (t *Tree) List(ctx context.Context, key string, opts kv.GetOptions, each func(index uint64, n kv.Node) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -199,8 +199,7 @@ func topNode(r pebble.Reader, key string, st state) (kv.Node, error) {
 	return rec.node(key, st.wallOffset), nil
 }
 
-// A walker lists the nodes below a directory: it calls the function each for every node,
-// and for the children of a node directly after the node.
+// A walker passes the nodes below a directory to a callback, depth first.
 //
 // In the database other keys may be between a directory and its children: "/a", "/a-b",
 // "/a/c". After /a the walker seeks forward to /a/c, then back to /a-b. When the walker
@@ -231,8 +230,8 @@ func (w *walker) run(r pebble.Reader, dir string) error {
 	return nil
 }
 
-// list lists the children of a directory from the position of the iterator. prefix is the
-// node key of the directory and a slash.
+// list visits the children of a directory, starting at the iterator. The prefix is the
+// directory's database key plus "/".
 func (w *walker) list(prefix []byte) error {
 	for w.it.Valid() && bytes.HasPrefix(w.it.Key(), prefix) {
 		k := w.it.Key()
@@ -251,8 +250,8 @@ func (w *walker) list(prefix []byte) error {
 	return nil
 }
 
-// child lists the node at the iterator and, if recursive, the nodes below it. It leaves the
-// iterator at the next key that list must examine.
+// child visits the node at the iterator and, in a recursive listing, its subtree. It leaves
+// the iterator where the listing of the parent continues.
 func (w *walker) child(key string) error {
 	if err := w.ctx.Err(); err != nil {
 		return err

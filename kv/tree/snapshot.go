@@ -122,8 +122,8 @@ func (t *Tree) Install(_ context.Context, dir string) (raftstore.Position, error
 	return st.pos, nil
 }
 
-// replaceDatabase makes db the current database. If it fails, old remains the current
-// one. It holds hub.mu, so no watch registers or polls meanwhile.
+// replaceDatabase makes db the current database. On failure the old database stays in use. It
+// holds hub.mu, so no watch registers or polls meanwhile.
 func (t *Tree) replaceDatabase(old, db *database, st state, hist history) error {
 	if st.index < t.state.index {
 		return fmt.Errorf("it is at index %d, older than the state at %d", st.index, t.state.index)
@@ -141,10 +141,10 @@ func (t *Tree) replaceDatabase(old, db *database, st state, hist history) error 
 	return nil
 }
 
-// markRemovals reads the events that a new database has and this member has not
-// published. If such an event removed a directory, markRemovals marks the watchers of the
-// keys below the directory. It marks only watchers of keys that existed. To know this, it
-// reads the old database and records in changed what the events changed.
+// markRemovals makes sure that watchers learn of directory removals that this member skips by
+// installing a snapshot. A watcher of /a/b must see the removal of /a only if /a/b existed at
+// that moment. To find out, markRemovals starts from the old database and tracks the watched
+// keys through the skipped events.
 func (h *hub) markRemovals(old, db *database, index uint64) error {
 	if len(h.root.children) == 0 {
 		return nil

@@ -92,14 +92,13 @@ type state struct {
 	wallOffset int64
 }
 
-// If the wall clock drifts by at most maxDrift, wallOffset does not change. The clocks of
-// members differ a little. Without this tolerance, clients would see other expiration
-// times after each change of the leader.
+// maxDrift is how far the wall clock may drift before wallOffset is updated. The clocks of
+// members differ a little, so without this tolerance each leader change would shift the
+// expiration times that clients see.
 const maxDrift = int64(time.Second)
 
-// advance updates the clocks to the time of a command. stamp is the time on the cluster's
-// clock, and wall the time on the leader's wall clock. If wall is 0, wallOffset does not
-// change.
+// advance updates the cluster's clock and wallOffset from a command's two timestamps: cluster
+// time and the leader's wall time. A wall time of 0 leaves wallOffset unchanged.
 func (s *state) advance(stamp, wall int64) {
 	s.clock = max(s.clock, stamp)
 	if drift := wall - s.clock - s.wallOffset; wall != 0 && (drift > maxDrift || drift < -maxDrift) {
@@ -161,8 +160,8 @@ func (t *Tree) Open(_ context.Context, dir string) (raftstore.Position, error) {
 	return st.pos, nil
 }
 
-// setDatabase makes db the current database. It stores the floor first and the index last,
-// because readers load them in the opposite order:
+// setDatabase makes db the current database. The order of the stores matters: floor (oldest
+// index in the history), database, store index. Readers load them in reverse:
 //
 //   - They load the index before the database, so their data is never older than the index.
 //   - They load the floor after the database, so they notice if the database lacks old

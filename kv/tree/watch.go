@@ -13,8 +13,8 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// A watcher is the state of one watch. Its cursor is the index of the next event to
-// examine, in the field next.
+// A watcher is the state of one watch. Its cursor, w.next, is the index of the next event to
+// examine.
 //
 // A watcher is idle when it has seen all matching events. The hub wakes the watcher when
 // another matching event is published. The watcher then reads events from its cursor, at
@@ -120,8 +120,8 @@ func (t *Tree) fetch(ctx context.Context, w *watcher) ([]kv.Event, error) {
 	}
 }
 
-// fetchHistory reads the next events from the changelog, but none that are in the ring. It
-// returns the matching events and advances the cursor.
+// fetchHistory serves a watcher that has fallen behind the in-memory ring. It returns the next
+// matching events from the changelog on disk and advances the cursor.
 func (t *Tree) fetchHistory(w *watcher, state pollState) ([]kv.Event, error) {
 	var evs []kv.Event
 	examined := 0
@@ -180,9 +180,9 @@ func hiddenBelow(key, dir string) bool {
 //	Apply --publish--> ring (latest events) <--poll-- goroutine that reads the watch
 //	                   trie (watchers by key) --wake--^
 //
-// Apply publishes events and wakes the idle watchers that they match. The goroutine that
-// reads a watch then polls the ring for its events, or the changelog if the ring no longer
-// has them. register and publish never run at the same time, so a watcher misses no event.
+// Apply publishes events and wakes the idle watchers that they match. The goroutine that reads
+// a watch then polls the ring for its events, or the changelog if the ring no longer has them.
+// Registering a watcher and publishing both hold mu, so a new watcher misses no event.
 type hub struct {
 	limits limits // of the ring
 
@@ -200,8 +200,8 @@ type hub struct {
 	wakers sync.WaitGroup // goroutines started by sendWakeups
 }
 
-// A removal records that the event at index removes the key of a watcher together with a
-// directory above the key.
+// A removal is a pending wakeup for a watcher whose key was removed with a parent directory,
+// such as a watcher of /a/b when /a is deleted.
 type removal struct {
 	w     *watcher
 	index uint64
@@ -216,17 +216,16 @@ type trieNode struct {
 
 func newHub(l limits) *hub { return &hub{limits: l, root: &trieNode{}} }
 
-// start sets the last index and the floor of the database that was opened.
+// start tells the hub the newest and the oldest index in the history of a newly opened database.
 func (h *hub) start(index, floor uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.index, h.first, h.floor = index, index+1, floor
 }
 
-// skipTo sets the index after a snapshot was installed. It does not publish the events up
-// to this index: watchers read them from the changelog, which begins at floor. If the
-// changelog lacks some of these events, all watches end with an error. The caller must
-// hold mu and have called markRemovals.
+// skipTo moves the hub forward to the index of an installed snapshot. Watchers read the
+// skipped events from the snapshot's changelog. If it does not reach back far enough, all
+// watches fail. The caller must hold mu and have called markRemovals.
 func (h *hub) skipTo(index, floor uint64) {
 	gap := floor > h.index+1
 	h.root.eachWatcher(func(w *watcher) {
@@ -256,8 +255,8 @@ func (h *hub) close(err *kv.Error) {
 	}
 }
 
-// register adds a watcher and returns the last index published. If w.next is 0, it is
-// set to the next index. If w.next is below the floor, register fails.
+// register adds a watcher and returns the last published index. A watcher without a start
+// index begins at the next event. register fails if the start index is older than the history.
 func (h *hub) register(w *watcher) (uint64, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -299,8 +298,8 @@ func (h *hub) advance(w *watcher, next uint64) {
 // pollState says what a watcher must do after a poll that returned no events.
 type pollState struct {
 	idle bool // wait for a wakeup
-	// If behind is set, the ring no longer has all events for the watcher. The watcher
-	// must read the events from index next up to index ring-1 from the changelog.
+	// behind means that the watcher needs events that are no longer in memory. It must read
+	// the index range [next, ring) from the changelog.
 	behind     bool
 	next, ring uint64
 	removedAt  []uint64
@@ -351,7 +350,7 @@ func (h *hub) wakeAt(w *watcher, index uint64) {
 	h.pendingWakeups = append(h.pendingWakeups, w)
 }
 
-// wakeupChunk is the number of watchers that are signaled without a pause.
+// wakeupChunk is how many watchers sendWakeups signals before it yields the processor.
 const wakeupChunk = 256
 
 // sendWakeups signals the watchers in pendingWakeups. The caller must hold mu. If
@@ -386,8 +385,8 @@ func (w *watcher) signal() {
 	}
 }
 
-// markRemovedBelow records for each existing watched key below dir that the event at
-// index removes it. The caller must hold mu until it has published that event.
+// markRemovedBelow arranges for the watchers of existing keys below dir to receive the event
+// that removes dir. The caller must hold mu until it has published that event.
 func (h *hub) markRemovedBelow(dir string, index uint64, exists func(key string) (bool, error)) error {
 	s := h.root.lookup(dir, false)
 	if s == nil {
@@ -427,8 +426,8 @@ func (h *hub) publish(evs []event, index, floor uint64) {
 			h.bytes += ev.memory
 			h.wakeWatchers(ev)
 		}
-		// Wake the watchers in the order of events. A watcher starts to read at the first
-		// event that wakes it.
+		// Wake the watchers below a removed directory now, not after the loop. A watcher reads
+		// from the first event that wakes it, so a later event would make it skip this one.
 		for len(h.removals) > 0 && h.removals[0].index == ev.Index {
 			h.wakeAt(h.removals[0].w, ev.Index)
 			h.removals = h.removals[1:]
@@ -440,8 +439,8 @@ func (h *hub) publish(evs []event, index, floor uint64) {
 	h.trim()
 }
 
-// trim removes the oldest events while the ring exceeds its limits, and all events
-// below the floor.
+// trim drops the oldest events from the ring until it is within its limits and has no event
+// older than the history.
 func (h *hub) trim() {
 	for h.ring.n > 0 {
 		ev := h.ring.at(0)
@@ -456,7 +455,7 @@ func (h *hub) trim() {
 }
 
 // wakeWatchers wakes the watchers of the event's key and the recursive watchers above it.
-// It does not wake the watchers of removed keys below the event's key: publish does this.
+// Watchers below a removed directory are woken by hub.publish.
 func (h *hub) wakeWatchers(ev *event) {
 	n, lastHidden := segments(ev.Node.Key)
 	node, rest := h.root, ev.Node.Key[1:]
@@ -475,8 +474,8 @@ func (h *hub) wakeWatchers(ev *event) {
 	}
 }
 
-// lookup returns the node of a key below the root n. If there is none, it returns nil
-// or, if create is set, a new node.
+// lookup returns the trie node of a key; n must be the root. A missing node is created on
+// request; otherwise lookup returns nil.
 func (n *trieNode) lookup(key string, create bool) *trieNode {
 	rest := key[1:]
 	for rest != "" {
@@ -505,8 +504,7 @@ func (n *trieNode) add(w *watcher) {
 	n.watchers[w] = struct{}{}
 }
 
-// remove removes a watcher from the node at the relative path rest, then the nodes
-// that are no longer needed.
+// remove deletes a watcher from the node at the given path below n, and prunes empty nodes.
 func (n *trieNode) remove(w *watcher, rest string) {
 	rest = strings.TrimPrefix(rest, "/")
 	if rest == "" {
@@ -558,7 +556,7 @@ func (n *trieNode) eachWatcher(visit func(*watcher)) {
 	}
 }
 
-// cutSegment splits a key without its leading slash after the first segment.
+// cutSegment splits "a/b/c" into "a" and "b/c".
 func cutSegment(key string) (first, rest string) {
 	first, rest, _ = strings.Cut(key, "/")
 	return first, rest

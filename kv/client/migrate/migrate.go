@@ -23,7 +23,7 @@ type Config struct {
 	Progress func(done, total int)
 }
 
-// Report says how many nodes were copied, skipped and so on. The root is not counted.
+// Report counts the nodes that Copy handled, by outcome. The root is not counted.
 type Report struct {
 	Index       uint64 // store index of the source at the first read
 	Files, Dirs int    // written to the target

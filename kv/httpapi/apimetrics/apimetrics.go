@@ -78,8 +78,7 @@ func collectMethod(out chan<- prometheus.Metric, m httpapi.MethodCounts) {
 	}
 }
 
-// add sends a counter. labels contains the name and the value of each label, one after
-// the other.
+// add sends a counter. The labels are name, value pairs.
 func add(out chan<- prometheus.Metric, name, help string, n uint64, labels ...string) {
 	var names, values []string
 	for i := 0; i < len(labels); i += 2 {

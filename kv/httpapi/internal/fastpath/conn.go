@@ -16,8 +16,8 @@ import (
 // conn serves the requests of one connection. It is also the ResponseWriter of the current
 // request.
 //
-// The fields belong to the goroutine that runs serve. Only state and cancel may be used by
-// any goroutine.
+// The fields are owned by the connection's goroutine. Other goroutines may use only c.state
+// and c.cancel.
 type conn struct {
 	conn     net.Conn
 	listener *listener
@@ -26,8 +26,8 @@ type conn struct {
 	cancel   context.CancelFunc
 	state    atomic.Int32
 
-	// Input. The slice unread contains the bytes that were read but not parsed yet. It
-	// points into the array input, or has its own memory.
+	// Input. c.unread holds the bytes received but not yet parsed. It usually points into the
+	// pooled buffer c.input.
 	unread        []byte
 	input         *[maxHead]byte // from a pool; nil while a watch waits
 	skipNewlines  int            // how many newlines to accept before the next request
@@ -98,8 +98,8 @@ func (c *conn) waitForRequest() bool {
 	return c.state.CompareAndSwap(idle, busy)
 }
 
-// readHead reads a whole request and removes its head from the input. If the request is not
-// for the fast path, or cannot be read, it returns the connection for net/http.
+// readHead buffers a whole request and parses its request line and headers. If the fast path
+// cannot read or serve the request, readHead returns a replayConn to hand over to net/http.
 func (c *conn) readHead() (requestHead, *replayConn) {
 	cfg := &c.server.cfg
 	headerDeadline := c.start.Add(cfg.HeaderTimeout)
@@ -157,8 +157,8 @@ func (c *conn) closeIfIdle() {
 	}
 }
 
-// read waits for more input and appends it to unread. First it grows unread to a capacity of
-// at least need bytes. need must be larger than len(unread).
+// read receives more bytes into c.unread, after growing its capacity to at least `need`.
+// `need` must exceed len(c.unread).
 func (c *conn) read(need int) error {
 	b := c.growInput(need)
 	n, err := c.conn.Read(b[len(c.unread):])
@@ -171,8 +171,7 @@ func (c *conn) read(need int) error {
 	return err
 }
 
-// growInput returns a buffer of at least need bytes. The buffer begins with the bytes of
-// unread.
+// growInput returns a buffer of at least the given size that begins with the bytes of c.unread.
 func (c *conn) growInput(need int) []byte {
 	if cap(c.unread) >= need {
 		return c.unread[:cap(c.unread)]
@@ -190,8 +189,7 @@ func (c *conn) growInput(need int) []byte {
 	return c.input[:]
 }
 
-// freeInput returns the array input to its pool. The slice unread must not point into this
-// array.
+// freeInput returns c.input to its pool. c.unread must no longer point into that buffer.
 func (c *conn) freeInput() {
 	if c.input != nil {
 		c.server.inputs.Put(c.input)
@@ -353,11 +351,11 @@ func (r *disconnectReader) run(nc net.Conn, cancel context.CancelFunc) {
 	}
 }
 
-// deadline is a read or write deadline of a connection. Setting a deadline is slow, so it is
-// not done for each request. If the connection still has an earlier deadline, the method put
-// only stores the new one. When the earlier deadline expires, the method extend sets the new
-// one. Errors of setting a deadline are ignored, because the next read or write returns them
-// too.
+// A deadline sets a connection's read or write deadline lazily, because setting it for each
+// request is slow. Postponing the deadline only records the new time. When the outdated
+// deadline fires, deadline.extend sets the recorded one.
+//
+// Errors from setting a deadline are ignored: the next read or write returns them too.
 type deadline struct{ wanted, set time.Time }
 
 func (d *deadline) put(t time.Time, set func(time.Time) error) {
@@ -372,8 +370,8 @@ func (d *deadline) clear(set func(time.Time) error) {
 	_ = set(time.Time{})
 }
 
-// extend returns true if err is the timeout of an earlier deadline. The caller must then
-// repeat the read or write.
+// extend handles a premature timeout. If err comes from a deadline that was since postponed, extend
+// sets the new deadline and returns true. The caller must then repeat the read or write.
 func (d *deadline) extend(err error, set func(time.Time) error) bool {
 	if !errors.Is(err, os.ErrDeadlineExceeded) || !d.set.Before(d.wanted) {
 		return false

@@ -191,7 +191,7 @@ func (h *requestHead) parseLength(value []byte) bool {
 	return h.body <= maxBody
 }
 
-// first sets *seen to true. It returns true if *seen was false before.
+// first marks a header as seen and reports whether this is its first occurrence.
 func first(seen *bool) bool {
 	was := *seen
 	*seen = true

@@ -79,8 +79,7 @@ func (w *netHTTPWriter) Write(chunk []byte) error {
 
 func (w *netHTTPWriter) Flush() error { return w.conn.Flush() }
 
-// SetTimeout ignores errors: a server that does not support deadlines has no timeouts to
-// replace.
+// SetTimeout implements ResponseWriter. It does nothing if the server does not support deadlines.
 func (w *netHTTPWriter) SetTimeout(d time.Duration) {
 	_ = w.conn.SetReadDeadline(time.Time{})
 	_ = w.conn.SetWriteDeadline(time.Now().Add(d))

@@ -35,9 +35,9 @@ import (
 
 // Config configures a Server. All fields are required, except those with a default.
 type Config struct {
-	// ServeKey serves a plain request for a key. The context ctx ends when the client
-	// disconnects, and the context shutdown when the server stops. The response is complete
-	// when ServeKey returns.
+	// ServeKey serves a plain request for a key. Its first context ends when the client
+	// disconnects, its second when the server stops. The response is complete when ServeKey
+	// returns.
 	ServeKey func(ctx, shutdown context.Context, w ResponseWriter, r Request)
 	// ServeHTTP serves all other requests.
 	ServeHTTP func(shutdown context.Context, w http.ResponseWriter, r *http.Request)
@@ -161,10 +161,9 @@ func (s *Server) now() string {
 	return d.text
 }
 
-// listener accepts the connections of one call of Serve and divides them between the fast
-// path and net/http. net/http accepts connections from two listeners. This listener returns
-// the connections that never use the fast path. The listener fallback returns the
-// connections that have left the fast path.
+// A listener divides incoming connections between the fast path and net/http. net/http gets a
+// connection in one of two ways: from Accept if it never uses the fast path, or from the
+// fallbackListener if it leaves the fast path later.
 type listener struct {
 	net.Listener
 	server   *Server
@@ -290,8 +289,8 @@ func (l *listener) closeAll() {
 	l.poller.close()
 }
 
-// limitedListener accepts a connection only when a slot is free. The code that closes the
-// connection must free the slot.
+// limitedListener limits the number of open connections: each one takes a slot. The code that
+// closes a connection must free its slot.
 type limitedListener struct {
 	net.Listener
 	slots  chan struct{}
@@ -342,15 +341,14 @@ func (l *fallbackListener) Close() error {
 
 func (l *fallbackListener) Addr() net.Addr { return l.addr }
 
-// replayConn is a connection from which some input was already read. The method Read first
-// returns this input again. Then it returns the field err, if set, or reads on.
+// A replayConn hands a connection over to net/http. Read first replays the bytes that the fast
+// path consumed, and its read error if there was one, before it reads from the network.
 type replayConn struct {
 	net.Conn
 	unread []byte
 	err    error
-	// headerDeadline is when the client must have sent the headers. net/http would start
-	// this timeout again, so the first call of SetReadDeadline cannot set a later time.
-	// After this call the field is zero.
+	// headerDeadline keeps net/http from restarting the header timeout after the handover. It
+	// caps only the first SetReadDeadline call.
 	headerDeadline time.Time
 }
 
