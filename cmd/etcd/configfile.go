@@ -11,9 +11,9 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// configFile holds the flags that the file of --config-file sets. kong asks it for each flag that
-// the command line does not set. Environment variables override the file. newParser gets an empty
-// configFile, and read fills it before kong parses the arguments.
+// configFile supplies flag values from the --config-file to kong, the flag parser. The command
+// line and environment variables override the file. Call configFile.read before kong parses
+// the arguments.
 type configFile struct {
 	path   string
 	values map[string]fileValue // by flag name
@@ -27,8 +27,8 @@ type fileValue struct {
 
 var _ kong.Resolver = (*configFile)(nil)
 
-// read reads the configuration file. --config-file or ETCD_CONFIG_FILE sets its path. Without a
-// path, read does nothing. It returns the keys that have no effect.
+// read loads the file that --config-file or ETCD_CONFIG_FILE names, if any. It returns the
+// keys in the file that are accepted but have no effect.
 func (c *configFile) read(args []string, env map[string]string) (ignored []string, err error) {
 	*c = configFile{path: env["ETCD_CONFIG_FILE"], values: map[string]fileValue{}, env: env}
 	for _, a := range args {
@@ -57,8 +57,8 @@ func (c *configFile) read(args []string, env map[string]string) (ignored []strin
 	return ignored, err
 }
 
-// addSection adds the keys of a mapping. The name of a flag is prefix followed by the key. The
-// prefix is "peer-" in the section peer-transport-security, and empty elsewhere.
+// addSection stores each entry of a YAML mapping as the flag prefix+key. For example,
+// cert-file in the section peer-transport-security sets --peer-cert-file.
 func (c *configFile) addSection(n *yaml.Node, prefix string, ignored *[]string) error {
 	if n.Kind != yaml.MappingNode {
 		return c.errorAt(n, "is not a mapping of flags to values")

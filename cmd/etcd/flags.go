@@ -10,8 +10,8 @@ import (
 	"github.com/strakeproject/strake/kv/member"
 )
 
-// flags are the flags that have an effect; see isIgnored for the others. Lists are separated
-// by commas. Numbers of type uint are milliseconds.
+// flags holds the supported command-line flags; isIgnored lists those without effect. Lists
+// are comma-separated. Fields of type uint are durations in milliseconds.
 type flags struct {
 	Member     memberFlags     `embed:"" group:"member"`
 	Clustering clusteringFlags `embed:"" group:"clustering"`

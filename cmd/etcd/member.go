@@ -149,8 +149,8 @@ func (c *config) listen(ctx context.Context, log *slog.Logger) (l listeners, err
 	return l, err
 }
 
-// mergeSchemes removes each https URL whose address also has an http URL. It returns the
-// remaining URLs, and the http URLs that must also accept https.
+// mergeSchemes lets http://ADDR and https://ADDR share one listener. It drops the https URL of
+// each such pair from the list, and adds the http URL to the returned set.
 func mergeSchemes(urls []string) (rest []string, both map[string]bool) {
 	both = make(map[string]bool)
 	for _, u := range urls {

@@ -116,8 +116,7 @@ func (c etcdCollector) Collect(out chan<- prometheus.Metric) {
 
 func hexID(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// scrape sends the metrics of one scrape. The parameter labels of its methods is a list of names
-// and values: name1, value1, name2, value2.
+// scrape sends the metrics for one Prometheus scrape. Its methods take labels as name, value pairs.
 type scrape struct{ out chan<- prometheus.Metric }
 
 func (s scrape) add(kind prometheus.ValueType, name, help string, v float64, labels ...string) {

@@ -57,7 +57,8 @@ func (c *config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 		c, err := reload(h)
 		if err == nil {
 			c.CipherSuites = suites
-			// Clients of the v3 API need HTTP/2 to receive the error that this is a v2 server.
+			// Offer HTTP/2, so that gRPC (v3) clients can connect and be told that only v2 is
+			// served.
 			c.NextProtos = append(c.NextProtos, "h2")
 		}
 		return c, err

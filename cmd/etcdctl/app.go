@@ -51,8 +51,8 @@ func (f *failure) Unwrap() error { return f.err }
 // misuse returns the error for wrong arguments.
 func misuse(text string) error { return &failure{code: exitUsage, err: errors.New(text)} }
 
-// report prints an error and returns the exit status. If the error does not have the type failure,
-// it came from the server.
+// report prints an error and returns the exit status. A *failure carries its own status; any
+// other error counts as a server error.
 func (a *app) report(err error) int {
 	if err == nil {
 		return exitOK
@@ -85,7 +85,8 @@ func describe(err error) string {
 	return err.Error()
 }
 
-// describeUnavailable lists the error of each endpoint twice, as etcdctl 3.4 does.
+// describeUnavailable returns the message for an unreachable cluster. To match the output of
+// etcdctl 3.4, it lists the error of each endpoint twice.
 func describeUnavailable(e *client.UnavailableError) string {
 	var lines []string
 	for i, err := range e.Errs {
@@ -94,7 +95,7 @@ func describeUnavailable(e *client.UnavailableError) string {
 	return unavailable(e) + "\n" + strings.Join(lines, "")
 }
 
-// unavailable lists the error of each endpoint, with the line breaks of etcdctl 3.4.
+// unavailable formats etcdctl 3.4's "cluster is unavailable" message, with one error per endpoint.
 func unavailable(e *client.UnavailableError) string {
 	var b strings.Builder
 	b.WriteString("client: etcd cluster is unavailable or misconfigured")

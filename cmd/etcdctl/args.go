@@ -93,8 +93,8 @@ var v3Commands = map[string]string{
 	"lease": "set --ttl",
 }
 
-// unknownCommand returns the error for a command that does not exist. Its first line is that of
-// etcdctl 3.4. The second line suggests a similar command, if there is one.
+// unknownCommand returns the "No help topic" error of etcdctl 3.4, and suggests a similar
+// command if there is one.
 func unknownCommand(node *kong.Node, name string) error {
 	err := errors.New("No help topic for '" + name + "'")
 	if v2, ok := v3Commands[name]; ok && node.Parent == nil {

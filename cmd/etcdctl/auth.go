@@ -111,8 +111,8 @@ func (c *userRemoveCmd) Run(a *app) error {
 	})
 }
 
-// roleNames defines the flag --roles, a comma-separated list. The help of etcdctl 3.4 describes
-// the same, but its code treats a comma as part of a name.
+// roleNames defines the flag --roles. "a,b" means two roles. (etcdctl 3.4 documents this too,
+// but reads "a,b" as one role.)
 type roleNames struct {
 	Roles []string `help:"comma-separated roles; can be repeated"`
 }
@@ -165,9 +165,9 @@ func (c *userPasswdCmd) Run(a *app) error {
 	return a.askAndPutUser(c.Args, "Password updated")
 }
 
-// askAndPutUser prompts for the password of --username, and then for the new password of the user
-// in args. It connects after the prompts, because --total-timeout must not limit the time to
-// type.
+// askAndPutUser prompts for a new password and sets it for the user in args. It may first
+// prompt for the login password. It connects only after the prompts, so that typing does not
+// count toward --total-timeout.
 func (a *app) askAndPutUser(args []string, done string) error {
 	if len(args) != 1 {
 		return a.putUser(args, "", done)
@@ -188,8 +188,7 @@ func (a *app) putUser(args []string, password, done string) error {
 	})
 }
 
-// onUser calls the function do with the username in args. It returns an error unless args has
-// exactly one element.
+// onUser runs a command whose only argument is a username.
 func (a *app) onUser(args []string, do func(ctx context.Context, c *client.Client, name string) error) error {
 	if len(args) != 1 {
 		return plainFailure("Please provide a username")
@@ -341,8 +340,7 @@ func (a *app) changeRole(args []string, p *permission, do func(*client.Client, c
 	})
 }
 
-// onRole calls the function do with the role name in args. It returns an error unless args has
-// exactly one element.
+// onRole runs a command whose only argument is a role name.
 func (a *app) onRole(args []string, do func(ctx context.Context, c *client.Client, name string) error) error {
 	if len(args) != 1 {
 		return plainFailure("Please provide a role name")

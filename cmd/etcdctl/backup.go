@@ -83,8 +83,8 @@ func (c *restoreCmd) Run(a *app) error {
 	return a.onFiles(a.restoreFile(ctx, c.BackupFile, to), c.BackupFile+" is restored to "+c.DataDir)
 }
 
-// onFiles reports the result of a backup or restore. If err is nil, it prints the message done. It
-// prints to stderr, because stdout may contain the backup.
+// onFiles reports the result of a backup or restore. The success message goes to stderr,
+// because stdout may carry the backup.
 func (a *app) onFiles(err error, done string) error {
 	if err != nil {
 		return plainFailure(err.Error())

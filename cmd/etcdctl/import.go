@@ -96,8 +96,8 @@ func (c *importCmd) clients(a *app) (source, target *client.Client, err error) {
 // progressInterval is the minimum time between two updates of the progress line.
 const progressInterval = 100 * time.Millisecond
 
-// progress returns two functions: show prints the progress, and done ends the line. If stderr is
-// not a terminal, show is nil and done does nothing.
+// progress returns one function that updates the progress line and one that ends it. If stderr
+// is not a terminal, the first is nil and the second does nothing.
 func (a *app) progress() (show func(done, total int), done func()) {
 	f, ok := a.stderr.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {

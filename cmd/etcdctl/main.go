@@ -46,7 +46,7 @@ type cli struct {
 	Import        importCmd        `cmd:"" help:"copy keys from another cluster"`
 }
 
-// globals are the flags of all commands. Endpoints overrides Endpoint, which overrides Peers.
+// globals are the flags of all commands. --endpoints overrides --endpoint, which overrides --peers.
 type globals struct {
 	Endpoints string `env:"ETCDCTL_ENDPOINTS" help:"comma-separated client URLs of members; default http://127.0.0.1:2379,http://127.0.0.1:4001"`
 	Endpoint  string `env:"ETCDCTL_ENDPOINT" help:"deprecated, use --endpoints"`
