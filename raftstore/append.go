@@ -105,8 +105,8 @@ func mergeEntries(entries, later []*raftpb.Entry) []*raftpb.Entry {
 	return append(entries, later...)
 }
 
-// release sends the responses of a storage message. Call it when the work of the message is
-// done.
+// release delivers the responses that raft attached to a storage message. Call it only after
+// the entries of the message are stored or applied.
 func (n *Node) release(responses []*raftpb.Message) {
 	var own []*raftpb.Message
 	for _, r := range responses {
@@ -150,10 +150,10 @@ func (n *Node) handAppend(m *raftpb.Message) {
 // maxCommitAge is how long the commit index on disk may be outdated.
 const maxCommitAge = time.Second
 
-// storeCommit writes the commit index to the log when the index on disk has been outdated for
-// maxCommitAge. After a restart the member then knows that the last commands were committed.
-// The new record also protects the entries before it: damage to them no longer looks like an
-// interrupted write.
+// storeCommit writes the commit index to the log once the stored one has been outdated for
+// maxCommitAge. This has two purposes. A restarted member knows that its last entries were
+// committed. And the last entries are no longer the final record of the log, where damage would
+// be mistaken for an interrupted write.
 func (n *Node) storeCommit(st *loopState) {
 	if n.appendsLeft.Load() > 0 || n.raftLog.lastHard == n.raftLog.stored {
 		st.commitAge = 0
@@ -175,13 +175,13 @@ type raftLog struct {
 	conf   *raftpb.ConfState // as of Open
 	maxMem int64
 	markAt int64 // bytes between two marks
-	// position returns the position and the members that a snapshot would have now. It is nil
-	// if the state machine is no Snapshotter.
+	// position returns the applied log position and the members, to describe a snapshot to
+	// raft. The field is nil if the state machine is not a Snapshotter.
 	position func() (Position, membership)
 	reads    *atomic.Uint64 // counts reads from disk
 
-	// The next three fields belong to the append goroutine while Node.appendsLeft is above 0,
-	// and to the loop while it is 0.
+	// The next three fields have no lock. The append goroutine owns them while it has work
+	// (Node.appendsLeft > 0). Otherwise the raft loop owns them.
 	lastHard HardState // the latest hard state
 	stored   HardState // the latest one in the store
 	unsynced bool      // the store holds writes that are not synced
@@ -197,7 +197,8 @@ type raftLog struct {
 	appended int64
 }
 
-// byteMark says how many bytes were appended between Open and the entry at an index.
+// byteMark maps a log index to the total bytes appended up to it, counted from Open. The marks
+// convert size limits such as LogRetainBytes to indexes.
 type byteMark struct {
 	index uint64
 	bytes int64
@@ -273,15 +274,15 @@ func (l *raftLog) Snapshot() (*raftpb.Snapshot, error) {
 	return snapshotAt(l.position()), nil
 }
 
-// idle reports whether append has nothing to write or sync. A new commit index alone can
-// wait: after a restart the leader sends it again.
+// idle reports whether raftLog.append can skip the disk for these arguments. A changed commit
+// index alone needs no write, because the leader sends it again after a restart.
 func (l *raftLog) idle(entries []*raftpb.Entry, hard *HardState, promised bool) bool {
 	return len(entries) == 0 && (!promised || !l.unsynced) &&
 		(hard == nil || hard.Term == l.stored.Term && hard.Vote == l.stored.Vote)
 }
 
-// append writes entries and a hard state to the store, and then shows them to raft. If
-// promised is true, a response will say that they are stored, so append syncs the store.
+// append writes entries and a hard state to the store, and then makes the entries visible to
+// raft. It syncs if `promised` is true, which means that the write will be acknowledged.
 func (l *raftLog) append(entries []*raftpb.Entry, hard *HardState, promised bool) error {
 	if hard != nil {
 		l.lastHard = *hard
@@ -351,7 +352,8 @@ func (l *raftLog) trim(index uint64) error {
 		return fmt.Errorf("trim log to %d: %w", index, err)
 	}
 	base := LogPosition{Index: index, Term: term}
-	// Set l.base before the store removes the entries: raft must find every entry after l.base.
+	// Advance l.base first. Otherwise raft could ask for an entry that the store has just
+	// removed.
 	l.mu.Lock()
 	l.base = base
 	if first := l.tailFirst(); index >= first {
@@ -404,8 +406,8 @@ func (l *raftLog) bytesAfter(index uint64) int64 {
 	return l.appended - before
 }
 
-// indexBefore returns an index after which the log has at least the given number of bytes. It
-// takes the last such index in marks, or 0 if there is none.
+// indexBefore returns an index up to which the log can be trimmed while at least `bytes` bytes
+// remain. The index is rounded down to a byteMark; it is 0 if no mark qualifies.
 func (l *raftLog) indexBefore(bytes int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -468,9 +470,8 @@ func entryKind(t raftpb.EntryType) EntryKind {
 	return EntryConfChange
 }
 
-// runCompactor keeps the log short. Once a second it flushes the state if too much of the log
-// is newer than the last flush, and trims the entries that neither the state nor a lagging
-// member needs.
+// runCompactor keeps the log short. Once a second it flushes the state machine if needed, and
+// trims the entries that neither a restart nor a lagging member needs.
 func (n *Node) runCompactor() {
 	defer n.recoverBroken("compactor")
 	tick := time.NewTicker(time.Second)
@@ -495,8 +496,8 @@ func (n *Node) runCompactor() {
 	}
 }
 
-// compact flushes the state, if more than FlushBytes of the log are newer than the last flush
-// or if a flush is due, and trims the log. It reports whether it has flushed.
+// compact trims the log. It first flushes the state machine if the unflushed entries exceed
+// FlushBytes, or if FlushInterval has passed (`due`). It reports whether it has flushed.
 func (n *Node) compact(due bool) (flushed bool, err error) {
 	durable := n.snapshotter.Durable()
 	waiting := n.raftLog.bytesAfter(durable)
@@ -516,8 +517,8 @@ func (n *Node) compact(due bool) (flushed bool, err error) {
 
 // trimTarget returns the index up to which the log can be trimmed.
 func (n *Node) trimTarget(durable uint64) uint64 {
-	// Keep the entries that are not flushed, because a restart replays them. Keep the entries
-	// that raft does not know as applied, because it reads them before it campaigns.
+	// Keep unflushed entries, because a restart replays them. Keep entries after raft's applied
+	// index, because raft reads them before it starts an election.
 	st := n.Status()
 	target := min(durable, st.Applied, n.raftLog.indexBefore(n.cfg.LogRetainBytes))
 	// A leader keeps up to LogCapBytes for active members that lag.

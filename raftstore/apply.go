@@ -69,9 +69,9 @@ func (n *Node) applyAll(batch []work) error {
 	return nil
 }
 
-// applyNext applies the first entries with one call of Apply, and gives the results to their
-// callers. It applies either one change of membership, or entries with commands up to about
-// maxEntryBytes. It returns the number of applied entries.
+// applyNext applies one batch from the start of entries and returns the length of the batch. A
+// batch is either one membership change, or up to about maxEntryBytes of commands. The callers
+// that proposed the batch receive their results.
 func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, err error) {
 	if entries[0].GetType() != raftpb.EntryNormal {
 		return 1, n.applyChange(entries[0], pos)
@@ -119,8 +119,9 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 // isOwn reports whether this member has proposed the entry since its last start.
 func (n *Node) isOwn(f *entryData) bool { return f.origin == n.id && f.incarnation == n.incarnation }
 
-// followStamp copies the times of an applied entry to a position. Stamp never decreases. If
-// another leader proposed the entry, this member's clock follows its stamp.
+// followStamp updates pos and this member's cluster clock from the timestamps of an applied
+// entry. pos.Stamp never decreases. Entries that this process proposed leave the clock
+// unchanged, because their stamps came from it.
 func (n *Node) followStamp(f *entryData, pos *Position) {
 	pos.Stamp, pos.Wall = max(pos.Stamp, f.stamp), f.wall
 	switch {

@@ -32,11 +32,11 @@ type clusterClock struct {
 }
 
 const (
-	// maxOutage is the maximum time that a restart adds to the clock. If the wall clock is
-	// years ahead after a restart, only TTLs with less than a day left end too soon.
+	// maxOutage limits the downtime that a restart adds to the cluster's clock. A wall clock
+	// that is wrong by years can thus shorten TTLs by one day at most.
 	maxOutage = 24 * time.Hour
-	// maxDelay is the maximum delay of a command between the leader and a follower. If a stamp
-	// is further behind the clock, the clock is set back to the stamp.
+	// maxDelay is the longest time that a command is assumed to need from the leader to a
+	// follower. If a command seems older, the follower's clock is ahead and is set back.
 	maxDelay = time.Minute
 )
 
@@ -50,14 +50,15 @@ func (c *clusterClock) now() int64 {
 // read returns the clock's time. The caller holds mu.
 func (c *clusterClock) read() int64 { return c.stamp + int64(c.elapsed()-c.at) }
 
-// set sets the clock to stamp plus outage. The caller holds mu.
+// set moves the clock to stamp+outage, where outage is the estimated downtime. The caller holds
+// mu.
 func (c *clusterClock) set(stamp, outage int64) {
 	c.stamp, c.at, c.outage = stamp+outage, c.elapsed(), outage
 }
 
-// follow sets the clock to the stamp of a command from another leader. The first stamp is
-// always used. A later stamp that is behind the clock by at most maxDelay is ignored, because
-// the command was only delayed on its way.
+// follow synchronizes the clock with the leader's, using the stamp of a command. Commands
+// arrive with a delay, so a stamp up to maxDelay in the past does not set the clock back. The
+// exception is the first call, which always sets the clock.
 func (c *clusterClock) follow(stamp int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,7 +68,8 @@ func (c *clusterClock) follow(stamp int64) {
 	c.follows = true
 }
 
-// resume sets the clock after a restart. Stamp and wall are the times of the last command.
+// resume sets the clock after a restart to the time of the last command plus the downtime. The
+// arguments are Command.Stamp and Command.Wall of that command.
 func (c *clusterClock) resume(stamp, wall int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,8 +85,9 @@ func (c *clusterClock) resume(stamp, wall int64) {
 	c.set(stamp, outage)
 }
 
-// otherLeads subtracts the time that resume has added to the clock. Call it when another member
-// leads: the cluster then ran while this member was restarted.
+// otherLeads takes back the downtime that clusterClock.resume added. Call it when another
+// member is the leader: only this member was down, and the leader's stamps give the correct
+// time.
 func (c *clusterClock) otherLeads() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

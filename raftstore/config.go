@@ -95,8 +95,8 @@ type InitialMember struct {
 	URLs []string
 }
 
-// Limits of one log entry and of one call of Apply. A sync costs the same up to some tens of
-// KiB; beyond 1 MiB the latency grows.
+// Size limits of one log entry and of one call of Apply. Large entries save syncs, because
+// syncing tens of KiB is as fast as syncing a few bytes. Above 1 MiB they add latency.
 const (
 	maxEntryBytes    = 1 << 20
 	maxEntryCommands = 4096

@@ -26,8 +26,8 @@ type identity struct {
 	Self Member `json:"self"`
 	// Initial is the cluster at position (1, 1), where every log begins.
 	Initial membership `json:"initial"`
-	// Seeds are the members in Config.Join at this member's first start. SeedsIndex is the log
-	// index of this list.
+	// Seeds is the member list from Config.Join, as of log index SeedsIndex. It tells a joining
+	// member who its peers are until its log has caught up.
 	Seeds      []Member `json:"seeds,omitempty"`
 	SeedsIndex uint64   `json:"seedsIndex,omitempty"`
 }
@@ -41,8 +41,8 @@ const (
 // on any member.
 type Cluster struct {
 	ID uint64
-	// Initial are the first members of the cluster. Members are the members at the log index
-	// Index.
+	// Initial lists the members that founded the cluster. Members lists the current members, as
+	// of the log entry Index.
 	Initial, Members []Member
 	Index            uint64
 }
@@ -67,8 +67,9 @@ func loadIdentity(cfg *Config) (identity, error) {
 	return id, nil
 }
 
-// firstIdentity starts a new log, and then writes the identity. So if a directory has an
-// identity but no log, the log was lost.
+// firstIdentity initializes the log and the identity file of a new member. It writes the log
+// first, so that an identity without a log always means data loss and never an interrupted
+// first start.
 func firstIdentity(cfg *Config) (identity, error) {
 	st, err := cfg.Log.State()
 	if err != nil {
@@ -127,7 +128,7 @@ func (id *identity) bootstrap(cfg *Config) (err error) {
 	return nil
 }
 
-// join makes the identity of the member that was added to cfg.Join under one of
+// join fills in the identity of a joining member. It finds the member in cfg.Join by one of
 // cfg.URLs.
 func (id *identity) join(cfg *Config) error {
 	id.ClusterID = cfg.Join.ID
@@ -249,13 +250,12 @@ const (
 	outgoingName = "outgoing-"
 )
 
-// current is the content of current.json. If the file is missing, no snapshot was installed,
-// and the state is in the directory firstState.
+// current is the content of current.json, which names the state machine's directory. The file
+// is missing until the first snapshot is installed; the directory is "state" until then.
 type current struct {
 	Dir string `json:"dir"`
-	// Installed is the position of the snapshot that was installed as Dir. If the log ends
-	// before this position, a crash interrupted the installation, and finishInstall empties
-	// the log.
+	// Installed is the log position of the snapshot in Dir. It lets Open detect an installation
+	// that a crash interrupted; see finishInstall.
 	Installed LogPosition `json:"installed"`
 }
 
@@ -275,8 +275,8 @@ func loadCurrent(files FS, dir string) (current, error) {
 	return c, nil
 }
 
-// switchState makes incomingDir the directory of the state, and returns its new path.
-// This cannot be undone, so the state machine must have checked the files before.
+// switchState turns the directory of a received snapshot into the state machine's directory,
+// and returns its new path. This cannot be undone, so call Snapshotter.Check first.
 func switchState(files FS, dir string, installed LogPosition) (string, error) {
 	c := current{Dir: fmt.Sprintf("%s%d-%d", statePrefix, installed.Term, installed.Index), Installed: installed}
 	path := filepath.Join(dir, c.Dir)
@@ -315,8 +315,8 @@ func isTransfer(name string) bool {
 	return name == incomingDir || strings.HasPrefix(name, outgoingName)
 }
 
-// finishInstall finishes an installation that a crash interrupted before the log was
-// emptied.
+// finishInstall completes a snapshot installation after a crash. It empties the log if the
+// state was already replaced but the log was not.
 func finishInstall(log LogStore, st LogState, installed LogPosition) (LogState, error) {
 	if installed.Index <= st.Base.Index {
 		return st, nil

@@ -32,8 +32,8 @@ func InMemory(apply func(Command) []byte, save func(io.Writer) error, load func(
 	return &inMemory{apply: apply, save: save, load: load, files: durable.OS()}
 }
 
-// inMemory keeps the state in one file of its directory: a line with an imageHeader, and the
-// output of save.
+// inMemory is the state machine that InMemory returns. Its file has one header line
+// (imageHeader), followed by the bytes that the user's save function wrote.
 type inMemory struct {
 	apply func(Command) []byte
 	save  func(io.Writer) error
@@ -60,7 +60,7 @@ func (s *inMemory) Open(_ context.Context, dir string) (Position, error) { retur
 
 func (s *inMemory) Install(_ context.Context, dir string) (Position, error) { return s.adopt(dir) }
 
-// adopt loads the state in dir. From then on it is saved there.
+// adopt loads the state from dir and makes dir the directory for later flushes.
 func (s *inMemory) adopt(dir string) (Position, error) {
 	pos, data, err := s.read(dir)
 	if err != nil {

@@ -130,7 +130,8 @@ type HardState struct {
 	Commit uint64 // entries up to here are committed; later ones may be
 }
 
-// LogGroup is the argument of Append. The changes happen in the order of the fields.
+// LogGroup is a set of changes that LogStore.Append writes atomically. They take effect in the
+// order of the fields.
 type LogGroup struct {
 	// Base, if not nil, removes all entries. The log begins after this position.
 	Base *LogPosition
@@ -210,7 +211,8 @@ type Handler interface {
 	// of this snapshot. An error means that the node accepts no snapshot now. After a success
 	// call EndSnapshot.
 	BeginSnapshot(from uint64, head []byte) (dir string, err error)
-	// EndSnapshot reports that all files are written and synced, or the error.
+	// EndSnapshot ends the transfer that BeginSnapshot began. Pass a nil error if all files are
+	// written and synced.
 	EndSnapshot(head []byte, err error) error
 	// Unreachable reports that a message to a member could not be delivered.
 	Unreachable(id uint64)

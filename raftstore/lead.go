@@ -20,9 +20,9 @@ type leadRun struct {
 // won notes that this member has won an election.
 func (r *leadRun) won(term uint64) { r.term = term }
 
-// begin calls f in a goroutine if this member has won the term. Call begin when the first entry
-// of the term is applied. If an earlier call of f is still running, the new call waits for its
-// end.
+// begin starts f, which is Config.Lead, in a goroutine if this member is the leader of the
+// term. Call it when the first entry of the term is applied. Calls of f never overlap: the
+// goroutine waits until the previous call has returned.
 func (r *leadRun) begin(ctx context.Context, term uint64, f func(context.Context, uint64)) {
 	if r.term != term {
 		return
@@ -45,7 +45,7 @@ func (r *leadRun) begin(ctx context.Context, term uint64, f func(context.Context
 	}()
 }
 
-// end cancels the context of the running call, because this member no longer leads.
+// end cancels the context of Config.Lead. Call it when this member loses leadership.
 func (r *leadRun) end() {
 	r.term, r.ready = 0, 0
 	if r.cancel != nil {
@@ -106,9 +106,8 @@ func (n *Node) transfer(to uint64) {
 	}
 }
 
-// campaignAlone makes the only voter leader without an election timeout: no other
-// member can win. Raft refuses while a change of membership waits to be applied, so
-// every tick tries again.
+// campaignAlone starts an election immediately if this member is the only voter. Every tick
+// calls it, because raft does not campaign while a membership change waits to be applied.
 func (n *Node) campaignAlone() {
 	if ms := n.membership(); n.raft.BasicStatus().RaftState != raft.StateFollower || ms.voters() != 1 || !isVoter(ms, n.id) {
 		return
@@ -127,9 +126,8 @@ type leaderStatus struct {
 	watches map[*leaderWatch]struct{}
 }
 
-// whileLeads returns a context for calls to a leader. When another member becomes leader, the
-// context ends after a grace period. During the grace period the old leader can still return
-// outcomes.
+// whileLeads returns a context for requests to the given leader. The context ends shortly after
+// the leader changes. The delay lets the old leader answer requests in flight.
 func (b *leaderStatus) whileLeads(ctx context.Context, leader uint64) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	w := &leaderWatch{leader: leader, cancel: cancel}

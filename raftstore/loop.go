@@ -12,10 +12,10 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// The raft loop. Raft has no goroutine of its own. Only the goroutine that holds loopMu may
-// use it. Callers, peers and workers put their work into a queue and call runOnce, which
-// runs an iteration in their own goroutine. So the work need not wait until another
-// goroutine wakes up. The goroutine runLoop does the rest.
+// The raft loop. Raft has no goroutine of its own: any goroutine may drive it while it holds
+// loopMu. A goroutine that has work for raft queues the work and calls runOnce to process it.
+// This saves the time to wake another goroutine. A background goroutine, runLoop, handles
+// ticks, requests and leftover work.
 //
 //	signal         set when                                        read by
 //	pending        there is new work                               runOnce, after each iteration
@@ -38,11 +38,12 @@ type loopState struct {
 	commitAge            time.Duration     // how long the commit index on disk has been outdated
 }
 
-// maxRounds is how many iterations a caller runs before it leaves the rest to runLoop.
+// maxRounds limits the iterations in one call of runOnce, so that a caller is not kept busy
+// with other callers' work. runLoop takes over after that.
 const maxRounds = 4
 
-// runOnce runs an iteration of the loop in this goroutine. If another goroutine is
-// running an iteration, that goroutine runs one more, and runOnce returns at once.
+// runOnce runs an iteration of the raft loop in the calling goroutine. If another goroutine is
+// already in the loop, runOnce asks it for one more iteration and returns immediately.
 func (n *Node) runOnce() {
 	n.pending.Store(true)
 	for rounds := 0; n.pending.Load(); rounds++ {
@@ -69,7 +70,8 @@ func (n *Node) withLoop(f func()) {
 	}
 }
 
-// runLoop runs the loop for ticks, for requests, and for work that callers have left to it.
+// runLoop is the background goroutine of the raft loop. It handles ticks, functions queued in
+// the inbox, and work that runOnce has left over.
 func (n *Node) runLoop() {
 	ticker := time.NewTicker(n.cfg.TickInterval)
 	defer ticker.Stop()
@@ -121,7 +123,8 @@ func (n *Node) tick(st *loopState) {
 	n.storeCommit(st)
 }
 
-// step runs the requests of the inbox, and then gives its messages to raft.
+// step empties the inbox: it calls the queued functions, and then passes the queued messages to
+// raft.
 func (n *Node) step() {
 	messages, requests := n.inbox.take()
 	for _, f := range requests {
@@ -143,8 +146,8 @@ func (n *Node) step() {
 	}
 }
 
-// stepPeer gives raft a message from another member. If raft panics, stepPeer
-// panics with a contradiction, which names that member.
+// stepPeer gives raft a message from another member. If raft panics, stepPeer adds the message
+// to the panic value, so that the error can name the sender.
 func (n *Node) stepPeer(m *raftpb.Message) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -162,16 +165,16 @@ type contradiction struct {
 	reason  any             // the value with which raft panicked
 }
 
-// isLateAnswer reports whether a message is the answer to a message of an earlier term.
-// Raft sends such an answer to make an old leader step down. The old leader may have been
-// elected again meanwhile. Raft would then read the answer as an acknowledgement of index 0,
-// and could send a snapshot of the whole state instead of entries.
+// isLateAnswer reports whether m is the empty MsgAppResp with which raft tells a leader of an
+// old term to step down. If that leader was re-elected meanwhile, it must drop the message.
+// Raft would read it as "my log ends at index 0" and could send a needless snapshot.
 func isLateAnswer(m *raftpb.Message) bool {
 	return m.GetType() == raftpb.MsgAppResp && !m.GetReject() && m.GetIndex() == 0
 }
 
-// mayAppend reports whether the waiting commands may go into the log now. They wait
-// while the disk is behind, and for a moment so that more commands share an entry.
+// mayAppend reports whether queued commands may go into the log now. They must wait while too
+// many earlier entries are unwritten or unapplied, and while batchDelay collects a larger
+// batch.
 func (n *Node) mayAppend() bool {
 	return n.inFlight.Load() < maxAppendsInFlight && n.inDoubt.size() <= n.cfg.MaxUncommittedBytes &&
 		n.delay.allows(n.raft.BasicStatus().GetCommit())
@@ -245,8 +248,8 @@ func (n *Node) mayConfirmReads() bool {
 	return bs.RaftState != raft.StateLeader || n.lead.ready == bs.GetTerm()
 }
 
-// sendReads asks a quorum to confirm the next read round. It repeats the request of the
-// running round if the answer seems lost.
+// sendReads sends a ReadIndex request for the waiting readers, or repeats a request whose
+// answer is overdue. It reports whether it has sent one.
 func (n *Node) sendReads(st *loopState) bool {
 	if !n.mayConfirmReads() {
 		return false
@@ -296,7 +299,7 @@ func (n *Node) noteState(st *loopState) {
 	if leader != st.leader {
 		n.recorder.note("leader", leader)
 		n.events.publish(Event{Kind: EventLeader, Time: time.Now(), Term: term, Leader: leader})
-		// The old leader may never answer the running read round: ask the new one at once.
+		// Repeat the pending ReadIndex request immediately: the old leader may never answer it.
 		n.reads.sentAt, n.reads.tries = 0, 0
 	}
 	st.term, st.role, st.leader = term, role, leader
@@ -407,8 +410,8 @@ func (b *inbox) respond(ms []*raftpb.Message) {
 	b.messages = append(b.messages, ms...)
 }
 
-// request makes runLoop call f. The caller may hold locks that an iteration needs, so
-// request does not call f itself.
+// request queues f for the runLoop goroutine. It does not run the loop itself, because the
+// caller may hold locks that the loop needs.
 func (b *inbox) request(f func()) {
 	b.mu.Lock()
 	b.requests = append(b.requests, f)
@@ -452,7 +455,8 @@ func (q *workQueue) signal() {
 	}
 }
 
-// next waits for work or a signal and returns all waiting work; false when ctx ends.
+// next waits for work or a wakeup, and returns all queued work, which may be none. It
+// returns false when ctx ends.
 func (q *workQueue) next(ctx context.Context) ([]work, bool) {
 	batch := q.take()
 	if len(batch) == 0 {
@@ -476,14 +480,14 @@ func (q *workQueue) take() []work {
 // maxBatchDelay is the maximum time that a command waits for an earlier entry to commit.
 const maxBatchDelay = time.Millisecond
 
-// batchDelay lets commands wait while an earlier entry is not committed. Each entry
-// costs every member a sync and a few messages, so commands that arrive meanwhile share
-// the next entry. On slow networks they wait for maxBatchDelay only.
+// batchDelay collects commands into larger log entries, because each entry costs every member a
+// sync and a few messages. New commands wait until the previous entry is committed, but at most
+// for maxBatchDelay.
 //
 // All fields except waiting are guarded by loopMu.
 type batchDelay struct {
-	// waiting is true while commands wait and another iteration of the loop is certain. A
-	// goroutine that adds a command then need not run the loop.
+	// waiting is true while commands are held back. The loop is sure to run again in that case,
+	// so a goroutine that queues another command can skip runOnce.
 	waiting atomic.Bool
 	last    uint64 // index of the last entry given to the log
 	timer   *time.Timer
@@ -491,8 +495,8 @@ type batchDelay struct {
 	expired bool // the timer has run out, or a tick has passed
 }
 
-// allows reports whether the next entry may go into the log now. The argument is the current
-// commit index. If the entry must wait, allows starts the timer.
+// allows reports whether the delay is over: the previous entry is committed, or the timer has
+// expired. If not, it makes sure that the timer runs.
 func (d *batchDelay) allows(commit uint64) bool {
 	if commit >= d.last || d.expired {
 		return true
@@ -504,7 +508,7 @@ func (d *batchDelay) allows(commit uint64) bool {
 	return false
 }
 
-// sent ends the delay. Call it when the waiting commands are in the log.
+// sent resets the delay for the next batch. Call it when the queued commands go into the log.
 func (d *batchDelay) sent() {
 	if d.started {
 		d.timer.Stop()

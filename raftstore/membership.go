@@ -25,8 +25,9 @@ type Member struct {
 	PeerURLs []string
 	// Learner is true for a member that gets all entries and has no vote.
 	Learner bool `json:",omitempty"`
-	// Storage is the id of the member's first disk; 0 until it is recorded. The cluster
-	// refuses the member with any other disk.
+	// Storage is the random id of the member's data directory; 0 until the leader records it.
+	// The cluster refuses a member that returns with another id, because it may have forgotten
+	// a vote.
 	Storage uint64 `json:",omitempty"`
 }
 
@@ -210,8 +211,8 @@ func (ms membership) checkURLs(m Member) error {
 	return nil
 }
 
-// confChange returns the change for raft. Raft ignores URLs and disks, but their changes
-// need an entry of the same kind.
+// confChange converts c to raft's type. A change of URLs or of a disk id becomes a
+// ConfChangeUpdateNode, which raft replicates but does not act on.
 func (c change) confChange(context []byte) *raftpb.ConfChangeV2 {
 	kind := raftpb.ConfChangeUpdateNode
 	switch c.Op {
@@ -324,7 +325,8 @@ func (r changeResult) err() error {
 	return errors.New(r.Detail)
 }
 
-// detailed is a sentinel error with the detailed text from the member that returned it.
+// detailed is an error from another member. It has that member's text and wraps a sentinel such
+// as ErrMemberExists.
 type detailed struct {
 	error
 	text string
@@ -379,8 +381,8 @@ func (n *Node) proposeChange(st *loopState) bool {
 	return n.stepChange(st, calls, c)
 }
 
-// maybeOutdated reports whether the reason for a refusal may be outdated information about
-// the other members.
+// maybeOutdated reports whether a membership change may have been refused only because a new
+// leader has not yet heard from all members.
 func maybeOutdated(err error) bool {
 	return errors.Is(err, ErrNotCaughtUp) || errors.Is(err, ErrWouldLoseQuorum)
 }

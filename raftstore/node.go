@@ -91,8 +91,8 @@ type Node struct {
 	done   chan struct{}
 	// spawn starts a task. It is tasks.Go, except in the simulator.
 	spawn func(func())
-	// solo is true in the simulator: one goroutine does everything, and must not wait for
-	// another one.
+	// solo is true in simulation tests, where one goroutine runs the whole node. Code must not
+	// wait for other goroutines in this mode.
 	solo bool
 
 	failOnce sync.Once
@@ -107,8 +107,9 @@ func newNode(cfg Config) *Node {
 
 func (n *Node) membership() membership { return *n.members.Load() }
 
-// shutdown closes the node when ctx ends, and then closes done. If the node has failed, its
-// disk may hang, so shutdown waits for at most four election timeouts.
+// shutdown waits until n.ctx ends, releases the node's resources, and closes the Done channel.
+// If the node has failed, it waits for the release for at most four election timeouts, because
+// the disk may hang.
 func (n *Node) shutdown() {
 	<-n.ctx.Done()
 	torn := make(chan struct{})
@@ -143,7 +144,7 @@ func (n *Node) tearDown() {
 	n.lead.stop()
 	n.inDoubt.abandon(errors.Join(ErrStopped, ErrOutcomeUnknown))
 	n.reads.abandon(ErrStopped)
-	// The next start reads the commit index from disk, so it can replay without a quorum.
+	// Store the commit index, so that the next start can replay the log without a quorum.
 	err := n.raftLog.storeCommit()
 	if err := errors.Join(err, n.cfg.StateMachine.Close(), n.cfg.Log.Close()); err != nil {
 		n.fail(fmt.Errorf("raftstore: close: %w", err))
@@ -208,8 +209,7 @@ func (n *Node) electionTimeout() time.Duration {
 	return time.Duration(n.cfg.ElectionTicks) * n.cfg.TickInterval
 }
 
-// Clock returns the cluster's clock: the Stamp of a command that this member proposes now
-// as leader.
+// Clock returns the current time of the cluster's clock, comparable to Command.Stamp.
 func (n *Node) Clock() int64 { return n.clock.now() }
 
 // EventKind is the kind of an Event.
@@ -321,7 +321,8 @@ type Status struct {
 	Commit        uint64 // index up to which the log is committed
 	Applied       uint64 // index up to which the log is applied, as raft knows
 	First, Last   uint64 // indexes of the first and last log entry on disk
-	// Peers is a leader's view of the other members, ordered by id; nil on others.
+	// Peers has the replication status of the other members, ordered by id. It is nil unless
+	// this member is the leader.
 	Peers []PeerStatus
 }
 
@@ -335,8 +336,8 @@ type PeerStatus struct {
 	Active bool
 }
 
-// slowestMatch returns the lowest Match of all active peers. It returns Last if this member
-// does not lead.
+// slowestMatch returns the index up to which all active peers have replicated the log. On a
+// follower it returns s.Last.
 func (s Status) slowestMatch() uint64 {
 	match := s.Last
 	for _, p := range s.Peers {

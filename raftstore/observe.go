@@ -16,9 +16,8 @@ import (
 
 // Stats are counters of a node since Open.
 type Stats struct {
-	// Numbers of commands that were proposed on this member. Lost commands were certainly not
-	// applied. Unknown ones may have been applied. Refused ones were too large, or the queue
-	// was full.
+	// These fields count the commands proposed on this member, by outcome. Lost: certainly not
+	// applied. Unknown: possibly applied. Refused: too large, or the queue was full.
 	Applied, Lost, Unknown, Refused uint64
 	QueuedBytes                     int64 // bytes of commands that wait for the log now
 
@@ -199,8 +198,8 @@ func (n *Node) Recording() iter.Seq[string] {
 // When the disk has recovered the member takes part again.
 const stallAlarm = time.Second
 
-// gauge holds the start time of the operation that is running. It uses the monotonic clock, so
-// setting the wall clock cannot depose a leader.
+// gauge tells the watchdog how long the current operation has been running. It uses the
+// monotonic clock, so that a jump of the wall clock does not look like a stall.
 type gauge struct{ since atomic.Pointer[time.Time] } // nil when idle
 
 // during runs the operation f and returns its duration.

@@ -284,7 +284,7 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	// The new position is higher than any position of an old member.
+	// Start the new cluster one index and one term after this member's state and log.
 	base := LogPosition{Index: max(pos.Index, last.Index) + 1, Term: max(pos.Term, last.Term) + 1}
 	pos.Index, pos.Term, pos.Membership = base.Index, base.Term, id.Initial.encode()
 	if _, err := sm.Apply(nil, pos); err != nil {
@@ -337,8 +337,8 @@ func applyLog(ctx context.Context, cfg *Config, cur current, pos *Position) (las
 	return last, nil
 }
 
-// reapply applies entries for Recover. For a change of membership it only moves the position,
-// since the new cluster has none of the old members.
+// reapply applies log entries during Recover. It ignores the content of membership changes,
+// because the new cluster has none of the old members.
 func (n *Node) reapply(stored []LogEntry, pos *Position) error {
 	var entries []*raftpb.Entry
 	for _, e := range stored {

@@ -86,7 +86,7 @@ func (n *Node) replay(ctx context.Context) error {
 	return nil
 }
 
-// flushReplayed flushes the state, unless it is still at the index `from`.
+// flushReplayed saves the progress of a replay that began at index `from`, if there is any.
 func (n *Node) flushReplayed(ctx context.Context, from uint64) error {
 	if n.snapshotter == nil || n.position.Load().Index == from {
 		return nil
@@ -146,8 +146,9 @@ func (n *Node) prepare(ctx context.Context) error {
 	return n.start(pos, id)
 }
 
-// checkSelf returns an error if this member's own state shows that the member was removed or
-// that its disk was replaced. A new member is not in the membership until it has caught up.
+// checkSelf returns an error if ms shows that this member was removed or that its disk was
+// replaced. It is no error if ms lacks this member: a new member appears only after it has
+// caught up.
 func (n *Node) checkSelf(ms membership) error {
 	if ms.removed(n.id) {
 		return fmt.Errorf("%w: %x", ErrRemoved, n.id)
@@ -158,8 +159,8 @@ func (n *Node) checkSelf(ms membership) error {
 	return nil
 }
 
-// openLog reads the state of the log. The first start gives the log a base, so a log without
-// a base was lost.
+// openLog returns the state of the log, or ErrCorrupt if the log was lost. The first start sets
+// the base index to 1, so a base index of 0 proves the loss.
 func openLog(log LogStore) (LogState, error) {
 	st, err := log.State()
 	if err != nil {
@@ -171,8 +172,8 @@ func openLog(log LogStore) (LogState, error) {
 	return st, nil
 }
 
-// openState opens the state machine. It sets a new state to the position at which the log
-// begins.
+// openState opens the state machine. If the state is new, openState moves it to the start of
+// the log.
 func openState(ctx context.Context, cfg *Config, dir string, initial membership) (Position, error) {
 	if err := cfg.FS.MkdirAll(dir); err != nil {
 		return Position{}, fmt.Errorf("raftstore: %w", err)
@@ -191,8 +192,8 @@ func openState(ctx context.Context, cfg *Config, dir string, initial membership)
 	return pos, nil
 }
 
-// checkPositions refuses a log that begins after the state or ends before it. A log that
-// has lost committed entries may also have lost a vote.
+// checkPositions returns an error unless the state's applied index lies within the log. A log
+// that ends too early is unsafe: it has lost committed entries and may also have lost a vote.
 func checkPositions(log LogState, pos Position) error {
 	switch {
 	case pos.Index < log.Base.Index:
@@ -225,8 +226,8 @@ func (n *Node) newRaftLog(st LogState, pos Position, ms membership) *raftLog {
 	return l
 }
 
-// startClock continues the cluster's clock after the last command in the state. The argument
-// replayed is the last index that was in the log before this start.
+// startClock resumes the cluster's clock from the last applied command. `replayed` is the last
+// log index at startup.
 func (n *Node) startClock(pos Position, replayed uint64) {
 	n.clock.wall, n.clock.elapsed = n.cfg.Now, n.cfg.Elapsed
 	n.clock.resume(pos.Stamp, pos.Wall)

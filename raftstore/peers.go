@@ -20,12 +20,12 @@ import (
 //
 //  1. Contact refuses its unknown id with ErrUnknownMember.
 //  2. The transport asks the known peers for their Cluster and calls Learn.
-//  3. Learn stores the newest Cluster in the field ahead, and adds its members to the
+//  3. Learn stores the newest Cluster in peers.ahead, and adds its members to the
 //     peers.
 //  4. The transport calls Contact again.
 //
-// The field ahead is used until this member applies a change of membership at the same or a
-// later index. A removed id is always refused.
+// peers.ahead is used until this member's own membership is at least as new. A removed id is
+// always refused.
 type peers struct {
 	mu    sync.Mutex
 	byID  map[uint64]Member // the peers that the transport knows; guarded by mu
@@ -78,7 +78,7 @@ func (n *Node) peer(id uint64) (Member, bool) {
 	return m, ok
 }
 
-// Contact accepts only peers, and each peer only with its recorded disk.
+// Contact refuses a member that is not a peer, or whose disk id differs from the recorded one.
 func (h handler) Contact(from Member) error {
 	if h.n.membership().removed(from.ID) {
 		return ErrRemoved
@@ -137,10 +137,9 @@ func (h handler) Receive(from uint64, data []byte) error {
 	return nil
 }
 
-// plausible returns false, and logs an error, for a heartbeat whose commit index is
-// beyond the end of this member's log. Raft would panic on such a heartbeat. A leader
-// sends no commit index beyond the entries that this member has acknowledged. So either
-// the sender is faulty, or this member's log has lost its last entries.
+// plausible guards against a heartbeat whose commit index is beyond the end of this member's
+// log, because raft would panic on it. It logs an error and returns false for such a heartbeat.
+// The cause is a faulty sender, or a local log that has lost acknowledged entries.
 func (n *Node) plausible(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgHeartbeat {
 		return true
@@ -156,9 +155,8 @@ func (n *Node) plausible(m *raftpb.Message) bool {
 			"member", fmt.Sprintf("%x", n.id), "from", fmt.Sprintf("%x", m.GetFrom()), "term", m.GetTerm(),
 			"commit", m.GetCommit(), "last", last, "dropped", c)
 	}
-	// The leader believes that this member has the missing entries, and sends them again
-	// only in a new term. So this member starts an election. It cannot win, because the
-	// others have more of the log.
+	// Force an election to get the lost entries back: within its term, a leader never resends
+	// acknowledged entries. This member cannot win, because its log is shorter than the others.
 	if c%(3*uint64(n.cfg.ElectionTicks)) == 0 {
 		n.inbox.receive(&raftpb.Message{
 			Type: raftpb.MsgTimeoutNow.Enum(), From: new(m.GetFrom()), To: new(n.id), Term: new(m.GetTerm()),
@@ -172,9 +170,8 @@ func (h handler) Unreachable(id uint64) {
 	h.n.inbox.request(func() { h.n.raft.ReportUnreachable(id) })
 }
 
-// dispatch sends each message of raft to its receiver: the append goroutine, the apply
-// goroutine, this member or a peer. It skips a message that has only a commit index if a
-// later message has the commit index, too.
+// dispatch routes raft's outgoing messages to the append goroutine, the apply goroutine, this
+// member's inbox or a peer. It drops an empty MsgApp that a later message makes redundant.
 func (n *Node) dispatch(ms []*raftpb.Message) {
 	for i, m := range ms {
 		switch to := m.GetTo(); to {
@@ -204,17 +201,17 @@ func (n *Node) sendOut(m *raftpb.Message) {
 	}
 }
 
-// includes reports whether a message carries everything that an earlier one does.
+// includes reports whether m is redundant: it carries only a commit index, and `later` brings
+// the same peer that index or a higher one.
 func includes(later, m *raftpb.Message) bool {
 	return m.GetType() == raftpb.MsgApp && later.GetType() == raftpb.MsgApp && m.GetTo() == later.GetTo() &&
 		m.GetTerm() == later.GetTerm() && m.GetIndex() == later.GetIndex() &&
 		len(m.GetEntries()) == 0 && m.GetCommit() <= later.GetCommit()
 }
 
-// acks remembers the latest acknowledgement of entries. Raft repeats it whenever a
-// leader sends a new commit index without entries. The repetition has no new information
-// and would wake the leader for every entry, so it is not sent. If the first
-// acknowledgement was lost, the leader asks again after the next heartbeat.
+// acks suppresses duplicate acknowledgements (MsgAppResp) by remembering the last one. Raft
+// produces a duplicate for every update of the commit index, which would wake the leader for
+// nothing. If the original is lost, the leader asks again after the next heartbeat.
 type acks struct {
 	mu              sync.Mutex
 	to, term, index uint64

@@ -101,7 +101,8 @@ func (n *Node) queueTo(leader uint64, kind callKind) *callQueue {
 	}
 }
 
-// enqueue adds calls to a queue, all or none, and starts the work on it.
+// enqueue adds all calls to q, or none. It then triggers the forwarder or the raft loop,
+// whichever serves q.
 func (n *Node) enqueue(q *callQueue, calls ...*call) error {
 	if q == nil {
 		return ErrNoLeader
@@ -134,8 +135,8 @@ func (n *Node) await(ctx context.Context, q *callQueue, c *call) Outcome {
 	case <-ctx.Done():
 		why = ctx.Err()
 	case <-n.ctx.Done():
-		// Do not wait for the outcome: the transport stops only after its calls of
-		// ServeForward have returned.
+		// Waiting for the outcome could deadlock: the caller may be ServeForward, and the
+		// shutdown waits until ServeForward returns.
 		why = ErrStopped
 	}
 	select {
@@ -157,8 +158,8 @@ func (n *Node) await(ctx context.Context, q *callQueue, c *call) Outcome {
 	return Outcome{Err: errors.Join(ErrOutcomeUnknown, why)}
 }
 
-// awaitLeader waits before a dropped command is proposed again. It waits for a new leader, but
-// at most for one tick, because the old leader may accept the command then.
+// awaitLeader is the pause before a dropped command is retried. It ends when the leader
+// changes, or after one tick, because a retry with the same leader may succeed too.
 func (n *Node) awaitLeader(ctx context.Context, changed <-chan struct{}) error {
 	t := time.NewTimer(n.cfg.TickInterval)
 	defer t.Stop()
@@ -174,7 +175,7 @@ func (n *Node) awaitLeader(ctx context.Context, changed <-chan struct{}) error {
 	}
 }
 
-// callKind is the kind of a call. Members send each other the values.
+// callKind tells commands from membership changes. Its values are part of the wire format.
 type callKind byte
 
 const (
@@ -182,7 +183,7 @@ const (
 	callChange  callKind = 1 // a change of membership
 )
 
-// call is a command with the channel done, on which its caller receives the outcome.
+// call is a proposed command whose caller waits for the outcome.
 type call struct {
 	kind      callKind
 	cmd       []byte
@@ -217,7 +218,7 @@ func (q *callQueue) push(calls ...*call) error {
 	if q.closed != nil {
 		return q.closed
 	}
-	// An empty queue takes a call of any size, or a large one would never get in.
+	// An empty queue accepts any size. Otherwise a call above the limit could never be queued.
 	if q.bytes > 0 && q.bytes+size > q.maxBytes {
 		return ErrOverloaded
 	}
@@ -327,8 +328,8 @@ type proposedEntry struct {
 	calls     []*call
 }
 
-// proposedEntries keeps the callers until the outcome of their entry is certain. The loop
-// adds entries, the apply goroutine completes them.
+// proposedEntries tracks the entries that this member proposed, until their callers have an
+// outcome. The raft loop adds entries, and the apply goroutine completes them.
 //
 // When this member applies an entry of a higher term, all older entries in this list are
 // certainly lost, because terms never decrease along the log.
@@ -352,8 +353,8 @@ func (o *proposedEntries) size() int64 {
 	return o.bytes
 }
 
-// applied removes the first entry and gives each of its calls a result. seq is the sequence
-// number of the entry.
+// applied delivers the results of the entry with sequence number seq to its callers, and
+// removes the entry from the list.
 func (o *proposedEntries) applied(seq, index uint64, results [][]byte, took *histogram) {
 	for _, f := range o.cut(func(f proposedEntry) bool { return f.seq == seq }) {
 		took.observe(time.Since(f.proposed))
@@ -370,8 +371,8 @@ func (o *proposedEntries) termApplied(term uint64) {
 	}
 }
 
-// refused removes the newest entry, because raft did not accept it. seq is the sequence number
-// of the entry.
+// refused removes the newest entry after raft has rejected it. Its callers get ErrDropped. It
+// panics if seq is not the sequence number of that entry.
 func (o *proposedEntries) refused(seq uint64) {
 	o.mu.Lock()
 	last := len(o.entries) - 1
@@ -392,8 +393,7 @@ func (o *proposedEntries) abandon(err error) {
 	}
 }
 
-// cut removes entries from the start of the list as long as the function match returns true. It
-// returns the removed entries.
+// cut removes and returns the longest prefix of the list whose entries all satisfy `match`.
 func (o *proposedEntries) cut(match func(proposedEntry) bool) []proposedEntry {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -515,10 +515,10 @@ func splitChunks(b []byte) ([][]byte, error) {
 // same time.
 const maxForwards = 4
 
-// forwarder sends a follower's calls to the leader in batches. If no batch is under way, it
-// sends the next one at once. Otherwise it waits until the queue has as many calls as are under
-// way: many small batches would cost both members more time than they save. It has goroutines
-// only while there are calls.
+// forwarder sends a follower's calls to the leader. It batches them, because many small
+// requests are expensive for both members. A batch starts when at least as many calls are
+// queued as are in flight: with 10 in flight it needs 10, and with none in flight it starts
+// immediately. An idle forwarder has no goroutines.
 type forwarder struct {
 	queue callQueue
 
@@ -535,7 +535,7 @@ func (f *forwarder) start(n *Node) {
 	}
 }
 
-// enter reports whether it is time for another batch. If so, it counts the batch.
+// enter reports whether another batch may start now. If so, it counts that batch as in flight.
 func (f *forwarder) enter() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -600,8 +600,9 @@ func (n *Node) forward(calls []*call) {
 	n.settle(calls, outs)
 }
 
-// settle completes calls that the leader has applied. It waits until this member has
-// applied them too, so that callers read their own writes.
+// settle delivers the leader's outcomes to the callers of forwarded commands. Each outcome is
+// held back until this member has applied the command too, so that callers read their own
+// writes.
 func (n *Node) settle(calls []*call, outs []Outcome) {
 	for i, c := range calls {
 		c.known.Store(&outs[i])

@@ -54,9 +54,9 @@ func (n *Node) WaitApplied(ctx context.Context, index uint64) error {
 	return n.applied.wait(ctx, index, n.ctx.Done())
 }
 
-// readRound is one request to a majority to confirm the leader. All readers that joined
-// before the request was sent share it. Later readers need the next round, since the
-// majority may have answered before they joined.
+// readRound is a batch of linearizable reads that share one ReadIndex request. A reader cannot
+// join after the request was sent, because the answer could miss a write that finished before
+// the read began.
 type readRound struct {
 	done  chan struct{} // closed when index or err is set
 	index uint64
@@ -76,7 +76,8 @@ type readRounds struct {
 	tries   uint64 // requests of the running round
 }
 
-// join joins the next round. The first reader of a round must run the loop.
+// join adds a reader to the next round. If `first` is true, the caller must run the raft loop
+// to get the round started.
 func (r *readRounds) join() (round *readRound, first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -100,15 +101,14 @@ func (r *readRounds) start() bool {
 	return r.running != nil
 }
 
-// overdue reports whether to repeat the request of the running round, since the request or
-// its answer may be lost. The time between two requests doubles, to spare a slow network.
+// overdue reports whether the pending ReadIndex request has timed out and should be repeated.
+// The timeout doubles with each attempt, to spare a slow network.
 func (r *readRounds) overdue(tick, heartbeat uint64) bool {
 	return r.running != nil && tick-r.sentAt >= heartbeat<<min(r.tries, 5)
 }
 
-// newKey returns a request context that no member has used before. Raft uses it to match
-// answers to requests. If a context were used twice, the answer to an old request would
-// confirm a new one.
+// newKey returns a unique id for a ReadIndex request (raft's "request context"). With a reused
+// id, a late answer to an old request could confirm a new one.
 func (r *readRounds) newKey(id, incarnation, tick uint64) []byte {
 	r.counter++
 	r.tries++
@@ -118,8 +118,9 @@ func (r *readRounds) newKey(id, incarnation, tick uint64) []byte {
 	return binary.BigEndian.AppendUint64(b, r.counter)
 }
 
-// confirm completes the running round if key belongs to one of its requests. All of them
-// were sent after its readers had joined, so the answer to any of them counts.
+// confirm handles a ReadIndex answer: it wakes the readers of the running round if key belongs
+// to that round. The answer to any retry is valid, because all attempts were sent after the
+// readers had joined.
 func (r *readRounds) confirm(key []byte, id, incarnation, index uint64) bool {
 	if r.running == nil || len(key) != 24 || binary.BigEndian.Uint64(key) != id ||
 		binary.BigEndian.Uint64(key[8:]) != incarnation || binary.BigEndian.Uint64(key[16:]) < r.first {
@@ -144,7 +145,8 @@ func (r *readRounds) abandon(err error) {
 	r.running, r.next = nil, nil
 }
 
-// watermark is an index that only increases. Goroutines wait until it reaches an index.
+// watermark is a log index that only increases. Goroutines can wait until it reaches a given
+// value.
 type watermark struct {
 	mu      sync.Mutex
 	index   uint64
@@ -174,7 +176,8 @@ func (w *watermark) advance(index uint64) {
 	w.waiters = kept
 }
 
-// then calls the function reached as soon as the watermark is at least index.
+// then registers a callback for the moment when the watermark reaches index. If it already has,
+// the callback runs immediately.
 func (w *watermark) then(index uint64, reached func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -55,8 +55,9 @@ func (h handler) BeginSnapshot(from uint64, head []byte) (string, error) {
 		return "", errors.New("raftstore: the state machine takes no snapshots")
 	}
 	if m.GetSnapshot().GetMetadata().GetIndex() <= n.Status().Applied {
-		// Give raft the message without the files. Raft ignores the snapshot and tells the
-		// leader what is committed here. Otherwise the leader would send snapshots for ever.
+		// The snapshot is outdated, so skip its files. Raft must still see the message: it
+		// answers with its commit index, which stops the leader from sending the snapshot
+		// again.
 		n.inbox.request(func() { n.stepPeer(m) })
 		return "", fmt.Errorf("%w: it is older than the state", errSnapshotBusy)
 	}
@@ -148,7 +149,7 @@ func (n *Node) installSnapshot(m *raftpb.Message) error {
 	if h := hardState(m); h != nil {
 		hard = *h
 	}
-	// Entries after the snapshot come in the same message and are appended next.
+	// Commit only up to the snapshot: any later entries in this message are not in the log yet.
 	hard.Commit = base.Index
 	if err := n.raftLog.reset(base, hard); err != nil {
 		return err
@@ -175,7 +176,7 @@ func (n *Node) replaceState(snap *raftpb.Snapshot) (Position, error) {
 		return Position{}, err
 	}
 	n.clock.follow(pos.Stamp)
-	n.counters.snapshotsIn.Add(1) // callers that wait for the next lines then find the snapshot counted
+	n.counters.snapshotsIn.Add(1) // count before waking callers, which may read Stats
 	// The snapshot does not say which commands it includes.
 	n.inDoubt.abandon(ErrOutcomeUnknown)
 	n.setMembers(ms, pos.Index)
@@ -213,8 +214,8 @@ func (n *Node) sendSnapshot(m *raftpb.Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.busy {
-		// This iteration is already dispatching raft's messages, so raft gets the report in the
-		// next one.
+		// Report the failure in the next iteration of the loop: the current one has already
+		// collected raft's output.
 		n.inbox.request(func() { n.raft.ReportSnapshot(to, raft.SnapshotFailure) })
 		return
 	}
@@ -244,8 +245,8 @@ func (n *Node) sendSnapshot(m *raftpb.Message) {
 	})
 }
 
-// pauseSnapshots waits before a failure is reported to raft, because raft then asks for the next
-// snapshot at once. The first pause is an election timeout, and each further one is twice as long.
+// pauseSnapshots backs off before a failed snapshot is reported to raft, which would retry
+// immediately. The pause starts at one election timeout and doubles up to maxSnapshotPause.
 func (n *Node) pauseSnapshots(failures int) {
 	if n.solo {
 		return
@@ -258,8 +259,8 @@ func (n *Node) pauseSnapshots(failures int) {
 	}
 }
 
-// sendCheckpoint makes a checkpoint and sends it. It is a little newer than the snapshot that
-// raft asked for.
+// sendCheckpoint sends a fresh checkpoint of the state machine as the snapshot. Its index may
+// be higher than the index in raft's message.
 func (n *Node) sendCheckpoint(m *raftpb.Message) error {
 	ctx, cancel := context.WithTimeout(n.ctx, snapshotTimeout)
 	defer cancel()

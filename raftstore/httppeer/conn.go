@@ -155,8 +155,8 @@ func (t *Transport) newRequest(ctx context.Context, method, u string, to uint64,
 	return req, nil
 }
 
-// refusalError converts a response that refuses this member into an error. If the
-// refusal is final, it also tells the Handler, which stops the member.
+// refusalError converts a peer's HTTP refusal into an error. It also passes a permanent
+// refusal, such as "member was removed", to the Handler, which stops this member.
 func (t *Transport) refusalError(resp *http.Response) error {
 	text, _ := io.ReadAll(io.LimitReader(resp.Body, 512))
 	err := fmt.Errorf("%s: %s", resp.Status, bytes.TrimSpace(text))
@@ -188,9 +188,9 @@ type timeoutConn struct {
 	readDeadlineSet, writeDeadlineSet time.Time // when each deadline was last extended
 }
 
-// deadlineSlack is the minimum time between two extensions of a deadline. Extending
-// the deadline for each message would take longer than reading the message. So a
-// read can time out too early by deadlineSlack, and a write too late.
+// deadlineSlack is the minimum time between two updates of a deadline, because an update per
+// message would cost more than reading the message. In return, timeouts are imprecise by up to
+// deadlineSlack.
 const deadlineSlack = keepaliveInterval / 4
 
 func (c *timeoutConn) Read(b []byte) (int, error) {

@@ -64,8 +64,8 @@ func (t *Transport) serveCluster(w http.ResponseWriter, r *http.Request) {
 }
 
 const (
-	// refreshTimeout limits one refresh. It is shorter than dialTimeout, so that the
-	// refused sender still receives the answer.
+	// refreshTimeout limits the time to fetch the member list when an unknown sender connects.
+	// It is shorter than dialTimeout, so that the sender gets its answer before it gives up.
 	refreshTimeout = 3 * time.Second
 	// refreshInterval is the least time between two refreshes.
 	refreshInterval = time.Second
@@ -88,9 +88,9 @@ func (r *memberRefresh) isRecent() bool {
 	}
 }
 
-// refreshMembers asks all known peers for the current member list and passes their
-// answers to the Handler. It returns when all have answered or ctx ends. Concurrent
-// calls share one refresh. A sender cannot influence which URLs are asked.
+// refreshMembers asks all known peers for the current member list and passes their answers to
+// the Handler. It returns when all have answered or ctx ends. Concurrent calls share one
+// refresh. For security it never asks a URL that came from an unknown sender.
 func (t *Transport) refreshMembers(ctx context.Context) {
 	t.mu.Lock()
 	r := t.refresh

@@ -30,9 +30,8 @@ const (
 	// cancelGrace is how long to wait for the outcome of a batch after its
 	// cancellation.
 	cancelGrace = 50 * time.Millisecond
-	// forwardAttempts is the maximum number of connections that are tried for one
-	// batch. The next one is tried only if the last one closed before the batch was
-	// written.
+	// forwardAttempts is the maximum number of connections to try for one batch. A batch is
+	// retried only if none of it was written, so that it is never executed twice.
 	forwardAttempts = 3
 )
 
@@ -278,8 +277,8 @@ func (c *forwardConn) usable() bool {
 	return !c.closed
 }
 
-// send writes a batch. An error means that nothing of it was written; otherwise b.done
-// closes later.
+// send writes a batch to the connection. After an error nothing was written. After a nil
+// result, wait on b.done for the outcome.
 func (c *forwardConn) send(ctx context.Context, b *batch) error {
 	select {
 	case c.writeLock <- struct{}{}:
@@ -291,8 +290,8 @@ func (c *forwardConn) send(ctx context.Context, b *batch) error {
 		return err
 	}
 	if b.size > writeChunk {
-		// Writing may take long, and a partial frame cannot be canceled: close the
-		// connection.
+		// A large write may block for long. The only way to cancel it in the middle of a frame
+		// is to close the connection.
 		defer context.AfterFunc(ctx, c.disconnect)()
 	}
 	// Send pending cancels first: they free capacity at the server.
@@ -302,9 +301,8 @@ func (c *forwardConn) send(ctx context.Context, b *batch) error {
 	return nil
 }
 
-// markFailed records that a write has failed. Answers to earlier batches can still
-// arrive until the goroutine maintain closes the connection, within
-// keepaliveInterval.
+// markFailed refuses new batches after a failed write. The connection stays open for up to
+// keepaliveInterval, so answers to earlier batches can still arrive.
 func (c *forwardConn) markFailed() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -332,9 +330,9 @@ func (c *forwardConn) register(b *batch) error {
 	return nil
 }
 
-// await waits until the batch completes. When ctx ends, it sends a cancel and waits
-// for cancelGrace: the server may answer that the batch was not executed, or the
-// outcomes may already be on their way.
+// await waits until the batch completes. If ctx ends first, it asks the server to cancel the
+// batch and waits up to cancelGrace longer, in the hope of learning whether the batch was
+// executed.
 func (c *forwardConn) await(ctx context.Context, b *batch) {
 	select {
 	case <-b.done:
@@ -449,8 +447,8 @@ func (c *forwardConn) handleGoAway(id uint64) {
 	}
 }
 
-// maintain sends keepalives and cancels, and closes the connection when it has failed
-// or is unused.
+// maintain is the connection's background goroutine. It sends keepalive and cancel frames, and
+// closes the connection when it has failed or is unused.
 func (c *forwardConn) maintain() {
 	ticker := time.NewTicker(keepaliveInterval)
 	defer ticker.Stop()
@@ -474,9 +472,8 @@ func (c *forwardConn) maintain() {
 	}
 }
 
-// closeIfUnused returns true if the caller must close the connection. This is so if
-// a write has failed, or if the connection was unused for forwardIdleTimeout. The
-// connection then accepts no more batches.
+// closeIfUnused marks the connection as closed if it was idle for forwardIdleTimeout. It
+// returns true in that case, and after a failed write. The caller must then close the socket.
 func (c *forwardConn) closeIfUnused(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -578,8 +575,8 @@ type forwardServer struct {
 	cancels map[uint64]context.CancelFunc // by batch id
 }
 
-// serveForwards serves a connection until it breaks. When the context shutdown
-// ends, serveForwards accepts no more batches. It still answers the accepted ones.
+// serveForwards executes the batches that arrive on a connection, until it breaks. When
+// `shutdown` is canceled, it refuses new batches, answers the accepted ones, and returns.
 func (t *Transport) serveForwards(shutdown context.Context, conn *timeoutConn) error {
 	conn.readTimeout = forwardTimeout
 	s := &forwardServer{

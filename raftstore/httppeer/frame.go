@@ -23,8 +23,8 @@ const (
 	// maxFrame is the largest payload that is accepted: the largest command in one log
 	// entry, plus some room for encoding.
 	maxFrame = 64 << 20
-	// maxPrealloc is the largest payload for which a reader allocates memory before
-	// the bytes arrive. A header alone must not make it allocate more.
+	// maxPrealloc limits the memory that a reader allocates before a payload arrives, so that a
+	// forged length in a header cannot exhaust the memory.
 	maxPrealloc = 4 << 20
 )
 
@@ -39,8 +39,8 @@ func writeFrame(w *bufio.Writer, payload []byte) {
 	_, _ = w.Write(payload)
 }
 
-// fillHeader writes length and checksum into the first frameHeader bytes of frame. The
-// payload is the rest.
+// fillHeader writes the length and checksum of the payload, frame[frameHeader:], into the start
+// of frame.
 func fillHeader(frame []byte) []byte {
 	payload := frame[frameHeader:]
 	binary.BigEndian.PutUint32(frame, uint32(len(payload)))
@@ -187,9 +187,9 @@ func (d *decoder) uvarint() uint64 {
 	return v
 }
 
-// count reads the number of items that follow. Each item has at least size bytes.
-// If the rest of the message is too short for all items, the message is
-// malformed. So a short message cannot cause a large allocation.
+// count reads the length of a list whose items have at least `size` bytes each. It rejects a
+// length that cannot fit into the remaining bytes, so that a short message cannot cause a large
+// allocation.
 func (d *decoder) count(size int) int {
 	n := d.uvarint()
 	if n > uint64(len(d.b)/size) {

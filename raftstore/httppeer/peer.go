@@ -184,10 +184,9 @@ func (c *traffic) streamClosed() {
 // members of a new cluster do not all start at the same moment.
 const startupGrace = 10 * time.Second
 
-// reachability decides which connection failures of a peer are logged as warnings.
-// The log gets one warning when the peer is lost, and one line when all its streams
-// are open again. Further failures in between are logged at debug level. So are
-// failures while the peer may still be starting.
+// reachability keeps an unreachable peer from flooding the log. An outage gives one warning
+// when it begins, and one line when all streams are open again. Repeated failures, and failures
+// while the peer may still be starting, are logged at debug level.
 type reachability struct {
 	mu       sync.Mutex
 	created  time.Time
@@ -200,8 +199,8 @@ func newReachability() *reachability {
 	return &reachability{created: time.Now(), wasOpen: make(map[string]bool), down: make(map[string]bool)}
 }
 
-// streamLost records that a stream broke or could not be opened. It calls the
-// function log with the log level for this failure.
+// streamLost records that a stream broke or could not be opened. It passes the callback the
+// level at which to log this failure.
 func (r *reachability) streamLost(kind string, err error, log func(slog.Level)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -215,8 +214,8 @@ func (r *reachability) streamLost(kind string, err error, log func(slog.Level)) 
 	log(slog.LevelWarn)
 }
 
-// streamOpened records that a stream is open. It returns true if a reported peer is
-// completely reachable again.
+// streamOpened records that a stream is open. It returns true if this ends an outage that was
+// logged as a warning.
 func (r *reachability) streamOpened(kind string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -66,8 +66,8 @@ type incomingConn struct {
 	shutdown context.CancelFunc // asks the connHandler to finish
 }
 
-// connHandler serves an upgraded connection until it breaks. When the context shutdown
-// ends, the connHandler finishes its work and returns.
+// connHandler serves an upgraded connection until it breaks. When `shutdown` is canceled, it
+// finishes the work in progress and returns.
 type connHandler func(shutdown context.Context, conn *timeoutConn) error
 
 // closeOnShutdown returns a connHandler that calls serve and closes the connection on
@@ -185,7 +185,7 @@ func (t *Transport) checkSender(from raftstore.Member, c *tls.ConnectionState) e
 	}
 	err := t.handler.Contact(from)
 	if err == nil && p == nil {
-		err = raftstore.ErrUnknownMember // it became a peer just now, and its certificate was not checked
+		err = raftstore.ErrUnknownMember // added just now, so its certificate was not checked
 	}
 	return err
 }

@@ -328,9 +328,8 @@ func (s *snapshotSender) sendChunk(ctx context.Context, n int) error {
 	return s.limiter.wait(ctx, n)
 }
 
-// syncEvery is how many bytes of a snapshot are written between two syncs. With more,
-// a log on the same disk would wait long for a sync; with less, the disk would write
-// slower.
+// syncEvery is how many bytes of a snapshot are written between two syncs. A larger value would
+// delay the syncs of a raft log on the same disk. A smaller one would slow the transfer.
 const syncEvery = 2 << 20
 
 func (t *Transport) serveSnapshot(conn *timeoutConn, from uint64) error {
@@ -394,8 +393,7 @@ func (r *snapshotReceiver) receive(encoded []byte) error {
 		return err
 	}
 	err = r.receiveFiles(m, dir)
-	// EndSnapshot installs the snapshot. If err is not nil, it only allows the next
-	// attempt.
+	// Call EndSnapshot after an error too: until then the node refuses further snapshots.
 	return r.t.handler.EndSnapshot(m.Head, err)
 }
 
@@ -425,12 +423,12 @@ func (r *snapshotReceiver) receiveFiles(m manifest, dir string) error {
 	return syncTree(dir)
 }
 
-// maxReserved is the most disk space that a snapshot must leave free. The log is often
-// on the same disk, and a member whose log cannot grow stops.
+// maxReserved caps the disk space that is reserved for the raft log while a snapshot is
+// received. The log is often on the same disk, and a member stops if its log cannot grow.
 const maxReserved = 64 << 20
 
-// checkDiskSpace returns an error if too little disk space would remain free after
-// the files. A tenth of the disk must remain free, but not more than maxReserved.
+// checkDiskSpace returns an error unless the files fit on the disk and leave a reserve for the
+// log. The reserve is a tenth of the disk or maxReserved, whichever is smaller.
 func checkDiskSpace(dir string, files []manifestFile) error {
 	var size int64
 	for _, f := range files {
@@ -450,7 +448,7 @@ func checkDiskSpace(dir string, files []manifestFile) error {
 	return nil
 }
 
-// startSync runs f, which syncs a file, while more of the snapshot is received. Call
+// startSync runs the sync function f in the background, so that the transfer can continue. Call
 // waitSync before the next startSync.
 func (r *snapshotReceiver) startSync(f func() error) {
 	done := make(chan error, 1)
@@ -599,9 +597,8 @@ func (r *snapshotReceiver) write(payload []byte) error {
 	return w.Flush()
 }
 
-// drain discards what the sender still sends after a refusal. If the receiver
-// closed the connection at once, TCP could reset it, and the sender would not get
-// the refusal.
+// drain discards incoming data after the snapshot was refused. Closing a connection with unread
+// data can cause a TCP reset, and the sender would lose the reason for the refusal.
 func (r *snapshotReceiver) drain() {
 	_ = r.conn.Conn.SetReadDeadline(time.Now().Add(writeTimeout))
 	_, _ = io.Copy(io.Discard, r.conn.reader)

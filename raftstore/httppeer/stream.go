@@ -18,8 +18,8 @@ import (
 	"github.com/strakeproject/strake/raftstore"
 )
 
-// stream is the sending side of one kind of stream to one peer. It outlives its
-// connections: when one breaks, the next one continues with the same queue.
+// stream is the sending side of the control stream or the bulk stream to one peer. It keeps its
+// message queue across reconnects.
 //
 // The client sends frames: messages, and empty ones as pings. The server answers
 // each ping with one byte, the echo, and sends nothing else. A ping is sent when
@@ -304,8 +304,9 @@ func (q *sendQueue) push(data []byte) pushResult {
 	return queued
 }
 
-// takeAll returns all queued messages. Pass them to release when they are written. To
-// reuse the memory of an earlier result, pass it as reuse.
+// takeAll removes and returns all queued messages. They count towards the limit until the
+// caller passes them to sendQueue.release. `reuse` is nil or an earlier result, whose memory is
+// recycled.
 func (q *sendQueue) takeAll(reuse [][]byte) [][]byte {
 	clear(reuse)
 	q.mu.Lock()

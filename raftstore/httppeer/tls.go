@@ -277,9 +277,9 @@ func (s *TLS) loadRoots() (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// warnIfRefused logs a warning if peers with the same configuration would refuse this
-// member's certificate. This is not an error: the clock may not be set yet, or the CAs
-// may be replaced one by one.
+// warnIfRefused logs a warning if this member's certificate does not verify against its own
+// CAs, because peers will probably refuse it. It only warns, since the cause may be temporary:
+// a clock that is not set yet, or a CA rotation in progress.
 func (s *TLS) warnIfRefused(cert *tls.Certificate, roots *x509.CertPool) {
 	if s.cfg.AllowAnonymous || s.cfg.ForClients || cert.Leaf == nil || s.cfg.Certificate != nil {
 		return

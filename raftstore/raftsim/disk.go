@@ -32,7 +32,7 @@ type Disk struct {
 	watch  func(Op)
 }
 
-// armed is an injected Fault, with the number of operations that it has selected.
+// armed is an injected Fault that counts the operations that have matched it.
 type armed struct {
 	Fault
 	seen int
@@ -75,9 +75,9 @@ type Fault struct {
 
 	// Delay is a delay before the operation.
 	Delay time.Duration
-	// Hang blocks the operation until Heal or Crash. After a Crash the operation fails. In a
-	// synctest bubble the time stops while another goroutine waits for a sync.Mutex that the
-	// blocked goroutine holds.
+	// Hang blocks the operation until Heal resumes it or Crash fails it. Beware with
+	// testing/synctest: if the blocked goroutine holds a sync.Mutex that another goroutine
+	// waits for, the fake clock cannot advance.
 	Hang bool
 	// Err, if not nil, is the error of the operation.
 	Err error
@@ -108,12 +108,11 @@ func (d *Disk) mounted() *mount {
 	return d.now
 }
 
-// Crash simulates a power loss. Synced data survives. Each block or name that is not synced
-// survives with a probability of keep percent. rng makes the random choices. It may be nil if
-// keep is 0.
+// Crash simulates a power loss. Synced data survives. `keep` is the chance, in percent, that an
+// unsynced block or directory entry survives. rng may be nil if `keep` is 0.
 //
-// File systems that were returned before now fail with ErrPowerLoss. Call FS and PebbleFS again
-// to use the remaining data. Crash removes all faults.
+// After Crash, earlier results of FS and PebbleFS fail with ErrPowerLoss. Call these methods
+// again to use the surviving data. Crash also removes all injected faults.
 func (d *Disk) Crash(keep int, rng *rand.Rand) {
 	d.power.Lock()
 	left := d.now.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: keep, RNG: rng})

@@ -11,8 +11,8 @@ import (
 	"github.com/strakeproject/strake/raftstore"
 )
 
-// LogRecorder is a LogStore that records all groups and passes them on to another LogStore. After
-// a crash, CheckSurvivor compares the store with the record.
+// LogRecorder wraps a LogStore and records every Append, so that CheckSurvivor can verify what
+// the store contains after a crash.
 type LogRecorder struct {
 	raftstore.LogStore
 
@@ -43,7 +43,8 @@ func (r *LogRecorder) Append(g raftstore.LogGroup, sync bool) error {
 	return err
 }
 
-// LogMark is a point in time: the numbers of durable groups and of all groups.
+// LogMark identifies a moment in a recording: how many appends had begun, and how many were
+// synced.
 type LogMark struct{ synced, begun int }
 
 // Mark returns the current LogMark.
@@ -53,9 +54,9 @@ func (r *LogRecorder) Mark() LogMark {
 	return LogMark{r.synced, len(r.groups)}
 }
 
-// CheckSurvivor checks a store that was opened after a crash. The crash happened between the
-// two marks. The store must have all groups that were durable at the first mark. It may have
-// later groups up to the second mark, but without a gap.
+// CheckSurvivor verifies a store that was reopened after a crash. Take one mark before the
+// crash and one after it. Every append that was synced at the first mark must have survived.
+// Later appends may be lost, but only from the end.
 func (r *LogRecorder) CheckSurvivor(store raftstore.LogStore, before, after LogMark) error {
 	got, err := readImage(store)
 	if err != nil {

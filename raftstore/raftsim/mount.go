@@ -10,8 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// mount is the file system of a Disk between two crashes. Every operation goes through the
-// method do.
+// mount is the file system of a Disk between two crashes. Every operation goes through
+// mount.do, which injects the faults.
 type mount struct {
 	disk *Disk
 	mem  *vfs.MemFS

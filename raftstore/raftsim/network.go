@@ -80,8 +80,8 @@ func (n *Network) Heal() {
 	clear(n.cut)
 }
 
-// visit returns the member with the id `to`, if the link from `from` to it is up. The member
-// cannot stop until the caller calls leave.
+// visit returns the receiver's endpoint, if the sender can reach it. The receiver cannot stop
+// until the caller calls leave().
 func (n *Network) visit(from *endpoint, to uint64) (e *endpoint, leave func(), ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -93,8 +93,8 @@ func (n *Network) visit(from *endpoint, to uint64) (e *endpoint, leave func(), o
 	return e, e.tasks.Done, true
 }
 
-// inform gives e the member lists of all other members. It leaves out the member `unknown` and
-// members that cannot reach e.
+// inform simulates how e refreshes its member list when an unknown member contacts it: e learns
+// the list of every member that can reach it, except the unknown one.
 func (n *Network) inform(e, unknown *endpoint) {
 	n.mu.Lock()
 	others := slices.DeleteFunc(slices.Collect(maps.Values(n.members)), func(o *endpoint) bool {

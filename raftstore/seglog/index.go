@@ -18,13 +18,13 @@ type location struct {
 type logIndex struct {
 	hard raftstore.HardState
 	base raftstore.LogPosition
-	// missing is the number of entries after base whose segments have not been read
-	// yet. 0 in an open log.
+	// missing counts the entries at the start of the log whose location is unknown. It is above
+	// 0 only while the segments are being scanned.
 	missing   uint64
 	locations []location // of all further entries
 }
 
-// newLogIndex returns the index before the records of the first segment are applied.
+// newLogIndex returns the index with which a scan starts. s is from the first segment's header.
 func newLogIndex(s state) logIndex {
 	return logIndex{hard: s.hard, base: s.base, missing: s.last - s.base.Index}
 }
@@ -113,8 +113,8 @@ func (ix *logIndex) applyGroup(g *group) error {
 	return nil
 }
 
-// firstSegment returns the number of the first segment that contains an entry. If
-// the log has no entries, it returns the argument tail.
+// firstSegment returns the number of the oldest segment that is still needed: the one with the
+// first entry, or `tail` if the log is empty.
 func (ix *logIndex) firstSegment(tail uint32) uint32 {
 	if len(ix.locations) > 0 {
 		return ix.locations[0].segment

@@ -56,12 +56,12 @@ const (
 	//	    8 index, 8 term, 1 kind
 	//	      data
 	kindGroup = 1
-	// kindState contains the state of the log at this point. Open appends such a
-	// record to an existing segment and syncs it. Old records after the end of the
-	// log can then never become part of the log, because their field prev does not
-	// match.
+	// kindState contains the state of the log at this point. Open appends and syncs such a
+	// record to cut off leftovers from a crash. Each record names the checksum of its
+	// predecessor, so leftovers behind the new record no longer fit into the chain.
 	kindState = 2
-	// kindNext is the last record of a segment: 4 number and 4 seed of the next one.
+	// kindNext ends a segment. It contains the number and the seed of the next one, 4 bytes
+	// each.
 	kindNext = 3
 )
 
@@ -167,11 +167,12 @@ type record struct {
 	kind                                          byte
 }
 
-// reserveHeader returns b with space for a record's header and nothing else.
+// reserveHeader starts a new record in b: it empties b and appends a zeroed header.
 func reserveHeader(b []byte) []byte { return append(b[:0], make([]byte, recordHeaderSize)...) }
 
-// fillHeader writes the header of the record whose payload follows in b, and pads b to
-// the alignment. It computes sum, body and length, and takes the other fields from r.
+// fillHeader completes the record in b, which holds a reserved header and the payload. It
+// computes the checksums and the length, and copies the other header fields from r. It returns
+// the padded record and its header checksum.
 func fillHeader(b []byte, r record, seed uint32) ([]byte, uint32) {
 	payload := b[recordHeaderSize:]
 	le.PutUint32(b[4:], r.prev)
@@ -276,8 +277,8 @@ type group struct {
 	locations  []location
 }
 
-// decode decodes the payload at an offset of segment number. It reuses the memory of
-// g.locations.
+// decode parses the record payload p into g. offset and number say where p is stored: at which
+// byte of which segment. It reuses the memory of g.locations.
 func (g *group) decode(p []byte, offset int, number uint32) error {
 	*g = group{locations: g.locations[:0]}
 	if len(p) < groupHeaderSize {

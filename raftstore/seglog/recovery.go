@@ -80,8 +80,8 @@ type scanner struct {
 // scan reads and checks all segments among the files with the given names.
 func (s *scanner) scan(ctx context.Context, names []string) (*scanResult, error) {
 	all := fileNumbers(names, segmentSuffix)
-	// Segments are removed from the first to the last, but a crash may have undone
-	// some removals. Only the last run of consecutive numbers is in use.
+	// A crash can bring back deleted segments, so use only the last run of consecutive numbers:
+	// of 3, 6, 7 and 8, segment 3 is obsolete.
 	from := len(all) - 1
 	for ; from > 0 && all[from-1]+1 == all[from]; from-- {
 	}
@@ -167,8 +167,8 @@ func (log *scanResult) addSegment(seg *segment, last bool) (used bool, err error
 	case prev.next == nil && last && !seg.hasRecords():
 		return false, nil
 	case prev.next == nil:
-		// A segment gets its first record only after the previous one is completely
-		// synced.
+		// The previous segment lacks its final record. A crash cannot explain this, because a
+		// segment is fully synced before the next one gets a record.
 		return false, corrupt(prev.number, prev.end, "a synced record is damaged")
 	case *prev.next != nextSegment{seg.number, seg.seed}:
 		return false, corrupt(seg.number, 0, "it does not follow "+segmentName(prev.number))
@@ -180,9 +180,10 @@ func (log *scanResult) addSegment(seg *segment, last bool) (used bool, err error
 	return true, nil
 }
 
-// findRecords looks for valid records at all offsets from `from` on, even if they
-// are not linked by prev. It returns the largest value of their field synced, and
-// the end of the last record. If there is no record, it returns 0 and `from`.
+// findRecords searches the segment from an offset on for valid records, even outside the
+// checksum chain. This helps to tell damage from an interrupted write. It returns the offset up
+// to which the records prove the file synced, and the end of the last record; (0, from) if it
+// finds none.
 func (seg *segment) findRecords(from int) (synced, end int) {
 	end = from
 	for at := from; at < len(seg.data); at += alignment {

@@ -233,8 +233,8 @@ func (s *Store) hasMarker(names []string) (bool, error) {
 	return false, nil
 }
 
-// checkDiskSpace returns an error if the disk is full. The log itself could continue
-// in its existing files for a while, but the rest of the program would fail halfway.
+// checkDiskSpace makes Open fail early and clearly on a full disk. The log could continue in
+// its existing files for a while, but the program's other writes would fail.
 func (s *Store) checkDiskSpace() error {
 	const name = "room.tmp"
 	err := s.fs.WriteFile(s.path(name), make([]byte, initialSize))
@@ -397,8 +397,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// finish syncs the log and then adds a record that says so. With it, the next Open can
-// tell damage from an interrupted write.
+// finish syncs the log and appends a record that marks all earlier records as synced. If one of
+// them is invalid at the next Open, it counts as damage and not as an interrupted write.
 func (s *Store) finish() error {
 	if s.tail.synced < s.tail.end {
 		if err := s.tail.sync(); err != nil {
@@ -422,8 +422,7 @@ func (s *Store) release() (err error) {
 	return err
 }
 
-// maxGap is the largest gap between two entries that are read with a single read of the
-// file.
+// maxGap is how many bytes may lie between two entries that are fetched with one system call.
 const maxGap = 4 << 10
 
 // Entries returns the entries lo to hi-1, but stops before the total size exceeds
