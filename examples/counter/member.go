@@ -39,7 +39,8 @@ type member struct {
 	tasks sync.WaitGroup
 }
 
-// openMember starts the member in cfg.Dir, or a new one if there is none. Call stop at the end.
+// openMember restarts the member whose data is in cfg.Dir, or creates a member there. The
+// caller must call member.stop when it is done.
 func openMember(ctx context.Context, cfg memberConfig, log *slog.Logger) (*member, error) {
 	transport := httppeer.New(httppeer.Config{Logger: log})
 	m := &member{
@@ -118,7 +119,7 @@ func (m *member) closePeers() {
 	m.tasks.Wait()
 }
 
-// do replicates a command and returns its result. It returns the errors of Node.Propose.
+// do replicates a command with Node.Propose and returns the decoded result.
 func (m *member) do(ctx context.Context, c command) (result, error) {
 	data, err := json.Marshal(c)
 	if err != nil {

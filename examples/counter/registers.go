@@ -10,7 +10,7 @@ import (
 )
 
 // registers is the replicated state: numbers by name. A register is 0 until it is written.
-// raftstore.InMemory makes a state machine of apply, save and load.
+// raftstore.InMemory builds a state machine from the methods `apply`, `save` and `load`.
 type registers struct {
 	mu     sync.RWMutex // guards the rest
 	index  uint64       // of the log entry with the latest command
@@ -32,8 +32,8 @@ type result struct {
 	Old     int64 `json:"old"`   // what the register held before
 	Value   int64 `json:"value"` // what it holds now
 	Changed bool  `json:"changed"`
-	// Refused is the reason why an invalid command was refused. It is a result, because an error
-	// of the state machine would stop every member.
+	// Refused explains why the command is invalid. It is part of the result and not a Go error,
+	// because an error from the state machine would stop every member.
 	Refused string `json:"refused,omitempty"`
 }
 

@@ -135,7 +135,7 @@ func (r *reader) document(path string) error {
 		if err != nil {
 			return fmt.Errorf("%s: unit %q: %w", path, s.Name, err)
 		}
-		// Drop the line numbers: they do not refer to the JSON file.
+		// Rebuild the unit file without line numbers, which would not match the JSON file.
 		if f, err = unit.NewFile(f.Options()); err != nil {
 			return fmt.Errorf("%s: unit %q: %w", path, s.Name, err)
 		}
@@ -159,7 +159,8 @@ func lineOf(text []byte, offset int64, err error) int {
 	return 1 + bytes.Count(text[:min(offset, int64(len(text)))], []byte("\n"))
 }
 
-// unit adds a unit, or the instances of a template. The parameter from is the prefix of errors.
+// unit adds a unit, or the instances of a template. `from` names the source file in errors and
+// warnings.
 func (r *reader) unit(from string, s service, f *unit.File) error {
 	if err := unit.CheckName(s.Name); err != nil {
 		return fmt.Errorf("%s: %w", from, err)

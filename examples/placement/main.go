@@ -168,8 +168,8 @@ func (f flags) explain(w io.Writer, after schedule.Cluster, s *schedule.Schedule
 	return nil
 }
 
-// plan computes a plan that places all units. If rebalance is not nil, the plan also moves
-// running units. The Scheduler has the state after the plan and can explain it.
+// plan computes where the units should run. If rebalance is not nil, it may also move running
+// units. The returned Scheduler can explain the decisions.
 func plan(c schedule.Cluster, o schedule.Options, rebalance *schedule.Rebalance) (schedule.Plan, *schedule.Scheduler, error) {
 	s := schedule.New(o)
 	if err := s.Reset(c); err != nil {

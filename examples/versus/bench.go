@@ -160,7 +160,8 @@ func (b *bench) round(ctx context.Context, c *cluster, w workload) (m measuremen
 	return m, nil
 }
 
-// median returns the median of each value. The memory is taken from the last measurement.
+// median combines several rounds into one measurement with the median of each metric. Memory
+// use is the exception: it comes from the last round.
 func median(ms []measurement) measurement {
 	mid := func(of func(measurement) time.Duration) time.Duration {
 		var all []time.Duration

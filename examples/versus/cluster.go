@@ -93,7 +93,7 @@ func (s system) start(ctx context.Context, n int, dir string) (*cluster, error) 
 	return c, nil
 }
 
-// run starts the process of a member. The state is "new" or "existing".
+// run starts the process of member i. `state` is the value of --initial-cluster-state.
 func (c *cluster) run(p *process, i int, state string) error {
 	var initial []string
 	for i, p := range c.members {
@@ -223,8 +223,8 @@ func (c *cluster) stop() error {
 	return errors.Join(errs...)
 }
 
-// freeAddrs returns unused addresses. Their IP address depends on the process ID, so no other
-// process takes a port before the members listen on it.
+// freeAddrs returns n unused host:port addresses. The host is a loopback IP derived from the
+// process ID, so that parallel runs do not take each other's ports.
 func freeAddrs(n int) ([]string, error) {
 	pid := os.Getpid()
 	host := fmt.Sprintf("127.%d.%d.%d", 64+pid>>14&63, pid>>7&127, 1+pid&127)

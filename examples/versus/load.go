@@ -111,8 +111,8 @@ func (l *load) ask(c *client) (time.Duration, error) {
 	return time.Since(begin), err
 }
 
-// notice returns the time from the start of a write until a watch of the same key has received
-// the event.
+// notice measures watch latency: the time from the start of a write until a watcher of that key
+// receives the event.
 func (l *load) notice(writer, watcher *client, i int) (time.Duration, error) {
 	path := fmt.Sprintf("/v2/keys/watch/%d", i)
 	if err := watcher.get(path + "?wait=true"); err != nil {
@@ -132,7 +132,7 @@ func (l *load) notice(writer, watcher *client, i int) (time.Duration, error) {
 	return took, writer.answer()
 }
 
-// A client is a connection with the state of the response that it reads.
+// A client is a minimal HTTP client with one connection.
 type client struct {
 	net.Conn
 	r       *bufio.Reader

@@ -20,8 +20,8 @@ import (
 	"github.com/strakeproject/strake/raftstore"
 )
 
-// scale measures a large key space, in the parts fill, open, list and so on. Each part runs in its
-// own process, to measure the memory of the part.
+// scale is the subcommand that measures a store with millions of keys. Each benchmark ("fill",
+// "open", "list", ...) runs in its own process, so that its memory use is measured separately.
 type scale struct {
 	Part     string `arg:"" default:"all" enum:"all,fill,open,list,copy,join,parked,connected" help:"Run one part. open, list and copy need the --dir of fill."`
 	Keys     int    `default:"10000000" help:"Number of keys with 256 bytes. 10 million take 3 GB of disk."`
@@ -174,7 +174,8 @@ func (s *scale) list(ctx context.Context, out io.Writer) error {
 	return err
 }
 
-// copy copies the data during writes, opens the copy, and deletes all keys of the source.
+// copy times three operations: copying the store while keys are written, opening the copy, and
+// deleting all keys of the original.
 func (s *scale) copy(ctx context.Context, out io.Writer) error {
 	t, pos, err := s.openTree(ctx)
 	if err != nil {
@@ -231,7 +232,7 @@ func (s *scale) copy(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// parked sends one event to many watchers in this process, each with a goroutine.
+// parked measures how fast one event reaches many watchers that are goroutines in this process.
 func (s *scale) parked(ctx context.Context, out io.Writer) error {
 	l, err := tree.NewLocal()
 	if err != nil {
@@ -265,7 +266,8 @@ func (s *scale) parked(ctx context.Context, out io.Writer) error {
 	return errors.Join(errs...)
 }
 
-// connected sends one event to many watchers of a server, each with a connection.
+// connected measures how fast one event reaches many watchers that each have an HTTP
+// connection.
 func (s *scale) connected(ctx context.Context, out io.Writer) error {
 	n := min(s.Watchers, raiseFileLimit()-200)
 	sys, err := strake(ctx, s.Dir)

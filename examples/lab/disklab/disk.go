@@ -60,8 +60,8 @@ type Fault struct {
 }
 
 // Attach returns a Disk that intercepts the flushes of all processes that the calling thread
-// starts from now on. The thread keeps the filter until it exits. So the goroutine must be locked
-// to its thread, and must not flush files itself.
+// starts from now on. It installs a seccomp filter on that thread, which cannot be removed.
+// Call runtime.LockOSThread first, and do not flush files from this goroutine.
 func Attach() (*Disk, error) {
 	fd, err := listen()
 	if err != nil {
@@ -113,8 +113,8 @@ func listen() (int, error) {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return 0, err
 	}
-	// WAIT_KILLABLE: only SIGKILL interrupts a reported flush. Otherwise each signal would
-	// restart and report it again.
+	// With WAIT_KILLABLE_RECV only SIGKILL interrupts a blocked flush. Without it, any signal
+	// would restart the system call, and the Disk would see the same flush twice.
 	const options = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV
 	fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, options, uintptr(unsafe.Pointer(&prog)))
 	if errno != 0 {
@@ -192,13 +192,14 @@ func ioctl(fd uintptr, request uint, arg unsafe.Pointer) error {
 	return nil
 }
 
-// serve waits for the end of a fault and then lets the kernel continue or fail the flush.
+// serve handles one intercepted flush. It waits as long as the Fault requires, and then tells
+// the kernel to run the flush or to fail it.
 func (d *Disk) serve(conn syscall.RawConn, id uint64) {
 	r := response{id: id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 	if errno := d.wait(); errno != 0 {
 		r.errno, r.flags = -int32(errno), 0
 	}
-	// This fails if the process has ended or the Disk is closed.
+	// Errors are ignored: they mean that the process has ended or the Disk is closed.
 	_ = conn.Control(func(fd uintptr) {
 		_ = ioctl(fd, unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&r))
 	})
