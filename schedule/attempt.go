@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	// There are many new groups if there are at least freshGroups, and at least one for
-	// every freshShare units of the cluster. See isFresh.
+	// Bin packing is tried only for a large batch of new groups: at least freshGroups, and at
+	// least one group per freshShare units of the cluster. See isFresh.
 	freshGroups = 64
 	freshShare  = 16
 	// With more than manyGroups groups, packings returns only the fast functions.
@@ -23,12 +23,12 @@ const (
 type attempt struct {
 	places   []place
 	unplaced []int // priorities of the units without a machine, the highest first
-	uneven   int   // sum of squares of the units of each spread group in each domain
+	uneven   int   // sum of spreadGroup.unevenness over the spread groups
 	cost     int64 // size of the machines in use, for Pack
 }
 
-// isBetter reports whether a is better than b. It compares the units without a machine,
-// then how even the spread is, then the size of the machines in use.
+// isBetter reports whether attempt a beats attempt b. The criteria, in order: fewer unplaced
+// units, a more even spread, a smaller total size of the machines in use.
 func (a *attempt) isBetter(b *attempt) bool {
 	return cmp.Or(slices.Compare(a.unplaced, b.unplaced), cmp.Compare(a.uneven, b.uneven), cmp.Compare(a.cost, b.cost)) < 0
 }
@@ -75,8 +75,9 @@ func (p *planner) improvePlaces(groups []*group) {
 	s.redo()
 }
 
-// dropUnplaceable undoes all new placements. Then it removes the groups that still fit on
-// no machine. It returns true if a group that had no machine would fit now.
+// dropUnplaceable undoes all new placements, and excludes from the search the groups that fit
+// nowhere even without them. It reports whether an unplaced group with resource requests fits
+// now, in which case another order of placement may help.
 func (s *search) dropUnplaceable() (crowdedOut bool) {
 	left := map[*group]bool{} // has groups that lack a machine, true if for all units
 	for _, g := range s.groups {
@@ -97,8 +98,8 @@ func (s *search) dropUnplaceable() (crowdedOut bool) {
 	return crowdedOut
 }
 
-// try places the groups with the function way. It keeps the result if it is better than
-// the best attempt so far.
+// try places the groups with the given algorithm, and keeps the result if it is the best so
+// far.
 func (s *search) try(way func([]*group)) { s.tryOrder(way, s.groups) }
 
 func (s *search) tryOrder(way func([]*group), order []*group) {
@@ -134,8 +135,8 @@ func (s *search) reorder() {
 
 func (g *group) isUnplaced() bool { return !g.isPlaced() }
 
-// isFresh reports whether there are many new groups, compared with the units of the
-// cluster.
+// isFresh reports whether the batch of new groups is large enough to be worth bin packing, as
+// on the first plan for a large cluster.
 func (s *search) isFresh() bool {
 	return len(s.groups) >= freshGroups && len(s.groups)*freshShare >= len(s.units)
 }

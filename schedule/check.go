@@ -55,8 +55,8 @@ func Check(c Cluster) []Violation {
 	return found
 }
 
-// violations returns the rules that a unit breaks on a node. It tests only the rules
-// whose field clash is equal to the parameter clash.
+// violations returns the rules that a unit breaks on a node. With clash=true it tests only the
+// rules that forbid two units to share a machine. With clash=false it tests the other rules.
 func violations(s *state, u *unit, nd *node, clash bool) []Violation {
 	var found []Violation
 	for i := range rules {

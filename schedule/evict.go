@@ -54,8 +54,8 @@ func (p *planner) validate(nd *node) {
 	p.evictWithoutPeer(nd, (*unit).active)
 	p.evictExcess(nd)
 
-	// If a unit leaves to make room for one global unit, another global unit may fit,
-	// too. Then start again.
+	// Repeat until no unit is evicted: an eviction for one global unit can also make room for a
+	// global unit that was refused earlier.
 	for again := true; again; {
 		p.removeGlobals(nd)
 		again = false
@@ -71,7 +71,7 @@ func (p *planner) validate(nd *node) {
 	p.changed.clear(nd.index)
 }
 
-// evictIf evicts each unit of a node for which the function cause returns a code.
+// evictIf calls cause() for each unit of a node, and evicts the unit if the result has a Code.
 func (p *planner) evictIf(nd *node, cause func(*unit) (code Code, by string)) (evicted bool) {
 	type eviction struct {
 		*unit
@@ -90,9 +90,9 @@ func (p *planner) evictIf(nd *node, cause func(*unit) (code Code, by string)) (e
 	return len(leave) > 0
 }
 
-// evictWithoutPeer evicts each unit that needs a peer which is not on the node. It
-// repeats this, because an evicted unit can be the peer of another unit. The function
-// present reports whether a global unit is on the node.
+// evictWithoutPeer evicts each unit whose MachineOf names a unit that is not on the node. It
+// repeats this, because other units may depend on an evicted one. The callback reports whether
+// a global unit is on the node.
 func (p *planner) evictWithoutPeer(nd *node, present func(*unit) bool) (evicted bool) {
 	lacksPeer := func(u *unit) (Code, string) {
 		for _, name := range u.peers {
@@ -171,10 +171,10 @@ func (p *planner) evictExcess(nd *node) {
 	}
 }
 
-// admitGlobals determines which global units run on a node, in the order of their names.
-// If a global unit lacks resources, admitGlobals calls the function makeRoom.
-// AdmitsGlobal must have the same result, so only the machine and its units may influence
-// it.
+// admitGlobals determines which global units run on a node, in the order of their names. If a
+// global unit lacks resources, admitGlobals calls the function makeRoom. The result must depend
+// only on this machine and its units, because the agent repeats the decision locally with
+// AdmitsGlobal.
 func (s *state) admitGlobals(nd *node, makeRoom func(g *unit) bool) {
 	for _, g := range s.globals {
 		if g.accepts.nodes.has(nd.index) && clash(s, g, nd) == nil && (nd.fits(g.request) || makeRoom(g)) {
@@ -183,9 +183,9 @@ func (s *state) admitGlobals(nd *node, makeRoom func(g *unit) bool) {
 	}
 }
 
-// makeRoomForGlobal evicts units from a node to make room for a global unit. It never
-// evicts a unit that has a higher priority or must not move. If this is not enough, it
-// evicts no unit and returns false.
+// makeRoomForGlobal evicts units from a node to make room for a global unit. It never evicts a
+// unit that has a higher priority or must not move. If it cannot free enough room, it evicts no
+// unit and returns false.
 func (p *planner) makeRoomForGlobal(nd *node, g *unit) bool {
 	mustStay := func(u *unit) bool { return u.MachineID != "" || u.NotPreemptible || u.NotMovable }
 	var from []*colocated

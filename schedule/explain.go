@@ -109,8 +109,9 @@ func (s *state) placeGlobals() {
 	}
 }
 
-// setAside treats a unit as not placed until the returned function is called. If the unit
-// is global, this also applies to all global units with later names.
+// setAside takes a unit out of the accounting until restore is called, so that the unit does
+// not block itself when rules are tested. Global units are admitted in name order, so for a
+// global unit it also takes out the global units that sort after it.
 func (s *state) setAside(u *unit) (restore func()) {
 	version, changed := s.version, s.changed.copyInto(nil)
 	count := func(n int) {
@@ -289,9 +290,9 @@ func (x explainer) inOrder(nodes bitset) []*node {
 // SoftConflicts, and so on in the order of the fields.
 type Candidate struct {
 	Machine string `json:"machine"`
-	// Uneven has the number of units of the spread group in each domain of the machine:
-	// for example 5 in its zone and 2 in its rack. It is set only if Spread.MaxSkew is 0.
-	// Machines without a domain are the last candidates.
+	// Uneven counts the units of the spread group that share a domain with the machine: [5 2]
+	// means 5 in its zone and 2 in its rack. It is set only if Spread.MaxSkew is 0. Machines
+	// without a domain rank last.
 	Uneven []int `json:"uneven,omitempty"`
 	// SoftConflicts is the number of soft conflicts with units on the machine.
 	SoftConflicts int `json:"softConflicts,omitempty"`

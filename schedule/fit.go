@@ -54,8 +54,8 @@ func (c Change) String() string {
 	return "on " + c.Machine + ", if " + strings.Join(what, " and ")
 }
 
-// wouldFitIf returns changes for a unit that has no machine. After any one of them, the
-// next plan would place the unit. There is at most one change of each kind.
+// wouldFitIf suggests changes to the cluster, each of which would let the next plan place an
+// unplaced unit. It returns at most one change of each kind.
 func (s *Scheduler) wouldFitIf(u *unit) []Change {
 	var found []Change
 	x := explainer{s.state}

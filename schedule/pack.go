@@ -69,8 +69,8 @@ func (g *group) hasSpread() bool {
 	return slices.ContainsFunc(g.units, func(u *unit) bool { return len(u.spreads) > 0 })
 }
 
-// areLarge reports whether the groups are few and large. Then there is time for the slow,
-// exact search.
+// areLarge reports whether the groups are few and large enough for a slow, thorough packing
+// search.
 func areLarge(groups []*group) bool {
 	sum := 0
 	for _, g := range groups {
@@ -79,8 +79,8 @@ func areLarge(groups []*group) bool {
 	return len(groups) <= fewGroups && sum > len(groups)*wholeShare/8
 }
 
-// fill first places the groups that have constraints. Then package packing places the
-// groups that only request resources.
+// fill packs groups onto few machines. It places the groups with constraints first, because the
+// bin-packing algorithm knows only resources. That algorithm places the remaining groups.
 func (s *search) fill(groups []*group, problem packing.Problem) {
 	var plain, others []*group
 	for _, g := range groups {
@@ -218,8 +218,8 @@ func (s *search) fillOrder(d demand) []*node {
 	return order
 }
 
-// costInUse returns the total size of all machines in use. A resource in high demand has
-// a high weight.
+// costInUse rates a packing by the total capacity of the machines that run units. Lower is
+// better. Resources in high demand weigh more.
 func (s *search) costInUse() int64 {
 	d := s.newDemand()
 	sum := int64(0)

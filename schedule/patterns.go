@@ -19,8 +19,8 @@ type pattern struct {
 	text   string
 	prefix string // literal beginning of all names that match
 	refs   int    // units that carry the pattern
-	// carriers has the number of units on each node that carry the pattern. matched has
-	// the number of units on each node whose names match the pattern.
+	// Both fields count units per node. In carriers are the units that list the pattern in an
+	// option. In matched are the units whose names match it.
 	carriers, matched tally
 }
 

@@ -132,8 +132,8 @@ func (p *planner) appendWithPeers(list []*unit, u *unit, visited map[*unit]bool)
 	return append(list, u)
 }
 
-// placePending places the units that have no machine. It returns true if the caller
-// should call it again, because more units may find a machine then.
+// placePending places the units that have no machine. It reports whether another call may place
+// more units.
 func (p *planner) placePending() (again bool) {
 	groups := p.pendingGroups(func(u *unit) bool { return u.noPlace == p.retryVersion })
 	p.assigned, p.replaced = slices.Grow(p.assigned[:0], len(groups)), false
@@ -142,8 +142,8 @@ func (p *planner) placePending() (again bool) {
 		return p.replaced
 	}
 	p.improvePlaces(groups)
-	// A new unit in one zone can allow another unit in a different zone, because of
-	// MaxSkew.
+	// Try again for groups with MaxSkew: a placement in the emptiest zone raises the limit for
+	// the other zones.
 	return len(p.assigned) > 0 && slices.ContainsFunc(groups, func(g *group) bool { return !g.isPlaced() && g.hasMaxSkew() })
 }
 
@@ -175,9 +175,8 @@ func (p *planner) placeInOrder(groups []*group) {
 	}
 }
 
-// placeGroup places a group on one machine. If no machine has room for the whole group,
-// it places as many units together as possible. Then it does the same with the remaining
-// units.
+// placeGroup places a group on one machine. If no machine has room for the whole group, it
+// places as many units together as possible. It repeats this for the remaining units.
 func (p *planner) placeGroup(g *group) {
 	if p.placeOn(g.units, p.open) {
 		return
@@ -286,9 +285,9 @@ func hasAllPeers(units []*unit, u *unit) bool {
 	})
 }
 
-// isLocal reports whether the other machines keep their ranks when the given units are
-// placed on a machine. The spread of one unit may change the ranks: placeAlike handles
-// this.
+// isLocal reports whether placing the units on one machine leaves the ranks of all other
+// machines unchanged, so that placeAlike can reuse its ranking. One of the units may have
+// Spread, because placeAlike ranks each domain separately.
 func isLocal(units []*unit) bool {
 	spreads := 0
 	for _, u := range units {
@@ -303,8 +302,8 @@ func isLocal(units []*unit) bool {
 	return spreads <= 1 && compatible(units)
 }
 
-// isLike reports whether one search for machines is enough for both groups. This is so if
-// both are local and have the same constraints and requests.
+// isLike reports whether two groups can share one ranking of machines. They need equal
+// constraints and requests, and isLocal must be true for both.
 func (g *group) isLike(h *group) bool {
 	return g.isLocal && h.isLocal && slices.EqualFunc(g.units, h.units, (*unit).isLike)
 }
@@ -426,8 +425,9 @@ func (p *planner) bestShortlist(g *group, u *unit, lists []shortlist, sc *scorer
 	return best
 }
 
-// shortlist has the best nodes of a set, as a heap. After some placements the list must
-// be made again, because a node that is not in the list may be better.
+// shortlist is a heap of the best few nodes of a set. It saves a scan of all nodes for each
+// placement. Placements change the ranks of its nodes, so it is rebuilt before a node outside
+// the heap can become the best.
 type shortlist struct {
 	nodes bitset
 	size  int

@@ -11,7 +11,7 @@ import "slices"
 //	drain     move units from draining machines          /
 //	steps     list the units whose machine has changed, and assign the waves
 //
-// A rebalance runs before steps, and uses the same functions.
+// A rebalance adds its moves just before the last phase.
 type planner struct {
 	*state
 	opts     Options
@@ -34,7 +34,8 @@ type move struct {
 	ports []uint16 // dynamic ports on from
 }
 
-// newUnitMove is the move of all units that had no machine. These units share it.
+// newUnitMove is the shared value of unit.move for all units that had no machine before the
+// plan.
 var newUnitMove = &move{cause: CodeNew}
 
 func newPlanner(s *state, o Options) *planner {
@@ -72,7 +73,7 @@ func (p *planner) evict(u *unit, cause Code, by string) {
 	p.rebind(u, "", nil)
 }
 
-// touch records that the plan may change units that have no machine.
+// touch adds unplaced units to p.touched, the list from which the steps of the plan are built.
 func (p *planner) touch(units []*unit) {
 	p.touched = slices.Grow(p.touched, len(units))
 	for _, u := range units {

@@ -105,9 +105,8 @@ func (t portTable) choose(u *unit, nd *node, group []*unit) []uint16 {
 	return chosen
 }
 
-// keeps reports whether a unit can return to its old node with its old dynamic ports. If
-// another unit has taken one of these ports, it returns false. For any other node, it
-// returns true.
+// keeps reports whether the dynamic ports that a unit had on a node are still free, so that the
+// unit can return there. It is always true for a node that the unit does not come from.
 func (t portTable) keeps(u *unit, nd *node) bool {
 	given := u.Given
 	if u.move != nil && u.move.from == nd.ID {

@@ -97,9 +97,8 @@ func (c *colocated) isFixed() bool {
 	return slices.ContainsFunc(c.units, func(u *unit) bool { return u.NotPreemptible || u.MachineID != "" })
 }
 
-// cheapestEviction returns the eviction that makes room for a group at the lowest cost,
-// or nil if there is none. It evicts only units of lower priority. The parameter most is
-// the maximum number of evicted units.
+// cheapestEviction returns the eviction that makes room for a group at the lowest cost, or nil
+// if there is none. It evicts only units of lower priority, and no more than the given number.
 func (p *planner) cheapestEviction(g *group, most int) *eviction {
 	var best *eviction
 	for e := range p.evictions(g.units, func(c *colocated) bool { return c.priority < g.priority && !c.isFixed() }) {

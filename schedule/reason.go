@@ -66,8 +66,8 @@ type Explanation struct {
 	// Rejected has the reasons why machines refuse the unit, with the number of machines.
 	// If a machine has several reasons, only the first reason counts.
 	Rejected []Rejection `json:"rejected,omitempty"`
-	// Nearest has a few machines that refuse the unit for a single reason, sorted by ID.
-	// It omits machines that Rejected already describes completely.
+	// Nearest lists near misses: a few machines that refuse the unit for a single reason,
+	// sorted by ID. A machine is omitted if its entry would only repeat the field Rejected.
 	Nearest []NearMiss `json:"nearest,omitempty"`
 	// WouldFitIf has changes of the cluster. Any one of them would give the unit a
 	// machine. Only Explain sets this field.

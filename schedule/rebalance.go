@@ -152,9 +152,9 @@ func (r *rebalancer) level() (moved bool) {
 	return moved
 }
 
-// relieve moves one group from a node to another machine. It chooses the group whose move
-// lowers the highest use of the two machines most. If this gain is too small for the
-// number of units, it moves no group.
+// relieve lowers the load of a node by moving one group away. It rates each move by the
+// resulting use of the busier machine, source or target, and takes the lowest. The move must
+// gain at least MinGain per moved unit.
 func (r *rebalancer) relieve(nd *node) bool {
 	before := r.shares.usedShare(nd)
 	least := before
@@ -236,9 +236,8 @@ const (
 	maxFitTries = 16 // machines that are tried
 )
 
-// moveOthersFor makes room for a unit: it moves other units to other machines. The
-// parameter moves is the maximum number of moved units. It returns false if this is not
-// enough.
+// moveOthersFor makes room for a unit by moving at most the given number of other units to
+// other machines. It reports whether it succeeded.
 func (p *planner) moveOthersFor(u *unit, moves int) bool {
 	var ways []eviction
 	for e := range p.evictions([]*unit{u}, (*colocated).mayRebalance) {

@@ -45,9 +45,9 @@ func (s *state) colocated(nd *node) []*colocated {
 	return nd.groups
 }
 
-// shortage returns how much of each resource a node lacks for the joining units. The
-// elements are those of colocated.takes. A negative amount is still free. If nothing is
-// missing, the result is nil.
+// shortage returns how much of each resource a node lacks for the joining units. The last
+// element counts ports of the PortRange. A negative amount is a surplus. If nothing is missing,
+// the result is nil.
 func (s *state) shortage(nd *node, joining []*unit) amounts {
 	width := len(s.resources.names)
 	short := make(amounts, width+1)
@@ -65,14 +65,13 @@ func (s *state) shortage(nd *node, joining []*unit) amounts {
 	return short
 }
 
-// makeRoom chooses which groups have to leave a node to end a shortage. The parameter
-// from has the groups that may leave, the most important first. If must is not nil, it
-// selects groups that leave in any case. If the room is not enough even when all groups
-// leave, ok is false.
+// makeRoom chooses the groups to evict from a node to end a shortage. The candidates must be
+// sorted, the most important first. The optional callback selects groups that leave in any
+// case. If evicting all candidates is not enough, ok is false.
 //
-// If it is enough that one group leaves, makeRoom chooses the least important such group.
-// Otherwise it goes through the groups, the most important first, and keeps each group
-// that still fits.
+// It keeps each candidate that still fits, in order, and evicts the others. If evicting a
+// single group is enough and hits no higher priority, it evicts only the least important such
+// group.
 func makeRoom(short amounts, from []*colocated, must func(*colocated) bool) (leave []*colocated, ok bool) {
 	if must != nil {
 		for _, c := range from {

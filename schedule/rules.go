@@ -12,8 +12,8 @@ import (
 // Explain all use the same table of rules.
 type rule struct {
 	code Code
-	// accepts reports whether the machine can run the unit, without regard to other
-	// units. A rule has either accepts or filter.
+	// accepts reports whether the machine can run the unit, without regard to other units.
+	// Exactly one of rule.accepts and rule.filter is set.
 	accepts func(m *Machine, u *Unit) bool
 	// filter removes the nodes that refuse the unit u, for example because of the units
 	// that run there. Before the call, u must be removed from its node. group has u and
@@ -47,8 +47,8 @@ var rules = []rule{
 	{code: CodeSpread, filter: filterSpread, detail: detailSpread},
 }
 
-// filter removes the nodes that refuse at least one unit of a group. It always tests the
-// rules with accepts. The parameter which selects the other rules to test.
+// filter removes the nodes that refuse at least one unit of a group. Rules that depend only on
+// the machine always apply. The callback selects among the other rules.
 func filter(s *state, group []*unit, nodes bitset, which func(*rule) bool) {
 	for _, u := range group {
 		nodes.and(u.accepts.nodes)
@@ -60,8 +60,8 @@ func filter(s *state, group []*unit, nodes bitset, which func(*rule) bool) {
 	}
 }
 
-// refuses reports whether a node refuses a unit because of the rule r. The rule must have
-// a filter. The unit must not be counted on the node.
+// refuses runs r.filter, which must not be nil, on a single node and reports whether the node
+// refuses the unit. The caller must first take the unit out of the node's accounting.
 func refuses(s *state, nd *node, u *unit, r *rule) bool {
 	s.one.set(nd.index)
 	r.filter(s, u, []*unit{u}, s.one)
@@ -70,8 +70,8 @@ func refuses(s *state, nd *node, u *unit, r *rule) bool {
 	return !admits
 }
 
-// violates reports whether a node refuses a unit because of the rule r. The unit must not
-// be counted on the node.
+// violates reports whether a node refuses a unit because of the rule r. The caller must first
+// take the unit out of the node's accounting.
 func violates(s *state, u *unit, nd *node, r *rule) bool {
 	if r.accepts != nil {
 		return !r.accepts(&nd.Machine, u.Unit)
@@ -261,8 +261,7 @@ func filterMaxPerMachine(_ *state, u *unit, group []*unit, nodes bitset) {
 	}
 }
 
-// joining returns the number of units in group that belong to the spread group of u,
-// including u.
+// joining counts the given units that are in u's spread group, including u itself.
 func (u *unit) joining(group []*unit) int {
 	n := 1
 	for _, v := range group {

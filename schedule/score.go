@@ -36,8 +36,8 @@ const (
 // one. Without it such a machine would always look empty.
 var assumedCapacity = amounts{4000, 16 << 30, 256 << 30}
 
-// shares has the data that scoring needs of all nodes. Each value has its own slice, and
-// the node index is the position in the slice. So a scan reads the memory in sequence.
+// shares holds the inputs for scoring the nodes. It uses parallel slices, ordered by node
+// index, so that a scan of all nodes reads memory sequentially.
 type shares struct {
 	width int     // number of resources
 	used  []int32 // used share of each resource, width for each node
@@ -86,8 +86,8 @@ func (s *state) setCapacity(nd *node) {
 	clear(sh.used[nd.index*sh.width:][:sh.width])
 }
 
-// roundCapacity keeps only the 5 highest bits of n. So machines count as equal if their
-// memory differs by a few kilobytes.
+// roundCapacity keeps only the 5 highest bits of n, so that machines whose memory differs by a
+// few kilobytes count as equal.
 func roundCapacity(n int64) int64 {
 	cut := max(0, bits.Len64(uint64(n))-5)
 	return n >> cut << cut
@@ -139,7 +139,7 @@ func (sh *shares) useResources(nd *node, u *unit, n int64) {
 	}
 }
 
-// share returns amount/whole in 1/2048: half of the whole is 1024. The largest result is
+// share returns a fraction in fixed point: 1024 is 50 %, 2048 is 100 %. The result is capped at
 // 4096.
 func share(amount, whole int64) int32 {
 	switch {
@@ -219,9 +219,8 @@ type scorer struct {
 	strategy Strategy
 	need     amounts // requests and estimates of the group
 	soft     []*unit // units of the group with soft conflicts or preferences
-	// added has, for each class of nodes, the share of each resource that the group
-	// needs. If the first share of a class is -1, the shares of this class are not
-	// computed yet.
+	// added caches the share of each resource that the group needs, per class of nodes with
+	// equal capacity. A class that is not computed yet begins with -1.
 	added []int32
 }
 
@@ -273,9 +272,9 @@ func (sc *scorer) key(node int) uint64 {
 // unused machines last.
 const unusedMachine = 1 << 23
 
-// packScore returns the score of a machine for Pack. It is the sum of the free shares, plus
-// twice the difference between the largest and the smallest of them. It ignores a resource
-// that the group does not need, unless more than half of it is used.
+// packScore rates a machine for the strategy Pack: the fuller and the more evenly used, the
+// lower and better the score. Over the free shares of the resources, it is sum + 2*(max-min). A
+// resource counts only if the group needs it or more than half of it is used.
 func (sc *scorer) packScore(used, added []int32, unused bool) uint64 {
 	sum, least, most := int32(0), int32(wholeShare), int32(0)
 	for r, n := range added {
@@ -292,8 +291,8 @@ func (sc *scorer) packScore(used, added []int32, unused bool) uint64 {
 	return score
 }
 
-// addedShares computes the share of each resource that the group needs of the given
-// capacity. If the group needs a resource at all, the share is at least 1.
+// addedShares computes which share of a machine's capacity the group needs, per resource. A
+// small need is rounded up to 1, because 0 means that the resource is not needed.
 func (sc *scorer) addedShares(added []int32, capacity amounts) {
 	clear(added)
 	for r, n := range sc.need {

@@ -82,9 +82,9 @@ func (d *domains) locate(nd *node) {
 	}
 }
 
-// spreadGroup is a set of units for which Spread and MaxPerMachine count together. The
-// units are only counted if at least one active unit of the group has Spread or
-// MaxPerMachine.
+// spreadGroup is the set of units that Spread and MaxPerMachine apply to, by default the
+// instances of one template. Its counters are maintained only while an active member uses one
+// of these options.
 type spreadGroup struct {
 	name      string
 	members   []*unit
@@ -174,8 +174,8 @@ func (s *state) revalidateGroup(g *spreadGroup) {
 	}
 }
 
-// over returns the spreadCount of the group for the given keys. If there is none, over
-// creates it.
+// over returns the group's unit counts per domain for metadata keys such as "zone". It creates
+// the counts on first use.
 func (g *spreadGroup) over(s *state, keys []string) *spreadCount {
 	d := s.domainsOf(keys)
 	if i := slices.IndexFunc(g.spreads, func(c *spreadCount) bool { return c.domains == d }); i >= 0 {
@@ -223,9 +223,8 @@ func (c *spreadCount) in(domain int) int {
 	return 0
 }
 
-// fewest compares a domain with its siblings, for example a rack with the other racks of
-// the zone. It returns the lowest number of units in any of these domains. It ignores
-// domains without an eligible node. If no domain has an eligible node, it returns -1.
+// fewest returns the lowest unit count among a domain and its siblings, for example among the
+// racks of one zone. It skips domains without an eligible node, and returns -1 if none remains.
 func (c *spreadCount) fewest(domain int, eligible bitset) int {
 	fewest := -1
 	for i, other := range c.domains.all {
@@ -291,9 +290,9 @@ func (u *unit) domainsWithFewer() bitset {
 	return nodes
 }
 
-// evenestFirst divides the nodes into sets, and yields the best set for the spread of the
-// units first: for example all nodes in the zone with the fewest units. Nodes without a
-// domain come last. If several units have Spread, the first unit is the most important.
+// evenestFirst yields the nodes in sets, the set that gives the most even spread first: for
+// example, the nodes of the zone with the fewest units. Nodes without a domain come last. If
+// several units have Spread, the first unit decides and the later ones break ties.
 func evenestFirst(units []*unit, nodes bitset, yield func(bitset) bool) bool {
 	i := slices.IndexFunc(units, (*unit).hasSoftSpread)
 	if i < 0 {

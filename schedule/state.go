@@ -34,7 +34,7 @@ type state struct {
 	units     map[string]*unit // known or placed, by name
 	globals   []*unit          // active global units, by name
 	selectors map[string]*selector
-	recent    [2]*unit // the last units that were set; the next one often asks for the same
+	recent    [2]*unit // the last two units set; a similar unit reuses their derived data
 	patterns  [3]patternIndex
 	ports     portTable
 	groups    map[string]*spreadGroup
@@ -49,8 +49,8 @@ type state struct {
 	// relink is true if the function link has to run again.
 	relink   bool
 	replaces []*unit // units that replace others or are replaced
-	// retryVersion counts the changes that can help a unit without a machine, such as a
-	// new machine. It does not count new units and placements.
+	// retryVersion tells the planner when to retry unplaced units. It grows with each change
+	// that can make room, such as a new machine, but not with new units or placements.
 	retryVersion int
 	// version counts all changes.
 	version int
@@ -92,8 +92,9 @@ type unit struct {
 	// The rest belongs to the plan being made.
 	move  *move // where the plan takes the unit from; nil if it did not touch it
 	batch int   // number of the group that the unit was placed with
-	// If noPlace is equal to state.retryVersion, no machine has room for the unit. If
-	// noVictims is equal to it, preemption cannot make room for the unit either.
+	// noPlace and noVictims are the values of state.retryVersion at which placement and
+	// preemption last failed for the unit. The planner does not retry until that version
+	// changes.
 	noPlace, noVictims int
 }
 
@@ -231,7 +232,7 @@ func (s *state) removeMachine(id string) {
 	}
 }
 
-// renumber updates node.order after a change of byID. The first changed position is from.
+// renumber updates node.order after a change of s.byID, starting at the given position.
 func (s *state) renumber(from int) {
 	for i, nd := range s.byID[from:] {
 		nd.order = from + i
@@ -434,9 +435,9 @@ func (s *state) leaveNode(u *unit) {
 	u.node = nil
 }
 
-// unplaced returns the units without a node, in two lists that are sorted by name. The
-// units in bound have to leave their machine, for example because it is lost. The units
-// in pending need a machine.
+// unplaced returns the units without a node, in two lists sorted by name. The first has units
+// that are still bound to a machine and must leave it, for example because it is lost. The
+// second has units that need a machine.
 func (s *state) unplaced() (bound, pending []*unit) {
 	s.queue = slices.DeleteFunc(s.queue, func(u *unit) bool {
 		u.queued = u.node == nil && (u.bound != "" || u.active() && !u.Global)
@@ -503,7 +504,7 @@ func (s *state) count(u *unit, nd *node, n int) {
 	s.countRelations(u, nd, n)
 }
 
-// countRelations does the part of count for patterns, ports and the spread group.
+// countRelations is the part of state.count that updates patterns, ports and the spread group.
 func (s *state) countRelations(u *unit, nd *node, n int) {
 	if u.relations != &noRelations {
 		for kind := range s.patterns {

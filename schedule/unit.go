@@ -60,9 +60,9 @@ type Unit struct {
 	// units, but runs there if no other machine is possible.
 	SoftConflicts []string
 	// Ports are the ports that the unit needs. Two units with the same port never share a
-	// machine. DynamicPorts is the number of additional ports. The scheduler chooses them
-	// from Machine.PortRange and reports them in Step.Ports. Store them in Given as long
-	// as the unit stays on the machine.
+	// machine. DynamicPorts is the number of additional ports. The scheduler chooses them from
+	// Machine.PortRange and reports them in Step.Ports. The caller must pass them back in
+	// Unit.Given as long as the unit stays on the machine.
 	Ports        []Port
 	DynamicPorts int
 	Given        []uint16

@@ -5,9 +5,8 @@ import (
 	"slices"
 )
 
-// waves divides the steps of a plan into waves. Units that are placed together arrive in
-// the same wave: the first wave in which their machine has room for them. There is no
-// room before the old units have left.
+// waves orders the steps of a plan, so that a unit arrives on a machine only after the units in
+// its way have left. Units that are placed together arrive in the same wave.
 //
 //	wave 0: removals, and groups that need not wait
 //	wave 1: groups that waited for units that left in wave 0
@@ -134,9 +133,8 @@ func (w *waves) blocker(batch int) int {
 		return -1
 	}
 
-	// The node has the units that it will have after the plan. Now, the leaving units are
-	// still there, and the units of other waiting groups are not there yet. So correct
-	// the numbers.
+	// The node's counters describe the end of the plan. To get the use in this wave, add the
+	// units that have not left yet, and subtract the other groups that have not arrived yet.
 	nd := w.machines[machine]
 	group, others := w.unitsOf(arriving), w.unitsOf(slices.DeleteFunc(slices.Clone(w.arriving[machine]), func(i int) bool { return w.units[i].batch == batch }))
 	request, _ := sumOf(group)

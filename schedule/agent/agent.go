@@ -20,7 +20,7 @@
 //     starts the units on other machines. If a new agent starts before the TTL
 //     has passed, it takes over the running units.
 //   - Call [Agent.Shutdown]: it stops the units and removes the machine from the
-//     registry. The engine starts the units on other machines at once.
+//     registry. The engine starts the units on other machines immediately.
 package agent
 
 import (

@@ -127,8 +127,8 @@ func checkHealth(ctx context.Context, u registry.Unit) error {
 	return err
 }
 
-// checkClient sends each request over a new connection, because the unit must still accept
-// connections. It does not verify certificates: they are seldom valid for 127.0.0.1.
+// checkClient sends each request over a new connection, so that a check fails if the unit stops
+// accepting connections. It does not verify certificates: they are seldom valid for 127.0.0.1.
 var checkClient = &http.Client{
 	Transport:     &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },

@@ -17,9 +17,8 @@ import (
 // parallel.
 const parallelWrites = 5
 
-// publisher writes the states of the machine's units to the registry. It writes
-// changes at once, and renews all entries before they expire. It retries failed
-// writes.
+// publisher writes the states of the machine's units to the registry. It writes changes
+// immediately, and renews all entries before they expire. It retries failed writes.
 type publisher struct {
 	reg     *registry.Registry
 	machine string
@@ -31,9 +30,8 @@ type publisher struct {
 	units map[string]*publication // guarded by mu
 }
 
-// record is the content of the registry for a unit on this machine. The zero
-// record means that the unit is not loaded, and that the registry has no
-// entries.
+// record is what the agent publishes about one unit. The zero record means that the unit is not
+// loaded and has no entries in the registry.
 type record struct {
 	state    unit.State
 	health   string // see registry.UnitState.Health
@@ -45,8 +43,8 @@ type record struct {
 type publication struct {
 	current   record
 	published record
-	// unknown is true if the registry may differ from published, for example
-	// after a failed write.
+	// unknown is true if the registry may not hold the last published record, for example after
+	// a failed write.
 	unknown bool
 }
 
@@ -69,8 +67,8 @@ func (p *publisher) set(current map[string]record) {
 	upToDate := true
 	for name, pub := range p.units {
 		if _, loaded := current[name]; !loaded && pub.current != (record{}) {
-			// The registry may have entries that an earlier agent of this machine
-			// wrote. With unknown set, they are removed too.
+			// Set pub.unknown to force the removal: an earlier agent of this machine may have
+			// left entries in the registry.
 			pub.current, pub.unknown = record{}, true
 		}
 		upToDate = upToDate && pub.upToDate()

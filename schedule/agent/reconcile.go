@@ -45,9 +45,9 @@ type reconciler struct {
 	health    healthChecks
 
 	desired map[string]desiredUnit
-	// unloading has the units that were unloaded but have not stopped yet. The
-	// reconciler runs no other task for these units. The value is State.Started
-	// before the unload.
+	// unloading has the units that were unloaded but have not stopped yet. The reconciler runs
+	// no other task for these units. The value is true if the unit was started: it counts as
+	// launched until it has stopped.
 	unloading map[string]bool
 	retries   map[string]retry // units whose last task failed
 }
@@ -56,8 +56,8 @@ type retry struct {
 	at    time.Time
 	delay time.Duration
 	hash  unit.Hash // of the desired file; a changed file is not delayed
-	// loadError is the reason if the Runner cannot load this unit. It is empty if
-	// all units failed, for example because the connection to systemd was lost.
+	// loadError says why the Runner cannot load this unit. It is empty if the failure is not
+	// specific to the unit, such as a lost connection to systemd.
 	loadError string
 }
 
@@ -92,8 +92,7 @@ func (a *Agent) reconcile(ctx context.Context) {
 	machine := a.cfg.Machine
 	for {
 		cache.TakeChanges()
-		// The registration can expire during an outage. Then use the last known
-		// metadata.
+		// Keep the last known metadata if the registration has expired, as it can in an outage.
 		if m, ok := cache.Machine(machine.ID); ok {
 			machine = m
 		}
@@ -176,8 +175,8 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 	published := make(map[string]record, len(list))
 	for _, s := range list {
 		actual[s.Name] = s
-		// The registry has one launched entry for each unit, not one for each
-		// machine. So global units have none.
+		// Global units are never reported as launched, because the registry can record only one
+		// launching machine per unit.
 		u, desired := r.desired[s.Name]
 		launched := desired && !u.Global() && (s.Started || r.unloading[s.Name])
 		health := r.health.result(u.Unit, s)

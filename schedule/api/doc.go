@@ -31,9 +31,9 @@
 // The paths also work below /v1-alpha instead of /fleet/v1.
 //
 // Requests, responses and error texts are those of fleet 1.0. The paths explain, journal,
-// rollout, rollouts, rebalance and machines/ID/state are additions. If a PUT with the desired state
-// launched changes the file of a launched unit, the engine rolls the file out, and the status is 202.
-// Clients of fleet 1.0 send no desired state, and replace the file at once. The server also differs where fleet 1.0 has
-// a bug: the state of an unknown unit is a 404, and every write checks the unit's options and
-// desired state.
+// rollout, rollouts, rebalance and machines/ID/state are additions. If a PUT with the desired
+// state launched changes the file of a launched unit, the engine rolls the file out, and the
+// status is 202. Clients of fleet 1.0 send no desired state, and replace the file without a
+// rollout. The server also differs where fleet 1.0 has a bug: the state of an unknown unit is a
+// 404, and every write checks the unit's options and desired state.
 package api

@@ -50,8 +50,8 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
 	_, _ = io.WriteString(w, e.String()) // an error means that the client has disconnected
 }
 
-// explanation explains why a unit is on its machine. If planned is set, it first computes
-// the engine's next plan, and explains the unit's machine in this plan.
+// explanation explains why a unit is on its machine. With planned=true it describes the cluster
+// as it would be after the engine's next plan.
 func (s *Server) explanation(c schedule.Cluster, name string, planned bool) (Explanation, error) {
 	if !planned {
 		e, err := schedule.Explain(c, name)

@@ -106,8 +106,8 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) {
 	}
 }
 
-// canRollOut reports whether the engine can replace the file of a unit. A launched unit must stay
-// launched, and a global unit must stay global.
+// canRollOut reports whether a rollout can replace the file of a unit. The unit must be
+// launched and stay launched, and the new file must not change the option Global.
 func canRollOut(old registry.Unit, desired registry.State, file *unit.File) bool {
 	o, _, err := unit.ParseOptions(old.Name, file)
 	return old.DesiredState == registry.Launched && desired == registry.Launched && err == nil && o.Global == old.Global()

@@ -61,7 +61,7 @@ type ServerConfig struct {
 	// Unix socket need none, because the socket has permissions. Default: no request needs one.
 	Token string
 	// Ready is closed when the machine of the server is registered. Until then, all requests
-	// fail with status 503. Default: the server is ready at once.
+	// fail with status 503. Default: the server is ready immediately.
 	Ready <-chan struct{}
 	// ExposeErrors adds the reason to responses with status 500. Set it only if all clients
 	// may see internal errors. Default: the reason is only logged.

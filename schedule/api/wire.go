@@ -118,7 +118,8 @@ type Rollout struct {
 	Machines []string `json:"machines,omitempty"`
 }
 
-// Unfinished reports whether the unit will get its new file, or has not yet proved to work with it.
+// Unfinished reports whether the rollout is in progress: the unit waits for its new file, or
+// has not yet run long enough with it.
 func (r Rollout) Unfinished() bool {
 	return r.State == registry.RolloutPending || r.State == registry.RolloutUpdating
 }

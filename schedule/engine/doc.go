@@ -12,14 +12,14 @@
 // writes the plan to the registry. The agents of the machines then start and stop the
 // units.
 //
-// When the leader stops, it releases the lease and another engine leads at once. When the
+// When the leader stops, it releases the lease and another engine leads immediately. When the
 // leader crashes or loses its connection, the lease expires after five intervals.
 //
 // For a moment two engines can believe that they lead. This is safe, because each write has
 // a condition: a unit is scheduled only if it has no machine, and unscheduled only from the
 // machine that the plan names.
 //
-// When a machine's registration expires, the engine moves its units at once. The exception
+// When a machine's registration expires, the engine moves its units immediately. The exception
 // is an outage of the store: then healthy machines expire too, because they cannot send
 // heartbeats. The engine gives them time to return before it moves their units.
 //

@@ -36,7 +36,8 @@ type Config struct {
 	// failed request to the store is retried. The lease expires after five intervals.
 	// The minimum is 200 ms. Default DefaultInterval.
 	Interval time.Duration
-	// Journal is the source of the log lines in failed rollouts. Default: they have none.
+	// Journal supplies the log lines that are stored with a failed rollout. Default: no lines
+	// are stored.
 	Journal JournalSource
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger

@@ -177,9 +177,9 @@ func (l *leader) schedulable(u registry.Unit) schedule.Unit {
 	return u.Schedulable()
 }
 
-// findMissing looks for machines that have units but are not registered, and marks them
-// as missing. They stay missing for one machine TTL. The time begins at the last failure
-// of the store, or at the start of the engine if the store has not failed.
+// findMissing gives unregistered machines that still have units time to return: it marks them
+// as missing, which keeps their units in place. This grace period ends one machine TTL after
+// the last failure of the store, or after the engine's start if there was no failure.
 func (l *leader) findMissing() {
 	machines := l.cache.Machines()
 	l.missing.updateTTL(machines)

@@ -11,11 +11,11 @@ import (
 // defaultMachineTTL is the TTL of machines that do not publish it: the default of fleet 1.0.
 const defaultMachineTTL = 30 * time.Second
 
-// While the store is down, machines cannot send heartbeats, so healthy machines expire too.
-// If the engine moved their units at once, the first machine to return would get all of
-// them. Therefore the engine treats an expired machine either as missing or as lost. The
-// units of a missing machine stay scheduled to it, and it gets no new ones. The units of a
-// lost machine move to other machines.
+// While the store is down, machines cannot send heartbeats, so healthy machines expire too. If
+// the engine moved their units immediately, the first machine to return would get all of them.
+// Therefore the engine treats an expired machine either as missing or as lost. The units of a
+// missing machine stay scheduled to it, and it gets no new ones. The units of a lost machine
+// move to other machines.
 //
 // An expired machine is missing for one machine TTL in these cases:
 //
@@ -86,9 +86,9 @@ func (m *missingMachines) updateTTL(machines []registry.Machine) {
 	}
 }
 
-// deadline returns the time until which newly expired machines are missing. It returns the
-// zero time if they are lost at once. expired is the number of these machines, and
-// remaining is the number of machines that are still registered.
+// deadline returns the end of the grace period for machines that have just expired, or the zero
+// time if they get none. It takes the numbers of newly expired and of still registered
+// machines, to detect that a majority has expired.
 func (m *missingMachines) deadline(expired, remaining int, interval time.Duration, storeFailed time.Time) time.Time {
 	now := time.Now()
 	recent := m.expired[:0]

@@ -32,13 +32,14 @@ const (
 	// rolloutDelay is the time between a change and the next iteration of rollouts. It limits their
 	// CPU time in a large cluster, where unit states change all the time.
 	rolloutDelay = 100 * time.Millisecond
-	// journalTimeout limits how long a failed unit keeps its new file while its journal is read.
+	// journalTimeout limits reading the journal of a failed unit, because the read delays the
+	// rollback.
 	journalTimeout = 5 * time.Second
 )
 
-// rollouts replaces the files of launched units while its engine leads. See registry.Rollout. The
-// goroutine of run does nothing until the leader finds a unit that is rolling out. Then it follows
-// the unit states, and does these steps after each change until all rollouts have ended:
+// rollouts replaces the files of launched units while its engine leads. See registry.Rollout.
+// Its goroutine sleeps until the leader finds a unit that is rolling out. Then it follows the
+// unit states, and does these steps after each change until all rollouts have ended:
 //
 //	          enough units of the             works for
 //	          group are available             HealthGrace
@@ -48,14 +49,14 @@ const (
 //	   │ has failed                    │ work within HealthTimeout
 //	   └──────────▶ failed ◀───────────┘
 //
-// The state is written first, and the file of the unit in the next iteration. The leader and the
-// agents do the rest, as after any change of a unit file.
+// One iteration writes the new state of the rollout, and the next one swaps the unit's file.
+// The leader and the agents react as they do to any change of a unit file.
 //
-// A global unit has one rollout, and its group are the machines. They get the new file one after the
+// A global unit has one rollout for all its machines. They get the new file one after the
 // other. If one of them fails, they get the old file back in the same way.
 //
-// All decisions are in the registry, so a new leader continues. Only the time that a unit has worked
-// is not: the new leader measures it from the beginning.
+// All decisions are in the registry, so a new leader can continue a rollout. Only the timers
+// for HealthGrace and HealthTimeout start again.
 type rollouts struct {
 	reg      *registry.Registry
 	journal  JournalSource // may be nil
@@ -85,7 +86,8 @@ type newFile struct {
 
 type unitOnMachine struct{ unit, machine string }
 
-// update is the history of a unit with a new file on one machine, since this engine knows it.
+// update tracks the health of a unit with a new file on one machine. It is kept only in the
+// leader's memory.
 type update struct {
 	hash   unit.Hash
 	begin  time.Time
@@ -198,7 +200,8 @@ func (r *rollouts) groups() map[string][]registry.Unit {
 	return groups
 }
 
-// rollOutGroup does the next steps for the units of a group. Its writes lead to another iteration.
+// rollOutGroup advances the rollouts of a group by one step. Its writes to the registry trigger
+// the iteration that takes the next step.
 func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) error {
 	unavailable, updating := map[string]bool{}, false
 	var pending []registry.Unit
@@ -287,7 +290,7 @@ func (r *rollouts) update(ctx context.Context, u registry.Unit, group []registry
 	return true, r.fail(ctx, u, u.Machine, problem)
 }
 
-// complete makes the new file the file of the unit, and ends the rollout.
+// complete switches the unit to its new file and marks the rollout as complete.
 func (r *rollouts) complete(ctx context.Context, u registry.Unit) error {
 	if u.Hash != u.Rollout.New {
 		if err := r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.New); err != nil {

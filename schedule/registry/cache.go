@@ -62,7 +62,7 @@ type Cache struct {
 	running sync.WaitGroup
 	dirs    []*directory  // immutable
 	changed chan struct{} // has a value while changes is not empty
-	// machineChanged has a value after a change of a machine's keys, for followOwnUnits.
+	// machineChanged wakes followOwnUnits after a change of a machine's keys.
 	machineChanged chan struct{}
 
 	mu      sync.Mutex // guards all fields below, and directory.local
@@ -71,8 +71,8 @@ type Cache struct {
 	// means that the file is missing or invalid in the store.
 	files    map[unit.Hash]*unit.File
 	maxFiles int // unused files are removed when there are more files than this
-	// units and machines are the versions that were last reported in changes. They are
-	// compared with records to find new changes.
+	// These maps hold each unit and machine as it was last reported to readers. The cache
+	// compares them with c.records to detect changes.
 	units    map[string]unitVersion
 	machines map[string]Machine
 	changes  struct {
@@ -95,8 +95,8 @@ type directory struct {
 	next  uint64        // index of the next event; used only by the directory's goroutine
 	pause time.Duration // before the next retry; used only by the directory's goroutine
 	local localWrites   // guarded by Cache.mu
-	// unwatched is true while the cache follows a unitList instead. The directory's goroutine
-	// writes it under Cache.mu.
+	// unwatched is true while the cache learns of changes from a unitList and does not watch
+	// this directory. The directory's goroutine writes it under Cache.mu.
 	unwatched bool
 }
 
@@ -374,8 +374,8 @@ func (c *Cache) filesAfter(ctx context.Context, ev kv.Event) (map[unit.Hash]*uni
 	if p.dir != unitsDir || p.name == "" || isRemoval(ev.Action) {
 		return nil, nil
 	}
-	// Because of a local write, the record can already be newer than the event. So get
-	// the files for both.
+	// Get the files that the unit needs with and without the event: the event is skipped if a
+	// newer local write has already changed the record.
 	now := unitRecord{name: p.name}
 	c.mu.Lock()
 	if rec := c.records.units[p.name]; rec != nil {
@@ -433,8 +433,8 @@ func (c *Cache) applyLocal(ev kv.Event, file *unit.File) {
 	}
 }
 
-// update adds files to the cache and calls the function change. It holds the lock all the
-// time. If there are changes for TakeChanges, it signals Changed.
+// update adds unit files to the cache and runs the callback, in one critical section. It
+// signals the Changed channel if TakeChanges has something to report.
 func (c *Cache) update(files map[unit.Hash]*unit.File, change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -535,7 +535,7 @@ func (c *Cache) replace(dir string, loaded records) {
 	}
 }
 
-// noteUnit adds a unit to changes if readers can see a difference.
+// noteUnit queues a unit for TakeChanges if readers can see a difference.
 func (c *Cache) noteUnit(name string) {
 	var now unitVersion
 	if rec := c.records.units[name]; rec != nil && c.inScope(rec) {
@@ -562,8 +562,8 @@ func (c *Cache) noteUnit(name string) {
 	c.changes.units.add(name)
 }
 
-// noteMachine adds a machine to changes if readers can see a difference. If the machine is
-// gone and expired is set, it also adds the machine to changes.expired.
+// noteMachine queues a machine for TakeChanges if readers can see a difference. With
+// expired=true, a removed machine is also listed in Changes.Expired.
 func (c *Cache) noteMachine(id string, expired bool) {
 	notify(c.machineChanged)
 	before, existed := c.machines[id]
@@ -591,8 +591,8 @@ func (c *Cache) inScope(rec *unitRecord) bool {
 	return c.scope.Machine == "" || rec.scheduled == c.scope.Machine || c.mayBeGlobal(rec)
 }
 
-// mayBeGlobal reports whether a unit is global. An object written by fleet 1.0 does not say so.
-// Such a unit counts as global until the cache has its file.
+// mayBeGlobal reports whether a unit is or could be global. fleet 1.0 records this only in the
+// unit file, so its units count as global until the cache has read the file.
 func (c *Cache) mayBeGlobal(rec *unitRecord) bool {
 	if rec.object.Global == nil {
 		f, ok := c.files[rec.hash(c.scope.Machine)]
@@ -709,16 +709,17 @@ func (c *Cache) allStates() []UnitState {
 	return all
 }
 
-// localWrites holds writes to one directory by the cache's own Registry until the watch
-// delivers them. The cache has already applied them. An older event from the watch must not
-// undo them. The zero value is empty.
+// localWrites keeps older watch events from undoing the cache's own writes. It holds the writes
+// to one directory that the cache has applied but the watch has not delivered yet. The zero
+// value is empty.
 type localWrites struct {
 	events []kv.Event        // sorted by index
 	latest map[string]uint64 // highest index by key
 }
 
-// add adds a write. It returns the write and all writes with a higher index. The caller
-// must apply them in this order, because concurrent writes can arrive out of order.
+// add records a local write. It returns the writes that the caller must apply, sorted by index:
+// this write and all newer ones. Newer ones can exist because concurrent writes return in any
+// order.
 func (l *localWrites) add(ev kv.Event) []kv.Event {
 	i := len(l.events)
 	for i > 0 && l.events[i-1].Index > ev.Index {

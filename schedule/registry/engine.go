@@ -109,7 +109,7 @@ func (l *Lease) Renew(ctx context.Context) error {
 	return nil
 }
 
-// Release ends the lease, so that another engine can lead at once. If the lease is already
+// Release ends the lease, so that another engine can lead immediately. If the lease is already
 // lost, it does nothing.
 func (l *Lease) Release(ctx context.Context) error {
 	l.mu.Lock()

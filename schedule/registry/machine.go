@@ -27,9 +27,9 @@ type Machine struct {
 	// package returns, they include the values of SetMetadata, and the map must not be
 	// modified.
 	Metadata map[string]string
-	// Facts are labels that the machine has found out by itself, such as arch and podman,
-	// the version of Podman. Units select machines by them, too. If Metadata has the same
-	// key, its value counts.
+	// Facts are labels that the machine detects itself, such as "arch" and "podman" (the Podman
+	// version). Units select machines by them as by Metadata. If both have a key, Metadata
+	// wins.
 	Facts map[string]string
 	// Capabilities are the capabilities of fleet 1.0, such as DISABLE_ENGINE.
 	Capabilities map[string]bool
@@ -157,7 +157,7 @@ func decodeMachine(id, value string) (Machine, error) {
 	if err := checkMachine(m); err != nil {
 		return Machine{}, err
 	}
-	// An invalid address counts as unknown: units can run there all the same.
+	// Treat an invalid address as unknown: the machine can still run units.
 	m.PublicIP, _ = netip.ParseAddr(v.PublicIP)
 	return m, nil
 }
@@ -180,10 +180,10 @@ type Registration struct {
 	index uint64 // ModifiedIndex of the last successful write; guarded by mu
 }
 
-// Join registers a machine for ttl. If another machine is registered with the same ID, it
-// fails with ErrMachineExists. An earlier process of the same machine is replaced at once.
-// Join recognizes it by the same Identity, which must not be empty. The incarnation must be
-// different for each call; use random text.
+// Join registers a machine for ttl. If the ID is already registered, it fails with
+// ErrMachineExists, unless both registrations have the same non-empty Identity. This lets a
+// restarted agent replace its old registration immediately. The incarnation tells the processes
+// of one machine apart: pass new random text to each call.
 func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl time.Duration) (*Registration, error) {
 	if err := checkSegment("machine ID", m.ID); err != nil {
 		return nil, err

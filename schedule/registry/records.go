@@ -166,8 +166,9 @@ func (u *unitRecord) changedAt(p path, index uint64) {
 	}
 }
 
-// hash returns the hash of the unit file that a machine uses. During the rollout of a global unit
-// it depends on the machine. If the machine is empty, it is the hash in the unit's object.
+// hash returns the hash of the unit file that a machine uses. During the rollout of a global
+// unit it depends on the machine. For the machine ID "", it returns the hash in the unit's
+// object key.
 func (u *unitRecord) hash(machine string) unit.Hash {
 	if u.rollout != nil {
 		if h, ok := u.rollout.Machines[machine]; ok {

@@ -131,9 +131,9 @@ func (r *Registry) read(ctx context.Context, key string, recursive bool) (kv.Eve
 	return ev, nil
 }
 
-// write calls the function change, which writes to the store. Then write copies the
-// result to the open caches, so that the caller sees its own change there. file is the
-// unit file that the key refers to, or nil.
+// write runs a callback that writes to the store, and copies the result to the open caches, so
+// that the caller can read its own write there. If the key refers to a unit file, pass that
+// file; otherwise pass nil.
 func (r *Registry) write(ctx context.Context, verb, key string, file *unit.File, change func(context.Context) (kv.Event, error)) (kv.Event, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()

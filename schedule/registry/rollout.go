@@ -12,8 +12,8 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Rollout is the replacement of a launched unit's file. RollOut requests it, and the engine makes
-// it. It stays in the registry until the next rollout of the unit.
+// Rollout is the replacement of a launched unit's file. Registry.RollOut requests it, and the
+// engine carries it out. It stays in the registry until the next rollout of the unit.
 type Rollout struct {
 	Unit  string
 	State RolloutState
@@ -25,8 +25,8 @@ type Rollout struct {
 	// lines of the unit there. They are empty if the rollout has failed for another reason.
 	Machine string
 	Journal []string
-	// Machines are the machines of a global unit that use another file than the unit, by machine
-	// ID. The value is the hash of their file. A rollout changes it machine by machine.
+	// Machines tracks the rollout of a global unit, which proceeds machine by machine. It maps
+	// a machine ID to the hash of the file that this machine uses instead of Unit.Hash.
 	Machines map[string]unit.Hash
 
 	index uint64 // ModifiedIndex of the key
@@ -101,8 +101,9 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 	return r
 }
 
-// RollOut requests that the engine replaces the file of a launched unit. It replaces an unfinished
-// rollout of the unit. If the unit already has this file, or will get it, RollOut does nothing.
+// RollOut asks the engine to replace the file of a launched unit. The request supersedes an
+// unfinished rollout of the unit. RollOut does nothing if the unit would end up with this file
+// anyway.
 func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error {
 	if _, err := r.writeFile(ctx, name, f, Launched); err != nil {
 		return err
@@ -152,14 +153,15 @@ func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 	return r.RollOut(ctx, name, f)
 }
 
-// SetRollout writes a rollout that comes from Unit.Rollout and was changed. If another process has
-// changed it in the meantime, SetRollout fails with ErrRolloutChanged.
+// SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process
+// has changed the rollout since it was read, SetRollout fails with ErrRolloutChanged.
 func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
 	key := r.keys.rollout(next.Unit)
 	var err error
 	if next.index == 0 {
 		if _, err = r.create(ctx, key, next.encode(), 0); err == nil {
-			// If the unit was just destroyed, this key would apply to the next unit of that name.
+			// Delete the key again if the unit was just destroyed. Otherwise a later unit with
+			// the same name would inherit the rollout.
 			if err = r.checkExists(ctx, next.Unit); err != nil {
 				return errors.Join(err, r.delete(ctx, key, kv.DeleteOptions{}))
 			}
@@ -176,8 +178,9 @@ func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
 	return nil
 }
 
-// SwapFile replaces the file of a unit by another file of the registry. If the unit has neither of
-// them, SwapFile fails with ErrRolloutChanged.
+// SwapFile is a compare-and-swap of a unit's file. The new file must already be in the
+// registry. If the unit has neither the old nor the new file, SwapFile fails with
+// ErrRolloutChanged.
 func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash) error {
 	f, err := r.File(ctx, to)
 	if err != nil {

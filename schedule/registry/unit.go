@@ -107,8 +107,8 @@ func ClusterOf(units []Unit, machines []Machine) schedule.Cluster {
 type unitObject struct {
 	Name     string
 	UnitHash [len(unit.Hash{})]byte // 20 numbers in JSON
-	// Global tells an agent whether it needs the unit file. fleet 1.0 does not write it;
-	// then it is nil, and the agent has to read the file.
+	// Global saves agents from reading every unit file to find the global units. It is nil if
+	// fleet 1.0 wrote the key; in that case the agent must read the file.
 	Global *bool `json:",omitempty"`
 }
 
@@ -135,9 +135,9 @@ func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, de
 	return err
 }
 
-// ReplaceUnit changes the file and the desired state of an existing unit at once. The rules of
-// CreateUnit apply. The unit stays on its machine. To replace the file of a launched unit, use
-// RollOut: it restores the old file if the new one fails.
+// ReplaceUnit changes the file and the desired state of an existing unit, without a rollout.
+// The rules of CreateUnit apply. The unit stays on its machine. To replace the file of a
+// launched unit, use RollOut: it restores the old file if the new one fails.
 func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, desired State) error {
 	if err := r.delete(ctx, r.keys.rollout(name), kv.DeleteOptions{}); err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
@@ -153,8 +153,8 @@ func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, d
 	return err
 }
 
-// writeUnit writes the unit file, then the object key by calling put, then the desired
-// state. Until the last write, readers see a new unit as inactive.
+// writeUnit writes three keys in order: the unit file, the object key (through the callback),
+// and the desired state. Until the last write, readers see a new unit as inactive.
 func (r *Registry) writeUnit(ctx context.Context, verb, name string, f *unit.File, desired State, put func(ctx context.Context, key, value string) (kv.Event, error)) error {
 	object, err := r.writeFile(ctx, name, f, desired)
 	if err != nil {

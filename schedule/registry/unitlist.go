@@ -12,8 +12,9 @@ import (
 	"github.com/strakeproject/strake/kv"
 )
 
-// unitList has the version of each unit that a machine needs: the units that are scheduled to it,
-// and the global units. The version is the index of the unit's last change.
+// unitList saves an agent from watching all units. It has the version of each unit that one
+// machine needs: the units that are scheduled to it, and the global units. The version is the
+// index of the unit's last change.
 //
 // In fleet's key layout an agent has to watch all units to find its own. With 1,000 machines, the
 // store then sends each change 1,000 times. Large clusters therefore work like this:
@@ -74,7 +75,8 @@ func (c *Cache) desiredLists() map[string]unitList {
 	}
 	for id, m := range c.machines {
 		if m.TTL == 0 {
-			// This machine runs fleet 1.0. If it became the leader, it would not update the lists.
+			// Use no lists while a machine runs fleet 1.0, which publishes no TTL. If that
+			// machine became the leader, it would not update them.
 			clear(lists)
 			return lists
 		}
@@ -129,8 +131,8 @@ func (c *Cache) followList(ctx context.Context, d *directory) {
 			continue
 		}
 		d.pause = 0
-		// The cache can have a unit before the list has it. If this unit is destroyed soon, the
-		// list never changes.
+		// Poll while a cached unit is not in the list yet (version 0). If the unit is destroyed
+		// before the engine lists it, no change of the list announces the removal.
 		var again <-chan time.Time
 		if slices.Contains(slices.Collect(maps.Values(read)), 0) {
 			again = time.After(time.Second)
@@ -139,7 +141,8 @@ func (c *Cache) followList(ctx context.Context, d *directory) {
 	}
 }
 
-// readListed reads the units that differ between the two lists into the cache, and updates read.
+// readListed reloads the units whose published version (first list) differs from the cached
+// version (second list). It records the new versions in the second list.
 func (c *Cache) readListed(ctx context.Context, list, read unitList) error {
 	changed := maps.Clone(read)
 	maps.Copy(changed, list)

@@ -23,15 +23,13 @@ type Problem struct {
 	// Coarse makes Fill faster if there are many items. Of all items with a similar size,
 	// Fill then considers only the largest one.
 	Coarse bool
-	// Reopen is the number of items in each bin that the search may replace. These are
-	// the items that were added last. -1 means all items except the first one. 0 disables
-	// the search.
+	// Reopen is how many of the last items added to a bin the search may replace. -1 means all
+	// items except the first. 0 disables the search.
 	Reopen int
 	// Tries is the maximum number of sets of items that the search tries for each bin.
 	Tries int
-	// If the search finds several equally good sets, it keeps the first one. With Late it
-	// keeps the last one. The first set has large and small items, the last set has items
-	// of similar size.
+	// Late makes the search keep the last of several equally good sets, instead of the first.
+	// Early sets mix large and small items; late sets have items of similar size.
 	Late bool
 }
 
@@ -325,11 +323,10 @@ func (s *search) descend(from int) (over bool) {
 	return false
 }
 
-// whole is the result of norm for the size of the largest bin.
+// whole stands for 100 % of the largest bin in normalized sizes.
 const whole = 1 << 14
 
-// norm converts an amount to a number from 0 to whole. An amount equal to scale becomes
-// whole.
+// norm returns n/scale as a fixed-point number, capped at 100 % (the constant whole).
 func norm(n, scale int64) int64 {
 	if scale == 0 {
 		return 0
@@ -363,7 +360,7 @@ func newFiller(p Problem) *filler {
 	return f
 }
 
-// sort puts equal items into one kind. It returns the kinds, the largest first.
+// sort groups items of equal size. It returns these groups, called kinds, the largest first.
 func (f *filler) sort() []*kind {
 	order := make([]int, len(f.Items))
 	for i := range order {
@@ -398,8 +395,9 @@ func (f *filler) sort() []*kind {
 	return kinds
 }
 
-// stack returns a stack for each kind. If Coarse is set, kinds of similar size share a
-// stack. Then only the sizes in the two dimensions with the highest demand are compared.
+// stack builds the stacks from which the greedy algorithm picks items, normally one per kind.
+// With Coarse, kinds share a stack if their sizes are similar in the two dimensions with the
+// highest demand.
 func (f *filler) stack(kinds []*kind) []*stack {
 	var stacks []*stack
 	if !f.Coarse {
@@ -433,8 +431,8 @@ func (f *filler) mostWanted() (x, y int) {
 	return order[0], order[min(1, f.dims-1)]
 }
 
-// halfOctave returns the same result for numbers of similar size. Two numbers with the
-// same result differ by a factor of less than 1.5.
+// halfOctave returns the size class of n on a logarithmic scale. Numbers in one class differ by
+// a factor of less than 1.5.
 func halfOctave(n int64) int {
 	if n < 2 {
 		return int(n)
