@@ -31,9 +31,9 @@ type change struct {
 	file *unit.File // nil for destroy
 }
 
-// Run makes the cluster run the units of a directory: it submits and starts new units, rolls out
-// changed files, and then destroys the other units, if --prune is set. It ends at the first error. The
-// next call continues there.
+// Run makes the cluster run the units of a directory: it submits and starts new units, rolls
+// out changed files, and then destroys the other units, if --prune is set. It stops at the
+// first error. Running the command again applies the remaining changes.
 func (c *applyCmd) Run(ctx context.Context, a *app) error {
 	files, err := readUnitFiles(c.Dir)
 	if err != nil {
@@ -122,8 +122,8 @@ func readUnitFiles(dir string) (map[string]*unit.File, error) {
 	return files, nil
 }
 
-// plan returns the differences between the files and the units of the cluster, in the order in
-// which they are made.
+// plan returns the changes that make the cluster match the files, in the order of execution:
+// submit, start, replace, destroy.
 func (c *applyCmd) plan(files map[string]*unit.File, units []api.Unit, rollouts []api.Rollout) []change {
 	unfinished := map[string]bool{}
 	for _, r := range rollouts {
@@ -167,7 +167,8 @@ func (c *applyCmd) plan(files map[string]*unit.File, units []api.Unit, rollouts 
 	return changes
 }
 
-// make makes a change. After a start it waits until the unit is active.
+// make sends one change to the server. If the change starts a unit, it waits until the unit is
+// active.
 func (c *applyCmd) make(ctx context.Context, a *app, ch change) error {
 	switch ch.verb {
 	case "destroy":

@@ -148,7 +148,8 @@ func (a *app) remoteJournal(ctx context.Context, l unitLog, opts unit.JournalOpt
 	}
 }
 
-// runJournalctl prints the journals in a format that only journalctl knows, one after the other.
+// runJournalctl runs journalctl for one journal after the other. It serves the output formats
+// that fleetctl does not implement.
 func (c *journalCmd) runJournalctl(ctx context.Context, a *app, logs []unitLog) error {
 	for _, l := range logs {
 		command := []string{"journalctl", "--unit", l.unit, "--no-pager", "-n", strconv.Itoa(c.Lines), "--output", c.Output}
@@ -182,11 +183,13 @@ type journalLine struct {
 	tick  int // number of sortInterval that had passed when the line arrived
 }
 
-// sortInterval is the minimum time for which lines of several journals wait for earlier ones.
+// sortInterval is the minimum time for which --follow buffers a log line when it merges several
+// journals.
 const sortInterval = 100 * time.Millisecond
 
-// print prints the lines of all journals, sorted by time. With --follow, a line of several journals is
-// printed one to two intervals after it has arrived, so that lines of other machines can overtake it.
+// print merges the journals and prints their lines in timestamp order. When it follows several
+// journals, it delays each line by one to two sortIntervals, because an older line may still
+// arrive from another machine.
 func (c *journalCmd) print(ctx context.Context, a *app, logs []unitLog) error {
 	if c.Lines == 0 && !c.Follow {
 		return nil
@@ -238,8 +241,9 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []unitLog) error {
 	return failed
 }
 
-// printUntil sorts lines by time. It prints those that arrived before the given tick, and all lines with
-// earlier times. It returns the others.
+// printUntil prints the buffered lines that have waited long enough: those that arrived before
+// the given tick. To keep the output sorted, it also prints all lines with older timestamps. It
+// returns the lines that stay buffered.
 func (c *journalCmd) printUntil(a *app, lines []journalLine, tick int) []journalLine {
 	slices.SortStableFunc(lines, func(x, y journalLine) int { return x.entry.Time.Compare(y.entry.Time) })
 	n := len(lines)

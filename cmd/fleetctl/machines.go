@@ -132,7 +132,8 @@ func (w *waiter) drained(ctx context.Context, id string) error {
 			w.say("Machine %s drained", w.machineName(ctx, id, false))
 			return true, nil
 		}
-		// Do not fail at once: another machine may just have got room for a unit.
+		// Fail only if all units stay blocked for a while: room may just have become free on
+		// another machine.
 		if len(s.Blocked) < len(s.Units) {
 			movable = time.Now()
 		}

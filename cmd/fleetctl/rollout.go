@@ -12,7 +12,8 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// rolloutCmd has the commands for rollouts. "start --replace" and "apply" start them.
+// rolloutCmd has the subcommands of "fleetctl rollout". A rollout of a new file begins with
+// "fleetctl start --replace" or "fleetctl apply".
 type rolloutCmd struct {
 	Status rolloutStatusCmd `cmd:"" help:"Show which units have their new file, which wait, and which have failed."`
 	Undo   rolloutUndoCmd   `cmd:"" help:"Roll out the previous file of units."`
@@ -129,14 +130,15 @@ func (w *waiter) rolledOut(ctx context.Context, names []string) error {
 		remaining = slices.DeleteFunc(remaining, func(name string) bool {
 			r, e := w.api.Rollout(ctx, name)
 			if errors.Is(e, registry.ErrUnitNotFound) {
-				return true // the unit was destroyed, or the server has replaced its file at once
+				return true // the unit was destroyed, or its file was replaced without a rollout
 			}
 			if e != nil {
 				err = errors.Join(err, ignoreTemporary(e))
 				return false
 			}
 			text := w.describeRollout(ctx, r)
-			// If one unit fails on a machine, the others of its group fail without a machine.
+			// One failed unit fails the rollouts of its whole group. Report the unit that
+			// caused this: only its rollout has a MachineID.
 			if r.State == registry.RolloutFailed && (failed == nil || r.MachineID != "") {
 				failed = errors.New(text)
 			}

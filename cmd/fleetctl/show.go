@@ -84,8 +84,8 @@ func (c *statusCmd) Run(ctx context.Context, a *app) error {
 	return first
 }
 
-// show prints the state of a unit on each of its machines, with empty lines between them. shown is
-// the number of states that were already printed. show returns the new number.
+// show prints the state of a unit on each of its machines, with empty lines between them. It
+// takes the number of states printed so far, and returns the updated number.
 func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, shown int) (int, error) {
 	states, err := a.api.States(ctx, u.Name)
 	if err != nil {

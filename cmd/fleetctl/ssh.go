@@ -94,8 +94,8 @@ type sshPort struct {
 	SSHPort int `name:"ssh-port" default:"22" placeholder:"N" help:"Port of the SSH server."`
 }
 
-// dialSSH connects to a machine with SSH. It opens one connection at a time, because it may ask the
-// user.
+// dialSSH connects to a machine with SSH. It opens one connection at a time, because it may
+// prompt for a passphrase or about a host key.
 func (a *app) dialSSH(ctx context.Context, ip string, port int) (*remote.Client, error) {
 	a.dialing.Lock()
 	defer a.dialing.Unlock()

@@ -41,9 +41,9 @@ func connectForUnits(ctx context.Context, a *app, args []string) (ok bool, err e
 	return err == nil, err
 }
 
-// upload uploads units that are not in the registry, and waits until the registry reports them as
-// inactive. With --replace it also replaces existing units, if their desired state is in the list
-// replaceable. It returns the launched units whose new file is rolled out.
+// upload submits the units that are not in the registry, and waits until they are reported as
+// inactive. With --replace it also replaces existing units whose desired state is one of the
+// given states. It returns the names of the units for which it has started a rollout.
 func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replaceable ...registry.State) (rollouts []string, err error) {
 	u := &uploader{app: a, replace: f.Replace, replaceable: replaceable}
 	uploaded, err := u.upload(ctx, f.Units)
@@ -153,7 +153,7 @@ func (c *stopCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.fail("Error stopping units: %v", err)
 	}
-	// A unit without a machine becomes inactive, not loaded. So accept both states.
+	// Accept both states: a stopped unit is loaded if it has a machine, and inactive otherwise.
 	w := &waiter{app: a, attempts: c.BlockAttempts}
 	return c.wait(ctx, w, names, "stop", "stopped", w.state(registry.Loaded, registry.Inactive))
 }

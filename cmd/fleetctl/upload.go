@@ -50,8 +50,8 @@ type uploader struct {
 	rollouts    []string // launched units whose new file is rolled out
 }
 
-// upload uploads the units named by args. It returns the names of new and replaced units, without
-// those that are rolled out.
+// upload uploads the units named by args. It returns the names of new and replaced units,
+// except units that are replaced by a rollout.
 func (u *uploader) upload(ctx context.Context, args []string) ([]string, error) {
 	var uploaded []string
 	for _, arg := range args {

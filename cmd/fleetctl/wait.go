@@ -40,8 +40,8 @@ const (
 	runningFailed = "Error waiting for systemd unit states, err"
 )
 
-// each calls the function wait for all names concurrently, and prints all errors. If summary is
-// not empty, it prints a last line with the summary and the first error.
+// each runs the given wait function concurrently, once per name, and prints all errors. After
+// an error it ends with the line "SUMMARY: FIRST ERROR", unless the summary is empty.
 func (w *waiter) each(ctx context.Context, names []string, summary string, wait func(context.Context, string) error) error {
 	var running sync.WaitGroup
 	var first error
@@ -71,9 +71,11 @@ func (w *waiter) each(ctx context.Context, names []string, summary string, wait 
 
 var errTimeout = errors.New("timed out")
 
-// poll calls the function done until it returns true or an error: first after minPollInterval, and
-// then less and less often. An attempt is a period of attemptTime. After w.attempts attempts, poll
-// returns errTimeout. If afterAttempt is not nil, poll calls it at the end of each attempt.
+// poll calls done() at growing intervals until it returns true or an error.
+//
+// The timeout is counted in attempts, as in --block-attempts: one attempt lasts attemptTime,
+// regardless of the number of calls. After each attempt, poll calls afterAttempt, if set. It
+// returns errTimeout when w.attempts is positive and used up.
 func (w *waiter) poll(ctx context.Context, done func() (bool, error), afterAttempt func(attempt int)) error {
 	start, attempt := time.Now(), 0
 	for delay := minPollInterval; ; delay = min(delay*5/4, maxPollInterval) {
@@ -180,12 +182,12 @@ func (w *waiter) explainUnplaced(ctx context.Context, name string) {
 	fmt.Fprint(w.err, e)
 }
 
-// running waits until a unit is active in systemd, or has finished successfully. It fails at
-// once if the unit is failed.
+// running waits until a unit is active in systemd, or has finished successfully. It returns an
+// error as soon as systemd reports the unit as failed.
 func (w *waiter) running(ctx context.Context, name string) error { return w.runningFile(ctx, name, "") }
 
-// runningFile is running for a unit with a new file. It ignores machines that have another file than
-// the one with the given hash, unless the hash is empty.
+// runningFile is like waiter.running, but waits for one version of the unit file: it ignores
+// machines that report a different hash. An empty hash matches any version.
 func (w *waiter) runningFile(ctx context.Context, name, hash string) error {
 	wasInactive := time.Time{} // since when; zero if the unit was not inactive
 	err := w.poll(ctx, func() (bool, error) {
@@ -248,8 +250,8 @@ func (w *waiter) removed(ctx context.Context, name string) error {
 	return w.pollStates(ctx, name, "to be gone", func(states []api.UnitState) bool { return len(states) == 0 })
 }
 
-// pollStates waits until the function done returns true for the states of a unit. After a timeout,
-// the error contains expected, for example "to stop".
+// pollStates polls the states of a unit until done() accepts them. The parameter expected
+// completes the timeout message, for example "to stop".
 func (w *waiter) pollStates(ctx context.Context, name, expected string, done func([]api.UnitState) bool) error {
 	err := w.poll(ctx, func() (bool, error) {
 		states, err := w.api.States(ctx, name)

@@ -67,7 +67,8 @@ func Dial(ctx context.Context, address string, via *Client, cfg Config) (*Client
 	return c, nil
 }
 
-// openAgent connects to the SSH agent. An error of the agent matters only without key files.
+// openAgent connects to the SSH agent. It ignores a failure if a key file exists, because the
+// client can log in with that key.
 func (c *Client) openAgent(ctx context.Context, cfg Config) error {
 	err := ErrNoAgent
 	if cfg.AgentSocket != "" {
@@ -157,7 +158,8 @@ func (c *Client) Close() {
 type Stdio struct {
 	In       io.Reader
 	Out, Err io.Writer
-	// Terminal is the terminal of In. If it is not nil, the command gets a terminal too.
+	// Terminal is the local terminal, if Stdio.In reads from one. If it is set, the remote
+	// command gets a pseudo-terminal.
 	Terminal *os.File
 	// ForwardAgent lets the command use the SSH agent.
 	ForwardAgent bool

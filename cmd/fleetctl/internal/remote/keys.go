@@ -65,8 +65,8 @@ func readKey(path string, ask func(path string) ([]byte, error)) (ssh.Signer, er
 	return &lockedKey{path: path, text: text, public: locked.PublicKey, ask: ask}, nil
 }
 
-// lockedKey is a key file with a passphrase. It asks for the passphrase when a server has accepted
-// the public key.
+// lockedKey is a key file with a passphrase. To avoid needless prompts, it asks for the
+// passphrase only after a server has accepted the public key.
 type lockedKey struct {
 	path   string
 	text   []byte

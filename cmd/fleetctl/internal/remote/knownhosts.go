@@ -19,7 +19,7 @@ import (
 // KnownHosts verifies the keys of hosts with a known_hosts file of OpenSSH's format. It adds
 // new hosts to the file if the user accepts them.
 type KnownHosts struct {
-	// Path is the path of the file. The file may not exist.
+	// Path is the path of the file. The file need not exist.
 	Path string
 	// Ask reads the user's answer and returns whether the user accepts a new host.
 	// Before the call, the question is written to Out.
