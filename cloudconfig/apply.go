@@ -173,8 +173,8 @@ func (a *applier) run(ctx context.Context, p *Plan) error {
 	return errors.Join(failed...)
 }
 
-// removeTemps removes temporary files that killed runs left behind. It searches the directory
-// other, and the directories of all files and links in the state.
+// removeTemps removes temporary files that killed runs left behind. It searches the given
+// directory, and each directory that contains a file or link listed in s.
 func (a *applier) removeTemps(s *state, other string) {
 	dirs := map[string]bool{other: true}
 	for name := range s.Files {
@@ -226,8 +226,8 @@ func (a *applier) step(ctx context.Context, s Step) error {
 	return err
 }
 
-// recordUnfinished records a user that exists although useradd failed. This happens if useradd
-// cannot create the home directory.
+// recordUnfinished marks a user as unfinished if a failed useradd still created the account, so
+// that the next run completes it. This happens if useradd cannot create the home directory.
 func (a *applier) recordUnfinished(s Step) {
 	if len(s.argv) == 0 || s.argv[0] != "useradd" {
 		return
@@ -358,7 +358,8 @@ func (a *applier) command(ctx context.Context, s Step) (string, error) {
 	return result, err
 }
 
-// script starts a script as a transient unit. It writes the name of the unit to a file.
+// script starts a script as a transient unit. It writes the name of this unit to the file
+// "unit-name" in the directory of the script.
 func (a *applier) script(ctx context.Context, s Step) error {
 	name := File{Path: path.Join(path.Dir(s.Target), "unit-name"), Content: s.unit, Mode: defaultMode}
 	if err := a.fs.write(name, -1, -1); err != nil {

@@ -201,8 +201,8 @@ func (a *applier) openHome(user *account) (*os.Root, error) {
 	return a.fs.root.OpenRoot(at)
 }
 
-// writeKeys makes the changes that keyFiles has returned. Only the user can read the files and
-// their directories.
+// writeKeys writes and removes SSH key files in a home directory; see keyFiles for the map of
+// changes. Only the user can read the files and their directories.
 func (a *applier) writeKeys(home fsWriter, changes map[string]*string, user *account) error {
 	uid, gid := a.ids(user)
 	for _, dir := range []string{path.Dir(keyFile), keyDir} {
@@ -210,9 +210,9 @@ func (a *applier) writeKeys(home fsWriter, changes map[string]*string, user *acc
 			return err
 		}
 	}
-	// Write the key sets first, then authorized_keys, and remove obsolete sets last. So each key
-	// in authorized_keys belongs to a set, even if the run is killed. A key without a set counts
-	// as added by the user and would never be removed.
+	// The order matters if the run is killed: 1. write the key sets, 2. write authorized_keys, 3.
+	// remove obsolete sets. In another order, authorized_keys could keep a key that is in no set.
+	// The next run could take it for the user's own key and never remove it.
 	order := func(name string) int {
 		switch {
 		case changes[name] == nil:
@@ -295,9 +295,9 @@ const (
 // its file.
 var errKeySetDisabled = errors.New("the key set is disabled")
 
-// keyFiles returns the files to change in a home directory so that a set contains the given keys.
-// If there are no keys, the set is removed. The result maps the path of each file to its new
-// content. If the content is nil, the file must be removed.
+// keyFiles computes the file changes that replace one SSH key set in a home directory. An empty
+// list of keys removes the set. The result maps each path to its new content, or to nil if the file
+// must be removed.
 func keyFiles(home fsView, set string, keys []string) (map[string]*string, error) {
 	sets, err := keySets(home)
 	if err != nil {

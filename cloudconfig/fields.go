@@ -201,8 +201,8 @@ func chpasswd(to *[]Password) target {
 	})
 }
 
-// passwords returns a target for lines of the form "user:password". It puts the prefix before
-// each line. The prefix "default:" is for lines that contain only a password.
+// passwords returns a target for lines of the form "user:password". For lines that contain only a
+// password, the prefix supplies the user, as in "default:".
 func passwords(to *[]Password, prefix string) target {
 	var list []string
 	t := texts(&list)
@@ -525,8 +525,7 @@ func fileTexts(files *[]File) target {
 	}}
 }
 
-// recordLocation returns a target that stores the location of the value in where, and then
-// decodes the value.
+// recordLocation wraps a target so that it also saves the value's location, for later errors.
 func recordLocation(where *location, to target) target {
 	return target{typeName: to.typeName, decode: func(d *decoder, at location) bool {
 		*where = at
@@ -534,8 +533,8 @@ func recordLocation(where *location, to target) target {
 	}, encode: to.encode}
 }
 
-// key returns the location of a key in an item, such as "write_files[0].path". The line and column
-// are those of the receiver.
+// key returns a location with the receiver's line and column, and with the path of a key inside
+// item. For the item "write_files[0]" and the name "owner", the path is "write_files[0].owner".
 func (at location) key(item location, name string) location {
 	return location{line: at.line, column: at.column, path: item.path + "." + name}
 }

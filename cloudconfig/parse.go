@@ -94,7 +94,8 @@ const maxVisited = 200_000
 
 // location is a value in the document, with its position and path.
 type location struct {
-	// name is the last key in the path, with underscores. For a list item it is "users[0]".
+	// name is the last key in the path, with dashes replaced by underscores. For a list item it
+	// includes the index: "users[0]".
 	name string
 	// path contains all keys: "coreos.units[0].command".
 	path string
@@ -111,8 +112,8 @@ type field struct {
 	alias bool
 	// deprecated is the reason why the key is deprecated, or empty.
 	deprecated string
-	// valid matches the valid values. Other values are reported as errors, but not omitted. If
-	// it is nil, all values are valid.
+	// valid, if not nil, is the pattern that values should match. A mismatch is an error in the
+	// report, but the value is still stored.
 	valid *regexp.Regexp
 	// check returns an error for a value that must be omitted. If it is nil, no value is
 	// omitted.
@@ -232,8 +233,8 @@ func (d *decoder) field(f *field, at location) {
 	}
 }
 
-// accepts reports whether a value must be stored. It adds an entry to the report for an invalid
-// value.
+// accepts validates a value and adds any error to the report. It returns false if the value must be
+// omitted from the Config.
 func (d *decoder) accepts(f *field, at location) bool {
 	if f.valid == nil && f.check == nil || at.value.Kind != yaml.ScalarNode {
 		return true
@@ -328,8 +329,8 @@ func (d *decoder) mergeSources(value *yaml.Node) []*yaml.Node {
 	return sources
 }
 
-// visit counts a node. A long text counts as several nodes. It returns false when the count
-// exceeds maxVisited.
+// visit limits the work that nested YAML aliases can cause. It counts a node, and returns false
+// when the total exceeds maxVisited. Every 256 bytes of text count as one more node.
 func (d *decoder) visit(n *yaml.Node) bool {
 	if d.visited > maxVisited {
 		return false

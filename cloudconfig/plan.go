@@ -43,8 +43,8 @@ type Step struct {
 	made  bool   // Apply created the file, now or earlier; for OpUser: false to disable the user
 	owned bool   // record the file, so that a later run can remove it
 
-	// These fields are for OpKeys. The keys replace a key set of the user Target. Without keys,
-	// the key set is removed.
+	// For OpKeys: the new content of one SSH key set of the user in Step.Target. Without keys, the
+	// set is removed.
 	keySet   string
 	keys     []string
 	keysFrom string // URL of the keys, or empty
@@ -53,14 +53,15 @@ type Step struct {
 	argv  []string
 	stdin string
 
-	// These fields are for OpCommand. If files of the unit change in the same plan, the command
-	// start restarts an active unit.
+	// For OpCommand. If the unit is active and the plan changes its files, "start" becomes
+	// "restart".
 	command string // as in Unit.Command
 	changed bool   // files of the unit change
 
 	runtime bool // for OpEnable and OpDisable: use /run instead of /etc
 
-	// If done is not empty, Apply sets state.Done[done] to boot after the step.
+	// For steps that must not run twice: the key and the value that Apply records in state.Done
+	// after the step. For other steps the key is empty.
 	done string
 	boot string // boot ID of the kernel; for OpPassword: the hash
 }
@@ -344,8 +345,8 @@ func (p *planner) difference(w desiredFile) *Step {
 	return &s
 }
 
-// sameOwner reports whether a file has the desired owner. It returns false if an earlier run set
-// an owner that the Config no longer contains.
+// sameOwner reports whether a file has the desired owner. If the Config names no owner but an
+// earlier run set one, it returns false, so that the plan resets the owner.
 func (p *planner) sameOwner(now entry, owner, before string) bool {
 	if owner == "" {
 		return before == ""

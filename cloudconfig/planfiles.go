@@ -96,8 +96,8 @@ func (p *planner) file(f File) error {
 	return nil
 }
 
-// appended appends content to text. If text already contains the lines of content, it returns
-// text unchanged. Content starts on a new line, unless it begins with white space.
+// appended returns text + content, or only text if it already contains these lines, so that a
+// second run adds nothing. The addition starts on a new line, unless it begins with white space.
 func appended(text, content string) string {
 	const blanks = " \t\n"
 	begins := content != "" && strings.ContainsRune(blanks, rune(content[0]))
@@ -126,9 +126,8 @@ func (o OEM) text() string {
 		o.ID, o.VersionID, strconv.Quote(o.Name), strconv.Quote(o.HomeURL), strconv.Quote(o.BugReportURL))
 }
 
-// sshd adds the desired file that allows or forbids password logins. If several files contain the
-// same setting, sshd uses the first file. So this file name sorts before the names that images
-// and cloud-init use.
+// sshd adds the sshd config file that allows or forbids password logins. Its name sorts before the
+// files of images and cloud-init, because sshd uses the first value that it reads.
 func (p *planner) sshd() error {
 	if p.config.SSHPasswords == "" {
 		return nil
@@ -215,10 +214,10 @@ func (u Update) lines() Environment {
 	return env
 }
 
-// updateFile adds the desired content of /etc/coreos/update.conf: the update options, and the
-// content of the first of these files that exists:
-//  1. the file in write_files
-//  2. the file on the machine, unless an earlier run created it
+// updateFile adds /etc/coreos/update.conf to the plan. It sets the options of coreos.update in a
+// base text, which is the first of these files that exists:
+//  1. update.conf in write_files
+//  2. update.conf on the machine, unless an earlier run created it and it is unmodified
 //  3. the default file in /usr/share
 func (p *planner) updateFile() error {
 	env := p.config.CoreOS.Update.lines()

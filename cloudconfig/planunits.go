@@ -125,8 +125,8 @@ func (p *planner) unit(u Unit) error {
 	return nil
 }
 
-// unmask removes the mask of a unit below /run. A mask is a link to /dev/null or an empty file.
-// If explicit is true, it also removes a mask that the Config itself adds.
+// unmask plans the removal of a unit's runtime mask: an empty file or a link to /dev/null below
+// /run. A mask that this same plan adds is removed only if explicit is true.
 func (p *planner) unmask(name string, explicit bool) error {
 	file := p.persistentPath(path.Join(unitDir(name, true), name))
 	if i, ok := p.indexOf[file]; ok {
@@ -145,7 +145,7 @@ func (p *planner) unmask(name string, explicit bool) error {
 	case now.masked(), now.kind == regular && now.content == "" && !now.large:
 		p.addFile(desiredFile{path: file, kind: absent, unit: name})
 	case p.before.Files[file].SHA256 != "":
-		// An earlier run created the file. The method compare decides whether to keep it.
+		// An earlier run created the file. planner.compare decides whether to keep it.
 	case now.kind != absent:
 		p.note("%s is not null or empty, refusing to unmask", file)
 	}
@@ -377,8 +377,8 @@ func (p *planner) commands() error {
 	return p.scripts()
 }
 
-// action adds a step for the command of a unit. Commands such as restart interrupt the unit.
-// They run once per boot, and again if files of the unit change.
+// action adds a step for the command of a unit. Commands other than "start" and "stop" can
+// interrupt the unit, so they run only once per boot, and again if the unit's files change.
 func (p *planner) action(u Unit, touched map[string]bool) {
 	s := Step{Op: OpCommand, Target: u.Name, unit: u.Name, command: u.Command, changed: touched[u.Name]}
 	if u.Name == "locksmithd.service" || u.Name == "update-engine.service" {
@@ -413,7 +413,7 @@ func (p *planner) mayRun(unit string) bool {
 // if the unit is not an instance.
 func template(name string) string { return unit.Name(name).Template() }
 
-// scripts adds steps that run the scripts. The method files has already added the script files.
+// scripts adds steps that run the scripts. planner.files has already added the script files.
 func (p *planner) scripts() error {
 	for _, script := range p.options.Scripts {
 		p.step(Step{Op: OpScript, Target: p.scriptFile(script), unit: "coreos-cloudinit-" + hashDigits(script) + ".service"})
@@ -591,8 +591,8 @@ func (p *planner) setup() error {
 	return p.unit(u)
 }
 
-// deferredFile adds a copy of the file to the workspace. It returns the line of the setup script
-// that installs the copy.
+// deferredFile plans a file that is written after the packages are installed. It stages the content
+// in the workspace, and returns the shell command that copies it to its final path.
 func (p *planner) deferredFile(f File) string {
 	kept := path.Join(p.options.Workspace, "scripts", "file-"+hashDigits(f.Path+"\x00"+f.Content))
 	p.addFile(desiredFile{path: kept, kind: regular, file: File{Content: f.Content, Mode: 0o600}})

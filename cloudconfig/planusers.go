@@ -136,8 +136,8 @@ func (p *planner) passwords(named map[string]bool, defaultName string) {
 	}
 }
 
-// crypt returns the hash of a password. The salt depends only on user and machine. So the hash is
-// the same in a later plan, which compares it with /etc/shadow.
+// crypt hashes a password with a salt derived from the user name and the machine ID. With a random
+// salt, every run would compute a new hash and conclude that the password has changed.
 func (p *planner) crypt(user, password string) string {
 	id, _ := p.view.read("/etc/machine-id") // missing in an image
 	return sha512Crypt(password, hashOf(string(id) + user)[:16])
@@ -415,9 +415,9 @@ func (p *planner) removeKeys(r *keyring) {
 	}
 }
 
-// compareKeys compares the keys of a step with the key set on the machine. It adds existing keys
-// to the step if they must remain: the keys of other configurations, or all keys if keep is true.
-// It returns true if the key set is up to date.
+// compareKeys reports whether the step's SSH key set is already up to date on the machine. Because
+// the step replaces the whole set, compareKeys first adds the installed keys that must stay to
+// s.keys: the keys of other configurations, or all keys if keep is true.
 func (p *planner) compareKeys(s *Step, keep bool) (same bool, err error) {
 	account := p.accounts.users[s.Target]
 	if account == nil {
@@ -436,7 +436,8 @@ func (p *planner) compareKeys(s *Step, keep bool) (same bool, err error) {
 		return false, err
 	}
 	others := p.others.Authorized[s.Target]
-	// State files of older versions contain the name of the set, but not the keys.
+	// Keep all keys if another configuration shares this set and its keys are unknown. Older state
+	// files list only the name of the set.
 	keep = keep || others == nil && slices.Contains(p.others.Keys[s.Target], s.keySet)
 	var keys []string
 	for line := range strings.Lines(sets[s.keySet]) {

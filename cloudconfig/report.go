@@ -180,8 +180,8 @@ func unclosed(data []byte, err *yaml.LoadError) (opening, bool) {
 		o.bracket = true
 		return o, err.Mark.Line > o.Line
 	case "while parsing a flow node":
-		// This error does not name the bracket. Put a value at the position of the error and
-		// parse again: then the parser reports the unclosed bracket.
+		// This error does not say which bracket is unclosed. To find out, cut the text at the
+		// error, append a dummy value and parse again.
 		var next *yaml.LoadError
 		text := []rune(string(data)) // Index counts characters, not bytes
 		filled := []byte(string(text[:min(err.Mark.Index, len(text))]) + "\nx")

@@ -18,9 +18,9 @@ type fsView struct{ root fs.FS }
 // maxLinks is the maximum number of symbolic links in a path.
 const maxLinks = 40
 
-// resolve resolves symbolic links in a path and returns the name of the file in v.root. If the
-// last element of the path is a link, resolve follows it only if the parameter last is true.
-// Elements that do not exist remain as they are.
+// resolve follows the symbolic links in a path and returns the name of the file in v.root. With
+// last == false it does not follow a link in the final element, like lstat(2). Elements that do not
+// exist remain as they are.
 func (v fsView) resolve(name string, last bool) (string, error) {
 	rest := strings.Split(path.Clean("/" + name)[1:], "/")
 	at := "."
@@ -140,9 +140,8 @@ func (v fsView) readSmall(name string) (string, error) {
 	return e.content, nil
 }
 
-// fsWriter changes files below a root directory. It first resolves all links in a path, like
-// fsView. Then it opens the directory with os.Root. So a link that is created in the meantime
-// cannot lead out of the root.
+// fsWriter changes files below a root directory. It resolves symbolic links as fsView does, but
+// opens the result through os.Root, so that even a concurrently created link cannot lead outside.
 type fsWriter struct{ root *os.Root }
 
 // dirMode is the mode of new parent directories.

@@ -90,8 +90,8 @@ func readState(v fsView, name string) (*state, error) {
 	return s.clone(), nil
 }
 
-// otherStates merges the states of all other configurations of the machine. If some files are
-// invalid, it returns the rest together with an error.
+// otherStates merges the states of all other configurations of the machine. It skips invalid state
+// files and reports them in the error; the result is still usable.
 func otherStates(v fsView, own string) (*state, error) {
 	all := (&state{}).clone()
 	dir, err := v.resolve(path.Dir(own), true)

@@ -30,12 +30,11 @@ func isNotDirectory(err error) bool { return errors.Is(err, syscall.ENOTDIR) }
 // files.
 var accountLocks = regexp.MustCompile(`^(passwd|group|shadow|gshadow|subuid|subgid)\.(lock|[0-9]+)$`)
 
-// unlockAccounts removes lock files that a killed useradd left behind. useradd respects a lock
-// file as long as a process with the ID in the file exists. After a power failure, another
-// process often has that ID.
+// unlockAccounts removes lock files that a killed useradd left behind. useradd itself detects a
+// stale lock file by the PID in it, but after a reboot another process often has that PID.
 //
-// A running useradd also holds a kernel lock on .pwd.lock. The kernel releases this lock when
-// the process ends. So unlockAccounts first acquires it, with the same timeout as useradd.
+// To avoid removing the files of a running useradd, unlockAccounts first takes the fcntl lock on
+// /etc/.pwd.lock, which useradd holds while it runs. Like useradd, it waits up to 15 seconds.
 func unlockAccounts(ctx context.Context, root *os.Root) error {
 	entries, err := fs.ReadDir(root.FS(), "etc")
 	if errors.Is(err, fs.ErrNotExist) {

@@ -241,8 +241,8 @@ type unpacker struct {
 	number int   // of the last part in a multipart message
 }
 
-// unpack appends all parts of the data to the result. The parameter parent is the part that
-// contains the data.
+// unpack recursively decodes data, the content of the parent part, and appends the parts that it
+// finds to u.parts.
 func (u *unpacker) unpack(data []byte, parent Part, depth int) error {
 	if depth > maxNesting {
 		return parent.errorf("wrapped more than %d times", maxNesting)
@@ -334,7 +334,8 @@ func (u *unpacker) part(header textproto.MIMEHeader, raw []byte, part Part, dept
 	contentType := strings.ToLower(header.Get("Content-Type"))
 	switch {
 	case strings.HasPrefix(contentType, "multipart/"):
-		// The part is itself a multipart message. Put its Content-Type in front of the body.
+		// The part is itself a multipart message. Prepend its Content-Type header, which contains
+		// the boundary that u.multipart needs.
 		head := "Content-Type: " + header.Get("Content-Type") + "\r\n\r\n"
 		if part.Line > 0 {
 			part.Line -= 2

@@ -131,9 +131,8 @@ func texts(to *[]string) target {
 	}, encode: func() *yaml.Node { return listNode(*to, textNode) }}
 }
 
-// structs returns a target for a list of structs. The function fieldsOf returns the fields of a
-// struct. If byDefault is given, the item "default" stands for this value. All other items must be
-// mappings with a valid name, or they are skipped.
+// structs returns a target for a list of structs, such as users. It skips items that are not
+// mappings or have an invalid name. If byDefault is given, the item "default" decodes to it.
 func structs[T any](to *[]T, fieldsOf func(*T) []field, byDefault ...T) target {
 	var v T
 	fields := fieldsOf(&v) // v is reused for each item
@@ -181,8 +180,8 @@ func section(fields []field) target {
 	}}
 }
 
-// items calls the function decode for each item of a list. If the value is null, it calls the
-// function empty instead.
+// items calls decode() for each item of a YAML list, or empty() if the value is null. It returns
+// false if the value is not a list.
 func (d *decoder) items(at location, empty func(), decode func(location) bool, typeName string) bool {
 	if at.value.Kind != yaml.SequenceNode {
 		if s, ok := d.scalar(at); ok && s.null {
@@ -222,8 +221,8 @@ func (d *decoder) scalar(at location) (scalar, bool) {
 	return s, true
 }
 
-// scalar is a YAML scalar. It contains the literal text, and the value in each other type that
-// YAML 1.1 allows for this text.
+// scalar is a YAML scalar in every type that YAML 1.1 allows for it. For example, 0644 is the text
+// "0644", the integer 420 and the float 420.0.
 type scalar struct {
 	text    string
 	null    bool

@@ -113,7 +113,7 @@ func (c *Cluster) Configs(common *cloudconfig.Config) []*cloudconfig.Config {
 	return configs
 }
 
-// withDefaults returns env and all non-empty defaults that env does not contain.
+// withDefaults returns a copy of env in which each unset variable has its default, if there is one.
 func withDefaults(env, defaults cloudconfig.Environment) cloudconfig.Environment {
 	env = slices.Clone(env)
 	for _, v := range defaults {

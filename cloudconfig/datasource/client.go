@@ -21,11 +21,10 @@ import (
 // statuses except 2xx and 4xx. It also retries after 408 and 429. There are at most 15 attempts.
 // The delay between attempts grows from 100 ms to 5 s.
 type Client struct {
-	// The HTTP client user downloads user-data. It follows redirects and uses the proxies in the
-	// environment.
+	// For user-data: follows redirects and uses the proxies in the environment.
 	user http.Client
-	// The HTTP client platform connects to metadata services. Its requests can contain secret
-	// tokens. So it uses no proxy and follows no redirects to other hosts.
+	// For metadata services: uses no proxy and follows no redirects to other hosts, because
+	// requests can contain secret tokens.
 	platform http.Client
 	logger   *slog.Logger
 }
@@ -197,7 +196,7 @@ func (s service) check(ctx context.Context, path string) error {
 	return err
 }
 
-// get downloads a document, with retries. The method has the type getter.
+// get downloads a document, with retries. It returns nil if the document does not exist.
 func (s service) get(ctx context.Context, path string, limit int64) ([]byte, error) {
 	data, err := s.client.get(ctx, s.request(path, limit))
 	if notFound(err) {
@@ -220,8 +219,7 @@ func (get getter) word(ctx context.Context, path string) (string, error) {
 	return word, nil
 }
 
-// addr reads a document that contains an IP address, and stores the address with the function
-// set.
+// addr reads an IP address from the document at path and passes it to the setter.
 func (get getter) addr(ctx context.Context, path string, a *cloudconfig.Addresses, set addressSetter) error {
 	data, err := get(ctx, path, maxMetadata)
 	if err != nil {

@@ -129,8 +129,8 @@ const linkLocalURL = "http://169.254.169.254/"
 const (
 	ec2Version      = "2009-04-04/" // of the meta-data
 	ec2TokenSeconds = 6 * 60 * 60
-	// ec2TokenTimeout is the timeout of a token request. It is short, because the response often
-	// does not reach a container.
+	// ec2TokenTimeout limits a token request. It is short because, in a container, the response
+	// often never arrives: EC2 limits its number of network hops.
 	ec2TokenTimeout = 2 * time.Second
 	ec2MaxKeys      = 1000
 )
@@ -212,8 +212,8 @@ func ec2Keys(ctx context.Context, get getter) ([]string, error) {
 	return keys, nil
 }
 
-// get downloads a document, and can be used as a getter. If the token has expired, get requests a
-// new token, at most twice.
+// get downloads a document, or returns nil if it does not exist. If the session token has expired,
+// the download is retried with a new token, at most twice.
 func (e *ec2) get(ctx context.Context, path string, limit int64) ([]byte, error) {
 	wait := backoff{first: firstRetry, longest: slowestRetry}
 	for attempt := 1; ; attempt++ {
@@ -363,8 +363,7 @@ func (d digitalOcean) Metadata(ctx context.Context) (*Metadata, error) {
 	return m, nil
 }
 
-// addresses passes the IPv4 and the IPv6 address of the interface to the function set, which
-// stores them.
+// addresses parses the IPv4 and IPv6 addresses of the interface and passes them to the setter.
 func (i dropletInterface) addresses(field string, a *cloudconfig.Addresses, set addressSetter) error {
 	ipv4, err := parseAddr(field+".ipv4.ip_address", i.IPv4.IPAddress)
 	if err != nil {

@@ -222,7 +222,7 @@ var errNoAnswer = errors.New("no answer")
 //     doubles, from 100 ms to 30 s.
 //  2. When a source becomes available, Select waits up to 2 seconds for the first answers of
 //     the earlier sources in the list. Then it returns the first available source.
-//  3. If all sources fail with [ErrPermanent], Select returns an error at once.
+//  3. If all sources fail with [ErrPermanent], Select returns an error immediately.
 //
 // The error contains the latest error of each source and wraps [ErrNone]. If ctx is canceled, the
 // error wraps the cause of the cancellation instead.

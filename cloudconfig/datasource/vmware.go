@@ -140,7 +140,8 @@ func (v vmware) Metadata(ctx context.Context) (*Metadata, error) {
 	return m, nil
 }
 
-// guestReader reads guestinfo values. After the first error, the method value returns only "".
+// guestReader reads guestinfo values and keeps the first error, so that the caller checks only
+// once. After an error, every read returns "".
 type guestReader struct {
 	ctx     context.Context
 	get     guestInfo

@@ -11,8 +11,8 @@ import (
 
 // The format is documented in interfaces(5) of ifupdown.
 
-// stanza is a line that begins with "iface", and the options below it. For a line that begins
-// with "auto", words is nil, because the parser ignores these stanzas.
+// stanza is an "iface" line and the options below it. An "auto" line also starts a stanza, which
+// the parser ignores: stanza.words is nil.
 type stanza struct {
 	line    int
 	words   []string // interface, address family, method
@@ -196,8 +196,8 @@ func (p *debianParser) setKind(l *link, s stanza) error {
 	return nil
 }
 
-// connect sets the field uppers of each interface: the bonds and VLANs that use the interface. It
-// creates interfaces that have no stanza.
+// connect records in link.uppers which bonds and VLANs use each interface. It also creates the
+// interfaces that are mentioned but have no stanza.
 func (p *debianParser) connect() error {
 	for _, s := range p.slaves {
 		l, master := p.link(s.name, s.line), p.link(s.bond, s.line)

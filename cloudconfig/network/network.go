@@ -179,8 +179,8 @@ type link struct {
 	// uppers are the bonds and VLANs on top of this interface. The kernel calls them upper
 	// devices.
 	uppers []*link
-	// order is the number at the start of the unit names. newSetup computes it from uppers,
-	// unless fixedOrder is true.
+	// order is the number that sorts the unit files, as in 01-eth0.network. Unless fixedOrder is
+	// true, newSetup sets it to the number of bond and VLAN levels above this interface.
 	order      int
 	fixedOrder bool
 }
@@ -239,8 +239,8 @@ func newSetup(links []*link) (*Setup, error) {
 		s.Modules = append(s.Modules, Module{Name: "8021q"})
 	}
 	if len(bonds) > 0 {
-		// The options of the module apply only to the first bond. The options of each bond are
-		// also in its .netdev unit.
+		// The kernel module takes only one set of options, so use the first bond's. Every bond also
+		// gets its own options from its .netdev unit.
 		m := Module{Name: "bonding"}
 		for _, o := range bonds[0].bond {
 			m.Options = append(m.Options, o.module)
@@ -397,8 +397,8 @@ type bondOption struct {
 	module          string // NAME=VALUE for modprobe
 }
 
-// newBondOption converts an option of ifenslave. The name has no prefix "bond-". For an
-// unsupported option, known is false.
+// newBondOption converts a Debian bonding option, named without "bond-": "miimon" for bond-miimon.
+// It returns false for an unsupported option.
 func newBondOption(name, value string) (o bondOption, known bool, err error) {
 	switch name {
 	case "mode":

@@ -127,7 +127,7 @@ func parsePacket(data []byte) ([]*link, error) {
 		}
 		l := &link{name: f.Name, line: d.lineOf(f.Name), order: i, fixedOrder: true, uppers: []*link{b}}
 		if f.Name == "" {
-			l.mac = mac // only without a name, because a bond changes the addresses of its slaves
+			l.mac = mac // last resort for matching: a bond changes the MACs of its slaves
 		}
 		links = append(links, l)
 	}
