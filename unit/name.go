@@ -125,14 +125,14 @@ func (n Name) QuadletSection() string {
 // Stem returns the name without its suffix: "web@1".
 func (n Name) Stem() string { return strings.TrimSuffix(string(n), n.Suffix()) }
 
-// Prefix returns the part before the first "@": "web". Without an "@" it returns
-// the stem.
+// Prefix returns the part before the first "@", or else before the suffix: "web" for both
+// "web@1.service" and "web.service".
 func (n Name) Prefix() string {
 	prefix, _, _ := strings.Cut(n.Stem(), "@")
 	return prefix
 }
 
-// Instance returns the part between the first "@" and the suffix: "1". It is
+// Instance returns the part between the first "@" and the suffix: "1" for "web@1.service". It is
 // empty for templates and for names without "@".
 func (n Name) Instance() string {
 	_, instance, _ := strings.Cut(n.Stem(), "@")

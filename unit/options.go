@@ -51,9 +51,8 @@ type Options struct {
 	// Priority is a number from -1000 to 1000. Units with a higher priority are
 	// placed first.
 	Priority int
-	// NotPreemptible units are never moved to make room for other units.
-	// NotMovable units are moved only to make room for a unit of higher priority.
-	// They stay on a machine that is drained.
+	// A NotPreemptible unit is never moved to make room for another unit. A NotMovable unit stays
+	// when its machine is drained; it moves only to make room for a unit of higher priority.
 	NotPreemptible, NotMovable bool
 	// Spread are metadata keys, widest first, for example zone and rack. The
 	// scheduler spreads the units of SpreadGroup evenly over the zones, and then
@@ -77,9 +76,8 @@ type Options struct {
 	Prefer  []Preference
 	// PinFirst binds the unit to the first machine on which it is placed.
 	PinFirst bool
-	// LocalVolume is the name of a container's volume, or a directory, that makes
-	// PinFirst true: its data is only on one machine. It is empty if the user has
-	// set the option Pin.
+	// LocalVolume explains why PinFirst was set automatically: it names a container's volume or
+	// host directory whose data exists on only one machine. It is empty if the file sets Pin=.
 	LocalVolume string
 
 	// MaxUnavailable is how many units of SpreadGroup may be unavailable while the
@@ -88,9 +86,8 @@ type Options struct {
 	// HealthCheck is an http or https URL, or a shell command. The unit is healthy
 	// if the URL returns a status from 200 to 299, or if the command succeeds.
 	HealthCheck string
-	// A unit with a replaced file must become healthy within HealthTimeout, and then
-	// stay healthy for HealthGrace. Otherwise its old file returns. 0 means the
-	// default: two minutes, and five seconds.
+	// When its file is replaced, a unit must become healthy within HealthTimeout (0 means 2 min)
+	// and stay healthy for HealthGrace (0 means 5 s). Otherwise the file is rolled back.
 	HealthTimeout, HealthGrace time.Duration
 }
 
@@ -154,8 +151,8 @@ const (
 	defaultWeight = 50
 )
 
-// The accepted names of fleet's options. If a file uses several names of an
-// option, the values of the first name in the list come first.
+// Each list contains the aliases of one fleet option. If a file uses several aliases, their values
+// are collected in the order of the list.
 var (
 	machineIDKeys = []string{"MachineID", "X-ConditionMachineID", "X-ConditionMachineBootID"}
 	machineOfKeys = []string{"X-ConditionMachineOf", "MachineOf"}
@@ -335,8 +332,7 @@ func (r *optionReader) checkNewRules(o Options) {
 	}
 }
 
-// values returns all values of an option. keys are the names of the option. The
-// values of the first name come first.
+// values returns all values of one option. It reads the option's aliases in the given order.
 func (r *optionReader) values(keys []string) []value {
 	var list []value
 	for _, key := range keys {
@@ -450,8 +446,8 @@ func (r *optionReader) boolean(keys []string) bool {
 	return on
 }
 
-// newValues returns the values of an option that fleet 1.0 does not have. An
-// empty value is an error. For a template it omits values with specifiers.
+// newValues returns the values of an option that fleet 1.0 does not have. An empty value is an
+// error. In a template it skips values with specifiers such as %i, which cannot be expanded yet.
 func (r *optionReader) newValues(key string) []value {
 	return slices.DeleteFunc(r.values([]string{key}), func(v value) bool {
 		empty := strings.TrimSpace(v.text) == ""

@@ -45,14 +45,15 @@ func (r *optionReader) podman(o *Options) {
 	}
 }
 
-// podmanVersions are the versions of Podman that each type of file needs. They can
-// be compared as texts, because all numbers have one digit.
+// podmanVersions maps each file type to the oldest Podman that it can run with. Versions are
+// compared as strings, which works as long as each component has one digit.
 var podmanVersions = map[string]string{
 	".container": "4.9", ".kube": "4.9", ".volume": "4.9", ".network": "4.9", ".image": "4.9",
 	".pod": "5.0", ".build": "5.2", ".artifact": "5.7",
 }
 
-// expand replaces specifiers. For a template it returns "" if there are any.
+// expand replaces specifiers such as %i. A template has no values for them yet, so in a template a
+// text with specifiers becomes "".
 func (r *optionReader) expand(text string) string {
 	expanded := r.name.Expand(text)
 	if r.name.IsTemplate() && expanded != text {
@@ -67,8 +68,8 @@ func (r *optionReader) podmanMemory(f *File) int64 {
 	return n
 }
 
-// publishedPorts returns the ports of the machine in PublishPort=. It ignores
-// entries for which Podman selects a port.
+// publishedPorts returns the host ports in PublishPort=: 8080 for "8080:80". It skips entries
+// without a host port, because Podman picks a free one for them.
 func (r *optionReader) publishedPorts(f *File) []Port {
 	var ports []Port
 	for _, text := range f.Values(r.name.QuadletSection(), "PublishPort") {
@@ -153,8 +154,8 @@ func isLocalVolume(source string, readOnly bool, files map[string]string) bool {
 	return (driver == "" || driver == "local") && kind != "tmpfs" && !slices.Contains(sharedFilesystems, kind)
 }
 
-// isTemporary reports whether a directory has no data that a unit could miss on
-// another machine.
+// isTemporary reports whether a directory is in /run, /tmp or a similar place without persistent
+// data. Mounting it does not pin a unit to its machine.
 func isTemporary(dir string) bool {
 	return slices.ContainsFunc([]string{"/run", "/dev", "/proc", "/sys", "/tmp", "%t", "%d", "%T"}, func(root string) bool {
 		return dir == root || strings.HasPrefix(dir, root+"/")

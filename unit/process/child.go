@@ -142,8 +142,8 @@ func (cs *children) readOutput(out *output) {
 func (cs *children) reap(c *child) {
 	defer close(c.done)
 	awaitExit(c.fd)
-	// Find the remaining processes of the group before Wait reaps the child.
-	// After that, the kernel can give the group's number to other processes.
+	// List the other members of the child's process group before Wait. Once the child is reaped,
+	// the kernel may reuse the process group ID.
 	c.rest = findProcesses(func(pid int) bool { return readStat(pid).group == c.pid })
 	c.out.drain()
 	cs.mu.Lock()
@@ -195,9 +195,10 @@ func (cs *children) close() {
 	cs.goroutines.Wait()
 }
 
-// output splits the output of a process into lines. Two goroutines read the pipe:
-// read does so all the time, and drain after the process has exited, so that its
-// last lines are in the journal before the exit is reported.
+// output reads the output of a process from a pipe and logs it line by line.
+//
+// Two goroutines read the pipe. One runs output.read continuously. The other calls output.drain
+// when the process exits, so that the last lines are in the journal before the exit is reported.
 type output struct {
 	r   *os.File // read end of the pipe; non-blocking
 	log func(pid int, lines []string)
@@ -207,8 +208,8 @@ type output struct {
 	part []byte     // beginning of a line that is not complete yet
 }
 
-// newOutput creates a pipe. It returns an output for the read end, and the
-// write end. The write end is blocking, as programs expect.
+// newOutput creates the pipe for the output of a child. The returned file is the write end, to pass
+// to the child. It is in blocking mode, as programs expect.
 func newOutput(log func(int, []string)) (*output, *os.File, error) {
 	var fds [2]int
 	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
@@ -254,8 +255,8 @@ func (o *output) drain() {
 	})
 }
 
-// readOnce makes one read call. more is true if the pipe may contain more data. ended is
-// true if the pipe is closed.
+// readOnce calls read(2) once and logs the complete lines. It reports whether the pipe may contain
+// more data, and whether the pipe is closed.
 func (o *output) readOnce(fd int, buf []byte) (more, ended bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -373,13 +374,12 @@ func hasVariable(entry string) func(pid int) bool {
 	}
 }
 
-// environ returns the environment of a process. It is empty if the process has
-// exited or belongs to another user.
+// environ returns the environment of a process. It is empty if the process has exited or belongs to
+// another user.
 //
-// The environment is also empty for a moment while a process executes a new
-// program or exits. environ polls until this moment is over, because the kernel
-// has no event for it. It must not ignore an exiting process, which may still
-// use a port.
+// /proc/PID/environ is also briefly empty during exec and exit. The kernel has no event to wait
+// for, so environ polls for up to 100 ms. It waits even for an exiting process, which may still
+// hold a port.
 func environ(pid int) []byte {
 	for range 100 {
 		env, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
@@ -446,9 +446,8 @@ func closeAll(list []*process) {
 	}
 }
 
-// awaitAll waits for processes in the background. It closes the channel done
-// when all have exited. The caller must call stop, which ends the wait and
-// closes the processes.
+// awaitAll returns a channel that is closed when all the processes have exited. The caller must
+// call stop() to end the wait and close their pidfds.
 func awaitAll(list []*process) (done <-chan struct{}, stop func()) {
 	c := make(chan struct{})
 	go func() {

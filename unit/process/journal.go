@@ -118,8 +118,8 @@ func (j *journal) add(identifier string, pid int, messages ...string) {
 	}
 }
 
-// write appends entries to the file. At twice the size limit it replaces the file
-// with a new one that contains only the entries in memory. The caller holds mu.
+// write appends entries to the file. If the file has grown past twice the size limit, it is
+// replaced by a new file with only the entries in memory. The caller holds mu.
 func (j *journal) write(entries []unit.JournalEntry) error {
 	if j.file == nil || j.written > 2*j.max {
 		j.closeFile()
@@ -161,8 +161,8 @@ func (j *journal) close() {
 	j.closeFile()
 }
 
-// tail returns the number of the entry at which the last n entries begin. If n
-// is negative, it returns the number of the oldest entry.
+// tail returns the sequence number from which to read to get the last n entries. A negative n means
+// all entries.
 func (j *journal) tail(n int) int64 {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -172,9 +172,8 @@ func (j *journal) tail(n int) int64 {
 	return j.first + int64(len(j.entries)-n)
 }
 
-// since returns the entries from the given number on. It also returns the
-// number that the next new entry will get, and a channel that is closed when
-// this entry is added.
+// since returns the entries from the given sequence number on. To follow the journal, wait until
+// the returned channel is closed and call again with the returned number.
 func (j *journal) since(number int64) (entries []unit.JournalEntry, next int64, more <-chan struct{}) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -189,9 +189,8 @@ func (r *Runner) Kill() {
 			j.close()
 		}
 		if r.lock != nil {
-			// Closing the file is not enough to unlock it. If this program is just
-			// starting a child, the child has a copy of the file between fork and
-			// exec, and the copy keeps the lock.
+			// Unlock explicitly. A child between fork and exec has a copy of the file descriptor,
+			// which would hold the lock even after Close.
 			_ = unix.Flock(int(r.lock.Fd()), unix.LOCK_UN)
 			_ = r.lock.Close()
 		}
@@ -218,7 +217,7 @@ func (r *Runner) Load(_ context.Context, units ...unit.Unit) error {
 	return forEach("load", units, func(u unit.Unit) (string, error) { return u.Name, r.load(u) })
 }
 
-// forEach calls the function do for each item and joins the errors.
+// forEach runs the callback for each item and joins the errors.
 func forEach[T any](op string, items []T, do func(T) (name string, err error)) error {
 	var errs []error
 	for _, item := range items {
@@ -248,9 +247,8 @@ func (r *Runner) load(u unit.Unit) error {
 	return invalid
 }
 
-// define stores the settings for the next start of the unit. If the unit is
-// new, define creates its supervisor. invalid is the error in the unit file, or
-// nil.
+// define stores the settings for the next start of a unit, or the error if its file is invalid. It
+// creates the supervisor of a new unit.
 func (r *Runner) define(u unit.Unit, svc *service, invalid error) (*supervisor, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -321,8 +319,8 @@ func (r *Runner) Stop(_ context.Context, names ...string) error {
 	})
 }
 
-// request calls the function change with the supervisor of a loaded unit, and
-// then wakes the supervisor.
+// request passes a request to the supervisor of a loaded unit: it runs the callback with mu held,
+// and wakes the supervisor.
 func (r *Runner) request(name string, change func(*supervisor) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -217,8 +217,7 @@ func (s *supervisor) stopped(result string) {
 	s.setState(active, sub, func(st *unit.State) { st.Result, st.MainPID = result, 0 })
 }
 
-// setState sets Active and Sub in the state of the unit. The function change
-// can set other fields.
+// setState sets Active and Sub in the state of the unit. The callback can set other fields.
 func (s *supervisor) setState(active, sub string, change func(*unit.State)) {
 	s.updateState(func(st *unit.State) {
 		if st.Active != active {
@@ -242,8 +241,8 @@ func (s *supervisor) logf(format string, args ...any) {
 	s.log.add("strake", 0, fmt.Sprintf(format, args...))
 }
 
-// startLimit counts the starts of a unit in an interval. The first start begins
-// the interval. The first start after its end begins a new interval.
+// startLimit enforces StartLimitBurst= by counting starts in fixed time windows. A start opens a
+// new window if none is open.
 type startLimit struct {
 	begin  time.Time
 	starts int
@@ -288,9 +287,8 @@ type activation struct {
 
 	// orphans are background processes whose group leader has exited.
 	orphans []*process
-	// noOthers is true if the last search found no processes except main and
-	// control. Then the next search is not necessary. It becomes false when a
-	// process starts.
+	// noOthers saves repeated scans of /proc. It is true if the last scan found no background
+	// processes of the unit. Starting a process resets it.
 	noOthers bool
 
 	result string
@@ -687,7 +685,8 @@ func (a *activation) terminate(stage string) {
 	}
 }
 
-// kill does one step. It returns true if the next step is not necessary.
+// kill sends the signal of one step, such as SIGTERM, to the unit's processes and waits for them to
+// exit. It returns true if there is no need to escalate to the next step.
 func (a *activation) kill(step killStep) (done bool) {
 	// KillMode= decides whether to kill all processes of the unit, or only the
 	// processes that the Runner has started.
@@ -719,9 +718,8 @@ func (a *activation) kill(step killStep) (done bool) {
 	}
 }
 
-// signalChildren sends the signals of a step to main and control. If group is
-// set, it sends them to their whole process groups. It returns one channel for
-// each of the two processes, which is closed when the process has exited.
+// signalChildren sends the signals of a step to a.main and a.control, or to their process groups if
+// group is true. For each signaled child it returns a channel that is closed when it exits.
 func (a *activation) signalChildren(step killStep, group bool) []<-chan struct{} {
 	if a.svc.killMode == "none" {
 		return nil
@@ -752,8 +750,8 @@ func (a *activation) signals(step killStep) []syscall.Signal {
 	return sigs
 }
 
-// awaitExits waits until all channels are closed. It returns false if
-// TimeoutStopSec= ends before that. If the Runner is killed, it returns true.
+// awaitExits waits for signaled processes to exit. It returns false only if TimeoutStopSec=
+// expires. If the Runner is killed, it stops waiting and returns true.
 func (a *activation) awaitExits(step killStep, begin time.Time, exits []<-chan struct{}) bool {
 	a.setState("deactivating", step.sub)
 	for _, c := range exits {

@@ -111,7 +111,7 @@ func (b *bundler) addReference(ref string) error {
 	return err
 }
 
-// reason makes the text of an error shorter: the path of the file is already known.
+// reason shortens an fs.ErrNotExist to "file NAME does not exist". Other errors stay unchanged.
 func reason(name string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("file %s does not exist", name)
@@ -211,8 +211,8 @@ func references(o unit.Option) []string {
 // unknownKey is an error of Podman's generator, as [Runner.Load] reports it.
 var unknownKey = regexp.MustCompile(`(\S+): (unsupported key '(.+)' in group '.*')`)
 
-// AddLine adds the line number to an error of Load about an unknown setting. The file must be in dir.
-// Any other text stays as it is.
+// AddLine inserts a line number into Podman's message about an unsupported key, as [Runner.Load]
+// returns it. It finds the line by reading the Quadlet file from dir. Other texts stay unchanged.
 func AddLine(dir fs.FS, text string) string {
 	m := unknownKey.FindStringSubmatch(text)
 	if m == nil {
@@ -261,10 +261,11 @@ func Units(dir fs.FS) ([]string, error) {
 	return units, nil
 }
 
-// Split reads a .quadlets file, which contains several Quadlet files with a line "---" between them.
-// Each part begins with a comment "# FileName=" and its name without the suffix. Split returns a
-// file system that contains only the parts in its root directory. The parts can refer to the files
-// of dir, too.
+// Split unpacks a .quadlets file: several Quadlet files, separated by "---" lines. Each part names
+// itself in a comment, such as "# FileName=web" for web.container.
+//
+// The root of the returned file system lists only the parts. The files of dir can still be opened
+// by name, so that the parts can refer to them.
 func Split(dir fs.FS, name string) (fs.FS, error) {
 	text, err := fs.ReadFile(dir, name)
 	if err != nil {
@@ -286,8 +287,8 @@ func Split(dir fs.FS, name string) (fs.FS, error) {
 	return layers{mapFS(parts), dir}, nil
 }
 
-// partName returns the name in the comment "# FileName=NAME" of a part, and the suffix that belongs to
-// its section. Missing results are empty.
+// partName returns the file name for one part of a .quadlets file: "web" from "# FileName=web", and
+// ".container" from [Container]. A result is empty if its line is missing.
 func partName(part string) (name, suffix string) {
 	for line := range strings.Lines(part) {
 		line = strings.TrimSpace(line)
@@ -311,7 +312,7 @@ func mapFS(files map[string]string) fs.FS {
 	return dir
 }
 
-// layers is a file system with the files of both elements. If both have a file, the first one counts.
+// layers overlays two file systems. A file in the first hides the file of that name in the second.
 type layers [2]fs.FS
 
 // Open implements [fs.FS].

@@ -29,7 +29,7 @@ func Version(ctx context.Context, generator string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// recordSuffix is the suffix of files that contain a quadlet as JSON.
+// recordSuffix ends the names of the files that save loaded units for the next Runner.
 const recordSuffix = ".json"
 
 func (r *Runner) recordFile(name string) string { return filepath.Join(r.cfg.Dir, name+recordSuffix) }
@@ -42,7 +42,8 @@ func (r *Runner) sourceDir(name string) string { return filepath.Join(r.cfg.Dir,
 // generator makes of them.
 func (r *Runner) compile(ctx context.Context, u unit.Unit) (*quadlet, []unit.Unit, error) {
 	main, files := u.File.SplitFiles()
-	// A stored unit file has no empty sections, but Podman requires its own section.
+	// Podman requires a section such as [Container] even if it is empty. Add the header, because
+	// unit.File drops empty sections.
 	files[u.Name] = main.String() + "\n[" + unit.Name(u.Name).QuadletSection() + "]\n"
 	dir := filepath.Join(r.sourceDir(u.Name), u.File.Hash().Short())
 	if err := writeFiles(dir, files); err != nil {
@@ -151,11 +152,11 @@ func readServices(u unit.Unit, dir string) (*quadlet, []unit.Unit, error) {
 	return q, services, nil
 }
 
-// finish changes a generated service:
+// finish adjusts a service that Podman's generator wrote:
 //
-//   - It removes SourcePath, so that units with the same volume get equal services for it.
-//   - It removes copies of sections that systemd ignores.
-//   - podman exits with 143 after an ordinary stop. This is not a failure.
+//   - It removes SourcePath=, so that units that share a volume get identical volume services.
+//   - It removes the [X-...] sections, which systemd ignores.
+//   - It adds SuccessExitStatus=143, because podman exits with 143 after an ordinary stop.
 func finish(f *unit.File) *unit.File {
 	options := slices.DeleteFunc(f.Options(), func(o unit.Option) bool {
 		return o.Name == "SourcePath" || strings.HasPrefix(o.Section, "X-")
@@ -168,8 +169,8 @@ func finish(f *unit.File) *unit.File {
 	return finished
 }
 
-// checkContainers returns an error if a container that does not belong to the services has the name
-// of one of their containers. podman run would replace this container.
+// checkContainers returns an error if a service needs a container name that an unrelated container
+// already has. Starting the service would replace that container.
 func checkContainers(ctx context.Context, services []unit.Unit) error {
 	owners := map[string]string{} // service by container name
 	for _, s := range services {

@@ -33,7 +33,7 @@ type Config struct {
 	// Runner runs the services, for example a systemd.Runner. Required.
 	Runner unit.Runner
 	// Dir contains the loaded Quadlet files. Only one Runner may use it. It should be below /run,
-	// as the files of Runner. Default: DefaultDir.
+	// so that a reboot clears it together with the generated services. Default: DefaultDir.
 	Dir string
 	// Generator is the path of Podman's generator. Default: DefaultGenerator.
 	Generator string
@@ -175,8 +175,8 @@ func (r *Runner) quadlet(name string) *quadlet {
 	return r.units[name]
 }
 
-// users returns the loaded Quadlet files that have each service. It omits files that are being
-// unloaded.
+// users maps each generated service to the loaded Quadlet files that use it. It omits files that
+// are being unloaded.
 func (r *Runner) users() map[string][]string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -191,7 +191,8 @@ func (r *Runner) users() map[string][]string {
 	return users
 }
 
-// renameErrors replaces the services in errors of the other Runner with the units that have them.
+// renameErrors attributes the errors of generated services to their Quadlet files, which the caller
+// knows: an error of web.service becomes an error of web.container.
 func (r *Runner) renameErrors(err error) error {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		var errs []error
@@ -235,7 +236,8 @@ func (r *Runner) mainServices(names []string) []string {
 	return names
 }
 
-// Unload implements [unit.Runner]. Services that other Quadlet files have, too, stay loaded.
+// Unload implements [unit.Runner]. A shared service, such as a volume, stays loaded while another
+// Quadlet file uses it.
 func (r *Runner) Unload(ctx context.Context, names ...string) error {
 	r.mu.Lock()
 	for _, name := range names {

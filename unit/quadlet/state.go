@@ -17,8 +17,8 @@ type quadlet struct {
 	Hash unit.Hash // of the unit file
 	// Main is the service that is started and stopped.
 	Main string
-	// Containers are the services of containers and pods. No other unit can have them. They
-	// include Main, unless the file is a volume, network, image or build.
+	// Containers are the services of containers and pods. They are never shared with another unit.
+	// They include Main, unless the file is a volume, network, image or build.
 	Containers []string
 	// Shared are all other services. Several units can have the same volume, for example.
 	Shared []string
@@ -38,14 +38,16 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		return unit.State{}, false
 	}
 	for _, service := range q.Containers {
-		// The service of a pod is active while its containers start, and after one has failed.
+		// A pod's service is "active" even if a container is still starting or has failed. Report
+		// the state of that container instead.
 		s := services[service]
 		if state.Active == "active" && (s.Active == "activating" || s.Active == "failed") {
 			state.Active, state.Sub, state.Result, state.ExitCode, state.Since = s.Active, s.Sub, s.Result, s.ExitCode, s.Since
 		}
 	}
 	for _, service := range q.Shared {
-		// systemd does not start a service if a service that it requires fails.
+		// If a dependency such as a volume fails, systemd leaves the main service "inactive".
+		// Report the failure instead.
 		if s := services[service]; state.Started && state.Active == "inactive" && s.Active == "failed" {
 			state.Active, state.Sub, state.Result, state.ExitCode, state.Since = s.Active, s.Sub, "dependency", s.ExitCode, s.Since
 		}
@@ -59,7 +61,8 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 	return state, true
 }
 
-// merge replaces the states of services with the states of the Quadlet files that have them.
+// merge replaces the states of generated services with one state per Quadlet file. The states of
+// other units stay unchanged.
 func (r *Runner) merge(services []unit.State) []unit.State {
 	users := r.users()
 	r.mu.Lock()
@@ -89,8 +92,8 @@ func (r *Runner) merge(services []unit.State) []unit.State {
 	return states
 }
 
-// removeUnloaded removes the Quadlet files that have no loaded services of their own. The caller
-// must hold r.files.
+// removeUnloaded deletes a Quadlet file once all its services are unloaded. After Unload it does
+// not wait for services that other Quadlet files still use. The caller must hold r.files.
 func (r *Runner) removeUnloaded(services []unit.State) {
 	users := r.users()
 	r.mu.Lock()

@@ -24,7 +24,7 @@ type bus struct {
 	*dbus.Conn
 	lost     <-chan struct{} // closed when the connection is lost or closed
 	updates  chan *dbus.PropertiesUpdate
-	overflow chan error // has an element if updates was full and a change is missing
+	overflow chan error // signals that a change was dropped because bus.updates was full
 }
 
 // privateSocket is systemd's own socket for root. It works without a D-Bus daemon.
@@ -71,8 +71,8 @@ func dial(ctx context.Context, user bool) (*godbus.Conn, error) {
 	return private, ctx.Err()
 }
 
-// readProperties reads the properties that stateOf needs beside the listed status. It reads only
-// few properties of the interface Unit: systemd needs 5 ms for all of them.
+// readProperties reads the D-Bus properties that stateOf needs. From systemd's Unit interface it
+// requests single properties, because requesting all of them takes 5 ms.
 func (b *bus) readProperties(ctx context.Context, name string, status dbus.UnitStatus) (map[string]any, error) {
 	kind := path.Ext(name)[1:]
 	properties, err := b.GetUnitTypePropertiesContext(ctx, name, strings.ToUpper(kind[:1])+kind[1:])
@@ -93,14 +93,14 @@ func (b *bus) readProperties(ctx context.Context, name string, status dbus.UnitS
 	return properties, nil
 }
 
-// timestamps has the property with the time when a unit came into an active state.
+// timestamps maps each ActiveState to the D-Bus property that tells when a unit entered it.
 var timestamps = map[string]string{
 	"active": "ActiveEnterTimestamp", "reloading": "ActiveEnterTimestamp", "activating": "InactiveExitTimestamp",
 	"deactivating": "ActiveExitTimestamp", "inactive": "InactiveEnterTimestamp", "failed": "InactiveEnterTimestamp",
 }
 
-// stateOf converts the listed status and the D-Bus properties of a unit. The argument last is its
-// previous state.
+// stateOf builds a unit.State from systemd's status and D-Bus properties of a unit. The previous
+// state is needed for State.Since if systemd has no timestamp.
 func stateOf(status dbus.UnitStatus, properties map[string]any, last unit.State) unit.State {
 	state := unit.State{Load: status.LoadState, Active: status.ActiveState, Sub: status.SubState, Result: "success"}
 	if state.Load != "loaded" && state.Load != "not-found" {

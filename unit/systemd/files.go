@@ -84,7 +84,9 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 		}
 	}
 	r.markDirty(names...)
-	r.readStates(context.WithoutCancel(ctx)) // it may also read the changes of other units, which must not get lost
+	// Ignore cancellation: this call also reads pending changes of other units, which would be
+	// lost.
+	r.readStates(context.WithoutCancel(ctx))
 	for _, name := range names {
 		if state := r.states.Get(name); state.Load == "error" {
 			fail(name, errors.New(state.Error))
@@ -93,9 +95,8 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 	return errors.Join(errs...)
 }
 
-// needsReload reports whether systemd has to reload all unit files to use those of some units. That
-// takes a tenth of a second and more. systemd reads the file of a unit that it does not know yet
-// without a reload, since version 249.
+// needsReload reports whether systemd needs a daemon-reload to see the current files of the named
+// units. A reload takes 100 ms or more, and since version 249 systemd finds new units without one.
 func needsReload(ctx context.Context, b *bus, names []string) bool {
 	known, err := b.ListUnitsByPatternsContext(ctx, nil, patterns(names))
 	if err != nil {
@@ -134,7 +135,7 @@ func (r *Runner) changedUnits(units []unit.Unit) []unit.Unit {
 	})
 }
 
-// define records a new file. It reports whether the unit had another file before.
+// define records the hash of a unit's new file. It reports whether the unit was already loaded.
 func (r *Runner) define(u unit.Unit) (replaced bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -171,8 +172,8 @@ func (r *Runner) foreignFiles(ctx context.Context, units []unit.Unit) (map[strin
 	return foreign, nil
 }
 
-// batch calls the function do once for all names. If that fails, it calls do for each name, so
-// that it can report which unit is at fault.
+// batch runs an operation on all units in one call. If the call fails, batch retries the units one
+// by one to report which of them are at fault.
 func batch(names []string, fail func(name string, err error), do func(names []string) error) {
 	if len(names) == 0 || do(names) == nil {
 		return
@@ -239,8 +240,8 @@ func (r *Runner) stoppedUnits() []string {
 	return stopped
 }
 
-// removeStopped removes the stopped units. If systemd returns an error, the units stay until a
-// unit changes again.
+// removeStopped completes Unload by removing the units that have stopped. If systemd returns an
+// error, the removal is retried after the next change of any unit.
 func (r *Runner) removeStopped(ctx context.Context) {
 	r.files.Lock()
 	defer r.files.Unlock()
@@ -257,7 +258,7 @@ func (r *Runner) removeStopped(ctx context.Context) {
 		if err := os.Remove(r.path(name)); err != nil {
 			r.log.Warn("removing a unit file failed", "unit", name, "err", err)
 		}
-		_ = b.ResetFailedUnitContext(ctx, name) // fails if the unit has not failed and systemd has forgotten it
+		_ = b.ResetFailedUnitContext(ctx, name) // systemd may have forgotten the unit already
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

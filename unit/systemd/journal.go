@@ -11,8 +11,8 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// JournalCommand returns the command that prints the log lines of a unit for [ReadJournal]. With both,
-// a program can read the journal of another machine, for example over SSH.
+// JournalCommand returns the command that prints the log of a unit. To read the journal of another
+// machine, run the command there, for example over SSH, and pass its output to [ReadJournal].
 func JournalCommand(name string, opts unit.JournalOptions) []string {
 	return journalCommand("--unit="+name, opts)
 }

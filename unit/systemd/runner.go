@@ -55,7 +55,7 @@ type Config struct {
 //	                                            │     ▼
 //	                 remove stopped units ◀─────┴── run ──▶ States, Watch
 //
-// The goroutine run reads the state of a unit only after systemd has reported a change, so idle
+// Runner.run reads the state of a unit only after systemd has reported a change, so idle
 // units cost nothing.
 type Runner struct {
 	cfg    Config
@@ -147,8 +147,8 @@ func (r *Runner) findUnits() error {
 // path returns the path of a unit file.
 func (r *Runner) path(name string) string { return filepath.Join(r.cfg.Dir, name) }
 
-// startedFile returns the path of a file that exists if the unit was started. systemd itself
-// forgets units that have ended.
+// startedFile returns the path of the marker file that saves State.Started for the next Runner.
+// systemd cannot provide this value, because it forgets units that have ended.
 func (r *Runner) startedFile(name string) string { return filepath.Join(r.cfg.Dir, ".started", name) }
 
 // Close ends the Runner and closes the connection. The units keep running.
@@ -223,7 +223,8 @@ func (r *Runner) names() []string {
 	return slices.Collect(maps.Keys(r.units))
 }
 
-// markDirty makes run read the state of units. It ignores units of others.
+// markDirty asks the background goroutine to reread the state of the named units. It ignores units
+// that this Runner has not loaded.
 func (r *Runner) markDirty(names ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -275,7 +276,8 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 	switch u := r.units[name]; {
 	case u == nil:
 	case status.LoadState == "not-found" && !u.unloading:
-		// Another program has removed the link to the file. Load makes it again.
+		// Another program has removed systemd's link to the unit file. Forget the unit, so that the
+		// next Load creates the link again.
 		delete(r.units, name)
 		r.states.Remove(name)
 	default:
@@ -373,7 +375,7 @@ func (r *Runner) setStarted(name string, u *loaded, started bool) {
 	r.markDirty(name)
 }
 
-// forEach calls the function do for each loaded unit and joins the errors.
+// forEach runs the callback for each named unit that is loaded, and joins the errors.
 func (r *Runner) forEach(op string, names []string, do func(name string, u *loaded) error) error {
 	var errs []error
 	for _, name := range names {

@@ -29,7 +29,7 @@ type watcher struct {
 	more    chan struct{} // capacity 1; has an element if pending has grown
 }
 
-// New returns an empty table. Watch ends when the channel closed is closed.
+// New returns an empty table. Closing the given channel ends all calls of Watch.
 func New(closed <-chan struct{}) *Table {
 	return &Table{closed: closed, states: map[string]unit.State{}, watchers: map[*watcher]struct{}{}}
 }
