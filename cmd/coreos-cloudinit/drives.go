@@ -99,7 +99,8 @@ func (p *program) render(ctx context.Context, template []byte) ([][]byte, []clus
 	if err != nil || p.Discovery == "" {
 		return configs, machines, err
 	}
-	// The template is valid. Only now create a token, and render again with it.
+	// Create the discovery token last, so that an invalid template does not waste one. Render again
+	// with the real token.
 	if c.Discovery, err = p.createToken(ctx); err != nil {
 		return nil, nil, fmt.Errorf("create discovery token: %w", err)
 	}

@@ -138,8 +138,8 @@ func (p *program) fetchUserData(ctx context.Context, source datasource.Source) {
 }
 
 // plan merges user-data and meta-data, and compares the result with the machine or image. If the
-// meta-data is incomplete, addresses can be missing in the user-data. Then the plan sets only the
-// host name, users and keys.
+// meta-data is incomplete and a variable such as $private_ipv4 has no value, the plan sets only the
+// host name, users and keys, so that users can still log in.
 func (p *program) plan(source datasource.Source, meta *datasource.Metadata, complete bool) (*cloudconfig.Plan, *network.Setup, error) {
 	addresses := meta.Addresses.Or(cloudconfig.ReadAddresses(os.Getenv))
 	user := p.parse(addresses)
@@ -275,8 +275,8 @@ func changesNetwork(plan *cloudconfig.Plan, setup *network.Setup) bool {
 	})
 }
 
-// networkUnits calls the function prepare right before systemd-networkd restarts, so that the
-// network stays up until then.
+// networkUnits wraps Units to run network.Setup.Prepare right before systemd-networkd restarts.
+// Prepare takes interfaces down, so it must run as late as possible.
 type networkUnits struct {
 	cloudconfig.Units
 	prepare func()

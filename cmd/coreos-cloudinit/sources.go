@@ -16,7 +16,7 @@ const (
 	configDriveDir = "/media/configdrive"
 )
 
-// oem is a platform for the flag -oem. The function set sets the other flags for this platform.
+// oem is a value of the flag -oem: a shorthand for the flags that one platform needs.
 type oem struct {
 	name string
 	set  func(c *cli)
