@@ -40,7 +40,8 @@ type Changes struct {
 // Cache is a copy of the registry in memory. It watches the store to stay up to date. A
 // write through the Cache's own Registry is visible as soon as the call returns, a write by
 // another process a moment later. While the store is unreachable, the Cache shows the last
-// known state. All methods are safe for concurrent use.
+// known state. With Scope.Machine in a large cluster, changes of units are visible only after
+// [Cache.PublishUnitLists]. All methods are safe for concurrent use.
 //
 // One goroutine for each directory of the registry reads and watches it:
 //

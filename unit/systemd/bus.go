@@ -79,7 +79,10 @@ func (b *bus) readProperties(ctx context.Context, name string, status dbus.UnitS
 	if err != nil {
 		return nil, err
 	}
-	wanted := []string{timestamps[status.ActiveState]}
+	var wanted []string
+	if timestamp, ok := timestamps[status.ActiveState]; ok { // "maintenance" has none
+		wanted = append(wanted, timestamp)
+	}
 	if status.LoadState != "loaded" {
 		wanted = append(wanted, "LoadError")
 	}
