@@ -64,7 +64,8 @@ type Backend struct {
 	options options
 	table   *kernel.Table
 	link    underlay.Interface // as Prepare has found it
-	// The caches keep a Sync with 3,000 peers under 5 ms. Prepare clears them.
+	want    kernel.Entries     // memory that each Sync reuses
+	// The caches save each Sync from decoding all leases again. Prepare clears them.
 	macs   map[string]kernel.MAC // by BackendData
 	direct map[netip.Addr]bool   // by public IP
 }
@@ -86,7 +87,7 @@ func New(cfg Config) (*Backend, error) {
 	if cfg.Interface == nil {
 		cfg.Interface = underlay.Follow(underlay.Options{})
 	}
-	return &Backend{cfg: cfg, options: o, table: kernel.NewTable(cfg.Network.Networks(), fmt.Sprint("flannel.", o.VNI))}, nil
+	return &Backend{cfg: cfg, options: o, want: kernel.NewEntries(), table: kernel.NewTable(cfg.Network.Networks(), fmt.Sprint("flannel.", o.VNI))}, nil
 }
 
 // data is the BackendData of a lease.
@@ -132,12 +133,11 @@ func (b *Backend) hardwareAddr() net.HardwareAddr {
 
 // Sync implements [overlay.Backend].
 func (b *Backend) Sync(_ context.Context, own overlay.Lease, peers []overlay.Lease) (int, error) {
-	want := kernel.Entries{
-		Subnets:   b.cfg.Network.SubnetsOf(own),
-		Routes:    make(map[netip.Prefix]kernel.Route, len(peers)),
-		Neighbors: make(map[netip.Addr]kernel.MAC, len(peers)),
-		Forwards:  make(map[kernel.MAC]netip.Addr, len(peers)),
-	}
+	want := b.want
+	want.Subnets = b.cfg.Network.SubnetsOf(own)
+	clear(want.Routes)
+	clear(want.Neighbors)
+	clear(want.Forwards)
 	var errs []error
 	for _, p := range peers {
 		mac, err := b.macOf(p.Attributes.BackendData)

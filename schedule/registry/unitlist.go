@@ -112,7 +112,8 @@ func (c *Cache) followOwnUnits(ctx context.Context, d *directory) {
 	}
 }
 
-// followList reads the units whose versions change, until the list is deleted or ctx ends.
+// followList watches the unitList of the machine, and reads each changed unit again. It returns
+// when the list is deleted or ctx ends.
 func (c *Cache) followList(ctx context.Context, d *directory) {
 	read := unitList{} // the units in the cache are at least as new as these versions
 	c.update(nil, func() {

@@ -27,24 +27,28 @@ type key interface {
 	fmt.Stringer
 }
 
-// additions returns requests for the entries of want that differ from actual.
-func additions[K key, V comparable](actual, want map[K]V, kind uint16, encode func(K, V) []byte) (all []request) {
+// diff returns the requests that turn actual into want. kind is the request that adds an entry, such
+// as RTM_NEWROUTE. The request that removes it always has the next number.
+func diff[K key, V comparable](actual, want map[K]V, kind uint16, encodeNew, encodeOld func(K, V) []byte) (add, remove []request) {
+	stale := len(actual)
 	for k, v := range want {
-		if actual[k] != v {
-			all = append(all, request{kind, unix.NLM_F_CREATE | unix.NLM_F_REPLACE, encode(k, v), k, func() { actual[k] = v }})
+		old, exists := actual[k]
+		if exists {
+			stale--
+		}
+		if old != v {
+			add = append(add, request{kind, unix.NLM_F_CREATE | unix.NLM_F_REPLACE, encodeNew(k, v), k, func() { actual[k] = v }})
 		}
 	}
-	return all
-}
-
-// removals returns requests for the entries of actual whose key is not in want.
-func removals[K key, V any](actual, want map[K]V, kind uint16, encode func(K, V) []byte) (all []request) {
 	for k, v := range actual {
+		if len(remove) == stale {
+			break
+		}
 		if _, ok := want[k]; !ok {
-			all = append(all, request{kind, 0, encode(k, v), k, func() { delete(actual, k) }})
+			remove = append(remove, request{kind + 1, 0, encodeOld(k, v), k, func() { delete(actual, k) }})
 		}
 	}
-	return all
+	return add, remove
 }
 
 // batchSize is the number of requests in one system call. If all fail, the errors still fit into the

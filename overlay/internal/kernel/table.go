@@ -47,6 +47,11 @@ type Entries struct {
 	Forwards map[MAC]netip.Addr
 }
 
+// NewEntries returns Entries with empty maps.
+func NewEntries() Entries {
+	return Entries{Routes: map[netip.Prefix]Route{}, Neighbors: map[netip.Addr]MAC{}, Forwards: map[MAC]netip.Addr{}}
+}
+
 // Device describes the device of a backend.
 type Device struct {
 	MTU int
@@ -156,7 +161,7 @@ func (t *Table) prepareDevice(d Device) error {
 
 func (t *Table) read() error {
 	t.addrs = map[netip.Prefix]bool{}
-	t.actual = Entries{Routes: map[netip.Prefix]Route{}, Neighbors: map[netip.Addr]MAC{}, Forwards: map[MAC]netip.Addr{}}
+	t.actual = NewEntries()
 	routes, err := listRoutes()
 	if err != nil {
 		return err
@@ -212,18 +217,13 @@ func (t *Table) Apply(want Entries) error {
 		addrs[netip.PrefixFrom(s.Addr(), s.Addr().BitLen())] = true
 	}
 	link := linkIndex(t.Link.Index)
+	newAddrs, oldAddrs := diff(t.addrs, addrs, unix.RTM_NEWADDR, link.encodeAddr, link.encodeAddr)
+	newNeighbors, oldNeighbors := diff(t.actual.Neighbors, want.Neighbors, unix.RTM_NEWNEIGH, link.encodeNeighbor, link.encodeNeighbor)
+	newForwards, oldForwards := diff(t.actual.Forwards, want.Forwards, unix.RTM_NEWNEIGH, link.encodeForward, link.encodeForward)
+	newRoutes, oldRoutes := diff(t.actual.Routes, want.Routes, unix.RTM_NEWROUTE, encodeRoute, encodeOldRoute)
 	// Routes come last and leave first, so that no packet finds a route without its neighbor. A device
 	// loses its routes with its last address, so the new address comes before the old one leaves.
-	return send(slices.Concat(
-		additions(t.addrs, addrs, unix.RTM_NEWADDR, link.encodeAddr),
-		removals(t.addrs, addrs, unix.RTM_DELADDR, link.encodeAddr),
-		removals(t.actual.Routes, want.Routes, unix.RTM_DELROUTE, encodeOldRoute),
-		removals(t.actual.Neighbors, want.Neighbors, unix.RTM_DELNEIGH, link.encodeNeighbor),
-		removals(t.actual.Forwards, want.Forwards, unix.RTM_DELNEIGH, link.encodeForward),
-		additions(t.actual.Neighbors, want.Neighbors, unix.RTM_NEWNEIGH, link.encodeNeighbor),
-		additions(t.actual.Forwards, want.Forwards, unix.RTM_NEWNEIGH, link.encodeForward),
-		additions(t.actual.Routes, want.Routes, unix.RTM_NEWROUTE, encodeRoute),
-	))
+	return send(slices.Concat(newAddrs, oldAddrs, oldRoutes, oldNeighbors, oldForwards, newNeighbors, newForwards, newRoutes))
 }
 
 // ApplyTunnel gives the device its addresses, and routes the whole networks into it.
