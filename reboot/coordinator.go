@@ -1,10 +1,13 @@
 package reboot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
+	"sync"
 	"time"
 )
 
@@ -20,21 +23,55 @@ type UpdateSource interface {
 	WaitNeedReboot(ctx context.Context) error
 }
 
-// CoordinatorConfig configures a Coordinator. Semaphore, Source, Rebooter and Holder are
-// required.
+// Strategy says whether a machine needs a slot for a reboot. The values are those of REBOOT_STRATEGY.
+type Strategy string
+
+// The strategies of locksmith.
+const (
+	StrategyLock       Strategy = "etcd-lock"   // reboot with a slot
+	StrategyReboot     Strategy = "reboot"      // reboot without a slot
+	StrategyBestEffort Strategy = "best-effort" // with a slot if CoordinatorConfig.Clustered returns true
+	StrategyOff        Strategy = "off"         // never reboot
+)
+
+// CoordinatorConfig configures a Coordinator. Source, Rebooter and Holder are required, and Semaphore
+// unless the strategy is StrategyReboot.
 type CoordinatorConfig struct {
 	Semaphore *Semaphore
 	Source    UpdateSource
 	Rebooter  Rebooter
 	// Holder is the name of this machine in the semaphore, usually the machine id.
 	Holder string
-	// Ready waits until the machine works again after a reboot. The machine keeps its
-	// slot until then, so that no other machine takes the slot and reboots. Default: do
-	// not wait.
-	Ready func(context.Context) error
-	// Drain moves work to other machines before the reboot. If it fails, the machine
-	// releases its slot and does not reboot. Default: no drain.
+	// Strategy is StrategyLock by default.
+	Strategy Strategy
+	// Clustered reports whether the machine has a store. Only StrategyBestEffort needs it.
+	Clustered func(context.Context) bool
+	// Windows are the times for reboots. Default: any time.
+	Windows Windows
+
+	// Announce tells the users of the machine about the reboot, and waits until they are ready. The
+	// machine has no slot yet, so other machines need not wait. Default: no announcement.
+	Announce func(context.Context) error
+	// Drain moves work to other machines before the reboot. Default: no drain.
 	Drain func(context.Context) error
+	// Undrain lets the machine take work again. Run calls it at each start, and if the reboot is
+	// cancelled. So it must also succeed if the machine is not drained.
+	Undrain func(context.Context) error
+	// DrainTimeout limits Drain. Default: 10 minutes.
+	DrainTimeout time.Duration
+	// RebootUndrained reboots even if Drain fails. Default: the reboot is cancelled.
+	RebootUndrained bool
+
+	// Ready returns nil if the machine works after a reboot. It may wait, and Run retries it after an
+	// error. Until then the machine keeps its slot. Default: the machine is always ready.
+	Ready func(context.Context) error
+	// ReadyTimeout is the time for Undrain and Ready after which the machine is unhealthy. Default:
+	// 10 minutes.
+	ReadyTimeout time.Duration
+	// ReleaseUnhealthy releases the slot of an unhealthy machine. Default: the machine renews its
+	// slot until it is ready, so that a bad update stops at the first machine.
+	ReleaseUnhealthy bool
+
 	// Notify is called with each new Phase, on the goroutine of Run. Default: no calls.
 	Notify func(Phase)
 	// Logger receives events and errors. Default: no logging.
@@ -46,28 +83,53 @@ type Phase string
 
 // The phases in order.
 const (
-	PhaseStarting      Phase = "starting"
-	PhaseRunning       Phase = "running"        // has no slot, waits for the UpdateSource
-	PhaseRebootPlanned Phase = "reboot-planned" // waits for a slot, then drains
-	PhaseRebooting     Phase = "rebooting"
+	PhaseStarting  Phase = "starting"  // undrains, waits until the machine is ready, releases the slot
+	PhaseUnhealthy Phase = "unhealthy" // the same, after ReadyTimeout
+	PhaseRunning   Phase = "running"   // waits for the UpdateSource
+	PhaseWindow    Phase = "waiting for the window"
+	PhaseSlot      Phase = "waiting for a slot"
+	PhaseDraining  Phase = "draining"
+	PhaseRebooting Phase = "rebooting"
 )
 
-// Coordinator takes one machine through a reboot:
+const (
+	// retryInterval is the time between attempts of Undrain, Ready and requests to the store.
+	retryInterval = time.Second
+	// minWindow is the time for slot and drain in a window that is shorter.
+	minWindow = time.Minute
+	// shutdownTimeout is the time after which a machine that still runs has failed to reboot.
+	shutdownTimeout = 30 * time.Minute
+)
+
+// Coordinator takes one machine through a reboot. In the phases with a star it has a slot:
 //
-//	Ready -> release the slot of the last reboot -> WaitNeedReboot
-//	      -> take a slot -> Drain -> Reboot
+//	starting* ──▶ running ──▶ window ──▶ slot ──▶ draining* ──▶ rebooting*
+//	   │             ▲          ▲         │          │
+//	   ▼             │          └─────────┴──────────┘
+//	unhealthy* ──────┘       window closed, or slot lost
 //
-// It releases the slot of the last reboot even if the machine needs another reboot at once.
-// Otherwise one machine could keep the slot for ever, and no other machine could reboot.
+// It keeps no state on the machine: if the semaphore lists the machine at the start, the machine has
+// rebooted. It releases this slot even if the machine needs another reboot immediately. Otherwise one
+// machine could keep the slot for ever.
 type Coordinator struct {
 	cfg CoordinatorConfig
+	log *slog.Logger
+
+	// Owned by the goroutine of Run.
+	locking bool      // this reboot needs a slot
+	closes  time.Time // end of the current window
 }
 
 // NewCoordinator returns a Coordinator. It does nothing until Run is called.
 func NewCoordinator(cfg CoordinatorConfig) (*Coordinator, error) {
+	cfg.Strategy = cmp.Or(cfg.Strategy, StrategyLock)
 	switch {
-	case cfg.Semaphore == nil:
+	case !slices.Contains([]Strategy{StrategyLock, StrategyReboot, StrategyBestEffort, StrategyOff}, cfg.Strategy):
+		return nil, fmt.Errorf("unknown strategy: %s", cfg.Strategy)
+	case cfg.Semaphore == nil && cfg.Strategy != StrategyReboot:
 		return nil, errors.New("reboot coordinator: Semaphore is missing")
+	case cfg.Clustered == nil && cfg.Strategy == StrategyBestEffort:
+		return nil, errors.New("reboot coordinator: Clustered is missing")
 	case cfg.Source == nil:
 		return nil, errors.New("reboot coordinator: Source is missing")
 	case cfg.Rebooter == nil:
@@ -76,84 +138,222 @@ func NewCoordinator(cfg CoordinatorConfig) (*Coordinator, error) {
 	if err := checkHolder(cfg.Holder); err != nil {
 		return nil, fmt.Errorf("reboot coordinator: Holder: %w", err)
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
+	for _, hook := range []*func(context.Context) error{&cfg.Announce, &cfg.Drain, &cfg.Undrain, &cfg.Ready} {
+		if *hook == nil {
+			*hook = func(context.Context) error { return nil }
+		}
 	}
-	return &Coordinator{cfg: cfg}, nil
+	cfg.DrainTimeout, cfg.ReadyTimeout = cmp.Or(cfg.DrainTimeout, 10*time.Minute), cmp.Or(cfg.ReadyTimeout, 10*time.Minute)
+	return &Coordinator{cfg: cfg, log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))}, nil
 }
 
-// Run takes the machine through its next reboot. Call it at each boot, and again after an
-// error. It fails if ctx ends, or if Ready, the Source, Drain or the Rebooter fails. If the
-// machine does not reboot, Run releases the slot before it returns.
+// Run takes the machine through its next reboot. Call it at each boot, and again after an error. It
+// fails if ctx ends, or if the Source, Announce, Drain or the Rebooter fails. If the machine does not
+// reboot, Run undrains it and releases the slot before it returns.
 //
-// Once the reboot has started, Run blocks until ctx ends. If it returned earlier, the caller
-// could call it again, and the new call would release the slot before the reboot.
-func (c *Coordinator) Run(ctx context.Context) error {
-	c.enter(PhaseStarting)
-	if c.cfg.Ready != nil {
-		if err := c.cfg.Ready(ctx); err != nil {
-			return fmt.Errorf("wait for the machine to be ready: %w", err)
-		}
-	}
-	if err := c.releaseLastSlot(ctx); err != nil {
-		return err
-	}
-	c.enter(PhaseRunning)
-	if err := c.cfg.Source.WaitNeedReboot(ctx); err != nil {
-		return fmt.Errorf("wait for the need of a reboot: %w", err)
-	}
-	c.enter(PhaseRebootPlanned)
-	if err := c.cfg.Semaphore.LockWait(ctx, c.cfg.Holder); err != nil {
-		return err
-	}
-	c.cfg.Logger.Info("reboot slot taken", "holder", c.cfg.Holder)
-	if err := c.drainAndReboot(ctx); err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+// Once the reboot has started, Run blocks until ctx ends. With StrategyOff, Run tries once to release
+// a slot of this machine, and returns nil.
+func (c *Coordinator) Run(ctx context.Context) (err error) {
+	if c.cfg.Strategy == StrategyOff {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		if unlockErr := c.cfg.Semaphore.Unlock(ctx, c.cfg.Holder); unlockErr != nil {
-			err = errors.Join(err, fmt.Errorf("release the slot after a failed reboot: %w", unlockErr))
-		}
-		return err
+		_ = c.release(ctx) // such a machine often has no store
+		return nil
 	}
-	c.enter(PhaseRebooting)
-	<-ctx.Done()
-	return ctx.Err()
+	steps := map[Phase]func(context.Context) (Phase, error){
+		PhaseStarting: c.recover, PhaseUnhealthy: c.recover, PhaseRunning: c.awaitUpdate,
+		PhaseWindow: c.awaitWindow, PhaseSlot: c.takeSlot, PhaseDraining: c.drain, PhaseRebooting: c.reboot,
+	}
+	for phase, last := PhaseStarting, Phase(""); err == nil; phase, err = steps[phase](ctx) {
+		if phase != last && c.cfg.Notify != nil {
+			c.cfg.Notify(phase)
+		}
+		last = phase
+	}
+	return err
 }
 
-// releaseLastSlot releases the slot that this machine took before its last reboot, if any.
-// It retries until ctx ends.
-func (c *Coordinator) releaseLastSlot(ctx context.Context) error {
-	retry := backoff{min: time.Second, max: time.Minute}
-	for {
-		err := c.cfg.Semaphore.Unlock(ctx, c.cfg.Holder)
-		switch {
-		case err == nil:
-			c.cfg.Logger.Info("reboot slot released", "holder", c.cfg.Holder)
-			return nil
-		case errors.Is(err, ErrHolderMissing):
-			return nil
+func (c *Coordinator) needsSlot(ctx context.Context) bool {
+	return c.cfg.Strategy == StrategyLock || c.cfg.Strategy == StrategyBestEffort && c.cfg.Clustered(ctx)
+}
+
+// recover completes the last reboot.
+func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
+	held := false
+	if c.locking = c.needsSlot(ctx); c.locking {
+		err := c.retry(ctx, "failed to read the reboot semaphore", func(ctx context.Context) error {
+			st, err := c.cfg.Semaphore.Status(ctx)
+			held = slices.Contains(st.Holders, c.cfg.Holder)
+			return err
+		})
+		if err != nil {
+			return "", err
 		}
-		c.cfg.Logger.Warn("couldn't release the reboot slot, retrying", "holder", c.cfg.Holder, "err", err)
-		if err := retry.wait(ctx); err != nil {
+	}
+	err := c.renewing(ctx, c.cfg.ReadyTimeout, func(ctx context.Context) error {
+		if err := c.retry(ctx, "undrain failed", c.cfg.Undrain); err != nil || !held {
 			return err
 		}
+		return c.retry(ctx, "machine is not ready", c.cfg.Ready)
+	})
+	switch {
+	case ctx.Err() != nil:
+		return "", ctx.Err()
+	case err != nil && held && !c.cfg.ReleaseUnhealthy:
+		c.log.Error("machine is unhealthy after its reboot, and keeps its slot", "err", err)
+		return PhaseUnhealthy, nil
+	case err != nil:
+		c.log.Error("machine is unhealthy, other machines may reboot", "err", err)
 	}
+	if !held {
+		return PhaseRunning, nil
+	}
+	return PhaseRunning, c.retry(ctx, "failed to release the reboot slot", c.release)
 }
 
-func (c *Coordinator) drainAndReboot(ctx context.Context) error {
-	if c.cfg.Drain != nil {
-		if err := c.cfg.Drain(ctx); err != nil {
-			return fmt.Errorf("drain: %w", err)
+func (c *Coordinator) awaitUpdate(ctx context.Context) (Phase, error) {
+	if err := c.cfg.Source.WaitNeedReboot(ctx); err != nil {
+		return "", fmt.Errorf("wait for the need of a reboot: %w", err)
+	}
+	c.log.Info("machine needs a reboot")
+	return PhaseWindow, nil
+}
+
+func (c *Coordinator) awaitWindow(ctx context.Context) (Phase, error) {
+	start, end := c.cfg.Windows.Next(time.Now().Add(time.Nanosecond)) // not a window that has just closed
+	if wait := time.Until(start); wait > time.Second {
+		c.log.Info(fmt.Sprintf("Waiting for %v to reboot.", wait.Round(time.Second)))
+	}
+	// Short steps notice if the clock is set or the machine was suspended.
+	for len(c.cfg.Windows) > 0 && time.Until(start) > 0 {
+		if err := sleep(ctx, min(time.Until(start), time.Minute)); err != nil {
+			return "", err
 		}
 	}
-	if err := c.cfg.Rebooter.Reboot(ctx); err != nil {
-		return fmt.Errorf("reboot: %w", err)
-	}
-	return nil
+	c.closes = start.Add(max(end.Sub(start), minWindow)).Round(0)
+	return PhaseSlot, ctx.Err()
 }
 
-func (c *Coordinator) enter(p Phase) {
-	if c.cfg.Notify != nil {
-		c.cfg.Notify(p)
+func (c *Coordinator) windowClosed() bool { return !time.Now().Before(c.closes) }
+
+func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
+	window, cancel := context.WithDeadline(ctx, c.closes)
+	defer cancel()
+	if err := c.cfg.Announce(window); err != nil && window.Err() == nil {
+		return "", fmt.Errorf("announce the reboot: %w", err)
+	}
+	if window.Err() != nil {
+		return PhaseWindow, ctx.Err()
+	}
+	if c.locking = c.needsSlot(ctx); !c.locking {
+		return PhaseDraining, ctx.Err()
+	}
+	if err := c.cfg.Semaphore.LockWait(window, c.cfg.Holder); err != nil || c.windowClosed() {
+		c.cleanUp(ctx, c.release) // also after an error: the last write may have succeeded
+		return PhaseWindow, ctx.Err()
+	}
+	c.log.Info("reboot slot taken", "holder", c.cfg.Holder)
+	return PhaseDraining, nil
+}
+
+func (c *Coordinator) drain(ctx context.Context) (Phase, error) {
+	window, cancel := context.WithDeadline(ctx, c.closes)
+	defer cancel()
+	err := c.renewing(window, c.cfg.DrainTimeout, c.cfg.Drain)
+	if err != nil && c.cfg.RebootUndrained && window.Err() == nil {
+		c.log.Warn("drain failed, rebooting anyway", "err", err)
+		err = nil
+	}
+	if err == nil && c.locking { // the slot may have expired during an outage of the store
+		err = c.retry(window, "failed to confirm the reboot slot", c.renew)
+	}
+	switch err = cmp.Or(ctx.Err(), err); {
+	case c.windowClosed():
+		c.log.Warn("reboot cancelled: the window has closed")
+		err = ctx.Err()
+	case errors.Is(err, ErrHolderMissing):
+		c.log.Warn("reboot cancelled: the slot has expired or was released")
+		err = nil
+	case err != nil:
+		err = fmt.Errorf("drain: %w", err)
+	default:
+		return PhaseRebooting, nil
+	}
+	c.cancelReboot(ctx)
+	return PhaseWindow, err
+}
+
+func (c *Coordinator) reboot(ctx context.Context) (Phase, error) {
+	// If ctx ends during the call, the shutdown has probably begun. The slot must stay then.
+	if err := c.cfg.Rebooter.Reboot(ctx); err != nil && ctx.Err() == nil {
+		c.cancelReboot(ctx)
+		return "", fmt.Errorf("reboot: %w", err)
+	}
+	c.log.Info("Reboot sent. Going to sleep.")
+	return "", cmp.Or(sleep(ctx, shutdownTimeout), fmt.Errorf("machine still runs %v after the reboot request", shutdownTimeout))
+}
+
+func (c *Coordinator) cancelReboot(ctx context.Context) {
+	c.cleanUp(ctx, c.cfg.Undrain)
+	if c.locking {
+		c.cleanUp(ctx, c.release)
+	}
+}
+
+// cleanUp retries a step for up to ReadyTimeout. When ctx ends, the step gets five more seconds. If it
+// still fails, the next Run repeats it.
+func (c *Coordinator) cleanUp(ctx context.Context, step func(context.Context) error) {
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.ReadyTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = sleep(limited, 5*time.Second); cancel() })()
+	_ = c.retry(limited, "failed to cancel the reboot", step)
+}
+
+func (c *Coordinator) renew(ctx context.Context) error {
+	return c.cfg.Semaphore.Renew(ctx, c.cfg.Holder)
+}
+
+func (c *Coordinator) release(ctx context.Context) error {
+	err := c.cfg.Semaphore.Unlock(ctx, c.cfg.Holder)
+	if err == nil {
+		c.log.Info("Unlocked existing lock for this machine", "holder", c.cfg.Holder)
+	}
+	if errors.Is(err, ErrHolderMissing) {
+		return nil
+	}
+	return err
+}
+
+// renewing runs a step with a timeout, and renews the slot meanwhile.
+func (c *Coordinator) renewing(ctx context.Context, timeout time.Duration, step func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	var renewal sync.WaitGroup
+	defer renewal.Wait()
+	defer cancel()
+	if c.locking && c.cfg.Semaphore.ttl > 0 {
+		renewal.Go(func() {
+			for ctx.Err() == nil {
+				_ = c.renew(ctx) // a lost slot is noticed before the reboot
+				_ = sleep(ctx, c.cfg.Semaphore.ttl/10)
+			}
+		})
+	}
+	return step(ctx)
+}
+
+// retry repeats a step until it succeeds, the slot is lost or ctx ends. It logs each new error once.
+func (c *Coordinator) retry(ctx context.Context, failure string, step func(context.Context) error) error {
+	for logged := ""; ; {
+		err := step(ctx)
+		if err == nil || errors.Is(err, ErrHolderMissing) {
+			return err
+		}
+		if err.Error() != logged && ctx.Err() == nil {
+			logged = err.Error()
+			c.log.Warn(failure+", retrying", "err", err)
+		}
+		if sleep(ctx, retryInterval) != nil {
+			return fmt.Errorf("%s: %w", cmp.Or(logged, failure), ctx.Err())
+		}
 	}
 }

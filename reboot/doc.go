@@ -11,12 +11,16 @@
 //	err = semaphore.Unlock(ctx, machineID)
 //
 // All machines share a counting [Semaphore] in a key-value store. A machine takes a slot
-// before it reboots, and releases the slot when it is up again. Slots do not expire: if a
-// machine never comes back, call [Semaphore.Unlock] with its name.
+// before it reboots, and releases the slot when it is up again. With SemaphoreConfig.TTL,
+// the slot of a machine that never comes back expires.
 //
 // A [Coordinator] does all this for one machine. It waits until an [UpdateSource] reports
-// that the machine needs a reboot. Then it takes a slot, drains the machine and calls a
-// [Rebooter]. Start it at each boot: it first releases the slot of the last reboot.
+// that the machine needs a reboot, and until a [Window] is open. Then it takes a slot, drains the
+// machine and calls a [Rebooter]. Start it at each boot: it releases the slot of the last reboot when
+// the machine is healthy.
+//
+// The subfolders connect it with a real machine: login1 reboots, updateengine and probe report
+// updates, and probe checks the health. Package fleetlock serves the semaphore to Fedora CoreOS.
 //
 // # Keys
 //
@@ -25,4 +29,6 @@
 //
 //	/coreos.com/updateengine/rebootlock/semaphore            default group
 //	/coreos.com/updateengine/rebootlock/groups/lb/semaphore  group "lb"
+//
+// The hidden keys _slots and _eviction beside each semaphore are additions, which locksmith ignores.
 package reboot

@@ -63,7 +63,7 @@ func ExampleCoordinator() {
 		Source:    machine,
 		Rebooter:  machine,
 		Holder:    "node1",
-		Drain:     func(context.Context) error { fmt.Println("draining"); return nil },
+		Drain:     func(context.Context) error { fmt.Println("moving the work away"); return nil },
 		Notify:    func(p reboot.Phase) { fmt.Println(p) },
 	})
 	if err != nil {
@@ -73,9 +73,11 @@ func ExampleCoordinator() {
 	// Output:
 	// starting
 	// running
-	// reboot-planned
+	// waiting for the window
+	// waiting for a slot
 	// draining
-	// going down
+	// moving the work away
 	// rebooting
+	// going down
 	// context canceled
 }

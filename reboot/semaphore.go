@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net/url"
 	"slices"
 	"strconv"
@@ -21,6 +22,9 @@ type SemaphoreConfig struct {
 	// Group is the name of a group of machines. Each group has its own semaphore. Default:
 	// the group of all machines without a group name.
 	Group string
+	// TTL is the time after which the slots that this Semaphore takes expire, unless they are
+	// renewed. It must be longer than a reboot. Default: slots do not expire, as in locksmith.
+	TTL time.Duration
 	// Logger receives the reason why LockWait waits. Default: no logging.
 	Logger *slog.Logger
 }
@@ -30,6 +34,7 @@ type SemaphoreConfig struct {
 type Semaphore struct {
 	store kv.Store
 	key   string
+	ttl   time.Duration
 	log   *slog.Logger
 }
 
@@ -64,10 +69,13 @@ func NewSemaphore(cfg SemaphoreConfig) (*Semaphore, error) {
 	if cfg.Store == nil {
 		return nil, errors.New("reboot semaphore: Store is missing")
 	}
+	if cfg.TTL != 0 && cfg.TTL < time.Second {
+		return nil, fmt.Errorf("reboot semaphore: TTL %v is less than a second", cfg.TTL)
+	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), log: cfg.Logger}
+	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), ttl: cfg.TTL, log: cfg.Logger}
 	switch cfg.Group {
 	case "":
 	case ".", "..": // special in a path, and QueryEscape does not change them
@@ -76,6 +84,21 @@ func NewSemaphore(cfg SemaphoreConfig) (*Semaphore, error) {
 		s.key = kv.Join(root, "groups", url.QueryEscape(cfg.Group), "semaphore")
 	}
 	return s, nil
+}
+
+// Groups returns the names of the groups that have a semaphore, beginning with the default group "".
+func Groups(ctx context.Context, store kv.Store) ([]string, error) {
+	ev, err := get(ctx, store, kv.Join(root, "groups"))
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return nil, fmt.Errorf("list reboot groups: %w", err)
+	}
+	names := []string{""}
+	for _, n := range ev.Node.Nodes {
+		if name, err := url.QueryUnescape(kv.Base(n.Key)); err == nil && n.Dir {
+			names = append(names, name)
+		}
+	}
+	return names, nil
 }
 
 // Status reads the semaphore. A semaphore that was never used has one free slot.
@@ -91,18 +114,66 @@ func (s *Semaphore) Lock(ctx context.Context, holder string) error {
 	if err := checkHolder(holder); err != nil {
 		return err
 	}
-	_, err := s.change(ctx, ErrHolderExists, func(st State) (State, error) { return st.lock(holder) })
-	return err
+	var expired []string
+	_, err := s.change(ctx, ErrHolderExists, func(st State) (_ State, err error) {
+		if expired, err = s.expired(ctx, st); err != nil {
+			return st, err
+		}
+		for _, dead := range expired {
+			st, _ = st.unlock(dead)
+		}
+		if st, err = st.lock(holder, s.ttl > 0); err != nil {
+			return st, err
+		}
+		return st, s.createSlot(ctx, holder)
+	})
+	if err != nil {
+		return err
+	}
+	for _, dead := range expired {
+		s.recordEviction(ctx, dead, "expired")
+	}
+	return nil
 }
 
 // Unlock releases the slot of holder. Any machine may release the slot of another one. It
 // fails with [ErrHolderMissing] if holder has no slot. After any other error holder may
 // still have its slot; a retry is safe.
 func (s *Semaphore) Unlock(ctx context.Context, holder string) error {
+	return s.unlock(ctx, holder, 0)
+}
+
+// Evict releases the slot of another machine, and records the reason for [Semaphore.LastEviction].
+// If slot.Fence is not 0 and the holder has taken a new slot since, Evict keeps the new slot and
+// fails with [ErrHolderMissing].
+func (s *Semaphore) Evict(ctx context.Context, slot Slot, reason string) error {
+	err := s.unlock(ctx, slot.Holder, slot.Fence)
+	if err == nil {
+		s.recordEviction(ctx, slot.Holder, reason)
+	}
+	return err
+}
+
+func (s *Semaphore) unlock(ctx context.Context, holder string, fence uint64) error {
 	if err := checkHolder(holder); err != nil {
 		return err
 	}
-	_, err := s.change(ctx, ErrHolderMissing, func(st State) (State, error) { return st.unlock(holder) })
+	var released Slot
+	_, err := s.change(ctx, ErrHolderMissing, func(st State) (State, error) {
+		after, err := st.unlock(holder)
+		if err != nil {
+			return st, err
+		}
+		slot, err := s.readSlot(ctx, st, holder)
+		if err == nil && fence != 0 && slot.Fence != fence && !slot.Expired {
+			return st, ErrHolderMissing
+		}
+		released, fence = slot, slot.Fence // a retry must not release a newer slot
+		return after, err
+	})
+	if err == nil {
+		s.deleteSlot(ctx, released)
+	}
 	return err
 }
 
@@ -128,7 +199,7 @@ func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
 	}
 	retry := backoff{min: time.Second, max: time.Minute}
 	logged := ""
-	for {
+	for lost := 0; ; {
 		err := s.Lock(ctx, holder)
 		if err == nil || errors.Is(err, ErrHolderExists) {
 			return nil
@@ -142,7 +213,8 @@ func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
 		}
 		if _, full := errors.AsType[*FullError](err); full {
 			retry.reset() // the store works
-			if s.waitFree(ctx) == nil {
+			// All waiting machines compete for each free slot. After many lost races they slow down.
+			if lost++; pauseAfterConflicts(ctx, lost) == nil && s.waitFree(ctx) == nil {
 				continue
 			}
 		}
@@ -169,6 +241,11 @@ func (s *Semaphore) waitFree(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	recheck, err := s.untilExpiry(ctx, r.state)
+	if err != nil {
+		return err
+	}
+	defer time.AfterFunc(recheck, cancel).Stop()
 	w, err := s.store.Watch(ctx, s.key, kv.WatchOptions{From: r.index + 1})
 	if err == nil {
 		err = errors.New("watch ended")
@@ -178,12 +255,12 @@ func (s *Semaphore) waitFree(ctx context.Context) error {
 				break
 			}
 			// If the event removes the key, its value is empty. Then all slots are free.
-			if st, err := decode(ev.Node.Value); err != nil || st.Free > 0 {
+			if st, err := decode(ev.Node.Value); err != nil || st.Free > 0 || !slices.Equal(st.expiring, r.state.expiring) {
 				return nil
 			}
 		}
 	}
-	if errors.Is(err, kv.ErrHistoryCleared) {
+	if errors.Is(err, kv.ErrHistoryCleared) || ctx.Err() != nil {
 		return nil
 	}
 	return err
@@ -196,8 +273,7 @@ func (s *Semaphore) waitFree(ctx context.Context) error {
 // change also starts again if the outcome of a write is unknown. If step then returns the
 // error done, the write had succeeded, and change returns no error.
 func (s *Semaphore) change(ctx context.Context, done error, step func(State) (State, error)) (State, error) {
-	unknown := 0
-	for {
+	for unknown, conflicts := 0, 0; ; {
 		r, err := s.read(ctx)
 		if err != nil {
 			return State{}, err
@@ -215,6 +291,10 @@ func (s *Semaphore) change(ctx context.Context, done error, step func(State) (St
 			return r.state, nil
 		case errors.Is(err, kv.ErrCompareFailed), errors.Is(err, kv.ErrKeyExists), errors.Is(err, kv.ErrKeyNotFound):
 			// Another machine was faster. Read its state and try again.
+			conflicts++
+			if err := pauseAfterConflicts(ctx, conflicts); err != nil {
+				return r.state, err
+			}
 		case errors.Is(err, kv.ErrOutcomeUnknown) && unknown < maxUnknown && ctx.Err() == nil:
 			unknown++
 		default:
@@ -231,9 +311,7 @@ type reading struct {
 }
 
 func (s *Semaphore) read(ctx context.Context) (reading, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	ev, err := s.store.Get(ctx, s.key, kv.GetOptions{Quorum: true})
+	ev, err := get(ctx, s.store, s.key)
 	if missing, ok := errors.AsType[*kv.Error](err); ok && errors.Is(err, kv.ErrKeyNotFound) {
 		return reading{state: State{Free: 1, Max: 1}, index: missing.Index}, nil
 	}
@@ -245,6 +323,12 @@ func (s *Semaphore) read(ctx context.Context) (reading, error) {
 		return reading{}, fmt.Errorf("read %s: %w", s.key, err)
 	}
 	return reading{state: st, modified: ev.Node.ModifiedIndex, index: ev.Index}, nil
+}
+
+func get(ctx context.Context, store kv.Store, key string) (kv.Event, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return store.Get(ctx, key, kv.GetOptions{Quorum: true, Sorted: true})
 }
 
 // write replaces the state if the key is still at the given ModifiedIndex.
@@ -272,6 +356,8 @@ type State struct {
 	Max int
 	// Holders are the machines that have a slot, sorted by name.
 	Holders []string
+
+	expiring []string // the holders whose slots have a TTL
 }
 
 // stored is the JSON format of locksmith. Holders is null in a new semaphore, and [] after
@@ -280,11 +366,12 @@ type stored struct {
 	Semaphore int      `json:"semaphore"`
 	Max       int      `json:"max"`
 	Holders   []string `json:"holders"`
+	Expiring  []string `json:"expiring,omitempty"` // an addition, see Slot
 }
 
 // MarshalJSON returns the value that is stored for the semaphore.
 func (s State) MarshalJSON() ([]byte, error) {
-	return json.Marshal(stored{Semaphore: s.Free, Max: s.Max, Holders: s.Holders})
+	return json.Marshal(stored{Semaphore: s.Free, Max: s.Max, Holders: s.Holders, Expiring: s.expiring})
 }
 
 // UnmarshalJSON parses the stored value. It sorts the holders.
@@ -294,7 +381,7 @@ func (s *State) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	slices.Sort(in.Holders)
-	*s = State{Free: in.Semaphore, Max: in.Max, Holders: in.Holders}
+	*s = State{Free: in.Semaphore, Max: in.Max, Holders: in.Holders, expiring: in.Expiring}
 	return nil
 }
 
@@ -307,7 +394,7 @@ func decode(value string) (State, error) {
 }
 
 // lock returns the state after holder has taken a slot.
-func (s State) lock(holder string) (State, error) {
+func (s State) lock(holder string, expires bool) (State, error) {
 	if slices.Contains(s.Holders, holder) {
 		return s, ErrHolderExists
 	}
@@ -317,6 +404,9 @@ func (s State) lock(holder string) (State, error) {
 	at, _ := slices.BinarySearch(s.Holders, holder)
 	s.Holders = slices.Insert(slices.Clone(s.Holders), at, holder)
 	s.Free--
+	if expires {
+		s.expiring = append(slices.Clone(s.expiring), holder)
+	}
 	return s, nil
 }
 
@@ -327,6 +417,7 @@ func (s State) unlock(holder string) (State, error) {
 		return s, ErrHolderMissing
 	}
 	s.Holders = slices.Delete(slices.Clone(s.Holders), at, at+1)
+	s.expiring = slices.DeleteFunc(slices.Clone(s.expiring), func(h string) bool { return h == holder })
 	s.Free++
 	return s, nil
 }
@@ -339,7 +430,22 @@ type backoff struct {
 
 func (b *backoff) wait(ctx context.Context) error {
 	b.last = min(max(2*b.last, b.min), b.max)
-	t := time.NewTimer(b.last)
+	return sleep(ctx, b.last)
+}
+
+func (b *backoff) reset() { b.last = 0 }
+
+// pauseAfterConflicts waits for a random time that grows with the number of conflicts, up to 4
+// seconds. The first conflicts cost no time.
+func pauseAfterConflicts(ctx context.Context, n int) error {
+	if n < 3 {
+		return nil
+	}
+	return sleep(ctx, rand.N(time.Millisecond<<min(n, 12)))
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
@@ -348,5 +454,3 @@ func (b *backoff) wait(ctx context.Context) error {
 		return ctx.Err()
 	}
 }
-
-func (b *backoff) reset() { b.last = 0 }
