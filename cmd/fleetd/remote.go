@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -10,9 +9,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
 
-	"github.com/strakeproject/strake/raftstore/httppeer"
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -20,36 +18,15 @@ import (
 
 // remoteAPI has what the machines of a cluster need to use each other's API over TCP. All machines
 // have the same token and the same certificate authorities.
-type remoteAPI struct {
-	server, client *tls.Config // nil without TLS
-	token          string
-}
+type remoteAPI struct{ service.Access }
 
 // remoteAPI loads the files for --listen. It refuses to serve clients that prove nothing.
 func (s *settings) remoteAPI(log *slog.Logger) (r remoteAPI, err error) {
-	if s.TokenFile != "" {
-		token, err := os.ReadFile(s.TokenFile)
-		if err != nil {
-			return r, err
-		}
-		if r.token = string(bytes.TrimSpace(token)); r.token == "" {
-			return r, fmt.Errorf("%s contains no token", s.TokenFile)
-		}
+	r.Access, err = service.LoadAccess(service.AccessFiles{Token: s.TokenFile, Cert: s.TLSCertfile, Key: s.TLSKeyfile, CA: s.TLSCafile}, log)
+	if err != nil {
+		return r, err
 	}
-	if s.TLSCertfile == "" && s.TLSCafile != "" {
-		return r, errors.New("--tls-cafile needs --tls-certfile and --tls-keyfile")
-	}
-	if s.TLSCertfile != "" {
-		files, err := httppeer.LoadTLS(httppeer.TLSConfig{
-			CertFile: s.TLSCertfile, KeyFile: s.TLSKeyfile, CAFile: s.TLSCafile,
-			AllowAnonymous: s.TLSCafile == "", ForClients: true, Logger: log,
-		})
-		if err != nil {
-			return r, fmt.Errorf("--tls-certfile: %w", err)
-		}
-		r.server, r.client = files.Server(), files.Client()
-	}
-	if s.Listen != "" && r.token == "" && s.TLSCafile == "" {
+	if s.Listen != "" && r.Token == "" && s.TLSCafile == "" {
 		return r, errors.New("--listen needs --tls-cafile or --token-file, because every client controls the cluster")
 	}
 	return r, nil
@@ -64,10 +41,10 @@ func (r remoteAPI) listen(ctx context.Context, address string, public netip.Addr
 	if at.Addr().IsUnspecified() {
 		at = netip.AddrPortFrom(public, at.Port())
 	}
-	if r.server == nil {
+	if r.Server == nil {
 		return l, "http://" + at.String(), nil
 	}
-	return tls.NewListener(l, r.server), "https://" + at.String(), nil
+	return tls.NewListener(l, r.Server), "https://" + at.String(), nil
 }
 
 // journals reads the journals of all machines. It asks the API of the machine that has the journal.
@@ -109,7 +86,7 @@ func (j journals) client(ctx context.Context, id string) (*api.Client, error) {
 		case m.Endpoint == "":
 			return nil, fmt.Errorf("machine %s serves no API for other machines: set --listen there", id)
 		default:
-			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: j.remote.client, Token: j.remote.token})
+			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: j.remote.Client, Token: j.remote.Token})
 		}
 	}
 	return nil, fmt.Errorf("machine %s is not in the cluster", id)

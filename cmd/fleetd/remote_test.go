@@ -35,7 +35,7 @@ func TestOtherMachinesNeedACertificate(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go server.Serve(ctx, l)
-	for name, cfg := range map[string]*tls.Config{"with": r.client, "without": {RootCAs: r.client.RootCAs, InsecureSkipVerify: true}} {
+	for name, cfg := range map[string]*tls.Config{"with": r.Client, "without": {RootCAs: r.Client.RootCAs, InsecureSkipVerify: true}} {
 		c, err := api.NewClient(api.ClientConfig{Endpoint: url, TLS: cfg})
 		if err != nil {
 			t.Fatal(err)

@@ -140,7 +140,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 	metrics.MustRegister(enginemetrics.New(e), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	server, err := api.NewServer(api.ServerConfig{
 		Registry: reg, Version: version, TokenLimit: s.TokenLimit, Journal: journals,
-		Token: remote.token, Ready: a.Joined(), Logger: log,
+		Token: remote.Token, Ready: a.Joined(), Logger: log,
 		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	if err != nil {

@@ -1,0 +1,233 @@
+package locksmith
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/cmd/internal/goflags"
+	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/login1"
+	"github.com/strakeproject/strake/reboot/probe"
+	"github.com/strakeproject/strake/reboot/updateengine"
+	"github.com/strakeproject/strake/schedule/api"
+)
+
+// daemon has the flags of locksmithd.
+type daemon struct {
+	globals
+	Strategy           reboot.Strategy `env:"REBOOT_STRATEGY" default:"reboot" help:"etcd-lock, reboot, best-effort or off. The variable is REBOOT_STRATEGY."`
+	RebootWindowStart  string          `env:"LOCKSMITHD_REBOOT_WINDOW_START,REBOOT_WINDOW_START" help:"Start of the window, such as 'Thu 04:00'."`
+	RebootWindowLength string          `env:"LOCKSMITHD_REBOOT_WINDOW_LENGTH,REBOOT_WINDOW_LENGTH" help:"Length of the window, such as 1h30m."`
+	RebootWindows      string          `help:"More windows: 'Mon-Fri 02:00/1h; Sat 22:00/6h'."`
+	Timezone           string          `default:"Local" help:"Time zone of the windows, such as Europe/Berlin."`
+	NeedRebootCommand  string          `help:"Shell command that succeeds if the machine needs a reboot."`
+	RebootDelay        time.Duration   `default:"5m" help:"Time for users to log out."`
+	TTL                time.Duration   `default:"1h" help:"Time after which the slot of a dead machine expires; 0 means never."`
+
+	FleetSocket     string        `default:"/run/fleet.sock" help:"Socket of fleetd. If it exists, the machine is drained."`
+	DrainCommand    string        `help:"Shell command to run before the reboot."`
+	UndrainCommand  string        `help:"Shell command to run at each start, and after a cancelled reboot."`
+	DrainTimeout    time.Duration `default:"10m" help:"Time after which the drain fails, and the reboot is cancelled."`
+	RebootUndrained bool          `help:"Reboot even if the drain fails."`
+	RetryInterval   time.Duration `default:"5m" help:"Time between a cancelled reboot and the next attempt."`
+
+	HealthStates     []string      `default:"running,degraded" help:"Healthy results of systemctl is-system-running."`
+	HealthCommand    string        `help:"Shell command that succeeds if the machine is healthy."`
+	HealthURL        string        `help:"URL that returns status 200 if the machine is healthy."`
+	HealthTimeout    time.Duration `default:"10m" help:"Time after which the machine is unhealthy. It keeps its slot."`
+	ReleaseUnhealthy bool          `help:"Release the slot of an unhealthy machine."`
+}
+
+// Daemon runs locksmithd and returns its exit status.
+func Daemon(args []string) int {
+	for _, dir := range []string{"/etc/coreos", "/etc/flatcar", "/usr/share/coreos", "/usr/share/flatcar"} {
+		loadVariables(hostPath(dir + "/update.conf"))
+	}
+	goflags.UnsetEmptyVariables("REBOOT_")
+	var d daemon
+	return run("locksmithd", "Reboot this machine after updates, in turn with the others.", &d, &d.globals, args)
+}
+
+// loadVariables sets the variables of a file that are not set yet.
+func loadVariables(path string) {
+	text, _ := os.ReadFile(path) // the file is optional
+	values := map[string]string{}
+	for line := range strings.Lines(string(text)) {
+		name, value, _ := strings.Cut(line, "=")
+		value = strings.TrimSpace(value)
+		if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
+			value = value[1 : n-1]
+		}
+		values[strings.TrimSpace(name)] = value
+	}
+	for name, value := range values {
+		if (strings.HasPrefix(name, "REBOOT_") || strings.HasPrefix(name, "LOCKSMITHD_")) && os.Getenv(name) == "" {
+			_ = os.Setenv(name, value) // fails only for a NUL character
+		}
+	}
+}
+
+func (d *daemon) Run(ctx context.Context) error {
+	log := d.logger()
+	engine := updateengine.New(updateengine.Config{Notify: func(s updateengine.Status) { fmt.Fprintln(os.Stderr, s) }})
+	cfg, err := d.config(log, engine)
+	if err != nil {
+		return err
+	}
+	state := &coordinatorFile{path: hostPath("/run/update-engine/coordinator.conf"), strategy: d.Strategy}
+	cfg.Notify = func(p reboot.Phase) {
+		service.Notify(log, "STATUS="+string(p))
+		if err := state.write(p); err != nil {
+			log.Warn("failed to write the coordinator file", "err", err)
+		}
+	}
+	coordinator, err := reboot.NewCoordinator(cfg)
+	if err != nil {
+		return err
+	}
+	if d.Strategy == reboot.StrategyOff {
+		service.Notify(log, "READY=1")
+		fmt.Fprintln(os.Stderr, `Reboot strategy is "off" - locksmithd is exiting.`)
+		return coordinator.Run(ctx)
+	}
+	if state.locked, err = openLocked(state.path); err != nil {
+		return fmt.Errorf("unable to become 'update coordinator': %w", err)
+	}
+	log.Info("locksmithd starting", "strategy", d.Strategy, "group", d.Group)
+	service.Notify(log, "READY=1") // before the health check, which waits for the end of the boot
+
+	tasks, running := errgroup.WithContext(ctx)
+	tasks.Go(func() error { return engine.Run(running) })
+	tasks.Go(func() error { return service.Watchdog(running, log) })
+	for running.Err() == nil {
+		if err := coordinator.Run(running); running.Err() == nil {
+			log.Error("reboot failed, retrying", "err", err, "in", d.RetryInterval)
+			service.Notify(log, "STATUS=reboot failed, retrying")
+		}
+		select {
+		case <-running.Done():
+		case <-time.After(d.RetryInterval):
+		}
+	}
+	if err := tasks.Wait(); ctx.Err() == nil {
+		return err
+	}
+	log.Info("Received interrupt/termination signal - locksmithd is exiting.")
+	return nil
+}
+
+func (d *daemon) config(log *slog.Logger, engine *updateengine.Client) (cfg reboot.CoordinatorConfig, err error) {
+	machine := login1.Machine{Delay: d.RebootDelay, Logger: log}
+	updates := []probe.Func{engine.NeedsReboot, probe.RebootRequired(hostPath("/"))}
+	if d.NeedRebootCommand != "" {
+		updates = append(updates, probe.Command(d.NeedRebootCommand))
+	}
+	health := []probe.Func{probe.Systemd(d.HealthStates...), probe.Command(d.HealthCommand)}
+	if d.HealthURL != "" {
+		health = append(health, probe.HTTP(d.HealthURL))
+	}
+	id, err := machineID()
+	if err != nil {
+		return cfg, err
+	}
+	cfg = reboot.CoordinatorConfig{
+		Holder: id, Strategy: d.Strategy, Source: probe.Poll{Checks: updates, Wake: engine.Changed()},
+		Announce: machine.Announce, Rebooter: machine, Logger: log,
+		Clustered: func(ctx context.Context) bool {
+			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
+		},
+		Drain:        probe.All(probe.Command(d.DrainCommand), d.fleet((*api.Client).Drain, id)),
+		Undrain:      probe.All(d.fleet((*api.Client).Undrain, id), probe.Command(d.UndrainCommand)),
+		DrainTimeout: d.DrainTimeout, RebootUndrained: d.RebootUndrained,
+		Ready: probe.All(health...), ReadyTimeout: d.HealthTimeout, ReleaseUnhealthy: d.ReleaseUnhealthy,
+	}
+	if cfg.Windows, err = d.windows(); err != nil {
+		return cfg, err
+	}
+	cfg.Semaphore, err = d.semaphore(d.TTL, log)
+	return cfg, err
+}
+
+func (d *daemon) windows() (reboot.Windows, error) {
+	if (d.RebootWindowStart == "") != (d.RebootWindowLength == "") {
+		return nil, message("Either both or neither $REBOOT_WINDOW_START and $REBOOT_WINDOW_LENGTH must be set")
+	}
+	zone, badZone := time.LoadLocation(d.Timezone)
+	windows, err := reboot.ParseWindows(d.RebootWindows, zone)
+	if d.RebootWindowStart != "" {
+		w, invalid := reboot.ParseWindow(d.RebootWindowStart, d.RebootWindowLength, zone)
+		windows, err = append(windows, w), cmp.Or(err, invalid)
+	}
+	return windows, failed("parsing reboot window", cmp.Or(badZone, err))
+}
+
+// fleet returns a hook that calls a method of fleet's API, if the machine runs fleetd.
+func (d *daemon) fleet(method func(*api.Client, context.Context, string) error, id string) probe.Func {
+	return func(ctx context.Context) error {
+		socket := hostPath(d.FleetSocket)
+		if _, err := os.Stat(socket); err != nil {
+			if probe.Systemd("initializing", "starting")(ctx) == nil {
+				return errors.New("system is starting, and may still start fleetd")
+			}
+			return nil
+		}
+		fleet, err := api.NewClient(api.ClientConfig{Endpoint: "unix://" + socket, Timeout: fleetTimeout})
+		if err != nil {
+			return err
+		}
+		defer fleet.Close()
+		return method(fleet, ctx, id)
+	}
+}
+
+func rebootNow(ctx context.Context) error { return login1.Machine{}.Reboot(ctx) }
+
+// coordinatorFile tells scripts which program reboots the machine. Its lock excludes a second one.
+type coordinatorFile struct {
+	path     string
+	strategy reboot.Strategy
+	locked   *os.File
+}
+
+// write replaces the file with one that is already locked.
+func (c *coordinatorFile) write(p reboot.Phase) error {
+	state := map[reboot.Phase]reboot.Phase{ // locksmith has fewer states
+		reboot.PhaseUnhealthy: "starting", reboot.PhaseWindow: "running", reboot.PhaseSlot: "reboot-planned", reboot.PhaseDraining: "reboot-planned",
+	}[p]
+	f, err := openLocked(c.path + ".new")
+	if err != nil {
+		return err
+	}
+	if err = f.Truncate(0); err == nil {
+		_, err = fmt.Fprintf(f, "NAME=locksmithd\nSTRATEGY=%s\nSTATE=%s", c.strategy, cmp.Or(state, p))
+	}
+	if err == nil {
+		if err = os.Rename(f.Name(), c.path); err == nil {
+			f, c.locked = c.locked, f
+		}
+	}
+	return errors.Join(err, f.Close())
+}
+
+func openLocked(path string) (*os.File, error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return nil, err
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644)
+	if err == nil && syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
+		f.Close()
+		return nil, errors.New("file already locked")
+	}
+	return f, err
+}
