@@ -190,9 +190,13 @@ func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
 			return "", err
 		}
 	}
+	next := PhaseUnhealthy // until Undrain succeeds
 	err := c.renewing(ctx, c.cfg.ReadyTimeout, func(ctx context.Context) error {
-		if err := c.retry(ctx, "undrain failed", c.cfg.Undrain); err != nil || !held {
+		if err := c.retry(ctx, "undrain failed", c.cfg.Undrain); err != nil {
 			return err
+		}
+		if next = PhaseRunning; !held {
+			return nil
 		}
 		return c.retry(ctx, "machine is not ready", c.cfg.Ready)
 	})
@@ -206,9 +210,9 @@ func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
 		c.log.Error("machine is unhealthy, other machines may reboot", "err", err)
 	}
 	if !held {
-		return PhaseRunning, nil
+		return next, nil
 	}
-	return PhaseRunning, c.retry(ctx, "failed to release the reboot slot", c.release)
+	return next, c.retry(ctx, "failed to release the reboot slot", c.release)
 }
 
 func (c *Coordinator) awaitUpdate(ctx context.Context) (Phase, error) {
@@ -249,8 +253,7 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 		return PhaseDraining, ctx.Err()
 	}
 	if err := c.cfg.Semaphore.LockWait(window, c.cfg.Holder); err != nil || c.windowClosed() {
-		c.cleanUp(ctx, c.release) // also after an error: the last write may have succeeded
-		return PhaseWindow, ctx.Err()
+		return c.undo(ctx, c.release), ctx.Err() // also after an error: the last write may have succeeded
 	}
 	c.log.Info("reboot slot taken", "holder", c.cfg.Holder)
 	return PhaseDraining, nil
@@ -279,34 +282,39 @@ func (c *Coordinator) drain(ctx context.Context) (Phase, error) {
 	default:
 		return PhaseRebooting, nil
 	}
-	c.cancelReboot(ctx)
-	return PhaseWindow, err
+	return c.cancelReboot(ctx), err
 }
 
 func (c *Coordinator) reboot(ctx context.Context) (Phase, error) {
 	// If ctx ends during the call, the shutdown has probably begun. The slot must stay then.
 	if err := c.cfg.Rebooter.Reboot(ctx); err != nil && ctx.Err() == nil {
-		c.cancelReboot(ctx)
-		return "", fmt.Errorf("reboot: %w", err)
+		return c.cancelReboot(ctx), fmt.Errorf("reboot: %w", err)
 	}
 	c.log.Info("Reboot sent. Going to sleep.")
 	return "", cmp.Or(sleep(ctx, shutdownTimeout), fmt.Errorf("machine still runs %v after the reboot request", shutdownTimeout))
 }
 
-func (c *Coordinator) cancelReboot(ctx context.Context) {
-	c.cleanUp(ctx, c.cfg.Undrain)
+func (c *Coordinator) cancelReboot(ctx context.Context) Phase {
 	if c.locking {
-		c.cleanUp(ctx, c.release)
+		return c.undo(ctx, c.cfg.Undrain, c.release)
 	}
+	return c.undo(ctx, c.cfg.Undrain)
 }
 
-// cleanUp retries a step for up to ReadyTimeout. When ctx ends, the step gets five more seconds. If it
-// still fails, the next Run repeats it.
-func (c *Coordinator) cleanUp(ctx context.Context, step func(context.Context) error) {
-	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.ReadyTimeout)
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { _ = sleep(limited, 5*time.Second); cancel() })()
-	_ = c.retry(limited, "failed to cancel the reboot", step)
+// undo runs the steps that cancel a reboot, and returns the next phase. It retries each step for up to
+// ReadyTimeout, or for five seconds after ctx has ended. If a step still fails, PhaseStarting repeats it.
+func (c *Coordinator) undo(ctx context.Context, steps ...func(context.Context) error) Phase {
+	next := PhaseWindow
+	for _, step := range steps {
+		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.ReadyTimeout)
+		stop := context.AfterFunc(ctx, func() { _ = sleep(limited, 5*time.Second); cancel() })
+		if c.retry(limited, "failed to cancel the reboot", step) != nil {
+			next = PhaseStarting
+		}
+		stop()
+		cancel()
+	}
+	return next
 }
 
 func (c *Coordinator) renew(ctx context.Context) error {

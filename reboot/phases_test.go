@@ -61,13 +61,16 @@ func TestPhases(t *testing.T) {
 			}
 			windows, err := reboot.ParseWindows(arg("window"), time.UTC)
 			ok(t, err)
-			healthy := time.Now().Add(duration(arg("healthy")))
+			healthy, fleetBack := time.Now().Add(duration(arg("healthy"))), time.Now().Add(duration(arg("undrain")))
 			c, err := reboot.NewCoordinator(reboot.CoordinatorConfig{
 				Semaphore: sem, Holder: "me", Windows: windows, Strategy: reboot.Strategy(arg("strategy")),
 				RebootUndrained: td.HasArg("reboot-undrained"), ReleaseUnhealthy: td.HasArg("release-unhealthy"),
 				Source: takes(duration(arg("update"))), Drain: takes(duration(arg("drain"))),
-				Ready:    func(ctx context.Context) error { return takes(time.Until(healthy))(ctx) },
-				Undrain:  func(context.Context) error { out += "          undrain\n"; return nil },
+				Ready: func(ctx context.Context) error { return takes(time.Until(healthy))(ctx) },
+				Undrain: func(ctx context.Context) error {
+					out += "          undrain\n"
+					return takes(time.Until(fleetBack))(ctx)
+				},
 				Rebooter: hook(func(context.Context) error { halt(); return ctx.Err() }),
 				Notify:   func(p reboot.Phase) { show(p) }, ReadyTimeout: 50 * time.Minute,
 			})

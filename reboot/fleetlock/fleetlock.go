@@ -135,10 +135,11 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) *failure {
 	return operation(r.Context(), c)
 }
 
+// preReboot decides each request on its own. A client that asks again has not rebooted, and obeys the
+// new response. So a refusal releases the slot of an earlier request, too.
 func (s *Server) preReboot(ctx context.Context, c client) *failure {
 	err := c.semaphore.Renew(ctx, c.ID)
-	isNew := errors.Is(err, reboot.ErrHolderMissing)
-	if isNew {
+	if errors.Is(err, reboot.ErrHolderMissing) {
 		if f := s.checkWindow(c); f != nil {
 			return f
 		}
@@ -151,17 +152,13 @@ func (s *Server) preReboot(ctx context.Context, c client) *failure {
 		return unavailable("failed_lock", err)
 	}
 	f := unavailable("failed_drain", s.call(ctx, s.cfg.Drain, c))
-	if f == nil && isNew {
-		f = s.checkWindow(c)
-	}
-	if f == nil {
-		f = unavailable("failed_lock", c.semaphore.Renew(ctx, c.ID))
+	if f == nil { // the drain may have taken longer than the window or the TTL
+		f = cmp.Or(s.checkWindow(c), unavailable("failed_lock", c.semaphore.Renew(ctx, c.ID)))
 	}
 	switch {
 	case f == nil:
 		s.cfg.Logger.Info("reboot slot taken", "holder", c.ID, "group", c.Group)
-	case isNew: // else an earlier request has allowed the reboot, and the slot must stay
-		ctx = context.WithoutCancel(ctx)
+	case ctx.Err() == nil: // else the client has disconnected, and its retry may already use the slot
 		if err := errors.Join(s.call(ctx, s.cfg.Undrain, c), c.semaphore.Unlock(ctx, c.ID)); err != nil {
 			s.cfg.Logger.Warn("failed to cancel the reboot", "holder", c.ID, "err", err)
 		}

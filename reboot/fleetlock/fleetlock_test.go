@@ -90,7 +90,7 @@ func TestClientsTakeTurns(t *testing.T) {
 			{"61m", "pre-reboot", "c", "db", "423 outside_window"},
 			{"2h59m", "pre-reboot", "slow", "db", "423 outside_window"},
 			{"26h59m", "pre-reboot", "c", "db", "200"},
-			{"27h1m", "pre-reboot", "c", "db", "200"},
+			{"27h1m", "pre-reboot", "c", "db", "423 outside_window"},
 			{"27h5m", "steady-state", "c", "db", "200"},
 		} {
 			at, _ := time.ParseDuration(c.at)
@@ -105,6 +105,27 @@ func TestClientsTakeTurns(t *testing.T) {
 			t.Errorf("without the store: got %s", got)
 		}
 	})
+}
+
+func TestAnAbandonedRequestDoesNotReleaseTheSlotOfItsRetry(t *testing.T) {
+	ctx, disconnect := context.WithCancel(t.Context())
+	defer disconnect()
+	var s *fleetlock.Server
+	lock := func(id string) string { return send(t, s, "POST", "/v1/pre-reboot", "true", "", params(id, "g")) }
+	var retry string
+	s, _ = fleetlock.New(fleetlock.Config{Store: memory.New(), Drain: func(request context.Context, _ string) error {
+		if ctx.Err() == nil {
+			disconnect()
+			retry = lock("a")
+		}
+		return request.Err()
+	}})
+	r := httptest.NewRequestWithContext(ctx, "POST", "/v1/pre-reboot", strings.NewReader(params("a", "g")))
+	r.Header.Set("fleet-lock-protocol", "true")
+	s.ServeHTTP(httptest.NewRecorder(), r)
+	if other := lock("b"); retry != "200" || other == "200" {
+		t.Errorf("the retry got %s, and another client %s", retry, other)
+	}
 }
 
 func FuzzRequest(f *testing.F) {

@@ -113,10 +113,15 @@ func Systemd(states ...string) Func {
 // RebootRequired succeeds if Debian or Ubuntu has created /run/reboot-required, and the upgrade has
 // finished. root is "/", except in tests and containers.
 func RebootRequired(root string) Func {
+	return All(NoUpgrade(root), func(context.Context) error {
+		_, err := os.Stat(filepath.Join(root, "run/reboot-required"))
+		return err
+	})
+}
+
+// NoUpgrade succeeds if neither apt nor unattended-upgrades is running.
+func NoUpgrade(root string) Func {
 	return func(context.Context) error {
-		if _, err := os.Stat(filepath.Join(root, "run/reboot-required")); err != nil {
-			return err
-		}
 		for _, path := range []string{"var/lib/dpkg/lock-frontend", "run/unattended-upgrades.lock"} {
 			if isLocked(filepath.Join(root, path)) {
 				return fmt.Errorf("an upgrade is running: /%s is locked", path)

@@ -16,7 +16,8 @@ import (
 const maintenanceKey = "after-maintenance"
 
 // Drain prepares a machine for a reboot. It moves the units away, and waits until the active ones are
-// active and healthy on their new machines. Units that no other machine can run stay. A retry is safe.
+// active and healthy on their new machines. Units that no other machine can run stay.
+// A retry is safe, but does not wait for units that an earlier call has moved.
 func (c *Client) Drain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
 	if err != nil {
@@ -45,26 +46,29 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 }
 
 // Undrain restores the state that a machine had before Drain: a machine that an operator has cordoned
-// stays cordoned. It then waits until the machine has started its units. Without an earlier Drain it
-// does nothing. Units that have moved do not return; see [Client.Rebalance].
+// stays cordoned. It then waits until the machine has started its units, but at most five minutes:
+// a long job must not block other machines. Without an earlier Drain it does nothing. Units that have
+// moved do not return; see [Client.Rebalance].
 func (c *Client) Undrain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
 	if err != nil || m.Metadata[maintenanceKey] == "" {
 		return err
 	}
-	if err := c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: m.Metadata[maintenanceKey]}, nil); err != nil {
-		return err
+	if m.State == registry.FormatMachineState(schedule.Draining) { // else an operator has changed it since
+		if err := c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: m.Metadata[maintenanceKey]}, nil); err != nil {
+			return err
+		}
 	}
-	err = c.awaitUnits(ctx, id, func(u Unit, now UnitState, _ MachineStatus) bool {
+	starting, cancel := context.WithTimeout(ctx, 5*time.Minute)
+	defer cancel()
+	_ = c.awaitUnits(starting, id, func(u Unit, now UnitState, _ MachineStatus) bool {
 		if u.MachineID == "" { // the engine may be about to schedule the unit here
 			e, err := c.Explain(ctx, u.Name)
 			return err == nil && len(e.Candidates) == 0
 		}
-		return u.MachineID != id || now.Error != "" || u.ActualState == registry.Launched && now.SystemdActiveState != "activating"
+		hasFailed := now.Error != "" || now.SystemdSubState == "auto-restart"
+		return u.MachineID != id || hasFailed || u.ActualState == registry.Launched && now.SystemdActiveState != "activating"
 	})
-	if err != nil {
-		return err
-	}
 	return c.setMaintenance(ctx, id, "remove", "")
 }
 

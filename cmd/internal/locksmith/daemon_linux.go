@@ -147,7 +147,7 @@ func (d *daemon) config(log *slog.Logger, engine *updateengine.Client) (cfg rebo
 		Clustered: func(ctx context.Context) bool {
 			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
 		},
-		Drain:        probe.All(probe.Command(d.DrainCommand), d.fleet((*api.Client).Drain, id)),
+		Drain:        probe.All(probe.Command(d.DrainCommand), d.fleet((*api.Client).Drain, id), probe.NoUpgrade(hostPath("/"))),
 		Undrain:      probe.All(d.fleet((*api.Client).Undrain, id), probe.Command(d.UndrainCommand)),
 		DrainTimeout: d.DrainTimeout, RebootUndrained: d.RebootUndrained,
 		Ready: probe.All(health...), ReadyTimeout: d.HealthTimeout, ReleaseUnhealthy: d.ReleaseUnhealthy,
