@@ -143,6 +143,8 @@ type Network struct {
 	registry *registry
 	log      *slog.Logger
 
+	rejected NetworkConfig // the last config whose backend failed to start; owned by Run
+
 	mu     sync.Mutex
 	status Status // guarded by mu
 }
@@ -209,16 +211,26 @@ func (n *Network) Run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("backend %q: %w", cfg.BackendType, err)
 	}
+	working := cfg
 	for previous := n.previousSubnet(); ; previous = n.Status().Lease.Subnet {
 		err := n.runBackend(ctx, cfg, backend, previous)
+		if errors.Is(err, errPrepare) && !cfg.equal(working) {
+			n.log.Error("returning to the previous network config", "err", err)
+			n.rejected, cfg = cfg, working
+			if backend, err = n.cfg.Backend(cfg); err == nil {
+				continue
+			}
+		}
 		changed, ok := errors.AsType[*configChange](err)
 		if !ok {
 			return err
 		}
 		n.log.Warn("network config has changed", "network", changed.config.Network, "backend", changed.config.BackendType)
-		cfg, backend = changed.config, changed.backend
+		working, cfg, backend = cfg, changed.config, changed.backend
 	}
 }
+
+var errPrepare = errors.New("failed to start")
 
 // configChange is the error of a session that ends because the network has a new config.
 type configChange struct {
@@ -234,7 +246,7 @@ func (n *Network) runBackend(ctx context.Context, cfg NetworkConfig, backend Bac
 	defer func() { _ = backend.Close() }() // only goroutines end
 	pub, err := backend.Prepare(ctx)
 	if err != nil {
-		return fmt.Errorf("backend %q: %w", cfg.BackendType, err)
+		return fmt.Errorf("backend %q %w: %w", cfg.BackendType, errPrepare, err)
 	}
 	if !n.attributes(pub).PublicIP.IsValid() {
 		return errors.New("overlay: PublicIP is missing")
@@ -443,7 +455,10 @@ func (s *session) leave(ctx context.Context) error {
 
 // changeConfig returns a configChange if the config is new and its backend accepts it.
 func (s *session) changeConfig(c NetworkConfig) error {
-	if c.equal(s.network) {
+	if c.equal(s.rejected) {
+		return nil
+	}
+	if s.rejected = (NetworkConfig{}); c.equal(s.network) {
 		return nil
 	}
 	backend, err := s.cfg.Backend(c)

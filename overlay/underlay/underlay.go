@@ -76,16 +76,17 @@ func Find(o Options) (Interface, error) {
 
 // Follow returns a function that selects an interface at the first call, and then returns the current
 // state of the same interface. It selects another one only if this interface has disappeared or has
-// no address. So a new default route, for example of a VPN, does not change the interface.
+// no address. So a new default route, for example of a VPN, does not change the interface, and an
+// additional address, for example of keepalived, does not change the address.
 //
 // The function is not safe for concurrent use.
 func Follow(o Options) func() (Interface, error) {
 	var last Interface
 	return func() (Interface, error) {
-		if last.Name != "" && len(o.Names) == 0 {
-			same := o
-			same.Names = []string{last.Addr.String(), last.Name}
+		if last.Name != "" {
+			same := Options{Names: []string{last.Addr.String(), last.Name}, PublicIP: o.PublicIP}
 			if i, err := Find(same); err == nil {
+				last = i
 				return i, nil
 			}
 		}

@@ -56,6 +56,11 @@ on h1 ip route add 10.1.90.0/24 via 10.1.90.0 dev flannel.1 onlink
 start 1
 not prints '\.[89]0|fd00:1:0:50::' on h1 sh -c 'ip route; ip -6 route; ip neigh; bridge fdb'
 
+# The hosts keep their config if the kernel refuses the new one.
+backend '"Type": "vxlan", "MTU": 60'
+await grep -q 'returning to the previous network config' h1.log
+await connected
+
 # The hosts follow a new config.
 backend '"Type": "vxlan", "VNI": 7, "Port": 4789, "GBP": true, "DirectRouting": true'
 await prints '10.1.2.0/24 via 10.99.0.2 dev eth0' on h1 ip route
