@@ -3,6 +3,8 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -10,7 +12,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"text/tabwriter"
@@ -135,46 +136,50 @@ func (c *dockerOptsCmd) Run(g *globals) error {
 	if c.Combined || !c.Individual {
 		text += fmt.Sprintf("%s=%q\n", c.Key, combined)
 	}
-	if info, err := os.Lstat(c.Output); err == nil && !info.Mode().IsRegular() {
-		return os.WriteFile(c.Output, []byte(text), 0o644) // for example /dev/stdout
+	return replaceFile(c.Output, []byte(text))
+}
+
+// replaceFile replaces a file atomically. It creates missing directories.
+func replaceFile(path string, content []byte) error {
+	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
+		return os.WriteFile(path, content, 0o644) // for example /dev/stdout
 	}
-	if err := os.WriteFile(c.Output+".tmp", []byte(text), 0o644); err != nil {
+	if err := cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path+".tmp", content, 0o644)); err != nil {
 		return err
 	}
-	return os.Rename(c.Output+".tmp", c.Output)
+	return os.Rename(path+".tmp", path)
 }
 
 type podmanNetworkCmd struct {
 	Name string `arg:"" default:"flannel" help:"Name of the network. Default: flannel."`
+	Dir  string `default:"/etc/containers/networks" help:"Podman's directory for networks."`
 }
 
-// Run replaces a network that it has created with other settings, unless containers use it.
-func (c *podmanNetworkCmd) Run(ctx context.Context, g *globals) error {
+// Run writes Podman's file itself. "podman network create" refuses the subnet, because the device of the
+// backend has its first address.
+func (c *podmanNetworkCmd) Run(g *globals) error {
 	env, err := readSubnetFile(g.SubnetFile)
 	if err != nil {
 		return err
 	}
-	podman := func(args ...string) (string, error) {
-		out, err := exec.CommandContext(ctx, "podman", append([]string{"network"}, args...)...).Output()
-		if failed, ok := errors.AsType[*exec.ExitError](err); ok {
-			err = fmt.Errorf("podman network %s: %s", args[0], strings.TrimSpace(string(failed.Stderr)))
-		}
-		return strings.TrimSpace(string(out)), err
+	path, id := filepath.Join(c.Dir, c.Name+".json"), fmt.Sprintf("%x", sha256.Sum256([]byte("flanneld "+c.Name)))
+	if old, err := os.ReadFile(path); err == nil && !strings.Contains(string(old), id) {
+		return fmt.Errorf("podman has another network with the name %s", c.Name)
 	}
-	options := []string{fmt.Sprint("--opt=mtu=", env.MTU), fmt.Sprint("--subnet=", env.Subnet)}
-	if env.IPv6Subnet.IsValid() {
-		options = append(options, fmt.Sprint("--subnet=", env.IPv6Subnet))
-	}
-	label := strings.Join(options, " ")
-	old, _ := podman("inspect", `--format={{index .Labels "flannel"}}`, c.Name) // fails if the network is missing
-	if old == label {
-		return nil
-	}
-	if strings.HasPrefix(old, "--") {
-		if _, err := podman("rm", c.Name); err != nil {
-			return err
+	type object = map[string]any
+	var subnets []object
+	for _, s := range []netip.Prefix{env.Subnet, env.IPv6Subnet} {
+		if s.IsValid() {
+			subnets = append(subnets, object{"subnet": s, "gateway": s.Addr().Next()})
 		}
 	}
-	_, err = podman(append([]string{"create", c.Name, "--label=flannel=" + label}, options...)...)
-	return err
+	text, err := json.MarshalIndent(object{
+		"name": c.Name, "id": id, "driver": "bridge", "network_interface": "podman-" + id[:6],
+		"subnets": subnets, "ipv6_enabled": env.IPv6Subnet.IsValid(), "dns_enabled": true,
+		"options": object{"mtu": fmt.Sprint(env.MTU)}, "ipam_options": object{"driver": "host-local"},
+	}, "", "  ")
+	if err != nil {
+		return err
+	}
+	return replaceFile(path, text)
 }
