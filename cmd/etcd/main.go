@@ -55,6 +55,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -115,6 +116,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	go func() { _ = service.Watchdog(ctx, log) }()
 	err = c.run(ctx, log, level)
 	switch {
 	case err == nil, ctx.Err() != nil && errors.Is(err, context.Canceled):

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/discovery"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -88,7 +89,7 @@ func (c *config) runMember(ctx context.Context, log *slog.Logger, level *slog.Le
 		return err
 	}
 	err = c.serve(ctx, m, ls, log, level)
-	notifySystemd(log, daemon.SdNotifyStopping)
+	service.Notify(log, daemon.SdNotifyStopping)
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), memberStopTimeout)
 	defer cancel()
 	if stopErr := m.Close(stopCtx); err == nil {
@@ -193,7 +194,7 @@ func (c *config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	g.Go(func() error {
 		select {
 		case <-m.Ready():
-			notifySystemd(log, daemon.SdNotifyReady)
+			service.Notify(log, daemon.SdNotifyReady)
 		case <-ctx.Done():
 		}
 		return nil
@@ -232,13 +233,6 @@ func serveHTTP(ctx context.Context, l net.Listener, h http.Handler, log *slog.Lo
 	}
 	<-closed
 	return nil
-}
-
-// notifySystemd sends a state to systemd if the process runs as a service of type notify.
-func notifySystemd(log *slog.Logger, state string) {
-	if _, err := daemon.SdNotify(false, state); err != nil {
-		log.Warn("failed to notify systemd", "state", state, "err", err)
-	}
 }
 
 // discoverCluster finds the initial members through --discovery or --discovery-srv, unless the

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/member"
@@ -53,7 +54,7 @@ func (c *config) runProxy(ctx context.Context, log *slog.Logger) error {
 		log.Info("serving clients", "addr", l.Addr(), "proxy", c.Proxying.Proxy)
 		g.Go(func() error { return serveHTTP(ctx, l, mux, log) })
 	}
-	notifySystemd(log, daemon.SdNotifyReady)
+	service.Notify(log, daemon.SdNotifyReady)
 	return g.Wait()
 }
 

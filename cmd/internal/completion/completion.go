@@ -5,6 +5,8 @@
 //
 //	complete -o default -C etcdctl etcdctl                           # bash; zsh after bashcompinit
 //	complete -c etcdctl -a '(COMP_LINE=(commandline -cp) etcdctl)'   # fish
+//
+// In the same way, a program prints its manual: STRAKE_MAN=etcdctl etcdctl | man -l -
 package completion
 
 import (
@@ -19,9 +21,13 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 )
 
-// Print prints the completions if a shell asks for them, and reports whether it did. If it
+// Print prints completions or the manual if the environment asks for them. If it
 // returns true, the program must exit.
 func Print(out io.Writer, app *kong.Application, getenv func(string) string) bool {
+	if getenv("STRAKE_MAN") == app.Name {
+		printManual(out, app)
+		return true
+	}
 	line := getenv("COMP_LINE")
 	if cursor, err := strconv.Atoi(getenv("COMP_POINT")); err == nil && 0 <= cursor && cursor < len(line) {
 		line = line[:cursor]
