@@ -10,7 +10,7 @@
 //
 // With -out DIR, the drives and the image remain in DIR.
 //
-// The directory systemd contains the units that run coreos-cloudinit at boot: first with the
+// examples/systemd contains the units that run coreos-cloudinit at boot: first with the
 // configuration of the platform, and then with the configuration of the user. A udev rule starts
 // user-configdrive.service when a config drive is attached.
 package main

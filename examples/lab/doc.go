@@ -1,4 +1,15 @@
-// Package lab tests clusters of real processes while networks, disks and processes fail.
+//go:build linux
+
+// Command lab boots a cluster of systemd machines on this host, each from a cloud-config:
+//
+//	sudo go run ./examples/lab
+//
+// It needs the Debian packages systemd-container, dbus, iproute2 and nftables. The machines have their
+// own files and network, and disappear when the command ends.
+//
+// # Tests
+//
+// The tests of this folder run clusters of real processes while networks, disks and processes fail.
 //
 //	go test ./examples/lab                                takes a minute
 //	go test ./examples/lab -lab.long=10m -timeout 0       runs each scenario for 10 minutes
@@ -20,4 +31,4 @@
 //
 // Package netlab simulates the network, disklab the disks, and machinelab boots machines with
 // systemd.
-package lab
+package main

@@ -1,6 +1,6 @@
 //go:build linux
 
-package lab_test
+package main_test
 
 import (
 	"context"

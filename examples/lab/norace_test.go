@@ -1,6 +1,6 @@
 //go:build linux && !race
 
-package lab_test
+package main_test
 
 // buildFlags are the flags for building the programs.
 var buildFlags []string

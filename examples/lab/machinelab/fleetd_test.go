@@ -3,9 +3,9 @@
 package machinelab_test
 
 import (
+	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -18,39 +18,30 @@ import (
 	"github.com/strakeproject/strake/examples/lab/netlab"
 )
 
-// programDir contains the compiled programs. TestMain removes it.
-var programDir string
+// tree contains the programs and units of Strake. TestMain removes it.
+var tree string
 
-var compile = sync.OnceValue(func() (err error) {
-	if programDir, err = os.MkdirTemp("", "strake-programs-"); err != nil {
+var install = sync.OnceValue(func() (err error) {
+	if tree, err = os.MkdirTemp("", "strake-tree-"); err != nil {
 		return err
 	}
-	if out, err := exec.Command("go", "build", "-o", programDir, "../../../cmd/...").CombinedOutput(); err != nil {
-		return fmt.Errorf("%s%w", out, err)
-	}
-	return nil
+	return machinelab.Install(context.Background(), tree)
 })
 
-// programs returns all programs of Strake. The keys are their paths in machines.
-func programs(t *testing.T) map[string]string {
+// installed returns a directory for Config.Tree.
+func installed(t *testing.T) string {
 	t.Helper()
 	if err := machinelab.Available(); err != nil {
 		t.Skip(err)
 	}
-	ok(t, compile())
-	entries, err := os.ReadDir(programDir)
-	ok(t, err)
-	paths := map[string]string{}
-	for _, e := range entries {
-		paths["/usr/bin/"+e.Name()] = filepath.Join(programDir, e.Name())
-	}
-	return paths
+	ok(t, install())
+	return tree
 }
 
-// example returns a file of examples/systemd.
+// example returns a file of the folder examples.
 func example(t *testing.T, name string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../../systemd", name))
+	text, err := os.ReadFile(filepath.Join("../..", name))
 	ok(t, err)
 	return string(text)
 }
@@ -68,14 +59,11 @@ MachineMetadata=disk=ssd
 func bootFleet(t *testing.T) *machinelab.Machine {
 	t.Helper()
 	m := boot(t, machinelab.Config{
-		Name:     "fleet",
-		Programs: programs(t),
+		Name: "fleet",
+		Tree: installed(t),
 		Files: map[string]machinelab.File{
-			"/etc/systemd/system/etcd.service":  {Content: example(t, "etcd.service")},
-			"/etc/systemd/system/fleet.socket":  {Content: example(t, "fleet.socket")},
-			"/etc/systemd/system/fleet.service": {Content: example(t, "fleet.service")},
-			"/etc/fleet/fleet.conf":             {Content: fmt.Sprintf("metadata=\"disk=ssd\"\nagent_ttl=%v\n", agentTTL)},
-			"/root/hello.service":               {Content: hello},
+			"/etc/fleet/fleet.conf": {Content: fmt.Sprintf("metadata=\"disk=ssd\"\nagent_ttl=%v\n", agentTTL)},
+			"/root/hello.service":   {Content: hello},
 		},
 	})
 	run(t, m, "systemctl start etcd fleet.socket fleet")
@@ -86,7 +74,7 @@ func bootFleet(t *testing.T) *machinelab.Machine {
 // root, see machinelab.Config.
 func bootCluster(t *testing.T, root string) (*netlab.Network, []*netlab.Host, []*machinelab.Machine) {
 	t.Helper()
-	programs := programs(t)
+	tree := installed(t)
 	network, err := netlab.New(1)
 	ok(t, err)
 	t.Cleanup(network.Close)
@@ -103,15 +91,13 @@ func bootCluster(t *testing.T, root string) (*netlab.Network, []*netlab.Host, []
 	for i, h := range hosts {
 		booting.Go(func() {
 			machines[i] = boot(t, machinelab.Config{
-				Name: fmt.Sprintf("m%d", i+1), Root: root, Host: h, Programs: programs,
+				Name: fmt.Sprintf("m%d", i+1), Root: root, Host: h, Tree: tree,
 				Files: map[string]machinelab.File{
-					"/etc/systemd/system/etcd.service": {Content: example(t, "etcd.service")},
 					"/etc/default/etcd": {Content: fmt.Sprintf("ETCD_INITIAL_CLUSTER=%s\nETCD_LISTEN_PEER_URLS=http://%[2]s:2380\nETCD_INITIAL_ADVERTISE_PEER_URLS=http://%[2]s:2380\n",
 						strings.Join(members, ","), h.Addr())},
-					"/etc/systemd/system/fleet.service": {Content: example(t, "fleet.service")},
-					"/etc/fleet/fleet.conf":             {Content: fmt.Sprintf("public_ip=%s\nmetadata=disk=ssd\nagent_ttl=%v\nlisten=0.0.0.0:49153\ntoken_file=/etc/fleet/token\n", h.Addr(), agentTTL)},
-					"/etc/fleet/token":                  {Content: "secret\n", Mode: 0o600},
-					"/root/hello.service":               {Content: hello},
+					"/etc/fleet/fleet.conf": {Content: fmt.Sprintf("public_ip=%s\nmetadata=disk=ssd\nagent_ttl=%v\nlisten=0.0.0.0:49153\ntoken_file=/etc/fleet/token\n", h.Addr(), agentTTL)},
+					"/etc/fleet/token":      {Content: "secret\n", Mode: 0o600},
+					"/root/hello.service":   {Content: hello},
 				},
 			})
 			run(t, machines[i], "systemctl add-wants lab.target etcd fleet && systemctl start etcd fleet")
@@ -362,7 +348,7 @@ func awaitOutput(t *testing.T, m *machinelab.Machine, command, want string) {
 			return
 		}
 	}
-	t.Fatalf("%s: got %q, want %q\n%s", command, got, want, run(t, m, "journalctl -n 60 --no-pager"))
+	t.Fatalf("%s: got %q, want %q\n%s", command, got, want, run(t, m, "journalctl -n 30 --no-pager"))
 }
 
 // write writes a file in a machine.
@@ -373,17 +359,17 @@ func write(t *testing.T, m *machinelab.Machine, path, content string) {
 }
 
 // transcript runs the lines that begin with "$ " in /root of a machine. The lines after each command
-// are regular expressions that its output must match.
+// are regular expressions that its output must match, except comments with "#".
 func transcript(t *testing.T, m *machinelab.Machine, text string) {
 	t.Helper()
 	for _, step := range strings.Split(text, "\n$ ")[1:] {
 		lines := strings.Split(strings.TrimSpace(step), "\n")
 		out, err := m.Run(t.Context(), "", "timeout", fmt.Sprint(enough.Seconds()), "bash", "-c", "exec 2>&1; cd /root; "+lines[0])
 		if err != nil {
-			t.Fatalf("%v\n%s\n%s", err, out, run(t, m, "journalctl -n 60"))
+			t.Fatalf("%v\n%s\n%s", err, out, run(t, m, "journalctl -n 30"))
 		}
 		for _, pattern := range lines[1:] {
-			if !regexp.MustCompile("(?m)" + pattern).MatchString(out) {
+			if !strings.HasPrefix(pattern, "#") && !regexp.MustCompile("(?m)"+pattern).MatchString(out) {
 				t.Errorf("$ %s\n%swant a match of %s", lines[0], out, pattern)
 			}
 		}
@@ -447,7 +433,7 @@ func TestUnitsKeepRunningWhileFleetdIsUpgraded(t *testing.T) {
 	run(t, machines[0], `cd /root && cp hello.service load@.service && systemd-run --unit=client --same-dir sh -c `+
 		`'for i in $(seq 12); do until fleetctl start load@$$i; do sleep 0.2; done; sleep 0.3; done'`)
 	for _, m := range machines {
-		run(t, m, "cp /usr/bin/fleetd /usr/bin/fleetd.new && umount --lazy /usr/bin/fleetd && mv /usr/bin/fleetd.new /usr/bin/fleetd && systemctl restart fleet")
+		run(t, m, "cp /usr/bin/fleetd /usr/bin/fleetd.new && mv /usr/bin/fleetd.new /usr/bin/fleetd && systemctl restart fleet")
 	}
 	awaitActive(t, machines[0], "5 5 5")
 	if after := processes(t, machines); after != before {

@@ -31,7 +31,6 @@ func bootLocksmiths(t *testing.T, conf string) []*machinelab.Machine {
 	for _, m := range machines {
 		write(t, m, "/etc/coreos/update.conf", conf)
 		write(t, m, "/etc/systemd/system/witness.service", witness)
-		write(t, m, "/etc/systemd/system/locksmithd.service", example(t, "locksmithd.service"))
 		run(t, m, "systemctl add-wants lab.target locksmithd witness && systemctl start locksmithd witness")
 		awaitOutput(t, m, "systemctl show -P StatusText locksmithd", "running")
 	}

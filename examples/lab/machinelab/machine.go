@@ -69,6 +69,10 @@ type Config struct {
 	// Root is a directory with the root file system, for example from examples/lab/debian-root.
 	// Such a machine can run Podman. Default: the files of the host.
 	Root string
+	// Tree is a directory whose subdirectory usr is added to the root file system, see [Install].
+	Tree string
+	// Env has additional variables for Run, as NAME=VALUE.
+	Env []string
 	// Files maps absolute paths in the machine to files that are written before the boot.
 	Files map[string]File
 	// Programs maps absolute paths in the machine to files of the host.
@@ -92,7 +96,7 @@ type File struct {
 // Errors of Boot if the host cannot boot machines.
 var (
 	ErrNotRoot = errors.New("machinelab: booting machines needs root")
-	ErrNoTools = errors.New("machinelab: booting machines needs systemd-nspawn, dbus-daemon, nsenter and mount")
+	ErrNoTools = errors.New("machinelab: booting machines needs systemd-nspawn, dbus-daemon, nsenter, mount, ip and nft")
 )
 
 // Available returns ErrNotRoot or ErrNoTools if the host cannot boot machines, else nil.
@@ -100,7 +104,7 @@ func Available() error {
 	if os.Geteuid() != 0 {
 		return ErrNotRoot
 	}
-	for _, program := range []string{"systemd-nspawn", "dbus-daemon", "nsenter", "mount"} {
+	for _, program := range []string{"systemd-nspawn", "dbus-daemon", "nsenter", "mount", "ip", "nft"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return ErrNoTools
 		}
@@ -218,6 +222,11 @@ func (m *Machine) PID() (int, error) {
 // prepare writes files to the upper layer of the overlay. There they replace files of the host
 // that have the same path.
 func (m *Machine) prepare(c Config) error {
+	if c.Tree != "" {
+		if out, err := exec.Command("cp", "--recursive", "--preserve=mode", c.Tree+"/usr", filepath.Join(m.dir, "upper")).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+	}
 	id := make([]byte, 16)
 	if _, err := rand.Read(id); err != nil {
 		return err
@@ -288,7 +297,7 @@ until boot "$@"; do [ $? = 133 ]; done # 133 means reboot`
 	args := append([]string{"-c", script, "sh", m.dir, cmp.Or(c.Root, "/")}, m.groups...)
 	args = append(args, "--",
 		"--directory="+filepath.Join(m.dir, "root"), "--machine="+c.Name, "--register=no", "--keep-unit",
-		"--notify-ready=yes", "--console=pipe", "--resolv-conf=off", "--timezone=off",
+		"--notify-ready=yes", "--console=pipe", "--resolv-conf=off", "--timezone=off", "--capability=CAP_NET_ADMIN",
 	)
 	if c.Host == nil {
 		args = append(args, "--private-network")
@@ -298,7 +307,7 @@ until boot "$@"; do [ $? = 133 ]; done # 133 means reboot`
 		// Podman needs cgroup v2, more system calls, the settings of the network, and a file system
 		// that is not an overlay.
 		env = append(env, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_API_VFS_WRITABLE=1")
-		args = append(args, "--system-call-filter=@keyring bpf", "--capability=CAP_NET_ADMIN",
+		args = append(args, "--system-call-filter=@keyring bpf",
 			"--bind="+filepath.Join(m.dir, "containers")+":/var/lib/containers")
 	}
 	for there, here := range c.Programs {
@@ -352,6 +361,7 @@ func (m *Machine) Run(ctx context.Context, stdin, program string, args ...string
 	argv := append([]string{"--target", strconv.Itoa(pid), "--all", "--", program}, args...)
 	cmd := exec.CommandContext(ctx, "nsenter", argv...)
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8"}
+	cmd.Env = append(cmd.Env, m.cfg.Env...)
 	cmd.Stdin = strings.NewReader(stdin)
 	var out, errors bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errors

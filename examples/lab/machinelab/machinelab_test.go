@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 		os.Exit(runCloudinit(os.Args[1:]))
 	}
 	m.Run() // also in a machine: see inMachine
-	os.RemoveAll(programDir)
+	os.RemoveAll(tree)
 }
 
 // enough is the time limit for anything that a test waits for. It is several times what a busy machine

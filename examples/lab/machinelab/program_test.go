@@ -109,23 +109,23 @@ func TestAMachineComesUpFromTheConfigDriveThatTheProgramMade(t *testing.T) {
 	}
 }
 
-// bootUnits returns the units of examples/cloudconfig that apply configs at boot, and their
+// bootUnits returns the units of examples/systemd that apply configs at boot, and their
 // names.
 func bootUnits(t *testing.T) (files map[string]machinelab.File, names []string) {
 	t.Helper()
-	const units = "../../cloudconfig/systemd"
+	const units = "../../systemd"
 	entries, err := os.ReadDir(units)
 	if err != nil {
 		t.Fatal(err)
 	}
 	files = make(map[string]machinelab.File)
 	for _, e := range entries {
+		if kind, _, _ := strings.Cut(e.Name(), "-"); kind != "system" && kind != "user" && kind != "media" {
+			continue
+		}
 		text, err := os.ReadFile(filepath.Join(units, e.Name()))
 		if err != nil {
 			t.Fatal(err)
-		}
-		if filepath.Ext(e.Name()) == ".rules" {
-			continue // the machine has no udev
 		}
 		files["/usr/lib/systemd/system/"+e.Name()] = machinelab.File{Content: string(text)}
 		names = append(names, strings.Replace(e.Name(), "@", "@a", 1))
