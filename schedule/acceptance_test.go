@@ -27,14 +27,17 @@ var (
 // The test fails if a limit is exceeded, except for times, since these depend on the
 // machine. Times are processor time.
 func TestAcceptance(t *testing.T) {
-	b := &scoreboard{t: t, long: *acceptance}
-	for _, measure := range []func(*scoreboard){
-		measurePacking, measureDensity, measureEvenness, measureConstraints, measureOnline,
-		measureEmptying, measurePreemption, measureChange, measureSpeed, measureMemory,
+	for name, measure := range map[string]func(*scoreboard){
+		"packing": measurePacking, "density": measureDensity, "evenness": measureEvenness,
+		"constraints": measureConstraints, "online": measureOnline, "emptying": measureEmptying,
+		"preemption": measurePreemption, "change": measureChange, "speed": measureSpeed, "memory": measureMemory,
 	} {
-		measure(b)
+		t.Run(name, func(t *testing.T) {
+			b := &scoreboard{t: t, long: *acceptance}
+			measure(b)
+			b.print()
+		})
 	}
-	b.print()
 }
 
 // scoreboard is the table of limits and results.

@@ -65,7 +65,8 @@
 //	Scheduler.Plan after a lost machine  0.08 ms          0.64 ms
 //	Scheduler.Plan after a new unit      0.01 ms          0.08 ms
 //
-// This command measures them, and the quality of the plans:
+// This command measures them. Without the part after the slash, it also measures the quality
+// of the plans, which takes many minutes:
 //
-//	go test ./schedule -run Acceptance -v -schedule.acceptance
+//	go test ./schedule -run 'Acceptance/(speed|change)' -v -schedule.acceptance
 package schedule

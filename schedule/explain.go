@@ -140,8 +140,8 @@ func (s *state) setAside(u *unit) (restore func()) {
 type explainer struct{ *state }
 
 // explainUnplaced explains each active unit that has no machine. Units that are alike get
-// the same explanation.
-func (x explainer) explainUnplaced() []Explanation {
+// the same explanation. It reuses the explanations in known, which is sorted by unit.
+func (x explainer) explainUnplaced(known []Explanation) []Explanation {
 	_, units := x.unplaced()
 	for _, g := range x.globals {
 		if g.on.empty() {
@@ -149,9 +149,13 @@ func (x explainer) explainUnplaced() []Explanation {
 		}
 	}
 	slices.SortFunc(units, compareUnits)
-	var all []Explanation
+	all := slices.Grow([]Explanation(nil), len(units))
 	var kinds []int // positions of explanations of different kinds of units
 	for i, u := range units {
+		if j, ok := slices.BinarySearchFunc(known, u.Name, func(e Explanation, name string) int { return strings.Compare(e.Unit, name) }); ok {
+			all = append(all, known[j])
+			continue
+		}
 		like := slices.IndexFunc(kinds, func(j int) bool { return u.isLike(units[j]) && slices.Equal(u.peers, units[j].peers) })
 		if like >= 0 && !u.Global {
 			e := all[kinds[like]]

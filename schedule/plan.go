@@ -60,6 +60,10 @@ type Options struct {
 	// way; 0 means 100.
 	Preempt    bool
 	MaxVictims int
+	// KeepExplanations makes plans faster while many units have no machine. If only new units
+	// were added, a Scheduler then repeats the explanations of its last plan. Their details can
+	// be outdated; [Scheduler.Why] is always exact.
+	KeepExplanations bool
 }
 
 func (o Options) validate() error {

@@ -21,6 +21,7 @@ type Scheduler struct {
 	// has this value, unplaced and blocked are valid, and there is nothing to plan.
 	planned           int
 	unplaced, blocked []Explanation
+	explained         int // state.retryVersion when unplaced was computed
 }
 
 // New returns a Scheduler for an empty cluster. If the options are invalid, it uses the
@@ -115,7 +116,10 @@ func (s *Scheduler) plan(improve func(*planner)) Plan {
 		}
 		if steps = p.steps(); changed || len(steps) > 0 {
 			x := explainer{s.state}
-			s.unplaced, s.blocked = x.explainUnplaced(), x.explainBlocked()
+			if !s.opts.KeepExplanations || s.explained != s.state.retryVersion {
+				s.unplaced = nil
+			}
+			s.unplaced, s.blocked, s.explained = x.explainUnplaced(s.unplaced), x.explainBlocked(), s.state.retryVersion
 		}
 		if s.planned = s.state.version; p.incomplete {
 			s.planned--

@@ -113,7 +113,7 @@ func BenchmarkComputeUnplaced(b *testing.B) {
 // BenchmarkSchedulerBacklog adds a small unit to a full cluster, in which 390 units have no
 // machine.
 func BenchmarkSchedulerBacklog(b *testing.B) {
-	s := schedule.New(schedule.Options{})
+	s := schedule.New(schedule.Options{KeepExplanations: true})
 	must(s.Reset(newFullFleet(1800, 1801, 250, 400).cluster()))
 	if p := s.Plan(); p.Stats.Unplaced < 100 {
 		b.Fatalf("got %d units without a machine", p.Stats.Unplaced)
@@ -124,6 +124,20 @@ func BenchmarkSchedulerBacklog(b *testing.B) {
 		i++
 		must(s.SetUnit(schedule.Unit{Name: fmt.Sprintf("small%d.service", i), Active: true, Request: schedule.Resources{CPU: 1}}))
 		s.Plan()
+	}
+}
+
+func TestExplanationsAreKeptUntilTheMachinesChange(t *testing.T) {
+	s := schedule.New(schedule.Options{KeepExplanations: true})
+	detailAfter := func(err error) string { must(err); return s.Plan().Unplaced[0].Rejected[0].Detail }
+	must(s.SetMachine(schedule.Machine{ID: "m", Capacity: &schedule.Resources{CPU: 2000}}))
+	got := [3]string{
+		detailAfter(s.SetUnit(schedule.Unit{Name: "large", Active: true, Request: schedule.Resources{CPU: 8000}})),
+		detailAfter(s.SetUnit(schedule.Unit{Name: "small", Active: true, Request: schedule.Resources{CPU: 1000}})),
+		detailAfter(s.SetMachine(schedule.Machine{ID: "m", Capacity: &schedule.Resources{CPU: 4000}})),
+	}
+	if want := [3]string{"cpu: needs 8, 2 free", "cpu: needs 8, 2 free", "cpu: needs 8, 3 free"}; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

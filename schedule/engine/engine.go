@@ -85,6 +85,7 @@ func New(cfg Config) (*Engine, error) {
 	if _, err := schedule.Compute(schedule.Cluster{}, cfg.Schedule); err != nil {
 		return nil, fmt.Errorf("engine config: Schedule: %w", err)
 	}
+	cfg.Schedule.KeepExplanations = true // the engine logs only the first explanation of a unit
 	return &Engine{cfg: cfg, log: cfg.Logger, leaseTTL: leaseIntervals * cfg.Interval}, nil
 }
 
