@@ -103,6 +103,7 @@ type daemon struct {
 	underlay underlay.Options
 	tasks    *errgroup.Group
 	monitor  *monitor
+	files    *fileStore
 }
 
 // Run stays in the networks until ctx ends.
@@ -131,7 +132,7 @@ func (c *runCmd) Run(ctx context.Context, g *globals) error {
 	defer store.Close()
 
 	tasks, ctx := errgroup.WithContext(ctx)
-	d := &daemon{c, g, log, store, options, tasks, newMonitor(log)}
+	d := &daemon{c, g, log, store, options, tasks, newMonitor(log), openFileStore(log)}
 	tasks.Go(func() error { return d.start(ctx) })
 	tasks.Go(func() error { return service.Watchdog(ctx, log) })
 	return tasks.Wait()
@@ -215,7 +216,7 @@ func (d *daemon) join(ctx context.Context, name string) error {
 	// suffix is unique among all daemons of the host: "", "-blue", "-atomic.io-network".
 	suffix := strings.ReplaceAll(strings.TrimPrefix(prefix, overlay.DefaultPrefix), "/", "-")
 	host := dataplane.Config{
-		Underlay: d.underlay, Blackhole: d.IPBlackholeRoute, Logger: log,
+		Underlay: d.underlay, Blackhole: d.IPBlackholeRoute, Keep: d.files.keep, Logger: log,
 		KeyFile: cmp.Or(d.WireguardKeyFile, filepath.Join(d.StateDir, "wgkey"+suffix)),
 		Firewall: nat.Config{
 			Name: strings.TrimPrefix(suffix, "-"), Forward: d.IptablesForwardRules,

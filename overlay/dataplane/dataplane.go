@@ -39,6 +39,8 @@ type Config struct {
 	Blackhole bool
 	// KeyFile is wireguard.Config.KeyFile.
 	KeyFile string
+	// Keep is udp.Config.Keep.
+	Keep udp.KeepFunc
 	// Logger receives advice about the config. Default: no logging.
 	Logger *slog.Logger
 }
@@ -56,9 +58,9 @@ func (c Config) Backend(network overlay.NetworkConfig) (overlay.Backend, error) 
 	case "wireguard":
 		backend, err = wireguard.New(wireguard.Config{Network: network, Interface: find, KeyFile: c.KeyFile})
 	case "udp":
-		backend, err = udp.New(udp.Config{Network: network, Interface: find})
+		backend, err = udp.New(udp.Config{Network: network, Interface: find, Keep: c.Keep})
 		if c.Logger != nil {
-			c.Logger.Info("using the backend udp; vxlan is faster, and loses no packets during a restart")
+			c.Logger.Info("using the backend udp; vxlan is faster, and does not pause during a restart")
 		}
 	case "alloc":
 		backend = &alloc{find: find}

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -71,21 +72,52 @@ func createDevice(name string) error {
 	return errors.Join(unix.IoctlSetInt(fd, unix.TUNSETOWNER, 0), unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1), unix.Close(fd))
 }
 
-func openTunnel(name string, e ends) (*tunnel, error) {
-	socket, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(e.local))
+func listen(address netip.AddrPort) (int, error) {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	// Without these options, the tunnel is only slower.
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO, 1)
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 4<<20)
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 4<<20)
+	if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: address.Addr().As4(), Port: int(address.Port())}); err != nil {
+		return 0, errors.Join(fmt.Errorf("listen on %s: %w", address, err), unix.Close(fd))
+	}
+	return fd, nil
+}
+
+// descriptor returns a file descriptor that the caller must close. keep may be nil.
+func (keep KeepFunc) descriptor(name string, open func() (int, error)) (int, error) {
+	if keep == nil {
+		return open()
+	}
+	f, err := keep(name, func() (*os.File, error) {
+		fd, err := open()
+		if err != nil {
+			return nil, err
+		}
+		return os.NewFile(uintptr(fd), name), nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	return unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+}
+
+func openTunnel(name string, e ends, keep KeepFunc) (*tunnel, error) {
+	fd, err := keep.descriptor(fmt.Sprintf("udp-%s-%d", e.local.Addr(), e.local.Port()), func() (int, error) { return listen(e.local) })
 	if err != nil {
 		return nil, err
 	}
-	if raw, err := socket.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { // without these options, the tunnel is only slower
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_GRO, 1)
-			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 4<<20)
-			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 4<<20)
-		})
+	file := os.NewFile(uintptr(fd), "udp")
+	defer file.Close()
+	socket, err := net.FilePacketConn(file)
+	if err != nil {
+		return nil, err
 	}
-	t := &tunnel{ends: e, socket: socket}
-	fd, err := attach(name)
-	if err == nil {
+	t := &tunnel{ends: e, socket: socket.(*net.UDPConn)}
+	if fd, err = keep.descriptor(fmt.Sprint("tun-", e.index), func() (int, error) { return attach(name) }); err == nil {
 		t.device, _, err = tun.CreateUnmonitoredTUNFromFD(fd)
 	}
 	if err != nil {

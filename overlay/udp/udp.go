@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"os"
 
 	"github.com/vishvananda/netlink"
 
@@ -28,7 +29,14 @@ type Config struct {
 	// Interface returns the interface to the other hosts. Default:
 	// underlay.Follow with zero Options.
 	Interface func() (underlay.Interface, error)
+	// Keep keeps the device and the socket open during a restart, so that packets wait in the
+	// kernel. Default: these packets are lost.
+	Keep KeepFunc
 }
+
+// KeepFunc returns the file that this or an earlier process has stored under a name. If there is none,
+// it calls open and stores the result, for example with systemd. The file stays open.
+type KeepFunc func(name string, open func() (*os.File, error)) (*os.File, error)
 
 const (
 	defaultPort = 8285
@@ -79,7 +87,7 @@ func (b *Backend) Prepare(context.Context) (overlay.Publication, error) {
 	}
 	if e := (ends{b.table.Link.Index, netip.AddrPortFrom(link.Addr, b.port)}); b.tunnel == nil || b.tunnel.ends != e {
 		b.tunnel.close()
-		b.tunnel, err = openTunnel(b.table.Name, e)
+		b.tunnel, err = openTunnel(b.table.Name, e, b.cfg.Keep)
 	}
 	return overlay.Publication{PublicIP: link.PublicIP}, err
 }
@@ -105,8 +113,8 @@ func (b *Backend) Changed() <-chan struct{} { return b.table.Changed() }
 // Remove implements [overlay.Backend].
 func (b *Backend) Remove() error { return b.table.Remove() }
 
-// Close implements [overlay.Backend]. The device stays and drops packets, so that they do not take
-// the default route. TCP connections continue with the next process.
+// Close implements [overlay.Backend]. The device stays, so that its packets do not take the default
+// route.
 func (b *Backend) Close() error {
 	b.tunnel.close()
 	return b.table.Close()

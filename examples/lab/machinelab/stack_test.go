@@ -61,6 +61,11 @@ func lifeOfACluster(t *testing.T, c *machinelab.Cluster, scheme string) {
 	t.Logf("resident memory in KiB: %s", run(t, m, "ps -o comm=,rss= -C etcd,fleetd,flanneld,locksmithd | xargs"))
 
 	phase("containers on all machines reach each other", func() { pingContainers(t, c.Machines) })
+	phase("packets wait while flanneld is killed and restarts on both ends", func() {
+		const kill = "systemctl restart flanneld && systemctl kill --signal=KILL flanneld && while pgrep flanneld >/dev/null; do :; done"
+		peer := run(t, c.Machines[1], kill+"; . /run/flannel/subnet.env; echo ${FLANNEL_SUBNET%.*}.0")
+		run(t, m, kill+" && ping -c 1 -W 100 "+peer)
+	})
 	phase("a machine dies until its unit runs again", func() {
 		c.Machines[2].PowerOff()
 		awaitActive(t, m, "1 2")
