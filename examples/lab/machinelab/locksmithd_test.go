@@ -46,7 +46,7 @@ func TestMachinesRebootOneAtATime(t *testing.T) {
 	t.Parallel()
 	machines := bootLocksmiths(t, "")
 	run(t, machines[2], "fleetctl cordon $(cat /etc/machine-id) && locksmithctl set-max 0")
-	run(t, machines[0], "systemd-run --unit=backup systemd-inhibit --what=shutdown sleep infinity")
+	run(t, machines[0], "systemd-run --unit=backup systemd-inhibit --what=shutdown sh -c 'until [ -e /run/done ]; do sleep 0.2; done'")
 	awaitOutput(t, machines[0], "systemd-inhibit --list | grep -c block", "1")
 
 	// Only root can ask for a reboot.
@@ -60,7 +60,7 @@ func TestMachinesRebootOneAtATime(t *testing.T) {
 	run(t, machines[0], "locksmithctl set-max 1")
 	awaitOutput(t, machines[0], witnessed, "down:3 up down:3 up")
 	awaitOutput(t, machines[0], "locksmithctl status | xargs", "Available: 1 Max: 1")
-	run(t, machines[0], "test ! -e /root/down && systemctl stop --no-block backup")
+	run(t, machines[0], "test ! -e /root/down && touch /run/done")
 	awaitOutput(t, machines[1], witnessed, "down:3 up down:3 up down:3 up")
 	awaitOutput(t, machines[1], "locksmithctl status | xargs", "Available: 1 Max: 1")
 	awaitOutput(t, machines[1], machineStates, "open open cordoned")

@@ -238,6 +238,8 @@ func (m *Machine) prepare(c Config) error {
 		"/etc/fstab":      {},
 		// The host may keep the pids controller in cgroup v1.
 		"/etc/containers/containers.conf.d/lab.conf": {Content: "[containers]\npids_limit = 0\n"},
+		// With cgroup v1, systemd in a container can miss the end of a service, and waits this long.
+		"/etc/systemd/system.conf.d/lab.conf": {Content: "[Manager]\nDefaultTimeoutStopSec=20s\n"},
 		// The boot target starts only the journal and D-Bus.
 		"/etc/systemd/system/lab.target": {Content: "[Unit]\nDescription=Machine of a lab\n" +
 			"Requires=basic.target dbus.socket\nAfter=basic.target dbus.socket\nAllowIsolate=yes\n"},
