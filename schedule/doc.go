@@ -56,14 +56,16 @@
 //
 // # Speed
 //
-// Processor time on an idle machine with two cores, medians with the strategy Balance. The units
-// have constraints of all kinds:
+// Processor time with the strategy Balance, on a shared machine with two cores. The ranges are
+// the medians of different runs. The units have constraints of all kinds:
 //
 //	                                     1,000 machines   10,000 machines
 //	                                     10,375 units     102,850 units
-//	Compute for an empty cluster         41 ms            0.95 s
-//	Scheduler.Plan after a lost machine  0.08 ms          0.64 ms
-//	Scheduler.Plan after a new unit      0.01 ms          0.08 ms
+//	Compute for an empty cluster         41 to 74 ms      1.2 to 1.7 s
+//	Scheduler.Plan after a lost machine  0.2 ms           1.7 to 2.1 ms
+//
+// With 10,000 machines, LeastLoaded takes about half as long. Compute with Pack takes two to
+// four times as long.
 //
 // This command measures them. Without the part after the slash, it also measures the quality
 // of the plans, which takes many minutes:

@@ -457,3 +457,14 @@ func TestAPlanWithNothingToDoAllocatesNothing(t *testing.T) {
 		t.Errorf("got %v allocations, want none", n)
 	}
 }
+
+func TestPreemptionWorksAfterANewCounterAppears(t *testing.T) {
+	s := schedule.New(schedule.Options{Preempt: true})
+	must(s.SetMachine(schedule.Machine{ID: "m", Capacity: &schedule.Resources{CPU: 1000}}))
+	for i, request := range []schedule.Resources{{CPU: 1000}, {CPU: 2000}, {Counters: map[string]int64{"gpu": 1}}} {
+		must(s.SetUnit(schedule.Unit{Name: fmt.Sprint("u", i), Active: true, Priority: i, Request: request}))
+		if p := s.Plan(); p.Stats.Unplaced != i {
+			t.Errorf("got the plan %s, want %d units without a machine", p, i)
+		}
+	}
+}

@@ -25,10 +25,11 @@ func compareImportance(a, b *colocated) int {
 
 // colocated returns the co-located groups of a node, the most important first.
 func (s *state) colocated(nd *node) []*colocated {
-	if nd.groups != nil {
+	width := len(s.resources.names) // grows when a unit or a machine names a new counter
+	if nd.groups != nil && len(nd.groups[0].takes) == width+1 {
 		return nd.groups
 	}
-	width := len(s.resources.names)
+	nd.groups = nil
 	for _, units := range connected(slices.SortedFunc(slices.Values(nd.units), compareUnits)) {
 		c := &colocated{units: units, priority: lowestPriority, takes: make(amounts, width+1)}
 		for _, u := range units {
@@ -103,9 +104,13 @@ func makeRoom(short amounts, from []*colocated, must func(*colocated) bool) (lea
 		return nil, false
 	}
 	var rest []*colocated
+	left := make(amounts, len(free))
 	for _, c := range from {
-		if left := free.minus(c.takes); slices.Min(left) >= 0 {
-			free = left
+		for r := range free {
+			left[r] = free[r] - c.takes[r]
+		}
+		if slices.Min(left) >= 0 {
+			free, left = left, free
 		} else {
 			rest = append(rest, c)
 		}
