@@ -42,7 +42,8 @@ func TestMain(m *testing.M) {
 //	await UNIT DIGIT STATE   wait until systemd on the machine reports this state of the unit
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata/script",
+		Dir:       "testdata/script",
+		Condition: canLogIn,
 		Setup: func(env *testscript.Env) error {
 			c, err := newCluster(filepath.Join(env.WorkDir, ".fleet.sock"))
 			if err != nil {

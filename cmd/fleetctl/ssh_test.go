@@ -16,6 +16,15 @@ import (
 // sshd is the server of OpenSSH. Debian's package is openssh-server.
 const sshd = "/usr/sbin/sshd"
 
+// canLogIn is the condition [login] of scripts: sshd is installed, and the current user has a shell.
+func canLogIn(condition string) (bool, error) {
+	if condition != "login" {
+		return false, fmt.Errorf("unknown condition %q", condition)
+	}
+	const script = `test -x "$0" && getent passwd "$(id -u)" | grep -qvE '/(nologin|false)$'`
+	return exec.Command("sh", "-c", script, sshd).Run() == nil, nil
+}
+
 // startSSHD accepts SSH connections at an address, and sets SSHPORT for the script. The server
 // accepts the current user with the key $WORK/.ssh/id_ed25519. Each connection has its own process
 // of sshd, which ends with the connection.
