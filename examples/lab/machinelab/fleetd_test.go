@@ -147,6 +147,14 @@ func TestFleetdRunsTheUnitsOfACluster(t *testing.T) {
 	run(t, m, "systemctl kill --signal=USR1 --kill-who=main fleet")
 	awaitOutput(t, m, `journalctl -u fleet -o cat | grep -c '^{"Agent":{"Cache":{"TargetStates":{"hello.service":"launched"}}}'`, "1")
 
+	awaitOutput(t, m, "curl -s --unix-socket /run/fleet.sock http://fleet/metrics | grep ^schedule_engine_is_leader", "schedule_engine_is_leader 1")
+
+	// On request, the units stop with fleetd, as in fleet 1.0.
+	run(t, m, "sed -i s/oops/stop_units_on_exit=true/ /etc/fleet/fleet.conf && systemctl restart fleet && systemctl stop fleet")
+	want(t, m, [2]string{"systemctl is-active hello.service", "inactive"})
+	run(t, m, "systemctl reset-failed && systemctl start fleet")
+	awaitOutput(t, m, "systemctl is-active hello.service", "active")
+
 	run(t, m, "fleetctl destroy hello.service")
 	awaitOutput(t, m, "systemctl is-active hello.service; ls /run/fleet/units", "inactive")
 }
