@@ -377,7 +377,7 @@ func TestUnitsSurviveAnOutageOfTheRegistry(t *testing.T) {
 		e.runner.log = nil
 		e.store.begin()
 		e.runner.set("a.service", "failed")
-		time.Sleep(10 * ttl)
+		time.Sleep(time.Hour)
 		e.want("outage", "a.service failed unpublished")
 		if e.machines() != 0 {
 			t.Fatal("outage: the machine is still registered")
