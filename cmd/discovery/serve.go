@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/discovery"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -80,9 +81,7 @@ func listenAndServe(ctx context.Context, addr string, h http.Handler, log *slog.
 	}
 	context.AfterFunc(ctx, func() { _ = srv.Close() })
 	log.Info("serving", "addr", l.Addr())
-	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady); err != nil {
-		log.Warn("failed to notify systemd", "err", err)
-	}
+	service.Notify(log, daemon.SdNotifyReady)
 	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}

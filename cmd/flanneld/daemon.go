@@ -108,11 +108,7 @@ type daemon struct {
 
 // Run stays in the networks until ctx ends.
 func (c *runCmd) Run(ctx context.Context, g *globals) error {
-	level := slog.LevelInfo
-	if c.V > 0 {
-		level = slog.LevelDebug
-	}
-	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+	log := service.Logger(os.Stderr, c.V > 0)
 	if c.SubnetLeaseRenewMargin < 1 || float64(c.SubnetLeaseRenewMargin) >= c.SubnetLeaseTTL.Minutes() {
 		return errors.New("Invalid subnet-lease-renew-margin option, out of acceptable range") //nolint:staticcheck // the text of flannel
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -179,11 +180,7 @@ func parseFile(text string) (map[string]string, error) {
 }
 
 func (s *settings) logger(stderr io.Writer) *slog.Logger {
-	level := slog.LevelInfo
-	if s.Verbosity > 0 {
-		level = slog.LevelDebug
-	}
-	return slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
+	return service.Logger(stderr, s.Verbosity > 0)
 }
 
 // etcd returns the client of the store.

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
+	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -39,11 +40,7 @@ type globals struct {
 }
 
 func (g *globals) logger() *slog.Logger {
-	level := slog.LevelInfo
-	if g.Debug {
-		level = slog.LevelDebug
-	}
-	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+	return service.Logger(os.Stderr, g.Debug)
 }
 
 // store returns the client of etcd. Its connections end with the process.

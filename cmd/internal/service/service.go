@@ -1,9 +1,10 @@
-// Package service has what the daemons share: messages to systemd, and an HTTP server.
+// Package service has what the daemons share: a logger, messages to systemd, and an HTTP server.
 package service
 
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -11,6 +12,15 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 )
+
+// Logger returns a logger that writes lines of text.
+func Logger(out io.Writer, debug bool) *slog.Logger {
+	level := slog.LevelInfo
+	if debug {
+		level = slog.LevelDebug
+	}
+	return slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: level}))
+}
 
 // Notify sends a state such as "READY=1" to systemd, see sd_notify(3).
 func Notify(log *slog.Logger, state string) {
