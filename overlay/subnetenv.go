@@ -97,3 +97,11 @@ func writeFile(path, text string) error {
 	}
 	return nil
 }
+
+// removeFile removes a file if it exists.
+func removeFile(path string) error {
+	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
