@@ -187,7 +187,7 @@ func (l *lock) release(ctx context.Context) {
 }
 
 // condition returns a Condition that holds only while this process owns the lock. It reads the
-// key's ModifiedIndex anew each time, because a renewal that seemed to fail may have changed it.
+// key's ModifiedIndex again each time, because a renewal that seemed to fail may have changed it.
 func (l *lock) condition(ctx context.Context) (Condition, error) {
 	ev, err := l.store.Get(ctx, l.key, GetOptions{Quorum: true})
 	switch {

@@ -211,7 +211,7 @@ func includes(later, m *raftpb.Message) bool {
 
 // acks suppresses duplicate acknowledgements (MsgAppResp) by remembering the last one. Raft
 // produces a duplicate for every update of the commit index, which would wake the leader for
-// nothing. If the original is lost, the leader asks again after the next heartbeat.
+// nothing. If the first message is lost, the leader asks again after the next heartbeat.
 type acks struct {
 	mu              sync.Mutex
 	to, term, index uint64

@@ -241,7 +241,7 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []unitLog) error {
 	return failed
 }
 
-// printUntil prints the buffered lines that have waited long enough: those that arrived before
+// printUntil prints the buffered lines that arrived before
 // the given tick. To keep the output sorted, it also prints all lines with older timestamps. It
 // returns the lines that stay buffered.
 func (c *journalCmd) printUntil(a *app, lines []journalLine, tick int) []journalLine {

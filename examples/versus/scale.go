@@ -175,7 +175,7 @@ func (s *scale) list(ctx context.Context, out io.Writer) error {
 }
 
 // copy times three operations: copying the store while keys are written, opening the copy, and
-// deleting all keys of the original.
+// deleting all keys of the first store.
 func (s *scale) copy(ctx context.Context, out io.Writer) error {
 	t, pos, err := s.openTree(ctx)
 	if err != nil {

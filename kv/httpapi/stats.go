@@ -196,7 +196,7 @@ var keyStatuses = [...]int{
 type Counts struct {
 	Methods    []MethodCounts
 	Operations []OperationCounts
-	// WatchRequests counts all watches ever started. Watches counts those that are open now.
+	// WatchRequests counts all watches ever started. Watches counts the open watches.
 	WatchRequests uint64
 	Watches       int64
 }

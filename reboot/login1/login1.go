@@ -160,7 +160,7 @@ func (l logind) terminals() ([]string, error) {
 	return terminals, nil
 }
 
-// broadcast writes a message to terminals. It skips those that block.
+// broadcast writes a message to terminals. It skips a terminal whose buffer is full.
 func broadcast(terminals []string, message string) {
 	header := "Broadcast message from locksmithd at " + time.Now().Format(time.UnixDate) + ":"
 	text := fmt.Appendf(nil, "\r%79s\r\n%-79s\a\a\r\n%-79s\r\n%79s\r\n", "", header, message, "")
