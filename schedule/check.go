@@ -32,7 +32,7 @@ func Check(c Cluster) []Violation {
 	}
 	s.placeGlobals()
 	var found []Violation
-	orphans, _ := s.unplaced()
+	orphans := s.orphans()
 	for _, u := range orphans {
 		found = append(found, Violation{u.Name, u.bound, Reason{Code: u.orphanCode()}})
 	}

@@ -5,8 +5,7 @@ import "slices"
 // evictOrphans removes units from lost machines. It also removes placed units that should
 // not run.
 func (p *planner) evictOrphans() {
-	orphans, _ := p.unplaced()
-	for _, u := range orphans {
+	for _, u := range p.orphans() {
 		p.evict(u, u.orphanCode(), "")
 	}
 }

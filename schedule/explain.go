@@ -142,7 +142,7 @@ type explainer struct{ *state }
 // explainUnplaced explains each active unit that has no machine. Units that are alike get
 // the same explanation. It reuses the explanations in known, which is sorted by unit.
 func (x explainer) explainUnplaced(known []Explanation) []Explanation {
-	_, units := x.unplaced()
+	units := x.pending()
 	for _, g := range x.globals {
 		if g.on.empty() {
 			units = append(units, g)

@@ -10,15 +10,18 @@ import (
 // group is a set of units without a machine. MachineOf joins the units, so they are
 // placed together.
 type group struct {
-	units    []*unit // each after its peers
-	name     string  // the least of the units
-	order    int     // position among the pending groups, by name
-	priority int     // the highest
-	eligible int     // number of machines that could run the group if they were empty, as log2
-	size     int32   // largest requested share of an average machine
-	request  amounts
-	total    amounts // request and estimate
-	isLocal  bool    // see function isLocal
+	units   []*unit // each after its peers
+	order   int32   // position among the pending groups, by name
+	isLocal bool    // see function isLocal
+	*groupClass
+}
+
+// groupClass has the properties that equal groups share.
+type groupClass struct {
+	priority int   // the highest
+	eligible int   // number of machines that could run the group if they were empty, as log2
+	size     int32 // largest requested share of an average machine
+	needs
 }
 
 // compareGroups defines the order of placement. Groups of high priority come first, then
@@ -40,28 +43,47 @@ func compareGroups(a, b *group) int {
 // pendingGroups returns the groups that need a machine, in the order of placement. It
 // omits a group if the function skip returns true for all units of the group.
 func (p *planner) pendingGroups(skip func(*unit) bool) []*group {
-	_, pending := p.unplaced()
+	pending := p.pending()
 	if len(pending) == 0 {
 		return nil
 	}
 	p.touch(pending) // in order of name, which saves changedUnits most of its sorting
 	average := averageCapacity(p.state)
 	sets := connected(pending)
+
+	// The instances of a service have adjacent names. Measure and sort each such run only once.
 	all := make([]group, 0, len(sets))
-	groups := make([]*group, 0, len(sets))
+	var runs [][]group
+	start := 0 // of the last run in all
 	for i, units := range sets {
 		if !slices.ContainsFunc(units, func(u *unit) bool { return !skip(u) }) {
 			continue
 		}
-		all = append(all, p.newGroup(units, i, average))
-		groups = append(groups, &all[len(all)-1])
+		units = p.peersFirst(units)
+		g := group{units: units, order: int32(i), isLocal: isLocal(units)}
+		if len(all) > 0 && g.isLike(&all[start]) && slices.EqualFunc(units, all[start].units, sameOrder) {
+			g.groupClass = all[start].groupClass
+		} else {
+			g.groupClass, start, runs = p.classOf(units, average), len(all), append(runs, nil)
+		}
+		all = append(all, g)
+		runs[len(runs)-1] = all[start:]
 	}
-	slices.SortFunc(groups, compareGroups)
+	slices.SortFunc(runs, func(a, b []group) int { return compareGroups(&a[0], &b[0]) })
+	groups := make([]*group, 0, len(all))
+	for _, run := range runs {
+		for i := range run {
+			groups = append(groups, &run[i])
+		}
+	}
 	return groups
 }
 
-func (p *planner) newGroup(units []*unit, order int, average amounts) group {
-	g := group{name: units[0].Name, order: order, priority: lowestPriority}
+// sameOrder compares the options that classOf reads and unit.isLike ignores.
+func sameOrder(u, v *unit) bool { return u.Priority == v.Priority && u.MaxPerMachine == v.MaxPerMachine }
+
+func (p *planner) classOf(units []*unit, average amounts) *groupClass {
+	g := &groupClass{priority: lowestPriority}
 	nodes := p.open.copyInto(p.scratch)
 	p.scratch = nodes
 	selective := false
@@ -81,8 +103,6 @@ func (p *planner) newGroup(units []*unit, order int, average amounts) group {
 	}
 	g.eligible = bits.Len(uint(n))
 	g.size = largestShare(g.request, average)
-	g.units = p.peersFirst(units)
-	g.isLocal = isLocal(g.units)
 	return g
 }
 
@@ -109,7 +129,7 @@ func (p *planner) peersFirst(units []*unit) []*unit {
 	if len(units) == 1 {
 		return units
 	}
-	var ordered []*unit
+	ordered := make([]*unit, 0, len(units))
 	visited := map[*unit]bool{}
 	for _, u := range units {
 		ordered = p.appendWithPeers(ordered, u, visited)
@@ -138,7 +158,7 @@ func (p *planner) placePending() (again bool) {
 	groups := p.pendingGroups(func(u *unit) bool { return u.noPlace == p.retryVersion })
 	p.assigned, p.replaced = slices.Grow(p.assigned[:0], len(groups)), false
 	p.placeInOrder(groups)
-	if slices.ContainsFunc(groups, (*group).replaces) {
+	if len(p.replaces) > 0 && slices.ContainsFunc(groups, (*group).replaces) {
 		return p.replaced
 	}
 	p.improvePlaces(groups)
@@ -305,14 +325,14 @@ func isLocal(units []*unit) bool {
 // isLike reports whether two groups can share one ranking of machines. They need equal
 // constraints and requests, and isLocal must be true for both.
 func (g *group) isLike(h *group) bool {
-	return g.isLocal && h.isLocal && slices.EqualFunc(g.units, h.units, (*unit).isLike)
+	return g.isLocal && h.isLocal && (g.groupClass == h.groupClass || slices.EqualFunc(g.units, h.units, (*unit).isLike))
 }
 
 // isLike reports whether two units have the same constraints and requests. It ignores
 // MachineOf.
 func (u *unit) isLike(v *unit) bool {
 	return u.accepts == v.accepts &&
-		slices.Equal(u.request, v.request) && slices.Equal(u.total, v.total) &&
+		(u.needs == v.needs || slices.Equal(u.request, v.request) && slices.Equal(u.total, v.total)) &&
 		slices.Equal(u.Ports, v.Ports) && u.DynamicPorts == v.DynamicPorts && u.Global == v.Global &&
 		(u.group == v.group || u.group.spreading+v.group.spreading == 0) && u.Spread.MaxSkew == v.Spread.MaxSkew &&
 		(u.relations == v.relations || u.relations.isLike(v.relations) && slices.EqualFunc(u.Prefer, v.Prefer, func(a, b Preference) bool { return a.Weight == b.Weight }))
@@ -350,7 +370,7 @@ func (p *planner) placeAlike(groups []*group) {
 	}
 	lists = append(lists, shortlist{nodes: nodes})
 	for i := range lists {
-		lists[i].size = len(groups)/len(lists) + 2
+		lists[i].size = min(len(groups)/len(lists)+2, maxShortlist)
 	}
 
 	for i, g := range groups {
@@ -434,6 +454,9 @@ type shortlist struct {
 	best  []ranked
 	valid int // number of placements after which the list has to be made again
 }
+
+// maxShortlist limits the size of a shortlist, because scan sorts by insertion.
+const maxShortlist = 256
 
 // fill makes the list, if that is necessary.
 func (l *shortlist) fill(sc *scorer, request amounts) {

@@ -74,7 +74,7 @@ func (p *planner) preempt() (evicted bool) {
 		}
 		for _, c := range best.victims {
 			for _, u := range c.units {
-				p.evict(u, CodePreempted, g.name)
+				p.evict(u, CodePreempted, slices.MinFunc(g.units, compareUnits).Name)
 			}
 		}
 		p.victims += best.units
@@ -116,7 +116,8 @@ func (p *planner) evictions(units []*unit, mayLeave func(*colocated) bool) func(
 	inTheWay := func(v *unit) bool {
 		return slices.ContainsFunc(units, func(u *unit) bool { return u.conflictsWith(v) || u.sharesPort(v.Unit) })
 	}
-	mustLeave := func(c *colocated) bool { return slices.ContainsFunc(c.units, inTheWay) }
+	exclusive := slices.ContainsFunc(units, (*unit).hasRelations)
+	mustLeave := func(c *colocated) bool { return exclusive && slices.ContainsFunc(c.units, inTheWay) }
 	belongs := func(v *unit) bool {
 		return slices.ContainsFunc(units, func(u *unit) bool { return u.group == v.group || slices.Contains(u.peers, v.Name) })
 	}

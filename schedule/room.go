@@ -124,46 +124,32 @@ func makeRoom(short amounts, from []*colocated, must func(*colocated) bool) (lea
 // connected splits units into sets that MachineOf joins. The units must be sorted by
 // name. The sets are sorted by their first name.
 func connected(units []*unit) [][]*unit {
-	sets := make([][]*unit, 0, len(units))
-	if !slices.ContainsFunc(units, func(u *unit) bool { return len(u.peers) > 0 }) {
-		for i := range units {
-			sets = append(sets, units[i:i+1:i+1])
-		}
-		return sets
+	// This is union-find. The root of a set is its first unit.
+	parent := make([]int32, len(units))
+	for i := range parent {
+		parent[i] = int32(i)
 	}
-	joined := make([][]int, len(units))
+	root := func(i int) int32 {
+		for parent[i] != parent[parent[i]] {
+			parent[i] = parent[parent[i]]
+		}
+		return parent[i]
+	}
 	for i, u := range units {
 		for _, name := range u.peers {
 			if j, found := slices.BinarySearchFunc(units, name, func(v *unit, name string) int { return strings.Compare(v.Name, name) }); found {
-				joined[i], joined[j] = append(joined[i], j), append(joined[j], i)
+				a, b := root(i), root(j)
+				parent[max(a, b)] = min(a, b)
 			}
 		}
 	}
-	visited := make([]bool, len(units))
-	for i := range units {
-		if len(joined[i]) == 0 {
-			sets = append(sets, units[i:i+1:i+1])
-			continue
+	sets := make([][]*unit, len(units))
+	for i, u := range units {
+		if first := root(i); int(first) == i {
+			sets[i] = units[i : i+1 : i+1]
+		} else {
+			sets[first] = append(sets[first], u)
 		}
-		if visited[i] {
-			continue
-		}
-		visited[i] = true
-		members := []int{i}
-		for k := 0; k < len(members); k++ {
-			for _, j := range joined[members[k]] {
-				if !visited[j] {
-					visited[j] = true
-					members = append(members, j)
-				}
-			}
-		}
-		slices.Sort(members)
-		set := make([]*unit, len(members))
-		for k, j := range members {
-			set[k] = units[j]
-		}
-		sets = append(sets, set)
 	}
-	return sets
+	return slices.DeleteFunc(sets, func(set []*unit) bool { return set == nil })
 }

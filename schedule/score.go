@@ -105,17 +105,25 @@ func (sh *shares) widen(width int) {
 	sh.width, sh.used = width, used
 }
 
-// requestResources converts what a unit asks for.
-func (s *state) requestResources(u *unit) {
+// needs are the resources of a unit or a group. Equal units share one value, so it is immutable.
+type needs struct {
+	request amounts
+	total   amounts // request and estimate
+}
+
+var noNeeds needs
+
+// needsOf converts the resources of a unit.
+func (s *state) needsOf(u *Unit) *needs {
 	for _, v := range s.recent {
 		if v != nil && v.known && equalResources(&v.Request, &u.Request) && equalResources(&v.Estimate, &u.Estimate) {
-			u.request, u.total = v.request, v.total
-			return
+			return v.needs
 		}
 	}
-	u.request = s.resources.amounts(&u.Request)
-	u.total = u.request.plus(s.resources.amounts(&u.Estimate))
+	request := s.resources.amounts(&u.Request)
+	n := &needs{request, request.plus(s.resources.amounts(&u.Estimate))}
 	s.shares.widen(len(s.resources.names))
+	return n
 }
 
 // useResources subtracts the resources of a unit from the free resources of a node. If n
@@ -196,16 +204,6 @@ func (a *ranked) before(b *ranked) bool {
 	return a.soft < b.soft || a.soft == b.soft && a.key < b.key
 }
 
-func compareRanked(a, b ranked) int {
-	switch {
-	case a.before(&b):
-		return -1
-	case b.before(&a):
-		return 1
-	}
-	return 0
-}
-
 // score returns the score of the strategy.
 func (r *ranked) score() int64 { return int64(r.key >> (orderBits + unitsBits)) }
 
@@ -217,17 +215,19 @@ func (r *ranked) units() int { return int(r.key >> orderBits & (1<<unitsBits - 1
 type scorer struct {
 	*state
 	strategy Strategy
-	need     amounts // requests and estimates of the group
 	soft     []*unit // units of the group with soft conflicts or preferences
-	// added caches the share of each resource that the group needs, per class of nodes with
-	// equal capacity. A class that is not computed yet begins with -1.
+	// added has the share of each resource that the group needs, per class of nodes.
 	added []int32
 }
 
 func (s *state) newScorer(strategy Strategy, units []*unit, need amounts) *scorer {
-	sc := &scorer{state: s, strategy: strategy, need: need, added: make([]int32, len(s.shares.nominal)*s.shares.width)}
-	for class := range s.shares.nominal {
-		sc.added[class*s.shares.width] = -1
+	sc := &scorer{state: s, strategy: strategy, added: make([]int32, len(s.shares.nominal)*s.shares.width)}
+	for class, capacity := range s.shares.nominal {
+		for r, n := range need {
+			if n > 0 { // a share of 0 means that the resource is not needed
+				sc.added[class*s.shares.width+r] = max(1, share(n, capacity.of(r)))
+			}
+		}
 	}
 	for _, u := range units {
 		if len(u.prefers)+len(u.carries[softConflict])+len(u.matches[softConflict]) > 0 {
@@ -254,9 +254,6 @@ func (sc *scorer) key(node int) uint64 {
 	}
 	class := int(sh.class[node])
 	added := sc.added[class*sh.width:][:sh.width]
-	if added[0] < 0 {
-		sc.addedShares(added, sh.nominal[class])
-	}
 	used := sh.used[node*sh.width:][:sh.width]
 	if sc.strategy == Pack {
 		return sc.packScore(used, added, len(sc.nodes[node].units) == 0)<<(orderBits+unitsBits) | order
@@ -289,17 +286,6 @@ func (sc *scorer) packScore(used, added []int32, unused bool) uint64 {
 		score |= unusedMachine
 	}
 	return score
-}
-
-// addedShares computes which share of a machine's capacity the group needs, per resource. A
-// small need is rounded up to 1, because 0 means that the resource is not needed.
-func (sc *scorer) addedShares(added []int32, capacity amounts) {
-	clear(added)
-	for r, n := range sc.need {
-		if n > 0 {
-			added[r] = max(1, share(n, capacity.of(r)))
-		}
-	}
 }
 
 // softScore returns a score for soft conflicts and preferences on a node. Soft conflicts
@@ -340,20 +326,49 @@ func (u *unit) preference(node int) int {
 // scan returns the best of the given nodes that have room for a request, the best node
 // first. The parameter want is the maximum number of results.
 func (sc *scorer) scan(nodes bitset, request amounts, want int) []ranked {
-	best := make([]ranked, 0, 2*want)
-	worst := ranked{soft: math.MaxInt64} // of the first want, once there are as many
+	best := make([]ranked, 0, min(want, len(sc.nodes)))
+	worst := ranked{soft: math.MaxInt64, key: math.MaxUint64} // of best, once it is full
 	for i, word := range nodes {
-		for ; word != 0; word &= word - 1 {
+		for word = sc.prune(i*64, word, worst.key); word != 0; word &= word - 1 {
 			r := sc.rank(i*64 + bits.TrailingZeros64(word))
 			if !r.before(&worst) || !sc.nodes[r.node].fits(request) {
 				continue
 			}
-			if best = append(best, r); len(best) == 2*want {
-				slices.SortFunc(best, compareRanked)
-				best, worst = best[:want], best[want-1]
+			if len(best) < want {
+				best = append(best, r)
+			}
+			at := len(best) - 1
+			for ; at > 0 && r.before(&best[at-1]); at-- {
+				best[at] = best[at-1]
+			}
+			if best[at] = r; len(best) == want {
+				worst = best[want-1]
 			}
 		}
 	}
-	slices.SortFunc(best, compareRanked)
-	return best[:min(want, len(best))]
+	return best
+}
+
+// prune takes a word of a bitset, which begins at the node first. It removes nodes whose key is
+// certain to exceed the limit. It reads only CPU and memory, and is several times faster than
+// rank.
+func (sc *scorer) prune(first int, word, limit uint64) uint64 {
+	if sc.soft != nil || sc.strategy == Pack {
+		return word
+	}
+	sh := &sc.shares
+	used, added, class, units, width := sh.used, sc.added, sh.class, sh.units, sh.width
+	balance := sc.strategy == Balance
+	for rest := word; rest != 0; rest &= rest - 1 {
+		node := first + bits.TrailingZeros64(rest)
+		key := uint64(units[node]) << orderBits
+		if balance {
+			u, a := node*width, int(class[node])*width
+			key |= uint64(max(used[u]+added[a], used[u+1]+added[a+1])) << (orderBits + unitsBits)
+		}
+		if key > limit {
+			word &^= rest & -rest
+		}
+	}
+	return word
 }

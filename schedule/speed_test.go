@@ -37,12 +37,12 @@ func BenchmarkComputePlain(b *testing.B) {
 
 // BenchmarkComputeConstrained places 10,000 units with constraints on 1,000 machines.
 func BenchmarkComputeConstrained(b *testing.B) {
-	benchmarkPlan(b, newFleet(1800, 1801, 1000, 400).cluster())
+	benchmarkPlan(b, newFullFleet(1800, 1801, 1000, 400).cluster())
 }
 
 // BenchmarkComputeLarge places 100,000 units with constraints on 10,000 machines.
 func BenchmarkComputeLarge(b *testing.B) {
-	benchmarkPlan(b, newFleet(1800, 1801, 10000, 4000).cluster())
+	benchmarkPlan(b, newFullFleet(1800, 1801, 10000, 4000).cluster())
 }
 
 // BenchmarkComputeUnchanged plans for a cluster that needs no change.

@@ -77,13 +77,12 @@ type node struct {
 // unit is a unit that SetUnit has added or that Bind has placed on a machine.
 type unit struct {
 	*Unit          // only with a name if the unit is not known
-	known   bool   // set by SetUnit
 	bound   string // machine that the unit is placed on, "" for none
 	node    *node  // where the unit counts: bound, active, not global, machine not lost
-	pos     int    // in node.units
+	pos int32 // in node.units
+	known   bool   // set by SetUnit
 	queued  bool   // in state.queue
-	request amounts
-	total   amounts // request and estimate
+	*needs
 	peers   []string
 	accepts *selector
 	group   *spreadGroup
@@ -136,7 +135,9 @@ func loadState(c Cluster) (*state, error) {
 		return nil, err
 	}
 	s := newState()
-	for _, m := range slices.SortedFunc(slices.Values(c.Machines), func(a, b Machine) int { return strings.Compare(a.ID, b.ID) }) {
+	machines := slices.Clone(c.Machines)
+	slices.SortFunc(machines, func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
+	for _, m := range machines {
 		s.setMachine(m)
 	}
 	// Add all patterns before the first unit. Otherwise each new pattern would be
@@ -155,10 +156,10 @@ func loadState(c Cluster) (*state, error) {
 	s.queue = make([]*unit, 0, max(0, len(c.Units)-len(c.Placed)))
 	for i := range c.Units {
 		v := &c.Units[i]
-		if s.units[v.Name] != nil {
+		u := s.addUnit(v)
+		if len(s.units) == i {
 			return nil, fmt.Errorf("unit %q is given twice", v.Name)
 		}
-		u := s.addUnit(v)
 		u.bound = c.Placed[v.Name]
 		s.describeUnit(u, v, true)
 	}
@@ -288,7 +289,7 @@ func (s *state) removeUnit(name string) {
 // addUnit adds a unit. Until describeUnit is called, the state uses only the name of the
 // unit.
 func (s *state) addUnit(v *Unit) *unit {
-	u := &unit{Unit: v, relations: &noRelations}
+	u := &unit{Unit: v, needs: &noNeeds, relations: &noRelations}
 	s.units[v.Name] = u
 	for kind := range s.patterns {
 		if found := s.patterns[kind].matching(v.Name); found != nil {
@@ -332,7 +333,7 @@ func (s *state) describeUnit(u *unit, v *Unit, known bool) {
 		}
 	}
 	u.Unit, u.known = v, known
-	u.request, u.total, u.peers, u.accepts = nil, nil, nil, nil
+	u.needs, u.peers, u.accepts = &noNeeds, nil, nil
 	if i := slices.Index(s.recent[:], u); i >= 0 {
 		s.recent[i] = nil
 	}
@@ -340,7 +341,7 @@ func (s *state) describeUnit(u *unit, v *Unit, known bool) {
 		u.prefers, u.carries = nil, [3][]*pattern{}
 	}
 	if known {
-		s.requestResources(u)
+		u.needs = s.needsOf(v)
 		u.accepts = s.selectorOf(u)
 		for _, p := range v.Prefer {
 			t := u.ownRelations()
@@ -358,7 +359,8 @@ func (s *state) describeUnit(u *unit, v *Unit, known bool) {
 			s.releasePattern(kind, p)
 		}
 	}
-	s.releaseSelectors(append(prefers, accepts)...)
+	s.releaseSelectors(prefers...)
+	s.releaseSelectors(accepts)
 	s.relink = s.relink || len(s.patterns[replace].byText) > 0 || len(s.replaces) > 0
 
 	if u.active() && u.Global {
@@ -409,7 +411,7 @@ func (s *state) attach(u *unit) {
 		s.leaveNode(u)
 	}
 	if nd != nil && u.node == nil {
-		u.node, u.pos = nd, len(nd.units)
+		u.node, u.pos = nd, int32(len(nd.units))
 		nd.units = append(nd.units, u)
 		s.placed++
 		s.count(u, nd, 1)
@@ -435,24 +437,27 @@ func (s *state) leaveNode(u *unit) {
 	u.node = nil
 }
 
-// unplaced returns the units without a node, in two lists sorted by name. The first has units
-// that are still bound to a machine and must leave it, for example because it is lost. The
-// second has units that need a machine.
-func (s *state) unplaced() (bound, pending []*unit) {
+// orphans returns the units that are bound to a machine and must leave it, for example because
+// it is lost. They are sorted by name.
+func (s *state) orphans() []*unit {
+	var bound []*unit
+	for _, u := range s.queue {
+		if u.node == nil && u.bound != "" {
+			bound = append(bound, u)
+		}
+	}
+	slices.SortFunc(bound, compareUnits)
+	return bound
+}
+
+// pending returns the units that need a machine, sorted by name.
+func (s *state) pending() []*unit {
 	s.queue = slices.DeleteFunc(s.queue, func(u *unit) bool {
 		u.queued = u.node == nil && (u.bound != "" || u.active() && !u.Global)
 		return !u.queued
 	})
 	slices.SortFunc(s.queue, compareUnits)
-	pending = make([]*unit, 0, len(s.queue))
-	for _, u := range s.queue {
-		if u.bound != "" {
-			bound = append(bound, u)
-		} else {
-			pending = append(pending, u)
-		}
-	}
-	return bound, pending
+	return slices.DeleteFunc(slices.Clone(s.queue), func(u *unit) bool { return u.bound != "" })
 }
 
 func compareStay(a, b *unit) int {
@@ -479,8 +484,8 @@ func compareUnits(a, b *unit) int { return strings.Compare(a.Name, b.Name) }
 // peersOf returns the names in MachineOf, sorted, without duplicates and without
 // the unit itself.
 func peersOf(u *Unit) []string {
-	if len(u.MachineOf) == 0 {
-		return nil
+	if len(u.MachineOf) == 0 || len(u.MachineOf) == 1 && u.MachineOf[0] != u.Name {
+		return u.MachineOf
 	}
 	names := slices.Compact(slices.Sorted(slices.Values(u.MachineOf)))
 	return slices.DeleteFunc(names, func(name string) bool { return name == u.Name })
@@ -597,7 +602,7 @@ func (s *state) selectorOf(u *unit) *selector {
 	key := strconv.AppendQuote(nil, u.MachineID)
 	for _, name := range slices.Sorted(maps.Keys(u.Metadata)) {
 		key = strconv.AppendQuote(append(key, ' '), name)
-		for _, value := range u.Metadata[name] {
+		for _, value := range slices.Sorted(slices.Values(u.Metadata[name])) {
 			key = strconv.AppendQuote(append(key, '='), value)
 		}
 	}

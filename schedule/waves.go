@@ -36,7 +36,9 @@ func (p *planner) steps() []Step {
 		}
 	}
 	w.assignWaves()
-	slices.SortStableFunc(w.steps, func(a, b Step) int { return cmp.Compare(a.Wave, b.Wave) })
+	if len(w.batches) > 0 {
+		slices.SortStableFunc(w.steps, func(a, b Step) int { return cmp.Compare(a.Wave, b.Wave) })
+	}
 	for _, u := range p.touched {
 		u.move = nil
 	}
