@@ -56,19 +56,20 @@
 //
 // # Speed
 //
-// Processor time with the strategy Balance, on a shared machine with two cores. The ranges are
-// the medians of different runs. The units have constraints of all kinds:
+// These times are for the strategy Balance, on a virtual machine with two shared cores. The ranges
+// are the medians of different runs. The units have constraints of all kinds:
 //
 //	                                     1,000 machines   10,000 machines
 //	                                     10,375 units     102,850 units
-//	Compute for an empty cluster         41 to 74 ms      1.2 to 1.7 s
-//	Scheduler.Plan after a lost machine  0.2 ms           1.7 to 2.1 ms
+//	Compute for an empty cluster         21 to 26 ms      0.6 to 0.8 s
+//	Scheduler.Plan after a lost machine  0.14 ms          0.8 ms
 //
-// With 10,000 machines, LeastLoaded takes about half as long. Compute with Pack takes two to
-// four times as long.
+// Compute with Pack tries several packings, and takes two to five times as long. Preemption on 100
+// full machines takes 0.8 ms for each unit.
 //
-// This command measures them. Without the part after the slash, it also measures the quality
-// of the plans, which takes many minutes:
+// These commands repeat the measurements. The second one reports processor time, which includes
+// the garbage collector on the other core:
 //
+//	go test ./schedule -run - -bench 'ComputeConstrained|ComputeLarge|Preempt' -count 9
 //	go test ./schedule -run 'Acceptance/(speed|change)' -v -schedule.acceptance
 package schedule

@@ -6,7 +6,7 @@ import "slices"
 // important units move first. It returns false if no unit has moved.
 func (p *planner) drain() (moved bool) {
 	var leaving []*colocated
-	for i := range p.draining.all {
+	for i := range p.draining.All {
 		for _, c := range slices.Clone(p.colocated(p.nodes[i])) {
 			stays := c.notMovable() != nil
 			switch {

@@ -25,7 +25,7 @@ func (u *unit) orphanCode() Code {
 
 // validateChanged validates the nodes that changed since the last plan.
 func (p *planner) validateChanged() {
-	for i := range p.changed.all {
+	for i := range p.changed.All {
 		p.validate(p.nodes[i])
 	}
 }
@@ -35,7 +35,7 @@ func (p *planner) validateChanged() {
 func (p *planner) validate(nd *node) {
 	p.removeGlobals(nd)
 	p.evictIf(nd, func(u *unit) (Code, string) {
-		if u.accepts.nodes.has(nd.index) {
+		if u.accepts.nodes.Has(nd.index) {
 			return "", ""
 		}
 		return firstMachineRule(&nd.Machine, u.Unit).code, ""
@@ -63,11 +63,11 @@ func (p *planner) validate(nd *node) {
 			again = again || madeRoom
 			return madeRoom
 		})
-		if p.evictWithoutPeer(nd, func(g *unit) bool { return g.on.has(nd.index) }) {
+		if p.evictWithoutPeer(nd, func(g *unit) bool { return g.on.Has(nd.index) }) {
 			again = true
 		}
 	}
-	p.changed.clear(nd.index)
+	p.changed.Remove(nd.index)
 }
 
 // evictIf calls cause() for each unit of a node, and evicts the unit if the result has a Code.
@@ -176,7 +176,7 @@ func (p *planner) evictExcess(nd *node) {
 // AdmitsGlobal.
 func (s *state) admitGlobals(nd *node, makeRoom func(g *unit) bool) {
 	for _, g := range s.globals {
-		if g.accepts.nodes.has(nd.index) && clash(s, g, nd) == nil && (nd.fits(g.request) || makeRoom(g)) {
+		if g.accepts.nodes.Has(nd.index) && clash(s, g, nd) == nil && (nd.fits(g.request) || makeRoom(g)) {
 			s.admitGlobal(g, nd)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // Explain tells why machines refuse a unit, if all other units stay on their machines in
@@ -113,7 +115,7 @@ func (s *state) placeGlobals() {
 // not block itself when rules are tested. Global units are admitted in name order, so for a
 // global unit it also takes out the global units that sort after it.
 func (s *state) setAside(u *unit) (restore func()) {
-	version, changed := s.version, s.changed.copyInto(nil)
+	version, changed := s.version, s.changed.CopyInto(nil)
 	count := func(n int) {
 		if u.node != nil {
 			s.count(u, u.node, n)
@@ -123,7 +125,7 @@ func (s *state) setAside(u *unit) (restore func()) {
 		}
 		for _, g := range s.globals {
 			if g.Name >= u.Name {
-				for i := range g.on.all {
+				for i := range g.on.All {
 					s.count(g, s.nodes[i], n)
 				}
 			}
@@ -144,11 +146,14 @@ type explainer struct{ *state }
 func (x explainer) explainUnplaced(known []Explanation) []Explanation {
 	units := x.pending()
 	for _, g := range x.globals {
-		if g.on.empty() {
+		if g.on.Empty() {
 			units = append(units, g)
 		}
 	}
 	slices.SortFunc(units, compareUnits)
+	if slices.EqualFunc(units, known, func(u *unit, e Explanation) bool { return u.Name == e.Unit }) {
+		return known
+	}
 	all := slices.Grow([]Explanation(nil), len(units))
 	var kinds []int // positions of explanations of different kinds of units
 	for i, u := range units {
@@ -172,7 +177,7 @@ func (x explainer) explainUnplaced(known []Explanation) []Explanation {
 // explainBlocked explains each unit that is still on a draining machine.
 func (x explainer) explainBlocked() []Explanation {
 	var all []Explanation
-	for i := range x.draining.all {
+	for i := range x.draining.All {
 		for _, c := range slices.Clone(x.colocated(x.nodes[i])) {
 			for _, u := range c.units {
 				e := x.explain(u)
@@ -202,18 +207,18 @@ func (x explainer) explain(u *unit) Explanation {
 	why := map[*node]NearMiss{}
 	for i := range rules {
 		r := &rules[i]
-		refused := rest.copyInto(nil)
-		refused.andNot(admitted[i])
-		rest.and(admitted[i])
-		if refused.empty() {
+		refused := rest.CopyInto(nil)
+		refused.AndNot(admitted[i])
+		rest.And(admitted[i])
+		if refused.Empty() {
 			continue
 		}
-		alone := refused.copyInto(nil)
+		alone := refused.CopyInto(nil)
 		for _, other := range admitted[i+1:] {
-			alone.and(other)
+			alone.And(other)
 		}
 		rejection := x.reject(u, r, x.inOrder(refused))
-		rejection.Alone = alone.count()
+		rejection.Alone = alone.Count()
 		e.Rejected = append(e.Rejected, rejection)
 		if r.code == CodeMachineID {
 			continue // no change turns one machine into another
@@ -227,7 +232,7 @@ func (x explainer) explain(u *unit) Explanation {
 			}
 		}
 	}
-	e.Admitting = rest.count()
+	e.Admitting = rest.Count()
 	slices.SortFunc(nearest, func(a, b *node) int { return cmp.Compare(a.order, b.order) })
 	for _, nd := range nearest[:min(len(nearest), sampleNearest)] {
 		e.Nearest = append(e.Nearest, why[nd])
@@ -251,18 +256,18 @@ func (x explainer) reject(u *unit, r *rule, nodes []*node) Rejection {
 
 // admittedByRule returns one set for each rule: the nodes that can run the unit according
 // to this rule. Call setAside for the unit first.
-func (x explainer) admittedByRule(u *unit) []bitset {
-	admitted := make([]bitset, len(rules))
+func (x explainer) admittedByRule(u *unit) []nodeset.Set {
+	admitted := make([]nodeset.Set, len(rules))
 	all := x.allNodes()
 	for i := range rules {
 		r := &rules[i]
-		nodes := all.copyInto(nil)
+		nodes := all.CopyInto(nil)
 		if r.filter != nil {
 			r.filter(x.state, u, []*unit{u}, nodes)
 		} else {
-			for j := range nodes.all {
-				if !u.accepts.nodes.has(j) && !r.accepts(&x.nodes[j].Machine, u.Unit) {
-					nodes.clear(j)
+			for j := range nodes.All {
+				if !u.accepts.nodes.Has(j) && !r.accepts(&x.nodes[j].Machine, u.Unit) {
+					nodes.Remove(j)
 				}
 			}
 		}
@@ -271,19 +276,19 @@ func (x explainer) admittedByRule(u *unit) []bitset {
 	return admitted
 }
 
-func (x explainer) allNodes() bitset {
-	all := make(bitset, len(x.nodes)/64+1)
+func (x explainer) allNodes() nodeset.Set {
+	all := make(nodeset.Set, len(x.nodes)/64+1)
 	for _, nd := range x.byID {
-		all.set(nd.index)
+		all.Add(nd.index)
 	}
 	return all
 }
 
 // inOrder returns nodes in order of machine ID.
-func (x explainer) inOrder(nodes bitset) []*node {
-	list := make([]*node, 0, nodes.count())
+func (x explainer) inOrder(nodes nodeset.Set) []*node {
+	list := make([]*node, 0, nodes.Count())
 	for _, nd := range x.byID {
-		if nodes.has(nd.index) {
+		if nodes.Has(nd.index) {
 			list = append(list, nd)
 		}
 	}
@@ -338,12 +343,12 @@ func (s *Scheduler) Why(name string) []Candidate {
 	x := explainer{s.state}
 	nodes := x.allNodes()
 	for _, admitted := range x.admittedByRule(u) {
-		nodes.and(admitted)
+		nodes.And(admitted)
 	}
 	sc := s.state.newScorer(s.opts.Strategy, []*unit{u}, u.total)
 	var candidates []Candidate
-	evenestFirst([]*unit{u}, nodes, func(equal bitset) bool {
-		for _, r := range sc.scan(equal, nil, equal.count()) {
+	evenestFirst([]*unit{u}, nodes, func(equal nodeset.Set) bool {
+		for _, r := range sc.scan(equal, nil, equal.Count()) {
 			candidates = append(candidates, Candidate{
 				Machine:       s.state.nodes[r.node].ID,
 				Uneven:        u.unevenAt(int(r.node)),
@@ -363,13 +368,5 @@ func (u *unit) unevenAt(node int) []int {
 	if u.Spread.MaxSkew > 0 {
 		return nil
 	}
-	var counts []int
-	for _, c := range u.spreads {
-		d := c.domains.of[node]
-		if d < 0 {
-			return nil
-		}
-		counts = append(counts, c.in(d))
-	}
-	return counts
+	return u.spreads.At(node)
 }

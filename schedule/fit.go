@@ -109,7 +109,7 @@ func (x explainer) smallChanges(u *unit) []Change {
 		var only *rule
 		n := 0
 		for i := range rules {
-			if !admitted[i].has(nd.index) {
+			if !admitted[i].Has(nd.index) {
 				only, n = &rules[i], n+1
 			}
 		}

@@ -120,7 +120,7 @@ func (s *search) isPlain(g *group) bool {
 		return false
 	}
 	for _, u := range g.units {
-		if u.hasRelations() || len(u.replacedBy)+len(u.replacing) > 0 || !s.open.isSubset(u.accepts.nodes) ||
+		if u.hasRelations() || len(u.replacedBy)+len(u.replacing) > 0 || !s.open.IsSubset(u.accepts.nodes) ||
 			!hasAllPeers(g.units, u) {
 			return false
 		}

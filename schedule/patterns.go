@@ -4,6 +4,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // The kinds of patterns. Each kind is a field of Unit.
@@ -21,7 +23,7 @@ type pattern struct {
 	refs   int    // units that carry the pattern
 	// Both fields count units per node. In carriers are the units that list the pattern in an
 	// option. In matched are the units whose names match it.
-	carriers, matched tally
+	carriers, matched nodeset.Tally
 }
 
 func (p *pattern) matches(name string) bool {
@@ -53,7 +55,7 @@ func (x *patternIndex) add(text string) (p *pattern, isNew bool) {
 	if p = x.byText[text]; p != nil {
 		return p, false
 	}
-	p = &pattern{text: text, prefix: text, carriers: tally{}, matched: tally{}}
+	p = &pattern{text: text, prefix: text}
 	if i := strings.IndexAny(text, `*?[\`); i >= 0 {
 		p.prefix = text[:i]
 	}
@@ -122,10 +124,10 @@ func (s *state) carryPatterns(u *unit) {
 				relations := v.ownRelations()
 				relations.matches[kind] = append(relations.matches[kind], p)
 				if v.node != nil {
-					p.matched.add(v.node.index, 1)
+					p.matched.Add(v.node.index, 1)
 				}
-				for i := range relations.on.all {
-					p.matched.add(i, 1)
+				for i := range relations.on.All {
+					p.matched.Add(i, 1)
 				}
 			}
 		}
@@ -164,20 +166,4 @@ func (u *unit) conflictsWith(v *unit) bool {
 // carriesMatch reports whether a pattern of u matches the name of v.
 func (u *unit) carriesMatch(kind int, v *unit) bool {
 	return slices.ContainsFunc(u.carries[kind], func(p *pattern) bool { return slices.Contains(v.matches[kind], p) })
-}
-
-// tally maps a node index to a number of units. It has no entry for 0 units.
-type tally map[int]int
-
-func (t tally) add(node, n int) {
-	if t[node] += n; t[node] == 0 {
-		delete(t, node)
-	}
-}
-
-// removeFrom removes the counted nodes from a set.
-func (t tally) removeFrom(nodes bitset) {
-	for i := range t {
-		nodes.clear(i)
-	}
 }

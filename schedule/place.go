@@ -5,6 +5,8 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // group is a set of units without a machine. MachineOf joins the units, so they are
@@ -44,6 +46,9 @@ func compareGroups(a, b *group) int {
 // omits a group if the function skip returns true for all units of the group.
 func (p *planner) pendingGroups(skip func(*unit) bool) []*group {
 	pending := p.pending()
+	if retry := slices.DeleteFunc(slices.Clone(pending), skip); len(retry) == 0 || len(retry) == 1 && !retry[0].isJoined(pending) {
+		pending = retry // spare the work for a backlog of units that are skipped anyway
+	}
 	if len(pending) == 0 {
 		return nil
 	}
@@ -79,25 +84,32 @@ func (p *planner) pendingGroups(skip func(*unit) bool) []*group {
 	return groups
 }
 
+// isJoined reports whether the unit has peers, or is a peer of one of the other units.
+func (u *unit) isJoined(others []*unit) bool {
+	return len(u.peers) > 0 || slices.ContainsFunc(others, func(v *unit) bool { return slices.Contains(v.peers, u.Name) })
+}
+
 // sameOrder compares the options that classOf reads and unit.isLike ignores.
-func sameOrder(u, v *unit) bool { return u.Priority == v.Priority && u.MaxPerMachine == v.MaxPerMachine }
+func sameOrder(u, v *unit) bool {
+	return u.Priority == v.Priority && u.MaxPerMachine == v.MaxPerMachine
+}
 
 func (p *planner) classOf(units []*unit, average amounts) *groupClass {
 	g := &groupClass{priority: lowestPriority}
-	nodes := p.open.copyInto(p.scratch)
+	nodes := p.open.CopyInto(p.scratch)
 	p.scratch = nodes
 	selective := false
 	for _, u := range units {
 		g.priority = max(g.priority, u.Priority)
 		g.request, g.total = g.request.plus(u.request), g.total.plus(u.total)
-		nodes.and(u.accepts.nodes)
+		nodes.And(u.accepts.nodes)
 		if len(u.peers) > 0 {
 			filterPeers(p.state, u, units, nodes)
 		}
 		// Other units may prevent the placement, too.
 		selective = selective || len(u.carries[conflict])+len(u.matches[conflict])+len(u.Ports)+u.DynamicPorts+u.MaxPerMachine > 0
 	}
-	n := nodes.count()
+	n := nodes.Count()
 	if selective {
 		n /= 2
 	}
@@ -129,6 +141,12 @@ func (p *planner) peersFirst(units []*unit) []*unit {
 	if len(units) == 1 {
 		return units
 	}
+	if len(units) == 2 && (len(units[0].peers) == 0 || len(units[1].peers) == 0) { // a unit and its sidekick
+		if len(units[0].peers) > 0 {
+			slices.Reverse(units)
+		}
+		return units
+	}
 	ordered := make([]*unit, 0, len(units))
 	visited := map[*unit]bool{}
 	for _, u := range units {
@@ -156,10 +174,13 @@ func (p *planner) appendWithPeers(list []*unit, u *unit, visited map[*unit]bool)
 // more units.
 func (p *planner) placePending() (again bool) {
 	groups := p.pendingGroups(func(u *unit) bool { return u.noPlace == p.retryVersion })
-	p.assigned, p.replaced = slices.Grow(p.assigned[:0], len(groups)), false
+	p.assigned, p.replaced = slices.Grow(p.assigned[:0], len(p.queue)), false
 	p.placeInOrder(groups)
 	if len(p.replaces) > 0 && slices.ContainsFunc(groups, (*group).replaces) {
 		return p.replaced
+	}
+	if p.opts.Strategy != Pack && len(p.assigned) == len(p.queue) {
+		return false // every unit has a machine
 	}
 	p.improvePlaces(groups)
 	// Try again for groups with MaxSkew: a placement in the emptiest zone raises the limit for
@@ -229,7 +250,7 @@ func (g *group) noteNoPlace(retryVersion int) {
 
 // placeOn places units together on the best of the given nodes. It returns false if no
 // node has room for all units.
-func (p *planner) placeOn(units []*unit, nodes bitset) bool {
+func (p *planner) placeOn(units []*unit, nodes nodeset.Set) bool {
 	nd := p.choose(units, nodes)
 	if nd == nil {
 		return false
@@ -248,17 +269,17 @@ func (p *planner) placeOn(units []*unit, nodes bitset) bool {
 // choose returns the best of the given nodes for units that are placed together. It
 // returns nil if no node has room for all units. Spread decides first, then soft
 // conflicts and preferences, then the strategy.
-func (p *planner) choose(units []*unit, among bitset) *node {
+func (p *planner) choose(units []*unit, among nodeset.Set) *node {
 	if !compatible(units) {
 		return nil
 	}
-	nodes := among.copyInto(p.scratch)
+	nodes := among.CopyInto(p.scratch)
 	p.scratch = nodes
 	filter(p.state, units, nodes, func(r *rule) bool { return r.code != CodeResource })
 	request, total := sumOf(units)
 	sc := p.newScorer(p.strategy, units, total)
 	var best *node
-	evenestFirst(units, nodes, func(equal bitset) bool {
+	evenestFirst(units, nodes, func(equal nodeset.Set) bool {
 		if found := sc.scan(equal, request, 1); len(found) > 0 {
 			best = p.nodes[found[0].node]
 		}
@@ -353,7 +374,7 @@ func (t *relations) isLike(o *relations) bool {
 // machine.
 func (p *planner) placeAlike(groups []*group) {
 	units := groups[0].units
-	nodes := p.open.copyInto(nil)
+	nodes := p.open.CopyInto(nil)
 	filter(p.state, units, nodes, isPlacement)
 	sc := p.newScorer(p.strategy, units, groups[0].total)
 	spread := max(0, slices.IndexFunc(units, func(u *unit) bool { return len(u.spreads) > 0 }))
@@ -361,10 +382,10 @@ func (p *planner) placeAlike(groups []*group) {
 	// There is one shortlist for each domain, and one for the machines without a domain.
 	var lists []shortlist
 	if u := units[spread]; len(u.spreads) > 0 {
-		for _, d := range u.narrowest().all {
-			within := d.nodes.copyInto(nil)
-			within.and(nodes)
-			nodes.andNot(within)
+		for _, d := range u.spreads.Narrowest() {
+			within := d.CopyInto(nil)
+			within.And(nodes)
+			nodes.AndNot(within)
 			lists = append(lists, shortlist{nodes: within})
 		}
 	}
@@ -404,10 +425,10 @@ func (p *planner) hasRoom(g *group, nd *node) bool {
 	if !slices.ContainsFunc(g.units, (*unit).hasRelations) {
 		return true
 	}
-	p.one.set(nd.index)
+	p.one.Add(nd.index)
 	filter(p.state, g.units, p.one, isPlacement)
-	admits := p.one.has(nd.index)
-	p.one.clear(nd.index)
+	admits := p.one.Has(nd.index)
+	p.one.Remove(nd.index)
 	return admits
 }
 
@@ -415,20 +436,20 @@ func (p *planner) hasRoom(g *group, nd *node) bool {
 // there is no machine. The spread of the unit u decides first, then the rank of the
 // machine.
 func (p *planner) bestShortlist(g *group, u *unit, lists []shortlist, sc *scorer) *shortlist {
-	var allowed bitset
+	var allowed nodeset.Set
 	if u.Spread.MaxSkew > 0 && len(u.spreads) > 0 {
 		allowed = p.withinSkew(u, u.joining(g.units))
 	}
 	var best *shortlist
 	consider := func(i int) {
 		list := &lists[i]
-		if list.fill(sc, g.request); len(list.best) > 0 && (allowed == nil || allowed.has(int(list.best[0].node))) &&
+		if list.fill(sc, g.request); len(list.best) > 0 && (allowed == nil || allowed.Has(int(list.best[0].node))) &&
 			(best == nil || list.best[0].before(&best.best[0])) {
 			best = list
 		}
 	}
 	if u.hasSoftSpread() {
-		for _, equal := range u.evenestDomains() {
+		for equal := range u.spreads.FewestFirst {
 			for _, d := range equal {
 				consider(d)
 			}
@@ -449,7 +470,7 @@ func (p *planner) bestShortlist(g *group, u *unit, lists []shortlist, sc *scorer
 // placement. Placements change the ranks of its nodes, so it is rebuilt before a node outside
 // the heap can become the best.
 type shortlist struct {
-	nodes bitset
+	nodes nodeset.Set
 	size  int
 	best  []ranked
 	valid int // number of placements after which the list has to be made again
@@ -476,7 +497,7 @@ func (l *shortlist) update(sc *scorer, keep bool) {
 	if keep {
 		l.best[0] = sc.rank(int(l.best[0].node))
 	} else {
-		l.nodes.clear(int(l.best[0].node))
+		l.nodes.Remove(int(l.best[0].node))
 		l.best[0] = l.best[len(l.best)-1]
 		l.best = l.best[:len(l.best)-1]
 	}

@@ -1,6 +1,10 @@
 package schedule
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
+)
 
 // planner makes one plan, by changing the state step by step:
 //
@@ -90,7 +94,11 @@ func (p *planner) assign(group []*unit, nd *node) {
 	p.touch(group)
 	for _, u := range group {
 		u.batch = p.batches
-		p.rebind(u, nd.ID, p.ports.choose(u, nd, group))
+		if u.DynamicPorts > 0 {
+			u.Given = u.choosePorts(p.ports, nd, group) // describeUnit has copied the Unit
+		}
+		u.bound = nd.ID
+		p.enterNode(u, nd)
 		p.assigned = append(p.assigned, u)
 	}
 }
@@ -125,9 +133,9 @@ func (p *planner) restore(places []place) {
 
 // relocate moves units from their common machine to the best of the given nodes. If no
 // node has room for all units, they stay and relocate returns false.
-func (p *planner) relocate(units []*unit, nodes bitset, cause Code) bool {
-	nodes = nodes.copyInto(nil)
-	nodes.clear(units[0].node.index)
+func (p *planner) relocate(units []*unit, nodes nodeset.Set, cause Code) bool {
+	nodes = nodes.CopyInto(nil)
+	nodes.Remove(units[0].node.index)
 	before := placesOf(units)
 	for _, u := range units {
 		p.evict(u, cause, "")

@@ -3,6 +3,8 @@ package schedule
 import (
 	"cmp"
 	"slices"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // The maximum number of preempted units, for one plan and for one group.
@@ -87,23 +89,19 @@ func (p *planner) preempt() (evicted bool) {
 
 // placeOnNode places units on a node. It returns false if the node has no room for them.
 func (p *planner) placeOnNode(units []*unit, nd *node) bool {
-	var only bitset
-	only.set(nd.index)
+	var only nodeset.Set
+	only.Add(nd.index)
 	return p.placeOn(units, only)
-}
-
-// isFixed reports whether a unit of the group may not be preempted.
-func (c *colocated) isFixed() bool {
-	return slices.ContainsFunc(c.units, func(u *unit) bool { return u.NotPreemptible || u.MachineID != "" })
 }
 
 // cheapestEviction returns the eviction that makes room for a group at the lowest cost, or nil
 // if there is none. It evicts only units of lower priority, and no more than the given number.
 func (p *planner) cheapestEviction(g *group, most int) *eviction {
 	var best *eviction
-	for e := range p.evictions(g.units, func(c *colocated) bool { return c.priority < g.priority && !c.isFixed() }) {
+	highest := g.priority - 1 // a victim of higher priority cannot be part of the best eviction
+	for e := range p.evictions(g.units, func(c *colocated) bool { return c.priority <= highest && !c.fixed }) {
 		if e.units <= most && (best == nil || e.compare(best) < 0) {
-			best = &e
+			best, highest = new(e), e.highest
 		}
 	}
 	return best
@@ -117,6 +115,7 @@ func (p *planner) evictions(units []*unit, mayLeave func(*colocated) bool) func(
 		return slices.ContainsFunc(units, func(u *unit) bool { return u.conflictsWith(v) || u.sharesPort(v.Unit) })
 	}
 	exclusive := slices.ContainsFunc(units, (*unit).hasRelations)
+	alone := len(units) == 1 && len(units[0].peers) == 0 && units[0].group.members == 1
 	mustLeave := func(c *colocated) bool { return exclusive && slices.ContainsFunc(c.units, inTheWay) }
 	belongs := func(v *unit) bool {
 		return slices.ContainsFunc(units, func(u *unit) bool { return u.group == v.group || slices.Contains(u.peers, v.Name) })
@@ -125,10 +124,10 @@ func (p *planner) evictions(units []*unit, mayLeave func(*colocated) bool) func(
 		if !compatible(units) {
 			return
 		}
-		nodes := p.open.copyInto(nil)
+		nodes := p.open.CopyInto(nil)
 		filter(p.state, units, nodes, func(r *rule) bool { return !r.evictable })
 		var from []*colocated
-		for i := range nodes.all {
+		for i := range nodes.All {
 			nd := p.nodes[i]
 			if slices.ContainsFunc(nd.globals, inTheWay) {
 				continue
@@ -136,7 +135,7 @@ func (p *planner) evictions(units []*unit, mayLeave func(*colocated) bool) func(
 			from = from[:0]
 			blocked := false
 			for _, c := range p.colocated(nd) {
-				if mayLeave(c) && !slices.ContainsFunc(c.units, belongs) {
+				if mayLeave(c) && (alone || !slices.ContainsFunc(c.units, belongs)) {
 					from = append(from, c)
 				} else if mustLeave(c) {
 					blocked = true

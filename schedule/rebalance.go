@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // Goal is what a rebalance improves. Use the goal Empty only with the strategy Pack: the
@@ -112,10 +114,10 @@ func (r *rebalancer) emptyMachine(nd *node) bool {
 	slices.SortFunc(leaving, func(a, b *colocated) int {
 		return cmp.Or(cmp.Compare(b.size, a.size), compareUnits(a.units[0], b.units[0]))
 	})
-	inUse := r.open.copyInto(nil)
+	inUse := r.open.CopyInto(nil)
 	for _, other := range r.byID {
 		if len(other.units) == 0 {
-			inUse.clear(other.index)
+			inUse.Remove(other.index)
 		}
 	}
 	before := placesOf(nd.units)
@@ -132,11 +134,11 @@ func (r *rebalancer) emptyMachine(nd *node) bool {
 // machine.
 func (r *rebalancer) level() (moved bool) {
 	defer r.useStrategy(Balance)()
-	var done bitset // nodes that no group leaves any more
+	var done nodeset.Set // nodes that no group leaves any more
 	for r.movedCount() < r.budget {
 		var most *node
 		for _, nd := range r.byID {
-			if !done.has(nd.index) && (most == nil || r.shares.usedShare(nd) > r.shares.usedShare(most)) {
+			if !done.Has(nd.index) && (most == nil || r.shares.usedShare(nd) > r.shares.usedShare(most)) {
 				most = nd
 			}
 		}
@@ -146,7 +148,7 @@ func (r *rebalancer) level() (moved bool) {
 		if r.relieve(most) {
 			moved = true
 		} else {
-			done.set(most.index)
+			done.Add(most.index)
 		}
 	}
 	return moved
@@ -189,7 +191,7 @@ func (r *rebalancer) evenOut() (moved bool) {
 // evenOutGroup makes one move that spreads a group more evenly, if there is one.
 func (r *rebalancer) evenOutGroup(g *spreadGroup) bool {
 	var nodes []*node
-	for i := range g.onNode {
+	for i := range g.onNode.All {
 		nodes = append(nodes, r.nodes[i])
 	}
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(a.order, b.order) })
@@ -199,7 +201,7 @@ func (r *rebalancer) evenOutGroup(g *spreadGroup) bool {
 			if i < 0 || !c.mayRebalance() || r.movedCount()+len(c.units) > r.budget {
 				continue
 			}
-			if fewer := c.units[i].domainsWithFewer(); !fewer.empty() && r.moveIfEvener(c, fewer) {
+			if fewer := c.units[i].spreads.EvenerThan(c.units[i].node.index); !fewer.Empty() && r.moveIfEvener(c, fewer) {
 				return true
 			}
 		}
@@ -209,7 +211,7 @@ func (r *rebalancer) evenOutGroup(g *spreadGroup) bool {
 
 // moveIfEvener moves a co-located group to one of the given nodes. If this does not make
 // the spread more even, it undoes the move.
-func (r *rebalancer) moveIfEvener(c *colocated, nodes bitset) bool {
+func (r *rebalancer) moveIfEvener(c *colocated, nodes nodeset.Set) bool {
 	unevenness := func() int {
 		sum := 0
 		for i, u := range c.units {
@@ -219,7 +221,7 @@ func (r *rebalancer) moveIfEvener(c *colocated, nodes bitset) bool {
 		}
 		return sum
 	}
-	nodes.and(r.open)
+	nodes.And(r.open)
 	places, before := placesOf(c.units), unevenness()
 	if !r.relocate(c.units, nodes, CodeRebalance) {
 		return false

@@ -72,7 +72,7 @@ func (s *state) link() {
 // revalidate marks the node of a unit as changed.
 func (s *state) revalidate(u *unit) {
 	if u.node != nil {
-		s.changed.set(u.node.index)
+		s.changed.Add(u.node.index)
 	}
 }
 

@@ -73,7 +73,10 @@ func equalResources(a, b *Resources) bool {
 }
 
 func (r *Resources) validate() error {
-	if err := cmp.Or(validateAmount(nameCPU, r.CPU), validateAmount(nameMemory, r.Memory), validateAmount(nameDisk, r.Disk)); err != nil || len(r.Counters) == 0 {
+	if len(r.Counters) == 0 && min(r.CPU, r.Memory, r.Disk) >= 0 && max(r.CPU, r.Memory, r.Disk) <= MaxAmount {
+		return nil
+	}
+	if err := cmp.Or(validateAmount(nameCPU, r.CPU), validateAmount(nameMemory, r.Memory), validateAmount(nameDisk, r.Disk)); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Counters)) {

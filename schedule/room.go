@@ -12,6 +12,7 @@ type colocated struct {
 	units    []*unit // by name
 	priority int     // the highest
 	size     int32   // largest requested share of the machine
+	fixed    bool    // a unit may not be preempted
 	// takes has the requested amount of each resource. One more element at the end is the
 	// number of ports that the units need from the machine's PortRange.
 	takes amounts
@@ -34,6 +35,7 @@ func (s *state) colocated(nd *node) []*colocated {
 		c := &colocated{units: units, priority: lowestPriority, takes: make(amounts, width+1)}
 		for _, u := range units {
 			c.priority = max(c.priority, u.Priority)
+			c.fixed = c.fixed || u.NotPreemptible || u.MachineID != ""
 			for r, n := range u.request {
 				c.takes[r] += n
 			}

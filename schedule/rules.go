@@ -6,6 +6,9 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/ports"
 )
 
 // rule is a reason why a machine may refuse a unit. Placement, eviction, Check and
@@ -18,7 +21,7 @@ type rule struct {
 	// filter removes the nodes that refuse the unit u, for example because of the units
 	// that run there. Before the call, u must be removed from its node. group has u and
 	// the units that are placed together with u.
-	filter func(s *state, u *unit, group []*unit, nodes bitset)
+	filter func(s *state, u *unit, group []*unit, nodes nodeset.Set)
 	// detail explains the refusal by some nodes.
 	detail func(s *state, u *unit, nodes []*node) string
 	// clash is true if the rule forbids two units to share a machine. If they already
@@ -49,9 +52,9 @@ var rules = []rule{
 
 // filter removes the nodes that refuse at least one unit of a group. Rules that depend only on
 // the machine always apply. The callback selects among the other rules.
-func filter(s *state, group []*unit, nodes bitset, which func(*rule) bool) {
+func filter(s *state, group []*unit, nodes nodeset.Set, which func(*rule) bool) {
 	for _, u := range group {
-		nodes.and(u.accepts.nodes)
+		nodes.And(u.accepts.nodes)
 		for i := range rules {
 			if r := &rules[i]; r.filter != nil && which(r) {
 				r.filter(s, u, group, nodes)
@@ -63,10 +66,10 @@ func filter(s *state, group []*unit, nodes bitset, which func(*rule) bool) {
 // refuses runs r.filter, which must not be nil, on a single node and reports whether the node
 // refuses the unit. The caller must first take the unit out of the node's accounting.
 func refuses(s *state, nd *node, u *unit, r *rule) bool {
-	s.one.set(nd.index)
+	s.one.Add(nd.index)
 	r.filter(s, u, []*unit{u}, s.one)
-	admits := s.one.has(nd.index)
-	s.one.clear(nd.index)
+	admits := s.one.Has(nd.index)
+	s.one.Remove(nd.index)
 	return !admits
 }
 
@@ -104,22 +107,22 @@ func firstMachineRule(m *Machine, u *Unit) *rule {
 func noDetail(*state, *unit, []*node) string { return "" }
 
 // filterCordoned keeps open nodes, and the node on which the unit already runs.
-func filterCordoned(s *state, u *unit, _ []*unit, nodes bitset) {
+func filterCordoned(s *state, u *unit, _ []*unit, nodes nodeset.Set) {
 	if u.Global {
 		return
 	}
-	stays := u.node != nil && nodes.has(u.node.index)
+	stays := u.node != nil && nodes.Has(u.node.index)
 	for i := range nodes {
-		nodes[i] &= s.open.word(i) | s.draining.word(i)
+		nodes[i] &= s.open.Word(i) | s.draining.Word(i)
 	}
 	if stays {
-		nodes.set(u.node.index)
+		nodes.Add(u.node.index)
 	}
 }
 
-func filterDraining(s *state, u *unit, _ []*unit, nodes bitset) {
+func filterDraining(s *state, u *unit, _ []*unit, nodes nodeset.Set) {
 	if !u.Global {
-		nodes.andNot(s.draining)
+		nodes.AndNot(s.draining)
 	}
 }
 
@@ -175,16 +178,16 @@ func acceptsRequire(m *Machine, u *Unit) bool { return u.Require.Matches(m.Metad
 
 // filterPeers keeps the nodes that run all peers of the unit. It ignores peers in group,
 // because they are placed together with the unit.
-func filterPeers(s *state, u *unit, group []*unit, nodes bitset) {
+func filterPeers(s *state, u *unit, group []*unit, nodes nodeset.Set) {
 	for _, name := range u.peers {
 		p := s.units[name]
 		switch {
 		case p == nil || !p.active():
 			clear(nodes)
 		case p.Global:
-			nodes.and(p.on)
+			nodes.And(p.on)
 		case p.node != nil:
-			nodes.keep(p.node.index)
+			nodes.Keep(p.node.index)
 		case !slices.Contains(group, p):
 			clear(nodes)
 		}
@@ -202,7 +205,7 @@ func detailPeers(s *state, u *unit, nodes []*node) string {
 		case !p.Active:
 			problem = "is inactive"
 		case p.Global:
-			if slices.ContainsFunc(nodes, func(nd *node) bool { return !p.on.has(nd.index) }) {
+			if slices.ContainsFunc(nodes, func(nd *node) bool { return !p.on.Has(nd.index) }) {
 				problem = "is global and not there"
 			}
 		case p.node == nil:
@@ -217,12 +220,12 @@ func detailPeers(s *state, u *unit, nodes []*node) string {
 	return strings.Join(parts, ", ")
 }
 
-func filterConflicts(_ *state, u *unit, _ []*unit, nodes bitset) {
+func filterConflicts(_ *state, u *unit, _ []*unit, nodes nodeset.Set) {
 	for _, p := range u.carries[conflict] {
-		p.matched.removeFrom(nodes)
+		p.matched.RemoveFrom(nodes)
 	}
 	for _, p := range u.matches[conflict] {
-		p.carriers.removeFrom(nodes)
+		p.carriers.RemoveFrom(nodes)
 	}
 }
 
@@ -233,10 +236,10 @@ func detailConflicts(_ *state, u *unit, nodes []*node) string {
 	})
 }
 
-func filterReplaced(_ *state, u *unit, _ []*unit, nodes bitset) {
+func filterReplaced(_ *state, u *unit, _ []*unit, nodes nodeset.Set) {
 	for _, v := range u.replacedBy {
 		if v.node != nil {
-			nodes.clear(v.node.index)
+			nodes.Remove(v.node.index)
 		}
 	}
 }
@@ -245,7 +248,7 @@ func detailReplaced(_ *state, u *unit, nodes []*node) string {
 	return "by " + unitsOn(nodes, func(v *unit) bool { return slices.Contains(u.replacedBy, v) })
 }
 
-func filterMaxPerMachine(_ *state, u *unit, group []*unit, nodes bitset) {
+func filterMaxPerMachine(_ *state, u *unit, group []*unit, nodes nodeset.Set) {
 	if u.group == nil || len(u.group.limits) == 0 {
 		return
 	}
@@ -254,9 +257,9 @@ func filterMaxPerMachine(_ *state, u *unit, group []*unit, nodes bitset) {
 		clear(nodes)
 		return
 	}
-	for i, n := range u.group.onNode {
+	for i, n := range u.group.onNode.All {
 		if n > room {
-			nodes.clear(i)
+			nodes.Remove(i)
 		}
 	}
 }
@@ -276,17 +279,17 @@ func detailMaxPerMachine(_ *state, u *unit, _ []*node) string {
 	return fmt.Sprintf("at most %d of %s", u.group.limit(), u.group.name)
 }
 
-func filterPorts(s *state, u *unit, group []*unit, nodes bitset) {
+func filterPorts(s *state, u *unit, group []*unit, nodes nodeset.Set) {
 	if len(u.Ports) == 0 && u.DynamicPorts == 0 {
 		return
 	}
 	for _, p := range u.Ports {
-		s.ports[p].removeFrom(nodes)
+		s.ports[ports.Port(p)].RemoveFrom(nodes)
 	}
-	for i := range nodes.all {
+	for i := range nodes.All {
 		nd := s.nodes[i]
-		if nd.rangeUse(u.Unit) > 0 && nd.rangeShortage(group) > 0 || !s.ports.keeps(u, nd) {
-			nodes.clear(i)
+		if nd.rangeUse(u.Unit) > 0 && nd.rangeShortage(group) > 0 || !u.keepsPorts(s.ports, nd) {
+			nodes.Remove(i)
 		}
 	}
 }
@@ -307,7 +310,7 @@ func detailPorts(_ *state, u *unit, nodes []*node) string {
 	return strings.Join(parts, ", ")
 }
 
-func filterResources(s *state, u *unit, group []*unit, nodes bitset) {
+func filterResources(s *state, u *unit, group []*unit, nodes nodeset.Set) {
 	request := u.request
 	for _, v := range group {
 		if v != u {
@@ -317,9 +320,9 @@ func filterResources(s *state, u *unit, group []*unit, nodes bitset) {
 	if request == nil {
 		return
 	}
-	for i := range nodes.all {
+	for i := range nodes.All {
 		if !s.nodes[i].fits(request) {
-			nodes.clear(i)
+			nodes.Remove(i)
 		}
 	}
 }
@@ -354,14 +357,14 @@ func detailResources(s *state, u *unit, nodes []*node) string {
 }
 
 // filterSpread never makes a unit leave.
-func filterSpread(s *state, u *unit, group []*unit, nodes bitset) {
+func filterSpread(s *state, u *unit, group []*unit, nodes nodeset.Set) {
 	if u.Spread.MaxSkew == 0 || len(u.spreads) == 0 {
 		return
 	}
-	stays := u.node != nil && nodes.has(u.node.index)
-	nodes.and(s.withinSkew(u, u.joining(group)))
+	stays := u.node != nil && nodes.Has(u.node.index)
+	nodes.And(s.withinSkew(u, u.joining(group)))
 	if stays {
-		nodes.set(u.node.index)
+		nodes.Add(u.node.index)
 	}
 }
 

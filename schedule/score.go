@@ -1,10 +1,12 @@
 package schedule
 
 import (
+	"encoding/binary"
 	"math"
 	"math/bits"
 	"slices"
-	"strconv"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
 
 // Strategy chooses among the machines that can run a unit. Spread, SoftConflicts and
@@ -59,18 +61,18 @@ func (s *state) setCapacity(nd *node) {
 		nd.capacity = s.resources.amounts(nd.Capacity)
 		ranking = nd.capacity
 	}
-	nd.free, nd.used = slices.Clone(nd.capacity), nil
+	nd.free, nd.used = slices.Clone(nd.capacity), make(amounts, len(nd.capacity))
 	sh := &s.shares
 	sh.widen(len(s.resources.names))
 	for len(sh.class) <= nd.index {
 		sh.used = append(sh.used, make([]int32, sh.width)...)
 		sh.class, sh.units, sh.order = append(sh.class, 0), append(sh.units, 0), append(sh.order, 0)
 	}
-	nominal, key := make(amounts, len(ranking)), []byte(nil)
+	nominal, key := make(amounts, len(ranking)), make([]byte, 0, 64)
 	for r, n := range ranking {
 		nominal[r] = roundCapacity(n)
 		if n > 0 {
-			key = strconv.AppendInt(append(strconv.AppendInt(key, int64(r), 10), ':'), nominal[r], 10)
+			key = binary.AppendVarint(binary.AppendVarint(key, int64(r)), nominal[r])
 		}
 	}
 	class, known := sh.classes[string(key)]
@@ -304,10 +306,10 @@ func softScore(units []*unit, node int) int64 {
 func (u *unit) softConflicts(node int) int {
 	n := 0
 	for _, p := range u.carries[softConflict] {
-		n += p.matched[node]
+		n += p.matched.On(node)
 	}
 	for _, p := range u.matches[softConflict] {
-		n += p.carriers[node]
+		n += p.carriers.On(node)
 	}
 	return n
 }
@@ -316,7 +318,7 @@ func (u *unit) softConflicts(node int) int {
 func (u *unit) preference(node int) int {
 	sum := 0
 	for i, sel := range u.prefers {
-		if sel.nodes.has(node) {
+		if sel.nodes.Has(node) {
 			sum += u.Prefer[i].Weight
 		}
 	}
@@ -325,13 +327,13 @@ func (u *unit) preference(node int) int {
 
 // scan returns the best of the given nodes that have room for a request, the best node
 // first. The parameter want is the maximum number of results.
-func (sc *scorer) scan(nodes bitset, request amounts, want int) []ranked {
+func (sc *scorer) scan(nodes nodeset.Set, request amounts, want int) []ranked {
 	best := make([]ranked, 0, min(want, len(sc.nodes)))
 	worst := ranked{soft: math.MaxInt64, key: math.MaxUint64} // of best, once it is full
 	for i, word := range nodes {
 		for word = sc.prune(i*64, word, worst.key); word != 0; word &= word - 1 {
 			r := sc.rank(i*64 + bits.TrailingZeros64(word))
-			if !r.before(&worst) || !sc.nodes[r.node].fits(request) {
+			if !r.before(&worst) || !sc.fits(&r, request) {
 				continue
 			}
 			if len(best) < want {
@@ -349,7 +351,13 @@ func (sc *scorer) scan(nodes bitset, request amounts, want int) []ranked {
 	return best
 }
 
-// prune takes a word of a bitset, which begins at the node first. It removes nodes whose key is
+// fits reports whether a ranked node has room for a request. The score of Balance is the share of
+// the most used resource, so a score well below 100 % already answers the question.
+func (sc *scorer) fits(r *ranked, request amounts) bool {
+	return sc.strategy == Balance && r.score() < wholeShare*9/10 || sc.nodes[r.node].fits(request)
+}
+
+// prune takes a word of a nodeset.Set, which begins at the node first. It removes nodes whose key is
 // certain to exceed the limit. It reads only CPU and memory, and is several times faster than
 // rank.
 func (sc *scorer) prune(first int, word, limit uint64) uint64 {

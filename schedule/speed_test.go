@@ -122,7 +122,7 @@ func BenchmarkSchedulerBacklog(b *testing.B) {
 	i := 0
 	for b.Loop() {
 		i++
-		must(s.SetUnit(schedule.Unit{Name: fmt.Sprintf("small%d.service", i), Active: true, Request: schedule.Resources{CPU: 1}}))
+		must(s.SetUnit(schedule.Unit{Name: fmt.Sprintf("small%d.service", i), Active: true, Request: schedule.Resources{Memory: 1}}))
 		s.Plan()
 	}
 }

@@ -6,6 +6,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/schedule/internal/nodeset"
+	"github.com/strakeproject/strake/schedule/internal/ports"
+	"github.com/strakeproject/strake/schedule/internal/spread"
 )
 
 // state records which unit runs on which machine, and what is free on each machine. It
@@ -20,15 +24,16 @@ import (
 //	                       v
 //	       queue, changed: the units and nodes that the next plan has to check
 //
-// Each node has an index. Bitsets and tallies refer to nodes by this index. When a machine
+// Each node has an index. Sets and tallies refer to nodes by this index. When a machine
 // is lost, a new node can get its index.
 type state struct {
 	resources resourceTable
 	nodes     []*node          // by index, nil for a free index
 	byID      []*node          // in order of machine ID
 	machines  map[string]*node // by machine ID
-	open      bitset           // nodes that take units
-	draining  bitset           // nodes that lose their units
+	open      nodeset.Set      // nodes that take units
+	draining  nodeset.Set      // nodes that lose their units
+	dedicated nodeset.Set      // nodes with Machine.Dedicated
 	shares    shares           // used resources of the nodes, for scoring
 
 	units     map[string]*unit // known or placed, by name
@@ -36,15 +41,15 @@ type state struct {
 	selectors map[string]*selector
 	recent    [2]*unit // the last two units set; a similar unit reuses their derived data
 	patterns  [3]patternIndex
-	ports     portTable
+	ports     ports.Table
 	groups    map[string]*spreadGroup
-	domains   map[string]*domains
+	topology  spread.Topology
 
 	// queue has the units without a node that need a decision: active units that need a
 	// machine, and units that have to leave their machine.
 	queue []*unit
 	// changed has the nodes that the next plan has to validate.
-	changed bitset
+	changed nodeset.Set
 	placed  int // units with a node
 	// relink is true if the function link has to run again.
 	relink   bool
@@ -55,7 +60,7 @@ type state struct {
 	// version counts all changes.
 	version int
 
-	one, scratch bitset // reused memory; one is empty between calls
+	one, scratch nodeset.Set // reused memory; one is empty between calls
 }
 
 // node is a machine with its units.
@@ -76,12 +81,12 @@ type node struct {
 
 // unit is a unit that SetUnit has added or that Bind has placed on a machine.
 type unit struct {
-	*Unit          // only with a name if the unit is not known
-	bound   string // machine that the unit is placed on, "" for none
-	node    *node  // where the unit counts: bound, active, not global, machine not lost
-	pos int32 // in node.units
-	known   bool   // set by SetUnit
-	queued  bool   // in state.queue
+	*Unit         // only with a name if the unit is not known
+	bound  string // machine that the unit is placed on, "" for none
+	node   *node  // where the unit counts: bound, active, not global, machine not lost
+	pos    int32  // in node.units
+	known  bool   // set by SetUnit
+	queued bool   // in state.queue
 	*needs
 	peers   []string
 	accepts *selector
@@ -103,8 +108,8 @@ type relations struct {
 	carries [3][]*pattern // patterns of the unit, by kind
 	matches [3][]*pattern // patterns of any unit that match the name, by kind
 	prefers []*selector   // as Unit.Prefer
-	spreads []*spreadCount
-	on      bitset // nodes that run the unit, if it is global
+	spreads spread.Levels
+	on      nodeset.Set // nodes that run the unit, if it is global
 	// replacedBy has the units that replace this unit. replacing has the units that this
 	// unit replaces. Both are valid only while state.relink is false.
 	replacedBy, replacing []*unit
@@ -118,9 +123,8 @@ func newState() *state {
 		machines:     map[string]*node{},
 		units:        map[string]*unit{},
 		selectors:    map[string]*selector{},
-		ports:        portTable{},
+		ports:        ports.Table{},
 		groups:       map[string]*spreadGroup{},
-		domains:      map[string]*domains{},
 		retryVersion: 1,
 	}
 	for kind := range s.patterns {
@@ -137,8 +141,10 @@ func loadState(c Cluster) (*state, error) {
 	s := newState()
 	machines := slices.Clone(c.Machines)
 	slices.SortFunc(machines, func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
-	for _, m := range machines {
+	s.machines = make(map[string]*node, len(machines))
+	for i, m := range machines {
 		s.setMachine(m)
+		s.nodes[i].units = make([]*unit, 0, len(c.Units)/len(machines)+4)
 	}
 	// Add all patterns before the first unit. Otherwise each new pattern would be
 	// compared with the names of all units.
@@ -222,15 +228,13 @@ func (s *state) removeMachine(id string) {
 	s.byID = slices.Delete(s.byID, nd.order, nd.order+1)
 	s.renumber(nd.order)
 	s.nodes[nd.index] = nil
-	for _, set := range []bitset{s.open, s.draining, s.changed} {
-		set.clear(nd.index)
+	for _, set := range []nodeset.Set{s.open, s.draining, s.changed} {
+		set.Remove(nd.index)
 	}
 	for _, sel := range s.selectors {
-		sel.nodes.clear(nd.index)
+		sel.nodes.Remove(nd.index)
 	}
-	for _, d := range s.domains {
-		d.remove(nd.index)
-	}
+	s.topology.Set(nd.index, nil)
 }
 
 // renumber updates node.order after a change of s.byID, starting at the given position.
@@ -244,17 +248,14 @@ func (s *state) renumber(from int) {
 // describe updates everything that the state derives from a machine. Call it while no
 // unit is counted on the node.
 func (s *state) describe(nd *node) {
-	s.open.put(nd.index, nd.State == Open)
-	s.draining.put(nd.index, nd.losesUnits())
-	s.changed.set(nd.index)
+	s.open.Put(nd.index, nd.State == Open)
+	s.draining.Put(nd.index, nd.losesUnits())
+	s.dedicated.Put(nd.index, nd.Dedicated != "")
+	s.changed.Add(nd.index)
 	for _, sel := range s.selectors {
-		sel.nodes.put(nd.index, sel.accepts(&nd.Machine))
+		sel.nodes.Put(nd.index, sel.accepts(&nd.Machine))
 	}
-	for _, d := range s.domains {
-		if d.parent == nil {
-			d.locate(nd)
-		}
-	}
+	s.topology.Set(nd.index, nd.Metadata)
 	s.setCapacity(nd)
 }
 
@@ -314,7 +315,7 @@ func (s *state) describeUnit(u *unit, v *Unit, known bool) {
 		s.leaveNode(u)
 	}
 	if u.active() && u.Global {
-		for i := range u.on.all {
+		for i := range u.on.All {
 			s.removeGlobals(s.nodes[i])
 		}
 		s.globals = slices.DeleteFunc(s.globals, func(g *unit) bool { return g == u })
@@ -345,7 +346,7 @@ func (s *state) describeUnit(u *unit, v *Unit, known bool) {
 		u.accepts = s.selectorOf(u)
 		for _, p := range v.Prefer {
 			t := u.ownRelations()
-			t.prefers = append(t.prefers, s.selector("prefer "+p.Expr.String(), func(m *Machine) bool { return p.Expr.Matches(m.Metadata) }))
+			t.prefers = append(t.prefers, s.selector("prefer "+p.Expr.String(), nil, func(m *Machine) bool { return p.Expr.Matches(m.Metadata) }))
 		}
 		s.carryPatterns(u)
 		if !v.Global {
@@ -411,10 +412,7 @@ func (s *state) attach(u *unit) {
 		s.leaveNode(u)
 	}
 	if nd != nil && u.node == nil {
-		u.node, u.pos = nd, int32(len(nd.units))
-		nd.units = append(nd.units, u)
-		s.placed++
-		s.count(u, nd, 1)
+		s.enterNode(u, nd)
 	}
 	if u.node == nil && !u.queued && (u.bound != "" || u.active() && !u.Global) {
 		u.queued = true
@@ -423,6 +421,13 @@ func (s *state) attach(u *unit) {
 	if !u.known && u.bound == "" {
 		delete(s.units, u.Name)
 	}
+}
+
+func (s *state) enterNode(u *unit, nd *node) {
+	u.node, u.pos = nd, int32(len(nd.units))
+	nd.units = append(nd.units, u)
+	s.placed++
+	s.count(u, nd, 1)
 }
 
 func (s *state) leaveNode(u *unit) {
@@ -494,13 +499,13 @@ func peersOf(u *Unit) []string {
 // revalidateAll marks all nodes as changed.
 func (s *state) revalidateAll() {
 	for _, nd := range s.byID {
-		s.changed.set(nd.index)
+		s.changed.Add(nd.index)
 	}
 }
 
 // count adds a unit to the accounting of a node. If n is -1, it removes the unit.
 func (s *state) count(u *unit, nd *node, n int) {
-	s.changed.set(nd.index)
+	s.changed.Add(nd.index)
 	nd.groups = nil
 	s.shares.units[nd.index] += int32(n)
 	if u.total != nil {
@@ -514,10 +519,10 @@ func (s *state) countRelations(u *unit, nd *node, n int) {
 	if u.relations != &noRelations {
 		for kind := range s.patterns {
 			for _, p := range u.carries[kind] {
-				p.carriers.add(nd.index, n)
+				p.carriers.Add(nd.index, n)
 			}
 			for _, p := range u.matches[kind] {
-				p.matched.add(nd.index, n)
+				p.matched.Add(nd.index, n)
 			}
 		}
 	}
@@ -525,7 +530,7 @@ func (s *state) countRelations(u *unit, nd *node, n int) {
 		u.group.count(s, nd, n)
 	}
 	if len(u.Ports) > 0 || u.DynamicPorts > 0 {
-		s.ports.count(u, nd, n)
+		u.countPorts(s.ports, nd, n)
 	}
 }
 
@@ -543,7 +548,7 @@ func (s *state) countAll(nd *node, n int) {
 func (s *state) removeGlobals(nd *node) {
 	for _, g := range nd.globals {
 		s.count(g, nd, -1)
-		g.on.clear(nd.index)
+		g.on.Remove(nd.index)
 	}
 	nd.globals = nd.globals[:0]
 }
@@ -552,7 +557,7 @@ func (s *state) removeGlobals(nd *node) {
 func (s *state) admitGlobal(g *unit, nd *node) {
 	nd.globals = append(nd.globals, g)
 	s.count(g, nd, 1)
-	g.ownRelations().on.set(nd.index)
+	g.ownRelations().on.Add(nd.index)
 }
 
 // selector is a condition on machines, with the nodes that meet it. Units with the same
@@ -560,19 +565,36 @@ func (s *state) admitGlobal(g *unit, nd *node) {
 type selector struct {
 	key     string
 	accepts func(*Machine) bool
-	nodes   bitset
+	nodes   nodeset.Set
 	refs    int
 }
 
 // selector returns the selector with the given key. The same key must always mean the
-// same condition.
-func (s *state) selector(key string, accepts func(*Machine) bool) *selector {
+// same condition. If the condition reads only Dedicated and some metadata, pass the names of
+// these metadata. Then machines with equal values are tested only once.
+func (s *state) selector(key string, names []string, accepts func(*Machine) bool) *selector {
 	sel := s.selectors[key]
 	if sel == nil {
 		sel = &selector{key: key, accepts: accepts}
 		s.selectors[key] = sel
-		for _, nd := range s.byID {
-			sel.nodes.put(nd.index, accepts(&nd.Machine))
+		var tested nodeset.Set
+		if len(names) > 0 {
+			for _, equal := range s.topology.Domains(names).Nodes {
+				equal = equal.CopyInto(nil)
+				equal.AndNot(s.dedicated)
+				tested.Or(equal)
+				for first := range equal.All {
+					if accepts(&s.nodes[first].Machine) {
+						sel.nodes.Or(equal)
+					}
+					break
+				}
+			}
+		}
+		for i, nd := range s.nodes {
+			if nd != nil && !tested.Has(i) {
+				sel.nodes.Put(i, accepts(&nd.Machine))
+			}
 		}
 	}
 	sel.refs++
@@ -600,12 +622,16 @@ func (s *state) selectorOf(u *unit) *selector {
 		}
 	}
 	key := strconv.AppendQuote(nil, u.MachineID)
-	for _, name := range slices.Sorted(maps.Keys(u.Metadata)) {
+	names := slices.Sorted(maps.Keys(u.Metadata))
+	for _, name := range names {
 		key = strconv.AppendQuote(append(key, ' '), name)
 		for _, value := range slices.Sorted(slices.Values(u.Metadata[name])) {
 			key = strconv.AppendQuote(append(key, '='), value)
 		}
 	}
 	spec := u.Unit
-	return s.selector("unit "+string(key)+" "+u.Require.String(), func(m *Machine) bool { return firstMachineRule(m, spec) == nil })
+	if u.MachineID != "" || u.Require != nil {
+		names = nil
+	}
+	return s.selector("unit "+string(key)+" "+u.Require.String(), names, func(m *Machine) bool { return firstMachineRule(m, spec) == nil })
 }

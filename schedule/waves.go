@@ -155,7 +155,7 @@ func (w *waves) blocker(batch int) int {
 			return j
 		}
 		if sameGroup := func(v *unit) bool { return v.group == u.group }; slices.ContainsFunc(group, sameGroup) {
-			there := u.group.onNode[nd.index] + count(w.unitsOf(leaving), sameGroup) - count(others, sameGroup)
+			there := u.group.onNode.On(nd.index) + count(w.unitsOf(leaving), sameGroup) - count(others, sameGroup)
 			if limit := u.group.limit(); limit > 0 && there > limit {
 				return j
 			}
