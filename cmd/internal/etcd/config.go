@@ -1,0 +1,144 @@
+package etcd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/kv/discovery"
+	"github.com/strakeproject/strake/kv/member"
+)
+
+// config is the checked configuration of a member or a proxy.
+type config struct {
+	flags
+	member                                  member.Config // the method listen adds the listeners and TLS
+	peerListen, clientListen, metricsListen []string
+	resolver                                discovery.Resolver // for --discovery-srv; nil means the system's resolver
+}
+
+// check validates the flags and returns the configuration that they describe.
+func (f flags) check() (*config, error) {
+	if err := f.applyDeprecated(); err != nil {
+		return nil, err
+	}
+	m, c := &f.Member, &f.Clustering
+	canBeProxy := f.Proxying.Proxy != "off" || c.Discovery != "" && c.DiscoveryFallback == "proxy"
+	if m.ListenClientURLs != "" && c.AdvertiseClientURLs == "" && !canBeProxy {
+		return nil, errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
+	}
+	if len(nonEmpty(c.InitialCluster, c.Discovery, c.DiscoverySRV)) > 1 {
+		return nil, errors.New("multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \"discovery-srv\"")
+	}
+	var errs []error
+	parse := func(flag, value string) []string {
+		if value == "" {
+			return nil
+		}
+		urls, err := member.ParseURLs(value)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("--%s: %w", flag, err))
+		}
+		return urls
+	}
+	cfg := &config{
+		flags:         f,
+		peerListen:    parse("listen-peer-urls", m.ListenPeerURLs),
+		clientListen:  parse("listen-client-urls", cmp.Or(m.ListenClientURLs, defaultClientURLs)),
+		metricsListen: parse("listen-metrics-urls", f.Logging.ListenMetricsURLs),
+		member: member.Config{
+			Name:                m.Name,
+			DataDir:             cmp.Or(m.DataDir, m.Name+".etcd"),
+			LogDir:              m.WALDir,
+			AdvertisePeerURLs:   parse("initial-advertise-peer-urls", cmp.Or(c.InitialAdvertisePeerURLs, defaultPeerURLs)),
+			AdvertiseClientURLs: parse("advertise-client-urls", cmp.Or(c.AdvertiseClientURLs, defaultClientURLs)),
+			InitialClusterToken: c.InitialClusterToken,
+			Existing:            c.InitialClusterState == "existing",
+			HeartbeatInterval:   milliseconds(m.HeartbeatInterval),
+			ElectionTimeout:     milliseconds(m.ElectionTimeout),
+			LogRetainBytes:      int64(m.SnapshotCount) << 10, // a number of log entries in etcd 3.4; assume 1 KiB for each
+			ForceNewCluster:     f.Unsafe.ForceNewCluster,
+			Version:             version,
+		},
+	}
+	if c.InitialCluster != "" && len(errs) == 0 {
+		var err error
+		cfg.member.InitialCluster, err = member.ParseCluster(c.InitialCluster)
+		errs = append(errs, err)
+	}
+	return cfg, cmp.Or(errs...) // return only the first error, so that the message is one line
+}
+
+// applyDeprecated copies the values of deprecated flags to the flags that replaced them.
+func (f *flags) applyDeprecated() error {
+	old, s := &f.Deprecated, &f.Security
+	if old.CAFile != "" {
+		s.TrustedCAFile, s.ClientCertAuth = cmp.Or(s.TrustedCAFile, old.CAFile), true
+	}
+	if old.PeerCAFile != "" {
+		s.PeerTrustedCAFile, s.PeerClientCertAuth = cmp.Or(s.PeerTrustedCAFile, old.PeerCAFile), true
+	}
+	if old.LogOutput != "" && f.Logging.LogOutputs == "default" {
+		f.Logging.LogOutputs = old.LogOutput
+	}
+
+	scheme := func(cert string) string {
+		if cert != "" {
+			return "https"
+		}
+		return "http"
+	}
+	clients, peers := scheme(s.CertFile), scheme(s.PeerCertFile)
+	listenPeers := f.Member.ListenPeerURLs
+	if listenPeers == defaultPeerURLs {
+		listenPeers = ""
+	}
+	for _, a := range []struct {
+		old, flag, addr, scheme string
+		urls                    *string
+	}{
+		{"addr", "advertise-client-urls", old.Addr, clients, &f.Clustering.AdvertiseClientURLs},
+		{"bind-addr", "listen-client-urls", old.BindAddr, clients, &f.Member.ListenClientURLs},
+		{"peer-addr", "initial-advertise-peer-urls", old.PeerAddr, peers, &f.Clustering.InitialAdvertisePeerURLs},
+		{"peer-bind-addr", "listen-peer-urls", old.PeerBindAddr, peers, &listenPeers},
+	} {
+		if a.addr == "" {
+			continue
+		}
+		if *a.urls != "" {
+			return fmt.Errorf("--%s is the old name of --%s: set only one of them", a.old, a.flag)
+		}
+		if _, _, err := net.SplitHostPort(a.addr); err != nil {
+			return fmt.Errorf("--%s: %q is not host:port", a.old, a.addr)
+		}
+		*a.urls = a.scheme + "://" + a.addr
+	}
+	// Without a bind address, etcd 0.4 listened on the advertised address.
+	if old.Addr != "" {
+		f.Member.ListenClientURLs = cmp.Or(f.Member.ListenClientURLs, f.Clustering.AdvertiseClientURLs)
+	}
+	if old.PeerAddr != "" {
+		listenPeers = cmp.Or(listenPeers, f.Clustering.InitialAdvertisePeerURLs)
+	}
+	f.Member.ListenPeerURLs = cmp.Or(listenPeers, defaultPeerURLs)
+	return nil
+}
+
+// proxyDir is the directory in which a proxy saves the member list.
+func (c *config) proxyDir() string { return filepath.Join(c.member.DataDir, "proxy") }
+
+func milliseconds(n uint) time.Duration { return time.Duration(n) * time.Millisecond }
+
+// splitList splits a list at its commas and drops spaces and empty items.
+func splitList(s string) []string {
+	return nonEmpty(strings.Split(strings.ReplaceAll(s, " ", ""), ",")...)
+}
+
+func nonEmpty(all ...string) []string {
+	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
+}

@@ -1,0 +1,111 @@
+// Package etcd implements the program etcd. Its manual is in cmd/etcd.
+package etcd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/cmd/internal/completion"
+	"github.com/strakeproject/strake/cmd/internal/goflags"
+	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/kv"
+)
+
+// version is the etcd release whose API this server implements.
+const version = "3.4.0"
+
+// Main runs the program and exits.
+func Main() {
+	goflags.UnsetEmptyVariables("ETCD_")
+	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
+}
+
+// run runs the program and returns its exit status.
+func run(args []string, stdout, stderr io.Writer) int {
+	fail := func(status int, err error) int {
+		fmt.Fprintf(stderr, "etcd: %v\n", err)
+		return status
+	}
+	if slices.Equal(args, []string{"-v"}) { // together with other flags, -v means verbose logging, as in etcd 0.4
+		printVersion(stdout)
+		return 0
+	}
+	var f flags
+	var file configFile
+	parser := newParser(&f, &file, kong.Writers(stdout, stderr))
+	if completion.Print(stdout, parser.Model, os.Getenv) {
+		return 0
+	}
+	env := variables(os.Environ())
+	args, ignored := dropIgnored(goflags.Normalize(parser.Model.Node, args), env)
+	ignoredKeys, err := file.read(args, env)
+	if err != nil {
+		return fail(1, err)
+	}
+	if _, err := parser.Parse(args); err != nil {
+		return fail(parseError(err, &file))
+	}
+	if f.Version {
+		printVersion(stdout)
+		return 0
+	}
+	c, err := f.check()
+	if err != nil {
+		return fail(1, err)
+	}
+	log, level, err := c.Logging.logger(stdout, stderr)
+	if err != nil {
+		return fail(1, err)
+	}
+	if c.Deprecated.LogOutput != "" {
+		log.Warn("--log-output is deprecated, use --log-outputs")
+	}
+	for _, name := range append(ignored, ignoredKeys...) {
+		log.Warn("ignored a flag that has no effect", "flag", name)
+	}
+	for _, name := range unknownVariables(parser.Model, env) {
+		log.Warn("unrecognized environment variable", "name", name)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
+	defer stop()
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	go func() { _ = service.Watchdog(ctx, log) }()
+	err = c.run(ctx, log, level)
+	switch {
+	case err == nil, ctx.Err() != nil && errors.Is(err, context.Canceled):
+		return 0
+	case errors.Is(err, kv.ErrMemberRemoved):
+		log.Warn("this member was removed from the cluster: delete its data directory", "err", err)
+		return 0
+	}
+	return fail(1, err)
+}
+
+// parseError returns the message and the exit status for an error of the flag parser.
+func parseError(err error, file *configFile) (int, error) {
+	if arg, ok := strings.CutPrefix(err.Error(), "unexpected argument "); ok {
+		return 1, fmt.Errorf("'%s' is not a valid flag", arg)
+	}
+	if located, ok := file.locate(err); ok {
+		return 1, located
+	}
+	return 2, fmt.Errorf("%w, see etcd --help", err)
+}
+
+// printVersion prints the four lines of etcd 3.4 and the build of Strake.
+func printVersion(w io.Writer) {
+	fmt.Fprintf(w, "etcd Version: %s\nGit SHA: %s\nGo Version: %s\nGo OS/Arch: %s/%s\n%s\n",
+		version, cmp.Or(build.Commit(), "unknown"), strings.TrimPrefix(runtime.Version(), "go"), runtime.GOOS, runtime.GOARCH, build.Line())
+}

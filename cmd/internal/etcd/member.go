@@ -1,0 +1,313 @@
+package etcd
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/kv/auth"
+	"github.com/strakeproject/strake/kv/discovery"
+	"github.com/strakeproject/strake/kv/httpapi"
+	"github.com/strakeproject/strake/kv/httpapi/apimetrics"
+	"github.com/strakeproject/strake/kv/member"
+)
+
+const (
+	memberStopTimeout = 10 * time.Second
+	// httpStopTimeout is how long a server for metrics or a proxy waits for running requests when
+	// it stops.
+	httpStopTimeout = 500 * time.Millisecond
+
+	headerTimeout = 30 * time.Second
+	idleTimeout   = 5 * time.Minute
+)
+
+// run runs a member or a proxy until ctx ends.
+func (c *config) run(ctx context.Context, log *slog.Logger, level *slog.LevelVar) error {
+	isProxy, err := c.isProxy()
+	if err != nil {
+		return err
+	}
+	if !isProxy {
+		if c.Proxying.Proxy != "off" {
+			log.Warn("ignored --proxy: the data directory belongs to a member", "dataDir", c.member.DataDir)
+		}
+		err = c.runMember(ctx, log, level)
+		if !errors.Is(err, discovery.ErrFull) || c.Clustering.DiscoveryFallback != "proxy" {
+			return err
+		}
+		log.Warn("the discovered cluster is full: running as a proxy", "discovery", c.Clustering.Discovery)
+	}
+	return c.runProxy(ctx, log)
+}
+
+// isProxy reports whether to run as a proxy. The content of the data directory takes
+// precedence over --proxy.
+func (c *config) isProxy() (bool, error) {
+	hasMember, hasProxy := hasFiles(filepath.Join(c.member.DataDir, "member")), hasFiles(c.proxyDir())
+	if hasMember && hasProxy {
+		return false, fmt.Errorf("invalid datadir %s: both member and proxy directories exist", c.member.DataDir)
+	}
+	return hasProxy || !hasMember && c.Proxying.Proxy != "off", nil
+}
+
+func hasFiles(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	return err == nil && len(entries) > 0
+}
+
+// runMember runs the member and its client API until ctx ends or one of them fails.
+func (c *config) runMember(ctx context.Context, log *slog.Logger, level *slog.LevelVar) error {
+	c.member.Logger = log
+	// Listen first, so that a wrong address is reported before the member registers with a
+	// discovery service.
+	ls, err := c.listen(ctx, log)
+	if err != nil {
+		return err
+	}
+	defer ls.close()
+	if err := c.discoverCluster(ctx, log); err != nil {
+		closeAll(c.member.PeerListeners)
+		return err
+	}
+	m, err := member.Open(ctx, c.member)
+	if err != nil {
+		return err
+	}
+	err = c.serve(ctx, m, ls, log, level)
+	service.Notify(log, daemon.SdNotifyStopping)
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), memberStopTimeout)
+	defer cancel()
+	if stopErr := m.Close(stopCtx); err == nil {
+		err = stopErr
+	}
+	return err
+}
+
+// listeners are the listeners for clients and for metrics.
+type listeners struct {
+	clients, metrics []net.Listener
+	tls              map[net.Listener]*tls.Config // of the listeners for clients that accept both http and https
+}
+
+func (l listeners) close() {
+	closeAll(l.clients)
+	closeAll(l.metrics)
+}
+
+func closeAll(ls []net.Listener) {
+	for _, l := range ls {
+		_ = l.Close() // most are closed already
+	}
+}
+
+// listen opens all listeners. It stores the ones for peers in c.member.
+func (c *config) listen(ctx context.Context, log *slog.Logger) (l listeners, err error) {
+	defer func() {
+		if err != nil {
+			l.close()
+		}
+	}()
+	tlsConfig, err := c.clientTLS(log)
+	if err != nil {
+		return l, err
+	}
+	urls, both := mergeSchemes(c.clientListen)
+	if l.clients, err = member.ListenTLS(ctx, urls, tlsConfig); err != nil {
+		return l, err
+	}
+	l.tls = make(map[net.Listener]*tls.Config)
+	for i, u := range urls {
+		if both[u] {
+			l.tls[l.clients[i]] = tlsConfig
+		}
+	}
+	if l.metrics, err = member.ListenTLS(ctx, c.metricsListen, tlsConfig); err != nil {
+		return l, err
+	}
+	if c.member.PeerTLS, err = c.peerTLS(log); err != nil {
+		return l, err
+	}
+	if c.member.PeerTLS == nil {
+		c.member.PeerListeners, err = member.Listen(ctx, c.peerListen)
+	} else {
+		c.member.PeerListeners, err = member.ListenTLS(ctx, c.peerListen, c.member.PeerTLS.Server())
+	}
+	return l, err
+}
+
+// mergeSchemes lets http://ADDR and https://ADDR share one listener. It drops the https URL of
+// each such pair from the list, and adds the http URL to the returned set.
+func mergeSchemes(urls []string) (rest []string, both map[string]bool) {
+	both = make(map[string]bool)
+	for _, u := range urls {
+		if addr, ok := strings.CutPrefix(u, "https://"); ok && slices.Contains(urls, "http://"+addr) {
+			both["http://"+addr] = true
+			continue
+		}
+		rest = append(rest, u)
+	}
+	return rest, both
+}
+
+// serve serves clients. It returns when ctx ends, the member stops or a listener fails.
+func (c *config) serve(ctx context.Context, m *member.Member, ls listeners, log *slog.Logger, level *slog.LevelVar) error {
+	authority, err := auth.Open(ctx, auth.Config{Store: m, Logger: log})
+	if err != nil {
+		return err
+	}
+	defer authority.Close()
+	registry := memberRegistry(m)
+	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
+	api := httpapi.New(httpapi.Config{
+		Store: m, Auth: authority, ClientCertAuth: c.Security.ClientCertAuth, CORS: splitList(c.Member.CORS), HostWhitelist: splitList(c.Security.HostWhitelist),
+		Version: version, Metrics: metrics, Profiler: c.Logging.profiler(), LogLevel: level, Logger: log,
+		MaxBodyBytes: c.Member.MaxRequestBytes,
+	})
+	registry.MustRegister(apimetrics.New(api))
+	g, ctx := errgroup.WithContext(ctx)
+	for _, l := range ls.clients {
+		log.Info("serving clients", "addr", l.Addr())
+		g.Go(func() error { return api.ServeBoth(ctx, l, ls.tls[l]) })
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/metrics", metrics)
+	mux.Handle("/health", api)
+	for _, l := range ls.metrics {
+		log.Info("serving metrics", "addr", l.Addr())
+		g.Go(func() error { return serveHTTP(ctx, l, mux, log) })
+	}
+	g.Go(func() error {
+		select {
+		case <-m.Ready():
+			service.Notify(log, daemon.SdNotifyReady)
+		case <-ctx.Done():
+		}
+		return nil
+	})
+	g.Go(func() error {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-m.Done():
+			return m.Err()
+		}
+	})
+	return g.Wait()
+}
+
+// serveHTTP serves a listener until ctx ends, and closes it.
+func serveHTTP(ctx context.Context, l net.Listener, h http.Handler, log *slog.Logger) error {
+	srv := &http.Server{
+		Handler: h, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout,
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug), Protocols: new(http.Protocols),
+	}
+	srv.Protocols.SetHTTP1(true)
+	srv.Protocols.SetHTTP2(true)
+	srv.Protocols.SetUnencryptedHTTP2(true) // for gRPC clients, which get an error
+	closed := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(closed)
+		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), httpStopTimeout)
+		defer cancel()
+		_ = srv.Shutdown(stopCtx) // Close ends the requests that are still running
+		_ = srv.Close()
+	})
+	err := srv.Serve(l)
+	if stop() {
+		return err
+	}
+	<-closed
+	return nil
+}
+
+// discoverCluster finds the initial members through --discovery or --discovery-srv, unless the
+// member has data.
+func (c *config) discoverCluster(ctx context.Context, log *slog.Logger) error {
+	f := &c.Clustering
+	if f.Discovery == "" && f.DiscoverySRV == "" {
+		return nil
+	}
+	exists, err := member.Exists(c.member.DataDir)
+	if err != nil {
+		return err
+	}
+	if exists {
+		log.Warn("ignored discovery: the member already has data", "dataDir", c.member.DataDir)
+		return nil
+	}
+	var list string
+	if f.Discovery != "" {
+		list, err = c.joinByToken(ctx, log)
+		c.member.InitialClusterToken = f.Discovery
+	} else {
+		list, err = c.srv(log).Cluster(ctx, c.member.Name, c.member.AdvertisePeerURLs)
+	}
+	if err != nil {
+		return err
+	}
+	log.Info("discovered the cluster", "members", list)
+	c.member.InitialCluster, err = member.ParseCluster(list)
+	return err
+}
+
+func (c *config) srv(log *slog.Logger) discovery.SRV {
+	return discovery.SRV{
+		Domain: c.Clustering.DiscoverySRV, Service: c.Clustering.DiscoverySRVName, Resolver: c.resolver, Logger: log,
+	}
+}
+
+func (c *config) openToken(log *slog.Logger) (*discovery.Token, error) {
+	return discovery.New(discovery.Config{URL: c.Clustering.Discovery, Proxy: c.Clustering.DiscoveryProxy, Logger: log})
+}
+
+// joinByToken registers the member with --discovery and waits for the other members. Before it
+// registers, it writes the token to a file in the data directory. If the process stops before
+// the cluster is complete, the next start finds the file and resumes the registration.
+func (c *config) joinByToken(ctx context.Context, log *slog.Logger) (list string, err error) {
+	token, err := c.openToken(log)
+	if err != nil {
+		return "", err
+	}
+	defer token.Close()
+	file := filepath.Join(c.member.DataDir, "discovery")
+	saved, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return "", err
+	}
+	self := discovery.Self{
+		ID:       member.InitialID(c.member.AdvertisePeerURLs, c.Clustering.Discovery),
+		Name:     c.member.Name,
+		PeerURLs: c.member.AdvertisePeerURLs,
+		Resume:   string(saved) == c.Clustering.Discovery,
+	}
+	if err := os.MkdirAll(c.member.DataDir, 0o700); err != nil {
+		return "", err
+	}
+	if err := os.WriteFile(file, []byte(c.Clustering.Discovery), 0o600); err != nil {
+		return "", err
+	}
+	list, err = token.Join(ctx, self)
+	for _, refused := range []error{
+		discovery.ErrFull, discovery.ErrDuplicateID, discovery.ErrSizeNotFound, discovery.ErrBadSize, discovery.ErrBadEndpoint,
+	} {
+		if errors.Is(err, refused) && !self.Resume {
+			_ = os.Remove(file) // the member never registered: there is nothing to resume
+		}
+	}
+	return list, err
+}

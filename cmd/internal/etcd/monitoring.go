@@ -1,0 +1,239 @@
+package etcd
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/pprof"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/httppeer"
+	"github.com/strakeproject/strake/raftstore/raftmetrics"
+)
+
+// logger returns the logger that the flags describe. Its level can be changed at run time. Log
+// files stay open until the process ends.
+func (f *loggingFlags) logger(stdout, stderr io.Writer) (*slog.Logger, *slog.LevelVar, error) {
+	level := new(slog.LevelVar)
+	level.Set(logLevel(f.LogLevel))
+	if f.Debug {
+		level.Set(slog.LevelDebug)
+	}
+	var outputs []io.Writer
+	for name := range strings.SplitSeq(f.LogOutputs, ",") {
+		switch name = strings.TrimSpace(name); name {
+		case "default", "stderr", "systemd/journal": // under systemd, stderr goes to the journal
+			outputs = append(outputs, stderr)
+		case "stdout":
+			outputs = append(outputs, stdout)
+		default:
+			file, err := os.OpenFile(name, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+			if err != nil {
+				return nil, nil, fmt.Errorf("--log-outputs: %w", err)
+			}
+			outputs = append(outputs, file)
+		}
+	}
+	opts := &slog.HandlerOptions{Level: level}
+	var h slog.Handler = slog.NewTextHandler(io.MultiWriter(outputs...), opts)
+	if f.Logger == "zap" {
+		h = slog.NewJSONHandler(io.MultiWriter(outputs...), opts)
+	}
+	return slog.New(h), level, nil
+}
+
+// logLevel converts the name of an etcd log level.
+func logLevel(name string) slog.Level {
+	switch name {
+	case "debug":
+		return slog.LevelDebug
+	case "warn":
+		return slog.LevelWarn
+	case "error":
+		return slog.LevelError
+	case "dpanic", "panic", "fatal":
+		return slog.LevelError + 4 // above the level of every message: nothing is logged
+	default:
+		return slog.LevelInfo
+	}
+}
+
+// profiler returns the handler of /debug/pprof/, or nil without --enable-pprof.
+func (f *loggingFlags) profiler() http.Handler {
+	if !f.EnablePprof {
+		return nil
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/debug/pprof/", pprof.Index)
+	mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
+	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	return mux
+}
+
+// newRegistry returns a registry with the metrics of the process.
+func newRegistry() *prometheus.Registry {
+	r := prometheus.NewRegistry()
+	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return r
+}
+
+// memberRegistry returns a registry with the metrics of a member. It contains the metrics of etcd,
+// for existing dashboards, and the metrics of raftstore.
+func memberRegistry(m *member.Member) *prometheus.Registry {
+	r := newRegistry()
+	r.MustRegister(etcdCollector{m}, raftmetrics.New(m))
+	return r
+}
+
+// etcdCollector exports a member's metrics under the names of etcd 3.4. If a metric has another
+// name in etcd 2.3, it is exported under both names.
+type etcdCollector struct{ m *member.Member }
+
+// Describe implements prometheus.Collector. It sends no descriptions, because the metrics depend
+// on the current peers.
+func (etcdCollector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (c etcdCollector) Collect(out chan<- prometheus.Metric) {
+	s := scrape{out}
+	s.server(c.m)
+	s.disk(c.m.Stats())
+	for _, p := range c.m.Peers() {
+		s.peer(hexID(c.m.ID()), p)
+	}
+}
+
+func hexID(id uint64) string { return strconv.FormatUint(id, 16) }
+
+// scrape sends the metrics for one Prometheus scrape. Its methods take labels as name, value pairs.
+type scrape struct{ out chan<- prometheus.Metric }
+
+func (s scrape) add(kind prometheus.ValueType, name, help string, v float64, labels ...string) {
+	var names, values []string
+	for i := 0; i < len(labels); i += 2 {
+		names, values = append(names, labels[i]), append(values, labels[i+1])
+	}
+	s.out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, v, values...)
+}
+
+func (s scrape) gauge(name, help string, v float64, labels ...string) {
+	s.add(prometheus.GaugeValue, name, help, v, labels...)
+}
+
+func (s scrape) counter(name, help string, v float64, labels ...string) {
+	s.add(prometheus.CounterValue, name, help, v, labels...)
+}
+
+func (s scrape) histogram(name, help string, h raftstore.Histogram) {
+	buckets := make(map[float64]uint64, len(h.Buckets))
+	var sum uint64
+	for i, n := range h.Buckets[:len(h.Buckets)-1] {
+		sum += n
+		buckets[float64(raftstore.BucketLimit(i))/float64(time.Second)] = sum
+	}
+	s.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, nil, nil), h.Count, h.Sum.Seconds(), buckets)
+}
+
+func (s scrape) server(m *member.Member) {
+	st, stats := m.Status(), m.Stats()
+	learner := false
+	for _, info := range m.Members() {
+		learner = learner || info.ID == st.ID && info.Learner
+	}
+	failed := float64(stats.Lost + stats.Unknown + stats.Refused)
+	s.gauge("etcd_server_has_leader", "1 if this member knows a leader.", boolean(st.Leader != 0))
+	s.gauge("etcd_server_is_leader", "1 if this member is the leader.", boolean(st.Role == raftstore.Leader))
+	s.gauge("etcd_server_is_learner", "1 if this member is a learner.", boolean(learner))
+	s.gauge("etcd_server_id", "Member id, as a label.", 1, "server_id", hexID(st.ID))
+	s.gauge("etcd_server_version", "Server version, as a label.", 1, "server_version", version)
+	s.counter("etcd_server_leader_changes_seen_total", "Leader changes that this member saw.", float64(stats.LeaderChanges))
+	s.gauge("etcd_server_proposals_committed_total", "Last committed log index.", float64(st.Commit))
+	s.gauge("etcd_server_proposals_applied_total", "Last applied log index.", float64(st.Applied))
+	s.gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", float64(m.Pending()))
+	s.counter("etcd_server_proposals_failed_total", "Failed writes.", failed)
+	s.gauge("etcd_server_pending_proposal_total", "Writes that are not committed yet.", float64(m.Pending()))
+	s.counter("etcd_server_proposal_failed_total", "Failed writes.", failed)
+	s.histogram("etcd_server_proposal_durations_seconds", "Time to commit and apply a write, on the leader.", stats.Commit)
+}
+
+func (s scrape) disk(stats raftstore.Stats) {
+	for _, name := range []string{"etcd_disk_wal_fsync_duration_seconds", "etcd_wal_fsync_durations_seconds"} {
+		s.histogram(name, "Time to write and sync a batch of log entries.", stats.Append)
+	}
+	s.histogram("etcd_disk_backend_commit_duration_seconds", "Time to apply a batch of log entries.", stats.Apply)
+}
+
+func (s scrape) peer(self string, p httppeer.PeerStats) {
+	id := hexID(p.ID)
+	s.gauge("etcd_network_active_peers", "1 if the peer is connected.", boolean(p.Active), "Local", self, "Remote", id)
+	s.counter("etcd_network_disconnected_peers_total", "Reconnects to the peer.", float64(p.Reconnects), "Local", self, "Remote", id)
+	s.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to the peer.", float64(p.Sent), "To", id)
+	s.counter("etcd_network_peer_received_bytes_total", "Bytes received from the peer.", float64(p.Received), "From", id)
+	s.counter("etcd_network_peer_sent_failures_total", "Messages to the peer that were dropped.", float64(p.Dropped), "To", id)
+	s.gauge("etcd_network_peer_round_trip_average_seconds", "Recent round-trip time to the peer.", p.RTT.Seconds(), "To", id)
+}
+
+func boolean(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// proxyMetrics counts the requests to a proxy, under etcd's metric names. It implements
+// proxy.Observer.
+type proxyMetrics struct {
+	accepted, handled, dropped *prometheus.CounterVec
+	took                       *prometheus.HistogramVec
+}
+
+func newProxyMetrics(r prometheus.Registerer) *proxyMetrics {
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: "etcd_proxy_" + name, Help: help}, labels)
+	}
+	m := &proxyMetrics{
+		accepted: counter("requests_total", "Received requests.", "method"),
+		handled:  counter("handled_total", "Requests that a member answered.", "method", "code"),
+		dropped:  counter("dropped_total", "Requests that no member answered.", "method", "proxying_error"),
+		took: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "etcd_proxy_handling_duration_seconds", Help: "Time to answer a request.",
+			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 13),
+		}, []string{"method"}),
+	}
+	r.MustRegister(m.accepted, m.handled, m.dropped, m.took)
+	return m
+}
+
+func (m *proxyMetrics) Accepted(method string) {
+	m.accepted.WithLabelValues(methodLabel(method)).Inc()
+}
+
+func (m *proxyMetrics) Handled(method string, status int, took time.Duration) {
+	m.handled.WithLabelValues(methodLabel(method), strconv.Itoa(status)).Inc()
+	m.took.WithLabelValues(methodLabel(method)).Observe(took.Seconds())
+}
+
+func (m *proxyMetrics) Dropped(method, reason string) {
+	m.dropped.WithLabelValues(methodLabel(method), reason).Inc()
+}
+
+// methodLabel returns "other" for unusual methods, so that clients cannot create unlimited
+// labels.
+func methodLabel(method string) string {
+	switch method {
+	case http.MethodGet, http.MethodHead, http.MethodPut, http.MethodPost, http.MethodDelete, http.MethodOptions:
+		return method
+	}
+	return "other"
+}

@@ -1,0 +1,159 @@
+package etcd
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/raftstore/httppeer"
+)
+
+// clientTLS returns the TLS configuration of the listeners for clients and metrics, or nil if
+// none of their URLs uses https. The server reloads the files of the configuration when they
+// change.
+func (c *config) clientTLS(log *slog.Logger) (*tls.Config, error) {
+	f := &c.Security
+	revoked, err := loadRevocations("client-crl-file", f.ClientCRLFile)
+	if err != nil {
+		return nil, err
+	}
+	listen := slices.Concat(c.clientListen, c.metricsListen)
+	if !slices.ContainsFunc(listen, isHTTPS) {
+		if f.CertFile != "" || f.AutoTLS {
+			log.Warn("ignored the client certificate: no client URL uses https", "listen", listen)
+		}
+		return nil, nil
+	}
+	cert, key := f.CertFile, f.KeyFile
+	if f.AutoTLS && cert == "" {
+		if cert, key, err = member.SelfSigned(filepath.Join(c.member.DataDir, "fixtures", "client"), hosts(listen)...); err != nil {
+			return nil, fmt.Errorf("--auto-tls: %w", err)
+		}
+	}
+	if f.ClientCertAllowedHostname != "" && !f.ClientCertAuth {
+		return nil, errors.New("--client-cert-allowed-hostname needs --client-cert-auth")
+	}
+	loaded, err := httppeer.LoadTLS(httppeer.TLSConfig{
+		CertFile: cert, KeyFile: key, CAFile: f.TrustedCAFile, AllowAnonymous: !f.ClientCertAuth,
+		Revoked: revoked, AllowedNames: nonEmpty(f.ClientCertAllowedHostname), ForClients: true, Logger: log,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("TLS for clients: %w", err)
+	}
+	suites, err := cipherSuites(f.CipherSuites)
+	if err != nil {
+		return nil, err
+	}
+	server := loaded.Server()
+	reload := server.GetConfigForClient
+	server.GetConfigForClient = func(h *tls.ClientHelloInfo) (*tls.Config, error) {
+		c, err := reload(h)
+		if err == nil {
+			c.CipherSuites = suites
+			// Offer HTTP/2, so that gRPC (v3) clients can connect and be told that only v2 is
+			// served.
+			c.NextProtos = append(c.NextProtos, "h2")
+		}
+		return c, err
+	}
+	return server, nil
+}
+
+// cipherSuites returns the ids of a list of cipher suites, or nil for an empty list.
+func cipherSuites(names string) ([]uint16, error) {
+	var ids []uint16
+	for _, name := range splitList(names) {
+		all := slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites())
+		i := slices.IndexFunc(all, func(s *tls.CipherSuite) bool { return s.Name == name })
+		if i < 0 {
+			return nil, fmt.Errorf("--cipher-suites: unexpected TLS cipher suite %q", name)
+		}
+		ids = append(ids, all[i].ID)
+	}
+	return ids, nil
+}
+
+// peerTLS returns the TLS configuration for connections between members, or nil if the peer URLs
+// use http.
+func (c *config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
+	f := &c.Security
+	revoked, err := loadRevocations("peer-crl-file", f.PeerCRLFile)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(c.peerListen, isHTTPS) {
+		if f.PeerCertFile != "" || f.PeerAutoTLS {
+			log.Warn("ignored the peer certificate: no peer URL uses https", "listen", c.peerListen)
+		}
+		return nil, nil
+	}
+	if slices.ContainsFunc(c.peerListen, func(u string) bool { return !isHTTPS(u) }) {
+		return nil, errors.New("--listen-peer-urls: use either http or https for all URLs")
+	}
+	cfg := httppeer.TLSConfig{
+		CertFile: f.PeerCertFile, KeyFile: f.PeerKeyFile, CAFile: f.PeerTrustedCAFile, Revoked: revoked,
+		AllowAnonymous: !f.PeerClientCertAuth, AllowedNames: nonEmpty(f.PeerCertAllowedCN, f.PeerCertAllowedHostname), Logger: log,
+	}
+	if len(cfg.AllowedNames) > 0 && cfg.AllowAnonymous {
+		return nil, errors.New("--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-client-cert-auth")
+	}
+	if f.PeerAutoTLS && cfg.CertFile == "" {
+		dir := filepath.Join(c.member.DataDir, "fixtures", "peer")
+		if cfg.CertFile, cfg.KeyFile, err = member.SelfSigned(dir, hosts(c.peerListen)...); err != nil {
+			return nil, fmt.Errorf("--peer-auto-tls: %w", err)
+		}
+		cfg.CAFile, cfg.AllowAnonymous, cfg.Unverified = "", true, true
+	}
+	loaded, err := httppeer.LoadTLS(cfg)
+	if err != nil {
+		return nil, fmt.Errorf("TLS for peers: %w", err)
+	}
+	return loaded, nil
+}
+
+// dialTLS returns the TLS configuration with which a proxy connects to members. The proxy rejects
+// certificates that are revoked in crlFile.
+func dialTLS(files client.TLSFiles, crlFlag, crlFile string) (*tls.Config, error) {
+	revoked, err := loadRevocations(crlFlag, crlFile)
+	if err != nil {
+		return nil, err
+	}
+	c, err := files.Config()
+	if err == nil && revoked != nil {
+		c.VerifyConnection = revoked.Check
+	}
+	return c, err
+}
+
+// loadRevocations loads the revocation lists in the file at path, the value of the given flag. It
+// returns nil if path is empty.
+func loadRevocations(flag, path string) (*httppeer.Revocations, error) {
+	if path == "" {
+		return nil, nil
+	}
+	r, err := httppeer.LoadRevocations(path)
+	if err != nil {
+		return nil, fmt.Errorf("--%s: %w", flag, err)
+	}
+	return r, nil
+}
+
+func isHTTPS(url string) bool { return strings.HasPrefix(url, "https://") }
+
+// hosts returns the host names and addresses in the URLs, each one once. It skips invalid URLs.
+func hosts(urls []string) []string {
+	var all []string
+	for _, s := range urls {
+		if u, err := url.Parse(s); err == nil && !slices.Contains(all, u.Hostname()) {
+			all = append(all, u.Hostname())
+		}
+	}
+	return all
+}

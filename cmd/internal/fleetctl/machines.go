@@ -1,0 +1,236 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// This file has the commands for operators of machines: cordon, uncordon, drain and rebalance.
+
+// findMachine returns the machine whose ID is arg, or the only one whose ID begins with
+// arg. If it fails, it also prints the error.
+func findMachine(a *app, machines []api.Machine, arg string) (api.Machine, error) {
+	var found []api.Machine
+	for _, m := range machines {
+		if m.ID == arg {
+			return m, nil
+		}
+		if arg != "" && strings.HasPrefix(m.ID, strings.TrimSuffix(arg, "...")) {
+			found = append(found, m)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return api.Machine{}, a.fail("Machine %s does not exist.", arg)
+	case 1:
+		return found[0], nil
+	}
+	return api.Machine{}, a.fail("Found more than one machine for %s.", arg)
+}
+
+// setMachineState changes the state of machines and returns the machines. If it fails, it
+// also prints the error.
+func setMachineState(ctx context.Context, a *app, args []string, state schedule.MachineState) ([]api.Machine, error) {
+	if len(args) == 0 {
+		return nil, a.fail("One machine at least must be provided.")
+	}
+	if err := a.connect(ctx); err != nil {
+		return nil, err
+	}
+	all, err := a.api.Machines(ctx)
+	if err != nil {
+		return nil, a.fail("Error retrieving list of machines: %v", err)
+	}
+	var machines []api.Machine
+	for _, arg := range args {
+		m, err := findMachine(a, all, arg)
+		if err != nil {
+			return nil, err
+		}
+		machines = append(machines, m)
+	}
+	for _, m := range machines {
+		if err := a.api.SetMachineState(ctx, m.ID, state); err != nil {
+			return nil, a.fail("Error setting state of machine %s: %v", m.ID, err)
+		}
+	}
+	return machines, nil
+}
+
+type cordonCmd struct {
+	Machines []string `arg:"" optional:"" name:"machine" help:"Machine IDs or unique prefixes."`
+}
+
+// Run cordons machines.
+func (c *cordonCmd) Run(ctx context.Context, a *app) error {
+	machines, err := setMachineState(ctx, a, c.Machines, schedule.Cordoned)
+	printMachines(ctx, a, machines, "cordoned")
+	return err
+}
+
+type uncordonCmd struct {
+	Machines []string `arg:"" optional:"" name:"machine" help:"Machine IDs or unique prefixes."`
+}
+
+// Run opens machines that were cordoned or drained.
+func (c *uncordonCmd) Run(ctx context.Context, a *app) error {
+	machines, err := setMachineState(ctx, a, c.Machines, schedule.Open)
+	printMachines(ctx, a, machines, "open")
+	return err
+}
+
+func printMachines(ctx context.Context, a *app, machines []api.Machine, state string) {
+	for _, m := range machines {
+		a.say("Machine %s %s", a.machineName(ctx, m.ID, false), state)
+	}
+}
+
+type drainCmd struct {
+	waitFlags
+	Machines []string `arg:"" optional:"" name:"machine" help:"Machine IDs or unique prefixes."`
+}
+
+// Run drains machines, and waits until their units have moved to other machines.
+func (c *drainCmd) Run(ctx context.Context, a *app) error {
+	machines, err := setMachineState(ctx, a, c.Machines, schedule.Draining)
+	if err != nil {
+		return err
+	}
+	if c.NoBlock {
+		printMachines(ctx, a, machines, "draining")
+		return nil
+	}
+	var ids []string
+	for _, m := range machines {
+		ids = append(ids, m.ID)
+	}
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	return w.each(ctx, ids, "", w.drained)
+}
+
+// drained waits until a machine has no units except global units. It fails if none of the
+// remaining units can move.
+func (w *waiter) drained(ctx context.Context, id string) error {
+	movable := time.Now() // when a unit could move, as far as fleetctl knows
+	var last api.MachineStatus
+	err := w.poll(ctx, func() (bool, error) {
+		s, err := w.api.MachineStatus(ctx, id)
+		if err != nil {
+			return false, ignoreTemporary(err)
+		}
+		if last = s; len(s.Units) == 0 {
+			w.output.Lock()
+			defer w.output.Unlock()
+			w.say("Machine %s drained", w.machineName(ctx, id, false))
+			return true, nil
+		}
+		// Fail only if all units stay blocked for a while: room may just have become free on
+		// another machine.
+		if len(s.Blocked) < len(s.Units) {
+			movable = time.Now()
+		}
+		if time.Since(movable) > attemptTime/2 {
+			return false, w.blockedError(ctx, id, s)
+		}
+		return false, nil
+	}, nil)
+	if errors.Is(err, errTimeout) {
+		return fmt.Errorf("timed out waiting for machine %s to drain, %d units are left", id, len(last.Units))
+	}
+	return err
+}
+
+// blockedError prints why the units cannot leave a machine, and returns the error.
+func (w *waiter) blockedError(ctx context.Context, id string, s api.MachineStatus) error {
+	w.output.Lock()
+	defer w.output.Unlock()
+	for _, e := range s.Blocked {
+		fmt.Fprint(w.err, e)
+	}
+	return fmt.Errorf("machine %s cannot be drained, %d units stay", w.machineName(ctx, id, false), len(s.Units))
+}
+
+type rebalanceCmd struct {
+	Budget  int    `default:"10" help:"Maximum number of units to move." placeholder:"N"`
+	Goal    string `default:"level" enum:"level,empty" help:"level: use all machines equally. empty: free as many machines as possible."`
+	DryRun  bool   `help:"Print the moves without making them."`
+	NoBlock bool   `help:"Do not wait until the engine has moved the units."`
+}
+
+// Run asks the engine to move units for a better use of the machines.
+func (c *rebalanceCmd) Run(ctx context.Context, a *app) error {
+	goal, err := registry.ParseGoal(c.Goal)
+	if err != nil {
+		return a.fail("%v", err)
+	}
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	request := a.api.Rebalance
+	if c.DryRun {
+		request = a.api.PlanRebalance
+	}
+	steps, err := request(ctx, schedule.Rebalance{Goal: goal, Budget: c.Budget})
+	if err != nil {
+		return a.fail("Error requesting rebalance: %v", err)
+	}
+	machine := func(id string) string {
+		if id == "" {
+			return "no machine"
+		}
+		return a.machineName(ctx, id, false)
+	}
+	for _, s := range steps {
+		a.say("Unit %s from %s to %s", s.Unit, machine(s.From), machine(s.To))
+	}
+	if len(steps) == 0 {
+		a.say("Nothing to move")
+	}
+	if c.DryRun || c.NoBlock {
+		return nil
+	}
+	w := &waiter{app: a}
+	return w.poll(ctx, func() (bool, error) {
+		pending, err := a.api.RebalancePending(ctx)
+		return err == nil && !pending, ignoreTemporary(err)
+	}, nil)
+}
+
+// completeMachineIDs replaces prefixes of machine IDs in the values of "explain --if" with
+// the full IDs. If it fails, it also prints the error.
+func completeMachineIDs(ctx context.Context, a *app, changes []string) ([]string, error) {
+	if len(changes) == 0 {
+		return nil, nil
+	}
+	machines, err := a.api.Machines(ctx)
+	if err != nil {
+		return nil, a.fail("Error retrieving list of machines: %v", err)
+	}
+	completed := slices.Clone(changes)
+	for i, text := range completed {
+		words := strings.Fields(text)
+		for j, word := range words {
+			if j == 1 || strings.Contains(word, ".") {
+				continue // the change itself, or the name of a unit
+			}
+			if !slices.ContainsFunc(machines, func(m api.Machine) bool { return strings.HasPrefix(m.ID, word) }) {
+				continue // the name of a new machine
+			}
+			m, err := findMachine(a, machines, word)
+			if err != nil {
+				return nil, err
+			}
+			words[j] = m.ID
+		}
+		completed[i] = strings.Join(words, " ")
+	}
+	return completed, nil
+}

@@ -1,0 +1,194 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file has the commands that show units: cat, status and explain.
+
+// findUnit returns a unit. If it fails, it also prints the error.
+func findUnit(ctx context.Context, a *app, name string) (api.Unit, error) {
+	u, err := a.api.Unit(ctx, name)
+	if errors.Is(err, registry.ErrUnitNotFound) {
+		return u, a.fail("Unit %s does not exist.", name)
+	}
+	if err != nil {
+		return u, a.fail("Error retrieving Unit %s: %v", name, err)
+	}
+	return u, nil
+}
+
+type catCmd struct {
+	Units []string `arg:"" optional:"" name:"unit" help:"Unit."`
+}
+
+// Run prints the unit file of a unit.
+func (c *catCmd) Run(ctx context.Context, a *app) error {
+	if len(c.Units) != 1 {
+		return a.fail("One unit file must be provided")
+	}
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	name := parseUnitArg(c.Units[0]).name
+	u, err := a.api.Unit(ctx, name)
+	if errors.Is(err, registry.ErrUnitNotFound) {
+		return a.fail("Unit %s not found", name)
+	}
+	if err != nil {
+		return a.fail("Error retrieving Unit %s: %v", name, err)
+	}
+	f, err := u.File()
+	if err != nil {
+		return a.fail("Unit %s has an invalid unit file: %v", name, err)
+	}
+	fmt.Fprint(a.out, f)
+	return nil
+}
+
+// exitNotRunning is the exit code of "systemctl status" for a unit that is not active.
+const exitNotRunning exitCode = 3
+
+type statusCmd struct {
+	sshPort
+	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// Run shows the state of units on all their machines.
+func (c *statusCmd) Run(ctx context.Context, a *app) error {
+	if len(c.Units) == 0 {
+		return nil
+	}
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	var first error
+	shown := 0
+	for _, name := range unitNames(c.Units) {
+		u, err := findUnit(ctx, a, name)
+		if err == nil {
+			shown, err = c.show(ctx, a, u, shown)
+		}
+		if first == nil {
+			first = err
+		}
+	}
+	return first
+}
+
+// show prints the state of a unit on each of its machines, with empty lines between them. It
+// takes the number of states printed so far, and returns the updated number.
+func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, shown int) (int, error) {
+	states, err := a.api.States(ctx, u.Name)
+	if err != nil {
+		return shown, a.fail("Error retrieving state of Unit %s: %v", u.Name, err)
+	}
+	if !isGlobal(u) && u.ActualState == registry.Inactive || len(states) == 0 {
+		return shown, a.fail("Unit %s does not appear to be loaded.", u.Name)
+	}
+	var first error
+	for _, s := range states {
+		if u.MachineID != "" && s.MachineID != u.MachineID {
+			continue // the unit has moved, and its previous machine has not removed the state yet
+		}
+		if shown++; shown > 1 {
+			a.say("")
+		}
+		c.showState(ctx, a, u, s)
+		if s.SystemdActiveState != "active" && s.SystemdActiveState != "activating" && s.SystemdActiveState != "reloading" && first == nil {
+			first = exitNotRunning
+		}
+	}
+	return shown, first
+}
+
+// showState shows the state of a unit on one machine, with its last log lines.
+func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState) {
+	title := u.Name
+	if f, err := u.File(); err == nil && description(f) != "" {
+		title += " - " + description(f)
+	}
+	a.say("● %s", title)
+	a.say("  Machine: %s", a.machineName(ctx, s.MachineID, false))
+	a.say("   Loaded: %s (unit file %s)", s.SystemdLoadState, formatHash(s.Hash, false))
+	if s.Error != "" {
+		a.say("    Error: %s", s.Error)
+	}
+	active := fmt.Sprintf("%s (%s)", s.SystemdActiveState, s.SystemdSubState)
+	if s.SystemdActiveState == "failed" && s.Result != "" {
+		active = fmt.Sprintf("failed (%s)", s.Result)
+	}
+	if s.Since != nil {
+		active += " since " + s.Since.Local().Format("Mon 2006-01-02 15:04:05 MST")
+	}
+	a.say("   Active: %s", active)
+	if s.Health != "" {
+		a.say("   Health: %s", s.Health)
+	}
+	if s.MainPID != 0 {
+		a.say(" Main PID: %d", s.MainPID)
+	}
+	n := 0
+	for e, err := range a.journal(ctx, unitLog{u.Name, s.MachineID}, unit.JournalOptions{}, c.SSHPort, false) {
+		if err != nil {
+			a.note("Error reading journal of %s: %v", u.Name, err)
+			return
+		}
+		if n++; n == 1 {
+			a.say("")
+		}
+		a.say("%s", formatEntry(s.MachineID, e, time.Stamp))
+	}
+}
+
+type explainCmd struct {
+	If    []string `sep:"none" help:"Predict the effect of a change: \"MACHINE open\" (or cordoned, draining, lost, KEY=VALUE), \"UNIT active\" (or inactive), or \"NAME like MACHINE\" for a new machine." placeholder:"CHANGE"`
+	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// Run explains for each unit why it is on its machine, or why it has none.
+func (c *explainCmd) Run(ctx context.Context, a *app) error {
+	if ok, err := connectForUnits(ctx, a, c.Units); !ok {
+		return err
+	}
+	assumptions, err := completeMachineIDs(ctx, a, c.If)
+	if err != nil {
+		return err
+	}
+	var failed error
+	for _, name := range unitNames(c.Units) {
+		if _, err := findUnit(ctx, a, name); err != nil {
+			failed = err
+			continue
+		}
+		e, err := a.api.Explain(ctx, name, assumptions...)
+		if err != nil {
+			failed = a.fail("Error explaining unit %s: %v", name, err)
+			continue
+		}
+		fmt.Fprint(a.out, e)
+	}
+	return failed
+}
+
+type versionCmd struct{}
+
+// Run prints the version.
+func (versionCmd) Run(a *app) error {
+	a.say("fleetctl version %s\n%s", version, build.Line())
+	return nil
+}
+
+// helpCmd makes "help" appear in the list of commands. It never runs, because normalize
+// replaces it by the flag --help.
+type helpCmd struct {
+	Command []string `arg:"" optional:"" help:"Command."`
+}

@@ -1,0 +1,293 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/strakeproject/strake/cmd/internal/fleetctl/remote"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// remoteConfig returns the SSH configuration from the flags.
+func (a *app) remoteConfig() remote.Config {
+	cfg := remote.Config{
+		User:          a.SSHUsername,
+		AgentSocket:   os.Getenv("SSH_AUTH_SOCK"),
+		AskPassphrase: a.askPassphrase,
+		Timeout:       time.Duration(a.SSHTimeout * float64(time.Second)),
+	}
+	home, err := os.UserHomeDir()
+	if err == nil {
+		for _, name := range []string{"id_ed25519", "id_ecdsa", "id_rsa"} {
+			cfg.KeyFiles = append(cfg.KeyFiles, filepath.Join(home, ".ssh", name))
+		}
+	}
+	if a.StrictHostKeys {
+		path := a.KnownHostsFile
+		if rest, ok := strings.CutPrefix(path, "~/"); ok {
+			path = filepath.Join(home, rest)
+		}
+		cfg.Hosts = &remote.KnownHosts{Path: path, Ask: a.askYes, Out: a.err}
+	}
+	return cfg
+}
+
+// askYes reads a line from stdin and reports whether it says yes. It reads byte by byte,
+// because the rest of stdin may be the input of the remote command.
+func (a *app) askYes() bool {
+	var line []byte
+	for b := make([]byte, 1); ; {
+		if n, err := a.in.Read(b); n == 0 || err != nil || b[0] == '\n' {
+			break
+		}
+		line = append(line, b[0])
+	}
+	answer := strings.ToLower(strings.TrimSpace(string(line)))
+	return answer == "yes" || answer == "y"
+}
+
+// askPassphrase reads the passphrase of a key file from the terminal.
+func (a *app) askPassphrase(path string) ([]byte, error) {
+	if !term.IsTerminal(int(a.in.Fd())) {
+		return nil, errors.New("the key has a passphrase: add it to ssh-agent")
+	}
+	fmt.Fprintf(a.err, "Enter passphrase for key '%s': ", path)
+	defer a.note("")
+	return term.ReadPassword(int(a.in.Fd()))
+}
+
+// openTunnel connects to the host in --tunnel.
+func (a *app) openTunnel(ctx context.Context) error {
+	if a.tunnel != nil {
+		return nil
+	}
+	var err error
+	a.tunnel, err = remote.Dial(ctx, a.Tunnel, nil, a.remoteConfig())
+	if err != nil {
+		return fmt.Errorf("failed initializing SSH client: %w", err)
+	}
+	return nil
+}
+
+// dialTunnel connects to fleetd through the host in --tunnel.
+func (a *app) dialTunnel(ctx context.Context, network, address string) (net.Conn, error) {
+	if network == "unix" {
+		return a.tunnel.DialUnix(address)
+	}
+	return a.tunnel.DialTCP(ctx, address)
+}
+
+// sshPort is the flag of commands that connect to machines with SSH.
+type sshPort struct {
+	SSHPort int `name:"ssh-port" default:"22" placeholder:"N" help:"Port of the SSH server."`
+}
+
+// dialSSH connects to a machine with SSH. It opens one connection at a time, because it may
+// prompt for a passphrase or about a host key.
+func (a *app) dialSSH(ctx context.Context, ip string, port int) (*remote.Client, error) {
+	a.dialing.Lock()
+	defer a.dialing.Unlock()
+	return remote.Dial(ctx, net.JoinHostPort(ip, strconv.Itoa(port)), a.tunnel, a.remoteConfig())
+}
+
+// runOn runs a command on a machine and returns its exit code. It uses SSH, unless fleetctl runs on
+// that machine.
+func (a *app) runOn(ctx context.Context, id string, port int, command []string, out, stderr io.Writer) (int, error) {
+	if local, err := os.ReadFile("/etc/machine-id"); err == nil && strings.TrimSpace(string(local)) == id {
+		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+		cmd.Stdout, cmd.Stderr = out, stderr
+		err := cmd.Run()
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+			return exit.ExitCode(), nil
+		}
+		return 0, err
+	}
+	ip := a.machine(ctx, id).PrimaryIP
+	if ip == "" {
+		return 0, errors.New("could not determine address of machine")
+	}
+	machine, err := a.dialSSH(ctx, ip, port)
+	if err != nil {
+		return 0, fmt.Errorf("unable to SSH to remote host: %w", err)
+	}
+	defer machine.Close()
+	words := make([]string, 0, len(command))
+	for _, word := range command {
+		words = append(words, remote.Quote(word))
+	}
+	return machine.Run(ctx, strings.Join(words, " "), remote.Stdio{Out: out, Err: stderr})
+}
+
+type sshCmd struct {
+	sshPort
+	ForwardAgent bool     `short:"A" help:"Forward the SSH agent to the machine."`
+	Machine      string   `placeholder:"ID" help:"Machine ID or unique prefix."`
+	Unit         string   `placeholder:"UNIT" help:"Connect to the machine of this unit."`
+	Args         []string `arg:"" optional:"" name:"args" help:"Machine or unit, unless set with a flag, and the command with its arguments."`
+}
+
+// Run runs a command on a machine. fleetctl exits with the exit code of the command.
+func (c *sshCmd) Run(ctx context.Context, a *app) error {
+	switch {
+	case c.Machine != "" && c.Unit != "":
+		return a.fail("Both machine and unit flags provided, please specify only one.")
+	case c.Machine == "" && c.Unit == "" && len(c.Args) == 0:
+		return a.fail("Unable to proceed: one machine or unit must be provided")
+	}
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	address, command, err := c.find(ctx, a)
+	if err != nil {
+		return a.fail("Unable to proceed: %v", err)
+	}
+	if address == "" {
+		return a.fail("Could not determine address of machine.")
+	}
+	return c.run(ctx, a, address, strings.Join(command, " "))
+}
+
+// find returns the address of the machine and the command.
+func (c *sshCmd) find(ctx context.Context, a *app) (address string, command []string, err error) {
+	machines, err := a.api.Machines(ctx)
+	if err != nil {
+		return "", nil, err
+	}
+	switch {
+	case c.Machine != "":
+		m, err := oneMachine(machines, c.Machine)
+		return m.PrimaryIP, c.Args, err
+	case c.Unit != "":
+		m, err := machineOf(ctx, a, machines, c.Unit)
+		return m.PrimaryIP, c.Args, err
+	}
+	arg := c.Args[0]
+	m, notMachine := oneMachine(machines, arg)
+	u, notUnit := machineOf(ctx, a, machines, arg)
+	switch {
+	case notMachine == nil && notUnit == nil:
+		return "", nil, fmt.Errorf("ambiguous argument, both machine and unit found for `%s`.\nPlease use flag `-m` or `-u` to refine the search", arg)
+	case notMachine == nil:
+		return m.PrimaryIP, c.Args[1:], nil
+	case notUnit == nil:
+		return u.PrimaryIP, c.Args[1:], nil
+	case !errors.Is(notUnit, registry.ErrUnitNotFound):
+		return "", nil, notUnit
+	}
+	return "", nil, errors.New("could not find matching unit or machine")
+}
+
+func oneMachine(machines []api.Machine, prefix string) (api.Machine, error) {
+	var found []api.Machine
+	for _, m := range machines {
+		if strings.HasPrefix(m.ID, prefix) {
+			found = append(found, m)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return api.Machine{}, errors.New("machine does not exist")
+	case 1:
+		return found[0], nil
+	}
+	return api.Machine{}, errors.New("found more than one machine")
+}
+
+// machineOf returns the machine of a unit.
+func machineOf(ctx context.Context, a *app, machines []api.Machine, name string) (api.Machine, error) {
+	u, err := a.api.Unit(ctx, parseUnitArg(name).name)
+	switch {
+	case errors.Is(err, registry.ErrUnitNotFound):
+		return api.Machine{}, registry.ErrUnitNotFound
+	case err != nil:
+		return api.Machine{}, err
+	case isGlobal(u):
+		return api.Machine{}, errors.New("global units unsupported")
+	}
+	for _, m := range machines {
+		if m.ID == u.MachineID {
+			return m, nil
+		}
+	}
+	return api.Machine{}, nil // not registered, so without an address
+}
+
+// run runs the command at an address. An empty command starts a shell.
+func (c *sshCmd) run(ctx context.Context, a *app, address, command string) error {
+	machine, err := a.dialSSH(ctx, address, c.SSHPort)
+	if err != nil {
+		return a.fail("Failed building SSH client: %v", err)
+	}
+	defer machine.Close()
+	std := remote.Stdio{In: a.in, Out: a.out, Err: a.err, ForwardAgent: c.ForwardAgent}
+	if command == "" && term.IsTerminal(int(a.in.Fd())) {
+		std.Terminal = a.in
+	}
+	code, err := machine.Run(ctx, command, std)
+	switch {
+	case err != nil:
+		return a.fail("Failed running command over SSH: %v", err)
+	case code != 0:
+		return exitCode(code)
+	}
+	return nil
+}
+
+type fdForwardCmd struct {
+	Sockets []string `arg:"" optional:"" name:"socket" help:"Path of the socket."`
+}
+
+// Run copies stdin to a Unix socket and the socket to stdout, until one of them ends. With
+// --tunnel, fleetctl runs this command on the remote host over SSH to reach the socket of
+// fleetd there.
+func (c *fdForwardCmd) Run(ctx context.Context, a *app) error {
+	if len(c.Sockets) != 1 {
+		return a.fail("Provide a single argument")
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", c.Sockets[0])
+	if err != nil {
+		return a.fail("Failed dialing remote address: %v", err)
+	}
+	defer conn.Close()
+	ended := make(chan error, 2)
+	for _, dir := range []struct {
+		to   io.Writer
+		from io.Reader
+	}{{conn, a.in}, {a.out, conn}} {
+		go func() {
+			_, err := io.Copy(dir.to, dir.from)
+			ended <- err
+		}()
+	}
+	select {
+	case err = <-ended:
+	case <-ctx.Done():
+	}
+	if err != nil {
+		return a.fail("Failed forwarding: %v", err)
+	}
+	return nil
+}
+
+type verifyCmd struct {
+	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// Run prints that the command is deprecated.
+func (c *verifyCmd) Run(a *app) error {
+	a.note(`Command "verify" is deprecated, it verifies nothing`)
+	a.note("WARNING: The signed/verified units feature is DEPRECATED and cannot be used.")
+	return exitCode(2)
+}

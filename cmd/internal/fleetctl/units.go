@@ -1,0 +1,333 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// This file has the commands that change units. They print their errors themselves and return
+// an exit code.
+
+// uploadFlags are the flags of commands that upload unit files.
+type uploadFlags struct {
+	Replace bool     `help:"Replace units that differ from the local files."`
+	Sign    bool     `hidden:""` // always fails; fleet 1.0 has this flag
+	Units   []string `arg:"" optional:"" name:"unit" help:"Units or paths of unit files."`
+}
+
+// connect checks the flags and connects. The command must end if ok is false.
+func (f *uploadFlags) connect(ctx context.Context, a *app) (ok bool, err error) {
+	if f.Sign {
+		a.note("WARNING: The signed/verified units feature is DEPRECATED and cannot be used.")
+		return false, exitCode(2)
+	}
+	if f.Units, err = expandQuadlets(f.Units); err != nil {
+		return false, a.fail("Error creating units: %v", err)
+	}
+	return connectForUnits(ctx, a, f.Units)
+}
+
+// connectForUnits connects if there are arguments. The command must end if ok is false.
+func connectForUnits(ctx context.Context, a *app, args []string) (ok bool, err error) {
+	if len(args) == 0 {
+		a.note("No units given")
+		return false, nil
+	}
+	err = a.connect(ctx)
+	return err == nil, err
+}
+
+// upload submits the units that are not in the registry, and waits until they are reported as
+// inactive. With --replace it also replaces existing units whose desired state is one of the
+// given states. It returns the names of the units for which it has started a rollout.
+func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replaceable ...registry.State) (rollouts []string, err error) {
+	u := &uploader{app: a, replace: f.Replace, replaceable: replaceable}
+	uploaded, err := u.upload(ctx, f.Units)
+	if err != nil {
+		return nil, a.fail("Error creating units: %v", err)
+	}
+	w := &waiter{app: a, attempts: attempts}
+	return u.rollouts, w.each(ctx, uploaded, "", w.state(registry.Inactive))
+}
+
+type submitCmd struct {
+	uploadFlags
+}
+
+// Run uploads units.
+func (c *submitCmd) Run(ctx context.Context, a *app) error {
+	if ok, err := c.connect(ctx, a); !ok {
+		return err
+	}
+	_, err := c.upload(ctx, a, 0, registry.Inactive)
+	return err
+}
+
+type loadCmd struct {
+	uploadFlags
+	waitFlags
+}
+
+// Run uploads units and loads them.
+func (c *loadCmd) Run(ctx context.Context, a *app) error {
+	if ok, err := c.connect(ctx, a); !ok {
+		return err
+	}
+	if _, err := c.upload(ctx, a, c.BlockAttempts, registry.Inactive, registry.Loaded); err != nil {
+		return err
+	}
+	changed, err := setDesiredState(ctx, a, unitNames(c.Units), registry.Loaded, "load")
+	if err != nil {
+		return a.fail("Error loading units: %v", err)
+	}
+	if c.NoBlock {
+		printTriggered(a, changed, "load")
+		return nil
+	}
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	return w.each(ctx, changed, statesFailed, w.state(registry.Loaded))
+}
+
+type startCmd struct {
+	uploadFlags
+	waitFlags
+}
+
+// Run uploads units and starts them.
+func (c *startCmd) Run(ctx context.Context, a *app) error {
+	if ok, err := c.connect(ctx, a); !ok {
+		return err
+	}
+	rollouts, err := c.upload(ctx, a, c.BlockAttempts, registry.Inactive, registry.Loaded, registry.Launched)
+	if err != nil {
+		return err
+	}
+	changed, err := setDesiredState(ctx, a, unitNames(c.Units), registry.Launched, "start")
+	if err != nil {
+		return a.fail("Error starting units: %v", err)
+	}
+	if c.NoBlock {
+		printTriggered(a, changed, "start")
+		printTriggered(a, rollouts, "rollout")
+		return nil
+	}
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	if err := w.started(ctx, changed); err != nil {
+		return err
+	}
+	if err := w.rolledOut(ctx, rollouts); err != nil {
+		return a.fail("Error waiting for rollouts: %v", err)
+	}
+	return nil
+}
+
+// started waits until units are launched, and then until they are active in systemd.
+func (w *waiter) started(ctx context.Context, names []string) error {
+	if err := w.each(ctx, names, statesFailed, w.state(registry.Launched)); err != nil {
+		return err
+	}
+	return w.each(ctx, names, runningFailed, w.running)
+}
+
+type stopCmd struct {
+	waitFlags
+	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// Run stops units.
+func (c *stopCmd) Run(ctx context.Context, a *app) error {
+	units, err := findUnits(ctx, a, c.Units)
+	if err != nil || len(units) == 0 {
+		return err
+	}
+	for _, u := range units {
+		if u.DesiredState == registry.Inactive {
+			return a.fail("Unable to stop unit %s in state inactive", u.Name)
+		}
+	}
+	names, err := setDesiredState(ctx, a, namesOf(units), registry.Loaded, "stop")
+	if err != nil {
+		return a.fail("Error stopping units: %v", err)
+	}
+	// Accept both states: a stopped unit is loaded if it has a machine, and inactive otherwise.
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	return c.wait(ctx, w, names, "stop", "stopped", w.state(registry.Loaded, registry.Inactive))
+}
+
+type unloadCmd struct {
+	waitFlags
+	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// Run stops units and removes them from their machines.
+func (c *unloadCmd) Run(ctx context.Context, a *app) error {
+	units, err := findUnits(ctx, a, c.Units)
+	if err != nil || len(units) == 0 {
+		return err
+	}
+	names, err := setDesiredState(ctx, a, namesOf(units), registry.Inactive, "unload")
+	if err != nil {
+		return a.fail("Error unloading units: %v", err)
+	}
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	return c.wait(ctx, w, names, "unload", "unloaded", w.state(registry.Inactive))
+}
+
+// wait waits for units, unless --no-block is set, and prints whether the command succeeded.
+func (f waitFlags) wait(ctx context.Context, w *waiter, names []string, verb, participle string, wait func(context.Context, string) error) error {
+	if f.NoBlock {
+		printTriggered(w.app, names, verb)
+	} else if err := w.each(ctx, names, "", wait); err != nil {
+		w.note("Failed to %s units %v. exit == 1.", verb, names)
+		return err
+	}
+	w.note("Successfully %s units %v.", participle, names)
+	return nil
+}
+
+type restartCmd struct {
+	BlockAttempts int      `help:"Timeout in units of two seconds. 0 means no timeout." placeholder:"N"`
+	Units         []string `arg:"" optional:"" name:"unit" help:"Units or paths of unit files."`
+}
+
+// Run stops units, waits until they have stopped on all machines, and starts them again. It
+// also starts units that are loaded. Like start, it uploads units that are not in the
+// registry.
+func (c *restartCmd) Run(ctx context.Context, a *app) error {
+	if ok, err := connectForUnits(ctx, a, c.Units); !ok {
+		return err
+	}
+	upload := uploadFlags{Units: c.Units}
+	if _, err := upload.upload(ctx, a, c.BlockAttempts); err != nil {
+		return err
+	}
+	units, err := findUnits(ctx, a, c.Units)
+	if err != nil || len(units) == 0 {
+		return err
+	}
+	var names, launched []string
+	for _, u := range units {
+		switch u.DesiredState {
+		case registry.Inactive:
+			a.note("Unable to restart unit %s in state inactive", u.Name)
+			continue
+		case registry.Launched:
+			launched = append(launched, u.Name)
+		}
+		names = append(names, u.Name)
+	}
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	stopping, err := setDesiredState(ctx, a, launched, registry.Loaded, "stop")
+	if err != nil {
+		return a.fail("Error stopping units: %v", err)
+	}
+	if err := w.each(ctx, stopping, statesFailed, w.state(registry.Loaded, registry.Inactive)); err != nil {
+		return err
+	}
+	if err := w.each(ctx, launched, runningFailed, w.stopped); err != nil {
+		return err
+	}
+	starting, err := setDesiredState(ctx, a, names, registry.Launched, "start")
+	if err != nil {
+		return a.fail("Error starting units: %v", err)
+	}
+	return w.started(ctx, starting)
+}
+
+type destroyCmd struct {
+	waitFlags
+	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// Run removes units from the cluster.
+func (c *destroyCmd) Run(ctx context.Context, a *app) error {
+	units, err := findUnits(ctx, a, c.Units)
+	if err != nil || len(units) == 0 {
+		return err
+	}
+	for _, u := range units {
+		err := a.api.DestroyUnit(ctx, u.Name)
+		if errors.Is(err, registry.ErrUnitNotFound) {
+			continue // another client has destroyed it
+		}
+		if err != nil {
+			return a.fail("Error destroying units: %v", err)
+		}
+		a.say("Destroyed %s", u.Name)
+	}
+	if c.NoBlock {
+		return nil
+	}
+	w := &waiter{app: a, attempts: c.BlockAttempts}
+	return w.each(ctx, namesOf(units), "", w.removed)
+}
+
+// findUnits returns the units named by args. It skips units that do not exist. If none of
+// them exists, it prints a message.
+func findUnits(ctx context.Context, a *app, args []string) ([]api.Unit, error) {
+	if ok, err := connectForUnits(ctx, a, args); !ok {
+		return nil, err
+	}
+	var units []api.Unit
+	for _, name := range unitNames(args) {
+		u, err := a.api.Unit(ctx, name)
+		if errors.Is(err, registry.ErrUnitNotFound) {
+			continue
+		}
+		if err != nil {
+			return nil, a.fail("error retrieving Unit(%s) from Registry: %v", name, err)
+		}
+		units = append(units, u)
+	}
+	if len(units) == 0 {
+		a.note("Units not found in registry")
+	}
+	return units, nil
+}
+
+func namesOf(units []api.Unit) []string {
+	names := make([]string, 0, len(units))
+	for _, u := range units {
+		names = append(names, u.Name)
+	}
+	return names
+}
+
+// setDesiredState changes the desired state of units. It returns the names of the units
+// that the command must wait for: those whose desired state has changed, except global
+// units.
+func setDesiredState(ctx context.Context, a *app, names []string, desired registry.State, verb string) ([]string, error) {
+	var changed []string
+	for _, name := range names {
+		u, err := a.api.Unit(ctx, name)
+		if errors.Is(err, registry.ErrUnitNotFound) {
+			return nil, fmt.Errorf("unable to find unit %s", name)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", name, err)
+		}
+		if u.DesiredState == desired {
+			a.debugf("unit %s already %s, skipping", name, desired)
+			continue
+		}
+		if err := a.api.SetDesiredState(ctx, name, desired); err != nil {
+			return nil, err
+		}
+		if isGlobal(u) {
+			a.say("Triggered global unit %s %s", name, verb)
+			continue
+		}
+		changed = append(changed, name)
+	}
+	return changed, nil
+}
+
+func printTriggered(a *app, names []string, verb string) {
+	for _, name := range names {
+		a.say("Triggered unit %s %s", name, verb)
+	}
+}

@@ -1,0 +1,192 @@
+package fleetd
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"iter"
+	"log"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rogpeppe/go-internal/testscript"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/cmd/internal/proctest"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+var large = flag.Bool("large", false, "run TestManyMachines with 1,000 machines, and measure the idle cluster")
+
+func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"engine": runEngine}) }
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func dialStore(url string) *client.Client {
+	return must(client.New(client.Config{Endpoints: []string{url}}))
+}
+
+// runEngine is a program that runs an engine and the API. Its arguments are the URLs of the store
+// and of the API.
+func runEngine() {
+	reg := registry.New(dialStore(os.Args[1]), registry.Config{})
+	go must(engine.New(engine.Config{Registry: reg, MachineID: "m0"})).Run(context.Background())
+	log.Fatal(http.ListenAndServe(strings.TrimPrefix(os.Args[2], "http://"), must(api.NewServer(api.ServerConfig{Registry: reg}))))
+}
+
+// TestManyMachines runs ten units on each machine. Store, engine and agents are three processes that
+// use HTTP. Only systemd is simulated.
+//
+//	go test ./cmd/internal/fleetd -run ManyMachines -v -large
+func TestManyMachines(t *testing.T) {
+	machines := 80
+	if *large {
+		machines = 1000
+	}
+	units, ctx, dir, urls := 10*machines, t.Context(), t.TempDir(), proctest.FreeURLs(t, 3)
+	if out, err := exec.Command("go", "build", "-o", dir, "../../etcd").CombinedOutput(); err != nil {
+		t.Fatalf("%s%v", out, err)
+	}
+	etcd := exec.Command(filepath.Join(dir, "etcd"), "--data-dir="+filepath.Join(dir, "data"),
+		"--listen-client-urls="+urls[0], "--advertise-client-urls="+urls[0], "--listen-peer-urls="+urls[1])
+	proctest.Start(t, etcd, nil)
+
+	var started atomic.Int64
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	var killLast context.CancelFunc
+	for i := range machines {
+		a := must(agent.New(agent.Config{
+			Registry: registry.New(dialStore(urls[0]), registry.Config{}),
+			Runner:   &instantRunner{started: &started, states: map[string]unit.State{}, changed: make(chan struct{}, 1)},
+			Machine:  registry.Machine{ID: fmt.Sprint("m", i)},
+		}))
+		ctx, cancel := context.WithCancel(ctx)
+		killLast = cancel
+		running.Go(func() { _ = a.Run(ctx) })
+		<-a.Joined()
+	}
+	leader := proctest.Self("engine", urls[0], urls[2])
+	proctest.Start(t, leader, nil)
+	await := func(what string, done func() bool) {
+		t.Helper()
+		for start := time.Now(); !done(); time.Sleep(5 * time.Millisecond) {
+			if time.Since(start) > 3*time.Minute {
+				t.Fatalf("timeout waiting for %s; %d units have started", what, started.Load())
+			}
+		}
+	}
+	fleet, store := must(api.NewClient(api.ClientConfig{Endpoint: urls[2]})), dialStore(urls[0])
+	await("the API", func() bool { _, err := fleet.Machines(ctx); return err == nil })
+
+	start := time.Now()
+	var clients errgroup.Group
+	clients.SetLimit(16)
+	for i := range units {
+		clients.Go(func() error {
+			return fleet.PutUnit(ctx, api.Unit{
+				Name: fmt.Sprintf("app%d@%d.service", i/20, i%20), DesiredState: registry.Launched,
+				Options: []api.Option{{Section: "Service", Name: "ExecStart", Value: fmt.Sprint("/bin/app ", i/20)}},
+			})
+		})
+	}
+	must(0, clients.Wait())
+	await("all units", func() bool { return started.Load() >= int64(units) })
+	await("their states", func() bool {
+		states := must(registry.New(store, registry.Config{}).States(ctx, ""))
+		return len(states) == units && !slices.ContainsFunc(states, func(s registry.UnitState) bool { return s.State.Active != "active" })
+	})
+	t.Logf("%d units submitted and running on %d machines: %v", units, machines, time.Since(start).Round(time.Millisecond))
+
+	if *large {
+		const idle = 2 * time.Minute
+		time.Sleep(3 * time.Minute) // until no watch searches the history of the start any more
+		e, s := cpuTime(leader), cpuTime(etcd)
+		time.Sleep(idle)
+		t.Logf("idle engine: %.1f %% of a core", 100*float64(cpuTime(leader)-e)/float64(idle))
+		t.Logf("idle store: %.1f %% of a core", 100*float64(cpuTime(etcd)-s)/float64(idle))
+	}
+	if got := started.Load(); got != int64(units) {
+		t.Errorf("got %d starts, want one for each of %d units", got, units)
+	}
+
+	killLast()
+	key := fmt.Sprintf("%smachines/m%d/object", registry.DefaultPrefix, machines-1)
+	must(store.Set(ctx, key, "", kv.SetOptions{Refresh: true, TTL: time.Second}))
+	await("the expiry", func() bool { _, err := store.Get(ctx, key, kv.GetOptions{}); return err != nil })
+	start = time.Now()
+	await("the lost units", func() bool { return started.Load() >= int64(units+10) })
+	t.Logf("units of an expired machine running again: %v", time.Since(start).Round(time.Millisecond))
+}
+
+// cpuTime returns the processor time that a running process has used.
+func cpuTime(cmd *exec.Cmd) time.Duration {
+	stat := strings.Fields(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", cmd.Process.Pid)))))
+	return time.Duration(must(strconv.Atoi(stat[13]))+must(strconv.Atoi(stat[14]))) * 10 * time.Millisecond
+}
+
+// instantRunner starts units without processes. It panics if a unit is stopped.
+type instantRunner struct {
+	unit.Runner
+	started *atomic.Int64
+	states  map[string]unit.State // only the agent's reconciler uses it
+	changed chan struct{}
+}
+
+func (r *instantRunner) Load(_ context.Context, units ...unit.Unit) error {
+	for _, u := range units {
+		r.states[u.Name] = unit.State{Name: u.Name, Hash: u.File.Hash(), Load: "loaded", Active: "inactive", Sub: "dead"}
+	}
+	return nil
+}
+
+func (r *instantRunner) Start(_ context.Context, names ...string) error {
+	for _, name := range names {
+		s := r.states[name]
+		s.Started, s.Active, s.Sub = true, "active", "running"
+		r.states[name] = s
+		r.started.Add(1)
+	}
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+func (r *instantRunner) States(context.Context) ([]unit.State, error) {
+	return slices.Collect(maps.Values(r.states)), nil
+}
+
+func (r *instantRunner) Watch(ctx context.Context) iter.Seq[unit.State] {
+	return func(yield func(unit.State) bool) {
+		for yield(unit.State{}) {
+			select {
+			case <-r.changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}

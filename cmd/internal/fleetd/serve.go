@@ -1,0 +1,230 @@
+package fleetd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/activation"
+	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/systemd"
+)
+
+// defaultSocket is the socket of the API if systemd passes none.
+const defaultSocket = "/run/fleet.sock"
+
+// stopTimeout limits how long fleetd waits for its units with --stop-units-on-exit.
+const stopTimeout = time.Minute
+
+// process has what stays the same when the configuration is reloaded.
+type process struct {
+	args           []string
+	stdout, stderr io.Writer
+	signals        chan os.Signal // SIGHUP and SIGUSR1
+	sockets        []*os.File     // of the API
+}
+
+// openSockets returns the sockets of the API. They stay open when the configuration is reloaded.
+func openSockets() ([]*os.File, error) {
+	if passed := activation.Files(true); len(passed) > 0 {
+		return passed, nil
+	}
+	if err := os.Remove(defaultSocket); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Net: "unix", Name: defaultSocket})
+	if err != nil {
+		return nil, err
+	}
+	l.SetUnlinkOnClose(false)
+	defer l.Close()
+	if err := os.Chmod(defaultSocket, 0o660); err != nil {
+		return nil, err
+	}
+	f, err := l.File()
+	return []*os.File{f}, err
+}
+
+// listen returns a listener for each socket. When it is closed, the socket stays open.
+func listen(sockets []*os.File) ([]net.Listener, error) {
+	var listeners []net.Listener
+	for _, f := range sockets {
+		l, err := net.FileListener(f)
+		if err != nil {
+			return nil, fmt.Errorf("socket of the API: %w", err)
+		}
+		listeners = append(listeners, l)
+	}
+	return listeners, nil
+}
+
+// serve runs agent, engine and API. It returns the new settings after SIGHUP, and nil when ctx ends.
+func (s *settings) serve(ctx context.Context, p *process) (next *settings, err error) {
+	log := s.logger(p.stderr)
+	store, err := s.etcd(log)
+	if err != nil {
+		return nil, err
+	}
+	defer store.Close()
+	m, err := hostinfo.Read()
+	if err != nil {
+		return nil, err
+	}
+	if m.Facts["podman"], err = quadlet.Version(ctx, quadlet.DefaultGenerator); err != nil {
+		log.Info("this machine cannot run containers", "err", err)
+		delete(m.Facts, "podman")
+	}
+	if err := s.describe(&m); err != nil {
+		return nil, err
+	}
+	remote, err := s.remoteAPI(log)
+	if err != nil {
+		return nil, err
+	}
+	listeners, err := listen(p.sockets)
+	if err != nil {
+		return nil, err
+	}
+	if s.Listen != "" {
+		l, url, err := remote.listen(ctx, s.Listen, m.PublicIP)
+		if err != nil {
+			return nil, err
+		}
+		listeners, m.Endpoint = append(listeners, l), url
+	}
+	services, err := systemd.Open(ctx, systemd.Config{Dir: filepath.Clean(s.UnitsDirectory), User: s.SystemdUser, Logger: log})
+	if err != nil {
+		return nil, err
+	}
+	defer services.Close()
+	runner, err := quadlet.Open(ctx, quadlet.Config{Runner: services})
+	if err != nil {
+		return nil, err
+	}
+
+	reg := registry.New(store, registry.Config{Prefix: s.EtcdKeyPrefix, Timeout: 5 * seconds(s.EtcdRequestTimeout), Logger: log})
+	a, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: m, TTL: s.AgentTTL, Logger: log})
+	if err != nil {
+		return nil, err
+	}
+	journals := journals{m.ID, runner, reg, remote}
+	e, err := engine.New(engine.Config{
+		Registry: reg, MachineID: m.ID, Interval: seconds(s.EngineReconcileInterval), Journal: journals, Logger: log,
+	})
+	if err != nil {
+		return nil, err
+	}
+	metrics := prometheus.NewRegistry()
+	metrics.MustRegister(enginemetrics.New(e), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	server, err := api.NewServer(api.ServerConfig{
+		Registry: reg, Version: version, TokenLimit: s.TokenLimit, Journal: journals,
+		Token: remote.Token, Ready: a.Joined(), Logger: log,
+		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	running, cancel := context.WithCancel(ctx)
+	defer cancel()
+	tasks := []func(context.Context) error{a.Run, func(ctx context.Context) error { return service.Watchdog(ctx, log) }}
+	if !s.DisableEngine {
+		tasks = append(tasks, e.Run)
+	}
+	for _, l := range listeners {
+		tasks = append(tasks, func(ctx context.Context) error { return server.Serve(ctx, l) })
+	}
+	ended := make(chan error, len(tasks))
+	for _, task := range tasks {
+		go func() { ended <- task(running) }()
+	}
+	log.Info("fleetd started", "version", build.Version(), "machine", m.ID, "ip", m.PublicIP)
+	service.Notify(log, daemon.SdNotifyReady)
+
+	left := len(tasks)
+	for waiting := true; waiting; {
+		select {
+		case <-ctx.Done():
+			service.Notify(log, daemon.SdNotifyStopping)
+			waiting = false
+		case received := <-p.signals:
+			if received == syscall.SIGUSR1 {
+				log.Info("Dumping server state")
+				if err := dump(ctx, p.stdout, m.ID, runner); err != nil {
+					log.Error("failed to dump server state", "err", err)
+				}
+				continue
+			}
+			log.Info("Reloading configuration")
+			var invalid error
+			if next, invalid = p.load(); invalid != nil {
+				log.Error("failed to reload configuration, the old one stays in effect", "err", invalid)
+			}
+			waiting = next == nil
+		case err = <-ended: // for example because another machine has the same ID
+			left--
+			waiting = false
+		}
+	}
+	cancel()
+	for range left {
+		err = errors.Join(err, <-ended)
+	}
+	if s.StopUnitsOnExit && next == nil {
+		stopping, done := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+		defer done()
+		err = errors.Join(err, a.Shutdown(stopping))
+	}
+	return next, err
+}
+
+// dump writes the states of all units of this machine as one line of JSON, with the names of fleet 1.0.
+func dump(ctx context.Context, out io.Writer, machine string, runner unit.Runner) error {
+	type unitState struct{ LoadState, ActiveState, SubState, MachineID, UnitHash, UnitName string }
+	var server struct {
+		Agent struct {
+			Cache struct{ TargetStates map[string]registry.State }
+		}
+		UnitStatePublisher struct{ Cache, ToPublish map[string]unitState }
+		UnitStateGenerator struct{ Subscribed []string }
+	}
+	server.Agent.Cache.TargetStates = map[string]registry.State{}
+	server.UnitStatePublisher.Cache = map[string]unitState{}
+	server.UnitStatePublisher.ToPublish = map[string]unitState{}
+	server.UnitStateGenerator.Subscribed = []string{}
+	states, err := runner.States(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range states {
+		server.Agent.Cache.TargetStates[s.Name] = registry.Loaded
+		if s.Started {
+			server.Agent.Cache.TargetStates[s.Name] = registry.Launched
+		}
+		server.UnitStatePublisher.Cache[s.Name] = unitState{s.Load, s.Active, s.Sub, machine, s.Hash.String(), s.Name}
+		server.UnitStateGenerator.Subscribed = append(server.UnitStateGenerator.Subscribed, s.Name)
+	}
+	return json.NewEncoder(out).Encode(server)
+}

@@ -1,0 +1,260 @@
+package fleetd
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"math"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// defaultFile is read if --config is not set and the file exists.
+const defaultFile = "/etc/fleet/fleet.conf"
+
+// settings are the flags of fleetd. Those above the line have the names and defaults of fleet 1.0.
+type settings struct {
+	Config  string `placeholder:"PATH" help:"Configuration file. Default: /etc/fleet/fleet.conf, if it exists."`
+	Version bool   `help:"Print the version."`
+
+	Verbosity               int           `env:"FLEET_VERBOSITY" help:"Log debug messages if the value is not 0."`
+	EtcdServers             string        `env:"FLEET_ETCD_SERVERS" default:"http://127.0.0.1:2379,http://127.0.0.1:4001" placeholder:"URLS" help:"URLs of etcd, separated by commas."`
+	EtcdUsername            string        `env:"FLEET_ETCD_USERNAME" placeholder:"NAME" help:"User name for etcd."`
+	EtcdPassword            string        `env:"FLEET_ETCD_PASSWORD" placeholder:"PASSWORD" help:"Password for etcd."`
+	EtcdKeyfile             string        `env:"FLEET_ETCD_KEYFILE" placeholder:"PATH" help:"Key of the TLS client certificate for etcd."`
+	EtcdCertfile            string        `env:"FLEET_ETCD_CERTFILE" placeholder:"PATH" help:"TLS client certificate for etcd."`
+	EtcdCafile              string        `env:"FLEET_ETCD_CAFILE" placeholder:"PATH" help:"Certificate authorities of etcd. Default: the system's."`
+	EtcdKeyPrefix           string        `env:"FLEET_ETCD_KEY_PREFIX" default:"/_coreos.com/fleet/" placeholder:"KEY" help:"Root of fleet's keys in etcd."`
+	EtcdRequestTimeout      float64       `env:"FLEET_ETCD_REQUEST_TIMEOUT" default:"1" placeholder:"SECONDS" help:"Timeout of one request to etcd."`
+	EngineReconcileInterval float64       `env:"FLEET_ENGINE_RECONCILE_INTERVAL" default:"2" placeholder:"SECONDS" help:"A fifth of the time after which another machine replaces the scheduler."`
+	PublicIP                string        `name:"public-ip" env:"FLEET_PUBLIC_IP" placeholder:"IP" help:"Address of this machine. Default: the address of the interface with the default route."`
+	Metadata                string        `env:"FLEET_METADATA" placeholder:"KEY=VALUE,..." help:"Labels of this machine, by which units select machines."`
+	AgentTTL                time.Duration `name:"agent-ttl" env:"FLEET_AGENT_TTL" default:"30s" help:"Time after which a machine without heartbeat is lost."`
+	UnitsDirectory          string        `env:"FLEET_UNITS_DIRECTORY" default:"/run/fleet/units/" placeholder:"PATH" help:"Directory for unit files."`
+	SystemdUser             bool          `env:"FLEET_SYSTEMD_USER" help:"Use the systemd of the current user."`
+	TokenLimit              uint16        `env:"FLEET_TOKEN_LIMIT" default:"100" help:"Number of entries in one page of the API."`
+	DisableEngine           bool          `env:"FLEET_DISABLE_ENGINE" help:"Never schedule units from this machine."`
+	// EnableGRPC, DisableWatches, VerifyUnits and AuthorizedKeysFile have no effect. Old files contain them.
+	EnableGRPC         bool   `name:"enable-grpc" env:"FLEET_ENABLE_GRPC" hidden:""`
+	DisableWatches     bool   `env:"FLEET_DISABLE_WATCHES" hidden:""`
+	VerifyUnits        bool   `env:"FLEET_VERIFY_UNITS" hidden:""`
+	AuthorizedKeysFile string `env:"FLEET_AUTHORIZED_KEYS_FILE" hidden:""`
+
+	CPU             string `name:"cpu" env:"FLEET_CPU" placeholder:"CORES" help:"Cores for units. Default: all but a small reserve."`
+	Memory          string `env:"FLEET_MEMORY" placeholder:"SIZE" help:"Memory for units. Default: all but a small reserve."`
+	Disk            string `env:"FLEET_DISK" placeholder:"SIZE" help:"Disk space for units. Default: the file system of /var."`
+	Dedicated       string `env:"FLEET_DEDICATED" placeholder:"KEY=VALUE" help:"Run only units that ask for this label."`
+	PortRange       string `env:"FLEET_PORT_RANGE" placeholder:"FIRST-LAST" help:"Ports for units with DynamicPorts."`
+	Listen          string `env:"FLEET_LISTEN" placeholder:"IP:PORT" help:"Also serve the API at this address. Needs --tls-cafile or --token-file."`
+	TLSCertfile     string `name:"tls-certfile" env:"FLEET_TLS_CERTFILE" placeholder:"PATH" help:"TLS certificate of this machine, for --listen and for requests to other machines."`
+	TLSKeyfile      string `name:"tls-keyfile" env:"FLEET_TLS_KEYFILE" placeholder:"PATH" help:"Key of the TLS certificate."`
+	TLSCafile       string `name:"tls-cafile" env:"FLEET_TLS_CAFILE" placeholder:"PATH" help:"Accept only clients with a certificate of these authorities."`
+	TokenFile       string `env:"FLEET_TOKEN_FILE" placeholder:"PATH" help:"File with a token that all clients of --listen must send."`
+	StopUnitsOnExit bool   `env:"FLEET_STOP_UNITS_ON_EXIT" help:"Stop all units when fleetd ends."`
+}
+
+// newParser returns a parser that writes to s. The values of the file apply to flags that neither
+// the command line nor the environment sets.
+func newParser(s *settings, file map[string]string, stdout, stderr io.Writer) *kong.Kong {
+	fromFile := kong.ResolverFunc(func(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
+		for _, name := range flag.Envs {
+			if _, ok := os.LookupEnv(name); ok {
+				return nil, nil
+			}
+		}
+		if value := file[strings.ReplaceAll(flag.Name, "-", "_")]; value != "" {
+			return value, nil
+		}
+		return nil, nil
+	})
+	return kong.Must(s, kong.Name("fleetd"), kong.Writers(stdout, stderr), kong.Resolvers(fromFile),
+		kong.Description("Run the systemd units of a cluster on this machine.\n\nfleetd version "+version))
+}
+
+// load returns the settings from the command line, the environment and the file. It returns an error if
+// fleetd cannot run with them.
+func (p *process) load() (*settings, error) {
+	var first, s settings
+	if _, err := newParser(&first, nil, p.stdout, p.stderr).Parse(p.args); err != nil {
+		return nil, err
+	}
+	path := first.Config
+	if path == "" {
+		path = defaultFile
+	}
+	text, err := os.ReadFile(path)
+	if err != nil && (first.Config != "" || !errors.Is(err, fs.ErrNotExist)) {
+		return nil, fmt.Errorf("unable to use config file %s: %w", path, err)
+	}
+	file, err := parseFile(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	parser := newParser(&s, file, p.stdout, p.stderr)
+	if _, err := parser.Parse(p.args); err != nil {
+		return nil, err
+	}
+	log := s.logger(p.stderr)
+	s.warn(log, parser.Model.Node, file)
+	store, err := s.etcd(log)
+	if err != nil {
+		return nil, err
+	}
+	store.Close()
+	if _, err := s.remoteAPI(log); err != nil {
+		return nil, err
+	}
+	if err := s.describe(&registry.Machine{}); err != nil {
+		return nil, err
+	}
+	return &s, nil
+}
+
+// warn logs settings that have no effect.
+func (s *settings) warn(log *slog.Logger, flags *kong.Node, file map[string]string) {
+	var known []string
+	for _, f := range flags.Flags {
+		known = append(known, strings.ReplaceAll(f.Name, "-", "_"))
+	}
+	for _, key := range slices.Sorted(maps.Keys(file)) {
+		if !slices.Contains(known, key) {
+			log.Warn("unknown key in the configuration file", "key", key)
+		}
+	}
+	for _, old := range []struct {
+		name string
+		set  bool
+	}{
+		{"enable_grpc", s.EnableGRPC},
+		{"disable_watches", s.DisableWatches},
+		{"verify_units", s.VerifyUnits},
+		{"authorized_keys_file", s.AuthorizedKeysFile != ""},
+	} {
+		if old.set {
+			log.Warn("Config option " + old.name + " is no longer supported - ignoring")
+		}
+	}
+}
+
+// parseFile parses a file like fleet.conf. As in fleet 1.0, it ignores sections.
+func parseFile(text string) (map[string]string, error) {
+	values, section, n := map[string]string{}, "", 0
+	for line := range strings.Lines(text) {
+		n++
+		line = strings.TrimSpace(line)
+		if line == "" || line[0] == '#' || line[0] == ';' {
+			continue
+		}
+		if line[0] == '[' && line[len(line)-1] == ']' {
+			section = line
+			continue
+		}
+		key, value, ok := strings.Cut(line, "=")
+		if !ok {
+			return nil, fmt.Errorf("line %d: want KEY=VALUE, got %q", n, line)
+		}
+		value = strings.TrimSpace(value)
+		if len(value) >= 2 && (value[0] == '"' || value[0] == '\'') && value[len(value)-1] == value[0] {
+			value = value[1 : len(value)-1]
+		}
+		if section == "" {
+			values[strings.TrimSpace(key)] = value
+		}
+	}
+	return values, nil
+}
+
+func (s *settings) logger(stderr io.Writer) *slog.Logger {
+	return service.Logger(stderr, s.Verbosity > 0)
+}
+
+// etcd returns the client of the store.
+func (s *settings) etcd(log *slog.Logger) (*client.Client, error) {
+	tls, err := client.TLSFiles{CertFile: s.EtcdCertfile, KeyFile: s.EtcdKeyfile, CAFile: s.EtcdCafile}.Config()
+	if err != nil {
+		return nil, err
+	}
+	// fleet 1.0 also accepts a list like ["http://a", "http://b"].
+	servers := strings.NewReplacer("[", "", "]", "", `"`, "", " ", "").Replace(s.EtcdServers)
+	return client.New(client.Config{
+		Endpoints: strings.Split(servers, ","), Username: s.EtcdUsername, Password: s.EtcdPassword,
+		TLS: tls, Timeout: seconds(s.EtcdRequestTimeout), Logger: log,
+	})
+}
+
+func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Second)) }
+
+// describe replaces the parts of m that are set.
+func (s *settings) describe(m *registry.Machine) (err error) {
+	m.Version, m.Dedicated, m.Metadata = version, s.Dedicated, metadata(s.Metadata)
+	m.Capabilities = map[string]bool{"DISABLE_ENGINE": s.DisableEngine, "GRPC": false}
+	if s.PublicIP != "" {
+		if m.PublicIP, err = netip.ParseAddr(s.PublicIP); err != nil {
+			return fmt.Errorf("--public-ip: %w", err)
+		}
+	}
+	capacity := schedule.Resources{}
+	if m.Capacity != nil {
+		capacity = *m.Capacity
+	}
+	m.Capacity = &capacity
+	for _, r := range []struct {
+		flag, text string
+		parse      func(string) (int64, error)
+		amount     *int64
+	}{{"cpu", s.CPU, unit.ParseCPU, &capacity.CPU}, {"memory", s.Memory, unit.ParseSize, &capacity.Memory}, {"disk", s.Disk, unit.ParseSize, &capacity.Disk}} {
+		if r.text == "" {
+			continue
+		}
+		if *r.amount, err = r.parse(r.text); err != nil {
+			return fmt.Errorf("--%s: %w", r.flag, err)
+		}
+	}
+	if s.PortRange != "" {
+		if m.PortRange, err = portRange(s.PortRange); err != nil {
+			return fmt.Errorf("--port-range: %w", err)
+		}
+	}
+	return nil
+}
+
+// metadata parses "KEY=VALUE,...". As in fleet 1.0, it ignores parts without "=".
+func metadata(text string) map[string]string {
+	values := map[string]string{}
+	for pair := range strings.SplitSeq(text, ",") {
+		if key, value, ok := strings.Cut(pair, "="); ok {
+			values[strings.TrimSpace(key)] = strings.TrimSpace(value)
+		}
+	}
+	return values
+}
+
+func portRange(text string) (ports [2]uint16, err error) {
+	first, last, _ := strings.Cut(text, "-")
+	for i, word := range []string{first, last} {
+		n, err := strconv.Atoi(strings.TrimSpace(word))
+		if err != nil || n < 1 || n > math.MaxUint16 {
+			return ports, fmt.Errorf("%q is not a range like 20000-20999", text)
+		}
+		ports[i] = uint16(n)
+	}
+	if ports[0] > ports[1] {
+		return ports, fmt.Errorf("%q begins after its end", text)
+	}
+	return ports, nil
+}
