@@ -4,8 +4,8 @@
 package spread
 
 import (
+	"encoding/binary"
 	"slices"
-	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/nodeset"
 )
@@ -72,19 +72,18 @@ func (d *Domains) locate(node int, metadata map[string]string) {
 		d.Nodes[old].Remove(node)
 		d.of[node] = -1
 	}
-	var values []string
+	name := make([]byte, 0, 64)
 	for _, key := range d.keys {
 		v, ok := metadata[key]
 		if !ok {
 			return
 		}
-		values = append(values, v)
+		name = append(binary.AppendUvarint(name, uint64(len(v))), v...)
 	}
-	name := strings.Join(values, "\x00")
-	i, known := d.number[name]
+	i, known := d.number[string(name)]
 	if !known {
 		i = len(d.Nodes)
-		d.number[name] = i
+		d.number[string(name)] = i
 		d.Nodes, d.outer = append(d.Nodes, nil), append(d.outer, 0)
 		if d.parent != nil {
 			d.outer[i] = d.parent.of[node]
