@@ -78,6 +78,9 @@ type Config struct {
 	// LogCapBytes is the most log that a leader keeps for a reachable member that lags by more
 	// than LogRetainBytes. Beyond this cap the member gets a snapshot. Default 1 GiB.
 	LogCapBytes int64
+	// CacheBytes is the size of the database's block cache. The other caches and buffers are
+	// proportional to it. They fill up even if clients only refresh TTLs. Default 128 MiB.
+	CacheBytes int64
 
 	// Version is the server version that peers see. Default "3.4.0", the etcd release
 	// with this v2 API.

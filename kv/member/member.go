@@ -102,6 +102,7 @@ func (m *Member) open(ctx context.Context) error {
 		MaxCommandBytes: maxCommandBytes,
 		LogRetainBytes:  m.cfg.LogRetainBytes,
 		LogCapBytes:     m.cfg.LogCapBytes,
+		TailCacheBytes:  m.cfg.CacheBytes / 4,
 		FlushBytes:      2 * m.cfg.LogRetainBytes,
 		Now:             m.cfg.Now,
 		Logger:          m.cfg.Logger,
@@ -118,7 +119,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.tree = tree.New(tree.Config{Logger: m.cfg.Logger})
+	m.tree = tree.New(tree.Config{CacheBytes: m.cfg.CacheBytes, Logger: m.cfg.Logger})
 	m.meter = newMeter(m.transport)
 	cfg.StateMachine, cfg.Log, cfg.Transport = m.tree, log, m.meter
 	m.node, err = raftstore.Open(ctx, cfg)

@@ -28,10 +28,10 @@ type Config struct {
 	// Close discards it.
 	InMemory bool
 	// CacheBytes limits the memory for blocks read from disk. Default 128 MiB; 4 MiB
-	// if InMemory.
+	// if InMemory. The write buffer is a quarter of it, and the recent events in memory an eighth.
 	CacheBytes int64
 	// RecordBytes limits the cache of recently used nodes, so that commands rarely read
-	// nodes from disk. Default 64 MiB; 1 MiB if InMemory.
+	// nodes from disk. Default: half of CacheBytes; 1 MiB if InMemory.
 	RecordBytes int64
 	// Logger receives the messages of the storage engine. Default: they are discarded.
 	Logger *slog.Logger
@@ -121,20 +121,20 @@ func New(cfg Config) *Tree {
 		}
 	}
 	if cfg.RecordBytes == 0 {
-		cfg.RecordBytes = 64 << 20
+		cfg.RecordBytes = cfg.CacheBytes / 2
 		if cfg.InMemory {
 			cfg.RecordBytes = 1 << 20
 		}
+	}
+	if cfg.limits.ringBytes == 0 && !cfg.InMemory {
+		cfg.limits.ringBytes = int(cfg.CacheBytes / 8)
 	}
 	cfg.limits.setDefaults()
 	if cfg.maxPointDeletes == 0 {
 		cfg.maxPointDeletes = maxPointDeletes
 	}
 	if cfg.memTable == 0 {
-		cfg.memTable = 32 << 20
-		if cfg.InMemory {
-			cfg.memTable = 1 << 20
-		}
+		cfg.memTable = int(min(max(cfg.CacheBytes/4, 1<<20), 1<<30))
 	}
 	return &Tree{
 		cfg: cfg, hub: newHub(cfg.limits), timer: expiryTimer{next: never, wake: make(chan struct{}, 1)},
