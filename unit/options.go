@@ -79,6 +79,8 @@ type Options struct {
 	// LocalVolume explains why PinFirst was set automatically: it names a container's volume or
 	// host directory whose data exists on only one machine. It is empty if the file sets Pin=.
 	LocalVolume string
+	// Secrets are the names of the secrets that the unit gets as systemd credentials.
+	Secrets []string
 
 	// MaxUnavailable is how many units of SpreadGroup may be unavailable while the
 	// cluster replaces their files. For a global unit it counts machines. 0 means 1.
@@ -166,7 +168,7 @@ var (
 var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
-	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace",
+	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets",
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also
@@ -207,6 +209,7 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	r.placement(&o)
 	r.podman(&o)
 	r.rollout(&o)
+	o.Secrets = r.secrets()
 	r.checkNewRules(o)
 	if r.err != nil {
 		return Options{}, r.warnings, r.err
@@ -503,6 +506,28 @@ func (r *optionReader) rollout(o *Options) {
 	}
 	o.HealthTimeout = r.duration("HealthTimeout")
 	o.HealthGrace = r.duration("HealthGrace")
+}
+
+func (r *optionReader) secrets() []string {
+	values := r.newFields("Secrets")
+	for _, v := range values {
+		if err := CheckSecretName(v.text); err != nil {
+			r.fail(v, "%v", err)
+		}
+		if r.name.Suffix() != ".service" && !r.name.IsQuadlet() {
+			r.fail(v, "works only in services and Quadlet files")
+		}
+	}
+	return texts(values)
+}
+
+// CheckSecretName returns an error if a name is not valid for a secret.
+func CheckSecretName(name string) error {
+	const alphanumeric = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+	if len(name) > 128 || strings.IndexAny(name, alphanumeric) != 0 || strings.Trim(name, alphanumeric+"._-") != "" {
+		return fmt.Errorf("%q is not a name for a secret: use up to 128 letters, digits and ._-, and begin with a letter or digit", name)
+	}
+	return nil
 }
 
 // duration returns the last value as a duration; 0 without a value.

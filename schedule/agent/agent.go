@@ -29,6 +29,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -53,6 +54,10 @@ type Config struct {
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
 	// Minimum: 1 s.
 	TTL time.Duration
+	// SecretsDir gets the secrets of the loaded units. The agent deletes all other files in it.
+	// It should be below /run. The Runner must support LoadCredential=, as systemd does since
+	// version 247. Default: units with Secrets= fail to load.
+	SecretsDir string
 	// Logger logs each operation on a unit. Default: no logging.
 	Logger *slog.Logger
 }
@@ -223,6 +228,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 		<-a.done
 	}
 	names, err := a.unloadAll(ctx)
+	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir))
 	a.mu.Lock()
 	reg := a.registration
 	a.mu.Unlock()

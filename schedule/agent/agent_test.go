@@ -22,24 +22,28 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-const ttl = 12 * time.Second
+const (
+	ttl       = 12 * time.Second
+	secretKey = "a key that only tests may use"
+)
 
 // env is an agent with a registry and a fake Runner, in a synctest bubble.
 type env struct {
 	*testing.T
-	store  *unreliableStore   // used by the agent
-	reg    *registry.Registry // used by the test; always reachable
-	runner *fakeRunner
-	agent  *agent.Agent
-	stop   context.CancelFunc // cancels the context of Run
-	ended  chan error         // receives the result of Run
+	store   *unreliableStore   // used by the agent
+	reg     *registry.Registry // used by the test; always reachable
+	runner  *fakeRunner
+	secrets string // directory
+	agent   *agent.Agent
+	stop    context.CancelFunc // cancels the context of Run
+	ended   chan error         // receives the result of Run
 }
 
 func withAgent(t *testing.T, f func(*env)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.New()
 		t.Cleanup(func() { store.Close() })
-		e := &env{T: t, store: &unreliableStore{Store: store}, reg: registry.New(store, registry.Config{}), runner: newFakeRunner()}
+		e := &env{T: t, store: &unreliableStore{Store: store}, reg: registry.New(store, registry.Config{SecretKey: secretKey}), runner: newFakeRunner(), secrets: t.TempDir()}
 		e.startAgent()
 		f(e)
 		e.stop()
@@ -48,10 +52,11 @@ func withAgent(t *testing.T, f func(*env)) {
 
 func (e *env) startAgent() {
 	a, err := agent.New(agent.Config{
-		Registry: registry.New(e.store, registry.Config{}),
-		Runner:   e.runner,
-		Machine:  registry.Machine{ID: "m1", Identity: "disk-1"},
-		TTL:      ttl,
+		Registry:   registry.New(e.store, registry.Config{SecretKey: secretKey}),
+		SecretsDir: e.secrets,
+		Runner:     e.runner,
+		Machine:    registry.Machine{ID: "m1", Identity: "disk-1"},
+		TTL:        ttl,
 	})
 	if err != nil {
 		e.Fatal(err)
@@ -123,6 +128,29 @@ func (e *env) machines() int {
 	machines, err := e.reg.Machines(e.Context())
 	e.ok(err)
 	return len(machines)
+}
+
+func TestASecretIsOnTheMachineOnlyWhileAUnitNeedsIt(t *testing.T) {
+	withAgent(t, func(e *env) {
+		ctx := e.Context()
+		wantFile := func(when, want string) {
+			time.Sleep(ttl)
+			if got, _ := os.ReadFile(filepath.Join(e.secrets, "password")); string(got) != want {
+				e.Fatalf("%s: the file contains %q, want %q", when, got, want)
+			}
+		}
+		e.create("db.service", registry.Loaded, "[X-Fleet]\nSecrets=password\n")
+		e.ok(e.reg.Schedule(ctx, "db.service", "m1"))
+		e.scheduled("other.service", registry.Launched)
+		e.want("without the secret", "db.service is published but not loaded; other.service active launched")
+		e.ok(e.reg.SetSecret(ctx, "password", []byte("one")))
+		wantFile("after load", "one")
+		e.ok(e.reg.SetSecret(ctx, "password", []byte("two")))
+		e.ok(e.reg.SetDesiredState(ctx, "db.service", registry.Launched))
+		wantFile("after start", "two")
+		e.ok(e.reg.Reschedule(ctx, "db.service", "m1", "m2"))
+		wantFile("after a move", "")
+	})
 }
 
 func TestAgentFollowsTheDesiredState(t *testing.T) {

@@ -43,6 +43,7 @@ type reconciler struct {
 	log       *slog.Logger
 	changed   chan struct{} // capacity 1; has an element if a unit has changed
 	health    healthChecks
+	secrets   secretFiles
 
 	desired map[string]desiredUnit
 	// unloading has the units that were unloaded but have not stopped yet. The reconciler runs
@@ -76,7 +77,7 @@ func (a *Agent) reconcile(ctx context.Context) {
 
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
-		unloading: map[string]bool{}, retries: map[string]retry{},
+		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 	}
 	r.health = healthChecks{ctx: ctx, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
@@ -97,6 +98,7 @@ func (a *Agent) reconcile(ctx context.Context) {
 			machine = m
 		}
 		r.desired = desiredUnits(machine, cache.Units())
+		r.secrets.addCredentials(r.desired)
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool { return retry.hash != r.desired[name].Hash })
 		for registryChanged := false; !registryChanged; {
 			err := r.iterate(ctx)
@@ -133,6 +135,9 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	actual, err := r.readStates(ctx)
 	if err != nil {
 		return err
+	}
+	if err := r.secrets.removeUnused(r.desired, actual); err != nil {
+		r.log.Warn("failed to remove unused secrets", "err", err)
 	}
 	tasks := plan(r.desired, actual)
 	maps.DeleteFunc(r.retries, func(name string, _ retry) bool {
@@ -204,7 +209,14 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (completed []task) {
 	var names []string
 	var units []unit.Unit
+	failed := map[string]error{}
 	for _, t := range tasks {
+		if op == load || op == start {
+			if err := r.secrets.write(ctx, op, r.desired[t.unit]); err != nil {
+				failed[t.unit] = err
+				continue
+			}
+		}
 		names = append(names, t.unit)
 		units = append(units, unit.Unit{Name: t.unit, File: r.desired[t.unit].File})
 	}
@@ -219,7 +231,7 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 	case start:
 		err = r.runner.Start(ctx, names...)
 	}
-	failed := errorsByUnit(names, err)
+	maps.Copy(failed, errorsByUnit(names, err))
 	for _, t := range tasks {
 		if err := failed[t.unit]; err != nil {
 			delay := min(max(2*r.retries[t.unit].delay, minRetry), maxRetry)
@@ -404,9 +416,21 @@ func withPorts(u registry.Unit) registry.Unit {
 	if len(u.Ports) == 0 || unit.Name(u.Name).Suffix() != ".service" {
 		return u
 	}
-	options := u.File.Options()
+	var variables []string
 	for i, p := range u.Ports {
-		options = append(options, unit.Option{Section: "Service", Name: "Environment", Value: fmt.Sprintf("PORT%d=%d", i, p)})
+		variables = append(variables, fmt.Sprintf("PORT%d=%d", i, p))
+	}
+	return withServiceOption(u, "Environment", variables)
+}
+
+// withServiceOption adds a line to the section [Service] for each value.
+func withServiceOption(u registry.Unit, name string, values []string) registry.Unit {
+	if len(values) == 0 {
+		return u
+	}
+	options := u.File.Options()
+	for _, value := range values {
+		options = append(options, unit.Option{Section: "Service", Name: name, Value: value})
 	}
 	if f, err := unit.NewFile(options); err == nil { // the options come from a valid file
 		u.File, u.Hash = f, f.Hash()

@@ -25,13 +25,15 @@
 //	/fleet/v1/machines             GET, PATCH
 //	/fleet/v1/machines/ID/state    GET, PUT: cordon or drain a machine, and list its units
 //	/fleet/v1/rebalance            GET, POST: move units for a better use of machines
+//	/fleet/v1/secrets              GET: names of the secrets
+//	/fleet/v1/secrets/NAME         PUT {"value": BASE64}, DELETE
 //	/fleet/v1/discovery            GET
 //	/metrics                       GET, if ServerConfig.Metrics is set
 //
 // The paths also work below /v1-alpha instead of /fleet/v1.
 //
 // Requests, responses and error texts are those of fleet 1.0. The paths explain, journal,
-// rollout, rollouts, rebalance and machines/ID/state are additions. If a PUT with the desired
+// rollout, rollouts, rebalance, secrets and machines/ID/state are additions. If a PUT with the desired
 // state launched changes the file of a launched unit, the engine rolls the file out, and the
 // status is 202. Clients of fleet 1.0 send no desired state, and replace the file without a
 // rollout. The server also differs where fleet 1.0 has a bug: the state of an unknown unit is a

@@ -33,6 +33,7 @@ import (
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
 //	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
+//	<root>/secrets/<name>                 encrypted value of a secret
 type layout string
 
 // The directories below the root.
@@ -41,6 +42,7 @@ const (
 	unitsDir    = "job"
 	statesDir   = "states"
 	machinesDir = "machines"
+	secretsDir  = "secrets"
 	engineDir   = "engine"
 )
 

@@ -28,6 +28,9 @@ type Config struct {
 	// such as MemoryMax. All programs of a cluster must use the same value. Default
 	// unitfile.Estimate.
 	Derive unitfile.Derive
+	// SecretKey encrypts the secrets. It is random text, for example from crypto/rand.Text, and
+	// must be the same on all machines. Default: secrets are disabled.
+	SecretKey string
 	// Logger receives warnings about unreadable entries and failed watches. Default:
 	// no logging.
 	Logger *slog.Logger
@@ -37,11 +40,12 @@ type Config struct {
 // use. Returned errors name the key or the unit. They wrap an error of this package, of
 // package kv, or of the context.
 type Registry struct {
-	store   kv.Store
-	keys    layout
-	timeout time.Duration
-	derive  unitfile.Derive
-	log     *slog.Logger
+	store     kv.Store
+	keys      layout
+	timeout   time.Duration
+	secretKey string
+	derive    unitfile.Derive
+	log       *slog.Logger
 
 	mu     sync.Mutex
 	caches map[*Cache]struct{} // open caches; guarded by mu
@@ -59,12 +63,13 @@ func New(store kv.Store, cfg Config) *Registry {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	return &Registry{
-		store:   store,
-		keys:    layout(strings.TrimSuffix(kv.Clean(cfg.Prefix), "/")),
-		timeout: cfg.Timeout,
-		derive:  cfg.Derive,
-		log:     cfg.Logger,
-		caches:  make(map[*Cache]struct{}),
+		store:     store,
+		keys:      layout(strings.TrimSuffix(kv.Clean(cfg.Prefix), "/")),
+		timeout:   cfg.Timeout,
+		secretKey: cfg.SecretKey,
+		derive:    cfg.Derive,
+		log:       cfg.Logger,
+		caches:    make(map[*Cache]struct{}),
 	}
 }
 

@@ -36,6 +36,7 @@ type cli struct {
 	Destroy       destroyCmd       `cmd:"" help:"Stop units and remove them from the cluster."`
 	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files of a directory."`
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
+	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`
 	Cat           catCmd           `cmd:"" help:"Print the unit file of a unit."`
 	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
 	Journal       journalCmd       `cmd:"" help:"Print the log of a unit."`

@@ -2,6 +2,7 @@ package fleetctl
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"iter"
@@ -103,7 +104,7 @@ func newCluster(socket string) (*cluster, error) {
 	c := &cluster{
 		socket:   socket,
 		store:    store,
-		reg:      registry.New(store, registry.Config{}),
+		reg:      registry.New(store, registry.Config{SecretKey: rand.Text()}),
 		cancel:   cancel,
 		errs:     make(chan error, 100),
 		machines: make(map[string]*machine),

@@ -52,7 +52,7 @@ type journals struct {
 	machine  string // ID of this machine
 	runner   unit.Runner
 	registry *registry.Registry
-	remote   remoteAPI
+	remote   service.Access
 }
 
 // Journal implements [api.JournalSource].

@@ -9,26 +9,20 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"os/user"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/activation"
 	"github.com/coreos/go-systemd/v22/daemon"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
-	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/engine"
-	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
 )
 
@@ -51,6 +45,18 @@ func openSockets() ([]*os.File, error) {
 	if passed := activation.Files(true); len(passed) > 0 {
 		return passed, nil
 	}
+	l, err := ListenSocket()
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close()
+	f, err := l.File()
+	return []*os.File{f}, err
+}
+
+// ListenSocket creates the default socket of the API. If the group fleet exists, its members may use
+// the socket.
+func ListenSocket() (*net.UnixListener, error) {
 	if err := os.Remove(defaultSocket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -59,12 +65,14 @@ func openSockets() ([]*os.File, error) {
 		return nil, err
 	}
 	l.SetUnlinkOnClose(false)
-	defer l.Close()
-	if err := os.Chmod(defaultSocket, 0o660); err != nil {
-		return nil, err
+	gid := -1
+	if group, err := user.LookupGroup("fleet"); err == nil {
+		gid, _ = strconv.Atoi(group.Gid)
 	}
-	f, err := l.File()
-	return []*os.File{f}, err
+	if err := errors.Join(os.Chown(defaultSocket, -1, gid), os.Chmod(defaultSocket, 0o660)); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
 }
 
 // listen returns a listener for each socket. When it is closed, the socket stays open.
@@ -92,10 +100,6 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 	if err != nil {
 		return nil, err
 	}
-	if m.Facts["podman"], err = quadlet.Version(ctx, quadlet.DefaultGenerator); err != nil {
-		log.Info("this machine cannot run containers", "err", err)
-		delete(m.Facts, "podman")
-	}
 	if err := s.describe(&m); err != nil {
 		return nil, err
 	}
@@ -114,47 +118,27 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		}
 		listeners, m.Endpoint = append(listeners, l), url
 	}
-	services, err := systemd.Open(ctx, systemd.Config{Dir: filepath.Clean(s.UnitsDirectory), User: s.SystemdUser, Logger: log})
-	if err != nil {
-		return nil, err
-	}
-	defer services.Close()
-	runner, err := quadlet.Open(ctx, quadlet.Config{Runner: services})
-	if err != nil {
-		return nil, err
-	}
-
-	reg := registry.New(store, registry.Config{Prefix: s.EtcdKeyPrefix, Timeout: 5 * seconds(s.EtcdRequestTimeout), Logger: log})
-	a, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: m, TTL: s.AgentTTL, Logger: log})
-	if err != nil {
-		return nil, err
-	}
-	journals := journals{m.ID, runner, reg, remote}
-	e, err := engine.New(engine.Config{
-		Registry: reg, MachineID: m.ID, Interval: seconds(s.EngineReconcileInterval), Journal: journals, Logger: log,
+	f, err := Open(ctx, Config{
+		Registry: registry.New(store, registry.Config{
+			Prefix: s.EtcdKeyPrefix, Timeout: 5 * seconds(s.EtcdRequestTimeout), SecretKey: s.secretKey, Logger: log,
+		}),
+		Units:   systemd.Config{Dir: filepath.Clean(s.UnitsDirectory), User: s.SystemdUser, Logger: log},
+		Machine: m, TTL: s.AgentTTL, Interval: seconds(s.EngineReconcileInterval),
+		Access: remote.Access, TokenLimit: s.TokenLimit, Logger: log,
 	})
 	if err != nil {
 		return nil, err
 	}
-	metrics := prometheus.NewRegistry()
-	metrics.MustRegister(enginemetrics.New(e), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	server, err := api.NewServer(api.ServerConfig{
-		Registry: reg, Version: version, TokenLimit: s.TokenLimit, Journal: journals,
-		Token: remote.Token, Ready: a.Joined(), Logger: log,
-		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
-	})
-	if err != nil {
-		return nil, err
-	}
+	defer f.Close()
 
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
-	tasks := []func(context.Context) error{a.Run, func(ctx context.Context) error { return service.Watchdog(ctx, log) }}
+	tasks := []func(context.Context) error{f.Agent.Run, func(ctx context.Context) error { return service.Watchdog(ctx, log) }}
 	if !s.DisableEngine {
-		tasks = append(tasks, e.Run)
+		tasks = append(tasks, f.Engine.Run)
 	}
 	for _, l := range listeners {
-		tasks = append(tasks, func(ctx context.Context) error { return server.Serve(ctx, l) })
+		tasks = append(tasks, func(ctx context.Context) error { return f.API.Serve(ctx, l) })
 	}
 	ended := make(chan error, len(tasks))
 	for _, task := range tasks {
@@ -172,7 +156,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		case received := <-p.signals:
 			if received == syscall.SIGUSR1 {
 				log.Info("Dumping server state")
-				if err := dump(ctx, p.stdout, m.ID, runner); err != nil {
+				if err := dump(ctx, p.stdout, m.ID, f.runner); err != nil {
 					log.Error("failed to dump server state", "err", err)
 				}
 				continue
@@ -195,7 +179,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 	if s.StopUnitsOnExit && next == nil {
 		stopping, done := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer done()
-		err = errors.Join(err, a.Shutdown(stopping))
+		err = errors.Join(err, f.Agent.Shutdown(stopping))
 	}
 	return next, err
 }

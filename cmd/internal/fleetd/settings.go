@@ -66,6 +66,9 @@ type settings struct {
 	TLSCafile       string `name:"tls-cafile" env:"FLEET_TLS_CAFILE" placeholder:"PATH" help:"Accept only clients with a certificate of these authorities."`
 	TokenFile       string `env:"FLEET_TOKEN_FILE" placeholder:"PATH" help:"File with a token that all clients of --listen must send."`
 	StopUnitsOnExit bool   `env:"FLEET_STOP_UNITS_ON_EXIT" help:"Stop all units when fleetd ends."`
+	SecretKeyFile   string `env:"FLEET_SECRET_KEY_FILE" placeholder:"PATH" help:"File with random text that encrypts secrets. Equal on all machines."`
+
+	secretKey string // content of SecretKeyFile
 }
 
 // newParser returns a parser that writes to s. The values of the file apply to flags that neither
@@ -121,6 +124,13 @@ func (p *process) load() (*settings, error) {
 	}
 	if err := s.describe(&registry.Machine{}); err != nil {
 		return nil, err
+	}
+	if s.SecretKeyFile != "" {
+		key, err := os.ReadFile(s.SecretKeyFile)
+		if err != nil {
+			return nil, fmt.Errorf("--secret-key-file: %w", err)
+		}
+		s.secretKey = strings.TrimSpace(string(key))
 	}
 	return &s, nil
 }
@@ -201,7 +211,7 @@ func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Se
 
 // describe replaces the parts of m that are set.
 func (s *settings) describe(m *registry.Machine) (err error) {
-	m.Version, m.Dedicated, m.Metadata = version, s.Dedicated, metadata(s.Metadata)
+	m.Dedicated, m.Metadata = s.Dedicated, metadata(s.Metadata)
 	m.Capabilities = map[string]bool{"DISABLE_ENGINE": s.DisableEngine, "GRPC": false}
 	if s.PublicIP != "" {
 		if m.PublicIP, err = netip.ParseAddr(s.PublicIP); err != nil {
@@ -226,7 +236,7 @@ func (s *settings) describe(m *registry.Machine) (err error) {
 		}
 	}
 	if s.PortRange != "" {
-		if m.PortRange, err = portRange(s.PortRange); err != nil {
+		if m.PortRange, err = ParsePortRange(s.PortRange); err != nil {
 			return fmt.Errorf("--port-range: %w", err)
 		}
 	}
@@ -244,7 +254,8 @@ func metadata(text string) map[string]string {
 	return values
 }
 
-func portRange(text string) (ports [2]uint16, err error) {
+// ParsePortRange parses "FIRST-LAST".
+func ParsePortRange(text string) (ports [2]uint16, err error) {
 	first, last, _ := strings.Cut(text, "-")
 	for i, word := range []string{first, last} {
 		n, err := strconv.Atoi(strings.TrimSpace(word))

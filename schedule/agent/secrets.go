@@ -1,0 +1,79 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// secretFiles passes secrets from the registry to systemd:
+//
+//  1. addCredentials adds a line LoadCredential=NAME:PATH to the unit for each name in Secrets=.
+//  2. write creates the files before the unit is loaded, and again before each start.
+//  3. systemd copies the files to $CREDENTIALS_DIRECTORY, which only the unit can read.
+//  4. removeUnused deletes a file when the last unit that needs it leaves the machine.
+type secretFiles struct {
+	registry *registry.Registry
+	dir      string // "" if secrets are disabled
+}
+
+func (f secretFiles) addCredentials(desired map[string]desiredUnit) {
+	for _, u := range desired {
+		var lines []string
+		for _, name := range u.Options.Secrets {
+			lines = append(lines, name+":"+strings.ReplaceAll(filepath.Join(f.dir, name), "%", "%%"))
+		}
+		u.Unit = withServiceOption(u.Unit, "LoadCredential", lines)
+		desired[u.Name] = u
+	}
+}
+
+// write returns a *unit.RunError, which fails a rollout, only if a retry cannot help.
+func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) error {
+	for _, name := range u.Options.Secrets {
+		if f.dir == "" {
+			return &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("secrets are disabled on this machine")}
+		}
+		value, err := f.registry.Secret(ctx, name)
+		if _, invalid := errors.AsType[*registry.InvalidError](err); invalid {
+			return &unit.RunError{Op: op.String(), Unit: u.Name, Err: err}
+		}
+		if err != nil {
+			return err
+		}
+		// Rename, because systemd may be reading the file for another unit.
+		temporary := filepath.Join(f.dir, ".new")
+		if err := errors.Join(os.MkdirAll(f.dir, 0o700), os.WriteFile(temporary, value, 0o600)); err != nil {
+			return err
+		}
+		if err := os.Rename(temporary, filepath.Join(f.dir, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f secretFiles) removeUnused(desired map[string]desiredUnit, actual map[string]unit.State) error {
+	used := map[string]bool{}
+	for name := range actual {
+		for _, secret := range desired[name].Options.Secrets {
+			used[secret] = true
+		}
+	}
+	files, err := os.ReadDir(f.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, file := range files {
+		if !used[file.Name()] {
+			err = errors.Join(err, os.Remove(filepath.Join(f.dir, file.Name())))
+		}
+	}
+	return err
+}

@@ -1,0 +1,56 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+type secretList struct {
+	Secrets []registry.SecretUse `json:"secrets,omitempty"`
+}
+
+type secretValue struct {
+	Value []byte `json:"value"`
+}
+
+// SetSecret creates or replaces a secret. The API never returns the value.
+func (c *Client) SetSecret(ctx context.Context, name string, value []byte) error {
+	return c.do(ctx, http.MethodPut, "secrets/"+url.PathEscape(name), nil, secretValue{value}, nil)
+}
+
+// RemoveSecret removes a secret that no unit needs.
+func (c *Client) RemoveSecret(ctx context.Context, name string) error {
+	return c.do(ctx, http.MethodDelete, "secrets/"+url.PathEscape(name), nil, nil, nil)
+}
+
+// Secrets lists the secrets, sorted by name.
+func (c *Client) Secrets(ctx context.Context) ([]registry.SecretUse, error) {
+	list, err := get[secretList](ctx, c, "secrets", nil)
+	return list.Secrets, err
+}
+
+func (s *Server) listSecrets(w http.ResponseWriter, r *http.Request) {
+	all, err := s.reg.Secrets(r.Context())
+	if err != nil {
+		s.failRegistry(w, err)
+		return
+	}
+	s.send(w, http.StatusOK, secretList{all})
+}
+
+func (s *Server) serveSecret(w http.ResponseWriter, r *http.Request, name string) {
+	switch r.Method {
+	case http.MethodPut:
+		var body secretValue
+		if s.readJSON(w, r, &body) == nil {
+			s.sendResult(w, http.StatusNoContent, s.reg.SetSecret(r.Context(), name, body.Value))
+		}
+	case http.MethodDelete:
+		s.sendResult(w, http.StatusNoContent, s.reg.RemoveSecret(r.Context(), name))
+	default:
+		s.fail(w, http.StatusMethodNotAllowed, "only PUT and DELETE supported against this resource")
+	}
+}

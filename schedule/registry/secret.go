@@ -1,0 +1,141 @@
+package registry
+
+import (
+	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"slices"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
+)
+
+// MaxSecretBytes is the largest size of a secret. systemd allows 1 MiB for all credentials of a
+// unit.
+const MaxSecretBytes = 512 << 10
+
+// minSecretKey is the shortest Config.SecretKey, in bytes.
+const minSecretKey = 22
+
+// SetSecret encrypts a value and stores it. Units that name the secret in Secrets= get the value
+// when the agent starts them the next time. An invalid name or size is an [*InvalidError].
+func (r *Registry) SetSecret(ctx context.Context, name string, value []byte) error {
+	aead, err := r.secretCipher(name)
+	if err != nil {
+		return err
+	}
+	if len(value) == 0 || len(value) > MaxSecretBytes {
+		return invalidf("secret %s must have 1 to %d bytes", name, MaxSecretBytes)
+	}
+	_, err = r.set(ctx, r.keys.key(secretsDir, name), base64.StdEncoding.EncodeToString(aead.Seal(nil, nil, value, nil)), 0)
+	return err
+}
+
+// Secret reads and decrypts a secret. If it is missing or unreadable, the error is an [*InvalidError].
+func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
+	aead, err := r.secretCipher(name)
+	if err != nil {
+		return nil, err
+	}
+	ev, err := r.read(ctx, r.keys.key(secretsDir, name), false)
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		return nil, invalidf("secret %s does not exist: create it with fleetctl secret set", name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	value, err := base64.StdEncoding.DecodeString(ev.Node.Value)
+	if err == nil {
+		value, err = aead.Open(nil, nil, value, nil)
+	}
+	if err != nil {
+		return nil, invalidf("secret %s is damaged, or was encrypted with another key: %w", name, err)
+	}
+	return value, nil
+}
+
+// SecretUse is the name of a secret with the units that need it.
+type SecretUse struct {
+	Name  string   `json:"name"`
+	Units []string `json:"units,omitempty"` // loaded or launched
+}
+
+// Secrets lists the secrets without their values, sorted by name.
+func (r *Registry) Secrets(ctx context.Context) ([]SecretUse, error) {
+	dir, err := r.read(ctx, r.keys.key(secretsDir), false)
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return nil, err
+	}
+	units, err := r.Units(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var all []SecretUse
+	for _, n := range dir.Node.Nodes {
+		use := SecretUse{Name: kv.Base(n.Key)}
+		for _, u := range units {
+			if u.DesiredState != Inactive && slices.Contains(u.Options.Secrets, use.Name) {
+				use.Units = append(use.Units, u.Name)
+			}
+		}
+		all = append(all, use)
+	}
+	return all, nil
+}
+
+// RemoveSecret removes a secret. It fails with an [*InvalidError] if the secret does not exist, or
+// if a unit needs it: that unit could not move to another machine any more.
+func (r *Registry) RemoveSecret(ctx context.Context, name string) error {
+	all, err := r.Secrets(ctx)
+	if err != nil {
+		return err
+	}
+	switch i := slices.IndexFunc(all, func(s SecretUse) bool { return s.Name == name }); {
+	case i < 0:
+		return invalidf("secret %s does not exist", name)
+	case len(all[i].Units) > 0:
+		return invalidf("secret %s is in use: unload or destroy %s first", name, all[i].Units[0])
+	}
+	return r.delete(ctx, r.keys.key(secretsDir, name), kv.DeleteOptions{})
+}
+
+// RekeySecrets encrypts all secrets with another Config.SecretKey. It is not atomic, so use it on a
+// copy of the store.
+func (r *Registry) RekeySecrets(ctx context.Context, newKey string) error {
+	next := New(r.store, Config{Prefix: r.keys.key(), Timeout: r.timeout, SecretKey: newKey})
+	all, err := r.Secrets(ctx)
+	for _, s := range all {
+		value, err := r.Secret(ctx, s.Name)
+		if err == nil {
+			err = next.SetSecret(ctx, s.Name, value)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// secretCipher returns AES-256-GCM with a key for this name only, so that a value cannot be copied
+// to another name.
+func (r *Registry) secretCipher(name string) (cipher.AEAD, error) {
+	if err := unit.CheckSecretName(name); err != nil {
+		return nil, &InvalidError{err}
+	}
+	if len(r.secretKey) < minSecretKey {
+		return nil, invalidf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
+	}
+	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet secret "+name, 32)
+	if err != nil {
+		return nil, err
+	}
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCMWithRandomNonce(block)
+}
