@@ -1,0 +1,79 @@
+//go:build linux
+
+// Package resolved makes systemd-resolved send the queries for one domain to a local DNS server:
+//
+//	err := resolved.Route(ctx, "strake.internal", netip.MustParseAddrPort("127.0.0.153:53"))
+//
+// A server in resolved.conf would also get the queries for all other domains. Only the server of a
+// network interface can be limited to a domain, so this package creates an interface that carries
+// no traffic. It needs the capability CAP_NET_ADMIN.
+package resolved
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+
+	"github.com/vishvananda/netlink"
+)
+
+// The interface is one end of a veth pair, because not all kernels have dummy devices.
+const (
+	linkName = "strake-dns"
+	peerName = "strake-dns-end"
+)
+
+// Route sends the queries for a domain to a server, until Remove or a reboot. A retry is safe.
+func Route(ctx context.Context, domain string, server netip.AddrPort) error {
+	if _, err := exec.LookPath("resolvectl"); err != nil {
+		return errors.New("systemd-resolved is not installed")
+	}
+	if err := createLink(); err != nil {
+		return fmt.Errorf("create interface %s: %w", linkName, err)
+	}
+	for _, setting := range [][2]string{
+		{"default-route", "no"},
+		{"llmnr", "no"},
+		{"mdns", "no"},
+		{"dnssec", "no"},
+		{"dnsovertls", "no"},
+		{"domain", "~" + domain},
+		{"dns", server.String()},
+	} {
+		if out, err := exec.CommandContext(ctx, "resolvectl", setting[0], linkName, setting[1]).CombinedOutput(); err != nil {
+			return fmt.Errorf("resolvectl %s: %w: %s", setting[0], err, bytes.TrimSpace(out))
+		}
+	}
+	return nil
+}
+
+// Remove undoes Route. Without a route it does nothing.
+func Remove() error {
+	link, err := netlink.LinkByName(linkName)
+	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return netlink.LinkDel(link)
+}
+
+// createLink creates an interface with a carrier and an address. systemd-resolved ignores others.
+func createLink() error {
+	link := netlink.NewVeth(netlink.LinkAttrs{Name: linkName})
+	link.PeerName = peerName
+	if err := netlink.LinkAdd(link); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	return errors.Join(
+		netlink.AddrReplace(link, &netlink.Addr{IPNet: netlink.NewIPNet(net.IPv4(169, 254, 53, 53))}),
+		netlink.LinkSetUp(link),
+		netlink.LinkSetUp(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: peerName}}),
+	)
+}
