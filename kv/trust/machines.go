@@ -1,0 +1,155 @@
+//go:build unix
+
+package trust
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+)
+
+// Machine is a machine of the cluster. No two machines have the same Name, ID or Addr.
+type Machine struct {
+	// Name is for people, for example the hostname.
+	Name string
+	// ID is for programs, for example the content of /etc/machine-id.
+	ID string
+	// Addr is the address at which the other machines reach the machine.
+	Addr netip.Addr
+	// KeyHash identifies the public key. Create and Join set it.
+	KeyHash string
+}
+
+func (m Machine) check() error {
+	switch {
+	case m.Name == "" || strings.Trim(strings.ToLower(m.Name), "abcdefghijklmnopqrstuvwxyz0123456789._-") != "":
+		return fmt.Errorf("machine name %q must consist of letters, digits and ._-", m.Name)
+	case m.ID == "" || !m.Addr.IsValid() || m.Addr.IsUnspecified():
+		return fmt.Errorf("machine %s needs an ID and an address", m.Name)
+	}
+	return nil
+}
+
+const listKey = "/_cluster/machines"
+
+// list is the value of listKey. It also has the tokens, so that one write uses up a token and adds
+// the machine.
+type list struct {
+	Version  uint64    // grows with each change
+	Machines []Machine // in the order of joining
+	Tokens   []unusedToken
+}
+
+type unusedToken struct {
+	SecretHash string
+	Expires    time.Time
+}
+
+func (l list) encode() string {
+	text, _ := json.Marshal(l) // cannot fail for this type
+	return string(text)
+}
+
+// Machines returns the last known list of machines, in the order of joining. The caller must not
+// modify it.
+func (id *Identity) Machines() []Machine {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.list.Machines
+}
+
+// Changed returns a channel that is closed when the result of Machines may have changed.
+func (id *Identity) Changed() <-chan struct{} {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.changed
+}
+
+// Follow keeps the list of machines up to date until ctx ends. It logs errors and retries. Several
+// calls may follow different members of the store: the latest list wins.
+func (id *Identity) Follow(ctx context.Context, store kv.Store, log *slog.Logger) {
+	for n, err := range kv.Follow(ctx, store, listKey) {
+		if err != nil || n.Value == "" {
+			log.Debug("failed to read the list of machines, retrying", "err", err)
+		} else if _, err := id.adopt(n.Value); err != nil {
+			log.Error("failed to update the list of machines", "err", err)
+		}
+	}
+}
+
+// Refresh reads the current list of machines from a quorum of the store.
+func (id *Identity) Refresh(ctx context.Context, store kv.Store) error {
+	return id.update(ctx, store, func(*list) error { return nil })
+}
+
+// Revoke removes a machine from the list. It also cancels all unused tokens, because the machine may
+// know them. A retry is safe.
+func (id *Identity) Revoke(ctx context.Context, store kv.Store, m Machine) error {
+	return id.update(ctx, store, func(l *list) error {
+		if i := slices.Index(l.Machines, m); i >= 0 {
+			l.Machines, l.Tokens = slices.Delete(l.Machines, i, i+1), nil
+		}
+		return nil
+	})
+}
+
+// update changes the list in the store with compare-and-swap. If the outcome of the write is unknown,
+// it runs the callback again, which must then accept its own change.
+func (id *Identity) update(ctx context.Context, store kv.Store, change func(*list) error) error {
+	for {
+		ev, err := store.Get(ctx, listKey, kv.GetOptions{Quorum: true})
+		if err != nil {
+			return fmt.Errorf("read the list of machines: %w", err)
+		}
+		l, err := id.adopt(ev.Node.Value)
+		if err != nil && !errors.Is(err, errNotSaved) {
+			return err
+		}
+		before := l.encode()
+		if err := change(&l); err != nil || l.encode() == before {
+			return err
+		}
+		l.Version++
+		switch _, err := store.CompareAndSwap(ctx, listKey, l.encode(), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{}); {
+		case err == nil:
+			_, _ = id.adopt(l.encode()) // see errNotSaved
+			return nil
+		case !errors.Is(err, kv.ErrCompareFailed) && !errors.Is(err, kv.ErrOutcomeUnknown):
+			return fmt.Errorf("write the list of machines: %w", err)
+		}
+	}
+}
+
+// adopt parses a list. If the list is newer than the copy of this machine, it replaces the copy.
+func (id *Identity) adopt(value string) (l list, err error) {
+	if err := json.Unmarshal([]byte(value), &l); err != nil {
+		return l, fmt.Errorf("%s: %w", listKey, err)
+	}
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if l.Version > id.list.Version {
+		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines)}
+		close(id.changed)
+		id.changed = make(chan struct{})
+	}
+	// Check the file each time: a write may have failed, and other processes write it, too.
+	var saved list
+	if readFile(id.dir, machinesFile, &saved) == nil && saved.Version >= id.list.Version {
+		return l, nil
+	}
+	if err := writeFile(id.dir, machinesFile, id.list); err != nil {
+		return l, fmt.Errorf("%w: %w", errNotSaved, err)
+	}
+	return l, nil
+}
+
+// errNotSaved is only logged, so that a machine with a full disk keeps its access to the store.
+var errNotSaved = errors.New("the list is only in memory")
