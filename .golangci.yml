@@ -55,14 +55,14 @@ linters:
           deny: [{pkg: github.com/strakeproject/strake, desc: unit imports no other folder}]
         kv:
           list-mode: lax
-          files: ["${base-path}/kv/**", "!${base-path}/kv/tree/**", "!${base-path}/kv/member/**"]
+          files: ["${base-path}/kv/**", "!${base-path}/kv/tree/**", "!${base-path}/kv/member/**", "!${base-path}/kv/cluster/**"]
           allow: [github.com/strakeproject/strake/kv]
           deny: [{pkg: github.com/strakeproject/strake, desc: kv imports no other folder}]
         kv-replicated:
           list-mode: lax
-          files: ["${base-path}/kv/tree/**", "${base-path}/kv/member/**"]
+          files: ["${base-path}/kv/tree/**", "${base-path}/kv/member/**", "${base-path}/kv/cluster/**"]
           allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/raftstore]
-          deny: [{pkg: github.com/strakeproject/strake, desc: kv/tree and kv/member import only kv and raftstore}]
+          deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
         schedule:
           list-mode: lax
           files: ["${base-path}/schedule/**", "!$test"]

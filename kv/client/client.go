@@ -91,6 +91,18 @@ func (c *Client) Endpoints() []string {
 	return list
 }
 
+// SetEndpoints replaces the endpoints. The first one gets the next request.
+func (c *Client) SetEndpoints(list []string) error {
+	if len(list) == 0 {
+		return errors.New("client: no endpoints")
+	}
+	urls, err := parseEndpoints(list)
+	if err == nil {
+		c.endpoints.Store(&endpoints{urls: urls})
+	}
+	return err
+}
+
 // Sync replaces the endpoints with the client URLs of all members, as the cluster reports
 // them. If the cluster reports none, the endpoints do not change.
 func (c *Client) Sync(ctx context.Context) error {

@@ -36,6 +36,8 @@ type TLSConfig struct {
 	// intermediate one, is revoked. This applies to both clients and servers. Default:
 	// none.
 	Revoked *Revocations
+	// Verify is one more check of each client and server. An error refuses the peer. Default: none.
+	Verify func(tls.ConnectionState) error
 
 	// AllowedNames, if not empty, lists the names of allowed peers. A peer's
 	// certificate must have one of them as common name, DNS name, IP address or
@@ -159,10 +161,15 @@ func (s *TLS) common() *tls.Config {
 	}
 }
 
-// checkPeer checks a peer's certificate against AllowedNames and Revoked.
+// checkPeer checks a peer's certificate against AllowedNames, Verify and Revoked.
 func (s *TLS) checkPeer(c tls.ConnectionState) error {
 	if err := s.checkName(c); err != nil {
 		return err
+	}
+	if s.cfg.Verify != nil {
+		if err := s.cfg.Verify(c); err != nil {
+			return err
+		}
 	}
 	if s.cfg.Revoked == nil {
 		return nil

@@ -1,0 +1,293 @@
+//go:build linux
+
+// Package cluster runs a store on machines that come and go. The machines decide themselves which of
+// them are members:
+//
+//	id, err := cluster.Create(ctx, cluster.Config{Dir: dir}, self, 3) // on later machines: trust.Join
+//	node, err := cluster.New(cluster.Config{Dir: dir}, id)
+//	go node.Run(ctx)
+//	node.Store().Set(ctx, "/config/color", "red", kv.SetOptions{})
+//
+// The first machines become members, until the store has the wanted number. All further machines are
+// spares. A spare replaces a member that was removed, or that has been down for Config.ReplaceAfter.
+// Each change needs a quorum. If a majority of the members is lost for ever, use [Node.BackupLocal] and
+// [Restore].
+//
+// All connections use mutual TLS, see package trust.
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/trust"
+)
+
+// The keys of this package.
+const (
+	sizeKey       = "/_cluster/store/size"       // wanted number of members
+	heartbeatsKey = "/_cluster/store/heartbeats" // has a key with a TTL for each healthy member
+	lockKey       = "/_cluster/store/lock"       // held during each change of the members
+)
+
+// The requests that members serve beside the v2 API. Both need a quorum.
+const (
+	membersPath = "/cluster/v1/members" // /v2/members may be outdated, and does not mark learners
+	backupPath  = "/cluster/v1/backup"
+)
+
+// ErrWouldLoseQuorum means that too few of the other members are healthy. Nothing has changed.
+var ErrWouldLoseQuorum = errors.New("the store would lose its quorum")
+
+// Config configures a Node. Only Dir is required.
+type Config struct {
+	// Dir has the identity of the machine and, on a member, the data of the store.
+	Dir string
+	// ClientPort and PeerPort must be equal on all machines. Default: 2379 and 2380.
+	ClientPort, PeerPort uint16
+	// ReplaceAfter is how long a member must be down before a spare replaces it. It should be longer
+	// than a reboot. Default: 5 min.
+	ReplaceAfter time.Duration
+	// Interval is the time between two checks of the members. A member counts as down after five
+	// intervals. Default: 1 s.
+	Interval time.Duration
+	// Logger receives changes of the members, and errors. Default: no logging.
+	Logger *slog.Logger
+}
+
+func (c Config) dataDir() string { return filepath.Join(c.Dir, "store") }
+
+func (c Config) clientAddr(a netip.Addr) string {
+	return netip.AddrPortFrom(a, cmp.Or(c.ClientPort, 2379)).String()
+}
+
+func (c Config) peerURLs(m trust.Machine) []string {
+	return []string{"https://" + netip.AddrPortFrom(m.Addr, cmp.Or(c.PeerPort, 2380)).String()}
+}
+
+func (c Config) member(self trust.Machine) member.Config {
+	return member.Config{
+		Name: self.Name, DataDir: c.dataDir(), AdvertisePeerURLs: c.peerURLs(self),
+		AdvertiseClientURLs: []string{c.gatewayURL(self.Addr)}, Logger: c.Logger,
+		CacheBytes: 4 << 20, LogRetainBytes: 8 << 20, // the memory of these machines is for their units
+	}
+}
+
+// Node is the access of one machine to the store. All methods work without Run, so a command line
+// tool can use a Node beside the daemon. They are safe for concurrent use.
+type Node struct {
+	cfg       Config
+	id        *trust.Identity
+	client    *client.Client
+	transport *http.Transport             // of client
+	local     atomic.Pointer[localMember] // nil on a spare; written by Run
+	err       atomic.Pointer[error]       // of the last check; written by Run
+}
+
+// New returns a Node. It does no I/O.
+func New(cfg Config, id *trust.Identity) (*Node, error) {
+	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, 5*time.Minute)
+	cfg.Interval = cmp.Or(cfg.Interval, time.Second)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Dir == "" || cfg.ReplaceAfter < 0 || cfg.Interval < 0 {
+		return nil, errors.New("cluster config: Dir is missing, or a duration is negative")
+	}
+	n := &Node{cfg: cfg, id: id}
+	n.transport = n.newTransport()
+	var err error
+	n.client, err = client.New(client.Config{
+		Endpoints: n.endpoints(id.Self()), Transport: n.transport, Quorum: true, Timeout: requestTimeout, WatchRenewal: 5 * time.Second,
+	})
+	return n, err
+}
+
+// requestTimeout is the time after which the client tries the next member. An election takes up to
+// two seconds.
+const requestTimeout = 3 * time.Second
+
+// dialer notices within three seconds that an idle connection, such as a watch, has lost its peer.
+func dialer() *net.Dialer {
+	return &net.Dialer{Timeout: 1500 * time.Millisecond, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2}}
+}
+
+func (n *Node) newTransport() *http.Transport {
+	return &http.Transport{
+		DialContext: dialer().DialContext, TLSClientConfig: n.id.Client(), TLSHandshakeTimeout: requestTimeout,
+		MaxIdleConnsPerHost: 16, IdleConnTimeout: 30 * time.Second,
+	}
+}
+
+// endpoints returns the URLs of the given machines, and then those of all others. Any of them may
+// become a member while this machine is cut off. A spare refuses the connection, which costs little.
+func (n *Node) endpoints(first ...trust.Machine) []string {
+	var urls []string
+	for _, m := range slices.Concat(first, n.id.Machines()) {
+		if url := "https://" + n.cfg.clientAddr(m.Addr); !slices.Contains(urls, url) {
+			urls = append(urls, url)
+		}
+	}
+	return urls
+}
+
+// Store returns the store. All its reads are linearizable.
+func (n *Node) Store() kv.Store { return n.client }
+
+// Close closes idle connections.
+func (n *Node) Close() { n.client.Close() }
+
+// Status describes the members of the store.
+type Status struct {
+	Size    int // wanted number of members
+	Members []Member
+}
+
+// Member is a member of the store.
+type Member struct {
+	kv.Member
+	// Machine is zero if the member is not in the list of machines.
+	Machine trust.Machine
+	// Healthy is true if the member has recently written to the store.
+	Healthy bool
+}
+
+// On returns the member on a machine.
+func (s Status) On(machine trust.Machine) (m Member, found bool) {
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Machine == machine }); i >= 0 {
+		return s.Members[i], true
+	}
+	return m, false
+}
+
+// Status reads the members, and refreshes the list of machines. It needs a quorum.
+func (n *Node) Status(ctx context.Context) (s Status, err error) {
+	dir, err := n.client.Get(ctx, kv.Parent(sizeKey), kv.GetOptions{Recursive: true})
+	if err != nil {
+		return s, err
+	}
+	members, err := n.members(ctx)
+	if err == nil {
+		err = n.id.Refresh(ctx, n.client) // last, so that the machine of a new member is known
+	}
+	if err != nil {
+		return s, err
+	}
+	healthy := map[string]bool{}
+	for _, child := range dir.Node.Nodes {
+		if child.Key == sizeKey {
+			if s.Size, err = strconv.Atoi(child.Value); err != nil {
+				return s, fmt.Errorf("%s: %w", sizeKey, err)
+			}
+		}
+		for _, heartbeat := range child.Nodes {
+			healthy[heartbeat.Key] = true
+		}
+	}
+	for _, listed := range members {
+		m := Member{Member: listed, Healthy: healthy[heartbeatKey(listed.ID)]}
+		for _, machine := range n.id.Machines() {
+			if slices.Equal(m.PeerURLs, n.cfg.peerURLs(machine)) {
+				m.Machine = machine
+			}
+		}
+		s.Members = append(s.Members, m)
+	}
+	return s, nil
+}
+
+func (n *Node) members(ctx context.Context) (all []kv.Member, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var body bytes.Buffer
+	if err = n.get(ctx, membersPath, &body); err == nil {
+		err = json.Unmarshal(body.Bytes(), &all)
+	}
+	return all, err
+}
+
+// get copies a response to w. It asks the members in the order of the client, until one has a quorum.
+func (n *Node) get(ctx context.Context, path string, w io.Writer) (failures error) {
+	for _, endpoint := range n.client.Endpoints() {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, endpoint+path, nil)
+		if err != nil {
+			return err
+		}
+		response, err := n.transport.RoundTrip(request)
+		if err == nil {
+			defer response.Body.Close()
+			if response.StatusCode == http.StatusOK {
+				_, err = io.Copy(w, response.Body)
+				return err
+			}
+			err = errors.New(response.Status)
+		}
+		failures = errors.Join(failures, fmt.Errorf("get %s: %w", request.URL, err))
+	}
+	return failures
+}
+
+func heartbeatKey(member uint64) string { return fmt.Sprintf("%s/%x", heartbeatsKey, member) }
+
+// Remove removes a machine from the members of the store, and revokes its key. It changes nothing
+// if the store would lose its quorum. A machine may remove itself. A retry is safe.
+func (n *Node) Remove(ctx context.Context, machine trust.Machine) error {
+	return n.change(ctx, func(ctx context.Context, s Status) error {
+		if m, ok := s.On(machine); ok {
+			voters, healthy := 0, 0
+			for _, other := range s.Members {
+				if other.ID != m.ID && !other.Learner {
+					voters++
+					if other.Healthy {
+						healthy++
+					}
+				}
+			}
+			if healthy <= voters/2 {
+				return fmt.Errorf("%w without %s: %d of the other %d members are healthy", ErrWouldLoseQuorum, machine.Name, healthy, voters)
+			}
+			if err := n.removeMember(ctx, m); err != nil {
+				return err
+			}
+		}
+		return n.id.Revoke(ctx, n.client, machine)
+	})
+}
+
+// change runs a callback with the current status, while no other machine changes the members.
+func (n *Node) change(ctx context.Context, f func(context.Context, Status) error) error {
+	return kv.Lock(ctx, n.client, lockKey, kv.LockOptions{Owner: n.id.Self().Name}, func(ctx context.Context, _ uint64) error {
+		s, err := n.Status(ctx)
+		if err != nil {
+			return err
+		}
+		return f(ctx, s)
+	})
+}
+
+func (n *Node) removeMember(ctx context.Context, m Member) error {
+	err := n.client.RemoveMember(ctx, m.ID)
+	if err == nil {
+		return nil
+	}
+	// A member that removes itself may stop before it responds.
+	if s, unknown := n.Status(ctx); unknown == nil && !slices.ContainsFunc(s.Members, func(other Member) bool { return other.ID == m.ID }) {
+		return nil
+	}
+	return fmt.Errorf("remove the member at %s: %w", m.PeerURLs[0], err)
+}

@@ -1,0 +1,314 @@
+//go:build linux
+
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/httpapi"
+	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/httppeer"
+)
+
+// Run keeps the list of machines up to date, and runs a member while this machine is one. It retries
+// after errors, see Err. It returns when ctx has ended and the member has stopped. Only one process
+// may call it for a directory.
+func (n *Node) Run(ctx context.Context) {
+	var following sync.WaitGroup
+	defer following.Wait()
+	following.Go(func() { n.id.Follow(ctx, n.client, n.cfg.Logger) })
+	c := &controller{Node: n}
+	defer c.stopMember()
+	for tick := time.Tick(n.cfg.Interval); ; {
+		err := c.check(ctx)
+		if last := n.err.Swap(&err); err != nil && (last == nil || *last == nil) && ctx.Err() == nil {
+			n.cfg.Logger.Warn("store check failed, retrying", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+	}
+}
+
+// Err returns the error of the last check of Run, or nil if this machine has reached a quorum.
+func (n *Node) Err() error {
+	if err := n.err.Load(); err != nil {
+		return *err
+	}
+	return errors.New("the first check of the store is still running")
+}
+
+// Member returns the member that Run runs on this machine, or nil. Use it for metrics.
+func (n *Node) Member() *member.Member {
+	if local := n.local.Load(); local != nil {
+		return local.Member
+	}
+	return nil
+}
+
+// controller decides whether this machine is a member. No leader appoints members: a machine adds
+// itself, which proves that it is up. Each check has these steps:
+//
+//  1. If the directory has the data of a member, start the member.
+//  2. Write a heartbeat through that member. If this succeeds, the check is complete.
+//  3. Read the status from the other machines.
+//  4. If the store has too few members, or a member has no heartbeat for ReplaceAfter, take the lock,
+//     remove the lost member, and add this machine as a learner. The raft leader promotes it.
+//  5. If this machine is listed as a member and has no data, fetch the data.
+//
+// A machine whose own member is broken takes the same steps, and so replaces that member. Data is
+// deleted only after a quorum has confirmed that its member is no longer a member.
+type controller struct {
+	*Node
+	downSince map[uint64]time.Time // by member ID; reset while the store is unavailable
+}
+
+func (c *controller) check(ctx context.Context) error {
+	self := c.id.Self()
+	localErr := c.resumeMember(ctx)
+	if local := c.local.Load(); local != nil {
+		if localErr = local.heartbeat(ctx, 5*c.cfg.Interval); localErr == nil {
+			c.downSince = nil
+			return c.client.SetEndpoints(c.endpoints(self))
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	s, err := c.Status(ctx)
+	if err != nil {
+		c.downSince = nil
+		return errors.Join(localErr, err, c.client.SetEndpoints(c.endpoints(self)))
+	}
+	if err := c.observe(s); err != nil {
+		return err
+	}
+	if own, _ := s.On(self); c.Member() != nil && c.Member().ID() != own.ID { // no peer has told it of its removal
+		return c.deleteData()
+	}
+	if _, ok := c.vacancy(s); ok {
+		if err := c.checkPorts(ctx); err != nil {
+			return fmt.Errorf("this machine cannot become a member: %w", err)
+		}
+		if err := c.change(ctx, c.addSelf); err != nil {
+			return err
+		}
+		if s, err = c.Status(ctx); err != nil {
+			return err
+		}
+	}
+	if _, listed := s.On(self); !listed {
+		return nil
+	}
+	if hasData, err := member.Exists(c.cfg.dataDir()); err != nil || hasData {
+		return errors.Join(localErr, err)
+	}
+	return c.startMember(ctx, s.Members)
+}
+
+// observe records since when members are down, and makes the client prefer the others.
+func (c *controller) observe(s Status) error {
+	downSince := map[uint64]time.Time{}
+	var healthy []trust.Machine
+	for _, m := range s.Members {
+		switch since, known := c.downSince[m.ID]; {
+		case !m.Healthy && known:
+			downSince[m.ID] = since
+		case !m.Healthy:
+			downSince[m.ID] = time.Now()
+		case c.client.Endpoints()[0] == "https://"+c.cfg.clientAddr(m.Machine.Addr):
+			healthy = slices.Insert(healthy, 0, m.Machine) // it has just responded
+		case m.Machine.Addr.IsValid():
+			healthy = append(healthy, m.Machine)
+		}
+	}
+	c.downSince = downSince
+	return c.client.SetEndpoints(c.endpoints(healthy...))
+}
+
+// vacancy reports whether this machine should add itself as a member. If it should replace a lost
+// member, vacancy also returns that member.
+func (c *controller) vacancy(s Status) (lost *Member, ok bool) {
+	isLost := func(m Member) bool {
+		since, down := c.downSince[m.ID]
+		return down && !m.Healthy && time.Since(since) >= c.cfg.ReplaceAfter
+	}
+	if !slices.Contains(c.id.Machines(), c.id.Self()) {
+		return nil, false
+	}
+	if own, listed := s.On(c.id.Self()); listed {
+		return &own, isLost(own) && c.local.Load() == nil // a running member may still catch up
+	}
+	if i := slices.IndexFunc(s.Members, isLost); i >= 0 {
+		return &s.Members[i], true
+	}
+	return nil, len(s.Members) < s.Size
+}
+
+// checkPorts keeps a machine from removing a member that it could not replace.
+func (c *controller) checkPorts(ctx context.Context) error {
+	self := c.id.Self()
+	listeners, err := member.ListenTLS(ctx, append(c.cfg.peerURLs(self), "https://"+c.cfg.clientAddr(self.Addr)), c.id.Server(tls.RequireAndVerifyClientCert))
+	for _, l := range listeners {
+		l.Close()
+	}
+	return err
+}
+
+func (c *controller) addSelf(ctx context.Context, s Status) error {
+	lost, ok := c.vacancy(s)
+	if !ok {
+		return nil // another spare was faster
+	}
+	if lost != nil {
+		c.cfg.Logger.Warn("replacing a lost member of the store", "machine", lost.Machine.Name)
+		if err := c.removeMember(ctx, *lost); err != nil {
+			return err
+		}
+	}
+	if _, err := c.client.AddMember(ctx, c.cfg.peerURLs(c.id.Self())); err != nil {
+		return fmt.Errorf("add this machine as a member: %w", err)
+	}
+	c.cfg.Logger.Info("this machine becomes a member of the store")
+	return c.deleteData()
+}
+
+// resumeMember starts the member in the data directory, unless it is running.
+func (c *controller) resumeMember(ctx context.Context) (err error) {
+	if local := c.local.Load(); local != nil {
+		if err = local.Err(); err != nil {
+			c.stopMember()
+		}
+	} else if hasData, _ := member.Exists(c.cfg.dataDir()); hasData { // check reports the error
+		err = c.startMember(ctx, nil)
+	}
+	if errors.Is(err, kv.ErrMemberRemoved) {
+		c.cfg.Logger.Info("this machine is no longer a member of the store")
+		return c.deleteData()
+	}
+	return err
+}
+
+// deleteData renames the directory first, so that a crash cannot leave half a member.
+func (c *controller) deleteData() error {
+	c.stopMember()
+	trash := c.cfg.dataDir() + ".removed"
+	if err := os.RemoveAll(trash); err != nil {
+		return err
+	}
+	if err := os.Rename(c.cfg.dataDir(), trash); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return os.RemoveAll(trash)
+}
+
+// localMember is a running member with its server for clients.
+type localMember struct {
+	*member.Member
+	cancel context.CancelFunc // ends tasks
+	tasks  sync.WaitGroup
+}
+
+// startMember starts the member. A member without data needs the list of all members.
+func (c *controller) startMember(ctx context.Context, members []Member) (err error) {
+	self := c.id.Self()
+	cfg := c.cfg.member(self)
+	cfg.Existing = true
+	for _, m := range members {
+		cfg.InitialCluster = append(cfg.InitialCluster, raftstore.InitialMember{Name: m.Machine.Name, URLs: m.PeerURLs})
+	}
+	if members == nil { // all other members may have been replaced since the last start
+		for _, m := range c.id.Machines() {
+			cfg.InitialCluster = append(cfg.InitialCluster, raftstore.InitialMember{Name: m.Name, URLs: c.cfg.peerURLs(m)})
+		}
+	}
+	cfg.PeerTLS, err = httppeer.LoadTLS(httppeer.TLSConfig{
+		Certificate: c.id.Certificate, Roots: func() (*x509.CertPool, error) { return c.id.Roots(), nil }, Verify: c.id.Verify,
+	})
+	if err != nil {
+		return err
+	}
+	clients, err := tls.Listen("tcp", c.cfg.clientAddr(self.Addr), c.id.Server(tls.RequireAndVerifyClientCert))
+	if err != nil {
+		return err
+	}
+	local := &localMember{}
+	if cfg.PeerListeners, err = member.ListenTLS(ctx, cfg.AdvertisePeerURLs, cfg.PeerTLS.Server()); err == nil {
+		local.Member, err = member.Open(ctx, cfg)
+	}
+	if err != nil {
+		clients.Close()
+		return err
+	}
+
+	api := httpapi.New(httpapi.Config{Store: local.Member, Logger: c.cfg.Logger})
+	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch path := r.URL.Path; {
+		case path != membersPath && path != backupPath:
+			api.ServeHTTP(w, r)
+		case local.CheckHealth(r.Context()) != nil:
+			w.WriteHeader(http.StatusServiceUnavailable)
+		case path == membersPath:
+			_ = json.NewEncoder(w).Encode(local.Members()) // the client reports a lost connection
+		default:
+			c.serveBackup(w, r)
+		}
+	}))
+	ctx, local.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	local.tasks.Go(func() { c.serve(ctx, clients, handler) })
+	// This needs no quorum. The quorum may depend on a machine that only the member's data lists.
+	local.tasks.Go(func() { c.id.Follow(ctx, local.Member, c.cfg.Logger) })
+	c.local.Store(local)
+	return nil
+}
+
+func (c *controller) stopMember() {
+	if local := c.local.Swap(nil); local != nil {
+		local.cancel()
+		local.tasks.Wait()
+		_ = local.Close(context.Background()) // returns Err, which resumeMember reports
+		<-local.Done()
+	}
+}
+
+func (m *localMember) heartbeat(ctx context.Context, ttl time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	_, err := m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{TTL: ttl, Refresh: true})
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		_, err = m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{TTL: ttl})
+	}
+	if err != nil {
+		return fmt.Errorf("the member on this machine reaches no quorum: %w", err)
+	}
+	return nil
+}
+
+// serve serves HTTP until ctx ends.
+func (n *Node) serve(ctx context.Context, l net.Listener, handler http.Handler) {
+	server := &http.Server{
+		Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute,
+		ErrorLog: slog.NewLogLogger(n.cfg.Logger.Handler(), slog.LevelDebug),
+	}
+	defer context.AfterFunc(ctx, func() { server.Close() })()
+	if err := server.Serve(l); ctx.Err() == nil {
+		n.cfg.Logger.Error("listener failed", "addr", l.Addr(), "err", err)
+	}
+}
