@@ -175,6 +175,15 @@ func ReadLeases(ctx context.Context, store kv.Store, prefix string) ([]Lease, er
 	return leases, err
 }
 
+// Release removes a lease that ReadLeases has returned, so that the other hosts disconnect its host. If
+// the lease has changed since, it fails with kv.ErrCompareFailed or kv.ErrKeyNotFound.
+func Release(ctx context.Context, store kv.Store, l Lease) error {
+	if _, err := store.CompareAndDelete(ctx, l.key, kv.Condition{PrevIndex: l.index}); err != nil {
+		return fmt.Errorf("release %s: %w", l.Subnet, err)
+	}
+	return nil
+}
+
 // Names yields the names of the networks in a directory of the store, and yields them again after
 // each change, until ctx ends. The network "blue" has the config <prefix>/blue/config. After an
 // error Names retries.

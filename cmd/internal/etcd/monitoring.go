@@ -92,8 +92,13 @@ func newRegistry() *prometheus.Registry {
 // for existing dashboards, and the metrics of raftstore.
 func memberRegistry(m *member.Member) *prometheus.Registry {
 	r := newRegistry()
-	r.MustRegister(etcdCollector{m}, raftmetrics.New(m))
+	r.MustRegister(Collectors(m)...)
 	return r
+}
+
+// Collectors returns the metrics of a member.
+func Collectors(m *member.Member) []prometheus.Collector {
+	return []prometheus.Collector{etcdCollector{m}, raftmetrics.New(m)}
 }
 
 // etcdCollector exports a member's metrics under the names of etcd 3.4. If a metric has another

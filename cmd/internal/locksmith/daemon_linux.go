@@ -12,10 +12,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/alecthomas/kong"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/reboot/probe"
@@ -78,16 +80,50 @@ func loadVariables(path string) {
 	}
 }
 
+// Config has the settings of locksmithd inside another program. All other flags have their defaults.
+type Config struct {
+	Store                         kv.Store
+	Strategy                      reboot.Strategy
+	Group, Windows, HealthCommand string
+	// MayReboot runs before and after the drain. An error postpones the reboot.
+	MayReboot probe.Func
+	// Notify receives the messages for systemd, such as "STATUS=running".
+	Notify func(state string)
+	Logger *slog.Logger
+}
+
+// StatusFailed is the status after a cancelled reboot. All other statuses are a reboot.Phase.
+const StatusFailed = "reboot failed, retrying"
+
+// Coordinate runs locksmithd until ctx ends. With the strategy off, it returns at once.
+func Coordinate(ctx context.Context, cfg Config) error {
+	var d daemon
+	if err := kong.ApplyDefaults(&d); err != nil {
+		return err
+	}
+	d.Strategy, d.Group, d.RebootWindows, d.HealthCommand = cfg.Strategy, cfg.Group, cfg.Windows, cfg.HealthCommand
+	return d.coordinate(ctx, cfg)
+}
+
 func (d *daemon) Run(ctx context.Context) error {
+	store, err := d.store()
+	if err != nil {
+		return err
+	}
 	log := d.logger()
+	return d.coordinate(ctx, Config{Store: store, MayReboot: probe.All(), Notify: func(state string) { service.Notify(log, state) }, Logger: log})
+}
+
+func (d *daemon) coordinate(ctx context.Context, host Config) error {
+	log := host.Logger
 	engine := updateengine.New(updateengine.Config{Notify: func(s updateengine.Status) { fmt.Fprintln(os.Stderr, s) }})
-	cfg, err := d.config(log, engine)
+	cfg, err := d.config(host, engine)
 	if err != nil {
 		return err
 	}
 	state := &coordinatorFile{path: hostPath("/run/update-engine/coordinator.conf"), strategy: d.Strategy}
 	cfg.Notify = func(p reboot.Phase) {
-		service.Notify(log, "STATUS="+string(p))
+		host.Notify("STATUS=" + string(p))
 		if err := state.write(p); err != nil {
 			log.Warn("failed to write the coordinator file", "err", err)
 		}
@@ -97,7 +133,7 @@ func (d *daemon) Run(ctx context.Context) error {
 		return err
 	}
 	if d.Strategy == reboot.StrategyOff {
-		service.Notify(log, "READY=1")
+		host.Notify("READY=1")
 		fmt.Fprintln(os.Stderr, `Reboot strategy is "off" - locksmithd is exiting.`)
 		return coordinator.Run(ctx)
 	}
@@ -105,7 +141,7 @@ func (d *daemon) Run(ctx context.Context) error {
 		return fmt.Errorf("unable to become 'update coordinator': %w", err)
 	}
 	log.Info("locksmithd starting", "strategy", d.Strategy, "group", d.Group)
-	service.Notify(log, "READY=1") // before the health check, which waits for the end of the boot
+	host.Notify("READY=1") // before the health check, which waits for the end of the boot
 
 	tasks, running := errgroup.WithContext(ctx)
 	tasks.Go(func() error { return engine.Run(running) })
@@ -113,7 +149,7 @@ func (d *daemon) Run(ctx context.Context) error {
 	for running.Err() == nil {
 		if err := coordinator.Run(running); running.Err() == nil {
 			log.Error("reboot failed, retrying", "err", err, "in", d.RetryInterval)
-			service.Notify(log, "STATUS=reboot failed, retrying")
+			host.Notify("STATUS=" + StatusFailed)
 		}
 		select {
 		case <-running.Done():
@@ -127,7 +163,8 @@ func (d *daemon) Run(ctx context.Context) error {
 	return nil
 }
 
-func (d *daemon) config(log *slog.Logger, engine *updateengine.Client) (cfg reboot.CoordinatorConfig, err error) {
+func (d *daemon) config(host Config, engine *updateengine.Client) (cfg reboot.CoordinatorConfig, err error) {
+	log := host.Logger
 	machine := login1.Machine{Delay: d.RebootDelay, Logger: log}
 	updates := []probe.Func{engine.NeedsReboot, probe.RebootRequired(hostPath("/"))}
 	if d.NeedRebootCommand != "" {
@@ -147,7 +184,7 @@ func (d *daemon) config(log *slog.Logger, engine *updateengine.Client) (cfg rebo
 		Clustered: func(ctx context.Context) bool {
 			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
 		},
-		Drain:        probe.All(probe.Command(d.DrainCommand), d.fleet((*api.Client).Drain, id), probe.NoUpgrade(hostPath("/"))),
+		Drain:        probe.All(host.MayReboot, probe.Command(d.DrainCommand), d.fleet((*api.Client).Drain, id), probe.NoUpgrade(hostPath("/")), host.MayReboot),
 		Undrain:      probe.All(d.fleet((*api.Client).Undrain, id), probe.Command(d.UndrainCommand)),
 		DrainTimeout: d.DrainTimeout, RebootUndrained: d.RebootUndrained,
 		Ready: probe.All(health...), ReadyTimeout: d.HealthTimeout, ReleaseUnhealthy: d.ReleaseUnhealthy,
@@ -155,7 +192,7 @@ func (d *daemon) config(log *slog.Logger, engine *updateengine.Client) (cfg rebo
 	if cfg.Windows, err = d.windows(); err != nil {
 		return cfg, err
 	}
-	cfg.Semaphore, err = d.semaphore(d.TTL, log)
+	cfg.Semaphore, err = reboot.NewSemaphore(reboot.SemaphoreConfig{Store: host.Store, Group: d.Group, TTL: d.TTL, Logger: log})
 	return cfg, err
 }
 

@@ -1,0 +1,156 @@
+package main
+
+import (
+	"bytes"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"os/user"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/cmd/internal/fleetd"
+	"github.com/strakeproject/strake/reboot"
+)
+
+const (
+	configFile = "/etc/strake.yaml"
+	// stateDir exists while this machine is in a cluster.
+	stateDir = "/var/lib/strake"
+	// apiPort has fleet's API, the page, joins, and the requests of the commands.
+	apiPort = 49153
+)
+
+// defaults documents each field of config, and is the only source of its default.
+//
+//go:embed strake.yaml
+var defaults []byte
+
+type config struct {
+	Machine struct {
+		Metadata  map[string]string
+		TTL       time.Duration
+		PortRange string `yaml:"port-range"`
+	}
+	Store struct {
+		Members      int
+		ReplaceAfter time.Duration `yaml:"replace-after"`
+		Users        []string
+	}
+	Network struct {
+		Enabled bool
+		Range   netip.Prefix
+		Backend string
+	}
+	DNS struct {
+		Enabled  bool
+		Domain   string
+		Listen   netip.AddrPort
+		Resolved bool
+	}
+	Page   struct{ Readers []netip.Prefix }
+	Reboot struct {
+		Enabled        bool
+		Windows, Group string
+		HealthCommand  string `yaml:"health-command"`
+	}
+	Debug bool
+
+	ports [2]uint16 // parsed from Machine.PortRange
+}
+
+func loadConfig(path string) (*config, error) {
+	text, err := os.ReadFile(path)
+	if err != nil && (path != configFile || !errors.Is(err, fs.ErrNotExist)) {
+		return nil, err
+	}
+	c, err := parseConfig(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return c, nil
+}
+
+func parseConfig(text []byte) (*config, error) {
+	var c config
+	for _, layer := range [][]byte{defaults, text} {
+		decoder := yaml.NewDecoder(bytes.NewReader(layer))
+		decoder.KnownFields(true)
+		err := decoder.Decode(&c)
+		if at, ok := errors.AsType[*yaml.LoadError](err); ok {
+			reason := regexp.MustCompile(`^field (.*) not found in type .*`).ReplaceAllString(at.Message, "unknown setting $1")
+			return nil, fmt.Errorf("line %d: %s", at.Mark.Line, reason)
+		}
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, err
+		}
+	}
+	return &c, c.check()
+}
+
+func (c *config) check() (err error) {
+	switch {
+	case c.Machine.TTL < 3*time.Second:
+		return errors.New("machine.ttl must be at least 3s")
+	case !slices.Contains([]int{1, 3, 5, 7}, c.Store.Members):
+		return errors.New("store.members must be 1, 3, 5 or 7")
+	case c.Store.ReplaceAfter < 5*time.Second:
+		return errors.New("store.replace-after must be at least 5s")
+	case !slices.Contains([]string{"wireguard", "vxlan", "host-gw"}, c.Network.Backend):
+		return errors.New("network.backend must be wireguard, vxlan or host-gw")
+	case !c.Network.Range.Addr().Is4() || c.Network.Range.Bits() > 22:
+		return errors.New("network.range must be an IPv4 network with at least four subnets of size /24")
+	case !regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`).MatchString(c.DNS.Domain):
+		return errors.New("dns.domain must be a name such as strake.internal")
+	case c.DNS.Listen.Port() == 0:
+		return errors.New("dns.listen must be an address with a port")
+	}
+	if c.ports, err = fleetd.ParsePortRange(c.Machine.PortRange); err != nil {
+		return fmt.Errorf("machine.port-range: %w", err)
+	}
+	if _, err := reboot.ParseWindows(c.Reboot.Windows, time.Local); err != nil {
+		return fmt.Errorf("reboot.windows: %w", err)
+	}
+	return nil
+}
+
+// userIDs returns the IDs of store.users. After an error, it returns those of the users that exist.
+func (c *config) userIDs() (ids []uint32, failed error) {
+	for _, name := range c.Store.Users {
+		if u, err := user.Lookup(name); err != nil {
+			failed = fmt.Errorf("store.users: %w", err)
+		} else if id, err := strconv.ParseUint(u.Uid, 10, 32); err == nil {
+			ids = append(ids, uint32(id))
+		}
+	}
+	return ids, failed
+}
+
+func (c *config) networkConfig() string {
+	return fmt.Sprintf(`{"Network": %q, "Backend": {"Type": %q}}`, c.Network.Range, c.Network.Backend)
+}
+
+type configCmd struct {
+	File string `arg:"" default:"${config}" help:"File to check. Default: ${config}."`
+}
+
+func (cmd configCmd) Run() error {
+	c, err := loadConfig(cmd.File)
+	if err == nil {
+		_, err = c.userIDs()
+	}
+	if err != nil {
+		return err
+	}
+	text, err := yaml.Dump(c)
+	fmt.Printf("%s", text)
+	return err
+}

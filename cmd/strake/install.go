@@ -1,0 +1,125 @@
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+
+	"github.com/google/renameio/v2"
+	"golang.org/x/sys/unix"
+)
+
+//go:embed strake.service
+var serviceText []byte
+
+const (
+	serviceFile = "/etc/systemd/system/strake.service"
+	// ownProgram is the file of this process, even if another file has taken its path.
+	ownProgram = "/proc/self/exe"
+)
+
+type installCmd struct{}
+
+func (installCmd) Run(ctx context.Context) error {
+	if os.Geteuid() != 0 {
+		return errNotRoot
+	}
+	return install(ctx)
+}
+
+// install copies the program, and creates the links and the configuration file unless they exist. If the
+// machine is in a cluster, it also starts the service.
+func install(ctx context.Context) error {
+	dir := "/usr/bin" // old unit files have paths such as /usr/bin/etcdctl
+	if unix.Access(dir, unix.W_OK) != nil {
+		dir = "/usr/local/bin"
+	}
+	path := filepath.Join(dir, "strake")
+	if _, err := os.Stat("/usr/local/bin/strake"); err == nil { // systemd and the shell look there first
+		path = "/usr/local/bin/strake"
+	}
+	if own, _ := os.Executable(); own != path {
+		if err := copyOwnProgram(path); err != nil {
+			return err
+		}
+	}
+	for name := range programs() {
+		link := filepath.Join(dir, name)
+		if err := os.Symlink(path, link); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		if target, _ := filepath.EvalSymlinks(link); target != path {
+			fmt.Printf("%s is another program, and stays.\n", link)
+		}
+	}
+	if _, err := os.Stat(configFile); err != nil {
+		// Comment out the settings, so that a later version can change a default.
+		text := regexp.MustCompile(`(?m)^( +|)([a-z-]+: )`).ReplaceAll(defaults, []byte("$1#$2"))
+		if err := os.WriteFile(configFile, text, 0o644); err != nil {
+			return err
+		}
+	}
+	if _, err := os.Stat(stateDir); err != nil {
+		return nil
+	}
+	if err := os.WriteFile(serviceFile, serviceText, 0o644); err != nil {
+		return err
+	}
+	return execute(ctx, "systemctl", "enable", "--now", "strake.service")
+}
+
+func uninstallService(ctx context.Context) error {
+	if _, err := os.Stat(serviceFile); err != nil {
+		return nil
+	}
+	if err := execute(ctx, "systemctl", "disable", "--now", "strake.service"); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(serviceFile), execute(ctx, "systemctl", "daemon-reload"))
+}
+
+// program is the file of a running process.
+type program struct{ path, hash string }
+
+func runningProgram() (p program, err error) {
+	if p.path, err = os.Executable(); err != nil {
+		return p, err
+	}
+	file, err := os.Open(ownProgram)
+	if err != nil {
+		return p, err
+	}
+	defer file.Close()
+	sum := sha256.New()
+	_, err = io.Copy(sum, file)
+	p.hash = fmt.Sprintf("%x", sum.Sum(nil))
+	return p, err
+}
+
+func copyOwnProgram(path string) error {
+	file, err := os.Open(ownProgram)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return writeProgram(path, file)
+}
+
+func writeProgram(path string, content io.Reader) error {
+	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(0o755))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = file.Cleanup() }()
+	if _, err := io.Copy(file, content); err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return file.CloseAtomicallyReplace()
+}

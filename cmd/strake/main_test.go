@@ -1,0 +1,24 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/rogpeppe/go-internal/testscript"
+)
+
+func TestMain(m *testing.M) {
+	testscript.Main(m, map[string]func(){"strake": main, "etcdctl": main, "locksmithctl": main})
+}
+
+// The tests of all commands that change a machine are in examples/lab/machinelab.
+func TestScripts(t *testing.T) { testscript.Run(t, testscript.Params{Dir: "testdata"}) }
+
+func FuzzParseConfig(f *testing.F) {
+	f.Add(defaults)
+	f.Add([]byte("machine: [1]\n"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if c, err := parseConfig(text); err == nil && (c.Machine.TTL <= 0 || c.Store.Members%2 == 0) {
+			t.Errorf("%q is accepted as %+v", text, c)
+		}
+	})
+}

@@ -1,0 +1,51 @@
+## The settings of strake on this machine, with their defaults.
+## Check a change with "strake config", and apply it with "systemctl restart strake".
+
+machine:
+  ## Labels by which units select machines, such as {disk: ssd}.
+  metadata: {}
+  ## Time without a heartbeat after which the units of this machine move to others.
+  ttl: 10s
+  ## Ports for units with Ports=dynamic:N.
+  port-range: 20000-20999
+
+store:
+  ## Number of machines that hold the store: 1, 3, 5 or 7. Only "strake up" reads it.
+  members: 3
+  ## Time after which this machine replaces a member that is down.
+  replace-after: 5m
+  ## Local users who may use the etcd API at 127.0.0.1:2379. Each of them controls the cluster.
+  users: [root]
+
+network:
+  ## Give this machine a subnet for containers, and connect it with the other machines.
+  enabled: true
+  ## The first machine writes the next two settings to /coreos.com/network/config.
+  range: 10.244.0.0/16
+  ## wireguard, or without encryption: vxlan or host-gw.
+  backend: wireguard
+
+dns:
+  ## Answer queries for the names of units.
+  enabled: true
+  domain: strake.internal
+  listen: 127.0.0.153:53
+  ## Make systemd-resolved send the queries for the domain to this server.
+  resolved: true
+
+page:
+  ## Networks whose browsers may look at the page without a login.
+  readers: [127.0.0.0/8]
+
+reboot:
+  ## Drain and reboot this machine after an update, in turn with the others.
+  enabled: true
+  ## Times for reboots, such as "Mon-Fri 02:00/1h; Sat 22:00/6h". "" means any time.
+  windows: 03:00/2h
+  ## Each group of machines has its own reboot slots.
+  group: ""
+  ## Shell command that must succeed after a reboot, before the next machine reboots.
+  health-command: ""
+
+## Log debug messages.
+debug: false
