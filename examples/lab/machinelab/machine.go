@@ -232,10 +232,11 @@ func (m *Machine) prepare(c Config) error {
 		return err
 	}
 	files := map[string]File{
-		"/etc/machine-id": {Content: hex.EncodeToString(id) + "\n"},
-		"/etc/hostname":   {Content: c.Name + "\n"},
-		"/etc/hosts":      {Content: "127.0.0.1 localhost\n"},
-		"/etc/fstab":      {},
+		"/etc/machine-id":  {Content: hex.EncodeToString(id) + "\n"},
+		"/etc/hostname":    {Content: c.Name + "\n"},
+		"/etc/hosts":       {Content: "127.0.0.1 localhost\n"},
+		"/etc/resolv.conf": {Content: "nameserver 127.0.0.53\n"},
+		"/etc/fstab":       {},
 		// The host may keep the pids controller in cgroup v1.
 		"/etc/containers/containers.conf.d/lab.conf": {Content: "[containers]\npids_limit = 0\n"},
 		// With cgroup v1, systemd in a container can miss the end of a service, and waits this long.
