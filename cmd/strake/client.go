@@ -60,8 +60,14 @@ func loadIdentity() (*trust.Identity, error) {
 		return nil, errNoCluster
 	case errors.Is(err, fs.ErrPermission):
 		return nil, errNotRoot
+	case err != nil:
+		return nil, err
 	}
-	return id, err
+	// A cloned disk must not act in the name of the original machine.
+	if own, _ := os.ReadFile("/etc/machine-id"); strings.TrimSpace(string(own)) != id.Self().ID {
+		return nil, fmt.Errorf("%s belongs to a machine with another /etc/machine-id: run strake leave --force, and join again", stateDir)
+	}
+	return id, nil
 }
 
 // localFleet returns a client of fleet's API on this machine.

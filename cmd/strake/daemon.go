@@ -140,9 +140,6 @@ func openDaemon(ctx context.Context) (d *daemon, err error) {
 		return nil, err
 	}
 	self := d.id.Self()
-	if m.ID != self.ID {
-		return nil, fmt.Errorf("%s belongs to a machine with another /etc/machine-id: run strake leave --force, and join again", stateDir)
-	}
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = d.cfg.Machine.Metadata, d.cfg.ports
 	d.fleet, err = fleetd.Open(ctx, fleetd.Config{

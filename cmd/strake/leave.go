@@ -25,7 +25,7 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	switch {
 	case errors.Is(err, errNoCluster), errors.Is(err, errNotRoot):
 		return err
-	case err != nil:
+	case err != nil: // the identity is damaged, or belongs to another machine
 	case cmd.Force: // a member that leaves unannounced counts against the quorum
 		trying, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()

@@ -227,6 +227,7 @@ permission denied
 needs root
 $ fleetctl drain $(cat /etc/machine-id)`)
 	awaitOutput(t, m2, findSecret, "")
+	run(t, m2, "fleetctl uncordon $(cat /etc/machine-id)")
 
 	// These are all ports of strake that other hosts reach. WireGuard ignores unknown keys.
 	awaitOutput(t, m1, `ss -Hltunp | awk '/"strake"/ && $5 !~ /^127/ {print $5}' | sort | xargs`, "*:49153 10.77.0.1:2379 10.77.0.1:2380")
@@ -250,6 +251,11 @@ Log in
 $ curl -skL -b '' -d code=`+strings.TrimSpace(run(t, m1, "strake login | sed -n 's/.*#//p'"))+` https://10.77.0.1:49153/login
 db.service
 0 of 1 taken`)
+
+	// A clone of a machine can leave without removing the original.
+	write(t, stranger, "/root/clone.tar", run(t, m3, "tar -c /var/lib/strake/*.json"))
+	run(t, stranger, "tar -x -C / -f /root/clone.tar && /root/strake token 2>&1 | grep 'another /etc/machine-id' && /root/strake leave --force")
+	s.awaitHealthy(m1, threeMembers)
 
 	// A removed machine loses the store, the API and the overlay network.
 	ping := "ping -c 1 -W 1 " + strings.TrimSpace(run(t, m1, ". /run/flannel/subnet.env; echo ${FLANNEL_SUBNET%.*}.0")) + " | grep -c 'bytes from'"
