@@ -134,13 +134,13 @@ func TestCopiesOfTheStateSurviveKills(t *testing.T) {
 		w.progress(20, c.machines...)
 		leader, others := c.leader()
 		away := others[0]
-		var before status
+		c.kill(away)
+		copies := away.copies()
+		var before status // the log of the killed member is not longer than that of the leader
 		c.retry(func() (err error) {
-			before, err = c.status(away)
+			before, err = c.status(leader)
 			return err
 		})
-		copies := away.copies()
-		c.kill(away)
 		w.progress(50, leader, others[1])
 		c.awaitTruncation(before)
 		c.restart(away)
