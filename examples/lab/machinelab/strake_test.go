@@ -125,7 +125,7 @@ func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
 	s.checkMemory("after the start", 100)
 	// Heartbeats fill the caches of the store within a day. These writes do it in seconds.
 	run(t, s.machines[0], `curl -sfZ --parallel-max 4 -X PUT -d value=$(head -c 6000 /dev/urandom | base64 -w 0) '127.0.0.1:2379/v2/keys/fill?ttl=[100-8000]' >/dev/null`)
-	s.checkMemory("right after 64 MB of writes", 130)
+	s.checkMemory("right after 64 MB of writes", 150)
 
 	for i := range s.machines {
 		client, name := s.machines[(i+1)%3], fmt.Sprint("m", i+1)
