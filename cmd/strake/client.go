@@ -63,7 +63,7 @@ func loadIdentity() (*trust.Identity, error) {
 	case err != nil:
 		return nil, err
 	}
-	// A cloned disk must not act in the name of the original machine.
+	// Refuse an identity that was copied from another machine.
 	if own, _ := os.ReadFile("/etc/machine-id"); strings.TrimSpace(string(own)) != id.Self().ID {
 		return nil, fmt.Errorf("%s belongs to a machine with another /etc/machine-id: run strake leave --force, and join again", stateDir)
 	}

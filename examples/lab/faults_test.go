@@ -136,7 +136,7 @@ func TestCopiesOfTheStateSurviveKills(t *testing.T) {
 		away := others[0]
 		c.kill(away)
 		copies := away.copies()
-		var before status // the log of the killed member is not longer than that of the leader
+		var before status // the leader has all entries that the killed member has
 		c.retry(func() (err error) {
 			before, err = c.status(leader)
 			return err

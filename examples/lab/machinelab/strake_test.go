@@ -252,7 +252,7 @@ $ curl -skL -b '' -d code=`+strings.TrimSpace(run(t, m1, "strake login | sed -n 
 db.service
 0 of 1 taken`)
 
-	// A clone of a machine can leave without removing the original.
+	// If a clone of m3 leaves, m3 stays in the cluster.
 	write(t, stranger, "/root/clone.tar", run(t, m3, "tar -c /var/lib/strake/*.json"))
 	run(t, stranger, "tar -x -C / -f /root/clone.tar && /root/strake token 2>&1 | grep 'another /etc/machine-id' && /root/strake leave --force")
 	s.awaitHealthy(m1, threeMembers)

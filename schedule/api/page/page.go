@@ -45,8 +45,8 @@ type Config struct {
 	Journal api.JournalSource
 	// Reboots reads the reboot semaphores. Default: the page shows none.
 	Reboots func(context.Context) ([]RebootGroup, error)
-	// Expected returns the machines that belong to the cluster. The page shows those that are not
-	// registered as down. Default: none.
+	// Expected returns all machines of the cluster. If one of them is not in the registry, the page
+	// shows it as down. Default: none.
 	Expected func() []registry.Machine
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
