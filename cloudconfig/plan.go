@@ -139,6 +139,7 @@ func NewPlan(c *Config, root fs.FS, o Options) (*Plan, error) {
 		indexOf: make(map[string]int),
 	}
 	p.states()
+	p.skipUnreadSettings()
 	var err error
 	if p.accounts, err = p.view.accounts(); err != nil {
 		return nil, fmt.Errorf("read users and groups: %w", err)
@@ -162,6 +163,7 @@ func NewPlan(c *Config, root fs.FS, o Options) (*Plan, error) {
 			p.options.Keep = true // the Config is only partly planned: remove nothing
 		}
 	}
+	p.protectStrake()
 	return p.plan, nil
 }
 

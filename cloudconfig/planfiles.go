@@ -219,6 +219,8 @@ func (u Update) lines() Environment {
 //  1. update.conf in write_files
 //  2. update.conf on the machine, unless an earlier run created it and it is unmodified
 //  3. the default file in /usr/share
+//
+// If none exists, the base text is empty.
 func (p *planner) updateFile() error {
 	env := p.config.CoreOS.Update.lines()
 	if len(env) == 0 {
@@ -236,11 +238,7 @@ func (p *planner) updateFile() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		base, err = p.view.read(updateDefaults)
 	}
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		p.addFile(desiredFile{path: updateConf, kind: regular, problem: "open " + updateDefaults + ": no such file or directory"})
-		return nil
-	case err != nil:
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read %s: %w", updateConf, err)
 	}
 	file.Content = setVariables(string(base), env)

@@ -47,15 +47,15 @@ func (p *planner) units() error {
 		}
 	}
 	update := p.config.CoreOS.Update
-	switch update.RebootStrategy {
-	case "":
-	case "off":
+	switch {
+	case update.RebootStrategy == "", p.strakeReplaces("locksmithd.service"):
+	case update.RebootStrategy == "off":
 		p.addFile(desiredFile{path: "/run/systemd/system/locksmithd.service", kind: link, link: "/dev/null"})
 		p.addUpdateCommand("locksmithd.service", "stop")
 	default:
 		p.addUpdateCommand("locksmithd.service", "restart")
 	}
-	if update.Group != "" || update.Server != "" {
+	if (update.Group != "" || update.Server != "") && !p.strakeReplaces("update-engine.service") {
 		p.addUpdateCommand("update-engine.service", "restart")
 	}
 	for _, u := range p.options.Units {

@@ -1,0 +1,146 @@
+package cloudconfig
+
+import (
+	"path"
+	"slices"
+	"strings"
+)
+
+// After "strake up" or "strake join", strake.service does the work of etcd, fleet, flanneld and
+// locksmithd. Their names are small units, or in earlier versions aliases of strake.service.
+const (
+	strakeUnit   = "strake.service"
+	strakeHeader = "# Written by strake." // begins each unit file of strake
+	strakeConfig = "/etc/strake.yaml"
+)
+
+// strakeAdvice returns the replacement of a setting, which is given by its variable.
+func strakeAdvice(variable string) string {
+	set := func(key string) string { return "set " + key + " in " + strakeConfig }
+	switch variable {
+	case "REBOOT_STRATEGY":
+		return set("reboot.enabled")
+	case "REBOOT_WINDOW_START", "REBOOT_WINDOW_LENGTH":
+		return set("reboot.windows")
+	case "LOCKSMITHD_GROUP":
+		return set("reboot.group")
+	case "FLEET_METADATA":
+		return set("machine.metadata")
+	case "FLEET_AGENT_TTL":
+		return set("machine.ttl")
+	case "ETCD_CLUSTER_ACTIVE_SIZE", "ETCD_PROXY":
+		return set("store.members")
+	case "ETCD_CLUSTER_REMOVE_DELAY":
+		return set("store.replace-after")
+	case "FLEET_VERBOSITY", "ETCD_DEBUG", "ETCD_LOG_PACKAGE_LEVELS", "ETCD_VERBOSE", "ETCD_VERY_VERBOSE", "ETCD_VERY_VERY_VERBOSE":
+		return set("debug")
+	case "ETCD_NAME":
+		return "use --name of strake up or strake join"
+	case "FLEET_PUBLIC_IP", "FLANNELD_PUBLIC_IP", "FLANNELD_IFACE", "ETCD_ADDR", "ETCD_PEER_ADDR",
+		"ETCD_ADVERTISE_CLIENT_URLS", "ETCD_INITIAL_ADVERTISE_PEER_URLS":
+		return "use --address of strake up or strake join"
+	case "ETCD_DISCOVERY", "ETCD_DISCOVERY_SRV", "ETCD_INITIAL_CLUSTER", "ETCD_PEERS", "ETCD_PEERS_FILE":
+		return "add machines with strake join"
+	}
+	return strakeConfig + " has no such setting"
+}
+
+// skipUnreadSettings warns about each setting of a service that strake replaces. It removes the options
+// from the plan: a new drop-in would restart the units that require the service, and have no other effect.
+func (p *planner) skipUnreadSettings() {
+	config := *p.config // do not change the caller's Config
+	p.config = &config
+	warn := func(key, variable string) {
+		p.note("Warning: strake does not read coreos.%s: %s", strings.ReplaceAll(key, "_", "-"), strakeAdvice(variable))
+	}
+	for _, section := range []struct {
+		name, unit string
+		service    service
+		env        *Environment
+	}{
+		{"etcd", "etcd.service", etcd, &config.CoreOS.Etcd},
+		{"etcd2", "etcd2.service", etcd2, &config.CoreOS.Etcd2},
+		{"fleet", "fleet.service", fleet, &config.CoreOS.Fleet},
+		{"flannel", "flanneld.service", flannel, &config.CoreOS.Flannel},
+		{"locksmith", "locksmithd.service", locksmith, &config.CoreOS.Locksmith},
+	} {
+		if !p.strakeReplaces(section.unit) {
+			continue
+		}
+		for _, o := range section.service.options {
+			if variable := o.variable(section.service.prefix); section.env.Lookup(variable) != "" {
+				warn(section.name+"."+o.key, variable)
+			}
+		}
+		*section.env = nil
+	}
+	for _, v := range config.CoreOS.Update.lines() {
+		// Strake reboots the machine even if a separate locksmithd runs.
+		if v.Name == "REBOOT_STRATEGY" && p.runsStrake() || p.strakeReplaces("update-engine.service") {
+			warn("update."+strings.ToLower(v.Name), v.Name)
+		}
+	}
+	for _, u := range config.CoreOS.Units {
+		key := map[string]string{"locksmithd.service": "reboot.enabled", "flanneld.service": "network.enabled"}[u.Name]
+		if key != "" && (u.Mask || u.Command == "stop") && p.runsStrake() {
+			p.note("Warning: stopping or masking %s has no effect on strake: set %s in %s", u.Name, key, strakeConfig)
+		}
+	}
+}
+
+func (p *planner) runsStrake() bool {
+	_, _, err := p.findUnit(strakeUnit)
+	return err == nil
+}
+
+// strakeReplaces reports whether the machine runs strake, and has no separate service with this name.
+func (p *planner) strakeReplaces(name string) bool {
+	if !p.runsStrake() || p.definesUnit(name) {
+		return false
+	}
+	_, text, err := p.findUnit(name)
+	return err != nil || strings.HasPrefix(text, strakeHeader) || p.isStrakeAlias(name)
+}
+
+// definesUnit reports whether the Config contains the file of a unit.
+func (p *planner) definesUnit(name string) bool {
+	return slices.ContainsFunc(p.config.CoreOS.Units, func(u Unit) bool { return u.Name == name && u.Content != "" }) ||
+		slices.ContainsFunc(p.config.WriteFiles, func(f File) bool { return path.Base(f.Path) == name && isUnitDir(path.Dir(f.Path)) })
+}
+
+// isStrakeAlias reports whether a name is an alias of strake.service before the plan is applied.
+func (p *planner) isStrakeAlias(name string) bool {
+	for _, dir := range unitDirs {
+		file := path.Join(dir, name)
+		if now, err := p.view.look(file); err == nil && now.kind != absent {
+			target, err := p.view.resolve(file, true)
+			return err == nil && name != strakeUnit && path.Base(target) == strakeUnit
+		}
+	}
+	return false
+}
+
+// protectStrake removes the steps that would stop, restart, disable or mask strake.service through an alias.
+func (p *planner) protectStrake() {
+	steps := p.plan.Steps
+	p.plan.Steps = nil
+	for _, s := range steps {
+		var action string
+		switch {
+		case s.Op == OpCommand:
+			action = s.command
+		case s.Op == OpDisable:
+			action = "disable"
+		case s.Op == OpLink && s.link == "/dev/null":
+			action = "mask"
+		}
+		if action != "" && p.isStrakeAlias(s.unit) {
+			if action != "start" {
+				p.note("Warning: skipping %s of %s: it is an alias of %s", action, s.unit, strakeUnit)
+				continue
+			}
+			s.changed = false // otherwise the start becomes a restart
+		}
+		p.step(s)
+	}
+}
