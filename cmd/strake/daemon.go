@@ -165,6 +165,7 @@ func (d *daemon) startParts(ctx context.Context, tasks *errgroup.Group) {
 	start := func(p part, run func(context.Context) error) {
 		tasks.Go(func() error { d.retry(ctx, p, run); return nil })
 	}
+	start(partOldNames, d.updateOldNames)
 	if d.cfg.DNS.Enabled && d.cfg.DNS.Resolved {
 		start(partResolver, func(ctx context.Context) error { return resolved.Route(ctx, d.cfg.DNS.Domain, d.cfg.DNS.Listen) })
 	} else {

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"time"
 
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
@@ -72,17 +73,29 @@ func install(ctx context.Context) error {
 	if err := os.WriteFile(serviceFile, serviceText, 0o644); err != nil {
 		return err
 	}
-	return execute(ctx, "systemctl", "enable", "--now", "strake.service")
+	if err := installOldNames(ctx, func(message string) { fmt.Println(message + ".") }); err != nil {
+		return err
+	}
+	return systemctl(ctx, "enable", "--now", "strake.service")
 }
 
 func uninstallService(ctx context.Context) error {
 	if _, err := os.Stat(serviceFile); err != nil {
 		return nil
 	}
-	if err := execute(ctx, "systemctl", "disable", "--now", "strake.service"); err != nil {
+	if err := systemctl(ctx, "disable", "--now", "strake.service"); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(serviceFile), execute(ctx, "systemctl", "daemon-reload"))
+	if err := removeOldNames(ctx); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(serviceFile), systemctl(ctx, "daemon-reload"))
+}
+
+func systemctl(ctx context.Context, args ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute) // a job may wait for other units
+	defer cancel()
+	return execute(ctx, append([]string{"systemctl"}, args...)...)
 }
 
 // program is the file of a running process.
