@@ -142,6 +142,9 @@ func decode(data []byte) *decoder {
 		d.addEntry(ruleSyntax, SeverityError, location{line: err.Line, column: err.Column}, "%s", err.Reason)
 		return d
 	}
+	if root != nil {
+		d.reportIgnoredText(data, root)
+	}
 	if root == nil || root.Kind != yaml.MappingNode {
 		return d
 	}
@@ -160,6 +163,22 @@ func decode(data []byte) *decoder {
 	return d
 }
 
+// documentMarker matches the start or end of a YAML document, if more than comments follows.
+var documentMarker = regexp.MustCompile(`(?m)^(---|\.\.\.)\s(\s|#.*\n)*[^\s#]`)
+
+// reportIgnoredText warns about text that is valid YAML, but outside of the first mapping.
+func (d *decoder) reportIgnoredText(data []byte, root *yaml.Node) {
+	if root.Kind != yaml.MappingNode && root.ShortTag() != "!!null" {
+		d.addEntry(ruleStructure, SeverityWarning, location{line: root.Line}, `the text is ignored: want lines of the form "key: value"`)
+	}
+	for _, at := range documentMarker.FindAllIndex(data, 2) { // the first can begin the first document
+		if line := 1 + bytes.Count(data[:at[0]], []byte("\n")); line > root.Line {
+			d.addEntry(ruleStructure, SeverityWarning, location{line: line}, "the text after the first YAML document is ignored")
+			return
+		}
+	}
+}
+
 // hostOf returns the first label of a domain name.
 func hostOf(fqdn string) string {
 	host, _, _ := strings.Cut(fqdn, ".")
@@ -168,6 +187,7 @@ func hostOf(fqdn string) string {
 
 // document returns the root of the first YAML document, or nil if the document is empty.
 func document(data []byte) (*yaml.Node, *Error) {
+	data = trimBOM(data)
 	if kind := KindOf(data); kind != KindCloudConfig {
 		return nil, kindError(data, kind)
 	}

@@ -126,7 +126,7 @@ func TestKindDependsOnTheFirstLine(t *testing.T) {
 		{"#cloud-config", cloudconfig.KindCloudConfig},
 		{"#cloud-config \t\r\nhostname: a\n", cloudconfig.KindCloudConfig},
 		{"\n#cloud-config\n", cloudconfig.KindUnknown},
-		{"\ufeff#cloud-config\n", cloudconfig.KindUnknown},
+		{"\ufeff#cloud-config\n", cloudconfig.KindCloudConfig},
 		{"#cloud-config v2\n", cloudconfig.KindUnknown},
 		{`{"ignitionVersion": 1}`, cloudconfig.KindIgnition},
 		{`{"ignition": {"version": "2.0.0"}}`, cloudconfig.KindIgnition},
@@ -382,6 +382,32 @@ func TestHostileTextsAreParsedInTime(t *testing.T) {
 		_, err := cloudconfig.Read(data, cloudconfig.Addresses{})
 		if report := cloudconfig.Validate(data); err != nil && len(report) == 0 {
 			t.Errorf("%s: refused (%v), yet there is nothing to report", name, err)
+		}
+	}
+}
+
+func TestReadConvertsScriptsFromWindows(t *testing.T) {
+	for data, want := range map[string]string{
+		"\ufeff#!/bin/sh\r\ntouch a\r\n": "#!/bin/sh\ntouch a\n",
+		"#!/bin/sh\rtouch a\r":           "#!/bin/sh\ntouch a\n",
+		"77u/IyEvYmluL3NoDQo=":           "#!/bin/sh\n",
+		"#!/bin/sh\nexit\n\x00\r\n":      "#!/bin/sh\nexit\n\x00\r\n",
+	} {
+		u, err := cloudconfig.Read([]byte(data), cloudconfig.Addresses{})
+		if err != nil || len(u.Scripts) != 1 || u.Scripts[0] != want {
+			t.Errorf("%q: got %q, %v, want %q", data, u.Scripts, err, want)
+		}
+	}
+}
+
+func TestValidateNamesIgnoredText(t *testing.T) {
+	for body, want := range map[string]string{
+		"---\nhostname: a\n---\n# end\n":     "",
+		"---\nhostname: a\n---\nusers: []\n": "line 4: warning: the text after the first YAML document is ignored",
+		"hostname:a\n":                       `line 2: warning: the text is ignored: want lines of the form "key: value"`,
+	} {
+		if got := strings.TrimSpace(cloudconfig.Validate([]byte("#cloud-config\n" + body)).String()); got != want {
+			t.Errorf("%q: got %q, want %q", body, got, want)
 		}
 	}
 }

@@ -277,8 +277,9 @@ var assignment = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([A-Za-z_][A-Za-z0-
 
 // setVariables sets variables in a text with one assignment per line. If several lines set a
 // variable, it replaces the last one and removes the others. It adds missing variables at the
-// end, keeps all other lines, and converts CRLF to LF.
+// end, keeps all other lines, and converts CRLF to LF. It removes a byte order mark.
 func setVariables(text string, env Environment) string {
+	text = string(trimBOM([]byte(text)))
 	lines := strings.Split(strings.TrimSuffix(strings.ReplaceAll(text, "\r\n", "\n"), "\n"), "\n")
 	if text == "" {
 		lines = nil

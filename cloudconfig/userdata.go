@@ -33,8 +33,9 @@ const (
 )
 
 // KindOf returns the kind of data, without unpacking it. A cloud-config must have the first line
-// "#cloud-config". Only white space may follow on this line.
+// "#cloud-config". Only white space may follow on this line. A byte order mark is ignored.
 func KindOf(data []byte) Kind {
+	data = trimBOM(data)
 	first, _, _ := bytes.Cut(data, []byte("\n"))
 	switch {
 	case len(data) == 0:
@@ -54,6 +55,9 @@ func KindOf(data []byte) Kind {
 	}
 	return KindUnknown
 }
+
+// trimBOM removes the byte order mark that some editors write at the start of UTF-8 text.
+func trimBOM(data []byte) []byte { return bytes.TrimLeft(data, "\ufeff") }
 
 // isIgnition reports whether data is JSON with a version of Ignition. Version 1 of its
 // specification has the member ignitionVersion, later ones have ignition.version.
@@ -111,7 +115,7 @@ func isBase64(data []byte) bool {
 		return false
 	}
 	for _, prefix := range []string{"\x1f\x8b", "#cloud-config", "#!", "{", "Content-Type:", "MIME-Version:"} {
-		if bytes.HasPrefix(raw, []byte(prefix)) {
+		if bytes.HasPrefix(trimBOM(raw), []byte(prefix)) {
 			return true
 		}
 	}
@@ -124,7 +128,8 @@ type UserData struct {
 	// [Merge]. It is never nil.
 	Config *Config
 	// Scripts are the scripts in the user-data. Each begins with "#!". They run in this order,
-	// after all steps of the Config.
+	// after all steps of the Config. If the first line of a script ends with CRLF or CR, Read converts
+	// the script to LF.
 	Scripts []string
 	// Unknown has a warning for each variable with an unknown address, such as $private_ipv4.
 	// Read removes these variables from the text.
@@ -150,6 +155,10 @@ func Read(data []byte, a Addresses) (*UserData, error) {
 		switch KindOf([]byte(text)) {
 		case KindEmpty:
 		case KindScript:
+			// Only the first line decides, because a script with LF may contain binary data.
+			if first, _, _ := strings.Cut(text, "\n"); strings.Contains(first, "\r") {
+				text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+			}
 			u.Scripts = append(u.Scripts, text)
 		default:
 			d := decode([]byte(text))
@@ -248,6 +257,7 @@ func (u *unpacker) unpack(data []byte, parent Part, depth int) error {
 		return parent.errorf("wrapped more than %d times", maxNesting)
 	}
 	part := parent
+	data = trimBOM(data)
 	kind := KindOf(data)
 	switch kind {
 	case KindGzip:
@@ -346,7 +356,7 @@ func (u *unpacker) part(header textproto.MIMEHeader, raw []byte, part Part, dept
 		return u.multipart(append([]byte(head), decoded...), part, depth)
 	case strings.HasPrefix(contentType, "text/cloud-config") && KindOf(decoded) == KindUnknown:
 		// A part with this type may omit the first line "#cloud-config".
-		decoded = append([]byte("#cloud-config\n"), decoded...)
+		decoded = append([]byte("#cloud-config\n"), trimBOM(decoded)...)
 		part.Line = max(part.Line-1, 0)
 	}
 	return u.unpack(decoded, part, depth+1)
