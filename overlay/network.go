@@ -94,12 +94,14 @@ type Status struct {
 	LastSync time.Time
 	// BackendError is the error of the backend while it fails.
 	BackendError string
+	// ConfigWarning names the keys of the network config that are unknown and have no effect.
+	ConfigWarning string
 }
 
 // equal reports whether Notify need not be called. It ignores fields that change often.
 func (s Status) equal(o Status) bool {
 	return s.Phase == o.Phase && s.MTU == o.MTU && s.Peers == o.Peers && s.Synced == o.Synced &&
-		s.Lease.Subnet == o.Lease.Subnet && s.Lease.index == o.Lease.index
+		s.Lease.Subnet == o.Lease.Subnet && s.Lease.index == o.Lease.index && s.ConfigWarning == o.ConfigWarning
 }
 
 // ErrAddressInUse: another running machine has the same public IP.
@@ -207,6 +209,7 @@ func (n *Network) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.warnAbout(cfg)
 	backend, err := n.cfg.Backend(cfg)
 	if err != nil {
 		return fmt.Errorf("backend %q: %w", cfg.BackendType, err)
@@ -313,6 +316,14 @@ func (n *Network) set(change func(*Status)) {
 	}
 }
 
+// warnAbout publishes the warning of a config, and logs it once.
+func (n *Network) warnAbout(c NetworkConfig) {
+	if c.warning != "" && c.warning != n.Status().ConfigWarning {
+		n.log.Warn("ignoring parts of the network config", "key", n.registry.configKey(), "reason", c.warning)
+	}
+	n.set(func(st *Status) { st.ConfigWarning = c.warning })
+}
+
 // session is the time during which a Network has one subnet. The goroutine of Run owns
 // all fields.
 type session struct {
@@ -345,7 +356,7 @@ type session struct {
 
 // join acquires a lease.
 func (s *session) join(ctx context.Context, previous netip.Prefix) error {
-	s.set(func(st *Status) { *st = Status{Phase: PhaseAcquire} })
+	s.set(func(st *Status) { *st = Status{Phase: PhaseAcquire, ConfigWarning: st.ConfigWarning} })
 	if err := s.acquire(ctx, previous); err != nil {
 		return err
 	}
@@ -423,6 +434,7 @@ func (s *session) stay(ctx context.Context) error {
 				err = s.restore(ctx)
 			}
 		case c := <-configs:
+			s.warnAbout(c)
 			err = s.changeConfig(c)
 		case <-s.renewTimer.C:
 			s.renew(ctx)

@@ -40,6 +40,8 @@ type NetworkConfig struct {
 	BackendType string
 	// BackendOptions is the Backend object of the JSON, or nil.
 	BackendOptions json.RawMessage
+
+	warning string // see Status.ConfigWarning
 }
 
 // Networks returns Network, followed by IPv6Network if IPv6 is enabled.
@@ -66,7 +68,7 @@ const defaultBackend = "udp"
 const maxSubnetLen = 30
 
 // configJSON is the JSON format of NetworkConfig. Field names are case-insensitive, and
-// unknown fields are ignored.
+// unknown fields get a warning.
 type configJSON struct {
 	Network   *string
 	SubnetLen uint
@@ -92,9 +94,13 @@ func parseNetworkConfig(data []byte) (NetworkConfig, error) {
 		c.setNetwork, c.setSubnetLen, c.setRange, c.setIPv6, c.setBackend,
 	} {
 		if err := step(&in); err != nil {
+			if warning := c.describeUnknownKeys(data); warning != "" {
+				err = fmt.Errorf("%w; %s", err, warning)
+			}
 			return NetworkConfig{}, err
 		}
 	}
+	c.warning = c.describeUnknownKeys(data)
 	return c, nil
 }
 

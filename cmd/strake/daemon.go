@@ -45,6 +45,9 @@ import (
 const (
 	gatewayAddr = "127.0.0.1:2379"
 	subnetFile  = "/run/flannel/subnet.env"
+
+	// partNetworkConfig is separate from partNetwork, so that a warning does not roll back an upgrade.
+	partNetworkConfig part = overlay.DefaultPrefix + "/config"
 )
 
 // daemon connects the parts. Each runs in its own goroutine, and uses the store through node:
@@ -303,6 +306,7 @@ func (d *daemon) runNetwork(ctx context.Context, settled func()) error {
 		Store: d.node.Store(), Backend: host.Backend, MachineID: d.id.Self().ID, IPMasq: true,
 		SubnetFile: subnetFile, StateFile: filepath.Join(stateDir, "subnet.env"), Logger: d.log,
 		Notify: func(s overlay.Status) {
+			d.setFailure(partNetworkConfig, s.ConfigWarning)
 			switch s.Phase {
 			case overlay.PhaseHeld:
 				d.setFailure(partNetwork, s.BackendError)

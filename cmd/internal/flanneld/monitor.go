@@ -96,6 +96,9 @@ func (m *monitor) serveStatus(w http.ResponseWriter, _ *http.Request) {
 		if !s.LastSync.IsZero() {
 			fmt.Fprintf(w, "Last sync:  %v ago\n", time.Since(s.LastSync).Round(time.Second))
 		}
+		if s.ConfigWarning != "" {
+			fmt.Fprintf(w, "Warning:    %s\n", s.ConfigWarning)
+		}
 		if s.BackendError != "" {
 			fmt.Fprintf(w, "Error:      %s\n", s.BackendError)
 		}

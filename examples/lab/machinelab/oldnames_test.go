@@ -87,3 +87,12 @@ $ (cat strake; echo 2) >strake2 && strake upgrade strake2`)
 $ `+dependentIDs+` | diff ids -
 $ systemctl reenable strake && systemctl restart strake && `+dependentIDs+` | diff ids -`)
 }
+
+func TestStrakeStatusNamesUnknownKeysOfTheNetworkConfig(t *testing.T) {
+	s := bootSite(t, 1, patient)
+	m, key := s.machines[0], "/coreos.com/network/config"
+	run(t, m, "/root/strake up && etcdctl get "+key+" | sed s/Backend/Backends/ | etcdctl set "+key)
+	awaitOutput(t, m, "strake status | grep Backends", "Problem: "+key+` on m1: unknown key "Backends" (did you mean "Backend"?)`)
+	run(t, m, `etcdctl set `+key+` '{"Network": "10.244.0.0/16", "Backend": {"Type": "vxlan"}}'`)
+	s.awaitHealthy(m, "m1 member")
+}
