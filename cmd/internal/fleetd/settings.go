@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"math"
 	"net/netip"
 	"os"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule"
@@ -73,14 +73,14 @@ type settings struct {
 
 // newParser returns a parser that writes to s. The values of the file apply to flags that neither
 // the command line nor the environment sets.
-func newParser(s *settings, file map[string]string, stdout, stderr io.Writer) *kong.Kong {
+func newParser(s *settings, file configFile, stdout, stderr io.Writer) *kong.Kong {
 	fromFile := kong.ResolverFunc(func(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
 		for _, name := range flag.Envs {
 			if _, ok := os.LookupEnv(name); ok {
 				return nil, nil
 			}
 		}
-		if value := file[strings.ReplaceAll(flag.Name, "-", "_")]; value != "" {
+		if value := file.lookup(fileKey(flag.Name)).Value; value != "" {
 			return value, nil
 		}
 		return nil, nil
@@ -109,11 +109,15 @@ func (p *process) load() (*settings, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	parser := newParser(&s, file, p.stdout, p.stderr)
-	if _, err := parser.Parse(p.args); err != nil {
+	if _, err := parser.Parse(p.args); err != nil { // only the file is new since the first Parse
+		flag, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "--"), ":")
+		if line := file.lookup(fileKey(flag)); line.Number > 0 {
+			err = fmt.Errorf("%s: line %d: %w", path, line.Number, err)
+		}
 		return nil, err
 	}
 	log := s.logger(p.stderr)
-	s.warn(log, parser.Model.Node, file)
+	s.warn(log, parser.Model.Node, path, file)
 	store, err := s.etcd(log)
 	if err != nil {
 		return nil, err
@@ -136,14 +140,29 @@ func (p *process) load() (*settings, error) {
 }
 
 // warn logs settings that have no effect.
-func (s *settings) warn(log *slog.Logger, flags *kong.Node, file map[string]string) {
+func (s *settings) warn(log *slog.Logger, flags *kong.Node, path string, file configFile) {
 	var known []string
 	for _, f := range flags.Flags {
-		known = append(known, strings.ReplaceAll(f.Name, "-", "_"))
+		known = append(known, fileKey(f.Name))
 	}
-	for _, key := range slices.Sorted(maps.Keys(file)) {
-		if !slices.Contains(known, key) {
-			log.Warn("unknown key in the configuration file", "key", key)
+	for _, line := range file {
+		log := log.With("file", path, "line", line.Number, "key", line.Key)
+		switch {
+		case line.Section != "":
+			log.Warn("ignoring a key below a section: remove the section header", "section", line.Section)
+		case !slices.Contains(known, line.Key):
+			if meant := unit.Suggest(line.Key, known); meant != "" {
+				log = log.With("suggestion", meant)
+			}
+			log.Warn("unknown key in the configuration file")
+		case line != file.lookup(line.Key):
+			log.Warn("ignoring a key that a later line sets again")
+		case line.Key == "metadata":
+			for pair := range strings.SplitSeq(line.Value, ",") {
+				if strings.TrimSpace(pair) != "" && !strings.Contains(pair, "=") {
+					log.Warn("ignoring metadata that is not KEY=VALUE", "text", pair)
+				}
+			}
 		}
 	}
 	for _, old := range []struct {
@@ -161,33 +180,30 @@ func (s *settings) warn(log *slog.Logger, flags *kong.Node, file map[string]stri
 	}
 }
 
-// parseFile parses a file like fleet.conf. As in fleet 1.0, it ignores sections.
-func parseFile(text string) (map[string]string, error) {
-	values, section, n := map[string]string{}, "", 0
-	for line := range strings.Lines(text) {
-		n++
-		line = strings.TrimSpace(line)
-		if line == "" || line[0] == '#' || line[0] == ';' {
-			continue
-		}
-		if line[0] == '[' && line[len(line)-1] == ']' {
-			section = line
-			continue
-		}
-		key, value, ok := strings.Cut(line, "=")
-		if !ok {
-			return nil, fmt.Errorf("line %d: want KEY=VALUE, got %q", n, line)
-		}
-		value = strings.TrimSpace(value)
-		if len(value) >= 2 && (value[0] == '"' || value[0] == '\'') && value[len(value)-1] == value[0] {
-			value = value[1 : len(value)-1]
-		}
-		if section == "" {
-			values[strings.TrimSpace(key)] = value
+// configFile has the assignments of a file like fleet.conf.
+type configFile []conffile.Line
+
+func parseFile(text string) (configFile, error) {
+	lines, err := conffile.Parse(text, "#;")
+	for _, line := range lines {
+		if line.Key == "" {
+			return nil, fmt.Errorf("line %d: want KEY=VALUE, got %q", line.Number, line.Text)
 		}
 	}
-	return values, nil
+	return lines, err
 }
+
+// lookup returns the last line that sets a key, or zero. As in fleet 1.0, it ignores keys below a section.
+func (f configFile) lookup(key string) conffile.Line {
+	for _, line := range slices.Backward(f) {
+		if line.Key == key && line.Section == "" {
+			return line
+		}
+	}
+	return conffile.Line{}
+}
+
+func fileKey(flag string) string { return strings.ReplaceAll(flag, "-", "_") }
 
 func (s *settings) logger(stderr io.Writer) *slog.Logger {
 	return service.Logger(stderr, s.Verbosity > 0)

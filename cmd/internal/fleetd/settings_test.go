@@ -34,6 +34,22 @@ func TestSettingsWithoutEffectAreLogged(t *testing.T) {
 	}
 }
 
+func TestIgnoredLinesOfTheFileAreNamed(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "fleet.conf")
+	if err := os.WriteFile(file, []byte("\ufeffmetadata=a=b\r\nmetadata=big,disk=ssd # fast\r\n[fleet]\r\ncpu=1\r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var log strings.Builder
+	if s, err := loadArgs(&log, "--config="+file); err != nil || s.Metadata != "big,disk=ssd" {
+		t.Fatalf("got %+v, %v, want the metadata without the comment", s, err)
+	}
+	for _, want := range []string{"line=1 key=metadata", "line=2 key=metadata text=big", "line=4 key=cpu section=[fleet]"} {
+		if !strings.Contains(log.String(), file+" "+want) {
+			t.Errorf("the log does not contain %q:\n%s", want, &log)
+		}
+	}
+}
+
 func TestFleetdTakesNoArguments(t *testing.T) {
 	for arg, want := range map[string]string{
 		"version": "0 fleetd version 1.0.0",
@@ -90,7 +106,7 @@ func TestInvalidSettingsAreNamed(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "fleet.conf")
 	for text, want := range map[string]string{
 		"a=b\n:\n":        file + `: line 2: want KEY=VALUE, got ":"`,
-		"agent_ttl=zzz\n": `--agent-ttl: expected duration but got "zzz"`,
+		"agent_ttl=zzz\n": file + `: line 1: --agent-ttl: expected duration but got "zzz"`,
 		"":                "unable to use config file /none: open /none: no such file or directory",
 	} {
 		path := "/none"
