@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"github.com/alecthomas/kong"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
@@ -23,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/unit"
 )
 
 // daemon has the flags of locksmithd.
@@ -54,30 +58,57 @@ type daemon struct {
 // Daemon runs locksmithd and returns its exit status.
 func Daemon(args []string) int {
 	for _, dir := range []string{"/etc/coreos", "/etc/flatcar", "/usr/share/coreos", "/usr/share/flatcar"} {
-		loadVariables(hostPath(dir + "/update.conf"))
+		if err := loadVariables(hostPath(dir + "/update.conf")); err != nil {
+			fmt.Fprintln(os.Stderr, err) // the file may forbid reboots
+			return 1
+		}
 	}
 	goflags.UnsetEmptyVariables("REBOOT_")
 	var d daemon
 	return run("locksmithd", "Reboot this machine after updates, in turn with the others.", &d, &d.globals, args)
 }
 
-// loadVariables sets the variables of a file that are not set yet.
-func loadVariables(path string) {
-	text, _ := os.ReadFile(path) // the file is optional
+// loadVariables sets the variables of an optional file that are not set yet. It warns about the lines
+// that it ignores, except for the variables of update_engine, which reads the same file.
+func loadVariables(path string) error {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	lines, err := conffile.Parse(string(text), "#")
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	var known []string
+	for _, flag := range kong.Must(&daemon{}, kong.DefaultEnvars("LOCKSMITHD")).Model.Flags {
+		known = append(known, flag.Envs...)
+	}
 	values := map[string]string{}
-	for line := range strings.Lines(string(text)) {
-		name, value, _ := strings.Cut(line, "=")
-		value = strings.TrimSpace(value)
-		if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
-			value = value[1 : n-1]
+	for _, line := range lines {
+		warn := func(reason string) { fmt.Fprintf(os.Stderr, "%s: line %d: ignored: %s\n", path, line.Number, reason) }
+		switch meant := unit.Suggest(line.Key, known); {
+		case slices.Contains(known, line.Key):
+			values[line.Key] = line.Value
+		case line.Key == "" || strings.ContainsAny(line.Key, " \t"):
+			warn("want KEY=VALUE")
+		case meant != "":
+			warn("unknown variable " + line.Key + ", did you mean " + meant + "?")
+		case strings.HasPrefix(line.Key, "REBOOT_"), strings.HasPrefix(line.Key, "LOCKSMITHD_"):
+			warn("unknown variable " + line.Key)
 		}
-		values[strings.TrimSpace(name)] = value
 	}
 	for name, value := range values {
-		if (strings.HasPrefix(name, "REBOOT_") || strings.HasPrefix(name, "LOCKSMITHD_")) && os.Getenv(name) == "" {
-			_ = os.Setenv(name, value) // fails only for a NUL character
+		// EnvironmentFile= of systemd may have set the variable from the same line, with its comment.
+		rest, same := strings.CutPrefix(os.Getenv(name), value)
+		if os.Getenv(name) == "" || same && strings.HasPrefix(strings.TrimSpace(rest), "#") {
+			if err := os.Setenv(name, value); err != nil {
+				return fmt.Errorf("%s: %s: %w", path, name, err)
+			}
 		}
 	}
+	return nil
 }
 
 // Config has the settings of locksmithd inside another program. All other flags have their defaults.

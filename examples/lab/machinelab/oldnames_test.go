@@ -96,3 +96,11 @@ func TestStrakeStatusNamesUnknownKeysOfTheNetworkConfig(t *testing.T) {
 	run(t, m, `etcdctl set `+key+` '{"Network": "10.244.0.0/16", "Backend": {"Type": "vxlan"}}'`)
 	s.awaitHealthy(m, "m1 member")
 }
+
+func TestLocksmithdReadsLinesThatSystemdSkips(t *testing.T) {
+	t.Parallel()
+	m := bootFleet(t)
+	write(t, m, "/etc/coreos/update.conf", "\ufeffexport REBOOT_STRATEGY=off\r\n")
+	run(t, m, "systemctl restart locksmithd")
+	awaitOutput(t, m, `journalctl | grep -c 'strategy is "off"'`, "1")
+}
