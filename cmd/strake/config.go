@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"go.yaml.in/yaml/v4"
@@ -85,11 +86,17 @@ func parseConfig(text []byte) (*config, error) {
 		decoder := yaml.NewDecoder(bytes.NewReader(layer))
 		decoder.KnownFields(true)
 		err := decoder.Decode(&c)
+		for err == nil {
+			var next yaml.Node
+			if err = decoder.Decode(&next); err == nil && len(next.Content) > 0 && next.Content[0].ShortTag() != "!!null" {
+				return nil, fmt.Errorf("line %d: a second YAML document begins: remove the ---", next.Line)
+			}
+		}
 		if at, ok := errors.AsType[*yaml.LoadError](err); ok {
 			reason := regexp.MustCompile(`^field (.*) not found in type .*`).ReplaceAllString(at.Message, "unknown setting $1")
 			return nil, fmt.Errorf("line %d: %s", at.Mark.Line, reason)
 		}
-		if err != nil && !errors.Is(err, io.EOF) {
+		if !errors.Is(err, io.EOF) {
 			return nil, err
 		}
 	}
@@ -112,6 +119,11 @@ func (c *config) check() (err error) {
 		return errors.New("dns.domain must be a name such as strake.internal")
 	case c.DNS.Listen.Port() == 0:
 		return errors.New("dns.listen must be an address with a port")
+	}
+	for key, value := range c.Machine.Metadata {
+		if value == "" && strings.ContainsAny(key, "=:") { // YAML reads {disk=ssd} as a key without a value
+			return fmt.Errorf("machine.metadata: write %q as \"KEY: VALUE\", with a space after the colon", key)
+		}
 	}
 	if c.ports, err = fleetd.ParsePortRange(c.Machine.PortRange); err != nil {
 		return fmt.Errorf("machine.port-range: %w", err)
