@@ -323,20 +323,25 @@ func (p *parser) header(line string) string {
 }
 
 func (p *parser) assignment(line string) string {
-	name, first, ok := strings.Cut(line, "=")
-	if !ok {
-		return "unexpected newline encountered while parsing option name"
-	}
 	var value strings.Builder
-	value.WriteString(first)
+	value.WriteString(line)
 	// A blank line ends a value, even after a backslash.
-	for last := first; strings.HasSuffix(last, `\`) && p.nextLine() && strings.TrimSpace(p.line) != ""; last = p.line {
+	for last := line; strings.HasSuffix(last, `\`) && p.nextLine() && strings.TrimSpace(p.line) != ""; last = p.line {
 		value.WriteString("\n" + p.line)
 	}
 	if p.tooLong {
 		return ""
 	}
-	o := Option{Section: p.section, Name: strings.TrimSpace(name), Value: trimValue(value.String())}
+	return p.addOption(value.String())
+}
+
+// addOption adds an assignment with its continuation lines.
+func (p *parser) addOption(text string) string {
+	name, value, ok := strings.Cut(text, "=")
+	if !ok || strings.Contains(name, "\n") {
+		return "unexpected newline encountered while parsing option name"
+	}
+	o := Option{Section: p.section, Name: strings.TrimSpace(name), Value: trimValue(value)}
 	if reason := o.check(); reason != "" {
 		return reason
 	}
