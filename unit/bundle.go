@@ -26,10 +26,7 @@ const (
 func (f *File) WithFiles(files map[string]string) (*File, error) {
 	options := f.Options()
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		for line := range strings.SplitAfterSeq(files[name], "\n") {
-			if line == "" && files[name] != "" {
-				continue // the text ends with a newline
-			}
+		for _, line := range pieces(files[name]) {
 			options = append(options, Option{Section: filePrefix + name, Name: fileLine, Value: strconv.Quote(line)})
 		}
 	}
@@ -40,10 +37,27 @@ func (f *File) WithFiles(files map[string]string) (*File, error) {
 	return with, nil
 }
 
+// pieces returns the lines of a text. If there are very many, or one is very long, it returns blocks
+// instead: each line costs about 50 bytes in a request.
+func pieces(text string) []string {
+	lines := slices.Collect(strings.Lines(text))
+	if text == "" {
+		return []string{""}
+	}
+	if len(lines) <= 20000 && !slices.ContainsFunc(lines, func(line string) bool { return len(line) > maxLine/5 }) {
+		return lines
+	}
+	lines = nil
+	for block := range slices.Chunk([]byte(text), 32<<10) {
+		lines = append(lines, string(block))
+	}
+	return lines
+}
+
 // SplitFiles returns f without the files that it contains, and these files by
 // name.
 func (f *File) SplitFiles() (*File, map[string]string) {
-	rest, files := &File{}, map[string]string{}
+	rest, texts := &File{}, map[string][]byte{}
 	for i, o := range f.Options() {
 		name, isFile := strings.CutPrefix(o.Section, filePrefix)
 		if !isFile {
@@ -55,7 +69,11 @@ func (f *File) SplitFiles() (*File, map[string]string) {
 		if err != nil {
 			line = o.Value + "\n" // a line that was added by hand without quotes
 		}
-		files[name] += line
+		texts[name] = append(texts[name], line...)
+	}
+	files := make(map[string]string, len(texts))
+	for name, text := range texts {
+		files[name] = string(text)
 	}
 	return rest, files
 }
