@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // Name is the name of a unit, such as "web@1.service". Its methods return the
@@ -20,19 +22,17 @@ type Name string
 // maxNameLen is the length limit of a unit name in bytes.
 const maxNameLen = 256
 
-// systemdTypes are the unit types of systemd. quadletTypes are those of Podman's
-// Quadlet. noTemplates are the types that cannot have templates.
+// systemdTypes are the unit types of systemd. noTemplates are the types that cannot have templates.
 var (
 	systemdTypes = []string{
 		"automount", "busname", "device", "mount", "path", "scope", "service",
 		"slice", "snapshot", "socket", "swap", "target", "timer",
 	}
-	quadletTypes = []string{"container", "pod", "kube", "volume", "network", "image", "build", "artifact"}
-	noTemplates  = []string{"automount", "busname", "device", "mount", "scope", "slice", "snapshot", "swap"}
+	noTemplates = []string{"automount", "busname", "device", "mount", "scope", "slice", "snapshot", "swap"}
 )
 
 func isType(suffix string) bool {
-	return slices.Contains(systemdTypes, suffix) || slices.Contains(quadletTypes, suffix)
+	return slices.Contains(systemdTypes, suffix) || podman.Section("."+suffix) != ""
 }
 
 // NameError is the error for an invalid unit name.
@@ -114,13 +114,7 @@ func (n Name) IsQuadlet() bool { return n.QuadletSection() != "" }
 
 // QuadletSection returns the section with Podman's settings in a Quadlet file:
 // "Container" for "web.container". It is empty for other units.
-func (n Name) QuadletSection() string {
-	suffix := strings.TrimPrefix(n.Suffix(), ".")
-	if !slices.Contains(quadletTypes, suffix) {
-		return ""
-	}
-	return strings.ToUpper(suffix[:1]) + suffix[1:]
-}
+func (n Name) QuadletSection() string { return podman.Section(n.Suffix()) }
 
 // Stem returns the name without its suffix: "web@1".
 func (n Name) Stem() string { return strings.TrimSuffix(string(n), n.Suffix()) }

@@ -168,7 +168,7 @@ var (
 var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
-	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets",
+	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data",
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

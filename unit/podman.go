@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // podman reads what the scheduler needs to know from the sections of a Quadlet
@@ -15,24 +17,18 @@ func (r *optionReader) podman(o *Options) {
 	if !r.name.IsQuadlet() {
 		return
 	}
-	main, files := r.file.SplitFiles()
-	version := podmanVersions[r.name.Suffix()]
-	memory := r.podmanMemory(main)
-	volume := r.localVolume(main, files)
-	for name, text := range files {
-		version = max(version, podmanVersions[path.Ext(name)])
-		if path.Ext(name) != ".container" {
-			continue
-		}
-		if f, err := Parse([]byte(text)); err == nil { // a container of this pod
-			memory += r.podmanMemory(f)
-			if v := r.localVolume(f, files); v != "" && (volume == "" || v < volume) {
-				volume = v
-			}
+	b := bundleOf(string(r.name), r.file)
+	version, memory := "", int64(0)
+	for _, part := range b.Parts {
+		version = max(version, podmanVersions[path.Ext(part.Name)])
+		if part.Unit == string(r.name) {
+			// Podman writes sizes as 512m, and reports errors itself.
+			n, _ := ParseSize(strings.ToUpper(r.expand(part.Get("Memory"))))
+			memory += n
 		}
 	}
 	o.Require = append(o.Require, Condition{Text: "podman>=" + version})
-	for _, p := range r.publishedPorts(main) {
+	for _, p := range r.publishedPorts(b) {
 		if !slices.Contains(o.Ports, p) {
 			o.Ports = append(o.Ports, p)
 		}
@@ -40,9 +36,50 @@ func (r *optionReader) podman(o *Options) {
 	if o.Request.Memory == 0 {
 		o.Request.Memory = memory
 	}
-	if volume != "" && !o.Global && len(r.values([]string{"Pin"})) == 0 {
-		o.PinFirst, o.LocalVolume = true, volume
+	volumes, _ := r.volumes(b)
+	i := slices.IndexFunc(volumes, func(v Volume) bool { return !v.ReadOnly })
+	if i >= 0 && !o.Global && len(r.values([]string{"Pin"})) == 0 {
+		o.PinFirst, o.LocalVolume = true, volumes[i].Source
 	}
+}
+
+// bundleOf returns a unit with its bundled files. A unit that is no Quadlet file has one part.
+func bundleOf(name string, f *File) podman.Bundle {
+	convert := func(f *File) (options []podman.Option) {
+		for _, o := range f.Options() {
+			if !Name(name).IsQuadlet() {
+				o.Value = joinLines(o.Value)
+			}
+			options = append(options, podman.Option(o))
+		}
+		return options
+	}
+	main, files := f.SplitFiles()
+	return podman.NewBundle(name, convert(main), files, func(text string) []podman.Option {
+		f, _, _ := Read(name, []byte(text)) // the Runner reports errors
+		return convert(f)
+	})
+}
+
+// featureVersion returns Profile.Podman.
+func featureVersion(b podman.Bundle) (version string) {
+	for _, part := range b.Parts {
+		for _, feature := range []struct {
+			since string
+			used  bool
+		}{
+			{"5.0", part.Get("Notify") == "healthy" || part.Get("Entrypoint")+part.Get("StopTimeout") != ""},
+			{"5.2", part.Get("NetworkAlias")+part.Get("StopSignal")+part.Get("LogOpt") != ""},
+			{"5.3", part.Get("ServiceName")+part.Get("AddHost")+part.Get("StartWithPod") != "" || part.Unit != b.Parts[0].Name},
+			{"5.5", part.Get("Memory") != ""},
+			{"5.7", strings.HasSuffix(part.Name, "@.volume")},
+		} {
+			if feature.used {
+				version = max(version, feature.since)
+			}
+		}
+	}
+	return version
 }
 
 // podmanVersions maps each file type to the oldest Podman that it can run with. Versions are
@@ -62,17 +99,12 @@ func (r *optionReader) expand(text string) string {
 	return expanded
 }
 
-func (r *optionReader) podmanMemory(f *File) int64 {
-	// Podman writes sizes as 512m.
-	n, _ := ParseSize(strings.ToUpper(r.expand(f.Value("Container", "Memory")))) // podman reports errors
-	return n
-}
-
 // publishedPorts returns the host ports in PublishPort=: 8080 for "8080:80". It skips entries
 // without a host port, because Podman picks a free one for them.
-func (r *optionReader) publishedPorts(f *File) []Port {
+func (r *optionReader) publishedPorts(b podman.Bundle) []Port {
 	var ports []Port
-	for _, text := range f.Values(r.name.QuadletSection(), "PublishPort") {
+	kube, _ := b.Kube(b.Parts[0]) // Podman reports errors
+	for _, text := range append(b.Parts[0].All("PublishPort"), kube.Ports...) {
 		// [[IP:][HOST-PORT]:]CONTAINER-PORT[/PROTOCOL]; each port can be a range
 		text, protocol, _ := strings.Cut(r.expand(text), "/")
 		host, _, ok := cutLast(text, ":")
@@ -102,62 +134,4 @@ func cutLast(s, separator string) (before, after string, found bool) {
 		return s, "", false
 	}
 	return s[:i], s[i+len(separator):], true
-}
-
-// localVolume returns the first volume or directory of a container whose data is
-// only on one machine. It returns "" if there is none.
-func (r *optionReader) localVolume(f *File, files map[string]string) string {
-	for _, text := range slices.Concat(f.Values("Container", "Volume"), f.Values("Pod", "Volume")) {
-		parts := strings.Split(r.expand(text), ":")
-		if len(parts) < 2 {
-			continue // a volume without a name lives only as long as its container
-		}
-		readOnly := len(parts) > 2 && slices.Contains(strings.Split(parts[2], ","), "ro")
-		if isLocalVolume(parts[0], readOnly, files) {
-			return parts[0]
-		}
-	}
-	for _, text := range f.Values("Container", "Mount") {
-		source, kind, readOnly := "", "volume", false
-		for part := range strings.SplitSeq(r.expand(text), ",") {
-			switch key, value, _ := strings.Cut(part, "="); key {
-			case "type":
-				kind = value
-			case "source", "src":
-				source = value
-			case "ro", "readonly":
-				readOnly = value != "false"
-			}
-		}
-		if (kind == "volume" || kind == "bind") && source != "" && isLocalVolume(source, readOnly, files) {
-			return source
-		}
-	}
-	return ""
-}
-
-// sharedFilesystems are the types of volumes whose data other machines can reach.
-var sharedFilesystems = []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "9p", "virtiofs"}
-
-func isLocalVolume(source string, readOnly bool, files map[string]string) bool {
-	if strings.HasPrefix(source, "/") || strings.HasPrefix(source, "%") {
-		return !readOnly && !isTemporary(source)
-	}
-	if strings.HasPrefix(source, ".") {
-		return false // a file of the bundle
-	}
-	f, err := Parse([]byte(files[source]))
-	if err != nil || path.Ext(source) != ".volume" {
-		return true
-	}
-	driver, kind := f.Value("Volume", "Driver"), f.Value("Volume", "Type")
-	return (driver == "" || driver == "local") && kind != "tmpfs" && !slices.Contains(sharedFilesystems, kind)
-}
-
-// isTemporary reports whether a directory is in /run, /tmp or a similar place without persistent
-// data. Mounting it does not pin a unit to its machine.
-func isTemporary(dir string) bool {
-	return slices.ContainsFunc([]string{"/run", "/dev", "/proc", "/sys", "/tmp", "%t", "%d", "%T"}, func(root string) bool {
-		return dir == root || strings.HasPrefix(dir, root+"/")
-	})
 }

@@ -1,0 +1,128 @@
+package podman
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v4"
+)
+
+// Kube is what the YAML of a .kube file needs from a machine.
+type Kube struct {
+	Mounts []Mount
+	Ports  []string // in the syntax of PublishPort=
+}
+
+type kubeObject struct {
+	Kind     string
+	Metadata struct {
+		Name        string
+		Annotations map[string]string
+	}
+	Items []kubeObject // of a list
+	Spec  struct {
+		Template       *kubeObject // of a deployment, daemon set or job
+		Containers     []kubeContainer
+		InitContainers []kubeContainer `yaml:"initContainers"`
+		Volumes        []struct {
+			Name     string
+			HostPath struct{ Path string } `yaml:"hostPath"`
+			Claim    struct {
+				Name string `yaml:"claimName"`
+			} `yaml:"persistentVolumeClaim"`
+		}
+	}
+}
+
+type kubeContainer struct {
+	Ports []struct {
+		Host     string `yaml:"hostPort"`
+		Protocol string
+	}
+	Mounts []struct {
+		Name     string
+		ReadOnly bool `yaml:"readOnly"`
+	} `yaml:"volumeMounts"`
+}
+
+// Kube reads the YAML of a .kube file. YAML that is not in the bundle can have any volume, so the
+// file itself counts as one.
+func (b Bundle) Kube(p Part) (k Kube, err error) {
+	for _, name := range Words(p.All("Yaml")...) {
+		name = p.Expand(name)
+		text, ok := b.Files[path.Clean(name)]
+		if !ok {
+			k.Mounts = append(k.Mounts, Mount{Source: "volumes-of-" + p.stem()})
+			continue
+		}
+		objects, invalid := kubeObjects(text)
+		if invalid != nil {
+			err = fmt.Errorf("%s: %w", name, invalid)
+		}
+		dir := path.Join("/", p.Value("Service", "WorkingDirectory"))
+		if from := strings.ToLower(p.Get("SetWorkingDirectory")); dir == "/" && from != "" {
+			dir = map[string]string{"unit": ".", "yaml": path.Dir(name)}[from]
+		}
+		for _, o := range objects {
+			k.add(o, objects, dir)
+		}
+	}
+	return k, err
+}
+
+// kubeObjects returns the documents of a text, and the objects in them.
+func kubeObjects(text string) (all []kubeObject, err error) {
+	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var document yaml.Node
+		if err = documents.Decode(&document); err != nil {
+			break
+		}
+		var o kubeObject
+		_ = document.Decode(&o) // other kinds of objects use the same keys for other types
+		all = append(all, o)
+	}
+	for i := 0; i < len(all); i++ {
+		if all = append(all, all[i].Items...); all[i].Spec.Template != nil {
+			all = append(all, *all[i].Spec.Template)
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return all, err
+}
+
+// add adds a pod. Podman resolves relative paths in dir.
+func (k *Kube) add(pod kubeObject, objects []kubeObject, dir string) {
+	written := map[string]bool{}
+	for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
+		for _, p := range c.Ports {
+			k.Ports = append(k.Ports, p.Host+":0/"+strings.ToLower(p.Protocol))
+		}
+		for _, m := range c.Mounts {
+			written[m.Name] = written[m.Name] || !m.ReadOnly
+		}
+	}
+	for _, v := range pod.Spec.Volumes {
+		isRemote := func(o kubeObject) bool {
+			a := o.Metadata.Annotations
+			return o.Kind == "PersistentVolumeClaim" && o.Metadata.Name == v.Claim.Name &&
+				storageOf(a["volume.podman.io/driver"], a["volume.podman.io/type"]) != Disk
+		}
+		switch source := v.HostPath.Path; {
+		case v.Claim.Name != "" && !slices.ContainsFunc(objects, isRemote):
+			k.Mounts = append(k.Mounts, Mount{Source: v.Claim.Name})
+		case source == "":
+		case path.IsAbs(source):
+			k.Mounts = append(k.Mounts, Mount{source, !written[v.Name]})
+		case path.IsAbs(dir):
+			k.Mounts = append(k.Mounts, Mount{path.Join(dir, source), !written[v.Name]})
+		default:
+			k.Mounts = append(k.Mounts, Mount{Relative(path.Join(dir, source)), !written[v.Name]})
+		}
+	}
+}

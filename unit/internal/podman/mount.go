@@ -1,0 +1,172 @@
+package podman
+
+import (
+	"path"
+	"slices"
+	"strings"
+)
+
+// Mount is a volume or a path that a container mounts.
+type Mount struct {
+	Source   string // as in the file
+	ReadOnly bool
+}
+
+// IsRelative reports whether a source is a path beside the Quadlet file.
+func IsRelative(source string) bool { return strings.HasPrefix(source, ".") }
+
+// Relative returns the normal form of a relative path: "." or "./data".
+func Relative(source string) string {
+	if source = path.Clean(source); source == "." {
+		return source
+	}
+	return "./" + source
+}
+
+// Within reports whether a clean path is dir, or lies below it.
+func Within(name, dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") }
+
+// MapMounts returns an option in which the callback has replaced the source of each mount.
+func MapMounts(o Option, replace func(Mount) string) Option {
+	if o.Section != "Container" && o.Section != "Pod" && o.Section != "Build" {
+		return o
+	}
+	switch o.Name {
+	case "Volume":
+		if source, rest, ok := strings.Cut(o.Text(), ":"); ok { // else the volume ends with its container
+			_, list, _ := strings.Cut(rest, ":")
+			flags := strings.Split(list, ",")
+			if next := replace(Mount{source, slices.Contains(flags, "ro") || slices.Contains(flags, "O")}); next != source {
+				o.Value = next + ":" + rest
+			}
+		}
+	case "Mount":
+		return MapWords(o, func(word string) string {
+			fields, at, m := strings.Split(word, ","), -1, Mount{}
+			for i, field := range fields {
+				switch key, value, _ := strings.Cut(field, "="); key {
+				case "source", "src":
+					at, m.Source = i, value
+				case "ro", "readonly":
+					m.ReadOnly = value != "false"
+				}
+			}
+			isImage := slices.Contains(fields, "type=image") || slices.Contains(fields, "type=artifact")
+			if m.Source != "" && (!isImage || Section(m.Source) != "") {
+				fields[at] = strings.TrimSuffix(fields[at], m.Source) + replace(m)
+			}
+			return strings.Join(fields, ",")
+		})
+	}
+	return o
+}
+
+// MapWords returns an option in which the callback has replaced each word.
+func MapWords(o Option, replace func(string) string) Option {
+	words := Words(o.Text())
+	for i, w := range words {
+		if words[i] = replace(w); words[i] != w {
+			o.Value = Quote(words...)
+		}
+	}
+	return o
+}
+
+// Mounts returns the mounts of a part. Their specifiers are not expanded.
+func (b Bundle) Mounts(p Part) (all []Mount) {
+	if Section(p.Name) == "Kube" {
+		k, _ := b.Kube(p) // Podman refuses invalid YAML, so it has no data
+		return k.Mounts
+	}
+	if !p.HasContainers() {
+		return nil
+	}
+	add := func(key string, values []string) {
+		for _, v := range values {
+			MapMounts(Option{"Container", key, v}, func(m Mount) string { all = append(all, m); return m.Source })
+		}
+	}
+	add("Volume", p.All("Volume", "-v", "--volume"))
+	add("Mount", p.All("Mount", "--mount"))
+	if root, flags, _ := strings.Cut(p.Get("Rootfs"), ":"); root != "" {
+		all = append(all, Mount{root, flags == "O" || IsTrue(p.Get("ReadOnly"))})
+	}
+	return all
+}
+
+// Storage tells where the content of a mount is.
+type Storage int
+
+// The kinds of storage.
+const (
+	Everywhere Storage = iota // on the network, in an image, or a part of each machine's system
+	Memory                    // on one machine, until it reboots
+	Disk                      // on one machine
+)
+
+// Locate returns the name of a volume in Podman or an absolute path, and its storage. The source
+// must be expanded, and not relative.
+func (b Bundle) Locate(source string) (string, Storage) {
+	if path.IsAbs(source) {
+		return locatePath(path.Clean(source))
+	}
+	if section := Section(source); section == "Image" || section == "Artifact" {
+		return source, Everywhere
+	}
+	p, name := b.find(source, ".volume")
+	return name, storageOf(p.Get("Driver"), p.Get("Type"))
+}
+
+func storageOf(driver, filesystem string) Storage {
+	shared := []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "9p", "virtiofs"}
+	switch {
+	case driver != "" && driver != "local", slices.Contains(shared, filesystem):
+		return Everywhere
+	case filesystem == "tmpfs":
+		return Memory
+	}
+	return Disk
+}
+
+func locatePath(name string) (string, Storage) {
+	if Within(name, "/var/run") {
+		name = strings.TrimPrefix(name, "/var")
+	}
+	within := func(dirs ...string) bool {
+		return slices.ContainsFunc(dirs, func(dir string) bool { return Within(name, dir) })
+	}
+	switch {
+	case slices.Contains([]string{"/", "/run", "/tmp"}, name),
+		within("/dev", "/proc", "/sys", "/lib/modules", "/usr/lib/modules", "/usr/share/zoneinfo", "/etc/ssl/certs"),
+		within("/etc/localtime", "/etc/timezone", "/etc/machine-id", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"),
+		within("/etc/os-release", "/etc/passwd", "/etc/group"),
+		within("/run/credentials", "/run/dbus", "/run/systemd", "/run/udev", "/run/log", "/run/flannel"),
+		within("/run/podman", "/run/docker.sock", "/run/fleet.sock"):
+		return name, Everywhere
+	case within("/run", "/tmp") && !within("/run/media", "/run/mount"):
+		return name, Memory
+	}
+	return name, Disk
+}
+
+// Network returns the name of a network in Podman. It reports whether containers find each other on
+// this network only if they are on one machine.
+func (b Bundle) Network(ref string) (name string, isLocal bool) {
+	p, name := b.find(ref, ".network")
+	isMode := slices.Contains([]string{"host", "none", "default", "bridge", "podman", "private", "slirp4netns", "pasta", "ns"}, name)
+	isOverlay := name == "flannel" || slices.Contains(Words(p.Values("Service", "ExecStartPre")...), "podman-network")
+	return name, !isMode && !isOverlay && p.Get("Driver") != "macvlan" && p.Get("Driver") != "ipvlan"
+}
+
+// Secret returns the settings in a value of Secret=, such as "pw,type=env". The name has the key "source".
+func Secret(value string) map[string]string {
+	settings := map[string]string{}
+	for field := range strings.SplitSeq(value, ",") {
+		if key, v, ok := strings.Cut(field, "="); ok {
+			settings[key] = v
+		} else {
+			settings["source"] = field
+		}
+	}
+	return settings
+}
