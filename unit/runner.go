@@ -70,7 +70,8 @@ type State struct {
 	Started bool
 	// Load is "loaded", "not-found" or "error".
 	Load string
-	// Error is the reason if Load is "error". Otherwise it is empty.
+	// Error is the reason if Load is "error" or Result is "dependency". In a pod it
+	// names the container that the state is from.
 	Error string
 	// Active is "active", "reloading", "activating", "deactivating", "inactive"
 	// or "failed".
@@ -79,7 +80,8 @@ type State struct {
 	// "auto-restart", "dead", "failed" and so on.
 	Sub string
 	// Result is "success" or the reason of a failure, for example "exit-code",
-	// "signal", "timeout" or "start-limit-hit".
+	// "signal", "timeout" or "start-limit-hit". It is "dependency" if the unit
+	// has not run, because its start has failed on another unit.
 	Result string
 	// MainPID is the process ID of the main process; 0 if none is running.
 	MainPID int
@@ -88,6 +90,43 @@ type State struct {
 	ExitCode int
 	// Since is the time of the last change of Active.
 	Since time.Time
+	// Pending is true while a start waits for its turn. The other fields may
+	// still describe the previous run.
+	Pending bool
+	// LastStart is the last time at which the unit was started or became active.
+	// It is zero if the Runner does not know it.
+	LastStart time.Time
+	// Restarts counts the restarts by Restart= since the last Start.
+	Restarts int
+	// Warning is a message for the operator that does not depend on whether the
+	// unit works.
+	Warning string
+}
+
+// IsActive reports whether the unit has completed its start, and has not begun to stop.
+func (s State) IsActive() bool { return s.Active == "active" || s.Active == "reloading" }
+
+// IsDown reports whether the unit has no process, and is not about to get one.
+func (s State) IsDown() bool { return !s.Pending && (s.Active == "inactive" || s.Active == "failed") }
+
+// DependencyLister is a Runner that knows the dependencies of its units. With it, an agent can start
+// a unit again that went down with a unit of the machine, such as a mount.
+type DependencyLister interface {
+	// Dependencies returns the states of the units whose stop also stops the named unit.
+	Dependencies(ctx context.Context, name string) ([]State, error)
+}
+
+// Preparer is a Runner that needs more than the file of a unit.
+type Preparer interface {
+	// Prepare passes the current values of a unit's secrets. Call it before each Load and Start,
+	// and once for each unit that an earlier Runner has loaded. It never stops or starts the unit.
+	Prepare(ctx context.Context, u Unit, secrets map[string][]byte) error
+}
+
+// HealthChecker is a Runner that can see failures inside an active unit.
+type HealthChecker interface {
+	// HealthCheck returns the check of a loaded unit, or nil. The check returns why the unit is unhealthy.
+	HealthCheck(name string) func(context.Context) error
 }
 
 // JournalOptions select log lines.

@@ -17,9 +17,10 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
-	"golang.org/x/sys/unix"
 )
 
 // Runner runs units as child processes of this program. It implements
@@ -338,7 +339,7 @@ func (r *Runner) request(name string, change func(*supervisor) error) error {
 // setStarted sets State.Started of a unit. The caller holds mu.
 func (r *Runner) setStarted(name string, started bool) {
 	state := r.states.Get(name)
-	state.Started = started
+	state.Started, state.Pending = started, started && !state.IsActive() && state.Active != "activating"
 	r.states.Set(state)
 }
 

@@ -14,8 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/unit"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/unit"
 )
 
 // supervisor runs one unit: it handles the calls of Start, Stop, Unload and
@@ -194,6 +195,7 @@ func (s *supervisor) run() {
 			switch a.wait(nil, svc.restartDelay, true) {
 			case waitTimeout:
 				restarts++
+				s.updateState(func(st *unit.State) { st.Restarts++ })
 				continue
 			case waitKilled:
 				return
@@ -214,7 +216,10 @@ func (s *supervisor) stopped(result string) {
 		active, sub = "failed", "failed"
 		s.logf("Failed with result %q.", result)
 	}
-	s.setState(active, sub, func(st *unit.State) { st.Result, st.MainPID = result, 0 })
+	s.setState(active, sub, func(st *unit.State) {
+		st.Result, st.MainPID = result, 0
+		st.Pending = s.startAgain || s.requests.action == actionStart || s.requests.action == actionRestart
+	})
 }
 
 // setState sets Active and Sub in the state of the unit. The callback can set other fields.
@@ -222,6 +227,9 @@ func (s *supervisor) setState(active, sub string, change func(*unit.State)) {
 	s.updateState(func(st *unit.State) {
 		if st.Active != active {
 			st.Active, st.Since = active, time.Now()
+		}
+		if st.Pending && (active == "activating" || active == "active") {
+			st.Pending, st.Restarts = false, 0
 		}
 		st.Sub = sub
 		change(st)

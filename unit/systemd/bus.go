@@ -116,6 +116,10 @@ func stateOf(status dbus.UnitStatus, properties map[string]any, last unit.State)
 	if result, ok := properties["Result"].(string); ok { // targets and slices have no result
 		state.Result = result
 	}
+	state.Pending = status.JobType == "start" || status.JobType == "restart"
+	if n, ok := properties["NRestarts"].(uint32); ok {
+		state.Restarts = int(n)
+	}
 	if pid, ok := properties["MainPID"].(uint32); ok {
 		state.MainPID = int(pid)
 	}

@@ -16,7 +16,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"iter"
 	"log/slog"
 	"maps"
@@ -65,6 +64,10 @@ type Runner struct {
 	done   chan struct{}      // closed when run has returned
 	wake   chan struct{}      // capacity 1; has an element if dirty has grown
 
+	// reading is held while states are read or a start is queued, so that an old state cannot pass
+	// for the result of a new start. It is locked after files and before mu.
+	reading sync.Mutex
+
 	files sync.Mutex // held while unit files change; locked before mu
 
 	mu    sync.Mutex
@@ -76,8 +79,8 @@ type Runner struct {
 // loaded is a unit with a file in Dir.
 type loaded struct {
 	hash      unit.Hash
-	started   bool // see unit.State.Started
-	unloading bool // run removes the unit when it has stopped
+	start     *start // nil unless unit.State.Started is true
+	unloading bool   // run removes the unit when it has stopped
 }
 
 var _ unit.Runner = (*Runner)(nil)
@@ -136,8 +139,7 @@ func (r *Runner) findUnits() error {
 		if f, err := unit.Parse(text); err == nil {
 			u.hash = f.Hash() // after an error the hash is zero, so the file will be replaced
 		}
-		_, err = os.Stat(r.startedFile(name))
-		u.started = err == nil
+		u.start = r.readStart(name)
 		r.units[name] = u
 		r.dirty[name] = true
 	}
@@ -146,10 +148,6 @@ func (r *Runner) findUnits() error {
 
 // path returns the path of a unit file.
 func (r *Runner) path(name string) string { return filepath.Join(r.cfg.Dir, name) }
-
-// startedFile returns the path of the marker file that saves State.Started for the next Runner.
-// systemd cannot provide this value, because it forgets units that have ended.
-func (r *Runner) startedFile(name string) string { return filepath.Join(r.cfg.Dir, ".started", name) }
 
 // Close ends the Runner and closes the connection. The units keep running.
 func (r *Runner) Close() error {
@@ -243,6 +241,8 @@ func (r *Runner) markDirty(names ...string) {
 
 // readStates reads the state of all dirty units.
 func (r *Runner) readStates(ctx context.Context) {
+	r.reading.Lock()
+	defer r.reading.Unlock()
 	r.mu.Lock()
 	names := slices.Sorted(maps.Keys(r.dirty))
 	clear(r.dirty)
@@ -262,7 +262,7 @@ func (r *Runner) readStates(ctx context.Context) {
 func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus.UnitStatus) {
 	r.mu.Lock()
 	u := r.units[name]
-	neverRan := u != nil && !u.started && status.LoadState == "loaded" && status.ActiveState == "inactive"
+	neverRan := u != nil && u.start == nil && status.LoadState == "loaded" && status.ActiveState == "inactive"
 	r.mu.Unlock()
 	var properties map[string]any
 	if !neverRan {
@@ -271,6 +271,7 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 			return
 		}
 	}
+	state := stateOf(status, properties, r.states.Get(name))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch u := r.units[name]; {
@@ -281,8 +282,10 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 		delete(r.units, name)
 		r.states.Remove(name)
 	default:
-		state := stateOf(status, properties, r.states.Get(name))
-		state.Name, state.Hash, state.Started = name, u.hash, u.started
+		state.Name, state.Hash = name, u.hash
+		if u.start != nil {
+			r.addStart(&state, u.start)
+		}
 		r.states.Set(state)
 	}
 }
@@ -292,20 +295,6 @@ func (r *Runner) States(context.Context) ([]unit.State, error) { return r.states
 
 // Watch implements [unit.Runner]. It also ends when the Runner is closed.
 func (r *Runner) Watch(ctx context.Context) iter.Seq[unit.State] { return r.states.Watch(ctx) }
-
-// Start implements [unit.Runner].
-func (r *Runner) Start(ctx context.Context, names ...string) error {
-	return r.forEach("start", names, func(name string, u *loaded) error {
-		if err := os.WriteFile(r.startedFile(name), nil, 0o644); err != nil {
-			return err
-		}
-		if _, err := r.connection().StartUnitContext(ctx, name, "replace", nil); err != nil {
-			return err
-		}
-		r.setStarted(name, u, true)
-		return nil
-	})
-}
 
 // Stop implements [unit.Runner].
 func (r *Runner) Stop(ctx context.Context, names ...string) error {
@@ -317,11 +306,7 @@ func (r *Runner) stop(ctx context.Context, name string, u *loaded) error {
 	if err != nil && !isNoSuchUnit(err) { // systemd does not know a unit with an invalid file
 		return err
 	}
-	if err := os.Remove(r.startedFile(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	r.setStarted(name, u, false)
-	return nil
+	return r.setStart(name, u, nil)
 }
 
 // Journal implements [unit.Runner] with the program journalctl.
@@ -362,17 +347,6 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 			yield(unit.JournalEntry{}, fmt.Errorf("read the journal of %s: %w", name, err))
 		}
 	}
-}
-
-func (r *Runner) setStarted(name string, u *loaded, started bool) {
-	r.mu.Lock()
-	u.started = started
-	if state := r.states.Get(name); state.Name != "" {
-		state.Started = started
-		r.states.Set(state)
-	}
-	r.mu.Unlock()
-	r.markDirty(name)
 }
 
 // forEach runs the callback for each named unit that is loaded, and joins the errors.
