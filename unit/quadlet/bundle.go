@@ -1,22 +1,23 @@
 package quadlet
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
-	"testing/fstest"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // maxBundle is the maximum size in bytes of all files that a unit refers to.
 const maxBundle = 1 << 20
+
+// parentName stands for ".." in the names of bundled files, which are relative to the unit file.
+const parentName = "_parent"
 
 // Bundle reads a Quadlet file and all files that it refers to, and returns them as
 // one unit file. See [unit.File.WithFiles]. These files are added:
@@ -24,91 +25,372 @@ const maxBundle = 1 << 20
 //   - volumes, networks, images and builds that a file names, for example data.volume
 //   - the containers of a pod: all .container files in dir with Pod= and its name
 //   - files and directories with relative paths, for example EnvironmentFile=web.env
-//   - the drop-ins of each file, for example web.container.d/ports.conf
+//   - the drop-ins of each file, for example web.container.d/ports.conf or container.d/all.conf
 //
 // An error names the file and the line that refers to a missing file.
 func Bundle(dir fs.FS, name string) (*unit.File, error) {
-	b := bundler{dir: dir, root: name, files: map[string]string{}}
-	text, err := fs.ReadFile(dir, name)
-	if err != nil {
-		return nil, err
-	}
-	if f, err := unit.Parse(text); err == nil {
-		_, b.contained = f.SplitFiles() // if the file is itself a bundle, for example from fleetctl cat
-		b.dir = layers{dir, mapFS(b.contained)}
-	}
-	main, err := b.add(name, text)
-	if err != nil {
-		return nil, err
-	}
-	main, _ = main.SplitFiles()
-	if pod := main.Value("Container", "Pod"); pod != "" {
-		return nil, fmt.Errorf("%s belongs to the pod %s: use %s instead", name, pod, pod)
-	}
-	if path.Ext(name) == ".pod" {
-		if err := b.addMembers(); err != nil {
-			return nil, err
-		}
-	}
-	delete(b.files, name)
-	return main.WithFiles(b.files)
+	e, err := ReadEntry(dir, name)
+	return e.File, err
 }
 
-// bundler collects the files of one bundle.
+// ReadEntry is like Bundle, but also tells where the parts come from. To a unit file of systemd it
+// appends the drop-ins. An instance without a file gets the file of its template. Unlike [ReadFolder]
+// it does not search subdirectories.
+func ReadEntry(dir fs.FS, name string) (Entry, error) {
+	x := newIndex(dir)
+	file := name
+	if _, err := fs.Stat(dir, name); errors.Is(err, fs.ErrNotExist) && unit.Name(name).Template() != "" {
+		file = unit.Name(name).Template()
+	}
+	x.addTop(dir)
+	return x.entry(name, x.add(&source{Source: Source{Name: file, Path: file}}), nil)
+}
+
+// bundler collects the files of one unit.
 type bundler struct {
-	dir       fs.FS
-	root      string            // name of the file that the user has named
-	contained map[string]string // files that root already contained
-	files     map[string]string // texts by name
-	size      int
+	*index
+	Entry
+	base    string            // directory of the unit file
+	options []podman.Option   // of the unit file
+	files   map[string]string // texts by name
+	modes   modes
+	author  owner // of the unit file
+	added   map[*source]bool
+	size    int64
 }
 
-// add adds a Quadlet file and everything that it refers to.
-func (b *bundler) add(name string, text []byte) (*unit.File, error) {
-	if err := b.addText(name, text); err != nil {
-		return nil, err
+// entry makes the unit with the given name from a file. It appends the extra options.
+func (x *index) entry(name string, s *source, extra []unit.Option) (Entry, error) {
+	if s.used = true; x.read(s).err != nil {
+		return Entry{}, s.err
 	}
-	f, err := unit.Parse(text)
+	b := bundler{index: x, base: path.Dir(s.Path), files: map[string]string{}, modes: modes{}, added: map[*source]bool{}}
+	b.Name, b.Paths = name, map[string]string{}
+	collect := b.collectPlain
+	if unit.Name(name).IsQuadlet() {
+		collect = b.collect
+	}
+	if err := collect(s); err != nil {
+		return Entry{}, err
+	}
+	for _, o := range extra {
+		b.options = append(b.options, podman.Option(o))
+	}
+	f, err := fromPodman(append(b.options, b.modes.options()...))
+	if err == nil {
+		b.File, err = f.WithFiles(b.files)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, err)
+		return Entry{}, fmt.Errorf("%s: %w", s.Path, err)
 	}
-	for i, o := range f.Options() {
-		for _, ref := range references(o) {
-			if err := b.addReference(ref); err != nil {
-				return nil, fmt.Errorf("%s: line %d: %s=%s: %w", name, f.Line(i), o.Name, o.Value, err)
-			}
-		}
-	}
-	if _, err := fs.Stat(b.dir, name+".d"); err == nil {
-		return f, b.addPath(name + ".d")
-	}
-	return f, nil
+	return b.Entry, nil
 }
 
-func (b *bundler) addText(name string, text []byte) error {
-	b.files[name] = string(text)
-	if b.size += len(text); b.size > maxBundle {
-		return fmt.Errorf("the files of %s are larger than %d bytes: use a volume or an image for large files", b.root, maxBundle)
+func (b *bundler) collectPlain(s *source) error {
+	for _, s := range append([]*source{s}, b.dropInsOf(b.Name)...) {
+		if err := b.use(s); err != nil {
+			return err
+		}
+		b.options = append(b.options, toPodman(s.File)...)
 	}
 	return nil
 }
 
-func (b *bundler) addReference(ref string) error {
-	if _, done := b.files[ref]; done {
+func (b *bundler) collect(s *source) error {
+	if pod := b.part(s).Value("Container", "Pod"); pod != "" {
+		return fmt.Errorf("%s belongs to the pod %s: use %s instead", s.Path, pod, pod)
+	}
+	if info, err := fs.Stat(b.dir, s.Path); err == nil {
+		b.author = ownerOf(info)
+	}
+	s, isBundle, err := b.unpack(s)
+	if err != nil {
+		return err
+	}
+	if err := b.addPart(b.Name, s); err != nil {
+		return err
+	}
+	for _, member := range b.sorted(".container") {
+		if path.Ext(b.Name) != ".pod" || unit.Name(member.Name).IsTemplate() {
+			continue
+		}
+		if b.part(member).Get("Pod") == b.Name || member.err != nil && strings.Contains(member.text, b.Name) {
+			if err := b.addPart(member.Name, member); err != nil {
+				return err
+			}
+		}
+	}
+	if err := b.addImplied(); err != nil {
+		return err
+	}
+	delete(b.files, b.Name)
+	if !isBundle {
+		b.addFleetOptions()
+	}
+	return nil
+}
+
+// unpack handles a file that is itself a bundle, for example from fleetctl cat. The files in the
+// directory take precedence over the contained ones.
+func (b *bundler) unpack(s *source) (_ *source, isBundle bool, err error) {
+	main, files := s.File.SplitFiles()
+	known := readModes(main)
+	if len(files)+len(known) == 0 {
+		return s, false, nil
+	}
+	dir, err := fs.Sub(b.dir, b.base)
+	b.index, b.base = newIndex(layers{dir, known.filesystem(files)}), "."
+	s = b.add(&source{Source: Source{Name: s.Name, Path: s.Name, File: main}})
+	b.addTop(b.dir)
+	return s, true, err
+}
+
+func (b *bundler) use(s *source) error {
+	if s.used = true; !b.added[s] {
+		b.added[s], b.Sources = true, append(b.Sources, b.read(s).Source)
+	}
+	return s.err
+}
+
+// addPart adds a Quadlet file, its drop-ins, and everything that they refer to.
+func (b *bundler) addPart(name string, file *source) error {
+	if b.added[file] {
 		return nil
 	}
-	if !unit.Name(ref).IsQuadlet() {
-		return b.addPath(ref)
+	p := b.part(file)
+	p.Name = name
+	for _, s := range slices.Concat([]*source{file}, b.dropInsOf(name), b.dropInsOf(p.Service())) {
+		if err := b.use(s); err != nil {
+			return err
+		}
+		options, text := toPodman(s.File), s.text
+		for i, o := range options {
+			var err error
+			if options[i], err = b.addReferences(p, path.Dir(file.Path), o); err != nil {
+				return fmt.Errorf("%s: line %d: %s=%s: %w", s.Path, s.File.Line(i), o.Name, o.Text(), err)
+			}
+		}
+		if s == file && name == b.Name {
+			b.options = slices.DeleteFunc(options, func(o podman.Option) bool { return o.Section == modesSection })
+			continue
+		}
+		if !slices.Equal(options, toPodman(s.File)) {
+			f, err := fromPodman(options)
+			if err != nil {
+				return fmt.Errorf("%s: %w", s.Path, err)
+			}
+			text = f.String()
+		}
+		if err := b.count(int64(len(text))); err != nil {
+			return err
+		}
+		b.files[s.Name] = text
 	}
-	text, err := fs.ReadFile(b.dir, ref)
-	if template := unit.Name(ref).Template(); errors.Is(err, fs.ErrNotExist) && template != "" {
-		return b.addReference(template)
+	return nil
+}
+
+// copiesFiles matches a Containerfile that needs its build context.
+var copiesFiles = regexp.MustCompile(`(?im)^\s*(COPY|ADD)\s`)
+
+// addReferences adds the files that an option of a part in the given directory refers to. It returns
+// the option with the paths that these files have in the bundle.
+func (b *bundler) addReferences(p podman.Part, dir string, o podman.Option) (_ podman.Option, err error) {
+	if o.Section != podman.Section(p.Name) {
+		return o, nil
 	}
+	part := func(name string) {
+		if s := b.find(name); s != nil && unit.Name(name).IsQuadlet() {
+			err = errors.Join(err, b.addPart(s.Name, s))
+		} else if unit.Name(name).IsQuadlet() && !strings.Contains(name, "/") && name != b.Name {
+			err = errors.Join(err, reason(name, fs.ErrNotExist))
+		}
+	}
+	file := func(ref string, mounted bool) string {
+		if strings.IndexAny(p.Expand(ref), "/%$") == 0 || strings.Contains(ref, "://") {
+			return ref
+		}
+		next, failed := b.addRelative(p, dir, ref, mounted)
+		err = errors.Join(err, failed)
+		return next
+	}
+	mount := func(m podman.Mount) string {
+		if podman.IsRelative(m.Source) {
+			return file(m.Source, true)
+		}
+		part(m.Source)
+		return m.Source
+	}
+	switch o.Name {
+	case "Image", "Network", "Pod":
+		name, _, _ := strings.Cut(strings.Trim(o.Text(), `"`), ":")
+		part(name)
+	case "EnvironmentFile", "Yaml", "ConfigMap", "File", "IgnoreFile":
+		o = podman.MapWords(o, func(ref string) string { return file(ref, false) })
+	case "SetWorkingDirectory":
+		switch recipe, _ := fs.ReadFile(b.dir, path.Join(dir, p.Get("File"))); { // File= reports errors
+		case o.Text() == "unit":
+			file(".", true)
+		case o.Text() == "file" && copiesFiles.Match(recipe):
+			file(path.Dir(p.Get("File")), true)
+		case podman.IsRelative(o.Text()):
+			o.Value = file(o.Text(), true)
+		}
+	case "PodmanArgs":
+		for _, m := range (podman.Bundle{}).Mounts(podman.Part{Name: p.Name, Options: []podman.Option{o}}) {
+			if podman.IsRelative(m.Source) {
+				err = errors.New("a relative path works only in Volume= and Mount=")
+			}
+		}
+	default:
+		o = podman.MapMounts(o, mount)
+	}
+	if o.Name == "Yaml" && err == nil {
+		p.Options = slices.Concat(p.Options, []podman.Option{{Section: o.Section, Name: o.Name}, o})
+		var kube podman.Kube
+		kube, err = podman.Bundle{Files: b.files}.Kube(p)
+		for _, m := range kube.Mounts {
+			mount(m)
+		}
+	}
+	return o, err
+}
+
+// addRelative adds the files at a path that is relative to dir. It returns the path for the bundle.
+func (b *bundler) addRelative(p podman.Part, dir, ref string, mounted bool) (string, error) {
+	target := path.Join(dir, p.Expand(ref))
+	if !fs.ValidPath(target) {
+		return ref, errors.New("a relative path must not leave the directory of the file")
+	}
+	targets := []string{target}
+	if strings.Contains(ref, "%i") && (mounted || unit.Name(p.Name).IsTemplate()) { // the Runner makes a missing folder
+		if unit.Name(p.Name).IsTemplate() {
+			target = path.Join(dir, p.Expand(strings.ReplaceAll(ref, "%i", "*")))
+		}
+		targets, _ = fs.Glob(b.dir, target) // a bad pattern matches nothing
+	}
+	for _, target := range targets {
+		if err := b.addPath(b.nameOf(target), target, mounted); err != nil {
+			return ref, err
+		}
+	}
+	if mounted {
+		b.Paths[podman.Relative(b.nameOf(target))] = target
+	}
+	if name := b.nameOf(path.Join(dir, ref)); name != path.Clean(ref) {
+		return podman.Relative(name), nil
+	}
+	return ref, nil
+}
+
+// nameOf returns the name that a path of the directory has in the bundle.
+func (b *bundler) nameOf(file string) string {
+	up, base := ".", b.base
+	for ; base != "." && !podman.Within(file, base); base = path.Dir(base) {
+		up = path.Join(up, parentName)
+	}
+	if base != "." {
+		file = strings.TrimPrefix(file, base)
+	}
+	return path.Join(up, file)
+}
+
+// addPath adds a file, or all files of a directory. Modes matter only for files that a container sees.
+func (b *bundler) addPath(name, file string, mounted bool) error {
+	info, err := fs.Stat(b.dir, file)
 	if err != nil {
-		return reason(ref, err)
+		return reason(file, err)
 	}
-	_, err = b.add(ref, text)
+	var entries []fs.DirEntry
+	switch _, done := b.files[name]; {
+	case done:
+	case info.IsDir():
+		if entries, err = fs.ReadDir(b.dir, file); err == nil {
+			err = b.count(int64(len(name)))
+		}
+	case !info.Mode().IsRegular():
+		err = fmt.Errorf("%s is neither a file nor a directory", file)
+	default:
+		var text []byte
+		if err = b.count(info.Size()); err == nil {
+			text, err = fs.ReadFile(b.dir, file)
+		}
+		if b.files[name] = string(text); !mounted {
+			b.files[name] = strings.TrimPrefix(string(text), byteOrderMark)
+		}
+	}
+	if mounted {
+		b.modes.add(name, info, b.author, info.IsDir() && len(entries) == 0)
+	}
+	for _, e := range entries {
+		if err == nil && path.Join(file, e.Name()) != ".git" {
+			err = b.addPath(path.Join(name, e.Name()), path.Join(file, e.Name()), mounted)
+		}
+	}
 	return err
+}
+
+func (b *bundler) count(bytes int64) error {
+	if b.size += bytes; b.size > maxBundle {
+		return fmt.Errorf("the files of %s are larger than %d bytes: use a volume or an image for large files", b.Name, maxBundle)
+	}
+	return nil
+}
+
+func (b *bundler) bundle() podman.Bundle {
+	main, _ := fromPodman(b.options) // entry reports the error
+	return openBundle(b.Name, main, b.files)
+}
+
+// addImplied adds the volumes, networks and images that the unit names by their service or by their
+// name in Podman. On one host they exist because they lie in the same directory.
+func (b *bundler) addImplied() error {
+	names := map[string][]string{} // by suffix
+	bundle := b.bundle()
+	for _, p := range bundle.Parts {
+		for _, key := range []string{"Requires", "BindsTo", "Requisite", "Wants"} {
+			names[".service"] = append(names[".service"], podman.Words(p.Values("Unit", key)...)...)
+		}
+		for _, value := range p.All("Network", "--network", "--net") {
+			name, _, _ := strings.Cut(value, ":")
+			names[".network"] = append(names[".network"], name)
+		}
+		for _, m := range bundle.Mounts(p) {
+			names[".volume"] = append(names[".volume"], m.Source)
+		}
+		names[".build"] = append(names[".build"], p.All("Image")...)
+	}
+	for _, s := range b.sorted(".volume", ".network", ".image", ".build", ".artifact") {
+		p := b.part(s)
+		isUsed := slices.Contains(names[s.Type()], p.PodmanName())
+		if b.added[s] || !isUsed && !slices.Contains(names[".service"], p.Service()) && !slices.Contains(names[".service"], s.Name) {
+			continue
+		}
+		if err := b.addPart(s.Name, s); err != nil {
+			return err
+		}
+		for _, key := range []string{"Requires", "After"} {
+			if o := (podman.Option{Section: "Unit", Name: key, Value: p.Service()}); isUsed && !slices.Contains(b.options, o) {
+				b.options = append(b.options, o)
+			}
+		}
+	}
+	return nil
+}
+
+// addFleetOptions copies [X-Fleet] from the drop-ins, and Secrets= from the containers of a pod. The
+// scheduler reads only the section of the unit file, so that a stored unit never gets new rules.
+func (b *bundler) addFleetOptions() {
+	for i, p := range b.bundle().Parts {
+		options := slices.Concat(p.Options, p.Overrides)
+		if i == 0 {
+			options = options[len(b.options):]
+		}
+		for _, o := range options {
+			if o.Section == "X-Fleet" && (i == 0 || o.Name == "Secrets" && !slices.Contains(b.options, o)) {
+				b.options = append(b.options, o)
+			}
+		}
+	}
 }
 
 // reason shortens an fs.ErrNotExist to "file NAME does not exist". Other errors stay unchanged.
@@ -117,95 +399,6 @@ func reason(name string, err error) error {
 		return fmt.Errorf("file %s does not exist", name)
 	}
 	return err
-}
-
-// addPath adds a file, or all files of a directory.
-func (b *bundler) addPath(name string) error {
-	name = path.Clean(name)
-	if !fs.ValidPath(name) {
-		return errors.New("a relative path must not leave the directory of the file")
-	}
-	return fs.WalkDir(b.dir, name, func(file string, entry fs.DirEntry, err error) error {
-		if err != nil {
-			return reason(file, err)
-		}
-		if entry.IsDir() {
-			return nil
-		}
-		text, err := fs.ReadFile(b.dir, file)
-		if err != nil {
-			return err
-		}
-		return b.addText(file, text)
-	})
-}
-
-// addMembers adds the containers of the pod.
-func (b *bundler) addMembers() error {
-	names, err := fs.Glob(b.dir, "*.container")
-	if err != nil {
-		return err
-	}
-	names = slices.AppendSeq(names, maps.Keys(b.contained))
-	slices.Sort(names)
-	for _, name := range slices.Compact(names) {
-		text, err := fs.ReadFile(b.dir, name)
-		if err != nil {
-			return err
-		}
-		if !bytes.Contains(text, []byte(b.root)) {
-			continue
-		}
-		f, err := unit.Parse(text)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		if f.Value("Container", "Pod") == b.root {
-			if _, err := b.add(name, text); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// references returns the Quadlet files and the relative paths in the value of an
-// option.
-func references(o unit.Option) []string {
-	if !slices.Contains([]string{"Container", "Pod", "Kube", "Volume", "Network", "Image", "Build"}, o.Section) {
-		return nil
-	}
-	value, _, _ := strings.Cut(o.Value, ":")
-	switch o.Name {
-	case "Image", "Network":
-		if unit.Name(value).IsQuadlet() {
-			return []string{value}
-		}
-	case "Volume":
-		if unit.Name(value).IsQuadlet() || strings.HasPrefix(value, ".") {
-			return []string{value}
-		}
-	case "Mount":
-		for part := range strings.SplitSeq(o.Value, ",") {
-			key, source, _ := strings.Cut(part, "=")
-			if (key == "source" || key == "src") && (unit.Name(source).IsQuadlet() || strings.HasPrefix(source, ".")) {
-				return []string{source}
-			}
-		}
-	case "EnvironmentFile", "Yaml", "ConfigMap", "File", "IgnoreFile":
-		var paths []string
-		for _, p := range strings.Fields(o.Value) {
-			if !strings.HasPrefix(p, "/") && !strings.HasPrefix(p, "%") && !strings.Contains(p, "://") {
-				paths = append(paths, p)
-			}
-		}
-		return paths
-	case "SetWorkingDirectory":
-		if o.Value == "unit" {
-			return []string{"."}
-		}
-	}
-	return nil
 }
 
 // unknownKey is an error of Podman's generator, as [Runner.Load] reports it.
@@ -230,96 +423,4 @@ func AddLine(dir fs.FS, text string) string {
 		}
 	}
 	return text
-}
-
-// Units returns the names of the Quadlet files in dir that run by themselves: pods, .kube files, and
-// containers that do not belong to a pod. Other files only run if one of these files refers to them.
-func Units(dir fs.FS) ([]string, error) {
-	names, err := fs.Glob(dir, "*")
-	if err != nil {
-		return nil, err
-	}
-	var units []string
-	for _, name := range names {
-		switch path.Ext(name) {
-		case ".pod", ".kube":
-			units = append(units, name)
-		case ".container":
-			text, err := fs.ReadFile(dir, name)
-			if err != nil {
-				return nil, err
-			}
-			f, err := unit.Parse(text)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", name, err)
-			}
-			if f.Value("Container", "Pod") == "" {
-				units = append(units, name)
-			}
-		}
-	}
-	return units, nil
-}
-
-// Split unpacks a .quadlets file: several Quadlet files, separated by "---" lines. Each part names
-// itself in a comment, such as "# FileName=web" for web.container.
-//
-// The root of the returned file system lists only the parts. The files of dir can still be opened
-// by name, so that the parts can refer to them.
-func Split(dir fs.FS, name string) (fs.FS, error) {
-	text, err := fs.ReadFile(dir, name)
-	if err != nil {
-		return nil, err
-	}
-	parts, line := map[string]string{}, 0
-	for part := range strings.SplitSeq("\n"+string(text), "\n---\n") {
-		where := fmt.Sprintf("%s: part at line %d", name, max(line, 1))
-		file, suffix := partName(part)
-		if file == "" {
-			return nil, fmt.Errorf("%s: the comment \"# FileName=NAME\" is missing", where)
-		}
-		if suffix == "" {
-			return nil, fmt.Errorf("%s: no section such as [Container]", where)
-		}
-		parts[file+suffix] = part
-		line += strings.Count(part, "\n") + 2
-	}
-	return layers{mapFS(parts), dir}, nil
-}
-
-// partName returns the file name for one part of a .quadlets file: "web" from "# FileName=web", and
-// ".container" from [Container]. A result is empty if its line is missing.
-func partName(part string) (name, suffix string) {
-	for line := range strings.Lines(part) {
-		line = strings.TrimSpace(line)
-		comment, isComment := strings.CutPrefix(line, "#")
-		if value, ok := strings.CutPrefix(strings.TrimSpace(comment), "FileName="); isComment && ok {
-			name = strings.TrimSpace(value)
-		}
-		section := strings.TrimSuffix(strings.TrimPrefix(line, "["), "]")
-		if s := "." + strings.ToLower(section); line == "["+section+"]" && unit.Name(s).IsQuadlet() {
-			suffix = s
-		}
-	}
-	return name, suffix
-}
-
-func mapFS(files map[string]string) fs.FS {
-	dir := fstest.MapFS{}
-	for name, text := range files {
-		dir[name] = &fstest.MapFile{Data: []byte(text), Mode: 0o644}
-	}
-	return dir
-}
-
-// layers overlays two file systems. A file in the first hides the file of that name in the second.
-type layers [2]fs.FS
-
-// Open implements [fs.FS].
-func (l layers) Open(name string) (fs.File, error) {
-	f, err := l[0].Open(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return l[1].Open(name)
-	}
-	return f, err
 }

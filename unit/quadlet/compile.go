@@ -3,9 +3,9 @@ package quadlet
 import (
 	"bytes"
 	"context"
-	"encoding/csv"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // DefaultGenerator is the documented path of Podman's systemd generator.
@@ -22,7 +23,7 @@ const DefaultGenerator = "/usr/lib/systemd/system-generators/podman-system-gener
 // Version returns the version of Podman's generator, such as "5.4.2". It returns an error if this
 // machine cannot run Quadlet files.
 func Version(ctx context.Context, generator string) (string, error) {
-	out, err := exec.CommandContext(ctx, generator, "-version").Output()
+	out, err := execute(ctx, podmanTimeout, generator, "-version")
 	if err != nil {
 		return "", fmt.Errorf("version of podman: %w", err)
 	}
@@ -38,15 +39,44 @@ func (r *Runner) recordFile(name string) string { return filepath.Join(r.cfg.Dir
 // Each version of the unit has a subdirectory. Running containers can use the files.
 func (r *Runner) sourceDir(name string) string { return filepath.Join(r.cfg.Dir, name) }
 
-// compile writes the files of a unit to its directory and returns the services that Podman's
-// generator makes of them.
-func (r *Runner) compile(ctx context.Context, u unit.Unit) (*quadlet, []unit.Unit, error) {
-	main, files := u.File.SplitFiles()
-	// Podman requires a section such as [Container] even if it is empty. Add the header, because
-	// unit.File drops empty sections.
-	files[u.Name] = main.String() + "\n[" + unit.Name(u.Name).QuadletSection() + "]\n"
-	dir := filepath.Join(r.sourceDir(u.Name), u.File.Hash().Short())
-	if err := writeFiles(dir, files); err != nil {
+func (r *Runner) versionDir(name string, h unit.Hash) string {
+	return filepath.Join(r.sourceDir(name), h.Short())
+}
+
+// inputSuffix marks the directory that the generator reads. It has only the Quadlet files of a unit,
+// because the generator would also compile files in mounted directories.
+const inputSuffix = ".input"
+
+// compile returns the services that Podman's generator makes of a unit. It merges the drop-ins itself,
+// because Podman 4.9 ignores them.
+func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet, []unit.Unit, error) {
+	secrets := secretRewriter{dir: r.secretsDir(u.Name), values: r.secrets[u.Name]}
+	input := map[string]shipped{}
+	for _, p := range b.Parts {
+		var options []podman.Option
+		for _, o := range secrets.rewrite(p) {
+			if o.Section == "Container" && o.Name == "EnvironmentFile" {
+				o = podman.MapWords(o, func(file string) string { return secrets.credential(p, file) })
+			}
+			options = append(options, podman.MapMounts(o, func(m podman.Mount) string {
+				if folder := b.folders[podman.Relative(p.Expand(m.Source))]; folder != "" && podman.IsRelative(m.Source) {
+					return escapeSpecifiers(filepath.Join(r.cfg.DataDir, folder))
+				}
+				return secrets.credential(p, m.Source)
+			}))
+		}
+		f, err := fromPodman(options)
+		if err := errors.Join(err, secrets.err); err != nil {
+			return nil, nil, err
+		}
+		// Podman requires a section such as [Container] even if it is empty. Add the header, because
+		// unit.File drops empty sections.
+		input[p.Name] = shipped{"[" + podman.Section(p.Name) + "]\n" + forPodman(f), defaultMode(false)}
+	}
+	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values))}
+	dir := r.versionDir(u.Name, q.Hash) + inputSuffix
+	defer os.RemoveAll(dir)
+	if err := writeFiles(dir, input); err != nil {
 		return nil, nil, err
 	}
 	compiled, err := os.MkdirTemp(r.cfg.Dir, ".compiled-")
@@ -57,27 +87,51 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit) (*quadlet, []unit.Uni
 	if err := r.generate(ctx, dir, compiled); err != nil {
 		return nil, nil, err
 	}
-	return readServices(u, compiled)
+	services, err := q.readServices(b.Bundle, compiled)
+	q.describe(b.Bundle)
+	return q, services, err
 }
 
-// writeFiles replaces the files of a directory.
-func writeFiles(dir string, files map[string]string) error {
-	if err := os.RemoveAll(dir); err != nil {
-		return err
-	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	for name, text := range files {
-		if err := root.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+// forPodman returns the text of a file. If a value ends in a backslash, Podman would continue it with
+// the next setting.
+func forPodman(f *unit.File) string { return strings.ReplaceAll(f.String(), "\\\n\n", "\n") }
+
+// install writes the files that the services of a unit refer to.
+func (r *Runner) install(ctx context.Context, name string, q *quadlet, b unpacked) error {
+	dir := r.versionDir(name, q.Hash)
+	if _, err := os.Lstat(dir); err != nil { // else containers may have mounted the files
+		content, err := b.content(".", ".")
+		if err == nil {
+			err = writeFiles(dir, content)
+		}
+		if err != nil {
 			return err
 		}
-		if err := root.WriteFile(name, []byte(text), 0o644); err != nil {
+	}
+	if err := r.changeData(b, dataDir.update); err != nil {
+		return err
+	}
+	if filepath.Ext(name) == ".kube" { // Podman resolves the paths in the YAML when the service starts
+		if err := r.linkFolders(dir, b.folders); err != nil {
+			return err
+		}
+	}
+	if err := writeSecrets(q.Secrets, r.secrets[name]); err != nil {
+		return err
+	}
+	return registerSecrets(ctx, q.Secrets)
+}
+
+// linkFolders replaces the folders with data by links.
+func (r *Runner) linkFolders(dir string, folders map[string]string) error {
+	var linked []string
+	for _, source := range slices.Sorted(maps.Keys(folders)) {
+		if slices.ContainsFunc(linked, func(outer string) bool { return podman.Within(source, outer) }) {
+			continue
+		}
+		linked = append(linked, source)
+		link := filepath.Join(dir, source)
+		if err := errors.Join(os.RemoveAll(link), os.Symlink(filepath.Join(r.cfg.DataDir, folders[source]), link)); err != nil {
 			return err
 		}
 	}
@@ -94,6 +148,8 @@ var (
 
 // generate runs Podman's generator. An error has the form "web.container: REASON".
 func (r *Runner) generate(ctx context.Context, dir, out string) error {
+	ctx, cancel := context.WithTimeout(ctx, podmanTimeout)
+	defer cancel()
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, r.cfg.Generator, "-no-kmsg-log", out)
 	cmd.Env = append(os.Environ(), "QUADLET_UNIT_DIRS="+dir)
@@ -117,39 +173,44 @@ func (r *Runner) generate(ctx context.Context, dir, out string) error {
 	return errors.New(strings.Join(reasons, "; "))
 }
 
-// readServices reads the services that the generator has written.
-func readServices(u unit.Unit, dir string) (*quadlet, []unit.Unit, error) {
+// readServices reads the services that the generator has written, and records their names.
+func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Unit, err error) {
 	paths, err := filepath.Glob(filepath.Join(dir, "*.service"))
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	q := &quadlet{Hash: u.File.Hash()}
-	var services []unit.Unit
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		f, err := unit.Parse(text)
+		name := filepath.Base(path)
+		f, err := unit.Parse(bytes.ReplaceAll(text, []byte(q.Hash.Short()+inputSuffix), []byte(q.Hash.Short())))
 		if err != nil {
-			return nil, nil, fmt.Errorf("%s: %w", filepath.Base(path), err)
+			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		source := filepath.Base(f.Value("Unit", "SourcePath"))
-		service := unit.Unit{Name: filepath.Base(path), File: finish(f)}
-		services = append(services, service)
-		if source == u.Name {
-			q.Main = service.Name
+		i := slices.IndexFunc(b.Parts, func(p podman.Part) bool { return p.Name == filepath.Base(f.Value("Unit", "SourcePath")) })
+		if i < 0 {
+			return nil, fmt.Errorf("podman's generator has made the unknown service %s", name)
 		}
-		if slices.Contains([]string{".container", ".pod", ".kube"}, filepath.Ext(source)) {
-			q.Containers = append(q.Containers, service.Name)
+		p := b.Parts[i]
+		if f, err = fromPodman(append(toPodman(f), p.Overrides...)); err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		services = append(services, unit.Unit{Name: name, File: finish(f)})
+		if i == 0 {
+			q.Main = name
+		}
+		if p.HasContainers() {
+			q.Containers = append(q.Containers, name)
 		} else {
-			q.Shared = append(q.Shared, service.Name)
+			q.Shared = append(q.Shared, name)
 		}
 	}
 	if q.Main == "" {
-		return nil, nil, errors.New("podman's generator has made no service")
+		return nil, errors.New("podman's generator has made no service")
 	}
-	return q, services, nil
+	return services, nil
 }
 
 // finish adjusts a service that Podman's generator wrote:
@@ -167,35 +228,4 @@ func finish(f *unit.File) *unit.File {
 		panic("quadlet: options of a valid file are invalid: " + err.Error())
 	}
 	return finished
-}
-
-// checkContainers returns an error if a service needs a container name that an unrelated container
-// already has. Starting the service would replace that container.
-func checkContainers(ctx context.Context, services []unit.Unit) error {
-	owners := map[string]string{} // service by container name
-	for _, s := range services {
-		for _, command := range s.File.Values("Service", "ExecStart") {
-			words := strings.Fields(strings.ReplaceAll(command, "--name=", "--name "))
-			if i := slices.Index(words, "--name"); i >= 0 && i+1 < len(words) {
-				owners[unit.Name(s.Name).Expand(words[i+1])] = s.Name
-			}
-		}
-	}
-	if len(owners) == 0 {
-		return nil
-	}
-	out, err := exec.CommandContext(ctx, "podman", "ps", "--all", "--format", `{{.Names}},{{index .Labels "PODMAN_SYSTEMD_UNIT"}}`).Output()
-	if err != nil {
-		return fmt.Errorf("list containers: %w", err)
-	}
-	containers, err := csv.NewReader(bytes.NewReader(out)).ReadAll()
-	if err != nil {
-		return fmt.Errorf("list containers: %w", err)
-	}
-	for _, c := range containers {
-		if service := owners[c[0]]; service != "" && service != c[1] {
-			return fmt.Errorf("this machine has another container with the name %s", c[0])
-		}
-	}
-	return nil
 }

@@ -11,6 +11,7 @@
 package quadlet
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,10 +24,14 @@ import (
 	"sync"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // DefaultDir is the default of Config.Dir.
 const DefaultDir = "/run/fleet/quadlet"
+
+// DefaultDataDir is the default of Config.DataDir.
+const DefaultDataDir = "/var/lib/fleet/data"
 
 // Config configures a Runner.
 type Config struct {
@@ -37,6 +42,10 @@ type Config struct {
 	Dir string
 	// Generator is the path of Podman's generator. Default: DefaultGenerator.
 	Generator string
+	// DataDir contains the relative folders that containers write, such as Volume=./data:/data. It must
+	// be on a disk. The Runner never deletes them. Default: DefaultDataDir if Dir is below /run, and
+	// otherwise a directory in Dir.
+	DataDir string
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,
@@ -50,13 +59,20 @@ type Runner struct {
 	cfg    Config
 	runner unit.Runner
 
-	files sync.Mutex // held while files in Dir change; locked before mu
+	files   sync.Mutex                   // held while files in Dir change; locked before mu
+	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
+	rescued []string                     // folders that a rescue writes; guarded by files
 
 	mu    sync.Mutex
 	units map[string]*quadlet // loaded Quadlet files by name; guarded by mu
 }
 
-var _ unit.Runner = (*Runner)(nil)
+var _ interface {
+	unit.Runner
+	unit.Preparer
+	unit.DependencyLister
+	unit.HealthChecker
+} = (*Runner)(nil)
 
 // Open returns a Runner. It finds the units of an earlier Runner with the same Dir.
 func Open(ctx context.Context, cfg Config) (*Runner, error) {
@@ -69,8 +85,15 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	if cfg.Generator == "" {
 		cfg.Generator = DefaultGenerator
 	}
-	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}}
-	if err := r.findUnits(); err != nil {
+	if podman.Within(cfg.Dir, "/run") || podman.Within(cfg.Dir, "/var/run") {
+		cfg.DataDir = cmp.Or(cfg.DataDir, DefaultDataDir)
+	}
+	var err error
+	if cfg.DataDir, err = filepath.Abs(cmp.Or(cfg.DataDir, filepath.Join(cfg.Dir, ".data"))); err != nil {
+		return nil, fmt.Errorf("quadlet config: %w", err)
+	}
+	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
+	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}
 	if _, err := r.States(ctx); err != nil {
@@ -79,7 +102,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	return r, nil
 }
 
-func (r *Runner) findUnits() error {
+func (r *Runner) findUnits(ctx context.Context) error {
 	if err := os.MkdirAll(r.cfg.Dir, 0o700); err != nil { // the files can contain passwords
 		return err
 	}
@@ -92,9 +115,12 @@ func (r *Runner) findUnits() error {
 		if err != nil {
 			return err
 		}
-		q := &quadlet{}
-		if json.Unmarshal(text, q) == nil { // else Load was interrupted
-			r.units[strings.TrimSuffix(filepath.Base(path), recordSuffix)] = q
+		name, q := strings.TrimSuffix(filepath.Base(path), recordSuffix), &quadlet{}
+		if json.Unmarshal(text, q) != nil { // Load was interrupted
+			continue
+		}
+		if r.units[name] = q; q.Format == 0 {
+			q.rescueErr = r.beginRescue(ctx, name, q)
 		}
 	}
 	return nil
@@ -105,6 +131,42 @@ func (r *Runner) findUnits() error {
 func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 	r.files.Lock()
 	defer r.files.Unlock()
+	return r.load(ctx, units...)
+}
+
+// Prepare implements [unit.Preparer]. A container gets a secret through Secret=NAME or Volume=%d/NAME:PATH.
+func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]byte) error {
+	if !unit.Name(u.Name).IsQuadlet() {
+		return nil
+	}
+	r.files.Lock()
+	defer r.files.Unlock()
+	r.secrets[u.Name] = secrets
+	q := r.quadlet(u.Name)
+	if q == nil || q.Hash != u.File.Hash() {
+		return nil
+	}
+	states, err := r.runner.States(ctx)
+	if err == nil && q.inMemory != nil {
+		err = r.changeData(unpack(u), dataDir.noteShipped)
+	}
+	if err == nil {
+		err = writeSecrets(q.Secrets, secrets)
+	}
+	if err != nil {
+		return &unit.RunError{Op: "prepare", Unit: u.Name, Err: err}
+	}
+	if q.Format == 0 && q.isRunning(states) || q.Format > 0 && slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) {
+		return nil
+	}
+	return r.load(ctx, u)
+}
+
+func (q *quadlet) isRunning(services []unit.State) bool {
+	return slices.ContainsFunc(services, func(s unit.State) bool { return q.owns(s.Name) && !s.IsDown() })
+}
+
+func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 	states, err := r.runner.States(ctx)
 	if err != nil {
 		return err
@@ -121,29 +183,36 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 		if err != nil {
 			errs = append(errs, &unit.RunError{Op: "load", Unit: u.Name, Err: err})
 			if r.quadlet(u.Name) == nil {
-				_ = os.RemoveAll(r.sourceDir(u.Name)) // files that remain have no effect
+				r.removeFiles(ctx, u.Name, &quadlet{})
 			}
 			continue
 		}
-		services = append(services, compiled...)
+		for _, next := range compiled { // the owner of a borrowed service comes last
+			services = append(slices.DeleteFunc(services, func(s unit.Unit) bool { return s.Name == next.Name }), next)
+		}
 	}
 	errs = append(errs, r.renameErrors(r.runner.Load(ctx, services...)))
 	if states, err = r.runner.States(ctx); err == nil {
-		r.removeUnloaded(states)
+		r.removeUnloaded(ctx, states)
 	}
 	return errors.Join(append(errs, err)...)
 }
 
 // add compiles a Quadlet file and adds it to r.units. It returns the services.
 func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]unit.Unit, error) {
-	q, services, err := r.compile(ctx, u)
+	b := unpack(u)
+	q, services, err := r.compile(ctx, u, b)
 	if err != nil {
 		return nil, err
 	}
 	users, old := r.users(), r.quadlet(u.Name)
 	for _, name := range q.services() {
 		for _, user := range users[name] {
-			if user != u.Name && (q.owns(name) || r.quadlet(user).owns(name)) {
+			switch other := r.quadlet(user); {
+			case user == u.Name || slices.Contains(other.Borrowed, name):
+			case slices.Contains(q.Borrowed, name):
+				services = slices.DeleteFunc(services, func(s unit.Unit) bool { return s.Name == name })
+			case q.owns(name) || other.owns(name):
 				return nil, fmt.Errorf("this machine runs %s, which has the same service %s", user, name)
 			}
 		}
@@ -155,17 +224,35 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]u
 	if err := checkContainers(ctx, services); err != nil {
 		return nil, err
 	}
-	record, err := json.Marshal(q)
-	if err != nil {
+	if old != nil && old.inMemory != nil {
+		if old.isRunning(states) {
+			return nil, errors.New("its data is in memory: stop it first")
+		}
+		if err := r.finishRescue(ctx, u.Name, old); err != nil {
+			return nil, err
+		}
+		if err := r.runner.Unload(ctx, rescueName(u.Name)); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.install(ctx, u.Name, q, b); err != nil {
 		return nil, err
 	}
-	if err := os.WriteFile(r.recordFile(u.Name), record, 0o600); err != nil {
+	if err := r.saveRecord(u.Name, q); err != nil {
 		return nil, err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.units[u.Name] = q
 	return services, nil
+}
+
+func (r *Runner) saveRecord(name string, q *quadlet) error {
+	record, err := json.Marshal(q)
+	if err != nil {
+		return err
+	}
+	return replaceFile(r.recordFile(name), record, mode{bits: 0o600})
 }
 
 // quadlet returns a loaded Quadlet file, or nil.
@@ -207,6 +294,9 @@ func (r *Runner) renameErrors(err error) error {
 	}
 	var errs []error
 	for _, user := range r.users()[failed.Unit] {
+		if failed.Op != "load" && slices.Contains(r.quadlet(user).Borrowed, failed.Unit) {
+			continue
+		}
 		errs = append(errs, &unit.RunError{Op: failed.Op, Unit: user, Err: fmt.Errorf("%s: %w", failed.Unit, failed.Err)})
 	}
 	if errs == nil {
@@ -222,25 +312,53 @@ func (r *Runner) Start(ctx context.Context, names ...string) error {
 
 // Stop implements [unit.Runner].
 func (r *Runner) Stop(ctx context.Context, names ...string) error {
+	r.mu.Lock()
+	for _, name := range names {
+		if q := r.units[name]; q != nil {
+			q.stopped = true
+		}
+	}
+	r.mu.Unlock()
 	return r.renameErrors(r.runner.Stop(ctx, r.mainServices(names)...))
 }
 
-// mainServices replaces the names of Quadlet files with their main services.
-func (r *Runner) mainServices(names []string) []string {
-	names = slices.Clone(names)
-	for i, name := range names {
+// mainServices replaces the names of Quadlet files with their main services. It adds the containers of a
+// pod, because the pod would start without a container whose start systemd refuses.
+func (r *Runner) mainServices(names []string) (services []string) {
+	for _, name := range names {
 		if q := r.quadlet(name); q != nil {
-			names[i] = q.Main
+			services = append(append(services, q.Main), q.Members...)
+		} else {
+			services = append(services, name)
 		}
 	}
-	return names
+	return services
+}
+
+// Dependencies implements [unit.DependencyLister]. It returns none unless Config.Runner implements it, too.
+func (r *Runner) Dependencies(ctx context.Context, name string) (all []unit.State, err error) {
+	lister, ok := r.runner.(unit.DependencyLister)
+	if !ok {
+		return nil, nil
+	}
+	for _, service := range r.mainServices([]string{name}) {
+		some, err := lister.Dependencies(ctx, service)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, some...)
+	}
+	return all, nil
 }
 
 // Unload implements [unit.Runner]. A shared service, such as a volume, stays loaded while another
 // Quadlet file uses it.
 func (r *Runner) Unload(ctx context.Context, names ...string) error {
+	r.files.Lock()
+	defer r.files.Unlock()
 	r.mu.Lock()
 	for _, name := range names {
+		delete(r.secrets, name)
 		if q := r.units[name]; q != nil {
 			q.unloading = true
 		}
@@ -252,7 +370,7 @@ func (r *Runner) Unload(ctx context.Context, names ...string) error {
 		if q := r.quadlet(name); q == nil {
 			services = append(services, name)
 		} else {
-			services = append(services, slices.DeleteFunc(q.services(), func(s string) bool { return len(users[s]) > 0 })...)
+			services = append(services, slices.DeleteFunc(q.services(), func(s string) bool { return !q.takesAlong(s, users) })...)
 		}
 	}
 	return r.runner.Unload(ctx, services...)
@@ -265,7 +383,7 @@ func (r *Runner) States(ctx context.Context) ([]unit.State, error) {
 		return nil, err
 	}
 	if r.files.TryLock() { // else Load is running and removes the files
-		r.removeUnloaded(services)
+		r.removeUnloaded(ctx, services)
 		r.files.Unlock()
 	}
 	return r.merge(services), nil

@@ -7,28 +7,66 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // quadlet is a loaded Quadlet file. Its exported fields are also stored as JSON in Config.Dir, for
 // the next Runner. They are immutable.
 type quadlet struct {
-	Hash unit.Hash // of the unit file
+	Format int       `json:",omitempty"`
+	Hash   unit.Hash // of the unit file
 	// Main is the service that is started and stopped.
 	Main string
-	// Containers are the services of containers and pods. They are never shared with another unit.
+	// Containers are the services of containers and pods. Only Borrowed ones are shared.
 	// They include Main, unless the file is a volume, network, image or build.
 	Containers []string
 	// Shared are all other services. Several units can have the same volume, for example.
 	Shared []string
+	// Borrowed are the Containers that come from Network=other.container. If the other container is
+	// loaded as a unit of its own, that unit defines the service.
+	Borrowed []string `json:",omitempty"`
+	// Members are the containers that must run while their pod does.
+	Members []string `json:",omitempty"`
+	// Checked is true if Podman knows more about the health of the unit than systemd.
+	Checked     bool         `json:",omitempty"`
+	Secrets     []secretCopy `json:",omitempty"`
+	SecretNames []string     `json:",omitempty"` // from Prepare
 
-	unloading bool // guarded by Runner.mu
+	inMemory  []string // folders with data below Config.Dir, see beginRescue
+	rescueErr error    // from beginRescue
+	unloading bool     // guarded by Runner.mu
+	stopped   bool     // the unit has not run since Stop; guarded by Runner.mu
+}
+
+// recordFormat is the Format of new records. Format 0 has only Hash, Main, Containers and Shared.
+const recordFormat = 1
+
+// describe sets the fields that come from the Quadlet files.
+func (q *quadlet) describe(b podman.Bundle) {
+	q.Borrowed, q.Members = nil, nil
+	for i, p := range b.Parts {
+		if !slices.Contains(q.Containers, p.Service()) {
+			continue
+		}
+		if p.Unit != b.Parts[0].Name {
+			q.Borrowed = append(q.Borrowed, p.Service())
+			continue
+		}
+		q.Checked = q.Checked || podman.Section(p.Name) == "Kube" || p.Get("HealthCmd") != "" && p.Get("HealthCmd") != "none"
+		if i > 0 && podman.IsTrue(cmp.Or(p.Get("StartWithPod"), "yes")) && p.Value("Service", "Type") != "oneshot" {
+			q.Members = append(q.Members, p.Service())
+		}
+	}
 }
 
 func (q *quadlet) services() []string { return slices.Concat(q.Containers, q.Shared) }
 
-func (q *quadlet) owns(service string) bool { return slices.Contains(q.Containers, service) }
+func (q *quadlet) owns(service string) bool {
+	return slices.Contains(q.Containers, service) && !slices.Contains(q.Borrowed, service)
+}
 
 // state returns the state of the unit from the states of its services. It returns false if the
 // main service is not loaded.
@@ -37,28 +75,60 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 	if !ok {
 		return unit.State{}, false
 	}
-	for _, service := range q.Containers {
-		// A pod's service is "active" even if a container is still starting or has failed. Report
-		// the state of that container instead.
-		s := services[service]
-		if state.Active == "active" && (s.Active == "activating" || s.Active == "failed") {
-			state.Active, state.Sub, state.Result, state.ExitCode, state.Since = s.Active, s.Sub, s.Result, s.ExitCode, s.Since
-		}
-	}
+	state = q.withMembers(state, services)
 	for _, service := range q.Shared {
 		// If a dependency such as a volume fails, systemd leaves the main service "inactive".
 		// Report the failure instead.
-		if s := services[service]; state.Started && state.Active == "inactive" && s.Active == "failed" {
+		if s := services[service]; state.Started && !state.Pending && state.Active == "inactive" && s.Active == "failed" {
 			state.Active, state.Sub, state.Result, state.ExitCode, state.Since = s.Active, s.Sub, "dependency", s.ExitCode, s.Since
 		}
 	}
-	if !state.Started && state.Active == "failed" {
+	q.stopped = q.stopped && !state.Started && state.Active != "activating"
+	if !state.Started && state.Active == "failed" && (q.stopped || q.unloading) {
 		// podman kills a container that ignores SIGTERM, and then exits with 137. This is not a failure
 		// of a unit that had to stop.
 		state.Active, state.Sub, state.Result = "inactive", "dead", "success"
 	}
 	state.Name, state.Hash = name, q.Hash
+	if q.rescueErr != nil {
+		state.Warning = "its data is only in memory, and a reboot would lose it: " + q.rescueErr.Error()
+	} else if q.inMemory != nil {
+		state.Warning = strings.Join(q.inMemory, ", ") + " is in memory, with a copy on disk every 5 seconds; the next restart of the unit moves it to disk"
+	}
 	return state, true
+}
+
+// withMembers returns the state of a pod. Its service is "active" even if a container is still starting
+// or has failed, so the worst container counts.
+func (q *quadlet) withMembers(pod unit.State, services map[string]unit.State) unit.State {
+	state, worst := pod, 0
+	for _, name := range q.Containers {
+		s, isMember := services[name], slices.Contains(q.Members, name)
+		if name == q.Main || !q.owns(name) {
+			continue
+		}
+		state.Restarts += s.Restarts
+		state.Pending = state.Pending || s.Pending && isMember
+		rank := 0
+		switch {
+		case !pod.IsActive() && pod.Active != "inactive":
+		case s.Active == "failed" && !s.Pending && pod.Started:
+			rank = 4
+		case isMember && s.Active == "deactivating":
+			rank = 1
+		case !isMember || !pod.IsActive() || s.IsActive():
+		case s.Active == "activating":
+			rank = 3
+		default:
+			rank = 2
+		}
+		if rank > worst {
+			worst, state.Error = rank, strings.TrimSuffix(name+": "+s.Error, ": ")
+			state.Active, state.Sub, state.Result, state.ExitCode, state.Since = s.Active, s.Sub, s.Result, s.ExitCode, s.Since
+			state.LastStart = cmp.Or(s.LastStart, pod.LastStart)
+		}
+	}
+	return state
 }
 
 // merge replaces the states of generated services with one state per Quadlet file. The states of
@@ -75,9 +145,10 @@ func (r *Runner) merge(services []unit.State) []unit.State {
 	var states []unit.State
 	for name, q := range r.units {
 		s, ok := q.state(name, all)
+		ok = ok && (!q.unloading || q.owns(q.Main) || len(users[q.Main]) == 0)
 		for _, service := range q.services() {
 			delete(rest, service)
-			if remaining, loaded := all[service]; !ok && loaded && q.unloading && len(users[service]) == 0 {
+			if remaining, loaded := all[service]; !ok && loaded && q.unloading && q.takesAlong(service, users) {
 				// The container is unloaded, but its volume is not yet.
 				s, ok = remaining, true
 				s.Name, s.Hash = name, q.Hash
@@ -92,22 +163,38 @@ func (r *Runner) merge(services []unit.State) []unit.State {
 	return states
 }
 
+// takesAlong reports whether a service goes away when the unit is unloaded.
+func (q *quadlet) takesAlong(service string, users map[string][]string) bool {
+	return q.owns(service) || len(users[service]) == 0
+}
+
 // removeUnloaded deletes a Quadlet file once all its services are unloaded. After Unload it does
 // not wait for services that other Quadlet files still use. The caller must hold r.files.
-func (r *Runner) removeUnloaded(services []unit.State) {
+func (r *Runner) removeUnloaded(ctx context.Context, services []unit.State) {
 	users := r.users()
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	for name, q := range r.units {
-		isLoaded := slices.ContainsFunc(services, func(s unit.State) bool {
-			return slices.Contains(q.services(), s.Name) && (!q.unloading || len(users[s.Name]) == 0)
+	unloaded := maps.Clone(r.units)
+	maps.DeleteFunc(unloaded, func(_ string, q *quadlet) bool {
+		return slices.ContainsFunc(services, func(s unit.State) bool {
+			return slices.Contains(q.services(), s.Name) && (!q.unloading || q.takesAlong(s.Name, users))
 		})
-		if !isLoaded {
-			delete(r.units, name)
-			_ = os.Remove(r.recordFile(name)) // a file that remains has no effect
-			_ = os.RemoveAll(r.sourceDir(name))
+	})
+	r.mu.Unlock()
+	for name, q := range unloaded {
+		if r.finishRescue(ctx, name, q) != nil {
+			continue // the next Load of the unit reports the error
 		}
+		r.mu.Lock()
+		delete(r.units, name)
+		r.mu.Unlock()
+		r.removeFiles(ctx, name, q)
 	}
+}
+
+func (r *Runner) removeFiles(ctx context.Context, name string, q *quadlet) {
+	_ = os.Remove(r.recordFile(name)) // a file that remains has no effect
+	_ = os.RemoveAll(r.sourceDir(name))
+	r.removeSecrets(ctx, name, q)
 }
 
 // Watch implements [unit.Runner].

@@ -1,0 +1,104 @@
+package quadlet
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// podmanTimeout limits each call of podman, which can wait for ever for a lock.
+const podmanTimeout = 30 * time.Second
+
+// container has the fields of "podman ps" that the Runner needs.
+type container struct {
+	Names         []string
+	Labels        map[string]string
+	State, Status string
+	ExitCode      int
+	Restarts      int
+	StartedAt     int64
+}
+
+func (c container) service() string { return c.Labels["PODMAN_SYSTEMD_UNIT"] }
+
+func listContainers(ctx context.Context) (all []container, err error) {
+	out, err := execute(ctx, podmanTimeout, "podman", "ps", "--all", "--format=json")
+	if err == nil {
+		err = json.Unmarshal(out, &all)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list containers: %w", err)
+	}
+	return slices.DeleteFunc(all, func(c container) bool { return len(c.Names) == 0 }), nil
+}
+
+// HealthCheck implements [unit.HealthChecker]. systemd sees neither the result of HealthCmd=, nor the
+// end of a container of a .kube file.
+func (r *Runner) HealthCheck(name string) func(context.Context) error {
+	q := r.quadlet(name)
+	if q == nil || !q.Checked {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		all, err := listContainers(ctx)
+		for _, c := range all {
+			switch {
+			case !q.owns(c.service()):
+			case strings.Contains(c.Status, "unhealthy"):
+				return fmt.Errorf("podman reports that container %s is unhealthy", c.Names[0])
+			case c.State != "running" && c.ExitCode != 0:
+				return fmt.Errorf("container %s has exited with %d", c.Names[0], c.ExitCode)
+			case c.Restarts > 1 && time.Since(time.Unix(c.StartedAt, 0)) < 10*time.Second:
+				return fmt.Errorf("podman restarts container %s again and again", c.Names[0])
+			}
+		}
+		return err
+	}
+}
+
+func execute(ctx context.Context, limit time.Duration, command ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
+	out, err := cmd.Output()
+	switch {
+	case err != nil && ctx.Err() != nil:
+		err = ctx.Err()
+	case err != nil && stderr.Len() > 0:
+		err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	return out, err
+}
+
+// checkContainers returns an error if a service needs a container name that an unrelated container
+// already has. Starting the service would replace that container.
+func checkContainers(ctx context.Context, services []unit.Unit) error {
+	owners := map[string]string{} // service by container name
+	for _, s := range services {
+		for _, command := range s.File.Values("Service", "ExecStart") {
+			words := strings.Fields(strings.ReplaceAll(command, "--name=", "--name "))
+			if i := slices.Index(words, "--name"); i >= 0 && i+1 < len(words) {
+				owners[unit.Name(s.Name).Expand(words[i+1])] = s.Name
+			}
+		}
+	}
+	if len(owners) == 0 {
+		return nil
+	}
+	containers, err := listContainers(ctx)
+	for _, c := range containers {
+		if service := owners[c.Names[0]]; service != "" && service != c.service() {
+			return fmt.Errorf("this machine has another container with the name %s", c.Names[0])
+		}
+	}
+	return err
+}

@@ -1,0 +1,295 @@
+package quadlet
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// The layout of Config.DataDir:
+//
+//	notes.container/data/            the folder with this unit.Volume.Name
+//	.shipped                         JSON: the shipped version of each file
+//	.kept/notes.container/data/F.V   what a container had made of version V of the shipped file F
+const (
+	shippedFile = ".shipped"
+	keptDir     = ".kept"
+)
+
+// unpacked is a unit with its files.
+type unpacked struct {
+	podman.Bundle
+	modes   modes
+	folders map[string]string // unit.Volume.Name by source, for the relative paths that hold data
+}
+
+func unpack(u unit.Unit) unpacked {
+	main, files := u.File.SplitFiles()
+	b := unpacked{Bundle: openBundle(u.Name, main, files), modes: readModes(main), folders: map[string]string{}}
+	for _, v := range unit.ProfileOf(u.Name, u.File).Volumes {
+		if v.IsFolder() {
+			b.folders[v.Source] = v.Name
+		}
+	}
+	return b
+}
+
+// shipped is a file or directory of a bundle.
+type shipped struct {
+	text string
+	mode
+}
+
+// content returns the files and directories at a relative path. Their names begin with target instead.
+func (b unpacked) content(source, target string) (map[string]shipped, error) {
+	users := map[string]owner{} // by mount
+	for _, p := range b.Parts {
+		user, group, _ := strings.Cut(p.Get("User"), ":")
+		uid, _ := strconv.Atoi(user) // only the image knows the number of a name
+		gid, _ := strconv.Atoi(cmp.Or(group, p.Get("Group")))
+		for _, m := range b.Mounts(p) {
+			if podman.IsRelative(m.Source) && uid != 0 {
+				users[path.Clean(p.Expand(m.Source))] = owner{uid, gid}
+			}
+		}
+	}
+	all := map[string]shipped{}
+	add := func(name string, isDir bool) {
+		if rest, ok := strings.CutPrefix(podman.Relative(name)+"/", source+"/"); ok {
+			m := cmp.Or(b.modes[name], defaultMode(isDir))
+			for dir := name; dir != "."; dir = path.Dir(dir) {
+				m.owner = cmp.Or(m.owner, users[dir])
+			}
+			m.owner = cmp.Or(m.owner, users["."])
+			all[path.Join(target, rest)] = shipped{b.Files[name], m}
+		}
+	}
+	for _, name := range slices.AppendSeq(slices.AppendSeq([]string{path.Clean(source)}, maps.Keys(b.modes)), maps.Keys(b.Files)) {
+		if !fs.ValidPath(name) {
+			return nil, fmt.Errorf("path %q leaves the directory of the unit", name)
+		}
+		_, isFile := b.Files[name]
+		add(name, !isFile)
+		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			add(dir, true)
+		}
+	}
+	return all, nil
+}
+
+// version identifies a shipped file: the hash of its text, and its mode.
+type version struct{ Hash, Mode string }
+
+func (s shipped) version() version {
+	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.bits, s.uid, s.gid)}
+}
+
+// dataDir is the open Config.DataDir.
+type dataDir struct {
+	*os.Root
+	versions map[string]version // content of shippedFile
+}
+
+// changeData calls a function for each folder with data, and then saves the versions.
+func (r *Runner) changeData(b unpacked, change func(d dataDir, folder string, content map[string]shipped) error) error {
+	if len(b.folders) == 0 {
+		return nil
+	}
+	if err := os.MkdirAll(r.cfg.DataDir, 0o700); err != nil {
+		return err
+	}
+	root, err := os.OpenRoot(r.cfg.DataDir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	d := dataDir{root, map[string]version{}}
+	text, err := root.ReadFile(shippedFile)
+	if err == nil {
+		err = json.Unmarshal(text, &d.versions)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", filepath.Join(r.cfg.DataDir, shippedFile), err)
+	}
+	before := maps.Clone(d.versions)
+	var errs []error
+	for _, source := range slices.Sorted(maps.Keys(b.folders)) {
+		content, err := b.content(source, b.folders[source])
+		if err == nil {
+			err = change(d, b.folders[source], content)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("folder %s in %s: %w", source, r.cfg.DataDir, err))
+		}
+	}
+	if !maps.Equal(before, d.versions) {
+		text, _ = json.Marshal(d.versions) // cannot fail
+		errs = append(errs, d.write(shippedFile, shipped{string(text), mode{bits: 0o600}}))
+	}
+	return errors.Join(errs...)
+}
+
+// update brings the shipped files into a folder, and never deletes what a container has written:
+//
+//	the bundle         the container    result
+//	has the same file  (anything)       the folder stays as it is
+//	has a new version  left it alone    the new version
+//	has a new version  changed it       the new version; the container's file moves to keptDir
+//	has a version back had changed it   the container's file returns from keptDir
+//	lacks the file     left it alone    the file is deleted
+//	lacks the file     changed it       the file stays
+func (d dataDir) update(folder string, content map[string]shipped) error {
+	if _, err := d.Lstat(folder + replacedSuffix); err == nil && !d.exists(folder) { // a rescue has lost power
+		if err := d.Rename(folder+replacedSuffix, folder); err != nil {
+			return err
+		}
+	}
+	isNew := !d.exists(folder)
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(d.versions))) {
+		if _, stays := content[name]; !podman.Within(name, folder) || stays && !isNew {
+			continue
+		}
+		if d.hash(name) == d.versions[name].Hash && d.checkParents(name) == nil {
+			if err := d.Remove(name); err != nil {
+				return err
+			}
+		}
+		delete(d.versions, name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(content)) {
+		if next := content[name].version(); next != d.versions[name] {
+			if err := d.replace(name, content[name]); err != nil {
+				return err
+			}
+			d.versions[name] = next
+		}
+	}
+	return nil
+}
+
+func (d dataDir) replace(name string, s shipped) error {
+	if err := d.checkParents(name); err != nil {
+		return err
+	}
+	if err := d.MkdirAll(path.Dir(name), 0o755); err != nil {
+		return err
+	}
+	old, next, actual := d.versions[name], s.version(), d.hash(name)
+	info, err := d.Lstat(name)
+	switch {
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return err
+	case err != nil:
+	case info.IsDir() && s.bits.IsDir() && old.Mode == "": // the container or the operator has made it
+		return nil
+	case info.Mode().Type() == s.bits.Type() && (s.bits.IsDir() || old.Hash == next.Hash || actual == next.Hash):
+		return s.apply(d.Root, name)
+	case actual == "" || actual != old.Hash || s.bits.IsDir():
+		if err := d.keep(name, cmp.Or(old.Hash, "local")); err != nil {
+			return err
+		}
+	}
+	if kept := path.Join(keptDir, name+"."+next.Hash); !s.bits.IsDir() && d.exists(kept) {
+		return d.Rename(kept, name)
+	}
+	if info != nil {
+		s.owner = cmp.Or(s.owner, ownerOf(info)) // many images change the owner of their data
+	}
+	return d.write(name, s)
+}
+
+// checkParents refuses a path through a link, with which a container could reach the data of another.
+func (d dataDir) checkParents(name string) error {
+	for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+		if info, err := d.Lstat(dir); err == nil && !info.IsDir() {
+			return fmt.Errorf("cannot write %s, because %s is not a directory", name, dir)
+		}
+	}
+	return nil
+}
+
+// keep moves a file to keptDir.
+func (d dataDir) keep(name, suffix string) error {
+	kept := path.Join(keptDir, name+"."+suffix)
+	for d.exists(kept) {
+		kept += "+"
+	}
+	if err := d.MkdirAll(path.Dir(kept), 0o700); err != nil {
+		return err
+	}
+	return d.Rename(name, kept)
+}
+
+func (d dataDir) exists(name string) bool {
+	_, err := d.Lstat(name)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// hash returns version.Hash for a file, or "" if it cannot be a shipped file.
+func (d dataDir) hash(name string) string {
+	if info, err := d.Lstat(name); err != nil || !info.Mode().IsRegular() || info.Size() > maxBundle {
+		return ""
+	}
+	text, err := d.ReadFile(name)
+	if err != nil {
+		return ""
+	}
+	return shipped{text: string(text)}.version().Hash
+}
+
+// write creates a directory, or replaces a file in one step. Both survive a loss of power.
+func (d dataDir) write(name string, s shipped) error {
+	const temporary = ".new"
+	if err := errors.Join(d.RemoveAll(temporary), s.create(d.Root, temporary), d.sync(temporary)); err != nil {
+		return err
+	}
+	return errors.Join(d.Rename(temporary, name), d.sync(path.Dir(name)))
+}
+
+func (d dataDir) sync(name string) error {
+	f, err := d.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.Sync()
+}
+
+func (s shipped) create(root *os.Root, name string) error {
+	if s.bits.IsDir() {
+		return errors.Join(root.MkdirAll(name, 0o700), s.apply(root, name))
+	}
+	return errors.Join(root.WriteFile(name, []byte(s.text), 0o600), s.apply(root, name))
+}
+
+// writeFiles replaces a directory. It appears only when it is complete.
+func writeFiles(dir string, content map[string]shipped) error {
+	temporary := dir + ".new"
+	if err := errors.Join(os.RemoveAll(temporary), os.MkdirAll(temporary, 0o755)); err != nil {
+		return err
+	}
+	root, err := os.OpenRoot(temporary)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	for _, name := range slices.Sorted(maps.Keys(content)) {
+		if err := content[name].create(root, name); err != nil {
+			return err
+		}
+	}
+	return errors.Join(os.RemoveAll(dir), os.Rename(temporary, dir))
+}

@@ -1,0 +1,164 @@
+package quadlet
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+const byteOrderMark = "\uFEFF"
+
+// index finds unit files and drop-ins by name. As for Podman, their directory does not matter.
+type index struct {
+	dir     fs.FS
+	units   map[string]*source // by name: "web.container"
+	dropIns map[string]*source // by name: "web.container.d/port.conf"
+	parts   map[*source]podman.Part
+}
+
+// source is a unit file or drop-in. The index reads it when it is first needed.
+type source struct {
+	Source
+	text string
+	err  error
+	used bool
+}
+
+func newIndex(dir fs.FS) *index {
+	return &index{dir: dir, units: map[string]*source{}, dropIns: map[string]*source{}, parts: map[*source]podman.Part{}}
+}
+
+// add adds a file, unless its name is taken. It returns the file that has the name.
+func (x *index) add(s *source) *source {
+	byName := x.units
+	if strings.Contains(s.Name, "/") {
+		byName = x.dropIns
+	}
+	if byName[s.Name] == nil {
+		byName[s.Name] = s
+	}
+	return byName[s.Name]
+}
+
+// addTop adds the Quadlet files at the top of a directory, and the drop-ins beside them.
+func (x *index) addTop(dir fs.FS) {
+	if l, ok := dir.(layers); ok {
+		x.addTop(l[0])
+		x.addTop(l[1])
+		return
+	}
+	names, _ := fs.Glob(dir, "*") // fails only for a bad pattern
+	dropIns, _ := fs.Glob(dir, "*.d/*.conf")
+	for _, name := range append(slices.DeleteFunc(names, func(n string) bool { return !unit.Name(n).IsQuadlet() || n[0] == '.' }), dropIns...) {
+		x.add(&source{Source: Source{Name: name, Path: name}})
+	}
+}
+
+func (x *index) read(s *source) *source {
+	if s.File == nil && s.err == nil {
+		text, err := fs.ReadFile(x.dir, s.Path)
+		if s.text, s.err = string(text), err; err == nil {
+			s.parse(s.text)
+		}
+	}
+	return s
+}
+
+func (s *source) parse(text string) {
+	if s.File, s.Warnings, s.err = unit.Read(s.Type(), []byte(text)); s.err != nil {
+		s.err = fmt.Errorf("%s: %w", s.Path, s.err)
+	}
+}
+
+// find returns the file of a unit, or else of its template. It returns nil if there is neither.
+func (x *index) find(name string) *source {
+	if s := x.units[name]; s != nil {
+		return s
+	}
+	return x.units[unit.Name(name).Template()]
+}
+
+// dropInsOf returns the drop-ins of a unit in the order in which they apply.
+func (x *index) dropInsOf(name string) (all []*source) {
+	for _, file := range podman.DropIns(name, slices.Collect(maps.Keys(x.dropIns))) {
+		all = append(all, x.read(x.dropIns[file]))
+	}
+	return all
+}
+
+// part returns a file with its drop-ins. A file with an error counts as empty.
+func (x *index) part(s *source) podman.Part {
+	p, ok := x.parts[s]
+	if !ok {
+		p = podman.Part{Name: s.Name, Options: toPodman(x.read(s).File)}
+		for _, d := range x.dropInsOf(s.Name) {
+			p.Options = append(p.Options, toPodman(d.File)...)
+		}
+		x.parts[s] = p
+	}
+	return p
+}
+
+// sorted returns the unit files with one of the given suffixes, or all of them.
+func (x *index) sorted(suffixes ...string) (all []*source) {
+	for name, s := range x.units {
+		if suffixes == nil || slices.Contains(suffixes, path.Ext(name)) {
+			all = append(all, s)
+		}
+	}
+	slices.SortFunc(all, func(a, b *source) int { return strings.Compare(a.Name, b.Name) })
+	return all
+}
+
+// runsAlone reports whether a file is a unit of the cluster, and not a part of another one.
+func (x *index) runsAlone(s *source) bool {
+	p := x.part(s)
+	return !unit.Name(s.Name).IsQuadlet() || p.HasContainers() && p.Value("Container", "Pod") == ""
+}
+
+// Units returns the names of the Quadlet files in dir that run by themselves: pods, .kube files, and
+// containers that do not belong to a pod. Other files only run if one of these files refers to them.
+func Units(dir fs.FS) (units []string, err error) {
+	x := newIndex(dir)
+	x.addTop(dir)
+	names, _ := fs.Glob(dir, "*") // fails only for a bad pattern
+	for _, name := range names {
+		if s := x.units[name]; s != nil && x.runsAlone(s) {
+			units, err = append(units, name), errors.Join(err, s.err)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return units, nil
+}
+
+func toPodman(f *unit.File) (options []podman.Option) {
+	for _, o := range f.Options() {
+		options = append(options, podman.Option(o))
+	}
+	return options
+}
+
+func fromPodman(options []podman.Option) (*unit.File, error) {
+	converted := make([]unit.Option, len(options))
+	for i, o := range options {
+		converted[i] = unit.Option(o)
+	}
+	return unit.NewFile(converted)
+}
+
+// openBundle merges the drop-ins of a stored unit.
+func openBundle(name string, main *unit.File, files map[string]string) podman.Bundle {
+	return podman.NewBundle(name, toPodman(main), files, func(text string) []podman.Option {
+		f, _, _ := unit.Read(name, []byte(text)) // Bundle has refused invalid files
+		return toPodman(f)
+	})
+}

@@ -1,0 +1,175 @@
+package quadlet
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// secretCopy is a file with the value of a secret, in a directory that only root can enter. Containers
+// mount such copies: systemd's credentials belong to root and to one service, and Podman would store
+// its own secrets on disk.
+type secretCopy struct {
+	Secret, Path string
+	Mode         fs.FileMode
+	UID, GID     int
+	// Podman is the name of a secret of Podman that reads the file, for type=env.
+	Podman string `json:",omitempty"`
+}
+
+// secretRewriter makes the Quadlet files of one unit refer to the copies.
+type secretRewriter struct {
+	dir    string
+	values map[string][]byte
+	copies []secretCopy
+	err    error
+}
+
+func (r *Runner) secretsDir(name string) string {
+	return filepath.Join(r.cfg.Dir, ".secrets-"+shortName(name))
+}
+
+// shortName returns a word for a unit that needs no quotes in any syntax.
+func shortName(name string) string { return fmt.Sprintf("%.6x", sha256.Sum256([]byte(name))) }
+
+// credential returns the copy for a path such as %d/password. Other paths stay unchanged.
+func (w *secretRewriter) credential(p podman.Part, source string) string {
+	name, ok := strings.CutPrefix(path.Clean(p.Expand(source))+"/", p.Expand("%d/"))
+	name = strings.TrimSuffix(name, "/")
+	hasOthers := slices.ContainsFunc(p.Options, func(o podman.Option) bool {
+		id, _, _ := strings.Cut(o.Value, ":")
+		return o.Section == "Service" && strings.Contains(o.Name, "Credential") && w.values[id] == nil
+	})
+	if !ok || w.values[name] == nil && (name != "" || hasOthers || len(w.values) == 0) {
+		return source
+	}
+	dir := filepath.Join(w.dir, "credentials")
+	for secret := range w.values {
+		if secret == name || name == "" {
+			w.copies = append(w.copies, secretCopy{Secret: secret, Path: filepath.Join(dir, secret), Mode: 0o444})
+		}
+	}
+	return escapeSpecifiers(filepath.Join(dir, name))
+}
+
+// rewrite returns the options of a container, with the copies in place of Secret=. A secret that the
+// cluster lacks stays a secret of this machine's Podman.
+func (w *secretRewriter) rewrite(p podman.Part) (options []podman.Option) {
+	values := podman.Words(p.All("Secret", "--secret")...)
+	isOurs := func(value string) bool { return w.values[podman.Secret(p.Expand(value))["source"]] != nil }
+	if podman.Section(p.Name) != "Container" || !slices.ContainsFunc(values, isOurs) {
+		return p.Options
+	}
+	for _, o := range p.Options {
+		if found, rest := podman.CutFlags(o.Text(), "--secret"); o.Name == "PodmanArgs" && found != nil {
+			if o.Value = podman.Quote(rest...); rest == nil {
+				continue
+			}
+		}
+		if o.Section != "Container" || o.Name != "Secret" {
+			options = append(options, o)
+		}
+	}
+	for _, value := range values {
+		o := podman.Option{Section: "Container", Name: "Secret", Value: podman.Quote(value)}
+		if isOurs(value) {
+			o.Name, o.Value = w.add(p.Name, podman.Secret(p.Expand(value)))
+		}
+		options = append(options, o)
+	}
+	return options
+}
+
+// add adds a copy, and returns the setting that brings it into the container.
+func (w *secretRewriter) add(file string, settings map[string]string) (key, value string) {
+	c := secretCopy{Secret: settings["source"], Path: filepath.Join(w.dir, strconv.Itoa(len(w.copies))), Mode: 0o444}
+	target, isEnv := cmp.Or(settings["target"], c.Secret), settings["type"] == "env"
+	for name, text := range settings {
+		var err error
+		switch {
+		case name == "uid":
+			c.UID, err = strconv.Atoi(text)
+		case name == "gid":
+			c.GID, err = strconv.Atoi(text)
+		case name == "mode":
+			var bits uint64
+			bits, err = strconv.ParseUint(text, 8, 9)
+			c.Mode = fs.FileMode(bits)
+		case name != "source" && name != "target" && (name != "type" || !isEnv && text != "mount"):
+			err = strconv.ErrSyntax
+		}
+		if err != nil {
+			w.err = fmt.Errorf("%s: Secret=%s: %s=%s is invalid", file, c.Secret, name, text)
+		}
+	}
+	if isEnv {
+		c.Podman = "fleet-" + shortName(c.Path)
+	}
+	if w.copies = append(w.copies, c); isEnv {
+		return "Secret", escapeSpecifiers(podman.Quote(c.Podman + ",type=env,target=" + target))
+	}
+	if !path.IsAbs(target) {
+		target = path.Join("/run/secrets", target)
+	}
+	return "Volume", escapeSpecifiers(c.Path + ":" + target + ":ro,z")
+}
+
+// writeSecrets gives the copies their current values.
+func writeSecrets(copies []secretCopy, values map[string][]byte) (err error) {
+	for _, c := range copies {
+		if values[c.Secret] != nil {
+			err = errors.Join(err, os.MkdirAll(filepath.Dir(c.Path), 0o755), replaceFile(c.Path, values[c.Secret], mode{c.Mode, owner{c.UID, c.GID}}))
+		}
+	}
+	return err
+}
+
+// registerSecrets creates the secrets of Podman. With the driver "shell", Podman stores only a command.
+func registerSecrets(ctx context.Context, copies []secretCopy) error {
+	for _, c := range copies {
+		if c.Podman == "" {
+			continue
+		}
+		_, err := execute(ctx, podmanTimeout, "podman", "secret", "create", "--replace", "--driver=shell",
+			"--driver-opts=store=true,list=true,delete=true,lookup=cat '"+c.Path+"'", c.Podman, c.Path)
+		if err != nil {
+			return fmt.Errorf("secret %s: %w", c.Secret, err)
+		}
+	}
+	return nil
+}
+
+func (r *Runner) removeSecrets(ctx context.Context, name string, q *quadlet) {
+	_ = os.RemoveAll(r.secretsDir(name)) // a reboot deletes what remains
+	for _, c := range q.Secrets {
+		if c.Podman != "" {
+			_, _ = execute(ctx, podmanTimeout, "podman", "secret", "rm", c.Podman) // it has no value without its file
+		}
+	}
+}
+
+// replaceFile replaces a file in one step.
+func replaceFile(name string, text []byte, m mode) error {
+	root, err := os.OpenRoot(filepath.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := (shipped{string(text), m}).create(root, ".new"); err != nil {
+		return err
+	}
+	return root.Rename(".new", filepath.Base(name))
+}
+
+func escapeSpecifiers(text string) string { return strings.ReplaceAll(text, "%", "%%") }

@@ -1,0 +1,88 @@
+package quadlet
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+	"testing/fstest"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// Split unpacks a .quadlets file: several Quadlet files, separated by "---" lines. Each part names
+// itself in a comment, such as "# FileName=web" for web.container.
+//
+// The root of the returned file system lists only the parts. The files of dir can still be opened
+// by name, so that the parts can refer to them.
+func Split(dir fs.FS, name string) (fs.FS, error) {
+	sources, err := split(dir, name)
+	if err != nil {
+		return nil, err
+	}
+	parts := map[string]string{}
+	for _, s := range sources {
+		parts[s.Name] = s.text
+	}
+	return layers{mapFS(parts), dir}, nil
+}
+
+func split(dir fs.FS, name string) (parts []*source, err error) {
+	text, err := fs.ReadFile(dir, name)
+	if err != nil {
+		return nil, err
+	}
+	line := 0
+	for part := range strings.SplitSeq("\n"+strings.ReplaceAll(strings.TrimPrefix(string(text), byteOrderMark), "\r\n", "\n"), "\n---\n") {
+		where := fmt.Sprintf("%s: part at line %d", name, max(line, 1))
+		file, suffix := partName(part)
+		if file == "" {
+			return nil, fmt.Errorf("%s: the comment \"# FileName=NAME\" is missing", where)
+		}
+		if suffix == "" {
+			return nil, fmt.Errorf("%s: no section such as [Container]", where)
+		}
+		s := &source{Source: Source{Name: file + suffix, Path: name}, text: part}
+		s.parse((strings.Repeat("\n", line) + part)[1:]) // with the line numbers of the whole file
+		parts = append(parts, s)
+		line += strings.Count(part, "\n") + 2
+	}
+	return parts, nil
+}
+
+// partName returns the file name for one part of a .quadlets file: "web" from "# FileName=web", and
+// ".container" from [Container]. A result is empty if its line is missing.
+func partName(part string) (name, suffix string) {
+	for line := range strings.Lines(part) {
+		line = strings.TrimSpace(line)
+		comment, isComment := strings.CutPrefix(line, "#")
+		if value, ok := strings.CutPrefix(strings.TrimSpace(comment), "FileName="); isComment && ok {
+			name = strings.TrimSpace(value)
+		}
+		section := strings.TrimSuffix(strings.TrimPrefix(line, "["), "]")
+		if s := "." + strings.ToLower(section); line == "["+section+"]" && unit.Name(s).IsQuadlet() {
+			suffix = s
+		}
+	}
+	return name, suffix
+}
+
+func mapFS(files map[string]string) fstest.MapFS {
+	dir := fstest.MapFS{}
+	for name, text := range files {
+		dir[name] = &fstest.MapFile{Data: []byte(text), Mode: 0o644}
+	}
+	return dir
+}
+
+// layers overlays two file systems. A file in the first hides the file of that name in the second.
+type layers [2]fs.FS
+
+// Open implements [fs.FS].
+func (l layers) Open(name string) (fs.File, error) {
+	f, err := l[0].Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return l[1].Open(name)
+	}
+	return f, err
+}
