@@ -10,8 +10,8 @@
 //	1.web.strake.internal               the same for web@1 only
 //	_web._tcp.strake.internal  SRV      only TCP ports; _udp for UDP ports
 //
-// A unit is healthy if it is active on a registered machine, and its HealthCheck= has succeeded, if
-// it has one. Its ports are those of Ports= and PublishPort=. The target of an SRV record is
+// A unit is healthy if it is active on a registered machine, and [registry.Judge] says that it
+// works. Its ports are those of Ports= and PublishPort=. The target of an SRV record is
 // MACHINE-ID.web.strake.internal.
 //
 // While the store is unreachable, the server answers from the last known state. It refuses names
@@ -161,8 +161,7 @@ func (z *zone) build() {
 // isHealthy is false as soon as the cluster has decided to stop or move the unit.
 func isHealthy(u registry.Unit, s registry.UnitState) bool {
 	return u.DesiredState == registry.Launched && (u.Global() || u.Machine == s.Machine) &&
-		(s.State.Active == "active" || s.State.Active == "reloading") &&
-		(u.Options.HealthCheck == "" || s.Health == registry.Healthy)
+		s.State.IsActive() && registry.Judge(u, s, "").OK
 }
 
 func (z *zone) addUnit(u registry.Unit, m registry.Machine) {

@@ -35,6 +35,7 @@ type Changes struct {
 	Expired   []string
 	States    []string // names of units whose state on a machine changed
 	Rebalance bool     // a rebalance request was created or removed
+	Volumes   bool     // the record of a volume has changed
 }
 
 // Cache is a copy of the registry in memory. It watches the store to stay up to date. A
@@ -78,7 +79,7 @@ type Cache struct {
 	machines map[string]Machine
 	changes  struct {
 		units, machines, expired, states nameSet
-		rebalance                        bool
+		rebalance, volumes               bool
 	}
 }
 
@@ -88,6 +89,8 @@ type unitVersion struct {
 	created                                           uint64
 	rollout                                           uint64 // ModifiedIndex; 0 if there is none
 	desired, scheduled, launched, pin, portsOnMachine string
+	start                                             uint64
+	held                                              bool
 }
 
 // directory is one watched directory of the registry.
@@ -119,7 +122,7 @@ func (s nameSet) take() []string {
 func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 	c := newCache(r, scope)
 	ctx, c.cancel = context.WithCancel(ctx)
-	keys := []string{r.keys.units(), r.keys.machines(), r.keys.engine()}
+	keys := []string{r.keys.units(), r.keys.machines(), r.keys.engine(), r.keys.key(volumesDir)}
 	if scope.Machine != "" {
 		keys = []string{r.keys.units(), r.keys.machine(scope.Machine)}
 	}
@@ -190,8 +193,9 @@ func (c *Cache) TakeChanges() Changes {
 		Expired:   c.changes.expired.take(),
 		States:    c.changes.states.take(),
 		Rebalance: c.changes.rebalance,
+		Volumes:   c.changes.volumes,
 	}
-	c.changes.rebalance = false
+	c.changes.rebalance, c.changes.volumes = false, false
 	return changes
 }
 
@@ -414,6 +418,9 @@ func (c *Cache) filesOf(ctx context.Context, units []*unitRecord) (map[unit.Hash
 // applyLocal applies a write of the cache's own Registry before the watch delivers it. file
 // is the unit file that the write refers to, or nil.
 func (c *Cache) applyLocal(ev kv.Event, file *unit.File) {
+	if c.scope.Machine != "" && c.reg.keys.parse(ev.Node.Key).field == holdKey && isRemoval(ev.Action) {
+		return // the hold must last until the watch has fetched the files of all its units
+	}
 	ev.Index = ev.Node.ModifiedIndex
 	for _, d := range c.dirs {
 		if !kv.Below(ev.Node.Key, d.key) {
@@ -445,7 +452,7 @@ func (c *Cache) update(files map[unit.Hash]*unit.File, change func()) {
 		c.removeUnusedFiles()
 		c.maxFiles = 2*len(c.files) + 32
 	}
-	if len(c.changes.units)+len(c.changes.machines)+len(c.changes.states) == 0 && !c.changes.rebalance {
+	if len(c.changes.units)+len(c.changes.machines)+len(c.changes.states) == 0 && !c.changes.rebalance && !c.changes.volumes {
 		return
 	}
 	notify(c.changed)
@@ -485,9 +492,17 @@ func (c *Cache) apply(ev kv.Event) {
 	if p.field == "" {
 		exists = len(c.records.states[p.name]) > 0
 	}
+	held := c.records.holds[p.name]
 	c.records.set(p, n)
 	switch p.dir {
+	case volumesDir:
+		c.changes.volumes = true
 	case unitsDir:
+		for _, names := range []nameSet{held, c.records.holds[p.name]} {
+			for name := range names {
+				c.noteUnit(name)
+			}
+		}
 		if rec := c.records.units[p.name]; rec != nil {
 			rec.changedAt(p, ev.Index)
 		}
@@ -507,8 +522,11 @@ func (c *Cache) apply(ev kv.Event) {
 func (c *Cache) replace(dir string, loaded records) {
 	old := c.records
 	switch dir {
+	case volumesDir:
+		c.records.volumes = loaded.volumes
+		c.changes.volumes = c.changes.volumes || len(old.volumes)+len(loaded.volumes) > 0
 	case unitsDir:
-		c.records.units = loaded.units
+		c.records.units, c.records.holds = loaded.units, loaded.holds
 		for _, units := range []map[string]*unitRecord{old.units, loaded.units} {
 			for name := range units {
 				c.noteUnit(name)
@@ -544,7 +562,7 @@ func (c *Cache) noteUnit(name string) {
 		if _, ok := c.files[hash]; ok {
 			now = unitVersion{
 				hash: hash, created: rec.created, desired: rec.desired, scheduled: rec.scheduled, pin: rec.pin,
-				portsOnMachine: rec.ports[rec.scheduled],
+				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
 			}
 			if c.scope.States {
 				now.launched = rec.launched
@@ -632,7 +650,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		if err != nil {
 			return Unit{}, fmt.Errorf("%w: %w", errCorrupt, err)
 		}
-		rec.options = &o
+		rec.options, rec.profile = &o, new(unit.ProfileOf(name, f))
 	}
 	u := Unit{
 		Name:         name,
@@ -644,7 +662,11 @@ func (c *Cache) unit(name string) (Unit, error) {
 		Created:      rec.created,
 		Pinned:       rec.pin,
 		Rollout:      rec.rollout,
+		Profile:      *rec.profile,
+		StartRequest: rec.start,
+		Held:         c.records.holds.has(name),
 		derive:       c.reg.derive,
+		tied:         rec.object.Tied,
 	}
 	if rec.desired != "" {
 		var err error

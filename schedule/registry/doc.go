@@ -25,6 +25,9 @@
 //	SetRollout, SwapFile                                   the engine
 //	Join, PublishState, SetLaunched                        agents
 //
+// A [Layout] derives from the files which units need one machine, and binds them to the machine
+// that has their data. [Judge] says whether a unit works.
+//
 // Several processes may write at the same time. Writes that could conflict are conditional:
 // the later one fails with an error such as [ErrScheduled].
 //

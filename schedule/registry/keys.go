@@ -30,6 +30,9 @@ import (
 //	<root>/job/<unit>/pin                 machine that the unit is pinned to
 //	<root>/job/<unit>/ports/<machine>     dynamic ports of the unit on that machine
 //	<root>/job/<unit>/rollout             replacement of the unit's file
+//	<root>/job/<unit>/hold                see Registry.Hold; has a TTL
+//	<root>/job/<unit>/start               see Registry.RequestStart; has a TTL
+//	<root>/volumes/<hash of name>         machines that have the data of a volume
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
 //	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
@@ -44,6 +47,7 @@ const (
 	machinesDir = "machines"
 	secretsDir  = "secrets"
 	engineDir   = "engine"
+	volumesDir  = "volumes"
 )
 
 // The keys of a unit, of a machine, and of the engine.
@@ -55,6 +59,8 @@ const (
 	pinKey          = "pin"
 	portsKey        = "ports"
 	rolloutKey      = "rollout"
+	holdKey         = "hold"
+	startKey        = "start"
 
 	metadataKey     = "metadata"
 	machineStateKey = "state"

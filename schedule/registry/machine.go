@@ -171,12 +171,13 @@ func checkMachine(m Machine) error {
 // Registration is the membership of a machine in the cluster. It expires if Heartbeat is
 // not called within the TTL.
 type Registration struct {
-	r     *Registry
-	id    string
-	value string
-	ttl   time.Duration
+	r           *Registry
+	id          string
+	ttl         time.Duration
+	incarnation string
 
 	mu    sync.Mutex
+	value string // guarded by mu
 	index uint64 // ModifiedIndex of the last successful write; guarded by mu
 }
 
@@ -191,7 +192,7 @@ func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl 
 	if err := checkMachine(m); err != nil {
 		return nil, &InvalidError{Err: err}
 	}
-	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), ttl: ttl}
+	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), ttl: ttl, incarnation: incarnation}
 	ev, err := r.create(ctx, r.keys.machineObject(m.ID), reg.value, ttl)
 	if errors.Is(err, kv.ErrKeyExists) {
 		ev, err = reg.replace(ctx, m)
@@ -238,10 +239,10 @@ func (reg *Registration) Heartbeat(ctx context.Context) error {
 		var ev kv.Event
 		ev, err = reg.r.read(ctx, key, false)
 		switch {
-		case err == nil && ev.Node.Value != reg.value:
+		case err == nil && !reg.owns(ev.Node.Value):
 			err = ErrSuperseded
 		case err == nil:
-			reg.index = ev.Node.ModifiedIndex
+			reg.index, reg.value = ev.Node.ModifiedIndex, ev.Node.Value
 			err = reg.refresh(ctx, key)
 		}
 	}
@@ -257,6 +258,32 @@ func (reg *Registration) Heartbeat(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
+	return nil
+}
+
+// owns reports whether a value comes from this registration. The response to Update may have been lost.
+func (reg *Registration) owns(value string) bool {
+	var v machineValue
+	return value == reg.value || json.Unmarshal([]byte(value), &v) == nil && v.Incarnation != "" && v.Incarnation == reg.incarnation
+}
+
+// Update publishes a new description of the machine. It writes nothing if the description is unchanged.
+// After an error, retry after the next Heartbeat.
+func (reg *Registration) Update(ctx context.Context, m Machine) error {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	value := encodeMachine(m, reg.incarnation, reg.ttl)
+	if value == reg.value {
+		return nil
+	}
+	if err := checkMachine(m); err != nil {
+		return &InvalidError{Err: err}
+	}
+	ev, err := reg.r.compareAndSwap(ctx, reg.r.keys.machineObject(reg.id), value, kv.Condition{PrevIndex: reg.index}, reg.ttl)
+	if err != nil {
+		return fmt.Errorf("machine %s: %w", reg.id, err)
+	}
+	reg.value, reg.index = value, ev.Node.ModifiedIndex
 	return nil
 }
 

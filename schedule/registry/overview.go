@@ -1,8 +1,10 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,6 +16,8 @@ import (
 type Overview struct {
 	Machines []Machine     // sorted by ID
 	Units    []UnitSummary // sorted by name, without templates
+	Notices  []Notice
+	Layout   *Layout
 }
 
 // UnitSummary is a unit with its states.
@@ -23,73 +27,203 @@ type UnitSummary struct {
 	States []UnitState
 	// Problem is the reason why the unit does not work as desired, or "".
 	Problem string
+	// Verdicts has a verdict for each machine that should have the unit, and at least one. Verdict
+	// is the worst of them.
+	Verdict  Verdict
+	Verdicts []Verdict
+}
+
+// Notice is a finding that does not show in the verdict on a unit.
+type Notice struct {
+	Text, Advice string
+	// Problem is false for a warning.
+	Problem bool
 }
 
 // Overview reads all machines, units and states.
 func (r *Registry) Overview(ctx context.Context) (o Overview, err error) {
-	if o.Machines, err = r.Machines(ctx); err != nil {
-		return o, err
-	}
-	units, err := r.Units(ctx)
+	c, err := r.snapshot(ctx)
 	if err != nil {
 		return o, err
 	}
-	all, err := r.States(ctx, "")
-	if err != nil {
-		return o, err
+	var unreadable []UnitSummary
+	units := c.allUnits(func(name string, err error) {
+		v := Verdict{Kind: Unknown, Reason: err.Error()}
+		unreadable = append(unreadable, UnitSummary{Unit: Unit{Name: name}, Problem: v.Reason, Verdict: v, Verdicts: []Verdict{v}})
+	})
+	o = NewLayout(units, c.Machines(), c.Volumes()).Overview(c.allStates())
+	o.Units = append(o.Units, unreadable...)
+	slices.SortFunc(o.Units, func(a, b UnitSummary) int { return strings.Compare(a.Name, b.Name) })
+	return o, nil
+}
+
+// snapshot reads the registry into a cache that does not watch the store.
+func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
+	c := newCache(r, Scope{States: true})
+	for _, dir := range []string{machinesDir, unitsDir, volumesDir, statesDir} {
+		if err := c.load(ctx, r.keys.key(dir)); err != nil {
+			return nil, err
+		}
 	}
+	return c, nil
+}
+
+// Overview returns the overview of a cluster whose agents have published the given states.
+func (l *Layout) Overview(all []UnitState) Overview {
+	o := Overview{Layout: l, Notices: l.notices()}
+	o.Machines = slices.SortedFunc(maps.Values(l.machines), func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]UnitState{}
 	for _, s := range all {
 		states[s.Unit] = append(states[s.Unit], s)
 	}
-	plan, err := schedule.Compute(ClusterOf(units, o.Machines), schedule.Options{})
-	if err != nil {
-		return o, err
-	}
-	unplaced := map[string]string{}
-	for _, e := range plan.Unplaced {
-		unplaced[e.Unit] = "no machine can run it"
-		for _, r := range e.Rejected {
-			unplaced[e.Unit] += "; " + schedule.Reason{Code: r.Code, Detail: r.Detail}.String()
-		}
-	}
-	for _, u := range units {
-		if unit.Name(u.Name).IsTemplate() {
+	for _, m := range l.sorted {
+		if unit.Name(m.Name).IsTemplate() {
 			continue
 		}
-		s := UnitSummary{Unit: u, Problem: unplaced[u.Name]}
-		s.States = slices.DeleteFunc(states[u.Name], func(s UnitState) bool { return !u.Global() && s.Machine != u.Machine })
-		if s.Problem == "" && u.DesiredState != Inactive {
-			s.Problem = o.problem(s)
+		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
+		s.States = slices.DeleteFunc(states[m.Name], func(s UnitState) bool { return !m.Global() && s.Machine != m.Machine })
+		switch s.Verdict = worst(s.Verdicts); {
+		case s.Verdict.Cause == CauseLoad:
+			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
+		case s.Verdict.Kind == Unplaced:
+			s.Problem = "no machine can run it; " + s.Verdict.Detail
+		case s.Verdict.Kind == Unhealthy:
+			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
+		case !s.Verdict.OK:
+			s.Problem = s.Verdict.On(o.MachineName(s.Verdict.Machine))
+		}
+		for _, state := range s.States {
+			if state.State.Warning != "" {
+				text := fmt.Sprintf("%s on %s: %s", m.Name, o.MachineName(state.Machine), state.State.Warning)
+				o.Notices = append(o.Notices, Notice{Text: text, Advice: "Run: fleetctl restart " + m.Name})
+			}
 		}
 		o.Units = append(o.Units, s)
 	}
-	return o, nil
+	return o
 }
 
 // MachineName returns the fact "hostname" of a machine, or else its abbreviated ID.
 func (o Overview) MachineName(id string) string {
 	i, found := slices.BinarySearchFunc(o.Machines, id, func(m Machine, id string) int { return strings.Compare(m.ID, id) })
-	if found && o.Machines[i].Facts["hostname"] != "" {
-		return o.Machines[i].Facts["hostname"]
+	if found {
+		return nameOf(o.Machines[i].Facts["hostname"], id)
 	}
-	return id[:min(len(id), 8)]
+	return nameOf("", id)
 }
 
-func (o Overview) problem(u UnitSummary) string {
-	if len(u.States) == 0 {
-		return "waiting for a machine to load it"
+// Judge returns the verdict of [Judge] for each machine that should have a unit. If there is no such
+// machine, it returns one verdict with the reason.
+func (l *Layout) Judge(name string, states []UnitState) (all []Verdict) {
+	m := l.members[name]
+	if m == nil || m.DesiredState == Inactive {
+		return []Verdict{{Kind: Stopped, OK: true}}
 	}
-	for _, s := range u.States {
-		switch on := o.MachineName(s.Machine); {
-		case s.State.Error != "":
-			return fmt.Sprintf("%s cannot load it: %s", on, s.State.Error)
-		case u.DesiredState != Launched:
-		case s.State.Active == "failed", s.State.Sub == "auto-restart" && s.State.Result != "success":
-			return fmt.Sprintf("failed on %s: %s", on, s.State.Result)
-		case s.Health != "" && s.Health != Healthy:
-			return "health check failed on " + on // the output of the check may be confidential
+	byMachine := map[string]UnitState{}
+	for _, s := range states {
+		byMachine[s.Machine] = s
+	}
+	for _, id := range l.machinesOf(m) {
+		v := Judge(m.Unit, cmp.Or(byMachine[id], UnitState{Machine: id}), m.trigger)
+		if _, up := l.machines[id]; !up {
+			v = Verdict{Kind: Unknown, Reason: "is out of reach", Detail: "the machine sends no heartbeat", Machine: id}
+		}
+		all = append(all, v)
+	}
+	if all != nil {
+		return all
+	}
+	if why := l.WhyUnplaced(name); why != "" {
+		return []Verdict{{Kind: Unplaced, Reason: "cannot be placed", Detail: why}}
+	}
+	return []Verdict{{Kind: Starting, Reason: "waits for a machine"}}
+}
+
+func (l *Layout) machinesOf(m *member) []string {
+	if m.Machine != "" {
+		return []string{m.Machine}
+	}
+	if l.globals == nil && m.Global() {
+		l.globals = map[string][]string{}
+		on := map[string][]Unit{} // global units under ""
+		for _, m := range l.sorted {
+			if m.Machine != "" || m.Global() {
+				on[m.Machine] = append(on[m.Machine], m.Unit)
+			}
+		}
+		for _, id := range slices.Sorted(maps.Keys(l.machines)) {
+			for _, u := range Assigned(l.machines[id], append(on[id], on[""]...)) {
+				l.globals[u.Name] = append(l.globals[u.Name], id)
+			}
 		}
 	}
-	return ""
+	return l.globals[m.Name]
+}
+
+// WhyUnplaced returns why a unit has no machine after the engine's next plan, or "" if it has one.
+func (l *Layout) WhyUnplaced(name string) string {
+	if l.unplaced != nil {
+		return l.unplaced[name]
+	}
+	l.unplaced = map[string]string{}
+	plan, _ := schedule.Compute(l.Cluster(), schedule.Options{}) // the registry has only valid entries
+	for _, e := range plan.Unplaced {
+		var reasons []string
+		m, home := l.members[e.Unit], l.Home(e.Unit)
+		if _, up := l.machines[m.machineID]; home.Reason != "" && m.blocked == "" && !up {
+			home.Reason += ", which is down"
+		}
+		if home.Reason != "" {
+			reasons = append(reasons, home.Reason)
+		}
+		for _, r := range e.Rejected {
+			if home.Reason == "" || r.Code != schedule.CodeMachineID && (r.Machines > len(r.Sample) || slices.Contains(r.Sample, m.machineID)) {
+				reasons = append(reasons, r.Reason.String())
+			}
+		}
+		l.unplaced[e.Unit] = cmp.Or(strings.Join(reasons, "; "), "no machine has room")
+	}
+	return l.unplaced[name]
+}
+
+func (l *Layout) notices() (all []Notice) {
+	for _, t := range l.Ties {
+		n := Notice{Text: t.String(), Advice: t.Advice(), Problem: t.State == TieBroken}
+		if t.State == TieLegacy {
+			n.Advice = fmt.Sprintf("to join them, unload and start one that has no data; %s", n.Advice)
+		}
+		if t.State != TieHolds {
+			all = append(all, n)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(l.volumes)) {
+		var hosts []string
+		var users []*member // one for each copy that is in use
+		link := unit.Link{Key: "Volume", Name: name}
+		for _, c := range l.volumes[name] {
+			var user *member
+			isOwn := !c.binds()
+			for _, u := range c.Users {
+				if m := l.members[u.Unit]; m != nil && !u.Free {
+					isOwn = isOwn || m.unties(unit.Link{Source: u.Source, Name: name})
+					if m.Machine == c.Machine {
+						user = m
+					}
+				}
+			}
+			if !isOwn {
+				if hosts = append(hosts, c.Where()); user != nil {
+					users = append(users, user)
+				}
+			}
+		}
+		if len(hosts) > 1 {
+			all = append(all, Notice{
+				Text:    fmt.Sprintf("volume %s has separate data on %s", name, strings.Join(hosts, " and ")),
+				Advice:  fmt.Sprintf("to keep one copy, see: fleetctl volume forget --help; to keep all, add Untie=%s to [X-Fleet] of the units", name),
+				Problem: len(users) > 1 && !untied(users[0], users[1], link) && l.excludes(users[0], users[1], link) == "",
+			})
+		}
+	}
+	return all
 }

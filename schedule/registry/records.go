@@ -15,6 +15,8 @@ type records struct {
 	machines  map[string]*machineRecord       // by ID
 	states    map[string]map[string]UnitState // by unit and machine
 	rebalance *RebalanceRequest               // nil if there is none
+	volumes   map[string][]Volume             // by key; immutable values
+	holds     holds
 }
 
 func newRecords() records {
@@ -22,6 +24,8 @@ func newRecords() records {
 		units:    make(map[string]*unitRecord),
 		machines: make(map[string]*machineRecord),
 		states:   make(map[string]map[string]UnitState),
+		volumes:  make(map[string][]Volume),
+		holds:    make(holds),
 	}
 }
 
@@ -38,8 +42,10 @@ type unitRecord struct {
 	pin       string            // machine ID
 	ports     map[string]string // by machine ID; immutable
 	rollout   *Rollout          // immutable; nil if there is none or its value is invalid
+	start     uint64            // index of the start request, or 0
 
 	options *unit.Options // parsed from the unit file when first needed
+	profile *unit.Profile // valid if options is set
 }
 
 // machineRecord holds the keys of one machine. The machine is registered if object is not
@@ -67,7 +73,13 @@ func (r *records) set(p path, n *kv.Node) {
 		return
 	}
 	switch p.dir {
+	case volumesDir:
+		var v volumeValue
+		if delete(r.volumes, p.name); n != nil && json.Unmarshal([]byte(n.Value), &v) == nil {
+			r.volumes[p.name] = v.Copies
+		}
 	case unitsDir:
+		r.holds.set(p, n)
 		rec := r.units[p.name]
 		if rec == nil {
 			rec = &unitRecord{name: p.name}
@@ -149,6 +161,10 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 		u.scheduled = value
 	case p.field == launchedKey:
 		u.launched = value
+	case p.field == startKey:
+		if u.start = 0; n != nil {
+			u.start = n.ModifiedIndex
+		}
 	case p.field == pinKey:
 		u.pin = value
 	case p.field == rolloutKey:

@@ -28,8 +28,11 @@ type Rollout struct {
 	// Machines tracks the rollout of a global unit, which proceeds machine by machine. It maps
 	// a machine ID to the hash of the file that this machine uses instead of Unit.Hash.
 	Machines map[string]unit.Hash
+	// Keeps are the units of the same group that worked before. They must work afterwards, too.
+	Keeps []string
 
-	index uint64 // ModifiedIndex of the key
+	links *unit.Links // of the new file; nil if they are unchanged
+	index uint64      // ModifiedIndex of the key
 }
 
 // RolloutState is the state of a Rollout.
@@ -68,10 +71,13 @@ type rolloutValue struct {
 	Machine  string            `json:",omitempty"`
 	Journal  []string          `json:",omitempty"`
 	Machines map[string]string `json:",omitempty"`
+	Keeps    []string          `json:",omitempty"`
+	Links    *unit.Links       `json:",omitempty"`
 }
 
 func (r Rollout) encode() string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
+	v.Keeps, v.Links = r.Keeps, r.links
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
@@ -85,6 +91,7 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 		return nil
 	}
 	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}, index: n.ModifiedIndex}
+	r.Keeps, r.links = v.Keeps, v.Links
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -114,12 +121,15 @@ func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error
 			return err
 		}
 		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash}
+		if links := unit.ProfileOf(name, f).Links; !sameLinks(links, u.Profile.Links) {
+			next.links = &links
+		}
 		expected := u.Hash // the file that the unit will have without this rollout
 		if u.Rollout != nil {
 			next.index = u.Rollout.index
 		}
 		if u.RollingOut() {
-			next.Old, next.Machines = u.Rollout.Old, u.Rollout.Machines
+			next.Old, next.Machines, next.Keeps = u.Rollout.Old, u.Rollout.Machines, u.Rollout.Keeps
 			if expected = u.Rollout.New; u.Rollout.State == RolloutFailed {
 				expected = u.Rollout.Old
 			}
@@ -186,22 +196,27 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	object, err := objectOf(name, f)
-	if err != nil {
-		return err
-	}
 	key := r.keys.object(name)
 	ev, err := r.read(ctx, key, false)
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	switch o, err := decodeUnitObject(ev.Node.Value); {
+	o, err := decodeUnitObject(ev.Node.Value)
+	switch {
 	case err != nil:
 		return fmt.Errorf("unit %s: %w", name, err)
 	case o.UnitHash == to:
 		return nil
 	case o.UnitHash != from:
 		return fmt.Errorf("unit %s: %w", name, ErrRolloutChanged)
+	}
+	old, err := r.File(ctx, from)
+	if err != nil {
+		return fmt.Errorf("unit %s: %w", name, err)
+	}
+	object, err := objectOf(name, f, o.Tied || !sameLinks(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links))
+	if err != nil {
+		return err
 	}
 	_, err = r.write(ctx, "swap", key, f, func(ctx context.Context) (kv.Event, error) {
 		return r.store.CompareAndSwap(ctx, key, object, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{})

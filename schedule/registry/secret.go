@@ -58,6 +58,18 @@ func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
 	return value, nil
 }
 
+// HasSecret reports whether a secret exists.
+func (r *Registry) HasSecret(ctx context.Context, name string) (bool, error) {
+	if unit.CheckSecretName(name) != nil {
+		return false, nil
+	}
+	_, err := r.read(ctx, r.keys.key(secretsDir, name), false)
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // SecretUse is the name of a secret with the units that need it.
 type SecretUse struct {
 	Name  string   `json:"name"`
@@ -78,7 +90,7 @@ func (r *Registry) Secrets(ctx context.Context) ([]SecretUse, error) {
 	for _, n := range dir.Node.Nodes {
 		use := SecretUse{Name: kv.Base(n.Key)}
 		for _, u := range units {
-			if u.DesiredState != Inactive && slices.Contains(u.Options.Secrets, use.Name) {
+			if u.DesiredState != Inactive && slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), use.Name) {
 				use.Units = append(use.Units, u.Name)
 			}
 		}

@@ -6,8 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/schedule/constraint"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
@@ -67,8 +70,15 @@ type Unit struct {
 	Ports []uint16
 	// Rollout is the last rollout of the unit, or nil. It must not be changed.
 	Rollout *Rollout
+	// Profile is the profile of File.
+	Profile unit.Profile
+	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
+	StartRequest uint64
+	// Held is true between Hold and Release.
+	Held bool
 
 	derive unitfile.Derive
+	tied   bool // see unitObject.Tied
 }
 
 // Global reports whether the unit runs on all machines that match its options.
@@ -82,25 +92,35 @@ func (u Unit) Schedulable() schedule.Unit {
 	s.Active = u.DesiredState != Inactive
 	s.Generation = u.Created
 	s.Given = u.Ports
+	if u.Profile.Podman != "" { // a requirement would evict a unit that works with an older version
+		if version, err := constraint.Parse("podman>=" + u.Profile.Podman); err == nil {
+			s.Prefer = append(s.Prefer, schedule.Preference{Weight: 1, Expr: version})
+		}
+	}
 	if u.Options.PinFirst {
 		s.MachineID = cmp.Or(u.Pinned, s.MachineID)
 	}
 	return s
 }
 
-// ClusterOf returns units and machines in the form that package schedule uses.
+// ClusterOf returns units and machines in the form that package schedule uses. It knows no volume
+// records, unlike [Registry.Layout].
 func ClusterOf(units []Unit, machines []Machine) schedule.Cluster {
-	c := schedule.Cluster{Placed: make(map[string]string)}
-	for _, u := range units {
-		c.Units = append(c.Units, u.Schedulable())
-		if u.Machine != "" {
-			c.Placed[u.Name] = u.Machine
-		}
-	}
-	for _, m := range machines {
-		c.Machines = append(c.Machines, m.Schedulable())
-	}
-	return c
+	return NewLayout(units, machines, nil).Cluster()
+}
+
+// WithFile returns the unit as it would be with another file. An error is a [*unit.OptionError].
+func (u Unit) WithFile(f *unit.File) (_ Unit, err error) {
+	old := u.Profile.Links
+	u.File, u.Hash, u.Profile = f, f.Hash(), unit.ProfileOf(u.Name, f)
+	u.tied = u.tied || !sameLinks(old, u.Profile.Links)
+	u.Options, _, err = unit.ParseOptions(u.Name, f)
+	return u, err
+}
+
+// sameLinks reports whether two files of a unit refer to the same units, networks and volumes.
+func sameLinks(a, b unit.Links) bool {
+	return slices.Equal(a.Needs, b.Needs) && slices.Equal(a.Shares, b.Shares) && slices.Equal(a.Volumes, b.Volumes)
 }
 
 // unitObject is the value of a unit's object key.
@@ -110,6 +130,9 @@ type unitObject struct {
 	// Global saves agents from reading every unit file to find the global units. It is nil if
 	// fleet 1.0 wrote the key; in that case the agent must read the file.
 	Global *bool `json:",omitempty"`
+	// Tied is true if the unit has got its links from a version that knows ties. Without it, the unit
+	// stays where it runs, and its data is on that machine.
+	Tied bool `json:",omitempty"`
 }
 
 func decodeUnitObject(value string) (unitObject, error) {
@@ -173,7 +196,7 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	if object, err = objectOf(name, f); err != nil {
+	if object, err = objectOf(name, f, !sameLinks(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
 		return "", err
 	}
 	_, err = r.create(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0)
@@ -185,12 +208,12 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 
 // objectOf returns the value for the object key of a unit with this file. If the options of the
 // file are invalid, it returns an [*InvalidError].
-func objectOf(name string, f *unit.File) (string, error) {
+func objectOf(name string, f *unit.File, tied bool) (string, error) {
 	u, _, err := unitfile.Read(name, f, unitfile.Estimate)
 	if err != nil {
 		return "", &InvalidError{Err: err}
 	}
-	return encode(unitObject{Name: name, UnitHash: f.Hash(), Global: &u.Global}), nil
+	return encode(unitObject{Name: name, UnitHash: f.Hash(), Global: &u.Global, Tied: tied}), nil
 }
 
 // SetDesiredState changes the desired state of a unit. For a template only Inactive is

@@ -118,6 +118,7 @@ func (c *Cache) followList(ctx context.Context, d *directory) {
 	read := unitList{} // the units in the cache are at least as new as these versions
 	c.update(nil, func() {
 		d.unwatched, d.local = true, localWrites{}
+		clear(c.records.holds) // a list brings all units of a plan at once
 		for name, rec := range c.records.units {
 			if c.inScope(rec) {
 				read[name] = 0

@@ -21,12 +21,13 @@ type UnitState struct {
 	// not healthy. It is empty if the unit is not active or has no health check, and before
 	// the end of the first check.
 	Health string
+	Run    Run
 }
 
 // Healthy is the value of UnitState.Health for a healthy unit.
 const Healthy = "healthy"
 
-// stateValue is the value of a unit state's key. The last six fields are additions to
+// stateValue is the value of a unit state's key. The fields after UnitHash are additions to
 // fleet 1.0.
 type stateValue struct {
 	LoadState    string        `json:"loadState"`
@@ -40,6 +41,10 @@ type stateValue struct {
 	MainPID      int           `json:"mainPID,omitempty"`
 	ExitCode     int           `json:"exitCode,omitempty"`
 	Since        *time.Time    `json:"since,omitempty"`
+	Pending      bool          `json:"pending,omitempty"`
+	Restarts     int           `json:"restarts,omitempty"`
+	Warning      string        `json:"warning,omitempty"`
+	Run          Run           `json:"run,omitzero"`
 }
 
 func encodeState(s UnitState) string {
@@ -54,6 +59,10 @@ func encodeState(s UnitState) string {
 		Result:       s.State.Result,
 		MainPID:      s.State.MainPID,
 		ExitCode:     s.State.ExitCode,
+		Pending:      s.State.Pending,
+		Restarts:     s.State.Restarts,
+		Warning:      s.State.Warning,
+		Run:          s.Run,
 	}
 	if !s.State.Since.IsZero() {
 		since := s.State.Since.UTC()
@@ -71,7 +80,7 @@ func decodeState(name, machine, value string) (UnitState, error) {
 	if err != nil {
 		return UnitState{}, fmt.Errorf("unit state: %w", err)
 	}
-	s := UnitState{Unit: name, Machine: machine, Health: v.Health, State: unit.State{
+	s := UnitState{Unit: name, Machine: machine, Health: v.Health, Run: v.Run, State: unit.State{
 		Name:     name,
 		Hash:     h,
 		Load:     v.LoadState,
@@ -81,6 +90,9 @@ func decodeState(name, machine, value string) (UnitState, error) {
 		Result:   v.Result,
 		MainPID:  v.MainPID,
 		ExitCode: v.ExitCode,
+		Pending:  v.Pending,
+		Restarts: v.Restarts,
+		Warning:  v.Warning,
 	}}
 	if v.Since != nil {
 		s.State.Since = *v.Since

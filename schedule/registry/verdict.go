@@ -1,0 +1,193 @@
+package registry
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Verdict says whether a unit works, and if not, why and since when.
+type Verdict struct {
+	Kind Kind `json:"kind"`
+	// OK is true if the unit is as desired. A unit that the user has stopped is OK.
+	OK    bool  `json:"ok"`
+	Cause Cause `json:"cause,omitempty"`
+	// Reason completes a sentence about the unit: "has failed (exit-code)". Detail may add to it.
+	Reason string `json:"reason,omitempty"`
+	Detail string `json:"detail,omitempty"`
+	// Machine is the ID of the machine that the verdict is about, or "".
+	Machine string `json:"machineID,omitempty"`
+	// Since is by the clock of that machine. It is zero if no machine has reported the unit.
+	Since    time.Time `json:"since,omitzero"`
+	Restarts int       `json:"restarts,omitempty"`
+}
+
+// Kind is a Verdict in one word.
+type Kind string
+
+// The kinds of verdict.
+const (
+	Working   Kind = "working"   // active, and healthy if it has a check; or a job that is running
+	Starting  Kind = "starting"  // on its way to a machine, or to the state active
+	Finished  Kind = "finished"  // a job that has run with success, or a timer that has elapsed
+	Waiting   Kind = "waiting"   // for its trigger or its time
+	Unhealthy Kind = "unhealthy" // active, but its health check fails
+	Failing   Kind = "failing"   // see Cause
+	Stopped   Kind = "stopped"
+	Unplaced  Kind = "unplaced" // no machine can run it
+	Unknown   Kind = "unknown"  // its machine does not report, or its entry is unreadable
+)
+
+// Cause tells programs more than Kind.
+type Cause string
+
+// The causes. All but the first are for the kind Failing.
+const (
+	CauseJob        Cause = "job"        // the job is running, so its result is open
+	CauseLoad       Cause = "load"       // the machine cannot load the unit
+	CauseRefused    Cause = "refused"    // the start is refused, for example because a required unit is missing
+	CauseDependency Cause = "dependency" // the start has failed on another unit
+	CauseExit       Cause = "exit"       // the unit has failed, and systemd does not restart it
+	CauseRestart    Cause = "restart"    // the unit has ended, and waits for its restart
+	CauseCrashLoop  Cause = "crash-loop" // the unit runs, but its last runs were short
+	CauseHung       Cause = "hung"       // the start takes longer than Unit.StartLimit
+)
+
+// Run is what an agent has observed of a unit over time. With it, a verdict needs no clock.
+type Run struct {
+	// Known is false in the states of agents that do not report a Run.
+	Known bool `json:"known"`
+	// Started is true if the agent has started the unit, and is not about to start it again.
+	Started bool `json:"started,omitempty"`
+	// Request is the last Unit.StartRequest that the agent has seen.
+	Request uint64 `json:"request,omitempty"`
+	// Crashes counts the short runs in a row. The first of them has ended at FirstCrash.
+	Crashes    int       `json:"crashes,omitempty"`
+	FirstCrash time.Time `json:"firstCrash,omitzero"`
+	// Hung is true if the start takes longer than Unit.StartLimit.
+	Hung bool `json:"hung,omitempty"`
+}
+
+// crashLoop is the number of short runs that make a loop.
+const crashLoop = 2
+
+// StartLimit is the time in which a unit must complete its start and become healthy.
+func (u Unit) StartLimit() time.Duration {
+	return cmp.Or(u.Options.HealthTimeout, max(2*time.Minute, u.Profile.StartTimeout))
+}
+
+// Pauses reports whether a unit ends on purpose and waits for its next run, in the manner of a timer.
+func (u Unit) Pauses(s UnitState) bool {
+	return strings.HasPrefix(s.State.Sub, "auto-restart") && s.State.Result == "success" && u.Profile.RestartDelay >= 10*time.Second
+}
+
+// Judge returns the verdict on a unit on one machine. It is the only definition of "the unit works".
+// If the machine has published no state, set only s.Machine. The trigger is the name of a launched
+// timer, socket or path that starts the unit, or "". [Layout.Judge] applies it to all machines of a unit.
+func Judge(u Unit, s UnitState, trigger string) Verdict {
+	v := judge(u, s, trigger)
+	if u.DesiredState == Launched && (v.Kind == Failing || v.Kind == Stopped) && s.Run.Known && s.Run.Request < u.StartRequest {
+		v = Verdict{Kind: Starting, Reason: "waits for its start"}
+	}
+	v.Machine, v.Since, v.Restarts = s.Machine, cmp.Or(v.Since, s.State.Since), s.State.Restarts
+	v.OK = v.Kind == Working || v.Kind == Finished || v.Kind == Waiting || v.Kind == Stopped && u.DesiredState != Launched
+	return v
+}
+
+func judge(u Unit, s UnitState, trigger string) Verdict {
+	state, hash, launched := s.State, u.Hash, u.DesiredState == Launched
+	if u.Rollout != nil {
+		hash = cmp.Or(u.Rollout.Machines[s.Machine], hash)
+	}
+	started := s.Run.Started || !s.Run.Known && (u.Global() || u.LaunchedOn == s.Machine || state.Active != "inactive")
+	isRestarting := strings.HasPrefix(state.Sub, "auto-restart")
+	failing := func(cause Cause, reason string) Verdict {
+		return Verdict{Kind: Failing, Cause: cause, Reason: reason, Detail: state.Error}
+	}
+	switch {
+	case u.DesiredState == Inactive:
+		return Verdict{Kind: Stopped}
+	case state.Hash != hash:
+		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
+	case state.Load == "error":
+		return failing(CauseLoad, "cannot be loaded")
+	case !launched && trigger == "" && state.IsActive(): // another unit requires it
+		return Verdict{Kind: Working}
+	case !launched && trigger == "":
+		return Verdict{Kind: Stopped}
+	case state.Result == string(CauseRefused):
+		return failing(CauseRefused, "cannot start")
+	case u.Pauses(s):
+		return Verdict{Kind: Waiting, Reason: "waits for its next run"}
+	case s.Run.Crashes >= crashLoop && !state.IsDown():
+		v := failing(CauseCrashLoop, fmt.Sprintf("crashes in a loop (%d restarts)", state.Restarts))
+		if v.Since = s.Run.FirstCrash; isRestarting {
+			v.Cause = CauseRestart
+		}
+		return v
+	case isRestarting:
+		return failing(CauseRestart, "has ended ("+state.Result+") and is restarted")
+	case u.Profile.Oneshot && (state.Active == "activating" && state.Sub != "start-pre" || state.Active == "deactivating"):
+		return Verdict{Kind: Working, Cause: CauseJob, Reason: "has not finished"}
+	case s.Run.Hung:
+		return failing(CauseHung, fmt.Sprintf("hangs in its start (%s) for over %v", state.Sub, u.StartLimit()))
+	case state.Active == "activating":
+		return Verdict{Kind: Starting, Reason: "is starting (" + state.Sub + ")", Detail: state.Error}
+	case state.Pending || launched && !started:
+		return Verdict{Kind: Starting, Reason: "waits for its start"}
+	case state.IsActive() && s.Health != "" && s.Health != Healthy:
+		return Verdict{Kind: Unhealthy, Reason: "fails its health check"} // its output may be confidential
+	case state.IsActive() && s.Health == "" && u.Options.HealthCheck != "" && hash == u.Hash:
+		return Verdict{Kind: Starting, Reason: "waits for its first health check"}
+	case state.IsActive() && state.Sub == "waiting":
+		return Verdict{Kind: Waiting}
+	case state.IsActive() && state.Sub == "elapsed":
+		return Verdict{Kind: Finished}
+	case state.IsActive():
+		return Verdict{Kind: Working}
+	case state.Result == string(CauseDependency):
+		return failing(CauseDependency, "cannot start")
+	case state.Active == "failed":
+		return failing(CauseExit, "has failed ("+state.Result+")")
+	case trigger != "":
+		return Verdict{Kind: Waiting, Reason: "waits for " + trigger}
+	case state.Active == "deactivating": // the next state tells whether it fails, stops or restarts
+		return Verdict{Kind: Starting, Reason: "is stopping (" + state.Sub + ")", Detail: state.Error}
+	case u.Profile.Job:
+		return Verdict{Kind: Finished}
+	}
+	return Verdict{Kind: Stopped, Reason: "has ended", Detail: cmp.Or(state.Error, "it has exited, was stopped, or has an unmet condition")}
+}
+
+// String returns the reason with the detail.
+func (v Verdict) String() string { return v.On("") }
+
+// On is like String, but also names the machine: "cannot start on m1: Unit db.service not found."
+func (v Verdict) On(machine string) string {
+	text := cmp.Or(v.Reason, "is "+string(v.Kind))
+	if machine != "" {
+		text += " on " + machine
+	}
+	return strings.TrimSuffix(text+": "+v.Detail, ": ")
+}
+
+// worst returns the verdict that needs attention first.
+func worst(all []Verdict) Verdict {
+	rank := func(v Verdict) int {
+		switch {
+		case v.OK:
+			return 0
+		case v.Kind == Starting:
+			return 1
+		}
+		return 2
+	}
+	found := all[0]
+	for _, v := range all {
+		if rank(v) > rank(found) {
+			found = v
+		}
+	}
+	return found
+}

@@ -1,0 +1,189 @@
+package registry
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Volume records that a machine has the data of a [unit.Volume]. The record outlives the units and the
+// machine. If several machines have data under one name, each has a Volume of its own.
+type Volume struct {
+	Name    string `json:"name"`
+	Machine string `json:"machineID"`
+	// Host is the name that the machine had. It is empty if the machine was down.
+	Host string `json:"host,omitempty"`
+	// Users are all units that have ever been placed there to write the volume.
+	Users []VolumeUser `json:"users"`
+	// Forgotten is set by ForgetVolume. The record remains so that an older pin cannot bring it back.
+	Forgotten bool `json:"forgotten,omitempty"`
+}
+
+// VolumeUser is a unit that writes a Volume.
+type VolumeUser struct {
+	Unit   string `json:"unit"`
+	Source string `json:"source"` // see unit.Volume
+	// Free is true if the data does not bind the unit: it is global, or has Pin=no.
+	Free bool `json:"free,omitempty"`
+}
+
+// UsedBy reports whether a unit is one of the users.
+func (v Volume) UsedBy(name string) bool {
+	return slices.ContainsFunc(v.Users, func(u VolumeUser) bool { return u.Unit == name })
+}
+
+// Where returns the name of the machine, or else its abbreviated ID.
+func (v Volume) Where() string { return nameOf(v.Host, v.Machine) }
+
+// binds reports whether new users must come to this machine.
+func (v Volume) binds() bool {
+	return slices.ContainsFunc(v.Users, func(u VolumeUser) bool { return !u.Free })
+}
+
+// volumeValue is the value of a volume's key. One key has all machines, so that a compare-and-swap
+// decides which of them is first.
+type volumeValue struct {
+	Copies []Volume `json:"copies"`
+}
+
+func (l layout) volume(name string) string {
+	return l.key(volumesDir, fmt.Sprintf("%.16x", sha256.Sum256([]byte(name))))
+}
+
+// Volumes reads the records of all volumes, sorted by name. Forgotten ones are included.
+func (r *Registry) Volumes(ctx context.Context) ([]Volume, error) {
+	c := newCache(r, Scope{})
+	if err := c.load(ctx, r.keys.key(volumesDir)); err != nil {
+		return nil, err
+	}
+	return c.Volumes(), nil
+}
+
+// Volumes is like [Registry.Volumes]. If Scope.Machine is set, it returns none.
+func (c *Cache) Volumes() []Volume {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	all := slices.Concat(slices.Collect(maps.Values(c.records.volumes))...)
+	slices.SortStableFunc(all, func(a, b Volume) int { return strings.Compare(a.Name, b.Name) })
+	return all
+}
+
+// RecordVolumes records that a machine has the volumes that a unit of the layout writes, and adds the
+// records to the layout. It writes nothing if the layout has them. It fails if another process has
+// recorded another machine since the layout was made; retry with a new layout.
+func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine string) error {
+	m := l.members[name]
+	if m == nil {
+		return nil
+	}
+	for _, v := range m.Profile.Volumes {
+		user, known := VolumeUser{name, v.Source, m.isFree()}, l.volumes[v.Name]
+		isHere := func(c Volume) bool { return c.Machine == machine }
+		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) {
+			continue
+		}
+		copies, err := r.updateVolume(ctx, v.Name, func(copies []Volume) ([]Volume, error) {
+			for _, c := range copies {
+				if !user.Free && !isHere(c) && c.binds() && !slices.ContainsFunc(known, func(k Volume) bool { return k.Machine == c.Machine && k.binds() }) {
+					return nil, fmt.Errorf("%s has just got its data", c.Where())
+				}
+			}
+			if !slices.ContainsFunc(copies, isHere) {
+				copies = append(copies, Volume{Name: v.Name, Machine: machine, Host: l.machines[machine].Facts["hostname"]})
+			}
+			here := &copies[slices.IndexFunc(copies, isHere)]
+			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool { return u.Unit == name && u.Source == v.Source }), user)
+			here.Forgotten = false
+			return copies, nil
+		})
+		if err != nil {
+			return err
+		}
+		l.volumes[v.Name] = copies
+	}
+	return nil
+}
+
+// ForgetVolume ends the record that a machine has a volume. The data stays on its disk, and the users of
+// the volume may start on any machine, without that data. It fails with an [*InvalidError] if there is
+// no such record, or if the machine is up and has a unit that writes the volume.
+func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error {
+	l, err := r.Layout(ctx)
+	if err != nil {
+		return err
+	}
+	var pinned []string
+	for _, m := range l.sorted {
+		if !slices.ContainsFunc(m.Profile.Volumes, func(v unit.Volume) bool { return v.Name == name && !v.ReadOnly }) {
+			continue
+		}
+		if _, up := l.machines[machine]; up && (m.Machine == machine || m.Global() && m.DesiredState != Inactive) {
+			return invalidf("volume %s is in use: unload or destroy %s first", name, m.Name)
+		}
+		if m.Pinned == machine {
+			pinned = append(pinned, m.Name)
+		}
+	}
+	_, err = r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
+		i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == machine })
+		if i < 0 {
+			return nil, invalidf("machine %s has no volume %s", machine, name)
+		}
+		for _, unit := range pinned {
+			if err := r.delete(ctx, r.keys.pin(unit), kv.DeleteOptions{}); err != nil {
+				return nil, err
+			}
+		}
+		copies[i].Forgotten = true
+		for j := range copies[i].Users {
+			copies[i].Users[j].Free = true
+		}
+		return copies, nil
+	})
+	return err
+}
+
+// updateVolume changes the key of a volume with compare-and-swap, and returns its new content.
+func (r *Registry) updateVolume(ctx context.Context, name string, change func([]Volume) ([]Volume, error)) ([]Volume, error) {
+	for key := r.keys.volume(name); ; {
+		var v volumeValue
+		ev, err := r.read(ctx, key, false)
+		isNew := errors.Is(err, kv.ErrKeyNotFound)
+		if err == nil {
+			err = json.Unmarshal([]byte(ev.Node.Value), &v)
+		}
+		if err == nil || isNew {
+			v.Copies, err = change(v.Copies)
+		}
+		switch {
+		case err != nil:
+		case isNew:
+			_, err = r.create(ctx, key, encode(v), 0)
+		default:
+			_, err = r.compareAndSwap(ctx, key, encode(v), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, 0)
+		}
+		if err == nil {
+			return v.Copies, nil
+		}
+		if !conditionFailed(err) && !errors.Is(err, kv.ErrKeyExists) {
+			return nil, fmt.Errorf("volume %s: %w", name, err)
+		}
+	}
+}
+
+// Repin is like Pin, but replaces an earlier pin. Engines that know no volume records obey only the pin.
+func (r *Registry) Repin(ctx context.Context, unit, machine string) error {
+	if err := checkKey(unit, machine); err != nil {
+		return err
+	}
+	_, err := r.set(ctx, r.keys.pin(unit), machine, 0)
+	return err
+}
