@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,11 @@ type leader struct {
 	// problems are the problems that logProblems has already logged, by unit or
 	// machine.
 	problems map[string]string
+	// layout is the input of the last plan, and arranged has the units that it affects. linked
+	// is false if no unit has links.
+	layout   *registry.Layout
+	arranged map[string]registry.Unit
+	linked   bool
 }
 
 func newLeader(e *Engine) *leader {
@@ -76,7 +82,7 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 // follow schedules units after each change of the cache. It returns when ctx ends or when the
 // registry must be read again.
 func (l *leader) follow(ctx context.Context) {
-	l.sched = schedule.New(l.engine.cfg.Schedule)
+	l.sched, l.linked = schedule.New(l.engine.cfg.Schedule), true
 	l.cache.TakeChanges()
 	if slices.ContainsFunc(l.cache.Units(), registry.Unit.RollingOut) {
 		l.rollouts.notify()
@@ -125,6 +131,10 @@ func (l *leader) follow(ctx context.Context) {
 // succeeded.
 func (l *leader) schedule(ctx context.Context) bool {
 	request, rebalance := l.cache.Rebalance()
+	if err := l.arrange(ctx); err != nil {
+		l.logPostponed(ctx, err)
+		return false
+	}
 	start := time.Now()
 	var plan schedule.Plan
 	if rebalance {
@@ -135,7 +145,7 @@ func (l *leader) schedule(ctx context.Context) bool {
 	duration := time.Since(start)
 	l.machines = l.cache.Machines()
 	l.engine.counters.planned(duration, clusterStats(plan, l.machines, len(l.missing.until)))
-	ok := l.writePlan(ctx, plan.Steps)
+	ok := l.carryOut(ctx, plan.Steps)
 	if err := l.cache.PublishUnitLists(ctx); err != nil && ctx.Err() == nil {
 		l.log.Warn("failed to notify agents, retrying", "err", err)
 		ok = false
@@ -162,7 +172,7 @@ func (l *leader) cluster() schedule.Cluster {
 		c.Machines = append(c.Machines, placeholder(id))
 	}
 	for _, u := range l.cache.Units() {
-		c.Units = append(c.Units, l.schedulable(u))
+		c.Units = append(c.Units, l.schedulable(u, u.Schedulable()))
 		if u.Machine != "" {
 			c.Placed[u.Name] = u.Machine
 		}
@@ -170,11 +180,11 @@ func (l *leader) cluster() schedule.Cluster {
 	return c
 }
 
-func (l *leader) schedulable(u registry.Unit) schedule.Unit {
+func (l *leader) schedulable(u registry.Unit, rules schedule.Unit) schedule.Unit {
 	if _, missing := l.missing.until[u.Machine]; missing {
 		return pinned(u.Schedulable())
 	}
-	return u.Schedulable()
+	return rules
 }
 
 // findMissing gives unregistered machines that still have units time to return: it marks them
@@ -259,20 +269,27 @@ func (l *leader) updateUnitsOn(id string) {
 // updateUnit copies a unit and its placement from the cache to the scheduler.
 func (l *leader) updateUnit(name string) {
 	u, ok := l.cache.Unit(name)
-	if ok {
-		l.logInvalid(l.sched.SetUnit(l.schedulable(u)))
-	} else {
+	if !ok {
 		l.sched.RemoveUnit(name)
+		l.sched.Unbind(name)
+		return
 	}
-	if ok && u.Machine != "" {
-		l.logInvalid(l.sched.Bind(name, u.Machine))
+	l.linked = l.linked || hasLinks(u)
+	l.setUnit(u, u.Schedulable())
+}
+
+func (l *leader) setUnit(u registry.Unit, rules schedule.Unit) {
+	rules = l.schedulable(u, rules)
+	l.logInvalid(l.sched.SetUnit(rules))
+	if u.Machine != "" {
+		l.logInvalid(l.sched.Bind(u.Name, u.Machine))
 		if len(u.Ports) > 0 {
 			// Bind clears the dynamic ports of a unit that was on another
 			// machine. Set them again.
-			l.logInvalid(l.sched.SetUnit(l.schedulable(u)))
+			l.logInvalid(l.sched.SetUnit(rules))
 		}
 	} else {
-		l.sched.Unbind(name)
+		l.sched.Unbind(u.Name)
 	}
 }
 
@@ -358,7 +375,7 @@ func (l *leader) writeStep(ctx context.Context, s schedule.Step) error {
 	u, exists := l.cache.Unit(s.Unit)
 	if exists && s.To != "" {
 		// The agent reads the pin and the ports when it starts the unit, so write them first.
-		if u.Options.PinFirst && u.Pinned == "" {
+		if u.Options.PinFirst && u.Options.LocalVolume == "" && u.Pinned == "" {
 			if err := l.reg.Pin(ctx, s.Unit, s.To); err != nil {
 				return err
 			}
@@ -429,6 +446,9 @@ func (l *leader) reason(s schedule.Step) string {
 	case schedule.CodeMachineLost:
 		return fmt.Sprintf("target Machine(%s) went away", s.From)
 	case schedule.CodeMachineID:
+		if u.Options.MachineID == "" {
+			return cmp.Or(l.layout.Home(s.Unit).Reason, "joins the units that it is tied to")
+		}
 		return unable + fmt.Sprintf("agent ID %q does not match required %q", s.From, u.Options.MachineID)
 	case schedule.CodeMetadata:
 		return unable + "local Machine metadata insufficient"

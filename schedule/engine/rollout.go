@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -25,10 +26,6 @@ type JournalSource interface {
 }
 
 const (
-	// defaultHealthTimeout and defaultHealthGrace are the defaults of the options HealthTimeout
-	// and HealthGrace.
-	defaultHealthTimeout = 2 * time.Minute
-	defaultHealthGrace   = 5 * time.Second
 	// rolloutDelay is the time between a change and the next iteration of rollouts. It limits their
 	// CPU time in a large cluster, where unit states change all the time.
 	rolloutDelay = 100 * time.Millisecond
@@ -52,6 +49,9 @@ const (
 // One iteration writes the new state of the rollout, and the next one swaps the unit's file.
 // The leader and the agents react as they do to any change of a unit file.
 //
+// A rollout is complete only when the units that are tied to the unit work again. A file that would
+// part a unit from its data or its group fails before anything stops.
+//
 // A global unit has one rollout for all its machines. They get the new file one after the
 // other. If one of them fails, they get the old file back in the same way.
 //
@@ -66,7 +66,9 @@ type rollouts struct {
 
 	// These fields are owned by the goroutine of run.
 	cache   *registry.Cache
-	files   map[fileOfUnit]newFile
+	layout  *registry.Layout // of this iteration
+	now     time.Time        // begin of this iteration
+	files   map[fileOfUnit]registry.Unit
 	updates map[unitOnMachine]*update
 	next    time.Time // of the next iteration if nothing changes; zero if there is none
 }
@@ -76,25 +78,7 @@ type fileOfUnit struct {
 	hash unit.Hash
 }
 
-// newFile is what rollouts need to know of a unit file.
-type newFile struct {
-	unit.Options
-	file    *unit.File
-	hash    unit.Hash
-	oneshot bool
-}
-
 type unitOnMachine struct{ unit, machine string }
-
-// update tracks the health of a unit with a new file on one machine. It is kept only in the
-// leader's memory.
-type update struct {
-	hash   unit.Hash
-	begin  time.Time
-	active time.Time // when the unit became active for the first time, by the machine's clock
-	good   time.Time // since when the unit works without interruption; zero if it does not
-	done   bool      // the unit has worked for HealthGrace
-}
 
 func newRollouts(e *Engine) *rollouts {
 	return &rollouts{reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1)}
@@ -136,11 +120,11 @@ func (r *rollouts) follow(ctx context.Context) error {
 		return err
 	}
 	defer cache.Close()
-	r.cache, r.files, r.updates = cache, map[fileOfUnit]newFile{}, map[unitOnMachine]*update{}
+	r.cache, r.files, r.updates = cache, map[fileOfUnit]registry.Unit{}, map[unitOnMachine]*update{}
 	for {
 		sleep(ctx, rolloutDelay)
 		cache.TakeChanges()
-		r.next = time.Time{}
+		r.now, r.next = time.Now(), time.Time{}
 		groups := r.groups()
 		if len(groups) == 0 {
 			return nil
@@ -172,7 +156,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 
 // continueAt requests an iteration at time t, even if nothing changes.
 func (r *rollouts) continueAt(t time.Time) {
-	if r.next.IsZero() || t.Before(r.next) {
+	if t.After(r.now) && (r.next.IsZero() || t.Before(r.next)) {
 		r.next = t
 	}
 }
@@ -187,6 +171,7 @@ func (r *rollouts) groups() map[string][]registry.Unit {
 	}
 	groups := map[string][]registry.Unit{}
 	units := r.cache.Units()
+	r.layout = registry.NewLayout(units, r.cache.Machines(), r.cache.Volumes())
 	for _, u := range units {
 		if u.RollingOut() {
 			groups[groupOf(u)] = nil
@@ -228,11 +213,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 			}
 			pending = append(pending, u)
 		}
-		f, err := r.file(ctx, u.Name, u.Hash)
-		if err != nil {
-			return err
-		}
-		if u.DesiredState == registry.Launched && !works(f, r.states(u)[u.Machine]) {
+		if u.DesiredState == registry.Launched && !trial.Works(r.verdict(u.Name)) {
 			unavailable[u.Name] = true
 		}
 	}
@@ -243,8 +224,17 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 		}
 		next := *u.Rollout
 		switch next.Message = ""; {
-		case unavailable[u.Name] || len(unavailable) < max(f.MaxUnavailable, 1):
-			next.State = registry.RolloutUpdating
+		case !r.isGathered(u):
+			continue
+		case unavailable[u.Name] || len(unavailable) < max(f.Options.MaxUnavailable, 1):
+			if next.Message, err = r.obstacle(ctx, u); err != nil {
+				return err
+			}
+			if next.Message != "" {
+				return r.fail(ctx, u, "", next.Message)
+			}
+			r.forget(u.Name)
+			next.State, next.Keeps = registry.RolloutUpdating, r.keeps(u)
 			unavailable[u.Name], updating = true, true
 		case !updating:
 			next.Message = "waits for " + strings.Join(slices.Sorted(maps.Keys(unavailable)), ", ")
@@ -266,11 +256,7 @@ func (r *rollouts) update(ctx context.Context, u registry.Unit, group []registry
 		r.log.Info("unit gets its new file", "unit", u.Name, "hash", u.Rollout.New.Short())
 		return false, r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.New)
 	}
-	f, err := r.file(ctx, u.Name, u.Rollout.New)
-	if err != nil {
-		return false, err
-	}
-	done, problem := r.observe(u, u.Machine, f, r.states(u)[u.Machine])
+	done, problem := r.observe(u, u, r.verdict(u.Name))
 	if done {
 		return true, r.complete(ctx, u)
 	}
@@ -344,7 +330,8 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		target = u.Hash
 	case u.DesiredState != registry.Launched:
 		return r.complete(ctx, u)
-	default:
+	case next.State == registry.RolloutPending:
+		r.forget(u.Name)
 		next.State = registry.RolloutUpdating
 	}
 	unavailable, remaining := map[string]bool{}, []string{}
@@ -356,7 +343,8 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		if err != nil {
 			return err
 		}
-		if !works(current, states[id]) {
+		v := registry.Judge(current, cmp.Or(states[id], registry.UnitState{Machine: id}), "")
+		if !trial.Works(v) {
 			unavailable[id] = true
 		}
 		if hash != target {
@@ -366,7 +354,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		if next.State != registry.RolloutUpdating {
 			continue
 		}
-		done, problem := r.observe(u, id, f, states[id])
+		done, problem := r.observe(u, f, v)
 		if problem != "" {
 			return r.fail(ctx, u, id, problem)
 		}
@@ -378,7 +366,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		return r.complete(ctx, u)
 	}
 	for _, id := range remaining {
-		if !unavailable[id] && len(unavailable) >= max(f.MaxUnavailable, 1) {
+		if !unavailable[id] && len(unavailable) >= max(f.Options.MaxUnavailable, 1) {
 			continue
 		}
 		unavailable[id] = true
@@ -396,7 +384,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 
 // machinesOf returns the IDs of the machines that run a global unit, or should run it with a new
 // file.
-func (r *rollouts) machinesOf(u registry.Unit, f newFile, states map[string]registry.UnitState) []string {
+func (r *rollouts) machinesOf(u registry.Unit, f registry.Unit, states map[string]registry.UnitState) []string {
 	var ids []string
 	for _, m := range r.cache.Machines() {
 		if _, runs := states[m.ID]; runs || r.admits(m, u, f) {
@@ -406,14 +394,14 @@ func (r *rollouts) machinesOf(u registry.Unit, f newFile, states map[string]regi
 	return ids
 }
 
-func (r *rollouts) admits(m registry.Machine, u registry.Unit, f newFile) bool {
+func (r *rollouts) admits(m registry.Machine, u registry.Unit, f registry.Unit) bool {
 	var there []schedule.Unit
 	for _, other := range r.cache.Units() {
 		if other.Machine == m.ID {
 			there = append(there, other.Schedulable())
 		}
 	}
-	s, _, err := unitfile.Read(u.Name, f.file, unitfile.Off)
+	s, _, err := unitfile.Read(u.Name, f.File, unitfile.Off)
 	ok, _ := schedule.AdmitsGlobal(m.Schedulable(), there, s)
 	return err == nil && ok
 }
@@ -427,107 +415,20 @@ func (r *rollouts) states(u registry.Unit) map[string]registry.UnitState {
 	return states
 }
 
-// file returns a unit file from the registry.
-func (r *rollouts) file(ctx context.Context, name string, h unit.Hash) (newFile, error) {
+// file returns a launched unit with a file from the registry. It has no machine.
+func (r *rollouts) file(ctx context.Context, name string, h unit.Hash) (registry.Unit, error) {
 	key := fileOfUnit{name, h}
-	if f, ok := r.files[key]; ok {
-		return f, nil
+	if u, ok := r.files[key]; ok {
+		return u, nil
 	}
+	u := registry.Unit{Name: name, DesiredState: registry.Launched}
 	f, err := r.reg.File(ctx, h)
+	if err == nil {
+		u, err = u.WithFile(f)
+	}
 	if err != nil {
-		return newFile{}, fmt.Errorf("unit %s: %w", name, err)
+		return u, fmt.Errorf("unit %s: %w", name, err)
 	}
-	options, _, err := unit.ParseOptions(name, f)
-	if err != nil {
-		return newFile{}, fmt.Errorf("unit %s: %w", name, err)
-	}
-	r.files[key] = newFile{options, f, h, f.Value("Service", "Type") == "oneshot"}
-	return r.files[key], nil
-}
-
-// works reports whether a unit is active with this file, and healthy if it has a health check. A
-// oneshot service also works after it has finished successfully.
-func works(f newFile, s registry.UnitState) bool {
-	switch {
-	case s.State.Hash != f.hash:
-		return false
-	case s.State.Active == "active" || s.State.Active == "reloading":
-		return f.HealthCheck == "" || s.Health == registry.Healthy
-	}
-	return f.oneshot && s.State.Load == "loaded" && s.State.Active == "inactive" && s.State.Result == "success"
-}
-
-// observe reports whether a unit has worked with its new file for HealthGrace, or why it has failed.
-func (r *rollouts) observe(u registry.Unit, machine string, f newFile, s registry.UnitState) (done bool, problem string) {
-	now, key := time.Now(), unitOnMachine{u.Name, machine}
-	up := r.updates[key]
-	if up == nil || up.hash != f.hash {
-		up = &update{hash: f.hash, begin: now}
-		r.updates[key] = up
-	}
-	if up.done {
-		return true, ""
-	}
-	timeout, grace := cmp.Or(f.HealthTimeout, defaultHealthTimeout), cmp.Or(f.HealthGrace, defaultHealthGrace)
-	if s.State.Hash == f.hash {
-		if problem := up.problem(s.State, f); problem != "" {
-			return false, problem
-		}
-	}
-	if works(f, s) {
-		if up.good.IsZero() {
-			up.good = now
-		}
-		if up.done = now.Sub(up.good) >= grace; !up.done {
-			r.continueAt(up.good.Add(grace))
-		}
-		return up.done, ""
-	}
-	up.good = time.Time{}
-	deadline := up.begin.Add(timeout)
-	if machine == "" {
-		deadline = up.begin.Add(grace)
-	}
-	r.continueAt(deadline)
-	switch {
-	case now.Before(deadline):
-		return false, ""
-	case machine == "":
-		return false, "no machine can run the unit: " + r.whyUnplaced(u.Name)
-	case s.Health != "":
-		return false, fmt.Sprintf("unit is not healthy after %v: %s", timeout, s.Health)
-	}
-	return false, fmt.Sprintf("unit is not active after %v", timeout)
-}
-
-// problem returns why a unit has failed with its new file. It is empty if the unit works, or has not
-// yet started.
-func (up *update) problem(s unit.State, f newFile) string {
-	first := up.active
-	if s.Active == "active" && first.IsZero() {
-		up.active = s.Since
-	}
-	switch {
-	case s.Load == "error":
-		return "unit cannot be loaded: " + s.Error
-	case s.Active == "failed":
-		return "unit has failed (" + s.Result + ")"
-	case strings.HasPrefix(s.Sub, "auto-restart"):
-		return "unit has ended (" + s.Result + ") and is restarted"
-	case first.IsZero():
-		return ""
-	case s.Active == "active" && !s.Since.Equal(first):
-		return fmt.Sprintf("unit has ended and was restarted after %v", s.Since.Sub(first).Round(time.Millisecond))
-	case s.Active == "inactive" && !f.oneshot:
-		return "unit has ended"
-	}
-	return ""
-}
-
-func (r *rollouts) whyUnplaced(name string) string {
-	e, err := schedule.Explain(registry.ClusterOf(r.cache.Units(), r.cache.Machines()), name)
-	if err != nil {
-		return err.Error()
-	}
-	return cmp.Or(rejections(e), "no machines")
+	r.files[key] = u
+	return u, nil
 }

@@ -1,0 +1,177 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file decides whether a unit may get its new file, and whether it works with it.
+
+// update tracks a unit with a new file on one machine. It is kept only in the leader's memory.
+type update struct {
+	trial.Trial
+	hash   unit.Hash
+	begin  time.Time
+	passed time.Time // when the unit had worked for HealthGrace; zero before
+	kept   map[string]*trial.Trial
+}
+
+// verdict judges a unit that is not global.
+func (r *rollouts) verdict(name string) registry.Verdict {
+	return r.layout.Judge(name, r.cache.States(name))[0]
+}
+
+// isGathered reports whether the units of a group are loaded on one machine, as far as they can be.
+func (r *rollouts) isGathered(u registry.Unit) bool {
+	group := r.layout.Group(u.Name)
+	return !u.Held && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
+		other, _ := r.cache.Unit(name)
+		_, isLoaded := r.states(other)[other.Machine]
+		mustMove := other.Machine != "" && !strings.HasPrefix(other.Machine, r.layout.Schedulable(name).MachineID)
+		return mustMove || !isLoaded && r.verdict(name).Kind == registry.Starting
+	}))
+}
+
+// keeps returns Rollout.Keeps for a rollout that begins.
+func (r *rollouts) keeps(u registry.Unit) []string {
+	return slices.DeleteFunc(r.layout.Group(u.Name), func(name string) bool {
+		v := r.verdict(name)
+		return !v.OK && v.Kind != registry.Starting && !slices.Contains(u.Rollout.Keeps, name)
+	})
+}
+
+// obstacle returns why the new file of a unit would part it from its data or its group, or "". It
+// assumes that all other rollouts succeed.
+func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error) {
+	next, err := r.file(ctx, u.Name, u.Rollout.New)
+	if err != nil || u.Machine == "" || !r.layout.Affects(u.Name) && !hasLinks(next) {
+		return "", err
+	}
+	units := r.cache.Units()
+	present := slices.Clone(units)
+	for i, other := range units {
+		if present[i].Rollout = nil; other.RollingOut() && other.Rollout.State != registry.RolloutFailed {
+			f, err := r.file(ctx, other.Name, other.Rollout.New)
+			if err != nil {
+				return "", err
+			}
+			units[i], _ = other.WithFile(f.File) // r.file has checked it
+		}
+	}
+	before, after := registry.NewLayout(present, r.cache.Machines(), r.cache.Volumes()), registry.NewLayout(units, r.cache.Machines(), r.cache.Volumes())
+	for _, t := range after.Ties {
+		wasApart := slices.ContainsFunc(before.Ties, func(old registry.Tie) bool {
+			return old.State != registry.TieHolds && old.Unit == t.Unit && old.Other == t.Other
+		})
+		if t.State == registry.TieBroken && (t.Unit == u.Name || t.Other == u.Name) && !wasApart {
+			return t.String() + "; " + t.Advice(), nil
+		}
+	}
+	// A group without data can still follow the unit to another machine.
+	c := after.Cluster()
+	for _, name := range after.Group(u.Name) {
+		delete(c.Placed, name)
+	}
+	plan, err := schedule.Compute(c, schedule.Options{})
+	if why := after.WhyUnplaced(u.Name); why != "" && slices.ContainsFunc(plan.Unplaced, func(e schedule.Explanation) bool { return e.Unit == u.Name }) {
+		return "no machine can run the unit: " + why, nil
+	}
+	return "", err
+}
+
+// observe reports whether a unit has worked with its new file for HealthGrace, or why it has failed.
+func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool, problem string) {
+	now, key := time.Now(), unitOnMachine{u.Name, v.Machine}
+	up := r.updates[key]
+	if up == nil || up.hash != next.Hash {
+		up = &update{hash: next.Hash, begin: now, kept: map[string]*trial.Trial{}}
+		if up.Grace = cmp.Or(next.Options.HealthGrace, trial.DefaultGrace); len(u.Rollout.Keeps) > 0 {
+			up.Strict = now.Add(trial.Patience)
+		}
+		r.updates[key] = up
+	}
+	if u.Global() && !up.passed.IsZero() {
+		return true, ""
+	}
+	passed, failure := up.Observe(now, v)
+	if failure != nil {
+		return false, "unit " + failure.String()
+	}
+	if r.continueAt(up.Next()); passed && up.passed.IsZero() {
+		up.passed = now
+	}
+	if done, problem := r.observeKept(u, up); trial.Works(v) {
+		return passed && done, problem
+	}
+	timeout := next.StartLimit()
+	if v.Machine == "" {
+		timeout = up.Grace
+	}
+	r.continueAt(up.begin.Add(timeout))
+	switch {
+	case now.Sub(up.begin) < timeout:
+		return false, ""
+	case v.Machine == "":
+		return false, "no machine can run the unit: " + r.whyUnplaced(u.Name)
+	case v.Kind == registry.Unhealthy:
+		return false, fmt.Sprintf("unit is not healthy after %v: %s", timeout, r.states(u)[v.Machine].Health)
+	}
+	return false, fmt.Sprintf("unit is not active after %v", timeout)
+}
+
+// observeKept is like observe for Rollout.Keeps. Their failures count only when the unit itself has
+// passed, because they may be waiting for it.
+func (r *rollouts) observeKept(u registry.Unit, up *update) (done bool, problem string) {
+	now := time.Now()
+	done = true
+	for _, name := range u.Rollout.Keeps {
+		other, _ := r.cache.Unit(name)
+		v := r.verdict(name)
+		if other.DesiredState != registry.Launched || v.Cause == registry.CauseJob {
+			continue
+		}
+		if up.kept[name] == nil {
+			up.kept[name] = &trial.Trial{Grace: up.Grace}
+		}
+		t := up.kept[name]
+		t.Strict = cmp.Or(up.passed, now).Add(trial.Patience)
+		passed, failure := t.Observe(now, v)
+		if done = done && passed; passed || up.passed.IsZero() {
+			continue
+		}
+		deadline := up.passed.Add(other.StartLimit())
+		if r.continueAt(t.Next()); failure == nil && !v.OK && !now.Before(deadline) {
+			failure = &v
+		}
+		if r.continueAt(deadline); failure != nil && !other.RollingOut() {
+			return false, fmt.Sprintf("%s worked before, but now %s", name, failure)
+		}
+	}
+	return done, ""
+}
+
+func (r *rollouts) whyUnplaced(name string) string {
+	if r.layout.Home(name).Reason != "" {
+		return r.layout.WhyUnplaced(name)
+	}
+	e, err := schedule.Explain(r.layout.Cluster(), name)
+	if err != nil {
+		return err.Error()
+	}
+	return cmp.Or(rejections(e), "no machines")
+}
+
+// forget drops what an earlier rollout of a unit has observed.
+func (r *rollouts) forget(name string) {
+	maps.DeleteFunc(r.updates, func(key unitOnMachine, _ *update) bool { return key.unit == name })
+}

@@ -1,0 +1,75 @@
+// Package trial decides from a series of verdicts whether a unit has started well. Rollouts and the
+// commands that wait for units both use it.
+package trial
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// DefaultGrace is the default of the option HealthGrace.
+const DefaultGrace = 5 * time.Second
+
+// Patience is the time for which a unit may crash while it waits for another one, such as its database.
+const Patience = 15 * time.Second
+
+// Trial watches one unit on one machine. It reads no clock.
+type Trial struct {
+	// Grace is the time for which the unit must work without a restart.
+	Grace time.Duration
+	// Until Strict, the trial tolerates failures that a retry can end.
+	Strict time.Time
+
+	good     time.Time // since when the unit works; zero if it does not
+	active   time.Time // when it became active, by the clock of its machine
+	restarts int
+	observed bool
+}
+
+// Observe reports whether the unit has passed, or returns the verdict with which it has failed. The
+// caller sets the time limit for all other cases.
+func (t *Trial) Observe(now time.Time, v registry.Verdict) (passed bool, failure *registry.Verdict) {
+	isUp := v.Kind == registry.Working && v.Cause != registry.CauseJob || v.Kind == registry.Unhealthy
+	restart := ""
+	switch {
+	case isUp && !t.active.IsZero() && !v.Since.Equal(t.active):
+		restart = fmt.Sprintf("has ended and was restarted after %v", v.Since.Sub(t.active).Round(time.Millisecond))
+	case t.observed && v.Restarts > t.restarts:
+		restart = "has ended and was restarted"
+	}
+	if t.observed, t.restarts = true, v.Restarts; isUp {
+		t.active = v.Since
+	} else if v.Kind == registry.Failing { // the restart that follows is no news
+		t.active = time.Time{}
+	}
+	if restart != "" || !Works(v) {
+		t.good = time.Time{}
+	}
+	isStrict := !now.Before(t.Strict)
+	switch {
+	case v.Cause == registry.CauseLoad, v.Cause == registry.CauseRefused, v.Cause == registry.CauseExit, v.Kind == registry.Stopped && !v.OK,
+		isStrict && (v.Cause == registry.CauseRestart || v.Cause == registry.CauseDependency || restart != "" && v.Kind == registry.Failing):
+		return false, &v
+	case isStrict && restart != "":
+		v.Kind, v.OK, v.Cause, v.Reason = registry.Failing, false, registry.CauseRestart, restart
+		return false, &v
+	case !Works(v):
+		return false, nil
+	case t.good.IsZero():
+		t.good = now
+	}
+	return v.Kind != registry.Working || now.Sub(t.good) >= t.Grace, nil
+}
+
+// Next returns when the result can change without a new verdict. The time may be in the past.
+func (t *Trial) Next() time.Time {
+	if t.good.IsZero() {
+		return t.Strict
+	}
+	return t.good.Add(t.Grace)
+}
+
+// Works reports whether a unit is as desired, and is no job whose result is open.
+func Works(v registry.Verdict) bool { return v.OK && v.Cause != registry.CauseJob }
