@@ -11,7 +11,8 @@
 //
 // The agent runs the units that the engine has scheduled to its machine, and the
 // global units that the machine admits. If a unit fails to load, start or stop,
-// the agent retries it after some seconds. Other units are not affected.
+// the agent retries it after some seconds. Other units are not affected. A unit
+// that went down with a dependency starts again when the dependency is back.
 //
 // # Stop an agent
 //
@@ -50,6 +51,9 @@ type Config struct {
 	Runner unit.Runner
 	// Machine describes the machine. Run registers it.
 	Machine registry.Machine
+	// Facts returns the current value of Machine.Facts. The agent calls it once per
+	// TTL. Default: the facts do not change.
+	Facts func(context.Context) map[string]string
 	// TTL is the time after which the machine and the states of its units expire
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
 	// Minimum: 1 s.
@@ -142,6 +146,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			cancel(err)
 		}
 	})
+	goroutines.Go(func() { a.updateFacts(ctx, reg) })
 	goroutines.Go(func() { a.publisher.run(ctx) })
 	a.reconcile(ctx)
 	goroutines.Wait()
@@ -186,6 +191,21 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 		default:
 			a.cfg.Logger.Warn("heartbeat failed, retrying", "err", err)
 			delay = retryDelay(a.cfg.TTL)
+		}
+	}
+}
+
+// updateFacts publishes changed facts until ctx ends.
+func (a *Agent) updateFacts(ctx context.Context, reg *registry.Registration) {
+	for m := a.cfg.Machine; a.cfg.Facts != nil; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(a.cfg.TTL):
+		}
+		m.Facts = a.cfg.Facts(ctx)
+		if err := reg.Update(ctx, m); err != nil && ctx.Err() == nil {
+			a.cfg.Logger.Warn("publishing the facts of the machine failed, retrying", "err", err)
 		}
 	}
 }

@@ -32,7 +32,8 @@ const (
 // from its start until its end.
 type healthChecks struct {
 	ctx     context.Context // ends all checks
-	changed chan struct{}   // gets an element when a result has changed
+	runner  unit.Runner
+	changed chan struct{} // gets an element when a result has changed
 	running sync.WaitGroup
 	checks  map[string]*healthCheck // by unit; owned by the reconciler
 }
@@ -52,7 +53,8 @@ type healthCheck struct {
 // checks when the unit becomes active, and ends them when it is not active.
 func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 	c := h.checks[s.Name]
-	active := (s.Active == "active" || s.Active == "reloading") && s.Hash == u.Hash && u.Options.HealthCheck != ""
+	check, firstDelay := h.checkOf(u)
+	active := s.IsActive() && s.Hash == u.Hash && check != nil
 	if c != nil && (!active || c.hash != s.Hash || !c.since.Equal(s.Since)) {
 		c.cancel()
 		delete(h.checks, s.Name)
@@ -66,11 +68,23 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 		c = &healthCheck{hash: s.Hash, since: s.Since}
 		ctx, c.cancel = context.WithCancel(h.ctx)
 		h.checks[s.Name] = c
-		h.running.Go(func() { c.run(ctx, u, h.changed) })
+		h.running.Go(func() { c.run(ctx, check, firstDelay, h.changed) })
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.result
+}
+
+// checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
+// the first success. The Runner's check passes before a container has had time to crash, so it is soon repeated.
+func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, time.Duration) {
+	if u.Options.HealthCheck != "" {
+		return func(ctx context.Context) error { return checkHealth(ctx, u) }, healthyDelay
+	}
+	if checker, ok := h.runner.(unit.HealthChecker); ok {
+		return checker.HealthCheck(u.Name), time.Second
+	}
+	return nil, 0
 }
 
 // endOthers ends the checks of all units that are not loaded.
@@ -85,14 +99,14 @@ func (h *healthChecks) endOthers(loaded map[string]unit.State) {
 }
 
 // run checks the unit until ctx ends.
-func (c *healthCheck) run(ctx context.Context, u registry.Unit, changed chan<- struct{}) {
+func (c *healthCheck) run(ctx context.Context, check func(context.Context) error, pause time.Duration, changed chan<- struct{}) {
 	for delay := minCheckDelay; ; {
-		result, next := registry.Healthy, healthyDelay
-		if err := checkHealth(ctx, u); err != nil {
+		result, next := registry.Healthy, pause
+		if err := check(ctx); err != nil {
 			result, next = err.Error(), delay
 			delay = min(2*delay, maxCheckDelay)
 		} else {
-			delay = minCheckDelay
+			delay, pause = minCheckDelay, min(2*pause, healthyDelay)
 		}
 		if ctx.Err() != nil {
 			return

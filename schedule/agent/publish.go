@@ -35,6 +35,7 @@ type publisher struct {
 type record struct {
 	state    unit.State
 	health   string // see registry.UnitState.Health
+	run      registry.Run
 	launched bool
 }
 
@@ -185,7 +186,7 @@ func (p *publisher) write(ctx context.Context, name string, pub publication) err
 	if pub.current == (record{}) {
 		return p.remove(ctx, name)
 	}
-	if pub.unknown || pub.published.state != pub.current.state || pub.published.health != pub.current.health {
+	if pub.unknown || p.unitState(name, pub.published) != p.unitState(name, pub.current) {
 		if err := p.reg.PublishState(ctx, p.unitState(name, pub.current), p.ttl); err != nil {
 			return err
 		}
@@ -211,7 +212,7 @@ func (p *publisher) refresh(ctx context.Context, name string, rec record) error 
 }
 
 func (p *publisher) unitState(name string, rec record) registry.UnitState {
-	return registry.UnitState{Unit: name, Machine: p.machine, State: rec.state, Health: rec.health}
+	return registry.UnitState{Unit: name, Machine: p.machine, State: rec.state, Health: rec.health, Run: rec.run}
 }
 
 func (p *publisher) remove(ctx context.Context, name string) error {

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -31,13 +29,16 @@ const (
 //  1. Read the states of all units from the Runner and give them to the
 //     publisher.
 //  2. Compare them with the desired units. The result is a list of tasks.
-//  3. Unload units. Wait until they have stopped, because new units may need
-//     their ports and memory. Wait at most unloadWait.
-//  4. Load, stop and start units.
+//  3. Unload units, and stop the units that depend on them. Wait until they have
+//     stopped, because new units may need their ports and memory. Wait at most
+//     unloadWait.
+//  4. Load, stop and start units. A unit starts only when the units that it
+//     refers to are loaded.
 //
 // The reconciler is owned by one goroutine. The Runner keeps the state of the
 // units, so after a restart a new reconciler continues with the same units.
 type reconciler struct {
+	registry  *registry.Registry
 	runner    unit.Runner
 	publisher *publisher
 	log       *slog.Logger
@@ -45,7 +46,11 @@ type reconciler struct {
 	health    healthChecks
 	secrets   secretFiles
 
-	desired map[string]desiredUnit
+	machine   registry.Machine
+	desired   map[string]desiredUnit
+	named     map[string]string // desired units by each of their unit.Links.Names
+	histories map[string]*history
+	wake      time.Time // of the next iteration if nothing changes; zero if there is none
 	// unloading has the units that were unloaded but have not stopped yet. The reconciler runs
 	// no other task for these units. The value is true if the unit was started: it counts as
 	// launched until it has stopped.
@@ -57,9 +62,11 @@ type retry struct {
 	at    time.Time
 	delay time.Duration
 	hash  unit.Hash // of the desired file; a changed file is not delayed
-	// loadError says why the Runner cannot load this unit. It is empty if the failure is not
-	// specific to the unit, such as a lost connection to systemd.
-	loadError string
+	op    operation
+	since time.Time // of the first failure
+	// reason says why the Runner cannot load or start this unit. It is empty if the failure is
+	// not specific to the unit, such as an unreachable registry.
+	reason string
 }
 
 // reconcile follows the registry and the Runner, and runs the reconciler until
@@ -78,8 +85,9 @@ func (a *Agent) reconcile(ctx context.Context) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
+		registry: a.cfg.Registry, machine: a.cfg.Machine, histories: map[string]*history{},
 	}
-	r.health = healthChecks{ctx: ctx, changed: r.changed, checks: map[string]*healthCheck{}}
+	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
 	watch := make(chan struct{})
 	go func() {
@@ -90,19 +98,27 @@ func (a *Agent) reconcile(ctx context.Context) {
 	}()
 	defer func() { <-watch }()
 
-	machine := a.cfg.Machine
 	for {
 		cache.TakeChanges()
 		// Keep the last known metadata if the registration has expired, as it can in an outage.
-		if m, ok := cache.Machine(machine.ID); ok {
-			machine = m
+		if m, ok := cache.Machine(r.machine.ID); ok {
+			r.machine = m
 		}
-		r.desired = desiredUnits(machine, cache.Units())
+		r.desired, r.named = desiredUnits(r.machine, cache.Units()), map[string]string{}
+		for _, u := range r.desired {
+			for _, name := range u.Profile.Names {
+				r.named[name] = u.Name
+			}
+		}
+		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" })
 		r.secrets.addCredentials(r.desired)
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool { return retry.hash != r.desired[name].Hash })
 		for registryChanged := false; !registryChanged; {
 			err := r.iterate(ctx)
-			retry := r.nextRetry()
+			var retry <-chan time.Time
+			if !r.wake.IsZero() {
+				retry = time.After(time.Until(r.wake))
+			}
 			if err != nil && ctx.Err() == nil {
 				r.log.Warn("reading the unit states failed, retrying", "err", err)
 				retry = time.After(maxRetry)
@@ -132,6 +148,7 @@ func notify(c chan<- struct{}) {
 // units. If a task fails, iterate schedules a retry and returns no error.
 func (r *reconciler) iterate(ctx context.Context) error {
 	begin := time.Now()
+	r.wake = time.Time{}
 	actual, err := r.readStates(ctx)
 	if err != nil {
 		return err
@@ -139,23 +156,33 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	if err := r.secrets.removeUnused(r.desired, actual); err != nil {
 		r.log.Warn("failed to remove unused secrets", "err", err)
 	}
-	tasks := plan(r.desired, actual)
-	maps.DeleteFunc(r.retries, func(name string, _ retry) bool {
-		return !slices.ContainsFunc(tasks, func(t task) bool { return t.unit == name })
+	tasks := r.tasks(actual)
+	maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
+		return !slices.ContainsFunc(tasks, func(t task) bool { return t.unit == name && t.op == retry.op })
 	})
-	for _, op := range []operation{unload, load, stop, start} {
+	loaded := map[string]bool{}
+	for _, op := range []operation{unload, load, stop, start, prepare} {
 		var batch []task
 		for _, t := range tasks {
 			_, unloading := r.unloading[t.unit]
-			if t.op == op && !unloading && !r.retries[t.unit].at.After(begin) {
+			if t.op == op && !unloading && !r.retries[t.unit].at.After(begin) && !r.desired[t.unit].Held {
 				batch = append(batch, t)
 			}
+		}
+		if op == start {
+			batch = r.inOrder(batch, func(name string) bool {
+				_, unloading := r.unloading[name]
+				return loaded[name] || !unloading && actual[name].Hash == r.desired[name].Hash
+			})
 		}
 		if len(batch) == 0 {
 			continue
 		}
+		if op == unload {
+			r.do(ctx, stop, r.dependents(batch, actual))
+		}
 		for _, t := range r.do(ctx, op, batch) {
-			if op == unload {
+			if loaded[t.unit] = op != unload; op == unload {
 				r.unloading[t.unit] = actual[t.unit].Started
 			}
 		}
@@ -165,7 +192,31 @@ func (r *reconciler) iterate(ctx context.Context) error {
 			}
 		}
 	}
+	for _, retry := range r.retries {
+		if retry.at.After(begin) && r.isPast(retry.at) {
+			notify(r.changed)
+		}
+	}
 	return nil
+}
+
+// tasks adds to the plan what follows from the histories of the units.
+func (r *reconciler) tasks(actual map[string]unit.State) []task {
+	tasks := plan(r.desired, actual)
+	planned := map[string]bool{}
+	for _, t := range tasks {
+		planned[t.unit] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.desired)) {
+		switch h := r.history(name); {
+		case planned[name]:
+		case h.again != "":
+			tasks = append(tasks, task{start, name, h.again})
+		case !h.prepared:
+			tasks = append(tasks, task{prepare, name, "unit is loaded"})
+		}
+	}
+	return tasks
 }
 
 // readStates returns the states of all loaded units and gives them to the
@@ -180,22 +231,29 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 	published := make(map[string]record, len(list))
 	for _, s := range list {
 		actual[s.Name] = s
+	}
+	r.resume(ctx, actual)
+	for _, s := range list {
 		// Global units are never reported as launched, because the registry can record only one
 		// launching machine per unit.
 		u, desired := r.desired[s.Name]
 		launched := desired && !u.Global() && (s.Started || r.unloading[s.Name])
 		health := r.health.result(u.Unit, s)
-		s.Started = false // not part of the published state
+		run := registry.Run{Known: true}
 		if desired && s.Hash == u.Hash {
-			s.Hash = u.stored
+			run, s.Hash = r.observe(u, s), u.stored
+			if retry := r.retries[s.Name]; retry.op == start && retry.reason != "" && s.Load != "error" && u.DesiredState == registry.Launched {
+				s.Result, s.Error, s.Since = string(registry.CauseRefused), retry.reason, retry.since
+			}
 		}
-		published[s.Name] = record{state: s, health: health, launched: launched}
+		s.Started, s.LastStart = false, time.Time{} // not part of the published state
+		published[s.Name] = record{state: s, health: health, run: run, launched: launched}
 	}
 	r.health.endOthers(actual)
 	for name, retry := range r.retries {
-		if _, loaded := actual[name]; !loaded && retry.loadError != "" {
-			published[name] = record{state: unit.State{
-				Name: name, Hash: r.desired[name].stored, Load: "error", Error: retry.loadError, Active: "inactive", Sub: "dead",
+		if _, loaded := actual[name]; !loaded && retry.op == load && retry.reason != "" {
+			published[name] = record{run: r.history(name).Run, state: unit.State{
+				Name: name, Hash: r.desired[name].stored, Load: "error", Error: retry.reason, Active: "inactive", Sub: "dead", Since: retry.since,
 			}}
 		}
 	}
@@ -207,12 +265,16 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 // do runs tasks with the same operation in one call of the Runner. It returns
 // the tasks that succeeded, and schedules retries for the others.
 func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (completed []task) {
+	if len(tasks) == 0 {
+		return nil
+	}
+	defer notify(r.changed) // the next iteration publishes the results
 	var names []string
 	var units []unit.Unit
 	failed := map[string]error{}
 	for _, t := range tasks {
-		if op == load || op == start {
-			if err := r.secrets.write(ctx, op, r.desired[t.unit]); err != nil {
+		if op != unload && op != stop {
+			if err := r.prepare(ctx, op, r.desired[t.unit]); err != nil {
 				failed[t.unit] = err
 				continue
 			}
@@ -235,16 +297,27 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 	for _, t := range tasks {
 		if err := failed[t.unit]; err != nil {
 			delay := min(max(2*r.retries[t.unit].delay, minRetry), maxRetry)
-			retry := retry{at: time.Now().Add(delay), delay: delay, hash: r.desired[t.unit].Hash}
-			if e, ok := errors.AsType[*unit.RunError](err); ok && op == load {
-				retry.loadError = e.Err.Error()
-				notify(r.changed) // the next iteration publishes the error
+			retry := retry{at: time.Now().Add(delay), delay: delay, hash: r.desired[t.unit].Hash, op: op, since: cmp.Or(r.retries[t.unit].since, time.Now())}
+			if e, ok := errors.AsType[*unit.RunError](err); ok {
+				retry.reason = e.Err.Error()
 			}
-			r.retries[t.unit] = retry
-			r.log.Warn("task failed", "task", op.String(), "unit", t.unit, "err", err, "retry", delay)
+			if r.retries[t.unit] = retry; op == start { // a pod counts as started without one of its containers
+				r.history(t.unit).again = t.reason
+			}
+			if !errors.Is(err, errUnrecorded) {
+				r.log.Warn("task failed", "task", op.String(), "unit", t.unit, "err", err, "retry", delay)
+			}
 			continue
 		}
 		delete(r.retries, t.unit)
+		switch op {
+		case prepare:
+			continue
+		case load: // a refused start may have lacked this unit
+			maps.DeleteFunc(r.retries, func(_ string, retry retry) bool { return retry.op == start })
+		case start:
+			r.history(t.unit).again = ""
+		}
 		r.log.Info("task completed", "task", op.String(), "unit", t.unit, "reason", t.reason)
 		completed = append(completed, t)
 	}
@@ -272,21 +345,6 @@ func (r *reconciler) awaitUnloaded(ctx context.Context, tasks []task) error {
 	}
 }
 
-// nextRetry returns a channel that receives a value when the next retry is due.
-// The channel is nil if there is no retry.
-func (r *reconciler) nextRetry() <-chan time.Time {
-	var next time.Time
-	for _, retry := range r.retries {
-		if next.IsZero() || retry.at.Before(next) {
-			next = retry.at
-		}
-	}
-	if next.IsZero() {
-		return nil
-	}
-	return time.After(time.Until(next))
-}
-
 // errorsByUnit splits an error of the Runner into the errors of the failed
 // units. An error without a unit name counts for all units.
 func errorsByUnit(names []string, err error) map[string]error {
@@ -307,133 +365,4 @@ func errorsByUnit(names []string, err error) map[string]error {
 	}
 	add(err)
 	return failed
-}
-
-// operation is a method of unit.Runner. An iteration runs the operations in this
-// order.
-type operation int
-
-const (
-	unload operation = iota
-	load
-	stop
-	start
-)
-
-func (op operation) String() string { return [...]string{"unload", "load", "stop", "start"}[op] }
-
-// task is one operation on one unit.
-type task struct {
-	op     operation
-	unit   string
-	reason string // for the log
-}
-
-// plan returns the tasks that lead from the actual to the desired state, sorted
-// by operation and unit.
-//
-//	desired             actual              tasks
-//	none                loaded              unload
-//	loaded or launched  none                load, start if launched
-//	loaded or launched  loaded, other hash  unload, load, start if launched
-//	launched            not started         start
-//	loaded              started             stop
-func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
-	var tasks []task
-	add := func(op operation, name, reason string) { tasks = append(tasks, task{op, name, reason}) }
-	for name, u := range desired {
-		s, loaded := actual[name]
-		launch := u.DesiredState == registry.Launched
-		switch {
-		case !loaded:
-			add(load, name, "unit scheduled here but not loaded")
-		case s.Hash != u.Hash:
-			add(unload, name, "unit loaded but hash differs to expected")
-			add(load, name, "unit loaded but hash differs to expected")
-		case launch && !s.Started:
-			add(start, name, "unit currently loaded but desired state is launched")
-			continue
-		case !launch && s.Started:
-			add(stop, name, "unit currently launched but desired state is loaded")
-			continue
-		default:
-			continue
-		}
-		if launch {
-			add(start, name, "unit scheduled here and desired state is launched")
-		}
-	}
-	for name := range actual {
-		if _, ok := desired[name]; !ok {
-			add(unload, name, "unit loaded but not scheduled here")
-		}
-	}
-	slices.SortFunc(tasks, func(a, b task) int {
-		return cmp.Or(cmp.Compare(a.op, b.op), cmp.Compare(a.unit, b.unit))
-	})
-	return tasks
-}
-
-// desiredUnit is a unit that should be loaded on the machine. Its File and Hash
-// are those that the Runner gets.
-type desiredUnit struct {
-	registry.Unit
-	stored unit.Hash // of the file in the registry; the agent publishes it
-}
-
-// desiredUnits selects the units that should be loaded on the machine: the
-// units that the engine has scheduled there, and the global units that the
-// machine admits. If two global units conflict, it selects the first one in
-// units.
-func desiredUnits(machine registry.Machine, units []registry.Unit) map[string]desiredUnit {
-	desired := map[string]desiredUnit{}
-	var globals []registry.Unit
-	var here []schedule.Unit
-	for _, u := range units {
-		switch {
-		case u.DesiredState == registry.Inactive:
-		case u.Global():
-			globals = append(globals, u)
-		case u.Machine == machine.ID:
-			desired[u.Name] = desiredUnit{withPorts(u), u.Hash}
-			here = append(here, u.Schedulable())
-		}
-	}
-	for _, u := range globals {
-		s := u.Schedulable()
-		if ok, _ := schedule.AdmitsGlobal(machine.Schedulable(), here, s); ok {
-			desired[u.Name] = desiredUnit{u, u.Hash}
-			here = append(here, s)
-		}
-	}
-	return desired
-}
-
-// withPorts adds the ports that the engine has assigned to the environment of a
-// service: PORT0=8000, PORT1=8001 and so on. This changes the hash, so the
-// service restarts when its ports change.
-func withPorts(u registry.Unit) registry.Unit {
-	if len(u.Ports) == 0 || unit.Name(u.Name).Suffix() != ".service" {
-		return u
-	}
-	var variables []string
-	for i, p := range u.Ports {
-		variables = append(variables, fmt.Sprintf("PORT%d=%d", i, p))
-	}
-	return withServiceOption(u, "Environment", variables)
-}
-
-// withServiceOption adds a line to the section [Service] for each value.
-func withServiceOption(u registry.Unit, name string, values []string) registry.Unit {
-	if len(values) == 0 {
-		return u
-	}
-	options := u.File.Options()
-	for _, value := range values {
-		options = append(options, unit.Option{Section: "Service", Name: name, Value: value})
-	}
-	if f, err := unit.NewFile(options); err == nil { // the options come from a valid file
-		u.File, u.Hash = f, f.Hash()
-	}
-	return u
 }

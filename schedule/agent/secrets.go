@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/registry"
@@ -34,29 +35,42 @@ func (f secretFiles) addCredentials(desired map[string]desiredUnit) {
 	}
 }
 
-// write returns a *unit.RunError, which fails a rollout, only if a retry cannot help.
-func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) error {
-	for _, name := range u.Options.Secrets {
+// write returns the values of a unit's secrets. They include those of Quadlet's Secret= that the cluster
+// has. It returns a *unit.RunError, which fails a rollout, only if a retry cannot help.
+func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (map[string][]byte, error) {
+	names := slices.Clone(u.Options.Secrets)
+	for _, name := range u.Profile.Secrets {
+		if exists, err := f.registry.HasSecret(ctx, name); err != nil {
+			return nil, err
+		} else if exists {
+			names = append(names, name)
+		}
+	}
+	values := map[string][]byte{}
+	for i, name := range names {
 		if f.dir == "" {
-			return &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("secrets are disabled on this machine")}
+			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("secrets are disabled on this machine")}
 		}
 		value, err := f.registry.Secret(ctx, name)
 		if _, invalid := errors.AsType[*registry.InvalidError](err); invalid {
-			return &unit.RunError{Op: op.String(), Unit: u.Name, Err: err}
+			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: err}
 		}
 		if err != nil {
-			return err
+			return nil, err
+		}
+		if values[name] = value; i >= len(u.Options.Secrets) {
+			continue
 		}
 		// Rename, because systemd may be reading the file for another unit.
 		temporary := filepath.Join(f.dir, ".new")
 		if err := errors.Join(os.MkdirAll(f.dir, 0o700), os.WriteFile(temporary, value, 0o600)); err != nil {
-			return err
+			return nil, err
 		}
 		if err := os.Rename(temporary, filepath.Join(f.dir, name)); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return values, nil
 }
 
 func (f secretFiles) removeUnused(desired map[string]desiredUnit, actual map[string]unit.State) error {

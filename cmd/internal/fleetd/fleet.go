@@ -3,6 +3,8 @@ package fleetd
 import (
 	"context"
 	"log/slog"
+	"maps"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -49,9 +51,9 @@ type Fleet struct {
 func Open(ctx context.Context, cfg Config) (_ *Fleet, err error) {
 	reg, m, log := cfg.Registry, cfg.Machine, cfg.Logger
 	m.Version = version
-	if m.Facts["podman"], err = quadlet.Version(ctx, quadlet.DefaultGenerator); err != nil {
-		log.Info("this machine cannot run containers", "err", err)
-		delete(m.Facts, "podman")
+	facts := withPodman(m.Facts, log)
+	if m.Facts = facts(ctx); m.Facts["podman"] == "" {
+		log.Info("this machine cannot run containers", "missing", quadlet.DefaultGenerator)
 	}
 	f := &Fleet{Metrics: prometheus.NewRegistry()}
 	if f.services, err = systemd.Open(ctx, cfg.Units); err != nil {
@@ -66,7 +68,7 @@ func Open(ctx context.Context, cfg Config) (_ *Fleet, err error) {
 		return nil, err
 	}
 	f.Agent, err = agent.New(agent.Config{
-		Registry: reg, Runner: f.runner, Machine: m, TTL: cfg.TTL, SecretsDir: filepath.Join(cfg.Units.Dir, ".secrets"), Logger: log,
+		Registry: reg, Runner: f.runner, Machine: m, Facts: facts, TTL: cfg.TTL, SecretsDir: filepath.Join(cfg.Units.Dir, ".secrets"), Logger: log,
 	})
 	if err != nil {
 		return nil, err
@@ -82,6 +84,26 @@ func Open(ctx context.Context, cfg Config) (_ *Fleet, err error) {
 		Metrics: promhttp.HandlerFor(f.Metrics, promhttp.HandlerOpts{}),
 	})
 	return f, err
+}
+
+// withPodman returns a function that adds the current version of Podman to some facts. A known version
+// stays while a package manager replaces the generator, because its loss would evict all containers.
+func withPodman(facts map[string]string, log *slog.Logger) func(context.Context) map[string]string {
+	var read time.Time // modification time of the generator whose version is in facts
+	return func(ctx context.Context) map[string]string {
+		info, err := os.Stat(quadlet.DefaultGenerator)
+		if err != nil || info.ModTime().Equal(read) {
+			return facts
+		}
+		version, err := quadlet.Version(ctx, quadlet.DefaultGenerator)
+		if err != nil {
+			log.Warn("failed to read the version of podman", "err", err)
+			return facts
+		}
+		facts, read = maps.Clone(facts), info.ModTime()
+		facts["podman"] = version
+		return facts
+	}
 }
 
 // Close closes the connection to systemd. The units keep running.

@@ -1,0 +1,238 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// A run is short if it ends within shortRun. A series of short runs is over when the unit has run
+	// twice as long as the last time, and at least for minCalm.
+	shortRun = time.Minute
+	minCalm  = 10 * time.Second
+	// The dependencies of a unit that is down are checked every downDelay.
+	downDelay = 2 * time.Second
+	// A start that has failed on a dependency is repeated after a delay that doubles up to maxResume.
+	maxResume = time.Minute
+)
+
+// history is what the reconciler remembers of a unit with one file. It becomes the published Run.
+type history struct {
+	registry.Run
+	hash unit.Hash
+	// again is the reason to start the unit although the Runner has started it, or "".
+	again string
+	// prepared is false if the unit needs its secrets, and records of its volumes.
+	prepared   bool
+	unrecorded time.Time // since when the unit waits for these records
+
+	seen      bool
+	restarts  int
+	restarted time.Time     // begin of the present run
+	calm      time.Duration // see shortRun
+	starting  time.Time     // since when the unit is on its way to active; zero if it is not
+
+	checked time.Time // last check of the dependencies
+	resumed time.Time // last start by resume
+	backOff time.Duration
+}
+
+func (r *reconciler) history(name string) *history {
+	if h := r.histories[name]; h == nil || h.hash != r.desired[name].Hash {
+		r.histories[name] = &history{hash: r.desired[name].Hash, Run: registry.Run{Known: true}}
+	}
+	return r.histories[name]
+}
+
+// observe updates the history of a loaded unit.
+func (r *reconciler) observe(u desiredUnit, s unit.State) registry.Run {
+	h, now := r.history(u.Name), time.Now()
+	switch {
+	case !h.seen:
+		h.seen, h.restarted = true, now
+		if s.Restarts > 0 && now.Sub(s.Since) < minCalm { // an earlier agent has counted them
+			h.Crashes, h.FirstCrash, h.calm = s.Restarts, s.Since.UTC(), minCalm
+		}
+	case s.Restarts < h.restarts || s.IsDown():
+		h.Crashes, h.FirstCrash, h.restarted = 0, time.Time{}, now
+	case u.Pauses(registry.UnitState{State: s}):
+		h.Crashes, h.FirstCrash, h.restarted = 0, time.Time{}, time.Time{}
+	case s.Restarts > h.restarts:
+		if ran := now.Sub(h.restarted) - u.Profile.RestartDelay; ran < shortRun {
+			h.Crashes, h.calm = h.Crashes+s.Restarts-h.restarts, max(minCalm, 2*ran)
+			h.FirstCrash = cmp.Or(h.FirstCrash, now.UTC())
+		}
+		h.restarted = now
+	}
+	h.restarts = s.Restarts
+	if h.Crashes > 0 && s.IsActive() && r.isPast(h.restarted.Add(h.calm)) {
+		h.Crashes, h.FirstCrash = 0, time.Time{}
+	}
+	switch {
+	case s.IsDown() || s.IsActive() && !s.Pending || u.Pauses(registry.UnitState{State: s}):
+		h.starting = time.Time{}
+	case h.starting.IsZero():
+		h.starting = now
+	}
+	h.Hung = !h.starting.IsZero() && r.isPast(h.starting.Add(u.StartLimit()))
+	_, unloading := r.unloading[u.Name]
+	h.Started = s.Started && h.again == "" && !unloading
+	return h.Run
+}
+
+// isPast reports whether a time has come. If not, it requests an iteration at that time.
+func (r *reconciler) isPast(t time.Time) bool {
+	if !time.Now().Before(t) {
+		return true
+	}
+	if r.wake.IsZero() || t.Before(r.wake) {
+		r.wake = t
+	}
+	return false
+}
+
+// hasFinished reports whether a unit is a job that must not run again.
+func hasFinished(u desiredUnit, s unit.State) bool {
+	return u.Profile.Job && s.Active == "inactive" && s.Result != string(registry.CauseDependency)
+}
+
+// resume marks the launched units that are down and must start again:
+//
+//   - A user has asked for it.
+//   - A unit that it depends on has become active since its last start. So it went down with that
+//     unit, or could not work without it.
+//   - Its start has failed on a dependency that no other part of the cluster retries.
+//
+// A unit that has ended by itself, or that an administrator has stopped, stays down and is reported.
+func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
+	for name, u := range r.desired {
+		h, s := r.history(name), actual[name]
+		isRequested := u.StartRequest > h.Request
+		if isRequested {
+			h.Request, h.prepared = u.StartRequest, false
+			delete(r.retries, name)
+		}
+		neverRan := s.Result == string(registry.CauseDependency)
+		switch {
+		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
+			h.again = ""
+		case !s.IsDown() || hasFinished(u, s):
+			if h.checked = (time.Time{}); s.IsActive() && !s.Pending && time.Since(h.resumed) > maxResume {
+				h.backOff = 0
+			}
+		case isRequested:
+			h.again = "a user has requested the start"
+		case h.again != "" || u.Profile.Job && !neverRan:
+		case r.isPast(h.checked.Add(downDelay)):
+			h.checked = time.Now()
+			r.isPast(h.checked.Add(downDelay))
+			if h.again = r.whyResume(ctx, u, s, actual); h.again != "" {
+				h.resumed, h.backOff = time.Now(), min(max(2*h.backOff, downDelay), maxResume)
+			}
+		}
+	}
+}
+
+func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State, actual map[string]unit.State) string {
+	var dependencies []unit.State
+	if lister, ok := r.runner.(unit.DependencyLister); ok {
+		var err error
+		if dependencies, err = lister.Dependencies(ctx, u.Name); err != nil {
+			r.log.Warn("failed to read dependencies", "unit", u.Name, "err", err)
+		}
+	}
+	isBlocked := false
+	for _, name := range r.needed(u) {
+		d := actual[name]
+		dependencies = append(dependencies, d)
+		isBlocked = isBlocked || d.Active == "failed" || d.Active == "activating"
+	}
+	h, last := r.history(u.Name), cmp.Or(s.LastStart, s.Since)
+	for _, d := range dependencies {
+		if d.IsActive() && d.Since.After(last) && d.Since.After(h.resumed) && !d.Since.After(time.Now()) {
+			return d.Name + " is active again"
+		}
+	}
+	if s.Result == string(registry.CauseDependency) && !isBlocked && time.Since(cmp.Or(h.resumed, last)) >= max(h.backOff, downDelay) {
+		return "the last start has failed on a dependency"
+	}
+	return ""
+}
+
+// needed returns the desired units whose stop also stops a unit.
+func (r *reconciler) needed(u desiredUnit) (names []string) {
+	for _, link := range u.Profile.Needs {
+		if name := r.named[link.Name]; name != "" && (link.IsRequired() || link.Key == "PartOf" || link.Key == "Network") {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// dependents returns stop tasks for the running units that would go down with the unloaded ones. After
+// a stop by the agent, plan starts them again, even if the agent restarts in between.
+func (r *reconciler) dependents(unloads []task, actual map[string]unit.State) (stops []task) {
+	down := slices.Clone(unloads)
+	for i := 0; i < len(down); i++ {
+		for _, name := range slices.Sorted(maps.Keys(r.desired)) {
+			u, s := r.desired[name], actual[name]
+			if !slices.Contains(r.needed(u), down[i].unit) || slices.ContainsFunc(down, func(t task) bool { return t.unit == name }) {
+				continue
+			}
+			t := task{stop, name, "it depends on " + down[i].unit}
+			if down = append(down, t); s.Started && !hasFinished(u, s) && !(u.Profile.Job && s.Active == "failed") {
+				stops = append(stops, t)
+			}
+		}
+	}
+	return stops
+}
+
+// inOrder sorts starts so that systemd has the job of a unit before the jobs that must follow it. It
+// leaves out a unit that refers to one which is still on its way, directly or not.
+func (r *reconciler) inOrder(starts []task, isLoaded func(name string) bool) (sorted []task) {
+	before := func(name string) []string {
+		u := r.desired[name]
+		names := r.needed(u)
+		for _, other := range slices.Concat(u.Profile.After, u.Profile.Wants) {
+			if r.named[other] != "" {
+				names = append(names, r.named[other])
+			}
+		}
+		return names
+	}
+	var visit func(name string, seen map[string]bool, do func(string))
+	visit = func(name string, seen map[string]bool, do func(string)) {
+		if !seen[name] {
+			seen[name] = true
+			for _, other := range before(name) {
+				visit(other, seen, do)
+			}
+			do(name)
+		}
+	}
+	ready := map[string]task{}
+	for _, t := range starts {
+		ready[t.unit] = t
+		visit(t.unit, map[string]bool{}, func(name string) {
+			if !isLoaded(name) && (name == t.unit || r.retries[name].reason == "") {
+				delete(ready, t.unit)
+			}
+		})
+	}
+	seen := map[string]bool{}
+	for _, t := range starts {
+		visit(t.unit, seen, func(name string) {
+			if t, ok := ready[name]; ok {
+				sorted = append(sorted, t)
+			}
+		})
+	}
+	return sorted
+}
