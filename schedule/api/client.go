@@ -337,7 +337,7 @@ const maxErrorText = 500
 // decodeError returns the error in a response. If the body is not JSON, for example because a
 // proxy has sent it, the message is the text of the body.
 func decodeError(resp *http.Response) *Error {
-	data, _ := io.ReadAll(io.LimitReader(resp.Body, maxBody)) // if this fails, the status code is still known
+	data, _ := io.ReadAll(io.LimitReader(resp.Body, MaxBodyBytes)) // if this fails, the status code is still known
 	var body errorBody
 	if json.Unmarshal(data, &body) == nil && body.Error.Code != 0 {
 		return &body.Error

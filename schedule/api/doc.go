@@ -19,6 +19,10 @@
 //	/fleet/v1/units/NAME/explain   GET: why the unit is on its machine, or has none
 //	/fleet/v1/units/NAME/journal   GET: log lines of the unit, one JSON object a line
 //	/fleet/v1/units/NAME/rollout   GET: last rollout of the unit; POST: roll out its previous file
+//	/fleet/v1/units/NAME/start     POST: start a launched unit where it has stopped or failed
+//	/fleet/v1/status               GET: verdicts on all units
+//	/fleet/v1/volumes              GET: machines with data; DELETE ?name=&machineID=: forget a record
+//	/fleet/v1/hold                 PUT, DELETE {"units": [NAME]}: changes in between take effect together
 //	/fleet/v1/rollouts             GET: last rollout of each unit
 //	/fleet/v1/state                GET
 //	/fleet/v1/state/NAME           GET
@@ -33,6 +37,7 @@
 // The paths also work below /v1-alpha instead of /fleet/v1.
 //
 // Requests, responses and error texts are those of fleet 1.0. The paths explain, journal,
+// start, status, volumes, hold,
 // rollout, rollouts, rebalance, secrets and machines/ID/state are additions. If a PUT with the desired
 // state launched changes the file of a launched unit, the engine rolls the file out, and the
 // status is 202. Clients of fleet 1.0 send no desired state, and replace the file without a

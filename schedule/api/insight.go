@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,12 +23,12 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
 		s.failRegistry(w, err)
 		return
 	}
-	cluster, err := s.cluster(r.Context())
+	layout, err := s.reg.Layout(r.Context())
 	if err != nil {
 		s.failInternal(w, err)
 		return
 	}
-	query := r.URL.Query()
+	cluster, query := layout.Cluster(), r.URL.Query()
 	for _, assumption := range query["if"] {
 		if err := assume(&cluster, assumption); err != nil {
 			s.fail(w, http.StatusBadRequest, err.Error())
@@ -41,7 +40,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
 		s.failInternal(w, err)
 		return
 	}
-	e.Pinned = pinned(u)
+	e.AddLayout(layout, u)
 	if query.Get("alt") != "text" && !strings.HasPrefix(r.Header.Get("Accept"), "text/plain") {
 		s.send(w, http.StatusOK, e)
 		return
@@ -78,15 +77,11 @@ func (s *Server) explanation(c schedule.Cluster, name string, planned bool) (Exp
 
 // cluster reads the cluster from the registry.
 func (s *Server) cluster(ctx context.Context) (schedule.Cluster, error) {
-	units, err := s.reg.Units(ctx)
+	layout, err := s.reg.Layout(ctx)
 	if err != nil {
 		return schedule.Cluster{}, err
 	}
-	machines, err := s.reg.Machines(ctx)
-	if err != nil {
-		return schedule.Cluster{}, err
-	}
-	return registry.ClusterOf(units, machines), nil
+	return layout.Cluster(), nil
 }
 
 // journal sends the log lines of a unit, one JSON object a line. The query has "machineID"

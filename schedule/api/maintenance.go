@@ -15,15 +15,15 @@ import (
 // the machine had before.
 const maintenanceKey = "after-maintenance"
 
-// Drain prepares a machine for a reboot. It moves the units away, and waits until the active ones are
-// active and healthy on their new machines. Units that no other machine can run stay.
+// Drain prepares a machine for a reboot. It moves the units away, and waits until the ones that
+// worked also work on their new machines. Units that no other machine can run stay.
 // A retry is safe, but does not wait for units that an earlier call has moved.
 func (c *Client) Drain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
 	if err != nil {
 		return err
 	}
-	before, err := c.States(ctx, "")
+	before, err := c.Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -35,13 +35,12 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 	if err := c.SetMachineState(ctx, id, schedule.Draining); err != nil {
 		return err
 	}
-	return c.awaitUnits(ctx, id, func(u Unit, now UnitState, status MachineStatus) bool {
-		if u.MachineID == id {
-			return slices.ContainsFunc(status.Blocked, func(e schedule.Explanation) bool { return e.Unit == u.Name })
+	return c.awaitUnits(ctx, id, func(name string, now registry.Verdict, status MachineStatus) bool {
+		if now.Machine == id {
+			return slices.ContainsFunc(status.Blocked, func(e schedule.Explanation) bool { return e.Unit == name })
 		}
-		was := stateOn(before, u.Name, id)
-		return was.SystemdActiveState != "active" ||
-			now.SystemdActiveState == "active" && (was.Health != registry.Healthy || now.Health == registry.Healthy)
+		was := before.Units[name]
+		return now.OK || was.Verdict.Machine != id || !was.Verdict.OK
 	})
 }
 
@@ -61,34 +60,25 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 	}
 	starting, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
-	_ = c.awaitUnits(starting, id, func(u Unit, now UnitState, _ MachineStatus) bool {
-		if u.MachineID == "" { // the engine may be about to schedule the unit here
-			e, err := c.Explain(ctx, u.Name)
-			return err == nil && len(e.Candidates) == 0
-		}
-		hasFailed := now.Error != "" || now.SystemdSubState == "auto-restart"
-		return u.MachineID != id || hasFailed || u.ActualState == registry.Launched && now.SystemdActiveState != "activating"
+	_ = c.awaitUnits(starting, id, func(_ string, now registry.Verdict, _ MachineStatus) bool {
+		// The engine may be about to schedule a unit without a machine here.
+		return now.Kind != registry.Starting && now.Cause != registry.CauseJob || now.Machine != id && now.Machine != ""
 	})
 	return c.setMaintenance(ctx, id, "remove", "")
 }
 
 // awaitUnits waits until all launched units, except global ones, meet a condition. The condition gets
-// the state of the unit on the unit's machine, and the status of the machine id.
-func (c *Client) awaitUnits(ctx context.Context, id string, done func(Unit, UnitState, MachineStatus) bool) error {
+// the verdict on the unit, and the status of the machine id.
+func (c *Client) awaitUnits(ctx context.Context, id string, done func(string, registry.Verdict, MachineStatus) bool) error {
 	check := func() error {
 		status, err := c.MachineStatus(ctx, id)
 		if err != nil {
 			return err
 		}
-		units, err := c.Units(ctx)
-		if err != nil {
-			return err
-		}
-		states, err := c.States(ctx, "")
-		for _, u := range units {
-			isGlobal := u.ActualState == ""
-			if err == nil && u.DesiredState == registry.Launched && !isGlobal && !done(u, stateOn(states, u.Name, u.MachineID), status) {
-				return fmt.Errorf("waiting for unit %s", u.Name)
+		all, err := c.Status(ctx)
+		for name, u := range all.Units {
+			if err == nil && u.DesiredState == registry.Launched && !u.Global && !done(name, u.Verdict, status) {
+				return fmt.Errorf("waiting for unit %s, which %s", name, u.Verdict)
 			}
 		}
 		return err
@@ -101,13 +91,6 @@ func (c *Client) awaitUnits(ctx context.Context, id string, done func(Unit, Unit
 		}
 	}
 	return nil
-}
-
-func stateOn(states []UnitState, name, machine string) UnitState {
-	if i := slices.IndexFunc(states, func(s UnitState) bool { return s.Name == name && s.MachineID == machine }); i >= 0 {
-		return states[i]
-	}
-	return UnitState{}
 }
 
 func (c *Client) machine(ctx context.Context, id string) (Machine, error) {

@@ -2,8 +2,10 @@ package api
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -46,11 +48,25 @@ func (s *Server) serveSecret(w http.ResponseWriter, r *http.Request, name string
 	case http.MethodPut:
 		var body secretValue
 		if s.readJSON(w, r, &body) == nil {
-			s.sendResult(w, http.StatusNoContent, s.reg.SetSecret(r.Context(), name, body.Value))
+			s.sendResult(w, http.StatusNoContent, s.setSecret(r.Context(), name, body.Value))
 		}
 	case http.MethodDelete:
 		s.sendResult(w, http.StatusNoContent, s.reg.RemoveSecret(r.Context(), name))
 	default:
 		s.fail(w, http.StatusMethodNotAllowed, "only PUT and DELETE supported against this resource")
 	}
+}
+
+// setSecret also passes the value to units that are only loaded: their timer starts them without the agent.
+func (s *Server) setSecret(ctx context.Context, name string, value []byte) error {
+	if err := s.reg.SetSecret(ctx, name, value); err != nil {
+		return err
+	}
+	units, err := s.reg.Units(ctx)
+	for _, u := range units {
+		if u.DesiredState == registry.Loaded && slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), name) {
+			err = errors.Join(err, s.reg.RequestStart(ctx, u.Name))
+		}
+	}
+	return err
 }

@@ -28,8 +28,8 @@ import (
 const (
 	// DefaultTokenLimit is the default number of entries in one page of a list.
 	DefaultTokenLimit = 100
-	// maxBody is the maximum size of a request body.
-	maxBody = 4 << 20
+	// MaxBodyBytes is the maximum size of a request body.
+	MaxBodyBytes = 4 << 20
 	// maxHeader is the maximum size of the header of a request.
 	maxHeader = 64 << 10
 )
@@ -133,7 +133,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.cfg.Metrics.ServeHTTP(w, r) // works before the server is ready
 		return
 	}
-	r.Body = http.MaxBytesReader(w, r.Body, maxBody)
+	r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
 	if s.cfg.Ready != nil {
 		select {
 		case <-s.cfg.Ready:
@@ -179,6 +179,14 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, path []string) {
 		s.onlyGet(w, r, func(w http.ResponseWriter, r *http.Request) { s.journal(w, r, path[1]) })
 	case len(path) == 3 && path[0] == "units" && path[1] != "" && path[2] == "rollout":
 		s.serveRollout(w, r, path[1])
+	case len(path) == 3 && path[0] == "units" && path[1] != "" && path[2] == "start":
+		s.requestStart(w, r, path[1])
+	case len(path) == 1 && path[0] == "status":
+		s.onlyGet(w, r, s.getStatus)
+	case len(path) == 1 && path[0] == "volumes":
+		s.serveVolumes(w, r)
+	case len(path) == 1 && path[0] == "hold":
+		s.serveHold(w, r)
 	case len(path) == 1 && path[0] == "rollouts":
 		s.onlyGet(w, r, s.listRollouts)
 	case len(path) == 1 && path[0] == "state":
@@ -305,7 +313,7 @@ func (s *Server) failRegistry(w http.ResponseWriter, err error) {
 func (s *Server) failDecode(w http.ResponseWriter, prefix string, err error) {
 	code := http.StatusBadRequest
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		code = http.StatusRequestEntityTooLarge
+		code, err = http.StatusRequestEntityTooLarge, fmt.Errorf("%w: the limit is %d bytes", err, MaxBodyBytes)
 	}
 	s.fail(w, code, prefix+err.Error())
 }

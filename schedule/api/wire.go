@@ -42,6 +42,24 @@ func (u Unit) File() (*unit.File, error) {
 	return unit.NewFile(options)
 }
 
+// NewUnit returns the unit for a request that stores a file.
+func NewUnit(name string, f *unit.File, desired registry.State) Unit {
+	return Unit{Name: name, DesiredState: desired, Options: optionsOf(f)}
+}
+
+// Stored returns the unit as the registry has it, as far as the API tells.
+func (u Unit) Stored() (registry.Unit, error) {
+	stored := registry.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID}
+	if u.ActualState == registry.Launched {
+		stored.LaunchedOn = u.MachineID
+	}
+	f, err := u.File()
+	if err != nil {
+		return stored, err
+	}
+	return stored.WithFile(f)
+}
+
 func optionsOf(f *unit.File) []Option {
 	var options []Option
 	for _, o := range f.Options() {
@@ -160,6 +178,16 @@ type Capacity struct {
 	Counters map[string]int64 `json:"counters,omitempty"`
 }
 
+// Stored returns the machine as the registry has it, as far as the API tells.
+func (m Machine) Stored() registry.Machine {
+	stored := registry.Machine{ID: m.ID, Metadata: m.Metadata, Facts: m.Facts}
+	stored.State, _ = registry.ParseMachineState(m.State) // an unknown state is Open
+	if c := m.Capacity; c != nil {
+		stored.Capacity = &schedule.Resources{CPU: c.MilliCPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
+	}
+	return stored
+}
+
 func machineDetailOf(m registry.Machine) Machine {
 	out := machineOf(m)
 	out.State, out.Facts = registry.FormatMachineState(m.State), m.Facts
@@ -185,9 +213,11 @@ type Explanation struct {
 	Candidates []schedule.Candidate `json:"candidates,omitempty"`
 	// Steps are the moves that the engine would make if the assumptions were true.
 	Steps []Step `json:"steps,omitempty"`
-	// Pinned says why the unit can run only on the machine where it was placed first. It is
+	// Pinned says why the unit can run only on one machine, such as the one with its data. It is
 	// empty if the unit can move.
 	Pinned string `json:"pinned,omitempty"`
+	// Ties are the ties of the unit.
+	Ties []registry.Tie `json:"ties,omitempty"`
 }
 
 // maxCandidates is the largest number of candidates in the text of an explanation.
@@ -210,18 +240,19 @@ func (e Explanation) String() string {
 	if e.Pinned != "" {
 		fmt.Fprintf(&b, "pinned: %s\n", e.Pinned)
 	}
+	for _, t := range e.Ties {
+		fmt.Fprintf(&b, "tied: %s; %s\n", t, t.Advice())
+	}
 	return b.String()
 }
 
-// pinned returns the value of Explanation.Pinned.
-func pinned(u registry.Unit) string {
-	switch {
-	case u.Pinned == "" || !u.Options.PinFirst:
-		return ""
-	case u.Options.LocalVolume != "":
-		return fmt.Sprintf("the data of %s is only on %s; with Pin=no in [X-Fleet] the unit can move without its data", u.Options.LocalVolume, u.Pinned)
+// AddLayout sets Pinned and Ties.
+func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
+	home := l.Home(u.Name)
+	if e.Pinned = home.Reason; home.Machine != "" && u.Options.LocalVolume != "" {
+		e.Pinned += "; with Pin=no in [X-Fleet] the unit can move without its data"
 	}
-	return fmt.Sprintf("Pin=first in [X-Fleet] binds the unit to %s", u.Pinned)
+	e.Ties = slices.DeleteFunc(slices.Clone(l.Ties), func(t registry.Tie) bool { return t.Unit != u.Name && t.Other != u.Name })
 }
 
 // Step is one change of a plan: the engine places, moves or evicts a unit.

@@ -106,6 +106,7 @@ type view struct {
 	Error    string
 
 	*registry.Overview // nil after an error
+	IsFine             bool
 	Down               []registry.Machine
 	Problems, Rollouts []registry.UnitSummary
 	UnitsOn            map[string]int // by machine ID
@@ -137,14 +138,13 @@ func (p *Page) read(r *http.Request) (v view, status int) {
 		}
 	}
 	name := r.PathValue("unit")
-	var units []registry.Unit
+	v.IsFine = v.Down == nil && !slices.ContainsFunc(o.Notices, func(n registry.Notice) bool { return n.Problem })
 	for _, u := range o.Units {
-		units = append(units, u.Unit)
 		for _, s := range u.States {
 			v.UnitsOn[s.Machine]++
 		}
 		if u.Problem != "" {
-			v.Problems = append(v.Problems, u)
+			v.Problems, v.IsFine = append(v.Problems, u), false
 		}
 		if u.Rollout != nil {
 			v.Rollouts = append(v.Rollouts, u)
@@ -154,13 +154,15 @@ func (p *Page) read(r *http.Request) (v view, status int) {
 		}
 	}
 	if name != "" {
-		e, err := schedule.Explain(registry.ClusterOf(units, o.Machines), name)
+		e, err := schedule.Explain(o.Layout.Cluster(), name)
 		if v.Unit == nil || err != nil {
 			v.Unit, v.Error = nil, "The unit "+name+" does not exist."
 			return v, http.StatusNotFound
 		}
 		v.File, _ = v.Unit.File.SplitFiles()
-		v.Explanation = e.String()
+		full := api.Explanation{Explanation: e}
+		full.AddLayout(o.Layout, v.Unit.Unit)
+		v.Explanation = full.String()
 		for _, m := range o.Machines {
 			v.Explanation = strings.ReplaceAll(v.Explanation, m.ID, o.MachineName(m.ID))
 		}
@@ -241,6 +243,8 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 		if state, err = registry.ParseMachineState(action); err == nil {
 			back, err = "/", reg.SetMachineState(ctx, r.PathValue("machine"), state)
 		}
+	case action == "start":
+		err = reg.RequestStart(ctx, name)
 	case action == "undo":
 		err = reg.UndoRollout(ctx, name)
 	default:

@@ -1,0 +1,70 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"time"
+)
+
+// RequestStart starts a launched unit where it has stopped or failed. An old server ignores it.
+func (c *Client) RequestStart(ctx context.Context, name string) error {
+	return ignoreUnknownRoute(c.do(ctx, http.MethodPost, unitPath(name)+"/start", nil, nil, nil))
+}
+
+func (s *Server) requestStart(w http.ResponseWriter, r *http.Request, name string) {
+	if r.Method != http.MethodPost {
+		s.fail(w, http.StatusMethodNotAllowed, "only POST supported against this resource")
+		return
+	}
+	s.sendResult(w, http.StatusAccepted, notFoundIfInvalid(s.reg.RequestStart(r.Context(), name)))
+}
+
+// hold is the body of PUT and DELETE /hold.
+type hold struct {
+	Units []string `json:"units"`
+}
+
+// Together calls a function for each name, and stops at the first error. The changes that the function
+// makes to these units take effect at the same time, see [registry.Registry.Hold]. On an old server
+// they take effect one by one.
+func (c *Client) Together(ctx context.Context, names []string, change func(name string) error) (err error) {
+	var held time.Time
+	for _, name := range names {
+		if len(names) > 1 && time.Since(held) > 10*time.Second {
+			held = time.Now()
+			err = ignoreUnknownRoute(c.do(ctx, http.MethodPut, "hold", nil, hold{names}, nil))
+		}
+		if err == nil {
+			err = change(name)
+		}
+		if err != nil {
+			break
+		}
+	}
+	if !held.IsZero() {
+		releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		_ = c.do(releasing, http.MethodDelete, "hold", nil, hold{names}, nil) // the hold also ends by itself
+	}
+	return err
+}
+
+func (s *Server) serveHold(w http.ResponseWriter, r *http.Request) {
+	var body hold
+	switch {
+	case r.Method != http.MethodPut && r.Method != http.MethodDelete:
+		s.fail(w, http.StatusMethodNotAllowed, "only PUT and DELETE supported against this resource")
+	case s.readJSON(w, r, &body) != nil:
+	case r.Method == http.MethodPut:
+		s.sendResult(w, http.StatusNoContent, s.reg.Hold(r.Context(), body.Units))
+	default:
+		s.sendResult(w, http.StatusNoContent, s.reg.Release(r.Context(), body.Units))
+	}
+}
+
+func ignoreUnknownRoute(err error) error {
+	if isUnknownRoute(err) {
+		return nil
+	}
+	return err
+}
