@@ -65,9 +65,14 @@ linters:
           deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
         schedule:
           list-mode: lax
-          files: ["${base-path}/schedule/**", "!$test"]
+          files: ["${base-path}/schedule/**", "!${base-path}/schedule/deploy/**", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$]
           deny: [{pkg: github.com/strakeproject/strake, desc: schedule imports only the packages kv and unit}]
+        deploy:
+          list-mode: lax
+          files: ["${base-path}/schedule/deploy/**", "!$test"]
+          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/unit]
+          deny: [{pkg: github.com/strakeproject/strake, desc: deploy imports only the folders schedule and unit}]
         cloudconfig:
           list-mode: lax
           files: ["${base-path}/cloudconfig/**", "!$test"]

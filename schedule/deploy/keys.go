@@ -1,0 +1,86 @@
+package deploy
+
+import (
+	"cmp"
+	_ "embed"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// keyList has the keys that systemd 257 and Podman 5 know. Each paragraph begins with its sections.
+// A later version may know more, so an unknown key is only a warning.
+//
+//go:embed keys.txt
+var keyList string
+
+func keysOf(section string) (keys []string) {
+	for paragraph := range strings.SplitSeq(keyList, "\n\n") {
+		if sections, list, _ := strings.Cut(paragraph, "\n"); strings.Contains(sections, "["+section+"]") {
+			keys = append(keys, strings.Fields(list)...)
+		}
+	}
+	return keys
+}
+
+// checkKeys finds misspelt sections and keys. systemd would skip them with a line in the journal of a machine.
+func checkKeys(s quadlet.Source) (warnings []unit.Warning) {
+	sections := []string{"Unit", "Install", "X-Fleet", strings.ToUpper(s.Type()[1:2]) + s.Type()[2:]}
+	if unit.Name(s.Type()).IsQuadlet() {
+		sections = append(sections, "Service", "Quadlet")
+	}
+	var section string
+	var keys []string
+	for i, o := range s.File.Options() {
+		warn := func(text, meant string) {
+			if meant != "" {
+				text += fmt.Sprintf(", did you mean %q?", meant)
+			}
+			warnings = append(warnings, unit.Warning{Key: o.Name, Line: s.File.Line(i), Text: text})
+		}
+		isFirst := o.Section != section
+		if isFirst {
+			section, keys = o.Section, keysOf(o.Section)
+		}
+		switch {
+		case !slices.Contains(sections, section):
+			if !isFirst {
+				continue
+			}
+			meant := cmp.Or(unit.Suggest(section, sections), unit.Suggest("X-"+section, []string{"X-Fleet"}))
+			if !strings.HasPrefix(section, "X-") || meant == "X-Fleet" {
+				warn(fmt.Sprintf("%s= is ignored, because its section [%s] is unknown", o.Name, section), meant)
+			}
+		case section == "X-Fleet" || strings.HasPrefix(o.Name, "X-"):
+		case !slices.Contains(keys, o.Name):
+			text := fmt.Sprintf("unknown key %q in [%s]", o.Name, section)
+			if j := slices.IndexFunc(sections, func(other string) bool { return slices.Contains(keysOf(other), o.Name) }); j >= 0 {
+				warn(text+": it belongs in ["+sections[j]+"]", "")
+			} else {
+				warn(text, unit.Suggest(o.Name, keys))
+			}
+		case slices.Contains([]string{"Requires", "BindsTo", "Requisite", "PartOf", "Wants", "After"}, o.Name):
+			if i := slices.IndexFunc(strings.Fields(o.Value), isNoUnit); i >= 0 && !strings.Contains(o.Value, "\n") {
+				warn(fmt.Sprintf("%s= ignores %q, which is not the name of a unit", o.Name, strings.Fields(o.Value)[i]), "")
+			}
+		case o.Name == "Restart" && !slices.Contains([]string{"", "no", "always", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort"}, o.Value):
+			warn(fmt.Sprintf("Restart=%s is ignored: use always, on-failure or no", o.Value), "")
+		}
+	}
+	return warnings
+}
+
+func isNoUnit(word string) bool { return unit.Mangle(word) != word && !strings.Contains(word, "%") }
+
+// ignoredOptions finds [X-Fleet] in a file that is only a part of a unit.
+func ignoredOptions(s quadlet.Source, owner string) (warnings []unit.Warning) {
+	for i, o := range s.File.Options() {
+		if o.Section == "X-Fleet" && o.Name != "Secrets" {
+			warnings = append(warnings, unit.Warning{Line: s.File.Line(i), Text: fmt.Sprintf("%s= has no effect on %s: set it in that file", o.Name, owner)})
+		}
+	}
+	return warnings
+}

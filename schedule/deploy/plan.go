@@ -1,0 +1,256 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Plan has the changes that make a cluster run a Folder.
+type Plan struct {
+	Changes []Change // in the order of execution
+	// Warnings are those that depend on the cluster. See also Folder.Warnings.
+	Warnings []Warning
+
+	units map[string]Unit
+}
+
+// Change is one step of a Plan.
+type Change struct {
+	Verb Verb
+	Unit string
+	// Leaves is the data that stays on the machines after Destroy.
+	Leaves []registry.Volume
+
+	isDown bool // the unit is launched with this file, but has stopped or failed
+}
+
+// Verb is the kind of a Change.
+type Verb string
+
+// The verbs, in the order of execution. Destroy comes first for a unit that is in the way of a new one.
+const (
+	Submit  Verb = "submit"  // store a template
+	Load    Verb = "load"    // put a unit on a machine without starting it
+	Start   Verb = "start"   // a new unit, or one that has stopped or failed
+	Replace Verb = "replace" // roll out a new file
+	Destroy Verb = "destroy"
+)
+
+// String returns "start web.container".
+func (c Change) String() string { return string(c.Verb) + " " + c.Unit }
+
+// PlanOptions change a Plan.
+type PlanOptions struct {
+	// Prune destroys all units of the cluster that the folder does not have.
+	Prune bool
+}
+
+// cluster is what a plan knows about the cluster.
+type cluster struct {
+	units   map[string]registry.Unit
+	volumes []registry.Volume
+	pruned  []string
+}
+
+func readCluster(ctx context.Context, client *api.Client) (c cluster, err error) {
+	units, err := client.Units(ctx)
+	if err != nil {
+		return c, fmt.Errorf("list units: %w", err)
+	}
+	c.units = map[string]registry.Unit{}
+	for _, u := range units {
+		c.units[u.Name], _ = u.Stored() // an invalid file differs from each file of a folder
+	}
+	if c.volumes, err = readVolumes(ctx, client); err != nil {
+		return c, fmt.Errorf("list volumes: %w", err)
+	}
+	return c, nil
+}
+
+// NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist.
+func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
+	c, err := readCluster(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+	rollouts, err := client.Rollouts(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list rollouts: %w", err)
+	}
+	status, err := client.Status(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("read the status: %w", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.units)) {
+		if o.Prune && !slices.ContainsFunc(f.Units, func(u Unit) bool { return u.Name == name }) {
+			c.pruned = append(c.pruned, name)
+		}
+	}
+	p, units := &Plan{units: map[string]Unit{}}, slices.Clone(f.Units)
+	if p.Warnings, err = c.nameData(units); err != nil {
+		return nil, err
+	}
+	var parsed, changed []registry.Unit
+	for _, u := range units {
+		old := c.units[u.Name]
+		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", u.Name, err)
+		}
+		isRunning := old.DesiredState == registry.Launched && status.Units[u.Name].Verdict.Kind == registry.Working
+		if u.DesiredState == registry.Loaded && isRunning && (!next.Profile.Job || old.Hash == next.Hash) {
+			u.DesiredState = registry.Launched // a user has started it, and Load would stop it
+		}
+		next.DesiredState, p.units[u.Name] = u.DesiredState, u
+		parsed = append(parsed, next)
+		if change := compare(old, next, status.Units[u.Name], rollouts); change.Verb != "" {
+			p.Changes, changed = append(p.Changes, change), append(changed, next)
+			p.Warnings = addWarnings(p.Warnings, c.warnAboutChange(u, next)...)
+		}
+	}
+	order := []Verb{Submit, Load, Start, Replace}
+	slices.SortStableFunc(p.Changes, func(a, b Change) int { return slices.Index(order, a.Verb) - slices.Index(order, b.Verb) })
+	for _, name := range c.pruned {
+		at := len(p.Changes)
+		if slices.ContainsFunc(changed, func(u registry.Unit) bool {
+			return u.Hash != c.units[u.Name].Hash && isInTheWay(c.units[name], c.units[u.Name], u)
+		}) {
+			at = 0
+		}
+		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
+	}
+	if err := errors.Join(p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed)); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// compare returns the change of one unit. Its Verb is empty if there is none.
+func compare(old, next registry.Unit, status api.UnitStatus, rollouts []api.Rollout) Change {
+	c := Change{Unit: next.Name}
+	isChanging := slices.ContainsFunc(rollouts, func(r api.Rollout) bool {
+		return r.Unit == next.Name && (r.Unfinished() || r.State == registry.RolloutFailed && r.PreviousHash != old.Hash.String())
+	})
+	switch {
+	case old.Hash == next.Hash && old.DesiredState == next.DesiredState && !isChanging:
+		c.isDown = next.DesiredState == registry.Launched && slices.ContainsFunc(status.Verdicts, func(v registry.Verdict) bool {
+			return v.Kind == registry.Stopped || v.Kind == registry.Failing
+		})
+		if c.isDown {
+			c.Verb = Start
+		}
+	case next.DesiredState == registry.Inactive:
+		c.Verb = Submit
+	case next.DesiredState == registry.Loaded:
+		c.Verb = Load
+	case old.DesiredState == registry.Launched:
+		c.Verb = Replace
+	default:
+		c.Verb = Start
+	}
+	return c
+}
+
+// isInTheWay reports whether the change of a unit takes over a name, a port or the data of a pruned one.
+func isInTheWay(pruned, old, next registry.Unit) bool {
+	takes := func(u registry.Unit) bool {
+		isBound := len(u.Profile.Volumes)+len(u.Profile.Shares) > 0 // else another machine may have the port free
+		return slices.ContainsFunc(pruned.Profile.Names, func(name string) bool { return slices.Contains(u.Profile.Names, name) }) ||
+			isBound && slices.ContainsFunc(pruned.Options.Ports, func(p unit.Port) bool { return slices.Contains(u.Options.Ports, p) }) ||
+			slices.ContainsFunc(pruned.Profile.Volumes, func(v unit.Volume) bool {
+				return !v.ReadOnly && slices.ContainsFunc(u.Profile.Volumes, func(w unit.Volume) bool { return !w.ReadOnly && w.Name == v.Name })
+			})
+	}
+	return takes(next) && !takes(old)
+}
+
+// Apply sends all changes at once, and waits until the rollouts have ended and all units of the folder
+// work. Only then does it destroy the pruned units. The cluster rolls back a replacement that fails, also
+// if ctx ends. After an error, a new plan has the remaining changes.
+func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
+	rest, err := destroy(ctx, c, p.Changes, o)
+	if err != nil {
+		return err
+	}
+	var names, replaced []string
+	changes := map[string]Change{}
+	for ; len(rest) > 0 && rest[0].Verb != Destroy; rest = rest[1:] {
+		names, changes[rest[0].Unit] = append(names, rest[0].Unit), rest[0]
+	}
+	err = c.Together(ctx, names, func(name string) (err error) {
+		change, u := changes[name], p.units[name]
+		if o.report(Event{Change: &change}); change.isDown {
+			err = c.RequestStart(ctx, name)
+		} else {
+			err = c.PutUnit(ctx, api.NewUnit(name, u.File, u.DesiredState))
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", change, err)
+		}
+		if change.Verb == Replace {
+			replaced = append(replaced, name)
+		}
+		return nil
+	})
+	if err == nil {
+		err = WaitForRollouts(ctx, c, replaced, o)
+	}
+	if err != nil {
+		return err
+	}
+	if err := p.wait(ctx, c, changes, o); err != nil || len(rest) == 0 {
+		return err
+	}
+	if _, err := destroy(ctx, c, rest, o); err != nil {
+		return err
+	}
+	return p.wait(ctx, c, nil, o) // a unit may have required a pruned one
+}
+
+func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Change, o WaitOptions) error {
+	var goals []goal
+	for _, name := range slices.Sorted(maps.Keys(p.units)) {
+		if u := p.units[name]; u.DesiredState != registry.Inactive {
+			g := goal{}
+			g.Unit, _ = registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // NewPlan has checked it
+			if changes[name].Verb == Start {
+				g.grace = o.graceOf(g.Unit)
+			}
+			g.sources, g.exact = u.Sources, true
+			goals = append(goals, g)
+		}
+	}
+	return wait(ctx, c, goals, o)
+}
+
+// destroy carries out the first changes as long as their verb is Destroy, and waits until these units
+// have stopped. It returns the other changes.
+func destroy(ctx context.Context, c *api.Client, changes []Change, o WaitOptions) ([]Change, error) {
+	var names []string
+	for ; len(changes) > 0 && changes[0].Verb == Destroy; changes = changes[1:] {
+		o.report(Event{Change: &changes[0]})
+		if err := c.DestroyUnit(ctx, changes[0].Unit); err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+			return nil, fmt.Errorf("%s: %w", changes[0], err)
+		}
+		names = append(names, changes[0].Unit)
+	}
+	if names == nil {
+		return changes, nil
+	}
+	// systemd kills a unit after 90 s by default.
+	ctx, cancel := context.WithTimeoutCause(ctx, max(o.Timeout, 2*time.Minute), fmt.Errorf("timed out waiting for %s to stop", strings.Join(names, ", ")))
+	defer cancel()
+	return changes, poll(ctx, func(ctx context.Context) (bool, error) {
+		states, err := c.States(ctx, "")
+		return !slices.ContainsFunc(states, func(s api.UnitState) bool { return slices.Contains(names, s.Name) }), err
+	})
+}

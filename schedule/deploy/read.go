@@ -1,0 +1,224 @@
+// Package deploy makes a cluster run a folder of unit files and Quadlet files:
+//
+//	folder, err := deploy.Read(os.DirFS("shop"))
+//	plan, err := deploy.NewPlan(ctx, client, folder, deploy.PlanOptions{})
+//	err = plan.Apply(ctx, client, deploy.WaitOptions{Timeout: time.Minute})
+//
+// [Read] and [NewPlan] change nothing. Show their warnings to the user. [Plan.Apply] sends all units,
+// and returns nil only when all of them work. The texts of warnings and errors can contain control
+// characters from the files.
+package deploy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/unitfile"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// ErrNoUnits is the error of Read for a folder without units.
+var ErrNoUnits = errors.New("the folder contains no unit files")
+
+// Folder is the content of a folder.
+type Folder struct {
+	Units    []Unit // sorted by name
+	Warnings []Warning
+}
+
+// Unit is a unit of a Folder.
+type Unit struct {
+	quadlet.Entry
+	// DesiredState is Inactive for a template, and Loaded for a unit that must not run at once.
+	DesiredState registry.State
+}
+
+// Warning is something that does not stop a deployment, but is probably not meant.
+type Warning struct {
+	File string // path in the folder, or ""
+	Line int    // 0 if unknown
+	Text string
+}
+
+// String returns "web.container: line 3: TEXT".
+func (w Warning) String() string {
+	switch {
+	case w.Line > 0:
+		return fmt.Sprintf("%s: line %d: %s", w.File, w.Line, w.Text)
+	case w.File != "":
+		return w.File + ": " + w.Text
+	}
+	return w.Text
+}
+
+// Read reads a folder as systemd and Podman do, see [quadlet.ReadFolder]. The error names each invalid
+// file with its line. With ErrNoUnits, the Folder has the warnings about skipped files.
+func Read(dir fs.FS) (f Folder, err error) {
+	entries, skipped, err := quadlet.ReadFolder(dir)
+	errs := []error{err}
+	for _, e := range entries {
+		u, warnings, err := check(e)
+		f.Units, f.Warnings = append(f.Units, u), addWarnings(f.Warnings, warnings...)
+		if !slices.ContainsFunc(errs, func(e error) bool { return fmt.Sprint(e) == fmt.Sprint(err) }) { // of a shared drop-in
+			errs = append(errs, err)
+		}
+	}
+	if err := errors.Join(append(errs, f.relate())...); err != nil {
+		return Folder{}, err
+	}
+	for _, s := range skipped {
+		f.Warnings = append(f.Warnings, Warning{File: s.Path, Text: "skipped: " + s.Reason})
+	}
+	if len(f.Units) == 0 {
+		return f, ErrNoUnits
+	}
+	return f, nil
+}
+
+// ReadUnit reads one unit, see [quadlet.ReadEntry]. It asks the cluster where the data of its relative
+// folders is, as NewPlan does. If the file is missing, the error matches [fs.ErrNotExist].
+func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit, []Warning, error) {
+	e, err := quadlet.ReadEntry(dir, name)
+	if err != nil {
+		return Unit{}, nil, err
+	}
+	u, warnings, err := check(e)
+	if err != nil || len(e.Paths) == 0 {
+		return u, warnings, err
+	}
+	units := []Unit{u}
+	others, _ := fs.Glob(dir, "*") // fails only for a bad pattern
+	for _, other := range others {
+		if other == name || !unit.Name(other).IsQuadlet() {
+			continue
+		}
+		if e, err := quadlet.ReadEntry(dir, other); err == nil { // an invalid unit has no data
+			units = append(units, Unit{Entry: e})
+		}
+	}
+	state, err := readCluster(ctx, c)
+	if err != nil {
+		return Unit{}, nil, err
+	}
+	more, err := state.nameData(units)
+	return units[0], append(warnings, more...), err
+}
+
+// check finds the mistakes in the files of one unit.
+func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
+	u = Unit{e, registry.Launched}
+	if unit.Name(e.Name).IsTemplate() {
+		u.DesiredState = registry.Inactive
+	}
+	for _, s := range e.Sources {
+		found := slices.Concat(s.Warnings, checkKeys(s))
+		if suffix := s.Type(); suffix == unit.Name(e.Name).Suffix() || suffix == ".service" {
+			_, more, err := unitfile.Read(e.Name, s.File, unitfile.Estimate)
+			if found = append(found, more...); err != nil {
+				return u, nil, fmt.Errorf("%s: %w", s.Path, err)
+			}
+		} else {
+			found = append(found, ignoredOptions(s, e.Name)...)
+		}
+		slices.SortStableFunc(found, func(a, b unit.Warning) int { return a.Line - b.Line })
+		for _, w := range found {
+			warnings = append(warnings, Warning{s.Path, w.Line, w.Text})
+		}
+	}
+	rules, _, err := unitfile.Read(e.Name, e.File, unitfile.Estimate)
+	body, _ := json.Marshal(api.NewUnit(e.Name, e.File, u.DesiredState)) // cannot fail
+	switch {
+	case err != nil:
+	case len(body) > api.MaxBodyBytes:
+		err = fmt.Errorf("the unit takes %d bytes in a request, and the limit is %d", len(body), api.MaxBodyBytes)
+	case e.Name[0] == '_':
+		err = errors.New(`unit name cannot start in "_"`)
+	case e.File.String() == "" && unit.Name(e.Name).Suffix() == ".target": // the API takes no empty file
+		u.File, err = unit.NewFile([]unit.Option{{Section: "Unit", Name: "Description", Value: e.Name}})
+	case e.File.String() == "":
+		err = errors.New("the file has no settings")
+	}
+	if err != nil {
+		return u, nil, fmt.Errorf("%s: %w", e.Sources[0].Path, err)
+	}
+	isFixed := rules.Global || rules.MachineID != "" || e.File.Value("X-Fleet", "Pin") != "" || len(unit.ProfileOf(e.Name, e.File).Volumes) > 0
+	if e.File.Value("Service", "StateDirectory") != "" && !isFixed {
+		warnings = append(warnings, u.warn("StateDirectory", "",
+			"the unit can move without its StateDirectory=: set Pin=first in [X-Fleet] to keep it with its data, or Pin=no"))
+	}
+	return u, warnings, nil
+}
+
+// relate checks the units against each other, and finds those that must only be loaded.
+func (f *Folder) relate() error {
+	profiles, owners := map[string]unit.Profile{}, map[string]Unit{}
+	triggered, wanted, hasInstall := map[string]bool{}, map[string]bool{}, false
+	for _, u := range f.Units {
+		if u.DesiredState == registry.Inactive {
+			continue
+		}
+		p := unit.ProfileOf(u.Name, u.File)
+		if other, taken := owners[p.Service]; taken {
+			return fmt.Errorf("%s and %s both define %s: rename one of them", other.Sources[0].Path, u.Sources[0].Path, p.Service)
+		}
+		profiles[u.Name], owners[p.Service], hasInstall = p, u, hasInstall || p.Installed
+		for _, link := range p.Needs {
+			if link.IsTrigger() {
+				triggered[link.Name] = true
+			}
+			if link.IsTrigger() && unit.Name(link.Name).IsTemplate() {
+				f.Warnings = append(f.Warnings, u.warn("Accept", "", "machines get no templates, so "+link.Name+" must be installed on them"))
+			}
+		}
+	}
+	for _, p := range profiles {
+		for _, name := range p.Wants {
+			wanted[name] = wanted[name] || !triggered[p.Service]
+		}
+		for _, link := range p.Needs {
+			wanted[link.Name] = wanted[link.Name] || link.IsRequired() && !triggered[p.Service] && (p.Installed || !p.Job)
+		}
+	}
+	for i, u := range f.Units {
+		switch p := profiles[u.Name]; {
+		case triggered[p.Service] && (p.Job || !p.Installed):
+			f.Units[i].DesiredState = registry.Loaded
+		case p.Job && hasInstall && !p.Installed && !wanted[p.Service] && !wanted[u.Name]:
+			f.Units[i].DesiredState = registry.Loaded
+			f.Warnings = append(f.Warnings, u.warn("Type", "", "the job is only loaded, because it has no WantedBy=; to run it: fleetctl start "+u.Name))
+		}
+	}
+	return nil
+}
+
+// warn returns a warning for the first line of the unit that sets a key to a value with the given text.
+func (u Unit) warn(key, value, text string) Warning {
+	for _, s := range u.Sources {
+		for i, o := range s.File.Options() {
+			if o.Name == key && strings.Contains(o.Value, value) {
+				return Warning{s.Path, s.File.Line(i), text}
+			}
+		}
+	}
+	if len(u.Sources) > 0 {
+		return Warning{File: u.Sources[0].Path, Text: text}
+	}
+	return Warning{File: u.Name, Text: text}
+}
+
+func addWarnings(list []Warning, more ...Warning) []Warning {
+	for _, w := range more {
+		if !slices.Contains(list, w) {
+			list = append(list, w)
+		}
+	}
+	return list
+}

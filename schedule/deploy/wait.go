@@ -1,0 +1,258 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// WaitOptions control the wait for units. The zero value is valid.
+type WaitOptions struct {
+	// Timeout is the time in which a unit must begin to work, unless its HealthTimeout is shorter. It
+	// starts again whenever another unit begins to work, and does not limit rollouts. Default:
+	// registry.Unit.StartLimit, and no limit for a job that is running.
+	Timeout time.Duration
+	// Grace is the time for which a unit must then work without a restart. Default: its HealthGrace.
+	Grace time.Duration
+	// Report gets the progress. Default: no reports.
+	Report func(Event)
+}
+
+// Event is a step of a deployment. One field is set.
+type Event struct {
+	Change  *Change       // is about to be sent
+	Rollout *api.Rollout  // has a new state
+	Waiting []*UnitError  // are the units that have not yet passed; sent after each look at the cluster
+	Parted  *registry.Tie // is a tie of one of the units that does not hold, but is no error
+}
+
+func (o WaitOptions) report(e Event) {
+	if o.Report != nil {
+		o.Report(e)
+	}
+}
+
+func (o WaitOptions) graceOf(u registry.Unit) time.Duration {
+	return cmp.Or(o.Grace, u.Options.HealthGrace, trial.DefaultGrace)
+}
+
+// UnitError says why a unit does not work.
+type UnitError struct {
+	Unit    string
+	Verdict registry.Verdict
+	// After is the time limit if the wait has timed out. The unit may then still come to work.
+	After time.Duration
+}
+
+// Error names the unit, the reason and the ID of the machine.
+func (e *UnitError) Error() string { return e.On(e.Verdict.Machine) }
+
+// On is like Error, with another name for the machine.
+func (e *UnitError) On(machine string) string {
+	if e.After > 0 {
+		return fmt.Sprintf("timed out after %v: unit %s %s", e.After, e.Unit, e.Verdict.On(machine))
+	}
+	return "unit " + e.Unit + " " + e.Verdict.On(machine)
+}
+
+// RolloutError is a rollout that has failed. The unit keeps its old file, or gets it back.
+type RolloutError struct {
+	Rollout api.Rollout
+}
+
+// Error names the unit and the reason.
+func (e *RolloutError) Error() string {
+	return fmt.Sprintf("rollout of %s failed: %s", e.Rollout.Unit, e.Rollout.Message)
+}
+
+// Wait waits until the named units are as desired, a global unit on each of its machines. The error
+// joins a [*UnitError] for each unit and machine that fails.
+func Wait(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
+	var goals []goal
+	for _, name := range names {
+		var g goal
+		u, err := c.Unit(ctx, name)
+		if err == nil {
+			g.Unit, err = u.Stored()
+		}
+		if err != nil {
+			return fmt.Errorf("unit %s: %w", name, err)
+		}
+		g.grace = o.graceOf(g.Unit)
+		goals = append(goals, g)
+	}
+	return wait(ctx, c, goals, o)
+}
+
+// goal is a unit as it should be.
+type goal struct {
+	registry.Unit
+	exact   bool // the unit must have this file
+	grace   time.Duration
+	sources []quadlet.Source
+}
+
+// placeWait is the time for which a unit may be without a machine: room may be about to become free.
+const placeWait = 5 * time.Second
+
+// wait returns when all units pass at the same time. After a failure, it waits a little for the others.
+func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error {
+	if len(goals) == 0 {
+		return nil
+	}
+	w := waiter{begin: time.Now(), worked: map[[2]string]bool{}, timeout: o.Timeout, trials: map[[2]string]*trial.Trial{}, failed: map[[2]string]*UnitError{}}
+	var status api.Status
+	var firstFailure time.Time
+	err := poll(ctx, func(ctx context.Context) (_ bool, err error) {
+		if status, err = c.Status(ctx); err != nil {
+			return false, err
+		}
+		var waiting []*UnitError
+		for _, g := range goals {
+			waiting = append(waiting, w.observe(g, status.Units[g.Name])...)
+		}
+		if waiting != nil {
+			o.report(Event{Waiting: waiting})
+		}
+		if len(w.failed) > 0 {
+			firstFailure = cmp.Or(firstFailure, time.Now())
+		}
+		return waiting == nil || len(w.failed) > 0 && time.Since(firstFailure) > placeWait+time.Second, nil
+	})
+	errs := []error{err}
+	for _, key := range slices.SortedFunc(maps.Keys(w.failed), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
+		errs = append(errs, w.failed[key])
+	}
+	for _, t := range status.Parted {
+		switch {
+		case !slices.ContainsFunc(goals, func(g goal) bool { return g.Name == t.Unit || g.Name == t.Other }):
+		case t.State == registry.TieBroken:
+			errs = append(errs, fmt.Errorf("%s; %s", t, t.Advice()))
+		default:
+			o.report(Event{Parted: &t})
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// waiter has the state of wait, by unit and machine.
+type waiter struct {
+	begin   time.Time // of the timeout
+	worked  map[[2]string]bool
+	timeout time.Duration
+	trials  map[[2]string]*trial.Trial
+	failed  map[[2]string]*UnitError
+}
+
+// observe records the failures of a unit, and returns the verdicts whose result is open.
+func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
+	if s.DesiredState != g.DesiredState || g.exact && s.Hash != g.Hash.String() {
+		s.Verdicts = []registry.Verdict{{Kind: registry.Stopped, Reason: "was changed or destroyed in the meantime"}}
+	}
+	now, limit := time.Now(), cmp.Or(w.timeout, g.StartLimit())
+	limit = min(limit, cmp.Or(g.Options.HealthTimeout, limit))
+	for _, v := range s.Verdicts {
+		key := [2]string{g.Name, v.Machine}
+		if w.trials[key] == nil {
+			w.trials[key] = &trial.Trial{Grace: g.grace, Strict: now.Add(trial.Patience)}
+		}
+		if trial.Works(v) && !w.worked[key] {
+			w.worked[key], w.begin = true, now
+		}
+		v.Detail = withLine(v.Detail, g.sources)
+		passed, failure := w.trials[key].Observe(now, v)
+		switch age := now.Sub(w.begin); {
+		case w.failed[key] != nil || passed || v.OK && g.DesiredState == registry.Loaded:
+		case failure != nil:
+			w.failed[key] = &UnitError{Unit: g.Name, Verdict: *failure}
+		case v.Kind == registry.Unplaced && age > placeWait:
+			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
+		case age > limit && !trial.Works(v) && (v.Cause != registry.CauseJob || w.timeout > 0):
+			w.failed[key] = &UnitError{g.Name, v, limit}
+		default:
+			waiting = append(waiting, &UnitError{Unit: g.Name, Verdict: v})
+		}
+	}
+	return waiting
+}
+
+// withLine adds the file and the line to Podman's message about a key, which may be in a drop-in.
+func withLine(text string, sources []quadlet.Source) string {
+	_, message, ok := strings.Cut(text, ": unsupported key ")
+	for i := 0; ok && i < len(sources); i++ {
+		for j, o := range sources[i].File.Options() {
+			if strings.HasPrefix(message, fmt.Sprintf("'%s' in group '%s'", o.Name, o.Section)) {
+				return Warning{sources[i].Path, sources[i].File.Line(j), "unsupported key " + message}.String()
+			}
+		}
+	}
+	return text
+}
+
+// WaitForRollouts waits until the rollouts of the named units have ended. The error for a failed one is a
+// [*RolloutError]. Of the options it uses only Report.
+func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
+	if len(names) == 0 {
+		return nil
+	}
+	var failed error
+	reported := map[string]string{}
+	err := poll(ctx, func(ctx context.Context) (bool, error) {
+		rollouts, err := c.Rollouts(ctx)
+		ended := true
+		for _, r := range rollouts { // a unit has none if it was destroyed, or replaced without a rollout
+			if !slices.Contains(names, r.Unit) {
+				continue
+			}
+			ended = ended && !r.Unfinished()
+			state := fmt.Sprint(r.State, r.Message, len(r.Machines))
+			if reported[r.Unit] == state || strings.HasPrefix(reported[r.Unit], string(registry.RolloutFailed)) {
+				continue
+			}
+			reported[r.Unit] = state
+			o.report(Event{Rollout: &r})
+			// One failed unit fails the rollouts of its whole group. Only its own rollout has a machine.
+			if r.State == registry.RolloutFailed && (failed == nil || r.MachineID != "") {
+				failed = &RolloutError{r}
+			}
+		}
+		return ended, err
+	})
+	return errors.Join(err, failed)
+}
+
+// maxOutage is the time for which poll retries a server that does not answer.
+const maxOutage = time.Minute
+
+// poll calls a function at growing intervals until it reports true without an error.
+func poll(ctx context.Context, done func(context.Context) (bool, error)) error {
+	answered := time.Now()
+	for delay := 10 * time.Millisecond; ; delay = min(delay*3/2, 250*time.Millisecond) {
+		call, cancel := context.WithTimeout(ctx, maxOutage)
+		ok, err := done(call)
+		cancel()
+		switch refusal, isRefusal := errors.AsType[*api.Error](err); {
+		case err == nil && ok:
+			return nil
+		case err == nil:
+			answered = time.Now()
+		case isRefusal && refusal.Code < 500, time.Since(answered) >= maxOutage:
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(delay):
+		}
+	}
+}

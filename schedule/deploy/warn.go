@@ -1,0 +1,130 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// This file finds what would work on one host, but may not work in this cluster.
+
+func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning) {
+	old := c.units[u.Name]
+	_, before := old.File.SplitFiles()
+	_, after := next.File.SplitFiles()
+	for _, s := range u.Sources {
+		owner, _, _ := strings.Cut(s.Name, ".d/")
+		if _, existed := before[owner]; !existed || s.Type() != ".network" && s.Type() != ".volume" {
+			continue
+		}
+		settings := func(f *unit.File) []unit.Option {
+			return slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return o.Section != unit.Name(owner).QuadletSection() })
+		}
+		if was, _, _ := unit.Read(owner, []byte(before[s.Name])); !slices.Equal(settings(was), settings(s.File)) {
+			advice := "unload its units, run podman network rm on their machine, and apply again"
+			if s.Type() == ".volume" {
+				advice = "use a new volume, and copy the data"
+			}
+			warnings = append(warnings, Warning{File: s.Path, Text: "Podman does not change a " + s.Type()[1:] + " that exists; for the new settings, " + advice})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(after)) {
+		for _, v := range next.Profile.Volumes {
+			if text, existed := before[name]; existed && text != after[name] && v.IsFolder() && !v.ReadOnly && within(name, path.Clean(v.Source)) {
+				file := path.Join(u.Paths[v.Source], strings.TrimPrefix("./"+name, v.Source))
+				warnings = append(warnings, Warning{File: file, Text: "the file is replaced; if a container has changed it, that version moves to " + quadlet.DefaultDataDir + "/.kept"})
+			}
+		}
+	}
+	for _, v := range dataOf(c.volumes, u.Name) {
+		has := func(w unit.Volume) bool { return w.Overlaps(v.Name) }
+		if slices.ContainsFunc(old.Profile.Volumes, has) && !slices.ContainsFunc(next.Profile.Volumes, has) {
+			warnings = append(warnings, u.warn("", "", fmt.Sprintf("the unit no longer mounts %s; that data stays on %s", v.Name, v.Where())))
+		}
+	}
+	return warnings
+}
+
+func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []registry.Unit) error {
+	if !slices.ContainsFunc(units, func(u registry.Unit) bool { return len(u.Options.Secrets)+len(u.Profile.Secrets) > 0 }) {
+		return nil
+	}
+	secrets, err := client.Secrets(ctx)
+	if err != nil {
+		return fmt.Errorf("list secrets: %w", err)
+	}
+	for _, u := range units {
+		for i, name := range slices.Concat(u.Options.Secrets, u.Profile.Secrets) {
+			text := fmt.Sprintf("secret %s does not exist: create it with fleetctl secret set %[1]s", name)
+			switch {
+			case u.DesiredState == registry.Inactive || slices.ContainsFunc(secrets, func(s registry.SecretUse) bool { return s.Name == name }):
+			case i < len(u.Options.Secrets):
+				err = errors.Join(err, errors.New(p.units[u.Name].warn("Secrets", name, text).String()))
+			default:
+				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn("Secret", name, text+", unless Podman has it on all machines"))
+			}
+		}
+	}
+	return err
+}
+
+// checkPlacement warns about units that may belong together, but will not be placed together.
+func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []registry.Unit) error {
+	machines, err := client.Machines(ctx)
+	if err != nil {
+		return fmt.Errorf("list machines: %w", err)
+	}
+	var registered []registry.Machine
+	newest := ""
+	for _, m := range machines {
+		registered, newest = append(registered, m.Stored()), max(newest, m.Facts["podman"])
+	}
+	layout := registry.NewLayout(units, registered, nil)
+	for _, t := range layout.Ties {
+		if t.State != registry.TieHolds {
+			p.Warnings = addWarnings(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))
+		}
+	}
+	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return u.DesiredState == registry.Inactive })
+	for i, u := range units {
+		if newest != "" && newest < u.Profile.Podman {
+			p.Warnings = append(p.Warnings, p.units[u.Name].warn("", "", fmt.Sprintf("a setting needs Podman %s, and the newest in the cluster is %s", u.Profile.Podman, newest)))
+		}
+		if u.Global() || u.Profile.Untie != nil || unit.Name(u.Name).Suffix() == ".target" {
+			continue
+		}
+		group, isOnHost := layout.Group(u.Name), usesHostNetwork(u)
+		for j, other := range units {
+			key, value := "", other.Profile.Service
+			names := func(name string) bool { return slices.Contains(other.Profile.Names, name) }
+			switch {
+			case i == j || other.Global() || slices.Contains(group, other.Name):
+			case slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return names(l.Name) }): // the tie has a warning
+			case slices.ContainsFunc(u.Profile.Wants, names):
+				key = "Wants"
+			case slices.ContainsFunc(u.Profile.After, names):
+				key = "After"
+			case isOnHost && j < i && usesHostNetwork(other) && unit.Name(u.Name).Prefix() != unit.Name(other.Name).Prefix():
+				key, value, isOnHost = "Network", "host", false
+			}
+			if key != "" {
+				p.Warnings = append(p.Warnings, p.units[u.Name].warn(key, value, fmt.Sprintf(
+					"%s may run on another machine: if they need one, add MachineOf=%[1]s to [X-Fleet], and otherwise Untie=%[1]s", other.Name)))
+			}
+		}
+	}
+	return nil
+}
+
+func usesHostNetwork(u registry.Unit) bool {
+	return u.File.Value(unit.Name(u.Name).QuadletSection(), "Network") == "host"
+}
