@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 type leaveCmd struct {
@@ -145,8 +147,19 @@ func (c *client) remove(ctx context.Context, m trust.Machine) error {
 	progress("Removing %s", m.Name)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if err := c.node.Remove(ctx, m); err != nil {
+	volumes, err := registry.New(c.node.Store(), registry.Config{}).Volumes(ctx)
+	if err == nil {
+		err = c.node.Remove(ctx, m)
+	}
+	if err != nil {
 		return fmt.Errorf("remove %s: %w", m.Name, err)
+	}
+	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Machine != m.ID || v.Forgotten })
+	for _, v := range volumes {
+		fmt.Println(terminal.Cell(fmt.Sprintf("Data stays on %s: %s", m.Name, v.Name)))
+	}
+	if len(volumes) > 0 {
+		fmt.Println("Units with this data wait until the machine joins again. To start them without it: fleetctl volume forget NAME")
 	}
 	return nil
 }

@@ -32,6 +32,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/fleetctl"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
 	"github.com/strakeproject/strake/cmd/internal/locksmith"
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 )
 
 type cli struct {
@@ -93,7 +94,7 @@ func run(args []string) int {
 		err = command.Run()
 	}
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "strake: %v\n", err)
+		fmt.Fprintf(os.Stderr, "strake: %s\n", terminal.Text(err.Error()))
 		return 1
 	}
 	return 0

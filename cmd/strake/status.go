@@ -14,6 +14,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule"
@@ -27,6 +28,11 @@ type statusCmd struct{}
 func (statusCmd) Run(ctx context.Context, c *client) error {
 	s := c.status(ctx)
 	s.print()
+	for _, n := range s.fleet.Notices {
+		if !n.Problem {
+			problem{n.Text, n.Advice}.print("Warning")
+		}
+	}
 	problems := s.problems()
 	if printProblems(problems); len(problems) > 0 {
 		return errors.New("the cluster needs attention")
@@ -79,10 +85,10 @@ func (s status) print() {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "MACHINE\tADDRESS\tSTATE\tSTORE\tVERSION")
 	for _, m := range s.machines {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Name, m.Addr, s.state(m), s.role(m), m.version())
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", terminal.Cell(m.Name), m.Addr, s.state(m), s.role(m), terminal.Cell(m.version()))
 	}
 	if len(s.fleet.Units) > 0 {
-		fmt.Fprintln(table, "\nUNIT\tDESIRED\tACTUAL")
+		fmt.Fprintln(table, "\nUNIT\tDESIRED\tACTUAL\tVERDICT")
 	}
 	for _, u := range s.fleet.Units {
 		on := map[string][]string{}
@@ -94,7 +100,14 @@ func (s status) print() {
 			slices.Sort(on[state])
 			actual = append(actual, state+" on "+strings.Join(on[state], ", "))
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\n", u.Name, u.DesiredState, cmp.Or(strings.Join(actual, "; "), "-"))
+		verdict := string(u.Verdict.Kind)
+		if !u.Verdict.Since.IsZero() && !u.Verdict.OK {
+			verdict += " since " + u.Verdict.Since.Local().Format(time.DateTime)
+		}
+		if u.Verdict.Restarts > 0 {
+			verdict += fmt.Sprint(", restarts: ", u.Verdict.Restarts)
+		}
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", terminal.Cell(u.Name), u.DesiredState, terminal.Cell(cmp.Or(strings.Join(actual, "; "), "-")), verdict)
 	}
 	_ = table.Flush()
 	if n := len(s.store.Members); n > 0 && n < 3 {
@@ -152,8 +165,15 @@ func (s status) problems() (all []problem) {
 		switch {
 		case u.Problem != "" && len(u.States) == 0:
 			all = append(all, problem{u.Name + ": " + u.Problem, "See: fleetctl explain " + u.Name})
+		case u.Problem != "" && u.Verdict.Kind == registry.Stopped:
+			all = append(all, problem{u.Name + ": " + u.Problem, "If it is a job, give it Type=oneshot. To start it again: fleetctl start " + u.Name})
 		case u.Problem != "":
 			all = append(all, problem{u.Name + ": " + u.Problem, "See: fleetctl status " + u.Name})
+		}
+	}
+	for _, n := range s.fleet.Notices {
+		if n.Problem {
+			all = append(all, problem{n.Text, n.Advice})
 		}
 	}
 	return all
@@ -184,9 +204,13 @@ func (s status) storeProblem() problem {
 
 func printProblems(all []problem) {
 	for _, p := range all {
-		what, _, _ := strings.Cut(p.what, "\n") // the log has the rest
-		fmt.Printf("\nProblem: %s\n  %s\n", what, p.advice)
+		p.print("Problem")
 	}
+}
+
+func (p problem) print(label string) {
+	what, _, _ := strings.Cut(p.what, "\n") // the log has the rest
+	fmt.Printf("\n%s: %s\n  %s\n", label, terminal.Text(what), terminal.Text(strings.ToUpper(p.advice[:1])+p.advice[1:]))
 }
 
 // report is the state of one daemon. Other versions of strake read it, too.

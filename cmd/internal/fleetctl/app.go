@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/fleetctl/remote"
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -58,6 +59,7 @@ type app struct {
 	tunnel   *remote.Client    // nil without --tunnel
 	local    *localServer      // nil without --driver=etcd
 	files    map[string]string // paths of uploaded unit files by unit name
+	warned   []string          // texts of the printed warnings
 	dialing  sync.Mutex        // held by dialSSH
 
 	mu       sync.Mutex
@@ -65,10 +67,14 @@ type app struct {
 }
 
 // say prints a line to stdout.
-func (a *app) say(format string, args ...any) { fmt.Fprintf(a.out, format+"\n", args...) }
+func (a *app) say(format string, args ...any) {
+	fmt.Fprintln(a.out, terminal.Text(fmt.Sprintf(format, args...)))
+}
 
 // note prints a line to stderr.
-func (a *app) note(format string, args ...any) { fmt.Fprintf(a.err, format+"\n", args...) }
+func (a *app) note(format string, args ...any) {
+	fmt.Fprintln(a.err, terminal.Text(fmt.Sprintf(format, args...)))
+}
 
 // logf prints a line with time and level to stderr.
 func (a *app) logf(level, format string, args ...any) {

@@ -269,7 +269,7 @@ func (c *journalCmd) format(l journalLine) string {
 			"_PID":                 strconv.Itoa(l.entry.PID),
 			"MESSAGE":              l.entry.Message,
 		})
-		return string(text)
+		return strings.ReplaceAll(string(text), "\x7f", `\u007f`) // JSON has no escape \x7f
 	case "short-iso":
 		return formatEntry(l.log.machine, l.entry, "2006-01-02T15:04:05-0700")
 	case "short-precise":

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/unit"
 )
@@ -41,7 +42,7 @@ func printTable[T any](ctx context.Context, w io.Writer, flags tableFlags, field
 	for _, row := range rows {
 		cells := make([]string, 0, len(fields))
 		for _, f := range fields {
-			cells = append(cells, cmp.Or(columns[f](ctx, row), "-"))
+			cells = append(cells, cmp.Or(terminal.Cell(columns[f](ctx, row)), "-"))
 		}
 		fmt.Fprintln(tw, strings.Join(cells, "\t"))
 	}

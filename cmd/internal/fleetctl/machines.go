@@ -1,6 +1,7 @@
 package fleetctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -15,15 +17,15 @@ import (
 
 // This file has the commands for operators of machines: cordon, uncordon, drain and rebalance.
 
-// findMachine returns the machine whose ID is arg, or the only one whose ID begins with
-// arg. If it fails, it also prints the error.
+// findMachine returns the machine whose ID is arg, or the only one with this host name
+// or whose ID begins with arg. If it fails, it also prints the error.
 func findMachine(a *app, machines []api.Machine, arg string) (api.Machine, error) {
 	var found []api.Machine
 	for _, m := range machines {
 		if m.ID == arg {
 			return m, nil
 		}
-		if arg != "" && strings.HasPrefix(m.ID, strings.TrimSuffix(arg, "...")) {
+		if arg != "" && (strings.HasPrefix(m.ID, strings.TrimSuffix(arg, "...")) || m.Facts["hostname"] == arg) {
 			found = append(found, m)
 		}
 	}
@@ -66,7 +68,7 @@ func setMachineState(ctx context.Context, a *app, args []string, state schedule.
 }
 
 type cordonCmd struct {
-	Machines []string `arg:"" optional:"" name:"machine" help:"Machine IDs or unique prefixes."`
+	Machines []string `arg:"" optional:"" name:"machine" help:"Host names, machine IDs or unique prefixes."`
 }
 
 // Run cordons machines.
@@ -77,7 +79,7 @@ func (c *cordonCmd) Run(ctx context.Context, a *app) error {
 }
 
 type uncordonCmd struct {
-	Machines []string `arg:"" optional:"" name:"machine" help:"Machine IDs or unique prefixes."`
+	Machines []string `arg:"" optional:"" name:"machine" help:"Host names, machine IDs or unique prefixes."`
 }
 
 // Run opens machines that were cordoned or drained.
@@ -95,11 +97,19 @@ func printMachines(ctx context.Context, a *app, machines []api.Machine, state st
 
 type drainCmd struct {
 	waitFlags
-	Machines []string `arg:"" optional:"" name:"machine" help:"Machine IDs or unique prefixes."`
+	Machines []string `arg:"" optional:"" name:"machine" help:"Host names, machine IDs or unique prefixes."`
 }
 
-// Run drains machines, and waits until their units have moved to other machines.
+// Run drains machines, and waits until their units have moved to other machines. The units that
+// worked must work there, too.
 func (c *drainCmd) Run(ctx context.Context, a *app) error {
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	before, err := a.api.Status(ctx)
+	if err != nil {
+		return a.fail("Error retrieving the status: %v", err)
+	}
 	machines, err := setMachineState(ctx, a, c.Machines, schedule.Draining)
 	if err != nil {
 		return err
@@ -113,7 +123,13 @@ func (c *drainCmd) Run(ctx context.Context, a *app) error {
 		ids = append(ids, m.ID)
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	return w.each(ctx, ids, "", w.drained)
+	var worked []string
+	for name, u := range before.Units {
+		if !u.Global && (u.Verdict.OK || u.Verdict.Kind == registry.Starting) && slices.Contains(ids, u.Verdict.Machine) {
+			worked = append(worked, name)
+		}
+	}
+	return cmp.Or(w.each(ctx, ids, "", w.drained), w.working(ctx, worked))
 }
 
 // drained waits until a machine has no units except global units. It fails if none of the
@@ -153,7 +169,10 @@ func (w *waiter) blockedError(ctx context.Context, id string, s api.MachineStatu
 	w.output.Lock()
 	defer w.output.Unlock()
 	for _, e := range s.Blocked {
-		fmt.Fprint(w.err, e)
+		fmt.Fprint(w.err, terminal.Text(e.String()))
+		if full, err := w.api.Explain(ctx, e.Unit); err == nil && full.Pinned != "" { // only an addition
+			w.note("pinned: %s", full.Pinned)
+		}
 	}
 	return fmt.Errorf("machine %s cannot be drained, %d units stay", w.machineName(ctx, id, false), len(s.Units))
 }

@@ -37,6 +37,7 @@ type cli struct {
 	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files of a directory."`
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
 	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`
+	Volume        volumeCmd        `cmd:"" help:"Show and forget which machine has which data."`
 	Cat           catCmd           `cmd:"" help:"Print the unit file of a unit."`
 	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
 	Journal       journalCmd       `cmd:"" help:"Print the log of a unit."`
@@ -96,7 +97,7 @@ func run(args []string) int {
 		if code, ok := errors.AsType[exitCode](err); ok {
 			return int(code)
 		}
-		fmt.Fprintln(os.Stderr, err)
+		a.note("%v", err)
 		return 1
 	}
 }

@@ -2,12 +2,12 @@ package fleetctl
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"path"
-	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -114,53 +114,22 @@ func (c *rolloutUndoCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	w := &waiter{app: a}
-	if err := w.rolledOut(ctx, names); err != nil {
-		return a.fail("Error waiting for rollouts: %v", err)
-	}
-	return nil
+	return w.rolledOut(ctx, names)
 }
 
-// rolledOut waits until the rollouts of units have ended. It prints each step. If a unit has failed,
-// it prints the journal and returns the reason.
+// rolledOut waits until the rollouts of units have ended. It prints each step, and the errors.
 func (w *waiter) rolledOut(ctx context.Context, names []string) error {
-	remaining, printed := slices.Clone(names), map[string]string{}
-	var failed error
-	err := w.poll(ctx, func() (bool, error) {
-		var err error
-		remaining = slices.DeleteFunc(remaining, func(name string) bool {
-			r, e := w.api.Rollout(ctx, name)
-			if errors.Is(e, registry.ErrUnitNotFound) {
-				return true // the unit was destroyed, or its file was replaced without a rollout
-			}
-			if e != nil {
-				err = errors.Join(err, ignoreTemporary(e))
-				return false
-			}
-			text := w.describeRollout(ctx, r)
-			// One failed unit fails the rollouts of its whole group. Report the unit that
-			// caused this: only its rollout has a MachineID.
-			if r.State == registry.RolloutFailed && (failed == nil || r.MachineID != "") {
-				failed = errors.New(text)
-			}
-			if printed[name] != text && (r.State != registry.RolloutPending || r.Message != "") {
-				printed[name] = text
-				w.say("%s", text)
-				for _, line := range r.Journal {
-					w.note("  %s", line)
-				}
-			}
-			return !r.Unfinished()
-		})
-		return len(remaining) == 0, err
-	}, nil)
-	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("timed out waiting for the rollout of unit %s", remaining[0])
+	limited := ctx
+	if w.attempts > 0 {
+		var cancel context.CancelFunc
+		limited, cancel = context.WithTimeoutCause(ctx, w.timeout(), fmt.Errorf("timed out waiting for the rollout of unit %s", strings.Join(names, ", ")))
+		defer cancel()
 	}
-	return errors.Join(err, failed)
+	return w.failEach(ctx, "Error waiting for rollouts", deploy.WaitForRollouts(limited, w.api, names, deploy.WaitOptions{Report: w.reporter(ctx)}))
 }
 
 // describeRollout returns a line such as "rollout of web@1.service failed: unit has failed (exit-code)".
-func (w *waiter) describeRollout(ctx context.Context, r api.Rollout) string {
+func (a *app) describeRollout(ctx context.Context, r api.Rollout) string {
 	text := fmt.Sprintf("rollout of %s %s", r.Unit, r.State)
 	if len(r.Machines) > 0 && r.State == registry.RolloutUpdating {
 		text += fmt.Sprintf(": new file on %d machines", len(r.Machines))
@@ -169,7 +138,7 @@ func (w *waiter) describeRollout(ctx context.Context, r api.Rollout) string {
 		text += ": " + r.Message
 	}
 	if r.MachineID != "" {
-		text += " on " + w.machineName(ctx, r.MachineID, false)
+		text += " on " + a.machineName(ctx, r.MachineID, false)
 	}
 	return text
 }

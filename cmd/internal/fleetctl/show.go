@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -50,7 +52,11 @@ func (c *catCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.fail("Unit %s has an invalid unit file: %v", name, err)
 	}
-	fmt.Fprint(a.out, f)
+	text := f.String()
+	if isTerminal(a.out) { // a file or a pipe gets the exact text
+		text = terminal.Text(text)
+	}
+	fmt.Fprint(a.out, text)
 	return nil
 }
 
@@ -70,12 +76,16 @@ func (c *statusCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
+	status, err := a.api.Status(ctx)
+	if err != nil {
+		return a.fail("Error retrieving the status: %v", err)
+	}
 	var first error
 	shown := 0
 	for _, name := range unitNames(c.Units) {
 		u, err := findUnit(ctx, a, name)
 		if err == nil {
-			shown, err = c.show(ctx, a, u, shown)
+			shown, err = c.show(ctx, a, u, status.Units[name], shown)
 		}
 		if first == nil {
 			first = err
@@ -86,12 +96,15 @@ func (c *statusCmd) Run(ctx context.Context, a *app) error {
 
 // show prints the state of a unit on each of its machines, with empty lines between them. It
 // takes the number of states printed so far, and returns the updated number.
-func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, shown int) (int, error) {
+func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.UnitStatus, shown int) (int, error) {
 	states, err := a.api.States(ctx, u.Name)
 	if err != nil {
 		return shown, a.fail("Error retrieving state of Unit %s: %v", u.Name, err)
 	}
 	if !isGlobal(u) && u.ActualState == registry.Inactive || len(states) == 0 {
+		if status.Verdict.Reason != "" {
+			defer a.note("It %s", status.Verdict)
+		}
 		return shown, a.fail("Unit %s does not appear to be loaded.", u.Name)
 	}
 	var first error
@@ -102,8 +115,12 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, shown int) (in
 		if shown++; shown > 1 {
 			a.say("")
 		}
-		c.showState(ctx, a, u, s)
-		if s.SystemdActiveState != "active" && s.SystemdActiveState != "activating" && s.SystemdActiveState != "reloading" && first == nil {
+		var v registry.Verdict
+		if i := slices.IndexFunc(status.Verdicts, func(v registry.Verdict) bool { return v.Machine == s.MachineID }); i >= 0 {
+			v = status.Verdicts[i]
+		}
+		c.showState(ctx, a, u, s, v)
+		if !v.OK && v.Kind != registry.Starting || !slices.Contains([]string{"active", "activating", "reloading"}, s.SystemdActiveState) {
 			first = exitNotRunning
 		}
 	}
@@ -111,7 +128,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, shown int) (in
 }
 
 // showState shows the state of a unit on one machine, with its last log lines.
-func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState) {
+func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState, v registry.Verdict) {
 	title := u.Name
 	if f, err := u.File(); err == nil && description(f) != "" {
 		title += " - " + description(f)
@@ -119,7 +136,7 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 	a.say("● %s", title)
 	a.say("  Machine: %s", a.machineName(ctx, s.MachineID, false))
 	a.say("   Loaded: %s (unit file %s)", s.SystemdLoadState, formatHash(s.Hash, false))
-	if s.Error != "" {
+	if s.SystemdLoadState == "error" {
 		a.say("    Error: %s", s.Error)
 	}
 	active := fmt.Sprintf("%s (%s)", s.SystemdActiveState, s.SystemdSubState)
@@ -130,6 +147,14 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 		active += " since " + s.Since.Local().Format("Mon 2006-01-02 15:04:05 MST")
 	}
 	a.say("   Active: %s", active)
+	if v.Reason != "" {
+		a.say("  Verdict: %s: it %s", v.Kind, v)
+	} else if v.Kind != "" {
+		a.say("  Verdict: %s", v.Kind)
+	}
+	if v.Restarts > 0 {
+		a.say(" Restarts: %d", v.Restarts)
+	}
 	if s.Health != "" {
 		a.say("   Health: %s", s.Health)
 	}
@@ -163,6 +188,10 @@ func (c *explainCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
+	status, err := a.api.Status(ctx)
+	if err != nil {
+		return a.fail("Error retrieving the status: %v", err)
+	}
 	var failed error
 	for _, name := range unitNames(c.Units) {
 		if _, err := findUnit(ctx, a, name); err != nil {
@@ -174,7 +203,10 @@ func (c *explainCmd) Run(ctx context.Context, a *app) error {
 			failed = a.fail("Error explaining unit %s: %v", name, err)
 			continue
 		}
-		fmt.Fprint(a.out, e)
+		fmt.Fprint(a.out, terminal.Text(e.String()))
+		if v := status.Units[name].Verdict; !v.OK && v.Machine != "" {
+			a.say("%s: it %s", v.Kind, v)
+		}
 	}
 	return failed
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -89,7 +91,10 @@ func (c *loadCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	return w.each(ctx, changed, statesFailed, w.state(registry.Loaded))
+	if err := w.each(ctx, changed, statesFailed, w.state(registry.Loaded)); err != nil {
+		return err
+	}
+	return w.working(ctx, changed)
 }
 
 type startCmd struct {
@@ -106,7 +111,7 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	changed, err := setDesiredState(ctx, a, unitNames(c.Units), registry.Launched, "start")
+	changed, err := launch(ctx, a, unitNames(c.Units), rollouts)
 	if err != nil {
 		return a.fail("Error starting units: %v", err)
 	}
@@ -116,21 +121,25 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	if err := w.started(ctx, changed); err != nil {
+	if err := w.each(ctx, changed, statesFailed, w.state(registry.Launched)); err != nil {
 		return err
 	}
 	if err := w.rolledOut(ctx, rollouts); err != nil {
-		return a.fail("Error waiting for rollouts: %v", err)
-	}
-	return nil
-}
-
-// started waits until units are launched, and then until they are active in systemd.
-func (w *waiter) started(ctx context.Context, names []string) error {
-	if err := w.each(ctx, names, statesFailed, w.state(registry.Launched)); err != nil {
 		return err
 	}
-	return w.each(ctx, names, runningFailed, w.running)
+	return w.working(ctx, unitNames(c.Units))
+}
+
+// launch sets the desired state of units together, and starts the launched ones that are down. It returns
+// the same names as setDesiredState.
+func launch(ctx context.Context, a *app, names, rollouts []string) (changed []string, err error) {
+	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(rollouts, name) })
+	err = a.api.Together(ctx, names, func(name string) error {
+		some, err := setDesiredState(ctx, a, []string{name}, registry.Launched, "start")
+		changed = append(changed, some...)
+		return err
+	})
+	return changed, err
 }
 
 type stopCmd struct {
@@ -231,11 +240,14 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	if err := w.each(ctx, launched, runningFailed, w.stopped); err != nil {
 		return err
 	}
-	starting, err := setDesiredState(ctx, a, names, registry.Launched, "start")
+	starting, err := launch(ctx, a, names, nil)
 	if err != nil {
 		return a.fail("Error starting units: %v", err)
 	}
-	return w.started(ctx, starting)
+	if err := w.each(ctx, starting, statesFailed, w.state(registry.Launched)); err != nil {
+		return err
+	}
+	return w.working(ctx, names)
 }
 
 type destroyCmd struct {
@@ -258,6 +270,10 @@ func (c *destroyCmd) Run(ctx context.Context, a *app) error {
 			return a.fail("Error destroying units: %v", err)
 		}
 		a.say("Destroyed %s", u.Name)
+	}
+	left, err := deploy.DataOf(ctx, a.api, namesOf(units)...)
+	if a.printLeft(left); err != nil {
+		a.note("WARNING: cannot list the data that stays on the machines: %v", err)
 	}
 	if c.NoBlock {
 		return nil
@@ -312,6 +328,11 @@ func setDesiredState(ctx context.Context, a *app, names []string, desired regist
 		}
 		if u.DesiredState == desired {
 			a.debugf("unit %s already %s, skipping", name, desired)
+			if desired == registry.Launched { // it may have stopped or failed
+				if err := a.api.RequestStart(ctx, name); err != nil {
+					return nil, err
+				}
+			}
 			continue
 		}
 		if err := a.api.SetDesiredState(ctx, name, desired); err != nil {

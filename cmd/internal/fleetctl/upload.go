@@ -7,12 +7,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // unitArg is a parsed argument. For example, "dir/hello" means the unit hello.service and
@@ -82,54 +83,50 @@ func (u *uploader) upload(ctx context.Context, args []string) ([]string, error) 
 
 // create uploads a unit that is not in the registry.
 func (u *uploader) create(ctx context.Context, ua unitArg) error {
-	f, err := readUnitFile(ua.path)
-	if errors.Is(err, os.ErrNotExist) {
-		f, err = u.readTemplate(ctx, ua)
-	} else if err != nil {
-		err = fmt.Errorf("failed getting Unit(%s) from file: %w", ua.name, err)
+	template := unit.Name(ua.name).Template()
+	if _, err := os.Stat(ua.path); errors.Is(err, os.ErrNotExist) && template != "" {
+		switch existing, err := u.api.Unit(ctx, template); {
+		case err == nil:
+			return u.instantiate(ctx, ua, existing)
+		case !errors.Is(err, registry.ErrUnitNotFound):
+			return fmt.Errorf("error retrieving Unit(%s) from Registry: %w", template, err)
+		}
 	}
-	if err != nil {
+	f, err := u.read(ctx, ua)
+	switch _, isOption := errors.AsType[*unit.OptionError](err); {
+	case errors.Is(err, os.ErrNotExist) && template == "":
+		return fmt.Errorf("unable to find Unit(%s) in Registry or on filesystem", ua.name)
+	case errors.Is(err, os.ErrNotExist):
+		return fmt.Errorf("failed getting Unit(%s) from template: unable to find template Unit(%s) in Registry or on filesystem", ua.name, template)
+	case isOption:
 		return err
+	case err != nil:
+		return fmt.Errorf("failed getting Unit(%s) from file: %w", ua.name, err)
 	}
 	return u.put(ctx, ua.name, f, registry.Inactive)
 }
 
-// readTemplate returns the unit file of an instance's template.
-func (u *uploader) readTemplate(ctx context.Context, ua unitArg) (*unit.File, error) {
-	template := unit.Name(ua.name).Template()
-	if template == "" {
-		return nil, fmt.Errorf("unable to find Unit(%s) in Registry or on filesystem", ua.name)
+// instantiate uploads an instance of a template in the registry.
+func (u *uploader) instantiate(ctx context.Context, ua unitArg, template api.Unit) (err error) {
+	var f localFile
+	if f.File, err = template.File(); err != nil {
+		return err
 	}
-	existing, err := u.api.Unit(ctx, template)
-	if err == nil {
-		return existing.File()
+	if _, _, err := unitfile.Read(ua.name, f.File, unitfile.Estimate); err != nil {
+		return err
 	}
-	if !errors.Is(err, registry.ErrUnitNotFound) {
-		return nil, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", template, err)
+	if _, err := os.Stat(ua.path + ".d"); err == nil {
+		f.warnings = []deploy.Warning{{File: ua.name + ".d", Text: "drop-ins are skipped for a template of the registry: run the command again with --replace"}}
 	}
-	f, err := readUnitFile(filepath.Join(filepath.Dir(ua.path), template))
-	if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("unable to find template Unit(%s) in Registry or on filesystem", template)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("failed getting Unit(%s) from template: %w", ua.name, err)
-	}
-	return f, nil
+	return u.put(ctx, ua.name, f, registry.Inactive)
 }
 
 // put uploads a unit. It prints warnings about its options.
-func (u *uploader) put(ctx context.Context, name string, f *unit.File, desired registry.State) error {
-	_, warnings, err := unitfile.Read(name, f, unitfile.Estimate)
-	if invalid, ok := errors.AsType[*unit.OptionError](err); ok && invalid.Line > 0 {
-		return fmt.Errorf("%s: %w", name, err)
+func (u *uploader) put(ctx context.Context, name string, f localFile, desired registry.State) error {
+	for _, w := range f.warnings {
+		u.logf("WARN", "Unit %s: %s\n  in %s", name, w.Text, strings.TrimSuffix(fmt.Sprintf("%s, line %d", w.File, w.Line), ", line 0"))
 	}
-	if err != nil {
-		return err
-	}
-	for _, w := range warnings {
-		u.logf("WARN", "Unit %s: %s", name, w.Text)
-	}
-	if err := u.api.PutUnit(ctx, withFile(name, f, desired)); err != nil {
+	if err := u.api.PutUnit(ctx, api.NewUnit(name, f.File, desired)); err != nil {
 		return fmt.Errorf("failed creating unit %s: %w", name, err)
 	}
 	u.debugf("uploaded unit %s", name)
@@ -143,9 +140,16 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 	if err != nil {
 		return false, err
 	}
-	local, source, err := readLocalFile(ua)
-	if err != nil || local == nil {
+	local, err := u.read(ctx, ua)
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
 		return false, err
+	}
+	source := "unit file " + ua.path
+	if local.isTemplate {
+		source = "template unit file " + unit.Name(ua.name).Template()
 	}
 	unfinished := false // then the stored file is the old one
 	if u.replace && existing.DesiredState == registry.Launched {
@@ -172,42 +176,29 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 	return true, u.put(ctx, ua.name, local, registry.Inactive)
 }
 
-// readLocalFile reads the local file of a unit. If the file does not exist, it reads the
-// local file of the unit's template. If neither exists, it returns nil. source describes
-// the file in messages.
-func readLocalFile(ua unitArg) (f *unit.File, source string, err error) {
-	f, err = readUnitFile(ua.path)
-	if !errors.Is(err, os.ErrNotExist) {
-		return f, "unit file " + ua.path, err
+// read reads the local file of a unit or of its template, with the files that belong to it.
+func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error) {
+	dir, err := quadletDir(filepath.Dir(ua.path))
+	if err != nil {
+		return f, err
 	}
-	template := unit.Name(ua.name).Template()
-	if template == "" {
-		return nil, "", nil
+	local, warnings, err := deploy.ReadUnit(ctx, u.api, dir, ua.name)
+	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && !unit.Name(ua.name).IsQuadlet() && strings.HasPrefix(err.Error(), ua.name+": line") {
+		// Begin with the reason, as fleet 1.0 does: scripts match this text.
+		return f, fmt.Errorf("%s (%s, line %d)", invalid.Reason, ua.path, invalid.Line)
 	}
-	f, err = readUnitFile(filepath.Join(filepath.Dir(ua.path), template))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, "", nil
+	if invalid, ok := errors.AsType[*unit.OptionError](err); ok && invalid.Line == 0 {
+		return f, invalid // the text of fleet 1.0
 	}
-	return f, "template unit file " + template, err
+	if err != nil {
+		return f, err
+	}
+	return localFile{local.File, warnings, local.Sources[0].Name != ua.name}, nil
 }
 
-// readUnitFile reads a unit file. The result for a Quadlet file contains the files that it refers to.
-func readUnitFile(path string) (*unit.File, error) {
-	if unit.Name(path).IsQuadlet() {
-		dir, err := quadletDir(filepath.Dir(path))
-		if err != nil {
-			return nil, err
-		}
-		return quadlet.Bundle(dir, filepath.Base(path))
-	}
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	f, err := unit.Parse(text)
-	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && invalid.Line > 0 {
-		// Begin with the reason, as fleet 1.0 does: scripts match this text.
-		return nil, fmt.Errorf("%s (%s, line %d)", invalid.Reason, path, invalid.Line)
-	}
-	return f, err
+// localFile is a file to upload.
+type localFile struct {
+	*unit.File
+	warnings   []deploy.Warning
+	isTemplate bool // the unit has no file of its own
 }

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -117,7 +120,7 @@ func (w *waiter) state(states ...registry.State) func(context.Context, string) e
 				}
 			}
 			if states[0] == registry.Launched && u.ActualState == registry.Loaded {
-				return false, w.loadError(ctx, u)
+				return w.hasError(ctx, u) // waiter.working reports it
 			}
 			return false, nil
 		}, func(attempt int) {
@@ -130,26 +133,6 @@ func (w *waiter) state(states ...registry.State) func(context.Context, string) e
 		}
 		return err
 	}
-}
-
-// loadError returns an error if the machine of a unit cannot load its current file.
-func (w *waiter) loadError(ctx context.Context, u api.Unit) error {
-	f, err := u.File()
-	if err != nil {
-		return err
-	}
-	states, err := w.api.States(ctx, u.Name)
-	if err != nil {
-		return ignoreTemporary(err)
-	}
-	for _, s := range states {
-		if s.MachineID == u.MachineID && s.Hash == f.Hash().String() && s.SystemdLoadState == "error" {
-			w.output.Lock()
-			defer w.output.Unlock()
-			return fmt.Errorf("unit %s cannot be loaded on %s: %s", u.Name, w.machineName(ctx, s.MachineID, false), w.addLine(u.Name, s.Error))
-		}
-	}
-	return nil
 }
 
 // ignoreTemporary returns nil for network errors and for errors with status 5xx. The waiter
@@ -179,58 +162,29 @@ func (w *waiter) explainUnplaced(ctx context.Context, name string) {
 	}
 	w.output.Lock()
 	defer w.output.Unlock()
-	fmt.Fprint(w.err, e)
+	fmt.Fprint(w.err, terminal.Text(e.String()))
 }
 
-// running waits until a unit is active in systemd, or has finished successfully. It returns an
-// error as soon as systemd reports the unit as failed.
-func (w *waiter) running(ctx context.Context, name string) error { return w.runningFile(ctx, name, "") }
+// startGrace is the time for which a unit must work before start, restart and drain succeed.
+const startGrace = time.Second
 
-// runningFile is like waiter.running, but waits for one version of the unit file: it ignores
-// machines that report a different hash. An empty hash matches any version.
-func (w *waiter) runningFile(ctx context.Context, name, hash string) error {
-	wasInactive := time.Time{} // since when; zero if the unit was not inactive
-	err := w.poll(ctx, func() (bool, error) {
-		states, err := w.api.States(ctx, name)
-		if err != nil {
-			w.debugf("state of unit %s: %v", name, err)
-			return false, ignoreTemporary(err)
-		}
-		for _, s := range states {
-			if hash != "" && s.Hash != hash {
-				continue
-			}
-			switch s.SystemdActiveState {
-			case "active", "reloading":
-				return true, nil
-			case "failed":
-				return false, w.failedError(ctx, s)
-			case "inactive":
-				// The unit has not started yet, or it has already finished. If it is still
-				// inactive after attemptTime, assume that it has finished.
-				if wasInactive.IsZero() {
-					wasInactive = time.Now()
-				}
-				return time.Since(wasInactive) >= attemptTime, nil
-			}
-			wasInactive = time.Time{}
-		}
-		return false, nil
-	}, nil)
-	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("timed out waiting for unit %s to be active", name)
+func (w *waiter) timeout() time.Duration { return time.Duration(w.attempts) * attemptTime }
+
+// working waits until units work. If it fails, it also prints the errors.
+func (w *waiter) working(ctx context.Context, names []string) error {
+	err := deploy.Wait(ctx, w.api, names, deploy.WaitOptions{Timeout: w.timeout(), Grace: startGrace, Report: w.reporter(ctx)})
+	if failed := w.failEach(ctx, "Error waiting for units", err); failed == nil || ctx.Err() != nil {
+		return failed
 	}
-	return err
+	return w.fail("%s: %s", runningFailed, w.describe(ctx, flatten(err)[0]))
 }
 
-func (w *waiter) failedError(ctx context.Context, s api.UnitState) error {
-	w.output.Lock()
-	defer w.output.Unlock()
-	result := ""
-	if s.Result != "" && s.Result != "success" {
-		result = " (" + s.Result + ")"
-	}
-	return fmt.Errorf("unit %s is failed%s on %s", s.Name, result, w.machineName(ctx, s.MachineID, false))
+// hasError reports whether the machine of a unit cannot load or start it, so that it is never launched.
+func (w *waiter) hasError(ctx context.Context, u api.Unit) (bool, error) {
+	states, err := w.api.States(ctx, u.Name)
+	return slices.ContainsFunc(states, func(s api.UnitState) bool {
+		return s.MachineID == u.MachineID && (s.SystemdLoadState == "error" || s.Result == string(registry.CauseRefused))
+	}), ignoreTemporary(err)
 }
 
 // stopped waits until a unit runs on no machine.

@@ -1,0 +1,109 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file prints the warnings, events and errors of package deploy.
+
+func (a *app) warn(warnings ...deploy.Warning) {
+	for _, w := range warnings {
+		a.warned = append(a.warned, w.Text)
+		a.note("WARNING: %s", w)
+	}
+}
+
+// reporter returns the function that prints events. On a terminal it also tells what a long wait is for.
+func (a *app) reporter(ctx context.Context) func(deploy.Event) {
+	last, shown := time.Now(), ""
+	return func(e deploy.Event) {
+		switch {
+		case e.Change != nil:
+			a.say("%s", e.Change)
+			a.printLeft(e.Change.Leaves)
+		case e.Parted != nil && !slices.Contains(a.warned, e.Parted.String()):
+			a.warn(deploy.Warning{Text: e.Parted.String()})
+		case e.Rollout != nil && (e.Rollout.State != registry.RolloutPending || e.Rollout.Message != ""):
+			a.say("%s", a.describeRollout(ctx, *e.Rollout))
+			for _, line := range e.Rollout.Journal {
+				a.note("  %s", line)
+			}
+		case e.Waiting != nil && isTerminal(a.err) && time.Since(last) > attemptTime:
+			text := "Checking that the units keep working"
+			if i := slices.IndexFunc(e.Waiting, func(u *deploy.UnitError) bool { return u.Verdict.Reason != "" }); i >= 0 {
+				text = fmt.Sprintf("Waiting (%d left): %s", len(e.Waiting), a.describe(ctx, e.Waiting[i]))
+			}
+			if last = time.Now(); text != shown {
+				shown = text
+				a.note("%s", text)
+			}
+		}
+	}
+}
+
+func isTerminal(w io.Writer) bool {
+	f, ok := w.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// failEach prints one line for each joined error, and the last log lines of failed units.
+func (a *app) failEach(ctx context.Context, prefix string, err error) error {
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	for _, err := range flatten(err) {
+		a.note("%s: %s", prefix, a.describe(ctx, err))
+		e, ok := errors.AsType[*deploy.UnitError](err)
+		switch {
+		case !ok:
+		case e.Verdict.Kind == registry.Unplaced:
+			a.note("  see: fleetctl explain %s", e.Unit)
+		case e.Verdict.Machine != "" && e.Verdict.Cause != registry.CauseRefused && e.Verdict.Kind != registry.Unknown:
+			reading, cancel := context.WithTimeout(ctx, 5*time.Second)
+			for line, err := range a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{}) {
+				if err == nil { // the reason is printed already
+					a.note("  %s", line.Message)
+				}
+			}
+			cancel()
+		}
+	}
+	return exitCode(1)
+}
+
+func flatten(err error) (all []error) {
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		return []error{err}
+	}
+	for _, err := range joined.Unwrap() {
+		all = append(all, flatten(err)...)
+	}
+	return all
+}
+
+// describe returns the text of an error, with the address of its machine.
+func (a *app) describe(ctx context.Context, err error) string {
+	if e, ok := errors.AsType[*deploy.RolloutError](err); ok {
+		return a.describeRollout(ctx, e.Rollout)
+	}
+	e, ok := errors.AsType[*deploy.UnitError](err)
+	if !ok || e.Verdict.Machine == "" {
+		return err.Error()
+	}
+	text := a.addLine(e.Unit, e.On(a.machineName(ctx, e.Verdict.Machine, false)))
+	return strings.Replace(text, " has failed (", " is failed (", 1) // scripts match this text
+}

@@ -1,0 +1,103 @@
+package fleetctl
+
+import (
+	"context"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+type volumeCmd struct {
+	List   volumeListCmd   `cmd:"" help:"List which machine has which data."`
+	Forget volumeForgetCmd `cmd:"" help:"Let units start without this data. The files stay on the machine."`
+}
+
+type volumeListCmd struct {
+	tableFlags
+	Fields string `default:"volume,host,machine,units,location" help:"Columns: host, location, machine, units, volume."`
+}
+
+// Run lists the volumes. A unit that was destroyed stays in the list, because it gets its data back.
+func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
+	columns := map[string]column[registry.Volume]{
+		"volume":   func(_ context.Context, v registry.Volume) string { return v.Name },
+		"machine":  func(ctx context.Context, v registry.Volume) string { return a.machineName(ctx, v.Machine, c.Full) },
+		"host":     func(_ context.Context, v registry.Volume) string { return v.Host },
+		"location": func(_ context.Context, v registry.Volume) string { return location(v) },
+		"units": func(_ context.Context, v registry.Volume) string {
+			var names []string
+			for _, u := range v.Users {
+				names = append(names, u.Unit)
+			}
+			slices.Sort(names)
+			return strings.Join(slices.Compact(names), ",")
+		},
+	}
+	fields, err := parseFields(a, c.Fields, columns)
+	if err != nil {
+		return err
+	}
+	volumes, err := a.volumes(ctx)
+	if err == nil {
+		printTable(ctx, a.out, c.tableFlags, fields, columns, volumes)
+	}
+	return err
+}
+
+type volumeForgetCmd struct {
+	Machine string `placeholder:"NAME" help:"Host name or ID, if several machines have the volume."`
+	Volume  string `arg:"" help:"Name from volume list."`
+}
+
+// Run ends the record of a volume on one machine.
+func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
+	volumes, err := a.volumes(ctx)
+	if err != nil {
+		return err
+	}
+	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool {
+		return v.Name != c.Volume || v.Host != c.Machine && !strings.HasPrefix(v.Machine, strings.TrimSuffix(c.Machine, "..."))
+	})
+	switch {
+	case len(volumes) == 0:
+		return a.fail("No record of volume %s matches, see: fleetctl volume list", c.Volume)
+	case len(volumes) > 1:
+		return a.fail("%s and %s both have volume %s: choose one with --machine", volumes[0].Where(), volumes[1].Where(), c.Volume)
+	}
+	v := volumes[0]
+	if err := a.api.ForgetVolume(ctx, v.Name, v.Machine); err != nil {
+		return err
+	}
+	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, v.Where(), location(v))
+	return nil
+}
+
+func (a *app) volumes(ctx context.Context) ([]registry.Volume, error) {
+	if err := a.connect(ctx); err != nil {
+		return nil, err
+	}
+	all, err := a.api.Volumes(ctx)
+	return slices.DeleteFunc(all, func(v registry.Volume) bool { return v.Forgotten }), err
+}
+
+// printLeft names the data that stays after a unit is destroyed.
+func (a *app) printLeft(volumes []registry.Volume) {
+	for _, v := range volumes {
+		a.say("Data stays on %s: %s", v.Where(), location(v))
+	}
+}
+
+// location tells where the files of a volume are on its machine.
+func location(v registry.Volume) string {
+	switch {
+	case slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return unit.Volume{Source: u.Source}.IsFolder() }):
+		return path.Join(quadlet.DefaultDataDir, v.Name)
+	case strings.Contains(v.Name, "/"):
+		return v.Name
+	}
+	return "podman volume " + v.Name
+}
