@@ -180,6 +180,9 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 		return nil, err
 	}
 	for _, path := range paths {
+		if _, err := os.Readlink(path); err == nil {
+			continue // from Alias=; systemd makes the link again
+		}
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return nil, err

@@ -27,6 +27,7 @@ import (
 const (
 	shippedFile = ".shipped"
 	keptDir     = ".kept"
+	unshipped   = "local" // in place of V, for a file that the container has created
 )
 
 // unpacked is a unit with its files.
@@ -162,12 +163,9 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 		if _, stays := content[name]; !podman.Within(name, folder) || stays && !isNew {
 			continue
 		}
-		if d.hash(name) == d.versions[name].Hash && d.checkParents(name) == nil {
-			if err := d.Remove(name); err != nil {
-				return err
-			}
+		if err := d.withdraw(name); err != nil {
+			return err
 		}
-		delete(d.versions, name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(content)) {
 		if next := content[name].version(); next != d.versions[name] {
@@ -178,6 +176,24 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 		}
 	}
 	return nil
+}
+
+// withdraw handles a file that is no longer shipped. If the container has changed it, its version stays
+// recorded, so that a rollback leaves it alone.
+func (d dataDir) withdraw(name string) (err error) {
+	switch kept := path.Join(keptDir, name+"."+unshipped); {
+	case d.checkParents(name) != nil || !d.exists(name):
+	case d.hash(name) != d.versions[name].Hash:
+		return nil
+	case d.exists(kept):
+		err = errors.Join(d.Remove(name), d.Rename(kept, name))
+	default:
+		err = d.Remove(name)
+	}
+	if err == nil {
+		delete(d.versions, name)
+	}
+	return err
 }
 
 func (d dataDir) replace(name string, s shipped) error {
@@ -198,7 +214,7 @@ func (d dataDir) replace(name string, s shipped) error {
 	case info.Mode().Type() == s.bits.Type() && (s.bits.IsDir() || old.Hash == next.Hash || actual == next.Hash):
 		return s.apply(d.Root, name)
 	case actual == "" || actual != old.Hash || s.bits.IsDir():
-		if err := d.keep(name, cmp.Or(old.Hash, "local")); err != nil {
+		if err := d.keep(name, cmp.Or(old.Hash, unshipped)); err != nil {
 			return err
 		}
 	}

@@ -71,7 +71,7 @@ func ReadFolder(dir fs.FS) ([]Entry, []Skipped, error) {
 	}
 	for _, s := range f.dropIns {
 		if !s.used {
-			f.skip(s.Path, "it applies to no unit of the folder")
+			f.skip(s.Path, "no unit of the folder has this name, or another drop-in hides it")
 		}
 	}
 	for name := range f.links {

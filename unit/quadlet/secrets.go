@@ -141,7 +141,11 @@ func registerSecrets(ctx context.Context, copies []secretCopy) error {
 		if c.Podman == "" {
 			continue
 		}
-		_, err := execute(ctx, podmanTimeout, "podman", "secret", "create", "--replace", "--driver=shell",
+		// Never use --replace: for a new name, Podman 5.4 then deletes another secret.
+		if _, err := execute(ctx, podmanTimeout, "podman", "secret", "exists", c.Podman); err == nil {
+			continue
+		}
+		_, err := execute(ctx, podmanTimeout, "podman", "secret", "create", "--driver=shell",
 			"--driver-opts=store=true,list=true,delete=true,lookup=cat '"+c.Path+"'", c.Podman, c.Path)
 		if err != nil {
 			return fmt.Errorf("secret %s: %w", c.Secret, err)

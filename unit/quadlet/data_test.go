@@ -1,0 +1,142 @@
+//go:build linux
+
+package quadlet_test
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+const notes = "[Container]\nExec=/bin/sleep 1000\nVolume=./data:/data\n"
+
+func (b *bench) dataPath(name string) string { return filepath.Join(b.cfg.Dir, ".data", name) }
+
+// wantFiles compares the files of a directory with a list such as "a=text b=text".
+func (b *bench) wantFiles(when, dir, want string) {
+	b.t.Helper()
+	entries, _ := os.ReadDir(b.dataPath(dir))
+	var got []string
+	for _, e := range entries {
+		text, _ := os.ReadFile(filepath.Join(b.dataPath(dir), e.Name()))
+		name, _, _ := strings.Cut(e.Name(), ".")
+		got = append(got, name+"="+strings.TrimSpace(string(text)))
+	}
+	if strings.Join(got, " ") != want {
+		b.t.Errorf("%s: %s has %q, want %q", when, dir, got, want)
+	}
+}
+
+// ship replaces notes.container by a version with the given files, such as "a=text b=text".
+func (b *bench) ship(list string) error {
+	b.must(b.Unload(b.t.Context(), "notes.container"))
+	for b.units(b) != "" {
+		time.Sleep(time.Millisecond)
+	}
+	return b.load("notes.container", notes+regexp.MustCompile(`(\S+)=(\S+) ?`).ReplaceAllString(list, "-- data/$1 --\n$2\n")+"-- end --\n")
+}
+
+func TestAFolderKeepsWhatTheContainerWrote(t *testing.T) {
+	const dir, first = "notes.container/data", "both=1 deleted=1 dropped=1 edited=1 left=1 updated=1"
+	b := newBench(t)
+	b.must(b.ship(first))
+	for _, name := range []string{"both", "edited", "left", "new"} {
+		b.must(os.WriteFile(b.dataPath(dir+"/"+name), []byte("mine"), 0o600))
+	}
+	b.must(os.Remove(b.dataPath(dir + "/deleted")))
+	b.open()
+
+	b.must(b.ship("added=2 both=2 deleted=1 edited=1 updated=2"))
+	b.wantFiles("new version", dir, "added=2 both=2 edited=mine left=mine new=mine updated=2")
+	b.wantFiles("new version", ".kept/"+dir, "both=mine")
+
+	b.must(b.ship(first))
+	b.wantFiles("rollback", dir, "both=mine dropped=1 edited=mine left=mine new=mine updated=1")
+
+	b.must(b.ship(first + " new=3"))
+	b.wantFiles("same name", ".kept/"+dir, "new=mine")
+	b.must(b.ship(first))
+	b.wantFiles("rollback", dir, "both=mine dropped=1 edited=mine left=mine new=mine updated=1")
+}
+
+func TestShippedFilesDoNotFollowTheLinksOfAContainer(t *testing.T) {
+	b := newBench(t)
+	b.must(b.ship("sub/a=1"))
+	b.must(os.Rename(b.dataPath("notes.container/data/sub"), b.dataPath("other")))
+	b.must(os.Symlink("../../other", b.dataPath("notes.container/data/sub")))
+	if err := b.ship("sub/a=2"); err == nil {
+		t.Error("Load reports no error")
+	}
+	b.wantFiles("after Load", "other", "a=1")
+}
+
+func TestModesAndEmptyFoldersTravel(t *testing.T) {
+	b := newBench(t)
+	dir := fstest.MapFS{
+		"notes.container": {Data: []byte(notes)},
+		"data/empty":      {Mode: fs.ModeDir | 0o777}, "data/run.sh": {Mode: 0o775}, "data/key": {Mode: 0o600}, "data/plain": {Mode: 0o664},
+	}
+	f, err := quadlet.Bundle(dir, "notes.container")
+	b.must(err)
+	again, err := quadlet.Bundle(fstest.MapFS{"notes.container": {Data: []byte(f.String())}}, "notes.container")
+	if b.must(err); again.Hash() != f.Hash() {
+		t.Errorf("the printed unit becomes\n%s\nwant\n%s", again, f)
+	}
+	b.must(b.Load(t.Context(), unit.Unit{Name: "notes.container", File: f}))
+	for name, want := range map[string]fs.FileMode{"empty": fs.ModeDir | 0o777, "run.sh": 0o755, "key": 0o600, "plain": 0o644} {
+		info, err := os.Stat(b.dataPath("notes.container/data/" + name))
+		if b.must(err); info.Mode() != want {
+			t.Errorf("%s has the mode %v, want %v", name, info.Mode(), want)
+		}
+	}
+}
+
+func TestDataOfTheFirstFormatIsRescued(t *testing.T) {
+	b := newBench(t)
+	f, err := quadlet.Bundle(files("-- notes.container --\n"+notes+"-- data/a --\n1\n-- data/b --\n1"), "notes.container")
+	b.must(err)
+	service, err := unit.Parse([]byte("[Service]\nExecStart=/bin/sleep 1000"))
+	b.must(err)
+	b.must(errors.Join(b.services.Load(t.Context(), unit.Unit{Name: "notes.service", File: service}), b.services.Start(t.Context(), "notes.service")))
+	hash, err := json.Marshal(f.Hash())
+	b.must(err)
+	old := "notes.container/" + f.Hash().Short()
+	b.must(os.CopyFS(b.cfg.Dir, files(fmt.Sprintf(`-- notes.container.json --
+{"Hash":%s,"Main":"notes.service","Containers":["notes.service"],"Shared":null}
+-- %s/notes.container --
+%s
+-- %[2]s/data/a --
+1
+-- %[2]s/data/b --
+mine
+-- .data --
+a file in place of the directory, as if the disk had failed`, hash, old, notes))))
+
+	b.open()
+	if states, err := b.States(t.Context()); err != nil || !strings.Contains(states[0].Warning, "a reboot would lose it") {
+		t.Errorf("without a disk: got %+v, %v, want a warning", states, err)
+	}
+	if err := b.ship("a=2 b=1"); err == nil || !strings.Contains(err.Error(), "its data is still in") {
+		t.Errorf("without a disk: Load returns %v", err)
+	}
+
+	b.must(os.Remove(b.dataPath("")))
+	b.must(b.services.Load(t.Context(), unit.Unit{Name: "notes.service", File: service}))
+	b.must(b.services.Start(t.Context(), "notes.service"))
+	b.open()
+	b.must(b.Prepare(t.Context(), unit.Unit{Name: "notes.container", File: f}, nil))
+	b.must(os.WriteFile(filepath.Join(b.cfg.Dir, old, "data/c"), []byte("late"), 0o600))
+	b.must(b.ship("a=2 b=1"))
+	b.wantFiles("after the rescue", "notes.container/data", "a=2 b=mine c=late")
+}
