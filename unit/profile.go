@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -113,6 +114,9 @@ func ProfileOf(name string, f *File) Profile {
 	return p
 }
 
+// podmanExec matches the container in a command such as "podman exec -u postgres db pg_dump".
+var podmanExec = regexp.MustCompile(`podman\s+(?:container\s+)?exec(?:\s+(?:-[a-z]*[euw]|--env|--env-file|--user|--workdir)\s+\S+|\s+-\S+)*\s+"?([\w.-]+)`)
+
 func (p *Profile) addDependencies(part podman.Part) {
 	names := func(section, key string) []string {
 		return strings.Fields(part.Expand(strings.Join(part.Values(section, key), " ")))
@@ -129,6 +133,13 @@ func (p *Profile) addDependencies(part podman.Part) {
 		need(key, names("Unit", key)...)
 	}
 	need("RequiredBy", names("Install", "RequiredBy")...)
+	for _, key := range []string{"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost"} {
+		for _, line := range part.Values("Service", key) {
+			for _, m := range podmanExec.FindAllStringSubmatch(part.Expand(line), -1) {
+				p.Needs = appendNew(p.Needs, Link{key, "podman exec " + m[1], "container:" + m[1]})
+			}
+		}
+	}
 	p.After, p.Wants = append(p.After, names("Unit", "After")...), append(p.Wants, names("Unit", "Wants")...)
 	switch n := Name(part.Name); n.Suffix() {
 	case ".timer", ".path", ".socket":

@@ -48,7 +48,8 @@ type reconciler struct {
 
 	machine   registry.Machine
 	desired   map[string]desiredUnit
-	named     map[string]string // desired units by each of their unit.Links.Names
+	named     map[string]string   // desired or loaded units by each of their unit.Links.Names
+	sockets   map[string][]string // desired sockets by their service
 	histories map[string]*history
 	wake      time.Time // of the next iteration if nothing changes; zero if there is none
 	// unloading has the units that were unloaded but have not stopped yet. The reconciler runs
@@ -85,7 +86,7 @@ func (a *Agent) reconcile(ctx context.Context) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
-		registry: a.cfg.Registry, machine: a.cfg.Machine, histories: map[string]*history{},
+		registry: a.cfg.Registry, machine: a.cfg.Machine, named: map[string]string{}, histories: map[string]*history{},
 	}
 	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
@@ -104,12 +105,8 @@ func (a *Agent) reconcile(ctx context.Context) {
 		if m, ok := cache.Machine(r.machine.ID); ok {
 			r.machine = m
 		}
-		r.desired, r.named = desiredUnits(r.machine, cache.Units()), map[string]string{}
-		for _, u := range r.desired {
-			for _, name := range u.Profile.Names {
-				r.named[name] = u.Name
-			}
-		}
+		r.desired = desiredUnits(r.machine, cache.Units())
+		r.index()
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" })
 		r.secrets.addCredentials(r.desired)
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool { return retry.hash != r.desired[name].Hash })
@@ -232,6 +229,9 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 	for _, s := range list {
 		actual[s.Name] = s
 	}
+	maps.DeleteFunc(r.named, func(alias, name string) bool {
+		return actual[name].Name == "" && !slices.Contains(r.desired[name].Profile.Names, alias)
+	})
 	r.resume(ctx, actual)
 	for _, s := range list {
 		// Global units are never reported as launched, because the registry can record only one
@@ -242,6 +242,9 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 		run := registry.Run{Known: true}
 		if desired && s.Hash == u.Hash {
 			run, s.Hash = r.observe(u, s), u.stored
+			if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
+				s.Error = "it depends on " + lacks + ", which is not active"
+			}
 			if retry := r.retries[s.Name]; retry.op == start && retry.reason != "" && s.Load != "error" && u.DesiredState == registry.Launched {
 				s.Result, s.Error, s.Since = string(registry.CauseRefused), retry.reason, retry.since
 			}

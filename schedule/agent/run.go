@@ -39,6 +39,7 @@ type history struct {
 	starting  time.Time     // since when the unit is on its way to active; zero if it is not
 
 	checked time.Time // last check of the dependencies
+	lacks   string    // a dependency that was down then
 	resumed time.Time // last start by resume
 	backOff time.Duration
 }
@@ -121,15 +122,15 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 		neverRan := s.Result == string(registry.CauseDependency)
 		switch {
 		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
-			h.again = ""
+			h.again, h.lacks = "", ""
 		case !s.IsDown() || hasFinished(u, s):
-			if h.checked = (time.Time{}); s.IsActive() && !s.Pending && time.Since(h.resumed) > maxResume {
+			if h.checked, h.lacks = (time.Time{}), ""; s.IsActive() && !s.Pending && time.Since(h.resumed) > maxResume {
 				h.backOff = 0
 			}
 		case isRequested:
 			h.again = "a user has requested the start"
 		case h.again != "" || u.Profile.Job && !neverRan:
-		case r.isPast(h.checked.Add(downDelay)):
+		case r.isPast(h.checked.Add(downDelay)), slices.ContainsFunc(r.needed(u), func(d string) bool { return actual[d].Since.After(h.checked) }):
 			h.checked = time.Now()
 			r.isPast(h.checked.Add(downDelay))
 			if h.again = r.whyResume(ctx, u, s, actual); h.again != "" {
@@ -154,7 +155,11 @@ func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State,
 		isBlocked = isBlocked || d.Active == "failed" || d.Active == "activating"
 	}
 	h, last := r.history(u.Name), cmp.Or(s.LastStart, s.Since)
+	h.lacks = ""
 	for _, d := range dependencies {
+		if other := r.desired[r.named[d.Name]]; d.IsDown() && other.Name != u.Name && !other.Profile.Job {
+			h.lacks = d.Name
+		}
 		if d.IsActive() && d.Since.After(last) && d.Since.After(h.resumed) && !d.Since.After(time.Now()) {
 			return d.Name + " is active again"
 		}
@@ -165,15 +170,32 @@ func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State,
 	return ""
 }
 
-// needed returns the desired units whose stop also stops a unit.
+// needed returns the units of this machine whose stop also stops a unit.
 func (r *reconciler) needed(u desiredUnit) (names []string) {
 	for _, link := range u.Profile.Needs {
 		if name := r.named[link.Name]; name != "" && (link.IsRequired() || link.Key == "PartOf" || link.Key == "Network") {
 			names = append(names, name)
 		}
 	}
-	return names
+	return append(names, r.sockets[u.Profile.Service]...) // a socket cannot start while its service runs
 }
+
+// index finds the names by which the desired units refer to each other.
+func (r *reconciler) index() {
+	r.sockets = map[string][]string{}
+	for _, u := range r.desired {
+		for _, name := range u.Profile.Names {
+			r.named[name] = u.Name
+		}
+		for _, link := range u.Profile.Needs {
+			if link.Key == "Unit" && isSocket(u.Name) {
+				r.sockets[link.Name] = append(r.sockets[link.Name], u.Name)
+			}
+		}
+	}
+}
+
+func isSocket(name string) bool { return unit.Name(name).Suffix() == ".socket" }
 
 // dependents returns stop tasks for the running units that would go down with the unloaded ones. After
 // a stop by the agent, plan starts them again, even if the agent restarts in between.
@@ -186,7 +208,7 @@ func (r *reconciler) dependents(unloads []task, actual map[string]unit.State) (s
 				continue
 			}
 			t := task{stop, name, "it depends on " + down[i].unit}
-			if down = append(down, t); s.Started && !hasFinished(u, s) && !(u.Profile.Job && s.Active == "failed") {
+			if down = append(down, t); s.IsActive() || s.Started && !hasFinished(u, s) && !(u.Profile.Job && s.Active == "failed") {
 				stops = append(stops, t)
 			}
 		}
@@ -225,6 +247,12 @@ func (r *reconciler) inOrder(starts []task, isLoaded func(name string) bool) (so
 				delete(ready, t.unit)
 			}
 		})
+	}
+	for _, t := range starts {
+		if _, ok := ready[t.unit]; ok && isSocket(t.unit) {
+			sorted = append(sorted, t)
+			delete(ready, t.unit)
+		}
 	}
 	seen := map[string]bool{}
 	for _, t := range starts {

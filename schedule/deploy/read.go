@@ -160,7 +160,7 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 // relate checks the units against each other, and finds those that must only be loaded.
 func (f *Folder) relate() error {
 	profiles, owners := map[string]unit.Profile{}, map[string]Unit{}
-	triggered, wanted, hasInstall := map[string]bool{}, map[string]bool{}, false
+	listens, triggered, wanted, hasInstall := map[string]bool{}, map[string]bool{}, map[string]bool{}, false
 	for _, u := range f.Units {
 		if u.DesiredState == registry.Inactive {
 			continue
@@ -172,7 +172,7 @@ func (f *Folder) relate() error {
 		profiles[u.Name], owners[p.Service], hasInstall = p, u, hasInstall || p.Installed
 		for _, link := range p.Needs {
 			if link.IsTrigger() {
-				triggered[link.Name] = true
+				triggered[link.Name], listens[link.Name] = true, listens[link.Name] || unit.Name(u.Name).Suffix() == ".socket"
 			}
 			if link.IsTrigger() && unit.Name(link.Name).IsTemplate() {
 				f.Warnings = append(f.Warnings, u.warn("Accept", "", "machines get no templates, so "+link.Name+" must be installed on them"))
@@ -189,7 +189,7 @@ func (f *Folder) relate() error {
 	}
 	for i, u := range f.Units {
 		switch p := profiles[u.Name]; {
-		case triggered[p.Service] && (p.Job || !p.Installed):
+		case triggered[p.Service] && !(listens[p.Service] && p.Installed):
 			f.Units[i].DesiredState = registry.Loaded
 		case p.Job && hasInstall && !p.Installed && !wanted[p.Service] && !wanted[u.Name]:
 			f.Units[i].DesiredState = registry.Loaded

@@ -234,8 +234,9 @@ func (l *Layout) arrange(g *group) {
 			candidates = append(candidates, m.Machine)
 		}
 	}
-	switch isTogether := !slices.ContainsFunc(order, func(m *member) bool { return m.Machine != cmp.Or(home, first.Machine) }); {
-	case isTogether || candidates == nil:
+	mustJoin := func(m *member) bool { return m.Machine != cmp.Or(home, first.Machine) && len(l.allowed(m)) > 0 }
+	switch {
+	case !slices.ContainsFunc(order, mustJoin) || candidates == nil:
 		candidates = nil
 	case home != "":
 		candidates = []string{home}

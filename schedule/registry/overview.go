@@ -217,7 +217,7 @@ func (l *Layout) notices() (all []Notice) {
 				}
 			}
 		}
-		if len(hosts) > 1 {
+		if slices.Sort(hosts); len(hosts) > 1 {
 			all = append(all, Notice{
 				Text:    fmt.Sprintf("volume %s has separate data on %s", name, strings.Join(hosts, " and ")),
 				Advice:  fmt.Sprintf("to keep one copy, see: fleetctl volume forget --help; to keep all, add Untie=%s to [X-Fleet] of the units", name),

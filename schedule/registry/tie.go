@@ -51,7 +51,7 @@ func (t Tie) Advice() string {
 		return "systemd starts only a unit of the same machine"
 	case unit.Link{Key: t.Key}.IsRequired():
 		return fmt.Sprintf("to let them run apart, replace %s= by Wants= in %s", t.Key, t.Unit)
-	case t.Key == "PodmanArgs":
+	case strings.Contains(t.Value, " "):
 		t.Value = t.Other
 	}
 	return fmt.Sprintf("to let them run apart, add Untie=%s to [X-Fleet] of %s", t.Value, t.Unit)

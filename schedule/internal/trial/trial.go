@@ -3,6 +3,7 @@
 package trial
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -15,6 +16,9 @@ const DefaultGrace = 5 * time.Second
 // Patience is the time for which a unit may crash while it waits for another one, such as its database.
 const Patience = 15 * time.Second
 
+// arrival is the time in which a missing unit may still reach the machine. A global unit is there first.
+const arrival = 2 * time.Second
+
 // Trial watches one unit on one machine. It reads no clock.
 type Trial struct {
 	// Grace is the time for which the unit must work without a restart.
@@ -24,6 +28,7 @@ type Trial struct {
 
 	good     time.Time // since when the unit works; zero if it does not
 	active   time.Time // when it became active, by the clock of its machine
+	refused  time.Time // first refusal of its start
 	restarts int
 	observed bool
 }
@@ -48,8 +53,12 @@ func (t *Trial) Observe(now time.Time, v registry.Verdict) (passed bool, failure
 		t.good = time.Time{}
 	}
 	isStrict := !now.Before(t.Strict)
+	if v.Cause == registry.CauseRefused {
+		t.refused = cmp.Or(t.refused, now)
+	}
 	switch {
-	case v.Cause == registry.CauseLoad, v.Cause == registry.CauseRefused, v.Cause == registry.CauseExit, v.Kind == registry.Stopped && !v.OK,
+	case v.Cause == registry.CauseRefused && (isStrict || now.Sub(t.refused) >= arrival),
+		v.Cause == registry.CauseLoad, v.Cause == registry.CauseExit, v.Kind == registry.Stopped && !v.OK,
 		isStrict && (v.Cause == registry.CauseRestart || v.Cause == registry.CauseDependency || restart != "" && v.Kind == registry.Failing):
 		return false, &v
 	case isStrict && restart != "":
