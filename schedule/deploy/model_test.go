@@ -1,0 +1,191 @@
+package deploy_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// model is the systemd of one simulated machine. So that it shares no mistake with the code under test, it
+// takes the truth about a unit from a section of its own:
+//
+//	[X-Model]
+//	Needs=db.container   must be loaded and active before the start; its stop also stops this unit
+//	Loads=job.service    must be loaded
+//	Near=db.container    the unit is of use only on the same machine
+//	Data=NAME            the unit writes this data
+//	Fault=               reject, exit, quit (with 0), loop, hang, or poison (breaks the units that need it)
+//
+// All fields are guarded by world.mu.
+type model struct {
+	*world
+	id      string
+	units   map[string]*modelUnit
+	booted  time.Time // all units depend on this event, as on sysinit.target
+	changed chan struct{}
+}
+
+type modelUnit struct {
+	unit.State
+	file      *unit.File
+	unloading bool
+}
+
+func (u *modelUnit) get(key string) []string { return u.file.Values("X-Model", key) }
+func (u *modelUnit) fault() string           { return u.file.Value("X-Model", "Fault") }
+
+func (m *model) set(u *modelUnit, active, sub, result string) {
+	u.Active, u.Sub, u.Result, u.Since = active, sub, result, time.Now()
+	m.notify()
+}
+
+func (m *model) notify() {
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}
+
+func (m *model) each(op string, names []string, do func(*modelUnit) error) (err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	defer m.notify()
+	for _, name := range names {
+		failure := unit.ErrNotLoaded
+		if u := m.units[name]; u != nil {
+			failure = do(u)
+		}
+		if failure != nil {
+			err = errors.Join(err, &unit.RunError{Op: op, Unit: name, Err: failure})
+		}
+	}
+	return err
+}
+
+func (m *model) Load(_ context.Context, units ...unit.Unit) (err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, u := range units {
+		loaded := &modelUnit{State: unit.State{Name: u.Name, Hash: u.File.Hash(), Load: "loaded"}, file: u.File}
+		if loaded.fault() == "reject" {
+			err = errors.Join(err, &unit.RunError{Op: "load", Unit: u.Name, Err: errors.New("bad setting")})
+			continue
+		}
+		m.units[u.Name] = loaded
+		m.set(loaded, "inactive", "dead", "success")
+	}
+	return err
+}
+
+func (m *model) Unload(_ context.Context, names ...string) error {
+	return m.each("unload", names, func(u *modelUnit) error { u.Started, u.unloading = false, true; m.stop(u); return nil })
+}
+
+func (m *model) Stop(_ context.Context, names ...string) error {
+	return m.each("stop", names, func(u *modelUnit) error { u.Started = false; m.stop(u); return nil })
+}
+
+func (m *model) stop(u *modelUnit) {
+	if u.Pending = false; u.IsActive() || u.Active == "activating" {
+		m.set(u, "deactivating", "stop", "success")
+	}
+	for _, other := range m.units {
+		if slices.Contains(other.get("Needs"), u.Name) {
+			m.stop(other)
+		}
+	}
+}
+
+func (m *model) Start(_ context.Context, names ...string) error {
+	return m.each("start", names, func(u *modelUnit) error {
+		jobs := []*modelUnit{u}
+		for i := 0; i < len(jobs); i++ {
+			for j, name := range slices.Concat(jobs[i].get("Needs"), jobs[i].get("Loads")) {
+				if m.units[name] == nil || m.units[name].unloading {
+					return fmt.Errorf("unit %s not found", name)
+				}
+				if j < len(jobs[i].get("Needs")) {
+					jobs = append(jobs, m.units[name])
+				}
+			}
+		}
+		for _, job := range jobs {
+			job.Pending = !job.IsActive() && job.Active != "activating"
+		}
+		u.Started, u.LastStart = true, time.Now()
+		return nil
+	})
+}
+
+// tick advances each unit by one step.
+func (m *model) tick() {
+	for _, name := range slices.Sorted(maps.Keys(m.units)) {
+		u := m.units[name]
+		needs := func(is func(*modelUnit) bool) bool {
+			return slices.ContainsFunc(u.get("Needs"), func(name string) bool { return m.units[name] == nil || is(m.units[name]) })
+		}
+		switch age := time.Since(u.Since); {
+		case u.Active == "deactivating":
+			m.set(u, "inactive", "dead", "success")
+		case u.unloading:
+			delete(m.units, name)
+			m.notify()
+		case u.Pending && needs(func(d *modelUnit) bool { return d.IsDown() }):
+			u.Pending = false
+			m.set(u, "inactive", "dead", "dependency")
+		case u.Pending && !needs(func(d *modelUnit) bool { return !d.IsActive() }):
+			u.Pending, u.Restarts, u.LastStart = false, 0, time.Now()
+			m.set(u, "activating", "start-pre", "success")
+			m.noteStart(m.id, u)
+		case u.Sub == "auto-restart":
+			u.Restarts++
+			m.set(u, "active", "running", "success")
+		case u.Active == "activating" && u.fault() != "hang":
+			m.set(u, "active", "running", "success")
+		case !u.IsActive() || age < 2*time.Second:
+		case u.fault() == "exit" || needs(func(d *modelUnit) bool { return d.fault() == "poison" }):
+			m.set(u, "failed", "failed", "exit-code")
+		case u.fault() == "quit":
+			m.set(u, "inactive", "dead", "success")
+		case u.fault() == "loop":
+			m.set(u, "activating", "auto-restart", "exit-code")
+		}
+	}
+}
+
+func (m *model) States(context.Context) (all []unit.State, _ error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(m.units)) {
+		all = append(all, m.units[name].State)
+	}
+	return all, nil
+}
+
+func (m *model) Dependencies(context.Context, string) ([]unit.State, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return []unit.State{{Name: "sysinit.target", Active: "active", Since: m.booted}}, nil
+}
+
+func (m *model) Watch(ctx context.Context) iter.Seq[unit.State] {
+	return func(yield func(unit.State) bool) {
+		for yield(unit.State{}) { // the agent reads the states itself
+			select {
+			case <-ctx.Done():
+				return
+			case <-m.changed:
+			}
+		}
+	}
+}
+
+func (m *model) Journal(context.Context, string, unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+	return func(func(unit.JournalEntry, error) bool) {}
+}

@@ -1,0 +1,263 @@
+package deploy_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+var seeds = flag.Int("deploy.seeds", 25, "number of simulated clusters")
+
+// Random applications go through applies, rollouts, drains and losses of machines. The seed fixes these
+// events; the order of goroutines varies. The invariants:
+//
+//  1. A unit never starts away from its data.
+//  2. A unit whose verdict is OK works. An apply that succeeds has reached its goal.
+//  3. When the faults end, all units run, and then nothing moves.
+//  4. A rollout that breaks a unit goes back.
+func TestSimulatedClustersKeepTheInvariants(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			simulate(t, func(w *world) { (&simulation{world: w, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}).run() })
+		})
+	}
+}
+
+type simulation struct {
+	*world
+	*rand.Rand
+	down    string // machine without power, or ""
+	drained string
+	counter int
+}
+
+// application is a folder whose units are all tied, directly or not.
+type application struct {
+	name  string
+	dir   fstest.MapFS
+	units []string // containers
+}
+
+func (a *application) add(file, format string, args ...any) {
+	var text []byte
+	if f := a.dir[file]; f != nil {
+		text = slices.Clone(f.Data)
+	}
+	a.dir[file] = &fstest.MapFile{Data: fmt.Appendf(text, format+"\n", args...)}
+}
+
+func (s *simulation) pick(list ...string) string { return list[s.IntN(len(list))] }
+
+func (s *simulation) newName(a *application) string {
+	s.counter++
+	return fmt.Sprint(s.pick("a", "k", "z"), s.counter, "-", a.name) // in any order of the alphabet
+}
+
+// addData mounts new data, in one of the ways that Quadlet has.
+func (s *simulation) addData(a *application, units ...string) {
+	name := s.newName(a)
+	source := s.pick(name, name+".volume", "/srv/"+name, "./"+name)
+	a.add(name+".volume", "[Volume]")
+	a.add(name+"/seed", "text")
+	for _, u := range units {
+		a.add(s.pick(u, u+".d/data.conf"), s.pick("[Container]\nVolume=%s:/data", "[Container]\nMount=type=bind,src=%s,dst=/data"), source)
+		a.add(u, "[X-Model]\nData=%s", name)
+	}
+}
+
+func (s *simulation) addUnit(a *application) string {
+	u := s.newName(a) + ".container"
+	a.add(u, "[Container]\nImage=x")
+	if a.units = append(a.units, u); s.IntN(6) == 0 {
+		s.addData(a, u)
+	}
+	if len(a.units) == 1 {
+		return u
+	}
+	pair := []string{u, s.pick(a.units[:len(a.units)-1]...)}
+	s.Shuffle(2, func(i, j int) { pair[i], pair[j] = pair[j], pair[i] })
+	switch service := strings.TrimSuffix(pair[1], ".container") + ".service"; s.IntN(7) {
+	case 0:
+		s.addData(a, pair...)
+	case 1, 2:
+		a.add(a.name+".network", "[Network]")
+		a.add(pair[0], "[Container]\nNetwork=%s.network\n[X-Model]\nNear=%s", a.name, pair[1])
+		a.add(pair[1], "[Container]\nNetwork=%s.network", a.name)
+	default:
+		a.add(pair[0], "[Unit]\n%s=%s\nAfter=%[2]s\n[X-Model]\nNeeds=%s", s.pick("Requires", "BindsTo"), service, pair[1])
+	}
+	return u
+}
+
+func (s *simulation) run() {
+	var apps []*application
+	for _, name := range []string{"blog", "shop", "wiki"} {
+		a := &application{name: name, dir: fstest.MapFS{}}
+		for range 1 + s.IntN(3) {
+			s.addUnit(a)
+		}
+		if s.IntN(2) == 0 {
+			a.add(name+".timer", "[Timer]\nOnCalendar=daily\n[X-Model]\nLoads=%s.service", name)
+			a.add(name+".service", "[Service]\nType=oneshot")
+		}
+		apps = append(apps, a)
+		s.mustApply(a)
+	}
+	for range 14 {
+		s.step(apps[s.IntN(len(apps))], s.pick("m1", "m2", "m3"))
+		s.check(s.down == "" && s.drained == "")
+	}
+	s.heal()
+	before := s.countStarts()
+	if time.Sleep(2 * time.Minute); s.countStarts() != before {
+		s.Errorf("units start without a fault:\nbefore %s\nafter  %s", before, s.countStarts())
+	}
+	if strings.Contains(before, ".service") {
+		s.Errorf("the job of a timer has run: %s", before)
+	}
+}
+
+func (s *simulation) step(a *application, machine string) {
+	ctx, u := s.Context(), s.pick(a.units...)
+	event := s.pick("upgrade", "data", "grow", "bad version", "bad unit", "destroy", "drain", "loss", "loss in a rollout", "restart", "soft reboot", "heal")
+	s.Log(event, u, machine)
+	switch event {
+	case "upgrade", "data":
+		if a.add(u, "[Container]\nLabel=v"); event == "data" {
+			s.addData(a, u)
+		}
+		if err := s.tryApply(a); s.down+s.drained == "" {
+			s.ok(err)
+		}
+	case "grow":
+		s.heal()
+		s.addUnit(a)
+		s.mustApply(a)
+	case "bad version", "bad unit":
+		s.heal()
+		s.mustApply(a)
+		bad, fault := &application{name: a.name, dir: maps.Clone(a.dir)}, s.pick("reject", "exit", "quit", "loop", "hang", "poison")
+		if event == "bad unit" {
+			u = "bad.container"
+			bad.add(u, "[Container]\nImage=x\n[X-Model]\n%s", s.pick("", "Needs=missing.service"))
+		}
+		isNeeded := slices.ContainsFunc(a.units, func(v string) bool { return strings.Contains(string(a.dir[v].Data), "Needs="+u) })
+		if fault == "poison" && !isNeeded {
+			fault = "exit"
+		}
+		if bad.add(u, "[X-Model]\nFault=%s", fault); s.tryApply(bad) == nil {
+			s.Fatalf("apply succeeds although %s has the fault %s", u, fault)
+		}
+		if s.check(false); event == "bad unit" {
+			s.ok(s.client.DestroyUnit(ctx, u))
+		}
+	case "destroy":
+		s.heal()
+		for _, u := range a.units {
+			s.ok(s.client.DestroyUnit(ctx, u))
+		}
+		time.Sleep(time.Duration(s.IntN(3000)) * time.Millisecond)
+		s.mustApply(a)
+	case "drain":
+		if s.drained == "" && machine != s.down {
+			ctx, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			s.drained = machine
+			s.ok(s.client.Drain(ctx, machine))
+		}
+	case "loss", "loss in a rollout":
+		if s.down != "" {
+			return
+		}
+		var applying sync.WaitGroup
+		if event != "loss" {
+			a.add(u, "[Container]\nLabel=v")
+			applying.Go(func() { _, _ = s.apply(a.dir, deploy.PlanOptions{}) }) // either result is right
+			time.Sleep(time.Duration(s.IntN(3000)) * time.Millisecond)
+		}
+		s.down = machine
+		s.powerOff(machine)
+		applying.Wait()
+	case "restart", "soft reboot":
+		if machine == s.down {
+			return
+		}
+		if s.daemons[machine](); event == "soft reboot" {
+			s.softReboot(machine)
+		}
+		s.powerOn(machine)
+	default:
+		s.heal()
+	}
+}
+
+// softReboot stops all units, but keeps them loaded.
+func (w *world) softReboot(id string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	m := w.machines[id]
+	for _, u := range m.units {
+		m.stop(u)
+	}
+	m.booted = time.Now()
+}
+
+func (s *simulation) heal() {
+	if s.down != "" {
+		s.powerOn(s.down)
+		time.Sleep(time.Second)
+	}
+	if s.drained != "" {
+		s.ok(s.client.Undrain(s.Context(), s.drained))
+	}
+	s.down, s.drained = "", ""
+	s.check(true)
+}
+
+func (s *simulation) tryApply(a *application) error {
+	s.Helper()
+	_, err := s.apply(a.dir, deploy.PlanOptions{})
+	if errors.Is(err, context.DeadlineExceeded) {
+		s.Fatal("apply does not end")
+	}
+	for _, u := range a.units {
+		if on := s.where(u); err == nil && len(on) != len("m1") {
+			s.Fatalf("apply has succeeded, but %s works on %q", u, on)
+		}
+	}
+	return err
+}
+
+func (s *simulation) mustApply(a *application) {
+	s.Helper()
+	s.ok(s.tryApply(a))
+}
+
+// check waits until the cluster has noticed the last event, and compares its status with the truth.
+func (s *simulation) check(mustWork bool) {
+	s.Helper()
+	time.Sleep(3 * ttl)
+	status, err := s.client.Status(s.Context())
+	s.ok(err)
+	for name, u := range status.Units {
+		if on := s.where(name); u.DesiredState == registry.Launched && u.Verdict.OK && on != u.Verdict.Machine {
+			s.Fatalf("the status says that %s %s, but it works on %q", name, u.Verdict.On(u.Verdict.Machine), on)
+		}
+		if mustWork && !u.Verdict.OK {
+			s.Fatalf("without a fault, %s %s", name, u.Verdict.On(u.Verdict.Machine))
+		}
+	}
+}

@@ -1,0 +1,253 @@
+package deploy_test
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+	"time"
+
+	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+var verbose = flag.Bool("deploy.log", false, "print the logs of engines and agents")
+
+const ttl = 10 * time.Second
+
+// world is a cluster of the machines m1, m2 and m3 in virtual time. Only the Runners are simulated.
+type world struct {
+	*testing.T
+	store   kv.Store
+	reg     *registry.Registry
+	client  *api.Client
+	daemons map[string]func() // stops the daemon of a machine
+
+	mu       sync.Mutex
+	machines map[string]*model // those with power
+	data     map[string]string // machine by Data=
+	starts   map[string]int    // by unit
+}
+
+func simulate(t *testing.T, test func(w *world)) {
+	synctest.Test(t, func(t *testing.T) {
+		store := memory.New()
+		defer store.Close()
+		w := &world{
+			T: t, store: store, reg: registry.New(store, registry.Config{}), daemons: map[string]func(){},
+			machines: map[string]*model{}, data: map[string]string{}, starts: map[string]int{},
+		}
+		server, err := api.NewServer(api.ServerConfig{Registry: w.reg})
+		w.ok(err)
+		listener := pipes{t.Context(), make(chan net.Conn)}
+		go server.Serve(t.Context(), listener)
+		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
+		w.ok(err)
+		defer w.client.Close()
+		go w.tickAll()
+		for _, id := range []string{"m1", "m2", "m3"} {
+			w.powerOn(id)
+			defer w.powerOff(id)
+		}
+		time.Sleep(time.Second)
+		test(w)
+	})
+}
+
+func (w *world) ok(err error) {
+	w.Helper()
+	if err != nil {
+		w.Fatal(err)
+	}
+}
+
+func (w *world) tickAll() {
+	for tick := time.Tick(300 * time.Millisecond); ; {
+		select {
+		case <-w.Context().Done():
+			return
+		case <-tick:
+		}
+		w.mu.Lock()
+		for _, m := range w.machines {
+			m.tick()
+		}
+		w.mu.Unlock()
+	}
+}
+
+// noteStart checks that a unit never starts away from its data.
+func (w *world) noteStart(machine string, u *modelUnit) {
+	w.starts[u.Name]++
+	for _, name := range u.get("Data") {
+		if at := w.data[name]; at != "" && at != machine {
+			w.Errorf("%s starts on %s, but its data %s is on %s", u.Name, machine, name, at)
+		}
+		w.data[name] = machine
+	}
+}
+
+// powerOn boots a machine, or restarts its daemon.
+func (w *world) powerOn(id string) { w.startDaemon(id, true) }
+
+func (w *world) startDaemon(id string, withEngine bool) {
+	if stop := w.daemons[id]; stop != nil {
+		stop()
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.machines[id] == nil {
+		w.machines[id] = &model{world: w, id: id, units: map[string]*modelUnit{}, booted: time.Now(), changed: make(chan struct{}, 1)}
+	}
+	var log *slog.Logger
+	if *verbose {
+		log = slog.New(slog.NewTextHandler(w.Output(), nil)).With("on", id)
+	}
+	reg := registry.New(slowStore{w.store}, registry.Config{})
+	machine := registry.Machine{ID: id, Identity: id, Facts: map[string]string{"podman": "5.4", "hostname": id}}
+	a, err := agent.New(agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Logger: log})
+	w.ok(err)
+	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Logger: log})
+	w.ok(err)
+	ctx, cancel := context.WithCancel(w.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = a.Run(ctx) })
+	if withEngine {
+		running.Go(func() { _ = e.Run(ctx) })
+	}
+	w.daemons[id] = func() { cancel(); running.Wait() }
+}
+
+func (w *world) powerOff(id string) {
+	w.daemons[id]()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.machines, id)
+}
+
+// where returns the machines on which a unit really works, such as "m1 m3".
+func (w *world) where(name string) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var on []string
+	for id, m := range w.machines {
+		u := m.units[name]
+		if u != nil && u.IsActive() && (u.fault() == "" || u.fault() == "poison") &&
+			!slices.ContainsFunc(u.get("Near"), func(other string) bool { return w.isElsewhere(other, id) }) {
+			on = append(on, id)
+		}
+	}
+	slices.Sort(on)
+	return strings.Join(on, " ")
+}
+
+func (w *world) isElsewhere(name, id string) bool {
+	for other, m := range w.machines {
+		if other != id && m.units[name] != nil {
+			return true
+		}
+	}
+	return false
+}
+
+func (w *world) countStarts() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return fmt.Sprint(w.starts)
+}
+
+// apply returns the warnings and the changes as lines.
+func (w *world) apply(dir fs.FS, o deploy.PlanOptions) (out string, err error) {
+	ctx, cancel := context.WithTimeout(w.Context(), 10*time.Minute)
+	defer cancel()
+	folder, err := deploy.Read(dir)
+	if err != nil {
+		return "", err
+	}
+	plan, err := deploy.NewPlan(ctx, w.client, folder, o)
+	if err != nil {
+		return "", err
+	}
+	for _, warning := range slices.Concat(folder.Warnings, plan.Warnings) {
+		out += fmt.Sprintln("warning:", warning)
+	}
+	for _, c := range plan.Changes {
+		out += fmt.Sprintln(c)
+		for _, v := range c.Leaves {
+			out += fmt.Sprintln("  leaves", v.Name, "on", v.Where())
+		}
+	}
+	return out, plan.Apply(ctx, w.client, deploy.WaitOptions{Timeout: time.Minute})
+}
+
+// files returns a folder from a text with a line "-- NAME --" before each file.
+func files(text string) fstest.MapFS {
+	dir := fstest.MapFS{}
+	for _, f := range txtar.Parse([]byte(text)).Files {
+		dir[f.Name] = &fstest.MapFile{Data: f.Data}
+	}
+	return dir
+}
+
+// slowStore delays placements by a time that depends on the key, so that the writes of a group arrive apart.
+type slowStore struct{ kv.Store }
+
+func delay(key string) {
+	if strings.HasSuffix(key, "/target") {
+		time.Sleep(time.Duration(crc32.ChecksumIEEE([]byte(key))%400) * time.Millisecond)
+	}
+}
+
+func (s slowStore) Create(ctx context.Context, key, value string, o kv.CreateOptions) (kv.Event, error) {
+	delay(key)
+	return s.Store.Create(ctx, key, value, o)
+}
+
+func (s slowStore) CompareAndSwap(ctx context.Context, key, value string, c kv.Condition, o kv.UpdateOptions) (kv.Event, error) {
+	delay(key)
+	return s.Store.CompareAndSwap(ctx, key, value, c, o)
+}
+
+// pipes is a listener without a socket, because virtual time stands still during real I/O.
+type pipes struct {
+	ctx   context.Context
+	conns chan net.Conn
+}
+
+func (p pipes) dial(context.Context, string, string) (net.Conn, error) {
+	client, server := net.Pipe()
+	select {
+	case p.conns <- server:
+		return client, nil
+	case <-p.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (p pipes) Accept() (net.Conn, error) {
+	select {
+	case conn := <-p.conns:
+		return conn, nil
+	case <-p.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (pipes) Close() error   { return nil }
+func (pipes) Addr() net.Addr { return &net.UnixAddr{Net: "pipe"} }
