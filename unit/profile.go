@@ -194,6 +194,8 @@ func (r *optionReader) volumes(b podman.Bundle) (volumes []Volume, shares []Link
 				v.Name = cmp.Or(named[v.Source], path.Join(strings.NewReplacer(":", "_", `\`, "_").Replace(part.Unit), v.Source))
 			} else {
 				v.Name, storage = b.Locate(v.Source)
+				// A variable from a file of the machine is equal only for the units that read this file.
+				v.Name = strings.Replace(v.Name, "}", " in "+cmp.Or(part.Expand(part.Value("Service", "EnvironmentFile")), part.Unit)+"}", 1)
 				v.ReadOnly = v.ReadOnly && strings.Contains(v.Name, "/") // Podman would create an empty volume
 			}
 			isMonitor := v.ReadOnly && slices.Contains([]string{"/etc", "/usr", "/var", "/var/lib", "/var/log"}, v.Name)
@@ -206,7 +208,7 @@ func (r *optionReader) volumes(b podman.Bundle) (volumes []Volume, shares []Link
 			}
 		}
 	}
-	if main := b.Parts[0]; main.Value(fleetSection, "Pin") == "first" {
+	if main := b.Parts[0]; main.IsPinned() {
 		for _, word := range podman.Words(main.Values("Service", "StateDirectory")...) {
 			dir, _, _ := strings.Cut(path.Join("/var/lib", main.Expand(word)), ":")
 			volumes = appendNew(volumes, Volume{Name: dir, Source: dir})

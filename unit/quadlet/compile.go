@@ -71,7 +71,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 		}
 		// Podman requires a section such as [Container] even if it is empty. Add the header, because
 		// unit.File drops empty sections.
-		input[p.Name] = shipped{"[" + podman.Section(p.Name) + "]\n" + forPodman(f), defaultMode(false)}
+		input[p.Name] = shipped{text: "[" + podman.Section(p.Name) + "]\n" + forPodman(f), mode: defaultMode(false)}
 	}
 	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values))}
 	dir := r.versionDir(u.Name, q.Hash) + inputSuffix

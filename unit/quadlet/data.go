@@ -52,6 +52,7 @@ func unpack(u unit.Unit) unpacked {
 type shipped struct {
 	text string
 	mode
+	unit string
 }
 
 // content returns the files and directories at a relative path. Their names begin with target instead.
@@ -75,7 +76,7 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 				m.owner = cmp.Or(m.owner, users[dir])
 			}
 			m.owner = cmp.Or(m.owner, users["."])
-			all[path.Join(target, rest)] = shipped{b.Files[name], m}
+			all[path.Join(target, rest)] = shipped{b.Files[name], m, b.Parts[0].Name}
 		}
 	}
 	for _, name := range slices.AppendSeq(slices.AppendSeq([]string{path.Clean(source)}, maps.Keys(b.modes)), maps.Keys(b.Files)) {
@@ -91,11 +92,11 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 	return all, nil
 }
 
-// version identifies a shipped file: the hash of its text, and its mode.
-type version struct{ Hash, Mode string }
+// version identifies a shipped file: the hash of its text, its mode, and the unit that has brought it.
+type version struct{ Hash, Mode, Unit string }
 
 func (s shipped) version() version {
-	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.bits, s.uid, s.gid)}
+	return version{fmt.Sprintf("%.8x", sha256.Sum256([]byte(s.text))), fmt.Sprintf("%v %d:%d", s.bits, s.uid, s.gid), s.unit}
 }
 
 // dataDir is the open Config.DataDir.
@@ -138,7 +139,7 @@ func (r *Runner) changeData(b unpacked, change func(d dataDir, folder string, co
 	}
 	if !maps.Equal(before, d.versions) {
 		text, _ = json.Marshal(d.versions) // cannot fail
-		errs = append(errs, d.write(shippedFile, shipped{string(text), mode{bits: 0o600}}))
+		errs = append(errs, d.write(shippedFile, shipped{text: string(text), mode: mode{bits: 0o600}}))
 	}
 	return errors.Join(errs...)
 }
@@ -158,9 +159,10 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 			return err
 		}
 	}
-	isNew := !d.exists(folder)
+	isNew, isCopied := !d.exists(folder), d.versions[folder] == version{}
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(d.versions))) {
-		if _, stays := content[name]; !podman.Within(name, folder) || stays && !isNew {
+		_, stays := content[name]
+		if !podman.Within(name, folder) || !isNew && (stays || d.versions[name].Unit != content[folder].unit) {
 			continue
 		}
 		if err := d.withdraw(name); err != nil {
@@ -168,12 +170,15 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(content)) {
-		if next := content[name].version(); next != d.versions[name] {
+		switch old, next := d.versions[name], content[name].version(); {
+		case old.Hash == next.Hash && old.Mode == next.Mode:
+		case isCopied && old == version{} && d.exists(name): // from another machine, or from a backup
+		default:
 			if err := d.replace(name, content[name]); err != nil {
 				return err
 			}
-			d.versions[name] = next
 		}
+		d.versions[name] = content[name].version()
 	}
 	return nil
 }

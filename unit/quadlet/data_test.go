@@ -140,3 +140,12 @@ a file in place of the directory, as if the disk had failed`, hash, old, notes))
 	b.must(b.ship("a=2 b=1"))
 	b.wantFiles("after the rescue", "notes.container/data", "a=2 b=mine c=late")
 }
+
+func TestDataFromElsewhereStaysAsItIs(t *testing.T) {
+	b := newBench(t)
+	b.must(os.CopyFS(b.dataPath("notes.container"), files("-- data/a --\nrestored")))
+	b.must(b.ship("a=1 b=1"))
+	b.wantFiles("first version", "notes.container/data", "a=restored b=1")
+	b.must(b.load("backup.container", "[Container]\nExec=/bin/true\nVolume=./in:/in:ro\n[X-Fleet]\nData=./in:notes.container/data\n-- in/c --\n1"))
+	b.wantFiles("with a unit of another folder", "notes.container/data", "a=restored b=1 c=1")
+}

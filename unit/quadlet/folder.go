@@ -178,8 +178,10 @@ func (f *folder) addDirectory(dir string) (below []string, err error) {
 		case name == ".git":
 		case suffix == ".d" && hasType("."+owner), (suffix == ".wants" || suffix == ".requires") && hasType(owner):
 			f.addUnitDirectory(file, owner, suffix)
+		case name[0] == '.' && name != ".config": // such as the trash of a file manager
+			f.skipIfUnitLike(file, "its directory is hidden")
 		case suffix == ".d":
-			f.skipIfUnitLike(file)
+			f.skipIfUnitLike(file, wrongName)
 		case !e.IsDir():
 			f.skip(file, "it is a link to a directory, which Podman does not search for units")
 		default:
@@ -200,7 +202,7 @@ func (f *folder) addFile(file string) {
 			f.addSource(s)
 		}
 	case !hasType(name):
-		f.skipIfUnitLike(file)
+		f.skipIfUnitLike(file, wrongName)
 	case name[0] == '.':
 		f.skip(file, "it is hidden")
 	case unit.CheckName(name) != nil:
@@ -240,8 +242,10 @@ func (f *folder) addUnitDirectory(dir, owner, suffix string) {
 	}
 }
 
-// skipIfUnitLike names the files at a path that have the content of a unit file, but a wrong name.
-func (f *folder) skipIfUnitLike(root string) {
+const wrongName = "its name is neither like web.container nor like web.container.d/port.conf"
+
+// skipIfUnitLike names the files at a path that have the content of a unit file.
+func (f *folder) skipIfUnitLike(root, reason string) {
 	_ = fs.WalkDir(f.dir, root, func(file string, _ fs.DirEntry, _ error) error { // an unreadable file is no unit
 		if info, err := fs.Stat(f.dir, file); err != nil || !info.Mode().IsRegular() || info.Size() > 64<<10 {
 			return nil
@@ -251,7 +255,7 @@ func (f *folder) skipIfUnitLike(root string) {
 		if len(warnings) == 0 && slices.ContainsFunc(parsed.Options(), func(o unit.Option) bool {
 			return slices.Contains([]string{"Unit", "Service", "Timer", "Socket", "Container", "Pod", "Kube", "X-Fleet"}, o.Section)
 		}) {
-			f.skip(file, "its name is neither like web.container nor like web.container.d/port.conf")
+			f.skip(file, reason)
 		}
 		return nil
 	})

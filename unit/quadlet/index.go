@@ -125,7 +125,9 @@ func (x *index) runsAlone(s *source) bool {
 
 // Units returns the names of the Quadlet files in dir that run by themselves: pods, .kube files, and
 // containers that do not belong to a pod. Other files only run if one of these files refers to them.
-func Units(dir fs.FS) (units []string, err error) {
+func Units(dir fs.FS) ([]string, error) {
+	var units []string
+	var err error
 	x := newIndex(dir)
 	x.addTop(dir)
 	names, _ := fs.Glob(dir, "*") // fails only for a bad pattern

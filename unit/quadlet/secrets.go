@@ -170,7 +170,7 @@ func replaceFile(name string, text []byte, m mode) error {
 		return err
 	}
 	defer root.Close()
-	if err := (shipped{string(text), m}).create(root, ".new"); err != nil {
+	if err := (shipped{text: string(text), mode: m}).create(root, ".new"); err != nil {
 		return err
 	}
 	return root.Rename(".new", filepath.Base(name))

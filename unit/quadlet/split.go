@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 	"strings"
 	"testing/fstest"
 
@@ -27,13 +28,16 @@ func Split(dir fs.FS, name string) (fs.FS, error) {
 	return layers{mapFS(parts), dir}, nil
 }
 
+var separator = regexp.MustCompile(`\n---[ \t]*\n`)
+
 func split(dir fs.FS, name string) (parts []*source, err error) {
 	text, err := fs.ReadFile(dir, name)
 	if err != nil {
 		return nil, err
 	}
 	line := 0
-	for part := range strings.SplitSeq("\n"+strings.ReplaceAll(strings.TrimPrefix(string(text), byteOrderMark), "\r\n", "\n"), "\n---\n") {
+	unix := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(text), byteOrderMark))
+	for _, part := range separator.Split("\n"+unix, -1) {
 		where := fmt.Sprintf("%s: part at line %d", name, max(line, 1))
 		file, suffix := partName(part)
 		if file == "" {

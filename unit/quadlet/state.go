@@ -6,6 +6,7 @@ import (
 	"iter"
 	"maps"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
@@ -31,7 +32,9 @@ type quadlet struct {
 	// Members are the containers that must run while their pod does.
 	Members []string `json:",omitempty"`
 	// Checked is true if Podman knows more about the health of the unit than systemd.
-	Checked     bool         `json:",omitempty"`
+	Checked bool `json:",omitempty"`
+	// Lasting is true for a .kube file whose containers must all run.
+	Lasting     bool         `json:",omitempty"`
 	Secrets     []secretCopy `json:",omitempty"`
 	SecretNames []string     `json:",omitempty"` // from Prepare
 
@@ -56,6 +59,9 @@ func (q *quadlet) describe(b podman.Bundle) {
 			continue
 		}
 		q.Checked = q.Checked || podman.Section(p.Name) == "Kube" || p.Get("HealthCmd") != "" && p.Get("HealthCmd") != "none"
+		if kube, err := b.Kube(p); err == nil && b.Files[path.Clean(p.Get("Yaml"))] != "" {
+			q.Lasting = !kube.MayExit
+		}
 		if i > 0 && podman.IsTrue(cmp.Or(p.Get("StartWithPod"), "yes")) && p.Value("Service", "Type") != "oneshot" {
 			q.Members = append(q.Members, p.Service())
 		}

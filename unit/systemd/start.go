@@ -37,13 +37,13 @@ func (r *Runner) startedFile(name string) string { return filepath.Join(r.cfg.Di
 
 // readStart reads a marker file. It returns nil if there is none.
 func (r *Runner) readStart(name string) *start {
-	info, err := os.Stat(r.startedFile(name))
-	if err != nil {
+	text, err := os.ReadFile(r.startedFile(name))
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	s := &start{At: info.ModTime()}
-	if text, err := os.ReadFile(r.startedFile(name)); err == nil {
-		_ = json.Unmarshal(text, s) // the first format is an empty file
+	s := &start{At: time.Now().Round(0)}
+	if json.Unmarshal(text, s) != nil { // the first format is an empty file
+		r.updateStart(name, s)
 	}
 	return s
 }
@@ -177,6 +177,9 @@ func (r *Runner) Dependencies(ctx context.Context, name string) ([]unit.State, e
 	var states []unit.State
 	for _, status := range listed {
 		s := unit.State{Name: status.Name, Load: status.LoadState, Active: status.ActiveState, Sub: status.SubState}
+		if s.IsActive() && status.JobType == "stop" {
+			s.Active = "deactivating"
+		}
 		if s.IsActive() {
 			p, err := b.GetUnitPropertyContext(ctx, s.Name, timestamps[s.Active])
 			if err != nil {

@@ -81,8 +81,11 @@ $ strake status && fleetctl volume list
 	s.on("k.kube", "podman exec k-c busybox cat /data/a /files/a /files/seed", "mine mine seed")
 	s.on("view", "podman exec systemd-view busybox cat /media/a", "mine")
 
-	s.on("k.kube", "touch $(podman volume inspect -f {{.Mountpoint}} kdata)/crash", "")
-	awaitOutput(t, m, "strake status | grep -c '^Problem: k.kube'", "1")
+	for _, fault := range []string{"podman stop k-c >/dev/null", "touch $(podman volume inspect -f {{.Mountpoint}} kdata)/crash"} {
+		run(t, m, "fleetctl restart k.kube")
+		s.on("k.kube", fault, "")
+		awaitOutput(t, m, "strake status | grep -c '^Problem: k.kube'", "1")
+	}
 	transcript(t, m, `
 $ ! fleetctl volume forget store-data
 unload or destroy store.container first

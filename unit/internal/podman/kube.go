@@ -1,6 +1,7 @@
 package podman
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,8 @@ import (
 type Kube struct {
 	Mounts []Mount
 	Ports  []string // in the syntax of PublishPort=
+	// MayExit is true if a container can end on purpose.
+	MayExit bool
 }
 
 type kubeObject struct {
@@ -26,6 +29,7 @@ type kubeObject struct {
 	Items []kubeObject // of a list
 	Spec  struct {
 		Template       *kubeObject // of a deployment, daemon set or job
+		RestartPolicy  string      `yaml:"restartPolicy"`
 		Containers     []kubeContainer
 		InitContainers []kubeContainer `yaml:"initContainers"`
 		Volumes        []struct {
@@ -98,6 +102,7 @@ func kubeObjects(text string) (all []kubeObject, err error) {
 
 // add adds a pod. Podman resolves relative paths in dir.
 func (k *Kube) add(pod kubeObject, objects []kubeObject, dir string) {
+	k.MayExit = k.MayExit || pod.Kind == "Job" || pod.Spec.InitContainers != nil || cmp.Or(pod.Spec.RestartPolicy, "Always") != "Always"
 	written := map[string]bool{}
 	for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
 		for _, p := range c.Ports {

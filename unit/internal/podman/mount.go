@@ -72,19 +72,28 @@ func MapWords(o Option, replace func(string) string) Option {
 	return o
 }
 
-// Mounts returns the mounts of a part. Their specifiers are not expanded.
+// Mounts returns the mounts of a part. Their specifiers are not expanded. The mounts in the command of
+// a service count only with Pin=first, because such services have always moved freely.
 func (b Bundle) Mounts(p Part) (all []Mount) {
 	if Section(p.Name) == "Kube" {
 		k, _ := b.Kube(p) // Podman refuses invalid YAML, so it has no data
 		return k.Mounts
 	}
-	if !p.HasContainers() {
-		return nil
-	}
 	add := func(key string, values []string) {
 		for _, v := range values {
 			MapMounts(Option{"Container", key, v}, func(m Mount) string { all = append(all, m); return m.Source })
 		}
+	}
+	if !p.HasContainers() {
+		for _, line := range p.Values("Service", "ExecStart") {
+			if _, arguments, ok := strings.Cut(line, " run "); ok && p.IsPinned() && (strings.Contains(line, "podman") || strings.Contains(line, "docker")) {
+				volumes, _ := CutFlags(arguments, "-v", "--volume")
+				mounts, _ := CutFlags(arguments, "--mount")
+				add("Volume", volumes)
+				add("Mount", mounts)
+			}
+		}
+		return slices.DeleteFunc(all, func(m Mount) bool { return IsRelative(m.Source) })
 	}
 	add("Volume", p.All("Volume", "-v", "--volume"))
 	add("Mount", p.All("Mount", "--mount"))
@@ -114,6 +123,9 @@ func (b Bundle) Locate(source string) (string, Storage) {
 		return source, Everywhere
 	}
 	p, name := b.find(source, ".volume")
+	if device := p.Expand(p.Get("Device")); path.IsAbs(device) && strings.Contains(p.Get("Type")+p.Get("Options"), "bind") {
+		return locatePath(path.Clean(device))
+	}
 	return name, storageOf(p.Get("Driver"), p.Get("Type"))
 }
 
@@ -170,3 +182,6 @@ func Secret(value string) map[string]string {
 	}
 	return settings
 }
+
+// IsPinned reports whether the file has Pin=first.
+func (p Part) IsPinned() bool { return p.Value("X-Fleet", "Pin") == "first" }
