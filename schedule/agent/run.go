@@ -40,6 +40,7 @@ type history struct {
 
 	checked time.Time // last check of the dependencies
 	lacks   string    // a dependency that was down then
+	ended   bool      // the unit has stopped without a failure, while all its dependencies ran
 	resumed time.Time // last start by resume
 	backOff time.Duration
 }
@@ -122,14 +123,14 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 		neverRan := s.Result == string(registry.CauseDependency)
 		switch {
 		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
-			h.again, h.lacks = "", ""
+			h.again, h.lacks, h.ended = "", "", false
 		case !s.IsDown() || hasFinished(u, s):
-			if h.checked, h.lacks = (time.Time{}), ""; s.IsActive() && !s.Pending && time.Since(h.resumed) > maxResume {
+			if h.checked, h.lacks, h.ended = (time.Time{}), "", false; s.IsActive() && !s.Pending && time.Since(h.resumed) > maxResume {
 				h.backOff = 0
 			}
 		case isRequested:
 			h.again = "a user has requested the start"
-		case h.again != "" || u.Profile.Job && !neverRan:
+		case h.again != "" || h.ended || u.Profile.Job && !neverRan:
 		case r.isPast(h.checked.Add(downDelay)), slices.ContainsFunc(r.needed(u), func(d string) bool { return actual[d].Since.After(h.checked) }):
 			h.checked = time.Now()
 			r.isPast(h.checked.Add(downDelay))
@@ -146,6 +147,7 @@ func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State,
 		var err error
 		if dependencies, err = lister.Dependencies(ctx, u.Name); err != nil {
 			r.log.Warn("failed to read dependencies", "unit", u.Name, "err", err)
+			return ""
 		}
 	}
 	isBlocked := false
@@ -164,6 +166,8 @@ func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State,
 			return d.Name + " is active again"
 		}
 	}
+	h.ended = s.Active == "inactive" && s.Result == "success" && time.Since(s.Since) >= downDelay &&
+		!slices.ContainsFunc(dependencies, func(d unit.State) bool { return !d.IsActive() })
 	if s.Result == string(registry.CauseDependency) && !isBlocked && time.Since(cmp.Or(h.resumed, last)) >= max(h.backOff, downDelay) {
 		return "the last start has failed on a dependency"
 	}
@@ -208,7 +212,7 @@ func (r *reconciler) dependents(unloads []task, actual map[string]unit.State) (s
 				continue
 			}
 			t := task{stop, name, "it depends on " + down[i].unit}
-			if down = append(down, t); s.IsActive() || s.Started && !hasFinished(u, s) && !(u.Profile.Job && s.Active == "failed") {
+			if down = append(down, t); s.IsActive() || s.Started && !s.IsDown() {
 				stops = append(stops, t)
 			}
 		}

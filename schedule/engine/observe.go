@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -45,8 +46,10 @@ func (r *rollouts) isGathered(u registry.Unit) bool {
 // keeps returns Rollout.Keeps for a rollout that begins.
 func (r *rollouts) keeps(u registry.Unit) []string {
 	return slices.DeleteFunc(r.layout.Group(u.Name), func(name string) bool {
+		other, _ := r.cache.Unit(name)
 		v := r.verdict(name)
-		return !v.OK && v.Kind != registry.Starting && !slices.Contains(u.Rollout.Keeps, name)
+		isRetried := other.StartRequest != 0 && time.Since(v.Since) < trial.DefaultGrace // it was down a moment ago
+		return (!v.OK || isRetried) && !slices.Contains(u.Rollout.Keeps, name)
 	})
 }
 
@@ -54,7 +57,8 @@ func (r *rollouts) keeps(u registry.Unit) []string {
 // assumes that all other rollouts succeed.
 func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error) {
 	next, err := r.file(ctx, u.Name, u.Rollout.New)
-	if err != nil || u.Machine == "" || !r.layout.Affects(u.Name) && !hasLinks(next) {
+	if err != nil || u.Machine == "" || !r.layout.Affects(u.Name) && !hasLinks(next) ||
+		reflect.DeepEqual(u.Profile.Links, next.Profile.Links) && reflect.DeepEqual(u.Options, next.Options) {
 		return "", err
 	}
 	units := r.cache.Units()
@@ -95,7 +99,7 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	up := r.updates[key]
 	if up == nil || up.hash != next.Hash {
 		up = &update{hash: next.Hash, begin: now, kept: map[string]*trial.Trial{}}
-		if up.Grace = cmp.Or(next.Options.HealthGrace, trial.DefaultGrace); len(u.Rollout.Keeps) > 0 {
+		if up.Grace = cmp.Or(next.Options.HealthGrace, trial.DefaultGrace); r.layout.Group(u.Name) != nil {
 			up.Strict = now.Add(trial.Patience)
 		}
 		r.updates[key] = up
@@ -174,4 +178,28 @@ func (r *rollouts) whyUnplaced(name string) string {
 // forget drops what an earlier rollout of a unit has observed.
 func (r *rollouts) forget(name string) {
 	maps.DeleteFunc(r.updates, func(key unitOnMachine, _ *update) bool { return key.unit == name })
+}
+
+// failDependents fails the rollouts of the units that need a failed one, or start after it. A new
+// application must not run after the old version of its migration.
+func (r *rollouts) failDependents(ctx context.Context, failed registry.Unit, seen map[string]bool) error {
+	seen[failed.Name] = true
+	for _, name := range r.layout.Group(failed.Name) {
+		u, _ := r.cache.Unit(name)
+		isFailed := func(name string) bool { return slices.Contains(failed.Profile.Names, name) }
+		if seen[name] || !slices.ContainsFunc(u.Profile.After, isFailed) && !slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return l.IsRequired() && isFailed(l.Name) }) {
+			continue
+		}
+		if err := r.failDependents(ctx, u, seen); err != nil {
+			return err
+		}
+		if u.RollingOut() && u.Rollout.State != registry.RolloutFailed {
+			next := *u.Rollout
+			next.State, next.Message = registry.RolloutFailed, "not replaced, because "+failed.Name+" has failed"
+			if err := r.reg.SetRollout(ctx, next); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -295,6 +295,9 @@ func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem s
 	next := *u.Rollout
 	next.State, next.Message, next.Machine = registry.RolloutFailed, problem, machine
 	next.Journal = r.lastLines(ctx, machine, u.Name)
+	if err := r.failDependents(ctx, u, map[string]bool{}); err != nil {
+		return err
+	}
 	return r.reg.SetRollout(ctx, next)
 }
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // BenchmarkFollow opens a cache of a registry with 10,000 units.
@@ -41,5 +42,35 @@ func BenchmarkPlacement(b *testing.B) {
 		to := (from + 1) % 100
 		ok(b, r.Reschedule(b.Context(), "a.service", fmt.Sprintf("m%d", from), fmt.Sprintf("m%d", to)))
 		from = to
+	}
+}
+
+// BenchmarkLayout has 10,000 units on 1,000 machines. The engine makes a layout for each plan.
+func BenchmarkLayout(b *testing.B) {
+	for _, setting := range []string{"Image=x", "Volume=data-%i:/data", "Network=app", "Volume=/srv/all:/data\nPublishPort=80:80"} {
+		f, err := unit.Parse([]byte("[Container]\n" + setting))
+		var units []registry.Unit
+		var machines []registry.Machine
+		var volumes []registry.Volume
+		for i := 0; i < 10000 && err == nil; i++ {
+			u := registry.Unit{Name: fmt.Sprintf("web@%d.container", i), DesiredState: registry.Launched, Machine: fmt.Sprint("m", i%1000)}
+			if u, err = u.WithFile(f); i < 1000 {
+				machines = append(machines, registry.Machine{ID: u.Machine, Facts: map[string]string{"podman": "5.4"}})
+			} else if u.Options.Ports != nil {
+				break // one instance on each machine
+			}
+			units = append(units, u)
+			for _, v := range u.Profile.Volumes {
+				volumes = append(volumes, registry.Volume{Name: v.Name, Machine: u.Machine, Users: []registry.VolumeUser{{Unit: u.Name}}})
+			}
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+		b.Run(setting, func(b *testing.B) {
+			for b.Loop() {
+				registry.NewLayout(units, machines, volumes)
+			}
+		})
 	}
 }

@@ -666,7 +666,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		StartRequest: rec.start,
 		Held:         c.records.holds.has(name),
 		derive:       c.reg.derive,
-		tied:         rec.object.Tied,
+		provenance:   rec.object.provenance,
 	}
 	if rec.desired != "" {
 		var err error

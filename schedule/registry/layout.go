@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/unit"
@@ -29,8 +28,10 @@ type Layout struct {
 
 	sorted   []*member // as given
 	members  map[string]*member
-	machines map[string]Machine  // by ID
-	volumes  map[string][]Volume // by name
+	machines map[string]Machine   // by ID
+	volumes  map[string][]Volume  // by name
+	below    map[string][]Volume  // by each folder that contains them
+	on       map[string][]*member // by machine ID; the global units under ""
 
 	admitted map[string]map[string]bool // machine IDs by the rules of a unit
 	globals  map[string][]string        // machine IDs by global unit; nil until needed
@@ -68,7 +69,7 @@ const noMachine = "the machine of its data"
 func NewLayout(units []Unit, machines []Machine, volumes []Volume) *Layout {
 	l := &Layout{
 		members: make(map[string]*member, len(units)), machines: map[string]Machine{},
-		volumes: map[string][]Volume{}, admitted: map[string]map[string]bool{},
+		volumes: map[string][]Volume{}, below: map[string][]Volume{}, on: map[string][]*member{}, admitted: map[string]map[string]bool{},
 	}
 	for _, m := range machines {
 		l.machines[m.ID] = m
@@ -76,6 +77,9 @@ func NewLayout(units []Unit, machines []Machine, volumes []Volume) *Layout {
 	recorded := map[string]bool{}
 	for _, v := range volumes {
 		l.volumes[v.Name] = append(l.volumes[v.Name], v)
+		for dir := range parents(v.Name) {
+			l.below[dir] = append(l.below[dir], v)
+		}
 		for _, u := range v.Users {
 			recorded[u.Unit] = true
 		}
@@ -83,13 +87,16 @@ func NewLayout(units []Unit, machines []Machine, volumes []Volume) *Layout {
 	for _, u := range units {
 		m := newMember(u)
 		l.sorted, l.members[u.Name] = append(l.sorted, m), m
+		if u.Machine != "" || u.Global() {
+			l.on[u.Machine] = append(l.on[u.Machine], m)
+		}
 	}
 	for _, m := range l.sorted {
 		l.findOwnData(m, recorded[m.Name])
 	}
 	for _, m := range l.sorted {
 		if m.group != nil {
-			l.findOthersData(m, volumes)
+			l.findOthersData(m)
 			m.machineID = m.home
 		}
 	}
@@ -118,7 +125,7 @@ func newMember(u Unit) *member {
 	m := &member{Unit: u, links: u.Profile.Links}
 	if r := u.Rollout; r != nil && r.links != nil && u.Hash != r.New && (r.State == RolloutPending || r.State == RolloutUpdating) {
 		// The group forms before the file changes, so that a new unit does not put its data elsewhere.
-		m.tied, m.links.Untie = true, r.links.Untie
+		m.provenance, m.links.Untie = m.provenance.after(m.links, *r.links), r.links.Untie
 		m.links.Names, m.links.Needs = slices.Concat(m.links.Names, r.links.Names), slices.Concat(m.links.Needs, r.links.Needs)
 		m.links.Shares, m.links.Volumes = slices.Concat(m.links.Shares, r.links.Shares), slices.Concat(m.links.Volumes, r.links.Volumes)
 	}
@@ -133,90 +140,6 @@ func (m *member) isActive() bool {
 }
 
 func (m *member) isFree() bool { return m.Global() || m.Profile.Unpinned }
-
-// isLegacy reports whether a version without ties has stored and placed the unit.
-func (m *member) isLegacy() bool { return !m.tied && m.Machine != "" }
-
-// findOwnData finds the volumes that a unit has written before.
-func (l *Layout) findOwnData(m *member, isRecorded bool) {
-	if m.Options.PinFirst && m.Options.LocalVolume == "" && m.Pinned != "" {
-		l.setHome(m, "", Volume{Machine: m.Pinned})
-	}
-	for _, v := range m.Profile.Volumes {
-		var bound, free []Volume
-		isKnown := false
-		for _, c := range l.volumes[v.Name] {
-			isKnown = isKnown || c.UsedBy(m.Name)
-			if slices.ContainsFunc(c.Users, func(u VolumeUser) bool { return u.Unit == m.Name && !u.Free }) {
-				bound = append(bound, c)
-			} else if c.UsedBy(m.Name) && !c.Forgotten {
-				free = append(free, c)
-			}
-		}
-		switch own := append(bound, free...); {
-		case m.isFree():
-		case own != nil:
-			l.setHome(m, v.Source, m.choose(own))
-		case isKnown || v.ReadOnly:
-		case m.isLegacy(), m.Pinned != "" && (!m.tied || !isRecorded):
-			m.adopted = true
-			l.setHome(m, v.Source, Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
-		}
-	}
-}
-
-// findOthersData binds a unit to the volumes that only other units have written so far. It gets a copy
-// of its own only if its rules keep it apart from a present user.
-func (l *Layout) findOthersData(m *member, volumes []Volume) {
-	if m.isFree() || m.isLegacy() || m.adopted {
-		return
-	}
-	for _, v := range m.Profile.Volumes {
-		link := volumeLink(v)
-		var found []Volume
-		for _, c := range volumes {
-			if !v.Overlaps(c.Name) || c.Forgotten {
-				continue
-			}
-			isApart := m.unties(link) || slices.ContainsFunc(c.Users, func(u VolumeUser) bool {
-				other := l.members[u.Unit]
-				return other != nil && other != m && other.group != nil && (untied(m, other, link) || l.excludes(m, other, link) != "")
-			})
-			if c.UsedBy(m.Name) || c.binds() && !isApart {
-				found = append(found, c)
-			}
-		}
-		if found != nil {
-			l.setHome(m, v.Source, m.choose(found))
-		}
-	}
-}
-
-// choose returns the copy of a volume for which the unit does not have to move, or else the first one.
-func (m *member) choose(copies []Volume) Volume {
-	return copies[max(0, slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == cmp.Or(m.home, m.Machine, m.Pinned) }))]
-}
-
-func (l *Layout) setHome(m *member, source string, c Volume) {
-	host := nameOf(cmp.Or(l.machines[c.Machine].Facts["hostname"], c.Host), c.Machine)
-	if m.home != "" && m.home != c.Machine {
-		m.blocked = fmt.Sprintf("%s, but the data of %s is on %s", m.whyHome(), source, host)
-		return
-	}
-	if m.home, m.host, m.data = c.Machine, host, cmp.Or(m.data, source); m.group != nil {
-		m.group.homed = m
-	}
-	if id := m.Options.MachineID; m.data != "" && !strings.HasPrefix(m.home, id) {
-		m.blocked = fmt.Sprintf("%s, but it has MachineID=%s", m.whyHome(), id)
-	}
-}
-
-func (m *member) whyHome() string {
-	if m.data == "" {
-		return "Pin=first in [X-Fleet] binds the unit to " + m.host
-	}
-	return fmt.Sprintf("the data of %s is only on %s", m.data, m.host)
-}
 
 // arrange does step 3. It never takes a running unit from its machine unless the whole group fits on another.
 func (l *Layout) arrange(g *group) {
@@ -290,11 +213,11 @@ func (l *Layout) fits(g *group, id string) bool {
 		return false
 	}
 	c := schedule.Cluster{Machines: []schedule.Machine{machine.Schedulable()}, Placed: map[string]string{}}
-	for _, m := range l.sorted {
-		if m.Machine == id {
-			c.Placed[m.Name] = id
-		}
-		if m.Machine == id || m.group == g || m.Global() {
+	for _, m := range l.on[id] {
+		c.Units, c.Placed[m.Name] = append(c.Units, m.rules()), id
+	}
+	for _, m := range slices.Concat(g.members, l.on[""]) {
+		if m.Machine != id {
 			c.Units = append(c.Units, m.rules())
 		}
 	}
@@ -383,30 +306,6 @@ func (l *Layout) Group(name string) (others []string) {
 	}
 	slices.Sort(others)
 	return others
-}
-
-// Home is the machine that a unit cannot leave.
-type Home struct {
-	// Machine is the ID of the machine that has the unit's own data, or "".
-	Machine string
-	// Reason is empty if the unit can move. It may be the data of another unit of its group.
-	Reason string
-	// Unrecorded is true if the unit has run on Machine before volumes had records.
-	Unrecorded bool
-}
-
-// Home returns the home of a unit.
-func (l *Layout) Home(name string) Home {
-	switch m := l.members[name]; {
-	case m == nil:
-	case m.blocked != "":
-		return Home{Reason: m.blocked}
-	case m.home != "":
-		return Home{m.home, m.whyHome(), m.adopted}
-	case m.group != nil && m.group.tied && m.group.homed != nil:
-		return Home{Reason: "it is tied to " + m.group.homed.Name + ": " + m.group.homed.whyHome()}
-	}
-	return Home{}
 }
 
 // Assigned selects the units that a machine must load: the units that are scheduled to it, and then

@@ -145,14 +145,12 @@ func (l *Layout) machinesOf(m *member) []string {
 	}
 	if l.globals == nil && m.Global() {
 		l.globals = map[string][]string{}
-		on := map[string][]Unit{} // global units under ""
-		for _, m := range l.sorted {
-			if m.Machine != "" || m.Global() {
-				on[m.Machine] = append(on[m.Machine], m.Unit)
-			}
-		}
 		for _, id := range slices.Sorted(maps.Keys(l.machines)) {
-			for _, u := range Assigned(l.machines[id], append(on[id], on[""]...)) {
+			var units []Unit
+			for _, m := range slices.Concat(l.on[id], l.on[""]) {
+				units = append(units, m.Unit)
+			}
+			for _, u := range Assigned(l.machines[id], units) {
 				l.globals[u.Name] = append(l.globals[u.Name], id)
 			}
 		}

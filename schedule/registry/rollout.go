@@ -214,7 +214,7 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	object, err := objectOf(name, f, o.Tied || !sameLinks(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links))
+	object, err := objectOf(name, f, o.after(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links))
 	if err != nil {
 		return err
 	}

@@ -57,11 +57,20 @@ func (t Tie) Advice() string {
 	return fmt.Sprintf("to let them run apart, add Untie=%s to [X-Fleet] of %s", t.Value, t.Unit)
 }
 
-// sharer is a unit with its link to a network or volume.
+// sharer is a unit with its link to a network, a volume or another unit. That other unit has no link.
 type sharer struct {
 	*member
 	link     unit.Link
 	readOnly bool
+}
+
+func (s sharer) isOld() bool { return s.link.Name == "" || s.provenance.isOld(s.link.Name) }
+
+// isProposed reports whether the link is only in the next file of the unit. It then moves no running unit,
+// except to a new volume as soon as the engine has accepted the file.
+func (s sharer) isProposed() bool {
+	return s.Rollout != nil && (s.Rollout.State == RolloutPending || s.link.Key != "Volume") &&
+		s.link.Name != "" && !slices.Contains(linkNames(s.Profile.Links), s.link.Name)
 }
 
 func volumeLink(v unit.Volume) unit.Link {
@@ -96,7 +105,7 @@ func (l *Layout) tieAll() {
 				other.trigger = m.Name
 			}
 			if other != nil && other.group != nil && m.group != nil && m.blocked+other.blocked == "" {
-				l.tie(sharer{member: m, link: link}, other)
+				l.Ties = append(l.Ties, l.tie(sharer{member: m, link: link}, sharer{member: other})...)
 			}
 		}
 	}
@@ -115,14 +124,18 @@ func (l *Layout) tieAll() {
 	}
 	l.tieSharers(volumes)
 	l.tieSharers(others)
+	seen := map[Tie]bool{} // the old and the new file of a rollout repeat links
+	l.Ties = slices.DeleteFunc(l.Ties, func(t Tie) (repeated bool) {
+		repeated, seen[t] = seen[t], true
+		return repeated
+	})
 }
 
 // tieSharers ties the units that use the same thing, or a folder and a part of it.
 func (l *Layout) tieSharers(byName map[string][]sharer) {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		users := slices.Clone(byName[name])
-		for dir := name; strings.Contains(dir, "/"); {
-			dir = dir[:strings.LastIndexByte(dir, '/')]
+		for dir := range parents(name) {
 			users = append(users, byName[dir]...)
 		}
 		rank := func(s sharer) int {
@@ -135,31 +148,54 @@ func (l *Layout) tieSharers(byName map[string][]sharer) {
 			return 0
 		}
 		slices.SortStableFunc(users, func(a, b sharer) int { return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Created, b.Created)) })
-		var heads []*member // one unit of each group so far
-		for _, s := range users {
-			var failed []Tie
-			for _, head := range heads {
-				if s.link.Key == "Network" && sameTemplate(s.member, head) {
-					continue
-				}
-				n := len(l.Ties)
-				if l.tie(s, head); s.group != head.group {
-					failed, l.Ties = append(failed, l.Ties[n:]...), l.Ties[:n]
-				}
+		l.tieUsers(users)
+	}
+}
+
+// maxAttempts limits the groups that a unit tries to join through one link.
+const maxAttempts = 8
+
+// tieUsers adds each user to the first group that can take it. The groups stay apart from each other,
+// unless only the rule for instances has kept them apart.
+func (l *Layout) tieUsers(users []sharer) {
+	var heads []sharer // one unit of each group so far
+	onMachine := map[string][]sharer{}
+	siblings := map[string][]sharer{} // heads on a network by template
+	for _, s := range users {
+		var ties []Tie
+		joined := false
+		for _, head := range slices.Concat(onMachine[cmp.Or(s.home, s.Machine)], heads[:min(len(heads), maxAttempts)]) {
+			if s.link.Key == "Network" && sameTemplate(s.member, head.member) {
+				continue
 			}
-			if !slices.ContainsFunc(heads, func(head *member) bool { return head.group == s.group }) {
-				if l.Ties = append(l.Ties, failed[:min(len(failed), 1)]...); !s.readOnly {
-					heads = append(heads, s.member)
-				}
+			result := l.tie(s, head)
+			if joined = s.group == head.group; joined || ties == nil {
+				ties = result
 			}
+			if template := unit.Name(head.Name).Template(); joined {
+				for _, sibling := range siblings[template] {
+					ties = append(ties, l.tie(sibling, s)...)
+				}
+				delete(siblings, template)
+				break
+			}
+		}
+		if l.Ties = append(l.Ties, ties...); joined || s.readOnly {
+			continue
+		}
+		if heads = append(heads, s); s.home+s.Machine != "" {
+			onMachine[cmp.Or(s.home, s.Machine)] = []sharer{s}
+		}
+		if template := unit.Name(s.Name).Template(); template != "" && s.link.Key == "Network" {
+			siblings[template] = append(siblings[template], s)
 		}
 	}
 }
 
-// tie joins the groups of two units if it can, and records the result.
-func (l *Layout) tie(s sharer, other *member) {
-	if s.member == other || untied(s.member, other, s.link) {
-		return
+// tie joins the groups of two units if it can. It returns the tie, unless there is none.
+func (l *Layout) tie(s, other sharer) []Tie {
+	if s.member == other.member || untied(s.member, other.member, s.link) || (s.isProposed() || other.isProposed()) && runApart(s.group, other.group) {
+		return nil
 	}
 	t := Tie{Unit: s.Name, Other: other.Name, Key: s.link.Key, Value: s.link.Source, State: TieHolds}
 	if s.group != other.group {
@@ -168,12 +204,10 @@ func (l *Layout) tie(s sharer, other *member) {
 	if t.State == TieHolds {
 		merge(s.group, other.group).tied = true
 	}
-	if !slices.Contains(l.Ties[max(0, len(l.Ties)-8):], t) { // the old and the new file of a rollout repeat a link
-		l.Ties = append(l.Ties, t)
-	}
+	return []Tie{t}
 }
 
-func (l *Layout) obstacle(s sharer, other *member) (TieState, string) {
+func (l *Layout) obstacle(s, other sharer) (TieState, string) {
 	a, b := s.group, other.group
 	for _, m := range a.members {
 		for _, n := range b.members {
@@ -183,8 +217,7 @@ func (l *Layout) obstacle(s sharer, other *member) (TieState, string) {
 		}
 	}
 	// Units that require each other cannot have worked apart.
-	isApart := s.Machine != "" && other.Machine != "" && s.Machine != other.Machine || twoHomes(a, b) != ""
-	if !s.tied && !other.tied && isApart && !s.link.IsRequired() {
+	if s.isOld() && other.isOld() && !s.link.IsRequired() && (runApart(a, b) || twoHomes(a, b) != "") {
 		return TieLegacy, "an older version has placed them apart"
 	}
 	if reason := twoHomes(a, b); reason != "" {
@@ -235,6 +268,13 @@ func (l *Layout) excludes(m, n *member, link unit.Link) string {
 	return "the choice of machines in [X-Fleet]"
 }
 
+// runApart reports whether joining two groups would move a unit of one because of the other.
+func runApart(a, b *group) bool {
+	return slices.ContainsFunc(a.members, func(m *member) bool {
+		return m.Machine != "" && slices.ContainsFunc(b.members, func(n *member) bool { return n.Machine != "" && n.Machine != m.Machine })
+	})
+}
+
 func twoHomes(a, b *group) string {
 	if a.homed == nil || b.homed == nil || a.homed.home == b.homed.home {
 		return ""
@@ -277,4 +317,37 @@ func matchesAny(patterns []string, names ...string) bool {
 		}
 	}
 	return false
+}
+
+// provenance tells which links of a unit are from a version without ties and volume records. Such a link
+// moves no running unit, and its data is where the unit runs.
+type provenance struct {
+	// Tied is false if all links are old. Otherwise Old has the names of the old ones.
+	Tied bool     `json:",omitempty"`
+	Old  []string `json:",omitempty"`
+}
+
+func (p provenance) isOld(name string) bool { return !p.Tied || slices.Contains(p.Old, name) }
+
+// after returns the provenance after a change of the unit's file.
+func (p provenance) after(old, next unit.Links) provenance {
+	if !p.Tied && !sameLinks(old, next) {
+		p = provenance{Tied: true, Old: linkNames(old)}
+	}
+	return p
+}
+
+func linkNames(l unit.Links) (names []string) {
+	for _, link := range slices.Concat(l.Needs, l.Shares) {
+		names = append(names, link.Name)
+	}
+	for _, v := range l.Volumes {
+		names = append(names, v.Name)
+	}
+	return names
+}
+
+// sameLinks reports whether two files of a unit refer to the same units, networks and volumes.
+func sameLinks(a, b unit.Links) bool {
+	return slices.Equal(a.Needs, b.Needs) && slices.Equal(a.Shares, b.Shares) && slices.Equal(a.Volumes, b.Volumes)
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -77,8 +76,8 @@ type Unit struct {
 	// Held is true between Hold and Release.
 	Held bool
 
-	derive unitfile.Derive
-	tied   bool // see unitObject.Tied
+	derive     unitfile.Derive
+	provenance provenance
 }
 
 // Global reports whether the unit runs on all machines that match its options.
@@ -113,14 +112,9 @@ func ClusterOf(units []Unit, machines []Machine) schedule.Cluster {
 func (u Unit) WithFile(f *unit.File) (_ Unit, err error) {
 	old := u.Profile.Links
 	u.File, u.Hash, u.Profile = f, f.Hash(), unit.ProfileOf(u.Name, f)
-	u.tied = u.tied || !sameLinks(old, u.Profile.Links)
+	u.provenance = u.provenance.after(old, u.Profile.Links)
 	u.Options, _, err = unit.ParseOptions(u.Name, f)
 	return u, err
-}
-
-// sameLinks reports whether two files of a unit refer to the same units, networks and volumes.
-func sameLinks(a, b unit.Links) bool {
-	return slices.Equal(a.Needs, b.Needs) && slices.Equal(a.Shares, b.Shares) && slices.Equal(a.Volumes, b.Volumes)
 }
 
 // unitObject is the value of a unit's object key.
@@ -130,9 +124,7 @@ type unitObject struct {
 	// Global saves agents from reading every unit file to find the global units. It is nil if
 	// fleet 1.0 wrote the key; in that case the agent must read the file.
 	Global *bool `json:",omitempty"`
-	// Tied is true if the unit has got its links from a version that knows ties. Without it, the unit
-	// stays where it runs, and its data is on that machine.
-	Tied bool `json:",omitempty"`
+	provenance
 }
 
 func decodeUnitObject(value string) (unitObject, error) {
@@ -196,7 +188,7 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	if object, err = objectOf(name, f, !sameLinks(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
+	if object, err = objectOf(name, f, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
 		return "", err
 	}
 	_, err = r.create(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0)
@@ -208,12 +200,12 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 
 // objectOf returns the value for the object key of a unit with this file. If the options of the
 // file are invalid, it returns an [*InvalidError].
-func objectOf(name string, f *unit.File, tied bool) (string, error) {
+func objectOf(name string, f *unit.File, p provenance) (string, error) {
 	u, _, err := unitfile.Read(name, f, unitfile.Estimate)
 	if err != nil {
 		return "", &InvalidError{Err: err}
 	}
-	return encode(unitObject{Name: name, UnitHash: f.Hash(), Global: &u.Global, Tied: tied}), nil
+	return encode(unitObject{Name: name, UnitHash: f.Hash(), Global: &u.Global, provenance: p}), nil
 }
 
 // SetDesiredState changes the desired state of a unit. For a template only Inactive is

@@ -33,6 +33,8 @@ type VolumeUser struct {
 	Source string `json:"source"` // see unit.Volume
 	// Free is true if the data does not bind the unit: it is global, or has Pin=no.
 	Free bool `json:"free,omitempty"`
+	// Left is true if the unit has since written the volume on another machine.
+	Left bool `json:"left,omitempty"`
 }
 
 // UsedBy reports whether a unit is one of the users.
@@ -85,7 +87,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 		return nil
 	}
 	for _, v := range m.Profile.Volumes {
-		user, known := VolumeUser{name, v.Source, m.isFree()}, l.volumes[v.Name]
+		user, known := VolumeUser{Unit: name, Source: v.Source, Free: m.isFree()}, l.volumes[v.Name]
 		isHere := func(c Volume) bool { return c.Machine == machine }
 		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) {
 			continue
@@ -94,6 +96,9 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 			for _, c := range copies {
 				if !user.Free && !isHere(c) && c.binds() && !slices.ContainsFunc(known, func(k Volume) bool { return k.Machine == c.Machine && k.binds() }) {
 					return nil, fmt.Errorf("%s has just got its data", c.Where())
+				}
+				for i, u := range c.Users {
+					c.Users[i].Left = u.Left || u.Unit == name && !isHere(c) && !m.Global()
 				}
 			}
 			if !slices.ContainsFunc(copies, isHere) {

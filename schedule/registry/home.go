@@ -1,0 +1,151 @@
+package registry
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// Home is the machine that a unit cannot leave.
+type Home struct {
+	// Machine is the ID of the machine that has the unit's own data, or "".
+	Machine string
+	// Reason is empty if the unit can move. It may be the data of another unit of its group.
+	Reason string
+	// Unrecorded is true if the unit has run on Machine before volumes had records.
+	Unrecorded bool
+}
+
+// Home returns the home of a unit.
+func (l *Layout) Home(name string) Home {
+	switch m := l.members[name]; {
+	case m == nil:
+	case m.blocked != "":
+		return Home{Reason: m.blocked}
+	case m.home != "":
+		return Home{m.home, m.whyHome(), m.adopted}
+	case m.group != nil && m.group.tied && m.group.homed != nil:
+		return Home{Reason: "it is tied to " + m.group.homed.Name + ": " + m.group.homed.whyHome()}
+	}
+	return Home{}
+}
+
+// findOwnData finds the volumes that a unit has written before.
+func (l *Layout) findOwnData(m *member, isRecorded bool) {
+	if m.Options.PinFirst && m.Options.LocalVolume == "" && m.Pinned != "" {
+		l.setHome(m, "", Volume{Machine: m.Pinned})
+	}
+	for _, v := range m.Profile.Volumes {
+		var latest, earlier []Volume
+		isKnown := false
+		for _, c := range l.volumes[v.Name] {
+			switch isKnown = isKnown || c.UsedBy(m.Name); {
+			case c.Forgotten || !c.UsedBy(m.Name):
+			case slices.ContainsFunc(c.Users, func(u VolumeUser) bool { return u.Unit == m.Name && !u.Left }):
+				latest = append(latest, c)
+			default:
+				earlier = append(earlier, c)
+			}
+		}
+		switch {
+		case m.isFree():
+		case latest != nil:
+			l.setHome(m, v.Source, m.choose(latest))
+		case earlier != nil:
+			l.setHome(m, v.Source, m.choose(earlier))
+		case isKnown || v.ReadOnly:
+		case m.provenance.isOld(v.Name) && m.Machine+m.Pinned != "", m.Pinned != "" && m.Options.LocalVolume != "" && !isRecorded:
+			m.adopted = true
+			l.setHome(m, v.Source, Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
+		}
+	}
+}
+
+// findOthersData binds a unit to the volumes that only other units have written so far. It gets a copy
+// of its own only if its rules keep it apart from a present user.
+//
+// A path of the host that the unit only reads may exist on many machines. It attracts the unit, but
+// never stops it. If it cannot follow a present writer, their tie says so.
+func (l *Layout) findOthersData(m *member) {
+	if m.isFree() || m.adopted {
+		return
+	}
+	for _, isWeak := range []bool{false, true} {
+		for _, v := range m.Profile.Volumes {
+			isOwn := slices.ContainsFunc(l.volumes[v.Name], func(c Volume) bool { return c.UsedBy(m.Name) && !c.Forgotten })
+			if isOwn || isWeak != (v.ReadOnly && !v.IsFolder()) || isWeak && (m.home != "" || m.provenance.isOld(v.Name)) {
+				continue
+			}
+			found := slices.DeleteFunc(l.overlapping(v.Name), func(c Volume) bool {
+				return c.Forgotten || !c.UsedBy(m.Name) && (!c.binds() || l.isKeptFrom(m, volumeLink(v), c)) || isWeak && !l.canFollow(m, c.Machine)
+			})
+			if len(found) > 0 {
+				l.setHome(m, v.Source, m.choose(found))
+			}
+		}
+	}
+}
+
+// overlapping returns the records of a volume, of the folders that contain it, and of its parts.
+func (l *Layout) overlapping(name string) []Volume {
+	found := slices.Clone(l.volumes[name])
+	for dir := range parents(name) {
+		found = append(found, l.volumes[dir]...)
+	}
+	return append(found, l.below[name]...)
+}
+
+func parents(name string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for i := len(name) - 1; i > 0; i-- {
+			if name[i] == '/' && !yield(name[:i]) {
+				return
+			}
+		}
+	}
+}
+
+func (l *Layout) isKeptFrom(m *member, link unit.Link, c Volume) bool {
+	return m.unties(link) || slices.ContainsFunc(c.Users, func(u VolumeUser) bool {
+		other := l.members[u.Unit]
+		return other != nil && other != m && other.group != nil && (untied(m, other, link) || l.excludes(m, other, link) != "")
+	})
+}
+
+func (l *Layout) canFollow(m *member, machine string) bool {
+	if m.Machine != "" {
+		return m.Machine == machine || l.fits(m.group, machine)
+	}
+	_, up := l.machines[machine]
+	return l.allowed(m)[machine] || !up && strings.HasPrefix(machine, m.Options.MachineID)
+}
+
+// choose returns the copy of a volume for which the unit does not have to move, or else the first one.
+func (m *member) choose(copies []Volume) Volume {
+	return copies[max(0, slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == cmp.Or(m.home, m.Machine, m.Pinned) }))]
+}
+
+func (l *Layout) setHome(m *member, source string, c Volume) {
+	host := nameOf(cmp.Or(l.machines[c.Machine].Facts["hostname"], c.Host), c.Machine)
+	if m.home != "" && m.home != c.Machine {
+		m.blocked = fmt.Sprintf("%s, but the data of %s is on %s", m.whyHome(), source, host)
+		return
+	}
+	if m.home, m.host, m.data = c.Machine, host, cmp.Or(m.data, source); m.group != nil {
+		m.group.homed = m
+	}
+	if id := m.Options.MachineID; m.data != "" && !strings.HasPrefix(m.home, id) {
+		m.blocked = fmt.Sprintf("%s, but it has MachineID=%s", m.whyHome(), id)
+	}
+}
+
+func (m *member) whyHome() string {
+	if m.data == "" {
+		return "Pin=first in [X-Fleet] binds the unit to " + m.host
+	}
+	return fmt.Sprintf("the data of %s is only on %s", m.data, m.host)
+}
