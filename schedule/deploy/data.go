@@ -5,13 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 	"strings"
+	"testing/fstest"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // mount is a relative path that a unit mounts.
@@ -22,22 +25,27 @@ type mount struct {
 	written  bool
 	standard string // name that the file gives to the data; "" for a path that the unit only reads
 	name     string
+	settled  bool // the name is from Data=, or the unit has this mount in the cluster
 }
 
 // nameData gives the same name to the same relative path in all units, by adding Data= where the default
 // differs. On one host, a path identifies the data. In a cluster it cannot: many folders have a "./data",
 // and one folder has another path on each laptop. So the names come from the units:
 //
-//  1. A mount keeps its name from Data=, or from the last time that the unit was in the cluster.
+//  1. A mount keeps its name from Data=, or from the last time that the unit was in the cluster,
+//     or from a pruned unit with the same file.
 //  2. A new mount lies relative to a named one as it does in the folder.
 //  3. Otherwise it has the default, which begins with the name of its unit.
 //
-// The instances of a template share a path only with other units, so that they can spread.
-func (c cluster) nameData(units []Unit) (warnings []Warning, err error) {
-	mounts := c.mountsOf(units)
+// The instances of a template share a path only with other units, so that they can spread. The other
+// units are in the folder, but are not deployed.
+func (c cluster) nameData(units []Unit, others ...Unit) (warnings []Warning, err error) {
+	mounts := c.mountsOf(units, others)
 	for _, m := range mounts {
 		isShared := slices.ContainsFunc(mounts, func(n *mount) bool { return n.written && m.shares(n) })
-		if m.name != "" || !m.written && !isShared {
+		// A reader that has run beside its writers with a copy of its own keeps it.
+		keepsCopy := m.settled && !slices.ContainsFunc(mounts, func(n *mount) bool { return n.written && m.shares(n) && !n.settled })
+		if m.name != "" || !m.written && (!isShared || keepsCopy) {
 			continue
 		}
 		if isShared || !isInstance(m) {
@@ -45,10 +53,16 @@ func (c cluster) nameData(units []Unit) (warnings []Warning, err error) {
 		}
 		if m.name == "" && m.written {
 			m.name = m.standard
-			warnings = append(warnings, c.warnIfOrphaned(m)...)
 		}
 	}
 	for i, m := range mounts {
+		if slices.ContainsFunc(others, func(u Unit) bool { return u.Name == m.unit.Name }) {
+			continue
+		}
+		if err := c.checkStrangers(m, mounts); err != nil {
+			return nil, err
+		}
+		warnings = append(warnings, c.warnIfOrphaned(m)...)
 		for _, n := range mounts[:i] {
 			if n.written && m.shares(n) && m.name != m.derive([]*mount{n}) {
 				warnings = append(warnings, m.unit.warn("Volume", m.source, fmt.Sprintf(
@@ -69,14 +83,21 @@ func (c cluster) nameData(units []Unit) (warnings []Warning, err error) {
 }
 
 // mountsOf does step 1. It returns the written mounts first.
-func (c cluster) mountsOf(units []Unit) (mounts []*mount) {
-	for i, u := range units {
+func (c cluster) mountsOf(lists ...[]Unit) (mounts []*mount) {
+	var all []*Unit
+	for _, list := range lists {
+		for i := range list {
+			all = append(all, &list[i])
+		}
+	}
+	for _, u := range all {
 		if len(u.Paths) == 0 {
 			continue
 		}
 		volumes := unit.ProfileOf(u.Name, u.File).Volumes
+		stored, _ := quadlet.ReadEntry(fstest.MapFS{u.Name: {Data: []byte(c.units[u.Name].File.String())}}, u.Name) // empty after an error
 		for source, inFolder := range u.Paths {
-			m := &mount{unit: &units[i], source: source, path: inFolder}
+			m := &mount{unit: u, source: source, path: inFolder}
 			for _, v := range volumes {
 				if v.Source == source {
 					m.standard, m.written = v.Name, m.written || !v.ReadOnly
@@ -86,10 +107,10 @@ func (c cluster) mountsOf(units []Unit) (mounts []*mount) {
 				named, _, _ := strings.Cut(unit.Name(u.Name).Expand(strings.Trim(value, `"`)), ":")
 				return path.Clean(named) == path.Clean(source)
 			})
-			if isExplicit {
+			if m.settled = isExplicit || stored.Paths[source] != ""; isExplicit {
 				m.name = m.standard
 			} else {
-				m.name = c.lastName(u.Name, source)
+				m.name = cmp.Or(c.lastName(u.Name, source), c.lastName(c.twin(*u, c.pruned), source))
 			}
 			mounts = append(mounts, m)
 		}
@@ -144,23 +165,73 @@ func (m *mount) derive(mounts []*mount) (name string) {
 	return name
 }
 
-// warnIfOrphaned points to the data of a unit that may have been renamed.
-func (c cluster) warnIfOrphaned(m *mount) (warnings []Warning) {
-	for _, v := range c.volumes {
-		hasSource := slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return u.Source == m.source })
-		if hasSource && !v.Forgotten && !isInstance(m) && v.Name != m.name && !c.isUsed(v, c.pruned) {
-			warnings = append(warnings, m.unit.warn("Volume", m.source, fmt.Sprintf(
-				"%s starts with only the files of the folder; to use the data that %s has left on %s, add Data=%[1]s:%[4]s to [X-Fleet]",
-				m.source, v.Users[0].Unit, v.Where(), v.Name)))
+// twin returns one of the named units whose file equals that of a new unit, apart from [X-Fleet], or "".
+func (c cluster) twin(u Unit, names []string) string {
+	settings := func(f *unit.File) []string {
+		var lines []string
+		for _, o := range f.Options() {
+			if o.Section != "X-Fleet" {
+				lines = append(lines, fmt.Sprint(o))
+			}
+		}
+		return slices.Sorted(slices.Values(lines))
+	}
+	for _, name := range names {
+		if c.units[u.Name].File == nil && !strings.Contains(name, "@") && slices.Equal(settings(c.units[name].File), settings(u.File)) {
+			return name
 		}
 	}
-	return warnings
+	return ""
 }
 
-// isUsed reports whether a unit of the cluster mounts a volume, apart from the given units.
-func (c cluster) isUsed(v registry.Volume, except []string) bool {
+// checkStrangers refuses a new mount of data that a unit outside the folder writes. The unit may be a
+// part of that application, or only have the name of one of its former units.
+func (c cluster) checkStrangers(m *mount, mounts []*mount) error {
+	if m.settled || !m.written || slices.ContainsFunc(mounts, func(n *mount) bool { return n.settled && m.shares(n) }) {
+		return nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.units)) {
+		writes := slices.ContainsFunc(c.units[name].Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly && v.Overlaps(m.name) })
+		if writes && !slices.Contains(c.pruned, name) && !slices.ContainsFunc(mounts, func(n *mount) bool { return n.unit.Name == name }) {
+			return errors.New(m.unit.warn("Volume", m.source, fmt.Sprintf(
+				"%s would be the data of %s, which is not in the folder: destroy that unit, or add Data=%[1]s:%[3]s to [X-Fleet] to share the data, or another name to keep it apart",
+				m.source, name, m.name)).String())
+		}
+	}
+	return nil
+}
+
+// warnIfOrphaned points to data that a new folder may be meant to continue. The best guess wins: a
+// name that Data= misspells, an equal or pruned unit, and then any data without a unit.
+func (c cluster) warnIfOrphaned(m *mount) []Warning {
+	if !m.written || isInstance(m) || slices.ContainsFunc(c.volumes, func(v registry.Volume) bool { return unit.Volume{Name: m.name}.Overlaps(v.Name) }) {
+		return nil
+	}
+	var guesses [2][]Warning
+	for _, v := range c.volumes {
+		for _, u := range v.Users {
+			isLikely := slices.Contains(c.pruned, u.Unit) || c.twin(*m.unit, []string{u.Unit}) != "" || m.settled && unit.Suggest(m.name, []string{v.Name}) != ""
+			w := m.unit.warn("Volume", m.source, fmt.Sprintf(
+				"%s starts with only the files of the folder; to use the data that %s has left on %s, add Data=%[1]s:%[4]s to [X-Fleet]", m.source, u.Unit, v.Where(), v.Name))
+			switch {
+			case u.Source != m.source || v.Forgotten:
+			case isLikely:
+				guesses[0] = append(guesses[0], w)
+			case !m.settled && !c.isUsed(v):
+				guesses[1] = append(guesses[1], w)
+			}
+		}
+	}
+	if guesses[0] != nil {
+		return guesses[0]
+	}
+	return guesses[1]
+}
+
+// isUsed reports whether a unit of the cluster mounts a volume.
+func (c cluster) isUsed(v registry.Volume) bool {
 	return slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool {
-		return !slices.Contains(except, u.Unit) && slices.ContainsFunc(c.units[u.Unit].Profile.Volumes, func(w unit.Volume) bool { return w.Name == v.Name })
+		return slices.ContainsFunc(c.units[u.Unit].Profile.Volumes, func(w unit.Volume) bool { return w.Name == v.Name })
 	})
 }
 

@@ -9,7 +9,7 @@ import (
 
 func ExampleRead() {
 	folder, err := deploy.Read(fstest.MapFS{ // or os.DirFS
-		"backup.timer":   {Data: []byte("[Timer]\nOnCalendar=daily\nPersistant=yes\n")},
+		"backup.timer":   {Data: []byte("[Timer]\nOnCalendar=daily\nPersistnt=yes\n")},
 		"backup.service": {Data: []byte("[Service]\nType=oneshot\nExecStart=/usr/bin/backup\n")},
 	})
 	for _, u := range folder.Units {
@@ -19,5 +19,5 @@ func ExampleRead() {
 	// Output:
 	// backup.service loaded
 	// backup.timer launched
-	// [backup.timer: line 3: unknown key "Persistant" in [Timer], did you mean "Persistent"?] <nil>
+	// [backup.timer: line 3: unknown key "Persistnt" in [Timer], did you mean "Persistent"?] <nil>
 }

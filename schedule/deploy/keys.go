@@ -66,6 +66,10 @@ func checkKeys(s quadlet.Source) (warnings []unit.Warning) {
 			if i := slices.IndexFunc(strings.Fields(o.Value), isNoUnit); i >= 0 && !strings.Contains(o.Value, "\n") {
 				warn(fmt.Sprintf("%s= ignores %q, which is not the name of a unit", o.Name, strings.Fields(o.Value)[i]), "")
 			}
+		case strings.Contains(o.Value, " # ") && !strings.ContainsAny(o.Value, "\"'\n") && o.Name != "Description":
+			warn("a comment needs a line of its own: here it is a part of the value", "")
+		case section == "Service" && o.Name == "Type" && !slices.Contains([]string{"", "simple", "exec", "forking", "oneshot", "dbus", "notify", "notify-reload", "idle"}, o.Value):
+			warn(fmt.Sprintf("Type=%s is unknown", o.Value), "")
 		case o.Name == "Restart" && !slices.Contains([]string{"", "no", "always", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort"}, o.Value):
 			warn(fmt.Sprintf("Restart=%s is ignored: use always, on-failure or no", o.Value), "")
 		}

@@ -204,11 +204,14 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if err == nil {
 		err = WaitForRollouts(ctx, c, replaced, o)
 	}
-	if err != nil {
+	if err == nil {
+		err = p.wait(ctx, c, changes, o)
+	}
+	if len(rest) == 0 {
 		return err
 	}
-	if err := p.wait(ctx, c, changes, o); err != nil || len(rest) == 0 {
-		return err
+	if err != nil {
+		return errors.Join(err, fmt.Errorf("not done because of the error: %v", rest))
 	}
 	if _, err := destroy(ctx, c, rest, o); err != nil {
 		return err

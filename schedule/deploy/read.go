@@ -108,7 +108,7 @@ func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit,
 	if err != nil {
 		return Unit{}, nil, err
 	}
-	more, err := state.nameData(units)
+	more, err := state.nameData(units[:1], units[1:]...)
 	return units[0], append(warnings, more...), err
 }
 
@@ -149,12 +149,29 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 	if err != nil {
 		return u, nil, fmt.Errorf("%s: %w", e.Sources[0].Path, err)
 	}
-	isFixed := rules.Global || rules.MachineID != "" || e.File.Value("X-Fleet", "Pin") != "" || len(unit.ProfileOf(e.Name, e.File).Volumes) > 0
-	if e.File.Value("Service", "StateDirectory") != "" && !isFixed {
-		warnings = append(warnings, u.warn("StateDirectory", "",
-			"the unit can move without its StateDirectory=: set Pin=first in [X-Fleet] to keep it with its data, or Pin=no"))
+	if !rules.Global && rules.MachineID == "" && e.File.Value("X-Fleet", "Pin") == "" && len(unit.ProfileOf(e.Name, e.File).Volumes) == 0 {
+		warnings = append(warnings, u.warnIfUnpinned()...)
 	}
 	return u, warnings, nil
+}
+
+// warnIfUnpinned finds the data that binds a unit only with Pin=first.
+func (u Unit) warnIfUnpinned() []Warning {
+	main, _ := u.File.SplitFiles()
+	if unit.Name(u.Name).IsQuadlet() && main.Value("Service", "StateDirectory") == "" {
+		return nil
+	}
+	pinned, _ := unit.NewFile(append(main.Options(), unit.Option{Section: "X-Fleet", Name: "Pin", Value: "first"})) // from a valid file
+	for _, v := range unit.ProfileOf(u.Name, pinned).Volumes {
+		key, data := "ExecStart", v.Source
+		if main.Value("Service", "StateDirectory") != "" {
+			key, data = "StateDirectory", "its StateDirectory="
+		}
+		if !v.ReadOnly {
+			return []Warning{u.warn(key, "", "the unit can move without "+data+": set Pin=first in [X-Fleet] to keep it with its data, or Pin=no")}
+		}
+	}
+	return nil
 }
 
 // relate checks the units against each other, and finds those that must only be loaded.

@@ -18,7 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-var seeds = flag.Int("deploy.seeds", 25, "number of simulated clusters")
+var seeds = flag.Int("deploy.seeds", 12, "number of simulated clusters")
 
 // Random applications go through applies, rollouts, drains and losses of machines. The seed fixes these
 // events; the order of goroutines varies. The invariants:

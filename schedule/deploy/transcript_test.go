@@ -98,6 +98,9 @@ func (w *world) status() (out string) {
 	defer w.mu.Unlock()
 	for _, u := range o.Units {
 		out += fmt.Sprintf("= %s %s, starts: %d\n", u.Name, u.Verdict.On(u.Verdict.Machine), w.starts[u.Name])
+		if u.Rollout != nil && u.Rollout.State == registry.RolloutFailed && u.Hash == u.Rollout.Old {
+			out += "  has its old file\n"
+		}
 	}
 	slices.SortFunc(volumes, func(a, b registry.Volume) int { return strings.Compare(a.Name+" "+a.Machine, b.Name+" "+b.Machine) })
 	for _, v := range volumes {

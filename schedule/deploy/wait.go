@@ -20,7 +20,7 @@ import (
 type WaitOptions struct {
 	// Timeout is the time in which a unit must begin to work, unless its HealthTimeout is shorter. It
 	// starts again whenever another unit begins to work, and does not limit rollouts. Default:
-	// registry.Unit.StartLimit, and no limit for a job that is running.
+	// registry.Unit.StartLimit, and no limit while systemd waits for a job or a start.
 	Timeout time.Duration
 	// Grace is the time for which a unit must then work without a restart. Default: its HealthGrace.
 	Grace time.Duration
@@ -171,13 +171,17 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		}
 		v.Detail = withLine(v.Detail, g.sources)
 		passed, failure := w.trials[key].Observe(now, v)
+		isBusy := v.Cause == registry.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == registry.CauseHung || v.Kind == registry.Starting)
+		if failure != nil && g.DesiredState == registry.Loaded && v.Cause == registry.CauseExit {
+			failure.Detail = "it stays failed until its next run; to run it now: fleetctl start " + g.Name
+		}
 		switch age := now.Sub(w.begin); {
 		case w.failed[key] != nil || passed || v.OK && g.DesiredState == registry.Loaded:
 		case failure != nil:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: *failure}
 		case v.Kind == registry.Unplaced && age > placeWait:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
-		case age > limit && !trial.Works(v) && (v.Cause != registry.CauseJob || w.timeout > 0):
+		case age > limit && !trial.Works(v) && (!isBusy || w.timeout > 0):
 			w.failed[key] = &UnitError{g.Name, v, limit}
 		default:
 			waiting = append(waiting, &UnitError{Unit: g.Name, Verdict: v})

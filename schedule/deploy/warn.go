@@ -103,6 +103,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 			continue
 		}
 		group, isOnHost := layout.Group(u.Name), usesHostNetwork(u)
+		commands := strings.Join(u.File.Values("Service", "ExecStart"), " ")
 		for j, other := range units {
 			key, value := "", other.Profile.Service
 			names := func(name string) bool { return slices.Contains(other.Profile.Names, name) }
@@ -113,6 +114,8 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 				key = "Wants"
 			case slices.ContainsFunc(u.Profile.After, names):
 				key = "After"
+			case slices.ContainsFunc(other.Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly && mentions(commands, v.Name) }):
+				key, value = "ExecStart", ""
 			case isOnHost && j < i && usesHostNetwork(other) && unit.Name(u.Name).Prefix() != unit.Name(other.Name).Prefix():
 				key, value, isOnHost = "Network", "host", false
 			}
@@ -127,4 +130,10 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 
 func usesHostNetwork(u registry.Unit) bool {
 	return u.File.Value(unit.Name(u.Name).QuadletSection(), "Network") == "host"
+}
+
+// mentions reports whether a command names a volume or path, or a part of it.
+func mentions(command, volume string) bool {
+	words := strings.FieldsFunc(command, func(r rune) bool { return strings.ContainsRune(" \t\"'=:;<>", r) })
+	return slices.ContainsFunc(words, func(word string) bool { return within(word, volume) }) || strings.Contains(command, "/volumes/"+volume+"/")
 }

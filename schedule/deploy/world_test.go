@@ -16,8 +16,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/rogpeppe/go-internal/txtar"
-
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
@@ -199,8 +197,10 @@ func (w *world) apply(dir fs.FS, o deploy.PlanOptions) (out string, err error) {
 // files returns a folder from a text with a line "-- NAME --" before each file.
 func files(text string) fstest.MapFS {
 	dir := fstest.MapFS{}
-	for _, f := range txtar.Parse([]byte(text)).Files {
-		dir[f.Name] = &fstest.MapFile{Data: f.Data}
+	for part := range strings.SplitSeq("\n"+text, "\n-- ") {
+		if name, content, ok := strings.Cut(part+"\n", " --\n"); ok {
+			dir[name] = &fstest.MapFile{Data: []byte(content)}
+		}
 	}
 	return dir
 }

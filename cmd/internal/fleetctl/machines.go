@@ -129,7 +129,9 @@ func (c *drainCmd) Run(ctx context.Context, a *app) error {
 			worked = append(worked, name)
 		}
 	}
-	return cmp.Or(w.each(ctx, ids, "", w.drained), w.working(ctx, worked))
+	err = w.each(ctx, ids, "", w.drained)
+	w.attempts = cmp.Or(w.attempts, int(10*time.Minute/attemptTime)) // a start may hang for ever
+	return cmp.Or(err, w.working(ctx, worked))
 }
 
 // drained waits until a machine has no units except global units. It fails if none of the

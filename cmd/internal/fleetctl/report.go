@@ -26,9 +26,10 @@ func (a *app) warn(warnings ...deploy.Warning) {
 	}
 }
 
-// reporter returns the function that prints events. On a terminal it also tells what a long wait is for.
+// reporter returns the function that prints events. It also tells what a wait is for: on a terminal, or
+// if the wait is long.
 func (a *app) reporter(ctx context.Context) func(deploy.Event) {
-	last, shown := time.Now(), ""
+	begin, last, shown := time.Now(), time.Now(), ""
 	return func(e deploy.Event) {
 		switch {
 		case e.Change != nil:
@@ -41,7 +42,7 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 			for _, line := range e.Rollout.Journal {
 				a.note("  %s", line)
 			}
-		case e.Waiting != nil && isTerminal(a.err) && time.Since(last) > attemptTime:
+		case e.Waiting != nil && (isTerminal(a.err) || time.Since(begin) > 2*time.Minute) && time.Since(last) > attemptTime:
 			text := "Checking that the units keep working"
 			if i := slices.IndexFunc(e.Waiting, func(u *deploy.UnitError) bool { return u.Verdict.Reason != "" }); i >= 0 {
 				text = fmt.Sprintf("Waiting (%d left): %s", len(e.Waiting), a.describe(ctx, e.Waiting[i]))
@@ -61,6 +62,9 @@ func isTerminal(w io.Writer) bool {
 
 // failEach prints one line for each joined error, and the last log lines of failed units.
 func (a *app) failEach(ctx context.Context, prefix string, err error) error {
+	if err != nil && ctx.Err() != nil {
+		a.note("Interrupted. The cluster goes on with the changes that it has received.")
+	}
 	if err == nil || ctx.Err() != nil {
 		return err
 	}

@@ -2,10 +2,12 @@ package fleetctl
 
 import (
 	"context"
+	"errors"
 	"path"
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -70,6 +72,9 @@ func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
 	}
 	v := volumes[0]
 	if err := a.api.ForgetVolume(ctx, v.Name, v.Machine); err != nil {
+		if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Message != "" {
+			return errors.New(refusal.Message)
+		}
 		return err
 	}
 	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, v.Where(), location(v))
