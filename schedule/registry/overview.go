@@ -85,6 +85,9 @@ func (l *Layout) Overview(all []UnitState) Overview {
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == CauseLoad:
 			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
+		case s.Verdict.Cause == CauseExit:
+			failed := s.States[slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == s.Verdict.Machine })]
+			s.Problem = strings.TrimSuffix(fmt.Sprintf("failed on %s: %s: %s", o.MachineName(failed.Machine), failed.State.Result, s.Verdict.Detail), ": ")
 		case s.Verdict.Kind == Unplaced:
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == Unhealthy:
