@@ -6,7 +6,7 @@ import (
 )
 
 // Read parses a unit file or drop-in that a user has written for the unit with the given name. It
-// reads the text as systemd does, or as Podman does if the name is that of a Quadlet file:
+// reads the text as systemd does, or as Podman does for a Quadlet file:
 //
 //   - A byte order mark is skipped.
 //   - A comment ends with its line, also after a backslash. It does not end a continued value.

@@ -165,7 +165,7 @@ func (m *mount) derive(mounts []*mount) (name string) {
 	return name
 }
 
-// twin returns one of the named units whose file equals that of a new unit, apart from [X-Fleet], or "".
+// twin returns one of the named units that has the same file as a new unit, apart from [X-Fleet], or "".
 func (c cluster) twin(u Unit, names []string) string {
 	settings := func(f *unit.File) []string {
 		var lines []string

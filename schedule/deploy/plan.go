@@ -17,7 +17,7 @@ import (
 // Plan has the changes that make a cluster run a Folder.
 type Plan struct {
 	Changes []Change // in the order of execution
-	// Warnings are those that depend on the cluster. See also Folder.Warnings.
+	// Warnings come from the comparison with the cluster. See also Folder.Warnings.
 	Warnings []Warning
 
 	units map[string]Unit

@@ -174,7 +174,7 @@ func (u Unit) warnIfUnpinned() []Warning {
 	return nil
 }
 
-// relate checks the units against each other, and finds those that must only be loaded.
+// relate checks the units against each other, and finds the units that must only be loaded.
 func (f *Folder) relate() error {
 	profiles, owners := map[string]unit.Profile{}, map[string]Unit{}
 	listens, triggered, wanted, hasInstall := map[string]bool{}, map[string]bool{}, map[string]bool{}, false

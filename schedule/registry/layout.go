@@ -23,7 +23,7 @@ import (
 //
 // A Layout does no I/O. It must not be used concurrently.
 type Layout struct {
-	// Ties has the ties that join the groups, and those that were left out.
+	// Ties has the ties that join the groups, and the ties that do not hold.
 	Ties []Tie
 
 	sorted   []*member // as given

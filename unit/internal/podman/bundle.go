@@ -99,7 +99,7 @@ func (b Bundle) find(ref, suffix string) (p Part, name string) {
 	return p, ref
 }
 
-// Section returns "Container" for web.container, and "" if the name is not that of a Quadlet file.
+// Section returns "Container" for web.container, and "" for a file that is no Quadlet file.
 func Section(name string) string {
 	switch suffix := path.Ext(name); suffix {
 	case ".container", ".pod", ".kube", ".volume", ".network", ".image", ".build", ".artifact":
