@@ -2,13 +2,11 @@ package raftstore
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // runApplies is the apply goroutine.
@@ -83,7 +81,7 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 		if size += len(e.GetData()); e.GetType() != raftpb.EntryNormal || size > maxEntryBytes && i > 0 {
 			break
 		}
-		f, err := commandsOf(e)
+		f, err := n.cfg.commandsOf(e.GetIndex(), e.GetData())
 		if err != nil {
 			return 0, err
 		}
@@ -138,52 +136,27 @@ func (n *Node) setApplied(pos Position) {
 	n.applied.advance(pos.Index)
 }
 
-func commandsOf(e *raftpb.Entry) (entryData, error) {
-	if len(e.GetData()) == 0 { // a new leader's first entry
-		return entryData{}, nil
-	}
-	f, err := decodeEntryData(e.GetData())
-	if err != nil {
-		return entryData{}, entryError(e.GetIndex(), err)
-	}
-	return f, nil
-}
-
 // applyChange applies a change of membership.
 func (n *Node) applyChange(e *raftpb.Entry, pos *Position) error {
-	var cc raftpb.ConfChangeV2
-	if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
-		return fmt.Errorf("%w: log entry %d: %v", ErrCorrupt, e.GetIndex(), err)
-	}
-	f, err := decodeEntryData(cc.GetContext())
-	if err == nil && len(f.cmds) != 1 {
-		err = errBadEntry
-	}
+	cc, f, c, err := n.cfg.changeOf(e.GetIndex(), e.GetData())
 	if err != nil {
-		return entryError(e.GetIndex(), err)
-	}
-	var c change
-	if err := json.Unmarshal(f.cmds[0], &c); err != nil {
-		return fmt.Errorf("%w: log entry %d: %v", ErrCorrupt, e.GetIndex(), err)
+		return err
 	}
 	result := changeResult{Member: c.Member}
 	next, err := n.membership().apply(c)
 	if err != nil {
 		result = refusal(err)
 	} else {
+		if err := n.markLevel(next.Level); err != nil {
+			return err
+		}
 		n.setMembers(next, e.GetIndex())
-		if err := n.onLoop(func() { n.raft.ApplyConfChange(&cc) }); err != nil {
+		if err := n.onLoop(func() { n.raft.ApplyConfChange(cc) }); err != nil {
 			return err
 		}
 		pos.Membership = next.encode()
 		n.counters.change.Add(1)
-		level := slog.LevelInfo
-		if c.Op == opRecordDisk { // the cluster's own bookkeeping
-			level = slog.LevelDebug
-		}
-		m, _ := next.member(c.Member.ID)
-		n.log.Log(n.ctx, level, "raftstore: membership changed", "change", c.Op, "member", fmt.Sprintf("%x", c.Member.ID),
-			"name", cmp.Or(m.Name, c.Member.Name), "index", e.GetIndex())
+		n.logChange(c, next, e.GetIndex())
 	}
 	pos.Index, pos.Term = e.GetIndex(), e.GetTerm()
 	n.followStamp(&f, pos)
@@ -200,4 +173,18 @@ func (n *Node) applyChange(e *raftpb.Entry, pos *Position) error {
 		n.fail(ErrRemoved)
 	}
 	return nil
+}
+
+func (n *Node) logChange(c change, next membership, index uint64) {
+	if c.Op == opRaiseLevel {
+		n.log.Info("raftstore: cluster level raised, versions below it no longer start", "clusterLevel", next.Level, "index", index)
+		return
+	}
+	level := slog.LevelInfo
+	if c.Op == opRecordDisk { // the cluster's own bookkeeping
+		level = slog.LevelDebug
+	}
+	m, _ := next.member(c.Member.ID)
+	n.log.Log(n.ctx, level, "raftstore: membership changed", "change", c.Op, "member", fmt.Sprintf("%x", c.Member.ID),
+		"name", cmp.Or(m.Name, c.Member.Name), "index", index)
 }

@@ -38,6 +38,13 @@ type Config struct {
 	Log          LogStore
 	Transport    Transport
 
+	// Levels tells which commands this version knows. Default: the StateMachine, if it has the
+	// methods. Otherwise all commands count as known, and the cluster stays at level 0.
+	Levels Levels
+	// HoldLevel keeps the cluster's level from rising while it returns an error, for example while
+	// this member may still go back to its previous version. It must not block. Default: no hold.
+	HoldLevel func() error
+
 	// Lead, if not nil, is called when this member is elected and has applied all entries of
 	// earlier leaders. Its context ends with the leadership. The next call begins after this
 	// one has returned.
@@ -136,13 +143,16 @@ func (c *Config) fill() error {
 }
 
 // fillSeams sets the defaults of the fields that tests replace: file system, clocks, random
-// numbers and logger.
+// numbers and logger. It also sets Levels.
 func (c *Config) fillSeams() {
 	if c.FS == nil {
 		c.FS = durable.OS()
 	}
 	if s, ok := c.StateMachine.(*inMemory); ok {
 		s.files = c.FS
+	}
+	if c.Levels == nil {
+		c.Levels, _ = c.StateMachine.(Levels)
 	}
 	if c.Rand == nil {
 		c.Rand = rand.Reader

@@ -17,10 +17,12 @@ import (
 )
 
 // identity is the content of identity.json: the member and cluster that a data directory
-// belongs to. It is written before the member sends any message, and never changes.
+// belongs to. It is written before the member sends any message, and only its level changes.
 type identity struct {
 	Format    int    `json:"format"`
 	ClusterID uint64 `json:"clusterID"`
+	// Level is at least the level of the state.
+	Level int `json:"level,omitempty"`
 	// Self is this member at its first start. Self.Storage is the random id of this
 	// directory.
 	Self Member `json:"self"`
@@ -32,10 +34,21 @@ type identity struct {
 	SeedsIndex uint64   `json:"seedsIndex,omitempty"`
 }
 
-const (
-	identityFormat = 1
-	identityFile   = "identity.json"
-)
+const identityFile = "identity.json"
+
+// fileFormat returns the format number of an identity file or a backup. The two formats are alike, but
+// versions without levels refuse the second one.
+func fileFormat(level int) int { return min(1+level, lastFileFormat) }
+
+const lastFileFormat = 2
+
+// checkFile returns an error unless this version can read an identity file or a backup.
+func (c *Config) checkFile(what string, format, level int) error {
+	if format < 1 || format > lastFileFormat {
+		return tooNew("%s has format %d, this program knows %d", what, format, lastFileFormat)
+	}
+	return c.checkLevel(what, level)
+}
 
 // Cluster is the data that a new member needs about its cluster. Node.Cluster returns it
 // on any member.
@@ -45,15 +58,22 @@ type Cluster struct {
 	// of the log entry Index.
 	Initial, Members []Member
 	Index            uint64
+	// Level is the level of the cluster, see Levels.
+	Level int `json:",omitempty"`
 }
 
 // loadIdentity reads the identity of the data directory, or makes one from cfg.
 func loadIdentity(cfg *Config) (identity, error) {
-	path := filepath.Join(cfg.Dir, identityFile)
-	b, err := readChecksummed(cfg.FS, path)
+	id, err := readIdentity(cfg)
 	if errors.Is(err, fs.ErrNotExist) {
 		return firstIdentity(cfg)
 	}
+	return id, err
+}
+
+func readIdentity(cfg *Config) (identity, error) {
+	path := filepath.Join(cfg.Dir, identityFile)
+	b, err := readChecksummed(cfg.FS, path)
 	if err != nil {
 		return identity{}, fmt.Errorf("raftstore: read identity: %w", err)
 	}
@@ -61,10 +81,7 @@ func loadIdentity(cfg *Config) (identity, error) {
 	if err := json.Unmarshal(b, &id); err != nil {
 		return identity{}, fmt.Errorf("%w: %s: %v", ErrCorrupt, path, err)
 	}
-	if id.Format != identityFormat {
-		return identity{}, fmt.Errorf("%w: %s has format %d, this program knows %d", ErrMismatch, path, id.Format, identityFormat)
-	}
-	return id, nil
+	return id, cfg.checkFile(path, id.Format, id.Level)
 }
 
 // firstIdentity initializes the log and the identity file of a new member. It writes the log
@@ -88,7 +105,7 @@ func firstIdentity(cfg *Config) (identity, error) {
 }
 
 func createIdentity(cfg *Config) (identity, error) {
-	id := identity{Format: identityFormat}
+	var id identity
 	var err error
 	if cfg.Join != nil {
 		err = id.join(cfg)
@@ -105,6 +122,7 @@ func createIdentity(cfg *Config) (identity, error) {
 }
 
 func (id *identity) store(cfg *Config) error {
+	id.Format = fileFormat(id.Level)
 	b, err := json.MarshalIndent(id, "", "  ")
 	if err != nil {
 		return err
@@ -131,7 +149,10 @@ func (id *identity) bootstrap(cfg *Config) (err error) {
 // join fills in the identity of a joining member. It finds the member in cfg.Join by one of
 // cfg.URLs.
 func (id *identity) join(cfg *Config) error {
-	id.ClusterID = cfg.Join.ID
+	if err := cfg.checkLevel("the cluster", cfg.Join.Level); err != nil {
+		return err
+	}
+	id.ClusterID, id.Level = cfg.Join.ID, cfg.Join.Level
 	id.Initial = membership{Members: cfg.Join.Initial}
 	id.Seeds, id.SeedsIndex = cfg.Join.Members, cfg.Join.Index
 	for _, m := range cfg.Join.Members {

@@ -54,6 +54,11 @@
 //     applied this record accepts any disk. So a member that was down since the first start
 //     could form a majority with a member whose disk was wiped.
 //
+// # Upgrades
+//
+// The members of a cluster may run different versions of your program. Before a version adds a command,
+// implement [Levels]. The command is then refused until all members know it.
+//
 // # How a command travels
 //
 //  1. Propose puts it into a queue. A follower sends it to the leader's queue.

@@ -40,6 +40,10 @@ var (
 	// ErrMismatch: the data directory or a peer belongs to another cluster or another member.
 	// Fix the configuration before a retry.
 	ErrMismatch = errors.New("raftstore: cluster or member mismatch")
+	// ErrLevel: a command is unknown or above the cluster's level, and was not applied; retry when
+	// all members are upgraded. Or this program is too old for the cluster, the data directory or
+	// the backup. See Levels.
+	ErrLevel = errors.New("raftstore: a later version is needed")
 	// ErrCorrupt: the data directory is damaged. Remove the member and add it again with an
 	// empty directory.
 	ErrCorrupt = errors.New("raftstore: data directory is corrupt")

@@ -22,7 +22,8 @@ type StateMachine interface {
 
 	// Apply applies the commands in order, moves the state to pos, and returns a result for
 	// each command. Report an invalid command in its result, not in err: an error ends the
-	// node. Apply may keep Command.Data but not modify it.
+	// node. A command of a later version is not invalid, see Levels. Apply may keep Command.Data
+	// but not modify it.
 	Apply(cmds []Command, pos Position) (results [][]byte, err error)
 
 	// Close flushes and releases the state. It is called once, even if Open failed or was
@@ -56,7 +57,7 @@ type Snapshotter interface {
 
 	// Check returns the position of the checkpoint in dir, or an error if Install
 	// cannot read it, for example because a later version of the program has written
-	// it in a new format. Check changes neither the state nor dir.
+	// it in a new format; that error should match ErrLevel. Check changes neither the state nor dir.
 	Check(ctx context.Context, dir string) (Position, error)
 
 	// Install replaces the whole state by the checkpoint in dir and returns its position.

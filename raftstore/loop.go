@@ -236,7 +236,7 @@ func (n *Node) newEntryData(st *loopState, cmds [][]byte) entryData {
 	st.entrySeq++
 	return entryData{
 		origin: n.id, incarnation: n.incarnation, seq: st.entrySeq,
-		stamp: n.clock.now(), wall: n.cfg.Now().UnixNano(), cmds: cmds,
+		stamp: n.clock.now(), wall: n.cfg.Now().UnixNano(), level: n.Level(), cmds: cmds,
 	}
 }
 

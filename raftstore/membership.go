@@ -37,6 +37,8 @@ type membership struct {
 	Members []Member // ordered by ID
 	// Removed are the sorted ids of former members. They are never used again.
 	Removed []uint64 `json:",omitempty"`
+	// Level is the level of the cluster, see Levels.
+	Level int `json:",omitempty"`
 }
 
 // bootstrapMembership computes the ids of the members and of the cluster from the initial
@@ -143,17 +145,26 @@ const (
 	opRemove     changeOp = "remove"
 	opUpdate     changeOp = "update" // changes a member's URLs
 	opRecordDisk changeOp = "attach" // records the id of a member's disk
+	opRaiseLevel changeOp = "level"
 )
+
+var changeOps = []changeOp{opAdd, opPromote, opRemove, opUpdate, opRecordDisk, opRaiseLevel}
 
 // change is a change of membership in the log.
 type change struct {
 	Op     changeOp
 	Member Member // has the ID and the fields that Op changes
+	// For opRaiseLevel: the new level, and the members that have agreed.
+	Level int      `json:",omitempty"`
+	Asked []uint64 `json:",omitempty"`
 }
 
 // apply returns the membership after a change, or an error if the change is refused. The
 // result depends on the membership alone, so that it is the same on all members.
 func (ms membership) apply(c change) (membership, error) {
+	if c.Op == opRaiseLevel {
+		return ms.withLevel(c)
+	}
 	i, exists := ms.find(c.Member.ID)
 	if c.Op != opAdd && !exists {
 		return ms, fmt.Errorf("%w: %x", ErrUnknownMember, c.Member.ID)
@@ -163,7 +174,7 @@ func (ms membership) apply(c change) (membership, error) {
 			return ms, err
 		}
 	}
-	next := membership{Members: slices.Clone(ms.Members), Removed: slices.Clone(ms.Removed)}
+	next := membership{Members: slices.Clone(ms.Members), Removed: slices.Clone(ms.Removed), Level: ms.Level}
 	switch c.Op {
 	case opAdd:
 		if exists || ms.removed(c.Member.ID) {
@@ -211,7 +222,7 @@ func (ms membership) checkURLs(m Member) error {
 	return nil
 }
 
-// confChange converts c to raft's type. A change of URLs or of a disk id becomes a
+// confChange converts c to raft's type. A change of URLs, of a disk id or of the level becomes a
 // ConfChangeUpdateNode, which raft replicates but does not act on.
 func (c change) confChange(context []byte) *raftpb.ConfChangeV2 {
 	kind := raftpb.ConfChangeUpdateNode
@@ -243,6 +254,9 @@ func (n *Node) AddLearner(ctx context.Context, name string, urls []string) (Memb
 // Promote gives a learner a vote. Errors: ErrUnknownMember, ErrMemberExists if the member is
 // a voter already, ErrNotCaughtUp, ErrWouldLoseQuorum, and those of Propose.
 func (n *Node) Promote(ctx context.Context, id uint64) error {
+	if m, _ := n.membership().member(id); m.Learner && n.Level() > 0 && n.askLevel(ctx, id).Max < n.Level() {
+		return fmt.Errorf("%w: member %x is down, or does not support level %d", ErrNotCaughtUp, id, n.Level())
+	}
 	_, err := n.changeMembership(ctx, change{Op: opPromote, Member: Member{ID: id}})
 	return err
 }
@@ -432,6 +446,7 @@ func (n *Node) stepChange(st *loopState, calls []*call, c change) bool {
 		return false
 	}
 	f := n.newEntryData(st, [][]byte{data})
+	f.level = max(f.level, c.Level)
 	_, data, err = raftpb.MarshalConfChange(c.confChange(f.encode()))
 	if err != nil {
 		complete(calls, Outcome{Err: fmt.Errorf("%w: %w", ErrDropped, err)})

@@ -36,6 +36,7 @@ type Node struct {
 	storage     uint64 // identifies cfg.Dir
 	incarnation uint64 // random per start
 	initial     membership
+	identity    identity    // as on disk; owned by the apply goroutine
 	snapshotter Snapshotter // the state machine; nil if it is no Snapshotter
 
 	clock    clusterClock
@@ -202,7 +203,7 @@ func (n *Node) Members() []Member { return slices.Clone(n.membership().Members) 
 // Cluster returns the data that a new member needs for Config.Join.
 func (n *Node) Cluster() Cluster {
 	pos, ms := n.appliedPosition()
-	return Cluster{ID: n.clusterID, Initial: slices.Clone(n.initial.Members), Members: ms.Members, Index: pos.Index}
+	return Cluster{ID: n.clusterID, Initial: slices.Clone(n.initial.Members), Members: ms.Members, Index: pos.Index, Level: ms.Level}
 }
 
 func (n *Node) electionTimeout() time.Duration {

@@ -90,7 +90,7 @@ func (c *counters) note(err error) {
 		c.applied.Add(1)
 	case errors.Is(err, ErrOutcomeUnknown):
 		c.unknown.Add(1)
-	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrOverloaded):
+	case errors.Is(err, ErrTooLarge), errors.Is(err, ErrOverloaded), errors.Is(err, ErrLevel):
 		c.refused.Add(1)
 	default:
 		c.lost.Add(1)

@@ -28,13 +28,12 @@ const (
 	backupHead  = "backup.json"
 	backupState = "state/"
 	backupSums  = "checksums.json"
-
-	backupFormat = 1
 )
 
 // backupInfo is the content of backup.json.
 type backupInfo struct {
 	Format    int       `json:"format"`
+	Level     int       `json:"level,omitempty"`
 	ClusterID uint64    `json:"clusterID"`
 	Index     uint64    `json:"index"`
 	Term      uint64    `json:"term"`
@@ -61,7 +60,8 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) (Position, error) {
 	if err != nil {
 		return Position{}, fmt.Errorf("raftstore: backup: checkpoint: %w", err)
 	}
-	info := backupInfo{Format: backupFormat, ClusterID: n.clusterID, Index: pos.Index, Term: pos.Term, Taken: n.cfg.Now()}
+	level := n.Level() // at least the level of the checkpoint
+	info := backupInfo{Format: fileFormat(level), Level: level, ClusterID: n.clusterID, Index: pos.Index, Term: pos.Term, Taken: n.cfg.Now()}
 	if err := writeBackup(ctx, w, info, dir); err != nil {
 		return Position{}, fmt.Errorf("raftstore: backup: %w", err)
 	}
@@ -130,6 +130,7 @@ func addFile(tw *tar.Writer, name, path string) (crc uint32, err error) {
 // cfg as Recover and closes StateMachine and Log. On error it removes the files that it has
 // written.
 func Restore(ctx context.Context, r io.Reader, cfg Config) error {
+	cfg.fillSeams()
 	if err := restore(ctx, r, &cfg); err != nil {
 		return fmt.Errorf("raftstore: restore: %w", errors.Join(err, closeParts(&cfg)))
 	}
@@ -147,21 +148,21 @@ func restore(ctx context.Context, r io.Reader, cfg *Config) error {
 	if err := durable.OS().MkdirAll(state); err != nil {
 		return err
 	}
-	if err := readBackup(ctx, r, state); err != nil {
+	if err := readBackup(ctx, cfg, r, state); err != nil {
 		return errors.Join(err, os.RemoveAll(state))
 	}
 	return nil
 }
 
 // readBackup unpacks the state of a backup into dir and checks it.
-func readBackup(ctx context.Context, r io.Reader, dir string) error {
+func readBackup(ctx context.Context, cfg *Config, r io.Reader, dir string) error {
 	tr := tar.NewReader(r)
 	var info backupInfo
 	if err := nextJSON(tr, backupHead, &info); err != nil {
 		return err
 	}
-	if info.Format != backupFormat {
-		return fmt.Errorf("backup has format %d, this program knows %d", info.Format, backupFormat)
+	if err := cfg.checkFile("backup", info.Format, info.Level); err != nil {
+		return err
 	}
 	got := make(map[string]uint32)
 	for {
@@ -236,7 +237,7 @@ func extract(r io.Reader, path string) (crc uint32, err error) {
 // were committed. So it keeps every acknowledged command that this member has, and may apply
 // commands whose callers got an error.
 //
-// It uses Dir, Name, URLs, StateMachine, Log and FS of cfg, and closes StateMachine and Log.
+// It uses Dir, Name, URLs, StateMachine, Levels, Log and FS of cfg, and closes StateMachine and Log.
 // The state machine must be a Snapshotter. After an error or a crash call it again.
 func Recover(ctx context.Context, cfg Config) error {
 	cfg.fillSeams()
@@ -268,11 +269,14 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 	case len(cfg.URLs) == 0:
 		return errors.New("no URLs for the member")
 	}
+	if _, err := readIdentity(cfg); errors.Is(err, ErrLevel) { // a missing or damaged one is replaced
+		return err
+	}
 	cur, err := loadCurrent(cfg.FS, cfg.Dir)
 	if err != nil {
 		return err
 	}
-	pos, err := openState(ctx, cfg, filepath.Join(cfg.Dir, cur.Dir), membership{})
+	pos, level, err := openState(ctx, cfg, filepath.Join(cfg.Dir, cur.Dir), membership{})
 	if err != nil {
 		return err
 	}
@@ -280,7 +284,7 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	id, err := newCluster(cfg)
+	id, err := newCluster(cfg, level)
 	if err != nil {
 		return err
 	}
@@ -359,8 +363,8 @@ func (n *Node) reapply(stored []LogEntry, pos *Position) error {
 }
 
 // newCluster makes the identity of the only member of a new cluster.
-func newCluster(cfg *Config) (identity, error) {
-	id := identity{Format: identityFormat, Self: Member{Name: cfg.Name, PeerURLs: cfg.URLs}}
+func newCluster(cfg *Config, level int) (identity, error) {
+	id := identity{Level: level, Self: Member{Name: cfg.Name, PeerURLs: cfg.URLs}}
 	for _, field := range []*uint64{&id.ClusterID, &id.Self.ID, &id.Self.Storage} {
 		r, err := cfg.randomID()
 		if err != nil {
@@ -369,6 +373,6 @@ func newCluster(cfg *Config) (identity, error) {
 		*field = r
 	}
 	id.Self.ID >>= 1 // fits into a signed integer
-	id.Initial = membership{Members: []Member{id.Self}}
+	id.Initial = membership{Members: []Member{id.Self}, Level: level}
 	return id, nil
 }

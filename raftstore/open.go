@@ -114,11 +114,11 @@ func (n *Node) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if logState, err = finishInstall(cfg.Log, logState, cur.Installed); err != nil {
+	pos, _, err := openState(ctx, cfg, filepath.Join(cfg.Dir, cur.Dir), id.Initial)
+	if err != nil {
 		return err
 	}
-	pos, err := openState(ctx, cfg, filepath.Join(cfg.Dir, cur.Dir), id.Initial)
-	if err != nil {
+	if logState, err = finishInstall(cfg.Log, logState, cur.Installed); err != nil {
 		return err
 	}
 	ms, err := decodeMembership(pos.Membership)
@@ -126,6 +126,7 @@ func (n *Node) prepare(ctx context.Context) error {
 		return err
 	}
 	n.id, n.clusterID, n.storage, n.initial = id.Self.ID, id.ClusterID, id.Self.Storage, id.Initial
+	n.identity = id
 	if err := n.checkSelf(ms); err != nil {
 		return err
 	}
@@ -172,24 +173,23 @@ func openLog(log LogStore) (LogState, error) {
 	return st, nil
 }
 
-// openState opens the state machine. If the state is new, openState moves it to the start of
-// the log.
-func openState(ctx context.Context, cfg *Config, dir string, initial membership) (Position, error) {
+// openState opens the state machine, and returns its position and the result of checkContent. If the
+// state is new, openState moves it to the start of the log.
+func openState(ctx context.Context, cfg *Config, dir string, initial membership) (pos Position, level int, err error) {
 	if err := cfg.FS.MkdirAll(dir); err != nil {
-		return Position{}, fmt.Errorf("raftstore: %w", err)
+		return pos, 0, fmt.Errorf("raftstore: %w", err)
 	}
-	pos, err := cfg.StateMachine.Open(ctx, dir)
-	if err != nil {
-		return Position{}, fmt.Errorf("raftstore: open state machine: %w", err)
+	if pos, err = cfg.StateMachine.Open(ctx, dir); err != nil {
+		return pos, 0, fmt.Errorf("raftstore: open state machine: %w", err)
 	}
-	if pos.Index > 0 {
-		return pos, nil
+	if level, err = checkContent(ctx, cfg, pos); err != nil || pos.Index > 0 {
+		return pos, level, err
 	}
 	pos = Position{Index: 1, Term: 1, Membership: initial.encode()}
 	if _, err := cfg.StateMachine.Apply(nil, pos); err != nil {
-		return Position{}, fmt.Errorf("raftstore: bootstrap state machine: %w", err)
+		return pos, 0, fmt.Errorf("raftstore: bootstrap state machine: %w", err)
 	}
-	return pos, nil
+	return pos, level, nil
 }
 
 // checkPositions returns an error unless the state's applied index lies within the log. A log
@@ -312,5 +312,6 @@ func (n *Node) launch() {
 	if n.snapshotter != nil {
 		n.tasks.Go(n.runCompactor)
 	}
+	n.tasks.Go(n.runLevel)
 	go n.shutdown()
 }

@@ -2,7 +2,7 @@ package raftstore
 
 import (
 	"context"
-	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"runtime"
@@ -15,11 +15,11 @@ import (
 // has applied it. Any member can be asked. If a change of leader drops the command,
 // Propose tries again until ctx ends.
 //
-// ErrTooLarge, ErrOverloaded, ErrDropped and ErrNoLeader mean that the command was not
+// ErrTooLarge, ErrLevel, ErrOverloaded, ErrDropped and ErrNoLeader mean that the command was not
 // applied and never will be. ErrOutcomeUnknown means that it may have been applied, or may
 // be applied later. If ctx has ended, the error also matches the error of ctx.
 func (n *Node) Propose(ctx context.Context, cmd []byte) ([]byte, error) {
-	out := Outcome{Err: n.checkSize(cmd)}
+	out := Outcome{Err: n.admit(cmd)}
 	if out.Err == nil {
 		out = n.route(ctx, callCommand, cmd)
 	}
@@ -36,7 +36,7 @@ func (n *Node) ProposeMany(ctx context.Context, cmds [][]byte) []Outcome {
 	calls := make([]*call, len(cmds))
 	var sent []*call
 	for i, cmd := range cmds {
-		if outs[i].Err = n.checkSize(cmd); outs[i].Err == nil {
+		if outs[i].Err = n.admit(cmd); outs[i].Err == nil {
 			calls[i] = newCall(callCommand, cmd)
 			sent = append(sent, calls[i])
 		}
@@ -58,11 +58,11 @@ func (n *Node) ProposeMany(ctx context.Context, cmds [][]byte) []Outcome {
 	return outs
 }
 
-func (n *Node) checkSize(cmd []byte) error {
+func (n *Node) admit(cmd []byte) error {
 	if int64(len(cmd)) > n.cfg.MaxCommandBytes {
 		return fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, len(cmd), n.cfg.MaxCommandBytes)
 	}
-	return nil
+	return n.checkCommand(cmd)
 }
 
 // route gives a command to the leader, and tries again while the command is dropped.
@@ -181,6 +181,7 @@ type callKind byte
 const (
 	callCommand callKind = 0 // a command for the state machine
 	callChange  callKind = 1 // a change of membership
+	callLevel   callKind = 2 // a request for the MemberLevel of any member
 )
 
 // call is a proposed command whose caller waits for the outcome.
@@ -407,110 +408,6 @@ func (o *proposedEntries) cut(match func(proposedEntry) bool) []proposedEntry {
 	return settled
 }
 
-// entryData is the data of a log entry: commands that a leader proposed together.
-//
-//	byte    format, 2
-//	8 BE    origin: the id of that leader
-//	8 BE    incarnation: random for each start of that leader
-//	uvarint sequence number of the entry within the incarnation
-//	8 BE    stamp: the cluster's clock, see Command.Stamp
-//	8 BE    the leader's wall clock
-//	uvarint count, then per command: uvarint length, bytes
-//
-// When the leader applies the entry, it uses origin, incarnation and sequence number to find
-// the callers.
-type entryData struct {
-	origin, incarnation uint64
-	seq                 uint64
-	stamp, wall         int64
-	cmds                [][]byte
-}
-
-const entryFormat = 2
-
-var errBadEntry = errors.New("malformed entry")
-
-func (f *entryData) encode() []byte {
-	n := 1 + 8 + 8 + binary.MaxVarintLen64 + 8 + 8 + binary.MaxVarintLen64
-	for _, c := range f.cmds {
-		n += binary.MaxVarintLen32 + len(c)
-	}
-	b := make([]byte, 0, n)
-	b = append(b, entryFormat)
-	b = binary.BigEndian.AppendUint64(b, f.origin)
-	b = binary.BigEndian.AppendUint64(b, f.incarnation)
-	b = binary.AppendUvarint(b, f.seq)
-	b = binary.BigEndian.AppendUint64(b, uint64(f.stamp))
-	b = binary.BigEndian.AppendUint64(b, uint64(f.wall))
-	return appendChunks(b, f.cmds)
-}
-
-// entryError returns the error for a log entry that cannot be decoded. This is ErrCorrupt,
-// except for an entry in the format of another version of the program.
-func entryError(index uint64, err error) error {
-	if errors.Is(err, ErrMismatch) {
-		return fmt.Errorf("log entry %d: %w", index, err)
-	}
-	return fmt.Errorf("%w: log entry %d: %v", ErrCorrupt, index, err)
-}
-
-// decodeEntryData decodes the data of an entry. The commands alias b.
-func decodeEntryData(b []byte) (entryData, error) {
-	if len(b) < 17 {
-		return entryData{}, errBadEntry
-	}
-	if b[0] != entryFormat {
-		return entryData{}, fmt.Errorf("%w: commands have format %d, this program knows %d", ErrMismatch, b[0], entryFormat)
-	}
-	f := entryData{origin: binary.BigEndian.Uint64(b[1:]), incarnation: binary.BigEndian.Uint64(b[9:])}
-	b = b[17:]
-	seq, n := binary.Uvarint(b)
-	if n <= 0 || len(b) < n+16 {
-		return entryData{}, errBadEntry
-	}
-	f.seq = seq
-	f.stamp = int64(binary.BigEndian.Uint64(b[n:]))
-	f.wall = int64(binary.BigEndian.Uint64(b[n+8:]))
-	cmds, err := splitChunks(b[n+16:])
-	f.cmds = cmds
-	return f, err
-}
-
-// appendChunks appends a counted list of byte strings.
-func appendChunks(b []byte, chunks [][]byte) []byte {
-	b = binary.AppendUvarint(b, uint64(len(chunks)))
-	for _, c := range chunks {
-		b = binary.AppendUvarint(b, uint64(len(c)))
-		b = append(b, c...)
-	}
-	return b
-}
-
-// splitChunks decodes the output of appendChunks. The chunks alias b. Further bytes at the
-// end are an error.
-func splitChunks(b []byte) ([][]byte, error) {
-	count, n := binary.Uvarint(b)
-	// Each chunk takes at least one byte. A larger count is invalid, and must not
-	// cause a large allocation.
-	if n <= 0 || count > uint64(len(b)-n) {
-		return nil, errBadEntry
-	}
-	b = b[n:]
-	chunks := make([][]byte, count)
-	for i := range chunks {
-		size, n := binary.Uvarint(b)
-		if n <= 0 || size > uint64(len(b)-n) {
-			return nil, errBadEntry
-		}
-		chunks[i] = b[n : n+int(size) : n+int(size)]
-		b = b[n+int(size):]
-	}
-	if len(b) != 0 {
-		return nil, errBadEntry
-	}
-	return chunks, nil
-}
-
 // maxForwards is the maximum number of batches that a follower sends to the leader at the
 // same time.
 const maxForwards = 4
@@ -633,8 +530,13 @@ func (n *Node) serveForward(ctx context.Context, requests [][]byte) []Outcome {
 	calls := make([]*call, len(requests))
 	byKind := make(map[callKind][]*call)
 	for i, r := range requests {
-		if len(r) == 0 {
+		// The sender retries a dropped command: this member may not have applied the level yet.
+		if len(r) == 0 || callKind(r[0]) == callCommand && n.checkCommand(r[1:]) != nil {
 			outs[i].Err = ErrDropped
+			continue
+		}
+		if callKind(r[0]) == callLevel {
+			outs[i].Result, outs[i].Err = json.Marshal(n.ownLevel())
 			continue
 		}
 		calls[i] = newCall(callKind(r[0]), r[1:])

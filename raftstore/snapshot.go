@@ -26,7 +26,10 @@ import (
 //	installing  append and apply  idle        the snapshot is the state, and the log is empty
 //
 // If installing fails the node ends.
-type receiveState struct{ now atomic.Int32 }
+type receiveState struct {
+	now   atomic.Int32
+	level int // of the snapshot; written while receiving, read while installing
+}
 
 const (
 	idle int32 = iota
@@ -112,6 +115,9 @@ func (n *Node) checkSnapshot(meta *raftpb.SnapshotMetadata) error {
 		err = fmt.Errorf("it holds index %d of term %d, not %d of %d", pos.Index, pos.Term, meta.GetIndex(), meta.GetTerm())
 	}
 	if err == nil {
+		n.receive.level, err = n.cfg.checkState(pos)
+	}
+	if err == nil {
 		return nil
 	}
 	err = fmt.Errorf("raftstore: member %x cannot read the snapshot: %w", n.id, err)
@@ -163,6 +169,9 @@ func (n *Node) replaceState(snap *raftpb.Snapshot) (Position, error) {
 	meta := snap.GetMetadata()
 	want := LogPosition{Index: meta.GetIndex(), Term: meta.GetTerm()}
 	start := time.Now()
+	if err := n.markLevel(n.receive.level); err != nil {
+		return Position{}, err
+	}
 	dir, err := switchState(n.cfg.FS, n.cfg.Dir, want)
 	if err != nil {
 		return Position{}, fmt.Errorf("raftstore: install snapshot at %d: %w", want.Index, err)

@@ -16,6 +16,9 @@ import (
 
 const clusterPath = "/raft/v1/cluster"
 
+// headerLevels marks a client that compares Cluster.Level with its own level.
+const headerLevels = "X-Raft-Levels"
+
 // Discover returns what a new member must know to join a cluster. It asks the members
 // at the given peer URLs, one after the other, until one answers. A nil client means
 // http.DefaultClient.
@@ -39,6 +42,7 @@ func discoverAt(ctx context.Context, client *http.Client, u string) (c raftstore
 	if err != nil {
 		return c, err
 	}
+	req.Header.Set(headerLevels, "true")
 	resp, err := client.Do(req)
 	if err != nil {
 		return c, err
@@ -59,8 +63,13 @@ func (t *Transport) serveCluster(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "Method Not Allowed", http.StatusMethodNotAllowed)
 		return
 	}
+	c := t.handler.Cluster()
+	if c.Level > 0 && r.Header.Get(headerLevels) == "" {
+		t.refuse(w, r, fmt.Errorf("the cluster has level %d: upgrade the member that wants to join", c.Level), http.StatusUpgradeRequired)
+		return
+	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(t.handler.Cluster())
+	_ = json.NewEncoder(w).Encode(c)
 }
 
 const (

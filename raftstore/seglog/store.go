@@ -25,6 +25,7 @@ type Store struct {
 	log         *slog.Logger
 	maxFileSize int // size at which a new segment begins, in bytes
 	lock        io.Closer
+	readOnly    bool
 
 	// Used only by Append, Open and Close.
 	tail    *tail
@@ -61,6 +62,8 @@ type Config struct {
 	// can make a segment larger. An existing log can be opened with another value.
 	// Default: 16 MiB.
 	SegmentBytes int64
+	// ReadOnly opens an existing log without changing a file. Append fails.
+	ReadOnly bool
 }
 
 const (
@@ -81,7 +84,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	if c.Dir == "" {
 		return nil, errors.New("seglog: Config.Dir is empty")
 	}
-	s := &Store{fs: c.FS, dir: c.Dir, log: c.Logger, maxFileSize: int(c.SegmentBytes)}
+	s := &Store{fs: c.FS, dir: c.Dir, log: c.Logger, maxFileSize: int(c.SegmentBytes), readOnly: c.ReadOnly}
 	if s.fs == nil {
 		s.fs = osFS{durable.OS()}
 	}
@@ -106,8 +109,10 @@ func (s *Store) open(ctx context.Context) error {
 	if _, err := listFiles(s.fs, s.dir); err != nil {
 		return err
 	}
-	if err := s.fs.MkdirAll(s.dir); err != nil {
-		return err
+	if !s.readOnly {
+		if err := s.fs.MkdirAll(s.dir); err != nil {
+			return err
+		}
 	}
 	var err error
 	if s.lock, err = s.fs.Lock(s.path("LOCK")); err != nil {
@@ -124,6 +129,10 @@ func (s *Store) open(ctx context.Context) error {
 	found, err := (&scanner{fs: s.fs, dir: s.dir}).scan(ctx, names)
 	if err != nil {
 		return err
+	}
+	if s.readOnly {
+		s.adopt(found)
+		return nil
 	}
 	if err := s.checkDiskSpace(); err != nil {
 		return err
@@ -168,10 +177,7 @@ func (s *Store) openLog(found *scanResult) error {
 		s.log.Warn("seglog: log lost its end in a crash; if the member acknowledged the last write, it may be missing here",
 			"file", segmentName(found.tail.number), "offset", found.tail.end, "bytes", lost, "last", found.last())
 	}
-	s.index = found.logIndex
-	for _, number := range found.numbers {
-		s.segments = append(s.segments, segmentRef{number: number, seed: found.seeds[number]})
-	}
+	s.adopt(found)
 	// If the last segment has no records, the end of the previous segment may not be
 	// synced.
 	if previous := found.previous; previous != nil && found.tail.recordCount == 0 {
@@ -196,6 +202,14 @@ func (s *Store) openLog(found *scanResult) error {
 		return err
 	}
 	return s.tail.sync()
+}
+
+// adopt makes the entries that were found readable.
+func (s *Store) adopt(found *scanResult) {
+	s.index = found.logIndex
+	for _, number := range found.numbers {
+		s.segments = append(s.segments, segmentRef{number: number, seed: found.seeds[number]})
+	}
 }
 
 // rewriteUnsynced opens the file of a segment, and rewrites the part that may not be
@@ -225,6 +239,10 @@ func (s *Store) hasMarker(names []string) (bool, error) {
 			continue
 		}
 		b, err := s.fs.ReadFile(s.path(name))
+		var format int
+		if n, _ := fmt.Sscanf(string(b), "strake seglog %d\n", &format); n == 1 && format > 1 {
+			err = fmt.Errorf("%w: the log has format %d, this program knows 1", raftstore.ErrLevel, format)
+		}
 		if err == nil && string(b) != magic {
 			err = fmt.Errorf("%w: %s has unexpected content", raftstore.ErrCorrupt, name)
 		}
@@ -283,6 +301,9 @@ func (s *Store) State() (raftstore.LogState, error) {
 func (s *Store) Append(g raftstore.LogGroup, sync bool) error {
 	if s.failure != nil {
 		return s.failure
+	}
+	if s.readOnly {
+		return errors.New("seglog: the log is read-only")
 	}
 	if err := s.index.check(&g); err != nil {
 		return fmt.Errorf("seglog: %w", err)
@@ -386,7 +407,7 @@ func (s *Store) recycleSegments() error {
 // Close syncs the log and closes it. It returns an error if the disk has failed
 // before.
 func (s *Store) Close() error {
-	if s.failure == nil {
+	if s.failure == nil && !s.readOnly {
 		if err := s.finish(); err != nil {
 			_ = s.markFailed(err)
 		}
