@@ -224,11 +224,11 @@ func Reserve(ctx context.Context, store kv.Store, prefix string, subnet netip.Pr
 		switch {
 		case !l.Subnet.Overlaps(subnet):
 		case l.Subnet == subnet && l.Attributes.PublicIP == publicIP:
-			value, err := json.Marshal(l.Attributes)
+			ev, err := store.Get(ctx, l.key, kv.GetOptions{Quorum: true}) // the value may have unknown fields
 			if err != nil {
 				return err
 			}
-			_, err = store.CompareAndSwap(ctx, l.key, string(value), kv.Condition{PrevIndex: l.index}, kv.UpdateOptions{})
+			_, err = store.CompareAndSwap(ctx, l.key, ev.Node.Value, kv.Condition{PrevIndex: l.index}, kv.UpdateOptions{})
 			return err
 		default:
 			return fmt.Errorf("reserve %s: %w by %s", subnet, ErrSubnetTaken, l.Attributes.host())

@@ -331,7 +331,8 @@ func (a *Authority) change(ctx context.Context, what string, f func(*state) (*st
 		}
 		var ev kv.Event
 		if old.exists {
-			ev, err = a.cfg.Store.CompareAndSwap(ctx, stateKey, next.encode(), kv.Condition{PrevIndex: old.index}, kv.UpdateOptions{})
+			value := kv.KeepUnknownFields(old.state.stored, old.state.encode(), next.encode())
+			ev, err = a.cfg.Store.CompareAndSwap(ctx, stateKey, value, kv.Condition{PrevIndex: old.index}, kv.UpdateOptions{})
 		} else {
 			ev, err = a.cfg.Store.Create(ctx, stateKey, next.encode(), kv.CreateOptions{})
 		}

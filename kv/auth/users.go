@@ -148,6 +148,7 @@ type state struct {
 	enabled bool
 	users   map[string]account
 	roles   map[string]Permissions // without RootRole
+	stored  string                 // the text that it was decoded from, or ""
 }
 
 // account is a user in the store.
@@ -182,7 +183,7 @@ func decodeState(b string) (*state, error) {
 	if d.Version != documentVersion {
 		return nil, fmt.Errorf("users and roles are of version %d, this program knows version %d", d.Version, documentVersion)
 	}
-	return &state{enabled: d.Enabled, users: d.Users, roles: d.Roles}, nil
+	return &state{enabled: d.Enabled, users: d.Users, roles: d.Roles, stored: b}, nil
 }
 
 // clone returns a copy that the caller can change.

@@ -87,6 +87,9 @@ func (c Config) bootstrap(ctx context.Context, self trust.Machine, secret string
 	if err = prepare(m); err == nil {
 		id, err = trust.Create(ctx, c.Dir, m, self, secret)
 	}
+	if err == nil {
+		err = id.RaiseLevel(ctx, m, kv.MaxLevel, id.Machines())
+	}
 	return id, errors.Join(err, m.Close(context.WithoutCancel(ctx)))
 }
 

@@ -38,6 +38,7 @@ import (
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // The keys of this package.
@@ -45,6 +46,7 @@ const (
 	sizeKey       = "/_cluster/store/size"       // wanted number of members
 	heartbeatsKey = "/_cluster/store/heartbeats" // has a key with a TTL for each healthy member
 	lockKey       = "/_cluster/store/lock"       // held during each change of the members
+	offersKey     = "/_cluster/levels"           // has a key with a TTL for each machine above the level
 )
 
 // The requests that members serve beside the v2 API. Both need a quorum.
@@ -68,6 +70,9 @@ type Config struct {
 	// Interval is the time between two checks of the members. A member counts as down after five
 	// intervals. Default: 1 s.
 	Interval time.Duration
+	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level
+	// rises as soon as all machines support it.
+	LevelHolder LevelHolder
 	// Logger receives changes of the members, and errors. Default: no logging.
 	Logger *slog.Logger
 }
@@ -108,6 +113,9 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Dir == "" || cfg.ReplaceAfter < 0 || cfg.Interval < 0 {
 		return nil, errors.New("cluster config: Dir is missing, or a duration is negative")
+	}
+	if id.Level() > kv.MaxLevel {
+		return nil, fmt.Errorf("%w: the cluster has level %d, this program supports %d", raftstore.ErrLevel, id.Level(), kv.MaxLevel)
 	}
 	n := &Node{cfg: cfg, id: id}
 	n.transport = n.newTransport()

@@ -34,6 +34,9 @@ func (n *Node) Run(ctx context.Context) {
 	following.Go(func() { n.id.Follow(ctx, n.client, n.cfg.Logger) })
 	c := &controller{Node: n}
 	defer c.stopMember()
+	var offering sync.WaitGroup // ends before the member, which it may need for a quorum
+	defer offering.Wait()
+	offering.Go(func() { n.offerLevel(ctx) })
 	for tick := time.Tick(n.cfg.Interval); ; {
 		err := c.check(ctx)
 		if last := n.err.Swap(&err); err != nil && (last == nil || *last == nil) && ctx.Err() == nil {
@@ -230,7 +233,7 @@ type localMember struct {
 func (c *controller) startMember(ctx context.Context, members []Member) (err error) {
 	self := c.id.Self()
 	cfg := c.cfg.member(self)
-	cfg.Existing = true
+	cfg.Existing, cfg.HoldLevel = true, c.holdStoreLevel
 	for _, m := range members {
 		cfg.InitialCluster = append(cfg.InitialCluster, raftstore.InitialMember{Name: m.Machine.Name, URLs: m.PeerURLs})
 	}

@@ -68,7 +68,8 @@ func (c *Config) copyOnce(ctx context.Context, from string) (retry bool, err err
 	if err != nil {
 		return true, err
 	}
-	return true, raftstore.Recover(ctx, offline)
+	err = raftstore.Recover(ctx, offline)
+	return !errors.Is(err, raftstore.ErrLevel), err
 }
 
 // Backup writes a backup of the member in the data directory `from` to w. The member may
@@ -90,6 +91,7 @@ func Backup(ctx context.Context, from, scratch string, w io.Writer) error {
 		return err
 	}
 	offline.Transport = httppeer.New(httppeer.Config{}) // unused: there are no peers
+	offline.HoldLevel = func() error { return errors.New("a backup keeps the level of its source") }
 	node, err := raftstore.Open(ctx, offline)
 	if err != nil {
 		return err

@@ -82,6 +82,13 @@ type Config struct {
 	// proportional to it. They fill up even if clients only refresh TTLs. Default 128 MiB.
 	CacheBytes int64
 
+	// RollbackWindow is how long a member that starts with data keeps the cluster's level from
+	// rising, so that an operator can go back to the previous version. Default: the level rises as
+	// soon as all members support it.
+	RollbackWindow time.Duration
+	// HoldLevel keeps the level from rising while it returns an error, see raftstore.Config.
+	HoldLevel func() error
+
 	// Version is the server version that peers see. Default "3.4.0", the etcd release
 	// with this v2 API.
 	Version string
@@ -127,6 +134,9 @@ func (c *Config) fill() error {
 	}
 	if len(c.InitialCluster) == 0 {
 		c.InitialCluster = []raftstore.InitialMember{{Name: c.Name, URLs: c.AdvertisePeerURLs}}
+	}
+	if c.Now == nil {
+		c.Now = time.Now
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

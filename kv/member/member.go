@@ -97,6 +97,7 @@ func (m *Member) open(ctx context.Context) error {
 		Token:           m.cfg.InitialClusterToken,
 		Initial:         m.cfg.InitialCluster,
 		Lead:            m.lead,
+		HoldLevel:       m.cfg.holdLevel(),
 		TickInterval:    m.cfg.HeartbeatInterval,
 		ElectionTicks:   int(m.cfg.ElectionTimeout / m.cfg.HeartbeatInterval),
 		MaxCommandBytes: maxCommandBytes,
@@ -106,6 +107,9 @@ func (m *Member) open(ctx context.Context) error {
 		FlushBytes:      2 * m.cfg.LogRetainBytes,
 		Now:             m.cfg.Now,
 		Logger:          m.cfg.Logger,
+	}
+	if err := m.cfg.checkFormats(ctx); err != nil {
+		return err
 	}
 	if err := m.prepareFirstStart(ctx, &cfg); err != nil {
 		return err
@@ -439,7 +443,7 @@ func writeError(err error) error {
 	case errors.Is(err, raftstore.ErrOutcomeUnknown):
 		err = fmt.Errorf("%w: %w", kv.ErrOutcomeUnknown, err)
 	case errors.Is(err, raftstore.ErrDropped), errors.Is(err, raftstore.ErrNoLeader),
-		errors.Is(err, raftstore.ErrOverloaded), errors.Is(err, raftstore.ErrTooLarge):
+		errors.Is(err, raftstore.ErrOverloaded), errors.Is(err, raftstore.ErrTooLarge), errors.Is(err, raftstore.ErrLevel):
 		err = fmt.Errorf("%w: %w", kv.ErrNotApplied, err)
 	default:
 		err = fmt.Errorf("%w: %w", kv.ErrOutcomeUnknown, err)

@@ -41,7 +41,7 @@ type scratch struct {
 }
 
 // Apply applies commands in order and returns one encoded result for each. A command
-// that cannot be decoded changes nothing and gets an error as its result. When Apply
+// that cannot be decoded is an error, because a later version may apply it. When Apply
 // returns, reads see the new state, and the watches of the changed keys are being woken.
 func (t *Tree) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte, error) {
 	if t.db == nil {
@@ -128,6 +128,11 @@ func (x *txn) commit() error {
 	if err := x.b.Set(metaState, s.value, nil); err != nil {
 		return err
 	}
+	if !t.db.marked {
+		if err := x.b.Set(metaFormat, []byte{formatVersion}, nil); err != nil {
+			return err
+		}
+	}
 	if m := x.state.pos.Membership; !bytes.Equal(m, t.state.pos.Membership) {
 		if err := x.b.Set(metaMembership, m, nil); err != nil {
 			return err
@@ -137,6 +142,7 @@ func (x *txn) commit() error {
 	if err := x.b.Commit(pebble.NoSync); err != nil {
 		return err
 	}
+	t.db.marked = true
 	t.cache.commit()
 	t.state = x.state
 	t.state.pos.Membership = slices.Clone(x.state.pos.Membership)
@@ -179,8 +185,11 @@ func (t *Tree) limitRanges(more int) error {
 
 func (x *txn) command(data []byte) (result, error) {
 	c, err := decodeCommand(data)
-	if err != nil {
+	if errors.Is(err, errUncleanKey) {
 		return result{Err: &kv.Error{Code: kv.CodeRaftInternal, Cause: err.Error()}}, nil
+	}
+	if err != nil {
+		return result{}, fmt.Errorf("%w: %w", raftstore.ErrLevel, err)
 	}
 	if e := c.validate(); e != nil {
 		return result{Err: e}, nil
@@ -194,7 +203,7 @@ func (x *txn) command(data []byte) (result, error) {
 	case OpDelete, OpCompareAndDelete:
 		ev, err = x.remove(&c)
 	case OpExpire:
-		return result{}, x.expire(&c)
+		return result{}, x.expire(c.Max, min(x.state.clock, expireLimit(data)))
 	case OpPutMember:
 		return result{}, x.putMember(&c)
 	case OpDropMember:
@@ -360,8 +369,8 @@ func (x *txn) expiry(c *Command) int64 {
 	return max(x.state.clock+int64(max(c.TTL, 0)), 1)
 }
 
-// expire removes expired nodes, earliest first, at most c.Max.
-func (x *txn) expire(c *Command) error {
+// expire removes at most count nodes that expire up to the given time, earliest first.
+func (x *txn) expire(count int, until int64) error {
 	b, err := x.readableBatch()
 	if err != nil {
 		return err
@@ -372,7 +381,7 @@ func (x *txn) expire(c *Command) error {
 		if !ok {
 			return false, fmt.Errorf("malformed expiry key %x", k)
 		}
-		if at > x.state.clock || len(keys) >= c.Max {
+		if at > until || len(keys) >= count {
 			return false, nil
 		}
 		keys = append(keys, bytes.Clone(k))

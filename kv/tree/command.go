@@ -71,7 +71,11 @@ const (
 	flagsKnown = flagDir | flagRefresh | flagRecursive
 )
 
-var errCommand = errors.New("tree: malformed command")
+var (
+	errCommand = errors.New("tree: malformed command")
+	// errUncleanKey is the result of such a command in all versions: members must store the same key.
+	errUncleanKey = fmt.Errorf("%w: its key is not clean", errCommand)
+)
 
 // Encode returns the command encoded for the log.
 func (c *Command) Encode() []byte {
@@ -105,6 +109,9 @@ func decodeCommand(b []byte) (Command, error) {
 	switch {
 	case c.Op == OpExpire:
 		n := d.uvarint()
+		if !d.done() { // see expireLimit
+			n = d.uvarint()
+		}
 		if n > math.MaxInt32 {
 			return Command{}, errCommand
 		}
@@ -115,7 +122,9 @@ func decodeCommand(b []byte) (Command, error) {
 		c.Member.ID = d.uvarint()
 		decodeMember(&d, &c.Member)
 	case c.Op >= OpSet && c.Op <= OpCompareAndDelete:
-		c.decodeWrite(&d)
+		if c.decodeWrite(&d); d.done() && !isClean(c.Key) {
+			return Command{}, errUncleanKey
+		}
 	default:
 		return Command{}, errCommand
 	}
@@ -123,6 +132,16 @@ func decodeCommand(b []byte) (Command, error) {
 		return Command{}, errCommand
 	}
 	return c, nil
+}
+
+// expireLimit returns the time up to which an encoded OpExpire removes nodes. Only the commands of
+// format 1 have one, before Max.
+func expireLimit(cmd []byte) int64 {
+	d := decoder{b: cmd[1:]}
+	if limit := d.varint(); !d.done() {
+		return limit
+	}
+	return never
 }
 
 func (c *Command) decodeWrite(d *decoder) {
@@ -140,8 +159,7 @@ func (c *Command) decodeWrite(d *decoder) {
 		c.PrevValue = d.string()
 		c.PrevIndex = d.uvarint()
 	}
-	// Refuse keys that are not clean: all members must store the same key.
-	if flags&^flagsKnown != 0 || flags != c.flags() || !isClean(c.Key) {
+	if flags&^flagsKnown != 0 || flags != c.flags() {
 		d.fail()
 	}
 }

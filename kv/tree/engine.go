@@ -15,6 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // A database is an open Pebble database.
@@ -22,6 +24,7 @@ type database struct {
 	*pebble.DB
 	users   sync.WaitGroup // goroutines that read the database; Close must wait for them
 	failure *failure
+	marked  bool // it has the current format version; owned by Apply
 }
 
 // acquire returns the current database for reading. The caller must call users.Done
@@ -51,14 +54,9 @@ func (t *Tree) openDatabase(dir string) (*database, state, history, error) {
 	return db, st, hist, nil
 }
 
-// load reads the state and the history segments. It writes the format version to a new
-// database.
+// load reads the state and the history segments.
 func (db *database) load() (st state, hist history, err error) {
-	isNew, err := checkFormat(db)
-	if err == nil && isNew {
-		err = db.Set(metaFormat, []byte{formatVersion}, pebble.NoSync)
-	}
-	if err != nil {
+	if db.marked, err = checkFormat(db); err != nil {
 		return st, hist, err
 	}
 	if st, err = readState(db); err != nil {
@@ -68,14 +66,15 @@ func (db *database) load() (st state, hist history, err error) {
 	return st, hist, err
 }
 
-// checkFormat returns an error if the database has another format version. A new
-// database has none yet.
-func checkFormat(r pebble.Reader) (isNew bool, err error) {
+// checkFormat returns an error if the database has an unknown format version. A new database has none
+// yet. The first commit writes the current one.
+func checkFormat(r pebble.Reader) (isCurrent bool, err error) {
 	format, err := get(r, metaFormat)
-	if err == nil && format != nil && !bytes.Equal(format, []byte{formatVersion}) {
-		err = fmt.Errorf("the key space has format %x, this program knows %02x", format, formatVersion)
+	isCurrent = bytes.Equal(format, []byte{formatVersion})
+	if format != nil && !isCurrent && !bytes.Equal(format, []byte{1}) {
+		err = fmt.Errorf("%w: the key space has format %x, this program knows %02x", raftstore.ErrLevel, format, formatVersion)
 	}
-	return format == nil, err
+	return isCurrent, err
 }
 
 // readState reads the state of the last batch. It returns the zero state if there is

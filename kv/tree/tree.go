@@ -106,8 +106,20 @@ func (s *state) advance(stamp, wall int64) {
 	}
 }
 
-// formatVersion is the version of the key layout and of all encodings in the database.
+// formatVersion is the version of the key layout and of all encodings in the database. Format 1
+// differs only in the state record.
 const formatVersion = 2
+
+// MaxLevel implements [raftstore.Levels].
+func (*Tree) MaxLevel() int { return kv.MaxLevel }
+
+// CommandLevel implements [raftstore.Levels].
+func (*Tree) CommandLevel(cmd []byte) (int, error) {
+	if _, err := decodeCommand(cmd); err != nil && !errors.Is(err, errUncleanKey) {
+		return 0, err
+	}
+	return 0, nil
+}
 
 // New returns a Tree. Call Open before anything else.
 func New(cfg Config) *Tree {
@@ -190,7 +202,10 @@ func (s *state) decode(b []byte) error {
 	d := decoder{b: b}
 	s.pos.Index, s.pos.Term = d.uvarint(), d.uvarint()
 	s.index, s.clock = d.uvarint(), d.varint()
-	s.pos.Wall, s.wallOffset = d.varint(), d.varint()
+	s.pos.Wall, s.wallOffset = s.clock, 0 // in format 1 the record ends here, and the clock is the wall clock
+	if !d.done() {
+		s.pos.Wall, s.wallOffset = d.varint(), d.varint()
+	}
 	s.pos.Stamp = s.clock
 	if !d.done() {
 		return errors.New("malformed position record")

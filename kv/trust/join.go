@@ -63,8 +63,9 @@ func (id *Identity) NewToken(ctx context.Context, store kv.Store, ttl time.Durat
 }
 
 type joinRequest struct {
-	Secret  string
-	Machine Machine
+	Secret   string
+	Machine  Machine
+	MaxLevel int
 }
 
 type joinResponse struct {
@@ -79,7 +80,7 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 	if err != nil {
 		return nil, err
 	}
-	body, err := json.Marshal(joinRequest{token.secret, stored.Self})
+	body, err := json.Marshal(joinRequest{token.secret, stored.Self, kv.MaxLevel})
 	if err != nil {
 		return nil, err
 	}
@@ -160,6 +161,9 @@ func (l *list) admit(r joinRequest) error {
 	i := slices.IndexFunc(l.Tokens, func(t unusedToken) bool { return t.SecretHash == hash([]byte(r.Secret)) })
 	if i < 0 || time.Now().After(l.Tokens[i].Expires) {
 		return errors.New("the token is wrong, used or expired")
+	}
+	if r.MaxLevel < l.Level {
+		return fmt.Errorf("the cluster has level %d, this version supports %d: join with the version that the cluster runs", l.Level, r.MaxLevel)
 	}
 	for _, m := range l.Machines {
 		switch {

@@ -46,6 +46,7 @@ type list struct {
 	Version  uint64    // grows with each change
 	Machines []Machine // in the order of joining
 	Tokens   []unusedToken
+	Level    int `json:",omitempty"`
 }
 
 type unusedToken struct {
@@ -64,6 +65,27 @@ func (id *Identity) Machines() []Machine {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	return id.list.Machines
+}
+
+// Level returns the last known level of the cluster, see [kv.MaxLevel].
+func (id *Identity) Level() int {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.list.Level
+}
+
+// RaiseLevel makes the cluster refuse the joins of versions below a level. It fails unless all machines
+// of the cluster are among the ready ones. A retry is safe.
+func (id *Identity) RaiseLevel(ctx context.Context, store kv.Store, level int, ready []Machine) error {
+	return id.update(ctx, store, func(l *list) error {
+		for _, m := range l.Machines {
+			if l.Level < level && !slices.Contains(ready, m) {
+				return fmt.Errorf("machine %s is not ready for level %d", m.Name, level)
+			}
+		}
+		l.Level = max(l.Level, level)
+		return nil
+	})
 }
 
 // Changed returns a channel that is closed when the result of Machines may have changed.
@@ -105,6 +127,7 @@ func (id *Identity) Revoke(ctx context.Context, store kv.Store, m Machine) error
 // it runs the callback again, which must then accept its own change.
 func (id *Identity) update(ctx context.Context, store kv.Store, change func(*list) error) error {
 	for {
+		level := id.Level()
 		ev, err := store.Get(ctx, listKey, kv.GetOptions{Quorum: true})
 		if err != nil {
 			return fmt.Errorf("read the list of machines: %w", err)
@@ -114,11 +137,13 @@ func (id *Identity) update(ctx context.Context, store kv.Store, change func(*lis
 			return err
 		}
 		before := l.encode()
+		l.Level = max(l.Level, level) // version 0.1.0 drops the field
 		if err := change(&l); err != nil || l.encode() == before {
 			return err
 		}
 		l.Version++
-		switch _, err := store.CompareAndSwap(ctx, listKey, l.encode(), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{}); {
+		value := kv.KeepUnknownFields(ev.Node.Value, before, l.encode())
+		switch _, err := store.CompareAndSwap(ctx, listKey, value, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{}); {
 		case err == nil:
 			_, _ = id.adopt(l.encode()) // see errNotSaved
 			return nil
@@ -136,7 +161,7 @@ func (id *Identity) adopt(value string) (l list, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	if l.Version > id.list.Version {
-		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines)}
+		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: max(l.Level, id.list.Level)}
 		close(id.changed)
 		id.changed = make(chan struct{})
 	}

@@ -63,6 +63,7 @@ func (f flags) check() (*config, error) {
 			ElectionTimeout:     milliseconds(m.ElectionTimeout),
 			LogRetainBytes:      int64(m.SnapshotCount) << 10, // a number of log entries in etcd 3.4; assume 1 KiB for each
 			ForceNewCluster:     f.Unsafe.ForceNewCluster,
+			RollbackWindow:      f.Clustering.RollbackWindow,
 			Version:             version,
 		},
 	}

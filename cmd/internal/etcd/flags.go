@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -50,6 +51,8 @@ type clusteringFlags struct {
 	DiscoverySRV             string `placeholder:"DOMAIN" name:"discovery-srv" help:"Domain with SRV records (_etcd-server-ssl._tcp, _etcd-server._tcp) for the members."`
 	DiscoverySRVName         string `placeholder:"NAME" name:"discovery-srv-name" help:"Suffix in the names of the SRV records, as in _etcd-server-NAME._tcp."`
 	StrictReconfigCheck      bool   `default:"true" help:"No effect: membership changes that lose the quorum are always refused."`
+
+	RollbackWindow time.Duration `default:"1h" help:"Time after a restart in which the cluster level cannot rise."`
 }
 
 type proxyFlags struct {

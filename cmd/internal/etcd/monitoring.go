@@ -113,6 +113,7 @@ func (etcdCollector) Describe(chan<- *prometheus.Desc) {}
 func (c etcdCollector) Collect(out chan<- prometheus.Metric) {
 	s := scrape{out}
 	s.server(c.m)
+	s.gauge("strake_cluster_level", "Level of the cluster. Versions below it no longer start.", float64(c.m.Level()))
 	s.disk(c.m.Stats())
 	for _, p := range c.m.Peers() {
 		s.peer(hexID(c.m.ID()), p)

@@ -1,0 +1,53 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/raftstore"
+	"github.com/strakeproject/strake/raftstore/seglog"
+)
+
+// Level returns the level of the cluster, see [kv.MaxLevel] and [raftstore.Levels].
+func (m *Member) Level() int { return m.node.Level() }
+
+// MemberLevels asks each member whether it keeps the level from rising.
+func (m *Member) MemberLevels(ctx context.Context) []raftstore.MemberLevel {
+	return m.node.MemberLevels(ctx)
+}
+
+// holdLevel returns the HoldLevel function for a member that starts now.
+func (c *Config) holdLevel() func() error {
+	var until time.Time
+	if hasFiles(c.memberDir()) {
+		until = c.Now().Add(c.RollbackWindow)
+	}
+	return func() error {
+		switch {
+		case c.RollbackWindow > 0 && c.Now().Before(until):
+			return fmt.Errorf("it may go back to its previous version until %s", until.Format(time.RFC3339))
+		case c.HoldLevel != nil:
+			return c.HoldLevel()
+		}
+		return nil
+	}
+}
+
+// checkFormats refuses the data of a later version without changing a file. It leaves all other errors
+// to the code that opens the member.
+func (c *Config) checkFormats(ctx context.Context) error {
+	if !hasFiles(c.memberDir()) {
+		return nil
+	}
+	cfg := raftstore.Config{Dir: c.memberDir(), StateMachine: tree.New(tree.Config{CacheBytes: 1 << 20})}
+	switch log, err := seglog.Open(ctx, seglog.Config{Dir: c.LogDir, ReadOnly: true}); {
+	case err == nil:
+		cfg.Log = log
+	case errors.Is(err, raftstore.ErrLevel):
+		return err
+	}
+	return raftstore.Check(ctx, cfg)
+}
