@@ -171,6 +171,26 @@ var newKeys = []string{
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data",
 }
 
+// keyLevels has the cluster level that an option needs, if that is not 0.
+var keyLevels = map[string]int{"Untie": 1, "Data": 1}
+
+// CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
+// given cluster level. Some machines of such a cluster would ignore the option.
+func CheckLevel(f *File, level int) error {
+	r := optionReader{file: f}
+	for _, key := range newKeys {
+		if keyLevels[key] > level {
+			for _, v := range r.values([]string{key}) {
+				r.fail(v, "needs cluster level %d, and the cluster has %d: upgrade all machines first", keyLevels[key], level)
+			}
+		}
+	}
+	if r.err != nil {
+		return r.err
+	}
+	return nil
+}
+
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also
 // reads the resource limits from the section of the unit's type, such as
 // [Service]. Option names are case-sensitive.

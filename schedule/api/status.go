@@ -15,6 +15,8 @@ type Status struct {
 	Units map[string]UnitStatus `json:"units"` // by name, without templates
 	// Parted are the ties that do not hold.
 	Parted []registry.Tie `json:"parted,omitempty"`
+	// Level is the level of the cluster, see [unit.CheckLevel].
+	Level int `json:"level"`
 }
 
 // UnitStatus has the verdicts on a unit. See [registry.UnitSummary].
@@ -41,7 +43,12 @@ func (s *Server) getStatus(w http.ResponseWriter, r *http.Request) {
 		s.failInternal(w, err)
 		return
 	}
-	s.send(w, http.StatusOK, statusOf(o))
+	status := statusOf(o)
+	if status.Level, err = s.reg.Level(r.Context()); err != nil {
+		s.failInternal(w, err)
+		return
+	}
+	s.send(w, http.StatusOK, status)
 }
 
 // Status returns the verdicts on all units. If the server is too old to give them, Status judges the

@@ -76,7 +76,8 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	return c, nil
 }
 
-// NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist.
+// NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
+// or a higher cluster level.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
 	c, err := readCluster(ctx, client)
 	if err != nil {
@@ -128,10 +129,23 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		}
 		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
-	if err := errors.Join(p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed)); err != nil {
+	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed)); err != nil {
 		return nil, err
 	}
 	return p, nil
+}
+
+func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
+	for _, u := range units {
+		if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(u.File, level)); ok {
+			w := p.units[u.Name].warn(e.Key, "", e.Reason)
+			if w.Line == 0 { // see nameData
+				w.Text = "sharing a folder with another unit" + strings.TrimPrefix(e.Reason, e.Key)
+			}
+			err = errors.Join(err, errors.New(w.String()))
+		}
+	}
+	return err
 }
 
 // compare returns the change of one unit. Its Verb is empty if there is none.

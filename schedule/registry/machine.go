@@ -96,6 +96,7 @@ type machineValue struct {
 	Dedicated    string         `json:",omitempty"`
 	PortRange    *[2]uint16     `json:",omitempty"`
 	TTL          int64          `json:",omitempty"` // milliseconds
+	Level        int            `json:",omitempty"` // the highest level that the machine supports
 
 	Facts map[string]string `json:",omitempty"`
 }
@@ -119,6 +120,7 @@ func encodeMachine(m Machine, incarnation string, ttl time.Duration) string {
 		Incarnation:  incarnation,
 		Dedicated:    m.Dedicated,
 		TTL:          ttl.Milliseconds(),
+		Level:        kv.MaxLevel,
 	}
 	if c := m.Capacity; c != nil {
 		v.Capacity = &capacityValue{MilliCPU: c.CPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}

@@ -31,6 +31,9 @@ type Config struct {
 	// SecretKey encrypts the secrets. It is random text, for example from crypto/rand.Text, and
 	// must be the same on all machines. Default: secrets are disabled.
 	SecretKey string
+	// Level is the source of the cluster's level. The registry refuses unit options above that level.
+	// Default: the lowest level of the machines that are up.
+	Level Leveler
 	// Logger receives warnings about unreadable entries and failed watches. Default:
 	// no logging.
 	Logger *slog.Logger
@@ -44,6 +47,7 @@ type Registry struct {
 	keys      layout
 	timeout   time.Duration
 	secretKey string
+	level     Leveler
 	derive    unitfile.Derive
 	log       *slog.Logger
 
@@ -67,6 +71,7 @@ func New(store kv.Store, cfg Config) *Registry {
 		keys:      layout(strings.TrimSuffix(kv.Clean(cfg.Prefix), "/")),
 		timeout:   cfg.Timeout,
 		secretKey: cfg.SecretKey,
+		level:     cfg.Level,
 		derive:    cfg.Derive,
 		log:       cfg.Logger,
 		caches:    make(map[*Cache]struct{}),

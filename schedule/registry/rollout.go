@@ -31,8 +31,9 @@ type Rollout struct {
 	// Keeps are the units of the same group that worked before. They must work afterwards, too.
 	Keeps []string
 
-	links *unit.Links // of the new file; nil if they are unchanged
-	index uint64      // ModifiedIndex of the key
+	links  *unit.Links // of the new file; nil if they are unchanged
+	index  uint64      // ModifiedIndex of the key
+	stored string      // value of the key; "" in a new rollout
 }
 
 // RolloutState is the state of a Rollout.
@@ -81,7 +82,11 @@ func (r Rollout) encode() string {
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
-	return encode(v)
+	var old rolloutValue
+	if json.Unmarshal([]byte(r.stored), &old) != nil {
+		return encode(v)
+	}
+	return kv.KeepUnknownFields(r.stored, encode(old), encode(v))
 }
 
 // decodeRollout returns nil if the value is invalid.
@@ -91,7 +96,7 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 		return nil
 	}
 	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}, index: n.ModifiedIndex}
-	r.Keeps, r.links = v.Keeps, v.Links
+	r.Keeps, r.links, r.stored = v.Keeps, v.Links, n.Value
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -218,6 +223,7 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return err
 	}
+	object = kv.KeepUnknownFields(ev.Node.Value, encode(o), object)
 	_, err = r.write(ctx, "swap", key, f, func(ctx context.Context) (kv.Event, error) {
 		return r.store.CompareAndSwap(ctx, key, object, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{})
 	})

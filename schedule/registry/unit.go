@@ -160,6 +160,13 @@ func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, d
 	// Update fails if the unit has been destroyed. It does not change the key's
 	// CreatedIndex.
 	err := r.writeUnit(ctx, "update", name, f, desired, func(ctx context.Context, key, value string) (kv.Event, error) {
+		old, err := r.read(ctx, key, false)
+		if err != nil {
+			return old, err
+		}
+		if o, err := decodeUnitObject(old.Node.Value); err == nil {
+			value = kv.KeepUnknownFields(old.Node.Value, encode(o), value)
+		}
 		return r.store.Update(ctx, key, value, kv.UpdateOptions{})
 	})
 	if errors.Is(err, kv.ErrKeyNotFound) {
@@ -189,6 +196,9 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 		return "", err
 	}
 	if object, err = objectOf(name, f, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
+		return "", err
+	}
+	if err := r.checkLevel(ctx, f); err != nil {
 		return "", err
 	}
 	_, err = r.create(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0)

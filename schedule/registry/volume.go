@@ -165,6 +165,7 @@ func (r *Registry) updateVolume(ctx context.Context, name string, change func([]
 		if err == nil {
 			err = json.Unmarshal([]byte(ev.Node.Value), &v)
 		}
+		before := encode(v)
 		if err == nil || isNew {
 			v.Copies, err = change(v.Copies)
 		}
@@ -173,7 +174,8 @@ func (r *Registry) updateVolume(ctx context.Context, name string, change func([]
 		case isNew:
 			_, err = r.create(ctx, key, encode(v), 0)
 		default:
-			_, err = r.compareAndSwap(ctx, key, encode(v), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, 0)
+			value := kv.KeepUnknownFields(ev.Node.Value, before, encode(v), "machineID", "unit", "source")
+			_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, 0)
 		}
 		if err == nil {
 			return v.Copies, nil

@@ -1,0 +1,59 @@
+package registry
+
+import "slices"
+
+// Baseline has the units that worked before some planned work, by name. Store it as JSON if the work
+// outlasts the process.
+type Baseline map[string]BaselineUnit
+
+// BaselineUnit is a unit that worked.
+type BaselineUnit struct {
+	Hash         string
+	DesiredState State
+	// Machines are the IDs of the machines on which it worked.
+	Machines []string
+	// Unchecked is true if its agent was too old to report Podman's health checks.
+	Unchecked bool `json:",omitempty"`
+}
+
+// Baseline returns the units that work now.
+func (o Overview) Baseline() Baseline {
+	b := Baseline{}
+	for _, u := range o.Units {
+		worked := BaselineUnit{Hash: u.Hash.String(), DesiredState: u.DesiredState}
+		worked.Unchecked = slices.ContainsFunc(u.States, func(s UnitState) bool { return !s.Run.Known && s.Health == "" })
+		for _, v := range u.Verdicts {
+			if v.OK && v.Kind != Stopped && v.Cause != CauseJob { // the result of a running job is open
+				worked.Machines = append(worked.Machines, v.Machine)
+			}
+		}
+		if worked.Machines != nil {
+			b[u.Name] = worked
+		}
+	}
+	return b
+}
+
+// Broken returns the units of a baseline that do not work now, each with the reason. It skips a unit that
+// a user has changed, stopped or destroyed since.
+func (o Overview) Broken(b Baseline) map[string]string {
+	broken := map[string]string{}
+	for _, u := range o.Units {
+		worked, ok := b[u.Name]
+		if !ok || u.File != nil && (u.Hash.String() != worked.Hash || u.DesiredState != worked.DesiredState || u.RollingOut()) {
+			continue
+		}
+		for _, v := range u.Verdicts {
+			isNew := u.Global() && v.Machine != "" && !slices.Contains(worked.Machines, v.Machine)
+			if !v.OK && !isNew && (v.Kind != Unhealthy || !worked.Unchecked) {
+				broken[u.Name] = v.On(o.MachineName(v.Machine))
+			}
+		}
+		for _, id := range worked.Machines {
+			if u.Global() && !slices.ContainsFunc(u.Verdicts, func(v Verdict) bool { return v.Machine == id }) {
+				broken[u.Name] = "is missing on " + o.MachineName(id)
+			}
+		}
+	}
+	return broken
+}
