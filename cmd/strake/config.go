@@ -19,6 +19,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 )
 
@@ -151,10 +152,14 @@ func (c *config) networkConfig() string {
 }
 
 type configCmd struct {
-	File string `arg:"" default:"${config}" help:"File to check. Default: ${config}."`
+	File  string `arg:"" default:"${config}" help:"File to check. Default: ${config}."`
+	Level int    `placeholder:"N" help:"Also check that this version supports a cluster level."`
 }
 
 func (cmd configCmd) Run() error {
+	if cmd.Level > kv.MaxLevel {
+		return fmt.Errorf("this version supports cluster levels up to %d", kv.MaxLevel)
+	}
 	c, err := loadConfig(cmd.File)
 	if err == nil {
 		_, err = c.userIDs()

@@ -133,10 +133,10 @@ func openDaemon(ctx context.Context) (d *daemon, err error) {
 	if d.id, err = loadIdentity(); err != nil {
 		return nil, err
 	}
-	if d.node, err = cluster.New(cluster.Config{Dir: stateDir, ReplaceAfter: d.cfg.Store.ReplaceAfter, Logger: d.log}, d.id); err != nil {
+	if d.node, err = cluster.New(cluster.Config{Dir: stateDir, ReplaceAfter: d.cfg.Store.ReplaceAfter, LevelHolder: d, Logger: d.log}, d.id); err != nil {
 		return nil, err
 	}
-	d.registry = registry.New(d.node.Store(), registry.Config{SecretKey: d.id.Secret(), Logger: d.log})
+	d.registry = registry.New(d.node.Store(), registry.Config{SecretKey: d.id.Secret(), Level: d.id, Logger: d.log})
 
 	m, err := hostinfo.Read()
 	if err != nil {
@@ -177,6 +177,7 @@ func (d *daemon) startParts(ctx context.Context, tasks *errgroup.Group) {
 	if poll(ctx, func() error { return d.id.Refresh(ctx, d.node.Store()) }) != nil {
 		return
 	}
+	trial := d.selfTrial(ctx)
 	if d.cfg.DNS.Enabled {
 		start(partDNS, d.serveDNS)
 	}
@@ -192,6 +193,7 @@ func (d *daemon) startParts(ctx context.Context, tasks *errgroup.Group) {
 	select {
 	case <-ctx.Done():
 	case <-d.fleet.Agent.Joined():
+		trial()
 		d.setFailure(partUnits, "")
 		start(partReboot, d.coordinateReboots)
 	}
@@ -266,7 +268,16 @@ func (d *daemon) report() report {
 	defer d.mu.Unlock()
 	r := report{
 		Version: build.Version(), Program: d.program.hash, PID: os.Getpid(), Switching: isSwitching(),
-		Trusts: d.id.Machines(), Failures: maps.Clone(d.failures),
+		Trusts: d.id.Machines(), Failures: maps.Clone(d.failures), MaxLevel: kv.MaxLevel,
+	}
+	if reason, err := os.ReadFile(failureFile); err == nil {
+		r.RolledBack = strings.TrimSpace(string(reason))
+	}
+	if d.upgrading.TryLock() { // otherwise the script may be about to start
+		if !isSwitching() && exists(guardFile) {
+			r.Failures[partUpgrade] = errInterrupted.Error()
+		}
+		d.upgrading.Unlock()
 	}
 	if m := d.node.Member(); m != nil {
 		r.Applied = m.Status().Applied
@@ -319,7 +330,7 @@ func (d *daemon) runNetwork(ctx context.Context, settled func()) error {
 	if err != nil {
 		return err
 	}
-	defer time.AfterFunc(15*time.Second, func() { // the first phases are a problem only if they last
+	defer time.AfterFunc(trialTime-3*time.Second, func() { // the first phases are a problem only if they last
 		if phase := network.Status().Phase; phase != overlay.PhaseHeld {
 			d.setFailure(partNetwork, string(phase))
 		}

@@ -51,6 +51,7 @@ type cli struct {
 	Config      configCmd      `cmd:"" help:"Check the configuration file and print the effective settings."`
 	Daemon      daemonCmd      `cmd:"" help:"Run in the foreground, as strake.service does."`
 	AwaitReady  awaitReadyCmd  `cmd:"" hidden:""`
+	TryVersion  tryVersionCmd  `cmd:"" hidden:""`
 
 	Version kong.VersionFlag `help:"Print the version."`
 }

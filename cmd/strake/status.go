@@ -33,6 +33,11 @@ func (statusCmd) Run(ctx context.Context, c *client) error {
 			problem{n.Text, n.Advice}.print("Warning")
 		}
 	}
+	for _, m := range s.machines {
+		if m.RolledBack != "" && !m.Switching {
+			problem{fmt.Sprintf("the last upgrade of %s was rolled back: the new version %s", m.Name, m.RolledBack), "On that machine, see: journalctl -u strake -u strake-upgrade"}.print("Warning")
+		}
+	}
 	problems := s.problems()
 	if printProblems(problems); len(problems) > 0 {
 		return errors.New("the cluster needs attention")
@@ -46,6 +51,7 @@ type status struct {
 	machines []machineStatus
 	storeErr error // if it is set, the fields below are empty
 	store    cluster.Status
+	level    cluster.Level
 	fleet    registry.Overview
 	reboots  []page.RebootGroup
 }
@@ -62,6 +68,9 @@ func (c *client) status(ctx context.Context) (s status) {
 	var err error
 	if s.store, err = c.node.Status(reading); err == nil {
 		s.fleet, err = registry.New(c.node.Store(), registry.Config{}).Overview(reading)
+	}
+	if err == nil {
+		s.level, err = c.node.Level(reading)
 	}
 	if err == nil {
 		s.reboots, err = rebootGroups(reading, c.node.Store())
@@ -110,8 +119,18 @@ func (s status) print() {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", terminal.Cell(u.Name), u.DesiredState, terminal.Cell(cmp.Or(strings.Join(actual, "; "), "-")), verdict)
 	}
 	_ = table.Flush()
+	if s.storeErr == nil {
+		printLevel(s.level)
+	}
 	if n := len(s.store.Members); n > 0 && n < 3 {
 		fmt.Printf("\nThe store needs 3 members to survive the loss of one, and has %d. See: strake token\n", n)
+	}
+}
+
+func printLevel(l cluster.Level) {
+	fmt.Printf("\nCluster level: %d\n", l.Current)
+	for _, h := range l.Holds {
+		fmt.Printf("  %s holds back level %d: %s\n", terminal.Cell(h.Machine.Name), l.Next, terminal.Cell(h.Reason))
 	}
 }
 
@@ -157,6 +176,11 @@ func (s status) problems() (all []problem) {
 			all = append(all, problem{
 				fmt.Sprintf("%s does not respond: %v", m.Name, m.err),
 				fmt.Sprintf("Check its power, its network and \"systemctl status strake\". If it is lost for ever, run: strake remove %s", m.Name),
+			})
+		}
+		if m.err == nil && m.MaxLevel < s.level.Current {
+			all = append(all, problem{
+				fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.level.Current), "Run: strake upgrade --only " + m.Name,
 			})
 		}
 		all = append(all, m.problems(m.Machine)...)
@@ -222,6 +246,9 @@ type report struct {
 	PID       int
 	Trusts    []trust.Machine
 	Failures  map[part]string
+
+	MaxLevel   int
+	RolledBack string // completes "the new version ..." if the last upgrade was rolled back
 }
 
 // part is a part of the daemon that can fail alone.
@@ -236,6 +263,7 @@ const (
 	partDNS      part = "DNS server"
 	partResolver part = "DNS routing"
 	partReboot   part = "reboot coordinator"
+	partUpgrade  part = "upgrade"
 )
 
 func (r report) version() string {
@@ -299,11 +327,11 @@ func (c *client) checkReady(ctx context.Context, m trust.Machine) (report, error
 	return r, err
 }
 
-// checkMembers returns an error unless all members of the store are healthy voters.
-func checkMembers(ctx context.Context, node *cluster.Node) error {
+// checkMembers returns an error unless all members of the store are healthy voters, except the given ones.
+func checkMembers(ctx context.Context, node *cluster.Node, except ...trust.Machine) error {
 	s, err := node.Status(ctx)
 	for _, m := range s.Members {
-		if !m.Healthy || m.Learner {
+		if (!m.Healthy || m.Learner) && !slices.Contains(except, m.Machine) {
 			return fmt.Errorf("the member on %s is not healthy, so the store could lose its quorum", m.Machine.Name)
 		}
 	}

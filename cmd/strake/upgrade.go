@@ -12,15 +12,18 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // upgradeCmd takes these steps for each machine that runs another version:
 //
-//  1. Check that all members of the store are healthy, so that a restart keeps the quorum.
-//  2. Send the program. The daemon checks that it runs there and accepts the configuration.
+//  1. Check that all other members of the store are healthy, so that a restart keeps the quorum.
+//  2. Send the program. The daemon checks that it runs there, accepts the configuration, and
+//     supports the level of the cluster.
 //  3. The daemon starts switchScript, which restarts the service. The units keep running.
-//  4. Wait until the new daemon is ready. If it is not, leave the other machines as they are.
+//  4. Wait for the end of the trial, see runTrial. After a rollback, leave the other machines as they are.
 type upgradeCmd struct {
 	File string   `arg:"" optional:"" help:"New version of strake. Default: this program."`
 	Only []string `placeholder:"NAME" help:"Upgrade only these machines."`
@@ -45,7 +48,26 @@ func (cmd upgradeCmd) Run(ctx context.Context, c *client) error {
 			return fmt.Errorf("upgrade stopped at %s: %w", m.Name, err)
 		}
 	}
-	return nil
+	return c.awaitLevel(ctx)
+}
+
+// awaitLevel gives the cluster a moment to raise its level, and prints what holds the level back.
+func (c *client) awaitLevel(ctx context.Context) error {
+	var level cluster.Level
+	waiting, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	errHeld := errors.New("held")
+	err := poll(waiting, func() (err error) {
+		if level, err = c.node.Level(ctx); err == nil && level.Next > level.Current {
+			return errHeld
+		}
+		return err
+	})
+	if errors.Is(err, errHeld) {
+		printLevel(level)
+		return nil
+	}
+	return err
 }
 
 func (c *client) upgrade(ctx context.Context, m trust.Machine, content []byte) error {
@@ -54,11 +76,18 @@ func (c *client) upgrade(ctx context.Context, m trust.Machine, content []byte) e
 	if err != nil {
 		return err
 	}
+	if old.Switching || old.Failures[partUpgrade] != "" {
+		return errors.New(cmp.Or(old.Failures[partUpgrade], "another upgrade is running"))
+	}
 	if old.Program == hash {
 		fmt.Printf("%s runs %s already.\n", m.Name, old.version())
 		return nil
 	}
-	if err := checkMembers(ctx, c.node); err != nil {
+	if err := checkMembers(ctx, c.node, m); err != nil {
+		return err
+	}
+	o, err := registry.New(c.node.Store(), registry.Config{}).Overview(ctx)
+	if err != nil {
 		return err
 	}
 	progress("Upgrading %s", m.Name)
@@ -66,17 +95,15 @@ func (c *client) upgrade(ctx context.Context, m trust.Machine, content []byte) e
 	if err := c.call(ctx, m, http.MethodPut, programPath, content, nil); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 4*time.Minute)
-	defer cancel()
-	var now report
-	err = poll(ctx, func() (err error) {
-		if now, err = c.checkReady(ctx, m); err == nil && (now.PID == old.PID || now.Switching) {
-			err = errors.New("the restart is not complete")
-		}
-		return err
-	})
+	now, err := c.awaitSwitch(ctx, m, old)
 	if err == nil && now.Program != hash {
-		err = errors.New("the new version failed to start, and the old one runs again")
+		err = fmt.Errorf("the new version %s, and the old one runs again", cmp.Or(now.RolledBack, "failed to start"))
+		waiting, cancel := context.WithTimeout(ctx, 30*time.Second)
+		defer cancel()
+		before := baseline{Units: o.Baseline()}
+		if down := poll(waiting, func() error { return before.check(waiting, now, c.node.Store()) }); down != nil {
+			err = fmt.Errorf("%w\nThese units worked before, and need attention: %w", err, down)
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nOn %s, see: journalctl -u strake", err, m.Name)
@@ -85,13 +112,34 @@ func (c *client) upgrade(ctx context.Context, m trust.Machine, content []byte) e
 	return nil
 }
 
-// switchScript replaces the program $1. It runs outside of strake.service, and restores the old program
-// if the new daemon does not get ready. The job mode spares units with Requires=etcd.service a restart.
-const switchScript = `
-program=$1; shift
-restart() { sync "$(dirname "$program")"; systemctl restart --job-mode=ignore-requirements strake.service; }
-mv "$program.new" "$program" && restart && "$program.old" await-ready "$@" && exec rm "$program.old"
-mv "$program.old" "$program" && restart`
+// awaitSwitch waits until a machine has restarted its daemon, and has accepted or rejected the version.
+func (c *client) awaitSwitch(ctx context.Context, m trust.Machine, old report) (now report, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 7*time.Minute)
+	defer cancel()
+	var onTrial report // the last report of the new version
+	err = poll(ctx, func() (err error) {
+		now, err = c.checkReady(ctx, m)
+		if now.Switching && now.Program != old.Program {
+			if onTrial.Program == "" {
+				progress("Checking that the parts and the units still work")
+			}
+			onTrial = now
+		}
+		if err == nil && (now.PID == old.PID && onTrial.Program == "" || now.Switching) {
+			err = errors.New("the restart is not complete")
+		}
+		return err
+	})
+	if err == nil && now.Failures[partUpgrade] != "" {
+		err = errors.New(now.Failures[partUpgrade])
+	}
+	for _, p := range append(old.workingParts(), partStore, partUnits) { // version 0.1.0 gives no reason
+		if reason := onTrial.Failures[p]; reason != "" && now.RolledBack == "" {
+			now.RolledBack = fmt.Sprintf("failed its trial (%s: %s)", p, reason)
+		}
+	}
+	return now, err
+}
 
 // awaitReadyCmd waits until the daemon of this machine is ready.
 type awaitReadyCmd struct {
@@ -101,48 +149,4 @@ type awaitReadyCmd struct {
 func (cmd awaitReadyCmd) Run(ctx context.Context, c *client) error {
 	_, err := c.awaitReady(ctx, cmd.Parts...)
 	return err
-}
-
-// isSwitching reports whether switchScript is running.
-func isSwitching() bool {
-	_, err := os.Stat("/run/strake-upgrade") // its RuntimeDirectory
-	return err == nil
-}
-
-func (d *daemon) receiveProgram(w http.ResponseWriter, r *http.Request) {
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(time.Hour)) // for slow networks
-	if err := d.switchProgram(r); err != nil {
-		http.Error(w, err.Error(), http.StatusConflict)
-		return
-	}
-	d.log.Info("restarting with a new version", "client", r.RemoteAddr)
-	w.WriteHeader(http.StatusNoContent)
-}
-
-func (d *daemon) switchProgram(r *http.Request) error {
-	d.upgrading.Lock()
-	defer d.upgrading.Unlock()
-	ctx, path := r.Context(), d.program.path
-	if isSwitching() {
-		return errors.New("another upgrade is running")
-	}
-	if err := d.id.Refresh(ctx, d.node.Store()); err != nil { // the body fails if the sender is revoked
-		return err
-	}
-	if err := writeProgram(path+".new", r.Body); err != nil {
-		return err
-	}
-	if err := execute(ctx, path+".new", "config"); err != nil {
-		return errors.Join(fmt.Errorf("the new version does not run there: %w", err), os.Remove(path+".new"))
-	}
-	if err := copyOwnProgram(path + ".old"); err != nil {
-		return err
-	}
-	command := []string{"systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec", "--property=RuntimeDirectory=strake-upgrade", "sh", "-c", switchScript, "sh", path}
-	for _, p := range []part{partNetwork, partDNS, partResolver} {
-		if d.report().Failures[p] == "" {
-			command = append(command, string(p))
-		}
-	}
-	return execute(ctx, command...)
 }

@@ -3,8 +3,6 @@
 package machinelab_test
 
 import (
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -218,37 +216,8 @@ $ ! fleetctl drain $HOSTNAME && fleetctl uncordon $HOSTNAME && `+sign+`drained
 	s.awaitHealthy(m, threeMembers)
 }
 
-// lastRelease is the commit of version 0.1.0.
-const lastRelease = "5ace910"
-
-// buildRelease returns the program strake of an earlier commit.
-func buildRelease(t *testing.T, commit string) string {
-	if exec.Command("git", "cat-file", "-e", commit).Run() != nil {
-		t.Skip("needs the history of the repository")
-	}
-	dir := t.TempDir()
-	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && CGO_ENABLED=0 go build -C "$1" -trimpath -o program ./cmd/strake`
-	if out, err := exec.CommandContext(t.Context(), "sh", "-c", script, commit, dir).CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", commit, err, out)
-	}
-	program, err := os.ReadFile(filepath.Join(dir, "program"))
-	ok(t, err)
-	return string(program)
-}
-
 func TestAnUpgradeRescuesDataAndRestartsNothing(t *testing.T) {
-	debianRoot(t)
-	old := buildRelease(t, lastRelease) // before the parallel tests begin, which need the processors
-	s := bootSite(t, 3, calm)
-	m := s.unpack("folders.txtar")
-	for i, next := range s.machines {
-		write(t, next, "/root/old/strake", old)
-		command := "strake up"
-		if i > 0 {
-			command = run(t, m, "strake token")
-		}
-		run(t, next, "chmod +x /root/old/strake && /root/old/"+command)
-	}
+	s, m := bootLastRelease(t)
 	transcript(t, m, `
 $ mv data/notes.container data/notes@.container && for i in 1 2 3; do ln -s notes@.container data/notes@$i.container; done
 $ printf '[X-Fleet]\nMachineMetadata=hostname=m%%i\n' >>data/notes@.container

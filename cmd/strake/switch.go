@@ -1,0 +1,128 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/google/renameio/v2"
+)
+
+// The files of a switch to another version.
+const (
+	// switchDir is the RuntimeDirectory of switchScript.
+	switchDir = "/run/strake-upgrade"
+	// judgeFile tells the new daemon that the script judges it.
+	judgeFile = switchDir + "/judge"
+	// guardFile exists until the script has accepted or rejected the new version.
+	guardFile    = serviceFile + ".d/upgrade.conf"
+	baselineFile = "/run/strake-upgrade.json"
+	// failureFile has the reason of the last rollback.
+	failureFile = "/run/strake-upgrade.failed"
+)
+
+// switchScript replaces the program $1. It runs outside of strake.service. The old program judges the
+// new daemon, and returns if that fails its trial. The job mode spares units with Requires=etcd.service a
+// restart.
+const switchScript = `
+program=$1
+restart() { sync "$(dirname "$program")"; systemctl restart --job-mode=ignore-requirements strake.service; }
+decide() { rm ` + guardFile + `; sync ` + serviceFile + `.d; systemctl daemon-reload; }
+if touch ` + judgeFile + ` && mv "$program.new" "$program" && restart && "$program.old" try-version; then
+	decide
+	exec rm "$program.old"
+fi
+mv "$program.old" "$program" && restart
+decide
+"$program" try-version --repair`
+
+// guardText restores the old program if a power cut or a reboot has ended switchScript. The service finds
+// its program in one of these folders.
+const guardText = `# Written by strake upgrade, and removed when it ends.
+[Service]
+ExecStartPre=-/bin/sh -c 'test -d ` + switchDir + ` || test ! -e ` + guardFile + ` || { \
+	for d in /usr/bin /usr/local/bin; do test ! -e $$d/strake.old || mv $$d/strake.old $$d/strake; done; \
+	echo "was interrupted in its trial" >` + failureFile + `; sync; rm ` + guardFile + `; }'
+`
+
+// isSwitching reports whether switchScript is running.
+func isSwitching() bool { return exists(switchDir) }
+
+// HoldLevel implements cluster.LevelHolder.
+func (*daemon) HoldLevel() error {
+	if isSwitching() || exists(guardFile) {
+		return errors.New("its upgrade may still be rolled back")
+	}
+	return nil
+}
+
+var errInterrupted = errors.New("the last upgrade was interrupted: to roll it back, run: systemctl daemon-reload && systemctl restart strake")
+
+func (d *daemon) receiveProgram(w http.ResponseWriter, r *http.Request) {
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(time.Hour)) // for slow networks
+	if err := d.switchProgram(r); err != nil {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	d.log.Info("restarting with a new version", "client", r.RemoteAddr)
+	w.WriteHeader(http.StatusNoContent)
+}
+
+func (d *daemon) switchProgram(r *http.Request) (err error) {
+	d.upgrading.Lock()
+	defer d.upgrading.Unlock()
+	ctx, path := r.Context(), d.program.path
+	switch {
+	case isSwitching():
+		return errors.New("another upgrade is running")
+	case exists(guardFile):
+		return errInterrupted
+	}
+	if err := d.id.Refresh(ctx, d.node.Store()); err != nil { // the body fails if the sender is revoked
+		return err
+	}
+	if err := writeProgram(path+".new", r.Body); err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil && !isSwitching() {
+			err = errors.Join(err, os.RemoveAll(guardFile), os.RemoveAll(path+".new"), os.RemoveAll(path+".old"))
+		}
+	}()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+	if err := execute(ctx, path+".new", "config"); err != nil {
+		return fmt.Errorf("the new version does not run there: %w", err)
+	}
+	if level := d.id.Level(); level > 0 && execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
+		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
+	}
+	if err := d.prepareSwitch(ctx); err != nil {
+		return err
+	}
+	return execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
+		"--property=RuntimeDirectory="+filepath.Base(switchDir), "sh", "-c", switchScript, "sh", path)
+}
+
+// prepareSwitch writes the files for the trial and for the way back.
+func (d *daemon) prepareSwitch(ctx context.Context) error {
+	o, err := d.registry.Overview(ctx)
+	if err != nil {
+		return err
+	}
+	before, _ := json.Marshal(baseline{Parts: d.report().workingParts(), Units: o.Baseline()}) // cannot fail
+	err = errors.Join(os.WriteFile(baselineFile, before, 0o600), os.RemoveAll(failureFile),
+		copyOwnProgram(d.program.path+".old"), os.MkdirAll(filepath.Dir(guardFile), 0o755))
+	if err == nil {
+		err = renameio.WriteFile(guardFile, []byte(guardText), 0o644)
+	}
+	if err != nil {
+		return err
+	}
+	return execute(ctx, "sync", filepath.Dir(guardFile), filepath.Dir(serviceFile), filepath.Dir(d.program.path))
+}
