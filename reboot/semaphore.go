@@ -285,7 +285,7 @@ func (s *Semaphore) change(ctx context.Context, done error, step func(State) (St
 		if err != nil {
 			return r.state, err
 		}
-		err = s.write(ctx, after, r.modified)
+		err = s.write(ctx, after, r)
 		switch {
 		case err == nil:
 			return r.state, nil
@@ -306,6 +306,7 @@ func (s *Semaphore) change(ctx context.Context, done error, step func(State) (St
 // reading is a state and its version in the store.
 type reading struct {
 	state    State
+	value    string // as stored
 	modified uint64 // ModifiedIndex of the key, or 0 if it does not exist
 	index    uint64 // store index of the read
 }
@@ -322,7 +323,7 @@ func (s *Semaphore) read(ctx context.Context) (reading, error) {
 	if err != nil {
 		return reading{}, fmt.Errorf("read %s: %w", s.key, err)
 	}
-	return reading{state: st, modified: ev.Node.ModifiedIndex, index: ev.Index}, nil
+	return reading{state: st, value: ev.Node.Value, modified: ev.Node.ModifiedIndex, index: ev.Index}, nil
 }
 
 func get(ctx context.Context, store kv.Store, key string) (kv.Event, error) {
@@ -331,18 +332,20 @@ func get(ctx context.Context, store kv.Store, key string) (kv.Event, error) {
 	return store.Get(ctx, key, kv.GetOptions{Quorum: true, Sorted: true})
 }
 
-// write replaces the state if the key is still at the given ModifiedIndex.
-func (s *Semaphore) write(ctx context.Context, st State, modified uint64) error {
+// write replaces the state if the key is unchanged since the reading.
+func (s *Semaphore) write(ctx context.Context, st State, old reading) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	value, err := json.Marshal(st)
 	if err != nil {
 		return err
 	}
-	if modified == 0 {
+	if old.modified == 0 {
 		_, err = s.store.Create(ctx, s.key, string(value), kv.CreateOptions{})
 	} else {
-		_, err = s.store.CompareAndSwap(ctx, s.key, string(value), kv.Condition{PrevIndex: modified}, kv.UpdateOptions{})
+		known, _ := json.Marshal(old.state) // cannot fail for this type
+		kept := kv.KeepUnknownFields(old.value, string(known), string(value))
+		_, err = s.store.CompareAndSwap(ctx, s.key, kept, kv.Condition{PrevIndex: old.modified}, kv.UpdateOptions{})
 	}
 	return err
 }
