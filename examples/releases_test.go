@@ -272,7 +272,7 @@ func TestASpareHoldsTheLevelBack(t *testing.T) {
 		})
 	}
 	first.passed.Store(true)
-	wantHold("it runs an older version, or is down")
+	wantHold("it runs an older version, or is out of reach")
 	runMachine(t, cfg, spare)
 	wantHold("on trial")
 	second.passed.Store(true)

@@ -66,7 +66,7 @@ func (n *Node) readLevel(ctx context.Context) (l Level, ready []trust.Machine, e
 		}
 		switch l.Next = max(l.Next, o.Level); {
 		case o.Level <= l.Current:
-			l.Holds = append(l.Holds, Hold{m, "it runs an older version, or is down"})
+			l.Holds = append(l.Holds, Hold{m, "it runs an older version, or is out of reach"})
 		case o.Hold != "":
 			l.Holds = append(l.Holds, Hold{m, o.Hold})
 		default:

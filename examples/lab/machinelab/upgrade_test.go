@@ -101,7 +101,7 @@ func TestTheLastReleaseUpgradesUnderWrites(t *testing.T) {
 	write(t, m, "/root/new/untied.service", untied)
 	transcript(t, m, `
 $ ./strake upgrade --only m1 --only m3
-^  m2 holds back level 1: it runs an older version, or is down$
+^  m2 holds back level 1: it runs an older version, or is out of reach$
 $ strake status && ! fleetctl apply new && ! fleetctl start new/untied.service && ! fleetctl cat untied.service
 ^Cluster level: 0\n  m2 holds back level 1
 untied.service: line 4: Untie needs cluster level 1
