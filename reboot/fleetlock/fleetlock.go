@@ -148,7 +148,7 @@ func (s *Server) preReboot(ctx context.Context, c client) *failure {
 	if _, full := errors.AsType[*reboot.FullError](err); full {
 		return &failure{http.StatusLocked, "failed_lock_semaphore_full", err.Error()}
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, reboot.ErrHolderExists) { // a concurrent request of the client may be faster
 		return unavailable("failed_lock", err)
 	}
 	f := unavailable("failed_drain", s.call(ctx, s.cfg.Drain, c))

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
@@ -143,4 +145,41 @@ func FuzzRequest(f *testing.F) {
 func ExampleZincatiID() {
 	fmt.Println(fleetlock.ZincatiID("0123456789abcdef0123456789abcdef"))
 	// Output: 583627a932274834a8ebd99f4ed41c0d
+}
+
+// slowReads delays the result of each read, so that concurrent requests see the same state.
+type slowReads struct{ kv.Store }
+
+func (s slowReads) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Event, error) {
+	defer time.Sleep(time.Millisecond)
+	return s.Store.Get(ctx, key, opts)
+}
+
+func TestConcurrentRequestsOfOneMachineSucceed(t *testing.T) {
+	for _, ttl := range []time.Duration{0, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			store := memory.New()
+			defer store.Close()
+			s, _ := fleetlock.New(fleetlock.Config{Store: slowReads{store}, TTL: ttl})
+			semaphore, _ := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store})
+			for i, c := range []struct{ operation, want string }{
+				{"pre-reboot", "0 [a]"}, {"pre-reboot", "0 [a]"}, {"steady-state", "1 []"}, {"pre-reboot", "0 [a]"},
+			} {
+				time.Sleep(2 * ttl) // the slot expires
+				var requests sync.WaitGroup
+				for range 10 {
+					requests.Go(func() {
+						if got := send(t, s, "POST", "/v1/"+c.operation, "true", "", params("a", "default")); got != "200" {
+							t.Errorf("TTL %v, step %d, %s: got %s, want 200", ttl, i, c.operation, got)
+						}
+					})
+				}
+				requests.Wait()
+				st, err := semaphore.Status(t.Context())
+				if got := fmt.Sprint(st.Free, st.Holders); err != nil || got != c.want {
+					t.Errorf("TTL %v, step %d: got free slots and holders %s, %v, want %s", ttl, i, got, err, c.want)
+				}
+			}
+		})
+	}
 }
