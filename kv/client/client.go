@@ -189,6 +189,12 @@ func (e *StatusError) Error() string {
 	return fmt.Sprintf("unexpected status code %d", e.Status)
 }
 
+// Is matches [kv.ErrInternal] if the status is 502, 503 or 504. A proxy sends these while it reaches no
+// member.
+func (e *StatusError) Is(target error) bool {
+	return target == kv.ErrInternal && e.Status >= http.StatusBadGateway && e.Status <= http.StatusGatewayTimeout
+}
+
 type request struct {
 	method string
 	path   string
