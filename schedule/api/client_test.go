@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -218,11 +218,16 @@ func TestClientReportsTheTextOfAnErrorThatIsNotJSON(t *testing.T) {
 	}
 }
 
+// brokenStore fails each read.
+type brokenStore struct{ kv.Store }
+
+func (brokenStore) Get(context.Context, string, kv.GetOptions) (kv.Event, error) {
+	return kv.Event{}, kv.ErrNotDir
+}
+
 func TestInternalErrorsAreSentOnlyIfExposed(t *testing.T) {
 	for _, expose := range []bool{false, true} {
-		store := memory.New()
-		c := connect(t, registry.New(store, registry.Config{}), api.ServerConfig{ExposeErrors: expose})
-		store.Close()
+		c := connect(t, registry.New(brokenStore{}, registry.Config{}), api.ServerConfig{ExposeErrors: expose})
 		_, err := c.Units(t.Context())
 		if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != http.StatusInternalServerError || (e.Message != "") != expose {
 			t.Errorf("exposed: %v: got error %v, want status 500 with a message only if exposed", expose, err)

@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -32,6 +33,8 @@ const (
 	MaxBodyBytes = 4 << 20
 	// maxHeader is the maximum size of the header of a request.
 	maxHeader = 64 << 10
+	// storeUnavailable is the message of fleet 1.0 for status 503.
+	storeUnavailable = "fleet server unable to communicate with etcd"
 )
 
 // JournalSource reads the journals of all machines of the cluster.
@@ -63,8 +66,8 @@ type ServerConfig struct {
 	// Ready is closed when the machine of the server is registered. Until then, all requests
 	// fail with status 503. Default: the server is ready immediately.
 	Ready <-chan struct{}
-	// ExposeErrors adds the reason to responses with status 500. Set it only if all clients
-	// may see internal errors. Default: the reason is only logged.
+	// ExposeErrors adds the reason to responses with status 500 or 503. Set it only if all
+	// clients may see internal errors. Default: the reason is only logged.
 	ExposeErrors bool
 	// Logger logs internal errors. Default: no logging.
 	Logger *slog.Logger
@@ -138,7 +141,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-s.cfg.Ready:
 		default:
-			s.fail(w, http.StatusServiceUnavailable, "fleet server unable to communicate with etcd")
+			s.fail(w, http.StatusServiceUnavailable, storeUnavailable)
 			return
 		}
 	}
@@ -286,14 +289,25 @@ func (s *Server) fail(w http.ResponseWriter, code int, message string) {
 	s.send(w, code, errorBody{Error{Code: code, Message: message}})
 }
 
-// failInternal logs an internal error and sends a response with status 500.
+// failInternal logs an internal error and sends a response with status 500, or with status 503 if the
+// store is unavailable.
 func (s *Server) failInternal(w http.ResponseWriter, err error) {
 	s.log.Error("API request failed", "err", err)
-	message := ""
-	if s.cfg.ExposeErrors {
-		message = err.Error()
+	code, message := http.StatusInternalServerError, []string{}
+	if isOutage(err) {
+		code, message = http.StatusServiceUnavailable, []string{storeUnavailable}
 	}
-	s.fail(w, http.StatusInternalServerError, message)
+	if s.cfg.ExposeErrors {
+		message = append(message, err.Error())
+	}
+	s.fail(w, code, strings.Join(message, ": "))
+}
+
+// isOutage reports whether an error of the registry means that the store is unreachable, does not
+// respond, or has no quorum.
+func isOutage(err error) bool {
+	return errors.Is(err, kv.ErrNotApplied) || errors.Is(err, kv.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, kv.ErrInternal) || errors.Is(err, &kv.Error{Code: kv.CodeLeaderElection})
 }
 
 // failRegistry sends the response for an error of the registry.
