@@ -147,8 +147,8 @@ func (c *Client) Unit(ctx context.Context, name string) (Unit, error) {
 }
 
 // PutUnit creates a unit, replaces its file, or changes its desired state. If u has no
-// desired state, a new or replaced unit becomes inactive. If the unit is launched and stays
-// launched, PutUnit does not wait until its file is replaced: see Rollout.
+// desired state, a new unit is inactive, and a replaced unit keeps its state. If both u and the
+// unit are launched, PutUnit does not wait until its file is replaced: see Rollout.
 func (c *Client) PutUnit(ctx context.Context, u Unit) error {
 	return c.do(ctx, http.MethodPut, unitPath(u.Name), nil, u, nil)
 }

@@ -40,7 +40,12 @@
 // start, status, volumes, hold,
 // rollout, rollouts, rebalance, secrets and machines/ID/state are additions. If a PUT with the desired
 // state launched changes the file of a launched unit, the engine rolls the file out, and the
-// status is 202. Clients of fleet 1.0 send no desired state, and replace the file without a
-// rollout. The server also differs where fleet 1.0 has a bug: the state of an unknown unit is a
+// status is 202. A PUT without a desired state replaces the file without a rollout, and the unit
+// keeps its desired state. Only for fleetctl 1.0, which waits for it, the unit becomes inactive.
+//
+// While the store is unreachable, does not respond or has no quorum, each request that needs it
+// fails with status 503. A write may still have taken effect.
+//
+// The server also differs where fleet 1.0 has a bug: the state of an unknown unit is a
 // 404, and every write checks the unit's options and desired state.
 package api

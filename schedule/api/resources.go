@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -65,6 +66,10 @@ func notFoundIfInvalid(err error) error {
 	return err
 }
 
+// oldFleetctl is the User-Agent of fleetctl 1.0. Its --replace sends no desired state, and then waits
+// without a time limit until the unit is inactive.
+const oldFleetctl = "google-api-go-client/0.5"
+
 // putUnit creates a unit, replaces its file, or changes its desired state.
 func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) {
 	var body Unit
@@ -76,13 +81,11 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) {
 		s.fail(w, http.StatusBadRequest, err.Error())
 		return
 	}
-	newState := body.DesiredState
-	if newState == "" {
-		// Clients of fleet 1.0 send no desired state when they replace a unit. Then
-		// they wait until the unit is inactive.
+	old, err := s.reg.Unit(r.Context(), name)
+	newState := cmp.Or(body.DesiredState, old.DesiredState, registry.Inactive)
+	if body.DesiredState == "" && r.UserAgent() == oldFleetctl {
 		newState = registry.Inactive
 	}
-	old, err := s.reg.Unit(r.Context(), name)
 	switch {
 	case errors.Is(err, registry.ErrUnitNotFound) && len(body.Options) == 0:
 		s.fail(w, http.StatusConflict, "unit does not exist and options field empty")

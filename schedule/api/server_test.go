@@ -261,3 +261,30 @@ func FuzzServerAnswersAnyRequest(f *testing.F) {
 		}
 	})
 }
+
+func TestNewOptionsWithoutADesiredStateKeepTheState(t *testing.T) {
+	for _, c := range []struct {
+		userAgent    string
+		before, want registry.State
+	}{
+		{"curl/8", registry.Inactive, registry.Inactive},
+		{"curl/8", registry.Loaded, registry.Loaded},
+		{"curl/8", registry.Launched, registry.Launched},
+		{"google-api-go-client/0.5", registry.Launched, registry.Inactive}, // fleetctl 1.0 waits for this
+	} {
+		reg := registry.New(openStore(t), registry.Config{})
+		old, _ := hello("a.service").File()
+		if err := reg.CreateUnit(t.Context(), "a.service", old, c.before); err != nil {
+			t.Fatal(err)
+		}
+		const body = `{"options":[{"section":"Service","name":"ExecStart","value":"/bin/new"}]}`
+		r, w := httptest.NewRequest(http.MethodPut, "/fleet/v1/units/a.service", strings.NewReader(body)), httptest.NewRecorder()
+		r.Header.Set("Content-Type", "application/json")
+		r.Header.Set("User-Agent", c.userAgent)
+		newServer(t, reg, api.ServerConfig{}).ServeHTTP(w, r)
+		u, err := reg.Unit(t.Context(), "a.service")
+		if err != nil || w.Code != http.StatusCreated || u.DesiredState != c.want || u.Hash == old.Hash() {
+			t.Errorf("%+v: got status %d, state %s, file %q, error %v, want 201 and the new file", c, w.Code, u.DesiredState, u.File, err)
+		}
+	}
+}
