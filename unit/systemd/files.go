@@ -135,16 +135,16 @@ func (r *Runner) changedUnits(units []unit.Unit) []unit.Unit {
 	})
 }
 
-// define records the hash of a unit's new file. It reports whether the unit was already loaded.
+// define records a unit's new file. It reports whether the unit was already loaded.
 func (r *Runner) define(u unit.Unit) (replaced bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old := r.units[u.Name]
 	if old == nil {
-		r.units[u.Name] = &loaded{hash: u.File.Hash()}
+		r.units[u.Name] = &loaded{hash: u.File.Hash(), text: u.File.String()}
 		return false
 	}
-	old.hash, old.unloading = u.File.Hash(), false
+	old.hash, old.text, old.unloading = u.File.Hash(), u.File.String(), false
 	return true
 }
 
@@ -183,8 +183,11 @@ func batch(names []string, fail func(name string, err error), do func(names []st
 	}
 }
 
-// writeFile replaces a file in one step.
+// writeFile replaces a file in one step. It creates missing directories.
 func writeFile(path, text string) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
 	temporary := filepath.Join(filepath.Dir(path), ".new")
 	if err := os.WriteFile(temporary, []byte(text), 0o644); err != nil {
 		return err
@@ -198,6 +201,53 @@ func (r *Runner) paths(names []string) []string {
 		paths[i] = r.path(name)
 	}
 	return paths
+}
+
+// restoreInterval is the time between two checks for deleted files.
+const restoreInterval = 2 * time.Second
+
+// restoreFiles writes the files that another program has deleted in Dir. It starts and stops nothing.
+func (r *Runner) restoreFiles(ctx context.Context) {
+	r.files.Lock()
+	defer r.files.Unlock()
+	r.reading.Lock() // until the reload, systemd may report a restored unit as not found
+	defer r.reading.Unlock()
+	restored := r.writeMissingFiles()
+	if len(restored) == 0 {
+		return
+	}
+	r.log.Warn("restored deleted unit files", "units", restored)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := r.connection().ReloadContext(ctx); err != nil {
+		r.log.Warn("failed to reload unit files", "err", err)
+	}
+	r.markDirty(restored...)
+}
+
+// writeMissingFiles writes missing unit files and marker files. It returns the names of the unit files.
+func (r *Runner) writeMissingFiles() (restored []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, u := range r.units {
+		if u.start != nil && isMissing(r.startedFile(name)) {
+			r.updateStart(name, u.start)
+		}
+		if !isMissing(r.path(name)) {
+			continue
+		}
+		if err := writeFile(r.path(name), u.text); err != nil {
+			r.log.Warn("failed to restore a unit file", "unit", name, "err", err)
+			continue
+		}
+		restored = append(restored, name)
+	}
+	return restored
+}
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, os.ErrNotExist)
 }
 
 // Unload implements [unit.Runner]. A unit can be loaded again before it has stopped.

@@ -8,7 +8,8 @@
 //	err = r.Start(ctx, "hello.service")
 //
 // The units keep running when the program ends. The next Runner with the same Config.Dir
-// continues with them.
+// continues with them. If another program deletes a unit file in Config.Dir, the Runner writes it
+// again within two seconds, and the unit keeps running.
 package systemd
 
 import (
@@ -55,7 +56,7 @@ type Config struct {
 //	                 remove stopped units ◀─────┴── run ──▶ States, Watch
 //
 // Runner.run reads the state of a unit only after systemd has reported a change, so idle
-// units cost nothing.
+// units cost no requests.
 type Runner struct {
 	cfg    Config
 	log    *slog.Logger
@@ -79,6 +80,7 @@ type Runner struct {
 // loaded is a unit with a file in Dir.
 type loaded struct {
 	hash      unit.Hash
+	text      string // of the file
 	start     *start // nil unless unit.State.Started is true
 	unloading bool   // run removes the unit when it has stopped
 }
@@ -135,7 +137,7 @@ func (r *Runner) findUnits() error {
 		if err != nil {
 			return err
 		}
-		u := &loaded{}
+		u := &loaded{text: string(text)}
 		if f, err := unit.Parse(text); err == nil {
 			u.hash = f.Hash() // after an error the hash is zero, so the file will be replaced
 		}
@@ -156,12 +158,14 @@ func (r *Runner) Close() error {
 	return nil
 }
 
-// run reads the states of changed units and removes stopped units, until ctx ends. It connects
-// again if the connection is lost.
+// run reads the states of changed units, removes stopped units and restores deleted files, until ctx
+// ends. It connects again if the connection is lost.
 func (r *Runner) run(ctx context.Context) {
 	defer close(r.done)
 	defer func() { r.connection().Close() }()
 	var remove <-chan time.Time // set while stopped units wait for their removal
+	restore := time.NewTicker(restoreInterval)
+	defer restore.Stop()
 	for {
 		b := r.connection()
 		select {
@@ -181,7 +185,10 @@ func (r *Runner) run(ctx context.Context) {
 			}
 		case <-remove:
 			remove = nil
+			r.restoreFiles(ctx) // systemd needs the file to disable a unit
 			r.removeStopped(ctx)
+		case <-restore.C:
+			r.restoreFiles(ctx)
 		}
 	}
 }
@@ -276,6 +283,8 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 	defer r.mu.Unlock()
 	switch u := r.units[name]; {
 	case u == nil:
+	case status.LoadState == "not-found" && !u.unloading && isMissing(r.path(name)):
+		// Keep the last state until restoreFiles has run. A forgotten job would run a second time.
 	case status.LoadState == "not-found" && !u.unloading:
 		// Another program has removed systemd's link to the unit file. Forget the unit, so that the
 		// next Load creates the link again.

@@ -77,6 +77,9 @@ func (r *Runner) setStart(name string, u *loaded, s *start) error {
 
 // Start implements [unit.Runner].
 func (r *Runner) Start(ctx context.Context, names ...string) error {
+	if slices.ContainsFunc(r.paths(names), isMissing) {
+		r.restoreFiles(ctx)
+	}
 	r.reading.Lock()
 	defer r.reading.Unlock()
 	return r.forEach("start", names, func(name string, u *loaded) error {
