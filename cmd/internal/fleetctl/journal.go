@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"path"
 	"slices"
 	"strconv"
@@ -151,6 +152,7 @@ func (a *app) remoteJournal(ctx context.Context, l unitLog, opts unit.JournalOpt
 // runJournalctl runs journalctl for one journal after the other. It serves the output formats
 // that fleetctl does not implement.
 func (c *journalCmd) runJournalctl(ctx context.Context, a *app, logs []unitLog) error {
+	unread := map[unitLog]bool{}
 	for _, l := range logs {
 		command := []string{"journalctl", "--unit", l.unit, "--no-pager", "-n", strconv.Itoa(c.Lines), "--output", c.Output}
 		if c.Lines < 0 {
@@ -163,14 +165,38 @@ func (c *journalCmd) runJournalctl(ctx context.Context, a *app, logs []unitLog) 
 			command = append(command, "-f")
 		}
 		code, err := a.runOn(ctx, l.machine, c.SSHPort, command, a.out, a.err)
-		if err != nil {
-			return a.fail("Error reading journal of %s: %v", l.unit, err)
-		}
-		if code != 0 {
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil:
+			a.note("Error reading journal of %s: %v", l.unit, err)
+			unread[l] = true
+		case code != 0:
 			return exitCode(code)
 		}
 	}
-	return nil
+	return checkUnread(a, logs, unread)
+}
+
+// checkUnread fails if no machine has returned the journal of a unit. If only some machines of a global
+// unit are missing, it warns: by default, fleetd does not serve its journals to other machines.
+func checkUnread(a *app, logs []unitLog, unread map[unitLog]bool) (err error) {
+	all, read := map[string]int{}, map[string]int{}
+	for _, l := range logs {
+		all[l.unit]++
+		if !unread[l] {
+			read[l.unit]++
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		switch {
+		case read[name] == 0:
+			err = exitCode(1)
+		case read[name] < all[name]:
+			a.note("WARNING: The journal of %s is incomplete: read %d of %d machines.", name, read[name], all[name])
+		}
+	}
+	return err
 }
 
 // journalLine is one message from the goroutine that reads a journal: a log line, an error, or the
@@ -212,7 +238,7 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []unitLog) error {
 		tick = ticker.C
 	}
 	var waiting []journalLine
-	var failed error
+	unread := map[unitLog]bool{}
 	ticks := 0
 	for open := len(logs); open > 0; {
 		select {
@@ -221,7 +247,8 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []unitLog) error {
 			case l.end:
 				open--
 			case l.err != nil && ctx.Err() == nil:
-				failed = a.fail("Error reading journal of %s on %s: %v", l.log.unit, a.machineName(ctx, l.log.machine, false), l.err)
+				unread[l.log] = true
+				a.note("Error reading journal of %s on %s: %v", l.log.unit, a.machineName(ctx, l.log.machine, false), l.err)
 			case l.err != nil:
 			case c.Follow && len(logs) == 1:
 				a.say("%s", c.format(l))
@@ -238,7 +265,7 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []unitLog) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return failed
+	return checkUnread(a, logs, unread)
 }
 
 // printUntil prints the buffered lines that arrived before
