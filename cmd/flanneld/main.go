@@ -7,6 +7,8 @@
 // It writes the subnet to /run/flannel/subnet.env for the container runtime. Flags, variables
 // and keys are those of flannel 0.11. When flanneld stops, containers stay connected, except with
 // the backend udp.
+//
+// A link to flanneld with the name mk-docker-opts.sh or mk-docker-opts replaces flannel's script.
 package main
 
 import "github.com/strakeproject/strake/cmd/internal/flanneld"

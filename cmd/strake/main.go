@@ -61,6 +61,7 @@ func programs() map[string]func() {
 	return map[string]func(){
 		"etcd": etcd.Main, "etcdctl": etcdctl.Main, "discovery": discovery.Main,
 		"fleetd": fleetd.Main, "fleetctl": fleetctl.Main, "flanneld": flanneld.Main, "coreos-cloudinit": cloudinit.Main,
+		"mk-docker-opts": flanneld.Main, "mk-docker-opts.sh": flanneld.Main,
 		"locksmithd":   func() { os.Exit(locksmith.Daemon(os.Args[1:])) },
 		"locksmithctl": func() { os.Exit(locksmith.Control(os.Args[1:])) },
 	}

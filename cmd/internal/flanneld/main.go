@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -35,8 +36,16 @@ type cli struct {
 	PodmanNetwork podmanNetworkCmd `cmd:"" help:"Create a Podman network with the subnet of this host."`
 }
 
-// Main runs the program and exits.
+// Main runs the program and exits. Under the name mk-docker-opts.sh or mk-docker-opts, it runs the
+// command docker-opts.
 func Main() {
+	if name := filepath.Base(os.Args[0]); strings.TrimSuffix(name, ".sh") == "mk-docker-opts" {
+		if err := mkDockerOpts(name, os.Args[1:]); err != nil {
+			fmt.Fprintf(os.Stderr, "%s: %v\n", name, err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
 	goflags.UnsetEmptyVariables("FLANNELD_")
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -73,4 +82,20 @@ func run(args []string, stdout, stderr io.Writer) int {
 		return 1
 	}
 	return 0
+}
+
+// mkDockerOpts runs a command line of flannel's script. Its flags have the style of getopts: -ic means -i -c.
+func mkDockerOpts(name string, args []string) error {
+	var c struct {
+		SubnetFile string `short:"f" default:"/run/flannel/subnet.env" help:"File that flanneld has written."`
+		dockerOptsCmd
+	}
+	parser := kong.Must(&c, kong.Name(name), kong.Description("Write the options for dockerd."))
+	if completion.Print(os.Stdout, parser.Model, os.Getenv) {
+		return nil
+	}
+	if _, err := parser.Parse(args); err != nil {
+		return fmt.Errorf("%w, see %s --help", err, name)
+	}
+	return c.Run(&globals{SubnetFile: c.SubnetFile})
 }

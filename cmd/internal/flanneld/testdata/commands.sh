@@ -44,6 +44,17 @@ DOCKER_OPTS=--debug flanneld docker-opts -f h1/subnet.env -d docker.env -c -m -k
 prints '^OPTIONS="--debug --bip=10.1.1.1/24 --mtu=1450"$' cat docker.env
 prints 'no such file.*exit status 1' flanneld docker-opts -f missing
 
+# Links with the names of flannel's script take its options.
+for name in mk-docker-opts.sh mk-docker-opts; do
+	ln -s "$(command -v flanneld)" $name
+	./$name -f h1/subnet.env -d $name.env -c -k OPTIONS
+	prints '^OPTIONS=" --bip=10.1.1.1/24 --ip-masq=false --mtu=1450"$' cat $name.env
+	./$name -cm -fh1/subnet.env -d$name.env
+	prints '^DOCKER_OPTS=" --bip=10.1.1.1/24 --mtu=1450"$' cat $name.env
+	prints "^$name: unknown flag -x.*exit status 1" ./$name -x
+	prints 'no such file.*exit status 1' ./$name -f missing
+done
+
 # A host moves if the config no longer allows its subnet.
 put config '{"Network": "10.5.0.0/16", "Backend": {"Type": "vxlan"}}'
 await grep -q SUBNET=10.5. h1/subnet.env
