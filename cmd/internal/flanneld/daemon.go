@@ -185,6 +185,7 @@ func (d *daemon) followNetworks(ctx context.Context) {
 				delete(joined, name)
 			}
 		}
+		d.removeOrphans(ctx, names)
 		for _, name := range names {
 			if _, ok := joined[name]; ok || len(d.Networks) > 0 && !slices.Contains(d.Networks, name) {
 				continue
@@ -205,24 +206,15 @@ func (d *daemon) followNetworks(ctx context.Context) {
 
 // join stays in one network until ctx ends. The name is empty for the network at --etcd-prefix.
 func (d *daemon) join(ctx context.Context, name string) error {
-	prefix, file, log := kv.Join(d.EtcdPrefix, name), d.SubnetFile, d.log
+	prefix, files, log := kv.Join(d.EtcdPrefix, name), d.filesOf(name), d.log
 	if name != "" {
-		file, log = filepath.Join(d.SubnetDir, name+".env"), log.With("network", name)
+		log = log.With("network", name)
 	}
-	// suffix is unique among all daemons of the host: "", "-blue", "-atomic.io-network".
-	suffix := strings.ReplaceAll(strings.TrimPrefix(prefix, overlay.DefaultPrefix), "/", "-")
-	host := dataplane.Config{
-		Underlay: d.underlay, Blackhole: d.IPBlackholeRoute, Keep: d.files.keep, Logger: log,
-		KeyFile: cmp.Or(d.WireguardKeyFile, filepath.Join(d.StateDir, "wgkey"+suffix)),
-		Firewall: nat.Config{
-			Name: strings.TrimPrefix(suffix, "-"), Forward: d.IptablesForwardRules,
-			Masquerade: d.IPMasq, Except: d.IPMasqExcept, KeepPorts: d.IPMasqFullyRandomDisable,
-		},
-	}
+	backend := func(c overlay.NetworkConfig) (overlay.Backend, error) { return d.backend(name, c, log) }
 	id, _ := os.ReadFile("/etc/machine-id") // a container may have none
 	network, err := overlay.New(overlay.Config{
-		Store: d.store, Prefix: prefix, Backend: host.Backend, MachineID: strings.TrimSpace(string(id)),
-		SubnetFile: file, StateFile: filepath.Join(d.StateDir, "subnet"+suffix+".env"), IPMasq: d.IPMasq,
+		Store: d.store, Prefix: prefix, Backend: backend, MachineID: strings.TrimSpace(string(id)),
+		SubnetFile: files.subnet, StateFile: files.state, IPMasq: d.IPMasq,
 		TTL: d.SubnetLeaseTTL, RenewMargin: time.Duration(d.SubnetLeaseRenewMargin) * time.Minute, Move: d.SubnetMove,
 		Notify: func(overlay.Status) { d.monitor.notifySystemd() }, Logger: log,
 	})
@@ -231,5 +223,47 @@ func (d *daemon) join(ctx context.Context, name string) error {
 	}
 	d.monitor.networks.Store(prefix, network)
 	defer d.monitor.networks.Delete(prefix)
-	return network.Run(ctx)
+	err = network.Run(ctx)
+	if errors.Is(context.Cause(ctx), overlay.ErrLeave) {
+		err = errors.Join(err, d.files.release(prefix))
+	}
+	return err
+}
+
+// backend returns the backend of a network. It does not change the host.
+func (d *daemon) backend(name string, c overlay.NetworkConfig, log *slog.Logger) (_ overlay.Backend, err error) {
+	b := &trackedBackend{daemon: d, network: savedNetwork{kv.Join(d.EtcdPrefix, name), c}, path: d.filesOf(name).config}
+	suffix := d.suffix(name)
+	host := dataplane.Config{
+		Underlay: d.underlay, Blackhole: d.IPBlackholeRoute, Keep: b.keep, Logger: log,
+		KeyFile: cmp.Or(d.WireguardKeyFile, filepath.Join(d.StateDir, "wgkey"+suffix)),
+		Firewall: nat.Config{
+			Name: strings.TrimPrefix(suffix, "-"), Forward: d.IptablesForwardRules,
+			Masquerade: d.IPMasq, Except: d.IPMasqExcept, KeepPorts: d.IPMasqFullyRandomDisable,
+		},
+	}
+	if b.Backend, err = host.Backend(c); err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// suffix is unique among the networks of all daemons of the host: "", "-blue", "-atomic.io-network".
+func (d *daemon) suffix(name string) string {
+	return strings.ReplaceAll(strings.TrimPrefix(kv.Join(d.EtcdPrefix, name), overlay.DefaultPrefix), "/", "-")
+}
+
+// networkFiles are the paths of the files of one network.
+type networkFiles struct{ subnet, state, config string }
+
+func (d *daemon) filesOf(name string) networkFiles {
+	files := networkFiles{
+		subnet: d.SubnetFile,
+		state:  filepath.Join(d.StateDir, "subnet"+d.suffix(name)+".env"),
+		config: filepath.Join(d.StateDir, "network"+d.suffix(name)+".json"),
+	}
+	if name != "" {
+		files.subnet = filepath.Join(d.SubnetDir, name+".env")
+	}
+	return files
 }

@@ -17,3 +17,10 @@ etcdctl rm --recursive $keys/green
 await not test -e h1/green.env
 not prints 'flannel-green|8286|10\.3\.' on h1 sh -c 'ip link; ip route; nft list ruleset'
 await reaches blue
+
+# The removal of a network leaves a device that belongs to another one.
+before=$(ip -n h1 link show flannel.2)
+etcdctl rm --recursive $keys/red
+put green/config '{"Network": "10.3.0.0/16", "Backend": {"Type": "udp", "Port": 8286}}'
+await test -e h1/green.env
+[ "$(ip -n h1 link show flannel.2)" = "$before" ]

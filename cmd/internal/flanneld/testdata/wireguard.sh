@@ -26,3 +26,11 @@ patience=30 await connected
 stop 2
 etcdctl rm $keys/subnets/10.1.2.0-24 >/dev/null
 await not connected
+
+# The device goes with its network.
+stop 1
+put blue/config '{"Network": "10.1.0.0/16", "Backend": {"Type": "wireguard"}}'
+launch 1 -watch-networks -subnet-dir "$WORK/h1"
+await test -e h1/blue.env
+etcdctl rm --recursive $keys/blue
+await not prints flannel-wg ip -n h1 link
