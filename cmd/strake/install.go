@@ -38,11 +38,7 @@ func (installCmd) Run(ctx context.Context) error {
 // install copies the program, and creates the links and the configuration file unless they exist. If the
 // machine is in a cluster, it also starts the service.
 func install(ctx context.Context) error {
-	dir := "/usr/bin" // old unit files have paths such as /usr/bin/etcdctl
-	if unix.Access(dir, unix.W_OK) != nil {
-		dir = "/usr/local/bin"
-	}
-	path := filepath.Join(dir, "strake")
+	path := filepath.Join(programDir(), "strake")
 	if _, err := os.Stat("/usr/local/bin/strake"); err == nil { // systemd and the shell look there first
 		path = "/usr/local/bin/strake"
 	}
@@ -51,14 +47,9 @@ func install(ctx context.Context) error {
 			return err
 		}
 	}
-	for name := range programs() {
-		link := filepath.Join(dir, name)
-		if err := os.Symlink(path, link); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-		if target, _ := filepath.EvalSymlinks(link); target != path {
-			fmt.Printf("%s is another program, and stays.\n", link)
-		}
+	warn := func(message string) { fmt.Println(message + ".") }
+	if err := installLinks(path, warn); err != nil {
+		return err
 	}
 	if _, err := os.Stat(configFile); err != nil {
 		// Comment out the settings, so that a later version can change a default.
@@ -73,10 +64,31 @@ func install(ctx context.Context) error {
 	if err := os.WriteFile(serviceFile, serviceText, 0o644); err != nil {
 		return err
 	}
-	if err := installOldNames(ctx, func(message string) { fmt.Println(message + ".") }); err != nil {
+	if err := installOldNames(ctx, warn); err != nil {
 		return err
 	}
 	return systemctl(ctx, "enable", "--now", "strake.service")
+}
+
+func programDir() string {
+	if unix.Access("/usr/bin", unix.W_OK) != nil {
+		return "/usr/local/bin"
+	}
+	return "/usr/bin" // old unit files have paths such as /usr/bin/etcdctl
+}
+
+// installLinks links the names of the other programs to path, unless they exist.
+func installLinks(path string, skipped func(message string)) error {
+	for name := range programs() {
+		link := filepath.Join(programDir(), name)
+		if err := os.Symlink(path, link); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		if target, _ := filepath.EvalSymlinks(link); target != path {
+			skipped(link + " is another program, and stays")
+		}
+	}
+	return nil
 }
 
 func uninstallService(ctx context.Context) error {

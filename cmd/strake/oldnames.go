@@ -43,6 +43,7 @@ var aliasLines = regexp.MustCompile(`(?m)^(# Unit files for CoreOS .*\n)?Alias=e
 // updateOldNames completes an upgrade, which replaces only the program. It waits until the upgrade is final,
 // so that a rollback finds the files of its own version.
 func (d *daemon) updateOldNames(ctx context.Context) error {
+	isUpgrade := isSwitching()
 	err := poll(ctx, func() error {
 		if isSwitching() {
 			return errors.New("an upgrade is running")
@@ -52,7 +53,11 @@ func (d *daemon) updateOldNames(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return installOldNames(ctx, func(message string) { d.log.Info(message) })
+	skipped := func(message string) { d.log.Info(message) }
+	if isUpgrade {
+		err = installLinks(d.program.path, skipped)
+	}
+	return errors.Join(err, installOldNames(ctx, skipped))
 }
 
 // installOldNames creates and starts the units, and replaces the aliases of earlier versions. It calls

@@ -108,7 +108,7 @@ untied.service: line 4: Untie needs cluster level 1
 $ old/strake upgrade strake`)
 	awaitOutput(t, m, "strake status | grep level", "Cluster level: 1")
 	transcript(t, m, `
-$ fleetctl apply new && ! strake upgrade old/strake
+$ test -x /usr/bin/mk-docker-opts.sh && fleetctl apply new && ! strake upgrade old/strake
 upgrade stopped at m3: that version is too old for cluster level 1`)
 	check()
 
