@@ -69,17 +69,8 @@ func (t *Tree) Digest() (string, error) {
 	return fmt.Sprintf("%x", h.Sum(nil)[:8]), err
 }
 
-// Result exports result.
-type Result = result
-
 // Encode returns the result as Apply does.
-func (r *result) Encode() []byte { return r.append(nil) }
-
-// DecodeCommand exports decodeCommand.
-func DecodeCommand(b []byte) (Command, error) { return decodeCommand(b) }
-
-// DecodeResult exports decodeResult.
-func (c *Command) DecodeResult(b []byte) (Result, error) { return c.decodeResult(b) }
+func (r *Result) Encode() []byte { return (*result)(r).append(nil) }
 
 func IsClean(key string) bool { return isClean(key) }
 
