@@ -68,7 +68,7 @@ func TestTwentyNetworksShareTwentySubnets(t *testing.T) {
 func TestConcurrentAcquiresNeverShareASubnet(t *testing.T) {
 	store := newStore(t)
 	set(t, store, "/coreos.com/network/config", twenty)
-	cfg, _, err := overlay.NewRegistry(store, nil, nil).Config(t.Context())
+	cfg, _, err := overlay.LeaseTable(store, nil, nil).Config(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestConcurrentAcquiresNeverShareASubnet(t *testing.T) {
 	var running sync.WaitGroup
 	for i := range results {
 		running.Go(func() {
-			r := overlay.NewRegistry(store, nil, nil)
+			r := overlay.LeaseTable(store, nil, nil)
 			attrs := overlay.Attributes{PublicIP: netip.AddrFrom4([4]byte{10, 99, 0, byte(i)})}
 			l, err := r.Acquire(t.Context(), cfg, attrs, netip.Prefix{})
 			subnets[i], results[i] = l.Subnet, err
@@ -107,7 +107,7 @@ func TestRenewChangesOnlyTheLeaseAsItWasRead(t *testing.T) {
 	store := newStore(t)
 	set(t, store, "/coreos.com/network/config", twenty)
 	ctx := t.Context()
-	r := overlay.NewRegistry(store, first, nil)
+	r := overlay.LeaseTable(store, first, nil)
 	cfg, _, err := r.Config(ctx)
 	if err != nil {
 		t.Fatal(err)

@@ -184,7 +184,7 @@ func (c *cluster) command(td *datadriven.TestData) error {
 func first(int) int { return 0 }
 
 func (c *cluster) acquire(ctx context.Context, td *datadriven.TestData) error {
-	r := overlay.NewRegistry(c.store, first, c.logger("registry"))
+	r := overlay.LeaseTable(c.store, first, c.logger("registry"))
 	cfg, _, err := r.Config(ctx)
 	if err != nil {
 		return err
