@@ -13,6 +13,3 @@ func CloudSigmaAt(root string, open func() (io.ReadWriteCloser, error), addresse
 
 // VMwareAt returns the VMware source for a simulated machine.
 var VMwareAt = newVMware
-
-// Vmtoolsd runs the program at a path as vmtoolsd.
-var Vmtoolsd = vmtoolsd
