@@ -159,7 +159,9 @@ func (n *Node) applyChange(e *raftpb.Entry, pos *Position) error {
 		n.logChange(c, next, e.GetIndex())
 	}
 	pos.Index, pos.Term = e.GetIndex(), e.GetTerm()
-	n.followStamp(&f, pos)
+	if !f.isFirstFormat { // its writer moved the clock only with commands
+		n.followStamp(&f, pos)
+	}
 	if _, err := n.cfg.StateMachine.Apply(nil, *pos); err != nil {
 		return fmt.Errorf("raftstore: apply change of membership at index %d: %w", pos.Index, err)
 	}

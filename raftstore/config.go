@@ -38,8 +38,8 @@ type Config struct {
 	Log          LogStore
 	Transport    Transport
 
-	// Levels tells which commands this version knows. Default: the StateMachine, if it has the
-	// methods. Otherwise all commands count as known, and the cluster stays at level 0.
+	// Levels tells which commands this version knows. Default: all commands count as known,
+	// and the cluster stays at level 0.
 	Levels Levels
 	// HoldLevel keeps the cluster's level from rising while it returns an error, for example while
 	// this member may still go back to its previous version. It must not block. Default: no hold.
@@ -143,16 +143,13 @@ func (c *Config) fill() error {
 }
 
 // fillSeams sets the defaults of the fields that tests replace: file system, clocks, random
-// numbers and logger. It also sets Levels.
+// numbers and logger.
 func (c *Config) fillSeams() {
 	if c.FS == nil {
 		c.FS = durable.OS()
 	}
 	if s, ok := c.StateMachine.(*inMemory); ok {
 		s.files = c.FS
-	}
-	if c.Levels == nil {
-		c.Levels, _ = c.StateMachine.(Levels)
 	}
 	if c.Rand == nil {
 		c.Rand = rand.Reader

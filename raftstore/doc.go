@@ -57,7 +57,7 @@
 // # Upgrades
 //
 // The members of a cluster may run different versions of your program. Before a version adds a command,
-// implement [Levels]. The command is then refused until all members know it.
+// set Config.Levels, see [Levels]. The command is then refused until all members know it.
 //
 // # How a command travels
 //

@@ -30,6 +30,7 @@ type entryData struct {
 	seq                 uint64
 	stamp, wall         int64
 	level               int
+	isFirstFormat       bool
 	cmds                [][]byte
 }
 
@@ -84,7 +85,7 @@ func decodeEntryData(b []byte) (entryData, error) {
 	b = b[17:]
 	wallAt := 8
 	if format == firstFormat { // its stamp is the wall clock
-		wallAt = 0
+		wallAt, f.isFirstFormat = 0, true
 	}
 	seq, n := binary.Uvarint(b)
 	if n <= 0 || len(b) < n+wallAt+8 {

@@ -3,6 +3,7 @@ package raftstore_test
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -10,6 +11,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/strakeproject/strake/raftstore"
 )
@@ -170,4 +174,25 @@ func TestAVersionBelowTheLevelIsLockedOut(t *testing.T) {
 	c.install("c", version(2), func() error { return errors.New("the level must come from the backup") })
 	c.awaitLevel(2)
 	c.wantCommands("2:new")
+}
+
+func TestAChangeInTheFirstFormatMovesNoClock(t *testing.T) {
+	c := newCluster(t, "a")
+	c.start("a", &journal{})
+	c.propose("a", "first")
+	c.stop("a")
+	const late = 1 << 62
+	change := `{"Op":"update"}`
+	data := append(binary.BigEndian.AppendUint64([]byte{1, 17: 0}, late), 1, byte(len(change)))
+	data, errEncode := proto.Marshal(&raftpb.ConfChangeV2{Context: append(data, change...)})
+	log := parts(t, filepath.Join(c.dir, "a"), c, nil).Log
+	state, err := log.State()
+	entries := []raftstore.LogEntry{{Index: state.Last + 1, Term: state.Hard.Term, Kind: raftstore.EntryConfChange, Data: data}}
+	if err := errors.Join(errEncode, err, log.Append(raftstore.LogGroup{Entries: entries}, true), log.Close()); err != nil {
+		t.Fatal(err)
+	}
+	c.start("a", &journal{})
+	if c.propose("a", "second"); c.nodes["a"].Clock() >= late {
+		t.Error("the clock has followed the change, so TTLs would end otherwise than before the replay")
+	}
 }

@@ -146,7 +146,7 @@ func (c *Config) offlineConfig(ctx context.Context) (raftstore.Config, error) {
 	}
 	return raftstore.Config{
 		Dir: c.memberDir(), Name: c.Name, URLs: c.AdvertisePeerURLs,
-		StateMachine: tree.New(tree.Config{Logger: c.Logger}), Log: log, Logger: c.Logger,
+		StateMachine: tree.New(tree.Config{Logger: c.Logger}), Levels: tree.Levels{}, Log: log, Logger: c.Logger,
 	}, nil
 }
 

@@ -97,6 +97,7 @@ func (m *Member) open(ctx context.Context) error {
 		Token:           m.cfg.InitialClusterToken,
 		Initial:         m.cfg.InitialCluster,
 		Lead:            m.lead,
+		Levels:          tree.Levels{},
 		HoldLevel:       m.cfg.holdLevel(),
 		TickInterval:    m.cfg.HeartbeatInterval,
 		ElectionTicks:   int(m.cfg.ElectionTimeout / m.cfg.HeartbeatInterval),

@@ -41,8 +41,9 @@ type scratch struct {
 }
 
 // Apply applies commands in order and returns one encoded result for each. A command
-// that cannot be decoded is an error, because a later version may apply it. When Apply
-// returns, reads see the new state, and the watches of the changed keys are being woken.
+// that cannot be decoded changes nothing and gets an error as its result; [Levels] keeps such
+// commands away. When Apply returns, reads see the new state, and the watches of the
+// changed keys are being woken.
 func (t *Tree) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte, error) {
 	if t.db == nil {
 		return nil, ErrClosed
@@ -185,11 +186,8 @@ func (t *Tree) limitRanges(more int) error {
 
 func (x *txn) command(data []byte) (result, error) {
 	c, err := decodeCommand(data)
-	if errors.Is(err, errUncleanKey) {
+	if err != nil { // only without Levels
 		return result{Err: &kv.Error{Code: kv.CodeRaftInternal, Cause: err.Error()}}, nil
-	}
-	if err != nil {
-		return result{}, fmt.Errorf("%w: %w", raftstore.ErrLevel, err)
 	}
 	if e := c.validate(); e != nil {
 		return result{Err: e}, nil

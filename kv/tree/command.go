@@ -71,11 +71,7 @@ const (
 	flagsKnown = flagDir | flagRefresh | flagRecursive
 )
 
-var (
-	errCommand = errors.New("tree: malformed command")
-	// errUncleanKey is the result of such a command in all versions: members must store the same key.
-	errUncleanKey = fmt.Errorf("%w: its key is not clean", errCommand)
-)
+var errCommand = errors.New("tree: malformed command")
 
 // Encode returns the command encoded for the log.
 func (c *Command) Encode() []byte {
@@ -122,9 +118,7 @@ func decodeCommand(b []byte) (Command, error) {
 		c.Member.ID = d.uvarint()
 		decodeMember(&d, &c.Member)
 	case c.Op >= OpSet && c.Op <= OpCompareAndDelete:
-		if c.decodeWrite(&d); d.done() && !isClean(c.Key) {
-			return Command{}, errUncleanKey
-		}
+		c.decodeWrite(&d)
 	default:
 		return Command{}, errCommand
 	}
@@ -159,7 +153,8 @@ func (c *Command) decodeWrite(d *decoder) {
 		c.PrevValue = d.string()
 		c.PrevIndex = d.uvarint()
 	}
-	if flags&^flagsKnown != 0 || flags != c.flags() {
+	// Refuse keys that are not clean: all members must store the same key.
+	if flags&^flagsKnown != 0 || flags != c.flags() || !isClean(c.Key) {
 		d.fail()
 	}
 }

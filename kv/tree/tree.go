@@ -107,18 +107,20 @@ func (s *state) advance(stamp, wall int64) {
 }
 
 // formatVersion is the version of the key layout and of all encodings in the database. Format 1
-// differs only in the state record.
+// lacks the wall clock in the state record, and the time in events.
 const formatVersion = 2
 
+// Levels is the [raftstore.Levels] of a Tree. Set it in raftstore.Config, as package member does. A member
+// then stops at a command of a later version, before Apply could take that command for nonsense.
+type Levels struct{}
+
 // MaxLevel implements [raftstore.Levels].
-func (*Tree) MaxLevel() int { return kv.MaxLevel }
+func (Levels) MaxLevel() int { return kv.MaxLevel }
 
 // CommandLevel implements [raftstore.Levels].
-func (*Tree) CommandLevel(cmd []byte) (int, error) {
-	if _, err := decodeCommand(cmd); err != nil && !errors.Is(err, errUncleanKey) {
-		return 0, err
-	}
-	return 0, nil
+func (Levels) CommandLevel(cmd []byte) (int, error) {
+	_, err := decodeCommand(cmd)
+	return 0, err
 }
 
 // New returns a Tree. Call Open before anything else.

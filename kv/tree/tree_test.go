@@ -209,31 +209,20 @@ func TestACrashLeavesAPrefix(t *testing.T) {
 	}
 }
 
-func TestAnUnknownCommandIsNeverSkipped(t *testing.T) {
-	set := (&tree.Command{Op: tree.OpSet, Key: "/a"}).Encode()
-	for what, data := range map[string][]byte{
-		"no operation":    nil,
-		"a new operation": {byte(tree.OpDropMember + 100)},
-		"a new flag":      slices.Concat(set[:1], []byte{0x80}, set[2:]),
-		"a new field":     slices.Concat(set, []byte{1}),
-	} {
-		tr, _ := open(t, tree.Config{InMemory: true}, "")
-		defer tr.Close()
-		_, errLevel := tr.CommandLevel(data)
-		_, err := tr.Apply([]raftstore.Command{{Index: 1, Data: data}, {Index: 1, Seq: 1, Data: set}}, raftstore.Position{Index: 1})
-		if errLevel == nil || !errors.Is(err, raftstore.ErrLevel) || tr.Index() != 0 {
-			t.Errorf("%s: got %v, %v and index %d, want two errors and index 0", what, errLevel, err, tr.Index())
-		}
-	}
-}
-
-func TestAKeyThatIsNotCleanIsAResult(t *testing.T) {
+func TestNonsenseIsAResult(t *testing.T) {
 	tr, _ := open(t, tree.Config{InMemory: true}, "")
 	defer tr.Close()
-	c := tree.Command{Op: tree.OpSet, Key: "a//b"}
-	res := apply(t, tr, batch{cmds: []raftstore.Command{{Index: 1, Data: c.Encode()}}, pos: raftstore.Position{Index: 1}})
-	if r, err := c.DecodeResult(res[0]); err != nil || !errors.Is(r.Err, kv.ErrInternal) || tr.Index() != 0 {
-		t.Errorf("result %+v, %v at index %d, want an internal error at index 0", r, err, tr.Index())
+	res := apply(t, tr, batch{
+		cmds: []raftstore.Command{{Index: 1, Data: []byte("nonsense")}, {Index: 1, Seq: 1}},
+		pos:  raftstore.Position{Index: 1},
+	})
+	for _, b := range res {
+		if r, err := new(tree.Command).DecodeResult(b); err != nil || !errors.Is(r.Err, kv.ErrInternal) {
+			t.Errorf("result %+v, %v, want an internal error", r, err)
+		}
+	}
+	if tr.Index() != 0 {
+		t.Errorf("nonsense took index %d", tr.Index())
 	}
 }
 
@@ -514,5 +503,18 @@ func TestAnExpiryThatWasLeftBehindTakesNothing(t *testing.T) {
 	c.do(tree.Command{Op: tree.OpExpire, Max: 10})
 	if _, err := c.Get("/dir/k", kv.GetOptions{}); err != nil {
 		t.Errorf("a minute into its hour: %v", err)
+	}
+}
+
+func TestTheCommandsOfALaterVersionHaveNoLevel(t *testing.T) {
+	set := (&tree.Command{Op: tree.OpSet, Key: "/a"}).Encode()
+	for what, data := range map[string][]byte{
+		"a new operation": {byte(tree.OpDropMember + 100)},
+		"a new flag":      slices.Concat(set[:1], []byte{0x80}, set[2:]),
+		"a new field":     slices.Concat(set, []byte{1}),
+	} {
+		if level, err := (tree.Levels{}).CommandLevel(data); err == nil {
+			t.Errorf("%s has level %d, want an error", what, level)
+		}
 	}
 }
