@@ -160,17 +160,22 @@ func (id *Identity) adopt(value string) (l list, err error) {
 	}
 	id.mu.Lock()
 	defer id.mu.Unlock()
+	id.list.Level = max(id.list.Level, l.Level) // version 0.1.0 saves a list without its level
 	if l.Version > id.list.Version {
-		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: max(l.Level, id.list.Level)}
+		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: id.list.Level}
 		close(id.changed)
 		id.changed = make(chan struct{})
 	}
 	// Check the file each time: a write may have failed, and other processes write it, too.
 	var saved list
-	if readFile(id.dir, machinesFile, &saved) == nil && saved.Version >= id.list.Version {
+	if readFile(id.dir, machinesFile, &saved) == nil && saved.Version >= id.list.Version && saved.Level >= id.list.Level {
 		return l, nil
 	}
-	if err := writeFile(id.dir, machinesFile, id.list); err != nil {
+	if saved.Version < id.list.Version || saved.Machines == nil {
+		saved.Version, saved.Machines = id.list.Version, id.list.Machines
+	}
+	saved.Level = max(saved.Level, id.list.Level)
+	if err := writeFile(id.dir, machinesFile, saved); err != nil {
 		return l, fmt.Errorf("%w: %w", errNotSaved, err)
 	}
 	return l, nil

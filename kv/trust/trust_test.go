@@ -4,6 +4,7 @@ package trust_test
 
 import (
 	"bufio"
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -233,4 +234,22 @@ func FuzzJoinWithoutAToken(f *testing.F) {
 			t.Errorf("%s: got %s", body, got)
 		}
 	})
+}
+
+func TestTheLevelReturnsAfterAnOldVersionHasDroppedIt(t *testing.T) {
+	ctx, dir, store := t.Context(), t.TempDir(), memory.New()
+	defer store.Close()
+	id := must(trust.Create(ctx, dir, store, machine(1), "hunter2"))
+	if err := id.RaiseLevel(ctx, store, 1, nil); err == nil {
+		t.Error("the level rose without a ready machine")
+	}
+	path := filepath.Join(dir, "machines.json")
+	err := errors.Join(
+		id.RaiseLevel(ctx, store, 1, id.Machines()),
+		os.WriteFile(path, bytes.ReplaceAll(must(os.ReadFile(path)), []byte("Level"), []byte("Dropped")), 0o600),
+		must(trust.Load(dir)).Refresh(ctx, store),
+	)
+	if got := must(trust.Load(dir)).Level(); got != 1 || err != nil {
+		t.Errorf("got level %d and %v, want 1", got, err)
+	}
 }
