@@ -114,6 +114,7 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 	must(reg.Join(ctx, registry.Machine{ID: "new"}, "", time.Hour))
 	must(store.Set(ctx, registry.DefaultPrefix+"machines/old/object", `{"ID":"old","Identity":"old"}`, kv.SetOptions{}))
 	ok(t, reg.CreateUnit(ctx, "db.container", container("db"), registry.Launched))
+	ok(t, reg.RollOut(ctx, "db.container", container("db:2")))
 	untied := container("db", unit.Option{Section: "X-Fleet", Name: "Untie", Value: "rows"})
 	for what, err := range map[string]error{
 		"create":   reg.CreateUnit(ctx, "other.container", untied, registry.Launched),
@@ -123,6 +124,9 @@ func TestANewOptionIsRefusedBesideAnOldMachine(t *testing.T) {
 		if _, invalid := errors.AsType[*registry.InvalidError](err); !invalid || !strings.Contains(err.Error(), "Untie needs cluster level 1") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
 		}
+	}
+	if !must(reg.Unit(ctx, "db.container")).RollingOut() {
+		t.Error("a refusal has ended the rollout")
 	}
 	must(reg.Join(ctx, registry.Machine{ID: "old", Identity: "old"}, "", time.Hour))
 	ok(t, reg.RollOut(ctx, "db.container", untied))

@@ -41,7 +41,8 @@
 // rollout, rollouts, rebalance, secrets and machines/ID/state are additions. If a PUT with the desired
 // state launched changes the file of a launched unit, the engine rolls the file out, and the
 // status is 202. A PUT without a desired state replaces the file without a rollout, and the unit
-// keeps its desired state. Only for fleetctl 1.0, which waits for it, the unit becomes inactive.
+// keeps its desired state. Only for the Go client of fleet 1.0, the unit becomes inactive: its fleetctl
+// waits for that.
 //
 // While the store is unreachable, does not respond or has no quorum, each request that needs it
 // fails with status 503. A write may still have taken effect.

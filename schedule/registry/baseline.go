@@ -1,6 +1,10 @@
 package registry
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/strakeproject/strake/unit"
+)
 
 // Baseline has the units that worked before some planned work, by name. Store it as JSON if the work
 // outlasts the process.
@@ -12,6 +16,8 @@ type BaselineUnit struct {
 	DesiredState State
 	// Machines are the IDs of the machines on which it worked.
 	Machines []string
+	// Waits is true if it waited for its next run.
+	Waits bool `json:",omitempty"`
 	// Unchecked is true if its agent was too old to report Podman's health checks.
 	Unchecked bool `json:",omitempty"`
 }
@@ -25,6 +31,7 @@ func (o Overview) Baseline() Baseline {
 		for _, v := range u.Verdicts {
 			if v.OK && v.Kind != Stopped && v.Cause != CauseJob { // the result of a running job is open
 				worked.Machines = append(worked.Machines, v.Machine)
+				worked.Waits = worked.Waits || v.Kind == Waiting
 			}
 		}
 		if worked.Machines != nil {
@@ -45,8 +52,8 @@ func (o Overview) Broken(b Baseline) map[string]string {
 		}
 		for _, v := range u.Verdicts {
 			isNew := u.Global() && v.Machine != "" && !slices.Contains(worked.Machines, v.Machine)
-			if !v.OK && !isNew && (v.Kind != Unhealthy || !worked.Unchecked) {
-				broken[u.Name] = v.On(o.MachineName(v.Machine))
+			if reason := worked.fault(u, v); !reason.OK && !isNew {
+				broken[u.Name] = reason.On(o.MachineName(v.Machine))
 			}
 		}
 		for _, id := range worked.Machines {
@@ -56,4 +63,21 @@ func (o Overview) Broken(b Baseline) map[string]string {
 		}
 	}
 	return broken
+}
+
+// fault adapts a verdict to the question whether a unit is worse than before.
+func (b BaselineUnit) fault(u UnitSummary, v Verdict) Verdict {
+	var state unit.State
+	if i := slices.IndexFunc(u.States, func(s UnitState) bool { return s.Machine == v.Machine }); i >= 0 {
+		state = u.States[i].State
+	}
+	switch {
+	case v.Kind == Unhealthy:
+		v.OK = b.Unchecked
+	case v.Kind == Starting: // a trigger or a pause begins the next run
+		v.OK = state.Hash == u.Hash && (b.Waits || u.DesiredState == Loaded)
+	case v.Kind == Stopped && state.Active == "failed": // it is only loaded, and ran for another unit
+		v.OK, v.Reason = false, "has failed ("+state.Result+")"
+	}
+	return v
 }

@@ -154,13 +154,13 @@ func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, de
 // The rules of CreateUnit apply. The unit stays on its machine. To replace the file of a
 // launched unit, use RollOut: it restores the old file if the new one fails.
 func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, desired State) error {
-	if err := r.delete(ctx, r.keys.rollout(name), kv.DeleteOptions{}); err != nil {
-		return fmt.Errorf("unit %s: %w", name, err)
-	}
 	// Update fails if the unit has been destroyed. It does not change the key's
 	// CreatedIndex.
 	err := r.writeUnit(ctx, "update", name, f, desired, func(ctx context.Context, key, value string) (kv.Event, error) {
 		old, err := r.read(ctx, key, false)
+		if err == nil { // only now: a refused file must not end a rollout
+			err = r.delete(ctx, r.keys.rollout(name), kv.DeleteOptions{})
+		}
 		if err != nil {
 			return old, err
 		}

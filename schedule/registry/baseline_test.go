@@ -1,0 +1,53 @@
+package registry_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
+	file, timer := parse(t, "[Service]\nExecStart=/bin/app\n"), parse(t, "[Timer]\nOnCalendar=minutely\n")
+	// A scene is the desired and the actual state of app.service, and more words.
+	overview := func(scene string) registry.Overview {
+		words := strings.Fields(scene)
+		app, err := registry.Unit{Name: "app.service", Machine: "m1", DesiredState: registry.State(words[0])}.WithFile(file)
+		ok(t, err)
+		units := []registry.Unit{app}
+		if slices.Contains(words, "timer") {
+			trigger, err := registry.Unit{Name: "app.timer", Machine: "m1", DesiredState: registry.Launched}.WithFile(timer)
+			ok(t, err)
+			units = append(units, trigger)
+		}
+		state := registry.UnitState{
+			Unit: app.Name, Machine: "m1", State: unit.State{Hash: app.Hash, Load: "loaded", Active: words[1]},
+			Run: registry.Run{Known: !slices.Contains(words, "old"), Started: true},
+		}
+		if slices.Contains(words, "unhealthy") {
+			state.Health = "refused"
+		}
+		return registry.NewLayout(units, []registry.Machine{{ID: "m1"}}, nil).Overview([]registry.UnitState{state})
+	}
+	for _, c := range []struct {
+		before, after string
+		broken        bool
+	}{
+		{"launched active", "launched active", false},
+		{"launched active", "launched inactive", true},
+		{"launched active", "launched activating", true},
+		{"launched active", "launched active unhealthy", true},
+		{"launched active old", "launched active unhealthy", false},
+		{"launched failed", "launched failed", false},
+		{"launched active", "loaded inactive", false},
+		{"loaded active", "loaded failed", true},
+		{"loaded inactive timer", "loaded activating timer", false},
+		{"loaded inactive timer", "loaded failed timer", true},
+	} {
+		if got := overview(c.after).Broken(overview(c.before).Baseline()); len(got) > 0 != c.broken {
+			t.Errorf("from %q to %q: got %v, want broken=%v", c.before, c.after, got, c.broken)
+		}
+	}
+}
