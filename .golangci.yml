@@ -41,52 +41,57 @@ linters:
     depguard:
       # Each folder lists the packages of this module that it may import. A name with $ is
       # one package, without $ it includes the subfolders. cmd and examples import all.
-      # Tests may also use kv/memory.
+      # Tests may also use kv/memory. All folders may import internal.
       rules:
+        internal:
+          list-mode: lax
+          files: ["${base-path}/internal/**"]
+          allow: [github.com/strakeproject/strake/internal]
+          deny: [{pkg: github.com/strakeproject/strake, desc: internal imports no other folder}]
         raftstore:
           list-mode: lax
           files: ["${base-path}/raftstore/**"]
-          allow: [github.com/strakeproject/strake/raftstore]
+          allow: [github.com/strakeproject/strake/raftstore, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: raftstore imports no other folder}]
         unit:
           list-mode: lax
           files: ["${base-path}/unit/**"]
-          allow: [github.com/strakeproject/strake/unit]
+          allow: [github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: unit imports no other folder}]
         kv:
           list-mode: lax
-          files: ["${base-path}/kv/**", "!${base-path}/kv/tree/**", "!${base-path}/kv/member/**", "!${base-path}/kv/cluster/**"]
-          allow: [github.com/strakeproject/strake/kv]
+          files: ["${base-path}/kv/**", "!${base-path}/kv/tree/**", "!${base-path}/kv/member/**", "!${base-path}/kv/cluster/**", "!${base-path}/kv/server/**"]
+          allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: kv imports no other folder}]
         kv-replicated:
           list-mode: lax
-          files: ["${base-path}/kv/tree/**", "${base-path}/kv/member/**", "${base-path}/kv/cluster/**"]
-          allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/raftstore]
+          files: ["${base-path}/kv/tree/**", "${base-path}/kv/member/**", "${base-path}/kv/cluster/**", "${base-path}/kv/server/**"]
+          allow: [github.com/strakeproject/strake/kv, github.com/strakeproject/strake/raftstore, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
         schedule:
           list-mode: lax
           files: ["${base-path}/schedule/**", "!${base-path}/schedule/deploy/**", "!$test"]
-          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$]
+          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: schedule imports only the packages kv and unit}]
         deploy:
           list-mode: lax
           files: ["${base-path}/schedule/deploy/**", "!$test"]
-          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/unit]
+          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: deploy imports only the folders schedule and unit}]
         cloudconfig:
           list-mode: lax
           files: ["${base-path}/cloudconfig/**", "!$test"]
-          allow: [github.com/strakeproject/strake/cloudconfig, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$]
+          allow: [github.com/strakeproject/strake/cloudconfig, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: cloudconfig imports only the packages kv and unit}]
         overlay:
           list-mode: lax
           files: ["${base-path}/overlay/**", "!$test"]
-          allow: [github.com/strakeproject/strake/overlay, github.com/strakeproject/strake/kv$]
+          allow: [github.com/strakeproject/strake/overlay, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: overlay imports only the package kv}]
         reboot:
           list-mode: lax
           files: ["${base-path}/reboot/**", "!$test"]
-          allow: [github.com/strakeproject/strake/reboot, github.com/strakeproject/strake/kv$]
+          allow: [github.com/strakeproject/strake/reboot, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: reboot imports only the package kv}]
         # Interfaces and pure logic: no I/O and no other modules.
         pure:
@@ -94,6 +99,7 @@ linters:
           files: ["${base-path}/kv/*.go", "${base-path}/kv/memory/*.go", "${base-path}/schedule/*.go", "${base-path}/unit/*.go", "!$test"]
           allow: [$gostd, github.com/strakeproject/strake]
           deny:
+            - {pkg: github.com/strakeproject/strake/internal, desc: no I/O here}
             - {pkg: os, desc: no I/O here}
             - {pkg: net$, desc: no I/O here}
             - {pkg: net/http, desc: no I/O here}

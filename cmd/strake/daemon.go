@@ -22,12 +22,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
-	"github.com/strakeproject/strake/cmd/internal/etcd"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
 	"github.com/strakeproject/strake/cmd/internal/locksmith"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/server"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/dataplane"
@@ -155,7 +155,7 @@ func openDaemon(ctx context.Context) (d *daemon, err error) {
 	// The member is not running yet, so the registry accepts any metrics from this collector.
 	d.fleet.Metrics.MustRegister(prometheus.CollectorFunc(func(metrics chan<- prometheus.Metric) {
 		if m := d.node.Member(); m != nil {
-			for _, c := range etcd.Collectors(m) {
+			for _, c := range server.Collectors(m) {
 				c.Collect(metrics)
 			}
 		}

@@ -5,22 +5,18 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
+	"net"
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"github.com/alecthomas/kong"
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
-)
-
-const (
-	stopTimeout   = 10 * time.Second
-	headerTimeout = 10 * time.Second
-	idleTimeout   = 5 * time.Minute
+	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/kv/server"
 )
 
 const defaultEtcd = "http://127.0.0.1:2379"
@@ -66,7 +62,12 @@ func run(args []string, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
-	if err := f.serve(ctx, slog.New(slog.NewTextHandler(stderr, nil))); err != nil {
+	log := service.Logger(stderr, false)
+	cfg := server.TokenConfig{
+		Addr: f.Addr, URL: f.Host, Endpoint: f.Etcd, DataDir: f.DataDir, Logger: log,
+		Ready: func(net.Addr) { service.Notify(log, daemon.SdNotifyReady) },
+	}
+	if err := server.ServeTokens(ctx, cfg); err != nil {
 		fmt.Fprintf(stderr, "discovery: %v\n", err)
 		return 1
 	}

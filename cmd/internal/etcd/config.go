@@ -5,29 +5,21 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/kv/discovery"
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/proxy"
+	"github.com/strakeproject/strake/kv/server"
 )
 
-// config is the checked configuration of a member or a proxy.
-type config struct {
-	flags
-	member                                  member.Config // the method listen adds the listeners and TLS
-	peerListen, clientListen, metricsListen []string
-	resolver                                discovery.Resolver // for --discovery-srv; nil means the system's resolver
-}
-
 // check validates the flags and returns the configuration that they describe.
-func (f flags) check() (*config, error) {
+func (f *flags) check() (*server.Config, error) {
 	if err := f.applyDeprecated(); err != nil {
 		return nil, err
 	}
-	m, c := &f.Member, &f.Clustering
+	m, c, s, p := &f.Member, &f.Clustering, &f.Security, &f.Proxying
 	canBeProxy := f.Proxying.Proxy != "off" || c.Discovery != "" && c.DiscoveryFallback == "proxy"
 	if m.ListenClientURLs != "" && c.AdvertiseClientURLs == "" && !canBeProxy {
 		return nil, errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly")
@@ -46,12 +38,11 @@ func (f flags) check() (*config, error) {
 		}
 		return urls
 	}
-	cfg := &config{
-		flags:         f,
-		peerListen:    parse("listen-peer-urls", m.ListenPeerURLs),
-		clientListen:  parse("listen-client-urls", cmp.Or(m.ListenClientURLs, defaultClientURLs)),
-		metricsListen: parse("listen-metrics-urls", f.Logging.ListenMetricsURLs),
-		member: member.Config{
+	cfg := &server.Config{
+		ListenPeerURLs:    parse("listen-peer-urls", m.ListenPeerURLs),
+		ListenClientURLs:  parse("listen-client-urls", cmp.Or(m.ListenClientURLs, defaultClientURLs)),
+		ListenMetricsURLs: parse("listen-metrics-urls", f.Logging.ListenMetricsURLs),
+		Member: member.Config{
 			Name:                m.Name,
 			DataDir:             cmp.Or(m.DataDir, m.Name+".etcd"),
 			LogDir:              m.WALDir,
@@ -66,10 +57,37 @@ func (f flags) check() (*config, error) {
 			RollbackWindow:      f.Clustering.RollbackWindow,
 			Version:             version,
 		},
+		ClientTLS: server.TLS{
+			CertFile: s.CertFile, KeyFile: s.KeyFile, CAFile: s.TrustedCAFile, CRLFile: s.ClientCRLFile, Auto: s.AutoTLS,
+			ClientCertAuth: s.ClientCertAuth, AllowedNames: nonEmpty(s.ClientCertAllowedHostname),
+		},
+		PeerTLS: server.TLS{
+			CertFile: s.PeerCertFile, KeyFile: s.PeerKeyFile, CAFile: s.PeerTrustedCAFile, CRLFile: s.PeerCRLFile, Auto: s.PeerAutoTLS,
+			ClientCertAuth: s.PeerClientCertAuth, AllowedNames: nonEmpty(s.PeerCertAllowedCN, s.PeerCertAllowedHostname),
+		},
+		Discovery: server.Discovery{
+			URL: c.Discovery, HTTPProxy: c.DiscoveryProxy, ProxyIfFull: c.DiscoveryFallback == "proxy",
+			Domain: c.DiscoverySRV, Service: c.DiscoverySRVName,
+		},
+		Proxy: p.Proxy != "off",
+		ProxyConfig: proxy.Config{
+			PeerURLs:        splitList(defaultPeerURLs),
+			ReadOnly:        p.Proxy == "readonly",
+			RefreshInterval: milliseconds(p.ProxyRefreshInterval),
+			FailureWait:     milliseconds(p.ProxyFailureWait),
+			DialTimeout:     milliseconds(p.ProxyDialTimeout),
+			WriteTimeout:    milliseconds(p.ProxyWriteTimeout),
+			ReadTimeout:     milliseconds(p.ProxyReadTimeout),
+		},
+		CipherSuites:    splitList(s.CipherSuites),
+		CORS:            splitList(m.CORS),
+		HostWhitelist:   splitList(s.HostWhitelist),
+		MaxRequestBytes: m.MaxRequestBytes,
+		Profiler:        f.Logging.profiler(),
 	}
 	if c.InitialCluster != "" && len(errs) == 0 {
 		var err error
-		cfg.member.InitialCluster, err = member.ParseCluster(c.InitialCluster)
+		cfg.Member.InitialCluster, err = member.ParseCluster(c.InitialCluster)
 		errs = append(errs, err)
 	}
 	return cfg, cmp.Or(errs...) // return only the first error, so that the message is one line
@@ -129,9 +147,6 @@ func (f *flags) applyDeprecated() error {
 	f.Member.ListenPeerURLs = cmp.Or(listenPeers, defaultPeerURLs)
 	return nil
 }
-
-// proxyDir is the directory in which a proxy saves the member list.
-func (c *config) proxyDir() string { return filepath.Join(c.member.DataDir, "proxy") }
 
 func milliseconds(n uint) time.Duration { return time.Duration(n) * time.Millisecond }
 

@@ -26,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/discovery"
 	"github.com/strakeproject/strake/kv/httpapi"
+	"github.com/strakeproject/strake/kv/server"
 	"github.com/strakeproject/strake/kv/tree"
 )
 
@@ -55,7 +56,7 @@ func discovered(t *testing.T, i int, peer, token string, more ...string) []strin
 }
 
 // checkTogether checks that the servers form one cluster.
-func checkTogether(t *testing.T, servers []*server) {
+func checkTogether(t *testing.T, servers []*process) {
 	t.Helper()
 	if _, err := servers[0].Set(t.Context(), "/a", "1", kv.SetOptions{}); err != nil {
 		t.Fatal(err)
@@ -203,10 +204,10 @@ func TestMembersFindEachOtherByDNS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.resolver = records(peers)
+		s.Discovery.Resolver = records(peers)
 		wg.Go(func() {
-			log := slog.New(slog.NewTextHandler(t.Output(), nil))
-			if err := s.run(ctx, log, new(slog.LevelVar)); err != nil {
+			s.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
+			if err := server.New(*s).Run(ctx); err != nil {
 				t.Error(err)
 			}
 		})

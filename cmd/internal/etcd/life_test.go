@@ -16,7 +16,7 @@ import (
 )
 
 // runCluster starts members with the given peer URLs and with data below dir.
-func runCluster(t *testing.T, dir string, peers []string, more ...string) []*server {
+func runCluster(t *testing.T, dir string, peers []string, more ...string) []*process {
 	t.Helper()
 	return startAll(t, len(peers), nil, func(i int) []string { return memberArgs(dir, peers, i, more...) })
 }
@@ -29,7 +29,7 @@ func memberArgs(dir string, peers []string, i int, more ...string) []string {
 }
 
 // leads reports whether a server is the leader.
-func leads(t *testing.T, s *server) bool {
+func leads(t *testing.T, s *process) bool {
 	t.Helper()
 	return strings.Contains(body(t, s.url+"/metrics"), "etcd_server_is_leader 1")
 }
@@ -42,7 +42,7 @@ func TestALeaderTransfersItsLeadershipWhenItStops(t *testing.T) {
 	if _, err := servers[0].Set(t.Context(), "/a", "0", kv.SetOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	leader := slices.IndexFunc(servers, func(s *server) bool { return leads(t, s) })
+	leader := slices.IndexFunc(servers, func(s *process) bool { return leads(t, s) })
 	if leader < 0 {
 		t.Fatal("there is no leader")
 	}

@@ -7,20 +7,24 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"os/signal"
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/alecthomas/kong"
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/server"
 )
 
 // version is the etcd release whose API this server implements.
@@ -65,11 +69,11 @@ func run(args []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		return fail(1, err)
 	}
-	log, level, err := c.Logging.logger(stdout, stderr)
+	log, level, err := f.Logging.logger(stdout, stderr)
 	if err != nil {
 		return fail(1, err)
 	}
-	if c.Deprecated.LogOutput != "" {
+	if f.Deprecated.LogOutput != "" {
 		log.Warn("--log-output is deprecated, use --log-outputs")
 	}
 	for _, name := range append(ignored, ignoredKeys...) {
@@ -82,7 +86,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	go func() { _ = service.Watchdog(ctx, log) }()
-	err = c.run(ctx, log, level)
+	c.Logger, c.LogLevel = log, level
+	err = serve(ctx, server.New(*c), log)
 	switch {
 	case err == nil, ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return 0
@@ -91,6 +96,22 @@ func run(args []string, stdout, stderr io.Writer) int {
 		return 0
 	}
 	return fail(1, err)
+}
+
+// serve runs the server, and tells systemd when it is ready and when it stops.
+func serve(ctx context.Context, s *server.Server, log *slog.Logger) error {
+	var notifying sync.WaitGroup
+	defer notifying.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	notifying.Go(func() {
+		if _, err := s.Ready(ctx); err == nil {
+			service.Notify(log, daemon.SdNotifyReady)
+		}
+		<-ctx.Done()
+		service.Notify(log, daemon.SdNotifyStopping)
+	})
+	return s.Run(ctx)
 }
 
 // parseError returns the message and the exit status for an error of the flag parser.

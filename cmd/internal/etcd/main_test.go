@@ -43,7 +43,7 @@ func TestFlags(t *testing.T) {
 }
 
 // A server is a running etcd process with a client.
-type server struct {
+type process struct {
 	*client.Client
 	*proctest.Process
 	url string
@@ -53,21 +53,21 @@ type server struct {
 var serving = regexp.MustCompile(`msg="serving clients" addr=(\S+)`)
 
 // start starts etcd and waits until it serves clients.
-func start(t *testing.T, args ...string) *server {
+func start(t *testing.T, args ...string) *process {
 	t.Helper()
 	return launch(t, nil, nil, args...).await(t)
 }
 
 // launch starts etcd with additional environment variables. It does not wait.
-func launch(t *testing.T, env []string, settings *tls.Config, args ...string) *server {
+func launch(t *testing.T, env []string, settings *tls.Config, args ...string) *process {
 	t.Helper()
 	cmd := proctest.Self("etcd", args...)
 	cmd.Env = append(os.Environ(), env...)
-	return &server{Process: proctest.Start(t, cmd, serving), tls: settings}
+	return &process{Process: proctest.Start(t, cmd, serving), tls: settings}
 }
 
 // await waits until the server serves clients.
-func (s *server) await(t *testing.T) *server {
+func (s *process) await(t *testing.T) *process {
 	t.Helper()
 	s.url = "http://" + s.Ready(t)
 	if s.tls != nil {
@@ -82,9 +82,9 @@ func (s *server) await(t *testing.T) *server {
 
 // startAll starts several servers at the same time, since members of a new cluster wait for each
 // other.
-func startAll(t *testing.T, n int, settings *tls.Config, args func(i int) []string) []*server {
+func startAll(t *testing.T, n int, settings *tls.Config, args func(i int) []string) []*process {
 	t.Helper()
-	var servers []*server
+	var servers []*process
 	for i := range n {
 		servers = append(servers, launch(t, nil, settings, args(i)...))
 	}
@@ -103,7 +103,7 @@ func anyPort(scheme string) []string {
 func quick() []string { return []string{"--heartbeat-interval=20", "--election-timeout=200"} }
 
 // terminate sends SIGTERM. The exit status must be 0.
-func (s *server) terminate(t *testing.T) {
+func (s *process) terminate(t *testing.T) {
 	t.Helper()
 	s.Stop(t, syscall.SIGTERM)
 }
@@ -164,7 +164,7 @@ func TestThreeMembersMakeACluster(t *testing.T) {
 	for i, u := range peers {
 		list = append(list, fmt.Sprintf("n%d=%s", i, u))
 	}
-	var servers []*server
+	var servers []*process
 	for i, u := range peers {
 		servers = append(servers, start(t, "--name", fmt.Sprintf("n%d", i), "--data-dir", t.TempDir(),
 			"--listen-peer-urls", u, "--initial-advertise-peer-urls", u, "--initial-cluster", strings.Join(list, ","),

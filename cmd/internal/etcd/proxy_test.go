@@ -85,39 +85,3 @@ func TestAProxyServesAClusterAndBecomesAMember(t *testing.T) {
 	}
 	n.terminate(t)
 }
-
-func TestADirectoryBelongsToAMemberOrToAProxy(t *testing.T) {
-	s := &config{}
-	s.member.DataDir = t.TempDir()
-	s.Proxying.Proxy = "off"
-	check := func(want bool) {
-		t.Helper()
-		if got, err := s.isProxy(); err != nil || got != want {
-			t.Errorf("a proxy: %v, %v, want %v", got, err, want)
-		}
-	}
-	check(false)
-	s.Proxying.Proxy = "on"
-	check(true)
-	fill := func(name string) {
-		t.Helper()
-		path := filepath.Join(s.member.DataDir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	fill("member/identity.json")
-	check(false)
-	fill("proxy/cluster")
-	if _, err := s.isProxy(); err == nil || !strings.Contains(err.Error(), "both member and proxy directories exist") {
-		t.Errorf("with both: %v", err)
-	}
-	if err := os.RemoveAll(filepath.Join(s.member.DataDir, "member")); err != nil {
-		t.Fatal(err)
-	}
-	s.Proxying.Proxy = "off"
-	check(true)
-}

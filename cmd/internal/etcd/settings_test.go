@@ -18,17 +18,17 @@ func TestTheDefaultsIncludeTheOldPorts(t *testing.T) {
 		got  []string
 		want string
 	}{
-		{"clients", s.clientListen, "http://localhost:2379,http://localhost:4001"},
-		{"advertised to clients", s.member.AdvertiseClientURLs, "http://localhost:2379,http://localhost:4001"},
-		{"peers", s.peerListen, "http://localhost:2380,http://localhost:7001"},
-		{"advertised to peers", s.member.AdvertisePeerURLs, "http://localhost:2380,http://localhost:7001"},
+		{"clients", s.ListenClientURLs, "http://localhost:2379,http://localhost:4001"},
+		{"advertised to clients", s.Member.AdvertiseClientURLs, "http://localhost:2379,http://localhost:4001"},
+		{"peers", s.ListenPeerURLs, "http://localhost:2380,http://localhost:7001"},
+		{"advertised to peers", s.Member.AdvertisePeerURLs, "http://localhost:2380,http://localhost:7001"},
 	} {
 		if got := strings.Join(tt.got, ","); got != tt.want {
 			t.Errorf("%s: %s, want %s", tt.what, got, tt.want)
 		}
 	}
-	if s.member.DataDir != "default.etcd" {
-		t.Errorf("data directory %s", s.member.DataDir)
+	if s.Member.DataDir != "default.etcd" {
+		t.Errorf("data directory %s", s.Member.DataDir)
 	}
 }
 
@@ -37,13 +37,13 @@ func TestDeprecatedAddressFlagsSetURLs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := slices.Concat(s.member.AdvertiseClientURLs, s.clientListen, s.member.AdvertisePeerURLs, s.peerListen)
+	got := slices.Concat(s.Member.AdvertiseClientURLs, s.ListenClientURLs, s.Member.AdvertisePeerURLs, s.ListenPeerURLs)
 	want := []string{"http://10.0.0.1:4001", "http://10.0.0.1:4001", "http://10.0.0.1:7001", "http://0.0.0.0:7001"}
 	if !slices.Equal(got, want) {
 		t.Errorf("URLs are %v, want %v", got, want)
 	}
-	if !s.Security.ClientCertAuth || s.Security.TrustedCAFile != "ca" {
-		t.Errorf("client certificates: %v by %s", s.Security.ClientCertAuth, s.Security.TrustedCAFile)
+	if !s.ClientTLS.ClientCertAuth || s.ClientTLS.CAFile != "ca" {
+		t.Errorf("client certificates: %v by %s", s.ClientTLS.ClientCertAuth, s.ClientTLS.CAFile)
 	}
 	for _, args := range [][]string{
 		{"--addr=10.0.0.1:4001", "--advertise-client-urls=http://10.0.0.1:4001"},

@@ -3,10 +3,8 @@ package etcd
 import (
 	"context"
 	"crypto/tls"
-	"log/slog"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/proctest"
+	"github.com/strakeproject/strake/internal/certtest"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -40,18 +39,18 @@ func members(urls []string) string {
 func name(i int) string { return "n" + string(rune('0'+i)) }
 
 func TestThreeMembersTalkOverTLSAndKnowTheirClients(t *testing.T) {
-	ca := newAuthority(t)
-	cert, key := ca.issue(t, "member", proctest.Loopback())
-	clientCert, clientKey := ca.issue(t, "clients", "127.0.0.1")
+	ca := certtest.New(t)
+	cert, key := ca.Issue(t, "member", proctest.Loopback())
+	clientCert, clientKey := ca.Issue(t, "clients", "127.0.0.1")
 	peers := secureURLs(proctest.FreeURLs(t, 3))
-	settings := ca.client(t, "user")
+	settings := ca.Client(t, "user")
 	servers := startAll(t, 3, settings, func(i int) []string {
 		return slices.Concat(anyPort("https"), quick(), []string{
 			"--name", name(i), "--data-dir", t.TempDir(), "--initial-cluster", members(peers),
 			"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i],
-			"--peer-cert-file", cert, "--peer-key-file", key, "--peer-trusted-ca-file", ca.file(), "--peer-client-cert-auth",
+			"--peer-cert-file", cert, "--peer-key-file", key, "--peer-trusted-ca-file", ca.File(), "--peer-client-cert-auth",
 			"--peer-cert-allowed-cn=member",
-			"--cert-file", clientCert, "--key-file", clientKey, "--ca-file", ca.file(),
+			"--cert-file", clientCert, "--key-file", clientKey, "--ca-file", ca.File(),
 		})
 	})
 	for _, s := range servers {
@@ -59,10 +58,10 @@ func TestThreeMembersTalkOverTLSAndKnowTheirClients(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := handshake(servers[0].url, ca.client(t, "")); err == nil {
+	if err := certtest.Handshake(servers[0].url, ca.Client(t, "")); err == nil {
 		t.Error("a client without a certificate is served")
 	}
-	if err := handshake(servers[0].url, newAuthority(t).client(t, "user")); err == nil {
+	if err := certtest.Handshake(servers[0].url, certtest.New(t).Client(t, "user")); err == nil {
 		t.Error("a client that trusts another CA is served")
 	}
 	if resp, err := http.Get(strings.Replace(servers[0].url, "https", "http", 1)); err == nil {
@@ -74,7 +73,7 @@ func TestThreeMembersTalkOverTLSAndKnowTheirClients(t *testing.T) {
 
 	// New connections use a renewed certificate. Open connections continue.
 	before := leaf(t, servers[0].url, settings)
-	ca.issue(t, "clients", "127.0.0.1")
+	ca.Issue(t, "clients", "127.0.0.1")
 	if after := leaf(t, servers[0].url, settings); after == before {
 		t.Error("the certificate that was replaced is still shown")
 	}
@@ -84,18 +83,6 @@ func TestThreeMembersTalkOverTLSAndKnowTheirClients(t *testing.T) {
 	for _, s := range servers {
 		s.terminate(t)
 	}
-}
-
-// handshake connects to a URL and sends a request. The request is necessary: with TLS 1.3 a
-// client connects successfully before it learns that the server rejects its certificate.
-func handshake(url string, settings *tls.Config) error {
-	c := &http.Client{Transport: &http.Transport{TLSClientConfig: settings}}
-	defer c.CloseIdleConnections()
-	resp, err := c.Get(url + "/version")
-	if err == nil {
-		resp.Body.Close()
-	}
-	return err
 }
 
 // leaf returns the serial number of the server certificate at a URL.
@@ -110,8 +97,8 @@ func leaf(t *testing.T, url string, settings *tls.Config) string {
 }
 
 func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
-	ca := newAuthority(t)
-	cert, key := ca.issue(t, "member", proctest.Loopback())
+	ca := certtest.New(t)
+	cert, key := ca.Issue(t, "member", proctest.Loopback())
 	for name, flags := range map[string][]string{"plain": nil, "with CORS": {"--cors=*"}} {
 		t.Run(name, func(t *testing.T) {
 			plain := proctest.FreeURLs(t, 1)[0]
@@ -124,10 +111,10 @@ func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
 			if _, err := s.Set(t.Context(), "/a", "1", kv.SetOptions{}); err != nil {
 				t.Errorf("over http: %v", err)
 			}
-			if err := handshake(secureURLs([]string{plain})[0], ca.client(t, "")); err != nil {
+			if err := certtest.Handshake(secureURLs([]string{plain})[0], ca.Client(t, "")); err != nil {
 				t.Errorf("over https: %v", err)
 			}
-			if err := handshake(secureURLs([]string{plain})[0], newAuthority(t).client(t, "")); err == nil {
+			if err := certtest.Handshake(secureURLs([]string{plain})[0], certtest.New(t).Client(t, "")); err == nil {
 				t.Error("a client that trusts another authority accepts the certificate")
 			}
 		})
@@ -140,19 +127,19 @@ func TestClientsOfTheV3APIGetAClearError(t *testing.T) {
 	if err != nil {
 		t.Skip("etcdctl is not on PATH")
 	}
-	ca := newAuthority(t)
-	cert, key := ca.issue(t, "member", "127.0.0.1")
+	ca := certtest.New(t)
+	cert, key := ca.Issue(t, "member", "127.0.0.1")
 	for _, scheme := range []string{"http", "https"} {
 		var settings *tls.Config
 		if scheme == "https" {
-			settings = ca.client(t, "")
+			settings = ca.Client(t, "")
 		}
 		s := launch(t, nil, settings, slices.Concat(anyPort(scheme), quick(), []string{
 			"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--cert-file", cert, "--key-file", key,
 		})...).await(t)
 		for _, args := range [][]string{{"put", "a", "1"}, {"watch", "a"}} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			cmd := exec.CommandContext(ctx, bin, append([]string{"--endpoints", s.url, "--cacert", ca.file(), "--dial-timeout=30s", "--command-timeout=30s"}, args...)...)
+			cmd := exec.CommandContext(ctx, bin, append([]string{"--endpoints", s.url, "--cacert", ca.File(), "--dial-timeout=30s", "--command-timeout=30s"}, args...)...)
 			cmd.Env = append(os.Environ(), "ETCDCTL_API=3")
 			out, err := cmd.CombinedOutput()
 			if err == nil || !strings.Contains(string(out), "this server speaks the etcd v2 API only") {
@@ -189,11 +176,11 @@ func TestMembersMakeCertificatesOfTheirOwn(t *testing.T) {
 	}
 	old := &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}
 	old.CipherSuites = []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384}
-	if err := handshake(servers[0].url, old); err == nil {
+	if err := certtest.Handshake(servers[0].url, old); err == nil {
 		t.Error("a cipher suite that is not listed is taken")
 	}
 	old.CipherSuites = []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256}
-	if err := handshake(servers[0].url, old); err != nil {
+	if err := certtest.Handshake(servers[0].url, old); err != nil {
 		t.Errorf("the listed cipher suite: %v", err)
 	}
 	for _, s := range servers {
@@ -202,71 +189,29 @@ func TestMembersMakeCertificatesOfTheirOwn(t *testing.T) {
 }
 
 func TestACertificateThatWasRevokedIsRefused(t *testing.T) {
-	ca := newAuthority(t)
-	cert, key := ca.issue(t, "member", "127.0.0.1")
-	good, bad := ca.client(t, "good"), ca.client(t, "bad")
+	ca := certtest.New(t)
+	cert, key := ca.Issue(t, "member", "127.0.0.1")
+	good, bad := ca.Client(t, "good"), ca.Client(t, "bad")
 	s := launch(t, nil, good, slices.Concat(anyPort("https"), quick(), []string{
 		"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0",
-		"--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca.file(), "--client-cert-auth",
-		"--client-crl-file", ca.revoke(t),
+		"--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca.File(), "--client-cert-auth",
+		"--client-crl-file", ca.Revoke(t),
 	})...).await(t)
 	defer s.terminate(t)
 	for _, settings := range []*tls.Config{good, bad} {
-		if err := handshake(s.url, settings); err != nil {
+		if err := certtest.Handshake(s.url, settings); err != nil {
 			t.Errorf("before anything is revoked: %v", err)
 		}
 	}
-	ca.revoke(t, bad.Certificates[0].Leaf)
-	if err := handshake(s.url, bad); err == nil {
+	ca.Revoke(t, bad.Certificates[0].Leaf)
+	if err := certtest.Handshake(s.url, bad); err == nil {
 		t.Error("a certificate that was revoked is taken")
 	}
-	if err := handshake(s.url, good); err != nil {
+	if err := certtest.Handshake(s.url, good); err != nil {
 		t.Errorf("another one was revoked: %v", err)
 	}
-	ca.revoke(t)
-	if err := handshake(s.url, bad); err != nil {
+	ca.Revoke(t)
+	if err := certtest.Handshake(s.url, bad); err != nil {
 		t.Errorf("it is not revoked any more: %v", err)
-	}
-}
-
-func TestAProxyRefusesAMemberWhoseCertificateWasRevoked(t *testing.T) {
-	ca := newAuthority(t)
-	pair, err := tls.LoadX509KeyPair(ca.issue(t, "member", "127.0.0.1"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	lists := ca.revoke(t)
-	for name, proxied := range map[string]func(*config) (dialled *tls.Config, err error){
-		"client URL": func(s *config) (*tls.Config, error) {
-			s.Security = securityFlags{TrustedCAFile: ca.file(), ClientCRLFile: lists}
-			cfg, err := s.proxyConfig(t.Context(), slog.New(slog.DiscardHandler))
-			return cfg.TLS, err
-		},
-		"peer URL": func(s *config) (*tls.Config, error) {
-			s.Security = securityFlags{PeerTrustedCAFile: ca.file(), PeerCRLFile: lists}
-			cfg, err := s.proxyConfig(t.Context(), slog.New(slog.DiscardHandler))
-			return cfg.PeerTLS, err
-		},
-	} {
-		s, err := parse(t, "--proxy=on", "--data-dir", t.TempDir()).check()
-		if err != nil {
-			t.Fatal(err)
-		}
-		dialled, err := proxied(s)
-		if err != nil {
-			t.Fatal(err)
-		}
-		member := httptest.NewUnstartedServer(http.NotFoundHandler())
-		member.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
-		member.StartTLS()
-		if err := handshake(member.URL, dialled); err != nil {
-			t.Errorf("%s, nothing is revoked: %v", name, err)
-		}
-		ca.revoke(t, pair.Leaf)
-		if err := handshake(member.URL, dialled); err == nil || !strings.Contains(err.Error(), "was revoked") {
-			t.Errorf("%s: got error %v, want that it was revoked", name, err)
-		}
-		ca.revoke(t)
-		member.Close()
 	}
 }

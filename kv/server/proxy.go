@@ -1,4 +1,4 @@
-package etcd
+package server
 
 import (
 	"context"
@@ -7,24 +7,22 @@ import (
 	"net/http"
 	"path/filepath"
 
-	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/proxy"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // runProxy forwards requests to the members until ctx ends.
-func (c *config) runProxy(ctx context.Context, log *slog.Logger) error {
+func (c *Config) runProxy(ctx context.Context, log *slog.Logger, ready func(Info)) error {
 	tlsConfig, err := c.clientTLS(log)
 	if err != nil {
 		return err
 	}
-	clients, err := member.ListenTLS(ctx, c.clientListen, tlsConfig)
+	clients, err := member.ListenTLS(ctx, c.ListenClientURLs, tlsConfig)
 	if err != nil {
 		return err
 	}
@@ -51,36 +49,27 @@ func (c *config) runProxy(ctx context.Context, log *slog.Logger) error {
 		return err
 	})
 	for _, l := range clients {
-		log.Info("serving clients", "addr", l.Addr(), "proxy", c.Proxying.Proxy)
+		log.Info("serving clients", "addr", l.Addr(), "proxy", c.proxyMode())
 		g.Go(func() error { return serveHTTP(ctx, l, mux, log) })
 	}
-	service.Notify(log, daemon.SdNotifyReady)
+	ready(Info{ClientURLs: boundURLs(c.ListenClientURLs, clients)})
 	return g.Wait()
 }
 
-func (c *config) proxyConfig(ctx context.Context, log *slog.Logger) (cfg proxy.Config, err error) {
-	p, f := &c.Proxying, &c.Security
-	cfg = proxy.Config{
-		File:            filepath.Join(c.proxyDir(), "cluster"),
-		ReadOnly:        p.Proxy == "readonly",
-		RefreshInterval: milliseconds(p.ProxyRefreshInterval),
-		FailureWait:     milliseconds(p.ProxyFailureWait),
-		DialTimeout:     milliseconds(p.ProxyDialTimeout),
-		WriteTimeout:    milliseconds(p.ProxyWriteTimeout),
-		ReadTimeout:     milliseconds(p.ProxyReadTimeout),
-		Logger:          log,
-	}
-	cfg.TLS, err = dialTLS(client.TLSFiles{CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.TrustedCAFile}, "client-crl-file", f.ClientCRLFile)
+func (c *Config) proxyConfig(ctx context.Context, log *slog.Logger) (cfg proxy.Config, err error) {
+	cfg = c.ProxyConfig
+	cfg.File, cfg.Logger = filepath.Join(c.proxyDir(), "cluster"), log
+	cfg.TLS, err = dialTLS(c.ClientTLS, "client-crl-file")
 	if err != nil {
 		return cfg, err
 	}
-	cfg.PeerTLS, err = dialTLS(client.TLSFiles{CertFile: f.PeerCertFile, KeyFile: f.PeerKeyFile, CAFile: f.PeerTrustedCAFile}, "peer-crl-file", f.PeerCRLFile)
+	cfg.PeerTLS, err = dialTLS(c.PeerTLS, "peer-crl-file")
 	if err != nil {
 		return cfg, err
 	}
 	// Self-signed certificates cannot be verified.
-	cfg.TLS.InsecureSkipVerify = f.AutoTLS
-	cfg.PeerTLS.InsecureSkipVerify = f.PeerAutoTLS
+	cfg.TLS.InsecureSkipVerify = c.ClientTLS.Auto
+	cfg.PeerTLS.InsecureSkipVerify = c.PeerTLS.Auto
 	if !hasFiles(c.proxyDir()) { // else the proxy reads the members from cfg.File
 		cfg.PeerURLs, err = c.initialPeers(ctx, log)
 	}
@@ -89,11 +78,11 @@ func (c *config) proxyConfig(ctx context.Context, log *slog.Logger) (cfg proxy.C
 
 // initialPeers returns the peer URLs of the members. It finds them through --discovery,
 // --discovery-srv or --initial-cluster.
-func (c *config) initialPeers(ctx context.Context, log *slog.Logger) ([]string, error) {
-	f := &c.Clustering
-	list := f.InitialCluster
+func (c *Config) initialPeers(ctx context.Context, log *slog.Logger) ([]string, error) {
+	f := &c.Discovery
+	var list string
 	switch {
-	case f.Discovery != "":
+	case f.URL != "":
 		token, err := c.openToken(log)
 		if err != nil {
 			return nil, err
@@ -102,21 +91,41 @@ func (c *config) initialPeers(ctx context.Context, log *slog.Logger) ([]string, 
 		if list, err = token.Wait(ctx); err != nil {
 			return nil, err
 		}
-	case f.DiscoverySRV != "":
+	case f.Domain != "":
 		var err error
-		if list, err = c.srv(log).Cluster(ctx, c.member.Name, nil); err != nil {
+		if list, err = c.srv(log).Cluster(ctx, c.Member.Name, nil); err != nil {
 			return nil, err
 		}
-	case list == "":
-		return member.ParseURLs(defaultPeerURLs)
+	case len(c.Member.InitialCluster) > 0:
+		return peerURLs(c.Member.InitialCluster), nil
+	default:
+		return orDefault(c.ProxyConfig.PeerURLs, member.DefaultPeerURL), nil
 	}
 	members, err := member.ParseCluster(list)
 	if err != nil {
 		return nil, err
 	}
+	return peerURLs(members), nil
+}
+
+func peerURLs(members []raftstore.InitialMember) []string {
 	var urls []string
 	for _, m := range members {
 		urls = append(urls, m.URLs...)
 	}
-	return urls, nil
+	return urls
+}
+
+// proxyDir is the directory in which a proxy saves the member list.
+func (c *Config) proxyDir() string { return filepath.Join(c.Member.DataDir, "proxy") }
+
+// proxyMode returns the value of etcd's flag --proxy, for the log.
+func (c *Config) proxyMode() string {
+	switch {
+	case !c.Proxy:
+		return "off"
+	case c.ProxyConfig.ReadOnly:
+		return "readonly"
+	}
+	return "on"
 }

@@ -1,4 +1,4 @@
-package etcd
+package server
 
 import (
 	"context"
@@ -14,11 +14,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/discovery"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -37,32 +35,32 @@ const (
 )
 
 // run runs a member or a proxy until ctx ends.
-func (c *config) run(ctx context.Context, log *slog.Logger, level *slog.LevelVar) error {
+func (c *Config) run(ctx context.Context, log *slog.Logger, ready func(Info)) error {
 	isProxy, err := c.isProxy()
 	if err != nil {
 		return err
 	}
 	if !isProxy {
-		if c.Proxying.Proxy != "off" {
-			log.Warn("ignored --proxy: the data directory belongs to a member", "dataDir", c.member.DataDir)
+		if c.Proxy {
+			log.Warn("ignored --proxy: the data directory belongs to a member", "dataDir", c.Member.DataDir)
 		}
-		err = c.runMember(ctx, log, level)
-		if !errors.Is(err, discovery.ErrFull) || c.Clustering.DiscoveryFallback != "proxy" {
+		err = c.runMember(ctx, log, ready)
+		if !errors.Is(err, discovery.ErrFull) || !c.Discovery.ProxyIfFull {
 			return err
 		}
-		log.Warn("the discovered cluster is full: running as a proxy", "discovery", c.Clustering.Discovery)
+		log.Warn("the discovered cluster is full: running as a proxy", "discovery", c.Discovery.URL)
 	}
-	return c.runProxy(ctx, log)
+	return c.runProxy(ctx, log, ready)
 }
 
 // isProxy reports whether to run as a proxy. The content of the data directory takes
 // precedence over --proxy.
-func (c *config) isProxy() (bool, error) {
-	hasMember, hasProxy := hasFiles(filepath.Join(c.member.DataDir, "member")), hasFiles(c.proxyDir())
+func (c *Config) isProxy() (bool, error) {
+	hasMember, hasProxy := hasFiles(filepath.Join(c.Member.DataDir, "member")), hasFiles(c.proxyDir())
 	if hasMember && hasProxy {
-		return false, fmt.Errorf("invalid datadir %s: both member and proxy directories exist", c.member.DataDir)
+		return false, fmt.Errorf("invalid datadir %s: both member and proxy directories exist", c.Member.DataDir)
 	}
-	return hasProxy || !hasMember && c.Proxying.Proxy != "off", nil
+	return hasProxy || !hasMember && c.Proxy, nil
 }
 
 func hasFiles(dir string) bool {
@@ -71,8 +69,8 @@ func hasFiles(dir string) bool {
 }
 
 // runMember runs the member and its client API until ctx ends or one of them fails.
-func (c *config) runMember(ctx context.Context, log *slog.Logger, level *slog.LevelVar) error {
-	c.member.Logger = log
+func (c *Config) runMember(ctx context.Context, log *slog.Logger, ready func(Info)) error {
+	c.Member.Logger = log
 	// Listen first, so that a wrong address is reported before the member registers with a
 	// discovery service.
 	ls, err := c.listen(ctx, log)
@@ -80,16 +78,21 @@ func (c *config) runMember(ctx context.Context, log *slog.Logger, level *slog.Le
 		return err
 	}
 	defer ls.close()
+	if len(c.Member.AdvertiseClientURLs) == 0 {
+		c.Member.AdvertiseClientURLs = ls.info.ClientURLs
+	}
+	if len(c.Member.AdvertisePeerURLs) == 0 {
+		c.Member.AdvertisePeerURLs = ls.info.PeerURLs
+	}
 	if err := c.discoverCluster(ctx, log); err != nil {
-		closeAll(c.member.PeerListeners)
+		closeAll(c.Member.PeerListeners)
 		return err
 	}
-	m, err := member.Open(ctx, c.member)
+	m, err := member.Open(ctx, c.Member)
 	if err != nil {
 		return err
 	}
-	err = c.serve(ctx, m, ls, log, level)
-	service.Notify(log, daemon.SdNotifyStopping)
+	err = c.serve(ctx, m, ls, log, ready)
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), memberStopTimeout)
 	defer cancel()
 	if stopErr := m.Close(stopCtx); err == nil {
@@ -102,6 +105,7 @@ func (c *config) runMember(ctx context.Context, log *slog.Logger, level *slog.Le
 type listeners struct {
 	clients, metrics []net.Listener
 	tls              map[net.Listener]*tls.Config // of the listeners for clients that accept both http and https
+	info             Info                         // without Member
 }
 
 func (l listeners) close() {
@@ -115,8 +119,8 @@ func closeAll(ls []net.Listener) {
 	}
 }
 
-// listen opens all listeners. It stores the ones for peers in c.member.
-func (c *config) listen(ctx context.Context, log *slog.Logger) (l listeners, err error) {
+// listen opens all listeners. It stores the ones for peers in c.Member.
+func (c *Config) listen(ctx context.Context, log *slog.Logger) (l listeners, err error) {
 	defer func() {
 		if err != nil {
 			l.close()
@@ -126,7 +130,7 @@ func (c *config) listen(ctx context.Context, log *slog.Logger) (l listeners, err
 	if err != nil {
 		return l, err
 	}
-	urls, both := mergeSchemes(c.clientListen)
+	urls, both := mergeSchemes(c.ListenClientURLs)
 	if l.clients, err = member.ListenTLS(ctx, urls, tlsConfig); err != nil {
 		return l, err
 	}
@@ -136,18 +140,32 @@ func (c *config) listen(ctx context.Context, log *slog.Logger) (l listeners, err
 			l.tls[l.clients[i]] = tlsConfig
 		}
 	}
-	if l.metrics, err = member.ListenTLS(ctx, c.metricsListen, tlsConfig); err != nil {
+	if l.metrics, err = member.ListenTLS(ctx, c.ListenMetricsURLs, tlsConfig); err != nil {
 		return l, err
 	}
-	if c.member.PeerTLS, err = c.peerTLS(log); err != nil {
+	if c.Member.PeerTLS, err = c.peerTLS(log); err != nil {
 		return l, err
 	}
-	if c.member.PeerTLS == nil {
-		c.member.PeerListeners, err = member.Listen(ctx, c.peerListen)
+	if c.Member.PeerTLS == nil {
+		c.Member.PeerListeners, err = member.Listen(ctx, c.ListenPeerURLs)
 	} else {
-		c.member.PeerListeners, err = member.ListenTLS(ctx, c.peerListen, c.member.PeerTLS.Server())
+		c.Member.PeerListeners, err = member.ListenTLS(ctx, c.ListenPeerURLs, c.Member.PeerTLS.Server())
+	}
+	l.info = Info{
+		ClientURLs:  boundURLs(urls, l.clients),
+		PeerURLs:    boundURLs(c.ListenPeerURLs, c.Member.PeerListeners),
+		MetricsURLs: boundURLs(c.ListenMetricsURLs, l.metrics),
 	}
 	return l, err
+}
+
+// boundURLs returns the URL of each listener, with the port that it has got.
+func boundURLs(urls []string, ls []net.Listener) (bound []string) {
+	for i, l := range ls {
+		addr := l.Addr().String()
+		bound = append(bound, urls[i][:strings.LastIndex(urls[i], ":")]+addr[strings.LastIndex(addr, ":"):])
+	}
+	return bound
 }
 
 // mergeSchemes lets http://ADDR and https://ADDR share one listener. It drops the https URL of
@@ -165,7 +183,7 @@ func mergeSchemes(urls []string) (rest []string, both map[string]bool) {
 }
 
 // serve serves clients. It returns when ctx ends, the member stops or a listener fails.
-func (c *config) serve(ctx context.Context, m *member.Member, ls listeners, log *slog.Logger, level *slog.LevelVar) error {
+func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log *slog.Logger, ready func(Info)) error {
 	authority, err := auth.Open(ctx, auth.Config{Store: m, Logger: log})
 	if err != nil {
 		return err
@@ -174,9 +192,9 @@ func (c *config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	registry := memberRegistry(m)
 	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	api := httpapi.New(httpapi.Config{
-		Store: m, Auth: authority, ClientCertAuth: c.Security.ClientCertAuth, CORS: splitList(c.Member.CORS), HostWhitelist: splitList(c.Security.HostWhitelist),
-		Version: version, Metrics: metrics, Profiler: c.Logging.profiler(), LogLevel: level, Logger: log,
-		MaxBodyBytes: c.Member.MaxRequestBytes,
+		Store: m, Auth: authority, ClientCertAuth: c.ClientTLS.ClientCertAuth, CORS: c.CORS, HostWhitelist: c.HostWhitelist,
+		Version: version, Metrics: metrics, Profiler: c.Profiler, LogLevel: c.LogLevel, Logger: log,
+		MaxBodyBytes: c.MaxRequestBytes,
 	})
 	registry.MustRegister(apimetrics.New(api))
 	g, ctx := errgroup.WithContext(ctx)
@@ -194,7 +212,8 @@ func (c *config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	g.Go(func() error {
 		select {
 		case <-m.Ready():
-			service.Notify(log, daemon.SdNotifyReady)
+			ls.info.Member = m
+			ready(ls.info)
 		case <-ctx.Done():
 		}
 		return nil
@@ -237,68 +256,68 @@ func serveHTTP(ctx context.Context, l net.Listener, h http.Handler, log *slog.Lo
 
 // discoverCluster finds the initial members through --discovery or --discovery-srv, unless the
 // member has data.
-func (c *config) discoverCluster(ctx context.Context, log *slog.Logger) error {
-	f := &c.Clustering
-	if f.Discovery == "" && f.DiscoverySRV == "" {
+func (c *Config) discoverCluster(ctx context.Context, log *slog.Logger) error {
+	f := &c.Discovery
+	if f.URL == "" && f.Domain == "" {
 		return nil
 	}
-	exists, err := member.Exists(c.member.DataDir)
+	exists, err := member.Exists(c.Member.DataDir)
 	if err != nil {
 		return err
 	}
 	if exists {
-		log.Warn("ignored discovery: the member already has data", "dataDir", c.member.DataDir)
+		log.Warn("ignored discovery: the member already has data", "dataDir", c.Member.DataDir)
 		return nil
 	}
 	var list string
-	if f.Discovery != "" {
+	if f.URL != "" {
 		list, err = c.joinByToken(ctx, log)
-		c.member.InitialClusterToken = f.Discovery
+		c.Member.InitialClusterToken = f.URL
 	} else {
-		list, err = c.srv(log).Cluster(ctx, c.member.Name, c.member.AdvertisePeerURLs)
+		list, err = c.srv(log).Cluster(ctx, c.Member.Name, c.Member.AdvertisePeerURLs)
 	}
 	if err != nil {
 		return err
 	}
 	log.Info("discovered the cluster", "members", list)
-	c.member.InitialCluster, err = member.ParseCluster(list)
+	c.Member.InitialCluster, err = member.ParseCluster(list)
 	return err
 }
 
-func (c *config) srv(log *slog.Logger) discovery.SRV {
+func (c *Config) srv(log *slog.Logger) discovery.SRV {
 	return discovery.SRV{
-		Domain: c.Clustering.DiscoverySRV, Service: c.Clustering.DiscoverySRVName, Resolver: c.resolver, Logger: log,
+		Domain: c.Discovery.Domain, Service: c.Discovery.Service, Resolver: c.Discovery.Resolver, Logger: log,
 	}
 }
 
-func (c *config) openToken(log *slog.Logger) (*discovery.Token, error) {
-	return discovery.New(discovery.Config{URL: c.Clustering.Discovery, Proxy: c.Clustering.DiscoveryProxy, Logger: log})
+func (c *Config) openToken(log *slog.Logger) (*discovery.Token, error) {
+	return discovery.New(discovery.Config{URL: c.Discovery.URL, Proxy: c.Discovery.HTTPProxy, Logger: log})
 }
 
 // joinByToken registers the member with --discovery and waits for the other members. Before it
 // registers, it writes the token to a file in the data directory. If the process stops before
 // the cluster is complete, the next start finds the file and resumes the registration.
-func (c *config) joinByToken(ctx context.Context, log *slog.Logger) (list string, err error) {
+func (c *Config) joinByToken(ctx context.Context, log *slog.Logger) (list string, err error) {
 	token, err := c.openToken(log)
 	if err != nil {
 		return "", err
 	}
 	defer token.Close()
-	file := filepath.Join(c.member.DataDir, "discovery")
+	file := filepath.Join(c.Member.DataDir, "discovery")
 	saved, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
 	self := discovery.Self{
-		ID:       member.InitialID(c.member.AdvertisePeerURLs, c.Clustering.Discovery),
-		Name:     c.member.Name,
-		PeerURLs: c.member.AdvertisePeerURLs,
-		Resume:   string(saved) == c.Clustering.Discovery,
+		ID:       member.InitialID(c.Member.AdvertisePeerURLs, c.Discovery.URL),
+		Name:     c.Member.Name,
+		PeerURLs: c.Member.AdvertisePeerURLs,
+		Resume:   string(saved) == c.Discovery.URL,
 	}
-	if err := os.MkdirAll(c.member.DataDir, 0o700); err != nil {
+	if err := os.MkdirAll(c.Member.DataDir, 0o700); err != nil {
 		return "", err
 	}
-	if err := os.WriteFile(file, []byte(c.Clustering.Discovery), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(c.Discovery.URL), 0o600); err != nil {
 		return "", err
 	}
 	list, err = token.Join(ctx, self)

@@ -1,4 +1,4 @@
-package etcd
+package server
 
 import (
 	"crypto/tls"
@@ -18,36 +18,36 @@ import (
 // clientTLS returns the TLS configuration of the listeners for clients and metrics, or nil if
 // none of their URLs uses https. The server reloads the files of the configuration when they
 // change.
-func (c *config) clientTLS(log *slog.Logger) (*tls.Config, error) {
-	f := &c.Security
-	revoked, err := loadRevocations("client-crl-file", f.ClientCRLFile)
+func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
+	f := &c.ClientTLS
+	revoked, err := loadRevocations("client-crl-file", f.CRLFile)
 	if err != nil {
 		return nil, err
 	}
-	listen := slices.Concat(c.clientListen, c.metricsListen)
+	listen := slices.Concat(c.ListenClientURLs, c.ListenMetricsURLs)
 	if !slices.ContainsFunc(listen, isHTTPS) {
-		if f.CertFile != "" || f.AutoTLS {
+		if f.CertFile != "" || f.Auto {
 			log.Warn("ignored the client certificate: no client URL uses https", "listen", listen)
 		}
 		return nil, nil
 	}
 	cert, key := f.CertFile, f.KeyFile
-	if f.AutoTLS && cert == "" {
-		if cert, key, err = member.SelfSigned(filepath.Join(c.member.DataDir, "fixtures", "client"), hosts(listen)...); err != nil {
+	if f.Auto && cert == "" {
+		if cert, key, err = member.SelfSigned(filepath.Join(c.Member.DataDir, "fixtures", "client"), hosts(listen)...); err != nil {
 			return nil, fmt.Errorf("--auto-tls: %w", err)
 		}
 	}
-	if f.ClientCertAllowedHostname != "" && !f.ClientCertAuth {
+	if len(f.AllowedNames) > 0 && !f.ClientCertAuth {
 		return nil, errors.New("--client-cert-allowed-hostname needs --client-cert-auth")
 	}
 	loaded, err := httppeer.LoadTLS(httppeer.TLSConfig{
-		CertFile: cert, KeyFile: key, CAFile: f.TrustedCAFile, AllowAnonymous: !f.ClientCertAuth,
-		Revoked: revoked, AllowedNames: nonEmpty(f.ClientCertAllowedHostname), ForClients: true, Logger: log,
+		CertFile: cert, KeyFile: key, CAFile: f.CAFile, AllowAnonymous: !f.ClientCertAuth,
+		Revoked: revoked, AllowedNames: f.AllowedNames, ForClients: true, Logger: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("TLS for clients: %w", err)
 	}
-	suites, err := cipherSuites(f.CipherSuites)
+	suites, err := cipherSuites(c.CipherSuites)
 	if err != nil {
 		return nil, err
 	}
@@ -67,9 +67,9 @@ func (c *config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 }
 
 // cipherSuites returns the ids of a list of cipher suites, or nil for an empty list.
-func cipherSuites(names string) ([]uint16, error) {
+func cipherSuites(names []string) ([]uint16, error) {
 	var ids []uint16
-	for _, name := range splitList(names) {
+	for _, name := range names {
 		all := slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites())
 		i := slices.IndexFunc(all, func(s *tls.CipherSuite) bool { return s.Name == name })
 		if i < 0 {
@@ -82,31 +82,31 @@ func cipherSuites(names string) ([]uint16, error) {
 
 // peerTLS returns the TLS configuration for connections between members, or nil if the peer URLs
 // use http.
-func (c *config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
-	f := &c.Security
-	revoked, err := loadRevocations("peer-crl-file", f.PeerCRLFile)
+func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
+	f := &c.PeerTLS
+	revoked, err := loadRevocations("peer-crl-file", f.CRLFile)
 	if err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(c.peerListen, isHTTPS) {
-		if f.PeerCertFile != "" || f.PeerAutoTLS {
-			log.Warn("ignored the peer certificate: no peer URL uses https", "listen", c.peerListen)
+	if !slices.ContainsFunc(c.ListenPeerURLs, isHTTPS) {
+		if f.CertFile != "" || f.Auto {
+			log.Warn("ignored the peer certificate: no peer URL uses https", "listen", c.ListenPeerURLs)
 		}
 		return nil, nil
 	}
-	if slices.ContainsFunc(c.peerListen, func(u string) bool { return !isHTTPS(u) }) {
+	if slices.ContainsFunc(c.ListenPeerURLs, func(u string) bool { return !isHTTPS(u) }) {
 		return nil, errors.New("--listen-peer-urls: use either http or https for all URLs")
 	}
 	cfg := httppeer.TLSConfig{
-		CertFile: f.PeerCertFile, KeyFile: f.PeerKeyFile, CAFile: f.PeerTrustedCAFile, Revoked: revoked,
-		AllowAnonymous: !f.PeerClientCertAuth, AllowedNames: nonEmpty(f.PeerCertAllowedCN, f.PeerCertAllowedHostname), Logger: log,
+		CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.CAFile, Revoked: revoked,
+		AllowAnonymous: !f.ClientCertAuth, AllowedNames: f.AllowedNames, Logger: log,
 	}
 	if len(cfg.AllowedNames) > 0 && cfg.AllowAnonymous {
 		return nil, errors.New("--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-client-cert-auth")
 	}
-	if f.PeerAutoTLS && cfg.CertFile == "" {
-		dir := filepath.Join(c.member.DataDir, "fixtures", "peer")
-		if cfg.CertFile, cfg.KeyFile, err = member.SelfSigned(dir, hosts(c.peerListen)...); err != nil {
+	if f.Auto && cfg.CertFile == "" {
+		dir := filepath.Join(c.Member.DataDir, "fixtures", "peer")
+		if cfg.CertFile, cfg.KeyFile, err = member.SelfSigned(dir, hosts(c.ListenPeerURLs)...); err != nil {
 			return nil, fmt.Errorf("--peer-auto-tls: %w", err)
 		}
 		cfg.CAFile, cfg.AllowAnonymous, cfg.Unverified = "", true, true
@@ -119,13 +119,13 @@ func (c *config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 }
 
 // dialTLS returns the TLS configuration with which a proxy connects to members. The proxy rejects
-// certificates that are revoked in crlFile.
-func dialTLS(files client.TLSFiles, crlFlag, crlFile string) (*tls.Config, error) {
-	revoked, err := loadRevocations(crlFlag, crlFile)
+// certificates that are revoked in f.CRLFile.
+func dialTLS(f TLS, crlFlag string) (*tls.Config, error) {
+	revoked, err := loadRevocations(crlFlag, f.CRLFile)
 	if err != nil {
 		return nil, err
 	}
-	c, err := files.Config()
+	c, err := client.TLSFiles{CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.CAFile}.Config()
 	if err == nil && revoked != nil {
 		c.VerifyConnection = revoked.Check
 	}

@@ -1,4 +1,5 @@
-package etcd
+// Package certtest makes certificates and revocation lists for tests.
+package certtest
 
 import (
 	"crypto/ecdsa"
@@ -10,25 +11,26 @@ import (
 	"encoding/pem"
 	"math/big"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
 	"time"
 )
 
-// authority is a CA that signs certificates for tests.
-type authority struct {
+// Authority is a CA that signs certificates for tests.
+type Authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	dir  string // contains ca.crt
 }
 
-var serial atomic.Int64
+func serial() *big.Int { return new(big.Int).SetBytes([]byte(rand.Text()[:16])) }
 
-func newAuthority(t *testing.T) *authority {
+// New returns an authority with a new key.
+func New(t *testing.T) *Authority {
 	t.Helper()
-	a := &authority{dir: t.TempDir()}
+	a := &Authority{dir: t.TempDir()}
 	var der []byte
 	a.key, der = sign(t, nil, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "ca"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
@@ -37,15 +39,16 @@ func newAuthority(t *testing.T) *authority {
 	if a.cert, err = x509.ParseCertificate(der); err != nil {
 		t.Fatal(err)
 	}
-	writePEM(t, a.file(), "CERTIFICATE", der)
+	writePEM(t, a.File(), "CERTIFICATE", der)
 	return a
 }
 
-func (a *authority) file() string { return filepath.Join(a.dir, "ca.crt") }
+// File returns the path of the authority's certificate.
+func (a *Authority) File() string { return filepath.Join(a.dir, "ca.crt") }
 
-// issue writes a certificate for an IP address and its private key. It returns the paths of both
+// Issue writes a certificate for an IP address and its private key. It returns the paths of both
 // files.
-func (a *authority) issue(t *testing.T, name, host string) (cert, key string) {
+func (a *Authority) Issue(t *testing.T, name, host string) (cert, key string) {
 	t.Helper()
 	k, der := sign(t, a, &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, IPAddresses: []net.IP{net.ParseIP(host)},
@@ -61,11 +64,11 @@ func (a *authority) issue(t *testing.T, name, host string) (cert, key string) {
 	return cert, key
 }
 
-// revoke writes a revocation list with the given certificates and returns its path. It replaces
+// Revoke writes a revocation list with the given certificates and returns its path. It replaces
 // the previous list.
-func (a *authority) revoke(t *testing.T, certs ...*x509.Certificate) string {
+func (a *Authority) Revoke(t *testing.T, certs ...*x509.Certificate) string {
 	t.Helper()
-	list := &x509.RevocationList{Number: big.NewInt(serial.Add(1)), NextUpdate: time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)}
+	list := &x509.RevocationList{Number: serial(), NextUpdate: time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)}
 	for _, c := range certs {
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: c.SerialNumber, RevocationTime: time.Unix(1, 0)})
 	}
@@ -78,14 +81,14 @@ func (a *authority) revoke(t *testing.T, certs ...*x509.Certificate) string {
 	return file
 }
 
-// client returns the TLS settings of a client that trusts the authority. If name is not empty,
+// Client returns the TLS settings of a client that trusts the authority. If name is not empty,
 // the client has a certificate.
-func (a *authority) client(t *testing.T, name string) *tls.Config {
+func (a *Authority) Client(t *testing.T, name string) *tls.Config {
 	t.Helper()
 	c := &tls.Config{RootCAs: x509.NewCertPool()}
 	c.RootCAs.AddCert(a.cert)
 	if name != "" {
-		pair, err := tls.LoadX509KeyPair(a.issue(t, name, "127.0.0.1"))
+		pair, err := tls.LoadX509KeyPair(a.Issue(t, name, "127.0.0.1"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -96,13 +99,13 @@ func (a *authority) client(t *testing.T, name string) *tls.Config {
 
 // sign creates a key and a certificate signed by an authority. If by is nil, the certificate is
 // self-signed.
-func sign(t *testing.T, by *authority, template *x509.Certificate) (*ecdsa.PrivateKey, []byte) {
+func sign(t *testing.T, by *Authority, template *x509.Certificate) (*ecdsa.PrivateKey, []byte) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	template.SerialNumber = big.NewInt(serial.Add(1))
+	template.SerialNumber = serial()
 	template.NotBefore, template.NotAfter = time.Unix(0, 0), time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 	parent, parentKey := template, key
 	if by != nil {
@@ -118,10 +121,23 @@ func sign(t *testing.T, by *authority, template *x509.Certificate) (*ecdsa.Priva
 // writePEM replaces a file atomically.
 func writePEM(t *testing.T, path, kind string, der []byte) {
 	t.Helper()
-	if err := os.WriteFile(path+".new", pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
+	text := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
+	if err := os.WriteFile(path+".new", text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Rename(path+".new", path); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// Handshake connects to a URL and sends a request. The request is necessary: with TLS 1.3 a
+// client connects successfully before it learns that the server rejects its certificate.
+func Handshake(url string, settings *tls.Config) error {
+	c := &http.Client{Transport: &http.Transport{TLSClientConfig: settings}}
+	defer c.CloseIdleConnections()
+	resp, err := c.Get(url + "/version")
+	if err == nil {
+		resp.Body.Close()
+	}
+	return err
 }
