@@ -9,6 +9,8 @@ import (
 	"path"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 // fsView reads files below a root directory by absolute paths. It resolves symbolic links
@@ -155,16 +157,11 @@ func (t fsWriter) write(f File, uid, gid int) error {
 		return err
 	}
 	defer dir.Close()
-	temp := tempName()
-	if err := fill(dir, temp, f, uid, gid); err != nil {
-		_ = dir.Remove(temp)
-		return err
+	o := atomicfile.Options{Mode: f.Mode, Sync: true, Temp: tempName()}
+	if uid >= 0 || gid >= 0 {
+		o.Owner = &atomicfile.Owner{UID: uid, GID: gid}
 	}
-	if err := dir.Rename(temp, base); err != nil {
-		_ = dir.Remove(temp)
-		return err
-	}
-	return syncDir(dir)
+	return atomicfile.WriteIn(dir, base, strings.NewReader(f.Content), o)
 }
 
 // tempPrefix starts the names of temporary files. The process ID and a random text follow.
@@ -206,19 +203,6 @@ func runsToo(process string) bool {
 	own, err := os.Readlink("/proc/self/exe")
 	other, otherErr := os.Readlink("/proc/" + process + "/exe")
 	return err == nil && otherErr == nil && own == other
-}
-
-// fill creates a file, writes it and syncs it to disk.
-func fill(dir *os.Root, name string, f File, uid, gid int) error {
-	file, err := dir.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = file.WriteString(f.Content)
-	if uid >= 0 || gid >= 0 {
-		err = errors.Join(err, file.Chown(uid, gid))
-	}
-	return errors.Join(err, file.Chmod(f.Mode), file.Sync(), file.Close())
 }
 
 // link creates a symbolic link. It replaces an existing file atomically.

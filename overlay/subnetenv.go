@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 // SubnetEnv is the file that tells the container runtime its subnet. It has the format
@@ -85,17 +87,7 @@ func writeFile(path, text string) error {
 	if err := os.MkdirAll(filepath.Clean(dir), 0o755); err != nil {
 		return err
 	}
-	temp := filepath.Join(dir, "."+name)
-	if err := os.WriteFile(temp, []byte(text), 0o644); err != nil {
-		return err
-	}
-	if err := os.Chmod(temp, 0o644); err != nil {
-		return errors.Join(err, os.Remove(temp))
-	}
-	if err := os.Rename(temp, path); err != nil {
-		return errors.Join(err, os.Remove(temp))
-	}
-	return nil
+	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, Temp: "." + name})
 }
 
 // removeFile removes a file if it exists.

@@ -15,10 +15,8 @@
 package configdrive
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -27,6 +25,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 // Label is the volume label of a config drive. Machines search for a disk with this label.
@@ -102,19 +102,10 @@ func (f Files) Write(path string) error {
 	if !strings.EqualFold(filepath.Ext(path), ".iso") {
 		return f.writeDir(path)
 	}
-	temp, err := os.CreateTemp(filepath.Dir(path), ".configdrive-")
-	if err != nil {
-		return err
+	if err := atomicfile.WriteFunc(path, f.WriteImage, atomicfile.Options{Mode: 0o644, Sync: true}); err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
 	}
-	defer os.Remove(temp.Name())
-	err = f.WriteImage(temp)
-	if err = cmp.Or(err, temp.Chmod(0o644), temp.Sync()); err != nil {
-		return errors.Join(fmt.Errorf("write %s: %w", path, err), temp.Close())
-	}
-	if err := temp.Close(); err != nil {
-		return err
-	}
-	return os.Rename(temp.Name(), path)
+	return nil
 }
 
 // writeDir writes the files to a directory, which it creates if necessary. It does not

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,6 +17,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 const (
@@ -214,9 +217,5 @@ func save(file string, peerURLs []string) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err
 	}
-	temp := file + ".bak"
-	if err := os.WriteFile(temp, b, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(temp, file)
+	return atomicfile.Write(file, bytes.NewReader(b), atomicfile.Options{Mode: 0o600, Temp: filepath.Base(file) + ".bak"})
 }

@@ -30,6 +30,7 @@
 package trust
 
 import (
+	"bytes"
 	"context"
 	"crypto"
 	"crypto/ecdsa"
@@ -51,8 +52,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/renameio/v2"
-
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -315,7 +315,11 @@ func writeFile(dir, name string, value any) error {
 	if err != nil {
 		return err
 	}
-	return renameio.WriteFile(filepath.Join(dir, name), text, 0o600, renameio.WithTempDir(dir))
+	path, o := filepath.Join(dir, name), atomicfile.Options{Mode: 0o600, Sync: true}
+	if old, err := os.Lstat(path); err == nil && old.Mode().IsRegular() {
+		o.Mode = old.Mode().Perm()
+	}
+	return atomicfile.Write(path, bytes.NewReader(text), o)
 }
 
 func readFile(dir, name string, value any) error {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io/fs"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -61,12 +63,11 @@ func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (ma
 		if values[name] = value; i >= len(u.Options.Secrets) {
 			continue
 		}
-		// Rename, because systemd may be reading the file for another unit.
-		temporary := filepath.Join(f.dir, ".new")
-		if err := errors.Join(os.MkdirAll(f.dir, 0o700), os.WriteFile(temporary, value, 0o600)); err != nil {
+		if err := os.MkdirAll(f.dir, 0o700); err != nil {
 			return nil, err
 		}
-		if err := os.Rename(temporary, filepath.Join(f.dir, name)); err != nil {
+		// Replace the file in one step, because systemd may be reading it for another unit.
+		if err := atomicfile.Write(filepath.Join(f.dir, name), bytes.NewReader(value), atomicfile.Options{Mode: 0o600}); err != nil {
 			return nil, err
 		}
 	}

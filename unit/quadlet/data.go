@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -273,11 +274,18 @@ func (d dataDir) hash(name string) string {
 
 // write creates a directory, or replaces a file in one step. Both survive a loss of power.
 func (d dataDir) write(name string, s shipped) error {
-	const temporary = ".new"
-	if err := errors.Join(d.RemoveAll(temporary), s.create(d.Root, temporary), d.sync(temporary)); err != nil {
+	o := s.options()
+	o.Sync = true
+	if err := d.RemoveAll(o.Temp); err != nil {
 		return err
 	}
-	return errors.Join(d.Rename(temporary, name), d.sync(path.Dir(name)))
+	if !s.bits.IsDir() {
+		return atomicfile.WriteIn(d.Root, name, strings.NewReader(s.text), o)
+	}
+	if err := errors.Join(s.create(d.Root, o.Temp), d.sync(o.Temp)); err != nil {
+		return err
+	}
+	return errors.Join(d.Rename(o.Temp, name), d.sync(path.Dir(name)))
 }
 
 func (d dataDir) sync(name string) error {

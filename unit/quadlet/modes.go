@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing/fstest"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -95,10 +96,21 @@ func (m modes) filesystem(files map[string]string) fstest.MapFS {
 
 // apply sets the mode of a file. Only root can set the owner.
 func (m mode) apply(root *os.Root, name string) error {
-	if m.owner != (owner{}) && os.Geteuid() == 0 {
+	if m.setsOwner() {
 		if err := root.Lchown(name, m.uid, m.gid); err != nil {
 			return err
 		}
 	}
 	return root.Chmod(name, m.bits.Perm())
+}
+
+func (m mode) setsOwner() bool { return m.owner != (owner{}) && os.Geteuid() == 0 }
+
+// options returns the options for replacing a file with this mode.
+func (m mode) options() atomicfile.Options {
+	o := atomicfile.Options{Mode: m.bits.Perm(), Temp: ".new"}
+	if m.setsOwner() {
+		o.Owner = &atomicfile.Owner{UID: m.uid, GID: m.gid}
+	}
+	return o
 }

@@ -1,6 +1,7 @@
 package quadlet
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -14,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -165,15 +167,7 @@ func (r *Runner) removeSecrets(ctx context.Context, name string, q *quadlet) {
 
 // replaceFile replaces a file in one step.
 func replaceFile(name string, text []byte, m mode) error {
-	root, err := os.OpenRoot(filepath.Dir(name))
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	if err := (shipped{text: string(text), mode: m}).create(root, ".new"); err != nil {
-		return err
-	}
-	return root.Rename(".new", filepath.Base(name))
+	return atomicfile.Write(name, bytes.NewReader(text), m.options())
 }
 
 func escapeSpecifiers(text string) string { return strings.ReplaceAll(text, "%", "%%") }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/coreos/go-systemd/v22/dbus"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -188,11 +189,7 @@ func writeFile(path, text string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	temporary := filepath.Join(filepath.Dir(path), ".new")
-	if err := os.WriteFile(temporary, []byte(text), 0o644); err != nil {
-		return err
-	}
-	return os.Rename(temporary, path)
+	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, Umask: true, Temp: ".new"})
 }
 
 func (r *Runner) paths(names []string) []string {
