@@ -35,9 +35,6 @@ func (c Config) WithMemTable(bytes int) Config {
 	return c
 }
 
-// Guard exports guard.
-func Guard(fsys vfs.FS, failed func(error)) vfs.FS { return guard(fsys, failed) }
-
 // OpenLocalTree opens a Local with the configuration of a Tree.
 func OpenLocalTree(dir string, cfg Config) (*Local, error) { return openLocal(dir, cfg) }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/strakeproject/strake/internal/pebbleguard"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/tree"
 )
@@ -252,7 +253,7 @@ func TestWhatAFailingDiskSaysNamesTheFileOnce(t *testing.T) {
 				}
 			}
 			var said error
-			f, err := tree.Guard(c.fs, func(err error) { said = err }).OpenReadWrite(c.path, vfs.WriteCategoryUnspecified)
+			f, err := pebbleguard.Wrap(c.fs, func(err error) { said = err }).OpenReadWrite(c.path, vfs.WriteCategoryUnspecified)
 			if err != nil {
 				t.Fatal(err)
 			}

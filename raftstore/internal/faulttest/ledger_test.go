@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/strakeproject/strake/internal/pebbleguard"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -91,7 +92,7 @@ func (l *ledger) Install(_ context.Context, dir string) (raftstore.Position, err
 
 func (l *ledger) open(dir string) (raftstore.Position, error) {
 	db, err := pebble.Open(dir, &pebble.Options{
-		FS:                 guard(l.fs, l.fail),
+		FS:                 pebbleguard.Wrap(l.fs, l.fail),
 		DisableWAL:         true,
 		FormatMajorVersion: pebble.FormatNewest,
 		MemTableSize:       64 << 10,

@@ -1,4 +1,5 @@
-package faulttest
+// Package pebbleguard keeps a failing disk from crashing a process that uses Pebble.
+package pebbleguard
 
 import (
 	"errors"
@@ -12,25 +13,26 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// guard returns fsys for a Pebble database whose disk may fail. Pebble answers a write
-// error with a panic, partly in goroutines where nothing can recover from it. guard hides
-// the errors from Pebble instead. At the first error of an operation that changes the disk
-// it does this:
+// Wrap wraps fsys so that a disk error does not crash the process. Pebble panics on a
+// write error, often in its own goroutines, where the caller cannot recover. Wrap therefore
+// hides disk errors from Pebble. At the first error of an operation that changes the disk:
 //
-//  1. It calls failed with the error. failed is called once, and must not use the database.
-//  2. It leaves the disk alone from then on. So the disk looks as after a power loss, which
-//     Pebble can recover from.
-//  3. It keeps later writes in memory, so that the database works until it is closed.
+//  1. Wrap reports the error to the callback, only once. The callback must not
+//     use the database.
+//  2. Wrap stops changing the disk. The files are then as after a power loss, and Pebble
+//     can open them again.
+//  3. Wrap keeps later writes in memory, so that the database works until it is closed.
 //
-// Since Pebble reports no error, check after every flush, checkpoint and read with
-// OnlyReadGuaranteedDurable whether failed was called. If it was, the data may not be on
-// disk.
+// Pebble then reports success for data that is not on disk. So the caller must check for a
+// reported disk error after each flush, after each checkpoint and after each read with
+// OnlyReadGuaranteedDurable.
 //
-// guard also syncs a directory before a marker file in it is created or removed. Pebble 2.1
+// Wrap also syncs a directory before a marker file in it is created or removed. Pebble 2.1
 // does not, so on some file systems a crash could leave a marker that names a missing file.
 //
-// A write to fsys that fails must not modify its buffer.
-func guard(fsys vfs.FS, failed func(error)) vfs.FS {
+// A failed write to fsys must not modify its buffer, since Wrap then writes the same
+// buffer to memory.
+func Wrap(fsys vfs.FS, failed func(error)) vfs.FS {
 	return &guardFS{FS: fsys, failed: failed, memory: vfs.NewMem()}
 }
 
@@ -40,28 +42,29 @@ type guardFS struct {
 	failed func(error)
 	once   sync.Once
 	frozen atomic.Bool // an operation has failed
-	memory *vfs.MemFS  // files written after that, all in one directory
+	memory *vfs.MemFS  // files written after the first error, all in one directory
 }
 
-// check reports whether err is a disk error, and freezes the file system if it is. The
-// errors for a missing file and for an existing file are no disk errors.
+// check reports whether err is a disk error, and if so stops all further writes to the disk.
+// fs.ErrNotExist and fs.ErrExist are not disk errors.
 func (f *guardFS) check(op, path string, err error) bool {
 	if err == nil || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrExist) {
 		return false
 	}
 	f.once.Do(func() {
-		if !strings.Contains(err.Error(), path) { // errors of the operating system name it
+		if !strings.Contains(err.Error(), path) { // errors of the operating system contain the path
 			err = fmt.Errorf("%s %s: %w", op, path, err)
 		}
-		// Call failed first: while frozen is set, writes succeed that are not on disk.
+		// Report the error first. Once f.frozen is set, writes succeed without reaching the
+		// disk, and callers must already know not to trust them.
 		f.failed(err)
 		f.frozen.Store(true)
 	})
 	return true
 }
 
-// change runs an operation that changes the disk. It returns false if the disk is frozen
-// or the operation failed. The caller then uses memory.
+// change runs an operation that modifies the disk. It returns false if the disk has failed,
+// now or earlier; the caller must fall back to f.memory.
 func (f *guardFS) change(op, path string, do func() error) (bool, error) {
 	if f.frozen.Load() {
 		return false, nil
@@ -73,7 +76,7 @@ func (f *guardFS) change(op, path string, do func() error) (bool, error) {
 	return true, err
 }
 
-// inMemory returns the name of a file in memory.
+// inMemory returns the name in f.memory of the file with the given path.
 func inMemory(path string) string { return strings.ReplaceAll(path, "/", "%") }
 
 func (f *guardFS) create(op, name string, create func() (vfs.File, error)) (vfs.File, error) {
@@ -142,7 +145,7 @@ func (f *guardFS) Stat(name string) (vfs.FileInfo, error) {
 func (f *guardFS) Rename(from, to string) error {
 	done, err := f.change("rename", from, func() error { return f.FS.Rename(from, to) })
 	if !done {
-		_ = f.memory.Rename(inMemory(from), inMemory(to)) // fails if the file is on disk, where it stays
+		_ = f.memory.Rename(inMemory(from), inMemory(to)) // fails if the file is on disk, where it keeps its name
 	}
 	return err
 }
@@ -175,7 +178,8 @@ func (f *guardFS) syncBeforeMarker(name string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// Remove implements vfs.FS. An error does not freeze the disk: the file is only left over.
+// Remove implements vfs.FS. An error does not count as a disk failure, since a leftover file
+// does no harm.
 func (f *guardFS) Remove(name string) error {
 	if err := f.syncBeforeMarker(name); err != nil {
 		return err
@@ -220,11 +224,11 @@ func (f *guardFile) Write(p []byte) (n int, err error) {
 	return f.copy().Write(p)
 }
 
-// copy returns a file in memory with all that was written so far.
+// copy returns a copy of the file in memory, with everything written so far.
 func (f *guardFile) copy() vfs.File {
 	if f.copied == nil {
-		// Ignore errors: creating a file in memory never fails, and if the disk cannot be
-		// read, the reader of the copy finds it too short.
+		// Ignore errors: creating a file in memory never fails. If the disk cannot be read,
+		// the copy is too short, and its reader reports that.
 		f.copied, _ = f.fs.memory.Create(inMemory(f.name), vfs.WriteCategoryUnspecified)
 		_, _ = io.Copy(f.copied, io.NewSectionReader(f.File, 0, f.written))
 	}
