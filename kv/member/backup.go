@@ -1,6 +1,7 @@
 package member
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -98,6 +100,20 @@ func Backup(ctx context.Context, from, scratch string, w io.Writer) error {
 	}
 	_, err = node.Backup(ctx, w)
 	return errors.Join(err, node.Close(context.WithoutCancel(ctx)))
+}
+
+// BackupFile is like Backup, but writes a file, which appears only when it is complete. It needs
+// space for a temporary copy in the directory of the file.
+func BackupFile(ctx context.Context, from, file string) error {
+	tmp, err := os.MkdirTemp(filepath.Dir(file), ".backup-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(tmp)
+	return atomicfile.WriteFunc(file, func(out io.Writer) error {
+		w := bufio.NewWriterSize(out, 1<<20)
+		return errors.Join(Backup(ctx, from, tmp, w), w.Flush())
+	}, atomicfile.Options{Mode: 0o666, Umask: true, Sync: true})
 }
 
 // Restore creates a member in to.DataDir from a backup. As with CopyDir, it is the only member

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strings"
 
 	"github.com/strakeproject/strake/kv/member"
@@ -99,34 +98,18 @@ func newMember(dataDir, name, urls string) (member.Config, error) {
 	return member.Config{DataDir: dataDir, Name: name, AdvertisePeerURLs: parsed}, err
 }
 
-// backupToFile writes the data of a member to one file, or to stdout if file is "-". It needs
-// space for a temporary copy in the directory of the file.
-func backupToFile(ctx context.Context, dataDir, file string) (err error) {
-	parent := "" // the system's directory for temporary files
+// backupToFile writes the data of a member to one file, or to stdout if file is "-".
+func backupToFile(ctx context.Context, dataDir, file string) error {
 	if file != "-" {
-		parent = filepath.Dir(file)
+		return member.BackupFile(ctx, dataDir, file)
 	}
-	tmp, err := os.MkdirTemp(parent, ".etcdctl-backup-")
+	tmp, err := os.MkdirTemp("", ".etcdctl-backup-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(tmp)
-	out := os.Stdout
-	if file != "-" {
-		// Write to a temporary file, and rename it when it is complete.
-		if out, err = os.Create(filepath.Join(tmp, "backup")); err != nil {
-			return err
-		}
-		defer out.Close()
-	}
-	w := bufio.NewWriterSize(out, 1<<20)
-	if err := errors.Join(member.Backup(ctx, dataDir, tmp, w), w.Flush()); err != nil || file == "-" {
-		return err
-	}
-	if err := out.Sync(); err != nil {
-		return err
-	}
-	return os.Rename(out.Name(), file)
+	w := bufio.NewWriterSize(os.Stdout, 1<<20)
+	return errors.Join(member.Backup(ctx, dataDir, tmp, w), w.Flush())
 }
 
 // restoreFile creates a data directory from a backup file.
