@@ -15,10 +15,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/cmd/internal/fleetctl/remote"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -56,7 +56,7 @@ type app struct {
 	out, err io.Writer
 	in       *os.File
 	api      *api.Client       // nil until connect
-	tunnel   *remote.Client    // nil without --tunnel
+	tunnel   *tunnel.Client    // nil without --tunnel
 	local    *localServer      // nil without --driver=etcd
 	files    map[string]string // paths of uploaded unit files by unit name
 	warned   []string          // texts of the printed warnings
@@ -124,7 +124,7 @@ func (a *app) createClient(ctx context.Context) (err error) {
 		if err := a.openTunnel(ctx); err != nil {
 			return err
 		}
-		cfg.Dial = a.dialTunnel
+		cfg.Dial = a.tunnel.DialContext
 	}
 	if useEtcd {
 		if a.local, err = a.startLocalServer(ctx, cfg); err != nil {

@@ -8,38 +8,28 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/term"
 
-	"github.com/strakeproject/strake/cmd/internal/fleetctl/remote"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // remoteConfig returns the SSH configuration from the flags.
-func (a *app) remoteConfig() remote.Config {
-	cfg := remote.Config{
-		User:          a.SSHUsername,
-		AgentSocket:   os.Getenv("SSH_AUTH_SOCK"),
-		AskPassphrase: a.askPassphrase,
-		Timeout:       time.Duration(a.SSHTimeout * float64(time.Second)),
+func (a *app) remoteConfig() tunnel.Config {
+	cfg := tunnel.Config{
+		User:               a.SSHUsername,
+		Hosts:              tunnel.KnownHosts{Path: a.KnownHostsFile, Ask: a.askYes, Out: a.err},
+		InsecureSkipVerify: !a.StrictHostKeys,
+		Via:                a.tunnel,
+		Timeout:            time.Duration(a.SSHTimeout * float64(time.Second)),
 	}
-	home, err := os.UserHomeDir()
-	if err == nil {
-		for _, name := range []string{"id_ed25519", "id_ecdsa", "id_rsa"} {
-			cfg.KeyFiles = append(cfg.KeyFiles, filepath.Join(home, ".ssh", name))
-		}
-	}
-	if a.StrictHostKeys {
-		path := a.KnownHostsFile
-		if rest, ok := strings.CutPrefix(path, "~/"); ok {
-			path = filepath.Join(home, rest)
-		}
-		cfg.Hosts = &remote.KnownHosts{Path: path, Ask: a.askYes, Out: a.err}
+	if term.IsTerminal(int(a.in.Fd())) {
+		cfg.AskPassphrase = a.askPassphrase
 	}
 	return cfg
 }
@@ -60,9 +50,6 @@ func (a *app) askYes() bool {
 
 // askPassphrase reads the passphrase of a key file from the terminal.
 func (a *app) askPassphrase(path string) ([]byte, error) {
-	if !term.IsTerminal(int(a.in.Fd())) {
-		return nil, errors.New("the key has a passphrase: add it to ssh-agent")
-	}
 	fmt.Fprintf(a.err, "Enter passphrase for key '%s': ", path)
 	defer a.note("")
 	return term.ReadPassword(int(a.in.Fd()))
@@ -74,19 +61,11 @@ func (a *app) openTunnel(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	a.tunnel, err = remote.Dial(ctx, a.Tunnel, nil, a.remoteConfig())
+	a.tunnel, err = tunnel.Dial(ctx, a.Tunnel, a.remoteConfig())
 	if err != nil {
 		return fmt.Errorf("failed initializing SSH client: %w", err)
 	}
 	return nil
-}
-
-// dialTunnel connects to fleetd through the host in --tunnel.
-func (a *app) dialTunnel(ctx context.Context, network, address string) (net.Conn, error) {
-	if network == "unix" {
-		return a.tunnel.DialUnix(address)
-	}
-	return a.tunnel.DialTCP(ctx, address)
 }
 
 // sshPort is the flag of commands that connect to machines with SSH.
@@ -96,10 +75,10 @@ type sshPort struct {
 
 // dialSSH connects to a machine with SSH. It opens one connection at a time, because it may
 // prompt for a passphrase or about a host key.
-func (a *app) dialSSH(ctx context.Context, ip string, port int) (*remote.Client, error) {
+func (a *app) dialSSH(ctx context.Context, ip string, port int) (*tunnel.Client, error) {
 	a.dialing.Lock()
 	defer a.dialing.Unlock()
-	return remote.Dial(ctx, net.JoinHostPort(ip, strconv.Itoa(port)), a.tunnel, a.remoteConfig())
+	return tunnel.Dial(ctx, net.JoinHostPort(ip, strconv.Itoa(port)), a.remoteConfig())
 }
 
 // runOn runs a command on a machine and returns its exit code. It uses SSH, unless fleetctl runs on
@@ -123,11 +102,7 @@ func (a *app) runOn(ctx context.Context, id string, port int, command []string, 
 		return 0, fmt.Errorf("unable to SSH to remote host: %w", err)
 	}
 	defer machine.Close()
-	words := make([]string, 0, len(command))
-	for _, word := range command {
-		words = append(words, remote.Quote(word))
-	}
-	return machine.Run(ctx, strings.Join(words, " "), remote.Stdio{Out: out, Err: stderr})
+	return machine.Run(ctx, tunnel.Quote(command...), tunnel.Stdio{Out: out, Err: stderr})
 }
 
 type sshCmd struct {
@@ -231,7 +206,7 @@ func (c *sshCmd) run(ctx context.Context, a *app, address, command string) error
 		return a.fail("Failed building SSH client: %v", err)
 	}
 	defer machine.Close()
-	std := remote.Stdio{In: a.in, Out: a.out, Err: a.err, ForwardAgent: c.ForwardAgent}
+	std := tunnel.Stdio{In: a.in, Out: a.out, Err: a.err, ForwardAgent: c.ForwardAgent}
 	if command == "" && term.IsTerminal(int(a.in.Fd())) {
 		std.Terminal = a.in
 	}

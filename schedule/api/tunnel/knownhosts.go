@@ -1,4 +1,4 @@
-package remote
+package tunnel
 
 import (
 	"bufio"
@@ -19,12 +19,13 @@ import (
 // KnownHosts verifies the keys of hosts with a known_hosts file of OpenSSH's format. It adds
 // new hosts to the file if the user accepts them.
 type KnownHosts struct {
-	// Path is the path of the file. The file need not exist.
+	// Path is the path of the file, and may begin with "~/". The file need not exist.
+	// Default "~/.fleetctl/known_hosts".
 	Path string
 	// Ask reads the user's answer and returns whether the user accepts a new host.
-	// Before the call, the question is written to Out.
+	// Before the call, the question is written to Out. Default: new hosts are refused.
 	Ask func() bool
-	// Out receives questions and warnings for the user.
+	// Out receives questions and warnings for the user. Default: none.
 	Out io.Writer
 }
 
@@ -63,7 +64,7 @@ func (k KnownHosts) check(address string, key ssh.PublicKey) error {
 	fmt.Fprintf(k.Out, "The authenticity of host '%s' can't be established.\n", host)
 	fmt.Fprintf(k.Out, "%s key fingerprint is %s (%s).\n", keyName(key), ssh.FingerprintLegacyMD5(key), ssh.FingerprintSHA256(key))
 	fmt.Fprint(k.Out, "Are you sure you want to continue connecting (yes/no)? ")
-	if !k.Ask() {
+	if k.Ask == nil || !k.Ask() {
 		fmt.Fprintln(k.Out, "Host key verification failed.")
 		return errUnauthorized
 	}

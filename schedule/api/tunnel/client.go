@@ -1,12 +1,14 @@
-package remote
+package tunnel
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,29 +16,64 @@ import (
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/agent"
+
+	"github.com/strakeproject/strake/schedule/api"
 )
 
 // Config configures an SSH connection.
 type Config struct {
-	// User is the user name on the machine.
+	// User is the user name on the machine. Default "core".
 	User string
-	// AgentSocket is the Unix socket of the SSH agent. Default: no agent.
+	// AgentSocket is the Unix socket of the SSH agent. Default: $SSH_AUTH_SOCK.
 	AgentSocket string
 	// KeyFiles are the paths of private keys. Files that do not exist are skipped.
+	// Default, if nil: id_ed25519, id_ecdsa and id_rsa in ~/.ssh.
 	KeyFiles []string
-	// AskPassphrase returns the passphrase of a key file. Required if a key file has one.
+	// AskPassphrase returns the passphrase of a key file. Default: a key file that has one fails.
 	AskPassphrase func(path string) ([]byte, error)
-	// Hosts verifies the key of the machine. Default: no verification.
-	Hosts *KnownHosts
+	// Hosts verifies the key of the machine. Default: see KnownHosts.
+	Hosts KnownHosts
+	// InsecureSkipVerify accepts any key of the machine. Default: Hosts verifies it.
+	InsecureSkipVerify bool
+	// Via is the SSH connection through which to connect. Default: a direct connection.
+	Via *Client
 	// Timeout is the time limit for connecting. It does not include the time in which
 	// the user answers questions. Default 10 s.
 	Timeout time.Duration
 }
 
-// ErrNoAgent: Config.AgentSocket is empty, and no key file exists.
+// fill sets the defaults.
+func (c *Config) fill() error {
+	c.User = cmp.Or(c.User, "core")
+	c.AgentSocket = cmp.Or(c.AgentSocket, os.Getenv("SSH_AUTH_SOCK"))
+	if c.Timeout <= 0 {
+		c.Timeout = 10 * time.Second
+	}
+	if c.AskPassphrase == nil {
+		c.AskPassphrase = func(string) ([]byte, error) { return nil, errors.New("the key has a passphrase: add it to ssh-agent") }
+	}
+	if c.Hosts.Out == nil {
+		c.Hosts.Out = io.Discard
+	}
+	home, err := os.UserHomeDir()
+	if err == nil && c.KeyFiles == nil {
+		for _, name := range []string{"id_ed25519", "id_ecdsa", "id_rsa"} {
+			c.KeyFiles = append(c.KeyFiles, filepath.Join(home, ".ssh", name))
+		}
+	}
+	if err != nil && c.Hosts.Path == "" && !c.InsecureSkipVerify {
+		return fmt.Errorf("known hosts: %w", err)
+	}
+	if rest, ok := strings.CutPrefix(cmp.Or(c.Hosts.Path, "~/.fleetctl/known_hosts"), "~/"); ok {
+		c.Hosts.Path = filepath.Join(home, rest)
+	}
+	return nil
+}
+
+// ErrNoAgent: there is no SSH agent, and no key file exists.
 var ErrNoAgent = errors.New("SSH_AUTH_SOCK environment variable is not set. Verify ssh-agent is running. To start it: eval $(ssh-agent)")
 
-// ErrTimeout: the connection was not established within Config.Timeout.
+// ErrTimeout: the connection was not established within Config.Timeout. A retry is safe.
 var ErrTimeout = errors.New("timed out while initiating SSH connection")
 
 // Client is an SSH connection to a machine. It is safe for concurrent use.
@@ -46,11 +83,10 @@ type Client struct {
 	conn  net.Conn            // to the agent
 }
 
-// Dial connects to host or host:port. If via is not nil, it connects through that SSH
-// connection.
-func Dial(ctx context.Context, address string, via *Client, cfg Config) (*Client, error) {
-	if cfg.Timeout <= 0 {
-		cfg.Timeout = 10 * time.Second
+// Dial connects to host or host:port.
+func Dial(ctx context.Context, address string, cfg Config) (*Client, error) {
+	if err := cfg.fill(); err != nil {
+		return nil, err
 	}
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		address = net.JoinHostPort(strings.Trim(address, "[]"), "22")
@@ -60,7 +96,7 @@ func Dial(ctx context.Context, address string, via *Client, cfg Config) (*Client
 		return nil, err
 	}
 	var err error
-	if c.ssh, err = c.connect(ctx, address, via, cfg); err != nil {
+	if c.ssh, err = c.connect(ctx, address, cfg); err != nil {
 		c.closeAgent()
 		return nil, err
 	}
@@ -91,15 +127,15 @@ func (c *Client) closeAgent() {
 }
 
 // connect opens the TCP connection and does the SSH handshake.
-func (c *Client) connect(ctx context.Context, address string, via *Client, cfg Config) (*ssh.Client, error) {
+func (c *Client) connect(ctx context.Context, address string, cfg Config) (*ssh.Client, error) {
 	dialing, cancel := context.WithTimeout(ctx, cfg.Timeout)
 	defer cancel()
 	var conn net.Conn
 	var err error
-	if via == nil {
+	if cfg.Via == nil {
 		conn, err = new(net.Dialer).DialContext(dialing, "tcp", address)
 	} else {
-		conn, err = via.ssh.DialContext(dialing, "tcp", address)
+		conn, err = cfg.Via.ssh.DialContext(dialing, "tcp", address)
 	}
 	if err != nil {
 		if ctx.Err() == nil && dialing.Err() != nil {
@@ -126,7 +162,7 @@ func (c *Client) connect(ctx context.Context, address string, via *Client, cfg C
 		Auth:            []ssh.AuthMethod{ssh.PublicKeysCallback(func() ([]ssh.Signer, error) { return c.signers(cfg) })},
 		HostKeyCallback: ssh.InsecureIgnoreHostKey(),
 	}
-	if cfg.Hosts != nil {
+	if !cfg.InsecureSkipVerify {
 		config.HostKeyAlgorithms = cfg.Hosts.algorithms(address)
 		config.HostKeyCallback = func(_ string, _ net.Addr, key ssh.PublicKey) error {
 			timer.Stop() // check may ask the user
@@ -206,13 +242,44 @@ func (c *Client) Run(ctx context.Context, command string, std Stdio) (int, error
 	return 0, err
 }
 
-// DialTCP opens a TCP connection from the machine to an address.
-func (c *Client) DialTCP(ctx context.Context, address string) (net.Conn, error) {
-	return c.ssh.DialContext(ctx, "tcp", address)
+// API returns a client of the fleetd at cfg.Endpoint, as the machine sees it. It overwrites cfg.Dial.
+// The client works until c is closed.
+func (c *Client) API(cfg api.ClientConfig) (*api.Client, error) {
+	cfg.Dial = c.DialContext
+	return api.NewClient(cfg)
 }
 
-// DialUnix connects to a Unix socket on the machine. It runs "fleetctl fd-forward" there.
-func (c *Client) DialUnix(path string) (net.Conn, error) {
+// DialContext opens a connection from the machine to an address. The network is "tcp" or "unix".
+// For "unix", fleetctl must be installed on the machine.
+func (c *Client) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	if network != "unix" {
+		return c.ssh.DialContext(ctx, network, address)
+	}
+	type result struct {
+		conn net.Conn
+		err  error
+	}
+	dialed := make(chan result)
+	go func() { // ends with the SSH connection at the latest
+		conn, err := c.dialUnix(address)
+		select {
+		case dialed <- result{conn, err}:
+		case <-ctx.Done():
+			if err == nil {
+				conn.Close()
+			}
+		}
+	}()
+	select {
+	case r := <-dialed:
+		return r.conn, r.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// dialUnix connects to a Unix socket on the machine. It runs "fleetctl fd-forward" there.
+func (c *Client) dialUnix(path string) (net.Conn, error) {
 	session, err := c.ssh.NewSession()
 	if err != nil {
 		return nil, err
@@ -251,5 +318,11 @@ func (p *pipe) SetDeadline(time.Time) error      { return nil }
 func (p *pipe) SetReadDeadline(time.Time) error  { return nil }
 func (p *pipe) SetWriteDeadline(time.Time) error { return nil }
 
-// Quote quotes text as one word of a shell command.
-func Quote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
+// Quote returns the shell command that consists of exactly these words, for [Client.Run].
+func Quote(words ...string) string {
+	quoted := make([]string, 0, len(words))
+	for _, word := range words {
+		quoted = append(quoted, "'"+strings.ReplaceAll(word, "'", `'\''`)+"'")
+	}
+	return strings.Join(quoted, " ")
+}

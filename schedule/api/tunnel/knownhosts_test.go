@@ -1,4 +1,4 @@
-package remote
+package tunnel
 
 import (
 	"crypto/ed25519"
