@@ -23,7 +23,6 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
-	"github.com/strakeproject/strake/cmd/internal/locksmith"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -34,7 +33,9 @@ import (
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/dns"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
@@ -372,14 +373,23 @@ func (d *daemon) coordinateReboots(ctx context.Context) error {
 	if !d.cfg.Reboot.Enabled {
 		strategy = reboot.StrategyOff
 	}
-	return locksmith.Coordinate(ctx, locksmith.Config{
-		Store: d.node.Store(), Strategy: strategy, Logger: d.log,
-		Group: d.cfg.Reboot.Group, Windows: d.cfg.Reboot.Windows, HealthCommand: d.cfg.Reboot.HealthCommand,
+	windows, err := reboot.ParseWindows(d.cfg.Reboot.Windows, time.Local)
+	if err != nil {
+		return err
+	}
+	fleet, err := api.NewClient(api.ClientConfig{Endpoint: "unix:///run/fleet.sock", Timeout: 30 * time.Second})
+	if err != nil {
+		return err
+	}
+	defer fleet.Close()
+	return host.Run(ctx, host.Config{
+		Store: d.node.Store(), MachineID: d.id.Self().ID, Strategy: strategy, Drainer: fleet, Logger: d.log,
+		Group: d.cfg.Reboot.Group, Windows: windows, HealthCommand: d.cfg.Reboot.HealthCommand,
 		MayReboot: func(ctx context.Context) error { return checkMembers(ctx, d.node) },
-		Notify: func(state string) {
-			status := strings.TrimPrefix(state, "STATUS=")
-			if status != string(reboot.PhaseUnhealthy) && status != locksmith.StatusFailed {
-				status = ""
+		Notify: func(s host.Status) {
+			status := ""
+			if s.Phase == reboot.PhaseUnhealthy || s.Err != nil {
+				status = s.String()
 			}
 			d.setFailure(partReboot, status)
 		},

@@ -6,12 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/alecthomas/kong"
@@ -20,8 +17,8 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/updateengine"
@@ -111,119 +108,47 @@ func loadVariables(path string) error {
 	return nil
 }
 
-// Config has the settings of locksmithd inside another program. All other flags have their defaults.
-type Config struct {
-	Store                         kv.Store
-	Strategy                      reboot.Strategy
-	Group, Windows, HealthCommand string
-	// MayReboot runs before and after the drain. An error postpones the reboot.
-	MayReboot probe.Func
-	// Notify receives the messages for systemd, such as "STATUS=running".
-	Notify func(state string)
-	Logger *slog.Logger
-}
-
-// StatusFailed is the status after a cancelled reboot. All other statuses are a reboot.Phase.
-const StatusFailed = "reboot failed, retrying"
-
-// Coordinate runs locksmithd until ctx ends. With the strategy off, it returns at once.
-func Coordinate(ctx context.Context, cfg Config) error {
-	var d daemon
-	if err := kong.ApplyDefaults(&d); err != nil {
-		return err
-	}
-	d.Strategy, d.Group, d.RebootWindows, d.HealthCommand = cfg.Strategy, cfg.Group, cfg.Windows, cfg.HealthCommand
-	return d.coordinate(ctx, cfg)
-}
-
 func (d *daemon) Run(ctx context.Context) error {
-	store, err := d.store()
+	cfg, err := d.config()
 	if err != nil {
 		return err
 	}
-	log := d.logger()
-	return d.coordinate(ctx, Config{Store: store, MayReboot: probe.All(), Notify: func(state string) { service.Notify(log, state) }, Logger: log})
-}
-
-func (d *daemon) coordinate(ctx context.Context, host Config) error {
-	log := host.Logger
-	engine := updateengine.New(updateengine.Config{Notify: func(s updateengine.Status) { fmt.Fprintln(os.Stderr, s) }})
-	cfg, err := d.config(host, engine)
-	if err != nil {
-		return err
-	}
-	state := &coordinatorFile{path: hostPath("/run/update-engine/coordinator.conf"), strategy: d.Strategy}
-	cfg.Notify = func(p reboot.Phase) {
-		host.Notify("STATUS=" + string(p))
-		if err := state.write(p); err != nil {
-			log.Warn("failed to write the coordinator file", "err", err)
-		}
-	}
-	coordinator, err := reboot.NewCoordinator(cfg)
-	if err != nil {
-		return err
-	}
+	log := cfg.Logger
 	if d.Strategy == reboot.StrategyOff {
-		host.Notify("READY=1")
+		service.Notify(log, "READY=1")
 		fmt.Fprintln(os.Stderr, `Reboot strategy is "off" - locksmithd is exiting.`)
-		return coordinator.Run(ctx)
+		return host.Run(ctx, cfg)
 	}
-	if state.locked, err = openLocked(state.path); err != nil {
-		return fmt.Errorf("unable to become 'update coordinator': %w", err)
-	}
-	log.Info("locksmithd starting", "strategy", d.Strategy, "group", d.Group)
-	host.Notify("READY=1") // before the health check, which waits for the end of the boot
-
-	tasks, running := errgroup.WithContext(ctx)
-	tasks.Go(func() error { return engine.Run(running) })
-	tasks.Go(func() error { return service.Watchdog(running, log) })
-	for running.Err() == nil {
-		if err := coordinator.Run(running); running.Err() == nil {
-			log.Error("reboot failed, retrying", "err", err, "in", d.RetryInterval)
-			host.Notify("STATUS=" + StatusFailed)
-		}
-		select {
-		case <-running.Done():
-		case <-time.After(d.RetryInterval):
-		}
-	}
-	if err := tasks.Wait(); ctx.Err() == nil {
+	// The service is ready before the health check, which waits for the end of the boot.
+	cfg.Notify = func(s host.Status) { service.Notify(log, "READY=1\nSTATUS="+s.String()) }
+	cfg.NotifyUpdate = func(s updateengine.Status) { fmt.Fprintln(os.Stderr, s) }
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.Go(func() error { return host.Run(ctx, cfg) })
+	tasks.Go(func() error { return service.Watchdog(ctx, log) })
+	if err := tasks.Wait(); err != nil {
 		return err
 	}
 	log.Info("Received interrupt/termination signal - locksmithd is exiting.")
 	return nil
 }
 
-func (d *daemon) config(host Config, engine *updateengine.Client) (cfg reboot.CoordinatorConfig, err error) {
-	log := host.Logger
-	machine := login1.Machine{Delay: d.RebootDelay, Logger: log}
-	updates := []probe.Func{engine.NeedsReboot, probe.RebootRequired(hostPath("/"))}
-	if d.NeedRebootCommand != "" {
-		updates = append(updates, probe.Command(d.NeedRebootCommand))
-	}
-	health := []probe.Func{probe.Systemd(d.HealthStates...), probe.Command(d.HealthCommand)}
-	if d.HealthURL != "" {
-		health = append(health, probe.HTTP(d.HealthURL))
-	}
-	id, err := machineID()
-	if err != nil {
-		return cfg, err
-	}
-	cfg = reboot.CoordinatorConfig{
-		Holder: id, Strategy: d.Strategy, Source: probe.Poll{Checks: updates, Wake: engine.Changed()},
-		Announce: machine.Announce, Rebooter: machine, Logger: log,
-		Clustered: func(ctx context.Context) bool {
-			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
-		},
-		Drain:        probe.All(host.MayReboot, probe.Command(d.DrainCommand), d.fleet((*api.Client).Drain, id), probe.NoUpgrade(hostPath("/")), host.MayReboot),
-		Undrain:      probe.All(d.fleet((*api.Client).Undrain, id), probe.Command(d.UndrainCommand)),
+func (d *daemon) config() (cfg host.Config, err error) {
+	const none = -1 // 0 selects the default in a host.Config
+	cfg = host.Config{
+		Root: hostPath("/"), Strategy: d.Strategy, Group: d.Group, NeedRebootCommand: d.NeedRebootCommand,
+		TTL: cmp.Or(d.TTL, none), RebootDelay: cmp.Or(d.RebootDelay, none), RetryInterval: cmp.Or(d.RetryInterval, none),
+		Drainer: fleetSocket(hostPath(d.FleetSocket)), DrainCommand: d.DrainCommand, UndrainCommand: d.UndrainCommand,
 		DrainTimeout: d.DrainTimeout, RebootUndrained: d.RebootUndrained,
-		Ready: probe.All(health...), ReadyTimeout: d.HealthTimeout, ReleaseUnhealthy: d.ReleaseUnhealthy,
+		HealthStates: d.HealthStates, HealthCommand: d.HealthCommand, HealthURL: d.HealthURL,
+		HealthTimeout: d.HealthTimeout, ReleaseUnhealthy: d.ReleaseUnhealthy, Logger: d.logger(),
 	}
-	if cfg.Windows, err = d.windows(); err != nil {
+	if cfg.Store, err = d.store(); err != nil {
 		return cfg, err
 	}
-	cfg.Semaphore, err = reboot.NewSemaphore(reboot.SemaphoreConfig{Store: host.Store, Group: d.Group, TTL: d.TTL, Logger: log})
+	if cfg.MachineID, err = machineID(); err != nil {
+		return cfg, err
+	}
+	cfg.Windows, err = d.windows()
 	return cfg, err
 }
 
@@ -240,62 +165,30 @@ func (d *daemon) windows() (reboot.Windows, error) {
 	return windows, failed("parsing reboot window", cmp.Or(badZone, err))
 }
 
-// fleet returns a hook that calls a method of fleet's API, if the machine runs fleetd.
-func (d *daemon) fleet(method func(*api.Client, context.Context, string) error, id string) probe.Func {
-	return func(ctx context.Context) error {
-		socket := hostPath(d.FleetSocket)
-		if _, err := os.Stat(socket); err != nil {
-			if probe.Systemd("initializing", "starting")(ctx) == nil {
-				return errors.New("system is starting, and may still start fleetd")
-			}
-			return nil
+// fleetSocket drains through fleet's API at this path, if the machine runs fleetd.
+type fleetSocket string
+
+func (s fleetSocket) Drain(ctx context.Context, id string) error {
+	return s.call(ctx, (*api.Client).Drain, id)
+}
+
+func (s fleetSocket) Undrain(ctx context.Context, id string) error {
+	return s.call(ctx, (*api.Client).Undrain, id)
+}
+
+func (s fleetSocket) call(ctx context.Context, method func(*api.Client, context.Context, string) error, id string) error {
+	if _, err := os.Stat(string(s)); err != nil {
+		if probe.Systemd("initializing", "starting")(ctx) == nil {
+			return errors.New("system is starting, and may still start fleetd")
 		}
-		fleet, err := api.NewClient(api.ClientConfig{Endpoint: "unix://" + socket, Timeout: fleetTimeout})
-		if err != nil {
-			return err
-		}
-		defer fleet.Close()
-		return method(fleet, ctx, id)
+		return nil
 	}
-}
-
-func rebootNow(ctx context.Context) error { return login1.Machine{}.Reboot(ctx) }
-
-// coordinatorFile tells scripts which program reboots the machine. Its lock excludes a second one.
-type coordinatorFile struct {
-	path     string
-	strategy reboot.Strategy
-	locked   *os.File
-}
-
-// write replaces the file with one that is already locked.
-func (c *coordinatorFile) write(p reboot.Phase) error {
-	state := map[reboot.Phase]reboot.Phase{ // locksmith has fewer states
-		reboot.PhaseUnhealthy: "starting", reboot.PhaseWindow: "running", reboot.PhaseSlot: "reboot-planned", reboot.PhaseDraining: "reboot-planned",
-	}[p]
-	f, err := openLocked(c.path + ".new")
+	fleet, err := api.NewClient(api.ClientConfig{Endpoint: "unix://" + string(s), Timeout: fleetTimeout})
 	if err != nil {
 		return err
 	}
-	if err = f.Truncate(0); err == nil {
-		_, err = fmt.Fprintf(f, "NAME=locksmithd\nSTRATEGY=%s\nSTATE=%s", c.strategy, cmp.Or(state, p))
-	}
-	if err == nil {
-		if err = os.Rename(f.Name(), c.path); err == nil {
-			f, c.locked = c.locked, f
-		}
-	}
-	return errors.Join(err, f.Close())
+	defer fleet.Close()
+	return method(fleet, ctx, id)
 }
 
-func openLocked(path string) (*os.File, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, err
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644)
-	if err == nil && syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
-		f.Close()
-		return nil, errors.New("file already locked")
-	}
-	return f, err
-}
+func rebootNow(ctx context.Context) error { return login1.Machine{}.Reboot(ctx) }

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -84,8 +85,7 @@ func failed(doing string, err error) error {
 func hostPath(path string) string { return os.Getenv("LOCKSMITH_ROOT") + path }
 
 func machineID() (string, error) {
-	text, _ := os.ReadFile(hostPath("/etc/machine-id"))
-	if id := strings.TrimSpace(string(text)); id != "" {
+	if id, err := machineid.Read(hostPath("/")); err == nil {
 		return id, nil
 	}
 	return "", message("Cannot read machine-id")
