@@ -1,10 +1,18 @@
 package cloudinit
 
 import (
+	"fmt"
 	"net/netip"
+	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/cloudconfig/boot"
+	"github.com/strakeproject/strake/cloudconfig/network"
 )
 
 // cli is the command line.
@@ -50,4 +58,51 @@ type cli struct {
 	SSHKey           string     `name:"ssh-key" placeholder:"FILE" group:"drive" help:"File with public keys, one on each line."`
 
 	Version kong.VersionFlag `name:"version" help:"Print the version."`
+}
+
+func formatNames() string {
+	var names []string
+	for _, f := range network.Formats() {
+		names = append(names, string(f))
+	}
+	return strings.Join(names, ", ")
+}
+
+// config applies -oem, which overrides other flags, and validates the flags. If they are invalid,
+// it returns the same error message as coreos-cloudinit 1.x, and otherwise "".
+func (c *cli) config() (boot.Config, string) {
+	cfg := boot.Config{
+		From: c.sources(), Timeout: c.Timeout, Addresses: cloudconfig.ReadAddresses(os.Getenv),
+		ConvertNetconf: network.Format(c.ConvertNetconf), Root: c.Root, DryRun: c.DryRun, Wait: c.Wait,
+		Workspace: c.Workspace, KeySet: c.SSHKeyName, DefaultUser: c.DefaultUser, Name: c.Name, Prune: c.Prune,
+	}
+	if c.OEM != "" && cfg.SetOEM(c.OEM) != nil {
+		return cfg, fmt.Sprintf("Invalid option to -oem: %q. Supported options: %q", c.OEM, boot.OEMs())
+	}
+	if c.FromMetadata && cfg.From.EC2 == "" {
+		cfg.From.EC2 = "http://169.254.169.254/"
+	}
+	if cfg.ConvertNetconf != "" && !slices.Contains(network.Formats(), cfg.ConvertNetconf) {
+		return cfg, fmt.Sprintf("Invalid option to -convert-netconf: '%s'. Supported options: '%s'", cfg.ConvertNetconf, formatNames())
+	}
+	if c.RenderCluster != 0 {
+		if c.FromFile == "" || c.RenderCluster < 0 {
+			return cfg, "-render-cluster wants a number of machines and a template in -from-file"
+		}
+		return cfg, ""
+	}
+	if cfg.From == (boot.Sources{}) {
+		return cfg, "Provide at least one of --from-file, --from-configdrive, --from-ec2-metadata, --from-gce-metadata, " +
+			"--from-openstack-metadata, --from-cloudsigma-metadata, --from-packet-metadata, --from-digitalocean-metadata, " +
+			"--from-vmware-guestinfo, --from-waagent, --from-url or --from-proc-cmdline"
+	}
+	return cfg, ""
+}
+
+func (c *cli) sources() boot.Sources {
+	return boot.Sources{
+		File: c.FromFile, ConfigDrive: c.FromConfigDrive, Waagent: c.FromWaagent, OVFEnv: c.FromOVFEnv,
+		Guestinfo: c.FromGuestinfo, CloudSigma: c.FromCloudSigma, URL: c.FromURL, ProcCmdline: c.FromProcCmdline,
+		EC2: c.FromEC2, GCE: c.FromGCE, OpenStack: c.FromOpenStack, DigitalOcean: c.FromDigitalOcean, Packet: c.FromPacket,
+	}
 }

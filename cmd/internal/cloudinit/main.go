@@ -12,6 +12,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/strakeproject/strake/cloudconfig/boot"
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
@@ -34,7 +35,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		kong.Name("coreos-cloudinit"),
 		kong.Description("Configure a machine from its cloud-config."),
 		kong.Writers(stdout, stderr),
-		kong.Vars{"version": "coreos-cloudinit " + build.Version() + "\n" + build.Line(), "formats": formatNames(), "oems": strings.Join(oemNames(), ", ")},
+		kong.Vars{"version": "coreos-cloudinit " + build.Version() + "\n" + build.Line(), "formats": formatNames(), "oems": strings.Join(boot.OEMs(), ", ")},
 		kong.ExplicitGroups([]kong.Group{
 			{Key: "source", Title: "Sources (the first available one is used):"},
 			{Key: "mode", Title: "Modes:"},
@@ -49,16 +50,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintf(stderr, "coreos-cloudinit: %v, see coreos-cloudinit --help\n", err)
 		return exitUsage
 	}
-	if problem := c.check(); problem != "" {
+	cfg, problem := c.config()
+	if problem != "" {
 		fmt.Fprintln(stdout, problem)
 		return exitUsage
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal kills the process
-	p := newProgram(c, stdout, stderr)
-	if c.RenderCluster != 0 {
-		return p.renderCluster(ctx)
-	}
-	return p.run(ctx)
+	p := &program{cli: c, stdout: stdout, log: newLogger(stderr)}
+	return p.run(ctx, cfg)
 }

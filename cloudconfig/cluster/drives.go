@@ -1,0 +1,141 @@
+package cluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/strakeproject/strake/cloudconfig/configdrive"
+	"github.com/strakeproject/strake/cloudconfig/datasource"
+)
+
+// DrivesConfig configures WriteDrives. Template and Size are required.
+type DrivesConfig struct {
+	// Template is the path of a template for Cluster.Render.
+	Template string
+	// Size is the number of machines.
+	Size int
+	// NamePrefix is the start of each machine's name. A number follows. Default: only the number.
+	NamePrefix string
+	// AddressFirst is the address of the first machine. Default: the machines have no addresses.
+	AddressFirst netip.Addr
+	// SSHKeyFile is the path of a file like authorized_keys. Default: no keys.
+	SSHKeyFile string
+	// Discovery is the URL of a discovery service, which creates a token for the cluster. Default: none.
+	Discovery string
+	// Dir is the output directory. Default: the working directory.
+	Dir string
+	// Logger receives warnings. Default: no logging.
+	Logger *slog.Logger
+}
+
+// WriteDrives writes the configs and the config drives of a cluster: NAME.yaml and NAME.iso for each
+// machine. It returns the machines whose files it has written, also after an error.
+func WriteDrives(ctx context.Context, cfg DrivesConfig) (written []Machine, err error) {
+	cfg.Dir = cmp.Or(cfg.Dir, ".")
+	template, err := os.ReadFile(cfg.Template)
+	if err != nil {
+		return written, err
+	}
+	configs, machines, err := cfg.render(ctx, template)
+	if err != nil {
+		return written, fmt.Errorf("%s: %w", cfg.Template, err)
+	}
+	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
+		return written, err
+	}
+	for i, m := range machines {
+		base := filepath.Join(cfg.Dir, m.Name)
+		if err := os.WriteFile(base+".yaml", configs[i], 0o644); err != nil {
+			return written, err
+		}
+		drive := configdrive.Drive{UserData: configs[i], Hostname: m.Name}
+		if err := drive.Files().Write(base + ".iso"); err != nil {
+			return written, err
+		}
+		written = append(written, m)
+	}
+	return written, nil
+}
+
+// render returns the configs of all machines, created from the template.
+func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte, []Machine, error) {
+	if strings.ContainsAny(cfg.NamePrefix, `/\`) {
+		return nil, nil, errors.New("-name-prefix contains a slash")
+	}
+	machines, err := Machines(cfg.NamePrefix, cfg.Size, cfg.AddressFirst)
+	if err != nil {
+		return nil, nil, err
+	}
+	c := Cluster{Machines: machines}
+	if cfg.SSHKeyFile != "" {
+		if c.SSHKeys, err = readKeys(cfg.SSHKeyFile); err != nil {
+			return nil, nil, err
+		}
+	}
+	if cfg.Discovery != "" {
+		c.Discovery = "http://discovery.invalid/token"
+	}
+	configs, err := c.Render(template)
+	if err != nil || cfg.Discovery == "" {
+		return configs, machines, err
+	}
+	// Create the discovery token last, so that an invalid template does not waste one. Render again
+	// with the real token.
+	if c.Discovery, err = cfg.createToken(ctx); err != nil {
+		return nil, nil, fmt.Errorf("create discovery token: %w", err)
+	}
+	c.Logger = cfg.Logger
+	configs, err = c.Render(template)
+	return configs, machines, err
+}
+
+// readKeys reads public keys from a file like authorized_keys.
+func readKeys(name string) ([]string, error) {
+	text, err := os.ReadFile(name)
+	if err != nil {
+		return nil, err
+	}
+	var keys []string
+	for line := range bytes.Lines(text) {
+		if key := string(bytes.TrimSpace(line)); key != "" && !strings.HasPrefix(key, "#") {
+			keys = append(keys, key)
+		}
+	}
+	if len(keys) == 0 {
+		return nil, fmt.Errorf("no key in %s", name)
+	}
+	return keys, nil
+}
+
+// createToken creates a token for the cluster at the discovery service. It returns the URL
+// of the token.
+func (cfg *DrivesConfig) createToken(ctx context.Context) (string, error) {
+	service, err := url.Parse(cfg.Discovery)
+	if err != nil {
+		return "", err
+	}
+	service = service.JoinPath("new")
+	service.RawQuery = url.Values{"size": {strconv.Itoa(cfg.Size)}}.Encode()
+	client := datasource.NewClient(datasource.Config{Logger: cfg.Logger})
+	response, err := datasource.URL(client, service.String()).UserData(ctx)
+	if err != nil {
+		return "", err
+	}
+	token := strings.TrimSpace(string(response))
+	u, err := url.Parse(token)
+	if err != nil || u.Host == "" || !strings.HasPrefix(u.Scheme, "http") || len(path.Base(u.Path)) < 2 {
+		return "", fmt.Errorf("%s answers %.80q, want the URL of a token", service, token)
+	}
+	return token, nil
+}
