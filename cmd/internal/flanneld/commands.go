@@ -3,8 +3,6 @@ package flanneld
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,13 +10,11 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
-	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/dataplane"
+	"github.com/strakeproject/strake/overlay/daemon"
 )
 
 type statusCmd struct{}
@@ -54,16 +50,9 @@ func (leasesCmd) Run(ctx context.Context, g *globals, out io.Writer) error {
 	fmt.Fprintln(table, "SUBNET\tPUBLIC IP\tBACKEND\tEXPIRES\tMACHINE")
 	for _, l := range leases {
 		a := l.Attributes
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", l.Subnet, a.PublicIP, cmp.Or(a.BackendType, "-"), expiry(l), cmp.Or(a.MachineID, "-"))
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", l.Subnet, a.PublicIP, cmp.Or(a.BackendType, "-"), daemon.Expiry(l), cmp.Or(a.MachineID, "-"))
 	}
 	return table.Flush()
-}
-
-func expiry(l overlay.Lease) string {
-	if l.Reservation() {
-		return "never"
-	}
-	return fmt.Sprint("in ", time.Until(l.Expiration).Round(time.Second))
 }
 
 type reserveCmd struct {
@@ -83,28 +72,7 @@ func (c *reserveCmd) Run(ctx context.Context, g *globals) error {
 type cleanupCmd struct{}
 
 func (cleanupCmd) Run(g *globals) error {
-	if err := dataplane.RemoveAll(); err != nil {
-		return err
-	}
-	files, err := filepath.Glob(filepath.Join(g.SubnetDir, "*.env"))
-	for _, file := range append(files, g.SubnetFile) {
-		if _, invalid := readSubnetFile(file); invalid == nil {
-			err = errors.Join(err, os.Remove(file))
-		}
-	}
-	return err
-}
-
-func readSubnetFile(path string) (overlay.SubnetEnv, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return overlay.SubnetEnv{}, err
-	}
-	env, err := overlay.ParseSubnetEnv(text)
-	if err != nil {
-		return env, fmt.Errorf("%s: %w", path, err)
-	}
-	return env, nil
+	return daemon.Cleanup(g.SubnetFile, g.SubnetDir)
 }
 
 type dockerOptsCmd struct {
@@ -116,38 +84,9 @@ type dockerOptsCmd struct {
 }
 
 func (c *dockerOptsCmd) Run(g *globals) error {
-	env, err := readSubnetFile(g.SubnetFile)
-	if err != nil {
-		return err
-	}
-	text, combined := "", os.Getenv("DOCKER_OPTS")
-	add := func(variable, flag string, value any) {
-		option := fmt.Sprintf("--%s=%v", flag, value)
-		combined += " " + option
-		if c.Individual || !c.Combined {
-			text += fmt.Sprintf("DOCKER_OPT_%s=%q\n", variable, option)
-		}
-	}
-	add("BIP", "bip", env.Bridge())
-	if !c.NoIPMasq {
-		add("IPMASQ", "ip-masq", !env.IPMasq) // only one of the two programs masquerades
-	}
-	add("MTU", "mtu", env.MTU)
-	if c.Combined || !c.Individual {
-		text += fmt.Sprintf("%s=%q\n", c.Key, combined)
-	}
-	return replaceFile(c.Output, []byte(text))
-}
-
-// replaceFile replaces a file atomically. It creates missing directories.
-func replaceFile(path string, content []byte) error {
-	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
-		return os.WriteFile(path, content, 0o644) // for example /dev/stdout
-	}
-	if err := cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path+".tmp", content, 0o644)); err != nil {
-		return err
-	}
-	return os.Rename(path+".tmp", path)
+	return daemon.WriteDockerOptions(g.SubnetFile, c.Output, daemon.DockerOptions{
+		Individual: c.Individual, Combined: c.Combined, Key: c.Key, Existing: os.Getenv("DOCKER_OPTS"), NoIPMasq: c.NoIPMasq,
+	})
 }
 
 type podmanNetworkCmd struct {
@@ -155,31 +94,6 @@ type podmanNetworkCmd struct {
 	Dir  string `default:"/etc/containers/networks" help:"Podman's directory for networks."`
 }
 
-// Run writes Podman's file itself. "podman network create" refuses the subnet, because the device of the
-// backend has its first address.
 func (c *podmanNetworkCmd) Run(g *globals) error {
-	env, err := readSubnetFile(g.SubnetFile)
-	if err != nil {
-		return err
-	}
-	path, id := filepath.Join(c.Dir, c.Name+".json"), fmt.Sprintf("%x", sha256.Sum256([]byte("flanneld "+c.Name)))
-	if old, err := os.ReadFile(path); err == nil && !strings.Contains(string(old), id) {
-		return fmt.Errorf("podman has another network with the name %s", c.Name)
-	}
-	type object = map[string]any
-	var subnets []object
-	for _, s := range []netip.Prefix{env.Subnet, env.IPv6Subnet} {
-		if s.IsValid() {
-			subnets = append(subnets, object{"subnet": s, "gateway": s.Addr().Next()})
-		}
-	}
-	text, err := json.MarshalIndent(object{
-		"name": c.Name, "id": id, "driver": "bridge", "network_interface": "podman-" + id[:6],
-		"subnets": subnets, "ipv6_enabled": env.IPv6Subnet.IsValid(), "dns_enabled": true,
-		"options": object{"mtu": fmt.Sprint(env.MTU)}, "ipam_options": object{"driver": "host-local"},
-	}, "", "  ")
-	if err != nil {
-		return err
-	}
-	return replaceFile(path, text)
+	return daemon.WritePodmanNetwork(g.SubnetFile, c.Dir, c.Name)
 }

@@ -1,7 +1,6 @@
 package flanneld
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,18 +8,16 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
+	"github.com/coreos/go-systemd/v22/activation"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
-	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/dataplane"
+	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/overlay/underlay"
 )
@@ -94,18 +91,6 @@ func (o optionalAddr) parse(flag string, to *netip.Addr) error {
 	return nil
 }
 
-// daemon runs one goroutine for each network and for each listener. The first error ends all of them.
-type daemon struct {
-	*runCmd
-	*globals
-	log      *slog.Logger
-	store    kv.Store
-	underlay underlay.Options
-	tasks    *errgroup.Group
-	monitor  *monitor
-	files    *fileStore
-}
-
 // Run stays in the networks until ctx ends.
 func (c *runCmd) Run(ctx context.Context, g *globals) error {
 	log := service.Logger(os.Stderr, c.V > 0)
@@ -127,143 +112,32 @@ func (c *runCmd) Run(ctx context.Context, g *globals) error {
 	}
 	defer store.Close()
 
-	tasks, ctx := errgroup.WithContext(ctx)
-	d := &daemon{c, g, log, store, options, tasks, newMonitor(log), openFileStore(log)}
-	tasks.Go(func() error { return d.start(ctx) })
-	tasks.Go(func() error { return service.Watchdog(ctx, log) })
-	return tasks.Wait()
-}
-
-func (d *daemon) start(ctx context.Context) error {
-	if err := d.listen(ctx, "unix", d.statusSocket()); err != nil {
-		return fmt.Errorf("another flanneld runs with the same --etcd-prefix: %w", err)
-	}
-	if d.HealthzPort != 0 {
-		if err := d.listen(ctx, "tcp", net.JoinHostPort(d.HealthzIP, fmt.Sprint(d.HealthzPort))); err != nil {
-			return fmt.Errorf("--healthz-port: %w", err)
-		}
-	}
-	switch {
-	case d.WatchNetworks:
-		d.followNetworks(ctx)
-	case len(d.Networks) == 0:
-		return d.join(ctx, "")
-	default:
-		for _, name := range d.Networks {
-			d.tasks.Go(func() error { return d.join(ctx, name) })
-		}
-	}
-	return nil
-}
-
-func (d *daemon) listen(ctx context.Context, network, address string) error {
-	l, err := net.Listen(network, address)
-	if err == nil {
-		d.tasks.Go(func() error { return service.Serve(ctx, l, d.monitor) })
-	}
-	return err
-}
-
-// followNetworks joins and leaves networks until ctx ends. A network that fails does not affect the
-// others. It is joined again after the next change in the store.
-func (d *daemon) followNetworks(ctx context.Context) {
-	type membership struct {
-		leave context.CancelCauseFunc
-		ended context.Context
-	}
-	service.Notify(d.log, "READY=1") // there may be no network to wait for
-	joined := map[string]membership{}
-	for names, err := range overlay.Names(ctx, d.store, d.EtcdPrefix) {
-		if err != nil {
-			d.log.Warn("failed to list the networks, retrying", "err", err)
-			continue
-		}
-		for name, m := range joined {
-			if !slices.Contains(names, name) || m.ended.Err() != nil {
-				m.leave(overlay.ErrLeave)
-				<-m.ended.Done()
-				delete(joined, name)
-			}
-		}
-		d.removeOrphans(ctx, names)
-		for _, name := range names {
-			if _, ok := joined[name]; ok || len(d.Networks) > 0 && !slices.Contains(d.Networks, name) {
-				continue
-			}
-			running, leave := context.WithCancelCause(ctx)
-			ended, end := context.WithCancel(ctx)
-			joined[name] = membership{leave, ended}
-			d.tasks.Go(func() error {
-				defer end()
-				if err := d.join(running, name); err != nil && !errors.Is(err, context.Canceled) {
-					d.log.Error("network failed", "network", name, "err", err)
-				}
-				return nil
-			})
-		}
-	}
-}
-
-// join stays in one network until ctx ends. The name is empty for the network at --etcd-prefix.
-func (d *daemon) join(ctx context.Context, name string) error {
-	prefix, files, log := kv.Join(d.EtcdPrefix, name), d.filesOf(name), d.log
-	if name != "" {
-		log = log.With("network", name)
-	}
-	backend := func(c overlay.NetworkConfig) (overlay.Backend, error) { return d.backend(name, c, log) }
-	id, _ := os.ReadFile("/etc/machine-id") // a container may have none
-	network, err := overlay.New(overlay.Config{
-		Store: d.store, Prefix: prefix, Backend: backend, MachineID: strings.TrimSpace(string(id)),
-		SubnetFile: files.subnet, StateFile: files.state, IPMasq: d.IPMasq,
-		TTL: d.SubnetLeaseTTL, RenewMargin: time.Duration(d.SubnetLeaseRenewMargin) * time.Minute, Move: d.SubnetMove,
-		Notify: func(overlay.Status) { d.monitor.notifySystemd() }, Logger: log,
+	d, err := daemon.New(daemon.Config{
+		Store: store, Prefix: kv.Clean(g.EtcdPrefix), Networks: c.Networks, WatchNetworks: c.WatchNetworks,
+		SubnetFile: g.SubnetFile, SubnetDir: g.SubnetDir, StateDir: c.StateDir, KeyFile: c.WireguardKeyFile,
+		TTL: c.SubnetLeaseTTL, RenewMargin: time.Duration(c.SubnetLeaseRenewMargin) * time.Minute, Move: c.SubnetMove,
+		Underlay: options, Blackhole: c.IPBlackholeRoute,
+		Firewall:     nat.Config{Forward: c.IptablesForwardRules, Masquerade: c.IPMasq, Except: c.IPMasqExcept, KeepPorts: c.IPMasqFullyRandomDisable},
+		NotifySocket: os.Getenv("NOTIFY_SOCKET"), Files: activation.Files(true), Logger: log,
 	})
 	if err != nil {
 		return err
 	}
-	d.monitor.networks.Store(prefix, network)
-	defer d.monitor.networks.Delete(prefix)
-	err = network.Run(ctx)
-	if errors.Is(context.Cause(ctx), overlay.ErrLeave) {
-		err = errors.Join(err, d.files.release(prefix))
+	status, err := net.Listen("unix", g.statusSocket())
+	if err != nil {
+		return fmt.Errorf("another flanneld runs with the same --etcd-prefix: %w", err)
 	}
-	return err
-}
-
-// backend returns the backend of a network. It does not change the host.
-func (d *daemon) backend(name string, c overlay.NetworkConfig, log *slog.Logger) (_ overlay.Backend, err error) {
-	b := &trackedBackend{daemon: d, network: savedNetwork{kv.Join(d.EtcdPrefix, name), c}, path: d.filesOf(name).config}
-	suffix := d.suffix(name)
-	host := dataplane.Config{
-		Underlay: d.underlay, Blackhole: d.IPBlackholeRoute, Keep: b.keep, Logger: log,
-		KeyFile: cmp.Or(d.WireguardKeyFile, filepath.Join(d.StateDir, "wgkey"+suffix)),
-		Firewall: nat.Config{
-			Name: strings.TrimPrefix(suffix, "-"), Forward: d.IptablesForwardRules,
-			Masquerade: d.IPMasq, Except: d.IPMasqExcept, KeepPorts: d.IPMasqFullyRandomDisable,
-		},
+	defer status.Close()
+	tasks, ctx := errgroup.WithContext(ctx)
+	if c.HealthzPort != 0 {
+		healthz, err := net.Listen("tcp", net.JoinHostPort(c.HealthzIP, fmt.Sprint(c.HealthzPort)))
+		if err != nil {
+			return fmt.Errorf("--healthz-port: %w", err)
+		}
+		tasks.Go(func() error { return service.Serve(ctx, healthz, d) })
 	}
-	if b.Backend, err = host.Backend(c); err != nil {
-		return nil, err
-	}
-	return b, nil
-}
-
-// suffix is unique among the networks of all daemons of the host: "", "-blue", "-atomic.io-network".
-func (d *daemon) suffix(name string) string {
-	return strings.ReplaceAll(strings.TrimPrefix(kv.Join(d.EtcdPrefix, name), overlay.DefaultPrefix), "/", "-")
-}
-
-// networkFiles are the paths of the files of one network.
-type networkFiles struct{ subnet, state, config string }
-
-func (d *daemon) filesOf(name string) networkFiles {
-	files := networkFiles{
-		subnet: d.SubnetFile,
-		state:  filepath.Join(d.StateDir, "subnet"+d.suffix(name)+".env"),
-		config: filepath.Join(d.StateDir, "network"+d.suffix(name)+".json"),
-	}
-	if name != "" {
-		files.subnet = filepath.Join(d.SubnetDir, name+".env")
-	}
-	return files
+	tasks.Go(func() error { return service.Serve(ctx, status, d) })
+	tasks.Go(func() error { return service.Watchdog(ctx, log) })
+	tasks.Go(func() error { return d.Run(ctx) })
+	return tasks.Wait()
 }

@@ -1,4 +1,6 @@
-package flanneld
+//go:build linux
+
+package daemon
 
 import (
 	"errors"
@@ -6,23 +8,23 @@ import (
 	"os"
 	"sync"
 
-	"github.com/coreos/go-systemd/v22/activation"
 	"golang.org/x/sys/unix"
 )
 
 // fileStore keeps files open while flanneld restarts. systemd holds them if the unit has
 // FileDescriptorStoreMax=.
 type fileStore struct {
-	log *slog.Logger
+	log     *slog.Logger
+	systemd notifySocket
 
 	mu     sync.Mutex
 	files  map[string]*os.File // guarded by mu
 	owners map[string]string   // prefix of the last network that has used a file; guarded by mu
 }
 
-func openFileStore(log *slog.Logger) *fileStore {
-	s := &fileStore{log: log, files: map[string]*os.File{}, owners: map[string]string{}}
-	for _, f := range activation.Files(true) {
+func newFileStore(cfg Config) *fileStore {
+	s := &fileStore{log: cfg.Logger, systemd: notifySocket(cfg.NotifySocket), files: map[string]*os.File{}, owners: map[string]string{}}
+	for _, f := range cfg.Files {
 		s.files[f.Name()] = f
 	}
 	return s
@@ -37,13 +39,23 @@ func (s *fileStore) keep(prefix, name string, open func() (*os.File, error)) (*o
 		if err != nil {
 			return nil, err
 		}
-		if err := sendToSystemd("FDSTORE=1\nFDNAME="+name, unix.UnixRights(int(f.Fd()))); err != nil {
+		if err := s.systemd.send("FDSTORE=1\nFDNAME="+name, unix.UnixRights(int(f.Fd()))); err != nil {
 			s.log.Warn("failed to pass a file to systemd: a restart will lose packets", "err", err)
 		}
 		s.files[name] = f
 	}
 	s.owners[name] = prefix
 	return s.files[name], nil
+}
+
+// close closes all files. systemd keeps its copies.
+func (s *fileStore) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.files {
+		f.Close()
+	}
+	clear(s.files)
 }
 
 // release closes the files of a network, here and in systemd. This frees the port of a socket.
@@ -54,14 +66,16 @@ func (s *fileStore) release(prefix string) (err error) {
 		if s.owners[name] == prefix {
 			delete(s.owners, name)
 			delete(s.files, name)
-			err = errors.Join(err, sendToSystemd("FDSTOREREMOVE=1\nFDNAME="+name, nil), f.Close())
+			err = errors.Join(err, s.systemd.send("FDSTOREREMOVE=1\nFDNAME="+name, nil), f.Close())
 		}
 	}
 	return err
 }
 
-func sendToSystemd(message string, rights []byte) error {
-	address := os.Getenv("NOTIFY_SOCKET")
+// notifySocket is the address for sd_notify(3), or "" without systemd.
+type notifySocket string
+
+func (address notifySocket) send(message string, rights []byte) error {
 	if address == "" {
 		return nil
 	}
@@ -70,5 +84,5 @@ func sendToSystemd(message string, rights []byte) error {
 		return err
 	}
 	defer unix.Close(socket)
-	return unix.Sendmsg(socket, []byte(message), rights, &unix.SockaddrUnix{Name: address}, 0)
+	return unix.Sendmsg(socket, []byte(message), rights, &unix.SockaddrUnix{Name: string(address)}, 0)
 }

@@ -1,4 +1,6 @@
-package flanneld
+//go:build linux
+
+package daemon
 
 import (
 	"context"
@@ -14,10 +16,10 @@ import (
 	"github.com/strakeproject/strake/overlay"
 )
 
-// With --watch-networks, a network that is deleted in the store disappears from the host. A running
+// With WatchNetworks, a network that is deleted in the store disappears from the host. A running
 // network removes itself. A network that has failed, or was deleted while flanneld was stopped, cannot:
 //
-//  1. The backend saves its config in --state-dir as soon as it owns the device.
+//  1. The backend saves its config in StateDir as soon as it owns the device.
 //  2. removeOrphans finds the saved networks that the store no longer has.
 //  3. It opens the backend with the saved config, and removes the device, the routes and the rules.
 
@@ -30,7 +32,7 @@ type savedNetwork struct {
 // trackedBackend is a backend that records what its removal needs.
 type trackedBackend struct {
 	overlay.Backend
-	daemon  *daemon
+	daemon  *Daemon
 	network savedNetwork
 	path    string // of the saved network
 	saved   bool   // Prepare has written path, or has logged why it cannot
@@ -43,7 +45,7 @@ func (b *trackedBackend) keep(name string, open func() (*os.File, error)) (*os.F
 
 func (b *trackedBackend) Prepare(ctx context.Context) (overlay.Publication, error) {
 	pub, err := b.Backend.Prepare(ctx)
-	if err != nil || b.saved || !b.daemon.WatchNetworks {
+	if err != nil || b.saved || !b.daemon.cfg.WatchNetworks {
 		return pub, err
 	}
 	b.saved = true
@@ -52,7 +54,7 @@ func (b *trackedBackend) Prepare(ctx context.Context) (overlay.Publication, erro
 		err = replaceFile(b.path, text)
 	}
 	if err != nil {
-		b.daemon.log.Warn("failed to save the network config", "prefix", b.network.Prefix, "err", err)
+		b.daemon.cfg.Logger.Warn("failed to save the network config", "prefix", b.network.Prefix, "err", err)
 	}
 	return pub, nil
 }
@@ -66,16 +68,16 @@ func (b *trackedBackend) Remove() error {
 
 // removeOrphans removes the saved networks that are not among the given names. None of them may be
 // running. The next call retries after a failure.
-func (d *daemon) removeOrphans(ctx context.Context, names []string) {
-	files, _ := fs.Glob(os.DirFS(d.StateDir), "network*.json") // the pattern is valid
+func (d *Daemon) removeOrphans(ctx context.Context, names []string) {
+	files, _ := fs.Glob(os.DirFS(d.cfg.StateDir), "network*.json") // the pattern is valid
 	for _, file := range files {
-		if err := d.removeIfOrphan(ctx, filepath.Join(d.StateDir, file), names); err != nil && ctx.Err() == nil {
-			d.log.Warn("failed to remove a deleted network", "file", file, "err", err)
+		if err := d.removeIfOrphan(ctx, filepath.Join(d.cfg.StateDir, file), names); err != nil && ctx.Err() == nil {
+			d.cfg.Logger.Warn("failed to remove a deleted network", "file", file, "err", err)
 		}
 	}
 }
 
-func (d *daemon) removeIfOrphan(ctx context.Context, path string, names []string) error {
+func (d *Daemon) removeIfOrphan(ctx context.Context, path string, names []string) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
@@ -85,13 +87,13 @@ func (d *daemon) removeIfOrphan(ctx context.Context, path string, names []string
 		return err
 	}
 	name := kv.Base(saved.Prefix)
-	if saved.Prefix != kv.Join(d.EtcdPrefix, name) || slices.Contains(names, name) {
+	if saved.Prefix != kv.Join(d.cfg.Prefix, name) || slices.Contains(names, name) {
 		return nil // daemons with other prefixes share the directory
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	// The names may come from a member that lags behind.
-	if _, err := d.store.Get(ctx, kv.Join(saved.Prefix, "config"), kv.GetOptions{Quorum: true}); !errors.Is(err, kv.ErrKeyNotFound) {
+	if _, err := d.cfg.Store.Get(ctx, kv.Join(saved.Prefix, "config"), kv.GetOptions{Quorum: true}); !errors.Is(err, kv.ErrKeyNotFound) {
 		return err
 	}
 	backend, err := d.backend(name, saved.Config, nil)
@@ -102,7 +104,7 @@ func (d *daemon) removeIfOrphan(ctx context.Context, path string, names []string
 	if _, err := backend.Prepare(ctx); err != nil { // fails if another network uses the device now
 		return err
 	}
-	d.log.Info("removing a deleted network", "network", name)
+	d.cfg.Logger.Info("removing a deleted network", "network", name)
 	files := d.filesOf(name)
 	return errors.Join(removeFile(files.subnet), removeFile(files.state), backend.Remove(), d.files.release(saved.Prefix))
 }

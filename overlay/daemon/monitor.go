@@ -1,4 +1,6 @@
-package flanneld
+//go:build linux
+
+package daemon
 
 import (
 	"fmt"
@@ -13,7 +15,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/overlay"
 )
 
@@ -21,11 +22,12 @@ import (
 type monitor struct {
 	http.ServeMux
 	log      *slog.Logger
+	systemd  notifySocket
 	networks sync.Map // *overlay.Network by its directory in the store
 }
 
-func newMonitor(log *slog.Logger) *monitor {
-	m := &monitor{log: log}
+func newMonitor(cfg Config) *monitor {
+	m := &monitor{log: cfg.Logger, systemd: notifySocket(cfg.NotifySocket)}
 	metrics := prometheus.NewRegistry()
 	metrics.MustRegister(prometheus.CollectorFunc(m.collect), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.Handle("/metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
@@ -80,7 +82,13 @@ func (m *monitor) notifySystemd() {
 	if m.all(isReady) {
 		state += "\nREADY=1"
 	}
-	service.Notify(m.log, state)
+	m.notify(state)
+}
+
+func (m *monitor) notify(state string) {
+	if err := m.systemd.send(state, nil); err != nil {
+		m.log.Warn("failed to notify systemd", "err", err)
+	}
 }
 
 func (m *monitor) serveStatus(w http.ResponseWriter, _ *http.Request) {
@@ -91,7 +99,7 @@ func (m *monitor) serveStatus(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "Network:    %s\nState:      %s\n", s.prefix, s)
 		if s.Lease.Subnet.IsValid() {
 			fmt.Fprintf(w, "Public IP:  %s\nMTU:        %d\nExpires:    %s\nSubnets:    %d of %d are leased\n",
-				s.Lease.Attributes.PublicIP, s.MTU, expiry(s.Lease), s.Taken, s.Subnets)
+				s.Lease.Attributes.PublicIP, s.MTU, Expiry(s.Lease), s.Taken, s.Subnets)
 		}
 		if !s.LastSync.IsZero() {
 			fmt.Fprintf(w, "Last sync:  %v ago\n", time.Since(s.LastSync).Round(time.Second))
@@ -122,4 +130,12 @@ func (m *monitor) collect(metrics chan<- prometheus.Metric) {
 		gauge("lease_expiry_timestamp_seconds", "Expiry of the lease, or 0.", max(0, s.Lease.Expiration.Unix()))
 		gauge("last_sync_timestamp_seconds", "Time of the last successful check of devices, routes and rules.", max(0, s.LastSync.Unix()))
 	}
+}
+
+// Expiry returns the expiry of a lease as /status shows it: "never" or "in 23h59m0s".
+func Expiry(l overlay.Lease) string {
+	if l.Reservation() {
+		return "never"
+	}
+	return fmt.Sprint("in ", time.Until(l.Expiration).Round(time.Second))
 }
