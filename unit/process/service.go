@@ -16,8 +16,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/strakeproject/strake/unit"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/unit"
 )
 
 // service contains the settings of a .service file. It is immutable.
@@ -473,8 +475,7 @@ type host struct {
 func newHost(machineID, hostname string) host {
 	h := host{machineID: machineID, hostname: hostname, uid: strconv.Itoa(os.Getuid()), gid: strconv.Itoa(os.Getgid())}
 	if h.machineID == "" {
-		id, _ := os.ReadFile("/etc/machine-id")
-		h.machineID = strings.TrimSpace(string(id))
+		h.machineID, _ = machineid.Read("/")
 	}
 	if h.hostname == "" {
 		h.hostname, _ = os.Hostname()

@@ -23,6 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -36,14 +37,11 @@ const (
 // Read returns the description of this machine. It returns an error if the machine has no ID. The
 // address is the zero Addr if there is no route to other networks.
 func Read() (registry.Machine, error) {
-	id, err := os.ReadFile("/etc/machine-id")
-	if err == nil && len(bytes.TrimSpace(id)) == 0 {
-		err = errors.New("/etc/machine-id is empty")
-	}
+	id, err := machineid.Read("/")
 	if err != nil {
 		return registry.Machine{}, fmt.Errorf("unable to determine local machine ID: %w", err)
 	}
-	m := registry.Machine{ID: string(bytes.TrimSpace(id)), Facts: map[string]string{"arch": runtime.GOARCH}}
+	m := registry.Machine{ID: id, Facts: map[string]string{"arch": runtime.GOARCH}}
 	if out, err := exec.Command("systemctl", "--version").Output(); err == nil {
 		m.Facts["systemd"] = systemdVersion(string(out))
 	}
