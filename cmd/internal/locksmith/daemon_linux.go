@@ -133,6 +133,9 @@ func (d *daemon) Run(ctx context.Context) error {
 }
 
 func (d *daemon) config() (cfg host.Config, err error) {
+	if d.TTL < 0 {
+		return cfg, fmt.Errorf("reboot semaphore: TTL %v is less than a second", d.TTL)
+	}
 	const none = -1 // 0 selects the default in a host.Config
 	cfg = host.Config{
 		Root: hostPath("/"), Strategy: d.Strategy, Group: d.Group, NeedRebootCommand: d.NeedRebootCommand,
