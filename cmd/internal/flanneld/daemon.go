@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/cmd/internal/storeflags"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/overlay/daemon"
@@ -24,15 +25,11 @@ import (
 
 // globals are the flags that all commands have.
 type globals struct {
-	EtcdEndpoints string `env:"FLANNELD_ETCD_ENDPOINTS" default:"http://127.0.0.1:4001,http://127.0.0.1:2379" placeholder:"URLS" help:"URLs of etcd, separated by commas."`
-	EtcdPrefix    string `env:"FLANNELD_ETCD_PREFIX" default:"/coreos.com/network" placeholder:"KEY" help:"Directory of the network in etcd."`
-	EtcdKeyfile   string `env:"FLANNELD_ETCD_KEYFILE" placeholder:"PATH" help:"Key of the TLS client certificate for etcd."`
-	EtcdCertfile  string `env:"FLANNELD_ETCD_CERTFILE" placeholder:"PATH" help:"TLS client certificate for etcd."`
-	EtcdCafile    string `env:"FLANNELD_ETCD_CAFILE" placeholder:"PATH" help:"Certificate authorities of etcd. Default: the system's."`
-	EtcdUsername  string `env:"FLANNELD_ETCD_USERNAME" placeholder:"NAME" help:"User name for etcd."`
-	EtcdPassword  string `env:"FLANNELD_ETCD_PASSWORD" placeholder:"PASSWORD" help:"Password for etcd."`
-	SubnetFile    string `short:"f" env:"FLANNELD_SUBNET_FILE" default:"/run/flannel/subnet.env" help:"File for the container runtime."`
-	SubnetDir     string `env:"FLANNELD_SUBNET_DIR" default:"/run/flannel/networks" help:"Directory with such a file for each of --networks."`
+	EtcdEndpoints          string `env:"FLANNELD_ETCD_ENDPOINTS" default:"http://127.0.0.1:4001,http://127.0.0.1:2379" placeholder:"URLS" help:"URLs of etcd, separated by commas."`
+	EtcdPrefix             string `env:"FLANNELD_ETCD_PREFIX" default:"/coreos.com/network" placeholder:"KEY" help:"Directory of the network in etcd."`
+	storeflags.Credentials `set:"program=FLANNELD"`
+	SubnetFile             string `short:"f" env:"FLANNELD_SUBNET_FILE" default:"/run/flannel/subnet.env" help:"File for the container runtime."`
+	SubnetDir              string `env:"FLANNELD_SUBNET_DIR" default:"/run/flannel/networks" help:"Directory with such a file for each of --networks."`
 }
 
 // statusSocket returns the abstract Unix socket on which the daemon reports its state.
@@ -40,13 +37,7 @@ func (f *globals) statusSocket() string { return "@flanneld" + kv.Clean(f.EtcdPr
 
 // open returns the client of the store.
 func (f *globals) open(log *slog.Logger) (*client.Client, error) {
-	tls, err := client.TLSFiles{CertFile: f.EtcdCertfile, KeyFile: f.EtcdKeyfile, CAFile: f.EtcdCafile}.Config()
-	if err != nil {
-		return nil, err
-	}
-	return client.New(client.Config{
-		Endpoints: strings.Split(f.EtcdEndpoints, ","), Username: f.EtcdUsername, Password: f.EtcdPassword, TLS: tls, Logger: log,
-	})
+	return f.Client(client.Config{Endpoints: strings.Split(f.EtcdEndpoints, ","), Logger: log})
 }
 
 // runCmd has the flags of the daemon.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/cmd/internal/storeflags"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -32,13 +33,9 @@ type settings struct {
 	Config  string `placeholder:"PATH" help:"Configuration file. Default: /etc/fleet/fleet.conf, if it exists."`
 	Version bool   `help:"Print the version."`
 
-	Verbosity               int           `env:"FLEET_VERBOSITY" help:"Log debug messages if the value is not 0."`
-	EtcdServers             string        `env:"FLEET_ETCD_SERVERS" default:"http://127.0.0.1:2379,http://127.0.0.1:4001" placeholder:"URLS" help:"URLs of etcd, separated by commas."`
-	EtcdUsername            string        `env:"FLEET_ETCD_USERNAME" placeholder:"NAME" help:"User name for etcd."`
-	EtcdPassword            string        `env:"FLEET_ETCD_PASSWORD" placeholder:"PASSWORD" help:"Password for etcd."`
-	EtcdKeyfile             string        `env:"FLEET_ETCD_KEYFILE" placeholder:"PATH" help:"Key of the TLS client certificate for etcd."`
-	EtcdCertfile            string        `env:"FLEET_ETCD_CERTFILE" placeholder:"PATH" help:"TLS client certificate for etcd."`
-	EtcdCafile              string        `env:"FLEET_ETCD_CAFILE" placeholder:"PATH" help:"Certificate authorities of etcd. Default: the system's."`
+	Verbosity               int    `env:"FLEET_VERBOSITY" help:"Log debug messages if the value is not 0."`
+	EtcdServers             string `env:"FLEET_ETCD_SERVERS" default:"http://127.0.0.1:2379,http://127.0.0.1:4001" placeholder:"URLS" help:"URLs of etcd, separated by commas."`
+	storeflags.Credentials  `set:"program=FLEET"`
 	EtcdKeyPrefix           string        `env:"FLEET_ETCD_KEY_PREFIX" default:"/_coreos.com/fleet/" placeholder:"KEY" help:"Root of fleet's keys in etcd."`
 	EtcdRequestTimeout      float64       `env:"FLEET_ETCD_REQUEST_TIMEOUT" default:"1" placeholder:"SECONDS" help:"Timeout of one request to etcd."`
 	EngineReconcileInterval float64       `env:"FLEET_ENGINE_RECONCILE_INTERVAL" default:"2" placeholder:"SECONDS" help:"A fifth of the time after which another machine replaces the scheduler."`
@@ -211,16 +208,9 @@ func (s *settings) logger(stderr io.Writer) *slog.Logger {
 
 // etcd returns the client of the store.
 func (s *settings) etcd(log *slog.Logger) (*client.Client, error) {
-	tls, err := client.TLSFiles{CertFile: s.EtcdCertfile, KeyFile: s.EtcdKeyfile, CAFile: s.EtcdCafile}.Config()
-	if err != nil {
-		return nil, err
-	}
 	// fleet 1.0 also accepts a list like ["http://a", "http://b"].
 	servers := strings.NewReplacer("[", "", "]", "", `"`, "", " ", "").Replace(s.EtcdServers)
-	return client.New(client.Config{
-		Endpoints: strings.Split(servers, ","), Username: s.EtcdUsername, Password: s.EtcdPassword,
-		TLS: tls, Timeout: seconds(s.EtcdRequestTimeout), Logger: log,
-	})
+	return s.Client(client.Config{Endpoints: strings.Split(servers, ","), Timeout: seconds(s.EtcdRequestTimeout), Logger: log})
 }
 
 func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Second)) }

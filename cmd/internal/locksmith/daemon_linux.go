@@ -79,7 +79,7 @@ func loadVariables(path string) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	var known []string
-	for _, flag := range kong.Must(&daemon{}, kong.DefaultEnvars("LOCKSMITHD")).Model.Flags {
+	for _, flag := range kong.Must(&daemon{}, kong.DefaultEnvars("LOCKSMITHD"), kong.Vars{"program": "LOCKSMITHD"}).Model.Flags {
 		known = append(known, flag.Envs...)
 	}
 	values := map[string]string{}

@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/cmd/internal/storeflags"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
@@ -29,15 +30,11 @@ const version = "0.6.2+git"
 
 // globals are the flags of both programs.
 type globals struct {
-	Debug        bool     `help:"Log debug messages."`
-	Endpoint     []string `default:"http://127.0.0.1:2379,http://127.0.0.1:4001" help:"URLs of etcd, separated by commas."`
-	EtcdCafile   string   `help:"Certificate authorities of etcd. Default: the system's."`
-	EtcdCertfile string   `help:"TLS client certificate for etcd."`
-	EtcdKeyfile  string   `help:"Key of the TLS client certificate for etcd."`
-	EtcdPassword string   `help:"Password for etcd."`
-	EtcdUsername string   `help:"User name for etcd."`
-	Group        string   `help:"Group of machines with a semaphore of its own."`
-	Version      bool     `env:"-" help:"Print the version."`
+	Debug    bool     `help:"Log debug messages."`
+	Endpoint []string `default:"http://127.0.0.1:2379,http://127.0.0.1:4001" help:"URLs of etcd, separated by commas."`
+	storeflags.Credentials
+	Group   string `help:"Group of machines with a semaphore of its own."`
+	Version bool   `env:"-" help:"Print the version."`
 }
 
 func (g *globals) logger() *slog.Logger {
@@ -46,13 +43,7 @@ func (g *globals) logger() *slog.Logger {
 
 // store returns the client of etcd. Its connections end with the process.
 func (g *globals) store() (*client.Client, error) {
-	tls, err := client.TLSFiles{CertFile: g.EtcdCertfile, KeyFile: g.EtcdKeyfile, CAFile: g.EtcdCafile}.Config()
-	if err != nil {
-		return nil, failed("initializing etcd client", err)
-	}
-	c, err := client.New(client.Config{
-		Endpoints: strings.Fields(strings.Join(g.Endpoint, " ")), Username: g.EtcdUsername, Password: g.EtcdPassword, TLS: tls,
-	})
+	c, err := g.Client(client.Config{Endpoints: strings.Fields(strings.Join(g.Endpoint, " "))})
 	return c, failed("initializing etcd client", err)
 }
 
@@ -95,6 +86,7 @@ func machineID() (string, error) {
 func run(name, description string, cli any, g *globals, args []string) int {
 	goflags.UnsetEmptyVariables(strings.ToUpper(name) + "_")
 	parser := kong.Must(cli, kong.Name(name), kong.Description(description), kong.DefaultEnvars(strings.ToUpper(name)),
+		kong.Vars{"program": strings.ToUpper(name)},
 		kong.Help(func(_ kong.HelpOptions, c *kong.Context) error { return printHelp(c.Model.Node, c.Selected()) }))
 	if completion.Print(os.Stdout, parser.Model, os.Getenv) {
 		return 0
