@@ -129,6 +129,12 @@ type HealthChecker interface {
 	HealthCheck(name string) func(context.Context) error
 }
 
+// FactFinder is a Runner that knows what its machine can run, such as the version of Podman.
+type FactFinder interface {
+	// Facts returns labels by which units select machines. With an error it returns the last known ones.
+	Facts(ctx context.Context) (map[string]string, error)
+}
+
 // JournalOptions select log lines.
 type JournalOptions struct {
 	// Lines is the number of past lines to return first. 0 means 10; a negative

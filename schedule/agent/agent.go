@@ -30,6 +30,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -52,7 +53,7 @@ type Config struct {
 	// Machine describes the machine. Run registers it.
 	Machine registry.Machine
 	// Facts returns the current value of Machine.Facts. The agent calls it once per
-	// TTL. Default: the facts do not change.
+	// TTL. Default: the facts do not change. A Runner that is a [unit.FactFinder] adds its own.
 	Facts func(context.Context) map[string]string
 	// TTL is the time after which the machine and the states of its units expire
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
@@ -136,7 +137,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.mu.Unlock()
 	defer close(a.done)
 
-	reg, err := a.join(ctx)
+	machine := a.describe(ctx, a.cfg.Machine.Facts)
+	reg, err := a.join(ctx, machine)
 	if err != nil {
 		return nil // ctx has ended
 	}
@@ -148,7 +150,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	})
 	goroutines.Go(func() { a.updateFacts(ctx, reg) })
 	goroutines.Go(func() { a.publisher.run(ctx) })
-	a.reconcile(ctx)
+	a.reconcile(ctx, machine)
 	goroutines.Wait()
 	if err := context.Cause(ctx); errors.Is(err, registry.ErrSuperseded) {
 		return err
@@ -157,10 +159,10 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // join registers the machine. It fails only if ctx ends.
-func (a *Agent) join(ctx context.Context) (reg *registry.Registration, err error) {
+func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Registration, err error) {
 	incarnation := rand.Text()
 	err = a.retry(ctx, "machine registration failed", func() (err error) {
-		reg, err = a.cfg.Registry.Join(ctx, a.cfg.Machine, incarnation, a.cfg.TTL)
+		reg, err = a.cfg.Registry.Join(ctx, m, incarnation, a.cfg.TTL)
 		return err
 	})
 	if err != nil {
@@ -197,17 +199,35 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 
 // updateFacts publishes changed facts until ctx ends.
 func (a *Agent) updateFacts(ctx context.Context, reg *registry.Registration) {
-	for m := a.cfg.Machine; a.cfg.Facts != nil; {
+	for _, finds := a.cfg.Runner.(unit.FactFinder); finds || a.cfg.Facts != nil; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(a.cfg.TTL):
 		}
-		m.Facts = a.cfg.Facts(ctx)
-		if err := reg.Update(ctx, m); err != nil && ctx.Err() == nil {
+		facts := a.cfg.Machine.Facts
+		if a.cfg.Facts != nil {
+			facts = a.cfg.Facts(ctx)
+		}
+		if err := reg.Update(ctx, a.describe(ctx, facts)); err != nil && ctx.Err() == nil {
 			a.cfg.Logger.Warn("publishing the facts of the machine failed, retrying", "err", err)
 		}
 	}
+}
+
+// describe returns the machine with the facts of the Runner and the given ones, which take precedence.
+func (a *Agent) describe(ctx context.Context, facts map[string]string) registry.Machine {
+	m := a.cfg.Machine
+	m.Facts = map[string]string{}
+	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
+		found, err := finder.Facts(ctx)
+		if err != nil && ctx.Err() == nil {
+			a.cfg.Logger.Warn("failed to read the facts of the machine", "err", err)
+		}
+		maps.Copy(m.Facts, found)
+	}
+	maps.Copy(m.Facts, facts)
+	return m
 }
 
 // retry calls the function f until it succeeds. It returns an error only if ctx

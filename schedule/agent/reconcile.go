@@ -72,7 +72,7 @@ type retry struct {
 
 // reconcile follows the registry and the Runner, and runs the reconciler until
 // ctx ends.
-func (a *Agent) reconcile(ctx context.Context) {
+func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 	var cache *registry.Cache
 	err := a.retry(ctx, "registry read failed", func() (err error) {
 		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: a.cfg.Machine.ID})
@@ -86,7 +86,7 @@ func (a *Agent) reconcile(ctx context.Context) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
-		registry: a.cfg.Registry, machine: a.cfg.Machine, named: map[string]string{}, histories: map[string]*history{},
+		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
 	}
 	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()

@@ -56,8 +56,9 @@ type Config struct {
 //
 // All other units go to the other Runner unchanged.
 type Runner struct {
-	cfg    Config
-	runner unit.Runner
+	cfg     Config
+	runner  unit.Runner
+	version podmanVersion
 
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
@@ -72,6 +73,7 @@ var _ interface {
 	unit.Preparer
 	unit.DependencyLister
 	unit.HealthChecker
+	unit.FactFinder
 } = (*Runner)(nil)
 
 // Open returns a Runner. It finds the units of an earlier Runner with the same Dir.

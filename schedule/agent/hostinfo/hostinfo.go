@@ -41,7 +41,12 @@ func Read() (registry.Machine, error) {
 	if err != nil {
 		return registry.Machine{}, fmt.Errorf("unable to determine local machine ID: %w", err)
 	}
-	m := registry.Machine{ID: id, Facts: map[string]string{"arch": runtime.GOARCH}}
+	return Describe(id)
+}
+
+// Describe is like Read, with an ID of your choice.
+func Describe(id string) (m registry.Machine, err error) {
+	m = registry.Machine{ID: id, Facts: map[string]string{"arch": runtime.GOARCH}}
 	if out, err := exec.Command("systemctl", "--version").Output(); err == nil {
 		m.Facts["systemd"] = systemdVersion(string(out))
 	}
