@@ -58,6 +58,18 @@ func (n *Node) Err() error {
 	return errors.New("the first check of the store is still running")
 }
 
+// Ready waits until Run has reached a quorum. If ctx ends first, it returns the reason.
+func (n *Node) Ready(ctx context.Context) error {
+	for tick := time.Tick(20 * time.Millisecond); n.Err() != nil; {
+		select {
+		case <-ctx.Done():
+			return errors.Join(ctx.Err(), n.Err())
+		case <-tick:
+		}
+	}
+	return nil
+}
+
 // Member returns the member that Run runs on this machine, or nil. Use it for metrics.
 func (n *Node) Member() *member.Member {
 	if local := n.local.Load(); local != nil {
