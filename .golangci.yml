@@ -70,14 +70,18 @@ linters:
           deny: [{pkg: github.com/strakeproject/strake, desc: these packages import only kv and raftstore}]
         schedule:
           list-mode: lax
-          files: ["${base-path}/schedule/**", "!${base-path}/schedule/deploy/**", "!$test"]
+          files: ["${base-path}/schedule/**", "!${base-path}/schedule/{deploy,fleet,node}/**", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit$, github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: schedule imports only the packages kv and unit}]
         deploy:
           list-mode: lax
-          files: ["${base-path}/schedule/deploy/**", "!$test"]
+          files: ["${base-path}/schedule/{deploy,fleet}/**", "!$test"]
           allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
-          deny: [{pkg: github.com/strakeproject/strake, desc: deploy imports only the folders schedule and unit}]
+          deny: [{pkg: github.com/strakeproject/strake, desc: deploy and fleet import only the folders schedule and unit}]
+        node:
+          list-mode: lax
+          files: ["${base-path}/schedule/**", "!${base-path}/schedule/node/**"]
+          deny: [{pkg: github.com/strakeproject/strake/schedule/node, desc: only cmd and examples import node}]
         cloudconfig:
           list-mode: lax
           files: ["${base-path}/cloudconfig/**", "!$test"]

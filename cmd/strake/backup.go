@@ -3,16 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
-	"github.com/google/renameio/v2"
-
-	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/cluster"
-	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/schedule/node"
 )
 
 type backupCmd struct {
@@ -20,24 +16,20 @@ type backupCmd struct {
 	Local bool   `help:"Copy the data of this member, which needs no quorum."`
 }
 
-func (cmd backupCmd) Run(ctx context.Context, c *client) error {
+func (cmd backupCmd) Run(ctx context.Context, c *node.Client) error {
 	if info, err := os.Lstat(cmd.File); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", cmd.File)
 	}
-	file, err := renameio.NewPendingFile(cmd.File, renameio.WithTempDir(filepath.Dir(cmd.File)))
-	if err != nil {
-		return err
-	}
-	defer func() { _ = file.Cleanup() }()
 	progress("Copying the store")
-	if cmd.Local {
-		err = c.node.BackupLocal(ctx, file)
-	} else if err = c.node.Backup(ctx, file); err != nil {
-		err = fmt.Errorf("%w\nWithout a quorum, use --local on a member", err)
-	}
-	if err == nil {
-		err = file.CloseAtomicallyReplace()
-	}
+	err := atomicfile.WriteFunc(cmd.File, func(w io.Writer) error {
+		if cmd.Local {
+			return c.BackupLocal(ctx, w)
+		}
+		if err := c.Backup(ctx, w); err != nil {
+			return fmt.Errorf("%w\nWithout a quorum, use --local on a member", err)
+		}
+		return nil
+	}, atomicfile.Options{Mode: 0o600, Sync: true})
 	if err == nil {
 		fmt.Printf("Wrote %s. A restore needs the output of \"strake recovery-key\": keep it outside the cluster.\n", cmd.File)
 	}
@@ -46,8 +38,8 @@ func (cmd backupCmd) Run(ctx context.Context, c *client) error {
 
 type recoveryKeyCmd struct{}
 
-func (recoveryKeyCmd) Run(c *client) error {
-	_, err := fmt.Println(c.id.Secret())
+func (recoveryKeyCmd) Run(c *node.Client) error {
+	_, err := fmt.Println(c.Identity().Secret())
 	return err
 }
 
@@ -59,20 +51,12 @@ type restoreCmd struct {
 }
 
 func (cmd restoreCmd) Run(ctx context.Context) error {
-	key := strings.TrimSpace(string(cmd.KeyFile))
-	var rekey func(kv.Store, string) error
-	if cmd.NewKey {
-		rekey = func(store kv.Store, newKey string) error {
-			return registry.New(store, registry.Config{SecretKey: key}).RekeySecrets(ctx, newKey)
-		}
-	}
-	c, err := cmd.enter(ctx, func(dir string, self trust.Machine, _ *config) (*trust.Identity, error) {
-		progress("Reading the backup")
-		return cluster.Restore(ctx, cluster.Config{Dir: dir}, self, cmd.File, key, rekey)
+	c, err := cmd.enter(ctx, func(ctx context.Context, cfg node.Config) error {
+		return node.Restore(ctx, cfg, cmd.File, node.RestoreOptions{Key: strings.TrimSpace(string(cmd.KeyFile)), NewKey: cmd.NewKey})
 	})
 	if err != nil {
 		return err
 	}
 	fmt.Println("Machines of the old cluster must run \"strake leave --force\" before they join.")
-	return c.invite(ctx)
+	return invite(ctx, c)
 }

@@ -21,14 +21,15 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/unit/systemd"
 )
 
 const (
 	configFile = "/etc/strake.yaml"
 	// stateDir exists while this machine is in a cluster.
 	stateDir = "/var/lib/strake"
-	// apiPort has fleet's API, the page, joins, and the requests of the commands.
-	apiPort = 49153
 )
 
 // defaults documents each field of config, and is the only source of its default.
@@ -147,8 +148,21 @@ func (c *config) userIDs() (ids []uint32, failed error) {
 	return ids, failed
 }
 
-func (c *config) networkConfig() string {
-	return fmt.Sprintf(`{"Network": %q, "Backend": {"Type": %q}}`, c.Network.Range, c.Network.Backend)
+// node returns the configuration of the node, without the users of the gateway.
+func (c *config) node() node.Config {
+	cfg := node.Config{
+		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
+		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, PortRange: c.ports, Systemd: &systemd.Config{},
+		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress,
+		Reboot: &node.RebootConfig{Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand},
+	}
+	if c.Network.Enabled {
+		cfg.Network = &node.NetworkConfig{Range: c.Network.Range, Backend: c.Network.Backend}
+	}
+	if c.DNS.Enabled {
+		cfg.DNS = &node.DNSConfig{Domain: c.DNS.Domain, Listen: c.DNS.Listen, Resolved: c.DNS.Resolved}
+	}
+	return cfg
 }
 
 type configCmd struct {

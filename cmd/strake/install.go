@@ -13,8 +13,9 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 //go:embed strake.service
@@ -138,13 +139,8 @@ func copyOwnProgram(path string) error {
 }
 
 func writeProgram(path string, content io.Reader) error {
-	file, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(0o755))
-	if err != nil {
-		return err
-	}
-	defer func() { _ = file.Cleanup() }()
-	if _, err := io.Copy(file, content); err != nil {
+	if err := atomicfile.Write(path, content, atomicfile.Options{Mode: 0o755, Sync: true}); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	return file.CloseAtomicallyReplace()
+	return nil
 }

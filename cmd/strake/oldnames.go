@@ -11,8 +11,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
-	"github.com/google/renameio/v2"
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/node"
 )
 
 // oldName is the name of a CoreOS service that strake replaces. Each is a small unit that only waits for
@@ -34,30 +37,34 @@ const (
 	// each unit with BindsTo= on an old name. The file also marks an interrupted installation.
 	upholdFile = "/run/systemd/system/strake.service.d/old-names.conf"
 
-	partOldNames part = "old service names"
+	partOldNames node.Part = "old service names"
 )
 
 // aliasLines matches the part of strake.service with which earlier versions declared the old names.
 var aliasLines = regexp.MustCompile(`(?m)^(# Unit files for CoreOS .*\n)?Alias=etcd\.service .*\n`)
 
-// updateOldNames completes an upgrade, which replaces only the program. It waits until the upgrade is final,
-// so that a rollback finds the files of its own version.
-func (d *daemon) updateOldNames(ctx context.Context) error {
+// completeUpgrade installs the files that belong to this version, because an upgrade replaces only the
+// program. It waits until the upgrade is final, so that a rollback finds the files of its own version.
+func (d *daemon) completeUpgrade(ctx context.Context) {
 	isUpgrade := isSwitching()
-	err := poll(ctx, func() error {
-		if isSwitching() {
-			return errors.New("an upgrade is running")
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
 	skipped := func(message string) { d.log.Info(message) }
-	if isUpgrade {
-		err = installLinks(d.program.path, skipped)
+	for pause := time.Duration(0); ; pause = 3 * time.Second {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+		if wait.Until(ctx, checkFinal) != nil {
+			return
+		}
+		err := installOldNames(ctx, skipped)
+		if isUpgrade {
+			err = errors.Join(err, installLinks(d.program.path, skipped))
+		}
+		if d.failures.Store(partOldNames, err); err == nil {
+			return
+		}
 	}
-	return errors.Join(err, installOldNames(ctx, skipped))
 }
 
 // installOldNames creates and starts the units, and replaces the aliases of earlier versions. It calls
@@ -171,7 +178,7 @@ func writeUnit(path string, text []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return renameio.WriteFile(path, text, 0o644, renameio.WithTempDir(filepath.Dir(path)), renameio.IgnoreUmask())
+	return atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o644, Sync: true})
 }
 
 func exists(path string) bool {

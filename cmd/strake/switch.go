@@ -5,12 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
 
-	"github.com/google/renameio/v2"
+	"github.com/strakeproject/strake/schedule/node"
 )
 
 // The files of a switch to another version.
@@ -53,40 +53,29 @@ ExecStartPre=-/bin/sh -c 'test -d ` + switchDir + ` || test ! -e ` + guardFile +
 // isSwitching reports whether switchScript is running.
 func isSwitching() bool { return exists(switchDir) }
 
-// HoldLevel implements cluster.LevelHolder.
-func (*daemon) HoldLevel() error {
-	if isSwitching() || exists(guardFile) {
-		return errors.New("its upgrade may still be rolled back")
-	}
-	return nil
-}
-
-var errInterrupted = errors.New("the last upgrade was interrupted: to roll it back, run: systemctl daemon-reload && systemctl restart strake")
-
-func (d *daemon) receiveProgram(w http.ResponseWriter, r *http.Request) {
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(time.Hour)) // for slow networks
-	if err := d.switchProgram(r); err != nil {
-		http.Error(w, err.Error(), http.StatusConflict)
-		return
-	}
-	d.log.Info("restarting with a new version", "client", r.RemoteAddr)
-	w.WriteHeader(http.StatusNoContent)
-}
-
-func (d *daemon) switchProgram(r *http.Request) (err error) {
-	d.upgrading.Lock()
-	defer d.upgrading.Unlock()
-	ctx, path := r.Context(), d.program.path
+// checkFinal returns an error while this version may be rolled back.
+func checkFinal() error {
 	switch {
 	case isSwitching():
 		return errors.New("another upgrade is running")
 	case exists(guardFile):
 		return errInterrupted
 	}
-	if err := d.id.Refresh(ctx, d.node.Store()); err != nil { // the body fails if the sender is revoked
+	return nil
+}
+
+var errInterrupted = errors.New("the last upgrade was interrupted: to roll it back, run: systemctl daemon-reload && systemctl restart strake")
+
+// Replace implements node.Program. It checks that the file runs here, accepts the configuration and
+// supports the level of the cluster, and then starts switchScript.
+func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader) (err error) {
+	d.upgrading.Lock()
+	defer d.upgrading.Unlock()
+	path := d.program.path
+	if err := checkFinal(); err != nil {
 		return err
 	}
-	if err := writeProgram(path+".new", r.Body); err != nil {
+	if err := writeProgram(path+".new", content); err != nil {
 		return err
 	}
 	defer func() {
@@ -99,10 +88,10 @@ func (d *daemon) switchProgram(r *http.Request) (err error) {
 	if err := execute(ctx, path+".new", "config"); err != nil {
 		return fmt.Errorf("the new version does not run there: %w", err)
 	}
-	if level := d.id.Level(); level > 0 && execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
+	if level := c.Identity().Level(); level > 0 && execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
 		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
 	}
-	if err := d.prepareSwitch(ctx); err != nil {
+	if err := d.prepareSwitch(ctx, c); err != nil {
 		return err
 	}
 	return execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
@@ -110,19 +99,18 @@ func (d *daemon) switchProgram(r *http.Request) (err error) {
 }
 
 // prepareSwitch writes the files for the trial and for the way back.
-func (d *daemon) prepareSwitch(ctx context.Context) error {
-	o, err := d.registry.Overview(ctx)
+func (d *daemon) prepareSwitch(ctx context.Context, c *node.Client) error {
+	baseline, err := c.Baseline(ctx)
 	if err != nil {
 		return err
 	}
-	before, _ := json.Marshal(baseline{Parts: d.report().workingParts(), Units: o.Baseline()}) // cannot fail
-	err = errors.Join(os.WriteFile(baselineFile, before, 0o600), os.RemoveAll(failureFile),
-		copyOwnProgram(d.program.path+".old"), os.MkdirAll(filepath.Dir(guardFile), 0o755))
+	before, _ := json.Marshal(baseline) // cannot fail
+	err = errors.Join(os.WriteFile(baselineFile, before, 0o600), os.RemoveAll(failureFile), copyOwnProgram(d.program.path+".old"))
 	if err == nil {
-		err = renameio.WriteFile(guardFile, []byte(guardText), 0o644)
+		err = writeUnit(guardFile, []byte(guardText))
 	}
 	if err != nil {
 		return err
 	}
-	return execute(ctx, "sync", filepath.Dir(guardFile), filepath.Dir(serviceFile), filepath.Dir(d.program.path))
+	return execute(ctx, "sync", filepath.Dir(serviceFile)) // the folder of guardFile may be new
 }

@@ -14,10 +14,11 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
 	"github.com/strakeproject/strake/cmd/internal/goflags"
+	"github.com/strakeproject/strake/schedule/fleet"
 )
 
 // version is the version of fleet that fleetd is compatible with.
-const version = "1.0.0"
+const version = fleet.Version
 
 // Main runs the program and exits.
 func Main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }

@@ -4,16 +4,11 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
-	"iter"
 	"log/slog"
 	"net"
 	"net/netip"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
-	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 // remoteAPI has what the machines of a cluster need to use each other's API over TCP. All machines
@@ -45,49 +40,4 @@ func (r remoteAPI) listen(ctx context.Context, address string, public netip.Addr
 		return l, "http://" + at.String(), nil
 	}
 	return tls.NewListener(l, r.Server), "https://" + at.String(), nil
-}
-
-// journals reads the journals of all machines. It asks the API of the machine that has the journal.
-type journals struct {
-	machine  string // ID of this machine
-	runner   unit.Runner
-	registry *registry.Registry
-	remote   service.Access
-}
-
-// Journal implements [api.JournalSource].
-func (j journals) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	if machine == j.machine {
-		return j.runner.Journal(ctx, name, opts)
-	}
-	return func(yield func(unit.JournalEntry, error) bool) {
-		client, err := j.client(ctx, machine)
-		if err != nil {
-			yield(unit.JournalEntry{}, err)
-			return
-		}
-		defer client.Close()
-		for e, err := range client.Journal(ctx, machine, name, opts) {
-			if !yield(e, err) {
-				return
-			}
-		}
-	}
-}
-
-func (j journals) client(ctx context.Context, id string) (*api.Client, error) {
-	machines, err := j.registry.Machines(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, m := range machines {
-		switch {
-		case m.ID != id:
-		case m.Endpoint == "":
-			return nil, fmt.Errorf("machine %s serves no API for other machines: set --listen there", id)
-		default:
-			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: j.remote.Client, Token: j.remote.Token})
-		}
-	}
-	return nil, fmt.Errorf("machine %s is not in the cluster", id)
 }

@@ -6,12 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"os"
-	"os/user"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -21,13 +18,10 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/systemd"
 )
-
-// defaultSocket is the socket of the API if systemd passes none.
-const defaultSocket = "/run/fleet.sock"
 
 // stopTimeout limits how long fleetd waits for its units with --stop-units-on-exit.
 const stopTimeout = time.Minute
@@ -45,34 +39,13 @@ func openSockets() ([]*os.File, error) {
 	if passed := activation.Files(true); len(passed) > 0 {
 		return passed, nil
 	}
-	l, err := ListenSocket()
+	l, err := fleet.ListenSocket(fleet.DefaultSocket)
 	if err != nil {
 		return nil, err
 	}
 	defer l.Close()
 	f, err := l.File()
 	return []*os.File{f}, err
-}
-
-// ListenSocket creates the default socket of the API. If the group fleet exists, its members may use
-// the socket.
-func ListenSocket() (*net.UnixListener, error) {
-	if err := os.Remove(defaultSocket); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Net: "unix", Name: defaultSocket})
-	if err != nil {
-		return nil, err
-	}
-	l.SetUnlinkOnClose(false)
-	gid := -1
-	if group, err := user.LookupGroup("fleet"); err == nil {
-		gid, _ = strconv.Atoi(group.Gid)
-	}
-	if err := errors.Join(os.Chown(defaultSocket, -1, gid), os.Chmod(defaultSocket, 0o660)); err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	return l, nil
 }
 
 // listen returns a listener for each socket. When it is closed, the socket stays open.
@@ -118,13 +91,13 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		}
 		listeners, m.Endpoint = append(listeners, l), url
 	}
-	f, err := Open(ctx, Config{
+	f, err := fleet.Open(ctx, fleet.Config{
 		Registry: registry.New(store, registry.Config{
 			Prefix: s.EtcdKeyPrefix, Timeout: 5 * seconds(s.EtcdRequestTimeout), SecretKey: s.secretKey, Logger: log,
 		}),
-		Units:   systemd.Config{Dir: filepath.Clean(s.UnitsDirectory), User: s.SystemdUser, Logger: log},
+		Systemd: systemd.Config{Dir: filepath.Clean(s.UnitsDirectory), User: s.SystemdUser, Logger: log},
 		Machine: m, TTL: s.AgentTTL, Interval: seconds(s.EngineReconcileInterval),
-		Access: remote.Access, TokenLimit: s.TokenLimit, Logger: log,
+		DisableEngine: s.DisableEngine, Token: remote.Token, TLS: remote.Client, TokenLimit: s.TokenLimit, Logger: log,
 	})
 	if err != nil {
 		return nil, err
@@ -133,12 +106,9 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
-	tasks := []func(context.Context) error{f.Agent.Run, func(ctx context.Context) error { return service.Watchdog(ctx, log) }}
-	if !s.DisableEngine {
-		tasks = append(tasks, f.Engine.Run)
-	}
-	for _, l := range listeners {
-		tasks = append(tasks, func(ctx context.Context) error { return f.API.Serve(ctx, l) })
+	tasks := []func(context.Context) error{
+		func(ctx context.Context) error { return f.Run(ctx, listeners...) },
+		func(ctx context.Context) error { return service.Watchdog(ctx, log) },
 	}
 	ended := make(chan error, len(tasks))
 	for _, task := range tasks {
@@ -156,7 +126,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		case received := <-p.signals:
 			if received == syscall.SIGUSR1 {
 				log.Info("Dumping server state")
-				if err := dump(ctx, p.stdout, m.ID, f.runner); err != nil {
+				if err := dump(ctx, p.stdout, m.ID, f); err != nil {
 					log.Error("failed to dump server state", "err", err)
 				}
 				continue
@@ -179,13 +149,13 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 	if s.StopUnitsOnExit && next == nil {
 		stopping, done := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer done()
-		err = errors.Join(err, f.Agent.Shutdown(stopping))
+		err = errors.Join(err, f.StopUnits(stopping))
 	}
 	return next, err
 }
 
 // dump writes the states of all units of this machine as one line of JSON, with the names of fleet 1.0.
-func dump(ctx context.Context, out io.Writer, machine string, runner unit.Runner) error {
+func dump(ctx context.Context, out io.Writer, machine string, f *fleet.Fleet) error {
 	type unitState struct{ LoadState, ActiveState, SubState, MachineID, UnitHash, UnitName string }
 	var server struct {
 		Agent struct {
@@ -198,7 +168,7 @@ func dump(ctx context.Context, out io.Writer, machine string, runner unit.Runner
 	server.UnitStatePublisher.Cache = map[string]unitState{}
 	server.UnitStatePublisher.ToPublish = map[string]unitState{}
 	server.UnitStateGenerator.Subscribed = []string{}
-	states, err := runner.States(ctx)
+	states, err := f.States(ctx)
 	if err != nil {
 		return err
 	}

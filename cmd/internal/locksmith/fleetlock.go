@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/internal/httpserver"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/schedule/api"
@@ -71,7 +72,7 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 	}
 	log.Info("serving FleetLock", "addr", l.Addr())
 	service.Notify(log, "READY=1")
-	return service.Serve(ctx, l, server)
+	return httpserver.Serve(ctx, l, server)
 }
 
 // fleetTimeout limits each request to fleetd.

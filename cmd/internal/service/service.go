@@ -1,13 +1,10 @@
-// Package service has what the daemons share: a logger, messages to systemd, and an HTTP server.
+// Package service has what the daemons share: a logger, and messages to systemd.
 package service
 
 import (
 	"context"
-	"errors"
 	"io"
 	"log/slog"
-	"net"
-	"net/http"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
@@ -40,17 +37,4 @@ func Watchdog(ctx context.Context, log *slog.Logger) error {
 			Notify(log, daemon.SdNotifyWatchdog)
 		}
 	}
-}
-
-// Serve serves HTTP. It returns nil when ctx ends.
-func Serve(ctx context.Context, l net.Listener, handler http.Handler) error {
-	server := &http.Server{
-		Handler: handler, ReadTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
-		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0), // a stranger could fill the log with failed handshakes
-	}
-	defer context.AfterFunc(ctx, func() { server.Close() })()
-	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return err
-	}
-	return nil
 }

@@ -1,0 +1,188 @@
+//go:build linux
+
+// Package fleet is all that fleetd runs on one machine: the agent, the engine and the API. It works on any
+// store, also on etcd 3.4:
+//
+//	f, err := fleet.Open(ctx, cfg)
+//	if err != nil {
+//		log.Fatal(err)
+//	}
+//	defer f.Close()
+//	go f.Run(ctx, listener)
+//
+// Only Config.Registry is required. By default the units run with systemd, and Quadlet files with Podman,
+// which needs root. Pass the listener of [ListenSocket], and fleetctl works.
+//
+// Package node adds a store of its own, joins by token, and the other parts of a machine.
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"reflect"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/engine"
+	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+	"github.com/strakeproject/strake/unit/systemd"
+)
+
+// Version is the version of fleet that this package is compatible with.
+const Version = "1.0.0"
+
+// Config configures a Fleet.
+type Config struct {
+	// Registry stores the state of the cluster. Required.
+	Registry *registry.Registry
+	// Machine describes this machine. To change a part of the default, start from [hostinfo.Read].
+	// Other machines read the journals of this one at Machine.Endpoint.
+	Machine registry.Machine
+	// Runner runs the units. The caller closes it. Default: systemd, and Podman for Quadlet files.
+	Runner unit.Runner
+	// Systemd configures the default Runner.
+	Systemd systemd.Config
+	// SecretsDir gets the secrets of the loaded units, see [agent.Config]. Default: a directory in
+	// Systemd.Dir, and none for another Runner.
+	SecretsDir string
+	// TTL is the time without a heartbeat after which the units move away. Default: [agent.DefaultTTL].
+	TTL time.Duration
+	// Interval is the pace of the engine. Default: [engine.DefaultInterval].
+	Interval time.Duration
+	// DisableEngine keeps this machine from scheduling units.
+	DisableEngine bool
+	// Token must be in each request over TCP, and is sent to other machines. Default: none.
+	Token string
+	// TLS is for requests to other machines. Default: the system's certificate authorities.
+	TLS *tls.Config
+	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
+	TokenLimit uint16
+	// Collectors add to /metrics, which has the metrics of the engine and of the process.
+	Collectors []prometheus.Collector
+	// Logger gets the messages of all parts. Default: no logging.
+	Logger *slog.Logger
+}
+
+// Fleet has the parts of fleet on one machine. Its methods are safe for concurrent use.
+type Fleet struct {
+	cfg      Config
+	agent    *agent.Agent
+	engine   *engine.Engine
+	api      *api.Server
+	services *systemd.Runner // nil with the caller's Runner
+}
+
+// Open creates the parts. It starts none of them, and does not use the store.
+func Open(ctx context.Context, cfg Config) (*Fleet, error) {
+	if cfg.Registry == nil {
+		return nil, errors.New("fleet config: Registry is missing")
+	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	f := &Fleet{cfg: cfg}
+	if err := f.open(ctx); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+func (f *Fleet) open(ctx context.Context) (err error) {
+	cfg, reg, log := &f.cfg, f.cfg.Registry, f.cfg.Logger
+	if reflect.ValueOf(cfg.Machine).IsZero() {
+		if cfg.Machine, err = hostinfo.Read(); err != nil {
+			return err
+		}
+	}
+	cfg.Machine.Version = cmp.Or(cfg.Machine.Version, Version)
+	if cfg.Runner == nil {
+		if err := f.openSystemd(ctx); err != nil {
+			return err
+		}
+	}
+	f.agent, err = agent.New(agent.Config{Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, SecretsDir: cfg.SecretsDir, Logger: log})
+	if err != nil {
+		return err
+	}
+	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Journal: f, Logger: log}); err != nil {
+		return err
+	}
+	metrics := prometheus.NewRegistry()
+	metrics.MustRegister(enginemetrics.New(f.engine), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	for _, c := range cfg.Collectors {
+		if err := metrics.Register(c); err != nil {
+			return err
+		}
+	}
+	f.api, err = api.NewServer(api.ServerConfig{
+		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f,
+		Token: cfg.Token, Ready: f.Joined(), Logger: log,
+		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
+	})
+	return err
+}
+
+func (f *Fleet) openSystemd(ctx context.Context) (err error) {
+	cfg := &f.cfg
+	cfg.Systemd.Dir, cfg.Systemd.Logger = cmp.Or(cfg.Systemd.Dir, systemd.DefaultDir), cmp.Or(cfg.Systemd.Logger, cfg.Logger)
+	cfg.SecretsDir = cmp.Or(cfg.SecretsDir, filepath.Join(cfg.Systemd.Dir, ".secrets"))
+	if _, err := os.Stat(quadlet.DefaultGenerator); err != nil {
+		cfg.Logger.Info("this machine cannot run containers", "missing", quadlet.DefaultGenerator)
+	}
+	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
+		return err
+	}
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services})
+	return err
+}
+
+// Run runs the agent and the engine, and serves the API on the listeners. Each client of the API controls
+// the cluster. Run waits for a store that is away. It returns nil when ctx ends, and an error if a
+// listener fails or another process takes the ID of this machine. The units keep running. Call it once.
+func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.Go(func() error { return f.agent.Run(ctx) })
+	if !f.cfg.DisableEngine {
+		tasks.Go(func() error { return f.engine.Run(ctx) })
+	}
+	for _, l := range listeners {
+		tasks.Go(func() error { return f.api.Serve(ctx, l) })
+	}
+	return tasks.Wait()
+}
+
+// Joined returns a channel that is closed when Run has registered the machine. Until then the API
+// responds with status 503.
+func (f *Fleet) Joined() <-chan struct{} { return f.agent.Joined() }
+
+// API returns the server of the API, for a mux of your own.
+func (f *Fleet) API() *api.Server { return f.api }
+
+// States returns the states of the units on this machine. It needs no store.
+func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg.Runner.States(ctx) }
+
+// StopUnits unloads all units of this machine and deletes their secrets. If Run has registered the
+// machine, the machine leaves the registry. Otherwise StopUnits does not use the store.
+func (f *Fleet) StopUnits(ctx context.Context) error { return f.agent.Shutdown(ctx) }
+
+// Close closes the connection to systemd. The units keep running.
+func (f *Fleet) Close() {
+	if f.services != nil {
+		_ = f.services.Close()
+	}
+}

@@ -1,0 +1,182 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/overlay"
+	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/systemd"
+)
+
+// Config configures a Node. Only Dir is required.
+type Config struct {
+	// Dir has the keys of the machine and its copy of the store. If it is empty or missing, the machine
+	// is new. Put no other files there.
+	Dir string
+	// Self describes a new machine, and cannot change later. Name defaults to the hostname. ID defaults
+	// to /etc/machine-id with Systemd, and is otherwise random. Addr defaults to the address on the route
+	// to Join, or else on the default route.
+	Self trust.Machine
+	// Join makes a new machine join a cluster. Default: it starts a new cluster.
+	Join Invite
+	// Ports must be equal on all machines.
+	Ports Ports
+	// Members is the number of machines that hold the store of a new cluster. Default: 3.
+	Members int
+	// ReplaceAfter is how long a member must be down before this machine replaces it. Default: 5 min.
+	ReplaceAfter time.Duration
+
+	// Metadata are labels by which units select machines. Default: none.
+	Metadata map[string]string
+	// TTL is the time without a heartbeat after which the units move away. Default: 10 s.
+	TTL time.Duration
+	// PortRange has the ports for units with Ports=dynamic:N. Default: 20000 to 20999.
+	PortRange [2]uint16
+	// Systemd makes systemd run the units, and Podman the Quadlet files. It needs root. Default: off.
+	Systemd *systemd.Config
+	// Runner runs the units if Systemd is nil. The caller closes it. Default: package unit/process.
+	Runner unit.Runner
+
+	// Network, DNS, Reboot and Gateway turn on further parts. Default: off.
+	Network *NetworkConfig
+	DNS     *DNSConfig
+	Reboot  *RebootConfig
+	Gateway *GatewayConfig
+	// Socket is the path of a Unix socket for fleetctl, such as [fleet.DefaultSocket]. Default: none.
+	Socket string
+	// ListenAll serves Ports.API at all addresses of the host. Default: only at Self.Addr.
+	ListenAll bool
+	// PageReaders are the networks whose browsers may read the web page without a login. Default: none.
+	PageReaders []netip.Prefix
+
+	// Program lets [Client.Upgrade] replace your program. Default: the node refuses upgrades.
+	Program Program
+	// Prepare is called once when the store answers, before the node touches a unit. Default: nothing.
+	Prepare func(context.Context, *Client)
+	// Progress gets a line for each long step of a call, such as "Removing m2". Default: nothing.
+	Progress func(step string)
+	// Logger gets the messages of all parts. Default: no logging.
+	Logger *slog.Logger
+}
+
+// Ports are the TCP ports of a machine. All use TLS.
+type Ports struct {
+	// Client and Peer belong to the store. Default: 2379 and 2380.
+	Client, Peer uint16
+	// API has fleet's API, the web page, joins, and the requests of a Client. Default: 49153.
+	API uint16
+}
+
+// NetworkConfig gives the machine a subnet for containers, and connects it with the others. It needs root.
+// The first machine stores Range and Backend for all.
+type NetworkConfig struct {
+	// Range has the subnets of all machines. Default: 10.244.0.0/16.
+	Range netip.Prefix
+	// Backend is "wireguard", "vxlan" or "host-gw". Default: "wireguard".
+	Backend string
+}
+
+// DNSConfig answers queries for the names of units.
+type DNSConfig struct {
+	// Domain is the suffix of all names. Default: [dns.DefaultDomain].
+	Domain string
+	// Listen is the address for UDP and TCP. Default: 127.0.0.153:53, which needs root.
+	Listen netip.AddrPort
+	// Resolved makes systemd-resolved send the queries for Domain to this server. It needs root.
+	Resolved bool
+}
+
+// RebootConfig drains and reboots the machine after an update, in turn with the others. It needs root.
+type RebootConfig struct {
+	// Off begins no reboot, but still completes an earlier one.
+	Off bool
+	// Windows are the times for reboots, such as "Mon-Fri 02:00/1h". Default: any time.
+	Windows string
+	// Group selects the reboot slots. Default: the group without a name.
+	Group string
+	// HealthCommand must succeed after a reboot, before the next machine reboots. Default: none.
+	HealthCommand string
+}
+
+// GatewayConfig serves the etcd v2 API without TLS, at 127.0.0.1 and Ports.Client.
+type GatewayConfig struct {
+	// Users are the IDs of the local users who may connect. Each of them controls the cluster. Default: none.
+	Users []uint32
+}
+
+func (c *Config) fill() error {
+	c.Ports = Ports{cmp.Or(c.Ports.Client, 2379), cmp.Or(c.Ports.Peer, 2380), cmp.Or(c.Ports.API, 49153)}
+	c.Members, c.TTL, c.PortRange = cmp.Or(c.Members, 3), cmp.Or(c.TTL, 10*time.Second), cmp.Or(c.PortRange, [2]uint16{20000, 20999})
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if n := c.Network; n != nil {
+		c.Network = &NetworkConfig{cmp.Or(n.Range, netip.MustParsePrefix("10.244.0.0/16")), cmp.Or(n.Backend, "wireguard")}
+	}
+	if d := c.DNS; d != nil {
+		c.DNS = &DNSConfig{cmp.Or(d.Domain, dns.DefaultDomain), cmp.Or(d.Listen, netip.MustParseAddrPort("127.0.0.153:53")), d.Resolved}
+	}
+	if c.Progress == nil {
+		c.Progress = func(string) {}
+	}
+	if err := c.check(); err != nil {
+		return fmt.Errorf("node config: %w", err)
+	}
+	return nil
+}
+
+func (c *Config) check() (err error) {
+	switch {
+	case c.Dir == "":
+		return errors.New("field Dir is missing")
+	case c.Systemd != nil && c.Runner != nil:
+		return errors.New("set only one of Systemd and Runner")
+	case c.TTL < time.Second || c.ReplaceAfter < 0:
+		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
+	case c.PortRange[0] == 0 || c.PortRange[0] > c.PortRange[1]:
+		return fmt.Errorf("%v is no range of ports", c.PortRange)
+	case c.Network != nil && !slices.Contains([]string{"wireguard", "vxlan", "host-gw"}, c.Network.Backend):
+		return fmt.Errorf("unknown backend %q: want wireguard, vxlan or host-gw", c.Network.Backend)
+	case c.Reboot != nil:
+		_, err = reboot.ParseWindows(c.Reboot.Windows, time.Local)
+	}
+	if err == nil && c.Network != nil {
+		_, err = overlay.ParseConfig([]byte(c.Network.encode()))
+	}
+	return err
+}
+
+func (c *NetworkConfig) encode() string {
+	return fmt.Sprintf(`{"Network": %q, "Backend": {"Type": %q}}`, c.Range, c.Backend)
+}
+
+func (c *Config) cluster() cluster.Config {
+	return cluster.Config{
+		Dir: c.Dir, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter,
+		LevelHolder: levelHolder{c.Program}, Logger: c.Logger,
+	}
+}
+
+func (c *Config) apiAddr(self netip.Addr) string {
+	if c.ListenAll {
+		return fmt.Sprint(":", c.Ports.API)
+	}
+	return netip.AddrPortFrom(self, c.Ports.API).String()
+}
+
+func (c *Config) apiURL(m trust.Machine) string {
+	return "https://" + netip.AddrPortFrom(m.Addr, c.Ports.API).String()
+}
+
+func (c *Config) gatewayAddr() string { return fmt.Sprint("127.0.0.1:", c.Ports.Client) }

@@ -1,0 +1,181 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Invite lets one machine join a cluster. Keep it secret.
+type Invite struct {
+	// Address is the IP address or the host name of the machine that has made the invite.
+	Address string
+	Token   string
+}
+
+// Invite returns an invite for Config.Join. It works once, until ttl has passed, and while this machine runs.
+func (c *Client) Invite(ctx context.Context, ttl time.Duration) (Invite, error) {
+	token, err := c.id.NewToken(ctx, c.Store(), ttl)
+	if err != nil {
+		return Invite{}, err
+	}
+	return Invite{c.id.Self().Addr.String(), token.String()}, nil
+}
+
+// ErrNoAddress means that Config.Self.Addr has no default on this host. Set it.
+var ErrNoAddress = errors.New("this machine has no default route")
+
+// Init makes a new machine in cfg.Dir without running it: it joins the cluster of cfg.Join, or creates one.
+// The directory must be empty or missing, and is empty after an error. If a join is interrupted, the cluster
+// may list the machine: see [Client.Remove].
+func Init(ctx context.Context, cfg Config) error {
+	if cfg.Join == (Invite{}) {
+		return cfg.enter(ctx, func() (*trust.Identity, error) { return cluster.Create(ctx, cfg.cluster(), cfg.Self, cfg.Members) })
+	}
+	token, err := trust.ParseToken(cfg.Join.Token)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	return cfg.enter(ctx, func() (*trust.Identity, error) {
+		cfg.Progress("Connecting to " + cfg.joinAddr())
+		return trust.Join(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self)
+	})
+}
+
+func (c *Config) joinAddr() string { return net.JoinHostPort(c.Join.Address, fmt.Sprint(c.Ports.API)) }
+
+// RestoreOptions tell Restore how to read a backup.
+type RestoreOptions struct {
+	// Key is the [trust.Identity.Secret] of the old cluster. Required.
+	Key string
+	// NewKey gives the new cluster another key, for example after a theft.
+	NewKey bool
+}
+
+// Restore is like Init, but creates a cluster with the content of a [Client.Backup]. The other machines
+// must join it as new machines. A unit with data waits for a machine with the ID that had the data.
+func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions) error {
+	var rekey func(kv.Store, string) error
+	if o.NewKey {
+		rekey = func(store kv.Store, newKey string) error {
+			return registry.New(store, registry.Config{SecretKey: o.Key}).RekeySecrets(ctx, newKey)
+		}
+	}
+	return cfg.enter(ctx, func() (*trust.Identity, error) {
+		cfg.Progress("Reading the backup")
+		return cluster.Restore(ctx, cfg.cluster(), cfg.Self, backup, o.Key, rekey)
+	})
+}
+
+// enter completes and checks the configuration, and then lets a callback fill the directory.
+func (c *Config) enter(ctx context.Context, fill func() (*trust.Identity, error)) error {
+	if err := c.fill(); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		return err
+	}
+	dir, err := os.Open(c.Dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	// Without the lock, a failed call could delete the files of a concurrent one.
+	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		return fmt.Errorf("lock %s: %w", c.Dir, err)
+	}
+	if names, err := dir.Readdirnames(0); err != nil || len(names) > 0 {
+		return cmp.Or(err, fmt.Errorf("a new machine needs an empty directory, and %s has files", c.Dir))
+	}
+	if err := c.describe(ctx); err != nil {
+		return err
+	}
+	if err := c.checkPorts(); err != nil {
+		return err
+	}
+	if _, err = fill(); err != nil {
+		entries, _ := os.ReadDir(c.Dir) // the next call reports what remains
+		for _, e := range entries {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(c.Dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// describe sets the defaults of Self.
+func (c *Config) describe(ctx context.Context) error {
+	var id [16]byte
+	rand.Read(id[:])
+	host, err := hostinfo.Describe(hex.EncodeToString(id[:]))
+	if c.Systemd != nil && c.Self.ID == "" {
+		host, err = hostinfo.Read()
+	}
+	if err != nil {
+		return err
+	}
+	if c.Join.Address != "" {
+		route, err := new(net.Dialer).DialContext(ctx, "udp", c.joinAddr()) // sends nothing
+		if err != nil {
+			return fmt.Errorf("find the route to %s: %w", c.Join.Address, err)
+		}
+		defer route.Close()
+		host.PublicIP = route.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+	}
+	hostname, _ := os.Hostname() // package trust refuses an empty name
+	c.Self = trust.Machine{Name: cmp.Or(c.Self.Name, hostname), ID: cmp.Or(c.Self.ID, host.ID), Addr: cmp.Or(c.Self.Addr, host.PublicIP, onlyAddress())}
+	if !c.Self.Addr.IsValid() {
+		return ErrNoAddress
+	}
+	return nil
+}
+
+// checkPorts runs before a join spends the token.
+func (c *Config) checkPorts() error {
+	all := []string{netip.AddrPortFrom(c.Self.Addr, c.Ports.Client).String(), netip.AddrPortFrom(c.Self.Addr, c.Ports.Peer).String(), c.apiAddr(c.Self.Addr)}
+	if c.Gateway != nil {
+		all = slices.Insert(all, 0, c.gatewayAddr())
+	}
+	for _, address := range all {
+		l, err := net.Listen("tcp", address)
+		if err != nil {
+			return fmt.Errorf("strake needs this port: %w", err)
+		}
+		defer l.Close()
+	}
+	return nil
+}
+
+// onlyAddress returns the IPv4 address of a machine that has exactly one.
+func onlyAddress() (only netip.Addr) {
+	all, _ := net.InterfaceAddrs() // after an error there is no address
+	for _, a := range all {
+		if p, _ := netip.ParsePrefix(a.String()); p.Addr().Is4() && p.Addr().IsGlobalUnicast() {
+			if only.IsValid() {
+				return netip.Addr{}
+			}
+			only = p.Addr()
+		}
+	}
+	return only
+}

@@ -1,0 +1,142 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/overlay/dataplane"
+	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/systemd"
+)
+
+// Removal tells what remains of a removed machine.
+type Removal struct {
+	Machine trust.Machine
+	// Data stays on its disk. Units with this data wait until the machine joins again, or until
+	// [api.Client.ForgetVolume].
+	Data []registry.Volume
+	// Unconfirmed has a problem for each machine that may still trust it.
+	Unconfirmed []Problem
+}
+
+// Remove takes a machine out of the cluster, by its name or address, without moving its units first. It
+// revokes the machine's certificate and all unused invites, and the other nodes release its subnet. If
+// too few members are healthy, it changes nothing and fails with [cluster.ErrWouldLoseQuorum].
+func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
+	if err := c.id.Refresh(ctx, c.Store()); err != nil {
+		return Removal{}, err
+	}
+	all := c.id.Machines()
+	i := slices.IndexFunc(all, func(m trust.Machine) bool { return m.Name == name || m.Addr.String() == name })
+	if i < 0 {
+		return Removal{}, fmt.Errorf("the cluster has no machine %s, see strake status", name)
+	}
+	r, err := c.remove(ctx, all[i])
+	if err == nil && r.Machine != c.id.Self() {
+		r.Unconfirmed = c.confirmRemoval(ctx, r.Machine)
+	}
+	return r, err
+}
+
+// HandOver moves the units of this machine to others, and then removes it like Remove. It fails if a unit
+// cannot move. After an error, the machine takes units again.
+func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
+	if err := c.id.Refresh(ctx, c.Store()); err != nil {
+		return r, err
+	}
+	if len(c.id.Machines()) == 1 {
+		return r, errors.New("this is the last machine of the cluster")
+	}
+	self := c.id.Self()
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, c.fleet.Undrain(context.WithoutCancel(ctx), self.ID))
+		}
+	}()
+	c.cfg.Progress("Moving the units to other machines")
+	if err := c.fleet.Drain(ctx, self.ID); err != nil {
+		return r, err
+	}
+	status, err := c.fleet.MachineStatus(ctx, self.ID)
+	if err != nil {
+		return r, err
+	}
+	if len(status.Blocked) > 0 {
+		return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
+	}
+	return c.remove(context.WithoutCancel(ctx), self) // it has a time limit, and must not end halfway
+}
+
+func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
+	c.cfg.Progress("Removing " + m.Name)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	volumes, err := c.registry.Volumes(ctx)
+	if err == nil {
+		err = c.cluster.Remove(ctx, m)
+	}
+	if err != nil {
+		return Removal{}, fmt.Errorf("remove %s: %w", m.Name, err)
+	}
+	return Removal{Machine: m, Data: slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Machine != m.ID || v.Forgotten })}, nil
+}
+
+// Cleanup removes what a closed node with this configuration has left on the host: units, secrets, network
+// devices, firewall rules and the route for DNS. It keeps Config.Dir and the data of units.
+func Cleanup(ctx context.Context, cfg Config) (err error) {
+	if cfg.Systemd != nil || cfg.Runner != nil {
+		err = stopUnits(ctx, cfg)
+	}
+	if cfg.Network != nil {
+		err = errors.Join(err, dataplane.RemoveAll(), os.RemoveAll(subnetFile))
+	}
+	if cfg.DNS != nil && cfg.DNS.Resolved {
+		err = errors.Join(err, resolved.Remove())
+	}
+	return err
+}
+
+func stopUnits(ctx context.Context, cfg Config) error {
+	f, err := fleet.Open(ctx, fleet.Config{
+		Registry: registry.New(nil, registry.Config{}), // an agent that has never run does not use it
+		Machine:  registry.Machine{ID: "unregistered"}, Runner: cfg.Runner, Systemd: *cmp.Or(cfg.Systemd, &systemd.Config{}),
+	})
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.StopUnits(ctx)
+}
+
+// confirmRemoval returns a problem for each machine that may still trust a removed one.
+func (c *Client) confirmRemoval(ctx context.Context, removed trust.Machine) (unconfirmed []Problem) {
+	waiting, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	for _, m := range c.id.Machines() {
+		err := wait.Until(waiting, func() error {
+			r, err := c.report(ctx, m)
+			if slices.Contains(r.Trusts, removed) {
+				return errors.New("it has the old list of machines")
+			}
+			return err
+		})
+		if err != nil {
+			unconfirmed = append(unconfirmed, Problem{
+				fmt.Sprintf("%s trusts %s until it reaches the store: %v", m.Name, removed.Name, err),
+				"If a thief can reach it first, also run: strake remove " + m.Name,
+			})
+		}
+	}
+	return unconfirmed
+}

@@ -1,0 +1,206 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io/fs"
+	"net"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/net/netutil"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/internal/httpserver"
+	"github.com/strakeproject/strake/kv/server"
+	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/unit/process"
+)
+
+// Node is a running machine. Its methods are safe for concurrent use.
+//
+// Each part runs in its own goroutine, and uses the store through a cluster.Node:
+//
+//	Gateway ──── etcd v2 API ───────────┐
+//	Socket ───── fleet's API ┐          │
+//	Ports.API ── API, page ──┼ registry ┼─ cluster ── mutual TLS ── a member, here or elsewhere
+//	agent, engine, DNS ──────┘          │
+//	overlay network, reboot coordinator ┘
+//
+// An error of a listener, the agent or the engine ends the node. The other parts are retried, and
+// [Client.Status] shows their errors.
+type Node struct {
+	*Client
+	units     *fleet.Fleet
+	processes *process.Runner // the default runner, or nil
+	isNew     bool            // Open has created the machine
+
+	public, gateway, socket net.Listener // the last two may be nil
+
+	stop context.CancelFunc
+	done chan struct{}
+	err  error // set before done is closed
+
+	mu       sync.Mutex
+	failures map[Part]string // guarded by mu
+}
+
+// Open starts the machine in cfg.Dir. If there is none, it calls [Init] first. A restart needs no quorum,
+// and Open does not wait for one: see [Client.Ready]. The context limits only the call.
+func Open(ctx context.Context, cfg Config) (*Node, error) {
+	n := &Node{done: make(chan struct{}), failures: map[Part]string{PartAgent: "waiting for the store"}}
+	var err error
+	if n.Client, err = Connect(cfg); errors.Is(err, fs.ErrNotExist) {
+		if n.isNew, err = true, Init(ctx, cfg); err == nil {
+			n.Client, err = Connect(cfg)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	// The ports come first: if this machine runs already, its units and its socket must stay.
+	if err = n.listen(); err == nil {
+		err = n.openUnits(ctx)
+	}
+	if err != nil {
+		return nil, errors.Join(err, n.release())
+	}
+	ctx, n.stop = context.WithCancel(context.WithoutCancel(ctx))
+	go func() {
+		defer close(n.done)
+		n.err = errors.Join(n.run(ctx), n.release())
+	}()
+	return n, nil
+}
+
+func (n *Node) listen() (err error) {
+	if n.public, err = net.Listen("tcp", n.cfg.apiAddr(n.id.Self().Addr)); err != nil {
+		return err
+	}
+	// A flood of connections must not take the file descriptors and the memory of the store.
+	n.public = tls.NewListener(netutil.LimitListener(n.public, 512), n.id.Server(tls.VerifyClientCertIfGiven))
+	if n.cfg.Gateway != nil {
+		if n.gateway, err = net.Listen("tcp", n.cfg.gatewayAddr()); err != nil {
+			return err
+		}
+	}
+	if n.cfg.Socket != "" {
+		socket, err := fleet.ListenSocket(n.cfg.Socket)
+		if err != nil {
+			return err
+		}
+		n.socket = socket
+	}
+	return nil
+}
+
+func (n *Node) openUnits(ctx context.Context) error {
+	self := n.id.Self()
+	m, err := hostinfo.Describe(self.ID)
+	if err != nil {
+		return err
+	}
+	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
+	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
+	cfg := fleet.Config{
+		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, Interval: time.Second, TLS: n.id.Client(), Logger: n.cfg.Logger,
+		// The member is not running yet, so Prometheus accepts any metrics from this collector.
+		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},
+	}
+	if n.cfg.Systemd != nil {
+		cfg.Systemd = *n.cfg.Systemd
+	} else if cfg.Runner == nil {
+		n.processes, err = process.Open(ctx, process.Config{Dir: filepath.Join(n.cfg.Dir, "units"), MachineID: self.ID, Hostname: self.Name, Logger: n.cfg.Logger})
+		if err != nil {
+			return err
+		}
+		cfg.Runner = n.processes
+	}
+	n.units, err = fleet.Open(ctx, cfg)
+	return err
+}
+
+func (n *Node) collectMember(metrics chan<- prometheus.Metric) {
+	if m := n.cluster.Member(); m != nil {
+		for _, c := range server.Collectors(m) {
+			c.Collect(metrics)
+		}
+	}
+}
+
+func (n *Node) run(ctx context.Context) error {
+	// The store ends last, so that the engine can release its lease.
+	var store sync.WaitGroup
+	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
+	store.Go(func() { n.cluster.Run(storeCtx) })
+	if n.gateway != nil {
+		store.Go(func() { n.cluster.ServeGateway(storeCtx, n.gateway, n.cfg.Gateway.Users) })
+	}
+	defer store.Wait()
+	defer stopStore()
+
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.Go(func() error { return httpserver.Serve(ctx, n.public, n.handler()) })
+	if n.socket != nil {
+		tasks.Go(func() error { return n.units.API().Serve(ctx, n.socket) })
+	}
+	tasks.Go(func() error { n.startParts(ctx, tasks); return nil })
+	return tasks.Wait()
+}
+
+// release closes all that Open has opened.
+func (n *Node) release() (err error) {
+	if n.processes != nil {
+		err = n.processes.Close(context.Background()) // each unit has a time limit, and Close can kill it
+	}
+	if n.units != nil {
+		n.units.Close()
+	}
+	for _, l := range []net.Listener{n.public, n.gateway, n.socket} {
+		if l != nil {
+			l.Close()
+		}
+	}
+	n.Client.Close()
+	return err
+}
+
+// Wait returns when the node has ended: nil after Close, or else the error of a vital part.
+func (n *Node) Wait() error {
+	<-n.done
+	return n.err
+}
+
+// Close ends the node, and returns the result of Wait. The machine stays in the cluster, which moves its
+// units after Config.TTL. Child processes stop; units of systemd keep running. If ctx ends first, Close kills
+// the child processes, and the node ends in the background. Close can be called again.
+func (n *Node) Close(ctx context.Context) error {
+	n.stop()
+	select {
+	case <-n.done:
+		return n.err
+	case <-ctx.Done():
+		if n.processes != nil {
+			n.processes.Kill()
+		}
+		return ctx.Err()
+	}
+}
+
+// Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
+// Afterwards Config.Dir is of no use, and you can delete it. If HandOver fails, the node keeps running.
+func (n *Node) Leave(ctx context.Context) error {
+	if _, err := n.HandOver(ctx); err != nil {
+		return err
+	}
+	if err := n.Close(ctx); err != nil {
+		return err
+	}
+	return Cleanup(ctx, n.cfg)
+}

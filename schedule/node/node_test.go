@@ -1,0 +1,197 @@
+//go:build linux
+
+package node_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/client"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/node"
+)
+
+// config returns a machine at a loopback address of its own.
+func config(t *testing.T, name string) node.Config {
+	addr := netip.AddrFrom4([4]byte{127, 1 + rand.N[byte](250), rand.N[byte](255), 1 + rand.N[byte](250)})
+	return node.Config{
+		Dir: t.TempDir(), Self: trust.Machine{Name: name, ID: name, Addr: addr}, Ports: node.Ports{Client: 13379, Peer: 13380, API: 13381},
+		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
+	}
+}
+
+func limited(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func open(t *testing.T, cfg node.Config) *node.Node {
+	n := must(node.Open(t.Context(), cfg))
+	t.Cleanup(func() { check(n.Close(context.Background())) })
+	return n
+}
+
+// start opens a node and waits for it. With a sponsor, it joins that cluster.
+func start(t *testing.T, cfg node.Config, sponsor *node.Node) *node.Node {
+	if sponsor != nil {
+		cfg.Join = must(sponsor.Invite(t.Context(), time.Hour))
+	}
+	n := open(t, cfg)
+	check(n.Ready(limited(t)))
+	return n
+}
+
+func deployWeb(t *testing.T, n *node.Node, options string) {
+	folder := must(deploy.Read(fstest.MapFS{"web.service": {Data: []byte("[Service]\nExecStart=/bin/sleep 600\n[X-Fleet]\n" + options)}}))
+	check(must(deploy.NewPlan(t.Context(), n.Fleet(), folder, deploy.PlanOptions{})).Apply(limited(t), n.Fleet(), deploy.WaitOptions{Grace: time.Millisecond}))
+}
+
+// awaitStatus waits until the machines, units and problems match a regular expression.
+func awaitStatus(t *testing.T, n *node.Node, want string) {
+	t.Helper()
+	err := wait.Until(limited(t), func() error {
+		s := must(n.Status(t.Context()))
+		var all []string
+		for _, m := range s.Machines {
+			all = append(all, m.Name+" "+m.State)
+		}
+		for _, u := range s.Fleet.Units {
+			all = append(all, u.Name+" "+u.Verdict.On(u.Machine))
+		}
+		for _, p := range s.Problems {
+			all = append(all, p.What)
+		}
+		if got := strings.Join(all, "; "); !regexp.MustCompile("(?s)^" + want + "$").MatchString(got) {
+			return fmt.Errorf("got %q, want %q", got, want)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantError(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want an error with %q", err, text)
+	}
+}
+
+func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
+	t.Parallel()
+	ctx := limited(t)
+	a := start(t, config(t, "a"), nil)
+	deployWeb(t, a, "")
+	wantError(t, a.Leave(ctx), "the last machine")
+	b := start(t, config(t, "b"), a)
+	check(a.Leave(ctx))
+	check(a.Wait())
+	awaitStatus(t, b, "b up; web.service is working on b")
+
+	start(t, config(t, "a"), b)
+	c := start(t, config(t, "c"), b)
+	check(c.Close(ctx))
+	awaitStatus(t, b, "b up; a up; c unreachable; web.service is working on b; c does not respond.*")
+	if r := must(b.Remove(ctx, "c")); r.Machine.Name != "c" || r.Unconfirmed != nil {
+		t.Errorf("got %+v, want a confirmed removal of c", r)
+	}
+	awaitStatus(t, b, "b up; a up; web.service is working on b")
+}
+
+func TestAMachineWithAUnitThatCannotMoveStays(t *testing.T) {
+	t.Parallel()
+	a := start(t, config(t, "a"), nil)
+	start(t, config(t, "b"), a)
+	deployWeb(t, a, "MachineID=a")
+	wantError(t, a.Leave(limited(t)), "web.service cannot move")
+	awaitStatus(t, a, "a up; b up; web.service is working on a")
+}
+
+func TestARestartNeedsNoQuorumAndABackupRestoresAll(t *testing.T) {
+	t.Parallel()
+	ctx, first, second := limited(t), config(t, "a"), config(t, "b")
+	a := start(t, first, nil)
+	b := start(t, second, a)
+	deployWeb(t, a, "")
+	must(a.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
+	check(errors.Join(a.Close(ctx), b.Close(ctx)))
+	a = open(t, first)
+	awaitStatus(t, a, "a up; b unreachable; this machine reaches no quorum.*")
+	b = start(t, second, nil)
+	awaitStatus(t, a, "a up; b up; web.service is working on .")
+
+	var backup bytes.Buffer
+	tool := must(node.Connect(second))
+	defer tool.Close()
+	check(tool.Backup(ctx, &backup))
+	third, key := config(t, "c"), node.RestoreOptions{Key: b.Identity().Secret()}
+	wantError(t, node.Restore(ctx, third, bytes.NewReader(backup.Bytes()[:backup.Len()/2]), key), "read the backup")
+	wantError(t, node.Restore(ctx, first, bytes.NewReader(backup.Bytes()), key), "needs an empty directory")
+	check(node.Restore(ctx, third, &backup, key))
+	c := start(t, third, nil)
+	awaitStatus(t, c, "c up; web.service is working on c")
+	if got := must(c.Store().Get(ctx, "/color", kv.GetOptions{})).Node.Value; got != "red" {
+		t.Errorf("got %q, want red", got)
+	}
+}
+
+func TestABadConfigSpendsNoInviteAndHarmsNoNode(t *testing.T) {
+	t.Parallel()
+	first, second := config(t, "a"), config(t, "b")
+	a := start(t, first, nil)
+	second.Join = must(a.Invite(t.Context(), time.Hour))
+	for want, change := range map[string]func(*node.Config){
+		"Dir is missing":         func(c *node.Config) { c.Dir = "" },
+		"TTL is less":            func(c *node.Config) { c.TTL = 10 },
+		"unknown backend":        func(c *node.Config) { c.Network = &node.NetworkConfig{Backend: "vxlna"} },
+		"malformed token":        func(c *node.Config) { c.Join.Token = "" },
+		"needs this port":        func(c *node.Config) { c.Self.Addr = first.Self.Addr },
+		"choose another name":    func(c *node.Config) { c.Self.Name = "a" },
+		"to another machine":     func(c *node.Config) { c.Dir = first.Dir },
+		"address already in use": func(c *node.Config) { *c = first },
+	} {
+		cfg := second
+		change(&cfg)
+		_, err := node.Open(t.Context(), cfg)
+		wantError(t, err, want)
+	}
+	start(t, second, nil)
+	awaitStatus(t, a, "a up; b up")
+	_, err := a.Upgrade(limited(t), []byte("program"), node.UpgradeOptions{})
+	wantError(t, err, "takes no upgrades")
+}
+
+func TestDNSGatewayAndSocketNeedNoRoot(t *testing.T) {
+	t.Parallel()
+	ctx, cfg := limited(t), config(t, "a")
+	cfg.DNS = &node.DNSConfig{Listen: netip.AddrPortFrom(cfg.Self.Addr, 13353)}
+	cfg.Gateway, cfg.Socket = &node.GatewayConfig{Users: []uint32{uint32(os.Geteuid())}}, cfg.Dir+"/sock"
+	deployWeb(t, start(t, cfg, nil), "")
+	resolver := net.Resolver{PreferGo: true, Dial: func(_ context.Context, network, _ string) (net.Conn, error) {
+		return net.Dial(network, cfg.DNS.Listen.String())
+	}}
+	gateway := must(client.New(client.Config{Endpoints: []string{"http://127.0.0.1:13379"}}))
+	socket := must(api.NewClient(api.ClientConfig{Endpoint: "unix://" + cfg.Socket}))
+	got := fmt.Sprint(must(resolver.LookupHost(ctx, "web.strake.internal.")), must(gateway.Set(ctx, "/a", "1", kv.SetOptions{})).Node.Key, len(must(socket.Units(ctx))))
+	if want := fmt.Sprint([]netip.Addr{cfg.Self.Addr}, "/a", 1); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

@@ -1,0 +1,92 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// The requests that a Client sends to a Node.
+const (
+	reportPath  = "/strake/v1/report"
+	loginPath   = "/strake/v1/login"
+	programPath = "/strake/v1/program"
+)
+
+// handler serves Ports.API.
+func (n *Node) handler() http.Handler {
+	web := page.New(page.Config{
+		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
+		Reboots: func(ctx context.Context) ([]page.RebootGroup, error) { return rebootGroups(ctx, n.Store()) },
+		Expected: func() (all []registry.Machine) {
+			for _, m := range n.id.Machines() {
+				all = append(all, registry.Machine{ID: m.ID, PublicIP: m.Addr, Facts: map[string]string{"hostname": m.Name}})
+			}
+			return all
+		},
+	})
+	login := func(w http.ResponseWriter, r *http.Request) {
+		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation
+			http.Error(w, "only this machine can ask for a code", http.StatusUnauthorized)
+			return
+		}
+		_ = json.NewEncoder(w).Encode(web.NewCode())
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/", web)
+	mux.Handle("POST "+trust.JoinPath, n.id.JoinHandler(n.Store()))
+	for pattern, forMachines := range map[string]http.HandlerFunc{
+		"/fleet/":            n.units.API().ServeHTTP,
+		"/metrics":           n.units.API().ServeHTTP,
+		"GET " + reportPath:  func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(n.ownReport()) },
+		"POST " + loginPath:  login,
+		"PUT " + programPath: n.receiveProgram,
+	} {
+		mux.Handle(pattern, n.id.Require(forMachines))
+	}
+	return mux
+}
+
+func (n *Node) ownReport() Report {
+	n.mu.Lock()
+	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel}
+	n.mu.Unlock()
+	if m := n.cluster.Member(); m != nil {
+		r.Applied = m.Status().Applied
+	}
+	if err := n.cluster.Err(); err != nil {
+		r.Failures[partStore] = err.Error()
+	}
+	if n.cfg.Program != nil {
+		n.cfg.Program.Describe(&r)
+	}
+	return r
+}
+
+func (n *Node) receiveProgram(w http.ResponseWriter, r *http.Request) {
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(time.Hour)) // for slow networks
+	err := errors.New("the program on this machine takes no upgrades")
+	if n.cfg.Program != nil {
+		err = n.id.Refresh(r.Context(), n.Store()) // the body fails if the sender is revoked
+	}
+	if err == nil {
+		err = n.cfg.Program.Replace(r.Context(), n.Client, r.Body)
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	n.cfg.Logger.Info("restarting with a new version", "client", r.RemoteAddr)
+	w.WriteHeader(http.StatusNoContent)
+}

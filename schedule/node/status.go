@@ -1,0 +1,227 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Status is the state of the cluster, as one machine sees it. Its texts can contain control characters.
+type Status struct {
+	// Problems is empty if everything runs as desired. Warnings need no action at once.
+	Problems, Warnings []Problem
+	// Machines are in the order of joining.
+	Machines []MachineStatus
+	// StoreErr is set if the store does not answer. The fields below are then empty.
+	StoreErr error
+	Store    cluster.Status
+	Level    cluster.Level
+	Fleet    registry.Overview
+
+	reboots []page.RebootGroup
+}
+
+// Problem is something that is wrong.
+type Problem struct {
+	What string
+	// Advice is the next step, worded for an operator who has the programs strake and fleetctl.
+	Advice string
+}
+
+// MachineStatus is the state of one machine.
+type MachineStatus struct {
+	trust.Machine
+	// State is "up", "unreachable", "rebooting", "cordoned" or "draining".
+	State string
+	// Role is "member", "member (down)", "learner" or "spare", and "-" without the store.
+	Role string
+	// Report is zero if the request for it has failed with Err.
+	Report
+	Err error
+}
+
+// Report is what a node says about itself. Other versions read it, too.
+type Report struct {
+	// Failures has the reason for each part that does not work.
+	Failures map[Part]string
+	Applied  uint64 // raft index of the member, or 0
+	PID      int
+	Trusts   []trust.Machine
+	MaxLevel int // see kv.MaxLevel
+
+	// Config.Program sets the other fields.
+	Version    string
+	Program    string // SHA-256 of the file
+	Switching  bool   // an upgrade may still be rolled back
+	RolledBack string // completes "the new version ..." if the last upgrade was rolled back
+}
+
+// Status asks the store and all machines, for at most 20 seconds. A store or a machine that does not
+// answer is a problem in the result. The only error is the end of ctx.
+func (c *Client) Status(ctx context.Context) (s Status, err error) {
+	reading, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	if s.Store, err = c.cluster.Status(reading); err == nil {
+		s.Fleet, err = c.registry.Overview(reading)
+	}
+	if err == nil {
+		s.Level, err = c.cluster.Level(reading)
+	}
+	if err == nil {
+		s.reboots, err = rebootGroups(reading, c.Store())
+	}
+	if err != nil {
+		s = Status{StoreErr: err}
+	}
+	var asking sync.WaitGroup
+	machines := c.id.Machines()
+	s.Machines = make([]MachineStatus, len(machines))
+	for i, m := range machines {
+		asking.Go(func() {
+			r, err := c.report(ctx, m)
+			s.Machines[i] = MachineStatus{Machine: m, Report: r, Err: err}
+		})
+	}
+	asking.Wait()
+	for i, m := range s.Machines {
+		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
+	}
+	s.Problems, s.Warnings = s.problems(), s.warnings()
+	return s, ctx.Err()
+}
+
+func (s Status) state(m MachineStatus) string {
+	i := slices.IndexFunc(s.Fleet.Machines, func(r registry.Machine) bool { return r.ID == m.ID })
+	switch {
+	case slices.ContainsFunc(s.reboots, func(g page.RebootGroup) bool { return slices.Contains(g.Holders, m.ID) }):
+		return "rebooting"
+	case m.Err != nil:
+		return "unreachable"
+	case i >= 0 && s.Fleet.Machines[i].State != schedule.Open:
+		return registry.FormatMachineState(s.Fleet.Machines[i].State)
+	}
+	return "up"
+}
+
+func (s Status) role(m MachineStatus) string {
+	switch member, isMember := s.Store.On(m.Machine); {
+	case s.StoreErr != nil:
+		return "-"
+	case !isMember:
+		return "spare"
+	case member.Learner:
+		return "learner"
+	case !member.Healthy:
+		return "member (down)"
+	}
+	return "member"
+}
+
+func (s Status) problems() (all []Problem) {
+	if s.StoreErr != nil {
+		if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return errors.Is(m.Err, errRemoved) }) {
+			return []Problem{{errRemoved.Error(), "Its units may also run elsewhere. To stop them, run: strake leave --force"}}
+		}
+		all = append(all, s.storeProblem())
+	}
+	for _, m := range s.Machines {
+		if m.Err != nil {
+			all = append(all, Problem{
+				fmt.Sprintf("%s does not respond: %v", m.Name, m.Err),
+				fmt.Sprintf("Check its power, its network and \"systemctl status strake\". If it is lost for ever, run: strake remove %s", m.Name),
+			})
+		}
+		if m.Err == nil && m.MaxLevel < s.Level.Current {
+			all = append(all, Problem{
+				fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current), "Run: strake upgrade --only " + m.Name,
+			})
+		}
+		all = append(all, m.Problems()...)
+	}
+	for _, u := range s.Fleet.Units {
+		switch {
+		case u.Problem != "" && len(u.States) == 0:
+			all = append(all, Problem{u.Name + ": " + u.Problem, "See: fleetctl explain " + u.Name})
+		case u.Problem != "" && u.Verdict.Kind == registry.Stopped:
+			all = append(all, Problem{u.Name + ": " + u.Problem, "If it is a job, give it Type=oneshot. To start it again: fleetctl start " + u.Name})
+		case u.Problem != "":
+			all = append(all, Problem{u.Name + ": " + u.Problem, "See: fleetctl status " + u.Name})
+		}
+	}
+	for _, n := range s.Fleet.Notices {
+		if n.Problem {
+			all = append(all, Problem{n.Text, n.Advice})
+		}
+	}
+	return all
+}
+
+// storeProblem advises a restore only if no machine in reach has a quorum, and names the member that has
+// the most data.
+func (s Status) storeProblem() Problem {
+	var latest MachineStatus
+	for _, m := range s.Machines {
+		if m.Err == nil && m.Failures[partStore] == "" {
+			return Problem{
+				fmt.Sprintf("%s reaches the store, but this command does not: %v", m.Name, s.StoreErr),
+				"Retry, and check TCP port 2379. If all members were replaced while this machine was off, leave and join again.",
+			}
+		}
+		if m.Applied > latest.Applied {
+			latest = m
+		}
+	}
+	advice := "Bring back a majority of the members, or the network to them."
+	if latest.Applied > 0 {
+		advice += fmt.Sprintf("\n  Only if they are destroyed, start a new cluster on %s. It may lack the last writes:\n", latest.Name) +
+			"  (umask 077; strake recovery-key >key) && strake backup --local backup && strake leave --force && strake restore --key-file key backup"
+	}
+	return Problem{"this machine reaches no quorum of the store, so no unit can start or move here", advice}
+}
+
+// Problems returns a problem for each failure in the report.
+func (m MachineStatus) Problems() (all []Problem) {
+	const configFile = "/etc/strake.yaml"
+	advice := map[Part]string{
+		partStore:    "Check its disk, and that TCP ports 2379 and 2380 are open between all machines.",
+		PartGateway:  "Correct " + configFile + ", and run: systemctl restart strake",
+		partNetwork:  "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
+		partDNS:      "If another program has the port, change dns.listen in " + configFile + ".",
+		partResolver: "Install and start systemd-resolved. With another resolver, set dns.resolved to false in " + configFile + ".",
+		partReboot:   "See: locksmithctl status --all, and journalctl -u strake on that machine",
+	}
+	for _, p := range slices.Sorted(maps.Keys(m.Failures)) {
+		all = append(all, Problem{fmt.Sprintf("%s on %s: %s", p, m.Name, m.Failures[p]), cmp.Or(advice[p], "On that machine, see: journalctl -u strake")})
+	}
+	return all
+}
+
+func (s Status) warnings() (all []Problem) {
+	for _, n := range s.Fleet.Notices {
+		if !n.Problem {
+			all = append(all, Problem{n.Text, n.Advice})
+		}
+	}
+	for _, m := range s.Machines {
+		if m.RolledBack != "" && !m.Switching {
+			all = append(all, Problem{
+				fmt.Sprintf("the last upgrade of %s was rolled back: the new version %s", m.Name, m.RolledBack),
+				"On that machine, see: journalctl -u strake -u strake-upgrade",
+			})
+		}
+	}
+	return all
+}

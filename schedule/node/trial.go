@@ -1,0 +1,111 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// A new version passes its trial when all that worked before has worked for trialTime without a break.
+// That is longer than the default TTL of a unit's state. It fails if something stays broken for
+// twice that time, or if it has not passed after trialLimit.
+const (
+	trialTime  = 15 * time.Second
+	trialLimit = 90 * time.Second
+)
+
+// Baseline has all that worked before some planned work. Store it as JSON.
+type Baseline struct {
+	Parts []Part            // of this machine
+	Units registry.Baseline // of the cluster
+}
+
+// Baseline returns what works now.
+func (c *Client) Baseline(ctx context.Context) (Baseline, error) {
+	r, err := c.report(ctx, c.id.Self())
+	if err != nil {
+		return Baseline{}, err
+	}
+	o, err := c.registry.Overview(ctx)
+	return Baseline{r.workingParts(), o.Baseline()}, err
+}
+
+func (r Report) workingParts() []Part {
+	all := []Part{PartGateway, partNetwork, partLeases, partDNS, partResolver, partReboot, partStore, PartAgent}
+	return slices.DeleteFunc(all, func(p Part) bool { return r.Failures[p] != "" })
+}
+
+// Trial returns nil when all of a baseline has worked for 15 seconds without a break, and the node has
+// not restarted. Otherwise it returns what is broken, after 30 to 90 seconds. Call Ready first.
+func (c *Client) Trial(ctx context.Context, before Baseline) error {
+	pid := 0
+	return runTrial(ctx, func(ctx context.Context) error {
+		r, err := c.report(ctx, c.id.Self())
+		if err != nil {
+			return err
+		}
+		if pid = cmp.Or(pid, r.PID); r.PID != pid {
+			return errors.New("the daemon has restarted")
+		}
+		return c.compare(ctx, before, r)
+	})
+}
+
+// Repair asks the cluster to start the units of a baseline that are down. It does not wait for them.
+func (c *Client) Repair(ctx context.Context, before Baseline) error {
+	o, err := c.registry.Overview(ctx)
+	for name := range o.Broken(before.Units) {
+		err = errors.Join(err, c.registry.RequestStart(ctx, name))
+	}
+	return err
+}
+
+// compare returns an error that names the first part, or else all units, that no longer work.
+func (c *Client) compare(ctx context.Context, b Baseline, r Report) error {
+	for _, p := range b.Parts {
+		if reason := r.Failures[p]; reason != "" {
+			return fmt.Errorf("%s: %s", p, reason)
+		}
+	}
+	o, err := c.registry.Overview(ctx)
+	if err != nil {
+		return err
+	}
+	var all []string
+	for name, reason := range o.Broken(b.Units) {
+		all = append(all, name+" "+reason)
+	}
+	if slices.Sort(all); all != nil {
+		return errors.New(strings.Join(all, "; "))
+	}
+	return nil
+}
+
+// runTrial returns nil when check has succeeded for trialTime, or else its last error.
+func runTrial(ctx context.Context, check func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, trialLimit)
+	defer cancel()
+	broken := time.AfterFunc(2*trialTime, cancel)
+	defer broken.Stop()
+	failure, failed := errors.New("timeout"), time.Now()
+	return wait.Until(ctx, func() error {
+		if err := check(ctx); err != nil {
+			failure, failed = err, time.Now()
+		} else {
+			broken.Reset(2 * trialTime)
+		}
+		if time.Since(failed) < trialTime {
+			return failure
+		}
+		return nil
+	})
+}
