@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
@@ -13,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/dataplane"
 )
@@ -86,10 +88,10 @@ func replaceFile(path string, content []byte) error {
 	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
 		return os.WriteFile(path, content, 0o644) // for example /dev/stdout
 	}
-	if err := cmp.Or(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path+".tmp", content, 0o644)); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return os.Rename(path+".tmp", path)
+	return atomicfile.Write(path, bytes.NewReader(content), atomicfile.Options{Mode: 0o644, Umask: true, Temp: filepath.Base(path) + ".tmp"})
 }
 
 // WritePodmanNetwork creates or updates a Podman network with the subnet of a subnet file. dir is
