@@ -137,7 +137,7 @@ func Handshake(url string, settings *tls.Config) error {
 	defer c.CloseIdleConnections()
 	resp, err := c.Get(url + "/version")
 	if err == nil {
-		resp.Body.Close()
+		defer resp.Body.Close()
 	}
 	return err
 }
