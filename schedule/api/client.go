@@ -56,6 +56,8 @@ type Client struct {
 	token   string
 	timeout time.Duration
 	debugf  func(format string, args ...any)
+
+	stopServer func() // set by Server.Client
 }
 
 var _ JournalSource = (*Client)(nil)
@@ -99,7 +101,12 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 }
 
 // Close closes the idle connections.
-func (c *Client) Close() { c.http.CloseIdleConnections() }
+func (c *Client) Close() {
+	c.http.CloseIdleConnections()
+	if c.stopServer != nil {
+		c.stopServer()
+	}
+}
 
 // Machines returns the registered machines, sorted by ID.
 func (c *Client) Machines(ctx context.Context) ([]Machine, error) {

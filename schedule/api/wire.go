@@ -42,6 +42,16 @@ func (u Unit) File() (*unit.File, error) {
 	return unit.NewFile(options)
 }
 
+// IsGlobal reports whether the unit has a valid file with Global=true.
+func (u Unit) IsGlobal() bool {
+	f, err := u.File()
+	if err != nil {
+		return false
+	}
+	o, _, err := unit.ParseOptions(u.Name, f)
+	return err == nil && o.Global
+}
+
 // NewUnit returns the unit for a request that stores a file.
 func NewUnit(name string, f *unit.File, desired registry.State) Unit {
 	return Unit{Name: name, DesiredState: desired, Options: optionsOf(f)}
