@@ -266,7 +266,7 @@ func destroy(ctx context.Context, c *api.Client, changes []Change, o WaitOptions
 	// systemd kills a unit after 90 s by default.
 	ctx, cancel := context.WithTimeoutCause(ctx, max(o.Timeout, 2*time.Minute), fmt.Errorf("timed out waiting for %s to stop", strings.Join(names, ", ")))
 	defer cancel()
-	return changes, poll(ctx, func(ctx context.Context) (bool, error) {
+	return changes, poll(ctx, maxOutage, func(ctx context.Context) (bool, error) {
 		states, err := c.States(ctx, "")
 		return !slices.ContainsFunc(states, func(s api.UnitState) bool { return slices.Contains(names, s.Name) }), err
 	})

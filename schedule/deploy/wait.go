@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -113,7 +114,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error
 	w := waiter{begin: time.Now(), worked: map[[2]string]bool{}, timeout: o.Timeout, trials: map[[2]string]*trial.Trial{}, failed: map[[2]string]*UnitError{}}
 	var status api.Status
 	var firstFailure time.Time
-	err := poll(ctx, func(ctx context.Context) (_ bool, err error) {
+	err := poll(ctx, maxOutage, func(ctx context.Context) (_ bool, err error) {
 		if status, err = c.Status(ctx); err != nil {
 			return false, err
 		}
@@ -169,7 +170,7 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		if trial.Works(v) && !w.worked[key] {
 			w.worked[key], w.begin = true, now
 		}
-		v.Detail = withLine(v.Detail, g.sources)
+		v.Detail = quadlet.Entry{Sources: g.sources}.AddLine(v.Detail)
 		passed, failure := w.trials[key].Observe(now, v)
 		isBusy := v.Cause == registry.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == registry.CauseHung || v.Kind == registry.Starting)
 		if failure != nil && g.DesiredState == registry.Loaded && v.Cause == registry.CauseExit {
@@ -190,19 +191,6 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 	return waiting
 }
 
-// withLine adds the file and the line to Podman's message about a key, which may be in a drop-in.
-func withLine(text string, sources []quadlet.Source) string {
-	_, message, ok := strings.Cut(text, ": unsupported key ")
-	for i := 0; ok && i < len(sources); i++ {
-		for j, o := range sources[i].File.Options() {
-			if strings.HasPrefix(message, fmt.Sprintf("'%s' in group '%s'", o.Name, o.Section)) {
-				return Warning{sources[i].Path, sources[i].File.Line(j), "unsupported key " + message}.String()
-			}
-		}
-	}
-	return text
-}
-
 // WaitForRollouts waits until the rollouts of the named units have ended. The error for a failed one is a
 // [*RolloutError]. Of the options it uses only Report.
 func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
@@ -211,7 +199,7 @@ func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitO
 	}
 	var failed error
 	reported := map[string]string{}
-	err := poll(ctx, func(ctx context.Context) (bool, error) {
+	err := poll(ctx, maxOutage, func(ctx context.Context) (bool, error) {
 		rollouts, err := c.Rollouts(ctx)
 		ended := true
 		for _, r := range rollouts { // a unit has none if it was destroyed, or replaced without a rollout
@@ -235,11 +223,14 @@ func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitO
 	return errors.Join(err, failed)
 }
 
-// maxOutage is the time for which poll retries a server that does not answer.
-const maxOutage = time.Minute
+// The times for which poll retries a server that does not answer.
+const (
+	maxOutage = time.Minute
+	anyOutage = time.Duration(math.MaxInt64)
+)
 
 // poll calls a function at growing intervals until it reports true without an error.
-func poll(ctx context.Context, done func(context.Context) (bool, error)) error {
+func poll(ctx context.Context, outage time.Duration, done func(context.Context) (bool, error)) error {
 	answered := time.Now()
 	for delay := 10 * time.Millisecond; ; delay = min(delay*3/2, 250*time.Millisecond) {
 		call, cancel := context.WithTimeout(ctx, maxOutage)
@@ -250,7 +241,7 @@ func poll(ctx context.Context, done func(context.Context) (bool, error)) error {
 			return nil
 		case err == nil:
 			answered = time.Now()
-		case isRefusal && refusal.Code < 500, time.Since(answered) >= maxOutage:
+		case isRefusal && refusal.Code < 500, time.Since(answered) >= outage:
 			return err
 		}
 		select {

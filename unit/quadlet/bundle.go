@@ -402,7 +402,7 @@ func reason(name string, err error) error {
 }
 
 // unknownKey is an error of Podman's generator, as [Runner.Load] reports it.
-var unknownKey = regexp.MustCompile(`(\S+): (unsupported key '(.+)' in group '.*')`)
+var unknownKey = regexp.MustCompile(`(\S+): (unsupported key '.+' in group '.*')`)
 
 // AddLine inserts a line number into Podman's message about an unsupported key, as [Runner.Load]
 // returns it. It finds the line by reading the Quadlet file from dir. Other texts stay unchanged.
@@ -415,11 +415,25 @@ func AddLine(dir fs.FS, text string) string {
 	if err != nil {
 		return text
 	}
-	number := 0
-	for line := range strings.Lines(string(file)) {
-		number++
-		if key, _, _ := strings.Cut(line, "="); strings.TrimSpace(key) == m[3] {
-			return strings.Replace(text, m[0], fmt.Sprintf("%s: line %d: %s", m[1], number, m[2]), 1)
+	parsed, _, err := unit.Read(m[1], file)
+	if err != nil {
+		return text
+	}
+	return Entry{Sources: []Source{{Path: m[1], File: parsed}}}.AddLine(text)
+}
+
+// AddLine is like the function [AddLine], but searches the Sources. If the key is in a drop-in, the
+// result names that file.
+func (e Entry) AddLine(text string) string {
+	m := unknownKey.FindStringSubmatch(text)
+	if m == nil {
+		return text
+	}
+	for _, s := range e.Sources {
+		for i, o := range s.File.Options() {
+			if strings.HasPrefix(m[2], fmt.Sprintf("unsupported key '%s' in group '%s'", o.Name, o.Section)) {
+				return strings.Replace(text, m[0], fmt.Sprintf("%s: line %d: %s", s.Path, s.File.Line(i), m[2]), 1)
+			}
 		}
 	}
 	return text

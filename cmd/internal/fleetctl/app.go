@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"net/http"
 	"os"
@@ -55,12 +56,12 @@ type app struct {
 	globals
 	out, err io.Writer
 	in       *os.File
-	api      *api.Client       // nil until connect
-	tunnel   *tunnel.Client    // nil without --tunnel
-	local    *localServer      // nil without --driver=etcd
-	files    map[string]string // paths of uploaded unit files by unit name
-	warned   []string          // texts of the printed warnings
-	dialing  sync.Mutex        // held by dialSSH
+	api      *api.Client      // nil until connect
+	tunnel   *tunnel.Client   // nil without --tunnel
+	store    *client.Client   // nil without --driver=etcd
+	files    map[string]fs.FS // folders of uploaded unit files by unit name
+	warned   []string         // texts of the printed warnings
+	dialing  sync.Mutex       // held by dialSSH
 
 	mu       sync.Mutex
 	machines map[string]api.Machine // by ID; nil until the first call of the method machine; guarded by mu
@@ -127,10 +128,7 @@ func (a *app) createClient(ctx context.Context) (err error) {
 		cfg.Dial = a.tunnel.DialContext
 	}
 	if useEtcd {
-		if a.local, err = a.startLocalServer(ctx, cfg); err != nil {
-			return err
-		}
-		cfg.Endpoint, cfg.TLS, cfg.Dial = "http://localserver", nil, a.local.dial
+		a.api, err = a.localClient(cfg)
 	} else {
 		first, rest, several := strings.Cut(a.Endpoint, ",")
 		if several && rest != "" {
@@ -140,8 +138,8 @@ func (a *app) createClient(ctx context.Context) (err error) {
 		if cfg.Dial == nil && (strings.HasPrefix(first, "unix:") || strings.HasPrefix(first, "file:")) {
 			cfg.Dial = dialSocket
 		}
+		a.api, err = api.NewClient(cfg)
 	}
-	a.api, err = api.NewClient(cfg)
 	a.debugf("using endpoint %s", a.Endpoint)
 	return err
 }
@@ -167,8 +165,8 @@ func (a *app) close() {
 	if a.api != nil {
 		a.api.Close()
 	}
-	if a.local != nil {
-		a.local.stop()
+	if a.store != nil {
+		a.store.Close()
 	}
 	if a.tunnel != nil {
 		a.tunnel.Close()
@@ -214,24 +212,9 @@ func (a *app) machine(ctx context.Context, id string) api.Machine {
 
 func shortID(id string) string { return id[:min(len(id), 8)] }
 
-// localServer is an API server inside fleetctl, for --driver=etcd. With it, all commands
-// can use the same API client:
-//
-//	api.Client ── dial ──> net.Pipe ──> api.Server ──> registry ──> etcd
-//
-// localServer is also the net.Listener that passes the connections of dial to the server.
-type localServer struct {
-	conns  chan net.Conn
-	cancel context.CancelFunc
-	done   chan struct{} // closed when Serve has returned
-	closed chan struct{} // closed by Close
-	once   sync.Once     // closes the channel only once
-	store  *client.Client
-}
-
-// startLocalServer starts a server for the etcd cluster from the flags. It connects to etcd
-// with the TLS configuration, timeout and dialer of cfg.
-func (a *app) startLocalServer(ctx context.Context, cfg api.ClientConfig) (*localServer, error) {
+// localClient returns the client of an API server inside fleetctl, for --driver=etcd. The server
+// connects to etcd with the TLS configuration, timeout and dialer of cfg.
+func (a *app) localClient(cfg api.ClientConfig) (*api.Client, error) {
 	storeConfig := client.Config{TLS: cfg.TLS, Quorum: true}
 	if a.Endpoint != defaultEndpoint {
 		storeConfig.Endpoints = strings.Split(a.Endpoint, ",")
@@ -243,56 +226,11 @@ func (a *app) startLocalServer(ctx context.Context, cfg api.ClientConfig) (*loca
 	if err != nil {
 		return nil, err
 	}
+	a.store = store
 	reg := registry.New(store, registry.Config{Prefix: a.EtcdKeyPrefix, Timeout: cmp.Or(cfg.Timeout, 3*time.Second)})
 	server, err := api.NewServer(api.ServerConfig{Registry: reg, Version: version, ExposeErrors: true})
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	s := &localServer{conns: make(chan net.Conn), cancel: cancel, done: make(chan struct{}), closed: make(chan struct{}), store: store}
-	go func() {
-		defer close(s.done)
-		if err := server.Serve(ctx, s); err != nil {
-			a.debugf("local API server: %v", err)
-		}
-	}()
-	return s, nil
+	return server.Client(cfg)
 }
-
-func (s *localServer) stop() {
-	s.cancel()
-	<-s.done
-	s.store.Close()
-}
-
-// dial opens a connection to the server.
-func (s *localServer) dial(ctx context.Context, _, _ string) (net.Conn, error) {
-	client, server := net.Pipe()
-	select {
-	case s.conns <- server:
-		return client, nil
-	case <-s.closed:
-		return nil, net.ErrClosed
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-// Accept returns the next connection that dial has opened.
-func (s *localServer) Accept() (net.Conn, error) {
-	select {
-	case conn := <-s.conns:
-		return conn, nil
-	case <-s.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-// Close makes Accept return an error.
-func (s *localServer) Close() error {
-	s.once.Do(func() { close(s.closed) })
-	return nil
-}
-
-// Addr returns a placeholder, because the server has no address.
-func (s *localServer) Addr() net.Addr { return &net.UnixAddr{Name: "localserver", Net: "pipe"} }

@@ -192,7 +192,7 @@ func (c *listUnitFilesCmd) Run(ctx context.Context, a *app) error {
 	}
 	rows := make([]unitRow, 0, len(units))
 	for _, u := range units {
-		row := unitRow{Unit: u, global: isGlobal(u)}
+		row := unitRow{Unit: u, global: u.IsGlobal()}
 		if row.file, err = u.File(); err != nil {
 			a.debugf("unit %s: %v", u.Name, err)
 		}
@@ -243,14 +243,4 @@ func formatHash(hash string, full bool) string {
 		return hash
 	}
 	return hash[:min(len(hash), 7)]
-}
-
-// isGlobal reports whether a unit is global. If the options are invalid, it reports false.
-func isGlobal(u api.Unit) bool {
-	f, err := u.File()
-	if err != nil {
-		return false
-	}
-	o, _, err := unit.ParseOptions(u.Name, f)
-	return err == nil && o.Global
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -20,15 +21,7 @@ import (
 // findMachine returns the machine whose ID is arg, or the only one with this host name
 // or whose ID begins with arg. If it fails, it also prints the error.
 func findMachine(a *app, machines []api.Machine, arg string) (api.Machine, error) {
-	var found []api.Machine
-	for _, m := range machines {
-		if m.ID == arg {
-			return m, nil
-		}
-		if arg != "" && (strings.HasPrefix(m.ID, strings.TrimSuffix(arg, "...")) || m.Facts["hostname"] == arg) {
-			found = append(found, m)
-		}
-	}
+	found := api.MatchMachines(machines, arg)
 	switch len(found) {
 	case 0:
 		return api.Machine{}, a.fail("Machine %s does not exist.", arg)
@@ -137,33 +130,21 @@ func (c *drainCmd) Run(ctx context.Context, a *app) error {
 // drained waits until a machine has no units except global units. It fails if none of the
 // remaining units can move.
 func (w *waiter) drained(ctx context.Context, id string) error {
-	movable := time.Now() // when a unit could move, as far as fleetctl knows
-	var last api.MachineStatus
-	err := w.poll(ctx, func() (bool, error) {
-		s, err := w.api.MachineStatus(ctx, id)
-		if err != nil {
-			return false, ignoreTemporary(err)
-		}
-		if last = s; len(s.Units) == 0 {
-			w.output.Lock()
-			defer w.output.Unlock()
-			w.say("Machine %s drained", w.machineName(ctx, id, false))
-			return true, nil
-		}
-		// Fail only if all units stay blocked for a while: room may just have become free on
-		// another machine.
-		if len(s.Blocked) < len(s.Units) {
-			movable = time.Now()
-		}
-		if time.Since(movable) > attemptTime/2 {
-			return false, w.blockedError(ctx, id, s)
-		}
-		return false, nil
-	}, nil)
-	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("timed out waiting for machine %s to drain, %d units are left", id, len(last.Units))
+	limited, cancel := w.limit(ctx, errTimeout)
+	defer cancel()
+	s, err := deploy.WaitForDrain(limited, w.api, id)
+	switch {
+	case errors.Is(err, errTimeout):
+		return fmt.Errorf("timed out waiting for machine %s to drain, %d units are left", id, len(s.Units))
+	case errors.Is(err, deploy.ErrBlocked):
+		return w.blockedError(ctx, id, s)
+	case err != nil:
+		return err
 	}
-	return err
+	w.output.Lock()
+	defer w.output.Unlock()
+	w.say("Machine %s drained", w.machineName(ctx, id, false))
+	return nil
 }
 
 // blockedError prints why the units cannot leave a machine, and returns the error.
@@ -218,11 +199,7 @@ func (c *rebalanceCmd) Run(ctx context.Context, a *app) error {
 	if c.DryRun || c.NoBlock {
 		return nil
 	}
-	w := &waiter{app: a}
-	return w.poll(ctx, func() (bool, error) {
-		pending, err := a.api.RebalancePending(ctx)
-		return err == nil && !pending, ignoreTemporary(err)
-	}, nil)
+	return deploy.WaitForRebalance(ctx, a.api)
 }
 
 // completeMachineIDs replaces prefixes of machine IDs in the values of "explain --if" with

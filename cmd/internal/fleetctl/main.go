@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/signal"
 	"strings"
@@ -82,7 +83,7 @@ func run(args []string) int {
 	if err != nil {
 		return usageError(err)
 	}
-	a := &app{globals: c.globals, files: map[string]string{}, in: os.Stdin, out: os.Stdout, err: os.Stderr}
+	a := &app{globals: c.globals, files: map[string]fs.FS{}, in: os.Stdin, out: os.Stdout, err: os.Stderr}
 	defer a.close()
 	if len(extra) > 0 {
 		a.note("WARNING: ignoring extra arguments: %s", strings.Join(extra, " "))

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
 )
 
 // This file prints the warnings, events and errors of package deploy.
@@ -108,6 +109,9 @@ func (a *app) describe(ctx context.Context, err error) string {
 	if !ok || e.Verdict.Machine == "" {
 		return err.Error()
 	}
-	text := a.addLine(e.Unit, e.On(a.machineName(ctx, e.Verdict.Machine, false)))
+	text := e.On(a.machineName(ctx, e.Verdict.Machine, false))
+	if dir := a.files[e.Unit]; dir != nil {
+		text = quadlet.AddLine(dir, text)
+	}
 	return strings.Replace(text, " has failed (", " is failed (", 1) // scripts match this text
 }

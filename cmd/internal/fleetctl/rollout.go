@@ -119,12 +119,8 @@ func (c *rolloutUndoCmd) Run(ctx context.Context, a *app) error {
 
 // rolledOut waits until the rollouts of units have ended. It prints each step, and the errors.
 func (w *waiter) rolledOut(ctx context.Context, names []string) error {
-	limited := ctx
-	if w.attempts > 0 {
-		var cancel context.CancelFunc
-		limited, cancel = context.WithTimeoutCause(ctx, w.timeout(), fmt.Errorf("timed out waiting for the rollout of unit %s", strings.Join(names, ", ")))
-		defer cancel()
-	}
+	limited, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for the rollout of unit %s", strings.Join(names, ", ")))
+	defer cancel()
 	return w.failEach(ctx, "Error waiting for rollouts", deploy.WaitForRollouts(limited, w.api, names, deploy.WaitOptions{Report: w.reporter(ctx)}))
 }
 

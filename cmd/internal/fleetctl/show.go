@@ -40,7 +40,7 @@ func (c *catCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	name := parseUnitArg(c.Units[0]).name
+	name := unitName(c.Units[0])
 	u, err := a.api.Unit(ctx, name)
 	if errors.Is(err, registry.ErrUnitNotFound) {
 		return a.fail("Unit %s not found", name)
@@ -101,7 +101,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 	if err != nil {
 		return shown, a.fail("Error retrieving state of Unit %s: %v", u.Name, err)
 	}
-	if !isGlobal(u) && u.ActualState == registry.Inactive || len(states) == 0 {
+	if !u.IsGlobal() && u.ActualState == registry.Inactive || len(states) == 0 {
 		if status.Verdict.Reason != "" {
 			defer a.note("It %s", status.Verdict)
 		}
@@ -162,7 +162,7 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 		a.say(" Main PID: %d", s.MainPID)
 	}
 	n := 0
-	for e, err := range a.journal(ctx, unitLog{u.Name, s.MachineID}, unit.JournalOptions{}, c.SSHPort, false) {
+	for e, err := range (journals{app: a, port: c.SSHPort}).Journal(ctx, s.MachineID, u.Name, unit.JournalOptions{}) {
 		if err != nil {
 			a.note("Error reading journal of %s: %v", u.Name, err)
 			return

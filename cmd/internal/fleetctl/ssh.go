@@ -182,13 +182,13 @@ func oneMachine(machines []api.Machine, prefix string) (api.Machine, error) {
 
 // machineOf returns the machine of a unit.
 func machineOf(ctx context.Context, a *app, machines []api.Machine, name string) (api.Machine, error) {
-	u, err := a.api.Unit(ctx, parseUnitArg(name).name)
+	u, err := a.api.Unit(ctx, unitName(name))
 	switch {
 	case errors.Is(err, registry.ErrUnitNotFound):
 		return api.Machine{}, registry.ErrUnitNotFound
 	case err != nil:
 		return api.Machine{}, err
-	case isGlobal(u):
+	case u.IsGlobal():
 		return api.Machine{}, errors.New("global units unsupported")
 	}
 	for _, m := range machines {

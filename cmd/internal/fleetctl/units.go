@@ -27,7 +27,7 @@ func (f *uploadFlags) connect(ctx context.Context, a *app) (ok bool, err error) 
 		a.note("WARNING: The signed/verified units feature is DEPRECATED and cannot be used.")
 		return false, exitCode(2)
 	}
-	if f.Units, err = expandQuadlets(f.Units); err != nil {
+	if f.Units, err = deploy.ExpandQuadlets(f.Units); err != nil {
 		return false, a.fail("Error creating units: %v", err)
 	}
 	return connectForUnits(ctx, a, f.Units)
@@ -47,13 +47,25 @@ func connectForUnits(ctx context.Context, a *app, args []string) (ok bool, err e
 // inactive. With --replace it also replaces existing units whose desired state is one of the
 // given states. It returns the names of the units for which it has started a rollout.
 func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replaceable ...registry.State) (rollouts []string, err error) {
-	u := &uploader{app: a, replace: f.Replace, replaceable: replaceable}
-	uploaded, err := u.upload(ctx, f.Units)
-	if err != nil {
-		return nil, a.fail("Error creating units: %v", err)
+	if !f.Replace {
+		replaceable = nil
+	}
+	var uploaded []string
+	for _, arg := range f.Units {
+		u, err := deploy.Upload(ctx, a.api, arg, deploy.UploadOptions{Replace: replaceable})
+		a.files[u.Name] = u.Dir
+		f.printUploaded(a, arg, u)
+		switch {
+		case err != nil:
+			return nil, a.fail("Error creating units: %v", err)
+		case u.Outcome == deploy.Stored:
+			uploaded = append(uploaded, u.Name)
+		case u.Outcome == deploy.RollingOut:
+			rollouts = append(rollouts, u.Name)
+		}
 	}
 	w := &waiter{app: a, attempts: attempts}
-	return u.rollouts, w.each(ctx, uploaded, "", w.state(registry.Inactive))
+	return rollouts, w.each(ctx, uploaded, "", w.state(registry.Inactive))
 }
 
 type submitCmd struct {
@@ -338,7 +350,7 @@ func setDesiredState(ctx context.Context, a *app, names []string, desired regist
 		if err := a.api.SetDesiredState(ctx, name, desired); err != nil {
 			return nil, err
 		}
-		if isGlobal(u) {
+		if u.IsGlobal() {
 			a.say("Triggered global unit %s %s", name, verb)
 			continue
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -14,13 +13,8 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// fleetctl polls the state of units. The flag --block-attempts limits the waiting time, in units of
-// attemptTime.
-const (
-	attemptTime     = 2 * time.Second
-	minPollInterval = 10 * time.Millisecond
-	maxPollInterval = 250 * time.Millisecond
-)
+// The flag --block-attempts limits the waiting time, in units of attemptTime.
+const attemptTime = 2 * time.Second
 
 // waitFlags are the flags of commands that wait for units.
 type waitFlags struct {
@@ -74,74 +68,37 @@ func (w *waiter) each(ctx context.Context, names []string, summary string, wait 
 
 var errTimeout = errors.New("timed out")
 
-// poll calls done() at growing intervals until it returns true or an error.
-//
-// The timeout is counted in attempts, as in --block-attempts: one attempt lasts attemptTime,
-// regardless of the number of calls. After each attempt, poll calls afterAttempt, if set. It
-// returns errTimeout when w.attempts is positive and used up.
-func (w *waiter) poll(ctx context.Context, done func() (bool, error), afterAttempt func(attempt int)) error {
-	start, attempt := time.Now(), 0
-	for delay := minPollInterval; ; delay = min(delay*5/4, maxPollInterval) {
-		if ok, err := done(); ok || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(delay):
-		}
-		if time.Since(start) < time.Duration(attempt+1)*attemptTime {
-			continue
-		}
-		attempt++
-		if afterAttempt != nil {
-			afterAttempt(attempt)
-		}
-		if w.attempts > 0 && attempt >= w.attempts {
-			return errTimeout
-		}
+// limit returns a context that ends with the given cause when the attempts are used up.
+func (w *waiter) limit(ctx context.Context, cause error) (context.Context, context.CancelFunc) {
+	if w.attempts <= 0 {
+		return context.WithCancel(ctx)
 	}
+	return context.WithTimeoutCause(ctx, w.timeout(), cause)
 }
 
 // state returns a function that waits until a unit is in one of the given states, and then
 // prints the state.
 func (w *waiter) state(states ...registry.State) func(context.Context, string) error {
 	return func(ctx context.Context, name string) error {
-		err := w.poll(ctx, func() (bool, error) {
-			u, err := w.api.Unit(ctx, name)
-			if err != nil {
-				w.debugf("unit %s: %v", name, err)
-				return false, ignoreTemporary(err)
-			}
-			for _, s := range states {
-				if u.ActualState == s || isGlobal(u) {
-					w.printState(ctx, u)
-					return true, nil
-				}
-			}
-			if states[0] == registry.Launched && u.ActualState == registry.Loaded {
-				return w.hasError(ctx, u) // waiter.working reports it
-			}
-			return false, nil
-		}, func(attempt int) {
-			if attempt == 1 && states[0] != registry.Inactive {
+		limited, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to report state %s", name, states[0]))
+		defer cancel()
+		firstAttempt, cancelFirst := context.WithTimeoutCause(ctx, attemptTime, errTimeout)
+		defer cancelFirst()
+		u, err := deploy.WaitForState(firstAttempt, w.api, name, states...)
+		if errors.Is(err, errTimeout) {
+			if states[0] != registry.Inactive {
 				w.explainUnplaced(ctx, name)
 			}
-		})
-		if errors.Is(err, errTimeout) {
-			return fmt.Errorf("timed out waiting for unit %s to report state %s", name, states[0])
+			u, err = deploy.WaitForState(limited, w.api, name, states...)
+		}
+		if errors.Is(err, deploy.ErrRefused) {
+			return nil // waiter.working reports it
+		}
+		if err == nil {
+			w.printState(ctx, u)
 		}
 		return err
 	}
-}
-
-// ignoreTemporary returns nil for network errors and for errors with status 5xx. The waiter
-// retries after them.
-func ignoreTemporary(err error) error {
-	if e, ok := errors.AsType[*api.Error](err); ok && e.Code < 500 {
-		return err
-	}
-	return nil
 }
 
 func (w *waiter) printState(ctx context.Context, u api.Unit) {
@@ -179,43 +136,16 @@ func (w *waiter) working(ctx context.Context, names []string) error {
 	return w.fail("%s: %s", runningFailed, w.describe(ctx, flatten(err)[0]))
 }
 
-// hasError reports whether the machine of a unit cannot load or start it, so that it is never launched.
-func (w *waiter) hasError(ctx context.Context, u api.Unit) (bool, error) {
-	states, err := w.api.States(ctx, u.Name)
-	return slices.ContainsFunc(states, func(s api.UnitState) bool {
-		return s.MachineID == u.MachineID && (s.SystemdLoadState == "error" || s.Result == string(registry.CauseRefused))
-	}), ignoreTemporary(err)
-}
-
 // stopped waits until a unit runs on no machine.
 func (w *waiter) stopped(ctx context.Context, name string) error {
-	return w.pollStates(ctx, name, "to stop", func(states []api.UnitState) bool {
-		for _, s := range states {
-			if s.SystemdActiveState != "inactive" && s.SystemdActiveState != "failed" {
-				return false
-			}
-		}
-		return true
-	})
+	ctx, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to stop", name))
+	defer cancel()
+	return deploy.WaitForStop(ctx, w.api, name)
 }
 
 // removed waits until no machine reports a state of a unit.
 func (w *waiter) removed(ctx context.Context, name string) error {
-	return w.pollStates(ctx, name, "to be gone", func(states []api.UnitState) bool { return len(states) == 0 })
-}
-
-// pollStates polls the states of a unit until done() accepts them. The parameter expected
-// completes the timeout message, for example "to stop".
-func (w *waiter) pollStates(ctx context.Context, name, expected string, done func([]api.UnitState) bool) error {
-	err := w.poll(ctx, func() (bool, error) {
-		states, err := w.api.States(ctx, name)
-		if err != nil {
-			return false, ignoreTemporary(err)
-		}
-		return done(states), nil
-	}, nil)
-	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("timed out waiting for unit %s %s", name, expected)
-	}
-	return err
+	ctx, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to be gone", name))
+	defer cancel()
+	return deploy.WaitForRemoval(ctx, w.api, name)
 }

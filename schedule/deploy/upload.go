@@ -1,0 +1,236 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/unitfile"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// UploadOptions control Upload. The zero value replaces no unit.
+type UploadOptions struct {
+	// Replace lists the desired states in which a unit may be replaced.
+	Replace []registry.State
+}
+
+// Uploaded is the result of Upload.
+type Uploaded struct {
+	Name         string
+	Outcome      Outcome
+	Previous     registry.State // desired state of a unit that existed
+	Dir          fs.FS          // folder of the local file, if there is one
+	FromTemplate bool           // the local file is the unit's template
+	Warnings     []Warning      // about a file that was sent, even if the cluster has refused it
+}
+
+// Outcome says what Upload has done.
+type Outcome string
+
+// The outcomes. Only the first two change the cluster.
+const (
+	Stored     Outcome = "stored"      // the unit is new or replaced, and inactive
+	RollingOut Outcome = "rolling out" // a launched unit gets the new file, see WaitForRollouts
+	Same       Outcome = "same"        // the unit has this file already
+	Differs    Outcome = "differs"     // the unit has another file, and may not be replaced
+	NoFile     Outcome = "no file"     // the unit exists, and has no local file
+)
+
+// Upload stores one unit without starting it, as "fleetctl submit" does. The path "dir/hello" means
+// the unit hello.service. It looks for the file of a unit in this order:
+//
+//  1. the registry: a unit that exists stays as it is, unless o.Replace has its state
+//  2. the local unit file
+//  3. for an instance: its template in the registry
+//  4. for an instance: the local file of its template
+func Upload(ctx context.Context, c *api.Client, path string, o UploadOptions) (Uploaded, error) {
+	ua := parseUnitArg(path)
+	u := uploader{api: c, replaceable: o.Replace, Uploaded: Uploaded{Name: ua.name}}
+	if err := unit.CheckName(ua.name); err != nil {
+		return u.Uploaded, err
+	}
+	u.Dir, u.dirErr = quadletDir(filepath.Dir(ua.path))
+	existing, err := c.Unit(ctx, ua.name)
+	switch {
+	case errors.Is(err, registry.ErrUnitNotFound):
+		u.Outcome, err = Stored, u.create(ctx, ua)
+	case err != nil:
+		err = fmt.Errorf("error retrieving Unit(%s) from Registry: %w", ua.name, err)
+	default:
+		u.Previous = existing.DesiredState
+		u.Outcome, err = u.replaceIfDifferent(ctx, ua, existing)
+	}
+	if err != nil {
+		u.Outcome = ""
+	}
+	return u.Uploaded, err
+}
+
+// unitArg is a parsed argument. For example, "dir/hello" means the unit hello.service and
+// the unit file dir/hello.service.
+type unitArg struct {
+	name string
+	path string // the file may not exist
+}
+
+func parseUnitArg(arg string) unitArg {
+	name := unit.Mangle(filepath.Base(arg))
+	return unitArg{name: name, path: filepath.Join(filepath.Dir(arg), name)}
+}
+
+// uploader has the state of Upload.
+type uploader struct {
+	Uploaded
+	api         *api.Client
+	replaceable []registry.State
+	dirErr      error // why Dir is nil; it matters only if the local file is needed
+}
+
+// create uploads a unit that is not in the registry.
+func (u *uploader) create(ctx context.Context, ua unitArg) error {
+	template := unit.Name(ua.name).Template()
+	if _, err := os.Stat(ua.path); errors.Is(err, os.ErrNotExist) && template != "" {
+		switch existing, err := u.api.Unit(ctx, template); {
+		case err == nil:
+			return u.instantiate(ctx, ua, existing)
+		case !errors.Is(err, registry.ErrUnitNotFound):
+			return fmt.Errorf("error retrieving Unit(%s) from Registry: %w", template, err)
+		}
+	}
+	f, err := u.read(ctx, ua)
+	switch _, isOption := errors.AsType[*unit.OptionError](err); {
+	case errors.Is(err, os.ErrNotExist) && template == "":
+		return fmt.Errorf("unable to find Unit(%s) in Registry or on filesystem", ua.name)
+	case errors.Is(err, os.ErrNotExist):
+		return fmt.Errorf("failed getting Unit(%s) from template: unable to find template Unit(%s) in Registry or on filesystem", ua.name, template)
+	case isOption:
+		return err
+	case err != nil:
+		return fmt.Errorf("failed getting Unit(%s) from file: %w", ua.name, err)
+	}
+	return u.put(ctx, ua.name, f, registry.Inactive)
+}
+
+// instantiate uploads an instance of a template in the registry.
+func (u *uploader) instantiate(ctx context.Context, ua unitArg, template api.Unit) (err error) {
+	var f localFile
+	if f.File, err = template.File(); err != nil {
+		return err
+	}
+	if _, _, err := unitfile.Read(ua.name, f.File, unitfile.Estimate); err != nil {
+		return err
+	}
+	if _, err := os.Stat(ua.path + ".d"); err == nil {
+		f.warnings = []Warning{{File: ua.name + ".d", Text: "drop-ins are skipped for a template of the registry: run the command again with --replace"}}
+	}
+	return u.put(ctx, ua.name, f, registry.Inactive)
+}
+
+// put uploads a unit. It records warnings about its options.
+func (u *uploader) put(ctx context.Context, name string, f localFile, desired registry.State) error {
+	u.Warnings = f.warnings
+	if err := u.api.PutUnit(ctx, api.NewUnit(name, f.File, desired)); err != nil {
+		return fmt.Errorf("failed creating unit %s: %w", name, err)
+	}
+	return nil
+}
+
+// replaceIfDifferent compares a unit in the registry with its local file. If they differ, it
+// replaces the unit if it may.
+func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing api.Unit) (Outcome, error) {
+	stored, err := existing.File()
+	if err != nil {
+		return "", err
+	}
+	local, err := u.read(ctx, ua)
+	if errors.Is(err, os.ErrNotExist) {
+		return NoFile, nil
+	}
+	if err != nil {
+		return "", err
+	}
+	unfinished := false // then the stored file is the old one
+	if len(u.replaceable) > 0 && existing.DesiredState == registry.Launched {
+		r, err := u.api.Rollout(ctx, ua.name)
+		unfinished = err == nil && r.Unfinished()
+	}
+	switch {
+	case local.Hash() == stored.Hash() && !unfinished:
+		return Same, nil
+	case !slices.Contains(u.replaceable, existing.DesiredState):
+		return Differs, nil
+	case existing.DesiredState == registry.Launched:
+		return RollingOut, u.put(ctx, ua.name, local, registry.Launched)
+	}
+	return Stored, u.put(ctx, ua.name, local, registry.Inactive)
+}
+
+// read reads the local file of a unit or of its template, with the files that belong to it.
+func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error) {
+	if u.dirErr != nil {
+		return f, u.dirErr
+	}
+	local, warnings, err := ReadUnit(ctx, u.api, u.Dir, ua.name)
+	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && !unit.Name(ua.name).IsQuadlet() && strings.HasPrefix(err.Error(), ua.name+": line") {
+		// Begin with the reason, as fleet 1.0 does: scripts match this text.
+		return f, fmt.Errorf("%s (%s, line %d)", invalid.Reason, ua.path, invalid.Line)
+	}
+	if invalid, ok := errors.AsType[*unit.OptionError](err); ok && invalid.Line == 0 {
+		return f, invalid // the text of fleet 1.0
+	}
+	if err != nil {
+		return f, err
+	}
+	u.FromTemplate = local.Sources[0].Name != ua.name
+	return localFile{local.File, warnings}, nil
+}
+
+// localFile is a file to upload.
+type localFile struct {
+	*unit.File
+	warnings []Warning
+}
+
+// A .quadlets file contains several units. Upload treats it as a directory: the path of a unit in
+// app.quadlets is app.quadlets/web.container.
+const quadletsSuffix = ".quadlets"
+
+// quadletDir returns the files of a directory or of a .quadlets file.
+func quadletDir(path string) (fs.FS, error) {
+	if filepath.Ext(path) == quadletsSuffix {
+		return quadlet.Split(os.DirFS(filepath.Dir(path)), filepath.Base(path))
+	}
+	return os.DirFS(path), nil
+}
+
+// ExpandQuadlets replaces each .quadlets file in paths with the paths of its units, for [Upload].
+func ExpandQuadlets(paths []string) ([]string, error) {
+	var expanded []string
+	for _, arg := range paths {
+		if filepath.Ext(arg) != quadletsSuffix {
+			expanded = append(expanded, arg)
+			continue
+		}
+		dir, err := quadletDir(arg)
+		if err != nil {
+			return nil, err
+		}
+		units, err := quadlet.Units(dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range units {
+			expanded = append(expanded, filepath.Join(arg, name))
+		}
+	}
+	return expanded, nil
+}
