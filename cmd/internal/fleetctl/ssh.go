@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -84,7 +84,7 @@ func (a *app) dialSSH(ctx context.Context, ip string, port int) (*tunnel.Client,
 // runOn runs a command on a machine and returns its exit code. It uses SSH, unless fleetctl runs on
 // that machine.
 func (a *app) runOn(ctx context.Context, id string, port int, command []string, out, stderr io.Writer) (int, error) {
-	if local, err := os.ReadFile("/etc/machine-id"); err == nil && strings.TrimSpace(string(local)) == id {
+	if local, err := machineid.Read("/"); err == nil && local == id {
 		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 		cmd.Stdout, cmd.Stderr = out, stderr
 		err := cmd.Run()
