@@ -31,6 +31,7 @@
 //	Priority=N                    -1000 to 1000; higher priorities are placed first
 //	Preemptible=no                do not move the unit to make room for other units
 //	Movable=no                    do not move the unit when its machine is drained
+//	Heal=no                       do not restart or move the unit when it fails
 //	Spread=KEY[/KEY] [max-skew=N] spread the units of a group evenly, for example over zones
 //	SpreadGroup=NAME              name of the group; default: all instances of the template
 //	MaxPerMachine=N               at most N units of the group on one machine

@@ -54,6 +54,8 @@ type Options struct {
 	// A NotPreemptible unit is never moved to make room for another unit. A NotMovable unit stays
 	// when its machine is drained; it moves only to make room for a unit of higher priority.
 	NotPreemptible, NotMovable bool
+	// NoHeal keeps the cluster from restarting or moving the unit when it fails.
+	NoHeal bool
 	// Spread are metadata keys, widest first, for example zone and rack. The
 	// scheduler spreads the units of SpreadGroup evenly over the zones, and then
 	// over the racks of each zone.
@@ -168,11 +170,11 @@ var (
 var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
-	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data",
+	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1}
+var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option.
@@ -498,6 +500,7 @@ func (r *optionReader) placement(o *Options) {
 	o.Priority = r.number("Priority", -maxPriority, maxPriority)
 	o.NotPreemptible = r.disabled("Preemptible")
 	o.NotMovable = r.disabled("Movable")
+	o.NoHeal = r.disabled("Heal")
 	r.spread(o)
 	for _, v := range r.newValues("SpreadGroup") {
 		o.SpreadGroup = v.text

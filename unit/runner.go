@@ -129,6 +129,12 @@ type HealthChecker interface {
 	HealthCheck(name string) func(context.Context) error
 }
 
+// Fetcher is a Runner whose units need downloads, such as images.
+type Fetcher interface {
+	// Fetch gets what the start of a unit would download. It changes no loaded unit, and may take long.
+	Fetch(ctx context.Context, u Unit) error
+}
+
 // FactFinder is a Runner that knows what its machine can run, such as the version of Podman.
 type FactFinder interface {
 	// Facts returns labels by which units select machines. With an error it returns the last known ones.
