@@ -35,6 +35,7 @@ type Changes struct {
 	Expired   []string
 	States    []string // names of units whose state on a machine changed
 	Rebalance bool     // a rebalance request was created or removed
+	Moves     bool     // a move has changed
 	Volumes   bool     // the record of a volume has changed
 }
 
@@ -79,7 +80,7 @@ type Cache struct {
 	machines map[string]Machine
 	changes  struct {
 		units, machines, expired, states nameSet
-		rebalance, volumes               bool
+		rebalance, volumes, moves        bool
 	}
 }
 
@@ -89,7 +90,8 @@ type unitVersion struct {
 	created                                           uint64
 	rollout                                           uint64 // ModifiedIndex; 0 if there is none
 	desired, scheduled, launched, pin, portsOnMachine string
-	start                                             uint64
+	start, moves                                      uint64
+	leaving                                           string
 	held                                              bool
 }
 
@@ -126,6 +128,7 @@ func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 	if scope.Machine != "" {
 		keys = []string{r.keys.units(), r.keys.machine(scope.Machine)}
 	}
+	keys = append(keys, r.keys.key(movesDir))
 	if scope.States {
 		keys = append(keys, r.keys.states())
 	}
@@ -194,8 +197,9 @@ func (c *Cache) TakeChanges() Changes {
 		States:    c.changes.states.take(),
 		Rebalance: c.changes.rebalance,
 		Volumes:   c.changes.volumes,
+		Moves:     c.changes.moves,
 	}
-	c.changes.rebalance, c.changes.volumes = false, false
+	c.changes.rebalance, c.changes.volumes, c.changes.moves = false, false, false
 	return changes
 }
 
@@ -452,7 +456,7 @@ func (c *Cache) update(files map[unit.Hash]*unit.File, change func()) {
 		c.removeUnusedFiles()
 		c.maxFiles = 2*len(c.files) + 32
 	}
-	if len(c.changes.units)+len(c.changes.machines)+len(c.changes.states) == 0 && !c.changes.rebalance && !c.changes.volumes {
+	if len(c.changes.units)+len(c.changes.machines)+len(c.changes.states) == 0 && !c.changes.rebalance && !c.changes.volumes && !c.changes.moves {
 		return
 	}
 	notify(c.changed)
@@ -492,9 +496,11 @@ func (c *Cache) apply(ev kv.Event) {
 	if p.field == "" {
 		exists = len(c.records.states[p.name]) > 0
 	}
-	held := c.records.holds[p.name]
+	held, move, leaving := c.records.holds[p.name], c.records.moves.byKey[p.name], c.units[p.name].leaving
 	c.records.set(p, n)
 	switch p.dir {
+	case movesDir:
+		c.noteMoves(move, c.records.moves.byKey[p.name])
 	case volumesDir:
 		c.changes.volumes = true
 	case unitsDir:
@@ -504,7 +510,9 @@ func (c *Cache) apply(ev kv.Event) {
 			}
 		}
 		if rec := c.records.units[p.name]; rec != nil {
-			rec.changedAt(p, ev.Index)
+			if rec.changedAt(p, ev.Index); leaving != "" { // the next agent waits for this
+				rec.version = max(rec.version, ev.Index)
+			}
 		}
 		c.noteUnit(p.name)
 	case machinesDir:
@@ -522,6 +530,9 @@ func (c *Cache) apply(ev kv.Event) {
 func (c *Cache) replace(dir string, loaded records) {
 	old := c.records
 	switch dir {
+	case movesDir:
+		c.records.moves = loaded.moves
+		c.noteMoves(slices.AppendSeq(slices.Collect(maps.Values(old.moves.byKey)), maps.Values(loaded.moves.byKey))...)
 	case volumesDir:
 		c.records.volumes = loaded.volumes
 		c.changes.volumes = c.changes.volumes || len(old.volumes)+len(loaded.volumes) > 0
@@ -554,6 +565,18 @@ func (c *Cache) replace(dir string, loaded records) {
 	}
 }
 
+// noteMoves queues moves and their units for TakeChanges. It skips nil, and the moves of other machines.
+func (c *Cache) noteMoves(all ...*Move) {
+	for _, m := range all {
+		if m != nil {
+			c.changes.moves = c.changes.moves || slices.Contains([]string{"", m.From, m.To}, c.scope.Machine)
+			for _, name := range m.Units {
+				c.noteUnit(name)
+			}
+		}
+	}
+}
+
 // noteUnit queues a unit for TakeChanges if readers can see a difference.
 func (c *Cache) noteUnit(name string) {
 	var now unitVersion
@@ -563,11 +586,12 @@ func (c *Cache) noteUnit(name string) {
 			now = unitVersion{
 				hash: hash, created: rec.created, desired: rec.desired, scheduled: rec.scheduled, pin: rec.pin,
 				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
+				moves: c.records.moves.version(name), leaving: rec.leaving(),
 			}
 			if c.scope.States {
 				now.launched = rec.launched
 			}
-			if c.scope.Machine == "" && rec.rollout != nil {
+			if rec.rollout != nil {
 				now.rollout = rec.rollout.index
 			}
 		}
@@ -665,9 +689,11 @@ func (c *Cache) unit(name string) (Unit, error) {
 		Profile:      *rec.profile,
 		StartRequest: rec.start,
 		Held:         c.records.holds.has(name),
+		Leaving:      rec.leaving(),
 		derive:       c.reg.derive,
 		provenance:   rec.object.provenance,
 	}
+	c.records.moves.addTo(&u)
 	if rec.desired != "" {
 		var err error
 		if u.DesiredState, err = ParseState(rec.desired); err != nil {
@@ -736,14 +762,18 @@ func (c *Cache) allStates() []UnitState {
 // to one directory that the cache has applied but the watch has not delivered yet. The zero
 // value is empty.
 type localWrites struct {
-	events []kv.Event        // sorted by index
-	latest map[string]uint64 // highest index by key
+	events  []kv.Event        // sorted by index
+	latest  map[string]uint64 // highest index by key
+	watched uint64            // index up to which the watch has delivered all events
 }
 
 // add records a local write. It returns the writes that the caller must apply, sorted by index:
 // this write and all newer ones. Newer ones can exist because concurrent writes return in any
 // order.
 func (l *localWrites) add(ev kv.Event) []kv.Event {
+	if ev.Index <= l.watched { // the watch was faster, and may have brought a newer value
+		return nil
+	}
 	i := len(l.events)
 	for i > 0 && l.events[i-1].Index > ev.Index {
 		i--
@@ -787,6 +817,7 @@ func (l *localWrites) after(ev kv.Event) []kv.Event {
 
 // forget removes the writes up to index, because the watch has delivered them.
 func (l *localWrites) forget(index uint64) {
+	l.watched = index
 	n := 0
 	for n < len(l.events) && l.events[n].Index <= index {
 		if key := l.events[n].Node.Key; l.latest[key] <= index {

@@ -144,6 +144,8 @@ func TestCacheOfAnAgentHasOnlyItsUnits(t *testing.T) {
 		if u, _ := v.Unit("a.service"); u.File.String() != sleeper {
 			t.Fatalf("came: got file %q", u.File)
 		}
+		ok(t, other.ClearLaunched(ctx, "a.service", "m2"))
+		expect(t, "old copy stopped", changes(v), "units[a.service] machines[] states[]")
 		ok(t, other.SetLaunched(ctx, "a.service", "m1", time.Minute))
 		expect(t, "launched", changes(v), "units[] machines[] states[]")
 		ok(t, other.Reschedule(ctx, "a.service", "m1", "m2"))
@@ -432,4 +434,25 @@ func TestUnitsSelectMachinesByFacts(t *testing.T) {
 	ok(t, err)
 	expect(t, "metadata", fmt.Sprint(machines[0].Metadata), "map[podman:none]")
 	expect(t, "labels for the scheduler", fmt.Sprint(machines[0].Schedulable().Metadata), "map[arch:amd64 podman:none]")
+}
+
+// lateReply is a store whose replies to Set take a second.
+type lateReply struct{ kv.Store }
+
+func (s lateReply) Set(ctx context.Context, key, value string, o kv.SetOptions) (kv.Event, error) {
+	defer time.Sleep(time.Second)
+	return s.Store.Set(ctx, key, value, o)
+}
+
+func TestALateReplyDoesNotUndoANewerWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, store := t.Context(), openStore(t)
+		own, other := registry.New(lateReply{store}, registry.Config{}), registry.New(store, registry.Config{})
+		ok(t, other.CreateUnit(ctx, "a.service", parse(t, sleeper), registry.Inactive))
+		cache := follow(t, own, registry.Scope{})
+		time.AfterFunc(time.Millisecond, func() { _ = other.SetDesiredState(ctx, "a.service", registry.Launched) })
+		ok(t, own.SetDesiredState(ctx, "a.service", registry.Loaded))
+		u, _ := cache.Unit("a.service")
+		expect(t, "desired state", string(u.DesiredState), "launched")
+	})
 }

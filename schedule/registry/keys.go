@@ -32,6 +32,7 @@ import (
 //	<root>/job/<unit>/rollout             replacement of the unit's file
 //	<root>/job/<unit>/hold                see Registry.Hold; has a TTL
 //	<root>/job/<unit>/start               see Registry.RequestStart; has a TTL
+//	<root>/moves/<unit>,<cause>           see Move; has a TTL when it has ended
 //	<root>/volumes/<hash of name>         machines that have the data of a volume
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
 //	<root>/machines/<machine>/units       see unitList
@@ -47,6 +48,7 @@ const (
 	machinesDir = "machines"
 	secretsDir  = "secrets"
 	engineDir   = "engine"
+	movesDir    = "moves"
 	volumesDir  = "volumes"
 )
 

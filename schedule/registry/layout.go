@@ -139,10 +139,20 @@ func (m *member) isActive() bool {
 	return m.DesiredState != Inactive && (!m.Held || m.Machine != "" || m.Global())
 }
 
+func (m *member) isTravelling() bool {
+	return m.Move != nil && m.Move.From != m.Move.To && m.Machine != ""
+}
+
 func (m *member) isFree() bool { return m.Global() || m.Profile.Unpinned }
 
 // arrange does step 3. It never takes a running unit from its machine unless the whole group fits on another.
 func (l *Layout) arrange(g *group) {
+	if i := slices.IndexFunc(g.members, (*member).isTravelling); i >= 0 {
+		for _, m := range g.members {
+			m.machineID = cmp.Or(m.home, m.Destination(), g.members[i].Destination())
+		}
+		return
+	}
 	// The first unit decides the machine. Prefer one that can stay, and that other units depend on.
 	order := slices.SortedStableFunc(slices.Values(g.members), func(a, b *member) int {
 		return cmp.Or(cmp.Compare(l.unrest(a), l.unrest(b)), cmp.Compare(len(a.links.Needs), len(b.links.Needs)), cmp.Compare(a.Created, b.Created))
@@ -268,6 +278,11 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 	if m.blocked != "" {
 		s.MachineID = noMachine
 	}
+	if m.isTravelling() {
+		if s.MachineID = m.Destination(); s.MachineID != m.Machine {
+			s.Given = m.Move.Ports[name]
+		}
+	}
 	if m.machineOf != "" {
 		s.MachineOf = append(slices.Clip(s.MachineOf), m.machineOf)
 	}
@@ -277,7 +292,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 // Affects reports whether Schedulable can differ from [Unit.Schedulable], or the unit has volumes.
 func (l *Layout) Affects(name string) bool {
 	m := l.members[name]
-	return m != nil && (m.Held || len(m.Profile.Volumes) > 0 || m.group != nil && m.group.tied)
+	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.group != nil && m.group.tied)
 }
 
 // Cluster returns the layout in the form that package schedule uses.
@@ -286,7 +301,7 @@ func (l *Layout) Cluster() schedule.Cluster {
 	for _, m := range l.sorted {
 		c.Units = append(c.Units, l.Schedulable(m.Name))
 		if m.Machine != "" {
-			c.Placed[m.Name] = m.Machine
+			c.Placed[m.Name] = m.Destination()
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(l.machines)) {

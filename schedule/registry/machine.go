@@ -49,6 +49,8 @@ type Machine struct {
 	// Identity distinguishes two machines that have the same ID by mistake. It must stay
 	// the same when the agent restarts. See Join.
 	Identity string
+	// Moves is true if the agent does the tasks of a Move. Package agent sets it.
+	Moves bool
 }
 
 // Schedulable returns the machine in the form that package schedule uses.
@@ -70,7 +72,7 @@ func (m Machine) Schedulable() schedule.Machine {
 
 func (m Machine) equal(o Machine) bool {
 	return m.ID == o.ID && m.PublicIP == o.PublicIP && m.Version == o.Version && m.Endpoint == o.Endpoint && m.Identity == o.Identity &&
-		m.Dedicated == o.Dedicated && m.PortRange == o.PortRange && m.State == o.State && m.TTL == o.TTL &&
+		m.Dedicated == o.Dedicated && m.PortRange == o.PortRange && m.State == o.State && m.TTL == o.TTL && m.Moves == o.Moves &&
 		maps.Equal(m.Metadata, o.Metadata) && maps.Equal(m.Facts, o.Facts) && maps.Equal(m.Capabilities, o.Capabilities) && sameCapacity(m.Capacity, o.Capacity)
 }
 
@@ -97,6 +99,7 @@ type machineValue struct {
 	PortRange    *[2]uint16     `json:",omitempty"`
 	TTL          int64          `json:",omitempty"` // milliseconds
 	Level        int            `json:",omitempty"` // the highest level that the machine supports
+	Moves        bool           `json:",omitempty"`
 
 	Facts map[string]string `json:",omitempty"`
 }
@@ -121,6 +124,7 @@ func encodeMachine(m Machine, incarnation string, ttl time.Duration) string {
 		Dedicated:    m.Dedicated,
 		TTL:          ttl.Milliseconds(),
 		Level:        kv.MaxLevel,
+		Moves:        m.Moves,
 	}
 	if c := m.Capacity; c != nil {
 		v.Capacity = &capacityValue{MilliCPU: c.CPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
@@ -148,6 +152,7 @@ func decodeMachine(id, value string) (Machine, error) {
 		Endpoint:     v.Endpoint,
 		Identity:     v.Identity,
 		Dedicated:    v.Dedicated,
+		Moves:        v.Moves,
 		TTL:          time.Duration(v.TTL) * time.Millisecond,
 	}
 	if c := v.Capacity; c != nil {
@@ -349,9 +354,12 @@ func (r *Registry) SetMachineState(ctx context.Context, machine string, s schedu
 	}
 	key := r.keys.machineState(machine)
 	var err error
+	if s == schedule.Draining {
+		err = r.dismissMoves(ctx, machine)
+	}
 	if s == schedule.Open {
 		err = r.delete(ctx, key, kv.DeleteOptions{})
-	} else {
+	} else if err == nil {
 		_, err = r.set(ctx, key, FormatMachineState(s), 0)
 	}
 	if err != nil {

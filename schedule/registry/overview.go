@@ -60,7 +60,7 @@ func (r *Registry) Overview(ctx context.Context) (o Overview, err error) {
 // snapshot reads the registry into a cache that does not watch the store.
 func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
 	c := newCache(r, Scope{States: true})
-	for _, dir := range []string{machinesDir, unitsDir, volumesDir, statesDir} {
+	for _, dir := range []string{machinesDir, unitsDir, volumesDir, movesDir, statesDir} {
 		if err := c.load(ctx, r.keys.key(dir)); err != nil {
 			return nil, err
 		}
@@ -101,6 +101,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 				o.Notices = append(o.Notices, Notice{Text: text, Advice: "Run: fleetctl restart " + m.Name})
 			}
 		}
+		o.Notices = append(o.Notices, l.recentWork(s)...)
 		o.Units = append(o.Units, s)
 	}
 	return o

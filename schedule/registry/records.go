@@ -17,6 +17,7 @@ type records struct {
 	rebalance *RebalanceRequest               // nil if there is none
 	volumes   map[string][]Volume             // by key; immutable values
 	holds     holds
+	moves     moves
 }
 
 func newRecords() records {
@@ -26,6 +27,7 @@ func newRecords() records {
 		states:   make(map[string]map[string]UnitState),
 		volumes:  make(map[string][]Volume),
 		holds:    make(holds),
+		moves:    moves{map[string]*Move{}, map[string][]*Move{}},
 	}
 }
 
@@ -73,6 +75,8 @@ func (r *records) set(p path, n *kv.Node) {
 		return
 	}
 	switch p.dir {
+	case movesDir:
+		r.moves.set(p.name, n)
 	case volumesDir:
 		var v volumeValue
 		if delete(r.volumes, p.name); n != nil && json.Unmarshal([]byte(n.Value), &v) == nil {
@@ -180,6 +184,14 @@ func (u *unitRecord) changedAt(p path, index uint64) {
 	if p.field != launchedKey {
 		u.version = max(u.version, index)
 	}
+}
+
+// leaving returns the machine that still runs the unit, although it is scheduled to another one.
+func (u *unitRecord) leaving() string {
+	if u.scheduled == "" || u.launched == u.scheduled {
+		return ""
+	}
+	return u.launched
 }
 
 // hash returns the hash of the unit file that a machine uses. During the rollout of a global

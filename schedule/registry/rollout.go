@@ -2,11 +2,13 @@ package registry
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/unit"
@@ -30,6 +32,10 @@ type Rollout struct {
 	Machines map[string]unit.Hash
 	// Keeps are the units of the same group that worked before. They must work afterwards, too.
 	Keeps []string
+	// ID is set if the new file has secrets or images, which the agents fetch first. It is random.
+	ID string
+	// Failed is the time at which the unit itself has failed.
+	Failed time.Time
 
 	links  *unit.Links // of the new file; nil if they are unchanged
 	index  uint64      // ModifiedIndex of the key
@@ -73,12 +79,14 @@ type rolloutValue struct {
 	Journal  []string          `json:",omitempty"`
 	Machines map[string]string `json:",omitempty"`
 	Keeps    []string          `json:",omitempty"`
+	ID       string            `json:",omitempty"`
+	Failed   time.Time         `json:",omitzero"`
 	Links    *unit.Links       `json:",omitempty"`
 }
 
 func (r Rollout) encode() string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
-	v.Keeps, v.Links = r.Keeps, r.links
+	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.links, r.ID, r.Failed
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
@@ -96,7 +104,7 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 		return nil
 	}
 	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}, index: n.ModifiedIndex}
-	r.Keeps, r.links, r.stored = v.Keeps, v.Links, n.Value
+	r.Keeps, r.links, r.stored, r.ID, r.Failed = v.Keeps, v.Links, n.Value, v.ID, v.Failed
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -128,6 +136,9 @@ func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error
 		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash}
 		if links := unit.ProfileOf(name, f).Links; !sameLinks(links, u.Profile.Links) {
 			next.links = &links
+		}
+		if changed, _ := u.WithFile(f); len(changed.Options.Secrets) > 0 || unit.Name(name).IsQuadlet() { // writeFile has checked it
+			next.ID = rand.Text()
 		}
 		expected := u.Hash // the file that the unit will have without this rollout
 		if u.Rollout != nil {

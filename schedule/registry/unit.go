@@ -75,6 +75,12 @@ type Unit struct {
 	StartRequest uint64
 	// Held is true between Hold and Release.
 	Held bool
+	// Leaving is the ID of the unit's previous machine until the unit has stopped there.
+	Leaving string
+	// Move is the move under way, or nil. Moved has the finished ones, latest first. Only a Cache, a
+	// Layout and an Overview know them. They must not be changed.
+	Move  *Move
+	Moved []Move
 
 	derive     unitfile.Derive
 	provenance provenance
@@ -91,6 +97,7 @@ func (u Unit) Schedulable() schedule.Unit {
 	s.Active = u.DesiredState != Inactive
 	s.Generation = u.Created
 	s.Given = u.Ports
+	s.NotMovable = s.NotMovable || u.isSentBack()
 	if u.Profile.Podman != "" { // a requirement would evict a unit that works with an older version
 		if version, err := constraint.Parse("podman>=" + u.Profile.Podman); err == nil {
 			s.Prefer = append(s.Prefer, schedule.Preference{Weight: 1, Expr: version})

@@ -67,6 +67,12 @@ type Run struct {
 	FirstCrash time.Time `json:"firstCrash,omitzero"`
 	// Hung is true if the start takes longer than Unit.StartLimit.
 	Hung bool `json:"hung,omitempty"`
+	// Heals counts the restarts by the agent since the unit has last worked for a while.
+	Heals int `json:"heals,omitempty"`
+	// Fetched is the ID of a Rollout whose secrets and images the machine has looked for. FetchError
+	// says what is missing.
+	Fetched    string `json:"fetched,omitempty"`
+	FetchError string `json:"fetchError,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -87,6 +93,9 @@ func (u Unit) Pauses(s UnitState) bool {
 // timer, socket or path that starts the unit, or "". [Layout.Judge] applies it to all machines of a unit.
 func Judge(u Unit, s UnitState, trigger string) Verdict {
 	v := judge(u, s, trigger)
+	if v.Kind == Working && s.Run.Heals >= crashLoop {
+		v = Verdict{Kind: Failing, Cause: CauseCrashLoop, Reason: fmt.Sprintf("keeps failing (%d restarts)", s.Run.Heals)}
+	}
 	if u.DesiredState == Launched && (v.Kind == Failing || v.Kind == Stopped) && s.Run.Known && s.Run.Request < u.StartRequest {
 		v = Verdict{Kind: Starting, Reason: "waits for its start"}
 	}
@@ -108,6 +117,10 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	switch {
 	case u.DesiredState == Inactive:
 		return Verdict{Kind: Stopped}
+	case u.PausedOn(s.Machine):
+		return Verdict{Kind: Starting, Reason: "is stopped for a " + string(u.Move.Cause)}
+	case state.Hash != hash && u.Leaving != "":
+		return Verdict{Kind: Starting, Reason: "waits until its old copy has stopped"}
 	case state.Hash != hash:
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
 	case state.Load == "error":

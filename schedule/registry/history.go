@@ -1,0 +1,41 @@
+package registry
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+)
+
+// recentWork returns warnings about the moves and rollouts of a unit that an operator may have missed.
+func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
+	warn := func(advice, format string, args ...any) {
+		all = append(all, Notice{Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice + " " + u.Name})
+	}
+	switch m := u.LastMove(MoveHeal); {
+	case m.Phase == "" || m.Units[0] != u.Name || u.DesiredState != Launched:
+	case u.Verdict.OK && m.Phase == MoveComplete:
+		warn("On that machine, see: journalctl -u", "kept failing on %s, and was moved to %s", l.MachineName(m.From), l.MachineName(m.To))
+	case !u.Verdict.OK && m.Rounds > 0:
+		warn("See: fleetctl journal", "keeps failing, and is retried less and less often: %s", cmp.Or(m.Message, "it has failed on each machine"))
+	}
+	if m := u.LastMove(MoveDrain); u.isSentBack() && m.Units[0] == u.Name && l.machines[m.From].State == schedule.Draining {
+		warn("Drain again when it can work elsewhere. See: fleetctl cat", "stays on %s: %s", l.MachineName(m.From), m.Message)
+	}
+	r := u.Rollout
+	if r == nil || r.State != RolloutFailed || u.DesiredState != Launched {
+		return all
+	}
+	isAhead := func(m *member) bool { return m.Hash == r.New && m.Name != u.Name && m.DesiredState == Launched }
+	if i := slices.IndexFunc(l.sorted, isAhead); i >= 0 && r.New != r.Old {
+		warn("See: fleetctl rollout status", "has an older file than %s, because its rollout has failed", l.sorted[i].Name)
+	} else if time.Since(r.Failed) < 24*time.Hour {
+		warn("See: fleetctl rollout status", "has its previous file: %s", r.Message)
+	}
+	return all
+}
+
+// MachineName is like [Overview.MachineName].
+func (l *Layout) MachineName(id string) string { return nameOf(l.machines[id].Facts["hostname"], id) }

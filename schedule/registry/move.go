@@ -1,0 +1,288 @@
+package registry
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+)
+
+// Move is planned work that stops a group of units on one machine, and starts it on another or the same
+// one. The engine advances the record, so the work survives the loss of the engine and of the client:
+//
+//	requested ─▶ pending ─▶ preparing ─▶ stopping ─▶ starting ─▶ complete
+//	    │           │           │                       │ a unit of Keeps does not work
+//	    ▼           ▼           ▼                       ▼
+//	     cancelled            failed ◀── restoring ◀── returning
+//
+// In three phases an agent has a task, see Actor. A finished move stays in the registry for a while.
+type Move struct {
+	// Units move together. The first one names the move.
+	Units []string  `json:"units"`
+	Cause MoveCause `json:"cause"`
+	// From and To are machine IDs. A request can leave To to the engine.
+	From  string    `json:"from"`
+	To    string    `json:"to,omitempty"`
+	Phase MovePhase `json:"phase"`
+	// Message is the reason of a failure or a cancellation.
+	Message string `json:"message,omitempty"`
+	// Batch is random, and equal in the moves of one request. They run in the order of their Wave, and a
+	// failure ends the later waves.
+	Batch string `json:"batch"`
+	Wave  int    `json:"wave,omitempty"`
+	// Ports are the dynamic ports on To, by unit.
+	Ports map[string][]uint16 `json:"ports,omitempty"`
+	// Keeps are the units that worked before. They must work afterwards, too.
+	Keeps []string `json:"keeps,omitempty"`
+	// Done is set by the Actor when its task has ended. A failed task also sets Message.
+	Done bool `json:"done,omitempty"`
+	// Tried are the machines on which the units have lately failed. Rounds counts how often no other
+	// machine was left. Both pass to the next move with the same name and cause.
+	Tried  []string `json:"tried,omitempty"`
+	Rounds int      `json:"rounds,omitempty"`
+	// Dismissed is true if a finished move belongs to an earlier drain.
+	Dismissed bool `json:"dismissed,omitempty"`
+
+	index  uint64 // ModifiedIndex of the key; 0 in a new move
+	stored string // value of the key
+}
+
+// MoveCause is the reason for a Move.
+type MoveCause string
+
+// The causes of a move.
+const (
+	MoveDrain     MoveCause = "drain"
+	MoveReturn    MoveCause = "return" // to a machine after its drain
+	MoveRebalance MoveCause = "rebalance"
+	MoveHeal      MoveCause = "heal"    // the first unit keeps failing on its machine
+	MoveRestart   MoveCause = "restart" // of one unit, without its group
+)
+
+// MovePhase is the progress of a Move.
+type MovePhase string
+
+// The phases of a move.
+const (
+	MoveRequested MovePhase = "requested" // the engine has not yet found the group and its machine
+	MovePending   MovePhase = "pending"   // waits for other moves and rollouts
+	MovePreparing MovePhase = "preparing" // To checks secrets and pulls images
+	MoveStopping  MovePhase = "stopping"  // From stops the units
+	MoveStarting  MovePhase = "starting"  // the units are on trial on To
+	MoveReturning MovePhase = "returning" // To stops the units
+	MoveRestoring MovePhase = "restoring" // the units start on From again
+	MoveComplete  MovePhase = "complete"
+	MoveFailed    MovePhase = "failed"
+	MoveCancelled MovePhase = "cancelled" // the move is not possible, or no longer needed
+)
+
+// ErrMoveChanged means that another process has changed the move, or that a move with the same name and
+// cause is under way. The call had no effect.
+var ErrMoveChanged = errors.New("another move of the unit is under way")
+
+// Finished reports whether the move has ended.
+func (m Move) Finished() bool {
+	return m.Phase == MoveComplete || m.Phase == MoveFailed || m.Phase == MoveCancelled
+}
+
+// Actor returns the ID of the machine whose agent has a task in this phase, or "".
+func (m Move) Actor() string {
+	switch m.Phase {
+	case MoveStopping:
+		return m.From
+	case MovePreparing, MoveReturning:
+		return m.To
+	}
+	return ""
+}
+
+// Site returns the ID of the only machine that may have the units in this phase, or "" if none may.
+func (m Move) Site() string {
+	switch m.Phase {
+	case MoveStopping, MoveReturning:
+		return ""
+	case MoveStarting, MoveComplete:
+		return m.To
+	}
+	return m.From
+}
+
+// Key identifies the move among the present ones.
+func (m Move) Key() string {
+	if m.Cause == MoveRestart { // a global unit has one for each machine
+		return fmt.Sprint(m.Units[0], ",", m.Cause, ",", m.From)
+	}
+	return fmt.Sprint(m.Units[0], ",", m.Cause)
+}
+
+// ttl is the time for which the record stays. A day without a failure also forgets Tried and Rounds.
+func (m Move) ttl() time.Duration {
+	if m.Finished() {
+		return 24 * time.Hour
+	}
+	return 0
+}
+
+// Destination returns the machine on which the scheduler counts a unit: the end of its move, or Machine.
+func (u Unit) Destination() string {
+	switch m := u.Move; {
+	case m == nil || u.Machine == "" || u.DesiredState == Inactive:
+		return u.Machine
+	case m.Phase == MoveReturning || m.Phase == MoveRestoring:
+		return m.From
+	}
+	return u.Move.To
+}
+
+// PausedOn reports whether a move keeps the unit off a machine.
+func (u Unit) PausedOn(machine string) bool {
+	return u.Move != nil && u.Move.Site() != machine && (!u.Global() || u.Move.From == machine)
+}
+
+// CanMove reports whether all machines take part in moves. Otherwise units change their machine in one
+// step, without a way back.
+func (r *Registry) CanMove(machines []Machine) bool {
+	return (r.level == nil || r.level.Level() > 0) && !slices.ContainsFunc(machines, func(m Machine) bool { return !m.Moves })
+}
+
+// AddMove stores a new move in place of a finished one with the same Key.
+func (r *Registry) AddMove(ctx context.Context, m Move) error {
+	if len(m.Units) == 0 {
+		return invalidf("a move needs a unit")
+	}
+	if err := checkKey(m.Units[0], m.From); err != nil {
+		return err
+	}
+	ev, err := r.read(ctx, r.keys.key(movesDir, m.Key()), false)
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return err
+	}
+	if old := decodeMove(&ev.Node); old != nil && !old.Finished() {
+		return fmt.Errorf("unit %s: %w", m.Units[0], ErrMoveChanged)
+	}
+	m.Batch, m.Phase = cmp.Or(m.Batch, rand.Text()), cmp.Or(m.Phase, MoveRequested)
+	m.index, m.stored = ev.Node.ModifiedIndex, ""
+	return r.SetMove(ctx, m)
+}
+
+// SetMove stores a modified copy of a move, with compare-and-swap. It fails with ErrMoveChanged.
+func (r *Registry) SetMove(ctx context.Context, m Move) (err error) {
+	key, value := r.keys.key(movesDir, m.Key()), encode(m)
+	if old := decodeMove(&kv.Node{Value: m.stored}); old != nil {
+		value = kv.KeepUnknownFields(m.stored, encode(old), value)
+	}
+	if m.index == 0 {
+		_, err = r.create(ctx, key, value, m.ttl())
+	} else {
+		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: m.index}, m.ttl())
+	}
+	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
+		return fmt.Errorf("unit %s: %w", m.Units[0], ErrMoveChanged)
+	}
+	return err
+}
+
+// decodeMove returns nil if the value is missing or invalid.
+func decodeMove(n *kv.Node) *Move {
+	var m Move
+	if n == nil || json.Unmarshal([]byte(n.Value), &m) != nil || len(m.Units) == 0 {
+		return nil
+	}
+	m.index, m.stored = n.ModifiedIndex, n.Value
+	return &m
+}
+
+// Moves reads all moves, sorted by Key.
+func (r *Registry) Moves(ctx context.Context) ([]Move, error) {
+	c := newCache(r, Scope{})
+	if err := c.load(ctx, r.keys.key(movesDir)); err != nil {
+		return nil, err
+	}
+	return c.Moves(), nil
+}
+
+// Moves is like [Registry.Moves]. Their slices and maps must not be modified.
+func (c *Cache) Moves() (all []Move) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range slices.Sorted(maps.Keys(c.records.moves.byKey)) {
+		all = append(all, *c.records.moves.byKey[key])
+	}
+	return all
+}
+
+// moves has immutable moves by their key, and by each of their units.
+type moves struct {
+	byKey  map[string]*Move
+	byUnit map[string][]*Move
+}
+
+func (ms moves) set(key string, n *kv.Node) {
+	if old := ms.byKey[key]; old != nil {
+		for _, name := range old.Units {
+			if ms.byUnit[name] = slices.DeleteFunc(ms.byUnit[name], func(m *Move) bool { return m == old }); len(ms.byUnit[name]) == 0 {
+				delete(ms.byUnit, name)
+			}
+		}
+	}
+	delete(ms.byKey, key)
+	if m := decodeMove(n); m != nil {
+		ms.byKey[key] = m
+		for _, name := range m.Units {
+			ms.byUnit[name] = append(ms.byUnit[name], m)
+		}
+	}
+}
+
+// addTo sets the fields Move and Moved of a unit.
+func (ms moves) addTo(u *Unit) {
+	for _, m := range ms.byUnit[u.Name] {
+		switch {
+		case m.Finished() && m.index > u.Created: // else it is about a destroyed unit
+			u.Moved = append(u.Moved, *m)
+		case !m.Finished() && m.Phase != MoveRequested:
+			u.Move = m
+		}
+	}
+	slices.SortFunc(u.Moved, func(a, b Move) int { return cmp.Compare(b.index, a.index) })
+}
+
+// version changes with each change of a unit's moves.
+func (ms moves) version(unit string) (sum uint64) {
+	for _, m := range ms.byUnit[unit] {
+		sum += m.index
+	}
+	return sum
+}
+
+// LastMove returns the last finished move with a cause, or the zero Move.
+func (u Unit) LastMove(cause MoveCause) Move {
+	if i := slices.IndexFunc(u.Moved, func(m Move) bool { return m.Cause == cause }); i >= 0 {
+		return u.Moved[i]
+	}
+	return Move{}
+}
+
+// isSentBack reports whether the present drain of the unit's machine has failed on the unit.
+func (u Unit) isSentBack() bool {
+	m := u.LastMove(MoveDrain)
+	return m.Phase == MoveFailed && !m.Dismissed && m.From == u.Machine
+}
+
+// UnitsOn returns the units of a machine, without the global ones. A unit with a move counts for both of
+// its machines.
+func (l *Layout) UnitsOn(machine string) (names []string) {
+	for _, m := range l.sorted {
+		if m.Machine == machine || m.isTravelling() && (m.Move.From == machine || m.Move.To == machine) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}

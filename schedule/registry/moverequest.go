@@ -1,0 +1,99 @@
+package registry
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/kv"
+)
+
+// ErrNoMoves means that some machines run a version without moves, see [Registry.CanMove].
+var ErrNoMoves = errors.New("not all machines are upgraded")
+
+// RequestRestart asks the engine to restart launched units one after the other, and a global unit machine
+// by machine. It returns the Batch of the moves. It skips the units that are on no machine.
+func (r *Registry) RequestRestart(ctx context.Context, names []string) (batch string, err error) {
+	l, err := r.Layout(ctx)
+	if err != nil {
+		return "", err
+	}
+	if !r.CanMove(slices.Collect(maps.Values(l.machines))) {
+		return "", ErrNoMoves
+	}
+	var all []Move
+	batch = rand.Text()
+	for i, name := range names {
+		switch m := l.members[name]; {
+		case m == nil:
+			return "", fmt.Errorf("unit %s: %w", name, ErrUnitNotFound)
+		case m.DesiredState != Launched:
+			return "", invalidf("unit %s is not launched", name)
+		case !slices.Contains(names[:i], name):
+			for _, id := range l.machinesOf(m) {
+				all = append(all, Move{Units: []string{name}, Cause: MoveRestart, From: id, To: id, Batch: batch, Wave: len(all)})
+			}
+		}
+	}
+	for _, m := range all {
+		if err := r.AddMove(context.WithoutCancel(ctx), m); err != nil {
+			return "", err
+		}
+	}
+	return batch, nil
+}
+
+// RequestReturn asks the engine to move back the units that the last drain has taken from a machine. A
+// retry is safe.
+func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
+	all, err := r.Moves(ctx)
+	for _, m := range all {
+		if m.Cause != MoveDrain || m.From != machine || m.Phase != MoveComplete || m.Dismissed {
+			continue
+		}
+		if err := r.AddMove(ctx, Move{Units: m.Units, Cause: MoveReturn, From: m.To, To: machine}); err != nil && !errors.Is(err, ErrMoveChanged) {
+			return err
+		}
+		m.Dismissed = true
+		err = errors.Join(err, r.SetMove(ctx, m))
+	}
+	return err
+}
+
+// dismissMoves makes a drain try the units again that an earlier one has sent back. Unless the machine is
+// still draining, it also forgets which units have left.
+func (r *Registry) dismissMoves(ctx context.Context, machine string) error {
+	state, err := r.read(ctx, r.keys.machineState(machine), false)
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return err
+	}
+	all, err := r.Moves(ctx)
+	for _, m := range all {
+		if m.Maintains(machine) && m.Finished() && (m.Phase != MoveComplete || state.Node.Value != stateDraining) {
+			m.Dismissed = true
+			if err := r.SetMove(ctx, m); err != nil && !errors.Is(err, ErrMoveChanged) {
+				return err
+			}
+		}
+	}
+	return err
+}
+
+// Maintains reports whether the move is part of the last drain of a machine, or of the return after it.
+func (m Move) Maintains(machine string) bool {
+	return !m.Dismissed && (m.Cause == MoveDrain && m.From == machine || m.Cause == MoveReturn && m.To == machine)
+}
+
+// Describe returns a sentence such as "drain of web.service from m1 to m2: starting". The function
+// returns the name of a machine.
+func (m Move) Describe(name func(id string) string) string {
+	where := "on " + name(m.From)
+	if m.To != m.From && m.To != "" {
+		where = "from " + name(m.From) + " to " + name(m.To)
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(m.Units, ", "), where, m.Phase, m.Message), ": ")
+}
