@@ -42,6 +42,7 @@ type config struct {
 		Metadata  map[string]string
 		TTL       time.Duration
 		PortRange string `yaml:"port-range"`
+		Heal      bool
 	}
 	Store struct {
 		Members      int
@@ -152,7 +153,7 @@ func (c *config) userIDs() (ids []uint32, failed error) {
 func (c *config) node() node.Config {
 	cfg := node.Config{
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
-		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, PortRange: c.ports, Systemd: &systemd.Config{},
+		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress,
 		Reboot: &node.RebootConfig{Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand},
 	}

@@ -8,6 +8,8 @@ machine:
   ttl: 10s
   ## Ports for units with Ports=dynamic:N.
   port-range: 20000-20999
+  ## Restart services that fail or stay unhealthy, and then try another machine.
+  heal: true
 
 store:
   ## Number of machines that hold the store: 1, 3, 5 or 7. Only "strake up" reads it.

@@ -63,6 +63,9 @@ type Config struct {
 	// It should be below /run. The Runner must support LoadCredential=, as systemd does since
 	// version 247. Default: units with Secrets= fail to load.
 	SecretsDir string
+	// Heal restarts a service that fails or stays unhealthy, and then asks the engine for another
+	// machine. Default: the unit stays as systemd leaves it.
+	Heal bool
 	// Logger logs each operation on a unit. Default: no logging.
 	Logger *slog.Logger
 }
@@ -218,7 +221,7 @@ func (a *Agent) updateFacts(ctx context.Context, reg *registry.Registration) {
 // describe returns the machine with the facts of the Runner and the given ones, which take precedence.
 func (a *Agent) describe(ctx context.Context, facts map[string]string) registry.Machine {
 	m := a.cfg.Machine
-	m.Facts = map[string]string{}
+	m.Facts, m.Moves = map[string]string{}, true
 	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
 		found, err := finder.Facts(ctx)
 		if err != nil && ctx.Err() == nil {

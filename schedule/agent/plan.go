@@ -36,7 +36,7 @@ type task struct {
 // by operation and unit.
 //
 //	desired             actual              tasks
-//	none                loaded              unload
+//	none, or paused     loaded              unload
 //	loaded or launched  none                load, start if launched
 //	loaded or launched  loaded, other hash  unload, load, start if launched
 //	launched            not started         start
@@ -48,6 +48,11 @@ func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
 		s, loaded := actual[name]
 		launch := u.DesiredState == registry.Launched
 		switch {
+		case u.paused && loaded:
+			add(unload, name, "unit has a move: "+string(u.Move.Cause))
+			continue
+		case u.paused, u.Leaving != "" && !loaded:
+			continue
 		case !loaded:
 			add(load, name, "unit scheduled here but not loaded")
 		case s.Hash != u.Hash:
@@ -82,13 +87,14 @@ func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
 type desiredUnit struct {
 	registry.Unit
 	stored unit.Hash // of the file in the registry; the agent publishes it
+	paused bool      // a move keeps it off this machine for now
 }
 
 // desiredUnits returns the units that should be loaded on the machine, by name.
 func desiredUnits(machine registry.Machine, units []registry.Unit) map[string]desiredUnit {
 	desired := map[string]desiredUnit{}
 	for _, u := range registry.Assigned(machine, units) {
-		desired[u.Name] = desiredUnit{withPorts(u), u.Hash}
+		desired[u.Name] = desiredUnit{withPorts(u), u.Hash, u.PausedOn(machine.ID)}
 	}
 	return desired
 }

@@ -20,6 +20,11 @@ var errUnrecorded = errors.New("waiting for the record of its volumes")
 // prepare provides what a unit needs from the registry before it is loaded or started.
 func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) error {
 	h := r.history(u.Name)
+	if op == load {
+		if err := r.checkPlacement(ctx, u); err != nil {
+			return err
+		}
+	}
 	if op == load || !h.prepared {
 		if err := r.checkVolumes(ctx, u, op != load); err != nil {
 			return err

@@ -45,8 +45,11 @@ type reconciler struct {
 	changed   chan struct{} // capacity 1; has an element if a unit has changed
 	health    healthChecks
 	secrets   secretFiles
+	chores    chores
+	heals     bool
 
 	machine   registry.Machine
+	moves     []registry.Move
 	desired   map[string]desiredUnit
 	named     map[string]string   // desired or loaded units by each of their unit.Links.Names
 	sockets   map[string][]string // desired sockets by their service
@@ -90,6 +93,8 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 	}
 	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
+	r.heals, r.chores = a.cfg.Heal, chores{changed: r.changed, byKey: map[string]*chore{}}
+	defer r.chores.running.Wait()
 	watch := make(chan struct{})
 	go func() {
 		defer close(watch)
@@ -105,11 +110,13 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 		if m, ok := cache.Machine(r.machine.ID); ok {
 			r.machine = m
 		}
-		r.desired = desiredUnits(r.machine, cache.Units())
+		r.desired, r.moves = desiredUnits(r.machine, cache.Units()), cache.Moves()
 		r.index()
-		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" })
+		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
-		maps.DeleteFunc(r.retries, func(name string, retry retry) bool { return retry.hash != r.desired[name].Hash })
+		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
+			return retry.hash != r.desired[name].Hash || r.desired[name].paused
+		})
 		for registryChanged := false; !registryChanged; {
 			err := r.iterate(ctx)
 			var retry <-chan time.Time
@@ -153,6 +160,8 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	if err := r.secrets.removeUnused(r.desired, actual); err != nil {
 		r.log.Warn("failed to remove unused secrets", "err", err)
 	}
+	r.serveMoves(ctx, actual)
+	r.chores.sweep()
 	tasks := r.tasks(actual)
 	maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 		return !slices.ContainsFunc(tasks, func(t task) bool { return t.unit == name && t.op == retry.op })
@@ -206,7 +215,11 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.desired)) {
 		switch h := r.history(name); {
+		case actual[name].Name == "":
+			h.recycle = false
 		case planned[name]:
+		case h.recycle:
+			tasks = append(tasks, task{unload, name, "it stays unhealthy"})
 		case h.again != "":
 			tasks = append(tasks, task{start, name, h.again})
 		case !h.prepared:
@@ -237,7 +250,8 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 		// Global units are never reported as launched, because the registry can record only one
 		// launching machine per unit.
 		u, desired := r.desired[s.Name]
-		launched := desired && !u.Global() && (s.Started || r.unloading[s.Name])
+		// A unit that leaves stays launched until it has stopped: the next machine waits for that.
+		launched := (desired && !u.Global() || !desired && r.publisher.isLaunched(s.Name)) && (s.Started || r.unloading[s.Name])
 		health := r.health.result(u.Unit, s)
 		run := registry.Run{Known: true}
 		if desired && s.Hash == u.Hash {
@@ -258,6 +272,13 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 			published[name] = record{run: r.history(name).Run, state: unit.State{
 				Name: name, Hash: r.desired[name].stored, Load: "error", Error: retry.reason, Active: "inactive", Sub: "dead", Since: retry.since,
 			}}
+		}
+	}
+	for name, rec := range published {
+		if u, desired := r.desired[name]; desired {
+			rec.run.Heals = r.heal(ctx, u, rec)
+			r.fetchNext(ctx, u, &rec.run)
+			published[name] = rec
 		}
 	}
 	maps.DeleteFunc(r.unloading, func(name string, _ bool) bool { _, ok := actual[name]; return !ok })

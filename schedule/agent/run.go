@@ -32,6 +32,11 @@ type history struct {
 	prepared   bool
 	unrecorded time.Time // since when the unit waits for these records
 
+	illness
+	well    time.Time     // since when the unit works; zero after a failure
+	wasWell bool          // the present run has worked
+	warmUp  time.Duration // from its first start until it worked; 0 before
+
 	seen      bool
 	restarts  int
 	restarted time.Time     // begin of the present run
@@ -117,7 +122,7 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 		h, s := r.history(name), actual[name]
 		isRequested := u.StartRequest > h.Request
 		if isRequested {
-			h.Request, h.prepared = u.StartRequest, false
+			h.Request, h.prepared, h.illness = u.StartRequest, false, illness{}
 			delete(r.retries, name)
 		}
 		neverRan := s.Result == string(registry.CauseDependency)

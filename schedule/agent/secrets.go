@@ -37,9 +37,9 @@ func (f secretFiles) addCredentials(desired map[string]desiredUnit) {
 	}
 }
 
-// write returns the values of a unit's secrets. They include those of Quadlet's Secret= that the cluster
+// read returns the values of a unit's secrets. They include those of Quadlet's Secret= that the cluster
 // has. It returns a *unit.RunError, which fails a rollout, only if a retry cannot help.
-func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (map[string][]byte, error) {
+func (f secretFiles) read(ctx context.Context, op operation, u registry.Unit) (map[string][]byte, error) {
 	names := slices.Clone(u.Options.Secrets)
 	for _, name := range u.Profile.Secrets {
 		if exists, err := f.registry.HasSecret(ctx, name); err != nil {
@@ -49,7 +49,7 @@ func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (ma
 		}
 	}
 	values := map[string][]byte{}
-	for i, name := range names {
+	for _, name := range names {
 		if f.dir == "" {
 			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("secrets are disabled on this machine")}
 		}
@@ -60,14 +60,23 @@ func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (ma
 		if err != nil {
 			return nil, err
 		}
-		if values[name] = value; i >= len(u.Options.Secrets) {
-			continue
-		}
+		values[name] = value
+	}
+	return values, nil
+}
+
+// write is like read, and also creates the files for Secrets=.
+func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (map[string][]byte, error) {
+	values, err := f.read(ctx, op, u.Unit)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range u.Options.Secrets {
 		if err := os.MkdirAll(f.dir, 0o700); err != nil {
 			return nil, err
 		}
 		// Replace the file in one step, because systemd may be reading it for another unit.
-		if err := atomicfile.Write(filepath.Join(f.dir, name), bytes.NewReader(value), atomicfile.Options{Mode: 0o600}); err != nil {
+		if err := atomicfile.Write(filepath.Join(f.dir, name), bytes.NewReader(values[name]), atomicfile.Options{Mode: 0o600}); err != nil {
 			return nil, err
 		}
 	}

@@ -65,6 +65,8 @@ type Config struct {
 	TTL time.Duration
 	// Interval is the pace of the engine. Default: [engine.DefaultInterval].
 	Interval time.Duration
+	// Heal restarts failing services, and then moves them, see [agent.Config]. Default: off.
+	Heal bool
 	// DisableEngine keeps this machine from scheduling units.
 	DisableEngine bool
 	// Token must be in each request over TCP, and is sent to other machines. Default: none.
@@ -115,7 +117,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	f.agent, err = agent.New(agent.Config{Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, SecretsDir: cfg.SecretsDir, Logger: log})
+	f.agent, err = agent.New(agent.Config{Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, SecretsDir: cfg.SecretsDir, Logger: log})
 	if err != nil {
 		return err
 	}

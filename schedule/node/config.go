@@ -45,6 +45,8 @@ type Config struct {
 	TTL time.Duration
 	// PortRange has the ports for units with Ports=dynamic:N. Default: 20000 to 20999.
 	PortRange [2]uint16
+	// DisableHealing leaves a service that fails as it is. Default: it is restarted, and then moved.
+	DisableHealing bool
 	// Systemd makes systemd run the units, and Podman the Quadlet files. It needs root. Default: off.
 	Systemd *systemd.Config
 	// Runner runs the units if Systemd is nil. The caller closes it. Default: package unit/process.

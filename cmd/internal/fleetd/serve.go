@@ -97,7 +97,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		}),
 		Systemd: systemd.Config{Dir: filepath.Clean(s.UnitsDirectory), User: s.SystemdUser, Logger: log},
 		Machine: m, TTL: s.AgentTTL, Interval: seconds(s.EngineReconcileInterval),
-		DisableEngine: s.DisableEngine, Token: remote.Token, TLS: remote.Client, TokenLimit: s.TokenLimit, Logger: log,
+		Heal: s.Heal, DisableEngine: s.DisableEngine, Token: remote.Token, TLS: remote.Client, TokenLimit: s.TokenLimit, Logger: log,
 	})
 	if err != nil {
 		return nil, err

@@ -63,6 +63,7 @@ type settings struct {
 	TLSCafile       string `name:"tls-cafile" env:"FLEET_TLS_CAFILE" placeholder:"PATH" help:"Accept only clients with a certificate of these authorities."`
 	TokenFile       string `env:"FLEET_TOKEN_FILE" placeholder:"PATH" help:"File with a token that all clients of --listen must send."`
 	StopUnitsOnExit bool   `env:"FLEET_STOP_UNITS_ON_EXIT" help:"Stop all units when fleetd ends."`
+	Heal            bool   `env:"FLEET_HEAL" help:"Restart failing services, and then try another machine."`
 	SecretKeyFile   string `env:"FLEET_SECRET_KEY_FILE" placeholder:"PATH" help:"File with random text that encrypts secrets. Equal on all machines."`
 
 	secretKey string // content of SecretKeyFile

@@ -1,0 +1,111 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+const (
+	// A failed unit starts again after minHeal. The delay doubles with each restart, up to maxHeal.
+	minHeal = 5 * time.Second
+	maxHeal = 5 * time.Minute
+	// minUnhealthy is like minHeal, for a unit that was healthy and now fails its checks.
+	minUnhealthy = 15 * time.Second
+	// A unit that has failed for moveAfter asks for another machine. This time grows fourfold whenever no
+	// machine is left, up to maxMoveAfter.
+	moveAfter    = 30 * time.Second
+	maxMoveAfter = time.Hour
+)
+
+// illness is a series of failures of one unit on this machine.
+type illness struct {
+	since   time.Time     // of the first failure, or of the last request for a move; zero while the unit is well
+	failing time.Time     // begin of the present failure; zero if there is none
+	cure    time.Duration // for which the unit must work to end the series, see shortRun
+	heals   int           // restarts by heal
+	recycle bool          // the unit must be unloaded, and then starts again
+}
+
+// doubled returns d·2ⁿ, but at most limit or d.
+func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
+	return max(d, min(min(d, limit)<<min(n, 16), limit))
+}
+
+// heal restarts a unit that fails or stays unhealthy, and asks for another machine if that does not help.
+// It returns Run.Heals. Rollouts and moves judge their units themselves.
+func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
+	h, now := r.history(u.Name), time.Now()
+	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != registry.MovePending && u.Move.Phase != registry.MovePreparing ||
+		u.RollingOut() && u.Rollout.State != registry.RolloutPending
+	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != registry.Launched || u.paused {
+		h.illness = illness{}
+		return 0
+	}
+	u.Hash = u.stored
+	v := registry.Judge(u.Unit, registry.UnitState{Machine: r.machine.ID, State: rec.state, Health: rec.health, Run: rec.run}, "")
+	if v.OK && h.well.IsZero() {
+		h.well = now
+		if h.warmUp == 0 {
+			h.warmUp = min(max(now.Sub(rec.state.Since), 1), u.StartLimit())
+		}
+	}
+	if v.OK && !h.since.IsZero() && r.isPast(h.well.Add(h.cure)) {
+		h.illness = illness{}
+	}
+	// Without a HealthTimeout, a start may take as long as systemd allows.
+	if v.Kind != registry.Failing && v.Kind != registry.Unhealthy || v.Cause == registry.CauseHung && u.Options.HealthTimeout == 0 || h.recycle {
+		h.failing = time.Time{}
+		return h.heals
+	}
+	if h.failing.IsZero() {
+		h.failing, h.since, h.wasWell = now, cmp.Or(h.since, now), !h.well.IsZero() && !h.well.Before(rec.state.Since)
+		if ran := now.Sub(h.well); ran < shortRun {
+			h.cure = 2 * ran
+		}
+		h.cure, h.well = max(h.cure, minCalm), time.Time{}
+	}
+	if !isOnTrial && r.registry.CanMove(nil) { // below cluster level 1, a unit could not opt out
+		r.treat(ctx, u, v)
+	}
+	return h.heals
+}
+
+// treat takes the next step for a unit that does not work, if it is due.
+func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdict) {
+	h := r.history(u.Name)
+	var delay time.Duration // stays 0 if systemd or the reconciler retries the unit anyway
+	switch {
+	case v.Cause == registry.CauseExit || v.Cause == registry.CauseHung:
+		delay = minHeal
+	case v.Kind == registry.Unhealthy && h.wasWell:
+		delay = minUnhealthy
+	case v.Kind == registry.Unhealthy && h.warmUp > 0:
+		delay = cmp.Or(u.Options.HealthTimeout, max(minUnhealthy, h.warmUp))
+	case v.Kind == registry.Unhealthy:
+		delay = u.StartLimit()
+	}
+	isDue := r.isPast(h.failing.Add(doubled(delay, h.heals, maxHeal)))
+	isHopeless := delay == 0 || h.heals > 0 && (isDue || v.Kind != registry.Unhealthy) // an unhealthy unit may be warming up
+	last := u.LastMove(registry.MoveHeal)
+	if isHopeless && !u.Global() && u.Move == nil && r.isPast(h.since.Add(doubled(moveAfter, 2*last.Rounds, maxMoveAfter))) {
+		h.since = time.Now()
+		r.isPast(h.since.Add(moveAfter))
+		m := registry.Move{Units: []string{u.Name}, Cause: registry.MoveHeal, From: r.machine.ID, Rounds: last.Rounds}
+		m.Tried = slices.Compact(append(slices.Clip(last.Tried), m.From))
+		r.chores.running.Go(func() {
+			r.log.Warn("unit keeps failing, asking for another machine", "unit", u.Name, "reason", v, "err", r.registry.AddMove(ctx, m))
+		})
+	}
+	if isDue && delay > 0 {
+		if h.heals, h.failing = h.heals+1, (time.Time{}); v.Cause == registry.CauseExit {
+			h.again = "it " + v.String()
+		} else {
+			h.recycle = true
+		}
+		notify(r.changed)
+	}
+}

@@ -1,0 +1,162 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// fetchLimit is the time for the images of one unit.
+const fetchLimit = 15 * time.Minute
+
+// chores runs slow work beside the reconciler. A chore runs once, and ends when an iteration no longer
+// asks for it.
+type chores struct {
+	changed chan struct{}
+	running sync.WaitGroup
+	byKey   map[string]*chore // owned by the reconciler
+}
+
+type chore struct {
+	cancel context.CancelFunc
+	wanted bool
+	done   atomic.Bool
+	err    error // set before done
+}
+
+// result starts a chore unless it exists, and returns its result if it has ended.
+func (cs *chores) result(ctx context.Context, key string, work func(context.Context) error) (done bool, err error) {
+	c := cs.byKey[key]
+	if c == nil {
+		c = &chore{}
+		ctx, c.cancel = context.WithCancel(ctx)
+		cs.byKey[key] = c
+		cs.running.Go(func() {
+			c.err = work(ctx)
+			c.done.Store(true)
+			notify(cs.changed)
+		})
+	}
+	if c.wanted = true; !c.done.Load() {
+		return false, nil
+	}
+	return true, c.err
+}
+
+// sweep ends the chores that no call of result has asked for since the last sweep.
+func (cs *chores) sweep() {
+	for key, c := range cs.byKey {
+		if !c.wanted {
+			c.cancel()
+			delete(cs.byKey, key)
+		}
+		c.wanted = false
+	}
+}
+
+// serveMoves does the tasks that moves have for this machine, see registry.Move.Actor.
+func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.State) {
+	for _, m := range r.moves {
+		if m.Actor() != r.machine.ID || m.Done {
+			continue
+		}
+		isHere := func(name string) bool {
+			u, isDesired := r.desired[name]
+			return actual[name].Name != "" || isDesired && !u.paused
+		}
+		if m.Phase != registry.MovePreparing && slices.ContainsFunc(m.Units, isHere) {
+			continue
+		}
+		_, _ = r.chores.result(ctx, fmt.Sprint(m.Key(), m.Batch, m.Phase), func(ctx context.Context) error { return r.finishTask(ctx, m) })
+	}
+}
+
+// finishTask is a chore.
+func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
+	for i := 0; m.Phase == registry.MovePreparing && i < len(m.Units) && m.Message == ""; i++ {
+		err := r.fetch(ctx, func() (registry.Unit, error) { return r.registry.Unit(ctx, m.Units[i]) })
+		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+			m.Message = m.Units[i] + " cannot be prepared: " + err.Error()
+		}
+	}
+	m.Done = true
+	return persist(ctx, func() error { return r.registry.SetMove(ctx, m) })
+}
+
+// fetchNext fetches what the next file of a unit needs, and adds the result to its Run. The engine waits
+// for it before it replaces the file.
+func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry.Run) {
+	if !u.RollingOut() || u.Rollout.State != registry.RolloutPending || u.Rollout.ID == "" {
+		return
+	}
+	done, err := r.chores.result(ctx, u.Name+u.Rollout.ID, func(ctx context.Context) error {
+		return r.fetch(ctx, func() (registry.Unit, error) {
+			f, err := r.registry.File(ctx, u.Rollout.New)
+			if err != nil {
+				return u.Unit, err
+			}
+			return u.WithFile(f)
+		})
+	})
+	if done {
+		run.Fetched = u.Rollout.ID
+	}
+	if err != nil {
+		run.FetchError = err.Error()
+	}
+}
+
+// fetch reads a unit, checks its secrets and pulls its images. It changes no loaded unit.
+func (r *reconciler) fetch(ctx context.Context, read func() (registry.Unit, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
+	defer cancel()
+	var u registry.Unit
+	err := persist(ctx, func() (err error) {
+		if u, err = read(); err == nil {
+			_, err = r.secrets.read(ctx, prepare, u)
+		}
+		return err
+	})
+	if fetcher, ok := r.runner.(unit.Fetcher); ok && err == nil {
+		err = fetcher.Fetch(ctx, unit.Unit{Name: u.Name, File: u.File})
+	}
+	if e, ok := errors.AsType[*unit.RunError](err); ok {
+		return e.Err
+	}
+	return err
+}
+
+// persist repeats a request until the registry answers it, or ctx ends.
+func persist(ctx context.Context, request func() error) (err error) {
+	_ = wait.Until(ctx, func() error {
+		if err = ctx.Err(); err == nil {
+			err = request()
+		}
+		if _, isFinal := errors.AsType[*unit.RunError](err); isFinal || errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, registry.ErrMoveChanged) {
+			return nil
+		}
+		return err
+	})
+	return err
+}
+
+// checkPlacement keeps a unit from starting again on the machine that it has left. The end of a move and
+// the new placement reach the agent in any order.
+func (r *reconciler) checkPlacement(ctx context.Context, u desiredUnit) error {
+	if len(u.Moved) == 0 || u.Global() || u.Moved[0].Site() == r.machine.ID {
+		return nil
+	}
+	now, err := r.registry.Unit(ctx, u.Name)
+	if err == nil && now.Machine != r.machine.ID {
+		return errors.New("the unit has moved away")
+	}
+	return err
+}
