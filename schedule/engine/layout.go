@@ -11,7 +11,7 @@ import (
 
 // hasLinks reports whether a unit can have ties or data.
 func hasLinks(u registry.Unit) bool {
-	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes) > 0 || u.Held || u.RollingOut()
+	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes) > 0 || u.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
 }
 
 // arrange gives the scheduler the rules that follow from ties and data. A change of one unit can change
@@ -75,6 +75,10 @@ func (l *leader) recordVolumes(ctx context.Context, steps []schedule.Step) error
 // carryOut writes a plan, and reports whether all writes succeeded. It holds the tied units meanwhile,
 // so that an agent gets a group as a whole.
 func (l *leader) carryOut(ctx context.Context, steps []schedule.Step) bool {
+	steps, errMoves := l.requestMoves(ctx, steps)
+	if errMoves != nil {
+		l.logPostponed(ctx, errMoves)
+	}
 	var tied []string
 	for _, s := range steps {
 		if s.To != "" && l.layout.Affects(s.Unit) && l.layout.Group(s.Unit) != nil {
@@ -91,7 +95,7 @@ func (l *leader) carryOut(ctx context.Context, steps []schedule.Step) bool {
 		}()
 	}
 	if err == nil {
-		return l.writePlan(ctx, steps)
+		return l.writePlan(ctx, steps) && errMoves == nil
 	}
 	l.logPostponed(ctx, err)
 	for _, s := range steps {

@@ -84,7 +84,7 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 func (l *leader) follow(ctx context.Context) {
 	l.sched, l.linked = schedule.New(l.engine.cfg.Schedule), true
 	l.cache.TakeChanges()
-	if slices.ContainsFunc(l.cache.Units(), registry.Unit.RollingOut) {
+	if slices.ContainsFunc(l.cache.Units(), registry.Unit.RollingOut) || len(l.cache.Moves()) > 0 {
 		l.rollouts.notify()
 	}
 	l.findMissing()
@@ -107,6 +107,9 @@ func (l *leader) follow(ctx context.Context) {
 		select {
 		case <-l.cache.Changed():
 			changes := l.cache.TakeChanges()
+			if changes.Moves {
+				l.rollouts.notify()
+			}
 			if len(changes.Machines) > 0 {
 				l.updateMachines(changes)
 			}
@@ -181,7 +184,7 @@ func (l *leader) cluster() schedule.Cluster {
 }
 
 func (l *leader) schedulable(u registry.Unit, rules schedule.Unit) schedule.Unit {
-	if _, missing := l.missing.until[u.Machine]; missing {
+	if _, missing := l.missing.until[u.Destination()]; missing {
 		return pinned(u.Schedulable())
 	}
 	return rules
@@ -282,7 +285,7 @@ func (l *leader) setUnit(u registry.Unit, rules schedule.Unit) {
 	rules = l.schedulable(u, rules)
 	l.logInvalid(l.sched.SetUnit(rules))
 	if u.Machine != "" {
-		l.logInvalid(l.sched.Bind(u.Name, u.Machine))
+		l.logInvalid(l.sched.Bind(u.Name, u.Destination()))
 		if len(u.Ports) > 0 {
 			// Bind clears the dynamic ports of a unit that was on another
 			// machine. Set them again.
@@ -384,6 +387,11 @@ func (l *leader) writeStep(ctx context.Context, s schedule.Step) error {
 			if err := l.reg.SetPorts(ctx, s.Unit, s.To, s.Ports); err != nil {
 				return err
 			}
+		}
+	}
+	if s.Cause == schedule.CodeMachineLost { // the next agent would wait until the key expires
+		if err := l.reg.ClearLaunched(ctx, s.Unit, s.From); err != nil {
+			return err
 		}
 	}
 	var err error
@@ -497,6 +505,11 @@ func (l *leader) logProblems(p schedule.Plan) {
 			}
 			l.log.Info("unit stays on a draining machine", "unit", e.Unit, "machine", e.Placed, "rejected", why)
 		})
+	}
+	for _, m := range l.cache.Moves() {
+		if !m.Finished() {
+			blocked[m.From]++
+		}
 	}
 	for _, m := range l.machines {
 		if m.State == schedule.Draining && blocked[m.ID] == 0 {

@@ -35,12 +35,37 @@ func (r *rollouts) verdict(name string) registry.Verdict {
 // isGathered reports whether the units of a group are loaded on one machine, as far as they can be.
 func (r *rollouts) isGathered(u registry.Unit) bool {
 	group := r.layout.Group(u.Name)
-	return !u.Held && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
+	return !u.Held && !r.isGroupMoving(u) && (group == nil || !slices.ContainsFunc(append(group, u.Name), func(name string) bool {
 		other, _ := r.cache.Unit(name)
 		_, isLoaded := r.states(other)[other.Machine]
 		mustMove := other.Machine != "" && !strings.HasPrefix(other.Machine, r.layout.Schedulable(name).MachineID)
 		return mustMove || !isLoaded && r.verdict(name).Kind == registry.Starting
 	}))
+}
+
+func (r *rollouts) isGroupMoving(u registry.Unit) bool {
+	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
+		other, _ := r.cache.Unit(name)
+		return other.Move != nil
+	})
+}
+
+// isHomeless reports whether no machine can run a unit with its present file.
+func (r *rollouts) isHomeless(u registry.Unit) bool {
+	return r.verdict(u.Name).Kind == registry.Unplaced
+}
+
+// fetched reports whether a machine has looked for the secrets and images of a unit's next file, and
+// what it lacks. A machine that does not have the unit yet has nothing to lose.
+func (r *rollouts) fetched(u registry.Unit, machine string) (done bool, missing string) {
+	s, isLoaded := r.states(u)[machine]
+	switch m, _ := r.cache.Machine(machine); {
+	case u.Rollout.ID == "" || !m.Moves || !isLoaded || s.State.Hash == u.Rollout.New:
+		return true, ""
+	case s.Run.Fetched == u.Rollout.ID && s.Run.FetchError != "":
+		return true, "unit cannot be loaded: " + s.Run.FetchError
+	}
+	return s.Run.Fetched == u.Rollout.ID, ""
 }
 
 // keeps returns Rollout.Keeps for a rollout that begins.

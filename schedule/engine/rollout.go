@@ -62,15 +62,21 @@ type rollouts struct {
 	journal  JournalSource // may be nil
 	interval time.Duration // before a failed request is retried
 	log      *slog.Logger
+	strategy schedule.Strategy
+	counters *counters
 	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out
 
 	// These fields are owned by the goroutine of run.
 	cache   *registry.Cache
 	layout  *registry.Layout // of this iteration
 	now     time.Time        // begin of this iteration
+	units   []registry.Unit  // of this iteration
 	files   map[fileOfUnit]registry.Unit
 	updates map[unitOnMachine]*update
-	next    time.Time // of the next iteration if nothing changes; zero if there is none
+	moves   []registry.Move        // of this iteration
+	busy    map[string]int         // units with a move or a rollout under way, by groupOf
+	watches map[string]*phaseWatch // by Move.Key
+	next    time.Time              // of the next iteration if nothing changes; zero if there is none
 }
 
 type fileOfUnit struct {
@@ -81,10 +87,13 @@ type fileOfUnit struct {
 type unitOnMachine struct{ unit, machine string }
 
 func newRollouts(e *Engine) *rollouts {
-	return &rollouts{reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1)}
+	return &rollouts{
+		strategy: e.cfg.Schedule.Strategy, counters: &e.counters,
+		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1),
+	}
 }
 
-// notify tells run that a unit is rolling out.
+// notify tells run that a unit is rolling out, or that a move has changed.
 func (r *rollouts) notify() {
 	select {
 	case r.wake <- struct{}{}:
@@ -121,12 +130,15 @@ func (r *rollouts) follow(ctx context.Context) error {
 	}
 	defer cache.Close()
 	r.cache, r.files, r.updates = cache, map[fileOfUnit]registry.Unit{}, map[unitOnMachine]*update{}
+	r.watches = map[string]*phaseWatch{}
 	for {
 		sleep(ctx, rolloutDelay)
 		cache.TakeChanges()
 		r.now, r.next = time.Now(), time.Time{}
+		r.survey()
+		moving := r.advanceMoves(ctx)
 		groups := r.groups()
-		if len(groups) == 0 {
+		if len(groups) == 0 && !moving {
 			return nil
 		}
 		for _, name := range slices.Sorted(maps.Keys(groups)) {
@@ -161,17 +173,28 @@ func (r *rollouts) continueAt(t time.Time) {
 	}
 }
 
+// survey reads the cache for an iteration.
+func (r *rollouts) survey() {
+	r.units, r.busy = r.cache.Units(), map[string]int{}
+	r.layout = registry.NewLayout(r.units, r.cache.Machines(), r.cache.Volumes())
+	for _, u := range r.units {
+		if isBusy(u) {
+			r.busy[groupOf(u)]++
+		}
+	}
+}
+
+func groupOf(u registry.Unit) string {
+	if u.Global() {
+		return "global " + u.Name
+	}
+	return schedule.GroupOf(u.Name, u.Options.SpreadGroup)
+}
+
 // groups returns the units of all groups in which a unit is rolling out, by group.
 func (r *rollouts) groups() map[string][]registry.Unit {
-	groupOf := func(u registry.Unit) string {
-		if u.Global() {
-			return "global " + u.Name
-		}
-		return schedule.GroupOf(u.Name, u.Options.SpreadGroup)
-	}
 	groups := map[string][]registry.Unit{}
-	units := r.cache.Units()
-	r.layout = registry.NewLayout(units, r.cache.Machines(), r.cache.Volumes())
+	units := r.units
 	for _, u := range units {
 		if u.RollingOut() {
 			groups[groupOf(u)] = nil
@@ -213,19 +236,33 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 			}
 			pending = append(pending, u)
 		}
-		if u.DesiredState == registry.Launched && !trial.Works(r.verdict(u.Name)) {
+		if now, _ := r.cache.Unit(u.Name); isMoving(now) || u.DesiredState == registry.Launched && !trial.Works(r.verdict(u.Name)) && !r.isHomeless(u) {
 			unavailable[u.Name] = true
 		}
 	}
+	// No trial is possible without a machine. Such units get the file when it has worked for the others.
+	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u registry.Unit) bool { return !r.isHomeless(u) || u.Held }) {
+		return r.complete(ctx, pending[0])
+	}
+	return r.begin(ctx, slices.DeleteFunc(pending, r.isHomeless), units, unavailable, updating)
+}
+
+// begin starts as many pending rollouts of a group as MaxUnavailable allows.
+func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, unavailable map[string]bool, updating bool) error {
 	for _, u := range pending {
 		f, err := r.file(ctx, u.Name, u.Rollout.New)
 		if err != nil {
 			return err
 		}
 		next := *u.Rollout
+		isFetched, missing := r.fetched(u, u.Machine)
 		switch next.Message = ""; {
 		case !r.isGathered(u):
 			continue
+		case missing != "":
+			return r.failGroup(ctx, u, group, missing)
+		case !isFetched:
+			return nil // the units keep their order
 		case unavailable[u.Name] || len(unavailable) < max(f.Options.MaxUnavailable, 1):
 			if next.Message, err = r.obstacle(ctx, u); err != nil {
 				return err
@@ -263,17 +300,22 @@ func (r *rollouts) update(ctx context.Context, u registry.Unit, group []registry
 	if problem == "" {
 		return false, nil
 	}
+	return true, r.failGroup(ctx, u, group, problem)
+}
+
+// failGroup fails the rollout of a unit, and the pending ones of its group.
+func (r *rollouts) failGroup(ctx context.Context, u registry.Unit, group []registry.Unit, problem string) error {
 	for _, other := range group {
-		if !other.RollingOut() || other.Rollout.State != registry.RolloutPending {
+		if other.Name == u.Name || !other.RollingOut() || other.Rollout.State != registry.RolloutPending {
 			continue
 		}
 		next := *other.Rollout
 		next.State, next.Message = registry.RolloutFailed, "not replaced, because "+u.Name+" has failed"
 		if err := r.reg.SetRollout(ctx, next); err != nil {
-			return false, err
+			return err
 		}
 	}
-	return true, r.fail(ctx, u, u.Machine, problem)
+	return r.fail(ctx, u, u.Machine, problem)
 }
 
 // complete switches the unit to its new file and marks the rollout as complete.
@@ -294,7 +336,9 @@ func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem s
 	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", machine, "reason", problem)
 	next := *u.Rollout
 	next.State, next.Message, next.Machine = registry.RolloutFailed, problem, machine
-	next.Journal = r.lastLines(ctx, machine, u.Name)
+	if next.Failed = r.now.UTC(); u.Rollout.State != registry.RolloutPending {
+		next.Journal = r.lastLines(ctx, machine, u.Name)
+	}
 	if err := r.failDependents(ctx, u, map[string]bool{}); err != nil {
 		return err
 	}
@@ -334,6 +378,13 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 	case u.DesiredState != registry.Launched:
 		return r.complete(ctx, u)
 	case next.State == registry.RolloutPending:
+		for _, id := range slices.Sorted(maps.Keys(r.states(u))) {
+			if isFetched, missing := r.fetched(u, id); missing != "" {
+				return r.fail(ctx, u, id, missing)
+			} else if !isFetched || r.isGroupMoving(u) {
+				return nil
+			}
+		}
 		r.forget(u.Name)
 		next.State = registry.RolloutUpdating
 	}

@@ -1,0 +1,160 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"reflect"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file decides which units move together, and where to.
+
+// requestMoves turns the steps of drains and rebalances into moves, and drops the steps of groups that
+// have a move. It returns the other steps.
+func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest []schedule.Step, err error) {
+	isPlanned := func(s schedule.Step) bool {
+		return s.To != "" && (s.Cause == schedule.CodeDraining || s.Cause == schedule.CodeRebalance)
+	}
+	busy := map[string]registry.MovePhase{}
+	for _, m := range l.cache.Moves() {
+		for _, name := range m.Units {
+			if !m.Finished() && (busy[name] == "" || busy[name] == registry.MoveRequested) {
+				busy[name] = m.Phase
+			}
+		}
+	}
+	taken := map[string]bool{} // units whose step belongs to a move
+	if slices.ContainsFunc(steps, isPlanned) && l.reg.CanMove(l.machines) {
+		layout, batch := l.cache.Layout(), rand.Text()
+		for _, s := range steps {
+			if !isPlanned(s) || taken[s.Unit] {
+				continue
+			}
+			m := registry.Move{Units: append(layout.Group(s.Unit), s.Unit), Cause: registry.MoveRebalance, From: s.From, To: s.To, Batch: batch, Wave: s.Wave}
+			m.Units = onMachine(l.cache, m.Units, s.From)
+			if slices.Sort(m.Units); s.Cause == schedule.CodeDraining {
+				u, _ := l.cache.Unit(s.Unit)
+				m.Cause, m.Tried = registry.MoveDrain, u.LastMove(registry.MoveDrain).Tried
+			}
+			for _, name := range append(m.Units, s.Unit) {
+				taken[name] = true
+			}
+			if len(m.Units) > 0 && !slices.ContainsFunc(m.Units, func(name string) bool { return busy[name] != "" || l.isOutdated(name) }) {
+				err = errors.Join(err, l.reg.AddMove(ctx, m))
+			}
+		}
+	}
+	for _, s := range steps {
+		isAdmitted := busy[s.Unit] != "" && busy[s.Unit] != registry.MoveRequested || l.arranged[s.Unit].Move != nil
+		if s.From != "" && s.Cause != schedule.CodeInactive && (taken[s.Unit] || isAdmitted) {
+			l.updateUnit(s.Unit)
+		} else {
+			rest = append(rest, s)
+		}
+	}
+	return rest, err
+}
+
+// isOutdated reports whether a move of the unit has ended since the plan began.
+func (l *leader) isOutdated(name string) bool {
+	u, _ := l.cache.Unit(name)
+	return !reflect.DeepEqual(u.Moved, l.arranged[name].Moved)
+}
+
+func onMachine(cache *registry.Cache, names []string, machine string) []string {
+	return slices.DeleteFunc(names, func(name string) bool {
+		u, _ := cache.Unit(name)
+		return u.Machine != machine
+	})
+}
+
+// admit completes a requested move with its group and its machine. It returns the move unchanged while
+// one of the units has another move.
+func (r *rollouts) admit(m registry.Move) registry.Move {
+	group := slices.Concat(m.Units[:1], onMachine(r.cache, r.layout.Group(m.Units[0]), m.From))
+	if r.awaitsWave(m) || slices.ContainsFunc(r.unitsOf(registry.Move{Units: group}), func(u registry.Unit) bool { return u.Move != nil }) {
+		return m
+	}
+	if m.Cause == registry.MoveRestart {
+		return enter(m, registry.MovePending, "")
+	}
+	m.Units = group
+	isPlanned := func(id string) bool { return id == m.To }
+	isUntried := func(id string) bool { return !slices.Contains(m.Tried, id) }
+	choices, reason := []func(string) bool{isPlanned}, r.layout.MachineName(m.To)+" has no room"
+	switch m.Cause {
+	case registry.MoveDrain:
+		choices = []func(string) bool{func(id string) bool { return isPlanned(id) && isUntried(id) }, isUntried, func(string) bool { return true }}
+	case registry.MoveHeal:
+		if reason = r.whyStay(m); reason == "" {
+			choices, reason = []func(string) bool{isUntried}, "it has failed on each machine that can take it"
+		}
+	}
+	for _, allowed := range choices {
+		if to, ports := r.relocate(m, allowed); to != "" {
+			m.To, m.Ports = to, ports
+			return enter(m, registry.MovePending, "")
+		}
+	}
+	if m.Cause == registry.MoveDrain { // after a cancellation, the leader could ask again without end
+		return enter(m, registry.MoveFailed, "no other machine has room")
+	}
+	m.Tried, m.Rounds = nil, m.Rounds+1
+	return enter(m, registry.MoveCancelled, reason)
+}
+
+// whyStay returns why a group must not move to heal, or "".
+func (r *rollouts) whyStay(m registry.Move) string {
+	for _, u := range r.unitsOf(m) {
+		switch home := r.layout.Home(u.Name); {
+		case home.Reason != "":
+			return home.Reason
+		case len(unit.PossibleData(u.Name, u.File)) > 0:
+			return u.Name + " may have data on its machine"
+		case u.Profile.Job:
+			return "it is tied to the job " + u.Name
+		case u.Options.NotMovable || u.Options.NoHeal:
+			return u.Name + " has Movable=no or Heal=no"
+		}
+	}
+	return ""
+}
+
+// relocate returns the best of the allowed machines for the units of a move, and their dynamic ports there.
+// It returns "" if none can take them all.
+func (r *rollouts) relocate(m registry.Move, allowed func(id string) bool) (to string, ports map[string][]uint16) {
+	c := r.layout.Cluster()
+	for i, machine := range c.Machines {
+		if machine.ID == m.From || !allowed(machine.ID) || machine.State == schedule.Draining {
+			c.Machines[i].State = schedule.Cordoned
+		}
+	}
+	// Units without a machine must not compete for the room.
+	c.Units = slices.DeleteFunc(c.Units, func(u schedule.Unit) bool { return !u.Global && c.Placed[u.Name] == "" })
+	for i, u := range c.Units {
+		if slices.Contains(m.Units, u.Name) {
+			delete(c.Placed, u.Name)
+			c.Units[i].Given = nil
+		}
+	}
+	plan, _ := schedule.Compute(c, schedule.Options{Strategy: r.strategy}) // the registry has only valid entries
+	placed := 0
+	ports = map[string][]uint16{}
+	for _, s := range plan.Steps {
+		if slices.Contains(m.Units, s.Unit) && s.To == cmp.Or(to, s.To) {
+			if to, placed = s.To, placed+1; len(s.Ports) > 0 {
+				ports[s.Unit] = s.Ports
+			}
+		}
+	}
+	if placed < len(m.Units) {
+		return "", nil
+	}
+	return to, ports
+}

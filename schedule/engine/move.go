@@ -1,0 +1,313 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// This file advances moves, see registry.Move. It runs on the goroutine of rollouts, so a unit never has
+// a move and a rollout at the same time.
+
+// taskLimit ends a move whose agent does not complete its task.
+const taskLimit = 20 * time.Minute
+
+// phaseWatch has the timers of a move in one phase. A new leader starts them again.
+type phaseWatch struct {
+	batch  string
+	phase  registry.MovePhase
+	begin  time.Time
+	absent time.Time // since when Move.To is not registered
+	trials map[string]*trial.Trial
+}
+
+// advanceMoves takes the next step of each move. It reports whether there are unfinished ones.
+func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
+	r.moves = r.cache.Moves()
+	for i, m := range r.moves {
+		if m.Finished() {
+			delete(r.watches, m.Key())
+			continue
+		}
+		unfinished = true
+		w := r.watches[m.Key()]
+		if w == nil || w.batch != m.Batch || w.phase != m.Phase {
+			w = &phaseWatch{batch: m.Batch, phase: m.Phase, begin: r.now, trials: map[string]*trial.Trial{}}
+			r.watches[m.Key()] = w
+		}
+		next, err := r.nextPhase(ctx, m, w)
+		if err == nil && next.Phase != m.Phase {
+			next.Done = false
+			if err = r.reg.SetMove(ctx, next); err == nil {
+				r.log.Info(next.Describe(r.layout.MachineName))
+			}
+			if r.moves[i] = next; next.Phase == registry.MovePending { // it takes room on its machine
+				r.layout = r.cache.Layout()
+			}
+		}
+		if err != nil && ctx.Err() == nil {
+			r.log.Warn("move cannot continue, retrying", "unit", m.Units[0], "err", err)
+			r.continueAt(time.Now().Add(r.interval))
+		}
+	}
+	return unfinished
+}
+
+// enter returns a move in another phase. It keeps the first reason for a failure.
+func enter(m registry.Move, phase registry.MovePhase, reason string) registry.Move {
+	m.Phase, m.Message = phase, cmp.Or(m.Message, reason)
+	if phase == registry.MoveFailed && !slices.Contains(m.Tried, m.To) {
+		m.Tried = append(slices.Clip(m.Tried), m.To)
+	}
+	return m
+}
+
+// nextPhase returns the move in its next phase, or unchanged if it must wait.
+func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+	switch m.Phase {
+	case registry.MoveStarting, registry.MoveRestoring:
+		return r.confirm(ctx, m, w)
+	case registry.MoveReturning:
+		if r.isLost(m, w) || r.hasStopped(m) {
+			return enter(m, registry.MoveRestoring, ""), nil
+		}
+	default:
+		if reason := r.whyCancel(m); reason != "" {
+			return enter(m, registry.MoveCancelled, reason), nil
+		}
+	}
+	switch {
+	case m.Phase == registry.MoveRequested:
+		return r.admit(m), nil
+	case m.Phase == registry.MovePending && r.mayBegin(m):
+		return enter(m, registry.MovePreparing, ""), nil
+	case m.Phase == registry.MovePreparing && m.Done && m.Message != "":
+		return enter(m, registry.MoveFailed, ""), nil
+	case m.Phase == registry.MovePreparing && m.Done:
+		m.Keeps = r.working(m)
+		return enter(m, registry.MoveStopping, ""), nil
+	case m.Phase == registry.MoveStopping && r.hasStopped(m):
+		return enter(m, registry.MoveStarting, ""), nil
+	case m.Actor() != "" && r.isPast(w.begin.Add(taskLimit)):
+		return enter(m, registry.MoveFailed, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(m.Actor()), m.Phase, taskLimit)), nil
+	}
+	return m, nil
+}
+
+// isPast reports whether a time has come. If not, it requests an iteration at that time.
+func (r *rollouts) isPast(t time.Time) bool {
+	r.continueAt(t)
+	return !r.now.Before(t)
+}
+
+// unitsOf returns the units of a move that a user has not unloaded or destroyed since.
+func (r *rollouts) unitsOf(m registry.Move) (all []registry.Unit) {
+	for _, name := range m.Units {
+		if u, ok := r.cache.Unit(name); ok && u.DesiredState != registry.Inactive && (u.Machine != "" || u.Global()) {
+			all = append(all, u)
+		}
+	}
+	return all
+}
+
+// whyCancel returns why the units must stay where they are, or "". The leader then treats them as usual.
+func (r *rollouts) whyCancel(m registry.Move) string {
+	from, isFromUp := r.cache.Machine(m.From)
+	to, isToUp := r.cache.Machine(cmp.Or(m.To, m.From))
+	units := r.unitsOf(m)
+	switch {
+	case !isFromUp || !isToUp:
+		return "a machine is out of reach"
+	case !r.reg.CanMove(r.cache.Machines()):
+		return registry.ErrNoMoves.Error()
+	case len(units) == 0:
+		return "the unit is no longer loaded"
+	case m.Cause == registry.MoveDrain && from.State != schedule.Draining:
+		return "the drain has ended"
+	case m.Cause == registry.MoveHeal && r.verdictOn(m.Units[0], m.From).OK:
+		return "it has worked again for a moment"
+	case to.ID != from.ID && to.State != schedule.Open:
+		return r.layout.MachineName(m.To) + " takes no units"
+	}
+	for _, u := range units {
+		if u.Machine != m.From && !u.Global() {
+			return u.Name + " has changed its machine"
+		}
+		if home := r.layout.Home(u.Name); home.Reason != "" && to.ID != from.ID {
+			return home.Reason
+		}
+	}
+	for _, other := range r.moves {
+		if other.Batch == m.Batch && other.Wave < m.Wave && other.Phase == registry.MoveFailed {
+			return fmt.Sprintf("the %s of %s has failed", other.Cause, other.Units[0])
+		}
+	}
+	return ""
+}
+
+// awaitsWave reports whether an earlier move of the same batch is unfinished.
+func (r *rollouts) awaitsWave(m registry.Move) bool {
+	return slices.ContainsFunc(r.moves, func(o registry.Move) bool { return o.Batch == m.Batch && o.Wave < m.Wave && !o.Finished() })
+}
+
+// mayBegin keeps a move from taking down more instances than MaxUnavailable allows, together with other
+// moves and rollouts. It does not wait for broken instances, which may never work.
+func (r *rollouts) mayBegin(m registry.Move) bool {
+	for _, u := range r.unitsOf(m) {
+		if r.busy[groupOf(u)] >= max(u.Options.MaxUnavailable, 1) || r.isGroupBusy(u) {
+			return false
+		}
+	}
+	if r.awaitsWave(m) {
+		return false
+	}
+	for _, u := range r.unitsOf(m) {
+		r.busy[groupOf(u)]++
+	}
+	return true
+}
+
+func isMoving(u registry.Unit) bool { return u.Move != nil && u.Move.Phase != registry.MovePending }
+
+func isBusy(u registry.Unit) bool {
+	return isMoving(u) || u.RollingOut() && u.Rollout.State != registry.RolloutPending
+}
+
+func (r *rollouts) isGroupBusy(u registry.Unit) bool {
+	return slices.ContainsFunc(append(r.layout.Group(u.Name), u.Name), func(name string) bool {
+		other, _ := r.cache.Unit(name)
+		return other.Held || isBusy(other)
+	})
+}
+
+// verdictOn judges a unit on one machine.
+func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
+	for _, v := range r.layout.Judge(name, r.cache.States(name)) {
+		if v.Machine == machine {
+			return v
+		}
+	}
+	return registry.Verdict{Kind: registry.Starting, Reason: "is not loaded yet", Machine: machine}
+}
+
+// working returns Move.Keeps. A unit that is still starting counts, unless it moves because it fails.
+func (r *rollouts) working(m registry.Move) (keeps []string) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(append(r.layout.Group(m.Units[0]), m.Units...)))) {
+		v := r.verdictOn(name, m.From)
+		if isHeal := m.Cause == registry.MoveHeal; v.OK && (!isHeal || name != m.Units[0]) || v.Kind == registry.Starting && !isHeal {
+			keeps = append(keeps, name)
+		}
+	}
+	return keeps
+}
+
+// hasStopped also waits for the end of the published states, so that confirm sees only new ones.
+func (r *rollouts) hasStopped(m registry.Move) bool {
+	return m.Done && !slices.ContainsFunc(r.unitsOf(m), func(u registry.Unit) bool {
+		_, has := r.states(u)[m.Actor()]
+		return has
+	})
+}
+
+// isLost reports whether Move.To has been away for longer than an outage of the store explains.
+func (r *rollouts) isLost(m registry.Move, w *phaseWatch) bool {
+	if _, up := r.cache.Machine(m.To); up {
+		w.absent = time.Time{}
+		return false
+	}
+	from, _ := r.cache.Machine(m.From)
+	w.absent = cmp.Or(w.absent, r.now)
+	return r.isPast(w.absent.Add(cmp.Or(from.TTL, defaultMachineTTL)))
+}
+
+// confirm schedules the units to the site of the move, and waits until they work there.
+func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+	good, bad := registry.MoveComplete, registry.MoveReturning
+	_, hasWayBack := r.cache.Machine(m.From)
+	for _, u := range r.unitsOf(m) { // a new unit of the group may have got data meanwhile
+		hasWayBack = hasWayBack && r.layout.Home(u.Name).Reason == ""
+	}
+	switch {
+	case m.Phase == registry.MoveRestoring && !hasWayBack:
+		return enter(m, registry.MoveFailed, ""), nil
+	case m.Phase == registry.MoveRestoring:
+		good, bad = registry.MoveFailed, registry.MoveFailed
+	case !hasWayBack || m.From == m.To:
+		bad = registry.MoveFailed
+	}
+	if m.Phase == registry.MoveStarting && r.isLost(m, w) {
+		if bad == registry.MoveReturning { // no agent is left to stop the units
+			bad = registry.MoveRestoring
+		}
+		return enter(m, bad, r.layout.MachineName(m.To)+" is out of reach"), nil
+	}
+	if wrote, err := r.place(ctx, m); wrote || err != nil {
+		return m, err
+	}
+	switch passed, problem := r.observeMove(m, w); {
+	case problem != "":
+		return enter(m, bad, problem), nil
+	case passed:
+		return enter(m, good, ""), nil
+	}
+	return m, nil
+}
+
+// place writes the placements that are missing, and reports whether there were any.
+func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err error) {
+	away := slices.DeleteFunc(r.unitsOf(m), func(u registry.Unit) bool { return u.Global() || u.Machine == m.Site() })
+	if len(away) > 1 {
+		if err := r.reg.Hold(ctx, m.Units); err != nil {
+			return false, err
+		}
+		defer func() { err = errors.Join(err, r.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
+	}
+	cause := schedule.Code(m.Cause)
+	if m.Cause == registry.MoveDrain {
+		cause = schedule.CodeDraining
+	}
+	for _, u := range away {
+		if ports := m.Ports[u.Name]; ports != nil && m.Site() == m.To { // From keeps its ports for the way back
+			err = r.reg.SetPorts(ctx, u.Name, m.To, ports)
+		}
+		if err == nil {
+			start := time.Now()
+			err = r.reg.Reschedule(ctx, u.Name, u.Machine, m.Site())
+			r.counters.wrote(schedule.Step{Unit: u.Name, From: u.Machine, To: m.Site(), Cause: cause}, time.Since(start), err)
+		}
+	}
+	return len(away) > 0, err
+}
+
+// observeMove reports whether all of Move.Keeps have passed their trial, or why one has failed.
+func (r *rollouts) observeMove(m registry.Move, w *phaseWatch) (passed bool, problem string) {
+	passed = true
+	for _, u := range r.unitsOf(registry.Move{Units: m.Keeps}) {
+		t := w.trials[u.Name]
+		if t == nil {
+			t = &trial.Trial{Grace: cmp.Or(u.Options.HealthGrace, trial.DefaultGrace)}
+			if w.trials[u.Name] = t; r.layout.Group(u.Name) != nil {
+				t.Strict = r.now.Add(trial.Patience)
+			}
+		}
+		v := r.verdictOn(u.Name, m.Site())
+		ok, failure := t.Observe(r.now, v)
+		if r.continueAt(t.Next()); failure == nil && !trial.Works(v) && r.isPast(w.begin.Add(u.StartLimit())) {
+			if ok = v.OK; !ok { // a long job has not failed
+				failure = &v
+			}
+		}
+		if failure != nil {
+			return false, u.Name + " " + failure.On(r.layout.MachineName(m.Site()))
+		}
+		passed = passed && ok
+	}
+	return passed, ""
+}
