@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -16,8 +17,9 @@ import (
 const maintenanceKey = "after-maintenance"
 
 // Drain prepares a machine for a reboot. It moves the units away, and waits until the ones that
-// worked also work on their new machines. Units that no other machine can run stay.
-// A retry is safe, but does not wait for units that an earlier call has moved.
+// worked also work on their new machines. Units that no other machine can run stay. A unit that
+// does not work elsewhere returns, and the error matches [ErrMoveFailed]. A retry is safe, and tries
+// another machine.
 func (c *Client) Drain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
 	if err != nil {
@@ -35,19 +37,25 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 	if err := c.SetMachineState(ctx, id, schedule.Draining); err != nil {
 		return err
 	}
-	return c.awaitUnits(ctx, id, func(name string, now registry.Verdict, status MachineStatus) bool {
-		if now.Machine == id {
+	err = c.awaitUnits(ctx, id, func(name string, now registry.Verdict, status MachineStatus) bool {
+		if now.Machine == id || slices.Contains(status.Units, name) {
 			return slices.ContainsFunc(status.Blocked, func(e schedule.Explanation) bool { return e.Unit == name })
 		}
 		was := before.Units[name]
 		return now.OK || was.Verdict.Machine != id || !was.Verdict.OK
 	})
+	if err != nil {
+		return err
+	}
+	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) }, nil)
 }
 
 // Undrain restores the state that a machine had before Drain: a machine that an operator has cordoned
 // stays cordoned. It then waits until the machine has started its units, but at most five minutes:
-// a long job must not block other machines. Without an earlier Drain it does nothing. Units that have
-// moved do not return; see [Client.Rebalance].
+// a long job must not block other machines. Without an earlier Drain it does nothing.
+//
+// Last, it moves the drained units back. A unit that no longer works on the machine leaves it again, and
+// the error matches [ErrMoveFailed]. The drain has then ended all the same.
 func (c *Client) Undrain(ctx context.Context, id string) error {
 	m, err := c.machine(ctx, id)
 	if err != nil || m.Metadata[maintenanceKey] == "" {
@@ -64,7 +72,21 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 		// The engine may be about to schedule a unit without a machine here.
 		return now.Kind != registry.Starting && now.Cause != registry.CauseJob || now.Machine != id && now.Machine != ""
 	})
-	return c.setMaintenance(ctx, id, "remove", "")
+	if err = c.bringBack(ctx, id); err != nil && !errors.Is(err, ErrMoveFailed) {
+		return err
+	}
+	return errors.Join(err, c.setMaintenance(ctx, id, "remove", ""))
+}
+
+func (c *Client) bringBack(ctx context.Context, id string) error {
+	err := c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) && !m.Finished() }, nil)
+	if err == nil {
+		err = ignoreUnknownRoute(c.do(ctx, http.MethodPost, "moves", nil, moveRequest{Return: id}, nil))
+	}
+	if err != nil {
+		return err
+	}
+	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) && m.Cause == registry.MoveReturn }, nil)
 }
 
 // awaitUnits waits until all launched units, except global ones, meet a condition. The condition gets

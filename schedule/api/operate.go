@@ -23,12 +23,12 @@ func (s *Server) serveMachineState(w http.ResponseWriter, r *http.Request, id st
 }
 
 func (s *Server) getMachineState(w http.ResponseWriter, r *http.Request, id string) {
-	cluster, err := s.cluster(r.Context())
+	layout, err := s.reg.Layout(r.Context())
 	if err != nil {
 		s.failInternal(w, err)
 		return
 	}
-	status, ok, err := s.machineStatus(cluster, id)
+	status, ok, err := s.machineStatus(layout, id)
 	switch {
 	case err != nil:
 		s.failInternal(w, err)
@@ -41,17 +41,14 @@ func (s *Server) getMachineState(w http.ResponseWriter, r *http.Request, id stri
 
 // machineStatus returns the state of a machine and its units. It reports false if the machine
 // is not registered.
-func (s *Server) machineStatus(c schedule.Cluster, id string) (status MachineStatus, ok bool, err error) {
+func (s *Server) machineStatus(l *registry.Layout, id string) (status MachineStatus, ok bool, err error) {
+	c := l.Cluster()
 	for _, m := range c.Machines {
 		if m.ID == id {
 			status.State, ok = registry.FormatMachineState(m.State), true
 		}
 	}
-	for _, u := range c.Units {
-		if c.Placed[u.Name] == id {
-			status.Units = append(status.Units, u.Name)
-		}
-	}
+	status.Units = l.UnitsOn(id)
 	plan, err := schedule.Compute(c, s.cfg.Schedule)
 	for _, e := range plan.Blocked {
 		if e.Placed == id {

@@ -21,6 +21,8 @@ import (
 //	Near=db.container    the unit is of use only on the same machine
 //	Data=NAME            the unit writes this data
 //	Fault=               reject, exit, quit (with 0), loop, hang, or poison (breaks the units that need it)
+//	Check=               any value adds a health check, which fails while the process is frozen
+//	StopTime=8s
 //
 // All fields are guarded by world.mu.
 type model struct {
@@ -35,10 +37,42 @@ type modelUnit struct {
 	unit.State
 	file      *unit.File
 	unloading bool
+	frozen    bool
+	machine   *model
 }
 
 func (u *modelUnit) get(key string) []string { return u.file.Values("X-Model", key) }
-func (u *modelUnit) fault() string           { return u.file.Value("X-Model", "Fault") }
+
+func (u *modelUnit) fault() string {
+	if u.machine.broken[u.machine.id] {
+		return "exit"
+	}
+	return u.file.Value("X-Model", "Fault")
+}
+
+func (m *model) Fetch(_ context.Context, u unit.Unit) error {
+	if u.File.Value("Container", "Image") == "missing" {
+		return errors.New("no such image")
+	}
+	return nil
+}
+
+func (m *model) HealthCheck(name string) func(context.Context) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	u := m.units[name]
+	if u == nil || u.get("Check") == nil {
+		return nil
+	}
+	return func(context.Context) error {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if u.frozen {
+			return errors.New("timeout")
+		}
+		return nil
+	}
+}
 
 func (m *model) set(u *modelUnit, active, sub, result string) {
 	u.Active, u.Sub, u.Result, u.Since = active, sub, result, time.Now()
@@ -72,7 +106,7 @@ func (m *model) Load(_ context.Context, units ...unit.Unit) (err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, u := range units {
-		loaded := &modelUnit{State: unit.State{Name: u.Name, Hash: u.File.Hash(), Load: "loaded"}, file: u.File}
+		loaded := &modelUnit{State: unit.State{Name: u.Name, Hash: u.File.Hash(), Load: "loaded"}, file: u.File, machine: m}
 		if loaded.fault() == "reject" {
 			err = errors.Join(err, &unit.RunError{Op: "load", Unit: u.Name, Err: errors.New("bad setting")})
 			continue
@@ -132,7 +166,9 @@ func (m *model) tick() {
 		}
 		switch age := time.Since(u.Since); {
 		case u.Active == "deactivating":
-			m.set(u, "inactive", "dead", "success")
+			if slow, _ := time.ParseDuration(u.file.Value("X-Model", "StopTime")); age >= slow {
+				m.set(u, "inactive", "dead", "success")
+			}
 		case u.unloading:
 			delete(m.units, name)
 			m.notify()

@@ -30,6 +30,7 @@ type Change struct {
 	// Leaves is the data that stays on the machines after Destroy.
 	Leaves []registry.Volume
 
+	isLate bool // it changes a template, which must wait until its instances have proved the file
 	isDown bool // the unit is launched with this file, but has stopped or failed
 }
 
@@ -120,6 +121,8 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	order := []Verb{Submit, Load, Start, Replace}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return slices.Index(order, a.Verb) - slices.Index(order, b.Verb) })
+	late := slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return !c.isLate })
+	p.Changes = append(slices.DeleteFunc(p.Changes, func(c Change) bool { return c.isLate }), late...)
 	for _, name := range c.pruned {
 		at := len(p.Changes)
 		if slices.ContainsFunc(changed, func(u registry.Unit) bool {
@@ -163,7 +166,7 @@ func compare(old, next registry.Unit, status api.UnitStatus, rollouts []api.Roll
 			c.Verb = Start
 		}
 	case next.DesiredState == registry.Inactive:
-		c.Verb = Submit
+		c.Verb, c.isLate = Submit, old.Name != "" && unit.Name(old.Name).IsTemplate()
 	case next.DesiredState == registry.Loaded:
 		c.Verb = Load
 	case old.DesiredState == registry.Launched:
@@ -188,7 +191,8 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 }
 
 // Apply sends all changes at once, and waits until the rollouts have ended and all units of the folder
-// work. Only then does it destroy the pruned units. The cluster rolls back a replacement that fails, also
+// work. Only then does it destroy the pruned units. A template changes after the rollouts.
+// The cluster rolls back a replacement that fails, also
 // if ctx ends. After an error, a new plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	rest, err := destroy(ctx, c, p.Changes, o)
@@ -197,7 +201,7 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	}
 	var names, replaced []string
 	changes := map[string]Change{}
-	for ; len(rest) > 0 && rest[0].Verb != Destroy; rest = rest[1:] {
+	for ; len(rest) > 0 && rest[0].Verb != Destroy && !rest[0].isLate; rest = rest[1:] {
 		names, changes[rest[0].Unit] = append(names, rest[0].Unit), rest[0]
 	}
 	err = c.Together(ctx, names, func(name string) (err error) {
@@ -217,6 +221,10 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	})
 	if err == nil {
 		err = WaitForRollouts(ctx, c, replaced, o)
+	}
+	for ; err == nil && len(rest) > 0 && rest[0].isLate; rest = rest[1:] {
+		o.report(Event{Change: &rest[0]})
+		err = c.PutUnit(ctx, api.NewUnit(rest[0].Unit, p.units[rest[0].Unit].File, registry.Inactive))
 	}
 	if err == nil {
 		err = p.wait(ctx, c, changes, o)

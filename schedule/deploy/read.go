@@ -161,15 +161,12 @@ func (u Unit) warnIfUnpinned() []Warning {
 	if unit.Name(u.Name).IsQuadlet() && main.Value("Service", "StateDirectory") == "" {
 		return nil
 	}
-	pinned, _ := unit.NewFile(append(main.Options(), unit.Option{Section: "X-Fleet", Name: "Pin", Value: "first"})) // from a valid file
-	for _, v := range unit.ProfileOf(u.Name, pinned).Volumes {
-		key, data := "ExecStart", v.Source
+	if all := unit.PossibleData(u.Name, main); len(all) > 0 {
+		key, data := "ExecStart", all[0].Source
 		if main.Value("Service", "StateDirectory") != "" {
 			key, data = "StateDirectory", "its StateDirectory="
 		}
-		if !v.ReadOnly {
-			return []Warning{u.warn(key, "", "the unit can move without "+data+": set Pin=first in [X-Fleet] to keep it with its data, or Pin=no")}
-		}
+		return []Warning{u.warn(key, "", "the unit can move without "+data+": set Pin=first in [X-Fleet] to keep it with its data, or Pin=no")}
 	}
 	return nil
 }

@@ -14,19 +14,21 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 var seeds = flag.Int("deploy.seeds", 12, "number of simulated clusters")
 
-// Random applications go through applies, rollouts, drains and losses of machines. The seed fixes these
-// events; the order of goroutines varies. The invariants:
+// Random applications go through applies, rollouts, moves, reboots, partitions and losses of machines
+// and engines. The seed fixes these events; the order of goroutines varies. The invariants:
 //
-//  1. A unit never starts away from its data.
+//  1. A unit never starts away from its data, and not beside its old copy unless a machine is cut off.
 //  2. A unit whose verdict is OK works. An apply that succeeds has reached its goal.
 //  3. When the faults end, all units run, and then nothing moves.
-//  4. A rollout that breaks a unit goes back.
+//  4. A rollout or a move that breaks a unit goes back.
 func TestSimulatedClustersKeepTheInvariants(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -80,7 +82,7 @@ func (s *simulation) addData(a *application, units ...string) {
 
 func (s *simulation) addUnit(a *application) string {
 	u := s.newName(a) + ".container"
-	a.add(u, "[Container]\nImage=x")
+	a.add(u, "[Container]\nImage=x\n[X-Model]\nStopTime=%s", s.pick("0s", "0s", "3s"))
 	if a.units = append(a.units, u); s.IntN(6) == 0 {
 		s.addData(a, u)
 	}
@@ -103,6 +105,9 @@ func (s *simulation) addUnit(a *application) string {
 }
 
 func (s *simulation) run() {
+	if s.IntN(4) > 0 {
+		s.enableHealing()
+	}
 	var apps []*application
 	for _, name := range []string{"blog", "shop", "wiki"} {
 		a := &application{name: name, dir: fstest.MapFS{}}
@@ -132,7 +137,8 @@ func (s *simulation) run() {
 
 func (s *simulation) step(a *application, machine string) {
 	ctx, u := s.Context(), s.pick(a.units...)
-	event := s.pick("upgrade", "data", "grow", "bad version", "bad unit", "destroy", "drain", "loss", "loss in a rollout", "restart", "soft reboot", "heal")
+	event := s.pick("upgrade", "data", "grow", "bad version", "bad unit", "destroy", "drain", "loss", "loss in a rollout", "restart", "soft reboot", "heal",
+		"partition", "reboot", "bad update", "bad machine", "fault in a move", "fault in a move", "restart of units")
 	s.Log(event, u, machine)
 	switch event {
 	case "upgrade", "data":
@@ -199,8 +205,77 @@ func (s *simulation) step(a *application, machine string) {
 			s.softReboot(machine)
 		}
 		s.powerOn(machine)
+	case "partition":
+		if s.down == "" {
+			s.down = machine
+			s.setCut(machine, true)
+		}
 	default:
 		s.heal()
+		s.operate(event, a, machine)
+	}
+}
+
+// operate has the events that begin in a healthy cluster.
+func (s *simulation) operate(event string, a *application, other string) {
+	ctx, cancel := context.WithTimeout(s.Context(), 10*time.Minute)
+	defer cancel()
+	machine, isFree := s.where(a.units[0]), !a.hasData()
+	switch event {
+	case "reboot", "bad update":
+		s.ok(s.client.Drain(ctx, machine))
+		s.powerOff(machine)
+		s.setBroken(machine, event == "bad update")
+		time.Sleep(time.Duration(s.IntN(20)) * time.Second)
+		s.powerOn(machine)
+		time.Sleep(time.Second)
+		err := s.client.Undrain(ctx, machine)
+		on := s.where(a.units[0])
+		if isGood := event == "reboot"; isGood && err != nil || isFree && (on == "" || (on == machine) != isGood || errors.Is(err, api.ErrMoveFailed) == isGood) {
+			s.Fatalf("after the %s of %s: %v, and %s works on %q", event, machine, err, a.units[0], on)
+		}
+		s.repair(machine)
+	case "bad machine":
+		s.setBroken(machine, true)
+		time.Sleep(75 * time.Second)
+		if on := s.where(a.units[0]); s.heals && isFree && on == "" {
+			s.Fatalf("%s has not left %s", a.units[0], machine)
+		}
+		s.repair(machine)
+	case "fault in a move":
+		s.ok(s.client.SetMachineState(ctx, machine, schedule.Draining))
+		time.Sleep(time.Duration(s.IntN(6000)) * time.Millisecond)
+		leader, err := s.reg.Leader(ctx)
+		s.ok(err)
+		switch s.down = s.pick(leader.Machine, other); s.pick("daemon", "power", "link") {
+		case "daemon":
+			s.powerOn(s.down)
+		case "power":
+			s.powerOff(s.down)
+		default:
+			s.setCut(s.down, true)
+		}
+		time.Sleep(time.Minute)
+		if on := s.where(a.units[0]); isFree && len(on) != len("m1") {
+			s.Fatalf("%s works on %q after a fault of %s in the drain of %s", a.units[0], on, s.down, machine)
+		}
+		s.ok(s.client.SetMachineState(ctx, machine, schedule.Open))
+	case "restart of units":
+		s.ok(s.client.Restart(ctx, a.units, nil))
+	}
+}
+
+func (a *application) hasData() bool {
+	return slices.ContainsFunc(a.units, func(u string) bool { return strings.Contains(string(a.dir[u].Data), "Data=") })
+}
+
+// repair ends the fault of a machine. Without healing, its failed units need a reboot.
+func (s *simulation) repair(machine string) {
+	if s.setBroken(machine, false); s.heals {
+		time.Sleep(3 * time.Minute)
+	} else {
+		s.powerOff(machine)
+		s.powerOn(machine)
 	}
 }
 
@@ -217,8 +292,12 @@ func (w *world) softReboot(id string) {
 
 func (s *simulation) heal() {
 	if s.down != "" {
-		s.powerOn(s.down)
-		time.Sleep(time.Second)
+		if s.isCut(s.down) {
+			s.setCut(s.down, false)
+		} else {
+			s.powerOn(s.down)
+		}
+		time.Sleep(2 * time.Second)
 	}
 	if s.drained != "" {
 		s.ok(s.client.Undrain(s.Context(), s.drained))

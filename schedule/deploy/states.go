@@ -70,7 +70,8 @@ func WaitForRemoval(ctx context.Context, c *api.Client, name string) error {
 }
 
 // WaitForDrain waits until a draining machine has no units except global units, or fails with
-// [ErrBlocked]. It returns the last status even with an error. It retries like [WaitForState].
+// [ErrBlocked] or [api.ErrMoveFailed]. It returns the last status even with an error. It retries
+// like [WaitForState].
 func WaitForDrain(ctx context.Context, c *api.Client, id string) (last api.MachineStatus, err error) {
 	movable := time.Now() // when a unit could last move
 	err = poll(ctx, anyOutage, func(ctx context.Context) (bool, error) {
@@ -85,6 +86,9 @@ func WaitForDrain(ctx context.Context, c *api.Client, id string) (last api.Machi
 		}
 		return len(s.Units) == 0 || time.Since(movable) > time.Second, nil
 	})
+	if err == nil {
+		err = c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) }, nil)
+	}
 	if err == nil && len(last.Units) > 0 {
 		return last, ErrBlocked
 	}
@@ -94,8 +98,18 @@ func WaitForDrain(ctx context.Context, c *api.Client, id string) (last api.Machi
 // WaitForRebalance waits until the engine has carried out [api.Client.Rebalance]. It retries like
 // [WaitForState].
 func WaitForRebalance(ctx context.Context, c *api.Client) error {
-	return poll(ctx, anyOutage, func(ctx context.Context) (bool, error) {
+	err := poll(ctx, anyOutage, func(ctx context.Context) (bool, error) {
 		pending, err := c.RebalancePending(ctx)
 		return !pending, err
 	})
+	if err != nil {
+		return err
+	}
+	all, err := c.Moves(ctx)
+	if err != nil {
+		return err
+	}
+	return c.WaitForMoves(ctx, func(m registry.Move) bool {
+		return m.Cause == registry.MoveRebalance && slices.ContainsFunc(all, func(o registry.Move) bool { return o.Batch == m.Batch && !o.Finished() })
+	}, nil)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -58,7 +59,7 @@ func (w *world) command(d *datadriven.TestData, last *application) (out string, 
 			w.ok(w.client.DestroyUnit(ctx, arg.Key))
 		}
 	case "drain":
-		err = errors.Join(w.client.Drain(ctx, d.CmdArgs[0].Key), w.client.Undrain(ctx, d.CmdArgs[0].Key))
+		err = errors.Join(w.client.Drain(ctx, d.CmdArgs[0].Key), w.client.SetMachineState(ctx, d.CmdArgs[0].Key, schedule.Open))
 	case "off":
 		w.powerOff(d.CmdArgs[0].Key)
 	case "on":

@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -36,11 +35,15 @@ type world struct {
 	reg     *registry.Registry
 	client  *api.Client
 	daemons map[string]func() // stops the daemon of a machine
+	heals   bool              // for daemons that start
 
 	mu       sync.Mutex
-	machines map[string]*model // those with power
-	data     map[string]string // machine by Data=
-	starts   map[string]int    // by unit
+	machines map[string]*model    // those with power
+	data     map[string]string    // machine by Data=
+	starts   map[string]int       // by unit
+	broken   map[string]bool      // machines on which all units fail
+	cut      map[string]bool      // machines that do not reach the store
+	stale    map[string]time.Time // until when a machine may run units that it has lost
 }
 
 func simulate(t *testing.T, test func(w *world)) {
@@ -50,6 +53,7 @@ func simulate(t *testing.T, test func(w *world)) {
 		w := &world{
 			T: t, store: store, reg: registry.New(store, registry.Config{}), daemons: map[string]func(){},
 			machines: map[string]*model{}, data: map[string]string{}, starts: map[string]int{},
+			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{},
 		}
 		server, err := api.NewServer(api.ServerConfig{Registry: w.reg})
 		w.ok(err)
@@ -90,9 +94,16 @@ func (w *world) tickAll() {
 	}
 }
 
-// noteStart checks that a unit never starts away from its data.
+// noteStart checks that a unit never starts away from its data, or beside an old copy.
 func (w *world) noteStart(machine string, u *modelUnit) {
 	w.starts[u.Name]++
+	isSure := func(id string) bool { return !w.cut[id] && time.Now().After(w.stale[id]) }
+	for id, m := range w.machines {
+		old := m.units[u.Name]
+		if id != machine && old != nil && !old.IsDown() && isSure(id) && isSure(machine) && u.file.Value("X-Fleet", "Global") == "" {
+			w.Errorf("%s starts on %s, but is still %s on %s", u.Name, machine, old.Active, id)
+		}
+	}
 	for _, name := range u.get("Data") {
 		if at := w.data[name]; at != "" && at != machine {
 			w.Errorf("%s starts on %s, but its data %s is on %s", u.Name, machine, name, at)
@@ -117,9 +128,9 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	if *verbose {
 		log = slog.New(slog.NewTextHandler(w.Output(), nil)).With("on", id)
 	}
-	reg := registry.New(slowStore{w.store}, registry.Config{})
+	reg := registry.New(link{w.store, w, id}, registry.Config{})
 	machine := registry.Machine{ID: id, Identity: id, Facts: map[string]string{"podman": "5.4", "hostname": id}}
-	a, err := agent.New(agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Logger: log})
+	a, err := agent.New(agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log})
 	w.ok(err)
 	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Logger: log})
 	w.ok(err)
@@ -146,7 +157,7 @@ func (w *world) where(name string) string {
 	var on []string
 	for id, m := range w.machines {
 		u := m.units[name]
-		if u != nil && u.IsActive() && (u.fault() == "" || u.fault() == "poison") &&
+		if u != nil && u.IsActive() && !u.frozen && !w.cut[id] && (u.fault() == "" || u.fault() == "poison") &&
 			!slices.ContainsFunc(u.get("Near"), func(other string) bool { return w.isElsewhere(other, id) }) {
 			on = append(on, id)
 		}
@@ -157,7 +168,7 @@ func (w *world) where(name string) string {
 
 func (w *world) isElsewhere(name, id string) bool {
 	for other, m := range w.machines {
-		if other != id && m.units[name] != nil {
+		if other != id && !w.cut[other] && m.units[name] != nil {
 			return true
 		}
 	}
@@ -203,25 +214,6 @@ func files(text string) fstest.MapFS {
 		}
 	}
 	return dir
-}
-
-// slowStore delays placements by a time that depends on the key, so that the writes of a group arrive apart.
-type slowStore struct{ kv.Store }
-
-func delay(key string) {
-	if strings.HasSuffix(key, "/target") {
-		time.Sleep(time.Duration(crc32.ChecksumIEEE([]byte(key))%400) * time.Millisecond)
-	}
-}
-
-func (s slowStore) Create(ctx context.Context, key, value string, o kv.CreateOptions) (kv.Event, error) {
-	delay(key)
-	return s.Store.Create(ctx, key, value, o)
-}
-
-func (s slowStore) CompareAndSwap(ctx context.Context, key, value string, c kv.Condition, o kv.UpdateOptions) (kv.Event, error) {
-	delay(key)
-	return s.Store.CompareAndSwap(ctx, key, value, c, o)
 }
 
 // pipes is a listener without a socket, because virtual time stands still during real I/O.

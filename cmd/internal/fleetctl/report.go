@@ -56,6 +56,13 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 	}
 }
 
+// progress shows a step of long work on a terminal.
+func (a *app) progress(step string) {
+	if isTerminal(a.err) {
+		a.note("%s", step)
+	}
+}
+
 func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))

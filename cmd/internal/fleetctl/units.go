@@ -215,9 +215,8 @@ type restartCmd struct {
 	Units         []string `arg:"" optional:"" name:"unit" help:"Units or paths of unit files."`
 }
 
-// Run stops units, waits until they have stopped on all machines, and starts them again. It
-// also starts units that are loaded. Like start, it uploads units that are not in the
-// registry.
+// Run restarts units one by one. It also starts units that are loaded. Like start, it uploads units
+// that are not in the registry.
 func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	if ok, err := connectForUnits(ctx, a, c.Units); !ok {
 		return err
@@ -242,14 +241,7 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 		names = append(names, u.Name)
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	stopping, err := setDesiredState(ctx, a, launched, registry.Loaded, "stop")
-	if err != nil {
-		return a.fail("Error stopping units: %v", err)
-	}
-	if err := w.each(ctx, stopping, statesFailed, w.state(registry.Loaded, registry.Inactive)); err != nil {
-		return err
-	}
-	if err := w.each(ctx, launched, runningFailed, w.stopped); err != nil {
+	if err := w.restart(ctx, launched); err != nil {
 		return err
 	}
 	starting, err := launch(ctx, a, names, nil)
@@ -260,6 +252,36 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 		return err
 	}
 	return w.working(ctx, names)
+}
+
+// restart lets the cluster restart units. If the cluster is too old for that, it only stops them all.
+func (w *waiter) restart(ctx context.Context, launched []string) error {
+	if len(launched) == 0 {
+		return nil
+	}
+	limited, cancel := w.limit(ctx, errTimeout)
+	defer cancel()
+	if err := w.api.Restart(limited, launched, w.progress); err == nil {
+		return w.each(ctx, launched, statesFailed, w.restarted)
+	} else if !errors.Is(err, registry.ErrNoMoves) {
+		return w.failEach(ctx, "Error restarting units", err)
+	}
+	stopping, err := setDesiredState(ctx, w.app, launched, registry.Loaded, "stop")
+	if err != nil {
+		return w.fail("Error stopping units: %v", err)
+	}
+	if err := w.each(ctx, stopping, statesFailed, w.state(registry.Loaded, registry.Inactive)); err != nil {
+		return err
+	}
+	return w.each(ctx, launched, runningFailed, w.stopped)
+}
+
+func (w *waiter) restarted(ctx context.Context, name string) error {
+	u, err := w.api.Unit(ctx, name)
+	if err != nil || u.IsGlobal() {
+		return err
+	}
+	return w.state(registry.Launched)(ctx, name)
 }
 
 type destroyCmd struct {

@@ -1,0 +1,120 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// ErrMoveFailed means that a unit did not work after a move. It is back on its machine, if that is up.
+var ErrMoveFailed = errors.New("move failed")
+
+// moveRequest is the body of POST /moves. One field is set.
+type moveRequest struct {
+	Restart []string `json:"restart,omitempty"` // units
+	Return  string   `json:"return,omitempty"`  // machine ID
+}
+
+// moveList is the response to GET and POST /moves.
+type moveList struct {
+	Moves []registry.Move `json:"moves,omitempty"`
+	Batch string          `json:"batch,omitempty"`
+}
+
+func (s *Server) serveMoves(w http.ResponseWriter, r *http.Request) {
+	var request moveRequest
+	var list moveList
+	var err error
+	switch {
+	case r.Method == http.MethodGet:
+		list.Moves, err = s.reg.Moves(r.Context())
+	case r.Method != http.MethodPost:
+		s.fail(w, http.StatusMethodNotAllowed, "only GET and POST supported against this resource")
+		return
+	case s.readJSON(w, r, &request) != nil:
+		return
+	case (request.Return == "") == (len(request.Restart) == 0):
+		err = &registry.InvalidError{Err: errors.New("set one of restart and return")}
+	case request.Return != "":
+		err = s.reg.RequestReturn(r.Context(), request.Return)
+	default:
+		list.Batch, err = s.reg.RequestRestart(r.Context(), request.Restart)
+	}
+	switch {
+	case errors.Is(err, registry.ErrNoMoves):
+		s.fail(w, http.StatusNotImplemented, err.Error())
+	case errors.Is(err, registry.ErrMoveChanged):
+		s.fail(w, http.StatusConflict, err.Error())
+	case err != nil:
+		s.failRegistry(w, err)
+	default:
+		s.send(w, http.StatusOK, list)
+	}
+}
+
+// Moves returns the unfinished moves, and the last ones of the past day. An old server has none.
+func (c *Client) Moves(ctx context.Context) ([]registry.Move, error) {
+	list, err := get[moveList](ctx, c, "moves", nil)
+	return list.Moves, ignoreUnknownRoute(err)
+}
+
+// Restart restarts launched units one after the other, and waits for the end. The cluster goes on if ctx
+// ends. If a unit that worked fails, the others are left alone, and the error matches ErrMoveFailed. In a
+// cluster with old machines, Restart does nothing and returns [registry.ErrNoMoves].
+func (c *Client) Restart(ctx context.Context, names []string, report func(step string)) error {
+	var list moveList
+	err := c.do(ctx, http.MethodPost, "moves", nil, moveRequest{Restart: names}, &list)
+	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotImplemented || isUnknownRoute(err) {
+		return registry.ErrNoMoves
+	}
+	if err != nil {
+		return err
+	}
+	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Batch == list.Batch }, report)
+}
+
+// WaitForMoves waits until the selected moves have ended. It calls report, unless that is nil, with each
+// phase that it sees. The error matches ErrMoveFailed if a move has failed, or if a restart or a rebalance
+// was cancelled.
+func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) bool, report func(step string)) (failed error) {
+	names, reported := map[string]string{}, map[string]bool{}
+	machines, _ := c.Machines(ctx) // without them, the texts have IDs
+	for _, m := range machines {
+		names[m.ID] = m.Stored().Facts["hostname"]
+	}
+	err := wait.Until(ctx, func() error {
+		all, unfinished := c.Moves(ctx)
+		failed = nil
+		for _, m := range all {
+			if !selected(m) {
+				continue
+			}
+			text := m.Describe(func(id string) string { return cmp.Or(names[id], id) })
+			if report != nil && !reported[text] {
+				reported[text] = true
+				report(text)
+			}
+			switch {
+			case !m.Finished():
+				unfinished = errors.New("waiting for the " + text)
+			case m.Phase == registry.MoveFailed, m.Phase == registry.MoveCancelled && !m.Maintains(m.From) && !m.Maintains(m.To):
+				failed = errors.Join(failed, moveError(text))
+			}
+		}
+		return unfinished
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", err, context.Cause(ctx))
+	}
+	return failed
+}
+
+type moveError string
+
+func (e moveError) Error() string { return string(e) }
+func (moveError) Unwrap() error   { return ErrMoveFailed }

@@ -1,0 +1,88 @@
+package deploy_test
+
+import (
+	"context"
+	"errors"
+	"hash/crc32"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+)
+
+// link is the connection of one machine to the store. A partition cuts it. It delays placements by a time
+// that depends on the key, so that the writes of a group arrive apart.
+type link struct {
+	kv.Store
+	*world
+	id string
+}
+
+var errCut = errors.New("no route to the store")
+
+// setCut begins or ends a partition.
+func (w *world) setCut(id string, cut bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.cut[id], w.stale[id] = cut, time.Now().Add(2*ttl)
+}
+
+func (w *world) isCut(id string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.cut[id]
+}
+
+func (l link) send(key string, request func() (kv.Event, error)) (kv.Event, error) {
+	if strings.HasSuffix(key, "/target") {
+		time.Sleep(time.Duration(crc32.ChecksumIEEE([]byte(key))%400) * time.Millisecond)
+	}
+	if l.isCut(l.id) {
+		return kv.Event{}, errCut
+	}
+	return request()
+}
+
+func (l link) Get(ctx context.Context, key string, o kv.GetOptions) (kv.Event, error) {
+	return l.send(key, func() (kv.Event, error) { return l.Store.Get(ctx, key, o) })
+}
+
+func (l link) Set(ctx context.Context, key, value string, o kv.SetOptions) (kv.Event, error) {
+	return l.send(key, func() (kv.Event, error) { return l.Store.Set(ctx, key, value, o) })
+}
+
+func (l link) Create(ctx context.Context, key, value string, o kv.CreateOptions) (kv.Event, error) {
+	return l.send(key, func() (kv.Event, error) { return l.Store.Create(ctx, key, value, o) })
+}
+
+func (l link) Delete(ctx context.Context, key string, o kv.DeleteOptions) (kv.Event, error) {
+	return l.send(key, func() (kv.Event, error) { return l.Store.Delete(ctx, key, o) })
+}
+
+func (l link) CompareAndSwap(ctx context.Context, key, value string, c kv.Condition, o kv.UpdateOptions) (kv.Event, error) {
+	return l.send(key, func() (kv.Event, error) { return l.Store.CompareAndSwap(ctx, key, value, c, o) })
+}
+
+func (l link) CompareAndDelete(ctx context.Context, key string, c kv.Condition) (kv.Event, error) {
+	return l.send(key, func() (kv.Event, error) { return l.Store.CompareAndDelete(ctx, key, c) })
+}
+
+// Watch holds the events back during a partition. Afterwards the watches catch up in any order.
+func (l link) Watch(ctx context.Context, key string, o kv.WatchOptions) (*kv.Watch, error) {
+	w, err := l.Store.Watch(ctx, key, o)
+	if err != nil {
+		return nil, err
+	}
+	events := w.Events
+	w.Events = func(yield func(kv.Event, error) bool) {
+		for ev, err := range events {
+			for l.isCut(l.id) && ctx.Err() == nil {
+				time.Sleep(time.Second)
+			}
+			if !yield(ev, err) {
+				return
+			}
+		}
+	}
+	return w, nil
+}
