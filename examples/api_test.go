@@ -24,7 +24,7 @@ const (
 	// firstRecord has the Go names of the only release that a later one broke.
 	firstRecord = "7bcf6c0.txt"
 	// namesPage lists these breaks.
-	namesPage = "systemd/guide/upgrade.md"
+	namesPage = "../docs/upgrade.md"
 )
 
 // releases has the SHA-256 of each release's record. Never change or remove an entry.
@@ -48,7 +48,7 @@ func TestAPIKeepsAllRecordedFeatures(t *testing.T) {
 	}
 }
 
-func TestAPIBreaksSinceTheFirstReleaseAreInTheGuide(t *testing.T) {
+func TestAPIBreaksSinceTheFirstReleaseAreInTheManual(t *testing.T) {
 	a := loadModule(t, "..")
 	a.addGo(t)
 	for _, problem := range checkTable(read(t, namesPage), a.lost(readLines(t, filepath.Join(recordDir, firstRecord)))) {

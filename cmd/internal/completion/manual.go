@@ -22,7 +22,7 @@ func printManual(out io.Writer, app *kong.Application) {
 		fmt.Fprintf(out, ".SS %s\n%s\n", roff(command.Summary()), roff(command.Help+"\n\n"+command.Detail))
 		printOptions(out, command)
 	}
-	fmt.Fprintln(out, ".SH SEE ALSO\nThe guide in /usr/share/doc/strake.")
+	fmt.Fprintln(out, ".SH SEE ALSO\nThe manual in /usr/share/doc/strake.")
 }
 
 func printOptions(out io.Writer, node *kong.Node) {
