@@ -39,5 +39,5 @@
 // member to a cluster with many keys during writes, and sends one event to many watchers. Each
 // part is a separate process and prints its memory.
 //
-// README.md contains the results.
+// docs/measurements.md contains the results.
 package main

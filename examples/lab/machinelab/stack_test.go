@@ -32,7 +32,7 @@ func openCluster(t *testing.T, tls bool) *machinelab.Cluster {
 	return c
 }
 
-// The times in the README are from this command:
+// The times in docs/measurements.md are from this command:
 //
 //	go test ./examples/lab/machinelab -v -run LifeOfACluster -parallel 1
 func TestTheLifeOfACluster(t *testing.T) {

@@ -109,7 +109,7 @@ const (
 	askByName    = "curl -sf -m 1 http://www.strake.internal:8080/"
 )
 
-// The times in the README are from this command:
+// The times in docs/measurements.md are from this command:
 //
 //	go test ./examples/lab/machinelab -v -run StrakeFormsACluster
 func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
