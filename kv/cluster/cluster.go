@@ -3,10 +3,14 @@
 // Package cluster runs a store on machines that come and go. The machines decide themselves which of
 // them are members:
 //
-//	id, err := cluster.Create(ctx, cluster.Config{Dir: dir}, self, 3) // on later machines: trust.Join
-//	node, err := cluster.New(cluster.Config{Dir: dir}, id)
-//	go node.Run(ctx)
-//	node.Store().Set(ctx, "/config/color", "red", kv.SetOptions{})
+//	id, err := cluster.Create(ctx, cfg, self, 3) // on later machines: trust.Join
+//	node, err := cluster.New(cfg, id)
+//	running.Go(func() { node.Run(ctx) }) // a sync.WaitGroup
+//	err = node.Ready(ctx)
+//	_, err = node.Store().Set(ctx, "/config/color", "red", kv.SetOptions{})
+//
+// A Node serves no joins. Serve [trust.Identity.JoinHandler] on a TLS listener of your own, as the Example
+// does, and pass its address to [trust.Join]. Package schedule/node runs the whole machine, joins included.
 //
 // The first machines become members, until the store has the wanted number. All further machines are
 // spares. A spare replaces a member that was removed, or that has been down for Config.ReplaceAfter.
