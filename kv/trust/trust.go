@@ -11,7 +11,7 @@
 //	go http.Serve(tls.NewListener(l, id.Server(tls.VerifyClientCertIfGiven)), mux)
 //
 //	// On another machine:
-//	id, err := trust.Join(ctx, dir, "10.0.0.1:49153", token, self)
+//	id, err = trust.Join(ctx, dir, address, token, self) // the host and port of l
 //	client := &http.Client{Transport: &http.Transport{TLSClientConfig: id.Client()}}
 //
 // # Whom a machine trusts
