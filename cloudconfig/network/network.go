@@ -2,9 +2,9 @@
 // systemd-networkd.
 //
 //	setup, err := network.Convert(meta.Network.Format, meta.Network.Data)
-//	plan, err := cloudconfig.NewPlan(config, root, cloudconfig.Options{Units: setup.Units})
+//	plan, err := cloudconfig.NewPlan(config, root.FS(), cloudconfig.Options{Units: setup.Units})
 //	err = setup.Prepare(ctx, logger)
-//	err = cloudconfig.Apply(ctx, plan, machine)
+//	err = cloudconfig.Apply(ctx, plan, cloudconfig.Machine{Root: "/", Units: manager})
 //
 // [Convert] does not change the machine. [Setup.Prepare] takes interfaces down and loads kernel
 // modules, so that networkd can apply the new units. cloudconfig.Apply writes the units, and

@@ -4,7 +4,7 @@
 //
 //	cfg.Source = probe.Poll{Checks: []probe.Func{probe.RebootRequired("/")}}
 //	cfg.Drain = probe.Command("lb-admin disable $(hostname)")
-//	cfg.Ready = probe.All(probe.Systemd("running"), probe.HTTP("http://127.0.0.1/health"))
+//	cfg.Ready = probe.All(probe.Systemd("running"), probe.HTTP(healthURL))
 package probe
 
 import (

@@ -1,7 +1,7 @@
 // Package quadlet runs Podman's Quadlet files, such as web.container, as units:
 //
 //	r, err := quadlet.Open(ctx, quadlet.Config{Runner: systemdRunner})
-//	f, err := quadlet.Bundle(os.DirFS("/home/me/app"), "web.container")
+//	f, err := quadlet.Bundle(os.DirFS("shop"), "web.container")
 //	err = r.Load(ctx, unit.Unit{Name: "web.container", File: f})
 //	err = r.Start(ctx, "web.container")
 //

@@ -4,9 +4,9 @@
 //
 //	runtime.LockOSThread() // never unlocked: the filter stays on this thread
 //	disk, err := disklab.Attach()
-//	...
-//	cmd.Start()
+//	defer disk.Close()
 //	disk.Set(disklab.Fault{Delay: 20 * time.Millisecond})
+//	err = cmd.Run()
 //
 // A [Disk] intercepts the flushes (fsync and similar calls) of a process. It can delay, block or
 // fail them. It works with any program, needs Linux 5.19 and no privileges. Call [Disk.Close] when

@@ -33,8 +33,9 @@ func Example() {
 		defer disk.Close()
 		disk.Set(disklab.Fault{Delay: 20 * time.Millisecond})
 		start := time.Now()
-		dd := exec.Command("dd", "if=/dev/zero", "of="+filepath.Join(dir, "f"), "bs=1k", "count=1", "conv=fsync", "status=none")
-		if err := dd.Run(); err != nil {
+		cmd := exec.Command("dd", "if=/dev/zero", "of="+filepath.Join(dir, "f"), "bs=1k", "count=1", "conv=fsync", "status=none")
+		err = cmd.Run()
+		if err != nil {
 			fmt.Println(err)
 			return
 		}

@@ -4,7 +4,6 @@
 // machine with an init system.
 //
 //	machine, err := machinelab.Boot(ctx, machinelab.Config{Name: "one"})
-//	...
 //	defer machine.Close()
 //	state, err := machine.Run(ctx, "", "systemctl", "is-system-running")
 //

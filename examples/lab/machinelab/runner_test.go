@@ -26,6 +26,17 @@ const machineTests = "/usr/bin/lab-tests"
 // runs the test there.
 func inMachine(t *testing.T) bool {
 	t.Helper()
+	return inMachineWithRoot(t, "")
+}
+
+// inDebianMachine is like inMachine, but the machine has Podman, nft and systemd-resolved.
+func inDebianMachine(t *testing.T) bool {
+	t.Helper()
+	return os.Args[0] == machineTests || inMachineWithRoot(t, debianRoot(t))
+}
+
+func inMachineWithRoot(t *testing.T, root string) bool {
+	t.Helper()
 	if os.Args[0] == machineTests {
 		return true
 	}
@@ -33,7 +44,7 @@ func inMachine(t *testing.T) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := boot(t, machinelab.Config{Name: "runner", Programs: map[string]string{machineTests: program}})
+	m := boot(t, machinelab.Config{Name: "runner", Root: root, Programs: map[string]string{machineTests: program}})
 	out, err := m.Run(t.Context(), "", machineTests, "-test.v", "-test.run=^"+t.Name()+"$")
 	t.Log(out)
 	if err != nil {

@@ -4,12 +4,11 @@
 // cut links.
 //
 //	network, err := netlab.New(1)
-//	...
 //	defer network.Close()
 //	a, err := network.AddHost("a")
 //	b, err := network.AddHost("b")
-//	process, err := a.Start(exec.Command("ping", b.Addr().String()), nil)
 //	network.SetBoth(a, b, netlab.Link{Cut: true})
+//	process, err := a.Start(exec.Command("ping", "-c1", "-W1", b.Addr().String()), nil)
 //
 // A [Host] is a network namespace with one address. You start processes in it, and dial and
 // listen from it. All packets between hosts pass through the [Network], which applies the [Link]

@@ -180,3 +180,34 @@ func TestAProcessThatCannotBePreparedIsNotStarted(t *testing.T) {
 		t.Errorf("start of nothing: %v, want %v", err, os.ErrNotExist)
 	}
 }
+
+func TestAProcessGetsNoReplyOverACutLink(t *testing.T) {
+	if _, err := exec.LookPath("ping"); err != nil {
+		t.Skip("needs ping")
+	}
+	network, err := netlab.New(1)
+	if errors.Is(err, netlab.ErrNotRoot) {
+		t.Skip("needs root to make network namespaces")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer network.Close()
+	a, err := network.AddHost("a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := network.AddHost("b")
+	if err != nil {
+		t.Fatal(err)
+	}
+	network.SetBoth(a, b, netlab.Link{Cut: true})
+	process, err := a.Start(exec.Command("ping", "-c1", "-W1", b.Addr().String()), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-process.Done()
+	if exit, ok := errors.AsType[*exec.ExitError](process.Err()); !ok || exit.ExitCode() != 1 {
+		t.Errorf("ping: got %v, want exit status 1 for no reply", process.Err())
+	}
+}

@@ -5,7 +5,7 @@
 //
 //	m, err := hostinfo.Read()
 //	m.Metadata = map[string]string{"disk": "ssd"}
-//	a, err := agent.New(agent.Config{Machine: m, ...})
+//	a, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: m})
 package hostinfo
 
 import (
