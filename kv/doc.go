@@ -1,11 +1,11 @@
 // Package kv defines a hierarchical key space: the model of the etcd v2 API.
 //
-//	var store kv.Store = memory.New()
-//	store.Set(ctx, "/config/color", "red", kv.SetOptions{TTL: time.Hour})
-//	store.CompareAndSwap(ctx, "/config/color", "blue", kv.Condition{PrevValue: "red"}, kv.UpdateOptions{})
+//	store := memory.New()
+//	_, err := store.Set(ctx, "/config/color", "red", kv.SetOptions{TTL: time.Hour})
+//	_, err = store.CompareAndSwap(ctx, "/config/color", "blue", kv.Condition{PrevValue: "red"}, kv.UpdateOptions{})
 //
-//	for config, err := range kv.Follow(ctx, store, "/config") {
-//		fmt.Println(config.Nodes, err) // now, and after each change
+//	for color, err := range kv.Follow(ctx, store, "/config/color") {
+//		fmt.Println(color.Value, err) // now, and after each change
 //	}
 //
 // A key is a path. A node is a file with a value or a directory with children. The store

@@ -233,3 +233,22 @@ func ExampleFollow_directory() {
 	//   10.0.0.1:80
 	//   10.0.0.2:80
 }
+
+func Example() {
+	ctx := context.Background()
+	store := memory.New()
+	defer store.Close()
+	_, err := store.Set(ctx, "/config/color", "red", kv.SetOptions{TTL: time.Hour})
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = store.CompareAndSwap(ctx, "/config/color", "blue", kv.Condition{PrevValue: "red"}, kv.UpdateOptions{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for color, err := range kv.Follow(ctx, store, "/config/color") {
+		fmt.Println(color.Value, err)
+		break
+	}
+	// Output: blue <nil>
+}

@@ -1,12 +1,12 @@
 // Package auth implements the users and roles of the etcd v2 API.
 //
-//	authority, err := auth.Open(ctx, auth.Config{Store: store})
+//	a, err := auth.Open(ctx, auth.Config{Store: store})
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
-//	defer authority.Close()
-//	err = authority.CheckKey(ctx, auth.Credentials{Given: true, Name: "alice", Password: "secret"},
-//		auth.Access{Key: "/config/color", Write: true})
+//	defer a.Close()
+//	alice := auth.Credentials{Given: true, Name: "alice", Password: "wonder"}
+//	err = a.CheckKey(ctx, alice, auth.Access{Key: "/app/config", Write: true})
 //
 // Call [Authority.CheckKey] or [Authority.CheckAdmin] before each request. The other methods
 // manage users and roles. Everything is allowed until [Authority.Enable] is called.

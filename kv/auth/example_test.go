@@ -43,7 +43,8 @@ func Example() {
 
 	alice := auth.Credentials{Given: true, Name: "alice", Password: "wonder"}
 	fmt.Println("alice reads:", a.CheckKey(ctx, alice, auth.Access{Key: "/app/config"}))
-	fmt.Println("alice writes:", a.CheckKey(ctx, alice, auth.Access{Key: "/app/config", Write: true}))
+	err = a.CheckKey(ctx, alice, auth.Access{Key: "/app/config", Write: true})
+	fmt.Println("alice writes:", err)
 	fmt.Println("a guest reads:", a.CheckKey(ctx, auth.Credentials{}, auth.Access{Key: "/app/config"}))
 	// Output:
 	// alice reads: <nil>

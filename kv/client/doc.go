@@ -1,12 +1,12 @@
 // Package client is a [kv.Store] over the etcd v2 HTTP API. It works with etcd 3.4 and with
 // the server of this module.
 //
-//	c, err := client.New(client.Config{Endpoints: []string{"http://10.0.0.1:2379", "http://10.0.0.2:2379"}})
+//	c, err := client.New(client.Config{Endpoints: urls}) // such as http://10.0.0.1:2379
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
 //	defer c.Close()
-//	_, err = c.Set(ctx, "/config/color", "red", kv.SetOptions{})
+//	_, err = c.Set(ctx, "/config/port", "80", kv.SetOptions{})
 //
 // The client sends all requests to one endpoint. If that endpoint fails, it switches to the
 // next one. You can list the endpoints, look them up in DNS with [SRV], or get them from the

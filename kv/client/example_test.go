@@ -20,7 +20,8 @@ func Example() {
 	srv := httptest.NewServer(httpapi.New(httpapi.Config{Store: store}))
 	defer srv.Close()
 
-	c, err := client.New(client.Config{Endpoints: []string{srv.URL}})
+	urls := []string{srv.URL}
+	c, err := client.New(client.Config{Endpoints: urls})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -32,7 +33,8 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := c.Set(ctx, "/config/port", "80", kv.SetOptions{}); err != nil {
+	_, err = c.Set(ctx, "/config/port", "80", kv.SetOptions{})
+	if err != nil {
 		log.Fatal(err)
 	}
 	if _, err := c.CompareAndSwap(ctx, "/config/port", "8080", kv.Condition{PrevValue: "80"}, kv.UpdateOptions{}); err != nil {

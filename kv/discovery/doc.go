@@ -1,13 +1,10 @@
 // Package discovery finds the members of a new cluster, with the discovery protocol of etcd or in
 // DNS. It also contains a discovery service like discovery.etcd.io.
 //
-//	token, err := discovery.New(discovery.Config{URL: "https://discovery.example.com/3e86b59982e49066c5d813af1c2e2579"})
-//	if err != nil {
-//		return err
-//	}
+//	token, err := discovery.New(discovery.Config{URL: url}) // https://discovery.example.com/TOKEN
 //	defer token.Close()
 //	cluster, err := token.Join(ctx, discovery.Self{
-//		ID: id, Name: "node1", PeerURLs: []string{"http://10.0.0.1:2380"},
+//		ID: 0x2a, Name: "n1", PeerURLs: []string{"http://10.0.0.1:2380"},
 //	})
 //
 // # Discovery protocol

@@ -35,13 +35,14 @@ func Example() {
 	resp.Body.Close()
 
 	// Each member joins.
-	token, err := discovery.New(discovery.Config{URL: string(u)})
+	ctx, url := context.Background(), string(u)
+	token, err := discovery.New(discovery.Config{URL: url})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	defer token.Close()
-	cluster, err := token.Join(context.Background(), discovery.Self{
+	cluster, err := token.Join(ctx, discovery.Self{
 		ID: 0x2a, Name: "n1", PeerURLs: []string{"http://10.0.0.1:2380"},
 	})
 	fmt.Println(cluster, err)

@@ -1,15 +1,11 @@
 // Package httpapi serves the etcd v2 HTTP API for a [kv.Store].
 //
-//	m, err := member.Open(ctx, member.Config{Name: "one", DataDir: dir})
-//	if err != nil {
-//		return err
-//	}
-//	defer m.Close(ctx)
-//	l, err := net.Listen("tcp", "127.0.0.1:2379")
-//	if err != nil {
-//		return err
-//	}
-//	return httpapi.Serve(ctx, httpapi.Config{Store: m}, l)
+//	l, err := net.Listen("tcp", "127.0.0.1:0") // etcd uses port 2379
+//	url := "http://" + l.Addr().String()
+//	m, err := member.Open(ctx, member.Config{Name: "one", DataDir: dir, AdvertiseClientURLs: []string{url}})
+//	served := make(chan error)
+//	go func() { served <- httpapi.Serve(ctx, httpapi.Config{Store: m}, l) }()
+//	err = m.Close(ctx) // at the end; Serve then returns
 //
 // [New] returns the same API as an http.Handler. It serves these paths:
 //

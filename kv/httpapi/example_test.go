@@ -58,7 +58,8 @@ func ExampleServe() {
 	}
 	fmt.Println(members[0].Name, "has port", ev.Node.Value)
 
-	if err := m.Close(ctx); err != nil { // Serve returns when the member ends
+	err = m.Close(ctx) // Serve returns when the member ends
+	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println("served:", <-served)

@@ -2,12 +2,12 @@
 // process, inside a Go program. It combines raft (package raftstore) with the key
 // space of kv/tree.
 //
-//	m, err := member.Open(ctx, member.Config{Name: "a", DataDir: dir})
+//	m, err := member.Open(ctx, member.Config{Name: "one", DataDir: dir})
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
 //	defer m.Close(ctx)
-//	_, err = m.Set(ctx, "/config/color", "red", kv.SetOptions{})
+//	_, err = m.Set(ctx, "/greeting", "hello", kv.SetOptions{})
 //
 // A [Member] is a kv.Store. Every member accepts every operation. Reads return the
 // state of this member unless they ask for a quorum.

@@ -26,7 +26,8 @@ func Example() {
 	}
 	defer m.Close(ctx)
 
-	if _, err := m.Set(ctx, "/greeting", "hello", kv.SetOptions{}); err != nil {
+	_, err = m.Set(ctx, "/greeting", "hello", kv.SetOptions{})
+	if err != nil {
 		log.Fatal(err)
 	}
 	ev, err := m.Get(ctx, "/greeting", kv.GetOptions{Quorum: true})

@@ -20,7 +20,8 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := store.Set(ctx, "/config/color", "red", kv.SetOptions{}); err != nil {
+	_, err = store.Set(ctx, "/config/color", "red", kv.SetOptions{})
+	if err != nil {
 		log.Fatal(err)
 	}
 	_, err = store.CompareAndSwap(ctx, "/config/color", "blue", kv.Condition{PrevValue: "green"}, kv.UpdateOptions{})

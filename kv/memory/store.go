@@ -2,7 +2,7 @@
 //
 //	store := memory.New()
 //	defer store.Close()
-//	store.Set(ctx, "/config/color", "red", kv.SetOptions{})
+//	_, err = store.Set(ctx, "/config/color", "red", kv.SetOptions{})
 //
 // It behaves like a cluster and passes the same tests, but has no replication, disk or network. The
 // code is also a short description of the v2 key space: a tree of nodes, a list of the last changes,

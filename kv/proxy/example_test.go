@@ -3,8 +3,12 @@ package proxy_test
 import (
 	"context"
 	"fmt"
+	"io"
+	"log"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 
 	"github.com/strakeproject/strake/kv/proxy"
 )
@@ -20,24 +24,35 @@ func Example() {
 	}))
 	defer peer.Close()
 
-	p, err := proxy.New(proxy.Config{PeerURLs: []string{peer.URL}})
+	urls := []string{peer.URL}
+
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		fmt.Println(err)
-		return
+		log.Fatal(err)
 	}
+	defer listener.Close()
 	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- p.Run(ctx) }()
-	for {
-		w := httptest.NewRecorder()
-		p.ServeHTTP(w, httptest.NewRequest("GET", "/v2/keys/message", nil))
-		if w.Code == http.StatusOK { // 503 until Run has found the member
-			fmt.Print(w.Body)
-			break
+	go func() { // a client
+		for ctx.Err() == nil {
+			resp, err := http.Get("http://" + listener.Addr().String() + "/v2/keys/message")
+			if err != nil {
+				log.Fatal(err)
+			}
+			if resp.StatusCode == http.StatusOK { // 503 until Run has found the member
+				_, _ = io.Copy(os.Stdout, resp.Body)
+				cancel()
+			}
+			resp.Body.Close()
 		}
+	}()
+
+	p, err := proxy.New(proxy.Config{PeerURLs: urls})
+	if err != nil {
+		log.Fatal(err)
 	}
-	cancel()
-	fmt.Println(<-done)
+	go http.Serve(listener, p)
+	err = p.Run(ctx)
+	fmt.Println(err)
 	// Output:
 	// asked for /v2/keys/message
 	// context canceled

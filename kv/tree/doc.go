@@ -6,7 +6,7 @@
 //
 //	store, err := tree.NewLocal()
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
 //	defer store.Close()
 //	_, err = store.Set(ctx, "/config/color", "red", kv.SetOptions{})

@@ -1,7 +1,7 @@
 // Package migrate copies the keys of one store into another, for example from an old etcd
 // cluster to a new one.
 //
-//	report, err := migrate.Copy(ctx, source, target, migrate.Config{})
+//	report, err := migrate.Copy(ctx, from, to, migrate.Config{})
 //
 // Both stores can be of any kind; for clusters use kv/client. Copy writes all keys of the source
 // into the target, with their remaining time to live. It skips keys that are already equal in the

@@ -22,11 +22,11 @@ func Example() {
 	}
 
 	for range 2 {
-		r, err := migrate.Copy(ctx, from, to, migrate.Config{})
+		report, err := migrate.Copy(ctx, from, to, migrate.Config{})
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(r.Files, "written,", r.Dirs, "directories,", r.Same, "there already")
+		fmt.Println(report.Files, "written,", report.Dirs, "directories,", report.Same, "there already")
 	}
 	// Output:
 	// 1 written, 1 directories, 0 there already
