@@ -6,7 +6,7 @@
 //	if err != nil {
 //		log.Print(err) // config still contains the valid values
 //	}
-//	root, err := os.OpenRoot("/srv/image")
+//	root, err := os.OpenRoot(dir) // the root directory of an image
 //	if err != nil {
 //		log.Fatal(err)
 //	}
@@ -15,7 +15,7 @@
 //		log.Fatal(err)
 //	}
 //	fmt.Print(plan) // the steps, with a diff for each file
-//	err = cloudconfig.Apply(ctx, plan, cloudconfig.Machine{Root: "/srv/image"})
+//	err = cloudconfig.Apply(ctx, plan, cloudconfig.Machine{Root: dir})
 //
 // Other functions:
 //

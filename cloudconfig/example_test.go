@@ -3,6 +3,7 @@ package cloudconfig_test
 import (
 	"context"
 	"fmt"
+	"log"
 	"net/netip"
 	"os"
 
@@ -146,4 +147,37 @@ func ExampleMarshal() {
 	//   units:
 	//     - name: etcd2.service
 	//       command: start
+}
+
+func ExampleNewPlan() {
+	ctx, text := context.Background(), []byte("#cloud-config\nhostname: node1\n")
+	dir, err := os.MkdirTemp("", "image-")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+
+	config, err := cloudconfig.Parse(text)
+	if err != nil {
+		log.Print(err) // config still contains the valid values
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer root.Close()
+	plan, err := cloudconfig.NewPlan(config, root.FS(), cloudconfig.Options{Image: true})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Print(plan)
+	err = cloudconfig.Apply(ctx, plan, cloudconfig.Machine{Root: dir})
+	fmt.Println(err)
+	// Output:
+	// Writing file to "/etc/hostname"
+	//   --- /dev/null
+	//   +++ /etc/hostname	0644
+	//   @@ -0,0 +1,1 @@
+	//   +node1
+	// <nil>
 }

@@ -4,7 +4,7 @@
 //	c := cluster.Cluster{Machines: machines, SSHKeys: keys}
 //	for _, config := range c.Configs(&cloudconfig.Config{}) {
 //		text, err := cloudconfig.Marshal(config)
-//		err = os.WriteFile(config.Hostname+".yaml", text, 0o644)
+//		err = os.WriteFile(filepath.Join(dir, config.Hostname+".yaml"), text, 0o644)
 //	}
 //
 // The machines become one etcd cluster: each config contains the names and addresses of

@@ -166,3 +166,21 @@ func Example() {
 	// #cloud-config
 	// hostname: core1
 }
+
+func TestWriteAcceptsARelativePath(t *testing.T) {
+	t.Chdir(t.TempDir())
+	userData := []byte("#cloud-config\n")
+	drive := configdrive.Drive{Hostname: "core1", UserData: userData}
+	err := drive.Files().Write("core1.iso")
+	if err != nil {
+		t.Fatal(err)
+	}
+	image, err := os.ReadFile("core1.iso")
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := configdrive.ReadImage(bytes.NewReader(image))
+	if got := files["openstack/latest/user_data"]; err != nil || !bytes.Equal(got, userData) {
+		t.Errorf("user data in the image: got %q, %v, want %q", got, err, userData)
+	}
+}

@@ -28,10 +28,11 @@ func Example() {
 	defer platform.Close()
 
 	ctx := context.Background()
+	dir, url := "testdata/there-is-no-drive", platform.URL
 	client := datasource.NewClient(datasource.Config{})
 	source, err := datasource.Select(ctx,
-		datasource.ConfigDrive("testdata/there-is-no-drive"),
-		datasource.DigitalOcean(client, platform.URL),
+		datasource.ConfigDrive(dir),
+		datasource.DigitalOcean(client, url),
 	)
 	if err != nil {
 		log.Fatal(err)

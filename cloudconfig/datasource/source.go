@@ -3,8 +3,9 @@
 //
 //	client := datasource.NewClient(datasource.Config{})
 //	source, err := datasource.Select(ctx,
-//		datasource.ConfigDrive("/media/configdrive"),
-//		datasource.EC2(client, ""))
+//		datasource.ConfigDrive(dir),          // such as /media/configdrive
+//		datasource.DigitalOcean(client, url), // "" for the default
+//	)
 //	data, err := source.UserData(ctx)
 //	meta, err := source.Metadata(ctx)
 //	user, err := cloudconfig.Read(data, meta.Addresses)
