@@ -118,3 +118,13 @@ func TestEtcd34FindsItsMembersWithAToken(t *testing.T) {
 		t.Errorf("the token holds %s", got)
 	}
 }
+
+func TestTheServiceIsHealthyAtTheLoggedAddress(t *testing.T) {
+	cmd := proctest.Self("discovery", "--data-dir", t.TempDir(), "-a", "127.0.0.1:0")
+	p := proctest.Start(t, cmd, regexp.MustCompile(`msg=serving addr=(\S+)`))
+	addr := p.Ready(t) // waits for this line in the log
+	if got := get(t, "http://"+addr+"/health"); strings.TrimSpace(got) != "OK" {
+		t.Errorf("/health: got %q, want OK", got)
+	}
+	p.Stop(t, syscall.SIGTERM)
+}

@@ -1,8 +1,8 @@
 // Package proctest runs servers as processes in tests.
 //
-//	p := proctest.Start(t, proctest.Self("etcd", args...), regexp.MustCompile(`addr=(\S+)`))
+//	cmd := proctest.Self("discovery", "--data-dir", t.TempDir(), "-a", "127.0.0.1:0")
+//	p := proctest.Start(t, cmd, regexp.MustCompile(`msg=serving addr=(\S+)`))
 //	addr := p.Ready(t) // waits for this line in the log
-//	...
 //	p.Stop(t, syscall.SIGTERM)
 package proctest
 
