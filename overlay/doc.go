@@ -3,15 +3,13 @@
 //
 //	network, err := overlay.New(overlay.Config{
 //		Store:    store,
+//		Backend:  func(overlay.NetworkConfig) (overlay.Backend, error) { return overlay.Alloc{MTU: 1500}, nil },
 //		PublicIP: netip.MustParseAddr("192.0.2.1"),
-//		Backend: func(overlay.NetworkConfig) (overlay.Backend, error) {
-//			return overlay.Alloc{MTU: 1500}, nil
-//		},
 //	})
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
-//	return network.Run(ctx)
+//	go func() { ended <- network.Run(ctx) }()
 //
 // [Network.Run] waits for the network config, leases a subnet, configures the [Backend],
 // and writes the file that tells the container runtime its subnet. Then it renews the
