@@ -5,20 +5,18 @@
 // raft, the log and the connections between the members:
 //
 //	sum := 0
-//	counter := raftstore.InMemory(
-//		func(c raftstore.Command) []byte {
-//			n, _ := strconv.Atoi(string(c.Data))
-//			sum += n
-//			return fmt.Append(nil, sum)
-//		},
-//		func(w io.Writer) error { _, err := fmt.Fprint(w, sum); return err },
-//		func(r io.Reader) error { _, err := fmt.Fscan(r, &sum); return err },
-//	)
+//	apply := func(c raftstore.Command) []byte {
+//		n, _ := strconv.Atoi(string(c.Data))
+//		sum += n
+//		return fmt.Append(nil, sum)
+//	}
+//	save := func(w io.Writer) error { _, err := fmt.Fprint(w, sum); return err }
+//	load := func(r io.Reader) error { _, err := fmt.Fscan(r, &sum); return err }
 //	node, err := raftstore.Open(ctx, raftstore.Config{
 //		Dir: dir, Name: "a", Initial: members, // the same list on each member
-//		StateMachine: counter, Log: log, Transport: transport,
+//		StateMachine: raftstore.InMemory(apply, save, load), Log: log, Transport: transport,
 //	})
-//	result, err := node.Propose(ctx, []byte("42")) // "42"
+//	result, err := node.Propose(ctx, []byte("40")) // "40"
 //
 // The Example is the complete program. examples/counter has three members and an HTTP API.
 //

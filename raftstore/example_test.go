@@ -44,23 +44,20 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
+	members := []raftstore.InitialMember{{Name: "a", URLs: []string{"http://" + peers.Addr().String()}}}
 	node, err := raftstore.Open(ctx, raftstore.Config{
-		Dir:          dir,
-		Name:         "a",
-		Initial:      []raftstore.InitialMember{{Name: "a", URLs: []string{"http://" + peers.Addr().String()}}},
-		StateMachine: raftstore.InMemory(apply, save, load),
-		Log:          log,
-		Transport:    transport,
+		Dir: dir, Name: "a", Initial: members,
+		StateMachine: raftstore.InMemory(apply, save, load), Log: log, Transport: transport,
 	})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	defer node.Close(ctx)
-	for _, n := range []string{"40", "2"} {
-		sum, err := node.Propose(ctx, []byte(n))
-		fmt.Println(string(sum), err)
-	}
+	result, err := node.Propose(ctx, []byte("40"))
+	fmt.Println(string(result), err)
+	result, err = node.Propose(ctx, []byte("2"))
+	fmt.Println(string(result), err)
 	// Output:
 	// 40 <nil>
 	// 42 <nil>

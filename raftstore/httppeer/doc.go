@@ -5,9 +5,11 @@
 // paths under /raft/v1/, and it dials the other members, its peers:
 //
 //	transport := httppeer.New(httppeer.Config{})
-//	server := &http.Server{Handler: transport}
-//	go server.Serve(listener)
-//	node, err := raftstore.Open(ctx, raftstore.Config{Transport: transport, ...})
+//	go http.Serve(peers, transport) // peers is a net.Listener
+//	node, err := raftstore.Open(ctx, raftstore.Config{
+//		Dir: dir, Name: "a", Initial: members,
+//		StateMachine: raftstore.InMemory(apply, save, load), Log: log, Transport: transport,
+//	})
 //
 // You must serve the Transport with HTTP/1.1 on an address that is among the
 // member's peer URLs. On shutdown stop the Node first, which stops the Transport,

@@ -1,10 +1,12 @@
 // Package raftsim simulates a network and disks in memory. Use it to test a state machine of
 // your own with crashes and partitions:
 //
-//	net, disk := raftsim.NewNetwork(), raftsim.NewDisk()
+//	disk, net := raftsim.NewDisk(), raftsim.NewNetwork()
 //	log, err := seglog.Open(ctx, seglog.Config{Dir: "log", FS: disk.FS()})
-//	node, err := raftstore.Open(ctx, raftstore.Config{
-//		Dir: "member", FS: disk.FS(), Log: log, Transport: net.DiskTransport(disk), ...
+//	return raftstore.Open(ctx, raftstore.Config{
+//		Dir: "member", FS: disk.FS(), Log: log, Transport: net.DiskTransport(disk),
+//		Name: "a", Initial: []raftstore.InitialMember{{Name: "a", URLs: []string{"sim://a"}}},
+//		StateMachine: counter(),
 //	})
 //
 // [Network] cuts connections between members and delays messages. [Disk] loses power, returns

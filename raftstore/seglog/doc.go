@@ -1,8 +1,11 @@
 // Package seglog stores a raft log in append-only segment files. It implements
 // raftstore.LogStore:
 //
-//	log, err := seglog.Open(ctx, seglog.Config{Dir: dir})
-//	node, err := raftstore.Open(ctx, raftstore.Config{Log: log, ...})
+//	log, err := seglog.Open(ctx, seglog.Config{Dir: filepath.Join(dir, "log")})
+//	node, err := raftstore.Open(ctx, raftstore.Config{
+//		Dir: dir, Name: "a", Initial: members,
+//		StateMachine: raftstore.InMemory(apply, save, load), Log: log, Transport: transport,
+//	})
 //
 // Without a Node, call Append from one goroutine at a time, and Close at the end.
 // After a disk error the Store cannot be used any more. [Copy] copies a log, also
