@@ -2,10 +2,10 @@
 //
 //	semaphore, err := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store})
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
 //	if err := semaphore.LockWait(ctx, machineID); err != nil { // waits for a free slot
-//		return err
+//		log.Fatal(err)
 //	}
 //	// Reboot, and after the reboot:
 //	err = semaphore.Unlock(ctx, machineID)

@@ -81,3 +81,22 @@ func ExampleCoordinator() {
 	// going down
 	// context canceled
 }
+
+func ExampleSemaphore_LockWait() {
+	ctx, machineID := context.Background(), "node1"
+	store := memory.New()
+	defer store.Close()
+	semaphore, err := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store})
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := semaphore.LockWait(ctx, machineID); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("node2:", semaphore.Lock(ctx, "node2"))
+	err = semaphore.Unlock(ctx, machineID)
+	fmt.Println("node1 is back:", err)
+	// Output:
+	// node2: semaphore is at 0
+	// node1 is back: <nil>
+}

@@ -2,7 +2,7 @@
 // update agent of Fedora CoreOS (zincati) uses:
 //
 //	server, err := fleetlock.New(fleetlock.Config{Store: store, TTL: time.Hour, Token: token})
-//	err = http.ListenAndServeTLS(":3333", "cert.pem", "key.pem", server)
+//	go http.Serve(tlsListener, server)
 //
 // On each machine, /etc/zincati/config.d/55-updates.toml names the server:
 //
