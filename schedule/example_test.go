@@ -2,6 +2,7 @@ package schedule_test
 
 import (
 	"fmt"
+	"log"
 
 	"github.com/strakeproject/strake/schedule"
 )
@@ -121,4 +122,16 @@ func ExampleCheck() {
 	}
 	// Output:
 	// a.service on m1: conflict: with b.service
+}
+
+func Example() {
+	plan, err := schedule.Compute(schedule.Cluster{
+		Machines: []schedule.Machine{{ID: "m1"}, {ID: "m2"}},
+		Units:    []schedule.Unit{{Name: "web.service", Active: true}},
+	}, schedule.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Print(plan)
+	// Output: 0 web.service - -> m1 new
 }

@@ -7,7 +7,9 @@
 //		Runner:   runner, // for example a process.Runner
 //		Machine:  registry.Machine{ID: "m1"},
 //	})
-//	err = a.Run(ctx)
+//	if err := a.Run(ctx); err != nil {
+//		log.Print(err)
+//	}
 //
 // The agent runs the units that the engine has scheduled to its machine, and the
 // global units that the machine admits. If a unit fails to load, start or stop,

@@ -19,9 +19,10 @@ func Example() {
 	defer store.Close()
 	reg := registry.New(store, registry.Config{})
 
+	runner := newFakeRunner() // in production: for example a process.Runner
 	a, err := agent.New(agent.Config{
 		Registry: reg,
-		Runner:   newFakeRunner(), // in production: for example a process.Runner
+		Runner:   runner,
 		Machine:  registry.Machine{ID: "m1"},
 		TTL:      2 * time.Second,
 	})

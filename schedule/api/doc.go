@@ -1,8 +1,8 @@
 // Package api implements version 1 of fleet's HTTP API, as a client and a server:
 //
-//	client, err := api.NewClient(api.ClientConfig{Endpoint: "unix:///var/run/fleet.sock"})
+//	client, err := api.NewClient(api.ClientConfig{Endpoint: url}) // such as unix:///var/run/fleet.sock
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
 //	defer client.Close()
 //	units, err := client.Units(ctx)

@@ -22,7 +22,8 @@ func Example() {
 	web := httptest.NewServer(server) // in a program: server.Serve on a Unix socket
 	defer web.Close()
 
-	client, err := api.NewClient(api.ClientConfig{Endpoint: web.URL})
+	url := web.URL
+	client, err := api.NewClient(api.ClientConfig{Endpoint: url})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -36,7 +37,11 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	why, err := client.Explain(ctx, "hello.service")
+	units, err := client.Units(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	why, err := client.Explain(ctx, units[0].Name)
 	if err != nil {
 		log.Fatal(err)
 	}

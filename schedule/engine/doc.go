@@ -1,10 +1,7 @@
 // Package engine schedules the units of a cluster to its machines:
 //
-//	eng, err := engine.New(engine.Config{Registry: reg, MachineID: id})
-//	if err != nil {
-//		return err
-//	}
-//	err = eng.Run(ctx) // until ctx ends
+//	e, err := engine.New(engine.Config{Registry: reg, MachineID: "m1"})
+//	go func() { ended <- e.Run(ctx) }() // until ctx ends
 //
 // Every machine can run an engine. The engines elect a leader by means of a lease in the
 // registry, and only the leader schedules units. The leader reads the registry once and

@@ -1,13 +1,15 @@
 // Package registry stores the state of a cluster in a key-value store:
 //
 //	reg := registry.New(store, registry.Config{})
-//	err := reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
+//	err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
 //
 //	cache, err := reg.Follow(ctx, registry.Scope{})
 //	defer cache.Close()
 //	for range cache.Changed() {
 //		for _, name := range cache.TakeChanges().Units {
-//			u, ok := cache.Unit(name)
+//			if u, ok := cache.Unit(name); ok {
+//				fmt.Println(name, u.DesiredState)
+//			}
 //		}
 //	}
 //

@@ -43,3 +43,32 @@ func Example() {
 	}
 	// Output: hello.service should be launched on m1
 }
+
+func ExampleCache_TakeChanges() {
+	ctx := context.Background()
+	store := memory.New()
+	defer store.Close()
+	file, err := unit.Parse([]byte("[Service]\nExecStart=/usr/bin/hello\n"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	reg := registry.New(store, registry.Config{})
+	err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
+	if err != nil {
+		log.Fatal(err)
+	}
+	cache, err := reg.Follow(ctx, registry.Scope{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer cache.Close()
+	for range cache.Changed() {
+		for _, name := range cache.TakeChanges().Units {
+			if u, ok := cache.Unit(name); ok {
+				fmt.Println(name, u.DesiredState)
+				return
+			}
+		}
+	}
+	// Output: hello.service launched
+}

@@ -9,7 +9,7 @@ import (
 )
 
 func ExampleRead() {
-	f, err := unit.Parse([]byte(`
+	text := []byte(`
 [Service]
 ExecStart=/usr/bin/web
 MemoryMax=2G
@@ -18,30 +18,29 @@ MemoryMax=2G
 CPU=500m
 Require=disk=ssd
 Conflicts=%p@*.service
-`))
+`)
+	f, err := unit.Parse(text)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	web, _, err := unitfile.Read("web@1.service", f, unitfile.Estimate)
+	u, warnings, err := unitfile.Read("web@1.service", f, unitfile.Estimate)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	plan, err := schedule.Compute(schedule.Cluster{
-		Machines: []schedule.Machine{
-			{ID: "m1", Metadata: map[string]string{"disk": "hdd"}},
-			{ID: "m2", Metadata: map[string]string{"disk": "ssd"}},
-		},
-		Units: []schedule.Unit{web},
-	}, schedule.Options{})
+	machines := []schedule.Machine{
+		{ID: "m1", Metadata: map[string]string{"disk": "hdd"}},
+		{ID: "m2", Metadata: map[string]string{"disk": "ssd"}},
+	}
+	plan, err := schedule.Compute(schedule.Cluster{Machines: machines, Units: []schedule.Unit{u}}, schedule.Options{})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println("requests", web.Request.CPU, "estimate", web.Estimate.Memory>>20)
+	fmt.Println("requests", u.Request.CPU, "estimate", u.Estimate.Memory>>20, "warnings", len(warnings))
 	fmt.Print(plan)
 	// Output:
-	// requests 500 estimate 2048
+	// requests 500 estimate 2048 warnings 0
 	// 0 web@1.service - -> m2 new
 }

@@ -3,7 +3,7 @@
 //
 //	p := page.New(page.Config{Registry: reg})
 //	go http.Serve(tlsListener, p)
-//	fmt.Println("https://" + address + "/login#" + p.NewCode())
+//	link := "https://" + address + "/login#" + p.NewCode() // for the user's browser
 //
 // There are three levels of access:
 //

@@ -1,6 +1,7 @@
 // Package enginemetrics exports the counters of an engine.Engine to Prometheus:
 //
-//	prometheus.MustRegister(enginemetrics.New(eng))
+//	metrics := prometheus.NewRegistry()
+//	metrics.MustRegister(enginemetrics.New(e)) // e is an *engine.Engine
 //
 // The metrics:
 //
