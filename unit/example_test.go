@@ -2,6 +2,7 @@ package unit_test
 
 import (
 	"fmt"
+	"log"
 
 	"github.com/strakeproject/strake/unit"
 )
@@ -49,4 +50,17 @@ MachineMetadata=disk=ssd
 func ExampleMangle() {
 	fmt.Println(unit.Mangle("web"), unit.Mangle("web.socket"))
 	// Output: web.service web.socket
+}
+
+func ExampleParseOptions() {
+	f, err := unit.Parse([]byte("[Service]\nExecStart=/usr/bin/web\n[X-Fleet]\nConflicts=web@*.service\n"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	options, warnings, err := unit.ParseOptions("web@1.service", f)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(options.Conflicts, warnings, f.Hash())
+	// Output: [web@*.service] [] 70d21029d9d1d5256a82586e6c31991875abd7a3
 }

@@ -31,11 +31,13 @@ ExecStart=/bin/echo hello ${WHO} from %p number %i
 		return
 	}
 	const name = "greeter@7.service"
-	if err := r.Load(ctx, unit.Unit{Name: name, File: f}); err != nil {
+	err = r.Load(ctx, unit.Unit{Name: name, File: f})
+	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	if err := r.Start(ctx, name); err != nil {
+	err = r.Start(ctx, name)
+	if err != nil {
 		fmt.Println(err)
 		return
 	}

@@ -3,10 +3,10 @@
 //
 //	r, err := process.Open(ctx, process.Config{})
 //	defer r.Close(ctx)
-//	err = r.Load(ctx, unit.Unit{Name: "hello.service", File: f})
-//	err = r.Start(ctx, "hello.service")
-//	for e := range r.Journal(ctx, "hello.service", unit.JournalOptions{Follow: true}) {
-//		fmt.Println(e.Message)
+//	err = r.Load(ctx, unit.Unit{Name: name, File: f})
+//	err = r.Start(ctx, name)
+//	for e, err := range r.Journal(ctx, name, unit.JournalOptions{}) { // set Follow to wait for more lines
+//		fmt.Printf("%s: %s\n", e.Identifier, e.Message)
 //	}
 //
 // A [Runner] implements [unit.Runner]. Use it in tests, and on machines without
