@@ -22,6 +22,9 @@ import (
 //  3. Each member writes the level to its identity file before it applies that change. From then on,
 //     a version below the level refuses the directory and its backups, and cannot join.
 //
+// A new cluster also starts at level 0, and rises within a few election timeouts. Until then, retry after
+// ErrLevel, or watch [Node.Level].
+//
 // Propose refuses a command above the cluster's level. A member that finds an unknown command in the
 // log stops with ErrLevel instead of skipping the command.
 //
@@ -171,7 +174,7 @@ func (n *Node) checkCommand(cmd []byte) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrLevel, err)
 	case level > n.Level():
-		return fmt.Errorf("%w: the command needs level %d, the cluster has %d: upgrade all members", ErrLevel, level, n.Level())
+		return fmt.Errorf("%w: the command needs level %d, the cluster has %d until all members support more", ErrLevel, level, n.Level())
 	}
 	return nil
 }

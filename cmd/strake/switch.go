@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,9 +9,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // The files of a switch to another version.
@@ -37,6 +40,7 @@ if touch ` + judgeFile + ` && mv "$program.new" "$program" && restart && "$progr
 	decide
 	exec rm "$program.old"
 fi
+test -e ` + failureFile + ` || echo "failed to start" >` + failureFile + `
 mv "$program.old" "$program" && restart
 decide
 "$program" try-version --repair`
@@ -88,14 +92,33 @@ func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader)
 	if err := execute(ctx, path+".new", "config"); err != nil {
 		return fmt.Errorf("the new version does not run there: %w", err)
 	}
-	if level := c.Identity().Level(); level > 0 && execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
-		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
+	if level := max(c.Identity().Level(), 1); execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
+		if err := checkWayBack(ctx, c); err != nil {
+			return err
+		}
 	}
 	if err := d.prepareSwitch(ctx, c); err != nil {
 		return err
 	}
 	return execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
 		"--property=RuntimeDirectory="+filepath.Base(switchDir), "sh", "-c", switchScript, "sh", path)
+}
+
+// checkWayBack returns an error unless version 0.1.0 can take over this machine.
+func checkWayBack(ctx context.Context, c *node.Client) error {
+	if level := c.Identity().Level(); level > 0 {
+		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
+	}
+	s, err := c.Status(ctx)
+	isOnDisk := func(s registry.UnitState) bool { return s.Machine == c.Identity().Self().ID && s.State.Warning == "" }
+	for _, u := range s.Fleet.Units {
+		for _, v := range u.Profile.Volumes {
+			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isOnDisk) {
+				return fmt.Errorf("that version would start %s without the data of %s: to go back anyway, unload the unit first", u.Name, v.Source)
+			}
+		}
+	}
+	return cmp.Or(err, s.StoreErr)
 }
 
 // prepareSwitch writes the files for the trial and for the way back.
@@ -106,10 +129,14 @@ func (d *daemon) prepareSwitch(ctx context.Context, c *node.Client) error {
 	}
 	before, _ := json.Marshal(baseline) // cannot fail
 	err = errors.Join(os.WriteFile(baselineFile, before, 0o600), os.RemoveAll(failureFile), copyOwnProgram(d.program.path+".old"))
-	if err == nil {
-		err = writeUnit(guardFile, []byte(guardText))
-	}
 	if err != nil {
+		return err
+	}
+	return writeGuard(ctx)
+}
+
+func writeGuard(ctx context.Context) error {
+	if err := writeUnit(guardFile, []byte(guardText)); err != nil {
 		return err
 	}
 	return execute(ctx, "sync", filepath.Dir(serviceFile)) // the folder of guardFile may be new

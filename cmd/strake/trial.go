@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -69,6 +70,10 @@ func (d *daemon) selfTrial(ctx context.Context, c *node.Client) {
 	}
 	_ = os.Remove(failureFile) // version 0.1.0 leaves an old one
 	d.failures.Store(node.PartAgent, errors.New("the new version is on trial"))
+	if err := writeGuard(ctx); err != nil {
+		d.failures.Store(node.PartAgent, err)
+		return
+	}
 	const path = switchDir + "/baseline.json" // carries the baseline over a crash of this daemon
 	before, err := readBaseline(path)
 	if err != nil && wait.Until(ctx, func() (err error) { before, err = c.Baseline(ctx); return err }) == nil {
@@ -79,6 +84,9 @@ func (d *daemon) selfTrial(ctx context.Context, c *node.Client) {
 	go func() {
 		for ctx.Err() == nil {
 			err := c.Trial(ctx, before)
+			if err == nil {
+				err = errors.Join(os.RemoveAll(guardFile), execute(ctx, "sync", filepath.Dir(guardFile)), systemctl(ctx, "daemon-reload"))
+			}
 			if err == nil || !isSwitching() {
 				d.failures.Delete(node.PartAgent)
 				return

@@ -20,6 +20,7 @@ func (cmd upgradeCmd) Run(ctx context.Context, c *node.Client) error {
 	if err != nil {
 		return err
 	}
+	before := c.Identity().Level()
 	level, err := c.Upgrade(ctx, content, node.UpgradeOptions{Only: cmd.Only, Done: func(m trust.Machine, before, after node.Report) {
 		if before.Program == after.Program {
 			fmt.Printf("%s runs %s already.\n", m.Name, version(after))
@@ -27,6 +28,9 @@ func (cmd upgradeCmd) Run(ctx context.Context, c *node.Client) error {
 			fmt.Printf("%s now runs %s.\n", m.Name, version(after))
 		}
 	}})
+	if level.Current > before {
+		fmt.Printf("The cluster has level %d now. Older versions no longer start.\n", level.Current)
+	}
 	if len(level.Holds) > 0 {
 		printLevel(level)
 	}

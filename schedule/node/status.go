@@ -155,6 +155,8 @@ func (s Status) problems() (all []Problem) {
 		switch {
 		case u.Problem != "" && len(u.States) == 0:
 			all = append(all, Problem{u.Name + ": " + u.Problem, "See: fleetctl explain " + u.Name})
+		case u.Problem != "" && u.Verdict.Kind == registry.Stopped && !u.States[0].Run.Known: // its agent ignores a start
+			all = append(all, Problem{u.Name + ": " + u.Problem, "To start it again: fleetctl restart " + u.Name})
 		case u.Problem != "" && u.Verdict.Kind == registry.Stopped:
 			all = append(all, Problem{u.Name + ": " + u.Problem, "If it is a job, give it Type=oneshot. To start it again: fleetctl start " + u.Name})
 		case u.Problem != "":

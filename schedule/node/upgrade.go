@@ -98,8 +98,17 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 	if err != nil {
 		return err
 	}
-	if old.Switching || old.Failures[PartUpgrade] != "" {
-		return errors.New(cmp.Or(old.Failures[PartUpgrade], "another upgrade is running"))
+	if reason := old.Failures[PartUpgrade]; reason != "" {
+		return errors.New(reason)
+	}
+	s, err := c.Status(ctx)
+	for _, other := range s.Machines {
+		if other.Switching { // its trial or its rollback would falsify this one
+			return fmt.Errorf("another upgrade is running on %s", other.Name)
+		}
+	}
+	if err = cmp.Or(err, s.StoreErr); err != nil {
+		return err
 	}
 	if old.Program == hash {
 		done(m, old, old)
@@ -108,21 +117,22 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 	if err := c.checkMembers(ctx, m); err != nil {
 		return err
 	}
-	o, err := c.registry.Overview(ctx)
-	if err != nil {
-		return err
-	}
 	c.cfg.Progress("Upgrading " + m.Name)
 	// The restart may close the connection before the response.
 	if err := c.call(ctx, m, http.MethodPut, programPath, content, nil); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
 	now, err := c.awaitSwitch(ctx, m, old)
+	if ctx.Err() != nil {
+		return fmt.Errorf("%w; the machine completes its trial by itself, see strake status", context.Cause(ctx))
+	}
 	if err == nil {
-		if now.Program != hash {
+		if now.Program != hash && now.RolledBack == "" && old.MaxLevel > 0 {
+			err = errors.New("the file has passed its trial, but the daemon is another program")
+		} else if now.Program != hash {
 			err = fmt.Errorf("the new version %s, and the old one runs again", cmp.Or(now.RolledBack, "failed to start"))
 		}
-		err = errors.Join(err, c.confirm(ctx, m, Baseline{old.workingParts(), o.Baseline()}))
+		err = errors.Join(err, c.confirm(ctx, m, Baseline{old.workingParts(), s.Fleet.Baseline()}))
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nOn %s, see: journalctl -u strake", err, m.Name)
@@ -168,6 +178,9 @@ func (c *Client) awaitSwitch(ctx context.Context, m trust.Machine, old Report) (
 	})
 	if err == nil && now.Failures[PartUpgrade] != "" {
 		err = errors.New(now.Failures[PartUpgrade])
+	}
+	if old.MaxLevel > 0 {
+		return now, err
 	}
 	for _, p := range old.workingParts() { // version 0.1.0 gives no reason
 		if reason := onTrial.Failures[p]; reason != "" && now.RolledBack == "" {

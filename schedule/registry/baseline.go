@@ -56,6 +56,9 @@ func (o Overview) Broken(b Baseline) map[string]string {
 				broken[u.Name] = reason.On(o.MachineName(v.Machine))
 			}
 		}
+		if len(u.Moved) > 0 && u.Moved[0].Cause == MoveHeal && slices.Contains(worked.Machines, u.Moved[0].From) && u.Machine != u.Moved[0].From {
+			broken[u.Name] = "kept failing on " + o.MachineName(u.Moved[0].From) + ", and was moved"
+		}
 		for _, id := range worked.Machines {
 			if u.Global() && !slices.ContainsFunc(u.Verdicts, func(v Verdict) bool { return v.Machine == id }) {
 				broken[u.Name] = "is missing on " + o.MachineName(id)

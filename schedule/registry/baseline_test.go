@@ -16,6 +16,9 @@ func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 		words := strings.Fields(scene)
 		app, err := registry.Unit{Name: "app.service", Machine: "m1", DesiredState: registry.State(words[0])}.WithFile(file)
 		ok(t, err)
+		if slices.Contains(words, "healed") {
+			app.Machine, app.Moved = "m2", []registry.Move{{Units: []string{app.Name}, Cause: registry.MoveHeal, From: "m1"}}
+		}
 		units := []registry.Unit{app}
 		if slices.Contains(words, "timer") {
 			trigger, err := registry.Unit{Name: "app.timer", Machine: "m1", DesiredState: registry.Launched}.WithFile(timer)
@@ -23,13 +26,13 @@ func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 			units = append(units, trigger)
 		}
 		state := registry.UnitState{
-			Unit: app.Name, Machine: "m1", State: unit.State{Hash: app.Hash, Load: "loaded", Active: words[1]},
+			Unit: app.Name, Machine: app.Machine, State: unit.State{Hash: app.Hash, Load: "loaded", Active: words[1]},
 			Run: registry.Run{Known: !slices.Contains(words, "old"), Started: true},
 		}
 		if slices.Contains(words, "unhealthy") {
 			state.Health = "refused"
 		}
-		return registry.NewLayout(units, []registry.Machine{{ID: "m1"}}, nil).Overview([]registry.UnitState{state})
+		return registry.NewLayout(units, []registry.Machine{{ID: "m1"}, {ID: "m2"}}, nil).Overview([]registry.UnitState{state})
 	}
 	for _, c := range []struct {
 		before, after string
@@ -40,6 +43,7 @@ func TestABaselineTellsWhichUnitsAreWorse(t *testing.T) {
 		{"launched active", "launched activating", true},
 		{"launched active", "launched active unhealthy", true},
 		{"launched active old", "launched active unhealthy", false},
+		{"launched active", "launched active healed", true},
 		{"launched failed", "launched failed", false},
 		{"launched active", "loaded inactive", false},
 		{"loaded active", "loaded failed", true},

@@ -138,6 +138,23 @@ $ strake upgrade old/strake --only m3 && strake status | grep -c $(sha256sum old
 	check()
 }
 
+func TestTheLastReleaseReturnsAfterAPowerCutButNotWithoutData(t *testing.T) {
+	s, m := bootLastRelease(t)
+	run(t, m, "systemd-run --unit=up /root/strake upgrade --only m3")
+	awaitOutput(t, s.machines[2], "ls /etc/systemd/system/strake.service.d | grep -c ^upgrade", "1")
+	transcript(t, m, `
+$ ! ./strake upgrade --only m2 && systemctl stop up
+another upgrade is running on m3`)
+	s.powerOff(2)
+	s.powerOn(2)
+	s.awaitHealthy(m, threeMembers)
+	run(t, s.machines[2], "cmp /root/old/strake /usr/bin/strake")
+	transcript(t, m, `
+$ ./strake upgrade --only m1 && printf '[X-Fleet]\nMachineMetadata=hostname=m1\n' >>data/notes.container && fleetctl apply data
+$ ! strake upgrade old/strake
+would start notes.container without the data of ./data`)
+}
+
 func TestAVersionThatBreaksSomethingIsRolledBack(t *testing.T) {
 	s := bootSite(t, 1, calm)
 	m := s.machines[0]
