@@ -12,7 +12,7 @@ import (
 // records and unit options of a level only when all its machines support the level.
 //
 //	0  version 0.1.0
-//	1  the unit options Data= and Untie=; log entries, data directories and backups name their level
+//	1  new unit options, and stored moves; log entries, data directories and backups name their level
 const MaxLevel = 1
 
 // KeepUnknownFields lets a program change a JSON value without dropping the fields that a later version

@@ -39,6 +39,8 @@
 //	Require=CONDITION             condition on metadata: disk=ssd && !(zone in (a,b)) && cores>=8
 //	Prefer=[WEIGHT] CONDITION     preferred condition; weight -100 to 100, default 50
 //	Pin=first                     never leave the first machine
+//	Data=./PATH:NAME              name of the data in a folder beside the file
+//	Untie=PATTERN ...             units, volumes and networks that need not be on the same machine
 //	Secrets=NAME ...              secrets of the cluster; a service reads $CREDENTIALS_DIRECTORY/NAME
 //	HealthCheck=URL               the unit is healthy if an http or https URL returns a status 2xx
 //	HealthCheck=COMMAND           the unit is healthy if the command succeeds; /bin/sh runs it on the machine

@@ -56,7 +56,7 @@ type settings struct {
 	Memory          string `env:"FLEET_MEMORY" placeholder:"SIZE" help:"Memory for units. Default: all but a small reserve."`
 	Disk            string `env:"FLEET_DISK" placeholder:"SIZE" help:"Disk space for units. Default: the file system of /var."`
 	Dedicated       string `env:"FLEET_DEDICATED" placeholder:"KEY=VALUE" help:"Run only units that ask for this label."`
-	PortRange       string `env:"FLEET_PORT_RANGE" placeholder:"FIRST-LAST" help:"Ports for units with DynamicPorts."`
+	PortRange       string `env:"FLEET_PORT_RANGE" placeholder:"FIRST-LAST" help:"Ports for units with Ports=dynamic:N."`
 	Listen          string `env:"FLEET_LISTEN" placeholder:"IP:PORT" help:"Also serve the API at this address. Needs --tls-cafile or --token-file."`
 	TLSCertfile     string `name:"tls-certfile" env:"FLEET_TLS_CERTFILE" placeholder:"PATH" help:"TLS certificate of this machine, for --listen and for requests to other machines."`
 	TLSKeyfile      string `name:"tls-keyfile" env:"FLEET_TLS_KEYFILE" placeholder:"PATH" help:"Key of the TLS certificate."`
