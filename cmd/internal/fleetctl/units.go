@@ -262,7 +262,7 @@ func (w *waiter) restart(ctx context.Context, launched []string) error {
 	limited, cancel := w.limit(ctx, errTimeout)
 	defer cancel()
 	if err := w.api.Restart(limited, launched, w.progress); err == nil {
-		return w.each(ctx, launched, statesFailed, w.restarted)
+		return w.printRestarts(ctx, launched)
 	} else if !errors.Is(err, registry.ErrNoMoves) {
 		return w.failEach(ctx, "Error restarting units", err)
 	}
@@ -276,12 +276,20 @@ func (w *waiter) restart(ctx context.Context, launched []string) error {
 	return w.each(ctx, launched, runningFailed, w.stopped)
 }
 
-func (w *waiter) restarted(ctx context.Context, name string) error {
-	u, err := w.api.Unit(ctx, name)
-	if err != nil || u.IsGlobal() {
-		return err
+// printRestarts prints the lines of fleetctl 1.0, which scripts compare.
+func (w *waiter) printRestarts(ctx context.Context, names []string) error {
+	units, err := findUnits(ctx, w.app, names)
+	for _, u := range units {
+		if u.IsGlobal() {
+			w.say("Triggered global unit %s stop", u.Name)
+			w.say("Triggered global unit %s start", u.Name)
+		} else if u.MachineID != "" {
+			for _, u.ActualState = range []registry.State{registry.Loaded, registry.Launched} {
+				w.printState(ctx, u)
+			}
+		}
 	}
-	return w.state(registry.Launched)(ctx, name)
+	return err
 }
 
 type destroyCmd struct {
