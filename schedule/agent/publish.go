@@ -37,6 +37,7 @@ type record struct {
 	health   string // see registry.UnitState.Health
 	run      registry.Run
 	launched bool
+	leaving  bool // it is launched, but no longer desired here
 }
 
 // publication contains the current record of a unit, and the record that the
@@ -198,7 +199,10 @@ func (p *publisher) write(ctx context.Context, name string, pub publication) err
 			return err
 		}
 	}
-	if !pub.unknown && pub.published.launched == pub.current.launched {
+	if pub.current.leaving {
+		return p.reg.SetLeaving(ctx, name, p.machine, p.ttl)
+	}
+	if !pub.unknown && pub.published.launched == pub.current.launched && !pub.published.leaving {
 		return nil
 	}
 	if pub.current.launched {

@@ -264,7 +264,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 			}
 		}
 		s.Started, s.LastStart = false, time.Time{} // not part of the published state
-		published[s.Name] = record{state: s, health: health, run: run, launched: launched}
+		published[s.Name] = record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired}
 	}
 	r.health.endOthers(actual)
 	for name, retry := range r.retries {

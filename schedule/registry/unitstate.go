@@ -145,6 +145,15 @@ func (r *Registry) SetLaunched(ctx context.Context, unit, machine string, ttl ti
 	return nil
 }
 
+// SetLeaving is like SetLaunched, for a unit that is stopping on the machine. The report of a destroyed
+// unit is gone, but a new unit of that name must wait, too. The report of another machine stays.
+func (r *Registry) SetLeaving(ctx context.Context, unit, machine string, ttl time.Duration) error {
+	if _, err := r.create(ctx, r.keys.launched(unit), machine, ttl); !errors.Is(err, kv.ErrKeyExists) {
+		return err
+	}
+	return nil
+}
+
 // RefreshLaunched extends the TTL of the report of SetLaunched. If the report has expired or
 // the unit was destroyed, it fails with kv.ErrKeyNotFound.
 func (r *Registry) RefreshLaunched(ctx context.Context, unit string, ttl time.Duration) error {

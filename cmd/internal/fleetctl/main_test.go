@@ -151,7 +151,7 @@ func machineID(digit string) string { return strings.Repeat(digit, 32) }
 
 // join adds a machine with an engine, and waits until it is registered.
 func (c *cluster) join(digit string, metadata []string) error {
-	runner, err := process.Open(context.Background(), process.Config{MachineID: machineID(digit)})
+	runner, err := process.Open(context.Background(), process.Config{Dir: c.socket + "." + digit, MachineID: machineID(digit)})
 	if err != nil {
 		return err
 	}
