@@ -45,13 +45,14 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		h.illness = illness{}
 		return 0
 	}
-	u.Hash = u.stored
-	v := registry.Judge(u.Unit, registry.UnitState{Machine: r.machine.ID, State: rec.state, Health: rec.health, Run: rec.run}, "")
+	stored := u.Unit
+	stored.Hash = u.stored
+	v := registry.Judge(stored, registry.UnitState{Machine: r.machine.ID, State: rec.state, Health: rec.health, Run: rec.run}, "")
 	if v.OK && h.well.IsZero() {
 		h.well = now
-		if h.warmUp == 0 {
-			h.warmUp = min(max(now.Sub(rec.state.Since), 1), u.StartLimit())
-		}
+	}
+	if rec.health == registry.Healthy {
+		h.healthyRun, h.warmUp = rec.state.Since, cmp.Or(h.warmUp, min(max(now.Sub(rec.state.Since), 1), u.StartLimit()))
 	}
 	if v.OK && !h.since.IsZero() && r.isPast(h.well.Add(h.cure)) {
 		h.illness = illness{}
@@ -62,9 +63,11 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		return h.heals
 	}
 	if h.failing.IsZero() {
-		h.failing, h.since, h.wasWell = now, cmp.Or(h.since, now), !h.well.IsZero() && !h.well.Before(rec.state.Since)
+		h.failing, h.since = now, cmp.Or(h.since, now)
 		if ran := now.Sub(h.well); ran < shortRun {
 			h.cure = 2 * ran
+		} else if ran > 2*maxHeal && !h.well.IsZero() {
+			h.outlived = u.LastMove(registry.MoveHeal).Batch
 		}
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
@@ -81,20 +84,24 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdic
 	switch {
 	case v.Cause == registry.CauseExit || v.Cause == registry.CauseHung:
 		delay = minHeal
-	case v.Kind == registry.Unhealthy && h.wasWell:
+	case v.Kind == registry.Unhealthy && h.healthyRun.Equal(v.Since):
 		delay = minUnhealthy
-	case v.Kind == registry.Unhealthy && h.warmUp > 0:
-		delay = cmp.Or(u.Options.HealthTimeout, max(minUnhealthy, h.warmUp))
 	case v.Kind == registry.Unhealthy:
 		delay = u.StartLimit()
 	}
 	isDue := r.isPast(h.failing.Add(doubled(delay, h.heals, maxHeal)))
-	isHopeless := delay == 0 || h.heals > 0 && (isDue || v.Kind != registry.Unhealthy) // an unhealthy unit may be warming up
+	isHopeless := delay == 0 || h.heals > 0
+	if isHopeless && v.Kind == registry.Unhealthy && !isDue { // it may be warming up, as it did the first time
+		isHopeless = h.warmUp > 0 && r.isPast(h.failing.Add(cmp.Or(u.Options.HealthTimeout, max(moveAfter, 3*h.warmUp))))
+	}
 	last := u.LastMove(registry.MoveHeal)
+	if last.Hash != u.stored.String() || last.Batch == h.outlived {
+		last = registry.Move{}
+	}
 	if isHopeless && !u.Global() && u.Move == nil && r.isPast(h.since.Add(doubled(moveAfter, 2*last.Rounds, maxMoveAfter))) {
 		h.since = time.Now()
 		r.isPast(h.since.Add(moveAfter))
-		m := registry.Move{Units: []string{u.Name}, Cause: registry.MoveHeal, From: r.machine.ID, Rounds: last.Rounds}
+		m := registry.Move{Units: []string{u.Name}, Cause: registry.MoveHeal, From: r.machine.ID, Rounds: last.Rounds, Hash: u.stored.String()}
 		m.Tried = slices.Compact(append(slices.Clip(last.Tried), m.From))
 		r.chores.running.Go(func() {
 			r.log.Warn("unit keeps failing, asking for another machine", "unit", u.Name, "reason", v, "err", r.registry.AddMove(ctx, m))
@@ -104,7 +111,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdic
 		if h.heals, h.failing = h.heals+1, (time.Time{}); v.Cause == registry.CauseExit {
 			h.again = "it " + v.String()
 		} else {
-			h.recycle = true
+			h.recycle = r.prepare(ctx, load, u) == nil // without the store, it might not load again
 		}
 		notify(r.changed)
 	}

@@ -80,13 +80,6 @@ func (p *publisher) set(current map[string]record) {
 	}
 }
 
-// isLaunched returns the field launched of a unit's current record.
-func (p *publisher) isLaunched(name string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.units[name] != nil && p.units[name].current.launched
-}
-
 // run writes to the registry until ctx ends.
 func (p *publisher) run(ctx context.Context) {
 	period := p.ttl * 4 / 5

@@ -251,7 +251,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 		// launching machine per unit.
 		u, desired := r.desired[s.Name]
 		// A unit that leaves stays launched until it has stopped: the next machine waits for that.
-		launched := (desired && !u.Global() || !desired && r.publisher.isLaunched(s.Name)) && (s.Started || r.unloading[s.Name])
+		launched := desired && !u.Global() && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
 		health := r.health.result(u.Unit, s)
 		run := registry.Run{Known: true}
 		if desired && s.Hash == u.Hash {

@@ -33,9 +33,10 @@ type history struct {
 	unrecorded time.Time // since when the unit waits for these records
 
 	illness
-	well    time.Time     // since when the unit works; zero after a failure
-	wasWell bool          // the present run has worked
-	warmUp  time.Duration // from its first start until it worked; 0 before
+	well       time.Time     // since when the unit works; zero after a failure
+	outlived   string        // Batch of a heal after which the unit has worked for long
+	healthyRun time.Time     // begin of the last run that has passed its health check
+	warmUp     time.Duration // from its first start until it worked; 0 before
 
 	seen      bool
 	restarts  int

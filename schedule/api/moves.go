@@ -11,7 +11,7 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// ErrMoveFailed means that a unit did not work after a move. It is back on its machine, if that is up.
+// ErrMoveFailed means that a unit did not work after a move. It is back on its machine, if possible.
 var ErrMoveFailed = errors.New("move failed")
 
 // moveRequest is the body of POST /moves. One field is set.

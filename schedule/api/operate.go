@@ -51,7 +51,7 @@ func (s *Server) machineStatus(l *registry.Layout, id string) (status MachineSta
 	status.Units = l.UnitsOn(id)
 	plan, err := schedule.Compute(c, s.cfg.Schedule)
 	for _, e := range plan.Blocked {
-		if e.Placed == id {
+		if e.Placed == id && !l.IsTravelling(e.Unit) {
 			status.Blocked = append(status.Blocked, e)
 		}
 	}

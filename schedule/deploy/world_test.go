@@ -129,7 +129,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 		log = slog.New(slog.NewTextHandler(w.Output(), nil)).With("on", id)
 	}
 	reg := registry.New(link{w.store, w, id}, registry.Config{})
-	machine := registry.Machine{ID: id, Identity: id, Facts: map[string]string{"podman": "5.4", "hostname": id}}
+	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
 	a, err := agent.New(agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log})
 	w.ok(err)
 	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Logger: log})

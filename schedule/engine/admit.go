@@ -42,7 +42,7 @@ func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest 
 				u, _ := l.cache.Unit(s.Unit)
 				m.Cause, m.Tried = registry.MoveDrain, u.LastMove(registry.MoveDrain).Tried
 			}
-			for _, name := range append(m.Units, s.Unit) {
+			for _, name := range append(layout.Group(s.Unit), s.Unit) {
 				taken[name] = true
 			}
 			if len(m.Units) > 0 && !slices.ContainsFunc(m.Units, func(name string) bool { return busy[name] != "" || l.isOutdated(name) }) {
@@ -52,7 +52,7 @@ func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest 
 	}
 	for _, s := range steps {
 		isAdmitted := busy[s.Unit] != "" && busy[s.Unit] != registry.MoveRequested || l.arranged[s.Unit].Move != nil
-		if s.From != "" && s.Cause != schedule.CodeInactive && (taken[s.Unit] || isAdmitted) {
+		if s.Cause != schedule.CodeInactive && (taken[s.Unit] || isAdmitted && s.From != "" || l.layout.BlocksWayBack(s.Unit, s.To)) {
 			l.updateUnit(s.Unit)
 		} else {
 			rest = append(rest, s)
@@ -119,6 +119,8 @@ func (r *rollouts) whyStay(m registry.Move) string {
 			return u.Name + " may have data on its machine"
 		case u.Profile.Job:
 			return "it is tied to the job " + u.Name
+		case m.Rounds > 0 && r.verdict(u.Name).Kind == registry.Working:
+			return "another move would interrupt " + u.Name
 		case u.Options.NotMovable || u.Options.NoHeal:
 			return u.Name + " has Movable=no or Heal=no"
 		}

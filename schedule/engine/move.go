@@ -11,10 +11,11 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
-// This file advances moves, see registry.Move. It runs on the goroutine of rollouts, so a unit never has
-// a move and a rollout at the same time.
+// This file advances moves, see registry.Move. It runs on the goroutine of rollouts, so that a move
+// and a rollout of one group wait for each other.
 
 // taskLimit ends a move whose agent does not complete its task.
 const taskLimit = 20 * time.Minute
@@ -24,7 +25,6 @@ type phaseWatch struct {
 	batch  string
 	phase  registry.MovePhase
 	begin  time.Time
-	absent time.Time // since when Move.To is not registered
 	trials map[string]*trial.Trial
 }
 
@@ -71,15 +71,26 @@ func enter(m registry.Move, phase registry.MovePhase, reason string) registry.Mo
 
 // nextPhase returns the move in its next phase, or unchanged if it must wait.
 func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+	if r.isMissing(m.From) || m.To != "" && r.isMissing(m.To) {
+		w.begin = r.now
+		clear(w.trials)
+		return m, nil
+	}
+	if u, _ := r.cache.Unit(m.Units[0]); m.Cause == registry.MoveRestart && m.Phase == registry.MoveRequested && u.Machine != "" {
+		m.From, m.To = u.Machine, u.Machine // another move may have come first
+	}
 	switch m.Phase {
 	case registry.MoveStarting, registry.MoveRestoring:
 		return r.confirm(ctx, m, w)
 	case registry.MoveReturning:
-		if r.isLost(m, w) || r.hasStopped(m) {
+		if !r.isUp(m.To) || r.hasStopped(m) {
 			return enter(m, registry.MoveRestoring, ""), nil
 		}
 	default:
 		if reason := r.whyCancel(m); reason != "" {
+			if !r.reg.CanMove(r.cache.Machines()) {
+				m.Rounds++
+			}
 			return enter(m, registry.MoveCancelled, reason), nil
 		}
 	}
@@ -199,7 +210,15 @@ func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
 
 // working returns Move.Keeps. A unit that is still starting counts, unless it moves because it fails.
 func (r *rollouts) working(m registry.Move) (keeps []string) {
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(append(r.layout.Group(m.Units[0]), m.Units...)))) {
+	affected := append(r.layout.Group(m.Units[0]), m.Units...)
+	first, _ := r.cache.Unit(m.Units[0])
+	for _, u := range r.units { // a global unit has no group
+		_, isThere := r.states(u)[m.From]
+		if first.Global() && isThere && slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return slices.Contains(first.Profile.Names, l.Name) }) {
+			affected = append(affected, u.Name)
+		}
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(affected))) {
 		v := r.verdictOn(name, m.From)
 		if isHeal := m.Cause == registry.MoveHeal; v.OK && (!isHeal || name != m.Units[0]) || v.Kind == registry.Starting && !isHeal {
 			keeps = append(keeps, name)
@@ -216,21 +235,25 @@ func (r *rollouts) hasStopped(m registry.Move) bool {
 	})
 }
 
-// isLost reports whether Move.To has been away for longer than an outage of the store explains.
-func (r *rollouts) isLost(m registry.Move, w *phaseWatch) bool {
-	if _, up := r.cache.Machine(m.To); up {
-		w.absent = time.Time{}
+func (r *rollouts) isUp(machine string) bool {
+	_, up := r.cache.Machine(machine)
+	return up
+}
+
+// isMissing reports whether an outage of the store can explain why a machine is not registered.
+func (r *rollouts) isMissing(machine string) bool {
+	if r.isUp(machine) {
 		return false
 	}
-	from, _ := r.cache.Machine(m.From)
-	w.absent = cmp.Or(w.absent, r.now)
-	return r.isPast(w.absent.Add(cmp.Or(from.TTL, defaultMachineTTL)))
+	missing := missingMachines{ttl: defaultMachineTTL}
+	missing.updateTTL(r.cache.Machines())
+	return !r.isPast(r.store.reliableSince().Add(missing.ttl))
 }
 
 // confirm schedules the units to the site of the move, and waits until they work there.
 func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
 	good, bad := registry.MoveComplete, registry.MoveReturning
-	_, hasWayBack := r.cache.Machine(m.From)
+	hasWayBack := r.isUp(m.From)
 	for _, u := range r.unitsOf(m) { // a new unit of the group may have got data meanwhile
 		hasWayBack = hasWayBack && r.layout.Home(u.Name).Reason == ""
 	}
@@ -242,7 +265,7 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 	case !hasWayBack || m.From == m.To:
 		bad = registry.MoveFailed
 	}
-	if m.Phase == registry.MoveStarting && r.isLost(m, w) {
+	if m.Phase == registry.MoveStarting && !r.isUp(m.To) {
 		if bad == registry.MoveReturning { // no agent is left to stop the units
 			bad = registry.MoveRestoring
 		}

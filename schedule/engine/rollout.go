@@ -64,6 +64,7 @@ type rollouts struct {
 	log      *slog.Logger
 	strategy schedule.Strategy
 	counters *counters
+	store    *storeHealth
 	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out
 
 	// These fields are owned by the goroutine of run.
@@ -88,7 +89,7 @@ type unitOnMachine struct{ unit, machine string }
 
 func newRollouts(e *Engine) *rollouts {
 	return &rollouts{
-		strategy: e.cfg.Schedule.Strategy, counters: &e.counters,
+		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store,
 		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1),
 	}
 }
@@ -242,9 +243,21 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 	}
 	// No trial is possible without a machine. Such units get the file when it has worked for the others.
 	if !updating && len(pending) > 0 && !slices.ContainsFunc(pending, func(u registry.Unit) bool { return !r.isHomeless(u) || u.Held }) {
-		return r.complete(ctx, pending[0])
+		return r.completeHomeless(ctx, pending[0])
 	}
 	return r.begin(ctx, slices.DeleteFunc(pending, r.isHomeless), units, unavailable, updating)
+}
+
+// completeHomeless refuses only a file that would keep the unit from its data.
+func (r *rollouts) completeHomeless(ctx context.Context, u registry.Unit) error {
+	next, err := r.file(ctx, u.Name, u.Rollout.New)
+	if err != nil {
+		return err
+	}
+	if home := registry.NewLayout([]registry.Unit{next}, r.cache.Machines(), r.cache.Volumes()).Home(u.Name); home.Reason != "" && home.Machine == "" {
+		return r.fail(ctx, u, "", "no machine can run the unit: "+home.Reason)
+	}
+	return r.complete(ctx, u)
 }
 
 // begin starts as many pending rollouts of a group as MaxUnavailable allows.
@@ -379,6 +392,9 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		return r.complete(ctx, u)
 	case next.State == registry.RolloutPending:
 		for _, id := range slices.Sorted(maps.Keys(r.states(u))) {
+			if m, _ := r.cache.Machine(id); !r.admits(m, u, f) {
+				continue
+			}
 			if isFetched, missing := r.fetched(u, id); missing != "" {
 				return r.fail(ctx, u, id, missing)
 			} else if !isFetched || r.isGroupMoving(u) {

@@ -706,6 +706,9 @@ func (c *Cache) unit(name string) (Unit, error) {
 	}
 	if u.Options.DynamicPorts > 0 {
 		u.Ports = parsePorts(rec.ports[u.Machine])
+		if u.Move != nil {
+			u.portsBack = parsePorts(rec.ports[u.Move.From])
+		}
 	}
 	if c.scope.States {
 		u.LaunchedOn = rec.launched

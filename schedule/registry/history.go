@@ -15,7 +15,7 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 		all = append(all, Notice{Text: u.Name + " " + fmt.Sprintf(format, args...), Advice: advice + " " + u.Name})
 	}
 	switch m := u.LastMove(MoveHeal); {
-	case m.Phase == "" || m.Units[0] != u.Name || u.DesiredState != Launched:
+	case m.Phase == "" || m.Units[0] != u.Name || m.Hash != u.Hash.String() || u.DesiredState != Launched:
 	case u.Verdict.OK && m.Phase == MoveComplete:
 		warn("On that machine, see: journalctl -u", "kept failing on %s, and was moved to %s", l.MachineName(m.From), l.MachineName(m.To))
 	case !u.Verdict.OK && m.Rounds > 0:
@@ -23,6 +23,9 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 	}
 	if m := u.LastMove(MoveDrain); u.isSentBack() && m.Units[0] == u.Name && l.machines[m.From].State == schedule.Draining {
 		warn("Drain again when it can work elsewhere. See: fleetctl cat", "stays on %s: %s", l.MachineName(m.From), m.Message)
+	}
+	if m := u.LastMove(MoveReturn); m.Phase == MoveFailed && !m.Dismissed && m.Units[0] == u.Name {
+		warn("On that machine, see: journalctl -u", "could not return to %s after its drain: %s", l.MachineName(m.To), m.Message)
 	}
 	r := u.Rollout
 	if r == nil || r.State != RolloutFailed || u.DesiredState != Launched {

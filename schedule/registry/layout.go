@@ -90,6 +90,9 @@ func NewLayout(units []Unit, machines []Machine, volumes []Volume) *Layout {
 		if u.Machine != "" || u.Global() {
 			l.on[u.Machine] = append(l.on[u.Machine], m)
 		}
+		if m.isTravelling() && u.Move.From != u.Machine {
+			l.on[u.Move.From] = append(l.on[u.Move.From], m)
+		}
 	}
 	for _, m := range l.sorted {
 		l.findOwnData(m, recorded[m.Name])
@@ -147,9 +150,9 @@ func (m *member) isFree() bool { return m.Global() || m.Profile.Unpinned }
 
 // arrange does step 3. It never takes a running unit from its machine unless the whole group fits on another.
 func (l *Layout) arrange(g *group) {
-	if i := slices.IndexFunc(g.members, (*member).isTravelling); i >= 0 {
+	if slices.ContainsFunc(g.members, (*member).isTravelling) {
 		for _, m := range g.members {
-			m.machineID = cmp.Or(m.home, m.Destination(), g.members[i].Destination())
+			m.machineID = cmp.Or(m.home, m.Destination())
 		}
 		return
 	}
@@ -173,7 +176,7 @@ func (l *Layout) arrange(g *group) {
 		candidates = nil
 	case home != "":
 		candidates = []string{home}
-	case l.machines[first.Machine].State != schedule.Cordoned:
+	case l.machines[first.Machine].State == schedule.Open: // a drain moves the group with a way back
 		candidates = append(candidates, slices.Sorted(maps.Keys(l.machines))...)
 	}
 	if i := slices.IndexFunc(candidates, func(id string) bool { return l.fits(g, id) }); i >= 0 {
@@ -279,9 +282,15 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 		s.MachineID = noMachine
 	}
 	if m.isTravelling() {
-		if s.MachineID = m.Destination(); s.MachineID != m.Machine {
+		switch s.MachineID = m.Destination(); s.MachineID {
+		case m.Machine:
+		case m.Move.To:
 			s.Given = m.Move.Ports[name]
+		default:
+			s.Given = m.portsBack
 		}
+	} else if m.Machine == "" && m.group != nil && slices.ContainsFunc(m.group.members, (*member).isTravelling) {
+		s.Active = false // it joins its group when that has arrived
 	}
 	if m.machineOf != "" {
 		s.MachineOf = append(slices.Clip(s.MachineOf), m.machineOf)
@@ -292,7 +301,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 // Affects reports whether Schedulable can differ from [Unit.Schedulable], or the unit has volumes.
 func (l *Layout) Affects(name string) bool {
 	m := l.members[name]
-	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.group != nil && m.group.tied)
+	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.group != nil && (m.group.tied || slices.ContainsFunc(m.group.members, (*member).isTravelling)))
 }
 
 // Cluster returns the layout in the form that package schedule uses.

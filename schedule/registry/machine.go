@@ -355,12 +355,15 @@ func (r *Registry) SetMachineState(ctx context.Context, machine string, s schedu
 	key := r.keys.machineState(machine)
 	var err error
 	if s == schedule.Draining {
-		err = r.dismissMoves(ctx, machine)
+		err = r.forgetDrain(ctx, machine)
 	}
 	if s == schedule.Open {
 		err = r.delete(ctx, key, kv.DeleteOptions{})
 	} else if err == nil {
 		_, err = r.set(ctx, key, FormatMachineState(s), 0)
+	}
+	if err == nil && s != schedule.Draining {
+		err = r.dismissMoves(ctx, machine, Move.holdsBack)
 	}
 	if err != nil {
 		return fmt.Errorf("state of machine %s: %w", machine, err)

@@ -47,6 +47,8 @@ type Move struct {
 	// machine was left. Both pass to the next move with the same name and cause.
 	Tried  []string `json:"tried,omitempty"`
 	Rounds int      `json:"rounds,omitempty"`
+	// Hash is the file of the unit that a heal is about.
+	Hash string `json:"hash,omitempty"`
 	// Dismissed is true if a finished move belongs to an earlier drain.
 	Dismissed bool `json:"dismissed,omitempty"`
 
@@ -117,14 +119,14 @@ func (m Move) Site() string {
 // Key identifies the move among the present ones.
 func (m Move) Key() string {
 	if m.Cause == MoveRestart { // a global unit has one for each machine
-		return fmt.Sprint(m.Units[0], ",", m.Cause, ",", m.From)
+		return fmt.Sprint(m.Units[0], ",", m.Cause, ",", m.Wave)
 	}
 	return fmt.Sprint(m.Units[0], ",", m.Cause)
 }
 
 // ttl is the time for which the record stays. A day without a failure also forgets Tried and Rounds.
 func (m Move) ttl() time.Duration {
-	if m.Finished() {
+	if m.Finished() && !m.holdsBack() {
 		return 24 * time.Hour
 	}
 	return 0
@@ -273,8 +275,10 @@ func (u Unit) LastMove(cause MoveCause) Move {
 // isSentBack reports whether the present drain of the unit's machine has failed on the unit.
 func (u Unit) isSentBack() bool {
 	m := u.LastMove(MoveDrain)
-	return m.Phase == MoveFailed && !m.Dismissed && m.From == u.Machine
+	return m.holdsBack() && m.From == u.Machine
 }
+
+func (m Move) holdsBack() bool { return m.Cause == MoveDrain && m.Phase == MoveFailed && !m.Dismissed }
 
 // UnitsOn returns the units of a machine, without the global ones. A unit with a move counts for both of
 // its machines.
@@ -285,4 +289,15 @@ func (l *Layout) UnitsOn(machine string) (names []string) {
 		}
 	}
 	return names
+}
+
+// IsTravelling reports whether a unit has a move between two machines.
+func (l *Layout) IsTravelling(name string) bool {
+	return l.members[name] != nil && l.members[name].isTravelling()
+}
+
+// BlocksWayBack reports whether a unit would take room on a machine that a move may still need.
+func (l *Layout) BlocksWayBack(name, machine string) bool {
+	m := l.members[name]
+	return m != nil && m.group != nil && machine != "" && slices.ContainsFunc(l.on[machine], (*member).isTravelling) && !l.fits(m.group, machine)
 }

@@ -25,6 +25,10 @@ func (r *Registry) RequestRestart(ctx context.Context, names []string) (batch st
 	if !r.CanMove(slices.Collect(maps.Values(l.machines))) {
 		return "", ErrNoMoves
 	}
+	present, err := r.Moves(ctx)
+	if err != nil {
+		return "", err
+	}
 	var all []Move
 	batch = rand.Text()
 	for i, name := range names {
@@ -33,6 +37,8 @@ func (r *Registry) RequestRestart(ctx context.Context, names []string) (batch st
 			return "", fmt.Errorf("unit %s: %w", name, ErrUnitNotFound)
 		case m.DesiredState != Launched:
 			return "", invalidf("unit %s is not launched", name)
+		case slices.ContainsFunc(present, func(o Move) bool { return o.Cause == MoveRestart && o.Units[0] == name && !o.Finished() }):
+			return "", fmt.Errorf("unit %s: %w", name, ErrMoveChanged)
 		case !slices.Contains(names[:i], name):
 			for _, id := range l.machinesOf(m) {
 				all = append(all, Move{Units: []string{name}, Cause: MoveRestart, From: id, To: id, Batch: batch, Wave: len(all)})
@@ -64,16 +70,20 @@ func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
 	return err
 }
 
-// dismissMoves makes a drain try the units again that an earlier one has sent back. Unless the machine is
+// forgetDrain makes a drain try the units again that an earlier one has sent back. Unless the machine is
 // still draining, it also forgets which units have left.
-func (r *Registry) dismissMoves(ctx context.Context, machine string) error {
+func (r *Registry) forgetDrain(ctx context.Context, machine string) error {
 	state, err := r.read(ctx, r.keys.machineState(machine), false)
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return err
 	}
+	return r.dismissMoves(ctx, machine, func(m Move) bool { return m.Phase != MoveComplete || state.Node.Value != stateDraining })
+}
+
+func (r *Registry) dismissMoves(ctx context.Context, machine string, selected func(Move) bool) error {
 	all, err := r.Moves(ctx)
 	for _, m := range all {
-		if m.Maintains(machine) && m.Finished() && (m.Phase != MoveComplete || state.Node.Value != stateDraining) {
+		if m.Maintains(machine) && m.Finished() && selected(m) {
 			m.Dismissed = true
 			if err := r.SetMove(ctx, m); err != nil && !errors.Is(err, ErrMoveChanged) {
 				return err

@@ -82,6 +82,7 @@ type Unit struct {
 	Move  *Move
 	Moved []Move
 
+	portsBack  []uint16 // on Move.From
 	derive     unitfile.Derive
 	provenance provenance
 }

@@ -64,6 +64,13 @@ func (c *Cache) outdatedLists() map[string]unitList {
 			delete(lists, id)
 		}
 	}
+	for _, held := range c.records.holds { // a list brings the units of a hold at once
+		for name := range held {
+			if rec := c.records.units[name]; rec != nil {
+				delete(lists, rec.scheduled)
+			}
+		}
+	}
 	return lists
 }
 
