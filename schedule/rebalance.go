@@ -14,7 +14,8 @@ type Goal int
 
 const (
 	// Level moves units away from the machines with the highest use, as defined at
-	// Balance. Each move must lower the highest use by at least MinGain.
+	// Balance. Each move must lower the highest use by at least MinGain. Units that declare no
+	// resources then move to machines that have fewer units, and no higher use.
 	Level Goal = iota
 	// Empty moves all units of a machine to other machines in use. It begins with the
 	// machine that has the fewest units. If some units of a machine cannot move, all of
@@ -79,7 +80,11 @@ func (r *rebalancer) run() (moved bool) {
 		u := r.units[r.Unit]
 		return u != nil && u.isPending() && r.moveOthersFor(u, min(maxFitMoves, r.budget-r.movedCount()))
 	}
-	return r.level()
+	moved = r.level()
+	for r.levelCounts() {
+		moved = true
+	}
+	return moved
 }
 
 // mayRebalance reports whether a rebalance may move the group.
@@ -178,6 +183,55 @@ func (r *rebalancer) relieve(nd *node) bool {
 	return best != nil && r.relocate(best, r.open, CodeRebalance)
 }
 
+// levelCounts moves one group without resources away from a machine with many units, if there is one.
+func (r *rebalancer) levelCounts() bool {
+	defer r.useStrategy(LeastLoaded)()
+	count := func(nd *node) int { return int(r.shares.units[nd.index]) }
+	hasNeeds := func(u *unit) bool { return slices.ContainsFunc(u.total, func(n int64) bool { return n > 0 }) }
+	left := r.budget - r.movedCount()
+	for _, nd := range slices.SortedStableFunc(slices.Values(r.byID), func(a, b *node) int { return cmp.Compare(count(b), count(a)) }) {
+		for _, c := range slices.Clone(r.colocated(nd)) {
+			if len(c.units) > left || !c.mayRebalance() || slices.ContainsFunc(c.units, hasNeeds) {
+				continue
+			}
+			targets := r.open.CopyInto(nil)
+			for _, other := range r.byID {
+				if count(other)+len(c.units) >= count(nd) || r.shares.usedShare(other) >= r.shares.usedShare(nd)+int32(r.MinGain) {
+					targets.Remove(other.index)
+				}
+			}
+			if !targets.Empty() && r.moveUnlessWorse(c, targets) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// moveUnlessWorse moves a group to one of the given nodes, but not against Spread, SoftConflicts or Prefer.
+func (r *rebalancer) moveUnlessWorse(c *colocated, nodes nodeset.Set) bool {
+	soft := func() int64 { return softScore(c.units, c.units[0].node.index) }
+	places, softBefore, spreadBefore := placesOf(c.units), soft(), c.unevenness()
+	if !r.relocate(c.units, nodes, CodeRebalance) {
+		return false
+	}
+	if soft() > softBefore || c.unevenness() > spreadBefore {
+		r.restore(places)
+		return false
+	}
+	return true
+}
+
+// unevenness returns the sum over the spread groups of the units.
+func (c *colocated) unevenness() (sum int) {
+	for i, u := range c.units {
+		if !slices.ContainsFunc(c.units[:i], func(v *unit) bool { return v.group == u.group }) {
+			sum += u.group.unevenness()
+		}
+	}
+	return sum
+}
+
 // evenOut moves units to domains that have fewer units of their spread group.
 func (r *rebalancer) evenOut() (moved bool) {
 	for _, name := range slices.Sorted(maps.Keys(r.groups)) {
@@ -212,21 +266,12 @@ func (r *rebalancer) evenOutGroup(g *spreadGroup) bool {
 // moveIfEvener moves a co-located group to one of the given nodes. If this does not make
 // the spread more even, it undoes the move.
 func (r *rebalancer) moveIfEvener(c *colocated, nodes nodeset.Set) bool {
-	unevenness := func() int {
-		sum := 0
-		for i, u := range c.units {
-			if !slices.ContainsFunc(c.units[:i], func(v *unit) bool { return v.group == u.group }) {
-				sum += u.group.unevenness()
-			}
-		}
-		return sum
-	}
 	nodes.And(r.open)
-	places, before := placesOf(c.units), unevenness()
+	places, before := placesOf(c.units), c.unevenness()
 	if !r.relocate(c.units, nodes, CodeRebalance) {
 		return false
 	}
-	if unevenness() < before {
+	if c.unevenness() < before {
 		return true
 	}
 	r.restore(places)
