@@ -1,9 +1,12 @@
 package fleetctl
 
 import (
+	"bufio"
 	"context"
 	"errors"
+	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -12,6 +15,7 @@ import (
 type applyCmd struct {
 	DryRun  bool          `short:"n" help:"Print the changes, but do not make them."`
 	Prune   bool          `help:"Destroy all units of the cluster that the directory does not contain."`
+	Yes     bool          `short:"y" help:"Do not ask on a terminal before --prune destroys units."`
 	Timeout time.Duration `default:"1m" help:"Time for a new unit to work."`
 	Dir     string        `arg:"" type:"existingdir" help:"Directory with unit files."`
 }
@@ -37,10 +41,39 @@ func (c *applyCmd) Run(ctx context.Context, a *app) error {
 	}
 	report := a.reporter(ctx)
 	if !c.DryRun {
+		if !c.confirm(ctx, a, plan.Changes) {
+			return a.fail("Nothing was changed")
+		}
 		return a.failEach(ctx, "Error applying units", plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: report}))
 	}
 	for _, change := range plan.Changes {
 		report(deploy.Event{Change: &change})
 	}
 	return nil
+}
+
+// confirm asks before units are destroyed, if a person can see the question and answer it.
+func (c *applyCmd) confirm(ctx context.Context, a *app, changes []deploy.Change) bool {
+	var names []string
+	for _, change := range changes {
+		if change.Verb == deploy.Destroy {
+			names = append(names, change.Unit)
+		}
+	}
+	if names == nil || c.Yes || !isTerminal(a.in) || !isTerminal(a.err) {
+		return true
+	}
+	a.note("These units are not in %s:\n  %s", c.Dir, strings.Join(names, "\n  "))
+	fmt.Fprint(a.err, "Destroy them? [y/N] ")
+	answer := make(chan string, 1)
+	go func() {
+		line, _ := bufio.NewReader(a.in).ReadString('\n') // the end of the input means no
+		answer <- strings.ToLower(strings.TrimSpace(line))
+	}()
+	select {
+	case <-ctx.Done():
+		return false
+	case word := <-answer:
+		return word == "y" || word == "yes"
+	}
 }
