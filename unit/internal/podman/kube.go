@@ -15,10 +15,14 @@ import (
 // Kube is what the YAML of a .kube file needs from a machine.
 type Kube struct {
 	Mounts []Mount
+	Images []Image
 	Ports  []string // in the syntax of PublishPort=
 	// MayExit is true if a container can end on purpose.
 	MayExit bool
 }
+
+// Image is the image of a container. Policy says when Podman pulls it, and may be empty.
+type Image struct{ Name, Policy string }
 
 type kubeObject struct {
 	Kind     string
@@ -43,7 +47,9 @@ type kubeObject struct {
 }
 
 type kubeContainer struct {
-	Ports []struct {
+	Image  string
+	Policy string `yaml:"imagePullPolicy"`
+	Ports  []struct {
 		Host     string `yaml:"hostPort"`
 		Protocol string
 	}
@@ -105,6 +111,7 @@ func (k *Kube) add(pod kubeObject, objects []kubeObject, dir string) {
 	k.MayExit = k.MayExit || pod.Kind == "Job" || pod.Spec.InitContainers != nil || cmp.Or(pod.Spec.RestartPolicy, "Always") != "Always"
 	written := map[string]bool{}
 	for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
+		k.Images = append(k.Images, Image{c.Image, c.Policy})
 		for _, p := range c.Ports {
 			k.Ports = append(k.Ports, p.Host+":0/"+strings.ToLower(p.Protocol))
 		}

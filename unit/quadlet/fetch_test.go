@@ -1,0 +1,64 @@
+//go:build linux
+
+package quadlet_test
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// pullingPodman has the images named "here", and cannot pull those named "bad".
+const pullingPodman = `#!/bin/sh
+case "$*" in "image exists "*here*) exit 0;; image*) exit 1;; esac
+shift 2; echo "$*" >>"$0.log"
+case "$*" in *bad*) exit 125;; esac
+`
+
+func TestFetchPullsWhatTheStartWouldPull(t *testing.T) {
+	b, dir := newBench(t), t.TempDir()
+	if err := os.WriteFile(dir+"/podman", []byte(pullingPodman), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+	const web = "-- web.container --\n[Container]\nImage="
+	for _, c := range [][2]string{
+		{web + "a", "a"},
+		{web + "bad", "bad fails"},
+		{web + "here", ""},
+		{web + "bad\nPull=never", ""},
+		{web + "bad\nPodmanArgs=--pull never", ""},
+		{web + "here-bad\nPull=always", "here-bad fails"},
+		{web + "here-bad\nPull=newer", "here-bad"},
+		{web + "a\nPodmanArgs=--tls-verify=false --authfile /etc/a", "--tls-verify=false --authfile=/etc/a a"},
+		{web + "bad\nPodmanArgs=--authfile %d/auth", ""},
+		{web + "bad:${TAG}", ""},
+		{web + "oci-archive:/bad", ""},
+		{web + "bad\n[Service]\nExecStartPre=/login", ""},
+		{web + "bad\n[Unit]\nAfter=load.service", ""},
+		{web + "images.example/bad\n[Unit]\nAfter=login.service", "images.example/bad"},
+		{web + "a.image\n-- a.image --\n[Image]\nImage=here\nTLSVerify=no\nCreds=u:p", "--tls-verify=false --creds=u:p here"},
+		{web + "a.build\n-- a.build --\n[Build]\nImageTag=bad\nFile=/Containerfile", ""},
+		{"-- p.pod --\n[Pod]\nPodName=p\n" + web + "a\nPod=p.pod", "a"},
+		{"-- k.kube --\n[Kube]\nYaml=k.yml\n-- k.yml --\nspec: {containers: [{image: a}, {image: bad, imagePullPolicy: Never}]}", "a"},
+	} {
+		name := strings.Fields(c[0])[1]
+		f, err := quadlet.Bundle(files(c[0]+"\n"), name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		os.Remove(dir + "/podman.log")
+		err = b.Fetch(t.Context(), unit.Unit{Name: name, File: f})
+		log, _ := os.ReadFile(dir + "/podman.log")
+		got := strings.TrimSpace(string(log))
+		if err != nil {
+			got += " fails"
+		}
+		if got != c[1] {
+			t.Errorf("%s\ngot %q (%v), want %q", c[0], got, err, c[1])
+		}
+	}
+}
