@@ -1,0 +1,210 @@
+//go:build linux
+
+// Package filetree copies a directory or a file through a stream, and verifies the copy. It keeps numeric
+// owners, modes, times, symbolic and hard links, special files, extended attributes (with them ACLs and
+// capabilities) and holes.
+//
+// The stream is a sequence of gob records. Package archive/tar cannot write holes, and the program tar
+// differs between machines.
+package filetree
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/gob"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// record is a file, a piece of the last file, or the end of the stream with Sum or Error.
+type record struct {
+	File   *file
+	Offset int64
+	Data   []byte
+	Sum    []byte
+	Error  string
+}
+
+type file struct {
+	Name               string // "." for the root; a directory comes before its content
+	Mode, UID, GID     uint32
+	Size               int64 // of a regular file
+	Device             uint64
+	Accessed, Modified unix.Timespec
+	Target             string // of a symbolic link
+	SameAs             string // an earlier Name, for a hard link
+	Attributes         map[string][]byte
+}
+
+func (f *file) is(kind uint32) bool { return f.Mode&unix.S_IFMT == kind }
+
+// weight returns the share of a record in the result of Size.
+func (r record) weight() int64 {
+	if r.File != nil {
+		return fileWeight
+	}
+	return int64(len(r.Data))
+}
+
+const (
+	blockSize  = 4096
+	fileWeight = 256
+	// selinuxLabel follows the policy of each machine, so a copy may have another one.
+	selinuxLabel = "security.selinux"
+)
+
+// Size estimates the bytes that a copy takes.
+func Size(ctx context.Context, root string) (size int64, err error) {
+	err = walk(ctx, root, func(_, sameAs string, st *unix.Stat_t) error {
+		if size += fileWeight; sameAs == "" && st.Mode&unix.S_IFMT == unix.S_IFREG {
+			size += min(st.Size, st.Blocks*512)
+		}
+		return nil
+	})
+	return size, err
+}
+
+// Send writes a tree for Receive. It fails if the tree changes meanwhile. Receive gets the error, too.
+func Send(ctx context.Context, w io.Writer, root string) error {
+	out := gob.NewEncoder(w)
+	var sum, after []byte
+	before, err := changeTimes(ctx, root)
+	if err == nil {
+		sum, err = read(ctx, root, func(r record) error { return out.Encode(r) })
+	}
+	if err == nil {
+		after, err = changeTimes(ctx, root)
+	}
+	if err == nil && !bytes.Equal(before, after) {
+		err = fmt.Errorf("another program has changed %s during the copy", root)
+	}
+	if err != nil {
+		return errors.Join(err, out.Encode(record{Error: err.Error()}))
+	}
+	return out.Encode(record{Sum: sum})
+}
+
+// changeTimes returns a hash that differs after a write to the tree.
+func changeTimes(ctx context.Context, root string) ([]byte, error) {
+	sum := sha256.New()
+	err := walk(ctx, root, func(name, _ string, st *unix.Stat_t) error {
+		_, err := fmt.Fprintln(sum, name, st.Size, st.Ctim)
+		return err
+	})
+	return sum.Sum(nil), err
+}
+
+// walk visits all files in lexical order. It follows no links.
+func walk(ctx context.Context, root string, visit func(name, sameAs string, st *unix.Stat_t) error) error {
+	linked := map[string]string{} // first name by device and inode
+	return filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		if err := errors.Join(err, ctx.Err()); err != nil {
+			return err
+		}
+		if err := unix.Lstat(path, &st); err != nil {
+			return &fs.PathError{Op: "lstat", Path: path, Err: err}
+		}
+		name, _ := filepath.Rel(root, path) // the path begins with root
+		inode := fmt.Sprint(st.Dev, st.Ino)
+		sameAs := linked[inode]
+		if sameAs == "" && st.Nlink > 1 && !d.IsDir() {
+			linked[inode] = name
+		}
+		return visit(name, sameAs, &st)
+	})
+}
+
+// read emits the records of a tree, and returns its checksum. The sum omits what depends on the file
+// system: fractions of seconds, and whether zeros are a hole.
+func read(ctx context.Context, root string, emit func(record) error) ([]byte, error) {
+	sum, buffer, zeros := sha256.New(), make([]byte, 64*blockSize), make([]byte, blockSize)
+	err := walk(ctx, root, func(name, sameAs string, st *unix.Stat_t) (err error) {
+		path := filepath.Join(root, name)
+		f := &file{Name: name, SameAs: sameAs, Mode: st.Mode, UID: st.Uid, GID: st.Gid, Accessed: st.Atim, Modified: st.Mtim}
+		if f.Attributes, err = attributes(path); err != nil {
+			return &fs.PathError{Op: "getxattr", Path: path, Err: err}
+		}
+		switch {
+		case f.is(unix.S_IFREG):
+			f.Size = st.Size
+		case f.is(unix.S_IFLNK):
+			f.Target, err = os.Readlink(path)
+		case f.is(unix.S_IFBLK), f.is(unix.S_IFCHR):
+			f.Device = st.Rdev
+		}
+		portable := maps.Clone(f.Attributes)
+		delete(portable, selinuxLabel)
+		fmt.Fprintf(sum, "%q %q %q %q %d %d %d %d %d %d\n", name, sameAs, f.Target, portable, f.Mode, f.UID, f.GID, f.Size, f.Device, f.Modified.Sec)
+		if err := errors.Join(err, emit(record{File: f})); err != nil || f.Size == 0 || sameAs != "" {
+			return err
+		}
+		return readData(path, buffer, func(r record) error {
+			for at := 0; at < len(r.Data); at += blockSize {
+				if block := r.Data[at:min(at+blockSize, len(r.Data))]; !bytes.HasPrefix(zeros, block) {
+					fmt.Fprintln(sum, r.Offset+int64(at))
+					sum.Write(block)
+				}
+			}
+			return errors.Join(ctx.Err(), emit(r))
+		})
+	})
+	return sum.Sum(nil), err
+}
+
+// readData emits the blocks of a file that are not in a hole.
+func readData(path string, buffer []byte, emit func(record) error) error {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // a verification should read the disk, not the cache
+	for at := int64(0); ; {
+		if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+			return nil
+		}
+		end, errHole := f.Seek(at, unix.SEEK_HOLE)
+		if err := errors.Join(err, errHole); err != nil {
+			return err
+		}
+		for at, end = at&^(blockSize-1), (end+blockSize-1)&^(blockSize-1); at < end; {
+			piece := buffer[:min(int64(len(buffer)), end-at)]
+			n, err := f.ReadAt(piece, at)
+			if err == nil || errors.Is(err, io.EOF) {
+				err = emit(record{Offset: at, Data: piece[:n]})
+			}
+			if err != nil {
+				return err
+			}
+			at += int64(len(piece))
+		}
+	}
+}
+
+func attributes(path string) (map[string][]byte, error) {
+	if n, err := unix.Llistxattr(path, nil); err == nil && n == 0 || errors.Is(err, unix.ENOTSUP) {
+		return nil, nil
+	}
+	all, buffer := map[string][]byte{}, make([]byte, 64<<10) // the kernel's limit for a list, and for a value
+	n, err := unix.Llistxattr(path, buffer)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range strings.FieldsFunc(string(buffer[:n]), func(r rune) bool { return r == 0 }) {
+		if n, err = unix.Lgetxattr(path, name, buffer); err != nil {
+			return nil, err
+		}
+		all[name] = bytes.Clone(buffer[:n])
+	}
+	return all, nil
+}
