@@ -135,6 +135,16 @@ type Fetcher interface {
 	Fetch(ctx context.Context, u Unit) error
 }
 
+// VolumeKeeper is a Runner that knows where the files of volumes are. With other Runners, only absolute
+// paths can move between machines.
+type VolumeKeeper interface {
+	// InspectVolume returns the path for the files of a volume, and its settings in a format of the Runner.
+	// The error matches fs.ErrNotExist if the volume has no path before DefineVolume.
+	InspectVolume(ctx context.Context, v Volume) (path string, settings []byte, err error)
+	// DefineVolume takes over the settings from another machine. It changes no file of the volume.
+	DefineVolume(ctx context.Context, v Volume, settings []byte) error
+}
+
 // FactFinder is a Runner that knows what its machine can run, such as the version of Podman.
 type FactFinder interface {
 	// Facts returns labels by which units select machines. With an error it returns the last known ones.

@@ -111,6 +111,23 @@ func (r *Runner) changeData(b unpacked, change func(d dataDir, folder string, co
 	if len(b.folders) == 0 {
 		return nil
 	}
+	return r.openData(func(d dataDir) error {
+		var errs []error
+		for _, source := range slices.Sorted(maps.Keys(b.folders)) {
+			content, err := b.content(source, b.folders[source])
+			if err == nil {
+				err = change(d, b.folders[source], content)
+			}
+			if err != nil {
+				errs = append(errs, fmt.Errorf("folder %s in %s: %w", source, r.cfg.DataDir, err))
+			}
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// openData calls a function with Config.DataDir, and then saves the versions.
+func (r *Runner) openData(change func(dataDir) error) error {
 	if err := os.MkdirAll(r.cfg.DataDir, 0o700); err != nil {
 		return err
 	}
@@ -128,16 +145,7 @@ func (r *Runner) changeData(b unpacked, change func(d dataDir, folder string, co
 		return fmt.Errorf("%s: %w", filepath.Join(r.cfg.DataDir, shippedFile), err)
 	}
 	before := maps.Clone(d.versions)
-	var errs []error
-	for _, source := range slices.Sorted(maps.Keys(b.folders)) {
-		content, err := b.content(source, b.folders[source])
-		if err == nil {
-			err = change(d, b.folders[source], content)
-		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf("folder %s in %s: %w", source, r.cfg.DataDir, err))
-		}
-	}
+	errs := []error{change(d)}
 	if !maps.Equal(before, d.versions) {
 		text, _ = json.Marshal(d.versions) // cannot fail
 		errs = append(errs, d.write(shippedFile, shipped{text: string(text), mode: mode{bits: 0o600}}))

@@ -1,0 +1,116 @@
+package quadlet
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+var _ unit.VolumeKeeper = (*Runner)(nil)
+
+// volumeSettings is what a machine knows about a volume apart from its files.
+type volumeSettings struct {
+	Labels  map[string]string  `json:",omitempty"` // of a volume of Podman
+	Options string             `json:",omitempty"` // its option "o"
+	Shipped map[string]version `json:",omitempty"` // of a folder, see shippedFile
+}
+
+// InspectVolume implements [unit.VolumeKeeper].
+func (r *Runner) InspectVolume(ctx context.Context, v unit.Volume) (path string, settings []byte, err error) {
+	var s volumeSettings
+	switch {
+	case v.IsFolder():
+		path = filepath.Join(r.cfg.DataDir, v.Name)
+		err = r.withVersions(v, func(all map[string]version) { s.Shipped = maps.Clone(all) })
+		maps.DeleteFunc(s.Shipped, func(name string, _ version) bool { return !podman.Within(name, v.Name) })
+	case filepath.IsAbs(v.Name):
+		path = v.Name
+	default:
+		path, s, err = inspectPodmanVolume(ctx, v.Name)
+	}
+	settings, _ = json.Marshal(s) // cannot fail
+	return path, settings, err
+}
+
+// DefineVolume implements [unit.VolumeKeeper].
+func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byte) error {
+	if filepath.IsAbs(v.Name) {
+		return nil
+	}
+	var s volumeSettings
+	if err := json.Unmarshal(settings, &s); err != nil {
+		return fmt.Errorf("settings of volume %s: %w", v.Name, err)
+	}
+	if v.IsFolder() {
+		return r.withVersions(v, func(all map[string]version) {
+			maps.DeleteFunc(all, func(name string, _ version) bool { return podman.Within(name, v.Name) })
+			maps.Copy(all, s.Shipped)
+		})
+	}
+	command := []string{"podman", "volume", "create", "--ignore", "--opt=o=" + s.Options}
+	for name, value := range s.Labels {
+		command = append(command, "--label="+name+"="+value)
+	}
+	_, err := execute(ctx, podmanTimeout, append(command, "--", v.Name)...)
+	return err
+}
+
+// withVersions lets a function read or change the content of shippedFile.
+func (r *Runner) withVersions(v unit.Volume, use func(map[string]version)) error {
+	if !fs.ValidPath(v.Name) {
+		return fmt.Errorf("folder %q leaves %s", v.Name, r.cfg.DataDir)
+	}
+	r.files.Lock()
+	defer r.files.Unlock()
+	r.mu.Lock()
+	units := maps.Clone(r.units)
+	r.mu.Unlock()
+	for name, q := range units {
+		if q.inMemory != nil { // the folder may be behind, see rescue.go
+			return fmt.Errorf("%s has data in memory: restart it first", name)
+		}
+	}
+	return r.openData(func(d dataDir) error { use(d.versions); return nil })
+}
+
+func inspectPodmanVolume(ctx context.Context, name string) (path string, s volumeSettings, err error) {
+	type volume struct {
+		Name, Driver, Mountpoint string
+		Labels, Options          map[string]string
+	}
+	var all []volume
+	out, err := execute(ctx, podmanTimeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
+	if err == nil {
+		err = json.Unmarshal(out, &all)
+	}
+	if err != nil {
+		return "", s, fmt.Errorf("list podman's volumes: %w", err)
+	}
+	i := slices.IndexFunc(all, func(v volume) bool { return v.Name == name })
+	if i < 0 {
+		return "", s, fmt.Errorf("podman volume %s: %w", name, fs.ErrNotExist)
+	}
+	v := all[i]
+	if v.Driver != "local" || v.Options["device"]+v.Options["type"] != "" {
+		return "", s, errors.New("podman mounts it from a device or a driver, so it cannot be copied")
+	}
+	s = volumeSettings{Labels: v.Labels, Options: v.Options["o"]}
+	// Podman may give a new volume without an owner to the user of its first container.
+	if s.Options == "" {
+		var o owner
+		if info, err := os.Stat(v.Mountpoint); err == nil { // else reading the files fails
+			o = ownerOf(info)
+		}
+		s.Options = fmt.Sprintf("uid=%d,gid=%d", o.uid, o.gid)
+	}
+	return v.Mountpoint, s, nil
+}
