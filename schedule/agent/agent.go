@@ -68,6 +68,8 @@ type Config struct {
 	// Heal restarts a service that fails or stays unhealthy, and then asks the engine for another
 	// machine. Default: the unit stays as systemd leaves it.
 	Heal bool
+	// Copier gets the volumes that move to this machine. Default: such a move fails before a unit stops.
+	Copier Copier
 	// Logger logs each operation on a unit. Default: no logging.
 	Logger *slog.Logger
 }

@@ -72,23 +72,43 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 			u, isDesired := r.desired[name]
 			return actual[name].Name != "" || isDesired && !u.paused
 		}
-		if m.Phase != registry.MovePreparing && slices.ContainsFunc(m.Units, isHere) {
+		if !isTargetsTask(m) && slices.ContainsFunc(m.Units, isHere) {
 			continue
 		}
 		_, _ = r.chores.result(ctx, fmt.Sprint(m.Key(), m.Batch, m.Phase), func(ctx context.Context) error { return r.finishTask(ctx, m) })
 	}
 }
 
+// isTargetsTask reports whether the task is to get something, rather than to stop the units.
+func isTargetsTask(m registry.Move) bool {
+	return m.Phase == registry.MovePreparing || m.Phase == registry.MoveCopying
+}
+
 // finishTask is a chore.
 func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
+	if m.Cause == registry.MoveVolume && isTargetsTask(m) {
+		m = r.copyVolumes(ctx, m)
+	}
 	for i := 0; m.Phase == registry.MovePreparing && i < len(m.Units) && m.Message == ""; i++ {
-		err := r.fetch(ctx, func() (registry.Unit, error) { return r.registry.Unit(ctx, m.Units[i]) })
+		err := r.fetch(ctx, func() (registry.Unit, error) {
+			u, err := r.registry.Unit(ctx, m.Units[i])
+			if err == nil && u.DesiredState == registry.Inactive { // it will not start
+				err = registry.ErrUnitNotFound
+			}
+			return u, err
+		})
 		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
 			m.Message = m.Units[i] + " cannot be prepared: " + err.Error()
 		}
 	}
-	m.Done = true
-	return persist(ctx, func() error { return r.registry.SetMove(ctx, m) })
+	return persist(ctx, func() error {
+		now, err := r.registry.CurrentMove(ctx, m) // reports of progress change the record
+		if err != nil {
+			return err
+		}
+		now.Done, now.Message, now.Progress = true, m.Message, m.Progress
+		return r.registry.SetMove(ctx, now)
+	})
 }
 
 // fetchNext fetches what the next file of a unit needs, and adds the result to its Run. The engine waits

@@ -47,6 +47,9 @@ func (r *reconciler) checkVolumes(ctx context.Context, u desiredUnit, isLoaded b
 	if len(u.Profile.Volumes) == 0 {
 		return nil
 	}
+	if err := r.checkUnlocked(ctx, u); err != nil {
+		return err
+	}
 	volumes, err := r.registry.Volumes(ctx)
 	if err != nil {
 		return err

@@ -46,6 +46,7 @@ type reconciler struct {
 	health    healthChecks
 	secrets   secretFiles
 	chores    chores
+	copier    Copier
 	heals     bool
 
 	machine   registry.Machine
@@ -94,6 +95,7 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
 	r.heals, r.chores = a.cfg.Heal, chores{changed: r.changed, byKey: map[string]*chore{}}
+	r.copier = a.cfg.Copier
 	defer r.chores.running.Wait()
 	watch := make(chan struct{})
 	go func() {

@@ -16,8 +16,9 @@ var ErrMoveFailed = errors.New("move failed")
 
 // moveRequest is the body of POST /moves. One field is set.
 type moveRequest struct {
-	Restart []string `json:"restart,omitempty"` // units
-	Return  string   `json:"return,omitempty"`  // machine ID
+	Restart []string    `json:"restart,omitempty"` // units
+	Return  string      `json:"return,omitempty"`  // machine ID
+	Volume  *volumeMove `json:"volume,omitempty"`
 }
 
 // moveList is the response to GET and POST /moves.
@@ -38,8 +39,10 @@ func (s *Server) serveMoves(w http.ResponseWriter, r *http.Request) {
 		return
 	case s.readJSON(w, r, &request) != nil:
 		return
-	case (request.Return == "") == (len(request.Restart) == 0):
-		err = &registry.InvalidError{Err: errors.New("set one of restart and return")}
+	case request.Volume != nil && request.Return == "" && len(request.Restart) == 0:
+		list.Batch, err = s.reg.RequestVolumeMove(r.Context(), request.Volume.Name, request.Volume.From, request.Volume.To)
+	case request.Volume != nil || (request.Return == "") == (len(request.Restart) == 0):
+		err = &registry.InvalidError{Err: errors.New("set one of restart, return and volume")}
 	case request.Return != "":
 		err = s.reg.RequestReturn(r.Context(), request.Return)
 	default:
@@ -67,8 +70,13 @@ func (c *Client) Moves(ctx context.Context) ([]registry.Move, error) {
 // ends. If a unit that worked fails, the others are left alone, and the error matches ErrMoveFailed. In a
 // cluster with old machines, Restart does nothing and returns [registry.ErrNoMoves].
 func (c *Client) Restart(ctx context.Context, names []string, report func(step string)) error {
+	return c.move(ctx, moveRequest{Restart: names}, report)
+}
+
+// move sends a request, and waits for its moves.
+func (c *Client) move(ctx context.Context, request moveRequest, report func(step string)) error {
 	var list moveList
-	err := c.do(ctx, http.MethodPost, "moves", nil, moveRequest{Restart: names}, &list)
+	err := c.do(ctx, http.MethodPost, "moves", nil, request, &list)
 	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotImplemented || isUnknownRoute(err) {
 		return registry.ErrNoMoves
 	}

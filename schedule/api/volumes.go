@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -27,6 +28,38 @@ func (c *Client) Volumes(ctx context.Context) ([]registry.Volume, error) {
 // ForgetVolume ends the record that a machine has a volume. See [registry.Registry.ForgetVolume].
 func (c *Client) ForgetVolume(ctx context.Context, name, machineID string) error {
 	return c.do(ctx, http.MethodDelete, "volumes", url.Values{"name": {name}, "machineID": {machineID}}, nil, nil)
+}
+
+type volumeMove struct {
+	Name string `json:"name"`
+	From string `json:"from"`
+	To   string `json:"to"`
+}
+
+// MoveVolume stops the users of a volume, copies all their data from one machine ID to another, starts
+// them there, and waits for the end. The cluster goes on if ctx ends, and a second call waits for the same
+// move. The errors are those of Restart. After ErrMoveFailed, Volumes tells which machine has the data.
+func (c *Client) MoveVolume(ctx context.Context, name, from, to string, report func(step string)) error {
+	if err := c.move(ctx, moveRequest{Volume: &volumeMove{name, from, to}}, report); err != nil {
+		return err
+	}
+	all, err := c.Volumes(ctx) // a later move may have replaced the record of this one
+	if err == nil && !slices.ContainsFunc(all, func(v registry.Volume) bool { return v.Name == name && v.Machine == to && !v.Forgotten }) {
+		return moveError(fmt.Sprintf("volume %s is not on machine %s", name, to))
+	}
+	return err
+}
+
+// VolumeAdvice returns a sentence with the command that frees one of the units from its data on a
+// machine. It returns "" if it finds no such data.
+func (c *Client) VolumeAdvice(ctx context.Context, machineID string, units []string) string {
+	all, _ := c.Volumes(ctx) // the advice only adds to another error
+	for _, v := range all {
+		if v.Machine == machineID && slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return !u.Free && slices.Contains(units, u.Unit) }) {
+			return fmt.Sprintf("To move units with their data, run: fleetctl volume move %s MACHINE", v.Name)
+		}
+	}
+	return ""
 }
 
 func (s *Server) serveVolumes(w http.ResponseWriter, r *http.Request) {

@@ -37,6 +37,8 @@ type world struct {
 	daemons map[string]func() // stops the daemon of a machine
 	heals   bool              // for daemons that start
 
+	configure func(*agent.Config) // for daemons that start; may be nil
+
 	mu       sync.Mutex
 	machines map[string]*model    // those with power
 	data     map[string]string    // machine by Data=
@@ -130,7 +132,11 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	}
 	reg := registry.New(link{w.store, w, id}, registry.Config{})
 	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
-	a, err := agent.New(agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log})
+	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log}
+	if w.configure != nil {
+		w.configure(&cfg)
+	}
+	a, err := agent.New(cfg)
 	w.ok(err)
 	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Logger: log})
 	w.ok(err)

@@ -77,6 +77,9 @@ func onMachine(cache *registry.Cache, names []string, machine string) []string {
 // admit completes a requested move with its group and its machine. It returns the move unchanged while
 // one of the units has another move.
 func (r *rollouts) admit(m registry.Move) registry.Move {
+	if m.Cause == registry.MoveVolume {
+		return r.admitVolumes(m)
+	}
 	group := slices.Concat(m.Units[:1], onMachine(r.cache, r.layout.Group(m.Units[0]), m.From))
 	if r.awaitsWave(m) || slices.ContainsFunc(r.unitsOf(registry.Move{Units: group}), func(u registry.Unit) bool { return u.Move != nil }) {
 		return m
@@ -143,6 +146,9 @@ func (r *rollouts) relocate(m registry.Move, allowed func(id string) bool) (to s
 		if slices.Contains(m.Units, u.Name) {
 			delete(c.Placed, u.Name)
 			c.Units[i].Given = nil
+			if m.Cause == registry.MoveVolume { // its home moves, too
+				c.Units[i].MachineID = m.To
+			}
 		}
 	}
 	plan, _ := schedule.Compute(c, schedule.Options{Strategy: r.strategy}) // the registry has only valid entries

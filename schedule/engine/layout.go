@@ -57,7 +57,7 @@ func (l *leader) recordVolumes(ctx context.Context, steps []schedule.Step) error
 		if !moves {
 			machine = u.Machine
 		}
-		if _, up := l.cache.Machine(machine); !up {
+		if _, up := l.cache.Machine(machine); !up || u.Move != nil && u.Move.Cause == registry.MoveVolume { // the move writes the records
 			continue
 		}
 		if err := l.reg.RecordVolumes(ctx, l.layout, name, machine); err != nil {

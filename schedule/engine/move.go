@@ -26,6 +26,9 @@ type phaseWatch struct {
 	phase  registry.MovePhase
 	begin  time.Time
 	trials map[string]*trial.Trial
+
+	progress registry.MoveProgress // at begin
+	switched bool                  // the records of the volumes name Move.To
 }
 
 // advanceMoves takes the next step of each move. It reports whether there are unfinished ones.
@@ -53,7 +56,7 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 			}
 		}
 		if err != nil && ctx.Err() == nil {
-			r.log.Warn("move cannot continue, retrying", "unit", m.Units[0], "err", err)
+			r.log.Warn("move cannot continue, retrying", "move", m.Key(), "err", err)
 			r.continueAt(time.Now().Add(r.interval))
 		}
 	}
@@ -76,11 +79,18 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 		clear(w.trials)
 		return m, nil
 	}
-	if u, _ := r.cache.Unit(m.Units[0]); m.Cause == registry.MoveRestart && m.Phase == registry.MoveRequested && u.Machine != "" {
-		m.From, m.To = u.Machine, u.Machine // another move may have come first
+	if m.Cause == registry.MoveRestart && m.Phase == registry.MoveRequested {
+		if u, _ := r.cache.Unit(m.Units[0]); u.Machine != "" {
+			m.From, m.To = u.Machine, u.Machine // another move may have come first
+		}
 	}
 	switch m.Phase {
+	case registry.MoveCopying:
+		return r.awaitCopy(m, w), nil
 	case registry.MoveStarting, registry.MoveRestoring:
+		if m.Cause == registry.MoveVolume && m.Phase == registry.MoveStarting {
+			return r.startOnCopy(ctx, m, w)
+		}
 		return r.confirm(ctx, m, w)
 	case registry.MoveReturning:
 		if !r.isUp(m.To) || r.hasStopped(m) {
@@ -104,6 +114,8 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 	case m.Phase == registry.MovePreparing && m.Done:
 		m.Keeps = r.working(m)
 		return enter(m, registry.MoveStopping, ""), nil
+	case m.Phase == registry.MoveStopping && m.Cause == registry.MoveVolume && r.hasStopped(m):
+		return enter(m, registry.MoveCopying, ""), nil
 	case m.Phase == registry.MoveStopping && r.hasStopped(m):
 		return enter(m, registry.MoveStarting, ""), nil
 	case m.Actor() != "" && r.isPast(w.begin.Add(taskLimit)):
@@ -138,6 +150,8 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 		return "a machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
 		return registry.ErrNoMoves.Error()
+	case m.Cause == registry.MoveVolume:
+		return r.whyKeepVolumes(m)
 	case len(units) == 0:
 		return "the unit is no longer loaded"
 	case m.Cause == registry.MoveDrain && from.State != schedule.Draining:
@@ -210,6 +224,9 @@ func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
 
 // working returns Move.Keeps. A unit that is still starting counts, unless it moves because it fails.
 func (r *rollouts) working(m registry.Move) (keeps []string) {
+	if len(m.Units) == 0 {
+		return nil
+	}
 	affected := append(r.layout.Group(m.Units[0]), m.Units...)
 	first, _ := r.cache.Unit(m.Units[0])
 	for _, u := range r.units { // a global unit has no group
@@ -255,14 +272,14 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 	good, bad := registry.MoveComplete, registry.MoveReturning
 	hasWayBack := r.isUp(m.From)
 	for _, u := range r.unitsOf(m) { // a new unit of the group may have got data meanwhile
-		hasWayBack = hasWayBack && r.layout.Home(u.Name).Reason == ""
+		hasWayBack = hasWayBack && (r.layout.Home(u.Name).Reason == "" || m.Cause == registry.MoveVolume)
 	}
 	switch {
 	case m.Phase == registry.MoveRestoring && !hasWayBack:
 		return enter(m, registry.MoveFailed, ""), nil
 	case m.Phase == registry.MoveRestoring:
 		good, bad = registry.MoveFailed, registry.MoveFailed
-	case !hasWayBack || m.From == m.To:
+	case !hasWayBack || m.From == m.To || m.Cause == registry.MoveVolume:
 		bad = registry.MoveFailed
 	}
 	if m.Phase == registry.MoveStarting && !r.isUp(m.To) {

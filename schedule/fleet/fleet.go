@@ -23,6 +23,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -38,6 +39,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -73,6 +75,8 @@ type Config struct {
 	Token string
 	// TLS is for requests to other machines. Default: the system's certificate authorities.
 	TLS *tls.Config
+	// MoveVolumes lets volumes move to this machine. All machines must serve [Fleet.Volumes]. Default: off.
+	MoveVolumes bool
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
 	// Collectors add to /metrics, which has the metrics of the engine and of the process.
@@ -87,6 +91,7 @@ type Fleet struct {
 	agent    *agent.Agent
 	engine   *engine.Engine
 	api      *api.Server
+	copier   *transfer.Copier
 	services *systemd.Runner // nil with the caller's Runner
 }
 
@@ -117,7 +122,14 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	f.agent, err = agent.New(agent.Config{Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, SecretsDir: cfg.SecretsDir, Logger: log})
+	f.copier = transfer.New(reg, cfg.Runner, cfg.Machine.ID, &http.Transport{
+		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&net.Dialer{Timeout: 30 * time.Second}).DialContext,
+	})
+	var copier agent.Copier
+	if cfg.MoveVolumes {
+		copier = f.copier
+	}
+	f.agent, err = agent.New(agent.Config{Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log})
 	if err != nil {
 		return err
 	}
@@ -174,6 +186,13 @@ func (f *Fleet) Joined() <-chan struct{} { return f.agent.Joined() }
 
 // API returns the server of the API, for a mux of your own.
 func (f *Fleet) API() *api.Server { return f.api }
+
+// VolumesPath is the route of [Fleet.Volumes], below Machine.Endpoint.
+const VolumesPath = transfer.Path
+
+// Volumes serves the files of the volumes that are moving away from this machine. It checks no
+// credentials: serve it only behind mutual TLS.
+func (f *Fleet) Volumes() http.Handler { return f.copier }
 
 // States returns the states of the units on this machine. It needs no store.
 func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg.Runner.States(ctx) }

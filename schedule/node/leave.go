@@ -73,6 +73,9 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 		return r, err
 	}
 	if len(status.Blocked) > 0 {
+		if advice := c.fleet.VolumeAdvice(ctx, self.ID, status.Units); advice != "" {
+			return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s\n%s", status.Blocked[0].Unit, advice)
+		}
 		return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
 	}
 	return c.remove(context.WithoutCancel(ctx), self) // it has a time limit, and must not end halfway

@@ -14,6 +14,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -55,6 +56,7 @@ func (n *Node) handler() http.Handler {
 	} {
 		mux.Handle(pattern, n.id.Require(forMachines))
 	}
+	mux.Handle("GET "+fleet.VolumesPath, n.id.Require(n.units.Volumes()))
 	return mux
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
 )
 
 // Move is planned work that stops a group of units on one machine, and starts it on another or the same
@@ -22,9 +24,13 @@ import (
 //	    ▼           ▼           ▼                       ▼
 //	     cancelled            failed ◀── restoring ◀── returning
 //
-// In three phases an agent has a task, see Actor. A finished move stays in the registry for a while.
+// A move with Volumes is copying between stopping and starting, and goes from there to restoring if the
+// copy fails. The write that enters starting decides which copy counts. Such a move never returns, because
+// the units may have written to the new copy.
+//
+// In some phases an agent has a task, see Actor. A finished move stays in the registry for a while.
 type Move struct {
-	// Units move together. The first one names the move.
+	// Units move together. The first one names the move. A move with Volumes may have none.
 	Units []string  `json:"units"`
 	Cause MoveCause `json:"cause"`
 	// From and To are machine IDs. A request can leave To to the engine.
@@ -39,6 +45,9 @@ type Move struct {
 	Wave  int    `json:"wave,omitempty"`
 	// Ports are the dynamic ports on To, by unit.
 	Ports map[string][]uint16 `json:"ports,omitempty"`
+	// Volumes are the data of a move with the cause MoveVolume. The first one names the move.
+	Volumes  []unit.Volume `json:"volumes,omitempty"`
+	Progress MoveProgress  `json:"progress,omitzero"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`
 	// Done is set by the Actor when its task has ended. A failed task also sets Message.
@@ -66,6 +75,7 @@ const (
 	MoveRebalance MoveCause = "rebalance"
 	MoveHeal      MoveCause = "heal"    // the first unit keeps failing on its machine
 	MoveRestart   MoveCause = "restart" // of one unit, without its group
+	MoveVolume    MoveCause = "volume move"
 )
 
 // MovePhase is the progress of a Move.
@@ -77,6 +87,7 @@ const (
 	MovePending   MovePhase = "pending"   // waits for other moves and rollouts
 	MovePreparing MovePhase = "preparing" // To checks secrets and pulls images
 	MoveStopping  MovePhase = "stopping"  // From stops the units
+	MoveCopying   MovePhase = "copying"   // To gets the Volumes from From
 	MoveStarting  MovePhase = "starting"  // the units are on trial on To
 	MoveReturning MovePhase = "returning" // To stops the units
 	MoveRestoring MovePhase = "restoring" // the units start on From again
@@ -99,7 +110,7 @@ func (m Move) Actor() string {
 	switch m.Phase {
 	case MoveStopping:
 		return m.From
-	case MovePreparing, MoveReturning:
+	case MovePreparing, MoveCopying, MoveReturning:
 		return m.To
 	}
 	return ""
@@ -108,7 +119,7 @@ func (m Move) Actor() string {
 // Site returns the ID of the only machine that may have the units in this phase, or "" if none may.
 func (m Move) Site() string {
 	switch m.Phase {
-	case MoveStopping, MoveReturning:
+	case MoveStopping, MoveCopying, MoveReturning:
 		return ""
 	case MoveStarting, MoveComplete:
 		return m.To
@@ -118,10 +129,24 @@ func (m Move) Site() string {
 
 // Key identifies the move among the present ones.
 func (m Move) Key() string {
+	if m.Cause == MoveVolume {
+		return fmt.Sprintf("%.16x,volume", sha256.Sum256([]byte(m.Volumes[0].Name)))
+	}
 	if m.Cause == MoveRestart { // a global unit has one for each machine
 		return fmt.Sprint(m.Units[0], ",", m.Cause, ",", m.Wave)
 	}
 	return fmt.Sprint(m.Units[0], ",", m.Cause)
+}
+
+// subject returns "unit NAME" or "volume NAME", and "" for an invalid move.
+func (m Move) subject() string {
+	switch {
+	case m.Cause == MoveVolume && len(m.Volumes) > 0:
+		return "volume " + m.Volumes[0].Name
+	case m.Cause != MoveVolume && len(m.Units) > 0:
+		return "unit " + m.Units[0]
+	}
+	return ""
 }
 
 // ttl is the time for which the record stays. A day without a failure also forgets Tried and Rounds.
@@ -156,18 +181,20 @@ func (r *Registry) CanMove(machines []Machine) bool {
 
 // AddMove stores a new move in place of a finished one with the same Key.
 func (r *Registry) AddMove(ctx context.Context, m Move) error {
-	if len(m.Units) == 0 {
-		return invalidf("a move needs a unit")
+	if m.subject() == "" {
+		return invalidf("a move needs a unit or a volume")
 	}
-	if err := checkKey(m.Units[0], m.From); err != nil {
-		return err
+	for _, name := range m.Units {
+		if err := checkKey(name, m.From); err != nil {
+			return err
+		}
 	}
 	ev, err := r.read(ctx, r.keys.key(movesDir, m.Key()), false)
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return err
 	}
 	if old := decodeMove(&ev.Node); old != nil && !old.Finished() {
-		return fmt.Errorf("unit %s: %w", m.Units[0], ErrMoveChanged)
+		return fmt.Errorf("%s: %w", m.subject(), ErrMoveChanged)
 	}
 	m.Batch, m.Phase = cmp.Or(m.Batch, rand.Text()), cmp.Or(m.Phase, MoveRequested)
 	m.index, m.stored = ev.Node.ModifiedIndex, ""
@@ -186,7 +213,7 @@ func (r *Registry) SetMove(ctx context.Context, m Move) (err error) {
 		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: m.index}, m.ttl())
 	}
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
-		return fmt.Errorf("unit %s: %w", m.Units[0], ErrMoveChanged)
+		return fmt.Errorf("%s: %w", m.subject(), ErrMoveChanged)
 	}
 	return err
 }
@@ -194,7 +221,7 @@ func (r *Registry) SetMove(ctx context.Context, m Move) (err error) {
 // decodeMove returns nil if the value is missing or invalid.
 func decodeMove(n *kv.Node) *Move {
 	var m Move
-	if n == nil || json.Unmarshal([]byte(n.Value), &m) != nil || len(m.Units) == 0 {
+	if n == nil || json.Unmarshal([]byte(n.Value), &m) != nil || m.subject() == "" {
 		return nil
 	}
 	m.index, m.stored = n.ModifiedIndex, n.Value

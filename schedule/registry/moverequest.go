@@ -105,5 +105,12 @@ func (m Move) Describe(name func(id string) string) string {
 	if m.To != m.From && m.To != "" {
 		where = "from " + name(m.From) + " to " + name(m.To)
 	}
-	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(m.Units, ", "), where, m.Phase, m.Message), ": ")
+	var what []string
+	for _, v := range m.Volumes {
+		what = append(what, v.Name)
+	}
+	if p := m.Progress; m.Phase == MoveCopying && m.Message == "" && p.Size > 0 {
+		m.Message = fmt.Sprintf("%d%% of %.1f MiB", min(100*p.Done/p.Size, 100), float64(p.Size)/(1<<20))
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(append(what, m.Units...), ", "), where, m.Phase, m.Message), ": ")
 }

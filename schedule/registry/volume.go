@@ -23,7 +23,8 @@ type Volume struct {
 	Host string `json:"host,omitempty"`
 	// Users are all units that have ever been placed there to write the volume.
 	Users []VolumeUser `json:"users"`
-	// Forgotten is set by ForgetVolume. The record remains so that an older pin cannot bring it back.
+	// Forgotten is set by ForgetVolume, and for the unused copy of a move.
+	// The record remains so that an older pin cannot bring it back.
 	Forgotten bool `json:"forgotten,omitempty"`
 }
 
@@ -48,6 +49,13 @@ func (v Volume) Where() string { return nameOf(v.Host, v.Machine) }
 // binds reports whether new users must come to this machine.
 func (v Volume) binds() bool {
 	return slices.ContainsFunc(v.Users, func(u VolumeUser) bool { return !u.Free })
+}
+
+func (v *Volume) forget() {
+	v.Forgotten = true
+	for i := range v.Users {
+		v.Users[i].Free = true
+	}
 }
 
 // volumeValue is the value of a volume's key. One key has all machines, so that a compare-and-swap
@@ -93,7 +101,11 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 			continue
 		}
 		copies, err := r.updateVolume(ctx, v.Name, func(copies []Volume) ([]Volume, error) {
+			isGivenUp := slices.ContainsFunc(copies, func(c Volume) bool { return isHere(c) && c.Forgotten })
 			for _, c := range copies {
+				if isGivenUp && !user.Free && slices.Contains(c.Users, user) {
+					return nil, fmt.Errorf("the data has moved to %s", c.Where())
+				}
 				if !user.Free && !isHere(c) && c.binds() && !slices.ContainsFunc(known, func(k Volume) bool { return k.Machine == c.Machine && k.binds() }) {
 					return nil, fmt.Errorf("%s has just got its data", c.Where())
 				}
@@ -147,10 +159,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 				return nil, err
 			}
 		}
-		copies[i].Forgotten = true
-		for j := range copies[i].Users {
-			copies[i].Users[j].Free = true
-		}
+		copies[i].forget()
 		return copies, nil
 	})
 	return err

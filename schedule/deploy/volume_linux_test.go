@@ -1,0 +1,283 @@
+package deploy_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// disks gives each machine of a world real files. Each running unit appends rows to its volumes, and
+// fails the test if an earlier row is missing.
+type disks struct {
+	*world
+	dir  string
+	rows map[string]int // by volume; guarded by world.mu
+}
+
+type disk struct {
+	unit.Runner
+	dir string
+}
+
+func (d disk) InspectVolume(_ context.Context, v unit.Volume) (string, []byte, error) {
+	return filepath.Join(d.dir, v.Name), nil, nil
+}
+func (disk) DefineVolume(context.Context, unit.Volume, []byte) error { return nil }
+
+const shopWithData = `-- db.container --
+[Container]
+Image=db
+Volume=rows:/rows
+Volume=/srv/shop:/shop
+[X-Fleet]
+Prefer=hostname=m1
+[X-Model]
+StopTime=2s
+-- app.service --
+[Unit]
+Requires=db.service
+[Service]
+ExecStart=/app
+StateDirectory=app
+[X-Fleet]
+Pin=first
+Prefer=hostname=m1
+`
+
+func simulateDisks(t *testing.T, test func(d *disks)) {
+	dir, err := os.MkdirTemp("/dev/shm", "") // each copy syncs its whole file system
+	defer os.RemoveAll(dir)
+	var space syscall.Statfs_t
+	if err != nil || syscall.Statfs(dir, &space) != nil || space.Bavail < 1<<16 {
+		dir = t.TempDir()
+	}
+	simulate(t, func(w *world) {
+		d := &disks{world: w, dir: dir, rows: map[string]int{}}
+		w.configure = func(cfg *agent.Config) {
+			cfg.Machine.Endpoint, cfg.Copier = "https://"+cfg.Machine.ID, d.copier(cfg.Registry, cfg.Machine.ID)
+		}
+		w.enableHealing()
+		go func() {
+			for tick := time.Tick(500 * time.Millisecond); ; d.write() {
+				select {
+				case <-tick:
+				case <-w.Context().Done():
+					return
+				}
+			}
+		}()
+		w.deploy(shopWithData)
+		test(d)
+	})
+}
+
+func (d *disks) copier(reg *registry.Registry, id string) *transfer.Copier {
+	return transfer.New(reg, disk{dir: filepath.Join(d.dir, id)}, id, d)
+}
+
+func (d *disks) RoundTrip(r *http.Request) (*http.Response, error) {
+	response := httptest.NewRecorder()
+	d.copier(d.reg, r.Host).ServeHTTP(response, r)
+	delay := time.Second
+	if r.URL.Query().Get("part") == "files" {
+		delay = 3 * time.Second
+	}
+	select {
+	case <-time.After(delay):
+	case <-r.Context().Done():
+		return nil, io.ErrUnexpectedEOF
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.machines[r.Host] == nil || d.cut[r.Host] {
+		response.Body.Truncate(response.Body.Len() / 2)
+	}
+	return response.Result(), nil
+}
+
+func (d *disks) write() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for id, m := range d.machines {
+		for _, u := range m.units {
+			for _, v := range unit.ProfileOf(u.Name, u.file).Volumes {
+				if u.IsDown() || d.Failed() {
+					continue
+				}
+				path := filepath.Join(d.dir, id, v.Name, "table")
+				rows, _ := os.ReadFile(path)
+				err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, append(rows, 'x'), 0o600))
+				if err != nil || len(rows) != d.rows[v.Name] {
+					d.Errorf("%s on %s finds %d rows in %s, want %d (%v)", u.Name, id, len(rows), v.Name, d.rows[v.Name], err)
+				}
+				d.rows[v.Name]++
+			}
+		}
+	}
+}
+
+func (d *disks) move(from, to string) error {
+	ctx, cancel := context.WithTimeout(d.Context(), time.Hour)
+	defer cancel()
+	return d.client.MoveVolume(ctx, "rows", from, to, nil)
+}
+
+// begin requests the move to m2, and returns when it is in a phase.
+func (d *disks) begin(phase registry.MovePhase) (batch string) {
+	batch, err := d.reg.RequestVolumeMove(d.Context(), "rows", "m1", "m2")
+	d.ok(err)
+	for {
+		moves, err := d.reg.Moves(d.Context())
+		if d.ok(err); moves[0].Phase == phase {
+			return batch
+		}
+		if time.Sleep(50 * time.Millisecond); moves[0].Finished() {
+			d.Fatalf("the move has ended before %s: %+v", phase, moves[0])
+		}
+	}
+}
+
+// site returns the machines of both units and of all records, without repetitions.
+func (d *disks) site() string {
+	all := []string{d.where("db.container"), d.where("app.service")}
+	volumes, err := d.reg.Volumes(d.Context())
+	d.ok(err)
+	for _, v := range volumes {
+		if !v.Forgotten {
+			all = append(all, v.Machine)
+		}
+	}
+	return strings.Join(slices.Compact(all), ",")
+}
+
+func TestAVolumeMoveLosesNoRowWhereverItIsInterrupted(t *testing.T) {
+	faults := map[string]func(d *disks, id string){
+		"restart":   func(d *disks, id string) { d.powerOn(id) },
+		"reboot":    func(d *disks, id string) { d.powerOff(id); time.Sleep(4 * time.Second); d.powerOn(id) },
+		"outage":    func(d *disks, id string) { d.powerOff(id); time.Sleep(time.Minute); d.powerOn(id) },
+		"partition": func(d *disks, id string) { d.setCut(id, true); time.Sleep(time.Minute); d.setCut(id, false) },
+	}
+	const ms = time.Millisecond
+	for phase, delays := range map[registry.MovePhase][]time.Duration{
+		registry.MovePreparing: {0}, registry.MoveStopping: {500 * ms}, registry.MoveCopying: {7000 * ms, 12000 * ms}, registry.MoveStarting: {0, 200 * ms, 2000 * ms},
+	} {
+		for _, delay := range delays {
+			for name, fault := range faults {
+				for _, id := range []string{"m1", "m2", "m3"} { // one of them has the engine
+					t.Run(fmt.Sprint(phase, "+", delay, "/", name, "/", id), func(t *testing.T) {
+						simulateDisks(t, func(d *disks) {
+							d.begin(phase)
+							time.Sleep(delay)
+							fault(d, id)
+							time.Sleep(time.Minute)
+							d.want(d.site(), "m1|m2")
+							d.ok(d.move(d.site(), "m2"))
+							d.want(d.site(), "m2")
+						})
+					})
+				}
+			}
+		}
+	}
+}
+
+func TestAVolumeStaysWhereItWasLastWrittenAndCanMoveBack(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		d.setBroken("m2", true)
+		d.want(d.move("m1", "m2"), ".*has failed.*the data stays there.*fleetctl volume move rows m1")
+		d.ok(d.move("m2", "m1"))
+		time.Sleep(time.Minute)
+		d.want(d.site(), "m1")
+		tables, _ := filepath.Glob(d.dir + "/*/rows*/table")
+		d.want(tables, `\S*m1/rows/table \S*m1/rows.kept-1/table \S*m2/rows/table.`)
+	})
+}
+
+func TestVolumesMoveWithoutLoadedUsers(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		for _, name := range []string{"app.service", "db.container"} {
+			d.ok(d.reg.SetDesiredState(d.Context(), name, registry.Inactive))
+		}
+		d.ok(d.move("m1", "m2"))
+		d.deploy(shopWithData)
+		d.want(d.site(), "m2")
+
+		_, err := d.apply(files(webOnM1), deploy.PlanOptions{Prune: true})
+		d.ok(errors.Join(err, d.move("m2", "m3"), d.client.MoveVolume(d.Context(), "/var/lib/app", "m2", "m3", nil)))
+		d.deploy(shopWithData)
+		d.want(d.site(), "m3")
+
+		d.deploy(strings.Replace(shopWithData, "Volume=rows:/rows\n", "", 1))
+		before := d.countStarts()
+		d.ok(d.move("m3", "m1"))
+		d.want(d.countStarts() == before, "true")
+	})
+}
+
+func TestNothingStopsForAnImpossibleVolumeMove(t *testing.T) {
+	const other = "-- other.container --\n[Container]\nImage=x\n"
+	for want, prepare := range map[string]func(d *disks){
+		"the target has other data in": func(d *disks) { d.ok(os.MkdirAll(d.dir+"/m2/srv/shop/mine", 0o700)) },
+		"m2 takes no units":            func(d *disks) { d.ok(d.client.SetMachineState(d.Context(), "m2", schedule.Cordoned)) },
+		"m2 has no room":               func(d *disks) { d.deploy(other + "[X-Fleet]\nMachineMetadata=hostname=m2\nConflicts=db.*") },
+		"other.container exclude m2":   func(d *disks) { d.deploy(other + "Volume=rows:/r\n[X-Fleet]\nMachineID=m1") },
+		"does not move with it":        func(d *disks) { d.deploy(other + "Volume=rows:/r\n[X-Fleet]\nMachineID=m1\nPin=no") },
+		"m2 has its own data":          func(d *disks) { d.deploy(other + "Volume=/srv:/r\n[X-Fleet]\nMachineID=m2\nUntie=/srv") },
+		"would move without its data": func(d *disks) {
+			d.deploy("-- x.service --\n[Unit]\nRequires=db.service\n[Service]\nExecStart=/x\nStateDirectory=x")
+		},
+	} {
+		simulateDisks(t, func(d *disks) {
+			prepare(d)
+			d.want(d.move("m1", "m2"), ".*"+want+".*")
+			d.want(d.countStarts()+d.where("db.container"), ".*db.container:1.*m1")
+		})
+	}
+}
+
+func TestANewUserOrACordonEndsTheCopy(t *testing.T) {
+	for _, interrupt := range []func(d *disks){
+		func(d *disks) { d.deploy("-- late.container --\n[Container]\nImage=x\nVolume=rows:/r") },
+		func(d *disks) { d.ok(d.client.SetMachineState(d.Context(), "m2", schedule.Cordoned)) },
+	} {
+		simulateDisks(t, func(d *disks) {
+			d.begin(registry.MoveCopying)
+			time.Sleep(7 * time.Second)
+			interrupt(d)
+			time.Sleep(time.Minute)
+			d.want(d.site(), "m1")
+		})
+	}
+}
+
+func TestFilesAreServedOnlyWhileTheirMoveIsCopying(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		status := func(machine, batch string, volume int) int {
+			w := httptest.NewRecorder()
+			d.copier(d.reg, machine).ServeHTTP(w, httptest.NewRequest(http.MethodGet, fmt.Sprintf("/?part=files&batch=%s&volume=%d", batch, volume), nil))
+			return w.Code
+		}
+		d.want(status("m1", d.begin(registry.MovePreparing), 0), "404")
+		d.want(status("m1", d.begin(registry.MoveStopping), 0), "404")
+		batch := d.begin(registry.MoveCopying)
+		d.want([]int{status("m1", batch, 0), status("m1", batch, 3), status("m1", batch, -1), status("m1", "other", 0), status("m2", batch, 0)}, ".200( 404)+.")
+		d.want(status("m1", d.begin(registry.MoveStarting), 0), "404")
+	})
+}

@@ -1,0 +1,170 @@
+//go:build linux
+
+package transfer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// reserve is the space that a copy leaves free, because the store may be on the same disk.
+const reserve = 128 << 20
+
+// incoming is a volume on its way to this machine.
+type incoming struct {
+	unit.Volume
+	summary
+	index int // in Move.Volumes
+	path  string
+}
+
+// staging returns the directory for the unfinished copy.
+func (v incoming) staging() string {
+	return filepath.Join(filepath.Dir(v.path), "."+filepath.Base(v.path)+".strake-incoming")
+}
+
+// Copy does step 1 for a move that is preparing, and all steps for one that is copying.
+func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry.MoveProgress)) error {
+	select {
+	case c.busy <- struct{}{}:
+		defer func() { <-c.busy }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	var all []incoming
+	var progress registry.MoveProgress
+	needed := map[uint64]int64{} // bytes by device
+	for i, v := range m.Volumes {
+		contains := func(o unit.Volume) bool { return o.IsFolder() == v.IsFolder() && strings.HasPrefix(v.Name, o.Name+"/") }
+		if slices.ContainsFunc(m.Volumes, contains) {
+			continue
+		}
+		next, err := c.prepare(ctx, m, i)
+		if err == nil {
+			err = next.checkDisk(needed)
+		}
+		if err != nil {
+			return fmt.Errorf("volume %s: %w", v.Name, err)
+		}
+		all, progress.Size = append(all, next), progress.Size+next.Size
+	}
+	if report(progress); m.Phase != registry.MoveCopying {
+		return nil
+	}
+	for _, v := range all {
+		if err := c.receive(ctx, m, v, func(n int64) { progress.Done += n / 2; report(progress) }); err != nil {
+			return fmt.Errorf("volume %s: %w", v.Name, err)
+		}
+	}
+	return nil
+}
+
+// prepare finds the place of a volume, and removes the unfinished copy that a power cut has left there.
+func (c *Copier) prepare(ctx context.Context, m registry.Move, index int) (v incoming, err error) {
+	v = incoming{Volume: m.Volumes[index], index: index}
+	if err := c.get(ctx, m, index, "summary", func(r io.Reader) error { return json.NewDecoder(r).Decode(&v.summary) }); err != nil {
+		return v, err
+	}
+	if v.path, _, err = c.inspect(ctx, v.Volume); errors.Is(err, fs.ErrNotExist) {
+		if err = c.define(ctx, v); err == nil {
+			v.path, _, err = c.inspect(ctx, v.Volume)
+		}
+	}
+	if err != nil {
+		return v, err
+	}
+	return v, errors.Join(c.checkUnused(ctx, v), os.MkdirAll(filepath.Dir(v.path), 0o755), os.RemoveAll(v.staging()))
+}
+
+func (c *Copier) define(ctx context.Context, v incoming) error {
+	if keeper, ok := c.runner.(unit.VolumeKeeper); ok {
+		return keeper.DefineVolume(ctx, v.Volume, v.Settings)
+	}
+	return nil
+}
+
+// checkUnused accepts an empty place, or a copy that the cluster has given up. Other files may be in use.
+func (c *Copier) checkUnused(ctx context.Context, v incoming) error {
+	if entries, err := os.ReadDir(v.path); errors.Is(err, fs.ErrNotExist) || err == nil && len(entries) == 0 {
+		return nil
+	}
+	records, err := c.reg.Volumes(ctx)
+	if err == nil && !slices.ContainsFunc(records, func(r registry.Volume) bool { return r.Name == v.Name && r.Machine == c.machine && r.Forgotten }) {
+		return fmt.Errorf("the target has other data in %s: move it away first", v.path)
+	}
+	return err
+}
+
+// checkDisk adds the volume to the bytes that its device needs, and checks that it can take them.
+func (v incoming) checkDisk(needed map[uint64]int64) error {
+	var self unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, v.path, 0, 0, &self) == nil && self.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+		return fmt.Errorf("%s is a mount point on the target: make it a link to a folder on that disk", v.path)
+	}
+	var parent unix.Stat_t
+	var disk unix.Statfs_t
+	dir := filepath.Dir(v.path)
+	if err := errors.Join(unix.Stat(dir, &parent), unix.Statfs(dir, &disk)); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	needed[parent.Dev] += v.Size
+	if free, need := disk.Bavail*uint64(disk.Bsize), uint64(needed[parent.Dev]+reserve); free < need {
+		return fmt.Errorf("the target needs %d MiB in %s, and has %d MiB free", need>>20, dir, free>>20)
+	}
+	return nil
+}
+
+// receive does steps 2 and 3.
+func (c *Copier) receive(ctx context.Context, m registry.Move, v incoming, report func(int64)) error {
+	if err := os.Mkdir(v.staging(), 0o700); err != nil {
+		return err
+	}
+	defer os.RemoveAll(v.staging())
+	tree := filepath.Join(v.staging(), "data")
+	if err := c.get(ctx, m, v.index, "files", func(r io.Reader) error { return filetree.Receive(ctx, r, tree, report) }); err != nil {
+		return err
+	}
+	if err := errors.Join(ctx.Err(), c.checkUnused(ctx, v)); err != nil {
+		return err
+	}
+	if err := c.reg.RecordSpareCopy(ctx, v.Name, c.machine); err != nil {
+		return err
+	}
+	if err := install(tree, v.path); err != nil {
+		return err
+	}
+	return c.define(ctx, v)
+}
+
+// install renames a tree. Files that have the name so far become PATH.kept-1, PATH.kept-2 and so on.
+func install(tree, path string) error {
+	_ = unix.Rmdir(path) // succeeds only if it is empty
+	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil }
+	for n := 1; exists(path); n++ {
+		if kept := fmt.Sprint(path, ".kept-", n); !exists(kept) {
+			if err := os.Rename(path, kept); err != nil {
+				return err
+			}
+		}
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return errors.Join(os.Rename(tree, path), dir.Sync())
+}

@@ -1,0 +1,147 @@
+//go:build linux
+
+// Package transfer copies the volumes of a move between two machines. For each volume, the target
+//
+//  1. asks the source for its size, and checks that it has room and no unknown files in that place,
+//  2. receives the files in a directory beside that place, and verifies them,
+//  3. renames an earlier copy, and gives its name to the new one.
+//
+// The source only reads. No unit uses the copy before the engine has changed the records of all volumes.
+package transfer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Path is the route of a Copier, below [registry.Machine.Endpoint].
+const Path = "/strake/v1/volume"
+
+// silenceLimit ends a request whose source sends nothing. The source first lists all files.
+const silenceLimit = 5 * time.Minute
+
+// Copier is both ends of a transfer on one machine. It implements agent.Copier.
+type Copier struct {
+	reg       *registry.Registry
+	runner    unit.Runner
+	machine   string
+	transport http.RoundTripper
+	busy      chan struct{} // has an element during Copy: a cancelled call must end before the next begins
+}
+
+// New returns the Copier of a machine.
+func New(reg *registry.Registry, runner unit.Runner, machineID string, transport http.RoundTripper) *Copier {
+	return &Copier{reg, runner, machineID, transport, make(chan struct{}, 1)}
+}
+
+// summary describes a volume on the source.
+type summary struct {
+	Size     int64  `json:"size"`
+	Settings []byte `json:"settings,omitempty"` // see unit.VolumeKeeper
+}
+
+// ServeHTTP serves the files of a volume while its move is copying, and the summary also while it is
+// preparing. A request names a move and an index in its Volumes, never a path. The caller authenticates it.
+func (c *Copier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	ctx, query := r.Context(), r.URL.Query()
+	moves, err := c.reg.Moves(ctx)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	wantsFiles := query.Get("part") == "files"
+	n, err := strconv.Atoi(query.Get("volume"))
+	i := slices.IndexFunc(moves, func(m registry.Move) bool {
+		return m.Batch == query.Get("batch") && m.From == c.machine && (m.Phase == registry.MoveCopying || m.Phase == registry.MovePreparing && !wantsFiles)
+	})
+	if err != nil || i < 0 || n < 0 || n >= len(moves[i].Volumes) {
+		http.Error(w, "no move is copying this volume", http.StatusNotFound)
+		return
+	}
+	var size int64
+	path, settings, err := c.inspect(ctx, moves[i].Volumes[n])
+	if err == nil && !wantsFiles {
+		size, err = filetree.Size(ctx, path)
+	}
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		http.Error(w, err.Error()+"; if it has no data, or you copy it yourself, see: fleetctl volume forget --help", http.StatusNotFound)
+	case err != nil:
+		http.Error(w, err.Error(), http.StatusConflict)
+	case wantsFiles:
+		_ = filetree.Send(ctx, w, path) // the target reports the error
+	default:
+		_ = json.NewEncoder(w).Encode(summary{size, settings})
+	}
+}
+
+// inspect returns the place of a volume on this machine. If that is a link, it returns the link's target.
+func (c *Copier) inspect(ctx context.Context, v unit.Volume) (path string, settings []byte, err error) {
+	switch keeper, ok := c.runner.(unit.VolumeKeeper); {
+	case ok:
+		path, settings, err = keeper.InspectVolume(ctx, v)
+	case filepath.IsAbs(v.Name):
+		path = v.Name
+	default:
+		err = errors.New("the machine can copy only absolute paths")
+	}
+	if _, missing := os.Lstat(path); err == nil && missing == nil {
+		path, err = filepath.EvalSymlinks(path)
+	}
+	return path, settings, err
+}
+
+// get requests a part of a volume from the source, and passes the response to a function.
+func (c *Copier) get(ctx context.Context, m registry.Move, volume int, part string, read func(io.Reader) error) error {
+	machines, err := c.reg.Machines(ctx)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(machines, func(source registry.Machine) bool { return source.ID == m.From })
+	if i < 0 || !strings.HasPrefix(machines[i].Endpoint, "https://") {
+		return errors.New("the source is out of reach over TLS")
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	silence := time.AfterFunc(silenceLimit, func() { cancel(fmt.Errorf("timeout: the source has sent nothing for %v", silenceLimit)) })
+	defer silence.Stop()
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s%s?batch=%s&volume=%d&part=%s", machines[i].Endpoint, Path, m.Batch, volume, part), nil)
+	if err != nil {
+		return err
+	}
+	response, err := c.transport.RoundTrip(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		text, _ := io.ReadAll(io.LimitReader(response.Body, 1024)) // a part of the reason is enough
+		return fmt.Errorf("on the source: %s", strings.TrimSpace(string(text)))
+	}
+	return read(watchedReader{response.Body, silence})
+}
+
+type watchedReader struct {
+	io.Reader
+	silence *time.Timer
+}
+
+func (r watchedReader) Read(p []byte) (int, error) {
+	r.silence.Reset(silenceLimit)
+	return r.Reader.Read(p)
+}
