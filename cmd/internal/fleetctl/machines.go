@@ -157,6 +157,9 @@ func (w *waiter) blockedError(ctx context.Context, id string, s api.MachineStatu
 			w.note("pinned: %s", full.Pinned)
 		}
 	}
+	if advice := w.api.VolumeAdvice(ctx, id, s.Units); advice != "" {
+		w.note("%s", advice)
+	}
 	return fmt.Errorf("machine %s cannot be drained, %d units stay", w.machineName(ctx, id, false), len(s.Units))
 }
 

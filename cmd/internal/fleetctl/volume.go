@@ -15,6 +15,7 @@ import (
 
 type volumeCmd struct {
 	List   volumeListCmd   `cmd:"" help:"List which machine has which data."`
+	Move   volumeMoveCmd   `cmd:"" help:"Stop the users of a volume, copy their data, start them there."`
 	Forget volumeForgetCmd `cmd:"" help:"Let units start without this data. The files stay on the machine."`
 }
 
@@ -50,6 +51,63 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 	return err
 }
 
+type volumeMoveCmd struct {
+	From    string `placeholder:"NAME" help:"Host name or ID of the source, if several machines have the volume."`
+	Volume  string `arg:"" help:"Name from volume list."`
+	Machine string `arg:"" help:"Host name or ID of the target."`
+}
+
+// Run moves a volume, and prints the progress.
+func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
+	v, err := a.findVolume(ctx, c.Volume, c.From, "--from")
+	if err != nil {
+		return err
+	}
+	machines, err := a.api.Machines(ctx)
+	if err != nil {
+		return err
+	}
+	to, err := findMachine(a, machines, c.Machine)
+	if err != nil {
+		return err
+	}
+	if err := a.api.MoveVolume(ctx, v.Name, v.Machine, to.ID, func(step string) { a.note("%s", step) }); err != nil {
+		if ctx.Err() != nil {
+			a.note("The move goes on. To stop the copy, run: fleetctl cordon %s", c.Machine)
+		}
+		return withoutStatus(err)
+	}
+	if a.say("Volume %s is on %s", v.Name, c.Machine); v.Machine != to.ID {
+		a.say("An unused copy stays on %s: %s", v.Where(), location(v))
+	}
+	return nil
+}
+
+// findVolume returns the only record that matches. If there is none, it also prints the error.
+func (a *app) findVolume(ctx context.Context, name, machine, flag string) (v registry.Volume, err error) {
+	volumes, err := a.volumes(ctx)
+	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool {
+		return v.Name != name || v.Host != machine && !strings.HasPrefix(v.Machine, strings.TrimSuffix(machine, "..."))
+	})
+	switch {
+	case err != nil:
+		return v, err
+	case len(volumes) == 0:
+		return v, a.fail("No record of volume %s matches, see: fleetctl volume list", name)
+	case len(volumes) > 1:
+		return v, a.fail("%s and %s both have volume %s: choose one with %s", volumes[0].Where(), volumes[1].Where(), name, flag)
+	}
+	return volumes[0], nil
+}
+
+// withoutStatus reduces a refusal of the server to its message.
+func withoutStatus(err error) error {
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Message != "" {
+		return errors.New(refusal.Message)
+	}
+	return err
+}
+
 type volumeForgetCmd struct {
 	Machine string `placeholder:"NAME" help:"Host name or ID, if several machines have the volume."`
 	Volume  string `arg:"" help:"Name from volume list."`
@@ -57,25 +115,12 @@ type volumeForgetCmd struct {
 
 // Run ends the record of a volume on one machine.
 func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
-	volumes, err := a.volumes(ctx)
+	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
 	if err != nil {
 		return err
 	}
-	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool {
-		return v.Name != c.Volume || v.Host != c.Machine && !strings.HasPrefix(v.Machine, strings.TrimSuffix(c.Machine, "..."))
-	})
-	switch {
-	case len(volumes) == 0:
-		return a.fail("No record of volume %s matches, see: fleetctl volume list", c.Volume)
-	case len(volumes) > 1:
-		return a.fail("%s and %s both have volume %s: choose one with --machine", volumes[0].Where(), volumes[1].Where(), c.Volume)
-	}
-	v := volumes[0]
 	if err := a.api.ForgetVolume(ctx, v.Name, v.Machine); err != nil {
-		if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Message != "" {
-			return errors.New(refusal.Message)
-		}
-		return err
+		return withoutStatus(err)
 	}
 	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, v.Where(), location(v))
 	return nil
