@@ -101,13 +101,17 @@ type zone struct {
 // ServeDNS implements dns.Handler.
 func (z *zone) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	reply := new(dns.Msg).SetReply(query)
-	if len(query.Question) == 1 && query.Opcode == dns.OpcodeQuery && dns.IsSubDomain(z.origin, query.Question[0].Name) {
+	edns := query.IsEdns0()
+	switch {
+	case edns != nil && edns.Version() != 0: // RFC 6891, 6.1.3
+		reply.Rcode = dns.RcodeBadVers
+	case len(query.Question) == 1 && query.Opcode == dns.OpcodeQuery && z.contains(query.Question[0]):
 		z.answer(reply, query.Question[0])
-	} else {
+	default:
 		reply.Rcode = dns.RcodeRefused
 	}
 	size := dns.MinMsgSize
-	if edns := query.IsEdns0(); edns != nil {
+	if edns != nil {
 		size = min(int(edns.UDPSize()), maxUDP)
 		reply.SetEdns0(maxUDP, false)
 	}
@@ -116,6 +120,10 @@ func (z *zone) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	}
 	reply.Truncate(size)
 	_ = w.WriteMsg(reply) // the client retries
+}
+
+func (z *zone) contains(q dns.Question) bool {
+	return (q.Qclass == dns.ClassINET || q.Qclass == dns.ClassANY) && dns.IsSubDomain(z.origin, q.Name)
 }
 
 func (z *zone) answer(reply *dns.Msg, q dns.Question) {
