@@ -13,9 +13,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -108,35 +106,4 @@ func Systemd(states ...string) Func {
 		}
 		return nil
 	}
-}
-
-// RebootRequired succeeds if Debian or Ubuntu has created /run/reboot-required, and the upgrade has
-// finished. root is "/", except in tests and containers.
-func RebootRequired(root string) Func {
-	return All(NoUpgrade(root), func(context.Context) error {
-		_, err := os.Stat(filepath.Join(root, "run/reboot-required"))
-		return err
-	})
-}
-
-// NoUpgrade succeeds if neither apt nor unattended-upgrades is running.
-func NoUpgrade(root string) Func {
-	return func(context.Context) error {
-		for _, path := range []string{"var/lib/dpkg/lock-frontend", "run/unattended-upgrades.lock"} {
-			if isLocked(filepath.Join(root, path)) {
-				return fmt.Errorf("an upgrade is running: /%s is locked", path)
-			}
-		}
-		return nil
-	}
-}
-
-func isLocked(path string) bool {
-	f, err := os.Open(path)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	lock := syscall.Flock_t{Type: syscall.F_RDLCK}
-	return syscall.FcntlFlock(f.Fd(), syscall.F_GETLK, &lock) == nil && lock.Type != syscall.F_UNLCK
 }
