@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -65,11 +67,12 @@ type CoordinatorConfig struct {
 	// Ready returns nil if the machine works after a reboot. It may wait, and Run retries it after an
 	// error. Until then the machine keeps its slot. Default: the machine is always ready.
 	Ready func(context.Context) error
-	// ReadyTimeout is the time for Undrain and Ready after which the machine is unhealthy. Default:
-	// 10 minutes.
+	// ReadyTimeout is the time for Undrain, Ready and [Semaphore.Verify] after which the machine is
+	// unhealthy. Default: 10 minutes.
 	ReadyTimeout time.Duration
 	// ReleaseUnhealthy releases the slot of an unhealthy machine. Default: the machine renews its
-	// slot until it is ready, so that a bad update stops at the first machine.
+	// slot until it is ready, so that a bad update stops at the first machine. It also calls
+	// [Semaphore.Fail].
 	ReleaseUnhealthy bool
 
 	// Notify is called with each new Phase, on the goroutine of Run. Default: no calls.
@@ -106,7 +109,7 @@ const (
 //	starting* ──▶ running ──▶ window ──▶ slot ──▶ draining* ──▶ rebooting*
 //	   │             ▲          ▲         │          │
 //	   ▼             │          └─────────┴──────────┘
-//	unhealthy* ──────┘       window closed, or slot lost
+//	unhealthy* ──────┘       window closed, slot lost, or no longer admitted
 //
 // It keeps no state on the machine: if the semaphore lists the machine at the start, the machine has
 // rebooted. It releases this slot even if the machine needs another reboot immediately. Otherwise one
@@ -181,9 +184,8 @@ func (c *Coordinator) needsSlot(ctx context.Context) bool {
 func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
 	held := false
 	if c.locking = c.needsSlot(ctx); c.locking {
-		err := c.retry(ctx, "failed to read the reboot semaphore", func(ctx context.Context) error {
-			st, err := c.cfg.Semaphore.Status(ctx)
-			held = slices.Contains(st.Holders, c.cfg.Holder)
+		err := c.retry(ctx, "failed to read the reboot semaphore", func(ctx context.Context) (err error) {
+			held, err = c.cfg.Semaphore.holds(ctx, c.cfg.Holder)
 			return err
 		})
 		if err != nil {
@@ -192,27 +194,65 @@ func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
 	}
 	next := PhaseUnhealthy // until Undrain succeeds
 	err := c.renewing(ctx, c.cfg.ReadyTimeout, func(ctx context.Context) error {
+		if held {
+			var stop func()
+			ctx, stop = c.whileHeld(ctx)
+			defer stop()
+		}
 		if err := c.retry(ctx, "undrain failed", c.cfg.Undrain); err != nil {
 			return err
 		}
 		if next = PhaseRunning; !held {
 			return nil
 		}
-		return c.retry(ctx, "machine is not ready", c.cfg.Ready)
+		if err := c.retry(ctx, "machine is not ready", c.cfg.Ready); err != nil {
+			return err
+		}
+		return c.retry(ctx, "cluster does not work as before", func(ctx context.Context) error { return c.cfg.Semaphore.Verify(ctx, c.cfg.Holder) })
 	})
 	switch {
 	case ctx.Err() != nil:
 		return "", ctx.Err()
+	case errors.Is(err, context.Canceled): // an operator has released the slot
+		return PhaseStarting, sleep(ctx, retryInterval)
 	case err != nil && held && !c.cfg.ReleaseUnhealthy:
 		c.log.Error("machine is unhealthy after its reboot, and keeps its slot", "err", err)
-		return PhaseUnhealthy, nil
+		return PhaseUnhealthy, c.fail(ctx, "unhealthy after its reboot", err)
 	case err != nil:
 		c.log.Error("machine is unhealthy, other machines may reboot", "err", err)
+		if c.isHarm(err) {
+			_ = sleep(ctx, retryInterval) // the next phase notices the end of ctx
+		}
 	}
 	if !held {
 		return next, nil
 	}
 	return next, c.retry(ctx, "failed to release the reboot slot", c.release)
+}
+
+// whileHeld returns a context that ends when the semaphore no longer lists this machine.
+func (c *Coordinator) whileHeld(ctx context.Context) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var polling sync.WaitGroup
+	polling.Go(func() {
+		for sleep(ctx, retryInterval) == nil {
+			if held, err := c.cfg.Semaphore.holds(ctx, c.cfg.Holder); err == nil && !held {
+				cancel()
+			}
+		}
+	})
+	return ctx, func() { cancel(); polling.Wait() }
+}
+
+// fail reports a failed reboot to the semaphore. It then pauses, because the failed step may run again.
+func (c *Coordinator) fail(ctx context.Context, what string, cause error) error {
+	reason := what + ": " + strings.TrimSuffix(cause.Error(), ": "+context.DeadlineExceeded.Error())
+	err := c.retry(ctx, "failed to halt the reboots", func(ctx context.Context) error { return c.cfg.Semaphore.Fail(ctx, c.cfg.Holder, reason) })
+	return cmp.Or(err, sleep(ctx, retryInterval))
+}
+
+func (c *Coordinator) isHarm(err error) bool {
+	return err != nil && c.locking && c.cfg.Semaphore.workload != nil && c.cfg.Semaphore.workload.IsHarm(err)
 }
 
 func (c *Coordinator) awaitUpdate(ctx context.Context) (Phase, error) {
@@ -243,6 +283,10 @@ func (c *Coordinator) windowClosed() bool { return !time.Now().Before(c.closes) 
 func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 	window, cancel := context.WithDeadline(ctx, c.closes)
 	defer cancel()
+	// The users get no warning of a reboot that cannot begin.
+	if c.needsSlot(ctx) && c.retry(window, "reboot is not admitted", c.admit) != nil {
+		return PhaseWindow, ctx.Err()
+	}
 	if err := c.cfg.Announce(window); err != nil && window.Err() == nil {
 		return "", fmt.Errorf("announce the reboot: %w", err)
 	}
@@ -254,6 +298,11 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 	}
 	if err := c.cfg.Semaphore.LockWait(window, c.cfg.Holder); err != nil || c.windowClosed() {
 		return c.undo(ctx, c.release), ctx.Err() // also after an error: the last write may have succeeded
+	}
+	if err := c.admit(window); err != nil {
+		c.log.Warn("reboot postponed", "err", err)
+		// Two machines may have refused each other. The random pause lets one of them go first.
+		return c.undo(ctx, c.release), sleep(ctx, retryInterval+rand.N(3*retryInterval))
 	}
 	c.log.Info("reboot slot taken", "holder", c.cfg.Holder)
 	return PhaseDraining, nil
@@ -270,6 +319,12 @@ func (c *Coordinator) drain(ctx context.Context) (Phase, error) {
 	if err == nil && c.locking { // the slot may have expired during an outage of the store
 		err = c.retry(window, "failed to confirm the reboot slot", c.renew)
 	}
+	var refusal error
+	if c.isHarm(err) { // each retry would interrupt the same work again
+		err = errors.Join(err, c.fail(ctx, "drain failed", err))
+	} else if err == nil && c.locking {
+		refusal = c.admit(window)
+	}
 	switch err = cmp.Or(ctx.Err(), err); {
 	case c.windowClosed():
 		c.log.Warn("reboot cancelled: the window has closed")
@@ -279,6 +334,8 @@ func (c *Coordinator) drain(ctx context.Context) (Phase, error) {
 		err = nil
 	case err != nil:
 		err = fmt.Errorf("drain: %w", err)
+	case refusal != nil:
+		c.log.Warn("reboot cancelled", "err", refusal)
 	default:
 		return PhaseRebooting, nil
 	}
@@ -317,6 +374,10 @@ func (c *Coordinator) undo(ctx context.Context, steps ...func(context.Context) e
 	return next
 }
 
+func (c *Coordinator) admit(ctx context.Context) error {
+	return c.cfg.Semaphore.Admit(ctx, c.cfg.Holder)
+}
+
 func (c *Coordinator) renew(ctx context.Context) error {
 	return c.cfg.Semaphore.Renew(ctx, c.cfg.Holder)
 }
@@ -349,11 +410,12 @@ func (c *Coordinator) renewing(ctx context.Context, timeout time.Duration, step 
 	return step(ctx)
 }
 
-// retry repeats a step until it succeeds, the slot is lost or ctx ends. It logs each new error once.
+// retry repeats a step until it succeeds or proves harm, the slot is lost or ctx ends.
+// It logs each new error once.
 func (c *Coordinator) retry(ctx context.Context, failure string, step func(context.Context) error) error {
 	for logged := ""; ; {
 		err := step(ctx)
-		if err == nil || errors.Is(err, ErrHolderMissing) {
+		if err == nil || errors.Is(err, ErrHolderMissing) || c.isHarm(err) {
 			return err
 		}
 		if err.Error() != logged && ctx.Err() == nil {
@@ -361,6 +423,9 @@ func (c *Coordinator) retry(ctx context.Context, failure string, step func(conte
 			c.log.Warn(failure+", retrying", "err", err)
 		}
 		if sleep(ctx, retryInterval) != nil {
+			if !errors.Is(err, ctx.Err()) { // a step that waits gives its reason at the end
+				logged = err.Error()
+			}
 			return fmt.Errorf("%s: %w", cmp.Or(logged, failure), ctx.Err())
 		}
 	}

@@ -19,7 +19,15 @@
 // machine and calls a [Rebooter]. Start it at each boot: it releases the slot of the last reboot when
 // the machine is healthy.
 //
-// The subfolders connect it with a real machine: login1 reboots, updateengine and probe report
+// # Failed reboots
+//
+// A [Workload] says whether the cluster can spare a machine, and whether all that worked before the reboot
+// works again. With SemaphoreConfig.HaltOnFailure, a machine that fails this test or never comes back causes
+// a [Halt]: no machine of any group gets a slot until [Resume]. Other programs halt with [HaltAll].
+//
+// # Machines
+//
+// The subfolders connect a Coordinator with a real machine: login1 reboots, updateengine and probe report
 // updates, and probe checks the health. Package fleetlock serves the semaphore to Fedora CoreOS.
 //
 // # Keys
@@ -30,5 +38,6 @@
 //	/coreos.com/updateengine/rebootlock/semaphore            default group
 //	/coreos.com/updateengine/rebootlock/groups/lb/semaphore  group "lb"
 //
-// The hidden keys _slots and _eviction beside each semaphore are additions, which locksmith ignores.
+// The hidden keys _slots, _baselines and _eviction beside each semaphore, and _halt beside the first one,
+// are additions, which locksmith ignores.
 package reboot

@@ -25,6 +25,11 @@ type SemaphoreConfig struct {
 	// TTL is the time after which the slots that this Semaphore takes expire, unless they are
 	// renewed. It must be longer than a reboot. Default: slots do not expire, as in locksmith.
 	TTL time.Duration
+	// HaltOnFailure makes a failed reboot a [Halt]: a call of Fail, or the expiry of a slot that this
+	// Semaphore has taken. Default: the next machine takes an expired slot.
+	HaltOnFailure bool
+	// Workload is what Admit and Verify protect. Default: none.
+	Workload Workload
 	// Logger receives the reason why LockWait waits. Default: no logging.
 	Logger *slog.Logger
 }
@@ -36,6 +41,9 @@ type Semaphore struct {
 	key   string
 	ttl   time.Duration
 	log   *slog.Logger
+
+	haltOnFailure bool
+	workload      Workload // may be nil
 }
 
 // Errors of Lock and Unlock. The texts are those of locksmith.
@@ -75,7 +83,7 @@ func NewSemaphore(cfg SemaphoreConfig) (*Semaphore, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), ttl: cfg.TTL, log: cfg.Logger}
+	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), ttl: cfg.TTL, log: cfg.Logger, haltOnFailure: cfg.HaltOnFailure, workload: cfg.Workload}
 	switch cfg.Group {
 	case "":
 	case ".", "..": // special in a path, and QueryEscape does not change them
@@ -108,8 +116,8 @@ func (s *Semaphore) Status(ctx context.Context) (State, error) {
 }
 
 // Lock takes a slot for holder, which must not be empty. It fails with [ErrHolderExists]
-// if holder has a slot, and with a [*FullError] if no slot is free. After any other error
-// holder may have a slot: call Lock again, and treat ErrHolderExists as success.
+// if holder has a slot, with a [*FullError] if no slot is free, and with [ErrHalted]. After any other
+// error holder may have a slot: call Lock again, and treat ErrHolderExists as success.
 func (s *Semaphore) Lock(ctx context.Context, holder string) error {
 	if err := checkHolder(holder); err != nil {
 		return err
@@ -122,8 +130,19 @@ func (s *Semaphore) Lock(ctx context.Context, holder string) error {
 		for _, dead := range expired {
 			st, _ = st.unlock(dead)
 		}
-		if st, err = st.lock(holder, s.ttl > 0); err != nil {
+		if slices.Contains(st.Holders, holder) {
+			return st, ErrHolderExists
+		}
+		if err := s.checkHalt(ctx); err != nil {
 			return st, err
+		}
+		if st, err = st.lock(holder); err != nil {
+			return st, err
+		}
+		if s.ttl > 0 && s.haltOnFailure {
+			st.halting = append(slices.Clone(st.halting), holder)
+		} else if s.ttl > 0 {
+			st.expiring = append(slices.Clone(st.expiring), holder)
 		}
 		return st, s.createSlot(ctx, holder)
 	})
@@ -168,6 +187,11 @@ func (s *Semaphore) unlock(ctx context.Context, holder string, fence uint64) err
 		if err == nil && fence != 0 && slot.Fence != fence && !slot.Expired {
 			return st, ErrHolderMissing
 		}
+		if slot.Expired && slices.Contains(st.halting, holder) { // the halt must outlast the slot
+			if err := s.checkHalt(ctx); err != nil && !errors.Is(err, ErrHalted) {
+				return st, err
+			}
+		}
 		released, fence = slot, slot.Fence // a retry must not release a newer slot
 		return after, err
 	})
@@ -181,7 +205,9 @@ func (s *Semaphore) unlock(ctx context.Context, holder string, fence uint64) err
 // their slots. With 0 slots no machine can reboot. A retry is safe.
 func (s *Semaphore) SetMax(ctx context.Context, slots int) (old int, err error) {
 	before, err := s.change(ctx, nil, func(st State) (State, error) {
-		st.Free += slots - st.Max
+		if !st.halted {
+			st.Free += slots - st.Max
+		}
 		st.Max = slots
 		return st, nil
 	})
@@ -191,7 +217,7 @@ func (s *Semaphore) SetMax(ctx context.Context, slots int) (old int, err error) 
 // LockWait waits for a free slot and takes it for holder. It returns nil at once if holder
 // already has a slot, so two jobs with the same holder do not exclude each other.
 //
-// If the store fails, LockWait logs the error and retries. The time between retries grows
+// During a halt, or if the store fails, LockWait logs the error and retries. The time between retries grows
 // from a second to a minute. It returns an error only if holder is empty or ctx ends.
 func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
 	if err := checkHolder(holder); err != nil {
@@ -229,6 +255,9 @@ func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
 func checkHolder(holder string) error {
 	if strings.TrimSpace(holder) == "" {
 		return fmt.Errorf("the holder's name %q is empty: use the machine id or another unique name", holder)
+	}
+	if holder == haltHolder {
+		return fmt.Errorf("the name %q is reserved for a halt", holder)
 	}
 	return nil
 }
@@ -332,6 +361,26 @@ func get(ctx context.Context, store kv.Store, key string) (kv.Event, error) {
 	return store.Get(ctx, key, kv.GetOptions{Quorum: true, Sorted: true})
 }
 
+// create writes a key unless it exists.
+func create(ctx context.Context, store kv.Store, key, value string) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if _, err := store.Create(ctx, key, value, kv.CreateOptions{}); err != nil && !errors.Is(err, kv.ErrKeyExists) {
+		return fmt.Errorf("write %s: %w", key, err)
+	}
+	return nil
+}
+
+// remove deletes a key if it exists.
+func remove(ctx context.Context, store kv.Store, key string) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if _, err := store.Delete(ctx, key, kv.DeleteOptions{}); err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return fmt.Errorf("delete %s: %w", key, err)
+	}
+	return nil
+}
+
 // write replaces the state if the key is unchanged since the reading.
 func (s *Semaphore) write(ctx context.Context, st State, old reading) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -353,14 +402,16 @@ func (s *Semaphore) write(ctx context.Context, st State, old reading) error {
 // State is the state of a semaphore.
 type State struct {
 	// Free is the number of free slots. It is negative if SetMax has reduced Max
-	// below the number of holders.
+	// below the number of holders. A stored Halt has the effect of a Max of 0.
 	Free int
 	// Max is the number of slots.
 	Max int
 	// Holders are the machines that have a slot, sorted by name.
 	Holders []string
 
-	expiring []string // the holders whose slots have a TTL
+	expiring []string // the holders whose slots are released after a TTL
+	halting  []string // the holders whose slots cause a halt after a TTL
+	halted   bool     // haltHolder has all slots
 }
 
 // stored is the JSON format of locksmith. Holders is null in a new semaphore, and [] after
@@ -370,11 +421,16 @@ type stored struct {
 	Max       int      `json:"max"`
 	Holders   []string `json:"holders"`
 	Expiring  []string `json:"expiring,omitempty"` // an addition, see Slot
+	Halting   []string `json:"halting,omitempty"`  // an addition, see Slot
 }
 
 // MarshalJSON returns the value that is stored for the semaphore.
 func (s State) MarshalJSON() ([]byte, error) {
-	return json.Marshal(stored{Semaphore: s.Free, Max: s.Max, Holders: s.Holders, Expiring: s.expiring})
+	if s.halted {
+		s.Holders = append(slices.Clone(s.Holders), haltHolder)
+		slices.Sort(s.Holders) // locksmith uses a binary search
+	}
+	return json.Marshal(stored{Semaphore: s.Free, Max: s.Max, Holders: s.Holders, Expiring: s.expiring, Halting: s.halting})
 }
 
 // UnmarshalJSON parses the stored value. It sorts the holders.
@@ -384,32 +440,29 @@ func (s *State) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	slices.Sort(in.Holders)
-	*s = State{Free: in.Semaphore, Max: in.Max, Holders: in.Holders, expiring: in.Expiring}
+	*s = State{Free: in.Semaphore, Max: in.Max, expiring: in.Expiring, halting: in.Halting, halted: slices.Contains(in.Holders, haltHolder)}
+	s.Holders = without(in.Holders, haltHolder)
 	return nil
 }
+
+var errValue = errors.New("value of semaphore")
 
 func decode(value string) (State, error) {
 	var s State
 	if err := json.Unmarshal([]byte(value), &s); err != nil {
-		return State{}, fmt.Errorf("value of semaphore: %w", err)
+		return State{}, fmt.Errorf("%w: %w", errValue, err)
 	}
 	return s, nil
 }
 
 // lock returns the state after holder has taken a slot.
-func (s State) lock(holder string, expires bool) (State, error) {
-	if slices.Contains(s.Holders, holder) {
-		return s, ErrHolderExists
-	}
+func (s State) lock(holder string) (State, error) {
 	if s.Free <= 0 {
 		return s, &FullError{Free: s.Free}
 	}
 	at, _ := slices.BinarySearch(s.Holders, holder)
 	s.Holders = slices.Insert(slices.Clone(s.Holders), at, holder)
 	s.Free--
-	if expires {
-		s.expiring = append(slices.Clone(s.expiring), holder)
-	}
 	return s, nil
 }
 
@@ -420,9 +473,17 @@ func (s State) unlock(holder string) (State, error) {
 		return s, ErrHolderMissing
 	}
 	s.Holders = slices.Delete(slices.Clone(s.Holders), at, at+1)
-	s.expiring = slices.DeleteFunc(slices.Clone(s.expiring), func(h string) bool { return h == holder })
+	s.expiring, s.halting = without(s.expiring, holder), without(s.halting, holder)
 	s.Free++
 	return s, nil
+}
+
+func (s State) hasTTL(holder string) bool {
+	return slices.Contains(s.expiring, holder) || slices.Contains(s.halting, holder)
+}
+
+func without(holders []string, holder string) []string {
+	return slices.DeleteFunc(slices.Clone(holders), func(h string) bool { return h == holder })
 }
 
 // backoff is the time between retries. It doubles from min to max.

@@ -20,6 +20,9 @@ import (
 //  2. Lock adds the holder to the semaphore, and also to its list "expiring".
 //  3. If a holder is in this list and its key is gone, the next Lock removes the holder.
 //
+// With SemaphoreConfig.HaltOnFailure the list is "halting", and step 3 is a [Halt]. Version 0.1.0 treats that
+// list as locksmith does, so it never takes the slot of such a holder.
+//
 // When locksmith writes the semaphore, it drops the list. The current slots then no longer expire.
 // This is the safe outcome, because locksmith may have released a slot and taken it again.
 type Slot struct {
@@ -28,7 +31,7 @@ type Slot struct {
 	Fence uint64
 	// Since is when the holder took the slot. Expiration is zero if the slot does not expire.
 	Since, Expiration time.Time
-	// Expired is true if the TTL is over. The next Lock of any machine releases the slot.
+	// Expired is true if the TTL is over. The next Lock of any machine releases the slot, or halts.
 	Expired bool
 
 	modified uint64 // ModifiedIndex of the key
@@ -52,7 +55,7 @@ func (s *Semaphore) Renew(ctx context.Context, holder string) error {
 		return err
 	case !slices.Contains(st.Holders, holder):
 		return ErrHolderMissing
-	case !slices.Contains(st.expiring, holder):
+	case !st.hasTTL(holder):
 		return nil
 	}
 	slot, err := s.readSlot(ctx, st, holder)
@@ -105,6 +108,11 @@ func (s *Semaphore) slotKey(holder string) string {
 }
 
 func (s *Semaphore) createSlot(ctx context.Context, holder string) error {
+	if s.workload != nil { // locksmith releases a slot without deleting its baseline
+		if err := remove(ctx, s.store, s.baselineKey(holder)); err != nil {
+			return err
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if _, err := s.store.Set(ctx, s.slotKey(holder), time.Now().UTC().Format(time.RFC3339), kv.SetOptions{TTL: s.ttl}); err != nil {
@@ -113,11 +121,14 @@ func (s *Semaphore) createSlot(ctx context.Context, holder string) error {
 	return nil
 }
 
-// deleteSlot deletes the key of a released slot, unless the holder has written it again. A key that
-// remains has no effect.
+// deleteSlot deletes the baseline of a released slot, and its key unless the holder has written that again.
+// A key that remains has no effect.
 func (s *Semaphore) deleteSlot(ctx context.Context, slot Slot) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	if ev, err := get(ctx, s.store, s.baselineKey(slot.Holder)); err == nil {
+		_, _ = s.store.CompareAndDelete(ctx, ev.Node.Key, kv.Condition{PrevIndex: ev.Node.ModifiedIndex})
+	}
 	if slot.modified != 0 {
 		_, _ = s.store.CompareAndDelete(ctx, s.slotKey(slot.Holder), kv.Condition{PrevIndex: slot.modified})
 	}
@@ -131,7 +142,7 @@ func (s *Semaphore) readSlot(ctx context.Context, st State, holder string) (Slot
 	}
 	slot := Slot{Holder: holder, Fence: ev.Node.CreatedIndex, modified: ev.Node.ModifiedIndex}
 	slot.Since, _ = time.Parse(time.RFC3339, ev.Node.Value) // zero if it is unknown
-	if slices.Contains(st.expiring, holder) {
+	if st.hasTTL(holder) {
 		slot.Expiration, slot.Expired = ev.Node.Expiration, missing
 	}
 	return slot, nil
@@ -163,7 +174,7 @@ func (s *Semaphore) expired(ctx context.Context, st State) (holders []string, er
 // untilExpiry returns the time until the next slot expires. The clock of this machine may be wrong,
 // so the result is between a second and a minute.
 func (s *Semaphore) untilExpiry(ctx context.Context, st State) (time.Duration, error) {
-	slots, err := s.readSlots(ctx, st, st.expiring)
+	slots, err := s.readSlots(ctx, st, slices.Concat(st.expiring, st.halting))
 	d := time.Minute
 	for _, slot := range slots {
 		if slot.Expired || !slot.Expiration.IsZero() {

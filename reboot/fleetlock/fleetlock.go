@@ -40,6 +40,11 @@ type Config struct {
 	Store kv.Store
 	// TTL is the time after which the slot of a machine that does not return expires. Default: never.
 	TTL time.Duration
+	// HaltOnFailure halts all reboots if a slot expires, or the Workload does not work again within
+	// DrainTimeout. Default: only the group waits, until the slot expires.
+	HaltOnFailure bool
+	// Workload admits each reboot, and must work again before the slot is released. Default: none.
+	Workload reboot.Workload
 	// Groups are the allowed groups with their windows. Default: any group, at any time.
 	Groups map[string]reboot.Windows
 	// Token is the password that clients must send with Basic authentication. Default: none; require
@@ -48,7 +53,7 @@ type Config struct {
 	// Drain moves work away from a client before it may reboot. If it fails, the client gets no slot.
 	// Undrain is called before each release, also for clients that are not drained. Default: no calls.
 	Drain, Undrain func(ctx context.Context, id string) error
-	// DrainTimeout limits Drain and Undrain. Default: 10 minutes.
+	// DrainTimeout limits Drain, Undrain and the wait for the Workload. Default: 10 minutes.
 	DrainTimeout time.Duration
 	// Logger receives a line for each slot that is taken or released. Default: no logging.
 	Logger *slog.Logger
@@ -123,7 +128,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) *failure {
 	if strings.TrimSpace(c.ID) == "" || !groupName.MatchString(c.Group) {
 		return &failure{http.StatusBadRequest, "invalid_client_identity", "client_params needs an id, and a group of letters, digits, dots and dashes"}
 	}
-	cfg := reboot.SemaphoreConfig{Store: s.cfg.Store, TTL: s.cfg.TTL, Logger: s.cfg.Logger}
+	cfg := reboot.SemaphoreConfig{Store: s.cfg.Store, TTL: s.cfg.TTL, HaltOnFailure: s.cfg.HaltOnFailure, Workload: s.cfg.Workload, Logger: s.cfg.Logger}
 	if c.Group != "default" {
 		cfg.Group = c.Group
 	}
@@ -143,6 +148,9 @@ func (s *Server) preReboot(ctx context.Context, c client) *failure {
 		if f := s.checkWindow(c); f != nil {
 			return f
 		}
+		if f := c.admit(ctx); f != nil {
+			return f
+		}
 		err = c.semaphore.Lock(ctx, c.ID)
 	}
 	if _, full := errors.AsType[*reboot.FullError](err); full {
@@ -151,9 +159,16 @@ func (s *Server) preReboot(ctx context.Context, c client) *failure {
 	if err != nil && !errors.Is(err, reboot.ErrHolderExists) { // a concurrent request of the client may be faster
 		return unavailable("failed_lock", err)
 	}
-	f := unavailable("failed_drain", s.call(ctx, s.cfg.Drain, c))
+	f := c.admit(ctx)
+	if f == nil {
+		err := s.call(ctx, s.cfg.Drain, c)
+		if s.isHarm(err) {
+			err = c.fail(ctx, "drain failed", err)
+		}
+		f = unavailable("failed_drain", err)
+	}
 	if f == nil { // the drain may have taken longer than the window or the TTL
-		f = cmp.Or(s.checkWindow(c), unavailable("failed_lock", c.semaphore.Renew(ctx, c.ID)))
+		f = cmp.Or(s.checkWindow(c), unavailable("failed_lock", c.semaphore.Renew(ctx, c.ID)), c.admit(ctx))
 	}
 	switch {
 	case f == nil:
@@ -167,10 +182,18 @@ func (s *Server) preReboot(ctx context.Context, c client) *failure {
 }
 
 func (s *Server) steadyState(ctx context.Context, c client) *failure {
-	if err := s.call(ctx, s.cfg.Undrain, c); err != nil {
-		return unavailable("failed_undrain", err)
+	start := time.Now()
+	kind, err := "failed_undrain", s.call(ctx, s.cfg.Undrain, c)
+	if err == nil {
+		kind, err = "failed_health_check", s.call(ctx, c.semaphore.Verify, c)
 	}
-	err := c.semaphore.Unlock(ctx, c.ID)
+	if err != nil {
+		if s.isHarm(err) || time.Since(start) >= s.cfg.DrainTimeout {
+			err = c.fail(ctx, "unhealthy after its reboot", err)
+		}
+		return unavailable(kind, err)
+	}
+	err = c.semaphore.Unlock(ctx, c.ID)
 	if err == nil {
 		s.cfg.Logger.Info("reboot slot released", "holder", c.ID, "group", c.Group)
 	}
@@ -178,6 +201,25 @@ func (s *Server) steadyState(ctx context.Context, c client) *failure {
 		return nil
 	}
 	return unavailable("failed_unlock", err)
+}
+
+func (c client) admit(ctx context.Context) *failure {
+	switch err := c.semaphore.Admit(ctx, c.ID); {
+	case errors.Is(err, reboot.ErrHalted):
+		return &failure{http.StatusLocked, "reboots_halted", err.Error()}
+	case err != nil:
+		return &failure{http.StatusLocked, "not_admitted", err.Error()}
+	}
+	return nil
+}
+
+// fail reports a failed reboot to the semaphore, even if the client has disconnected. It returns the cause.
+func (c client) fail(ctx context.Context, what string, cause error) error {
+	return errors.Join(cause, c.semaphore.Fail(context.WithoutCancel(ctx), c.ID, what+": "+cause.Error()))
+}
+
+func (s *Server) isHarm(err error) bool {
+	return err != nil && s.cfg.Workload != nil && s.cfg.Workload.IsHarm(err)
 }
 
 func (s *Server) checkWindow(c client) *failure {

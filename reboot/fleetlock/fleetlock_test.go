@@ -183,3 +183,45 @@ func TestConcurrentRequestsOfOneMachineSucceed(t *testing.T) {
 		})
 	}
 }
+
+// workload cannot spare the client "vital", and breaks with the reboot of the client "bad".
+type workload struct{}
+
+func (workload) Baseline(context.Context) (string, error) { return "bad", nil }
+func (workload) IsHarm(error) bool                        { return false }
+
+func (workload) Admit(_ context.Context, id string, _ []string) error {
+	return map[string]error{"vital": errors.New("last instance")}[id]
+}
+
+func (workload) Verify(ctx context.Context, id, baseline string) error {
+	if id == baseline {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+func TestAClientThatFailsOrStaysAwayHaltsAllGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := memory.New()
+		defer store.Close()
+		s, _ := fleetlock.New(fleetlock.Config{Store: store, TTL: time.Hour, HaltOnFailure: true, Workload: workload{}})
+		ask := func(operation, id, want string) {
+			t.Helper()
+			if got := send(t, s, "POST", "/v1/"+operation, "true", "", params(id, id)); got != want {
+				t.Errorf("%s of %s: got %s, want %s", operation, id, got, want)
+			}
+		}
+		ask("pre-reboot", "vital", "423 not_admitted")
+		ask("pre-reboot", "bad", "200")
+		ask("steady-state", "bad", "503 failed_health_check")
+		ask("pre-reboot", "dead", "423 reboots_halted")
+		if err := reboot.Resume(t.Context(), store); err != nil {
+			t.Fatal(err)
+		}
+		ask("steady-state", "bad", "200")
+		ask("pre-reboot", "dead", "200")
+		time.Sleep(2 * time.Hour)
+		ask("pre-reboot", "next", "423 reboots_halted")
+	})
+}

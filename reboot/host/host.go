@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package host reboots this machine after updates, in turn with the other machines. [Run] is all that
-// locksmithd runs: it connects a [reboot.Coordinator] to update_engine, /run/reboot-required, logind and
+// locksmithd runs: it connects a [reboot.Coordinator] to update_engine, the package manager, logind and
 // systemd. It needs root and the system bus, except with [reboot.StrategyOff].
 package host
 
@@ -44,7 +44,7 @@ type Config struct {
 	// Windows are the times for reboots. Default: any time.
 	Windows reboot.Windows
 	// NeedRebootCommand is a shell command that succeeds if the machine needs a reboot. Default: only
-	// update_engine and /run/reboot-required ask for one.
+	// update_engine and [probe.RebootRequired] ask for one.
 	NeedRebootCommand string
 	// RebootDelay is the time for users to log out. Negative: none. Default: 5 minutes.
 	RebootDelay time.Duration
@@ -54,6 +54,8 @@ type Config struct {
 
 	// MayReboot runs before and after the drain. An error is a failure of the drain. Default: no check.
 	MayReboot probe.Func
+	// Workload admits the reboot, and must work again before the slot is released. Default: none.
+	Workload reboot.Workload
 	// Drainer moves work to other machines before the reboot. Default: none.
 	Drainer Drainer
 	// DrainCommand is a shell command that runs before Drainer.Drain, and UndrainCommand one that runs
@@ -72,7 +74,8 @@ type Config struct {
 	HealthURL string
 	// HealthTimeout is the time after which the machine is unhealthy. Default: 10 minutes.
 	HealthTimeout time.Duration
-	// ReleaseUnhealthy releases the slot of an unhealthy machine. Default: the machine keeps its slot.
+	// ReleaseUnhealthy releases the slot of an unhealthy machine, and an expired slot. Default: both cause a
+	// [reboot.Halt].
 	ReleaseUnhealthy bool
 
 	// Notify is called with each new Status, on the goroutine of Run. The first call comes before any
@@ -215,7 +218,9 @@ func (c *Config) coordinator(engine *updateengine.Client) (cfg reboot.Coordinato
 		DrainTimeout: c.DrainTimeout, RebootUndrained: c.RebootUndrained,
 		Ready: probe.All(health...), ReadyTimeout: c.HealthTimeout, ReleaseUnhealthy: c.ReleaseUnhealthy,
 	}
-	cfg.Semaphore, err = reboot.NewSemaphore(reboot.SemaphoreConfig{Store: c.Store, Group: c.Group, TTL: c.TTL, Logger: log})
+	cfg.Semaphore, err = reboot.NewSemaphore(reboot.SemaphoreConfig{
+		Store: c.Store, Group: c.Group, TTL: c.TTL, HaltOnFailure: !c.ReleaseUnhealthy, Workload: c.Workload, Logger: log,
+	})
 	return cfg, err
 }
 
