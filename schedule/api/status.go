@@ -57,6 +57,12 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if s, err := get[Status](ctx, c, "status", nil); !isUnknownRoute(err) {
 		return s, err
 	}
+	o, err := c.judgeStates(ctx)
+	return statusOf(o), err
+}
+
+// judgeStates builds an overview from the routes of fleet 1.0.
+func (c *Client) judgeStates(ctx context.Context) (registry.Overview, error) {
 	var errs [3]error
 	var units []Unit
 	var machines []Machine
@@ -82,7 +88,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	for _, m := range machines {
 		registered = append(registered, m.Stored())
 	}
-	return statusOf(registry.NewLayout(known, registered, nil).Overview(published)), errors.Join(errs[:]...)
+	return registry.NewLayout(known, registered, nil).Overview(published), errors.Join(errs[:]...)
 }
 
 // isUnknownRoute reports whether the server lacks a route. A 404 for a missing unit has a message.

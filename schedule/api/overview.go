@@ -1,0 +1,27 @@
+package api
+
+import (
+	"context"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Overview returns the machines and units with the verdicts of [Client.Status], for a [registry.Baseline].
+// It has no Notices, no Layout and no texts in Problem.
+func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
+	o, err := c.judgeStates(ctx)
+	if err != nil {
+		return registry.Overview{}, err
+	}
+	status, err := c.Status(ctx)
+	all := registry.Overview{Machines: o.Machines}
+	for _, u := range o.Units {
+		if s, ok := status.Units[u.Name]; ok {
+			for i := range u.States {
+				u.States[i].Run.Known = true // the verdict of the server covers the run
+			}
+			all.Units = append(all.Units, registry.UnitSummary{Unit: u.Unit, States: u.States, Verdict: s.Verdict, Verdicts: s.Verdicts})
+		}
+	}
+	return all, err
+}

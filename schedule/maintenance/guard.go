@@ -1,0 +1,207 @@
+// Package maintenance decides whether a cluster can spare a machine, and whether all works again when the
+// machine is back. A [Guard] is the Workload of the package reboot:
+//
+//	guard := &maintenance.Guard{Overview: fleet.Overview}
+//	semaphore, err := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store, Workload: guard, HaltOnFailure: true})
+package maintenance
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Guard protects the units and the store of a cluster. It keeps no state. A holder is the ID of a machine,
+// or its Alias.
+type Guard struct {
+	// Overview reads the cluster. The Registry and the Client of the API have such a method. Required.
+	Overview func(context.Context) (registry.Overview, error)
+	// Members returns the address of each member of the store. Default: no machine is a member.
+	Members func(context.Context) ([]netip.Addr, error)
+	// Parts returns further things that must work again, each with the reason why it fails, or "".
+	// Default: none.
+	Parts func() map[string]string
+	// Alias returns a second name for the machine with an ID. Default: none.
+	Alias func(machineID string) string
+}
+
+// baseline is stored as JSON. Another version may read it after the reboot.
+type baseline struct {
+	Parts []string
+	Units registry.Baseline
+}
+
+// steadyTime is how long all must work without a break. A unit that crashes soon after its start works at first.
+const steadyTime = 15 * time.Second
+
+var errMovedAway = errors.New("had to move to another machine")
+
+// Admit returns nil if holder may go down together with others. Members of the store go down one at a time.
+// The last working instance of a template or a global unit stays up while another instance is broken.
+func (g *Guard) Admit(ctx context.Context, holder string, others []string) error {
+	o, err := g.Overview(ctx)
+	if err != nil {
+		return err
+	}
+	self := g.machine(o, holder)
+	if self.ID == "" {
+		return nil // it runs no unit
+	}
+	staying := slices.DeleteFunc(slices.Clone(o.Machines), func(m registry.Machine) bool { return m.ID == self.ID || g.isAmong(m, others...) })
+	if err := checkInstances(o, self.ID, staying); err != nil || len(others) == 0 || g.Members == nil {
+		return err
+	}
+	members, err := g.Members(ctx)
+	if err != nil || !slices.Contains(members, self.PublicIP) {
+		return err
+	}
+	for _, addr := range members {
+		if addr != self.PublicIP && !slices.ContainsFunc(staying, func(m registry.Machine) bool { return m.PublicIP == addr }) {
+			return fmt.Errorf("the member at %s may be rebooting, so the store could lose its quorum", addr)
+		}
+	}
+	return nil
+}
+
+func checkInstances(o registry.Overview, self string, staying []registry.Machine) error {
+	groups := map[string]struct{ here, elsewhere, missing bool }{}
+	for _, u := range o.Units {
+		name := cmp.Or(unit.Name(u.Name).Template(), u.Name)
+		group := groups[name]
+		for _, v := range u.Verdicts {
+			switch {
+			case v.Kind != registry.Working:
+				group.missing = group.missing || !v.OK
+			case v.Machine == self:
+				group.here = true
+			case slices.ContainsFunc(staying, func(m registry.Machine) bool { return m.ID == v.Machine }):
+				group.elsewhere = true
+			default:
+				group.missing = true
+			}
+		}
+		groups[name] = group
+	}
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		if group := groups[name]; group.here && group.missing && !group.elsewhere {
+			return fmt.Errorf("%s has the last working instance of %s", o.MachineName(self), name)
+		}
+	}
+	return nil
+}
+
+// Baseline returns the units and parts that work now, for Verify.
+func (g *Guard) Baseline(ctx context.Context) (string, error) {
+	o, err := g.Overview(ctx)
+	if err != nil {
+		return "", err
+	}
+	b := baseline{Units: o.Baseline()}
+	for name, failure := range g.parts() {
+		if failure == "" {
+			b.Parts = append(b.Parts, name)
+		}
+	}
+	text, err := json.Marshal(b)
+	return string(text), err
+}
+
+// Verify waits until all of a baseline has worked for 15 seconds without a break. If ctx ends first, the
+// error names what was broken last. Verify fails at once if a unit fails on holder and then moves away:
+// the unit works again, but the machine does not.
+func (g *Guard) Verify(ctx context.Context, holder, before string) error {
+	var b baseline
+	if err := json.Unmarshal([]byte(before), &b); err != nil {
+		return fmt.Errorf("read the baseline: %w", err)
+	}
+	if len(b.Parts)+len(b.Units) == 0 {
+		return nil
+	}
+	failedHere := map[string]string{}
+	failure, failed := fmt.Errorf("the cluster has not worked for %v yet", steadyTime), time.Now()
+	var harm error
+	err := wait.Until(ctx, func() error {
+		switch err := g.compare(ctx, holder, b, failedHere); {
+		case g.IsHarm(err):
+			harm = err
+			return nil
+		case err != nil:
+			failure, failed = err, time.Now()
+		case time.Since(failed) >= steadyTime:
+			return nil
+		}
+		return failure
+	})
+	return cmp.Or(harm, err)
+}
+
+// compare returns an error that names all that no longer works. It keeps the reason in failedHere for each
+// unit that has failed on holder, until the unit works there.
+func (g *Guard) compare(ctx context.Context, holder string, b baseline, failedHere map[string]string) error {
+	o, err := g.Overview(ctx)
+	if err != nil {
+		return err
+	}
+	self := g.machine(o, holder).ID
+	if self == "" {
+		return errors.New("the machine is not registered")
+	}
+	var all []string
+	broken, parts := o.Broken(b.Units), g.parts()
+	for _, name := range b.Parts {
+		if parts[name] != "" {
+			all = append(all, name+": "+parts[name])
+		}
+	}
+	for _, u := range o.Units {
+		if broken[u.Name] != "" {
+			all = append(all, u.Name+" "+broken[u.Name])
+		}
+		switch v := u.Verdict; {
+		case u.Global() || v.Machine == "":
+		case v.Machine != self && failedHere[u.Name] != "":
+			return fmt.Errorf("%s %s, and %w", u.Name, failedHere[u.Name], errMovedAway)
+		case v.Machine == self && (v.OK || v.Kind == registry.Failing || v.Kind == registry.Unhealthy):
+			failedHere[u.Name] = broken[u.Name]
+		}
+	}
+	if all != nil {
+		return errors.New(strings.Join(all, "; "))
+	}
+	return nil
+}
+
+// IsHarm reports whether an error says that a unit does not work on a machine, and has left it again.
+func (*Guard) IsHarm(err error) bool { return errors.Is(err, errMovedAway) }
+
+// machine returns the zero Machine if holder is not registered.
+func (g *Guard) machine(o registry.Overview, holder string) registry.Machine {
+	for _, m := range o.Machines {
+		if g.isAmong(m, holder) {
+			return m
+		}
+	}
+	return registry.Machine{}
+}
+
+func (g *Guard) isAmong(m registry.Machine, holders ...string) bool {
+	return slices.Contains(holders, m.ID) || g.Alias != nil && slices.Contains(holders, g.Alias(m.ID))
+}
+
+func (g *Guard) parts() map[string]string {
+	if g.Parts == nil {
+		return nil
+	}
+	return g.Parts()
+}

@@ -1,0 +1,79 @@
+package maintenance_test
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+func addr(id string) netip.Addr { return netip.MustParseAddr("fd00::" + id) }
+
+// overview has the machines a to d, and a unit for each word NAME:MACHINE:VERDICT.
+func overview(units string) (o registry.Overview) {
+	for id := range strings.SplitSeq("abcd", "") {
+		o.Machines = append(o.Machines, registry.Machine{ID: id, PublicIP: addr(id), Facts: map[string]string{"hostname": id}})
+	}
+	for word := range strings.FieldsSeq(units) {
+		f := strings.Split(word, ":")
+		v := registry.Verdict{Machine: f[1], Kind: registry.Kind(f[2]), OK: f[2] == "working" || f[2] == "stopped", Reason: "is " + f[2]}
+		o.Units = append(o.Units, registry.UnitSummary{Unit: registry.Unit{Name: f[0] + ".service"}, Verdict: v, Verdicts: []registry.Verdict{v}})
+	}
+	return o
+}
+
+func TestTheQuorumAndTheLastWorkingInstanceStayUp(t *testing.T) {
+	for _, c := range []struct{ units, holder, others, want string }{
+		{"", "a", "", "<nil>"},
+		{"", "a", "b", "quorum"},
+		{"", "A", "B", "quorum"},
+		{"", "a", "d", "<nil>"},
+		{"", "d", "a", "<nil>"},
+		{"w@1:a:working w@2:b:failing", "a", "", "a has the last working instance of w@.service"},
+		{"w@1:a:working w@2:b:failing", "b", "", "<nil>"},
+		{"w@1:a:working w@2:b:failing w@3:c:working", "a", "", "<nil>"},
+		{"w@1:a:working w@2:d:working", "a", "d", "last working"},
+		{"w@1:a:working w@2:a:working w@3::stopped db:a:working x:b:failing", "a", "", "<nil>"},
+	} {
+		g := maintenance.Guard{
+			Overview: func(context.Context) (registry.Overview, error) { return overview(c.units), nil }, Alias: strings.ToUpper,
+			Members: func(context.Context) ([]netip.Addr, error) { return []netip.Addr{addr("a"), addr("b"), addr("c")}, nil },
+		}
+		if err := g.Admit(t.Context(), c.holder, strings.Fields(c.others)); !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%+v: got %v", c, err)
+		}
+	}
+}
+
+func TestAllThatWorkedMustWorkAgain(t *testing.T) {
+	// The first step is before the reboot of a. Each later step lasts 10 seconds.
+	for _, c := range []struct{ steps, dns, want string }{
+		{"w:a:working x:a:failing, w:a:failing, w:a:working x:a:failing", "", "<nil> false"},
+		{"w:a:working, w:a:starting, w:b:working", "", "<nil> false"},
+		{"w:a:working, w:a:working, w:a:failing", "", "w.service is failing on a false"},
+		{"w:b:working, w:b:unhealthy", "", "w.service is unhealthy on b false"},
+		{"w:a:working, w:a:failing, w:b:working", "", "w.service is failing on a, and had to move to another machine true"},
+		{"w:a:working, w:a:working", "no port", "DNS: no port false"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			steps, start, parts := strings.Split(c.steps, ","), time.Now(), map[string]string{"DNS": "", "overlay": "down"}
+			g := maintenance.Guard{Parts: func() map[string]string { return parts }, Overview: func(context.Context) (registry.Overview, error) {
+				return overview(steps[min(int(time.Since(start).Seconds())/10, len(steps)-1)]), nil
+			}}
+			before, _ := g.Baseline(ctx)
+			time.Sleep(10 * time.Second)
+			parts["DNS"] = c.dns
+			if err := g.Verify(ctx, "a", before); fmt.Sprint(err, g.IsHarm(err)) != c.want {
+				t.Errorf("%+v: got %v, harm %v", c, err, g.IsHarm(err))
+			}
+		})
+	}
+}
