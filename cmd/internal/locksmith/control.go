@@ -22,8 +22,10 @@ func Control(args []string) int {
 		globals
 		Usage          usageCmd      `cmd:"" default:"1" hidden:""`
 		Help           helpCmd       `cmd:"" help:"Show the help of a command."`
+		Halt           haltCmd       `cmd:"" help:"Stop the reboots of all groups until resume."`
 		Lock           lockCmd       `cmd:"" help:"Take a slot of the reboot semaphore."`
 		Reboot         rebootCmd     `cmd:"" help:"Take a slot and reboot this machine now."`
+		Resume         resumeCmd     `cmd:"" help:"End a halt, and release the slot of the failed machine."`
 		SendNeedReboot needRebootCmd `cmd:"" help:"Tell locksmithd that this machine needs a reboot."`
 		ServeFleetlock fleetlockCmd  `cmd:"" help:"Serve the semaphore to Fedora CoreOS with the FleetLock protocol."`
 		SetMax         setMaxCmd     `cmd:"" help:"Set how many machines may reboot at the same time."`
@@ -166,6 +168,13 @@ type statusCmd struct {
 }
 
 func (c *statusCmd) Run(ctx context.Context, g *globals) error {
+	if err := c.printGroups(ctx, g); err != nil {
+		return err
+	}
+	return printHalt(ctx, g)
+}
+
+func (c *statusCmd) printGroups(ctx context.Context, g *globals) error {
 	if !c.All {
 		return c.printGroup(ctx, g)
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -48,8 +49,8 @@ type daemon struct {
 	HealthStates     []string      `default:"running,degraded" help:"Healthy results of systemctl is-system-running."`
 	HealthCommand    string        `help:"Shell command that succeeds if the machine is healthy."`
 	HealthURL        string        `help:"URL that returns status 200 if the machine is healthy."`
-	HealthTimeout    time.Duration `default:"10m" help:"Time after which the machine is unhealthy. It keeps its slot."`
-	ReleaseUnhealthy bool          `help:"Release the slot of an unhealthy machine."`
+	HealthTimeout    time.Duration `default:"10m" help:"Time after which the machine is unhealthy, and all reboots halt."`
+	ReleaseUnhealthy bool          `help:"Release the slot of an unhealthy or dead machine; never halt."`
 }
 
 // Daemon runs locksmithd and returns its exit status.
@@ -145,9 +146,11 @@ func (d *daemon) config() (cfg host.Config, err error) {
 		HealthStates: d.HealthStates, HealthCommand: d.HealthCommand, HealthURL: d.HealthURL,
 		HealthTimeout: d.HealthTimeout, ReleaseUnhealthy: d.ReleaseUnhealthy, Logger: d.logger(),
 	}
-	if cfg.Store, err = d.store(); err != nil {
+	store, err := d.store()
+	if err != nil {
 		return cfg, err
 	}
+	cfg.Store, cfg.Workload = store, guard(store, d.overview)
 	if cfg.MachineID, err = machineID(); err != nil {
 		return cfg, err
 	}
@@ -168,18 +171,30 @@ func (d *daemon) windows() (reboot.Windows, error) {
 	return windows, failed("parsing reboot window", cmp.Or(badZone, err))
 }
 
+// overview is empty on a machine without fleetd.
+func (d *daemon) overview(ctx context.Context) (o registry.Overview, err error) {
+	err = fleetSocket(hostPath(d.FleetSocket)).call(ctx, func(fleet *api.Client) (err error) {
+		o, err = fleet.Overview(ctx)
+		return err
+	})
+	if err != nil && d.RebootUndrained { // a broken fleetd must not prevent the reboot
+		return registry.Overview{}, nil
+	}
+	return o, err
+}
+
 // fleetSocket drains through fleet's API at this path, if the machine runs fleetd.
 type fleetSocket string
 
 func (s fleetSocket) Drain(ctx context.Context, id string) error {
-	return s.call(ctx, (*api.Client).Drain, id)
+	return s.call(ctx, func(fleet *api.Client) error { return fleet.Drain(ctx, id) })
 }
 
 func (s fleetSocket) Undrain(ctx context.Context, id string) error {
-	return s.call(ctx, (*api.Client).Undrain, id)
+	return s.call(ctx, func(fleet *api.Client) error { return fleet.Undrain(ctx, id) })
 }
 
-func (s fleetSocket) call(ctx context.Context, method func(*api.Client, context.Context, string) error, id string) error {
+func (s fleetSocket) call(ctx context.Context, use func(*api.Client) error) error {
 	if _, err := os.Stat(string(s)); err != nil {
 		if probe.Systemd("initializing", "starting")(ctx) == nil {
 			return errors.New("system is starting, and may still start fleetd")
@@ -191,7 +206,7 @@ func (s fleetSocket) call(ctx context.Context, method func(*api.Client, context.
 		return err
 	}
 	defer fleet.Close()
-	return method(fleet, ctx, id)
+	return use(fleet)
 }
 
 func rebootNow(ctx context.Context) error { return login1.Machine{}.Reboot(ctx) }

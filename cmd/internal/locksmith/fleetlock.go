@@ -6,27 +6,33 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
+	"path"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/internal/httpserver"
+	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 type fleetlockCmd struct {
-	Listen        string        `default:":3333" help:"Address of the server."`
-	TokenFile     string        `help:"File with the password that clients must send."`
-	TLSCertfile   string        `help:"TLS certificate of the server."`
-	TLSKeyfile    string        `help:"Key of the TLS certificate."`
-	TLSCafile     string        `help:"Certificate authorities of clients. Each client then needs a certificate."`
-	AllowGroup    []string      `sep:"none" help:"Allowed group, with optional windows: 'db=Sat 02:00/3h'. Default: all groups."`
-	Timezone      string        `default:"Local" help:"Time zone of the windows, such as Europe/Berlin."`
-	TTL           time.Duration `default:"1h" help:"Time after which a slot expires; 0 means never."`
-	FleetEndpoint string        `help:"API of fleetd, to drain the clients. All must run fleetd. Example: unix:///run/fleet.sock."`
-	DrainTimeout  time.Duration `default:"10m" help:"Time after which a drain fails, and the client has to retry."`
+	Listen         string        `default:":3333" help:"Address of the server."`
+	TokenFile      string        `help:"File with the password that clients must send."`
+	TLSCertfile    string        `help:"TLS certificate of the server."`
+	TLSKeyfile     string        `help:"Key of the TLS certificate."`
+	TLSCafile      string        `help:"Certificate authorities of clients. Each client then needs a certificate."`
+	AllowGroup     []string      `sep:"none" help:"Allowed group, with optional windows: 'db=Sat 02:00/3h'. Default: all groups."`
+	Timezone       string        `default:"Local" help:"Time zone of the windows, such as Europe/Berlin."`
+	TTL            time.Duration `default:"1h" help:"Time after which a slot expires; 0 means never."`
+	ReleaseExpired bool          `help:"Give an expired slot to the next machine, and never halt reboots."`
+	FleetEndpoint  string        `help:"API of fleetd, to drain the clients. All must run fleetd. Example: unix:///run/fleet.sock."`
+	DrainTimeout   time.Duration `default:"10m" help:"Time after which a drain fails, and the client has to retry."`
 }
 
 func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
@@ -39,9 +45,11 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 		return errors.New("serve-fleetlock needs --tls-cafile or --token-file, because every client can release slots")
 	}
 	cfg := fleetlock.Config{TTL: c.TTL, Token: access.Token, DrainTimeout: c.DrainTimeout, Groups: map[string]reboot.Windows{}, Logger: log}
-	if cfg.Store, err = g.store(); err != nil {
+	store, err := g.store()
+	if err != nil {
 		return err
 	}
+	cfg.Store, cfg.HaltOnFailure = store, !c.ReleaseExpired
 	zone, err := time.LoadLocation(c.Timezone)
 	if err != nil {
 		return fmt.Errorf("--timezone: %w", err)
@@ -58,6 +66,7 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 			return fmt.Errorf("--fleet-endpoint: %w", err)
 		}
 		cfg.Drain, cfg.Undrain = byClientID(fleet, fleet.Drain), byClientID(fleet, fleet.Undrain)
+		cfg.Workload = guard(store, fleet.Overview)
 	}
 	server, err := fleetlock.New(cfg)
 	if err != nil {
@@ -73,6 +82,21 @@ func (c *fleetlockCmd) Run(ctx context.Context, g *globals) error {
 	log.Info("serving FleetLock", "addr", l.Addr())
 	service.Notify(log, "READY=1")
 	return httpserver.Serve(ctx, l, server)
+}
+
+// guard protects the units of fleet, and the members of etcd whose peer URL has the address of a machine.
+func guard(store *client.Client, overview func(context.Context) (registry.Overview, error)) *maintenance.Guard {
+	return &maintenance.Guard{Overview: overview, Alias: fleetlock.ZincatiID, Members: func(ctx context.Context) (all []netip.Addr, err error) {
+		members, err := store.Members(ctx)
+		for _, m := range members {
+			for _, peer := range m.PeerURLs {
+				if addr, err := netip.ParseAddrPort(path.Base(peer)); err == nil {
+					all = append(all, addr.Addr())
+				}
+			}
+		}
+		return all, err
+	}}
 }
 
 // fleetTimeout limits each request to fleetd.

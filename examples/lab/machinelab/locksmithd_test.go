@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
 	"github.com/strakeproject/strake/reboot/fleetlock"
@@ -66,17 +65,18 @@ func TestMachinesRebootOneAtATime(t *testing.T) {
 	awaitOutput(t, machines[1], machineStates, "open open cordoned")
 }
 
-func TestAMachineThatNeverReturnsBlocksOthersUntilItsSlotExpires(t *testing.T) {
+func TestAMachineThatNeverReturnsHaltsReboots(t *testing.T) {
 	t.Parallel()
 	machines := bootLocksmiths(t, "LOCKSMITHD_TTL=30s\nLOCKSMITHD_DRAIN_COMMAND='sleep infinity'\n")
 	const ask = "locksmithctl send-need-reboot; systemctl show -P StatusText locksmithd"
 	awaitOutput(t, machines[0], ask, "draining")
 	awaitOutput(t, machines[1], ask, "waiting for a slot")
 	machines[0].PowerOff()
-	died := time.Now()
+	awaitOutput(t, machines[2], "locksmithctl status 2>&1 | grep -c '^Reboots are halted: .* slot expired'", "1")
+	want(t, machines[1], [2]string{"systemctl show -P StatusText locksmithd", "waiting for a slot"})
+	run(t, machines[2], "locksmithctl resume")
 	awaitOutput(t, machines[1], "systemctl show -P StatusText locksmithd", "draining")
-	t.Logf("with a TTL of 30 s, the next machine got the slot after %v", time.Since(died).Round(time.Second))
-	transcript(t, machines[2], "\n$ locksmithctl status --all\n^Last eviction: .* expired$")
+	transcript(t, machines[2], "\n$ locksmithctl status --all\n^Last eviction: .* resumed$")
 
 	t.Log("FleetLock shares the semaphore, and drains its client")
 	m := machines[2]
