@@ -111,6 +111,12 @@ type RebootConfig struct {
 	Group string
 	// HealthCommand must succeed after a reboot, before the next machine reboots. Default: none.
 	HealthCommand string
+	// HealthTimeout is the time after the boot in which all that worked before must work again for 15 s.
+	// Otherwise all reboots halt: see [reboot.Halt]. Default: 10 min.
+	HealthTimeout time.Duration
+	// NeedRebootCommand succeeds if the machine needs a reboot. Default: only the package manager and
+	// update_engine ask for one.
+	NeedRebootCommand string
 }
 
 // GatewayConfig serves the etcd v2 API without TLS, at 127.0.0.1 and Ports.Client.

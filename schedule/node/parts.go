@@ -209,7 +209,7 @@ func (n *Node) coordinateReboots(ctx context.Context) error {
 	return host.Run(ctx, host.Config{
 		Store: n.Store(), MachineID: n.id.Self().ID, Strategy: strategy, Drainer: n.fleet, Logger: n.cfg.Logger,
 		Group: n.cfg.Reboot.Group, Windows: windows, HealthCommand: n.cfg.Reboot.HealthCommand,
-		MayReboot: func(ctx context.Context) error { return n.checkMembers(ctx) },
+		NeedRebootCommand: n.cfg.Reboot.NeedRebootCommand, HealthTimeout: n.cfg.Reboot.HealthTimeout, Workload: n.workload(),
 		Notify: func(s host.Status) {
 			status := ""
 			if s.Phase == reboot.PhaseUnhealthy || s.Err != nil {

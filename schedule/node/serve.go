@@ -64,6 +64,7 @@ func (n *Node) ownReport() Report {
 	n.mu.Lock()
 	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel}
 	n.mu.Unlock()
+	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {
 		r.Applied = m.Status().Applied
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -30,6 +31,7 @@ type Status struct {
 	Store    cluster.Status
 	Level    cluster.Level
 	Fleet    registry.Overview
+	Halt     *reboot.Halt // nil unless reboots are halted
 
 	reboots []page.RebootGroup
 }
@@ -61,6 +63,8 @@ type Report struct {
 	PID      int
 	Trusts   []trust.Machine
 	MaxLevel int // see kv.MaxLevel
+	// NoUpdateSource is true if reboots are on, but no known program asks for one.
+	NoUpdateSource bool
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -83,6 +87,9 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	if err == nil {
 		s.reboots, err = rebootGroups(reading, c.Store())
 	}
+	if err == nil {
+		s.Halt, err = reboot.Halted(reading, c.Store())
+	}
 	if err != nil {
 		s = Status{StoreErr: err}
 	}
@@ -99,7 +106,7 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	for i, m := range s.Machines {
 		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
 	}
-	s.Problems, s.Warnings = s.problems(), s.warnings()
+	s.Problems, s.Warnings = append(s.problems(), s.rebootProblems()...), append(s.warnings(), s.rebootWarnings()...)
 	return s, ctx.Err()
 }
 
