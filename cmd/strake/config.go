@@ -19,6 +19,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule/fleet"
@@ -62,13 +63,17 @@ type config struct {
 	}
 	Page   struct{ Readers []netip.Prefix }
 	Reboot struct {
-		Enabled        bool
-		Windows, Group string
-		HealthCommand  string `yaml:"health-command"`
+		Enabled           bool
+		Windows, Group    string
+		HealthCommand     string        `yaml:"health-command"`
+		HealthTimeout     time.Duration `yaml:"health-timeout"`
+		NeedRebootCommand string        `yaml:"need-reboot-command"`
 	}
 	Debug bool
 
-	ports [2]uint16 // parsed from Machine.PortRange
+	ports  [2]uint16 // parsed from Machine.PortRange
+	notes  []string  // a line for each variable in oldFiles
+	oldErr error     // a mistake in oldFiles
 }
 
 func loadConfig(path string) (*config, error) {
@@ -76,16 +81,19 @@ func loadConfig(path string) (*config, error) {
 	if err != nil && (path != configFile || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, err
 	}
-	c, err := parseConfig(text)
+	c, err := parseConfig(text, os.DirFS("/"))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
 }
 
-func parseConfig(text []byte) (*config, error) {
+func parseConfig(text []byte, root fs.FS) (*config, error) {
 	var c config
-	for _, layer := range [][]byte{defaults, text} {
+	for i, layer := range [][]byte{defaults, text} {
+		if i == 1 {
+			c.inherit(root)
+		}
 		decoder := yaml.NewDecoder(bytes.NewReader(layer))
 		decoder.KnownFields(true)
 		err := decoder.Decode(&c)
@@ -120,6 +128,8 @@ func (c *config) check() (err error) {
 		return errors.New("network.range must be an IPv4 network with at least four subnets of size /24")
 	case !regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`).MatchString(c.DNS.Domain):
 		return errors.New("dns.domain must be a name such as strake.internal")
+	case c.Reboot.HealthTimeout < 20*time.Second:
+		return errors.New("reboot.health-timeout must be at least 20s")
 	case c.DNS.Listen.Port() == 0:
 		return errors.New("dns.listen must be an address with a port")
 	}
@@ -155,7 +165,10 @@ func (c *config) node() node.Config {
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
 		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress,
-		Reboot: &node.RebootConfig{Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand},
+		Reboot: &node.RebootConfig{
+			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,
+			HealthTimeout: c.Reboot.HealthTimeout, NeedRebootCommand: c.Reboot.NeedRebootCommand,
+		},
 	}
 	if c.Network.Enabled {
 		cfg.Network = &node.NetworkConfig{Range: c.Network.Range, Backend: c.Network.Backend}
@@ -178,9 +191,13 @@ func (cmd configCmd) Run() error {
 	c, err := loadConfig(cmd.File)
 	if err == nil {
 		_, err = c.userIDs()
+		err = errors.Join(err, c.oldErr)
 	}
 	if err != nil {
 		return err
+	}
+	for _, note := range c.notes {
+		fmt.Println("#", terminal.Cell(note))
 	}
 	text, err := yaml.Dump(c)
 	fmt.Printf("%s", text)

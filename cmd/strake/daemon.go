@@ -37,6 +37,7 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 	cfg.Program, cfg.Prepare, cfg.Logger = d, d.selfTrial, d.log
 	cfg.Gateway.Users, err = settings.userIDs()
 	d.failures.Store(node.PartGateway, err) // a deleted user must not stop the machine
+	d.failures.Store(partOldSettings, settings.oldErr)
 	n, err := node.Open(ctx, cfg)
 	if err != nil {
 		return err

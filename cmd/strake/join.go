@@ -122,6 +122,9 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	for _, m := range s.Machines {
 		if m.Machine == self {
 			printProblems("Problem", m.Problems())
+			if m.NoUpdateSource {
+				fmt.Println("No known program on this machine asks for a reboot after an update. See: strake status")
+			}
 		}
 	}
 	return c, err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"testing"
+	"testing/fstest"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -17,7 +18,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add(defaults)
 	f.Add([]byte("machine: [1]\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if c, err := parseConfig(text); err == nil && (c.Machine.TTL <= 0 || c.Store.Members%2 == 0) {
+		if c, err := parseConfig(text, fstest.MapFS{}); err == nil && (c.Machine.TTL <= 0 || c.Store.Members%2 == 0) {
 			t.Errorf("%q is accepted as %+v", text, c)
 		}
 	})

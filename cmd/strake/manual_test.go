@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"go.yaml.in/yaml/v4"
 )
@@ -19,14 +20,14 @@ func TestTheManualHasEachSettingWithItsDefault(t *testing.T) {
 	}
 	page, err := os.ReadFile("../../docs/settings.md")
 	check(err)
-	want, err := parseConfig(nil)
+	want, err := parseConfig(nil, fstest.MapFS{})
 	check(err)
 	documented := map[string]bool{}
 	for _, row := range regexp.MustCompile("(?m)^\\| `(.+?)` \\| `(.+?)` \\|").FindAllStringSubmatch(string(page), -1) {
 		key, value := row[1], row[2]
 		documented[key] = true
 		text := strings.ReplaceAll(key, ".", ": {") + ": " + value + strings.Repeat("}", strings.Count(key, "."))
-		if got, err := parseConfig([]byte(text)); err != nil || !reflect.DeepEqual(got, want) {
+		if got, err := parseConfig([]byte(text), fstest.MapFS{}); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v and %v, want the defaults %+v", text, got, err, want)
 		}
 	}

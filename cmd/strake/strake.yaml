@@ -1,5 +1,6 @@
 ## The settings of strake on this machine, with their defaults.
 ## Check a change with "strake config", and apply it with "systemctl restart strake".
+## A setting in this file wins over a cloud-config and over /etc/coreos/update.conf.
 
 machine:
   ## Labels by which units select machines, such as {disk: ssd}.
@@ -48,6 +49,10 @@ reboot:
   group: ""
   ## Shell command that must succeed after a reboot, before the next machine reboots.
   health-command: ""
+  ## Time after the boot in which all that worked before must work again. Otherwise all reboots halt.
+  health-timeout: 10m
+  ## Shell command that succeeds if this machine needs a reboot. apt, dnf and zypper count without it.
+  need-reboot-command: ""
 
 ## Log debug messages.
 debug: false

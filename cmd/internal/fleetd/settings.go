@@ -218,7 +218,7 @@ func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Se
 
 // describe replaces the parts of m that are set.
 func (s *settings) describe(m *registry.Machine) (err error) {
-	m.Dedicated, m.Metadata = s.Dedicated, metadata(s.Metadata)
+	m.Dedicated, m.Metadata = s.Dedicated, ParseMetadata(s.Metadata)
 	m.Capabilities = map[string]bool{"DISABLE_ENGINE": s.DisableEngine, "GRPC": false}
 	if s.PublicIP != "" {
 		if m.PublicIP, err = netip.ParseAddr(s.PublicIP); err != nil {
@@ -250,8 +250,8 @@ func (s *settings) describe(m *registry.Machine) (err error) {
 	return nil
 }
 
-// metadata parses "KEY=VALUE,...". As in fleet 1.0, it ignores parts without "=".
-func metadata(text string) map[string]string {
+// ParseMetadata parses "KEY=VALUE,...". As in fleet 1.0, it ignores parts without "=".
+func ParseMetadata(text string) map[string]string {
 	values := map[string]string{}
 	for pair := range strings.SplitSeq(text, ",") {
 		if key, value, ok := strings.Cut(pair, "="); ok {
