@@ -571,14 +571,19 @@ func (p *planner) setup() error {
 			}
 		}
 	}
+	identity := b.String() // must stay the same in all versions, or the commands run again
 	for _, f := range p.deferred {
-		b.WriteString(p.deferredFile(f))
+		staged, command := p.deferredFile(f)
+		if identity += command; f.Append {
+			command = appendOnce(f, staged, command)
+		}
+		b.WriteString(command)
 	}
 	commands := ""
 	if len(s.Commands) > 0 {
 		commands = p.script("runcmd", shellScript(s.Commands))
 	}
-	done := path.Join(p.options.Workspace, "done", hashDigits(b.String()+shellScript(s.Commands)))
+	done := path.Join(p.options.Workspace, "done", hashDigits(identity+shellScript(s.Commands)))
 	fmt.Fprintf(&b, "mkdir -p %s && : >%s && sync\n", path.Dir(done), done)
 	if commands != "" {
 		fmt.Fprintf(&b, "/bin/sh %s || status=1\n", commands)
@@ -592,16 +597,34 @@ func (p *planner) setup() error {
 }
 
 // deferredFile plans a file that is written after the packages are installed. It stages the content
-// in the workspace, and returns the shell command that copies it to its final path.
-func (p *planner) deferredFile(f File) string {
-	kept := path.Join(p.options.Workspace, "scripts", "file-"+hashDigits(f.Path+"\x00"+f.Content))
+// in the workspace, and returns that path and the shell command that copies it to its final path.
+func (p *planner) deferredFile(f File) (kept, command string) {
+	kept = path.Join(p.options.Workspace, "scripts", "file-"+hashDigits(f.Path+"\x00"+f.Content))
 	p.addFile(desiredFile{path: kept, kind: regular, file: File{Content: f.Content, Mode: 0o600}})
 	if f.Append {
-		return fmt.Sprintf("cat %s >>%s || status=1\n", kept, shellWord(f.Path))
+		return kept, fmt.Sprintf("cat %s >>%s || status=1\n", kept, shellWord(f.Path))
 	}
 	user, group, _ := strings.Cut(f.Owner, ":")
-	return fmt.Sprintf("install -D -m %04o -o %s -g %s %s %s || status=1\n",
+	return kept, fmt.Sprintf("install -D -m %04o -o %s -g %s %s %s || status=1\n",
 		f.Mode, shellWord(cmp.Or(user, "root")), shellWord(cmp.Or(group, "root")), kept, shellWord(f.Path))
+}
+
+// appendOnce wraps the shell command that appends a staged file, so that the result is that of appended.
+// The dots keep the shell from removing final newlines.
+func appendOnce(f File, staged, command string) string {
+	target := shellWord(f.Path)
+	var before, after string // what must surround the content
+	if strings.IndexAny(f.Content, " \t\n") != 0 {
+		before, command = "echo; ", fmt.Sprintf(`[ -z "$(tail -c 1 %s 2>/dev/null)" ] || echo >>%[1]s; %s`, target, command)
+	}
+	if !strings.HasSuffix(f.Content, "\n") {
+		after = "[[:space:]]"
+	}
+	return fmt.Sprintf(`new=$(%scat %s; echo .)
+case $(%[1]scat %[3]s 2>/dev/null; echo ' .') in
+*"${new%%.}"%s*) ;;
+*) %sesac
+`, before, staged, target, after, command)
 }
 
 // script adds a script to the workspace and returns its path.

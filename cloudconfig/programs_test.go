@@ -234,3 +234,36 @@ func TestApplyNeedsARoot(t *testing.T) {
 		t.Errorf("got error %v, want that the directory does not exist", err)
 	}
 }
+
+// This test runs the lines of the setup script that append, with all paths inside an image.
+func TestADeferredAppendHappensOnce(t *testing.T) {
+	for _, c := range []struct{ old, content, want string }{
+		{"", "a\nb\n", "a\nb\n"},
+		{"x", "a\n", "x\na\n"},
+		{"#a\n", "a\n", "#a\na\n"},
+		{"ab\n", "a", "ab\na"},
+		{"a\nb\n", "a", "a\nb\n"},
+		{"x\n", "*\n", "x\n*\n"},
+		{"quiet", " splash", "quiet splash"},
+	} {
+		dir := t.TempDir()
+		putFile(t, dir+"/usr/bin/apt-get", "", 0o755)
+		putFile(t, dir+"/notes", c.old, 0o644)
+		config, err := cloudconfig.Parse(fmt.Appendf(nil, "#cloud-config\npackages: [a]\nwrite_files: [{path: /notes, content: %q, append: true, defer: true}]\n", c.content))
+		if err != nil {
+			t.Fatal(err)
+		}
+		plan, err := cloudconfig.NewPlan(config, os.DirFS(dir), cloudconfig.Options{Image: true})
+		if err == nil {
+			err = cloudconfig.Apply(t.Context(), plan, cloudconfig.Machine{Root: dir})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		cmd := exec.Command("sh", "-c", `sed -n 's,/var/,./var/,g; s,/notes,./notes,g; /^new=/,/^esac/p' var/lib/*/scripts/setup-* >part; sh part; sh part; cat notes`)
+		cmd.Dir = dir
+		if got, err := cmd.CombinedOutput(); string(got) != c.want {
+			t.Errorf("%q: got %q, %v", c, got, err)
+		}
+	}
+}
