@@ -139,7 +139,7 @@ func NewPlan(c *Config, root fs.FS, o Options) (*Plan, error) {
 		indexOf: make(map[string]int),
 	}
 	p.states()
-	p.skipUnreadSettings()
+	p.strakeSettings()
 	var err error
 	if p.accounts, err = p.view.accounts(); err != nil {
 		return nil, fmt.Errorf("read users and groups: %w", err)

@@ -12,27 +12,25 @@ const (
 	strakeUnit   = "strake.service"
 	strakeHeader = "# Written by strake." // begins each unit file of strake
 	strakeConfig = "/etc/strake.yaml"
+	// strakeDropin has the strakeVariables of a Config. It is not below /run, because strake may start before
+	// the Config is applied again, and would lose its units without its metadata.
+	strakeDropin = "/etc/systemd/system/strake.service.d/20-cloudinit.conf"
 )
+
+// strakeVariables are the options of fleet and locksmith that strake reads.
+var strakeVariables = []string{
+	"FLEET_METADATA", "FLEET_AGENT_TTL", "FLEET_VERBOSITY", "LOCKSMITHD_GROUP", "REBOOT_WINDOW_START", "REBOOT_WINDOW_LENGTH",
+}
 
 // strakeAdvice returns the replacement of a setting, which is given by its variable.
 func strakeAdvice(variable string) string {
 	set := func(key string) string { return "set " + key + " in " + strakeConfig }
 	switch variable {
-	case "REBOOT_STRATEGY":
-		return set("reboot.enabled")
-	case "REBOOT_WINDOW_START", "REBOOT_WINDOW_LENGTH":
-		return set("reboot.windows")
-	case "LOCKSMITHD_GROUP":
-		return set("reboot.group")
-	case "FLEET_METADATA":
-		return set("machine.metadata")
-	case "FLEET_AGENT_TTL":
-		return set("machine.ttl")
 	case "ETCD_CLUSTER_ACTIVE_SIZE", "ETCD_PROXY":
 		return set("store.members")
 	case "ETCD_CLUSTER_REMOVE_DELAY":
 		return set("store.replace-after")
-	case "FLEET_VERBOSITY", "ETCD_DEBUG", "ETCD_LOG_PACKAGE_LEVELS", "ETCD_VERBOSE", "ETCD_VERY_VERBOSE", "ETCD_VERY_VERY_VERBOSE":
+	case "ETCD_DEBUG", "ETCD_LOG_PACKAGE_LEVELS", "ETCD_VERBOSE", "ETCD_VERY_VERBOSE", "ETCD_VERY_VERY_VERBOSE":
 		return set("debug")
 	case "ETCD_NAME":
 		return "use --name of strake up or strake join"
@@ -45,9 +43,10 @@ func strakeAdvice(variable string) string {
 	return strakeConfig + " has no such setting"
 }
 
-// skipUnreadSettings warns about each setting of a service that strake replaces. It removes the options
-// from the plan: a new drop-in would restart the units that require the service, and have no other effect.
-func (p *planner) skipUnreadSettings() {
+// strakeSettings passes the options of the services that strake replaces on to strake, and warns about each
+// one that strake does not read. A drop-in for such a service would only restart the units that require it.
+func (p *planner) strakeSettings() {
+	var read Environment
 	config := *p.config // do not change the caller's Config
 	p.config = &config
 	warn := func(key, variable string) {
@@ -68,15 +67,25 @@ func (p *planner) skipUnreadSettings() {
 			continue
 		}
 		for _, o := range section.service.options {
-			if variable := o.variable(section.service.prefix); section.env.Lookup(variable) != "" {
+			if variable := o.variable(section.service.prefix); section.env.Lookup(variable) != "" && !slices.Contains(strakeVariables, variable) {
 				warn(section.name+"."+o.key, variable)
+			}
+		}
+		for _, v := range *section.env {
+			if slices.Contains(strakeVariables, v.Name) {
+				read = append(read, v)
 			}
 		}
 		*section.env = nil
 	}
+	if read != nil {
+		p.addFile(desiredFile{path: strakeDropin, kind: regular, file: File{Content: read.dropin(), Mode: defaultMode}})
+	}
+	if config.CoreOS.Update.RebootStrategy == "reboot" && p.runsStrake() {
+		p.note("Warning: strake treats the reboot-strategy reboot as etcd-lock")
+	}
 	for _, v := range config.CoreOS.Update.lines() {
-		// Strake reboots the machine even if a separate locksmithd runs.
-		if v.Name == "REBOOT_STRATEGY" && p.runsStrake() || p.strakeReplaces("update-engine.service") {
+		if v.Name != "REBOOT_STRATEGY" && p.strakeReplaces("update-engine.service") {
 			warn("update."+strings.ToLower(v.Name), v.Name)
 		}
 	}
@@ -133,6 +142,11 @@ func (p *planner) protectStrake() {
 			action = "disable"
 		case s.Op == OpLink && s.link == "/dev/null":
 			action = "mask"
+		}
+		if action == "try-restart" && s.unit == strakeUnit && slices.ContainsFunc([]string{"etcd2.service", "fleet.service"}, p.isStrakeAlias) {
+			// The restart would also restart each unit that requires an alias.
+			p.note("Warning: the new settings take effect after: systemctl restart strake")
+			continue
 		}
 		if action != "" && p.isStrakeAlias(s.unit) {
 			if action != "start" {

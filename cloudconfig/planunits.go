@@ -344,6 +344,8 @@ func (p *planner) commands() error {
 	stopped, touched := make(map[string]bool), make(map[string]bool)
 	for _, s := range p.plan.Steps {
 		switch {
+		case s.Problem == "" && s.Target == updateConf && p.runsStrake():
+			touched[strakeUnit] = true
 		case s.Problem != "" || s.unit == "":
 		case s.Op == OpCommand:
 			stopped[s.Target] = true

@@ -24,8 +24,7 @@ coreos:
 `
 	applyNoReboot = `
 $ ` + strakeID + ` >strake.id && coreos-cloudinit -from-file no-reboot.yml && ` + strakeID + ` | diff strake.id -
-does not read coreos.update.reboot-strategy: set reboot.enabled in /etc/strake.yaml
-does not read coreos.fleet.metadata: set machine.metadata in /etc/strake.yaml`
+the new settings take effect after: systemctl restart strake`
 )
 
 // bootWithOldUnits boots a machine with the units of the package, and two units that depend on etcd2.service.
@@ -46,7 +45,13 @@ func TestOldNamesPassOnNoStopOrRestart(t *testing.T) {
 	m := bootWithOldUnits(t)
 	run(t, m, "/root/strake up")
 	awaitOutput(t, m, "systemctl is-active "+oldNames+" | xargs", allActive)
-	transcript(t, m, applyNoReboot+`
+	transcript(t, m, `
+$ coreos-cloudinit -from-file no-reboot.yml && systemctl is-active strake && strake config
+^# /etc/coreos/update.conf: line 1: REBOOT_STRATEGY=off$
+^reboot:\n +enabled: false$`)
+	awaitOutput(t, m, "fleetctl list-machines | grep -o disk=ssd", "disk=ssd")
+	transcript(t, m, `
+$ `+strakeID+` >strake.id && coreos-cloudinit -from-file no-reboot.yml
 $ for verb in restart stop 'mask --now' unmask start; do systemctl $verb `+oldNames+` || exit; done; `+strakeID+` | diff strake.id -
 $ systemctl start Requires BindsTo && `+dependentIDs+` >ids
 $ systemctl restart strake && systemctl stop strake && systemctl start etcd2 && systemctl is-active strake
