@@ -214,7 +214,7 @@ func (c *Config) coordinator(engine *updateengine.Client) (cfg reboot.Coordinato
 			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
 		},
 		Drain:        probe.All(c.MayReboot, probe.Command(c.DrainCommand), drain, probe.NoUpgrade(c.Root), c.MayReboot),
-		Undrain:      probe.All(undrain, probe.Command(c.UndrainCommand)),
+		Undrain:      probe.All(checkNoShutdown, undrain, probe.Command(c.UndrainCommand)),
 		DrainTimeout: c.DrainTimeout, RebootUndrained: c.RebootUndrained,
 		Ready: probe.All(health...), ReadyTimeout: c.HealthTimeout, ReleaseUnhealthy: c.ReleaseUnhealthy,
 	}
@@ -222,6 +222,14 @@ func (c *Config) coordinator(engine *updateengine.Client) (cfg reboot.Coordinato
 		Store: c.Store, Group: c.Group, TTL: c.TTL, HaltOnFailure: !c.ReleaseUnhealthy, Workload: c.Workload, Logger: log,
 	})
 	return cfg, err
+}
+
+// checkNoShutdown keeps a machine drained if Run starts again while the machine goes down.
+func checkNoShutdown(ctx context.Context) error {
+	if probe.Systemd("stopping")(ctx) == nil {
+		return errors.New("system is stopping")
+	}
+	return ctx.Err()
 }
 
 // coordinatorFile tells scripts which program reboots the machine. Its lock excludes a second one.
