@@ -2,14 +2,19 @@ package api
 
 import (
 	"context"
+	"slices"
 
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Overview returns the machines and units with the verdicts of [Client.Status], for a [registry.Baseline].
-// It has no Notices, no Layout and no texts in Problem.
+// It has no Notices, no Layout and no texts in Problem. Moved has only moves to the current machine of a unit.
 func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
 	o, err := c.judgeStates(ctx)
+	if err != nil {
+		return registry.Overview{}, err
+	}
+	moves, err := c.Moves(ctx)
 	if err != nil {
 		return registry.Overview{}, err
 	}
@@ -19,6 +24,11 @@ func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
 		if s, ok := status.Units[u.Name]; ok {
 			for i := range u.States {
 				u.States[i].Run.Known = true // the verdict of the server covers the run
+			}
+			for _, m := range moves {
+				if m.Finished() && m.To == u.Machine && slices.Contains(m.Units, u.Name) {
+					u.Moved = append(u.Moved, m)
+				}
 			}
 			all.Units = append(all.Units, registry.UnitSummary{Unit: u.Unit, States: u.States, Verdict: s.Verdict, Verdicts: s.Verdicts})
 		}

@@ -1,8 +1,5 @@
 // Package maintenance decides whether a cluster can spare a machine, and whether all works again when the
-// machine is back. A [Guard] is the Workload of the package reboot:
-//
-//	guard := &maintenance.Guard{Overview: fleet.Overview}
-//	semaphore, err := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store, Workload: guard, HaltOnFailure: true})
+// machine is back. A [Guard] is the Workload of the package reboot.
 package maintenance
 
 import (
@@ -18,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -44,8 +42,6 @@ type baseline struct {
 
 // steadyTime is how long all must work without a break. A unit that crashes soon after its start works at first.
 const steadyTime = 15 * time.Second
-
-var errMovedAway = errors.New("had to move to another machine")
 
 // Admit returns nil if holder may go down together with others. Members of the store go down one at a time.
 // The last working instance of a template or a global unit stays up while another instance is broken.
@@ -118,8 +114,7 @@ func (g *Guard) Baseline(ctx context.Context) (string, error) {
 }
 
 // Verify waits until all of a baseline has worked for 15 seconds without a break. If ctx ends first, the
-// error names what was broken last. Verify fails at once if a unit fails on holder and then moves away:
-// the unit works again, but the machine does not.
+// error names what was broken last. See [registry.Overview.Broken].
 func (g *Guard) Verify(ctx context.Context, holder, before string) error {
 	var b baseline
 	if err := json.Unmarshal([]byte(before), &b); err != nil {
@@ -128,33 +123,24 @@ func (g *Guard) Verify(ctx context.Context, holder, before string) error {
 	if len(b.Parts)+len(b.Units) == 0 {
 		return nil
 	}
-	failedHere := map[string]string{}
 	failure, failed := fmt.Errorf("the cluster has not worked for %v yet", steadyTime), time.Now()
-	var harm error
-	err := wait.Until(ctx, func() error {
-		switch err := g.compare(ctx, holder, b, failedHere); {
-		case g.IsHarm(err):
-			harm = err
-			return nil
-		case err != nil:
+	return wait.Until(ctx, func() error {
+		if err := g.compare(ctx, holder, b); err != nil {
 			failure, failed = err, time.Now()
-		case time.Since(failed) >= steadyTime:
+		} else if time.Since(failed) >= steadyTime {
 			return nil
 		}
 		return failure
 	})
-	return cmp.Or(harm, err)
 }
 
-// compare returns an error that names all that no longer works. It keeps the reason in failedHere for each
-// unit that has failed on holder, until the unit works there.
-func (g *Guard) compare(ctx context.Context, holder string, b baseline, failedHere map[string]string) error {
+// compare returns an error that names all that no longer works.
+func (g *Guard) compare(ctx context.Context, holder string, b baseline) error {
 	o, err := g.Overview(ctx)
 	if err != nil {
 		return err
 	}
-	self := g.machine(o, holder).ID
-	if self == "" {
+	if g.machine(o, holder).ID == "" {
 		return errors.New("the machine is not registered")
 	}
 	var all []string
@@ -164,17 +150,8 @@ func (g *Guard) compare(ctx context.Context, holder string, b baseline, failedHe
 			all = append(all, name+": "+parts[name])
 		}
 	}
-	for _, u := range o.Units {
-		if broken[u.Name] != "" {
-			all = append(all, u.Name+" "+broken[u.Name])
-		}
-		switch v := u.Verdict; {
-		case u.Global() || v.Machine == "":
-		case v.Machine != self && failedHere[u.Name] != "":
-			return fmt.Errorf("%s %s, and %w", u.Name, failedHere[u.Name], errMovedAway)
-		case v.Machine == self && (v.OK || v.Kind == registry.Failing || v.Kind == registry.Unhealthy):
-			failedHere[u.Name] = broken[u.Name]
-		}
+	for _, name := range slices.Sorted(maps.Keys(broken)) {
+		all = append(all, name+" "+broken[name])
 	}
 	if all != nil {
 		return errors.New(strings.Join(all, "; "))
@@ -183,7 +160,7 @@ func (g *Guard) compare(ctx context.Context, holder string, b baseline, failedHe
 }
 
 // IsHarm reports whether an error says that a unit does not work on a machine, and has left it again.
-func (*Guard) IsHarm(err error) bool { return errors.Is(err, errMovedAway) }
+func (*Guard) IsHarm(err error) bool { return errors.Is(err, api.ErrMoveFailed) }
 
 // machine returns the zero Machine if holder is not registered.
 func (g *Guard) machine(o registry.Overview, holder string) registry.Machine {

@@ -54,12 +54,11 @@ func TestTheQuorumAndTheLastWorkingInstanceStayUp(t *testing.T) {
 func TestAllThatWorkedMustWorkAgain(t *testing.T) {
 	// The first step is before the reboot of a. Each later step lasts 10 seconds.
 	for _, c := range []struct{ steps, dns, want string }{
-		{"w:a:working x:a:failing, w:a:failing, w:a:working x:a:failing", "", "<nil> false"},
-		{"w:a:working, w:a:starting, w:b:working", "", "<nil> false"},
-		{"w:a:working, w:a:working, w:a:failing", "", "w.service is failing on a false"},
-		{"w:b:working, w:b:unhealthy", "", "w.service is unhealthy on b false"},
-		{"w:a:working, w:a:failing, w:b:working", "", "w.service is failing on a, and had to move to another machine true"},
-		{"w:a:working, w:a:working", "no port", "DNS: no port false"},
+		{"w:a:working x:a:failing, w:a:failing, w:a:working x:a:failing", "", "<nil>"},
+		{"w:a:working, w:a:starting, w:b:working", "", "<nil>"},
+		{"w:a:working, w:a:working, w:a:failing", "", "w.service is failing on a"},
+		{"w:b:working, w:b:unhealthy", "", "w.service is unhealthy on b"},
+		{"w:a:working, w:a:working", "no port", "DNS: no port"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -71,8 +70,8 @@ func TestAllThatWorkedMustWorkAgain(t *testing.T) {
 			before, _ := g.Baseline(ctx)
 			time.Sleep(10 * time.Second)
 			parts["DNS"] = c.dns
-			if err := g.Verify(ctx, "a", before); fmt.Sprint(err, g.IsHarm(err)) != c.want {
-				t.Errorf("%+v: got %v, harm %v", c, err, g.IsHarm(err))
+			if err := g.Verify(ctx, "a", before); fmt.Sprint(err) != c.want {
+				t.Errorf("%+v: got %v", c, err)
 			}
 		})
 	}
