@@ -54,13 +54,19 @@ func (t Token) String() string {
 // NewToken returns a token for the JoinHandler of this machine. It expires after ttl.
 func (id *Identity) NewToken(ctx context.Context, store kv.Store, ttl time.Duration) (Token, error) {
 	t := Token{hash(id.ca.Raw), id.Self().KeyHash, rand.Text()[:hashLen]}
-	added := unusedToken{hash([]byte(t.secret)), time.Now().Add(ttl)}
+	added := unusedToken{hash([]byte(t.secret)), time.Now().Add(ttl), t.serverHash}
 	return t, id.update(ctx, store, func(l *list) error {
-		l.Tokens = slices.DeleteFunc(l.Tokens, func(u unusedToken) bool { return u.SecretHash == added.SecretHash || time.Now().After(u.Expires) })
+		l.Tokens = slices.DeleteFunc(l.Tokens, func(u unusedToken) bool {
+			return u.SecretHash == added.SecretHash || (u.Issuer == added.Issuer || u.Issuer == "") && time.Now().After(u.Expires)
+		})
 		l.Tokens = append(l.Tokens, added)
 		return nil
 	})
 }
+
+// witnessPrefix comes before the secret of a witness. So version 0.1.0 refuses the request, instead of
+// admitting an ordinary machine.
+const witnessPrefix = "witness:"
 
 type joinRequest struct {
 	Secret   string
@@ -79,6 +85,9 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 	stored, err := newIdentity(self)
 	if err != nil {
 		return nil, err
+	}
+	if self.Witness {
+		token.secret = witnessPrefix + token.secret
 	}
 	body, err := json.Marshal(joinRequest{token.secret, stored.Self, kv.MaxLevel})
 	if err != nil {
@@ -102,6 +111,9 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 	switch reason := strings.TrimSpace(string(body)); response.StatusCode {
 	case http.StatusOK:
 	case http.StatusForbidden:
+		if self.Witness {
+			reason += " (a witness also needs a version after 0.1.0 on all machines)"
+		}
 		return nil, fmt.Errorf("%w: %s", ErrRefused, reason)
 	default:
 		return nil, fmt.Errorf("%s responds with %s: %s", address, response.Status, reason)
@@ -146,7 +158,7 @@ func (id *Identity) JoinHandler(store kv.Store) http.Handler {
 		case refusal != nil:
 			http.Error(w, refusal.Error(), http.StatusForbidden)
 		case err != nil:
-			http.Error(w, "the store is unavailable", http.StatusServiceUnavailable)
+			http.Error(w, "the store is unavailable: no quorum, see the status on that machine", http.StatusServiceUnavailable)
 		default:
 			id.mu.Lock()
 			response := joinResponse{id.stored.Shared, id.list}
@@ -158,9 +170,13 @@ func (id *Identity) JoinHandler(store kv.Store) http.Handler {
 
 // admit replaces a token with a machine.
 func (l *list) admit(r joinRequest) error {
+	r.Secret = strings.TrimPrefix(r.Secret, witnessPrefix)
 	i := slices.IndexFunc(l.Tokens, func(t unusedToken) bool { return t.SecretHash == hash([]byte(r.Secret)) })
 	if i < 0 || time.Now().After(l.Tokens[i].Expires) {
 		return errors.New("the token is wrong, used or expired")
+	}
+	if r.Machine.Witness && l.Level < 1 {
+		return errors.New("the cluster has level 0")
 	}
 	if r.MaxLevel < l.Level {
 		return fmt.Errorf("the cluster has level %d, this version supports %d: join with the version that the cluster runs", l.Level, r.MaxLevel)

@@ -26,6 +26,9 @@ type Machine struct {
 	Addr netip.Addr
 	// KeyHash identifies the public key. Create and Join set it.
 	KeyHash string
+	// Witness marks a machine that only votes in the store, and does no other work. It has all data and
+	// keys. It can join a cluster of level 1 or higher.
+	Witness bool `json:",omitempty"`
 }
 
 func (m Machine) check() error {
@@ -51,7 +54,8 @@ type list struct {
 
 type unusedToken struct {
 	SecretHash string
-	Expires    time.Time
+	Expires    time.Time // by the clock of the issuer
+	Issuer     string    `json:",omitempty"` // a KeyHash; version 0.1.0 drops it
 }
 
 func (l list) encode() string {
@@ -65,6 +69,13 @@ func (id *Identity) Machines() []Machine {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	return id.list.Machines
+}
+
+// Version returns the version of the last known list of machines. It grows with each change.
+func (id *Identity) Version() uint64 {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.list.Version
 }
 
 // Level returns the last known level of the cluster, see [kv.MaxLevel].
@@ -123,6 +134,20 @@ func (id *Identity) Revoke(ctx context.Context, store kv.Store, m Machine) error
 	})
 }
 
+// Replace sets the list in a recovered store, and cancels all unused tokens. The new list has a version
+// above the given one, which must not be lower than that of any machine. Replace fails unless it has saved
+// the list on this machine. A retry is safe.
+func (id *Identity) Replace(ctx context.Context, store kv.Store, machines []Machine, version uint64) error {
+	err := id.update(ctx, store, func(l *list) error {
+		l.Machines, l.Tokens, l.Version = machines, nil, max(l.Version, version)
+		return nil
+	})
+	if err == nil {
+		_, err = id.adopt(list{}.encode()) // update ignores errNotSaved
+	}
+	return err
+}
+
 // update changes the list in the store with compare-and-swap. If the outcome of the write is unknown,
 // it runs the callback again, which must then accept its own change.
 func (id *Identity) update(ctx context.Context, store kv.Store, change func(*list) error) error {
@@ -161,6 +186,11 @@ func (id *Identity) adopt(value string) (l list, err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	id.list.Level = max(id.list.Level, l.Level) // version 0.1.0 saves a list without its level
+	for i, m := range l.Machines {              // it also drops Witness
+		if m.Witness = true; slices.Contains(id.list.Machines, m) {
+			l.Machines[i] = m
+		}
+	}
 	if l.Version > id.list.Version {
 		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: id.list.Level}
 		close(id.changed)

@@ -26,6 +26,8 @@
 // revoked certificates could not give this guarantee. A machine that is down during a revocation trusts
 // the thief until it has read the new list.
 //
+// Machines ignore the expiry of each other's certificates, so a wrong clock locks no machine out.
+//
 // The store contains no private key and no secret.
 package trust
 
@@ -187,6 +189,10 @@ func (id *Identity) Roots() *x509.CertPool {
 	return pool
 }
 
+// ValidAt returns a time at which all certificates of a cluster are valid, for tls.Config.Time. Their
+// expiry is only for browsers: each machine can sign a new certificate.
+func ValidAt() time.Time { return time.Unix(1, 0) }
+
 // Verify returns ErrUntrusted unless the peer of a connection is in the list of machines. The
 // certificate must have the name and the address of that machine, so it cannot pose as another one.
 func (id *Identity) Verify(c tls.ConnectionState) error {
@@ -205,7 +211,7 @@ func (id *Identity) Verify(c tls.ConnectionState) error {
 // Client returns the configuration for connections to other machines.
 func (id *Identity) Client() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, RootCAs: id.Roots(), VerifyConnection: id.Verify,
+		MinVersion: tls.VersionTLS13, RootCAs: id.Roots(), VerifyConnection: id.Verify, Time: ValidAt,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return id.Certificate() },
 	}
 }
@@ -215,7 +221,7 @@ func (id *Identity) Client() *tls.Config {
 // too: protect the other handlers with Require.
 func (id *Identity) Server(auth tls.ClientAuthType) *tls.Config {
 	c := &tls.Config{
-		MinVersion: tls.VersionTLS13, ClientAuth: auth, ClientCAs: id.Roots(), SessionTicketsDisabled: true,
+		MinVersion: tls.VersionTLS13, ClientAuth: auth, ClientCAs: id.Roots(), SessionTicketsDisabled: true, Time: ValidAt,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return id.Certificate() },
 	}
 	if auth == tls.RequireAndVerifyClientCert {

@@ -253,3 +253,16 @@ func TestTheLevelReturnsAfterAnOldVersionHasDroppedIt(t *testing.T) {
 		t.Errorf("got level %d and %v, want 1", got, err)
 	}
 }
+
+func TestAWitnessNeedsLevel1(t *testing.T) {
+	s, witness := first(t), machine(2)
+	witness.Witness = true
+	token := s.token(time.Hour)
+	if _, err := s.join(token, witness); !errors.Is(err, trust.ErrRefused) {
+		t.Errorf("at level 0: got %v", err)
+	}
+	must(0, s.RaiseLevel(t.Context(), s.store, 1, s.Machines()))
+	if self := must(s.join(token, witness)).Self(); !self.Witness || s.Machines()[1] != self {
+		t.Errorf("got %v in %v", self, s.Machines())
+	}
+}

@@ -38,6 +38,8 @@ type TLSConfig struct {
 	Revoked *Revocations
 	// Verify is one more check of each client and server. An error refuses the peer. Default: none.
 	Verify func(tls.ConnectionState) error
+	// Now returns the time at which the certificate of a peer must be valid. Default: time.Now.
+	Now func() time.Time
 
 	// AllowedNames, if not empty, lists the names of allowed peers. A peer's
 	// certificate must have one of them as common name, DNS name, IP address or
@@ -158,6 +160,7 @@ func (s *TLS) common() *tls.Config {
 		MinVersion:       s.minVersion(),
 		NextProtos:       []string{"http/1.1"},
 		VerifyConnection: s.checkPeer,
+		Time:             s.cfg.Now,
 	}
 }
 
