@@ -352,6 +352,14 @@ func (s Status) slowestMatch() uint64 {
 // Status returns the latest status. It takes no lock.
 func (n *Node) Status() Status { return *n.status.Load() }
 
+// LastEntry returns the end of this member's log. Of two members, the one with the higher term, or else
+// the higher index, has all committed entries of the other. Use that member for Recover.
+func (n *Node) LastEntry() (LogPosition, error) {
+	last, _ := n.raftLog.LastIndex()
+	term, err := n.raftLog.Term(last)
+	return LogPosition{Index: last, Term: term}, err
+}
+
 // publish updates the Status. The caller holds loopMu.
 func (n *Node) publish() {
 	bs := n.raft.BasicStatus()

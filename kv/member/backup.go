@@ -51,6 +51,38 @@ func CopyDir(ctx context.Context, from string, to Config) error {
 	}
 }
 
+// SkipIndexes raises the store index of a copy by n, and deletes its history. Call it after CopyDir or
+// Restore, if running clients may have seen writes that the copy lacks. Their watches then end with
+// kv.ErrHistoryCleared, and no index is used twice.
+func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
+	if has, err := Exists(copied.DataDir); err != nil || !has {
+		return cmp.Or(err, fmt.Errorf("%s holds no member", copied.DataDir))
+	}
+	if err := copied.fill(); err != nil {
+		return err
+	}
+	offline, err := copied.offlineConfig(ctx)
+	if err != nil {
+		return err
+	}
+	offline.StateMachine = skippingTree{tree.New(tree.Config{Logger: copied.Logger}), n}
+	return raftstore.Recover(ctx, offline)
+}
+
+// skippingTree skips indexes when it is opened.
+type skippingTree struct {
+	*tree.Tree
+	n uint64
+}
+
+func (t skippingTree) Open(ctx context.Context, dir string) (raftstore.Position, error) {
+	pos, err := t.Tree.Open(ctx, dir)
+	if err != nil {
+		return pos, err
+	}
+	return pos, t.SkipIndexes(t.n)
+}
+
 // maxCopyAttempts limits how often a copy is tried. An attempt fails if the source flushes
 // its database while copyDatabase opens the files, which takes a few milliseconds. It also
 // fails if the source creates or deletes a log segment while the log is copied.

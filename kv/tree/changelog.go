@@ -245,16 +245,41 @@ func (h *history) prune(b *pebble.Batch, lim limits, index uint64, clock int64) 
 		if !old && h.bytes <= lim.bytes {
 			return dropped, nil
 		}
-		if err := b.DeleteRange(eventKey(s.first), eventKey(s.last+1), nil); err != nil {
-			return dropped, err
-		}
-		if err := b.Delete(segmentKey(s.first), nil); err != nil {
+		if err := s.delete(b); err != nil {
 			return dropped, err
 		}
 		h.bytes -= s.bytes
 		h.segs = h.segs[1:]
 	}
 	return dropped, nil
+}
+
+// SkipIndexes raises the store index by n, and deletes the history. The change is not replicated: call
+// it right after Open, on the first member of a new cluster.
+func (t *Tree) SkipIndexes(n uint64) error {
+	if t.db == nil {
+		return ErrClosed
+	}
+	b, st := t.db.NewBatch(), t.state
+	defer b.Close()
+	st.index += n
+	err := b.Set(metaState, st.append(nil), nil)
+	for _, s := range t.hist.segs {
+		err = errors.Join(err, s.delete(b))
+	}
+	if err == nil {
+		err = b.Commit(pebble.NoSync)
+	}
+	if err != nil {
+		return fmt.Errorf("tree: skip indexes: %w", err)
+	}
+	t.setDatabase(t.db, st, history{})
+	t.hub.start(st.index, t.floor.Load())
+	return nil
+}
+
+func (s *segment) delete(b *pebble.Batch) error {
+	return errors.Join(b.DeleteRange(eventKey(s.first), eventKey(s.last+1), nil), b.Delete(segmentKey(s.first), nil))
 }
 
 func (s *segment) append(b []byte) []byte {
