@@ -78,6 +78,9 @@ func (c Config) checkEmpty() error {
 
 // bootstrap runs the first member without listeners, to write the first keys.
 func (c Config) bootstrap(ctx context.Context, self trust.Machine, secret string, prepare func(kv.Store) error) (id *trust.Identity, err error) {
+	if self.Witness {
+		return nil, errors.New("a witness can only join a cluster")
+	}
 	cfg := c.member(self)
 	cfg.InitialClusterToken = rand.Text()
 	m, err := member.Open(ctx, cfg)

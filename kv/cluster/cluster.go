@@ -14,8 +14,9 @@
 //
 // The first machines become members, until the store has the wanted number. All further machines are
 // spares. A spare replaces a member that was removed, or that has been down for Config.ReplaceAfter.
-// Each change needs a quorum. If a majority of the members is lost for ever, use [Node.BackupLocal] and
-// [Restore].
+// The spare catches up and votes before the other member is removed. A [trust.Machine.Witness] votes, but
+// passes the leadership on. Each change needs a quorum. If a majority of the members is lost for ever, see
+// [Recovery].
 //
 // All connections use mutual TLS, see package trust.
 package cluster
@@ -32,6 +33,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"path"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -50,6 +52,8 @@ const (
 	sizeKey       = "/_cluster/store/size"       // wanted number of members
 	heartbeatsKey = "/_cluster/store/heartbeats" // has a key with a TTL for each healthy member
 	lockKey       = "/_cluster/store/lock"       // held during each change of the members
+	leavingKey    = "/_cluster/store/leaving"    // has a key with a TTL for each machine that waits for a successor
+	removalsKey   = "/_cluster/store/removals"   // has a key for each removal that is decided, until it is complete
 	offersKey     = "/_cluster/levels"           // has a key with a TTL for each machine above the level
 )
 
@@ -68,6 +72,9 @@ type Config struct {
 	Dir string
 	// ClientPort and PeerPort must be equal on all machines. Default: 2379 and 2380.
 	ClientPort, PeerPort uint16
+	// RecoveryPort is the port at which all machines serve [Node.RecoveryHandler]. Default: none, and
+	// [Node.Recover] fails.
+	RecoveryPort uint16
 	// ReplaceAfter is how long a member must be down before a spare replaces it. It should be longer
 	// than a reboot. Default: 5 min.
 	ReplaceAfter time.Duration
@@ -108,6 +115,8 @@ type Node struct {
 	transport *http.Transport             // of client
 	local     atomic.Pointer[localMember] // nil on a spare; written by Run
 	err       atomic.Pointer[error]       // of the last check; written by Run
+	cutOff    atomic.Bool                 // the last request of Run has failed; set earlier than err
+	running   atomic.Pointer[controller]  // nil without Run
 }
 
 // New returns a Node. It does no I/O.
@@ -168,6 +177,8 @@ func (n *Node) Close() { n.client.Close() }
 type Status struct {
 	Size    int // wanted number of members
 	Members []Member
+
+	removals []string // the key hashes in removalsKey
 }
 
 // Member is a member of the store.
@@ -177,6 +188,8 @@ type Member struct {
 	Machine trust.Machine
 	// Healthy is true if the member has recently written to the store.
 	Healthy bool
+	// Leaving is true while [Node.Remove] takes its machine out.
+	Leaving bool
 }
 
 // On returns the member on a machine.
@@ -200,22 +213,37 @@ func (n *Node) Status(ctx context.Context) (s Status, err error) {
 	if err != nil {
 		return s, err
 	}
-	healthy := map[string]bool{}
-	for _, child := range dir.Node.Nodes {
+	return n.statusOf(dir.Node, members)
+}
+
+// localStatus is like Status, but reads a member on this machine. The result may be outdated.
+func (n *Node) localStatus(ctx context.Context, m *member.Member) (Status, error) {
+	dir, err := m.Get(ctx, kv.Parent(sizeKey), kv.GetOptions{Recursive: true})
+	if err != nil {
+		return Status{}, err
+	}
+	return n.statusOf(dir.Node, m.Members())
+}
+
+func (n *Node) statusOf(dir kv.Node, members []kv.Member) (s Status, err error) {
+	exists := map[string]bool{}
+	for _, child := range dir.Nodes {
 		if child.Key == sizeKey {
 			if s.Size, err = strconv.Atoi(child.Value); err != nil {
 				return s, fmt.Errorf("%s: %w", sizeKey, err)
 			}
 		}
-		for _, heartbeat := range child.Nodes {
-			healthy[heartbeat.Key] = true
+		for _, record := range child.Nodes {
+			if exists[record.Key] = true; child.Key == removalsKey {
+				s.removals = append(s.removals, path.Base(record.Key))
+			}
 		}
 	}
 	for _, listed := range members {
-		m := Member{Member: listed, Healthy: healthy[heartbeatKey(listed.ID)]}
+		m := Member{Member: listed, Healthy: exists[heartbeatKey(listed.ID)]}
 		for _, machine := range n.id.Machines() {
 			if slices.Equal(m.PeerURLs, n.cfg.peerURLs(machine)) {
-				m.Machine = machine
+				m.Machine, m.Leaving = machine, exists[kv.Join(leavingKey, machine.KeyHash)] || slices.Contains(s.removals, machine.KeyHash)
 			}
 		}
 		s.Members = append(s.Members, m)
@@ -256,31 +284,6 @@ func (n *Node) get(ctx context.Context, path string, w io.Writer) (failures erro
 
 func heartbeatKey(member uint64) string { return fmt.Sprintf("%s/%x", heartbeatsKey, member) }
 
-// Remove removes a machine from the members of the store, and revokes its key. It changes nothing
-// if the store would lose its quorum. A machine may remove itself. A retry is safe.
-func (n *Node) Remove(ctx context.Context, machine trust.Machine) error {
-	return n.change(ctx, func(ctx context.Context, s Status) error {
-		if m, ok := s.On(machine); ok {
-			voters, healthy := 0, 0
-			for _, other := range s.Members {
-				if other.ID != m.ID && !other.Learner {
-					voters++
-					if other.Healthy {
-						healthy++
-					}
-				}
-			}
-			if healthy <= voters/2 {
-				return fmt.Errorf("%w without %s: %d of the other %d members are healthy", ErrWouldLoseQuorum, machine.Name, healthy, voters)
-			}
-			if err := n.removeMember(ctx, m); err != nil {
-				return err
-			}
-		}
-		return n.id.Revoke(ctx, n.client, machine)
-	})
-}
-
 // change runs a callback with the current status, while no other machine changes the members.
 func (n *Node) change(ctx context.Context, f func(context.Context, Status) error) error {
 	return kv.Lock(ctx, n.client, lockKey, kv.LockOptions{Owner: n.id.Self().Name}, func(ctx context.Context, _ uint64) error {
@@ -290,16 +293,4 @@ func (n *Node) change(ctx context.Context, f func(context.Context, Status) error
 		}
 		return f(ctx, s)
 	})
-}
-
-func (n *Node) removeMember(ctx context.Context, m Member) error {
-	err := n.client.RemoveMember(ctx, m.ID)
-	if err == nil {
-		return nil
-	}
-	// A member that removes itself may stop before it responds.
-	if s, unknown := n.Status(ctx); unknown == nil && !slices.ContainsFunc(s.Members, func(other Member) bool { return other.ID == m.ID }) {
-		return nil
-	}
-	return fmt.Errorf("remove the member at %s: %w", m.PeerURLs[0], err)
 }

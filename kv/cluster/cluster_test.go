@@ -9,6 +9,8 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
+	"log"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -19,6 +21,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -39,17 +42,19 @@ func must[T any](v T, err error) T {
 // machine is a Node at a loopback address of its own.
 type machine struct {
 	*cluster.Node
-	t    *testing.T
-	cfg  cluster.Config
-	self trust.Machine
-	id   *trust.Identity
-	stop func()
+	t             *testing.T
+	cfg           cluster.Config
+	self          trust.Machine
+	id            *trust.Identity
+	stop, stopRun func()
+	// afterPause runs when a recovery has stopped the member, before the source gets the response.
+	afterPause atomic.Pointer[func()]
 }
 
 func newMachine(t *testing.T, name string) *machine {
 	addr := netip.AddrFrom4([4]byte{127, 1 + rand.N[byte](250), rand.N[byte](255), 1 + rand.N[byte](250)})
 	return &machine{t: t, self: trust.Machine{Name: name, ID: name, Addr: addr}, cfg: cluster.Config{
-		Dir: t.TempDir(), ClientPort: 12379, PeerPort: 12380, ReplaceAfter: 6 * time.Second, Interval: 300 * time.Millisecond,
+		Dir: t.TempDir(), ClientPort: 12379, PeerPort: 12380, RecoveryPort: 12381, ReplaceAfter: 6 * time.Second, Interval: 300 * time.Millisecond,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
 	}}
 }
@@ -69,7 +74,17 @@ func (m *machine) start() {
 	ctx, cancel := context.WithCancel(m.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { m.Run(ctx); m.Close() })
-	m.stop = func() { cancel(); running.Wait() }
+	recovery := m.RecoveryHandler()
+	server := &http.Server{ErrorLog: log.New(io.Discard, "", 0), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		recovery.ServeHTTP(w, r)
+		if f := m.afterPause.Load(); f != nil && strings.HasSuffix(r.URL.Path, "/pause") {
+			(*f)()
+		}
+	})}
+	l := must(tls.Listen("tcp", m.self.Addr.String()+":12381", m.id.Server(tls.VerifyClientCertIfGiven)))
+	go server.Serve(l)
+	m.stopRun = func() { cancel(); running.Wait() }
+	m.stop = func() { cancel(); l.Close(); server.Close(); running.Wait() }
 	m.t.Cleanup(m.stop)
 }
 
@@ -79,6 +94,7 @@ func (m *machine) admit(name string) *machine {
 	defer l.Close()
 	go http.Serve(l, m.id.JoinHandler(m.Store()))
 	next, ctx := newMachine(m.t, name), m.t.Context()
+	next.self.Witness = name == "witness"
 	must(trust.Join(ctx, next.cfg.Dir, l.Addr().String(), must(m.id.NewToken(ctx, m.Store(), time.Hour)), next.self))
 	next.start()
 	return next
@@ -183,7 +199,9 @@ func TestAMemberReturnsAfterAllItsPeersWereReplaced(t *testing.T) {
 	// A machine that cannot listen does not add itself.
 	must(d.Store().Set(t.Context(), "/_cluster/store/size", "2", kv.SetOptions{}))
 	e := d.admit("e")
+	e.stop()
 	l := must(net.Listen("tcp", e.self.Addr.String()+":12380"))
+	e.start()
 	must(d.Store().Set(t.Context(), "/_cluster/store/size", "3", kv.SetOptions{}))
 	e.await("this machine cannot", func() string { return fmt.Sprintf("%.19v", e.Err()) })
 	d.awaitMembers("a d")

@@ -16,7 +16,9 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -48,18 +50,42 @@ func (n *Node) ServeGateway(ctx context.Context, l net.Listener, users []uint32)
 		Transport: transport, Rewrite: n.route,
 		ErrorLog: slog.NewLogLogger(n.cfg.Logger.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-			http.Error(w, err.Error(), http.StatusBadGateway)
+			refuse(w, http.StatusBadGateway, err)
 		},
 	}
 	n.serve(ctx, l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := checkClient(r, users); err != nil {
-			w.Header().Set("Content-Type", "application/json")
-			w.WriteHeader(http.StatusForbidden)
-			fmt.Fprintf(w, "{\"message\":%q}\n", err.Error())
+			refuse(w, http.StatusForbidden, err)
+			return
+		}
+		if !n.canServe(r) {
+			refuse(w, http.StatusServiceUnavailable, ErrNoQuorum)
 			return
 		}
 		proxy.ServeHTTP(w, r)
 	}))
+}
+
+// refuse responds with an error in the form that clients of etcd print.
+func refuse(w http.ResponseWriter, status int, err error) {
+	if errors.Is(err, ErrNoQuorum) {
+		err = fmt.Errorf("%w. Bring them back, or see: strake status", err)
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	fmt.Fprintf(w, "{\"message\":%q}\n", err.Error())
+}
+
+// canServe lets a request fail before its client gives up, which etcdctl does after two seconds. A plain
+// read needs only one member.
+func (n *Node) canServe(r *http.Request) bool {
+	if !n.cutOff.Load() {
+		return true
+	}
+	if quorum, _ := strconv.ParseBool(r.URL.Query().Get("quorum")); quorum || r.Method != http.MethodGet && r.Method != http.MethodHead {
+		return n.findMember(r.Context(), membersPath, time.Second)
+	}
+	return n.Member() != nil || n.findMember(r.Context(), "/version", time.Second)
 }
 
 // route sends a request for keys to any member. Other requests to an advertised URL, such as
@@ -90,7 +116,7 @@ func (n *Node) dialMember(ctx context.Context, network, address string) (net.Con
 		}
 		errs = append(errs, err)
 	}
-	return nil, fmt.Errorf("no member of the store is reachable: %w", errors.Join(errs...))
+	return nil, fmt.Errorf("%w (%w)", ErrNoQuorum, errors.Join(errs...))
 }
 
 // checkClient refuses other users, and the requests that a web site can make a browser send.

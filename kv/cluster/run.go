@@ -15,6 +15,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
@@ -32,13 +33,19 @@ func (n *Node) Run(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	following.Go(func() { n.id.Follow(ctx, n.client, n.cfg.Logger) })
-	c := &controller{Node: n}
-	defer c.stopMember()
+	c := &controller{Node: n, busy: make(chan struct{}, 1), stopped: ctx.Done()}
+	n.running.Store(c)
+	following.Go(func() { c.watchForRecovery(ctx) })
+	defer func() {
+		c.busy <- struct{}{} // never released: no recovery may touch the directory after Run
+		c.stopMember()
+		c.releasePorts()
+	}()
 	var offering sync.WaitGroup // ends before the member, which it may need for a quorum
 	defer offering.Wait()
 	offering.Go(func() { n.offerLevel(ctx) })
 	for tick := time.Tick(n.cfg.Interval); ; {
-		err := c.check(ctx)
+		err := c.runCheck(ctx)
 		if last := n.err.Swap(&err); err != nil && (last == nil || *last == nil) && ctx.Err() == nil {
 			n.cfg.Logger.Warn("store check failed, retrying", "err", err)
 		}
@@ -84,22 +91,62 @@ func (n *Node) Member() *member.Member {
 //  1. If the directory has the data of a member, start the member.
 //  2. Write a heartbeat through that member. If this succeeds, the check is complete.
 //  3. Read the status from the other machines.
-//  4. If the store has too few members, or a member has no heartbeat for ReplaceAfter, take the lock,
-//     remove the lost member, and add this machine as a learner. The raft leader promotes it.
+//  4. If the store has too few members, or a member leaves or has no heartbeat for ReplaceAfter, take
+//     the lock, and add this machine as a learner. The raft leader promotes it when it has caught up.
+//     Only then do the members remove the lost one, see maintain.
 //  5. If this machine is listed as a member and has no data, fetch the data.
 //
 // A machine whose own member is broken takes the same steps, and so replaces that member. Data is
 // deleted only after a quorum has confirmed that its member is no longer a member.
 type controller struct {
 	*Node
+	stopped     <-chan struct{} // closed when Run ends
+	cancelCheck atomic.Pointer[context.CancelFunc]
+	broken      atomic.Bool // the member in the directory has failed, or does not start
+	recovering  atomic.Bool // this machine is the source of a running recovery
+
+	busy      chan struct{}        // a lock for the directory and the fields below; waiters get it in order
 	downSince map[uint64]time.Time // by member ID; reset while the store is unavailable
+	held      func()               // closes the listeners of holdPorts, or is nil
+}
+
+func (c *controller) runCheck(ctx context.Context) error {
+	c.busy <- struct{}{}
+	defer func() { <-c.busy }()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c.cancelCheck.Store(&cancel)
+	if err := c.resumeRecovery(ctx); err != nil {
+		c.cutOff.Store(true)
+		return err
+	}
+	return c.check(ctx)
+}
+
+// interrupt cancels the running check, and runs a callback before the next one.
+func (c *controller) interrupt(ctx context.Context, f func() error) error {
+	if cancel := c.cancelCheck.Load(); cancel != nil {
+		(*cancel)()
+	}
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-c.stopped:
+		return raftstore.ErrStopped
+	case c.busy <- struct{}{}:
+		defer func() { <-c.busy }()
+		return f()
+	}
 }
 
 func (c *controller) check(ctx context.Context) error {
 	self := c.id.Self()
 	localErr := c.resumeMember(ctx)
+	c.broken.Store(localErr != nil && ctx.Err() == nil)
+	portErr := c.holdPorts(ctx)
 	if local := c.local.Load(); local != nil {
-		if localErr = local.heartbeat(ctx, 5*c.cfg.Interval); localErr == nil {
+		localErr = local.heartbeat(ctx, 5*c.cfg.Interval)
+		if c.cutOff.Store(localErr != nil); localErr == nil {
 			c.downSince = nil
 			return c.client.SetEndpoints(c.endpoints(self))
 		}
@@ -108,9 +155,9 @@ func (c *controller) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	s, err := c.Status(ctx)
-	if err != nil {
+	if c.cutOff.Store(err != nil); err != nil {
 		c.downSince = nil
-		return errors.Join(localErr, err, c.client.SetEndpoints(c.endpoints(self)))
+		return errors.Join(localErr, ErrNoQuorum, err, c.client.SetEndpoints(c.endpoints(self)))
 	}
 	if err := c.observe(s); err != nil {
 		return err
@@ -118,9 +165,9 @@ func (c *controller) check(ctx context.Context) error {
 	if own, _ := s.On(self); c.Member() != nil && c.Member().ID() != own.ID { // no peer has told it of its removal
 		return c.deleteData()
 	}
-	if _, ok := c.vacancy(s); ok {
-		if err := c.checkPorts(ctx); err != nil {
-			return fmt.Errorf("this machine cannot become a member: %w", err)
+	if c.hasVacancy(s) {
+		if portErr != nil {
+			return fmt.Errorf("this machine cannot become a member: %w", portErr)
 		}
 		if err := c.change(ctx, c.addSelf); err != nil {
 			return err
@@ -158,43 +205,29 @@ func (c *controller) observe(s Status) error {
 	return c.client.SetEndpoints(c.endpoints(healthy...))
 }
 
-// vacancy reports whether this machine should add itself as a member. If it should replace a lost
-// member, vacancy also returns that member.
-func (c *controller) vacancy(s Status) (lost *Member, ok bool) {
+// hasVacancy reports whether this machine should add itself as a member.
+func (c *controller) hasVacancy(s Status) bool {
 	isLost := func(m Member) bool {
 		since, down := c.downSince[m.ID]
-		return down && !m.Healthy && time.Since(since) >= c.cfg.ReplaceAfter
+		return down && !m.Healthy && (time.Since(since) >= c.cfg.ReplaceAfter || m.Learner && m.Machine != c.id.Self() && time.Since(since) >= catchUpTime)
 	}
-	if !slices.Contains(c.id.Machines(), c.id.Self()) {
-		return nil, false
-	}
-	if own, listed := s.On(c.id.Self()); listed {
-		return &own, isLost(own) && c.local.Load() == nil // a running member may still catch up
-	}
-	if i := slices.IndexFunc(s.Members, isLost); i >= 0 {
-		return &s.Members[i], true
-	}
-	return nil, len(s.Members) < s.Size
-}
-
-// checkPorts keeps a machine from removing a member that it could not replace.
-func (c *controller) checkPorts(ctx context.Context) error {
 	self := c.id.Self()
-	listeners, err := member.ListenTLS(ctx, append(c.cfg.peerURLs(self), "https://"+c.cfg.clientAddr(self.Addr)), c.id.Server(tls.RequireAndVerifyClientCert))
-	for _, l := range listeners {
-		l.Close()
+	if !slices.Contains(c.id.Machines(), self) || slices.Contains(s.removals, self.KeyHash) {
+		return false
 	}
-	return err
+	if own, listed := s.On(self); listed {
+		return isLost(own) && c.local.Load() == nil // a running member may still catch up
+	}
+	return len(slices.DeleteFunc(slices.Clone(s.Members), func(m Member) bool { return m.Leaving || isLost(m) })) < s.Size
 }
 
 func (c *controller) addSelf(ctx context.Context, s Status) error {
-	lost, ok := c.vacancy(s)
-	if !ok {
+	if !c.hasVacancy(s) {
 		return nil // another spare was faster
 	}
-	if lost != nil {
-		c.cfg.Logger.Warn("replacing a lost member of the store", "machine", lost.Machine.Name)
-		if err := c.removeMember(ctx, *lost); err != nil {
+	if own, listed := s.On(c.id.Self()); listed { // it does not run, and two members cannot share an address
+		c.cfg.Logger.Warn("replacing the broken member on this machine")
+		if err := c.removeMember(ctx, own); err != nil {
 			return err
 		}
 	}
@@ -225,13 +258,21 @@ func (c *controller) resumeMember(ctx context.Context) (err error) {
 func (c *controller) deleteData() error {
 	c.stopMember()
 	trash := c.cfg.dataDir() + ".removed"
-	if err := os.RemoveAll(trash); err != nil {
-		return err
-	}
-	if err := os.Rename(c.cfg.dataDir(), trash); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := c.moveData(trash); err != nil {
 		return err
 	}
 	return os.RemoveAll(trash)
+}
+
+// moveData replaces a directory with the data directory, if that exists.
+func (c *controller) moveData(to string) error {
+	if _, err := os.Stat(c.cfg.dataDir()); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err := os.RemoveAll(to); err != nil {
+		return err
+	}
+	return os.Rename(c.cfg.dataDir(), to)
 }
 
 // localMember is a running member with its server for clients.
@@ -244,6 +285,7 @@ type localMember struct {
 // startMember starts the member. A member without data needs the list of all members.
 func (c *controller) startMember(ctx context.Context, members []Member) (err error) {
 	self := c.id.Self()
+	c.releasePorts()
 	cfg := c.cfg.member(self)
 	cfg.Existing, cfg.HoldLevel = true, c.holdStoreLevel
 	for _, m := range members {
@@ -256,6 +298,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	}
 	cfg.PeerTLS, err = httppeer.LoadTLS(httppeer.TLSConfig{
 		Certificate: c.id.Certificate, Roots: func() (*x509.CertPool, error) { return c.id.Roots(), nil }, Verify: c.id.Verify,
+		Now: trust.ValidAt,
 	})
 	if err != nil {
 		return err
@@ -273,7 +316,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 		return err
 	}
 
-	api := httpapi.New(httpapi.Config{Store: local.Member, Logger: c.cfg.Logger})
+	api := httpapi.New(httpapi.Config{Store: guardedMember{local.Member, c.Node}, Logger: c.cfg.Logger})
 	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
 		case path != membersPath && path != backupPath:
@@ -290,6 +333,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	local.tasks.Go(func() { c.serve(ctx, clients, handler) })
 	// This needs no quorum. The quorum may depend on a machine that only the member's data lists.
 	local.tasks.Go(func() { c.id.Follow(ctx, local.Member, c.cfg.Logger) })
+	local.tasks.Go(func() { c.maintain(ctx, local.Member) })
 	c.local.Store(local)
 	return nil
 }

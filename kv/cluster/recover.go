@@ -1,0 +1,339 @@
+//go:build linux
+
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/trust"
+)
+
+// Recovery is a plan to go on without the machines that do not answer. The survivors keep their keys and
+// the cluster's secret. Writes that only the lost machines have are gone.
+//
+// The source runs the plan as a two-phase commit, so the caller may fail at any time:
+//
+//  1. Each survivor writes the plan to its disk, and stops its member. So it cannot form a quorum with a
+//     lost machine that returns, and accept writes that the new store lacks.
+//  2. The source copies its data to a new store, of which it is the only member.
+//  3. The source marks its plan as committed. It makes the survivors the list of machines, and starts the
+//     new store.
+//  4. Each other survivor reads that list, moves its old data to store.before-recovery, and is a spare.
+//
+// If the source fails before step 3, all machines drop the plan as soon as the source says so. After that,
+// they complete it. If the source is lost, too, another recovery replaces the plan.
+type Recovery struct {
+	// Source is the survivor with the most data.
+	Source trust.Machine
+	// Survivors includes Source.
+	Survivors, Lost []trust.Machine
+	// Damaged lists the survivors whose member does not start. Their data is not used.
+	Damaged []trust.Machine
+}
+
+// Errors of a recovery. A retry fails again.
+var (
+	// ErrHasQuorum means that the store works. Use [Node.Remove].
+	ErrHasQuorum = errors.New("the store has a quorum")
+	// ErrNoData means that no survivor has a copy of the store. Use [Restore].
+	ErrNoData = errors.New("no machine in reach has a copy of the store")
+	// ErrRemoved means that the other machines no longer trust this one. It must join as a new machine.
+	ErrRemoved = errors.New("this machine was removed from the cluster")
+)
+
+const (
+	// A recovery raises the version of the list of machines to a multiple of versionsPerEpoch. So its list
+	// wins against all lists of the old store.
+	versionsPerEpoch = 1 << 32
+	// skippedIndexes exceeds the number of writes that the source may have missed, see member.SkipIndexes.
+	skippedIndexes  = 1_000_000_000
+	recoveryTimeout = 10 * time.Minute
+)
+
+// epoch grows with each recovery.
+func (n *Node) epoch() uint64 { return n.id.Version() / versionsPerEpoch }
+
+// position is the epoch, the term and the index of a member's last log entry. It is zero without data.
+type position [3]uint64
+
+func (p position) after(other position) bool { return slices.Compare(p[:], other[:]) > 0 }
+
+// recoveryRecord is the content of recovery.json. No member runs while the file exists.
+type recoveryRecord struct {
+	Recovery
+	Epoch     uint64   // of the new store
+	Position  position // of the stopped member
+	Committed bool     // only on the source
+	LockedOut bool     // this machine is one of the lost ones; all other fields are empty
+}
+
+func (c Config) recordFile() string { return filepath.Join(c.Dir, "recovery.json") }
+
+// readRecord returns nil if there is no record.
+func (c Config) readRecord() (r *recoveryRecord, err error) {
+	text, err := os.ReadFile(c.recordFile())
+	if err == nil {
+		err = json.Unmarshal(text, &r)
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, fmt.Errorf("%s: %w", c.recordFile(), err)
+	}
+	return r, nil
+}
+
+func (c Config) writeRecord(r recoveryRecord) error {
+	return atomicfile.WriteFunc(c.recordFile(), func(w io.Writer) error { return json.NewEncoder(w).Encode(r) }, atomicfile.Options{Mode: 0o600, Sync: true})
+}
+
+// deleteRecord orders the deletion after the renames before it, and before the start of a member.
+func (c Config) deleteRecord() error {
+	dir, err := os.Open(c.Dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := dir.Sync(); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(c.recordFile()), dir.Sync())
+}
+
+// PlanRecovery asks all machines, and changes nothing. It fails with ErrHasQuorum, ErrNoData or ErrRemoved,
+// or with errors.ErrUnsupported if a survivor runs version 0.1.0.
+func (n *Node) PlanRecovery(ctx context.Context) (Recovery, error) {
+	r, err := n.planRecovery(ctx, n.id.Machines())
+	return r.Recovery, err
+}
+
+func (n *Node) planRecovery(ctx context.Context, machines []trust.Machine) (r recoveryRecord, err error) {
+	if n.cfg.RecoveryPort == 0 {
+		return r, errors.New("cluster config: RecoveryPort is missing")
+	}
+	states, errs := make([]machineState, len(machines)), make([]error, len(machines))
+	var asking sync.WaitGroup
+	for i, m := range machines {
+		asking.Go(func() { states[i], errs[i] = n.ask(ctx, m, askSurvey, recoveryRecord{}) })
+	}
+	asking.Wait()
+	isRevoked := func(m trust.Machine) bool { // while this machine was down
+		return m != n.id.Self() && slices.ContainsFunc(states, func(s machineState) bool {
+			return s.Version > n.id.Version() && !s.Untrusted && !slices.Contains(s.Machines, m)
+		})
+	}
+	for i, m := range machines {
+		s, err := states[i], errs[i]
+		switch {
+		case errors.Is(err, errNoAnswer) && m != n.id.Self(), isRevoked(m):
+			r.Lost = append(r.Lost, m)
+			continue
+		case err != nil:
+			return r, err
+		case s.HasQuorum:
+			return r, fmt.Errorf("%w, which %s reaches", ErrHasQuorum, m.Name)
+		case s.Version > n.id.Version() && slices.ContainsFunc(s.Machines, func(m trust.Machine) bool { return !slices.Contains(machines, m) }):
+			return r, fmt.Errorf("%s has a newer list of machines: start the recovery there", m.Name)
+		case s.Damaged:
+			r.Damaged = append(r.Damaged, m)
+		case s.Position.after(r.Position):
+			r.Source, r.Position = m, s.Position
+		}
+		r.Survivors, r.Epoch = append(r.Survivors, m), max(r.Epoch, s.Version/versionsPerEpoch+1, s.PlannedEpoch+1)
+	}
+	if r.Position == (position{}) {
+		return r, cmp.Or(ctx.Err(), ErrNoData)
+	}
+	return r, ctx.Err()
+}
+
+// Recover runs a result of PlanRecovery, and returns when the new store answers. It changes nothing if a
+// machine has come or gone since then. If ctx ends, the machines complete or drop the plan by themselves.
+func (n *Node) Recover(ctx context.Context, plan Recovery) error {
+	if !slices.Contains(plan.Survivors, plan.Source) || !slices.Contains(plan.Survivors, n.id.Self()) {
+		return errors.New("the plan is not a result of PlanRecovery on this machine")
+	}
+	if _, err := n.ask(ctx, plan.Source, askLead, recoveryRecord{Recovery: plan}); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return wait.Until(ctx, func() error { return n.refreshFrom(ctx, plan.Source) })
+}
+
+// refreshFrom makes the client use only the given machines, and reads the list of machines.
+func (n *Node) refreshFrom(ctx context.Context, machines ...trust.Machine) error {
+	return errors.Join(n.client.SetEndpoints(n.endpoints(machines...)[:len(machines)]), n.id.Refresh(ctx, n.client))
+}
+
+// lead runs a plan on its source, up to the commit.
+func (c *controller) lead(ctx context.Context, plan Recovery) error {
+	if !c.recovering.CompareAndSwap(false, true) {
+		return errors.New("another recovery is running")
+	}
+	defer c.recovering.Store(false)
+	changed := errors.New("the machines have changed since the plan was made: try again")
+	r, err := c.planRecovery(ctx, slices.Concat(plan.Survivors, plan.Lost))
+	if err != nil {
+		return err
+	}
+	if r.Source != c.id.Self() || !slices.Equal(r.Survivors, plan.Survivors) || !slices.Equal(r.Damaged, plan.Damaged) {
+		return changed
+	}
+	for _, m := range r.Survivors {
+		if s, err := c.ask(ctx, m, askPause, r); err != nil {
+			return err
+		} else if s.Position.after(r.Position) {
+			return changed
+		}
+	}
+	return c.interrupt(ctx, func() error {
+		if own, err := c.cfg.readRecord(); err != nil || own == nil || own.Source != r.Source {
+			return cmp.Or(err, changed)
+		}
+		if err := c.copyStore(ctx); err != nil {
+			return fmt.Errorf("copy the store: %w", err)
+		}
+		r.Committed = true
+		if err := c.cfg.writeRecord(r); err != nil {
+			return err
+		}
+		return c.resumeRecovery(ctx)
+	})
+}
+
+// pause is step 1.
+func (c *controller) pause(ctx context.Context, r recoveryRecord) error {
+	return c.interrupt(ctx, func() error {
+		old, err := c.cfg.readRecord()
+		if err != nil {
+			return err
+		}
+		if old != nil && (old.Committed || old.Source != r.Source && slices.Contains(r.Survivors, old.Source)) {
+			return fmt.Errorf("another recovery is running on %s", old.Source.Name)
+		}
+		s, err := c.state()
+		if err != nil {
+			return err
+		}
+		c.stopMember()
+		r.Position = s.Position
+		return c.cfg.writeRecord(r)
+	})
+}
+
+func (c *controller) newStore() member.Config {
+	cfg := c.cfg.member(c.id.Self())
+	cfg.DataDir, cfg.HoldLevel = cfg.DataDir+".recovered", c.holdStoreLevel
+	return cfg
+}
+
+// editNewStore runs the new store without listeners.
+func (c *controller) editNewStore(ctx context.Context, edit func(kv.Store) error) error {
+	m, err := member.Open(ctx, c.newStore())
+	if err != nil {
+		return err
+	}
+	return errors.Join(edit(m), m.Close(context.WithoutCancel(ctx)))
+}
+
+// copyStore is step 2.
+func (c *controller) copyStore(ctx context.Context) error {
+	cfg := c.newStore()
+	if err := os.RemoveAll(cfg.DataDir); err != nil {
+		return err
+	}
+	if err := member.CopyDir(ctx, c.cfg.dataDir(), cfg); err != nil {
+		return err
+	}
+	if err := member.SkipIndexes(ctx, cfg, skippedIndexes); err != nil {
+		return err
+	}
+	return c.editNewStore(ctx, func(store kv.Store) error { return c.id.Refresh(ctx, store) }) // fails for an empty learner
+}
+
+// resumeRecovery completes or drops the plan on the disk. It returns nil if a member may run.
+func (c *controller) resumeRecovery(ctx context.Context) error {
+	r, err := c.cfg.readRecord()
+	if r == nil {
+		return err
+	}
+	c.stopMember()
+	before := c.cfg.dataDir() + ".before-recovery"
+	switch {
+	case r.LockedOut:
+		return ErrRemoved
+	case r.Committed:
+		err = c.switchStore(ctx, r, before)
+	case c.epoch() >= r.Epoch || c.refreshFrom(ctx, r.Survivors...) == nil && c.epoch() >= r.Epoch:
+		err = c.moveData(before)
+	default:
+		s, unknown := c.ask(ctx, r.Source, askState, recoveryRecord{})
+		if unknown != nil || s.Recovering || s.Version/versionsPerEpoch >= r.Epoch {
+			return fmt.Errorf("no quorum: waiting for the recovery on %s", r.Source.Name)
+		}
+		c.cfg.Logger.Warn("the recovery has failed, continuing with the old store")
+		err = os.RemoveAll(c.newStore().DataDir)
+	}
+	if err != nil {
+		return fmt.Errorf("complete the recovery: %w", err)
+	}
+	return c.cfg.deleteRecord()
+}
+
+// switchStore is the rest of step 3. It can be repeated after a crash at any point.
+func (c *controller) switchStore(ctx context.Context, r *recoveryRecord, before string) error {
+	dir := c.newStore().DataDir
+	if pending, err := member.Exists(dir); err != nil || !pending {
+		return err
+	}
+	err := c.editNewStore(ctx, func(store kv.Store) error { return c.id.Replace(ctx, store, r.Survivors, r.Epoch*versionsPerEpoch) })
+	if err == nil {
+		err = c.moveData(before)
+	}
+	if err != nil {
+		return err
+	}
+	c.cfg.Logger.Warn("store recovered from the data of this machine", "survivors", len(r.Survivors), "lost", len(r.Lost))
+	return os.Rename(dir, c.cfg.dataDir())
+}
+
+// watchForRecovery locks this machine out if the others have recovered without it. A quorum is no proof
+// against that: the lost machines may return together.
+func (c *controller) watchForRecovery(ctx context.Context) {
+	for first, tick := true, time.Tick(5*c.cfg.Interval); c.cfg.RecoveryPort != 0; first = false {
+		machines := slices.Clone(c.id.Machines())
+		if !first && !c.cutOff.Load() {
+			rand.Shuffle(len(machines), func(i, j int) { machines[i], machines[j] = machines[j], machines[i] })
+			machines = machines[:min(len(machines), 5)]
+		}
+		survivors := firstOf(ctx, 1, machines, func(ctx context.Context, m trust.Machine) bool {
+			s, err := c.ask(ctx, m, askState, recoveryRecord{})
+			return errors.Is(err, ErrRemoved) && s.Version/versionsPerEpoch > c.epoch()
+		})
+		if len(survivors) > 0 {
+			err := c.interrupt(ctx, func() error { c.stopMember(); return c.cfg.writeRecord(recoveryRecord{LockedOut: true}) })
+			if c.cfg.Logger.Error("the cluster has recovered without this machine", "survivor", survivors[0].Name, "err", cmp.Or(err, ErrRemoved)); err == nil {
+				return
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+	}
+}
