@@ -71,6 +71,8 @@ type Config struct {
 	Heal bool
 	// DisableEngine keeps this machine from scheduling units.
 	DisableEngine bool
+	// DisableAgent keeps this machine out of the registry, so it runs no units.
+	DisableAgent bool
 	// Token must be in each request over TCP, and is sent to other machines. Default: none.
 	Token string
 	// TLS is for requests to other machines. Default: the system's certificate authorities.
@@ -170,7 +172,11 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 // listener fails or another process takes the ID of this machine. The units keep running. Call it once.
 func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.Go(func() error { return f.agent.Run(ctx) })
+	if f.cfg.DisableAgent {
+		tasks.Go(func() error { <-ctx.Done(); return nil })
+	} else {
+		tasks.Go(func() error { return f.agent.Run(ctx) })
+	}
 	if !f.cfg.DisableEngine {
 		tasks.Go(func() error { return f.engine.Run(ctx) })
 	}
@@ -181,8 +187,15 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 }
 
 // Joined returns a channel that is closed when Run has registered the machine. Until then the API
-// responds with status 503.
-func (f *Fleet) Joined() <-chan struct{} { return f.agent.Joined() }
+// responds with status 503. With Config.DisableAgent, the channel is closed from the start.
+func (f *Fleet) Joined() <-chan struct{} {
+	if f.cfg.DisableAgent {
+		closed := make(chan struct{})
+		close(closed)
+		return closed
+	}
+	return f.agent.Joined()
+}
 
 // API returns the server of the API, for a mux of your own.
 func (f *Fleet) API() *api.Server { return f.api }

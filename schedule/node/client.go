@@ -55,8 +55,11 @@ func Connect(cfg Config) (_ *Client, err error) {
 			return nil, fmt.Errorf("%w: %v", ErrOtherMachine, err)
 		}
 	}
-	if cmp.Or(want.Name, self.Name) != self.Name || cmp.Or(want.ID, self.ID) != self.ID || cmp.Or(want.Addr, self.Addr) != self.Addr {
+	if cmp.Or(want.Name, self.Name) != self.Name || cmp.Or(want.ID, self.ID) != self.ID || cmp.Or(want.Addr, self.Addr) != self.Addr || want.Witness && !self.Witness {
 		return nil, fmt.Errorf("%w: %s has %s at %s, with the ID %s", ErrOtherMachine, cfg.Dir, self.Name, self.Addr, self.ID)
+	}
+	if self.Witness {
+		c.cfg.Network, c.cfg.DNS = nil, nil
 	}
 	if c.cluster, err = cluster.New(cfg.cluster(), c.id); err != nil {
 		return nil, err
@@ -89,7 +92,12 @@ func (c *Client) Identity() *trust.Identity { return c.id }
 
 // Backup writes an encrypted copy of the store, for [Restore]. It has no data of units. Keep
 // [trust.Identity.Secret] outside of the cluster: it is the key. After an error, the output is unusable.
-func (c *Client) Backup(ctx context.Context, w io.Writer) error { return c.cluster.Backup(ctx, w) }
+func (c *Client) Backup(ctx context.Context, w io.Writer) error {
+	if err := c.refresh(ctx); err != nil {
+		return err
+	}
+	return c.cluster.Backup(ctx, w)
+}
 
 // BackupLocal is like Backup, but copies the member on this machine. It needs no quorum, and may miss the
 // latest writes.
@@ -166,12 +174,10 @@ func (c *Client) call(ctx context.Context, m trust.Machine, method, path string,
 	case err != nil || response.StatusCode == http.StatusNoContent:
 		return err
 	case response.StatusCode == http.StatusForbidden:
-		return errRemoved
+		return cluster.ErrRemoved
 	case response.StatusCode != http.StatusOK:
 		return errors.New(strings.TrimSpace(string(text)))
 	default:
 		return json.Unmarshal(text, result)
 	}
 }
-
-var errRemoved = errors.New("this machine was removed from the cluster")

@@ -29,6 +29,9 @@ type Config struct {
 	// Self describes a new machine, and cannot change later. Name defaults to the hostname. ID defaults
 	// to /etc/machine-id with Systemd, and is otherwise random. Addr defaults to the address on the route
 	// to Join, or else on the default route.
+	//
+	// With Self.Witness, the machine joins only to vote in the store. It runs no units, and ignores
+	// Network and DNS.
 	Self trust.Machine
 	// Join makes a new machine join a cluster. Default: it starts a new cluster.
 	Join Invite
@@ -172,7 +175,7 @@ func (c *NetworkConfig) encode() string {
 func (c *Config) cluster() cluster.Config {
 	return cluster.Config{
 		Dir: c.Dir, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter,
-		LevelHolder: levelHolder{c.Program}, Logger: c.Logger,
+		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program}, Logger: c.Logger,
 	}
 }
 

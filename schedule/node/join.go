@@ -34,6 +34,9 @@ type Invite struct {
 
 // Invite returns an invite for Config.Join. It works once, until ttl has passed, and while this machine runs.
 func (c *Client) Invite(ctx context.Context, ttl time.Duration) (Invite, error) {
+	if err := c.refresh(ctx); err != nil {
+		return Invite{}, err
+	}
 	token, err := c.id.NewToken(ctx, c.Store(), ttl)
 	if err != nil {
 		return Invite{}, err
@@ -143,7 +146,7 @@ func (c *Config) describe(ctx context.Context) error {
 		host.PublicIP = route.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	}
 	hostname, _ := os.Hostname() // package trust refuses an empty name
-	c.Self = trust.Machine{Name: cmp.Or(c.Self.Name, hostname), ID: cmp.Or(c.Self.ID, host.ID), Addr: cmp.Or(c.Self.Addr, host.PublicIP, onlyAddress())}
+	c.Self = trust.Machine{Name: cmp.Or(c.Self.Name, hostname), ID: cmp.Or(c.Self.ID, host.ID), Addr: cmp.Or(c.Self.Addr, host.PublicIP, onlyAddress()), Witness: c.Self.Witness}
 	if !c.Self.Addr.IsValid() {
 		return ErrNoAddress
 	}

@@ -34,7 +34,7 @@ type Removal struct {
 // revokes the machine's certificate and all unused invites, and the other nodes release its subnet. If
 // too few members are healthy, it changes nothing and fails with [cluster.ErrWouldLoseQuorum].
 func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
-	if err := c.id.Refresh(ctx, c.Store()); err != nil {
+	if err := c.refresh(ctx); err != nil {
 		return Removal{}, err
 	}
 	all := c.id.Machines()
@@ -52,13 +52,19 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 // HandOver moves the units of this machine to others, and then removes it like Remove. It fails if a unit
 // cannot move. After an error, the machine takes units again.
 func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
-	if err := c.id.Refresh(ctx, c.Store()); err != nil {
+	if err := c.refresh(ctx); err != nil {
 		return r, err
 	}
 	if len(c.id.Machines()) == 1 {
 		return r, errors.New("this is the last machine of the cluster")
 	}
 	self := c.id.Self()
+	if self.Witness {
+		return c.remove(context.WithoutCancel(ctx), self)
+	}
+	if !slices.ContainsFunc(c.id.Machines(), func(m trust.Machine) bool { return m != self && !m.Witness }) {
+		return r, errors.New("this is the last machine of the cluster that can run units")
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.fleet.Undrain(context.WithoutCancel(ctx), self.ID))
@@ -92,7 +98,11 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	if err != nil {
 		return Removal{}, fmt.Errorf("remove %s: %w", m.Name, err)
 	}
-	return Removal{Machine: m, Data: slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Machine != m.ID || v.Forgotten })}, nil
+	return removalOf(m, volumes), nil
+}
+
+func removalOf(m trust.Machine, all []registry.Volume) Removal {
+	return Removal{Machine: m, Data: slices.DeleteFunc(slices.Clone(all), func(v registry.Volume) bool { return v.Machine != m.ID || v.Forgotten })}
 }
 
 // Cleanup removes what a closed node with this configuration has left on the host: units, secrets, network

@@ -83,7 +83,7 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 	case <-n.units.Joined():
 		n.setFailure(PartAgent, "")
 	}
-	if n.isNew { // an earlier HandOver may have drained a machine with this ID
+	if n.isNew && !n.id.Self().Witness { // an earlier HandOver may have drained a machine with this ID
 		start(partJoin, func(ctx context.Context) error { return n.fleet.Undrain(ctx, n.id.Self().ID) })
 	}
 	if n.cfg.Reboot != nil {
@@ -207,7 +207,7 @@ func (n *Node) coordinateReboots(ctx context.Context) error {
 	}
 	windows, _ := reboot.ParseWindows(n.cfg.Reboot.Windows, time.Local) // Open has checked them
 	return host.Run(ctx, host.Config{
-		Store: n.Store(), MachineID: n.id.Self().ID, Strategy: strategy, Drainer: n.fleet, Logger: n.cfg.Logger,
+		Store: n.Store(), MachineID: n.id.Self().ID, Strategy: strategy, Drainer: n.drainer(), Logger: n.cfg.Logger,
 		Group: n.cfg.Reboot.Group, Windows: windows, HealthCommand: n.cfg.Reboot.HealthCommand,
 		NeedRebootCommand: n.cfg.Reboot.NeedRebootCommand, HealthTimeout: n.cfg.Reboot.HealthTimeout, Workload: n.workload(),
 		Notify: func(s host.Status) {

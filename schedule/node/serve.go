@@ -11,11 +11,12 @@ import (
 	"os"
 	"time"
 
+	"github.com/strakeproject/strake/kv/cluster"
+
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // The requests that a Client sends to a Node.
@@ -29,13 +30,8 @@ const (
 func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
 		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
-		Reboots: func(ctx context.Context) ([]page.RebootGroup, error) { return rebootGroups(ctx, n.Store()) },
-		Expected: func() (all []registry.Machine) {
-			for _, m := range n.id.Machines() {
-				all = append(all, registry.Machine{ID: m.ID, PublicIP: m.Addr, Facts: map[string]string{"hostname": m.Name}})
-			}
-			return all
-		},
+		Reboots:  func(ctx context.Context) ([]page.RebootGroup, error) { return rebootGroups(ctx, n.Store()) },
+		Expected: n.expectedAgents, Witnesses: n.witnesses,
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation
@@ -47,6 +43,7 @@ func (n *Node) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", web)
 	mux.Handle("POST "+trust.JoinPath, n.id.JoinHandler(n.Store()))
+	mux.Handle("POST "+cluster.RecoveryPath, n.cluster.RecoveryHandler())
 	for pattern, forMachines := range map[string]http.HandlerFunc{
 		"/fleet/":            n.units.API().ServeHTTP,
 		"/metrics":           n.units.API().ServeHTTP,
@@ -62,7 +59,7 @@ func (n *Node) handler() http.Handler {
 
 func (n *Node) ownReport() Report {
 	n.mu.Lock()
-	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel}
+	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel, Time: time.Now()}
 	n.mu.Unlock()
 	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {

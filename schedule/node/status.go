@@ -5,7 +5,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -33,7 +32,9 @@ type Status struct {
 	Fleet    registry.Overview
 	Halt     *reboot.Halt // nil unless reboots are halted
 
-	reboots []page.RebootGroup
+	reboots     []page.RebootGroup
+	self        trust.Machine
+	addressGone bool // self.Addr is no address of this host
 }
 
 // Problem is something that is wrong.
@@ -53,6 +54,9 @@ type MachineStatus struct {
 	// Report is zero if the request for it has failed with Err.
 	Report
 	Err error
+
+	clockOffset time.Duration // from the local clock
+	portErr     error
 }
 
 // Report is what a node says about itself. Other versions read it, too.
@@ -65,6 +69,7 @@ type Report struct {
 	MaxLevel int // see kv.MaxLevel
 	// NoUpdateSource is true if reboots are on, but no known program asks for one.
 	NoUpdateSource bool
+	Time           time.Time `json:",omitzero"` // by the clock of the machine
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -78,7 +83,10 @@ type Report struct {
 func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	reading, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
-	if s.Store, err = c.cluster.Status(reading); err == nil {
+	if err = c.cluster.CheckQuorum(reading); err == nil {
+		s.Store, err = c.cluster.Status(reading)
+	}
+	if err == nil {
 		s.Fleet, err = c.registry.Overview(reading)
 	}
 	if err == nil {
@@ -93,14 +101,12 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	if err != nil {
 		s = Status{StoreErr: err}
 	}
+	s.self, s.addressGone = c.id.Self(), lacksAddress(c.id.Self().Addr)
 	var asking sync.WaitGroup
 	machines := c.id.Machines()
 	s.Machines = make([]MachineStatus, len(machines))
 	for i, m := range machines {
-		asking.Go(func() {
-			r, err := c.report(ctx, m)
-			s.Machines[i] = MachineStatus{Machine: m, Report: r, Err: err}
-		})
+		asking.Go(func() { s.Machines[i] = c.examine(ctx, m, s.Store) })
 	}
 	asking.Wait()
 	for i, m := range s.Machines {
@@ -138,19 +144,15 @@ func (s Status) role(m MachineStatus) string {
 }
 
 func (s Status) problems() (all []Problem) {
+	if p, ok := s.rootCause(); ok {
+		return []Problem{p}
+	}
 	if s.StoreErr != nil {
-		if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return errors.Is(m.Err, errRemoved) }) {
-			return []Problem{{errRemoved.Error(), "Its units may also run elsewhere. To stop them, run: strake leave --force"}}
-		}
 		all = append(all, s.storeProblem())
 	}
+	all = append(all, s.clockProblems()...)
 	for _, m := range s.Machines {
-		if m.Err != nil {
-			all = append(all, Problem{
-				fmt.Sprintf("%s does not respond: %v", m.Name, m.Err),
-				fmt.Sprintf("Check its power, its network and \"systemctl status strake\". If it is lost for ever, run: strake remove %s", m.Name),
-			})
-		}
+		all = append(all, s.reachProblems(m)...)
 		if m.Err == nil && m.MaxLevel < s.Level.Current {
 			all = append(all, Problem{
 				fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current), "Run: strake upgrade --only " + m.Name,
@@ -178,10 +180,8 @@ func (s Status) problems() (all []Problem) {
 	return all
 }
 
-// storeProblem advises a restore only if no machine in reach has a quorum, and names the member that has
-// the most data.
+// storeProblem advises a recovery only if no machine in reach has a quorum.
 func (s Status) storeProblem() Problem {
-	var latest MachineStatus
 	for _, m := range s.Machines {
 		if m.Err == nil && m.Failures[partStore] == "" {
 			return Problem{
@@ -189,14 +189,10 @@ func (s Status) storeProblem() Problem {
 				"Retry, and check TCP port 2379. If all members were replaced while this machine was off, leave and join again.",
 			}
 		}
-		if m.Applied > latest.Applied {
-			latest = m
-		}
 	}
 	advice := "Bring back a majority of the members, or the network to them."
-	if latest.Applied > 0 {
-		advice += fmt.Sprintf("\n  Only if they are destroyed, start a new cluster on %s. It may lack the last writes:\n", latest.Name) +
-			"  (umask 077; strake recovery-key >key) && strake backup --local backup && strake leave --force && strake restore --key-file key backup"
+	if len(s.Machines) > 1 {
+		advice += "\n  Only if they are lost for ever, go on without them: strake recover"
 	}
 	return Problem{"this machine reaches no quorum of the store, so no unit can start or move here", advice}
 }

@@ -56,7 +56,7 @@ type UpgradeOptions struct {
 //  2. Send the file to Program.Replace, which restarts the node.
 //  3. Wait for the end of the switch. After a rollback, leave the other machines as they are.
 func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) (cluster.Level, error) {
-	if err := c.id.Refresh(ctx, c.Store()); err != nil {
+	if err := c.refresh(ctx); err != nil {
 		return cluster.Level{}, err
 	}
 	machines := slices.DeleteFunc(slices.Clone(c.id.Machines()), func(m trust.Machine) bool {

@@ -48,10 +48,19 @@ type Config struct {
 	// Expected returns all machines of the cluster. If one of them is not in the registry, the page
 	// shows it as down. Default: none.
 	Expected func() []registry.Machine
+	// Witnesses returns the machines that vote in the store and run no units. Default: none.
+	Witnesses func(context.Context) []Witness
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
 	// Logger receives logins and changes. Default: no logging.
 	Logger *slog.Logger
+}
+
+// Witness is a machine that is not in the registry.
+type Witness struct {
+	ID, Name string
+	Addr     netip.Addr
+	Down     bool
 }
 
 // RebootGroup is the state of one reboot semaphore.
@@ -108,6 +117,7 @@ type view struct {
 	*registry.Overview // nil after an error
 	IsFine             bool
 	Down               []registry.Machine
+	Witnesses          []Witness
 	Problems, Rollouts []registry.UnitSummary
 	UnitsOn            map[string]int // by machine ID
 	Reboots            []RebootGroup
@@ -117,6 +127,14 @@ type view struct {
 	File        *unit.File // without bundled files
 	Explanation string
 	HasJournal  bool
+}
+
+// MachineName also knows the witnesses.
+func (v view) MachineName(id string) string {
+	if i := slices.IndexFunc(v.Witnesses, func(w Witness) bool { return w.ID == id }); i >= 0 {
+		return v.Witnesses[i].Name
+	}
+	return v.Overview.MachineName(id)
 }
 
 // read returns the view of the whole cluster, or of the unit in the path.
@@ -139,6 +157,14 @@ func (p *Page) read(r *http.Request) (v view, status int) {
 	}
 	name := r.PathValue("unit")
 	v.IsFine = v.Down == nil && !slices.ContainsFunc(o.Notices, func(n registry.Notice) bool { return n.Problem })
+	if p.cfg.Witnesses != nil {
+		v.Witnesses = p.cfg.Witnesses(r.Context())
+		for _, w := range v.Witnesses {
+			if w.Down {
+				v.Down, v.IsFine = append(v.Down, registry.Machine{ID: w.ID, PublicIP: w.Addr, Facts: map[string]string{"hostname": w.Name}}), false
+			}
+		}
+	}
 	for _, u := range o.Units {
 		for _, s := range u.States {
 			v.UnitsOn[s.Machine]++

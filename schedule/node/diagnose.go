@@ -1,0 +1,97 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/trust"
+)
+
+// maxClockOffset is far above the error of a measurement, which is the time limit of a report.
+const maxClockOffset = time.Minute
+
+// examine asks a machine for its report, compares its clock with the local one, and tests its ports.
+func (c *Client) examine(ctx context.Context, machine trust.Machine, s cluster.Status) MachineStatus {
+	m := MachineStatus{Machine: machine}
+	if m.Report, m.Err = c.report(ctx, machine); m.Time.IsZero() { // version 0.1.0 has neither
+		return m
+	}
+	m.clockOffset = time.Until(m.Time)
+	if member, _ := s.On(machine); len(s.Members) > 0 && (!member.Healthy || member.Learner) {
+		m.portErr = c.cluster.CheckPorts(ctx, machine)
+	}
+	return m
+}
+
+// lacksAddress reports whether no interface of this host has an address.
+func lacksAddress(a netip.Addr) bool {
+	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 0)))
+	if err == nil {
+		conn.Close()
+	}
+	return errors.Is(err, syscall.EADDRNOTAVAIL)
+}
+
+// rootCause returns a problem of this machine that explains all others.
+func (s Status) rootCause() (Problem, bool) {
+	if s.addressGone {
+		otherwise := "To use the new address, run \"strake leave --force\" here, and join again."
+		if len(s.Machines) == 1 {
+			otherwise = "To use the new address, which restarts all units:\n  " + restoreCommands
+		}
+		return Problem{
+			fmt.Sprintf("this machine no longer has the address %s, under which the cluster knows it", s.self.Addr),
+			"Give it this address again, as a static address or a DHCP reservation. " + otherwise,
+		}, true
+	}
+	removed := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool {
+		return s.StoreErr != nil && errors.Is(m.Err, cluster.ErrRemoved) || m.Machine == s.self && m.Failures[partStore] == cluster.ErrRemoved.Error()
+	})
+	return Problem{cluster.ErrRemoved.Error(), "Its units may also run elsewhere. To stop them, run: strake leave --force"}, removed
+}
+
+// reachProblems explains why this machine does not reach another one, or its own daemon.
+func (s Status) reachProblems(m MachineStatus) []Problem {
+	advice := "Check its power, its network, its address and \"systemctl status strake\"."
+	switch {
+	case m.portErr != nil:
+		return []Problem{{
+			fmt.Sprintf("%s cannot serve as a member of the store: %v", m.Name, m.portErr),
+			"Open TCP ports 2379 and 2380 between all machines, and stop other programs that use them.",
+		}}
+	case m.Err == nil:
+		return nil
+	case m.Machine == s.self:
+		advice = "This is the daemon of this machine. See: systemctl status strake, and journalctl -u strake"
+	case s.StoreErr == nil:
+		advice += " If it is lost for ever, run: strake remove " + m.Name
+	}
+	return []Problem{{fmt.Sprintf("%s does not respond: %v", m.Name, m.Err), advice}}
+}
+
+// clockProblems compares each clock with the median. Of two clocks the later one counts as right, because
+// a machine without a battery boots in the past.
+func (s Status) clockProblems() (all []Problem) {
+	known := slices.DeleteFunc(slices.Clone(s.Machines), func(m MachineStatus) bool { return m.Time.IsZero() })
+	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.clockOffset, b.clockOffset) })
+	for _, m := range known {
+		median := known[len(known)/2]
+		if (m.clockOffset - median.clockOffset).Abs() > maxClockOffset {
+			all = append(all, Problem{
+				fmt.Sprintf("the clock of %s shows %s UTC, and that of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime)),
+				"Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true",
+			})
+		}
+	}
+	return all
+}
