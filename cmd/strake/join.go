@@ -47,8 +47,9 @@ func (cmd tokenCmd) Run(ctx context.Context, c *node.Client) error {
 
 type joinCmd struct {
 	machineFlags
-	Server string `arg:"" name:"address" help:"Address of the machine that has printed the token."`
-	Token  string `arg:"" env:"STRAKE_TOKEN" help:"Token from strake up or strake token."`
+	Server  string `arg:"" name:"address" help:"Address of the machine that has printed the token."`
+	Token   string `arg:"" env:"STRAKE_TOKEN" help:"Token from strake up or strake token."`
+	Witness bool   `help:"Only vote in the store, and run no units."`
 }
 
 func (cmd joinCmd) Run(ctx context.Context) error {
@@ -57,6 +58,7 @@ func (cmd joinCmd) Run(ctx context.Context) error {
 	}
 	_, err := cmd.enter(ctx, func(ctx context.Context, cfg node.Config) error {
 		cfg.Join = node.Invite{Address: cmd.Server, Token: cmd.Token}
+		cfg.Self.Witness = cmd.Witness
 		err := node.Init(ctx, cfg)
 		if err != nil && !errors.Is(err, syscall.EADDRINUSE) {
 			err = fmt.Errorf("%w\nIn the cluster, \"strake token\" prints a new line, and \"strake remove\" removes a machine whose join was interrupted", err)
@@ -111,8 +113,10 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 		return nil, fmt.Errorf("this machine is in the cluster, but not ready: %w\nSee strake status", err)
 	}
 	self := c.Identity().Self()
-	if err := c.Fleet().Undrain(ctx, self.ID); err != nil { // an earlier strake leave has drained it
-		return nil, err
+	if !self.Witness {
+		if err := c.Fleet().Undrain(ctx, self.ID); err != nil { // an earlier strake leave has drained it
+			return nil, err
+		}
 	}
 	fmt.Printf("%s (%s) is up. \"strake login\" prints a link to the web page.\n", self.Name, self.Addr)
 	if cfg.Reboot.Enabled {

@@ -37,7 +37,7 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	switch {
 	case err == nil || cmd.Force:
 	case errors.Is(err, cluster.ErrWouldLoseQuorum):
-		return fmt.Errorf("%w\nRepair or remove the other members first, see: strake status", err)
+		return fmt.Errorf("%w\nRepair the other machines first, or remove them, see: strake status", err)
 	default:
 		return fmt.Errorf("%w\nTo leave anyway, run: strake leave --force", err)
 	}

@@ -43,6 +43,7 @@ type cli struct {
 	Login       loginCmd       `cmd:"" help:"Print a login link for the web page."`
 	Leave       leaveCmd       `cmd:"" help:"Drain this machine and take it out of the cluster."`
 	Remove      removeCmd      `cmd:"" help:"Remove a lost machine and revoke its certificate."`
+	Recover     recoverCmd     `cmd:"" help:"Go on without a lost majority of the machines."`
 	Backup      backupCmd      `cmd:"" help:"Write an encrypted backup of the store."`
 	RecoveryKey recoveryKeyCmd `cmd:"" help:"Print the key that decrypts the backups of this cluster."`
 	Restore     restoreCmd     `cmd:"" help:"Start a new cluster from a backup."`

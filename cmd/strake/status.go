@@ -38,6 +38,9 @@ func printStatus(s node.Status) {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "MACHINE\tADDRESS\tSTATE\tSTORE\tVERSION")
 	for _, m := range s.Machines {
+		if m.Witness {
+			m.Role += ", witness"
+		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", terminal.Cell(m.Name), m.Addr, m.State, m.Role, version(m.Report))
 	}
 	if len(s.Fleet.Units) > 0 {

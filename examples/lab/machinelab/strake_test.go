@@ -187,6 +187,13 @@ $ mv resolvectl /usr/bin && systemctl start systemd-resolved`)
 	awaitOutput(t, m, askByName, "hello from m1")
 	run(t, m, "sed -i 's/#domain: .*/domain: shop.internal/' /etc/strake.yaml && systemctl restart strake")
 	awaitOutput(t, m, "curl -s www.shop.internal:8080", "hello from m1")
+	transcript(t, m, `
+$ set -- $(ip -o addr show to 10.77.0.1) && ip addr del $4 dev $2 && ip addr add 10.77.0.9/24 dev $2
+$ ! strake status >advice && cat advice && ! grep 'strake remove' advice
+^Problem: this machine no longer has the address 10.77.0.1
+$ eval "$(grep recovery-key advice)"
+^m1 .10.77.0.9. is up`)
+	awaitOutput(t, m, "curl -s www.shop.internal:8080", "hello from m1")
 }
 
 // patient is for tests that count restarts of units, on a busy host.
@@ -282,7 +289,12 @@ $ etcdctl set /color red && etcdctl cluster-health | grep -c 'is healthy: '
 $ ! strake up
 in a cluster already`)
 
+	// A spare behind a firewall is reported, and replaces no member until it has caught up.
+	run(t, m4, "nft 'add table inet closed; add chain inet closed in { type filter hook input priority 0; }; add rule inet closed in tcp dport 2380 drop'")
+	awaitOutput(t, m2, "strake status | grep -c '^Problem: m4 cannot serve as a member.*2380'", "1")
 	s.powerOff(0)
+	awaitOutput(t, m2, "strake status | awk '/^m[14]/ {print $4}' | xargs", "member learner")
+	run(t, m4, "nft delete table inet closed")
 	awaitOutput(t, m4, "strake status | awk '/^m[14]/ {print $4}' | xargs", "spare member")
 	s.powerOn(0)
 	s.awaitHealthy(m1, "m1 spare m2 member m3 member m4 member")
@@ -302,14 +314,18 @@ has left the cluster`)
 	// The command that status advises recovers from the loss of the quorum.
 	s.powerOff(2)
 	s.powerOff(3)
-	awaitOutput(t, m1, "strake status | grep -c recovery-key", "1")
+	awaitOutput(t, m1, "strake status | grep -c 'strake recover$'", "1")
 	transcript(t, m1, `
-$ ! strake status >advice && cat advice && eval "$(grep recovery-key advice)" && etcdctl get /color
-reaches no quorum
-start a new cluster on m1
+$ for c in 'strake token' 'etcdctl set /a b' 'locksmithctl status'; do timeout 8 $c 2>&1 | grep -c 'no quorum'; done
+\A1\n1\n1\n\z
+$ etcdctl get /color && ! strake recover </dev/null
+^Lost: m3 m4$
+^Warning:
+nothing has changed`)
+	transcript(t, m2, `
+$ strake recover --yes && etcdctl get --quorum /color && strake recovery-key | cmp - key
+^Latest data: m1$
 ^red$`)
-	run(t, m2, "! etcdctl get --quorum /color && strake leave --force")
-	s.join(m2, m1)
 	s.awaitHealthy(m2, "m1 member m2 member")
 
 	// A backup brings back the units with their secrets.
