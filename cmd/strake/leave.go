@@ -36,6 +36,8 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	}
 	switch {
 	case err == nil || cmd.Force:
+	case errors.Is(err, cluster.ErrNoQuorum): // --force could take the last copy of the store away
+		return err
 	case errors.Is(err, cluster.ErrWouldLoseQuorum):
 		return fmt.Errorf("%w\nRepair the other machines first, or remove them, see: strake status", err)
 	default:

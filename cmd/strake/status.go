@@ -39,7 +39,7 @@ func printStatus(s node.Status) {
 	fmt.Fprintln(table, "MACHINE\tADDRESS\tSTATE\tSTORE\tVERSION")
 	for _, m := range s.Machines {
 		if m.Witness {
-			m.Role += ", witness"
+			m.Role = strings.TrimPrefix(m.Role+", witness", "-, ")
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", terminal.Cell(m.Name), m.Addr, m.State, m.Role, version(m.Report))
 	}

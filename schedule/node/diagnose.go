@@ -37,7 +37,7 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, s cluster.S
 func lacksAddress(a netip.Addr) bool {
 	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 0)))
 	if err == nil {
-		conn.Close()
+		_ = conn.Close()
 	}
 	return errors.Is(err, syscall.EADDRNOTAVAIL)
 }
