@@ -173,3 +173,25 @@ func TestAnInterruptedRecoveryIsDroppedOrCompleted(t *testing.T) {
 	other.awaitMembers("a b")
 	must(other.Store().Get(ctx, "/color", kv.GetOptions{}))
 }
+
+func TestARecoveryCanBeRepeatedWithoutItsSource(t *testing.T) {
+	source, ctx := create(t, 4), t.Context()
+	other, c, d := source.admit("b"), source.admit("c"), source.admit("d")
+	source.awaitMembers("a b c d")
+	c.stop()
+	d.stop()
+	plan := must(source.PlanRecovery(ctx))
+	if plan.Source != source.id.Self() {
+		source, other = other, source
+	}
+	other.afterPause.Store(new(other.stopRun))
+	must(0, source.Recover(ctx, plan))
+	source.stop()
+	other.stop()
+	other.afterPause.Store(nil)
+	other.start()
+	must(0, other.Recover(ctx, must(other.PlanRecovery(ctx))))
+	source.start()
+	source.await(cluster.ErrRemoved.Error(), func() string { return fmt.Sprint(source.Err()) })
+	other.awaitMembers(other.self.Name)
+}
