@@ -11,9 +11,13 @@ package systemd
 import (
 	"context"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
+	godbus "github.com/godbus/dbus/v5"
+
+	"github.com/strakeproject/strake/internal/dbusconn"
 )
 
 // Manager is a connection to systemd. It implements [cloudconfig.Units]. Methods are safe
@@ -32,9 +36,15 @@ type Config struct {
 }
 
 // Open connects to systemd through the system bus, or through systemd's own socket early
-// in the boot. The connection closes when ctx ends.
+// in the boot. The connection closes when ctx ends, or if a request has no answer after 2 minutes.
 func Open(ctx context.Context, cfg Config) (*Manager, error) {
-	conn, err := dbus.NewWithContext(ctx)
+	conn, err := dbus.NewConnection(func() (*godbus.Conn, error) {
+		conn, err := dbusconn.Open(ctx, 2*time.Minute, godbus.ConnectSystemBus)
+		if err != nil && os.Geteuid() == 0 {
+			return dbusconn.Open(ctx, 2*time.Minute, dbusconn.ConnectSystemd)
+		}
+		return conn, err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to systemd: %w", err)
 	}

@@ -22,6 +22,8 @@ import (
 
 	"github.com/godbus/dbus/v5"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/dbusconn"
 )
 
 const (
@@ -101,7 +103,7 @@ type logind struct{ *dbus.Conn }
 const root dbus.ObjectPath = "/org/freedesktop/login1"
 
 func connect(ctx context.Context) (logind, error) {
-	bus, err := dbus.ConnectSystemBus(dbus.WithContext(ctx))
+	bus, err := dbusconn.Open(ctx, time.Minute, dbus.ConnectSystemBus)
 	if err != nil {
 		return logind{}, fmt.Errorf("Error initializing login connection: %w", err) //nolint:staticcheck // the text of locksmith
 	}

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/godbus/dbus/v5"
+
+	"github.com/strakeproject/strake/internal/dbusconn"
 )
 
 const (
@@ -142,7 +144,7 @@ func SendNeedReboot(ctx context.Context) error {
 }
 
 func connect(ctx context.Context) (*dbus.Conn, error) {
-	bus, err := dbus.ConnectSystemBus(dbus.WithContext(ctx))
+	bus, err := dbusconn.Open(ctx, time.Minute, dbus.ConnectSystemBus)
 	if err != nil {
 		return nil, fmt.Errorf("error connecting to system dbus: %w", err)
 	}

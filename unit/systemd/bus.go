@@ -8,14 +8,13 @@ import (
 	"fmt"
 	"os"
 	"path"
-	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
 
+	"github.com/strakeproject/strake/internal/dbusconn"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -27,48 +26,45 @@ type bus struct {
 	overflow chan error // signals that a change was dropped because bus.updates was full
 }
 
-// privateSocket is systemd's own socket for root. It works without a D-Bus daemon.
-const privateSocket = "unix:path=/run/systemd/private"
+const (
+	// callTimeout limits each request to systemd. After a timeout the connection counts as lost.
+	callTimeout = 30 * time.Second
+	// pingInterval is the time between two requests that only test the connection.
+	pingInterval = 10 * time.Second
+)
 
-// connect connects to systemd and subscribes to changes.
+// connect connects to systemd and subscribes to changes. The context limits only the call.
 func connect(ctx context.Context, user bool) (*bus, error) {
-	lost := make(chan struct{})
-	var once sync.Once
+	if user {
+		return connectWith(ctx, godbus.ConnectSessionBus)
+	}
+	b, err := connectWith(ctx, godbus.ConnectSystemBus)
+	if err == nil || os.Geteuid() != 0 || ctx.Err() != nil {
+		return b, err
+	}
+	return connectWith(ctx, dbusconn.ConnectSystemd)
+}
+
+func connectWith(ctx context.Context, dial func(...godbus.ConnOption) (*godbus.Conn, error)) (*bus, error) {
+	open, lose := context.WithCancel(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, lose)()
 	conn, err := dbus.NewConnection(func() (*godbus.Conn, error) {
-		conn, err := dial(ctx, user)
+		conn, err := dbusconn.Open(open, callTimeout, dial)
 		if err == nil {
-			context.AfterFunc(conn.Context(), func() { once.Do(func() { close(lost) }) })
+			context.AfterFunc(conn.Context(), lose)
 		}
 		return conn, err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to systemd: %w", err)
 	}
-	b := &bus{Conn: conn, lost: lost, updates: make(chan *dbus.PropertiesUpdate, 4096), overflow: make(chan error, 1)}
+	b := &bus{Conn: conn, lost: open.Done(), updates: make(chan *dbus.PropertiesUpdate, 4096), overflow: make(chan error, 1)}
 	conn.SetPropertiesSubscriber(b.updates, b.overflow)
 	if err := conn.Subscribe(); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("subscribe to systemd: %w", err)
 	}
 	return b, nil
-}
-
-func dial(ctx context.Context, user bool) (*godbus.Conn, error) {
-	if user {
-		return godbus.ConnectSessionBus()
-	}
-	conn, err := godbus.ConnectSystemBus()
-	if err == nil || os.Geteuid() != 0 {
-		return conn, err
-	}
-	private, err := godbus.Dial(privateSocket)
-	if err != nil {
-		return nil, err
-	}
-	if err := private.Auth([]godbus.Auth{godbus.AuthExternal(strconv.Itoa(os.Getuid()))}); err != nil {
-		return nil, errors.Join(err, private.Close())
-	}
-	return private, ctx.Err()
 }
 
 // readProperties reads the D-Bus properties that stateOf needs. From systemd's Unit interface it

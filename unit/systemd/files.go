@@ -214,8 +214,6 @@ func (r *Runner) restoreFiles(ctx context.Context) {
 		return
 	}
 	r.log.Warn("restored deleted unit files", "units", restored)
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	if err := r.connection().ReloadContext(ctx); err != nil {
 		r.log.Warn("failed to reload unit files", "err", err)
 	}

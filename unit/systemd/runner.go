@@ -14,6 +14,7 @@ package systemd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,10 +72,11 @@ type Runner struct {
 
 	files sync.Mutex // held while unit files change; locked before mu
 
-	mu    sync.Mutex
-	bus   *bus               // the latest connection
-	units map[string]*loaded // by name
-	dirty map[string]bool    // units whose state has to be read
+	mu     sync.Mutex
+	bus    *bus               // the latest connection
+	busErr error              // set while attempts to connect fail
+	units  map[string]*loaded // by name
+	dirty  map[string]bool    // units whose state has to be read
 }
 
 // loaded is a unit with a file in Dir.
@@ -166,6 +168,7 @@ func (r *Runner) run(ctx context.Context) {
 	var remove <-chan time.Time // set while stopped units wait for their removal
 	restore := time.NewTicker(restoreInterval)
 	defer restore.Stop()
+	ping := time.Tick(pingInterval)
 	for {
 		b := r.connection()
 		select {
@@ -187,6 +190,8 @@ func (r *Runner) run(ctx context.Context) {
 			remove = nil
 			r.restoreFiles(ctx) // systemd needs the file to disable a unit
 			r.removeStopped(ctx)
+		case <-ping:
+			_, _ = b.SystemStateContext(ctx) // a timeout closes b.lost
 		case <-restore.C:
 			r.restoreFiles(ctx)
 		}
@@ -210,12 +215,12 @@ func (r *Runner) reconnect(ctx context.Context) {
 		case <-time.After(delay):
 		}
 		b, err := connect(ctx, r.cfg.User)
+		r.mu.Lock()
+		r.bus, r.busErr = cmp.Or(b, r.bus), err
+		r.mu.Unlock()
 		if err != nil {
 			continue
 		}
-		r.mu.Lock()
-		r.bus = b
-		r.mu.Unlock()
 		r.markDirty(r.names()...)
 		r.log.Info("connected to systemd again")
 		return
@@ -299,8 +304,15 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 	}
 }
 
-// States implements [unit.Runner].
-func (r *Runner) States(context.Context) ([]unit.State, error) { return r.states.List(), nil }
+// States implements [unit.Runner]. It fails while the Runner cannot connect to systemd.
+func (r *Runner) States(context.Context) ([]unit.State, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.busErr != nil {
+		return nil, r.busErr
+	}
+	return r.states.List(), nil
+}
 
 // Watch implements [unit.Runner]. It also ends when the Runner is closed.
 func (r *Runner) Watch(ctx context.Context) iter.Seq[unit.State] { return r.states.Watch(ctx) }

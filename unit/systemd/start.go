@@ -16,9 +16,6 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// callTimeout limits a request to systemd that waits for no job.
-const callTimeout = 30 * time.Second
-
 // start is the last call of Start for a unit. systemd forgets a unit that has ended, and reports the
 // result of a job only in a signal. So a marker file saves the exported fields for the next Runner.
 // All fields are guarded by Runner.mu.
@@ -83,16 +80,14 @@ func (r *Runner) Start(ctx context.Context, names ...string) error {
 	r.reading.Lock()
 	defer r.reading.Unlock()
 	return r.forEach("start", names, func(name string, u *loaded) error {
-		call, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
 		b := r.connection()
 		if r.states.Get(name).Active == "failed" { // else the start limit may refuse the job
-			if err := b.ResetFailedUnitContext(call, name); err != nil && !isNoSuchUnit(err) {
+			if err := b.ResetFailedUnitContext(ctx, name); err != nil && !isNoSuchUnit(err) {
 				return err
 			}
 		}
 		s, result := &start{At: time.Now().Round(0), Failure: unknownResult, queued: true}, make(chan string, 1)
-		if _, err := b.StartUnitContext(call, name, "replace", result); err != nil {
+		if _, err := b.StartUnitContext(ctx, name, "replace", result); err != nil {
 			return err
 		}
 		err := r.setStart(name, u, s)
@@ -159,8 +154,6 @@ func (r *Runner) updateStart(name string, s *start) {
 // Dependencies implements [unit.DependencyLister]. The list includes sysinit.target, which a soft
 // reboot stops and starts.
 func (r *Runner) Dependencies(ctx context.Context, name string) ([]unit.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	b, names := r.connection(), []string{"sysinit.target"}
 	for _, property := range []string{"Requires", "BindsTo", "Requisite", "PartOf"} {
 		p, err := b.GetUnitPropertyContext(ctx, name, property)
