@@ -54,6 +54,9 @@ type Runner interface {
 // ErrNotLoaded is the error for a unit that the Runner has not loaded.
 var ErrNotLoaded = errors.New("unit is not loaded")
 
+// ErrInProgress means that the Runner continues a slow operation in the background. Retry to get its result.
+var ErrInProgress = errors.New("in progress")
+
 // Unit is a unit file with its name.
 type Unit struct {
 	Name string

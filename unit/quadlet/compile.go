@@ -12,7 +12,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -23,7 +25,7 @@ const DefaultGenerator = "/usr/lib/systemd/system-generators/podman-system-gener
 // Version returns the version of Podman's generator, such as "5.4.2". It returns an error if this
 // machine cannot run Quadlet files.
 func Version(ctx context.Context, generator string) (string, error) {
-	out, err := execute(ctx, podmanTimeout, generator, "-version")
+	out, err := command.Output(ctx, podmanTimeout, generator, "-version")
 	if err != nil {
 		return "", fmt.Errorf("version of podman: %w", err)
 	}
@@ -97,7 +99,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 func forPodman(f *unit.File) string { return strings.ReplaceAll(f.String(), "\\\n\n", "\n") }
 
 // install writes the files that the services of a unit refer to.
-func (r *Runner) install(ctx context.Context, name string, q *quadlet, b unpacked) error {
+func (r *Runner) install(name string, q *quadlet, b unpacked) error {
 	dir := r.versionDir(name, q.Hash)
 	if _, err := os.Lstat(dir); err != nil { // else containers may have mounted the files
 		content, err := b.content(".", ".")
@@ -116,10 +118,7 @@ func (r *Runner) install(ctx context.Context, name string, q *quadlet, b unpacke
 			return err
 		}
 	}
-	if err := writeSecrets(q.Secrets, r.secrets[name]); err != nil {
-		return err
-	}
-	return registerSecrets(ctx, q.Secrets)
+	return writeSecrets(q.Secrets, r.secrets[name])
 }
 
 // linkFolders replaces the folders with data by links.
@@ -153,7 +152,7 @@ func (r *Runner) generate(ctx context.Context, dir, out string) error {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, r.cfg.Generator, "-no-kmsg-log", out)
 	cmd.Env = append(os.Environ(), "QUADLET_UNIT_DIRS="+dir)
-	cmd.Stderr = &stderr
+	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
 	err := cmd.Run()
 	var reasons []string
 	for line := range strings.Lines(strings.ReplaceAll(stderr.String(), dir+"/", "")) {

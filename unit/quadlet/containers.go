@@ -1,15 +1,14 @@
 package quadlet
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
-	"os/exec"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -29,7 +28,7 @@ type container struct {
 func (c container) service() string { return c.Labels["PODMAN_SYSTEMD_UNIT"] }
 
 func listContainers(ctx context.Context) (all []container, err error) {
-	out, err := execute(ctx, podmanTimeout, "podman", "ps", "--all", "--format=json")
+	out, err := command.Output(ctx, podmanTimeout, "podman", "ps", "--all", "--format=json")
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
@@ -63,20 +62,17 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 	}
 }
 
-func execute(ctx context.Context, limit time.Duration, command ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	var stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
-	out, err := cmd.Output()
-	switch {
-	case err != nil && ctx.Err() != nil:
-		err = ctx.Err()
-	case err != nil && stderr.Len() > 0:
-		err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
+// preparePodman does all that a unit needs from Podman before it is loaded.
+func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, services []unit.Unit) error {
+	if len(q.Containers) == 0 && len(q.Secrets) == 0 {
+		return nil
 	}
-	return out, err
+	return r.podman.do(ctx, fmt.Sprint(name, q.Hash, q.Secrets), func(ctx context.Context) error {
+		if err := checkContainers(ctx, services); err != nil {
+			return err
+		}
+		return registerSecrets(ctx, q.Secrets)
+	})
 }
 
 // checkContainers returns an error if a service needs a container name that an unrelated container
@@ -84,8 +80,8 @@ func execute(ctx context.Context, limit time.Duration, command ...string) ([]byt
 func checkContainers(ctx context.Context, services []unit.Unit) error {
 	owners := map[string]string{} // service by container name
 	for _, s := range services {
-		for _, command := range s.File.Values("Service", "ExecStart") {
-			words := strings.Fields(strings.ReplaceAll(command, "--name=", "--name "))
+		for _, line := range s.File.Values("Service", "ExecStart") {
+			words := strings.Fields(strings.ReplaceAll(line, "--name=", "--name "))
 			if i := slices.Index(words, "--name"); i >= 0 && i+1 < len(words) {
 				owners[unit.Name(s.Name).Expand(words[i+1])] = s.Name
 			}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -127,7 +128,7 @@ func (r *Runner) finishRescue(ctx context.Context, name string, q *quadlet) erro
 	b, err := r.readBack(name, q)
 	if err == nil && len(b.folders) > 0 {
 		if err = r.writeRescue(name, q, b); err == nil {
-			_, err = execute(context.WithoutCancel(ctx), 10*time.Minute, "sh", r.rescueFile(name), "last")
+			_, err = command.Output(context.WithoutCancel(ctx), 10*time.Minute, "sh", r.rescueFile(name), "last")
 		}
 	}
 	if err != nil {

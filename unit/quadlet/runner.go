@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -46,6 +47,9 @@ type Config struct {
 	// be on a disk. The Runner never deletes them. Default: DefaultDataDir if Dir is below /run, and
 	// otherwise a directory in Dir.
 	DataDir string
+	// Patience is how long a method waits for Podman. Load and Prepare then fail for that unit with
+	// [unit.ErrInProgress], and go on with the others. Default: they wait, up to 30 seconds for each call.
+	Patience time.Duration
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,
@@ -59,6 +63,7 @@ type Runner struct {
 	cfg     Config
 	runner  unit.Runner
 	version podmanVersion
+	podman  podmanQueue
 
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
@@ -95,6 +100,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet config: %w", err)
 	}
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
+	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}
@@ -223,7 +229,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]u
 			return nil, fmt.Errorf("this machine runs another unit with the name %s", name)
 		}
 	}
-	if err := checkContainers(ctx, services); err != nil {
+	if err := r.preparePodman(ctx, u.Name, q, services); err != nil {
 		return nil, err
 	}
 	if old != nil && old.inMemory != nil {
@@ -237,7 +243,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]u
 			return nil, err
 		}
 	}
-	if err := r.install(ctx, u.Name, q, b); err != nil {
+	if err := r.install(u.Name, q, b); err != nil {
 		return nil, err
 	}
 	if err := r.saveRecord(u.Name, q); err != nil {

@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -144,11 +145,11 @@ func registerSecrets(ctx context.Context, copies []secretCopy) error {
 			continue
 		}
 		// Never use --replace: for a new name, Podman 5.4 then deletes another secret.
-		if _, err := execute(ctx, podmanTimeout, "podman", "secret", "exists", c.Podman); err == nil {
+		if _, err := command.Output(ctx, podmanTimeout, "podman", "secret", "exists", c.Podman); err == nil {
 			continue
 		}
-		_, err := execute(ctx, podmanTimeout, "podman", "secret", "create", "--driver=shell",
-			"--driver-opts=store=true,list=true,delete=true,lookup=cat '"+c.Path+"'", c.Podman, c.Path)
+		_, err := command.Pipe(ctx, podmanTimeout, "unused", "podman", "secret", "create", "--driver=shell",
+			"--driver-opts=store=true,list=true,delete=true,lookup=cat '"+c.Path+"'", c.Podman, "-")
 		if err != nil {
 			return fmt.Errorf("secret %s: %w", c.Secret, err)
 		}
@@ -160,7 +161,10 @@ func (r *Runner) removeSecrets(ctx context.Context, name string, q *quadlet) {
 	_ = os.RemoveAll(r.secretsDir(name)) // a reboot deletes what remains
 	for _, c := range q.Secrets {
 		if c.Podman != "" {
-			_, _ = execute(ctx, podmanTimeout, "podman", "secret", "rm", c.Podman) // it has no value without its file
+			_ = r.podman.do(ctx, "", func(ctx context.Context) error { // it has no value without its file
+				_, err := command.Output(ctx, podmanTimeout, "podman", "secret", "rm", c.Podman)
+				return err
+			})
 		}
 	}
 }
