@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Machine is the target of [Apply]: a root directory, and the interfaces to the system.
@@ -440,6 +441,8 @@ func (systemPrograms) Run(ctx context.Context, stdin string, argv ...string) err
 	if _, err := exec.LookPath(name); err != nil { // PATH can be incomplete during boot
 		name = "/usr/sbin/" + name
 	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
+	defer cancel()
 	cmd := exec.CommandContext(ctx, name, argv[1:]...)
 	cmd.Stdin = strings.NewReader(stdin)
 	out, err := cmd.CombinedOutput()

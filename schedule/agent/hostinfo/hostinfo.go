@@ -11,18 +11,20 @@ package hostinfo
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"runtime"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -47,7 +49,7 @@ func Read() (registry.Machine, error) {
 // Describe is like Read, with an ID of your choice.
 func Describe(id string) (m registry.Machine, err error) {
 	m = registry.Machine{ID: id, Facts: map[string]string{"arch": runtime.GOARCH}}
-	if out, err := exec.Command("systemctl", "--version").Output(); err == nil {
+	if out, err := command.Output(context.Background(), 10*time.Second, "systemctl", "--version"); err == nil {
 		m.Facts["systemd"] = systemdVersion(string(out))
 	}
 	if m.Capacity, err = capacity(); err != nil {
