@@ -88,6 +88,7 @@ type Config struct {
 type Agent struct {
 	cfg       Config
 	publisher *publisher
+	progress  progress
 	joined    chan struct{} // closed when registration is set
 	done      chan struct{} // closed when Run has returned
 
@@ -194,6 +195,7 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 		}
 		switch err := reg.Heartbeat(ctx); {
 		case err == nil:
+			a.progress.heartbeat(delay)
 			delay = a.cfg.TTL / 3
 		case errors.Is(err, registry.ErrSuperseded):
 			return err

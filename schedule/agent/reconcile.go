@@ -120,7 +120,9 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 			return retry.hash != r.desired[name].Hash || r.desired[name].paused
 		})
 		for registryChanged := false; !registryChanged; {
+			a.progress.begin(len(r.desired))
 			err := r.iterate(ctx)
+			a.progress.end()
 			var retry <-chan time.Time
 			if !r.wake.IsZero() {
 				retry = time.After(time.Until(r.wake))
@@ -324,7 +326,7 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 		if err := failed[t.unit]; err != nil {
 			delay := min(max(2*r.retries[t.unit].delay, minRetry), maxRetry)
 			retry := retry{at: time.Now().Add(delay), delay: delay, hash: r.desired[t.unit].Hash, op: op, since: cmp.Or(r.retries[t.unit].since, time.Now())}
-			if e, ok := errors.AsType[*unit.RunError](err); ok {
+			if e, ok := errors.AsType[*unit.RunError](err); ok && !errors.Is(err, unit.ErrInProgress) {
 				retry.reason = e.Err.Error()
 			}
 			if r.retries[t.unit] = retry; op == start { // a pod counts as started without one of its containers

@@ -163,7 +163,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second})
 	return err
 }
 
@@ -195,6 +195,18 @@ func (f *Fleet) Joined() <-chan struct{} {
 		return closed
 	}
 	return f.agent.Joined()
+}
+
+// Stalled returns an error while the agent hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
+func (f *Fleet) Stalled() error { return f.agent.Stalled() }
+
+// Err returns an error while the published states of this machine are out of date: the agent hangs, or
+// systemd does not answer.
+func (f *Fleet) Err() (err error) {
+	if f.services != nil {
+		_, err = f.services.States(context.Background()) // does not wait
+	}
+	return cmp.Or(err, f.Stalled())
 }
 
 // API returns the server of the API, for a mux of your own.

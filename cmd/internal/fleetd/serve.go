@@ -108,7 +108,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 	defer cancel()
 	tasks := []func(context.Context) error{
 		func(ctx context.Context) error { return f.Run(ctx, listeners...) },
-		func(ctx context.Context) error { return service.Watchdog(ctx, log) },
+		func(ctx context.Context) error { return service.WatchdogFor(ctx, log, 0, f.Stalled) },
 	}
 	ended := make(chan error, len(tasks))
 	for _, task := range tasks {

@@ -3,6 +3,7 @@ package service
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"time"
@@ -28,12 +29,26 @@ func Notify(log *slog.Logger, state string) {
 
 // Watchdog sends a message to systemd twice per WatchdogSec=. It returns nil when ctx ends.
 func Watchdog(ctx context.Context, log *slog.Logger) error {
+	return WatchdogFor(ctx, log, 0, func() error { return nil })
+}
+
+// WatchdogFor is like Watchdog, but sends nothing while stalled returns an error. If the service has no
+// WatchdogSec=, a fallback other than 0 turns the watchdog on, for this process only.
+func WatchdogFor(ctx context.Context, log *slog.Logger, fallback time.Duration, stalled func() error) error {
 	interval, _ := daemon.SdWatchdogEnabled(false) // 0 after an error, and then Tick returns nil
+	if interval == 0 && fallback > 0 {
+		interval = fallback
+		Notify(log, fmt.Sprint("WATCHDOG_USEC=", interval.Microseconds()))
+	}
 	for tick := time.Tick(interval / 2); ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick:
+		}
+		if err := stalled(); err != nil {
+			log.Error("stalled, waiting for the watchdog of systemd", "err", err)
+		} else {
 			Notify(log, daemon.SdNotifyWatchdog)
 		}
 	}
