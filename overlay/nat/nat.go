@@ -15,7 +15,6 @@
 package nat
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net"
@@ -27,6 +26,7 @@ import (
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
+	"github.com/google/nftables/xt"
 )
 
 // Config selects the rules. The zero Config selects none.
@@ -188,11 +188,8 @@ func replaceRules(conn *nftables.Conn, chain *nftables.Chain, prefix string, wan
 	if err != nil {
 		return err
 	}
-	actual = slices.DeleteFunc(actual, func(r *nftables.Rule) bool {
-		comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
-		return !strings.HasPrefix(comment, prefix)
-	})
-	if slices.EqualFunc(actual, want, func(a, b *nftables.Rule) bool { return bytes.Equal(a.UserData, b.UserData) }) {
+	actual = slices.DeleteFunc(actual, func(r *nftables.Rule) bool { return !strings.HasPrefix(commentOf(r), prefix) })
+	if slices.EqualFunc(actual, want, func(a, b *nftables.Rule) bool { return commentOf(a) == commentOf(b) }) {
 		return nil
 	}
 	for _, r := range actual {
@@ -200,6 +197,19 @@ func replaceRules(conn *nftables.Conn, chain *nftables.Chain, prefix string, wan
 	}
 	addRules(conn, chain, want)
 	return err
+}
+
+// commentOf returns the comment of a rule. iptables-restore turns a comment into a match.
+func commentOf(r *nftables.Rule) string {
+	for _, e := range r.Exprs {
+		if m, ok := e.(*expr.Match); ok {
+			if comment, ok := m.Info.(*xt.Comment); ok {
+				return string(*comment)
+			}
+		}
+	}
+	comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
+	return comment
 }
 
 func addRules(conn *nftables.Conn, chain *nftables.Chain, rules []*nftables.Rule) {
