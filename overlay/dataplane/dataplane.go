@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -41,6 +42,8 @@ type Config struct {
 	KeyFile string
 	// Keep is udp.Config.Keep.
 	Keep udp.KeepFunc
+	// Probe learns the subnets, so that it can test the network.
+	Probe *Probe
 	// Logger receives advice about the config. Default: no logging.
 	Logger *slog.Logger
 }
@@ -117,6 +120,9 @@ func (b *withRules) Prepare(ctx context.Context) (overlay.Publication, error) {
 
 func (b *withRules) Sync(ctx context.Context, own overlay.Lease, peers []overlay.Lease) (int, error) {
 	mtu, err := b.Backend.Sync(ctx, own, peers)
+	if b.cfg.Probe != nil {
+		b.cfg.Probe.synced.Store(&topology{b.network, own, slices.Clone(peers)})
+	}
 	if b.applied != own.Subnet {
 		// A host that wants no rules only removes those of an earlier run. It may lack the permission.
 		wanted := b.cfg.Blackhole || b.cfg.Firewall.Masquerade || b.cfg.Firewall.Forward

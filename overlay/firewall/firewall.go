@@ -1,0 +1,141 @@
+//go:build linux
+
+// Package firewall finds the rules of other programs that block a cluster, and tells how to open them:
+//
+//	err := firewall.Check(firewall.Flow{From: peer, To: self, UDP: true, Port: 51820})
+//	if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
+//		fmt.Println(blocked, blocked.Commands)
+//	}
+//
+// It reads the IPv4 rules in nftables, which include those of ufw, firewalld, Docker and iptables-nft.
+// It does not see iptables-legacy. Check changes nothing. All of it needs the capability CAP_NET_ADMIN.
+package firewall
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+)
+
+// Flow is a new connection that arrives at this host. The routes of the host tell its interfaces, and
+// whether the host forwards it.
+type Flow struct {
+	From, To netip.Addr
+	// UDP selects the protocol. Default: TCP.
+	UDP bool
+	// Port is the destination port. Default: the flow is blocked only if all ports are.
+	Port uint16
+	// Allow has the sources that the commands admit. Default: all.
+	Allow netip.Prefix
+}
+
+// BlockedError tells which firewalls drop flows.
+type BlockedError struct {
+	// Reasons are sentences such as "ufw blocks UDP port 51820".
+	Reasons []string
+	// Commands are lines for a shell that admit the flows. A comment names a step that has no command.
+	Commands []string
+}
+
+func (e *BlockedError) Error() string { return strings.Join(e.Reasons, "; ") }
+
+// Check returns a *BlockedError if the rules are certain to drop a flow. It assumes the best of a rule
+// that it does not understand, and skips IPv6 and flows without a route. Another error means that it
+// cannot read the rules.
+func Check(flows ...Flow) error {
+	rules, err := readRuleset()
+	if err != nil {
+		return err
+	}
+	defer rules.close()
+	var blocked BlockedError
+	for _, f := range flows {
+		p, ok := route(f)
+		if !ok {
+			continue
+		}
+		for _, base := range rules.chains {
+			if last := rules.drops(base, p); last != "" {
+				name, commands := p.remedy(rules.owner(base, last, p), base)
+				blocked.Reasons = appendNew(blocked.Reasons, name+" blocks "+p.String())
+				blocked.Commands = appendNew(blocked.Commands, commands...)
+			}
+		}
+	}
+	if rules.err != nil || blocked.Reasons == nil {
+		return rules.err
+	}
+	return &blocked
+}
+
+func appendNew(list []string, more ...string) []string {
+	for _, s := range more {
+		if !slices.Contains(list, s) {
+			list = append(list, s)
+		}
+	}
+	return list
+}
+
+// owner returns the program that manages a base chain. last is the chain that has dropped the packet.
+func (r *ruleset) owner(base *nftables.Chain, last string, p packet) string {
+	table := base.Table
+	switch {
+	case table.Name == "firewalld":
+		return "firewalld"
+	case last == "DOCKER", table.Name == "raw" && p.out.Name == "docker0":
+		return "Docker"
+	case table.Family != nftables.TableFamilyIPv4 || base.Name != strings.ToUpper(base.Name) ||
+		!slices.Contains([]string{"filter", "mangle", "raw", "security"}, table.Name):
+		return "nftables"
+	case slices.ContainsFunc(r.chains, func(c *nftables.Chain) bool { return *c.Table == *table && c.Name == "ufw-user-input" }):
+		return "ufw"
+	}
+	return "iptables"
+}
+
+// remedy returns the name of a firewall, and the commands that make it accept the packet.
+func (p packet) remedy(owner string, base *nftables.Chain) (name string, commands []string) {
+	from, table := "0.0.0.0/0", base.Table.Name
+	if p.Allow.IsValid() {
+		from = p.Allow.String()
+	}
+	port := func(format string) string {
+		if p.Port == 0 {
+			return ""
+		}
+		return fmt.Sprintf(format, p.protocol(), p.Port)
+	}
+	switch owner {
+	case "ufw":
+		verb := "allow"
+		if p.isForwarded {
+			verb = "route allow"
+		}
+		return owner, []string{"ufw " + verb + " from " + from + port(" proto %s to any port %d")}
+	case "firewalld": // without --reload, which would remove Podman's rules
+		option := "--zone=trusted --add-source=" + from
+		if !p.Allow.IsValid() && p.Port != 0 {
+			option = fmt.Sprintf("--zone=$(firewall-cmd --get-zone-of-interface=%s 2>/dev/null || firewall-cmd --get-default-zone)", p.in.Name) +
+				port(" --add-port=%[2]d/%[1]s")
+		}
+		return owner, []string{"for p in '' --permanent; do firewall-cmd $p " + option + "; done"}
+	case "Docker":
+		if table == "raw" {
+			return owner, []string{"# Start dockerd with --allow-direct-routing, which needs Docker 28.2."}
+		}
+		return owner, []string{"iptables -I DOCKER-USER -s " + from + " -j ACCEPT # also as ExecStartPost= of docker.service"}
+	case "iptables":
+		return "iptables chain " + base.Name, []string{
+			fmt.Sprintf("iptables -t %s -I %s -s %s%s -j ACCEPT # also in your saved rules", table, base.Name, from, port(" -p %s --dport %d")),
+		}
+	}
+	chain := "ip " + table + " " + base.Name
+	if base.Table.Family == nftables.TableFamilyINet {
+		chain = "inet " + table + " " + base.Name
+	}
+	return "nftables chain " + chain, []string{"nft insert rule " + chain + " ip saddr " + from + port(" %s dport %d") + " accept # also in nftables.conf"}
+}

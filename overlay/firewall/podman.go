@@ -1,0 +1,67 @@
+//go:build linux
+
+package firewall
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/command"
+)
+
+// PodmanRules brings back the rules for published ports after a firewall has flushed them. The zero value
+// is ready. It is not safe for concurrent use.
+type PodmanRules struct {
+	// handle identifies the table with the rules, or is 0. The name is not enough: after a flush, the next
+	// container creates the table again, with only its own rules.
+	handle uint64
+}
+
+// Repair makes Podman write its rules if their table was deleted or replaced since the last call. Call it
+// every few seconds. It does nothing on a host without nftables.
+func (p *PodmanRules) Repair(ctx context.Context) error {
+	handle, err := podmanTable()
+	if p.handle == 0 {
+		p.handle = handle
+		return nil
+	}
+	if err != nil || handle == p.handle {
+		return err
+	}
+	if _, err := command.Output(ctx, 2*time.Minute, "podman", "network", "reload", "--all"); err != nil {
+		return fmt.Errorf("the rules were flushed, and podman network reload has failed: %w", err)
+	}
+	p.handle, err = podmanTable()
+	return err
+}
+
+// podmanTable returns the handle of the table in which netavark publishes ports, or 0.
+func podmanTable() (uint64, error) {
+	chains, err := new(nftables.Conn).ListChains()
+	i := slices.IndexFunc(chains, func(c *nftables.Chain) bool { return c.Name == "NETAVARK-HOSTPORT-DNAT" })
+	if i < 0 {
+		return 0, err
+	}
+	const tableHandle = 4 // NFTA_TABLE_HANDLE, which the library omits
+	request := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETTABLE, 0)
+	request.AddData(&nl.Nfgenmsg{NfgenFamily: uint8(chains[i].Table.Family)})
+	request.AddData(nl.NewRtAttr(unix.NFTA_TABLE_NAME, nl.ZeroTerminated(chains[i].Table.Name)))
+	replies, err := request.Execute(unix.NETLINK_NETFILTER, 0)
+	if err != nil || len(replies) == 0 {
+		return 0, err
+	}
+	attributes, err := nl.ParseRouteAttr(replies[0][nl.SizeofNfgenmsg:])
+	for _, a := range attributes {
+		if a.Attr.Type == tableHandle {
+			return binary.BigEndian.Uint64(a.Value), nil
+		}
+	}
+	return 0, err
+}
