@@ -62,6 +62,9 @@ func Init(ctx context.Context, cfg Config) error {
 	defer cancel()
 	return cfg.enter(ctx, func() (*trust.Identity, error) {
 		cfg.Progress("Connecting to " + cfg.joinAddr())
+		if err := cfg.checkJoinPath(ctx); err != nil {
+			return nil, err
+		}
 		return trust.Join(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self)
 	})
 }

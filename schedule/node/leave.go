@@ -112,7 +112,7 @@ func Cleanup(ctx context.Context, cfg Config) (err error) {
 		err = stopUnits(ctx, cfg)
 	}
 	if cfg.Network != nil {
-		err = errors.Join(err, dataplane.RemoveAll(), os.RemoveAll(subnetFile))
+		err = errors.Join(err, dataplane.RemoveAll(), os.RemoveAll(subnetFile), os.RemoveAll(dockerFile))
 	}
 	if cfg.DNS != nil && cfg.DNS.Resolved {
 		err = errors.Join(err, resolved.Remove())

@@ -18,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/httpserver"
 	"github.com/strakeproject/strake/kv/server"
+	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/unit/process"
@@ -40,6 +41,7 @@ type Node struct {
 	units     *fleet.Fleet
 	processes *process.Runner // the default runner, or nil
 	isNew     bool            // Open has created the machine
+	probe     dataplane.Probe
 
 	public, gateway, socket net.Listener // the last two may be nil
 

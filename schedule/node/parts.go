@@ -23,7 +23,6 @@ import (
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/dns"
-	"github.com/strakeproject/strake/schedule/dns/resolved"
 )
 
 // Part is a part of a node that can fail alone. The values are for people, and stay the same in all versions.
@@ -55,11 +54,7 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 	start := func(p Part, run func(context.Context) error) {
 		tasks.Go(func() error { n.retry(ctx, p, run); return nil })
 	}
-	if n.cfg.DNS != nil && n.cfg.DNS.Resolved {
-		start(partResolver, func(ctx context.Context) error { return resolved.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
-	} else if n.cfg.Systemd != nil && !n.cfg.Systemd.User { // an earlier configuration may have set the route
-		start(partResolver, func(context.Context) error { return resolved.Remove() })
-	}
+	n.watchHost(ctx, tasks)
 	if wait.Until(ctx, func() error { return n.id.Refresh(ctx, n.Store()) }) != nil {
 		return
 	}
@@ -144,7 +139,7 @@ func (n *Node) runNetwork(ctx context.Context, settled func()) error {
 	}
 	host := dataplane.Config{
 		Underlay: underlay.Options{PublicIP: n.id.Self().Addr}, Firewall: nat.Config{Masquerade: true, Forward: true},
-		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Logger: n.cfg.Logger,
+		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Probe: &n.probe, Logger: n.cfg.Logger,
 	}
 	network, err := overlay.New(overlay.Config{
 		Store: n.Store(), Backend: host.Backend, MachineID: n.id.Self().ID, IPMasq: true,
@@ -154,6 +149,7 @@ func (n *Node) runNetwork(ctx context.Context, settled func()) error {
 			switch s.Phase {
 			case overlay.PhaseHeld:
 				n.setFailure(partNetwork, s.BackendError)
+				n.writeDockerOptions()
 				settled()
 			case overlay.PhaseLost:
 				n.setFailure(partNetwork, string(s.Phase))

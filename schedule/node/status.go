@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -204,12 +205,17 @@ func (m MachineStatus) Problems() (all []Problem) {
 		partStore:    "Check its disk, and that TCP ports 2379 and 2380 are open between all machines.",
 		PartGateway:  "Correct " + configFile + ", and run: systemctl restart strake",
 		partNetwork:  "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
+		partTunnel:   "Containers cannot reach these machines. Open UDP port 51820 (vxlan: 8472) between them, also at your provider, and allow ping.",
 		partDNS:      "If another program has the port, change dns.listen in " + configFile + ".",
 		partResolver: "Install and start systemd-resolved. With another resolver, set dns.resolved to false in " + configFile + ".",
 		partReboot:   "See: locksmithctl status --all, and journalctl -u strake on that machine",
 	}
 	for _, p := range slices.Sorted(maps.Keys(m.Failures)) {
-		all = append(all, Problem{fmt.Sprintf("%s on %s: %s", p, m.Name, m.Failures[p]), cmp.Or(advice[p], "On that machine, see: journalctl -u strake")})
+		reason := m.Failures[p]
+		if p == partFirewall {
+			reason, advice[p], _ = strings.Cut(reason, "\n")
+		}
+		all = append(all, Problem{fmt.Sprintf("%s on %s: %s", p, m.Name, reason), cmp.Or(advice[p], "On that machine, see: journalctl -u strake")})
 	}
 	return all
 }

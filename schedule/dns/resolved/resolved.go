@@ -10,7 +10,6 @@
 package resolved
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -18,8 +17,12 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"strings"
+	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/strakeproject/strake/internal/command"
 )
 
 // The interface is one end of a veth pair, because not all kernels have dummy devices.
@@ -28,10 +31,17 @@ const (
 	peerName = "strake-dns-end"
 )
 
-// Route sends the queries for a domain to a server, until Remove or a reboot. A retry is safe.
+// timeout limits each call of resolvectl.
+const timeout = 10 * time.Second
+
+// Route sends the queries for a domain to a server, until Remove or a reboot. It changes nothing if the
+// route is in place. Call it regularly, because other programs can delete the interface or its settings.
 func Route(ctx context.Context, domain string, server netip.AddrPort) error {
 	if _, err := exec.LookPath("resolvectl"); err != nil {
 		return errors.New("systemd-resolved is not installed")
+	}
+	if isRouted(ctx, domain, server) {
+		return nil
 	}
 	if err := createLink(); err != nil {
 		return fmt.Errorf("create interface %s: %w", linkName, err)
@@ -45,11 +55,22 @@ func Route(ctx context.Context, domain string, server netip.AddrPort) error {
 		{"domain", "~" + domain},
 		{"dns", server.String()},
 	} {
-		if out, err := exec.CommandContext(ctx, "resolvectl", setting[0], linkName, setting[1]).CombinedOutput(); err != nil {
-			return fmt.Errorf("resolvectl %s: %w: %s", setting[0], err, bytes.TrimSpace(out))
+		if _, err := command.Output(ctx, timeout, "resolvectl", setting[0], linkName, setting[1]); err != nil {
+			return fmt.Errorf("resolvectl %s: %w", setting[0], err)
 		}
 	}
 	return nil
+}
+
+// isRouted asks systemd-resolved. An interface has the scope DNS only while it is up and has an address.
+func isRouted(ctx context.Context, domain string, server netip.AddrPort) bool {
+	out, err := command.Output(ctx, timeout, "resolvectl", "status", linkName)
+	status, address := strings.Join(strings.Fields(string(out)), " ")+" ", server.String()
+	if server.Port() == 53 {
+		address = server.Addr().String()
+	}
+	has := func(text string) bool { return strings.Contains(status, text+" ") }
+	return err == nil && has("Scopes: DNS") && (has("Servers: "+address) || has("Servers: "+server.String())) && has("Domain: ~"+domain)
 }
 
 // Remove undoes Route. Without a route it does nothing.

@@ -1,0 +1,130 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/overlay/daemon"
+	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/dns/resolved"
+)
+
+// The parts that other programs on the host can break. A Baseline does not have them.
+const (
+	partFirewall    Part = "firewall"
+	partTunnel      Part = "overlay tunnel"
+	partPodmanRules Part = "Podman's firewall rules"
+	partDocker      Part = "Docker's options"
+	partStates      Part = "unit states"
+)
+
+const (
+	dockerFile = "/run/flannel/flannel_docker_opts.env"
+	// hostInterval is the time between two checks of the host.
+	hostInterval = 5 * time.Second
+)
+
+// Stalled returns an error while the node hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
+func (n *Node) Stalled() error { return n.units.Stalled() }
+
+// watchHost starts the regular checks and repairs of the host. They need no store.
+func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
+	watch := func(p Part, check func(context.Context) error) {
+		tasks.Go(func() error {
+			for ctx.Err() == nil {
+				n.retry(ctx, p, check)
+				select {
+				case <-ctx.Done():
+				case <-time.After(hostInterval):
+				}
+			}
+			return nil
+		})
+	}
+	watch(partStates, func(context.Context) error { return n.units.Err() })
+	isSystem := n.cfg.Systemd != nil && !n.cfg.Systemd.User
+	if isSystem {
+		watch(partPodmanRules, new(firewall.PodmanRules).Repair)
+	}
+	if n.cfg.DNS != nil && n.cfg.DNS.Resolved {
+		watch(partResolver, func(ctx context.Context) error { return resolved.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
+	} else if isSystem { // an earlier configuration may have set the route
+		tasks.Go(func() error {
+			n.retry(ctx, partResolver, func(context.Context) error { return resolved.Remove() })
+			return nil
+		})
+	}
+	if n.cfg.Network != nil {
+		watch(partFirewall, func(context.Context) error { return n.cfg.checkFirewall(n.probe.Flows()) })
+		watch(partTunnel, n.checkTunnel)
+	}
+}
+
+// checkFirewall returns an error with the advice after its first line. Unreadable rules prove no fault.
+func (c *Config) checkFirewall(flows []firewall.Flow) error {
+	err := firewall.Check(flows...)
+	if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
+		return fmt.Errorf("%w\nTo open it, run on that machine:\n    %s", err, strings.Join(blocked.Commands, "\n    "))
+	} else if err != nil {
+		c.Logger.Debug("failed to read the firewall", "err", err)
+	}
+	return nil
+}
+
+func (n *Node) checkTunnel(ctx context.Context) error {
+	var names []string
+	silent := n.probe.Unreachable(ctx, n.cfg.Ports.API)
+	for _, m := range n.id.Machines() {
+		if slices.Contains(silent, m.Addr) {
+			names = append(names, m.Name)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return fmt.Errorf("no answer from %s", strings.Join(names, ", "))
+}
+
+func (n *Node) writeDockerOptions() {
+	reason := ""
+	if err := daemon.WriteDockerOptions(subnetFile, dockerFile, daemon.DockerOptions{Individual: true}); err != nil {
+		reason = err.Error()
+	}
+	n.setFailure(partDocker, reason)
+}
+
+// checkJoinPath looks for a firewall between this machine and the one that has invited it. It runs
+// before a join spends the token.
+func (c *Config) checkJoinPath(ctx context.Context) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", c.joinAddr())
+	if err != nil {
+		return fmt.Errorf("check the address, and that TCP port %d is open there: %w", c.Ports.API, err)
+	}
+	conn.Close()
+	peer := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
+	flows := []firewall.Flow{{From: peer, To: c.Self.Addr, Port: c.Ports.API}}
+	for _, port := range []uint16{c.Ports.Client, c.Ports.Peer} {
+		flows = append(flows, firewall.Flow{From: peer, To: c.Self.Addr, Port: port})
+		conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", netip.AddrPortFrom(peer, port).String())
+		if err == nil {
+			conn.Close()
+		} else if !errors.Is(err, syscall.ECONNREFUSED) { // a spare does not listen
+			return fmt.Errorf("open TCP port %d in the firewall of %s: %w", port, peer, err)
+		}
+	}
+	if err := c.checkFirewall(flows); err != nil {
+		return fmt.Errorf("%s on %s: %w", partFirewall, c.Self.Name, err)
+	}
+	return nil
+}
