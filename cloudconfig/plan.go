@@ -460,5 +460,6 @@ func isNetworkDir(dir string) bool {
 // unitDirs are the directories of unit files. If several directories contain a unit, the first one
 // is used, as in systemd.
 var unitDirs = []string{
-	"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system",
+	"/etc/systemd/system", "/etc/systemd/system.attached", "/run/systemd/system",
+	"/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system",
 }

@@ -1,19 +1,19 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"strings"
+	"time"
 
 	"golang.org/x/term"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/node"
@@ -65,10 +65,10 @@ func progress(step string) {
 	}
 }
 
-// execute runs a program. The error contains its output.
-func execute(ctx context.Context, command ...string) error {
-	if out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w\n%s", strings.Join(command, " "), err, bytes.TrimSpace(out))
+// execute runs a program. The time limit allows for a job of systemd that waits for other units.
+func execute(ctx context.Context, argv ...string) error {
+	if _, err := command.Output(ctx, 5*time.Minute, argv...); err != nil {
+		return fmt.Errorf("%s: %w", strings.Join(argv, " "), err)
 	}
 	return nil
 }

@@ -11,9 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"time"
-
-	"golang.org/x/sys/unix"
+	"slices"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 )
@@ -39,16 +37,19 @@ func (installCmd) Run(ctx context.Context) error {
 // install copies the program, and creates the links and the configuration file unless they exist. If the
 // machine is in a cluster, it also starts the service.
 func install(ctx context.Context) error {
-	path := filepath.Join(programDir(), "strake")
-	if _, err := os.Stat("/usr/local/bin/strake"); err == nil { // systemd and the shell look there first
-		path = "/usr/local/bin/strake"
+	path := programPath()
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
 	}
-	if own, _ := os.Executable(); own != path {
+	if !isSameFile(ownProgram, path) {
 		if err := copyOwnProgram(path); err != nil {
 			return err
 		}
 	}
 	warn := func(message string) { fmt.Println(message + ".") }
+	if dir := filepath.Dir(path); dir == optDir && !slices.Contains(filepath.SplitList(os.Getenv("PATH")), dir) {
+		warn("The programs are in " + dir + ": add it to your PATH")
+	}
 	if err := installLinks(path, warn); err != nil {
 		return err
 	}
@@ -62,20 +63,13 @@ func install(ctx context.Context) error {
 	if _, err := os.Stat(stateDir); err != nil {
 		return nil
 	}
-	if err := os.WriteFile(serviceFile, serviceText, 0o644); err != nil {
+	if err := os.WriteFile(serviceFile, serviceFor(path), 0o644); err != nil {
 		return err
 	}
-	if err := installOldNames(ctx, warn); err != nil {
+	if err := installUnits(ctx, path, warn); err != nil {
 		return err
 	}
 	return systemctl(ctx, "enable", "--now", "strake.service")
-}
-
-func programDir() string {
-	if unix.Access("/usr/bin", unix.W_OK) != nil {
-		return "/usr/local/bin"
-	}
-	return "/usr/bin" // old unit files have paths such as /usr/bin/etcdctl
 }
 
 // installLinks links the names of the other programs to path, unless they exist.
@@ -85,7 +79,7 @@ func installLinks(path string, skipped func(message string)) error {
 		if err := os.Symlink(path, link); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
-		if target, _ := filepath.EvalSymlinks(link); target != path {
+		if !isSameFile(link, path) {
 			skipped(link + " is another program, and stays")
 		}
 	}
@@ -106,8 +100,6 @@ func uninstallService(ctx context.Context) error {
 }
 
 func systemctl(ctx context.Context, args ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute) // a job may wait for other units
-	defer cancel()
 	return execute(ctx, append([]string{"systemctl"}, args...)...)
 }
 

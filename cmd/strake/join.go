@@ -149,5 +149,8 @@ func inspect(ctx context.Context) error {
 		conn.Close()
 		return errors.New("fleetd runs on this machine: disable it first")
 	}
+	if err := checkInstall(ctx); err != nil {
+		return fmt.Errorf("cannot install on this machine: %w", err)
+	}
 	return nil
 }

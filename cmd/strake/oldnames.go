@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
@@ -28,9 +27,6 @@ var oldNames = []oldName{"etcd.service", "etcd2.service", "fleet.service", "flan
 var oldNameText []byte
 
 const (
-	// oldNameDir hides the package's units in /usr/lib, which would start a separate etcd. Masks and the
-	// administrator's units in /etc and /run take precedence over it.
-	oldNameDir = "/usr/local/lib/systemd/system"
 	// unitHeader begins each unit file of strake. Package cloudconfig and the package's preremove look for it, too.
 	unitHeader = "# Written by strake."
 	// upholdFile starts the units during the reload that removes the aliases. Otherwise systemd would stop
@@ -39,9 +35,6 @@ const (
 
 	partOldNames node.Part = "old service names"
 )
-
-// aliasLines matches the part of strake.service with which earlier versions declared the old names.
-var aliasLines = regexp.MustCompile(`(?m)^(# Unit files for CoreOS .*\n)?Alias=etcd\.service .*\n`)
 
 // completeUpgrade installs the files that belong to this version, because an upgrade replaces only the
 // program. It waits until the upgrade is final, so that a rollback finds the files of its own version.
@@ -57,7 +50,7 @@ func (d *daemon) completeUpgrade(ctx context.Context) {
 		if wait.Until(ctx, checkFinal) != nil {
 			return
 		}
-		err := installOldNames(ctx, skipped)
+		err := installUnits(ctx, d.program.path, skipped)
 		if isUpgrade {
 			err = errors.Join(err, installLinks(d.program.path, skipped))
 		}
@@ -67,9 +60,10 @@ func (d *daemon) completeUpgrade(ctx context.Context) {
 	}
 }
 
-// installOldNames creates and starts the units, and replaces the aliases of earlier versions. It calls
-// skipped with a message for each name that is not available. If all files are up to date, it changes nothing.
-func installOldNames(ctx context.Context, skipped func(message string)) error {
+// installUnits brings strake.service up to date, and creates and starts the old names in place of the aliases
+// of earlier versions. It calls skipped with a message for each name that is not available. If all files are
+// up to date, it changes nothing. Going back to version 0.1.0 keeps the files, so they must suit it, too.
+func installUnits(ctx context.Context, program string, skipped func(message string)) error {
 	service, err := os.ReadFile(serviceFile)
 	if err != nil || len(service) == 0 { // without the service, the daemon was started by hand
 		return ignoreNotExist(err)
@@ -85,8 +79,8 @@ func installOldNames(ctx context.Context, skipped func(message string)) error {
 		}
 		changes = append(changes, n.changes(conflict == "")...)
 	}
-	if aliasLines.Match(service) {
-		changes = append(changes, func() error { return writeUnit(serviceFile, aliasLines.ReplaceAll(service, nil)) })
+	if text := serviceFor(program); isOwnUnit(serviceFile) && !bytes.Equal(service, text) {
+		changes = append(changes, func() error { return writeUnit(serviceFile, text) })
 	}
 	if len(changes) == 0 && !exists(upholdFile) {
 		return nil
@@ -100,11 +94,13 @@ func installOldNames(ctx context.Context, skipped func(message string)) error {
 			return err
 		}
 	}
-	return systemctl(ctx, "start", "--no-block", "strake.service") // starts the names if systemd lacks Upholds=
+	// This starts the names if systemd lacks Upholds=. The default job mode would cancel a stop of strake.
+	return systemctl(ctx, "start", "--no-block", "--job-mode=fail", "strake.service")
 }
 
 // removeOldNames stops the units and removes their files. The caller must reload systemd.
 func removeOldNames(ctx context.Context) error {
+	var files []string // oldNameDir depends on them
 	for _, n := range oldNames {
 		if isOwnUnit(n.file()) {
 			if n.conflict() == "" {
@@ -112,20 +108,21 @@ func removeOldNames(ctx context.Context) error {
 					return err
 				}
 			}
-			if err := os.Remove(n.file()); err != nil {
-				return err
-			}
+			files = append(files, n.file())
 		}
-		if err := ignoreNotExist(os.Remove(n.wantsLink())); err != nil {
+		files = append(files, n.wantsLink())
+	}
+	for _, file := range files {
+		if err := ignoreNotExist(os.Remove(file)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (n oldName) file() string { return filepath.Join(oldNameDir, string(n)) }
+func (n oldName) file() string { return filepath.Join(oldNameDir(), string(n)) }
 func (n oldName) wantsLink() string {
-	return filepath.Join(oldNameDir, "strake.service.wants", string(n))
+	return filepath.Join(oldNameDir(), "strake.service.wants", string(n))
 }
 func (n oldName) alias() string { return filepath.Join(filepath.Dir(serviceFile), string(n)) }
 

@@ -50,7 +50,7 @@ decide
 const guardText = `# Written by strake upgrade, and removed when it ends.
 [Service]
 ExecStartPre=-/bin/sh -c 'test -d ` + switchDir + ` || test ! -e ` + guardFile + ` || { \
-	for d in /usr/bin /usr/local/bin; do test ! -e $$d/strake.old || mv $$d/strake.old $$d/strake; done; \
+	for d in ` + programDirs + `; do test ! -e $$d/strake.old || mv $$d/strake.old $$d/strake; done; \
 	echo "was interrupted in its trial" >` + failureFile + `; sync; rm ` + guardFile + `; }'
 `
 
