@@ -201,10 +201,13 @@ func (f *Fleet) Joined() <-chan struct{} {
 func (f *Fleet) Stalled() error { return f.agent.Stalled() }
 
 // Err returns an error while the published states of this machine are out of date: the agent hangs, or
-// systemd does not answer.
+// systemd or Podman does not answer.
 func (f *Fleet) Err() (err error) {
 	if f.services != nil {
 		_, err = f.services.States(context.Background()) // does not wait
+	}
+	if containers, ok := f.cfg.Runner.(*quadlet.Runner); ok {
+		err = cmp.Or(err, containers.Err())
 	}
 	return cmp.Or(err, f.Stalled())
 }

@@ -3,6 +3,7 @@ package quadlet
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -46,7 +47,7 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		all, err := listContainers(ctx)
+		all, err := r.awaitContainers(ctx)
 		for _, c := range all {
 			switch {
 			case !q.owns(c.service()):
@@ -60,6 +61,29 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		}
 		return err
 	}
+}
+
+// awaitContainers lists the containers, however long Podman hangs. A timeout must not fail a health
+// check: the restart would stop a container that works, and Podman could not start it again.
+func (r *Runner) awaitContainers(ctx context.Context) ([]container, error) {
+	all, err := listContainers(ctx)
+	hangs := func() bool { return errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil }
+	if hangs() {
+		r.overdue.Add(1)
+		defer r.overdue.Add(-1)
+	}
+	for hangs() {
+		all, err = listContainers(ctx)
+	}
+	return all, err
+}
+
+// Err returns an error while a health check has waited for Podman for more than 30 seconds.
+func (r *Runner) Err() error {
+	if r.overdue.Load() > 0 {
+		return errors.New("podman does not answer, so the health of containers is out of date")
+	}
+	return nil
 }
 
 // preparePodman does all that a unit needs from Podman before it is loaded.

@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/unit"
@@ -64,6 +65,7 @@ type Runner struct {
 	runner  unit.Runner
 	version podmanVersion
 	podman  podmanQueue
+	overdue atomic.Int32 // number of health checks for Err
 
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
