@@ -2,10 +2,8 @@
 
 // Package firewall finds the rules of other programs that block a cluster, and tells how to open them:
 //
-//	err := firewall.Check(firewall.Flow{From: peer, To: self, UDP: true, Port: 51820})
-//	if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
-//		fmt.Println(blocked, blocked.Commands)
-//	}
+//	err := firewall.Check(flows...)
+//	blocked, ok := errors.AsType[*firewall.BlockedError](err)
 //
 // It reads the IPv4 rules in nftables, which include those of ufw, firewalld, Docker and iptables-nft.
 // It does not see iptables-legacy. Check changes nothing. All of it needs the capability CAP_NET_ADMIN.
