@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -145,13 +146,13 @@ func pull(ctx context.Context, image podman.Image, flags []string) error {
 	if !slices.Contains([]string{"missing", "ifnotpresent", "newer", "always"}, policy) {
 		return nil
 	}
-	_, err := execute(ctx, podmanTimeout, "podman", "image", "exists", image.Name)
+	_, err := command.Output(ctx, podmanTimeout, "podman", "image", "exists", image.Name)
 	exit, ok := errors.AsType[*exec.ExitError](err)
 	isNeeded := ok && exit.ExitCode() == 1 || policy == "always"
 	if !isNeeded && policy != "newer" {
 		return nil
 	}
-	_, err = execute(ctx, pullTimeout, slices.Concat([]string{"podman", "pull", "--quiet"}, flags, []string{image.Name})...)
+	_, err = command.Output(ctx, pullTimeout, slices.Concat([]string{"podman", "pull", "--quiet"}, flags, []string{image.Name})...)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() && isNeeded {
 		text := err.Error() // earlier lines are about retries
 		return fmt.Errorf("pull %s: %s", image.Name, text[strings.LastIndex(text, "\nError: ")+1:])

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -56,11 +57,11 @@ func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byt
 			maps.Copy(all, s.Shipped)
 		})
 	}
-	command := []string{"podman", "volume", "create", "--ignore", "--opt=o=" + s.Options}
+	argv := []string{"podman", "volume", "create", "--ignore", "--opt=o=" + s.Options}
 	for name, value := range s.Labels {
-		command = append(command, "--label="+name+"="+value)
+		argv = append(argv, "--label="+name+"="+value)
 	}
-	_, err := execute(ctx, podmanTimeout, append(command, "--", v.Name)...)
+	_, err := command.Output(ctx, podmanTimeout, append(argv, "--", v.Name)...)
 	return err
 }
 
@@ -88,7 +89,7 @@ func inspectPodmanVolume(ctx context.Context, name string) (path string, s volum
 		Labels, Options          map[string]string
 	}
 	var all []volume
-	out, err := execute(ctx, podmanTimeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
+	out, err := command.Output(ctx, podmanTimeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
