@@ -46,6 +46,7 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 	if q == nil || !q.Checked {
 		return nil
 	}
+	watches := map[string]hangWatch{} // by container
 	return func(ctx context.Context) error {
 		all, err := r.awaitContainers(ctx)
 		for _, c := range all {
@@ -57,6 +58,12 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 				return fmt.Errorf("container %s has exited with %d", c.Names[0], c.ExitCode)
 			case c.Restarts > 1 && time.Since(time.Unix(c.StartedAt, 0)) < 10*time.Second:
 				return fmt.Errorf("podman restarts container %s again and again", c.Names[0])
+			case strings.Contains(c.Status, "healthy"):
+				w := watches[c.Names[0]]
+				if w.hangs(ctx, c.Names[0]) {
+					return fmt.Errorf("the health check of container %s does not return", c.Names[0])
+				}
+				watches[c.Names[0]] = w
 			}
 		}
 		return err
