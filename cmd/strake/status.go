@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 type statusCmd struct{}
@@ -57,7 +58,7 @@ func printStatus(s node.Status) {
 			actual = append(actual, state+" on "+strings.Join(on[state], ", "))
 		}
 		verdict := string(u.Verdict.Kind)
-		if !u.Verdict.Since.IsZero() && !u.Verdict.OK {
+		if !u.Verdict.Since.IsZero() && !u.Verdict.OK && u.Verdict.Kind != registry.Unhealthy { // Since is then its start
 			verdict += " since " + u.Verdict.Since.Local().Format(time.DateTime)
 		}
 		if u.Verdict.Restarts > 0 {

@@ -116,6 +116,18 @@ func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 	awaitStatus(t, b, "b up; a up; web.service is working on b")
 }
 
+func TestNoUnitWorksOnAMachineThatDoesNotRespond(t *testing.T) {
+	t.Parallel()
+	a := start(t, config(t, "a"), nil)
+	start(t, config(t, "b"), a)
+	c := start(t, config(t, "c"), a)
+	deployWeb(t, a, "MachineID=c")
+	check(c.Close(limited(t)))
+	if u := must(a.Status(limited(t))).Fleet.Units; len(u) > 0 && u[0].Verdict.OK {
+		t.Errorf("got the verdict %q, want none that is OK", u[0].Verdict)
+	}
+}
+
 func TestAMachineWithAUnitThatCannotMoveStays(t *testing.T) {
 	t.Parallel()
 	a := start(t, config(t, "a"), nil)

@@ -112,9 +112,27 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	asking.Wait()
 	for i, m := range s.Machines {
 		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
+		if m.Err != nil {
+			s.doubt(m)
+		}
 	}
 	s.Problems, s.Warnings = append(s.problems(), s.rebootProblems()...), append(s.warnings(), s.rebootWarnings()...)
 	return s, ctx.Err()
+}
+
+// doubt withdraws the verdicts about a machine that does not respond. Its states stay in the store until
+// they expire, one by one. The problem of the machine stands for its units.
+func (s Status) doubt(m MachineStatus) {
+	unknown := registry.Verdict{Kind: registry.Unknown, Reason: "is out of reach", Machine: m.ID}
+	isStale := func(v registry.Verdict) bool { return v.Machine == m.ID && (v.OK || v.Kind == registry.Starting) }
+	for i := range s.Fleet.Units {
+		u := &s.Fleet.Units[i]
+		if j := slices.IndexFunc(u.Verdicts, isStale); j >= 0 {
+			if u.Verdicts[j] = unknown; u.Verdict.OK || isStale(u.Verdict) {
+				u.Verdict, u.Problem = unknown, ""
+			}
+		}
+	}
 }
 
 func (s Status) state(m MachineStatus) string {
