@@ -87,6 +87,14 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 	return c.remove(context.WithoutCancel(ctx), self) // it has a time limit, and must not end halfway
 }
 
+// endHandOver lets a machine that has joined again take units. Its earlier units stay where they are.
+func (c *Client) endHandOver(ctx context.Context) error {
+	if err := c.registry.DismissDrain(ctx, c.id.Self().ID); err != nil {
+		return err
+	}
+	return c.fleet.Undrain(ctx, c.id.Self().ID)
+}
+
 func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	c.cfg.Progress("Removing " + m.Name)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)

@@ -79,7 +79,7 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 		n.setFailure(PartAgent, "")
 	}
 	if n.isNew && !n.id.Self().Witness { // an earlier HandOver may have drained a machine with this ID
-		start(partJoin, func(ctx context.Context) error { return n.fleet.Undrain(ctx, n.id.Self().ID) })
+		start(partJoin, n.endHandOver)
 	}
 	if n.cfg.Reboot != nil {
 		start(partReboot, n.coordinateReboots)

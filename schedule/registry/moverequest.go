@@ -80,6 +80,11 @@ func (r *Registry) forgetDrain(ctx context.Context, machine string) error {
 	return r.dismissMoves(ctx, machine, func(m Move) bool { return m.Phase != MoveComplete || state.Node.Value != stateDraining })
 }
 
+// DismissDrain forgets the finished moves of a machine's last drain, so that no unit returns to it.
+func (r *Registry) DismissDrain(ctx context.Context, machine string) error {
+	return r.dismissMoves(ctx, machine, func(Move) bool { return true })
+}
+
 func (r *Registry) dismissMoves(ctx context.Context, machine string, selected func(Move) bool) error {
 	all, err := r.Moves(ctx)
 	for _, m := range all {
