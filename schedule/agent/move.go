@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -109,6 +111,19 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 		now.Done, now.Message, now.Progress = true, m.Message, m.Progress
 		return r.registry.SetMove(ctx, now)
 	})
+}
+
+// isSteady returns Run.Steady.
+func (r *reconciler) isSteady(u desiredUnit, rec record) bool {
+	h := r.history(u.Name)
+	if u.Move == nil && !u.RollingOut() || !rec.state.IsActive() || rec.health != "" && rec.health != registry.Healthy {
+		h.steadyAt = time.Time{}
+		return false
+	}
+	if h.steadyAt.IsZero() || !h.steadyRun.Equal(rec.state.Since) {
+		h.steadyRun, h.steadyAt = rec.state.Since, time.Now().Add(cmp.Or(u.Options.HealthGrace, trial.DefaultGrace))
+	}
+	return r.isPast(h.steadyAt)
 }
 
 // fetchNext fetches what the next file of a unit needs, and adds the result to its Run. The engine waits

@@ -281,6 +281,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 	for name, rec := range published {
 		if u, desired := r.desired[name]; desired {
 			rec.run.Heals = r.heal(ctx, u, rec)
+			rec.run.Steady = r.isSteady(u, rec)
 			r.fetchNext(ctx, u, &rec.run)
 			published[name] = rec
 		}

@@ -38,6 +38,9 @@ type history struct {
 	healthyRun time.Time     // begin of the last run that has passed its health check
 	warmUp     time.Duration // from its first start until it worked; 0 before
 
+	steadyRun time.Time // begin of the run that is on trial
+	steadyAt  time.Time // end of its HealthGrace; zero while it does not work
+
 	seen      bool
 	restarts  int
 	restarted time.Time     // begin of the present run

@@ -403,3 +403,27 @@ func TestAFailedReturnIsReported(t *testing.T) {
 		}
 	})
 }
+
+func TestATrialOnADeadMachineDoesNotPass(t *testing.T) {
+	const web = "[Service]\nExecStart=/web\n[X-Fleet]\nHealthGrace=2s\n"
+	cutAfterStart := func(w *world) {
+		for w.startsOf("web.service") < 2 || w.where("web.service") == "" {
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(1500 * time.Millisecond)
+		w.setCut(w.where("web.service"), true)
+	}
+	for _, id := range []string{"m2", "m3"} { // at least one of them is not the leader
+		simulate(t, func(w *world) {
+			w.deploy("-- web.service --\n" + web + "Prefer=hostname=m1\nRequire=hostname!=" + id)
+			go cutAfterStart(w)
+			w.want(w.client.Drain(w.limited(), "m1"), ".*failed: .* is out of reach")
+		})
+		simulate(t, func(w *world) {
+			w.deploy("-- web.service --\n" + web + "MachineID=" + id)
+			go cutAfterStart(w)
+			w.ok(w.reg.RollOut(w.Context(), "web.service", w.parse(web+"Heal=no\nMachineID="+id)))
+			w.want(deploy.WaitForRollouts(w.limited(), w.client, []string{"web.service"}, deploy.WaitOptions{}), ".*no machine can run.*")
+		})
+	}
+}

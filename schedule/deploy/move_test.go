@@ -57,7 +57,7 @@ const webOnM1 = "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nPrefer
 
 func TestAUnitThatFailsOnOneMachineHealsOnAnother(t *testing.T) {
 	for more, want := range map[string]string{
-		"": "m[23]", "Heal=no": "", "Movable=no": "", "Pin=first": "", "[Service]\nStateDirectory=web": "",
+		"": "m[23]", "Heal=no": "", "Movable=no": "", "Pin=first": "", "[Service]\nStateDirectory=web": "", "[Service]\nReadWritePaths=/srv": "",
 		"[Unit]\nRequires=job.service\n-- job.service --\n[Service]\nType=oneshot\n[X-Fleet]\nPrefer=hostname=m1": "",
 	} {
 		simulate(t, func(w *world) {

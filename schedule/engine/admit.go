@@ -118,7 +118,7 @@ func (r *rollouts) whyStay(m registry.Move) string {
 		switch home := r.layout.Home(u.Name); {
 		case home.Reason != "":
 			return home.Reason
-		case len(unit.PossibleData(u.Name, u.File)) > 0:
+		case len(unit.PossibleData(u.Name, u.File))+len(u.File.Values("Service", "ReadWritePaths")) > 0:
 			return u.Name + " may have data on its machine"
 		case u.Profile.Job:
 			return "it is tied to the job " + u.Name

@@ -339,6 +339,7 @@ func (r *rollouts) observeMove(m registry.Move, w *phaseWatch) (passed bool, pro
 		}
 		v := r.verdictOn(u.Name, m.Site())
 		ok, failure := t.Observe(r.now, v)
+		ok = ok && (u.Move == nil || r.isConfirmed(u, v))
 		if r.continueAt(t.Next()); failure == nil && !trial.Works(v) && r.isPast(w.begin.Add(u.StartLimit())) {
 			if ok = v.OK; !ok { // a long job has not failed
 				failure = &v

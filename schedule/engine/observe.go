@@ -136,6 +136,7 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	if failure != nil {
 		return false, "unit " + failure.String()
 	}
+	passed = passed && r.isConfirmed(u, v)
 	if r.continueAt(up.Next()); passed && up.passed.IsZero() {
 		up.passed = now
 	}
@@ -156,6 +157,12 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 		return false, fmt.Sprintf("unit is not healthy after %v: %s", timeout, r.states(u)[v.Machine].Health)
 	}
 	return false, fmt.Sprintf("unit is not active after %v", timeout)
+}
+
+// isConfirmed reports whether the machine of a unit has lived to the end of its trial, see Run.Steady.
+func (r *rollouts) isConfirmed(u registry.Unit, v registry.Verdict) bool {
+	m, _ := r.cache.Machine(v.Machine)
+	return !m.Moves || v.Kind != registry.Working || r.states(u)[v.Machine].Run.Steady
 }
 
 // observeKept is like observe for Rollout.Keeps. Their failures count only when the unit itself has

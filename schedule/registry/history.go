@@ -16,7 +16,7 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 	}
 	switch m := u.LastMove(MoveHeal); {
 	case m.Phase == "" || m.Units[0] != u.Name || m.Hash != u.Hash.String() || u.DesiredState != Launched:
-	case u.Verdict.OK && m.Phase == MoveComplete:
+	case u.Verdict.OK && m.Phase == MoveComplete && u.Machine == m.To:
 		warn("On that machine, see: journalctl -u", "kept failing on %s, and was moved to %s", l.MachineName(m.From), l.MachineName(m.To))
 	case !u.Verdict.OK && m.Rounds > 0:
 		warn("See: fleetctl journal", "keeps failing, and is retried less and less often: %s", cmp.Or(m.Message, "it has failed on each machine"))

@@ -69,6 +69,9 @@ type Run struct {
 	Hung bool `json:"hung,omitempty"`
 	// Heals counts the restarts by the agent since the unit has last worked for a while.
 	Heals int `json:"heals,omitempty"`
+	// Steady is true if a unit with a move or a rollout has worked for its HealthGrace. Only its machine
+	// can tell: the state of a dead machine stays until it expires.
+	Steady bool `json:"steady,omitempty"`
 	// Fetched is the ID of a Rollout whose secrets and images the machine has looked for. FetchError
 	// says what is missing.
 	Fetched    string `json:"fetched,omitempty"`
