@@ -26,7 +26,7 @@ $ curl -s 10.77.0.1:8090 && strake status && fleetctl uncordon m1
 	run(t, m3, makeImage)
 	write(t, m3, "/root/web.container", "[Container]\nImage=localhost/web\nRunInit=yes\nPublishPort=81:80\nVolume=/etc/machine-id:/www/index.html:ro\n"+
 		"HealthCmd=wget -q -O - http://127.0.0.1/\nHealthInterval=2s\nHealthTimeout=2s\nStopTimeout=1\nNotify=healthy\n[X-Fleet]\nMachineMetadata=hostname=m3\n")
-	run(t, m3, "fleetctl start web.container && kill -STOP $(podman top systemd-web hpid comm | awk '/httpd/ {print $1; exit}') && ! curl -s -m 1 10.77.0.3:81")
+	run(t, m3, "fleetctl start /root/web.container && kill -STOP $(podman top systemd-web hpid comm | awk '/httpd/ {print $1; exit}') && ! curl -s -m 1 10.77.0.3:81")
 
 	// The restart of the frozen server fails, because its program is gone.
 	run(t, m2, install)
