@@ -61,6 +61,9 @@ type reconciler struct {
 	// launched until it has stopped.
 	unloading map[string]bool
 	retries   map[string]retry // units whose last task failed
+
+	awaited    []string // see awaitsUnloads
+	awaitUntil time.Time
 }
 
 type retry struct {
@@ -172,6 +175,9 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	})
 	loaded := map[string]bool{}
 	for _, op := range []operation{unload, load, stop, start, prepare} {
+		if op == load && r.awaitsUnloads() {
+			break
+		}
 		var batch []task
 		for _, t := range tasks {
 			_, unloading := r.unloading[t.unit]
@@ -194,11 +200,7 @@ func (r *reconciler) iterate(ctx context.Context) error {
 		for _, t := range r.do(ctx, op, batch) {
 			if loaded[t.unit] = op != unload; op == unload {
 				r.unloading[t.unit] = actual[t.unit].Started
-			}
-		}
-		if op == unload {
-			if err := r.awaitUnloaded(ctx, batch); err != nil {
-				return err
+				r.awaited, r.awaitUntil = append(r.awaited, t.unit), cmp.Or(r.awaitUntil, time.Now().Add(unloadWait))
 			}
 		}
 	}
@@ -353,25 +355,14 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 	return completed
 }
 
-// awaitUnloaded waits until the units have stopped, but not longer than
-// unloadWait.
-func (r *reconciler) awaitUnloaded(ctx context.Context, tasks []task) error {
-	defer notify(r.changed) // run another iteration: this wait has consumed signals of other units
-	for timeout := time.After(unloadWait); ; {
-		if _, err := r.readStates(ctx); err != nil {
-			return err
-		}
-		if !slices.ContainsFunc(tasks, func(t task) bool { _, ok := r.unloading[t.unit]; return ok }) {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-timeout:
-			return nil
-		case <-r.changed:
-		}
+// awaitsUnloads reports whether other tasks must wait for units that are stopping. They wait for at most
+// unloadWait. Meanwhile the iterations go on, and announce further units that leave.
+func (r *reconciler) awaitsUnloads() bool {
+	if slices.ContainsFunc(r.awaited, func(name string) bool { _, ok := r.unloading[name]; return ok }) && !r.isPast(r.awaitUntil) {
+		return true
 	}
+	r.awaited, r.awaitUntil = nil, time.Time{}
+	return false
 }
 
 // errorsByUnit splits an error of the Runner into the errors of the failed
