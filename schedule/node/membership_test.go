@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"testing"
 
+	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -61,13 +62,16 @@ func TestAWitnessVotesAndRunsNothing(t *testing.T) {
 		browser := http.Client{Transport: &http.Transport{TLSClientConfig: a.Identity().Client()}}
 		response := must(browser.Get("https://" + netip.AddrPortFrom(first.Self.Addr, first.Ports.API).String()))
 		defer response.Body.Close()
-		if got := must(io.ReadAll(response.Body)); !regexp.MustCompile("<th>w<.*>" + want).Match(got) {
-			t.Errorf("want w as %s, got %s", want, got)
+		if got := must(io.ReadAll(response.Body)); !regexp.MustCompile(want).Match(got) {
+			t.Errorf("want %s, got %s", want, got)
 		}
 	}
-	wantPage("witness")
+	wantPage("<th>w<.*>witness")
+	check(reboot.HaltAll(ctx, a.Store(), reboot.Halt{Reason: "bad kernel"}))
+	wantPage("banner bad.*halted.*bad kernel")
+	check(reboot.Resume(ctx, a.Store()))
 	check(w.Close(ctx))
-	wantPage("down")
+	wantPage("<th>w<.*>down")
 	w = start(t, third, nil)
 
 	check(b.Close(ctx))

@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // workload is the reboot.Workload of a node: the units of the cluster, the store, and the parts of the node.
@@ -67,6 +68,19 @@ func (s Status) rebootProblems() []Problem {
 		what += " since " + halt.Time.Local().Format(time.DateTime)
 	}
 	return []Problem{{what + ": " + halt.String(), "When the next machine can reboot safely, run: locksmithctl resume"}}
+}
+
+// haltNotices shows a halt on the web page.
+func (n *Node) haltNotices(ctx context.Context) (all []registry.Notice, err error) {
+	var s Status
+	for _, m := range n.id.Machines() {
+		s.Machines = append(s.Machines, MachineStatus{Machine: m})
+	}
+	s.Halt, err = reboot.Halted(ctx, n.Store())
+	for _, p := range s.rebootProblems() {
+		all = append(all, registry.Notice{Text: p.What, Advice: p.Advice, Problem: true})
+	}
+	return all, err
 }
 
 func (s Status) rebootWarnings() []Problem {

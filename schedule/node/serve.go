@@ -31,7 +31,7 @@ func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
 		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
 		Reboots:  func(ctx context.Context) ([]page.RebootGroup, error) { return rebootGroups(ctx, n.Store()) },
-		Expected: n.expectedAgents, Witnesses: n.witnesses,
+		Expected: n.expectedAgents, Witnesses: n.witnesses, Notices: n.haltNotices,
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation

@@ -50,6 +50,8 @@ type Config struct {
 	Expected func() []registry.Machine
 	// Witnesses returns the machines that vote in the store and run no units. Default: none.
 	Witnesses func(context.Context) []Witness
+	// Notices returns findings that are not in the registry. Default: none.
+	Notices func(context.Context) ([]registry.Notice, error)
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
 	// Logger receives logins and changes. Default: no logging.
@@ -143,6 +145,11 @@ func (p *Page) read(r *http.Request) (v view, status int) {
 	o, err := p.cfg.Registry.Overview(r.Context())
 	if err == nil && p.cfg.Reboots != nil {
 		v.Reboots, err = p.cfg.Reboots(r.Context())
+	}
+	if err == nil && p.cfg.Notices != nil {
+		var more []registry.Notice
+		more, err = p.cfg.Notices(r.Context())
+		o.Notices = append(o.Notices, more...)
 	}
 	if err != nil {
 		v.Error = "The store is unavailable. Running units keep running. " + err.Error()
