@@ -65,6 +65,9 @@ type Config struct {
 	// It should be below /run. The Runner must support LoadCredential=, as systemd does since
 	// version 247. Default: units with Secrets= fail to load.
 	SecretsDir string
+	// StateFile keeps the units of the machine for a boot without a quorum, see [Agent.RunAlone]. Its
+	// directory must exist. Default: the agent starts nothing without the store.
+	StateFile string
 	// Heal restarts a service that fails or stays unhealthy, and then asks the engine for another
 	// machine. Default: the unit stays as systemd leaves it.
 	Heal bool
@@ -89,6 +92,7 @@ type Agent struct {
 	cfg       Config
 	publisher *publisher
 	progress  progress
+	saved     *stateFile
 	joined    chan struct{} // closed when registration is set
 	done      chan struct{} // closed when Run has returned
 
@@ -116,7 +120,12 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+	saved := &stateFile{registry: cfg.Registry, path: cfg.StateFile}
+	if err := saved.read(); err != nil {
+		cfg.Logger.Warn("ignoring the saved units", "file", cfg.StateFile, "err", err)
+	}
 	return &Agent{
+		saved:     saved,
 		cfg:       cfg,
 		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, cfg.TTL, cfg.Logger),
 		joined:    make(chan struct{}),
@@ -146,6 +155,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer close(a.done)
 
 	machine := a.describe(ctx, a.cfg.Machine.Facts)
+	stopAlone := a.startAlone(ctx)
+	defer stopAlone()
 	reg, err := a.join(ctx, machine)
 	if err != nil {
 		return nil // ctx has ended
@@ -158,7 +169,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	})
 	goroutines.Go(func() { a.updateFacts(ctx, reg) })
 	goroutines.Go(func() { a.publisher.run(ctx) })
-	a.reconcile(ctx, machine)
+	a.reconcile(ctx, machine, stopAlone)
 	goroutines.Wait()
 	if err := context.Cause(ctx); errors.Is(err, registry.ErrSuperseded) {
 		return err
@@ -277,7 +288,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 		<-a.done
 	}
 	names, err := a.unloadAll(ctx)
-	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir))
+	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear())
 	a.mu.Lock()
 	reg := a.registration
 	a.mu.Unlock()

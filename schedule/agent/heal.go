@@ -98,7 +98,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdic
 	if last.Hash != u.stored.String() || last.Batch == h.outlived {
 		last = registry.Move{}
 	}
-	if isHopeless && !u.Global() && u.Move == nil && r.isPast(h.since.Add(doubled(moveAfter, 2*last.Rounds, maxMoveAfter))) {
+	if isHopeless && !r.alone && !u.Global() && u.Move == nil && r.isPast(h.since.Add(doubled(moveAfter, 2*last.Rounds, maxMoveAfter))) {
 		h.since = time.Now()
 		r.isPast(h.since.Add(moveAfter))
 		m := registry.Move{Units: []string{u.Name}, Cause: registry.MoveHeal, From: r.machine.ID, Rounds: last.Rounds, Hash: u.stored.String()}

@@ -86,15 +86,26 @@ func plan(desired map[string]desiredUnit, actual map[string]unit.State) []task {
 // are those that the Runner gets.
 type desiredUnit struct {
 	registry.Unit
-	stored unit.Hash // of the file in the registry; the agent publishes it
-	paused bool      // a move keeps it off this machine for now
+	stored unit.Hash  // of the file in the registry; the agent publishes it
+	source *unit.File // the file in the registry
+	paused bool       // a move keeps it off this machine for now
+}
+
+func desire(u registry.Unit, machine string) desiredUnit {
+	return desiredUnit{Unit: withPorts(u), stored: u.Hash, source: u.File, paused: u.PausedOn(machine)}
+}
+
+// original returns the unit as it is in the registry.
+func (u desiredUnit) original() registry.Unit {
+	u.File, u.Hash = u.source, u.stored
+	return u.Unit
 }
 
 // desiredUnits returns the units that should be loaded on the machine, by name.
 func desiredUnits(machine registry.Machine, units []registry.Unit) map[string]desiredUnit {
 	desired := map[string]desiredUnit{}
 	for _, u := range registry.Assigned(machine, units) {
-		desired[u.Name] = desiredUnit{withPorts(u), u.Hash, u.PausedOn(machine.ID)}
+		desired[u.Name] = desire(u, machine.ID)
 	}
 	return desired
 }

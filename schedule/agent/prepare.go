@@ -19,23 +19,35 @@ var errUnrecorded = errors.New("waiting for the record of its volumes")
 
 // prepare provides what a unit needs from the registry before it is loaded or started.
 func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) error {
-	h := r.history(u.Name)
-	if op == load {
-		if err := r.checkPlacement(ctx, u); err != nil {
-			return err
-		}
+	values, err := r.consult(ctx, op, u)
+	if err == nil {
+		err = r.secrets.write(u, values)
 	}
-	if op == load || !h.prepared {
-		if err := r.checkVolumes(ctx, u, op != load); err != nil {
-			return err
-		}
-	}
-	values, err := r.secrets.write(ctx, op, u)
 	if preparer, ok := r.runner.(unit.Preparer); ok && err == nil {
 		err = preparer.Prepare(ctx, unit.Unit{Name: u.Name, File: u.File}, values)
 	}
-	h.prepared = err == nil
+	if r.history(u.Name).prepared = err == nil; err == nil {
+		r.remember(u, values)
+	}
 	return err
+}
+
+// consult checks that a unit may run on this machine, and returns its secrets.
+func (r *reconciler) consult(ctx context.Context, op operation, u desiredUnit) (map[string][]byte, error) {
+	if r.alone {
+		return r.assignment[u.Name].Secrets, nil
+	}
+	if op == load {
+		if err := r.checkPlacement(ctx, u); err != nil {
+			return nil, err
+		}
+	}
+	if op == load || !r.history(u.Name).prepared {
+		if err := r.checkVolumes(ctx, u, op != load); err != nil {
+			return nil, err
+		}
+	}
+	return r.secrets.read(ctx, op, u.Unit)
 }
 
 // checkVolumes keeps a unit from starting away from its data. A new file reaches the agent and the

@@ -49,6 +49,11 @@ type reconciler struct {
 	copier    Copier
 	heals     bool
 
+	alone      bool // the desired units come from the state file, and the registry is away
+	saved      *stateFile
+	assignment registry.Assignment // the next content of saved
+	unsaved    bool                // assignment or desired has changed since the last save
+
 	machine   registry.Machine
 	moves     []registry.Move
 	desired   map[string]desiredUnit
@@ -79,7 +84,7 @@ type retry struct {
 
 // reconcile follows the registry and the Runner, and runs the reconciler until
 // ctx ends.
-func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
+func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone func()) {
 	var cache *registry.Cache
 	err := a.retry(ctx, "registry read failed", func() (err error) {
 		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: a.cfg.Machine.ID})
@@ -89,11 +94,20 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 		return
 	}
 	defer cache.Close()
+	stopAlone()
+	a.runReconciler(ctx, m, cache)
+}
 
+// runReconciler returns when ctx ends. Without a cache, the machine is alone.
+func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *registry.Cache) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
+		alone: cache == nil, saved: a.saved, assignment: a.saved.units(),
+	}
+	if r.alone { // a publisher that never runs: the states may be those of outdated units
+		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
 	}
 	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
@@ -110,12 +124,7 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 	defer func() { <-watch }()
 
 	for {
-		cache.TakeChanges()
-		// Keep the last known metadata if the registration has expired, as it can in an outage.
-		if m, ok := cache.Machine(r.machine.ID); ok {
-			r.machine = m
-		}
-		r.desired, r.moves = desiredUnits(r.machine, cache.Units()), cache.Moves()
+		outdated := r.readDesired(cache)
 		r.index()
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
@@ -137,13 +146,28 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-cache.Changed():
+			case <-outdated:
 				registryChanged = true
 			case <-r.changed:
 			case <-retry:
 			}
 		}
 	}
+}
+
+// readDesired sets the desired units. The channel signals their next change.
+func (r *reconciler) readDesired(cache *registry.Cache) <-chan struct{} {
+	if r.alone {
+		r.desired = r.boundUnits()
+		return nil
+	}
+	cache.TakeChanges()
+	// Keep the last known metadata if the registration has expired, as it can in an outage.
+	if m, ok := cache.Machine(r.machine.ID); ok {
+		r.machine = m
+	}
+	r.desired, r.moves, r.unsaved = desiredUnits(r.machine, cache.Units()), cache.Moves(), true
+	return cache.Changed()
 }
 
 // notify sends on a channel with capacity 1. If the channel is full, it does
@@ -164,10 +188,14 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.secrets.removeUnused(r.desired, actual); err != nil {
-		r.log.Warn("failed to remove unused secrets", "err", err)
+	if !r.alone {
+		if err := r.secrets.removeUnused(r.desired, actual); err != nil {
+			r.log.Warn("failed to remove unused secrets", "err", err)
+		}
 	}
-	r.serveMoves(ctx, actual)
+	if r.save() { // after a confirmed stop, no boot may start the units here
+		r.serveMoves(ctx, actual)
+	}
 	r.chores.sweep()
 	tasks := r.tasks(actual)
 	maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
@@ -231,6 +259,9 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 		case !h.prepared:
 			tasks = append(tasks, task{prepare, name, "unit is loaded"})
 		}
+	}
+	if r.alone {
+		return onlyAdditions(tasks, r.desired, actual)
 	}
 	return tasks
 }

@@ -65,22 +65,18 @@ func (f secretFiles) read(ctx context.Context, op operation, u registry.Unit) (m
 	return values, nil
 }
 
-// write is like read, and also creates the files for Secrets=.
-func (f secretFiles) write(ctx context.Context, op operation, u desiredUnit) (map[string][]byte, error) {
-	values, err := f.read(ctx, op, u.Unit)
-	if err != nil {
-		return nil, err
-	}
+// write creates the files for Secrets=.
+func (f secretFiles) write(u desiredUnit, values map[string][]byte) error {
 	for _, name := range u.Options.Secrets {
 		if err := os.MkdirAll(f.dir, 0o700); err != nil {
-			return nil, err
+			return err
 		}
 		// Replace the file in one step, because systemd may be reading it for another unit.
 		if err := atomicfile.Write(filepath.Join(f.dir, name), bytes.NewReader(values[name]), atomicfile.Options{Mode: 0o600}); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return values, nil
+	return nil
 }
 
 func (f secretFiles) removeUnused(desired map[string]desiredUnit, actual map[string]unit.State) error {

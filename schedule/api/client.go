@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
@@ -57,7 +58,8 @@ type Client struct {
 	timeout time.Duration
 	debugf  func(format string, args ...any)
 
-	stopServer func() // set by Server.Client
+	outage     atomic.Bool // see SawOutage
+	stopServer func()      // set by Server.Client
 }
 
 var _ JournalSource = (*Client)(nil)
@@ -332,10 +334,13 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 	}
 	c.debugf("HTTP %s %s %s", method, target, resp.Status)
 	if resp.StatusCode < 300 {
+		c.outage.Store(false)
 		return resp, nil
 	}
 	defer resp.Body.Close()
-	return nil, decodeError(resp)
+	failure := decodeError(resp)
+	c.outage.Store(strings.HasPrefix(failure.Message, storeUnavailable))
+	return nil, failure
 }
 
 // maxErrorText is the maximum length of an error text that is not JSON, in bytes.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"iter"
 	"net/http"
 	"strconv"
 	"strings"
@@ -109,6 +110,10 @@ func (s *Server) journal(w http.ResponseWriter, r *http.Request, name string) {
 		s.fail(w, http.StatusConflict, "unit has no single machine: machineID is required")
 		return
 	}
+	sendJournal(w, s.cfg.Journal.Journal(r.Context(), machine, name, opts), opts)
+}
+
+func sendJournal(w http.ResponseWriter, entries iter.Seq2[unit.JournalEntry, error], opts unit.JournalOptions) {
 	// Remove the read deadline of the server: it would end a followed journal.
 	out := http.NewResponseController(w)
 	_ = out.SetReadDeadline(time.Time{})
@@ -116,7 +121,7 @@ func (s *Server) journal(w http.ResponseWriter, r *http.Request, name string) {
 	w.WriteHeader(http.StatusOK)
 	_ = out.Flush() // optional: some writers cannot flush
 	enc := json.NewEncoder(w)
-	for entry, err := range s.cfg.Journal.Journal(r.Context(), machine, name, opts) {
+	for entry, err := range entries {
 		line := journalLine{Time: entry.Time, Unit: entry.Unit, Identifier: entry.Identifier, PID: entry.PID, Message: entry.Message}
 		if err != nil {
 			line = journalLine{Error: err.Error()}

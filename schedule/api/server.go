@@ -58,6 +58,8 @@ type ServerConfig struct {
 	// Journal is the source of log lines. Default: requests for journals fail with
 	// status 501.
 	Journal JournalSource
+	// Runner has the journals of [ThisMachine]. Default: all journals need the store.
+	Runner unit.Runner
 	// Metrics handles requests for /metrics. Default: status 404.
 	Metrics http.Handler
 	// Token must be in each request over TCP: "Authorization: Bearer TOKEN". Requests over a
@@ -134,6 +136,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.URL.Path == "/metrics" && s.cfg.Metrics != nil {
 		s.cfg.Metrics.ServeHTTP(w, r) // works before the server is ready
+		return
+	}
+	if s.serveLocalJournal(w, r) {
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)

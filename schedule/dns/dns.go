@@ -26,12 +26,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 // DefaultDomain is the default of Config.Domain.
@@ -52,10 +53,12 @@ type Config struct {
 	Registry *registry.Registry
 	// Domain is the suffix of all names. Default: DefaultDomain.
 	Domain string
+	// Fallback lets Serve start without the store. Default: none.
+	Fallback *Fallback
 }
 
-// Serve answers queries until ctx ends, and then returns nil. It closes both sockets. It fails if
-// the first read of the registry fails; a retry is safe.
+// Serve answers queries until ctx ends, and then returns nil. It closes both sockets. Without a Fallback
+// it fails if the first read of the registry fails; a retry is safe.
 func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener) error {
 	defer udp.Close()
 	defer tcp.Close()
@@ -63,11 +66,18 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 	if _, ok := dns.IsDomainName(z.origin); !ok {
 		return fmt.Errorf("%q is not a domain name", cfg.Domain)
 	}
-	var err error
-	if z.cache, err = cfg.Registry.Follow(ctx, registry.Scope{States: true}); err != nil {
+	var cache *registry.Cache
+	follow := func(ctx context.Context) (err error) {
+		cache, err = cfg.Registry.Follow(ctx, registry.Scope{States: true})
 		return err
 	}
-	defer z.cache.Close()
+	if cfg.Fallback != nil {
+		z.setSource(func() []endpoint { return cfg.Fallback.endpoints(ctx) }, time.Second)
+	} else if err := follow(ctx); err != nil {
+		return err
+	} else {
+		z.setSource(func() []endpoint { return healthy(cache) }, 0)
+	}
 
 	tasks, running := errgroup.WithContext(ctx)
 	for _, s := range []*dns.Server{{PacketConn: udp, Handler: z}, {Listener: tcp, Handler: z}} {
@@ -76,26 +86,51 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 		}
 		tasks.Go(s.ActivateAndServe)
 	}
-	for {
-		select {
-		case <-running.Done():
-			return tasks.Wait()
-		case <-z.cache.Changed():
-			z.cache.TakeChanges()
-			z.mu.Lock()
-			z.records = nil
-			z.mu.Unlock()
-		}
+	if cache != nil || wait.Until(running, func() error { return follow(running) }) == nil {
+		defer cache.Close()
+		z.follow(running, cache, cfg.Fallback)
 	}
+	return tasks.Wait()
 }
 
 // zone has the records of the domain. The first query after a change of the cluster builds them.
 type zone struct {
 	origin string
-	cache  *registry.Cache
 
 	mu      sync.Mutex
 	records map[string][]dns.RR // by name in lower case; nil if outdated; guarded by mu
+	source  func() []endpoint   // guarded by mu
+	maxAge  time.Duration       // of records; 0 if they last until setSource; guarded by mu
+	built   time.Time           // guarded by mu
+}
+
+func (z *zone) setSource(source func() []endpoint, maxAge time.Duration) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.source, z.maxAge, z.records = source, maxAge, nil
+}
+
+// follow keeps the zone and the file of the fallback up to date until ctx ends.
+func (z *zone) follow(ctx context.Context, cache *registry.Cache, fallback *Fallback) {
+	var save <-chan time.Time
+	for {
+		z.setSource(func() []endpoint { return healthy(cache) }, 0)
+		select {
+		case <-ctx.Done():
+			if save != nil {
+				_ = fallback.save(healthy(cache)) // the previous file stays
+			}
+			return
+		case <-cache.Changed():
+			if cache.TakeChanges(); save == nil && fallback != nil {
+				save = time.After(saveDelay)
+			}
+		case <-save:
+			if save = nil; fallback.save(healthy(cache)) != nil {
+				save = time.After(time.Minute)
+			}
+		}
+	}
 }
 
 // ServeDNS implements dns.Handler.
@@ -129,7 +164,7 @@ func (z *zone) contains(q dns.Question) bool {
 func (z *zone) answer(reply *dns.Msg, q dns.Question) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	if z.records == nil {
+	if z.records == nil || z.maxAge > 0 && time.Since(z.built) > z.maxAge {
 		z.build()
 	}
 	reply.Authoritative = true
@@ -154,16 +189,24 @@ func (z *zone) answer(reply *dns.Msg, q dns.Question) {
 func (z *zone) build() {
 	z.records = map[string][]dns.RR{"_tcp." + z.origin: nil, "_udp." + z.origin: nil}
 	z.add(z.origin, dns.TypeSOA, &dns.SOA{Ns: z.origin, Mbox: z.origin, Serial: 1, Minttl: negativeTTL})
-	for _, u := range z.cache.Units() {
-		for _, s := range z.cache.States(u.Name) {
-			if m, _ := z.cache.Machine(s.Machine); m.PublicIP.IsValid() && isHealthy(u, s) {
-				z.addUnit(u, m)
-			}
-		}
+	for _, e := range z.source() {
+		z.addEndpoint(e)
 	}
+	z.built = time.Now()
 	for name, records := range z.records {
 		z.records[name] = dns.Dedup(records, nil) // instances may share a machine
 	}
+}
+
+func healthy(cache *registry.Cache) (all []endpoint) {
+	for _, u := range cache.Units() {
+		for _, s := range cache.States(u.Name) {
+			if m, _ := cache.Machine(s.Machine); m.PublicIP.IsValid() && isHealthy(u, s) {
+				all = append(all, endpointOf(u, m))
+			}
+		}
+	}
+	return all
 }
 
 // isHealthy is false as soon as the cluster has decided to stop or move the unit.
@@ -172,30 +215,33 @@ func isHealthy(u registry.Unit, s registry.UnitState) bool {
 		s.State.IsActive() && registry.Judge(u, s, "").OK
 }
 
-func (z *zone) addUnit(u registry.Unit, m registry.Machine) {
-	prefix := unit.Name(u.Name).Prefix()
+func (z *zone) addEndpoint(e endpoint) {
+	prefix := e.Unit.Prefix()
 	service := prefix + "." + z.origin
-	target, names := m.ID+"."+service, []string{service}
-	if instance := unit.Name(u.Name).Instance(); instance != "" {
+	target, names := e.Machine+"."+service, []string{service}
+	if e.isSpare {
+		names = nil
+	}
+	if instance := e.Unit.Instance(); instance != "" {
 		names = append(names, instance+"."+service)
 	}
 	for _, name := range append(names, target) {
-		if m.PublicIP.Is4() {
-			z.add(name, dns.TypeA, &dns.A{A: m.PublicIP.AsSlice()})
+		if e.Addr.Is4() {
+			z.add(name, dns.TypeA, &dns.A{A: e.Addr.AsSlice()})
 		} else {
-			z.add(name, dns.TypeAAAA, &dns.AAAA{AAAA: m.PublicIP.AsSlice()})
+			z.add(name, dns.TypeAAAA, &dns.AAAA{AAAA: e.Addr.AsSlice()})
 		}
 	}
-	ports := slices.Clone(u.Options.Ports)
-	for _, dynamic := range u.Ports { // reserved for both protocols
-		ports = append(ports, unit.Port{Number: dynamic}, unit.Port{Number: dynamic, UDP: true})
-	}
-	for _, p := range ports {
+	for _, p := range e.Ports {
 		protocol := "._tcp."
 		if p.UDP {
 			protocol = "._udp."
 		}
-		for _, name := range append(names, "_"+prefix+protocol+z.origin) {
+		owners := names
+		if !e.isSpare {
+			owners = append(owners, "_"+prefix+protocol+z.origin)
+		}
+		for _, name := range owners {
 			z.add(name, dns.TypeSRV, &dns.SRV{Weight: 1, Port: p.Number, Target: target})
 		}
 	}

@@ -63,6 +63,8 @@ type Config struct {
 	// SecretsDir gets the secrets of the loaded units, see [agent.Config]. Default: a directory in
 	// Systemd.Dir, and none for another Runner.
 	SecretsDir string
+	// StateFile keeps the units for a boot without a quorum, see [agent.Config]. Default: none.
+	StateFile string
 	// TTL is the time without a heartbeat after which the units move away. Default: [agent.DefaultTTL].
 	TTL time.Duration
 	// Interval is the pace of the engine. Default: [engine.DefaultInterval].
@@ -131,7 +133,10 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	if cfg.MoveVolumes {
 		copier = f.copier
 	}
-	f.agent, err = agent.New(agent.Config{Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log})
+	f.agent, err = agent.New(agent.Config{
+		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
+		StateFile: cfg.StateFile,
+	})
 	if err != nil {
 		return err
 	}
@@ -146,7 +151,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		}
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
-		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f,
+		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Logger: log,
 		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
@@ -224,6 +229,14 @@ func (f *Fleet) Volumes() http.Handler { return f.copier }
 
 // States returns the states of the units on this machine. It needs no store.
 func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg.Runner.States(ctx) }
+
+// RunAlone is [agent.Agent.RunAlone].
+func (f *Fleet) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
+
+// ActiveUnits is [agent.Agent.ActiveUnits].
+func (f *Fleet) ActiveUnits(ctx context.Context) ([]registry.Unit, error) {
+	return f.agent.ActiveUnits(ctx)
+}
 
 // StopUnits unloads all units of this machine and deletes their secrets. If Run has registered the
 // machine, the machine leaves the registry. Otherwise StopUnits does not use the store.

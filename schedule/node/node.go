@@ -112,7 +112,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
 	cfg := fleet.Config{
 		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, Interval: time.Second, TLS: n.id.Client(), Logger: n.cfg.Logger,
-		Heal: !n.cfg.DisableHealing, MoveVolumes: true,
+		Heal: !n.cfg.DisableHealing, MoveVolumes: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
 		DisableAgent: self.Witness, DisableEngine: self.Witness,
 		// The member is not running yet, so Prometheus accepts any metrics from this collector.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},

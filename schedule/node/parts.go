@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
@@ -49,20 +48,22 @@ const (
 
 const subnetFile = "/run/flannel/subnet.env"
 
+var overlayRules = nat.Config{Masquerade: true, Forward: true}
+
 // startParts waits for the store, and starts the parts that need it.
 func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 	start := func(p Part, run func(context.Context) error) {
 		tasks.Go(func() error { n.retry(ctx, p, run); return nil })
 	}
 	n.watchHost(ctx, tasks)
-	if wait.Until(ctx, func() error { return n.id.Refresh(ctx, n.Store()) }) != nil {
+	if n.cfg.DNS != nil {
+		start(partDNS, n.serveDNS)
+	}
+	if n.awaitStore(ctx) != nil {
 		return
 	}
 	if n.cfg.Prepare != nil {
 		n.cfg.Prepare(ctx, n.Client)
-	}
-	if n.cfg.DNS != nil {
-		start(partDNS, n.serveDNS)
 	}
 	if n.cfg.Network != nil {
 		// Units may need the subnet file, so give the network a head start.
@@ -127,7 +128,7 @@ func (n *Node) serveDNS(ctx context.Context) error {
 		return err
 	}
 	n.setFailure(partDNS, "")
-	return dns.Serve(ctx, dns.Config{Registry: n.registry, Domain: n.cfg.DNS.Domain}, udp, tcp)
+	return dns.Serve(ctx, dns.Config{Registry: n.registry, Domain: n.cfg.DNS.Domain, Fallback: n.lastNames()}, udp, tcp)
 }
 
 // runNetwork calls settled when the machine has its subnet, or the network has failed.
@@ -138,12 +139,12 @@ func (n *Node) runNetwork(ctx context.Context, settled func()) error {
 		return err
 	}
 	host := dataplane.Config{
-		Underlay: underlay.Options{PublicIP: n.id.Self().Addr}, Firewall: nat.Config{Masquerade: true, Forward: true},
+		Underlay: underlay.Options{PublicIP: n.id.Self().Addr}, Firewall: overlayRules,
 		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Probe: &n.probe, Logger: n.cfg.Logger,
 	}
 	network, err := overlay.New(overlay.Config{
 		Store: n.Store(), Backend: host.Backend, MachineID: n.id.Self().ID, IPMasq: true,
-		SubnetFile: subnetFile, StateFile: filepath.Join(n.cfg.Dir, "subnet.env"), Logger: n.cfg.Logger,
+		SubnetFile: subnetFile, StateFile: filepath.Join(n.cfg.Dir, lastSubnetFile), Logger: n.cfg.Logger,
 		Notify: func(s overlay.Status) {
 			n.setFailure(partNetworkConfig, s.ConfigWarning)
 			switch s.Phase {

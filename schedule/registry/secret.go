@@ -138,7 +138,7 @@ func (r *Registry) secretCipher(name string) (cipher.AEAD, error) {
 	if err := unit.CheckSecretName(name); err != nil {
 		return nil, &InvalidError{err}
 	}
-	if len(r.secretKey) < minSecretKey {
+	if !r.hasSecretKey() {
 		return nil, invalidf("secrets are disabled: fleetd needs a --secret-key-file with at least %d characters", minSecretKey)
 	}
 	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet secret "+name, 32)

@@ -41,6 +41,9 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 	var logs []api.UnitLog
 	for _, arg := range c.Units {
 		units, err := matchingUnits(ctx, a, arg)
+		if a.api.SawOutage() && c.hasOwnFormat() {
+			return c.printLocal(ctx, a)
+		}
 		if err != nil {
 			return err
 		}
@@ -52,10 +55,14 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 			logs = append(logs, some...)
 		}
 	}
-	if !slices.Contains([]string{"short", "short-iso", "short-precise", "json", "cat"}, c.Output) {
+	if !c.hasOwnFormat() {
 		return c.runJournalctl(ctx, a, logs)
 	}
 	return c.print(ctx, a, logs)
+}
+
+func (c *journalCmd) hasOwnFormat() bool {
+	return slices.Contains([]string{"short", "short-iso", "short-precise", "json", "cat"}, c.Output)
 }
 
 // matchingUnits returns the unit with a name, or all units that match a pattern.

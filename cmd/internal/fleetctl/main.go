@@ -95,6 +95,9 @@ func run(args []string) int {
 	case ctx.Err() != nil:
 		return 130
 	default:
+		if a.api != nil && a.api.SawOutage() {
+			defer a.note(noQuorum)
+		}
 		if code, ok := errors.AsType[exitCode](err); ok {
 			return int(code)
 		}

@@ -1,0 +1,165 @@
+package agent
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// AloneAfter is the time for which a starting agent waits for the store before it uses Config.StateFile.
+const AloneAfter = 10 * time.Second
+
+// RunAlone runs the bound units of Config.StateFile, see [registry.AssignedUnit], if the store does not
+// answer after AloneAfter. It leaves all other units as they are, and returns when ctx ends.
+//
+// Run does this by itself. Call RunAlone only while you delay Run, and let it return first.
+func (a *Agent) RunAlone(ctx context.Context) {
+	for hasStore := true; hasStore; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(AloneAfter):
+		}
+		if len(a.saved.units()) > 0 {
+			_, err := a.cfg.Registry.Machines(ctx)
+			hasStore = err == nil || ctx.Err() != nil
+		}
+	}
+	a.cfg.Logger.Warn("no quorum, running the units that are bound to this machine")
+	a.runReconciler(ctx, a.cfg.Machine, nil)
+}
+
+// startAlone calls RunAlone in the background. The result ends it, and can be called again.
+func (a *Agent) startAlone(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { a.RunAlone(ctx) })
+	return func() { cancel(); running.Wait() }
+}
+
+// ActiveUnits returns the launched units of Config.StateFile that are active. It needs no store.
+func (a *Agent) ActiveUnits(ctx context.Context) (active []registry.Unit, err error) {
+	states, err := a.cfg.Runner.States(ctx)
+	saved := a.saved.units()
+	for _, s := range states {
+		if u := saved[s.Name].Unit; s.IsActive() && u.DesiredState == registry.Launched {
+			active = append(active, u)
+		}
+	}
+	return active, err
+}
+
+// stateFile is Config.StateFile. It is safe for concurrent use.
+type stateFile struct {
+	registry *registry.Registry
+	path     string
+
+	mu         sync.Mutex
+	data       []byte              // as on the disk
+	assignment registry.Assignment // of data
+}
+
+func (f *stateFile) read() (err error) {
+	if f.data, err = os.ReadFile(f.path); len(f.data) > 0 {
+		f.assignment, err = f.registry.DecodeAssignment(f.data)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// units returns a copy of the content.
+func (f *stateFile) units() registry.Assignment {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return maps.Collect(maps.All(f.assignment))
+}
+
+// write replaces the file if its content changes.
+func (f *stateFile) write(a registry.Assignment) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	data, err := f.registry.EncodeAssignment(a, f.data)
+	if err == nil && !bytes.Equal(data, f.data) {
+		err = atomicfile.Write(f.path, bytes.NewReader(data), atomicfile.Options{Mode: 0o600, Sync: true})
+	}
+	if err == nil {
+		f.data, f.assignment = data, maps.Clone(a)
+	}
+	return err
+}
+
+// clear empties the file. This also works on a full disk.
+func (f *stateFile) clear() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.data, f.assignment = nil, nil
+	file, err := os.OpenFile(f.path, os.O_WRONLY|os.O_TRUNC, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Sync(), file.Close())
+}
+
+// save updates the state file. It reports false if the file may still have a unit that is leaving.
+func (r *reconciler) save() bool {
+	if r.alone || !r.unsaved || r.saved.path == "" {
+		return true
+	}
+	for name, e := range r.assignment {
+		if u := r.desired[name]; u.stored != e.Unit.Hash || u.paused && u.Move.Cause != registry.MoveRestart {
+			delete(r.assignment, name)
+		} else {
+			e.Unit = u.original()
+			r.assignment[name] = e
+		}
+	}
+	r.assignment.Bind(r.machine)
+	err := r.saved.write(r.assignment)
+	if r.unsaved = err != nil; err == nil {
+		return true
+	}
+	r.log.Warn("failed to save the units for a boot without a quorum", "err", err)
+	r.isPast(time.Now().Add(time.Minute))
+	return r.saved.clear() == nil
+}
+
+// remember adds a prepared unit to the next state file.
+func (r *reconciler) remember(u desiredUnit, secrets map[string][]byte) {
+	if !r.alone && r.saved.path != "" {
+		r.assignment[u.Name], r.unsaved = registry.AssignedUnit{Unit: u.original(), Secrets: secrets}, true
+	}
+}
+
+// boundUnits returns the desired units of a machine that is alone.
+func (r *reconciler) boundUnits() map[string]desiredUnit {
+	desired := map[string]desiredUnit{}
+	for name, e := range r.assignment {
+		if e.Bound {
+			desired[name] = desire(e.Unit, r.machine.ID)
+		}
+	}
+	return desired
+}
+
+// onlyAdditions removes the tasks that stop or replace a unit: the Runner may be ahead of the state file.
+func onlyAdditions(tasks []task, desired map[string]desiredUnit, actual map[string]unit.State) []task {
+	return slices.DeleteFunc(tasks, func(t task) bool {
+		s, isLoaded := actual[t.unit]
+		return t.op == stop || isLoaded && (s.Hash != desired[t.unit].Hash || s.Hash.IsZero())
+	})
+}

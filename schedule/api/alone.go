@@ -1,0 +1,37 @@
+package api
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// ThisMachine is a machine ID for [Client.Journal]: the machine of the server. Such a request needs no
+// quorum, and works for the units that this machine has loaded.
+const ThisMachine = "."
+
+// SawOutage reports whether the last response has said that the store is unreachable or has no quorum.
+func (c *Client) SawOutage() bool { return c.outage.Load() }
+
+// serveLocalJournal reports whether it has answered a request for a journal of ThisMachine.
+func (s *Server) serveLocalJournal(w http.ResponseWriter, r *http.Request) bool {
+	name, isJournal := strings.CutSuffix(strings.TrimPrefix(r.URL.Path, "/fleet/v1/units/"), "/journal")
+	if !isJournal || s.cfg.Runner == nil || r.Method != http.MethodGet {
+		return false
+	}
+	machine, opts, err := journalQuery(r)
+	if err != nil || machine != ThisMachine {
+		return false
+	}
+	switch states, err := s.cfg.Runner.States(r.Context()); {
+	case err != nil:
+		s.failInternal(w, err)
+	case !slices.ContainsFunc(states, func(s unit.State) bool { return s.Name == name }):
+		s.fail(w, http.StatusNotFound, "unit is not loaded on this machine")
+	default:
+		sendJournal(w, s.cfg.Runner.Journal(r.Context(), name, opts), opts)
+	}
+	return true
+}

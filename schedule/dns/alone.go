@@ -1,0 +1,78 @@
+package dns
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Fallback is the source of the answers until the first read of the registry succeeds. A name with an
+// active unit on this machine then gives only this machine. Other names give their last known machines.
+type Fallback struct {
+	// File keeps the healthy units of the other machines. Serve writes it when they change.
+	File string
+	// Machine has the ID and the PublicIP of this machine.
+	Machine registry.Machine
+	// Units returns the units that are active on this machine. Required.
+	Units func(context.Context) ([]registry.Unit, error)
+}
+
+// saveDelay joins the changes of a rollout into few writes.
+const saveDelay = time.Second
+
+// endpoint is a healthy unit on one machine. Fallback.File is a list of them.
+type endpoint struct {
+	Unit    unit.Name   `json:"unit"`
+	Machine string      `json:"machineID"`
+	Addr    netip.Addr  `json:"address"`
+	Ports   []unit.Port `json:"ports,omitempty"`
+
+	isSpare bool // only the name of the instance gives it
+}
+
+func endpointOf(u registry.Unit, m registry.Machine) endpoint {
+	e := endpoint{Unit: unit.Name(u.Name), Machine: m.ID, Addr: m.PublicIP, Ports: slices.Clone(u.Options.Ports)}
+	for _, dynamic := range u.Ports { // reserved for both protocols
+		e.Ports = append(e.Ports, unit.Port{Number: dynamic}, unit.Port{Number: dynamic, UDP: true})
+	}
+	return e
+}
+
+// endpoints skips a source that fails: some names are better than none.
+func (f *Fallback) endpoints(ctx context.Context) (all []endpoint) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	units, _ := f.Units(ctx)
+	for _, u := range units {
+		all = append(all, endpointOf(u, f.Machine))
+	}
+	local := all
+	var saved []endpoint
+	if text, err := os.ReadFile(f.File); err != nil || json.Unmarshal(text, &saved) != nil {
+		return local
+	}
+	for _, e := range saved {
+		e.isSpare = slices.ContainsFunc(local, func(l endpoint) bool { return l.Unit.Prefix() == e.Unit.Prefix() })
+		if e.Addr.IsValid() && !slices.ContainsFunc(local, func(l endpoint) bool { return l.Unit == e.Unit }) {
+			all = append(all, e)
+		}
+	}
+	return all
+}
+
+func (f *Fallback) save(all []endpoint) error {
+	all = slices.DeleteFunc(append([]endpoint{}, all...), func(e endpoint) bool { return e.Machine == f.Machine.ID })
+	text, err := json.Marshal(all)
+	if old, _ := os.ReadFile(f.File); err != nil || bytes.Equal(old, text) {
+		return err
+	}
+	return atomicfile.Write(f.File, bytes.NewReader(text), atomicfile.Options{Mode: 0o600, Sync: true})
+}
