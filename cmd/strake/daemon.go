@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/schedule/node"
 )
@@ -46,8 +47,11 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 	go d.completeUpgrade(ctx)
 	self := n.Identity().Self()
 	d.log.Info("strake started", "version", build.Version(), "machine", self.Name, "address", self.Addr)
-	service.Notify(d.log, "READY=1")                                     // without a quorum, too: the other machines may boot much later
-	context.AfterFunc(ctx, func() { _ = n.Close(context.Background()) }) // Wait returns the error
+	service.Notify(d.log, "READY=1") // without a quorum, too: the other machines may boot much later
+	context.AfterFunc(ctx, func() {
+		poweroff.Before(d.log, n.PreparePowerOff)
+		_ = n.Close(context.Background()) // Wait returns the error
+	})
 	// Not WatchdogSec= in strake.service: it would kill version 0.1.0 on a machine that goes back.
 	go func() { _ = service.WatchdogFor(context.WithoutCancel(ctx), d.log, time.Minute, n.Stalled) }()
 	return n.Wait()

@@ -24,6 +24,7 @@
 //     has passed, it takes over the running units.
 //   - Call [Agent.Shutdown]: it stops the units and removes the machine from the
 //     registry. The engine starts the units on other machines immediately.
+//   - Call [Agent.PreparePowerOff] if the host shuts down, and will boot again.
 package agent
 
 import (
@@ -92,6 +93,7 @@ type Agent struct {
 	cfg       Config
 	publisher *publisher
 	progress  progress
+	powerOff  *powerOff
 	saved     *stateFile
 	joined    chan struct{} // closed when registration is set
 	done      chan struct{} // closed when Run has returned
@@ -125,6 +127,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg.Logger.Warn("ignoring the saved units", "file", cfg.StateFile, "err", err)
 	}
 	return &Agent{
+		powerOff:  &powerOff{wake: make(chan struct{}, 1), stopped: make(chan struct{})},
 		saved:     saved,
 		cfg:       cfg,
 		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, cfg.TTL, cfg.Logger),

@@ -48,6 +48,7 @@ type reconciler struct {
 	chores    chores
 	copier    Copier
 	heals     bool
+	powerOff  *powerOff
 
 	alone      bool // the desired units come from the state file, and the registry is away
 	saved      *stateFile
@@ -104,7 +105,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
-		alone: cache == nil, saved: a.saved, assignment: a.saved.units(),
+		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), powerOff: a.powerOff,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
@@ -150,6 +151,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 				registryChanged = true
 			case <-r.changed:
 			case <-retry:
+			case <-r.powerOff.wake:
 			}
 		}
 	}
@@ -197,6 +199,10 @@ func (r *reconciler) iterate(ctx context.Context) error {
 		r.serveMoves(ctx, actual)
 	}
 	r.chores.sweep()
+	if r.powerOff.begun.Load() {
+		r.stopAll(ctx, actual)
+		return nil
+	}
 	tasks := r.tasks(actual)
 	maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 		return !slices.ContainsFunc(tasks, func(t task) bool { return t.unit == name && t.op == retry.op })

@@ -238,6 +238,9 @@ func (f *Fleet) ActiveUnits(ctx context.Context) ([]registry.Unit, error) {
 	return f.agent.ActiveUnits(ctx)
 }
 
+// PreparePowerOff is [agent.Agent.PreparePowerOff]. The engine and the API keep running.
+func (f *Fleet) PreparePowerOff(ctx context.Context) error { return f.agent.PreparePowerOff(ctx) }
+
 // StopUnits unloads all units of this machine and deletes their secrets. If Run has registered the
 // machine, the machine leaves the registry. Otherwise StopUnits does not use the store.
 func (f *Fleet) StopUnits(ctx context.Context) error { return f.agent.Shutdown(ctx) }

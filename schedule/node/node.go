@@ -197,6 +197,10 @@ func (n *Node) Close(ctx context.Context) error {
 	}
 }
 
+// PreparePowerOff stops the units, and then lets other machines start them without waiting for Config.TTL.
+// Call it before Close if the host shuts down. The machine stays in the cluster.
+func (n *Node) PreparePowerOff(ctx context.Context) error { return n.units.PreparePowerOff(ctx) }
+
 // Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
 // Afterwards Config.Dir is of no use, and you can delete it. If HandOver fails, the node keeps running.
 func (n *Node) Leave(ctx context.Context) error {

@@ -16,6 +16,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
+	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
@@ -104,7 +105,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 	}
 	defer f.Close()
 
-	running, cancel := context.WithCancel(ctx)
+	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	tasks := []func(context.Context) error{
 		func(ctx context.Context) error { return f.Run(ctx, listeners...) },
@@ -122,6 +123,7 @@ func (s *settings) serve(ctx context.Context, p *process) (next *settings, err e
 		select {
 		case <-ctx.Done():
 			service.Notify(log, daemon.SdNotifyStopping)
+			poweroff.Before(log, f.PreparePowerOff)
 			waiting = false
 		case received := <-p.signals:
 			if received == syscall.SIGUSR1 {
