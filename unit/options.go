@@ -56,6 +56,8 @@ type Options struct {
 	NotPreemptible, NotMovable bool
 	// NoHeal keeps the cluster from restarting or moving the unit when it fails.
 	NoHeal bool
+	// Once lets a job run at most once in the cluster for each version of its file.
+	Once bool
 	// Spread are metadata keys, widest first, for example zone and rack. The
 	// scheduler spreads the units of SpreadGroup evenly over the zones, and then
 	// over the racks of each zone.
@@ -170,11 +172,11 @@ var (
 var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
-	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal",
+	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1}
+var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option.
@@ -342,6 +344,7 @@ func (r *optionReader) checkNewRules(o Options) {
 	}{
 		{"Spread", "Global", o.Global && len(o.Spread) > 0},
 		{"MaxPerMachine", "Global", o.Global && o.MaxPerMachine > 0},
+		{"Once", "Global", o.Global && o.Once},
 		{"Pin", "Global", o.Global && o.PinFirst},
 		{"Ports", "Global: dynamic ports are given to one machine", o.Global && o.DynamicPorts > 0},
 		{"Spread", "MachineID", o.MachineID != "" && len(o.Spread) > 0},
@@ -501,6 +504,7 @@ func (r *optionReader) placement(o *Options) {
 	o.NotPreemptible = r.disabled("Preemptible")
 	o.NotMovable = r.disabled("Movable")
 	o.NoHeal = r.disabled("Heal")
+	o.Once = r.once()
 	r.spread(o)
 	for _, v := range r.newValues("SpreadGroup") {
 		o.SpreadGroup = v.text
@@ -588,6 +592,19 @@ func (r *optionReader) disabled(key string) bool {
 		}
 	}
 	return no
+}
+
+// once parses Once=.
+func (r *optionReader) once() bool {
+	list := r.newValues("Once")
+	if len(list) == 0 || r.disabled("Once") {
+		return false
+	}
+	main := bundleOf(string(r.name), r.file).Parts[0]
+	if restart := main.Value("Service", "Restart"); main.Value("Service", "Type") != "oneshot" || restart != "" && restart != "no" {
+		r.fail(list[len(list)-1], "needs Type=oneshot and no Restart= in [Service]")
+	}
+	return true
 }
 
 // spread parses "KEY[/KEY2] [max-skew=N]".

@@ -21,8 +21,11 @@ type Profile struct {
 	Service string
 	// After and Wants have the names in the settings of [Unit].
 	After, Wants []string
-	// Oneshot is true for Type=oneshot. A Job is a oneshot that is inactive when it has finished.
+	// Oneshot is true for Type=oneshot. A Job is a oneshot that is inactive when it has finished,
+	// or has Once=yes.
 	Oneshot, Job bool
+	// Persistent is true for a timer that makes up for a missed run.
+	Persistent bool
 	// Unpinned is true for Pin=no in [X-Fleet]: the unit may move without its data.
 	Unpinned bool
 	// Installed is true if [Install] makes another unit start this one.
@@ -95,6 +98,8 @@ func ProfileOf(name string, f *File) Profile {
 	p.Volumes, p.Shares = r.volumes(b)
 	p.Oneshot = main.Value("Service", "Type") == "oneshot" || r.name.IsQuadlet() && !main.HasContainers()
 	p.Job = r.name.Suffix() == ".build" || main.Value("Service", "Type") == "oneshot" && !podman.IsTrue(main.Value("Service", "RemainAfterExit"))
+	p.Job = p.Job || r.once()
+	p.Persistent = r.name.Suffix() == ".timer" && podman.IsTrue(main.Value("Timer", "Persistent"))
 	p.Installed = main.Value("Install", "WantedBy")+main.Value("Install", "RequiredBy") != ""
 	p.Unpinned = slices.Contains(noWords, strings.ToLower(main.Value(fleetSection, "Pin")))
 	p.RestartDelay = finite(main.Value("Service", "RestartSec"))

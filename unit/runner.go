@@ -99,6 +99,9 @@ type State struct {
 	// LastStart is the last time at which the unit was started or became active.
 	// It is zero if the Runner does not know it.
 	LastStart time.Time
+	// LastRun is the last time at which a Type=oneshot began its command, also if another unit
+	// has started it. It is zero if the Runner does not know it.
+	LastRun time.Time
 	// Restarts counts the restarts by Restart= since the last Start.
 	Restarts int
 	// Warning is a message for the operator that does not depend on whether the

@@ -66,6 +66,12 @@ type Config struct {
 	// It should be below /run. The Runner must support LoadCredential=, as systemd does since
 	// version 247. Default: units with Secrets= fail to load.
 	SecretsDir string
+	// JobsDir gets a directory for each job with Once=yes. A reboot must empty it, so it belongs below /run.
+	// The Runner must support ExecCondition=, as systemd does since version 243. Default: such jobs fail to load.
+	JobsDir string
+	// TimersDir is the directory in which systemd keeps the stamps of Persistent= timers. Default: a stamp
+	// does not follow its timer to another machine.
+	TimersDir string
 	// StateFile keeps the units of the machine for a boot without a quorum, see [Agent.RunAlone]. Its
 	// directory must exist. Default: the agent starts nothing without the store.
 	StateFile string

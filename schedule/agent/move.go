@@ -72,7 +72,7 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 		}
 		isHere := func(name string) bool {
 			u, isDesired := r.desired[name]
-			return actual[name].Name != "" || isDesired && !u.paused
+			return actual[name].Name != "" || isDesired && !u.paused || r.hasUnrecordedRun(name)
 		}
 		if !isTargetsTask(m) && slices.ContainsFunc(m.Units, isHere) {
 			continue

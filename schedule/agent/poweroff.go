@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,6 +88,9 @@ func (r *reconciler) stopAll(ctx context.Context, actual map[string]unit.State) 
 		isDown = isDown && unit.Name(name).Suffix() != ".service" && !unit.Name(name).IsQuadlet()
 	}
 	if r.do(ctx, stop, stops); !isDown {
+		return
+	}
+	if p.down = cmp.Or(p.down, time.Now()); r.hasUnrecordedRun("") && !r.isPast(p.down.Add(partingWait)) {
 		return
 	}
 	p.once.Do(func() {

@@ -26,6 +26,9 @@ func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) e
 	if preparer, ok := r.runner.(unit.Preparer); ok && err == nil {
 		err = preparer.Prepare(ctx, unit.Unit{Name: u.Name, File: u.File}, values)
 	}
+	if err == nil {
+		err = errors.Join(r.restoreStamp(u), r.prepareOnce(ctx, op, u))
+	}
 	if r.history(u.Name).prepared = err == nil; err == nil {
 		r.remember(u, values)
 	}

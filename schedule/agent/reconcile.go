@@ -50,6 +50,9 @@ type reconciler struct {
 	heals     bool
 	powerOff  *powerOff
 
+	jobs               map[string]*job // by jobKey
+	jobsDir, timersDir string
+
 	alone      bool // the desired units come from the state file, and the registry is away
 	saved      *stateFile
 	assignment registry.Assignment // the next content of saved
@@ -106,6 +109,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), powerOff: a.powerOff,
+		jobs: map[string]*job{}, jobsDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
@@ -129,6 +133,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		r.index()
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
+		r.addGates()
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 			return retry.hash != r.desired[name].Hash || r.desired[name].paused
 		})
@@ -289,6 +294,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 		return actual[name].Name == "" && !slices.Contains(r.desired[name].Profile.Names, alias)
 	})
 	r.resume(ctx, actual)
+	r.recordJobs(ctx, actual)
 	for _, s := range list {
 		// Global units are never reported as launched, because the registry can record only one
 		// launching machine per unit.
@@ -306,7 +312,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 				s.Result, s.Error, s.Since = string(registry.CauseRefused), retry.reason, retry.since
 			}
 		}
-		s.Started, s.LastStart = false, time.Time{} // not part of the published state
+		s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
 		published[s.Name] = record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired}
 	}
 	r.health.endOthers(actual)

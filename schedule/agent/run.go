@@ -133,6 +133,8 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 		switch {
 		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
 			h.again, h.lacks, h.ended = "", "", false
+		case isRequested && s.IsDown() && u.Options.Once && u.original().MayRunOnce():
+			h.again = "a user has requested another run"
 		case !s.IsDown() || hasFinished(u, s):
 			if h.checked, h.lacks, h.ended = (time.Time{}), "", false; s.IsActive() && !s.Pending && time.Since(h.resumed) > maxResume {
 				h.backOff = 0

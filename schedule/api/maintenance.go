@@ -37,6 +37,9 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 	if err := c.SetMachineState(ctx, id, schedule.Draining); err != nil {
 		return err
 	}
+	if err := c.awaitJobs(ctx, id, time.Now().Add(registry.JobPatience)); err != nil {
+		return err
+	}
 	err = c.awaitUnits(ctx, id, func(name string, now registry.Verdict, status MachineStatus) bool {
 		if now.Machine == id || slices.Contains(status.Units, name) {
 			return slices.ContainsFunc(status.Blocked, func(e schedule.Explanation) bool { return e.Unit == name })

@@ -26,12 +26,14 @@ type UnitStatus struct {
 	Global       bool               `json:"global,omitempty"`
 	Verdict      registry.Verdict   `json:"verdict"`
 	Verdicts     []registry.Verdict `json:"verdicts"`
+	// LastRun is set for a job or a Persistent= timer that has run, unless it is global.
+	LastRun registry.JobRun `json:"lastRun,omitzero"`
 }
 
 func statusOf(o registry.Overview) Status {
 	s := Status{Units: map[string]UnitStatus{}}
 	for _, u := range o.Units {
-		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts}
+		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun()}
 	}
 	s.Parted = slices.DeleteFunc(o.Layout.Ties, func(t registry.Tie) bool { return t.State == registry.TieHolds })
 	return s

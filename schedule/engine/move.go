@@ -111,6 +111,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 		return enter(m, registry.MovePreparing, ""), nil
 	case m.Phase == registry.MovePreparing && m.Done && m.Message != "":
 		return enter(m, registry.MoveFailed, ""), nil
+	case m.Phase == registry.MovePreparing && m.Done && r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
 	case m.Phase == registry.MovePreparing && m.Done:
 		m.Keeps = r.working(m)
 		return enter(m, registry.MoveStopping, ""), nil
@@ -220,6 +221,12 @@ func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
 		}
 	}
 	return registry.Verdict{Kind: registry.Starting, Reason: "is not loaded yet", Machine: machine}
+}
+
+// hasRunningJob reports whether a move would interrupt a job. A restart is meant to.
+func (r *rollouts) hasRunningJob(m registry.Move) bool {
+	return m.Cause != registry.MoveRestart &&
+		slices.ContainsFunc(m.Units, func(name string) bool { return r.verdictOn(name, m.From).Cause == registry.CauseJob })
 }
 
 // working returns Move.Keeps. A unit that is still starting counts, unless it moves because it fails.

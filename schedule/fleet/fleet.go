@@ -97,6 +97,8 @@ type Fleet struct {
 	api      *api.Server
 	copier   *transfer.Copier
 	services *systemd.Runner // nil with the caller's Runner
+
+	jobsDir, timersDir string // empty with the caller's Runner
 }
 
 // Open creates the parts. It starts none of them, and does not use the store.
@@ -135,7 +137,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
-		StateFile: cfg.StateFile,
+		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir,
 	})
 	if err != nil {
 		return err
@@ -162,6 +164,9 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	cfg := &f.cfg
 	cfg.Systemd.Dir, cfg.Systemd.Logger = cmp.Or(cfg.Systemd.Dir, systemd.DefaultDir), cmp.Or(cfg.Systemd.Logger, cfg.Logger)
 	cfg.SecretsDir = cmp.Or(cfg.SecretsDir, filepath.Join(cfg.Systemd.Dir, ".secrets"))
+	if f.jobsDir = filepath.Join(cfg.Systemd.Dir, ".jobs"); !cfg.Systemd.User {
+		f.timersDir = "/var/lib/systemd/timers"
+	}
 	if _, err := os.Stat(quadlet.DefaultGenerator); err != nil {
 		cfg.Logger.Info("this machine cannot run containers", "missing", quadlet.DefaultGenerator)
 	}

@@ -63,6 +63,7 @@ type assignedValue struct {
 	Ports        []uint16          `json:"ports,omitempty"`
 	Secrets      map[string][]byte `json:"secrets,omitempty"`
 	Bound        bool              `json:"bound,omitempty"`
+	Run          JobRun            `json:"run,omitzero"` // the success of a job with Once=yes
 }
 
 // An encoded Assignment is assignmentHeader and a JSON object. With a Config.SecretKey the object is
@@ -81,6 +82,9 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Bound: e.Bound}
 		if e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
+		}
+		if run := u.RunOf(u.Hash); u.Options.Once && run.Result == JobSucceeded {
+			v.Run = run
 		}
 		values[name] = v
 	}
@@ -111,6 +115,7 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 	a := Assignment{}
 	for name, v := range values {
 		u := Unit{Name: name, DesiredState: v.DesiredState, Created: v.Created, Ports: v.Ports, derive: r.derive}
+		u.runs.Runs = []JobRun{v.Run}
 		f, err := unit.Parse(v.File)
 		if err == nil {
 			u, err = u.WithFile(f)

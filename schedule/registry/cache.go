@@ -90,7 +90,7 @@ type unitVersion struct {
 	created                                           uint64
 	rollout                                           uint64 // ModifiedIndex; 0 if there is none
 	desired, scheduled, launched, pin, portsOnMachine string
-	start, moves                                      uint64
+	start, moves, runs                                uint64
 	leaving                                           string
 	held                                              bool
 }
@@ -586,7 +586,7 @@ func (c *Cache) noteUnit(name string) {
 			now = unitVersion{
 				hash: hash, created: rec.created, desired: rec.desired, scheduled: rec.scheduled, pin: rec.pin,
 				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
-				moves: c.records.moves.version(name), leaving: rec.leaving(),
+				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.index,
 			}
 			if c.scope.States {
 				now.launched = rec.launched
@@ -692,6 +692,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		Leaving:      rec.leaving(),
 		derive:       c.reg.derive,
 		provenance:   rec.object.provenance,
+		runs:         rec.runs.since(rec.created),
 	}
 	c.records.moves.addTo(&u)
 	if rec.desired != "" {

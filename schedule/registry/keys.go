@@ -32,6 +32,7 @@ import (
 //	<root>/job/<unit>/rollout             replacement of the unit's file
 //	<root>/job/<unit>/hold                see Registry.Hold; has a TTL
 //	<root>/job/<unit>/start               see Registry.RequestStart; has a TTL
+//	<root>/job/<unit>/runs                see JobRun
 //	<root>/moves/<unit>,<cause>           see Move; has a TTL when it has ended
 //	<root>/volumes/<hash of name>         machines that have the data of a volume
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
@@ -63,6 +64,7 @@ const (
 	rolloutKey      = "rollout"
 	holdKey         = "hold"
 	startKey        = "start"
+	runsKey         = "runs"
 
 	metadataKey     = "metadata"
 	machineStateKey = "state"

@@ -45,6 +45,7 @@ type unitRecord struct {
 	ports     map[string]string // by machine ID; immutable
 	rollout   *Rollout          // immutable; nil if there is none or its value is invalid
 	start     uint64            // index of the start request, or 0
+	runs      jobRuns
 
 	options *unit.Options // parsed from the unit file when first needed
 	profile *unit.Profile // valid if options is set
@@ -169,6 +170,8 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 		if u.start = 0; n != nil {
 			u.start = n.ModifiedIndex
 		}
+	case p.field == runsKey:
+		u.runs = decodeRuns(n)
 	case p.field == pinKey:
 		u.pin = value
 	case p.field == rolloutKey:

@@ -85,6 +85,7 @@ type Unit struct {
 	portsBack  []uint16 // on Move.From
 	derive     unitfile.Derive
 	provenance provenance
+	runs       jobRuns
 }
 
 // Global reports whether the unit runs on all machines that match its options.

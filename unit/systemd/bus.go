@@ -119,6 +119,9 @@ func stateOf(status dbus.UnitStatus, properties map[string]any, last unit.State)
 	if pid, ok := properties["MainPID"].(uint32); ok {
 		state.MainPID = int(pid)
 	}
+	if microseconds, _ := properties["ExecMainStartTimestamp"].(uint64); microseconds != 0 && properties["Type"] == "oneshot" {
+		state.LastRun = time.UnixMicro(int64(microseconds))
+	}
 	code, _ := properties["ExecMainCode"].(int32)
 	exit, _ := properties["ExecMainStatus"].(int32)
 	switch code {

@@ -25,6 +25,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -274,7 +275,8 @@ func (r *Runner) readStates(ctx context.Context) {
 func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus.UnitStatus) {
 	r.mu.Lock()
 	u := r.units[name]
-	neverRan := u != nil && u.start == nil && status.LoadState == "loaded" && status.ActiveState == "inactive"
+	neverRan := u != nil && u.start == nil && status.LoadState == "loaded" && status.ActiveState == "inactive" &&
+		!strings.Contains(u.text, "oneshot") // a timer may have run it
 	r.mu.Unlock()
 	var properties map[string]any
 	if !neverRan {

@@ -102,6 +102,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 		return shown, a.fail("Error retrieving state of Unit %s: %v", u.Name, err)
 	}
 	if !u.IsGlobal() && u.ActualState == registry.Inactive || len(states) == 0 {
+		showRun(ctx, a, status.LastRun)
 		if status.Verdict.Reason != "" {
 			defer a.note("It %s", status.Verdict)
 		}
@@ -119,7 +120,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 		if i := slices.IndexFunc(status.Verdicts, func(v registry.Verdict) bool { return v.Machine == s.MachineID }); i >= 0 {
 			v = status.Verdicts[i]
 		}
-		c.showState(ctx, a, u, s, v)
+		c.showState(ctx, a, u, s, v, status.LastRun)
 		if !v.OK && v.Kind != registry.Starting || !slices.Contains([]string{"active", "activating", "reloading"}, s.SystemdActiveState) {
 			first = exitNotRunning
 		}
@@ -127,8 +128,22 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 	return shown, first
 }
 
+func showRun(ctx context.Context, a *app, run registry.JobRun) {
+	if run.Result == "" {
+		return
+	}
+	text := run.Result + " on " + a.machineName(ctx, run.Machine, false)
+	if !run.Started.IsZero() {
+		text += run.Started.Local().Format(" at Mon 2006-01-02 15:04:05 MST")
+	}
+	if !run.Finished.IsZero() && run.Result != registry.JobInterrupted {
+		text += fmt.Sprintf(", status %d after %v", run.ExitCode, run.Finished.Sub(run.Started).Round(time.Second))
+	}
+	a.say(" Last run: %s", text)
+}
+
 // showState shows the state of a unit on one machine, with its last log lines.
-func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState, v registry.Verdict) {
+func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.UnitState, v registry.Verdict, run registry.JobRun) {
 	title := u.Name
 	if f, err := u.File(); err == nil && description(f) != "" {
 		title += " - " + description(f)
@@ -152,6 +167,7 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 	} else if v.Kind != "" {
 		a.say("  Verdict: %s", v.Kind)
 	}
+	showRun(ctx, a, run)
 	if v.Restarts > 0 {
 		a.say(" Restarts: %d", v.Restarts)
 	}

@@ -1,0 +1,175 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// job follows the runs of a job or a Persistent= timer with one file. It outlives the unit on this machine
+// until the registry has the last result.
+type job struct {
+	desiredUnit
+	run, recorded registry.JobRun
+	wasStarted    bool      // the agent has started the open run, not a timer
+	claiming      bool      // the response to a claim may have been lost
+	down          time.Time // see observeOnce
+}
+
+// job returns the job of a desired unit.
+func (r *reconciler) job(u desiredUnit) *job {
+	key := jobKey(u)
+	if r.jobs[key] == nil {
+		run := u.LastRun()
+		if u.Options.Once {
+			run = u.RunOf(u.stored)
+		}
+		r.jobs[key] = &job{run: run, recorded: run}
+	}
+	r.jobs[key].desiredUnit = u
+	return r.jobs[key]
+}
+
+func jobKey(u desiredUnit) string { return fmt.Sprint(u.Created, "-", u.stored) }
+
+func (r *reconciler) newRun(u desiredUnit, result string, started time.Time) registry.JobRun {
+	return registry.JobRun{Machine: r.machine.ID, Hash: u.stored.String(), Result: result, Started: started.UTC()}
+}
+
+func (j *job) finish(result string, s unit.State) {
+	j.run.Result, j.run.ExitCode, j.run.Finished = result, s.ExitCode, latest(j.run.Started, s.Since, s.LastRun, s.LastStart).UTC()
+}
+
+func latest(times ...time.Time) (last time.Time) {
+	for _, t := range times {
+		if t.After(last) {
+			last = t
+		}
+	}
+	return last
+}
+
+// recordJobs observes all jobs and timers, and writes their new runs to the registry.
+func (r *reconciler) recordJobs(ctx context.Context, actual map[string]unit.State) {
+	if r.alone {
+		return
+	}
+	for name, u := range r.desired {
+		if (u.Profile.Job || r.stampFile(u) != "") && !u.Global() && actual[name].Hash == u.Hash {
+			r.job(u)
+		}
+	}
+	for key, j := range r.jobs {
+		s, now := actual[j.Name], r.desired[j.Name]
+		isLoaded, isLeaving := s.Hash == j.Hash, jobKey(now) != key || now.paused
+		if !isLoaded {
+			s = unit.State{Active: "inactive", Since: time.Now()}
+		}
+		switch {
+		case j.Options.Once:
+			r.observeOnce(j, s, isLeaving || r.powerOff.begun.Load())
+		case j.Profile.Job:
+			r.observeJob(j, s)
+		default:
+			if info, err := os.Stat(r.stampFile(j.desiredUnit)); err == nil && info.ModTime().After(j.run.Started) {
+				j.run = r.newRun(j.desiredUnit, registry.TimerStamped, info.ModTime())
+			}
+		}
+		if u, run := j.desiredUnit, j.run; run != j.recorded {
+			done, _ := r.chores.result(ctx, fmt.Sprint(key, run), func(ctx context.Context) error {
+				return persist(ctx, func() error { return storeRun(ctx, r.registry, u, run) })
+			})
+			if done {
+				j.recorded = run
+			}
+		}
+		if isLeaving && j.run == j.recorded && (!isLoaded || now.Hash == j.Hash && !now.paused) {
+			if delete(r.jobs, key); j.Options.Once {
+				_ = os.RemoveAll(string(r.gate(j.desiredUnit))) // the permit is gone already
+			}
+		}
+	}
+}
+
+// hasUnrecordedRun reports whether the registry lacks a result of the named unit, or for "" of any unit.
+func (r *reconciler) hasUnrecordedRun(name string) bool {
+	for _, j := range r.jobs {
+		if j.run != j.recorded && (name == "" || name == j.Name) {
+			return true
+		}
+	}
+	return false
+}
+
+// storeRun skips an outdated run, as a machine has after a partition.
+func storeRun(ctx context.Context, reg *registry.Registry, u desiredUnit, run registry.JobRun) error {
+	now, err := reg.Unit(ctx, u.Name)
+	if err != nil {
+		return err
+	}
+	isOutdated := now.Machine != run.Machine && now.LastRun().Started.After(run.Started)
+	if claim := now.RunOf(u.stored); u.Options.Once {
+		isOutdated = claim.Machine != run.Machine || claim.Result == registry.JobSucceeded
+	}
+	if isOutdated || now.Created != u.Created {
+		return nil
+	}
+	return reg.SetRun(ctx, now, run)
+}
+
+// observeJob also finds a run that has begun and ended between two states.
+func (r *reconciler) observeJob(j *job, s unit.State) {
+	began := latest(s.LastRun, s.LastStart)
+	if s.Active == "failed" {
+		began = cmp.Or(began, s.Since)
+	}
+	isOwn := j.run.Machine == r.machine.ID
+	hasRun := !began.IsZero() && s.Result != string(registry.CauseDependency)
+	switch {
+	case s.Active == "activating":
+		if j.wasStarted = j.wasStarted || s.Started; !isOwn || !j.run.IsOpen() || s.Since.After(j.run.Started) {
+			j.run = r.newRun(j.desiredUnit, registry.JobRunning, s.Since)
+		}
+		return
+	case !s.IsDown():
+		return
+	case j.run.IsOpen() && (!hasRun || j.wasStarted && !s.Started):
+		j.finish(registry.JobInterrupted, s)
+	case j.run.IsOpen() && isOwn:
+		j.finish(s.Result, s)
+	case hasRun && (!isOwn || began.After(j.run.Finished)):
+		j.run = r.newRun(j.desiredUnit, "", began)
+		j.finish(s.Result, s)
+	}
+	j.wasStarted = false
+}
+
+// stampFile returns the file whose time tells systemd when a Persistent= timer has last elapsed, or "".
+func (r *reconciler) stampFile(u desiredUnit) string {
+	if r.timersDir == "" || !u.Profile.Persistent {
+		return ""
+	}
+	return filepath.Join(r.timersDir, "stamp-"+u.Name)
+}
+
+// restoreStamp makes a timer continue where it was on its previous machine.
+func (r *reconciler) restoreStamp(u desiredUnit) error {
+	path, last := r.stampFile(u), u.LastRun().Started
+	if path == "" || last.IsZero() {
+		return nil
+	}
+	if info, err := os.Stat(path); err == nil && !info.ModTime().Before(last) {
+		return nil
+	}
+	if ahead := time.Until(last); ahead > 0 && ahead < time.Minute { // systemd would ignore the stamp, and run the job again
+		return fmt.Errorf("the clock is %v behind the last run of the timer", ahead.Round(time.Millisecond))
+	}
+	return errors.Join(os.MkdirAll(r.timersDir, 0o755), os.WriteFile(path, nil, 0o644), os.Chtimes(path, last, last))
+}

@@ -1,0 +1,129 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// gate is a directory that lets a job with Once=yes run at most once. The agent alone could not ensure
+// that, because systemd starts a job again for each unit that requires it.
+//
+//  1. The agent claims the run in the registry, and then creates the file "permit".
+//  2. The ExecCondition= of the job renames it to "started". Only one start can do that.
+//  3. After a success, its ExecStartPost= creates "done". On later machines the agent does.
+//  4. A start without a permit is skipped if "done" exists, and fails otherwise. So the units that
+//     require the job start only after its success.
+type gate string
+
+const (
+	permitFile  = "permit"
+	startedFile = "started"
+	doneFile    = "done"
+)
+
+func (r *reconciler) gate(u desiredUnit) gate { return gate(filepath.Join(r.jobsDir, jobKey(u))) }
+
+func (g gate) path(file string) string { return filepath.Join(string(g), file) }
+
+func (g gate) has(file string) bool {
+	_, err := os.Stat(g.path(file))
+	return err == nil
+}
+
+func (g gate) create(file string) error {
+	return errors.Join(os.MkdirAll(string(g), 0o700), os.WriteFile(g.path(file), nil, 0o600))
+}
+
+// addGates adds the commands of steps 2 to 4 to the desired units.
+func (r *reconciler) addGates() {
+	const check = "test -e " + doneFile + " && exit 1; mv " + permitFile + " " + startedFile + " 2>/dev/null && exit 0; " +
+		"echo This job has Once=yes, and may not run again.; exit 255"
+	for name, u := range r.desired {
+		if u.Options.Once {
+			shell := fmt.Sprintf(`+/bin/sh -c 'PATH=/usr/bin:/bin; cd "%s" || exit 255; `, strings.ReplaceAll(string(r.gate(u)), "%", "%%"))
+			u.Unit = withServiceOption(u.Unit, "ExecCondition", []string{shell + check + "'"})
+			u.Unit = withServiceOption(u.Unit, "ExecStartPost", []string{shell + "touch " + doneFile + "'"})
+			r.desired[name] = u
+		}
+	}
+}
+
+// prepareOnce sets the gate of a job according to the registry.
+func (r *reconciler) prepareOnce(ctx context.Context, op operation, u desiredUnit) error {
+	g := r.gate(u)
+	switch {
+	case !u.Options.Once:
+		return nil
+	case r.jobsDir == "":
+		return &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("this machine does not support Once=yes")}
+	case u.RunOf(u.stored).Result == registry.JobSucceeded:
+		return g.create(doneFile)
+	case r.alone || g.has(permitFile) || g.has(doneFile):
+		return nil
+	}
+	now, err := r.registry.Unit(ctx, u.Name)
+	if err != nil || now.Machine != r.machine.ID || now.Hash != u.stored || now.Created != u.Created {
+		return cmp.Or(err, errors.New("the unit has changed"))
+	}
+	j, run := r.job(u), now.RunOf(u.stored)
+	switch {
+	case run.Result == registry.JobSucceeded:
+		return g.create(doneFile)
+	case j.run != j.recorded && op == start:
+		return errors.New("waiting for the record of its last run")
+	case now.MayRunOnce() || j.claiming && run.Result == registry.JobClaimed && run.Machine == r.machine.ID:
+		run, j.claiming = r.newRun(u, registry.JobClaimed, time.Time{}), true
+	case run.IsOpen() && !g.has(startedFile):
+		run.Result = registry.JobInterrupted
+	default:
+		return nil
+	}
+	if err = r.registry.SetRun(ctx, now, run); err == nil && run.Result == registry.JobClaimed {
+		err = errors.Join(os.RemoveAll(g.path(startedFile)), g.create(permitFile))
+	}
+	if err == nil {
+		j.run, j.recorded, j.claiming = run, run, false
+	}
+	return err
+}
+
+// observeOnce derives the run from the gate. The state may be older than the files.
+func (r *reconciler) observeOnce(j *job, s unit.State, isLeaving bool) {
+	g := r.gate(j.desiredUnit)
+	if isLeaving && os.Remove(g.path(permitFile)) == nil {
+		j.run.Result = registry.JobReleased
+	}
+	if !g.has(startedFile) {
+		if j.RunOf(j.stored).Result == registry.JobSucceeded && !g.has(doneFile) && !isLeaving { // a lost machine has reported late
+			r.history(j.Name).prepared = false
+		}
+		return
+	}
+	if j.run.Result == registry.JobClaimed {
+		j.run, j.down = r.newRun(j.desiredUnit, registry.JobRunning, time.Now()), time.Time{}
+	}
+	switch {
+	case j.run.Result == registry.JobSucceeded:
+	case g.has(doneFile):
+		j.finish(registry.JobSucceeded, unit.State{Since: time.Now()})
+	case !j.run.IsOpen() || !s.IsDown():
+		j.down = time.Time{}
+	case isLeaving:
+		j.finish(registry.JobInterrupted, s)
+	case s.Active == "failed":
+		j.finish(s.Result, s)
+	default:
+		if j.down = cmp.Or(j.down, time.Now()); r.isPast(j.down.Add(downDelay)) {
+			j.finish(registry.JobInterrupted, s)
+		}
+	}
+}

@@ -1,0 +1,125 @@
+package registry
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
+)
+
+// JobRun is one run of a job, or the last time at which a Persistent= timer has elapsed. The times are by
+// the clock of the machine.
+type JobRun struct {
+	Machine string `json:"machineID"`
+	Hash    string `json:"hash"` // of the unit file
+	// Result is one of the constants below, or systemd's word for a failure, such as "exit-code".
+	Result   string    `json:"result"`
+	ExitCode int       `json:"exitCode,omitempty"`
+	Started  time.Time `json:"started,omitzero"`
+	Finished time.Time `json:"finished,omitzero"`
+}
+
+// Results of a JobRun.
+const (
+	JobClaimed     = "claimed"  // the machine has the right to run a job with Once=yes
+	JobReleased    = "released" // it has given up that right without a run
+	JobRunning     = "running"
+	JobSucceeded   = "success"
+	JobInterrupted = "interrupted" // the job was stopped, or its machine was lost
+	TimerStamped   = "stamped"     // the timer has elapsed, or was started for the first time
+)
+
+// IsOpen reports whether the result is still to come.
+func (r JobRun) IsOpen() bool { return r.Result == JobClaimed || r.Result == JobRunning }
+
+// JobPatience is the time for which a drain or a rebalance waits for a running job.
+const JobPatience = 5 * time.Minute
+
+// maxRuns is the number of unit files whose last run the registry keeps for a job with Once=yes.
+const maxRuns = 20
+
+// jobRuns is the value of a unit's key "runs". It is immutable.
+type jobRuns struct {
+	Runs []JobRun `json:"runs"` // one for each unit file, latest first
+
+	index  uint64 // ModifiedIndex of the key
+	stored string
+}
+
+func decodeRuns(n *kv.Node) (v jobRuns) {
+	if n == nil {
+		return v
+	}
+	if json.Unmarshal([]byte(n.Value), &v) != nil {
+		v.Runs = nil
+	}
+	v.index, v.stored = n.ModifiedIndex, n.Value
+	return v
+}
+
+// since drops the runs of a destroyed unit with the same name.
+func (v jobRuns) since(created uint64) jobRuns {
+	if v.index < created {
+		v.Runs = nil
+	}
+	return v
+}
+
+// LastRun returns the last run of the unit, or the zero JobRun. Global units have none.
+func (u Unit) LastRun() JobRun {
+	if len(u.runs.Runs) == 0 {
+		return JobRun{}
+	}
+	return u.runs.Runs[0]
+}
+
+// RunOf is like LastRun, for one file of the unit.
+func (u Unit) RunOf(file unit.Hash) JobRun {
+	if i := slices.IndexFunc(u.runs.Runs, func(r JobRun) bool { return r.Hash == file.String() }); i >= 0 {
+		return u.runs.Runs[i]
+	}
+	return JobRun{}
+}
+
+// MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
+// a start since it has failed.
+func (u Unit) MayRunOnce() bool {
+	run := u.RunOf(u.Hash)
+	return run.Result == "" || run.Result == JobReleased || run.Result != JobSucceeded && !run.IsOpen() && u.StartRequest > u.runs.index
+}
+
+// SetRun stores a run of a unit that the caller has just read. It fails if another run was stored since.
+func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
+	if err := checkKey(u.Name, run.Machine); err != nil {
+		return err
+	}
+	next := jobRuns{Runs: []JobRun{run}}
+	for _, old := range u.runs.Runs {
+		if u.Options.Once && old.Hash != run.Hash && len(next.Runs) < maxRuns {
+			next.Runs = append(next.Runs, old)
+		}
+	}
+	if key := r.keys.key(unitsDir, u.Name, runsKey); u.runs.index == 0 {
+		_, err = r.create(ctx, key, encode(next), 0)
+	} else {
+		value := kv.KeepUnknownFields(u.runs.stored, encode(u.runs), encode(next), "hash")
+		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: u.runs.index}, 0)
+	}
+	return err
+}
+
+// judgeOnce corrects the verdict on a job with Once=yes that is down. Its run may have been elsewhere.
+func judgeOnce(u Unit, v Verdict) Verdict {
+	switch run := u.RunOf(u.Hash); {
+	case !u.Options.Once || v.Cause != CauseExit && v.Kind != Finished || run.IsOpen() || u.MayRunOnce():
+	case run.Result == JobSucceeded:
+		return Verdict{Kind: Finished}
+	default:
+		detail := "it has Once=yes, and its run has the result " + run.Result + "; only fleetctl start repeats it"
+		return Verdict{Kind: Failing, Cause: CauseExit, Reason: "has failed (" + run.Result + ")", Detail: detail}
+	}
+	return v
+}
