@@ -156,6 +156,33 @@ func (r *reconciler) boundUnits() map[string]desiredUnit {
 	return desired
 }
 
+// returnWait is the time that the engine has to give a returning machine its bound units back.
+const returnWait = 30 * time.Second
+
+// keepReturning holds the bound units that have no machine when the agent starts. The engine has
+// unscheduled them while this machine was away, and a stop would be needless. The channel signals the
+// time for the next check.
+func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Time) {
+	ctx, cancel := context.WithTimeout(ctx, maxRetry)
+	defer cancel()
+	for name, e := range r.returning {
+		u := e.Unit
+		keep := e.Bound && !u.Global() && r.desired[name].Name == "" && time.Since(r.begun) < returnWait
+		if keep {
+			now, err := r.registry.Unit(ctx, name)
+			keep = !errors.Is(err, registry.ErrUnitNotFound) &&
+				(err != nil || now.DesiredState != registry.Inactive && (now.Machine == "" || now.Machine == r.machine.ID))
+		}
+		if !keep {
+			delete(r.returning, name)
+			continue
+		}
+		u.Held = true
+		r.desired[name], recheck = desire(u, r.machine.ID), time.After(time.Second)
+	}
+	return recheck
+}
+
 // onlyAdditions removes the tasks that stop or replace a unit: the Runner may be ahead of the state file.
 func onlyAdditions(tasks []task, desired map[string]desiredUnit, actual map[string]unit.State) []task {
 	return slices.DeleteFunc(tasks, func(t task) bool {

@@ -62,7 +62,7 @@ func (r *reconciler) recordJobs(ctx context.Context, actual map[string]unit.Stat
 		return
 	}
 	for name, u := range r.desired {
-		if (u.Profile.Job || r.stampFile(u) != "") && !u.Global() && actual[name].Hash == u.Hash {
+		if (u.Profile.Job || r.stampFile(u) != "") && !u.Global() && !u.Held && actual[name].Hash == u.Hash {
 			r.job(u)
 		}
 	}

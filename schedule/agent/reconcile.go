@@ -57,6 +57,8 @@ type reconciler struct {
 	saved      *stateFile
 	assignment registry.Assignment // the next content of saved
 	unsaved    bool                // assignment or desired has changed since the last save
+	returning  registry.Assignment // see keepReturning
+	begun      time.Time
 
 	machine   registry.Machine
 	moves     []registry.Move
@@ -108,7 +110,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
-		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), powerOff: a.powerOff,
+		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
 		jobs: map[string]*job{}, jobsDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
@@ -130,6 +132,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 
 	for {
 		outdated := r.readDesired(cache)
+		recheck := r.keepReturning(ctx)
 		r.index()
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
@@ -153,6 +156,8 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 			case <-ctx.Done():
 				return
 			case <-outdated:
+				registryChanged = true
+			case <-recheck:
 				registryChanged = true
 			case <-r.changed:
 			case <-retry:
