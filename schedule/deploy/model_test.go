@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -23,6 +24,7 @@ import (
 //	Fault=               reject, exit, quit (with 0), loop, hang, or poison (breaks the units that need it)
 //	Check=               any value adds a health check, which fails while the process is frozen
 //	StopTime=8s
+//	RunTime=8s           the unit is a job that takes this time
 //
 // All fields are guarded by world.mu.
 type model struct {
@@ -31,6 +33,7 @@ type model struct {
 	units   map[string]*modelUnit
 	booted  time.Time // all units depend on this event, as on sysinit.target
 	changed chan struct{}
+	agent   *agent.Agent
 }
 
 type modelUnit struct {
@@ -175,6 +178,8 @@ func (m *model) tick() {
 		case u.Pending && needs(func(d *modelUnit) bool { return d.IsDown() }):
 			u.Pending = false
 			m.set(u, "inactive", "dead", "dependency")
+		case u.get("RunTime") != nil:
+			m.tickJob(u)
 		case u.Pending && !needs(func(d *modelUnit) bool { return !d.IsActive() }):
 			u.Pending, u.Restarts, u.LastStart = false, 0, time.Now()
 			m.set(u, "activating", "start-pre", "success")

@@ -36,6 +36,7 @@ type world struct {
 	client  *api.Client
 	daemons map[string]func() // stops the daemon of a machine
 	heals   bool              // for daemons that start
+	disk    string            // has the files of the agents; "" if they keep none
 
 	configure func(*agent.Config) // for daemons that start; may be nil
 
@@ -53,7 +54,7 @@ func simulate(t *testing.T, test func(w *world)) {
 		store := memory.New()
 		defer store.Close()
 		w := &world{
-			T: t, store: store, reg: registry.New(store, registry.Config{}), daemons: map[string]func(){},
+			T: t, store: store, reg: registry.New(store, registry.Config{SecretKey: secretKey}), daemons: map[string]func(){},
 			machines: map[string]*model{}, data: map[string]string{}, starts: map[string]int{},
 			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{},
 		}
@@ -130,13 +131,14 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	if *verbose {
 		log = slog.New(slog.NewTextHandler(w.Output(), nil)).With("on", id)
 	}
-	reg := registry.New(link{w.store, w, id}, registry.Config{})
+	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey})
 	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
 	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log}
 	if w.configure != nil {
 		w.configure(&cfg)
 	}
 	a, err := agent.New(cfg)
+	w.machines[id].agent = a
 	w.ok(err)
 	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Logger: log})
 	w.ok(err)

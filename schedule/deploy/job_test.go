@@ -1,0 +1,156 @@
+package deploy_test
+
+import (
+	"cmp"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// tickJob advances a unit with RunTime=. Its ExecCondition= and ExecStartPost= really run.
+func (m *model) tickJob(u *modelUnit) {
+	status := func(key string) int {
+		cmd := exec.Command("sh", "-c", strings.TrimPrefix(cmp.Or(u.file.Value("Service", key), "true"), "+"))
+		_ = cmd.Run()
+		return cmd.ProcessState.ExitCode()
+	}
+	runTime, _ := time.ParseDuration(u.get("RunTime")[0])
+	switch {
+	case u.Pending:
+		switch u.Pending = false; status("ExecCondition") {
+		case 0:
+			m.set(u, "activating", "start", "success")
+			m.noteStart(m.id, u)
+		case 255:
+			m.set(u, "failed", "failed", "exit-code")
+		default:
+			m.set(u, "inactive", "dead", "exec-condition")
+		}
+	case u.Active != "activating" || time.Since(u.Since) < runTime:
+	case u.fault() == "exit" || status("ExecStartPost") != 0:
+		m.set(u, "failed", "failed", "exit-code")
+	default:
+		m.set(u, "inactive", "dead", "success")
+	}
+}
+
+func job(runTime, more string) string {
+	return onM1("job", more+"\n[Service]\nType=oneshot\n[X-Model]\nRunTime="+runTime)
+}
+
+// createJob adds a job, and does not wait for its end.
+func (w *world) createJob(text string, state registry.State) {
+	f, err := unit.Parse(files(text)["job.service"].Data)
+	w.ok(err)
+	w.ok(w.reg.CreateUnit(w.Context(), "job.service", f, state))
+	time.Sleep(5 * time.Second)
+}
+
+// wantJob waits a minute. It then checks the verdict, the last run with its machine, and the number of runs.
+func (w *world) wantJob(pattern string) {
+	w.Helper()
+	time.Sleep(time.Minute)
+	status, err := w.client.Status(w.Context())
+	w.ok(err)
+	s := status.Units["job.service"]
+	_, runs, _ := strings.Cut(strings.TrimSuffix(w.countStarts(), "]"), ":")
+	w.want(strings.Join([]string{string(s.Verdict.Kind), s.LastRun.Result, s.LastRun.Machine, runs}, " "), pattern)
+}
+
+func TestTheLastRunOfAJobIsInTheStore(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.createJob(job("90s", ""), registry.Launched)
+		w.wantJob("working running m1 1")
+		w.wantJob("finished success m1 1")
+		w.setBroken("m2", true)
+		w.setBroken("m3", true)
+		w.powerOff("m1")
+		w.wantJob("working running m[23] 2")
+		w.wantJob("failing exit-code m[23] 2")
+	})
+}
+
+func TestAJobRunsOnceForEachFile(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableDisks()
+		w.deploy(job("1s", "Once=yes"))
+		w.powerOff("m1")
+		w.powerOn("m1")
+		w.wantJob("finished success m1 1")
+		w.ok(w.client.Drain(w.Context(), "m1"))
+		w.ok(w.client.Undrain(w.Context(), "m1"))
+		_, err := w.reg.RequestRestart(w.Context(), []string{"job.service"})
+		w.ok(err)
+		w.wantJob("finished success m1 1")
+		w.powerOff("m1")
+		w.wantJob("finished success m1 1")
+
+		w.deploy(job("2s", "Once=yes"))
+		w.wantJob("finished success m[23] 2")
+		_, err = w.apply(files(job("2s\nFault=exit", "Once=yes")), deploy.PlanOptions{})
+		w.want(err, ".*exit-code.*")
+		w.wantJob("finished exit-code m[23] 3") // the rollback does not repeat the earlier file
+	})
+}
+
+func TestOnlyAUserRepeatsAnInterruptedJob(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableDisks()
+		w.createJob(job("20s", "Once=yes"), registry.Launched)
+		w.powerOff("m1")
+		w.wantJob("failing interrupted m1 1")
+		w.ok(w.reg.RequestStart(w.Context(), "job.service"))
+		w.wantJob("finished success m[23] 2")
+	})
+}
+
+func TestAJobReportsItsSuccessAfterAPartition(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableDisks()
+		w.createJob(job("20s", "Once=yes"), registry.Launched)
+		w.setCut("m1", true)
+		w.wantJob("failing interrupted m1 1")
+		w.setCut("m1", false)
+		w.wantJob("finished success m1 1")
+	})
+}
+
+func TestAJobThatHasNotRunKeepsItsRunInADrain(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableDisks()
+		w.createJob(job("1s", "Once=yes"), registry.Loaded)
+		w.ok(w.client.Drain(w.Context(), "m1"))
+		w.ok(w.client.SetDesiredState(w.Context(), "job.service", registry.Launched))
+		w.wantJob("finished success m[23] 1")
+	})
+}
+
+func TestADrainWaitsForAJobWithinALimit(t *testing.T) {
+	for _, c := range []struct{ text, takes, want string }{
+		{job("3m", "Once=yes"), "3m0s", "finished success m1 1"},
+		{job("3m", "MachineID=m1"), "3m0s", "finished success m1 1"},
+		{job("1h", ""), "[5-7]m0s", "working running m[23] 2"},
+	} {
+		simulate(t, func(w *world) {
+			w.enableDisks()
+			w.createJob(c.text, registry.Launched)
+			begin := time.Now()
+			w.ok(w.client.Drain(w.Context(), "m1"))
+			w.want(time.Since(begin).Round(time.Minute), c.takes)
+			w.wantJob(c.want)
+		})
+	}
+}
+
+func TestOnceNeedsAPlainJob(t *testing.T) {
+	for _, text := range []string{onM1("job", "Once=yes"), job("1s", "Once=yes\nGlobal=true"), job("1s", "Once=yes\n[Service]\nRestart=on-failure")} {
+		if _, err := deploy.Read(files(text)); err == nil || !strings.Contains(err.Error(), "Once") {
+			t.Errorf("%s: got %v, want an error about Once=", text, err)
+		}
+	}
+}
