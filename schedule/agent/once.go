@@ -67,7 +67,7 @@ func (r *reconciler) prepareOnce(ctx context.Context, op operation, u desiredUni
 		return &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("this machine does not support Once=yes")}
 	case u.RunOf(u.stored).Result == registry.JobSucceeded:
 		return g.create(doneFile)
-	case r.alone || g.has(permitFile) || g.has(doneFile):
+	case r.alone || g.has(doneFile):
 		return nil
 	}
 	now, err := r.registry.Unit(ctx, u.Name)
@@ -75,14 +75,22 @@ func (r *reconciler) prepareOnce(ctx context.Context, op operation, u desiredUni
 		return cmp.Or(err, errors.New("the unit has changed"))
 	}
 	j, run := r.job(u), now.RunOf(u.stored)
+	isOwn := run.Machine == r.machine.ID && run.IsOpen()
+	if !isOwn { // a permit may be left from an earlier stay on this machine
+		if err := os.RemoveAll(g.path(permitFile)); err != nil {
+			return err
+		}
+	}
 	switch {
+	case g.has(permitFile):
+		return nil
 	case run.Result == registry.JobSucceeded:
 		return g.create(doneFile)
 	case j.run != j.recorded && op == start:
 		return errors.New("waiting for the record of its last run")
-	case now.MayRunOnce() || j.claiming && run.Result == registry.JobClaimed && run.Machine == r.machine.ID:
+	case now.MayRunOnce() || j.claiming && isOwn:
 		run, j.claiming = r.newRun(u, registry.JobClaimed, time.Time{}), true
-	case run.IsOpen() && !g.has(startedFile):
+	case run.IsOpen() && (!isOwn || !g.has(startedFile)):
 		run.Result = registry.JobInterrupted
 	default:
 		return nil
@@ -102,7 +110,7 @@ func (r *reconciler) observeOnce(j *job, s unit.State, isLeaving bool) {
 	if isLeaving && os.Remove(g.path(permitFile)) == nil {
 		j.run.Result = registry.JobReleased
 	}
-	if !g.has(startedFile) {
+	if !g.has(startedFile) || j.run.Machine != r.machine.ID {
 		if j.RunOf(j.stored).Result == registry.JobSucceeded && !g.has(doneFile) && !isLeaving { // a lost machine has reported late
 			r.history(j.Name).prepared = false
 		}

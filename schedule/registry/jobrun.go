@@ -38,7 +38,7 @@ func (r JobRun) IsOpen() bool { return r.Result == JobClaimed || r.Result == Job
 // JobPatience is the time for which a drain or a rebalance waits for a running job.
 const JobPatience = 5 * time.Minute
 
-// maxRuns is the number of unit files whose last run the registry keeps for a job with Once=yes.
+// maxRuns is the number of unit files whose last run the registry keeps. A rollback must not repeat a run.
 const maxRuns = 20
 
 // jobRuns is the value of a unit's key "runs". It is immutable.
@@ -98,7 +98,7 @@ func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
 	}
 	next := jobRuns{Runs: []JobRun{run}}
 	for _, old := range u.runs.Runs {
-		if u.Options.Once && old.Hash != run.Hash && len(next.Runs) < maxRuns {
+		if old.Hash != run.Hash && len(next.Runs) < maxRuns {
 			next.Runs = append(next.Runs, old)
 		}
 	}
