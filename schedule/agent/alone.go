@@ -156,10 +156,10 @@ func (r *reconciler) boundUnits() map[string]desiredUnit {
 	return desired
 }
 
-// returnWait is the time that the engine has to give a returning machine its bound units back.
+// returnWait is the time that the engine has to give a returning machine its units back.
 const returnWait = 30 * time.Second
 
-// keepReturning holds the bound units that have no machine when the agent starts. The engine has
+// keepReturning holds the saved units that have no machine when the agent starts. The engine has
 // unscheduled them while this machine was away, and a stop would be needless. The channel signals the
 // time for the next check.
 func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Time) {
@@ -167,7 +167,7 @@ func (r *reconciler) keepReturning(ctx context.Context) (recheck <-chan time.Tim
 	defer cancel()
 	for name, e := range r.returning {
 		u := e.Unit
-		keep := e.Bound && !u.Global() && r.desired[name].Name == "" && time.Since(r.begun) < returnWait
+		keep := !u.Global() && r.desired[name].Name == "" && time.Since(r.begun) < returnWait
 		if keep {
 			now, err := r.registry.Unit(ctx, name)
 			keep = !errors.Is(err, registry.ErrUnitNotFound) &&
