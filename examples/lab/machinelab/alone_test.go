@@ -66,3 +66,20 @@ $ `+pid+`; cat ticked migrated | grep -c run; fleetctl status migrate || true
 Verdict: finished
 Last run: success on .*10.77.0.2`)
 }
+
+func TestFleetdStaysRegisteredUntilItsUnitsHaveStopped(t *testing.T) {
+	t.Parallel()
+	_, _, machines := bootCluster(t, "")
+	m1, m2, stopTime := machines[0], machines[1], agentTTL+5*time.Second
+	awaitOutput(t, m1, "fleetctl list-machines --no-legend | wc -l", "3")
+	write(t, m1, "/root/slow.service", fmt.Sprintf("[Service]\nExecStart=/bin/sleep 600\nExecStop=/bin/sleep %.0f\n", stopTime.Seconds()))
+	first, third := run(t, m1, "head -c 32 /etc/machine-id"), run(t, machines[2], "head -c 32 /etc/machine-id")
+	run(t, m1, "fleetctl cordon "+first+" "+third+" && fleetctl start /root/slow.service && fleetctl uncordon "+first)
+	begin := time.Now()
+	run(t, m2, "systemd-run --on-active=1ms --timer-property=AccuracySec=1ms systemctl poweroff")
+	awaitOutput(t, m1, "systemctl is-active slow", "active")
+	if took := time.Since(begin); took < stopTime {
+		t.Errorf("the unit runs on m1 after %v, but its stop on m2 takes %v", took, stopTime)
+	}
+	m1.PowerOff()
+}
