@@ -38,6 +38,9 @@ func connect(ctx context.Context, user bool) (*bus, error) {
 	if user {
 		return connectWith(ctx, godbus.ConnectSessionBus)
 	}
+	if os.Geteuid() == 0 && IsHostStopping(ctx) { // the socket of the bus outlives its daemon
+		return connectWith(ctx, dbusconn.ConnectSystemd)
+	}
 	b, err := connectWith(ctx, godbus.ConnectSystemBus)
 	if err == nil || os.Geteuid() != 0 || ctx.Err() != nil {
 		return b, err
