@@ -9,13 +9,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/schedule/agent"
@@ -36,15 +35,34 @@ func (n *Node) awaitStore(ctx context.Context) error {
 	defer alone.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if slices.ContainsFunc(n.id.Machines(), func(m trust.Machine) bool { return m.ID == n.id.Self().ID }) { // else it was removed
-		alone.Go(func() { n.units.RunAlone(ctx) })
-		alone.Go(func() {
-			if err := n.keepSubnet(ctx); err != nil {
-				n.cfg.Logger.Warn("failed to restore the last subnet", "err", err)
-			}
-		})
-	}
+	trusted, distrust := context.WithCancel(ctx)
+	alone.Go(func() { defer distrust(); n.awaitRemoval(ctx) })
+	alone.Go(func() {
+		if n.units.RunAlone(trusted); ctx.Err() == nil {
+			n.cfg.Logger.Error("this machine was removed from the cluster, and has stopped its units", "err", n.units.StopUnits(ctx))
+		}
+	})
+	alone.Go(func() {
+		if err := n.keepSubnet(trusted); err != nil {
+			n.cfg.Logger.Warn("failed to restore the last subnet", "err", err)
+		}
+	})
 	return wait.Until(ctx, func() error { return n.id.Refresh(ctx, n.Store()) })
+}
+
+// awaitRemoval returns when ctx ends, or the machine learns that the cluster has removed it. The cluster
+// may then have given its units to other machines, with new data.
+func (n *Node) awaitRemoval(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(agent.AloneAfter / 3):
+		}
+		if _, err := n.cluster.PlanRecovery(ctx); errors.Is(errors.Join(err, n.cluster.Err()), cluster.ErrRemoved) {
+			return
+		}
+	}
 }
 
 // keepSubnet restores the last subnet and its firewall rules shortly before the units start alone.

@@ -213,7 +213,7 @@ func (s Status) storeProblem() Problem {
 	if len(s.Machines) > 1 {
 		advice += "\n  Only if they are lost for ever, go on without them: strake recover"
 	}
-	return Problem{"this machine reaches no quorum of the store, so no unit can start or move here", advice}
+	return Problem{"this machine reaches no quorum of the store, so only units that are bound to it can start here", advice}
 }
 
 // Problems returns a problem for each failure in the report.
