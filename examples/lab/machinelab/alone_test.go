@@ -18,7 +18,7 @@ func TestAShutdownHandsOverAndTheLastMachineBootsAlone(t *testing.T) {
 		"db.service": "[Service]\nExecStart=/bin/sh -c 'cat %d/word; echo; exec sleep 600'\n" +
 			"[X-Fleet]\nPin=first\nPrefer=hostname=m1\nSecrets=word\nHealthGrace=1s\n",
 		"migrate.service": "[Service]\nType=oneshot\nExecStart=/bin/sh -c 'echo run >>/root/migrated'\n" + onM2 + "Once=yes\n",
-		"app.service": "[Unit]\nRequires=migrate.service\nAfter=migrate.service\n[Service]\nExecStart=/bin/sleep 600\n" +
+		"app.service": "[Unit]\nRequires=migrate.service\nAfter=migrate.service\n[Service]\nTimeoutStopSec=90\nExecStart=/bin/sleep 600\n" +
 			"ExecStop=/bin/sh -c 'while [ $(date +%%s) -lt $(cat /root/until) ]; do sleep 0.2; done'\nExecStartPre=/bin/touch /root/app-started\n" + onM2,
 	} {
 		write(t, m1, "/root/app/"+name, text)
@@ -72,7 +72,7 @@ func TestFleetdStaysRegisteredUntilItsUnitsHaveStopped(t *testing.T) {
 	_, _, machines := bootCluster(t, "")
 	m1, m2, stopTime := machines[0], machines[1], agentTTL+5*time.Second
 	awaitOutput(t, m1, "fleetctl list-machines --no-legend | wc -l", "3")
-	write(t, m1, "/root/slow.service", fmt.Sprintf("[Service]\nExecStart=/bin/sleep 600\nExecStop=/bin/sleep %.0f\n", stopTime.Seconds()))
+	write(t, m1, "/root/slow.service", fmt.Sprintf("[Service]\nTimeoutStopSec=90\nExecStart=/bin/sleep 600\nExecStop=/bin/sleep %.0f\n", stopTime.Seconds()))
 	first, third := run(t, m1, "head -c 32 /etc/machine-id"), run(t, machines[2], "head -c 32 /etc/machine-id")
 	run(t, m1, "fleetctl cordon "+first+" "+third+" && fleetctl start /root/slow.service && fleetctl uncordon "+first)
 	begin := time.Now()
