@@ -45,6 +45,9 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if err := cfg.fill(); err != nil {
 		return nil, err
 	}
+	if err := cfg.checkNotLeft(); err != nil {
+		return nil, err
+	}
 	c := &Client{cfg: cfg}
 	if c.id, err = trust.Load(cfg.Dir); err != nil {
 		return nil, err

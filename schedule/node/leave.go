@@ -8,10 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
@@ -19,6 +21,17 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/systemd"
 )
+
+// leftFile marks the Config.Dir of a machine after Node.Leave.
+const leftFile = "left"
+
+// checkNotLeft fails if the directory has the leftFile.
+func (c *Config) checkNotLeft() error {
+	if _, err := os.Stat(filepath.Join(c.Dir, leftFile)); err == nil {
+		return fmt.Errorf("%w: to join again, delete %s and use a new invite", cluster.ErrRemoved, c.Dir)
+	}
+	return nil
+}
 
 // Removal tells what remains of a removed machine.
 type Removal struct {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io/fs"
 	"net"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -202,13 +203,15 @@ func (n *Node) Close(ctx context.Context) error {
 func (n *Node) PreparePowerOff(ctx context.Context) error { return n.units.PreparePowerOff(ctx) }
 
 // Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
-// Afterwards Config.Dir is of no use, and you can delete it. If HandOver fails, the node keeps running.
+// Afterwards Open and Connect refuse Config.Dir with [cluster.ErrRemoved], and you can delete it.
+// If HandOver fails, the node keeps running.
 func (n *Node) Leave(ctx context.Context) error {
 	if _, err := n.HandOver(ctx); err != nil {
 		return err
 	}
+	markErr := os.WriteFile(filepath.Join(n.cfg.Dir, leftFile), nil, 0o600)
 	if err := n.Close(ctx); err != nil {
-		return err
+		return errors.Join(markErr, err)
 	}
-	return Cleanup(ctx, n.cfg)
+	return errors.Join(markErr, Cleanup(ctx, n.cfg))
 }

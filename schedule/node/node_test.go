@@ -97,13 +97,15 @@ func wantError(t *testing.T, err error, text string) {
 
 func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 	t.Parallel()
-	ctx := limited(t)
-	a := start(t, config(t, "a"), nil)
+	ctx, first := limited(t), config(t, "a")
+	a := start(t, first, nil)
 	deployWeb(t, a, "")
 	wantError(t, a.Leave(ctx), "the last machine")
 	b := start(t, config(t, "b"), a)
 	check(a.Leave(ctx))
 	check(a.Wait())
+	_, err := node.Open(ctx, first)
+	wantError(t, err, "to join again, delete "+first.Dir)
 	awaitStatus(t, b, "b up; web.service is working on b")
 
 	start(t, config(t, "a"), b)
