@@ -133,6 +133,9 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 // the volume may start on any machine, without that data. It fails with an [*InvalidError] if there is
 // no such record, or if the machine is up and has a unit that writes the volume.
 func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error {
+	if name == "" || machine == "" {
+		return invalidf("to forget a volume, set its name and its machineID")
+	}
 	l, err := r.Layout(ctx)
 	if err != nil {
 		return err
