@@ -178,6 +178,8 @@ func (c *Client) connect(ctx context.Context, address string, cfg Config) (*ssh.
 			return nil, ctx.Err()
 		case timedOut.Load():
 			return nil, ErrTimeout
+		case strings.Contains(err.Error(), "unable to authenticate"): // package ssh has no type for it
+			return nil, fmt.Errorf("%w (user %s at %s)", err, cfg.User, address)
 		}
 		return nil, err
 	}
