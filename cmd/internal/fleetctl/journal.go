@@ -8,7 +8,6 @@ import (
 	"io"
 	"iter"
 	"maps"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -67,19 +66,15 @@ func (c *journalCmd) hasOwnFormat() bool {
 
 // matchingUnits returns the unit with a name, or all units that match a pattern.
 func matchingUnits(ctx context.Context, a *app, arg string) ([]api.Unit, error) {
-	if !strings.ContainsAny(arg, "*?[") {
-		u, err := findUnit(ctx, a, unitName(arg))
+	if !isPattern(arg) {
+		u, err := findUnit(ctx, a, a.existingName(ctx, arg))
 		return []api.Unit{u}, err
 	}
 	all, err := a.api.Units(ctx)
 	if err != nil {
 		return nil, a.fail("Error retrieving list of units from repository: %v", err)
 	}
-	pattern := unit.Mangle(arg)
-	matching := slices.DeleteFunc(all, func(u api.Unit) bool {
-		ok, _ := path.Match(pattern, u.Name) // a malformed pattern matches nothing
-		return !ok || !u.IsGlobal() && u.MachineID == ""
-	})
+	matching := slices.DeleteFunc(api.MatchUnits(all, arg), func(u api.Unit) bool { return !u.IsGlobal() && u.MachineID == "" })
 	if len(matching) == 0 {
 		return nil, a.fail("No running unit matches %s.", arg)
 	}

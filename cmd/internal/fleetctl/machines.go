@@ -135,7 +135,7 @@ func (w *waiter) drained(ctx context.Context, id string) error {
 	s, err := deploy.WaitForDrain(limited, w.api, id)
 	switch {
 	case errors.Is(err, errTimeout):
-		return fmt.Errorf("timed out waiting for machine %s to drain, %d units are left", id, len(s.Units))
+		return fmt.Errorf("timed out waiting for machine %s to drain, it still has %s", id, strings.Join(s.Units, ", "))
 	case errors.Is(err, deploy.ErrBlocked):
 		return w.blockedError(ctx, id, s)
 	case err != nil:
@@ -160,7 +160,7 @@ func (w *waiter) blockedError(ctx context.Context, id string, s api.MachineStatu
 	if advice := w.api.VolumeAdvice(ctx, id, s.Units); advice != "" {
 		w.note("%s", advice)
 	}
-	return fmt.Errorf("machine %s cannot be drained, %d units stay", w.machineName(ctx, id, false), len(s.Units))
+	return fmt.Errorf("machine %s cannot be drained, it keeps %s", w.machineName(ctx, id, false), strings.Join(s.Units, ", "))
 }
 
 type rebalanceCmd struct {

@@ -80,6 +80,8 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 		a.note("%s: %s", prefix, a.describe(ctx, err))
 		e, ok := errors.AsType[*deploy.UnitError](err)
 		switch {
+		case !ok && strings.Contains(err.Error(), " is only on "): // the cluster sends the reason as text
+			a.note("  see: fleetctl volume list; \"volume move\" moves the data, and \"volume forget\" gives it up")
 		case !ok:
 		case e.Verdict.Kind == registry.Unplaced:
 			a.note("  see: fleetctl explain %s", e.Unit)

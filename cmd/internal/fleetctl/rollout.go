@@ -3,13 +3,12 @@ package fleetctl
 import (
 	"context"
 	"fmt"
-	"path"
+	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 // rolloutCmd has the subcommands of "fleetctl rollout". A rollout of a new file begins with
@@ -72,11 +71,18 @@ func findRollouts(ctx context.Context, a *app, args []string) ([]api.Rollout, er
 	if len(args) == 0 {
 		return rollouts, nil
 	}
+	all, err := a.api.Units(ctx)
+	if err != nil {
+		return nil, a.fail("Error retrieving list of units from repository: %v", err)
+	}
 	var found []api.Rollout
 	for _, arg := range args {
-		pattern, n := unit.Mangle(arg), len(found)
+		names, n := namesOf(api.MatchUnits(all, arg)), len(found)
+		if len(names) > 1 && !isPattern(arg) {
+			return nil, a.fail("Found more than one unit for %s: %s", arg, strings.Join(names, ", "))
+		}
 		for _, r := range rollouts {
-			if ok, _ := path.Match(pattern, r.Unit); ok || r.Unit == pattern { // a malformed pattern matches nothing
+			if slices.Contains(names, r.Unit) {
 				found = append(found, r)
 			}
 		}

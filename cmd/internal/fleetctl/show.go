@@ -40,7 +40,7 @@ func (c *catCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	name := unitName(c.Units[0])
+	name := a.existingName(ctx, c.Units[0])
 	u, err := a.api.Unit(ctx, name)
 	if errors.Is(err, registry.ErrUnitNotFound) {
 		return a.fail("Unit %s not found", name)
@@ -82,7 +82,8 @@ func (c *statusCmd) Run(ctx context.Context, a *app) error {
 	}
 	var first error
 	shown := 0
-	for _, name := range unitNames(c.Units) {
+	for _, arg := range c.Units {
+		name := a.existingName(ctx, arg)
 		u, err := findUnit(ctx, a, name)
 		if err == nil {
 			shown, err = c.show(ctx, a, u, status.Units[name], shown)
@@ -209,7 +210,8 @@ func (c *explainCmd) Run(ctx context.Context, a *app) error {
 		return a.fail("Error retrieving the status: %v", err)
 	}
 	var failed error
-	for _, name := range unitNames(c.Units) {
+	for _, arg := range c.Units {
+		name := a.existingName(ctx, arg)
 		if _, err := findUnit(ctx, a, name); err != nil {
 			failed = err
 			continue

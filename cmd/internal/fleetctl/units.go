@@ -57,7 +57,9 @@ func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replacea
 		f.printUploaded(a, arg, u)
 		switch {
 		case err != nil:
-			return nil, a.fail("Error creating units: %v", err)
+			err = a.fail("Error creating units: %v", err)
+			a.suggest(ctx, arg)
+			return nil, err
 		case u.Outcome == deploy.Stored:
 			uploaded = append(uploaded, u.Name)
 		case u.Outcome == deploy.RollingOut:
@@ -331,9 +333,11 @@ func findUnits(ctx context.Context, a *app, args []string) ([]api.Unit, error) {
 		return nil, err
 	}
 	var units []api.Unit
-	for _, name := range unitNames(args) {
+	for _, arg := range args {
+		name := unitName(arg)
 		u, err := a.api.Unit(ctx, name)
 		if errors.Is(err, registry.ErrUnitNotFound) {
+			a.suggest(ctx, arg)
 			continue
 		}
 		if err != nil {

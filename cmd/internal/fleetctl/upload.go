@@ -1,16 +1,43 @@
 package fleetctl
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // unitName returns the unit that an argument means: hello.service for "dir/hello".
 func unitName(arg string) string { return unit.Mangle(filepath.Base(arg)) }
+
+// isPattern reports whether an argument has wildcards.
+func isPattern(arg string) bool { return strings.ContainsAny(arg, "*?[") }
+
+// existingName is like unitName, but returns db.container for "db" if that is the only such unit.
+func (a *app) existingName(ctx context.Context, arg string) string {
+	name := unitName(arg)
+	if _, err := a.api.Unit(ctx, name); errors.Is(err, registry.ErrUnitNotFound) && !isPattern(arg) {
+		all, _ := a.api.Units(ctx) // after an error, the caller reports the missing service
+		if found := api.MatchUnits(all, filepath.Base(arg)); len(found) == 1 {
+			return found[0].Name
+		}
+	}
+	return name
+}
+
+// suggest names the unit that an argument may mean. Commands that change its state must not guess: a
+// second "destroy backup" would remove the timer.
+func (a *app) suggest(ctx context.Context, arg string) {
+	if name := a.existingName(ctx, arg); name != unitName(arg) {
+		a.note("Unit %s does not exist. Did you mean %s?", unitName(arg), name)
+	}
+}
 
 // unitNames returns the unit name of each argument.
 func unitNames(args []string) []string {
