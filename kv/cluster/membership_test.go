@@ -174,7 +174,8 @@ func TestAnInterruptedRecoveryIsDroppedOrCompleted(t *testing.T) {
 	must(other.Store().Get(ctx, "/color", kv.GetOptions{}))
 }
 
-func TestARecoveryCanBeRepeatedWithoutItsSource(t *testing.T) {
+// recoverUnnoticed returns the stopped source of a recovery, and a survivor that has missed the commit.
+func recoverUnnoticed(t *testing.T) (source, other *machine) {
 	source, ctx := create(t, 4), t.Context()
 	other, c, d := source.admit("b"), source.admit("c"), source.admit("d")
 	source.awaitMembers("a b c d")
@@ -190,7 +191,12 @@ func TestARecoveryCanBeRepeatedWithoutItsSource(t *testing.T) {
 	other.stop()
 	other.afterPause.Store(nil)
 	other.start()
-	must(0, other.Recover(ctx, must(other.PlanRecovery(ctx))))
+	return source, other
+}
+
+func TestARecoveryCanBeRepeatedWithoutItsSource(t *testing.T) {
+	source, other := recoverUnnoticed(t)
+	must(0, other.Recover(t.Context(), must(other.PlanRecovery(t.Context()))))
 	source.start()
 	source.await(cluster.ErrRemoved.Error(), func() string { return fmt.Sprint(source.Err()) })
 	other.awaitMembers(other.self.Name)

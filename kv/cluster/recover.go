@@ -80,6 +80,10 @@ type recoveryRecord struct {
 	Position  position // of the stopped member
 	Committed bool     // only on the source
 	LockedOut bool     // this machine is one of the lost ones; all other fields are empty
+
+	// Replaced is the earlier plan on this machine. Its source may have committed it, so it holds again if
+	// this plan is dropped.
+	Replaced *recoveryRecord `json:",omitempty"`
 }
 
 func (c Config) recordFile() string { return filepath.Join(c.Dir, "recovery.json") }
@@ -230,7 +234,7 @@ func (c *controller) pause(ctx context.Context, r recoveryRecord) error {
 			return err
 		}
 		c.stopMember()
-		r.Position = s.Position
+		r.Position, r.Replaced = s.Position, old
 		return c.cfg.writeRecord(r)
 	})
 }
@@ -285,13 +289,27 @@ func (c *controller) resumeRecovery(ctx context.Context) error {
 		if unknown != nil || s.Recovering || s.Version/versionsPerEpoch >= r.Epoch {
 			return fmt.Errorf("no quorum: waiting for the recovery on %s", r.Source.Name)
 		}
-		c.cfg.Logger.Warn("the recovery has failed, continuing with the old store")
-		err = os.RemoveAll(c.newStore().DataDir)
+		return c.dropPlan(ctx, r)
 	}
 	if err != nil {
 		return fmt.Errorf("complete the recovery: %w", err)
 	}
 	return c.cfg.deleteRecord()
+}
+
+// dropPlan returns to the state before step 1.
+func (c *controller) dropPlan(ctx context.Context, r *recoveryRecord) error {
+	if err := os.RemoveAll(c.newStore().DataDir); err != nil {
+		return err
+	}
+	if r.Replaced == nil {
+		c.cfg.Logger.Warn("the recovery has failed, continuing with the old store")
+		return c.cfg.deleteRecord()
+	}
+	if err := c.cfg.writeRecord(*r.Replaced); err != nil {
+		return err
+	}
+	return c.resumeRecovery(ctx)
 }
 
 // switchStore is the rest of step 3. It can be repeated after a crash at any point.
