@@ -240,6 +240,21 @@ func TestNothingStopsForAnImpossibleVolumeMove(t *testing.T) {
 		"other.container exclude m2":   func(d *disks) { d.deploy(other + "Volume=rows:/r\n[X-Fleet]\nMachineID=m1") },
 		"does not move with it":        func(d *disks) { d.deploy(other + "Volume=rows:/r\n[X-Fleet]\nMachineID=m1\nPin=no") },
 		"m2 has its own data":          func(d *disks) { d.deploy(other + "Volume=/srv:/r\n[X-Fleet]\nMachineID=m2\nUntie=/srv") },
+		"no such file.*volume forget": func(d *disks) {
+			d.deploy(other + "Volume=rows:/r\nVolume=never:/n")
+			d.ok(d.reg.SetDesiredState(d.Context(), "other.container", registry.Inactive))
+			time.Sleep(time.Minute)
+			d.ok(os.RemoveAll(d.dir + "/m1/never"))
+		},
+		"needs the mutual TLS": func(d *disks) { d.configure = nil; d.powerOn("m2") },
+		"a link leads /srv/shop/big out of /srv/shop": func(d *disks) {
+			d.ok(errors.Join(os.Mkdir(d.dir+"/m1/disk", 0o700), os.Symlink("../../disk", d.dir+"/m1/srv/shop/big")))
+			d.deploy(other + "Volume=/srv/shop/big:/b")
+		},
+		"/alias is another name for files in /srv/shop": func(d *disks) {
+			d.ok(errors.Join(os.Mkdir(d.dir+"/m1/srv/shop/part", 0o700), os.Symlink("srv/shop/part", d.dir+"/m1/alias")))
+			d.deploy(other + "Volume=rows:/r\nVolume=/alias:/a")
+		},
 		"would move without its data": func(d *disks) {
 			d.deploy("-- x.service --\n[Unit]\nRequires=db.service\n[Service]\nExecStart=/x\nStateDirectory=x")
 		},
@@ -279,5 +294,24 @@ func TestFilesAreServedOnlyWhileTheirMoveIsCopying(t *testing.T) {
 		batch := d.begin(registry.MoveCopying)
 		d.want([]int{status("m1", batch, 0), status("m1", batch, 3), status("m1", batch, -1), status("m1", "other", 0), status("m2", batch, 0)}, ".200( 404)+.")
 		d.want(status("m1", d.begin(registry.MoveStarting), 0), "404")
+	})
+}
+
+func TestAWriteToAVolumeThatIsCopiedAlreadyFailsTheMove(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		d.begin(registry.MoveCopying)
+		time.Sleep(7 * time.Second)
+		_, err := os.Stat(d.dir + "/m2/rows/table")
+		d.ok(errors.Join(err, os.WriteFile(d.dir+"/m1/rows/late", nil, 0o600)))
+		d.want(d.move("m1", "m2"), ".*another program has changed.*")
+		d.want(d.site(), "m1")
+	})
+}
+
+func TestAVolumeMovesWithTheVolumesInsideIt(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		d.deploy("-- other.container --\n[Container]\nImage=x\nVolume=/srv/shop/part:/p")
+		d.ok(d.move("m1", "m2"))
+		d.want(d.site()+d.where("other.container"), "m2m2")
 	})
 }

@@ -77,12 +77,12 @@ func Size(ctx context.Context, root string) (size int64, err error) {
 func Send(ctx context.Context, w io.Writer, root string) error {
 	out := gob.NewEncoder(w)
 	var sum, after []byte
-	before, err := changeTimes(ctx, root)
+	before, err := ChangeTimes(ctx, root)
 	if err == nil {
 		sum, err = read(ctx, root, func(r record) error { return out.Encode(r) })
 	}
 	if err == nil {
-		after, err = changeTimes(ctx, root)
+		after, err = ChangeTimes(ctx, root)
 	}
 	if err == nil && !bytes.Equal(before, after) {
 		err = fmt.Errorf("another program has changed %s during the copy", root)
@@ -93,8 +93,8 @@ func Send(ctx context.Context, w io.Writer, root string) error {
 	return out.Encode(record{Sum: sum})
 }
 
-// changeTimes returns a hash that differs after a write to the tree.
-func changeTimes(ctx context.Context, root string) ([]byte, error) {
+// ChangeTimes returns a hash that differs after a write to the tree.
+func ChangeTimes(ctx context.Context, root string) ([]byte, error) {
 	sum := sha256.New()
 	err := walk(ctx, root, func(name, _ string, st *unix.Stat_t) error {
 		_, err := fmt.Fprintln(sum, name, st.Size, st.Ctim)

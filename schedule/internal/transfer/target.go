@@ -3,6 +3,7 @@
 package transfer
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,7 +13,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -49,8 +49,7 @@ func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry
 	var progress registry.MoveProgress
 	needed := map[uint64]int64{} // bytes by device
 	for i, v := range m.Volumes {
-		contains := func(o unit.Volume) bool { return o.IsFolder() == v.IsFolder() && strings.HasPrefix(v.Name, o.Name+"/") }
-		if slices.ContainsFunc(m.Volumes, contains) {
+		if slices.ContainsFunc(m.Volumes, func(o unit.Volume) bool { return isPart(v, o) }) {
 			continue
 		}
 		next, err := c.prepare(ctx, m, i)
@@ -70,13 +69,25 @@ func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
 	}
+	for _, v := range all { // the later volumes and the verification may have taken hours
+		if now, err := c.getSummary(ctx, m, v.index); err != nil {
+			return fmt.Errorf("volume %s: %w", v.Name, err)
+		} else if !bytes.Equal(now.Changes, v.Changes) {
+			return fmt.Errorf("another program has changed volume %s during the copy", v.Name)
+		}
+	}
 	return nil
+}
+
+func (c *Copier) getSummary(ctx context.Context, m registry.Move, index int) (s summary, err error) {
+	err = c.get(ctx, m, index, "summary", func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
+	return s, err
 }
 
 // prepare finds the place of a volume, and removes the unfinished copy that a power cut has left there.
 func (c *Copier) prepare(ctx context.Context, m registry.Move, index int) (v incoming, err error) {
 	v = incoming{Volume: m.Volumes[index], index: index}
-	if err := c.get(ctx, m, index, "summary", func(r io.Reader) error { return json.NewDecoder(r).Decode(&v.summary) }); err != nil {
+	if v.summary, err = c.getSummary(ctx, m, index); err != nil {
 		return v, err
 	}
 	if v.path, _, err = c.inspect(ctx, v.Volume); errors.Is(err, fs.ErrNotExist) {

@@ -6,6 +6,7 @@
 //  2. receives the files in a directory beside that place, and verifies them,
 //  3. renames an earlier copy, and gives its name to the new one.
 //
+// At the end, it checks that no volume has changed on the source since step 1.
 // The source only reads. No unit uses the copy before the engine has changed the records of all volumes.
 package transfer
 
@@ -53,6 +54,15 @@ func New(reg *registry.Registry, runner unit.Runner, machineID string, transport
 type summary struct {
 	Size     int64  `json:"size"`
 	Settings []byte `json:"settings,omitempty"` // see unit.VolumeKeeper
+	Changes  []byte `json:"changes"`            // see filetree.ChangeTimes
+}
+
+// measure omits Changes while the units still run.
+func (s *summary) measure(ctx context.Context, m registry.Move, path string) (err error) {
+	if s.Size, err = filetree.Size(ctx, path); err == nil && m.Phase == registry.MoveCopying {
+		s.Changes, err = filetree.ChangeTimes(ctx, path)
+	}
+	return err
 }
 
 // ServeHTTP serves the files of a volume while its move is copying, and the summary also while it is
@@ -73,10 +83,10 @@ func (c *Copier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no move is copying this volume", http.StatusNotFound)
 		return
 	}
-	var size int64
 	path, settings, err := c.inspect(ctx, moves[i].Volumes[n])
+	s := summary{Settings: settings}
 	if err == nil && !wantsFiles {
-		size, err = filetree.Size(ctx, path)
+		err = errors.Join(s.measure(ctx, moves[i], path), c.checkLinks(ctx, moves[i], moves[i].Volumes[n], path))
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -86,8 +96,37 @@ func (c *Copier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case wantsFiles:
 		_ = filetree.Send(ctx, w, path) // the target reports the error
 	default:
-		_ = json.NewEncoder(w).Encode(summary{size, settings})
+		_ = json.NewEncoder(w).Encode(s)
 	}
+}
+
+// isPart reports whether the names say that a volume travels inside another one.
+func isPart(v, of unit.Volume) bool {
+	return v.IsFolder() == of.IsFolder() && strings.HasPrefix(v.Name, of.Name+"/")
+}
+
+// checkLinks fails unless the disk agrees with isPart about the volume at root. A copy follows no links, so
+// it would leave data behind, or turn shared files into two copies.
+func (c *Copier) checkLinks(ctx context.Context, m registry.Move, v unit.Volume, root string) error {
+	for _, o := range m.Volumes {
+		if o == v {
+			continue
+		}
+		path, _, err := c.inspect(ctx, o)
+		if err == nil {
+			_, err = os.Lstat(path)
+		}
+		switch isInside := strings.HasPrefix(path+"/", root+"/"); {
+		case errors.Is(err, fs.ErrNotExist): // it has no files to lose
+		case err != nil:
+			return fmt.Errorf("volume %s: %w", o.Name, err)
+		case isPart(o, v) && !isInside:
+			return fmt.Errorf("a link leads %s out of %s: move the data by hand", o.Name, v.Name)
+		case !isPart(o, v) && isInside:
+			return fmt.Errorf("%s is another name for files in %s: move the data by hand", o.Name, v.Name)
+		}
+	}
+	return nil
 }
 
 // inspect returns the place of a volume on this machine. If that is a link, it returns the link's target.
