@@ -291,6 +291,9 @@ func (c *controller) resumeRecovery(ctx context.Context) error {
 		}
 		return c.dropPlan(ctx, r)
 	}
+	if err == nil { // an open connection to a lost machine would still reach the old store
+		err = c.client.SetEndpoints(c.endpoints(r.Source))
+	}
 	if err != nil {
 		return fmt.Errorf("complete the recovery: %w", err)
 	}
