@@ -255,6 +255,9 @@ func TestNothingStopsForAnImpossibleVolumeMove(t *testing.T) {
 			d.ok(errors.Join(os.Mkdir(d.dir+"/m1/srv/shop/part", 0o700), os.Symlink("srv/shop/part", d.dir+"/m1/alias")))
 			d.deploy(other + "Volume=rows:/r\nVolume=/alias:/a")
 		},
+		"has a volume of Docker": func(d *disks) {
+			d.deploy("-- x.service --\n[Service]\nExecStart=/usr/bin/docker run -v rows:/r x\n[X-Fleet]\nPin=first")
+		},
 		"would move without its data": func(d *disks) {
 			d.deploy("-- x.service --\n[Unit]\nRequires=db.service\n[Service]\nExecStart=/x\nStateDirectory=x")
 		},

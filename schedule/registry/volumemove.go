@@ -5,7 +5,9 @@ import (
 	"crypto/rand"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/unit"
@@ -147,6 +149,8 @@ func (l *Layout) checkVolumeMove(m Move, records []Volume) error {
 		case !m.has(u.Name):
 		case !l.allowed(u)[m.To]:
 			return invalidf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
+		case u.hasDockerVolume():
+			return invalidf("%s has a volume of Docker, which must be copied by hand", u.Name)
 		case u.home != "" && u.data == "":
 			return invalidf("%s would have to move, too, but %s", u.Name, u.whyHome())
 		case u.home == "" && u.Machine != "" && !u.isFree() && len(unit.PossibleData(u.Name, u.File)) > 0:
@@ -154,6 +158,15 @@ func (l *Layout) checkVolumeMove(m Move, records []Volume) error {
 		}
 	}
 	return nil
+}
+
+var dockerRun = regexp.MustCompile(`\bdocker (.* )?run `)
+
+// hasDockerVolume reports whether a name may mean other files than it does to Podman.
+func (u Unit) hasDockerVolume() bool {
+	isNamed := func(v unit.Volume) bool { return !v.IsFolder() && !strings.HasPrefix(v.Name, "/") }
+	runsDocker := func(o unit.Option) bool { return o.Section == "Service" && dockerRun.MatchString(o.Value) }
+	return slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)
 }
 
 // CurrentMove reads a move again. It fails with ErrMoveChanged if the move has left its phase.
