@@ -231,3 +231,12 @@ func TestARolloutWorksWhileAMachineIsDown(t *testing.T) {
 		w.want(w.where("web@1.service"), lost)
 	})
 }
+
+func TestARolloutThatCannotMoveAPinnedUnitFails(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(webOnM1 + "Pin=first")
+		_, err := w.apply(files(webOnM1+"Pin=first\nMachineID=m2"), deploy.PlanOptions{})
+		w.want(err, ".*binds the unit to m1, but it has MachineID=m2.*")
+		w.want(w.countStarts(), "map.web.service:1.")
+	})
+}

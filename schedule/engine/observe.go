@@ -82,6 +82,11 @@ func (r *rollouts) keeps(u registry.Unit) []string {
 // assumes that all other rollouts succeed.
 func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error) {
 	next, err := r.file(ctx, u.Name, u.Rollout.New)
+	if id := next.Options.MachineID; next.Options.PinFirst && u.Pinned != "" && id != u.Options.MachineID && !strings.HasPrefix(u.Pinned, id) {
+		if home := r.layout.Home(u.Name); home.Machine == u.Pinned {
+			return fmt.Sprintf("no machine can run the unit: %s, but it has MachineID=%s", home.Reason, id), nil
+		}
+	}
 	if err != nil || u.Machine == "" || !r.layout.Affects(u.Name) && !hasLinks(next) ||
 		reflect.DeepEqual(u.Profile.Links, next.Profile.Links) && reflect.DeepEqual(u.Options, next.Options) {
 		return "", err
