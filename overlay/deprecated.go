@@ -88,11 +88,6 @@ func (r *Registry) Release(ctx context.Context, l Lease) error {
 	return err
 }
 
-// ParseConfig parses and validates a network config, and sets defaults.
-//
-// Deprecated: Use the argument of Backend in [Config].
-func ParseConfig(data []byte) (NetworkConfig, error) { return parseNetworkConfig(data) }
-
 // Configure returns the MTU.
 //
 // Deprecated: Use [Alloc.Sync].

@@ -21,5 +21,5 @@ func LeaseTable(store kv.Store, rand func(int) int, log *slog.Logger) *registry 
 var (
 	LeaseKey           = leaseKey
 	ParseLeaseKey      = parseLeaseKey
-	ParseNetworkConfig = parseNetworkConfig
+	ParseNetworkConfig = ParseConfig
 )

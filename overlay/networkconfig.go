@@ -83,8 +83,8 @@ type configJSON struct {
 	IPv6SubnetMin, IPv6SubnetMax netip.Addr
 }
 
-// parseNetworkConfig parses and validates a network config, and sets defaults.
-func parseNetworkConfig(data []byte) (NetworkConfig, error) {
+// ParseConfig parses and validates a network config, and sets defaults.
+func ParseConfig(data []byte) (NetworkConfig, error) {
 	var in configJSON
 	if err := json.Unmarshal(data, &in); err != nil {
 		return NetworkConfig{}, err

@@ -58,7 +58,7 @@ func (r *registry) Config(ctx context.Context) (NetworkConfig, uint64, error) {
 	if err != nil {
 		return NetworkConfig{}, indexOf(err), err
 	}
-	c, err := parseNetworkConfig([]byte(ev.Node.Value))
+	c, err := ParseConfig([]byte(ev.Node.Value))
 	if err != nil {
 		err = &configError{key: r.configKey(), err: err}
 	}
