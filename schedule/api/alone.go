@@ -2,10 +2,7 @@ package api
 
 import (
 	"net/http"
-	"slices"
 	"strings"
-
-	"github.com/strakeproject/strake/unit"
 )
 
 // ThisMachine is a machine ID for [Client.Journal]: the machine of the server. Such a request needs no
@@ -25,13 +22,18 @@ func (s *Server) serveLocalJournal(w http.ResponseWriter, r *http.Request) bool 
 	if err != nil || machine != ThisMachine {
 		return false
 	}
-	switch states, err := s.cfg.Runner.States(r.Context()); {
+	states, err := s.cfg.Runner.States(r.Context())
+	var loaded []Unit
+	for _, state := range states {
+		loaded = append(loaded, Unit{Name: state.Name})
+	}
+	switch found := MatchUnits(loaded, strings.TrimSuffix(name, ".service")); { // the client cannot list the units
 	case err != nil:
 		s.failInternal(w, err)
-	case !slices.ContainsFunc(states, func(s unit.State) bool { return s.Name == name }):
+	case len(found) != 1:
 		s.fail(w, http.StatusNotFound, "unit is not loaded on this machine")
 	default:
-		sendJournal(w, s.cfg.Runner.Journal(r.Context(), name, opts), opts)
+		sendJournal(w, s.cfg.Runner.Journal(r.Context(), found[0].Name, opts), opts)
 	}
 	return true
 }
