@@ -58,6 +58,9 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 	r, err := c.remove(ctx, all[i])
 	if err == nil && r.Machine != c.id.Self() {
 		r.Unconfirmed = c.confirmRemoval(ctx, r.Machine)
+		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		_ = c.registry.Deregister(ctx, r.Machine.ID) // after an error, the registration expires
 	}
 	return r, err
 }

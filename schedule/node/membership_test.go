@@ -99,6 +99,11 @@ func TestSurvivorsGoOnWithoutTheLostMachines(t *testing.T) {
 	if lost := must(spare.Recover(ctx, must(spare.PlanRecovery(ctx)))); len(lost) != 2 {
 		t.Errorf("got %v, want b and c", lost)
 	}
+	for _, m := range must(spare.Fleet().Machines(ctx)) {
+		if m.ID == "b" || m.ID == "c" {
+			t.Errorf("%s is still registered, so its units count as working", m.ID)
+		}
+	}
 	b, c = open(t, second), open(t, third)
 	awaitStatus(t, b, ".*; this machine was removed from the cluster")
 	awaitStatus(t, c, ".*; this machine was removed from the cluster")

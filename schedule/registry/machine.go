@@ -318,6 +318,15 @@ func (reg *Registration) Leave(ctx context.Context) error {
 	return nil
 }
 
+// Deregister is like [Registration.Leave], for a machine that cannot do it itself. If its agent still
+// reaches the store, it registers again.
+func (r *Registry) Deregister(ctx context.Context, machine string) error {
+	if err := checkSegment("machine ID", machine); err != nil {
+		return err
+	}
+	return r.delete(ctx, r.keys.machineObject(machine), kv.DeleteOptions{})
+}
+
 // The names of machine states.
 const (
 	stateOpen     = "open"
