@@ -62,7 +62,7 @@ func (s Status) rootCause() (Problem, bool) {
 
 // reachProblems explains why this machine does not reach another one, or its own daemon.
 func (s Status) reachProblems(m MachineStatus) []Problem {
-	advice := "Check its power, its network, its address and \"systemctl status strake\"."
+	advice := "Check its power, its network, its firewall, its address and \"systemctl status strake\"."
 	switch {
 	case m.portErr != nil:
 		return []Problem{{
@@ -88,7 +88,7 @@ func (s Status) clockProblems() (all []Problem) {
 		median := known[len(known)/2]
 		if (m.clockOffset - median.clockOffset).Abs() > maxClockOffset {
 			all = append(all, Problem{
-				fmt.Sprintf("the clock of %s shows %s UTC, and that of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime)),
+				fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime)),
 				"Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true",
 			})
 		}

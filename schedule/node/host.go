@@ -66,9 +66,27 @@ func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
 		})
 	}
 	if n.cfg.Network != nil {
-		watch(partFirewall, func(context.Context) error { return n.cfg.checkFirewall(n.probe.Flows()) })
+		watch(partFirewall, func(context.Context) error { return n.cfg.checkFirewall(n.flows()) })
 		watch(partTunnel, n.checkTunnel)
 	}
+}
+
+// flows returns the traffic that the firewall of this machine must let pass.
+func (n *Node) flows() (all []firewall.Flow) {
+	self := n.id.Self()
+	for _, m := range n.id.Machines() {
+		if m != self {
+			all = append(all, n.cfg.flowsBetween(m.Addr, self.Addr)...)
+		}
+	}
+	return append(all, n.probe.Flows()...)
+}
+
+func (c *Config) flowsBetween(peer, self netip.Addr) (all []firewall.Flow) {
+	for _, port := range []uint16{c.Ports.API, c.Ports.Client, c.Ports.Peer} {
+		all = append(all, firewall.Flow{From: peer, To: self, Port: port})
+	}
+	return all
 }
 
 // checkFirewall returns an error with the advice after its first line. Unreadable rules prove no fault.
@@ -113,9 +131,7 @@ func (c *Config) checkJoinPath(ctx context.Context) error {
 	}
 	conn.Close()
 	peer := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
-	flows := []firewall.Flow{{From: peer, To: c.Self.Addr, Port: c.Ports.API}}
 	for _, port := range []uint16{c.Ports.Client, c.Ports.Peer} {
-		flows = append(flows, firewall.Flow{From: peer, To: c.Self.Addr, Port: port})
 		conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", netip.AddrPortFrom(peer, port).String())
 		if err == nil {
 			conn.Close()
@@ -123,7 +139,7 @@ func (c *Config) checkJoinPath(ctx context.Context) error {
 			return fmt.Errorf("open TCP port %d in the firewall of %s: %w", port, peer, err)
 		}
 	}
-	if err := c.checkFirewall(flows); err != nil {
+	if err := c.checkFirewall(c.flowsBetween(peer, c.Self.Addr)); err != nil {
 		return fmt.Errorf("%s on %s: %w", partFirewall, c.Self.Name, err)
 	}
 	return nil

@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
@@ -209,7 +210,9 @@ func (n *Node) coordinateReboots(ctx context.Context) error {
 		NeedRebootCommand: n.cfg.Reboot.NeedRebootCommand, HealthTimeout: n.cfg.Reboot.HealthTimeout, Workload: n.workload(),
 		Notify: func(s host.Status) {
 			status := ""
-			if s.Phase == reboot.PhaseUnhealthy || s.Err != nil {
+			if s.Err != nil {
+				status = fmt.Sprintf("%s within 5 minutes: %v", s, s.Err)
+			} else if s.Phase == reboot.PhaseUnhealthy {
 				status = s.String()
 			}
 			n.setFailure(partReboot, status)

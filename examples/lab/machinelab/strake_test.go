@@ -292,6 +292,7 @@ in a cluster already`)
 	// A spare behind a firewall is reported, and replaces no member until it has caught up.
 	run(t, m4, "nft 'add table inet closed; add chain inet closed in { type filter hook input priority 0; }; add rule inet closed in tcp dport 2380 drop'")
 	awaitOutput(t, m2, "strake status | grep -c '^Problem: m4 cannot serve as a member.*2380'", "1")
+	awaitOutput(t, m2, "strake status | grep -c '^Problem: firewall on m4: .*TCP port 2380'", "1")
 	s.powerOff(0)
 	awaitOutput(t, m2, "strake status | awk '/^m[14]/ {print $4}' | xargs", "member learner")
 	run(t, m4, "nft delete table inet closed")
