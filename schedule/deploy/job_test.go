@@ -75,6 +75,23 @@ func TestTheLastRunOfAJobIsInTheStore(t *testing.T) {
 	})
 }
 
+func TestAFailedRunOfATimerIsReportedAfterAFailOver(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(job("1s", "") + "\n-- job.timer --\n[Timer]\nOnCalendar=daily\n[X-Model]\nLoads=job.service")
+		record := func(result string) {
+			u, err := w.reg.Unit(w.Context(), "job.service")
+			w.ok(err)
+			w.ok(w.reg.SetRun(w.Context(), u, registry.JobRun{Machine: u.Machine, Hash: u.Hash.String(), Result: result}))
+		}
+		record("exit-code")
+		w.powerOff(w.where("job.timer"))
+		time.Sleep(time.Minute)
+		w.want(w.notices(), ".the last run of job.service has failed on m. .exit-code..")
+		record(registry.JobSucceeded)
+		w.want(len(w.notices()), "0")
+	})
+}
+
 func TestAJobRunsOnceForEachFile(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()

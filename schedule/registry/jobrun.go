@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"time"
 
@@ -122,4 +123,18 @@ func judgeOnce(u Unit, v Verdict) Verdict {
 		return Verdict{Kind: Failing, Cause: CauseExit, Reason: "has failed (" + run.Result + ")", Detail: detail}
 	}
 	return v
+}
+
+// failedRun reports a job that waits for its trigger after a failure. systemd forgets that in a move or a
+// reboot. The verdict stays OK, because they have not broken the job.
+func (l *Layout) failedRun(u UnitSummary) []Notice {
+	run := u.RunOf(u.Hash)
+	if !u.Profile.Job || u.Verdict.Kind != Waiting || run.IsOpen() || slices.Contains([]string{"", JobSucceeded, JobReleased, "exec-condition"}, run.Result) {
+		return nil
+	}
+	return []Notice{{
+		Text:    fmt.Sprintf("the last run of %s has failed on %s (%s)", u.Name, l.MachineName(run.Machine), run.Result),
+		Advice:  fmt.Sprintf("To repeat it now, run on %s: systemctl start %s", l.MachineName(u.Machine), u.Profile.Service),
+		Problem: run.Result != JobInterrupted,
+	}}
 }

@@ -101,7 +101,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 				o.Notices = append(o.Notices, Notice{Text: text, Advice: "Run: fleetctl restart " + m.Name})
 			}
 		}
-		o.Notices = append(o.Notices, l.recentWork(s)...)
+		o.Notices = append(append(o.Notices, l.recentWork(s)...), l.failedRun(s)...)
 		o.Units = append(o.Units, s)
 	}
 	return o
