@@ -147,8 +147,10 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 	to, isToUp := r.cache.Machine(cmp.Or(m.To, m.From))
 	units := r.unitsOf(m)
 	switch {
-	case !isFromUp || !isToUp:
-		return "a machine is out of reach"
+	case !isFromUp:
+		return "the old machine is out of reach"
+	case !isToUp:
+		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
 		return registry.ErrNoMoves.Error()
 	case m.Cause == registry.MoveVolume:

@@ -71,6 +71,8 @@ func (s Status) reachProblems(m MachineStatus) []Problem {
 		}}
 	case m.Err == nil:
 		return nil
+	case m.State == "rebooting":
+		advice = "It is rebooting for an update. If it does not return, check its console."
 	case m.Machine == s.self:
 		advice = "This is the daemon of this machine. See: systemctl status strake, and journalctl -u strake"
 	case s.StoreErr == nil:
