@@ -44,6 +44,7 @@ type simulation struct {
 	down    string // machine without power, or ""
 	drained string
 	counter int
+	bad     []string // machines on which all units have failed for a while
 }
 
 // application is a folder whose units are all tied, directly or not.
@@ -238,6 +239,10 @@ func (s *simulation) operate(event string, a *application, other string) {
 	case "bad machine":
 		s.setBroken(machine, true)
 		time.Sleep(75 * time.Second)
+		s.bad = slices.Compact(slices.Sorted(slices.Values(append(s.bad, machine))))
+		if len(s.bad) == 3 && strings.Contains(fmt.Sprint(s.notices()), a.name+".container keeps failing, and is retried less and less often") {
+			time.Sleep(2 * time.Minute) // a unit that has failed everywhere pauses before its second round
+		}
 		if on := s.where(a.units[0]); s.heals && isFree && on == "" {
 			s.Fatalf("%s has not left %s", a.units[0], machine)
 		}
