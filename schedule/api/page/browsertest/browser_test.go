@@ -99,6 +99,7 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 
 	b.click("Log out")
 	b.read("Read-only")
+	await(b, "the script of the page", `document.readyState === "complete"`, func(ok bool) bool { return ok })
 	server.Config.Close()
 	b.read("Disconnected from this machine")
 }
