@@ -112,7 +112,7 @@ func (a *api) addYAML(t *testing.T, text string) {
 	walk("", settings)
 }
 
-// addRoutes sends the requests "SERVER PATH METHOD...", and adds those that reach a handler.
+// addRoutes sends the requests "SERVER PATH METHOD...", and adds each request that reaches a handler.
 func (a *api) addRoutes(t *testing.T, urls map[string]string, probes []string) {
 	for _, probe := range probes {
 		f := strings.Fields(probe)

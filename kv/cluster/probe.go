@@ -69,7 +69,7 @@ func (n *Node) send(ctx context.Context, method, url string, body []byte) (statu
 	return response.StatusCode, result, err
 }
 
-// firstOf tests all items at once, and returns those that pass. It cancels the other tests when it has enough.
+// firstOf tests all items at once, and returns the items that pass. It cancels the other tests when it has enough.
 func firstOf[T any](ctx context.Context, enough int, items []T, test func(context.Context, T) bool) (passed []T) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
