@@ -35,6 +35,13 @@ func (a *applier) home(name string) error {
 	if err := a.fs.makeDirs(path.Dir(at)); err != nil {
 		return err
 	}
+	for dir := path.Dir(at); dir != "."; dir = path.Dir(dir) { // useradd creates parents with mode 0, too
+		if info, err := a.fs.root.Stat(dir); err == nil && info.Mode().Perm() == 0 {
+			if err := a.fs.root.Chmod(dir, dirMode); err != nil {
+				return err
+			}
+		}
+	}
 	if err := a.fs.root.Mkdir(at, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -103,6 +110,8 @@ func (a *applier) copySkeleton(root fsView, home *os.Root, user *account) error 
 			return fsWriter{home}.write(File{Path: name, Content: source.content, Mode: source.mode}, uid, gid)
 		case source.kind == link && missing:
 			return errors.Join(home.Symlink(source.content, name), a.chown(home, name, user))
+		case source.kind == link && info.Mode().Type() == fs.ModeSymlink:
+			return a.chown(home, name, user)
 		}
 		return nil
 	})
@@ -237,19 +246,18 @@ func (a *applier) writeKeys(home fsWriter, changes map[string]*string, user *acc
 	return nil
 }
 
-// privateDir creates a directory with mode 0700, unless it exists.
+// privateDir creates a directory with mode 0700, unless it exists. An empty directory always gets
+// the owner, because a killed run can leave one that belongs to root.
 func (t fsWriter) privateDir(name string, uid, gid int) error {
 	at, err := fsView{t.root.FS()}.resolve(name, true)
 	if err != nil {
 		return err
 	}
-	if err := t.root.Mkdir(at, 0o700); errors.Is(err, fs.ErrExist) {
-		return nil
-	} else if err != nil {
+	if err := t.root.Mkdir(at, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if uid < 0 {
-		return nil
+	if entries, err := fs.ReadDir(t.root.FS(), at); err != nil || len(entries) > 0 || uid < 0 {
+		return err
 	}
 	return t.root.Lchown(at, uid, gid)
 }

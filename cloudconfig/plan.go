@@ -381,6 +381,9 @@ func (p *planner) obsoleteFiles() []Step {
 		case err != nil:
 			p.note("Keeping %s: %v", name, err)
 			continue
+		case p.view.isHalfRemoved(name):
+			steps = append(steps, Step{Op: OpRemove, Target: name, unit: unitOf(name), owned: true, old: now})
+			continue
 		case now.kind == absent:
 		case now.kind != regular || now.large || hashOf(now.content) != was.SHA256:
 			p.note("Keeping %s: it was modified", name)
@@ -400,7 +403,8 @@ func (p *planner) obsoleteFiles() []Step {
 			continue
 		}
 		now, err := p.view.look(name)
-		if _, ok := p.others.Links[name]; ok || err != nil || now.kind != link || now.content != p.before.Links[name] {
+		isOurs := err == nil && now.kind == link && now.content == p.before.Links[name]
+		if _, ok := p.others.Links[name]; ok || !isOurs && !p.view.isHalfRemoved(name) {
 			delete(p.plan.state.Links, name)
 			continue
 		}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -251,17 +252,30 @@ func (t fsWriter) remove(name string) error {
 		return err
 	}
 	parent := path.Dir(name)
-	for _, suffix := range []string{".d", ".wants", ".requires", ".upholds"} {
-		if strings.HasSuffix(parent, suffix) && isUnitDir(path.Dir(parent)) {
-			outer, base, err := t.openDir(parent)
-			if err != nil {
-				return err
-			}
-			_ = outer.Remove(base) // fails if the directory is not empty
-			_ = outer.Close()
-		}
+	if !isDirOfUnit(parent) {
+		return nil
 	}
-	return nil
+	outer, base, err := t.openDir(parent)
+	if err != nil {
+		return err
+	}
+	_ = outer.Remove(base) // fails if the directory is not empty
+	return outer.Close()
+}
+
+// isDirOfUnit reports whether a directory is for the drop-ins or links of one unit.
+func isDirOfUnit(dir string) bool {
+	return slices.Contains([]string{".d", ".wants", ".requires", ".upholds"}, path.Ext(dir)) && isUnitDir(path.Dir(dir))
+}
+
+// isHalfRemoved reports whether a killed remove has left the empty directory of a file.
+func (v fsView) isHalfRemoved(name string) bool {
+	at, err := v.resolve(path.Dir(name), true)
+	if err != nil || !isDirOfUnit(path.Dir(name)) {
+		return false
+	}
+	entries, err := fs.ReadDir(v.root, at)
+	return err == nil && len(entries) == 0
 }
 
 // openDir opens the parent directory of a path, and creates it if necessary. It also returns the

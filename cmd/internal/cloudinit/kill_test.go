@@ -3,6 +3,7 @@
 package cloudinit
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -98,6 +99,32 @@ func TestARunAfterAKilledOneCompletesTheMachine(t *testing.T) {
 					c.name, after, without(got, want), without(want, got))
 			}
 		}
+	}
+}
+
+// A run can be killed between the creation of a directory and the change of its owner. sshd reads
+// no key from a directory that the user cannot enter.
+func TestAKeyDirectoryOfAKilledRunGetsItsOwner(t *testing.T) {
+	if _, err := exec.LookPath("useradd"); err != nil || os.Geteuid() != 0 {
+		t.Skip("needs root and useradd")
+	}
+	root, config := killedRoot(t), filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(config, []byte(firstConfig+firstUsers), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	run := func() string {
+		if out, err := exec.Command("coreos-cloudinit", "-root", root, "-from-file", config).CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return describe(t, filepath.Join(root, "home"))
+	}
+	want := run()
+	keys := filepath.Join(root, "home/ann/.ssh")
+	if err := errors.Join(os.RemoveAll(keys), os.Mkdir(keys, 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	if got := run(); got != want {
+		t.Errorf("got\n%s\nwant\n%s", without(got, want), without(want, got))
 	}
 }
 
