@@ -32,6 +32,8 @@ type Guard struct {
 	Parts func() map[string]string
 	// Alias returns a second name for the machine with an ID. Default: none.
 	Alias func(machineID string) string
+	// NoAgent is for a holder that runs no units, such as a witness. Default: it must register again.
+	NoAgent bool
 }
 
 // baseline is stored as JSON. Another version may read it after the reboot.
@@ -140,7 +142,7 @@ func (g *Guard) compare(ctx context.Context, holder string, b baseline) error {
 	if err != nil {
 		return err
 	}
-	if g.machine(o, holder).ID == "" {
+	if !g.NoAgent && g.machine(o, holder).ID == "" {
 		return errors.New("the machine is not registered")
 	}
 	var all []string

@@ -76,3 +76,16 @@ func TestAllThatWorkedMustWorkAgain(t *testing.T) {
 		})
 	}
 }
+
+func TestAWitnessNeedNotRegister(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, noAgent := range []bool{false, true} {
+			g := maintenance.Guard{NoAgent: noAgent, Overview: func(context.Context) (registry.Overview, error) { return overview(""), nil }}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			if err := g.Verify(ctx, "witness", `{"Parts": ["store"]}`); (err == nil) != noAgent {
+				t.Errorf("with NoAgent %v: got %v", noAgent, err)
+			}
+			cancel()
+		}
+	})
+}
