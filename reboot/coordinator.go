@@ -50,6 +50,9 @@ type CoordinatorConfig struct {
 	Clustered func(context.Context) bool
 	// Windows are the times for reboots. Default: any time.
 	Windows Windows
+	// Withdrawn reports whether the machine no longer needs the reboot that Source has asked for. The reboot
+	// is then cancelled. Default: never.
+	Withdrawn func(context.Context) bool
 
 	// Announce tells the users of the machine about the reboot, and waits until they are ready. The
 	// machine has no slot yet, so other machines need not wait. Default: no announcement.
@@ -264,6 +267,10 @@ func (c *Coordinator) awaitUpdate(ctx context.Context) (Phase, error) {
 }
 
 func (c *Coordinator) awaitWindow(ctx context.Context) (Phase, error) {
+	if c.checkNeed(ctx) != nil {
+		c.log.Info("reboot cancelled", "err", errWithdrawn)
+		return PhaseRunning, sleep(ctx, retryInterval)
+	}
 	start, end := c.cfg.Windows.Next(time.Now().Add(time.Nanosecond)) // not a window that has just closed
 	if wait := time.Until(start); wait > time.Second {
 		c.log.Info(fmt.Sprintf("Waiting for %v to reboot.", wait.Round(time.Second)))
@@ -284,7 +291,7 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 	window, cancel := context.WithDeadline(ctx, c.closes)
 	defer cancel()
 	// The users get no warning of a reboot that cannot begin.
-	if c.needsSlot(ctx) && c.retry(window, "reboot is not admitted", c.admit) != nil {
+	if c.checkNeed(ctx) != nil || c.needsSlot(ctx) && c.retry(window, "reboot is not admitted", c.admit) != nil {
 		return PhaseWindow, ctx.Err()
 	}
 	if err := c.cfg.Announce(window); err != nil && window.Err() == nil {
@@ -324,6 +331,8 @@ func (c *Coordinator) drain(ctx context.Context) (Phase, error) {
 		err = errors.Join(err, c.fail(ctx, "drain failed", err))
 	} else if err == nil && c.locking {
 		refusal = c.admit(window)
+	} else if err == nil {
+		refusal = c.checkNeed(window)
 	}
 	switch err = cmp.Or(ctx.Err(), err); {
 	case c.windowClosed():
@@ -374,7 +383,19 @@ func (c *Coordinator) undo(ctx context.Context, steps ...func(context.Context) e
 	return next
 }
 
+var errWithdrawn = errors.New("the machine no longer needs a reboot")
+
+func (c *Coordinator) checkNeed(ctx context.Context) error {
+	if c.cfg.Withdrawn != nil && c.cfg.Withdrawn(ctx) {
+		return errWithdrawn
+	}
+	return nil
+}
+
 func (c *Coordinator) admit(ctx context.Context) error {
+	if err := c.checkNeed(ctx); err != nil {
+		return err
+	}
 	return c.cfg.Semaphore.Admit(ctx, c.cfg.Holder)
 }
 
@@ -410,12 +431,12 @@ func (c *Coordinator) renewing(ctx context.Context, timeout time.Duration, step 
 	return step(ctx)
 }
 
-// retry repeats a step until it succeeds or proves harm, the slot is lost or ctx ends.
+// retry repeats a step until it succeeds or proves harm, the slot or the need is gone, or ctx ends.
 // It logs each new error once.
 func (c *Coordinator) retry(ctx context.Context, failure string, step func(context.Context) error) error {
 	for logged := ""; ; {
 		err := step(ctx)
-		if err == nil || errors.Is(err, ErrHolderMissing) || c.isHarm(err) {
+		if err == nil || errors.Is(err, ErrHolderMissing) || errors.Is(err, errWithdrawn) || c.isHarm(err) {
 			return err
 		}
 		if err.Error() != logged && ctx.Err() == nil {
