@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/reboot/probe"
+	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 )
 
@@ -126,6 +128,10 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+	// A machine on trial may reboot again at any time, so it keeps its slot. The trial has its own deadline.
+	if image := (sysupdate.Image{Root: cfg.Root}); image.CheckBlessed(ctx) != nil {
+		wiring.Ready, wiring.ReadyTimeout = probe.All(slowRetry(image.CheckBlessed), wiring.Ready), max(wiring.ReadyTimeout, 30*time.Minute)
+	}
 	state := &coordinatorFile{path: filepath.Join(cfg.Root, "run/update-engine/coordinator.conf"), strategy: cfg.Strategy}
 	var phase reboot.Phase
 	wiring.Notify = func(p reboot.Phase) {
@@ -210,6 +216,11 @@ func (c *Config) coordinator(engine *updateengine.Client) (cfg reboot.Coordinato
 	cfg = reboot.CoordinatorConfig{
 		Holder: c.MachineID, Windows: c.Windows, Strategy: c.Strategy, Source: probe.Poll{Checks: updates, Wake: engine.Changed()},
 		Announce: machine.Announce, Rebooter: machine, Logger: log,
+		Withdrawn: func(ctx context.Context) bool {
+			ctx, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			return engine.Withdrawn() && !slices.ContainsFunc(updates, func(needed probe.Func) bool { return needed(ctx) == nil })
+		},
 		Clustered: func(ctx context.Context) bool {
 			return probe.Command("systemctl is-active etcd etcd2 etcd-member | grep -qvx inactive")(ctx) == nil
 		},
@@ -222,6 +233,20 @@ func (c *Config) coordinator(engine *updateengine.Client) (cfg reboot.Coordinato
 		Store: c.Store, Group: c.Group, TTL: c.TTL, HaltOnFailure: !c.ReleaseUnhealthy, Workload: c.Workload, Logger: log,
 	})
 	return cfg, err
+}
+
+// slowRetry makes a costly check wait five seconds after a failure.
+func slowRetry(check probe.Func) probe.Func {
+	return func(ctx context.Context) error {
+		err := check(ctx)
+		if err != nil {
+			select {
+			case <-ctx.Done():
+			case <-time.After(5 * time.Second):
+			}
+		}
+		return err
+	}
 }
 
 // checkNoShutdown keeps a machine drained if Run starts again while the machine goes down.

@@ -37,7 +37,7 @@ func HasUpdateSource(root string) bool {
 	return exists(root,
 		"etc/kernel/postinst.d/unattended-upgrades", "usr/share/update-notifier/notify-reboot-required",
 		"usr/lib/python3*/*-packages/dnf-plugins/needs_restarting.py", "usr/lib*/dnf5/plugins/needs_restarting*",
-		"usr/bin/zypper", "usr/*bin/update_engine")
+		"usr/bin/zypper", "usr/*bin/update_engine", "usr/lib/strake-os")
 }
 
 // NoUpgrade succeeds if none of apt, unattended-upgrades, rpm, dnf and zypper is changing the system.

@@ -4,7 +4,8 @@
 //	go engine.Run(ctx)
 //	cfg.Source = probe.Poll{Checks: []probe.Func{engine.NeedsReboot}, Wake: engine.Changed()}
 //
-// It also works without update_engine: [SendNeedReboot] sends the same signal.
+// It also works without update_engine: [SendNeedReboot] sends the same signal. On Strake's own image,
+// [Serve] takes the place of update_engine, and a [Conn] controls it.
 package updateengine
 
 import (
@@ -55,9 +56,12 @@ type Config struct {
 
 // Client follows the status of update_engine on the system bus. It is safe for concurrent use.
 type Client struct {
-	cfg     Config
-	needed  atomic.Bool
-	changed chan struct{} // capacity 1
+	cfg    Config
+	needed atomic.Bool
+	// armed is true if the last status had an update that needs a reboot. Owned by the goroutine of Run.
+	armed     bool
+	withdrawn atomic.Bool
+	changed   chan struct{} // capacity 1
 }
 
 // New returns a Client. It does nothing until Run is called.
@@ -70,6 +74,9 @@ func (c *Client) NeedsReboot(context.Context) error {
 	}
 	return nil
 }
+
+// Withdrawn reports whether update_engine has taken back the update for which it last asked for a reboot.
+func (c *Client) Withdrawn() bool { return c.withdrawn.Load() }
 
 // Changed returns a channel that receives a value after a new status.
 func (c *Client) Changed() <-chan struct{} { return c.changed }
@@ -111,7 +118,12 @@ func (c *Client) Run(ctx context.Context) error {
 }
 
 func (c *Client) set(s Status) {
-	c.needed.Store(s.CurrentOperation == needReboot)
+	needed := s.CurrentOperation == needReboot
+	if needed || c.armed {
+		c.withdrawn.Store(!needed)
+	}
+	c.armed = needed && s.NewVersion != "" // SendNeedReboot has no version, and is never taken back
+	c.needed.Store(needed)
 	select {
 	case c.changed <- struct{}{}:
 	default:
