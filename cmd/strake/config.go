@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/unit/systemd"
@@ -71,9 +72,11 @@ type config struct {
 	}
 	Debug bool
 
-	ports  [2]uint16 // parsed from Machine.PortRange
-	notes  []string  // a line for each variable in oldFiles
-	oldErr error     // a mistake in oldFiles
+	isImage bool
+	updates rollout.Settings // from oldFiles, on the image
+	ports   [2]uint16        // parsed from Machine.PortRange
+	notes   []string         // a line for each variable in oldFiles
+	oldErr  error            // a mistake in oldFiles
 }
 
 func loadConfig(path string) (*config, error) {

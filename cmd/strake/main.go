@@ -33,6 +33,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
 	"github.com/strakeproject/strake/cmd/internal/locksmith"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
+	"github.com/strakeproject/strake/cmd/internal/updateclient"
 )
 
 type cli struct {
@@ -48,6 +49,7 @@ type cli struct {
 	RecoveryKey recoveryKeyCmd `cmd:"" help:"Print the key that decrypts the backups of this cluster."`
 	Restore     restoreCmd     `cmd:"" help:"Start a new cluster from a backup."`
 	Upgrade     upgradeCmd     `cmd:"" help:"Install a version of strake on all machines, one by one."`
+	OS          osCmd          `cmd:"" name:"os" help:"Show and control the updates of the operating system."`
 	Install     installCmd     `cmd:"" help:"Install strake, with links for etcdctl, fleetctl and the others."`
 	Config      configCmd      `cmd:"" help:"Check the configuration file and print the effective settings."`
 	Daemon      daemonCmd      `cmd:"" help:"Run in the foreground, as strake.service does."`
@@ -63,8 +65,9 @@ func programs() map[string]func() {
 		"etcd": etcd.Main, "etcdctl": etcdctl.Main, "discovery": discovery.Main,
 		"fleetd": fleetd.Main, "fleetctl": fleetctl.Main, "flanneld": flanneld.Main, "coreos-cloudinit": cloudinit.Main,
 		"mk-docker-opts": flanneld.Main, "mk-docker-opts.sh": flanneld.Main,
-		"locksmithd":   func() { os.Exit(locksmith.Daemon(os.Args[1:])) },
-		"locksmithctl": func() { os.Exit(locksmith.Control(os.Args[1:])) },
+		"update_engine_client": updateclient.Main,
+		"locksmithd":           func() { os.Exit(locksmith.Daemon(os.Args[1:])) },
+		"locksmithctl":         func() { os.Exit(locksmith.Control(os.Args[1:])) },
 	}
 }
 

@@ -12,6 +12,8 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
+	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -60,6 +62,8 @@ func readVariables(root fs.FS) (all variables, failed error) {
 // it in c.oldErr. It then turns reboots off, because the faulty line may have been meant to limit them.
 func (c *config) inherit(root fs.FS) {
 	var all variables
+	_, err := fs.Stat(root, "usr/lib/strake-os")
+	c.isImage = err == nil
 	all, c.oldErr = readVariables(root)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		changed, v := *c, all[name]
@@ -104,6 +108,26 @@ func (c *config) set(name string, all variables) (err error) {
 		c.Machine.TTL, err = time.ParseDuration(value)
 	case "FLEET_VERBOSITY":
 		c.Debug = value != "0"
+	default:
+		if !c.isImage {
+			return errNoEffect
+		}
+		return c.setUpdate(name, value)
+	}
+	return err
+}
+
+func (c *config) setUpdate(name, value string) (err error) {
+	switch name {
+	case "GROUP":
+		c.updates.Channel, err = value, release.CheckChannel(value)
+	case "SERVER":
+		if value != "disabled" {
+			c.updates.Server, err = strings.TrimRight(value, "/"), sysupdate.CheckServer(value)
+		}
+	case "SOAK":
+		c.updates.Soak, err = time.ParseDuration(value)
+		c.updates.Soak = cmp.Or(c.updates.Soak, -1)
 	default:
 		return errNoEffect
 	}

@@ -68,6 +68,7 @@ func printStatus(s node.Status) {
 	}
 	_ = table.Flush()
 	if s.StoreErr == nil {
+		printRollouts(s.OS, false)
 		printLevel(s.Level)
 	}
 	if n := len(s.Store.Members); n > 0 && n < 3 {
@@ -93,5 +94,5 @@ func version(r node.Report) string {
 	if r.Program == "" {
 		return "-"
 	}
-	return terminal.Cell(fmt.Sprintf("%s (%.7s)", r.Version, r.Program))
+	return terminal.Cell(strings.TrimSuffix(fmt.Sprintf("%s (%.7s), OS %s", r.Version, r.Program, r.OS), ", OS "))
 }

@@ -175,7 +175,7 @@ func (c *NetworkConfig) encode() string {
 func (c *Config) cluster() cluster.Config {
 	return cluster.Config{
 		Dir: c.Dir, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter,
-		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program}, Logger: c.Logger,
+		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program, new(osHold)}, Logger: c.Logger,
 	}
 }
 

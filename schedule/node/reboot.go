@@ -3,8 +3,10 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,7 +24,7 @@ type workload struct {
 
 func (n *Node) workload() reboot.Workload {
 	return workload{node: n, Guard: &maintenance.Guard{
-		Overview: n.registry.Overview,
+		Overview: n.registry.Overview, NoAgent: n.id.Self().Witness,
 		Members: func(ctx context.Context) (all []netip.Addr, err error) {
 			s, err := n.cluster.Status(ctx)
 			for _, m := range s.Members {
@@ -67,18 +69,18 @@ func (s Status) rebootProblems() []Problem {
 	if !halt.Time.IsZero() {
 		what += " since " + halt.Time.Local().Format(time.DateTime)
 	}
-	return []Problem{{what + ": " + halt.String(), "When the next machine can reboot safely, run: locksmithctl resume"}}
+	return []Problem{{what + ": " + halt.String(), cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume")}}
 }
 
-// haltNotices shows a halt on the web page.
-func (n *Node) haltNotices(ctx context.Context) (all []registry.Notice, err error) {
-	var s Status
-	for _, m := range n.id.Machines() {
-		s.Machines = append(s.Machines, MachineStatus{Machine: m})
+// rebootNotices shows a halt and the findings about updates on the web page.
+func (n *Node) rebootNotices(ctx context.Context) (all []registry.Notice, err error) {
+	s, err := n.storedStatus(ctx)
+	if err == nil {
+		s.Halt, err = reboot.Halted(ctx, n.Store())
 	}
-	s.Halt, err = reboot.Halted(ctx, n.Store())
-	for _, p := range s.rebootProblems() {
-		all = append(all, registry.Notice{Text: p.What, Advice: p.Advice, Problem: true})
+	problems, warnings := s.OSFindings()
+	for i, p := range slices.Concat(problems, warnings) {
+		all = append(all, registry.Notice{Text: p.What, Advice: p.Advice, Problem: i < len(problems)})
 	}
 	return all, err
 }

@@ -31,7 +31,7 @@ func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
 		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
 		Reboots:  func(ctx context.Context) ([]page.RebootGroup, error) { return rebootGroups(ctx, n.Store()) },
-		Expected: n.expectedAgents, Witnesses: n.witnesses, Notices: n.haltNotices,
+		Expected: n.expectedAgents, Witnesses: n.witnesses, Notices: n.rebootNotices, Systems: n.systems,
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation
@@ -47,7 +47,7 @@ func (n *Node) handler() http.Handler {
 	for pattern, forMachines := range map[string]http.HandlerFunc{
 		"/fleet/":            n.units.API().ServeHTTP,
 		"/metrics":           n.units.API().ServeHTTP,
-		"GET " + reportPath:  func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(n.ownReport()) },
+		"GET " + reportPath:  n.serveReport,
 		"POST " + loginPath:  login,
 		"PUT " + programPath: n.receiveProgram,
 	} {
@@ -55,6 +55,12 @@ func (n *Node) handler() http.Handler {
 	}
 	mux.Handle("GET "+fleet.VolumesPath, n.id.Require(n.units.Volumes()))
 	return mux
+}
+
+func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
+	report := n.ownReport()
+	describeOS(r.Context(), &report)
+	_ = json.NewEncoder(w).Encode(report)
 }
 
 func (n *Node) ownReport() Report {

@@ -15,6 +15,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -31,7 +32,8 @@ type Status struct {
 	Store    cluster.Status
 	Level    cluster.Level
 	Fleet    registry.Overview
-	Halt     *reboot.Halt // nil unless reboots are halted
+	Halt     *reboot.Halt    // nil unless reboots are halted
+	OS       rollout.Cluster // of the machines that run the image
 
 	reboots     []page.RebootGroup
 	self        trust.Machine
@@ -71,6 +73,9 @@ type Report struct {
 	// NoUpdateSource is true if reboots are on, but no known program asks for one.
 	NoUpdateSource bool
 	Time           time.Time `json:",omitzero"` // by the clock of the machine
+	// OS is the version of the image, or "" on another system. NoOSUpdates is true if its update service is off.
+	OS          string `json:",omitempty"`
+	NoOSUpdates bool   `json:",omitempty"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -97,6 +102,9 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 		s.reboots, err = rebootGroups(reading, c.Store())
 	}
 	if err == nil {
+		s.OS, err = c.readOS(reading)
+	}
+	if err == nil {
 		s.Halt, err = reboot.Halted(reading, c.Store())
 	}
 	if err != nil {
@@ -116,7 +124,8 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 			s.doubt(m)
 		}
 	}
-	s.Problems, s.Warnings = append(s.problems(), s.rebootProblems()...), append(s.warnings(), s.rebootWarnings()...)
+	problems, warnings := s.OSFindings()
+	s.Problems, s.Warnings = append(s.problems(), problems...), slices.Concat(s.warnings(), s.rebootWarnings(), warnings)
 	return s, ctx.Err()
 }
 

@@ -28,7 +28,10 @@ type Program interface {
 	Replace(ctx context.Context, c *Client, content io.Reader) error
 }
 
-type levelHolder struct{ program Program }
+type levelHolder struct {
+	program Program
+	os      *osHold
+}
 
 func (h levelHolder) HoldLevel() error {
 	r := Report{Failures: map[Part]string{}}
@@ -38,7 +41,7 @@ func (h levelHolder) HoldLevel() error {
 	if r.Switching || r.Failures[PartUpgrade] != "" {
 		return errors.New("its upgrade may still be rolled back")
 	}
-	return nil
+	return h.os.check()
 }
 
 // UpgradeOptions control an upgrade. The zero value is valid.

@@ -52,11 +52,16 @@ type Config struct {
 	Witnesses func(context.Context) []Witness
 	// Notices returns findings that are not in the registry. Default: none.
 	Notices func(context.Context) ([]registry.Notice, error)
+	// Systems returns the machines whose operating system the cluster updates. Default: none.
+	Systems func(context.Context) ([]System, error)
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
 	// Logger receives logins and changes. Default: no logging.
 	Logger *slog.Logger
 }
+
+// System is the operating system of a machine.
+type System struct{ Machine, Version, Built, Channel, State string }
 
 // Witness is a machine that is not in the registry.
 type Witness struct {
@@ -123,6 +128,7 @@ type view struct {
 	Problems, Rollouts []registry.UnitSummary
 	UnitsOn            map[string]int // by machine ID
 	Reboots            []RebootGroup
+	Systems            []System
 
 	// The rest is for the page of one unit.
 	Unit        *registry.UnitSummary
@@ -145,6 +151,9 @@ func (p *Page) read(r *http.Request) (v view, status int) {
 	o, err := p.cfg.Registry.Overview(r.Context())
 	if err == nil && p.cfg.Reboots != nil {
 		v.Reboots, err = p.cfg.Reboots(r.Context())
+	}
+	if err == nil && p.cfg.Systems != nil {
+		v.Systems, err = p.cfg.Systems(r.Context())
 	}
 	if err == nil && p.cfg.Notices != nil {
 		var more []registry.Notice

@@ -1,0 +1,148 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/reboot/sysupdate"
+	"github.com/strakeproject/strake/reboot/updateengine"
+	"github.com/strakeproject/strake/schedule/api/page"
+)
+
+// maxImageAge is the age at which an image gets a warning. Debian fixes its kernel about once a month.
+const maxImageAge = 60 * 24 * time.Hour
+
+// OSFindings returns the part of Problems and Warnings that concerns updates of the operating system.
+// A halt of the reboots is among them.
+func (s Status) OSFindings() (problems, warnings []Problem) {
+	const log = "On that machine, see: journalctl -u update-engine"
+	names := map[Problem][]string{} // machines with the same finding share a line
+	add := func(list *[]Problem, m MachineStatus, what, advice string) {
+		p := Problem{what, advice}
+		if names[p] = append(names[p], m.Name); len(names[p]) == 1 {
+			*list = append(*list, p)
+		}
+	}
+	for _, m := range s.Machines {
+		record, _ := s.OS.Machine(m.ID)
+		switch bad, isBad := s.OS.Rollouts[record.Channel].IsBad(record.Running); {
+		case m.NoOSUpdates:
+			add(&warnings, m, "update-engine.service does not run", log)
+		case record.Err != "":
+			add(&problems, m, record.Err, "It retries every 5 minutes. To retry now: strake os update")
+		case record.Next != "" && record.Manual:
+			add(&warnings, m, "reboots are off, so the rollout waits", "On that machine, run: systemctl reboot")
+		case isBad && (!bad.Back || record.Previous == ""):
+			add(&warnings, m, fmt.Sprintf("version %s is bad: %s", bad.Version, bad.Reason), "Publish a corrected version, or see: strake os rollback")
+		case !record.Built.IsZero() && time.Since(record.Built) > maxImageAge:
+			add(&warnings, m, "it has no security fixes since "+record.Built.Format(time.DateOnly), "Build and publish a new version.")
+		}
+	}
+	for _, list := range [][]Problem{problems, warnings} {
+		for i, p := range list {
+			list[i].What = fmt.Sprintf("operating system of %s: %s", strings.Join(names[p], ", "), p.What)
+		}
+	}
+	for _, channel := range slices.Sorted(maps.Keys(s.OS.Rollouts)) {
+		if s.OS.Rollouts[channel].Paused {
+			warnings = append(warnings, Problem{"the updates of the channel " + channel + " are paused", "To go on: strake os resume"})
+		}
+	}
+	return append(s.rebootProblems(), problems...), warnings
+}
+
+// osHaltAdvice returns "" unless an update has failed.
+func (s Status) osHaltAdvice() string {
+	for _, channel := range slices.Sorted(maps.Keys(s.OS.Rollouts)) {
+		if f := s.OS.Rollouts[channel].Failure; f.Version != "" {
+			return "On that machine, see: journalctl -b -1, and journalctl -u update-engine\n" +
+				"  Publish a version above " + f.Version + ". Or try it again: strake os resume. Or skip it: locksmithctl resume"
+		}
+	}
+	return ""
+}
+
+// Systems returns a row for each machine that runs the image.
+func (s Status) Systems() (all []page.System) {
+	for _, m := range s.Machines {
+		record, ok := s.OS.Machine(m.ID)
+		row := page.System{Machine: m.Name, Version: cmp.Or(m.OS, record.Running), Built: "-", Channel: cmp.Or(record.Channel, "-"), State: s.OS.Describe(record)}
+		if !record.Built.IsZero() && row.Version == record.Running {
+			row.Built = record.Built.Format(time.DateOnly)
+		}
+		if m.Err != nil {
+			row.State = m.State + "; last: " + row.State
+		} else if m.NoOSUpdates {
+			row.State = "off"
+		}
+		if ok || m.OS != "" {
+			all = append(all, row)
+		}
+	}
+	return all
+}
+
+// storedStatus has the machines and their updates, without asking any machine.
+func (n *Node) storedStatus(ctx context.Context) (s Status, err error) {
+	for _, m := range n.id.Machines() {
+		s.Machines = append(s.Machines, MachineStatus{Machine: m})
+	}
+	s.OS, err = n.readOS(ctx)
+	return s, err
+}
+
+func (n *Node) systems(ctx context.Context) ([]page.System, error) {
+	s, err := n.storedStatus(ctx)
+	return s.Systems(), err
+}
+
+func describeOS(ctx context.Context, r *Report) {
+	if !release.IsImage("/") {
+		return
+	}
+	r.OS, _, _ = release.Running("/") // the update service reports a failure
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	conn, err := updateengine.Dial(ctx)
+	if err == nil {
+		defer conn.Close()
+		_, err = conn.Status(ctx)
+	}
+	r.NoOSUpdates = err != nil && ctx.Err() == nil
+}
+
+// osHold holds the cluster level while the next boot may run an older version.
+type osHold struct {
+	reading sync.Mutex
+	isFinal atomic.Bool
+}
+
+// check must not block, so it returns the last result, and reads the disk in the background.
+func (h *osHold) check() error {
+	image := sysupdate.Image{}
+	if !image.IsInstalled() {
+		return nil
+	}
+	if h.reading.TryLock() {
+		go func() {
+			v, err := image.Versions(context.Background()) // it has a time limit
+			h.isFinal.Store(err == nil && !v.Trial && (v.Next == "" || v.Next != v.Previous))
+			time.AfterFunc(hostInterval, h.reading.Unlock)
+		}()
+	}
+	if !h.isFinal.Load() {
+		return errors.New("its operating system may still go back")
+	}
+	return nil
+}
