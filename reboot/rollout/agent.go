@@ -227,7 +227,7 @@ func (a *Agent) step(ctx context.Context) (time.Duration, error) {
 	case queue:
 		return time.Second, a.queue(limited, c)
 	}
-	if a.self.Trial || v.admits(a.cfg.ID) || v.halt != nil {
+	if a.self.Trial || v.admits(a.cfg.ID) {
 		return busyInterval, nil
 	}
 	return beatInterval, nil

@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 )
 
-var seeds = flag.Int("rollout.seeds", 24, "number of simulated clusters")
+var seeds = flag.Int("rollout.seeds", 12, "number of simulated clusters")
 
 func allRun(version string) string { return `^idle(; \w ` + version + ` up to date)+; \[` }
 

@@ -45,7 +45,7 @@ func Read(ctx context.Context, store kv.Store, exists func(id string) bool) (Clu
 				continue
 			}
 			m, err := decode[Machine](n)
-			if err == nil {
+			if _, known := c.Rollouts[m.Channel]; err == nil && !known {
 				c.Rollouts[m.Channel], err = decode[Rollout](c.stored[kv.Join(channelsDir, m.Channel)])
 			}
 			if err != nil {
@@ -158,5 +158,13 @@ func proceed(ctx context.Context, store kv.Store, channel string, edit func(*Rol
 	if err != nil || r.Failure == (Failure{}) {
 		return err
 	}
-	return reboot.Resume(ctx, store)
+	if err := reboot.Resume(ctx, store); err != nil {
+		return err
+	}
+	_, err = change(ctx, store, channel, func(now *Rollout) { // the agents would do it later
+		if now.Failure == r.Failure {
+			now.Failure = Failure{}
+		}
+	})
+	return err
 }
