@@ -140,7 +140,7 @@ func NewAgent(cfg Config) (*Agent, error) {
 func (a *Agent) Run(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
-	defer a.stopDownload()
+	defer func() { _ = a.stopDownload() }() // the disk holds the result
 	following.Go(func() {
 		for _, err := range kv.Follow(ctx, a.cfg.Store, root) {
 			if err == nil {

@@ -52,12 +52,15 @@ func (im *image) Available(context.Context, string) (version string, _ int64, er
 func (im *image) Stage(_ context.Context, _, version string, _ func(float64)) error {
 	return im.locked(func() { im.disk.Next = version })
 }
+
 func (im *image) Reject(context.Context) error {
 	return im.locked(func() { im.disk.Next = im.disk.Previous })
 }
+
 func (im *image) Disarm(context.Context) error {
 	return im.locked(func() { im.disk.Next, im.disk.Failed = "", "" })
 }
+
 func (im *image) Bless(context.Context) error { return im.locked(func() { im.disk.Trial = false }) }
 
 // startBus gives the test a system bus of its own.
