@@ -5,17 +5,23 @@ package trust
 import (
 	"bytes"
 	"context"
+	"crypto/ecdsa"
 	"crypto/rand"
+	"crypto/sha256"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -33,29 +39,24 @@ var ErrRefused = errors.New("join refused")
 //  2. It sends the secret of the token and the hash of its own new key.
 //  3. The server removes the token from the store and adds the machine, in one write.
 //  4. The server responds with the CA, the cluster's secret and the list of machines.
-type Token struct{ caHash, serverHash, secret string }
-
-const tokenVersion = "S1"
+//
+// A token from a join key pins that key in step 1: see [Identity.AcceptJoinKey].
+type Token struct{ parts jointoken.Token }
 
 // ParseToken parses the result of [Token.String].
 func ParseToken(text string) (Token, error) {
-	parts := strings.Split(text, ".")
-	if len(parts) != 4 || parts[0] != tokenVersion || slices.ContainsFunc(parts[1:], func(p string) bool { return len(p) != hashLen }) {
-		return Token{}, fmt.Errorf("malformed token: want %s and three groups of %d characters, separated by dots", tokenVersion, hashLen)
-	}
-	return Token{parts[1], parts[2], parts[3]}, nil
+	parts, err := jointoken.Parse(text)
+	return Token{parts}, err
 }
 
 // String returns the token with its secret.
-func (t Token) String() string {
-	return strings.Join([]string{tokenVersion, t.caHash, t.serverHash, t.secret}, ".")
-}
+func (t Token) String() string { return t.parts.String() }
 
 // NewToken returns a token for the JoinHandler of this machine. It expires after ttl.
 func (id *Identity) NewToken(ctx context.Context, store kv.Store, ttl time.Duration) (Token, error) {
-	t := Token{hash(id.ca.Raw), id.Self().KeyHash, rand.Text()[:hashLen]}
-	added := unusedToken{hash([]byte(t.secret)), time.Now().Add(ttl), t.serverHash}
-	return t, id.update(ctx, store, func(l *list) error {
+	t := jointoken.Token{CA: jointoken.Hash(id.ca.Raw), Server: id.Self().KeyHash, Secret: jointoken.NewSecret()}
+	added := unusedToken{jointoken.Hash([]byte(t.Secret)), time.Now().Add(ttl), t.Server}
+	return Token{t}, id.update(ctx, store, func(l *list) error {
 		l.Tokens = slices.DeleteFunc(l.Tokens, func(u unusedToken) bool {
 			return u.SecretHash == added.SecretHash || (u.Issuer == added.Issuer || u.Issuer == "") && time.Now().After(u.Expires)
 		})
@@ -72,6 +73,39 @@ type joinRequest struct {
 	Secret   string
 	Machine  Machine
 	MaxLevel int
+	// Signature proves that the sender has the key of Machine. It lets a listed machine repeat its join.
+	PublicKey, Signature []byte `json:",omitempty"`
+}
+
+// signedText names the server, so that a server cannot pass a request on to another one.
+func signedText(server string) []byte {
+	sum := sha256.Sum256([]byte("strake join at " + server))
+	return sum[:]
+}
+
+func (r *joinRequest) sign(keyDER []byte, server string) error {
+	key, err := x509.ParseECPrivateKey(keyDER)
+	if err != nil {
+		return err
+	}
+	r.Machine.KeyHash = jointoken.KeyHash(key.Public())
+	if r.PublicKey, err = x509.MarshalPKIXPublicKey(key.Public()); err == nil {
+		r.Signature, err = ecdsa.SignASN1(rand.Reader, key, signedText(server))
+	}
+	return err
+}
+
+// isSigned reports whether the machine in a request has signed it for this server.
+func (id *Identity) isSigned(r joinRequest) bool {
+	parsed, _ := x509.ParsePKIXPublicKey(r.PublicKey)
+	key, ok := parsed.(*ecdsa.PublicKey)
+	if !ok || jointoken.KeyHash(key) != r.Machine.KeyHash {
+		return false
+	}
+	if joinKey, ok := id.joinKey(); ok && ecdsa.VerifyASN1(key, signedText(jointoken.KeyHash(joinKey.Key.Public())), r.Signature) {
+		return true
+	}
+	return ecdsa.VerifyASN1(key, signedText(id.Self().KeyHash), r.Signature)
 }
 
 type joinResponse struct {
@@ -86,10 +120,37 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 	if err != nil {
 		return nil, err
 	}
-	if self.Witness {
-		token.secret = witnessPrefix + token.secret
+	return join(ctx, dir, address, token, stored)
+}
+
+// JoinResumable is like Join, but is safe to retry after a lost response or a power cut. It saves the
+// machine's new key in keyFile before it sends the token, or takes the key from there. The cluster answers
+// a machine that it has admitted again, although the token is used. Delete keyFile after a success.
+func JoinResumable(ctx context.Context, dir, address string, token Token, self Machine, keyFile string) (*Identity, error) {
+	stored, err := newIdentity(self)
+	if err != nil {
+		return nil, err
 	}
-	body, err := json.Marshal(joinRequest{token.secret, stored.Self, kv.MaxLevel})
+	keyDir, name := filepath.Split(keyFile)
+	if err = readFile(keyDir, name, &stored.Key); errors.Is(err, fs.ErrNotExist) {
+		err = writeFile(keyDir, name, stored.Key)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return join(ctx, dir, address, token, stored)
+}
+
+func join(ctx context.Context, dir, address string, token Token, stored identity) (*Identity, error) {
+	signed := joinRequest{Secret: token.parts.Secret, Machine: stored.Self, MaxLevel: kv.MaxLevel}
+	if stored.Self.Witness {
+		signed.Secret = witnessPrefix + signed.Secret
+	}
+	if err := signed.sign(stored.Key, token.parts.Server); err != nil {
+		return nil, fmt.Errorf("key of this machine: %w", err)
+	}
+	stored.Self = signed.Machine
+	body, err := json.Marshal(signed)
 	if err != nil {
 		return nil, err
 	}
@@ -100,6 +161,9 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
 		MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, VerifyConnection: token.verifyServer,
 	}}
+	if token.parts.CA == "" {
+		transport.TLSClientConfig.ServerName = joinKeyName
+	}
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", address, err)
@@ -111,7 +175,7 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 	switch reason := strings.TrimSpace(string(body)); response.StatusCode {
 	case http.StatusOK:
 	case http.StatusForbidden:
-		if self.Witness {
+		if stored.Self.Witness {
 			reason += " (a witness also needs a version after 0.1.0 on all machines)"
 		}
 		return nil, fmt.Errorf("%w: %s", ErrRefused, reason)
@@ -128,12 +192,28 @@ func Join(ctx context.Context, dir, address string, token Token, self Machine) (
 
 func (t Token) verifyServer(c tls.ConnectionState) error {
 	switch chain := c.PeerCertificates; {
-	case len(chain) != 2 || hash(chain[1].Raw) != t.caHash || chain[0].CheckSignatureFrom(chain[1]) != nil:
+	case t.parts.CA == "":
+		if jointoken.KeyHash(chain[0].PublicKey) != t.parts.Server {
+			return errors.New("that machine does not have the join key of the token")
+		}
+	case len(chain) != 2 || jointoken.Hash(chain[1].Raw) != t.parts.CA || chain[0].CheckSignatureFrom(chain[1]) != nil:
 		return errors.New("the token is for another cluster")
-	case keyHash(chain[0].PublicKey) != t.serverHash:
+	case jointoken.KeyHash(chain[0].PublicKey) != t.parts.Server:
 		return errors.New("the token is from another machine: use the address of that machine")
 	}
 	return nil
+}
+
+// IsServer reports whether a machine of any cluster listens at a host and port. It sends no request, and
+// does not authenticate the answer.
+func IsServer(ctx context.Context, address string) bool {
+	dialer := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}}
+	conn, err := dialer.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	return strings.HasPrefix(conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Issuer.CommonName, caName)
 }
 
 // JoinHandler serves the requests of Join. A client without a valid token learns nothing about the
@@ -146,7 +226,7 @@ func (id *Identity) JoinHandler(store kv.Store) http.Handler {
 			return
 		}
 		var refusal error
-		admitted := false
+		admitted := id.isSigned(request) // if it is also in the list, an earlier request has admitted it
 		err := id.update(r.Context(), store, func(l *list) error {
 			if !admitted || !slices.Contains(l.Machines, request.Machine) {
 				refusal = l.admit(request)
@@ -171,7 +251,7 @@ func (id *Identity) JoinHandler(store kv.Store) http.Handler {
 // admit replaces a token with a machine.
 func (l *list) admit(r joinRequest) error {
 	r.Secret = strings.TrimPrefix(r.Secret, witnessPrefix)
-	i := slices.IndexFunc(l.Tokens, func(t unusedToken) bool { return t.SecretHash == hash([]byte(r.Secret)) })
+	i := slices.IndexFunc(l.Tokens, func(t unusedToken) bool { return t.SecretHash == jointoken.Hash([]byte(r.Secret)) })
 	if i < 0 || time.Now().After(l.Tokens[i].Expires) {
 		return errors.New("the token is wrong, used or expired")
 	}

@@ -34,15 +34,12 @@ package trust
 import (
 	"bytes"
 	"context"
-	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/base32"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -55,6 +52,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -64,11 +62,15 @@ const (
 	renewBefore = 30 * 24 * time.Hour
 )
 
+// caName begins the name of each CA.
+const caName = "Strake cluster "
+
 // The files in the directory of an Identity.
 const (
 	identityFile = "identity.json" // never changes
 	certFile     = "certificate.json"
 	machinesFile = "machines.json"
+	joinKeyFile  = "joinkey.json" // only after AcceptJoinKey
 )
 
 // ErrUntrusted means that a peer is not in the list of machines. If the peer has just joined, a
@@ -114,7 +116,7 @@ func Create(ctx context.Context, dir string, store kv.Store, self Machine, secre
 		return nil, err
 	}
 	ca := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "Strake cluster " + rand.Text()[:8]}, KeyUsage: x509.KeyUsageCertSign,
+		Subject: pkix.Name{CommonName: caName + rand.Text()[:8]}, KeyUsage: x509.KeyUsageCertSign,
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // never, see RFC 5280
 	}
@@ -198,7 +200,7 @@ func ValidAt() time.Time { return time.Unix(1, 0) }
 func (id *Identity) Verify(c tls.ConnectionState) error {
 	if len(c.VerifiedChains) > 0 {
 		cert := c.PeerCertificates[0]
-		key := keyHash(cert.PublicKey)
+		key := jointoken.KeyHash(cert.PublicKey)
 		for _, m := range id.Machines() {
 			if m.KeyHash == key && m.Name == cert.Subject.CommonName && len(cert.IPAddresses) == 1 && cert.IPAddresses[0].Equal(m.Addr.AsSlice()) {
 				return nil
@@ -222,7 +224,7 @@ func (id *Identity) Client() *tls.Config {
 func (id *Identity) Server(auth tls.ClientAuthType) *tls.Config {
 	c := &tls.Config{
 		MinVersion: tls.VersionTLS13, ClientAuth: auth, ClientCAs: id.Roots(), SessionTicketsDisabled: true, Time: ValidAt,
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return id.Certificate() },
+		GetCertificate: id.serverCertificate,
 	}
 	if auth == tls.RequireAndVerifyClientCert {
 		c.VerifyConnection = id.Verify
@@ -281,7 +283,7 @@ func newIdentity(self Machine) (identity, error) {
 	if err != nil {
 		return identity{}, err
 	}
-	self.KeyHash = keyHash(key.Public())
+	self.KeyHash = jointoken.KeyHash(key.Public())
 	return identity{Self: self, Key: der}, self.check()
 }
 
@@ -290,19 +292,6 @@ func newKey() (key *ecdsa.PrivateKey, der []byte, err error) {
 		der, err = x509.MarshalECPrivateKey(key)
 	}
 	return key, der, err
-}
-
-// hashLen is the length of a hash in base32. Its 130 bits resist the search for a preimage.
-const hashLen = 26
-
-func hash(data []byte) string {
-	sum := sha256.Sum256(data)
-	return base32.StdEncoding.EncodeToString(sum[:])[:hashLen]
-}
-
-func keyHash(key crypto.PublicKey) string {
-	der, _ := x509.MarshalPKIXPublicKey(key) // a key of an unknown type matches no machine
-	return hash(der)
 }
 
 func save(dir string, stored identity, l list) (*Identity, error) {
