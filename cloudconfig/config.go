@@ -28,7 +28,35 @@ type Config struct {
 	ManageEtcHosts string
 	Setup          Setup
 	CoreOS         CoreOS
+	Strake         Strake
 }
+
+// Strake is the section "strake", which starts a cluster or joins one. It needs either Up, or Join and
+// Token. The machine does this once: a later change has no effect while it is in a cluster.
+type Strake struct {
+	// Up starts a new cluster, unless the machine is or was in one.
+	Up bool
+	// JoinKey makes the new cluster accept tokens that were made in advance, see package
+	// cloudconfig/cluster. Keep it secret.
+	JoinKey string
+	// Peers are the addresses of the other machines. If one of them is in a cluster, Up starts none.
+	Peers []string
+
+	// Join has addresses or host names of the machine that has made Token.
+	Join []string
+	// Token is from "strake token", or belongs to a JoinKey. Keep it secret.
+	Token string
+	// Witness makes the machine only vote in the store.
+	Witness bool
+
+	// Name is the name of the machine in the cluster. Default: the host name.
+	Name string
+	// Address is its fixed IP address. Default: the static IPv4 address in the .network files of the
+	// Config, or else an address from the routes.
+	Address string
+}
+
+func (s Strake) isSet() bool { return s.Up || len(s.Join) > 0 }
 
 // Setup lists the packages to install and the commands to run, in the order of the fields.
 // Commands are lines of a /bin/sh script.
@@ -179,6 +207,9 @@ func Merge(configs ...*Config) *Config {
 		m.SSHPasswords = cmp.Or(m.SSHPasswords, c.SSHPasswords)
 		m.Setup = m.Setup.merge(c.Setup)
 		m.CoreOS.merge(c.CoreOS)
+		if !m.Strake.isSet() { // do not mix two sections
+			m.Strake = c.Strake
+		}
 	}
 	return m
 }

@@ -57,6 +57,7 @@
 //	packages             packages for apt-get, installed before runcmd
 //	package_update       refresh the package lists
 //	package_upgrade      upgrade all packages
+//	strake               start or join a cluster, see Strake
 //
 // A user has the keys name, passwd (a hash), plain_text_passwd, lock_passwd, gecos, homedir,
 // no_create_home, primary_group, groups (a list, or text with commas), no_user_group, system,

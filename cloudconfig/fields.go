@@ -62,6 +62,7 @@ func configFields(c *Config) []field {
 		{key: "package_update", to: flag(&c.Setup.UpdatePackages)},
 		{key: "package_upgrade", to: flag(&c.Setup.UpgradePackages)},
 		{key: "coreos", to: section(coreosFields(&c.CoreOS))},
+		{key: "strake", to: strakeSection(&c.Strake)},
 	}
 }
 

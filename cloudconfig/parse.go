@@ -45,7 +45,7 @@ func Marshal(c *Config) ([]byte, error) {
 	}
 	root := mappingNode(configFields(&config))
 	for i := 0; i < len(root.Content); i += 2 {
-		if root.Content[i].Value == "coreos" {
+		if root.Content[i].Value == "coreos" || root.Content[i].Value == "strake" {
 			dashKeys(root.Content[i+1])
 		}
 	}
@@ -83,6 +83,7 @@ type decoder struct {
 	entries  [rules][]Entry
 	rejected []*Error // errors of the values that are omitted
 	noExpire bool     // chpasswd.expire is false
+	strakeAt location // of the section strake; line 0 without one
 	visited  int      // number of visited nodes, see visit
 	decoded  int64    // bytes of decoded file content
 	hints    int      // number of calls of suggest
@@ -150,6 +151,7 @@ func decode(data []byte) *decoder {
 	}
 	d.mapping(root, "", configFields(&d.config))
 	d.finishFiles()
+	d.finishStrake()
 	if d.config.Hostname == "" {
 		d.config.Hostname = hostOf(d.config.FQDN)
 	}

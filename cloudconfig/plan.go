@@ -140,6 +140,7 @@ func NewPlan(c *Config, root fs.FS, o Options) (*Plan, error) {
 	}
 	p.states()
 	p.strakeSettings()
+	p.skipSeparateDaemons()
 	var err error
 	if p.accounts, err = p.view.accounts(); err != nil {
 		return nil, fmt.Errorf("read users and groups: %w", err)

@@ -33,10 +33,10 @@ func strakeAdvice(variable string) string {
 	case "ETCD_DEBUG", "ETCD_LOG_PACKAGE_LEVELS", "ETCD_VERBOSE", "ETCD_VERY_VERBOSE", "ETCD_VERY_VERY_VERBOSE":
 		return set("debug")
 	case "ETCD_NAME":
-		return "use --name of strake up or strake join"
+		return "use strake.name, or --name of strake up or strake join"
 	case "FLEET_PUBLIC_IP", "FLANNELD_PUBLIC_IP", "FLANNELD_IFACE", "ETCD_ADDR", "ETCD_PEER_ADDR",
 		"ETCD_ADVERTISE_CLIENT_URLS", "ETCD_INITIAL_ADVERTISE_PEER_URLS":
-		return "use --address of strake up or strake join"
+		return "use strake.address, or --address of strake up or strake join"
 	case "ETCD_DISCOVERY", "ETCD_DISCOVERY_SRV", "ETCD_INITIAL_CLUSTER", "ETCD_PEERS", "ETCD_PEERS_FILE":
 		return "add machines with strake join"
 	}
@@ -99,11 +99,14 @@ func (p *planner) strakeSettings() {
 
 func (p *planner) runsStrake() bool {
 	_, _, err := p.findUnit(strakeUnit)
-	return err == nil
+	return err == nil || p.config.Strake.isSet()
 }
 
 // strakeReplaces reports whether the machine runs strake, and has no separate service with this name.
 func (p *planner) strakeReplaces(name string) bool {
+	if p.config.Strake.isSet() && slices.Contains(separateDaemons, name) {
+		return true
+	}
 	if !p.runsStrake() || p.definesUnit(name) {
 		return false
 	}
@@ -147,6 +150,9 @@ func (p *planner) protectStrake() {
 			// The restart would also restart each unit that requires an alias.
 			p.note("Warning: the new settings take effect after: systemctl restart strake")
 			continue
+		}
+		if action == "try-restart" && p.isNewPlaceholder(s.unit) {
+			continue // a separate daemon that runs may serve another cluster; strake status names its port
 		}
 		if action != "" && p.isStrakeAlias(s.unit) {
 			if action != "start" {

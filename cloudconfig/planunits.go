@@ -25,6 +25,9 @@ func (p *planner) units() error {
 	if err := p.bootCommands(); err != nil {
 		return err
 	}
+	if err := p.enroll(); err != nil {
+		return err
+	}
 	for _, u := range p.config.CoreOS.Units {
 		if err := p.unit(u); err != nil {
 			return err

@@ -22,14 +22,14 @@ import (
 
 var (
 	errNotRoot   = errors.New("this command needs root")
-	errNoCluster = errors.New("this machine is in no cluster: run strake up or strake join")
+	errNoCluster = errors.New("this machine is in no cluster")
 )
 
 func openClient() (*node.Client, error) {
 	c, err := node.Connect(node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Progress: progress})
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, errNoCluster
+		return nil, explainNoCluster()
 	case errors.Is(err, fs.ErrPermission):
 		return nil, errNotRoot
 	case errors.Is(err, node.ErrOtherMachine):

@@ -103,6 +103,7 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 		return nil, fmt.Errorf("%w\nFix this, and continue with: strake install", err)
 	}
 	syscall.Sync()
+	defer settleEnrollment(ctx)
 
 	c, err := openClient()
 	if err != nil {

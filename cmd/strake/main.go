@@ -53,6 +53,7 @@ type cli struct {
 	Install     installCmd     `cmd:"" help:"Install strake, with links for etcdctl, fleetctl and the others."`
 	Config      configCmd      `cmd:"" help:"Check the configuration file and print the effective settings."`
 	Daemon      daemonCmd      `cmd:"" help:"Run in the foreground, as strake.service does."`
+	Enroll      enrollCmd      `cmd:"" hidden:""`
 	AwaitReady  awaitReadyCmd  `cmd:"" hidden:""`
 	TryVersion  tryVersionCmd  `cmd:"" hidden:""`
 

@@ -50,7 +50,10 @@ var ErrNoAddress = errors.New("this machine has no default route")
 // Init makes a new machine in cfg.Dir without running it: it joins the cluster of cfg.Join, or creates one.
 // The directory must be empty or missing, and is empty after an error. If a join is interrupted, the cluster
 // may list the machine: see [Client.Remove].
-func Init(ctx context.Context, cfg Config) error {
+func Init(ctx context.Context, cfg Config) error { return initWith(ctx, cfg, "") }
+
+// initWith is Init. With a keyFile, a join is safe to retry.
+func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	if cfg.Join == (Invite{}) {
 		return cfg.enter(ctx, func() (*trust.Identity, error) { return cluster.Create(ctx, cfg.cluster(), cfg.Self, cfg.Members) })
 	}
@@ -64,6 +67,9 @@ func Init(ctx context.Context, cfg Config) error {
 		cfg.Progress("Connecting to " + cfg.joinAddr())
 		if err := cfg.checkJoinPath(ctx); err != nil {
 			return nil, err
+		}
+		if keyFile != "" {
+			return trust.JoinResumable(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self, keyFile)
 		}
 		return trust.Join(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self)
 	})
@@ -102,15 +108,12 @@ func (c *Config) enter(ctx context.Context, fill func() (*trust.Identity, error)
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
 	}
-	dir, err := os.Open(c.Dir)
+	// Without the lock, a failed call could delete the files of a concurrent one.
+	dir, err := lockDir(c.Dir)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
-	// Without the lock, a failed call could delete the files of a concurrent one.
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return fmt.Errorf("lock %s: %w", c.Dir, err)
-	}
 	if names, err := dir.Readdirnames(0); err != nil || len(names) > 0 {
 		return cmp.Or(err, fmt.Errorf("a new machine needs an empty directory, and %s has files", c.Dir))
 	}
@@ -127,6 +130,19 @@ func (c *Config) enter(ctx context.Context, fill func() (*trust.Identity, error)
 		}
 	}
 	return err
+}
+
+// lockDir opens a directory, and locks it until it is closed. It does not wait.
+func lockDir(path string) (*os.File, error) {
+	dir, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		dir.Close()
+		return nil, fmt.Errorf("lock %s: %w", path, err)
+	}
+	return dir, nil
 }
 
 // describe sets the defaults of Self.
