@@ -50,6 +50,7 @@ type cli struct {
 	Restore     restoreCmd     `cmd:"" help:"Start a new cluster from a backup."`
 	Upgrade     upgradeCmd     `cmd:"" help:"Install a version of strake on all machines, one by one."`
 	OS          osCmd          `cmd:"" name:"os" help:"Show and control the updates of the operating system."`
+	Netboot     netbootCmd     `cmd:"" help:"Install empty machines from the network, and let them join."`
 	Install     installCmd     `cmd:"" help:"Install strake, with links for etcdctl, fleetctl and the others."`
 	Config      configCmd      `cmd:"" help:"Check the configuration file and print the effective settings."`
 	Daemon      daemonCmd      `cmd:"" help:"Run in the foreground, as strake.service does."`
