@@ -25,6 +25,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/cloudinit"
 	"github.com/strakeproject/strake/cmd/internal/completion"
+	"github.com/strakeproject/strake/cmd/internal/coreosinstall"
 	"github.com/strakeproject/strake/cmd/internal/discovery"
 	"github.com/strakeproject/strake/cmd/internal/etcd"
 	"github.com/strakeproject/strake/cmd/internal/etcdctl"
@@ -67,6 +68,7 @@ func programs() map[string]func() {
 		"etcd": etcd.Main, "etcdctl": etcdctl.Main, "discovery": discovery.Main,
 		"fleetd": fleetd.Main, "fleetctl": fleetctl.Main, "flanneld": flanneld.Main, "coreos-cloudinit": cloudinit.Main,
 		"mk-docker-opts": flanneld.Main, "mk-docker-opts.sh": flanneld.Main,
+		"coreos-install":       coreosinstall.Main,
 		"update_engine_client": updateclient.Main,
 		"locksmithd":           func() { os.Exit(locksmith.Daemon(os.Args[1:])) },
 		"locksmithctl":         func() { os.Exit(locksmith.Control(os.Args[1:])) },
