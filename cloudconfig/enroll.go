@@ -1,7 +1,6 @@
 package cloudconfig
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -131,10 +130,7 @@ func hosts(to *[]string) target {
 	}}
 }
 
-func isHostName(text string) bool {
-	_, err := jointoken.Parse(text)
-	return err != nil && validHostName.MatchString(text)
-}
+func isHostName(text string) bool { return validHostName.MatchString(text) && !jointoken.IsIn(text) }
 
 func checkAddress(text string) error {
 	if a, err := netip.ParseAddr(text); (err != nil || a.IsUnspecified()) && !validAddressVariable.MatchString(text) {
@@ -144,10 +140,17 @@ func checkAddress(text string) error {
 }
 
 func checkMachineName(text string) error {
-	if !validMachineName.MatchString(text) {
+	if !validMachineName.MatchString(text) || jointoken.IsIn(text) {
 		return errors.New("a name consists of letters, digits and ._-")
 	}
 	return nil
+}
+
+// HasJoinSecret reports whether user-data contains a join token or a join key. Only the owner of a file
+// with such user-data should be able to read it.
+func HasJoinSecret(data []byte) bool {
+	parts, _ := Unpack(data) // after an error, only the plain text counts
+	return jointoken.IsIn(string(data)) || slices.ContainsFunc(parts, func(p Part) bool { return jointoken.IsIn(p.Text) })
 }
 
 // finishStrake checks the section against the rest of the document.
@@ -234,25 +237,34 @@ func (p *planner) enroll() error {
 		return nil
 	}
 	// With an address, the program waits for the static network, and does not take an address from DHCP.
-	if static := p.config.staticAddresses(); len(static) == 1 {
-		s.Address = cmp.Or(s.Address, static[0])
-	}
-	if err := p.addPlaceholders(); err != nil {
-		return err
+	if static := p.config.staticAddresses(); len(static) == 1 && s.Address == "" {
+		s.Address = static[0]
+		p.note("strake.address defaults to the static address %s", s.Address)
 	}
 	text, err := Marshal(&Config{Strake: s})
+	program := p.strakeProgram()
+	if err == nil && program == "" {
+		err = errors.New("the section strake needs the program strake in /usr/local/bin, /usr/bin or /opt/bin")
+	}
 	if err != nil {
 		p.step(Step{Op: OpWrite, Target: enrollFile, Problem: err.Error()})
 		return nil
 	}
-	for _, dir := range []string{"/usr/local/bin", "/usr/bin", "/opt/bin"} {
-		if program, err := p.view.look(dir + "/strake"); err == nil && program.kind != absent {
-			p.addFile(desiredFile{path: enrollFile, kind: regular, file: File{Content: string(text), Mode: 0o600}, unit: enrollUnit})
-			return p.unit(Unit{Name: enrollUnit, Content: fmt.Sprintf(enrollText, dir+"/strake"), Enable: true, Command: "start"})
+	if err := p.addPlaceholders(); err != nil {
+		return err
+	}
+	p.addFile(desiredFile{path: enrollFile, kind: regular, file: File{Content: string(text), Mode: 0o600}, unit: enrollUnit})
+	return p.unit(Unit{Name: enrollUnit, Content: fmt.Sprintf(enrollText, program), Enable: true, Command: "start"})
+}
+
+// strakeProgram returns the path of the program, or "".
+func (p *planner) strakeProgram() string {
+	for _, file := range []string{"/usr/local/bin/strake", "/usr/bin/strake", "/opt/bin/strake"} {
+		if now, err := p.view.look(file); err == nil && now.kind != absent {
+			return file
 		}
 	}
-	p.step(Step{Op: OpCommand, Target: enrollUnit, command: "start", Problem: "the section strake needs the program strake in /usr/local/bin, /usr/bin or /opt/bin"})
-	return nil
+	return ""
 }
 
 func (p *planner) addPlaceholders() error {

@@ -68,15 +68,8 @@ func (cmd enrollCmd) Run(ctx context.Context) error {
 }
 
 func startEnrolled(ctx context.Context) error {
-	if err := install(ctx); err != nil {
-		return err
-	}
-	syscall.Sync()
-	// A separate locksmithd may still run. Its name now belongs to strake.
-	if oldName("locksmithd.service").conflict() != "" {
-		return nil
-	}
-	return systemctl(ctx, "try-restart", "--no-block", "locksmithd.service")
+	defer syscall.Sync()
+	return install(ctx)
 }
 
 // settleEnrollment lets a failed enrollUnit record that an operator has put the machine into a cluster.

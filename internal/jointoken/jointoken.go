@@ -35,7 +35,11 @@ type Token struct {
 var (
 	tokenFormat = regexp.MustCompile(`^(?:S1\.([A-Z2-7]{26})|S2)\.([A-Z2-7]{26})\.([A-Z2-7]{26})$`)
 	keyFormat   = regexp.MustCompile(`^K1\.([A-Z2-7]{26})\.([1-9][0-9]{0,3})\.([0-9]{1,11})$`)
+	anyFormat   = regexp.MustCompile(`\b(S1|S2|K1)\.[A-Z2-7]{26}\.`)
 )
+
+// IsIn reports whether a text contains a token or a key.
+func IsIn(text string) bool { return anyFormat.MatchString(text) }
 
 // Parse parses the result of [Token.String].
 func Parse(text string) (Token, error) {
@@ -59,7 +63,7 @@ const MaxCount = 9999
 
 // Key makes tokens for a cluster that does not exist yet. The seed yields their secrets, and a key pair
 // with which the first machine proves itself to their holders. It yields no key of the cluster, so a Key
-// is worthless once its tokens are used.
+// gives no access once its tokens are used.
 type Key struct {
 	seed    string
 	count   int

@@ -194,6 +194,9 @@ func (r *enrollment) enter(ctx context.Context) error {
 			return err
 		}
 	}
+	if addr := cfg.Self.Addr; addr.IsValid() && lacksAddress(addr) {
+		return fmt.Errorf("no network interface has the address %s", addr)
+	}
 	cfg.Dir, cfg.Join = filepath.Clean(r.cfg.Dir)+".enroll", Invite{}
 	if err := os.RemoveAll(cfg.Dir); err != nil { // the machine of an interrupted attempt has never run
 		return err
