@@ -161,6 +161,9 @@ func (p *program) fetchUserData(ctx context.Context, source datasource.Source) {
 		p.data = nil
 		p.fail(fmt.Sprintf("Failed fetching user-data from datasource: %v. Continuing...", err))
 	}
+	if info, err := os.Stat(p.From.File); err == nil && info.Mode().IsRegular() && info.Mode()&0o004 != 0 && cloudconfig.HasJoinSecret(p.data) {
+		p.log.Warn(fmt.Sprintf("Warning: all users can read the join token or key in %s: run chmod 600 on it", p.From.File))
+	}
 	p.outcome.UserData = cloudconfig.Validate(p.data)
 	for _, entry := range p.outcome.UserData {
 		p.log.Info(entry.String())

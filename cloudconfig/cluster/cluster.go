@@ -11,10 +11,13 @@
 // all machines, or the URL of a discovery token.
 //
 // [Cluster.Render] creates the cloud-configs from a template with placeholders such as
-// <HOSTNAME>. The command coreos-cloudinit -render-cluster uses it.
+// <HOSTNAME>. With <STRAKE>, the machines become a cluster of strake instead. The command
+// coreos-cloudinit -render-cluster uses it.
 package cluster
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -22,9 +25,12 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/internal/jointoken"
 )
 
 // Cluster describes the machines of a new cluster.
@@ -35,6 +41,8 @@ type Cluster struct {
 	Discovery string
 	// SSHKeys are public keys for the default user of every machine.
 	SSHKeys []string
+	// TokenTTL is the time after Render in which the machines of <STRAKE> can join. Default: 30 days.
+	TokenTTL time.Duration
 	// Logger logs a warning if Render replaces the URL of a discovery service. Default: no log.
 	Logger *slog.Logger
 }
@@ -63,14 +71,16 @@ func Machines(prefix string, n int, first netip.Addr) ([]Machine, error) {
 	return machines, nil
 }
 
-// url returns the URL of a port on the machine.
-func (m Machine) url(port string) string {
-	host := m.Name
+// host returns the address or the name at which the other machines reach the machine.
+func (m Machine) host() string {
 	if m.Address.IsValid() {
-		host = m.Address.String()
+		return m.Address.String()
 	}
-	return "http://" + net.JoinHostPort(host, port)
+	return m.Name
 }
+
+// url returns the URL of a port on the machine.
+func (m Machine) url(port string) string { return "http://" + net.JoinHostPort(m.host(), port) }
 
 // initialCluster returns the value of etcd's option initial-cluster.
 func (c *Cluster) initialCluster() string {
@@ -131,6 +141,7 @@ const (
 	initialClusterPlaceholder = "<INITIAL_CLUSTER>"
 	discoveryPlaceholder      = "<DISCOVERY>"
 	tokenPlaceholder          = "<TOKEN>"
+	strakePlaceholder         = "<STRAKE>"
 	sshKeyPlaceholder         = "<SSH_KEY>"
 )
 
@@ -158,6 +169,8 @@ var tokenURL = regexp.MustCompile(`https?://[^\s"'<>,]*/` + tokenPlaceholder)
 //   - <DISCOVERY> is the URL of the discovery token, and <TOKEN> its last part. A token is
 //     valid only at the service that created it. So if a URL ends in /<TOKEN>, Render replaces
 //     the whole URL.
+//   - <STRAKE> is the value of the key strake. The first machine starts a cluster, and each other one gets a
+//     token for it. Each call makes new secrets, so keep the results private, and do not mix them.
 func (c *Cluster) Render(template []byte) ([][]byte, error) {
 	text := string(template)
 	for _, p := range []struct {
@@ -180,9 +193,14 @@ func (c *Cluster) Render(template []byte) ([][]byte, error) {
 		}
 		return discoveryPlaceholder
 	})
+	sections, err := c.strakeSections(strings.Contains(text, strakePlaceholder))
+	if err != nil {
+		return nil, err
+	}
 	var configs [][]byte
-	for _, m := range c.Machines {
+	for i, m := range c.Machines {
 		config := []byte(strings.NewReplacer(
+			strakePlaceholder, sections[i],
 			hostnamePlaceholder, m.Name,
 			ipPlaceholder, m.Address.String(),
 			initialClusterPlaceholder, c.initialCluster(),
@@ -196,7 +214,61 @@ func (c *Cluster) Render(template []byte) ([][]byte, error) {
 		}
 		configs = append(configs, config)
 	}
+	if err := checkStrake(configs, strings.Contains(text, strakePlaceholder)); err != nil {
+		return nil, err
+	}
 	return configs, nil
+}
+
+// strakeSections returns the value of <STRAKE> for each machine. It has one line, and so suits any indentation.
+func (c *Cluster) strakeSections(isUsed bool) ([]string, error) {
+	sections := make([]string, len(c.Machines))
+	if !isUsed || len(sections) == 0 {
+		return sections, nil
+	}
+	if c.TokenTTL < 0 {
+		return nil, fmt.Errorf("the tokens cannot have the TTL %s", c.TokenTTL)
+	}
+	sections[0] = "up: true"
+	if others := c.Machines[1:]; len(others) > 0 {
+		key, err := jointoken.NewKey(len(others), time.Now().Add(cmp.Or(c.TokenTTL, 30*24*time.Hour)))
+		if err != nil {
+			return nil, err
+		}
+		var peers []string
+		for i, token := range key.Tokens() {
+			peers = append(peers, strconv.Quote(others[i].host()))
+			sections[i+1] = fmt.Sprintf("join: %q, token: %s", c.Machines[0].host(), token)
+		}
+		sections[0] += fmt.Sprintf(", join-key: %s, peers: [%s]", key, strings.Join(peers, ", "))
+	}
+	for i, m := range c.Machines {
+		if m.Address.IsValid() {
+			sections[i] += fmt.Sprintf(", address: %q", m.Address)
+		}
+		sections[i] = fmt.Sprintf("{%s, name: %q}", sections[i], m.Name)
+	}
+	return sections, nil
+}
+
+// checkStrake returns an error if the machines would not end up in one cluster.
+func checkStrake(configs [][]byte, hasPlaceholder bool) error {
+	var sections []cloudconfig.Strake
+	for _, text := range configs[:min(2, len(configs))] {
+		config, _ := cloudconfig.Parse(text) // Render has validated it; a script has no section
+		sections = append(sections, config.Strake)
+	}
+	const advice = `write "strake: ` + strakePlaceholder + `" at the top level`
+	switch {
+	case hasPlaceholder && len(sections) > 0 && !sections[0].Up:
+		return errors.New(strakePlaceholder + " has no effect here: " + advice)
+	case len(sections) < 2:
+	case sections[1].Up:
+		return errors.New("each machine would start a cluster of its own: " + advice)
+	case sections[1].Token != "" && sections[1].Token == sections[0].Token:
+		return errors.New("a token works for only one machine: " + advice)
+	}
+	return nil
 }
 
 // repeatLines repeats each line that contains the placeholder, once for each value.

@@ -14,9 +14,12 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
+	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/configdrive"
 	"github.com/strakeproject/strake/cloudconfig/datasource"
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 // DrivesConfig configures WriteDrives. Template and Size are required.
@@ -33,6 +36,8 @@ type DrivesConfig struct {
 	SSHKeyFile string
 	// Discovery is the URL of a discovery service, which creates a token for the cluster. Default: none.
 	Discovery string
+	// TokenTTL is as in Cluster, with the same default.
+	TokenTTL time.Duration
 	// Dir is the output directory. Default: the working directory.
 	Dir string
 	// Logger receives warnings. Default: no logging.
@@ -40,7 +45,8 @@ type DrivesConfig struct {
 }
 
 // WriteDrives writes the configs and the config drives of a cluster: NAME.yaml and NAME.iso for each
-// machine. It returns the machines whose files it has written, also after an error.
+// machine. It returns the machines whose files it has written, also after an error. Only the owner can
+// read a file with a join token or a join key.
 func WriteDrives(ctx context.Context, cfg DrivesConfig) (written []Machine, err error) {
 	cfg.Dir = cmp.Or(cfg.Dir, ".")
 	template, err := os.ReadFile(cfg.Template)
@@ -56,7 +62,7 @@ func WriteDrives(ctx context.Context, cfg DrivesConfig) (written []Machine, err 
 	}
 	for i, m := range machines {
 		base := filepath.Join(cfg.Dir, m.Name)
-		if err := os.WriteFile(base+".yaml", configs[i], 0o644); err != nil {
+		if err := writeConfig(base+".yaml", configs[i]); err != nil {
 			return written, err
 		}
 		drive := configdrive.Drive{UserData: configs[i], Hostname: m.Name}
@@ -68,6 +74,13 @@ func WriteDrives(ctx context.Context, cfg DrivesConfig) (written []Machine, err 
 	return written, nil
 }
 
+func writeConfig(path string, text []byte) error {
+	if cloudconfig.HasJoinSecret(text) { // os.WriteFile would keep the mode of an old file
+		return atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o600})
+	}
+	return os.WriteFile(path, text, 0o644)
+}
+
 // render returns the configs of all machines, created from the template.
 func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte, []Machine, error) {
 	if strings.ContainsAny(cfg.NamePrefix, `/\`) {
@@ -77,7 +90,7 @@ func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte,
 	if err != nil {
 		return nil, nil, err
 	}
-	c := Cluster{Machines: machines}
+	c := Cluster{Machines: machines, TokenTTL: cfg.TokenTTL}
 	if cfg.SSHKeyFile != "" {
 		if c.SSHKeys, err = readKeys(cfg.SSHKeyFile); err != nil {
 			return nil, nil, err

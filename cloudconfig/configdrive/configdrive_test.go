@@ -65,6 +65,17 @@ func TestTheSameFilesGiveTheSameImage(t *testing.T) {
 	}
 }
 
+func TestOnlyRootCanReadAJoinTokenInAnImage(t *testing.T) {
+	const rootOnly = "PX\x24\x01\x00\x81\x00\x00" // the Rock Ridge entry for the mode 0100400
+	token := "S2" + strings.Repeat(".ABCDEFGHIJKLMNOPQRSTUVWXYZ", 2)
+	for section, want := range map[string]int{"up: true": 0, "join: a, token: " + token: 1} {
+		files := configdrive.Drive{UserData: []byte("#cloud-config\nstrake: {" + section + "}\n")}.Files()
+		if got := bytes.Count(image(t, files), []byte(rootOnly)); got != want {
+			t.Errorf("%s: got %d files that only root can read, want %d", section, got, want)
+		}
+	}
+}
+
 func TestReadImageReturnsTheWrittenFiles(t *testing.T) {
 	name := rapid.StringMatching(`[a-zA-Z0-9_.-]{1,40}`).Filter(func(s string) bool { return s != "." && s != ".." })
 	rapid.Check(t, func(t *rapid.T) {

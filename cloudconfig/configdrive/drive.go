@@ -17,6 +17,7 @@ package configdrive
 import (
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -26,6 +27,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
@@ -97,12 +99,13 @@ func uuid(name string) string {
 }
 
 // Write writes an ISO 9660 image if path ends in .iso, and otherwise a directory. It replaces an
-// existing image atomically.
+// existing image atomically. If the user-data has a join token or a join key, only the owner can read the
+// image or the files, and only root the user-data of a mounted image.
 func (f Files) Write(path string) error {
 	if !strings.EqualFold(filepath.Ext(path), ".iso") {
 		return f.writeDir(path)
 	}
-	if err := atomicfile.WriteFunc(path, f.WriteImage, atomicfile.Options{Mode: 0o644, Sync: true}); err != nil {
+	if err := atomicfile.WriteFunc(path, f.WriteImage, atomicfile.Options{Mode: f.mode(), Sync: true}); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil
@@ -124,11 +127,25 @@ func (f Files) writeDir(dir string) error {
 		if err := root.MkdirAll(filepath.Dir(local), 0o755); err != nil {
 			return err
 		}
-		if err := root.WriteFile(local, f[name], 0o644); err != nil {
+		if f.isSecret() { // WriteFile would keep the mode of an old file
+			if err := root.Remove(local); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		}
+		if err := root.WriteFile(local, f[name], f.mode()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (f Files) isSecret() bool { return cloudconfig.HasJoinSecret(f[userDataPath]) }
+
+func (f Files) mode() fs.FileMode {
+	if f.isSecret() {
+		return 0o600
+	}
+	return 0o644
 }
 
 func (f Files) names() []string { return slices.Sorted(maps.Keys(f)) }

@@ -39,6 +39,7 @@ const (
 	maxISOName      = 27  // the limit is 31, with ".;1"
 	rockRidge       = "RRIP_1991A"
 	modeFile        = 0o100444
+	modeSecret      = 0o100400
 	modeDirectory   = 0o040555
 	descriptorMagic = "CD001"
 )
@@ -52,6 +53,7 @@ var ErrImage = errors.New("not an image of a config drive")
 
 // node is a file or directory of an image.
 type node struct {
+	secret  bool   // only root can read the file
 	name    string // original name
 	iso     string // name in the record, without ".;1"
 	dir     bool
@@ -106,7 +108,8 @@ func (f Files) tree() (*node, error) {
 				at = at.child(dir, true)
 			}
 		}
-		at.child(path.Base(name), false).content = content
+		file := at.child(path.Base(name), false)
+		file.content, file.secret = content, name == userDataPath && f.isSecret()
 	}
 	return root, root.setNames()
 }
@@ -339,6 +342,9 @@ func (n *node) record(name string, entries []byte) []byte {
 // posix returns the Rock Ridge entry with permissions, number of links and owner.
 func (n *node) posix() []byte {
 	mode, links := uint32(modeFile), uint32(1)
+	if n.secret {
+		mode = modeSecret
+	}
 	if n.dir {
 		mode, links = modeDirectory, 2
 		for _, e := range n.entries {

@@ -46,6 +46,9 @@
 // <INITIAL_CLUSTER> lists all machines, for etcd's option initial-cluster. Instead of this list,
 // etcd can use a discovery service. With -discovery URL, the program creates a token at this
 // service. <DISCOVERY> is the URL of the token, and <TOKEN> its last part.
+//
+// With the line "strake: <STRAKE>", the machines form a cluster of strake instead. Their files then
+// contain join tokens, which expire after -token-ttl.
 package main
 
 import "github.com/strakeproject/strake/cmd/internal/cloudinit"

@@ -48,14 +48,15 @@ type cli struct {
 	Report   string `name:"report" default:"text" enum:"text,json" group:"mode" help:"Output format: text or json."`
 	Root     string `name:"root" default:"/" placeholder:"DIR" group:"mode" help:"Configure the image in this directory, not this machine."`
 
-	WriteConfigDrive string     `name:"write-config-drive" placeholder:"PATH" group:"drive" help:"Write a config drive from the source: FILE.iso or a directory."`
-	Hostname         string     `name:"hostname" placeholder:"NAME" group:"drive" help:"Host name on the config drive."`
-	RenderCluster    int        `name:"render-cluster" placeholder:"N" group:"drive" help:"Write NAME.yaml and NAME.iso for N machines from a template."`
-	Out              string     `name:"out" default:"." placeholder:"DIR" group:"drive" help:"Output directory of -render-cluster."`
-	NamePrefix       string     `name:"name-prefix" default:"core" placeholder:"TEXT" group:"drive" help:"Prefix of the machine names. A number follows."`
-	AddressFirst     netip.Addr `name:"address-first" placeholder:"IP" group:"drive" help:"Address of the first machine. The others get the next ones."`
-	Discovery        string     `name:"discovery" placeholder:"URL" group:"drive" help:"Discovery service that creates a token for the cluster."`
-	SSHKey           string     `name:"ssh-key" placeholder:"FILE" group:"drive" help:"File with public keys, one on each line."`
+	WriteConfigDrive string        `name:"write-config-drive" placeholder:"PATH" group:"drive" help:"Write a config drive from the source: FILE.iso or a directory."`
+	Hostname         string        `name:"hostname" placeholder:"NAME" group:"drive" help:"Host name on the config drive."`
+	RenderCluster    int           `name:"render-cluster" placeholder:"N" group:"drive" help:"Write NAME.yaml and NAME.iso for N machines from a template."`
+	Out              string        `name:"out" default:"." placeholder:"DIR" group:"drive" help:"Output directory of -render-cluster."`
+	NamePrefix       string        `name:"name-prefix" default:"core" placeholder:"TEXT" group:"drive" help:"Prefix of the machine names. A number follows."`
+	AddressFirst     netip.Addr    `name:"address-first" placeholder:"IP" group:"drive" help:"Address of the first machine. The others get the next ones."`
+	Discovery        string        `name:"discovery" placeholder:"URL" group:"drive" help:"Discovery service that creates a token for the cluster."`
+	TokenTTL         time.Duration `name:"token-ttl" default:"720h" group:"drive" help:"Time after which the join tokens of <STRAKE> expire."`
+	SSHKey           string        `name:"ssh-key" placeholder:"FILE" group:"drive" help:"File with public keys, one on each line."`
 
 	Version kong.VersionFlag `name:"version" help:"Print the version."`
 }
@@ -88,6 +89,9 @@ func (c *cli) config() (boot.Config, string) {
 	if c.RenderCluster != 0 {
 		if c.FromFile == "" || c.RenderCluster < 0 {
 			return cfg, "-render-cluster wants a number of machines and a template in -from-file"
+		}
+		if c.TokenTTL <= 0 {
+			return cfg, "-token-ttl wants a positive time, such as 48h"
 		}
 		return cfg, ""
 	}

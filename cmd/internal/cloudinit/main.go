@@ -39,7 +39,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		kong.ExplicitGroups([]kong.Group{
 			{Key: "source", Title: "Sources (the first available one is used):"},
 			{Key: "mode", Title: "Modes:"},
-			{Key: "drive", Title: "Config drives:", Description: "A template for -render-cluster contains <HOSTNAME>, <IP>, <INITIAL_CLUSTER>, <DISCOVERY>, <TOKEN> or <SSH_KEY>."},
+			{Key: "drive", Title: "Config drives:", Description: "A template for -render-cluster contains <HOSTNAME>, <IP>, <STRAKE>, <INITIAL_CLUSTER>, <DISCOVERY>, <TOKEN> or <SSH_KEY>."},
 		}),
 		kong.ConfigureHelp(kong.HelpOptions{WrapUpperBound: 100}),
 	)

@@ -42,6 +42,9 @@ func (p *program) run(ctx context.Context, cfg boot.Config) int {
 		if p.Report == "json" {
 			p.printJSON(p.outcome.UserData)
 		}
+		if report := p.outcome.UserData; len(report) > 0 && p.FromFile != "" { // the entries have no file name, as in coreos-cloudinit 1.x
+			p.log.Error(fmt.Sprintf("Validation failed at %s:%d", p.FromFile, report[0].Line))
+		}
 		if err != nil || len(p.outcome.UserData) > 0 {
 			return exitFailed
 		}
@@ -63,7 +66,7 @@ func (p *program) run(ctx context.Context, cfg boot.Config) int {
 func (p *program) renderCluster(ctx context.Context) int {
 	machines, err := cluster.WriteDrives(ctx, cluster.DrivesConfig{
 		Template: p.FromFile, Size: p.RenderCluster, NamePrefix: p.NamePrefix, AddressFirst: p.AddressFirst,
-		SSHKeyFile: p.SSHKey, Discovery: p.Discovery, Dir: p.Out, Logger: p.log,
+		SSHKeyFile: p.SSHKey, Discovery: p.Discovery, TokenTTL: p.TokenTTL, Dir: p.Out, Logger: p.log,
 	})
 	for _, m := range machines {
 		address := "-"
