@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -24,6 +25,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cloudconfig"
+	"github.com/strakeproject/strake/cloudconfig/install"
 	"github.com/strakeproject/strake/cloudconfig/netboot"
 	"github.com/strakeproject/strake/internal/release/releasetest"
 	"github.com/strakeproject/strake/internal/wait"
@@ -379,6 +381,45 @@ func TestTheJoinIsMergedIntoTheOwnUserData(t *testing.T) {
 		c.WriteFiles[0].Content != "10.0.0.2" || !slices.Equal(got.Scripts, []string{"#!/bin/sh\necho --b\n"}) || len(cloudconfig.Validate(text)) > 0 {
 		t.Errorf("got %+v and the scripts %q from\n%s\nwant the join and all of the own user-data", c, got.Scripts, text)
 	}
+}
+
+func TestTheInstallerAcceptsTheFilesAndTheUserData(t *testing.T) {
+	s := newSite(t)
+	s.key.Publish(s.channel, map[string]string{"strake_10.img.zst": releasetest.Compress(t, releasetest.DiskImage(t, "10", nil))})
+	s.cfg.Machines[0].UserData = []byte("#cloud-config\nssh_authorized_keys: [" + sshKey + "]\n")
+	s.start()
+	disk := t.TempDir() + "/disk"
+	writeFile(t, disk, "")
+	if err := os.Truncate(disk, 8<<30); err != nil {
+		t.Fatal(err)
+	}
+	_, err := install.Run(t.Context(), install.Config{
+		Device: disk, IfEmpty: true, BaseURL: s.url() + "/release", Version: "10", Keyring: s.key.Keyring,
+		UserData: []byte(s.request("POST", machine+"/user-data", 200)), Root: t.TempDir(), TempDir: t.TempDir(),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := s.boot(live{wipefs: `exec /sbin/wipefs "$1" "$2" "$3" "$4" ` + disk}); got != (outcome{reboots: true}) {
+		t.Errorf("got %+v for the installed disk, want only a reboot", got)
+	}
+	s.awaitLog("gpt")
+}
+
+func TestAChannelOnAWebServerIsPassedOn(t *testing.T) {
+	s := newSite(t)
+	web := httptest.NewServer(http.FileServer(http.Dir(s.cfg.Server)))
+	defer web.Close()
+	s.cfg.Server = web.URL + "/"
+	if got := s.start().request("GET", "/release/strake_10.initrd", 200); len(got) != 700_000 {
+		t.Errorf("got %d bytes, want 700000", len(got))
+	}
+	if got := s.request("POST", machine+"/user-data", 200); strings.Contains(got, "server") {
+		t.Errorf("got %q, want no update server on the loopback address", got)
+	}
+	web.Close()
+	s.wantExit()
+	s.request("GET", "/release/strake_10.initrd", 502)
 }
 
 func TestWithoutAClusterThereIsNoJoin(t *testing.T) {
