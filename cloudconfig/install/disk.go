@@ -19,6 +19,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/release"
 )
 
 const (
@@ -188,6 +190,7 @@ func (in *installer) checkOtherDisks(ctx context.Context, d *disk, image *table)
 	if d.sys == "" {
 		return nil
 	}
+	prefix := release.Name(image.version(), "") // of /usr and its hash tree
 	for _, sys := range glob(filepath.Join(in.Root, "sys/block"), "*") {
 		name := filepath.Base(sys)
 		virtual, pathOfTarget := glob(sys, "device") == nil, glob(d.sys, "slaves/"+name) != nil
@@ -211,7 +214,7 @@ func (in *installer) checkOtherDisks(ctx context.Context, d *disk, image *table)
 			continue
 		}
 		for _, p := range t.partitions {
-			if slices.ContainsFunc(image.partitions, func(q partition) bool { return q.id == p.id && strings.Contains(q.name, image.version()) }) {
+			if slices.ContainsFunc(image.partitions, func(q partition) bool { return q.id == p.id && strings.HasPrefix(q.name, prefix) }) {
 				return fmt.Errorf("%s already has version %s (partition UUID %s), and a boot could mix both disks: remove or wipe %[1]s first",
 					other, image.version(), p.id)
 			}
@@ -249,10 +252,14 @@ func (d *disk) checkPartitionsClosed(ctx context.Context) error {
 	if d.sys == "" {
 		return nil
 	}
-	switch err := d.rereadTable(ctx); {
+	err := d.rereadTable(ctx)
+	if errors.Is(err, unix.EINVAL) { // the kernel does not scan this device, but can have partitions for it
+		err = d.recreatePartitions(ctx)
+	}
+	switch {
 	case errors.Is(err, unix.EBUSY):
 		return fmt.Errorf("%s is %w: a program has one of its partitions open", d.Name(), ErrInUse)
-	case err != nil && !errors.Is(err, unix.EINVAL):
+	case err != nil:
 		return fmt.Errorf("the kernel cannot read the partition table of %s: %w", d.Name(), err)
 	}
 	return nil
@@ -340,30 +347,50 @@ func (in *installer) announce(ctx context.Context, d *disk, t *table) error {
 
 // replacePartitions gives the partitions to a kernel that does not read the table, as for a plain loop device.
 func (d *disk) replacePartitions(ctx context.Context, t *table) error {
-	request := func(op int32, p unix.BlkpgPartition) error {
-		return whileBusy(ctx, func() error {
-			arg := unix.BlkpgIoctlArg{Op: op, Datalen: int32(unsafe.Sizeof(p)), Data: (*byte)(unsafe.Pointer(&p))}
-			if _, _, errno := unix.Syscall(unix.SYS_IOCTL, d.Fd(), unix.BLKPG, uintptr(unsafe.Pointer(&arg))); errno != 0 {
-				return fmt.Errorf("partition %d: %w", p.Pno, errno)
-			}
-			return nil
-		})
-	}
 	for _, sys := range d.kernelPartitions() {
-		number, err := strconv.Atoi(attribute(sys, "partition"))
-		if err != nil {
-			return err
-		}
-		if err := request(unix.BLKPG_DEL_PARTITION, unix.BlkpgPartition{Pno: int32(number)}); err != nil {
+		if err := d.changePartition(ctx, unix.BLKPG_DEL_PARTITION, readPartition(sys)); err != nil {
 			return err
 		}
 	}
 	for _, p := range t.partitions {
-		if err := request(unix.BLKPG_ADD_PARTITION, unix.BlkpgPartition{Pno: int32(p.number), Start: p.start, Length: p.size()}); err != nil {
+		if err := d.changePartition(ctx, unix.BLKPG_ADD_PARTITION, p); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// recreatePartitions removes each partition from the kernel, and adds it again. It fails for an open one.
+func (d *disk) recreatePartitions(ctx context.Context) error {
+	for _, sys := range d.kernelPartitions() {
+		p := readPartition(sys)
+		for _, op := range []int32{unix.BLKPG_DEL_PARTITION, unix.BLKPG_ADD_PARTITION} {
+			if err := d.changePartition(ctx, op, p); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (d *disk) changePartition(ctx context.Context, op int32, p partition) error {
+	return whileBusy(ctx, func() error {
+		data := unix.BlkpgPartition{Pno: int32(p.number), Start: p.start, Length: p.size()}
+		arg := unix.BlkpgIoctlArg{Op: op, Datalen: int32(unsafe.Sizeof(data)), Data: (*byte)(unsafe.Pointer(&data))}
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, d.Fd(), unix.BLKPG, uintptr(unsafe.Pointer(&arg))); errno != 0 {
+			return fmt.Errorf("partition %d: %w", p.number, errno)
+		}
+		return nil
+	})
+}
+
+// readPartition returns the number and the span of a partition in sysfs.
+func readPartition(sys string) partition {
+	number := func(name string) int64 {
+		n, _ := strconv.ParseInt(attribute(sys, name), 10, 64) // the kernel refuses partition 0
+		return n
+	}
+	return partition{number: int(number("partition")), span: span{number("start") * sectorSize, (number("start") + number("size")) * sectorSize}}
 }
 
 // whileBusy repeats a call for up to busyTimeout.

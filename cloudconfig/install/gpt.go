@@ -60,10 +60,22 @@ type partition struct {
 	id     guid
 }
 
+// isCopied reports whether the partition goes from the image to the disk as it is.
+func (p partition) isCopied() bool { return p.name != rootName && p.name != emptyName }
+
 // span is a range of bytes. It excludes end.
 type span struct{ start, end int64 }
 
 func (s span) size() int64 { return s.end - s.start }
+
+// cut returns the part of a chunk that lies in the span, or nil.
+func (s span) cut(offset int64, chunk []byte) (start int64, data []byte) {
+	start, end := max(s.start, offset), min(s.end, offset+int64(len(chunk)))
+	if start >= end {
+		return 0, nil
+	}
+	return start, chunk[start-offset : end-offset]
+}
 
 // parseTable reads the primary table from the first edgeSize bytes of a disk.
 func parseTable(head []byte) (*table, error) {

@@ -3,146 +3,165 @@
 package install
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-
-	"github.com/klauspost/compress/zstd"
 )
 
-const (
-	// chunkSize is the unit in which the installer tells data from zeros.
-	chunkSize = 128 << 10
-	// syncSize limits the unwritten data, so that the progress is true and an interruption is quick.
-	syncSize = 64 << 20
-)
+// syncSize limits the unwritten data, so that the progress is true and an interruption is quick.
+const syncSize = 64 << 20
 
-// image is a checked disk image, and the plan to write it.
+// image is a checked disk image.
 type image struct {
 	source   *os.File
 	info     os.FileInfo // of source, before the check
 	verified bool        // a signed hash has covered source
 	table    *table
-	root     *os.File // the content of rootSpan
+	root     *os.File // replaces the partition ROOT of source
 	rootSpan span
 
-	// The plan has offsets on the disk. Each list of data is sorted.
-	data, rootData, zeros []span
+	// These are the ranges of the disk that get data from source and from root, in order. The rest of their
+	// partitions gets zeros.
+	data, rootData spans
 }
 
-// checkImage unpacks the whole source, copies the partition ROOT to root, and plans the other partitions.
+type spans []span
+
+func (list *spans) add(offset int64, data []byte) {
+	end := offset + int64(len(data))
+	if n := len(*list); n > 0 && (*list)[n-1].end == offset {
+		(*list)[n-1].end = end
+	} else if end > offset {
+		*list = append(*list, span{offset, end})
+	}
+}
+
+// checkImage unpacks the whole source, notes where it has data, and copies the partition ROOT to root.
 func (in *installer) checkImage(ctx context.Context, source, root *os.File, d *disk) (*image, error) {
 	info, err := source.Stat()
 	if err != nil {
 		return nil, err
 	}
 	img := &image{source: source, info: info, verified: in.Image == "", root: root}
-	name := cmp.Or(in.Image, "version "+in.Version)
 	invalid := func(err error) error {
 		if _, failedIO := errors.AsType[*os.PathError](err); failedIO || ctx.Err() != nil {
 			return in.explainFull(err)
 		}
-		return fmt.Errorf("%s is not a valid image: %w", name, err)
+		return fmt.Errorf("%s is not a valid image: %w", cmp.Or(in.Image, "version "+in.Version), err)
 	}
-	s, err := img.open()
-	if err != nil {
-		return nil, invalid(err)
-	}
-	defer s.close()
-	var head []byte
-	if err := s.read(ctx, span{0, edgeSize}, func(_ int64, chunk []byte) error {
-		head = append(head, chunk...)
-		return nil
-	}); err != nil {
-		return nil, invalid(err)
-	}
-	if img.table, err = parseTable(head); err != nil {
-		return nil, invalid(err)
-	}
-	if err := img.table.checkLayout(); err != nil {
+	if err := img.readTable(ctx); err != nil {
 		return nil, invalid(err)
 	}
 	if found := img.table.version(); in.Version != "" && found != in.Version {
 		return nil, fmt.Errorf("the image has version %s, not %s", found, in.Version)
 	}
-	if err := d.checkSize(img.table.end() + edgeSize); err != nil {
+	end := img.table.end()
+	if err := d.checkSize(end + edgeSize); err != nil {
 		return nil, err
 	}
 	if err := in.checkOtherDisks(ctx, d, img.table); err != nil {
 		return nil, err
 	}
 
-	s.progress = func(done int64) { in.Progress(StageCheck, min(done, img.table.end()), img.table.end()) }
 	for _, p := range img.table.partitions {
-		in.Logger.Debug("checking partition", "number", p.number, "name", p.name, "offset", p.start, "size", p.size())
-		switch p.name {
-		case emptyName: // only an old signature would matter
-			edge := min(edgeSize, p.size())
-			img.zeros = append(img.zeros, span{p.start, p.start + edge}, span{p.end - edge, p.end})
-			err = s.skipTo(ctx, p.end)
-		case rootName:
+		in.Logger.Debug("found a partition", "number", p.number, "name", p.name, "offset", p.start, "size", p.size())
+		if p.name == rootName {
 			img.rootSpan = p.span
-			err = img.copyRoot(ctx, s)
-		default:
-			err = img.plan(ctx, s, p.span, &img.data)
-		}
-		if err != nil {
-			return nil, invalid(err)
 		}
 	}
-	if err := s.finish(ctx); err != nil {
+	if err := root.Truncate(img.rootSpan.size()); err != nil {
+		return nil, in.explainFull(err)
+	}
+	size, err := readImage(ctx, source, img.verified, func(offset int64, chunk []byte) error {
+		in.Progress(StageCheck, min(offset+int64(len(chunk)), end), end)
+		if start, data := img.rootSpan.cut(offset, chunk); data != nil {
+			if _, err := root.WriteAt(data, start-img.rootSpan.start); err != nil {
+				return err
+			}
+		}
+		for _, p := range img.table.partitions {
+			if p.isCopied() {
+				img.data.add(p.cut(offset, chunk))
+			}
+		}
+		return nil
+	})
+	if err == nil && size < end {
+		err = errTruncated
+	}
+	if err != nil {
 		return nil, invalid(err)
 	}
 	return img, nil
 }
 
-func (img *image) copyRoot(ctx context.Context, s *stream) error {
-	if err := img.root.Truncate(img.rootSpan.size()); err != nil {
-		return err
-	}
-	return s.read(ctx, img.rootSpan, func(offset int64, chunk []byte) (err error) {
-		if !isZero(chunk) {
-			_, err = img.root.WriteAt(chunk, offset-img.rootSpan.start)
+func (img *image) readTable(ctx context.Context) error {
+	head := make([]byte, edgeSize)
+	_, err := readImage(ctx, img.source, img.verified, func(offset int64, chunk []byte) error {
+		if offset >= edgeSize {
+			return errEnough
 		}
-		return err
-	})
-}
-
-// planRoot plans the partition ROOT, which must have all its files by now.
-func (img *image) planRoot(ctx context.Context) error {
-	return img.plan(ctx, img.openRoot(), img.rootSpan, &img.rootData)
-}
-
-// plan adds each chunk of a partition to data or to img.zeros.
-func (img *image) plan(ctx context.Context, s *stream, part span, data *[]span) error {
-	return s.read(ctx, part, func(offset int64, chunk []byte) error {
-		list, end := data, offset+int64(len(chunk))
-		if isZero(chunk) {
-			list = &img.zeros
-		}
-		if n := len(*list); n > 0 && (*list)[n-1].end == offset && (*list)[n-1].size() < syncSize {
-			(*list)[n-1].end = end
-		} else {
-			*list = append(*list, span{offset, end})
-		}
+		copy(head[offset:], chunk)
 		return nil
 	})
-}
-
-// write replaces the content of the disk. Its second pass over the source ends with the last data of /usr.
-func (in *installer) write(ctx context.Context, img *image, d *disk) error {
-	s, err := img.open()
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	if img.table, err = parseTable(head); err != nil {
+		return err
+	}
+	return img.table.checkLayout()
+}
+
+// scanRoot notes where the partition ROOT has data. It must have all its files by now.
+func (img *image) scanRoot(ctx context.Context) error {
+	_, err := readRaw(ctx, img.root, func(offset int64, chunk []byte) error {
+		img.rootData.add(img.rootSpan.start+offset, chunk)
+		return nil
+	})
+	return err
+}
+
+// zeros returns the ranges to erase, in pieces of at most syncSize. They have whole sectors, and can thus overlap the data.
+func (img *image) zeros() (list spans) {
+	add := func(start, end int64) {
+		if start >= end {
+			return
+		}
+		start, end = start&^(sectorSize-1), (end+sectorSize-1)&^(sectorSize-1)
+		for ; start < end; start += syncSize {
+			list = append(list, span{start, min(start+syncSize, end)})
+		}
+	}
+	for _, p := range img.table.partitions {
+		data := img.data
+		switch p.name {
+		case emptyName: // only an old signature at one of its ends would matter
+			add(p.start, min(p.start+edgeSize, p.end))
+			add(max(p.start+edgeSize, p.end-edgeSize), p.end)
+			continue
+		case rootName:
+			data = img.rootData
+		}
+		next := p.start
+		for _, r := range data {
+			if r.start < p.end {
+				add(next, r.start)
+				next = max(next, r.end)
+			}
+		}
+		add(next, p.end)
+	}
+	return list
+}
+
+// write replaces the content of the disk. Its pass over the source ends with the last data of /usr.
+func (in *installer) write(ctx context.Context, img *image, d *disk) error {
+	zeros := img.zeros()
 	var done, synced, total int64
-	for _, list := range [][]span{img.data, img.rootData, img.zeros} {
+	for _, list := range []spans{zeros, img.data, img.rootData} {
 		for _, r := range list {
 			total += r.size()
 		}
@@ -157,18 +176,14 @@ func (in *installer) write(ctx context.Context, img *image, d *disk) error {
 		in.Progress(StageWrite, done, total)
 		return context.Cause(ctx)
 	}
-	copyData := func(s *stream, list []span) error {
-		for _, r := range list {
-			if err := s.read(ctx, r, func(offset int64, chunk []byte) error {
-				if _, err := d.WriteAt(chunk, offset); err != nil {
-					return err
-				}
-				return advance(int64(len(chunk)))
-			}); err != nil {
-				return err
-			}
+	put := func(offset int64, data []byte) error {
+		if len(data) == 0 {
+			return nil
 		}
-		return nil
+		if _, err := d.WriteAt(data, offset); err != nil {
+			return err
+		}
+		return advance(int64(len(data)))
 	}
 
 	in.Logger.Debug("erasing the old partition table", "device", in.Device)
@@ -176,13 +191,7 @@ func (in *installer) write(ctx context.Context, img *image, d *disk) error {
 		return err
 	}
 	in.Logger.Debug("writing the partitions", "bytes", total)
-	if err := copyData(s, img.data); err != nil {
-		return err
-	}
-	if err := copyData(img.openRoot(), img.rootData); err != nil {
-		return err
-	}
-	for _, r := range img.zeros {
+	for _, r := range zeros {
 		if err := d.zero(r); err != nil {
 			return err
 		}
@@ -190,97 +199,32 @@ func (in *installer) write(ctx context.Context, img *image, d *disk) error {
 			return err
 		}
 	}
+	if _, err := readImage(ctx, img.source, img.verified, func(offset int64, chunk []byte) error {
+		if len(img.data) == 0 || offset >= img.data[len(img.data)-1].end {
+			return errEnough
+		}
+		for _, p := range img.table.partitions {
+			if p.isCopied() {
+				if err := put(p.cut(offset, chunk)); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	if _, err := readRaw(ctx, img.root, func(offset int64, chunk []byte) error { return put(img.rootSpan.start+offset, chunk) }); err != nil {
+		return err
+	}
 	if now, err := img.source.Stat(); err != nil {
 		return err
-	} else if now.Size() != img.info.Size() || !now.ModTime().Equal(img.info.ModTime()) {
-		return fmt.Errorf("%s has changed since its check", img.source.Name())
+	} else if done != total || now.Size() != img.info.Size() || !now.ModTime().Equal(img.info.ModTime()) {
+		return errors.New("the image has changed since its check")
 	}
 	in.Logger.Debug("writing the partition table")
 	if err := d.writeTable(img.table); err != nil {
 		return err
 	}
 	return in.announce(ctx, d, img.table)
-}
-
-// stream reads unpacked content in one direction.
-type stream struct {
-	r        io.Reader
-	offset   int64 // of the next byte, on the disk
-	buf      [chunkSize]byte
-	progress func(offset int64) // may be nil
-	close    func()
-}
-
-// open returns a stream of the whole image.
-func (img *image) open() (*stream, error) {
-	r := bufio.NewReaderSize(io.NewSectionReader(img.source, 0, img.info.Size()), chunkSize)
-	var header zstd.Header
-	if start, _ := r.Peek(zstd.HeaderMaxSize); header.Decode(start) != nil { // the next read repeats an error of Peek
-		return &stream{r: r, close: func() {}}, nil
-	}
-	// The checksum costs a pass over all zeros, and adds nothing to a signed hash.
-	z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(false), zstd.IgnoreChecksum(img.verified))
-	if err != nil {
-		return nil, err
-	}
-	return &stream{r: z, close: z.Close}, nil
-}
-
-func (img *image) openRoot() *stream {
-	return &stream{r: io.NewSectionReader(img.root, 0, img.rootSpan.size()), offset: img.rootSpan.start}
-}
-
-var errTruncated = errors.New("it is truncated")
-
-// read skips to the start of a span, and passes each of its chunks to use.
-func (s *stream) read(ctx context.Context, r span, use func(offset int64, chunk []byte) error) error {
-	for s.offset < r.end {
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		offset, limit := s.offset, r.end
-		if offset < r.start {
-			limit = r.start
-		}
-		chunk := s.buf[:min(chunkSize, limit-offset)]
-		if _, err := io.ReadFull(s.r, chunk); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return errTruncated
-		} else if err != nil {
-			return err
-		}
-		if s.offset += int64(len(chunk)); s.progress != nil {
-			s.progress(s.offset)
-		}
-		if offset >= r.start {
-			if err := use(offset, chunk); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func (s *stream) skipTo(ctx context.Context, offset int64) error {
-	return s.read(ctx, span{offset, offset}, nil)
-}
-
-// finish reads to the end, where the decoder compares the checksum.
-func (s *stream) finish(ctx context.Context) error {
-	for ctx.Err() == nil {
-		switch _, err := s.r.Read(s.buf[:]); {
-		case err == io.EOF:
-			return nil
-		case errors.Is(err, io.ErrUnexpectedEOF):
-			return errTruncated
-		case err != nil:
-			return err
-		}
-	}
-	return context.Cause(ctx)
-}
-
-// isZero reports whether a chunk has only zeros: then it equals itself, shifted by one word.
-func isZero(chunk []byte) bool {
-	const word = 8
-	return le.Uint64(chunk) == 0 && bytes.Equal(chunk[word:], chunk[:len(chunk)-word])
 }

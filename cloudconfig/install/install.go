@@ -131,7 +131,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	if err := in.addFiles(ctx, root, files); err != nil {
 		return Result{}, fmt.Errorf("cannot prepare the partition %s: %w", rootName, in.explainFull(err))
 	}
-	if err := img.planRoot(ctx); err != nil {
+	if err := img.scanRoot(ctx); err != nil {
 		return Result{}, err
 	}
 	result := Result{Channel: in.Channel, Version: img.table.version()}

@@ -52,7 +52,7 @@ start=32768, size=8MiB, type=4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709, name=ROOT, at
 // Compress returns the content of a file with the suffix .zst.
 func Compress(t testing.TB, raw []byte) string {
 	t.Helper()
-	w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
+	w, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(512<<10))
 	(&Key{t: t}).check(err)
 	return string(w.EncodeAll(raw, nil))
 }
