@@ -14,6 +14,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/release"
 )
 
 //go:embed strake.service
@@ -38,19 +39,8 @@ func (installCmd) Run(ctx context.Context) error {
 // machine is in a cluster, it also starts the service.
 func install(ctx context.Context) error {
 	path := programPath()
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	if !isSameFile(ownProgram, path) {
-		if err := copyOwnProgram(path); err != nil {
-			return err
-		}
-	}
 	warn := func(message string) { fmt.Println(message + ".") }
-	if dir := filepath.Dir(path); dir == optDir && !slices.Contains(filepath.SplitList(os.Getenv("PATH")), dir) {
-		warn("The programs are in " + dir + ": add it to your PATH")
-	}
-	if err := installLinks(path, warn); err != nil {
+	if err := installProgram(path, warn); err != nil {
 		return err
 	}
 	if _, err := os.Stat(configFile); err != nil {
@@ -66,10 +56,44 @@ func install(ctx context.Context) error {
 	if err := os.WriteFile(serviceFile, serviceFor(path), 0o644); err != nil {
 		return err
 	}
+	if err := stopLocksmithd(ctx); err != nil {
+		return err
+	}
 	if err := installUnits(ctx, path, warn); err != nil {
 		return err
 	}
 	return systemctl(ctx, "enable", "--now", "strake.service")
+}
+
+// installProgram copies this program to path, and links the other names to it. The image has them all.
+func installProgram(path string, warn func(message string)) error {
+	if release.IsImage("/") {
+		if !isSameFile(ownProgram, path) {
+			return errImage
+		}
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	if !isSameFile(ownProgram, path) {
+		if err := copyOwnProgram(path); err != nil {
+			return err
+		}
+	}
+	if dir := filepath.Dir(path); dir == optDir && !slices.Contains(filepath.SplitList(os.Getenv("PATH")), dir) {
+		warn("The programs are in " + dir + ": add it to your PATH")
+	}
+	return installLinks(path, warn)
+}
+
+// stopLocksmithd stops the package's daemon, whose unit is about to be hidden. It would reboot without a drain.
+func stopLocksmithd(ctx context.Context) error {
+	const name oldName = "locksmithd.service"
+	if exists(name.file()) || isAlias(name.alias()) || name.conflict() != "" || systemctl(ctx, "is-active", "--quiet", string(name)) != nil {
+		return nil
+	}
+	return systemctl(ctx, "stop", string(name))
 }
 
 // installLinks links the names of the other programs to path, unless they exist.

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/release"
 )
 
 const (
@@ -19,10 +22,15 @@ const (
 	optDir = "/opt/bin"
 )
 
+var errImage = errors.New("strake is part of this machine's operating system: use /usr/bin/strake, and for a new version: strake os update")
+
 func programDir() string { return firstWritable(strings.Fields(programDirs)...) }
 
 // programPath returns the place of the program. An installed program keeps its place.
 func programPath() string {
+	if release.IsImage("/") { // a copy would hide each update
+		return "/usr/bin/strake"
+	}
 	for _, dir := range []string{"/usr/local/bin", "/usr/bin"} { // systemd and the shell search in this order
 		if exists(dir+"/strake") && checkWritable(dir) == nil {
 			return dir + "/strake"
@@ -57,7 +65,12 @@ func checkInstall(ctx context.Context) error {
 		}
 	}
 	home := filepath.Dir(programPath())
-	dirs := []string{home, filepath.Dir(serviceFile), filepath.Dir(serviceFile) + "/multi-user.target.wants", oldNameDir()}
+	dirs := []string{filepath.Dir(serviceFile), filepath.Dir(serviceFile) + "/multi-user.target.wants", oldNameDir()}
+	if !release.IsImage("/") {
+		dirs = slices.Insert(dirs, 0, home)
+	} else if !isSameFile(ownProgram, programPath()) {
+		return errImage
+	}
 	if !exists(configFile) {
 		dirs = append(dirs, filepath.Dir(configFile))
 	}

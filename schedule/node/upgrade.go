@@ -104,6 +104,9 @@ func (c *Client) upgrade(ctx context.Context, m trust.Machine, content []byte, d
 	if reason := old.Failures[PartUpgrade]; reason != "" {
 		return errors.New(reason)
 	}
+	if old.OS != "" && old.Program != hash {
+		return errors.New("strake is part of its operating system: build a new version of that, and run: strake os update")
+	}
 	s, err := c.Status(ctx)
 	for _, other := range s.Machines {
 		if other.Switching { // its trial or its rollback would falsify this one
