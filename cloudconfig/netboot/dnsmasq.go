@@ -4,6 +4,7 @@ package netboot
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,5 +127,5 @@ func (s *Server) runDnsmasq(ctx context.Context) error {
 	if err = cmd.Wait(); ctx.Err() != nil {
 		return nil
 	}
-	return fmt.Errorf("dnsmasq has ended (%v): %s", cmd.ProcessState, last)
+	return fmt.Errorf("dnsmasq has ended (%w): %s", cmp.Or(err, errors.New("exit status 0")), last)
 }
