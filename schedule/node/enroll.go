@@ -197,7 +197,7 @@ func (r *enrollment) enter(ctx context.Context) error {
 	if addr := cfg.Self.Addr; addr.IsValid() && lacksAddress(addr) {
 		return fmt.Errorf("no network interface has the address %s", addr)
 	}
-	cfg.Dir, cfg.Join = filepath.Clean(r.cfg.Dir)+".enroll", Invite{}
+	cfg.Dir, cfg.Join = r.newDir(), Invite{}
 	if err := os.RemoveAll(cfg.Dir); err != nil { // the machine of an interrupted attempt has never run
 		return err
 	}
@@ -297,12 +297,14 @@ func (r *enrollment) isInCluster() bool {
 	return len(entries) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
+func (r *enrollment) newDir() string { return filepath.Clean(r.cfg.Dir) + ".enroll" }
+
 func (r *enrollment) tokenHash() string { return jointoken.Hash([]byte(r.Token)) }
 
-// markUsed records that the machine is in a cluster.
+// markUsed records that the machine is in a cluster, and deletes the keys of interrupted attempts.
 func (r *enrollment) markUsed(phase enrollPhase) error {
 	r.record = enrollRecord{Phase: phase, Used: true, TokenHash: r.tokenHash()}
-	return errors.Join(r.save(), os.RemoveAll(filepath.Join(r.Dir, newKeyFile)))
+	return errors.Join(r.save(), os.RemoveAll(filepath.Join(r.Dir, newKeyFile)), os.RemoveAll(r.newDir()))
 }
 
 func (r *enrollment) save() error {
