@@ -1,7 +1,4 @@
-// Command update_engine_client controls the update service of this machine, on Strake's image:
-//
-//	update_engine_client -status
-//	update_engine_client -update
+// Command update_engine_client controls the update service of this machine, on Strake's image.
 //
 // Flags and output follow the program of CoreOS, but -update exits with 1 if the update fails. See docs/os.md.
 package main
