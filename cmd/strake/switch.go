@@ -110,10 +110,10 @@ func checkWayBack(ctx context.Context, c *node.Client) error {
 		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
 	}
 	s, err := c.Status(ctx)
-	isOnDisk := func(s registry.UnitState) bool { return s.Machine == c.Identity().Self().ID && s.State.Warning == "" }
+	isHere := func(s registry.UnitState) bool { return s.Machine == c.Identity().Self().ID }
 	for _, u := range s.Fleet.Units {
 		for _, v := range u.Profile.Volumes {
-			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isOnDisk) {
+			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isHere) {
 				return fmt.Errorf("that version would start %s without the data of %s: to go back anyway, unload the unit first", u.Name, v.Source)
 			}
 		}

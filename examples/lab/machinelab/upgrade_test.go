@@ -150,8 +150,11 @@ another upgrade is running on m3`)
 	s.awaitHealthy(m, threeMembers)
 	run(t, s.machines[2], "cmp /root/old/strake /usr/bin/strake")
 	transcript(t, m, `
-$ ./strake upgrade --only m1 && printf '[X-Fleet]\nMachineMetadata=hostname=m1\n' >>data/notes.container && fleetctl apply data
-$ ! strake upgrade old/strake
+$ printf '[X-Fleet]\nMachineMetadata=hostname=m1\n' >>data/notes.container && fleetctl apply data && ./strake upgrade --only m1
+$ strake status; ! strake upgrade old/strake
+./data is in memory
+would start notes.container without the data of ./data
+$ fleetctl restart notes.container && ! strake upgrade old/strake
 would start notes.container without the data of ./data`)
 }
 
