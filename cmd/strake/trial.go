@@ -69,7 +69,7 @@ func (d *daemon) selfTrial(ctx context.Context, c *node.Client) {
 		return
 	}
 	_ = os.Remove(failureFile) // version 0.1.0 leaves an old one
-	d.failures.Store(node.PartAgent, errors.New("the new version is on trial"))
+	d.failures.Store(node.PartAgent, errors.New("no verdict yet; a reboot or a power cut ends the trial"))
 	if err := writeGuard(ctx); err != nil {
 		d.failures.Store(node.PartAgent, err)
 		return
