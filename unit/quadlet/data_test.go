@@ -132,9 +132,13 @@ a file in place of the directory, as if the disk had failed`, hash, old, notes))
 	}
 
 	b.must(os.Remove(b.dataPath("")))
+	b.must(os.CopyFS(b.dataPath("notes.container"), files("-- data/b --\nfrom an earlier upgrade")))
 	b.must(b.services.Load(t.Context(), unit.Unit{Name: "notes.service", File: service}))
 	b.must(b.services.Start(t.Context(), "notes.service"))
 	b.open()
+	if states, err := b.States(t.Context()); err != nil || !strings.Contains(states[0].Warning, b.dataPath(".kept")) {
+		t.Errorf("with other data on the disk: got %+v, %v, want a warning that names its new place", states, err)
+	}
 	b.must(b.Prepare(t.Context(), unit.Unit{Name: "notes.container", File: f}, nil))
 	b.must(os.WriteFile(filepath.Join(b.cfg.Dir, old, "data/c"), []byte("late"), 0o600))
 	b.must(b.ship("a=2 b=1"))

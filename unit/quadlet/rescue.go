@@ -98,6 +98,7 @@ func (r *Runner) writeRescue(name string, q *quadlet, b unpacked) error {
 	for source, folder := range b.folders { // two units that should share a folder each have their own in memory
 		if slices.ContainsFunc(r.rescued, unit.Volume{Name: folder}.Overlaps) {
 			b.folders[source] = filepath.Join(keptDir, folder+"."+shortName(name))
+			q.Kept = filepath.Join(r.cfg.DataDir, keptDir)
 		}
 	}
 	r.rescued = slices.AppendSeq(r.rescued, maps.Values(b.folders))
@@ -105,6 +106,7 @@ func (r *Runner) writeRescue(name string, q *quadlet, b unpacked) error {
 		if !d.exists(folder) {
 			return nil
 		}
+		q.Kept = filepath.Join(r.cfg.DataDir, keptDir)
 		return d.keep(folder, "before-rescue")
 	})
 	if err != nil {

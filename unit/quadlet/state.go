@@ -37,6 +37,8 @@ type quadlet struct {
 	Lasting     bool         `json:",omitempty"`
 	Secrets     []secretCopy `json:",omitempty"`
 	SecretNames []string     `json:",omitempty"` // from Prepare
+	// Kept is a directory to which the rescue has moved other data of the unit's folders.
+	Kept string `json:",omitempty"`
 
 	inMemory  []string // folders with data below Config.Dir, see beginRescue
 	rescueErr error    // from beginRescue
@@ -100,6 +102,9 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		state.Warning = "its data is only in memory, and a reboot would lose it: " + q.rescueErr.Error()
 	} else if q.inMemory != nil {
 		state.Warning = strings.Join(q.inMemory, ", ") + " is in memory, with a copy on disk every 5 seconds; the next restart of the unit moves it to disk"
+		if q.Kept != "" {
+			state.Warning += "; a second set of this data is in " + q.Kept + ": compare the two"
+		}
 	}
 	return state, true
 }
