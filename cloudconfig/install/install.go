@@ -58,6 +58,8 @@ type Config struct {
 
 	// UserData is a cloud-config or a script. The installed machine applies it at each boot.
 	UserData []byte
+	// UserDataName names UserData in errors, for example by its path. Default: no name.
+	UserDataName string
 	// CopyNetwork copies the files in /run/systemd/network and /etc/systemd/network to the installed machine.
 	CopyNetwork bool
 
@@ -202,14 +204,15 @@ func newInstaller(cfg Config) (*installer, error) {
 // validateUserData refuses what coreos-cloudinit -validate refuses. That includes warnings, because a misspelled
 // key can lock the owner out.
 func (in *installer) validateUserData() error {
+	invalid := strings.TrimSpace("invalid cloud-config " + in.UserDataName)
 	switch cloudconfig.KindOf(in.UserData) {
 	case cloudconfig.KindEmpty:
 		in.Logger.Warn("no cloud-config: the machine gets no SSH key, unless it has a config drive")
 	case cloudconfig.KindIgnition:
-		return errors.New("invalid cloud-config: Ignition is not supported")
+		return errors.New(invalid + ": Ignition is not supported")
 	}
 	if report := cloudconfig.Validate(in.UserData); len(report) > 0 {
-		return fmt.Errorf("invalid cloud-config:\n%s", strings.TrimSpace(report.String()))
+		return fmt.Errorf("%s:\n%s", invalid, strings.TrimSpace(report.String()))
 	}
 	return nil
 }

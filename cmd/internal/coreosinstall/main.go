@@ -127,7 +127,7 @@ func (f flags) config() (cfg install.Config, err error) {
 	}
 	cfg = install.Config{
 		Device: f.Device, IfEmpty: f.IfEmpty, DryRun: f.DryRun, TempDir: f.TempDir, CopyNetwork: f.CopyNetwork,
-		Channel: f.Channel, Version: f.Release, BaseURL: f.BaseURL, Keyring: f.Key, Image: f.Image,
+		Channel: f.Channel, Version: f.Release, BaseURL: f.BaseURL, Keyring: f.Key, Image: f.Image, UserDataName: f.CloudConfig,
 	}
 	if f.CloudConfig != "" {
 		if cfg.UserData, err = os.ReadFile(f.CloudConfig); err == nil && len(cfg.UserData) == 0 {
