@@ -210,6 +210,20 @@ func TestAVolumeStaysWhereItWasLastWrittenAndCanMoveBack(t *testing.T) {
 	})
 }
 
+func TestAVolumeMoveAlsoWaitsForUnitsThatWereDown(t *testing.T) {
+	for isBroken, want := range map[bool]string{false: "<nil>", true: "(?s).*unit db.container .*"} {
+		simulateDisks(t, func(d *disks) {
+			d.setBroken("m2", true)
+			d.want(d.move("m1", "m2"), ".*failed.*")
+			d.setBroken("m1", isBroken)
+			left, err := deploy.MoveVolume(d.limited(), d.client, "rows", "m2", "m1", nil)
+			d.want(err, want)
+			d.want(len(left), "3")
+			d.want(d.site(), ",?m1") // a broken unit runs nowhere
+		})
+	}
+}
+
 func TestVolumesMoveWithoutLoadedUsers(t *testing.T) {
 	simulateDisks(t, func(d *disks) {
 		for _, name := range []string{"app.service", "db.container"} {

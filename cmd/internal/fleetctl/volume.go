@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -71,16 +72,18 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	if err := a.api.MoveVolume(ctx, v.Name, v.Machine, to.ID, func(step string) { a.note("%s", step) }); err != nil {
-		if ctx.Err() != nil {
+	left, err := deploy.MoveVolume(ctx, a.api, v.Name, v.Machine, to.ID, func(step string) { a.note("%s", step) })
+	if _, isUnitDown := errors.AsType[*deploy.UnitError](err); err != nil && !isUnitDown {
+		if ctx.Err() != nil && left == nil {
 			a.note("The move goes on. To stop the copy, run: fleetctl cordon %s", c.Machine)
 		}
 		return withoutStatus(err)
 	}
-	if a.say("Volume %s is on %s", v.Name, c.Machine); v.Machine != to.ID {
+	a.say("Volume %s is on %s", v.Name, c.Machine)
+	for _, v := range left {
 		a.say("An unused copy stays on %s: %s", v.Where(), location(v))
 	}
-	return nil
+	return a.failEach(ctx, "Error waiting for units", err)
 }
 
 // findVolume returns the only record that matches. If there is none, it also prints the error.

@@ -29,7 +29,9 @@ the target needs \d+ MiB in /srv, and has 1 MiB free
 $ mount -t tmpfs -o size=1g,nr_inodes=3 small /srv && ! fleetctl volume move systemd-rows m1 && test -z "$(ls -A /srv)" && umount /srv
 no space left on device
 $ fleetctl volume move systemd-rows m1 && podman volume ls -q --filter label=team=shop
-^An unused copy stays on m2: podman volume systemd-rows\nsystemd-rows$`)
+^An unused copy stays on m2: podman volume systemd-rows$
+^An unused copy stays on m2: /srv/shop$
+^systemd-rows$`)
 	s.on("db", list, want)
 	run(t, m, "fleetctl volume move /srv/shop m2")
 	run(t, m, "fleetctl volume move db.container/data m1")
