@@ -19,7 +19,7 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 	case m.Phase == "" || m.Units[0] != u.Name || m.Hash != u.Hash.String() || u.DesiredState != Launched:
 	case u.Verdict.OK && m.Phase == MoveComplete && u.Machine == m.To:
 		warn(journal, "kept failing on %s, and was moved to %s", l.MachineName(m.From), l.MachineName(m.To))
-	case !u.Verdict.OK && m.Rounds > 0:
+	case !u.Verdict.OK && m.Rounds > 0 && u.Verdict.Kind != Unknown && u.Verdict.Kind != Unplaced:
 		warn("See: fleetctl journal "+u.Name, "keeps failing, and is retried less and less often: %s", cmp.Or(m.Message, "it has failed on each machine"))
 	}
 	if m := u.LastMove(MoveDrain); u.isSentBack() && m.Units[0] == u.Name && l.machines[m.From].State == schedule.Draining {

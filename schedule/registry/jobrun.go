@@ -119,7 +119,7 @@ func judgeOnce(u Unit, v Verdict) Verdict {
 	case run.Result == JobSucceeded:
 		return Verdict{Kind: Finished}
 	default:
-		detail := "it has Once=yes, and its run has the result " + run.Result + "; only fleetctl start repeats it"
+		detail := "it has Once=yes, and its run has the result " + run.Result + "; fleetctl start or apply repeats it"
 		return Verdict{Kind: Failing, Cause: CauseExit, Reason: "has failed (" + run.Result + ")", Detail: detail}
 	}
 	return v
