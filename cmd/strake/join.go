@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/node"
@@ -143,7 +144,10 @@ func inspect(ctx context.Context) error {
 	if _, err := os.Stat(stateDir); err == nil {
 		return fmt.Errorf("this machine is in a cluster already (%s exists): run strake install to start it, or strake leave", stateDir)
 	}
-	if execute(ctx, "busctl", "status", "org.freedesktop.systemd1") != nil {
+	// The first call may start dbus, and systemd then needs a moment to connect.
+	asking, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	if !exists("/run/systemd/system") || wait.Until(asking, func() error { return execute(asking, "busctl", "status", "org.freedesktop.systemd1") }) != nil {
 		return errors.New("this machine must run systemd and dbus")
 	}
 	if conn, err := net.Dial("unix", fleet.DefaultSocket); err == nil {
