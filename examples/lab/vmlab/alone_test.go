@@ -49,51 +49,57 @@ ExecStart=/usr/bin/docker run --init --name hello -p 80:80 hello /busybox httpd 
 ExecStop=/usr/bin/docker stop hello
 `
 
-func TestMachineAloneInstallsFromTheISOAndFallsBack(t *testing.T) {
-	build(t, 2)
+func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
+	build(t, 1)
 	m := newSite(t, "beta").add("solo", 14)
 	installFromISO(m)
 	checkSystem(m)
+}
+
+func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
+	build(t, 2)
+	m := newSite(t, "beta").add("solo", 14)
+	m.install("#cloud-config\nhostname: solo\ncoreos: {update: {reboot-strategy: 'off'}}\nssh_authorized_keys: [" + m.publicKey() + "]\n")
+	m.powerOn()
+	m.awaitBoot("1", 10*time.Minute)
 	m.promote("2")
 	refuseBadUpdates(m)
 
 	start := time.Now()
 	m.want("update_engine_client -update; update_engine_client -status; "+kernels, `NEED_REBOOT.*NEW_VERSION=2.*strake_1.efi strake_2\+1-0.efi`)
 	t.Logf("the update is armed: after %v", time.Since(start).Round(time.Second))
-	m.sh("sync")
+	m.sh("echo yes >/etc/kept; sync")
 	m.powerOff()
 	armed := m.path("armed.img")
 	m.run("cp", "--sparse=always", m.disk, armed)
-	key := m.parameters
+
+	m.powerOn()
+	m.awaitOutput("tries version 2", 10*time.Minute, "! update_engine_client -update 2>&1; "+kernels, `trial.*strake_2\+0-1.efi`)
+	m.awaitOutput("blesses version 2", 5*time.Minute, kernels, `^strake_1.efi strake_2.efi$`)
+	m.want("systemctl start strake-trial.service; cat /etc/kept /etc/shop.conf; id -un shop", "^yes\nnew in 2\nshop$")
+	rollBack(m)
+
 	for _, f := range failures(m) {
+		m.powerOff()
 		m.run("cp", "--sparse=always", armed, m.disk)
 		m.parameters = func(boot int) string {
 			if boot == 0 {
-				return key(boot) + " " + f.parameters
+				return f.parameters
 			}
-			return key(boot)
+			return ""
 		}
 		before := len(m.console())
 		if f.damage != nil {
 			f.damage()
 		}
 		m.powerOn()
-		m.awaitOutput("falls back after "+f.name, 15*time.Minute, "cat /etc/version", "^1$")
+		m.awaitOutput("falls back after "+f.name, 20*time.Minute, "cat /etc/version", "^1$")
 		m.want(kernels, `^strake_1.efi strake_2\+0-1.efi$`)
 		if !strings.Contains(m.console()[before:], f.console) {
 			t.Errorf("after %s, the console lacks %q", f.name, f.console)
 		}
 		m.awaitOutput("refuses a second try", 3*time.Minute, "! update_engine_client -update 2>&1", "2")
-		m.powerOff()
 	}
-
-	m.run("cp", "--sparse=always", armed, m.disk)
-	m.parameters = key
-	m.powerOn()
-	m.awaitOutput("tries version 2", 10*time.Minute, "! update_engine_client -update 2>&1; "+kernels, `trial.*strake_2\+0-1.efi`)
-	m.awaitOutput("blesses version 2", 5*time.Minute, kernels, `^strake_1.efi strake_2.efi$`)
-	m.want("systemctl start strake-trial.service; etcdctl get /kept; hostname", "^yes\nsolo$")
-	rollBack(m)
 }
 
 func installFromISO(m *machine) {
@@ -141,7 +147,8 @@ func checkSystem(m *machine) {
 	m.want("findmnt -no SOURCE,FSTYPE /usr; dmsetup status usr; ! touch /usr/x 2>&1", `/dev/mapper/usr +erofs\n.*verity V\n.*Read-only`)
 	m.want("df --output=size -BM / | tail -n 1", `^3\d\d\dM$`)
 	m.want("gpg --homedir /run --show-keys /usr/lib/systemd/import-pubring.gpg 2>&1 | grep ^uid; find /usr -name 'ssh_host_*'", `^uid +Strake releases$`)
-	m.want("systemctl is-active etcd fleet docker; id -Gn ops; etcdctl set /kept yes", `^(active\n){3}ops sudo docker\nyes$`)
+	m.want("systemctl is-active etcd fleet docker; id -Gn ops; update_engine_client -status", `^(active\n){3}ops sudo docker\n.*STATUS_IDLE`)
+	m.want("journalctl -b -q -t systemd-sysusers -t systemd-tmpfiles -p warning; ls /var/log/journal/*", `^system.journal`)
 	m.sh("cd /tmp; cp /bin/busybox /etc/version .; tar -c busybox version | docker import - hello; cat >hello.service <<EOF\n" + dockerUnit + "EOF\nfleetctl start hello")
 	m.awaitOutput("runs a unit for Docker", 3*time.Minute, "curl -sS -m 5 http://"+m.addr+"/version", "^1$")
 	m.sh("fleetctl destroy hello")
@@ -214,7 +221,7 @@ func failures(m *machine) []failure {
 
 // rollBack starts a cluster with version 2, and requires that version 1 opens its data.
 func rollBack(m *machine) {
-	m.sh("rm /var/lib/coreos-install/user_data; systemctl disable --now fleet.socket fleet etcd; strake up; etcdctl set /new yes")
+	m.sh("strake up; etcdctl set /new yes")
 	m.awaitOutput("reports its version", 3*time.Minute, "strake os status", `solo +2 `)
 	m.sh("strake os rollback")
 	m.awaitOutput("waits for its reboot", 5*time.Minute, kernels, `strake_2\+0-0.efi`)
