@@ -60,7 +60,7 @@ func (s *site) add(name string, number int) *machine {
 // install runs coreos-install on the disk image.
 func (m *machine) install(config string) {
 	start := time.Now()
-	m.run(path("coreos-install"), "-d", m.disk, "-b", "http://"+server+"/"+m.channel, "-k", path("releases", m.channel, "key.asc"),
+	m.run(path("coreos-install"), "-d", m.disk, "-C", m.channel, "-b", "http://"+server+"/"+m.channel, "-k", path("releases", m.channel, "key.asc"),
 		"-c", m.write(m.name+".yaml", config))
 	m.t.Logf("%s is installed on an image file: after %v", m.name, time.Since(start).Round(time.Second))
 }
