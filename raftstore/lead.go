@@ -64,14 +64,19 @@ func (r *leadRun) stop() {
 
 // TransferLeadership transfers leadership from this member to the member with the id `to`. If
 // `to` is 0, it chooses the most up-to-date member. It returns when any other member is the
-// leader. A transfer can fail silently, so use a ctx with a timeout and retry.
+// leader. It tries until ctx ends, and writes wait during each try, so use a ctx with a timeout.
 //
 // Errors: ErrUnknownMember, ErrStopped, and the error of ctx.
 func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 	if _, ok := n.membership().member(to); to != 0 && !ok {
 		return fmt.Errorf("%w: %x", ErrUnknownMember, to)
 	}
-	n.inbox.request(func() { n.transfer(to) })
+	// A try fails silently if a message is lost, or if the other member has not yet applied a change of
+	// the membership. Raft gives it up after one election timeout. Writes get the second one.
+	again := time.NewTicker(2 * n.electionTimeout())
+	defer again.Stop()
+	try := func() { n.transfer(to) }
+	n.inbox.request(try)
 	for {
 		leader, changed := n.leader.get()
 		if leader != 0 && leader != n.id {
@@ -79,6 +84,8 @@ func (n *Node) TransferLeadership(ctx context.Context, to uint64) error {
 		}
 		select {
 		case <-changed:
+		case <-again.C:
+			n.inbox.request(try)
 		case <-n.ctx.Done():
 			return ErrStopped
 		case <-ctx.Done():

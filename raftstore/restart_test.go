@@ -256,3 +256,17 @@ func TestAMemberThatLostTheEndOfItsLogGetsItAgain(t *testing.T) {
 		})
 	}
 }
+
+func TestATransferOfTheLeadershipSurvivesALostMessage(t *testing.T) {
+	c := newCluster(t, "a", "b", "c").startAll()
+	old := c.leader("a", "b", "c")
+	next := c.others(old)[0]
+	c.propose(next, "x")
+	c.net.Cut(old, next)
+	defer time.AfterFunc(300*time.Millisecond, c.net.Heal).Stop() // three election timeouts
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := c.nodes[old].TransferLeadership(ctx, c.nodes[next].Status().ID); err != nil {
+		t.Fatal(err)
+	}
+}
