@@ -21,5 +21,5 @@
 //
 // On top of any Store, [Follow] delivers the state of a key or directory after each
 // change, [Lock] runs a function on one machine at a time, and [Lead] elects a leader.
-// The examples also show service registration and a queue.
+// A [Leaser] keeps many keys alive without a write. The examples also show service registration and a queue.
 package kv

@@ -19,6 +19,7 @@ const (
 	CodeRootReadOnly       Code = 107
 	CodeDirNotEmpty        Code = 108
 	CodeUnauthorized       Code = 110
+	CodeLeaseNotFound      Code = 120 // not in etcd
 	CodePrevValueRequired  Code = 201
 	CodeTTLNaN             Code = 202
 	CodeIndexNaN           Code = 203
@@ -43,6 +44,7 @@ var messages = map[Code]string{
 	CodeRootReadOnly:       "Root is read only",
 	CodeDirNotEmpty:        "Directory not empty",
 	CodeUnauthorized:       "The request requires user authentication",
+	CodeLeaseNotFound:      "Lease not found",
 	CodePrevValueRequired:  "PrevValue is Required in POST form",
 	CodeTTLNaN:             "The given TTL in POST form is not a number",
 	CodeIndexNaN:           "The given index in POST form is not a number",
@@ -83,6 +85,7 @@ var (
 	ErrRootReadOnly       = &Error{Code: CodeRootReadOnly}
 	ErrDirNotEmpty        = &Error{Code: CodeDirNotEmpty}
 	ErrUnauthorized       = &Error{Code: CodeUnauthorized}
+	ErrLeaseNotFound      = &Error{Code: CodeLeaseNotFound}
 	ErrPrevValueRequired  = &Error{Code: CodePrevValueRequired}
 	ErrRefreshValue       = &Error{Code: CodeRefreshValue}
 	ErrRefreshTTLRequired = &Error{Code: CodeRefreshTTLRequired}

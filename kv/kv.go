@@ -80,7 +80,8 @@ type Node struct {
 	// the latest change; both are 0 for the root.
 	CreatedIndex  uint64
 	ModifiedIndex uint64
-	// Expiration is when the store will remove the node; zero means never.
+	// Expiration is when the store will remove the node; zero means never. For the file of a
+	// lease it is the time of the read or the change, plus the lease's TTL.
 	Expiration time.Time
 	// Nodes are the children of a directory. Only Get sets them.
 	Nodes []Node
@@ -130,18 +131,22 @@ type SetOptions struct {
 	// Refresh sets only the TTL of an existing file, and keeps its value. The TTL
 	// is required and the value must be empty. Watches do not deliver the change.
 	Refresh bool
+	// Lease makes the file end with a lease, see [Leaser]. It excludes the other options.
+	Lease LeaseID
 }
 
 // CreateOptions are the options of [Store.Create] and [Store.CreateInOrder].
 type CreateOptions struct {
-	TTL time.Duration // as in SetOptions
-	Dir bool          // as in SetOptions
+	TTL   time.Duration // as in SetOptions
+	Dir   bool          // as in SetOptions
+	Lease LeaseID       // as in SetOptions
 }
 
 // UpdateOptions are the options of [Store.Update] and [Store.CompareAndSwap].
 type UpdateOptions struct {
 	TTL     time.Duration // as in SetOptions: zero removes an existing expiry
 	Refresh bool          // as in SetOptions
+	Lease   LeaseID       // as in SetOptions: zero detaches the file
 }
 
 // DeleteOptions are the options of [Store.Delete]. Without them Delete removes only files.

@@ -90,7 +90,7 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 			n.followStamp(&f, pos)
 		}
 		for seq, data := range f.cmds {
-			cmds = append(cmds, Command{Index: pos.Index, Seq: seq, Stamp: pos.Stamp, Wall: pos.Wall, Data: data})
+			cmds = append(cmds, Command{Index: pos.Index, Seq: seq, Term: pos.Term, Stamp: pos.Stamp, Wall: pos.Wall, Data: data})
 		}
 		decoded = append(decoded, f)
 	}

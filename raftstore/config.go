@@ -49,6 +49,9 @@ type Config struct {
 	// earlier leaders. Its context ends with the leadership. The next call begins after this
 	// one has returned.
 	Lead func(ctx context.Context, term uint64)
+	// Answer serves the requests of [Node.AskLeader] on the leader of a term. It is called concurrently,
+	// possibly before Lead, and must not block. Default: no request is answered.
+	Answer func(term uint64, request []byte) []byte
 
 	// TickInterval is the unit of the raft clock. Default 100 ms.
 	TickInterval time.Duration

@@ -73,6 +73,8 @@ type Command struct {
 	Index uint64
 	// Seq is the number of the command within its entry. The first command has 0.
 	Seq int
+	// Term is the term of the leader that has appended the entry.
+	Term uint64
 	// Stamp is the time of the proposal by the cluster's clock, in nanoseconds. Use it for
 	// everything that expires: it never decreases from one command to the next, and no wall
 	// clock moves it. It begins at the wall clock of the first leader. While no member runs,

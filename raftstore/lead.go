@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -11,8 +12,8 @@ import (
 
 // leadRun runs Config.Lead while this member leads. It is guarded by loopMu.
 type leadRun struct {
-	term   uint64 // term that this member has won; 0 after the term's first entry is applied
-	ready  uint64 // term in which this member leads and has applied all earlier entries
+	term   uint64        // term that this member has won; 0 after the term's first entry is applied
+	ready  atomic.Uint64 // term in which this member leads and has applied all earlier entries; read without loopMu
 	cancel context.CancelFunc
 	ended  chan struct{} // closed when the latest call of Lead has returned
 }
@@ -27,7 +28,8 @@ func (r *leadRun) begin(ctx context.Context, term uint64, f func(context.Context
 	if r.term != term {
 		return
 	}
-	r.term, r.ready = 0, term
+	r.term = 0
+	r.ready.Store(term)
 	if f == nil {
 		return
 	}
@@ -47,7 +49,8 @@ func (r *leadRun) begin(ctx context.Context, term uint64, f func(context.Context
 
 // end cancels the context of Config.Lead. Call it when this member loses leadership.
 func (r *leadRun) end() {
-	r.term, r.ready = 0, 0
+	r.term = 0
+	r.ready.Store(0)
 	if r.cancel != nil {
 		r.cancel()
 		r.cancel = nil

@@ -194,7 +194,7 @@ func (n *Node) appendProposals(st *loopState) bool {
 	if n.raft.BasicStatus().LeadTransferee != 0 {
 		return false // raft refuses commands during a transfer; the next leader gets them
 	}
-	if n.lead.ready != st.term {
+	if n.lead.ready.Load() != st.term {
 		return false // the clock has not yet followed all stamps of earlier leaders
 	}
 	if !n.mayAppend() {
@@ -245,7 +245,7 @@ func (n *Node) newEntryData(st *loopState, cmds [][]byte) entryData {
 // this itself, except in a cluster with one voter.
 func (n *Node) mayConfirmReads() bool {
 	bs := n.raft.BasicStatus() // st is older: this member may just have been elected
-	return bs.RaftState != raft.StateLeader || n.lead.ready == bs.GetTerm()
+	return bs.RaftState != raft.StateLeader || n.lead.ready.Load() == bs.GetTerm()
 }
 
 // sendReads sends a ReadIndex request for the waiting readers, or repeats a request whose

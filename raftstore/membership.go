@@ -361,7 +361,7 @@ func (n *Node) proposeChange(st *loopState) bool {
 		n.changes.refuse(ErrDropped)
 		return false
 	}
-	if n.lead.ready != st.term {
+	if n.lead.ready.Load() != st.term {
 		return false // changes of earlier leaders may not be applied yet
 	}
 	var c change
@@ -470,7 +470,7 @@ func (n *Node) stepChange(st *loopState, calls []*call, c change) bool {
 // recordDisks adds missing disk ids to the membership, one at a time, if this member leads.
 // Every tick calls it.
 func (n *Node) recordDisks(st *loopState) {
-	if st.role != raft.StateLeader || n.lead.ready != st.term || !n.changes.empty() {
+	if st.role != raft.StateLeader || n.lead.ready.Load() != st.term || !n.changes.empty() {
 		return
 	}
 	n.unrecorded[n.id] = n.storage

@@ -182,6 +182,7 @@ const (
 	callCommand callKind = 0 // a command for the state machine
 	callChange  callKind = 1 // a change of membership
 	callLevel   callKind = 2 // a request for the MemberLevel of any member
+	callAnswer  callKind = 3 // a request of AskLeader
 )
 
 // call is a proposed command whose caller waits for the outcome.
@@ -537,6 +538,10 @@ func (n *Node) serveForward(ctx context.Context, requests [][]byte) []Outcome {
 		}
 		if callKind(r[0]) == callLevel {
 			outs[i].Result, outs[i].Err = json.Marshal(n.ownLevel())
+			continue
+		}
+		if callKind(r[0]) == callAnswer {
+			outs[i] = n.answer(ctx, r[1:])
 			continue
 		}
 		calls[i] = newCall(callKind(r[0]), r[1:])

@@ -204,9 +204,11 @@ type request struct {
 	// stream is set for a watch: the body of a successful response is left unread, in
 	// response.stream.
 	stream bool
+	// repeatable is set if a second delivery does no harm. The request is then retried like a read.
+	repeatable bool
 }
 
-func (r *request) write() bool { return r.method != http.MethodGet }
+func (r *request) write() bool { return r.method != http.MethodGet && !r.repeatable }
 
 type response struct {
 	status int

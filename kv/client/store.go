@@ -31,28 +31,28 @@ func (c *Client) Set(ctx context.Context, key, value string, opts kv.SetOptions)
 	q := url.Values{}
 	setTrue(q, "dir", opts.Dir)
 	setTrue(q, "refresh", opts.Refresh)
-	return c.do(ctx, "set", request{method: http.MethodPut, query: q, form: content(value, opts.Dir, opts.TTL)}, key)
+	return c.do(ctx, "set", request{method: http.MethodPut, query: q, form: content(value, opts.Dir, opts.TTL, opts.Lease)}, key)
 }
 
 // Create implements kv.Store.
 func (c *Client) Create(ctx context.Context, key, value string, opts kv.CreateOptions) (kv.Event, error) {
 	q := url.Values{"prevExist": {"false"}}
 	setTrue(q, "dir", opts.Dir)
-	return c.do(ctx, "create", request{method: http.MethodPut, query: q, form: content(value, opts.Dir, opts.TTL)}, key)
+	return c.do(ctx, "create", request{method: http.MethodPut, query: q, form: content(value, opts.Dir, opts.TTL, opts.Lease)}, key)
 }
 
 // CreateInOrder implements kv.Store.
 func (c *Client) CreateInOrder(ctx context.Context, dir, value string, opts kv.CreateOptions) (kv.Event, error) {
 	q := url.Values{}
 	setTrue(q, "dir", opts.Dir)
-	return c.do(ctx, "create in order", request{method: http.MethodPost, query: q, form: content(value, opts.Dir, opts.TTL)}, dir)
+	return c.do(ctx, "create in order", request{method: http.MethodPost, query: q, form: content(value, opts.Dir, opts.TTL, opts.Lease)}, dir)
 }
 
 // Update implements kv.Store.
 func (c *Client) Update(ctx context.Context, key, value string, opts kv.UpdateOptions) (kv.Event, error) {
 	q := url.Values{"prevExist": {"true"}}
 	setTrue(q, "refresh", opts.Refresh)
-	return c.do(ctx, "update", request{method: http.MethodPut, query: q, form: content(value, false, opts.TTL)}, key)
+	return c.do(ctx, "update", request{method: http.MethodPut, query: q, form: content(value, false, opts.TTL, opts.Lease)}, key)
 }
 
 // Delete implements kv.Store.
@@ -70,7 +70,7 @@ func (c *Client) CompareAndSwap(ctx context.Context, key, value string, cond kv.
 	}
 	q := url.Values{}
 	setTrue(q, "refresh", opts.Refresh)
-	form := content(value, false, opts.TTL)
+	form := content(value, false, opts.TTL, opts.Lease)
 	setCondition(form, cond) // the condition is in the body, because a long value does not fit into the URL
 	return c.do(ctx, "compare and swap", request{method: http.MethodPut, query: q, form: form}, key)
 }
@@ -123,13 +123,16 @@ func keyPath(key string) string {
 }
 
 // content returns the form fields of a write. A directory has no value.
-func content(value string, dir bool, ttl time.Duration) url.Values {
+func content(value string, dir bool, ttl time.Duration, lease kv.LeaseID) url.Values {
 	form := url.Values{}
 	if !dir {
 		form.Set("value", value)
 	}
 	if ttl != 0 {
 		form.Set("ttl", seconds(ttl))
+	}
+	if lease != 0 {
+		form.Set("lease", lease.String())
 	}
 	return form
 }

@@ -118,9 +118,10 @@ func (c Config) withDefaults() Config {
 // API is the v2 HTTP API as an http.Handler. It is safe for concurrent use.
 type API struct {
 	cfg       Config
-	changer   Changer  // cfg.Cluster, if clients can change the members; else nil
-	activity  activity // cfg.Cluster, if it has statistics; else nil
-	clusterID []string // value of the header X-Etcd-Cluster-Id; must not be modified
+	changer   Changer   // cfg.Cluster, if clients can change the members; else nil
+	activity  activity  // cfg.Cluster, if it has statistics; else nil
+	leaser    kv.Leaser // cfg.Store, if it has leases; else nil
+	clusterID []string  // value of the header X-Etcd-Cluster-Id; must not be modified
 	counts    counts
 	buffers   sync.Pool // elements are *[]byte
 	server    *fastpath.Server
@@ -131,7 +132,9 @@ func New(cfg Config) *API {
 	cfg = cfg.withDefaults()
 	changer, _ := cfg.Cluster.(Changer)
 	stats, _ := cfg.Cluster.(activity)
+	leaser, _ := cfg.Store.(kv.Leaser)
 	a := &API{
+		leaser:    leaser,
 		cfg:       cfg,
 		changer:   changer,
 		activity:  stats,
@@ -247,6 +250,8 @@ func (a *API) route(w http.ResponseWriter, r *http.Request, shutdown context.Con
 		a.serveMembers(w, r)
 	case under(p, authPath) && a.cfg.Auth != nil:
 		a.serveAuth(w, r)
+	case under(p, leasesPath) && a.leaser != nil:
+		a.serveLeases(w, r, a.leaser)
 	case p == "/v2/machines":
 		a.serveMachines(w, r)
 	case p == "/v2/stats/store", (p == "/v2/stats/self" || p == "/v2/stats/leader") && a.activity != nil:

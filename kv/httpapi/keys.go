@@ -142,7 +142,7 @@ func do(ctx context.Context, s kv.Store, method, key string, q *params) (operati
 	case http.MethodPut:
 		return put(ctx, s, key, q)
 	case http.MethodPost:
-		ev, err := s.CreateInOrder(ctx, key, q.value, kv.CreateOptions{TTL: q.ttl, Dir: q.dir})
+		ev, err := s.CreateInOrder(ctx, key, q.value, kv.CreateOptions{TTL: q.ttl, Lease: q.lease, Dir: q.dir})
 		return opCreate, ev, err
 	case http.MethodDelete:
 		if q.conditional() {
@@ -168,16 +168,16 @@ func do(ctx context.Context, s kv.Store, method, key string, q *params) (operati
 func put(ctx context.Context, s kv.Store, key string, q *params) (operation, kv.Event, error) {
 	switch {
 	case q.prevExistGiven && !q.prevExist:
-		ev, err := s.Create(ctx, key, q.value, kv.CreateOptions{TTL: q.ttl, Dir: q.dir})
+		ev, err := s.Create(ctx, key, q.value, kv.CreateOptions{TTL: q.ttl, Lease: q.lease, Dir: q.dir})
 		return opCreate, ev, err
 	case q.conditional():
-		ev, err := s.CompareAndSwap(ctx, key, q.value, q.condition(), kv.UpdateOptions{TTL: q.ttl, Refresh: q.refresh})
+		ev, err := s.CompareAndSwap(ctx, key, q.value, q.condition(), kv.UpdateOptions{TTL: q.ttl, Lease: q.lease, Refresh: q.refresh})
 		return opSwap, ev, err
 	case q.prevExistGiven:
-		ev, err := s.Update(ctx, key, q.value, kv.UpdateOptions{TTL: q.ttl, Refresh: q.refresh})
+		ev, err := s.Update(ctx, key, q.value, kv.UpdateOptions{TTL: q.ttl, Lease: q.lease, Refresh: q.refresh})
 		return opUpdate, ev, err
 	}
-	ev, err := s.Set(ctx, key, q.value, kv.SetOptions{TTL: q.ttl, Dir: q.dir, Refresh: q.refresh})
+	ev, err := s.Set(ctx, key, q.value, kv.SetOptions{TTL: q.ttl, Lease: q.lease, Dir: q.dir, Refresh: q.refresh})
 	return opSet, ev, err
 }
 
@@ -232,7 +232,7 @@ func (a *API) writeError(ctx context.Context, w fastpath.ResponseWriter, r *keyR
 // statusOf returns the HTTP status for an error code.
 func statusOf(c kv.Code) int {
 	switch c {
-	case kv.CodeKeyNotFound:
+	case kv.CodeKeyNotFound, kv.CodeLeaseNotFound:
 		return http.StatusNotFound
 	case kv.CodeNotFile, kv.CodeDirNotEmpty:
 		return http.StatusForbidden

@@ -36,13 +36,14 @@ const (
 	prevExist
 	refresh
 	value
+	lease
 	numParams
 )
 
 var paramNames = [numParams]string{
 	"prevIndex", "waitIndex", "recursive", "sorted", "wait", "dir", "quorum",
 	"stream", "prevValue", "noValueOnSuccess", "ttl", "prevExist", "refresh",
-	"value",
+	"value", "lease",
 }
 
 // form has the first value of each known parameter.
@@ -61,7 +62,8 @@ type params struct {
 
 	prevExistGiven, prevExist bool
 
-	ttl time.Duration // 0: no expiration
+	ttl   time.Duration // 0: no expiration
+	lease kv.LeaseID
 }
 
 // conditional reports whether prevValue or prevIndex is given.
@@ -147,6 +149,9 @@ func (f *form) check(method string) (params, error) {
 	}
 	if q.refresh && q.ttl == 0 {
 		c.fail(kv.CodeRefreshTTLRequired, "No TTL value set")
+	}
+	if f.given[lease] && c.err == nil {
+		q.lease, c.err = parseLease(f.values[lease])
 	}
 	if c.err != nil {
 		return params{}, c.err

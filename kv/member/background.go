@@ -19,7 +19,7 @@ const expireBatch = 1000
 
 // lead runs the tasks of a leader. raftstore calls it when this member becomes leader and
 // cancels ctx when this member is no longer the leader.
-func (m *Member) lead(ctx context.Context, _ uint64) {
+func (m *Member) lead(ctx context.Context, term uint64) {
 	select {
 	case <-ctx.Done():
 		return
@@ -27,6 +27,7 @@ func (m *Member) lead(ctx context.Context, _ uint64) {
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() { m.expireNodes(ctx) })
+	wg.Go(func() { m.expireLeases(ctx, term) })
 	wg.Go(func() { m.promoteLearners(ctx) })
 	wg.Go(func() { m.dropRemovedMembers(ctx) })
 	wg.Wait()

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -75,23 +76,54 @@ func runProcess(env string) error {
 	if p.Tight {
 		tight(&cfg)
 	}
+	f := &faults{net: newNetwork(), initial: p.Initial}
+	for i, m := range p.Initial {
+		f.net.name(strings.TrimPrefix(m.URLs[0], "http://"), i)
+	}
+	cfg.DialPeer = f.net.dialer(p.Place)
+	cfg.Now = func() time.Time { return time.Now().Round(0).Add(time.Duration(f.skew.Load())) }
 	m, err := member.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	serveOps(m)
+	serveOps(m, f)
 	return m.Close(ctx)
+}
+
+// faults are the network and the wall clock of a process.
+type faults struct {
+	net     *network
+	initial []raftstore.InitialMember
+	skew    atomic.Int64
 }
 
 // administer executes an op on the member or its cluster. It passes operations on keys to
 // perform. The caller retries an op with an unknown outcome, so "add" and "remove" succeed
 // if an earlier attempt has already taken effect.
-func administer(ctx context.Context, m *member.Member, o op) answer {
+func administer(ctx context.Context, m *member.Member, f *faults, o op) answer {
 	var err error
 	switch o.Kind {
 	case "log": // Index is the first entry, Value the last
 		first, last := m.Log()
 		return answer{Index: first, Value: fmt.Sprint(last)}
+	case "grant", "attach", "renew", "revoke":
+		return performOnLease(ctx, m, o)
+	case "leader": // Index is its place
+		err = m.CheckHealth(ctx)
+		for _, info := range m.Members() {
+			if info.ID == m.Leader() && err == nil {
+				return answer{Index: uint64(slices.IndexFunc(f.initial, func(i raftstore.InitialMember) bool { return i.URLs[0] == info.PeerURLs[0] }))}
+			}
+		}
+		return answer{Outcome: "lost"}
+	case "isolate": // Value is a place
+		f.net.isolate(int(o.Value[0] - '0'))
+	case "heal":
+		f.net.heal()
+	case "jump": // Value is a duration
+		var by time.Duration
+		by, err = time.ParseDuration(o.Value)
+		f.skew.Add(int64(by))
 	case "snapshots":
 		return answer{Index: m.Snapshots()}
 	case "learners": // Index is their number
@@ -114,7 +146,7 @@ func administer(ctx context.Context, m *member.Member, o op) answer {
 	return answer{}
 }
 
-func serveOps(m *member.Member) {
+func serveOps(m *member.Member, f *faults) {
 	var mu sync.Mutex
 	out := json.NewEncoder(os.Stdout)
 	in := json.NewDecoder(os.Stdin)
@@ -126,7 +158,7 @@ func serveOps(m *member.Member) {
 		go func() {
 			ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 			defer cancel()
-			a := administer(ctx, m, req.Op)
+			a := administer(ctx, m, f, req.Op)
 			mu.Lock()
 			defer mu.Unlock()
 			_ = out.Encode(reply{req.ID, a}) // fails only if the test has ended

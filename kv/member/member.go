@@ -27,7 +27,7 @@ import (
 //	reads, watches <--------------------------------------- tree.Tree
 //
 //	goroutine       runs            task
-//	lead            while leading   expire nodes, promote learners, drop removed members
+//	lead            while leading   expire nodes and leases, promote learners, drop removed members
 //	publish         at start        store this member's name and client URLs
 //	followLeader    always          record the leader for Activity
 //	peer server     always          serve the other members over HTTP
@@ -44,6 +44,8 @@ type Member struct {
 	tree      *tree.Tree // tree, meter and node are set before opened is closed
 	meter     *meter
 	node      *raftstore.Node
+
+	renewals renewals
 
 	opened  chan struct{}
 	ready   chan struct{} // closed by publish when it has succeeded
@@ -97,6 +99,7 @@ func (m *Member) open(ctx context.Context) error {
 		Token:           m.cfg.InitialClusterToken,
 		Initial:         m.cfg.InitialCluster,
 		Lead:            m.lead,
+		Answer:          m.answer,
 		Levels:          tree.Levels{},
 		HoldLevel:       m.cfg.holdLevel(),
 		TickInterval:    m.cfg.HeartbeatInterval,

@@ -6,7 +6,7 @@
 //
 // It behaves like a cluster and passes the same tests, but has no replication, disk or network. The
 // code is also a short description of the v2 key space: a tree of nodes, a list of the last changes,
-// and one mutex. store.go contains the operations and TTLs, watch.go the watches.
+// and one mutex. store.go contains the operations and TTLs, watch.go the watches, and lease.go the leases.
 package memory
 
 import (
@@ -42,6 +42,9 @@ type Store struct {
 	watchers map[*watcher]struct{}
 	expiry   time.Time   // no node expires before this time; zero means that no node has a TTL
 	expirer  *time.Timer // calls removeExpired at the time expiry
+
+	leases    map[kv.LeaseID]*lease
+	lastLease kv.LeaseID
 }
 
 var (
@@ -56,6 +59,7 @@ var ErrClosed = errors.New("store is closed")
 type node struct {
 	kv.Node                   // Nodes is nil
 	children map[string]*node // by key; empty for a file
+	lease    *lease           // or nil
 }
 
 func newNode(n kv.Node) *node { return &node{Node: n, children: map[string]*node{}} }
@@ -65,6 +69,7 @@ func New() *Store {
 	return &Store{
 		HistoryEvents: 10_000,
 		root:          newNode(kv.Node{Key: "/", Dir: true}),
+		leases:        map[kv.LeaseID]*lease{},
 		watchers:      map[*watcher]struct{}{},
 	}
 }
@@ -76,6 +81,9 @@ func (s *Store) Close() error {
 	s.closed = true
 	if s.expirer != nil {
 		s.expirer.Stop()
+	}
+	for _, l := range s.leases {
+		l.timer.Stop()
 	}
 	for w := range s.watchers {
 		w.signal()
@@ -135,7 +143,7 @@ func (s *Store) Set(ctx context.Context, key, value string, opts kv.SetOptions) 
 // Create implements kv.Store.
 func (s *Store) Create(ctx context.Context, key, value string, opts kv.CreateOptions) (kv.Event, error) {
 	return s.do(ctx, func() (kv.Event, error) {
-		return s.put(kv.ActionCreate, kv.Clean(key), value, kv.SetOptions{TTL: opts.TTL, Dir: opts.Dir})
+		return s.put(kv.ActionCreate, kv.Clean(key), value, kv.SetOptions{TTL: opts.TTL, Dir: opts.Dir, Lease: opts.Lease})
 	})
 }
 
@@ -144,14 +152,14 @@ func (s *Store) Create(ctx context.Context, key, value string, opts kv.CreateOpt
 func (s *Store) CreateInOrder(ctx context.Context, dir, value string, opts kv.CreateOptions) (kv.Event, error) {
 	return s.do(ctx, func() (kv.Event, error) {
 		key := kv.Join(dir, fmt.Sprintf("%020d", s.index+1))
-		return s.put(kv.ActionCreate, key, value, kv.SetOptions{TTL: opts.TTL, Dir: opts.Dir})
+		return s.put(kv.ActionCreate, key, value, kv.SetOptions{TTL: opts.TTL, Dir: opts.Dir, Lease: opts.Lease})
 	})
 }
 
 // Update implements kv.Store.
 func (s *Store) Update(ctx context.Context, key, value string, opts kv.UpdateOptions) (kv.Event, error) {
 	return s.do(ctx, func() (kv.Event, error) {
-		if err := checkRefresh(opts.Refresh, value, opts.TTL); err != nil {
+		if err := cmp.Or(checkRefresh(opts.Refresh, value, opts.TTL), checkLease(opts.Lease, opts.TTL)); err != nil {
 			return kv.Event{}, err
 		}
 		return s.modify(kv.ActionUpdate, kv.Clean(key), value, kv.Condition{}, opts)
@@ -163,7 +171,7 @@ func (s *Store) CompareAndSwap(
 	ctx context.Context, key, value string, cond kv.Condition, opts kv.UpdateOptions,
 ) (kv.Event, error) {
 	return s.do(ctx, func() (kv.Event, error) {
-		if err := cmp.Or(checkRefresh(opts.Refresh, value, opts.TTL), checkCondition(cond)); err != nil {
+		if err := cmp.Or(checkRefresh(opts.Refresh, value, opts.TTL), checkCondition(cond), checkLease(opts.Lease, opts.TTL)); err != nil {
 			return kv.Event{}, err
 		}
 		return s.modify(kv.ActionCompareAndSwap, kv.Clean(key), value, cond, opts)
@@ -235,11 +243,15 @@ func (s *Store) fail(code kv.Code, cause string) error {
 
 // put creates a node, or replaces a file by a new node.
 func (s *Store) put(action kv.Action, key, value string, opts kv.SetOptions) (kv.Event, error) {
-	if err := checkRefresh(opts.Refresh, value, opts.TTL); err != nil {
+	if err := cmp.Or(checkRefresh(opts.Refresh, value, opts.TTL), checkLease(opts.Lease, opts.TTL)); err != nil {
 		return kv.Event{}, err
 	}
 	if key == "/" {
 		return kv.Event{}, s.fail(kv.CodeRootReadOnly, "/")
+	}
+	lease, err := s.findLease(opts.Lease, key, opts.Dir)
+	if err != nil {
+		return kv.Event{}, err
 	}
 	old, err := s.find(key)
 	switch {
@@ -256,7 +268,7 @@ func (s *Store) put(action kv.Action, key, value string, opts kv.SetOptions) (kv
 	}
 	c := change{action: action, refresh: opts.Refresh}
 	if old != nil {
-		c.prev = &old.Node
+		c.prev = new(old.shown())
 	}
 	switch {
 	case opts.Dir:
@@ -269,7 +281,11 @@ func (s *Store) put(action kv.Action, key, value string, opts kv.SetOptions) (kv
 		CreatedIndex: s.index + 1, ModifiedIndex: s.index + 1, Expiration: s.expiration(opts.TTL),
 	})
 	parent.children[key] = n
-	c.node = n.Node
+	if old != nil {
+		n.lease = old.lease
+	}
+	n.attach(lease)
+	c.node = n.shown()
 	return s.commit(c), nil
 }
 
@@ -301,7 +317,12 @@ func (s *Store) modify(action kv.Action, key, value string, cond kv.Condition, o
 	case differences(n, cond) != "":
 		return kv.Event{}, s.fail(kv.CodeCompareFailed, differences(n, cond))
 	}
-	prev := n.Node
+	lease, err := s.findLease(opts.Lease, key, n.Dir)
+	if err != nil {
+		return kv.Event{}, err
+	}
+	prev := n.shown()
+	n.attach(lease)
 	n.Expiration = s.expiration(opts.TTL)
 	if !n.Dir {
 		n.ModifiedIndex = s.index + 1
@@ -309,14 +330,16 @@ func (s *Store) modify(action kv.Action, key, value string, cond kv.Condition, o
 	if !n.Dir && !opts.Refresh {
 		n.Value = value
 	}
-	return s.commit(change{action: action, node: n.Node, prev: &prev, refresh: opts.Refresh}), nil
+	return s.commit(change{action: action, node: n.shown(), prev: &prev, refresh: opts.Refresh}), nil
 }
 
 // remove removes a node with all nodes below it.
 func (s *Store) remove(action kv.Action, n *node) kv.Event {
 	delete(s.root.nearest(kv.Parent(n.Key)).children, n.Key)
 	left := kv.Node{Key: n.Key, Dir: n.Dir, CreatedIndex: n.CreatedIndex}
-	return s.commit(change{action: action, node: left, prev: &n.Node, removed: n})
+	prev := n.shown()
+	n.detachAll()
+	return s.commit(change{action: action, node: left, prev: &prev, removed: n})
 }
 
 // checkRefresh refuses a refresh with a value or without a TTL.
@@ -392,7 +415,7 @@ func childKey(dir, key string) string {
 
 // list returns a node with its children, or with all nodes below it. It omits hidden children.
 func (n *node) list(recursive bool) kv.Node {
-	listed := n.Node
+	listed := n.shown()
 	for _, key := range slices.Sorted(maps.Keys(n.children)) {
 		child := n.children[key]
 		switch {
@@ -400,7 +423,7 @@ func (n *node) list(recursive bool) kv.Node {
 		case recursive:
 			listed.Nodes = append(listed.Nodes, child.list(true))
 		default:
-			listed.Nodes = append(listed.Nodes, child.Node)
+			listed.Nodes = append(listed.Nodes, child.shown())
 		}
 	}
 	return listed

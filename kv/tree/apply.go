@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/leases"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -23,9 +24,12 @@ type txn struct {
 	readable  bool // b is an indexed batch, which can be read
 	state     state
 	entry     uint64 // log index of the current command
+	term      uint64 // of that entry
 	next      int64  // the earliest expiry that a command has set
 	ranges    int    // range deletions in the batch
 	hubLocked bool   // the txn holds hub.mu, from the first removal of a directory or from commit
+
+	leases map[kv.LeaseID]*leases.Record // the changed leases; nil for one that has ended
 }
 
 // retainBatch is the size in bytes up to which Pebble reuses the memory of a batch. It allows
@@ -61,7 +65,7 @@ func (t *Tree) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte
 	all := make([]byte, 0, size+64*len(cmds))
 	ends := t.scratch.ends[:0]
 	for _, c := range cmds {
-		x.entry = c.Index
+		x.entry, x.term = c.Index, c.Term
 		x.state.advance(c.Stamp, c.Wall)
 		res, err := x.command(c.Data)
 		if err != nil {
@@ -145,6 +149,9 @@ func (x *txn) commit() error {
 	}
 	t.db.marked = true
 	t.cache.commit()
+	if x.leases != nil {
+		t.leases.Update(x.leases)
+	}
 	t.state = x.state
 	t.state.pos.Membership = slices.Clone(x.state.pos.Membership)
 	t.setWallOffset(x.state.wallOffset)
@@ -206,6 +213,12 @@ func (x *txn) command(data []byte) (result, error) {
 		return result{}, x.putMember(&c)
 	case OpDropMember:
 		return result{}, x.dropMember(c.Member.ID)
+	case OpGrant:
+		err = x.grant(&c)
+	case OpRevoke:
+		err = x.revoke(c.Lease)
+	case opExpireLeases:
+		err = x.expireLeases(&c)
 	}
 	// A *kv.Error is the result of the command. Any other error is fatal.
 	if e, ok := errors.AsType[*kv.Error](err); ok {
@@ -231,6 +244,11 @@ func (x *txn) put(c *Command) (kv.Event, error) {
 	if key == "/" {
 		return kv.Event{}, x.kvError(kv.CodeRootReadOnly, "/")
 	}
+	index := x.state.index + 1
+	r := &record{dir: c.Dir, created: index, modified: index, version: 1, value: c.Value}
+	if err := x.setLifetime(key, r, c); err != nil {
+		return kv.Event{}, err
+	}
 	old, err := x.record(key)
 	if err != nil {
 		return kv.Event{}, err
@@ -247,8 +265,6 @@ func (x *txn) put(c *Command) (kv.Event, error) {
 			return kv.Event{}, err
 		}
 	}
-	index := x.state.index + 1
-	r := &record{dir: c.Dir, created: index, modified: index, version: 1, expires: x.expiry(c), value: c.Value}
 	if c.Refresh {
 		r.value = old.value
 	}
@@ -258,7 +274,7 @@ func (x *txn) put(c *Command) (kv.Event, error) {
 	if err := x.writeNode(key, old, r); err != nil {
 		return kv.Event{}, err
 	}
-	return x.emit(action, r.node(key, x.state.wallOffset), x.prevNode(key, old), c.Refresh)
+	return x.emit(action, r.node(key, x.calendar()), x.prevNode(key, old), c.Refresh)
 }
 
 // modify applies update and compare-and-swap.
@@ -283,11 +299,13 @@ func (x *txn) modify(c *Command) (kv.Event, error) {
 	index := x.state.index + 1
 	r := new(*old)
 	r.version++
-	r.expires = x.expiry(c)
+	if err := x.setLifetime(c.Key, r, c); err != nil {
+		return kv.Event{}, err
+	}
 	if !c.Refresh && !r.dir {
 		r.value = c.Value
 	}
-	node := r.node(c.Key, x.state.wallOffset)
+	node := r.node(c.Key, x.calendar())
 	node.ModifiedIndex = index
 	if !r.dir { // etcd 3.4 does not store the new index of a directory either
 		r.modified = index
@@ -434,6 +452,11 @@ func (x *txn) prevNode(key string, old *record) *kv.Node {
 	if old == nil {
 		return nil
 	}
-	n := old.node(key, x.state.wallOffset)
+	n := old.node(key, x.calendar())
 	return &n
+}
+
+// calendar shows the time of the command, so that all members make the same events.
+func (x *txn) calendar() calendar {
+	return calendar{offset: x.state.wallOffset, now: wallAt(x.state.clock, x.state.wallOffset)}
 }

@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/leases"
 )
 
 // Op is the operation of a Command. The values are stored in the log.
 type Op uint8
 
 // The operations. Most correspond to a write method of kv.Store. The others remove expired
-// nodes, or store or delete a member's name and client URLs.
+// nodes, store or delete a member's name and client URLs, or begin or end leases.
 const (
 	OpSet Op = 1 + iota
 	OpCreate
@@ -28,12 +29,16 @@ const (
 	OpExpire
 	OpPutMember
 	OpDropMember
+	OpGrant
+	OpRevoke
+	opExpireLeases
 )
 
 var opNames = [...]string{
 	OpSet: "set", OpCreate: "create", OpCreateInOrder: "create-in-order", OpUpdate: "update", OpDelete: "delete",
 	OpCompareAndSwap: "compare-and-swap", OpCompareAndDelete: "compare-and-delete",
 	OpExpire: "expire", OpPutMember: "put-member", OpDropMember: "drop-member",
+	OpGrant: "grant", OpRevoke: "revoke", opExpireLeases: "expire-leases",
 }
 
 // String returns the name of the operation, such as "compare-and-swap".
@@ -51,7 +56,7 @@ type Command struct {
 	Key string // of all operations on a node; must be clean, see kv.Clean
 
 	Value     string        // set, create, update and swap
-	TTL       time.Duration // set, create, update and swap; 0 is no TTL, negative is already expired
+	TTL       time.Duration // set, create, update, swap and grant; 0 is no TTL, negative is already expired
 	Dir       bool          // set and create: make a directory; delete: allow an empty directory
 	Refresh   bool          // set, update and swap: change only the TTL and wake no watcher
 	Recursive bool          // delete: allow a directory with children
@@ -62,13 +67,28 @@ type Command struct {
 	Max int // expire: maximum number of nodes to remove
 
 	Member kv.Member // put-member: ID, Name and ClientURLs; drop-member: ID
+
+	Lease kv.LeaseID // grant and revoke; optional for set, create, update and swap
+
+	// expire-leases: the leases, the term of the decision, and the last entry that has granted one of them
+	due           []kv.LeaseID
+	term, granted uint64
+}
+
+// level returns the cluster level that the command needs.
+func (c *Command) level() int {
+	if c.Op >= OpGrant || c.Lease != 0 {
+		return kv.LeaseLevel
+	}
+	return 0
 }
 
 const (
 	flagDir = 1 << iota
 	flagRefresh
 	flagRecursive
-	flagsKnown = flagDir | flagRefresh | flagRecursive
+	flagLease
+	flagsKnown = flagDir | flagRefresh | flagRecursive | flagLease
 )
 
 var errCommand = errors.New("tree: malformed command")
@@ -84,6 +104,16 @@ func (c *Command) Encode() []byte {
 		return binary.AppendUvarint(b, c.Member.ID)
 	case OpPutMember:
 		return appendMember(binary.AppendUvarint(b, c.Member.ID), c.Member)
+	case OpGrant:
+		return binary.AppendVarint(appendLease(b, c.Lease), int64(c.TTL))
+	case OpRevoke:
+		return appendLease(b, c.Lease)
+	case opExpireLeases:
+		b = binary.AppendUvarint(binary.AppendUvarint(b, c.term), c.granted)
+		for _, id := range c.due {
+			b = appendLease(b, id)
+		}
+		return b
 	}
 	b = append(b, c.flags())
 	b = appendString(b, c.Key)
@@ -95,8 +125,13 @@ func (c *Command) Encode() []byte {
 		b = appendString(b, c.PrevValue)
 		b = binary.AppendUvarint(b, c.PrevIndex)
 	}
+	if c.flags()&flagLease != 0 {
+		b = appendLease(b, c.Lease)
+	}
 	return b
 }
+
+func appendLease(b []byte, id kv.LeaseID) []byte { return binary.BigEndian.AppendUint64(b, uint64(id)) }
 
 // decodeCommand is the inverse of Encode.
 func decodeCommand(b []byte) (Command, error) {
@@ -117,6 +152,17 @@ func decodeCommand(b []byte) (Command, error) {
 	case c.Op == OpPutMember:
 		c.Member.ID = d.uvarint()
 		decodeMember(&d, &c.Member)
+	case c.Op == OpGrant:
+		c.Lease, c.TTL = kv.LeaseID(d.int64()), time.Duration(d.varint())
+		if c.Lease == 0 || c.TTL < kv.MinLeaseTTL || c.TTL > leases.MaxTTL {
+			d.fail()
+		}
+	case c.Op == OpRevoke:
+		c.Lease = kv.LeaseID(d.int64())
+	case c.Op == opExpireLeases:
+		for c.term, c.granted = d.uvarint(), d.uvarint(); len(d.b) > 0; {
+			c.due = append(c.due, kv.LeaseID(d.int64()))
+		}
 	case c.Op >= OpSet && c.Op <= OpCompareAndDelete:
 		c.decodeWrite(&d)
 	default:
@@ -153,6 +199,9 @@ func (c *Command) decodeWrite(d *decoder) {
 		c.PrevValue = d.string()
 		c.PrevIndex = d.uvarint()
 	}
+	if flags&flagLease != 0 {
+		c.Lease = kv.LeaseID(d.int64())
+	}
 	// Refuse keys that are not clean: all members must store the same key.
 	if flags&^flagsKnown != 0 || flags != c.flags() || !isClean(c.Key) {
 		d.fail()
@@ -176,6 +225,9 @@ func (c *Command) flags() byte {
 	}
 	if c.Op == OpDelete && c.Recursive {
 		f |= flagRecursive
+	}
+	if c.writes() && c.Lease != 0 {
+		f |= flagLease
 	}
 	return f
 }
@@ -204,6 +256,8 @@ func (c *Command) validate() *kv.Error {
 		return &kv.Error{Code: kv.CodeRefreshTTLRequired, Cause: "No TTL value set"}
 	case c.compares() && c.PrevValue == "" && c.PrevIndex == 0:
 		return &kv.Error{Code: kv.CodePrevValueRequired, Cause: `"prevValue" cannot be empty`}
+	case c.writes() && c.Lease != 0 && c.TTL != 0:
+		return &kv.Error{Code: kv.CodeInvalidField, Cause: `"ttl" cannot be used with "lease"`}
 	}
 	return nil
 }
@@ -231,8 +285,8 @@ func decodeMember(d *decoder, m *kv.Member) {
 
 // result is the outcome of a Command. Apply returns it encoded, and Proposer.Do decodes it.
 type result struct {
-	// Event is set if a write succeeded. It has no child nodes. It is zero for expire,
-	// put-member and drop-member.
+	// Event is set if a write succeeded. It has no child nodes. It is zero for the commands
+	// that name no key.
 	Event kv.Event
 	// Err is set if the command was refused. It then changed nothing.
 	Err *kv.Error
@@ -354,23 +408,23 @@ func NewWriter(propose Proposer) *Writer { return &Writer{propose: propose} }
 // Set implements kv.Store.
 func (w *Writer) Set(ctx context.Context, key, value string, opts kv.SetOptions) (kv.Event, error) {
 	return w.propose.Do(ctx, Command{
-		Op: OpSet, Key: clean(key), Value: value, TTL: opts.TTL, Dir: opts.Dir, Refresh: opts.Refresh,
+		Op: OpSet, Key: clean(key), Value: value, TTL: opts.TTL, Lease: opts.Lease, Dir: opts.Dir, Refresh: opts.Refresh,
 	})
 }
 
 // Create implements kv.Store.
 func (w *Writer) Create(ctx context.Context, key, value string, opts kv.CreateOptions) (kv.Event, error) {
-	return w.propose.Do(ctx, Command{Op: OpCreate, Key: clean(key), Value: value, TTL: opts.TTL, Dir: opts.Dir})
+	return w.propose.Do(ctx, Command{Op: OpCreate, Key: clean(key), Value: value, TTL: opts.TTL, Lease: opts.Lease, Dir: opts.Dir})
 }
 
 // CreateInOrder implements kv.Store.
 func (w *Writer) CreateInOrder(ctx context.Context, dir, value string, opts kv.CreateOptions) (kv.Event, error) {
-	return w.propose.Do(ctx, Command{Op: OpCreateInOrder, Key: clean(dir), Value: value, TTL: opts.TTL, Dir: opts.Dir})
+	return w.propose.Do(ctx, Command{Op: OpCreateInOrder, Key: clean(dir), Value: value, TTL: opts.TTL, Lease: opts.Lease, Dir: opts.Dir})
 }
 
 // Update implements kv.Store.
 func (w *Writer) Update(ctx context.Context, key, value string, opts kv.UpdateOptions) (kv.Event, error) {
-	return w.propose.Do(ctx, Command{Op: OpUpdate, Key: clean(key), Value: value, TTL: opts.TTL, Refresh: opts.Refresh})
+	return w.propose.Do(ctx, Command{Op: OpUpdate, Key: clean(key), Value: value, TTL: opts.TTL, Lease: opts.Lease, Refresh: opts.Refresh})
 }
 
 // Delete implements kv.Store.
@@ -383,7 +437,7 @@ func (w *Writer) CompareAndSwap(
 	ctx context.Context, key, value string, cond kv.Condition, opts kv.UpdateOptions,
 ) (kv.Event, error) {
 	return w.propose.Do(ctx, Command{
-		Op: OpCompareAndSwap, Key: clean(key), Value: value, TTL: opts.TTL, Refresh: opts.Refresh,
+		Op: OpCompareAndSwap, Key: clean(key), Value: value, TTL: opts.TTL, Lease: opts.Lease, Refresh: opts.Refresh,
 		PrevValue: cond.PrevValue, PrevIndex: cond.PrevIndex,
 	})
 }

@@ -21,6 +21,8 @@
 //   - expire nodes on the leader: call [Tree.WaitDue] in a loop and propose an
 //     [OpExpire] command each time it returns. Only this command removes expired
 //     nodes, so all members remove a node at the same log entry.
+//   - for leases, call [Tree.ExpireLeases] in a loop on the leader, and pass each renewal to
+//     its [Tree.RenewLease] through [raftstore.Node.AskLeader].
 //
 // # Owning a Tree
 //

@@ -23,9 +23,9 @@ import (
 // removes them between the calls, so that watches report an expiry in time.
 type Local struct {
 	*Writer
-	tree *Tree
-	stop context.CancelFunc
-	done chan struct{} // closed when the expirer has ended
+	tree     *Tree
+	stop     context.CancelFunc
+	expirers sync.WaitGroup
 
 	mu  sync.Mutex
 	pos raftstore.Position
@@ -35,6 +35,7 @@ type Local struct {
 var (
 	_ kv.Store  = (*Local)(nil)
 	_ kv.Lister = (*Local)(nil)
+	_ kv.Leaser = (*Local)(nil)
 )
 
 // LocalConfig configures a Local.
@@ -67,16 +68,20 @@ func openLocal(dir string, cfg Config) (*Local, error) {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	l := &Local{tree: t, stop: stop, done: make(chan struct{}), pos: pos}
+	l := &Local{tree: t, stop: stop, pos: pos}
 	l.Writer = NewWriter(l.propose)
-	go l.runExpirer(ctx)
+	l.expirers.Go(func() { l.runExpirer(ctx) })
+	l.expirers.Go(func() {
+		for t.ExpireLeases(ctx, localTerm, l.propose) == nil { // other calls return the error
+		}
+	})
 	return l, nil
 }
 
 // Close ends all watches and releases the store. Later operations fail.
 func (l *Local) Close() error {
 	l.stop()
-	<-l.done
+	l.expirers.Wait()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.tree.Close()
@@ -107,12 +112,27 @@ func (l *Local) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*k
 	return l.tree.Watch(ctx, key, opts)
 }
 
+// localTerm is the only term of a Local.
+const localTerm = 1
+
+// KeepAlive implements kv.Leaser.
+func (l *Local) KeepAlive(ctx context.Context, id kv.LeaseID) (kv.Lease, error) {
+	if err := ctx.Err(); err != nil {
+		return kv.Lease{}, err
+	}
+	if !l.tree.RenewLease(localTerm, id) {
+		if err := l.Revoke(ctx, id); err != nil {
+			return kv.Lease{}, err
+		}
+	}
+	return l.tree.Lease(id)
+}
+
 // Index returns the store index: the number of changes so far.
 func (l *Local) Index() uint64 { return l.tree.Index() }
 
 // runExpirer removes expired nodes until ctx ends.
 func (l *Local) runExpirer(ctx context.Context) {
-	defer close(l.done)
 	for {
 		if err := l.tree.WaitDue(ctx, wallClock); err != nil {
 			return // ctx ended, or the tree failed; other calls return that error
@@ -164,8 +184,8 @@ func (l *Local) apply(cmd []byte, now int64) ([]byte, error) {
 	if l.err != nil {
 		return nil, l.err
 	}
-	next := raftstore.Position{Index: l.pos.Index + 1, Term: 1}
-	res, err := l.tree.Apply([]raftstore.Command{{Index: next.Index, Stamp: now, Data: cmd}}, next)
+	next := raftstore.Position{Index: l.pos.Index + 1, Term: localTerm}
+	res, err := l.tree.Apply([]raftstore.Command{{Index: next.Index, Term: next.Term, Stamp: now, Data: cmd}}, next)
 	if err != nil {
 		l.err = &kv.Error{Code: kv.CodeRaftInternal, Cause: fmt.Sprint(err), Err: err}
 		return nil, l.err

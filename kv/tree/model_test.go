@@ -2,6 +2,7 @@ package tree_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"strings"
@@ -25,7 +26,7 @@ func TestTreeBehavesLikeTheModel(t *testing.T) {
 		rapid.Check(hideDeadline{t}, func(rt *rapid.T) {
 			cfg := tree.Config{InMemory: true}.WithLimits(tree.Limits{
 				Events: 1 << 20, RingEvents: rapid.IntRange(1, 8).Draw(rt, "ring"),
-			})
+			}).WithMaxPointDeletes(rapid.IntRange(1, 8).Draw(rt, "point deletes"))
 			l, err := tree.OpenLocalTree("", cfg)
 			if err != nil {
 				rt.Fatal(err)
@@ -34,7 +35,7 @@ func TestTreeBehavesLikeTheModel(t *testing.T) {
 			r.model.HistoryEvents = 1 << 20
 			defer r.close()
 			rt.Repeat(map[string]func(*rapid.T){
-				"write": r.write, "write again": r.write, "get": r.get, "watch": r.watch, "sleep": r.sleep, "": r.checkWatches,
+				"write": r.write, "write again": r.write, "get": r.get, "watch": r.watch, "lease": r.lease, "sleep": r.sleep, "": r.checkWatches,
 			})
 		})
 	})
@@ -48,6 +49,7 @@ type modelRun struct {
 	store   *tree.Local
 	model   *memory.Store
 	watches []*watchPair
+	leases  []leasePair
 }
 
 func (r *modelRun) close() {
@@ -81,23 +83,56 @@ func (r *modelRun) write(rt *rapid.T) {
 		PrevValue: rapid.SampledFrom([]string{"", "x", "y"}).Draw(rt, "prevValue"),
 		PrevIndex: rapid.Uint64Range(0, 6).Draw(rt, "prevIndex"),
 	}
+	var lease leasePair
+	if len(r.leases) > 0 && rapid.Bool().Draw(rt, "attach") {
+		lease, ttl, refresh = rapid.SampledFrom(r.leases).Draw(rt, "lease"), 0, false
+	}
 	r.compare(rt, fmt.Sprintf("%s %s", op, key), func(s kv.Store) (kv.Event, error) {
 		switch op {
 		case "set":
-			return s.Set(rt.Context(), key, value, kv.SetOptions{TTL: ttl, Dir: dir, Refresh: refresh})
+			return s.Set(rt.Context(), key, value, kv.SetOptions{TTL: ttl, Lease: lease[s], Dir: dir, Refresh: refresh})
 		case "create":
-			return s.Create(rt.Context(), key, value, kv.CreateOptions{TTL: ttl, Dir: dir})
+			return s.Create(rt.Context(), key, value, kv.CreateOptions{TTL: ttl, Lease: lease[s], Dir: dir})
 		case "post":
-			return s.CreateInOrder(rt.Context(), key, value, kv.CreateOptions{TTL: ttl, Dir: dir})
+			return s.CreateInOrder(rt.Context(), key, value, kv.CreateOptions{TTL: ttl, Lease: lease[s], Dir: dir})
 		case "update":
-			return s.Update(rt.Context(), key, value, kv.UpdateOptions{TTL: ttl, Refresh: refresh})
+			return s.Update(rt.Context(), key, value, kv.UpdateOptions{TTL: ttl, Lease: lease[s], Refresh: refresh})
 		case "cas":
-			return s.CompareAndSwap(rt.Context(), key, value, cond, kv.UpdateOptions{TTL: ttl, Refresh: refresh})
+			return s.CompareAndSwap(rt.Context(), key, value, cond, kv.UpdateOptions{TTL: ttl, Lease: lease[s], Refresh: refresh})
 		case "cad":
 			return s.CompareAndDelete(rt.Context(), key, cond)
 		default:
 			return s.Delete(rt.Context(), key, kv.DeleteOptions{Dir: dir, Recursive: recursive})
 		}
+	})
+}
+
+// A leasePair has the IDs of the same lease in both stores.
+type leasePair map[kv.Store]kv.LeaseID
+
+// lease uses a TTL that never ends: the order of leases that expire at the same time is undefined.
+func (r *modelRun) lease(rt *rapid.T) {
+	op, pair := "grant", leasePair{}
+	if len(r.leases) > 0 {
+		op = rapid.SampledFrom([]string{"grant", "renew", "renew", "revoke"}).Draw(rt, "op")
+	}
+	if op == "grant" {
+		r.leases = append(r.leases, pair)
+	} else {
+		pair = rapid.SampledFrom(r.leases).Draw(rt, "lease")
+	}
+	r.compare(rt, op, func(s kv.Store) (_ kv.Event, err error) {
+		var l kv.Lease
+		switch leaser := s.(kv.Leaser); op {
+		case "grant":
+			l, err = leaser.Grant(rt.Context(), 1000*time.Hour)
+			pair[s] = l.ID
+		case "renew":
+			l, err = leaser.KeepAlive(rt.Context(), pair[s])
+		default:
+			err = leaser.Revoke(rt.Context(), pair[s])
+		}
+		return kv.Event{Index: l.Detached}, err
 	})
 }
 
@@ -111,6 +146,9 @@ func (r *modelRun) get(rt *rapid.T) {
 func (r *modelRun) compare(rt *rapid.T, what string, do func(kv.Store) (kv.Event, error)) {
 	got, gotErr := do(r.store)
 	want, wantErr := do(r.model)
+	if errors.Is(gotErr, kv.ErrLeaseNotFound) && errors.Is(wantErr, kv.ErrLeaseNotFound) {
+		return // the IDs differ
+	}
 	if !reflect.DeepEqual(got, want) || !reflect.DeepEqual(gotErr, wantErr) {
 		rt.Fatalf("%s\n got %+v, %v\nwant %+v, %v", what, got, gotErr, want, wantErr)
 	}

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -119,12 +120,19 @@ func (x *txn) makeParents(key string) error {
 	return nil
 }
 
-// writeNode replaces the record of a key and its entry in the expiry table.
+// writeNode replaces the record of a key and its entries in the tables of expiries and attachments.
 func (x *txn) writeNode(key string, old, r *record) error {
 	if old != nil && old.expires != 0 && old.expires != r.expires {
 		if err := x.deleteExpiry(key, old); err != nil {
 			return err
 		}
+	}
+	var from kv.LeaseID
+	if old != nil {
+		from = old.lease
+	}
+	if err := x.reattach(key, from, r.lease); err != nil {
+		return err
 	}
 	if r.expires != 0 {
 		s := &x.t.scratch
@@ -166,6 +174,9 @@ func (x *txn) removeNode(action kv.Action, key string, old *record) (kv.Event, e
 			return kv.Event{}, err
 		}
 	}
+	if err := x.reattach(key, old.lease, 0); err != nil {
+		return kv.Event{}, err
+	}
 	s := &x.t.scratch
 	s.key = appendNodeKey(s.key[:0], key)
 	if err := x.b.Delete(s.key, nil); err != nil {
@@ -206,8 +217,15 @@ func (x *txn) removeBelow(dir string) error {
 	}
 	lower, upper := subtreeBounds(dir)
 	var keys [][]byte
-	err = scan(b, lower, upper, func(k, _ []byte) (bool, error) {
+	var attached []attachment
+	err = scan(b, lower, upper, func(k, v []byte) (bool, error) {
 		keys = append(keys, append([]byte{}, k...))
+		if len(v) > 0 && v[0]&recordLease != 0 {
+			r, err := decodeRecord(v)
+			if attached = append(attached, attachment{r.lease, string(k[1:])}); err != nil {
+				return false, err
+			}
+		}
 		return len(keys) <= x.t.cfg.maxPointDeletes, nil
 	})
 	if err != nil {
@@ -216,7 +234,12 @@ func (x *txn) removeBelow(dir string) error {
 	if len(keys) > x.t.cfg.maxPointDeletes {
 		x.ranges++
 		x.t.cache.clear()
-		return x.b.DeleteRange(lower, upper, nil)
+		return errors.Join(x.detachBelow(dir), x.b.DeleteRange(lower, upper, nil))
+	}
+	for _, a := range attached {
+		if err := x.reattach(a.key, a.lease, 0); err != nil {
+			return err
+		}
 	}
 	for _, k := range keys {
 		if err := x.b.Delete(k, nil); err != nil {
@@ -245,19 +268,22 @@ func (x *txn) hasChildren(dir string) (bool, error) {
 // A record is a node as it is stored:
 //
 //	flags(1) created(uvarint) modified minus created(uvarint) version(uvarint)
-//	[expires(8 BE)] value(rest)
+//	[expires(8 BE)] [lease(8 BE) TTL of the lease(8 BE)] value(rest)
 type record struct {
 	dir      bool
 	created  uint64
 	modified uint64
 	version  uint64 // 1 for a new node, incremented by each change
 	expires  int64  // cluster time; 0 means never
+	lease    kv.LeaseID
+	leaseTTL time.Duration
 	value    string
 }
 
 const (
 	recordDir = 1 << iota
 	recordExpires
+	recordLease
 )
 
 var errRecord = errors.New("malformed record")
@@ -270,12 +296,18 @@ func (r *record) append(b []byte) []byte {
 	if r.expires != 0 {
 		flags |= recordExpires
 	}
+	if r.lease != 0 {
+		flags |= recordLease
+	}
 	b = append(b, flags)
 	b = binary.AppendUvarint(b, r.created)
 	b = binary.AppendUvarint(b, r.modified-r.created)
 	b = binary.AppendUvarint(b, r.version)
 	if r.expires != 0 {
 		b = binary.BigEndian.AppendUint64(b, uint64(r.expires))
+	}
+	if r.lease != 0 {
+		b = binary.BigEndian.AppendUint64(appendLease(b, r.lease), uint64(r.leaseTTL))
 	}
 	return append(b, r.value...)
 }
@@ -285,6 +317,9 @@ func (r *record) encodedLen() int {
 	n := 1 + uvarintLen(r.created) + uvarintLen(r.modified-r.created) + uvarintLen(r.version) + len(r.value)
 	if r.expires != 0 {
 		n += 8
+	}
+	if r.lease != 0 {
+		n += 16
 	}
 	return n
 }
@@ -298,18 +333,30 @@ func decodeRecord(b []byte) (record, error) {
 	if flags&recordExpires != 0 {
 		r.expires = d.int64()
 	}
-	if d.failed || flags&^(recordDir|recordExpires) != 0 {
+	if flags&recordLease != 0 {
+		r.lease, r.leaseTTL = kv.LeaseID(d.int64()), time.Duration(d.int64())
+	}
+	if d.failed || flags&^(recordDir|recordExpires|recordLease) != 0 {
 		return record{}, errRecord
 	}
 	r.value = string(d.b)
 	return r, nil
 }
 
-// node returns the record as clients see it. wallOffset is state.wallOffset.
-func (r *record) node(key string, wallOffset int64) kv.Node {
+// calendar has what a record needs to show its expiration by the wall clock.
+type calendar struct {
+	offset int64 // state.wallOffset
+	now    int64 // 0 means the time of this process
+}
+
+// node returns the record as clients see it.
+func (r *record) node(key string, c calendar) kv.Node {
 	n := kv.Node{Key: key, Value: r.value, Dir: r.dir, CreatedIndex: r.created, ModifiedIndex: r.modified}
 	if r.expires != 0 {
-		n.Expiration = unixTime(wallAt(r.expires, wallOffset))
+		n.Expiration = unixTime(wallAt(r.expires, c.offset))
+	}
+	if r.lease != 0 {
+		n.Expiration = unixTime(wallAt(cmp.Or(c.now, wallClock()), int64(r.leaseTTL)))
 	}
 	return n
 }
@@ -349,6 +396,8 @@ func unixNanos(t time.Time) int64 {
 //	'e' index(8 BE) sub(4 BE)     changelog: a batch of events, by the index of the last one
 //	't' expiry(8 BE) 'n' path     nodes with a TTL, earliest first
 //	'c' member id(8 BE)           published attributes of a cluster member
+//	'l' lease id(8 BE)            TTL of a lease, log index of its grant, count of detached files
+//	'a' lease id(8 BE) path       the files of each lease
 //	'm' name                      format, state, membership and history segments
 //
 // Paths are stored as they are, so the subtree below P is the range ["P/", "P0"), and
@@ -359,6 +408,9 @@ const (
 	tableExpiry = 't'
 	tableMember = 'c'
 	tableMeta   = 'm'
+
+	tableLease    = 'l'
+	tableAttached = 'a'
 )
 
 // expiryNode is the type tag for nodes in keys of the expiry table. It is the only tag so far,

@@ -28,7 +28,7 @@ func (t *Tree) Get(key string, opts kv.GetOptions) (kv.Event, error) {
 		return kv.Event{}, fmt.Errorf("tree: get %q: %w", key, err)
 	}
 	if r != nil {
-		return getEvent(r.node(key, t.wallOffset.Load()), max(index, r.modified)), nil
+		return getEvent(r.node(key, calendar{offset: t.wallOffset.Load()}), max(index, r.modified)), nil
 	}
 	snap := db.NewSnapshot()
 	defer snap.Close()
@@ -65,7 +65,7 @@ func getFromSnapshot(r pebble.Reader, key string, index uint64, wallOffset int64
 		if err != nil {
 			return kv.Event{}, err
 		}
-		node = rec.node(key, wallOffset)
+		node = rec.node(key, calendar{offset: wallOffset})
 		index = max(index, rec.modified)
 	}
 	if !node.Dir {
@@ -126,7 +126,7 @@ func (l *lister) list(prefix []byte) ([]kv.Node, error) {
 				return nil, fmt.Errorf("%w of %q", err, key)
 			}
 			l.newest = max(l.newest, r.modified)
-			nodes = append(nodes, r.node(key, l.wallOffset))
+			nodes = append(nodes, r.node(key, calendar{offset: l.wallOffset}))
 			l.it.Next()
 		case l.recursive:
 			child := k[:len(prefix)+slash]
@@ -165,7 +165,7 @@ func (t *Tree) List(ctx context.Context, key string, opts kv.GetOptions, each fu
 		return fmt.Errorf("tree: list %q: %w", key, err)
 	}
 	if r != nil {
-		return each(max(index, r.modified), r.node(key, t.wallOffset.Load()))
+		return each(max(index, r.modified), r.node(key, calendar{offset: t.wallOffset.Load()}))
 	}
 	snap := db.NewSnapshot()
 	defer snap.Close()
@@ -196,7 +196,7 @@ func topNode(r pebble.Reader, key string, st state) (kv.Node, error) {
 	if err != nil {
 		return kv.Node{}, err
 	}
-	return rec.node(key, st.wallOffset), nil
+	return rec.node(key, calendar{offset: st.wallOffset}), nil
 }
 
 // A walker passes the nodes below a directory to a callback, depth first.
@@ -260,7 +260,7 @@ func (w *walker) child(key string) error {
 	if err != nil {
 		return fmt.Errorf("tree: list: %w of %q", err, key)
 	}
-	if err := w.each(r.node(key, w.wallOffset)); err != nil {
+	if err := w.each(r.node(key, calendar{offset: w.wallOffset})); err != nil {
 		return err
 	}
 	if w.it.Next(); !r.dir || !w.recursive {

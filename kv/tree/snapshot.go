@@ -116,7 +116,7 @@ func (t *Tree) Install(_ context.Context, dir string) (raftstore.Position, error
 		// Harmless: the old database is not used any more.
 		t.cfg.Logger.Warn("failed to close the replaced state", slog.Any("err", err))
 	}
-	if err := t.timer.reload(db); err != nil {
+	if err := errors.Join(t.timer.reload(db), t.loadLeases(db)); err != nil {
 		return raftstore.Position{}, fmt.Errorf("tree: install %s: %w", dir, err)
 	}
 	return st.pos, nil

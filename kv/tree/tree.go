@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/leases"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -35,6 +36,8 @@ type Config struct {
 	RecordBytes int64
 	// Logger receives the messages of the storage engine. Default: they are discarded.
 	Logger *slog.Logger
+	// Elapsed is the monotonic clock that times leases. Default: the time since New.
+	Elapsed func() time.Duration
 
 	// The fields below are set by this package only. All members of a cluster must
 	// have the same limits, because the history is part of the replicated state.
@@ -54,9 +57,10 @@ type Config struct {
 //	Watch                 waits in the hub; reads its ring of events or the changelog
 //	Install               opens a second Pebble database and swaps it in
 type Tree struct {
-	cfg   Config
-	hub   *hub
-	timer expiryTimer
+	cfg    Config
+	hub    *hub
+	timer  expiryTimer
+	leases *leases.Table
 
 	index      atomic.Uint64 // the store index; set after the commit
 	floor      atomic.Uint64 // the oldest index in the history; set before the commit
@@ -119,8 +123,8 @@ func (Levels) MaxLevel() int { return kv.MaxLevel }
 
 // CommandLevel implements [raftstore.Levels].
 func (Levels) CommandLevel(cmd []byte) (int, error) {
-	_, err := decodeCommand(cmd)
-	return 0, err
+	c, err := decodeCommand(cmd)
+	return c.level(), err
 }
 
 // New returns a Tree. Call Open before anything else.
@@ -150,9 +154,12 @@ func New(cfg Config) *Tree {
 	if cfg.memTable == 0 {
 		cfg.memTable = int(min(max(cfg.CacheBytes/4, 1<<20), 1<<30))
 	}
+	if start := time.Now(); cfg.Elapsed == nil {
+		cfg.Elapsed = func() time.Duration { return time.Since(start) }
+	}
 	return &Tree{
 		cfg: cfg, hub: newHub(cfg.limits), timer: expiryTimer{next: never, wake: make(chan struct{}, 1)},
-		cache: newRecordCache(cfg.RecordBytes),
+		cache: newRecordCache(cfg.RecordBytes), leases: leases.New(cfg.Elapsed),
 	}
 }
 
@@ -168,7 +175,8 @@ func (t *Tree) Open(_ context.Context, dir string) (raftstore.Position, error) {
 	}
 	t.setDatabase(db, st, hist)
 	t.hub.start(st.index, t.floor.Load())
-	if _, _, err = t.timer.load(db); err != nil {
+	_, _, err = t.timer.load(db)
+	if err = errors.Join(err, t.loadLeases(db)); err != nil {
 		return raftstore.Position{}, fmt.Errorf("tree: open %s: %w", dir, err)
 	}
 	return st.pos, nil

@@ -22,6 +22,7 @@ import (
 type Store interface {
 	kv.Store
 	kv.Lister
+	kv.Leaser
 	Index() uint64
 	Close() error
 }

@@ -19,11 +19,12 @@ import (
 
 // testTranscripts runs the commands in testdata and compares the results. After "do" each line is a command:
 //
-//	set|create|post|update KEY [VALUE] [ttl=D] [dir] [refresh]
-//	cas KEY VALUE [prev=V] [index=N] [ttl=D] [refresh]
+//	set|create|post|update KEY [VALUE] [ttl=D] [lease=NAME] [dir] [refresh]
+//	cas KEY VALUE [prev=V] [index=N] [ttl=D] [lease=NAME] [refresh]
 //	delete KEY [dir] [recursive];  cad KEY [prev=V] [index=N]
 //	get KEY [recursive];  index;  sleep D
 //	watch NAME KEY [recursive] [from=N];  events NAME
+//	grant NAME ttl=D;  keepalive NAME;  revoke NAME
 //
 // Keys and values may be Go string literals. Times are relative to the start of the transcript.
 func testTranscripts(t *testing.T, open Open) {
@@ -34,7 +35,7 @@ func testTranscripts(t *testing.T, open Open) {
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &script{start: time.Now(), watches: map[string]*collector{}}
+				s := &script{start: time.Now(), watches: map[string]*collector{}, leases: map[string]kv.LeaseID{}}
 				defer func() { s.close(t) }()
 				datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) string {
 					switch d.Cmd {
@@ -66,6 +67,7 @@ type script struct {
 	store   Store
 	start   time.Time
 	watches map[string]*collector
+	leases  map[string]kv.LeaseID
 }
 
 func (s *script) close(t *testing.T) {
@@ -90,27 +92,29 @@ func (s *script) do(t *testing.T, line string) string {
 		return ""
 	}
 	ctx := t.Context()
-	ttl := opts.duration(t, "ttl")
+	ttl, lease := opts.duration(t, "ttl"), s.leases[opts["lease"]]
 	cond := kv.Condition{PrevValue: opts["prev"], PrevIndex: opts.uint(t, "index")}
 	var ev kv.Event
 	var err error
 	switch key := arg(1); words[0] {
 	case "set":
-		ev, err = s.store.Set(ctx, key, arg(2), kv.SetOptions{TTL: ttl, Dir: opts.has("dir"), Refresh: opts.has("refresh")})
+		ev, err = s.store.Set(ctx, key, arg(2), kv.SetOptions{TTL: ttl, Lease: lease, Dir: opts.has("dir"), Refresh: opts.has("refresh")})
 	case "create":
-		ev, err = s.store.Create(ctx, key, arg(2), kv.CreateOptions{TTL: ttl, Dir: opts.has("dir")})
+		ev, err = s.store.Create(ctx, key, arg(2), kv.CreateOptions{TTL: ttl, Lease: lease, Dir: opts.has("dir")})
 	case "post":
-		ev, err = s.store.CreateInOrder(ctx, key, arg(2), kv.CreateOptions{TTL: ttl, Dir: opts.has("dir")})
+		ev, err = s.store.CreateInOrder(ctx, key, arg(2), kv.CreateOptions{TTL: ttl, Lease: lease, Dir: opts.has("dir")})
 	case "update":
-		ev, err = s.store.Update(ctx, key, arg(2), kv.UpdateOptions{TTL: ttl, Refresh: opts.has("refresh")})
+		ev, err = s.store.Update(ctx, key, arg(2), kv.UpdateOptions{TTL: ttl, Lease: lease, Refresh: opts.has("refresh")})
 	case "cas":
-		ev, err = s.store.CompareAndSwap(ctx, key, arg(2), cond, kv.UpdateOptions{TTL: ttl, Refresh: opts.has("refresh")})
+		ev, err = s.store.CompareAndSwap(ctx, key, arg(2), cond, kv.UpdateOptions{TTL: ttl, Lease: lease, Refresh: opts.has("refresh")})
 	case "delete":
 		ev, err = s.store.Delete(ctx, key, kv.DeleteOptions{Dir: opts.has("dir"), Recursive: opts.has("recursive")})
 	case "cad":
 		ev, err = s.store.CompareAndDelete(ctx, key, cond)
 	case "get":
 		ev, err = s.store.Get(ctx, key, kv.GetOptions{Recursive: opts.has("recursive"), Sorted: true})
+	case "grant", "keepalive", "revoke":
+		return s.lease(ctx, words[0], key, ttl)
 	case "index":
 		return fmt.Sprint(s.store.Index())
 	case "sleep":
@@ -130,9 +134,28 @@ func (s *script) do(t *testing.T, line string) string {
 		t.Fatalf("unknown command %q", line)
 	}
 	if err != nil {
-		return err.Error()
+		return strings.Replace(err.Error(), "Lease not found ("+lease.String(), "Lease not found ("+opts["lease"], 1)
 	}
 	return s.event(ev)
+}
+
+func (s *script) lease(ctx context.Context, verb, name string, ttl time.Duration) string {
+	l, err := kv.Lease{ID: s.leases[name]}, error(nil)
+	switch verb {
+	case "grant":
+		l, err = s.store.Grant(ctx, ttl)
+		s.leases[name] = l.ID
+	case "keepalive":
+		l, err = s.store.KeepAlive(ctx, l.ID)
+	default:
+		if err = s.store.Revoke(ctx, l.ID); err == nil {
+			return "revoked " + name
+		}
+	}
+	if err != nil {
+		return strings.Replace(err.Error(), "("+s.leases[name].String(), "("+name, 1)
+	}
+	return fmt.Sprintf("lease %s of %v, %d detached", name, l.TTL, l.Detached)
 }
 
 func (s *script) watch(name, key string, opts kv.WatchOptions) string {
