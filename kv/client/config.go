@@ -33,7 +33,7 @@ type Config struct {
 	// carried it out. Set it only if repeated writes do no harm: a repeated Create can fail
 	// with ErrKeyExists, and a repeated CreateInOrder can create two keys.
 	RepeatWrites bool
-	// WatchRenewal is how long a watch waits for an event before it sends a new request. If
+	// WatchRenewal is how long a watch waits for a sign of life before it sends a new request. If
 	// the member has lost its leader, the watch then moves to another member. Default: 30 s.
 	WatchRenewal time.Duration
 	// Transport replaces the HTTP transport. If it is set, the client ignores TLS.

@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -36,6 +37,9 @@ const searchTime = 2 * time.Minute
 //	                               |
 //	                               +-> (no event within WatchRenewal) -> poll ...
 //
+// A member of Strake keeps the poll open instead, and sends all events. It marks this by a first event
+// with the action "progress", and repeats that event while the watch is quiet.
+//
 // Watch sends the first poll. The caller's loop over Events sends all others, so the watcher
 // needs no goroutine. The current poll is canceled when the context or the loop ends.
 type watcher struct {
@@ -45,6 +49,9 @@ type watcher struct {
 	began     uint64 // store index when the watch began
 	next      uint64 // index of the first event that the next poll may return
 	poll      *streamBody
+	events    *json.Decoder // of poll
+	streams   bool          // poll has sent a progress event
+	opened    time.Time     // of poll
 	polled    uint64        // store index when the current poll began
 	empty     []emptyPoll   // polls without an event since the last event or error, oldest first
 	pause     time.Duration // before the next poll
@@ -82,13 +89,17 @@ func (c *Client) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*
 func (w *watcher) run(ctx context.Context, yield func(kv.Event, error) bool) {
 	defer func() { w.poll.Close() }()
 	for {
-		opened := time.Now()
 		ev, err := w.read()
-		_ = w.poll.Close() // nothing more to read
+		w.streams = err == nil && (w.streams || ev.Action == actionProgress)
+		if !w.streams {
+			_ = w.poll.Close() // nothing more to read
+		}
 		if !errors.Is(err, errRenew) {
 			w.empty = nil // measure searchTime from now: a server that was down has not searched its history
 		}
 		switch {
+		case err == nil && ev.Action == actionProgress:
+			w.next = max(w.next, ev.Index+1)
 		case err == nil:
 			w.next = ev.Index + 1
 			w.pause = 0
@@ -97,9 +108,13 @@ func (w *watcher) run(ctx context.Context, yield func(kv.Event, error) bool) {
 			}
 		case errors.Is(err, errRenew):
 			w.renew(ctx)
-		case time.Since(opened) > maxPause:
+		case time.Since(w.opened) > maxPause:
 			w.pause = 0 // no failure: the server or a proxy limits the duration of polls
 		}
+		if w.streams && ctx.Err() == nil {
+			continue
+		}
+		_ = w.poll.Close()
 		if err := w.reopen(ctx); err != nil {
 			yield(kv.Event{}, &kv.WatchError{Resume: w.next, Err: err})
 			return
@@ -107,9 +122,11 @@ func (w *watcher) run(ctx context.Context, yield func(kv.Event, error) bool) {
 	}
 }
 
+const actionProgress kv.Action = "progress"
+
 var errRenew = errors.New("no event within Config.WatchRenewal")
 
-// read waits for the event of the current poll. An empty or incomplete body is an error.
+// read waits for the next event of the current poll. An empty or incomplete body is an error.
 func (w *watcher) read() (kv.Event, error) {
 	var expired atomic.Bool
 	poll := w.poll // the timer may fire after w.poll has changed
@@ -117,20 +134,27 @@ func (w *watcher) read() (kv.Event, error) {
 		expired.Store(true)
 		poll.cancel()
 	})
-	b, err := io.ReadAll(poll)
+	var b json.RawMessage
+	err := w.events.Decode(&b)
+	isBegun := err != nil && hasText(w.events.Buffered())
+	if err == nil && !w.streams && !bytes.Contains(b[:min(len(b), 22)], []byte(actionProgress)) {
+		_, _ = io.Copy(io.Discard, poll) // the connection can be reused after the end of the body
+	}
 	timer.Stop()
-	if err != nil && len(b) == 0 && expired.Load() {
+	if err != nil && !isBegun && expired.Load() {
 		return kv.Event{}, errRenew
 	}
 	if err != nil {
 		return kv.Event{}, err
 	}
-	if len(bytes.TrimSpace(b)) == 0 {
-		return kv.Event{}, io.ErrUnexpectedEOF
-	}
 	ev, err := decodeEvent(b, 0)
 	ev.Index = ev.Node.ModifiedIndex
 	return ev, err
+}
+
+func hasText(r io.Reader) bool {
+	b, _ := io.ReadAll(r) // it reads from memory
+	return len(bytes.TrimSpace(b)) > 0
 }
 
 // renew advances the start index of a quiet watch, so that the index does not fall out of the
@@ -208,6 +232,7 @@ func (w *watcher) reopen(ctx context.Context) error {
 // open starts a poll.
 func (w *watcher) open(ctx context.Context) error {
 	q := url.Values{"wait": {"true"}, "recursive": {strconv.FormatBool(w.recursive)}}
+	q.Set("progress", strconv.FormatInt(w.client.cfg.WatchRenewal.Milliseconds()*4/5, 10))
 	if w.next > 0 {
 		q.Set("waitIndex", strconv.FormatUint(w.next, 10))
 	}
@@ -219,6 +244,7 @@ func (w *watcher) open(ctx context.Context) error {
 		return decodeError(resp)
 	}
 	w.poll, w.polled = resp.stream, storeIndex(resp.header)
+	w.events, w.streams, w.opened = json.NewDecoder(w.poll), false, time.Now()
 	return nil
 }
 

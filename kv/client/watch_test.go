@@ -265,8 +265,8 @@ func TestAnIdleWatchIsNotTimedOut(t *testing.T) {
 		got.expect(t, "/a=1")
 		cancel()
 		<-got.done
-		if polls != 2 {
-			t.Errorf("%d polls, want 2", polls)
+		if polls != 1 {
+			t.Errorf("%d polls, want 1", polls)
 		}
 	})
 }

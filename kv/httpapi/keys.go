@@ -262,6 +262,11 @@ func (a *API) serveWatch(ctx, shutdown context.Context, w fastpath.ResponseWrite
 	defer context.AfterFunc(shutdown, cancel)()
 
 	q := &r.params
+	if q.progress > 0 {
+		copied := *r // r itself would move to the heap
+		a.serveProgress(ctx, w, &copied, key)
+		return
+	}
 	watch, err := a.cfg.Store.Watch(ctx, key, kv.WatchOptions{Recursive: q.recursive, From: q.waitIndex})
 	if err != nil {
 		a.writeError(ctx, w, r, err)

@@ -37,13 +37,14 @@ const (
 	refresh
 	value
 	lease
+	progress
 	numParams
 )
 
 var paramNames = [numParams]string{
 	"prevIndex", "waitIndex", "recursive", "sorted", "wait", "dir", "quorum",
 	"stream", "prevValue", "noValueOnSuccess", "ttl", "prevExist", "refresh",
-	"value", "lease",
+	"value", "lease", "progress",
 }
 
 // form has the first value of each known parameter.
@@ -64,6 +65,8 @@ type params struct {
 
 	ttl   time.Duration // 0: no expiration
 	lease kv.LeaseID
+
+	progress time.Duration // see serveProgress
 }
 
 // conditional reports whether prevValue or prevIndex is given.
@@ -150,6 +153,7 @@ func (f *form) check(method string) (params, error) {
 	if q.refresh && q.ttl == 0 {
 		c.fail(kv.CodeRefreshTTLRequired, "No TTL value set")
 	}
+	q.progress = c.progress()
 	if f.given[lease] && c.err == nil {
 		q.lease, c.err = parseLease(f.values[lease])
 	}

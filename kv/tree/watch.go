@@ -29,6 +29,7 @@ type watcher struct {
 	next       uint64   // cursor: the first index not polled
 	removedAt  []uint64 // indexes of events that removed the key together with a directory above it, ascending
 	idle       bool
+	removed    bool // it is no longer in the trie
 	lostEvents bool // the history no longer has the event at next
 }
 
@@ -67,6 +68,7 @@ func (t *Tree) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*kv
 		for {
 			evs, err := t.fetch(ctx, w)
 			if err != nil {
+				t.hub.remove(w)
 				yield(kv.Event{}, &kv.WatchError{Resume: t.hub.cursor(w), Err: err})
 				return
 			}
@@ -278,6 +280,10 @@ func (h *hub) register(w *watcher) (uint64, error) {
 func (h *hub) remove(w *watcher) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if w.idle && !w.removed { // no event has matched since its last poll
+		w.next = max(w.next, h.index+1)
+	}
+	w.removed = true
 	h.root.remove(w, w.key)
 }
 
