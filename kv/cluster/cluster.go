@@ -50,7 +50,7 @@ import (
 // The keys of this package.
 const (
 	sizeKey       = "/_cluster/store/size"       // wanted number of members
-	heartbeatsKey = "/_cluster/store/heartbeats" // has a key with a TTL for each healthy member
+	heartbeatsKey = "/_cluster/store/heartbeats" // has a key with a lease or a TTL for each healthy member
 	lockKey       = "/_cluster/store/lock"       // held during each change of the members
 	leavingKey    = "/_cluster/store/leaving"    // has a key with a TTL for each machine that waits for a successor
 	removalsKey   = "/_cluster/store/removals"   // has a key for each removal that is decided, until it is complete
@@ -186,7 +186,7 @@ type Member struct {
 	kv.Member
 	// Machine is zero if the member is not in the list of machines.
 	Machine trust.Machine
-	// Healthy is true if the member has recently written to the store.
+	// Healthy is true if the member has recently reached a quorum, and has applied all writes.
 	Healthy bool
 	// Leaving is true while [Node.Remove] takes its machine out.
 	Leaving bool

@@ -89,7 +89,7 @@ func (n *Node) Member() *member.Member {
 // itself, which proves that it is up. Each check has these steps:
 //
 //  1. If the directory has the data of a member, start the member.
-//  2. Write a heartbeat through that member. If this succeeds, the check is complete.
+//  2. Send a heartbeat through that member. If this succeeds, the check is complete.
 //  3. Read the status from the other machines.
 //  4. If the store has too few members, or a member leaves or has no heartbeat for ReplaceAfter, take
 //     the lock, and add this machine as a learner. The raft leader promotes it when it has caught up.
@@ -280,6 +280,7 @@ type localMember struct {
 	*member.Member
 	cancel context.CancelFunc // ends tasks
 	tasks  sync.WaitGroup
+	lease  kv.Lease // of the heartbeat, or zero; owned by check
 }
 
 // startMember starts the member. A member without data needs the list of all members.
@@ -350,7 +351,10 @@ func (c *controller) stopMember() {
 func (m *localMember) heartbeat(ctx context.Context, ttl time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_, err := m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{TTL: ttl, Refresh: true})
+	err := m.renewLease(ctx, ttl)
+	if errors.Is(err, errors.ErrUnsupported) {
+		_, err = m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{TTL: ttl, Refresh: true})
+	}
 	if errors.Is(err, kv.ErrKeyNotFound) {
 		_, err = m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{TTL: ttl})
 	}
@@ -358,6 +362,23 @@ func (m *localMember) heartbeat(ctx context.Context, ttl time.Duration) error {
 		return fmt.Errorf("the member on this machine reaches no quorum: %w", err)
 	}
 	return nil
+}
+
+// renewLease writes only if the lease or its key is gone.
+func (m *localMember) renewLease(ctx context.Context, ttl time.Duration) error {
+	l, err := kv.Lease{}, error(kv.ErrLeaseNotFound)
+	if m.lease.ID != 0 {
+		l, err = m.KeepAlive(ctx, m.lease.ID)
+	}
+	if errors.Is(err, kv.ErrLeaseNotFound) {
+		l, err = m.Grant(ctx, ttl)
+	}
+	if err == nil && l != m.lease {
+		if _, err = m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{Lease: l.ID}); err == nil {
+			m.lease = l
+		}
+	}
+	return err
 }
 
 // serve serves HTTP until ctx ends.

@@ -145,6 +145,13 @@ func New(cfg Config) (*Agent, error) {
 // Joined returns a channel that is closed when the machine is registered.
 func (a *Agent) Joined() <-chan struct{} { return a.joined }
 
+// Registration returns the registration of the machine, or nil before Joined.
+func (a *Agent) Registration() *registry.Registration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.registration
+}
+
 // Run registers the machine and runs its units until ctx ends. Then it returns
 // nil, and the units keep running. Run can be called once.
 //
@@ -177,7 +184,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 	})
 	goroutines.Go(func() { a.updateFacts(ctx, reg) })
-	goroutines.Go(func() { a.publisher.run(ctx) })
+	goroutines.Go(func() { a.publisher.run(ctx, reg) })
 	a.reconcile(ctx, machine, stopAlone)
 	goroutines.Wait()
 	if err := context.Cause(ctx); errors.Is(err, registry.ErrSuperseded) {
@@ -213,8 +220,12 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 			return nil
 		case <-time.After(delay):
 		}
+		lease := reg.Lease()
 		switch err := reg.Heartbeat(ctx); {
 		case err == nil:
+			if reg.Lease() != lease {
+				notify(a.publisher.changed)
+			}
 			a.progress.heartbeat(delay)
 			delay = a.cfg.TTL / 3
 		case errors.Is(err, registry.ErrSuperseded):

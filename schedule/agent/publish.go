@@ -18,13 +18,15 @@ import (
 const parallelWrites = 5
 
 // publisher writes the states of the machine's units to the registry. It writes changes
-// immediately, and renews all entries before they expire. It retries failed writes.
+// immediately, and keeps the entries alive, see [registry.Registration.Lease]. It retries failed writes.
 type publisher struct {
 	reg     *registry.Registry
 	machine string
 	ttl     time.Duration
 	log     *slog.Logger
 	changed chan struct{} // capacity 1; has an element if records may have changed
+
+	registration *registry.Registration // set by run
 
 	mu    sync.Mutex
 	units map[string]*publication // guarded by mu
@@ -45,6 +47,7 @@ type record struct {
 type publication struct {
 	current   record
 	published record
+	lease     kv.Lease // of the machine, before the last write or refresh
 	// unknown is true if the registry may not hold the last published record, for example after
 	// a failed write.
 	unknown bool
@@ -81,7 +84,8 @@ func (p *publisher) set(current map[string]record) {
 }
 
 // run writes to the registry until ctx ends.
-func (p *publisher) run(ctx context.Context) {
+func (p *publisher) run(ctx context.Context, reg *registry.Registration) {
+	p.registration = reg
 	period := p.ttl * 4 / 5
 	if p.ttl <= 10*time.Second {
 		period = p.ttl / 2
@@ -96,7 +100,7 @@ func (p *publisher) run(ctx context.Context) {
 		case <-p.changed:
 		case <-retry:
 		case <-refresh.C:
-			all = true
+			all = all || reg.Lease().ID == 0
 		}
 		errs := p.publish(ctx, all)
 		if len(errs) == 0 {
@@ -113,16 +117,17 @@ func (p *publisher) run(ctx context.Context) {
 // publish writes the records that have changed. If all is set, it also renews
 // the TTL of the unchanged records.
 func (p *publisher) publish(ctx context.Context, all bool) []error {
+	lease := p.registration.Lease()
 	p.mu.Lock()
 	var names []string
 	for name, pub := range p.units {
-		if all || !pub.upToDate() {
+		if all || !pub.upToDate() || pub.lease != lease {
 			names = append(names, name)
 		}
 	}
 	p.mu.Unlock()
 	slices.Sort(names)
-	return forEach(names, func(name string) error { return p.publishUnit(ctx, name) })
+	return forEach(names, func(name string) error { return p.publishUnit(ctx, name, lease) })
 }
 
 // forEach calls the function f for all names, with at most parallelWrites calls
@@ -158,24 +163,27 @@ func forEach(names []string, f func(name string) error) []error {
 	return errs
 }
 
-// publishUnit writes the current record of a unit, or renews its TTL.
-func (p *publisher) publishUnit(ctx context.Context, name string) error {
+// publishUnit writes the current record of a unit, or refreshes it.
+func (p *publisher) publishUnit(ctx context.Context, name string, lease kv.Lease) error {
 	p.mu.Lock()
 	pub := p.units[name]
 	before := *pub
 	p.mu.Unlock()
 
 	var err error
-	if before.upToDate() {
-		err = p.refresh(ctx, name, before.current)
-	} else {
+	before.unknown = before.unknown || before.lease.ID != lease.ID
+	isChanged := !before.upToDate()
+	if isChanged {
 		err = p.write(ctx, name, before)
+	}
+	if err == nil && !before.unknown && before.current != (record{}) && (!isChanged || before.lease != lease) {
+		err = p.refresh(ctx, name, before.current)
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pub.unknown = err != nil; err == nil {
-		pub.published = before.current
+		pub.published, pub.lease = before.current, lease
 	}
 	if pub.upToDate() && pub.current == (record{}) {
 		delete(p.units, name)
@@ -188,31 +196,27 @@ func (p *publisher) write(ctx context.Context, name string, pub publication) err
 		return p.remove(ctx, name)
 	}
 	if pub.unknown || p.unitState(name, pub.published) != p.unitState(name, pub.current) {
-		if err := p.reg.PublishState(ctx, p.unitState(name, pub.current), p.ttl); err != nil {
+		if err := p.registration.PublishState(ctx, p.unitState(name, pub.current)); err != nil {
 			return err
 		}
 	}
 	if pub.current.leaving {
-		return p.reg.SetLeaving(ctx, name, p.machine, p.ttl)
+		return p.registration.SetLeaving(ctx, name)
 	}
 	if !pub.unknown && pub.published.launched == pub.current.launched && !pub.published.leaving {
 		return nil
 	}
 	if pub.current.launched {
-		return p.reg.SetLaunched(ctx, name, p.machine, p.ttl)
+		return p.registration.SetLaunched(ctx, name)
 	}
 	return p.reg.ClearLaunched(ctx, name, p.machine)
 }
 
 func (p *publisher) refresh(ctx context.Context, name string, rec record) error {
-	if err := p.reg.RefreshState(ctx, p.unitState(name, rec), p.ttl); err != nil || !rec.launched {
+	if err := p.registration.Refresh(ctx, p.unitState(name, rec), rec.launched && !rec.leaving); err != nil || !rec.leaving {
 		return err
 	}
-	err := p.reg.RefreshLaunched(ctx, name, p.ttl)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return p.reg.SetLaunched(ctx, name, p.machine, p.ttl)
-	}
-	return err
+	return p.registration.SetLeaving(ctx, name)
 }
 
 func (p *publisher) unitState(name string, rec record) registry.UnitState {

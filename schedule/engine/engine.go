@@ -36,11 +36,20 @@ type Config struct {
 	// failed request to the store is retried. The lease expires after five intervals.
 	// The minimum is 200 ms. Default DefaultInterval.
 	Interval time.Duration
+	// Agent is the agent of this machine. The leadership then hangs on the machine's lease, and needs no
+	// writes. Stop the agent when the engine ends. Default: the engine renews a TTL.
+	Agent Registered
 	// Journal supplies the log lines that are stored with a failed rollout. Default: no lines
 	// are stored.
 	Journal JournalSource
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger
+}
+
+// Registered is a machine that joins the registry, such as an agent.Agent.
+type Registered interface {
+	// Registration returns nil until the machine has joined.
+	Registration() *registry.Registration
 }
 
 // Engine takes part in the election of a leader, and schedules units while it leads.
@@ -137,10 +146,22 @@ func (e *Engine) campaign(ctx context.Context) (*registry.Lease, time.Time) {
 	return nil, time.Time{}
 }
 
-// waitForNoLeader waits until there is no leader, but at most for one TTL of the lease. If
-// the watch fails earlier, it returns false, and the caller must wait before it retries.
+func (e *Engine) registration() *registry.Registration {
+	if e.cfg.Agent == nil {
+		return nil
+	}
+	return e.cfg.Agent.Registration()
+}
+
+// waitForNoLeader waits until there is no leader, but at most for one TTL of the lease, so that the engine
+// notices an outage of the store. If the watch fails earlier, it returns false, and the caller must wait
+// before it retries.
 func (e *Engine) waitForNoLeader(ctx context.Context) bool {
-	watchCtx, cancel := context.WithTimeout(ctx, e.leaseTTL)
+	limit := e.leaseTTL
+	if reg := e.registration(); reg != nil && reg.Lease().ID != 0 {
+		limit = reloadInterval // an outage ends no lease
+	}
+	watchCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := e.cfg.Registry.WaitForNoLeader(watchCtx)
 	return err == nil || watchCtx.Err() != nil
@@ -180,10 +201,18 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 	l := newLeader(e)
 	var running sync.WaitGroup
 	running.Go(func() { l.rollouts.run(leadCtx) })
+	running.Go(func() { // the next renewal may not ask the store
+		if e.cfg.Agent != nil && e.cfg.Registry.WaitForNoLeader(leadCtx) == nil {
+			stop(registry.ErrLeaseLost)
+		}
+	})
 	l.run(leadCtx, lease.Wait)
 	stop(nil)
 	running.Wait()
 	err := <-renewed
+	if cause := context.Cause(leadCtx); errors.Is(cause, registry.ErrLeaseLost) {
+		err = cause
+	}
 	e.counters.leadershipEnded(err != nil)
 	if err != nil {
 		e.log.Warn("engine leadership lost", "err", err)
@@ -213,7 +242,7 @@ func (e *Engine) renewLease(ctx context.Context, lease *registry.Lease, acquired
 		}
 		start := time.Now()
 		renewCtx, cancel := context.WithDeadline(ctx, deadline)
-		err := lease.Renew(renewCtx)
+		err := lease.RenewWith(renewCtx, e.registration())
 		cancel()
 		switch {
 		case err == nil:

@@ -142,7 +142,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Journal: f, Logger: log}); err != nil {
+	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Logger: log}); err != nil {
 		return err
 	}
 	metrics := prometheus.NewRegistry()

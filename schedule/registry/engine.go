@@ -48,7 +48,8 @@ type Lease struct {
 	Wait time.Duration
 
 	mu    sync.Mutex
-	index uint64 // ModifiedIndex of the last successful write; guarded by mu
+	index uint64   // ModifiedIndex of the last successful write; guarded by mu
+	bound kv.Lease // of the machine at that write, or zero; guarded by mu
 }
 
 // AcquireLease makes this engine the leader for ttl. If another engine leads, it fails with
@@ -95,17 +96,32 @@ func (l *Lease) replace(ctx context.Context, me Leader) (kv.Event, error) {
 // Renew extends the lease by its TTL. After ErrLeaseLost the engine must stop leading.
 // After any other error the caller can retry: the lease remains valid until the TTL has
 // passed since the last success.
-func (l *Lease) Renew(ctx context.Context) error {
+func (l *Lease) Renew(ctx context.Context) error { return l.RenewWith(ctx, nil) }
+
+// RenewWith is like Renew, but hangs the lease on that of a machine, if this one lasts long enough. It then
+// sends no request, and the leadership may last until the registration ends. reg may be nil.
+func (l *Lease) RenewWith(ctx context.Context, reg *Registration) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	ev, err := l.r.compareAndSwap(ctx, l.r.keys.lease(), l.value, kv.Condition{PrevIndex: l.index}, l.ttl)
+	var machine kv.Lease
+	life := lifetime{ttl: l.ttl}
+	if reg != nil {
+		if p := reg.presence.Load(); p.ID != 0 && time.Until(p.until) >= l.ttl {
+			machine, life = p.Lease, lifetime{lease: p.ID}
+		}
+	}
+	if machine.ID != 0 && machine == l.bound {
+		return nil
+	}
+	l.bound = kv.Lease{}
+	ev, err := l.r.swapFor(ctx, l.r.keys.lease(), l.value, kv.Condition{PrevIndex: l.index}, life)
 	if conditionFailed(err) {
 		err = ErrLeaseLost
 	}
 	if err != nil {
 		return fmt.Errorf("engine lease: %w", err)
 	}
-	l.index = ev.Node.ModifiedIndex
+	l.index, l.bound = ev.Node.ModifiedIndex, machine
 	return nil
 }
 

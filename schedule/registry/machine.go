@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"regexp"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
@@ -176,16 +177,20 @@ func checkMachine(m Machine) error {
 }
 
 // Registration is the membership of a machine in the cluster. It expires if Heartbeat is
-// not called within the TTL.
+// not called within the TTL. If the store is a [kv.Leaser], it hangs on a lease, and a heartbeat writes
+// nothing.
 type Registration struct {
 	r           *Registry
 	id          string
 	ttl         time.Duration
 	incarnation string
+	presence    atomic.Pointer[presence] // stored under mu, when the machine's key hangs on it
 
 	mu    sync.Mutex
 	value string // guarded by mu
 	index uint64 // ModifiedIndex of the last successful write; guarded by mu
+	// inDoubt is true after a failed write, which may have changed the key; guarded by mu
+	inDoubt bool
 }
 
 // Join registers a machine for ttl. If the ID is already registered, it fails with
@@ -200,23 +205,28 @@ func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl 
 		return nil, &InvalidError{Err: err}
 	}
 	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), ttl: ttl, incarnation: incarnation}
-	ev, err := r.create(ctx, r.keys.machineObject(m.ID), reg.value, ttl)
+	var ev kv.Event
+	p, err := reg.renewLease(ctx, 0)
+	if err == nil {
+		ev, err = r.createFor(ctx, r.keys.machineObject(m.ID), reg.value, reg.lifetime(p.Lease))
+	}
 	if errors.Is(err, kv.ErrKeyExists) {
-		ev, err = reg.replace(ctx, m)
+		ev, err = reg.replace(ctx, m, reg.lifetime(p.Lease))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("machine %s: %w", m.ID, err)
 	}
 	reg.index = ev.Node.ModifiedIndex
+	reg.presence.Store(&p)
 	return reg, nil
 }
 
 // replace replaces the registration of an earlier process of the same machine.
-func (reg *Registration) replace(ctx context.Context, m Machine) (kv.Event, error) {
+func (reg *Registration) replace(ctx context.Context, m Machine, life lifetime) (kv.Event, error) {
 	key := reg.r.keys.machineObject(m.ID)
 	old, err := reg.r.read(ctx, key, false)
 	if errors.Is(err, kv.ErrKeyNotFound) {
-		return reg.r.create(ctx, key, reg.value, reg.ttl)
+		return reg.r.createFor(ctx, key, reg.value, life)
 	}
 	if err != nil {
 		return kv.Event{}, err
@@ -225,7 +235,7 @@ func (reg *Registration) replace(ctx context.Context, m Machine) (kv.Event, erro
 	if err != nil || m.Identity == "" || registered.Identity != m.Identity {
 		return kv.Event{}, ErrMachineExists
 	}
-	ev, err := reg.r.compareAndSwap(ctx, key, reg.value, kv.Condition{PrevIndex: old.Node.ModifiedIndex}, reg.ttl)
+	ev, err := reg.r.swapFor(ctx, key, reg.value, kv.Condition{PrevIndex: old.Node.ModifiedIndex}, life)
 	if conditionFailed(err) {
 		return kv.Event{}, ErrMachineExists
 	}
@@ -238,8 +248,23 @@ func (reg *Registration) replace(ctx context.Context, m Machine) (kv.Event, erro
 func (reg *Registration) Heartbeat(ctx context.Context) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
+	last := reg.Lease()
+	p, err := reg.renewLease(ctx, last.ID)
+	if err == nil && (p.ID == 0 || p.Lease != last || reg.inDoubt) {
+		err = reg.keep(ctx, reg.lifetime(p.Lease))
+		reg.inDoubt = err != nil
+	}
+	if err != nil {
+		return fmt.Errorf("machine %s: %w", reg.id, err)
+	}
+	reg.presence.Store(&p)
+	return nil
+}
+
+// keep gives the machine's key a new lifetime, and creates the key if it is gone.
+func (reg *Registration) keep(ctx context.Context, life lifetime) error {
 	key := reg.r.keys.machineObject(reg.id)
-	err := reg.refresh(ctx, key)
+	err := reg.refresh(ctx, key, life)
 	if errors.Is(err, kv.ErrCompareFailed) {
 		// Either another process wrote the key, or an earlier heartbeat succeeded
 		// and its response was lost. The value tells which.
@@ -250,22 +275,19 @@ func (reg *Registration) Heartbeat(ctx context.Context) error {
 			err = ErrSuperseded
 		case err == nil:
 			reg.index, reg.value = ev.Node.ModifiedIndex, ev.Node.Value
-			err = reg.refresh(ctx, key)
+			err = reg.refresh(ctx, key, life)
 		}
 	}
 	if errors.Is(err, kv.ErrKeyNotFound) {
 		var ev kv.Event
-		if ev, err = reg.r.create(ctx, key, reg.value, reg.ttl); err == nil {
+		if ev, err = reg.r.createFor(ctx, key, reg.value, life); err == nil {
 			reg.index = ev.Node.ModifiedIndex
 		}
 	}
 	if errors.Is(err, kv.ErrKeyExists) {
-		err = ErrSuperseded
+		return ErrSuperseded
 	}
-	if err != nil {
-		return fmt.Errorf("machine %s: %w", reg.id, err)
-	}
-	return nil
+	return err
 }
 
 // owns reports whether a value comes from this registration. The response to Update may have been lost.
@@ -286,19 +308,23 @@ func (reg *Registration) Update(ctx context.Context, m Machine) error {
 	if err := checkMachine(m); err != nil {
 		return &InvalidError{Err: err}
 	}
-	ev, err := reg.r.compareAndSwap(ctx, reg.r.keys.machineObject(reg.id), value, kv.Condition{PrevIndex: reg.index}, reg.ttl)
-	if err != nil {
+	ev, err := reg.r.swapFor(ctx, reg.r.keys.machineObject(reg.id), value, kv.Condition{PrevIndex: reg.index}, reg.lifetime(reg.Lease()))
+	if reg.inDoubt = reg.inDoubt || err != nil; err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
 	reg.value, reg.index = value, ev.Node.ModifiedIndex
 	return nil
 }
 
-// refresh extends the TTL if no other process has written the key.
-func (reg *Registration) refresh(ctx context.Context, key string) error {
+// refresh renews the lifetime if no other process has written the key.
+func (reg *Registration) refresh(ctx context.Context, key string, life lifetime) error {
 	ctx, cancel := context.WithTimeout(ctx, reg.r.timeout)
 	defer cancel()
-	ev, err := reg.r.store.CompareAndSwap(ctx, key, "", kv.Condition{PrevIndex: reg.index}, kv.UpdateOptions{TTL: reg.ttl, Refresh: true})
+	value, opts := "", kv.UpdateOptions{TTL: life.ttl, Refresh: true}
+	if life.lease != 0 {
+		value, opts = reg.value, kv.UpdateOptions{Lease: life.lease}
+	}
+	ev, err := reg.r.store.CompareAndSwap(ctx, key, value, kv.Condition{PrevIndex: reg.index}, opts)
 	if err != nil {
 		return fmt.Errorf("refresh %s: %w", key, err)
 	}
@@ -311,6 +337,7 @@ func (reg *Registration) refresh(ctx context.Context, key string) error {
 func (reg *Registration) Leave(ctx context.Context) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
+	reg.presence.Store(&presence{Lease: reg.Lease()}) // the engine no longer relies on it
 	err := reg.r.compareAndDelete(ctx, reg.r.keys.machineObject(reg.id), kv.Condition{PrevValue: reg.value})
 	if err != nil && !conditionFailed(err) {
 		return fmt.Errorf("machine %s: %w", reg.id, err)

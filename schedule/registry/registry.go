@@ -160,20 +160,32 @@ func (r *Registry) write(ctx context.Context, verb, key string, file *unit.File,
 }
 
 func (r *Registry) set(ctx context.Context, key, value string, ttl time.Duration) (kv.Event, error) {
-	return r.write(ctx, "write", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.Set(ctx, key, value, kv.SetOptions{TTL: ttl})
-	})
+	return r.setFor(ctx, key, value, lifetime{ttl: ttl})
 }
 
 func (r *Registry) create(ctx context.Context, key, value string, ttl time.Duration) (kv.Event, error) {
-	return r.write(ctx, "create", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.Create(ctx, key, value, kv.CreateOptions{TTL: ttl})
-	})
+	return r.createFor(ctx, key, value, lifetime{ttl: ttl})
 }
 
 func (r *Registry) compareAndSwap(ctx context.Context, key, value string, cond kv.Condition, ttl time.Duration) (kv.Event, error) {
+	return r.swapFor(ctx, key, value, cond, lifetime{ttl: ttl})
+}
+
+func (r *Registry) setFor(ctx context.Context, key, value string, life lifetime) (kv.Event, error) {
+	return r.write(ctx, "write", key, nil, func(ctx context.Context) (kv.Event, error) {
+		return r.store.Set(ctx, key, value, kv.SetOptions{TTL: life.ttl, Lease: life.lease})
+	})
+}
+
+func (r *Registry) createFor(ctx context.Context, key, value string, life lifetime) (kv.Event, error) {
+	return r.write(ctx, "create", key, nil, func(ctx context.Context) (kv.Event, error) {
+		return r.store.Create(ctx, key, value, kv.CreateOptions{TTL: life.ttl, Lease: life.lease})
+	})
+}
+
+func (r *Registry) swapFor(ctx context.Context, key, value string, cond kv.Condition, life lifetime) (kv.Event, error) {
 	return r.write(ctx, "swap", key, nil, func(ctx context.Context) (kv.Event, error) {
-		return r.store.CompareAndSwap(ctx, key, value, cond, kv.UpdateOptions{TTL: ttl})
+		return r.store.CompareAndSwap(ctx, key, value, cond, kv.UpdateOptions{TTL: life.ttl, Lease: life.lease})
 	})
 }
 

@@ -103,13 +103,17 @@ func decodeState(name, machine, value string) (UnitState, error) {
 // PublishState stores the state of a unit on a machine. The state expires after ttl unless
 // it is published or refreshed again. A state without a hash is invalid.
 func (r *Registry) PublishState(ctx context.Context, s UnitState, ttl time.Duration) error {
+	return r.publishState(ctx, s, lifetime{ttl: ttl})
+}
+
+func (r *Registry) publishState(ctx context.Context, s UnitState, life lifetime) error {
 	if err := checkKey(s.Unit, s.Machine); err != nil {
 		return err
 	}
 	if s.State.Hash.IsZero() {
 		return invalidf("state of unit %s has no unit hash", s.Unit)
 	}
-	if _, err := r.set(ctx, r.keys.state(s.Unit, s.Machine), encodeState(s), ttl); err != nil {
+	if _, err := r.setFor(ctx, r.keys.state(s.Unit, s.Machine), encodeState(s), life); err != nil {
 		return fmt.Errorf("state of unit %s: %w", s.Unit, err)
 	}
 	return nil
@@ -136,10 +140,14 @@ func (r *Registry) RemoveState(ctx context.Context, unit, machine string) error 
 // SetLaunched reports that a machine has launched a unit. The report expires after ttl
 // unless it is refreshed.
 func (r *Registry) SetLaunched(ctx context.Context, unit, machine string, ttl time.Duration) error {
+	return r.setLaunched(ctx, unit, machine, lifetime{ttl: ttl})
+}
+
+func (r *Registry) setLaunched(ctx context.Context, unit, machine string, life lifetime) error {
 	if err := checkKey(unit, machine); err != nil {
 		return err
 	}
-	if _, err := r.set(ctx, r.keys.launched(unit), machine, ttl); err != nil {
+	if _, err := r.setFor(ctx, r.keys.launched(unit), machine, life); err != nil {
 		return fmt.Errorf("unit %s: %w", unit, err)
 	}
 	return nil
@@ -148,10 +156,18 @@ func (r *Registry) SetLaunched(ctx context.Context, unit, machine string, ttl ti
 // SetLeaving is like SetLaunched, for a unit that is stopping on the machine. The report of a destroyed
 // unit is gone, but a new unit of that name must wait, too. The report of another machine stays.
 func (r *Registry) SetLeaving(ctx context.Context, unit, machine string, ttl time.Duration) error {
-	if _, err := r.create(ctx, r.keys.launched(unit), machine, ttl); !errors.Is(err, kv.ErrKeyExists) {
-		return err
+	return r.setLeaving(ctx, unit, machine, lifetime{ttl: ttl})
+}
+
+func (r *Registry) setLeaving(ctx context.Context, unit, machine string, life lifetime) error {
+	_, err := r.swapFor(ctx, r.keys.launched(unit), machine, kv.Condition{PrevValue: machine}, life)
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		_, err = r.createFor(ctx, r.keys.launched(unit), machine, life)
 	}
-	return nil
+	if errors.Is(err, kv.ErrKeyExists) || errors.Is(err, kv.ErrCompareFailed) {
+		return nil
+	}
+	return err
 }
 
 // RefreshLaunched extends the TTL of the report of SetLaunched. If the report has expired or
