@@ -43,7 +43,8 @@ type config struct {
 	Machine struct {
 		Metadata  map[string]string
 		TTL       time.Duration
-		PortRange string `yaml:"port-range"`
+		DeadAfter time.Duration `yaml:"dead-after"`
+		PortRange string        `yaml:"port-range"`
 		Heal      bool
 	}
 	Store struct {
@@ -121,6 +122,8 @@ func (c *config) check() (err error) {
 	switch {
 	case c.Machine.TTL < 3*time.Second:
 		return errors.New("machine.ttl must be at least 3s")
+	case c.Machine.DeadAfter != 0 && c.Machine.DeadAfter < 3500*time.Millisecond:
+		return errors.New("machine.dead-after must be 0s or at least 3.5s")
 	case !slices.Contains([]int{1, 3, 5, 7}, c.Store.Members):
 		return errors.New("store.members must be 1, 3, 5 or 7")
 	case c.Store.ReplaceAfter < 5*time.Second:
@@ -166,7 +169,7 @@ func (c *config) userIDs() (ids []uint32, failed error) {
 func (c *config) node() node.Config {
 	cfg := node.Config{
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
-		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
+		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress,
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,

@@ -7,6 +7,8 @@ machine:
   metadata: {}
   ## Time without a heartbeat after which the units of this machine move to others.
   ttl: 10s
+  # Shorter time for a machine that no other machine reaches. 0s means 3.5s, unless you have raised the ttl.
+  dead-after: 0s
   ## Ports for units with Ports=dynamic:N.
   port-range: 20000-20999
   ## Restart services that fail or stay unhealthy, and then try another machine.

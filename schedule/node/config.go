@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule/dns"
+	"github.com/strakeproject/strake/schedule/internal/lookout"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/systemd"
 )
@@ -46,6 +47,9 @@ type Config struct {
 	Metadata map[string]string
 	// TTL is the time without a heartbeat after which the units move away. Default: 10 s.
 	TTL time.Duration
+	// DeadAfter ends the TTL early for a machine that no other machine reaches, not even its kernel. It must be
+	// at least 3.5 s. Default: 3.5 s, but with a TTL above its default, the TTL.
+	DeadAfter time.Duration
 	// PortRange has the ports for units with Ports=dynamic:N. Default: 20000 to 20999.
 	PortRange [2]uint16
 	// DisableHealing leaves a service that fails as it is. Default: it is restarted, and then moved.
@@ -131,6 +135,10 @@ type GatewayConfig struct {
 func (c *Config) fill() error {
 	c.Ports = Ports{cmp.Or(c.Ports.Client, 2379), cmp.Or(c.Ports.Peer, 2380), cmp.Or(c.Ports.API, 49153)}
 	c.Members, c.TTL, c.PortRange = cmp.Or(c.Members, 3), cmp.Or(c.TTL, 10*time.Second), cmp.Or(c.PortRange, [2]uint16{20000, 20999})
+	if c.DeadAfter == 0 && c.TTL > 10*time.Second {
+		c.DeadAfter = c.TTL
+	}
+	c.DeadAfter = cmp.Or(c.DeadAfter, lookout.MinDeadAfter)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if n := c.Network; n != nil {
 		c.Network = &NetworkConfig{cmp.Or(n.Range, netip.MustParsePrefix("10.244.0.0/16")), cmp.Or(n.Backend, "wireguard")}
@@ -155,6 +163,8 @@ func (c *Config) check() (err error) {
 		return errors.New("set only one of Systemd and Runner")
 	case c.TTL < time.Second || c.ReplaceAfter < 0:
 		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
+	case c.DeadAfter < lookout.MinDeadAfter:
+		return fmt.Errorf("DeadAfter is less than %v", lookout.MinDeadAfter)
 	case c.PortRange[0] == 0 || c.PortRange[0] > c.PortRange[1]:
 		return fmt.Errorf("%v is no range of ports", c.PortRange)
 	case c.Network != nil && !slices.Contains([]string{"wireguard", "vxlan", "host-gw"}, c.Network.Backend):

@@ -112,8 +112,9 @@ func (n *Node) openUnits(ctx context.Context) error {
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
 	cfg := fleet.Config{
-		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, Interval: time.Second, TLS: n.id.Client(), Logger: n.cfg.Logger,
-		Heal: !n.cfg.DisableHealing, MoveVolumes: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
+		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
+		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), time.Second), // so that the machine's lease outlasts that of the engine
+		Heal:     !n.cfg.DisableHealing, MoveVolumes: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
 		DisableAgent: self.Witness, DisableEngine: self.Witness,
 		// The member is not running yet, so Prometheus accepts any metrics from this collector.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},

@@ -80,6 +80,9 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 	case <-n.units.Joined():
 		n.setFailure(PartAgent, "")
 	}
+	if n.cfg.DeadAfter < n.cfg.TTL && !n.id.Self().Witness {
+		tasks.Go(func() error { n.newLookout().Run(ctx); return nil })
+	}
 	if n.isNew && !n.id.Self().Witness { // an earlier HandOver may have drained a machine with this ID
 		start(partJoin, n.endHandOver)
 	}

@@ -49,6 +49,8 @@ func (n *Node) handler() http.Handler {
 		"/metrics":           n.units.API().ServeHTTP,
 		"GET " + reportPath:  n.serveReport,
 		"POST " + loginPath:  login,
+		"POST " + pulsePath:  n.receivePulses,
+		"GET " + silentPath:  n.serveSilent,
 		"PUT " + programPath: n.receiveProgram,
 	} {
 		mux.Handle(pattern, n.id.Require(forMachines))
