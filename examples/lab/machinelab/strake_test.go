@@ -4,6 +4,7 @@ package machinelab_test
 
 import (
 	"fmt"
+	"maps"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -27,6 +28,14 @@ type site struct {
 
 func bootSite(t *testing.T, n int, config string) *site {
 	t.Parallel()
+	return newSite(t, n, func(c *machinelab.Config) {
+		if config != "" {
+			c.Files["/etc/strake.yaml"] = machinelab.File{Content: config}
+		}
+	})
+}
+
+func newSite(t *testing.T, n int, adjust func(*machinelab.Config)) *site {
 	root, program := debianRoot(t), installed(t)+"/usr/bin/strake"
 	wireguard, err := exec.LookPath("wireguard-go")
 	if err != nil {
@@ -43,17 +52,16 @@ func bootSite(t *testing.T, n int, config string) *site {
 		"/etc/systemd/system/wireguard.service": {Content: "[Unit]\nBefore=strake.service\n[Service]\nType=forking\n" +
 			"ExecStart=/usr/bin/wireguard-go flannel-wg\nRestart=always\n"},
 	}
-	if config != "" {
-		files["/etc/strake.yaml"] = machinelab.File{Content: config}
-	}
 	for i := range n {
 		name := fmt.Sprint("m", i+1)
 		host, err := s.network.AddHost(name)
 		ok(t, err)
-		m := boot(t, machinelab.Config{
-			Name: name, Root: root, Host: host, Files: files,
+		c := machinelab.Config{
+			Name: name, Root: root, Host: host, Files: maps.Clone(files),
 			Programs: map[string]string{"/root/strake": program, "/usr/bin/wireguard-go": wireguard},
-		})
+		}
+		adjust(&c)
+		m := boot(t, c)
 		run(t, m, "systemctl unmask systemd-resolved && systemctl start systemd-resolved")
 		s.hosts, s.machines = append(s.hosts, host), append(s.machines, m)
 	}
@@ -123,7 +131,7 @@ func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
 	t.Log("$ strake status\n" + run(t, s.machines[0], "strake status"))
 
 	s.checkMemory("after the start", 100)
-	// Heartbeats fill the caches of the store within a day. These writes do it in seconds.
+	// These writes fill the caches of the store.
 	run(t, s.machines[0], `curl -sfZ --parallel-max 4 -X PUT -d value=$(head -c 6000 /dev/urandom | base64 -w 0) '127.0.0.1:2379/v2/keys/fill?ttl=[100-8000]' >/dev/null`)
 	s.checkMemory("right after 64 MB of writes", 150)
 

@@ -79,6 +79,11 @@ func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	m.want("systemctl start strake-trial.service; cat /etc/kept /etc/shop.conf; id -un shop", "^yes\nnew in 2\nshop$")
 	rollBack(m)
 
+	fallBack(m, armed)
+}
+
+// fallBack boots copies of a disk with an armed version 2, each with another fault.
+func fallBack(m *machine, armed string) {
 	for _, f := range failures(m) {
 		m.powerOff()
 		m.run("cp", "--sparse=always", armed, m.disk)
@@ -96,7 +101,7 @@ func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 		m.awaitOutput("falls back after "+f.name, 20*time.Minute, "cat /etc/version", "^1$")
 		m.want(kernels, `^strake_1.efi strake_2\+0-1.efi$`)
 		if !strings.Contains(m.console()[before:], f.console) {
-			t.Errorf("after %s, the console lacks %q", f.name, f.console)
+			m.t.Errorf("after %s, the console lacks %q", f.name, f.console)
 		}
 		m.awaitOutput("refuses a second try", 3*time.Minute, "! update_engine_client -update 2>&1", "2")
 	}
