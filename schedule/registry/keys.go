@@ -39,6 +39,7 @@ import (
 //	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
 //	<root>/secrets/<name>                 encrypted value of a secret
+//	<root>/events/<hash of ID>            see Event
 type layout string
 
 // The directories below the root.
@@ -51,6 +52,7 @@ const (
 	engineDir   = "engine"
 	movesDir    = "moves"
 	volumesDir  = "volumes"
+	eventsDir   = "events"
 )
 
 // The keys of a unit, of a machine, and of the engine.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
@@ -50,6 +51,7 @@ type Registry struct {
 	level     Leveler
 	derive    unitfile.Derive
 	log       *slog.Logger
+	recorded  atomic.Uint64 // counts the events that this Registry has written
 
 	mu     sync.Mutex
 	caches map[*Cache]struct{} // open caches; guarded by mu

@@ -1,0 +1,134 @@
+package registry
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+)
+
+// Event is an entry in the history of the cluster.
+type Event struct {
+	// Index is the index of the store at which the event was recorded. A later record has a higher one.
+	Index uint64 `json:"index,omitempty"`
+	// Time is by the clock of the machine that has recorded the event.
+	Time time.Time `json:"time"`
+	Kind EventKind `json:"kind"`
+	Unit string    `json:"unit,omitempty"`
+	// Machine is the ID of the machine that the event is about. From is the ID of the machine that the
+	// unit has left.
+	Machine string `json:"machineID,omitempty"`
+	From    string `json:"fromMachineID,omitempty"`
+	// MachineName and FromName are the names that these machines had at the time.
+	MachineName string `json:"machine,omitempty"`
+	FromName    string `json:"fromMachine,omitempty"`
+	// Text is a sentence with the names and the reason. It can contain control characters.
+	Text string `json:"text"`
+	// Problem is true if something has gone wrong.
+	Problem bool `json:"problem,omitempty"`
+	// ID names the occurrence. The history ignores a second event with the same ID, so a retry is safe.
+	// Default: a random ID. Readers do not get it back.
+	ID string `json:"-"`
+}
+
+// EventKind is an Event in one word. Later versions may add kinds.
+type EventKind string
+
+// The kinds of event.
+const (
+	EventMachineUp    EventKind = "machine-up"    // has joined or returned
+	EventMachineDown  EventKind = "machine-down"  // has shut down, or was removed
+	EventMachineLost  EventKind = "machine-lost"  // has stopped without notice
+	EventMachineState EventKind = "machine-state" // was cordoned, drained or opened
+	EventMove         EventKind = "move"          // a unit has left a machine or got one again, or its move has failed
+	EventFailure      EventKind = "failure"       // a unit has stopped working
+	EventRecovery     EventKind = "recovery"      // a unit works again
+	EventRestart      EventKind = "restart"
+	EventRollout      EventKind = "rollout"
+	EventReboot       EventKind = "reboot" // also a halt of all reboots
+	EventUpdate       EventKind = "update" // a machine runs another version of Strake or of its operating system
+	EventQuorum       EventKind = "quorum" // the store had no quorum
+	EventAlert        EventKind = "alert"  // an alert was sent
+)
+
+// The limits of the history. Each writer enforces them once in trimEvery records.
+const (
+	maxEvents           = 2000
+	maxEventsPerSubject = 100 // a unit or machine that keeps failing must not push out the others
+	maxEventText        = 500 // bytes
+	trimEvery           = 25
+)
+
+// Events reads the events at or after since, oldest first. The history has about the last 2,000 events,
+// and the last 100 of one unit or machine.
+func (r *Registry) Events(ctx context.Context, since time.Time) ([]Event, error) {
+	all, _, err := r.readEvents(ctx)
+	all = slices.DeleteFunc(all, func(e Event) bool { return e.Time.Before(since) })
+	for i := range all {
+		all[i].ID = ""
+	}
+	slices.SortStableFunc(all, func(a, b Event) int { return a.Time.Compare(b.Time) })
+	return all, err
+}
+
+// readEvents returns the events in the order of their records, with the key as the ID, and the index of
+// the store. It skips unreadable entries.
+func (r *Registry) readEvents(ctx context.Context) (all []Event, index uint64, err error) {
+	ev, err := r.read(ctx, r.keys.key(eventsDir), false)
+	if e, ok := errors.AsType[*kv.Error](err); ok && e.Code == kv.CodeKeyNotFound {
+		return nil, e.Index, nil
+	}
+	for _, n := range ev.Node.Nodes {
+		var e Event
+		if json.Unmarshal([]byte(n.Value), &e) == nil {
+			e.Index, e.ID = n.CreatedIndex, n.Key
+			all = append(all, e)
+		}
+	}
+	slices.SortFunc(all, func(a, b Event) int { return cmp.Compare(a.Index, b.Index) })
+	return all, ev.Index, err
+}
+
+// RecordEvent adds an event to the history, and removes the oldest ones. A zero Time means now.
+func (r *Registry) RecordEvent(ctx context.Context, e Event) error {
+	if e.Time.IsZero() {
+		e.Time = time.Now()
+	}
+	if len(e.Text) > maxEventText {
+		e.Text = strings.ToValidUTF8(e.Text[:maxEventText], "") + "..."
+	}
+	e.Index, e.Time = 0, e.Time.UTC()
+	name := sha256.Sum256([]byte(cmp.Or(e.ID, rand.Text())))
+	_, err := r.create(ctx, r.keys.key(eventsDir, hex.EncodeToString(name[:10])), encode(e), 0)
+	if errors.Is(err, kv.ErrKeyExists) {
+		return nil
+	}
+	if err == nil && r.recorded.Add(1)%trimEvery == 1 {
+		if err := r.trimEvents(ctx); err != nil && ctx.Err() == nil {
+			r.log.Warn("failed to remove old events", "err", err)
+		}
+	}
+	return err
+}
+
+func (r *Registry) trimEvents(ctx context.Context) error {
+	all, _, err := r.readEvents(ctx)
+	kept, bySubject := 0, map[string]int{}
+	for _, e := range slices.Backward(all) {
+		subject := cmp.Or(e.Unit, e.Machine, string(e.Kind))
+		if bySubject[subject]++; kept < maxEvents && bySubject[subject] <= maxEventsPerSubject {
+			kept++
+		} else if err == nil {
+			err = r.delete(ctx, e.ID, kv.DeleteOptions{})
+		}
+	}
+	return err
+}
