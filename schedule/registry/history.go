@@ -42,4 +42,4 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 }
 
 // MachineName is like [Overview.MachineName].
-func (l *Layout) MachineName(id string) string { return nameOf(l.machines[id].Facts["hostname"], id) }
+func (l *Layout) MachineName(id string) string { return l.names.Of(id) }

@@ -130,7 +130,7 @@ func (m *member) choose(copies []Volume) Volume {
 }
 
 func (l *Layout) setHome(m *member, source string, c Volume) {
-	host := nameOf(cmp.Or(l.machines[c.Machine].Facts["hostname"], c.Host), c.Machine)
+	host := l.MachineName(c.Machine)
 	if m.home != "" && m.home != c.Machine {
 		m.blocked = fmt.Sprintf("%s, but the data of %s is on %s", m.whyHome(), source, host)
 		return

@@ -36,6 +36,7 @@ import (
 //	<root>/moves/<unit>,<cause>           see Move; has a TTL when it has ended
 //	<root>/volumes/<hash of name>         machines that have the data of a volume
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
+//	<root>/machines/<machine>/name        see Names
 //	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
 //	<root>/secrets/<name>                 encrypted value of a secret
@@ -70,6 +71,7 @@ const (
 
 	metadataKey     = "metadata"
 	machineStateKey = "state"
+	machineNameKey  = "name"
 	unitListKey     = "units"
 
 	rebalanceKey = "rebalance"
@@ -94,6 +96,7 @@ func (l layout) state(unit, machine string) string { return l.key(statesDir, uni
 func (l layout) machines() string                  { return l.key(machinesDir) }
 func (l layout) machine(id string) string          { return l.key(machinesDir, id) }
 func (l layout) machineObject(id string) string    { return l.key(machinesDir, id, objectKey) }
+func (l layout) machineName(id string) string      { return l.key(machinesDir, id, machineNameKey) }
 func (l layout) machineState(id string) string     { return l.key(machinesDir, id, machineStateKey) }
 
 func (l layout) metadata(id, key string) string { return l.key(machinesDir, id, metadataKey, key) }

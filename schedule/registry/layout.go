@@ -29,6 +29,7 @@ type Layout struct {
 	sorted   []*member // as given
 	members  map[string]*member
 	machines map[string]Machine   // by ID
+	names    Names                // including the machines that only a volume records
 	volumes  map[string][]Volume  // by name
 	below    map[string][]Volume  // by each folder that contains them
 	on       map[string][]*member // by machine ID; the global units under ""
@@ -67,8 +68,12 @@ const noMachine = "the machine of its data"
 
 // NewLayout returns the layout of a cluster.
 func NewLayout(units []Unit, machines []Machine, volumes []Volume) *Layout {
+	return newLayout(units, machines, volumes, NamesOf(machines))
+}
+
+func newLayout(units []Unit, machines []Machine, volumes []Volume, names Names) *Layout {
 	l := &Layout{
-		members: make(map[string]*member, len(units)), machines: map[string]Machine{},
+		members: make(map[string]*member, len(units)), machines: map[string]Machine{}, names: names,
 		volumes: map[string][]Volume{}, below: map[string][]Volume{}, on: map[string][]*member{}, admitted: map[string]map[string]bool{},
 	}
 	for _, m := range machines {
@@ -76,6 +81,9 @@ func NewLayout(units []Unit, machines []Machine, volumes []Volume) *Layout {
 	}
 	recorded := map[string]bool{}
 	for _, v := range volumes {
+		if _, up := l.machines[v.Machine]; names[v.Machine].Name == "" && v.Host != "" {
+			names[v.Machine] = NamedMachine{Name: v.Host, Down: !up}
+		}
 		l.volumes[v.Name] = append(l.volumes[v.Name], v)
 		for dir := range parents(v.Name) {
 			l.below[dir] = append(l.below[dir], v)
@@ -122,7 +130,15 @@ func (r *Registry) Layout(ctx context.Context) (*Layout, error) {
 }
 
 // Layout returns the layout of the cache's content.
-func (c *Cache) Layout() *Layout { return NewLayout(c.Units(), c.Machines(), c.Volumes()) }
+func (c *Cache) Layout() *Layout { return c.LayoutOf(c.Units()) }
+
+// LayoutOf is like Layout, with the given units. Unlike [NewLayout], it knows the names of machines that are down.
+func (c *Cache) LayoutOf(units []Unit) *Layout {
+	return newLayout(units, c.Machines(), c.Volumes(), c.Names())
+}
+
+// Names returns the names of the machines. The map must not be modified.
+func (l *Layout) Names() Names { return l.names }
 
 func newMember(u Unit) *member {
 	m := &member{Unit: u, links: u.Profile.Links}
@@ -352,5 +368,3 @@ func Assigned(machine Machine, units []Unit) (assigned []Unit) {
 	}
 	return assigned
 }
-
-func nameOf(host, id string) string { return cmp.Or(host, id[:min(len(id), 8)]) }

@@ -191,6 +191,8 @@ type Registration struct {
 	index uint64 // ModifiedIndex of the last successful write; guarded by mu
 	// inDoubt is true after a failed write, which may have changed the key; guarded by mu
 	inDoubt bool
+	// name is the fact "hostname", and storedName its last known value in the store; guarded by mu
+	name, storedName string
 }
 
 // Join registers a machine for ttl. If the ID is already registered, it fails with
@@ -204,7 +206,7 @@ func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl 
 	if err := checkMachine(m); err != nil {
 		return nil, &InvalidError{Err: err}
 	}
-	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), ttl: ttl, incarnation: incarnation}
+	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), ttl: ttl, incarnation: incarnation, name: m.Facts[nameFact]}
 	var ev kv.Event
 	p, err := reg.renewLease(ctx, 0)
 	if err == nil {
@@ -218,6 +220,7 @@ func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl 
 	}
 	reg.index = ev.Node.ModifiedIndex
 	reg.presence.Store(&p)
+	reg.storeName(ctx)
 	return reg, nil
 }
 
@@ -258,6 +261,7 @@ func (reg *Registration) Heartbeat(ctx context.Context) error {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
 	reg.presence.Store(&p)
+	reg.storeName(ctx)
 	return nil
 }
 
@@ -312,7 +316,8 @@ func (reg *Registration) Update(ctx context.Context, m Machine) error {
 	if reg.inDoubt = reg.inDoubt || err != nil; err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
-	reg.value, reg.index = value, ev.Node.ModifiedIndex
+	reg.value, reg.index, reg.name = value, ev.Node.ModifiedIndex, m.Facts[nameFact]
+	reg.storeName(ctx)
 	return nil
 }
 

@@ -51,7 +51,7 @@ func (r *Registry) Overview(ctx context.Context) (o Overview, err error) {
 		v := Verdict{Kind: Unknown, Reason: err.Error()}
 		unreadable = append(unreadable, UnitSummary{Unit: Unit{Name: name}, Problem: v.Reason, Verdict: v, Verdicts: []Verdict{v}})
 	})
-	o = NewLayout(units, c.Machines(), c.Volumes()).Overview(c.allStates())
+	o = c.LayoutOf(units).Overview(c.allStates())
 	o.Units = append(o.Units, unreadable...)
 	slices.SortFunc(o.Units, func(a, b UnitSummary) int { return strings.Compare(a.Name, b.Name) })
 	return o, nil
@@ -107,11 +107,14 @@ func (l *Layout) Overview(all []UnitState) Overview {
 	return o
 }
 
-// MachineName returns the fact "hostname" of a machine, or else its abbreviated ID.
+// MachineName is like [Names.Of]. Without a Layout it knows only the registered machines.
 func (o Overview) MachineName(id string) string {
 	i, found := slices.BinarySearchFunc(o.Machines, id, func(m Machine, id string) int { return strings.Compare(m.ID, id) })
-	if found {
-		return nameOf(o.Machines[i].Facts["hostname"], id)
+	switch {
+	case o.Layout != nil && o.Layout.names[id].Name != "":
+		return o.Layout.MachineName(id)
+	case found:
+		return o.Machines[i].Name()
 	}
 	return nameOf("", id)
 }
@@ -214,7 +217,7 @@ func (l *Layout) notices() (all []Notice) {
 				}
 			}
 			if !isOwn {
-				if hosts = append(hosts, c.Where()); user != nil {
+				if hosts = append(hosts, l.MachineName(c.Machine)); user != nil {
 					users = append(users, user)
 				}
 			}

@@ -57,6 +57,7 @@ type machineRecord struct {
 	object   *Machine
 	metadata map[string]string // set at run time; overrides object.Metadata
 	state    string
+	name     string   // outlives object
 	units    unitList // immutable; nil if there is none
 }
 
@@ -101,7 +102,7 @@ func (r *records) set(p path, n *kv.Node) {
 			r.machines[p.name] = rec
 		}
 		rec.set(p, n)
-		if rec.object == nil && len(rec.metadata) == 0 && rec.state == "" && rec.units == nil {
+		if rec.object == nil && len(rec.metadata) == 0 && rec.state == "" && rec.name == "" && rec.units == nil {
 			delete(r.machines, p.name)
 		}
 	case statesDir:
@@ -234,6 +235,10 @@ func (m *machineRecord) set(p path, n *kv.Node) {
 		m.units = nil
 		if n != nil && json.Unmarshal([]byte(n.Value), &m.units) != nil {
 			m.units = nil
+		}
+	case p.field == machineNameKey:
+		if m.name = ""; n != nil {
+			m.name = n.Value
 		}
 	case p.field == machineStateKey:
 		m.state = ""

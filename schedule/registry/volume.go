@@ -19,7 +19,7 @@ import (
 type Volume struct {
 	Name    string `json:"name"`
 	Machine string `json:"machineID"`
-	// Host is the name that the machine had. It is empty if the machine was down.
+	// Host is the name that the machine had. It is empty if the machine had none.
 	Host string `json:"host,omitempty"`
 	// Users are all units that have ever been placed there to write the volume.
 	Users []VolumeUser `json:"users"`
@@ -114,7 +114,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 				}
 			}
 			if !slices.ContainsFunc(copies, isHere) {
-				copies = append(copies, Volume{Name: v.Name, Machine: machine, Host: l.machines[machine].Facts["hostname"]})
+				copies = append(copies, Volume{Name: v.Name, Machine: machine, Host: l.names[machine].Name})
 			}
 			here := &copies[slices.IndexFunc(copies, isHere)]
 			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool { return u.Unit == name && u.Source == v.Source }), user)

@@ -216,7 +216,7 @@ func (r *Registry) SwitchVolumes(ctx context.Context, m Move) error {
 			if err != nil || i < 0 {
 				return copies, err
 			}
-			moved := Volume{Name: name, Machine: m.To, Host: l.machines[m.To].Facts["hostname"], Users: slices.Clone(copies[i].Users)}
+			moved := Volume{Name: name, Machine: m.To, Host: l.names[m.To].Name, Users: slices.Clone(copies[i].Users)}
 			copies[i].forget()
 			return append(slices.DeleteFunc(copies, func(c Volume) bool { return c.Machine == m.To }), moved), nil
 		})
