@@ -50,8 +50,13 @@ func (osFS) Lock(path string) (io.Closer, error) {
 	if err := lock(f); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return f, nil
+	return lockedFile{f}, nil
 }
+
+type lockedFile struct{ *os.File }
+
+// Close unlocks first. A child process has the descriptor until its exec, and would keep the lock.
+func (f lockedFile) Close() error { return errors.Join(unlock(f.File), f.File.Close()) }
 
 func openFile(path string, flag int) (File, error) {
 	f, err := os.OpenFile(path, flag, 0o600)

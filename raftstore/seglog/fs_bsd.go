@@ -16,4 +16,6 @@ func lock(f *os.File) error {
 	return err
 }
 
+func unlock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_UN) }
+
 func syncData(f *os.File) error { return f.Sync() }

@@ -22,4 +22,7 @@ func lock(f *os.File) error {
 	return err
 }
 
+// unlock leaves it to Close: child processes inherit no handles.
+func unlock(*os.File) error { return nil }
+
 func syncData(f *os.File) error { return f.Sync() }
