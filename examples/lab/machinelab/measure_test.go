@@ -143,9 +143,9 @@ func TestMeasure(t *testing.T) {
 func (sch scheduler) measure(t *testing.T) []string {
 	var disks []string
 	s := newSite(t, 3, func(c *machinelab.Config) {
-		disks = append(disks, newDisk(t))
-		c.Devices = map[string]string{"/dev/var": disks[len(disks)-1]}
-		c.Files["/etc/fstab"] = machinelab.File{Content: "/dev/var /var ext4 defaults\n"}
+		disks = append(disks, newDisk(t, c.Root+"/var"))
+		c.Devices = map[string]string{"/var.disk": disks[len(disks)-1]}
+		c.Files["/etc/fstab"] = machinelab.File{Content: "/var.disk /var ext4 defaults\n"}
 		if sch.service == "nomad" {
 			c.Programs["/usr/bin/nomad"] = *nomad
 		}
@@ -187,10 +187,10 @@ func (sch scheduler) measure(t *testing.T) []string {
 	}), "%.1f", "s"))
 }
 
-// newDisk returns a loop device with an empty file system.
-func newDisk(t *testing.T) string {
+// newDisk returns a loop device with a copy of a folder.
+func newDisk(t *testing.T, folder string) string {
 	file := filepath.Join(t.TempDir(), "disk")
-	out, err := exec.Command("sh", "-ec", `truncate -s 64G "$0"; mkfs.ext4 -q -N 100000 -J size=64 -E lazy_itable_init=0,lazy_journal_init=0 "$0"; losetup --find --show "$0"`, file).Output()
+	out, err := exec.Command("sh", "-ec", `truncate -s 64G "$0"; mkfs.ext4 -q -d "$1" -N 100000 -J size=64 -E lazy_itable_init=0,lazy_journal_init=0 "$0"; losetup --find --show "$0"`, file, folder).Output()
 	ok(t, err)
 	device := strings.TrimSpace(string(out))
 	t.Cleanup(func() { ok(t, exec.Command("losetup", "--detach", device).Run()) })
