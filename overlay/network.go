@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -542,7 +543,7 @@ func (s *session) sync(ctx context.Context) error {
 	if err != nil {
 		s.backendFailed(err)
 	} else {
-		s.refreshWithin(syncInterval)
+		s.refreshWithin(wait.UntilBeat(syncInterval))
 		s.set(func(st *Status) { st.LastSync, st.BackendError = time.Now(), "" })
 		if s.backendError.reset() {
 			s.log.Info("backend recovered", "backend", s.network.BackendType)

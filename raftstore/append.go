@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // runAppends is the append goroutine.
@@ -474,14 +476,12 @@ func entryKind(t raftpb.EntryType) EntryKind {
 // trims the entries that neither a restart nor a lagging member needs.
 func (n *Node) runCompactor() {
 	defer n.recoverBroken("compactor")
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	flushed := time.Now()
 	for {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-tick.C:
+		case <-wait.Beat(time.Second):
 		}
 		did, err := n.compact(time.Since(flushed) > n.cfg.FlushInterval)
 		if err != nil {

@@ -1,4 +1,4 @@
-// Package wait polls for a condition.
+// Package wait polls for a condition, and paces regular work.
 package wait
 
 import (

@@ -103,6 +103,7 @@ func (c Config) member(self trust.Machine) member.Config {
 		Name: self.Name, DataDir: c.dataDir(), AdvertisePeerURLs: c.peerURLs(self),
 		AdvertiseClientURLs: []string{c.gatewayURL(self.Addr)}, Logger: c.Logger,
 		CacheBytes: 4 << 20, LogRetainBytes: 8 << 20, // the memory of these machines is for their units
+		HeartbeatInterval: 250 * time.Millisecond, ElectionTimeout: 1250 * time.Millisecond, // heartbeats are most of the work of an idle machine
 	}
 }
 
@@ -139,7 +140,7 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 	return n, err
 }
 
-// requestTimeout is the time after which the client tries the next member. An election takes up to
+// requestTimeout is the time after which the client tries the next member. An election takes about
 // two seconds.
 const requestTimeout = 3 * time.Second
 

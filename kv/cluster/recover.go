@@ -335,7 +335,7 @@ func (c *controller) switchStore(ctx context.Context, r *recoveryRecord, before 
 // watchForRecovery locks this machine out if the others have recovered without it. A quorum is no proof
 // against that: the lost machines may return together.
 func (c *controller) watchForRecovery(ctx context.Context) {
-	for first, tick := true, time.Tick(5*c.cfg.Interval); c.cfg.RecoveryPort != 0; first = false {
+	for first := true; c.cfg.RecoveryPort != 0; first = false {
 		machines := slices.Clone(c.id.Machines())
 		if !first && !c.cutOff.Load() {
 			rand.Shuffle(len(machines), func(i, j int) { machines[i], machines[j] = machines[j], machines[i] })
@@ -354,7 +354,7 @@ func (c *controller) watchForRecovery(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick:
+		case <-wait.Beat(5 * c.cfg.Interval):
 		}
 	}
 }

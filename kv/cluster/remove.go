@@ -146,11 +146,11 @@ func (g guardedMember) RemoveMember(ctx context.Context, id uint64) error {
 
 // maintain runs beside each member until ctx ends. It writes only if there is something to change.
 func (n *Node) maintain(ctx context.Context, local *member.Member) {
-	for tick := time.Tick(n.cfg.Interval); ; {
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick:
+		case <-wait.Beat(n.cfg.Interval):
 		}
 		step, cancel := context.WithTimeout(ctx, 30*time.Second)
 		s, err := n.localStatus(step, local)

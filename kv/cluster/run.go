@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/member"
@@ -44,7 +45,8 @@ func (n *Node) Run(ctx context.Context) {
 	var offering sync.WaitGroup // ends before the member, which it may need for a quorum
 	defer offering.Wait()
 	offering.Go(func() { n.offerLevel(ctx) })
-	for tick := time.Tick(n.cfg.Interval); ; {
+	for {
+		next := wait.Beat(n.cfg.Interval)
 		err := c.runCheck(ctx)
 		if last := n.err.Swap(&err); err != nil && (last == nil || *last == nil) && ctx.Err() == nil {
 			n.cfg.Logger.Warn("store check failed, retrying", "err", err)
@@ -52,7 +54,7 @@ func (n *Node) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick:
+		case <-next:
 		}
 	}
 }

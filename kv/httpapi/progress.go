@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	beat "github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/httpapi/internal/fastpath"
@@ -22,10 +23,14 @@ import (
 func (a *API) serveProgress(ctx context.Context, w fastpath.ResponseWriter, r *keyRequest, key string) {
 	defer w.SetTimeout(a.cfg.WriteTimeout) // for the end of the body
 	opts := kv.WatchOptions{Recursive: r.params.recursive, From: r.params.waitIndex}
-	for first := true; ctx.Err() == nil; first = false {
+	for first := true; ctx.Err() == nil; {
 		// The end of a watch tells how far it has come.
-		period, cancel := context.WithTimeout(ctx, r.params.progress)
+		period, cancel := context.WithTimeout(ctx, beat.UntilBeat(r.params.progress))
 		watch, err := a.cfg.Store.Watch(period, key, opts)
+		if err != nil && period.Err() != nil { // the beat was too near
+			cancel()
+			continue
+		}
 		switch {
 		case err == nil:
 			opts.From, err = a.streamPeriod(w, watch, opts.From, first)
@@ -36,6 +41,7 @@ func (a *API) serveProgress(ctx context.Context, w fastpath.ResponseWriter, r *k
 		if cancel(); err != nil || a.checkKey(ctx, r, r.path[len(keysPrefix):]) != nil {
 			return
 		}
+		first = false
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
@@ -57,19 +58,19 @@ func (m *Member) expireNodes(ctx context.Context) {
 
 // promoteLearners makes each learner a voter when it has caught up.
 func (m *Member) promoteLearners(ctx context.Context) {
-	tick := time.NewTicker(m.cfg.HeartbeatInterval)
-	defer tick.Stop()
 	for {
+		pause := wait.UntilBeat(m.cfg.ElectionTimeout)
 		for _, l := range m.node.Members() {
+			if l.Learner {
+				pause = m.cfg.HeartbeatInterval
+			}
 			// Promote a learner only after the cluster has recorded its disk ID. The ID
 			// reveals a voter that comes back with an empty disk and has forgotten its votes.
 			if l.Learner && l.Storage != 0 && m.recentlyActive(l.ID) {
 				m.promote(ctx, l.ID)
 			}
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !sleep(ctx, pause) {
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -450,13 +451,12 @@ func (c *forwardConn) handleGoAway(id uint64) {
 // maintain is the connection's background goroutine. It sends keepalive and cancel frames, and
 // closes the connection when it has failed or is unused.
 func (c *forwardConn) maintain() {
-	ticker := time.NewTicker(keepaliveInterval)
-	defer ticker.Stop()
-	for {
+	for beat := wait.Beat(keepaliveInterval); ; {
 		select {
 		case <-c.ended:
 			return
-		case now := <-ticker.C:
+		case now := <-beat:
+			beat = wait.Beat(keepaliveInterval)
 			if c.closeIfUnused(now) {
 				c.disconnect()
 			} else if !c.sendKeepalive() {
@@ -588,12 +588,10 @@ func (t *Transport) serveForwards(shutdown context.Context, conn *timeoutConn) e
 	defer cancel()
 	ended, answered := make(chan error, 1), make(chan struct{})
 	t.tasks.Go(func() { ended <- s.read(ctx) })
-	ticker := time.NewTicker(keepaliveInterval)
-	defer ticker.Stop()
 	shuttingDown := shutdown.Done()
 	for {
 		select {
-		case <-ticker.C:
+		case <-wait.Beat(keepaliveInterval):
 			if !s.sendKeepalive() {
 				s.Close()
 				cancel()

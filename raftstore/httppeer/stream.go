@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -119,12 +120,13 @@ func (t *Transport) writeStream(ctx context.Context, conn *timeoutConn, s *strea
 		conn.Close() // unblocks a pending write
 	})
 	w := bufio.NewWriterSize(conn, 64<<10)
-	ticker := time.NewTicker(keepaliveInterval)
-	defer ticker.Stop()
+	var beat <-chan time.Time // nil if a ping is due
 	var messages [][]byte
 	for {
-		if pings.startPing(time.Now()) {
-			writeFrame(w, nil)
+		if beat == nil {
+			if beat = wait.Beat(keepaliveInterval); pings.startPing(time.Now()) {
+				writeFrame(w, nil)
+			}
 		}
 		messages = s.queue.takeAll(messages)
 		for _, m := range messages {
@@ -142,7 +144,8 @@ func (t *Transport) writeStream(ctx context.Context, conn *timeoutConn, s *strea
 		}
 		select {
 		case <-s.queue.wake:
-		case <-ticker.C:
+		case <-beat:
+			beat = nil
 		case err := <-ended:
 			return err
 		case <-ctx.Done():
@@ -166,7 +169,7 @@ type pinger struct {
 func (g *pinger) startPing(now time.Time) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.awaitingEcho || now.Sub(g.pingSent) < keepaliveInterval {
+	if g.awaitingEcho {
 		return false
 	}
 	g.pingSent, g.awaitingEcho = now, true

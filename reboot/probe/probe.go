@@ -17,6 +17,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Func returns nil if a condition holds or an action has succeeded. Otherwise it returns the reason.
@@ -43,7 +45,7 @@ func (p Poll) WaitNeedReboot(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-p.Wake:
-		case <-time.After(cmp.Or(p.Interval, 10*time.Second)):
+		case <-wait.Beat(cmp.Or(p.Interval, 10*time.Second)):
 		}
 	}
 	return nil

@@ -28,6 +28,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -40,6 +41,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -214,7 +216,8 @@ func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Reg
 // heartbeat renews the registration until ctx ends. It returns an error if
 // another agent has registered the machine.
 func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error {
-	for delay := a.cfg.TTL / 3; ; {
+	interval := cmp.Or((a.cfg.TTL / 3).Truncate(time.Second), a.cfg.TTL/3)
+	for delay := wait.UntilBeat(interval); ; {
 		select {
 		case <-ctx.Done():
 			return nil
@@ -227,7 +230,7 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 				notify(a.publisher.changed)
 			}
 			a.progress.heartbeat(delay)
-			delay = a.cfg.TTL / 3
+			delay = wait.UntilBeat(interval)
 		case errors.Is(err, registry.ErrSuperseded):
 			return err
 		default:
@@ -243,7 +246,7 @@ func (a *Agent) updateFacts(ctx context.Context, reg *registry.Registration) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(a.cfg.TTL):
+		case <-wait.Beat(a.cfg.TTL):
 		}
 		facts := a.cfg.Machine.Facts
 		if a.cfg.Facts != nil {

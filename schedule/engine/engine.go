@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -230,13 +231,13 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 // the lease is lost. If renewals fail, it stops one interval before the lease expires,
 // because the clocks of the machines can differ in speed.
 func (e *Engine) renewLease(ctx context.Context, lease *registry.Lease, acquired time.Time) error {
-	ticker := time.NewTicker(e.cfg.Interval)
-	defer ticker.Stop()
+	next := wait.Beat(e.cfg.Interval)
 	valid := e.leaseTTL - e.cfg.Interval
 	deadline := acquired.Add(valid)
 	for {
 		select {
-		case <-ticker.C:
+		case <-next:
+			next = wait.Beat(e.cfg.Interval)
 		case <-ctx.Done():
 			return nil
 		}

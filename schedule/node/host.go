@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
@@ -40,25 +41,26 @@ func (n *Node) Stalled() error { return n.units.Stalled() }
 
 // watchHost starts the regular checks and repairs of the host. They need no store.
 func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
-	watch := func(p Part, check func(context.Context) error) {
+	watch := func(p Part, interval time.Duration, check func(context.Context) error) {
 		tasks.Go(func() error {
 			for ctx.Err() == nil {
 				n.retry(ctx, p, check)
 				select {
 				case <-ctx.Done():
-				case <-time.After(hostInterval):
+				case <-wait.Beat(interval):
 				}
 			}
 			return nil
 		})
 	}
-	watch(partStates, func(context.Context) error { return n.units.Err() })
+	watch(partStates, hostInterval, func(context.Context) error { return n.units.Err() })
 	isSystem := n.cfg.Systemd != nil && !n.cfg.Systemd.User
 	if isSystem {
-		watch(partPodmanRules, new(firewall.PodmanRules).Repair)
+		watch(partPodmanRules, hostInterval, new(firewall.PodmanRules).Repair)
 	}
 	if n.cfg.DNS != nil && n.cfg.DNS.Resolved {
-		watch(partResolver, func(ctx context.Context) error { return resolved.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
+		var route resolved.Keeper
+		watch(partResolver, hostInterval, func(ctx context.Context) error { return route.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
 	} else if isSystem { // an earlier configuration may have set the route
 		tasks.Go(func() error {
 			n.retry(ctx, partResolver, func(context.Context) error { return resolved.Remove() })
@@ -66,10 +68,12 @@ func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
 		})
 	}
 	if n.cfg.Network != nil {
-		watch(partFirewall, func(context.Context) error { return n.cfg.checkFirewall(n.flows()) })
-		watch(partTunnel, n.checkTunnel)
+		watch(partFirewall, time.Minute, n.checkFirewall) // each report checks it, too
+		watch(partTunnel, hostInterval, n.checkTunnel)
 	}
 }
+
+func (n *Node) checkFirewall(context.Context) error { return n.cfg.checkFirewall(n.flows()) }
 
 // flows returns the traffic that the firewall of this machine must let pass.
 func (n *Node) flows() (all []firewall.Flow) {

@@ -60,6 +60,13 @@ func (n *Node) handler() http.Handler {
 }
 
 func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
+	if n.cfg.Network != nil {
+		reason := ""
+		if err := n.checkFirewall(r.Context()); err != nil {
+			reason = err.Error()
+		}
+		n.setFailure(partFirewall, reason)
+	}
 	report := n.ownReport()
 	describeOS(r.Context(), &report)
 	_ = json.NewEncoder(w).Encode(report)

@@ -203,6 +203,27 @@ func (r *Runner) paths(names []string) []string {
 // restoreInterval is the time between two checks for deleted files.
 const restoreInterval = 2 * time.Second
 
+// dirTimes saves the look at each file while their directories do not change.
+type dirTimes struct {
+	last  [2]time.Time
+	quiet int // checks since the last change
+}
+
+// check reports whether files may be missing. It says so twice after each change, because the time of a
+// directory is coarse. It also says so once a minute, for a file that could not be written.
+func (d *dirTimes) check(a, b string) bool {
+	var now [2]time.Time
+	for i, dir := range []string{a, b} {
+		if info, err := os.Stat(dir); err == nil {
+			now[i] = info.ModTime()
+		}
+	}
+	if d.quiet++; now != d.last || now[0].IsZero() || now[1].IsZero() {
+		d.last, d.quiet = now, 0
+	}
+	return d.quiet%30 < 2
+}
+
 // restoreFiles writes the files that another program has deleted in Dir. It starts and stops nothing.
 func (r *Runner) restoreFiles(ctx context.Context) {
 	r.files.Lock()

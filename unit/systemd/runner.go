@@ -31,6 +31,7 @@ import (
 
 	"github.com/coreos/go-systemd/v22/dbus"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
 )
@@ -167,9 +168,8 @@ func (r *Runner) run(ctx context.Context) {
 	defer close(r.done)
 	defer func() { r.connection().Close() }()
 	var remove <-chan time.Time // set while stopped units wait for their removal
-	restore := time.NewTicker(restoreInterval)
-	defer restore.Stop()
-	ping := time.Tick(pingInterval)
+	restore, ping := wait.Beat(restoreInterval), wait.Beat(pingInterval)
+	var changed dirTimes
 	for {
 		b := r.connection()
 		select {
@@ -192,9 +192,12 @@ func (r *Runner) run(ctx context.Context) {
 			r.restoreFiles(ctx) // systemd needs the file to disable a unit
 			r.removeStopped(ctx)
 		case <-ping:
+			ping = wait.Beat(pingInterval)
 			_, _ = b.SystemStateContext(ctx) // a timeout closes b.lost
-		case <-restore.C:
-			r.restoreFiles(ctx)
+		case <-restore:
+			if restore = wait.Beat(restoreInterval); changed.check(r.cfg.Dir, r.startedFile("")) {
+				r.restoreFiles(ctx)
+			}
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -135,7 +136,7 @@ func (t *Table) WaitDue(ctx context.Context, term uint64, limit int) ([]Record, 
 		var timeout <-chan time.Time
 		if planned = math.MaxInt64; next < math.MaxInt64 {
 			now := t.elapsed()
-			planned = now + min(max(next-now, minSleep), kv.MinLeaseTTL)
+			planned = now + min(max(next-now, minSleep), wait.UntilBeat(kv.MinLeaseTTL))
 			timeout = time.After(planned - now)
 		}
 		select {

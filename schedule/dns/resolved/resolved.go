@@ -62,6 +62,42 @@ func Route(ctx context.Context, domain string, server netip.AddrPort) error {
 	return nil
 }
 
+// Keeper is for a program that calls Route every few seconds. The zero value is ready for one goroutine.
+type Keeper struct {
+	signs  string // of the last success
+	routed time.Time
+}
+
+// Route calls [Route], which starts a process. It skips the call for up to a minute after a success, while
+// the interface, its settings and the process of systemd-resolved are the same.
+func (k *Keeper) Route(ctx context.Context, domain string, server netip.AddrPort) error {
+	now := signs() + domain + server.String()
+	if now == k.signs && time.Since(k.routed) < time.Minute {
+		return nil
+	}
+	k.signs = ""
+	err := Route(ctx, domain, server)
+	if err == nil {
+		k.signs, k.routed = now, time.Now()
+	}
+	return err
+}
+
+// signs returns a text that changes with the route. It looks only at the times of systemd's private files.
+func signs() (text string) {
+	link, err := net.InterfaceByName(linkName)
+	if err != nil {
+		return ""
+	}
+	addrs, _ := link.Addrs() // an error changes the text, too
+	for _, path := range []string{fmt.Sprint("/run/systemd/resolve/netif/", link.Index), "/run/systemd/units/invocation:systemd-resolved.service"} {
+		if info, err := os.Lstat(path); err == nil {
+			text += info.ModTime().String()
+		}
+	}
+	return fmt.Sprint(text, link, addrs)
+}
+
 // isRouted asks systemd-resolved. An interface has the scope DNS only while it is up and has an address.
 func isRouted(ctx context.Context, domain string, server netip.AddrPort) bool {
 	out, err := command.Output(ctx, timeout, "resolvectl", "status", linkName)

@@ -27,6 +27,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 const (
@@ -95,7 +97,7 @@ func (p *pulses) Read(b []byte) (int, error) {
 	if !sleep(p.ctx, p.pause) {
 		return 0, io.EOF
 	}
-	p.pause = pulseInterval
+	p.pause = wait.UntilBeat(pulseInterval)
 	return copy(b, "."), nil
 }
 
