@@ -51,9 +51,11 @@ func connect(ctx context.Context, user bool) (*bus, error) {
 func connectWith(ctx context.Context, dial func(...godbus.ConnOption) (*godbus.Conn, error)) (*bus, error) {
 	open, lose := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, lose)()
+	var signals *godbus.Conn // the last of the connections
 	conn, err := dbus.NewConnection(func() (*godbus.Conn, error) {
 		conn, err := dbusconn.Open(open, callTimeout, dial)
 		if err == nil {
+			signals = conn
 			context.AfterFunc(conn.Context(), lose)
 		}
 		return conn, err
@@ -66,6 +68,12 @@ func connectWith(ctx context.Context, dial func(...godbus.ConnOption) (*godbus.C
 	if err := conn.Subscribe(); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("subscribe to systemd: %w", err)
+	}
+	// Subscribe asks for the changes of all interfaces, but reports only those of Unit. Decoding the others
+	// costs as much as the start of a service. Without a bus daemon, these calls fail and change nothing.
+	const changes = "type='signal',interface='org.freedesktop.DBus.Properties',member='PropertiesChanged'"
+	if signals.BusObject().Call("org.freedesktop.DBus.AddMatch", 0, changes+",arg0='org.freedesktop.systemd1.Unit'").Err == nil {
+		signals.BusObject().Call("org.freedesktop.DBus.RemoveMatch", 0, changes)
 	}
 	return b, nil
 }
