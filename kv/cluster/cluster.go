@@ -152,7 +152,7 @@ func dialer() *net.Dialer {
 func (n *Node) newTransport() *http.Transport {
 	return &http.Transport{
 		DialContext: dialer().DialContext, TLSClientConfig: n.id.Client(), TLSHandshakeTimeout: requestTimeout,
-		MaxIdleConnsPerHost: 16, IdleConnTimeout: 30 * time.Second,
+		MaxIdleConnsPerHost: 32, IdleConnTimeout: 30 * time.Second,
 	}
 }
 
@@ -168,8 +168,8 @@ func (n *Node) endpoints(first ...trust.Machine) []string {
 	return urls
 }
 
-// Store returns the store. All its reads are linearizable.
-func (n *Node) Store() kv.Store { return n.client }
+// Store returns the store. All its reads are linearizable. It is also a [kv.Leaser].
+func (n *Node) Store() kv.Store { return nearStore{n.client, n} }
 
 // Close closes idle connections.
 func (n *Node) Close() { n.client.Close() }

@@ -148,6 +148,7 @@ func (c *controller) check(ctx context.Context) error {
 	portErr := c.holdPorts(ctx)
 	if local := c.local.Load(); local != nil {
 		localErr = local.heartbeat(ctx, 5*c.cfg.Interval)
+		local.works.Store(localErr == nil)
 		if c.cutOff.Store(localErr != nil); localErr == nil {
 			c.downSince = nil
 			return c.client.SetEndpoints(c.endpoints(self))
@@ -282,7 +283,8 @@ type localMember struct {
 	*member.Member
 	cancel context.CancelFunc // ends tasks
 	tasks  sync.WaitGroup
-	lease  kv.Lease // of the heartbeat, or zero; owned by check
+	lease  kv.Lease    // of the heartbeat, or zero; owned by check
+	works  atomic.Bool // no request has failed since the last heartbeat
 }
 
 // startMember starts the member. A member without data needs the list of all members.

@@ -1,0 +1,57 @@
+//go:build linux
+
+package cluster
+
+import (
+	"context"
+	"errors"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/client"
+)
+
+// nearStore is the client of a Node, with a shortcut to the member in this process. The shortcut saves most
+// of the work of the frequent requests. Watches do without it: the client moves them to another member.
+type nearStore struct {
+	*client.Client
+	node *Node
+}
+
+type leaseStore interface {
+	kv.Store
+	kv.Leaser
+}
+
+// near sends a request to the local member while its heartbeats succeed. Like the client, it then tries
+// the other members, unless the request may have had an effect and is not repeatable.
+func near[T any](ctx context.Context, s nearStore, repeatable bool, request func(context.Context, leaseStore) (T, error)) (T, error) {
+	if local := s.node.local.Load(); local != nil && local.works.Load() {
+		limited, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		result, err := request(limited, local.Member)
+		if !errors.Is(err, kv.ErrInternal) || ctx.Err() != nil {
+			return result, err
+		}
+		if local.works.Store(false); !repeatable && !errors.Is(err, kv.ErrNotApplied) {
+			return result, err
+		}
+	}
+	return request(ctx, s.Client)
+}
+
+func (s nearStore) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Event, error) {
+	opts.Quorum = true
+	return near(ctx, s, true, func(ctx context.Context, to leaseStore) (kv.Event, error) { return to.Get(ctx, key, opts) })
+}
+
+func (s nearStore) Set(ctx context.Context, key, value string, opts kv.SetOptions) (kv.Event, error) {
+	return near(ctx, s, false, func(ctx context.Context, to leaseStore) (kv.Event, error) { return to.Set(ctx, key, value, opts) })
+}
+
+func (s nearStore) Create(ctx context.Context, key, value string, opts kv.CreateOptions) (kv.Event, error) {
+	return near(ctx, s, false, func(ctx context.Context, to leaseStore) (kv.Event, error) { return to.Create(ctx, key, value, opts) })
+}
+
+func (s nearStore) KeepAlive(ctx context.Context, id kv.LeaseID) (kv.Lease, error) {
+	return near(ctx, s, true, func(ctx context.Context, to leaseStore) (kv.Lease, error) { return to.KeepAlive(ctx, id) })
+}
