@@ -32,6 +32,8 @@ func near[T any](ctx context.Context, s nearStore, repeatable bool, request func
 		if !errors.Is(err, kv.ErrInternal) || ctx.Err() != nil {
 			return result, err
 		}
+		all := s.node.endpoints(s.node.id.Self())
+		_ = s.SetEndpoints(append(all[1:], all[0])) // they are valid
 		if local.works.Store(false); !repeatable && !errors.Is(err, kv.ErrNotApplied) {
 			return result, err
 		}

@@ -79,18 +79,19 @@ func (e *RolloutError) Error() string {
 // Wait waits until the named units are as desired, a global unit on each of its machines. The error
 // joins a [*UnitError] for each unit and machine that fails.
 func Wait(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
-	var goals []goal
-	for _, name := range names {
-		var g goal
+	goals, err := forAll(names, true, func(name string) (g goal, _ error) {
 		u, err := c.Unit(ctx, name)
 		if err == nil {
 			g.Unit, err = u.Stored()
 		}
 		if err != nil {
-			return fmt.Errorf("unit %s: %w", name, err)
+			return g, fmt.Errorf("unit %s: %w", name, err)
 		}
 		g.grace = o.graceOf(g.Unit)
-		goals = append(goals, g)
+		return g, nil
+	})
+	if err != nil {
+		return err
 	}
 	return wait(ctx, c, goals, o)
 }

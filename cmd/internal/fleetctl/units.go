@@ -3,7 +3,6 @@ package fleetctl
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
@@ -51,12 +50,13 @@ func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replacea
 		replaceable = nil
 	}
 	var uploaded []string
-	for _, arg := range f.Units {
-		u, err := deploy.Upload(ctx, a.api, arg, deploy.UploadOptions{Replace: replaceable})
+	results, err := deploy.UploadAll(ctx, a.api, f.Units, deploy.UploadOptions{Replace: replaceable})
+	for i, u := range results {
+		arg := f.Units[i]
 		a.files[u.Name] = u.Dir
 		f.printUploaded(a, arg, u)
 		switch {
-		case err != nil:
+		case err != nil && i == len(results)-1:
 			err = a.fail("Error creating units: %v", err)
 			a.suggest(ctx, arg)
 			return nil, err
@@ -135,6 +135,9 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
+	if c.BlockAttempts <= 0 { // it would extend the time limit
+		deploy.WaitForMost(ctx, a.api, changed, registry.Launched)
+	}
 	if err := w.each(ctx, changed, statesFailed, w.state(registry.Launched)); err != nil {
 		return err
 	}
@@ -148,12 +151,8 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 // the same names as setDesiredState.
 func launch(ctx context.Context, a *app, names, rollouts []string) (changed []string, err error) {
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(rollouts, name) })
-	err = a.api.Together(ctx, names, func(name string) error {
-		some, err := setDesiredState(ctx, a, []string{name}, registry.Launched, "start")
-		changed = append(changed, some...)
-		return err
-	})
-	return changed, err
+	before, err := deploy.Launch(ctx, a.api, names)
+	return changedUnits(a, before, registry.Launched, "start"), err
 }
 
 type stopCmd struct {
@@ -363,34 +362,22 @@ func namesOf(units []api.Unit) []string {
 // that the command must wait for: those whose desired state has changed, except global
 // units.
 func setDesiredState(ctx context.Context, a *app, names []string, desired registry.State, verb string) ([]string, error) {
-	var changed []string
-	for _, name := range names {
-		u, err := a.api.Unit(ctx, name)
-		if errors.Is(err, registry.ErrUnitNotFound) {
-			return nil, fmt.Errorf("unable to find unit %s", name)
+	before, err := deploy.SetDesiredState(ctx, a.api, names, desired)
+	return changedUnits(a, before, desired, verb), err
+}
+
+func changedUnits(a *app, before []api.Unit, desired registry.State, verb string) (changed []string) {
+	for _, u := range before {
+		switch {
+		case u.DesiredState == desired:
+			a.debugf("unit %s already %s, skipping", u.Name, desired)
+		case u.IsGlobal():
+			a.say("Triggered global unit %s %s", u.Name, verb)
+		default:
+			changed = append(changed, u.Name)
 		}
-		if err != nil {
-			return nil, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", name, err)
-		}
-		if u.DesiredState == desired {
-			a.debugf("unit %s already %s, skipping", name, desired)
-			if desired == registry.Launched { // it may have stopped or failed
-				if err := a.api.RequestStart(ctx, name); err != nil {
-					return nil, err
-				}
-			}
-			continue
-		}
-		if err := a.api.SetDesiredState(ctx, name, desired); err != nil {
-			return nil, err
-		}
-		if u.IsGlobal() {
-			a.say("Triggered global unit %s %s", name, verb)
-			continue
-		}
-		changed = append(changed, name)
 	}
-	return changed, nil
+	return changed
 }
 
 func printTriggered(a *app, names []string, verb string) {

@@ -86,7 +86,7 @@ func (w *waiter) state(states ...registry.State) func(context.Context, string) e
 		defer cancelFirst()
 		u, err := deploy.WaitForState(firstAttempt, w.api, name, states...)
 		if errors.Is(err, errTimeout) {
-			if states[0] != registry.Inactive {
+			if states[0] != registry.Inactive && u.MachineID == "" {
 				w.explainUnplaced(ctx, name)
 			}
 			u, err = deploy.WaitForState(limited, w.api, name, states...)

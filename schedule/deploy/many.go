@@ -1,0 +1,115 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Up to fewUnits, a command sends its requests one after the other. Beyond that they overlap, so that the
+// store can batch them.
+const fewUnits = 8
+
+// forAll calls a function for each name, and begins no further call after an error. It returns the results
+// up to the first name that has failed, including that one.
+func forAll[T any](names []string, overlap bool, do func(name string) (T, error)) ([]T, error) {
+	var calls errgroup.Group
+	if calls.SetLimit(1); overlap && len(names) > fewUnits {
+		calls.SetLimit(16)
+	}
+	results, errs := make([]T, len(names)), make([]error, len(names))
+	var failed atomic.Int64 // index of a failure, plus 1
+	for i, name := range names {
+		calls.Go(func() error {
+			if f := failed.Load(); f == 0 || int64(i) < f {
+				if results[i], errs[i] = do(name); errs[i] != nil {
+					failed.Store(int64(i) + 1)
+				}
+			}
+			return nil
+		})
+	}
+	_ = calls.Wait() // the errors are in errs
+	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
+		return results[:i+1], errs[i]
+	}
+	return results, nil
+}
+
+// UploadAll calls [Upload] for each path. After an error, the last result belongs to the path that has
+// failed. In a long list without o.Replace, some later units may be stored, too.
+func UploadAll(ctx context.Context, c *api.Client, paths []string, o UploadOptions) ([]Uploaded, error) {
+	names := map[string]bool{}
+	for _, path := range paths {
+		names[parseUnitArg(path).name] = true
+	}
+	// The order matters for a name that is given twice, and for a template before its instances.
+	overlap := len(o.Replace) == 0 && len(names) == len(paths) && !slices.ContainsFunc(paths, func(path string) bool {
+		return names[unit.Name(parseUnitArg(path).name).Template()]
+	})
+	return forAll(paths, overlap, func(path string) (Uploaded, error) { return Upload(ctx, c, path, o) })
+}
+
+// SetDesiredState changes the desired state of units, and returns them as they were before. A unit that is
+// launched already starts again where it has stopped or failed. After an error, the result has the units
+// before the one that has failed. In a long list, some later units may be changed, too.
+func SetDesiredState(ctx context.Context, c *api.Client, names []string, desired registry.State) ([]api.Unit, error) {
+	before, err := forAll(names, true, func(name string) (api.Unit, error) {
+		switch u, err := c.Unit(ctx, name); {
+		case errors.Is(err, registry.ErrUnitNotFound):
+			return u, fmt.Errorf("unable to find unit %s", name)
+		case err != nil:
+			return u, fmt.Errorf("error retrieving Unit(%s) from Registry: %w", name, err)
+		case u.DesiredState != desired:
+			return u, c.SetDesiredState(ctx, name, desired)
+		case desired == registry.Launched:
+			return u, c.RequestStart(ctx, name)
+		default:
+			return u, nil
+		}
+	})
+	if err != nil {
+		before = before[:len(before)-1]
+	}
+	return before, err
+}
+
+// Launch is SetDesiredState for units that must start at the same time, see [api.Client.Together].
+func Launch(ctx context.Context, c *api.Client, names []string) (before []api.Unit, err error) {
+	calls := 0
+	err = c.Together(ctx, names, func(string) error {
+		if calls++; calls <= len(before) {
+			return nil
+		}
+		some, err := SetDesiredState(ctx, c, names[len(before):min(len(before)+64, len(names))], registry.Launched)
+		before = append(before, some...)
+		return err
+	})
+	return before, err
+}
+
+// WaitForMost waits until only a few of the units lack an actual state, or none has reached it for two
+// seconds. It asks for all units at once. Call it before [WaitForState] for each of many units, whose polls
+// would slow down the cluster. It leaves all errors to that function.
+func WaitForMost(ctx context.Context, c *api.Client, names []string, state registry.State) {
+	left, progress := len(names), time.Now()
+	_ = poll(ctx, 0, func(ctx context.Context) (bool, error) {
+		if left <= fewUnits {
+			return true, nil
+		}
+		units, err := c.Units(ctx)
+		if n := len(slices.DeleteFunc(units, func(u api.Unit) bool { return u.ActualState == state || !slices.Contains(names, u.Name) })); n < left {
+			left, progress = n, time.Now()
+		}
+		return left <= fewUnits || time.Since(progress) > 2*time.Second, err
+	})
+}
