@@ -247,6 +247,9 @@ func (x explainer) reject(u *unit, r *rule, nodes []*node) Rejection {
 	for _, nd := range sample {
 		rejection.Sample = append(rejection.Sample, nd.ID)
 	}
+	if r.code == CodePort {
+		rejection.Ports = u.takenPorts(x.ports, sample)
+	}
 	if r.code == CodeResource {
 		sample = nodes // the amounts are those of all nodes
 	}

@@ -33,6 +33,17 @@ func (u *Unit) sharesPort(v *Unit) bool {
 	return false
 }
 
+// takenPorts returns those of the unit's Ports that are in use on one of the nodes.
+func (u *unit) takenPorts(t ports.Table, nodes []*node) (taken []string) {
+	for _, p := range u.Ports {
+		isTaken := func(nd *node) bool { return t[ports.Port(p)].On(nd.index) > 0 }
+		if slices.ContainsFunc(nodes, isTaken) && !slices.Contains(taken, p.String()) {
+			taken = append(taken, p.String())
+		}
+	}
+	return taken
+}
+
 // rangeSize returns the number of ports in the machine's range.
 func (m *Machine) rangeSize() int { return ports.Range(m.PortRange).Size() }
 

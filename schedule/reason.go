@@ -87,6 +87,8 @@ type Rejection struct {
 	Alone int `json:"alone,omitempty"`
 	// Sample has the first few machines by ID.
 	Sample []string `json:"sample"`
+	// Ports are the ports of the unit that are in use on these machines, such as "80" or "53/udp".
+	Ports []string `json:"ports,omitempty"`
 }
 
 // NearMiss is a machine that refuses a unit for a single reason.
