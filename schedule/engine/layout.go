@@ -23,7 +23,7 @@ func (l *leader) arrange(ctx context.Context) error {
 		return nil
 	}
 	units := l.cache.Units()
-	l.linked, l.layout = slices.ContainsFunc(units, hasLinks), registry.NewLayout(units, l.cache.Machines(), l.cache.Volumes())
+	l.linked, l.layout = slices.ContainsFunc(units, hasLinks), l.cache.LayoutOf(units)
 	l.arranged = map[string]registry.Unit{}
 	var err error
 	for _, u := range units {

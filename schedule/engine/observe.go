@@ -102,7 +102,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 			units[i], _ = other.WithFile(f.File) // r.file has checked it
 		}
 	}
-	before, after := registry.NewLayout(present, r.cache.Machines(), r.cache.Volumes()), registry.NewLayout(units, r.cache.Machines(), r.cache.Volumes())
+	before, after := r.cache.LayoutOf(present), r.cache.LayoutOf(units)
 	for _, t := range after.Ties {
 		wasApart := slices.ContainsFunc(before.Ties, func(old registry.Tie) bool {
 			return old.State != registry.TieHolds && old.Unit == t.Unit && old.Other == t.Other

@@ -177,7 +177,7 @@ func (r *rollouts) continueAt(t time.Time) {
 // survey reads the cache for an iteration.
 func (r *rollouts) survey() {
 	r.units, r.busy = r.cache.Units(), map[string]int{}
-	r.layout = registry.NewLayout(r.units, r.cache.Machines(), r.cache.Volumes())
+	r.layout = r.cache.LayoutOf(r.units)
 	for _, u := range r.units {
 		if isBusy(u) {
 			r.busy[groupOf(u)]++
@@ -254,7 +254,7 @@ func (r *rollouts) completeHomeless(ctx context.Context, u registry.Unit) error 
 	if err != nil {
 		return err
 	}
-	if home := registry.NewLayout([]registry.Unit{next}, r.cache.Machines(), r.cache.Volumes()).Home(u.Name); home.Reason != "" && home.Machine == "" {
+	if home := r.cache.LayoutOf([]registry.Unit{next}).Home(u.Name); home.Reason != "" && home.Machine == "" {
 		return r.fail(ctx, u, "", "no machine can run the unit: "+home.Reason)
 	}
 	return r.complete(ctx, u)

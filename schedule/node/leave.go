@@ -61,6 +61,7 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
 		_ = c.registry.Deregister(ctx, r.Machine.ID) // after an error, the registration expires
+		_ = c.registry.ForgetName(ctx, r.Machine.ID) // after an error, the machine counts as down
 	}
 	return r, err
 }
@@ -116,6 +117,9 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	volumes, err := c.registry.Volumes(ctx)
+	if err == nil && m == c.id.Self() { // it cannot write after its removal
+		err = c.registry.ForgetName(ctx, m.ID)
+	}
 	if err == nil {
 		err = c.cluster.Remove(ctx, m)
 	}

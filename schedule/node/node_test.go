@@ -25,6 +25,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // config returns a machine at a loopback address of its own.
@@ -116,6 +117,11 @@ func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 		t.Errorf("got %+v, want a confirmed removal of c", r)
 	}
 	awaitStatus(t, b, "b up; a up; web.service is working on b")
+	for id, m := range must(registry.New(b.Store(), registry.Config{}).Names(ctx)) {
+		if m.Down {
+			t.Errorf("got the name %s for %s, want none after its removal", m.Name, id)
+		}
+	}
 }
 
 func TestNoUnitWorksOnAMachineThatDoesNotRespond(t *testing.T) {
