@@ -196,7 +196,13 @@ func (c *Client) UndoRollout(ctx context.Context, name string) error {
 //	MACHINE KEY=VALUE       the machine has this metadata
 //	MACHINE like MACHINE    a new machine equal to an existing one
 //	UNIT active             the unit is started; also: inactive
+//
+// A MACHINE that exists is given as for [registry.Names.Find].
 func (c *Client) Explain(ctx context.Context, name string, assumptions ...string) (Explanation, error) {
+	assumptions, err := c.resolveMachines(ctx, assumptions)
+	if err != nil {
+		return Explanation{}, err
+	}
 	return get[Explanation](ctx, c, unitPath(name)+"/explain", url.Values{"if": assumptions})
 }
 

@@ -46,5 +46,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	fmt.Print(why)
-	// Output: hello.service cannot be placed: 0 machines considered
+	// Output:
+	// hello.service cannot be placed: 0 machines considered
+	// No machine is up. Start one.
 }

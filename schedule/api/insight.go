@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -31,7 +32,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
 	}
 	cluster, query := layout.Cluster(), r.URL.Query()
 	for _, assumption := range query["if"] {
-		if err := assume(&cluster, assumption); err != nil {
+		if err := assume(&cluster, layout.Names(), assumption); err != nil {
 			s.fail(w, http.StatusBadRequest, err.Error())
 			return
 		}
@@ -42,6 +43,11 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
 		return
 	}
 	e.AddLayout(layout, u)
+	for _, m := range cluster.Machines {
+		if _, exists := layout.Names()[m.ID]; !exists { // an assumption has added it, and its ID is its name
+			e.Names[m.ID] = registry.NamedMachine{Name: m.ID}
+		}
+	}
 	if query.Get("alt") != "text" && !strings.HasPrefix(r.Header.Get("Accept"), "text/plain") {
 		s.send(w, http.StatusOK, e)
 		return

@@ -97,6 +97,9 @@ func (c *Client) bringBack(ctx context.Context, id string) error {
 func (c *Client) awaitUnits(ctx context.Context, id string, done func(string, registry.Verdict, MachineStatus) bool) error {
 	check := func() error {
 		status, err := c.MachineStatus(ctx, id)
+		if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotFound && e.Message != "" {
+			return fmt.Errorf("machine %s is down", c.MachineName(ctx, id))
+		}
 		if err != nil {
 			return err
 		}
@@ -126,7 +129,7 @@ func (c *Client) machine(ctx context.Context, id string) (Machine, error) {
 	if i := slices.IndexFunc(machines, func(m Machine) bool { return m.ID == id }); i >= 0 {
 		return machines[i], nil
 	}
-	return Machine{}, fmt.Errorf("machine %s is not registered", id)
+	return Machine{}, fmt.Errorf("machine %s is not registered", c.MachineName(ctx, id))
 }
 
 func (c *Client) setMaintenance(ctx context.Context, id, op, state string) error {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,31 +69,35 @@ func (c *Client) Moves(ctx context.Context) ([]registry.Move, error) {
 // ends. If a unit that worked fails, the others are left alone, and the error matches ErrMoveFailed. In a
 // cluster with old machines, Restart does nothing and returns [registry.ErrNoMoves].
 func (c *Client) Restart(ctx context.Context, names []string, report func(step string)) error {
-	return c.move(ctx, moveRequest{Restart: names}, report)
+	_, err := c.move(ctx, moveRequest{Restart: names}, report)
+	return err
 }
 
-// move sends a request, and waits for its moves.
-func (c *Client) move(ctx context.Context, request moveRequest, report func(step string)) error {
+// move sends a request, and waits for its moves. It returns the last record of them that it has seen.
+func (c *Client) move(ctx context.Context, request moveRequest, report func(step string)) (last registry.Move, err error) {
 	var list moveList
-	err := c.do(ctx, http.MethodPost, "moves", nil, request, &list)
+	err = c.do(ctx, http.MethodPost, "moves", nil, request, &list)
 	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotImplemented || isUnknownRoute(err) {
-		return registry.ErrNoMoves
+		return last, registry.ErrNoMoves
 	}
 	if err != nil {
-		return err
+		return last, err
 	}
-	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Batch == list.Batch }, report)
+	err = c.WaitForMoves(ctx, func(m registry.Move) bool {
+		if m.Batch == list.Batch {
+			last = m
+		}
+		return m.Batch == list.Batch
+	}, report)
+	return last, err
 }
 
 // WaitForMoves waits until the selected moves have ended. It calls report, unless that is nil, with each
 // phase that it sees. The error matches ErrMoveFailed if a move has failed, or if a restart or a rebalance
 // was cancelled.
 func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) bool, report func(step string)) (failed error) {
-	names, reported := map[string]string{}, map[string]bool{}
-	machines, _ := c.Machines(ctx) // without them, the texts have IDs
-	for _, m := range machines {
-		names[m.ID] = m.Stored().Facts["hostname"]
-	}
+	names, _ := c.Names(ctx) // without them, the texts have short IDs
+	reported := map[string]bool{}
 	err := wait.Until(ctx, func() error {
 		all, unfinished := c.Moves(ctx)
 		failed = nil
@@ -102,7 +105,7 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) 
 			if !selected(m) {
 				continue
 			}
-			text := m.Describe(func(id string) string { return cmp.Or(names[id], id) })
+			text := m.Describe(names.Of)
 			if report != nil && !reported[text] {
 				reported[text] = true
 				report(text)

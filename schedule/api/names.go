@@ -1,24 +1,46 @@
 package api
 
 import (
+	"context"
+	"net/http"
 	"path"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
-// MatchMachines returns the machines that a user may mean: the one whose ID is name, or else all with
-// this host name or whose ID begins with name. A shortened ID may end in "...".
-func MatchMachines(machines []Machine, name string) (found []Machine) {
-	for _, m := range machines {
-		if m.ID == name {
-			return []Machine{m}
-		}
-		if name != "" && (strings.HasPrefix(m.ID, strings.TrimSuffix(name, "...")) || m.Facts["hostname"] == name) {
-			found = append(found, m)
-		}
+// nameList is the response to GET /names.
+type nameList struct {
+	Names registry.Names `json:"names"`
+}
+
+func (s *Server) listNames(w http.ResponseWriter, r *http.Request) {
+	names, err := s.reg.Names(r.Context())
+	if err != nil {
+		s.failInternal(w, err)
+		return
 	}
-	return found
+	s.send(w, http.StatusOK, nameList{names})
+}
+
+// Names returns the names of the machines. An old server knows no machines that are down.
+func (c *Client) Names(ctx context.Context) (registry.Names, error) {
+	if list, err := get[nameList](ctx, c, "names", nil); !isUnknownRoute(err) {
+		return list.Names, err
+	}
+	machines, err := c.Machines(ctx)
+	var stored []registry.Machine
+	for _, m := range machines {
+		stored = append(stored, m.Stored())
+	}
+	return registry.NamesOf(stored), err
+}
+
+// MachineName returns the name of one machine, for a message. If the request fails, it returns the short ID.
+func (c *Client) MachineName(ctx context.Context, id string) string {
+	names, _ := c.Names(ctx)
+	return names.Of(id)
 }
 
 // MatchUnits returns the units that a user may mean by a name, or by a pattern of [path.Match]. Without a

@@ -207,6 +207,8 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, path []string) {
 		s.serveMachines(w, r)
 	case len(path) == 3 && path[0] == "machines" && path[1] != "" && path[2] == "state":
 		s.serveMachineState(w, r, path[1])
+	case len(path) == 1 && path[0] == "names":
+		s.onlyGet(w, r, s.listNames)
 	case len(path) == 1 && path[0] == "secrets":
 		s.onlyGet(w, r, s.listSecrets)
 	case len(path) == 2 && path[0] == "secrets":

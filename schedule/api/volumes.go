@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,14 +41,23 @@ type volumeMove struct {
 // them there, and waits for the end. The cluster goes on if ctx ends, and a second call waits for the same
 // move. The errors are those of Restart. After ErrMoveFailed, Volumes tells which machine has the data.
 func (c *Client) MoveVolume(ctx context.Context, name, from, to string, report func(step string)) error {
-	if err := c.move(ctx, moveRequest{Volume: &volumeMove{name, from, to}}, report); err != nil {
-		return err
-	}
-	all, err := c.Volumes(ctx) // a later move may have replaced the record of this one
-	if err == nil && !slices.ContainsFunc(all, func(v registry.Volume) bool { return v.Name == name && v.Machine == to && !v.Forgotten }) {
-		return moveError(fmt.Sprintf("volume %s is not on machine %s", name, to))
-	}
+	_, err := c.RunVolumeMove(ctx, name, from, to, report)
 	return err
+}
+
+// RunVolumeMove is like MoveVolume, and also returns the record of the move as it has last seen it. A
+// later move of the volume replaces the record, so its phase may be an early one. The result is the zero
+// Move if nothing had to move, or if the record was replaced before the first look.
+func (c *Client) RunVolumeMove(ctx context.Context, name, from, to string, report func(step string)) (registry.Move, error) {
+	m, err := c.move(ctx, moveRequest{Volume: &volumeMove{name, from, to}}, report)
+	if err != nil {
+		return m, err
+	}
+	all, err := c.Volumes(ctx)
+	if err == nil && !slices.ContainsFunc(all, func(v registry.Volume) bool { return v.Name == name && v.Machine == to && !v.Forgotten }) {
+		return m, moveError(fmt.Sprintf("volume %s is not on machine %s", name, c.MachineName(ctx, to)))
+	}
+	return m, err
 }
 
 // VolumeAdvice returns a sentence with the command that frees one of the units from its data on a
@@ -66,9 +76,16 @@ func (s *Server) serveVolumes(w http.ResponseWriter, r *http.Request) {
 	switch r.Method {
 	case http.MethodGet:
 		all, err := s.reg.Volumes(r.Context())
+		var names registry.Names
+		if err == nil && len(all) > 0 {
+			names, err = s.reg.Names(r.Context())
+		}
 		if err != nil {
 			s.failInternal(w, err)
 			return
+		}
+		for i, v := range all {
+			all[i].Host = cmp.Or(names[v.Machine].Name, v.Host) // the machine may have a new name
 		}
 		s.send(w, http.StatusOK, volumeList{all})
 	case http.MethodDelete:

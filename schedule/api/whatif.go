@@ -1,6 +1,8 @@
 package api
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -9,6 +11,37 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 )
+
+// resolveMachines replaces the names and ID prefixes in assumptions by IDs, which every server knows.
+func (c *Client) resolveMachines(ctx context.Context, assumptions []string) (resolved []string, err error) {
+	if len(assumptions) == 0 {
+		return nil, nil
+	}
+	names, err := c.Names(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, text := range assumptions {
+		words, i := strings.Fields(text), 0
+		if len(words) == 3 { // NEW like MACHINE
+			i = 2
+		}
+		if len(words) > 1 && words[1] != "active" && words[1] != "inactive" {
+			switch id, err := names.Find(words[i]); {
+			case errors.Is(err, registry.ErrMachineNotFound): // it may be a new machine of an earlier assumption
+			case err != nil:
+				return nil, err
+			case slices.ContainsFunc(resolved, func(earlier string) bool { return strings.HasPrefix(earlier, words[i]+" like ") }):
+			case names[id].Down:
+				return nil, fmt.Errorf("invalid assumption %q: machine %s is down", text, names.Of(id))
+			default:
+				words[i] = id
+			}
+		}
+		resolved = append(resolved, strings.Join(words, " "))
+	}
+	return resolved, nil
+}
 
 // assume changes a cluster so that an assumption of a user is true:
 //
@@ -20,7 +53,7 @@ import (
 //
 // It does not modify the metadata maps of the machines, because other clusters can share
 // them.
-func assume(c *schedule.Cluster, assumption string) error {
+func assume(c *schedule.Cluster, names registry.Names, assumption string) error {
 	words := strings.Fields(assumption)
 	if len(words) == 3 && words[1] == "like" {
 		return addMachine(c, words[0], words[2])
@@ -30,7 +63,7 @@ func assume(c *schedule.Cluster, assumption string) error {
 	}
 	subject, change := words[0], words[1]
 	if i := slices.IndexFunc(c.Machines, func(m schedule.Machine) bool { return m.ID == subject }); i >= 0 {
-		return changeMachine(c, i, change)
+		return changeMachine(c, i, names.Of(subject), change)
 	}
 	i := slices.IndexFunc(c.Units, func(u schedule.Unit) bool { return u.Name == subject })
 	switch {
@@ -46,7 +79,7 @@ func assume(c *schedule.Cluster, assumption string) error {
 	return nil
 }
 
-func changeMachine(c *schedule.Cluster, i int, change string) error {
+func changeMachine(c *schedule.Cluster, i int, name, change string) error {
 	m := &c.Machines[i]
 	if key, value, ok := strings.Cut(change, "="); ok && key != "" {
 		m.Metadata = maps.Clone(m.Metadata)
@@ -65,7 +98,7 @@ func changeMachine(c *schedule.Cluster, i int, change string) error {
 	var err error
 	m.State, err = registry.ParseMachineState(change)
 	if err != nil {
-		return fmt.Errorf("invalid assumption %q for machine %s: expect open, cordoned, draining, lost or KEY=VALUE", change, m.ID)
+		return fmt.Errorf("invalid assumption %q for machine %s: expect open, cordoned, draining, lost or KEY=VALUE", change, name)
 	}
 	return nil
 }

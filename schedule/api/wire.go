@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
@@ -214,55 +213,6 @@ type MachineStatus struct {
 	Units []string `json:"units,omitempty"`
 	// Blocked explains which units cannot leave a draining machine.
 	Blocked []schedule.Explanation `json:"blocked,omitempty"`
-}
-
-// Explanation explains why a unit is on its machine, or why it has none.
-type Explanation struct {
-	schedule.Explanation
-	// Candidates are the machines that could run the unit, best first.
-	Candidates []schedule.Candidate `json:"candidates,omitempty"`
-	// Steps are the moves that the engine would make if the assumptions were true.
-	Steps []Step `json:"steps,omitempty"`
-	// Pinned says why the unit can run only on one machine, such as the one with its data. It is
-	// empty if the unit can move.
-	Pinned string `json:"pinned,omitempty"`
-	// Ties are the ties of the unit.
-	Ties []registry.Tie `json:"ties,omitempty"`
-}
-
-// maxCandidates is the largest number of candidates in the text of an explanation.
-const maxCandidates = 3
-
-// String returns the explanation as text.
-func (e Explanation) String() string {
-	var b strings.Builder
-	for _, s := range e.Steps {
-		b.WriteString("then " + s.String() + "\n")
-	}
-	b.WriteString(e.Explanation.String())
-	for i, c := range e.Candidates[:min(len(e.Candidates), maxCandidates)] {
-		rank := "next"
-		if i == 0 {
-			rank = "best"
-		}
-		fmt.Fprintf(&b, "%s: %s\n", rank, c)
-	}
-	if e.Pinned != "" {
-		fmt.Fprintf(&b, "pinned: %s\n", e.Pinned)
-	}
-	for _, t := range e.Ties {
-		fmt.Fprintf(&b, "tied: %s; %s\n", t, t.Advice())
-	}
-	return b.String()
-}
-
-// AddLayout sets Pinned and Ties.
-func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
-	home := l.Home(u.Name)
-	if e.Pinned = home.Reason; home.Machine != "" && u.Options.LocalVolume != "" {
-		e.Pinned += "; with Pin=no in [X-Fleet] the unit can move without its data"
-	}
-	e.Ties = slices.DeleteFunc(slices.Clone(l.Ties), func(t registry.Tie) bool { return t.Unit != u.Name && t.Other != u.Name })
 }
 
 // Step is one change of a plan: the engine places, moves or evicts a unit.

@@ -12,6 +12,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/unit"
 )
@@ -238,5 +239,17 @@ func TestARolloutThatCannotMoveAPinnedUnitFails(t *testing.T) {
 		_, err := w.apply(files(webOnM1+"Pin=first\nMachineID=m2"), deploy.PlanOptions{})
 		w.want(err, ".*binds the unit to m1, but it has MachineID=m2.*")
 		w.want(w.countStarts(), "map.web.service:1.")
+	})
+}
+
+func TestADrainSaysThatItsMachineHasDied(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(webOnM1)
+		w.powerOff("m1")
+		defer w.powerOn("m1")
+		w.ok(w.client.SetMachineState(w.Context(), "m1", schedule.Draining))
+		time.Sleep(2 * ttl)
+		_, err := deploy.WaitForDrain(w.limited(), w.client, "m1")
+		w.want(err, "machine m1 is down; .*: fleetctl uncordon m1")
 	})
 }

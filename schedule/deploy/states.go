@@ -3,6 +3,8 @@ package deploy
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/http"
 	"slices"
 	"time"
 
@@ -70,8 +72,8 @@ func WaitForRemoval(ctx context.Context, c *api.Client, name string) error {
 }
 
 // WaitForDrain waits until a draining machine has no units except global units, or fails with
-// [ErrBlocked] or [api.ErrMoveFailed]. It returns the last status even with an error. It retries
-// like [WaitForState].
+// [ErrBlocked] or [api.ErrMoveFailed]. It also fails if the machine is down. It returns the last status
+// even with an error. It retries like [WaitForState].
 func WaitForDrain(ctx context.Context, c *api.Client, id string) (last api.MachineStatus, err error) {
 	movable := time.Now() // when a unit could last move
 	err = poll(ctx, anyOutage, func(ctx context.Context) (bool, error) {
@@ -86,6 +88,9 @@ func WaitForDrain(ctx context.Context, c *api.Client, id string) (last api.Machi
 		}
 		return len(s.Units) == 0 || time.Since(movable) > time.Second, nil
 	})
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == http.StatusNotFound && e.Message != "" {
+		return last, fmt.Errorf("machine %s is down; when it is back, it takes no units until you run: fleetctl uncordon %[1]s", c.MachineName(ctx, id))
+	}
 	if err == nil {
 		err = c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) }, nil)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // MoveVolume is like [api.Client.MoveVolume], which confirms only the units that worked before. It also waits
@@ -16,10 +17,7 @@ func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, repor
 	if err != nil {
 		return nil, err
 	}
-	if err := c.MoveVolume(ctx, name, from, to, report); err != nil {
-		return nil, err
-	}
-	moves, err := c.Moves(ctx)
+	m, err := c.RunVolumeMove(ctx, name, from, to, report)
 	if err != nil {
 		return nil, err
 	}
@@ -27,22 +25,22 @@ func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, repor
 	if err != nil {
 		return nil, err
 	}
-	var unproven []string
-	for _, m := range moves {
-		if m.Cause != registry.MoveVolume || m.Volumes[0].Name != name || m.To != to {
+	for _, v := range before {
+		isMoved := v.Name == name || slices.ContainsFunc(m.Volumes, func(moved unit.Volume) bool { return moved.Name == v.Name })
+		if !isMoved || v.Machine != from || v.Forgotten {
 			continue
 		}
-		for _, name := range m.Units {
-			if status.Units[name].DesiredState == registry.Launched && !slices.Contains(m.Keeps, name) {
-				unproven = append(unproven, name)
-			}
+		if from != to {
+			left = append(left, v)
 		}
-		for _, moved := range m.Volumes {
-			i := slices.IndexFunc(before, func(v registry.Volume) bool { return v.Name == moved.Name && v.Machine == m.From && !v.Forgotten })
-			if i >= 0 {
-				left = append(left, before[i])
+		for _, u := range v.Users {
+			if m.Batch == "" && !u.Free && !u.Left && !slices.Contains(m.Units, u.Unit) { // no record names the units
+				m.Units = append(m.Units, u.Unit)
 			}
 		}
 	}
+	unproven := slices.DeleteFunc(m.Units, func(name string) bool {
+		return status.Units[name].DesiredState != registry.Launched || m.Phase == registry.MoveComplete && slices.Contains(m.Keeps, name)
+	})
 	return left, Wait(ctx, c, unproven, WaitOptions{})
 }

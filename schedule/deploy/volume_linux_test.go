@@ -224,6 +224,22 @@ func TestAVolumeMoveAlsoWaitsForUnitsThatWereDown(t *testing.T) {
 	}
 }
 
+func TestAVolumeMoveWaitsForItsUnitsAfterItsRecordWasReplaced(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		d.setBroken("m2", true)
+		d.want(d.move("m1", "m2"), ".*failed.*")
+		d.setBroken("m1", true)
+		later := registry.Move{Cause: registry.MoveVolume, From: "m1", To: "m3", Phase: registry.MoveCancelled, Volumes: []unit.Volume{{Name: "rows"}}}
+		left, err := deploy.MoveVolume(d.limited(), d.client, "rows", "m2", "m1", func(step string) {
+			if strings.Contains(step, ": complete") {
+				d.ok(d.reg.AddMove(d.Context(), later))
+			}
+		})
+		d.want(err, ".*unit db.container .* on m1.*")
+		d.want(len(left), "3")
+	})
+}
+
 func TestVolumesMoveWithoutLoadedUsers(t *testing.T) {
 	simulateDisks(t, func(d *disks) {
 		for _, name := range []string{"app.service", "db.container"} {

@@ -53,10 +53,12 @@ type UnitError struct {
 	Verdict registry.Verdict
 	// After is the time limit if the wait has timed out. The unit may then still come to work.
 	After time.Duration
+
+	machine string // name of Verdict.Machine; set only in a result
 }
 
-// Error names the unit, the reason and the ID of the machine.
-func (e *UnitError) Error() string { return e.On(e.Verdict.Machine) }
+// Error names the unit, the reason and the machine.
+func (e *UnitError) Error() string { return e.On(cmp.Or(e.machine, e.Verdict.Machine)) }
 
 // On is like Error, with another name for the machine.
 func (e *UnitError) On(machine string) string {
@@ -132,7 +134,12 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error
 		return waiting == nil || len(w.failed) > 0 && time.Since(firstFailure) > placeWait+time.Second, nil
 	})
 	errs := []error{err}
+	var names registry.Names
+	if len(w.failed) > 0 {
+		names, _ = c.Names(ctx) // without them, the errors have short IDs
+	}
 	for _, key := range slices.SortedFunc(maps.Keys(w.failed), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
+		w.failed[key].machine = names.Of(key[1])
 		errs = append(errs, w.failed[key])
 	}
 	for _, t := range status.Parted {
@@ -184,7 +191,7 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		case v.Kind == registry.Unplaced && age > placeWait:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
 		case age > limit && !trial.Works(v) && (!isBusy || w.timeout > 0):
-			w.failed[key] = &UnitError{g.Name, v, limit}
+			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v, After: limit}
 		default:
 			waiting = append(waiting, &UnitError{Unit: g.Name, Verdict: v})
 		}

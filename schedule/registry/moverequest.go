@@ -56,14 +56,14 @@ func (r *Registry) RequestRestart(ctx context.Context, names []string) (batch st
 // RequestReturn asks the engine to move back the units that the last drain has taken from a machine. A
 // retry is safe. It fails with an [*InvalidError] if the machine is not registered and no move has left it.
 func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
-	machines, err := r.Machines(ctx)
+	names, err := r.Names(ctx)
 	if err != nil {
 		return err
 	}
 	all, err := r.Moves(ctx)
-	isUp := slices.ContainsFunc(machines, func(m Machine) bool { return m.ID == machine })
-	if err == nil && !isUp && !slices.ContainsFunc(all, func(m Move) bool { return m.From == machine }) {
-		return invalidf("machine %s is not registered", machine)
+	named, isKnown := names[machine]
+	if err == nil && (!isKnown || named.Down) && !slices.ContainsFunc(all, func(m Move) bool { return m.From == machine }) {
+		return invalidf("machine %s is not registered", names.Of(machine))
 	}
 	for _, m := range all {
 		if m.Cause != MoveDrain || m.From != machine || m.Phase != MoveComplete || m.Dismissed {

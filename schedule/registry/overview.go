@@ -183,7 +183,7 @@ func (l *Layout) WhyUnplaced(name string) string {
 		}
 		for _, r := range e.Rejected {
 			if home.Reason == "" || r.Code != schedule.CodeMachineID && (r.Machines > len(r.Sample) || slices.Contains(r.Sample, m.machineID)) {
-				reasons = append(reasons, r.Reason.String())
+				reasons = append(reasons, r.Describe(l.MachineName))
 			}
 		}
 		l.unplaced[e.Unit] = cmp.Or(strings.Join(reasons, "; "), "no machine has room")

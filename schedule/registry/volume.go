@@ -155,7 +155,7 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 	_, err = r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
 		i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == machine })
 		if i < 0 {
-			return nil, invalidf("machine %s has no volume %s", machine, name)
+			return nil, invalidf("machine %s has no volume %s", l.MachineName(machine), name)
 		}
 		for _, unit := range pinned {
 			if err := r.delete(ctx, r.keys.pin(unit), kv.DeleteOptions{}); err != nil {

@@ -21,7 +21,7 @@ func (c *journalCmd) printLocal(ctx context.Context, a *app) (failure error) {
 		if l.Log.MachineID = "local"; err != nil {
 			failure = a.fail("Error reading journal of %s: %v", l.Log.Unit, err)
 		} else {
-			a.say("%s", c.format(l))
+			a.say("%s", c.format(l, "local"))
 		}
 	}
 	return failure

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -65,6 +66,7 @@ type app struct {
 
 	mu       sync.Mutex
 	machines map[string]api.Machine // by ID; nil until the first call of the method machine; guarded by mu
+	names    registry.Names         // nil until the first call of the method named; guarded by mu
 }
 
 // say prints a line to stdout.
@@ -173,10 +175,37 @@ func (a *app) close() {
 	}
 }
 
-// machineName returns the ID of a machine with its address, such as "0a1b2c3d.../10.0.0.1".
+// machineName returns the name of a machine for a message. If the machine has none, or full is set, it
+// returns the machineColumn.
+func (a *app) machineName(ctx context.Context, id string, full bool) string {
+	if names := a.named(ctx, id); names[id].Name != "" && !full {
+		return names.Of(id)
+	}
+	return a.machineColumn(ctx, id, full)
+}
+
+// nameColumn returns the name of a machine, or else its short ID.
+func (a *app) nameColumn(ctx context.Context, id string) string { return a.named(ctx, id).Of(id) }
+
+// named returns the name of one machine. It requests all names if a.names lacks the machine.
+func (a *app) named(ctx context.Context, id string) registry.Names {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if _, ok := a.names[id]; !ok && id != "" {
+		names, _ := a.api.Names(ctx) // without them, the output has IDs
+		if a.names == nil {
+			a.names = registry.Names{}
+		}
+		maps.Copy(a.names, names)
+		a.names[id] = names[id] // also if it is unknown: do not request the names again
+	}
+	return registry.Names{id: a.names[id]}
+}
+
+// machineColumn returns a machine as fleet 1.0 prints it: "0a1b2c3d.../10.0.0.1". Scripts parse this.
 // If full is set, the ID is not shortened. The address is omitted if the machine is not
 // registered.
-func (a *app) machineName(ctx context.Context, id string, full bool) string {
+func (a *app) machineColumn(ctx context.Context, id string, full bool) string {
 	name := id
 	if !full {
 		name = shortID(id) + "..."

@@ -217,7 +217,7 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 			a.note("Error reading journal of %s on %s: %v", l.Log.Unit, a.machineName(ctx, l.Log.MachineID, false), err)
 			continue
 		}
-		a.say("%s", c.format(l))
+		a.say("%s", c.format(l, a.nameColumn(ctx, l.Log.MachineID)))
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -225,7 +225,7 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 	return checkUnread(a, logs, unread)
 }
 
-func (c *journalCmd) format(l api.LogLine) string {
+func (c *journalCmd) format(l api.LogLine, machine string) string {
 	switch c.Output {
 	case "cat":
 		return l.Entry.Message
@@ -240,19 +240,18 @@ func (c *journalCmd) format(l api.LogLine) string {
 		})
 		return strings.ReplaceAll(string(text), "\x7f", `\u007f`) // JSON has no escape \x7f
 	case "short-iso":
-		return formatEntry(l.Log.MachineID, l.Entry, "2006-01-02T15:04:05-0700")
+		return formatEntry(machine, l.Entry, "2006-01-02T15:04:05-0700")
 	case "short-precise":
-		return formatEntry(l.Log.MachineID, l.Entry, time.StampMicro)
+		return formatEntry(machine, l.Entry, time.StampMicro)
 	}
-	return formatEntry(l.Log.MachineID, l.Entry, time.Stamp)
+	return formatEntry(machine, l.Entry, time.Stamp)
 }
 
-// formatEntry returns a log line in the format of journalctl, with the machine ID instead of
-// the host name.
+// formatEntry returns a log line in the format of journalctl.
 func formatEntry(machine string, e unit.JournalEntry, timeLayout string) string {
 	process := e.Identifier
 	if e.PID != 0 {
 		process += fmt.Sprintf("[%d]", e.PID)
 	}
-	return fmt.Sprintf("%s %s %s: %s", e.Time.Local().Format(timeLayout), shortID(machine), process, e.Message)
+	return fmt.Sprintf("%s %s %s: %s", e.Time.Local().Format(timeLayout), machine, process, e.Message)
 }

@@ -65,7 +65,7 @@ func parseFields[T any](a *app, flag string, columns map[string]column[T]) ([]st
 
 type listMachinesCmd struct {
 	tableFlags
-	Fields string `default:"machine,ip,metadata" help:"Columns: capacity, ip, machine, metadata, state."`
+	Fields string `default:"machine,ip,metadata" help:"Columns: capacity, host, ip, machine, metadata, state."`
 }
 
 // Run lists the registered machines.
@@ -77,6 +77,7 @@ func (c *listMachinesCmd) Run(ctx context.Context, a *app) error {
 			}
 			return shortID(m.ID) + "..."
 		},
+		"host":     func(_ context.Context, m api.Machine) string { return m.Stored().Name() },
 		"ip":       func(_ context.Context, m api.Machine) string { return m.PrimaryIP },
 		"metadata": func(_ context.Context, m api.Machine) string { return formatMetadata(m.Metadata) },
 		"state":    func(_ context.Context, m api.Machine) string { return m.State },
@@ -128,7 +129,7 @@ func formatMetadata(m map[string]string) string {
 
 type listUnitsCmd struct {
 	tableFlags
-	Fields string `default:"unit,machine,active,sub" help:"Columns: active, error, hash, health, load, machine, sub, unit."`
+	Fields string `default:"unit,machine,active,sub" help:"Columns: active, error, hash, health, host, load, machine, sub, unit."`
 }
 
 // Run lists the state of each unit on each machine.
@@ -141,7 +142,8 @@ func (c *listUnitsCmd) Run(ctx context.Context, a *app) error {
 		"error":   func(_ context.Context, s api.UnitState) string { return s.Error },
 		"hash":    func(_ context.Context, s api.UnitState) string { return formatHash(s.Hash, c.Full) },
 		"health":  func(_ context.Context, s api.UnitState) string { return s.Health },
-		"machine": func(ctx context.Context, s api.UnitState) string { return a.machineName(ctx, s.MachineID, c.Full) },
+		"machine": func(ctx context.Context, s api.UnitState) string { return a.machineColumn(ctx, s.MachineID, c.Full) },
+		"host":    func(ctx context.Context, s api.UnitState) string { return a.nameColumn(ctx, s.MachineID) },
 	}
 	fields, err := parseFields(a, c.Fields, columns)
 	if err != nil {
@@ -163,7 +165,7 @@ func (c *listUnitsCmd) Run(ctx context.Context, a *app) error {
 
 type listUnitFilesCmd struct {
 	tableFlags
-	Fields string `default:"unit,hash,dstate,state,target" help:"Columns: desc, dstate, global, hash, state, target, unit."`
+	Fields string `default:"unit,hash,dstate,state,target" help:"Columns: desc, dstate, global, hash, host, state, target, unit."`
 }
 
 // unitRow is a unit with its parsed unit file.
@@ -211,7 +213,7 @@ func (c *listUnitFilesCmd) columns(a *app) map[string]column[unitRow] {
 		case u.MachineID == "":
 			return ""
 		}
-		return a.machineName(ctx, u.MachineID, c.Full)
+		return a.machineColumn(ctx, u.MachineID, c.Full)
 	}
 	return map[string]column[unitRow]{
 		"unit":   func(_ context.Context, u unitRow) string { return u.Name },
@@ -225,6 +227,7 @@ func (c *listUnitFilesCmd) columns(a *app) map[string]column[unitRow] {
 		},
 		"global":   func(_ context.Context, u unitRow) string { return strconv.FormatBool(u.global) },
 		"desc":     func(_ context.Context, u unitRow) string { return description(u.file) },
+		"host":     func(ctx context.Context, u unitRow) string { return a.nameColumn(ctx, u.MachineID) },
 		"target":   target,
 		"tmachine": target,
 	}

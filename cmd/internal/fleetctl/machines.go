@@ -18,46 +18,41 @@ import (
 
 // This file has the commands for operators of machines: cordon, uncordon, drain and rebalance.
 
-// findMachine returns the machine whose ID is arg, or the only one with this host name
-// or whose ID begins with arg. If it fails, it also prints the error.
-func findMachine(a *app, machines []api.Machine, arg string) (api.Machine, error) {
-	found := api.MatchMachines(machines, arg)
-	switch len(found) {
-	case 0:
-		return api.Machine{}, a.fail("Machine %s does not exist.", arg)
-	case 1:
-		return found[0], nil
+// findMachines returns the IDs of the machines that the arguments name. If it fails, it also prints the error.
+func findMachines(ctx context.Context, a *app, args ...string) (ids []string, err error) {
+	names, err := a.api.Names(ctx)
+	if err != nil {
+		return nil, a.fail("Error retrieving list of machines: %v", err)
 	}
-	return api.Machine{}, a.fail("Found more than one machine for %s.", arg)
+	for _, arg := range args {
+		id, err := names.Find(arg)
+		if errors.Is(err, registry.ErrMachineNotFound) {
+			return nil, a.fail("Machine %s does not exist.", arg)
+		}
+		if err != nil {
+			return nil, a.fail("Unable to proceed: %v", err)
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
 }
 
-// setMachineState changes the state of machines and returns the machines. If it fails, it
+// setMachineState changes the state of machines and returns their IDs. If it fails, it
 // also prints the error.
-func setMachineState(ctx context.Context, a *app, args []string, state schedule.MachineState) ([]api.Machine, error) {
+func setMachineState(ctx context.Context, a *app, args []string, state schedule.MachineState) ([]string, error) {
 	if len(args) == 0 {
 		return nil, a.fail("One machine at least must be provided.")
 	}
 	if err := a.connect(ctx); err != nil {
 		return nil, err
 	}
-	all, err := a.api.Machines(ctx)
-	if err != nil {
-		return nil, a.fail("Error retrieving list of machines: %v", err)
-	}
-	var machines []api.Machine
-	for _, arg := range args {
-		m, err := findMachine(a, all, arg)
-		if err != nil {
-			return nil, err
-		}
-		machines = append(machines, m)
-	}
-	for _, m := range machines {
-		if err := a.api.SetMachineState(ctx, m.ID, state); err != nil {
-			return nil, a.fail("Error setting state of machine %s: %v", m.ID, err)
+	ids, err := findMachines(ctx, a, args...)
+	for _, id := range ids {
+		if err := a.api.SetMachineState(ctx, id, state); err != nil {
+			return nil, a.fail("Error setting state of machine %s: %v", a.nameColumn(ctx, id), err)
 		}
 	}
-	return machines, nil
+	return ids, err
 }
 
 type cordonCmd struct {
@@ -82,9 +77,9 @@ func (c *uncordonCmd) Run(ctx context.Context, a *app) error {
 	return err
 }
 
-func printMachines(ctx context.Context, a *app, machines []api.Machine, state string) {
-	for _, m := range machines {
-		a.say("Machine %s %s", a.machineName(ctx, m.ID, false), state)
+func printMachines(ctx context.Context, a *app, ids []string, state string) {
+	for _, id := range ids {
+		a.say("Machine %s %s", a.machineName(ctx, id, false), state)
 	}
 }
 
@@ -103,17 +98,13 @@ func (c *drainCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.fail("Error retrieving the status: %v", err)
 	}
-	machines, err := setMachineState(ctx, a, c.Machines, schedule.Draining)
+	ids, err := setMachineState(ctx, a, c.Machines, schedule.Draining)
 	if err != nil {
 		return err
 	}
 	if c.NoBlock {
-		printMachines(ctx, a, machines, "draining")
+		printMachines(ctx, a, ids, "draining")
 		return nil
-	}
-	var ids []string
-	for _, m := range machines {
-		ids = append(ids, m.ID)
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
 	var worked []string
@@ -135,7 +126,7 @@ func (w *waiter) drained(ctx context.Context, id string) error {
 	s, err := deploy.WaitForDrain(limited, w.api, id)
 	switch {
 	case errors.Is(err, errTimeout):
-		return fmt.Errorf("timed out waiting for machine %s to drain, it still has %s", id, strings.Join(s.Units, ", "))
+		return fmt.Errorf("timed out waiting for machine %s to drain, it still has %s", w.machineName(ctx, id, false), strings.Join(s.Units, ", "))
 	case errors.Is(err, deploy.ErrBlocked):
 		return w.blockedError(ctx, id, s)
 	case err != nil:
@@ -152,10 +143,8 @@ func (w *waiter) blockedError(ctx context.Context, id string, s api.MachineStatu
 	w.output.Lock()
 	defer w.output.Unlock()
 	for _, e := range s.Blocked {
-		fmt.Fprint(w.err, terminal.Text(e.String()))
-		if full, err := w.api.Explain(ctx, e.Unit); err == nil && full.Pinned != "" { // only an addition
-			w.note("pinned: %s", full.Pinned)
-		}
+		full, _ := w.api.Explain(ctx, e.Unit) // it only adds to e
+		fmt.Fprint(w.err, terminal.Text(api.Explanation{Explanation: e, Pinned: full.Pinned, Names: full.Names}.String()))
 	}
 	if advice := w.api.VolumeAdvice(ctx, id, s.Units); advice != "" {
 		w.note("%s", advice)
@@ -203,35 +192,4 @@ func (c *rebalanceCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	return deploy.WaitForRebalance(ctx, a.api)
-}
-
-// completeMachineIDs replaces prefixes of machine IDs in the values of "explain --if" with
-// the full IDs. If it fails, it also prints the error.
-func completeMachineIDs(ctx context.Context, a *app, changes []string) ([]string, error) {
-	if len(changes) == 0 {
-		return nil, nil
-	}
-	machines, err := a.api.Machines(ctx)
-	if err != nil {
-		return nil, a.fail("Error retrieving list of machines: %v", err)
-	}
-	completed := slices.Clone(changes)
-	for i, text := range completed {
-		words := strings.Fields(text)
-		for j, word := range words {
-			if j == 1 || strings.Contains(word, ".") {
-				continue // the change itself, or the name of a unit
-			}
-			if !slices.ContainsFunc(machines, func(m api.Machine) bool { return strings.HasPrefix(m.ID, word) }) {
-				continue // the name of a new machine
-			}
-			m, err := findMachine(a, machines, word)
-			if err != nil {
-				return nil, err
-			}
-			words[j] = m.ID
-		}
-		completed[i] = strings.Join(words, " ")
-	}
-	return completed, nil
 }

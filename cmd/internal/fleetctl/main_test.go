@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 // memory, the API on a Unix socket, and the machines that the script adds. Commands:
 //
 //	machine DIGIT [k=v...]   add a machine with an engine; its ID is 32 times the digit; cpu=N
-//	                         is its capacity, other pairs are its metadata
+//	                         is its capacity, name=NAME its name, other pairs are its metadata
 //	leave DIGIT              remove the machine
 //	sshd IP                  start an SSH server on $SSHPORT for the key in $WORK/.ssh
 //	await UNIT DIGIT STATE   wait until systemd on the machine reports this state of the unit
@@ -160,6 +160,10 @@ func (c *cluster) join(digit string, metadata []string) error {
 		k, v, _ := strings.Cut(pair, "=")
 		if cpu, err := unit.ParseCPU(v); k == "cpu" && err == nil {
 			m.Capacity = &schedule.Resources{CPU: cpu, Memory: 1 << 30}
+			continue
+		}
+		if k == "name" {
+			m.Facts = map[string]string{"hostname": v}
 			continue
 		}
 		m.Metadata[k] = v

@@ -109,7 +109,7 @@ func flatten(err error) (all []error) {
 	return all
 }
 
-// describe returns the text of an error, with the address of its machine.
+// describe returns the text of an error, with the name of its machine.
 func (a *app) describe(ctx context.Context, err error) string {
 	if e, ok := errors.AsType[*deploy.RolloutError](err); ok {
 		return a.describeRollout(ctx, e.Rollout)

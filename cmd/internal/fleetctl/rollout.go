@@ -20,7 +20,7 @@ type rolloutCmd struct {
 
 type rolloutStatusCmd struct {
 	tableFlags
-	Fields string   `default:"unit,state,hash,message" help:"Columns: hash, machine, message, previous, state, unit."`
+	Fields string   `default:"unit,state,hash,message" help:"Columns: hash, host, machine, message, previous, state, unit."`
 	Units  []string `arg:"" optional:"" name:"unit" help:"Units, or patterns such as 'web@*'. Default: all."`
 }
 
@@ -32,11 +32,12 @@ func (c *rolloutStatusCmd) Run(ctx context.Context, a *app) error {
 		"hash":     func(_ context.Context, r api.Rollout) string { return formatHash(r.Hash, c.Full) },
 		"previous": func(_ context.Context, r api.Rollout) string { return formatHash(r.PreviousHash, c.Full) },
 		"message":  func(_ context.Context, r api.Rollout) string { return r.Message },
+		"host":     func(ctx context.Context, r api.Rollout) string { return a.nameColumn(ctx, r.MachineID) },
 		"machine": func(ctx context.Context, r api.Rollout) string {
 			if r.MachineID == "" {
 				return ""
 			}
-			return a.machineName(ctx, r.MachineID, c.Full)
+			return a.machineColumn(ctx, r.MachineID, c.Full)
 		},
 	}
 	fields, err := parseFields(a, c.Fields, columns)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/build"
@@ -187,7 +188,7 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 		if n++; n == 1 {
 			a.say("")
 		}
-		a.say("%s", formatEntry(s.MachineID, e, time.Stamp))
+		a.say("%s", formatEntry(a.nameColumn(ctx, s.MachineID), e, time.Stamp))
 	}
 }
 
@@ -201,10 +202,6 @@ func (c *explainCmd) Run(ctx context.Context, a *app) error {
 	if ok, err := connectForUnits(ctx, a, c.Units); !ok {
 		return err
 	}
-	assumptions, err := completeMachineIDs(ctx, a, c.If)
-	if err != nil {
-		return err
-	}
 	status, err := a.api.Status(ctx)
 	if err != nil {
 		return a.fail("Error retrieving the status: %v", err)
@@ -216,14 +213,14 @@ func (c *explainCmd) Run(ctx context.Context, a *app) error {
 			failed = err
 			continue
 		}
-		e, err := a.api.Explain(ctx, name, assumptions...)
+		e, err := a.api.Explain(ctx, name, c.If...)
 		if err != nil {
 			failed = a.fail("Error explaining unit %s: %v", name, err)
 			continue
 		}
 		fmt.Fprint(a.out, terminal.Text(e.String()))
 		if v := status.Units[name].Verdict; !v.OK && v.Machine != "" {
-			a.say("%s: it %s", v.Kind, v)
+			a.say("It %s.", strings.TrimSuffix(v.On(a.nameColumn(ctx, v.Machine)), "."))
 		}
 	}
 	return failed

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/strakeproject/strake/internal/machineid"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -108,7 +107,7 @@ func (a *app) runOn(ctx context.Context, id string, port int, command []string, 
 type sshCmd struct {
 	sshPort
 	ForwardAgent bool     `short:"A" help:"Forward the SSH agent to the machine."`
-	Machine      string   `placeholder:"ID" help:"Machine ID or unique prefix."`
+	Machine      string   `placeholder:"NAME" help:"Host name, machine ID or unique prefix."`
 	Unit         string   `placeholder:"UNIT" help:"Connect to the machine of this unit."`
 	Args         []string `arg:"" optional:"" name:"args" help:"Machine or unit, unless set with a flag, and the command with its arguments."`
 }
@@ -124,9 +123,13 @@ func (c *sshCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	address, command, err := c.find(ctx, a)
+	id, command, err := c.find(ctx, a)
 	if err != nil {
 		return a.fail("Unable to proceed: %v", err)
+	}
+	address := a.machine(ctx, id).PrimaryIP
+	if address == "" && a.named(ctx, id)[id].Down {
+		return a.fail("Unable to proceed: machine %s is down", a.nameColumn(ctx, id))
 	}
 	if address == "" {
 		return a.fail("Could not determine address of machine.")
@@ -134,69 +137,52 @@ func (c *sshCmd) Run(ctx context.Context, a *app) error {
 	return c.run(ctx, a, address, strings.Join(command, " "))
 }
 
-// find returns the address of the machine and the command.
-func (c *sshCmd) find(ctx context.Context, a *app) (address string, command []string, err error) {
-	machines, err := a.api.Machines(ctx)
+// find returns the ID of the machine, and the command. As in fleet 1.0, the ID prefix of a registered machine
+// and the name of a unit come before the name of a machine.
+func (c *sshCmd) find(ctx context.Context, a *app) (id string, command []string, err error) {
+	if c.Unit != "" {
+		id, err := machineOf(ctx, a, c.Unit)
+		return id, c.Args, err
+	}
+	names, err := a.api.Names(ctx)
 	if err != nil {
 		return "", nil, err
 	}
-	switch {
-	case c.Machine != "":
-		m, err := oneMachine(machines, c.Machine)
-		return m.PrimaryIP, c.Args, err
-	case c.Unit != "":
-		m, err := machineOf(ctx, a, machines, c.Unit)
-		return m.PrimaryIP, c.Args, err
+	arg, command := c.Machine, c.Args
+	if arg == "" {
+		arg, command = c.Args[0], c.Args[1:]
 	}
-	arg := c.Args[0]
-	m, notMachine := oneMachine(machines, arg)
-	u, notUnit := machineOf(ctx, a, machines, arg)
-	switch {
-	case notMachine == nil && notUnit == nil:
+	id, notMachine := names.Find(arg + "...")
+	isPrefix := notMachine == nil && !names[id].Down
+	if !isPrefix {
+		id, notMachine = names.Find(arg)
+	}
+	if c.Machine != "" {
+		return id, command, notMachine
+	}
+	switch home, notUnit := machineOf(ctx, a, arg); {
+	case notUnit == nil && isPrefix:
 		return "", nil, fmt.Errorf("ambiguous argument, both machine and unit found for `%s`.\nPlease use flag `-m` or `-u` to refine the search", arg)
-	case notMachine == nil:
-		return m.PrimaryIP, c.Args[1:], nil
 	case notUnit == nil:
-		return u.PrimaryIP, c.Args[1:], nil
+		return home, command, nil
+	case !errors.Is(notMachine, registry.ErrMachineNotFound):
+		return id, command, notMachine
 	case !errors.Is(notUnit, registry.ErrUnitNotFound):
 		return "", nil, notUnit
 	}
 	return "", nil, errors.New("could not find matching unit or machine")
 }
 
-func oneMachine(machines []api.Machine, prefix string) (api.Machine, error) {
-	var found []api.Machine
-	for _, m := range machines {
-		if strings.HasPrefix(m.ID, prefix) {
-			found = append(found, m)
-		}
-	}
-	switch len(found) {
-	case 0:
-		return api.Machine{}, errors.New("machine does not exist")
-	case 1:
-		return found[0], nil
-	}
-	return api.Machine{}, errors.New("found more than one machine")
-}
-
-// machineOf returns the machine of a unit.
-func machineOf(ctx context.Context, a *app, machines []api.Machine, name string) (api.Machine, error) {
+// machineOf returns the ID of the machine of a unit, or "" if it has none.
+func machineOf(ctx context.Context, a *app, name string) (string, error) {
 	u, err := a.api.Unit(ctx, unitName(name))
 	switch {
 	case errors.Is(err, registry.ErrUnitNotFound):
-		return api.Machine{}, registry.ErrUnitNotFound
-	case err != nil:
-		return api.Machine{}, err
-	case u.IsGlobal():
-		return api.Machine{}, errors.New("global units unsupported")
+		return "", registry.ErrUnitNotFound
+	case err == nil && u.IsGlobal():
+		return "", errors.New("global units unsupported")
 	}
-	for _, m := range machines {
-		if m.ID == u.MachineID {
-			return m, nil
-		}
-	}
-	return api.Machine{}, nil // not registered, so without an address
+	return u.MachineID, err
 }
 
 // run runs the command at an address. An empty command starts a shell.

@@ -29,7 +29,7 @@ type volumeListCmd struct {
 func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 	columns := map[string]column[registry.Volume]{
 		"volume":   func(_ context.Context, v registry.Volume) string { return v.Name },
-		"machine":  func(ctx context.Context, v registry.Volume) string { return a.machineName(ctx, v.Machine, c.Full) },
+		"machine":  func(ctx context.Context, v registry.Volume) string { return a.machineColumn(ctx, v.Machine, c.Full) },
 		"host":     func(_ context.Context, v registry.Volume) string { return v.Host },
 		"location": func(_ context.Context, v registry.Volume) string { return location(v) },
 		"units": func(_ context.Context, v registry.Volume) string {
@@ -64,22 +64,18 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	machines, err := a.api.Machines(ctx)
+	to, err := findMachines(ctx, a, c.Machine)
 	if err != nil {
 		return err
 	}
-	to, err := findMachine(a, machines, c.Machine)
-	if err != nil {
-		return err
-	}
-	left, err := deploy.MoveVolume(ctx, a.api, v.Name, v.Machine, to.ID, func(step string) { a.note("%s", step) })
+	left, err := deploy.MoveVolume(ctx, a.api, v.Name, v.Machine, to[0], func(step string) { a.note("%s", step) })
 	if _, isUnitDown := errors.AsType[*deploy.UnitError](err); err != nil && !isUnitDown {
 		if ctx.Err() != nil && left == nil {
 			a.note("The move goes on. To stop the copy, run: fleetctl cordon %s", c.Machine)
 		}
 		return withoutStatus(err)
 	}
-	a.say("Volume %s is on %s", v.Name, c.Machine)
+	a.say("Volume %s is on %s", v.Name, a.nameColumn(ctx, to[0]))
 	for _, v := range left {
 		a.say("An unused copy stays on %s: %s", v.Where(), location(v))
 	}
@@ -89,9 +85,18 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 // findVolume returns the only record that matches. If there is none, it also prints the error.
 func (a *app) findVolume(ctx context.Context, name, machine, flag string) (v registry.Volume, err error) {
 	volumes, err := a.volumes(ctx)
-	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool {
-		return v.Name != name || v.Host != machine && !strings.HasPrefix(v.Machine, strings.TrimSuffix(machine, "..."))
-	})
+	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Name != name })
+	if err == nil && machine != "" {
+		holders := registry.Names{} // also removed machines
+		for _, v := range volumes {
+			holders[v.Machine] = registry.NamedMachine{Name: v.Host}
+		}
+		id, err := holders.Find(machine)
+		if err != nil && !errors.Is(err, registry.ErrMachineNotFound) {
+			return v, err
+		}
+		volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool { return v.Machine != id })
+	}
 	switch {
 	case err != nil:
 		return v, err

@@ -106,7 +106,7 @@ func (w *waiter) printState(ctx context.Context, u api.Unit) {
 	defer w.output.Unlock()
 	where := ""
 	if u.MachineID != "" && u.ActualState != registry.Inactive {
-		where = " on " + w.machineName(ctx, u.MachineID, false)
+		where = " on " + w.machineColumn(ctx, u.MachineID, false)
 	}
 	w.say("Unit %s %s%s", u.Name, u.ActualState, where)
 }

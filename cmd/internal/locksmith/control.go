@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"strconv"
 	"text/tabwriter"
@@ -12,8 +13,12 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/fleetlock"
 	"github.com/strakeproject/strake/reboot/updateengine"
+	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Control runs locksmithctl and returns its exit status.
@@ -58,7 +63,7 @@ func (c *helpCmd) Run(k *kong.Context) error {
 
 // holderArg is a list, because locksmith ignores further arguments.
 type holderArg struct {
-	ID []string `arg:"" optional:"" sep:"none" help:"Holder of the slot. Default: the machine id of this machine."`
+	ID []string `arg:"" optional:"" sep:"none" help:"Holder of the slot; unlock also takes its host name. Default: the machine id of this machine."`
 }
 
 func (a holderArg) open(g *globals, ttl time.Duration) (*reboot.Semaphore, string, error) {
@@ -68,6 +73,27 @@ func (a holderArg) open(g *globals, ttl time.Duration) (*reboot.Semaphore, strin
 	}
 	id, unknown := machineID()
 	return sem, id, cmp.Or(err, unknown)
+}
+
+// names returns the names of fleet's machines by holder. The cluster may run no fleet, or deny access to its keys.
+func (g *globals) names(ctx context.Context) registry.Names {
+	store, err := g.store()
+	if err != nil {
+		return nil
+	}
+	names, _ := registry.New(store, registry.Config{}).Names(ctx)
+	for id, m := range maps.Clone(names) {
+		names[fleetlock.ZincatiID(id)] = m
+	}
+	return names
+}
+
+// holderName does not shorten a holder without a name, because it may be any text.
+func holderName(names registry.Names, holder string) string {
+	if names[holder].Name == "" {
+		return holder
+	}
+	return names.Of(holder)
 }
 
 type lockCmd struct {
@@ -99,10 +125,19 @@ type unlockCmd struct {
 
 func (c *unlockCmd) Run(ctx context.Context, g *globals) error {
 	sem, id, err := c.open(g, 0)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case c.Reason == "" && c.Fence == 0:
+	}
+	if len(c.ID) > 0 {
+		st, err := sem.Status(ctx)
+		if err == nil {
+			id, err = maintenance.FindHolder(g.names(ctx), st.Holders, id)
+		}
+		if err != nil {
+			return failed("unlocking", err)
+		}
+	}
+	if c.Reason == "" && c.Fence == 0 {
 		return failed("unlocking", sem.Unlock(ctx, id))
 	}
 	return failed("unlocking", sem.Evict(ctx, reboot.Slot{Holder: id, Fence: c.Fence}, cmp.Or(c.Reason, "no reason given")))
@@ -206,7 +241,7 @@ func (c *statusCmd) printGroup(ctx context.Context, g *globals) error {
 	}
 	fmt.Printf("Available: %d\nMax: %d\n", st.Free, st.Max)
 	if c.All {
-		return failed("reading slots", printSlots(ctx, sem))
+		return failed("reading slots", printSlots(ctx, sem, g.names(ctx)))
 	}
 	if len(st.Holders) > 0 {
 		fmt.Println("\nMACHINE ID")
@@ -217,20 +252,20 @@ func (c *statusCmd) printGroup(ctx context.Context, g *globals) error {
 	return nil
 }
 
-func printSlots(ctx context.Context, sem *reboot.Semaphore) error {
+func printSlots(ctx context.Context, sem *reboot.Semaphore, names registry.Names) error {
 	e, err := sem.LastEviction(ctx)
 	if err != nil {
 		return err
 	}
 	if e.Holder != "" {
-		fmt.Printf("Last eviction: %s at %s: %s\n", e.Holder, e.Time.Format(time.RFC3339), e.Reason)
+		fmt.Printf("Last eviction: %s at %s: %s\n", holderName(names, e.Holder), e.Time.Format(time.RFC3339), e.Reason)
 	}
 	slots, err := sem.Slots(ctx)
 	if len(slots) == 0 {
 		return err
 	}
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "\nMACHINE ID\tAGE\tFENCE\tEXPIRES")
+	fmt.Fprintln(table, "\nMACHINE ID\tAGE\tFENCE\tEXPIRES\tHOST")
 	for _, s := range slots {
 		age, fence, expires := "-", "-", "never"
 		if s.Fence != 0 {
@@ -241,7 +276,7 @@ func printSlots(ctx context.Context, sem *reboot.Semaphore) error {
 		} else if !s.Expiration.IsZero() {
 			expires = fmt.Sprint("in ", time.Until(s.Expiration).Round(time.Second))
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", s.Holder, age, fence, expires)
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", s.Holder, age, fence, expires, cmp.Or(terminal.Cell(names[s.Holder].Name), "-"))
 	}
 	return table.Flush()
 }

@@ -41,6 +41,7 @@ func printHalt(ctx context.Context, g *globals) error {
 	}
 	h, err := reboot.Halted(ctx, store)
 	if h != nil {
+		h.Holder = holderName(g.names(ctx), h.Holder)
 		fmt.Fprintf(os.Stderr, "\nReboots are halted: %s\nTo allow them again, run: locksmithctl resume\n", terminal.Cell(h.String()))
 	}
 	return failed("reading the halt", err)

@@ -2,6 +2,7 @@ package locksmith_test
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"net/http/httptest"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/proctest"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 func TestMain(m *testing.M) {
@@ -35,20 +37,29 @@ func TestMain(m *testing.M) {
 // TestScripts runs the scripts in testdata. They never reach the system bus of this machine.
 //
 //	bus                 starts a private bus with stand-ins for logind and update_engine
+//	name ID NAME        stores the name of a machine of fleet
 //	await PATTERN FILE  waits until the file matches
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:  "testdata",
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){"bus": startBus, "await": await},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){"bus": startBus, "await": await, "name": storeName},
 		Setup: func(env *testscript.Env) error {
 			store := memory.New()
 			server := httptest.NewServer(httpapi.New(httpapi.Config{Store: store}))
 			env.Defer(func() { store.Close(); server.Close() })
+			env.Values["registry"] = registry.New(store, registry.Config{})
 			env.Vars = append(env.Vars, "LOCKSMITHCTL_ENDPOINT="+server.URL, "LOCKSMITHD_ENDPOINT="+server.URL,
 				"LOCKSMITH_ROOT="+env.WorkDir, "DBUS_SYSTEM_BUS_ADDRESS=unix:path=/nonexistent", "ADDR="+proctest.FreeAddrs(t, 1)[0])
 			return nil
 		},
 	})
+}
+
+func storeName(ts *testscript.TestScript, _ bool, args []string) {
+	m := registry.Machine{ID: args[0], Facts: map[string]string{"hostname": args[1]}}
+	reg, err := ts.Value("registry").(*registry.Registry).Join(context.Background(), m, "1", time.Minute)
+	ts.Check(err)
+	ts.Check(reg.Leave(context.Background()))
 }
 
 func await(ts *testscript.TestScript, _ bool, args []string) {

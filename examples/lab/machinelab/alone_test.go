@@ -64,7 +64,7 @@ $ `+pid+`; cat ticked migrated | grep -c run; fleetctl status migrate || true
 ^`+before+`$
 ^1$
 Verdict: finished
-Last run: success on .*10.77.0.2`)
+Last run: success on m2`)
 }
 
 func TestFleetdStaysRegisteredUntilItsUnitsHaveStopped(t *testing.T) {

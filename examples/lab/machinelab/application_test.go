@@ -66,9 +66,9 @@ $ curl -s 10.77.0.3:8085
 $ echo second >all/data/data/first.txt && echo LogDriver=journald >>all/kube/k.kube && fleetctl apply all
 ^rollout of notes.container complete
 $ for m in m1 m2 m3; do fleetctl drain $m; fleetctl uncordon $m; done
-^pinned: the data of ./data is only on m
-^pinned: the data of store-data is only on m3
-^pinned: the data of kdata is only on m
+^It is pinned: the data of ./data is only on m
+^It is pinned: the data of store-data is only on m3
+^It is pinned: the data of kdata is only on m
 $ fleetctl destroy notes.container upload.container view.container && mv all elsewhere && fleetctl apply elsewhere
 ^Data stays on m.: /var/lib/fleet/data/notes.container/data$
 ^Data stays on m.: podman volume systemd-media$
@@ -115,9 +115,9 @@ func TestTiedUnitsRunAndMoveTogether(t *testing.T) {
 	awaitOutput(t, s.machines[2], "podman ps --quiet; ls /run/fleet/units", "")
 	transcript(t, m, `
 $ fleetctl explain front.container
-^tied: .* Network=app.network; .* Untie=app.network
+need one machine because of Network=app.network; .* Untie=app.network
 $ ! fleetctl apply global >out 2>&1 && cat out && grep -c ^Error out
-all.service is failed .*10.77.0.3$
+all.service is failed .* on m3$
 ^1$`)
 }
 
@@ -205,7 +205,7 @@ $ cp -a guestbook bad && echo Environment=OPTIONS=--wrong >>bad/db.container && 
 	home := s.indexOf("db")
 	transcript(t, s.machines[home], `
 $ ! fleetctl drain $HOSTNAME && fleetctl uncordon $HOSTNAME && `+sign+`drained
-^pinned: it is tied to`)
+^It is pinned: it is tied to`)
 
 	s.powerOff(home)
 	awaitOutput(t, s.machines[(home+1)%3], "strake status | grep -c 'only on m., which is down'", "4")

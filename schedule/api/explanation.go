@@ -1,0 +1,130 @@
+package api
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Explanation explains why a unit is on its machine, or why it has none.
+type Explanation struct {
+	schedule.Explanation
+	// Candidates are the machines that could run the unit, best first.
+	Candidates []schedule.Candidate `json:"candidates,omitempty"`
+	// Steps are the moves that the engine would make if the assumptions were true.
+	Steps []Step `json:"steps,omitempty"`
+	// Pinned says why the unit can run only on one machine, such as the one with its data. It is
+	// empty if the unit can move.
+	Pinned string `json:"pinned,omitempty"`
+	// Ties are the ties of the unit.
+	Ties []registry.Tie `json:"ties,omitempty"`
+	// Names has the machines that have a name.
+	Names registry.Names `json:"names,omitempty"`
+}
+
+// maxCandidates is the largest number of candidates in the text of an explanation.
+const maxCandidates = 3
+
+// String returns the explanation as sentences, with the names of the machines and the ways out.
+func (e Explanation) String() string {
+	var b strings.Builder
+	for _, s := range e.Steps {
+		s.From, s.To = e.name(s.From), e.name(s.To)
+		fmt.Fprintf(&b, "Then %s.\n", s)
+	}
+	b.WriteString(e.Describe(e.name))
+	for i, c := range e.Candidates[:min(len(e.Candidates), maxCandidates)] {
+		rank := "next"
+		if c.Machine = e.name(c.Machine); i == 0 {
+			rank = "best"
+		}
+		fmt.Fprintf(&b, "The %s machine is %s.\n", rank, c)
+	}
+	if e.Pinned != "" {
+		fmt.Fprintf(&b, "It is pinned: %s.\n", e.Pinned)
+	}
+	for _, t := range e.Ties {
+		fmt.Fprintf(&b, "%s; %s.\n", t, t.Advice())
+	}
+	for _, line := range e.advice() {
+		b.WriteString(line + "\n")
+	}
+	return b.String()
+}
+
+// name returns the name of a machine. MachineID= may have a short ID, and a unit whose data is
+// on two machines has a phrase in its place.
+func (e Explanation) name(id string) string {
+	if strings.Contains(id, " ") {
+		return id
+	}
+	if whole, err := e.Names.Find(id + "..."); len(id) == 8 && err == nil {
+		id = whole
+	}
+	if e.Names[id].Down {
+		return e.Names.Of(id) + " (which is down)"
+	}
+	return e.Names.Of(id)
+}
+
+// remedies says how to lift the refusal of a machine.
+var remedies = map[schedule.Code]string{
+	schedule.CodeMachineID:     "Check MachineID= in [X-Fleet], and that this machine is up and open.",
+	schedule.CodeDedicated:     "To use a dedicated machine, ask for its value with MachineMetadata= in [X-Fleet].",
+	schedule.CodeMetadata:      "Give a machine this metadata, or change MachineMetadata= in [X-Fleet].",
+	schedule.CodeRequire:       "Make a machine meet the condition. It comes from Require= in [X-Fleet], or from a Quadlet file that needs Podman.",
+	schedule.CodePeer:          "Check the unit that it needs with: fleetctl explain UNIT",
+	schedule.CodeConflict:      "Add a machine, unload a conflicting unit, or change Conflicts= in [X-Fleet].",
+	schedule.CodeReplaced:      "Add a machine, or unload the unit that replaces it.",
+	schedule.CodeMaxPerMachine: "Add a machine, or raise MaxPerMachine= in [X-Fleet].",
+	schedule.CodePort:          "Add a machine, use another port, or unload a unit that has the port.",
+	schedule.CodeResource:      "Add a machine, unload other units, or ask for less in [X-Fleet].",
+	schedule.CodeSpread:        "Add a machine where the fewest instances run, or relax Spread= in [X-Fleet].",
+}
+
+// advice says what to do if the unit has no machine to go to.
+func (e Explanation) advice() (lines []string) {
+	switch {
+	case e.Never != nil:
+		return []string{"To start it, run: fleetctl start " + e.Unit}
+	case e.Stays != nil:
+		return []string{"A unit may not move if it has Movable=no, or if it has failed elsewhere during this drain."}
+	case e.Admitting > 0:
+		return nil
+	case e.Considered == 0:
+		return []string{"No machine is up. Start one."}
+	}
+	for _, r := range e.Rejected {
+		closed := slices.DeleteFunc(slices.Clone(r.Sample), func(id string) bool { return id == e.Placed })
+		switch {
+		case r.Code == schedule.CodeMachineID && e.Pinned != "":
+			if e.Placed == "" {
+				lines = append(lines, "It waits for that machine. To move or give up data, see: fleetctl volume --help")
+			}
+		case remedies[r.Code] != "":
+			lines = append(lines, remedies[r.Code])
+		case (r.Code == schedule.CodeCordoned || r.Code == schedule.CodeDraining) && len(closed) > 0 && r.Alone > 0:
+			machine := "MACHINE"
+			if len(closed) == 1 {
+				machine = e.name(closed[0])
+			}
+			lines = append(lines, "To open a machine, run: fleetctl uncordon "+machine)
+		}
+	}
+	return lines
+}
+
+// AddLayout sets Pinned, Ties and Names.
+func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
+	e.Names = maps.Clone(l.Names())
+	maps.DeleteFunc(e.Names, func(_ string, m registry.NamedMachine) bool { return m.Name == "" })
+	home := l.Home(u.Name)
+	if e.Pinned = home.Reason; home.Machine != "" && u.Options.LocalVolume != "" {
+		e.Pinned += "; with Pin=no in [X-Fleet] the unit can move without its data"
+	}
+	e.Ties = slices.DeleteFunc(slices.Clone(l.Ties), func(t registry.Tie) bool { return t.Unit != u.Name && t.Other != u.Name })
+}
