@@ -81,8 +81,7 @@ func connectWith(ctx context.Context, dial func(...godbus.ConnOption) (*godbus.C
 // readProperties reads the D-Bus properties that stateOf needs. From systemd's Unit interface it
 // requests single properties, because requesting all of them takes 5 ms.
 func (b *bus) readProperties(ctx context.Context, name string, status dbus.UnitStatus) (map[string]any, error) {
-	kind := path.Ext(name)[1:]
-	properties, err := b.GetUnitTypePropertiesContext(ctx, name, strings.ToUpper(kind[:1])+kind[1:])
+	properties, err := b.readTypeProperties(ctx, name, status)
 	if err != nil {
 		return nil, err
 	}
@@ -95,6 +94,24 @@ func (b *bus) readProperties(ctx context.Context, name string, status dbus.UnitS
 	}
 	for _, property := range wanted {
 		p, err := b.GetUnitPropertyContext(ctx, name, property)
+		if err != nil {
+			return nil, err
+		}
+		properties[property] = p.Value.Value()
+	}
+	return properties, nil
+}
+
+// readTypeProperties reads the interface of the unit's type. A running service has no result yet, so
+// two of its 400 properties are enough.
+func (b *bus) readTypeProperties(ctx context.Context, name string, status dbus.UnitStatus) (map[string]any, error) {
+	kind := path.Ext(name)[1:]
+	if kind != "service" || status.SubState != "running" {
+		return b.GetUnitTypePropertiesContext(ctx, name, strings.ToUpper(kind[:1])+kind[1:])
+	}
+	properties := map[string]any{}
+	for _, property := range []string{"MainPID", "NRestarts"} {
+		p, err := b.GetServicePropertyContext(ctx, name, property)
 		if err != nil {
 			return nil, err
 		}
