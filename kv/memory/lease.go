@@ -28,8 +28,10 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (granted kv.Lease,
 		l.timer = time.AfterFunc(l.TTL, func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			if !s.closed && s.leases[l.ID] == l && !time.Now().Before(l.deadline) {
-				s.revoke(l)
+			for _, id := range slices.Sorted(maps.Keys(s.leases)) { // leases of the same deadline end together
+				if !s.closed && !time.Now().Before(s.leases[id].deadline) {
+					s.revoke(s.leases[id])
+				}
 			}
 		})
 		s.leases[l.ID] = l

@@ -36,8 +36,6 @@ type Config struct {
 	RecordBytes int64
 	// Logger receives the messages of the storage engine. Default: they are discarded.
 	Logger *slog.Logger
-	// Elapsed is the monotonic clock that times leases. Default: the time since New.
-	Elapsed func() time.Duration
 
 	// The fields below are set by this package only. All members of a cluster must
 	// have the same limits, because the history is part of the replicated state.
@@ -154,12 +152,10 @@ func New(cfg Config) *Tree {
 	if cfg.memTable == 0 {
 		cfg.memTable = int(min(max(cfg.CacheBytes/4, 1<<20), 1<<30))
 	}
-	if start := time.Now(); cfg.Elapsed == nil {
-		cfg.Elapsed = func() time.Duration { return time.Since(start) }
-	}
+	start := time.Now()
 	return &Tree{
 		cfg: cfg, hub: newHub(cfg.limits), timer: expiryTimer{next: never, wake: make(chan struct{}, 1)},
-		cache: newRecordCache(cfg.RecordBytes), leases: leases.New(cfg.Elapsed),
+		cache: newRecordCache(cfg.RecordBytes), leases: leases.New(func() time.Duration { return time.Since(start) }),
 	}
 }
 
