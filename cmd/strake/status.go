@@ -79,7 +79,7 @@ func printStatus(s node.Status) {
 func printLevel(l cluster.Level) {
 	fmt.Printf("\nCluster level: %d\n", l.Current)
 	for _, h := range l.Holds {
-		fmt.Printf("  %s holds back level %d: %s\n", terminal.Cell(h.Machine.Name), l.Next, terminal.Cell(h.Reason))
+		fmt.Printf("  %s holds back level %d: %s\n", terminal.Cell(h.Machine.Name), l.Current+1, terminal.Cell(h.Reason))
 	}
 }
 

@@ -67,6 +67,26 @@ func (l link) CompareAndDelete(ctx context.Context, key string, c kv.Condition) 
 	return l.send(key, func() (kv.Event, error) { return l.Store.CompareAndDelete(ctx, key, c) })
 }
 
+func (l link) Grant(ctx context.Context, ttl time.Duration) (kv.Lease, error) {
+	return l.sendLease(func(s kv.Leaser) (kv.Lease, error) { return s.Grant(ctx, ttl) })
+}
+
+func (l link) KeepAlive(ctx context.Context, id kv.LeaseID) (kv.Lease, error) {
+	return l.sendLease(func(s kv.Leaser) (kv.Lease, error) { return s.KeepAlive(ctx, id) })
+}
+
+func (link) Revoke(context.Context, kv.LeaseID) error { panic("a lease of a machine is revoked") }
+
+func (l link) sendLease(request func(kv.Leaser) (kv.Lease, error)) (kv.Lease, error) {
+	switch {
+	case l.isCut(l.id):
+		return kv.Lease{}, errCut
+	case l.noLeases.Load():
+		return kv.Lease{}, errors.ErrUnsupported
+	}
+	return request(l.Store.(kv.Leaser))
+}
+
 // Watch holds the events back during a partition. Afterwards the watches catch up in any order.
 func (l link) Watch(ctx context.Context, key string, o kv.WatchOptions) (*kv.Watch, error) {
 	w, err := l.Store.Watch(ctx, key, o)

@@ -33,7 +33,10 @@ func TestSimulatedClustersKeepTheInvariants(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			simulate(t, func(w *world) { (&simulation{world: w, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}).run() })
+			simulate(t, func(w *world) {
+				w.noLeases.Store(seed%3 == 2)
+				(&simulation{world: w, Rand: rand.New(rand.NewPCG(uint64(seed), 0))}).run()
+			})
 		})
 	}
 }

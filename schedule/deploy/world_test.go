@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/fstest"
 	"testing/synctest"
@@ -37,6 +38,8 @@ type world struct {
 	daemons map[string]func() // stops the daemon of a machine
 	heals   bool              // for daemons that start
 	disk    string            // has the files of the agents; "" if they keep none
+
+	noLeases atomic.Bool // as in etcd 3.4
 
 	configure func(*agent.Config) // for daemons that start; may be nil
 
@@ -140,7 +143,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	a, err := agent.New(cfg)
 	w.machines[id].agent = a
 	w.ok(err)
-	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Logger: log})
+	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Interval: time.Second, Agent: a, Logger: log})
 	w.ok(err)
 	ctx, cancel := context.WithCancel(w.Context())
 	var running sync.WaitGroup

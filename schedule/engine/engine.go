@@ -106,6 +106,7 @@ func (e *Engine) Run(ctx context.Context) error {
 	if e.started.Swap(true) {
 		return errors.New("engine: Run called twice")
 	}
+	e.store.registration = e.registration
 	e.store.start()
 	for {
 		lease, acquired := e.campaign(ctx)
@@ -160,7 +161,7 @@ func (e *Engine) registration() *registry.Registration {
 func (e *Engine) waitForNoLeader(ctx context.Context) bool {
 	limit := e.leaseTTL
 	if reg := e.registration(); reg != nil && reg.Lease().ID != 0 {
-		limit = reloadInterval // an outage ends no lease
+		limit = reloadInterval // Registration.Lapsed tells of an outage
 	}
 	watchCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

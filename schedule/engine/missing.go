@@ -19,7 +19,7 @@ const defaultMachineTTL = 30 * time.Second
 //
 // An expired machine is missing for one machine TTL in these cases:
 //
-//  1. The store has failed. The time counts from the last failure.
+//  1. The store has failed, or the lease of the engine's own machine has lapsed. The time counts from the last failure.
 //  2. The machine had already expired when the engine started. The time counts from the
 //     start.
 //  3. More than half of all machines have expired within one interval.
@@ -30,6 +30,8 @@ const defaultMachineTTL = 30 * time.Second
 // storeHealth records when the engine could not reach the store. It is safe for concurrent
 // use.
 type storeHealth struct {
+	registration func() *registry.Registration // may return nil
+
 	mu      sync.Mutex
 	started time.Time // start of the engine; guarded by mu
 	failed  time.Time // last failure, or zero; guarded by mu
@@ -51,16 +53,20 @@ func (h *storeHealth) recordFailure() {
 func (h *storeHealth) lastFailure() time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if reg := h.registration(); reg != nil && reg.Lapsed().After(h.failed) {
+		return reg.Lapsed()
+	}
 	return h.failed
 }
 
 // reliableSince returns the time of the last failure, or of the engine's start if there was
 // none.
 func (h *storeHealth) reliableSince() time.Time {
+	failed := h.lastFailure()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.failed.After(h.started) {
-		return h.failed
+	if failed.After(h.started) {
+		return failed
 	}
 	return h.started
 }

@@ -260,6 +260,7 @@ func (reg *Registration) Heartbeat(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
+	p.lapsed = reg.Lapsed()
 	reg.presence.Store(&p)
 	reg.storeName(ctx)
 	return nil

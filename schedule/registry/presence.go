@@ -18,7 +18,8 @@ type lifetime struct {
 // presence is the lease of a machine. It is zero if the store has no leases.
 type presence struct {
 	kv.Lease
-	until time.Time // the lease does not expire earlier
+	until  time.Time // the lease does not expire earlier
+	lapsed time.Time // see Lapsed
 }
 
 // Lease returns the lease on which the machine and the reports of this Registration hang. Its ID is 0 while
@@ -28,6 +29,17 @@ type presence struct {
 //   - if Detached has changed, call Refresh for all reports;
 //   - if the ID is 0, call Refresh for all reports within each TTL.
 func (reg *Registration) Lease() kv.Lease { return reg.presence.Load().Lease }
+
+// Lapsed returns the last time at which the lease may have been expired, or zero. This machine did not
+// reach the store then, and perhaps the others did not either.
+func (reg *Registration) Lapsed() time.Time { return reg.presence.Load().lastLapse() }
+
+func (p *presence) lastLapse() time.Time {
+	if now := time.Now(); !p.until.IsZero() && now.After(p.until) {
+		return now
+	}
+	return p.lapsed
+}
 
 func (reg *Registration) lifetime(l kv.Lease) lifetime {
 	if l.ID == 0 {

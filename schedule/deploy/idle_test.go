@@ -1,0 +1,121 @@
+package deploy_test
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// launchMany starts instances of a template as fleetctl does.
+func (w *world) launchMany(n int) (names []string) {
+	dir := w.TempDir()
+	w.ok(os.WriteFile(filepath.Join(dir, "idle@.service"), []byte("[Service]\nExecStart=/bin/sleep infinity\n"), 0o644))
+	var paths []string
+	for i := range n {
+		names = append(names, fmt.Sprintf("idle@%d.service", i))
+		paths = append(paths, filepath.Join(dir, names[i]))
+	}
+	uploaded, err := deploy.UploadAll(w.Context(), w.client, paths, deploy.UploadOptions{})
+	w.ok(err)
+	before, err := deploy.Launch(w.Context(), w.client, names)
+	w.ok(err)
+	for i, name := range names {
+		if uploaded[i].Name != name || before[i].Name != name || before[i].DesiredState != registry.Inactive {
+			w.Fatalf("result %d: got %s and %+v, want the inactive %s", i, uploaded[i].Name, before[i], name)
+		}
+	}
+	deploy.WaitForMost(w.Context(), w.client, names, registry.Launched)
+	w.ok(deploy.Wait(w.Context(), w.client, names, deploy.WaitOptions{}))
+	return names
+}
+
+// wantQuiet requires that all units work, that each has started once, and that nothing is written.
+func (w *world) wantQuiet(when string, names []string) {
+	w.Helper()
+	index := func() uint64 {
+		ev, err := w.store.Get(w.Context(), "/", kv.GetOptions{})
+		w.ok(err)
+		return ev.Index
+	}
+	time.Sleep(2 * time.Minute)
+	before := index()
+	if time.Sleep(30 * time.Minute); index() != before {
+		w.Errorf("%s: got %d writes in half an hour, want none", when, index()-before)
+	}
+	w.ok(deploy.Wait(w.Context(), w.client, names, deploy.WaitOptions{Timeout: time.Second}))
+	w.mu.Lock()
+	starts := maps.Clone(w.starts)
+	w.mu.Unlock()
+	for _, name := range names {
+		if u, err := w.reg.Unit(w.Context(), name); err != nil || u.ActualState != registry.Launched || starts[name] != 1 {
+			w.Errorf("%s: %s is %s after %d starts, want launched after one; error %v", when, name, u.ActualState, starts[name], err)
+		}
+	}
+}
+
+func TestAnIdleClusterWritesNothing(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		w.noLeases.Store(true)
+		names := w.launchMany(12)
+		time.Sleep(time.Minute)
+		w.noLeases.Store(false)
+		w.wantQuiet("after the cluster has got leases", names)
+
+		w.powerOn("m2")
+		w.wantQuiet("after a restart of a daemon", names)
+
+		for _, key := range []string{"states", "lease", "job/" + names[0] + "/job-state"} {
+			_, err := w.store.Delete(w.Context(), registry.DefaultPrefix+key, kv.DeleteOptions{Recursive: true})
+			w.ok(err)
+		}
+		w.wantQuiet("after a user has deleted keys", names)
+
+		for _, id := range []string{"m1", "m2", "m3"} {
+			w.setCut(id, true)
+		}
+		time.Sleep(time.Minute)
+		for _, id := range []string{"m3", "m2", "m1"} {
+			w.setCut(id, false)
+			time.Sleep(2 * time.Second)
+		}
+		w.wantQuiet("after all leases have expired", names)
+	})
+}
+
+func TestTheUnitsOfAnEvictedLeaderMoveAtOnce(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		names := w.launchMany(70)
+		time.Sleep(time.Minute)
+		leader, err := w.reg.Leader(w.Context())
+		w.ok(err)
+		w.setCut(leader.Machine, true)
+		w.ok(w.reg.Evict(w.Context(), leader.Machine))
+		time.Sleep(3 * time.Second)
+		for _, name := range names {
+			if states, err := w.reg.States(w.Context(), name); err != nil || len(states) != 1 || w.where(name) != states[0].Machine {
+				t.Errorf("%s works on %q, and has the states %+v; error %v", name, w.where(name), states, err)
+			}
+		}
+	})
+}
+
+func TestALongListReportsItsFirstFailure(t *testing.T) {
+	simulate(t, func(w *world) {
+		names := w.launchMany(20)
+		names[13], names[17] = "missing.service", "gone.service"
+		before, err := deploy.SetDesiredState(w.Context(), w.client, names, registry.Loaded)
+		if len(before) != 13 || err == nil || !strings.Contains(err.Error(), "missing.service") {
+			t.Errorf("got %d units and %v, want 13 and the error of missing.service", len(before), err)
+		}
+	})
+}
