@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -53,7 +54,8 @@ const (
 	EventRecovery     EventKind = "recovery"      // a unit works again
 	EventRestart      EventKind = "restart"
 	EventRollout      EventKind = "rollout"
-	EventReboot       EventKind = "reboot" // also a halt of all reboots
+	EventReboot       EventKind = "reboot" // a step of a planned reboot, or a halt of all reboots
+	EventBoot         EventKind = "boot"
 	EventUpdate       EventKind = "update" // a machine runs another version of Strake or of its operating system
 	EventQuorum       EventKind = "quorum" // the store had no quorum
 	EventAlert        EventKind = "alert"  // an alert was sent
@@ -71,12 +73,50 @@ const (
 // and the last 100 of one unit or machine.
 func (r *Registry) Events(ctx context.Context, since time.Time) ([]Event, error) {
 	all, _, err := r.readEvents(ctx)
+	return byTime(all, since), err
+}
+
+func byTime(all []Event, since time.Time) []Event {
 	all = slices.DeleteFunc(all, func(e Event) bool { return e.Time.Before(since) })
 	for i := range all {
 		all[i].ID = ""
 	}
 	slices.SortStableFunc(all, func(a, b Event) int { return a.Time.Compare(b.Time) })
-	return all, err
+	return all
+}
+
+// FollowEvents yields the result of Events, and then each event when it is recorded, until ctx ends. Such
+// an event can be older than the previous one. While the store is away, FollowEvents waits.
+func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[Event] {
+	return func(yield func(Event) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		for last := uint64(0); ctx.Err() == nil; _ = sleep(ctx, maxPause) {
+			all, index, err := r.readEvents(ctx)
+			if err != nil {
+				continue
+			}
+			for _, e := range byTime(all, since) {
+				if e.Index > last && !yield(e) {
+					return
+				}
+			}
+			last, since = index, time.Time{}
+			w, err := r.store.Watch(ctx, r.keys.key(eventsDir), kv.WatchOptions{Recursive: true, From: index + 1})
+			if err != nil {
+				continue
+			}
+			for ev, err := range w.Events {
+				var e Event
+				if err != nil || json.Unmarshal([]byte(ev.Node.Value), &e) != nil { // a removal has no value
+					continue
+				}
+				if e.Index, last = ev.Node.CreatedIndex, ev.Node.CreatedIndex; !yield(e) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // readEvents returns the events in the order of their records, with the key as the ID, and the index of

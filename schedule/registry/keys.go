@@ -41,6 +41,7 @@ import (
 //	<root>/engine/rebalance               request to the engine; has a TTL
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/events/<hash of ID>            see Event
+//	<root>/roster/<machine>               the machine as the events have last described it
 type layout string
 
 // The directories below the root.
@@ -54,6 +55,7 @@ const (
 	movesDir    = "moves"
 	volumesDir  = "volumes"
 	eventsDir   = "events"
+	rosterDir   = "roster"
 )
 
 // The keys of a unit, of a machine, and of the engine.

@@ -344,20 +344,20 @@ func (reg *Registration) Leave(ctx context.Context) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.presence.Store(&presence{Lease: reg.Lease()}) // the engine no longer relies on it
-	err := reg.r.compareAndDelete(ctx, reg.r.keys.machineObject(reg.id), kv.Condition{PrevValue: reg.value})
-	if err != nil && !conditionFailed(err) {
+	record, err := reg.r.deregister(ctx, reg.id, kv.Condition{PrevValue: reg.value}, EventMachineDown, "has shut down cleanly")
+	if err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
+	record()
 	return nil
 }
 
 // Deregister is like [Registration.Leave], for a machine that cannot do it itself. If its agent still
 // reaches the store, it registers again.
 func (r *Registry) Deregister(ctx context.Context, machine string) error {
-	if err := checkSegment("machine ID", machine); err != nil {
-		return err
-	}
-	return r.delete(ctx, r.keys.machineObject(machine), kv.DeleteOptions{})
+	record, err := r.deregister(ctx, machine, kv.Condition{}, EventMachineDown, "was removed from the cluster")
+	record()
+	return err
 }
 
 // The names of machine states.

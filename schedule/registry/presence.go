@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
@@ -114,9 +115,13 @@ func (reg *Registration) Refresh(ctx context.Context, s UnitState, launched bool
 // and the states of its units. Its lease stays. If the machine is alive after all, its next heartbeat
 // brings it back, but its units may have moved.
 func (r *Registry) Evict(ctx context.Context, machine string) error {
-	if err := r.Deregister(ctx, machine); err != nil {
+	record, err := r.deregister(ctx, machine, kv.Condition{}, EventMachineLost, "is lost: no other machine reaches it")
+	if err != nil {
 		return fmt.Errorf("evict machine %s: %w", machine, err)
 	}
+	var recording sync.WaitGroup // the next engine must not wait for it
+	recording.Go(record)
+	defer recording.Wait()
 	ev, err := r.read(ctx, r.keys.lease(), false)
 	if err == nil && decodeLeader(ev.Node.Value).Machine == machine {
 		err = r.compareAndDelete(ctx, r.keys.lease(), kv.Condition{PrevValue: ev.Node.Value})
