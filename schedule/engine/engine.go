@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -57,6 +58,7 @@ type Registered interface {
 //
 //	Run ── campaign ──> Lease ── lead ──┬─ renewLease: every interval
 //	           ^                        ├─ leader.run: Cache.Changed ──> Plan ──> writes
+//	           │                        ├─ history.followMachines: record their events
 //	           │                        └─ rollouts.run: replace unit files
 //	           └────── lease lost ────────────┘
 //
@@ -68,11 +70,12 @@ type Engine struct {
 	started  atomic.Bool // Run was called
 	store    storeHealth
 	counters counters
+	recorder *recorder.Recorder
 
 	// The last leader and the last error that were logged, to avoid repeated log lines.
 	// Owned by the goroutine of Run.
-	loggedLeader string // machine ID
-	loggedError  string
+	loggedLeader, loggedName string // machine ID and name
+	loggedError              string
 }
 
 // New returns an engine. It does no I/O. If a field of cfg is invalid, the error names the
@@ -96,7 +99,7 @@ func New(cfg Config) (*Engine, error) {
 		return nil, fmt.Errorf("engine config: Schedule: %w", err)
 	}
 	cfg.Schedule.KeepExplanations = true // the engine logs only the first explanation of a unit
-	return &Engine{cfg: cfg, log: cfg.Logger, leaseTTL: leaseIntervals * cfg.Interval}, nil
+	return &Engine{cfg: cfg, log: cfg.Logger, leaseTTL: leaseIntervals * cfg.Interval, recorder: recorder.New(cfg.Registry, cfg.Logger)}, nil
 }
 
 // Run runs the engine until ctx ends, and then returns nil. Errors of the registry are
@@ -108,6 +111,11 @@ func (e *Engine) Run(ctx context.Context) error {
 	}
 	e.store.registration = e.registration
 	e.store.start()
+	var recording sync.WaitGroup
+	recordCtx, stopRecording := context.WithCancel(context.WithoutCancel(ctx)) // ends after the leader's last event
+	recording.Go(func() { e.recorder.Run(recordCtx) })
+	defer recording.Wait()
+	defer stopRecording()
 	for {
 		lease, acquired := e.campaign(ctx)
 		if lease == nil {
@@ -125,9 +133,9 @@ func (e *Engine) campaign(ctx context.Context) (*registry.Lease, time.Time) {
 		lease, err := e.acquireLease(ctx)
 		switch {
 		case err == nil:
-			e.loggedLeader, e.loggedError = e.cfg.MachineID, ""
+			e.loggedLeader, e.loggedName, e.loggedError = e.cfg.MachineID, e.cfg.Registry.MachineName(ctx, e.cfg.MachineID), ""
 			e.counters.leadershipAcquired()
-			e.log.Info("engine leadership acquired", "machine", e.cfg.MachineID)
+			e.log.Info("engine leadership acquired", "machine", e.loggedName)
 			return lease, start
 		case errors.Is(err, registry.ErrLeaseHeld):
 			e.loggedError = ""
@@ -179,8 +187,9 @@ func (e *Engine) acquireLease(ctx context.Context) (*registry.Lease, error) {
 	}
 	if holder.Machine != "" && holder.Machine != me.Machine && holder.Version >= me.Version {
 		if e.loggedLeader != holder.Machine {
-			e.log.Info("engine leader is another machine", "machine", holder.Machine, "before", e.loggedLeader)
-			e.loggedLeader = holder.Machine
+			name := e.cfg.Registry.MachineName(ctx, holder.Machine)
+			e.log.Info("engine leader is another machine", "machine", name, "before", e.loggedName)
+			e.loggedLeader, e.loggedName = holder.Machine, name
 		}
 		return nil, registry.ErrLeaseHeld
 	}
@@ -203,6 +212,7 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 	l := newLeader(e)
 	var running sync.WaitGroup
 	running.Go(func() { l.rollouts.run(leadCtx) })
+	running.Go(func() { l.history.followMachines(leadCtx, e.cfg.Interval) })
 	running.Go(func() { // the next renewal may not ask the store
 		if e.cfg.Agent != nil && e.cfg.Registry.WaitForNoLeader(leadCtx) == nil {
 			stop(registry.ErrLeaseLost)
@@ -225,7 +235,7 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 		e.log.Warn("engine cannot release the lease, it will expire", "after", e.leaseTTL, "err", err)
 		return
 	}
-	e.log.Info("engine leadership released", "machine", e.cfg.MachineID)
+	e.log.Info("engine leadership released", "machine", e.loggedName)
 }
 
 // renewLease renews the lease until ctx ends, and then returns nil. It returns an error if

@@ -239,16 +239,16 @@ func TestManyUnitsAreScheduledInOneGo(t *testing.T) {
 		start := time.Now()
 		synctest.Wait()
 		// One write for the lease, one for the engine version, and one for each
-		// unit.
-		if n := w.store.Index() - before; n != 1002 {
-			t.Errorf("writes: got %d, want 1002", n)
+		// unit. The history has two for each machine, and none for these units.
+		if n := w.store.Index() - before; n != 1002+20 {
+			t.Errorf("writes: got %d, want 1002, and 20 for the history", n)
 		}
 		before = w.store.Index()
 		w.machines["m3"].die()
 		must(t, w.machines["m3"].presence.Leave(t.Context()))
 		synctest.Wait()
-		if n := w.store.Index() - before; n != 101 {
-			t.Errorf("writes after the loss of a machine: got %d, want 101", n)
+		if n := w.store.Index() - before; n != 101+101 {
+			t.Errorf("writes after the loss of a machine: got %d, want 101, and an event for each", n)
 		}
 		if d := time.Since(start); d != 0 {
 			t.Errorf("took %v, want no time at all", d)

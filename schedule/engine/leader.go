@@ -37,6 +37,10 @@ type leader struct {
 	sched    *schedule.Scheduler
 	missing  missingMachines
 	rollouts *rollouts // has a goroutine of its own
+	history  *history
+	// waiting has the units whose next placement is an event: they have lost their machine, or an
+	// earlier leader has found none. It is nil before the first plan.
+	waiting map[string]bool
 	// machines are the registered machines at the time of the last plan.
 	machines []registry.Machine
 	// problems are the problems that logProblems has already logged, by unit or
@@ -50,12 +54,14 @@ type leader struct {
 }
 
 func newLeader(e *Engine) *leader {
+	h := newHistory(e)
 	return &leader{
+		history:  h,
 		engine:   e,
 		log:      e.log,
 		reg:      e.cfg.Registry,
 		missing:  missingMachines{until: map[string]time.Time{}, ttl: defaultMachineTTL},
-		rollouts: newRollouts(e),
+		rollouts: newRollouts(e, h),
 		problems: map[string]string{},
 	}
 }
@@ -74,6 +80,8 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 			continue
 		}
 		l.cache = cache
+		l.history.cache.Store(cache)
+		l.history.noteMachines(registry.Changes{})
 		l.follow(ctx)
 		cache.Close()
 	}
@@ -111,6 +119,7 @@ func (l *leader) follow(ctx context.Context) {
 				l.rollouts.notify()
 			}
 			if len(changes.Machines) > 0 {
+				l.history.noteMachines(changes)
 				l.updateMachines(changes)
 			}
 			for _, name := range changes.Units {
@@ -148,6 +157,12 @@ func (l *leader) schedule(ctx context.Context) bool {
 	duration := time.Since(start)
 	l.machines = l.cache.Machines()
 	l.engine.counters.planned(duration, clusterStats(plan, l.machines, len(l.missing.until)))
+	if l.waiting == nil {
+		l.waiting = map[string]bool{}
+		for _, e := range plan.Unplaced {
+			l.waiting[e.Unit] = true
+		}
+	}
 	ok := l.carryOut(ctx, plan.Steps)
 	if err := l.cache.PublishUnitLists(ctx); err != nil && ctx.Err() == nil {
 		l.log.Warn("failed to notify agents, retrying", "err", err)
@@ -213,7 +228,7 @@ func (l *leader) findMissing() {
 func (l *leader) setMissing(id string, until time.Time) {
 	if _, already := l.missing.until[id]; !already {
 		l.missing.until[id] = until
-		l.log.Info("machine is missing, its units stay for now", "machine", id, "for", time.Until(until).Round(time.Millisecond))
+		l.log.Info("machine is missing, its units stay for now", "machine", l.cache.MachineName(id), "for", time.Until(until).Round(time.Millisecond))
 	}
 }
 
@@ -246,7 +261,7 @@ func (l *leader) updateMachines(c registry.Changes) {
 func (l *leader) removeLost() {
 	for _, id := range slices.Sorted(maps.Keys(l.missing.until)) {
 		if !time.Now().Before(l.missing.until[id]) {
-			l.log.Info("missing machine is lost", "machine", id)
+			l.log.Info("missing machine is lost", "machine", l.cache.MachineName(id))
 			l.sched.RemoveMachine(id)
 			l.clearMissing(id)
 		}
@@ -273,6 +288,7 @@ func (l *leader) updateUnitsOn(id string) {
 func (l *leader) updateUnit(name string) {
 	u, ok := l.cache.Unit(name)
 	if !ok {
+		delete(l.waiting, name)
 		l.sched.RemoveUnit(name)
 		l.sched.Unbind(name)
 		return
@@ -364,6 +380,8 @@ func (l *leader) writeWave(ctx context.Context, steps []schedule.Step) bool {
 		if errs[i] != nil {
 			ok = false
 			l.updateUnit(s.Unit)
+		} else {
+			l.recordStep(s)
 		}
 	}
 	return ok
@@ -407,7 +425,7 @@ func (l *leader) writeStep(ctx context.Context, s schedule.Step) error {
 		return err
 	}
 	if err := l.reg.RemovePorts(ctx, s.Unit, s.From); err != nil {
-		l.log.Warn("cannot remove the ports on the previous machine", "unit", s.Unit, "machine", s.From, "err", err)
+		l.log.Warn("cannot remove the ports on the previous machine", "unit", s.Unit, "machine", l.cache.MachineName(s.From), "err", err)
 	}
 	return nil
 }
@@ -421,10 +439,10 @@ func isConflict(err error) bool {
 func (l *leader) logStep(s schedule.Step, err error) {
 	log := l.log.With("unit", s.Unit)
 	if s.From != "" {
-		log = log.With("from", s.From)
+		log = log.With("from", l.cache.MachineName(s.From))
 	}
 	if s.To != "" {
-		log = log.With("to", s.To)
+		log = log.With("to", l.cache.MachineName(s.To))
 	}
 	log = log.With("reason", l.reason(s))
 	switch {
@@ -471,7 +489,7 @@ func (l *leader) reason(s schedule.Step) string {
 	case schedule.CodeGlobal:
 		return fmt.Sprintf("makes room for global Unit(%s)", s.By)
 	case schedule.CodeDraining:
-		return fmt.Sprintf("target Machine(%s) is draining", s.From)
+		return fmt.Sprintf("target Machine(%s) is draining", l.cache.MachineName(s.From))
 	case schedule.CodeRequire, schedule.CodeDedicated, schedule.CodeMaxPerMachine, schedule.CodePort, schedule.CodeResource:
 		if s.By != "" {
 			return unable + fmt.Sprintf("%s, for Unit(%s)", s.Cause, s.By)
@@ -503,7 +521,7 @@ func (l *leader) logProblems(p schedule.Plan) {
 			if e.Stays != nil {
 				why = e.Stays.String()
 			}
-			l.log.Info("unit stays on a draining machine", "unit", e.Unit, "machine", e.Placed, "rejected", why)
+			l.log.Info("unit stays on a draining machine", "unit", e.Unit, "machine", l.cache.MachineName(e.Placed), "rejected", why)
 		})
 	}
 	for _, m := range l.cache.Moves() {
@@ -514,7 +532,7 @@ func (l *leader) logProblems(p schedule.Plan) {
 	for _, m := range l.machines {
 		if m.State == schedule.Draining && blocked[m.ID] == 0 {
 			logOnce("machine "+m.ID, "drained", func() {
-				l.log.Info("machine is drained", "machine", m.ID)
+				l.log.Info("machine is drained", "machine", l.cache.MachineName(m.ID))
 			})
 		}
 	}

@@ -50,6 +50,7 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 			next.Done = false
 			if err = r.reg.SetMove(ctx, next); err == nil {
 				r.log.Info(next.Describe(r.layout.MachineName))
+				r.history.recordMove(next)
 			}
 			if r.moves[i] = next; next.Phase == registry.MovePending { // it takes room on its machine
 				r.layout = r.cache.Layout()

@@ -65,6 +65,7 @@ type rollouts struct {
 	strategy schedule.Strategy
 	counters *counters
 	store    *storeHealth
+	history  *history
 	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out
 
 	// These fields are owned by the goroutine of run.
@@ -87,9 +88,9 @@ type fileOfUnit struct {
 
 type unitOnMachine struct{ unit, machine string }
 
-func newRollouts(e *Engine) *rollouts {
+func newRollouts(e *Engine, h *history) *rollouts {
 	return &rollouts{
-		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store,
+		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
 		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1),
 	}
 }
@@ -341,12 +342,12 @@ func (r *rollouts) complete(ctx context.Context, u registry.Unit) error {
 	next := *u.Rollout
 	next.State, next.Message, next.Machines = registry.RolloutComplete, "", nil
 	r.log.Info("rollout is complete", "unit", u.Name, "hash", next.New.Short())
-	return r.reg.SetRollout(ctx, next)
+	return r.endRollout(ctx, next)
 }
 
 // fail writes that a unit has failed on a machine.
 func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem string) error {
-	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", machine, "reason", problem)
+	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", r.cache.MachineName(machine), "reason", problem)
 	next := *u.Rollout
 	next.State, next.Message, next.Machine = registry.RolloutFailed, problem, machine
 	if next.Failed = r.now.UTC(); u.Rollout.State != registry.RolloutPending {
@@ -355,7 +356,7 @@ func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem s
 	if err := r.failDependents(ctx, u, map[string]bool{}); err != nil {
 		return err
 	}
-	return r.reg.SetRollout(ctx, next)
+	return r.endRollout(ctx, next)
 }
 
 // lastLines returns the last log lines of a unit.
@@ -368,7 +369,7 @@ func (r *rollouts) lastLines(ctx context.Context, machine, name string) []string
 	var lines []string
 	for e, err := range r.journal.Journal(ctx, machine, name, unit.JournalOptions{}) {
 		if err != nil {
-			r.log.Warn("journal of a failed unit cannot be read", "unit", name, "machine", machine, "err", err)
+			r.log.Warn("journal of a failed unit cannot be read", "unit", name, "machine", r.cache.MachineName(machine), "err", err)
 			break
 		}
 		lines = append(lines, e.Message)
@@ -441,7 +442,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		}
 		unavailable[id] = true
 		next.Machines[id] = target
-		r.log.Info("global unit gets another file", "unit", u.Name, "machine", id, "hash", target.Short())
+		r.log.Info("global unit gets another file", "unit", u.Name, "machine", r.cache.MachineName(id), "hash", target.Short())
 	}
 	maps.DeleteFunc(next.Machines, func(id string, h unit.Hash) bool {
 		return h == u.Hash || next.State == registry.RolloutFailed && !slices.Contains(machines, id)

@@ -36,6 +36,7 @@ const machineTTL = 30 * time.Second
 //	crash ID               disconnect an engine and then stop it
 //	join ID [k=v ...]      add a machine that sends heartbeats
 //	leave ID, die ID       remove a machine, or only stop its heartbeats
+//	evict ID               stop its heartbeats, and evict it
 //	mute ID ..., beat ID   disconnect machines from the registry, or connect them again
 //	metadata ID k=v        set metadata of a machine
 //	mark ID STATE          open, cordon or drain a machine
@@ -51,6 +52,7 @@ const machineTTL = 30 * time.Second
 //	rollout UNIT           roll out a file with the given [X-Fleet] options
 //	undo UNIT              roll out the previous file
 //	rollouts               print the rollouts
+//	events                 print the new events
 //	explain UNIT           explain why a unit has no machine
 //
 // The output shows the log lines of the engines, with the time since the start of the
@@ -81,6 +83,7 @@ type world struct {
 	engines  map[string]*runningEngine
 	machines map[string]*runningMachine
 	running  sync.WaitGroup
+	printed  uint64 // highest index of the printed events
 
 	mu    sync.Mutex
 	start time.Time // of the current command; guarded by mu
@@ -157,6 +160,11 @@ func (w *world) run(t *testing.T, d *datadriven.TestData) (string, error) {
 	case "leave":
 		w.machines[name].die()
 		return "", w.machines[name].presence.Leave(w.ctx)
+	case "evict":
+		w.machines[name].die()
+		return "", w.reg.Evict(w.ctx, name)
+	case "events":
+		return w.events()
 	case "mute":
 		for _, id := range args {
 			w.machines[id].muted.Store(true)
@@ -321,6 +329,21 @@ func (w *world) show() (string, error) {
 		b.WriteString("\n")
 	}
 	return b.String(), nil
+}
+
+func (w *world) events() (string, error) {
+	events, err := w.reg.Events(w.ctx, time.Time{})
+	var b strings.Builder
+	slices.SortStableFunc(events, func(a, b registry.Event) int { // the fake clock gives many the same time
+		return cmp.Or(a.Time.Compare(b.Time), strings.Compare(a.Text, b.Text))
+	})
+	printed := w.printed
+	for _, e := range events {
+		if w.printed = max(w.printed, e.Index); e.Index > printed {
+			fmt.Fprintf(&b, "%s %s problem=%t: %s\n", e.Time.Format(time.TimeOnly), e.Kind, e.Problem, e.Text)
+		}
+	}
+	return b.String(), err
 }
 
 func (w *world) explain(name string) (string, error) {
