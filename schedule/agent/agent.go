@@ -42,6 +42,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -100,6 +101,7 @@ type Config struct {
 type Agent struct {
 	cfg       Config
 	publisher *publisher
+	events    *recorder.Recorder
 	progress  progress
 	powerOff  *powerOff
 	saved     *stateFile
@@ -139,6 +141,7 @@ func New(cfg Config) (*Agent, error) {
 		saved:     saved,
 		cfg:       cfg,
 		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, cfg.TTL, cfg.Logger),
+		events:    recorder.New(cfg.Registry, cfg.Logger),
 		joined:    make(chan struct{}),
 		done:      make(chan struct{}),
 	}, nil
@@ -186,6 +189,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 	})
 	goroutines.Go(func() { a.updateFacts(ctx, reg) })
+	goroutines.Go(func() { a.events.Run(ctx) })
 	goroutines.Go(func() { a.publisher.run(ctx, reg) })
 	a.reconcile(ctx, machine, stopAlone)
 	goroutines.Wait()

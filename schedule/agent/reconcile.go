@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -41,6 +42,7 @@ type reconciler struct {
 	registry  *registry.Registry
 	runner    unit.Runner
 	publisher *publisher
+	events    *recorder.Recorder
 	log       *slog.Logger
 	changed   chan struct{} // capacity 1; has an element if a unit has changed
 	health    healthChecks
@@ -111,7 +113,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
-		jobs: map[string]*job{}, jobsDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir,
+		jobs: map[string]*job{}, jobsDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir, events: a.events,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
@@ -331,6 +333,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 	for name, rec := range published {
 		if u, desired := r.desired[name]; desired {
 			rec.run.Heals = r.heal(ctx, u, rec)
+			r.recordFailures(u, rec)
 			rec.run.Steady = r.isSteady(u, rec)
 			r.fetchNext(ctx, u, &rec.run)
 			published[name] = rec

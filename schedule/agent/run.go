@@ -32,6 +32,8 @@ type history struct {
 	prepared   bool
 	unrecorded time.Time // since when the unit waits for these records
 
+	series failureSeries
+
 	illness
 	well       time.Time     // since when the unit works; zero after a failure
 	outlived   string        // Batch of a heal after which the unit has worked for long

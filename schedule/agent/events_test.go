@@ -1,0 +1,70 @@
+package agent_test
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// change changes the state of a.service, as systemd does.
+func (e *env) change(f func(*unit.State)) {
+	e.runner.mu.Lock()
+	s := e.runner.states["a.service"]
+	s.Since = time.Now()
+	f(&s)
+	e.runner.states[s.Name] = s
+	e.runner.wake()
+	e.runner.mu.Unlock()
+	synctest.Wait()
+}
+
+func (e *env) wantEvents(want ...string) {
+	e.Helper()
+	synctest.Wait()
+	events, err := e.reg.Events(e.Context(), time.Time{})
+	e.ok(err)
+	var got []string
+	for _, event := range events {
+		got = append(got, event.Time.Format(time.TimeOnly)+" "+event.Text)
+	}
+	if got, want := strings.Join(got, "\n"), strings.Join(want, "\n"); got != want {
+		e.Errorf("got the events\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestACrashLoopHasAnEventAnHour(t *testing.T) {
+	withAgent(t, func(e *env) {
+		e.scheduled("a.service", registry.Launched)
+		for range 900 {
+			time.Sleep(5 * time.Second)
+			e.change(func(s *unit.State) { s.Restarts++ })
+		}
+		time.Sleep(2 * time.Minute)
+		e.wantEvents(
+			"00:00:05 a.service has ended and was restarted on m1",
+			"00:00:15 a.service crashes in a loop (3 restarts) on m1; 3 failures in a row",
+			"01:00:15 a.service crashes in a loop (723 restarts) on m1; 723 failures in a row",
+			"01:15:10 a.service works again on m1, after 900 failures",
+		)
+	})
+}
+
+func TestAFailureIsRecordedOnceAndAStopIsNone(t *testing.T) {
+	withAgent(t, func(e *env) {
+		e.scheduled("a.service", registry.Launched)
+		e.scheduled("b.service", registry.Launched)
+		time.Sleep(time.Second)
+		e.ok(e.reg.SetDesiredState(e.Context(), "b.service", registry.Loaded))
+		e.change(func(s *unit.State) { s.Active, s.Result, s.ExitCode = "failed", "exit-code", 2 })
+		time.Sleep(time.Second)
+		e.stop()
+		e.ok(<-e.ended)
+		e.startAgent()
+		time.Sleep(time.Minute)
+		e.wantEvents("00:00:01 a.service has failed (exit-code) on m1; exit code 2")
+	})
+}
