@@ -195,6 +195,8 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, path []string) {
 		s.serveVolumes(w, r)
 	case len(path) == 1 && path[0] == "moves":
 		s.serveMoves(w, r)
+	case len(path) == 1 && path[0] == "events":
+		s.onlyGet(w, r, s.listEvents)
 	case len(path) == 1 && path[0] == "hold":
 		s.serveHold(w, r)
 	case len(path) == 1 && path[0] == "rollouts":

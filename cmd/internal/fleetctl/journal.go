@@ -26,10 +26,12 @@ type journalCmd struct {
 	Output string   `default:"short" help:"Format: short, short-iso, short-precise, json or cat. Other formats of journalctl need SSH."`
 	Sudo   bool     `help:"Run journalctl with sudo if fleetctl reads the journal with SSH."`
 	Units  []string `arg:"" optional:"" name:"unit" help:"Units, or patterns such as 'web@*'."`
+
+	earlier []api.UnitLog // on machines that the units have left
 }
 
-// Run prints the log lines of units, for a global unit from all machines. It accepts patterns such as
-// 'web@*'.
+// Run prints the log lines of units, for a global unit from all machines, and for others also from their
+// earlier machines. It accepts patterns such as 'web@*'.
 func (c *journalCmd) Run(ctx context.Context, a *app) error {
 	if len(c.Units) == 0 {
 		return a.fail("One unit file must be provided.")
@@ -37,7 +39,7 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	var logs []api.UnitLog
+	var logs, movable []api.UnitLog
 	for _, arg := range c.Units {
 		units, err := matchingUnits(ctx, a, arg)
 		if a.api.SawOutage() && c.hasOwnFormat() {
@@ -51,13 +53,24 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 			if err != nil {
 				return err
 			}
-			logs = append(logs, some...)
+			if logs = append(logs, some...); !u.IsGlobal() {
+				movable = append(movable, some...)
+			}
 		}
 	}
 	if !c.hasOwnFormat() {
 		return c.runJournalctl(ctx, a, logs)
 	}
-	return c.print(ctx, a, logs)
+	if !c.Follow && len(movable) > 0 {
+		earlier, down, err := a.api.EarlierLogs(ctx, movable)
+		if c.earlier = earlier; err != nil {
+			a.debugf("cannot get the earlier machines: %v", err)
+		}
+		for _, name := range slices.Sorted(maps.Keys(down)) {
+			a.note("Older lines of %s may be on a machine that is down: %s", name, strings.Join(down[name], ", "))
+		}
+	}
+	return c.print(ctx, a, append(logs, c.earlier...))
 }
 
 func (c *journalCmd) hasOwnFormat() bool {
@@ -211,7 +224,8 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 		return nil
 	}
 	unread := map[api.UnitLog]bool{}
-	for l, err := range api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, logs, unit.JournalOptions{Lines: c.Lines, Follow: c.Follow}) {
+	lines := api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, logs, unit.JournalOptions{Lines: c.Lines, Follow: c.Follow})
+	for l, err := range api.LastLines(lines, c.Lines, c.earlier) {
 		if err != nil {
 			unread[l.Log] = true
 			a.note("Error reading journal of %s on %s: %v", l.Log.Unit, a.machineName(ctx, l.Log.MachineID, false), err)

@@ -42,6 +42,7 @@ type cli struct {
 	Cat           catCmd           `cmd:"" help:"Print the unit file of a unit."`
 	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
 	Journal       journalCmd       `cmd:"" help:"Print the log of a unit."`
+	Events        eventsCmd        `cmd:"" help:"Show what has happened in the cluster, and why."`
 	Explain       explainCmd       `cmd:"" help:"Explain why units are on their machines, or on none."`
 	Cordon        cordonCmd        `cmd:"" help:"Schedule no new units to machines."`
 	Uncordon      uncordonCmd      `cmd:"" help:"Undo cordon or drain."`
