@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -55,6 +56,20 @@ func HaltAll(ctx context.Context, store kv.Store, h Halt) error {
 func Halted(ctx context.Context, store kv.Store) (*Halt, error) {
 	h, _, err := findHalt(ctx, store)
 	return h, err
+}
+
+// FollowHalt yields the stored halt or nil, and again after each change, until ctx ends. It may yield a
+// state twice. While the store is away, it waits.
+func FollowHalt(ctx context.Context, store kv.Store) iter.Seq[*Halt] {
+	return func(yield func(*Halt) bool) {
+		for n, err := range kv.Follow(ctx, store, haltKey) {
+			var h *Halt
+			_ = json.Unmarshal([]byte(n.Value), &h) // a missing key has no value
+			if err == nil && !yield(h) {
+				return
+			}
+		}
+	}
 }
 
 // Resume ends a halt, and accepts the cluster as it is: it releases the slots of Halt.Holder and of the

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	_ "embed"
 	"errors"
 	"fmt"
@@ -71,6 +72,7 @@ type config struct {
 		HealthTimeout     time.Duration `yaml:"health-timeout"`
 		NeedRebootCommand string        `yaml:"need-reboot-command"`
 	}
+	Alert node.AlertConfig
 	Debug bool
 
 	isImage bool
@@ -150,7 +152,7 @@ func (c *config) check() (err error) {
 	if _, err := reboot.ParseWindows(c.Reboot.Windows, time.Local); err != nil {
 		return fmt.Errorf("reboot.windows: %w", err)
 	}
-	return nil
+	return c.Alert.Check()
 }
 
 // userIDs returns the IDs of store.users. After an error, it returns those of the users that exist.
@@ -170,7 +172,7 @@ func (c *config) node() node.Config {
 	cfg := node.Config{
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
 		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
-		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress,
+		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress, Alert: c.Alert,
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,
 			HealthTimeout: c.Reboot.HealthTimeout, NeedRebootCommand: c.Reboot.NeedRebootCommand,
@@ -207,5 +209,18 @@ func (cmd configCmd) Run() error {
 	}
 	text, err := yaml.Dump(c)
 	fmt.Printf("%s", text)
+	return err
+}
+
+type testAlertCmd struct{}
+
+func (testAlertCmd) Run(ctx context.Context) error {
+	c, err := loadConfig(configFile)
+	if err == nil {
+		err = c.Alert.Test(ctx)
+	}
+	if err == nil {
+		fmt.Println("The test alert was delivered. To apply a new setting, run: systemctl restart strake")
+	}
 	return err
 }

@@ -54,6 +54,7 @@ type cli struct {
 	Netboot     netbootCmd     `cmd:"" help:"Install empty machines from the network, and let them join."`
 	Install     installCmd     `cmd:"" help:"Install strake, with links for etcdctl, fleetctl and the others."`
 	Config      configCmd      `cmd:"" help:"Check the configuration file and print the effective settings."`
+	TestAlert   testAlertCmd   `cmd:"" help:"Send a test message to alert.url and alert.command."`
 	Daemon      daemonCmd      `cmd:"" help:"Run in the foreground, as strake.service does."`
 	Enroll      enrollCmd      `cmd:"" hidden:""`
 	AwaitReady  awaitReadyCmd  `cmd:"" hidden:""`

@@ -56,5 +56,13 @@ reboot:
   ## Shell command that succeeds if this machine needs a reboot. apt, dnf and zypper count without it.
   need-reboot-command: ""
 
+alert:
+  ## Webhook that gets JSON when a problem begins and when it ends. Try it with "strake test-alert".
+  url: ""
+  ## Shell command for the same. It gets $STRAKE_ALERT_TEXT, and the JSON as its input.
+  command: ""
+  ## Time for which a problem must last, or be gone, before the call.
+  after: 2m
+
 ## Log debug messages.
 debug: false

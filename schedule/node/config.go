@@ -64,6 +64,8 @@ type Config struct {
 	DNS     *DNSConfig
 	Reboot  *RebootConfig
 	Gateway *GatewayConfig
+	// Alert names a receiver for the problems of [Client.Status]. Default: no alerts.
+	Alert AlertConfig
 	// Socket is the path of a Unix socket for fleetctl, such as [fleet.DefaultSocket]. Default: none.
 	Socket string
 	// ListenAll serves Ports.API at all addresses of the host. Default: only at Self.Addr.
@@ -171,6 +173,9 @@ func (c *Config) check() (err error) {
 		return fmt.Errorf("unknown backend %q: want wireguard, vxlan or host-gw", c.Network.Backend)
 	case c.Reboot != nil:
 		_, err = reboot.ParseWindows(c.Reboot.Windows, time.Local)
+	}
+	if err == nil {
+		err = c.Alert.Check()
 	}
 	if err == nil && c.Network != nil {
 		_, err = overlay.ParseConfig([]byte(c.Network.encode()))

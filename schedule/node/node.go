@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/unit/process"
 )
 
@@ -43,6 +44,8 @@ type Node struct {
 	processes *process.Runner // the default runner, or nil
 	isNew     bool            // Open has created the machine
 	probe     dataplane.Probe
+	events    *recorder.Recorder
+	alerts    *alerter // nil without a receiver
 
 	public, gateway, socket net.Listener // the last two may be nil
 
@@ -67,6 +70,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	n.events, n.alerts = recorder.New(n.registry, n.cfg.Logger), n.newAlerter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.
 	if err = n.listen(); err == nil {
 		err = n.openUnits(ctx)
@@ -111,6 +115,9 @@ func (n *Node) openUnits(ctx context.Context) error {
 	}
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
+	if n.alerts != nil {
+		m.Capabilities = map[string]bool{alertCapability: true}
+	}
 	cfg := fleet.Config{
 		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
 		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), time.Second), // so that the machine's lease outlasts that of the engine

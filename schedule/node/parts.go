@@ -57,6 +57,7 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 		tasks.Go(func() error { n.retry(ctx, p, run); return nil })
 	}
 	n.watchHost(ctx, tasks)
+	n.startHistory(ctx, tasks)
 	if n.cfg.DNS != nil {
 		start(partDNS, n.serveDNS)
 	}
@@ -207,6 +208,7 @@ func (n *Node) coordinateReboots(ctx context.Context) error {
 		strategy = reboot.StrategyOff
 	}
 	windows, _ := reboot.ParseWindows(n.cfg.Reboot.Windows, time.Local) // Open has checked them
+	var last host.Status
 	return host.Run(ctx, host.Config{
 		Store: n.Store(), MachineID: n.id.Self().ID, Strategy: strategy, Drainer: n.drainer(), Logger: n.cfg.Logger,
 		Group: n.cfg.Reboot.Group, Windows: windows, HealthCommand: n.cfg.Reboot.HealthCommand,
@@ -219,6 +221,8 @@ func (n *Node) coordinateReboots(ctx context.Context) error {
 				status = s.String()
 			}
 			n.setFailure(partReboot, status)
+			n.recordReboot(last, s)
+			last = s
 		},
 	})
 }

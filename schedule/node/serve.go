@@ -83,6 +83,9 @@ func (n *Node) ownReport() Report {
 	if err := n.cluster.Err(); err != nil {
 		r.Failures[partStore] = err.Error()
 	}
+	if n.alerts != nil {
+		r.Alerts = n.alerts.report.Load()
+	}
 	if n.cfg.Program != nil {
 		n.cfg.Program.Describe(&r)
 	}

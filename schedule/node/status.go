@@ -76,6 +76,8 @@ type Report struct {
 	// OS is the version of the image, or "" on another system. NoOSUpdates is true if its update service is off.
 	OS          string `json:",omitempty"`
 	NoOSUpdates bool   `json:",omitempty"`
+	// Alerts is nil if the machine has no receiver. Its error is not in Failures, which can roll back an update.
+	Alerts *AlertReport `json:",omitempty"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -243,6 +245,9 @@ func (m MachineStatus) Problems() (all []Problem) {
 			reason, advice[p], _ = strings.Cut(reason, "\n")
 		}
 		all = append(all, Problem{fmt.Sprintf("%s on %s: %s", p, m.Name, reason), cmp.Or(advice[p], "On that machine, see: journalctl -u strake")})
+	}
+	if m.Alerts != nil && m.Alerts.Err != "" {
+		all = append(all, Problem{alertFailure + m.Name + ": " + m.Alerts.Err, "It retries. Check alert in " + configFile + " there, and run: strake test-alert"})
 	}
 	return all
 }

@@ -1,0 +1,108 @@
+//go:build unix
+
+package alert_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/alert"
+)
+
+// A timeline has a character for each minute: "." is well, "x" has a problem, and "?" hides it. With "X" and
+// "_", the receiver is down. Each minute has a new Tracker, as after a restart.
+func TestOneMessageBeginsAProblemAndOneEndsIt(t *testing.T) {
+	for timeline, want := range map[string]string{
+		"......":         "0 writes",
+		"xx.xx.":         "4 writes",
+		"xxxxxxxx....":   "2 problem, 10 resolved, 4 writes",
+		"xxx.x..xx...":   "2 problem, 11 resolved, 8 writes",
+		"xxx?????x...":   "2 problem, 11 resolved, 4 writes",
+		"XXXXx...":       "4 problem, 7 resolved, 5 writes",
+		"XXX_____.":      "8 problem, 8 resolved, 4 writes",
+		"xxx...xxx..._.": "2 problem, 5 resolved, 8 problem, 11 resolved, 8 writes",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var got, state string
+			writes := 0
+			for minute, c := range timeline {
+				tracker := alert.Tracker{
+					After: 2 * time.Minute,
+					Load:  func(context.Context) (string, error) { return state, nil },
+					Save:  func(_ context.Context, s string) error { state, writes = s, writes+1; return nil },
+					Send: func(_ context.Context, m alert.Message) error {
+						if c == 'X' || c == '_' {
+							return errors.New("down")
+						}
+						got += fmt.Sprint(minute, " ", m.Status, ", ")
+						return nil
+					},
+				}
+				check := alert.Check{Delay: tracker.After, IsHidden: func(string) bool { return c == '?' }}
+				if c == 'x' || c == 'X' {
+					check.Problems = []alert.Problem{{What: fmt.Sprintf("web.service: crashes in a loop (%d restarts)", minute)}}
+				}
+				_, _ = tracker.Update(t.Context(), check)
+				time.Sleep(time.Minute)
+			}
+			if got += fmt.Sprint(writes, " writes"); got != want {
+				t.Errorf("%s: got %q, want %q", timeline, got, want)
+			}
+		})
+	}
+}
+
+func TestAStoreThatTakesNoWritesRepeatsNoMessage(t *testing.T) {
+	sent := 0
+	tracker := alert.Tracker{
+		Load: func(context.Context) (string, error) { return "", nil },
+		Save: func(context.Context, string) error { return errors.New("disk full") },
+		Send: func(context.Context, alert.Message) error { sent++; return nil },
+	}
+	for range 3 {
+		if _, err := tracker.Update(t.Context(), alert.Check{Problems: []alert.Problem{{What: "a"}}}); err == nil || sent != 1 {
+			t.Fatalf("got %d messages and %v, want 1 and the error", sent, err)
+		}
+	}
+}
+
+func TestTextIsDataAndARetrySkipsTheReceiverThatHasIt(t *testing.T) {
+	var status atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
+	defer server.Close()
+	file := filepath.Join(t.TempDir(), "out")
+	r := alert.Receiver{URL: server.URL + "/secret", Command: `{ echo "$STRAKE_ALERT_TEXT"; head -c 8; } >>` + file}
+	m := alert.NewMessage(alert.StatusProblem, alert.Problem{What: "'$(echo a)\"\x00\x1b[2J\nmore"})
+	for _, step := range []struct {
+		status int32
+		want   string
+	}{{500, "webhook failed: status 500"}, {204, "<nil>"}} {
+		status.Store(step.status)
+		if got := fmt.Sprint(r.Send(t.Context(), m)); got != step.want {
+			t.Errorf("status %d: got %s, want %s", step.status, got, step.want)
+		}
+	}
+	const want = "Problem: '$(echo a)\"  [2J\n" + `{"text":`
+	if got, _ := os.ReadFile(file); string(got) != want {
+		t.Errorf("the command got %q, want %q", got, want)
+	}
+
+	server.Close()
+	r.Command = "echo no mail >&2; sleep 60 & wait"
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	got := fmt.Sprint(r.Send(ctx, alert.NewMessage(alert.StatusTest)))
+	if !strings.Contains(got, "refused") || !strings.Contains(got, "timeout: command failed") || strings.Contains(got, "secret") {
+		t.Errorf("got %q, want both failures, without the path of the URL", got)
+	}
+}

@@ -1,0 +1,52 @@
+package alert
+
+import (
+	"fmt"
+	"strings"
+	"unicode"
+)
+
+// The values of Message.Status.
+const (
+	StatusProblem  = "problem"
+	StatusResolved = "resolved"
+	StatusTest     = "test"
+)
+
+// The limits of Message.Text. Chats refuse long texts.
+const (
+	maxLines = 5
+	maxLine  = 300 // bytes
+)
+
+// Message is the JSON body of a call.
+type Message struct {
+	// Text has a line for each problem, and no other control characters.
+	Text     string    `json:"text"`
+	Status   string    `json:"status"`
+	Machine  string    `json:"machine"`
+	Problems []Problem `json:"problems"`
+}
+
+// NewMessage returns a message without a Machine.
+func NewMessage(status string, problems ...Problem) Message {
+	label := map[string]string{StatusProblem: "Problem", StatusResolved: "Resolved", StatusTest: "Test"}[status]
+	var lines []string
+	for _, p := range problems[:min(len(problems), maxLines)] {
+		lines = append(lines, label+": "+firstLine(p.What))
+	}
+	if more := len(problems) - maxLines; more > 0 {
+		lines = append(lines, fmt.Sprintf("And %d more. See: strake status", more))
+	}
+	return Message{Text: strings.Join(lines, "\n"), Status: status, Problems: problems}
+}
+
+func firstLine(text string) string {
+	text, _, _ = strings.Cut(text, "\n")
+	return strings.Map(func(r rune) rune {
+		if unicode.In(r, unicode.Cc, unicode.Bidi_Control) {
+			return ' '
+		}
+		return r
+	}, text[:min(len(text), maxLine)])
+}

@@ -1,0 +1,100 @@
+//go:build unix
+
+package alert
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// callTimeout limits one request or one run of the command.
+const callTimeout = 15 * time.Second
+
+// Receiver is a webhook, a command, or both. One goroutine uses it.
+type Receiver struct {
+	URL, Command string
+	// Machine is the name of the sender.
+	Machine string
+
+	// posted and run are the last messages that the webhook and the command have accepted. If only one
+	// of them fails, the retry skips the other.
+	posted, run string
+}
+
+// Send delivers a message. Its error does not contain the URL, which is often a secret.
+func (r *Receiver) Send(ctx context.Context, m Message) error {
+	m.Machine = r.Machine
+	body, _ := json.Marshal(m) // cannot fail
+	deliver := func(target string, last *string, call func(context.Context) error) error {
+		if target == "" || *last == string(body) {
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		err := call(ctx)
+		if err == nil {
+			*last = string(body)
+		} else if ctx.Err() != nil {
+			err = fmt.Errorf("timeout: %w", err)
+		}
+		return err
+	}
+	urlErr := deliver(r.URL, &r.posted, func(ctx context.Context) error { return r.post(ctx, body) })
+	commandErr := deliver(r.Command, &r.run, func(ctx context.Context) error { return r.execute(ctx, m, body) })
+	return errors.Join(urlErr, commandErr)
+}
+
+func (r *Receiver) post(ctx context.Context, body []byte) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, r.URL, bytes.NewReader(body))
+	if err != nil {
+		return errors.New("the URL of the webhook is invalid")
+	}
+	request.Header.Set("Content-Type", "application/json")
+	client := http.Client{
+		Transport:     &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // it would drop the body
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		if e, ok := errors.AsType[*url.Error](err); ok {
+			err = e.Err
+		}
+		return fmt.Errorf("webhook failed: %w", err)
+	}
+	defer response.Body.Close()
+	if response.StatusCode >= 300 {
+		return fmt.Errorf("webhook failed: status %d", response.StatusCode)
+	}
+	return nil
+}
+
+func (r *Receiver) execute(ctx context.Context, m Message, body []byte) error {
+	var stderr head
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", r.Command)
+	cmd.Env = append(os.Environ(), "STRAKE_ALERT_STATUS="+m.Status, "STRAKE_ALERT_TEXT="+m.Text, "STRAKE_ALERT_MACHINE="+m.Machine)
+	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(append(body, '\n')), &stderr, time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // with the children of the shell
+	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {              // a mail program may go on in the background
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("command failed: %v: %s", err, firstLine(string(stderr))), ": "))
+	}
+	return nil
+}
+
+// head keeps the start of an output.
+type head []byte
+
+func (h *head) Write(p []byte) (int, error) {
+	*h = append(*h, p[:min(len(p), maxLine-len(*h))]...)
+	return len(p), nil
+}
