@@ -234,7 +234,7 @@ func (a *alerter) quorumCheck(s Status) alert.Check {
 		}
 	}
 	p := s.Problems[0] // a root cause, or the problem of the store
-	what := "the store has no quorum: " + s.self.Name + " says: " + p.What
+	what := "no quorum on " + s.self.Name + ": " + p.What
 	if silent != nil {
 		what += "; no response from " + strings.Join(silent, ", ")
 	}

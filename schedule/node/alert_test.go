@@ -54,10 +54,10 @@ func TestAlertsSurviveTheSenderTheReceiverAndTheQuorum(t *testing.T) {
 	expect("b: Problem: a does not respond: .*")
 
 	check(b.Close(limited(t)))
-	expect("c: Problem: the store has no quorum: .*; no response from a, b")
+	expect("c: Problem: no quorum on c: .*; no response from a, b")
 
 	open(t, configs["b"])
-	expect("c: Resolved: the store has no quorum: .*")
+	expect("c: Resolved: no quorum on c: .*")
 	open(t, configs["a"])
 	expect("[ab]: Resolved: a does not respond: .*")
 
@@ -68,5 +68,4 @@ func TestAlertsSurviveTheSenderTheReceiverAndTheQuorum(t *testing.T) {
 	if want := `(?s)a is lost: .*b has sent an alert: Problem.*c reached no quorum.*a is up again`; !regexp.MustCompile(want).MatchString(history) {
 		t.Errorf("got the events\n%s\nwant %s", history, want)
 	}
-	t.Log(history)
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -26,16 +27,24 @@ const minOutage = 10 * time.Second
 
 // startHistory starts the alerts, and the recording of the events that only a node knows. They need no store.
 func (n *Node) startHistory(ctx context.Context, tasks *errgroup.Group) {
-	parts := []func(context.Context){n.events.Run, n.recordStart, n.recordOutages}
+	parts := []func(context.Context){n.recordStart, n.recordOutages}
 	if n.cfg.Reboot != nil {
 		parts = append(parts, n.recordHalts)
 	}
 	if n.alerts != nil {
 		parts = append(parts, n.alerts.run, n.alerts.followEvents)
 	}
-	for _, run := range parts {
-		tasks.Go(func() error { run(ctx); return nil })
-	}
+	recording, stop := context.WithCancel(context.WithoutCancel(ctx)) // ends after the last event of the parts
+	tasks.Go(func() error { n.events.Run(recording); return nil })
+	tasks.Go(func() error {
+		defer stop()
+		var running sync.WaitGroup
+		for _, run := range parts {
+			running.Go(func() { run(ctx) })
+		}
+		running.Wait()
+		return nil
+	})
 }
 
 // record adds an event about this machine.
@@ -73,11 +82,11 @@ func (n *Node) recordStart(ctx context.Context) {
 // recordOutages records afterwards that the member on this machine had no quorum. It only reads memory.
 func (n *Node) recordOutages(ctx context.Context) {
 	var lost time.Time
-	for tick := time.Tick(hostInterval); ; {
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick:
+		case <-wait.Beat(hostInterval):
 		}
 		switch err := n.cluster.Err(); {
 		case lost.IsZero() && errors.Is(err, cluster.ErrNoQuorum):

@@ -70,7 +70,7 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 			a.note("Older lines of %s may be on a machine that is down: %s", name, strings.Join(down[name], ", "))
 		}
 	}
-	return c.print(ctx, a, append(logs, c.earlier...))
+	return c.print(ctx, a, logs)
 }
 
 func (c *journalCmd) hasOwnFormat() bool {
@@ -224,7 +224,7 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 		return nil
 	}
 	unread := map[api.UnitLog]bool{}
-	lines := api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, logs, unit.JournalOptions{Lines: c.Lines, Follow: c.Follow})
+	lines := api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, slices.Concat(logs, c.earlier), unit.JournalOptions{Lines: c.Lines, Follow: c.Follow})
 	for l, err := range api.LastLines(lines, c.Lines, c.earlier) {
 		if err != nil {
 			unread[l.Log] = true
