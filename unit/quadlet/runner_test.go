@@ -239,3 +239,21 @@ func TestAMachineWithoutPodman(t *testing.T) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
+
+func TestUsageHasTheNameOfTheQuadletAndCountsChildProcesses(t *testing.T) {
+	b := newBench(t)
+	b.must(b.load("web.container", "[Container]\nExec=/bin/sh -c 'yes >/dev/null & exec sleep 1000'"))
+	b.must(b.load("idle.container", "[Container]\nExec=/bin/sleep 1000"))
+	b.must(b.Start(t.Context(), "web.container"))
+	b.await(b, "idle.container inactive, web.container active")
+	for start := time.Now(); ; time.Sleep(20 * time.Millisecond) {
+		got, err := b.Usage(t.Context())
+		b.must(err)
+		if u := got["web.container"]; len(got) == 1 && u.CPU >= 50*time.Millisecond && u.Memory > 0 {
+			return
+		}
+		if time.Since(start) > time.Minute {
+			t.Fatalf("got %v, want only web.container, with the CPU time of its child", got)
+		}
+	}
+}
