@@ -6,9 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
-	"net/http"
 	"net/netip"
-	"regexp"
 	"testing"
 
 	"github.com/strakeproject/strake/reboot"
@@ -58,20 +56,13 @@ func TestAWitnessVotesAndRunsNothing(t *testing.T) {
 	if got := must(w.Fleet().Machines(ctx)); len(got) != 2 {
 		t.Errorf("got the agents %v, want a and b", got)
 	}
-	wantPage := func(want string) {
-		browser := http.Client{Transport: &http.Transport{TLSClientConfig: a.Identity().Client()}}
-		response := must(browser.Get("https://" + netip.AddrPortFrom(first.Self.Addr, first.Ports.API).String()))
-		defer response.Body.Close()
-		if got := must(io.ReadAll(response.Body)); !regexp.MustCompile(want).Match(got) {
-			t.Errorf("want %s, got %s", want, got)
-		}
-	}
-	wantPage("<th>w<.*>witness")
+	awaitPage(t, a, first, "<h3>w<.*>up<.*\n.*>(member|learner|spare)<.*>witness<")
+	awaitPage(t, a, first, `(?s)<h3>b<.*Memory used: [\d.]+[MGT] of .*<h3>w<`) // fetched from b
 	check(reboot.HaltAll(ctx, a.Store(), reboot.Halt{Reason: "bad kernel"}))
-	wantPage("banner bad.*halted.*bad kernel")
+	awaitPage(t, a, first, "banner bad.*halted.*bad kernel")
 	check(reboot.Resume(ctx, a.Store()))
 	check(w.Close(ctx))
-	wantPage("<th>w<.*>down")
+	awaitPage(t, a, first, "(?s)w does not respond.*<h3>w</h3> <[^>]*>unreachable<")
 	w = start(t, third, nil)
 
 	check(b.Close(ctx))

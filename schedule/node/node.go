@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit/process"
 )
 
@@ -46,6 +47,7 @@ type Node struct {
 	probe     dataplane.Probe
 	events    *recorder.Recorder
 	alerts    *alerter // nil without a receiver
+	usage     usage.Recorder
 
 	public, gateway, socket net.Listener // the last two may be nil
 
@@ -163,6 +165,7 @@ func (n *Node) run(ctx context.Context) error {
 	if n.socket != nil {
 		tasks.Go(func() error { return n.units.API().Serve(ctx, n.socket) })
 	}
+	tasks.Go(func() error { n.usage.Run(ctx, n.units); return nil })
 	tasks.Go(func() error { n.startParts(ctx, tasks); return nil })
 	return tasks.Wait()
 }

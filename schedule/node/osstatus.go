@@ -93,20 +93,6 @@ func (s Status) Systems() (all []page.System) {
 	return all
 }
 
-// storedStatus has the machines and their updates, without asking any machine.
-func (n *Node) storedStatus(ctx context.Context) (s Status, err error) {
-	for _, m := range n.id.Machines() {
-		s.Machines = append(s.Machines, MachineStatus{Machine: m})
-	}
-	s.OS, err = n.readOS(ctx)
-	return s, err
-}
-
-func (n *Node) systems(ctx context.Context) ([]page.System, error) {
-	s, err := n.storedStatus(ctx)
-	return s.Systems(), err
-}
-
 func describeOS(ctx context.Context, r *Report) {
 	if !release.IsImage("/") {
 		return

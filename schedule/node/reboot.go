@@ -6,14 +6,12 @@ import (
 	"cmp"
 	"context"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/schedule/maintenance"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // workload is the reboot.Workload of a node: the units of the cluster, the store, and the parts of the node.
@@ -70,19 +68,6 @@ func (s Status) rebootProblems() []Problem {
 		what += " since " + halt.Time.Local().Format(time.DateTime)
 	}
 	return []Problem{{what + ": " + halt.String(), cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume")}}
-}
-
-// rebootNotices shows a halt and the findings about updates on the web page.
-func (n *Node) rebootNotices(ctx context.Context) (all []registry.Notice, err error) {
-	s, err := n.storedStatus(ctx)
-	if err == nil {
-		s.Halt, err = reboot.Halted(ctx, n.Store())
-	}
-	problems, warnings := s.OSFindings()
-	for i, p := range slices.Concat(problems, warnings) {
-		all = append(all, registry.Notice{Text: p.What, Advice: p.Advice, Problem: i < len(problems)})
-	}
-	return all, err
 }
 
 func (s Status) rebootWarnings() []Problem {

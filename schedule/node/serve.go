@@ -3,7 +3,6 @@
 package node
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"maps"
@@ -24,14 +23,14 @@ const (
 	reportPath  = "/strake/v1/report"
 	loginPath   = "/strake/v1/login"
 	programPath = "/strake/v1/program"
+	usagePath   = "/strake/v1/usage"
 )
 
 // handler serves Ports.API.
 func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
 		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
-		Reboots:  func(ctx context.Context) ([]page.RebootGroup, error) { return rebootGroups(ctx, n.Store()) },
-		Expected: n.expectedAgents, Witnesses: n.witnesses, Notices: n.rebootNotices, Systems: n.systems,
+		Status: n.pageStatus, Usage: n.fetchUsage,
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation
@@ -48,6 +47,7 @@ func (n *Node) handler() http.Handler {
 		"/fleet/":            n.units.API().ServeHTTP,
 		"/metrics":           n.units.API().ServeHTTP,
 		"GET " + reportPath:  n.serveReport,
+		"GET " + usagePath:   n.serveUsage,
 		"POST " + loginPath:  login,
 		"POST " + pulsePath:  n.receivePulses,
 		"GET " + silentPath:  n.serveSilent,

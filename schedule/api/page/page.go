@@ -1,5 +1,6 @@
-// Package page is the web page of a cluster. It shows machines, units, the reason why a unit does
-// not run, journals, rollouts and reboot slots, and updates itself with server-sent events:
+// Package page is the web page of a cluster. It shows the problems, a card for each machine with its units
+// and their CPU and memory, events, volumes, journals, rollouts and reboot slots. It updates itself with
+// server-sent events:
 //
 //	p := page.New(page.Config{Registry: reg})
 //	go http.Serve(tlsListener, p)
@@ -25,17 +26,17 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
 
-//go:embed page.html page.css page.js
+//go:embed *.html page.css page.js
 var files embed.FS
 
 // Config configures a Page. Only Registry is required.
@@ -43,38 +44,21 @@ type Config struct {
 	Registry *registry.Registry
 	// Journal is the source of log lines. Default: the page shows none.
 	Journal api.JournalSource
-	// Reboots reads the reboot semaphores. Default: the page shows none.
+	// Status reads the state of the cluster. All viewers share one call, and no call happens without a
+	// viewer. Default: what Registry, Reboots and Expected tell, in the words of fleetctl.
+	Status func(context.Context) Status
+	// Usage fetches the samples of a machine. Without recent samples, the page shows its figures as unknown.
+	// Default: all figures are unknown.
+	Usage func(ctx context.Context, machineID string) (usage.History, error)
+	// Reboots reads the reboot semaphores, for the default Status. Default: the page shows none.
 	Reboots func(context.Context) ([]RebootGroup, error)
-	// Expected returns all machines of the cluster. If one of them is not in the registry, the page
-	// shows it as down. Default: none.
+	// Expected returns all machines of the cluster, for the default Status. If one of them is not in
+	// the registry, the page shows it as down. Default: none.
 	Expected func() []registry.Machine
-	// Witnesses returns the machines that vote in the store and run no units. Default: none.
-	Witnesses func(context.Context) []Witness
-	// Notices returns findings that are not in the registry. Default: none.
-	Notices func(context.Context) ([]registry.Notice, error)
-	// Systems returns the machines whose operating system the cluster updates. Default: none.
-	Systems func(context.Context) ([]System, error)
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
 	// Logger receives logins and changes. Default: no logging.
 	Logger *slog.Logger
-}
-
-// System is the operating system of a machine.
-type System struct{ Machine, Version, Built, Channel, State string }
-
-// Witness is a machine that is not in the registry.
-type Witness struct {
-	ID, Name string
-	Addr     netip.Addr
-	Down     bool
-}
-
-// RebootGroup is the state of one reboot semaphore.
-type RebootGroup struct {
-	Name    string // "" for the default group
-	Slots   int
-	Holders []string // machine IDs
 }
 
 // Page is an http.Handler. It is safe for concurrent use.
@@ -82,15 +66,21 @@ type Page struct {
 	cfg             Config
 	templates       *template.Template
 	handler         http.Handler
+	cluster         evaluator
 	codes, sessions tokenSet
 }
 
 // New returns a Page. It does no I/O.
 func New(cfg Config) *Page {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Status == nil {
+		cfg.Status = cfg.registryStatus
+	}
 	p := &Page{cfg: cfg, templates: template.Must(template.New("").Funcs(template.FuncMap{
-		"machineState": registry.FormatMachineState, "pathEscape": url.PathEscape,
-	}).ParseFS(files, "page.html"))}
+		"pathEscape": url.PathEscape, "stateText": stateText,
+	}).ParseFS(files, "*.html"))}
+	p.cluster.cfg, p.cluster.turn = cfg, make(chan struct{}, 1)
+	p.cluster.render = func(s *snapshot, loggedIn bool) string { return p.render("cluster", s.clusterView(loggedIn)) }
 	mux := http.NewServeMux()
 	mux.Handle("GET /page.css", http.FileServerFS(files))
 	mux.Handle("GET /page.js", http.FileServerFS(files))
@@ -114,137 +104,72 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.handler.ServeHTTP(w, r)
 }
 
-// view is the input of the templates.
+// view is the input of the frame of all pages.
 type view struct {
+	Title    string
 	Login    bool // show the login form
 	LoggedIn bool
 	Live     bool // the browser subscribes to changes
 	Error    string
-
-	*registry.Overview // nil after an error
-	IsFine             bool
-	Down               []registry.Machine
-	Witnesses          []Witness
-	Problems, Rollouts []registry.UnitSummary
-	UnitsOn            map[string]int // by machine ID
-	Reboots            []RebootGroup
-	Systems            []System
-
-	// The rest is for the page of one unit.
-	Unit        *registry.UnitSummary
-	File        *unit.File // without bundled files
-	Explanation string
-	HasJournal  bool
-}
-
-// MachineName also knows the witnesses.
-func (v view) MachineName(id string) string {
-	if i := slices.IndexFunc(v.Witnesses, func(w Witness) bool { return w.ID == id }); i >= 0 {
-		return v.Witnesses[i].Name
-	}
-	return v.Overview.MachineName(id)
+	Content  template.HTML // the output of another template
 }
 
 // read returns the view of the whole cluster, or of the unit in the path.
-func (p *Page) read(r *http.Request) (v view, status int) {
-	v = view{LoggedIn: p.isLoggedIn(r), Live: true, UnitsOn: map[string]int{}, HasJournal: p.cfg.Journal != nil}
-	o, err := p.cfg.Registry.Overview(r.Context())
-	if err == nil && p.cfg.Reboots != nil {
-		v.Reboots, err = p.cfg.Reboots(r.Context())
-	}
-	if err == nil && p.cfg.Systems != nil {
-		v.Systems, err = p.cfg.Systems(r.Context())
-	}
-	if err == nil && p.cfg.Notices != nil {
-		var more []registry.Notice
-		more, err = p.cfg.Notices(r.Context())
-		o.Notices = append(o.Notices, more...)
-	}
-	if err != nil {
-		v.Error = "The store is unavailable. Running units keep running. " + err.Error()
-		return v, http.StatusServiceUnavailable
-	}
-	if p.cfg.Expected != nil {
-		for _, m := range p.cfg.Expected() {
-			if !slices.ContainsFunc(o.Machines, func(up registry.Machine) bool { return up.ID == m.ID }) {
-				v.Down = append(v.Down, m)
-			}
-		}
-	}
+func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 	name := r.PathValue("unit")
-	v.IsFine = v.Down == nil && !slices.ContainsFunc(o.Notices, func(n registry.Notice) bool { return n.Problem })
-	if p.cfg.Witnesses != nil {
-		v.Witnesses = p.cfg.Witnesses(r.Context())
-		for _, w := range v.Witnesses {
-			if w.Down {
-				v.Down, v.IsFine = append(v.Down, registry.Machine{ID: w.ID, PublicIP: w.Addr, Facts: map[string]string{"hostname": w.Name}}), false
-			}
-		}
+	v, status = view{Title: name, LoggedIn: p.isLoggedIn(r), Live: true}, http.StatusOK
+	if s.StoreErr != nil {
+		v.Error, status = fmt.Sprintf("The store is unavailable (%v). Running units keep running.", s.StoreErr), http.StatusServiceUnavailable
 	}
-	for _, u := range o.Units {
-		for _, s := range u.States {
-			v.UnitsOn[s.Machine]++
-		}
-		if u.Problem != "" {
-			v.Problems, v.IsFine = append(v.Problems, u), false
-		}
-		if u.Rollout != nil {
-			v.Rollouts = append(v.Rollouts, u)
-		}
-		if u.Name == name {
-			v.Unit = &u
-		}
+	if name == "" {
+		v.Content = template.HTML(s.content[v.LoggedIn]())
+	} else if u, ok := s.unitView(name, v.LoggedIn); ok {
+		u.HasJournal = p.cfg.Journal != nil
+		v.Content = template.HTML(p.render("unit", u))
+	} else if s.StoreErr == nil {
+		v.Error, status = "The unit "+name+" does not exist.", http.StatusNotFound
 	}
-	if name != "" {
-		e, err := schedule.Explain(o.Layout.Cluster(), name)
-		if v.Unit == nil || err != nil {
-			v.Unit, v.Error = nil, "The unit "+name+" does not exist."
-			return v, http.StatusNotFound
-		}
-		v.File, _ = v.Unit.File.SplitFiles()
-		full := api.Explanation{Explanation: e}
-		full.AddLayout(o.Layout, v.Unit.Unit)
-		v.Explanation = full.String()
-		for _, m := range o.Machines {
-			v.Explanation = strings.ReplaceAll(v.Explanation, m.ID, o.MachineName(m.ID))
-		}
-	}
-	v.Overview = &o
-	return v, http.StatusOK
-}
-
-// MachinesByName returns the registered machines in the order of the table.
-func (v view) MachinesByName() []registry.Machine {
-	return slices.SortedFunc(slices.Values(v.Machines), func(a, b registry.Machine) int {
-		return strings.Compare(v.MachineName(a.ID), v.MachineName(b.ID))
-	})
+	return v, status
 }
 
 // show sends a page. To an EventSource it sends the content of the page after each change.
 func (p *Page) show(w http.ResponseWriter, r *http.Request) {
 	if !p.mayRead(r) {
 		http.Redirect(w, r, "/login", http.StatusSeeOther)
-		return
-	}
-	if r.Header.Get("Accept") != eventStream {
-		v, status := p.read(r)
+	} else if r.Header.Get("Accept") == eventStream {
+		p.follow(w, r)
+	} else if s, err := p.cluster.get(r.Context()); err == nil {
+		v, status := p.read(r, s)
 		p.send(w, status, v)
-		return
 	}
-	for last := ""; p.mayRead(r); {
-		start := time.Now()
-		v, _ := p.read(r)
-		// Send an empty event if nothing has changed, so that the browser notices a dead machine.
+}
+
+// follow sends an empty event while nothing changes, so that the browser notices a dead machine.
+func (p *Page) follow(w http.ResponseWriter, r *http.Request) {
+	next := make(chan *snapshot, 1)
+	fetch := func() {
+		s, _ := p.cluster.get(r.Context()) // nil if the browser has left
+		next <- s
+	}
+	timer := time.AfterFunc(0, fetch)
+	defer timer.Stop()
+	for last := ""; ; {
 		news := ""
-		if content := p.render("content", v); content != last {
-			last, news = content, content
-		}
-		sendEvent(w, news)
 		select {
 		case <-r.Context().Done():
 			return
-		case <-time.After(min(time.Second+4*time.Since(start), 5*time.Second)): // a large cluster takes longer to read
+		case <-time.After(heartbeatInterval): // an evaluation waits for machines that are down
+		case s := <-next:
+			if s == nil || !p.mayRead(r) {
+				return
+			}
+			v, _ := p.read(r, s)
+			if content := p.render("content", v); content != last {
+				last, news = content, content
+			}
+			timer.Reset(time.Until(s.expires))
 		}
+		sendEvent(w, news)
 	}
 }
 
@@ -296,11 +221,12 @@ func (p *Page) change(w http.ResponseWriter, r *http.Request) {
 		p.send(w, http.StatusConflict, view{LoggedIn: true, Error: "The change failed: " + err.Error()})
 		return
 	}
+	p.cluster.changes.Add(1)
 	p.cfg.Logger.Info("change from the web page", "path", r.URL.Path, "action", action, "client", r.RemoteAddr)
 	http.Redirect(w, r, back, http.StatusSeeOther)
 }
 
-func (p *Page) render(name string, v view) string {
+func (p *Page) render(name string, v any) string {
 	var b bytes.Buffer
 	if err := p.templates.ExecuteTemplate(&b, name, v); err != nil {
 		panic(err) // the templates are a part of the program
@@ -314,7 +240,10 @@ func (p *Page) send(w http.ResponseWriter, status int, v view) {
 	fmt.Fprint(w, p.render("page.html", v))
 }
 
-const eventStream = "text/event-stream"
+const (
+	eventStream       = "text/event-stream"
+	heartbeatInterval = 5 * time.Second
+)
 
 // sendEvent ignores errors: if the client disconnects, the context of the request ends.
 func sendEvent(w http.ResponseWriter, data string) {

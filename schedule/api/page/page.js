@@ -9,21 +9,60 @@ const lines = journal.querySelector("pre");
 
 const maxLines = 1000;
 const silenceTimeout = 15000; // in ms; the server sends an event every few seconds
+const retryDelay = 3000;
 
 let content, log, silence;
+let lastHeard = new Date();
 
 function followContent() {
   content = new EventSource(location.pathname);
+  reconnectAfter(silenceTimeout);
   content.onmessage = (event) => {
     offline.hidden = true;
-    clearTimeout(silence);
-    silence = setTimeout(() => { offline.hidden = false; reconnect(); }, silenceTimeout);
-    const next = main.cloneNode();
-    next.innerHTML = event.data;
-    if (event.data && !next.isEqualNode(main)) main.replaceChildren(...next.childNodes);
+    lastHeard = new Date();
+    reconnectAfter(silenceTimeout);
+    if (event.data) show(event.data);
     followJournal();
   };
-  content.onerror = () => { offline.hidden = false; };
+  content.onerror = () => {
+    showOffline();
+    content.close();
+    reconnectAfter(retryDelay);
+  };
+}
+
+function reconnectAfter(delay) {
+  clearTimeout(silence);
+  silence = setTimeout(() => { showOffline(); reconnect(); }, delay);
+}
+
+function showOffline() {
+  offline.querySelector("time").textContent = lastHeard.toLocaleString();
+  offline.hidden = false;
+}
+
+// show replaces the content. The lists that the user has opened stay open, also in a card that moves.
+function show(html) {
+  const next = main.cloneNode();
+  next.innerHTML = html;
+  for (const details of next.querySelectorAll("details")) details.open = document.getElementById(details.id)?.open;
+  const focused = document.activeElement;
+  const scrolled = [...main.querySelectorAll("[open] > .scroll")].map((list) => [list.id, list.scrollTop]);
+  update(main, next);
+  for (const [id, top] of scrolled) document.getElementById(id)?.scrollTo({top});
+  if (!focused.isConnected) document.getElementById(focused.id)?.focus({preventScroll: true});
+}
+
+// update changes only the nodes that differ, so that the focus and the selection stay.
+function update(node, next) {
+  if (node.isEqualNode(next)) return;
+  if (node.nodeType !== Node.ELEMENT_NODE || !node.cloneNode().isEqualNode(next.cloneNode())) {
+    node.replaceWith(next);
+    return;
+  }
+  const old = [...node.childNodes], wanted = [...next.childNodes];
+  wanted.forEach((child, i) => old[i] ? update(old[i], child) : node.append(child));
+  for (const child of old.slice(wanted.length)) child.remove();
 }
 
 // followJournal shows the journal on the selected machine. If the unit moves, it follows the unit.

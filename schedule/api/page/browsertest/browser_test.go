@@ -41,13 +41,10 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 			return []page.RebootGroup{{Slots: 1, Holders: []string{c.machines[1].ID}}}, nil
 		},
 	})
-	server := httptest.NewUnstartedServer(p)
-	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	server.StartTLS()
-	defer server.Config.Close()
+	server := serve(t, p)
 
 	b.do(chromedp.Navigate(server.URL))
-	b.read("Read-only", "Everything runs as desired", "attic 10.0.0.2 open 0", "No units", "default 1 of 1 taken attic")
+	b.read("Read-only", "Everything runs as desired", "attic open 10.0.0.2 .*? CPU unknown none reserved .*? No units", "No units", "default 1 of 1 taken attic")
 
 	// The page follows the cluster without a reload.
 	input := filepath.Join(t.TempDir(), "input")
@@ -91,10 +88,10 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 
 	b.click("Strake")
 	b.read("Rollouts .*web@1.service complete")
-	b.clickIn("//tr[contains(., 'cellar')]", "Drain")
-	b.read("cellar 10.0.0.1 draining 0", `web@1.service launched active \(running\) on attic`)
+	b.clickIn("//article[.//h3 = 'cellar']", "Drain")
+	b.read("cellar draining 10.0.0.1", `web@1.service launched active \(running\) on attic`)
 	must(0, c.agents[0].Shutdown(t.Context()))
-	b.read("cellar is down")
+	b.read("Problem: cellar is down", "cellar down 10.0.0.1")
 	b.checkLooks("cluster")
 
 	b.click("Log out")
@@ -102,6 +99,14 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 	await(b, "the script of the page", `document.readyState === "complete"`, func(ok bool) bool { return ok })
 	server.Config.Close()
 	b.read("Disconnected from this machine")
+}
+
+func serve(t *testing.T, p *page.Page) *httptest.Server {
+	server := httptest.NewUnstartedServer(p)
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	t.Cleanup(func() { server.Config.Close() })
+	return server
 }
 
 func must[T any](v T, err error) T {
@@ -178,7 +183,7 @@ func (b browser) clickIn(parent, label string) {
 // screen, and that all text has the contrast that WCAG AA requires.
 func (b browser) checkLooks(name string) {
 	b.Helper()
-	for _, width := range []int64{360, 1100} {
+	for _, width := range []int64{360, 1280} {
 		for _, scheme := range []string{"dark", "light"} {
 			b.do(chromedp.EmulateViewport(width, 700, chromedp.EmulateMobile))
 			must(chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{

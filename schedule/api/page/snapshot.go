@@ -1,0 +1,136 @@
+package page
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/usage"
+)
+
+const (
+	statusTimeout = 25 * time.Second
+	readTimeout   = 3 * time.Second  // for the usage, the events and the volumes
+	usageMaxAge   = 20 * time.Second // the time between two requests to one machine
+	// staleAfter is the age from which a sample no longer describes the present.
+	staleAfter = 2*usage.Interval + 30*time.Second
+	// keepFor is how long a snapshot takes up memory after the last viewer has left.
+	keepFor = time.Minute
+)
+
+// snapshot is one evaluation of the cluster. All viewers share it, so it is immutable.
+type snapshot struct {
+	Status
+	usage                 map[string]fetched // by machine ID
+	events                []registry.Event
+	volumes               []registry.Volume
+	eventsErr, volumesErr error
+
+	expires time.Time
+	changes uint64 // evaluator.changes before the evaluation
+
+	layoutMu sync.Mutex // held while Overview.Layout is in use
+	// content has the start page for readers (false) and after the login (true), rendered at the first call.
+	content map[bool]func() string
+}
+
+// fetched is the last answer of a machine, with the ages at the time of the last request.
+type fetched struct {
+	usage.History
+	at time.Time
+}
+
+// aged returns the same samples at a later time.
+func (f fetched) aged(now time.Time) fetched {
+	f.Ages = slices.Clone(f.Ages)
+	for i := range f.Ages {
+		f.Ages[i] += now.Sub(f.at)
+	}
+	f.at = now
+	return f
+}
+
+// evaluator makes the snapshots. It has no goroutine: the first viewer that finds the latest snapshot
+// expired makes the next one, and the other viewers wait for it. Without viewers it does nothing.
+type evaluator struct {
+	cfg     Config
+	render  func(s *snapshot, loggedIn bool) string
+	turn    chan struct{} // capacity 1; full during an evaluation
+	latest  atomic.Pointer[snapshot]
+	changes atomic.Uint64 // counts the changes by buttons; each one expires the latest snapshot
+}
+
+// get returns a snapshot that has not expired. The only error is the end of ctx.
+func (e *evaluator) get(ctx context.Context) (*snapshot, error) {
+	select {
+	case e.turn <- struct{}{}:
+		defer func() { <-e.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	last := e.latest.Load()
+	if last != nil && time.Now().Before(last.expires) && last.changes == e.changes.Load() {
+		return last, nil
+	}
+	var known map[string]fetched
+	if last != nil {
+		known = last.usage
+	}
+	s := e.evaluate(ctx, known)
+	if ctx.Err() != nil { // the viewer has left, so the errors in s say nothing about the cluster
+		return nil, ctx.Err()
+	}
+	e.latest.Store(s)
+	expires := s.expires // the timer must not keep s in memory
+	time.AfterFunc(keepFor, func() {
+		if s := e.latest.Load(); s != nil && s.expires.Equal(expires) {
+			e.latest.CompareAndSwap(s, nil)
+		}
+	})
+	return s, nil
+}
+
+func (e *evaluator) evaluate(ctx context.Context, known map[string]fetched) *snapshot {
+	start, s := time.Now(), &snapshot{changes: e.changes.Load(), usage: map[string]fetched{}}
+	asking, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	s.Status = e.cfg.Status(asking)
+	s.addMachines()
+
+	ctx, cancel = context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	var reading sync.WaitGroup
+	answers := make([]fetched, len(s.Machines))
+	for i, m := range s.Machines {
+		switch {
+		case m.Down || e.cfg.Usage == nil:
+		case time.Since(known[m.ID].at) < usageMaxAge:
+			answers[i] = known[m.ID]
+		default:
+			reading.Go(func() {
+				answers[i] = known[m.ID].aged(time.Now()) // one failed request does not blank the card
+				if h, err := e.cfg.Usage(ctx, m.ID); err == nil {
+					answers[i].History = h
+				}
+			})
+		}
+	}
+	if s.StoreErr == nil {
+		s.volumes, s.volumesErr = e.cfg.Registry.Volumes(ctx)
+		s.events, s.eventsErr = e.cfg.Registry.Events(ctx, time.Time{})
+	}
+	reading.Wait()
+	for i, m := range s.Machines {
+		s.usage[m.ID] = answers[i]
+	}
+
+	s.content = map[bool]func() string{
+		false: sync.OnceValue(func() string { return e.render(s, false) }),
+		true:  sync.OnceValue(func() string { return e.render(s, true) }),
+	}
+	s.expires = time.Now().Add(min(time.Second+4*time.Since(start), 5*time.Second)) // a large cluster takes longer to read
+	return s
+}

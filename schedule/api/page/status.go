@@ -1,0 +1,107 @@
+package page
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Status is the state of a cluster, in the words that the page shows.
+type Status struct {
+	// Findings are all problems and warnings. The page adds none from Overview.
+	Findings []registry.Notice
+	// Machines includes those that are down. The page adds the other machines of Overview.
+	Machines []Machine
+	// StoreErr is set if the store does not answer. The fields below are then empty.
+	StoreErr error
+	Overview registry.Overview
+	Reboots  []RebootGroup
+	Systems  []System
+}
+
+// Machine is the state of one machine.
+type Machine struct {
+	ID, Name string
+	Addr     netip.Addr
+	// State is one word, such as "up". Role is the role in the store, or "" if the machine has no store.
+	State, Role string
+	Version     string
+	// Witness is true if the machine only votes in the store.
+	Witness bool
+	// Down is true if the machine does not respond. The page then does not ask for its usage.
+	Down bool
+	// Problems has a line for each part of the machine that has failed.
+	Problems []string
+}
+
+// System is the operating system of a machine.
+type System struct{ Machine, Version, Built, Channel, State string }
+
+// RebootGroup is the state of one reboot semaphore.
+type RebootGroup struct {
+	Name    string // "" for the default group
+	Slots   int
+	Holders []string // machine IDs
+}
+
+// registryStatus is the default of Config.Status.
+func (c Config) registryStatus(ctx context.Context) (s Status) {
+	var err error
+	if s.Overview, err = c.Registry.Overview(ctx); err == nil && c.Reboots != nil {
+		s.Reboots, err = c.Reboots(ctx)
+	}
+	var expected []registry.Machine
+	if c.Expected != nil {
+		expected = c.Expected()
+	}
+	if err != nil {
+		s = Status{StoreErr: err}
+		for _, m := range expected {
+			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: unknown})
+		}
+		return s
+	}
+
+	names := s.Overview.Layout.Names()
+	addDown := func(m registry.Machine, isProblem bool) {
+		if known, ok := names[m.ID]; (!ok || known.Down) && !s.has(m.ID) {
+			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: down, Down: true})
+			s.Findings = append(s.Findings, registry.Notice{Text: m.Name() + " is down.", Problem: isProblem})
+		}
+	}
+	for _, m := range expected {
+		addDown(m, true)
+	}
+	for _, id := range slices.Sorted(maps.Keys(names)) { // such a machine may have left on purpose
+		addDown(registry.Machine{ID: id, Facts: map[string]string{"hostname": names[id].Name}}, false)
+	}
+	for _, u := range s.Overview.Units {
+		if u.Problem != "" {
+			s.Findings = append(s.Findings, registry.Notice{Text: u.Name + ": " + u.Problem, Problem: true})
+		}
+	}
+	s.Findings = append(s.Findings, s.Overview.Notices...)
+	return s
+}
+
+// addMachines adds the machines that are registered or have a unit.
+func (s *Status) addMachines() {
+	s.Machines = slices.Clone(s.Machines)
+	for _, m := range s.Overview.Machines {
+		if !s.has(m.ID) {
+			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: registry.FormatMachineState(m.State)})
+		}
+	}
+	for _, u := range s.Overview.Units {
+		if u.Machine != "" && !s.has(u.Machine) {
+			s.Machines = append(s.Machines, Machine{ID: u.Machine, Name: s.Overview.MachineName(u.Machine), State: down, Down: true})
+		}
+	}
+}
+
+func (s *Status) has(id string) bool {
+	return slices.ContainsFunc(s.Machines, func(m Machine) bool { return m.ID == id })
+}

@@ -1,0 +1,401 @@
+package page
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/usage"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	unknown = "unknown"
+	down    = "down"
+
+	// A cluster with more than manyMachines gets an index, and its cards show only the units with a problem.
+	manyMachines = 9
+	// The numbers of entries that a list shows before the user opens the rest.
+	shownUnits, shownFindings, shownEvents, shownRows = 6, 4, 10, 15
+
+	maxEvents = 200
+)
+
+// tone is the class of a state in page.css. Each has a colour and a symbol.
+type tone string
+
+const (
+	good   tone = "good"
+	idle   tone = "idle"
+	busy   tone = "busy"
+	unsure tone = "unsure"
+	bad    tone = "bad"
+)
+
+// urgency sorts problems first.
+func (t tone) urgency() int { return slices.Index([]tone{bad, unsure, busy, good, idle}, t) }
+
+func verdictTone(v registry.Verdict) tone {
+	switch {
+	case v.Kind == registry.Working:
+		return good
+	case v.OK:
+		return idle
+	case v.Kind == registry.Starting:
+		return busy
+	case v.Kind == registry.Unknown:
+		return unsure
+	}
+	return bad
+}
+
+// folded is a list whose end is hidden until the user opens it.
+type folded[T any] struct{ Shown, Rest []T }
+
+func fold[T any](all []T, shown int) folded[T] {
+	if len(all) <= shown+1 && shown > 0 { // the button would take the room of the last entry
+		shown = len(all)
+	}
+	return folded[T]{all[:shown], all[shown:]}
+}
+
+// Len counts all entries.
+func (f folded[T]) Len() int { return len(f.Shown) + len(f.Rest) }
+
+// clusterView is the input of the start page.
+type clusterView struct {
+	*snapshot
+	LoggedIn           bool
+	Problems, Warnings folded[finding]
+	Cards              []card
+	HasIndex           bool
+	MachinesUp         int
+	Units              folded[unitRow]
+	UnitsOK            int
+	Rollouts           []registry.UnitSummary
+	Timeline           timeline
+	Volumes            folded[volumeRow]
+	VolumesErr         error
+}
+
+// finding is a problem or a warning. Unit is set if the text is about a unit.
+type finding struct {
+	registry.Notice
+	Unit string
+}
+
+// card shows one machine.
+type card struct {
+	Machine
+	// StateTone is for Machine.State. Tone also covers the parts, the units and the free space of the machine.
+	StateTone, Tone tone
+	Metadata        map[string]string
+	// Scheduling is the machine's state in the registry, or "" if it is not registered.
+	Scheduling string
+	Bars       []bar
+	Units      folded[placedUnit]
+}
+
+// placedUnit is a unit on one machine.
+type placedUnit struct {
+	Name, Machine string
+	Verdict       registry.Verdict
+	Tone          tone
+	Plots         []plot // nil if the unit has not run in the last hour, and need not run now
+}
+
+type unitRow struct {
+	registry.UnitSummary
+	Tone   tone
+	Actual []string // such as "active (running) on a, b"
+}
+
+type volumeRow struct {
+	Name, Machine string
+	IsDown        bool
+	Users         []string
+}
+
+type timeline struct {
+	Events folded[event]
+	Err    error
+	Zone   string
+}
+
+type event struct {
+	registry.Event
+	Day, Clock string // Day is "" if the event above has the same one
+}
+
+func (s *snapshot) clusterView(loggedIn bool) clusterView {
+	v := clusterView{
+		snapshot: s, LoggedIn: loggedIn, Cards: s.cards(), HasIndex: len(s.Machines) > manyMachines,
+		Timeline: s.timeline("", loggedIn), Volumes: fold(s.volumeRows(""), shownRows), VolumesErr: s.volumesErr,
+	}
+	var problems, unreachable, warnings []finding
+	for _, n := range s.Findings {
+		n.Text, _, _ = strings.Cut(n.Text, "\n") // the log has the rest
+		f := finding{Notice: n}
+		if name, rest, _ := strings.Cut(n.Text, ": "); s.unit(name) != nil {
+			f.Unit, f.Text = name, rest
+		}
+		switch {
+		case !n.Problem:
+			warnings = append(warnings, f)
+		case f.Unit != "" && s.unit(f.Unit).Verdict.Kind == registry.Unknown:
+			unreachable = append(unreachable, f) // the units of one lost machine must not hide other problems
+		default:
+			problems = append(problems, f)
+		}
+	}
+	v.Problems, v.Warnings = fold(append(problems, unreachable...), shownFindings), fold(warnings, shownFindings)
+	for _, m := range s.Machines {
+		if !m.Down {
+			v.MachinesUp++
+		}
+	}
+	var rows []unitRow
+	for _, u := range s.Overview.Units {
+		rows = append(rows, unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)})
+		if u.Verdict.OK {
+			v.UnitsOK++
+		}
+		if u.Rollout != nil {
+			v.Rollouts = append(v.Rollouts, u)
+		}
+	}
+	sortByUrgency(rows, func(r unitRow) (tone, string) { return r.Tone, r.Name })
+	v.Units = fold(rows, shownRows)
+	return v
+}
+
+// MachineName also knows witnesses, which are not in the registry.
+func (s *snapshot) MachineName(id string) string {
+	if i := slices.IndexFunc(s.Machines, func(m Machine) bool { return m.ID == id }); i >= 0 {
+		return s.Machines[i].Name
+	}
+	return s.Overview.MachineName(id)
+}
+
+func (s *snapshot) unit(name string) *registry.UnitSummary {
+	i, found := slices.BinarySearchFunc(s.Overview.Units, name, func(u registry.UnitSummary, name string) int { return strings.Compare(u.Name, name) })
+	if !found {
+		return nil
+	}
+	return &s.Overview.Units[i]
+}
+
+func (s *snapshot) cards() (all []card) {
+	s.layoutMu.Lock()
+	defer s.layoutMu.Unlock()
+	units, reserved := map[string][]placedUnit{}, map[string]usage.Amounts{}
+	for _, u := range s.Overview.Units {
+		request := s.Overview.Layout.Schedulable(u.Name).Request
+		for _, v := range u.Verdicts {
+			units[v.Machine] = append(units[v.Machine], s.placedUnit(u.Name, v))
+			r := reserved[v.Machine]
+			reserved[v.Machine] = usage.Amounts{CPU: r.CPU + request.CPU, Memory: r.Memory + request.Memory, Disk: r.Disk + request.Disk}
+		}
+	}
+	for _, m := range s.Machines {
+		if s.StoreErr != nil { // the machine still knows which units it has measured
+			reserved[m.ID] = noAmounts
+			for name := range s.usage[m.ID].Units {
+				units[m.ID] = append(units[m.ID], s.placedUnit(name, registry.Verdict{Kind: registry.Unknown, Machine: m.ID}))
+			}
+		}
+		all = append(all, s.card(m, units[m.ID], reserved[m.ID]))
+	}
+	sortByUrgency(all, func(c card) (tone, string) { return c.Tone, c.Name })
+	return all
+}
+
+var noAmounts = usage.Amounts{CPU: usage.Unknown, Memory: usage.Unknown, Disk: usage.Unknown}
+
+func (s *snapshot) card(m Machine, units []placedUnit, reserved usage.Amounts) card {
+	c := card{Machine: m, StateTone: busy}
+	switch {
+	case m.Down:
+		c.StateTone = bad
+	case m.State == "up" || m.State == registry.FormatMachineState(schedule.Open):
+		c.StateTone = good
+	}
+	sortByUrgency(units, func(u placedUnit) (tone, string) { return u.Tone, u.Name })
+	broken := 0
+	for s.StoreErr == nil && broken < len(units) && units[broken].Tone.urgency() <= unsure.urgency() {
+		broken++
+	}
+	if c.Tone = c.StateTone; broken > 0 || len(m.Problems) > 0 {
+		c.Tone = bad
+	}
+	if c.Units = fold(units, shownUnits); len(s.Machines) > manyMachines {
+		c.Units = fold(units, min(broken, shownUnits/2))
+	}
+
+	used, total := noAmounts, noAmounts
+	if i := slices.IndexFunc(s.Overview.Machines, func(r registry.Machine) bool { return r.ID == m.ID }); i >= 0 {
+		r := s.Overview.Machines[i]
+		if c.Metadata, c.Scheduling = r.Metadata, registry.FormatMachineState(r.State); r.Capacity != nil {
+			total = usage.Amounts{CPU: r.Capacity.CPU, Memory: r.Capacity.Memory, Disk: r.Capacity.Disk}
+		}
+	}
+	if h := s.usage[m.ID]; isFresh(h.Ages) {
+		used, total = h.Used, h.Total
+	}
+	cores := " cores"
+	if total.CPU == 1000 {
+		cores = " core"
+	}
+	c.Bars = []bar{
+		{"CPU", used.CPU, reserved.CPU, total.CPU, formatCores, cores},
+		{"Memory", used.Memory, reserved.Memory, total.Memory, formatSize, ""},
+		{"Disk", used.Disk, reserved.Disk, total.Disk, formatSize, ""},
+	}
+	if c.Tone == good && slices.ContainsFunc(c.Bars[1:], bar.IsFull) { // busy cores are no danger
+		c.Tone = busy
+	}
+	return c
+}
+
+func (s *snapshot) placedUnit(name string, v registry.Verdict) placedUnit {
+	u, h := placedUnit{Name: name, Machine: s.MachineName(v.Machine), Verdict: v, Tone: verdictTone(v)}, s.usage[v.Machine]
+	if series, ok := h.Units[name]; ok || u.Tone != idle {
+		u.Plots = []plot{
+			newPlot("CPU", h.Ages, series.CPU, 100, formatPercent),
+			newPlot("Memory", h.Ages, series.Memory, 16<<20, formatSize),
+		}
+	}
+	return u
+}
+
+// actual groups the machines of a unit by its state there.
+func (s *snapshot) actual(u registry.UnitSummary) (all []string) {
+	on := map[string][]string{}
+	for _, state := range u.States {
+		text := stateText(u, state)
+		on[text] = append(on[text], s.MachineName(state.Machine))
+	}
+	for _, text := range slices.Sorted(maps.Keys(on)) {
+		if names := on[text]; len(names) > 5 {
+			all = append(all, fmt.Sprintf("%s on %d machines", text, len(names)))
+		} else {
+			all = append(all, text+" on "+strings.Join(slices.Sorted(slices.Values(names)), ", "))
+		}
+	}
+	return all
+}
+
+// stateText does not repeat the last state that a lost machine has published.
+func stateText(u registry.UnitSummary, s registry.UnitState) string {
+	if slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.Machine == s.Machine && v.Kind == registry.Unknown }) {
+		return unknown
+	}
+	return s.State.Active + " (" + s.State.Sub + ")"
+}
+
+// timeline returns the events of a unit, or all events for the name "". The newest is first.
+func (s *snapshot) timeline(name string, loggedIn bool) timeline {
+	var all []event
+	above := ""
+	for _, e := range slices.Backward(s.events) {
+		if name != "" && e.Unit != name || len(all) == maxEvents {
+			continue
+		}
+		if what, _, hasReason := strings.Cut(e.Text, ": "); hasReason && e.Kind == registry.EventRollout && !loggedIn {
+			e.Text = what + ": log in to read the reason" // it can have the output of a health check
+		}
+		row := event{Event: e, Clock: e.Time.Local().Format(time.TimeOnly)}
+		if day := e.Time.Local().Format("Monday, " + time.DateOnly); day != above {
+			row.Day, above = day, day
+		}
+		all = append(all, row)
+	}
+	return timeline{Events: fold(all, shownEvents), Err: s.eventsErr, Zone: time.Now().Format("MST")}
+}
+
+// volumeRows returns the volumes of a unit, or all volumes for the name "".
+func (s *snapshot) volumeRows(name string) (all []volumeRow) {
+	for _, v := range s.volumes {
+		if v.Forgotten || name != "" && !v.UsedBy(name) {
+			continue
+		}
+		row := volumeRow{Name: v.Name, Machine: s.MachineName(v.Machine)}
+		row.IsDown = !slices.ContainsFunc(s.Machines, func(m Machine) bool { return m.ID == v.Machine && !m.Down })
+		for _, u := range v.Users {
+			if !u.Left && s.unit(u.Unit) != nil && !slices.Contains(row.Users, u.Unit) {
+				row.Users = append(row.Users, u.Unit)
+			}
+		}
+		all = append(all, row)
+	}
+	sortByUrgency(all, func(r volumeRow) (tone, string) {
+		if r.IsDown {
+			return bad, r.Name
+		}
+		return good, r.Name
+	})
+	return all
+}
+
+// unitView is the input of the page of one unit.
+type unitView struct {
+	*snapshot
+	unitRow
+	LoggedIn, HasJournal bool
+	Placed               []placedUnit
+	File                 *unit.File // without bundled files
+	Explanation          string
+	Timeline             timeline
+	Volumes              []volumeRow
+}
+
+// unitView returns false if the unit does not exist.
+func (s *snapshot) unitView(name string, loggedIn bool) (v unitView, ok bool) {
+	u := s.unit(name)
+	if u == nil {
+		return v, false
+	}
+	s.layoutMu.Lock()
+	defer s.layoutMu.Unlock()
+	e, err := schedule.Explain(s.Overview.Layout.Cluster(), name)
+	if err != nil {
+		return v, false
+	}
+	full := api.Explanation{Explanation: e}
+	full.AddLayout(s.Overview.Layout, u.Unit)
+	v = unitView{
+		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
+		Explanation: full.String(), Timeline: s.timeline(name, loggedIn), Volumes: s.volumeRows(name),
+	}
+	v.File, _ = u.File.SplitFiles()
+	for _, verdict := range u.Verdicts {
+		if p := s.placedUnit(name, verdict); verdict.Machine != "" && p.Plots != nil {
+			v.Placed = append(v.Placed, p)
+		}
+	}
+	sortByUrgency(v.Placed, func(p placedUnit) (tone, string) { return p.Tone, p.Machine })
+	return v, true
+}
+
+var digits = regexp.MustCompile(`\d+`)
+
+// sortByUrgency sorts by tone and then by name, with web@2 before web@10.
+func sortByUrgency[T any](list []T, key func(T) (tone, string)) {
+	padded := map[string]string{}
+	for _, entry := range list {
+		_, name := key(entry)
+		padded[name] = digits.ReplaceAllStringFunc(name, func(n string) string { return fmt.Sprintf("%20s", n) })
+	}
+	slices.SortStableFunc(list, func(a, b T) int {
+		toneA, nameA := key(a)
+		toneB, nameB := key(b)
+		return cmp.Or(toneA.urgency()-toneB.urgency(), strings.Compare(padded[nameA], padded[nameB]), strings.Compare(nameA, nameB))
+	})
+}

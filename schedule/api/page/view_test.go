@@ -1,0 +1,163 @@
+package page_test
+
+import (
+	"context"
+	"errors"
+	"html"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/usage"
+	"github.com/strakeproject/strake/unit"
+)
+
+// oneMachine returns the Config of a cluster in which web.service is placed on the machine attic.
+func oneMachine(t *testing.T) page.Config {
+	store := memory.New()
+	t.Cleanup(func() { store.Close() })
+	reg := registry.New(store, registry.Config{})
+	file, _ := unit.Parse([]byte("[Service]\nExecStart=/bin/web\n[X-Fleet]\nMemory=512M\nCPU=250m\n"))
+	_, err := reg.Join(t.Context(), registry.Machine{ID: "m1", Facts: map[string]string{"hostname": "attic"}}, "1", time.Hour)
+	err = errors.Join(err, reg.CreateUnit(t.Context(), "web.service", file, registry.Launched), reg.Schedule(t.Context(), "web.service", "m1"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return page.Config{Registry: reg, Readers: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
+}
+
+// wantPage checks that the HTML of the start page has each text.
+func wantPage(t *testing.T, p *page.Page, status int, texts ...string) string {
+	t.Helper()
+	w := httptest.NewRecorder()
+	p.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+	got := html.UnescapeString(w.Body.String())
+	for _, text := range texts {
+		if w.Code != status || !strings.Contains(got, text) {
+			t.Fatalf("got status %d, want %d and %q in:\n%s", w.Code, status, text, got)
+		}
+	}
+	return got
+}
+
+func TestFiguresThatAreMissingOrOldAreUnknown(t *testing.T) {
+	history := func(age time.Duration, cpu ...int64) usage.History {
+		return usage.History{
+			Ages: []time.Duration{age + 2*time.Minute, age + time.Minute, age},
+			Used: usage.Amounts{CPU: 1500, Memory: 1 << 30, Disk: usage.Unknown}, Total: usage.Amounts{CPU: 4000, Memory: 8 << 30, Disk: usage.Unknown},
+			Units: map[string]usage.Series{"web.service": {CPU: cpu, Memory: []int64{1 << 20, 3 << 20, 2 << 20}}},
+		}
+	}
+	nothing := []string{"CPU used: unknown, 0.25 reserved", "Memory used: unknown, 512M reserved", "CPU: unknown, peak of the last hour: unknown"}
+	for name, fetch := range map[string]struct {
+		history usage.History
+		err     error
+		want    []string
+	}{
+		"fresh": {history: history(time.Second, 50, 1200, 0), want: []string{
+			"CPU used: 1.5 of 4 cores, 0.25 reserved", "Memory used: 1G of 8G, 512M reserved", "Disk used: unknown, none reserved",
+			"CPU: 0%, peak of the last hour: 120%", "Memory: 2M, peak of the last hour: 3M",
+		}},
+		"gap":           {history: history(0, 100, usage.Unknown, 0), want: []string{`d="M58 5 58 5M60 60 60 60"`}},
+		"stopped":       {history: history(0, 50, 50, usage.Unknown), want: []string{"CPU: unknown, peak of the last hour: 5%"}},
+		"old":           {history: history(3*time.Minute, 50, 50, 50), want: []string{"CPU used: unknown", "Memory: unknown, peak of the last hour: 3M"}},
+		"too old":       {history: history(2*time.Hour, 50, 50, 50), want: nothing},
+		"wrong length":  {history: history(0, 50), want: nothing[2:]},
+		"no sample":     {want: nothing},
+		"older version": {history: history(0, 1, 1, 1), err: errors.New("404 page not found"), want: nothing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := oneMachine(t)
+			cfg.Usage = func(context.Context, string) (usage.History, error) { return fetch.history, fetch.err }
+			wantPage(t, page.New(cfg), http.StatusOK, fetch.want...)
+		})
+	}
+}
+
+func TestFiguresOutliveAFailedRequestUntilTheyAreOld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg, start := oneMachine(t), time.Now()
+		cfg.Usage = func(context.Context, string) (usage.History, error) {
+			if time.Since(start) > 0 {
+				return usage.History{}, errors.New("timeout")
+			}
+			return usage.History{Ages: []time.Duration{0}, Used: usage.Amounts{CPU: 500}, Total: usage.Amounts{CPU: 1000}}, nil
+		}
+		p := page.New(cfg)
+		for range 5 {
+			wantPage(t, p, http.StatusOK, "CPU used: 0.5 of 1 core,")
+			time.Sleep(30 * time.Second)
+		}
+		wantPage(t, p, http.StatusOK, "CPU used: unknown")
+	})
+}
+
+func TestViewersShareOneEvaluationAndNoneRunsWithoutThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var evaluations, fetches atomic.Int32
+		cfg := oneMachine(t)
+		cfg.Status = func(context.Context) page.Status {
+			evaluations.Add(1)
+			time.Sleep(12 * time.Second)
+			return page.Status{Machines: []page.Machine{{ID: "m1", Name: "attic", State: "up"}, {ID: "m2", State: "unreachable", Down: true}}}
+		}
+		cfg.Usage = func(ctx context.Context, _ string) (usage.History, error) {
+			fetches.Add(1)
+			<-ctx.Done() // the machine hangs
+			return usage.History{}, ctx.Err()
+		}
+		p := page.New(cfg)
+		ctx, cancel := context.WithTimeout(t.Context(), 19*time.Second)
+		defer cancel()
+		var viewers sync.WaitGroup
+		for range 10 {
+			viewers.Go(func() {
+				r, w := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil), httptest.NewRecorder()
+				r.Header.Set("Accept", "text/event-stream")
+				if p.ServeHTTP(w, r); !regexp.MustCompile(`(?s)^(data: \n\n){2}.*attic`).MatchString(w.Body.String()) {
+					t.Errorf("want two heartbeats and then the page, got %q", w.Body)
+				}
+			})
+		}
+		viewers.Wait()
+		time.Sleep(time.Hour)
+		if got := []int32{evaluations.Load(), fetches.Load()}; !slices.Equal(got, []int32{1, 1}) {
+			t.Errorf("got %v evaluations and requests for usage, want one of each", got)
+		}
+	})
+}
+
+func TestWithoutTheStoreThePageKeepsItsCardsAndClaimsNothing(t *testing.T) {
+	store := memory.New()
+	store.Close()
+	cfg := oneMachine(t)
+	cfg.Registry = registry.New(store, registry.Config{})
+	cfg.Expected = func() []registry.Machine {
+		return []registry.Machine{{ID: "m1", Facts: map[string]string{"hostname": "attic"}}}
+	}
+	got := wantPage(t, page.New(cfg), http.StatusServiceUnavailable, "The store is unavailable", "<h3>attic</h3>", "reserved: unknown", "Its units are unknown")
+	if claim := regexp.MustCompile("Everything runs|No units|No events|No volumes|0 of").FindString(got); claim != "" {
+		t.Errorf("the page says %q", claim)
+	}
+}
+
+func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
+	cfg := oneMachine(t)
+	if err := cfg.Registry.RecordEvent(t.Context(), registry.Event{Kind: registry.EventRollout, Text: "the rollout has failed: confidential"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := wantPage(t, page.New(cfg), http.StatusOK, "the rollout has failed: log in"); strings.Contains(got, "confidential") {
+		t.Errorf("a reader gets:\n%s", got)
+	}
+}
