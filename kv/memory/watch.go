@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -24,6 +25,7 @@ type watcher struct {
 	from      uint64        // index of the first change that can match
 	wake      chan struct{} // capacity 1; receives an item when queue or Store.closed has changed
 	queue     []kv.Event    // events to deliver; guarded by Store.mu
+	forgotten uint64        // first index that the watch has missed since its end, or 0; guarded by Store.mu
 }
 
 // commit gives a change the next index, and adds it to the history and to the queues of matching
@@ -143,6 +145,7 @@ func (s *Store) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*k
 func (s *Store) forget(w *watcher) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	w.forgotten = cmp.Or(w.forgotten, s.index+1)
 	delete(s.watchers, w)
 }
 
@@ -151,7 +154,7 @@ func (s *Store) forget(w *watcher) {
 func (s *Store) dequeue(ctx context.Context, w *watcher) (kv.Event, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	resume := max(w.from, s.index+1)
+	resume := max(w.from, cmp.Or(w.forgotten, s.index+1))
 	if len(w.queue) > 0 {
 		resume = w.queue[0].Index
 	}

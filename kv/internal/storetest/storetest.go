@@ -43,6 +43,7 @@ func Run(t *testing.T, open Open) {
 		{"AWatchThatIsTooSlowFails", testSlowWatch},
 		{"AnEventOrCloseWakesAllWatches", testManyWatches},
 		{"TheContextOrCloseEndsAWatch", testEnd},
+		{"AnEndedWatchResumesBeforeWhatItMissed", testResume},
 		{"CallersCanChangeResults", testAnswersAreCopies},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, open) })
@@ -63,6 +64,26 @@ func mustClose(t *testing.T, s Store) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+}
+
+func testResume(t *testing.T, open Open) {
+	synctest.Test(t, func(t *testing.T) {
+		s := open(t, 0)
+		defer mustClose(t, s)
+		ctx, cancel := context.WithCancel(t.Context())
+		w, err := s.Watch(ctx, "/a", kv.WatchOptions{})
+		cancel()
+		if err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		missed := mustSet(t, s, "/a", "1")
+		for _, err := range w.Events {
+			if end, ok := errors.AsType[*kv.WatchError](err); !ok || end.Resume != missed.Index {
+				t.Errorf("got %v, want to resume from %d", err, missed.Index)
+			}
+		}
+	})
 }
 
 // observer is a watch of one key and its events.
