@@ -131,7 +131,7 @@ func TestALongTTLIsCapped(t *testing.T) {
 		store := &echo{}
 		api := httpapi.New(httpapi.Config{Store: store})
 		api.ServeHTTP(httptest.NewRecorder(), form("PUT", "/v2/keys/a?ttl="+seconds, ""))
-		want := fmt.Sprintf(`Set "/a" "" {TTL:%v Dir:false Refresh:false}`, 200*365*24*time.Hour)
+		want := fmt.Sprintf(`Set "/a" "" {TTL:%v Dir:false Refresh:false Lease:0}`, 200*365*24*time.Hour)
 		if store.op != want {
 			t.Errorf("ttl=%s: got %s, want %s", seconds, store.op, want)
 		}
