@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -64,7 +65,7 @@ func (im Image) Available(ctx context.Context, url string) (version string, size
 	return version, size, nil
 }
 
-// sizeOf returns 0 if the server does not tell the size. Only people need it.
+// sizeOf returns 0 if the server does not tell the size.
 func sizeOf(ctx context.Context, url string) int64 {
 	request, err := http.NewRequestWithContext(ctx, http.MethodHead, url, nil)
 	if err != nil {
@@ -109,6 +110,9 @@ func (im Image) Stage(ctx context.Context, url, version string, progress func(fl
 	if err := d.removeAbove(""); err != nil {
 		return err
 	}
+	if err := checkRoom(d.dir, sizeOf(ctx, url+"/strake_"+version+".efi")); err != nil {
+		return err
+	}
 	if err := im.update(ctx, dir, version, progress); err != nil {
 		return fmt.Errorf("systemd-sysupdate: %w", err)
 	}
@@ -119,6 +123,18 @@ func (im Image) Stage(ctx context.Context, url, version string, progress func(fl
 		return errors.New("systemd-sysupdate has succeeded, but the version is not armed")
 	}
 	return d.sync()
+}
+
+// checkRoom comes before the download. systemd-sysupdate would fail at its end, with "Input/output error".
+func checkRoom(dir string, size int64) error {
+	var fs syscall.Statfs_t
+	if err := syscall.Statfs(dir, &fs); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	if free := fs.Bavail * uint64(fs.Bsize); free < uint64(size) {
+		return fmt.Errorf("%s: %w: the kernel needs %d MB, and %d MB are free", dir, syscall.ENOSPC, size/1e6, free/1e6)
+	}
+	return nil
 }
 
 // writeTransfers writes the files of sysupdate.d(5). The kernel comes last, because it arms the version.
@@ -139,6 +155,9 @@ func writeTransfers(dir, url string) error {
 	return nil
 }
 
+// goodSignature matches what gpg prints if all is well.
+var goodSignature = regexp.MustCompile(`(?m)^gpg: +(Signature made|using \w+ key|Good signature|WARNING: Using untrusted key).*\n`)
+
 // update returns when systemd-sysupdate has ended, also after the end of ctx: it must not arm a version later.
 func (im Image) update(ctx context.Context, dir, version string, progress func(float64)) error {
 	socket, err := net.ListenPacket("unixgram", filepath.Join(dir, "n"))
@@ -157,6 +176,7 @@ func (im Image) update(ctx context.Context, dir, version string, progress func(f
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, 10*time.Second
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	if out, err := cmd.CombinedOutput(); err != nil {
+		out = goodSignature.ReplaceAll(out, nil)
 		return fmt.Errorf("%w: %s", cmp.Or(ctx.Err(), err), bytes.TrimSpace(out[max(0, len(out)-450):]))
 	}
 	return nil

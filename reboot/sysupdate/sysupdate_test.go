@@ -104,7 +104,13 @@ func TestEachChangeLeavesAVersionThatBoots(t *testing.T) {
 func TestOnlyANewerSignedVersionIsStaged(t *testing.T) {
 	dir, key := t.TempDir(), releasetest.NewKey(t)
 	key.Publish(dir+"/a b", map[string]string{"strake_8.efi": "x", "strake_10.efi": "12", "strake_10_u.usr": "345", "strake_10.iso": "large"})
-	server := httptest.NewServer(http.FileServer(http.Dir(dir)))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodHead && r.URL.Path == "/a b/huge/strake_10.efi" {
+			w.Header().Set("Content-Length", "1000000000000000000")
+			return
+		}
+		http.ServeFile(w, r, dir+strings.Replace(r.URL.Path, "/huge", "", 1))
+	}))
 	defer server.Close()
 	url := server.URL + "/a%20b"
 	if version, size, err := (sysupdate.Image{Keyring: key.Keyring}).Available(t.Context(), url); version != "10" || size != 5 || err != nil {
@@ -113,7 +119,8 @@ func TestOnlyANewerSignedVersionIsStaged(t *testing.T) {
 	const works = `grep -q 'a%%20b/$' ${1#*=}/2.transfer && touch EFI/Linux/strake_$3+1-0.efi`
 	for _, c := range []struct{ kernels, url, version, update, want string }{
 		{"8 9", url, "10", works, `^10\+1-0 9$`},
-		{"8 9", url, "10", "echo No space left; false", "^9: .*No space left"},
+		{"8 9", url, "10", "echo gpg: Good signature; echo Failed; false", "^9: .*status 1: Failed$"},
+		{"8 9", url + "/huge", "10", works, "^9: .*no space left on device: the kernel needs"},
 		{"8 9", url, "10", "true", "^9: .*not armed"},
 		{"8 9+0-1", url, "10", works, `^8 9\+0-1: .*on trial`},
 		{"8 9", url, "8", works, "^8 9: .*not newer"},

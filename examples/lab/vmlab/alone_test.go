@@ -196,7 +196,7 @@ func refuseBadUpdates(m *machine) {
 	}
 	m.intercept.Store(nil)
 	m.want(`boot=$(bootctl -x); fallocate -l $(($(df --output=avail -k $boot/EFI | tail -n 1) - 1000))K $boot/filler
-		! update_engine_client -update 2>&1; rm $boot/filler; `+kernels, "No space.*\nstrake_1.efi$")
+		! update_engine_client -update 2>&1; rm $boot/filler; `+kernels, "no space.*\nstrake_1.efi$")
 }
 
 // failure is a way in which the trial of a version can go wrong.
