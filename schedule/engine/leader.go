@@ -114,7 +114,7 @@ func (l *leader) follow(ctx context.Context) {
 		}
 		select {
 		case <-l.cache.Changed():
-			changes := l.cache.TakeChanges()
+			changes := l.takeChanges(ctx)
 			if changes.Moves {
 				l.rollouts.notify()
 			}

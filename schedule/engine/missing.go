@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -26,6 +28,21 @@ const defaultMachineTTL = 30 * time.Second
 //
 // In all other cases, and when this time is over, the machine is lost. A machine that calls
 // Leave is never missing.
+
+// takeChanges waits a moment after an expiry. Machines that expire together are separate events, and the
+// units of the first must not move to the second.
+func (l *leader) takeChanges(ctx context.Context) registry.Changes {
+	c := l.cache.TakeChanges()
+	if len(c.Expired) == 0 {
+		return c
+	}
+	sleep(ctx, 20*time.Millisecond)
+	more := l.cache.TakeChanges()
+	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
+	c.Units, c.Machines, c.Expired = union(c.Units, more.Units), union(c.Machines, more.Machines), union(c.Expired, more.Expired)
+	c.Moves = c.Moves || more.Moves
+	return c
+}
 
 // storeHealth records when the engine could not reach the store. It is safe for concurrent
 // use.
