@@ -585,7 +585,7 @@ func (s *sim) settled() bool {
 		if n.loop.leader == 0 || n.pos.Index != n.Status().Commit || !n.proposals.empty() {
 			return false
 		}
-		led = led || n.loop.role == raft.StateLeader && n.lead.ready == n.loop.term
+		led = led || n.loop.role == raft.StateLeader && n.lead.ready.Load() == n.loop.term
 		if applied == 0 {
 			applied = n.pos.Index
 		}

@@ -169,7 +169,7 @@ func (h *simHost) turn() {
 			n.reads.counter, n.reads.first = 0, 0
 		}
 		n.iterate(&n.loop)
-		begun := n.lead.ready == n.loop.term
+		begun := n.lead.ready.Load() == n.loop.term
 		if (h.sim.mutation == readBeforeFirstCommit || h.sim.mutation == readUnconfirmed && begun) && n.loop.role == raft.StateLeader {
 			n.reads.start()
 			n.reads.counter = max(n.reads.counter, n.reads.first)
