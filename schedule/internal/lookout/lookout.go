@@ -20,6 +20,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -205,7 +206,7 @@ func (l *Lookout) IsSilent(ctx context.Context, m Machine, d time.Duration) bool
 				conn.Close()
 			}
 			// Other errors, such as a lack of file descriptors, say nothing about the machine.
-			if isLost := attempt.Err() != nil || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH); err == nil || !isLost {
+			if isLost := attempt.Err() != nil || os.IsTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH); err == nil || !isLost {
 				answered()
 			}
 		})

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"syscall"
@@ -86,8 +87,13 @@ func start(t *testing.T, n int) *world {
 				if to := int(addr[0] - '0'); w.delivers(i, to) && w.delivers(to, i) && !slices.Contains(w.get().closed, to) {
 					return nil, syscall.ECONNREFUSED
 				}
-				<-ctx.Done()
-				return nil, ctx.Err()
+				deadline, _ := ctx.Deadline()
+				select {
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				case <-time.After(time.Until(deadline) - time.Millisecond): // the socket has a timer of its own
+					return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+				}
 			},
 			Send: func(ctx context.Context, to lookout.Machine, pulses io.ReadCloser) error {
 				j := slices.Index(w.machines, to)
