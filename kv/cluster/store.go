@@ -5,6 +5,9 @@ package cluster
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync"
+	"time"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -54,6 +57,46 @@ func (s nearStore) Create(ctx context.Context, key, value string, opts kv.Create
 	return near(ctx, s, false, func(ctx context.Context, to leaseStore) (kv.Event, error) { return to.Create(ctx, key, value, opts) })
 }
 
+// hedgeInterval is the time after which KeepAlive adds another attempt.
+const hedgeInterval = 700 * time.Millisecond
+
+// KeepAlive does not wait for one connection. With heavy packet loss, TCP stalls it for longer than a TTL,
+// while some of several new connections get through.
 func (s nearStore) KeepAlive(ctx context.Context, id kv.LeaseID) (kv.Lease, error) {
-	return near(ctx, s, true, func(ctx context.Context, to leaseStore) (kv.Lease, error) { return to.KeepAlive(ctx, id) })
+	type result struct {
+		kv.Lease
+		err error
+	}
+	var attempts sync.WaitGroup
+	defer attempts.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	first, renewed := make(chan result, 1), make(chan result, 1)
+	attempts.Go(func() {
+		l, err := near(ctx, s, true, func(ctx context.Context, to leaseStore) (kv.Lease, error) { return to.KeepAlive(ctx, id) })
+		first <- result{l, err}
+	})
+	for n := 0; ; n++ {
+		select {
+		case r := <-first:
+			return r.Lease, r.err
+		case r := <-renewed:
+			return r.Lease, nil
+		case <-time.After(hedgeInterval):
+		}
+		others := s.node.endpoints(s.node.id.Self())[1:]
+		if len(others) == 0 {
+			continue
+		}
+		skip := n % min(len(others), 2) // the first machines are most likely members
+		attempts.Go(func() {
+			c, _ := client.New(client.Config{Endpoints: slices.Concat(others[skip:], others[:skip]), Transport: s.node.transport}) // they are valid
+			if l, err := c.KeepAlive(ctx, id); err == nil {
+				select {
+				case renewed <- result{Lease: l}:
+				default:
+				}
+			}
+		})
+	}
 }

@@ -29,12 +29,12 @@ func TestOnlyADeadMachineLosesItsUnitsEarly(t *testing.T) {
 	const index = "curl -sfI 127.0.0.1:2379/v2/keys | grep -i ^x-raft-index"
 	awaitOutput(t, m1, "a=$("+index+"); sleep 7; test \"$a\" = \"$("+index+")\" && echo nothing is written", "nothing is written")
 
-	links := func(l netlab.Link, others ...int) func() {
+	links := func(l netlab.Link, d time.Duration, others ...int) func() {
 		return func() {
 			for _, other := range others {
 				s.network.SetBoth(s.hosts[1], s.hosts[other], l)
 			}
-			time.Sleep(12 * time.Second)
+			time.Sleep(d)
 			s.network.Heal()
 		}
 	}
@@ -48,8 +48,8 @@ func TestOnlyADeadMachineLosesItsUnitsEarly(t *testing.T) {
 		{"a stopped daemon", script("systemctl stop strake; sleep 4; systemctl start strake")},
 		{"a frozen daemon", script("pkill -STOP -x strake; sleep 5; pkill -CONT -x strake")},
 		{"closed ports", script(closePorts + "; sleep 12; nft delete table ip closed")},
-		{"a cut link", links(netlab.Link{Cut: true}, 2)},
-		{"30 % packet loss", links(netlab.Link{Loss: 0.3}, 0, 2)},
+		{"a cut link", links(netlab.Link{Cut: true}, 12*time.Second, 2)},
+		{"30 % packet loss", links(netlab.Link{Loss: 0.3}, time.Minute, 0, 2)},
 	} {
 		fault.do()
 		s.awaitHealthy(m1, threeMembers)
