@@ -66,6 +66,9 @@ func (r *reconciler) recordFailures(u desiredUnit, rec record) {
 		s.isHealed = true
 		r.record(registry.Event{Kind: registry.EventRestart, Unit: u.Name, Text: fmt.Sprintf("%s is restarted on %s to heal it", u.Name, r.machine.Name())})
 	}
+	if s.failures > 0 && trigger != "" && !s.isDown && (!v.OK || v.Cause == registry.CauseJob) {
+		return // the next run of a job neither ends nor interrupts its recovery
+	}
 	if s.failures == 0 || !v.OK || v.Cause == registry.CauseJob {
 		s.working = time.Time{}
 		return

@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -66,5 +67,22 @@ func TestAFailureIsRecordedOnceAndAStopIsNone(t *testing.T) {
 		e.startAgent()
 		time.Sleep(time.Minute)
 		e.wantEvents("00:00:01 a.service has failed (exit-code) on m1; exit code 2")
+	})
+}
+
+func TestAFrequentJobRecovers(t *testing.T) {
+	withAgent(t, func(e *env) {
+		e.create("a.service", registry.Loaded, "[Service]\nType=oneshot\nExecStart=/bin/true\n")
+		e.create("a.timer", registry.Launched, "[Timer]\nOnCalendar=*:*:0/15\n")
+		e.ok(errors.Join(e.reg.Schedule(e.Context(), "a.service", "m1"), e.reg.Schedule(e.Context(), "a.timer", "m1")))
+		time.Sleep(time.Second)
+		e.change(func(s *unit.State) { s.Active, s.Result, s.ExitCode = "failed", "exit-code", 2 })
+		for range 8 {
+			time.Sleep(14 * time.Second)
+			e.change(func(s *unit.State) { s.Active, s.Sub, s.Result, s.ExitCode = "activating", "start", "success", 0 })
+			time.Sleep(time.Second)
+			e.change(func(s *unit.State) { s.Active, s.Sub = "inactive", "dead" })
+		}
+		e.wantEvents("00:00:01 a.service has failed (exit-code) on m1; exit code 2", "00:00:16 a.service works again on m1")
 	})
 }
