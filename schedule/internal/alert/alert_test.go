@@ -106,3 +106,17 @@ func TestTextIsDataAndARetrySkipsTheReceiverThatHasIt(t *testing.T) {
 		t.Errorf("got %q, want both failures, without the path of the URL", got)
 	}
 }
+
+func TestAWebhookThatHangsDoesNotDelayTheCommand(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "out")
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		for _, err := os.Stat(file); err != nil && t.Context().Err() == nil; _, err = os.Stat(file) {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}))
+	t.Cleanup(server.Close)
+	r := alert.Receiver{URL: server.URL, Command: "touch " + file}
+	if err := r.Send(t.Context(), alert.NewMessage(alert.StatusTest)); err != nil {
+		t.Errorf("a webhook that answers only after the command: %v", err)
+	}
+}

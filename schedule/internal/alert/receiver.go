@@ -49,9 +49,12 @@ func (r *Receiver) Send(ctx context.Context, m Message) error {
 		}
 		return err
 	}
-	urlErr := deliver(r.URL, &r.posted, func(ctx context.Context) error { return r.post(ctx, body) })
+	urlErr := make(chan error, 1) // a webhook that hangs must not delay the command
+	go func() {
+		urlErr <- deliver(r.URL, &r.posted, func(ctx context.Context) error { return r.post(ctx, body) })
+	}()
 	commandErr := deliver(r.Command, &r.run, func(ctx context.Context) error { return r.execute(ctx, m, body) })
-	return errors.Join(urlErr, commandErr)
+	return errors.Join(<-urlErr, commandErr)
 }
 
 func (r *Receiver) post(ctx context.Context, body []byte) error {
