@@ -231,7 +231,7 @@ func (s Status) storeProblem() Problem {
 func (m MachineStatus) Problems() (all []Problem) {
 	const configFile = "/etc/strake.yaml"
 	advice := map[Part]string{
-		partStore:    "Check its disk, and that TCP ports 2379 and 2380 are open between all machines.",
+		partStore:    "Check that it reaches all other machines on TCP ports 2379 and 2380, and check its disk.",
 		PartGateway:  "Correct " + configFile + ", and run: systemctl restart strake",
 		partNetwork:  "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
 		partTunnel:   "Containers cannot reach these machines. Open UDP port 51820 (vxlan: 8472) between them, also at your provider, and allow ping.",
