@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/poweroff"
 	"github.com/strakeproject/strake/cmd/internal/service"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -45,6 +47,7 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 		return err
 	}
 	go d.completeUpgrade(ctx)
+	go returnMemory(ctx)
 	self := n.Identity().Self()
 	d.log.Info("strake started", "version", build.Version(), "machine", self.Name, "address", self.Addr)
 	service.Notify(d.log, "READY=1") // without a quorum, too: the other machines may boot much later
@@ -55,6 +58,18 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 	// Not WatchdogSec= in strake.service: it would kill version 0.1.0 on a machine that goes back.
 	go func() { _ = service.WatchdogFor(context.WithoutCancel(ctx), d.log, time.Minute, n.Stalled) }()
 	return n.Wait()
+}
+
+// returnMemory gives the garbage of a busy minute back to the units. An idle process would keep it for long.
+func returnMemory(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-wait.Beat(time.Minute):
+			debug.FreeOSMemory()
+		}
+	}
 }
 
 // Describe implements node.Program.
