@@ -5,6 +5,7 @@ package machinelab_test
 import (
 	"flag"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -174,17 +175,25 @@ func (sch scheduler) measure(t *testing.T) []string {
 	run(t, first, sch.remove(6, 155))
 	s.awaitRemoval(5)
 
-	return append(column, spread(s.each(func(i int, m *machinelab.Machine) float64 { // one of them leads
+	return append(column, sch.measureFailOver(s))
+}
+
+// measureFailOver cuts the power of each machine in turn. One of them leads. +Inf means more than a minute.
+func (sch scheduler) measureFailOver(s *site) string {
+	first := s.machines[0]
+	return spread(s.each(func(i int, m *machinelab.Machine) float64 {
 		name := fmt.Sprint("probe", i+1)
-		run(t, first, sch.probe(i+1))
-		awaitOutput(t, m, "ls /run/started/"+name+" && rm /run/started/"+name, "/run/started/"+name)
+		run(s.T, first, sch.probe(i+1))
+		awaitOutput(s.T, m, "ls /run/started/"+name+" && rm /run/started/"+name, "/run/started/"+name)
 		time.Sleep(15 * time.Second)
 		start := time.Now()
 		s.powerOff(i)
-		s.awaitFiles(name, 1)
-		defer func() { s.powerOn(i); run(t, first, sch.ready) }()
+		defer func() { s.powerOn(i); run(s.T, first, sch.ready) }()
+		if !s.awaitFiles(name, 1, time.Minute) {
+			return math.Inf(1)
+		}
 		return time.Since(start).Seconds()
-	}), "%.1f", "s"))
+	}), "%.1f", "s")
 }
 
 // newDisk returns a loop device with a copy of a folder.
@@ -231,7 +240,9 @@ func (s *site) measureIdle(service string, disks []string) []string {
 func (s *site) timeStart(command, pattern string, n int) float64 {
 	start, done := time.Now(), make(chan error)
 	go func() { _, err := s.machines[0].Run(s.Context(), "", "sh", "-c", command); done <- err }()
-	s.awaitFiles(pattern, n)
+	if !s.awaitFiles(pattern, n, enough) {
+		s.Fatalf("fewer than %d units %s have started", n, pattern)
+	}
 	seconds := time.Since(start).Seconds()
 	ok(s.T, <-done)
 	s.Logf("%d of %s: run after %.1f s, the command ends after %.1f s", n, pattern, seconds, time.Since(start).Seconds())
@@ -239,8 +250,8 @@ func (s *site) timeStart(command, pattern string, n int) float64 {
 }
 
 // awaitFiles looks from the host, so that it costs the machines nothing.
-func (s *site) awaitFiles(pattern string, n int) {
-	for start := time.Now(); ; time.Sleep(25 * time.Millisecond) {
+func (s *site) awaitFiles(pattern string, n int, limit time.Duration) bool {
+	for start := time.Now(); time.Since(start) < limit; time.Sleep(25 * time.Millisecond) {
 		count := 0
 		for _, m := range s.machines {
 			pid, _ := m.PID()                                                                   // 0 if it is off
@@ -248,12 +259,10 @@ func (s *site) awaitFiles(pattern string, n int) {
 			count += len(files)
 		}
 		if count >= n {
-			return
-		}
-		if time.Since(start) > 2*enough {
-			s.Fatalf("%d of %d units %s have started", count, n, pattern)
+			return true
 		}
 	}
+	return false
 }
 
 // awaitRemoval waits until only the first n units run, and deletes the files of the others.
