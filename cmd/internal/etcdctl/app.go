@@ -255,7 +255,12 @@ func (a *app) trace(r *http.Request, body string) {
 	if r.Body != nil {
 		body = fmt.Sprintf(" -d %q", body)
 	}
-	a.debugf("cURL Command: curl -X %s %s%s", r.Method, r.URL, body)
+	u := *r.URL
+	if q := u.Query(); q.Has("progress") { // without it, curl prints one event and ends
+		q.Del("progress")
+		u.RawQuery = q.Encode()
+	}
+	a.debugf("cURL Command: curl -X %s %s%s", r.Method, &u, body)
 }
 
 // administer connects and runs a command on members, users or roles. An error of such a

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
@@ -68,6 +69,7 @@ func server(t *testing.T) string {
 //
 //	status N COMMAND...       run a command that must have this exit status
 //	polled N                  wait until N watches have started
+//	grown FILE OTHER          wait until a file is as long as another one
 //	member ID NAME [URL]...   add a member to the list that the server reports
 //	leaderless                report no leader
 //	sick                      report that the server is unhealthy
@@ -98,6 +100,7 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"status":     status,
+			"grown":      grown,
 			"polled":     command((*fakeServer).polled),
 			"member":     command((*fakeServer).member),
 			"leaderless": command((*fakeServer).leaderless),
@@ -120,6 +123,14 @@ func status(ts *testscript.TestScript, _ bool, args []string) {
 	}
 	if got != want {
 		ts.Fatalf("exit status %d, want %d", got, want)
+	}
+}
+
+func grown(ts *testscript.TestScript, _ bool, args []string) {
+	for start := time.Now(); len(ts.ReadFile(args[0])) < len(ts.ReadFile(args[1])); time.Sleep(10 * time.Millisecond) {
+		if time.Since(start) > time.Minute {
+			ts.Fatalf("%s has only %q", args[0], ts.ReadFile(args[0]))
+		}
 	}
 }
 
