@@ -41,26 +41,27 @@ func (n *Node) Stalled() error { return n.units.Stalled() }
 
 // watchHost starts the regular checks and repairs of the host. They need no store.
 func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
-	watch := func(p Part, interval time.Duration, check func(context.Context) error) {
+	watch := func(p Part, next func() <-chan time.Time, check func(context.Context) error) {
 		tasks.Go(func() error {
 			for ctx.Err() == nil {
 				n.retry(ctx, p, check)
 				select {
 				case <-ctx.Done():
-				case <-wait.Beat(interval):
+				case <-next():
 				}
 			}
 			return nil
 		})
 	}
-	watch(partStates, hostInterval, func(context.Context) error { return n.units.Err() })
+	beat := func() <-chan time.Time { return wait.Beat(hostInterval) }
+	watch(partStates, beat, func(context.Context) error { return n.units.Err() })
 	isSystem := n.cfg.Systemd != nil && !n.cfg.Systemd.User
 	if isSystem {
-		watch(partPodmanRules, hostInterval, new(firewall.PodmanRules).Repair)
+		watch(partPodmanRules, beat, new(firewall.PodmanRules).Repair)
 	}
 	if n.cfg.DNS != nil && n.cfg.DNS.Resolved {
 		var route resolved.Keeper
-		watch(partResolver, hostInterval, func(ctx context.Context) error { return route.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
+		watch(partResolver, beat, func(ctx context.Context) error { return route.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
 	} else if isSystem { // an earlier configuration may have set the route
 		tasks.Go(func() error {
 			n.retry(ctx, partResolver, func(context.Context) error { return resolved.Remove() })
@@ -68,8 +69,9 @@ func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
 		})
 	}
 	if n.cfg.Network != nil {
-		watch(partFirewall, time.Minute, n.checkFirewall) // each report checks it, too
-		watch(partTunnel, hostInterval, n.checkTunnel)
+		watch(partFirewall, func() <-chan time.Time { return wait.Beat(time.Minute) }, n.checkFirewall) // each report checks it, too
+		// All machines have the same beat, and WireGuard handshakes that cross each other fail.
+		watch(partTunnel, func() <-chan time.Time { return time.After(hostInterval) }, n.checkTunnel)
 	}
 }
 
