@@ -2,10 +2,8 @@ package fleetctl
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
@@ -53,8 +51,7 @@ func (c *eventsCmd) Run(ctx context.Context, a *app) error {
 
 func (c *eventsCmd) print(a *app, e registry.Event) {
 	if c.Output == "json" {
-		text, _ := json.Marshal(e)                                      // cannot fail
-		a.say("%s", strings.ReplaceAll(string(text), "\x7f", `\u007f`)) // JSON has no escape \x7f
+		a.say("%s", jsonLine(e))
 		return
 	}
 	mark := " "

@@ -244,7 +244,7 @@ func (c *journalCmd) format(l api.LogLine, machine string) string {
 	case "cat":
 		return l.Entry.Message
 	case "json": // with the field names of journalctl
-		text, _ := json.Marshal(map[string]string{ // cannot fail
+		return jsonLine(map[string]string{
 			"__REALTIME_TIMESTAMP": strconv.FormatInt(l.Entry.Time.UnixMicro(), 10),
 			"_MACHINE_ID":          l.Log.MachineID,
 			"_SYSTEMD_UNIT":        l.Log.Unit,
@@ -252,13 +252,18 @@ func (c *journalCmd) format(l api.LogLine, machine string) string {
 			"_PID":                 strconv.Itoa(l.Entry.PID),
 			"MESSAGE":              l.Entry.Message,
 		})
-		return strings.ReplaceAll(string(text), "\x7f", `\u007f`) // JSON has no escape \x7f
 	case "short-iso":
 		return formatEntry(machine, l.Entry, "2006-01-02T15:04:05-0700")
 	case "short-precise":
 		return formatEntry(machine, l.Entry, time.StampMicro)
 	}
 	return formatEntry(machine, l.Entry, time.Stamp)
+}
+
+// jsonLine returns JSON that the escaping for terminals leaves valid: JSON has no escape \x7f.
+func jsonLine[T map[string]string | registry.Event](v T) string {
+	text, _ := json.Marshal(v) // cannot fail
+	return strings.ReplaceAll(string(text), "\x7f", `\u007f`)
 }
 
 // formatEntry returns a log line in the format of journalctl.
