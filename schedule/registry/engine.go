@@ -98,8 +98,9 @@ func (l *Lease) replace(ctx context.Context, me Leader) (kv.Event, error) {
 // passed since the last success.
 func (l *Lease) Renew(ctx context.Context) error { return l.RenewWith(ctx, nil) }
 
-// RenewWith is like Renew, but hangs the lease on that of a machine, if this one lasts long enough. It then
-// sends no request, and the leadership may last until the registration ends. reg may be nil.
+// RenewWith is like Renew, but attaches the leader's key to the store lease of a machine, if the store lease
+// has at least the leader's TTL left. Later calls then send no request, and the leadership may last until
+// the registration ends. reg may be nil.
 func (l *Lease) RenewWith(ctx context.Context, reg *Registration) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

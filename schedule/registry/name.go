@@ -28,7 +28,7 @@ func nameOf(host, id string) string {
 	return name
 }
 
-// Names has the machines that users can name, by ID: the registered ones, and those that are down.
+// Names maps machine IDs to names. It has the registered machines and the machines that are down.
 type Names map[string]NamedMachine
 
 // NamedMachine is an entry of [Names].

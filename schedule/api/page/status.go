@@ -13,7 +13,7 @@ import (
 type Status struct {
 	// Findings are all problems and warnings. The page adds none from Overview.
 	Findings []registry.Notice
-	// Machines includes those that are down. The page adds the other machines of Overview.
+	// Machines lists the machines, also if they are down. The page adds each machine that only Overview has.
 	Machines []Machine
 	// StoreErr is set if the store does not answer. The fields below are then empty.
 	StoreErr error
