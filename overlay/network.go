@@ -382,7 +382,7 @@ func (s *session) acquire(ctx context.Context, previous netip.Prefix) error {
 		case failure.isNew(err):
 			s.log.Warn("couldn't acquire a lease", "err", err)
 		}
-		if err := sleep(ctx, s.registry.retryPause()); err != nil {
+		if err := wait.Sleep(ctx, s.registry.retryPause()); err != nil {
 			return err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -92,7 +93,7 @@ func (r *registry) waitConfig(ctx context.Context) (NetworkConfig, error) {
 			err = r.waitConfigChange(ctx, index)
 		}
 		if err != nil {
-			if err := sleep(ctx, r.retryPause()); err != nil {
+			if err := wait.Sleep(ctx, r.retryPause()); err != nil {
 				return NetworkConfig{}, err
 			}
 		}
@@ -118,7 +119,7 @@ func (r *registry) watchConfig(ctx context.Context) iter.Seq[NetworkConfig] {
 			if err == nil || invalid || errors.Is(err, kv.ErrKeyNotFound) {
 				err = r.waitConfigChange(ctx, index)
 			}
-			if err != nil && sleep(ctx, r.retryPause()) != nil {
+			if err != nil && wait.Sleep(ctx, r.retryPause()) != nil {
 				return
 			}
 		}
@@ -474,7 +475,7 @@ func (r *registry) watch(ctx context.Context) iter.Seq[update] {
 			case failure.isNew(err):
 				r.log.Warn("couldn't read the leases", "err", err)
 			}
-			if sleep(ctx, r.retryPause()) != nil {
+			if wait.Sleep(ctx, r.retryPause()) != nil {
 				return
 			}
 		}
@@ -506,7 +507,7 @@ func (r *registry) follow(ctx context.Context, from uint64, yield func(update) b
 		if err != nil && ctx.Err() == nil && !failure.reported() && failure.isNew(err) {
 			r.log.Info("watch of leases failed, retrying", "err", err)
 		}
-		if err := sleep(ctx, r.retryPause()); err != nil {
+		if err := wait.Sleep(ctx, r.retryPause()); err != nil {
 			return err
 		}
 	}
@@ -557,18 +558,6 @@ func indexOf(err error) uint64 {
 // back, for instance after a power failure.
 func (r *registry) retryPause() time.Duration {
 	return time.Second/2 + time.Duration(r.rand(int(time.Second)))
-}
-
-// sleep waits for d, or returns the context's error if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // lastError remembers the last error of a repeated operation, so that each error is

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Rebooter reboots this machine.
@@ -217,14 +219,14 @@ func (c *Coordinator) recover(ctx context.Context) (Phase, error) {
 	case ctx.Err() != nil:
 		return "", ctx.Err()
 	case errors.Is(err, context.Canceled): // an operator has released the slot
-		return PhaseStarting, sleep(ctx, retryInterval)
+		return PhaseStarting, wait.Sleep(ctx, retryInterval)
 	case err != nil && held && !c.cfg.ReleaseUnhealthy:
 		c.log.Error("machine is unhealthy after its reboot, and keeps its slot", "err", err)
 		return PhaseUnhealthy, c.fail(ctx, "unhealthy after its reboot", err)
 	case err != nil:
 		c.log.Error("machine is unhealthy, other machines may reboot", "err", err)
 		if c.isHarm(err) {
-			_ = sleep(ctx, retryInterval) // the next phase notices the end of ctx
+			_ = wait.Sleep(ctx, retryInterval) // the next phase notices the end of ctx
 		}
 	}
 	if !held {
@@ -238,7 +240,7 @@ func (c *Coordinator) whileHeld(ctx context.Context) (_ context.Context, stop fu
 	ctx, cancel := context.WithCancel(ctx)
 	var polling sync.WaitGroup
 	polling.Go(func() {
-		for sleep(ctx, retryInterval) == nil {
+		for wait.Sleep(ctx, retryInterval) == nil {
 			if held, err := c.cfg.Semaphore.holds(ctx, c.cfg.Holder); err == nil && !held {
 				cancel()
 			}
@@ -251,7 +253,7 @@ func (c *Coordinator) whileHeld(ctx context.Context) (_ context.Context, stop fu
 func (c *Coordinator) fail(ctx context.Context, what string, cause error) error {
 	reason := what + ": " + strings.TrimSuffix(cause.Error(), ": "+context.DeadlineExceeded.Error())
 	err := c.retry(ctx, "failed to halt the reboots", func(ctx context.Context) error { return c.cfg.Semaphore.Fail(ctx, c.cfg.Holder, reason) })
-	return cmp.Or(err, sleep(ctx, retryInterval))
+	return cmp.Or(err, wait.Sleep(ctx, retryInterval))
 }
 
 func (c *Coordinator) isHarm(err error) bool {
@@ -269,7 +271,7 @@ func (c *Coordinator) awaitUpdate(ctx context.Context) (Phase, error) {
 func (c *Coordinator) awaitWindow(ctx context.Context) (Phase, error) {
 	if c.checkNeed(ctx) != nil {
 		c.log.Info("reboot cancelled", "err", errWithdrawn)
-		return PhaseRunning, sleep(ctx, retryInterval)
+		return PhaseRunning, wait.Sleep(ctx, retryInterval)
 	}
 	start, end := c.cfg.Windows.Next(time.Now().Add(time.Nanosecond)) // not a window that has just closed
 	if wait := time.Until(start); wait > time.Second {
@@ -277,7 +279,7 @@ func (c *Coordinator) awaitWindow(ctx context.Context) (Phase, error) {
 	}
 	// Short steps notice if the clock is set or the machine was suspended.
 	for len(c.cfg.Windows) > 0 && time.Until(start) > 0 {
-		if err := sleep(ctx, min(time.Until(start), time.Minute)); err != nil {
+		if err := wait.Sleep(ctx, min(time.Until(start), time.Minute)); err != nil {
 			return "", err
 		}
 	}
@@ -309,7 +311,7 @@ func (c *Coordinator) takeSlot(ctx context.Context) (Phase, error) {
 	if err := c.admit(window); err != nil {
 		c.log.Warn("reboot postponed", "err", err)
 		// Two machines may have refused each other. The random pause lets one of them go first.
-		return c.undo(ctx, c.release), sleep(ctx, retryInterval+rand.N(3*retryInterval))
+		return c.undo(ctx, c.release), wait.Sleep(ctx, retryInterval+rand.N(3*retryInterval))
 	}
 	c.log.Info("reboot slot taken", "holder", c.cfg.Holder)
 	return PhaseDraining, nil
@@ -357,7 +359,7 @@ func (c *Coordinator) reboot(ctx context.Context) (Phase, error) {
 		return c.cancelReboot(ctx), fmt.Errorf("reboot: %w", err)
 	}
 	c.log.Info("Reboot sent. Going to sleep.")
-	return "", cmp.Or(sleep(ctx, shutdownTimeout), fmt.Errorf("machine still runs %v after the reboot request", shutdownTimeout))
+	return "", cmp.Or(wait.Sleep(ctx, shutdownTimeout), fmt.Errorf("machine still runs %v after the reboot request", shutdownTimeout))
 }
 
 func (c *Coordinator) cancelReboot(ctx context.Context) Phase {
@@ -373,7 +375,7 @@ func (c *Coordinator) undo(ctx context.Context, steps ...func(context.Context) e
 	next := PhaseWindow
 	for _, step := range steps {
 		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.cfg.ReadyTimeout)
-		stop := context.AfterFunc(ctx, func() { _ = sleep(limited, 5*time.Second); cancel() })
+		stop := context.AfterFunc(ctx, func() { _ = wait.Sleep(limited, 5*time.Second); cancel() })
 		if c.retry(limited, "failed to cancel the reboot", step) != nil {
 			next = PhaseStarting
 		}
@@ -424,7 +426,7 @@ func (c *Coordinator) renewing(ctx context.Context, timeout time.Duration, step 
 		renewal.Go(func() {
 			for ctx.Err() == nil {
 				_ = c.renew(ctx) // a lost slot is noticed before the reboot
-				_ = sleep(ctx, c.cfg.Semaphore.ttl/10)
+				_ = wait.Sleep(ctx, c.cfg.Semaphore.ttl/10)
 			}
 		})
 	}
@@ -443,7 +445,7 @@ func (c *Coordinator) retry(ctx context.Context, failure string, step func(conte
 			logged = err.Error()
 			c.log.Warn(failure+", retrying", "err", err)
 		}
-		if sleep(ctx, retryInterval) != nil {
+		if wait.Sleep(ctx, retryInterval) != nil {
 			if !errors.Is(err, ctx.Err()) { // a step that waits gives its reason at the end
 				logged = err.Error()
 			}

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -494,7 +495,7 @@ type backoff struct {
 
 func (b *backoff) wait(ctx context.Context) error {
 	b.last = min(max(2*b.last, b.min), b.max)
-	return sleep(ctx, b.last)
+	return wait.Sleep(ctx, b.last)
 }
 
 func (b *backoff) reset() { b.last = 0 }
@@ -505,16 +506,5 @@ func pauseAfterConflicts(ctx context.Context, n int) error {
 	if n < 3 {
 		return nil
 	}
-	return sleep(ctx, rand.N(time.Millisecond<<min(n, 12)))
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return wait.Sleep(ctx, rand.N(time.Millisecond<<min(n, 12)))
 }

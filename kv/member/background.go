@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -38,7 +37,7 @@ func (m *Member) lead(ctx context.Context, term uint64) {
 func (m *Member) expireNodes(ctx context.Context) {
 	// Clients could not refresh their TTLs while the cluster had no leader. Give them one
 	// election timeout to catch up before anything expires.
-	if !sleep(ctx, m.cfg.ElectionTimeout) {
+	if wait.Sleep(ctx, m.cfg.ElectionTimeout) != nil {
 		return
 	}
 	for {
@@ -49,7 +48,7 @@ func (m *Member) expireNodes(ctx context.Context) {
 		c := tree.Command{Op: tree.OpExpire, Max: expireBatch}
 		if _, err := tree.Proposer(m.propose).Do(ctx, c); err != nil {
 			m.warnUnlessStopped(ctx, "failed to expire nodes, retrying", err)
-			if !sleep(ctx, m.cfg.HeartbeatInterval) {
+			if wait.Sleep(ctx, m.cfg.HeartbeatInterval) != nil {
 				return
 			}
 		}
@@ -70,7 +69,7 @@ func (m *Member) promoteLearners(ctx context.Context) {
 				m.promote(ctx, l.ID)
 			}
 		}
-		if !sleep(ctx, pause) {
+		if wait.Sleep(ctx, pause) != nil {
 			return
 		}
 	}
@@ -143,7 +142,7 @@ func (m *Member) publish(ctx context.Context) {
 			return
 		}
 		m.warnUnlessStopped(ctx, "failed to publish this member, retrying", err)
-		if !sleep(ctx, m.cfg.HeartbeatInterval) {
+		if wait.Sleep(ctx, m.cfg.HeartbeatInterval) != nil {
 			return
 		}
 	}
@@ -153,17 +152,5 @@ func (m *Member) publish(ctx context.Context) {
 func (m *Member) warnUnlessStopped(ctx context.Context, msg string, err error) {
 	if ctx.Err() == nil && !errors.Is(err, tree.ErrClosed) {
 		m.cfg.Logger.Warn(msg, "err", err)
-	}
-}
-
-// sleep waits for d. It returns false if ctx ended first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/raftstore"
 )
@@ -125,7 +126,7 @@ func (m *Member) expireLeases(ctx context.Context, term uint64) {
 	for ctx.Err() == nil {
 		if err := m.tree.ExpireLeases(ctx, term, m.propose); err != nil {
 			m.warnUnlessStopped(ctx, "failed to expire leases, retrying", err)
-			sleep(ctx, m.cfg.HeartbeatInterval)
+			_ = wait.Sleep(ctx, m.cfg.HeartbeatInterval)
 		}
 	}
 }

@@ -151,7 +151,7 @@ func (e *Engine) campaign(ctx context.Context) (*registry.Lease, time.Time) {
 				e.log.Warn("engine cannot acquire the lease, retrying", "err", err)
 			}
 		}
-		sleep(ctx, e.cfg.Interval)
+		_ = wait.Sleep(ctx, e.cfg.Interval)
 	}
 	return nil, time.Time{}
 }
@@ -268,15 +268,5 @@ func (e *Engine) renewLease(ctx context.Context, lease *registry.Lease, acquired
 			e.store.recordFailure()
 			e.log.Warn("engine cannot renew the lease, retrying", "err", err)
 		}
-	}
-}
-
-// sleep waits for d or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -59,10 +60,10 @@ func (h *history) wasDeleted(id string) bool {
 func (h *history) followMachines(ctx context.Context, retry time.Duration) {
 	for at := time.Now(); ctx.Err() == nil; {
 		if h.reg.RecordMachines(ctx, at, h.wasDeleted) != nil { // the leader logs an outage of the store
-			sleep(ctx, retry)
+			_ = wait.Sleep(ctx, retry)
 			continue
 		}
-		sleep(ctx, 100*time.Millisecond) // one read for many changes
+		_ = wait.Sleep(ctx, 100*time.Millisecond) // one read for many changes
 		select {
 		case at = <-h.changed:
 		case <-ctx.Done():

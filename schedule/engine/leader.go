@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -68,7 +69,7 @@ func newLeader(e *Engine) *leader {
 
 // run waits for the given delay and then schedules units until ctx ends.
 func (l *leader) run(ctx context.Context, delay time.Duration) {
-	for sleep(ctx, delay); ctx.Err() == nil; {
+	for _ = wait.Sleep(ctx, delay); ctx.Err() == nil; {
 		cache, err := l.reg.Follow(ctx, registry.Scope{})
 		if err != nil {
 			if ctx.Err() == nil {
@@ -76,7 +77,7 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 				l.engine.counters.registryFailed()
 				l.log.Warn("engine cannot read the registry, retrying", "err", err)
 			}
-			sleep(ctx, l.engine.cfg.Interval)
+			_ = wait.Sleep(ctx, l.engine.cfg.Interval)
 			continue
 		}
 		l.cache = cache
@@ -99,7 +100,7 @@ func (l *leader) follow(ctx context.Context) {
 	if err := l.sched.Reset(l.cluster()); err != nil {
 		l.engine.counters.registryFailed()
 		l.log.Error("registry has invalid content, retrying", "err", err)
-		sleep(ctx, l.engine.cfg.Interval)
+		_ = wait.Sleep(ctx, l.engine.cfg.Interval)
 		return
 	}
 	reload := time.NewTimer(reloadInterval)

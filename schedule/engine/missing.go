@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -36,7 +37,7 @@ func (l *leader) takeChanges(ctx context.Context) registry.Changes {
 	if len(c.Expired) == 0 {
 		return c
 	}
-	sleep(ctx, 20*time.Millisecond)
+	_ = wait.Sleep(ctx, 20*time.Millisecond)
 	more := l.cache.TakeChanges()
 	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
 	c.Units, c.Machines, c.Expired = union(c.Units, more.Units), union(c.Machines, more.Machines), union(c.Expired, more.Expired)

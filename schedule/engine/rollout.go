@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -119,7 +120,7 @@ func (r *rollouts) run(ctx context.Context) {
 			if ctx.Err() == nil {
 				r.log.Warn("rollouts cannot read the registry, retrying", "err", err)
 			}
-			sleep(ctx, r.interval)
+			_ = wait.Sleep(ctx, r.interval)
 		}
 	}
 }
@@ -134,7 +135,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 	r.cache, r.files, r.updates = cache, map[fileOfUnit]registry.Unit{}, map[unitOnMachine]*update{}
 	r.watches = map[string]*phaseWatch{}
 	for {
-		sleep(ctx, rolloutDelay)
+		_ = wait.Sleep(ctx, rolloutDelay)
 		cache.TakeChanges()
 		r.now, r.next = time.Now(), time.Time{}
 		r.survey()

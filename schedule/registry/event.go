@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -91,7 +92,7 @@ func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[E
 	return func(yield func(Event) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		for last := uint64(0); ctx.Err() == nil; _ = sleep(ctx, maxPause) {
+		for last := uint64(0); ctx.Err() == nil; _ = wait.Sleep(ctx, maxPause) {
 			all, index, err := r.readEvents(ctx)
 			if err != nil {
 				continue

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 )
@@ -97,7 +98,7 @@ func (r *Registry) RecordMachines(ctx context.Context, at time.Time, wasDeleted 
 			continue
 		}
 		if before.Registration != 0 && before.Registration != now.Registration {
-			if err := sleep(ctx, time.Until(reasonsDue)); err != nil {
+			if err := wait.Sleep(ctx, time.Until(reasonsDue)); err != nil {
 				return err
 			}
 		}
@@ -184,12 +185,4 @@ func (r *Registry) children(ctx context.Context, dir string) (map[string]kv.Node
 func (r *Registry) MachineName(ctx context.Context, id string) string {
 	ev, _ := r.read(ctx, r.keys.machineName(id), false)
 	return nameOf(ev.Node.Value, id)
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err()
 }

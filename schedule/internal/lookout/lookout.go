@@ -81,7 +81,7 @@ func (l *Lookout) Run(ctx context.Context) {
 				break // a nearer machine may be back
 			}
 		}
-		if !sleep(ctx, pulseInterval) {
+		if wait.Sleep(ctx, pulseInterval) != nil {
 			return
 		}
 	}
@@ -95,7 +95,7 @@ type pulses struct {
 }
 
 func (p *pulses) Read(b []byte) (int, error) {
-	if !sleep(p.ctx, p.pause) {
+	if wait.Sleep(p.ctx, p.pause) != nil {
 		return 0, io.EOF
 	}
 	p.pause = wait.UntilBeat(pulseInterval)
@@ -157,7 +157,7 @@ func (l *Lookout) investigate(ctx context.Context, suspect Machine) {
 	ctx, cancel = context.WithTimeout(ctx, 2*answerTime)
 	defer cancel()
 	for err := l.Dead(ctx, suspect); err != nil; err = l.Dead(ctx, suspect) {
-		if !sleep(ctx, attemptInterval) {
+		if wait.Sleep(ctx, attemptInterval) != nil {
 			l.Logger.Warn("failed to remove a dead machine, it will expire", "machine", suspect.Name, "err", err)
 			return
 		}
@@ -210,17 +210,9 @@ func (l *Lookout) IsSilent(ctx context.Context, m Machine, d time.Duration) bool
 				answered()
 			}
 		})
-		if !sleep(ctx, attemptInterval) {
+		if wait.Sleep(ctx, attemptInterval) != nil {
 			return false
 		}
 	}
 	return true
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
 }

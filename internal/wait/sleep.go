@@ -1,0 +1,15 @@
+package wait
+
+import (
+	"context"
+	"time"
+)
+
+// Sleep waits until d has passed or ctx has ended. It returns the error of ctx.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err()
+}
