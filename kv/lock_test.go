@@ -88,7 +88,7 @@ func TestRemovalOfTheKeyEndsTheHolder(t *testing.T) {
 		store := memory.New()
 		var lost time.Duration
 		err := kv.Lock(t.Context(), store, lockKey, as("node1"), func(ctx context.Context, _ uint64) error {
-			time.Sleep(time.Minute)
+			time.Sleep(time.Minute + time.Millisecond) // just after a renewal, so that none falls between the two writes
 			if _, err := store.Delete(ctx, lockKey, kv.DeleteOptions{}); err != nil {
 				t.Error(err)
 			}
