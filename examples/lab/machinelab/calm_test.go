@@ -58,6 +58,7 @@ func TestOnlyADeadMachineLosesItsUnitsEarly(t *testing.T) {
 		}
 	}
 
+	time.Sleep(15 * time.Second) // the loss may have broken the connection for the pulses, which has this long to return
 	s.powerOff(1)
 	awaitOutput(t, m1, "fleetctl list-units --no-legend --fields=host,sub | grep -v m2 | grep -c running", "3")
 	if verdicts := run(t, m1, "journalctl -q -u strake") + run(t, s.machines[2], "journalctl -q -u strake"); !strings.Contains(verdicts, `no machine reaches this one, so its units move now" machine=m2`) {

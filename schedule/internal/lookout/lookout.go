@@ -11,7 +11,8 @@
 //  3. Each other machine finds the same, or is silent itself. So a single cut link proves nothing.
 //  4. The machines that agree are a majority.
 //
-// There is one investigation for each silence. If it leaves any doubt, the machine keeps its TTL.
+// The receiver repeats its first attempts while they get answers, because a machine can die after its pulses have
+// stalled. It asks the others once for each silence. If that leaves any doubt, the machine keeps its TTL.
 package lookout
 
 import (
@@ -129,8 +130,10 @@ func (l *Lookout) Receive(ctx context.Context, from Machine, pulses io.Reader) {
 var errDoubt = errors.New("it may be alive")
 
 func (l *Lookout) investigate(ctx context.Context, suspect Machine) {
-	if !l.IsSilent(ctx, suspect, firstLook) {
-		return
+	for !l.IsSilent(ctx, suspect, firstLook) {
+		if wait.Sleep(ctx, pulseInterval) != nil {
+			return
+		}
 	}
 	all, d := l.Machines(), l.DeadAfter-lateAfter-firstLook
 	limited, cancel := context.WithTimeout(ctx, d+answerTime)

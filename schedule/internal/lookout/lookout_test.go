@@ -160,3 +160,21 @@ func TestOnlyAMachineThatNoOtherReachesIsDead(t *testing.T) {
 		})
 	}
 }
+
+func TestAMachineThatDiesAfterItsPulsesHaveStalledIsDead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := start(t, 3)
+		for _, f := range []faults{{frozen: []int{1}}, {off: []int{1}}} {
+			time.Sleep(5 * time.Second)
+			w.mu.Lock()
+			w.faults = f
+			w.mu.Unlock()
+		}
+		time.Sleep(lookout.MinDeadAfter)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if !slices.Equal(w.dead, []string{"m1"}) {
+			t.Errorf("got %v, want m1", w.dead)
+		}
+	})
+}
