@@ -82,10 +82,15 @@ func (n *Node) canServe(r *http.Request) bool {
 	if !n.cutOff.Load() {
 		return true
 	}
-	if quorum, _ := strconv.ParseBool(r.URL.Query().Get("quorum")); quorum || r.Method != http.MethodGet && r.Method != http.MethodHead {
+	if needsQuorum(r) {
 		return n.findMember(r.Context(), membersPath, time.Second)
 	}
 	return n.Member() != nil || n.findMember(r.Context(), "/version", time.Second)
+}
+
+func needsQuorum(r *http.Request) bool {
+	quorum, _ := strconv.ParseBool(r.URL.Query().Get("quorum"))
+	return quorum || r.Method != http.MethodGet && r.Method != http.MethodHead
 }
 
 // route sends a request for keys to any member. Other requests to an advertised URL, such as
@@ -93,6 +98,10 @@ func (n *Node) canServe(r *http.Request) bool {
 func (n *Node) route(r *httputil.ProxyRequest) {
 	out := r.Out.URL
 	out.Scheme, out.Host = "https", anyMember
+	if n.cutOff.Load() && n.Member() != nil && !needsQuorum(r.In) {
+		// Each dead machine that is tried first would use up most of the client's patience.
+		out.Host = n.cfg.clientAddr(n.id.Self().Addr)
+	}
 	if rest, ok := strings.CutPrefix(out.Path, memberPath); ok {
 		host, path, _ := strings.Cut(rest, "/")
 		out.Path = "/" + path
