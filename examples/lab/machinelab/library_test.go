@@ -53,6 +53,10 @@ func TestBootReturnsARunningMachine(t *testing.T) {
 	if state != "running\n" || err != nil {
 		t.Errorf("got state %q, %v, want running", state, err)
 	}
+	// systemd sends the same signals at a shutdown.
+	if out, err := machine.Run(ctx, "", "sh", "-c", "(sleep 0.2; kill -CONT $$) & kill -STOP $$; echo on"); out != "on\n" || err != nil {
+		t.Errorf("a program that was stopped for a moment: got %q, %v", out, err)
+	}
 }
 
 func TestAProgramAppliesTheNetworkOfAPlatform(t *testing.T) {

@@ -367,10 +367,29 @@ func (m *Machine) Run(ctx context.Context, stdin, program string, args ...string
 	cmd.Stdin = strings.NewReader(stdin)
 	var out, errors bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errors
-	if err := cmd.Run(); err != nil {
+	if err := runNsenter(cmd); err != nil {
 		return out.String(), fmt.Errorf("%s: %s %s: %w: %s", m.cfg.Name, program, strings.Join(args, " "), err, bytes.TrimSpace(errors.Bytes()))
 	}
 	return out.String(), nil
+}
+
+// runNsenter is cmd.Run for nsenter, which stops itself when its child is stopped. At a shutdown, systemd
+// stops all processes for a moment, but cannot continue nsenter. The machine would then never end,
+// because nothing reaps that child.
+func runNsenter(cmd *exec.Cmd) error {
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	go func() { done <- cmd.Wait() }()
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(time.Second):
+			_ = cmd.Process.Signal(syscall.SIGCONT) // fails only if it has ended
+		}
+	}
 }
 
 // lockedBuffer is a bytes.Buffer for concurrent use.
