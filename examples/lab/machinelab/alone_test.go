@@ -26,13 +26,14 @@ func TestAShutdownHandsOverAndTheLastMachineBootsAlone(t *testing.T) {
 	run(t, m1, "printf sesame | fleetctl secret set word && fleetctl apply /root/app")
 	transcript(t, m2, `
 $ echo 0 >until && systemctl restart app strake && wc -l <migrated
-^1$`)
+^1$
+$ strake await-ready`)
+	awaitOutput(t, m2, "fleetctl list-machines --no-legend | wc -l", "2")
 
 	// The timer falls due while app.service is stopping.
-	due := time.Now().Add(20 * time.Second).UTC()
 	write(t, m1, "/root/timer/tick.service", "[Service]\nType=oneshot\nExecStart=/bin/sh -c 'echo run >>/root/ticked'\n"+onM2)
+	due := time.Now().Add(20 * time.Second).UTC()
 	write(t, m1, "/root/timer/tick.timer", "[Timer]\nPersistent=true\nAccuracySec=1ms\nOnCalendar="+due.Format("15:04:05 MST\n")+onM2)
-	awaitOutput(t, m2, "fleetctl list-machines --no-legend | wc -l", "2")
 	run(t, m1, "fleetctl apply /root/timer")
 	run(t, m2, fmt.Sprintf("echo %d >/root/until; systemctl is-active tick.timer && test ! -e /root/ticked && systemd-run --on-active=1ms --timer-property=AccuracySec=1ms systemctl poweroff", due.Unix()+1))
 	awaitOutput(t, m1, "systemctl is-active app; cat /root/ticked", "active\nrun")
@@ -50,9 +51,10 @@ no quorum`)
 	ok(t, m1.PowerOn(t.Context()))
 	awaitOutput(t, m1, "getent hosts db.strake.internal | cut -d' ' -f1", "10.77.0.1")
 	transcript(t, m1, `
-$ ! systemctl is-active app && ! grep -r sesame /var/lib/strake && cat /run/flannel/subnet.env && nft list tables && fleetctl journal db
+$ ! systemctl is-active app && ! grep -r sesame /var/lib/strake && cat /run/flannel/subnet.env && nft list tables
 ^FLANNEL_SUBNET=
 ^table ip flannel
+$ eventually fleetctl journal db
 : sesame$`)
 
 	const pid = "systemctl show -P MainPID db"
@@ -60,11 +62,13 @@ $ ! systemctl is-active app && ! grep -r sesame /var/lib/strake && cat /run/flan
 	ok(t, m2.PowerOn(t.Context()))
 	awaitOutput(t, m1, "fleetctl list-units | grep -cE '^(app.service|db.service|tick.timer).*\\sactive'", "3")
 	transcript(t, m1, `
-$ `+pid+`; cat ticked migrated | grep -c run; fleetctl status migrate || true
-^`+before+`$
-^1$
+$ eventually fleetctl status migrate || true
+# Each start of app.service pulls the job in, until its ExecCondition= skips it.
 Verdict: finished
-Last run: success on m2`)
+Last run: success on m2
+$ `+pid+`; cat ticked migrated | grep -c run
+^`+before+`$
+^1$`)
 }
 
 func TestFleetdStaysRegisteredUntilItsUnitsHaveStopped(t *testing.T) {

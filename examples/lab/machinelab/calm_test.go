@@ -20,7 +20,7 @@ func TestOnlyADeadMachineLosesItsUnitsEarly(t *testing.T) {
 	s.awaitHealthy(m1, threeMembers)
 	runs := func() (all []string) {
 		for _, m := range s.machines {
-			all = append(all, strings.TrimSpace(run(t, m, "journalctl -q -o cat -t systemd | grep -c '^St[a-z]*ed idle@' || true")))
+			all = append(all, strings.TrimSpace(run(t, m, "journalctl --sync; journalctl -q -o cat -t systemd | grep -c '^St[a-z]*ed idle@' || true")))
 		}
 		return all
 	}

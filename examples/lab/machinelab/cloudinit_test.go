@@ -224,11 +224,15 @@ coreos:
 	want(t, m, [][2]string{
 		{"hostname; cat /etc/motd", "web2\nchanged"},
 		{"systemctl is-active etcd2 fleet app locksmithd", "active\nactive\ninactive\ninactive"},
-		{"tr '\\0' '\\n' </proc/$(systemctl show -P MainPID etcd2)/environ | grep ETCD", "ETCD_NAME=web2"},
-		{"tr '\\0' '\\n' </proc/$(systemctl show -P MainPID fleet)/environ | grep FLEET", ""},
 		{"readlink /run/systemd/system/locksmithd.service; ls /run/systemd/system/docker.service", "/dev/null"},
 		{"ls -d /etc/systemd/system/app.service* /etc/systemd/system/*/app.service /run/flannel/options.env /home/toor/secret /etc/oem-release", ""},
 		{"cat ~core/.ssh/authorized_keys; getent shadow toor | cut -d: -f2,8", "!$1$53YHkhSo$bvjpI.GPhDuC8pUfqAlrT.:1"},
+	}...)
+	// A service is active before its process has executed the program with the environment.
+	awaitOutput(t, m, "for u in etcd2 fleet; do cat /proc/$(systemctl show -P MainPID $u)/comm; done", "sleep\nsleep")
+	want(t, m, [][2]string{
+		{"tr '\\0' '\\n' </proc/$(systemctl show -P MainPID etcd2)/environ | grep ETCD", "ETCD_NAME=web2"},
+		{"tr '\\0' '\\n' </proc/$(systemctl show -P MainPID fleet)/environ | grep FLEET", ""},
 	}...)
 
 	// Apply the first config again.

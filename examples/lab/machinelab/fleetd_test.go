@@ -346,12 +346,18 @@ func TestAnUpgradeIsRolledOutMachineByMachine(t *testing.T) {
 	want(t, m, [2]string{"curl -s " + strings.Join(addresses, " "), "twotwotwo"})
 }
 
+// runLimited runs a command with a shell, and kills it after the time enough. A context would end only
+// nsenter, and Run would still wait for the output of the command.
+func runLimited(t *testing.T, m *machinelab.Machine, shell, command string) (string, error) {
+	return m.Run(t.Context(), "", "timeout", "--signal=KILL", fmt.Sprint(enough.Seconds()), shell, "-c", command)
+}
+
 // awaitOutput runs a shell command again and again until it prints the expected output.
 func awaitOutput(t *testing.T, m *machinelab.Machine, command, want string) {
 	t.Helper()
 	got := ""
 	for deadline := time.Now().Add(enough); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		out, err := m.Run(t.Context(), "", "sh", "-c", command+"; true") // fails while the machine reboots
+		out, err := runLimited(t, m, "sh", command+"; true") // fails while the machine reboots
 		if got = strings.TrimSpace(out); err == nil && got == want {
 			return
 		}
@@ -367,19 +373,30 @@ func write(t *testing.T, m *machinelab.Machine, path, content string) {
 }
 
 // transcript runs the lines that begin with "$ " in /root of a machine. The lines after each command
-// are regular expressions that its output must match, except comments with "#".
+// are regular expressions that its output must match, except comments with "#". A command after
+// "$ eventually " must change nothing, and is repeated until it succeeds and its output matches.
 func transcript(t *testing.T, m *machinelab.Machine, text string) {
 	t.Helper()
 	for _, step := range strings.Split(text, "\n$ ")[1:] {
 		lines := strings.Split(strings.TrimSpace(step), "\n")
-		out, err := m.Run(t.Context(), "", "timeout", fmt.Sprint(enough.Seconds()), "bash", "-c", "exec 2>&1; cd /root; "+lines[0])
+		command, repeat := strings.CutPrefix(lines[0], "eventually ")
+		var out string
+		var err error
+		var missing []string
+		for deadline := time.Now().Add(enough); ; time.Sleep(100 * time.Millisecond) {
+			out, err = runLimited(t, m, "bash", "exec 2>&1; cd /root; "+command)
+			missing = slices.DeleteFunc(slices.Clone(lines[1:]), func(pattern string) bool {
+				return strings.HasPrefix(pattern, "#") || regexp.MustCompile("(?m)"+pattern).MatchString(out)
+			})
+			if !repeat || err == nil && len(missing) == 0 || time.Now().After(deadline) {
+				break
+			}
+		}
 		if err != nil {
 			t.Fatalf("%v\n%s\n%s", err, out, run(t, m, "journalctl -n 30"))
 		}
-		for _, pattern := range lines[1:] {
-			if !strings.HasPrefix(pattern, "#") && !regexp.MustCompile("(?m)"+pattern).MatchString(out) {
-				t.Errorf("$ %s\n%swant a match of %s", lines[0], out, pattern)
-			}
+		for _, pattern := range missing {
+			t.Errorf("$ %s\n%swant a match of %s", lines[0], out, pattern)
 		}
 	}
 }
@@ -424,7 +441,7 @@ $ fleetctl drain $(cat /etc/machine-id)
 drained$
 $ sed -i s/hello/bye/ app/hello@.service && fleetctl start --replace app/hello@{1..3} && fleetctl rollout status
 ^hello@3.service
-$ fleetctl journal 'hello@*' | grep -c ': bye$'
+$ eventually fleetctl journal 'hello@*' | grep -c ': bye$'
 ^3$
 $ fleetctl rollout undo 'hello@*' && fleetctl cat hello@2
 echo hello

@@ -98,6 +98,7 @@ func (s *site) powerOn(i int) {
 }
 
 // awaitHealthy waits until strake status finds no problem, and the machines have the given roles.
+// It leaves the output in /tmp/status.
 func (s *site) awaitHealthy(m *machinelab.Machine, roles string) {
 	s.Helper()
 	awaitOutput(s.T, m, `if strake status >/tmp/status && ! grep -q 'down\|draining' /tmp/status; then awk '/^m[0-9]/ {print $1, $4}' /tmp/status | sort | xargs; else cat /tmp/status; fi`, roles)
@@ -105,7 +106,7 @@ func (s *site) awaitHealthy(m *machinelab.Machine, roles string) {
 
 func (s *site) checkMemory(when string, limit int) {
 	for i, m := range s.machines {
-		kib, err := strconv.Atoi(strings.TrimSpace(run(s.T, m, "ps -o rss= -C strake")))
+		kib, err := strconv.Atoi(strings.TrimSpace(run(s.T, m, "ps -o rss= -p $(systemctl show -P MainPID strake)")))
 		if s.Logf("m%d %s: strake has %d MB resident", i+1, when, kib*1024/1e6); err != nil || kib*1024/1e6 >= limit {
 			s.Errorf("want less than %d MB; error %v", limit, err)
 		}
@@ -128,7 +129,7 @@ func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
 	awaitOutput(t, s.machines[2], askByName+" | cut -c-10", "hello from")
 	t.Logf("%d commands and %.1f s until a service answers by name", len(joins)+2, time.Since(start).Seconds())
 	s.awaitHealthy(s.machines[0], threeMembers)
-	t.Log("$ strake status\n" + run(t, s.machines[0], "strake status"))
+	t.Log("$ strake status\n" + run(t, s.machines[0], "cat /tmp/status"))
 
 	s.checkMemory("after the start", 100)
 	// These writes fill the caches of the store.

@@ -180,7 +180,9 @@ $ (cat strake; echo 2) >strake2 && systemd-run strake upgrade /root/strake2 && u
 	s.powerOn(0)
 	s.awaitHealthy(m, "m1 member")
 	transcript(t, m, `
-$ cmp strake /usr/bin/strake && strake status
+$ cmp strake /usr/bin/strake
+$ eventually strake status
+# The cluster may have been healthy by the state of www@1 from before the power cut.
 rolled back: the new version was interrupted
 $ ! fleetctl start failed && strake upgrade strake2 && cmp strake2 /usr/bin/strake
 $ ! strake status | grep rolled && ! ls /usr/bin/strake.* && ! systemctl cat strake | grep upgrade`)
