@@ -220,9 +220,7 @@ func TestMembersAreReplacedUnderLoad(t *testing.T) {
 		c.awaitTruncation(status{Last: 1}) // a new member needs a snapshot
 		c.join(via, gone)
 		w.progress(3, gone)
-		if gone.copies() == copies {
-			t.Errorf("%s joined without a copy of the state", gone.name)
-		}
+		c.awaitCopy(gone, copies+1)
 		w.epoch.Add(1)
 	}
 	w.check()

@@ -86,8 +86,13 @@ func TestTheKeySpaceIgnoresStrangers(t *testing.T) {
 	w.progress(300, c.machines...)
 	for _, m := range c.machines {
 		w.progress(3, m)
-		if st, err := c.status(m); err != nil || st.Term >= strangersTerm {
-			t.Errorf("%s is in term %d (%v), which a stranger began", m.name, st.Term, err)
+		var st status
+		c.retry(func() (err error) {
+			st, err = c.status(m)
+			return err
+		})
+		if st.Term >= strangersTerm {
+			t.Errorf("%s is in term %d, which a stranger began", m.name, st.Term)
 		}
 	}
 	w.check()
