@@ -139,8 +139,8 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 		m := s.machines[macID(listed.MAC)]
 		reason, err := s.reasonToSkip(ctx, m)
 		switch {
-		case err != nil:
-			return nil, err
+		case err != nil: // each request of the machine checks again
+			m.log.Warn("cannot tell yet whether to install the machine", "err", err)
 		case reason != "":
 			m.log.Info("skipping the machine", "reason", reason)
 		default:

@@ -289,6 +289,14 @@ func TestWithoutARecordTheClusterProtectsAMachine(t *testing.T) {
 	contains(t, s.request("POST", machine+"/user-data", 503), "no quorum")
 }
 
+func TestAServerThatStartsWithoutItsClusterInstallsLater(t *testing.T) {
+	s := newSite(t)
+	s.clusterDown.Store(true)
+	s.start().wantExit()
+	s.clusterDown.Store(false)
+	contains(t, s.boot(live{}).userData, "hostname: node2")
+}
+
 func TestWithoutARecordTheDiskProtectsAMachine(t *testing.T) {
 	for log, l := range map[string]live{
 		"was installed before": {lsblk: `echo /dev/sdb3 strake_9`},
