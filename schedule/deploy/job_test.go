@@ -115,6 +115,20 @@ func TestAJobRunsOnceForEachFile(t *testing.T) {
 	})
 }
 
+func TestAJobStaysFinishedWhileSystemdSkipsItsStart(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableDisks()
+		w.deploy(job("1s", "Once=yes"))
+		w.wantJob("finished success m1 1")
+		u, err := w.reg.Unit(w.Context(), "job.service")
+		w.ok(err)
+		for _, s := range []unit.State{{Active: "inactive", Sub: "dead", Pending: true}, {Active: "activating", Sub: "condition"}} {
+			s.Hash, s.Load = u.Hash, "loaded"
+			w.want(registry.Judge(u, registry.UnitState{Machine: "m1", State: s}, "").Kind, "finished")
+		}
+	})
+}
+
 func TestOnlyAUserRepeatsAnInterruptedJob(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()

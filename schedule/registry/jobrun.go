@@ -113,8 +113,12 @@ func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
 }
 
 // judgeOnce corrects the verdict on a job with Once=yes that is down. Its run may have been elsewhere.
-func judgeOnce(u Unit, v Verdict) Verdict {
+func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
+	// Each start of a unit that requires the job also starts the job, whose condition then skips it.
+	willSkip := s.Hash == u.Hash && (s.Sub == "condition" || s.Pending && s.Active == "inactive")
 	switch run := u.RunOf(u.Hash); {
+	case u.Options.Once && u.DesiredState == Launched && run.Result == JobSucceeded && willSkip:
+		return Verdict{Kind: Finished}
 	case !u.Options.Once || v.Cause != CauseExit && v.Kind != Finished || run.IsOpen() || u.MayRunOnce():
 	case run.Result == JobSucceeded:
 		return Verdict{Kind: Finished}

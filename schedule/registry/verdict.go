@@ -95,7 +95,7 @@ func (u Unit) Pauses(s UnitState) bool {
 // If the machine has published no state, set only s.Machine. The trigger is the name of a launched
 // timer, socket or path that starts the unit, or "". [Layout.Judge] applies it to all machines of a unit.
 func Judge(u Unit, s UnitState, trigger string) Verdict {
-	v := judgeOnce(u, judge(u, s, trigger))
+	v := judgeOnce(u, s.State, judge(u, s, trigger))
 	if v.Kind == Working && s.Run.Heals >= crashLoop {
 		v = Verdict{Kind: Failing, Cause: CauseCrashLoop, Reason: fmt.Sprintf("keeps failing (%d restarts)", s.Run.Heals)}
 	}
