@@ -53,6 +53,9 @@ type Config struct {
 	// ID is the name of this machine, the same as in the reboot semaphore.
 	ID    string
 	Image Image
+	// PreviousLevel is the kv.MaxLevel of the earlier version on the disk, in case that version has not
+	// run with this Store. Default: unknown.
+	PreviousLevel int
 	// Settings is called at each step. After an error, the agent begins no update.
 	Settings func() (Settings, error)
 	// Healthy returns nil if the machine works. The agent adds a write to the store.
@@ -270,6 +273,7 @@ func (a *Agent) publish(ctx context.Context, c Cluster) (wrote bool, err error) 
 			if m.Versions = versions; stored.Running == m.Previous && m.Previous != "" {
 				m.PreviousLevel = stored.Level
 			}
+			m.PreviousLevel = cmp.Or(m.PreviousLevel, a.cfg.PreviousLevel)
 			m.Level, m.Available = kv.MaxLevel, cmp.Or(m.Available, m.Next)
 			if r.isSoaking(*m) {
 				m.Starts++

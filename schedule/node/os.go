@@ -230,7 +230,9 @@ func (u OSUpdates) Rollback(ctx context.Context) (version string, err error) {
 		case m.Running != version:
 		case m.Previous == "":
 			stuck = append(stuck, name)
-		case max(m.PreviousLevel, firstImageLevel) < u.client.id.Level():
+		case m.PreviousLevel == 0:
+			return "", fmt.Errorf("%s does not know whether version %s can open the cluster's data: publish a corrected version", name, m.Previous)
+		case m.PreviousLevel < u.client.id.Level():
 			return "", fmt.Errorf("version %s on %s is too old for cluster level %d: publish a corrected version", m.Previous, name, u.client.id.Level())
 		default:
 			able = true
@@ -247,6 +249,3 @@ func (u OSUpdates) Rollback(ctx context.Context) (version string, err error) {
 	}
 	return version, errors.Join(err, u.checkHalt(ctx))
 }
-
-// firstImageLevel is the cluster level that every version of the image supports.
-const firstImageLevel = 1

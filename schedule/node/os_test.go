@@ -158,6 +158,21 @@ func TestUpdatesShowInTheStatusAndOnThePage(t *testing.T) {
 	awaitStatus(t, a, "a up; web.service is working on a")
 }
 
+func TestAMachineThatHasUpdatedBeforeItJoinedCanRollBack(t *testing.T) {
+	ctx, conn, cfg, im := limited(t), startBus(t), config(t, "a"), &image{disk: rollout.Versions{Running: "1"}}
+	cfg.Dir += "/node"
+	cfg.PageReaders = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	serveUpdates(t, cfg, im, conn)()
+	a := start(t, cfg, nil)
+	im.disk = rollout.Versions{Running: "2", Previous: "1"}
+	serveUpdates(t, cfg, im, conn)
+	awaitPage(t, a, cfg, "<th>a<td>2<")
+	if got := must(a.OSUpdates("").Rollback(ctx)); got != "2" {
+		t.Errorf("the rollback has condemned version %s", got)
+	}
+	awaitPage(t, a, cfg, "waits for its reboot into 1")
+}
+
 func awaitPage(t *testing.T, n *node.Node, cfg node.Config, want string) {
 	t.Helper()
 	browser := http.Client{Transport: &http.Transport{TLSClientConfig: n.Identity().Client()}}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/rollout"
@@ -63,6 +64,10 @@ func RunOSUpdates(ctx context.Context, cfg Config, o OSConfig) error {
 		}
 	}()
 	agent := rollout.Config{Image: o.Image, Settings: o.Settings, Logger: cfg.Logger}
+	var err error
+	if agent.PreviousLevel, err = noteLevel(ctx, filepath.Clean(cfg.Dir)+".levels", o.Image); err != nil && cfg.Logger != nil {
+		cfg.Logger.Warn("failed to record the cluster level of this version", "err", err) // a rollback is refused then
+	}
 	if before == nil {
 		store := memory.New()
 		defer store.Close()
@@ -90,6 +95,28 @@ func RunOSUpdates(ctx context.Context, cfg Config, o OSConfig) error {
 		return nil
 	}
 	return err
+}
+
+// noteLevel records the kv.MaxLevel of the running version in a file, and returns that of the earlier
+// version, or 0. The file is outside the folder of the node, because a machine may update before it joins.
+func noteLevel(ctx context.Context, file string, image rollout.Image) (previous int, err error) {
+	v, err := image.Versions(ctx)
+	if err != nil {
+		return 0, err
+	}
+	var levels map[string]int
+	if old, err := os.ReadFile(file); err == nil {
+		_ = json.Unmarshal(old, &levels) // a damaged file is replaced
+	}
+	if previous = levels[v.Previous]; levels[v.Running] == kv.MaxLevel {
+		return previous, nil
+	}
+	next := map[string]int{v.Running: kv.MaxLevel}
+	if previous != 0 {
+		next[v.Previous] = previous
+	}
+	text, _ := json.Marshal(next) // cannot fail
+	return previous, atomicfile.Write(file, bytes.NewReader(text), atomicfile.Options{Mode: 0o644, Sync: true})
 }
 
 // keepFresh lets a Client that runs for months learn of new machines and members.
