@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/unit/systemd"
 )
 
 var (
@@ -26,7 +25,7 @@ var (
 )
 
 func openClient() (*node.Client, error) {
-	c, err := node.Connect(node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Progress: progress})
+	c, err := node.Connect(clientConfig())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, explainNoCluster()

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/fleetd"
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/fleet"
@@ -52,6 +53,8 @@ type config struct {
 		Members      int
 		ReplaceAfter time.Duration `yaml:"replace-after"`
 		Users        []string
+
+		ElectionTimeout time.Duration `yaml:"election-timeout"`
 	}
 	Network struct {
 		Enabled bool
@@ -130,6 +133,10 @@ func (c *config) check() (err error) {
 		return errors.New("store.members must be 1, 3, 5 or 7")
 	case c.Store.ReplaceAfter < 5*time.Second:
 		return errors.New("store.replace-after must be at least 5s")
+	case c.Store.ElectionTimeout < cluster.DefaultElectionTimeout || c.Store.ElectionTimeout > 30*time.Second:
+		return errors.New("store.election-timeout must be from 1.25s to 30s")
+	case c.Store.ElectionTimeout > cluster.DefaultElectionTimeout && c.Machine.TTL < 8*c.Store.ElectionTimeout:
+		return fmt.Errorf("with this store.election-timeout, machine.ttl must be at least %v", 8*c.Store.ElectionTimeout)
 	case !slices.Contains([]string{"wireguard", "vxlan", "host-gw"}, c.Network.Backend):
 		return errors.New("network.backend must be wireguard, vxlan or host-gw")
 	case !c.Network.Range.Addr().Is4() || c.Network.Range.Bits() > 22:
@@ -167,10 +174,19 @@ func (c *config) userIDs() (ids []uint32, failed error) {
 	return ids, failed
 }
 
+// clientConfig returns the configuration for a process beside the daemon. It must work with a broken file.
+func clientConfig() node.Config {
+	cfg := node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Progress: progress}
+	if c, err := loadConfig(configFile); err == nil {
+		cfg.ElectionTimeout = c.Store.ElectionTimeout
+	}
+	return cfg
+}
+
 // node returns the configuration of the node, without the users of the gateway.
 func (c *config) node() node.Config {
 	cfg := node.Config{
-		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
+		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, ElectionTimeout: c.Store.ElectionTimeout, Gateway: &node.GatewayConfig{},
 		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress, Alert: c.Alert,
 		Reboot: &node.RebootConfig{

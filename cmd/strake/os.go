@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/unit/systemd"
 )
 
 type osCmd struct {
@@ -105,7 +104,9 @@ func (cmd osUpdateCmd) follow(ctx context.Context, c *node.Client, err error) er
 
 func (osDaemonCmd) Run(ctx context.Context) error {
 	health := ""
-	return node.RunOSUpdates(ctx, node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Logger: service.Logger(os.Stderr, false)}, node.OSConfig{
+	cfg := clientConfig()
+	cfg.Logger, cfg.Progress = service.Logger(os.Stderr, false), nil
+	return node.RunOSUpdates(ctx, cfg, node.OSConfig{
 		Healthy: func(ctx context.Context) error { return probe.Command(health)(ctx) },
 		Settings: func() (rollout.Settings, error) {
 			c, err := loadConfig(configFile)

@@ -19,6 +19,9 @@ store:
   members: 3
   ## Time after which this machine replaces a member that is down.
   replace-after: 5m
+  ## Time without a heartbeat of the leader before an election. Raise it on all machines if they or their
+  ## network are slow. The other timeouts between them grow with it; machine.ttl must be 8 times as long.
+  election-timeout: 1.25s
   ## Local users who may use the etcd API at 127.0.0.1:2379. Each of them controls the cluster.
   users: [root]
 

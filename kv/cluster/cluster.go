@@ -79,13 +79,25 @@ type Config struct {
 	// than a reboot. Default: 5 min.
 	ReplaceAfter time.Duration
 	// Interval is the time between two checks of the members. A member counts as down after five
-	// intervals. Default: 1 s.
+	// intervals. Default: 1 s, scaled.
 	Interval time.Duration
+	// ElectionTimeout is how long a member waits for a heartbeat of the leader. Raise it on all machines if
+	// they or their network are slow: the heartbeats, the checks and the timeouts of requests grow with it.
+	// Default and minimum: [DefaultElectionTimeout].
+	ElectionTimeout time.Duration
 	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level
 	// rises as soon as all machines support it.
 	LevelHolder LevelHolder
 	// Logger receives changes of the members, and errors. Default: no logging.
 	Logger *slog.Logger
+}
+
+// DefaultElectionTimeout suits a local network.
+const DefaultElectionTimeout = 1250 * time.Millisecond
+
+// Scale returns a time that suits the default, grown in proportion to ElectionTimeout.
+func (c Config) Scale(d time.Duration) time.Duration {
+	return time.Duration(float64(d) * max(float64(c.ElectionTimeout)/float64(DefaultElectionTimeout), 1))
 }
 
 func (c Config) dataDir() string { return filepath.Join(c.Dir, "store") }
@@ -103,7 +115,8 @@ func (c Config) member(self trust.Machine) member.Config {
 		Name: self.Name, DataDir: c.dataDir(), AdvertisePeerURLs: c.peerURLs(self),
 		AdvertiseClientURLs: []string{c.gatewayURL(self.Addr)}, Logger: c.Logger,
 		CacheBytes: 4 << 20, LogRetainBytes: 8 << 20, // the memory of these machines is for their units
-		HeartbeatInterval: 250 * time.Millisecond, ElectionTimeout: 1250 * time.Millisecond, // heartbeats are most of the work of an idle machine
+		// Heartbeats are most of the work of an idle machine.
+		HeartbeatInterval: c.Scale(DefaultElectionTimeout) / 5, ElectionTimeout: c.Scale(DefaultElectionTimeout),
 	}
 }
 
@@ -123,7 +136,7 @@ type Node struct {
 // New returns a Node. It does no I/O.
 func New(cfg Config, id *trust.Identity) (*Node, error) {
 	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, 5*time.Minute)
-	cfg.Interval = cmp.Or(cfg.Interval, time.Second)
+	cfg.Interval = cmp.Or(cfg.Interval, cfg.Scale(time.Second))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Dir == "" || cfg.ReplaceAfter < 0 || cfg.Interval < 0 {
 		return nil, errors.New("cluster config: Dir is missing, or a duration is negative")
@@ -135,7 +148,7 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 	n.transport = n.newTransport()
 	var err error
 	n.client, err = client.New(client.Config{
-		Endpoints: n.endpoints(id.Self()), Transport: n.transport, Quorum: true, Timeout: requestTimeout, WatchRenewal: 5 * time.Second,
+		Endpoints: n.endpoints(id.Self()), Transport: n.transport, Quorum: true, Timeout: cfg.Scale(requestTimeout), WatchRenewal: cfg.Scale(5 * time.Second),
 	})
 	return n, err
 }
@@ -145,13 +158,14 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 const requestTimeout = 3 * time.Second
 
 // dialer notices within three seconds that an idle connection, such as a watch, has lost its peer.
-func dialer() *net.Dialer {
-	return &net.Dialer{Timeout: 1500 * time.Millisecond, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2}}
+func (c Config) dialer() *net.Dialer {
+	second := c.Scale(time.Second)
+	return &net.Dialer{Timeout: second * 3 / 2, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: second, Interval: second, Count: 2}}
 }
 
 func (n *Node) newTransport() *http.Transport {
 	return &http.Transport{
-		DialContext: dialer().DialContext, TLSClientConfig: n.id.Client(), TLSHandshakeTimeout: requestTimeout,
+		DialContext: n.cfg.dialer().DialContext, TLSClientConfig: n.id.Client(), TLSHandshakeTimeout: n.cfg.Scale(requestTimeout),
 		MaxIdleConnsPerHost: 32, IdleConnTimeout: 30 * time.Second,
 	}
 }
@@ -253,7 +267,7 @@ func (n *Node) statusOf(dir kv.Node, members []kv.Member) (s Status, err error) 
 }
 
 func (n *Node) members(ctx context.Context) (all []kv.Member, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.Scale(requestTimeout))
 	defer cancel()
 	var body bytes.Buffer
 	if err = n.get(ctx, membersPath, &body); err == nil {

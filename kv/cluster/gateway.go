@@ -113,7 +113,7 @@ func (n *Node) route(r *httputil.ProxyRequest) {
 
 // dialMember connects to a member. For anyMember, it tries the machines in the order of the client.
 func (n *Node) dialMember(ctx context.Context, network, address string) (net.Conn, error) {
-	d := tls.Dialer{NetDialer: dialer(), Config: n.id.Client()}
+	d := tls.Dialer{NetDialer: n.cfg.dialer(), Config: n.id.Client()}
 	if address != anyMember {
 		return d.DialContext(ctx, network, address)
 	}

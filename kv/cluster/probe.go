@@ -25,7 +25,7 @@ var ErrNoQuorum = errors.New("no quorum: this machine does not reach a majority 
 // CheckQuorum asks all machines at once, and returns ErrNoQuorum after at most four seconds. That is
 // enough for an election. A request to Store fails later, because it tries one machine after the other.
 func (n *Node) CheckQuorum(ctx context.Context) error {
-	if !n.findMember(ctx, membersPath, 4*time.Second) {
+	if !n.findMember(ctx, membersPath, n.cfg.Scale(4*time.Second)) {
 		return cmp.Or(ctx.Err(), ErrNoQuorum)
 	}
 	return nil
@@ -41,7 +41,7 @@ func (n *Node) findMember(ctx context.Context, path string, limit time.Duration)
 
 // answers reports whether the member on a machine has a quorum and all acknowledged writes.
 func (n *Node) answers(ctx context.Context, m trust.Machine) bool {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.Scale(requestTimeout))
 	defer cancel()
 	return m.Addr.IsValid() && n.serves(ctx, m, membersPath)
 }
@@ -101,7 +101,7 @@ func (c Config) ports(m trust.Machine) []string {
 // CheckPorts returns an error unless this machine reaches both ports of the store on a member or a spare.
 // A spare of version 0.1.0 does not listen.
 func (n *Node) CheckPorts(ctx context.Context, m trust.Machine) error {
-	d := tls.Dialer{NetDialer: dialer(), Config: n.id.Client()}
+	d := tls.Dialer{NetDialer: n.cfg.dialer(), Config: n.id.Client()}
 	d.Config.NextProtos = []string{probeProtocol, "http/1.1"}
 	for _, address := range n.cfg.ports(m) {
 		conn, err := d.DialContext(ctx, "tcp", address)

@@ -147,7 +147,7 @@ func (c *controller) check(ctx context.Context) error {
 	c.broken.Store(localErr != nil && ctx.Err() == nil)
 	portErr := c.holdPorts(ctx)
 	if local := c.local.Load(); local != nil {
-		localErr = local.heartbeat(ctx, 5*c.cfg.Interval)
+		localErr = local.heartbeat(ctx, 5*c.cfg.Interval, c.cfg.Scale(requestTimeout))
 		local.works.Store(localErr == nil)
 		if c.cutOff.Store(localErr != nil); localErr == nil {
 			c.downSince = nil
@@ -352,8 +352,8 @@ func (c *controller) stopMember() {
 	}
 }
 
-func (m *localMember) heartbeat(ctx context.Context, ttl time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+func (m *localMember) heartbeat(ctx context.Context, ttl, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := m.renewLease(ctx, ttl)
 	if errors.Is(err, errors.ErrUnsupported) {

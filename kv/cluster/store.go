@@ -29,7 +29,7 @@ type leaseStore interface {
 // the other members, unless the request may have had an effect and is not repeatable.
 func near[T any](ctx context.Context, s nearStore, repeatable bool, request func(context.Context, leaseStore) (T, error)) (T, error) {
 	if local := s.node.local.Load(); local != nil && local.works.Load() {
-		limited, cancel := context.WithTimeout(ctx, requestTimeout)
+		limited, cancel := context.WithTimeout(ctx, s.node.cfg.Scale(requestTimeout))
 		defer cancel()
 		result, err := request(limited, local.Member)
 		if !errors.Is(err, kv.ErrInternal) || ctx.Err() != nil {

@@ -156,7 +156,7 @@ func (c *Client) checkMembers(ctx context.Context, except ...trust.Machine) erro
 }
 
 func (c *Client) report(ctx context.Context, m trust.Machine) (r Report, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, 3*time.Second, errors.New("timeout"))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.cluster().Scale(3*time.Second), errors.New("timeout"))
 	defer cancel()
 	err = c.call(ctx, m, http.MethodGet, reportPath, nil, &r)
 	return r, err

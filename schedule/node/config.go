@@ -42,6 +42,9 @@ type Config struct {
 	Members int
 	// ReplaceAfter is how long a member must be down before this machine replaces it. Default: 5 min.
 	ReplaceAfter time.Duration
+	// ElectionTimeout is that of [cluster.Config], for slow machines or networks. TTL must be at least
+	// eight times as long, and defaults to that.
+	ElectionTimeout time.Duration
 
 	// Metadata are labels by which units select machines. Default: none.
 	Metadata map[string]string
@@ -136,7 +139,7 @@ type GatewayConfig struct {
 
 func (c *Config) fill() error {
 	c.Ports = Ports{cmp.Or(c.Ports.Client, 2379), cmp.Or(c.Ports.Peer, 2380), cmp.Or(c.Ports.API, 49153)}
-	c.Members, c.TTL, c.PortRange = cmp.Or(c.Members, 3), cmp.Or(c.TTL, 10*time.Second), cmp.Or(c.PortRange, [2]uint16{20000, 20999})
+	c.Members, c.TTL, c.PortRange = cmp.Or(c.Members, 3), cmp.Or(c.TTL, c.cluster().Scale(10*time.Second)), cmp.Or(c.PortRange, [2]uint16{20000, 20999})
 	if c.DeadAfter == 0 && c.TTL > 10*time.Second {
 		c.DeadAfter = c.TTL
 	}
@@ -165,6 +168,8 @@ func (c *Config) check() (err error) {
 		return errors.New("set only one of Systemd and Runner")
 	case c.TTL < time.Second || c.ReplaceAfter < 0:
 		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
+	case c.ElectionTimeout > cluster.DefaultElectionTimeout && c.TTL < 8*c.ElectionTimeout:
+		return errors.New("TTL is less than eight times ElectionTimeout")
 	case c.DeadAfter < lookout.MinDeadAfter:
 		return fmt.Errorf("DeadAfter is less than %v", lookout.MinDeadAfter)
 	case c.PortRange[0] == 0 || c.PortRange[0] > c.PortRange[1]:
@@ -189,7 +194,7 @@ func (c *NetworkConfig) encode() string {
 
 func (c *Config) cluster() cluster.Config {
 	return cluster.Config{
-		Dir: c.Dir, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter,
+		Dir: c.Dir, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter, ElectionTimeout: c.ElectionTimeout,
 		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program, new(osHold)}, Logger: c.Logger,
 	}
 }

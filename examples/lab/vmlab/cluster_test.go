@@ -32,7 +32,8 @@ write_files:
   - path: /etc/strake.yaml
     content: |
       reboot: {windows: ""}
-      machine: {ttl: 30s}
+      machine: {ttl: 80s}
+      store: {election-timeout: 10s, replace-after: 1h}
   - path: /etc/coreos/update.conf
     content: SOAK=30s
 %s
