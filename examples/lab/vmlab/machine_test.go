@@ -137,7 +137,8 @@ func (m *machine) connect() error {
 
 // try runs a script as root, through SSH as the user core.
 func (m *machine) try(script string) (string, error) {
-	if m.client == nil {
+	isNew := m.client == nil
+	if isNew {
 		if err := m.connect(); err != nil {
 			return "", err
 		}
@@ -147,7 +148,9 @@ func (m *machine) try(script string) (string, error) {
 	defer limit.Stop()
 	session, err := client.NewSession()
 	if err != nil {
-		m.disconnect()
+		if m.disconnect(); !isNew { // the machine may have rebooted since the last script
+			return m.try(script)
+		}
 		return "", err
 	}
 	defer session.Close()
