@@ -97,8 +97,10 @@ func RunOSUpdates(ctx context.Context, cfg Config, o OSConfig) error {
 	return err
 }
 
-// noteLevel records the kv.MaxLevel of the running version in a file, and returns that of the earlier
-// version, or 0. The file is outside the folder of the node, because a machine may update before it joins.
+// noteLevel writes the running version's kv.MaxLevel to a file. It returns the previous version's level,
+// or 0 if the file lacks it.
+//
+// The file is outside the folder of the node, because a machine may update before it joins.
 func noteLevel(ctx context.Context, file string, image rollout.Image) (previous int, err error) {
 	v, err := image.Versions(ctx)
 	if err != nil {
