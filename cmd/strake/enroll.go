@@ -11,7 +11,6 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/unit/systemd"
 )
 
 // Package cloudconfig writes the unit, which runs enrollCmd.
@@ -57,7 +56,9 @@ func (cmd enrollCmd) Run(ctx context.Context) error {
 		}
 		return systemctl(ctx, "start", "network-online.target") // the routes choose the address
 	}
-	err = e.Run(ctx, node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Logger: service.Logger(os.Stderr, false)})
+	cfg := clientConfig()
+	cfg.Progress, cfg.Logger = nil, service.Logger(os.Stderr, false)
+	err = e.Run(ctx, cfg)
 	switch {
 	case ctx.Err() != nil: // systemd stops the unit; the next start continues
 		return nil

@@ -83,9 +83,9 @@ func (n *Node) canServe(r *http.Request) bool {
 		return true
 	}
 	if needsQuorum(r) {
-		return n.findMember(r.Context(), membersPath, time.Second)
+		return n.findMember(r.Context(), membersPath, n.cfg.Scale(time.Second))
 	}
-	return n.Member() != nil || n.findMember(r.Context(), "/version", time.Second)
+	return n.Member() != nil || n.findMember(r.Context(), "/version", n.cfg.Scale(time.Second))
 }
 
 func needsQuorum(r *http.Request) bool {
