@@ -12,7 +12,7 @@
 //
 // A [Host] is a network namespace with one address. You start processes in it, and dial and
 // listen from it. All packets between hosts pass through the [Network], which applies the [Link]
-// of that direction.
+// of that direction. A [Segment] connects hosts by Ethernet instead.
 //
 // It needs root and Linux with /dev/net/tun, but neither netem nor nftables. When the test
 // process ends, even by SIGKILL, the kernel removes the namespaces and kills their processes.
@@ -303,6 +303,10 @@ func setUp(socket int, name string) error {
 
 // Namespace returns the network namespace of the host. It is open until the network is closed.
 func (h *Host) Namespace() *os.File { return h.ns }
+
+// Do calls f on a thread inside the host. Sockets and processes that f creates belong to the host.
+// Goroutines that f starts run outside it.
+func (h *Host) Do(f func() error) error { return h.inside(f) }
 
 // Addr returns the host's address.
 func (h *Host) Addr() netip.Addr { return h.addr }
