@@ -14,7 +14,8 @@ import (
 //	0  version 0.1.0
 //	1  new unit options, and stored moves; log entries, data directories and backups name their level
 //	2  leases
-const MaxLevel = 2
+//	3  services: the unit options AtMostOnce=, Expose= and Host=, and moves that start first
+const MaxLevel = 3
 
 // KeepUnknownFields lets a program change a JSON value without dropping the fields that a later version
 // has added. Decode the stored value, and encode it before and after your change. KeepUnknownFields

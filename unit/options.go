@@ -95,6 +95,13 @@ type Options struct {
 	// When its file is replaced, a unit must become healthy within HealthTimeout (0 means 2 min)
 	// and stay healthy for HealthGrace (0 means 5 s). Otherwise the file is rolled back.
 	HealthTimeout, HealthGrace time.Duration
+
+	// AtMostOnce is the TTL of the lease without which the unit does not run. 0 means that it needs none.
+	AtMostOnce time.Duration
+	// Routes are the values of Expose= and Host=. A unit that has some is "served".
+	Routes []Route
+	// DrainTimeout is the longest wait for open connections before a served unit stops.
+	DrainTimeout time.Duration
 }
 
 // Condition is a condition on machine metadata. Package schedule/constraint
@@ -173,10 +180,11 @@ var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
+	"AtMostOnce", "Expose", "Host", "DrainTimeout",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1}
+var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option.
@@ -233,6 +241,7 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	r.placement(&o)
 	r.podman(&o)
 	r.rollout(&o)
+	r.service(&o)
 	o.Secrets = r.secrets()
 	r.checkNewRules(o)
 	if r.err != nil {
@@ -345,6 +354,7 @@ func (r *optionReader) checkNewRules(o Options) {
 		{"Spread", "Global", o.Global && len(o.Spread) > 0},
 		{"MaxPerMachine", "Global", o.Global && o.MaxPerMachine > 0},
 		{"Once", "Global", o.Global && o.Once},
+		{"AtMostOnce", "Global", o.Global && o.AtMostOnce > 0},
 		{"Pin", "Global", o.Global && o.PinFirst},
 		{"Ports", "Global: dynamic ports are given to one machine", o.Global && o.DynamicPorts > 0},
 		{"Spread", "MachineID", o.MachineID != "" && len(o.Spread) > 0},

@@ -135,6 +135,24 @@ type HealthChecker interface {
 	HealthCheck(name string) func(context.Context) error
 }
 
+// Fencer is a Runner that can end a unit at a deadline, even if this program is dead or frozen by then.
+// Each unit has a guard: another unit, which runs only until the deadline. Give the unit BindsTo= and
+// After= on it.
+type Fencer interface {
+	// Guard returns the name of a unit's guard.
+	Guard(name string) string
+	// Permit calls renew. If that succeeds, the deadline of the unit is d after the begin of the call.
+	// In no case is it later. The unit has no process FenceTime after its deadline.
+	Permit(ctx context.Context, name string, d time.Duration, renew func(context.Context) error) error
+	// Forbid ends the deadline of a unit now.
+	Forbid(name string) error
+	// WasFenced reports whether the guard has ended the unit since its last start.
+	WasFenced(name string) bool
+}
+
+// FenceTime is the longest time that a unit lives after its deadline, see [Fencer].
+const FenceTime = 4 * time.Second
+
 // Fetcher is a Runner whose units need downloads, such as images.
 type Fetcher interface {
 	// Fetch gets what the start of a unit would download. It changes no loaded unit, and may take long.

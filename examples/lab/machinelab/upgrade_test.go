@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/kv"
 )
 
 // lastRelease is the commit of version 0.1.0.
@@ -106,17 +107,17 @@ $ strake status && ! fleetctl apply new && ! fleetctl start new/untied.service &
 ^Cluster level: 0\n  m2 holds back level 1
 untied.service: line 4: Untie needs cluster level 1
 $ old/strake upgrade strake`)
-	awaitOutput(t, m, "strake status | grep level", "Cluster level: 2")
+	awaitOutput(t, m, "strake status | grep level", fmt.Sprint("Cluster level: ", kv.MaxLevel))
 	transcript(t, m, `
 $ test -x /usr/bin/mk-docker-opts.sh && fleetctl apply new && ! strake upgrade old/strake
-upgrade stopped at m3: that version is too old for cluster level 2`)
+upgrade stopped at m3: that version is too old for cluster level `+fmt.Sprint(kv.MaxLevel))
 	check()
 
 	run(t, m, "fleetctl destroy db@3.container www@3")
 	run(t, s.machines[2], "strake leave --force")
 	transcript(t, s.machines[2], `
 $ ! old/`+strings.TrimSpace(run(t, m, "strake token"))+`
-join refused: the cluster has level 2, this version supports 0`)
+join refused: the cluster has level `+fmt.Sprint(kv.MaxLevel)+`, this version supports 0`)
 }
 
 func TestAMachineRollsBackToTheLastRelease(t *testing.T) {

@@ -1,0 +1,233 @@
+package unit
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// Route is a way on which clients reach a unit: a value of Expose= or of Host=.
+type Route struct {
+	Frontend
+	// Target is the TCP port of the unit on its machine. 0 means its first dynamic port.
+	Target uint16
+}
+
+// Frontend is the side of a Route that clients use. It has a Host or a Port.
+type Frontend struct {
+	// Host is a DNS name for HTTPS, in lower case.
+	Host string `json:"host,omitempty"`
+	// Addr is a floating address. Without it, all machines have the Port.
+	Addr netip.Addr `json:"address,omitzero"`
+	Port uint16     `json:"port,omitempty"`
+}
+
+// String returns "https://shop.example.com", "192.0.2.10:80" or "*:80".
+func (f Frontend) String() string {
+	switch {
+	case f.Host != "":
+		return "https://" + f.Host
+	case f.Addr.IsValid():
+		return netip.AddrPortFrom(f.Addr, f.Port).String()
+	}
+	return fmt.Sprint("*:", f.Port)
+}
+
+const (
+	// MinLease is the shortest value of Options.AtMostOnce, and the meaning of AtMostOnce=yes.
+	MinLease = 20 * time.Second
+	// DefaultDrainTimeout is the default of the option DrainTimeout.
+	DefaultDrainTimeout = 30 * time.Second
+)
+
+// service reads AtMostOnce=, Expose=, Host= and DrainTimeout=. It needs the ports of the unit.
+func (r *optionReader) service(o *Options) {
+	r.atMostOnce(o)
+	for _, key := range []string{"Expose", "Host"} {
+		parse := parseExpose
+		if key == "Host" {
+			parse = parseHost
+		}
+		for _, v := range r.newFields(key) {
+			route, err := parse(v.text)
+			if err == nil {
+				err = r.addRoute(o, route)
+			}
+			if err != nil {
+				r.fail(v, "%q %v", v.text, err)
+			}
+		}
+	}
+	if d := r.duration("DrainTimeout"); o.Routes != nil {
+		o.DrainTimeout = cmp.Or(d, DefaultDrainTimeout)
+	}
+	for _, v := range r.newValues("DrainTimeout") {
+		if len(r.values([]string{"Expose", "Host"})) == 0 {
+			r.warn(v.key, v.line, "DrainTimeout has no effect without Expose= or Host=")
+		}
+	}
+}
+
+func (r *optionReader) runsProcesses() bool {
+	return slices.Contains([]string{".service", ".container", ".pod", ".kube"}, r.name.Suffix())
+}
+
+func (r *optionReader) atMostOnce(o *Options) {
+	var last value
+	for _, last = range r.newValues("AtMostOnce") {
+		word := strings.ToLower(last.text)
+		d, err := ParseDuration(last.text)
+		switch {
+		case slices.Contains(yesWords, word):
+			o.AtMostOnce = MinLease
+		case slices.Contains(noWords, word):
+			o.AtMostOnce = 0
+		case err != nil || d < MinLease || d > time.Hour:
+			r.fail(last, "%q is neither yes, no, nor a time from 20s to 1h", last.text)
+		default:
+			o.AtMostOnce = d
+		}
+	}
+	if o.AtMostOnce == 0 {
+		return
+	}
+	if !r.runsProcesses() {
+		r.fail(last, "works only in a .service, .container, .pod or .kube file")
+	}
+	if why := r.escapesKill(); why != "" {
+		r.warn(last.key, last.line, "AtMostOnce cannot kill all processes of this unit, so a slow stop may overlap with the next copy: "+why)
+	}
+}
+
+var containerCommand = regexp.MustCompile(`\b(docker|podman)([ -]compose\b|\s+(container\s+)?(run|start)\b)`)
+
+// escapesKill returns why processes of the unit may be outside of its control group, or outlive it.
+func (r *optionReader) escapesKill() string {
+	for _, part := range bundleOf(string(r.name), r.file).Parts {
+		command := strings.Join(part.Values("Service", "ExecStart"), " ")
+		switch mode := part.Value("Service", "KillMode"); {
+		case r.name.Suffix() == ".kube":
+			return "Podman runs its containers outside of the unit"
+		case mode == "none" || mode == "process":
+			return "it has KillMode=" + mode
+		case containerCommand.MatchString(command) && !strings.Contains(command, "--cgroups=split"):
+			return "its container runs outside of the unit; use a .container file"
+		case part.HasContainers() && cmp.Or(part.Get("CgroupsMode"), "split") != "split":
+			return "it has CgroupsMode=" + part.Get("CgroupsMode")
+		}
+	}
+	return ""
+}
+
+// parseExpose parses "[ADDRESS:]PORT[:TARGET]".
+func parseExpose(text string) (route Route, err error) {
+	errSyntax := errors.New("is not [ADDRESS:]PORT[:TARGET], such as 192.0.2.10:80 or [2001:db8::10]:80:8080")
+	address, ports := "", text
+	if rest, isIPv6 := strings.CutPrefix(text, "["); isIPv6 {
+		address, ports, _ = strings.Cut(rest, "]:")
+	} else if strings.Contains(text, ".") {
+		address, ports, _ = strings.Cut(text, ":")
+	}
+	if strings.HasSuffix(ports, "/udp") {
+		return route, errors.New("is not possible: only TCP is balanced")
+	}
+	if ports != text {
+		if route.Addr, err = netip.ParseAddr(address); err != nil {
+			return route, errSyntax
+		}
+		if !route.Addr.IsGlobalUnicast() || route.Addr.Is4In6() || route.Addr.Zone() != "" {
+			return route, errors.New("needs a free address in the subnet of the machines; leave it out to use the port on all machines")
+		}
+	}
+	port, target, hasTarget := strings.Cut(strings.TrimSuffix(ports, "/tcp"), ":")
+	if route.Port, route.Target = portNumber(port), portNumber(target); route.Port == 0 || hasTarget && route.Target == 0 {
+		return route, errSyntax
+	}
+	return route, nil
+}
+
+var hostName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+// maxHost leaves room for the prefix of the secret that has the certificate.
+const maxHost = 124
+
+// parseHost parses "NAME[:TARGET]".
+func parseHost(text string) (route Route, err error) {
+	name, target, hasTarget := strings.Cut(text, ":")
+	route.Host, route.Target = strings.TrimSuffix(name, "."), portNumber(target)
+	isASCII := !strings.ContainsFunc(name, func(c rune) bool { return c > 127 }) // some other letters have a lower case in ASCII
+	if route.Host = strings.ToLower(route.Host); !isASCII || !hostName.MatchString(route.Host) || len(route.Host) > maxHost || hasTarget && route.Target == 0 {
+		return route, fmt.Errorf("is not NAME[:TARGET], such as shop.example.com: use up to %d ASCII letters, digits, hyphens and dots", maxHost)
+	}
+	return route, nil
+}
+
+// portNumber returns 0 for invalid text.
+func portNumber(text string) uint16 {
+	n, err := strconv.ParseUint(text, 10, 16)
+	if err != nil {
+		return 0
+	}
+	return uint16(n)
+}
+
+// addRoute completes the target of a route, and reserves it.
+func (r *optionReader) addRoute(o *Options, route Route) error {
+	first := slices.IndexFunc(o.Ports, func(p Port) bool { return !p.UDP })
+	if route.Target == 0 && first >= 0 {
+		route.Target = o.Ports[first].Number
+	}
+	target := Port{Number: route.Target}
+	isKnown := slices.Contains(o.Ports, target)
+	switch {
+	case !r.runsProcesses() && r.name.Suffix() != ".socket":
+		return errors.New("works only in a .service, .socket, .container, .pod or .kube file")
+	case r.name.IsTemplate() && r.hasOpenPorts(): // each instance is checked
+		return nil
+	case route.Target == 0 && (o.DynamicPorts == 0 || r.name.IsQuadlet()):
+		return errors.New("needs the port of the unit on its machine: add Ports=, or PublishPort= with a port of the host")
+	case !isKnown && r.name.IsQuadlet() && !r.usesHostNetwork():
+		return fmt.Errorf("needs a published port as its target, but no PublishPort= has the host port %d", route.Target)
+	case r.isOnLoopback(route.Target):
+		return fmt.Errorf("needs port %d on all addresses: remove the address from PublishPort=", route.Target)
+	case route.Host == "" && !route.Addr.IsValid() && (route.Port == route.Target || slices.Contains(o.Ports, Port{Number: route.Port})):
+		return fmt.Errorf("takes port %d on all machines, so the unit must listen on another one", route.Port)
+	case slices.ContainsFunc(o.Routes, func(other Route) bool { return other.Frontend == route.Frontend }):
+		return errors.New("occurs twice")
+	}
+	if o.Routes = append(o.Routes, route); !isKnown && route.Target != 0 {
+		o.Ports = append(o.Ports, target)
+	}
+	return nil
+}
+
+// hasOpenPorts reports whether the ports of a template depend on the instance.
+func (r *optionReader) hasOpenPorts() bool {
+	ports := append(texts(r.values([]string{"Ports"})), bundleOf(string(r.name), r.file).Parts[0].All("PublishPort")...)
+	return strings.Contains(strings.Join(append(ports, r.file.Values("Socket", "ListenStream")...), ""), "%")
+}
+
+func (r *optionReader) usesHostNetwork() bool {
+	return slices.Contains(podman.Words(bundleOf(string(r.name), r.file).Parts[0].All("Network", "--network", "--net")...), "host")
+}
+
+// isOnLoopback reports whether only the machine itself can reach a published port.
+func (r *optionReader) isOnLoopback(port uint16) (only bool) {
+	for _, text := range bundleOf(string(r.name), r.file).Parts[0].All("PublishPort") {
+		host, _, _ := cutLast(r.expand(text), ":")
+		if a, err := netip.ParseAddrPort(host); err == nil && a.Port() == port && a.Addr().IsLoopback() {
+			only = true
+		} else if a.Port() == port || portNumber(host) == port {
+			return false
+		}
+	}
+	return only
+}
