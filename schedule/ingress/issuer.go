@@ -1,0 +1,346 @@
+package ingress
+
+import (
+	"cmp"
+	"context"
+	"crypto"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/crypto/acme"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
+)
+
+// Issuer orders and renews certificates. It accepts the CA's terms of service. A name is due if it has no
+// certificate, if two thirds of the lifetime have passed, or if the certificate is from another directory.
+// A certificate that the user has set is never due. For each name that is due, the issuer
+//
+//  1. waits for the time of the next try in the store,
+//  2. stores the time of the try after that, by compare-and-swap,
+//  3. orders the certificate in a goroutine of its own, and stores it as a secret,
+//  4. deletes the record of step 2, or adds the reason of the failure to it.
+//
+// Step 2 comes before the order. So a process that crashes again and again keeps the back-off, and only one
+// of two issuers begins an order. All state is in the store, so another machine can continue at any moment.
+type Issuer struct {
+	cfg     IssuerConfig // immutable
+	changed chan struct{}
+
+	mu       sync.Mutex
+	names    []string        // guarded by mu; nil before the first SetNames; the elements are immutable
+	ordering map[string]bool // guarded by mu
+}
+
+// IssuerConfig configures an [Issuer]. Secrets, Store and Key are required.
+type IssuerConfig struct {
+	// Directory is the URL of the CA's ACME directory. Default: Let's Encrypt.
+	Directory string
+	// Email is the contact of the account. A change reaches the CA with the next order.
+	Email string
+	// HTTPClient connects to the CA. Default: http.DefaultClient.
+	HTTPClient *http.Client
+	Secrets    Secrets
+	// Store holds the failure and the back-off of each name, in the directory Key. Deleting that
+	// directory makes the issuer try again within RetryDelay.
+	Store kv.Store
+	Key   string
+	// AccountDelay is the time that all proxies need to learn a new [Thumbprint]. An issuer orders
+	// nothing for this long after it first sees the account. Default: 15 seconds.
+	AccountDelay time.Duration
+	// RetryDelay follows the first failed order of a name. It doubles with each failure, up to 256 times
+	// its value. It is also the interval at which the issuer reads the secrets. Default: one minute.
+	RetryDelay time.Duration
+	// Now is the clock for expiry and back-off. Default: time.Now.
+	Now func() time.Time
+	// Logger receives the result of each order. Default: no log.
+	Logger *slog.Logger
+}
+
+const (
+	storeTimeout = 10 * time.Second
+	orderTimeout = 5 * time.Minute
+	// orderSpacing keeps many new names below the CA's limit of requests per second.
+	orderSpacing = 500 * time.Millisecond
+	// maxRetryAfter limits the harm of a wrong header. The longest limit of Let's Encrypt lasts a week.
+	maxRetryAfter = 8 * 24 * time.Hour
+)
+
+// NewIssuer returns an issuer without names.
+func NewIssuer(cfg IssuerConfig) *Issuer {
+	cfg.Directory = cmp.Or(cfg.Directory, acme.LetsEncryptURL)
+	cfg.AccountDelay, cfg.RetryDelay = cmp.Or(cfg.AccountDelay, 15*time.Second), cmp.Or(cfg.RetryDelay, time.Minute)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	return &Issuer{cfg: cfg, changed: make(chan struct{}, 1), ordering: map[string]bool{}}
+}
+
+// SetNames replaces the host names that need a certificate. It ignores names that fail [CheckName], and
+// never blocks. The secret of a removed name stays.
+func (i *Issuer) SetNames(names []string) {
+	valid := []string{}
+	for _, name := range names {
+		if CheckName(name) == nil {
+			valid = append(valid, strings.ToLower(name))
+		}
+	}
+	slices.Sort(valid)
+	valid = slices.Compact(valid)
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.names == nil || !slices.Equal(i.names, valid) {
+		i.names = valid
+		notify(i.changed)
+	}
+}
+
+// Run creates the key of the account if there is none, and orders certificates until ctx ends. Then it
+// returns nil, and may be called again. It fails only for an invalid IssuerConfig.
+func (i *Issuer) Run(ctx context.Context) error {
+	if i.cfg.Secrets == nil || i.cfg.Store == nil || kv.Clean(i.cfg.Key) == "/" {
+		return errors.New("the issuer needs Secrets, Store and Key")
+	}
+	var orders sync.WaitGroup
+	defer orders.Wait()
+	var thumbprint string
+	var known time.Time // when the proxies know the thumbprint
+	for ctx.Err() == nil {
+		delay := i.cfg.RetryDelay
+		key, current, err := i.account(ctx)
+		if err == nil {
+			if current != thumbprint {
+				thumbprint, known = current, time.Now().Add(i.cfg.AccountDelay)
+			}
+			if delay = time.Until(known); delay <= 0 {
+				delay, err = i.startOrders(ctx, key, &orders)
+			}
+		}
+		if err != nil && ctx.Err() == nil {
+			i.cfg.Logger.Warn("failed to check the certificates", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-i.changed:
+		case <-time.After(delay):
+		}
+	}
+	return nil
+}
+
+// startOrders does the steps 1 and 2 for all names. It returns the time until it has more to do.
+func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *sync.WaitGroup) (time.Duration, error) {
+	i.mu.Lock()
+	names := i.names
+	i.mu.Unlock()
+	delay := i.cfg.RetryDelay
+	attempts, err := i.attempts(ctx)
+	if err != nil || names == nil {
+		return delay, err
+	}
+	var errs []error
+	for name, a := range attempts {
+		// A removed name keeps its back-off, because it may return.
+		if !slices.Contains(names, name) && !i.isOrdering(name) && i.cfg.Now().After(a.NextTry) {
+			errs = append(errs, i.deleteAttempt(ctx, name, a))
+		}
+	}
+	for _, name := range names {
+		if i.isOrdering(name) {
+			continue
+		}
+		cert, err := i.certificate(ctx, name)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		a, now := attempts[name], i.cfg.Now()
+		if !i.isDue(cert) {
+			if !cert.Own {
+				delay = min(delay, cert.Renews.Sub(now))
+			}
+			errs = append(errs, i.deleteAttempt(ctx, name, a))
+			continue
+		}
+		if account := i.cfg.Directory + " " + i.cfg.Email; a.Account != account {
+			a = attempt{Account: account, index: a.index} // the change may have removed the cause
+		}
+		if now.Before(a.NextTry) {
+			delay = min(delay, a.NextTry.Sub(now))
+			continue
+		}
+		a.Count++
+		a.NextTry = now.Add(i.backoff(a.Count))
+		if a, err = i.putAttempt(ctx, name, a); err != nil {
+			errs = append(errs, ignoreConflict(err))
+			continue
+		}
+		i.setOrdering(name, true)
+		orders.Go(func() {
+			defer notify(i.changed)
+			defer i.setOrdering(name, false)
+			i.runOrder(ctx, key, name, a)
+		})
+		if err := wait.Sleep(ctx, orderSpacing); err != nil {
+			return delay, err
+		}
+	}
+	return delay, errors.Join(errs...)
+}
+
+// runOrder does the steps 3 and 4.
+func (i *Issuer) runOrder(ctx context.Context, key crypto.Signer, name string, a attempt) {
+	err := i.renew(ctx, key, name)
+	switch {
+	case ctx.Err() != nil:
+		return
+	case err == nil:
+		err = i.deleteAttempt(ctx, name, a)
+	default:
+		now := i.cfg.Now()
+		a.Failure, a.NextTry = oneLine(err.Error()), now.Add(i.backoff(a.Count))
+		if refusal, ok := errors.AsType[*acme.Error](err); ok {
+			a.NextTry = now.Add(max(i.backoff(a.Count), retryAfter(refusal.Header, now)))
+		}
+		i.cfg.Logger.Warn("failed to order a certificate", "host", name, "error", a.Failure, "retry", a.NextTry)
+		_, err = i.putAttempt(ctx, name, a)
+	}
+	if err = ignoreConflict(err); err != nil {
+		i.cfg.Logger.Warn("failed to store the result of an order", "host", name, "error", err)
+	}
+}
+
+// renew orders a certificate and stores it.
+func (i *Issuer) renew(ctx context.Context, key crypto.Signer, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	defer cancel()
+	bundle, err := i.order(ctx, key, name)
+	if err != nil {
+		return err
+	}
+	secret := append([]byte(orderedFrom+i.cfg.Directory+"\n"), bundle...)
+	// A CA limits the certificates for a name, so a short outage of the store must not lose this one.
+	var old Certificate
+	err = wait.Until(ctx, func() (err error) {
+		if old, err = i.certificate(ctx, name); err != nil || old.Own { // the user may have set one meanwhile
+			return err
+		}
+		return i.setSecret(ctx, SecretName(name), secret)
+	})
+	if err != nil || old.Own {
+		return err
+	}
+	cert := Inspect(name, secret, i.cfg.Now())
+	if i.isDue(cert) { // without a back-off, orders would follow each other without end
+		return errors.New("the new certificate is already due for renewal: check the clock of this machine")
+	}
+	i.cfg.Logger.Info("stored a new certificate", "host", name, "expires", cert.Expires)
+	return nil
+}
+
+func (i *Issuer) isDue(c Certificate) bool {
+	return !c.Own && (c.directory != i.cfg.Directory || !i.cfg.Now().Before(c.Renews))
+}
+
+func (i *Issuer) backoff(count int) time.Duration { return i.cfg.RetryDelay << min(max(count-1, 0), 8) }
+
+func (i *Issuer) isOrdering(name string) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.ordering[name]
+}
+
+func (i *Issuer) setOrdering(name string, ordering bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if ordering {
+		i.ordering[name] = true
+	} else {
+		delete(i.ordering, name)
+	}
+}
+
+func (i *Issuer) setSecret(ctx context.Context, name string, value []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	if err := i.cfg.Secrets.Set(ctx, name, value); err != nil {
+		return fmt.Errorf("store the secret %s: %w", name, err)
+	}
+	return nil
+}
+
+// attempt is the record of a name whose order is running or has failed.
+type attempt struct {
+	Account string    `json:"account"` // the directory and the e-mail address
+	Count   int       `json:"count"`   // orders since the last success
+	NextTry time.Time `json:"nextTry"`
+	Failure string    `json:"failure,omitempty"`
+
+	index uint64 // 0 if the record is not in the store
+}
+
+// attempts reads all records, by name. A stale read is safe, because all writes are conditional.
+func (i *Issuer) attempts(ctx context.Context) (map[string]attempt, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	dir, err := i.cfg.Store.Get(ctx, i.cfg.Key, kv.GetOptions{})
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return nil, fmt.Errorf("read the orders of certificates: %w", err)
+	}
+	all := map[string]attempt{}
+	for _, n := range dir.Node.Nodes {
+		var a attempt
+		if json.Unmarshal([]byte(n.Value), &a) != nil {
+			a = attempt{} // the next order replaces a damaged record
+		}
+		a.index = n.ModifiedIndex
+		all[kv.Base(n.Key)] = a
+	}
+	return all, nil
+}
+
+// putAttempt writes a record unless it has changed since the read, and returns it with its new index.
+func (i *Issuer) putAttempt(ctx context.Context, name string, a attempt) (attempt, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	value, err := json.Marshal(a)
+	if err != nil {
+		return a, err
+	}
+	var ev kv.Event
+	if key := kv.Join(i.cfg.Key, name); a.index == 0 {
+		ev, err = i.cfg.Store.Create(ctx, key, string(value), kv.CreateOptions{})
+	} else {
+		ev, err = i.cfg.Store.CompareAndSwap(ctx, key, string(value), kv.Condition{PrevIndex: a.index}, kv.UpdateOptions{})
+	}
+	a.index = ev.Node.ModifiedIndex
+	return a, err
+}
+
+// deleteAttempt deletes a record unless it has changed since the read.
+func (i *Issuer) deleteAttempt(ctx context.Context, name string, a attempt) error {
+	if a.index == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	_, err := i.cfg.Store.CompareAndDelete(ctx, kv.Join(i.cfg.Key, name), kv.Condition{PrevIndex: a.index})
+	return ignoreConflict(err)
+}
+
+// ignoreConflict returns nil if a write has failed because another issuer was faster.
+func ignoreConflict(err error) error {
+	if errors.Is(err, kv.ErrKeyExists) || errors.Is(err, kv.ErrCompareFailed) || errors.Is(err, kv.ErrKeyNotFound) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,185 @@
+package ingress
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+)
+
+// master is a client of the socket of HAProxy's master process.
+type master struct {
+	socket string
+	// lock is a mutex that a context can interrupt. A reload closes all connections to the socket, so no
+	// question may overlap with it.
+	lock       chan struct{}
+	lastReload time.Time // guarded by lock
+}
+
+const (
+	reloadInterval = time.Second
+	reloadTimeout  = time.Minute
+	socketTimeout  = 20 * time.Second
+)
+
+var (
+	errNotRunning = errors.New("HAProxy is not running")
+	errReload     = errors.New("HAProxy has failed to reload")
+)
+
+func newMaster(socket string) *master { return &master{socket: socket, lock: make(chan struct{}, 1)} }
+
+// description returns the description in the configuration of the current worker.
+func (m *master) description(ctx context.Context) (description string, err error) {
+	err = m.locked(ctx, func() error {
+		info, err := m.ask(ctx, "@1 show info")
+		if err == nil && setting(info, "Pid:") == "" {
+			return fmt.Errorf("HAProxy has no worker that answers: %q", oneLine(string(info)))
+		}
+		description = setting(info, "description:")
+		return err
+	})
+	return description, err
+}
+
+// reload returns when a new worker has replaced the current one. Only HAProxy 2.7 and later answer the
+// command with a result, so reload watches the list of processes.
+func (m *master) reload(ctx context.Context) error {
+	return m.locked(ctx, func() error {
+		if err := wait.Sleep(ctx, time.Until(m.lastReload.Add(reloadInterval))); err != nil {
+			return err
+		}
+		defer func() { m.lastReload = time.Now() }()
+		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+		defer cancel()
+		before, err := m.processes(ctx)
+		if err != nil {
+			return err
+		}
+		answer, _ := m.ask(ctx, "reload") // the master may reset the connection, also after a success
+		var after processes
+		err = wait.Until(ctx, func() (err error) {
+			if after, err = m.processes(ctx); err == nil && after.master == before.master && after.reloads == before.reloads {
+				return errors.New("timeout")
+			}
+			return err
+		})
+		switch {
+		case err != nil:
+			return fmt.Errorf("%w: %v", errReload, err)
+		case after.worker == "" || after.worker == before.worker:
+			return fmt.Errorf("%w: %s", errReload, cmp.Or(firstAlert(string(answer)), "its log has the reason"))
+		}
+		return nil
+	})
+}
+
+// drain reloads, and waits for all workers from before that.
+func (m *master) drain(ctx context.Context) error {
+	list := func() (p processes, err error) {
+		err = m.locked(ctx, func() error { p, err = m.processes(ctx); return err })
+		return p, err
+	}
+	if err := m.reload(ctx); err != nil {
+		return err
+	}
+	first, err := list()
+	if err != nil {
+		return err
+	}
+	err = wait.Until(ctx, func() error {
+		now, err := list()
+		switch {
+		case errors.Is(err, errNotRunning):
+			return nil
+		case err == nil && slices.ContainsFunc(now.old, func(pid string) bool { return slices.Contains(first.old, pid) }):
+			return errors.New("connections are still open")
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", err, ctx.Err())
+	}
+	return nil
+}
+
+// processes holds process IDs, and the master's count of reloads, which includes the failed ones.
+type processes struct {
+	master, reloads, worker string
+	old                     []string
+}
+
+// processes parses a table of this form:
+//
+//	#<PID>  <type>  <reloads>      <uptime>     <version>
+//	1162    master  5 [failed: 0]  0d00h02m07s  2.6.12
+//	# workers
+//	1271    worker  0              0d00h00m00s  2.6.12
+//	# old workers
+//	1233    worker  3              0d00h00m43s  2.6.12
+func (m *master) processes(ctx context.Context) (processes, error) {
+	var p processes
+	table, err := m.ask(ctx, "show proc")
+	if err != nil {
+		return p, err
+	}
+	old := false
+	for line := range strings.Lines(string(table)) {
+		switch f := strings.Fields(line); {
+		case strings.HasPrefix(line, "#"):
+			old = strings.HasPrefix(line, "# old workers")
+		case len(f) < 3:
+		case f[1] == "master":
+			p.master, p.reloads = f[0], f[2]
+		case f[1] == "worker" && old:
+			p.old = append(p.old, f[0])
+		case f[1] == "worker":
+			p.worker = f[0]
+		}
+	}
+	if p.master == "" {
+		return p, fmt.Errorf("HAProxy has not listed its processes: %q", oneLine(string(table)))
+	}
+	return p, nil
+}
+
+// ask sends one command, and returns the answer.
+func (m *master) ask(ctx context.Context, command string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, socketTimeout)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", m.socket)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
+		return nil, errNotRunning
+	}
+	var answer []byte
+	if err == nil {
+		defer conn.Close()
+		defer context.AfterFunc(ctx, func() { conn.Close() })()
+		if _, err = io.WriteString(conn, command+"; quit\n"); err == nil {
+			answer, err = io.ReadAll(io.LimitReader(conn, 1<<20))
+		}
+	}
+	if err != nil {
+		return answer, fmt.Errorf("HAProxy has not answered %q: %w", command, cmp.Or(ctx.Err(), err))
+	}
+	return answer, nil
+}
+
+func (m *master) locked(ctx context.Context, f func() error) error {
+	select {
+	case m.lock <- struct{}{}:
+		defer func() { <-m.lock }()
+		return f()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

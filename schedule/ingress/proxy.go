@@ -1,0 +1,390 @@
+package ingress
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/wait"
+)
+
+// Proxy configures the HAProxy of one machine. It does not start or stop HAProxy. After each change, Run
+//
+//  1. drops the invalid names, addresses and certificates,
+//  2. writes a candidate of the configuration, and tests it with haproxy -c,
+//  3. renames the candidate, so that HAProxy only ever finds a tested file,
+//  4. asks the worker which configuration it has, and reloads if that is another one.
+//
+// Step 4 also repeats without a change, because HAProxy may start at any time.
+type Proxy struct {
+	cfg     ProxyConfig // immutable
+	master  *master
+	changed chan struct{}
+
+	mu     sync.Mutex
+	routes *Routes     // guarded by mu; nil before the first Set; the value is immutable
+	status ProxyStatus // guarded by mu
+}
+
+// ProxyConfig configures a [Proxy].
+type ProxyConfig struct {
+	// Dir is an absolute path for the configuration, the keys and the sockets. It should be below /run,
+	// and must outlive this process. It has at most 70 letters, digits and characters of "/._-".
+	Dir string
+	// Program is HAProxy. Default: haproxy from PATH, or else from /usr/sbin.
+	Program string
+	// Address is the address to listen on. Default: all addresses, of IPv4 and IPv6.
+	Address netip.Addr
+	// HTTPPort and HTTPSPort are the ports to listen on. Default: 10080 and 10443. Redirects assume
+	// that clients reach HTTPSPort as port 443.
+	HTTPPort, HTTPSPort uint16
+	// User is the user and the group of the workers. Default: haproxy if this process runs as root;
+	// otherwise the workers keep the user of HAProxy.
+	User string
+	// Logger receives reloads and problems. Default: no log.
+	Logger *slog.Logger
+}
+
+// ProxyStatus is the state of a [Proxy].
+type ProxyStatus struct {
+	// Running is true if HAProxy has a worker. The worker may have an older configuration.
+	Running bool `json:"running"`
+	// Current is true if the worker serves the routes of the last Set, without their invalid parts.
+	Current bool `json:"current"`
+	// Problem concerns all sites: HAProxy is not installed, is not running, has refused the
+	// configuration, or has failed to reload.
+	Problem string `json:"problem,omitempty"`
+	// Sites has a text for each site with a bad name, backend or certificate.
+	Sites map[string]string `json:"sites,omitempty"`
+}
+
+// The names in ProxyConfig.Dir.
+const (
+	configFile    = "haproxy.cfg"
+	candidateFile = "candidate.cfg"
+	masterSocket  = "master.sock"
+	certDirPrefix = "certs-"
+	chrootDir     = "chroot"
+
+	selfSignedFile = "self-signed.pem" // in a directory of certificates
+	listFile       = "crt-list"        // in a directory of certificates
+	relaySocket    = "relay.sock"      // in chrootDir
+)
+
+const (
+	pollInterval = 5 * time.Second
+	checkTimeout = time.Minute
+)
+
+// NewProxy returns a proxy. It changes nothing before the first Set, so an HAProxy from an earlier process
+// keeps its routes.
+func NewProxy(cfg ProxyConfig) *Proxy {
+	cfg.HTTPPort, cfg.HTTPSPort = cmp.Or(cfg.HTTPPort, 10080), cmp.Or(cfg.HTTPSPort, 10443)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.User == "" && os.Geteuid() == 0 {
+		cfg.User = "haproxy"
+	}
+	return &Proxy{cfg: cfg, master: newMaster(filepath.Join(cfg.Dir, masterSocket)), changed: make(chan struct{}, 1)}
+}
+
+// Command returns the command line of HAProxy, for a service with Type=notify. It fails until a [Proxy]
+// has written the first configuration, so the service needs Restart=always. SIGUSR1 stops HAProxy after
+// the open requests, and SIGTERM at once.
+func Command(cfg ProxyConfig) []string {
+	return []string{cfg.program(), "-Ws", "-f", filepath.Join(cfg.Dir, configFile), "-S", filepath.Join(cfg.Dir, masterSocket) + ",mode,600"}
+}
+
+// Set replaces the routes. It copies them and never blocks.
+func (p *Proxy) Set(r Routes) {
+	r.Sites = slices.Clone(r.Sites)
+	for i, s := range r.Sites {
+		r.Sites[i] = Site{s.Name, slices.Clone(s.Backends), slices.Clone(s.Certificate)}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !reflect.DeepEqual(p.routes, &r) {
+		p.routes, p.status.Current = &r, false
+		notify(p.changed)
+	}
+}
+
+// Status returns the result of the last iteration of Run.
+func (p *Proxy) Status() ProxyStatus {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := p.status
+	s.Sites = maps.Clone(s.Sites)
+	return s
+}
+
+// Run keeps HAProxy in line with the routes until ctx ends, and then returns nil. It fails only for an
+// invalid ProxyConfig. It retries all other failures, and Status reports them.
+func (p *Proxy) Run(ctx context.Context) error {
+	if err := p.cfg.check(); err != nil {
+		return err
+	}
+	var last installation
+	for {
+		p.mu.Lock()
+		routes := p.routes
+		p.mu.Unlock()
+		if routes != nil && (routes != last.routes || last.err != nil || !bytes.Equal(last.text, p.installedText())) {
+			last = p.install(ctx, routes)
+		}
+		status := p.activate(ctx, last)
+		if ctx.Err() != nil {
+			return nil
+		}
+		p.setStatus(status, routes)
+
+		interval := pollInterval
+		if last.text != nil && !status.Running {
+			interval = time.Second // HAProxy is probably starting
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-p.changed:
+		case <-wait.Beat(interval):
+		}
+	}
+}
+
+// Drain ends the connections that are open now, without losing a request. It reloads HAProxy and waits for
+// the old workers to exit. HAProxy still accepts new connections, so direct them elsewhere first. An idle
+// connection delays Drain by up to 20 seconds, and a WebSocket until ctx ends. If HAProxy is not running,
+// Drain returns nil. It does not need Run.
+func (p *Proxy) Drain(ctx context.Context) error {
+	if err := p.master.drain(ctx); err != nil && !errors.Is(err, errNotRunning) {
+		return fmt.Errorf("drain HAProxy: %w", err)
+	}
+	return nil
+}
+
+// installation is the result of an attempt to write the configuration for some routes.
+type installation struct {
+	routes *Routes
+	text   []byte // nil if the attempt has failed
+	sites  siteProblems
+	err    error
+}
+
+// install does the steps 1 to 3. If it fails, the last good configuration stays.
+func (p *Proxy) install(ctx context.Context, routes *Routes) installation {
+	defer p.removeUnused()
+	old := p.installedText()
+	previous := func(file string) []byte {
+		dir := setting(old, "crt-base")
+		if dir == "" {
+			return nil
+		}
+		bundle, _ := os.ReadFile(filepath.Join(dir, file)) // nil if there is none
+		return bundle
+	}
+	previousCert := func(name string) []byte { return previous(certFile(name)) }
+
+	c := config{ProxyConfig: p.cfg, listen: p.cfg.addresses(), thumbprint: routes.Thumbprint, selfSigned: previous(selfSignedFile)}
+	in := installation{routes: routes, sites: c.addSites(routes.Sites, previousCert)}
+	if err := checkThumbprint(c.thumbprint); err != nil {
+		c.thumbprint = ""
+		for name := range c.backends {
+			in.sites.add(name, err)
+		}
+	}
+	if c.selfSigned == nil {
+		if c.selfSigned, in.err = selfSigned(); in.err != nil {
+			return in
+		}
+	}
+
+	in.err = p.test(ctx, c)
+	if errors.Is(in.err, errRefused) {
+		// OpenSSL refuses some certificates that Go accepts, such as those with a short key. If HAProxy
+		// accepts the rest, test each new certificate alone.
+		single := c
+		single.certs = nil
+		if in.err = p.test(ctx, single); in.err != nil {
+			return in
+		}
+		for name, bundle := range c.certs {
+			if bytes.Equal(bundle, previousCert(name)) {
+				continue
+			}
+			single.certs = map[string][]byte{name: bundle}
+			if err := p.test(ctx, single); errors.Is(err, errRefused) {
+				in.sites.add(name, fmt.Errorf("bad certificate: %w", err))
+				c.setCert(name, previousCert(name))
+			}
+		}
+		in.err = p.test(ctx, c)
+	}
+	if in.err == nil {
+		in.err = os.Rename(filepath.Join(p.cfg.Dir, candidateFile), filepath.Join(p.cfg.Dir, configFile))
+	}
+	if in.err == nil {
+		in.text = c.text()
+	}
+	return in
+}
+
+var errRefused = errors.New("HAProxy has refused the configuration")
+
+// test writes a configuration as the candidate, and lets HAProxy check it.
+func (p *Proxy) test(ctx context.Context, c config) error {
+	program, err := exec.LookPath(p.cfg.program())
+	if err != nil {
+		return fmt.Errorf("HAProxy is not installed: install the package haproxy (%w)", err)
+	}
+	certDir, files := c.certFiles()
+	candidate, chroot := filepath.Join(p.cfg.Dir, candidateFile), filepath.Join(p.cfg.Dir, chrootDir)
+	// The workers must reach the relay socket, whatever the umask is.
+	err = cmp.Or(os.MkdirAll(certDir, 0o700), os.MkdirAll(chroot, 0o711), os.Chmod(chroot, 0o711), writePrivate(candidate, c.text()))
+	for name, content := range files {
+		err = cmp.Or(err, writePrivate(filepath.Join(certDir, name), content))
+	}
+	if err != nil {
+		return fmt.Errorf("write the configuration of HAProxy: %w", err)
+	}
+	_, err = command.Output(ctx, checkTimeout, program, "-c", "-f", candidate)
+	if _, exited := errors.AsType[*exec.ExitError](err); exited {
+		return fmt.Errorf("%w: %s", errRefused, firstAlert(err.Error()))
+	}
+	if err != nil {
+		return fmt.Errorf("test the configuration of HAProxy: %w", err)
+	}
+	return nil
+}
+
+// activate does step 4.
+func (p *Proxy) activate(ctx context.Context, in installation) ProxyStatus {
+	running, err := p.master.description(ctx)
+	status := ProxyStatus{Running: err == nil, Sites: in.sites}
+	if want := setting(in.text, "description"); err == nil && in.text != nil && running != want {
+		if err = p.master.reload(ctx); err == nil {
+			running, err = p.master.description(ctx)
+		}
+		if err == nil && running != want {
+			err = fmt.Errorf("%w: it does not read %s", errReload, filepath.Join(p.cfg.Dir, configFile))
+		}
+		if err == nil {
+			p.cfg.Logger.Info("reloaded HAProxy", "sites", len(in.routes.Sites))
+		}
+	}
+	if err = cmp.Or(in.err, err); err != nil && in.routes != nil {
+		status.Problem = err.Error()
+	}
+	status.Current = err == nil && in.text != nil
+	return status
+}
+
+// setStatus stores the status for some routes, and logs the new problems.
+func (p *Proxy) setStatus(status ProxyStatus, routes *Routes) {
+	p.mu.Lock()
+	old := p.status
+	status.Current = status.Current && routes == p.routes
+	p.status = status
+	p.mu.Unlock()
+	if status.Problem != "" && status.Problem != old.Problem {
+		p.cfg.Logger.Warn("the HTTPS proxy has a problem", "error", status.Problem)
+	}
+	for name, problem := range status.Sites {
+		if problem != old.Sites[name] {
+			p.cfg.Logger.Warn("a site has a problem", "host", name, "error", problem)
+		}
+	}
+}
+
+// installedText returns the configuration file, or nil if it is not readable.
+func (p *Proxy) installedText() []byte {
+	text, _ := os.ReadFile(filepath.Join(p.cfg.Dir, configFile))
+	return text
+}
+
+// removeUnused removes the keys that the configuration file does not refer to. Workers have theirs in
+// memory. The next change retries a removal that fails.
+func (p *Proxy) removeUnused() {
+	used := setting(p.installedText(), "crt-base")
+	dirs, _ := filepath.Glob(filepath.Join(p.cfg.Dir, certDirPrefix+"*")) // the pattern is valid
+	for _, dir := range dirs {
+		if dir == used {
+			continue
+		}
+		if err := os.RemoveAll(dir); err != nil {
+			p.cfg.Logger.Warn("failed to remove old certificates", "error", err)
+		}
+	}
+}
+
+func (c ProxyConfig) check() error {
+	switch {
+	case !filepath.IsAbs(c.Dir) || len(c.Dir) > 70 || !consistsOf(c.Dir, alphanumeric+"/._-"): // the path of a socket is short
+		return fmt.Errorf("directory %q of the proxy: use an absolute path of up to 70 letters, digits and /._-", c.Dir)
+	case !consistsOf(c.User, alphanumeric+"._-"):
+		return fmt.Errorf("user %q of the proxy: use letters, digits and ._-", c.User)
+	case c.Address.Zone() != "":
+		return fmt.Errorf("address %q of the proxy: a zone is not supported", c.Address)
+	case c.HTTPPort == c.HTTPSPort:
+		return fmt.Errorf("port %d of the proxy cannot serve both HTTP and HTTPS", c.HTTPPort)
+	}
+	return nil
+}
+
+func (c ProxyConfig) program() string {
+	if c.Program != "" {
+		return c.Program
+	}
+	if path, err := exec.LookPath("haproxy"); err == nil {
+		return path
+	}
+	return "/usr/sbin/haproxy"
+}
+
+func (c ProxyConfig) addresses() []netip.Addr {
+	if c.Address.IsValid() {
+		return []netip.Addr{c.Address.Unmap()}
+	}
+	if _, err := os.Stat("/proc/net/if_inet6"); err != nil { // the kernel has no IPv6
+		return []netip.Addr{netip.IPv4Unspecified()}
+	}
+	return []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
+}
+
+// firstAlert returns the first error in the output of HAProxy, without the process ID before it.
+func firstAlert(output string) string {
+	_, alert, found := strings.Cut(output, "[ALERT]")
+	if found {
+		_, alert, found = strings.Cut(alert, ") : ")
+	}
+	if !found {
+		return oneLine(output)
+	}
+	alert, _, _ = strings.Cut(alert, "\n[")
+	return oneLine(alert)
+}
+
+func writePrivate(path string, content []byte) error {
+	return atomicfile.Write(path, bytes.NewReader(content), atomicfile.Options{Mode: 0o600})
+}
+
+// notify wakes the receiver of a channel with a buffer of one.
+func notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
