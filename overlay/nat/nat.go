@@ -17,16 +17,14 @@ package nat
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
-	"github.com/google/nftables/xt"
+
+	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 // Config selects the rules. The zero Config selects none.
@@ -79,18 +77,18 @@ func Apply(cfg Config, network, subnet netip.Prefix) error {
 	exists := false
 	for _, chain := range chains {
 		switch {
-		case isForward(chain):
-			err = errors.Join(err, replaceRules(conn, chain, cfg.table()+": ", cfg.forwardRules(network)))
+		case kernel.IsForward(chain):
+			err = errors.Join(err, kernel.ReplaceRules(conn, chain, cfg.table()+": ", cfg.forwardRules(network)))
 		case chain.Table.Name == cfg.table() && chain.Name == postrouting.Name:
 			exists = true
 		}
 	}
 	switch {
 	case cfg.Masquerade && exists:
-		err = errors.Join(err, replaceRules(conn, postrouting, "", cfg.masqueradeRules(network, subnet)))
+		err = errors.Join(err, kernel.ReplaceRules(conn, postrouting, "", cfg.masqueradeRules(network, subnet)))
 	case cfg.Masquerade:
 		conn.AddTable(postrouting.Table)
-		addRules(conn, conn.AddChain(postrouting), cfg.masqueradeRules(network, subnet))
+		kernel.AddRules(conn, conn.AddChain(postrouting), cfg.masqueradeRules(network, subnet))
 	case exists:
 		conn.DelTable(postrouting.Table)
 	}
@@ -105,8 +103,8 @@ func RemoveAll() error {
 	conn := &nftables.Conn{}
 	chains, err := conn.ListChains()
 	for _, chain := range chains {
-		if isForward(chain) {
-			err = errors.Join(err, replaceRules(conn, chain, owner, nil))
+		if kernel.IsForward(chain) {
+			err = errors.Join(err, kernel.ReplaceRules(conn, chain, owner, nil))
 		} else if strings.HasPrefix(chain.Table.Name, owner) && chain.Name == "postrouting" {
 			conn.DelTable(chain.Table)
 		}
@@ -117,13 +115,11 @@ func RemoveAll() error {
 	return nil
 }
 
-func isForward(c *nftables.Chain) bool { return c.Table.Name == "filter" && c.Name == "FORWARD" }
-
 func (c Config) masqueradeRules(network, subnet netip.Prefix) []*nftables.Rule {
 	f := familyOf(network)
-	from := func(p netip.Prefix) []expr.Any { return match(f.source, expr.CmpOpEq, p) }
-	to := func(p netip.Prefix) []expr.Any { return match(f.destination, expr.CmpOpEq, p) }
-	notTo := func(p netip.Prefix) []expr.Any { return match(f.destination, expr.CmpOpNeq, p) }
+	from := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.source, expr.CmpOpEq, p) }
+	to := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.destination, expr.CmpOpEq, p) }
+	notTo := func(p netip.Prefix) []expr.Any { return kernel.MatchPrefix(f.destination, expr.CmpOpNeq, p) }
 	mark := binaryutil.NativeEndian.PutUint32(0x4000)
 	marked := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
@@ -133,7 +129,7 @@ func (c Config) masqueradeRules(network, subnet netip.Prefix) []*nftables.Rule {
 	ignore := []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}
 	masquerade := []expr.Any{&expr.Masq{FullyRandom: !c.KeepPorts}}
 	// keep translates the source to itself. The kernel then skips the NAT rules of other tables.
-	keep := []expr.Any{load(f.source, network), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.id), RegAddrMin: 1}}
+	keep := []expr.Any{kernel.LoadAddr(f.source, network), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.id), RegAddrMin: 1}}
 
 	rules := []*nftables.Rule{
 		c.rule("kube-proxy masquerades these", marked, ignore),
@@ -156,65 +152,12 @@ func (c Config) forwardRules(network netip.Prefix) []*nftables.Rule {
 	}
 	f, accept := familyOf(network), []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept}}
 	return []*nftables.Rule{
-		c.rule(fmt.Sprint("from ", network), match(f.source, expr.CmpOpEq, network), accept),
-		c.rule(fmt.Sprint("to ", network), match(f.destination, expr.CmpOpEq, network), accept),
+		c.rule(fmt.Sprint("from ", network), kernel.MatchPrefix(f.source, expr.CmpOpEq, network), accept),
+		c.rule(fmt.Sprint("to ", network), kernel.MatchPrefix(f.destination, expr.CmpOpEq, network), accept),
 	}
 }
 
-// rule returns a rule with a comment. replaceRules compares only comments, so the comments of a chain
-// must contain all its parameters.
+// rule returns a rule whose comment begins with the name of the table.
 func (c Config) rule(comment string, parts ...[]expr.Any) *nftables.Rule {
-	return &nftables.Rule{Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, c.table()+": "+comment)}
-}
-
-// load reads an address of the same family as p from the IP header.
-func load(offset uint32, p netip.Prefix) *expr.Payload {
-	return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(p.Addr().BitLen() / 8)}
-}
-
-// match compares an address in the IP header with a prefix.
-func match(offset uint32, op expr.CmpOp, p netip.Prefix) []expr.Any {
-	addr := load(offset, p)
-	return []expr.Any{
-		addr,
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: addr.Len, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, addr.Len)},
-		&expr.Cmp{Op: op, Register: 1, Data: p.Masked().Addr().AsSlice()},
-	}
-}
-
-// replaceRules replaces the rules of a chain whose comments begin with prefix, unless they equal want.
-func replaceRules(conn *nftables.Conn, chain *nftables.Chain, prefix string, want []*nftables.Rule) error {
-	actual, err := conn.GetRules(chain.Table, chain)
-	if err != nil {
-		return err
-	}
-	actual = slices.DeleteFunc(actual, func(r *nftables.Rule) bool { return !strings.HasPrefix(commentOf(r), prefix) })
-	if slices.EqualFunc(actual, want, func(a, b *nftables.Rule) bool { return commentOf(a) == commentOf(b) }) {
-		return nil
-	}
-	for _, r := range actual {
-		err = errors.Join(err, conn.DelRule(r))
-	}
-	addRules(conn, chain, want)
-	return err
-}
-
-// commentOf returns the comment of a rule. iptables-restore turns a comment into a match.
-func commentOf(r *nftables.Rule) string {
-	for _, e := range r.Exprs {
-		if m, ok := e.(*expr.Match); ok {
-			if comment, ok := m.Info.(*xt.Comment); ok {
-				return string(*comment)
-			}
-		}
-	}
-	comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
-	return comment
-}
-
-func addRules(conn *nftables.Conn, chain *nftables.Chain, rules []*nftables.Rule) {
-	for _, r := range rules {
-		r.Table, r.Chain = chain.Table, chain
-		conn.AddRule(r)
-	}
+	return kernel.NewRule(c.table()+": "+comment, parts...)
 }

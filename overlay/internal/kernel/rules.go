@@ -1,0 +1,83 @@
+//go:build linux
+
+package kernel
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+	"github.com/google/nftables/xt"
+)
+
+// NewRule returns an nftables rule with a comment. SameRules compares only comments, so the comments of a
+// chain must contain all its parameters.
+func NewRule(comment string, parts ...[]expr.Any) *nftables.Rule {
+	return &nftables.Rule{Exprs: slices.Concat(parts...), UserData: userdata.AppendString(nil, userdata.TypeComment, comment)}
+}
+
+// SameRules reports whether two lists of rules have the same comments.
+func SameRules(a, b []*nftables.Rule) bool {
+	return slices.EqualFunc(a, b, func(a, b *nftables.Rule) bool { return CommentOf(a) == CommentOf(b) })
+}
+
+// IsForward reports whether c is iptables' chain FORWARD.
+func IsForward(c *nftables.Chain) bool { return c.Table.Name == "filter" && c.Name == "FORWARD" }
+
+// LoadAddr reads an address of the same family as p from the IP header.
+func LoadAddr(offset uint32, p netip.Prefix) *expr.Payload {
+	return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(p.Addr().BitLen() / 8)}
+}
+
+// MatchPrefix compares an address in the IP header with a prefix.
+func MatchPrefix(offset uint32, op expr.CmpOp, p netip.Prefix) []expr.Any {
+	addr := LoadAddr(offset, p)
+	return []expr.Any{
+		addr,
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: addr.Len, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, addr.Len)},
+		&expr.Cmp{Op: op, Register: 1, Data: p.Masked().Addr().AsSlice()},
+	}
+}
+
+// ReplaceRules replaces the rules of a chain whose comments begin with prefix, unless they equal want.
+func ReplaceRules(conn *nftables.Conn, chain *nftables.Chain, prefix string, want []*nftables.Rule) error {
+	actual, err := conn.GetRules(chain.Table, chain)
+	if err != nil {
+		return err
+	}
+	actual = slices.DeleteFunc(actual, func(r *nftables.Rule) bool { return !strings.HasPrefix(CommentOf(r), prefix) })
+	if SameRules(actual, want) {
+		return nil
+	}
+	for _, r := range actual {
+		err = errors.Join(err, conn.DelRule(r))
+	}
+	AddRules(conn, chain, want)
+	return err
+}
+
+// CommentOf returns the comment of a rule. iptables-restore turns a comment into a match.
+func CommentOf(r *nftables.Rule) string {
+	for _, e := range r.Exprs {
+		if m, ok := e.(*expr.Match); ok {
+			if comment, ok := m.Info.(*xt.Comment); ok {
+				return string(*comment)
+			}
+		}
+	}
+	comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
+	return comment
+}
+
+// AddRules appends rules to a chain.
+func AddRules(conn *nftables.Conn, chain *nftables.Chain, rules []*nftables.Rule) {
+	for _, r := range rules {
+		r.Table, r.Chain = chain.Table, chain
+		conn.AddRule(r)
+	}
+}
