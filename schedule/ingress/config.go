@@ -189,18 +189,18 @@ func (c *config) text() []byte {
 }
 
 // settings ends the section global.
-const settings = `  log stdout format short daemon notice
-  fd-hard-limit 65536
+const settings = `  fd-hard-limit 65536
   ssl-default-bind-options ssl-min-ver TLSv1.2
   ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20
   ssl-load-extra-files none
+  # Browsers open WebSockets with HTTP/1.1, as the backends expect.
+  h2-workaround-bogus-websocket-clients
   # WebSockets and long transfers keep old workers alive. These lines limit their number.
   hard-stop-after 1h
   mworker-max-reloads 100
 
 defaults
   mode http
-  log global
   balance roundrobin
   option http-ignore-probes
   # A reload closes a keep-alive connection only after a response that announces it.
@@ -211,14 +211,14 @@ defaults
   option redispatch 1
   retries 5
   timeout connect 500ms
-  # These two timeouts limit how long idle clients delay a drain.
+  # These three timeouts limit how long idle clients delay a drain.
   timeout http-request 20s
   timeout http-keep-alive 20s
+  timeout client-fin 20s
   # These timeouts limit silence, not the duration of a transfer.
   timeout client 5m
   timeout server 5m
   timeout tunnel 1h
-  timeout client-fin 30s
   # TCP keep-alive ends the wait for a backend whose machine has died.
   option srvtcpka
   srvtcpka-idle 10s

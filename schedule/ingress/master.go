@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -18,7 +19,7 @@ import (
 
 // master is a client of the socket of HAProxy's master process.
 type master struct {
-	socket string
+	dir string
 	// lock is a mutex that a context can interrupt. A reload closes all connections to the socket, so no
 	// question may overlap with it.
 	lock       chan struct{}
@@ -36,12 +37,12 @@ var (
 	errReload     = errors.New("HAProxy has failed to reload")
 )
 
-func newMaster(socket string) *master { return &master{socket: socket, lock: make(chan struct{}, 1)} }
+func newMaster(dir string) *master { return &master{dir: dir, lock: make(chan struct{}, 1)} }
 
 // description returns the description in the configuration of the current worker.
 func (m *master) description(ctx context.Context) (description string, err error) {
 	err = m.locked(ctx, func() error {
-		info, err := m.ask(ctx, "@1 show info")
+		info, err := m.query(ctx, "@1 show info")
 		if err == nil && setting(info, "Pid:") == "" {
 			return fmt.Errorf("HAProxy has no worker that answers: %q", oneLine(string(info)))
 		}
@@ -96,7 +97,7 @@ func (m *master) drain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = wait.Until(ctx, func() error {
+	return wait.Until(ctx, func() error {
 		now, err := list()
 		switch {
 		case errors.Is(err, errNotRunning):
@@ -106,10 +107,6 @@ func (m *master) drain(ctx context.Context) error {
 		}
 		return err
 	})
-	if err != nil {
-		return fmt.Errorf("%w: %w", err, ctx.Err())
-	}
-	return nil
 }
 
 // processes holds process IDs, and the master's count of reloads, which includes the failed ones.
@@ -128,7 +125,7 @@ type processes struct {
 //	1233    worker  3              0d00h00m43s  2.6.12
 func (m *master) processes(ctx context.Context) (processes, error) {
 	var p processes
-	table, err := m.ask(ctx, "show proc")
+	table, err := m.query(ctx, "show proc")
 	if err != nil {
 		return p, err
 	}
@@ -152,13 +149,26 @@ func (m *master) processes(ctx context.Context) (processes, error) {
 	return p, nil
 }
 
+// query is like ask, for a command that is safe to repeat. It retries while the master starts or reloads.
+func (m *master) query(ctx context.Context, command string) (answer []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, socketTimeout)
+	defer cancel()
+	last := wait.Until(ctx, func() error {
+		if answer, err = m.ask(ctx, command); errors.Is(err, errNotRunning) {
+			return nil
+		}
+		return err
+	})
+	return answer, cmp.Or(last, err)
+}
+
 // ask sends one command, and returns the answer.
 func (m *master) ask(ctx context.Context, command string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, socketTimeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", m.socket)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
-		return nil, errNotRunning
+	conn, err := m.dial(ctx)
+	if errors.Is(err, errNotRunning) {
+		return nil, err
 	}
 	var answer []byte
 	if err == nil {
@@ -168,10 +178,29 @@ func (m *master) ask(ctx context.Context, command string) ([]byte, error) {
 			answer, err = io.ReadAll(io.LimitReader(conn, 1<<20))
 		}
 	}
+	if err == nil && len(answer) == 0 {
+		err = io.ErrUnexpectedEOF
+	}
 	if err != nil {
 		return answer, fmt.Errorf("HAProxy has not answered %q: %w", command, cmp.Or(ctx.Err(), err))
 	}
 	return answer, nil
+}
+
+// dial connects to the master. Its socket is closed during a reload, but the workers keep the relay socket
+// open. So HAProxy is not running only if both are closed.
+func (m *master) dial(ctx context.Context) (net.Conn, error) {
+	var dialer net.Dialer
+	closed := func(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) }
+	conn, err := dialer.DialContext(ctx, "unix", filepath.Join(m.dir, masterSocket))
+	if closed(err) {
+		if relay, err := dialer.DialContext(ctx, "unix", filepath.Join(m.dir, chrootDir, relaySocket)); err == nil {
+			relay.Close()
+		} else if closed(err) {
+			return nil, errNotRunning
+		}
+	}
+	return conn, err
 }
 
 func (m *master) locked(ctx context.Context, f func() error) error {

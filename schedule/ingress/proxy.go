@@ -99,7 +99,7 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	if cfg.User == "" && os.Geteuid() == 0 {
 		cfg.User = "haproxy"
 	}
-	return &Proxy{cfg: cfg, master: newMaster(filepath.Join(cfg.Dir, masterSocket)), changed: make(chan struct{}, 1)}
+	return &Proxy{cfg: cfg, master: newMaster(cfg.Dir), changed: make(chan struct{}, 1)}
 }
 
 // Command returns the command line of HAProxy, for a service with Type=notify. It fails until a [Proxy]
@@ -170,10 +170,14 @@ func (p *Proxy) Run(ctx context.Context) error {
 // connection delays Drain by up to 20 seconds, and a WebSocket until ctx ends. If HAProxy is not running,
 // Drain returns nil. It does not need Run.
 func (p *Proxy) Drain(ctx context.Context) error {
-	if err := p.master.drain(ctx); err != nil && !errors.Is(err, errNotRunning) {
-		return fmt.Errorf("drain HAProxy: %w", err)
+	err := p.master.drain(ctx)
+	switch {
+	case err == nil || errors.Is(err, errNotRunning):
+		return nil
+	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
+		return fmt.Errorf("drain HAProxy: %w: %w", err, ctx.Err())
 	}
-	return nil
+	return fmt.Errorf("drain HAProxy: %w", err)
 }
 
 // installation is the result of an attempt to write the configuration for some routes.
@@ -227,7 +231,7 @@ func (p *Proxy) install(ctx context.Context, routes *Routes) installation {
 			}
 			single.certs = map[string][]byte{name: bundle}
 			if err := p.test(ctx, single); errors.Is(err, errRefused) {
-				in.sites.add(name, fmt.Errorf("bad certificate: %w", err))
+				in.sites.add(name, fmt.Errorf("bad certificate: its key or signature may be too weak: %w", err))
 				c.setCert(name, previousCert(name))
 			}
 		}
