@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	interval = 100 * time.Millisecond // between the end of a round and the next round
+	interval = 100 * time.Millisecond // between rounds
 	lifetime = 10 * time.Second       // of the address in the kernel
 	renewal  = 2 * time.Second        // between renewals of the lifetime
 	stall    = 700 * time.Millisecond // a pause between rounds in which a takeover may have happened

@@ -228,6 +228,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	defer l.close()
 	var (
 		timer <-chan time.Time // nil while no round is planned
+		next  time.Duration    // when the timer fires
 		due   bool
 		call  request
 	)
@@ -254,9 +255,10 @@ func (k *Keeper) Run(ctx context.Context) error {
 		} else {
 			l.disconnect()
 		}
-		// A ticker would catch up after a stall, and leave a probe no time for its answer.
 		if timer == nil && busy {
-			timer = time.After(interval)
+			// Small delays do not add up. But after a stall, a probe still has time for its answer.
+			next = max(next+interval, l.now()+interval/2)
+			timer = time.After(next - l.now())
 		}
 		var changed <-chan struct{}
 		if timer == nil && l.watcher != nil {
