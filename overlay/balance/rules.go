@@ -167,7 +167,7 @@ func readState(table string, handovers map[netip.Addr]handover, reserved map[uin
 		}
 		rules, err := conn.GetRules(c.Table, c)
 		if err != nil {
-			return fmt.Errorf("read nftables table %s: %w", table, err)
+			continue // writeRules replaces a chain that it cannot read
 		}
 		for _, r := range rules {
 			var port uint16
