@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"net/netip"
 	"time"
 )
 
@@ -107,6 +108,8 @@ type State struct {
 	// Warning is a message for the operator that does not depend on whether the
 	// unit works.
 	Warning string
+	// Address is the address of a running container or pod on the overlay network, see [Network].
+	Address netip.Addr
 }
 
 // IsActive reports whether the unit has completed its start, and has not begun to stop.

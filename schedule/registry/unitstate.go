@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
@@ -44,6 +45,7 @@ type stateValue struct {
 	Pending      bool          `json:"pending,omitempty"`
 	Restarts     int           `json:"restarts,omitempty"`
 	Warning      string        `json:"warning,omitempty"`
+	Address      netip.Addr    `json:"address,omitzero"`
 	Run          Run           `json:"run,omitzero"`
 }
 
@@ -62,6 +64,7 @@ func encodeState(s UnitState) string {
 		Pending:      s.State.Pending,
 		Restarts:     s.State.Restarts,
 		Warning:      s.State.Warning,
+		Address:      s.State.Address,
 		Run:          s.Run,
 	}
 	if !s.State.Since.IsZero() {
@@ -93,6 +96,7 @@ func decodeState(name, machine, value string) (UnitState, error) {
 		Pending:  v.Pending,
 		Restarts: v.Restarts,
 		Warning:  v.Warning,
+		Address:  v.Address,
 	}}
 	if v.Since != nil {
 		s.State.Since = *v.Since
