@@ -187,7 +187,8 @@ var newKeys = []string{
 var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
-// given cluster level. Some machines of such a cluster would ignore the option.
+// given cluster level. Some machines of such a cluster would ignore the option. The same holds for
+// Driver=overlay in a network of the unit.
 func CheckLevel(f *File, level int) error {
 	r := optionReader{file: f}
 	for _, key := range newKeys {
@@ -200,7 +201,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return nil
+	return checkNetworkLevel(f, level)
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

@@ -36,6 +36,8 @@ type Profile struct {
 	Secrets []string
 	// Podman is the oldest version that implements all settings, or "" if any version does.
 	Podman string
+	// Networks are the networks of the container or pod that span the machines.
+	Networks []Network
 }
 
 // Links connect a unit with other units, and with data.
@@ -93,7 +95,7 @@ func ProfileOf(name string, f *File) Profile {
 	r := optionReader{name: Name(name), file: f}
 	b := bundleOf(name, f)
 	main := b.Parts[0]
-	p := Profile{Service: main.Service(), Podman: featureVersion(b)}
+	p := Profile{Service: main.Service(), Podman: featureVersion(b), Networks: networksOf(b)}
 	p.Untie = texts(r.newFields("Untie"))
 	p.Volumes, p.Shares = r.volumes(b)
 	p.Oneshot = main.Value("Service", "Type") == "oneshot" || r.name.IsQuadlet() && !main.HasContainers()

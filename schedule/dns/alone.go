@@ -23,6 +23,8 @@ type Fallback struct {
 	Machine registry.Machine
 	// Units returns the units that are active on this machine. Required.
 	Units func(context.Context) ([]registry.Unit, error)
+	// States returns the states of the units on this machine. Default: its containers have no names.
+	States func(context.Context) ([]unit.State, error)
 }
 
 // saveDelay joins the changes of a rollout into few writes.
@@ -34,6 +36,8 @@ type endpoint struct {
 	Machine string      `json:"machineID"`
 	Addr    netip.Addr  `json:"address"`
 	Ports   []unit.Port `json:"ports,omitempty"`
+	// Container makes this the endpoint of a container, healthy or not. Addr is then not valid.
+	Container *container `json:"container,omitempty"`
 
 	isSpare bool // only the name of the instance gives it
 }
@@ -57,7 +61,7 @@ func (f *Fallback) endpoints(ctx context.Context) (all []endpoint) {
 	local := all
 	var saved []endpoint
 	if text, err := os.ReadFile(f.File); err != nil || json.Unmarshal(text, &saved) != nil {
-		return local
+		saved = nil
 	}
 	for _, e := range saved {
 		e.isSpare = slices.ContainsFunc(local, func(l endpoint) bool { return l.Unit.Prefix() == e.Unit.Prefix() })
@@ -65,7 +69,7 @@ func (f *Fallback) endpoints(ctx context.Context) (all []endpoint) {
 			all = append(all, e)
 		}
 	}
-	return all
+	return append(all, f.containers(ctx, units, saved)...)
 }
 
 func (f *Fallback) save(all []endpoint) error {

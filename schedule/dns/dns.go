@@ -14,6 +14,10 @@
 // works. Its ports are those of Ports= and PublishPort=. The target of an SRV record is
 // MACHINE-ID.web.strake.internal.
 //
+// A container on a network that spans the machines also has its names of Podman, see [unit.Network]:
+//
+//	db.systemd-shop.net.strake.internal  A  the containers with the name db on the network systemd-shop
+//
 // While the store is unreachable, the server answers from the last known state. It refuses names
 // outside its domain.
 package dns
@@ -189,7 +193,7 @@ func (z *zone) answer(reply *dns.Msg, q dns.Question) {
 func (z *zone) build() {
 	z.records = map[string][]dns.RR{"_tcp." + z.origin: nil, "_udp." + z.origin: nil}
 	z.add(z.origin, dns.TypeSOA, &dns.SOA{Ns: z.origin, Mbox: z.origin, Serial: 1, Minttl: negativeTTL})
-	for _, e := range z.source() {
+	for _, e := range z.addContainers(z.source()) {
 		z.addEndpoint(e)
 	}
 	z.built = time.Now()
@@ -206,7 +210,7 @@ func healthy(cache *registry.Cache) (all []endpoint) {
 			}
 		}
 	}
-	return all
+	return withContainers(cache, all)
 }
 
 // isHealthy is false as soon as the cluster has decided to stop or move the unit.

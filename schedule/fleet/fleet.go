@@ -60,6 +60,8 @@ type Config struct {
 	Runner unit.Runner
 	// Systemd configures the default Runner.
 	Systemd systemd.Config
+	// Overlay lets the default Runner connect containers across machines. Default: none.
+	Overlay *quadlet.Overlay
 	// SecretsDir gets the secrets of the loaded units, see [agent.Config]. Default: a directory in
 	// Systemd.Dir, and none for another Runner.
 	SecretsDir string
@@ -173,7 +175,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay})
 	return err
 }
 

@@ -129,7 +129,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},
 	}
 	if n.cfg.Systemd != nil {
-		cfg.Systemd = *n.cfg.Systemd
+		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
 	} else if cfg.Runner == nil {
 		n.processes, err = process.Open(ctx, process.Config{Dir: filepath.Join(n.cfg.Dir, "units"), MachineID: self.ID, Hostname: self.Name, Logger: n.cfg.Logger})
 		if err != nil {

@@ -51,6 +51,8 @@ func (t Tie) Advice() string {
 		return "systemd starts only a unit of the same machine"
 	case unit.Link{Key: t.Key}.IsRequired():
 		return fmt.Sprintf("to let them run apart, replace %s= by Wants= in %s", t.Key, t.Unit)
+	case t.Key == "Network" && pathpkg.Ext(t.Value) == ".network":
+		return fmt.Sprintf("to let them run apart, set Driver=overlay in %s; if they need not reach each other, add Untie=%[1]s to [X-Fleet] of %s", t.Value, t.Unit)
 	case strings.Contains(t.Value, " "):
 		t.Value = t.Other
 	}

@@ -127,7 +127,7 @@ func (b *bundler) collect(s *source) error {
 	if !isBundle {
 		b.addFleetOptions()
 	}
-	return nil
+	return b.checkOverlay()
 }
 
 // unpack handles a file that is itself a bundle, for example from fleetctl cat. The files in the

@@ -53,8 +53,12 @@ const inputSuffix = ".input"
 // because Podman 4.9 ignores them.
 func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet, []unit.Unit, error) {
 	secrets := secretRewriter{dir: r.secretsDir(u.Name), values: r.secrets[u.Name]}
+	parts, hasNames, err := r.joinOverlay(b.Bundle)
+	if err != nil {
+		return nil, nil, err
+	}
 	input := map[string]shipped{}
-	for _, p := range b.Parts {
+	for _, p := range parts {
 		var options []podman.Option
 		for _, o := range secrets.rewrite(p) {
 			if o.Section == "Container" && o.Name == "EnvironmentFile" {
@@ -75,7 +79,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 		// unit.File drops empty sections.
 		input[p.Name] = shipped{text: "[" + podman.Section(p.Name) + "]\n" + forPodman(f), mode: defaultMode(false)}
 	}
-	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values))}
+	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values)), HasNames: hasNames}
 	dir := r.versionDir(u.Name, q.Hash) + inputSuffix
 	defer os.RemoveAll(dir)
 	if err := writeFiles(dir, input); err != nil {

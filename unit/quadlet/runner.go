@@ -51,6 +51,8 @@ type Config struct {
 	// Patience is how long a method waits for Podman. Load and Prepare then fail for that unit with
 	// [unit.ErrInProgress], and go on with the others. Default: they wait, up to 30 seconds for each call.
 	Patience time.Duration
+	// Overlay connects containers across machines. Default: Load refuses networks with Driver=overlay.
+	Overlay *Overlay
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,
@@ -87,6 +89,9 @@ var _ interface {
 func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	if cfg.Runner == nil {
 		return nil, errors.New("quadlet config: Runner is missing")
+	}
+	if err := cfg.Overlay.check(); err != nil {
+		return nil, err
 	}
 	if cfg.Dir == "" {
 		cfg.Dir = DefaultDir

@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"maps"
+	"net/netip"
 	"os"
 	"path"
 	"slices"
@@ -39,11 +40,16 @@ type quadlet struct {
 	SecretNames []string     `json:",omitempty"` // from Prepare
 	// Kept is a directory to which the rescue has moved other data of the unit's folders.
 	Kept string `json:",omitempty"`
+	// HasNames is true if containers on other machines look up the address of the unit.
+	HasNames bool `json:",omitempty"`
 
 	inMemory  []string // folders with data below Config.Dir, see beginRescue
 	rescueErr error    // from beginRescue
 	unloading bool     // guarded by Runner.mu
 	stopped   bool     // the unit has not run since Stop; guarded by Runner.mu
+
+	address   netip.Addr // on the overlay; guarded by Runner.mu
+	addressOf int        // the main process that address belongs to; guarded by Runner.mu
 }
 
 // recordFormat is the Format of new records. Format 0 has only Hash, Main, Containers and Shared.
@@ -156,6 +162,7 @@ func (r *Runner) merge(services []unit.State) []unit.State {
 	var states []unit.State
 	for name, q := range r.units {
 		s, ok := q.state(name, all)
+		r.addAddress(&s, q, all[q.Main])
 		ok = ok && (!q.unloading || q.owns(q.Main) || len(users[q.Main]) == 0)
 		for _, service := range q.services() {
 			delete(rest, service)

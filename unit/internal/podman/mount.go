@@ -166,8 +166,7 @@ func locatePath(name string) (string, Storage) {
 func (b Bundle) Network(ref string) (name string, isLocal bool) {
 	p, name := b.find(ref, ".network")
 	isMode := slices.Contains([]string{"host", "none", "default", "bridge", "podman", "private", "slirp4netns", "pasta", "ns"}, name)
-	isOverlay := name == "flannel" || slices.Contains(Words(p.Values("Service", "ExecStartPre")...), "podman-network")
-	return name, !isMode && !isOverlay && p.Get("Driver") != "macvlan" && p.Get("Driver") != "ipvlan"
+	return name, !isMode && reach(p, name) == Local && p.Get("Driver") != "macvlan" && p.Get("Driver") != "ipvlan"
 }
 
 // Secret returns the settings in a value of Secret=, such as "pw,type=env". The name has the key "source".

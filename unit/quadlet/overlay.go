@@ -1,0 +1,160 @@
+package quadlet
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// Overlay lets a Runner run containers whose .network file has Driver=overlay. They join the Podman
+// network with the machine's subnet, and look up short names below Domain. The Runner reports their
+// addresses in [unit.State], from which package schedule/dns answers. All fields are required.
+type Overlay struct {
+	// Domain is the domain of the cluster, such as "strake.internal".
+	Domain string
+	// Range returns the addresses of the overlay on all machines.
+	Range func() (netip.Prefix, error)
+	// Define creates or updates a Podman network with the subnet of this machine. It fails if
+	// containers would not be able to use the network or the names.
+	Define func(network string) error
+}
+
+func (o *Overlay) check() error {
+	if o != nil && (!podman.IsDomain(strings.TrimSuffix(o.Domain, ".")) || o.Range == nil || o.Define == nil) {
+		return fmt.Errorf("quadlet config: Overlay needs Range, Define and a valid Domain, and has the domain %q", o.Domain)
+	}
+	return nil
+}
+
+// joinOverlay returns the parts of a unit as Podman must get them. It reports whether other machines
+// need the address of the unit.
+func (r *Runner) joinOverlay(b podman.Bundle) (parts []podman.Part, hasNames bool, err error) {
+	for _, p := range b.OverlayProblems() {
+		if p.IsError {
+			return nil, false, errors.New(p.Part + ": " + p.Text)
+		}
+	}
+	o := r.cfg.Overlay
+	if slices.ContainsFunc(b.Parts, func(p podman.Part) bool { return podman.HasOverlay(b.Attachments(p)) }) {
+		if o == nil {
+			return nil, false, errors.New("Driver=overlay needs strake with its overlay network and its DNS server")
+		}
+		if err := o.Define(podman.OverlayNetwork); err != nil {
+			return nil, false, fmt.Errorf("Driver=overlay: %w", err)
+		}
+	}
+	if o == nil {
+		return b.Parts, false, nil
+	}
+	domain := func(network string) string { return unit.Network{Name: network}.Domain(strings.TrimSuffix(o.Domain, ".")) }
+	defaults := searchDomains()
+	for _, p := range b.Parts {
+		p.Options = b.OnOverlay(p, domain, defaults)
+		parts = append(parts, p)
+	}
+	isSpanning := func(a podman.Attachment) bool { return a.Reach != podman.Local }
+	return parts, podman.Section(b.Parts[0].Name) != "Kube" && slices.ContainsFunc(b.Attachments(b.Parts[0]), isSpanning), nil
+}
+
+// searchDomains returns the search domains that Podman gives to a container by default.
+func searchDomains() []string {
+	text, _ := os.ReadFile("/etc/resolv.conf") // without the file, the host has none
+	var host []string
+	for line := range strings.Lines(string(text)) {
+		if words := strings.Fields(line); len(words) > 0 && words[0] == "search" {
+			host = slices.DeleteFunc(words[1:], func(w string) bool { return !podman.IsDomain(strings.TrimSuffix(w, ".")) })
+		}
+	}
+	return append([]string{"dns.podman"}, host...)
+}
+
+// addAddress completes the state of a unit, given the state of its main service. The caller must hold r.mu.
+func (r *Runner) addAddress(s *unit.State, q *quadlet, main unit.State) {
+	if !q.HasNames || r.cfg.Overlay == nil || main.MainPID == 0 || main.IsDown() || main.Active == "deactivating" {
+		return
+	}
+	if q.addressOf != main.MainPID {
+		addr, err := r.cfg.Overlay.addressBelow(main.MainPID)
+		if err != nil {
+			if main.IsActive() && s.Warning == "" { // before that, the container may not exist yet
+				s.Warning = "other machines cannot look up its names: " + err.Error()
+			}
+			return
+		}
+		q.address, q.addressOf = addr, main.MainPID
+	}
+	s.Address = q.address
+}
+
+// addressBelow returns the address of the container that a conmon process watches. It reads /proc,
+// because Podman can hang, and a state must not wait.
+func (o *Overlay) addressBelow(conmon int) (netip.Addr, error) {
+	all, err := o.Range()
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", conmon))
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	host, err := os.Readlink("/proc/self/ns/net")
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	for _, pid := range strings.Fields(string(children)) {
+		if namespace, err := os.Readlink("/proc/" + pid + "/ns/net"); err != nil || namespace == host {
+			continue
+		}
+		routes, _ := os.ReadFile("/proc/" + pid + "/net/fib_trie") // empty if the process has just ended
+		// An own address is a line "|-- 10.244.1.5" that is followed by "/32 host LOCAL".
+		words := strings.Fields(string(routes))
+		for i := 0; i+3 < len(words); i++ {
+			if addr, err := netip.ParseAddr(words[i]); err == nil && all.Contains(addr) && slices.Equal(words[i+1:i+4], []string{"/32", "host", "LOCAL"}) {
+				return addr, nil
+			}
+		}
+	}
+	return netip.Addr{}, fmt.Errorf("the container has no address in %s", all)
+}
+
+// checkOverlay returns the settings that Driver=overlay refuses, with file and line. It adds the
+// warnings to the Sources.
+func (b *bundler) checkOverlay() (err error) {
+	for _, p := range b.bundle().OverlayProblems() {
+		s, line := b.locate(p)
+		switch {
+		case !p.IsError:
+			s.Warnings = append(slices.Clip(s.Warnings), unit.Warning{Key: p.Key, Line: line, Text: p.Text})
+		case err != nil:
+		case line > 0:
+			err = fmt.Errorf("%s: line %d: %s", s.Path, line, p.Text)
+		default:
+			err = fmt.Errorf("%s: %s", s.Path, p.Text)
+		}
+	}
+	return err
+}
+
+// locate returns the file or drop-in with the setting of a problem, and its line or 0.
+func (b *bundler) locate(p podman.Problem) (_ *Source, line int) {
+	files := []string{p.Part, unit.Name(p.Part).Template()}
+	for _, s := range b.dropInsOf(p.Part) {
+		files = append(files, s.Name)
+	}
+	for _, key := range []string{p.Key, "Network", "PodmanArgs"} {
+		for i, s := range b.Sources {
+			for j, o := range s.File.Options() {
+				if slices.Contains(files, s.Name) && o.Name == key && strings.Contains(o.Value, p.Value) {
+					return &b.Sources[i], s.File.Line(j)
+				}
+			}
+		}
+	}
+	return &b.Sources[max(0, slices.IndexFunc(b.Sources, func(s Source) bool { return s.Name == p.Part }))], 0
+}
