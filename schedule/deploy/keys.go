@@ -68,6 +68,8 @@ func checkKeys(s quadlet.Source) (warnings []unit.Warning) {
 			}
 		case strings.Contains(o.Value, " # ") && !strings.ContainsAny(o.Value, "\"'\n") && o.Name != "Description":
 			warn("a comment needs a line of its own: here it is a part of the value", "")
+		case section == "Network" && o.Name == "Driver" && !isOverlayDriver(o) && unit.Suggest(strings.Trim(o.Value, "'"), []string{"overlay"}) != "":
+			warn(fmt.Sprintf("Driver=%s is unknown", o.Value), "overlay")
 		case section == "Service" && o.Name == "Type" && !slices.Contains([]string{"", "simple", "exec", "forking", "oneshot", "dbus", "notify", "notify-reload", "idle"}, o.Value):
 			warn(fmt.Sprintf("Type=%s is unknown", o.Value), "")
 		case o.Name == "Restart" && !slices.Contains([]string{"", "no", "always", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort"}, o.Value):

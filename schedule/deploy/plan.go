@@ -14,13 +14,14 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Plan has the changes that make a cluster run a Folder.
+// Plan has the changes that make a cluster run a Folder, or a number of instances.
 type Plan struct {
 	Changes []Change // in the order of execution
 	// Warnings come from the comparison with the cluster. See also Folder.Warnings.
 	Warnings []Warning
 
-	units map[string]Unit
+	units  map[string]Unit
+	scales map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
 }
 
 // Change is one step of a Plan.
@@ -30,7 +31,7 @@ type Change struct {
 	// Leaves is the data that stays on the machines after Destroy.
 	Leaves []registry.Volume
 
-	isLate bool // it changes a template, which must wait until its instances have proved the file
+	isLate bool // it changes a template or a stopped copy, which must wait until instances have proved the file
 	isDown bool // the unit is launched with this file, but has stopped or failed
 }
 
@@ -51,13 +52,15 @@ func (c Change) String() string { return string(c.Verb) + " " + c.Unit }
 
 // PlanOptions change a Plan.
 type PlanOptions struct {
-	// Prune destroys all units of the cluster that the folder does not have.
+	// Prune destroys all units of the cluster that the folder does not have. It keeps the instances
+	// that [NewScalePlan] has given to a template of the folder.
 	Prune bool
 }
 
 // cluster is what a plan knows about the cluster.
 type cluster struct {
-	units   map[string]registry.Unit
+	units   map[string]registry.Unit // a template without its number of instances
+	scales  map[string]int           // these numbers
 	volumes []registry.Volume
 	pruned  []string
 }
@@ -67,9 +70,13 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	if err != nil {
 		return c, fmt.Errorf("list units: %w", err)
 	}
-	c.units = map[string]registry.Unit{}
+	c.units, c.scales = map[string]registry.Unit{}, map[string]int{}
 	for _, u := range units {
 		c.units[u.Name], _ = u.Stored() // an invalid file differs from each file of a folder
+		if stored := c.units[u.Name]; unit.Name(u.Name).IsTemplate() && scaleOf(stored.File) > 0 {
+			c.scales[u.Name] = scaleOf(stored.File)
+			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
+		}
 	}
 	if c.volumes, err = readVolumes(ctx, client); err != nil {
 		return c, fmt.Errorf("list volumes: %w", err)
@@ -78,7 +85,7 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 }
 
 // NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
-// or a higher cluster level.
+// or a higher cluster level. A changed template is rolled out to the instances that were made from it.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
 	c, err := readCluster(ctx, client)
 	if err != nil {
@@ -93,7 +100,8 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		return nil, fmt.Errorf("read the status: %w", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
-		if o.Prune && !slices.ContainsFunc(f.Units, func(u Unit) bool { return u.Name == name }) {
+		isKept := func(u Unit) bool { return u.Name == name || u.Name == unit.Name(name).Template() && c.isScaled(name) }
+		if o.Prune && !slices.ContainsFunc(f.Units, isKept) {
 			c.pruned = append(c.pruned, name)
 		}
 	}
@@ -101,8 +109,13 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	if p.Warnings, err = c.nameData(units); err != nil {
 		return nil, err
 	}
+	followers, warnings, err := c.followers(units, rollouts)
+	if err != nil {
+		return nil, err
+	}
+	p.Warnings = append(p.Warnings, warnings...)
 	var parsed, changed []registry.Unit
-	for _, u := range units {
+	for i, u := range slices.Concat(units, followers) {
 		old := c.units[u.Name]
 		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
 		if err != nil {
@@ -115,6 +128,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		next.DesiredState, p.units[u.Name] = u.DesiredState, u
 		parsed = append(parsed, next)
 		if change := compare(old, next, status.Units[u.Name], rollouts); change.Verb != "" {
+			change.isLate = change.isLate || i >= len(units) && u.DesiredState != registry.Launched
 			p.Changes, changed = append(p.Changes, change), append(changed, next)
 			p.Warnings = addWarnings(p.Warnings, c.warnAboutChange(u, next)...)
 		}
@@ -132,7 +146,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		}
 		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
-	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed)); err != nil {
+	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -142,10 +156,14 @@ func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
 	for _, u := range units {
 		if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(u.File, level)); ok {
 			w := p.units[u.Name].warn(e.Key, "", e.Reason)
-			if w.Line == 0 { // see nameData
+			if e.Key == "Driver" {
+				w = p.units[u.Name].warn(e.Key, "overlay", e.Reason)
+			} else if w.Line == 0 { // see nameData
 				w.Text = "sharing a folder with another unit" + strings.TrimPrefix(e.Reason, e.Key)
 			}
-			err = errors.Join(err, errors.New(w.String()))
+			if !strings.Contains(fmt.Sprint(err), w.String()) { // units share a network
+				err = errors.Join(err, errors.New(w.String()))
+			}
 		}
 	}
 	return err
@@ -195,9 +213,18 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 // The cluster rolls back a replacement that fails, also
 // if ctx ends. After an error, a new plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
-	rest, err := destroy(ctx, c, p.Changes, o)
-	if err != nil {
-		return err
+	if p.scales != nil {
+		return p.scale(ctx, c, o)
+	}
+	return p.apply(ctx, c, o)
+}
+
+func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
+	rest, err := p.Changes, error(nil)
+	if p.scales == nil { // a scale plan destroys nothing before the other instances work
+		if rest, err = destroy(ctx, c, rest, o); err != nil {
+			return err
+		}
 	}
 	var names, replaced []string
 	changes := map[string]Change{}
@@ -224,7 +251,7 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	}
 	for ; err == nil && len(rest) > 0 && rest[0].isLate; rest = rest[1:] {
 		o.report(Event{Change: &rest[0]})
-		err = c.PutUnit(ctx, api.NewUnit(rest[0].Unit, p.units[rest[0].Unit].File, registry.Inactive))
+		err = putLate(ctx, c, p.units[rest[0].Unit])
 	}
 	if err == nil {
 		err = p.wait(ctx, c, changes, o)
@@ -250,7 +277,7 @@ func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Chang
 			if changes[name].Verb == Start {
 				g.grace = o.graceOf(g.Unit)
 			}
-			g.sources, g.exact = u.Sources, true
+			g.sources, g.exact = u.Sources, p.scales == nil
 			goals = append(goals, g)
 		}
 	}
@@ -271,10 +298,15 @@ func destroy(ctx context.Context, c *api.Client, changes []Change, o WaitOptions
 	if names == nil {
 		return changes, nil
 	}
+	return changes, awaitRemoval(ctx, c, names, o)
+}
+
+// awaitRemoval waits until no machine reports a state of the named units.
+func awaitRemoval(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
 	// systemd kills a unit after 90 s by default.
 	ctx, cancel := context.WithTimeoutCause(ctx, max(o.Timeout, 2*time.Minute), fmt.Errorf("timed out waiting for %s to stop", strings.Join(names, ", ")))
 	defer cancel()
-	return changes, poll(ctx, maxOutage, func(ctx context.Context) (bool, error) {
+	return poll(ctx, maxOutage, func(ctx context.Context) (bool, error) {
 		states, err := c.States(ctx, "")
 		return !slices.ContainsFunc(states, func(s api.UnitState) bool { return slices.Contains(names, s.Name) }), err
 	})

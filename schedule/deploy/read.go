@@ -7,6 +7,8 @@
 // [Read] and [NewPlan] change nothing. Show their warnings to the user. [Plan.Apply] sends all units,
 // and returns nil only when all of them work. The texts of warnings and errors can contain control
 // characters from the files.
+//
+// [NewScalePlan] returns a plan for a number of instances of a stored template.
 package deploy
 
 import (
@@ -91,8 +93,12 @@ func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit,
 		return Unit{}, nil, err
 	}
 	u, warnings, err := check(e)
-	if err != nil || len(e.Paths) == 0 {
+	if err != nil {
 		return u, warnings, err
+	}
+	next, _ := registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // check has accepted it
+	if len(e.Paths)+len(next.Profile.Networks) == 0 {
+		return u, warnings, nil
 	}
 	units := []Unit{u}
 	others, _ := fs.Glob(dir, "*") // fails only for a bad pattern
@@ -108,12 +114,17 @@ func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit,
 	if err != nil {
 		return Unit{}, nil, err
 	}
+	names, err := state.checkNetworks(u, next, nil)
+	if err != nil {
+		return Unit{}, nil, err
+	}
 	more, err := state.nameData(units[:1], units[1:]...)
-	return units[0], append(warnings, more...), err
+	return units[0], slices.Concat(warnings, names, more), err
 }
 
 // check finds the mistakes in the files of one unit.
 func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
+	e.File = withScale(e.File, 0) // the output of fleetctl cat has the number
 	u = Unit{e, registry.Launched}
 	if unit.Name(e.Name).IsTemplate() {
 		u.DesiredState = registry.Inactive

@@ -23,6 +23,7 @@ import (
 //
 //	apply [prune]        apply the folder in the input
 //	append               append the input to the files of the last folder, and apply it
+//	scale                set the numbers of instances in the input, such as web=3
 //	legacy UNIT=MACHINE  store and place the folder in the input as 0.1.0 does, and then upgrade
 //	destroy UNIT...      also: drain, off and on MACHINE, forget VOLUME MACHINE
 func TestClusterTranscripts(t *testing.T) {
@@ -51,6 +52,8 @@ func (w *world) command(d *datadriven.TestData, last *application) (out string, 
 			last.add(name, "%s", strings.TrimSpace(string(f.Data)))
 		}
 		return w.apply(last.dir, deploy.PlanOptions{})
+	case "scale":
+		return w.scale(strings.Fields(d.Input))
 	case "legacy":
 		last.dir = files(d.Input)
 		w.storeLegacy(last.dir, d.CmdArgs)

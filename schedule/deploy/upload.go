@@ -126,6 +126,7 @@ func (u *uploader) instantiate(ctx context.Context, ua unitArg, template api.Uni
 	if f.File, err = template.File(); err != nil {
 		return err
 	}
+	f.File = withScale(f.File, 0)
 	if _, _, err := unitfile.Read(ua.name, f.File, unitfile.Estimate); err != nil {
 		return err
 	}
@@ -158,6 +159,7 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 	if err != nil {
 		return "", err
 	}
+	local.File = withScale(local.File, scaleOf(stored))
 	unfinished := false // then the stored file is the old one
 	if len(u.replaceable) > 0 && existing.DesiredState == registry.Launched {
 		r, err := u.api.Rollout(ctx, ua.name)

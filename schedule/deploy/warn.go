@@ -23,11 +23,11 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 	_, after := next.File.SplitFiles()
 	for _, s := range u.Sources {
 		owner, _, _ := strings.Cut(s.Name, ".d/")
-		if _, existed := before[owner]; !existed || s.Type() != ".network" && s.Type() != ".volume" {
+		if _, existed := before[owner]; !existed || s.Type() != ".network" && s.Type() != ".volume" || slices.ContainsFunc(s.File.Options(), isOverlayDriver) {
 			continue
 		}
 		settings := func(f *unit.File) []unit.Option {
-			return slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return o.Section != unit.Name(owner).QuadletSection() })
+			return slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return o.Section != unit.Name(owner).QuadletSection() || isOverlayDriver(o) })
 		}
 		if was, _, _ := unit.Read(owner, []byte(before[s.Name])); !slices.Equal(settings(was), settings(s.File)) {
 			advice := "unload its units, run podman network rm on their machine, and apply again"
@@ -110,6 +110,8 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 			switch {
 			case i == j || other.Global() || slices.Contains(group, other.Name):
 			case slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return names(l.Name) }): // the tie has a warning
+			case sharedOverlay(u, other).Overlay:
+				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warnAboutOrder(u, other)...)
 			case slices.ContainsFunc(u.Profile.Wants, names):
 				key = "Wants"
 			case slices.ContainsFunc(u.Profile.After, names):
@@ -120,7 +122,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 				key, value, isOnHost = "Network", "host", false
 			}
 			if key != "" {
-				p.Warnings = append(p.Warnings, p.units[u.Name].warn(key, value, fmt.Sprintf(
+				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn(key, value, fmt.Sprintf(
 					"%s may run on another machine: if they need one, add MachineOf=%[1]s to [X-Fleet], and otherwise Untie=%[1]s", other.Name)))
 			}
 		}

@@ -204,7 +204,11 @@ func (w *world) apply(dir fs.FS, o deploy.PlanOptions) (out string, err error) {
 	if err != nil {
 		return "", err
 	}
-	for _, warning := range slices.Concat(folder.Warnings, plan.Warnings) {
+	return w.carryOut(ctx, plan, folder.Warnings)
+}
+
+func (w *world) carryOut(ctx context.Context, plan *deploy.Plan, warnings []deploy.Warning) (out string, err error) {
+	for _, warning := range slices.Concat(warnings, plan.Warnings) {
 		out += fmt.Sprintln("warning:", warning)
 	}
 	for _, c := range plan.Changes {

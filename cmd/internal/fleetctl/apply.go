@@ -36,20 +36,25 @@ func (c *applyCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.failEach(ctx, "Error applying units", err)
 	}
+	if a.showPlan(ctx, plan, c.DryRun); c.DryRun {
+		return nil
+	}
+	if !c.confirm(ctx, a, plan.Changes) {
+		return a.fail("Nothing was changed")
+	}
+	return a.failEach(ctx, "Error applying units", plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: a.reporter(ctx)}))
+}
+
+// showPlan prints the warnings of a plan, and in a dry run its changes.
+func (a *app) showPlan(ctx context.Context, plan *deploy.Plan, isDryRun bool) {
 	if a.warn(plan.Warnings...); len(plan.Changes) == 0 {
 		a.say("Nothing to change")
 	}
-	report := a.reporter(ctx)
-	if !c.DryRun {
-		if !c.confirm(ctx, a, plan.Changes) {
-			return a.fail("Nothing was changed")
-		}
-		return a.failEach(ctx, "Error applying units", plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: report}))
-	}
 	for _, change := range plan.Changes {
-		report(deploy.Event{Change: &change})
+		if isDryRun {
+			a.reporter(ctx)(deploy.Event{Change: &change})
+		}
 	}
-	return nil
 }
 
 // confirm asks before units are destroyed, if a person can see the question and answer it.

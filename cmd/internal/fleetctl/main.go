@@ -36,6 +36,7 @@ type cli struct {
 	Unload        unloadCmd        `cmd:"" help:"Stop units and remove them from their machines."`
 	Destroy       destroyCmd       `cmd:"" help:"Stop units and remove them from the cluster."`
 	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files of a directory."`
+	Scale         scaleCmd         `cmd:"" help:"Set the number of instances of templates."`
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
 	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`
 	Volume        volumeCmd        `cmd:"" help:"Show and forget which machine has which data."`
