@@ -12,14 +12,19 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/dns"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 func TestNamesSurviveARestartWithoutTheStore(t *testing.T) {
 	store := memory.New()
 	c := &cluster{T: t, reg: registry.New(store, registry.Config{})}
+	active := []registry.Unit{{Name: "web@1.service"}}
 	fallback := &dns.Fallback{
 		File: t.TempDir() + "/names", Machine: registry.Machine{ID: "a", PublicIP: netip.MustParseAddr("10.0.0.1")},
-		Units: func(context.Context) ([]registry.Unit, error) { return []registry.Unit{{Name: "web@1.service"}}, nil },
+		Units: func(context.Context) ([]registry.Unit, error) { return active, nil },
+		States: func(context.Context) ([]unit.State, error) {
+			return []unit.State{{Name: "near.container", Address: netip.MustParseAddr("10.244.1.3")}}, nil
+		},
 	}
 	limited, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -41,6 +46,13 @@ func TestNamesSurviveARestartWithoutTheStore(t *testing.T) {
 	for name, machine := range map[string]string{"web@1.service": "a", "web@2.service": "b", "down.service": "a", "db.service": "b"} {
 		c.run(name, machine, "Ports=80", "active", "")
 	}
+	c.create("near.container", "a", "[Container]\nNetwork=blog.network")
+	c.create("far.container", "b", "[Container]\nNetwork=blog.network")
+	c.publish("near.container", "active", "10.244.1.2")
+	c.publish("far.container", "active", "10.244.2.2")
+	near, err := c.reg.Unit(limited, "near.container")
+	c.ok(err)
+	active = append(active, near)
 	stop := serve()
 	c.await("A", "web.x", "10.0.0.1, 10.0.0.2")
 	c.ok(wait.Until(limited, func() error { _, err := os.Stat(fallback.File); return err }))
@@ -52,4 +64,6 @@ func TestNamesSurviveARestartWithoutTheStore(t *testing.T) {
 	c.await("A", "2.web.x", "10.0.0.2")
 	c.await("SRV", "db.x", "0 1 80 b.db.x.")
 	c.await("A", "down.x", "NXDOMAIN")
+	c.await("A", "systemd-near.blog.net.x", "10.244.1.3")
+	c.await("A", "systemd-far.blog.net.x", "10.244.2.2")
 }

@@ -3,6 +3,7 @@ package dns_test
 import (
 	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -22,7 +23,7 @@ func (c *cluster) publish(name, active, addr string) {
 	u, err := c.reg.Unit(c.Context(), name)
 	c.ok(err)
 	state := unit.State{Hash: u.Hash, Active: active, Address: netip.MustParseAddr(addr)}
-	c.ok(c.reg.PublishState(c.Context(), registry.UnitState{Unit: name, Machine: u.Machine, State: state}, 1<<50))
+	c.ok(c.reg.PublishState(c.Context(), registry.UnitState{Unit: name, Machine: u.Machine, State: state}, time.Hour))
 }
 
 func TestEachNetworkHasTheNamesOfItsContainers(t *testing.T) {

@@ -43,16 +43,18 @@ func (r *Runner) joinOverlay(b podman.Bundle) (parts []podman.Part, hasNames boo
 	o := r.cfg.Overlay
 	if slices.ContainsFunc(b.Parts, func(p podman.Part) bool { return podman.HasOverlay(b.Attachments(p)) }) {
 		if o == nil {
-			return nil, false, errors.New("Driver=overlay needs strake with its overlay network and its DNS server")
+			return nil, false, errors.New("a network with Driver=overlay needs strake with its overlay network and its DNS server")
 		}
 		if err := o.Define(podman.OverlayNetwork); err != nil {
-			return nil, false, fmt.Errorf("Driver=overlay: %w", err)
+			return nil, false, fmt.Errorf("network with Driver=overlay: %w", err)
 		}
 	}
 	if o == nil {
 		return b.Parts, false, nil
 	}
-	domain := func(network string) string { return unit.Network{Name: network}.Domain(strings.TrimSuffix(o.Domain, ".")) }
+	domain := func(network string) string {
+		return unit.Network{Name: network}.Domain(strings.TrimSuffix(o.Domain, "."))
+	}
 	defaults := searchDomains()
 	for _, p := range b.Parts {
 		p.Options = b.OnOverlay(p, domain, defaults)

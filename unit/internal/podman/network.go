@@ -1,7 +1,6 @@
 package podman
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -29,7 +28,9 @@ const (
 )
 
 // IsOverlayDriver reports whether a value of Driver= makes a network span the machines.
-func IsOverlayDriver(value string) bool { return strings.EqualFold(strings.Trim(value, `"`), "overlay") }
+func IsOverlayDriver(value string) bool {
+	return strings.EqualFold(strings.Trim(value, `"`), "overlay")
+}
 
 // reach returns the kind of a network from the results of Bundle.find.
 func reach(p Part, name string) Reach {
@@ -259,7 +260,10 @@ func (b Bundle) OverlayProblems() (all []Problem) {
 				refuse(p, "DNSSearch", ".", "the names of containers need a search domain")
 			}
 			for i, text := range append([]string{p.name()}, p.aliases(a)...) {
-				key := cmp.Or(map[int]string{0: Section(p.Name) + "Name"}[i], "NetworkAlias")
+				key := "NetworkAlias"
+				if i == 0 {
+					key = Section(p.Name) + "Name"
+				}
 				switch name := p.Expand(text); {
 				case strings.Contains(p.Name, "@.") && name != text: // it depends on the instance
 				case !IsDomain(name):
@@ -276,7 +280,7 @@ func (b Bundle) OverlayProblems() (all []Problem) {
 				refuse(n, "DNS", value, ownServer)
 			}
 			for _, value := range n.All("Options", "--opt", "-o") {
-				if strings.Contains(value, "isolate") {
+				if strings.Contains(value, "isolate") && !strings.Contains(value, "isolate=false") {
 					refuse(n, "Options", value, open)
 				}
 			}
