@@ -84,20 +84,26 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	return c, nil
 }
 
+// readForPlan is readCluster with the progress of the units.
+func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts []api.Rollout, status api.Status, err error) {
+	if c, err = readCluster(ctx, client); err != nil {
+		return c, nil, status, err
+	}
+	if rollouts, err = client.Rollouts(ctx); err != nil {
+		return c, nil, status, fmt.Errorf("list rollouts: %w", err)
+	}
+	if status, err = client.Status(ctx); err != nil {
+		return c, nil, status, fmt.Errorf("read the status: %w", err)
+	}
+	return c, rollouts, status, nil
+}
+
 // NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
 // or a higher cluster level. A changed template is rolled out to the instances that were made from it.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
-	c, err := readCluster(ctx, client)
+	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
-	}
-	rollouts, err := client.Rollouts(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("list rollouts: %w", err)
-	}
-	status, err := client.Status(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("read the status: %w", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		isKept := func(u Unit) bool { return u.Name == name || u.Name == unit.Name(name).Template() && c.isScaled(name) }

@@ -54,17 +54,9 @@ func ParseScale(text string) (Scale, error) {
 //
 // From then on, [NewPlan] counts these instances as a part of the folder that has the template.
 func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Plan, error) {
-	c, err := readCluster(ctx, client)
+	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
-	}
-	rollouts, err := client.Rollouts(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("list rollouts: %w", err)
-	}
-	status, err := client.Status(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("read the status: %w", err)
 	}
 	p := &Plan{units: map[string]Unit{}, scales: map[string]int{}}
 	var changed []registry.Unit
