@@ -108,8 +108,8 @@ type Agent struct {
 	queued   sign
 	delay    time.Duration
 
-	checked, nextCheck, restUntil, lastBeat, remembered time.Time
-	settingsErr, checkErr, diskErr                      error
+	started, checked, nextCheck, restUntil, lastBeat, remembered time.Time
+	settingsErr, checkErr, diskErr                               error
 }
 
 // sign is the time at which the agent first saw a key with an index.
@@ -151,7 +151,7 @@ func (a *Agent) Run(ctx context.Context) {
 			}
 		}
 	})
-	a.nextCheck = time.Now().Add(firstCheck)
+	a.started, a.nextCheck = time.Now(), time.Now().Add(firstCheck)
 	for logged := ""; ctx.Err() == nil; {
 		pause, err := a.step(ctx)
 		if isConflict(err) {
@@ -412,7 +412,9 @@ func (a *Agent) arm(ctx context.Context, goal Goal) {
 	if a.cfg.Remember != nil && (!hasBegun || time.Since(a.remembered) >= beatInterval) {
 		a.remembered = time.Now()
 		if err := a.cfg.Remember(limited); err != nil && !hasBegun { // later, the last result stays valid
-			a.afterArming(goal, fmt.Errorf("record what works now: %w", err))
+			if time.Since(a.started) >= retryInterval { // after a boot, the machine needs time to answer
+				a.afterArming(goal, fmt.Errorf("record what works now: %w", err))
+			}
 			return
 		}
 	}

@@ -144,6 +144,20 @@ func TestTroubleOfOneMachineShowsAndHoldsUpNoOther(t *testing.T) {
 	})
 }
 
+func TestAPowerCutInTheDownloadIsNoErrorAndKeepsTheCanary(t *testing.T) {
+	simulate(t, 2, func(*world) {}, func(w *world) {
+		w.publish("2", "")
+		w.await(`a 1 downloads`)
+		w.locked(func() { w.machines[0].cut() })
+		for range 60 {
+			if time.Sleep(5 * time.Second); strings.Contains(w.summary(), "error") {
+				w.Fatalf("got %s, want no error", w.summary())
+			}
+		}
+		w.await(`a 2 .*; b 1 `)
+	})
+}
+
 func TestARolloutIsCompletedBeforeTheNextAndUsesAllSlots(t *testing.T) {
 	simulate(t, 3, func(w *world) { w.slots = 2 }, func(w *world) {
 		must(must(reboot.NewSemaphore(reboot.SemaphoreConfig{Store: w.store})).SetMax(w.Context(), 2))

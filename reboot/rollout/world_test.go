@@ -154,6 +154,12 @@ func (m *machine) boot(ctx context.Context) {
 		Store: l, Alone: m.alone, ID: m.id, Image: l, Logger: log,
 		Settings: func() (s rollout.Settings, _ error) { m.locked(func() { s = m.settings }); return s, nil },
 		Rank:     func(context.Context) (int, error) { return m.rank, nil },
+		Remember: func(context.Context) error {
+			if time.Since(began) < time.Minute {
+				return errors.New("the daemon has not started yet")
+			}
+			return nil
+		},
 		Healthy: func(context.Context) error {
 			if f == sick || f == decays && time.Since(began) > 15*time.Minute {
 				return errors.New("web.service has failed")
