@@ -19,6 +19,7 @@ type Route struct {
 	Frontend
 	// Target is the TCP port of the unit on its machine. 0 means its first dynamic port.
 	Target uint16
+	Line   int // line number in the unit file; 0 if unknown
 }
 
 // Frontend is the side of a Route that clients use. It has a Host or a Port.
@@ -58,7 +59,7 @@ func (r *optionReader) service(o *Options) {
 		}
 		for _, v := range r.newFields(key) {
 			route, err := parse(v.text)
-			if err == nil {
+			if route.Line = v.line; err == nil {
 				err = r.addRoute(o, route)
 			}
 			if err != nil {
@@ -66,10 +67,14 @@ func (r *optionReader) service(o *Options) {
 			}
 		}
 	}
-	if d := r.duration("DrainTimeout"); o.Routes != nil {
+	d := r.duration("DrainTimeout")
+	if o.Routes != nil {
 		o.DrainTimeout = cmp.Or(d, DefaultDrainTimeout)
 	}
 	for _, v := range r.newValues("DrainTimeout") {
+		if d > 15*time.Minute { // a move gives up on a stop after 20
+			r.fail(v, "%q is more than 15min", v.text)
+		}
 		if len(r.values([]string{"Expose", "Host"})) == 0 {
 			r.warn(v.key, v.line, "DrainTimeout has no effect without Expose= or Host=")
 		}

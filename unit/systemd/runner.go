@@ -73,6 +73,7 @@ type Runner struct {
 	reading sync.Mutex
 
 	files sync.Mutex // held while unit files change; locked before mu
+	guard sync.Mutex // held while the file of the guards is checked; locked before mu
 
 	mu     sync.Mutex
 	bus    *bus               // the latest connection
