@@ -35,6 +35,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -83,6 +84,14 @@ type Config struct {
 	Heal bool
 	// Copier gets the volumes that move to this machine. Default: such a move fails before a unit stops.
 	Copier Copier
+	// Fencer ends a unit with AtMostOnce= that has lost its lease. Default: the Runner if it is one;
+	// otherwise such units fail to load.
+	Fencer unit.Fencer
+	// Connections counts the open TCP connections of the unit that has a port of this machine. Default: a
+	// unit with Expose= or Host= stops WithdrawTime after its withdrawal.
+	Connections func(ctx context.Context, port uint16) (int, error)
+	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Logger logs each operation on a unit. Default: no logging.
 	Logger *slog.Logger
 }
@@ -92,6 +101,7 @@ type Config struct {
 // Run has these goroutines, which end with its context:
 //
 //	heartbeat ─── renew the registration ──────────────▶ registry
+//	leases ────── renew the leases of units ───────────▶ registry, Fencer
 //	reconciler ◀─ desired units ──────────────────────── registry
 //	    │  ▲
 //	    │  └───── states ─────────────────────────────── Runner
@@ -105,6 +115,7 @@ type Agent struct {
 	progress  progress
 	powerOff  *powerOff
 	saved     *stateFile
+	leases    *leases
 	joined    chan struct{} // closed when registration is set
 	done      chan struct{} // closed when Run has returned
 
@@ -136,7 +147,17 @@ func New(cfg Config) (*Agent, error) {
 	if err := saved.read(); err != nil {
 		cfg.Logger.Warn("ignoring the saved units", "file", cfg.StateFile, "err", err)
 	}
+	if cfg.Dial == nil {
+		cfg.Dial = (&net.Dialer{Timeout: checkTimeout}).DialContext
+	}
+	if cfg.Fencer == nil {
+		cfg.Fencer, _ = cfg.Runner.(unit.Fencer)
+	}
 	return &Agent{
+		leases: &leases{
+			registry: cfg.Registry, fencer: cfg.Fencer, machine: cfg.Machine, log: cfg.Logger,
+			wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), byUnit: map[string]*lease{},
+		},
 		powerOff:  &powerOff{wake: make(chan struct{}, 1), stopped: make(chan struct{})},
 		saved:     saved,
 		cfg:       cfg,
@@ -190,6 +211,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	})
 	goroutines.Go(func() { a.updateFacts(ctx, reg) })
 	goroutines.Go(func() { a.events.Run(ctx) })
+	goroutines.Go(func() { a.leases.run(ctx) })
 	goroutines.Go(func() { a.publisher.run(ctx, reg) })
 	a.reconcile(ctx, machine, stopAlone)
 	goroutines.Wait()
@@ -314,7 +336,16 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 		cancel()
 		<-a.done
 	}
+	var renewals sync.WaitGroup // a slow stop must not be killed
+	renewing, endRenewals := context.WithCancel(ctx)
+	if a.Registration() != nil {
+		renewals.Go(func() { a.leases.run(renewing) })
+	}
 	names, err := a.unloadAll(ctx)
+	endRenewals()
+	if renewals.Wait(); err == nil {
+		a.leases.releaseAll(ctx)
+	}
 	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear())
 	a.mu.Lock()
 	reg := a.registration

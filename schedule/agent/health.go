@@ -1,16 +1,20 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"os/exec"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -24,6 +28,8 @@ const (
 	minCheckDelay = 100 * time.Millisecond
 	maxCheckDelay = time.Second
 	healthyDelay  = 10 * time.Second
+	// servedDelay is healthyDelay for a unit with Expose= or Host=.
+	servedDelay = 2 * time.Second
 	// checkTimeout limits the time of one health check.
 	checkTimeout = 5 * time.Second
 )
@@ -33,9 +39,11 @@ const (
 type healthChecks struct {
 	ctx     context.Context // ends all checks
 	runner  unit.Runner
+	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	changed chan struct{} // gets an element when a result has changed
 	running sync.WaitGroup
-	checks  map[string]*healthCheck // by unit; owned by the reconciler
+	checks  map[string]*healthCheck    // by unit; owned by the reconciler
+	addr    atomic.Pointer[netip.Addr] // see registry.Machine.ServiceAddr
 }
 
 // healthCheck checks one process of a unit. After a restart the unit gets a new
@@ -54,6 +62,10 @@ type healthCheck struct {
 func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 	c := h.checks[s.Name]
 	check, firstDelay := h.checkOf(u)
+	lastDelay := healthyDelay
+	if routes := u.Routes(); routes != nil {
+		check, firstDelay, lastDelay = h.checkServed(routes, check, u.Options.HealthCheck == ""), servedDelay, servedDelay
+	}
 	active := s.IsActive() && s.Hash == u.Hash && check != nil
 	if c != nil && (!active || c.hash != s.Hash || !c.since.Equal(s.Since)) {
 		c.cancel()
@@ -68,7 +80,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 		c = &healthCheck{hash: s.Hash, since: s.Since}
 		ctx, c.cancel = context.WithCancel(h.ctx)
 		h.checks[s.Name] = c
-		h.running.Go(func() { c.run(ctx, check, firstDelay, h.changed) })
+		h.running.Go(func() { c.run(ctx, check, firstDelay, lastDelay, h.changed) })
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -87,6 +99,30 @@ func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, ti
 	return nil, 0
 }
 
+// checkServed adds to a check, which may be nil, that the targets take connections at the address that the
+// other machines use. A costly check keeps the pace of other units while it passes.
+func (h *healthChecks) checkServed(routes []unit.Route, check func(context.Context) error, isCostly bool) func(context.Context) error {
+	var passed time.Time
+	return func(ctx context.Context) error {
+		for _, r := range routes {
+			addr := netip.AddrPortFrom(cmp.Or(*h.addr.Load(), netip.AddrFrom4([4]byte{127, 0, 0, 1})), r.Target)
+			conn, err := h.dial(ctx, "tcp", addr.String())
+			if err != nil {
+				return fmt.Errorf("health check failed: the unit must listen on all addresses: %w", err)
+			}
+			conn.Close()
+		}
+		if check == nil || isCostly && time.Since(passed) < healthyDelay {
+			return nil
+		}
+		err := check(ctx)
+		if err == nil {
+			passed = time.Now()
+		}
+		return err
+	}
+}
+
 // endOthers ends the checks of all units that are not loaded.
 func (h *healthChecks) endOthers(loaded map[string]unit.State) {
 	maps.DeleteFunc(h.checks, func(name string, c *healthCheck) bool {
@@ -99,14 +135,14 @@ func (h *healthChecks) endOthers(loaded map[string]unit.State) {
 }
 
 // run checks the unit until ctx ends.
-func (c *healthCheck) run(ctx context.Context, check func(context.Context) error, pause time.Duration, changed chan<- struct{}) {
+func (c *healthCheck) run(ctx context.Context, check func(context.Context) error, pause, maxPause time.Duration, changed chan<- struct{}) {
 	for delay := minCheckDelay; ; {
 		result, next := registry.Healthy, pause
 		if err := check(ctx); err != nil {
 			result, next = err.Error(), delay
 			delay = min(2*delay, maxCheckDelay)
 		} else {
-			delay, pause = minCheckDelay, min(2*pause, healthyDelay)
+			delay, pause = minCheckDelay, min(2*pause, maxPause)
 		}
 		if ctx.Err() != nil {
 			return

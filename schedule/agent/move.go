@@ -97,6 +97,9 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 			if err == nil && u.DesiredState == registry.Inactive { // it will not start
 				err = registry.ErrUnitNotFound
 			}
+			if err == nil && i == 0 && m.Cause == registry.MoveRollout && u.RollingOut() {
+				return r.withNextFile(ctx, u)
+			}
 			return u, err
 		})
 		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
@@ -133,13 +136,7 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry
 		return
 	}
 	done, err := r.chores.result(ctx, u.Name+u.Rollout.ID, func(ctx context.Context) error {
-		return r.fetch(ctx, func() (registry.Unit, error) {
-			f, err := r.registry.File(ctx, u.Rollout.New)
-			if err != nil {
-				return u.Unit, err
-			}
-			return u.WithFile(f)
-		})
+		return r.fetch(ctx, func() (registry.Unit, error) { return r.withNextFile(ctx, u.Unit) })
 	})
 	if done {
 		run.Fetched = u.Rollout.ID
@@ -147,6 +144,15 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry
 	if err != nil {
 		run.FetchError = err.Error()
 	}
+}
+
+// withNextFile returns a unit with the new file of its rollout.
+func (r *reconciler) withNextFile(ctx context.Context, u registry.Unit) (registry.Unit, error) {
+	f, err := r.registry.File(ctx, u.Rollout.New)
+	if err != nil {
+		return u, err
+	}
+	return u.WithFile(f)
 }
 
 // fetch reads a unit, checks its secrets and pulls its images. It changes no loaded unit.
@@ -190,7 +196,7 @@ func (r *reconciler) checkPlacement(ctx context.Context, u desiredUnit) error {
 		return nil
 	}
 	now, err := r.registry.Unit(ctx, u.Name)
-	if err == nil && now.Machine != r.machine.ID {
+	if err == nil && !now.RunsOn(r.machine.ID) {
 		return errors.New("the unit has moved away")
 	}
 	return err

@@ -126,12 +126,16 @@ func withPorts(u registry.Unit) registry.Unit {
 
 // withServiceOption adds a line to the section [Service] for each value.
 func withServiceOption(u registry.Unit, name string, values []string) registry.Unit {
+	return withOption(u, "Service", name, values)
+}
+
+func withOption(u registry.Unit, section, name string, values []string) registry.Unit {
 	if len(values) == 0 {
 		return u
 	}
 	options := u.File.Options()
 	for _, value := range values {
-		options = append(options, unit.Option{Section: "Service", Name: name, Value: value})
+		options = append(options, unit.Option{Section: section, Name: name, Value: value})
 	}
 	if f, err := unit.NewFile(options); err == nil { // the options come from a valid file
 		u.File, u.Hash = f, f.Hash()

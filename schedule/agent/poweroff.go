@@ -20,12 +20,13 @@ const partingWait = 5 * time.Second
 
 // powerOff connects PreparePowerOff with the reconciler.
 type powerOff struct {
-	begun   atomic.Bool
-	wake    chan struct{} // capacity 1
-	once    sync.Once
-	stopped chan struct{} // closed when all services have stopped
-	units   []string      // launched units, without the global ones; set before stopped is closed
-	down    time.Time     // since when the services are down; owned by the reconciler
+	announced atomic.Bool // see Agent.Withdraw
+	begun     atomic.Bool
+	wake      chan struct{} // capacity 1
+	once      sync.Once
+	stopped   chan struct{} // closed when all services have stopped
+	units     []string      // launched units, without the global ones; set before stopped is closed
+	down      time.Time     // since when the services are down; owned by the reconciler
 }
 
 // PreparePowerOff hands the units over before the host shuts down. Call it while Run is running:
@@ -55,6 +56,7 @@ func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	<-a.done
 	leaving, cancel := context.WithTimeout(ctx, partingWait)
 	defer cancel()
+	a.leases.releaseAll(leaving)
 	err := wait.Until(leaving, func() error { return errors.Join(a.publisher.removeAll(leaving, nil), reg.Leave(leaving)) })
 	if err != nil {
 		return err
@@ -83,9 +85,14 @@ func (r *reconciler) stopAll(ctx context.Context, actual map[string]unit.State) 
 			continue
 		}
 		if _, isStopping := r.unloading[name]; !isStopping {
-			stops, r.unloading[name] = append(stops, task{stop, name, "the machine shuts down"}), s.Started
+			stops = append(stops, task{stop, name, "the machine shuts down"})
 		}
 		isDown = isDown && unit.Name(name).Suffix() != ".service" && !unit.Name(name).IsQuadlet()
+	}
+	waiting := r.withdraw(ctx, stops, actual)
+	stops = slices.DeleteFunc(stops, func(t task) bool { return waiting[t.unit] })
+	for _, t := range stops {
+		r.unloading[t.unit] = actual[t.unit].Started
 	}
 	if r.do(ctx, stop, stops); !isDown {
 		return

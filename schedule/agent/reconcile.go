@@ -51,6 +51,11 @@ type reconciler struct {
 	copier    Copier
 	heals     bool
 	powerOff  *powerOff
+	leases    *leases
+
+	copies      map[string]*servedCopy
+	earlier     registry.Assignment // of the last agent; nil after the first iteration
+	connections func(context.Context, uint16) (int, error)
 
 	jobs               map[string]*job // by jobKey
 	jobsDir, timersDir string
@@ -114,11 +119,12 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
 		jobs: map[string]*job{}, jobsDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir, events: a.events,
+		leases: a.leases, copies: map[string]*servedCopy{}, earlier: a.saved.units(), connections: a.cfg.Connections,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
 	}
-	r.health = healthChecks{ctx: ctx, runner: r.runner, changed: r.changed, checks: map[string]*healthCheck{}}
+	r.health = healthChecks{ctx: ctx, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}}
 	defer r.health.running.Wait()
 	r.heals, r.chores = a.cfg.Heal, chores{changed: r.changed, byKey: map[string]*chore{}}
 	r.copier = a.cfg.Copier
@@ -139,6 +145,8 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
 		r.addGates()
+		r.addGuards()
+		r.health.addr.Store(new(r.machine.ServiceAddr()))
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 			return retry.hash != r.desired[name].Hash || r.desired[name].paused
 		})
@@ -162,6 +170,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 			case <-recheck:
 				registryChanged = true
 			case <-r.changed:
+			case <-r.leases.changed:
 			case <-retry:
 			case <-r.powerOff.wake:
 			}
@@ -219,7 +228,7 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 		return !slices.ContainsFunc(tasks, func(t task) bool { return t.unit == name && t.op == retry.op })
 	})
-	loaded := map[string]bool{}
+	loaded, waiting := map[string]bool{}, r.withdraw(ctx, tasks, actual)
 	for _, op := range []operation{unload, load, stop, start, prepare} {
 		if op == load && r.awaitsUnloads() {
 			break
@@ -227,7 +236,8 @@ func (r *reconciler) iterate(ctx context.Context) error {
 		var batch []task
 		for _, t := range tasks {
 			_, unloading := r.unloading[t.unit]
-			if t.op == op && !unloading && !r.retries[t.unit].at.After(begin) && !r.desired[t.unit].Held {
+			isEarly := waiting[t.unit] || (op == load || op == start) && r.checkLease(r.desired[t.unit]) != nil
+			if t.op == op && !unloading && !isEarly && !r.retries[t.unit].at.After(begin) && !r.desired[t.unit].Held {
 				batch = append(batch, t)
 			}
 		}
@@ -300,6 +310,8 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 	maps.DeleteFunc(r.named, func(alias, name string) bool {
 		return actual[name].Name == "" && !slices.Contains(r.desired[name].Profile.Names, alias)
 	})
+	r.wantLeases(actual)
+	r.noteCopies(actual)
 	r.resume(ctx, actual)
 	r.recordJobs(ctx, actual)
 	for _, s := range list {
@@ -307,7 +319,8 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 		// launching machine per unit.
 		u, desired := r.desired[s.Name]
 		// A unit that leaves stays launched until it has stopped: the next machine waits for that.
-		launched := desired && !u.Global() && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
+		isGuest := u.Guest != nil && u.Machine != r.machine.ID
+		launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
 		health := r.health.result(u.Unit, s)
 		run := registry.Run{Known: true}
 		if desired && s.Hash == u.Hash {
@@ -330,6 +343,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 			}}
 		}
 	}
+	r.reportLeases(published)
 	for name, rec := range published {
 		if u, desired := r.desired[name]; desired {
 			rec.run.Heals = r.heal(ctx, u, rec)
@@ -339,6 +353,7 @@ func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, err
 			published[name] = rec
 		}
 	}
+	r.reportServing(published, actual)
 	maps.DeleteFunc(r.unloading, func(name string, _ bool) bool { _, ok := actual[name]; return !ok })
 	r.publisher.set(published)
 	return actual, nil

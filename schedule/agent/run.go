@@ -135,6 +135,8 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 		switch {
 		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
 			h.again, h.lacks, h.ended = "", "", false
+		case r.wasFenced(u, s):
+			h.again = "it has its lease again"
 		case isRequested && s.IsDown() && u.Options.Once && u.original().MayRunOnce():
 			h.again = "a user has requested another run"
 		case !s.IsDown() || hasFinished(u, s):

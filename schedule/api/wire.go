@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -191,6 +192,7 @@ type Capacity struct {
 func (m Machine) Stored() registry.Machine {
 	stored := registry.Machine{ID: m.ID, Metadata: m.Metadata, Facts: m.Facts}
 	stored.State, _ = registry.ParseMachineState(m.State) // an unknown state is Open
+	stored.PublicIP, _ = netip.ParseAddr(m.PrimaryIP)     // an invalid address is unknown
 	if c := m.Capacity; c != nil {
 		stored.Capacity = &schedule.Resources{CPU: c.MilliCPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
 	}

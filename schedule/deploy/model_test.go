@@ -23,6 +23,7 @@ import (
 //	Data=NAME            the unit writes this data
 //	Fault=               reject, exit, quit (with 0), loop, hang, or poison (breaks the units that need it)
 //	Check=               any value adds a health check, which fails while the process is frozen
+//	Stateless=           any value lets a second copy run
 //	StopTime=8s
 //	RunTime=8s           the unit is a job that takes this time
 //

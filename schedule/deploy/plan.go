@@ -107,7 +107,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		isKept := func(u Unit) bool { return u.Name == name || u.Name == unit.Name(name).Template() && c.isScaled(name) }
-		if o.Prune && !slices.ContainsFunc(f.Units, isKept) {
+		if o.Prune && !isOwn(c.units[name]) && !slices.ContainsFunc(f.Units, isKept) {
 			c.pruned = append(c.pruned, name)
 		}
 	}
@@ -152,7 +152,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		}
 		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
-	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
+	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
 	return p, nil

@@ -106,7 +106,8 @@ func (w *world) noteStart(machine string, u *modelUnit) {
 	isSure := func(id string) bool { return !w.cut[id] && time.Now().After(w.stale[id]) }
 	for id, m := range w.machines {
 		old := m.units[u.Name]
-		if id != machine && old != nil && !old.IsDown() && isSure(id) && isSure(machine) && u.file.Value("X-Fleet", "Global") == "" {
+		mustWait := isSure(id) && isSure(machine) && u.file.Value("X-Fleet", "Global") == "" && u.get("Stateless") == nil
+		if id != machine && old != nil && !old.IsDown() && (mustWait || u.file.Value("X-Fleet", "AtMostOnce") != "") {
 			w.Errorf("%s starts on %s, but is still %s on %s", u.Name, machine, old.Active, id)
 		}
 	}

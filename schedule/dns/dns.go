@@ -10,8 +10,7 @@
 //	1.web.strake.internal               the same for web@1 only
 //	_web._tcp.strake.internal  SRV      only TCP ports; _udp for UDP ports
 //
-// A unit is healthy if it is active on a registered machine, and [registry.Judge] says that it
-// works. Its ports are those of Ports= and PublishPort=. The target of an SRV record is
+// [registry.Cache.Endpoints] says which units are healthy. Their ports are those of Ports= and PublishPort=. The target of an SRV record is
 // MACHINE-ID.web.strake.internal.
 //
 // A container on a network that spans the machines also has its names of Podman, see [unit.Network]:
@@ -203,20 +202,10 @@ func (z *zone) build() {
 }
 
 func healthy(cache *registry.Cache) (all []endpoint) {
-	for _, u := range cache.Units() {
-		for _, s := range cache.States(u.Name) {
-			if m, _ := cache.Machine(s.Machine); m.PublicIP.IsValid() && isHealthy(u, s) {
-				all = append(all, endpointOf(u, m))
-			}
-		}
+	for _, e := range cache.Endpoints() {
+		all = append(all, endpointOf(e.Unit, e.Machine))
 	}
 	return withContainers(cache, all)
-}
-
-// isHealthy is false as soon as the cluster has decided to stop or move the unit.
-func isHealthy(u registry.Unit, s registry.UnitState) bool {
-	return u.DesiredState == registry.Launched && (u.Global() || u.Machine == s.Machine) &&
-		s.State.IsActive() && registry.Judge(u, s, "").OK
 }
 
 func (z *zone) addEndpoint(e endpoint) {

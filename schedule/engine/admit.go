@@ -100,7 +100,7 @@ func (r *rollouts) admit(m registry.Move) registry.Move {
 		}
 	}
 	for _, allowed := range choices {
-		if to, ports := r.relocate(m, allowed); to != "" {
+		if to, ports := r.relocate(m, r.layout, allowed); to != "" {
 			m.To, m.Ports = to, ports
 			return enter(m, registry.MovePending, "")
 		}
@@ -133,8 +133,8 @@ func (r *rollouts) whyStay(m registry.Move) string {
 
 // relocate returns the best of the allowed machines for the units of a move, and their dynamic ports there.
 // It returns "" if none can take them all.
-func (r *rollouts) relocate(m registry.Move, allowed func(id string) bool) (to string, ports map[string][]uint16) {
-	c := r.layout.Cluster()
+func (r *rollouts) relocate(m registry.Move, l *registry.Layout, allowed func(id string) bool) (to string, ports map[string][]uint16) {
+	c := l.Cluster()
 	for i, machine := range c.Machines {
 		if machine.ID == m.From || !allowed(machine.ID) || machine.State == schedule.Draining {
 			c.Machines[i].State = schedule.Cordoned

@@ -158,6 +158,8 @@ func (h *history) moveReason(m registry.Move) string {
 		return "the drain of " + h.name(m.To) + " has ended"
 	case registry.MoveHeal:
 		return m.Units[0] + " kept failing"
+	case registry.MoveRollout:
+		return "the new file of " + m.Units[0] + " has started there first"
 	case registry.MoveVolume:
 		return "a user has moved the volume " + m.Volumes[0].Name
 	}

@@ -34,6 +34,7 @@ type phaseWatch struct {
 // advanceMoves takes the next step of each move. It reports whether there are unfinished ones.
 func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 	r.moves = r.cache.Moves()
+	unfinished = r.removeGuests(ctx)
 	for i, m := range r.moves {
 		if m.Finished() {
 			delete(r.watches, m.Key())
@@ -46,6 +47,9 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 			r.watches[m.Key()] = w
 		}
 		next, err := r.nextPhase(ctx, m, w)
+		if err == nil {
+			err = r.failRollout(ctx, m, next)
+		}
 		if err == nil && next.Phase != m.Phase {
 			next.Done = false
 			if err = r.reg.SetMove(ctx, next); err == nil {
@@ -93,12 +97,18 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 			return r.startOnCopy(ctx, m, w)
 		}
 		return r.confirm(ctx, m, w)
+	case registry.MoveOverlapping:
+		return r.overlap(ctx, m, w)
 	case registry.MoveReturning:
 		if !r.isUp(m.To) || r.hasStopped(m) {
 			return enter(m, registry.MoveRestoring, ""), nil
 		}
 	default:
-		if reason := r.whyCancel(m); reason != "" {
+		if m.Phase == registry.MoveStopping && m.StartFirst && r.isUp(m.To) { // the guests have the clients by now
+			if !r.isUp(m.From) {
+				return enter(m, registry.MoveStarting, ""), nil
+			}
+		} else if reason := r.whyCancel(m); reason != "" {
 			if !r.reg.CanMove(r.cache.Machines()) {
 				m.Rounds++
 			}
@@ -115,6 +125,9 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 	case m.Phase == registry.MovePreparing && m.Done && r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
 	case m.Phase == registry.MovePreparing && m.Done:
 		m.Keeps = r.working(m)
+		if m.StartFirst = m.StartFirst || r.startsFirst(m); m.StartFirst {
+			return enter(m, registry.MoveOverlapping, ""), nil
+		}
 		return enter(m, registry.MoveStopping, ""), nil
 	case m.Phase == registry.MoveStopping && m.Cause == registry.MoveVolume && r.hasStopped(m):
 		return enter(m, registry.MoveCopying, ""), nil
@@ -160,6 +173,8 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 		return "the unit is no longer loaded"
 	case m.Cause == registry.MoveDrain && from.State != schedule.Draining:
 		return "the drain has ended"
+	case m.Cause == registry.MoveRollout && !awaitsMove(units[0], m):
+		return "the rollout has ended"
 	case m.Cause == registry.MoveHeal && r.verdictOn(m.Units[0], m.From).OK:
 		return "it has worked again for a moment"
 	case to.ID != from.ID && to.State != schedule.Open:
@@ -218,6 +233,9 @@ func (r *rollouts) isGroupBusy(u registry.Unit) bool {
 
 // verdictOn judges a unit on one machine.
 func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
+	if u, _ := r.cache.Unit(name); u.Machine != machine && u.RunsOn(machine) {
+		return r.judgeGuest(u)
+	}
 	for _, v := range r.layout.Judge(name, r.cache.States(name)) {
 		if v.Machine == machine {
 			return v
@@ -301,7 +319,7 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 	if wrote, err := r.place(ctx, m); wrote || err != nil {
 		return m, err
 	}
-	switch passed, problem := r.observeMove(m, w); {
+	switch passed, problem := r.observeMove(m, m.Site(), w); {
 	case problem != "":
 		return enter(m, bad, problem), nil
 	case passed:
@@ -324,7 +342,10 @@ func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err 
 		cause = schedule.CodeDraining
 	}
 	for _, u := range away {
-		if ports := m.Ports[u.Name]; ports != nil && m.Site() == m.To { // From keeps its ports for the way back
+		if g := u.Guest; err == nil && g != nil && g.Machine == m.Site() && m.Cause == registry.MoveRollout && u.Name == m.Units[0] {
+			err = r.reg.SwapFile(ctx, u.Name, u.Hash, g.Hash)
+		}
+		if ports := m.Ports[u.Name]; err == nil && ports != nil && m.Site() == m.To { // From keeps its ports for the way back
 			err = r.reg.SetPorts(ctx, u.Name, m.To, ports)
 		}
 		if err == nil {
@@ -336,10 +357,13 @@ func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err 
 	return len(away) > 0, err
 }
 
-// observeMove reports whether all of Move.Keeps have passed their trial, or why one has failed.
-func (r *rollouts) observeMove(m registry.Move, w *phaseWatch) (passed bool, problem string) {
+// observeMove reports whether all of Move.Keeps have passed their trial on a machine, or why one has failed.
+func (r *rollouts) observeMove(m registry.Move, machine string, w *phaseWatch) (passed bool, problem string) {
 	passed = true
 	for _, u := range r.unitsOf(registry.Move{Units: m.Keeps}) {
+		if u.Guest != nil && u.Machine != machine {
+			u = r.asGuest(u)
+		}
 		t := w.trials[u.Name]
 		if t == nil {
 			t = &trial.Trial{Grace: cmp.Or(u.Options.HealthGrace, trial.DefaultGrace)}
@@ -347,7 +371,7 @@ func (r *rollouts) observeMove(m registry.Move, w *phaseWatch) (passed bool, pro
 				t.Strict = r.now.Add(trial.Patience)
 			}
 		}
-		v := r.verdictOn(u.Name, m.Site())
+		v := r.verdictOn(u.Name, machine)
 		ok, failure := t.Observe(r.now, v)
 		ok = ok && (u.Move == nil || r.isConfirmed(u, v))
 		if r.continueAt(t.Next()); failure == nil && !trial.Works(v) && r.isPast(w.begin.Add(u.StartLimit())) {
@@ -356,7 +380,7 @@ func (r *rollouts) observeMove(m registry.Move, w *phaseWatch) (passed bool, pro
 			}
 		}
 		if failure != nil {
-			return false, u.Name + " " + failure.On(r.layout.MachineName(m.Site()))
+			return false, u.Name + " " + failure.On(r.layout.MachineName(machine))
 		}
 		passed = passed && ok
 	}

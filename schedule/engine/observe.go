@@ -134,6 +134,13 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 		}
 		r.updates[key] = up
 	}
+	if r.states(u)[v.Machine].Run.Serving == registry.ServingWithdrawn { // the new file has not had its chance yet
+		up.begin = now
+		if !up.Strict.IsZero() {
+			up.Strict = now.Add(trial.Patience)
+		}
+		r.continueAt(now.Add(time.Second))
+	}
 	if u.Global() && !up.passed.IsZero() {
 		return true, ""
 	}

@@ -53,6 +53,8 @@ const (
 // A rollout is complete only when the units that are tied to the unit work again. A file that would
 // part a unit from its data or its group fails before anything stops.
 //
+// The last instance of a served unit stays pending while a move starts its new file on another machine.
+//
 // A global unit has one rollout for all its machines. They get the new file one after the
 // other. If one of them fails, they get the old file back in the same way.
 //
@@ -275,7 +277,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 		case !r.isGathered(u):
 			continue
 		case missing != "":
-			return r.failGroup(ctx, u, group, missing)
+			return r.failGroup(ctx, u, group, u.Machine, missing)
 		case !isFetched:
 			return nil // the units keep their order
 		case unavailable[u.Name] || len(unavailable) < max(f.Options.MaxUnavailable, 1):
@@ -284,6 +286,16 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			}
 			if next.Message != "" {
 				return r.fail(ctx, u, "", next.Message)
+			}
+			if r.isLastInstance(u, group, unavailable) {
+				m, obstacle, err := r.moveForRollout(ctx, u)
+				if err != nil {
+					return err
+				}
+				if obstacle == "" {
+					return r.reg.AddMove(ctx, m)
+				}
+				next.Message = "requests fail until it works again, because " + obstacle
 			}
 			r.forget(u.Name)
 			next.State, next.Keeps = registry.RolloutUpdating, r.keeps(u)
@@ -315,11 +327,11 @@ func (r *rollouts) update(ctx context.Context, u registry.Unit, group []registry
 	if problem == "" {
 		return false, nil
 	}
-	return true, r.failGroup(ctx, u, group, problem)
+	return true, r.failGroup(ctx, u, group, u.Machine, problem)
 }
 
 // failGroup fails the rollout of a unit, and the pending ones of its group.
-func (r *rollouts) failGroup(ctx context.Context, u registry.Unit, group []registry.Unit, problem string) error {
+func (r *rollouts) failGroup(ctx context.Context, u registry.Unit, group []registry.Unit, machine, problem string) error {
 	for _, other := range group {
 		if other.Name == u.Name || !other.RollingOut() || other.Rollout.State != registry.RolloutPending {
 			continue
@@ -330,7 +342,7 @@ func (r *rollouts) failGroup(ctx context.Context, u registry.Unit, group []regis
 			return err
 		}
 	}
-	return r.fail(ctx, u, u.Machine, problem)
+	return r.fail(ctx, u, machine, problem)
 }
 
 // complete switches the unit to its new file and marks the rollout as complete.
@@ -351,7 +363,7 @@ func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem s
 	r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "machine", r.cache.MachineName(machine), "reason", problem)
 	next := *u.Rollout
 	next.State, next.Message, next.Machine = registry.RolloutFailed, problem, machine
-	if next.Failed = r.now.UTC(); u.Rollout.State != registry.RolloutPending {
+	if next.Failed = r.now.UTC(); u.Rollout.State != registry.RolloutPending || u.Guest != nil {
 		next.Journal = r.lastLines(ctx, machine, u.Name)
 	}
 	if err := r.failDependents(ctx, u, map[string]bool{}); err != nil {

@@ -26,7 +26,7 @@ func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
 			return m
 		}
 	}
-	to, ports := r.relocate(placed, func(id string) bool { return id == m.To })
+	to, ports := r.relocate(placed, r.layout, func(id string) bool { return id == m.To })
 	if m.Ports = ports; to == "" && placed.Units != nil {
 		return enter(m, registry.MoveCancelled, r.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
 	}

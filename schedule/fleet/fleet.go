@@ -83,6 +83,9 @@ type Config struct {
 	TLS *tls.Config
 	// MoveVolumes lets volumes move to this machine. All machines must serve [Fleet.Volumes]. Default: off.
 	MoveVolumes bool
+	// Facts and Connections are those of [agent.Config].
+	Facts       func(context.Context) map[string]string
+	Connections func(ctx context.Context, port uint16) (int, error)
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
 	// Collectors add to /metrics, which has the metrics of the engine and of the process.
@@ -137,9 +140,13 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	if cfg.MoveVolumes {
 		copier = f.copier
 	}
+	var fencer unit.Fencer
+	if f.services != nil {
+		fencer = f.services
+	}
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
-		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir,
+		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
 	})
 	if err != nil {
 		return err
@@ -244,6 +251,9 @@ func (f *Fleet) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
 func (f *Fleet) ActiveUnits(ctx context.Context) ([]registry.Unit, error) {
 	return f.agent.ActiveUnits(ctx)
 }
+
+// Withdraw is [agent.Agent.Withdraw].
+func (f *Fleet) Withdraw(on bool) { f.agent.Withdraw(on) }
 
 // PreparePowerOff is [agent.Agent.PreparePowerOff]. The engine and the API keep running.
 func (f *Fleet) PreparePowerOff(ctx context.Context) error { return f.agent.PreparePowerOff(ctx) }

@@ -92,6 +92,7 @@ type unitVersion struct {
 	desired, scheduled, launched, pin, portsOnMachine string
 	start, moves, runs                                uint64
 	leaving                                           string
+	guest                                             *Guest
 	held                                              bool
 }
 
@@ -380,7 +381,7 @@ func isRemoval(a kv.Action) bool {
 // filesAfter returns the unit files that the cache must have before it applies ev.
 func (c *Cache) filesAfter(ctx context.Context, ev kv.Event) (map[unit.Hash]*unit.File, error) {
 	p := c.reg.keys.parse(ev.Node.Key)
-	if p.dir != unitsDir || p.name == "" || isRemoval(ev.Action) {
+	if p.dir != unitsDir || p.name == "" || isRemoval(ev.Action) && p.field != guestKey {
 		return nil, nil
 	}
 	// Get the files that the unit needs with and without the event: the event is skipped if a
@@ -392,7 +393,9 @@ func (c *Cache) filesAfter(ctx context.Context, ev kv.Event) (map[unit.Hash]*uni
 	}
 	c.mu.Unlock()
 	then := now
-	then.set(p, &ev.Node)
+	if then.set(p, &ev.Node); isRemoval(ev.Action) {
+		then.set(p, nil)
+	}
 	return c.filesOf(ctx, []*unitRecord{&now, &then})
 }
 
@@ -586,7 +589,7 @@ func (c *Cache) noteUnit(name string) {
 			now = unitVersion{
 				hash: hash, created: rec.created, desired: rec.desired, scheduled: rec.scheduled, pin: rec.pin,
 				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
-				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.index,
+				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.index, guest: rec.guest,
 			}
 			if c.scope.States {
 				now.launched = rec.launched
@@ -631,7 +634,7 @@ func (c *Cache) inScope(rec *unitRecord) bool {
 	if rec.object == nil || rec.corrupt != nil {
 		return false
 	}
-	return c.scope.Machine == "" || rec.scheduled == c.scope.Machine || c.mayBeGlobal(rec)
+	return c.scope.Machine == "" || rec.scheduled == c.scope.Machine || rec.guest.isOn(c.scope.Machine) || c.mayBeGlobal(rec)
 }
 
 // mayBeGlobal reports whether a unit is or could be global. fleet 1.0 records this only in the
@@ -709,6 +712,11 @@ func (c *Cache) unit(name string) (Unit, error) {
 		u.Ports = parsePorts(rec.ports[u.Machine])
 		if u.Move != nil {
 			u.portsBack = parsePorts(rec.ports[u.Move.From])
+		}
+	}
+	if g := rec.guest; g != nil {
+		if u.Guest = (&Guest{g.Machine, g.Hash, parsePorts(rec.ports[g.Machine])}); g.isOn(c.scope.Machine) && u.Options.DynamicPorts > 0 {
+			u.Ports = u.Guest.Ports
 		}
 	}
 	if c.scope.States {

@@ -33,6 +33,8 @@ import (
 //	<root>/job/<unit>/hold                see Registry.Hold; has a TTL
 //	<root>/job/<unit>/start               see Registry.RequestStart; has a TTL
 //	<root>/job/<unit>/runs                see JobRun
+//	<root>/job/<unit>/guest               see Guest
+//	<root>/lease/unit/<unit>              see UnitLease
 //	<root>/moves/<unit>,<cause>           see Move; has a TTL when it has ended
 //	<root>/volumes/<hash of name>         machines that have the data of a volume
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
@@ -70,6 +72,7 @@ const (
 	holdKey         = "hold"
 	startKey        = "start"
 	runsKey         = "runs"
+	guestKey        = "guest"
 
 	metadataKey     = "metadata"
 	machineStateKey = "state"

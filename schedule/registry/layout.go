@@ -354,7 +354,7 @@ func Assigned(machine Machine, units []Unit) (assigned []Unit) {
 	var here []schedule.Unit
 	for _, global := range []bool{false, true} {
 		for _, u := range units {
-			if u.DesiredState == Inactive || u.Global() != global || !global && u.Machine != machine.ID {
+			if u.DesiredState == Inactive || u.Global() != global || !global && !u.RunsOn(machine.ID) {
 				continue
 			}
 			s, ok := u.Schedulable(), true

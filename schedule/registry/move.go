@@ -28,6 +28,9 @@ import (
 // copy fails. The write that enters starting decides which copy counts. Such a move never returns, because
 // the units may have written to the new copy.
 //
+// A move with StartFirst is overlapping between preparing and stopping: the units are on trial on To as
+// guests, while From still runs them. If the trial fails, the move returns, and From has never stopped.
+//
 // In some phases an agent has a task, see Actor. A finished move stays in the registry for a while.
 type Move struct {
 	// Units move together. The first one names the move. A move with Volumes may have none.
@@ -56,7 +59,9 @@ type Move struct {
 	// machine was left. Both pass to the next move with the same name and cause.
 	Tried  []string `json:"tried,omitempty"`
 	Rounds int      `json:"rounds,omitempty"`
-	// Hash is the file of the unit that a heal is about.
+	// StartFirst is true if the units work on To before they stop on From.
+	StartFirst bool `json:"startFirst,omitempty"`
+	// Hash is the file of the unit that a heal is about, or the new file in a rollout.
 	Hash string `json:"hash,omitempty"`
 	// Dismissed is true if a finished move belongs to an earlier drain.
 	Dismissed bool `json:"dismissed,omitempty"`
@@ -76,6 +81,7 @@ const (
 	MoveHeal      MoveCause = "heal"    // the first unit keeps failing on its machine
 	MoveRestart   MoveCause = "restart" // of one unit, without its group
 	MoveVolume    MoveCause = "volume move"
+	MoveRollout   MoveCause = "rollout" // the first unit has its new file on To
 )
 
 // MovePhase is the progress of a Move.
@@ -94,6 +100,8 @@ const (
 	MoveComplete  MovePhase = "complete"
 	MoveFailed    MovePhase = "failed"
 	MoveCancelled MovePhase = "cancelled" // the move is not possible, or no longer needed
+
+	MoveOverlapping MovePhase = "overlapping" // the units are on trial on To, and still run on From
 )
 
 // ErrMoveChanged means that another process has changed the move, or that a move with the same name and
@@ -116,7 +124,7 @@ func (m Move) Actor() string {
 	return ""
 }
 
-// Site returns the ID of the only machine that may have the units in this phase, or "" if none may.
+// Site returns the ID of the machine that has the units in this phase, or "" if they are stopped.
 func (m Move) Site() string {
 	switch m.Phase {
 	case MoveStopping, MoveCopying, MoveReturning:
@@ -125,6 +133,23 @@ func (m Move) Site() string {
 		return m.To
 	}
 	return m.From
+}
+
+// Allows reports whether a machine may have the units in this phase. With StartFirst, that can be
+// another one than the Site.
+func (m Move) Allows(machine string) bool {
+	switch {
+	case m.StartFirst && (m.Phase == MoveOverlapping || m.Phase == MoveStopping) && machine == m.To:
+		return true
+	case m.StartFirst && m.Phase == MoveReturning:
+		return machine == m.From
+	}
+	return m.Site() == machine
+}
+
+// IsTrial reports whether the units are new on a machine, and must prove that they work there.
+func (m Move) IsTrial(machine string) bool {
+	return machine == m.To && (m.Phase == MoveOverlapping || m.Phase == MoveStarting)
 }
 
 // Key identifies the move among the present ones.
@@ -170,7 +195,7 @@ func (u Unit) Destination() string {
 
 // PausedOn reports whether a move keeps the unit off a machine.
 func (u Unit) PausedOn(machine string) bool {
-	return u.Move != nil && u.Move.Site() != machine && (!u.Global() || u.Move.From == machine)
+	return u.Move != nil && !u.Move.Allows(machine) && (!u.Global() || u.Move.From == machine)
 }
 
 // CanMove reports whether all machines take part in moves. Otherwise units change their machine in one

@@ -18,6 +18,7 @@ type Overview struct {
 	Units    []UnitSummary // sorted by name, without templates
 	Notices  []Notice
 	Layout   *Layout
+	Services []Service
 }
 
 // UnitSummary is a unit with its states.
@@ -76,6 +77,11 @@ func (l *Layout) Overview(all []UnitState) Overview {
 	for _, s := range all {
 		states[s.Unit] = append(states[s.Unit], s)
 	}
+	var units []Unit
+	for _, m := range l.sorted {
+		units = append(units, m.Unit)
+	}
+	o.Services = services(units, l.machines, func(name string) []UnitState { return states[name] })
 	for _, m := range l.sorted {
 		if unit.Name(m.Name).IsTemplate() {
 			continue

@@ -46,6 +46,7 @@ type unitRecord struct {
 	rollout   *Rollout          // immutable; nil if there is none or its value is invalid
 	start     uint64            // index of the start request, or 0
 	runs      jobRuns
+	guest     *Guest // immutable, and without Ports
 
 	options *unit.Options // parsed from the unit file when first needed
 	profile *unit.Profile // valid if options is set
@@ -92,7 +93,7 @@ func (r *records) set(p path, n *kv.Node) {
 			r.units[p.name] = rec
 		}
 		rec.set(p, n)
-		if rec.object == nil && rec.desired+rec.scheduled+rec.launched+rec.pin == "" && len(rec.ports) == 0 && rec.rollout == nil {
+		if rec.object == nil && rec.desired+rec.scheduled+rec.launched+rec.pin == "" && len(rec.ports) == 0 && rec.rollout == nil && rec.guest == nil {
 			delete(r.units, p.name)
 		}
 	case machinesDir:
@@ -173,6 +174,8 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 		}
 	case p.field == runsKey:
 		u.runs = decodeRuns(n)
+	case p.field == guestKey:
+		u.guest, u.options = decodeGuest(n), nil
 	case p.field == pinKey:
 		u.pin = value
 	case p.field == rolloutKey:
@@ -199,9 +202,12 @@ func (u *unitRecord) leaving() string {
 }
 
 // hash returns the hash of the unit file that a machine uses. During the rollout of a global
-// unit it depends on the machine. For the machine ID "", it returns the hash in the unit's
-// object key.
+// unit, and with a guest, it depends on the machine. For the machine ID "", it returns the hash in
+// the unit's object key.
 func (u *unitRecord) hash(machine string) unit.Hash {
+	if u.guest.isOn(machine) {
+		return u.guest.Hash
+	}
 	if u.rollout != nil {
 		if h, ok := u.rollout.Machines[machine]; ok {
 			return h

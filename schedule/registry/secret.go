@@ -9,7 +9,9 @@ import (
 	"encoding/base64"
 	"errors"
 	"slices"
+	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/unit"
 )
@@ -68,6 +70,25 @@ func (r *Registry) HasSecret(ctx context.Context, name string) (bool, error) {
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// WatchSecrets calls changed whenever a secret may have changed, and first when the watch has begun. It
+// retries after errors, and returns when ctx ends.
+func (r *Registry) WatchSecrets(ctx context.Context, changed func()) {
+	for ctx.Err() == nil {
+		watching, cancel := context.WithCancel(ctx)
+		if w, err := r.store.Watch(watching, r.keys.key(secretsDir), kv.WatchOptions{Recursive: true}); err == nil {
+			changed()
+			for _, err := range w.Events {
+				if err != nil {
+					break
+				}
+				changed()
+			}
+		}
+		cancel()
+		_ = wait.Sleep(ctx, time.Second)
+	}
 }
 
 // SecretUse is the name of a secret with the units that need it.

@@ -81,6 +81,9 @@ type Unit struct {
 	// Layout and an Overview know them. They must not be changed.
 	Move  *Move
 	Moved []Move
+	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
+	// are those of the copy.
+	Guest *Guest
 
 	portsBack  []uint16 // on Move.From
 	derive     unitfile.Derive
@@ -208,6 +211,9 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 		return "", err
 	}
 	if err := r.checkLevel(ctx, f); err != nil {
+		return "", err
+	}
+	if err := r.checkServices(ctx, name, f); err != nil {
 		return "", err
 	}
 	_, err = r.create(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0)

@@ -99,6 +99,9 @@ func (c *Cache) desiredLists() map[string]unitList {
 		case lists[rec.scheduled] != nil:
 			lists[rec.scheduled][name] = rec.version
 		}
+		if g := rec.guest; g != nil && lists[g.Machine] != nil {
+			lists[g.Machine][name] = rec.version
+		}
 	}
 	return lists
 }

@@ -76,6 +76,12 @@ type Run struct {
 	// says what is missing.
 	Fetched    string `json:"fetched,omitempty"`
 	FetchError string `json:"fetchError,omitempty"`
+	// Serving is set for an active copy with Expose= or Host=. Routes are the routes of its file, which may
+	// no longer be the file of the unit; see FormatRoutes.
+	Serving Serving `json:"serving,omitempty"`
+	Routes  string  `json:"routes,omitempty"`
+	// NoLease tells why the machine lacks the lease of a unit with AtMostOnce=.
+	NoLease string `json:"noLease,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -120,6 +126,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	switch {
 	case u.DesiredState == Inactive:
 		return Verdict{Kind: Stopped}
+	case s.Run.Serving == ServingWithdrawn:
+		return Verdict{Kind: Starting, Reason: "finishes its connections before a stop"}
 	case u.PausedOn(s.Machine):
 		return Verdict{Kind: Starting, Reason: "is stopped for a " + string(u.Move.Cause)}
 	case state.Hash != hash && u.Leaving != "":
@@ -128,6 +136,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
 	case state.Load == "error":
 		return failing(CauseLoad, "cannot be loaded")
+	case s.Run.NoLease != "" && !state.IsActive() && (launched || trigger != "" || state.Load != "loaded"):
+		return Verdict{Kind: Starting, Reason: "waits for its lease", Detail: s.Run.NoLease}
 	case !launched && trigger == "" && state.IsActive(): // another unit requires it
 		return Verdict{Kind: Working}
 	case !launched && trigger == "":
@@ -154,7 +164,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "waits for its start"}
 	case state.IsActive() && s.Health != "" && s.Health != Healthy:
 		return Verdict{Kind: Unhealthy, Reason: "fails its health check"} // its output may be confidential
-	case state.IsActive() && s.Health == "" && u.Options.HealthCheck != "" && hash == u.Hash:
+	case state.IsActive() && s.Health == "" && (u.Options.HealthCheck != "" || u.Options.Routes != nil) && hash == u.Hash:
 		return Verdict{Kind: Starting, Reason: "waits for its first health check"}
 	case state.IsActive() && state.Sub == "waiting":
 		return Verdict{Kind: Waiting}

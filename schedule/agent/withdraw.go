@@ -1,0 +1,144 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// WithdrawTime is the time in which all machines and the caches of DNS clients learn that a unit is withdrawn.
+const WithdrawTime = 5 * time.Second
+
+// servedCopy is a loaded unit with Expose= or Host=. It stops in these steps:
+//
+//  1. The agent publishes that it is withdrawn. Ports, proxies and DNS prefer other instances.
+//  2. The agent waits for WithdrawTime.
+//  3. The agent waits until the unit has no connections, or for its DrainTimeout.
+//
+// Meanwhile the units that it needs keep running, and the reconciler goes on with all others.
+type servedCopy struct {
+	desiredUnit           // as it was loaded
+	isUnhealthy bool      // it gets no connections anyway
+	withdrawn   time.Time // zero while it stays
+}
+
+// Withdraw takes the served units of the machine out of service without stopping them, or puts them back.
+// Call it if the host is about to shut down.
+func (a *Agent) Withdraw(on bool) {
+	a.powerOff.announced.Store(on)
+	notify(a.powerOff.wake)
+}
+
+// noteCopies updates r.copies.
+func (r *reconciler) noteCopies(actual map[string]unit.State) {
+	for name, s := range actual {
+		u, c := r.desired[name], r.copies[name]
+		switch earlier := r.earlier[name].Unit; {
+		case u.Name != "" && s.Hash == u.Hash && u.Options.Routes == nil:
+			delete(r.copies, name)
+		case u.Name != "" && s.Hash == u.Hash && c != nil:
+			c.desiredUnit = u
+		case u.Name != "" && s.Hash == u.Hash:
+			r.copies[name] = &servedCopy{desiredUnit: u}
+		case c == nil && earlier.Options.Routes != nil: // its file has changed while no agent ran
+			r.copies[name] = &servedCopy{desiredUnit: desiredUnit{Unit: earlier}}
+		}
+	}
+	maps.DeleteFunc(r.copies, func(name string, _ *servedCopy) bool { return actual[name].Name == "" })
+	r.earlier = nil
+}
+
+// reportServing sets Run.Serving and Run.Routes.
+func (r *reconciler) reportServing(records map[string]record, actual map[string]unit.State) {
+	for name, c := range r.copies {
+		rec, s := records[name], actual[name]
+		if rec.health != "" || !s.IsActive() {
+			c.isUnhealthy = rec.health != registry.Healthy && s.IsActive()
+		}
+		isOnTrial := c.Move != nil && c.Move.IsTrial(r.machine.ID) || c.RollingOut() && c.stored == c.Rollout.New
+		switch {
+		case !s.IsActive() || !s.Started || c.isUnhealthy:
+			continue
+		case !c.withdrawn.IsZero() || s.Hash != r.desired[name].Hash:
+			rec.run.Serving = registry.ServingWithdrawn
+		case rec.health == "":
+			rec.run.Serving = registry.ServingUnchecked
+		case isOnTrial && !rec.run.Steady:
+			rec.run.Serving = registry.ServingTrial
+		default:
+			rec.run.Serving = registry.ServingReady
+		}
+		rec.run.Routes = registry.FormatRoutes(c.Routes())
+		records[name] = rec
+	}
+}
+
+// withdraw withdraws the served units that the tasks would stop. It returns the units whose tasks must wait.
+func (r *reconciler) withdraw(ctx context.Context, tasks []task, actual map[string]unit.State) (waiting map[string]bool) {
+	if len(r.copies) == 0 {
+		return nil
+	}
+	stops := slices.DeleteFunc(slices.Clone(tasks), func(t task) bool { return t.op != unload && t.op != stop })
+	stops, waiting = append(stops, r.dependents(stops, actual)...), map[string]bool{}
+	for name, c := range r.copies {
+		s := actual[name]
+		stopping := slices.ContainsFunc(stops, func(t task) bool { return t.unit == name })
+		if isLeaving := (stopping || r.powerOff.announced.Load()) && s.IsActive() && s.Started && !c.isUnhealthy; isLeaving == c.withdrawn.IsZero() {
+			if c.withdrawn = (time.Time{}); isLeaving {
+				c.withdrawn = time.Now()
+			}
+			notify(r.changed)
+		}
+		if stopping && !c.withdrawn.IsZero() && !r.isDrained(ctx, c) {
+			r.keepFor(c, waiting)
+		}
+	}
+	return waiting
+}
+
+// keepFor adds to waiting: a copy, the units that it needs or moves with, and those that want its ports.
+func (r *reconciler) keepFor(c *servedCopy, waiting map[string]bool) {
+	names := append(r.needed(c.desiredUnit), c.Name)
+	if c.Move != nil {
+		names = append(names, c.Move.Units...)
+	}
+	for i := 0; i < len(names); i++ {
+		if !waiting[names[i]] {
+			waiting[names[i]], names = true, append(names, r.needed(r.desired[names[i]])...)
+		}
+	}
+	for name, u := range r.desired {
+		isTaken := func(p uint16) bool { return slices.Contains(c.Ports, p) }
+		if slices.ContainsFunc(u.Ports, isTaken) || slices.ContainsFunc(u.Options.Ports, func(p unit.Port) bool { return slices.Contains(c.Options.Ports, p) }) {
+			waiting[name] = true
+		}
+	}
+}
+
+// isDrained reports whether steps 2 and 3 are over.
+func (r *reconciler) isDrained(ctx context.Context, c *servedCopy) bool {
+	if !r.isPast(c.withdrawn.Add(WithdrawTime)) {
+		return false
+	}
+	if r.connections == nil || r.isPast(c.withdrawn.Add(WithdrawTime+c.Options.DrainTimeout)) {
+		return true
+	}
+	routes := c.Routes()
+	done, _ := r.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn), func(ctx context.Context) error {
+		return wait.Until(ctx, func() error {
+			for _, route := range routes {
+				if n, err := r.connections(ctx, route.Target); n > 0 || err != nil {
+					return fmt.Errorf("%d connections: %w", n, err)
+				}
+			}
+			return nil
+		})
+	})
+	return done
+}

@@ -1,0 +1,45 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// OwnSection marks a unit that a command of strake has made: the section has the key Command. A plan never prunes it.
+const OwnSection = "X-Strake"
+
+func isOwn(u registry.Unit) bool { return u.File != nil && u.File.Value(OwnSection, "Command") != "" }
+
+// checkServices refuses the options that the registry would refuse, before the plan changes anything.
+func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
+	if !slices.ContainsFunc(changed, func(u registry.Unit) bool { return u.Options.Routes != nil || u.Options.AtMostOnce > 0 }) {
+		return nil
+	}
+	o, err := client.Overview(ctx)
+	if err != nil {
+		return err
+	}
+	after := maps.Clone(c.units)
+	for _, u := range changed {
+		after[u.Name] = u
+	}
+	for _, u := range changed {
+		// A frontend must be free before and after: the plan writes the units one by one.
+		for _, units := range []map[string]registry.Unit{c.units, after} {
+			if e, ok := errors.AsType[*unit.OptionError](registry.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
+				failed = errors.Join(failed, errors.New(p.units[u.Name].warn(e.Key, "", e.Reason).String()))
+				break
+			}
+		}
+		if u.Options.AtMostOnce > 0 && len(o.Machines) == 2 {
+			p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn("AtMostOnce", "", "with two machines and no witness, the unit stops when either machine fails"))
+		}
+	}
+	return failed
+}

@@ -1,0 +1,179 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file has the steps of a move that starts first, see registry.Move.StartFirst.
+
+// startsFirst reports whether a move takes a working served unit to another machine, and may run two copies.
+func (r *rollouts) startsFirst(m registry.Move) bool {
+	units := r.unitsOf(m)
+	return m.From != m.To && m.Cause != registry.MoveVolume && whyOneCopy(units) == "" && slices.ContainsFunc(units, r.isServing)
+}
+
+func (r *rollouts) isServing(u registry.Unit) bool { return r.states(u)[u.Machine].Run.Serving != "" }
+
+// whyOneCopy returns why the units of a group must stop before they start elsewhere, or "".
+func whyOneCopy(units []registry.Unit) string {
+	for _, u := range units {
+		switch {
+		case u.Options.AtMostOnce > 0:
+			return u.Name + " has AtMostOnce="
+		case len(u.Options.MachineOf) > 0:
+			return u.Name + " has MachineOf="
+		case len(unit.PossibleData(u.Name, u.File)) > 0:
+			return u.Name + " writes data"
+		case u.Profile.Job:
+			return u.Name + " is a job"
+		}
+	}
+	return ""
+}
+
+// overlap runs the units as guests on To, until they have passed their trial.
+func (r *rollouts) overlap(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+	units := r.unitsOf(m)
+	hasGuests := !slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Guest == nil || u.Guest.Machine != m.To })
+	if !r.isUp(m.From) && r.isUp(m.To) && hasGuests { // the guests are all that is left
+		return enter(m, registry.MoveStarting, ""), nil
+	}
+	if reason := r.whyCancel(m); reason != "" {
+		return enter(m, registry.MoveCancelled, reason), nil
+	}
+	if !hasGuests {
+		return m, r.addGuests(ctx, m)
+	}
+	for _, u := range units { // asGuest needs the files
+		if _, err := r.file(ctx, u.Name, u.Guest.Hash); err != nil {
+			return m, err
+		}
+	}
+	switch passed, problem := r.observeMove(m, m.To, w); {
+	case problem != "":
+		return enter(m, registry.MoveReturning, problem), nil
+	case passed:
+		return enter(m, registry.MoveStopping, ""), nil
+	}
+	return m, nil
+}
+
+// addGuests gives To the group as a whole.
+func (r *rollouts) addGuests(ctx context.Context, m registry.Move) (err error) {
+	if len(m.Units) > 1 {
+		if err := r.reg.Hold(ctx, m.Units); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, r.reg.Release(context.WithoutCancel(ctx), m.Units)) }()
+	}
+	for _, u := range r.unitsOf(m) {
+		g := registry.Guest{Machine: m.To, Hash: u.Hash}
+		if m.Cause == registry.MoveRollout && u.Name == m.Units[0] {
+			if g.Hash, err = unit.ParseHash(m.Hash); err != nil {
+				return err
+			}
+		}
+		if ports := m.Ports[u.Name]; ports != nil {
+			if err := r.reg.SetPorts(ctx, u.Name, m.To, ports); err != nil {
+				return err
+			}
+		}
+		if err := r.reg.SetGuest(ctx, u.Name, g); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeGuests removes the guests that no move needs. It reports whether it must try again.
+func (r *rollouts) removeGuests(ctx context.Context) (failed bool) {
+	for _, u := range r.units {
+		if g, m := u.Guest, u.Move; g == nil || m != nil && m.To == g.Machine && m.Allows(m.To) && u.Machine != m.To {
+			continue
+		}
+		if err := r.reg.ClearGuest(ctx, u.Name); err != nil && ctx.Err() == nil {
+			r.log.Warn("second copy of a unit cannot be removed, retrying", "unit", u.Name, "err", err)
+			r.continueAt(time.Now().Add(r.interval))
+			failed = true
+		}
+	}
+	return failed
+}
+
+// asGuest returns a unit with the file of its guest.
+func (r *rollouts) asGuest(u registry.Unit) registry.Unit {
+	if f, ok := r.files[fileOfUnit{u.Name, u.Guest.Hash}]; ok {
+		u.File, u.Hash, u.Options, u.Profile = f.File, f.Hash, f.Options, f.Profile
+	}
+	return u
+}
+
+func (r *rollouts) judgeGuest(u registry.Unit) registry.Verdict {
+	state := cmp.Or(r.states(u)[u.Guest.Machine], registry.UnitState{Machine: u.Guest.Machine})
+	return registry.Judge(r.asGuest(u), state, "")
+}
+
+// isLastInstance reports whether clients would lack an instance while a unit restarts in place.
+func (r *rollouts) isLastInstance(u registry.Unit, group []registry.Unit, unavailable map[string]bool) bool {
+	return u.Hash != u.Rollout.New && r.isServing(u) && !slices.ContainsFunc(group, func(other registry.Unit) bool {
+		isSibling := other.Name != u.Name && unit.Name(other.Name).Prefix() == unit.Name(u.Name).Prefix()
+		return isSibling && !unavailable[other.Name] && r.states(other)[other.Machine].Run.Serving == registry.ServingReady
+	})
+}
+
+// moveForRollout returns the move that starts the new file of a unit on another machine, or why there is none.
+func (r *rollouts) moveForRollout(ctx context.Context, u registry.Unit) (m registry.Move, obstacle string, err error) {
+	f, err := r.file(ctx, u.Name, u.Rollout.New)
+	if err != nil {
+		return m, "", err
+	}
+	next, _ := u.WithFile(f.File) // r.file has checked it
+	m = registry.Move{
+		Units: slices.Concat([]string{u.Name}, onMachine(r.cache, r.layout.Group(u.Name), u.Machine)), Cause: registry.MoveRollout,
+		From: u.Machine, Phase: registry.MovePreparing, StartFirst: true, Hash: next.Hash.String(),
+	}
+	units := append(r.unitsOf(m), next)
+	switch obstacle = cmp.Or(r.layout.Home(u.Name).Reason, whyOneCopy(units)); {
+	case obstacle != "":
+		return m, obstacle, nil
+	case !reflect.DeepEqual(u.Profile.Links, next.Profile.Links):
+		return m, "the new file has other ties", nil
+	case slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Options.NotMovable }):
+		return m, "it has Movable=no", nil
+	case !r.reg.CanMove(r.cache.Machines()):
+		return m, registry.ErrNoMoves.Error(), nil
+	}
+	all := slices.Clone(r.units)
+	all[slices.IndexFunc(all, func(other registry.Unit) bool { return other.Name == u.Name })] = next
+	if m.To, m.Ports = r.relocate(m, r.cache.LayoutOf(all), func(string) bool { return true }); m.To == "" {
+		return m, "no other machine can take a second copy", nil
+	}
+	return m, "", nil
+}
+
+// awaitsMove reports whether the rollout of a unit still needs a move.
+func awaitsMove(u registry.Unit, m registry.Move) bool {
+	return u.Name == m.Units[0] && u.RollingOut() && u.Rollout.State == registry.RolloutPending && u.Rollout.New.String() == m.Hash
+}
+
+// failRollout fails the rollout of a move whose next phase is a failure. It comes before the write of that
+// phase, so that the rollout does not ask for another move.
+func (r *rollouts) failRollout(ctx context.Context, m, next registry.Move) error {
+	hasFailed := next.Phase == registry.MoveReturning || next.Phase == registry.MoveFailed
+	if m.Cause != registry.MoveRollout || !hasFailed || next.Phase == m.Phase {
+		return nil
+	}
+	u, _ := r.cache.Unit(m.Units[0])
+	if !awaitsMove(u, m) {
+		return nil
+	}
+	return r.failGroup(ctx, u, r.groups()[groupOf(u)], m.To, next.Message)
+}
