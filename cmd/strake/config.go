@@ -188,7 +188,7 @@ func (c *config) node() node.Config {
 	cfg := node.Config{
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, ElectionTimeout: c.Store.ElectionTimeout, Gateway: &node.GatewayConfig{},
 		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
-		Socket: fleet.DefaultSocket, ListenAll: true, PageReaders: c.Page.Readers, Progress: progress, Alert: c.Alert,
+		Socket: fleet.DefaultSocket, ListenAll: true, Services: true, PageReaders: c.Page.Readers, Progress: progress, Alert: c.Alert,
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,
 			HealthTimeout: c.Reboot.HealthTimeout, NeedRebootCommand: c.Reboot.NeedRebootCommand,

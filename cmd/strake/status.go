@@ -66,6 +66,13 @@ func printStatus(s node.Status) {
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", terminal.Cell(u.Name), u.DesiredState, terminal.Cell(cmp.Or(strings.Join(actual, "; "), "-")), verdict)
 	}
+	if len(s.Services) > 0 {
+		fmt.Fprintln(table, "\nSERVICE\tHOLDER\tCERTIFICATE\tBACKENDS")
+	}
+	for _, row := range s.ServiceRows() {
+		backends := cmp.Or(strings.Join(row.Backends, ", "), "none")
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", row.Frontend, terminal.Cell(row.Holder), terminal.Cell(cmp.Or(row.Certificate, "-")), terminal.Cell(backends))
+	}
 	_ = table.Flush()
 	if s.StoreErr == nil {
 		printRollouts(s.OS, false)

@@ -62,7 +62,7 @@ func Connect(cfg Config) (_ *Client, err error) {
 		return nil, fmt.Errorf("%w: %s has %s at %s, with the ID %s", ErrOtherMachine, cfg.Dir, self.Name, self.Addr, self.ID)
 	}
 	if self.Witness {
-		c.cfg.Network, c.cfg.DNS = nil, nil
+		c.cfg.Network, c.cfg.DNS, c.cfg.Services = nil, nil, false
 	}
 	if c.cluster, err = cluster.New(cfg.cluster(), c.id); err != nil {
 		return nil, err

@@ -67,6 +67,9 @@ type Config struct {
 	DNS     *DNSConfig
 	Reboot  *RebootConfig
 	Gateway *GatewayConfig
+	// Services carries out the options Expose= and Host=, with nftables and HAProxy. It needs Systemd.
+	// Default: the cluster refuses these options.
+	Services bool
 	// Alert names a receiver for the problems of [Client.Status]. Default: no alerts.
 	Alert AlertConfig
 	// Socket is the path of a Unix socket for fleetctl, such as [fleet.DefaultSocket]. Default: none.
@@ -166,6 +169,8 @@ func (c *Config) check() (err error) {
 		return errors.New("field Dir is missing")
 	case c.Systemd != nil && c.Runner != nil:
 		return errors.New("set only one of Systemd and Runner")
+	case c.Services && (c.Systemd == nil || c.Systemd.User):
+		return errors.New("field Services needs the Systemd of the system")
 	case c.TTL < time.Second || c.ReplaceAfter < 0:
 		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
 	case c.ElectionTimeout > cluster.DefaultElectionTimeout && c.TTL < 8*c.ElectionTimeout:

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -101,7 +102,8 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 		}
 		return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
 	}
-	return c.remove(context.WithoutCancel(ctx), self) // it has a time limit, and must not end halfway
+	_ = c.call(ctx, self, http.MethodPost, quiescePath, nil, nil) // a daemon that does not answer has no address
+	return c.remove(context.WithoutCancel(ctx), self)             // it has a time limit, and must not end halfway
 }
 
 // endHandOver lets a machine that has joined again take units. Its earlier units stay where they are.
@@ -141,6 +143,9 @@ func Cleanup(ctx context.Context, cfg Config) (err error) {
 	}
 	if cfg.Network != nil {
 		err = errors.Join(err, dataplane.RemoveAll(), os.RemoveAll(subnetFile), os.RemoveAll(dockerFile))
+	}
+	if cfg.Services {
+		err = errors.Join(err, removeServices())
 	}
 	if cfg.DNS != nil && cfg.DNS.Resolved {
 		err = errors.Join(err, resolved.Remove())

@@ -47,6 +47,7 @@ type Node struct {
 	probe     dataplane.Probe
 	events    *recorder.Recorder
 	alerts    *alerter // nil without a receiver
+	router    *router  // nil without Config.Services
 	usage     usage.Recorder
 
 	public, gateway, socket net.Listener // the last two may be nil
@@ -72,7 +73,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.events, n.alerts = recorder.New(n.registry, n.cfg.Logger), n.newAlerter()
+	n.events, n.alerts, n.router = recorder.New(n.registry, n.cfg.Logger), n.newAlerter(), n.newRouter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.
 	if err = n.listen(); err == nil {
 		err = n.openUnits(ctx)
@@ -127,6 +128,10 @@ func (n *Node) openUnits(ctx context.Context) error {
 		DisableAgent: self.Witness, DisableEngine: self.Witness,
 		// The member is not running yet, so Prometheus accepts any metrics from this collector.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},
+	}
+	if n.router != nil {
+		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
+		cfg.Machine.Facts, cfg.Connections = cfg.Facts(ctx), n.connections
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
@@ -211,7 +216,12 @@ func (n *Node) Close(ctx context.Context) error {
 
 // PreparePowerOff stops the units, and then lets other machines start them without waiting for Config.TTL.
 // Call it before Close if the host shuts down. The machine stays in the cluster.
-func (n *Node) PreparePowerOff(ctx context.Context) error { return n.units.PreparePowerOff(ctx) }
+func (n *Node) PreparePowerOff(ctx context.Context) error {
+	var leaving sync.WaitGroup // usually logind has announced the shutdown, and this is over
+	defer leaving.Wait()
+	leaving.Go(func() { n.leaveTraffic(ctx, true) })
+	return n.units.PreparePowerOff(ctx)
+}
 
 // Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
 // Afterwards Open and Connect refuse Config.Dir with [cluster.ErrRemoved], and you can delete it.

@@ -18,7 +18,7 @@ import (
 // pageStatus returns the result of [Client.Status] in the form of the web page.
 func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
-	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems()}
+	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
 	for i, p := range slices.Concat(s.Problems, s.Warnings) {
 		result.Findings = append(result.Findings, registry.Notice{Text: p.What, Advice: p.Advice, Problem: i < len(s.Problems)})
 	}

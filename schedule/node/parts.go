@@ -58,6 +58,9 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 	}
 	n.watchHost(ctx, tasks)
 	n.startHistory(ctx, tasks)
+	if n.router != nil {
+		tasks.Go(func() error { n.router.run(ctx, n.watchShutdown); return nil })
+	}
 	if n.cfg.DNS != nil {
 		start(partDNS, n.serveDNS)
 	}

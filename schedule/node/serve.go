@@ -44,16 +44,20 @@ func (n *Node) handler() http.Handler {
 	mux.Handle("POST "+trust.JoinPath, n.id.JoinHandler(n.Store()))
 	mux.Handle("POST "+cluster.RecoveryPath, n.cluster.RecoveryHandler())
 	for pattern, forMachines := range map[string]http.HandlerFunc{
-		"/fleet/":            n.units.API().ServeHTTP,
-		"/metrics":           n.units.API().ServeHTTP,
-		"GET " + reportPath:  n.serveReport,
-		"GET " + usagePath:   n.serveUsage,
-		"POST " + loginPath:  login,
-		"POST " + pulsePath:  n.receivePulses,
-		"GET " + silentPath:  n.serveSilent,
-		"PUT " + programPath: n.receiveProgram,
+		"/fleet/":             n.units.API().ServeHTTP,
+		"/metrics":            n.units.API().ServeHTTP,
+		"GET " + reportPath:   n.serveReport,
+		"GET " + usagePath:    n.serveUsage,
+		"POST " + loginPath:   login,
+		"POST " + pulsePath:   n.receivePulses,
+		"GET " + silentPath:   n.serveSilent,
+		"PUT " + programPath:  n.receiveProgram,
+		"POST " + quiescePath: n.serveQuiesce,
 	} {
 		mux.Handle(pattern, n.id.Require(forMachines))
+	}
+	if n.router != nil {
+		mux.Handle("POST "+handoverPath, n.id.Require(http.HandlerFunc(n.router.serveHandover)))
 	}
 	mux.Handle("GET "+fleet.VolumesPath, n.id.Require(n.units.Volumes()))
 	return mux
@@ -85,6 +89,9 @@ func (n *Node) ownReport() Report {
 	}
 	if n.alerts != nil {
 		r.Alerts = n.alerts.report.Load()
+	}
+	if n.router != nil {
+		r.Traffic = n.router.report()
 	}
 	if n.cfg.Program != nil {
 		n.cfg.Program.Describe(&r)

@@ -34,6 +34,7 @@ type Status struct {
 	Fleet    registry.Overview
 	Halt     *reboot.Halt    // nil unless reboots are halted
 	OS       rollout.Cluster // of the machines that run the image
+	Services []ServiceStatus
 
 	reboots     []page.RebootGroup
 	self        trust.Machine
@@ -78,6 +79,8 @@ type Report struct {
 	NoOSUpdates bool   `json:",omitempty"`
 	// Alerts is nil if the machine has no receiver. Its error is not in Failures, which can roll back an update.
 	Alerts *AlertReport `json:",omitempty"`
+	// Traffic is nil without Config.Services. Its problems are not in Failures, either.
+	Traffic *TrafficReport `json:",omitempty"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -96,6 +99,9 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	}
 	if err == nil {
 		s.Fleet, err = c.registry.Overview(reading)
+	}
+	if err == nil {
+		err = c.readServices(reading, &s)
 	}
 	if err == nil {
 		s.Level, err = c.cluster.Level(reading)
@@ -127,7 +133,8 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 		}
 	}
 	problems, warnings := s.OSFindings()
-	s.Problems, s.Warnings = append(s.problems(), problems...), slices.Concat(s.warnings(), s.rebootWarnings(), warnings)
+	unserved, risks := s.judgeServices(time.Now())
+	s.Problems, s.Warnings = slices.Concat(s.problems(), problems, unserved), slices.Concat(s.warnings(), s.rebootWarnings(), warnings, risks)
 	return s, ctx.Err()
 }
 

@@ -9,5 +9,5 @@ func (n *Node) drainer() host.Drainer {
 	if n.id.Self().Witness {
 		return nil
 	}
-	return n.fleet
+	return drainer{n.fleet, n}
 }

@@ -20,6 +20,16 @@ type Status struct {
 	Overview registry.Overview
 	Reboots  []RebootGroup
 	Systems  []System
+	Services []Service
+}
+
+// Service is a frontend: an address with a port, a port of all machines, or a name for HTTPS.
+type Service struct {
+	Frontend, Owner string
+	// Holder says where connections arrive. Certificate is empty unless the frontend is a name.
+	Holder, Certificate string
+	Backends            []string
+	OK                  bool
 }
 
 // Machine is the state of one machine.

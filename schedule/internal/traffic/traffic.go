@@ -1,0 +1,150 @@
+// Package traffic decides which machine holds a floating address, and where a machine sends the
+// connections of a frontend. It does no I/O. Machines with the same Table come to the same result.
+package traffic
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// SubnetsFact is the fact that has Machine.Links, separated by commas.
+const SubnetsFact = "subnets"
+
+// Table is all that a machine needs to carry traffic without the store. Later versions read its JSON.
+type Table struct {
+	Services []registry.Service `json:"services,omitempty"`
+	Machines []Machine          `json:"machines,omitempty"` // sorted by ID
+}
+
+// Machine is a machine that may hold addresses.
+type Machine struct {
+	ID string `json:"id"`
+	// Links are its own addresses, each with the length of its subnet.
+	Links []netip.Prefix        `json:"links,omitempty"`
+	State schedule.MachineState `json:"state,omitempty"`
+	// Gone is true if it is no longer registered. Its kernel may still answer for an address.
+	Gone bool `json:"gone,omitempty"`
+}
+
+// New returns the table of a cluster. It keeps the given earlier machines as gone ones.
+func New(services []registry.Service, machines []registry.Machine, earlier []Machine) (t Table) {
+	t.Services = slices.DeleteFunc(slices.Clone(services), func(s registry.Service) bool { return s.Conflict != "" })
+	if len(t.Services) == 0 {
+		return Table{}
+	}
+	for _, m := range machines {
+		next := Machine{ID: m.ID, State: m.State}
+		for text := range strings.SplitSeq(m.Facts[SubnetsFact], ",") {
+			if link, err := netip.ParsePrefix(text); err == nil {
+				next.Links = append(next.Links, link)
+			}
+		}
+		t.Machines = append(t.Machines, next)
+	}
+	for _, m := range earlier {
+		if m.Gone = true; !slices.ContainsFunc(machines, func(now registry.Machine) bool { return now.ID == m.ID }) {
+			t.Machines = append(t.Machines, m)
+		}
+	}
+	slices.SortFunc(t.Machines, func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
+	return t
+}
+
+// Addresses returns the floating addresses.
+func (t Table) Addresses() (all []netip.Addr) {
+	for _, s := range t.Services {
+		if s.Addr.IsValid() && !slices.Contains(all, s.Addr) {
+			all = append(all, s.Addr)
+		}
+	}
+	return all
+}
+
+// DrainTimeout returns the longest DrainTimeout of the frontends on an address.
+func (t Table) DrainTimeout(addr netip.Addr) (d time.Duration) {
+	for _, s := range t.Services {
+		if s.Addr == addr {
+			d = max(d, s.DrainTimeout)
+		}
+	}
+	return d
+}
+
+// Backends returns the backends to which a machine sends new connections. For a global unit that is its
+// own copy, if it has a willing one.
+func Backends(s registry.Service, machine string) []registry.Backend {
+	all := slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return b.Standby })
+	if i := slices.IndexFunc(all, func(b registry.Backend) bool { return b.Machine == machine }); s.Global && s.Host == "" && i >= 0 {
+		return all[i : i+1]
+	}
+	return all
+}
+
+// Candidate is a machine in the subnet of an address.
+type Candidate struct {
+	Machine
+	// Addr is its own address in this subnet.
+	Addr netip.Addr
+	// Fit is false if it should pass the address on: it drains, or lacks the copy of a global unit.
+	Fit bool
+
+	isRemote bool   // it has no instance
+	lot      string // spreads the addresses over the machines
+}
+
+// Probers is the number of candidates that watch an address, and take it when its holder fails.
+const Probers = 3
+
+// Candidates returns the machines in the subnet of an address, the best one first.
+func (t Table) Candidates(addr netip.Addr) (all []Candidate) {
+	for _, m := range t.Machines {
+		i := slices.IndexFunc(m.Links, func(link netip.Prefix) bool { return link.Contains(addr) })
+		if i < 0 {
+			continue
+		}
+		lot := sha256.Sum256([]byte(addr.String() + m.ID))
+		c := Candidate{Machine: m, Addr: m.Links[i].Addr(), Fit: !m.Gone && m.State != schedule.Draining, isRemote: true, lot: string(lot[:])}
+		for _, s := range t.Services {
+			if s.Addr == addr {
+				isLocal := slices.ContainsFunc(Backends(s, m.ID), func(b registry.Backend) bool { return b.Machine == m.ID })
+				c.Fit, c.isRemote = c.Fit && (isLocal || !s.Global), c.isRemote && !isLocal
+			}
+		}
+		all = append(all, c)
+	}
+	slices.SortFunc(all, func(a, b Candidate) int {
+		return cmp.Or(cmp.Compare(a.handicap(), b.handicap()), strings.Compare(a.lot, b.lot))
+	})
+	return all
+}
+
+func (c Candidate) handicap() (n int) {
+	for _, isWorse := range []bool{c.Gone, !c.Fit, c.State != schedule.Open, c.isRemote} {
+		if n *= 2; isWorse {
+			n++
+		}
+	}
+	return n
+}
+
+// Reach returns the address of a backend for the clients of a floating address. A DNAT cannot change the
+// family, so for the other family it uses the own address of the backend's machine.
+func (t Table) Reach(b registry.Backend, addr netip.Addr) netip.AddrPort {
+	i := slices.IndexFunc(t.Machines, func(m Machine) bool { return m.ID == b.Machine })
+	if i < 0 || !addr.IsValid() || addr.Is4() == b.Addr.Addr().Is4() {
+		return b.Addr
+	}
+	for _, link := range t.Machines[i].Links {
+		if link.Contains(addr) {
+			return netip.AddrPortFrom(link.Addr(), b.Addr.Port())
+		}
+	}
+	return b.Addr
+}

@@ -1,0 +1,233 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/overlay/floating"
+	"github.com/strakeproject/strake/reboot/login1"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// A planned move of a floating address loses no connection:
+//
+//  1. The holder asks the best fit candidate.
+//  2. That machine adds a rule that passes unknown connections back, and then takes the address.
+//  3. The holder deletes the address. Its kernel finishes the open connections.
+const (
+	handoverPath = "/strake/v1/handover"
+	quiescePath  = "/strake/v1/quiesce"
+)
+
+// handover is the body of a request to handoverPath.
+type handover struct {
+	Addr, From netip.Addr
+	// NeedsStore asks a machine to refuse unless it reaches the store.
+	NeedsStore bool
+}
+
+const (
+	handoverInterval = time.Second
+	// cutOffAfter is the time without the store after which a holder passes its address on, because its
+	// table may be outdated.
+	cutOffAfter = 5 * time.Second
+)
+
+// keepHandingOver passes on the addresses that another machine serves better, until ctx ends.
+func (r *router) keepHandingOver(ctx context.Context, wake <-chan struct{}) {
+	for reached := time.Now(); ; {
+		var again <-chan time.Time
+		held := r.held()
+		if r.cluster.Err() == nil || held == nil {
+			reached = time.Now()
+		}
+		for _, addr := range held {
+			if err := r.handOver(ctx, addr, time.Since(reached) > cutOffAfter); err != nil {
+				r.cfg.Logger.Debug("failed to hand an address over", "address", addr, "err", err)
+			}
+			again = wait.Beat(handoverInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-wake:
+		case <-again:
+		}
+	}
+}
+
+func (r *router) held() (all []netip.Addr) {
+	for _, s := range r.keeper.Status() {
+		if s.Held {
+			all = append(all, s.Addr)
+		}
+	}
+	return all
+}
+
+// successors returns the machines to which this one should pass an address, and its own address there.
+func (r *router) successors(addr netip.Addr, isCutOff bool) (from netip.Addr, to []traffic.Candidate) {
+	all := r.current().Candidates(addr)
+	i := slices.IndexFunc(all, func(c traffic.Candidate) bool { return c.ID == r.id.Self().ID })
+	if i < 0 || all[i].Fit && !isCutOff && !r.leaving.Load() {
+		return from, nil
+	}
+	from, self := all[i].Addr, all[i].ID
+	return from, slices.DeleteFunc(all, func(c traffic.Candidate) bool { return !c.Fit || c.ID == self })
+}
+
+// handOver does steps 1 and 3, if the address should leave.
+func (r *router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (failed error) {
+	from, successors := r.successors(addr, isCutOff)
+	body, _ := json.Marshal(handover{addr, from, isCutOff && !r.leaving.Load()}) // cannot fail
+	for _, c := range successors[:min(len(successors), traffic.Probers)] {
+		to := r.machineByID(c.ID)
+		limited, cancel := context.WithTimeout(ctx, r.cfg.cluster().Scale(2*time.Second))
+		err := r.call(limited, to, http.MethodPost, handoverPath, body, nil)
+		if cancel(); err == nil {
+			r.cfg.Logger.Info("handed an address over", "address", addr, "to", to.Name)
+			return r.keeper.Release(ctx, addr)
+		}
+		failed = errors.Join(failed, fmt.Errorf("%s: %w", to.Name, err))
+	}
+	return failed
+}
+
+// serveHandover does step 2.
+func (r *router) serveHandover(w http.ResponseWriter, req *http.Request) {
+	ctx := req.Context()
+	var h handover
+	err := json.NewDecoder(io.LimitReader(req.Body, 1<<10)).Decode(&h)
+	if _, better := r.successors(h.Addr, false); err == nil && (len(better) > 0 || r.leaving.Load()) {
+		err = errors.New("this machine would pass the address on")
+	}
+	if err == nil && h.NeedsStore {
+		err = r.cluster.Err()
+	}
+	if err == nil {
+		err = r.balancer.Adopt(ctx, h.Addr, h.From, r.current().DrainTimeout(h.Addr))
+	}
+	if err == nil {
+		err = r.keeper.Take(ctx, h.Addr)
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	w.WriteHeader(http.StatusNoContent)
+}
+
+// quiesce waits until a machine that drains or shuts down has no clients that another machine can serve.
+// It gives up after the longest DrainTimeout.
+func (r *router) quiesce(ctx context.Context, connections func(context.Context, uint16) (int, error)) {
+	limit := time.Duration(0)
+	for _, s := range r.current().Services {
+		limit = max(limit, s.DrainTimeout)
+	}
+	if limit == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	err := wait.Until(ctx, func() error {
+		for _, addr := range r.held() {
+			if _, to := r.successors(addr, false); len(to) > 0 {
+				return fmt.Errorf("it still holds %s", addr)
+			}
+		}
+		return wait.Sleep(ctx, settleTime)
+	})
+	if err == nil && r.held() == nil {
+		err = r.https.proxy.Drain(ctx)
+	}
+	if err == nil {
+		err = wait.Until(ctx, func() error { return r.checkIdle(ctx, connections) })
+	}
+	if err != nil {
+		r.cfg.Logger.Warn("this machine still has clients", "err", err)
+	}
+}
+
+// settleTime is the time in which the other machines usually act on a withdrawal. A proxy reloads once a second.
+const settleTime = 2 * time.Second
+
+// checkIdle returns an error while an address that has left, or an instance in standby, has connections.
+func (r *router) checkIdle(ctx context.Context, connections func(context.Context, uint16) (int, error)) error {
+	for _, s := range r.keeper.Status() {
+		if err := r.checkAddressIdle(ctx, s); err != nil {
+			return err
+		}
+	}
+	for _, s := range r.current().Services {
+		for _, b := range slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !b.Standby || b.Machine != r.id.Self().ID }) {
+			if n, err := connections(ctx, b.Addr.Port()); n > 0 || err != nil {
+				return errors.Join(fmt.Errorf("%s has %d connections", b.Unit, n), err)
+			}
+		}
+	}
+	return nil
+}
+
+func (r *router) checkAddressIdle(ctx context.Context, s floating.Status) error {
+	if s.Held {
+		return nil
+	}
+	if n, err := r.balancer.Connections(ctx, s.Addr); n > 0 || err != nil {
+		return errors.Join(fmt.Errorf("%s has %d connections", s.Addr, n), err)
+	}
+	return nil
+}
+
+func (n *Node) serveQuiesce(w http.ResponseWriter, r *http.Request) {
+	if n.router != nil {
+		n.router.quiesce(r.Context(), n.connections)
+	}
+	w.WriteHeader(http.StatusNoContent)
+}
+
+// leaveTraffic takes this machine out of the traffic before the host shuts down, or puts it back.
+func (n *Node) leaveTraffic(ctx context.Context, on bool) {
+	if n.router == nil {
+		return
+	}
+	n.units.Withdraw(on)
+	wasLeaving := n.router.leaving.Swap(on)
+	if notify(n.router.changed); on && !wasLeaving {
+		n.router.quiesce(ctx, n.connections)
+	}
+}
+
+// watchShutdown delays each shutdown for leaveTraffic, because systemd then stops all units at once.
+func (n *Node) watchShutdown(ctx context.Context) {
+	for delay := hostInterval; ctx.Err() == nil; delay = min(2*delay, time.Hour) {
+		err := login1.DelayShutdown(ctx, "Passing clients on to other machines", n.leaveTraffic)
+		n.cfg.Logger.Debug("cannot delay a shutdown", "err", err)
+		_ = wait.Sleep(ctx, delay)
+	}
+}
+
+// drainer also waits for the clients of this machine.
+type drainer struct {
+	*api.Client
+	node *Node
+}
+
+func (d drainer) Drain(ctx context.Context, id string) error {
+	err := d.Client.Drain(ctx, id)
+	if err == nil && d.node.router != nil {
+		d.node.router.quiesce(ctx, d.node.connections)
+	}
+	return err
+}

@@ -1,0 +1,258 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// TrafficReport is what a machine says about its part in Expose= and Host=.
+type TrafficReport struct {
+	// Held are its floating addresses.
+	Held []netip.Addr `json:",omitempty"`
+	// Problems has a text for each frontend that the machine cannot serve as it should, by its String.
+	Problems map[string]string `json:",omitempty"`
+	// Obstacles tells for each floating address why the machine cannot hold it.
+	Obstacles  map[netip.Addr]string `json:",omitempty"`
+	HasHAProxy bool                  `json:",omitempty"`
+	// Proxy is a problem of HAProxy that concerns all names.
+	Proxy string `json:",omitempty"`
+}
+
+func (r *router) report() *TrafficReport {
+	_, missing := exec.LookPath(ingress.Command(proxyConfig())[0])
+	t := &TrafficReport{Held: r.held(), Problems: map[string]string{}, Obstacles: map[netip.Addr]string{}, HasHAProxy: missing == nil}
+	for _, s := range r.keeper.Status() {
+		if s.Problem != "" {
+			t.Obstacles[s.Addr] = s.Problem
+		}
+	}
+	ports := r.balancer.Status()
+	for _, p := range ports.Ports {
+		if p.Problem != "" {
+			t.Problems[unit.Frontend{Addr: p.Addr, Port: p.Port}.String()] = p.Problem
+		}
+	}
+	if err := r.applied.Load(); err != nil {
+		ports.Err = cmp.Or(*err, ports.Err)
+	}
+	for _, s := range r.current().Services {
+		if s.Host == "" && ports.Err != nil {
+			t.Problems[s.String()] = ports.Err.Error()
+		}
+	}
+	if r.https.wanted.Load() != nil {
+		proxy := r.https.proxy.Status()
+		t.Proxy = proxy.Problem
+		for name, text := range proxy.Sites {
+			t.Problems[unit.Frontend{Host: name}.String()] = text
+		}
+	}
+	return t
+}
+
+// ServiceStatus is the state of a frontend.
+type ServiceStatus struct {
+	registry.Service
+	// Holders are the names of the machines that have its floating address. There should be one.
+	Holders []string
+	// Certificate is set for a Host.
+	Certificate *ingress.Certificate
+
+	problems, warnings []Problem
+}
+
+// readServices sets s.Services, without what the machines report.
+func (c *Client) readServices(ctx context.Context, s *Status) error {
+	var hosts []string
+	for _, service := range s.Fleet.Services {
+		if s.Services = append(s.Services, ServiceStatus{Service: service}); service.Host != "" {
+			hosts = append(hosts, service.Host)
+		}
+	}
+	if hosts == nil {
+		return nil
+	}
+	certificates, err := ingress.Certificates(ctx, c.issuerConfig(*cmp.Or(s.https(), &HTTPSConfig{})), hosts)
+	for i, service := range s.Services {
+		if j := slices.Index(hosts, service.Host); j >= 0 && err == nil {
+			s.Services[i].Certificate = &certificates[j]
+		}
+	}
+	return err
+}
+
+// https returns nil while HTTPS is off.
+func (s Status) https() *HTTPSConfig {
+	if i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == IngressUnit }); i >= 0 {
+		return httpsOf(s.Fleet.Units[i].Unit)
+	}
+	return nil
+}
+
+// hasSubnet reports whether a machine could hold an address.
+func (s Status) hasSubnet(addr netip.Addr) bool {
+	return len(traffic.New([]registry.Service{{}}, s.Fleet.Machines, nil).Candidates(addr)) > 0
+}
+
+// checkHTTPS returns why the proxies could not start at the addresses.
+func (s Status) checkHTTPS(addrs []netip.Addr) error {
+	var lacking []string
+	for _, m := range s.Machines {
+		if m.Traffic != nil && !m.Traffic.HasHAProxy {
+			lacking = append(lacking, m.Name)
+		}
+	}
+	if lacking != nil {
+		return fmt.Errorf("HAProxy is missing: install the package haproxy on %s", strings.Join(lacking, ", "))
+	}
+	for _, addr := range addrs {
+		if !s.hasSubnet(addr) {
+			return fmt.Errorf("%s is in the subnet of no machine", addr)
+		}
+	}
+	return nil
+}
+
+// judgeServices completes s.Services with the reports of the machines, and returns all findings.
+func (s Status) judgeServices(now time.Time) (problems, warnings []Problem) {
+	for i := range s.Services {
+		service := &s.Services[i]
+		switch {
+		case service.Conflict != "":
+			service.fail(fmt.Sprintf("%s of %s is not served: %s", service.Frontend, service.Owner, service.Conflict), "Change Expose=, Host= or Ports= in one of the units.")
+			service.Certificate = nil
+		case service.Host != "":
+			s.judgeHost(service, now)
+		case service.Addr.IsValid():
+			s.judgeAddress(service)
+		}
+		for _, m := range s.Machines {
+			if m.Traffic != nil && m.Traffic.Problems[service.String()] != "" && service.Conflict == "" {
+				service.fail(fmt.Sprintf("%s on %s: %s", service.Frontend, m.Name, m.Traffic.Problems[service.String()]), "On that machine, see: ss -ltnp, and journalctl -u strake")
+			}
+		}
+		for _, p := range service.problems {
+			if !slices.Contains(problems, p) { // the ports of an address share its problem
+				problems = append(problems, p)
+			}
+		}
+		warnings = append(warnings, service.warnings...)
+	}
+	for _, m := range s.Machines {
+		if m.Traffic != nil && m.Traffic.Proxy != "" {
+			problems = append(problems, Problem{fmt.Sprintf("HTTPS on %s: %s", m.Name, m.Traffic.Proxy), "See: fleetctl status " + IngressUnit})
+		}
+	}
+	return problems, append(warnings, s.leaseWarnings()...)
+}
+
+func (s *ServiceStatus) fail(what, advice string) {
+	s.problems = append(s.problems, Problem{what, advice})
+}
+
+func (s Status) judgeAddress(service *ServiceStatus) {
+	addr, cause := service.Addr, ""
+	for _, m := range s.Machines {
+		if m.Traffic == nil {
+			continue
+		}
+		if slices.Contains(m.Traffic.Held, addr) {
+			service.Holders = append(service.Holders, m.Name)
+		} else if text := m.Traffic.Obstacles[addr]; text != "" {
+			cause = cmp.Or(cause, fmt.Sprintf(": %s reports: %s", m.Name, text))
+		}
+	}
+	switch {
+	case len(service.Holders) > 1:
+		service.fail(fmt.Sprintf("%s both hold the address %s", strings.Join(service.Holders, " and "), addr), "They do not hear each other. A floating address needs one Ethernet segment.")
+	case len(service.Holders) == 1:
+	case !s.hasSubnet(addr):
+		service.fail(fmt.Sprintf("no machine holds the address %s: it is in the subnet of no machine", addr), "Use a free address in the subnet of the machines, or a port without an address.")
+	default:
+		service.fail(fmt.Sprintf("no machine holds the address %s%s", addr, cause), "The address must be free, and outside the range of the DHCP server.")
+	}
+}
+
+// expiryWarning is how long before its end a certificate that nothing renews gets a warning.
+const expiryWarning = 14 * 24 * time.Hour
+
+func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
+	h, c := s.https(), service.Certificate
+	about, setOwn := "the certificate of "+service.Host, "To set one, run: fleetctl secret set "+ingress.SecretName(service.Host)+" <key-and-chain.pem"
+	warn := func(what, advice string) { service.warnings = append(service.warnings, Problem{what, advice}) }
+	switch {
+	case h == nil:
+		service.fail(service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
+	case c.Failure != "" && h.Email != "" && !c.Own:
+		what := fmt.Sprintf("the order of %s has failed: %s", about, strings.ReplaceAll(c.Failure, "\n", " "))
+		advice := fmt.Sprintf("The CA must reach the name at port 80. The next try is at %s.", c.NextTry.Local().Format(time.DateTime))
+		if c.Problem != "" || c.Expires.IsZero() {
+			service.fail(what, advice)
+		} else {
+			warn(what+"; the old one ends "+c.Expires.Local().Format(time.DateTime), advice)
+		}
+	case c.Problem != "":
+		service.fail(about+": "+c.Problem, setOwn)
+	case c.Expires.IsZero() && h.Email != "":
+		service.fail(about+" is being ordered, and clients get a self-signed one", "Wait a minute.")
+	case c.Expires.IsZero():
+		service.fail(service.Host+" has no certificate, and clients get a self-signed one", setOwn+"\n  Or run strake https again, with --acme.")
+	case (c.Own || h.Email == "") && c.Expires.Sub(now) < expiryWarning:
+		warn(about+" ends "+c.Expires.Local().Format(time.DateTime)+", and nothing renews it", setOwn)
+	}
+}
+
+// leaseWarnings warns if the loss of any machine stops the units with AtMostOnce=.
+func (s Status) leaseWarnings() (all []Problem) {
+	for _, u := range s.Fleet.Units {
+		if u.Options.AtMostOnce > 0 && u.DesiredState == registry.Launched && len(s.Machines) > 1 && len(s.Store.Members) < 3 {
+			all = append(all, Problem{u.Name + " has AtMostOnce=, so it stops when the store loses a member", "Add a third machine. It can be a witness: strake join --witness"})
+		}
+	}
+	return all
+}
+
+// ServiceRows returns a line of a table for each service.
+func (s Status) ServiceRows() (all []page.Service) {
+	for _, service := range s.Services {
+		row := page.Service{Frontend: service.String(), Owner: service.Owner, Holder: "all machines", OK: len(service.problems) == 0}
+		if service.Addr.IsValid() {
+			row.Holder = cmp.Or(strings.Join(service.Holders, ", "), "none")
+		} else if service.Host != "" {
+			row.Holder = IngressUnit
+		}
+		for _, b := range service.Backends {
+			text := fmt.Sprintf("%s on %s:%d", b.Unit, s.Fleet.MachineName(b.Machine), b.Addr.Port())
+			if service.Global {
+				text = fmt.Sprintf("%s:%d", s.Fleet.MachineName(b.Machine), b.Addr.Port())
+			}
+			if b.Standby {
+				text += " (standby)"
+			}
+			row.Backends = append(row.Backends, text)
+		}
+		if slices.Sort(row.Backends); service.Certificate != nil {
+			row.Certificate = "none"
+			if c := service.Certificate; !c.Expires.IsZero() {
+				row.Certificate = fmt.Sprintf("until %s, by %s", c.Expires.Local().Format(time.DateOnly), c.Issuer)
+			}
+		}
+		row.OK = row.OK && row.Backends != nil
+		all = append(all, row)
+	}
+	return all
+}
