@@ -54,30 +54,35 @@ func TestMain(m *testing.M) {
 
 func path(parts ...string) string { return filepath.Join(*dir, filepath.Join(parts...)) }
 
-// build makes coreos-install, and the versions up to last that the channel alpha lacks.
+// build makes the programs of the site, and the versions up to last in the channel alpha.
 func build(t *testing.T, last int) {
-	run := func(args ...string) {
-		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
-		check(t, cmd.Run())
-	}
-	run("go", "build", "-o", path("coreos-install"), "../../../cmd/coreos-install")
+	runHere(t, "go", "build", "-o", path()+"/", "../../../cmd/coreos-install", "../../../cmd/discovery")
 	for i, files := range versions[:last] {
-		version := fmt.Sprint(i + 1)
-		if _, err := os.Stat(path("releases/alpha", "strake_"+version+".efi")); err == nil {
-			continue
-		}
-		for _, f := range append(files, [2]string{"etc/version", version}) {
-			name, mode := path("files", version, f[0]), os.FileMode(0o644)
-			if strings.HasPrefix(f[1], "#!") {
-				mode = 0o755
-			}
-			check(t, os.MkdirAll(filepath.Dir(name), 0o755))
-			check(t, os.WriteFile(name, []byte(f[1]), mode))
-		}
-		run("../../os/build", "--virtual", "--package", "busybox-static", "--version", version, "--files", path("files", version),
-			"--server", "http://"+server, "--keys", path("keys"), "--reuse", path("trees"), path("releases"))
+		buildVersion(t, "alpha", fmt.Sprint(i+1), files, "--virtual", "--package", "busybox-static", "--reuse", path("trees"))
 	}
+}
+
+// buildVersion does nothing if the channel has the version.
+func buildVersion(t *testing.T, channel, version string, files [][2]string, options ...string) {
+	if _, err := os.Stat(path("releases", channel, "strake_"+version+".efi")); err == nil {
+		return
+	}
+	for _, f := range append(files, [2]string{"etc/version", version}) {
+		name, mode := path("files", version, f[0]), os.FileMode(0o644)
+		if strings.HasPrefix(f[1], "#!") {
+			mode = 0o755
+		}
+		check(t, os.MkdirAll(filepath.Dir(name), 0o755))
+		check(t, os.WriteFile(name, []byte(f[1]), mode))
+	}
+	runHere(t, "../../os/build", append(options, "--channel", channel, "--version", version, "--files", path("files", version),
+		"--server", "http://"+server, "--keys", path("keys"), path("releases"))...)
+}
+
+func runHere(t *testing.T, program string, args ...string) {
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	check(t, cmd.Run())
 }
 
 // site is a network with a switch, a DHCP server, and a web server for one channel.
