@@ -36,15 +36,20 @@ func bootSite(t *testing.T, n int, config string) *site {
 }
 
 func newSite(t *testing.T, n int, adjust func(*machinelab.Config)) *site {
+	debianRoot(t)
+	network, err := netlab.New(1)
+	ok(t, err)
+	t.Cleanup(network.Close)
+	s := &site{T: t, network: network}
+	s.bootAll(n, network.AddHost, adjust)
+	return s
+}
+
+func (s *site) bootAll(n int, addHost func(name string) (*netlab.Host, error), adjust func(*machinelab.Config)) {
+	t := s.T
 	root, program := debianRoot(t), installed(t)+"/usr/bin/strake"
 	wireguard, err := exec.LookPath("wireguard-go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := &site{T: t}
-	s.network, err = netlab.New(1)
 	ok(t, err)
-	t.Cleanup(s.network.Close)
 	files := map[string]machinelab.File{
 		"/root/www@.service": {Content: example(t, "units/www@.service")},
 		// Lab machines do not start multi-user.target, and their kernel may have no WireGuard.
@@ -54,7 +59,7 @@ func newSite(t *testing.T, n int, adjust func(*machinelab.Config)) *site {
 	}
 	for i := range n {
 		name := fmt.Sprint("m", i+1)
-		host, err := s.network.AddHost(name)
+		host, err := addHost(name)
 		ok(t, err)
 		c := machinelab.Config{
 			Name: name, Root: root, Host: host, Files: maps.Clone(files),
@@ -65,7 +70,6 @@ func newSite(t *testing.T, n int, adjust func(*machinelab.Config)) *site {
 		run(t, m, "systemctl unmask systemd-resolved && systemctl start systemd-resolved")
 		s.hosts, s.machines = append(s.hosts, host), append(s.machines, m)
 	}
-	return s
 }
 
 // form runs strake up on the first machine, and the lines that it prints on the next two.
