@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"path/filepath"
 	"slices"
 	"time"
@@ -22,7 +21,6 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/dns"
 )
 
 // Part is a part of a node that can fail alone. The values are for people, and stay the same in all versions.
@@ -61,8 +59,11 @@ func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
 	if n.router != nil {
 		tasks.Go(func() error { n.router.run(ctx, n.watchShutdown); return nil })
 	}
-	if n.cfg.DNS != nil {
-		start(partDNS, n.serveDNS)
+	if kept := n.takeSockets(); n.cfg.DNS != nil {
+		start(partDNS, func(ctx context.Context) error {
+			defer func() { kept = dnsSockets{} }()
+			return n.serveDNS(ctx, kept)
+		})
 	}
 	if n.awaitStore(ctx) != nil {
 		return
@@ -123,20 +124,6 @@ func (n *Node) setFailure(p Part, reason string) bool {
 		delete(n.failures, p)
 	}
 	return old != reason
-}
-
-func (n *Node) serveDNS(ctx context.Context) error {
-	udp, err := net.ListenPacket("udp", n.cfg.DNS.Listen.String())
-	if err != nil {
-		return err
-	}
-	defer udp.Close()
-	tcp, err := net.Listen("tcp", n.cfg.DNS.Listen.String())
-	if err != nil {
-		return err
-	}
-	n.setFailure(partDNS, "")
-	return dns.Serve(ctx, dns.Config{Registry: n.registry, Domain: n.cfg.DNS.Domain, Fallback: n.lastNames()}, udp, tcp)
 }
 
 // runNetwork calls settled when the machine has its subnet, or the network has failed.

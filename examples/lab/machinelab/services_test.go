@@ -167,7 +167,7 @@ $ eventually fleetctl list-units | grep db.service
 func TestServicesNeedNoQuorumAndNoDaemon(t *testing.T) {
 	r, l := openShop(t, 3, patient+"reboot: {enabled: false}\n")
 	for _, m := range r.machines { // one of them leads
-		run(t, m, "systemctl kill --kill-whom=main -s KILL strake")
+		run(t, m, "systemctl kill --kill-whom=main -s KILL strake && busybox nslookup -type=a -timeout=20 -retry=1 web.strake.internal 127.0.0.153")
 		r.awaitGreen(m)
 	}
 	l.wantNoLoss("kill -9 of each daemon")
