@@ -232,5 +232,5 @@ func rollBack(m *machine) {
 	m.awaitOutput("waits for its reboot", 5*time.Minute, kernels, `strake_2\+0-0.efi`)
 	m.sh("systemd-run --on-active=1 systemctl reboot")
 	m.awaitBoot("1", 10*time.Minute)
-	m.awaitOutput("has the data of version 2", 3*time.Minute, "etcdctl get /new; strake os status", `^yes\n.*solo +1 .*skips 2`)
+	m.awaitOutput("has the data of version 2", 3*time.Minute, "etcdctl get /new; update_engine_client -check_for_update >/dev/null 2>&1; strake os status", `^yes\n.*solo +1 .*skips 2`)
 }
