@@ -59,7 +59,7 @@ type Config struct {
 	Runner unit.Runner
 	// Machine describes the machine. Run registers it.
 	Machine registry.Machine
-	// Facts returns the current value of Machine.Facts. The agent calls it once per
+	// Facts returns the current value of Machine.Facts. The agent calls it at its start, and once per
 	// TTL. Default: the facts do not change. A Runner that is a [unit.FactFinder] adds its own.
 	Facts func(context.Context) map[string]string
 	// TTL is the time after which the machine and the states of its units expire
@@ -196,7 +196,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.mu.Unlock()
 	defer close(a.done)
 
-	machine := a.describe(ctx, a.cfg.Machine.Facts)
+	machine := a.describe(ctx)
 	stopAlone := a.startAlone(ctx)
 	defer stopAlone()
 	reg, err := a.join(ctx, machine)
@@ -274,19 +274,18 @@ func (a *Agent) updateFacts(ctx context.Context, reg *registry.Registration) {
 			return
 		case <-wait.Beat(a.cfg.TTL):
 		}
-		facts := a.cfg.Machine.Facts
-		if a.cfg.Facts != nil {
-			facts = a.cfg.Facts(ctx)
-		}
-		if err := reg.Update(ctx, a.describe(ctx, facts)); err != nil && ctx.Err() == nil {
+		if err := reg.Update(ctx, a.describe(ctx)); err != nil && ctx.Err() == nil {
 			a.cfg.Logger.Warn("publishing the facts of the machine failed, retrying", "err", err)
 		}
 	}
 }
 
-// describe returns the machine with the facts of the Runner and the given ones, which take precedence.
-func (a *Agent) describe(ctx context.Context, facts map[string]string) registry.Machine {
-	m := a.cfg.Machine
+// describe returns the machine with the facts of the Runner and those of the Config, which take precedence.
+func (a *Agent) describe(ctx context.Context) registry.Machine {
+	m, facts := a.cfg.Machine, a.cfg.Machine.Facts
+	if a.cfg.Facts != nil {
+		facts = a.cfg.Facts(ctx)
+	}
 	m.Facts, m.Moves = map[string]string{}, true
 	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
 		found, err := finder.Facts(ctx)

@@ -131,7 +131,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	}
 	if n.router != nil {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
-		cfg.Machine.Facts, cfg.Connections = cfg.Facts(ctx), n.connections
+		cfg.Connections = n.connections
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
