@@ -49,6 +49,17 @@ const (
 	DefaultDrainTimeout = 30 * time.Second
 )
 
+// WithoutServices returns a file without AtMostOnce=, Expose=, Host= and DrainTimeout=. If it has none of
+// them, the result is f itself.
+func WithoutServices(f *File) *File {
+	isService := func(o Option) bool { return o.Section == fleetSection && keyLevels[o.Name] == 3 }
+	if f == nil || !slices.ContainsFunc(f.options, isService) {
+		return f
+	}
+	rest, _ := NewFile(slices.DeleteFunc(f.Options(), isService)) // the options are from a valid file
+	return rest
+}
+
 // service reads AtMostOnce=, Expose=, Host= and DrainTimeout=. It needs the ports of the unit.
 func (r *optionReader) service(o *Options) {
 	r.atMostOnce(o)

@@ -63,7 +63,8 @@ type assignedValue struct {
 	Ports        []uint16          `json:"ports,omitempty"`
 	Secrets      map[string][]byte `json:"secrets,omitempty"`
 	Bound        bool              `json:"bound,omitempty"`
-	Run          JobRun            `json:"run,omitzero"` // the success of a job with Once=yes
+	Services     bool              `json:"services,omitempty"` // see unitObject
+	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes
 }
 
 // An encoded Assignment is assignmentHeader and a JSON object. With a Config.SecretKey the object is
@@ -80,7 +81,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 	for name, e := range a {
 		u := e.Unit
 		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Bound: e.Bound}
-		if e.Bound && r.hasSecretKey() {
+		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
 		if run := u.RunOf(u.Hash); u.Options.Once && run.Result == JobSucceeded {
@@ -118,7 +119,8 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 		u.runs.Runs = []JobRun{v.Run}
 		f, err := unit.Parse(v.File)
 		if err == nil {
-			u, err = u.WithFile(f)
+			u, err = u.WithFile(unitObject{Services: v.Services}.effective(f))
+			u.File, u.Hash = f, f.Hash()
 		}
 		if err != nil {
 			return nil, fmt.Errorf("unit %s: %w", name, err)

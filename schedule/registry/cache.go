@@ -645,7 +645,7 @@ func (c *Cache) mayBeGlobal(rec *unitRecord) bool {
 		if !ok {
 			return true
 		}
-		o, _, err := unit.ParseOptions(rec.name, f)
+		o, _, err := unit.ParseOptions(rec.name, rec.object.effective(f))
 		global := err == nil && o.Global
 		rec.object.Global = &global
 	}
@@ -670,7 +670,11 @@ func (c *Cache) unit(name string) (Unit, error) {
 		return Unit{}, fmt.Errorf("%w: no unit file %s", errCorrupt, hash)
 	}
 	if rec.options == nil {
-		o, _, err := unit.ParseOptions(name, f)
+		options := f
+		if hash == rec.object.UnitHash { // other files are from a rollout
+			options = rec.object.effective(f)
+		}
+		o, _, err := unit.ParseOptions(name, options)
 		if err == nil {
 			_, err = unitfile.Convert(name, o, c.reg.derive)
 		}

@@ -230,7 +230,11 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	object, err := objectOf(name, f, o.after(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links))
+	p := o.after(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links)
+	object, err := objectOf(name, f, true, p)
+	if err != nil { // a failed rollout returns to the file of an earlier version
+		object, err = objectOf(name, f, false, p)
+	}
 	if err != nil {
 		return err
 	}

@@ -136,6 +136,9 @@ type unitObject struct {
 	// Global saves agents from reading every unit file to find the global units. It is nil if
 	// fleet 1.0 wrote the key; in that case the agent must read the file.
 	Global *bool `json:",omitempty"`
+	// Services is true if the options of services in the file count. Earlier versions took a line such as
+	// Host= with a warning, and an upgrade must not change or break such a unit.
+	Services bool `json:",omitempty"`
 	provenance
 }
 
@@ -207,7 +210,7 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	if object, err = objectOf(name, f, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
+	if object, err = objectOf(name, f, true, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
 		return "", err
 	}
 	if err := r.checkLevel(ctx, f); err != nil {
@@ -225,12 +228,22 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 
 // objectOf returns the value for the object key of a unit with this file. If the options of the
 // file are invalid, it returns an [*InvalidError].
-func objectOf(name string, f *unit.File, p provenance) (string, error) {
-	u, _, err := unitfile.Read(name, f, unitfile.Estimate)
+func objectOf(name string, f *unit.File, services bool, p provenance) (string, error) {
+	o := unitObject{Name: name, UnitHash: f.Hash(), Services: services && unit.WithoutServices(f) != f, provenance: p}
+	u, _, err := unitfile.Read(name, o.effective(f), unitfile.Estimate)
 	if err != nil {
 		return "", &InvalidError{Err: err}
 	}
-	return encode(unitObject{Name: name, UnitHash: f.Hash(), Global: &u.Global, provenance: p}), nil
+	o.Global = &u.Global
+	return encode(o), nil
+}
+
+// effective returns the part of a unit's file from which its options come.
+func (o unitObject) effective(f *unit.File) *unit.File {
+	if o.Services {
+		return f
+	}
+	return unit.WithoutServices(f)
 }
 
 // SetDesiredState changes the desired state of a unit. For a template only Inactive is
