@@ -43,7 +43,7 @@ type rack struct {
 const orderScript = "#!/bin/sh\n/bin/busybox usleep 200000; printf 'Content-Type: text/plain\\r\\n\\r\\nordered\\n'\n"
 
 // bootRack boots machines that have the image localhost/web, with the script /cgi-bin/order.
-func bootRack(t *testing.T, n int, config string) *rack {
+func bootRack(t *testing.T, n int, config string, adjust ...func(*machinelab.Config)) *rack {
 	debianRoot(t)
 	segment, err := netlab.NewSegment()
 	ok(t, err)
@@ -58,6 +58,9 @@ func bootRack(t *testing.T, n int, config string) *rack {
 		c.Files["/etc/strake.yaml"] = machinelab.File{Content: config}
 		c.Files["/etc/hosts"] = machinelab.File{Content: "127.0.0.1 localhost\n" + floatingAddr + " " + shopName + "\n"}
 		c.Files["/etc/systemd/system/lab.target.d/logind.conf"] = machinelab.File{Content: "[Unit]\nWants=systemd-logind.service\n"}
+		for _, f := range adjust {
+			f(c)
+		}
 	})
 	for _, m := range r.machines {
 		write(t, m, "/tmp/image/www/cgi-bin/order", orderScript)
@@ -128,14 +131,15 @@ func (r *rack) client(trust *tls.Config) *http.Client {
 // load sends ten requests a second to each URL.
 type load struct {
 	*rack
-	mu      sync.Mutex
-	results []result // guarded by mu; since the last check
-	open    int      // guarded by mu
+	mu       sync.Mutex
+	requests []*request // guarded by mu; since the last check
 }
 
-type result struct {
+type request struct {
 	url  string
 	sent time.Time
+	done chan struct{}
+	took time.Duration // set before done is closed, as is err
 	err  error
 }
 
@@ -165,15 +169,14 @@ func (r *rack) startClients(urls ...string) *load {
 		}
 		sending.Go(func() {
 			for ; r.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
+				req := &request{url: url, sent: time.Now(), done: make(chan struct{})}
+				l.mu.Lock()
+				l.requests = append(l.requests, req)
+				l.mu.Unlock()
 				sending.Go(func() {
-					l.mu.Lock()
-					l.open++
-					l.mu.Unlock()
-					sent := time.Now()
-					err := post(client, url)
-					l.mu.Lock()
-					defer l.mu.Unlock()
-					l.results, l.open = append(l.results, result{url, sent, err}), l.open-1
+					defer close(req.done)
+					req.err = post(client, url)
+					req.took = time.Since(req.sent)
 				})
 			}
 		})
@@ -181,44 +184,45 @@ func (r *rack) startClients(urls ...string) *load {
 	return l
 }
 
-// take waits until no request from before the call is open, and returns the number of results, and the failures.
-func (l *load) take() (count int, lost []result) {
-	for begin := time.Now(); ; time.Sleep(50 * time.Millisecond) {
-		l.mu.Lock()
-		if waited := time.Since(begin); waited > 11*time.Second || waited > time.Second && l.open <= 8 {
-			break
+// take waits for the results of all requests since the last call, logs them, and returns the failures.
+func (l *load) take(event string) (lost []*request) {
+	l.Helper()
+	time.Sleep(time.Second) // for late effects of the event
+	l.mu.Lock()
+	all := l.requests
+	l.requests = nil
+	l.mu.Unlock()
+	var slowest time.Duration
+	for _, req := range all {
+		if <-req.done; req.err != nil {
+			lost = append(lost, req)
+		} else {
+			slowest = max(slowest, req.took)
 		}
-		l.mu.Unlock()
 	}
-	defer l.mu.Unlock()
-	count, lost = len(l.results), slices.DeleteFunc(l.results, func(r result) bool { return r.err == nil })
-	l.results = nil
-	slices.SortFunc(lost, func(a, b result) int { return a.sent.Compare(b.sent) })
-	return count, lost
+	l.Logf("%s: %d of %d requests lost, the slowest other one took %.1f s", event, len(lost), len(all), slowest.Seconds())
+	return lost
 }
 
 func (l *load) wantNoLoss(event string) {
 	l.Helper()
-	count, lost := l.take()
-	if l.Logf("%s: %d of %d requests lost", event, len(lost), count); len(lost) > 0 {
-		l.Errorf("%s: the first at %s: %s: %v", event, lost[0].sent.Format(time.StampMilli), lost[0].url, lost[0].err)
+	if lost := l.take(event); lost != nil {
+		l.Errorf("%s: the first loss is at %s: %s: %v", event, lost[0].sent.Format(time.StampMilli), lost[0].url, lost[0].err)
 	}
 }
 
 // gapLimit allows for a busy host. The benchmark of the package floating measures the gap.
 const gapLimit = 6 * time.Second
 
-// wantOneGap requires that all lost requests were sent around the time of a crash.
+// wantOneGap requires that no request is lost once the gap after a crash is over.
 func (l *load) wantOneGap(event string, crash time.Time) {
 	l.Helper()
-	count, lost := l.take()
-	if len(lost) == 0 {
-		l.Logf("%s: 0 of %d requests lost", event, count)
-		return
-	}
-	last := lost[len(lost)-1]
-	if l.Logf("%s: %d of %d requests lost, the last after %.1f s", event, len(lost), count, last.sent.Sub(crash).Seconds()); last.sent.Sub(crash) > gapLimit {
-		l.Errorf("%s: at %s: %s: %v", event, last.sent.Format(time.StampMilli), last.url, last.err)
+	time.Sleep(time.Until(crash.Add(gapLimit + time.Second)))
+	for _, req := range l.take(event) {
+		if after := req.sent.Sub(crash); after > gapLimit {
+			l.Errorf("%s: a loss after %.1f s: %s: %v", event, after.Seconds(), req.url, req.err)
+			return
+		}
 	}
 }
 

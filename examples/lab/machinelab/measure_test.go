@@ -144,10 +144,7 @@ func TestMeasure(t *testing.T) {
 func (sch scheduler) measure(t *testing.T) []string {
 	var disks []string
 	s := newSite(t, 3, func(c *machinelab.Config) {
-		disks = append(disks, newDisk(t, c.Root+"/var"))
-		c.Devices = map[string]string{"/var.disk": disks[len(disks)-1]}
-		c.Files["/etc/fstab"] = machinelab.File{Content: "/var.disk /var ext4 defaults\n"}
-		if sch.service == "nomad" {
+		if disks = append(disks, addDisk(t, c)); sch.service == "nomad" {
 			c.Programs["/usr/bin/nomad"] = *nomad
 		}
 	})
@@ -194,6 +191,24 @@ func (sch scheduler) measureFailOver(s *site) string {
 		}
 		return time.Since(start).Seconds()
 	}), "%.1f", "s")
+}
+
+// TestMeasureAShop prints what three idle machines cost with HTTPS, a floating address and a lease.
+func TestMeasureAShop(t *testing.T) {
+	if *measure == 0 {
+		t.Skip("needs the flag -measure")
+	}
+	var disks []string
+	r := bootRack(t, 3, "", func(c *machinelab.Config) { disks = append(disks, addDisk(t, c)) })
+	r.deployShop(3, "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nAtMostOnce=yes\n")
+	t.Log(r.measureIdle("strake", disks))
+}
+
+// addDisk gives a machine a disk for /var, and returns its device.
+func addDisk(t *testing.T, c *machinelab.Config) string {
+	c.Devices = map[string]string{"/var.disk": newDisk(t, c.Root+"/var")}
+	c.Files["/etc/fstab"] = machinelab.File{Content: "/var.disk /var ext4 defaults\n"}
+	return c.Devices["/var.disk"]
 }
 
 // newDisk returns a loop device with a copy of a folder.

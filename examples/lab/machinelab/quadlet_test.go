@@ -23,7 +23,7 @@ func debianRoot(t *testing.T) string {
 
 // makeImage is a command that makes the image localhost/web. It serves the directory /www.
 const makeImage = `mkdir -p /tmp/image/bin /tmp/image/www && cd /tmp/image && cp /bin/busybox bin &&
-	for name in sh httpd wget ping; do ln -s busybox bin/$name; done && echo ok >www/index.html &&
+	for name in sh httpd wget ping; do ln -sf busybox bin/$name; done && echo ok >www/index.html &&
 	tar -c . | podman import --quiet --change 'CMD ["/bin/httpd", "-f", "-h", "/www"]' - localhost/web`
 
 var shop = map[string]string{

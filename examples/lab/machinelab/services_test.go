@@ -24,15 +24,19 @@ Host=` + shopName + "\n"
 func openShop(t *testing.T, instances int, config string) (*rack, *load) {
 	t.Parallel()
 	r := bootRack(t, 3, config)
+	r.deployShop(instances, guardedUnit)
+	return r, r.startClients(byPort, byName)
+}
+
+func (r *rack) deployShop(instances int, db string) {
 	r.form()
-	m := r.machines[0]
+	t, m := r.T, r.machines[0]
 	transcript(t, m, "\n$ eventually strake status\n^Cluster level: [3-9]")
 	r.ownCertificate()
 	write(t, m, "/root/shop/web@.container", servedWeb)
-	write(t, m, "/root/shop/db.service", guardedUnit)
+	write(t, m, "/root/shop/db.service", db)
 	run(t, m, fmt.Sprint("fleetctl apply /root/shop && fleetctl scale web=", instances))
 	r.awaitGreen(m)
-	return r, r.startClients(byPort, byName)
 }
 
 // wantCopies checks how many copies of db.service have run so far, and returns the last two.
@@ -67,7 +71,16 @@ func TestPlannedWorkLosesNoRequest(t *testing.T) {
 				r.awaitGreen(m)
 				l.wantNoLoss(step[0])
 			}
-			r.wantCopies("upgrade", 1)
+			run(t, m, "cd /root && sed -i s/V=2/V=3/ shop/web@.container && fleetctl start --replace --no-block shop/web@1.container")
+			for _, m := range r.machines { // one of them has the engine
+				run(t, m, "sleep 2 && systemctl kill --kill-whom=main -s KILL strake && sleep 3")
+			}
+			transcript(t, m, "\n$ eventually fleetctl rollout status && strake status\n^web@1.container.*complete")
+			if got := r.each(func(_ int, m *machinelab.Machine) float64 { return number(t, run(t, m, "podman ps -q | wc -l")) }); got[0]+got[1]+got[2] != float64(instances) {
+				t.Errorf("got %v containers, want %d in all", got, instances)
+			}
+			l.wantNoLoss("kill -9 of each daemon in a rollout")
+			r.wantCopies("upgrade and kill -9", 1)
 
 			holder := r.holder()
 			run(t, m, fmt.Sprint("fleetctl drain m", holder+1, " || test ", instances, " = 3")) // a third instance has no room
@@ -88,13 +101,18 @@ func TestPlannedWorkLosesNoRequest(t *testing.T) {
 	}
 }
 
-// moveDB makes db.service run on a machine.
-func (r *rack) moveDB(i int) {
+// gatherOnLeader drains the other machines for a moment, so that the leader of the store has the address
+// and db.service. It returns its index.
+func (r *rack) gatherOnLeader() int {
 	m := r.machines[0]
-	write(r.T, m, "/root/shop/db.service", guardedUnit+fmt.Sprintf("Prefer=100 hostname=m%d\n", i+1))
-	if r.indexOf("db.service") != i {
-		run(r.T, m, "fleetctl destroy db.service && fleetctl start /root/shop/db.service")
+	leader := strings.TrimSpace(run(r.T, m, `etcdctl member list | sed -n 's/.*name=\(m.\).*isLeader=true/\1/p'`))
+	run(r.T, m, "for m in m1 m2 m3; do test $m = "+leader+" || fleetctl cordon $m; done")
+	run(r.T, m, "for m in m1 m2 m3; do test $m = "+leader+" || fleetctl drain $m; done; fleetctl uncordon m1 m2 m3") // the instances of web have no room
+	i := int(leader[1] - '1')
+	if r.awaitGreen(m); r.holder() != i || r.indexOf("db.service") != i {
+		r.Fatalf("%s lacks the address or db.service:\n%s", leader, run(r.T, m, "strake status"))
 	}
+	return i
 }
 
 func TestServicesSurviveTheLossOfTheirMachine(t *testing.T) {
@@ -111,9 +129,8 @@ func TestServicesSurviveTheLossOfTheirMachine(t *testing.T) {
 			func(i int) { run(t, r.machines[i], "systemctl kill --kill-whom=main -s CONT strake") },
 		},
 	} {
-		holder := r.holder()
+		holder := r.gatherOnLeader()
 		other := r.machines[(holder+1)%3]
-		r.moveDB(holder)
 		copies := len(r.lives())
 		l.wantNoLoss("before the " + fault.name)
 
@@ -181,10 +198,8 @@ func TestServicesNeedNoQuorumAndNoDaemon(t *testing.T) {
 		{"new address of a container", "podman network reload " + web + " && systemctl restart $(podman inspect -f '{{.Config.Labels.PODMAN_SYSTEMD_UNIT}}' " + web + ")"},
 	} {
 		run(t, m, step[1])
-		done := time.Now()
-		time.Sleep(2 * gapLimit)
+		l.wantOneGap(step[0], time.Now())
 		r.awaitGreen(m)
-		l.wantOneGap(step[0], done)
 	}
 
 	holder = r.holder()
@@ -204,7 +219,6 @@ func TestServicesNeedNoQuorumAndNoDaemon(t *testing.T) {
 	l.wantNoLoss("restart of the daemons without a quorum")
 	crash := time.Now()
 	r.setCut(holder, true)
-	time.Sleep(2 * gapLimit)
 	l.wantOneGap("loss of the holder without a quorum", crash)
 
 	r.setCut(holder, false)

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
-	"github.com/strakeproject/strake/examples/lab/netlab"
 )
 
 var (
@@ -36,7 +35,7 @@ const noticeTime = 15 * time.Second
 
 // soak asks the services themselves, at the addresses of all machines.
 type soak struct {
-	*site
+	*rack
 	*rand.Rand
 	client       *machinelab.Machine // no fault hits it during an event
 	looks        int
@@ -46,7 +45,7 @@ type soak struct {
 
 func TestSoak(t *testing.T) {
 	s := &soak{
-		site: bootSite(t, 5, "reboot: {windows: ''}\n"), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
+		rack: bootRack(t, 5, "reboot: {windows: ''}\n"), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
 		acknowledged: map[string][]string{}, unnoticed: map[string]time.Time{},
 	}
 	s.form()
@@ -54,7 +53,11 @@ func TestSoak(t *testing.T) {
 	s.join(s.machines[4], s.machines[0])
 	s.client = s.unpack("soak.txtar")
 	run(t, s.client, "cd /root/shop && ln -s web@.service web@1.service && ln -s web@.service web@2.service && fleetctl apply .")
-	counts := map[string]int{}
+	s.ownCertificate()
+	write(t, s.client, "/root/served/store@.container", servedWeb)
+	write(t, s.client, "/root/served/db.service", guardedUnit)
+	run(t, s.client, "fleetctl apply /root/served && fleetctl scale store=2")
+	clients, counts := s.startClients(byPort, byName), map[string]int{}
 	for n := range *soakEvents {
 		event := s.pick("power cut", "cut link", "frozen daemon", "drain", "good rollout", "bad rollout", "reboot", "update", "killed service", "blackout")
 		target := s.IntN(len(s.machines))
@@ -62,8 +65,14 @@ func TestSoak(t *testing.T) {
 		s.client = s.machines[(target+1)%len(s.machines)]
 		s.do(event, target)
 		s.settle()
+		if slices.Contains([]string{"power cut", "cut link", "frozen daemon", "blackout"}, event) {
+			clients.take(event)
+		} else {
+			clients.wantNoLoss(event)
+		}
 		counts[event]++
 	}
+	t.Logf("db.service has had %d copies", len(s.lives()))
 	t.Logf("%v; %d looks at %d services; acknowledged rows: %d and %d", counts, s.looks, len(soakPorts),
 		len(s.acknowledged[soakDatabases[0]]), len(s.acknowledged[soakDatabases[1]]))
 }
@@ -73,7 +82,8 @@ func (s *soak) pick(list ...string) string { return list[s.IntN(len(list))] }
 func (s *soak) do(event string, i int) {
 	m, name := s.machines[i], fmt.Sprint("m", i+1)
 	outage := fmt.Sprint("sleep ", 2+s.IntN(22))
-	file := s.pick("orders.container", "front.container", "notes.container", "cache.container", "web@.service")
+	file := s.pick("orders.container", "front.container", "notes.container", "cache.container", "web@.service", "store@.container")
+	folder := map[bool]string{false: "shop", true: "served"}[file == "store@.container"]
 	switch event {
 	case "power cut":
 		s.powerOff(i)
@@ -87,11 +97,9 @@ func (s *soak) do(event string, i int) {
 			s.powerOn(i)
 		}
 	case "cut link":
-		for _, other := range s.hosts {
-			s.network.SetBoth(s.hosts[i], other, netlab.Link{Cut: true})
-		}
+		s.setCut(i, true)
 		s.watch(s.client, outage)
-		s.network.Heal()
+		s.setCut(i, false)
 	case "frozen daemon":
 		s.watch(m, "systemctl kill --kill-whom=main -s STOP strake && "+outage+" && systemctl kill --kill-whom=main -s CONT strake")
 	case "killed service":
@@ -100,9 +108,9 @@ func (s *soak) do(event string, i int) {
 	case "drain": // it fails on a machine with data
 		s.watch(s.client, "{ fleetctl drain "+name+" || fleetctl volume list | grep -w "+name+"; } && fleetctl uncordon "+name)
 	case "good rollout":
-		s.watch(s.machines[0], `cd /root/shop && printf '[Service]\nEnvironment=V=1\n' >>`+file+" && fleetctl apply .")
+		s.watch(s.machines[0], `cd /root/`+folder+` && printf '[Service]\nEnvironment=V=1\n' >>`+file+" && fleetctl apply .")
 	case "bad rollout":
-		s.watch(s.machines[0], `cd /root && rm -rf bad && cp -a shop bad && printf '[Service]\nExecStartPre=/bin/false\n' >>bad/`+file+" && ! fleetctl apply bad")
+		s.watch(s.machines[0], `cd /root && rm -rf bad && cp -a `+folder+` bad && printf '[Service]\nExecStartPre=/bin/false\n' >>bad/`+file+" && ! fleetctl apply bad")
 	case "reboot", "update":
 		run(s.T, m, "touch /run/old && "+map[string]string{"reboot": "systemctl --no-block reboot", "update": "touch /run/reboot-required"}[event])
 		s.lookUntil("the boot", func(string, bool) bool {

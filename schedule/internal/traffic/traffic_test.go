@@ -1,0 +1,53 @@
+package traffic_test
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+var addr = netip.MustParseAddr("192.0.2.10")
+
+func machine(id, subnets string, state schedule.MachineState) registry.Machine {
+	return registry.Machine{ID: id, State: state, Facts: map[string]string{traffic.SubnetsFact: subnets}}
+}
+
+func TestTheBestCandidateIsOpenAndHasAnInstance(t *testing.T) {
+	machines := []registry.Machine{
+		machine("draining", "192.0.2.1/24", schedule.Draining), machine("cordoned", "192.0.2.2/24", schedule.Cordoned),
+		machine("empty", "10.0.0.3/8,192.0.2.3/24", schedule.Open), machine("local", "192.0.2.4/24", schedule.Open), machine("far", "10.0.0.5/8", schedule.Open),
+	}
+	gone := []traffic.Machine{{ID: "gone", Links: []netip.Prefix{netip.MustParsePrefix("192.0.2.6/24")}}}
+	for global, want := range map[bool]string{
+		false: "local:true empty:true cordoned:true draining:false gone:false ",
+		true:  "local:true cordoned:true empty:false draining:false gone:false ",
+	} {
+		s := registry.Service{Frontend: unit.Frontend{Addr: addr, Port: 80}, Global: global, Backends: []registry.Backend{
+			{Machine: "cordoned"}, {Machine: "local"}, {Machine: "far"}, {Machine: "empty", Standby: true},
+		}}
+		got := ""
+		for _, c := range traffic.New([]registry.Service{s}, machines, gone).Candidates(addr) {
+			got += fmt.Sprint(c.ID, ":", c.Fit, " ")
+		}
+		if got != want {
+			t.Errorf("global %v: got %s, want %s", global, got, want)
+		}
+		if n, want := len(traffic.Backends(s, "local")), map[bool]int{false: 3, true: 1}[global]; n != want {
+			t.Errorf("global %v: got %d backends, want %d", global, n, want)
+		}
+	}
+}
+
+func TestAnIPv6AddressReachesItsBackendsByIPv6(t *testing.T) {
+	floating := netip.MustParseAddr("2001:db8::10")
+	b := registry.Backend{Machine: "m1", Addr: netip.MustParseAddrPort("10.244.1.0:8080")}
+	table := traffic.New([]registry.Service{{}}, []registry.Machine{machine("m1", "192.0.2.1/24,2001:db8::1/64", schedule.Open)}, nil)
+	if got, want := fmt.Sprint(table.Reach(b, floating), " ", table.Reach(b, addr)), "[2001:db8::1]:8080 10.244.1.0:8080"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
