@@ -27,7 +27,7 @@ type dnsSockets struct {
 
 func (s dnsSockets) close() {
 	if s.udp != nil {
-		s.udp.Close()
+		_ = s.udp.Close() // it has no data to lose
 	}
 	if s.tcp != nil {
 		s.tcp.Close()
