@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -120,9 +121,13 @@ func readKeys(name string) ([]string, error) {
 		return nil, err
 	}
 	var keys []string
-	for line := range bytes.Lines(text) {
-		if key := string(bytes.TrimSpace(line)); key != "" && !strings.HasPrefix(key, "#") {
+	for i, line := range bytes.Split(bytes.TrimPrefix(text, []byte("\ufeff")), []byte("\n")) {
+		switch key := string(bytes.TrimSpace(line)); {
+		case key == "" || strings.HasPrefix(key, "#"):
+		case publicKey.MatchString(key):
 			keys = append(keys, key)
+		default: // the error must not quote the line, which may be secret
+			return nil, fmt.Errorf("%s: line %d is not a public SSH key: give the file that ends in .pub, with each key on one line", name, i+1)
 		}
 	}
 	if len(keys) == 0 {
@@ -130,6 +135,9 @@ func readKeys(name string) ([]string, error) {
 	}
 	return keys, nil
 }
+
+// publicKey matches the type and the data in a line of authorized_keys.
+var publicKey = regexp.MustCompile(`(^|\s)(ssh|ecdsa|sk)-\S+\s+AAAA|^(ssh|ecdsa|sk)-\S+\s+\S`)
 
 // createToken creates a token for the cluster at the discovery service. It returns the URL
 // of the token.
