@@ -41,6 +41,9 @@ type (
 
 func (osStatusCmd) Run(ctx context.Context, c *node.Client) error {
 	s, err := c.Status(ctx)
+	if s.StoreErr != nil {
+		printProblems("Problem", s.Problems)
+	}
 	if err = errors.Join(err, s.StoreErr); err != nil {
 		return err
 	}
