@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/overlay/firewall"
@@ -28,6 +29,7 @@ const (
 	partPodmanRules Part = "Podman's firewall rules"
 	partDocker      Part = "Docker's options"
 	partStates      Part = "unit states"
+	partCloudConfig Part = "cloud-config"
 )
 
 const (
@@ -58,6 +60,7 @@ func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
 	isSystem := n.cfg.Systemd != nil && !n.cfg.Systemd.User
 	if isSystem {
 		watch(partPodmanRules, beat, new(firewall.PodmanRules).Repair)
+		tasks.Go(func() error { n.watchCloudConfig(ctx); return nil })
 	}
 	if n.cfg.DNS != nil && n.cfg.DNS.Resolved {
 		var route resolved.Keeper
@@ -72,6 +75,28 @@ func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
 		watch(partFirewall, func() <-chan time.Time { return wait.Beat(time.Minute) }, n.checkFirewall) // each report checks it, too
 		// All machines have the same beat, and WireGuard handshakes that cross each other fail.
 		watch(partTunnel, func() <-chan time.Time { return time.After(hostInterval) }, n.checkTunnel)
+	}
+}
+
+// watchCloudConfig reports the failure of a cloud-config, until its units have succeeded in this boot.
+func (n *Node) watchCloudConfig(ctx context.Context) {
+	const list = "systemctl list-units --plain --no-legend --state=failed,activating user-cloudinit* system-cloudinit* user-configdrive.service"
+	for {
+		out, err := command.Output(ctx, time.Minute, strings.Fields(list)...)
+		if err == nil {
+			reason := ""
+			for line := range strings.Lines(string(out)) {
+				if words := strings.Fields(line); len(words) > 2 && words[2] == "failed" {
+					reason = words[0] + " has failed"
+				}
+			}
+			if n.setFailure(partCloudConfig, reason); len(out) == 0 {
+				return
+			}
+		}
+		if wait.Sleep(ctx, 3*hostInterval) != nil {
+			return
+		}
 	}
 }
 

@@ -91,3 +91,13 @@ $ `+strake+` leave --force && ! find /etc/systemd /usr/local/ -name etcd2.servic
 		})
 	}
 }
+
+func TestTheStatusReportsACloudConfigThatHasFailed(t *testing.T) {
+	m := bootSite(t, 1, calm).machines[0]
+	transcript(t, m, `
+$ ! systemd-run --wait --unit=user-cloudinit@lab.service false && ./strake up
+$ eventually ! strake status
+^Problem: cloud-config on m1: user-cloudinit@lab.service has failed$
+$ systemctl reset-failed
+$ eventually strake status`)
+}
