@@ -3,10 +3,10 @@
 // Package balance spreads the TCP connections of a port over backends, with nftables:
 //
 //	b := balance.New(balance.Config{})
-//	go func() { ended <- b.Run(ctx) }()
-//	err := b.Set([]balance.Port{{Port: 80, Backends: backends}})
+//	fmt.Println(b.Set([]balance.Port{{Port: 80, Backends: backends}}))
 //
-// The kernel carries the packets, so connections continue while the program restarts.
+// [Balancer.Run] writes the rules for these ports and keeps them. The kernel carries the packets, so
+// connections continue while the program restarts.
 // "nft list table ip strake" shows the rules, and "ip6" those for IPv6. The package needs Linux 5.9 and
 // the capabilities CAP_NET_ADMIN and CAP_NET_RAW.
 //

@@ -4,9 +4,9 @@
 // them when that machine fails. It needs no store and no quorum. Each machine runs a [Keeper]:
 //
 //	keeper := floating.New(floating.Config{})
-//	err := keeper.Set([]floating.Address{{Addr: addr, Rank: 0, Peers: others}})
-//	err = keeper.Run(ctx)
+//	fmt.Println(keeper.Set([]floating.Address{{Addr: netip.MustParseAddr("192.0.2.10")}}))
 //
+// [Keeper.Run] then takes part in the choice of a holder for each address.
 // The machines probe the address with ARP or NDP ten times a second, and the kernel of the holder
 // answers. So a restart of the program moves nothing. After a second of silence the best candidate
 // takes the address. A holder keeps it when a better candidate appears.
