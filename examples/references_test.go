@@ -21,7 +21,10 @@ import (
 func TestTheManualHasEachUnitOption(t *testing.T) {
 	page := read(t, "../docs/options.md")
 	parse := func(line string) ([]unit.Warning, error) {
-		f, err := unit.Parse([]byte("[Container]\nImage=web\nVolume=./data:/data\n[Service]\nType=oneshot\n[X-Fleet]\n" + line + "\n"))
+		if strings.HasPrefix(line, "DrainTimeout=") {
+			line += "\nExpose=80"
+		}
+		f, err := unit.Parse([]byte("[Container]\nImage=web\nPublishPort=8080:8080\nVolume=./data:/data\n[Service]\nType=oneshot\n[X-Fleet]\n" + line + "\n"))
 		must(t, err)
 		_, warnings, err := unitfile.Read("web@1.container", f, unitfile.Estimate)
 		return warnings, err
