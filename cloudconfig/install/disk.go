@@ -87,11 +87,13 @@ func (in *installer) openDisk(ctx context.Context) (*disk, error) {
 
 // claim locks the open disk, and checks its geometry.
 func (d *disk) claim(ctx context.Context) (err error) {
-	if d.sys == "" { // QEMU uses locks of this kind
-		err = unix.FcntlFlock(d.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
-	} else { // udev does not probe a disk with this lock
-		err = whileBusy(ctx, func() error { return unix.Flock(int(d.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
-	}
+	// A lock can outlive its file for a moment, in a child process that has not yet started its program.
+	err = whileBusy(ctx, func() error {
+		if d.sys == "" { // QEMU uses locks of this kind
+			return unix.FcntlFlock(d.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
+		}
+		return unix.Flock(int(d.Fd()), unix.LOCK_EX|unix.LOCK_NB) // udev does not probe a disk with this lock
+	})
 	if errors.Is(err, unix.EAGAIN) {
 		return fmt.Errorf("%s is %w: another program has locked it", d.Name(), ErrInUse)
 	} else if err != nil {

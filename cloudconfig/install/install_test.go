@@ -21,6 +21,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -479,6 +480,16 @@ func TestALockedFileIsInUse(t *testing.T) {
 	if err := f.refuse("another program has locked it"); !errors.Is(err, install.ErrInUse) {
 		t.Errorf("got %v, want ErrInUse", err)
 	}
+}
+
+func TestALockThatEndsSoonIsAwaited(t *testing.T) {
+	f := newFixture(t)
+	other, err := os.Open(f.file)
+	must(t, err)
+	must(t, unix.FcntlFlock(other.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}))
+	time.AfterFunc(500*time.Millisecond, func() { other.Close() })
+	f.install()
+	f.wantInstalled()
 }
 
 func TestNetworkUnitsAreCopiedOnRequest(t *testing.T) {
