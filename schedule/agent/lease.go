@@ -43,6 +43,7 @@ type leases struct {
 
 type lease struct {
 	*registry.UnitLease
+	since    time.Time     // when it was first wanted; constant
 	ttl      time.Duration // 0 if the lease must be released
 	deadline time.Time     // of the unit; zero without the lease
 	err      error         // of the last request
@@ -54,7 +55,7 @@ func (ls *leases) want(ttls map[string]time.Duration) {
 	defer ls.mu.Unlock()
 	for name := range ttls {
 		if ls.byUnit[name] == nil {
-			ls.byUnit[name] = &lease{UnitLease: ls.registry.UnitLease(name, ls.machine)}
+			ls.byUnit[name] = &lease{UnitLease: ls.registry.UnitLease(name, ls.machine), since: time.Now()}
 		}
 	}
 	for name, l := range ls.byUnit {
@@ -141,7 +142,9 @@ func (ls *leases) keep(ctx context.Context, name string, l *lease, ttl time.Dura
 	before, sent := ls.check(name), time.Now()
 	err := ls.fencer.Permit(limited, name, ttl-leaseMargin, func(ctx context.Context) error {
 		err := l.Keep(ctx, ttl)
-		if _, isHeld := errors.AsType[*registry.LeaseHeldError](err); err != nil && !isHeld && !errors.Is(err, errors.ErrUnsupported) {
+		// A store gets leases a moment after its cluster has reached their level.
+		hasNoLeases := errors.Is(err, errors.ErrUnsupported) && time.Since(l.since) > unit.MinLease
+		if _, isHeld := errors.AsType[*registry.LeaseHeldError](err); err != nil && !isHeld && !hasNoLeases {
 			ls.log.Debug("failed to renew a lease", "unit", name, "err", err)
 			return errNoQuorum // the text of a failure would change the published state each time
 		}

@@ -263,6 +263,18 @@ func TestAFrontendOfAnotherUnitIsRefusedAndNothingChanges(t *testing.T) {
 
 const guardedDB = "-- db.service --\n[Service]\nExecStart=/db\n[X-Model]\nStopTime=25s\n[X-Fleet]\nPrefer=hostname=m1\nAtMostOnce=yes\n"
 
+func TestAUnitWaitsForAStoreThatGetsLeasesSoon(t *testing.T) {
+	for delay, want := range map[time.Duration]string{3 * time.Second: "<nil>", time.Hour: ".*cannot be loaded on m1: .*unsupported.*"} {
+		simulate(t, func(w *world) {
+			w.enableServices(nil)
+			w.noLeases.Store(true)
+			defer time.AfterFunc(delay, func() { w.noLeases.Store(false) }).Stop()
+			_, err := w.apply(files(guardedDB), deploy.PlanOptions{})
+			w.want(err, want)
+		})
+	}
+}
+
 func TestAGuardedUnitStopsOnlyWithoutItsLease(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableServices(nil)
