@@ -164,7 +164,8 @@ func TestAVersionThatBreaksSomethingIsRolledBack(t *testing.T) {
 	m := s.machines[0]
 	for name, harm := range map[string]string{
 		"stops-unit": "systemctl stop www@1",
-		"blocks-dns": "busybox httpd -p $(/root/strake config | awk '/listen:/ {print $2}')",
+		// This version ignores the sockets that systemd has kept. If there are none, httpd takes the port.
+		"blocks-dns": "unset LISTEN_FDNAMES && busybox httpd -p $(/root/strake config | awk '/listen:/ {print $2}')",
 	} {
 		write(t, m, "/root/"+name, "#!/bin/sh\ntest $1 = daemon && "+harm+"\nexec /root/strake \"$@\"\n")
 	}
