@@ -12,7 +12,7 @@ import (
 func serviceOptions(t testing.TB, name, text string) (unit.Options, []unit.Warning, error) {
 	f, err := unit.Parse([]byte(text))
 	if err != nil {
-		t.Skip(err)
+		t.Fatal(err)
 	}
 	return unit.ParseOptions(name, f)
 }
@@ -96,7 +96,11 @@ func FuzzRoutes(f *testing.F) {
 	f.Add("[2001:db8::1]:80:81", "shop.example.com:81")
 	f.Add("192.0.2.1:80", "%i.example")
 	f.Fuzz(func(t *testing.T, expose, host string) {
-		o, _, _ := serviceOptions(t, "a@1.service", "[X-Fleet]\nPorts=8080\nExpose="+expose+"\nHost="+host)
+		text := "[X-Fleet]\nPorts=8080\nExpose=" + expose + "\nHost=" + host
+		if _, err := unit.Parse([]byte(text)); err != nil {
+			t.Skip("the text is no unit file")
+		}
+		o, _, _ := serviceOptions(t, "a@1.service", text)
 		for _, r := range o.Routes {
 			if (r.Host == "") == (r.Port == 0) || strings.Trim(r.Host, "abcdefghijklmnopqrstuvwxyz0123456789.-") != "" {
 				t.Errorf("got the route %+v", r)
