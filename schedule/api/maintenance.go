@@ -45,7 +45,7 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 			return slices.ContainsFunc(status.Blocked, func(e schedule.Explanation) bool { return e.Unit == name })
 		}
 		was := before.Units[name]
-		return now.OK || was.Verdict.Machine != id || !was.Verdict.OK
+		return now.OK || was.DesiredState != registry.Launched || was.Verdict.Machine != id || !was.Verdict.OK
 	})
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func (c *Client) bringBack(ctx context.Context, id string) error {
 	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) && m.Cause == registry.MoveReturn }, nil)
 }
 
-// awaitUnits waits until all launched units, except global ones, meet a condition. The condition gets
+// awaitUnits waits until all loaded and launched units, except global ones, meet a condition. The condition gets
 // the verdict on the unit, and the status of the machine id.
 func (c *Client) awaitUnits(ctx context.Context, id string, done func(string, registry.Verdict, MachineStatus) bool) error {
 	check := func() error {
@@ -105,7 +105,7 @@ func (c *Client) awaitUnits(ctx context.Context, id string, done func(string, re
 		}
 		all, err := c.Status(ctx)
 		for name, u := range all.Units {
-			if err == nil && u.DesiredState == registry.Launched && !u.Global && !done(name, u.Verdict, status) {
+			if err == nil && u.DesiredState != registry.Inactive && !u.Global && !done(name, u.Verdict, status) {
 				return fmt.Errorf("waiting for unit %s, which %s", name, u.Verdict)
 			}
 		}
