@@ -93,6 +93,8 @@ func (n *Node) watchCloudConfig(ctx context.Context) {
 			if n.setFailure(partCloudConfig, reason); len(out) == 0 {
 				return
 			}
+		} else if ctx.Err() == nil {
+			n.cfg.Logger.Warn("failed to check the units of the cloud-config, retrying", "err", err)
 		}
 		if wait.Sleep(ctx, 3*hostInterval) != nil {
 			return
