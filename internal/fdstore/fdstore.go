@@ -41,8 +41,10 @@ func Put(name string, socket syscall.Conn) error {
 // Remove makes systemd close a stored socket.
 func Remove(name string) error { return send("FDSTOREREMOVE=1\nFDNAME="+name, nil) }
 
-func send(state string, rights []byte) error {
-	path := os.Getenv("NOTIFY_SOCKET")
+func send(state string, rights []byte) error { return Send(os.Getenv("NOTIFY_SOCKET"), state, rights) }
+
+// Send sends a message of sd_notify(3) to the socket at path. It does nothing if path is empty.
+func Send(path, state string, rights []byte) error {
 	if path == "" {
 		return nil
 	}

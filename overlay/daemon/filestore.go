@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/fdstore"
 )
 
 // fileStore keeps files open while flanneld restarts. systemd holds them if the unit has
@@ -76,13 +78,5 @@ func (s *fileStore) release(prefix string) (err error) {
 type notifySocket string
 
 func (address notifySocket) send(message string, rights []byte) error {
-	if address == "" {
-		return nil
-	}
-	socket, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(socket)
-	return unix.Sendmsg(socket, []byte(message), rights, &unix.SockaddrUnix{Name: string(address)}, 0)
+	return fdstore.Send(string(address), message, rights)
 }
