@@ -5,13 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/stored"
+	"github.com/strakeproject/strake/kv/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -20,26 +19,20 @@ import (
 // reach watchers only when the txn commits.
 type txn struct {
 	t         *Tree
-	b         *pebble.Batch
-	readable  bool // b is an indexed batch, which can be read
-	state     state
-	entry     uint64 // log index of the current command
-	term      uint64 // of that entry
-	next      int64  // the earliest expiry that a command has set
-	ranges    int    // range deletions in the batch
-	hubLocked bool   // the txn holds hub.mu, from the first removal of a directory or from commit
+	b         *state.Batch
+	state     *state.Meta // of b
+	entry     uint64      // log index of the current command
+	term      uint64      // of that entry
+	next      int64       // the earliest expiry that a command has set
+	ranges    int         // range deletions in the batch
+	hubLocked bool        // the txn holds hub.mu, from the first removal of a directory or from commit
 
 	leases map[kv.LeaseID]*leases.Record // the changed leases; nil for one that has ended
 }
 
-// retainBatch is the size in bytes up to which Pebble reuses the memory of a batch. It allows
-// for batches being three to four times as large as the commands that they apply.
-const retainBatch = 8 << 20
-
 // scratch is memory that the next Apply reuses.
 type scratch struct {
 	key, value []byte
-	ends       []int // where each result ends in the encoded results
 	events     []event
 	batches    []eventBatch // the division of events into records of the changelog
 }
@@ -49,120 +42,61 @@ type scratch struct {
 // commands away. When Apply returns, reads see the new state, and the watches of the
 // changed keys are being woken.
 func (t *Tree) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte, error) {
-	if t.db == nil {
-		return nil, ErrClosed
-	}
-	if err := t.db.failure.or(nil); err != nil {
-		return nil, fmt.Errorf("tree: %w", err)
-	}
-	size := 0
-	for _, c := range cmds {
-		size += len(c.Data)
-	}
-	b := t.db.NewBatch(pebble.WithInitialSizeBytes(4*size), pebble.WithMaxRetainedSizeBytes(retainBatch))
-	x := &txn{t: t, b: b, state: t.state, next: never}
-	defer x.close()
-	all := make([]byte, 0, size+64*len(cmds))
-	ends := t.scratch.ends[:0]
-	for _, c := range cmds {
-		x.entry, x.term = c.Index, c.Term
-		x.state.advance(c.Stamp, c.Wall)
-		res, err := x.command(c.Data)
-		if err != nil {
-			return nil, fmt.Errorf("tree: apply command %d of entry %d: %w", c.Seq, c.Index, t.db.failure.or(err))
-		}
-		all = res.append(all)
-		ends = append(ends, len(all))
-	}
-	t.scratch.ends = ends
-	x.state.advance(pos.Stamp, pos.Wall)
-	x.state.pos, x.state.pos.Stamp = pos, x.state.clock
-	if err := x.commit(); err != nil {
-		return nil, fmt.Errorf("tree: commit up to entry %d: %w", pos.Index, t.db.failure.or(err))
-	}
-	results := make([][]byte, len(cmds))
-	begin := 0
-	for i, end := range ends {
-		results[i], begin = all[begin:end:end], end
-	}
-	return results, nil
+	results, err := t.machine.Apply(cmds, pos)
+	return results, t.wrap(err)
 }
 
-// readableBatch converts the txn's batch, if necessary, to an indexed Pebble batch, which
-// supports reads. A txn starts with a write-only batch because that is faster.
-func (x *txn) readableBatch() (*pebble.Batch, error) {
-	if !x.readable {
-		b := x.t.db.NewIndexedBatch()
-		if err := b.Apply(x.b, nil); err != nil {
-			return nil, errors.Join(err, b.Close())
-		}
-		if err := x.b.Close(); err != nil {
-			return nil, errors.Join(err, b.Close())
-		}
-		x.b, x.readable = b, true
-	}
-	return x.b, nil
+// Apply implements state.Txn.
+func (x *txn) Apply(c *raftstore.Command, results []byte) ([]byte, error) {
+	x.entry, x.term = c.Index, c.Term
+	res, err := x.command(c.Data)
+	return res.append(results), err
 }
 
-// close releases the lock and the memory of the txn.
-func (x *txn) close() {
+// Close releases the lock and the memory of the txn.
+func (x *txn) Close() {
 	if x.hubLocked {
 		x.t.hub.mu.Unlock()
 	}
-	_ = x.b.Close() // committed, or discarded after an error
 	s := &x.t.scratch
 	clear(s.events)
 	s.events, s.batches = s.events[:0], s.batches[:0]
 }
 
-// commit writes the batch, then updates what readers see, then wakes watchers.
-func (x *txn) commit() error {
+// Prepare adds the events to the batch, and deletes old ones.
+func (x *txn) Prepare() error {
 	t := x.t
 	if err := x.writeEvents(); err != nil {
 		return err
 	}
-	if err := t.hist.save(x.b, &t.scratch); err != nil {
+	if err := t.hist.save(x.b.Batch, &t.scratch); err != nil {
 		return err
 	}
-	dropped, err := t.hist.prune(x.b, t.cfg.limits, x.state.index, x.state.clock)
+	dropped, err := t.hist.prune(x.b.Batch, t.cfg.limits, x.state.Index, x.state.Clock)
 	if err != nil {
 		return err
 	}
-	s := &t.scratch
-	s.value = x.state.append(s.value[:0])
-	if err := x.b.Set(metaState, s.value, nil); err != nil {
-		return err
-	}
-	if !t.db.marked {
-		if err := x.b.Set(metaFormat, []byte{formatVersion}, nil); err != nil {
-			return err
-		}
-	}
-	if m := x.state.pos.Membership; !bytes.Equal(m, t.state.pos.Membership) {
-		if err := x.b.Set(metaMembership, m, nil); err != nil {
-			return err
-		}
-	}
-	t.floor.Store(t.hist.floor(x.state.index))
-	if err := x.b.Commit(pebble.NoSync); err != nil {
-		return err
-	}
-	t.db.marked = true
+	x.ranges += dropped
+	t.floor.Store(t.hist.floor(x.state.Index))
+	return nil
+}
+
+// Publish updates what readers see, then wakes watchers.
+func (x *txn) Publish() error {
+	t := x.t
 	t.cache.commit()
 	if x.leases != nil {
 		t.leases.Update(x.leases)
 	}
-	t.state = x.state
-	t.state.pos.Membership = slices.Clone(x.state.pos.Membership)
-	t.setWallOffset(x.state.wallOffset)
-	t.index.Store(x.state.index)
+	t.setWallOffset(x.state)
+	t.index.Store(x.state.Index)
 	if !x.hubLocked {
 		t.hub.mu.Lock()
 		x.hubLocked = true
 	}
-	t.hub.publish(t.scratch.events, x.state.index, t.floor.Load())
+	t.hub.publish(t.scratch.events, x.state.Index, t.floor.Load())
 	t.timer.add(x.next)
-	return t.limitRanges(x.ranges + dropped)
+	return t.limitRanges(x.ranges)
 }
 
 // If the wall clock jumps by more than clockJumpAlarm, a warning is logged.
@@ -170,9 +104,9 @@ const clockJumpAlarm = 10 * time.Second
 
 // setWallOffset gives readers the new offset from cluster time to wall time. It logs a warning
 // if the wall clock jumped.
-func (t *Tree) setWallOffset(wallOffset int64) {
-	old := t.wallOffset.Swap(wallOffset)
-	if by := time.Duration(wallOffset - old); by.Abs() > clockJumpAlarm && t.state.clock != 0 {
+func (t *Tree) setWallOffset(st *state.Meta) {
+	old := t.wallOffset.Swap(st.WallOffset)
+	if by := time.Duration(st.WallOffset - old); by.Abs() > clockJumpAlarm && st.Clock != 0 {
 		t.cfg.Logger.Warn("wall clock jumped, or the new leader has another time; clients see other expiration times, but TTLs do not change",
 			"by", by.Round(time.Second))
 	}
@@ -208,7 +142,7 @@ func (x *txn) command(data []byte) (result, error) {
 	case OpDelete, OpCompareAndDelete:
 		ev, err = x.remove(&c)
 	case OpExpire:
-		return result{}, x.expire(c.Max, min(x.state.clock, expireLimit(data)))
+		return result{}, x.expire(c.Max, min(x.state.Clock, expireLimit(data)))
 	case OpPutMember:
 		return result{}, x.putMember(&c)
 	case OpDropMember:
@@ -229,7 +163,7 @@ func (x *txn) command(data []byte) (result, error) {
 
 // kvError returns an error for the client with the current store index.
 func (x *txn) kvError(code kv.Code, cause string) error {
-	return &kv.Error{Code: code, Cause: cause, Index: x.state.index}
+	return &kv.Error{Code: code, Cause: cause, Index: x.state.Index}
 }
 
 // put applies set, create and create-in-order.
@@ -237,14 +171,14 @@ func (x *txn) put(c *Command) (kv.Event, error) {
 	key, action := c.Key, kv.ActionCreate
 	switch {
 	case c.Op == OpCreateInOrder:
-		key = orderedKey(key, x.state.index+1)
+		key = orderedKey(key, x.state.Index+1)
 	case c.Op == OpSet:
 		action = kv.ActionSet
 	}
 	if key == "/" {
 		return kv.Event{}, x.kvError(kv.CodeRootReadOnly, "/")
 	}
-	index := x.state.index + 1
+	index := x.state.Index + 1
 	r := &record{dir: c.Dir, created: index, modified: index, version: 1, value: c.Value}
 	if err := x.setLifetime(key, r, c); err != nil {
 		return kv.Event{}, err
@@ -296,7 +230,7 @@ func (x *txn) modify(c *Command) (kv.Event, error) {
 	if err := x.checkCondition(c, old); err != nil {
 		return kv.Event{}, err
 	}
-	index := x.state.index + 1
+	index := x.state.Index + 1
 	r := new(*old)
 	r.version++
 	if err := x.setLifetime(c.Key, r, c); err != nil {
@@ -379,20 +313,20 @@ func (x *txn) expiry(c *Command) int64 {
 	switch {
 	case c.TTL == 0:
 		return 0
-	case c.TTL > 0 && x.state.clock > math.MaxInt64-1-int64(c.TTL):
+	case c.TTL > 0 && x.state.Clock > math.MaxInt64-1-int64(c.TTL):
 		return math.MaxInt64 - 1
 	}
-	return max(x.state.clock+int64(max(c.TTL, 0)), 1)
+	return max(x.state.Clock+int64(max(c.TTL, 0)), 1)
 }
 
 // expire removes at most count nodes that expire up to the given time, earliest first.
 func (x *txn) expire(count int, until int64) error {
-	b, err := x.readableBatch()
+	b, err := x.b.Readable()
 	if err != nil {
 		return err
 	}
 	var keys [][]byte
-	err = scan(b, []byte{tableExpiry}, tableEnd(tableExpiry), func(k, _ []byte) (bool, error) {
+	err = stored.Scan(b, []byte{tableExpiry}, tableEnd(tableExpiry), func(k, _ []byte) (bool, error) {
 		at, _, ok := splitExpiryKey(k)
 		if !ok {
 			return false, fmt.Errorf("malformed expiry key %x", k)
@@ -458,5 +392,5 @@ func (x *txn) prevNode(key string, old *record) *kv.Node {
 
 // calendar shows the time of the command, so that all members make the same events.
 func (x *txn) calendar() calendar {
-	return calendar{offset: x.state.wallOffset, now: wallAt(x.state.clock, x.state.wallOffset)}
+	return calendar{offset: x.state.WallOffset, now: wallAt(x.state.Clock, x.state.WallOffset)}
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/stored"
+	"github.com/strakeproject/strake/kv/state"
 )
 
 // An eventBatch is one record of the changelog and holds consecutive events. It never spans
@@ -32,18 +34,18 @@ const eventBatchBytes = 16 << 10
 // emit records a change: it increments the store index and queues an event for the changelog
 // and the watchers. It returns the event, which is the command's result.
 func (x *txn) emit(action kv.Action, node kv.Node, prev *kv.Node, refresh bool) (kv.Event, error) {
-	x.state.index++
+	x.state.Index++
 	s := &x.t.scratch
 	s.events = append(s.events, event{
-		refresh: refresh, Event: kv.Event{Action: action, Node: node, PrevNode: prev, Index: x.state.index},
+		refresh: refresh, Event: kv.Event{Action: action, Node: node, PrevNode: prev, Index: x.state.Index},
 	})
 	ev := &s.events[len(s.events)-1]
 	answer := ev.Event
 	if !node.Expiration.IsZero() || prev != nil && !prev.Expiration.IsZero() {
-		ev.Time = unixTime(wallAt(x.state.clock, x.state.wallOffset))
+		ev.Time = unixTime(wallAt(x.state.Clock, x.state.WallOffset))
 	}
 	bytes := ev.encodedLen()
-	segment := x.t.hist.add(x.t.cfg.limits, ev.Index, x.state.clock, int64(bytes))
+	segment := x.t.hist.add(x.t.cfg.limits, ev.Index, x.state.Clock, int64(bytes))
 	n := len(s.batches)
 	if n == 0 || s.batches[n-1].entry != x.entry || s.batches[n-1].segment != segment || s.batches[n-1].bytes >= eventBatchBytes {
 		s.batches = append(s.batches, eventBatch{entry: x.entry, segment: segment})
@@ -58,8 +60,8 @@ func (x *txn) emit(action kv.Action, node kv.Node, prev *kv.Node, refresh bool) 
 
 // useIndex increases the store index for a change without an event.
 func (x *txn) useIndex() {
-	x.state.index++
-	x.t.hist.add(x.t.cfg.limits, x.state.index, x.state.clock, 0)
+	x.state.Index++
+	x.t.hist.add(x.t.cfg.limits, x.state.Index, x.state.Clock, 0)
 }
 
 // writeEvents adds the events to the Pebble batch, after the nodes: Pebble inserts
@@ -95,10 +97,10 @@ func (t *Tree) readHistory(lo, hi uint64, fn func(event) bool) error {
 	if err != nil {
 		return err
 	}
-	defer db.users.Done()
+	defer db.Release()
 	// Check the floor (the oldest index kept) after readEvents has taken its snapshot. Pruning
 	// raises the floor before it deletes events, so this check cannot miss a concurrent deletion.
-	return db.readEvents(lo, hi, func() error {
+	return readEvents(db, lo, hi, func() error {
 		if lo < t.floor.Load() {
 			return errHistory
 		}
@@ -109,7 +111,7 @@ func (t *Tree) readHistory(lo, hi uint64, fn func(event) bool) error {
 // readEvents calls fn for each event with an index in [lo, hi] until fn returns false. It
 // reads from a snapshot. check() runs right after the snapshot is taken and can abort the read
 // with an error.
-func (db *database) readEvents(lo, hi uint64, check func() error, fn func(event) bool) error {
+func readEvents(db pebble.Reader, lo, hi uint64, check func() error, fn func(event) bool) error {
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: eventKey(lo), UpperBound: tableEnd(tableEvent)})
 	if err != nil {
 		return err
@@ -136,12 +138,12 @@ func (db *database) readEvents(lo, hi uint64, check func() error, fn func(event)
 
 func decodeEventBatch(b []byte) ([]event, error) {
 	var events []event
-	for d := (decoder{b: b}); ; {
+	for d := (stored.Decoder{Rest: b}); ; {
 		ev := decodeEvent(&d)
-		if d.failed {
+		if d.Failed {
 			return nil, errors.New("malformed event")
 		}
-		if events = append(events, ev); d.done() {
+		if events = append(events, ev); d.Done() {
 			return events, nil
 		}
 	}
@@ -257,25 +259,13 @@ func (h *history) prune(b *pebble.Batch, lim limits, index uint64, clock int64) 
 // SkipIndexes raises the store index by n, and deletes the history. The change is not replicated: call
 // it right after Open, on the first member of a new cluster.
 func (t *Tree) SkipIndexes(n uint64) error {
-	if t.db == nil {
-		return ErrClosed
-	}
-	b, st := t.db.NewBatch(), t.state
-	defer b.Close()
-	st.index += n
-	err := b.Set(metaState, st.append(nil), nil)
-	for _, s := range t.hist.segs {
-		err = errors.Join(err, s.delete(b))
-	}
-	if err == nil {
-		err = b.Commit(pebble.NoSync)
-	}
-	if err != nil {
-		return fmt.Errorf("tree: skip indexes: %w", err)
-	}
-	t.setDatabase(t.db, st, history{})
-	t.hub.start(st.index, t.floor.Load())
-	return nil
+	return t.wrap(t.machine.Rewrite(func(b *state.Batch) (err error) {
+		b.Meta.Index += n
+		for _, s := range t.hist.segs {
+			err = errors.Join(err, s.delete(b.Batch))
+		}
+		return err
+	}))
 }
 
 func (s *segment) delete(b *pebble.Batch) error {
@@ -291,14 +281,14 @@ func (s *segment) append(b []byte) []byte {
 // load reads the segments from the database.
 func (h *history) load(r pebble.Reader) error {
 	upper := append(metaSegment[:1:1], metaSegment[1]+1)
-	return scan(r, metaSegment, upper, func(k, v []byte) (bool, error) {
+	return stored.Scan(r, metaSegment, upper, func(k, v []byte) (bool, error) {
 		if len(k) != len(metaSegment)+8 {
 			return false, fmt.Errorf("malformed history segment key %x", k)
 		}
-		d := decoder{b: v}
+		d := stored.Decoder{Rest: v}
 		s := segment{first: binary.BigEndian.Uint64(k[len(metaSegment):])}
-		s.last, s.bytes, s.stamp = d.uvarint(), d.varint(), d.varint()
-		if !d.done() || s.last < s.first {
+		s.last, s.bytes, s.stamp = d.Uvarint(), d.Varint(), d.Varint()
+		if !d.Done() || s.last < s.first {
 			return false, fmt.Errorf("malformed history segment %d", s.first)
 		}
 		h.segs = append(h.segs, s)
@@ -435,18 +425,18 @@ func appendNodeInfo(b []byte, n *kv.Node) []byte {
 }
 
 // decodeEvent is the inverse of append.
-func decodeEvent(d *decoder) event {
+func decodeEvent(d *stored.Decoder) event {
 	action, flags, ok := decodeActionFlags(d)
 	if !ok {
 		return event{}
 	}
 	e := event{refresh: flags&eventRefresh != 0}
 	e.Action = action
-	e.Index = d.uvarint()
+	e.Index = d.Uvarint()
 	if flags&eventTime != 0 {
-		e.Time = unixTime(d.int64())
+		e.Time = unixTime(d.Int64())
 	}
-	key := d.string()
+	key := d.Text()
 	e.Node = decodeNode(d, key, flags&eventDir != 0, flags&eventExpires != 0)
 	if flags&eventPrev != 0 {
 		prev := decodeNode(d, key, flags&eventPrevDir != 0, flags&eventPrevExpires != 0)
@@ -455,28 +445,28 @@ func decodeEvent(d *decoder) event {
 	return e
 }
 
-func decodeActionFlags(d *decoder) (action kv.Action, flags byte, ok bool) {
-	code, flags := d.byte(), d.byte()
+func decodeActionFlags(d *stored.Decoder) (action kv.Action, flags byte, ok bool) {
+	code, flags := d.Byte(), d.Byte()
 	if code == 0 || int(code) >= len(actions) || flags&^eventFlags != 0 {
-		d.fail()
+		d.Fail()
 		return "", 0, false
 	}
 	return actions[code], flags, true
 }
 
-func decodeNode(d *decoder, key string, dir, expires bool) kv.Node {
+func decodeNode(d *stored.Decoder, key string, dir, expires bool) kv.Node {
 	n := decodeNodeInfo(d, key, dir, expires)
-	n.Value = d.string()
+	n.Value = d.Text()
 	return n
 }
 
 // decodeNodeInfo is decodeNode without the value.
-func decodeNodeInfo(d *decoder, key string, dir, expires bool) kv.Node {
-	n := kv.Node{Key: key, Dir: dir, CreatedIndex: d.uvarint(), ModifiedIndex: d.uvarint()}
+func decodeNodeInfo(d *stored.Decoder, key string, dir, expires bool) kv.Node {
+	n := kv.Node{Key: key, Dir: dir, CreatedIndex: d.Uvarint(), ModifiedIndex: d.Uvarint()}
 	if expires {
-		n.Expiration = unixTime(d.int64())
+		n.Expiration = unixTime(d.Int64())
 		if n.Expiration.IsZero() {
-			d.fail()
+			d.Fail()
 		}
 	}
 	return n

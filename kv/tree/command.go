@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // Op is the operation of a Command. The values are stored in the log.
@@ -135,40 +136,40 @@ func appendLease(b []byte, id kv.LeaseID) []byte { return binary.BigEndian.Appen
 
 // decodeCommand is the inverse of Encode.
 func decodeCommand(b []byte) (Command, error) {
-	d := decoder{b: b}
-	c := Command{Op: Op(d.byte())}
+	d := stored.Decoder{Rest: b}
+	c := Command{Op: Op(d.Byte())}
 	switch {
 	case c.Op == OpExpire:
-		n := d.uvarint()
-		if !d.done() { // see expireLimit
-			n = d.uvarint()
+		n := d.Uvarint()
+		if !d.Done() { // see expireLimit
+			n = d.Uvarint()
 		}
 		if n > math.MaxInt32 {
 			return Command{}, errCommand
 		}
 		c.Max = int(n)
 	case c.Op == OpDropMember:
-		c.Member.ID = d.uvarint()
+		c.Member.ID = d.Uvarint()
 	case c.Op == OpPutMember:
-		c.Member.ID = d.uvarint()
+		c.Member.ID = d.Uvarint()
 		decodeMember(&d, &c.Member)
 	case c.Op == OpGrant:
-		c.Lease, c.TTL = kv.LeaseID(d.int64()), time.Duration(d.varint())
+		c.Lease, c.TTL = kv.LeaseID(d.Int64()), time.Duration(d.Varint())
 		if c.Lease == 0 || c.TTL < kv.MinLeaseTTL || c.TTL > leases.MaxTTL {
-			d.fail()
+			d.Fail()
 		}
 	case c.Op == OpRevoke:
-		c.Lease = kv.LeaseID(d.int64())
+		c.Lease = kv.LeaseID(d.Int64())
 	case c.Op == opExpireLeases:
-		for c.term, c.granted = d.uvarint(), d.uvarint(); len(d.b) > 0; {
-			c.due = append(c.due, kv.LeaseID(d.int64()))
+		for c.term, c.granted = d.Uvarint(), d.Uvarint(); len(d.Rest) > 0; {
+			c.due = append(c.due, kv.LeaseID(d.Int64()))
 		}
 	case c.Op >= OpSet && c.Op <= OpCompareAndDelete:
 		c.decodeWrite(&d)
 	default:
 		return Command{}, errCommand
 	}
-	if !d.done() {
+	if !d.Done() {
 		return Command{}, errCommand
 	}
 	return c, nil
@@ -177,34 +178,34 @@ func decodeCommand(b []byte) (Command, error) {
 // expireLimit returns the time up to which an encoded OpExpire removes nodes. Only the commands of
 // format 1 have one, before Max.
 func expireLimit(cmd []byte) int64 {
-	d := decoder{b: cmd[1:]}
-	if limit := d.varint(); !d.done() {
+	d := stored.Decoder{Rest: cmd[1:]}
+	if limit := d.Varint(); !d.Done() {
 		return limit
 	}
 	return never
 }
 
-func (c *Command) decodeWrite(d *decoder) {
-	flags := d.byte()
+func (c *Command) decodeWrite(d *stored.Decoder) {
+	flags := d.Byte()
 	c.Dir, c.Refresh, c.Recursive = flags&flagDir != 0, flags&flagRefresh != 0, flags&flagRecursive != 0
 	if c.writes() && !c.compares() {
-		d.all = string(d.b) // key and value are released at the same time, so they may share memory
+		d.All = string(d.Rest) // key and value are released at the same time, so they may share memory
 	}
-	c.Key = d.string()
+	c.Key = d.Text()
 	if c.writes() {
-		c.Value = d.string()
-		c.TTL = time.Duration(d.varint())
+		c.Value = d.Text()
+		c.TTL = time.Duration(d.Varint())
 	}
 	if c.compares() {
-		c.PrevValue = d.string()
-		c.PrevIndex = d.uvarint()
+		c.PrevValue = d.Text()
+		c.PrevIndex = d.Uvarint()
 	}
 	if flags&flagLease != 0 {
-		c.Lease = kv.LeaseID(d.int64())
+		c.Lease = kv.LeaseID(d.Int64())
 	}
 	// Refuse keys that are not clean: all members must store the same key.
 	if flags&^flagsKnown != 0 || flags != c.flags() || !isClean(c.Key) {
-		d.fail()
+		d.Fail()
 	}
 }
 
@@ -271,15 +272,15 @@ func appendMember(b []byte, m kv.Member) []byte {
 	return b
 }
 
-func decodeMember(d *decoder, m *kv.Member) {
-	m.Name = d.string()
-	n := d.uvarint()
-	if n > uint64(len(d.b)) { // each URL takes at least one byte
-		d.fail()
+func decodeMember(d *stored.Decoder, m *kv.Member) {
+	m.Name = d.Text()
+	n := d.Uvarint()
+	if n > uint64(len(d.Rest)) { // each URL takes at least one byte
+		d.Fail()
 		return
 	}
 	for range n {
-		m.ClientURLs = append(m.ClientURLs, d.string())
+		m.ClientURLs = append(m.ClientURLs, d.Text())
 	}
 }
 
@@ -327,33 +328,33 @@ func (r *result) append(b []byte) []byte {
 
 // decodeResult decodes the result that Apply returned for this command.
 func (c *Command) decodeResult(b []byte) (result, error) {
-	d := decoder{b: b}
+	d := stored.Decoder{Rest: b}
 	var r result
-	switch d.byte() {
+	switch d.Byte() {
 	case resultNone:
 	case resultEvent:
 		r.Event = c.decodeEvent(&d)
 	case resultError:
-		r.Err = &kv.Error{Code: kv.Code(d.uvarint()), Cause: d.string(), Index: d.uvarint()}
+		r.Err = &kv.Error{Code: kv.Code(d.Uvarint()), Cause: d.Text(), Index: d.Uvarint()}
 		if r.Err.Code < 0 {
-			d.fail()
+			d.Fail()
 		}
 	default:
-		d.fail()
+		d.Fail()
 	}
-	if !d.done() {
+	if !d.Done() {
 		return result{}, errResult
 	}
 	return r, nil
 }
 
 // decodeEvent decodes an event and adds the key and value of the command.
-func (c *Command) decodeEvent(d *decoder) kv.Event {
+func (c *Command) decodeEvent(d *stored.Decoder) kv.Event {
 	action, flags, ok := decodeActionFlags(d)
 	if !ok {
 		return kv.Event{}
 	}
-	ev := kv.Event{Action: action, Index: d.uvarint()}
+	ev := kv.Event{Action: action, Index: d.Uvarint()}
 	key := c.Key
 	if c.Op == OpCreateInOrder {
 		key = orderedKey(c.Key, ev.Index)
@@ -448,77 +449,6 @@ func (w *Writer) CompareAndDelete(ctx context.Context, key string, cond kv.Condi
 		Op: OpCompareAndDelete, Key: clean(key), PrevValue: cond.PrevValue, PrevIndex: cond.PrevIndex,
 	})
 }
-
-// A decoder reads values from the front of a byte slice. Errors are sticky: after one, all
-// reads return zero values, so the caller checks d.failed once at the end.
-type decoder struct {
-	b      []byte
-	all    string // the initial b; decoded strings share its memory. If empty, each string is copied
-	failed bool
-}
-
-func (d *decoder) fail() {
-	d.b, d.failed = nil, true
-}
-
-func (d *decoder) byte() byte {
-	if len(d.b) == 0 {
-		d.fail()
-		return 0
-	}
-	c := d.b[0]
-	d.b = d.b[1:]
-	return c
-}
-
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.fail()
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-func (d *decoder) varint() int64 {
-	v, n := binary.Varint(d.b)
-	if n <= 0 {
-		d.fail()
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-func (d *decoder) int64() int64 {
-	if len(d.b) < 8 {
-		d.fail()
-		return 0
-	}
-	v := int64(binary.BigEndian.Uint64(d.b))
-	d.b = d.b[8:]
-	return v
-}
-
-func (d *decoder) string() string {
-	n := d.uvarint()
-	if n > uint64(len(d.b)) {
-		d.fail()
-		return ""
-	}
-	var s string
-	if at := len(d.all) - len(d.b); at >= 0 {
-		s = d.all[at:][:n]
-	} else {
-		s = string(d.b[:n])
-	}
-	d.b = d.b[n:]
-	return s
-}
-
-// done reports whether everything was read without a failure.
-func (d *decoder) done() bool { return !d.failed && len(d.b) == 0 }
 
 func appendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // never is a time after all expiries.
@@ -46,7 +48,7 @@ func (e *expiryTimer) load(r pebble.Reader) (at int64, closed bool, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.next = never
-	err = scan(r, []byte{tableExpiry}, tableEnd(tableExpiry), func(k, _ []byte) (bool, error) {
+	err = stored.Scan(r, []byte{tableExpiry}, tableEnd(tableExpiry), func(k, _ []byte) (bool, error) {
 		at, _, ok := splitExpiryKey(k)
 		if !ok {
 			return false, fmt.Errorf("malformed expiry key %x", k)
@@ -57,14 +59,12 @@ func (e *expiryTimer) load(r pebble.Reader) (at int64, closed bool, err error) {
 	return e.next, e.closed, err
 }
 
-// reload reads the earliest expiry after the database was replaced. Call it when no
-// reader uses the old database any more.
-func (e *expiryTimer) reload(r pebble.Reader) error {
-	_, _, err := e.load(r)
+// reset makes the next caller of isDue or WaitDue read the earliest expiry from a new database.
+func (e *expiryTimer) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	e.next = 0
 	e.signal()
-	return err
 }
 
 // isDue reports whether a node may have expired at the given time.
@@ -133,7 +133,7 @@ func (t *Tree) nextExpiry() (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	defer db.users.Done()
+	defer db.Release()
 	at, closed, err := t.timer.load(db)
 	if closed {
 		return 0, t.closedError()

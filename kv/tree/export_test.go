@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // Limits are the limits of the history, for tests that need a short history.
@@ -59,7 +61,7 @@ func (l *Local) Watchers() int {
 // Digest returns a hash of the whole database, including the history.
 func (t *Tree) Digest() (string, error) {
 	h := sha256.New()
-	err := scan(t.db, []byte{0}, []byte{0xff}, func(k, v []byte) (bool, error) {
+	err := stored.Scan(t.db, []byte{0}, []byte{0xff}, func(k, v []byte) (bool, error) {
 		fmt.Fprintf(h, "%q=%q\n", k, v)
 		return true, nil
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // Grant is [kv.Leaser.Grant].
@@ -188,11 +189,11 @@ type attachment struct {
 
 // attachments returns the entries in a range of tableAttached whose keys have a prefix.
 func (x *txn) attachments(lower, upper []byte, prefix string) (all []attachment, err error) {
-	b, err := x.readableBatch()
+	b, err := x.b.Readable()
 	if err != nil {
 		return nil, err
 	}
-	err = scan(b, lower, upper, func(k, _ []byte) (bool, error) {
+	err = stored.Scan(b, lower, upper, func(k, _ []byte) (bool, error) {
 		if len(k) <= leaseKeyLen {
 			return false, fmt.Errorf("malformed attachment %x", k)
 		}
@@ -210,20 +211,16 @@ func leaseKey(table byte, id kv.LeaseID) []byte {
 	return binary.BigEndian.AppendUint64([]byte{table}, uint64(id))
 }
 
-// loadLeases copies the leases of a database to memory.
-func (t *Tree) loadLeases(r pebble.Reader) error {
+func readLeases(r pebble.Reader) ([]leases.Record, error) {
 	var all []leases.Record
-	err := scan(r, []byte{tableLease}, tableEnd(tableLease), func(k, v []byte) (bool, error) {
-		key, d := decoder{b: k[1:]}, decoder{b: v}
-		l := leases.Record{Lease: kv.Lease{ID: kv.LeaseID(key.int64()), TTL: time.Duration(d.varint())}, Granted: d.uvarint()}
-		if l.Detached = d.uvarint(); !key.done() || !d.done() {
+	err := stored.Scan(r, []byte{tableLease}, tableEnd(tableLease), func(k, v []byte) (bool, error) {
+		key, d := stored.Decoder{Rest: k[1:]}, stored.Decoder{Rest: v}
+		l := leases.Record{Lease: kv.Lease{ID: kv.LeaseID(key.Int64()), TTL: time.Duration(d.Varint())}, Granted: d.Uvarint()}
+		if l.Detached = d.Uvarint(); !key.Done() || !d.Done() {
 			return false, fmt.Errorf("malformed lease %x", k)
 		}
 		all = append(all, l)
 		return true, nil
 	})
-	if err == nil {
-		t.leases.Reset(all)
-	}
-	return err
+	return all, err
 }

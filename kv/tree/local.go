@@ -158,11 +158,11 @@ func wallClock() int64 { return time.Now().UnixNano() }
 
 func (l *Local) expireLocked(now int64) error {
 	for l.tree.timer.isDue(now) {
-		c := Command{Op: OpExpire, Max: expireBatch}
-		if _, err := l.apply(c.Encode(), now); err != nil {
+		if at, err := l.tree.nextExpiry(); err != nil || at > now {
 			return err
 		}
-		if _, err := l.tree.nextExpiry(); err != nil {
+		c := Command{Op: OpExpire, Max: expireBatch}
+		if _, err := l.apply(c.Encode(), now); err != nil {
 			return err
 		}
 	}

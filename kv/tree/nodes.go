@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // readRecord returns the record of a key, or nil if the key does not exist.
@@ -59,12 +60,12 @@ func (x *txn) record(key string) (*record, error) {
 		return r, nil
 	}
 	var from pebble.Reader = x.t.db
-	if x.readable {
+	if x.b.Indexed() {
 		from = x.b
 	}
 	r, err := readRecord(from, key)
 	if err == nil {
-		x.t.cache.put(key, r, x.readable) // a record read from the batch is not committed yet
+		x.t.cache.put(key, r, x.b.Indexed()) // a record read from the batch is not committed yet
 		err = x.limitCache()
 	}
 	return r, err
@@ -77,13 +78,13 @@ func (x *txn) limitCache() error {
 	if x.t.cache.bytes <= 2*x.t.cache.maxBytes {
 		return nil
 	}
-	_, err := x.readableBatch()
+	_, err := x.b.Readable()
 	x.t.cache.evict()
 	return err
 }
 
 // notFound is like notFoundError, but also sees the txn's uncommitted writes.
-func (x *txn) notFound(key string) error { return notFoundError(x.record, key, x.state.index) }
+func (x *txn) notFound(key string) error { return notFoundError(x.record, key, x.state.Index) }
 
 // existing returns the record of a key, or an error if the key does not exist.
 func (x *txn) existing(key string) (*record, error) {
@@ -111,7 +112,7 @@ func (x *txn) makeParents(key string) error {
 		}
 		missing = append(missing, dir)
 	}
-	index := x.state.index + 1
+	index := x.state.Index + 1
 	for _, dir := range missing {
 		if err := x.writeRecord(dir, &record{dir: true, created: index, modified: index, version: 1}); err != nil {
 			return err
@@ -188,7 +189,7 @@ func (x *txn) removeNode(action kv.Action, key string, old *record) (kv.Event, e
 			return kv.Event{}, err
 		}
 	}
-	node := kv.Node{Key: key, Dir: old.dir, CreatedIndex: old.created, ModifiedIndex: x.state.index + 1}
+	node := kv.Node{Key: key, Dir: old.dir, CreatedIndex: old.created, ModifiedIndex: x.state.Index + 1}
 	return x.emit(action, node, x.prevNode(key, old), false)
 }
 
@@ -204,21 +205,21 @@ func (x *txn) removeBelow(dir string) error {
 		x.t.hub.mu.Lock()
 		x.hubLocked = true
 	}
-	err := x.t.hub.markRemovedBelow(dir, x.state.index+1, func(key string) (bool, error) {
+	err := x.t.hub.markRemovedBelow(dir, x.state.Index+1, func(key string) (bool, error) {
 		r, err := x.record(key)
 		return r != nil, err
 	})
 	if err != nil {
 		return err
 	}
-	b, err := x.readableBatch() // the cache drops the records below dir, so reads need the batch
+	b, err := x.b.Readable() // the cache drops the records below dir, so reads need the batch
 	if err != nil {
 		return err
 	}
 	lower, upper := subtreeBounds(dir)
 	var keys [][]byte
 	var attached []attachment
-	err = scan(b, lower, upper, func(k, v []byte) (bool, error) {
+	err = stored.Scan(b, lower, upper, func(k, v []byte) (bool, error) {
 		keys = append(keys, append([]byte{}, k...))
 		if len(v) > 0 && v[0]&recordLease != 0 {
 			r, err := decodeRecord(v)
@@ -252,13 +253,13 @@ func (x *txn) removeBelow(dir string) error {
 
 // hasChildren reports whether a directory has children, including hidden ones.
 func (x *txn) hasChildren(dir string) (bool, error) {
-	b, err := x.readableBatch()
+	b, err := x.b.Readable()
 	if err != nil {
 		return false, err
 	}
 	lower, upper := subtreeBounds(dir)
 	full := false
-	err = scan(b, lower, upper, func(_, _ []byte) (bool, error) {
+	err = stored.Scan(b, lower, upper, func(_, _ []byte) (bool, error) {
 		full = true
 		return false, nil
 	})
@@ -325,27 +326,27 @@ func (r *record) encodedLen() int {
 }
 
 func decodeRecord(b []byte) (record, error) {
-	d := decoder{b: b}
-	flags := d.byte()
-	r := record{dir: flags&recordDir != 0, created: d.uvarint()}
-	r.modified = r.created + d.uvarint()
-	r.version = d.uvarint()
+	d := stored.Decoder{Rest: b}
+	flags := d.Byte()
+	r := record{dir: flags&recordDir != 0, created: d.Uvarint()}
+	r.modified = r.created + d.Uvarint()
+	r.version = d.Uvarint()
 	if flags&recordExpires != 0 {
-		r.expires = d.int64()
+		r.expires = d.Int64()
 	}
 	if flags&recordLease != 0 {
-		r.lease, r.leaseTTL = kv.LeaseID(d.int64()), time.Duration(d.int64())
+		r.lease, r.leaseTTL = kv.LeaseID(d.Int64()), time.Duration(d.Int64())
 	}
-	if d.failed || flags&^(recordDir|recordExpires|recordLease) != 0 {
+	if d.Failed || flags&^(recordDir|recordExpires|recordLease) != 0 {
 		return record{}, errRecord
 	}
-	r.value = string(d.b)
+	r.value = string(d.Rest)
 	return r, nil
 }
 
 // calendar has what a record needs to show its expiration by the wall clock.
 type calendar struct {
-	offset int64 // state.wallOffset
+	offset int64 // state.Meta.WallOffset
 	now    int64 // 0 means the time of this process
 }
 
@@ -417,12 +418,7 @@ const (
 // and leaves room for other things that expire.
 const expiryNode = 'n'
 
-var (
-	metaFormat     = []byte{tableMeta, 'f'}
-	metaState      = []byte{tableMeta, 'a'}
-	metaMembership = []byte{tableMeta, 'c'}
-	metaSegment    = []byte{tableMeta, 's'} // prefix
-)
+var metaSegment = []byte{tableMeta, 's'} // prefix
 
 func nodeKey(path string) []byte { return appendNodeKey(make([]byte, 0, 1+len(path)), path) }
 

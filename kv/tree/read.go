@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/state"
 )
 
 // Get reads a file, or a directory with its children, from the state applied on this
@@ -22,7 +23,7 @@ func (t *Tree) Get(key string, opts kv.GetOptions) (kv.Event, error) {
 	if err != nil {
 		return kv.Event{}, err
 	}
-	defer db.users.Done()
+	defer db.Release()
 	r, err := t.readFile(db, key)
 	if err != nil {
 		return kv.Event{}, fmt.Errorf("tree: get %q: %w", key, err)
@@ -37,7 +38,7 @@ func (t *Tree) Get(key string, opts kv.GetOptions) (kv.Event, error) {
 
 // readFile is the fast path of Get and List: a file takes a single lookup and so needs no
 // snapshot. It returns nil for a directory or a missing key.
-func (t *Tree) readFile(db *database, key string) (*record, error) {
+func (t *Tree) readFile(db *state.DB, key string) (*record, error) {
 	if key == "/" {
 		return nil, nil
 	}
@@ -87,7 +88,7 @@ func getEvent(node kv.Node, index uint64) kv.Event {
 // between a directory and its children: "/a", "/a-b", "/a/c".
 type lister struct {
 	recursive  bool
-	wallOffset int64 // state.wallOffset
+	wallOffset int64 // state.Meta.WallOffset
 	it         *pebble.Iterator
 	nodes      []kv.Node
 	newest     uint64 // highest ModifiedIndex read
@@ -159,7 +160,7 @@ func (t *Tree) List(ctx context.Context, key string, opts kv.GetOptions, each fu
 	if err != nil {
 		return err
 	}
-	defer db.users.Done()
+	defer db.Release()
 	r, err := t.readFile(db, key)
 	if err != nil {
 		return fmt.Errorf("tree: list %q: %w", key, err)
@@ -169,7 +170,7 @@ func (t *Tree) List(ctx context.Context, key string, opts kv.GetOptions, each fu
 	}
 	snap := db.NewSnapshot()
 	defer snap.Close()
-	st, err := readState(snap)
+	st, err := state.ReadMeta(snap)
 	if err != nil {
 		return fmt.Errorf("tree: list %q: %w", key, err)
 	}
@@ -177,26 +178,26 @@ func (t *Tree) List(ctx context.Context, key string, opts kv.GetOptions, each fu
 	if err != nil {
 		return err
 	}
-	if err := each(st.index, top); err != nil || !top.Dir {
+	if err := each(st.Index, top); err != nil || !top.Dir {
 		return err
 	}
-	w := walker{ctx: ctx, recursive: opts.Recursive, wallOffset: st.wallOffset, each: func(n kv.Node) error { return each(st.index, n) }}
+	w := walker{ctx: ctx, recursive: opts.Recursive, wallOffset: st.WallOffset, each: func(n kv.Node) error { return each(st.Index, n) }}
 	return w.run(snap, key)
 }
 
 // topNode returns the node of the key itself, without children.
-func topNode(r pebble.Reader, key string, st state) (kv.Node, error) {
+func topNode(r pebble.Reader, key string, st state.Meta) (kv.Node, error) {
 	if key == "/" {
 		return kv.Node{Key: "/", Dir: true}, nil
 	}
 	rec, err := readRecord(r, key)
 	if err == nil && rec == nil {
-		err = notFoundError(func(key string) (*record, error) { return readRecord(r, key) }, key, st.index)
+		err = notFoundError(func(key string) (*record, error) { return readRecord(r, key) }, key, st.Index)
 	}
 	if err != nil {
 		return kv.Node{}, err
 	}
-	return rec.node(key, calendar{offset: st.wallOffset}), nil
+	return rec.node(key, calendar{offset: st.WallOffset}), nil
 }
 
 // A walker passes the nodes below a directory to a callback, depth first.
@@ -207,7 +208,7 @@ func topNode(r pebble.Reader, key string, st state) (kv.Node, error) {
 type walker struct {
 	ctx        context.Context
 	recursive  bool
-	wallOffset int64 // state.wallOffset
+	wallOffset int64 // state.Meta.WallOffset
 	each       func(kv.Node) error
 	it         *pebble.Iterator
 }

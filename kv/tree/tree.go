@@ -8,15 +8,15 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
+	"github.com/strakeproject/strake/kv/internal/stored"
+	"github.com/strakeproject/strake/kv/state"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -62,19 +62,15 @@ type Tree struct {
 
 	index      atomic.Uint64 // the store index; set after the commit
 	floor      atomic.Uint64 // the oldest index in the history; set before the commit
-	wallOffset atomic.Int64  // copy of state.wallOffset for readers
+	wallOffset atomic.Int64  // copy of state.Meta.WallOffset for readers
 
 	expired atomic.Uint64 // number of nodes expired since Open
 
-	durable atomic.Uint64 // the highest log index known to be durable
-
-	// mu guards db, which is nil before Open and after Close. Only the owner changes
-	// db, so the owner reads it without mu; all other callers use acquire.
-	mu sync.RWMutex
-	db *database
+	machine *state.Machine
+	ref     state.Ref // the database for readers
 
 	// The fields below belong to the owner: Open, Apply, Install and Close.
-	state   state // after the last committed batch
+	db      *state.DB // nil before Open and after Close
 	hist    history
 	cache   *recordCache
 	scratch scratch
@@ -82,35 +78,6 @@ type Tree struct {
 }
 
 var _ raftstore.Snapshotter = (*Tree)(nil)
-
-// state is the metadata of the tree. Each batch stores it together with the changed nodes.
-type state struct {
-	pos   raftstore.Position
-	index uint64 // store index
-	clock int64  // the cluster's clock at the last command; never decreases
-	// wallOffset is the leader's wall clock minus the cluster's clock. Expiration times
-	// are stored in cluster time and converted to wall time for clients. After a wrong
-	// wall clock was set right, the next command updates wallOffset.
-	wallOffset int64
-}
-
-// maxDrift is how far the wall clock may drift before wallOffset is updated. The clocks of
-// members differ a little, so without this tolerance each leader change would shift the
-// expiration times that clients see.
-const maxDrift = int64(time.Second)
-
-// advance updates the cluster's clock and wallOffset from a command's two timestamps: cluster
-// time and the leader's wall time. A wall time of 0 leaves wallOffset unchanged.
-func (s *state) advance(stamp, wall int64) {
-	s.clock = max(s.clock, stamp)
-	if drift := wall - s.clock - s.wallOffset; wall != 0 && (drift > maxDrift || drift < -maxDrift) {
-		s.wallOffset += drift
-	}
-}
-
-// formatVersion is the version of the key layout and of all encodings in the database. Format 1
-// lacks the wall clock in the state record, and the time in events.
-const formatVersion = 2
 
 // Levels is the [raftstore.Levels] of a Tree. Set it in raftstore.Config, as package member does. A member
 // then stops at a command of a later version, before Apply could take that command for nonsense.
@@ -126,7 +93,10 @@ func (Levels) CommandLevel(cmd []byte) (int, error) {
 }
 
 // New returns a Tree. Call Open before anything else.
-func New(cfg Config) *Tree {
+func New(cfg Config) *Tree { return NewShared(cfg) }
+
+// NewShared is like New, but the database also holds other key spaces. Apply passes their commands on.
+func NewShared(cfg Config, others ...state.Section) *Tree {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -149,33 +119,78 @@ func New(cfg Config) *Tree {
 	if cfg.maxPointDeletes == 0 {
 		cfg.maxPointDeletes = maxPointDeletes
 	}
-	if cfg.memTable == 0 {
-		cfg.memTable = int(min(max(cfg.CacheBytes/4, 1<<20), 1<<30))
-	}
 	start := time.Now()
-	return &Tree{
+	t := &Tree{
 		cfg: cfg, hub: newHub(cfg.limits), timer: expiryTimer{next: never, wake: make(chan struct{}, 1)},
 		cache: newRecordCache(cfg.RecordBytes), leases: leases.New(func() time.Duration { return time.Since(start) }),
 	}
+	t.machine = state.New(state.Config{
+		InMemory: cfg.InMemory, CacheBytes: cfg.CacheBytes, MemTableBytes: cfg.memTable, FS: cfg.fs, Logger: cfg.Logger,
+	}, section{t}, others...)
+	return t
 }
 
 // Open opens the state in dir and returns its position. If dir holds no state, Open
 // creates an empty one.
-func (t *Tree) Open(_ context.Context, dir string) (raftstore.Position, error) {
-	if t.db != nil || t.hub.closed() {
-		return raftstore.Position{}, errors.New("tree: opened twice")
+func (t *Tree) Open(ctx context.Context, dir string) (raftstore.Position, error) {
+	pos, err := t.machine.Open(ctx, dir)
+	return pos, t.wrap(err)
+}
+
+// section has the methods of a Tree that only its state.Machine may call.
+type section struct{ t *Tree }
+
+func (section) Owns([]byte) bool { return true }
+
+func (s section) Begin(b *state.Batch) state.Txn {
+	return &txn{t: s.t, b: b, state: &b.Meta, next: never}
+}
+
+func (s section) Load(db *state.DB, st state.Meta) error {
+	t := s.t
+	var hist history
+	if err := hist.load(db); err != nil {
+		return err
 	}
-	db, st, hist, err := t.openDatabase(dir)
+	leases, err := readLeases(db)
 	if err != nil {
-		return raftstore.Position{}, fmt.Errorf("tree: open %s: %w", dir, err)
+		return err
 	}
-	t.setDatabase(db, st, hist)
-	t.hub.start(st.index, t.floor.Load())
-	_, _, err = t.timer.load(db)
-	if err = errors.Join(err, t.loadLeases(db)); err != nil {
-		return raftstore.Position{}, fmt.Errorf("tree: open %s: %w", dir, err)
+	if t.db == nil {
+		t.setDatabase(db, st, hist)
+		t.hub.start(st.Index, t.floor.Load())
+	} else if err := t.replaceDatabase(t.db, db, st, hist); err != nil {
+		return err
 	}
-	return st.pos, nil
+	t.leases.Reset(leases)
+	t.timer.reset()
+	return nil
+}
+
+func (s section) Unload() {
+	s.t.hub.close(s.t.closedError())
+	s.t.timer.close()
+	s.t.ref.Set(nil)
+	s.t.db = nil
+}
+
+// acquire returns the current database for reading. The caller must release it.
+func (t *Tree) acquire() (*state.DB, error) {
+	if db := t.ref.Acquire(); db != nil {
+		return db, nil
+	}
+	return nil, t.closedError()
+}
+
+// wrap converts an error of the state.Machine.
+func (t *Tree) wrap(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, state.ErrClosed):
+		return t.closedError()
+	}
+	return fmt.Errorf("tree: %w", err)
 }
 
 // setDatabase makes db the current database. The order of the stores matters: floor (oldest
@@ -184,59 +199,19 @@ func (t *Tree) Open(_ context.Context, dir string) (raftstore.Position, error) {
 //   - They load the index before the database, so their data is never older than the index.
 //   - They load the floor after the database, so they notice if the database lacks old
 //     events.
-func (t *Tree) setDatabase(db *database, st state, hist history) {
-	t.state, t.hist = st, hist
+func (t *Tree) setDatabase(db *state.DB, st state.Meta, hist history) {
+	t.db, t.hist = db, hist
 	t.cache.clear()
-	t.floor.Store(hist.floor(st.index))
-	t.mu.Lock()
-	t.db = db
-	t.mu.Unlock()
-	t.wallOffset.Store(st.wallOffset)
-	t.index.Store(st.index)
-}
-
-func (s *state) append(b []byte) []byte {
-	b = binary.AppendUvarint(b, s.pos.Index)
-	b = binary.AppendUvarint(b, s.pos.Term)
-	b = binary.AppendUvarint(b, s.index)
-	b = binary.AppendVarint(b, s.clock)
-	b = binary.AppendVarint(b, s.pos.Wall)
-	return binary.AppendVarint(b, s.wallOffset)
-}
-
-func (s *state) decode(b []byte) error {
-	d := decoder{b: b}
-	s.pos.Index, s.pos.Term = d.uvarint(), d.uvarint()
-	s.index, s.clock = d.uvarint(), d.varint()
-	s.pos.Wall, s.wallOffset = s.clock, 0 // in format 1 the record ends here, and the clock is the wall clock
-	if !d.done() {
-		s.pos.Wall, s.wallOffset = d.varint(), d.varint()
-	}
-	s.pos.Stamp = s.clock
-	if !d.done() {
-		return errors.New("malformed position record")
-	}
-	return nil
+	t.floor.Store(hist.floor(st.Index))
+	t.ref.Set(db)
+	t.wallOffset.Store(st.WallOffset)
+	t.index.Store(st.Index)
 }
 
 // Close makes the state durable and releases it. It ends all watches. It returns an
 // error if the storage has failed.
 func (t *Tree) Close() error {
-	t.hub.close(t.closedError())
-	t.timer.close()
-	t.mu.Lock()
-	db := t.db
-	t.db = nil
-	t.mu.Unlock()
-	if db == nil {
-		return nil
-	}
-	db.users.Wait()
-	err := db.flush(context.Background())
-	if err = db.failure.or(errors.Join(err, db.Close())); err != nil {
-		return fmt.Errorf("tree: close: %w", err)
-	}
-	return nil
+	return t.wrap(t.machine.Close())
 }
 
 // closedError returns the error for operations on a Tree that is not open.
@@ -256,15 +231,15 @@ func (t *Tree) Members() ([]kv.Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer db.users.Done()
+	defer db.Release()
 	var ms []kv.Member
-	err = scan(db, []byte{tableMember}, tableEnd(tableMember), func(k, v []byte) (bool, error) {
+	err = stored.Scan(db, []byte{tableMember}, tableEnd(tableMember), func(k, v []byte) (bool, error) {
 		if len(k) != 9 {
 			return false, fmt.Errorf("malformed member key %x", k)
 		}
-		d := decoder{b: v}
+		d := stored.Decoder{Rest: v}
 		m := kv.Member{ID: binary.BigEndian.Uint64(k[1:])}
-		if decodeMember(&d, &m); !d.done() {
+		if decodeMember(&d, &m); !d.Done() {
 			return false, fmt.Errorf("malformed attributes of member %x", m.ID)
 		}
 		ms = append(ms, m)
@@ -272,33 +247,4 @@ func (t *Tree) Members() ([]kv.Member, error) {
 	})
 	slices.SortFunc(ms, func(a, b kv.Member) int { return cmp.Compare(a.ID, b.ID) })
 	return ms, err
-}
-
-// get returns a copy of the value of a key, or nil if the key does not exist.
-func get(r pebble.Reader, key []byte) ([]byte, error) {
-	v, closer, err := r.Get(key)
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read %q: %w", key, err)
-	}
-	v = append([]byte{}, v...)
-	return v, closer.Close()
-}
-
-// scan calls fn for each key in the range until fn returns false. The key and value
-// are valid only during the call.
-func scan(r pebble.Reader, lower, upper []byte, fn func(k, v []byte) (bool, error)) error {
-	it, err := r.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return err
-	}
-	for ok := it.First(); ok; ok = it.Next() {
-		more, err := fn(it.Key(), it.Value())
-		if err != nil || !more {
-			return errors.Join(err, it.Close())
-		}
-	}
-	return it.Close()
 }

@@ -1,4 +1,4 @@
-package tree
+package state
 
 import (
 	"bytes"
@@ -14,90 +14,71 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/internal/pebbleguard"
-	"github.com/strakeproject/strake/raftstore"
 )
 
-// A database is an open Pebble database.
-type database struct {
+// A DB is an open Pebble database.
+type DB struct {
 	*pebble.DB
 	users   sync.WaitGroup // goroutines that read the database; Close must wait for them
 	failure *failure
 	marked  bool // it has the current format version; owned by Apply
 }
 
-// acquire returns the current database for reading. The caller must call users.Done
-// afterwards.
-func (t *Tree) acquire() (*database, error) {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	if t.db == nil {
-		return nil, t.closedError()
-	}
-	t.db.users.Add(1)
-	return t.db, nil
+// Release ends a read that [Ref.Acquire] has begun.
+func (db *DB) Release() { db.users.Done() }
+
+// A Ref gives readers the current database. It is safe for concurrent use.
+type Ref struct {
+	mu sync.RWMutex
+	db *DB // guarded by mu
 }
 
-// openDatabase opens or creates the database in dir and reads the state and the
-// history segments.
-func (t *Tree) openDatabase(dir string) (*database, state, history, error) {
-	db := &database{failure: newFailure(t.cfg.Logger)}
-	var err error
-	if db.DB, err = pebble.Open(dir, t.options(db.failure)); err != nil {
-		return nil, state{}, history{}, db.failure.or(err)
+// Set replaces the database. nil means none.
+func (r *Ref) Set(db *DB) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.db = db
+}
+
+// Acquire returns the database, or nil. The database stays open until the caller releases it.
+func (r *Ref) Acquire() *DB {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if r.db != nil {
+		r.db.users.Add(1)
 	}
-	st, hist, err := db.load()
+	return r.db
+}
+
+// open opens or creates the database in dir.
+func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) {
+	db = &DB{failure: newFailure(c.Logger)}
+	o := c.options(db.failure)
+	if readOnly {
+		o.ReadOnly, o.CacheSize = true, 1<<20
+	}
+	if db.DB, err = pebble.Open(dir, o); err != nil {
+		return nil, meta, db.failure.or(err)
+	}
+	if db.marked, err = checkFormat(db); err == nil {
+		meta, err = ReadMeta(db)
+	}
 	if err = db.failure.or(err); err != nil {
-		return nil, state{}, history{}, errors.Join(err, db.Close())
+		return nil, meta, errors.Join(err, db.Close())
 	}
-	return db, st, hist, nil
-}
-
-// load reads the state and the history segments.
-func (db *database) load() (st state, hist history, err error) {
-	if db.marked, err = checkFormat(db); err != nil {
-		return st, hist, err
-	}
-	if st, err = readState(db); err != nil {
-		return st, hist, err
-	}
-	err = hist.load(db)
-	return st, hist, err
-}
-
-// checkFormat returns an error if the database has an unknown format version. A new database has none
-// yet. The first commit writes the current one.
-func checkFormat(r pebble.Reader) (isCurrent bool, err error) {
-	format, err := get(r, metaFormat)
-	isCurrent = bytes.Equal(format, []byte{formatVersion})
-	if format != nil && !isCurrent && !bytes.Equal(format, []byte{1}) {
-		err = fmt.Errorf("%w: the key space has format %x, this program knows %02x", raftstore.ErrLevel, format, formatVersion)
-	}
-	return isCurrent, err
-}
-
-// readState reads the state of the last batch. It returns the zero state if there is
-// none.
-func readState(r pebble.Reader) (st state, err error) {
-	b, err := get(r, metaState)
-	if err == nil && b != nil {
-		err = st.decode(b)
-	}
-	if err == nil {
-		st.pos.Membership, err = get(r, metaMembership)
-	}
-	return st, err
+	return db, meta, nil
 }
 
 // durable returns the log index of the last batch on disk. It returns 0 if the storage
 // has failed, because the position is unknown then.
-func (db *database) durable() (uint64, error) {
+func (db *DB) durable() (uint64, error) {
 	it, err := db.NewIter(&pebble.IterOptions{
 		LowerBound: metaState, UpperBound: append(metaState[:2:2], 0), OnlyReadGuaranteedDurable: true,
 	})
 	if err != nil {
 		return 0, err
 	}
-	var st state
+	var st Meta
 	if it.First() {
 		err = st.decode(it.Value())
 	}
@@ -108,11 +89,11 @@ func (db *database) durable() (uint64, error) {
 	if db.failure.or(nil) != nil {
 		return 0, nil
 	}
-	return st.pos.Index, nil
+	return st.Position.Index, nil
 }
 
 // flush makes durable all batches that were committed before the call.
-func (db *database) flush(ctx context.Context) error {
+func (db *DB) flush(ctx context.Context) error {
 	if err := db.failure.or(nil); err != nil {
 		return err
 	}
@@ -132,19 +113,19 @@ func (db *database) flush(ctx context.Context) error {
 // options returns the Pebble options. They disable the write-ahead log, since raft applies
 // lost batches again from its own log. Storage errors are reported to f. After the first
 // storage error nothing more is written to disk.
-func (t *Tree) options(f *failure) *pebble.Options {
+func (c *Config) options(f *failure) *pebble.Options {
 	o := &pebble.Options{
 		DisableWAL:         true,
 		FormatMajorVersion: pebble.FormatValueSeparation,
-		FS:                 t.cfg.fs,
-		MemTableSize:       uint64(t.cfg.memTable),
+		FS:                 c.FS,
+		MemTableSize:       uint64(c.MemTableBytes),
 		Logger:             engineLogger{f},
 		EventListener: &pebble.EventListener{
 			BackgroundError: f.report,
 			DataCorruption:  func(info pebble.DataCorruptionInfo) { f.report(info.Details) },
 		},
 	}
-	if t.cfg.InMemory {
+	if c.InMemory {
 		o.FS = vfs.NewMem()
 	}
 	if o.FS == nil {
@@ -153,7 +134,7 @@ func (t *Tree) options(f *failure) *pebble.Options {
 	o.FS = pebbleguard.Wrap(linkFS{o.FS}, f.report)
 	o.MemTableStopWritesThreshold = 3
 	// Pebble counts memtables as part of the cache, so add their size.
-	o.CacheSize = t.cfg.CacheBytes + 3*int64(o.MemTableSize)
+	o.CacheSize = c.CacheBytes + 3*int64(o.MemTableSize)
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
@@ -174,12 +155,12 @@ func (t *Tree) options(f *failure) *pebble.Options {
 // separately from its key.
 const minBlobBytes = 128
 
-// storagePolicy stores the records of the changelog in blob files, so that compactions
+// storagePolicy stores the records of kv/tree's changelog in blob files, so that compactions
 // copy only the keys. It also keeps the changelog and the other tables in separate
 // files, so that the files of deleted events can be removed whole.
 func storagePolicy(start []byte) (pebble.SpanPolicy, []byte, error) {
 	together := pebble.SpanPolicy{ValueStoragePolicy: pebble.ValueStorageLowReadLatency}
-	begin, end := []byte{tableEvent}, tableEnd(tableEvent)
+	begin, end := []byte("e"), []byte("f")
 	switch {
 	case bytes.Compare(start, begin) < 0:
 		return together, begin, nil
@@ -225,7 +206,7 @@ func (f *failure) report(err error) {
 		f.err = fmt.Errorf("storage failed: %w", err)
 		close(f.failed)
 		// Log the text only: Pebble's errors would add their stack traces.
-		f.log.Error("tree: storage failed", slog.String("err", err.Error()))
+		f.log.Error("state: storage failed", slog.String("err", err.Error()))
 	})
 }
 

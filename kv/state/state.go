@@ -1,0 +1,367 @@
+// Package state owns the database of a member: one Pebble database, its position in the raft log, and its
+// checkpoints. The key spaces of kv/tree and kv/mvcc are [Section]s of it. They write to one batch, so a
+// crash, a snapshot or a backup has all of them at the same log entry.
+//
+// The first byte of a database key is its table. This package has the keys "ma", "mc" and "mf". kv/tree has
+// the other tables with a lower-case letter, and kv/mvcc has the upper-case letters.
+//
+// The database needs no write-ahead log, because each batch contains its position in the raft
+// log. Pebble adds a batch to one memtable as a whole, range deletions included, and
+// writes memtables to disk in order, each with one edit of the manifest. A crash or a
+// checkpoint therefore always leaves the state after some batch.
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/strakeproject/strake/raftstore"
+)
+
+// ErrClosed is the error of a Machine that is not open.
+var ErrClosed = errors.New("state: not open")
+
+// Config configures a Machine.
+type Config struct {
+	// InMemory keeps the state in memory instead of in the directory given to Open.
+	InMemory bool
+	// CacheBytes limits the memory for blocks read from disk. Default 128 MiB.
+	CacheBytes int64
+	// MemTableBytes is the size of the write buffer. Default: a quarter of CacheBytes, at least 1 MiB.
+	MemTableBytes int
+	// FS has the files. Default: the file system of the machine.
+	FS vfs.FS
+	// Logger receives the messages of Pebble. Default: none.
+	Logger *slog.Logger
+}
+
+// A Section is one key space in the database. The Machine calls one method at a time.
+type Section interface {
+	// Owns reports whether a command is for this section. The first section gets all commands that no
+	// other section owns.
+	Owns(cmd []byte) bool
+	// Load makes the section use a database that was opened, installed or rewritten. After a success,
+	// readers must no longer acquire the previous database.
+	Load(db *DB, meta Meta) error
+	// Begin starts the work on one batch.
+	Begin(b *Batch) Txn
+	// Unload ends the use of the database for good.
+	Unload()
+}
+
+// A Txn is the work of one Section on one batch.
+type Txn interface {
+	// Apply applies a command, and appends its result. An error ends the member.
+	Apply(c *raftstore.Command, results []byte) ([]byte, error)
+	// Prepare makes the last writes to the batch.
+	Prepare() error
+	// Publish shows the committed batch to readers.
+	Publish() error
+	// Close is always the last call, also after an error.
+	Close()
+}
+
+// A Machine is the state machine for raft. It passes each command to its section.
+//
+//	Apply -> Txn.Apply for each command -> Txn.Prepare -> commit -> Txn.Publish -> results
+type Machine struct {
+	cfg      Config
+	sections []Section
+	ref      Ref
+	durable  atomic.Uint64 // the highest log index known to be durable
+
+	// The fields below belong to the owner: Open, Apply, Rewrite, Install and Close.
+	db      *DB
+	partial *DB // only some sections use it, because its installation has failed
+	closed  bool
+	meta    Meta // after the last committed batch
+	txns    []Txn
+	ends    []int // where each result ends in the encoded results
+	record  []byte
+}
+
+var _ raftstore.Snapshotter = (*Machine)(nil)
+
+// New returns a Machine. Call Open before anything else.
+func New(cfg Config, first Section, others ...Section) *Machine {
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.CacheBytes = cmp.Or(cfg.CacheBytes, 128<<20)
+	cfg.MemTableBytes = cmp.Or(cfg.MemTableBytes, int(min(max(cfg.CacheBytes/4, 1<<20), 1<<30)))
+	return &Machine{cfg: cfg, sections: append([]Section{first}, others...)}
+}
+
+// Open implements [raftstore.StateMachine].
+func (m *Machine) Open(_ context.Context, dir string) (raftstore.Position, error) {
+	if m.db != nil || m.closed {
+		return raftstore.Position{}, errors.New("opened twice")
+	}
+	if err := m.use(dir); err != nil {
+		return raftstore.Position{}, fmt.Errorf("open %s: %w", dir, err)
+	}
+	return m.meta.Position, nil
+}
+
+// Install implements [raftstore.Snapshotter]. Reads continue meanwhile.
+func (m *Machine) Install(_ context.Context, dir string) (raftstore.Position, error) {
+	old := m.db
+	if old == nil || m.partial != nil {
+		return raftstore.Position{}, ErrClosed
+	}
+	if err := m.use(dir); err != nil {
+		return raftstore.Position{}, fmt.Errorf("install %s: %w", dir, err)
+	}
+	old.users.Wait()
+	if err := old.Close(); err != nil {
+		// Harmless: the old database is not used any more.
+		m.cfg.Logger.Warn("failed to close the replaced state", slog.Any("err", err))
+	}
+	return m.meta.Position, nil
+}
+
+// use opens the database in dir, and makes it the current one.
+func (m *Machine) use(dir string) error {
+	db, meta, err := m.cfg.open(dir, false)
+	if err != nil {
+		return err
+	}
+	for i, s := range m.sections {
+		switch err := db.failure.or(s.Load(db, meta)); {
+		case err != nil && i == 0:
+			return errors.Join(err, db.Close())
+		case err != nil:
+			m.partial = db
+			return err
+		}
+	}
+	m.db, m.meta = db, meta
+	m.ref.Set(db)
+	return nil
+}
+
+// Apply implements [raftstore.StateMachine].
+func (m *Machine) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte, error) {
+	size := 0
+	for _, c := range cmds {
+		size += len(c.Data)
+	}
+	b, err := m.newBatch(4 * size)
+	if err != nil {
+		return nil, err
+	}
+	m.txns = m.txns[:0]
+	for _, s := range m.sections {
+		m.txns = append(m.txns, s.Begin(b))
+	}
+	defer func() {
+		for _, x := range m.txns {
+			x.Close()
+		}
+		_ = b.Close() // committed, or discarded after an error
+	}()
+	all := make([]byte, 0, 64*len(cmds))
+	m.ends = m.ends[:0]
+	for i := range cmds {
+		c, owner := &cmds[i], len(m.sections)-1
+		for owner > 0 && !m.sections[owner].Owns(c.Data) {
+			owner--
+		}
+		b.Meta.advance(c.Stamp, c.Wall)
+		if all, err = m.txns[owner].Apply(c, all); err != nil {
+			return nil, fmt.Errorf("apply command %d of entry %d: %w", c.Seq, c.Index, m.db.failure.or(err))
+		}
+		m.ends = append(m.ends, len(all))
+	}
+	b.Meta.advance(pos.Stamp, pos.Wall)
+	b.Meta.Position, b.Meta.Position.Stamp = pos, b.Meta.Clock
+	if err := m.commit(b, m.txns); err != nil {
+		return nil, fmt.Errorf("commit up to entry %d: %w", pos.Index, m.db.failure.or(err))
+	}
+	results := make([][]byte, len(cmds))
+	begin := 0
+	for i, end := range m.ends {
+		results[i], begin = all[begin:end:end], end
+	}
+	return results, nil
+}
+
+// Rewrite commits a change that is not replicated, and loads all sections again. Call it right after Open,
+// on the first member of a new cluster.
+func (m *Machine) Rewrite(change func(*Batch) error) error {
+	b, err := m.newBatch(0)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = b.Close() }()
+	if err = change(b); err == nil {
+		err = m.commit(b, nil)
+	}
+	for _, s := range m.sections {
+		if err == nil {
+			err = s.Load(m.db, m.meta)
+		}
+	}
+	return err
+}
+
+// retainBatch is the size in bytes up to which Pebble reuses the memory of a batch. It allows
+// for batches being three to four times as large as the commands that they apply.
+const retainBatch = 8 << 20
+
+func (m *Machine) newBatch(size int) (*Batch, error) {
+	if m.db == nil || m.partial != nil {
+		return nil, ErrClosed
+	}
+	if err := m.db.failure.or(nil); err != nil {
+		return nil, err
+	}
+	b := m.db.NewBatch(pebble.WithInitialSizeBytes(size), pebble.WithMaxRetainedSizeBytes(retainBatch))
+	return &Batch{Batch: b, DB: m.db, Meta: m.meta}, nil
+}
+
+func (m *Machine) commit(b *Batch, txns []Txn) error {
+	for _, x := range txns {
+		if err := x.Prepare(); err != nil {
+			return err
+		}
+	}
+	m.record = b.Meta.append(m.record[:0])
+	err := b.Set(metaState, m.record, nil)
+	if !m.db.marked {
+		err = errors.Join(err, b.Set(metaFormat, []byte{formatVersion}, nil))
+	}
+	if members := b.Meta.Position.Membership; !bytes.Equal(members, m.meta.Position.Membership) {
+		err = errors.Join(err, b.Set(metaMembership, members, nil))
+	}
+	if err == nil {
+		err = b.Commit(pebble.NoSync)
+	}
+	if err != nil {
+		return err
+	}
+	m.db.marked = true
+	m.meta = b.Meta
+	m.meta.Position.Membership = slices.Clone(b.Meta.Position.Membership)
+	for _, x := range txns {
+		err = errors.Join(err, x.Publish())
+	}
+	return err
+}
+
+// Durable implements [raftstore.Snapshotter]. It is 0 for a state in memory.
+func (m *Machine) Durable() uint64 {
+	if m.cfg.InMemory {
+		return 0
+	}
+	db := m.ref.Acquire()
+	if db == nil {
+		return m.durable.Load()
+	}
+	defer db.Release()
+	index, err := db.durable()
+	if err != nil {
+		m.cfg.Logger.Warn("failed to read the durable position of the key space", slog.Any("err", err))
+	}
+	for {
+		known := m.durable.Load()
+		if index <= known || m.durable.CompareAndSwap(known, index) {
+			return max(index, known)
+		}
+	}
+}
+
+// Flush implements [raftstore.Snapshotter].
+func (m *Machine) Flush(ctx context.Context) error {
+	db := m.ref.Acquire()
+	if db == nil {
+		return ErrClosed
+	}
+	defer db.Release()
+	if err := db.flush(ctx); err != nil {
+		return fmt.Errorf("flush: %w", err)
+	}
+	return nil
+}
+
+// Checkpoint implements [raftstore.Snapshotter].
+func (m *Machine) Checkpoint(ctx context.Context, dir string) (raftstore.Position, error) {
+	if m.cfg.InMemory {
+		return raftstore.Position{}, errors.New("a state in memory has no files to copy")
+	}
+	db := m.ref.Acquire()
+	if db == nil {
+		return raftstore.Position{}, ErrClosed
+	}
+	defer db.Release()
+	err := db.flush(ctx)
+	if err == nil {
+		err = db.failure.or(db.Checkpoint(dir))
+	}
+	if err != nil {
+		return raftstore.Position{}, fmt.Errorf("checkpoint: %w", err)
+	}
+	// Apply may have added batches between the flush and the copy.
+	return m.Check(ctx, dir)
+}
+
+// Check implements [raftstore.Snapshotter].
+func (m *Machine) Check(_ context.Context, dir string) (raftstore.Position, error) {
+	db, meta, err := m.cfg.open(dir, true)
+	if err == nil {
+		err = db.failure.or(db.Close())
+	}
+	if err != nil {
+		return raftstore.Position{}, fmt.Errorf("read checkpoint %s: %w", dir, err)
+	}
+	return meta.Position, nil
+}
+
+// Close makes the state durable and releases it. It returns an error if the storage has failed.
+func (m *Machine) Close() (err error) {
+	for _, s := range m.sections {
+		s.Unload()
+	}
+	m.ref.Set(nil)
+	for _, db := range []*DB{m.db, m.partial} {
+		if db != nil {
+			db.users.Wait()
+			err = errors.Join(err, db.failure.or(errors.Join(db.flush(context.Background()), db.Close())))
+		}
+	}
+	m.db, m.partial, m.closed = nil, nil, true
+	if err != nil {
+		return fmt.Errorf("close: %w", err)
+	}
+	return nil
+}
+
+// A Batch has the writes of all sections for one call of Apply.
+type Batch struct {
+	*pebble.Batch
+	DB   *DB  // has the state before the batch
+	Meta Meta // as of the current command
+}
+
+// Readable converts the batch, if necessary, to an indexed Pebble batch, which supports reads. A Batch
+// starts write-only because that is faster.
+func (b *Batch) Readable() (*pebble.Batch, error) {
+	if !b.Indexed() {
+		indexed := b.DB.NewIndexedBatch()
+		if err := indexed.Apply(b.Batch, nil); err != nil {
+			return nil, errors.Join(err, indexed.Close())
+		}
+		if err := b.Close(); err != nil {
+			return nil, errors.Join(err, indexed.Close())
+		}
+		b.Batch = indexed
+	}
+	return b.Batch, nil
+}
