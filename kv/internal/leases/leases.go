@@ -117,6 +117,18 @@ func (t *Table) Renew(term uint64, id kv.LeaseID) bool {
 	return l == nil || !l.ending
 }
 
+// Remaining returns the time until a lease expires on the leader of a term. It is 0 for a lease that is ending.
+func (t *Table) Remaining(term uint64, id kv.LeaseID) (left time.Duration, exists bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.begin(term)
+	l := t.timers[id]
+	if l != nil && !l.ending {
+		left = max(l.deadline-t.elapsed(), 0)
+	}
+	return left, l != nil
+}
+
 const (
 	// WaitDue looks at all leases, so it sleeps at least minSleep. It sleeps at most kv.MinLeaseTTL, so
 	// that no new lease can expire meanwhile.

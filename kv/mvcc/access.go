@@ -1,0 +1,334 @@
+package mvcc
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"github.com/strakeproject/strake/kv"
+)
+
+// Root is the name of the role that may do everything, and of the user that must have this role.
+const Root = "root"
+
+// Access has the users and roles. They are separate from those of the v2 API.
+type Access struct {
+	Enabled  bool
+	Revision uint64 // begins at 1, and grows with each change
+	Users    map[string]User
+	Roles    map[string][]Permission // each is ordered by key
+}
+
+// User is a user.
+type User struct {
+	Hash  []byte   // of the password, by bcrypt; empty if the user needs a certificate
+	Roles []string // sorted
+}
+
+// Permission allows reading or writing a span.
+type Permission struct {
+	Span
+	Rights Rights
+}
+
+// Rights is a set of Read and Write.
+type Rights uint8
+
+// The rights. The values are stored.
+const (
+	Read Rights = 1 << iota
+	Write
+)
+
+// AccessChange is one change of the users and roles. Each Action names the fields that it uses.
+type AccessChange struct {
+	Action     Action
+	User, Role string     `json:",omitempty"`
+	Hash       []byte     `json:",omitempty"`
+	Permission Permission `json:",omitzero"`
+}
+
+// Action is the kind of an AccessChange.
+type Action string
+
+// The actions. The values are stored in the log.
+const (
+	Enable           Action = "enable"
+	Disable          Action = "disable"
+	AddUser          Action = "add-user"          // User, Hash
+	DeleteUser       Action = "delete-user"       // User
+	SetPassword      Action = "set-password"      // User, Hash
+	GrantRole        Action = "grant-role"        // User, Role
+	RevokeRole       Action = "revoke-role"       // User, Role
+	AddRole          Action = "add-role"          // Role
+	DeleteRole       Action = "delete-role"       // Role
+	GrantPermission  Action = "grant-permission"  // Role, Permission
+	RevokePermission Action = "revoke-permission" // Role, the Span of Permission
+)
+
+// caller is the sender of a request.
+type caller struct {
+	checked bool // false for the program that owns the store
+	user    string
+}
+
+// As returns the store with the permissions of a user. The empty name is a stranger. The caller must have
+// verified the name. While access control is disabled, all users may do everything.
+//
+// A Store that does not come from As may always do everything.
+func (s *Store) As(user string) *Store { return &Store{core: s.core, caller: caller{true, user}} }
+
+// User returns the argument of [Store.As].
+func (s *Store) User() string { return s.caller.user }
+
+// Access returns the users and roles that this member has applied. It needs no permission. Do not modify
+// the result.
+func (s *Store) Access() *Access { return &s.currentHead().Access }
+
+// CheckRoot fails with ErrUserEmpty or ErrPermissionDenied unless the user has the role root, as far as this
+// member knows.
+func (s *Store) CheckRoot() error { return s.currentHead().checkRoot(s.caller) }
+
+// ChangeAccess changes the users and roles. It needs the role root.
+func (s *Store) ChangeAccess(ctx context.Context, c AccessChange) error {
+	b, _ := json.Marshal(c) // cannot fail for this type
+	_, err := s.proposeAsRoot(ctx, appendBytes(s.command(codeAccess, len(b)), b))
+	return err
+}
+
+// Secret returns random bytes that all members share, for signing tokens. The first call creates them. It
+// needs no permission.
+func (s *Store) Secret(ctx context.Context) ([]byte, error) {
+	if s.currentHead().Secret == nil {
+		if _, err := s.propose(ctx, appendBytes(s.command(codeSecret, 0), []byte(rand.Text()))); err != nil {
+			return nil, err
+		}
+	}
+	return s.currentHead().Secret, nil
+}
+
+func (x *applier) setSecret(secret []byte) {
+	if x.Secret == nil && len(secret) > 0 {
+		x.changeSettings(func(s *settings) { s.Secret = bytes.Clone(secret) })
+	}
+}
+
+func (s *settings) checkUser(c caller) error {
+	if !c.checked || !s.Access.Enabled {
+		return nil
+	}
+	if c.user == "" {
+		return ErrUserEmpty
+	}
+	if _, ok := s.Access.Users[c.user]; !ok {
+		return ErrPermissionDenied
+	}
+	return nil
+}
+
+func (s *settings) unrestricted(c caller) bool {
+	return !c.checked || !s.Access.Enabled || slices.Contains(s.Access.Users[c.user].Roles, Root)
+}
+
+func (s *settings) checkRoot(c caller) error {
+	if err := s.checkUser(c); err != nil || s.unrestricted(c) {
+		return err
+	}
+	return ErrPermissionDenied
+}
+
+// checkSpan requires that the user's permissions together cover a span, for each of the rights.
+func (s *settings) checkSpan(c caller, span Span, rights Rights) error {
+	if err := s.checkUser(c); err != nil || s.unrestricted(c) {
+		return err
+	}
+	for _, right := range []Rights{Read, Write} {
+		if rights&right != 0 && !s.Access.covers(c.user, span, right) {
+			return ErrPermissionDenied
+		}
+	}
+	return nil
+}
+
+// covers walks from the first key of a span to its end, from one permission to the next.
+func (a *Access) covers(user string, span Span, right Rights) bool {
+	for at, moved := span.Key, true; moved; {
+		moved = false
+		for _, role := range a.Users[user].Roles {
+			for _, p := range a.Roles[role] {
+				if p.Rights&right == 0 || !p.contains(at) {
+					continue
+				}
+				if at, moved = p.End, true; p.single() {
+					at = slices.Concat(p.Key, []byte{0})
+				}
+				if p.endless() || !span.contains(at) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// checkKeys checks the permissions for the keys that an Op names, in both branches.
+func (s *settings) checkKeys(c caller, o Op) error {
+	if err := s.checkUser(c); err != nil || s.unrestricted(c) {
+		return err
+	}
+	writing := func(previous bool) Rights {
+		if previous {
+			return Read | Write
+		}
+		return Write
+	}
+	return o.each(func(o Op) (err error) {
+		switch {
+		case o.Range != nil:
+			return s.checkSpan(c, o.Range.Span, Read)
+		case o.Put != nil:
+			return s.checkSpan(c, Span{Key: o.Put.Key}, writing(o.Put.Previous))
+		case o.Delete != nil:
+			return s.checkSpan(c, o.Delete.Span, writing(o.Delete.Previous))
+		}
+		for i := 0; i < len(o.Txn.If) && err == nil; i++ {
+			err = s.checkSpan(c, o.Txn.If[i].Span, Read)
+		}
+		return err
+	})
+}
+
+// checkOp is checkKeys, and also checks the other keys of each lease that the Op uses.
+func (v *view) checkOp(c caller, o Op) error {
+	if err := v.checkKeys(c, o); err != nil || v.unrestricted(c) {
+		return err
+	}
+	return o.each(func(o Op) error {
+		if o.Put == nil || o.Put.Lease == 0 {
+			return nil
+		}
+		return v.checkLease(c, o.Put.Lease, Write)
+	})
+}
+
+// checkLease checks the permissions for all keys of a lease.
+func (v *view) checkLease(c caller, id kv.LeaseID, rights Rights) error {
+	if err := v.checkUser(c); err != nil || v.unrestricted(c) {
+		return err
+	}
+	keys, err := v.attached(id)
+	for i := 0; i < len(keys) && err == nil; i++ {
+		err = v.checkSpan(c, Span{Key: keys[i]}, rights)
+	}
+	return err
+}
+
+func (x *applier) changeAccess(c AccessChange) error {
+	if err := x.checkRoot(x.caller); err != nil {
+		return err
+	}
+	a := Access{Enabled: x.Access.Enabled, Revision: x.Access.Revision + 1, Users: map[string]User{}, Roles: map[string][]Permission{}}
+	maps.Copy(a.Users, x.Access.Users)
+	maps.Copy(a.Roles, x.Access.Roles)
+	var err error
+	switch c.Action {
+	case Enable, Disable:
+		if a.Enabled == (c.Action == Enable) {
+			return nil
+		}
+		err = a.toggle()
+	case AddUser, DeleteUser, SetPassword, GrantRole, RevokeRole:
+		err = a.changeUser(c)
+	case AddRole, DeleteRole, GrantPermission, RevokePermission:
+		err = a.changeRole(c)
+	default:
+		err = ErrInvalidAccessChange
+	}
+	if err == nil {
+		x.changeSettings(func(s *settings) { s.Access = a })
+	}
+	return err
+}
+
+func (a *Access) toggle() error {
+	root, exists := a.Users[Root]
+	switch a.Enabled = !a.Enabled; {
+	case !a.Enabled:
+	case !exists:
+		return ErrNoRootUser
+	case !slices.Contains(root.Roles, Root):
+		return ErrNoRootRole
+	default:
+		a.Revision-- // as in etcd
+	}
+	return nil
+}
+
+// changeUser and changeRole modify the maps, but not the slices in them, which readers share.
+func (a *Access) changeUser(c AccessChange) error {
+	u, exists := a.Users[c.User]
+	_, roleExists := a.Roles[c.Role]
+	i, granted := slices.BinarySearch(u.Roles, c.Role)
+	switch {
+	case c.Action == AddUser && c.User == "":
+		return ErrUserEmpty
+	case c.Action == AddUser && exists:
+		return ErrUserExists
+	case c.Action != AddUser && !exists:
+		return ErrUserNotFound
+	case a.Enabled && c.User == Root && (c.Action == DeleteUser || c.Action == RevokeRole && c.Role == Root):
+		return ErrInvalidAccessChange
+	case c.Action == DeleteUser:
+		delete(a.Users, c.User)
+		return nil
+	case c.Action == AddUser, c.Action == SetPassword:
+		u.Hash = c.Hash
+	case c.Action == RevokeRole && !granted:
+		return ErrRoleNotGranted
+	case c.Action == RevokeRole:
+		u.Roles = slices.Concat(u.Roles[:i], u.Roles[i+1:])
+	case !roleExists && c.Role != Root:
+		return ErrRoleNotFound
+	case granted:
+		a.Revision--
+	default:
+		u.Roles = slices.Insert(slices.Clone(u.Roles), i, c.Role)
+	}
+	a.Users[c.User] = u
+	return nil
+}
+
+func (a *Access) changeRole(c AccessChange) error {
+	old, exists := a.Roles[c.Role]
+	p := c.Permission
+	others := slices.DeleteFunc(slices.Clone(old), func(o Permission) bool { return bytes.Equal(o.Key, p.Key) && bytes.Equal(o.End, p.End) })
+	switch {
+	case c.Action == AddRole && c.Role == "":
+		return ErrRoleEmpty
+	case c.Action == AddRole && exists:
+		return ErrRoleExists
+	case c.Action == AddRole:
+		a.Roles[c.Role] = nil
+	case c.Action == DeleteRole && a.Enabled && c.Role == Root, c.Action == GrantPermission && (len(p.Key) == 0 || p.empty()):
+		return ErrInvalidAccessChange
+	case !exists:
+		return ErrRoleNotFound
+	case c.Action == DeleteRole:
+		delete(a.Roles, c.Role)
+		for name, u := range a.Users {
+			u.Roles = slices.DeleteFunc(slices.Clone(u.Roles), func(role string) bool { return role == c.Role })
+			a.Users[name] = u
+		}
+	case c.Action == GrantPermission:
+		a.Roles[c.Role] = append(others, p)
+		slices.SortStableFunc(a.Roles[c.Role], func(a, b Permission) int { return bytes.Compare(a.Key, b.Key) })
+	case len(others) == len(old):
+		return ErrPermissionNotGranted
+	default:
+		a.Roles[c.Role] = others
+	}
+	return nil
+}

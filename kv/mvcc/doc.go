@@ -1,0 +1,24 @@
+// Package mvcc is the key space of the etcd v3 API: flat keys with revisions, transactions, leases and
+// watches. It shares no data with the v2 key space of kv/tree, and imports no gRPC. Package kv/rpc serves
+// it to the clients of etcd.
+//
+// Get a [Store] from Member.V3 of package kv/member, or from [OpenLocal] for one process:
+//
+//	store, err := mvcc.OpenLocal(ctx, dir, mvcc.Config{})
+//	if err != nil {
+//		log.Fatal(err)
+//	}
+//	defer store.Close()
+//	_, err = store.Put(ctx, mvcc.Put{Key: []byte("color"), Value: []byte("red")})
+//
+// # Revisions
+//
+// An empty store has revision 1. Each request that changes keys takes the next revision. Reads and watches
+// can go back to any revision since the last compaction. The history grows until [Store.Compact] or
+// Config.Retention removes it.
+//
+// # Memory
+//
+// Results and events may share memory with other results and events. Do not modify their keys and values.
+// The store keeps no index of the keys in memory, so it opens at once.
+package mvcc

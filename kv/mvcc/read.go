@@ -1,0 +1,392 @@
+package mvcc
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/strakeproject/strake/kv/state"
+)
+
+// A view reads one state of the store: a snapshot for a reader, or the batch for Apply.
+type view struct {
+	head
+	ctx    context.Context
+	reader pebble.Reader
+	counts *countCache // nil in Apply, where a revision is not complete yet
+
+	// Only Apply has the fields below. Its reader lacks the batch.
+	batch   *state.Batch
+	changed map[string]*KeyValue // the keys that the batch has changed; nil for a deleted one
+}
+
+// tables returns a reader with all changes. In Apply it slows down the remaining writes of the batch.
+func (v *view) tables() (pebble.Reader, error) {
+	if v.batch != nil {
+		return v.batch.Readable()
+	}
+	return v.reader, nil
+}
+
+// current returns the current version of a key, or nil.
+func (v *view) current(key []byte) (*KeyValue, error) {
+	if changed, ok := v.changed[string(key)]; ok {
+		return changed, nil
+	}
+	return readRecord(v.reader, currentKey(make([]byte, 0, 1+len(key)), key), key)
+}
+
+// at returns the version of a key at a revision, or nil.
+func (v *view) at(key []byte, revision int64) (*KeyValue, error) {
+	now, err := v.current(key)
+	if err != nil || revision >= v.revision || now != nil && now.ModRevision <= revision {
+		return now, err
+	}
+	r, err := v.tables()
+	if err != nil {
+		return nil, err
+	}
+	it, err := r.NewIter(&pebble.IterOptions{LowerBound: undoKey(nil, key, revision+1), UpperBound: undoKey(nil, key, math.MaxInt64)})
+	if err != nil {
+		return nil, err
+	}
+	if !it.First() {
+		return nil, it.Close()
+	}
+	old, err := decodeRecord(bytes.Clone(key), bytes.Clone(it.Value()))
+	if err = errors.Join(err, it.Close()); err != nil || old.ModRevision > revision {
+		return nil, err
+	}
+	return &old, nil
+}
+
+// scan visits the keys of a span as of a revision, in order, until visit returns false. Each KeyValue is
+// valid only during the call.
+func (v *view) scan(s Span, revision int64, visit func(*KeyValue) bool) (err error) {
+	if s.single() {
+		found, err := v.at(s.Key, revision)
+		if found != nil {
+			visit(found)
+		}
+		return err
+	}
+	r, err := v.tables()
+	if err != nil || s.empty() {
+		return err
+	}
+	current, err := iterate(r, s, tableCurrent, currentKey)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, current.Close()) }()
+	past := undoCursor{revision: revision}
+	if revision < v.revision {
+		if past.it, err = iterate(r, s, tableUndo, undoPrefix); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, past.it.Close()) }()
+		past.settle(past.it.First())
+	}
+	var found KeyValue
+	for n, more := 1, current.First(); more || past.valid; n++ {
+		if n%1024 == 0 && v.ctx.Err() != nil {
+			return v.ctx.Err()
+		}
+		order := -1 // of the current record, compared with the undo record
+		if !more {
+			order = 1
+		} else if past.valid {
+			order = bytes.Compare(current.Key()[1:], past.key)
+		}
+		if order < 0 {
+			found, err = decodeRecord(current.Key()[1:], current.Value())
+		} else {
+			found, err = decodeRecord(past.key, past.it.Value())
+		}
+		if err != nil || found.ModRevision <= revision && !visit(&found) {
+			return err
+		}
+		if order <= 0 {
+			more = current.Next()
+		}
+		if order >= 0 {
+			past.settle(past.seek(math.MaxInt64))
+		}
+	}
+	return nil
+}
+
+func iterate(r pebble.Reader, s Span, table byte, encode func(b, key []byte) []byte) (*pebble.Iterator, error) {
+	upper := tableEnd(table)
+	if !s.endless() {
+		upper = encode(nil, s.End)
+	}
+	return r.NewIter(&pebble.IterOptions{LowerBound: encode(nil, s.Key), UpperBound: upper})
+}
+
+// An undoCursor stops at the first undo record after a revision, once for each key that has one.
+type undoCursor struct {
+	it       *pebble.Iterator
+	revision int64
+	valid    bool
+	key      []byte
+	target   []byte
+}
+
+// settle continues from the first undo record of a key.
+func (c *undoCursor) settle(valid bool) {
+	for valid && lastNumber(c.it.Key()) <= c.revision {
+		valid = c.seek(c.revision + 1)
+	}
+	if c.valid = valid; valid {
+		c.key = keyOfUndo(c.key[:0], c.it.Key())
+	}
+}
+
+// seek skips the undo records of the iterator's key before a revision.
+func (c *undoCursor) seek(revision int64) bool {
+	at := c.it.Key()
+	c.target = appendNumber(append(c.target[:0], at[:len(at)-8]...), revision)
+	return c.it.SeekGE(c.target)
+}
+
+func (h *head) checkRevision(revision int64) error {
+	switch {
+	case revision > h.revision:
+		return ErrFutureRevision
+	case revision > 0 && revision < h.compacted:
+		return ErrCompacted
+	}
+	return nil
+}
+
+// read runs a Range whose revision has passed checkRevision.
+func (v *view) read(r *Range) (Result, error) {
+	res, revision := Result{Revision: v.revision}, r.Revision
+	if revision <= 0 {
+		revision = v.revision
+	}
+	sorted := r.SortBy != FieldKey || r.Descending
+	var total int64
+	var counted bool
+	if !r.single() && (r.CountOnly || r.Limit > 0) {
+		if total, counted = v.counts.get(r.Span, revision); counted && r.CountOnly {
+			res.Count = total
+			return res, nil
+		}
+	}
+	var memory arena
+	var upToLast int64 // the number of keys up to the last returned one
+	err := v.scan(r.Span, revision, func(found *KeyValue) bool {
+		res.Count++
+		switch {
+		case r.CountOnly || !r.admits(found):
+		case !sorted && r.Limit > 0 && int64(len(res.KeyValues)) == r.Limit:
+			res.More = true
+			return !counted
+		default:
+			kept := *found
+			if r.KeysOnly && r.SortBy != FieldValue {
+				kept.Value = nil
+			}
+			if !r.single() {
+				kept.Key, kept.Value = memory.copy(kept.Key), memory.copy(kept.Value)
+			}
+			res.KeyValues, upToLast = append(res.KeyValues, kept), res.Count
+		}
+		return true
+	})
+	if err != nil {
+		return Result{}, err
+	}
+	if counted {
+		res.Count = total
+	}
+	if !counted && (r.CountOnly || res.More) {
+		v.counts.put(r.Span, revision, res.Count)
+	}
+	if res.More {
+		last := res.KeyValues[len(res.KeyValues)-1].Key
+		v.counts.put(Span{Key: slices.Concat(last, []byte{0}), End: r.End}, revision, res.Count-upToLast)
+	}
+	if sorted {
+		r.sort(&res)
+	}
+	return res, nil
+}
+
+func (r *Range) admits(v *KeyValue) bool {
+	within := func(n, lo, hi int64) bool { return (lo == 0 || n >= lo) && (hi == 0 || n <= hi) }
+	return within(v.ModRevision, r.MinModRevision, r.MaxModRevision) && within(v.CreateRevision, r.MinCreateRevision, r.MaxCreateRevision)
+}
+
+// sort sorts a result, and then applies the limit.
+func (r *Range) sort(res *Result) {
+	slices.SortStableFunc(res.KeyValues, func(a, b KeyValue) int {
+		if r.Descending {
+			return r.SortBy.compare(&b, &a)
+		}
+		return r.SortBy.compare(&a, &b)
+	})
+	if res.More = r.Limit > 0 && int64(len(res.KeyValues)) > r.Limit; res.More {
+		res.KeyValues = res.KeyValues[:r.Limit]
+	}
+	if r.KeysOnly {
+		for i := range res.KeyValues {
+			res.KeyValues[i].Value = nil
+		}
+	}
+}
+
+func (f Field) compare(a, b *KeyValue) int {
+	switch f {
+	case FieldKey:
+		return bytes.Compare(a.Key, b.Key)
+	case FieldValue:
+		return bytes.Compare(a.Value, b.Value)
+	}
+	return cmp.Compare(f.number(a), f.number(b))
+}
+
+func (f Field) number(v *KeyValue) int64 {
+	switch f {
+	case FieldVersion:
+		return v.Version
+	case FieldCreateRevision:
+		return v.CreateRevision
+	case FieldModRevision:
+		return v.ModRevision
+	case FieldLease:
+		return int64(v.Lease)
+	}
+	return 0
+}
+
+func (c *Compare) holdsFor(v *KeyValue) bool {
+	order := cmp.Compare(c.Field.number(v), c.Number)
+	if c.Field == FieldValue {
+		order = bytes.Compare(v.Value, c.Value)
+	}
+	return c.Is == Equal && order == 0 || c.Is == NotEqual && order != 0 || c.Is == Greater && order > 0 || c.Is == Less && order < 0
+}
+
+// decide evaluates the conditions of a Txn, and of the nested ones on its path. It returns the outline of
+// the result: Succeeded and the length of Results are set.
+func (v *view) decide(t *Txn) (res Result, err error) {
+	res.Succeeded = true
+	for i := 0; i < len(t.If) && res.Succeeded; i++ {
+		c := &t.If[i]
+		res.Succeeded = c.Field != FieldValue && c.holdsFor(&KeyValue{})
+		err := v.scan(c.Span, v.revision, func(found *KeyValue) bool {
+			res.Succeeded = c.holdsFor(found)
+			return res.Succeeded
+		})
+		if err != nil {
+			return res, err
+		}
+	}
+	ops := t.branch(res.Succeeded)
+	res.Results = make([]Result, len(ops))
+	for i, o := range ops {
+		if o.Txn != nil && err == nil {
+			res.Results[i], err = v.decide(o.Txn)
+		}
+	}
+	return res, err
+}
+
+func (t *Txn) branch(succeeded bool) []Op {
+	if succeeded {
+		return t.Then
+	}
+	return t.Else
+}
+
+// follow visits each Range, Put and Delete on the path that decide has chosen, with the place of its result.
+func (o Op) follow(res *Result, visit func(Op, *Result) error) error {
+	if o.Txn == nil {
+		return visit(o, res)
+	}
+	for i, inner := range o.Txn.branch(res.Succeeded) {
+		if err := inner.follow(&res.Results[i], visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// query runs an Op that only reads.
+func (v *view) query(o Op) (res Result, err error) {
+	if o.Txn != nil {
+		if res, err = v.decide(o.Txn); err != nil {
+			return Result{}, err
+		}
+	}
+	res.Revision = v.revision
+	err = o.follow(&res, func(o Op, res *Result) (err error) {
+		if err = v.checkRevision(o.Range.Revision); err == nil {
+			*res, err = v.read(o.Range)
+		}
+		return err
+	})
+	return res, err
+}
+
+// An arena copies many small slices to a few large ones.
+type arena struct{ free []byte }
+
+func (a *arena) copy(b []byte) []byte {
+	if len(b) == 0 {
+		return nil
+	}
+	if len(b) > cap(a.free)-len(a.free) {
+		a.free = make([]byte, 0, max(len(b), min(max(2*cap(a.free), 1<<10), 16<<10)))
+	}
+	start := len(a.free)
+	a.free = append(a.free, b...)
+	return a.free[start:len(a.free):len(a.free)]
+}
+
+// A countCache remembers how many keys some spans had at a revision, which never changes. Each page of a
+// list reports the number of all remaining keys. Without the cache, each page would read them all.
+// A nil cache knows nothing.
+type countCache struct {
+	mu      sync.Mutex
+	entries [128]countEntry
+	next    int
+}
+
+type countEntry struct {
+	key, end        string
+	revision, count int64
+}
+
+func (c *countCache) get(s Span, revision int64) (int64, bool) {
+	if c == nil {
+		return 0, false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range c.entries {
+		if e := &c.entries[i]; e.revision == revision && e.key == string(s.Key) && e.end == string(s.End) {
+			return e.count, true
+		}
+	}
+	return 0, false
+}
+
+func (c *countCache) put(s Span, revision, count int64) {
+	if c == nil || len(s.Key)+len(s.End) > 4<<10 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.entries[c.next] = countEntry{string(s.Key), string(s.End), revision, count}
+	c.next = (c.next + 1) % len(c.entries)
+}

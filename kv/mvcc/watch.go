@@ -1,0 +1,317 @@
+package mvcc
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/strakeproject/strake/kv/internal/stored"
+)
+
+// Watch describes a watch.
+type Watch struct {
+	Span
+	// From is the first revision. It may be in the future. Default: the next one.
+	From int64
+	// Previous sets Event.Previous.
+	Previous          bool
+	NoPuts, NoDeletes bool
+	// ID names the watch in its Stream. Default: the next free number, from 0 on.
+	ID int64
+}
+
+// Event is one change of a key.
+type Event struct {
+	// If Deleted is set, KeyValue has only Key and ModRevision.
+	Deleted  bool
+	KeyValue *KeyValue
+	// Previous is nil for a new key, and if the version is compacted.
+	Previous *KeyValue
+}
+
+// size estimates the memory of the event.
+func (e *Event) size() int {
+	n := 128 + len(e.KeyValue.Key) + len(e.KeyValue.Value)
+	if e.Previous != nil {
+		n += 96 + len(e.Previous.Key) + len(e.Previous.Value)
+	}
+	return n
+}
+
+// Changes is what a watch delivers.
+type Changes struct {
+	ID       int64 // of the watch
+	Revision int64 // of the store
+	// Events has all matching events of one or more revisions, in order.
+	Events []Event
+	// Compacted is not 0 if the watch has ended, because it needs events before this revision.
+	Compacted int64
+}
+
+// Watch yields the changes of a span until ctx ends. The watch begins with the loop. The last element has an
+// error: ErrCompacted, ErrClosed, the error of ctx, or one of [Stream.Watch].
+func (s *Store) Watch(ctx context.Context, w Watch) iter.Seq2[Changes, error] {
+	return func(yield func(Changes, error) bool) {
+		stream := s.NewStream()
+		defer stream.Close()
+		c, err := stream.Watch(w)
+		for err == nil {
+			select {
+			case <-ctx.Done():
+				c, err = Changes{}, ctx.Err()
+			case <-stream.Ready():
+				if c, err = stream.Poll(ctx); c.Compacted != 0 {
+					err = ErrCompacted
+				} else if len(c.Events) > 0 && !yield(c, nil) {
+					return
+				}
+			}
+		}
+		yield(c, err)
+	}
+}
+
+// A Stream serves many watches with one goroutine. It is not safe for concurrent use.
+//
+//	for {
+//		<-stream.Ready()
+//		changes, err := stream.Poll(ctx)
+//	}
+type Stream struct {
+	store   *Store
+	watches map[int64]*watch
+	nextID  int64
+	ready   chan struct{} // capacity 1; signaled while queue is not empty
+	queue   []*watch      // the watches that are not idle; guarded by hub.mu
+}
+
+type watch struct {
+	Watch
+	stream *Stream
+	// fromLog makes the first poll ignore the recent events, which may be compacted.
+	fromLog bool
+
+	// Guarded by hub.mu.
+	idle bool
+	next int64 // the first revision that is not polled; an idle watch has no event up to hub.revision
+}
+
+// NewStream returns a Stream without watches. The caller must close it.
+func (s *Store) NewStream() *Stream {
+	return &Stream{store: s, watches: map[int64]*watch{}, ready: make(chan struct{}, 1)}
+}
+
+// Watch adds a watch, and returns its ID and the current revision. A start before the compacted revision
+// is no error here: Poll reports it.
+//
+// Errors: ErrCompacted for a negative start, ErrEmptyWatch, ErrDuplicateWatch, and missing permissions.
+func (s *Stream) Watch(spec Watch) (Changes, error) {
+	spec.Span = Span{Key: bytes.Clone(spec.Key), End: bytes.Clone(spec.End)}
+	if len(spec.Key) == 0 {
+		spec.Key = []byte{0}
+	}
+	head := s.store.currentHead()
+	switch err := head.checkSpan(s.store.caller, spec.Span, Read); {
+	case spec.From < 0:
+		return Changes{}, ErrCompacted
+	case err != nil:
+		return Changes{}, err
+	case spec.empty():
+		return Changes{}, ErrEmptyWatch
+	case spec.ID != 0 && s.watches[spec.ID] != nil:
+		return Changes{}, ErrDuplicateWatch
+	case spec.ID == 0:
+		for s.watches[s.nextID] != nil {
+			s.nextID++
+		}
+		spec.ID = s.nextID
+		s.nextID++
+	}
+	h := &s.store.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.closed {
+		return Changes{}, ErrClosed
+	}
+	w := &watch{Watch: spec, stream: s, idle: true, next: cmp.Or(spec.From, h.revision+1)}
+	s.watches[w.ID], w.fromLog = w, w.next <= head.compacted
+	if h.add(w); w.next <= h.revision {
+		w.wake(w.next)
+	}
+	return Changes{ID: w.ID, Revision: h.revision}, nil
+}
+
+// Cancel removes a watch, and reports whether it existed.
+func (s *Stream) Cancel(id int64) bool {
+	w := s.watches[id]
+	if w == nil {
+		return false
+	}
+	delete(s.watches, id)
+	h := &s.store.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.remove(w); !w.idle {
+		s.queue = slices.DeleteFunc(s.queue, func(other *watch) bool { return other == w })
+	}
+	return true
+}
+
+// Close removes all watches.
+func (s *Stream) Close() {
+	for id := range s.watches {
+		s.Cancel(id)
+	}
+}
+
+// Ready returns a channel that delivers a value when the caller should call Poll.
+func (s *Stream) Ready() <-chan struct{} { return s.ready }
+
+// Progress returns a revision up to which Poll has returned all events of the given watches. ok is false
+// if one of them has events to poll, or begins in the future.
+func (s *Stream) Progress(ids ...int64) (revision int64, ok bool) {
+	h := &s.store.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, id := range ids {
+		if w := s.watches[id]; w == nil || !w.idle || w.next > h.revision+1 {
+			return 0, false
+		}
+	}
+	return h.revision, true
+}
+
+// wake sets the cursor, and queues an idle watch. It needs hub.mu.
+func (w *watch) wake(next int64) {
+	if w.next = next; w.idle {
+		w.idle, w.stream.queue = false, append(w.stream.queue, w)
+		w.stream.signal()
+	}
+}
+
+func (s *Stream) signal() {
+	select {
+	case s.ready <- struct{}{}:
+	default:
+	}
+}
+
+// A poll ends at the first revision beyond these limits.
+const (
+	pollRevisions = 1000
+	pollBytes     = 1 << 20
+)
+
+// Poll returns the next changes of one watch. It does not wait, and the result may have no events. After an
+// error, close the stream.
+func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
+	h := &s.store.hub
+	h.mu.Lock()
+	if h.closed || len(s.queue) == 0 {
+		defer h.mu.Unlock()
+		if h.closed {
+			return c, ErrClosed
+		}
+		return c, nil
+	}
+	w := s.queue[0]
+	s.queue[0] = nil
+	if s.queue = s.queue[1:]; len(s.queue) > 0 {
+		s.signal()
+	}
+	// The watch is idle from now on, so that it misses no event that is published during the poll.
+	p := poll{watch: w, from: w.next, Changes: Changes{ID: w.ID, Revision: h.revision}}
+	recent, inMemory := h.since(w.next), w.next >= h.first && !w.fromLog
+	w.idle, w.next, w.fromLog = true, max(w.next, h.revision+1), false
+	h.mu.Unlock()
+
+	if inMemory {
+		p.readRecent(recent)
+	} else if err := s.store.inView(ctx, p.readLog); err != nil {
+		return c, err
+	}
+	if p.Compacted != 0 {
+		s.Cancel(w.ID)
+	} else if p.stoppedAt != 0 {
+		h.mu.Lock()
+		w.wake(p.stoppedAt)
+		h.mu.Unlock()
+	}
+	return p.Changes, nil
+}
+
+// A poll collects the events of a watch, from one revision up to Changes.Revision.
+type poll struct {
+	Changes
+	watch     *watch
+	from      int64
+	bytes     int
+	stoppedAt int64 // the revision at which a limit has stopped the poll, or 0
+}
+
+// stopsAt must be called before the first event of each revision.
+func (p *poll) stopsAt(revision int64) bool {
+	if revision-p.from >= pollRevisions || p.bytes >= pollBytes {
+		p.stoppedAt = revision
+	}
+	return p.stoppedAt != 0
+}
+
+func (p *poll) wants(key []byte, deleted bool) bool {
+	w := p.watch
+	return w.contains(key) && (deleted && !w.NoDeletes || !deleted && !w.NoPuts)
+}
+
+func (p *poll) add(e Event) {
+	if !p.watch.Previous {
+		e.Previous = nil
+	}
+	p.Events, p.bytes = append(p.Events, e), p.bytes+e.size()
+}
+
+func (p *poll) readRecent(events []Event) {
+	var last int64
+	for _, e := range events {
+		if revision := e.KeyValue.ModRevision; revision != last && p.stopsAt(revision) {
+			return
+		}
+		if last = e.KeyValue.ModRevision; p.wants(e.KeyValue.Key, e.Deleted) {
+			p.add(e)
+		}
+	}
+}
+
+func (p *poll) readLog(v *view) error {
+	if p.from > p.Revision {
+		return nil
+	}
+	if p.from < v.compacted {
+		p.Compacted = v.compacted
+		return nil
+	}
+	return stored.Scan(v.reader, logKey(nil, p.from), logKey(nil, p.Revision+1), func(key, record []byte) (bool, error) {
+		revision := lastNumber(key)
+		if p.stopsAt(revision) {
+			return false, nil
+		}
+		return true, eachChange(record, func(c change) (err error) {
+			if !p.wants(c.key, c.deleted) {
+				return nil
+			}
+			e := Event{Deleted: c.deleted}
+			if c.deleted {
+				e.KeyValue = &KeyValue{Key: bytes.Clone(c.key), ModRevision: revision}
+			} else if e.KeyValue, err = v.at(c.key, revision); e.KeyValue == nil {
+				return cmp.Or(err, fmt.Errorf("the history lacks revision %d of %q", revision, c.key))
+			}
+			if p.watch.Previous && c.undoSize > 0 && revision > v.compacted {
+				e.Previous, err = readRecord(v.reader, undoKey(nil, c.key, revision), c.key)
+			}
+			p.add(e)
+			return err
+		})
+	})
+}
