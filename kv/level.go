@@ -15,7 +15,11 @@ import (
 //	1  new unit options, and stored moves; log entries, data directories and backups name their level
 //	2  leases
 //	3  services: the unit options AtMostOnce=, Expose= and Host=, and moves that start first
-const MaxLevel = 3
+//	4  the key space of the v3 API
+const MaxLevel = 4
+
+// V3Level is the cluster level from which a cluster has the key space of the etcd v3 API.
+const V3Level = 4
 
 // KeepUnknownFields lets a program change a JSON value without dropping the fields that a later version
 // has added. Decode the stored value, and encode it before and after your change. KeepUnknownFields

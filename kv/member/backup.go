@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -53,7 +54,7 @@ func CopyDir(ctx context.Context, from string, to Config) error {
 
 // SkipIndexes raises the store index of a copy by n, and deletes its history. Call it after CopyDir or
 // Restore, if running clients may have seen writes that the copy lacks. Their watches then end with
-// kv.ErrHistoryCleared, and no index is used twice.
+// kv.ErrHistoryCleared, and no index is used twice. The same holds for the revisions of the v3 key space.
 func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
 	if has, err := Exists(copied.DataDir); err != nil || !has {
 		return cmp.Or(err, fmt.Errorf("%s holds no member", copied.DataDir))
@@ -65,14 +66,16 @@ func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
 	if err != nil {
 		return err
 	}
-	offline.StateMachine = skippingTree{tree.New(tree.Config{Logger: copied.Logger}), n}
+	t, v3 := copied.newState(nil)
+	offline.StateMachine = skippingTree{t, v3, n}
 	return raftstore.Recover(ctx, offline)
 }
 
 // skippingTree skips indexes when it is opened.
 type skippingTree struct {
 	*tree.Tree
-	n uint64
+	v3 *mvcc.Store
+	n  uint64
 }
 
 func (t skippingTree) Open(ctx context.Context, dir string) (raftstore.Position, error) {
@@ -80,7 +83,7 @@ func (t skippingTree) Open(ctx context.Context, dir string) (raftstore.Position,
 	if err != nil {
 		return pos, err
 	}
-	return pos, t.SkipIndexes(t.n)
+	return pos, errors.Join(t.SkipIndexes(t.n), t.v3.SkipRevisions(int64(t.n)))
 }
 
 // maxCopyAttempts limits how often a copy is tried. An attempt fails if the source flushes
@@ -192,9 +195,10 @@ func (c *Config) offlineConfig(ctx context.Context) (raftstore.Config, error) {
 	if err != nil {
 		return raftstore.Config{}, err
 	}
+	machine, _ := c.newState(nil)
 	return raftstore.Config{
 		Dir: c.memberDir(), Name: c.Name, URLs: c.AdvertisePeerURLs,
-		StateMachine: tree.New(tree.Config{Logger: c.Logger}), Levels: tree.Levels{}, Log: log, Logger: c.Logger,
+		StateMachine: machine, Levels: levels{}, Log: log, Logger: c.Logger,
 	}, nil
 }
 

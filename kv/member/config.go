@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 )
@@ -81,6 +82,9 @@ type Config struct {
 	// CacheBytes is the size of the database's block cache. The other caches and buffers are
 	// proportional to it. They fill up even if clients only refresh TTLs. Default 128 MiB.
 	CacheBytes int64
+
+	// V3 has the limits of the v3 key space, and how long it keeps its history.
+	V3 mvcc.Config
 
 	// RollbackWindow is how long a member that starts with data keeps the cluster's level from
 	// rising, so that an operator can go back to the previous version. Default: the level rises as

@@ -10,7 +10,8 @@
 //	_, err = m.Set(ctx, "/greeting", "hello", kv.SetOptions{})
 //
 // A [Member] is a kv.Store. Every member accepts every operation. Reads return the
-// state of this member unless they ask for a quorum.
+// state of this member unless they ask for a quorum. [Member.V3] is a second key space, for the
+// etcd v3 API.
 //
 // The caller provides:
 //

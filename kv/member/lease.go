@@ -111,8 +111,11 @@ func (m *Member) runRenewal() {
 	}
 }
 
-// answer is the leader's side of runRenewal.
+// answer is the leader's side of runRenewal, and of the requests of the v3 key space.
 func (m *Member) answer(term uint64, ids []byte) (renewed []byte) {
+	if len(ids)%8 == 1 {
+		return m.v3.Answer(term, ids)
+	}
 	for ; len(ids) >= 8; ids = ids[8:] {
 		if m.tree.RenewLease(term, kv.LeaseID(binary.BigEndian.Uint64(ids))) {
 			renewed = append(renewed, ids[:8]...)

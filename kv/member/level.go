@@ -42,7 +42,7 @@ func (c *Config) checkFormats(ctx context.Context) error {
 	if !hasFiles(c.memberDir()) {
 		return nil
 	}
-	cfg := raftstore.Config{Dir: c.memberDir(), StateMachine: tree.New(tree.Config{CacheBytes: 1 << 20}), Levels: tree.Levels{}}
+	cfg := raftstore.Config{Dir: c.memberDir(), StateMachine: tree.New(tree.Config{CacheBytes: 1 << 20}), Levels: levels{}}
 	switch log, err := seglog.Open(ctx, seglog.Config{Dir: c.LogDir, ReadOnly: true}); {
 	case err == nil:
 		cfg.Log = log

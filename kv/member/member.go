@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -27,7 +28,7 @@ import (
 //	reads, watches <--------------------------------------- tree.Tree
 //
 //	goroutine       runs            task
-//	lead            while leading   expire nodes and leases, promote learners, drop removed members
+//	lead            while leading   expire nodes and leases, compact, promote learners, drop removed members
 //	publish         at start        store this member's name and client URLs
 //	followLeader    always          record the leader for Activity
 //	peer server     always          serve the other members over HTTP
@@ -41,7 +42,8 @@ type Member struct {
 	cfg       Config
 	transport *httppeer.Transport
 	peers     *http.Server
-	tree      *tree.Tree // tree, meter and node are set before opened is closed
+	tree      *tree.Tree // tree, v3, meter and node are set before opened is closed
+	v3        *mvcc.Store
 	meter     *meter
 	node      *raftstore.Node
 
@@ -100,7 +102,7 @@ func (m *Member) open(ctx context.Context) error {
 		Initial:         m.cfg.InitialCluster,
 		Lead:            m.lead,
 		Answer:          m.answer,
-		Levels:          tree.Levels{},
+		Levels:          levels{},
 		HoldLevel:       m.cfg.holdLevel(),
 		TickInterval:    m.cfg.HeartbeatInterval,
 		ElectionTicks:   int(m.cfg.ElectionTimeout / m.cfg.HeartbeatInterval),
@@ -127,7 +129,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.tree = tree.New(tree.Config{CacheBytes: m.cfg.CacheBytes, Logger: m.cfg.Logger})
+	m.tree, m.v3 = m.cfg.newState(replicator{m})
 	m.meter = newMeter(m.transport)
 	cfg.StateMachine, cfg.Log, cfg.Transport = m.tree, log, m.meter
 	m.node, err = raftstore.Open(ctx, cfg)

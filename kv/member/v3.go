@@ -1,0 +1,127 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/mvcc"
+	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/raftstore"
+)
+
+// V3 returns the key space of the etcd v3 API. It shares the cluster, the snapshots and the backups with the
+// other methods of the Member, but no keys and no leases.
+//
+// Below [kv.V3Level] the key space is empty, and writes fail with errors.ErrUnsupported. A new cluster
+// reaches the level within a few election timeouts, see [Member.WaitLevel].
+func (m *Member) V3() *mvcc.Store { return m.v3 }
+
+// WaitLevel returns when the cluster has at least the given level.
+func (m *Member) WaitLevel(ctx context.Context, level int) error {
+	for m.Level() < level {
+		if err := wait.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return fmt.Errorf("wait for cluster level %d: %w", level, err)
+		}
+	}
+	return nil
+}
+
+// newState returns the state machine with both key spaces. The replicator may be nil if no node runs.
+func (c *Config) newState(r mvcc.Replicator) (*tree.Tree, *mvcc.Store) {
+	cfg := c.V3
+	cfg.Logger = cmp.Or(cfg.Logger, c.Logger)
+	cfg.MinLeaseTTL = cmp.Or(cfg.MinLeaseTTL, c.ElectionTimeout*3/2)
+	cfg.WatchBytes = cmp.Or(cfg.WatchBytes, int(c.CacheBytes/8))
+	v3 := mvcc.New(cfg, r)
+	return tree.NewShared(tree.Config{CacheBytes: c.CacheBytes, Logger: c.Logger}, v3.Section()), v3
+}
+
+// levels knows the commands of both key spaces.
+type levels struct{ tree.Levels }
+
+func (l levels) CommandLevel(cmd []byte) (int, error) {
+	if mvcc.IsCommand(cmd) {
+		return kv.V3Level, nil
+	}
+	return l.Levels.CommandLevel(cmd)
+}
+
+// replicator is the mvcc.Replicator of a Member. No call takes longer than the request timeout.
+type replicator struct{ *Member }
+
+var errNoV3 = fmt.Errorf("%w: the v3 key space needs cluster level %d", errors.ErrUnsupported, kv.V3Level)
+
+func (r replicator) limit(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= r.RequestTimeout() {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, r.RequestTimeout())
+}
+
+func (r replicator) Propose(ctx context.Context, cmd []byte) error {
+	ctx, cancel := r.limit(ctx)
+	defer cancel()
+	_, err := r.propose(ctx, cmd)
+	if errors.Is(err, raftstore.ErrLevel) {
+		return errors.Join(errNoV3, kv.ErrNotApplied)
+	}
+	return err
+}
+
+func (r replicator) ReadBarrier(ctx context.Context) error {
+	ctx, cancel := r.limit(ctx)
+	defer cancel()
+	return r.CheckHealth(ctx)
+}
+
+func (r replicator) AskLeader(ctx context.Context, request []byte) ([]byte, error) {
+	if r.Level() < kv.V3Level { // an older leader would take the request for one of the v2 key space
+		return nil, errNoV3
+	}
+	ctx, cancel := r.limit(ctx)
+	defer cancel()
+	answer, err := r.node.AskLeader(ctx, request)
+	if err != nil {
+		return nil, storeError(err)
+	}
+	return answer, nil
+}
+
+func (r replicator) Clock() int64 { return r.node.Clock() }
+
+// RestoreV3 creates a member whose v3 key space has the content of a dump, see package kv/snapfile. Its v2
+// key space is empty. As with Restore, it is the only member of a new cluster, and gets the Name and
+// AdvertisePeerURLs of `to`. If RestoreV3 fails, it removes the new member.
+func RestoreV3(ctx context.Context, d mvcc.Dump, to Config) error {
+	if err := to.fillNew(); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(to.DataDir, 0o700); err != nil {
+		return err
+	}
+	tmp, err := os.MkdirTemp(to.DataDir, ".restore-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(tmp)
+	cfg := Config{Name: to.Name, DataDir: tmp, AdvertisePeerURLs: to.AdvertisePeerURLs, Logger: to.Logger}
+	cfg.V3.QuotaBytes, cfg.V3.MinLeaseTTL = -1, time.Second
+	m, err := Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	if err = m.WaitLevel(ctx, kv.V3Level); err == nil {
+		err = m.v3.Import(ctx, d)
+	}
+	if err = errors.Join(err, m.Close(context.WithoutCancel(ctx))); err != nil {
+		return fmt.Errorf("restore the v3 key space: %w", err)
+	}
+	// The copy has new IDs. So the cluster cannot be mistaken for an earlier one at the same URLs.
+	return CopyDir(ctx, tmp, to)
+}

@@ -1,0 +1,140 @@
+package member_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/mvcc"
+)
+
+func putV3(t *testing.T, m *member.Member, key, value string) int64 {
+	t.Helper()
+	if err := m.WaitLevel(t.Context(), kv.V3Level); err != nil {
+		t.Fatal(err)
+	}
+	res, err := m.V3().Put(t.Context(), mvcc.Put{Key: []byte(key), Value: []byte(value)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return res.Revision
+}
+
+func wantV3(t *testing.T, m *member.Member, key, value string) {
+	t.Helper()
+	res, err := m.V3().Range(t.Context(), mvcc.Range{Span: mvcc.Key(key)})
+	if err != nil || len(res.KeyValues) != 1 || string(res.KeyValues[0].Value) != value {
+		t.Errorf("v3 key %s: got %+v, %v, want %q", key, res, err, value)
+	}
+}
+
+func TestNoV3CommandEntersTheLogWhileAMemberMayGoBack(t *testing.T) {
+	var released atomic.Bool
+	c := newTunedCluster(t, 3, func(cfg *member.Config) {
+		cfg.HoldLevel = func() error {
+			if released.Load() {
+				return nil
+			}
+			return errors.New("on trial")
+		}
+	})
+	_, other := c.leader()
+	m := c.members[other]
+	if _, err := m.V3().Put(t.Context(), mvcc.Put{Key: []byte("/a")}); !errors.Is(err, errors.ErrUnsupported) || !errors.Is(err, kv.ErrNotApplied) {
+		t.Errorf("below the level: got %v, want unsupported and not applied", err)
+	}
+	released.Store(true)
+	set(t, m, "/a", "v2")
+	if revision := putV3(t, m, "/a", "v3"); revision != 2 {
+		t.Errorf("the first write has revision %d, want 2", revision)
+	}
+	for _, m := range c.members {
+		wantV3(t, m, "/a", "v3")
+		wantValue(t, m, "/a", "v2", kv.GetOptions{Quorum: true})
+	}
+}
+
+func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
+	c := newTunedCluster(t, 3, func(cfg *member.Config) { cfg.LogRetainBytes, cfg.LogCapBytes = 16<<10, 16<<10 })
+	l, f := c.leader()
+	leader, follower, ctx := c.members[l], c.members[f], t.Context()
+	first := putV3(t, follower, "first", "")
+	stream := follower.V3().NewStream()
+	defer stream.Close()
+	if _, err := stream.Watch(mvcc.Watch{Span: mvcc.Prefix("k")}); err != nil {
+		t.Fatal(err)
+	}
+	c.net.isolate(f)
+	lease, err := leader.V3().Grant(ctx, mvcc.Lease{TTL: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, behind := follower.Log()
+	last := first
+	for oldest, _ := leader.Log(); oldest <= behind+10; oldest, _ = leader.Log() {
+		last = putV3(t, leader, fmt.Sprint("k", last%7), strings.Repeat("x", 4<<10))
+	}
+	c.net.heal()
+	for next := first + 1; next <= last; {
+		<-stream.Ready()
+		changes, err := stream.Poll(ctx)
+		for _, e := range changes.Events {
+			if next++; e.KeyValue.ModRevision != next-1 {
+				t.Fatalf("got the event of revision %d, want %d", e.KeyValue.ModRevision, next-1)
+			}
+		}
+		if err != nil || changes.Compacted != 0 {
+			t.Fatalf("the watch has ended: %v, %d", err, changes.Compacted)
+		}
+	}
+	if renewed, err := follower.V3().KeepAlive(ctx, lease.ID); err != nil || renewed[0] != lease {
+		t.Errorf("the renewal returns %v, %v, want %v", renewed, err, lease)
+	}
+	waitFor(t, func() bool { return follower.Snapshots() > 0 })
+}
+
+func TestABackupHasBothKeySpaces(t *testing.T) {
+	ctx, from, to := t.Context(), member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}
+	open := func(cfg member.Config) *member.Member {
+		cfg.HeartbeatInterval, cfg.ElectionTimeout = 20*time.Millisecond, 200*time.Millisecond
+		m, err := member.Open(ctx, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return m
+	}
+	m := open(from)
+	defer m.Close(ctx)
+	set(t, m, "/a", "v2")
+	seen := putV3(t, m, "a", "v3") // only the log has it yet
+	var backup bytes.Buffer
+	if err := errors.Join(member.Backup(ctx, from.DataDir, t.TempDir(), &backup), member.Restore(ctx, &backup, to), member.SkipIndexes(ctx, to, 100)); err != nil {
+		t.Fatal(err)
+	}
+	restored := open(to)
+	defer restored.Close(ctx)
+	wantValue(t, restored, "/a", "v2", kv.GetOptions{Quorum: true})
+	wantV3(t, restored, "a", "v3")
+	if st := restored.V3().Status(); st.Revision != seen+100 || st.Compacted != st.Revision {
+		t.Errorf("after skipping 100 revisions from %d: got %+v", seen, st)
+	}
+}
+
+func TestImportersOfTheStoreCompileNoGRPC(t *testing.T) {
+	out, err := exec.Command("go", "list", "-deps", ".", "..", "../client", "../httpapi", "../mvcc", "../../raftstore").Output()
+	if err != nil || !bytes.Contains(out, []byte("pebble")) {
+		t.Fatalf("go list: %v, %s", err, out)
+	}
+	for name := range strings.Lines(string(out)) {
+		if strings.Contains(name, "grpc") || strings.Contains(name, "go.etcd.io/etcd") {
+			t.Errorf("they import %s", strings.TrimSpace(name))
+		}
+	}
+}
