@@ -35,7 +35,10 @@ type Config struct {
 	// ClientCertAuth uses the common name of a verified client certificate as the user of
 	// requests without credentials.
 	ClientCertAuth bool
-	// Version is the server version in /version. Default "3.4.0".
+	// V3 serves the etcd v3 API. It gets all connections of Serve that use HTTP/2. Default: clients of that
+	// API get an error.
+	V3 V3
+	// Version is the server version in /version, unless V3 has one. Default "3.4.0".
 	Version string
 	// Metrics serves GET /metrics. Default: status 404.
 	Metrics http.Handler
@@ -146,8 +149,13 @@ func New(cfg Config) *API {
 }
 
 func (a *API) newServer(netHTTPOnly bool) *fastpath.Server {
+	var serveHTTP2 func(net.Conn)
+	if a.cfg.V3 != nil {
+		serveHTTP2 = a.cfg.V3.ServeConn
+	}
 	return fastpath.New(fastpath.Config{
-		ServeKey: a.serveFast,
+		ServeKey:   a.serveFast,
+		ServeHTTP2: serveHTTP2,
 		ServeHTTP: func(shutdown context.Context, w http.ResponseWriter, r *http.Request) {
 			a.route(w, r, shutdown)
 		},
@@ -219,6 +227,9 @@ func (a *API) Serve(ctx context.Context, l net.Listener) error { return a.ServeB
 // The first byte of a connection shows which one the client uses. If tlsConfig is nil,
 // ServeBoth serves HTTP only.
 func (a *API) ServeBoth(ctx context.Context, l net.Listener, tlsConfig *tls.Config) error {
+	if a.cfg.V3 != nil {
+		defer context.AfterFunc(ctx, a.cfg.V3.Close)()
+	}
 	return a.server.Serve(ctx, l, tlsConfig)
 }
 
@@ -268,7 +279,9 @@ func (a *API) route(w http.ResponseWriter, r *http.Request, shutdown context.Con
 		a.serveLog(w, r)
 	case under(p, profilePath) && a.cfg.Profiler != nil:
 		a.cfg.Profiler.ServeHTTP(w, r)
-	case isGRPC(r) || under(p, "/v3") || under(p, "/v3alpha") || under(p, "/v3beta"):
+	case a.cfg.V3 != nil && (isV3Path(p) || under(p, "/livez") || under(p, "/readyz")):
+		a.serveV3(w, r, shutdown)
+	case isGRPC(r) || isV3Path(p):
 		refuseV3(w, r)
 	default:
 		http.NotFound(w, r)

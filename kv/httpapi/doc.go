@@ -19,14 +19,14 @@
 //	/metrics            GET; with Config.Metrics
 //	/debug/vars         GET; with Config.Profiler also /debug/pprof
 //	/config/local/log   PUT: the log level; with Config.LogLevel
-//	/v3/... and gRPC    an error, since there is no v3 API
+//	/v3/... and gRPC    the v3 API with Config.V3, which adds /livez and /readyz; else an error
 //
 // # Compatibility
 //
 // Requests, responses, status codes and headers are the same as in etcd 3.4 with its v2 API
 // enabled, with these exceptions:
 //
-//   - /version reports 2.3.0 for the cluster, so that clients do not try the v3 API.
+//   - Without the v3 API, /version reports 2.3.0 for the cluster, so that clients do not try it.
 //   - Keys below /_strake, where package auth stores users and roles, return error 106.
 //     Watches do not report their changes.
 //   - Error 401, for a watch that starts before the history, has the additional header

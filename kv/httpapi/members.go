@@ -319,6 +319,10 @@ func (a *API) serveVersion(w http.ResponseWriter, r *http.Request) {
 		methodNotAllowed(w, "GET")
 		return
 	}
+	if a.cfg.V3 != nil && a.cfg.V3.Version() != "" {
+		writeJSON(w, http.StatusOK, fmt.Appendf(nil, `{"etcdserver":%[1]q,"etcdcluster":%[1]q,"storage":%[1]q}`, a.cfg.V3.Version()))
+		return
+	}
 	b := append([]byte(`{"etcdserver":`), appendString(nil, a.cfg.Version)...)
 	b = append(b, `,"etcdcluster":"2.3.0"}`...)
 	writeJSON(w, http.StatusOK, b)
@@ -329,6 +333,16 @@ func (a *API) serveHealth(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet {
 		methodNotAllowed(w, "GET")
 		return
+	}
+	if a.cfg.V3 != nil {
+		if alarm := a.cfg.V3.Alarmed(r.URL.Query()["exclude"]...); alarm != "" {
+			http.Error(w, `{"health":"false","reason":"ALARM `+alarm+`"}`, http.StatusServiceUnavailable)
+			return
+		}
+		if r.URL.Query().Get("serializable") == "true" { // a liveness probe, which must not need a quorum
+			writeText(w, `{"health":"true"}`)
+			return
+		}
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), healthTimeout)
 	defer cancel()

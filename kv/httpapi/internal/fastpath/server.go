@@ -21,6 +21,7 @@
 package fastpath
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -41,6 +42,9 @@ type Config struct {
 	ServeKey func(ctx, shutdown context.Context, w ResponseWriter, r Request)
 	// ServeHTTP serves all other requests.
 	ServeHTTP func(shutdown context.Context, w http.ResponseWriter, r *http.Request)
+	// ServeHTTP2 takes over each connection with HTTP/2, and returns when that has ended. Default: net/http
+	// serves them.
+	ServeHTTP2 func(net.Conn)
 	// NetHTTPOnly disables the fast path.
 	NetHTTPOnly bool
 	// ClusterID is the value of the header X-Etcd-Cluster-Id.
@@ -103,8 +107,14 @@ func (s *Server) Serve(ctx context.Context, l net.Listener, tlsConfig *tls.Confi
 		},
 	}
 	srv.Protocols.SetHTTP1(true)
-	srv.Protocols.SetHTTP2(true)
-	srv.Protocols.SetUnencryptedHTTP2(true) // for gRPC clients, which get an error
+	if s.cfg.ServeHTTP2 == nil {
+		srv.Protocols.SetHTTP2(true)
+		srv.Protocols.SetUnencryptedHTTP2(true) // for gRPC clients, which get an error
+	} else {
+		srv.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){
+			"h2": func(_ *http.Server, c *tls.Conn, _ http.Handler) { s.cfg.ServeHTTP2(c) },
+		}
+	}
 
 	ln := newListener(ctx, s, l, tlsConfig)
 	var fallback sync.WaitGroup
@@ -202,7 +212,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		_, encrypted := nc.(interface{ ConnectionState() tls.ConnectionState })
-		if encrypted || l.server.cfg.NetHTTPOnly && l.tls == nil {
+		if encrypted || l.server.cfg.NetHTTPOnly && l.tls == nil && l.server.cfg.ServeHTTP2 == nil {
 			return nc, nil
 		}
 		l.start(nc)
@@ -239,8 +249,15 @@ func (l *listener) close(nc net.Conn) {
 // tlsHandshake is the first byte of a TLS connection. HTTP never starts with it.
 const tlsHandshake = 22
 
-// moveToNetHTTP lets net/http continue a connection.
+// moveToNetHTTP lets net/http continue a connection, or Config.ServeHTTP2.
 func (l *listener) moveToNetHTTP(c *replayConn) {
+	if serve := l.server.cfg.ServeHTTP2; serve != nil && bytes.HasPrefix(c.unread, []byte("PRI ")) {
+		if c.headerDeadline = (time.Time{}); c.SetDeadline(time.Time{}) == nil {
+			serve(c)
+		}
+		l.close(c.Conn)
+		return
+	}
 	nc := net.Conn(c)
 	if l.tls != nil && len(c.unread) > 0 && c.unread[0] == tlsHandshake {
 		nc = tls.Server(c, l.tls)

@@ -1,0 +1,31 @@
+package httpapi
+
+import (
+	"context"
+	"net"
+	"net/http"
+)
+
+// V3 serves the etcd v3 API on the listeners of the v2 API. Package kv/rpc implements it.
+type V3 interface {
+	// ServeHTTP serves the paths below /v3, /v3beta, /v3alpha, /livez and /readyz.
+	http.Handler
+	// ServeConn serves gRPC on a connection with HTTP/2, until the connection ends.
+	ServeConn(net.Conn)
+	// Close ends all connections. Serve calls it when its context ends.
+	Close()
+	// Version returns the version for /version, or "" while the cluster cannot serve the API.
+	Version() string
+	// Alarmed returns the name of an alarm that is active and not excluded, or "".
+	Alarmed(excluded ...string) string
+}
+
+func isV3Path(p string) bool { return under(p, "/v3") || under(p, "/v3alpha") || under(p, "/v3beta") }
+
+// serveV3 ends a request when the server stops, because a watch may never end.
+func (a *API) serveV3(w http.ResponseWriter, r *http.Request, shutdown context.Context) {
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	defer context.AfterFunc(shutdown, cancel)()
+	a.cfg.V3.ServeHTTP(w, r.WithContext(ctx))
+}
