@@ -3,6 +3,7 @@ package auth
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -191,6 +192,13 @@ func (a *Authority) CheckAdmin(ctx context.Context, cred Credentials) error {
 		return nil
 	}
 	return ErrDenied
+}
+
+// AdminStamp reports whether a user has the role root. The stamp changes with the user's password, and
+// reveals nothing about it. Sign it into a token, so that the token ends with the password.
+func (a *Authority) AdminStamp(name string) (stamp string, isAdmin bool) {
+	user, ok := a.current.Load().account(name)
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(user.Hash))), ok && slices.Contains(user.Roles, RootRole)
 }
 
 // authenticate returns the name of the user. ok is false if the user does not exist or the

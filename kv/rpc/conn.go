@@ -1,0 +1,137 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+)
+
+// ServeConn serves gRPC on a connection until it ends, and closes it. The client must begin with the
+// preface of HTTP/2. A *tls.Conn must have completed its handshake.
+func (s *Server) ServeConn(c net.Conn) {
+	served := &conn{Conn: c, client: clientAddr{Addr: c.RemoteAddr()}, closed: make(chan struct{})}
+	defer served.Close()
+	defer context.AfterFunc(s.stopping, func() { time.AfterFunc(grace, func() { served.Close() }) })()
+	if encrypted, ok := c.(*tls.Conn); ok {
+		served.client.commonName = commonName(new(encrypted.ConnectionState()))
+	}
+	// grpc-go takes connections only from listeners.
+	_ = s.grpc.Serve(&connListener{conn: served, closed: make(chan struct{})})
+}
+
+type conn struct {
+	net.Conn
+	client clientAddr
+	once   sync.Once
+	closed chan struct{}
+}
+
+func (c *conn) RemoteAddr() net.Addr { return c.client }
+
+func (c *conn) Close() error {
+	c.once.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
+// clientAddr carries the name in a client's certificate to its calls.
+type clientAddr struct {
+	net.Addr
+	commonName string
+}
+
+func commonName(state *tls.ConnectionState) string {
+	if state == nil || len(state.VerifiedChains) == 0 {
+		return ""
+	}
+	return state.VerifiedChains[0][0].Subject.CommonName
+}
+
+func commonNameOf(ctx context.Context) string {
+	if p, ok := peer.FromContext(ctx); ok {
+		client, _ := p.Addr.(clientAddr)
+		return client.commonName
+	}
+	return ""
+}
+
+// A connListener accepts one connection, and fails when that has ended.
+type connListener struct {
+	conn     *conn
+	accepted bool
+	once     sync.Once
+	closed   chan struct{}
+}
+
+func (l *connListener) Accept() (net.Conn, error) {
+	if !l.accepted {
+		l.accepted = true
+		return l.conn, nil
+	}
+	select {
+	case <-l.conn.closed:
+	case <-l.closed:
+	}
+	return nil, io.EOF // grpc-go would retry after net.ErrClosed, which calls itself temporary
+}
+
+func (l *connListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return nil
+}
+
+func (l *connListener) Addr() net.Addr { return l.conn.LocalAddr() }
+
+// codec is the protobuf codec with a pool of its own. The pool of grpc-go takes 1 MiB for each message
+// above 32 KiB, and clears it.
+type codec struct{ pool sync.Pool }
+
+func (*codec) Name() string { return "proto" }
+
+func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return nil, fmt.Errorf("%T is no message", v)
+	}
+	size, options := proto.Size(m), proto.MarshalOptions{UseCachedSize: true}
+	if mem.IsBelowBufferPoolingThreshold(size) {
+		b, err := options.MarshalAppend(make([]byte, 0, size), m)
+		return mem.BufferSlice{mem.SliceBuffer(b)}, err
+	}
+	buffer := c.Get(size)
+	b, err := options.MarshalAppend((*buffer)[:0], m)
+	*buffer = b
+	return mem.BufferSlice{mem.NewBuffer(buffer, c)}, err
+}
+
+func (c *codec) Unmarshal(data mem.BufferSlice, v any) error {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return fmt.Errorf("%T is no message", v)
+	}
+	b := data.MaterializeToBuffer(c)
+	defer b.Free()
+	return proto.Unmarshal(b.ReadOnlyData(), m)
+}
+
+// Get and Put implement mem.BufferPool.
+func (c *codec) Get(length int) *[]byte {
+	if b, ok := c.pool.Get().(*[]byte); ok && cap(*b) >= length {
+		*b = (*b)[:length]
+		return b
+	}
+	return new(make([]byte, length, length+length/8))
+}
+
+func (c *codec) Put(b *[]byte) {
+	if cap(*b) <= 4<<20 {
+		c.pool.Put(b)
+	}
+}

@@ -1,0 +1,189 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"maps"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/crypto/bcrypt"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/strakeproject/strake/kv/auth"
+	"github.com/strakeproject/strake/kv/mvcc"
+)
+
+// A token is
+//
+//	user (base64) . time of the login (seconds since 1970) . signature (base64)
+//
+// The signature covers the hash of the user's password, and its key is the secret of the cluster. So a login
+// writes nothing, each member accepts the token, and a new password or the deletion of the user ends it.
+// Each member notes the last use on its own.
+type tokens struct {
+	mu       sync.Mutex
+	lastUse  map[string]time.Time // of valid tokens; guarded by mu
+	pruneDue time.Time
+}
+
+// use reports whether a token is still fresh, and then keeps it so.
+func (t *tokens) use(token string, issued time.Time, ttl time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	if now.After(t.pruneDue) {
+		maps.DeleteFunc(t.lastUse, func(_ string, last time.Time) bool { return now.Sub(last) > ttl })
+		t.pruneDue = now.Add(ttl)
+	}
+	if now.Sub(issued) > ttl && now.Sub(t.lastUse[token]) > ttl {
+		return false
+	}
+	if t.lastUse == nil {
+		t.lastUse = map[string]time.Time{}
+	}
+	t.lastUse[token] = now
+	return true
+}
+
+// guarded reports whether the users of the v2 API protect the v3 API.
+func (s *Server) guarded(access *mvcc.Access) bool {
+	return !access.Enabled && s.cfg.V2Auth != nil && s.cfg.V2Auth.Enabled()
+}
+
+// identify returns the store with the permissions of the sender of a call. While access control is enabled,
+// it fails for a stranger.
+func (s *Server) identify(ctx context.Context) (*mvcc.Store, error) {
+	access := s.store.Access()
+	if !access.Enabled && !s.guarded(access) {
+		return s.stranger, nil
+	}
+	name, err := s.userOf(ctx, access)
+	if err != nil && !errors.Is(err, mvcc.ErrUserEmpty) && s.cfg.Member.Status().Leader != 0 && s.store.Sync(ctx) == nil {
+		name, err = s.userOf(ctx, s.store.Access()) // the user may be new to this member
+	}
+	return s.store.As(name), err
+}
+
+func (s *Server) userOf(ctx context.Context, access *mvcc.Access) (string, error) {
+	for _, key := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
+		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 && values[0] != "" {
+			return s.verify(ctx, access, strings.TrimPrefix(values[0], "Bearer "))
+		}
+	}
+	name := commonNameOf(ctx)
+	if !s.cfg.ClientCertAuth || name == "" {
+		return "", mvcc.ErrUserEmpty
+	}
+	if _, ok := s.credential(access, name); !ok {
+		return "", mvcc.ErrPermissionDenied
+	}
+	return name, nil
+}
+
+// credential returns what the tokens of a user depend on.
+func (s *Server) credential(access *mvcc.Access, name string) (text string, exists bool) {
+	if s.guarded(access) {
+		text, exists = s.cfg.V2Auth.AdminStamp(name)
+		return "v2 " + text, exists
+	}
+	user, exists := access.Users[name]
+	return "v3 " + string(user.Hash), exists
+}
+
+func (s *Server) sign(ctx context.Context, access *mvcc.Access, name string, issued int64) (string, error) {
+	credential, exists := s.credential(access, name)
+	if !exists {
+		return "", rpctypes.ErrGRPCInvalidAuthToken
+	}
+	secret, err := s.store.Secret(ctx)
+	claims := base64.RawURLEncoding.EncodeToString([]byte(name)) + "." + strconv.FormatInt(issued, 10)
+	mac := hmac.New(sha256.New, secret)
+	fmt.Fprint(mac, claims, " ", credential)
+	return claims + "." + base64.RawURLEncoding.EncodeToString(mac.Sum(nil)), err
+}
+
+func (s *Server) verify(ctx context.Context, access *mvcc.Access, token string) (string, error) {
+	user, rest, _ := strings.Cut(token, ".")
+	number, _, _ := strings.Cut(rest, ".")
+	name, _ := base64.RawURLEncoding.DecodeString(user) // a malformed token differs from the signed one
+	issued, _ := strconv.ParseInt(number, 10, 64)
+	want, err := s.sign(ctx, access, string(name), issued)
+	if err == nil && (!hmac.Equal([]byte(token), []byte(want)) || !s.tokens.use(token, time.Unix(issued, 0), s.cfg.TokenTTL)) {
+		err = rpctypes.ErrGRPCInvalidAuthToken
+	}
+	return string(name), err
+}
+
+func (s authService) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	if err := s.store.Sync(ctx); err != nil {
+		return nil, err
+	}
+	// The token is signed first. So it is invalid if the password changes during the check.
+	access := s.store.Access()
+	guarded := s.guarded(access)
+	if !access.Enabled && !guarded {
+		return nil, rpctypes.ErrGRPCAuthNotEnabled
+	}
+	token, signErr := s.sign(ctx, access, r.Name, time.Now().Unix())
+	var err error
+	if guarded {
+		err = s.cfg.V2Auth.CheckAdmin(ctx, auth.Credentials{Given: true, Name: r.Name, Password: r.Password})
+	} else {
+		err = s.checkPassword(ctx, access.Users[r.Name].Hash, r.Password)
+	}
+	if errors.Is(err, auth.ErrDenied) {
+		return nil, rpctypes.ErrGRPCAuthFailed
+	}
+	return &pb.AuthenticateResponse{Header: s.now(), Token: token}, cmp.Or(err, signErr)
+}
+
+// checkPassword takes the same time for a user without a hash, so that it does not reveal who exists.
+func (s *Server) checkPassword(ctx context.Context, hash []byte, password string) error {
+	if len(hash) == 0 {
+		_, err := s.hashPassword(ctx, password)
+		return cmp.Or(err, auth.ErrDenied)
+	}
+	return s.withBcrypt(ctx, password, func(password []byte) error {
+		if bcrypt.CompareHashAndPassword(hash, password) != nil {
+			return auth.ErrDenied
+		}
+		return nil
+	})
+}
+
+func (s *Server) hashPassword(ctx context.Context, password string) (hash []byte, err error) {
+	err = s.withBcrypt(ctx, password, func(password []byte) (err error) {
+		hash, err = bcrypt.GenerateFromPassword(password, s.cfg.BcryptCost)
+		return err
+	})
+	return hash, err
+}
+
+// withBcrypt leaves half of the processors to other work. bcrypt uses only 72 bytes of a password.
+func (s *Server) withBcrypt(ctx context.Context, password string, run func(password []byte) error) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case s.bcrypts <- struct{}{}:
+		defer func() { <-s.bcrypts }()
+		return run([]byte(password[:min(len(password), 72)]))
+	}
+}
+
+// requireRoot checks the sender against the latest users. It needs a quorum.
+func (s *Server) requireRoot(ctx context.Context) error {
+	if err := s.store.Sync(ctx); err != nil {
+		return err
+	}
+	return storeOf(ctx).CheckRoot()
+}

@@ -1,0 +1,176 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/strakeproject/strake/kv/mvcc"
+)
+
+type watchService struct {
+	pb.UnimplementedWatchServer
+	*Server
+}
+
+// A watchStream serves one call of Watch. One goroutine handles the requests and sends all responses. So
+// no event precedes the creation of its watch, and no progress notification overtakes an event. While the
+// client does not read, that goroutine blocks and nothing is queued.
+type watchStream struct {
+	*Server
+	ctx     context.Context
+	client  pb.Watch_WatchServer
+	user    *mvcc.Store  // nil before the first watch
+	events  *mvcc.Stream // nil before the first watch
+	watches map[int64]*watchState
+	// progressWanted is set from a request for progress until all watches have caught up.
+	progressWanted bool
+}
+
+type watchState struct {
+	notify, fragment bool
+	busy             bool // it had an event since the last tick
+}
+
+// noWatch is the ID in a response that is not for one watch.
+const noWatch = -1
+
+func (s watchService) Watch(client pb.Watch_WatchServer) (err error) {
+	w := &watchStream{Server: s.Server, ctx: client.Context(), client: client, watches: map[int64]*watchState{}}
+	defer func() {
+		if w.events != nil {
+			w.events.Close()
+		}
+	}()
+	requests, ended := receive(w.ctx, client.Recv, 0)
+	for tick := time.Tick(s.cfg.ProgressInterval); err == nil; {
+		var ready <-chan struct{}
+		if w.events != nil {
+			ready = w.events.Ready()
+		}
+		select {
+		case <-w.ctx.Done():
+			return w.ctx.Err()
+		case r, ok := <-requests:
+			if ok {
+				err = w.handle(r)
+			} else if requests = nil; !errors.Is(ended(), io.EOF) { // the watches outlive the requests
+				return ended()
+			}
+		case <-ready:
+			err = w.sendEvents()
+		case <-tick:
+			err = w.notifyIdle()
+		}
+		if err == nil && w.progressWanted && len(w.watches) > 0 {
+			if revision, ok := w.events.Progress(slices.Collect(maps.Keys(w.watches))...); ok {
+				w.progressWanted, err = false, client.Send(&pb.WatchResponse{Header: s.header(revision), WatchId: noWatch})
+			}
+		}
+	}
+	return err
+}
+
+func (w *watchStream) handle(r *pb.WatchRequest) error {
+	switch cancel := r.GetCancelRequest(); {
+	case r.GetCreateRequest() != nil:
+		return w.create(r.GetCreateRequest())
+	case r.GetProgressRequest() != nil:
+		w.progressWanted = len(w.watches) > 0
+	case cancel != nil && w.watches[cancel.WatchId] != nil:
+		w.events.Cancel(cancel.WatchId)
+		delete(w.watches, cancel.WatchId)
+		return w.client.Send(&pb.WatchResponse{Header: w.now(), WatchId: cancel.WatchId, Canceled: true})
+	}
+	return nil
+}
+
+func (w *watchStream) create(r *pb.WatchCreateRequest) error {
+	var created mvcc.Changes
+	err := w.logIn()
+	if err == nil {
+		created, err = w.events.Watch(mvcc.Watch{
+			Span: mvcc.Span{Key: r.Key, End: r.RangeEnd}, From: r.StartRevision, Previous: r.PrevKv, ID: r.WatchId,
+			NoPuts:    slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT),
+			NoDeletes: slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE),
+		})
+	}
+	refusal := &pb.WatchResponse{Header: w.now(), WatchId: noWatch, Created: true, Canceled: true}
+	switch {
+	case err == nil:
+		w.watches[created.ID] = &watchState{notify: r.ProgressNotify, fragment: r.Fragment}
+		return w.client.Send(&pb.WatchResponse{Header: w.header(created.Revision), WatchId: created.ID, Created: true})
+	case errors.Is(err, mvcc.ErrClosed):
+		return err
+	case errors.Is(err, mvcc.ErrCompacted):
+		refusal.CancelReason = "etcdserver: " + err.Error()
+	case errors.Is(err, mvcc.ErrEmptyWatch), errors.Is(err, mvcc.ErrDuplicateWatch):
+		refusal.CancelReason = err.Error()
+	default:
+		refusal.CancelReason = w.toStatus(w.ctx, err).Error()
+	}
+	return w.client.Send(refusal)
+}
+
+// logIn finds the user at the first watch. The stream then outlives the token, which a client cannot renew.
+// A stranger is checked each time, because access control may have been enabled meanwhile.
+func (w *watchStream) logIn() error {
+	if w.user != nil && w.user != w.stranger {
+		return nil
+	}
+	user, err := w.identify(w.ctx)
+	if err == nil && w.user == nil {
+		w.user, w.events = user, user.NewStream()
+	}
+	return err
+}
+
+func (w *watchStream) sendEvents() error {
+	c, err := w.events.Poll(w.ctx)
+	switch {
+	case c.Compacted != 0:
+		delete(w.watches, c.ID)
+		return w.client.Send(&pb.WatchResponse{Header: w.header(0), WatchId: c.ID, Canceled: true, CompactRevision: c.Compacted})
+	case err != nil || len(c.Events) == 0:
+		return err
+	}
+	state := w.watches[c.ID]
+	state.busy = true
+	resp, size := &pb.WatchResponse{Header: w.header(c.Revision), WatchId: c.ID}, 0
+	for _, e := range c.Events {
+		event := &mvccpb.Event{Kv: fromKeyValue(e.KeyValue), PrevKv: fromKeyValue(e.Previous)}
+		if e.Deleted {
+			event.Type = mvccpb.Event_DELETE
+		}
+		if state.fragment {
+			if size += proto.Size(event); size > chunkBytes && len(resp.Events) > 0 {
+				resp.Fragment = true
+				if err := w.client.Send(resp); err != nil {
+					return err
+				}
+				resp, size = &pb.WatchResponse{Header: w.header(c.Revision), WatchId: c.ID}, proto.Size(event)
+			}
+		}
+		resp.Events = append(resp.Events, event)
+	}
+	return w.client.Send(resp)
+}
+
+func (w *watchStream) notifyIdle() error {
+	for id, state := range w.watches {
+		if revision, ok := w.events.Progress(id); ok && state.notify && !state.busy {
+			if err := w.client.Send(&pb.WatchResponse{Header: w.header(revision), WatchId: id}); err != nil {
+				return err
+			}
+		}
+		state.busy = false
+	}
+	return nil
+}
