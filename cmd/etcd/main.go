@@ -1,4 +1,4 @@
-// Command etcd runs one member of a cluster, or a proxy to one. Clients use the etcd v2 API.
+// Command etcd runs one member of a cluster, or a proxy to one. Clients use the etcd v2 or v3 API.
 //
 //	etcd --name n1 --data-dir /var/lib/etcd \
 //	  --listen-peer-urls http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380 \

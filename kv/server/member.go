@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -22,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/httpapi/apimetrics"
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/rpc"
 )
 
 const (
@@ -191,10 +193,15 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	defer authority.Close()
 	registry := memberRegistry(m)
 	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
+	c.V3.Member, c.V3.ElectionTimeout, c.V3.TempDir, c.V3.Logger = m, c.Member.ElectionTimeout, c.Member.DataDir, log
+	c.V3.V2Auth, c.V3.ClientCertAuth = authority, c.ClientTLS.ClientCertAuth
+	c.V3.MaxRequestBytes = cmp.Or(c.V3.MaxRequestBytes, int(min(c.MaxRequestBytes, 1<<30)))
+	v3 := rpc.New(c.V3)
+	defer v3.Close()
 	api := httpapi.New(httpapi.Config{
 		Store: m, Auth: authority, ClientCertAuth: c.ClientTLS.ClientCertAuth, CORS: c.CORS, HostWhitelist: c.HostWhitelist,
 		Version: version, Metrics: metrics, Profiler: c.Profiler, LogLevel: c.LogLevel, Logger: log,
-		MaxBodyBytes: c.MaxRequestBytes,
+		MaxBodyBytes: c.MaxRequestBytes, V3: v3,
 	})
 	registry.MustRegister(apimetrics.New(api))
 	g, ctx := errgroup.WithContext(ctx)
@@ -204,7 +211,9 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	}
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", metrics)
-	mux.Handle("/health", api)
+	for _, path := range []string{"/health", "/livez", "/livez/", "/readyz", "/readyz/"} {
+		mux.Handle(path, api)
+	}
 	for _, l := range ls.metrics {
 		log.Info("serving metrics", "addr", l.Addr())
 		g.Go(func() error { return serveHTTP(ctx, l, mux, log) })
@@ -213,6 +222,7 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 		select {
 		case <-m.Ready():
 			ls.info.Member = m
+			log.Info("ready to serve client requests")
 			ready(ls.info)
 		case <-ctx.Done():
 		}

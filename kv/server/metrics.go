@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/raftmetrics"
@@ -48,6 +49,7 @@ func (c etcdCollector) Collect(out chan<- prometheus.Metric) {
 	s.server(c.m)
 	s.gauge("strake_cluster_level", "Level of the cluster. Versions below it no longer start.", float64(c.m.Level()))
 	s.disk(c.m.Stats())
+	s.v3(c.m.V3().Status())
 	for _, p := range c.m.Peers() {
 		s.peer(hexID(c.m.ID()), p)
 	}
@@ -111,6 +113,17 @@ func (s scrape) disk(stats raftstore.Stats) {
 		s.histogram(name, "Time to write and sync a batch of log entries.", stats.Append)
 	}
 	s.histogram("etcd_disk_backend_commit_duration_seconds", "Time to apply a batch of log entries.", stats.Apply)
+}
+
+func (s scrape) v3(st mvcc.Status) {
+	for _, name := range []string{"etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"} {
+		s.gauge(name, "Size of the v3 keys and values, with their history.", float64(st.Bytes))
+	}
+	s.gauge("etcd_server_quota_backend_bytes", "Limit of that size.", float64(st.QuotaBytes))
+	s.gauge("etcd_debugging_mvcc_keys_total", "Keys of the v3 API.", float64(st.Keys))
+	s.gauge("etcd_debugging_mvcc_watcher_total", "Watches of the v3 API on this member.", float64(st.Watches))
+	s.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", float64(st.Revision))
+	s.gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", float64(max(st.Compacted, 0)))
 }
 
 func (s scrape) peer(self string, p httppeer.PeerStats) {

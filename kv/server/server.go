@@ -1,5 +1,5 @@
 // Package server runs all that the program etcd runs: a member or a proxy, with its listeners, TLS,
-// discovery, access control, /metrics and /health.
+// the v2 and v3 APIs, discovery, access control, /metrics and /health.
 //
 // [New] takes one [Config]. [Server.Run] serves until its context ends, and [Server.Ready] waits until
 // clients can use the server and returns its addresses. Errors and warnings name a setting by its flag
@@ -20,9 +20,10 @@ import (
 	"github.com/strakeproject/strake/kv/discovery"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/proxy"
+	"github.com/strakeproject/strake/kv/rpc"
 )
 
-// version is the etcd release whose API this server implements.
+// version is the etcd release whose v2 API this server implements.
 const version = "3.4.0"
 
 // Config configures a Server. The zero value is a cluster of one member on localhost.
@@ -53,6 +54,11 @@ type Config struct {
 	HostWhitelist []string
 	// MaxRequestBytes limits the body of a request. Default 10 MiB.
 	MaxRequestBytes int64
+
+	// V3 has the settings of the v3 API, with the defaults of [rpc.Config]. Its MaxRequestBytes defaults to
+	// the one above, if that is set. The server overwrites Member, ElectionTimeout, V2Auth, ClientCertAuth,
+	// TempDir and Logger. Member.V3 has the settings of the key space.
+	V3 rpc.Config
 
 	// Proxy makes the server forward requests to the initial cluster. A data directory that is in use
 	// keeps its role, regardless of this field. Default: the server is a member.

@@ -57,8 +57,7 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 		c, err := reload(h)
 		if err == nil {
 			c.CipherSuites = suites
-			// Offer HTTP/2, so that gRPC (v3) clients can connect and be told that only v2 is
-			// served.
+			// HTTP/2 comes last, so that only gRPC clients get it: they offer nothing else.
 			c.NextProtos = append(c.NextProtos, "h2")
 		}
 		return c, err

@@ -85,7 +85,8 @@ func (f *flags) check() (*server.Config, error) {
 		MaxRequestBytes: m.MaxRequestBytes,
 		Profiler:        f.Logging.profiler(),
 	}
-	if c.InitialCluster != "" && len(errs) == 0 {
+	errs = append(errs, f.V3.apply(cfg))
+	if c.InitialCluster != "" && cmp.Or(errs...) == nil {
 		var err error
 		cfg.Member.InitialCluster, err = member.ParseCluster(c.InitialCluster)
 		errs = append(errs, err)

@@ -16,6 +16,7 @@ import (
 type flags struct {
 	Member     memberFlags     `embed:"" group:"member"`
 	Clustering clusteringFlags `embed:"" group:"clustering"`
+	V3         v3Flags         `embed:"" group:"v3"`
 	Proxying   proxyFlags      `embed:"" group:"proxy"`
 	Security   securityFlags   `embed:"" group:"security"`
 	Logging    loggingFlags    `embed:"" group:"logging"`
@@ -113,7 +114,7 @@ const (
 	defaultClientURLs = member.DefaultClientURL + ",http://localhost:4001"
 )
 
-const description = `Run a member of a key-value cluster with the etcd v2 API, or a proxy to one.
+const description = `Run a member of a key-value cluster with the etcd v2 and v3 APIs, or a proxy for v2.
 
 Each flag --a-b can also be set by the variable ETCD_A_B or in the file of --config-file. A flag overrides the
 variable, and the variable overrides the file. Times are in milliseconds. Lists are separated by commas.
@@ -127,6 +128,7 @@ func newParser(f *flags, file *configFile, opts ...kong.Option) *kong.Kong {
 		kong.ExplicitGroups([]kong.Group{
 			{Key: "member", Title: "Member"},
 			{Key: "clustering", Title: "Clustering", Description: "A member with data ignores the flags --initial-* and --discovery*."},
+			{Key: "v3", Title: "v3 API"},
 			{Key: "proxy", Title: "Proxy"},
 			{Key: "security", Title: "Security"},
 			{Key: "logging", Title: "Logging and monitoring"},
@@ -165,12 +167,14 @@ func unknownVariables(app *kong.Application, env map[string]string) []string {
 // value.
 func isIgnored(name string) (ignored, noValue bool) {
 	switch name {
+	case "experimental-watch-progress-notify-interval":
+		return false, false
 	case
 		// etcd 0.4
 		"force", "f", "v", "vv", "vvv", "verbose", "very-verbose", "very-very-verbose", "snapshot", "strtrace",
 		// etcd 3.x: the v2 API and pre-votes are always enabled.
-		"enable-v2", "pre-vote", "initial-election-tick-advance", "enable-grpc-gateway", "enable-log-rotation",
-		"socket-reuse-port", "socket-reuse-address", "unsafe-no-fsync":
+		"enable-v2", "pre-vote", "initial-election-tick-advance", "enable-log-rotation",
+		"socket-reuse-port", "socket-reuse-address", "unsafe-no-fsync", "memory-mlock":
 		return true, true
 	case
 		// etcd 0.4
@@ -179,12 +183,11 @@ func isIgnored(name string) (ignored, noValue bool) {
 		"peer-election-timeout", "http-read-timeout", "http-write-timeout", "graphite-host", "trace", "cpuprofile",
 		// etcd 2.x
 		"max-snapshots", "max-wals", "log-package-levels",
-		// etcd 3.x: settings of the v3 API and its database.
-		"quota-backend-bytes", "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type",
-		"max-txn-ops", "max-concurrent-streams", "grpc-keepalive-min-time", "grpc-keepalive-interval",
-		"grpc-keepalive-timeout", "auto-compaction-retention", "auto-compaction-mode", "auth-token",
-		"auth-token-ttl", "bcrypt-cost", "metrics", "log-format", "log-rotation-config-json", "self-signed-cert-validity",
-		"snapshot-catchup-entries", "v2-deprecation":
+		// etcd 3.x: settings of its database and its logs.
+		"backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type", "auth-token", "metrics",
+		"log-format", "log-rotation-config-json", "self-signed-cert-validity", "snapshot-catchup-entries", "v2-deprecation",
+		"bootstrap-defrag-threshold-megabytes", "compaction-batch-limit", "compaction-sleep-interval", "downgrade-check-time",
+		"feature-gates", "max-learners", "warning-apply-duration", "warning-unary-request-duration":
 		return true, false
 	}
 	return strings.HasPrefix(name, "experimental-"), false

@@ -24,10 +24,11 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/goflags"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/rpc"
 	"github.com/strakeproject/strake/kv/server"
 )
 
-// version is the etcd release whose API this server implements.
+// version is the etcd release whose v2 API this server implements.
 const version = "3.4.0"
 
 // Main runs the program and exits.
@@ -128,5 +129,5 @@ func parseError(err error, file *configFile) (int, error) {
 // printVersion prints the four lines of etcd 3.4 and the build of Strake.
 func printVersion(w io.Writer) {
 	fmt.Fprintf(w, "etcd Version: %s\nGit SHA: %s\nGo Version: %s\nGo OS/Arch: %s/%s\n%s\n",
-		version, cmp.Or(build.Commit(), "unknown"), strings.TrimPrefix(runtime.Version(), "go"), runtime.GOOS, runtime.GOARCH, build.Line())
+		rpc.Version, cmp.Or(build.Commit(), "unknown"), strings.TrimPrefix(runtime.Version(), "go"), runtime.GOOS, runtime.GOARCH, build.Line())
 }

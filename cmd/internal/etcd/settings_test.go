@@ -66,7 +66,7 @@ func TestAValueMayBeginWithADash(t *testing.T) {
 func TestIgnoredFlagsLeaveTheOthersAlone(t *testing.T) {
 	env := map[string]string{"ETCD_ENABLE_V2": "true", "ETCD_EXPERIMENTAL_X": "1", "ETCD_NAME": "n"}
 	args := goflags.Normalize(newParser(&flags{}, &configFile{}).Model.Node, []string{
-		"-enable-v2", "--name", "a", "--quota-backend-bytes", "1", "-peers=x,y", "-f", "--pre-vote=false",
+		"-enable-v2", "--name", "a", "--snapshot-catchup-entries", "1", "-peers=x,y", "-f", "--pre-vote=false",
 		"--experimental-initial-corrupt-check", "--data-dir=d", "--max-wals", "0", "--debug",
 	})
 	rest, dropped := dropIgnored(args, env)
@@ -75,7 +75,7 @@ func TestIgnoredFlagsLeaveTheOthersAlone(t *testing.T) {
 	}
 	want := []string{
 		"--enable-v2", "--experimental-initial-corrupt-check", "--f", "--max-wals", "--peers", "--pre-vote",
-		"--quota-backend-bytes", "ETCD_ENABLE_V2", "ETCD_EXPERIMENTAL_X",
+		"--snapshot-catchup-entries", "ETCD_ENABLE_V2", "ETCD_EXPERIMENTAL_X",
 	}
 	if !slices.Equal(dropped, want) {
 		t.Errorf("dropped are %q, want %q", dropped, want)

@@ -122,7 +122,7 @@ func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
 }
 
 // etcdctl 3.4 uses the v3 API by default.
-func TestClientsOfTheV3APIGetAClearError(t *testing.T) {
+func TestEtcdctlOfEtcdUsesTheV3API(t *testing.T) {
 	bin, err := exec.LookPath("etcdctl")
 	if err != nil {
 		t.Skip("etcdctl is not on PATH")
@@ -137,13 +137,14 @@ func TestClientsOfTheV3APIGetAClearError(t *testing.T) {
 		s := launch(t, nil, settings, slices.Concat(anyPort(scheme), quick(), []string{
 			"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--cert-file", cert, "--key-file", key,
 		})...).await(t)
-		for _, args := range [][]string{{"put", "a", "1"}, {"watch", "a"}} {
+		for _, step := range [][]string{{"OK\n", "put", "a", "1"}, {"a\n1\n", "get", "a"}, {"1\n", "del", "a"}, {"", "alarm", "list"}} {
+			want, args := step[0], step[1:]
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			cmd := exec.CommandContext(ctx, bin, append([]string{"--endpoints", s.url, "--cacert", ca.File(), "--dial-timeout=30s", "--command-timeout=30s"}, args...)...)
 			cmd.Env = append(os.Environ(), "ETCDCTL_API=3")
 			out, err := cmd.CombinedOutput()
-			if err == nil || !strings.Contains(string(out), "this server speaks the etcd v2 API only") {
-				t.Errorf("etcdctl %v over %s: %v, %s, want the reason", args, scheme, err, out)
+			if err != nil || string(out) != want {
+				t.Errorf("etcdctl %v over %s: %v, %q, want %q", args, scheme, err, out, want)
 			}
 			cancel()
 		}
