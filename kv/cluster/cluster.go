@@ -43,6 +43,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/raftstore"
 )
@@ -115,6 +116,7 @@ func (c Config) member(self trust.Machine) member.Config {
 		Name: self.Name, DataDir: c.dataDir(), AdvertisePeerURLs: c.peerURLs(self),
 		AdvertiseClientURLs: []string{c.gatewayURL(self.Addr)}, Logger: c.Logger,
 		CacheBytes: 4 << 20, LogRetainBytes: 8 << 20, // the memory of these machines is for their units
+		V3: mvcc.Config{Retention: v3Retention},
 		// Heartbeats are most of the work of an idle machine.
 		HeartbeatInterval: c.Scale(DefaultElectionTimeout) / 5, ElectionTimeout: c.Scale(DefaultElectionTimeout),
 	}

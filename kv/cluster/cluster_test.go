@@ -26,6 +26,10 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -280,9 +284,20 @@ func TestTheGatewayServesOnlyTheGivenUsers(t *testing.T) {
 			t.Errorf("health of %s: got %v, want %v", m.self.Name, got, want)
 		}
 	}
-	refused, _ := gateway(must(net.Listen("tcp", "127.0.0.1:0")), os.Getuid()+1)
+	refused, refusedURL := gateway(must(net.Listen("tcp", "127.0.0.1:0")), os.Getuid()+1)
 	if _, err := refused.Get(ctx, "/a b", kv.GetOptions{}); err == nil || !strings.Contains(err.Error(), "may not use the store") {
 		t.Errorf("read by another user: got %v", err)
+	}
+
+	putV3 := func(url string) error {
+		conn := must(grpc.NewClient(strings.TrimPrefix(url, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials())))
+		defer conn.Close()
+		_, err := etcdserverpb.NewKVClient(conn).Put(ctx, &etcdserverpb.PutRequest{Key: []byte("a")})
+		return err
+	}
+	must(0, a.Member().WaitLevel(ctx, kv.V3Level))
+	if own, foreign := putV3(url), putV3(refusedURL); own != nil || foreign == nil || a.Member().V3().Revision() != 2 {
+		t.Errorf("over gRPC: got %v, and %v for another user, want only one write", own, foreign)
 	}
 }
 

@@ -37,8 +37,8 @@ func (c Config) gatewayURL(member netip.Addr) string {
 	return "http://" + c.clientAddr(netip.MustParseAddr("127.0.0.1")) + memberPath + member.String()
 }
 
-// ServeGateway serves the etcd v2 API without TLS to the programs of this machine, until ctx ends. It
-// forwards the requests to a member. The listener should be at 127.0.0.1 and Config.ClientPort.
+// ServeGateway serves the etcd v2 and v3 APIs without TLS to the programs of this machine, until ctx ends.
+// It forwards the requests to a member. The listener should be at 127.0.0.1 and Config.ClientPort.
 //
 // A client can change everything, including the list of machines. So the gateway refuses all
 // processes except those of the given user IDs.
@@ -56,6 +56,12 @@ func (n *Node) ServeGateway(ctx context.Context, l net.Listener, users []uint32)
 	n.serve(ctx, l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := checkClient(r, users); err != nil {
 			refuse(w, http.StatusForbidden, err)
+			return
+		}
+		if startsHTTP2(r) {
+			if err := n.forwardGRPC(ctx, w); err != nil {
+				refuse(w, http.StatusBadGateway, err)
+			}
 			return
 		}
 		if !n.canServe(r) {
@@ -130,7 +136,7 @@ func (n *Node) dialMember(ctx context.Context, network, address string) (net.Con
 
 // checkClient refuses other users, and the requests that a web site can make a browser send.
 func checkClient(r *http.Request, users []uint32) error {
-	if host := (&url.URL{Host: r.Host}).Hostname(); r.Header.Get("Origin") != "" || host != "localhost" && net.ParseIP(host) == nil {
+	if host := (&url.URL{Host: r.Host}).Hostname(); r.Header.Get("Origin") != "" || host != "localhost" && net.ParseIP(host) == nil && !startsHTTP2(r) {
 		return errors.New("the store refuses requests with an Origin, or with a Host other than localhost or an address")
 	}
 	client, err := netip.ParseAddrPort(r.RemoteAddr)

@@ -127,7 +127,7 @@ func (n *Node) removeMember(ctx context.Context, m Member) error {
 	return fmt.Errorf("remove the member at %s: %w", m.PeerURLs[0], err)
 }
 
-// guardedMember applies checkRemoval to the clients of the v2 API.
+// guardedMember applies checkRemoval to the clients of the v2 and v3 APIs.
 type guardedMember struct {
 	*member.Member
 	node *Node

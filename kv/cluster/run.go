@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/rpc"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -308,7 +309,9 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	if err != nil {
 		return err
 	}
-	clients, err := tls.Listen("tcp", c.cfg.clientAddr(self.Addr), c.id.Server(tls.RequireAndVerifyClientCert))
+	settings := c.id.Server(tls.RequireAndVerifyClientCert)
+	settings.NextProtos = []string{"http/1.1", http2Protocol}
+	clients, err := tls.Listen("tcp", c.cfg.clientAddr(self.Addr), settings)
 	if err != nil {
 		return err
 	}
@@ -321,7 +324,9 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 		return err
 	}
 
-	api := httpapi.New(httpapi.Config{Store: guardedMember{local.Member, c.Node}, Logger: c.cfg.Logger})
+	guarded := guardedMember{local.Member, c.Node}
+	v3 := rpc.New(rpc.Config{Member: guarded, ElectionTimeout: cfg.ElectionTimeout, TempDir: c.cfg.Dir, Logger: c.cfg.Logger})
+	api := httpapi.New(httpapi.Config{Store: guarded, V3: v3, Logger: c.cfg.Logger})
 	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
 		case path != membersPath && path != backupPath:
@@ -335,7 +340,14 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 		}
 	}))
 	ctx, local.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	local.tasks.Go(func() { c.serve(ctx, clients, handler) })
+	local.tasks.Go(func() {
+		defer v3.Close()
+		server := c.newServer(handler)
+		server.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){
+			http2Protocol: func(_ *http.Server, conn *tls.Conn, _ http.Handler) { c.serveGRPC(v3, conn) },
+		}
+		c.runServer(ctx, clients, server)
+	})
 	// This needs no quorum. The quorum may depend on a machine that only the member's data lists.
 	local.tasks.Go(func() { c.id.Follow(ctx, local.Member, c.cfg.Logger) })
 	local.tasks.Go(func() { c.maintain(ctx, local.Member) })
@@ -387,10 +399,20 @@ func (m *localMember) renewLease(ctx context.Context, ttl time.Duration) error {
 
 // serve serves HTTP until ctx ends.
 func (n *Node) serve(ctx context.Context, l net.Listener, handler http.Handler) {
+	n.runServer(ctx, l, n.newServer(handler))
+}
+
+func (n *Node) newServer(handler http.Handler) *http.Server {
 	server := &http.Server{
-		Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute,
+		Protocols: new(http.Protocols),
+		Handler:   handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute,
 		ErrorLog: slog.NewLogLogger(n.cfg.Logger.Handler(), slog.LevelDebug),
 	}
+	server.Protocols.SetHTTP1(true)
+	return server
+}
+
+func (n *Node) runServer(ctx context.Context, l net.Listener, server *http.Server) {
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	if err := server.Serve(l); ctx.Err() == nil {
 		n.cfg.Logger.Error("listener failed", "addr", l.Addr(), "err", err)

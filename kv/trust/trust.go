@@ -48,6 +48,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -233,8 +234,8 @@ func (id *Identity) Server(auth tls.ClientAuthType) *tls.Config {
 }
 
 // Require responds with status 403 to all clients except the machines of the cluster. It checks each
-// request, so a revocation also applies to open connections. It cancels the running GET requests of a
-// revoked machine, because a watch may never end.
+// request, so a revocation also applies to open connections. It cancels the running GET and v3 requests
+// of a revoked machine, because a watch may never end.
 func (id *Identity) Require(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		changed := id.Changed()
@@ -244,7 +245,7 @@ func (id *Identity) Require(next http.Handler) http.Handler {
 		}
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
-		if r.Method == http.MethodGet {
+		if r.Method == http.MethodGet || strings.HasPrefix(r.URL.Path, "/v3") {
 			go func() {
 				defer cancel()
 				for trusted := true; trusted; trusted = id.Verify(*r.TLS) == nil {
