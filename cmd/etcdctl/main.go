@@ -5,6 +5,7 @@
 //	etcdctl watch /config/app --forever
 //
 // Commands, flags, output and exit statuses are those of etcdctl 3.4 with ETCDCTL_API=2.
+// With ETCDCTL_API=3 it has the commands get, put, del, watch, endpoint and snapshot of the v3 API.
 package main
 
 import "github.com/strakeproject/strake/cmd/internal/etcdctl"

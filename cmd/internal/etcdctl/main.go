@@ -71,6 +71,9 @@ func Main() { os.Exit(run(os.Args[1:])) }
 // run runs a command line and returns the exit status.
 func run(args []string) int {
 	a := &app{stdin: bufio.NewReader(os.Stdin), terminal: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}
+	if os.Getenv("ETCDCTL_API") == "3" {
+		return runV3(a, args)
+	}
 	var c cli
 	parser, err := kong.New(&c,
 		kong.Name("etcdctl"),
