@@ -1,0 +1,7 @@
+// Package clientv3test checks the v3 API with the real clients of etcd, and against etcd itself. It is a
+// module of its own, so that importers of Strake inherit none of these dependencies.
+//
+// The tests with Patroni and Kubernetes skip unless these programs are on PATH. To compare the speed:
+//
+//	go test -run - -bench . -count 5
+package clientv3test
