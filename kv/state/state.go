@@ -134,12 +134,12 @@ func (m *Machine) use(dir string) error {
 		return err
 	}
 	for i, s := range m.sections {
-		switch err := db.failure.or(s.Load(db, meta)); {
+		switch err := s.Load(db, meta); {
 		case err != nil && i == 0:
-			return errors.Join(err, db.Close())
+			return errors.Join(db.failure.or(err), db.Close())
 		case err != nil:
 			m.partial = db
-			return err
+			return db.failure.or(err)
 		}
 	}
 	m.db, m.meta = db, meta
