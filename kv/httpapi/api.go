@@ -35,8 +35,7 @@ type Config struct {
 	// ClientCertAuth uses the common name of a verified client certificate as the user of
 	// requests without credentials.
 	ClientCertAuth bool
-	// V3 serves the etcd v3 API. It gets all connections of Serve that use HTTP/2. Default: clients of that
-	// API get an error.
+	// V3 serves the etcd v3 API. Default: clients of that API get an error.
 	V3 V3
 	// Version is the server version in /version, unless V3 has one. Default "3.4.0".
 	Version string
@@ -149,7 +148,7 @@ func New(cfg Config) *API {
 }
 
 func (a *API) newServer(netHTTPOnly bool) *fastpath.Server {
-	var serveHTTP2 func(net.Conn)
+	var serveHTTP2 func(net.Conn, *http.Server)
 	if a.cfg.V3 != nil {
 		serveHTTP2 = a.cfg.V3.ServeConn
 	}

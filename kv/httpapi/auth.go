@@ -50,10 +50,12 @@ func (a *API) checkKey(ctx context.Context, r *keyRequest, key string) error {
 // admit reports whether a request may use an API that requires root. If not, it responds with
 // the error.
 func (a *API) admit(w http.ResponseWriter, r *http.Request) bool {
-	if !a.authEnabled() {
-		return true
+	var err error
+	if a.authEnabled() {
+		err = a.cfg.Auth.CheckAdmin(r.Context(), a.credentials(r))
+	} else if a.cfg.V3 != nil {
+		err = a.cfg.V3.CheckAdmin(r.Context(), a.credentials(r))
 	}
-	err := a.cfg.Auth.CheckAdmin(r.Context(), a.credentials(r))
 	switch {
 	case err == nil:
 		return true

@@ -21,7 +21,7 @@ const leasesPath = "/v2/leases"
 //	PUT    /v2/leases/ID            KeepAlive
 //	DELETE /v2/leases/ID            Revoke
 func (a *API) serveLeases(w http.ResponseWriter, r *http.Request, store kv.Leaser) {
-	if !a.admit(w, r) {
+	if a.authEnabled() && !a.admit(w, r) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.RequestTimeout)

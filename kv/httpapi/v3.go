@@ -4,14 +4,20 @@ import (
 	"context"
 	"net"
 	"net/http"
+
+	"github.com/strakeproject/strake/kv/auth"
 )
 
 // V3 serves the etcd v3 API on the listeners of the v2 API. Package kv/rpc implements it.
 type V3 interface {
 	// ServeHTTP serves the paths below /v3, /v3beta, /v3alpha, /livez and /readyz.
 	http.Handler
-	// ServeConn serves gRPC on a connection with HTTP/2, until the connection ends.
-	ServeConn(net.Conn)
+	// ServeConn serves a connection with HTTP/2 until it ends. It passes clients without gRPC to the handler
+	// of others.
+	ServeConn(c net.Conn, others *http.Server)
+	// CheckAdmin decides who may change members and v2 users while the v2 API has no authentication. Its
+	// errors are those of [auth.Authority.CheckAdmin].
+	CheckAdmin(context.Context, auth.Credentials) error
 	// Close ends all connections. Serve calls it when its context ends.
 	Close()
 	// Version returns the version for /version, or "" while the cluster cannot serve the API.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"sync"
 	"time"
 
@@ -14,12 +15,25 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ServeConn serves gRPC on a connection until it ends, and closes it. The client must begin with the
-// preface of HTTP/2. A *tls.Conn must have completed its handshake.
-func (s *Server) ServeConn(c net.Conn) {
+// ServeConn serves a connection with HTTP/2 until it ends, and closes it. A *tls.Conn must have completed its
+// handshake. If the first request is not gRPC, the connection gets the handler and the limits of others. If
+// others is nil, all requests must be gRPC.
+func (s *Server) ServeConn(c net.Conn, others *http.Server) {
+	defer c.Close()
+	defer context.AfterFunc(s.stopping, func() { time.AfterFunc(grace, func() { c.Close() }) })()
 	served := &conn{Conn: c, client: clientAddr{Addr: c.RemoteAddr()}, closed: make(chan struct{})}
-	defer served.Close()
-	defer context.AfterFunc(s.stopping, func() { time.AfterFunc(grace, func() { served.Close() }) })()
+	if others != nil {
+		again, isGRPC, err := findProtocol(c)
+		switch {
+		case err != nil:
+			s.cfg.Logger.Debug("closing a connection with HTTP/2 before its first request", "client", c.RemoteAddr(), "err", err)
+			return
+		case !isGRPC:
+			serveOthers(again, others)
+			return
+		}
+		served.Conn = again
+	}
 	if encrypted, ok := c.(*tls.Conn); ok {
 		served.client.commonName = commonName(new(encrypted.ConnectionState()))
 	}

@@ -187,3 +187,22 @@ func (s *Server) requireRoot(ctx context.Context) error {
 	}
 	return storeOf(ctx).CheckRoot()
 }
+
+// CheckAdmin keeps the v2 API from being a way around the users of v3: a stranger could add a member, and so
+// get all keys. While access control is enabled, it returns auth.ErrDenied for all but the role root.
+func (s *Server) CheckAdmin(ctx context.Context, cred auth.Credentials) error {
+	access, name := s.store.Access(), cred.CommonName
+	if !access.Enabled {
+		return nil
+	}
+	if cred.Given {
+		name = cred.Name
+		if err := s.checkPassword(ctx, access.Users[name].Hash, cred.Password); err != nil {
+			return err
+		}
+	}
+	if s.store.As(name).CheckRoot() != nil {
+		return auth.ErrDenied
+	}
+	return nil
+}

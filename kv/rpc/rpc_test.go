@@ -165,6 +165,47 @@ func TestTheUsersOfV2ProtectV3(t *testing.T) {
 	wantError(t, "a token of the old password", failure(s.Put(root, &pb.PutRequest{Key: []byte("a")})), rpctypes.ErrGRPCInvalidAuthToken)
 }
 
+func TestTheUsersOfV3ProtectTheMembersInV2(t *testing.T) {
+	s, ctx := start(t, nil), t.Context()
+	users := pb.NewAuthClient(s)
+	for _, name := range []string{"root", "app"} {
+		must(users.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Password: "secret"}))
+	}
+	must(users.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}))
+	must(users.AuthEnable(ctx, &pb.AuthEnableRequest{}))
+	for _, c := range [][4]string{
+		{"POST", "/v2/members", `{"peerURLs":["http://127.0.0.1:1"]}`, "201"},
+		{"PUT", "/v2/auth/users/root", `{"user":"root","password":"new"}`, "201"},
+	} {
+		for _, user := range []string{"", "app:secret@", "root:wrong@", "root:secret@"} {
+			r := must(http.NewRequestWithContext(ctx, c[0], strings.Replace(s.url, "//", "//"+user, 1)+c[1], strings.NewReader(c[2])))
+			r.Header.Set("Content-Type", "application/json")
+			want := map[bool]string{true: c[3], false: "401"}[user == "root:secret@"]
+			if got := text(must(http.DefaultClient.Do(r))); !strings.HasPrefix(got, want) {
+				t.Errorf("%s as %q: got %s, want %s", c[1], user, got, want)
+			}
+		}
+	}
+}
+
+func TestClientsWithoutGRPCMayUseHTTP2(t *testing.T) {
+	s := start(t, nil)
+	transport := &http.Transport{Protocols: new(http.Protocols)}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	defer transport.CloseIdleConnections()
+	client := http.Client{Transport: transport}
+	for range 2 { // the first body is larger than the window of a new connection
+		r := must(http.NewRequestWithContext(t.Context(), "PUT", s.url+"/v2/keys/a", strings.NewReader("value="+strings.Repeat("x", 200_000)+"y")))
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		if resp := must(client.Do(r)); resp.ProtoMajor != 2 || !strings.Contains(text(resp), `xy"`) {
+			t.Errorf("got %s %s, want HTTP/2 and the value", resp.Proto, resp.Status)
+		}
+	}
+	if got := text(must(client.Post(s.url+"/v3/kv/put", "", strings.NewReader(`{"key":"YQ=="}`)))); !strings.HasPrefix(got, "200") {
+		t.Errorf("a put through the gateway: got %s", got)
+	}
+}
+
 func TestProgressFollowsAllEventsOfASlowClient(t *testing.T) {
 	s, ctx := start(t, nil), t.Context()
 	stream := must(pb.NewWatchClient(s).Watch(ctx))

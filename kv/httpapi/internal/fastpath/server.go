@@ -42,9 +42,9 @@ type Config struct {
 	ServeKey func(ctx, shutdown context.Context, w ResponseWriter, r Request)
 	// ServeHTTP serves all other requests.
 	ServeHTTP func(shutdown context.Context, w http.ResponseWriter, r *http.Request)
-	// ServeHTTP2 takes over each connection with HTTP/2, and returns when that has ended. Default: net/http
-	// serves them.
-	ServeHTTP2 func(net.Conn)
+	// ServeHTTP2 takes over each connection with HTTP/2, and returns when that has ended. It gets the server
+	// of the other requests. Default: net/http serves them.
+	ServeHTTP2 func(net.Conn, *http.Server)
 	// NetHTTPOnly disables the fast path.
 	NetHTTPOnly bool
 	// ClusterID is the value of the header X-Etcd-Cluster-Id.
@@ -112,11 +112,12 @@ func (s *Server) Serve(ctx context.Context, l net.Listener, tlsConfig *tls.Confi
 		srv.Protocols.SetUnencryptedHTTP2(true) // for gRPC clients, which get an error
 	} else {
 		srv.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){
-			"h2": func(_ *http.Server, c *tls.Conn, _ http.Handler) { s.cfg.ServeHTTP2(c) },
+			"h2": func(_ *http.Server, c *tls.Conn, _ http.Handler) { s.cfg.ServeHTTP2(c, srv) },
 		}
 	}
 
 	ln := newListener(ctx, s, l, tlsConfig)
+	ln.netHTTP = srv
 	var fallback sync.WaitGroup
 	fallback.Go(func() { _ = srv.Serve(ln.fallback) }) // returns when srv is closed
 	shutdown := make(chan struct{})
@@ -177,6 +178,7 @@ func (s *Server) now() string {
 type listener struct {
 	net.Listener
 	server   *Server
+	netHTTP  *http.Server
 	tls      *tls.Config     // for clients that use TLS on a plain listener; nil: not allowed
 	shutdown context.Context // ends watches
 	ctx      context.Context // parent of the contexts of all connections
@@ -253,7 +255,7 @@ const tlsHandshake = 22
 func (l *listener) moveToNetHTTP(c *replayConn) {
 	if serve := l.server.cfg.ServeHTTP2; serve != nil && bytes.HasPrefix(c.unread, []byte("PRI ")) {
 		if c.headerDeadline = (time.Time{}); c.SetDeadline(time.Time{}) == nil {
-			serve(c)
+			serve(c, l.netHTTP)
 		}
 		l.close(c.Conn)
 		return
