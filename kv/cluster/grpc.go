@@ -11,8 +11,12 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/rpc"
 )
 
@@ -22,6 +26,11 @@ const v3Retention = 24 * time.Hour
 
 // http2Protocol is the name of HTTP/2 in a TLS handshake. Only gRPC uses it.
 const http2Protocol = "h2"
+
+// v3ForMachines lets the machines change the members, whatever users the v3 API has.
+type v3ForMachines struct{ *rpc.Server }
+
+func (v3ForMachines) CheckAdmin(context.Context, auth.Credentials) error { return nil }
 
 // serveGRPC serves the connection of a machine, until the connection ends or the machine is revoked.
 func (n *Node) serveGRPC(v3 *rpc.Server, c *tls.Conn) {
@@ -37,7 +46,7 @@ func (n *Node) serveGRPC(v3 *rpc.Server, c *tls.Conn) {
 			}
 		}
 	}()
-	v3.ServeConn(c)
+	v3.ServeConn(c, nil)
 }
 
 // startsHTTP2 reports whether a request is the first part of the preface of HTTP/2.
@@ -69,6 +78,12 @@ func (n *Node) forwardGRPC(ctx context.Context, w http.ResponseWriter) error {
 func (n *Node) dialGRPC(ctx context.Context) (net.Conn, error) {
 	d := tls.Dialer{NetDialer: n.cfg.dialer(), Config: n.id.Client()}
 	d.Config.NextProtos = []string{http2Protocol}
+	// Keep-alives do not notice a dead machine while a request is on its way, and the client has no other endpoint.
+	limit := int(n.cfg.Scale(requestTimeout).Milliseconds())
+	d.NetDialer.Control = func(_, _ string, socket syscall.RawConn) (err error) {
+		failure := socket.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, limit) })
+		return errors.Join(failure, err)
+	}
 	var errs []error
 	for _, endpoint := range n.client.Endpoints() {
 		conn, err := d.DialContext(ctx, "tcp", strings.TrimPrefix(endpoint, "https://"))

@@ -326,7 +326,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 
 	guarded := guardedMember{local.Member, c.Node}
 	v3 := rpc.New(rpc.Config{Member: guarded, ElectionTimeout: cfg.ElectionTimeout, TempDir: c.cfg.Dir, Logger: c.cfg.Logger})
-	api := httpapi.New(httpapi.Config{Store: guarded, V3: v3, Logger: c.cfg.Logger})
+	api := httpapi.New(httpapi.Config{Store: guarded, V3: v3ForMachines{v3}, Logger: c.cfg.Logger})
 	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
 		case path != membersPath && path != backupPath:
