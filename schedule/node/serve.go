@@ -82,7 +82,7 @@ func (n *Node) ownReport() Report {
 	n.mu.Unlock()
 	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {
-		r.Applied = m.Status().Applied
+		r.Applied, r.V3 = m.Status().Applied, new(m.V3().Status())
 	}
 	if err := n.cluster.Err(); err != nil {
 		r.Failures[partStore] = err.Error()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
@@ -81,6 +82,8 @@ type Report struct {
 	Alerts *AlertReport `json:",omitempty"`
 	// Traffic is nil without Config.Services. Its problems are not in Failures, either.
 	Traffic *TrafficReport `json:",omitempty"`
+	// V3 is nil on a spare. Its alarms are not in Failures, either.
+	V3 *mvcc.Status `json:",omitempty"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -134,7 +137,9 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	}
 	problems, warnings := s.OSFindings()
 	unserved, risks := s.judgeServices(time.Now())
-	s.Problems, s.Warnings = slices.Concat(s.problems(), problems, unserved), slices.Concat(s.warnings(), s.rebootWarnings(), warnings, risks)
+	alarms, filling := s.judgeV3()
+	s.Problems = slices.Concat(s.problems(), problems, unserved, alarms)
+	s.Warnings = slices.Concat(s.warnings(), s.rebootWarnings(), warnings, risks, filling)
 	return s, ctx.Err()
 }
 
