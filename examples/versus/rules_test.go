@@ -71,11 +71,12 @@ func rules() []*rule {
 		},
 		{
 			name:    "version",
-			reason:  "each server reports its own version, and Strake has no v3 API",
+			reason:  "each server reports its own version",
 			applies: func(q step) bool { return q.method == http.MethodGet && q.target == "/version" },
 			change: func(_ step, a, b *answer) bool {
 				a.body = strings.Replace(a.body, `"etcdserver":"3.4.23","etcdcluster":"3.4.0"`, `VERSIONS`, 1)
-				b.body = strings.Replace(b.body, `"etcdserver":"3.4.0","etcdcluster":"2.3.0"`, `VERSIONS`, 1)
+				b.body = strings.Replace(b.body, `"etcdserver":"3.4.0","etcdcluster":"2.3.0"`, `VERSIONS`, 1) // until the level rises
+				b.body = strings.Replace(b.body, `"etcdserver":"3.7.0","etcdcluster":"3.7.0","storage":"3.7.0"`, `VERSIONS`, 1)
 				a.header.Del("Content-Length")
 				b.header.Del("Content-Length")
 				return true
