@@ -1,8 +1,11 @@
 package clientv3test
 
 import (
+	"crypto/rand"
+	"encoding/base64"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -10,10 +13,19 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
-var value = strings.Repeat("0123456789abcdef", 16)
+var value = base64.StdEncoding.EncodeToString(randomBytes(192))
+
+func randomBytes(n int) []byte {
+	b := make([]byte, n)
+	rand.Read(b)
+	return b
+}
 
 func benchKey(i int) string { return fmt.Sprintf("/registry/pods/%07d", i) }
 
@@ -21,7 +33,7 @@ func fill(b *testing.B, c *clientv3.Client, keys int) {
 	for first := 0; first < keys; first += 100 {
 		var ops []clientv3.Op
 		for i := range 100 {
-			ops = append(ops, clientv3.OpPut(benchKey(first+i), value))
+			ops = append(ops, clientv3.OpPut(benchKey(first+i), string(randomBytes(len(value)))))
 		}
 		must(c.Txn(b.Context()).Then(ops...).Commit())
 	}
@@ -34,42 +46,87 @@ func (n *node) usage() (cpu time.Duration, mib float64) {
 	return time.Duration(field(14)+field(15)) * 10 * time.Millisecond, float64(field(24)*os.Getpagesize()) / (1 << 20)
 }
 
-// BenchmarkRequests runs each load on Strake and then on etcd. Both have one member and 10,000 keys.
+// load sends requests from many goroutines for half a second. It returns their rate, and the processor time
+// that the nodes have used for each, in microseconds.
+func load(nodes []*node, conns []pb.KVClient, clients int, send func(pb.KVClient, int)) (rate, cpu float64) {
+	used := func() (sum time.Duration) {
+		for _, n := range nodes {
+			cpu, _ := n.usage()
+			sum += cpu
+		}
+		return sum
+	}
+	before, start := used(), time.Now()
+	var sent atomic.Int64
+	var all sync.WaitGroup
+	for client := range clients {
+		all.Go(func() {
+			for time.Since(start) < 500*time.Millisecond {
+				send(conns[client%len(conns)], int(sent.Add(1)))
+			}
+		})
+	}
+	all.Wait()
+	n := float64(sent.Load())
+	return n / time.Since(start).Seconds(), float64((used() - before).Microseconds()) / n
+}
+
+func median(values []float64) float64 {
+	slices.Sort(values)
+	return values[len(values)/2]
+}
+
+// BenchmarkRequests runs each load on Strake and on etcd in turns, with 10,000 keys and four connections to the
+// leader. One iteration is one turn.
 func BenchmarkRequests(b *testing.B) {
 	const keys = 10_000
-	var nodes []*node
-	for _, kind := range []string{"strake", "etcd"} {
-		started, c := startCluster(b, kind, 1)
-		fill(b, c, keys)
-		nodes = append(nodes, started...)
-	}
-	put := func(i int) clientv3.Op { return clientv3.OpPut(benchKey(i), value) }
-	get := func(i int) clientv3.Op { return clientv3.OpGet(benchKey(i)) }
-	list := func(i int) clientv3.Op { return clientv3.OpGet(benchKey(i), clientv3.WithRange(benchKey(i+100))) }
-	for _, load := range []struct {
-		name    string
-		clients int
-		op      func(int) clientv3.Op
-	}{{"put", 1, put}, {"put", 64, put}, {"put", 256, put}, {"get", 1, get}, {"get", 64, get}, {"range100", 64, list}} {
-		for _, n := range nodes {
-			conns := []*clientv3.Client{n.connect(), n.connect(), n.connect(), n.connect()}
-			b.Run(fmt.Sprintf("%s/clients=%d/server=%s", load.name, load.clients, n.kind), func(b *testing.B) {
-				before, _ := n.usage()
-				var next atomic.Int64
-				var clients sync.WaitGroup
-				for client := range load.clients {
-					clients.Go(func() {
-						for i := int(next.Add(1)); i <= b.N; i = int(next.Add(1)) {
-							must(conns[client%len(conns)].Do(b.Context(), load.op(i*7919%(keys-100))))
-						}
-					})
+	ctx, kinds := b.Context(), []string{"strake", "etcd"}
+	key := func(i, offset int) []byte { return []byte(benchKey(i*7919%(keys-100) + offset)) }
+	put := func(c pb.KVClient, i int) { must(c.Put(ctx, &pb.PutRequest{Key: key(i, 0), Value: []byte(value)})) }
+	get := func(c pb.KVClient, i int) { must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0)})) }
+	list := func(c pb.KVClient, i int) { must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0), RangeEnd: key(i, 100)})) }
+	for _, size := range []int{1, 3} {
+		b.Run(fmt.Sprint("members=", size), func(b *testing.B) {
+			var nodes [2][]*node
+			var conns [2][]pb.KVClient
+			for i, kind := range kinds {
+				var c *clientv3.Client
+				nodes[i], c = startCluster(b, kind, size)
+				fill(b, c, keys)
+				for leader := leaderOf(b, c, nodes[i]); len(conns[i]) < 4; {
+					conns[i] = append(conns[i], pb.NewKVClient(leader.dial()))
 				}
-				clients.Wait()
-				after, _ := n.usage()
-				b.ReportMetric(float64(after-before)/float64(b.N), "server-ns/op")
-			})
-		}
+			}
+			for _, l := range []struct {
+				name    string
+				clients int
+				send    func(pb.KVClient, int)
+			}{{"get", 1, get}, {"get", 64, get}, {"range100", 64, list}, {"put", 1, put}, {"put", 64, put}, {"put", 256, put}} {
+				b.Run(fmt.Sprintf("%s/clients=%d", l.name, l.clients), func(b *testing.B) {
+					var rates, cpu [2][]float64
+					for turn := 0; b.Loop(); turn++ {
+						for _, i := range []int{turn % 2, 1 - turn%2} {
+							rate, used := load(nodes[i], conns[i], l.clients, l.send)
+							rates[i], cpu[i] = append(rates[i], rate), append(cpu[i], used)
+						}
+					}
+					for i, kind := range kinds {
+						b.ReportMetric(median(rates[i]), kind+"-op/s")
+						b.ReportMetric(median(cpu[i]), kind+"-µs/op")
+					}
+					b.ReportMetric(median(rates[0])/median(rates[1]), "ratio")
+					b.ReportMetric(0, "ns/op")
+				})
+			}
+		})
 	}
+}
+
+// dial returns a connection without the retries of clientv3, whose cost would hide that of the servers.
+func (n *node) dial() *grpc.ClientConn {
+	conn := must(grpc.NewClient(strings.TrimPrefix(clientURL(n.address), "http://"), grpc.WithTransportCredentials(insecure.NewCredentials())))
+	n.t.Cleanup(func() { conn.Close() })
+	return conn
 }
 
 // BenchmarkRestart measures the time from the start after a kill to the first read, with a million keys.

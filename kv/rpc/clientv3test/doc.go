@@ -3,5 +3,6 @@
 //
 // The tests with Patroni and Kubernetes skip unless these programs are on PATH. To compare the speed:
 //
-//	go test -run - -bench . -count 5
+//	go test -run - -bench Requests -benchtime 7x
+//	go test -run - -bench Restart -benchtime 3x
 package clientv3test
