@@ -20,8 +20,10 @@ type Network struct {
 	Exposed []string
 }
 
-// Domain returns the search domain of the network, below the domain of a cluster.
-func (n Network) Domain(cluster string) string { return strings.ToLower(n.Name) + ".net." + cluster }
+// Domain returns the search domain of the network, below the domain of a cluster. It has "--" for each "_".
+func (n Network) Domain(cluster string) string {
+	return podman.NetworkLabel(n.Name) + ".net." + cluster
+}
 
 // networksOf returns Profile.Networks.
 func networksOf(b podman.Bundle) (all []Network) {

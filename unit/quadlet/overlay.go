@@ -70,7 +70,7 @@ func searchDomains() []string {
 	var host []string
 	for line := range strings.Lines(string(text)) {
 		if words := strings.Fields(line); len(words) > 0 && words[0] == "search" {
-			host = slices.DeleteFunc(words[1:], func(w string) bool { return !podman.IsDomain(strings.TrimSuffix(w, ".")) })
+			host = slices.DeleteFunc(words[1:], func(w string) bool { return !podman.IsSearchDomain(strings.TrimSuffix(w, ".")) })
 		}
 	}
 	return append([]string{"dns.podman"}, host...)

@@ -127,6 +127,14 @@ var domain = regexp.MustCompile(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*$`)
 // IsDomain reports whether a text can be a part of a DNS name. Such a text needs no quotes in any syntax.
 func IsDomain(text string) bool { return len(text) <= 100 && domain.MatchString(text) }
 
+var hostName = regexp.MustCompile(`^[[:alnum:]]([[:alnum:]-]{0,61}[[:alnum:]])?(\.[[:alnum:]]([[:alnum:]-]{0,61}[[:alnum:]])?)*$`)
+
+// IsSearchDomain reports whether Podman accepts a text for --dns-search.
+func IsSearchDomain(text string) bool { return len(text) <= 100 && hostName.MatchString(text) }
+
+// NetworkLabel returns the name of a network as a part of a search domain, which must have no underscore.
+func NetworkLabel(name string) string { return strings.ReplaceAll(strings.ToLower(name), "_", "--") }
+
 // OnOverlay returns the options of a part as Podman must get them. The callback returns the search domain
 // of a network. Podman drops its default search domains if there are others, so the caller passes them.
 func (b Bundle) OnOverlay(p Part, searchDomain func(network string) string, defaults []string) []Option {
@@ -140,7 +148,7 @@ func (b Bundle) OnOverlay(p Part, searchDomain func(network string) string, defa
 		switch {
 		case a.Reach == Overlay:
 			first = append(first, searchDomain(a.Name))
-		case a.Reach == Flannel && IsDomain(a.Name): // a name that Podman knows keeps its answer
+		case a.Reach == Flannel && IsSearchDomain(NetworkLabel(a.Name)): // a name that Podman knows keeps its answer
 			last = append(last, searchDomain(a.Name))
 		}
 	}
@@ -243,8 +251,8 @@ func (b Bundle) OverlayProblems() (all []Problem) {
 				refuse(p, "Network", a.Ref, "a .kube file cannot use it, so write a .pod file")
 			case p.Get("Pod") != "":
 				refuse(p, "Network", a.Ref, "set the network in "+p.Get("Pod"))
-			case !IsDomain(a.Name):
-				add(a.file, "NetworkName", "", true, "with Driver=overlay, the name %q must be valid in DNS: set NetworkName= to at most 63 letters, digits, - and _", a.Name)
+			case !IsSearchDomain(NetworkLabel(a.Name)):
+				add(a.file, "NetworkName", "", true, "with Driver=overlay, the name %q must be valid in DNS: set NetworkName= to at most 63 letters and digits, with - and _ only between them", a.Name)
 			}
 			for _, option := range a.Options {
 				if strings.HasPrefix(option, "ip=") || strings.HasPrefix(option, "ip6=") {
