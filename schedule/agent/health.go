@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -42,8 +43,8 @@ type healthChecks struct {
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	changed chan struct{} // gets an element when a result has changed
 	running sync.WaitGroup
-	checks  map[string]*healthCheck    // by unit; owned by the reconciler
-	addr    atomic.Pointer[netip.Addr] // see registry.Machine.ServiceAddr
+	checks  map[string]*healthCheck // by unit; owned by the reconciler
+	machine atomic.Pointer[registry.Machine]
 }
 
 // healthCheck checks one process of a unit. After a restart the unit gets a new
@@ -105,10 +106,9 @@ func (h *healthChecks) checkServed(routes []unit.Route, check func(context.Conte
 	var passed time.Time
 	return func(ctx context.Context) error {
 		for _, r := range routes {
-			addr := netip.AddrPortFrom(cmp.Or(*h.addr.Load(), netip.AddrFrom4([4]byte{127, 0, 0, 1})), r.Target)
-			conn, err := h.dial(ctx, "tcp", addr.String())
+			conn, err := h.dial(ctx, "tcp", h.backendOf(r).String())
 			if err != nil {
-				return fmt.Errorf("health check failed: the unit must listen on all addresses: %w", err)
+				return fmt.Errorf("health check failed: other machines cannot connect; check the port, and listen on all addresses: %w", err)
 			}
 			conn.Close()
 		}
@@ -121,6 +121,13 @@ func (h *healthChecks) checkServed(routes []unit.Route, check func(context.Conte
 		}
 		return err
 	}
+}
+
+// backendOf returns the address to which the other machines send the connections of a route.
+func (h *healthChecks) backendOf(r unit.Route) netip.AddrPort {
+	m := *h.machine.Load()
+	own := netip.AddrPortFrom(cmp.Or(m.ServiceAddr(), netip.AddrFrom4([4]byte{127, 0, 0, 1})), r.Target)
+	return traffic.New([]registry.Service{{}}, []registry.Machine{m}, nil).Reach(registry.Backend{Machine: m.ID, Addr: own}, r.Addr)
 }
 
 // endOthers ends the checks of all units that are not loaded.

@@ -146,7 +146,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		r.secrets.addCredentials(r.desired)
 		r.addGates()
 		r.addGuards()
-		r.health.addr.Store(new(r.machine.ServiceAddr()))
+		r.health.machine.Store(new(r.machine))
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 			return retry.hash != r.desired[name].Hash || r.desired[name].paused
 		})
