@@ -90,3 +90,14 @@ func ignoredOptions(s quadlet.Source, owner string) (warnings []unit.Warning) {
 	}
 	return warnings
 }
+
+// checkAtMostOnce refuses the option where it has no effect, because the unit could then run twice. isMain is
+// false for a file that is only a part of the unit.
+func checkAtMostOnce(s quadlet.Source, owner string, isMain bool) error {
+	for i, o := range s.File.Options() {
+		if o.Name == "AtMostOnce" && (o.Section != "X-Fleet" || !isMain) {
+			return fmt.Errorf("%s: line %d: AtMostOnce= has no effect here: set it in [X-Fleet] of %s", s.Path, s.File.Line(i), owner)
+		}
+	}
+	return nil
+}

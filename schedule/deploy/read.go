@@ -131,7 +131,11 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 	}
 	for _, s := range e.Sources {
 		found := slices.Concat(s.Warnings, checkKeys(s))
-		if suffix := s.Type(); suffix == unit.Name(e.Name).Suffix() || suffix == ".service" {
+		isMain := s.Type() == unit.Name(e.Name).Suffix() || s.Type() == ".service"
+		if err := checkAtMostOnce(s, e.Name, isMain); err != nil {
+			return u, nil, err
+		}
+		if isMain {
 			_, more, err := unitfile.Read(e.Name, s.File, unitfile.Estimate)
 			if found = append(found, more...); err != nil {
 				return u, nil, fmt.Errorf("%s: %w", s.Path, err)

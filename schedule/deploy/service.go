@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -14,7 +15,14 @@ import (
 // OwnSection marks a unit that a command of strake has made: the section has the key Command. A plan never prunes it.
 const OwnSection = "X-Strake"
 
-func isOwn(u registry.Unit) bool { return u.File != nil && u.File.Value(OwnSection, "Command") != "" }
+func isOwn(u registry.Unit) bool { return commandOf(u) != "" }
+
+func commandOf(u registry.Unit) string {
+	if u.File == nil {
+		return ""
+	}
+	return u.File.Value(OwnSection, "Command")
+}
 
 // checkServices refuses the options that the registry would refuse, before the plan changes anything.
 func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
@@ -25,6 +33,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 	if err != nil {
 		return err
 	}
+	hasHTTPS := slices.ContainsFunc(slices.Collect(maps.Values(c.units)), func(u registry.Unit) bool { return commandOf(u) == "https" })
 	after := maps.Clone(c.units)
 	for _, u := range changed {
 		after[u.Name] = u
@@ -35,6 +44,13 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 			if e, ok := errors.AsType[*unit.OptionError](registry.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
 				failed = errors.Join(failed, errors.New(p.units[u.Name].warn(e.Key, "", e.Reason).String()))
 				break
+			}
+		}
+		for _, r := range u.Options.Routes {
+			if r.Addr.IsValid() && !traffic.HasSubnet(o.Machines, r.Addr) {
+				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn("Expose", r.Addr.String(), "no client can reach "+r.Addr.String()+": it is in the subnet of no machine"))
+			} else if r.Host != "" && !hasHTTPS {
+				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn("Host", "", "no client can reach the unit until you run strake https"))
 			}
 		}
 		if u.Options.AtMostOnce > 0 && len(o.Machines) == 2 {

@@ -103,11 +103,6 @@ func (s Status) https() *HTTPSConfig {
 	return nil
 }
 
-// hasSubnet reports whether a machine could hold an address.
-func (s Status) hasSubnet(addr netip.Addr) bool {
-	return len(traffic.New([]registry.Service{{}}, s.Fleet.Machines, nil).Candidates(addr)) > 0
-}
-
 // checkHTTPS returns why the proxies could not start at the addresses.
 func (s Status) checkHTTPS(addrs []netip.Addr) error {
 	var lacking []string
@@ -120,7 +115,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 		return fmt.Errorf("HAProxy is missing: install the package haproxy on %s", strings.Join(lacking, ", "))
 	}
 	for _, addr := range addrs {
-		if !s.hasSubnet(addr) {
+		if !traffic.HasSubnet(s.Fleet.Machines, addr) {
 			return fmt.Errorf("%s is in the subnet of no machine", addr)
 		}
 	}
@@ -141,8 +136,13 @@ func (s Status) judgeServices(now time.Time) (problems, warnings []Problem) {
 			s.judgeAddress(service)
 		}
 		for _, m := range s.Machines {
-			if m.Traffic != nil && m.Traffic.Problems[service.String()] != "" && service.Conflict == "" {
-				service.fail(fmt.Sprintf("%s on %s: %s", service.Frontend, m.Name, m.Traffic.Problems[service.String()]), "On that machine, see: ss -ltnp, and journalctl -u strake")
+			if m.Traffic == nil || service.Conflict != "" {
+				continue
+			}
+			if text := m.Traffic.Problems[service.String()]; text == "no backend" && service.Backends == nil {
+				service.fail(fmt.Sprintf("%s has no backend, because no instance of %s works", service.Frontend, service.Owner), "See: fleetctl list-units")
+			} else if text != "" {
+				service.fail(fmt.Sprintf("%s on %s: %s", service.Frontend, m.Name, text), "On that machine, see: ss -ltnp, and journalctl -u strake")
 			}
 		}
 		for _, p := range service.problems {
@@ -180,7 +180,7 @@ func (s Status) judgeAddress(service *ServiceStatus) {
 	case len(service.Holders) > 1:
 		service.fail(fmt.Sprintf("%s both hold the address %s", strings.Join(service.Holders, " and "), addr), "They do not hear each other. A floating address needs one Ethernet segment.")
 	case len(service.Holders) == 1:
-	case !s.hasSubnet(addr):
+	case !traffic.HasSubnet(s.Fleet.Machines, addr):
 		service.fail(fmt.Sprintf("no machine holds the address %s: it is in the subnet of no machine", addr), "Use a free address in the subnet of the machines, or a port without an address.")
 	default:
 		service.fail(fmt.Sprintf("no machine holds the address %s%s", addr, cause), "The address must be free, and outside the range of the DHCP server.")
@@ -205,6 +205,8 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 		} else {
 			warn(what+"; the old one ends "+c.Expires.Local().Format(time.DateTime), advice)
 		}
+	case c.Problem != "" && h.Email != "" && !c.Own:
+		service.fail(about+": "+c.Problem, "A new one is being ordered. Wait two minutes.")
 	case c.Problem != "":
 		service.fail(about+": "+c.Problem, setOwn)
 	case c.Expires.IsZero() && h.Email != "":

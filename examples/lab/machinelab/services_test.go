@@ -4,6 +4,7 @@ package machinelab_test
 
 import (
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -267,6 +268,9 @@ func TestTheStatusNamesWhyAServiceIsNotServed(t *testing.T) {
 $ ./strake up && systemd-run busybox httpd -f -p 2222 && mv /usr/sbin/haproxy /root
 $ eventually strake status
 ^Cluster level: [3-9]
+$ mkdir dry && cp far.service named.service dry && fleetctl apply -n dry
+far.service: line 6: no client can reach 10.78.0.1
+named.service: line 6: no client can reach the unit until you run strake https
 $ fleetctl start used far taken named
 $ eventually ! strake status
 ^Problem: no machine holds the address `+outsideAddr+`: m1 reports: .*02:00:00:00:00:01
@@ -289,6 +293,28 @@ $ curl -sk -o /dev/null -w '%{http_code}' https://`+shopName+`/absent
 $ mkdir only && mv named.service only && fleetctl apply --prune only && fleetctl cat ingress.service
 $ strake https --off && fleetctl destroy named
 $ eventually strake status && ! nft list table ip strake && ! ip -o address | grep -F `+floatingAddr)
+}
+
+func TestAnIPv6AddressNeedsAUnitThatListensThere(t *testing.T) {
+	t.Parallel()
+	r := bootRack(t, 1, calm)
+	m := r.machines[0]
+	const web = "[Container]\nImage=localhost/web\nRunInit=yes\nPublishPort=8080:80\n%s[X-Fleet]\nHealthGrace=1s\nHealthTimeout=10s\nExpose=[fd77::10]:80\n"
+	write(t, m, "/root/old/web.container", fmt.Sprintf(web, ""))
+	write(t, m, "/root/new/web.container", fmt.Sprintf(web, "Network=both.network\n"))
+	write(t, m, "/root/new/both.network", "[Network]\nIPv6=true\n")
+	transcript(t, m, `
+$ ip address add fd77::1/64 dev eth0 nodad && ./strake up
+$ eventually strake status
+^Cluster level: [3-9]
+$ ! fleetctl apply old && ! fleetctl status web.container
+other machines cannot connect.*\[fd77::1\]:8080
+$ fleetctl destroy web.container && fleetctl apply new
+$ eventually strake status`)
+	client, err := r.outside.Start(exec.Command("sh", "-ec", "ip address add fd77::fe/64 dev eth0 nodad; curl -gfs -m 5 --retry 20 --retry-all-errors --retry-delay 1 'http://[fd77::10]/cgi-bin/order'"), nil)
+	ok(t, err)
+	<-client.Done()
+	ok(t, client.Err())
 }
 
 func TestAGuardKillsContainersAndPodsWithoutTheDaemon(t *testing.T) {

@@ -134,6 +134,11 @@ func (c Candidate) handicap() (n int) {
 	return n
 }
 
+// HasSubnet reports whether one of the machines could hold an address.
+func HasSubnet(machines []registry.Machine, addr netip.Addr) bool {
+	return len(New([]registry.Service{{}}, machines, nil).Candidates(addr)) > 0
+}
+
 // Reach returns the address of a backend for the clients of a floating address. A DNAT cannot change the
 // family, so for the other family it uses the own address of the backend's machine.
 func (t Table) Reach(b registry.Backend, addr netip.Addr) netip.AddrPort {
