@@ -7,7 +7,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-const noQuorum = `The cluster has no quorum, or this machine cannot reach it. Running units keep running.
+const noQuorum = `The cluster has no quorum, or this machine cannot reach it. Units without AtMostOnce= keep running.
 Start the machines that are down. For their names and other ways out, run "strake status" or "etcdctl cluster-health".`
 
 // printLocal prints the journals that the server can read without a quorum.

@@ -71,7 +71,7 @@ func isTerminal(w io.Writer) bool {
 // failEach prints one line for each joined error, and the last log lines of failed units.
 func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 	if err != nil && ctx.Err() != nil {
-		a.note("Interrupted. The cluster goes on with the changes that it has received.")
+		a.note("Interrupted. The cluster goes on with the changes that it has received. For the rest, run the command again.")
 	}
 	if err == nil || ctx.Err() != nil {
 		return err

@@ -119,7 +119,7 @@ func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 	name := r.PathValue("unit")
 	v, status = view{Title: name, LoggedIn: p.isLoggedIn(r), Live: true}, http.StatusOK
 	if s.StoreErr != nil {
-		v.Error, status = fmt.Sprintf("The store is unavailable (%v). Running units keep running.", s.StoreErr), http.StatusServiceUnavailable
+		v.Error, status = fmt.Sprintf("The store is unavailable (%v). Units without AtMostOnce= keep running.", s.StoreErr), http.StatusServiceUnavailable
 	}
 	if name == "" {
 		v.Content = template.HTML(s.content[v.LoggedIn]())
