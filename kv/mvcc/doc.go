@@ -9,7 +9,6 @@
 //		log.Fatal(err)
 //	}
 //	defer store.Close()
-//	_, err = store.Put(ctx, mvcc.Put{Key: []byte("color"), Value: []byte("red")})
 //
 // # Revisions
 //

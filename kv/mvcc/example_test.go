@@ -9,8 +9,8 @@ import (
 )
 
 func Example() {
-	ctx := context.Background()
-	store, err := mvcc.OpenLocal(ctx, "", mvcc.Config{})
+	ctx, dir := context.Background(), "" // in memory
+	store, err := mvcc.OpenLocal(ctx, dir, mvcc.Config{})
 	if err != nil {
 		log.Fatal(err)
 	}

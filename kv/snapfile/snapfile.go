@@ -1,7 +1,7 @@
 // Package snapfile reads and writes the snapshot files of etcd 3, as "etcdctl snapshot save" makes them. It
 // is the way from etcd to Strake, and the way back:
 //
-//	err := snapfile.Read("etcd.db", snapfile.Options{}, func(d mvcc.Dump) error {
+//	err := snapfile.Read(path, snapfile.Options{}, func(d mvcc.Dump) error {
 //		return member.RestoreV3(ctx, d, member.Config{DataDir: dir})
 //	})
 //
