@@ -206,8 +206,9 @@ func (l *load) take(event string) (lost []*request) {
 
 func (l *load) wantNoLoss(event string) {
 	l.Helper()
-	if lost := l.take(event); lost != nil {
-		l.Errorf("%s: the first loss is at %s: %s: %v", event, lost[0].sent.Format(time.StampMilli), lost[0].url, lost[0].err)
+	lost := l.take(event)
+	for _, req := range lost[:min(len(lost), 20)] {
+		l.Errorf("%s: a loss at %s: %v", event, req.sent.Format(time.StampMilli), req.err)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 var (
 	soakEvents = flag.Int("soak.events", 100, "number of random events")
 	soakSeed   = flag.Uint64("soak.seed", 1, "seed of the events")
+	soakCycle  = flag.String("soak.cycle", "", "events to repeat in this order, separated by commas; default: random ones")
 )
 
 var (
@@ -60,6 +61,9 @@ func TestSoak(t *testing.T) {
 	clients, counts := s.startClients(byPort, byName), map[string]int{}
 	for n := range *soakEvents {
 		event := s.pick("power cut", "cut link", "frozen daemon", "drain", "good rollout", "bad rollout", "reboot", "update", "killed service", "blackout")
+		if cycle := strings.Split(*soakCycle, ","); *soakCycle != "" {
+			event = cycle[n%len(cycle)]
+		}
 		target := s.IntN(len(s.machines))
 		t.Logf("%s event %d: %s, m%d", time.Now().Format(time.TimeOnly), n, event, target+1)
 		s.client = s.machines[(target+1)%len(s.machines)]
@@ -69,6 +73,9 @@ func TestSoak(t *testing.T) {
 			clients.take(event)
 		} else {
 			clients.wantNoLoss(event)
+		}
+		if t.Failed() { // while the journals still have the cause
+			s.fail("after the "+event, run(t, s.client, "strake status; fleetctl events; true"))
 		}
 		counts[event]++
 	}
@@ -188,7 +195,7 @@ func (s *soak) lookUntil(what string, done func(status string, allAnswer bool) b
 
 func (s *soak) fail(reason, status string) {
 	for i, m := range s.machines {
-		log, _ := m.Run(s.Context(), "", "journalctl", "-n", "80") // the machine may be off
+		log, _ := m.Run(s.Context(), "", "sh", "-c", "journalctl -b -o short-precise -u strake -u init.scope -n 200") // the machine may be off
 		s.Logf("m%d:\n%s", i+1, log)
 	}
 	s.Fatalf("%s\n%s", reason, status)
