@@ -472,6 +472,36 @@ func TestTwoThousandBackendsFitIntoOneTransaction(t *testing.T) {
 
 // BenchmarkPort compares a balanced port with a direct connection to the same backend. Each iteration
 // measures both. The ratio is that of the median rates: 1 means that the port costs nothing.
+// A machine that boots gets the packets of clients that still know it as the holder.
+func TestAConnectionFromBeforeTheRulesHarmsNoLaterOne(t *testing.T) {
+	inBothFamilies(t, func(t *testing.T, l *lab) {
+		m, server, client := l.add(1), l.add(2), l.add(9)
+		m.publish(9999, server.at(9999)) // turns conntrack on
+		m.sh("cd /proc/sys/net; echo 1 >ipv4/ip_forward; echo 1 >ipv6/conf/all/forwarding")
+		client.pointTo(l.floating, m)
+		dial := func(timeout time.Duration) error {
+			return client.inside(func() error {
+				conn, err := (&net.Dialer{Timeout: timeout, LocalAddr: &net.TCPAddr{Port: 20000}}).Dial("tcp", l.floatingAt(80).String())
+				if err == nil {
+					conn.Close()
+				}
+				return err
+			})
+		}
+		hasEntry := func() bool {
+			return strings.Contains(m.sh("cat /proc/thread-self/net/nf_conntrack"), "sport=20000 dport=80 [UNREPLIED]")
+		}
+		if dial(200*time.Millisecond) == nil || !hasEntry() {
+			t.Fatal("the first connection has left no entry without an answer")
+		}
+		m.hold(l.floating)
+		m.run().set(l.port(remote(server.serve(8080, "a"))))
+		m.eventually(func() error { return map[bool]error{true: errors.New("the entry remains")}[hasEntry()] })
+		client.pointTo(l.floating, m)
+		client.must(dial(patience))
+	})
+}
+
 func BenchmarkPort(b *testing.B) {
 	for _, load := range []struct {
 		name, unit         string

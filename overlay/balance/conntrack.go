@@ -29,8 +29,9 @@ type tuple struct{ from, to netip.AddrPort }
 
 // These constants are from the kernel's nfnetlink_conntrack.h and nf_conntrack_common.h.
 const (
-	ctaMarkMask  = 21
-	ipsSeenReply = 2
+	ctaMarkMask   = 21
+	ctaStatusMask = 26
+	ipsSeenReply  = 2
 )
 
 func (f flow) isOpen() bool {
@@ -42,6 +43,14 @@ func balancedFlows(ctx context.Context, f family) ([]flow, error) {
 	return conntrack(ctx, f, nl.IPCTNL_MSG_CT_GET, netlink.Dump, func(e *netlink.AttributeEncoder) {
 		e.Uint32(nl.CTA_MARK, markBalanced)
 		e.Uint32(ctaMarkMask, markBalanced)
+	})
+}
+
+// unansweredFlows returns the connections without an answer. Before Linux 5.15 it also returns all others.
+func unansweredFlows(ctx context.Context, f family) ([]flow, error) {
+	return conntrack(ctx, f, nl.IPCTNL_MSG_CT_GET, netlink.Dump, func(e *netlink.AttributeEncoder) {
+		e.Uint32(nl.CTA_STATUS, 0)
+		e.Uint32(ctaStatusMask, ipsSeenReply)
 	})
 }
 

@@ -40,7 +40,8 @@ const (
 //     happens after each change, and at every second tick.
 //  2. Make a plan from the request, the inspection and the pings.
 //  3. Write the rules, if the plan or nftables has changed.
-//  4. Delete the unanswered connections to silent machines.
+//  4. Delete the unanswered connections to silent machines. Two ticks after new rules, also delete
+//     those that the rules would no longer make.
 type reconciler struct {
 	table string
 	log   *slog.Logger
@@ -58,6 +59,7 @@ type reconciler struct {
 	verified   bool                    // the kernel still has written
 	inspected  bool                    // host and locals are up to date
 	unanswered map[netip.AddrPort]bool // the targets for step 4
+	sweepIn    int                     // ticks until sweep; 0 if none is due
 }
 
 func newReconciler(table string, log *slog.Logger) *reconciler {
@@ -109,6 +111,7 @@ func (r *reconciler) run(ctx context.Context, b *Balancer) {
 			tick, ticks = nil, ticks+1
 			r.inspected = r.inspected && ticks%2 != 0
 			r.pingMachines(ctx)
+			r.sweep(ctx)
 		}
 	}
 }
@@ -142,6 +145,7 @@ func (r *reconciler) reconcile(ctx context.Context, want request) (status Status
 		r.verified, repaired = writeErr == nil, wrote && !isNew
 		if wrote || writeErr == nil {
 			r.noteWritten(next)
+			r.sweepIn = 2
 		}
 	}
 	return Status{Ports: ports, Err: errors.Join(writeErr, hostErr, forwardErr, r.deleteUnanswered(ctx))}, repaired
@@ -298,6 +302,31 @@ func (r *reconciler) deleteUnanswered(ctx context.Context) error {
 	}
 	clear(r.unanswered)
 	return nil
+}
+
+// sweep deletes the unanswered connections to a floating address that lead to none of its targets, such as
+// those from before the rules. The kernel keeps them for two minutes, and would send a new connection with
+// the same source port the same way. The delay gives a backend that has just left the time to answer.
+func (r *reconciler) sweep(ctx context.Context) {
+	isDue := r.sweepIn == 1
+	r.sweepIn = max(r.sweepIn-1, 0)
+	isAstray := func(f flow) bool {
+		return !f.answered && slices.ContainsFunc(r.written.services, func(s service) bool {
+			return f.original.to == netip.AddrPortFrom(s.addr, s.port) && !slices.ContainsFunc(s.targets, func(t target) bool { return t.addr == f.reply.from })
+		})
+	}
+	for _, f := range families {
+		if !isDue || !slices.ContainsFunc(r.written.services, func(s service) bool { return s.family == f && s.addr.IsValid() }) {
+			continue
+		}
+		flows, err := unansweredFlows(ctx, f)
+		if err == nil {
+			err = deleteFlows(ctx, slices.DeleteFunc(flows, func(f flow) bool { return !isAstray(f) }))
+		}
+		if err != nil && ctx.Err() == nil {
+			r.log.Warn("failed to delete outdated connections", "err", err)
+		}
+	}
 }
 
 // serves reports whether the port has rules for a family. A machine that uses no IPv6 gets no such rules.
