@@ -114,7 +114,7 @@ func (m *Member) open(ctx context.Context) error {
 		Now:             m.cfg.Now,
 		Logger:          m.cfg.Logger,
 	}
-	if err := m.cfg.checkFormats(ctx); err != nil {
+	if err := errors.Join(m.cfg.checkForeignData(), m.cfg.checkFormats(ctx)); err != nil {
 		return err
 	}
 	if err := m.prepareFirstStart(ctx, &cfg); err != nil {

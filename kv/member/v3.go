@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -105,7 +108,7 @@ func RestoreV3(ctx context.Context, d mvcc.Dump, to Config) error {
 	if err := os.MkdirAll(to.DataDir, 0o700); err != nil {
 		return err
 	}
-	tmp, err := os.MkdirTemp(to.DataDir, ".restore-")
+	tmp, err := os.MkdirTemp(to.DataDir, restorePrefix)
 	if err != nil {
 		return err
 	}
@@ -124,4 +127,23 @@ func RestoreV3(ctx context.Context, d mvcc.Dump, to Config) error {
 	}
 	// The copy has new IDs. So the cluster cannot be mistaken for an earlier one at the same URLs.
 	return CopyDir(ctx, tmp, to)
+}
+
+// restorePrefix begins the name of the folder in which RestoreV3 works.
+const restorePrefix = ".restore-"
+
+// checkForeignData keeps a new, empty member out of a directory whose owner expects data there.
+func (c *Config) checkForeignData() error {
+	if has, err := Exists(c.DataDir); has || err != nil {
+		return nil // the code that opens the member reports the error
+	}
+	if _, err := os.Stat(filepath.Join(c.memberDir(), "snap", "db")); err == nil {
+		return fmt.Errorf("%s has the data of etcd, which Strake cannot open: move the keys to a new directory, "+
+			`with "etcdctl snapshot save" and "snapshot restore" for v3, or "etcdctl import" for v2`, c.DataDir)
+	}
+	entries, _ := os.ReadDir(c.DataDir) // it may not exist yet
+	if slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasPrefix(e.Name(), restorePrefix) }) {
+		return fmt.Errorf("%s has a restore that has not finished: delete the directory, and restore again", c.DataDir)
+	}
+	return nil
 }
