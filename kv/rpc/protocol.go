@@ -91,6 +91,7 @@ func serveOthers(r *replayed, server *http.Server) {
 	if encrypted, ok := r.Conn.(*tls.Conn); ok {
 		c = withTLS{r, encrypted}
 	}
+	//nolint:staticcheck // net/http cannot continue a connection with TLS whose first bytes were read.
 	(&http2.Server{IdleTimeout: server.IdleTimeout}).ServeConn(c, &http2.ServeConnOpts{BaseConfig: server})
 }
 
