@@ -27,8 +27,8 @@ const (
 // findProtocol reads a connection with HTTP/2 up to its first request, and reports whether that is a call of
 // gRPC. The new connection repeats what was read.
 //
-// A client of gRPC sends no request before it has the settings of the server. So it gets empty settings
-// first. The real server must not see their acknowledgement.
+// A client of gRPC sends no request before it has the settings of the server. So it first gets the one setting
+// that a server cannot add later. The real server must not see the acknowledgement.
 func findProtocol(c net.Conn) (_ *replayed, isGRPC bool, err error) {
 	r := &replayed{Conn: c}
 	frames := http2.NewFramer(c, io.TeeReader(io.LimitReader(c, firstRequestBytes), &r.unread))
@@ -38,7 +38,7 @@ func findProtocol(c net.Conn) (_ *replayed, isGRPC bool, err error) {
 		_, err = io.CopyN(&r.unread, c, int64(len(http2.ClientPreface))) // the real server checks it
 	}
 	if err == nil {
-		err = frames.WriteSettings()
+		err = frames.WriteSettings(http2.Setting{ID: http2.SettingNoRFC7540Priorities, Val: 1})
 	}
 	if err != nil {
 		return nil, false, err

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os/exec"
 	"strings"
 	"sync"
 	"testing"
@@ -203,6 +204,16 @@ func TestClientsWithoutGRPCMayUseHTTP2(t *testing.T) {
 	}
 	if got := text(must(client.Post(s.url+"/v3/kv/put", "", strings.NewReader(`{"key":"YQ=="}`)))); !strings.HasPrefix(got, "200") {
 		t.Errorf("a put through the gateway: got %s", got)
+	}
+}
+
+func TestCurlMayUseHTTP2(t *testing.T) {
+	if features, _ := exec.Command("curl", "--version").Output(); !strings.Contains(string(features), "HTTP2") {
+		t.Skip("needs curl with HTTP/2")
+	}
+	out, err := exec.CommandContext(t.Context(), "curl", "-sS", "--http2-prior-knowledge", start(t, nil).url+"/v2/keys").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), `"action":"get"`) {
+		t.Errorf("got %s and %v, want the keys", out, err)
 	}
 }
 
