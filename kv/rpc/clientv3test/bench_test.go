@@ -84,7 +84,9 @@ func BenchmarkRequests(b *testing.B) {
 	key := func(i, offset int) []byte { return []byte(benchKey(i*7919%(keys-100) + offset)) }
 	put := func(c pb.KVClient, i int) { must(c.Put(ctx, &pb.PutRequest{Key: key(i, 0), Value: []byte(value)})) }
 	get := func(c pb.KVClient, i int) { must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0)})) }
-	list := func(c pb.KVClient, i int) { must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0), RangeEnd: key(i, 100)})) }
+	list := func(c pb.KVClient, i int) {
+		must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0), RangeEnd: key(i, 100)}))
+	}
 	for _, size := range []int{1, 3} {
 		b.Run(fmt.Sprint("members=", size), func(b *testing.B) {
 			var nodes [2][]*node
