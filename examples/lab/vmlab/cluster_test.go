@@ -171,7 +171,7 @@ func tryBadVersion(all []*machine, version string) {
 	boots := 0
 	for _, m := range all {
 		if boots += m.boots(version); m != canary {
-			m.want(kernels, `^(strake_[12].efi ?)+$`)
+			m.want(kernels, `^(strake_[^`+version+`]\S*\.efi ?)+$`) // it may have been the canary of an earlier version
 		}
 	}
 	if boots != 1 {
