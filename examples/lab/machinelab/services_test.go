@@ -175,8 +175,8 @@ func TestServicesSurviveTheLossOfTheirMachine(t *testing.T) {
 	transcript(t, other, fmt.Sprintf(`
 $ until fleetctl --no-block destroy db.service; do sleep 0.2; done; fleetctl start --no-block db.service
 $ eventually ! strake status
-db.service: waits for its lease on m.: m%d has the lease
-$ eventually fleetctl list-units | grep db.service
+db.service: waits for its lease on m.: m%[1]d has the lease
+$ eventually fleetctl list-units --fields=unit,host,active | grep db.service | grep -v m%[1]d
 \sactive`, i+1))
 	r.setCut(i, false)
 	r.wantCopies("destroy and start", copies+1)
