@@ -51,6 +51,7 @@ ExecStop=/usr/bin/docker stop hello
 
 func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
 	build(t, 1)
+	besideCluster(t)
 	m := newSite(t, "beta").add("solo", 14)
 	installFromISO(m)
 	checkSystem(m)
@@ -58,6 +59,7 @@ func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
 
 func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	build(t, 2)
+	besideCluster(t)
 	m := newSite(t, "beta").add("solo", 14)
 	m.install("#cloud-config\nhostname: solo\ncoreos: {update: {reboot-strategy: 'off'}}\nssh_authorized_keys: [" + m.publicKey() + "]\n")
 	m.powerOn()
@@ -150,6 +152,7 @@ func installFromISO(m *machine) {
 
 func checkSystem(m *machine) {
 	m.want("findmnt -no SOURCE,FSTYPE /usr; dmsetup status usr; ! touch /usr/x 2>&1", `/dev/mapper/usr +erofs\n.*verity V\n.*Read-only`)
+	m.want("cat /sys/kernel/mm/transparent_hugepage/enabled", `\[madvise\]`)
 	m.want("df --output=size -BM / | tail -n 1", `^3\d\d\dM$`)
 	m.want("gpg --homedir /run --show-keys /usr/lib/systemd/import-pubring.gpg 2>&1 | grep ^uid; find /usr -name 'ssh_host_*'", `^uid +Strake releases$`)
 	m.want("systemctl is-active etcd fleet docker; id -Gn ops; update_engine_client -status", `^(active\n){3}ops sudo docker\n.*STATUS_IDLE`)

@@ -10,6 +10,7 @@ import (
 // Only a virtual machine has a wall clock of its own.
 func TestAJumpOfTheClockStopsNoService(t *testing.T) {
 	build(t, 1)
+	besideCluster(t)
 	s := newSite(t, "beta")
 	m, floating := s.add("solo", 14), &machine{addr: subnet + "30"}
 	m.install(s.cloudConfig("hostname: solo"))

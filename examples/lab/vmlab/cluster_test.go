@@ -42,6 +42,7 @@ write_files:
 
 func TestClusterInstallsUpdatesAndSurvivesBadVersions(t *testing.T) {
 	build(t, 4)
+	t.Parallel()
 	s := newSite(t, "stable")
 	all := []*machine{s.add("m1", 11), s.add("m2", 12), s.add("m3", 13)}
 	m1 := all[0]
@@ -115,8 +116,9 @@ func form(m1, m2, m3 *machine) {
 	})
 	m3.awaitBoot("1", 10*time.Minute)
 	m1.awaitOutput("has three members", 5*time.Minute, "etcdctl cluster-health; strake status", `(member \w+ is healthy.*){3}`)
-	used := m2.sh("free --mega | awk '/^Mem/ { print $3 }'")
-	m2.t.Logf("idle memory of a member: %s MB", used)
+	for _, m := range []*machine{m1, m2, m3} {
+		m.t.Logf("idle memory of %s in MB:\n%s", m.name, m.sh("free --mega; ps -o rss,comm -C strake"))
+	}
 }
 
 // interruptDownload stalls the first download of /usr at 30 %, and sends its machine.

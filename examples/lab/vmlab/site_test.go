@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -60,6 +61,16 @@ func build(t *testing.T, last int) {
 	for i, files := range versions[:last] {
 		buildVersion(t, "alpha", fmt.Sprint(i+1), files, "--virtual", "--package", "busybox-static", "--reuse", path("trees"))
 	}
+}
+
+var oneMachine, signing sync.Mutex
+
+// besideCluster lets a test with one machine run while the cluster does, but not while another such test does.
+// Call it after the builds, so that they end before any machine starts.
+func besideCluster(t *testing.T) {
+	t.Parallel()
+	oneMachine.Lock()
+	t.Cleanup(oneMachine.Unlock)
 }
 
 // buildVersion does nothing if the channel has the version.
@@ -143,6 +154,8 @@ func (s *site) publicKey() string {
 
 func (s *site) promote(version string) {
 	s.t.Helper()
+	signing.Lock() // promote stops the agent of the key at its end
+	defer signing.Unlock()
 	s.run("../../os/promote", "--keys", path("keys"), path("releases"), "alpha", s.channel, version)
 }
 
