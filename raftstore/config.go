@@ -44,6 +44,10 @@ type Config struct {
 	// HoldLevel keeps the cluster's level from rising while it returns an error, for example while
 	// this member may still go back to its previous version. It must not block. Default: no hold.
 	HoldLevel func() error
+	// RollbackWindow is how long after Open the level cannot rise, so that an operator can go back to
+	// the previous version. It does not apply to a member that was founded or joined with this
+	// version's MaxLevel, because that has no previous version. Default: no window.
+	RollbackWindow time.Duration
 
 	// Lead, if not nil, is called when this member is elected and has applied all entries of
 	// earlier leaders. Its context ends with the leadership. The next call begins after this

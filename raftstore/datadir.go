@@ -23,6 +23,8 @@ type identity struct {
 	ClusterID uint64 `json:"clusterID"`
 	// Level is at least the level of the state.
 	Level int `json:"level,omitempty"`
+	// FirstMax is the MaxLevel of the version that founded or joined this member; 0 after a restore.
+	FirstMax int `json:"firstMax,omitempty"`
 	// Self is this member at its first start. Self.Storage is the random id of this
 	// directory.
 	Self Member `json:"self"`
@@ -105,7 +107,7 @@ func firstIdentity(cfg *Config) (identity, error) {
 }
 
 func createIdentity(cfg *Config) (identity, error) {
-	var id identity
+	id := identity{FirstMax: cfg.maxLevel()}
 	var err error
 	if cfg.Join != nil {
 		err = id.join(cfg)

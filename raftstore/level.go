@@ -18,7 +18,8 @@ import (
 //  1. While it is below the leader's MaxLevel, the leader asks all members and learners for theirs.
 //     The answers are not stored, because a member may go back to an older version.
 //  2. If all support a higher level, and no Config.HoldLevel objects, the leader appends a change of
-//     membership that raises the level.
+//     membership that raises the level. It does not wait for a founder that has never run: like a
+//     member that joins later, that one must support the level.
 //  3. Each member writes the level to its identity file before it applies that change. From then on,
 //     a version below the level refuses the directory and its backups, and cannot join.
 //
@@ -45,6 +46,8 @@ type MemberLevel struct {
 	// Hold is the error of its Config.HoldLevel, or of the request to the member. It is usually "".
 	Hold string `json:",omitempty"`
 }
+
+const silent = "it does not respond"
 
 // Level returns the level of the cluster, as far as this member has applied the log.
 func (n *Node) Level() int { return n.membership().Level }
@@ -73,14 +76,18 @@ func (n *Node) askLevel(ctx context.Context, id uint64) MemberLevel {
 	case err == nil && len(outs) == 1 && errors.Is(outs[0].Err, ErrDropped):
 		// A version without levels drops the request.
 	case err != nil || len(outs) != 1 || json.Unmarshal(outs[0].Result, &l) != nil:
-		l.Hold = "it does not respond"
+		l.Hold = silent
 	}
 	return l
 }
 
 func (n *Node) ownLevel() MemberLevel {
 	l := MemberLevel{ID: n.id, Max: n.cfg.maxLevel()}
-	if n.cfg.HoldLevel != nil && l.Max > n.Level() {
+	switch {
+	case l.Max <= n.Level():
+	case !n.rollbackUntil.IsZero() && n.cfg.Now().Before(n.rollbackUntil):
+		l.Hold = "it may go back to its previous version until " + n.rollbackUntil.Format(time.RFC3339)
+	case n.cfg.HoldLevel != nil:
 		if err := n.cfg.HoldLevel(); err != nil {
 			l.Hold = err.Error()
 		}
@@ -91,8 +98,10 @@ func (n *Node) ownLevel() MemberLevel {
 // runLevel tries to raise the level while this member leads. It ends at this member's MaxLevel.
 func (n *Node) runLevel() {
 	var logged MemberLevel
-	for tick := time.Tick(n.electionTimeout()); n.Level() < n.cfg.maxLevel(); {
-		if n.Status().Role == Leader {
+	for n.Level() < n.cfg.maxLevel() {
+		pause := n.cfg.TickInterval // a new leader tries at once
+		if s := n.Status(); s.Role == Leader && n.lead.ready.Load() == s.Term { // so that its membership is current
+			pause = n.electionTimeout()
 			if l := n.raiseLevel(); l.ID != 0 && l != logged && n.ctx.Err() == nil {
 				logged = l
 				n.log.Info("raftstore: a member holds the cluster level back", "clusterLevel", n.Level(),
@@ -102,7 +111,7 @@ func (n *Node) runLevel() {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-tick:
+		case <-time.After(pause):
 		}
 	}
 }
@@ -111,10 +120,14 @@ func (n *Node) runLevel() {
 func (n *Node) raiseLevel() (objects MemberLevel) {
 	c := change{Op: opRaiseLevel, Level: n.cfg.maxLevel()}
 	for _, l := range n.MemberLevels(n.ctx) {
+		c.Asked = append(c.Asked, l.ID)
+		if m, _ := n.membership().member(l.ID); l.Hold == silent && !m.Learner && m.Storage == 0 {
+			continue // a founder that has never run
+		}
 		if l.Hold != "" || l.Max <= n.Level() {
 			return l
 		}
-		c.Level, c.Asked = min(c.Level, l.Max), append(c.Asked, l.ID)
+		c.Level = min(c.Level, l.Max)
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.electionTimeout()) // the answers must be recent
 	defer cancel()

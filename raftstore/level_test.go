@@ -104,6 +104,29 @@ type careless struct{ version }
 
 func (careless) CommandLevel([]byte) (int, error) { return 0, nil }
 
+func TestANewClusterGetsItsLevelWithItsQuorum(t *testing.T) {
+	c := newCluster(t, "a", "b", "c")
+	start := func(name string, v version) {
+		c.tune = func(cfg *raftstore.Config) { cfg.Levels, cfg.RollbackWindow = v, time.Hour }
+		c.start(name, newList())
+	}
+	start("a", 1)
+	c.stop("a") // as if its service had timed out
+	start("a", 1)
+	start("b", 1)
+	c.awaitLevel(1)
+	c.propose("a", "1:new")
+	start("c", 1)
+	c.wantCommands("1:new")
+
+	c.stopAll()
+	for _, name := range []string{"a", "b", "c"} {
+		start(name, 2)
+	}
+	c.propose("a", "1:again")
+	c.wantRefused("in the rollback window", "2:new")
+}
+
 func TestAnUnknownCommandStopsTheMemberUntilItIsUpgraded(t *testing.T) {
 	c := newCluster(t, "a", "b", "c")
 	c.install("a", careless{}, nil)

@@ -39,6 +39,8 @@ type Node struct {
 	identity    identity    // as on disk; owned by the apply goroutine
 	snapshotter Snapshotter // the state machine; nil if it is no Snapshotter
 
+	rollbackUntil time.Time // the end of Config.RollbackWindow; zero if there is none
+
 	clock    clusterClock
 	replayed uint64 // the last index in the log when the node was opened
 

@@ -127,6 +127,9 @@ func (n *Node) prepare(ctx context.Context) error {
 	}
 	n.id, n.clusterID, n.storage, n.initial = id.Self.ID, id.ClusterID, id.Self.Storage, id.Initial
 	n.identity = id
+	if cfg.RollbackWindow > 0 && id.FirstMax < cfg.maxLevel() {
+		n.rollbackUntil = cfg.Now().Add(cfg.RollbackWindow)
+	}
 	if err := n.checkSelf(ms); err != nil {
 		return err
 	}

@@ -86,8 +86,8 @@ type Config struct {
 	// V3 has the limits of the v3 key space, and how long it keeps its history.
 	V3 mvcc.Config
 
-	// RollbackWindow is how long a member that starts with data keeps the cluster's level from
-	// rising, so that an operator can go back to the previous version. Default: the level rises as
+	// RollbackWindow is how long a member that starts with the data of an earlier version keeps the
+	// cluster's level from rising, so that an operator can go back. Default: the level rises as
 	// soon as all members support it.
 	RollbackWindow time.Duration
 	// HoldLevel keeps the level from rising while it returns an error, see raftstore.Config.

@@ -3,8 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"fmt"
-	"time"
 
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
@@ -17,23 +15,6 @@ func (m *Member) Level() int { return m.node.Level() }
 // MemberLevels asks each member whether it keeps the level from rising.
 func (m *Member) MemberLevels(ctx context.Context) []raftstore.MemberLevel {
 	return m.node.MemberLevels(ctx)
-}
-
-// holdLevel returns the HoldLevel function for a member that starts now.
-func (c *Config) holdLevel() func() error {
-	var until time.Time
-	if hasFiles(c.memberDir()) {
-		until = c.Now().Add(c.RollbackWindow)
-	}
-	return func() error {
-		switch {
-		case c.RollbackWindow > 0 && c.Now().Before(until):
-			return fmt.Errorf("it may go back to its previous version until %s", until.Format(time.RFC3339))
-		case c.HoldLevel != nil:
-			return c.HoldLevel()
-		}
-		return nil
-	}
 }
 
 // checkFormats refuses the data of a later version without changing a file. It leaves all other errors
