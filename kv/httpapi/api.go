@@ -37,6 +37,8 @@ type Config struct {
 	ClientCertAuth bool
 	// V3 serves the etcd v3 API. Default: clients of that API get an error.
 	V3 V3
+	// NoV2 answers all paths below /v2 with status 404. Default: they are served.
+	NoV2 bool
 	// Version is the server version in /version, unless V3 has one. Default "3.4.0".
 	Version string
 	// Metrics serves GET /metrics. Default: status 404.
@@ -143,7 +145,7 @@ func New(cfg Config) *API {
 		clusterID: []string{strconv.FormatUint(cfg.Cluster.ClusterID(), 16)},
 		buffers:   sync.Pool{New: func() any { return new([]byte) }},
 	}
-	a.server = a.newServer(len(cfg.CORS) > 0) // the fast path does not send CORS headers
+	a.server = a.newServer(len(cfg.CORS) > 0 || cfg.NoV2) // the fast path serves only v2, and without CORS headers
 	return a
 }
 
@@ -254,6 +256,8 @@ func (a *API) route(w http.ResponseWriter, r *http.Request, shutdown context.Con
 		return
 	}
 	switch {
+	case a.cfg.NoV2 && under(p, "/v2"):
+		http.Error(w, "the v2 API is turned off on this member; use the v3 API, such as etcdctl with ETCDCTL_API=3", http.StatusNotFound)
 	case under(p, keysPrefix):
 		a.serveKeys(w, r, shutdown)
 	case under(p, membersPath):

@@ -48,6 +48,9 @@ type Config struct {
 	ClientTLS, PeerTLS TLS
 	// CipherSuites are the names of the cipher suites for TLS 1.2 clients. Default: Go's.
 	CipherSuites []string
+	// MinTLS and MaxTLS limit the versions for clients, as in [crypto/tls.Config]. Default: TLS 1.2
+	// and 1.3. Peers always use TLS 1.3.
+	MinTLS, MaxTLS uint16
 	// CORS lists the origins whose scripts may use the API; "*" allows all. Default: none.
 	CORS []string
 	// HostWhitelist lists the allowed Host headers of requests without TLS. Default: all.
@@ -59,6 +62,8 @@ type Config struct {
 	// the one above, if that is set. The server overwrites Member, ElectionTimeout, V2Auth, ClientCertAuth,
 	// TempDir and Logger. Member.V3 has the settings of the key space.
 	V3 rpc.Config
+	// NoV2 turns the v2 API of a member off. Its keys stay in the store. Default: both APIs are served.
+	NoV2 bool
 
 	// Proxy makes the server forward requests to the initial cluster. A data directory that is in use
 	// keeps its role, regardless of this field. Default: the server is a member.

@@ -52,11 +52,11 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 		return nil, err
 	}
 	server := loaded.Server()
-	reload := server.GetConfigForClient
+	reload, low, high := server.GetConfigForClient, c.MinTLS, c.MaxTLS
 	server.GetConfigForClient = func(h *tls.ClientHelloInfo) (*tls.Config, error) {
 		c, err := reload(h)
 		if err == nil {
-			c.CipherSuites = suites
+			c.CipherSuites, c.MinVersion, c.MaxVersion = suites, max(c.MinVersion, low), high
 			// HTTP/2 comes last, because HTTP/1.1 is faster. Clients of gRPC offer nothing else.
 			c.NextProtos = append(c.NextProtos, "h2")
 		}

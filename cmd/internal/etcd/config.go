@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -83,15 +84,27 @@ func (f *flags) check() (*server.Config, error) {
 		CORS:            splitList(m.CORS),
 		HostWhitelist:   splitList(s.HostWhitelist),
 		MaxRequestBytes: m.MaxRequestBytes,
+		NoV2:            !m.EnableV2,
 		Profiler:        f.Logging.profiler(),
 	}
-	errs = append(errs, f.V3.apply(cfg))
+	cfg.ListenClientURLs = append(cfg.ListenClientURLs, parse("listen-client-http-urls", m.ListenClientHTTP)...)
+	errs = append(errs, f.V3.apply(cfg), s.applyVersions(cfg))
 	if c.InitialCluster != "" && cmp.Or(errs...) == nil {
 		var err error
 		cfg.Member.InitialCluster, err = member.ParseCluster(c.InitialCluster)
 		errs = append(errs, err)
 	}
 	return cfg, cmp.Or(errs...) // return only the first error, so that the message is one line
+}
+
+// applyVersions copies the limits for the version of TLS to a configuration.
+func (s *securityFlags) applyVersions(cfg *server.Config) error {
+	versions := map[string]uint16{"TLS1.2": tls.VersionTLS12, "TLS1.3": tls.VersionTLS13}
+	low, high := cmp.Or(s.TLSMinVersion, "TLS1.2"), cmp.Or(s.TLSMaxVersion, "TLS1.3")
+	if cfg.MinTLS, cfg.MaxTLS = versions[low], versions[high]; cfg.MinTLS == 0 || cfg.MaxTLS < cfg.MinTLS {
+		return fmt.Errorf("--tls-min-version %q and --tls-max-version %q: want TLS1.2 or TLS1.3, with the lower one first", low, high)
+	}
+	return nil
 }
 
 // applyDeprecated copies the values of deprecated flags to the flags that replaced them.

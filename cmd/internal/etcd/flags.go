@@ -36,6 +36,8 @@ type memberFlags struct {
 	ElectionTimeout   uint   `default:"1000" help:"Time without heartbeats before an election; at least 5 heartbeat intervals."`
 	ListenPeerURLs    string `name:"listen-peer-urls" default:"${peerURLs}" help:"URLs to serve peers on: IP addresses or localhost."`
 	ListenClientURLs  string `placeholder:"URLS" name:"listen-client-urls" help:"URLs to serve clients on; default ${clientURLs}."`
+	ListenClientHTTP  string `placeholder:"URLS" name:"listen-client-http-urls" help:"Further URLs to serve clients on."`
+	EnableV2          bool   `name:"enable-v2" env:"ETCD_ENABLE_V2" default:"true" help:"Serve the v2 API."`
 	MaxRequestBytes   int64  `default:"10485760" help:"Maximum size of a request body."`
 	CORS              string `placeholder:"ORIGINS" name:"cors" help:"Allowed origins of browser requests, or * for all; default none."`
 }
@@ -53,7 +55,7 @@ type clusteringFlags struct {
 	DiscoverySRVName         string `placeholder:"NAME" name:"discovery-srv-name" help:"Suffix in the names of the SRV records, as in _etcd-server-NAME._tcp."`
 	StrictReconfigCheck      bool   `default:"true" help:"No effect: membership changes that lose the quorum are always refused."`
 
-	RollbackWindow time.Duration `default:"1h" help:"Time after a restart in which the cluster level cannot rise."`
+	RollbackWindow time.Duration `default:"1h" help:"Time after a start on an earlier version's data in which the cluster level cannot rise."`
 }
 
 type proxyFlags struct {
@@ -74,6 +76,8 @@ type securityFlags struct {
 	ClientCertAllowedHostname string `placeholder:"NAME" help:"Name that client certificates must have."`
 	AutoTLS                   bool   `name:"auto-tls" help:"Use a self-signed certificate for https client URLs."`
 	CipherSuites              string `placeholder:"SUITES" help:"Cipher suites for TLS 1.2 clients; default Go's."`
+	TLSMinVersion             string `name:"tls-min-version" placeholder:"VERSION" help:"Lowest version for clients: TLS1.2, the default, or TLS1.3."`
+	TLSMaxVersion             string `name:"tls-max-version" placeholder:"VERSION" help:"Highest version for clients: TLS1.2, or TLS1.3, the default."`
 	PeerCertFile              string `placeholder:"FILE" help:"Certificate for https peer URLs, as server and as client."`
 	PeerKeyFile               string `placeholder:"FILE" help:"Private key of --peer-cert-file."`
 	PeerClientCertAuth        bool   `help:"Require peer certificates. Without it any host can act as a member."`
@@ -172,8 +176,8 @@ func isIgnored(name string) (ignored, noValue bool) {
 	case
 		// etcd 0.4
 		"force", "f", "v", "vv", "vvv", "verbose", "very-verbose", "very-very-verbose", "snapshot", "strtrace",
-		// etcd 3.x: the v2 API and pre-votes are always enabled.
-		"enable-v2", "pre-vote", "initial-election-tick-advance", "enable-log-rotation",
+		// etcd 3.x: pre-votes are always enabled.
+		"pre-vote", "initial-election-tick-advance", "enable-log-rotation",
 		"socket-reuse-port", "socket-reuse-address", "unsafe-no-fsync", "memory-mlock":
 		return true, true
 	case

@@ -179,6 +179,24 @@ func TestMetricsHealthAndStatsAreServed(t *testing.T) {
 	}
 }
 
+func TestTheV2APICanBeTurnedOff(t *testing.T) {
+	further := proctest.FreeURLs(t, 1)[0]
+	s := launch(t, []string{"ETCD_ENABLE_V2=false"}, nil, slices.Concat(anyPort("http"), quick(), []string{
+		"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--listen-client-http-urls", further,
+	})...).await(t)
+	defer s.terminate(t)
+	for _, url := range []string{s.url, further} {
+		for path, want := range map[string]string{"/v2/keys/": "turned off", "/v2/members": "turned off", "/v2/auth/users": "turned off", "/health": "true"} {
+			if got := body(t, url+path); !strings.Contains(got, want) {
+				t.Errorf("%s%s: got %q, want %q", url, path, got, want)
+			}
+		}
+	}
+	if _, err := s.Set(t.Context(), "/a", "1", kv.SetOptions{}); err == nil {
+		t.Error("a v2 key was written")
+	}
+}
+
 func TestHostsThatAreNotListedAreRefused(t *testing.T) {
 	metrics := proctest.FreeURLs(t, 1)[0]
 	s := start(t, slices.Concat(anyPort("http"), quick(), []string{

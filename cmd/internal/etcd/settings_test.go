@@ -64,9 +64,9 @@ func TestAValueMayBeginWithADash(t *testing.T) {
 }
 
 func TestIgnoredFlagsLeaveTheOthersAlone(t *testing.T) {
-	env := map[string]string{"ETCD_ENABLE_V2": "true", "ETCD_EXPERIMENTAL_X": "1", "ETCD_NAME": "n"}
+	env := map[string]string{"ETCD_MEMORY_MLOCK": "true", "ETCD_EXPERIMENTAL_X": "1", "ETCD_NAME": "n"}
 	args := goflags.Normalize(newParser(&flags{}, &configFile{}).Model.Node, []string{
-		"-enable-v2", "--name", "a", "--snapshot-catchup-entries", "1", "-peers=x,y", "-f", "--pre-vote=false",
+		"-enable-log-rotation", "--name", "a", "--snapshot-catchup-entries", "1", "-peers=x,y", "-f", "--pre-vote=false",
 		"--experimental-initial-corrupt-check", "--data-dir=d", "--max-wals", "0", "--debug",
 	})
 	rest, dropped := dropIgnored(args, env)
@@ -74,8 +74,8 @@ func TestIgnoredFlagsLeaveTheOthersAlone(t *testing.T) {
 		t.Errorf("left are %q, want %q", rest, want)
 	}
 	want := []string{
-		"--enable-v2", "--experimental-initial-corrupt-check", "--f", "--max-wals", "--peers", "--pre-vote",
-		"--snapshot-catchup-entries", "ETCD_ENABLE_V2", "ETCD_EXPERIMENTAL_X",
+		"--enable-log-rotation", "--experimental-initial-corrupt-check", "--f", "--max-wals", "--peers", "--pre-vote",
+		"--snapshot-catchup-entries", "ETCD_EXPERIMENTAL_X", "ETCD_MEMORY_MLOCK",
 	}
 	if !slices.Equal(dropped, want) {
 		t.Errorf("dropped are %q, want %q", dropped, want)

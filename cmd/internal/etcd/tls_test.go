@@ -121,6 +121,24 @@ func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
 	}
 }
 
+func TestTheVersionOfTLSCanBeLimited(t *testing.T) {
+	ca := certtest.New(t)
+	cert, key := ca.Issue(t, "member", "127.0.0.1")
+	for flag, want := range map[string]uint16{"--tls-min-version=TLS1.3": tls.VersionTLS13, "--tls-max-version=TLS1.2": tls.VersionTLS12} {
+		s := launch(t, nil, ca.Client(t, ""), slices.Concat(anyPort("https"), quick(), []string{
+			"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--cert-file", cert, "--key-file", key, flag,
+		})...).await(t)
+		for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+			settings := ca.Client(t, "")
+			settings.MinVersion, settings.MaxVersion = version, version
+			if err := certtest.Handshake(s.url, settings); (err == nil) != (version == want) {
+				t.Errorf("%s with a client of %s: got %v", flag, tls.VersionName(version), err)
+			}
+		}
+		s.terminate(t)
+	}
+}
+
 // etcdctl 3.4 uses the v3 API by default.
 func TestEtcdctlOfEtcdUsesTheV3API(t *testing.T) {
 	bin, err := exec.LookPath("etcdctl")
