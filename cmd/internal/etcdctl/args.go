@@ -98,7 +98,10 @@ var v3Commands = map[string]string{
 func unknownCommand(node *kong.Node, name string) error {
 	err := errors.New("No help topic for '" + name + "'")
 	if v2, ok := v3Commands[name]; ok && node.Parent == nil {
-		return fmt.Errorf("%w\nthis is the v2 API: use %q", err, v2)
+		return fmt.Errorf("%w\nthis is the v2 API: use %q, or set ETCDCTL_API=3", err, v2)
+	}
+	if (name == "endpoint" || name == "snapshot") && node.Parent == nil {
+		return fmt.Errorf("%w\nthis is the v2 API: set ETCDCTL_API=3", err)
 	}
 	var known []string
 	for _, c := range node.Children {

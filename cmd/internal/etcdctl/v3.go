@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	grpcstatus "google.golang.org/grpc/status"
 
@@ -30,7 +31,7 @@ import (
 // cliV3 defines the commands and flags for ETCDCTL_API=3.
 type cliV3 struct {
 	Endpoints      []string      `env:"ETCDCTL_ENDPOINTS" default:"127.0.0.1:2379" help:"comma-separated client URLs of members"`
-	WriteOut       string        `short:"w" env:"ETCDCTL_WRITE_OUT" default:"simple" enum:"simple,json" help:"output format: simple or json"`
+	WriteOut       string        `short:"w" env:"ETCDCTL_WRITE_OUT" default:"simple" enum:"simple,json,table" help:"output format: simple, json, or table for endpoint"`
 	DialTimeout    time.Duration `env:"ETCDCTL_DIAL_TIMEOUT" default:"2s" help:"timeout of connecting to one endpoint"`
 	CommandTimeout time.Duration `env:"ETCDCTL_COMMAND_TIMEOUT" default:"5s" help:"timeout of a request, except watches and snapshots"`
 	User           string        `env:"ETCDCTL_USER" help:"username[:password]; prompts for a missing password"`
@@ -69,12 +70,18 @@ func runV3(a *app, args []string) int {
 		return exitOK
 	}
 	parsed, err := parser.Parse(args)
-	if err == nil {
+	switch unknown := func(name string) bool { return strings.HasPrefix(err.Error()+",", "unexpected argument "+name+",") }; {
+	case err == nil && c.WriteOut == "table" && !strings.HasPrefix(parsed.Command(), "endpoint "):
+		err = errors.New("-w table: only the command endpoint has this format")
+	case err == nil:
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		defer stop()
 		err = parsed.Run(&appV3{a, &c, ctx})
-	} else if i := slices.IndexFunc(etcdOnly, func(name string) bool { return strings.HasPrefix(err.Error()+",", "unexpected argument "+name+",") }); i >= 0 {
-		err = fmt.Errorf("this etcdctl has no command %q for the v3 API: use the etcdctl of etcd, which works with Strake", etcdOnly[i])
+	case slices.ContainsFunc(etcdOnly, unknown):
+		name := etcdOnly[slices.IndexFunc(etcdOnly, unknown)]
+		err = fmt.Errorf("this etcdctl has no command %q for the v3 API: use the etcdctl of etcd, which works with Strake", name)
+	case strings.HasPrefix(err.Error(), "unexpected argument "):
+		err = fmt.Errorf("%w; unset ETCDCTL_API for the commands of the v2 API", err)
 	}
 	if err != nil {
 		fmt.Fprintln(a.stderr, "Error:", messageV3(err))
@@ -108,9 +115,11 @@ func (a *appV3) request(endpoints []string, do func(context.Context, *grpc.Clien
 	})
 }
 
+var errNoEndpoint = errors.New("no endpoint accepts a connection")
+
 // connected is request without a timeout. The context has the token of the user.
 func (a *appV3) connected(endpoints []string, do func(context.Context, *grpc.ClientConn) error) error {
-	errs := []error{errors.New("no endpoint accepts a connection")}
+	errs := []error{errNoEndpoint}
 	for _, endpoint := range endpoints {
 		conn, err := a.dial(endpoint)
 		if err != nil {
@@ -140,6 +149,7 @@ func (a *appV3) dial(endpoint string) (*grpc.ClientConn, error) {
 		transport = credentials.NewTLS(settings)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(transport),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: f.CommandTimeout}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<31-1)))
 	if err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"text/tabwriter"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -52,6 +53,15 @@ func (a *appV3) eachEndpoint(problem string, do func(ctx context.Context, endpoi
 	return ok, nil
 }
 
+// table returns a writer that aligns columns. With -w table it begins with the header.
+func (a *appV3) table(header string) *tabwriter.Writer {
+	w := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
+	if a.flags.WriteOut == "table" {
+		fmt.Fprintln(w, header)
+	}
+	return w
+}
+
 type endpointHealthCmd struct{}
 
 func (endpointHealthCmd) Run(a *appV3) error {
@@ -81,9 +91,15 @@ func (endpointHealthCmd) Run(a *appV3) error {
 		err = errors.New("unhealthy cluster")
 	}
 	return errors.Join(err, a.print(all, func() {
+		w := a.table("ENDPOINT\tHEALTH\tTOOK")
 		for _, h := range all {
-			fmt.Fprintf(a.stdout, "%s is healthy: successfully committed proposal: took = %s\n", h.Endpoint, h.Took)
+			if a.flags.WriteOut == "table" {
+				fmt.Fprintf(w, "%s\t%t\t%s\n", h.Endpoint, h.Health, h.Took)
+			} else {
+				fmt.Fprintf(w, "%s is healthy: successfully committed proposal: took = %s\n", h.Endpoint, h.Took)
+			}
 		}
+		_ = w.Flush() // as for all output, a closed pipe ends the program
 	}))
 }
 
@@ -106,11 +122,17 @@ func (endpointStatusCmd) Run(a *appV3) error {
 		err = errors.New("failed to get the status of all endpoints")
 	}
 	return errors.Join(err, a.print(all, func() {
+		w := a.table("ENDPOINT\tID\tVERSION\tDB SIZE\tIS LEADER\tIS LEARNER\tRAFT TERM\tRAFT INDEX\tRAFT APPLIED INDEX\tERRORS")
+		format := "%s, %x, %s, %d B, %t, %t, %d, %d, %d, %s\n"
+		if a.flags.WriteOut == "table" {
+			format = strings.ReplaceAll(format, ", ", "\t")
+		}
 		for _, e := range all {
 			s, id := e.Status, e.Status.Header.GetMemberId()
-			fmt.Fprintf(a.stdout, "%s, %x, %s, %d B, %t, %t, %d, %d, %d, %s\n", e.Endpoint, id, s.Version, s.DbSize,
+			fmt.Fprintf(w, format, e.Endpoint, id, s.Version, s.DbSize,
 				s.Leader == id, s.IsLearner, s.RaftTerm, s.RaftIndex, s.RaftAppliedIndex, strings.Join(s.Errors, ", "))
 		}
+		_ = w.Flush() // as for all output, a closed pipe ends the program
 	}))
 }
 
@@ -194,6 +216,9 @@ func (c *snapshotRestoreCmd) Run(a *appV3) error {
 	to, err := newMember(c.DataDir, c.Name, c.InitialAdvertisePeerURLs)
 	if err == nil {
 		err = snapfile.Read(c.File, snapfile.Options{SkipChecksum: c.SkipHashCheck}, func(d mvcc.Dump) error { return member.RestoreV3(a.ctx, d, to) })
+	}
+	if errors.Is(err, snapfile.ErrDamaged) {
+		err = fmt.Errorf(`%w. A copy of etcd's file db needs --skip-hash-check; a backup of Strake needs "restore" without ETCDCTL_API=3`, err)
 	}
 	return a.say(c.File+" is restored to "+c.DataDir, err)
 }

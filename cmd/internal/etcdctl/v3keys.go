@@ -11,7 +11,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -152,51 +151,4 @@ func (c *delV3Cmd) Run(a *appV3) error {
 			a.printPairs(resp.PrevKvs...)
 		})
 	})
-}
-
-type watchV3Cmd struct {
-	spanArgs
-	Rev    int64 `help:"begin at this revision"`
-	PrevKV bool  `name:"prev-kv" help:"also print the former key and value"`
-}
-
-func (c *watchV3Cmd) Run(a *appV3) error {
-	span, err := c.span()
-	if err != nil {
-		return err
-	}
-	create := &pb.WatchCreateRequest{Key: span.Key, RangeEnd: span.End, StartRevision: c.Rev, PrevKv: c.PrevKV}
-	err = a.connected(a.flags.Endpoints, func(ctx context.Context, conn *grpc.ClientConn) error {
-		stream, err := pb.NewWatchClient(conn).Watch(ctx)
-		if err != nil {
-			return err
-		}
-		_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) // Recv has the error
-		for {
-			resp, err := stream.Recv()
-			switch {
-			case err != nil:
-				return err
-			case resp.CompactRevision != 0:
-				return fmt.Errorf("watch was canceled (%w)", rpctypes.ErrCompacted)
-			case resp.Canceled:
-				return fmt.Errorf("watch was canceled (%s)", resp.CancelReason)
-			case len(resp.Events) == 0:
-				continue
-			}
-			err = a.print(resp, func() {
-				for _, e := range resp.Events {
-					fmt.Fprintln(a.stdout, e.Type)
-					a.printPairs(e.PrevKv, e.Kv)
-				}
-			})
-			if err != nil {
-				return err
-			}
-		}
-	})
-	if a.ctx.Err() != nil {
-		return nil
-	}
-	return err
 }
