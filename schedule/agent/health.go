@@ -127,7 +127,7 @@ func (h *healthChecks) checkServed(routes []unit.Route, check func(context.Conte
 func (h *healthChecks) backendOf(r unit.Route) netip.AddrPort {
 	m := *h.machine.Load()
 	own := netip.AddrPortFrom(cmp.Or(m.ServiceAddr(), netip.AddrFrom4([4]byte{127, 0, 0, 1})), r.Target)
-	return traffic.New([]registry.Service{{}}, []registry.Machine{m}, nil).Reach(registry.Backend{Machine: m.ID, Addr: own}, r.Addr)
+	return traffic.Of(m).Reach(registry.Backend{Machine: m.ID, Addr: own}, r.Addr)
 }
 
 // endOthers ends the checks of all units that are not loaded.

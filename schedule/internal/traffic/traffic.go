@@ -39,6 +39,18 @@ func New(services []registry.Service, machines []registry.Machine, earlier []Mac
 	if len(t.Services) == 0 {
 		return Table{}
 	}
+	t.Machines = Of(machines...).Machines
+	for _, m := range earlier {
+		if m.Gone = true; !slices.ContainsFunc(machines, func(now registry.Machine) bool { return now.ID == m.ID }) {
+			t.Machines = append(t.Machines, m)
+		}
+	}
+	slices.SortFunc(t.Machines, func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
+	return t
+}
+
+// Of returns a table with machines and no services.
+func Of(machines ...registry.Machine) (t Table) {
 	for _, m := range machines {
 		next := Machine{ID: m.ID, State: m.State}
 		for text := range strings.SplitSeq(m.Facts[SubnetsFact], ",") {
@@ -48,12 +60,6 @@ func New(services []registry.Service, machines []registry.Machine, earlier []Mac
 		}
 		t.Machines = append(t.Machines, next)
 	}
-	for _, m := range earlier {
-		if m.Gone = true; !slices.ContainsFunc(machines, func(now registry.Machine) bool { return now.ID == m.ID }) {
-			t.Machines = append(t.Machines, m)
-		}
-	}
-	slices.SortFunc(t.Machines, func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
 	return t
 }
 
@@ -136,7 +142,7 @@ func (c Candidate) handicap() (n int) {
 
 // HasSubnet reports whether one of the machines could hold an address.
 func HasSubnet(machines []registry.Machine, addr netip.Addr) bool {
-	return len(New([]registry.Service{{}}, machines, nil).Candidates(addr)) > 0
+	return len(Of(machines...).Candidates(addr)) > 0
 }
 
 // Reach returns the address of a backend for the clients of a floating address. A DNAT cannot change the

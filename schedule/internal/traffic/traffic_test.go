@@ -46,7 +46,7 @@ func TestTheBestCandidateIsOpenAndHasAnInstance(t *testing.T) {
 func TestAnIPv6AddressReachesItsBackendsByIPv6(t *testing.T) {
 	floating := netip.MustParseAddr("2001:db8::10")
 	b := registry.Backend{Machine: "m1", Addr: netip.MustParseAddrPort("10.244.1.0:8080")}
-	table := traffic.New([]registry.Service{{}}, []registry.Machine{machine("m1", "192.0.2.1/24,2001:db8::1/64", schedule.Open)}, nil)
+	table := traffic.Of(machine("m1", "192.0.2.1/24,2001:db8::1/64", schedule.Open))
 	if got, want := fmt.Sprint(table.Reach(b, floating), " ", table.Reach(b, addr)), "[2001:db8::1]:8080 10.244.1.0:8080"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
