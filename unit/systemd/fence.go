@@ -40,7 +40,7 @@ func (r *Runner) leaseFile(name string) string { return filepath.Join(r.cfg.Dir,
 
 // Permit implements [unit.Fencer]. The calls for one unit must not overlap.
 func (r *Runner) Permit(ctx context.Context, name string, d time.Duration, renew func(context.Context) error) error {
-	if err := r.installGuard(ctx); err != nil {
+	if err := r.awaitGuard(ctx); err != nil {
 		return fmt.Errorf("install %s: %w", guardTemplate, err)
 	}
 	var now unix.Timespec
@@ -72,11 +72,20 @@ func (r *Runner) Forbid(name string) error {
 // WasFenced implements [unit.Fencer].
 func (r *Runner) WasFenced(name string) bool { return !isMissing(r.leaseFile(name) + ".fenced") }
 
+// awaitGuard waits for installGuard. A reload of systemd may take longer than a renewal has, so the
+// installation goes on for the next call. Each of its requests ends after callTimeout.
+func (r *Runner) awaitGuard(ctx context.Context) error {
+	select {
+	case result := <-r.guard.DoChan("", func() (any, error) { return nil, r.installGuard(context.WithoutCancel(ctx)) }):
+		return result.Err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // installGuard makes the template known to systemd. It uses the bus only if the file is new, so that a slow
 // systemd does not delay a renewal.
 func (r *Runner) installGuard(ctx context.Context) error {
-	r.guard.Lock()
-	defer r.guard.Unlock()
 	systemctl := "systemctl"
 	if r.cfg.User {
 		systemctl += " --user"

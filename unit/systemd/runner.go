@@ -30,6 +30,7 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
@@ -73,7 +74,8 @@ type Runner struct {
 	reading sync.Mutex
 
 	files sync.Mutex // held while unit files change; locked before mu
-	guard sync.Mutex // held while the file of the guards is checked; locked before mu
+
+	guard singleflight.Group // runs installGuard
 
 	mu     sync.Mutex
 	bus    *bus               // the latest connection

@@ -182,6 +182,19 @@ $ eventually fleetctl list-units --fields=unit,host,active | grep db.service | g
 	r.wantCopies("destroy and start", copies+1)
 }
 
+func TestAGuardedUnitStartsWhereSystemdReloadsSlowly(t *testing.T) {
+	s := bootSite(t, 1, patient)
+	m := s.machines[0]
+	write(t, m, "/etc/systemd/system-generators/slow", "#!/bin/sh\nexec sleep 4\n")
+	write(t, m, "/root/db.service", "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nAtMostOnce=yes\n")
+	transcript(t, m, `
+$ /root/strake up
+$ eventually strake status
+^Cluster level: [3-9]
+$ chmod +x /etc/systemd/system-generators/slow && fleetctl start --no-block db.service
+$ eventually systemctl is-active db.service`)
+}
+
 func TestServicesNeedNoQuorumAndNoDaemon(t *testing.T) {
 	r, l := openShop(t, 3, patient+"reboot: {enabled: false}\n")
 	for _, m := range r.machines { // one of them leads
