@@ -304,6 +304,7 @@ func TestChannelAndVersionHaveTheDefaultsOfCoreOS(t *testing.T) {
 			t.Errorf("%+v: got %v", c, got)
 		}
 		f.wantFile("/etc/coreos/update.conf", "0644 0:0", "GROUP="+got.Channel+"\n")
+		f.wantFile("/etc/coreos/install.conf", "0644 0:0", "GROUP="+got.Channel+"\n")
 	}
 }
 

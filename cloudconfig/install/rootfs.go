@@ -33,7 +33,8 @@ func (in *installer) rootFiles() (map[string]file, error) {
 		return nil, err
 	}
 	// All channels publish the same bytes, so the image cannot know its channel.
-	files := map[string]file{"/etc/coreos/update.conf": {content: []byte("GROUP=" + in.Channel + "\n"), mode: 0o644}}
+	group := file{content: []byte("GROUP=" + in.Channel + "\n"), mode: 0o644}
+	files := map[string]file{"/etc/coreos/update.conf": group, "/" + release.InstallFile: group}
 	if len(in.UserData) > 0 {
 		files["/var/lib/coreos-install/user_data"] = file{content: in.UserData, mode: 0o600}
 	}

@@ -22,7 +22,8 @@ const partOldSettings node.Part = "settings of fleet and locksmith"
 // oldFiles have the variables of fleetd and locksmithd. A later file wins, and configFile wins over all.
 // coreos-cloudinit writes the drop-ins: the last one if strake is installed, else the others.
 var oldFiles = []string{
-	"usr/share/flatcar/update.conf", "usr/share/coreos/update.conf", "etc/flatcar/update.conf", "etc/coreos/update.conf",
+	"usr/share/flatcar/update.conf", "usr/share/coreos/update.conf", release.InstallFile,
+	"etc/flatcar/update.conf", "etc/coreos/update.conf",
 	"etc/systemd/system/fleet.service.d/20-cloudinit.conf", "etc/systemd/system/locksmithd.service.d/20-cloudinit.conf",
 	"run/systemd/system/fleet.service.d/20-cloudinit.conf", "run/systemd/system/locksmithd.service.d/20-cloudinit.conf",
 	"etc/systemd/system/strake.service.d/20-cloudinit.conf",

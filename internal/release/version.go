@@ -68,12 +68,15 @@ func Running(root string) (version string, built time.Time, err error) {
 	return vars["IMAGE_VERSION"], built, nil
 }
 
-// Configured returns SERVER and GROUP from the two files update.conf below root. The default group is stable.
-// There is no default server.
+// InstallFile has GROUP as the installer has set it. So the channel stays if a cloud-config replaces update.conf.
+const InstallFile = "etc/coreos/install.conf"
+
+// Configured returns SERVER and GROUP from InstallFile and the two files update.conf below root. The default group
+// is stable. There is no default server.
 func Configured(root string) (server, group string, err error) {
 	vars := map[string]string{}
-	for _, dir := range []string{"/usr/share/coreos", "/etc/coreos"} {
-		if err := readVariables(filepath.Join(root, dir, "update.conf"), vars); err != nil && !os.IsNotExist(err) {
+	for _, name := range []string{"/usr/share/coreos/update.conf", "/" + InstallFile, "/etc/coreos/update.conf"} {
+		if err := readVariables(filepath.Join(root, name), vars); err != nil && !os.IsNotExist(err) {
 			return "", "", err
 		}
 	}
