@@ -197,6 +197,9 @@ func (v *view) read(r *Range) (Result, error) {
 			}
 			if !r.single() {
 				kept.Key, kept.Value = memory.copy(kept.Key), memory.copy(kept.Value)
+				if n := len(res.KeyValues); n == cap(res.KeyValues) && n < 128 { // append alone would copy seven times
+					res.KeyValues = slices.Grow(res.KeyValues, max(7*n, 16))
+				}
 			}
 			res.KeyValues, upToLast = append(res.KeyValues, kept), res.Count
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -80,6 +81,7 @@ func median(values []float64) float64 {
 // leader. One iteration is one turn.
 func BenchmarkRequests(b *testing.B) {
 	const keys = 10_000
+	defer debug.SetGCPercent(debug.SetGCPercent(1600)) // the client takes less from the servers
 	ctx, kinds := b.Context(), []string{"strake", "etcd"}
 	key := func(i, offset int) []byte { return []byte(benchKey(i*7919%(keys-100) + offset)) }
 	put := func(c pb.KVClient, i int) { must(c.Put(ctx, &pb.PutRequest{Key: key(i, 0), Value: []byte(value)})) }
