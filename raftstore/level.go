@@ -99,8 +99,9 @@ func (n *Node) ownLevel() MemberLevel {
 func (n *Node) runLevel() {
 	var logged MemberLevel
 	for n.Level() < n.cfg.maxLevel() {
-		pause := n.cfg.TickInterval // a new leader tries at once
-		if s := n.Status(); s.Role == Leader && n.lead.ready.Load() == s.Term { // so that its membership is current
+		// A new leader tries at once, as soon as its membership is current.
+		pause := n.cfg.TickInterval
+		if s := n.Status(); s.Role == Leader && n.lead.ready.Load() == s.Term {
 			pause = n.electionTimeout()
 			if l := n.raiseLevel(); l.ID != 0 && l != logged && n.ctx.Err() == nil {
 				logged = l

@@ -139,7 +139,7 @@ func New(cfg Config) *Server {
 		// Workers keep their grown stacks. Fixed windows save the pings that estimate the bandwidth.
 		grpc.NumStreamWorkers(256), grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(4<<20),
 		// Several ranges fit one write. An idle connection has no buffer.
-		grpc.WriteBufferSize(128<<10), grpc.SharedWriteBuffer(true),
+		grpc.WriteBufferSize(128<<10),
 	)
 	services := pb.File_rpc_proto.Services()
 	for desc, impl := range map[*grpc.ServiceDesc]any{
