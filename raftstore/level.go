@@ -98,11 +98,8 @@ func (n *Node) ownLevel() MemberLevel {
 // runLevel tries to raise the level while this member leads. It ends at this member's MaxLevel.
 func (n *Node) runLevel() {
 	var logged MemberLevel
-	for n.Level() < n.cfg.maxLevel() {
-		// A new leader tries at once, as soon as its membership is current.
-		pause := n.cfg.TickInterval
-		if s := n.Status(); s.Role == Leader && n.lead.ready.Load() == s.Term {
-			pause = n.electionTimeout()
+	for tick := time.Tick(n.electionTimeout()); n.Level() < n.cfg.maxLevel(); {
+		if s := n.Status(); s.Role == Leader && n.lead.ready.Load() == s.Term { // so that its membership is current
 			if l := n.raiseLevel(); l.ID != 0 && l != logged && n.ctx.Err() == nil {
 				logged = l
 				n.log.Info("raftstore: a member holds the cluster level back", "clusterLevel", n.Level(),
@@ -112,7 +109,7 @@ func (n *Node) runLevel() {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-time.After(pause):
+		case <-tick:
 		}
 	}
 }
