@@ -31,7 +31,8 @@ func (s *site) unpack(name string) *machinelab.Machine {
 // indexOf returns the index of the machine that has a unit.
 func (s *site) indexOf(unit string) int {
 	s.Helper()
-	out := strings.TrimSpace(run(s.T, s.machines[0], "fleetctl list-unit-files --fields=unit,target | grep '^"+unit+".*/10'"))
+	const list = "for try in $(seq 30); do fleetctl list-unit-files --fields=unit,target && break; sleep 1; done" // a daemon may have just restarted
+	out := strings.TrimSpace(run(s.T, s.machines[0], list+" | grep '^"+unit+".*/10'"))
 	return int(out[len(out)-1] - '1')
 }
 
