@@ -50,11 +50,13 @@ func withAgent(t *testing.T, f func(*env)) {
 	})
 }
 
-func (e *env) startAgent() {
+func (e *env) startAgent() { e.startAgentWith(e.runner) }
+
+func (e *env) startAgentWith(runner unit.Runner) {
 	a, err := agent.New(agent.Config{
 		Registry:   registry.New(e.store, registry.Config{SecretKey: secretKey}),
 		SecretsDir: e.secrets,
-		Runner:     e.runner,
+		Runner:     runner,
 		Machine:    registry.Machine{ID: "m1", Identity: "disk-1"},
 		TTL:        ttl,
 	})
@@ -287,6 +289,47 @@ func TestAgentPublishesTheHealthOfActiveUnits(t *testing.T) {
 		want("the file is gone", "health check failed: exit status 1")
 		e.runner.set("a.service", "failed")
 		want("the unit has failed", "")
+	})
+}
+
+// waitingCheck is a Runner whose health check passes once for each value in the channel.
+type waitingCheck struct {
+	unit.Runner
+	passes chan struct{}
+}
+
+func (w waitingCheck) HealthCheck(string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		select {
+		case <-w.passes:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func TestANewAgentKeepsTheHealthOfAProcessUntilItsFirstCheck(t *testing.T) {
+	withAgent(t, func(e *env) {
+		check := waitingCheck{e.runner, make(chan struct{}, 1)}
+		restart := func(meanwhile func(), want string) {
+			e.Helper()
+			e.stop()
+			e.ok(<-e.ended)
+			meanwhile()
+			e.startAgentWith(check)
+			states, err := e.reg.States(e.Context(), "a.service")
+			if e.ok(err); len(states) != 1 || states[0].Health != want {
+				e.Errorf("got %+v, want health %q", states, want)
+			}
+		}
+		e.scheduled("a.service", registry.Launched)
+		restart(func() { check.passes <- struct{}{} }, registry.Healthy)
+		restart(func() {}, registry.Healthy)
+		restart(func() { // another process
+			time.Sleep(time.Second)
+			e.ok(e.runner.Start(e.Context(), "a.service"))
+		}, "")
 	})
 }
 
@@ -651,7 +694,7 @@ func (r *fakeRunner) Unload(_ context.Context, names ...string) error {
 func (r *fakeRunner) Start(_ context.Context, names ...string) error {
 	return r.each("start", names, func(name string) {
 		s := r.states[name]
-		s.Active, s.Sub, s.Started = "active", "running", true
+		s.Active, s.Sub, s.Started, s.Since = "active", "running", true, time.Now()
 		r.states[name] = s
 	})
 }

@@ -36,7 +36,7 @@ func (a *Agent) RunAlone(ctx context.Context) {
 		}
 	}
 	a.cfg.Logger.Warn("no quorum, running the units that are bound to this machine")
-	a.runReconciler(ctx, a.cfg.Machine, nil)
+	a.runReconciler(ctx, a.cfg.Machine, nil, nil)
 }
 
 // startAlone calls RunAlone in the background. The result ends it, and can be called again.

@@ -45,6 +45,9 @@ type healthChecks struct {
 	running sync.WaitGroup
 	checks  map[string]*healthCheck // by unit; owned by the reconciler
 	machine atomic.Pointer[registry.Machine]
+	// earlier has the states that the last agent of this machine has published, by unit. Their health holds
+	// until the first check, so that a restart of the agent takes no unit out of service.
+	earlier map[string]registry.UnitState
 }
 
 // healthCheck checks one process of a unit. After a restart the unit gets a new
@@ -79,6 +82,10 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 	if c == nil {
 		var ctx context.Context
 		c = &healthCheck{hash: s.Hash, since: s.Since}
+		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
+			c.result = e.Health
+		}
+		delete(h.earlier, s.Name)
 		ctx, c.cancel = context.WithCancel(h.ctx)
 		h.checks[s.Name] = c
 		h.running.Go(func() { c.run(ctx, check, firstDelay, lastDelay, h.changed) })

@@ -99,7 +99,17 @@ type retry struct {
 // ctx ends.
 func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone func()) {
 	var cache *registry.Cache
-	err := a.retry(ctx, "registry read failed", func() (err error) {
+	published := map[string]registry.UnitState{}
+	err := a.retry(ctx, "registry read failed", func() error {
+		states, err := a.cfg.Registry.States(ctx, "")
+		if err != nil {
+			return err
+		}
+		for _, s := range states {
+			if s.Machine == m.ID {
+				published[s.Unit] = s
+			}
+		}
 		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: a.cfg.Machine.ID})
 		return err
 	})
@@ -108,11 +118,11 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone fun
 	}
 	defer cache.Close()
 	stopAlone()
-	a.runReconciler(ctx, m, cache)
+	a.runReconciler(ctx, m, cache, published)
 }
 
 // runReconciler returns when ctx ends. Without a cache, the machine is alone.
-func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *registry.Cache) {
+func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *registry.Cache, published map[string]registry.UnitState) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
@@ -124,7 +134,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
 	}
-	r.health = healthChecks{ctx: ctx, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}}
+	r.health = healthChecks{ctx: ctx, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
 	defer r.health.running.Wait()
 	r.heals, r.chores = a.cfg.Heal, chores{changed: r.changed, byKey: map[string]*chore{}}
 	r.copier = a.cfg.Copier
