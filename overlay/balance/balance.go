@@ -22,7 +22,7 @@
 // Another program adds a floating address to one machine, as /32 or /128. Give all machines the same
 // ports, whether they hold the address or not. To move an address without losing a connection:
 //
-//  1. Call [Balancer.Adopt] on the new holder.
+//  1. Call [Balancer.Adopt] on the new holder, and [Balancer.Yield] on the old one.
 //  2. Add the address to the new holder and announce it. Delete it from the old holder.
 //  3. Keep the ports on the old holder until [Balancer.Connections] returns 0.
 //
@@ -68,6 +68,7 @@ type request struct {
 	version   uint64 // 0 before the first Set
 	ports     []Port // sorted, and so are their backends
 	handovers map[netip.Addr]handover
+	yields    map[netip.Addr]time.Time // the end of each Yield
 }
 
 // Config has the settings of a Balancer. All fields are optional.
@@ -121,6 +122,8 @@ type PortStatus struct {
 }
 
 const defaultTable = "strake"
+
+var errNoPort = errors.New("the address has no port")
 
 // New returns a Balancer. It does not change the machine.
 func New(cfg Config) *Balancer {
@@ -236,12 +239,40 @@ func (b *Balancer) addHandover(addr, old netip.Addr, d time.Duration) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !hasAddr(b.want.ports, addr) {
-		return errors.New("the address has no port")
+		return errNoPort
 	}
 	handovers := map[netip.Addr]handover{}
 	maps.Copy(handovers, b.want.handovers)
 	handovers[addr] = handover{old: old, until: time.Now().Add(d)}
 	b.want.handovers = handovers
+	b.notifyLocked()
+	return nil
+}
+
+// Yield prepares this machine to give up a floating address. For the time d, it does not reset connections
+// that it does not know: while two machines have the address, a client may send to either of them. Yield
+// returns when the kernel has the rule. A retry is safe. The last Set must have a port of addr.
+func (b *Balancer) Yield(ctx context.Context, addr netip.Addr, d time.Duration) error {
+	err := b.addYield(addr.Unmap(), d)
+	if err == nil {
+		err = b.Sync(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("yield %s: %w", addr, err)
+	}
+	return nil
+}
+
+func (b *Balancer) addYield(addr netip.Addr, d time.Duration) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !hasAddr(b.want.ports, addr) {
+		return errNoPort
+	}
+	yields := map[netip.Addr]time.Time{}
+	maps.Copy(yields, b.want.yields)
+	yields[addr] = time.Now().Add(d)
+	b.want.yields = yields
 	b.notifyLocked()
 	return nil
 }

@@ -347,9 +347,24 @@ func TestAHandoverKeepsOpenConnections(t *testing.T) {
 		}
 		b := m2.run().set(l.port(third))
 		m2.must(b.adopt(l.floating, oldAddr, time.Hour))
+		m1.must(old.Yield(m1.limit(), l.floating, time.Hour))
 		m2.hold(l.floating)
 		client.pointTo(l.floating, m2)
+		// The old holder does not reset a connection of the new one.
+		expectNoReset := func(conn net.Conn) {
+			t.Helper()
+			client.pointTo(l.floating, m1)
+			if got, err := ask(conn, 200*time.Millisecond); !errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Errorf("through the old holder: got %q and %v, want a timeout", got, err)
+			}
+			client.pointTo(l.floating, m2)
+			client.expectOn(conn, sees("m3", m2.addr))
+		}
+		early := client.connect(to)
+		expectNoReset(early)
+		early.Close()
 		m1.sh("ip address del %s/%d dev eth0", l.floating, l.floating.BitLen())
+		m1.must(old.Yield(m1.limit(), l.floating, 0))
 		expectOpen()
 
 		b.stop()
@@ -360,14 +375,7 @@ func TestAHandoverKeepsOpenConnections(t *testing.T) {
 		fresh := client.connect(to)
 		old.awaitConnections(l.floating, 3)
 		b.awaitConnections(l.floating, 1)
-
-		// The old holder does not reset a connection of the new one.
-		client.pointTo(l.floating, m1)
-		if got, err := ask(fresh, 200*time.Millisecond); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("through the old holder: got %q and %v, want a timeout", got, err)
-		}
-		client.pointTo(l.floating, m2)
-		client.expectOn(fresh, sees("m3", m2.addr))
+		expectNoReset(fresh)
 
 		last := open[sees("m3", m1.addr)]
 		for _, conn := range open {

@@ -133,7 +133,7 @@ func (r *reconciler) reconcile(ctx context.Context, want request) (status Status
 		hostErr = r.host.inspect(ctx)
 		r.findLocals(ctx, want.ports)
 	}
-	next, ports := r.plan(want.ports)
+	next, ports := r.plan(want)
 	isNew := !reflect.DeepEqual(next, r.written)
 	if inspects || isNew {
 		forwardErr = enableForwarding(next)
@@ -197,8 +197,8 @@ func (r *reconciler) inherit() error {
 }
 
 // plan decides which backends each port uses.
-func (r *reconciler) plan(ports []Port) (next plan, statuses []PortStatus) {
-	for _, p := range ports {
+func (r *reconciler) plan(want request) (next plan, statuses []PortStatus) {
+	for _, p := range want.ports {
 		status := PortStatus{Addr: p.Addr, Port: p.Port}
 		problems, usable := r.conflicts(p)
 		for _, f := range families {
@@ -208,7 +208,7 @@ func (r *reconciler) plan(ports []Port) (next plan, statuses []PortStatus) {
 			s := service{family: f, addr: p.Addr, port: p.Port}
 			backends, silent := r.dropSilent(p.backendsOf(f))
 			for _, b := range backends {
-				t, problem := r.targetOf(b, ports)
+				t, problem := r.targetOf(b, want.ports)
 				if problem != "" {
 					problems = append(problems, fmt.Sprintf("backend %s %s", b.Addr, problem))
 				}
@@ -228,6 +228,8 @@ func (r *reconciler) plan(ports []Port) (next plan, statuses []PortStatus) {
 	}
 	next.handovers = maps.Clone(r.handovers)
 	maps.DeleteFunc(next.handovers, func(_ netip.Addr, h handover) bool { return time.Now().After(h.until) })
+	next.yields = maps.Clone(want.yields)
+	maps.DeleteFunc(next.yields, func(_ netip.Addr, until time.Time) bool { return time.Now().After(until) })
 	return next, statuses
 }
 

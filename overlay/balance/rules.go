@@ -33,6 +33,7 @@ import (
 type plan struct {
 	services  []service
 	handovers map[netip.Addr]handover
+	yields    map[netip.Addr]time.Time
 }
 
 // service is a Port in one family.
@@ -370,6 +371,9 @@ func (p plan) handoverRules(addr netip.Addr) (rules []*nftables.Rule) {
 			dup.RegDev, dup.IsRegDevSet = 2, true
 		}
 		rules = append(rules, kernel.NewRule(fmt.Sprintf(handoverFormat, addr, h.old, h.until.UnixMilli()), stray, unknown, append(pass, dup), drop))
+	}
+	if _, ok := p.yields[addr]; ok {
+		rules = append(rules, kernel.NewRule(fmt.Sprint("another machine takes ", addr), stray, unknown, drop))
 	}
 	return append(rules,
 		kernel.NewRule(fmt.Sprint("another machine holds ", addr), stray, unknown, isLocal(expr.CmpOpNeq), drop),

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/reboot/login1"
 	"github.com/strakeproject/strake/schedule/api"
@@ -24,8 +25,10 @@ import (
 // A planned move of a floating address loses no connection:
 //
 //  1. The holder asks the best fit candidate.
-//  2. That machine adds a rule that passes unknown connections back, and then takes the address.
-//  3. The holder deletes the address. Its kernel finishes the open connections.
+//  2. That machine adds a rule that passes unknown connections back.
+//  3. The holder stops resetting unknown connections, and asks again.
+//  4. The candidate takes the address. Now both have it, and a client may send to either.
+//  5. The holder deletes the address. Its kernel finishes the open connections.
 const (
 	handoverPath = "/strake/v1/handover"
 	quiescePath  = "/strake/v1/quiesce"
@@ -36,6 +39,8 @@ type handover struct {
 	Addr, From netip.Addr
 	// NeedsStore asks a machine to refuse unless it reaches the store.
 	NeedsStore bool
+	// Prepare is true in the first request, which does not move the address.
+	Prepare bool
 }
 
 const (
@@ -88,15 +93,18 @@ func (r *router) successors(addr netip.Addr, isCutOff bool) (from netip.Addr, to
 	return from, slices.DeleteFunc(all, func(c traffic.Candidate) bool { return !c.Fit || c.ID == self })
 }
 
-// handOver does steps 1 and 3, if the address should leave.
+// handOver does the steps of the holder, if the address should leave.
 func (r *router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (failed error) {
 	from, successors := r.successors(addr, isCutOff)
-	body, _ := json.Marshal(handover{addr, from, isCutOff && !r.leaving.Load()}) // cannot fail
 	for _, c := range successors[:min(len(successors), traffic.Probers)] {
 		to := r.machineByID(c.ID)
-		limited, cancel := context.WithTimeout(ctx, r.cfg.cluster().Scale(2*time.Second))
-		err := r.call(limited, to, http.MethodPost, handoverPath, body, nil)
-		if cancel(); err == nil {
+		h := handover{Addr: addr, From: from, NeedsStore: isCutOff && !r.leaving.Load(), Prepare: true}
+		err := r.askToTake(ctx, to, h)
+		if h.Prepare = false; err == nil {
+			r.yield(ctx, addr)
+			err = r.askToTake(ctx, to, h)
+		}
+		if err == nil {
 			r.cfg.Logger.Info("handed an address over", "address", addr, "to", to.Name)
 			return r.keeper.Release(ctx, addr)
 		}
@@ -105,7 +113,25 @@ func (r *router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (
 	return failed
 }
 
-// serveHandover does step 2.
+func (r *router) handoverTimeout() time.Duration { return r.cfg.cluster().Scale(2 * time.Second) }
+
+func (r *router) askToTake(ctx context.Context, to trust.Machine, h handover) error {
+	ctx, cancel := context.WithTimeout(ctx, r.handoverTimeout())
+	defer cancel()
+	body, _ := json.Marshal(h) // cannot fail
+	return r.call(ctx, to, http.MethodPost, handoverPath, body, nil)
+}
+
+// yield only logs a failure: a holder whose rules do not work must still pass its address on.
+func (r *router) yield(ctx context.Context, addr netip.Addr) {
+	ctx, cancel := context.WithTimeout(ctx, r.handoverTimeout())
+	defer cancel()
+	if err := r.balancer.Yield(ctx, addr, 3*r.handoverTimeout()); err != nil { // the candidate may be late
+		r.cfg.Logger.Warn("the handover may reset a connection", "err", err)
+	}
+}
+
+// serveHandover does the steps of the candidate.
 func (r *router) serveHandover(w http.ResponseWriter, req *http.Request) {
 	ctx := req.Context()
 	var h handover
@@ -119,7 +145,7 @@ func (r *router) serveHandover(w http.ResponseWriter, req *http.Request) {
 	if err == nil {
 		err = r.balancer.Adopt(ctx, h.Addr, h.From, r.current().DrainTimeout(h.Addr))
 	}
-	if err == nil {
+	if err == nil && !h.Prepare {
 		err = r.keeper.Take(ctx, h.Addr)
 	}
 	if err != nil {
