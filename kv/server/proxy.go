@@ -18,6 +18,9 @@ import (
 
 // runProxy forwards requests to the members until ctx ends.
 func (c *Config) runProxy(ctx context.Context, log *slog.Logger, ready func(Info)) error {
+	if c.NoV2 {
+		log.Warn("a proxy ignores enable-v2=false, and serves the v2 API: set it on the members")
+	}
 	tlsConfig, err := c.clientTLS(log)
 	if err != nil {
 		return err

@@ -62,7 +62,8 @@ type Config struct {
 	// the one above, if that is set. The server overwrites Member, ElectionTimeout, V2Auth, ClientCertAuth,
 	// TempDir and Logger. Member.V3 has the settings of the key space.
 	V3 rpc.Config
-	// NoV2 turns the v2 API of a member off. Its keys stay in the store. Default: both APIs are served.
+	// NoV2 turns the v2 API of a member off. Its keys stay in the store. A proxy only logs a warning.
+	// Default: both APIs are served.
 	NoV2 bool
 
 	// Proxy makes the server forward requests to the initial cluster. A data directory that is in use

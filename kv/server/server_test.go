@@ -2,9 +2,11 @@ package server_test
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -35,6 +37,23 @@ func TestAMemberAdvertisesItsActualPorts(t *testing.T) {
 	p, err := start(t, server.Config{Proxy: true, ProxyConfig: proxy.Config{PeerURLs: info.PeerURLs}})
 	if err != nil || p.Member != nil || len(p.ClientURLs) != 1 {
 		t.Errorf("proxy: got %+v, %v, want one URL and no member", p, err)
+	}
+}
+
+func TestAProxyWarnsThatItServesV2(t *testing.T) {
+	info, err := start(t, server.Config{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var log strings.Builder
+	t.Run("run", func(t *testing.T) {
+		logger := slog.New(slog.NewTextHandler(&log, nil))
+		if _, err := start(t, server.Config{Proxy: true, NoV2: true, Logger: logger, ProxyConfig: proxy.Config{PeerURLs: info.PeerURLs}}); err != nil {
+			t.Error(err)
+		}
+	})
+	if !strings.Contains(log.String(), "a proxy ignores enable-v2=false") {
+		t.Errorf("got the log %q, want a warning", &log)
 	}
 }
 
