@@ -70,24 +70,33 @@ func runV3(a *app, args []string) int {
 		return exitOK
 	}
 	parsed, err := parser.Parse(args)
-	switch unknown := func(name string) bool { return strings.HasPrefix(err.Error()+",", "unexpected argument "+name+",") }; {
-	case err == nil && c.WriteOut == "table" && !strings.HasPrefix(parsed.Command(), "endpoint "):
+	switch {
+	case err != nil:
+		err = explainUsage(err)
+	case c.WriteOut == "table" && !strings.HasPrefix(parsed.Command(), "endpoint "):
 		err = errors.New("-w table: only the command endpoint has this format")
-	case err == nil:
+	default:
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		defer stop()
 		err = parsed.Run(&appV3{a, &c, ctx})
-	case slices.ContainsFunc(etcdOnly, unknown):
-		name := etcdOnly[slices.IndexFunc(etcdOnly, unknown)]
-		err = fmt.Errorf("this etcdctl has no command %q for the v3 API: use the etcdctl of etcd, which works with Strake", name)
-	case strings.HasPrefix(err.Error(), "unexpected argument "):
-		err = fmt.Errorf("%w; unset ETCDCTL_API for the commands of the v2 API", err)
 	}
 	if err != nil {
 		fmt.Fprintln(a.stderr, "Error:", messageV3(err))
 		return exitUsage
 	}
 	return exitOK
+}
+
+// explainUsage tells where to find a command that the parser does not know.
+func explainUsage(err error) error {
+	rest, isUnknown := strings.CutPrefix(err.Error(), "unexpected argument ")
+	if !isUnknown {
+		return err
+	}
+	if name, _, _ := strings.Cut(rest, ","); slices.Contains(etcdOnly, name) {
+		return fmt.Errorf("this etcdctl has no command %q for the v3 API: use the etcdctl of etcd, which works with Strake", name)
+	}
+	return fmt.Errorf("%w; unset ETCDCTL_API for the commands of the v2 API", err)
 }
 
 // messageV3 returns the text of an error without the code of gRPC.

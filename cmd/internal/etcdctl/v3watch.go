@@ -33,10 +33,12 @@ func (c *watchV3Cmd) Run(a *appV3) error {
 		err := a.connected(endpoints, func(ctx context.Context, conn *grpc.ClientConn) error {
 			return a.follow(ctx, conn, w, func() { created, begun = true, true })
 		})
+		// Before the watch has begun, endpoints that do not answer are probably a mistake.
+		isTemporary := grpcstatus.Code(err) == codes.Unavailable || begun && errors.Is(err, errNoEndpoint)
 		switch {
 		case a.ctx.Err() != nil:
 			return nil
-		case grpcstatus.Code(err) != codes.Unavailable && (!begun || !errors.Is(err, errNoEndpoint)):
+		case !isTemporary:
 			return err
 		case created:
 			fmt.Fprintf(a.stderr, "The watch is interrupted, and will go on at revision %d: %s\n", w.StartRevision, messageV3(err))
