@@ -1,9 +1,13 @@
 package etcdctl
 
 import (
+	"bufio"
 	"context"
+	"errors"
 	"io"
 	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -44,42 +48,93 @@ func TestScriptsOfV3(t *testing.T) {
 	testscript.Run(t, testscript.Params{Dir: "testdata/v3", Cmds: map[string]func(*testscript.TestScript, bool, []string){"serve": serve}})
 }
 
-// The member comes back at a third URL, where the watch cannot see it, and then at the second endpoint.
-func TestAWatchOfV3GoesOnAtAnotherEndpoint(t *testing.T) {
+// watchRig has a watch of the key "a" at the first two of three URLs, and at most one member at a time.
+type watchRig struct {
+	*testing.T
+	ctx      context.Context
+	dir      string
+	urls     []string
+	stop     func() // ends the member
+	watch    *exec.Cmd
+	out, err io.Reader
+}
+
+func newWatchRig(t *testing.T) *watchRig {
 	t.Setenv("ETCDCTL_API", "3")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	dir, urls := t.TempDir(), proctest.FreeURLs(t, 3)
-	put := func(url, value string) (stop func()) {
-		_, stop, err := serveV3(t, dir, url)
-		t.Cleanup(stop)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if out, err := exec.CommandContext(ctx, "etcdctl", "--endpoints", url, "--dial-timeout=30s", "put", "a", value).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		return stop
-	}
-	stop := put(urls[0], "1")
-	watch := exec.CommandContext(ctx, "etcdctl", "--endpoints", urls[0]+","+urls[1], "--dial-timeout=30s", "watch", "--rev=1", "a")
-	out, err := watch.StdoutPipe()
-	if err == nil {
-		err = watch.Start()
-	}
-	if err != nil {
+	r := &watchRig{T: t, ctx: ctx, dir: t.TempDir(), urls: proctest.FreeURLs(t, 3), stop: func() {}}
+	t.Cleanup(cancel)
+	r.serve(0)
+	r.put(0, "a", "1")
+	r.watch = exec.CommandContext(ctx, "etcdctl", "--endpoints", r.urls[0]+","+r.urls[1], "--dial-timeout=30s", "watch", "--rev=1", "a")
+	var errOut, errErr error
+	r.out, errOut = r.watch.StdoutPipe()
+	r.err, errErr = r.watch.StderrPipe()
+	if err := errors.Join(errOut, errErr, r.watch.Start()); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { cancel(); _ = watch.Wait() }() // it is killed
-	expect := func(want string) {
-		got := make([]byte, len(want))
-		if _, err := io.ReadFull(out, got); err != nil || string(got) != want {
-			t.Fatalf("got %q, %v, want %q", got, err, want)
+	t.Cleanup(func() { _ = r.watch.Wait() }) // the end of ctx has killed it
+	r.expect("PUT\na\n1\n")
+	return r
+}
+
+// serve replaces the member by one at a URL.
+func (r *watchRig) serve(url int) {
+	r.stop()
+	_, stop, err := serveV3(r.T, r.dir, r.urls[url])
+	r.stop = stop
+	if r.Cleanup(stop); err != nil {
+		r.Fatal(err)
+	}
+}
+
+func (r *watchRig) put(url int, key, value string) {
+	if out, err := exec.CommandContext(r.ctx, "etcdctl", "--endpoints", r.urls[url], "--dial-timeout=30s", "put", key, value).CombinedOutput(); err != nil {
+		r.Fatalf("%v: %s", err, out)
+	}
+}
+
+func (r *watchRig) expect(want string) {
+	got := make([]byte, len(want))
+	if _, err := io.ReadFull(r.out, got); err != nil || string(got) != want {
+		r.Fatalf("got %q, %v, want %q", got, err, want)
+	}
+}
+
+func TestAWatchOfV3GoesOnAtAnotherEndpoint(t *testing.T) {
+	r := newWatchRig(t)
+	r.serve(2) // where the watch cannot see it
+	r.put(2, "a", "2")
+	r.serve(1)
+	r.put(1, "a", "3")
+	r.expect("PUT\na\n2\nPUT\na\n3\n")
+}
+
+func TestAWatchOfV3EndsAtAnotherCluster(t *testing.T) {
+	r := newWatchRig(t)
+	file := filepath.Join(t.TempDir(), "snapshot")
+	r.dir = t.TempDir()
+	for _, args := range [][]string{{"save", file}, {"restore", file, "--data-dir", r.dir}} {
+		if out, err := exec.CommandContext(r.ctx, "etcdctl", append([]string{"--endpoints", r.urls[0], "--dial-timeout=30s", "snapshot"}, args...)...).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	expect("PUT\na\n1\n")
-	stop()
-	put(urls[2], "2")()
-	put(urls[1], "3")
-	expect("PUT\na\n2\nPUT\na\n3\n")
+	r.put(0, "a", "2")
+	r.expect("PUT\na\n2\n")
+	r.serve(0)
+	if text, _ := io.ReadAll(r.err); !strings.Contains(string(text), "belongs to another cluster") {
+		t.Errorf("the watch says %q, want the reason", text)
+	}
+}
+
+// A watch that falls behind the revisions of other keys cannot go on after a compaction.
+func TestAQuietWatchOfV3KeepsUpWithTheRevision(t *testing.T) {
+	r := newWatchRig(t)
+	r.put(0, "b", "1")
+	for lines := bufio.NewScanner(r.err); !strings.Contains(lines.Text(), "will go on at revision 4:"); {
+		time.Sleep(2 * revisionInterval)
+		if r.serve(0); !lines.Scan() {
+			t.Fatal("the watch has stayed behind")
+		}
+	}
 }

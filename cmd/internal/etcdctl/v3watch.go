@@ -1,10 +1,12 @@
 package etcdctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,6 +15,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	grpcstatus "google.golang.org/grpc/status"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 type watchV3Cmd struct {
@@ -27,7 +31,7 @@ func (c *watchV3Cmd) Run(a *appV3) error {
 	if err != nil {
 		return err
 	}
-	w := &pb.WatchCreateRequest{Key: span.Key, RangeEnd: span.End, StartRevision: c.Rev, PrevKv: c.PrevKV}
+	w := &watchV3{request: &pb.WatchCreateRequest{Key: span.Key, RangeEnd: span.End, StartRevision: c.Rev, PrevKv: c.PrevKV}}
 	for endpoints, begun := a.flags.Endpoints, false; ; endpoints = slices.Concat(endpoints[1:], endpoints[:1]) {
 		created := false
 		err := a.connected(endpoints, func(ctx context.Context, conn *grpc.ClientConn) error {
@@ -41,7 +45,7 @@ func (c *watchV3Cmd) Run(a *appV3) error {
 		case !isTemporary:
 			return err
 		case created:
-			fmt.Fprintf(a.stderr, "The watch is interrupted, and will go on at revision %d: %s\n", w.StartRevision, messageV3(err))
+			fmt.Fprintf(a.stderr, "The watch is interrupted, and will go on at revision %d: %s\n", w.request.StartRevision, messageV3(err))
 		case !begun:
 			fmt.Fprintln(a.stderr, "The watch has not begun yet:", messageV3(err))
 		}
@@ -53,41 +57,73 @@ func (c *watchV3Cmd) Run(a *appV3) error {
 	}
 }
 
-// follow prints the events of one stream. It keeps w.StartRevision at the first revision that it has not seen.
-func (a *appV3) follow(ctx context.Context, conn *grpc.ClientConn, w *pb.WatchCreateRequest, created func()) error {
+// watchV3 is a watch that outlives its streams.
+type watchV3 struct {
+	request *pb.WatchCreateRequest // StartRevision is the first revision that the watch has not seen
+	cluster uint64                 // 0 before the first stream
+}
+
+// revisionInterval is the time between two requests for the revision. Without them, a compaction would
+// overtake the watch of a quiet key, which then could not go on elsewhere.
+const revisionInterval = time.Second
+
+// follow prints the events of one stream.
+func (a *appV3) follow(ctx context.Context, conn *grpc.ClientConn, w *watchV3, created func()) error {
 	// Without this, a member that is cut off would keep the watch and send nothing.
-	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	defer cancel()
 	stream, err := pb.NewWatchClient(conn).Watch(ctx)
 	if err != nil {
 		return err
 	}
-	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w}}) // Recv has the error
+	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: w.request}}) // Recv has the error
+	asking.Go(func() {
+		progress := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+		for wait.Sleep(ctx, revisionInterval) == nil {
+			_ = stream.Send(progress) // likewise
+		}
+	})
 	for {
 		resp, err := stream.Recv()
+		if err == nil {
+			err = w.advance(resp)
+		}
 		switch {
 		case err != nil:
-			return err
-		case resp.CompactRevision != 0:
-			return fmt.Errorf("watch was canceled (%w)", rpctypes.ErrCompacted)
-		case resp.Canceled:
-			return fmt.Errorf("watch was canceled (%s)", resp.CancelReason)
 		case resp.Created:
-			if created(); w.StartRevision == 0 {
-				w.StartRevision = resp.GetHeader().GetRevision() + 1
-			}
+			created()
+		case len(resp.Events) > 0:
+			err = a.print(resp, func() {
+				for _, e := range resp.Events {
+					fmt.Fprintln(a.stdout, e.Type)
+					a.printPairs(e.PrevKv, e.Kv)
+				}
+			})
 		}
-		if len(resp.Events) == 0 {
-			continue
-		}
-		w.StartRevision = resp.Events[len(resp.Events)-1].GetKv().GetModRevision() + 1
-		err = a.print(resp, func() {
-			for _, e := range resp.Events {
-				fmt.Fprintln(a.stdout, e.Type)
-				a.printPairs(e.PrevKv, e.Kv)
-			}
-		})
 		if err != nil {
 			return err
 		}
 	}
+}
+
+// advance records a response. It fails if the watch cannot go on without a gap.
+func (w *watchV3) advance(resp *pb.WatchResponse) error {
+	cluster, next := resp.GetHeader().GetClusterId(), resp.GetHeader().GetRevision()+1
+	switch w.cluster = cmp.Or(w.cluster, cluster); {
+	case resp.CompactRevision != 0:
+		return fmt.Errorf("watch was canceled (%w)", rpctypes.ErrCompacted)
+	case resp.Canceled:
+		return fmt.Errorf("watch was canceled (%s)", resp.CancelReason)
+	case cluster != w.cluster:
+		return errors.New("the endpoint belongs to another cluster, as after a restore: read the keys again, and begin a new watch")
+	case resp.Created:
+		w.request.StartRevision = cmp.Or(w.request.StartRevision, next)
+	case len(resp.Events) == 0:
+		w.request.StartRevision = max(w.request.StartRevision, next)
+	default:
+		w.request.StartRevision = resp.Events[len(resp.Events)-1].GetKv().GetModRevision() + 1
+	}
+	return nil
 }
