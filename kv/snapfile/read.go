@@ -35,16 +35,24 @@ func Read(path string, o Options, use func(mvcc.Dump) error) error {
 			return err
 		}
 	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
 	var db *bbolt.DB
 	var tx *bbolt.Tx
 	var d mvcc.Dump
-	err := guard(path, func() (err error) {
+	err = guard(path, func() (err error) {
 		if db, err = bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second}); err != nil {
 			return err
 		}
-		if tx, err = db.Begin(false); err == nil {
-			d, err = readTables(tx)
+		if tx, err = db.Begin(false); err != nil {
+			return err
 		}
+		if info.Size() < tx.Size() { // the rest of a cut page would read as zeros
+			return fmt.Errorf("it has %d of %d bytes", info.Size(), tx.Size())
+		}
+		d, err = readTables(tx)
 		return err
 	})
 	if db != nil {
@@ -81,7 +89,7 @@ func Verify(path string) error {
 		return err
 	}
 	if info.Size()%512 != sha256.Size {
-		return fmt.Errorf("%s: %w: it has no checksum", path, ErrDamaged)
+		return fmt.Errorf("%s: %w", path, ErrNoChecksum)
 	}
 	sum := sha256.New()
 	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {

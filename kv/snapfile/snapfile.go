@@ -13,6 +13,7 @@ package snapfile
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 )
 
 // The buckets, and the keys in them that have a fixed name.
@@ -31,6 +32,9 @@ var (
 
 // ErrDamaged means that a file is no snapshot, or not a complete one.
 var ErrDamaged = errors.New("not a complete snapshot of etcd")
+
+// ErrNoChecksum means that a file does not end with a checksum. It matches ErrDamaged.
+var ErrNoChecksum = fmt.Errorf("%w: it has no checksum", ErrDamaged)
 
 // revisionKeyLen is the length of a revisionKey. The key of a deletion has one more byte.
 const revisionKeyLen = 8 + 1 + 8

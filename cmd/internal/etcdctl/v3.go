@@ -51,7 +51,7 @@ type cliV3 struct {
 
 // etcdOnly lists the commands that only the etcdctl of etcd has.
 var etcdOnly = []string{
-	"alarm", "auth", "check", "compaction", "defrag", "downgrade", "elect", "lease", "lock", "make-mirror", "member", "move-leader", "role", "txn", "user",
+	"alarm", "auth", "check", "compaction", "defrag", "downgrade", "elect", "hashkv", "lease", "lock", "make-mirror", "member", "move-leader", "role", "txn", "user",
 }
 
 // appV3 is what the commands for ETCDCTL_API=3 share.
@@ -70,7 +70,12 @@ func runV3(a *app, args []string) int {
 		return exitOK
 	}
 	parsed, err := parser.Parse(args)
+	if failed, ok := errors.AsType[*kong.ParseError](err); ok {
+		parsed = failed.Context
+	}
 	switch {
+	case parsed != nil && strings.HasPrefix(parsed.Command(), "watch") && slices.Contains(args, "--"):
+		err = errors.New("this watch cannot run a command after --: use the etcdctl of etcd, which works with Strake")
 	case err != nil:
 		err = explainUsage(err)
 	case c.WriteOut == "table" && !strings.HasPrefix(parsed.Command(), "endpoint "):

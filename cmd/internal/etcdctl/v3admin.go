@@ -27,39 +27,31 @@ type endpointCmd struct {
 	Status endpointStatusCmd `cmd:"" help:"print the status of each endpoint"`
 }
 
-// eachEndpoint runs a request at each endpoint. It prints the errors, and reports whether there was none.
-func (a *appV3) eachEndpoint(problem string, do func(ctx context.Context, endpoint string, conn *grpc.ClientConn) error) (ok bool, err error) {
-	endpoints := a.flags.Endpoints
-	if a.flags.Endpoint.Cluster {
-		err = a.request(endpoints, func(ctx context.Context, conn *grpc.ClientConn) error {
-			resp, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
-			endpoints = nil
-			for _, m := range resp.GetMembers() {
-				endpoints = append(endpoints, m.ClientURLs...)
-			}
-			return err
-		})
+// endpoints returns the endpoints that the command endpoint asks.
+func (a *appV3) endpoints() (all []string, err error) {
+	if !a.flags.Endpoint.Cluster {
+		return a.flags.Endpoints, nil
 	}
-	if err != nil {
-		return false, err
-	}
-	ok = len(endpoints) > 0
-	for _, endpoint := range endpoints {
-		if err := a.request([]string{endpoint}, func(ctx context.Context, conn *grpc.ClientConn) error { return do(ctx, endpoint, conn) }); err != nil {
-			ok = false
-			fmt.Fprintf(a.stderr, "%s %s: %s\n", endpoint, problem, messageV3(err))
+	err = a.request(a.flags.Endpoints, func(ctx context.Context, conn *grpc.ClientConn) error {
+		resp, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
+		for _, m := range resp.GetMembers() {
+			all = append(all, m.ClientURLs...)
 		}
-	}
-	return ok, nil
+		return err
+	})
+	return all, err
 }
 
-// table returns a writer that aligns columns. With -w table it begins with the header.
-func (a *appV3) table(header string) *tabwriter.Writer {
-	w := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
+// printRows aligns rows below their header for -w table, and otherwise prints lines. Tabs separate the columns.
+func (a *appV3) printRows(header string, rows, lines []string) {
 	if a.flags.WriteOut == "table" {
-		fmt.Fprintln(w, header)
+		lines = append([]string{header}, rows...)
 	}
-	return w
+	w := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
+	for _, line := range lines {
+		fmt.Fprintln(w, line)
+	}
+	_ = w.Flush() // as for all output, a closed pipe ends the program
 }
 
 type endpointHealthCmd struct{}
@@ -69,38 +61,43 @@ func (endpointHealthCmd) Run(a *appV3) error {
 		Endpoint string `json:"endpoint"`
 		Health   bool   `json:"health"`
 		Took     string `json:"took"`
+		Error    string `json:"error,omitempty"`
 	}
-	all := []health{}
-	ok, err := a.eachEndpoint("is unhealthy", func(ctx context.Context, endpoint string, conn *grpc.ClientConn) error {
-		start := time.Now()
-		_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("health")})
-		if err != nil && !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
-			return err
-		}
-		took := time.Since(start)
-		resp, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{})
-		if err == nil && len(resp.Alarms) > 0 {
-			err = fmt.Errorf("the alarm %v is active", resp.Alarms[0].Alarm)
-		}
-		if err == nil {
-			all = append(all, health{endpoint, true, took.String()})
-		}
+	endpoints, err := a.endpoints()
+	if err != nil {
 		return err
-	})
-	if err == nil && !ok {
+	}
+	var all []health
+	var rows, lines []string
+	for _, endpoint := range endpoints {
+		start := time.Now()
+		err := a.request([]string{endpoint}, checkHealth)
+		h := health{Endpoint: endpoint, Health: err == nil, Took: time.Since(start).String()}
+		if err == nil {
+			lines = append(lines, endpoint+" is healthy: successfully committed proposal: took = "+h.Took)
+		} else {
+			h.Error = strings.ReplaceAll(messageV3(err), "\n", ": ")
+			fmt.Fprintf(a.stderr, "%s is unhealthy: %s\n", endpoint, h.Error)
+		}
+		all, rows = append(all, h), append(rows, fmt.Sprintf("%s\t%t\t%s\t%s", endpoint, h.Health, h.Took, h.Error))
+	}
+	if len(lines) < max(1, len(endpoints)) {
 		err = errors.New("unhealthy cluster")
 	}
-	return errors.Join(err, a.print(all, func() {
-		w := a.table("ENDPOINT\tHEALTH\tTOOK")
-		for _, h := range all {
-			if a.flags.WriteOut == "table" {
-				fmt.Fprintf(w, "%s\t%t\t%s\n", h.Endpoint, h.Health, h.Took)
-			} else {
-				fmt.Fprintf(w, "%s is healthy: successfully committed proposal: took = %s\n", h.Endpoint, h.Took)
-			}
-		}
-		_ = w.Flush() // as for all output, a closed pipe ends the program
-	}))
+	return errors.Join(err, a.print(all, func() { a.printRows("ENDPOINT\tHEALTH\tTOOK\tERROR", rows, lines) }))
+}
+
+// checkHealth fails if a member has no quorum, or an alarm.
+func checkHealth(ctx context.Context, conn *grpc.ClientConn) error {
+	_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("health")})
+	if err != nil && !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+		return err
+	}
+	resp, err := pb.NewMaintenanceClient(conn).Alarm(ctx, &pb.AlarmRequest{})
+	if err == nil && len(resp.Alarms) > 0 {
+		err = fmt.Errorf("the alarm %v is active", resp.Alarms[0].Alarm)
+	}
+	return err
 }
 
 type endpointStatusCmd struct{}
@@ -110,30 +107,32 @@ func (endpointStatusCmd) Run(a *appV3) error {
 		Endpoint string
 		Status   *pb.StatusResponse
 	}
-	all := []endpointStatus{}
-	ok, err := a.eachEndpoint("has no status", func(ctx context.Context, endpoint string, conn *grpc.ClientConn) error {
-		resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
-		if err == nil {
-			all = append(all, endpointStatus{endpoint, resp})
-		}
+	endpoints, err := a.endpoints()
+	if err != nil {
 		return err
-	})
-	if err == nil && !ok {
+	}
+	all := []endpointStatus{}
+	var rows, lines []string
+	for _, endpoint := range endpoints {
+		var s *pb.StatusResponse
+		err := a.request([]string{endpoint}, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+			s, err = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+			return err
+		})
+		if err != nil {
+			fmt.Fprintf(a.stderr, "%s has no status: %s\n", endpoint, messageV3(err))
+			continue
+		}
+		id := s.Header.GetMemberId()
+		row := fmt.Sprintf("%s\t%x\t%s\t%d B\t%t\t%t\t%d\t%d\t%d\t%s", endpoint, id, s.Version, s.DbSize,
+			s.Leader == id, s.IsLearner, s.RaftTerm, s.RaftIndex, s.RaftAppliedIndex, strings.Join(s.Errors, ", "))
+		all, rows, lines = append(all, endpointStatus{endpoint, s}), append(rows, row), append(lines, strings.ReplaceAll(row, "\t", ", "))
+	}
+	if len(all) < max(1, len(endpoints)) {
 		err = errors.New("failed to get the status of all endpoints")
 	}
-	return errors.Join(err, a.print(all, func() {
-		w := a.table("ENDPOINT\tID\tVERSION\tDB SIZE\tIS LEADER\tIS LEARNER\tRAFT TERM\tRAFT INDEX\tRAFT APPLIED INDEX\tERRORS")
-		format := "%s, %x, %s, %d B, %t, %t, %d, %d, %d, %s\n"
-		if a.flags.WriteOut == "table" {
-			format = strings.ReplaceAll(format, ", ", "\t")
-		}
-		for _, e := range all {
-			s, id := e.Status, e.Status.Header.GetMemberId()
-			fmt.Fprintf(w, format, e.Endpoint, id, s.Version, s.DbSize,
-				s.Leader == id, s.IsLearner, s.RaftTerm, s.RaftIndex, s.RaftAppliedIndex, strings.Join(s.Errors, ", "))
-		}
-		_ = w.Flush() // as for all output, a closed pipe ends the program
-	}))
+	const header = "ENDPOINT\tID\tVERSION\tDB SIZE\tIS LEADER\tIS LEARNER\tRAFT TERM\tRAFT INDEX\tRAFT APPLIED INDEX\tERRORS"
+	return errors.Join(err, a.print(all, func() { a.printRows(header, rows, lines) }))
 }
 
 type snapshotCmd struct {
@@ -217,7 +216,7 @@ func (c *snapshotRestoreCmd) Run(a *appV3) error {
 	if err == nil {
 		err = snapfile.Read(c.File, snapfile.Options{SkipChecksum: c.SkipHashCheck}, func(d mvcc.Dump) error { return member.RestoreV3(a.ctx, d, to) })
 	}
-	if errors.Is(err, snapfile.ErrDamaged) {
+	if errors.Is(err, snapfile.ErrNoChecksum) {
 		err = fmt.Errorf(`%w. A copy of etcd's file db needs --skip-hash-check; a backup of Strake needs "restore" without ETCDCTL_API=3`, err)
 	}
 	return a.say(c.File+" is restored to "+c.DataDir, err)
