@@ -18,8 +18,12 @@ import (
 
 // runProxy forwards requests to the members until ctx ends.
 func (c *Config) runProxy(ctx context.Context, log *slog.Logger, ready func(Info)) error {
-	if c.NoV2 {
-		log.Warn("a proxy ignores enable-v2=false, and serves the v2 API: set it on the members")
+	for setting, isSet := range map[string]bool{
+		"enable-v2=false": c.NoV2, "enable-grpc-gateway=false": c.V3.NoGateway, "listen-metrics-urls": len(c.ListenMetricsURLs) > 0,
+	} {
+		if isSet {
+			log.Warn("a proxy ignores " + setting + ": set it on the members")
+		}
 	}
 	tlsConfig, err := c.clientTLS(log)
 	if err != nil {
