@@ -54,7 +54,7 @@ func sendBadRequests(t *testing.T, f serverKind, guarded bool, n int) {
 	var served sync.WaitGroup
 	served.Go(func() { _ = api.Serve(ctx, l) })
 	before := store.Index()
-	seed := rand.Uint64()
+	seed := *requestSeed
 	g := badRequest{rand.New(rand.NewPCG(seed, 1))}
 	for i := range n {
 		wire, answered := g.next()

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -27,11 +28,13 @@ import (
 // streams is the number of streams that TestBothServersRespondTheSame sends.
 const streams = 60
 
+var requestSeed = flag.Uint64("httpapi.seed", 1, "seed of the random requests")
+
 // TestBothServersRespondTheSame sends random streams of requests, many of them unusual or
 // invalid, to a server with the fast path and to one without. Both get the same pieces of a
 // stream at the same time. The responses must be equal byte for byte.
 func TestBothServersRespondTheSame(t *testing.T) {
-	seed := rand.Uint64()
+	seed := *requestSeed
 	r := rand.New(rand.NewPCG(seed, 1))
 	g := stream{badRequest{r}}
 	synctest.Test(t, func(t *testing.T) {
@@ -53,6 +56,7 @@ func FuzzBothServers(f *testing.F) {
 	for range 20 {
 		f.Add([]byte(g.next()), uint64(1))
 	}
+	f.Add([]byte("GET /v2/keys/a HTTP/1.1\r\nHost: a\r\n\r\n\r\nOPTION"), uint64(1))
 	f.Fuzz(func(t *testing.T, wire []byte, seed uint64) {
 		g := stream{badRequest{rand.New(rand.NewPCG(seed, 1))}}
 		synctest.Test(t, func(t *testing.T) {

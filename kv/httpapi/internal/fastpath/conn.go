@@ -104,7 +104,13 @@ func (c *conn) readHead() (requestHead, *replayConn) {
 	cfg := &c.server.cfg
 	headerDeadline := c.start.Add(cfg.HeaderTimeout)
 	moved := func(err error) (requestHead, *replayConn) {
-		return requestHead{}, &replayConn{Conn: c.conn, unread: bytes.Clone(c.unread), err: err, headerDeadline: headerDeadline}
+		unread := bytes.Clone(c.unread)
+		// net/http takes the connection for a new one, and waits for enough bytes to recognize HTTP/2. After
+		// a line that is too short for a request, it must send the error at once.
+		if i := bytes.IndexByte(unread, '\n'); !c.first && i >= 0 && i < len("G / HTTP/1.1") {
+			unread = append(unread, make([]byte, len("PRI * HTTP/2.0"))...)
+		}
+		return requestHead{}, &replayConn{Conn: c.conn, unread: unread, err: err, headerDeadline: headerDeadline}
 	}
 	for {
 		for c.skipNewlines > 0 && len(c.unread) > 0 && (c.unread[0] == '\r' || c.unread[0] == '\n') {
