@@ -5,6 +5,7 @@ package machinelab_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -18,6 +19,10 @@ import (
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[0] == cloudinit {
 		os.Exit(runCloudinit(os.Args[1:]))
+	}
+	if os.Getenv("STRAKE_LAB") == "off" {
+		fmt.Println("skipped: STRAKE_LAB is off")
+		return
 	}
 	m.Run() // also in a machine: see inMachine
 	os.RemoveAll(tree)
