@@ -217,9 +217,9 @@ func TestClearedHistoryEndsAWatch(t *testing.T) {
 	const lost = `{"errorCode":401,"message":"x","cause":"the requested history has been cleared [9/8]","index":2000}`
 	synctest.Test(t, func(t *testing.T) {
 		var net network
-		polls := 0
+		var polls atomic.Int32
 		net.serve(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if polls++; polls > 1 {
+			if polls.Add(1) > 1 {
 				http.Error(w, lost, http.StatusBadRequest)
 				return
 			}
@@ -249,11 +249,11 @@ func TestAnIdleWatchIsNotTimedOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var net network
 		store := newLocal(t)
-		polls := 0
+		var polls atomic.Int32
 		inner := api(store)
 		net.serve(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if strings.Contains(r.URL.RawQuery, "wait=true") {
-				polls++
+				polls.Add(1)
 			}
 			inner.ServeHTTP(w, r)
 		}))
@@ -265,8 +265,8 @@ func TestAnIdleWatchIsNotTimedOut(t *testing.T) {
 		got.expect(t, "/a=1")
 		cancel()
 		<-got.done
-		if polls != 1 {
-			t.Errorf("%d polls, want 1", polls)
+		if n := polls.Load(); n != 1 {
+			t.Errorf("%d polls, want 1", n)
 		}
 	})
 }
@@ -404,7 +404,7 @@ func TestADowntimeDoesNotCountAsSearchTime(t *testing.T) {
 func TestADelayedEventIsNotLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var net network
-		polls := 0
+		var polls atomic.Int32
 		net.serve(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != "/v2/keys/a" {
 				return
@@ -412,8 +412,7 @@ func TestADelayedEventIsNotLost(t *testing.T) {
 			w.Header().Set("X-Etcd-Index", "10")
 			w.WriteHeader(http.StatusOK)
 			_ = http.NewResponseController(w).Flush()
-			polls++
-			if from, _ := strconv.Atoi(r.URL.Query().Get("waitIndex")); polls == 1 || from > 8 {
+			if from, _ := strconv.Atoi(r.URL.Query().Get("waitIndex")); polls.Add(1) == 1 || from > 8 {
 				<-r.Context().Done() // no event, or the network fails before the server sends it
 				return
 			}

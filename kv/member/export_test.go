@@ -33,3 +33,13 @@ func (m *Member) Published(id uint64) bool {
 func (m *Member) Transfer(ctx context.Context, to uint64) error {
 	return m.node.TransferLeadership(ctx, to)
 }
+
+// KnowsAllDisks reports whether the log has recorded the data directory of each member.
+func (m *Member) KnowsAllDisks() bool {
+	for _, other := range m.node.Members() {
+		if other.Storage == 0 {
+			return false
+		}
+	}
+	return true
+}

@@ -22,7 +22,11 @@ func TestRenewalsWriteNothingAndOutliveTheLeader(t *testing.T) {
 	c, ctx := newCluster(t, 3), t.Context()
 	leader, follower := c.leader()
 	m := c.members[follower]
-	waitFor(t, func() bool { return m.Level() >= kv.LeaseLevel })
+	// A new cluster writes its level, and the disk and the name of each member.
+	waitFor(t, func() bool { return m.Level() >= kv.LeaseLevel && m.KnowsAllDisks() })
+	for _, other := range c.members {
+		<-other.Ready()
+	}
 	l, err := m.Grant(ctx, 3*time.Second)
 	if err != nil {
 		t.Fatal(err)
