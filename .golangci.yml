@@ -40,12 +40,12 @@ linters:
         - (net.Conn).Close
     depguard:
       # Each folder lists the packages of this module that it may import. A name with $ is
-      # one package, without $ it includes the subfolders. cmd and examples import all.
+      # one package, without $ it includes the subfolders. cmd, examples and internal/systemtest import all.
       # Tests may also use kv/memory. All folders may import internal.
       rules:
         internal:
           list-mode: lax
-          files: ["${base-path}/internal/**"]
+          files: ["${base-path}/internal/**", "!${base-path}/internal/systemtest/**"]
           allow: [github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: internal imports no other folder}]
         raftstore:

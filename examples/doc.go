@@ -1,2 +1,2 @@
-// Package examples contains runnable programs, one in each folder. Its tests check the manual and the API.
+// Package examples contains runnable programs, one in each folder.
 package examples

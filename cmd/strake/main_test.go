@@ -11,7 +11,7 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"strake": main, "etcdctl": main, "locksmithctl": main})
 }
 
-// The tests of all commands that change a machine are in examples/lab/machinelab.
+// The tests of all commands that change a machine are in internal/systemtest/machines.
 func TestScripts(t *testing.T) { testscript.Run(t, testscript.Params{Dir: "testdata"}) }
 
 func FuzzParseConfig(f *testing.F) {

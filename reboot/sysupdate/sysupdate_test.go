@@ -21,7 +21,7 @@ import (
 )
 
 // machine runs version 9 with the given kernels. Scripts stand in for the programs of systemd; the tests in
-// examples/lab/vmlab run the real ones.
+// internal/systemtest/vm run the real ones.
 func machine(t *testing.T, kernels, update string) sysupdate.Image {
 	root, err := os.MkdirTemp("", "os") // short enough for the path of a socket
 	if err != nil {

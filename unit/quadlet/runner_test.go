@@ -20,7 +20,7 @@ const generator = "podman-system-generator"
 
 // TestMain makes the test program a generator if it runs under the name of Podman's generator. Then a
 // .container file becomes a service that runs the command of Exec=, without a container.
-// examples/lab/machinelab tests the real generator.
+// internal/systemtest/machines tests the real generator.
 func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) != generator {
 		os.Exit(m.Run())

@@ -17,15 +17,11 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[0] == cloudinit {
-		os.Exit(runCloudinit(os.Args[1:]))
-	}
-	if os.Getenv("STRAKE_LAB") == "off" {
-		fmt.Println("skipped: STRAKE_LAB is off")
+	if os.Getenv("STRAKE_LAB") != "on" {
+		fmt.Println("skipped: booting machines needs STRAKE_LAB=on and root")
 		return
 	}
-	m.Run() // also in a machine: see inMachine
-	os.RemoveAll(tree)
+	m.Run()
 }
 
 // enough is the time limit for anything that a test waits for. It is several times what a busy machine
@@ -35,9 +31,6 @@ const enough = 3 * time.Minute
 // boot boots a machine for a test.
 func boot(t *testing.T, c machinelab.Config) *machinelab.Machine {
 	t.Helper()
-	if err := machinelab.Available(); err != nil {
-		t.Skip(err)
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), enough)
 	defer cancel()
 	m, err := machinelab.Boot(ctx, c)
@@ -56,6 +49,26 @@ func run(t *testing.T, m *machinelab.Machine, command string) string {
 		t.Fatal(err)
 	}
 	return out
+}
+
+// The package comment quotes this test.
+func TestBootReturnsARunningMachine(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), enough)
+	defer cancel()
+	machine, err := machinelab.Boot(ctx, machinelab.Config{Name: "one"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer machine.Close()
+	state, err := machine.Run(ctx, "", "systemctl", "is-system-running")
+	if state != "running\n" || err != nil {
+		t.Errorf("got state %q, %v, want running", state, err)
+	}
+	// systemd sends the same signals at a shutdown.
+	if out, err := machine.Run(ctx, "", "sh", "-c", "(sleep 0.2; kill -CONT $$) & kill -STOP $$; echo on"); out != "on\n" || err != nil {
+		t.Errorf("a program that was stopped for a moment: got %q, %v", out, err)
+	}
 }
 
 func TestAMachineHasASystemdOfItsOwn(t *testing.T) {
@@ -103,9 +116,6 @@ func TestMachinesHaveControlGroupsOfTheirOwn(t *testing.T) {
 }
 
 func TestAMachineThatIsClosedLeavesNothingBehind(t *testing.T) {
-	if err := machinelab.Available(); err != nil {
-		t.Skip(err)
-	}
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
 	m := boot(t, machinelab.Config{})
@@ -130,9 +140,6 @@ func TestAMachineThatIsClosedLeavesNothingBehind(t *testing.T) {
 }
 
 func TestABootThatIsGivenUpLeavesNothingBehind(t *testing.T) {
-	if err := machinelab.Available(); err != nil {
-		t.Skip(err)
-	}
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
 	ctx, cancel := context.WithCancel(t.Context())

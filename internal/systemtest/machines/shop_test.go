@@ -1,0 +1,132 @@
+//go:build linux
+
+package machines_test
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/strakeproject/strake/internal/certtest"
+)
+
+// startCA runs the test CA Pebble outside the cluster. It returns the flags for strake https, and the
+// root of the certificates, which live for a minute.
+func (r *rack) startCA() (flags, root string) {
+	var conn net.PacketConn
+	ok(r.T, r.outside.Do(func() (err error) { conn, err = net.ListenPacket("udp", "127.0.0.1:53"); return err }))
+	r.Cleanup(func() { conn.Close() })
+	go dns.ActivateAndServe(nil, conn, dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
+		reply := new(dns.Msg).SetReply(query)
+		if q := query.Question[0]; q.Qtype == dns.TypeA {
+			reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(floatingAddr)}}
+		}
+		_ = w.WriteMsg(reply) // the CA retries
+	}))
+
+	authority := certtest.New(r.T)
+	cert, key := authority.Issue(r.T, "pebble", outsideAddr)
+	config := filepath.Join(r.TempDir(), "pebble.json")
+	ok(r.T, os.WriteFile(config, fmt.Appendf(nil, `{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000",
+		"certificate": %q, "privateKey": %q, "httpPort": 80, "certificateValidityPeriod": 60}}`, cert, key), 0o600))
+	cmd := exec.Command("pebble", "-config", config, "-dnsserver", "127.0.0.1:53")
+	cmd.Env = []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"}
+	pebble, err := r.outside.Start(cmd, nil)
+	ok(r.T, err)
+	r.stopCA = pebble.Kill
+
+	signer, err := os.ReadFile(authority.File())
+	ok(r.T, err)
+	write(r.T, r.machines[0], "/root/ca.pem", string(signer))
+	for deadline := time.Now().Add(enough); root == ""; time.Sleep(100 * time.Millisecond) {
+		response, err := r.client(authority.Client(r.T, "")).Get("https://" + outsideAddr + ":15000/roots/0")
+		if err == nil {
+			text, _ := io.ReadAll(response.Body) // an incomplete root fails later
+			root = string(text)
+			response.Body.Close()
+		} else if time.Now().After(deadline) {
+			r.Fatal(err)
+		}
+	}
+	return " --acme-directory https://" + outsideAddr + ":14000/dir --acme-roots /root/ca.pem", root
+}
+
+// serial returns the number of the certificate that a client gets, after it has verified it.
+func (r *rack) serial(root string) (string, error) {
+	trust := &tls.Config{RootCAs: x509.NewCertPool()}
+	trust.RootCAs.AppendCertsFromPEM([]byte(root))
+	client := r.client(trust)
+	defer client.CloseIdleConnections()
+	response, err := client.Get("https://" + shopName)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	return response.TLS.PeerCertificates[0].SerialNumber.String(), nil
+}
+
+// The test runs the page with the addresses, the image and the CA of the lab.
+func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../../docs/shop.md")
+	ok(t, err)
+	r := bootRack(t, 3, "")
+	flags, root := r.startCA()
+	for _, m := range r.machines {
+		run(t, m, "podman tag localhost/web registry.example.com/shop:1 && podman tag localhost/web registry.example.com/shop:2")
+		write(t, m, "/root/root.pem", root)
+	}
+	text := strings.NewReplacer("192.0.2.", "10.77.0.", "apt install", "dpkg -s", "--acme admin@example.com", "--acme admin@example.com"+flags,
+		"# strake status", "# eventually strake status", "# curl", "# curl -f --cacert root.pem").Replace(string(page))
+	for _, file := range regexp.MustCompile(`(?m)^    # (\S+)\n((?:    .*\n|\n)+)`).FindAllStringSubmatch(text, -1) {
+		write(t, r.machines[0], "/root/"+file[1], regexp.MustCompile(`(?m)^    `).ReplaceAllString(file[2], ""))
+	}
+	var l *load
+	for _, line := range regexp.MustCompile(`(?m)^    (all|m\d)# (.*)`).FindAllStringSubmatch(text, -1) {
+		command := line[2]
+		if strings.HasSuffix(command, "TOKEN") {
+			command = strings.Replace(command, "TOKEN", strings.Fields(run(t, r.machines[0], "strake token"))[3], 1)
+		}
+		for i, m := range r.machines {
+			if line[1] == "all" || line[1] == fmt.Sprint("m", i+1) {
+				transcript(t, m, "\n$ "+command)
+			}
+		}
+		if strings.HasPrefix(command, "curl") {
+			l = r.startClients(byName)
+		}
+	}
+	l.wantNoLoss("the new image")
+
+	first, err := r.serial(root)
+	ok(t, err)
+	renewed := first
+	for deadline := time.Now().Add(enough); renewed == first && time.Now().Before(deadline); time.Sleep(500 * time.Millisecond) {
+		renewed, err = r.serial(root)
+		ok(t, err)
+	}
+	if r.stopCA(); renewed == first {
+		t.Fatal("the certificate is not renewed")
+	}
+	l.wantNoLoss("a renewal, and the loss of the CA")
+
+	holder, crash := r.holder(), time.Now()
+	r.powerOff(holder)
+	r.holder(holder)
+	if got, err := r.serial(root); got != renewed || err != nil {
+		t.Errorf("the next holder has the certificate %s, %v, want %s", got, err, renewed)
+	}
+	transcript(t, r.machines[(holder+1)%3], fmt.Sprintf("\n$ eventually fleetctl list-units --fields=unit,host,active | grep -v m%d | grep -c 'container.*\\sactive'\n^3$", holder+1))
+	l.wantOneGap("the pulled plug", crash)
+}

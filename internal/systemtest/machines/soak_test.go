@@ -1,0 +1,202 @@
+//go:build linux && soak
+
+package machines_test
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/examples/lab/machinelab"
+)
+
+var (
+	soakEvents = flag.Int("soak.events", 100, "number of random events")
+	soakSeed   = flag.Uint64("soak.seed", 1, "seed of the events")
+	soakCycle  = flag.String("soak.cycle", "", "events to repeat in this order, separated by commas; default: random ones")
+)
+
+var (
+	soakPorts = map[string]string{
+		"orders.container": "8101", "front.container": "8102", "notes.container": "8103", "cache.container": "8104",
+		"web@1.service": "8111", "web@2.service": "8112",
+	}
+	soakDatabases = []string{"orders.container", "notes.container"}
+)
+
+// noticeTime is how long the status may call a dead service working: the TTL of a machine, and an election.
+const noticeTime = 15 * time.Second
+
+// soak asks the services themselves, at the addresses of all machines.
+type soak struct {
+	*rack
+	*rand.Rand
+	client       *machinelab.Machine // no fault hits it during an event
+	looks        int
+	acknowledged map[string][]string  // rows by database
+	unnoticed    map[string]time.Time // since when a dead service counts as working
+}
+
+func TestSoak(t *testing.T) {
+	s := &soak{
+		rack: bootRack(t, 5, "reboot: {windows: ''}\n"), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
+		acknowledged: map[string][]string{}, unnoticed: map[string]time.Time{},
+	}
+	s.form()
+	s.join(s.machines[3], s.machines[0])
+	s.join(s.machines[4], s.machines[0])
+	s.client = s.unpack("soak.txtar")
+	run(t, s.client, "cd /root/shop && ln -s web@.service web@1.service && ln -s web@.service web@2.service && fleetctl apply .")
+	s.ownCertificate()
+	write(t, s.client, "/root/served/store@.container", servedWeb)
+	write(t, s.client, "/root/served/db.service", guardedUnit)
+	run(t, s.client, "fleetctl apply /root/served && fleetctl scale store=2")
+	clients, counts := s.startClients(byPort, byName), map[string]int{}
+	for n := range *soakEvents {
+		event := s.pick("power cut", "cut link", "frozen daemon", "drain", "good rollout", "bad rollout", "reboot", "update", "killed service", "blackout")
+		if cycle := strings.Split(*soakCycle, ","); *soakCycle != "" {
+			event = cycle[n%len(cycle)]
+		}
+		target := s.IntN(len(s.machines))
+		t.Logf("%s event %d: %s, m%d", time.Now().Format(time.TimeOnly), n, event, target+1)
+		s.client = s.machines[(target+1)%len(s.machines)]
+		s.do(event, target)
+		s.settle()
+		if slices.Contains([]string{"power cut", "cut link", "frozen daemon", "blackout"}, event) {
+			clients.take(event)
+		} else {
+			clients.wantNoLoss(event)
+		}
+		if t.Failed() { // while the journals still have the cause
+			s.fail("after the "+event, run(t, s.client, "strake status; fleetctl events; true"))
+		}
+		counts[event]++
+	}
+	t.Logf("db.service has had %d copies", len(s.lives()))
+	t.Logf("%v; %d looks at %d services; acknowledged rows: %d and %d", counts, s.looks, len(soakPorts),
+		len(s.acknowledged[soakDatabases[0]]), len(s.acknowledged[soakDatabases[1]]))
+}
+
+func (s *soak) pick(list ...string) string { return list[s.IntN(len(list))] }
+
+func (s *soak) do(event string, i int) {
+	m, name := s.machines[i], fmt.Sprint("m", i+1)
+	outage := fmt.Sprint("sleep ", 2+s.IntN(22))
+	file := s.pick("orders.container", "front.container", "notes.container", "cache.container", "web@.service", "store@.container")
+	folder := map[bool]string{false: "shop", true: "served"}[file == "store@.container"]
+	switch event {
+	case "power cut":
+		s.powerOff(i)
+		s.watch(s.client, outage)
+		s.powerOn(i)
+	case "blackout":
+		for i := range s.machines {
+			s.powerOff(i)
+		}
+		for _, i := range s.Perm(len(s.machines)) {
+			s.powerOn(i)
+		}
+	case "cut link":
+		s.setCut(i, true)
+		s.watch(s.client, outage)
+		s.setCut(i, false)
+	case "frozen daemon":
+		s.watch(m, "systemctl kill --kill-whom=main -s STOP strake && "+outage+" && systemctl kill --kill-whom=main -s CONT strake")
+	case "killed service":
+		unit := s.pick(slices.Sorted(maps.Keys(soakPorts))...)
+		run(s.T, s.machines[s.indexOf(unit)], "systemctl kill -s KILL "+strings.TrimSuffix(unit, ".container"))
+	case "drain": // it fails on a machine with data
+		s.watch(s.client, "{ fleetctl drain "+name+" || fleetctl volume list | grep -w "+name+"; } && fleetctl uncordon "+name)
+	case "good rollout":
+		s.watch(s.machines[0], `cd /root/`+folder+` && printf '[Service]\nEnvironment=V=1\n' >>`+file+" && fleetctl apply .")
+	case "bad rollout":
+		s.watch(s.machines[0], `cd /root && rm -rf bad && cp -a `+folder+` bad && printf '[Service]\nExecStartPre=/bin/false\n' >>bad/`+file+" && ! fleetctl apply bad")
+	case "reboot", "update":
+		run(s.T, m, "touch /run/old && "+map[string]string{"reboot": "systemctl --no-block reboot", "update": "touch /run/reboot-required"}[event])
+		s.lookUntil("the boot", func(string, bool) bool {
+			_, err := m.Run(s.Context(), "", "sh", "-c", "test ! -e /run/old && systemctl is-active strake")
+			return err == nil
+		})
+	}
+}
+
+// watch runs a command, and looks at the services meanwhile.
+func (s *soak) watch(m *machinelab.Machine, command string) {
+	done := make(chan error, 1)
+	go func() {
+		_, err := m.Run(s.Context(), "", "sh", "-c", command)
+		done <- err
+	}()
+	s.lookUntil(command, func(string, bool) bool { return len(done) > 0 })
+	ok(s.T, <-done)
+}
+
+// settle waits until the status is green and each service answers on exactly one machine. It then
+// checks the rows.
+func (s *soak) settle() {
+	s.lookUntil("a healthy cluster", func(status string, allAnswer bool) bool {
+		return allAnswer && strings.Contains(status, "Everything runs as desired") && strings.Count(status, "  up  ") == len(s.machines)
+	})
+	for _, db := range soakDatabases {
+		var stored []string
+		s.lookUntil("the rows of "+db, func(string, bool) bool {
+			stored = strings.Fields(s.ask(soakPorts[db], "data/rows", ""))
+			return len(stored) > 0
+		})
+		for _, row := range s.acknowledged[db] {
+			if !slices.Contains(stored, row) {
+				s.Fatalf("%s has lost row %s", db, row)
+			}
+		}
+	}
+}
+
+// ask sends a request to all machines, and returns the answers.
+func (s *soak) ask(port, path, flags string) string {
+	return run(s.T, s.client, fmt.Sprintf("curl -sfZ --parallel-immediate --connect-timeout 0.5 -m 3 %s '10.77.0.[1-5]:%s/%s' 2>/dev/null; true", flags, port, path))
+}
+
+// lookUntil writes rows, and compares the status with the answers of the services, until a condition holds.
+func (s *soak) lookUntil(what string, done func(status string, allAnswer bool) bool) {
+	for start := time.Now(); ; time.Sleep(500 * time.Millisecond) {
+		s.looks++
+		for _, db := range soakDatabases {
+			if row := fmt.Sprint(s.looks); strings.Contains(s.ask(soakPorts[db], "cgi-bin/add.sh?"+row, ""), "stored") {
+				s.acknowledged[db] = append(s.acknowledged[db], row)
+			}
+		}
+		asked := time.Now()
+		answers := s.ask("{"+strings.Join(slices.Collect(maps.Values(soakPorts)), ",")+"}", "", `-w '%{http_code}:%{remote_port}\n'`)
+		status, allAnswer := run(s.T, s.client, "strake status 2>&1; true"), true
+		for unit, port := range soakPorts {
+			copies := strings.Count(answers, "200:"+port)
+			allAnswer = allAnswer && copies == 1
+			if copies > 0 || !regexp.MustCompile("(?m)^"+unit+" .* working").MatchString(status) {
+				delete(s.unnoticed, unit)
+			} else if s.unnoticed[unit] = cmp.Or(s.unnoticed[unit], time.Now()); asked.Sub(s.unnoticed[unit]) > noticeTime {
+				s.fail(unit+" is dead, but counts as working", status)
+			}
+		}
+		if done(status, allAnswer) {
+			return
+		}
+		if time.Since(start) > enough {
+			s.fail("timeout waiting for "+what, status)
+		}
+	}
+}
+
+func (s *soak) fail(reason, status string) {
+	for i, m := range s.machines {
+		log, _ := m.Run(s.Context(), "", "sh", "-c", "journalctl -b -o short-precise -u strake -u init.scope -n 200") // the machine may be off
+		s.Logf("m%d:\n%s", i+1, log)
+	}
+	s.Fatalf("%s\n%s", reason, status)
+}

@@ -1,0 +1,191 @@
+//go:build linux
+
+package machines_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/kv"
+)
+
+// lastRelease is the commit of version 0.1.0.
+const lastRelease = "5ace910"
+
+// buildLastRelease returns the program strake of lastRelease.
+var buildLastRelease = sync.OnceValues(func() ([]byte, error) {
+	dir, err := os.MkdirTemp("", "strake-release")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	defer cancel()
+	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && CGO_ENABLED=0 go build -C "$1" -trimpath -o program ./cmd/strake`
+	if out, err := exec.CommandContext(ctx, "sh", "-c", script, lastRelease, dir).CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("build %s: %w\n%s", lastRelease, err, out)
+	}
+	return os.ReadFile(filepath.Join(dir, "program"))
+})
+
+// bootLastRelease forms a cluster of three machines with /root/old/strake.
+func bootLastRelease(t *testing.T) (*site, *machinelab.Machine) {
+	debianRoot(t)
+	if exec.Command("git", "cat-file", "-e", lastRelease).Run() != nil {
+		t.Fatal("needs the history of the repository")
+	}
+	old, err := buildLastRelease() // before the parallel tests begin, which need the processors
+	ok(t, err)
+	s := bootSite(t, 3, calm)
+	m := s.unpack("folders.txtar")
+	for i, next := range s.machines {
+		write(t, next, "/root/old/strake", string(old))
+		command := "strake up"
+		if i > 0 {
+			command = run(t, m, "strake token")
+		}
+		run(t, next, "chmod +x /root/old/strake && /root/old/"+command)
+	}
+	return s, m
+}
+
+// startLoad gives each machine a unit, a container with a volume and a secret, and a client that writes
+// keys. It returns a function that ends the clients, and checks that nothing was restarted or lost.
+func (s *site) startLoad() (check func()) {
+	t, first := s.T, s.machines[0]
+	write(t, first, "/root/db@.container", "[Container]\nImage=localhost/web\nRunInit=yes\nContainerName=db\nVolume=rows%i:/rows\n"+
+		"Volume=%d/db-password:/run/password:ro\n[X-Fleet]\nSecrets=db-password\nMachineMetadata=hostname=m%i\n")
+	run(t, first, "cd /root && "+setSecret+" && fleetctl start www@1 www@2 www@3 db@1.container db@2.container db@3.container")
+	const (
+		runs = "systemctl show -P InvocationID 'www@*' 'db@*' | sort | xargs"
+		data = "podman exec db busybox cat /rows/first /run/password | xargs"
+	)
+	var before []string
+	for _, m := range s.machines {
+		awaitOutput(t, m, "podman exec db sh -c 'echo row >/rows/first' && "+data, "row hunter2")
+		write(t, m, "/root/load", `for i in $(seq 100000); do key=/load/$(hostname)-$i
+			curl -sf -m 5 -X PUT 127.0.0.1:2379/v2/keys$key -d value=$i && echo $key >>/root/acknowledged; sleep 0.1; done`)
+		run(t, m, "systemd-run --unit=load -p StandardOutput=null sh /root/load")
+		before = append(before, run(t, m, runs))
+	}
+	return func() {
+		for _, m := range s.machines {
+			run(t, m, "systemctl stop load")
+		}
+		s.awaitHealthy(first, threeMembers)
+		// Each gateway reads from its own member. The keys of the heartbeats change all the time.
+		const content = `for key in load _coreos.com/fleet/unit _coreos.com/fleet/secrets _cluster/machines; do
+			curl -sf "127.0.0.1:2379/v2/keys/$key?recursive=true&sorted=true&quorum=true" || exit; done >/root/content; sha256sum /root/content`
+		for i, m := range s.machines {
+			want(t, m, [][2]string{{runs, strings.TrimSpace(before[i])}, {data, "row hunter2"}, {content, strings.TrimSpace(run(t, first, content))}}...)
+			count := run(t, m, "cd /root && etcdctl ls /load >stored && ! grep -vxFf stored acknowledged && wc -l <acknowledged")
+			t.Logf("m%d: all %s acknowledged writes are there", i+1, strings.TrimSpace(count))
+		}
+		run(t, first, "fleetctl restart db@1.container") // decrypts the secret again
+		awaitOutput(t, first, data, "row hunter2")
+	}
+}
+
+const untied = "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nUntie=db.service\n"
+
+func TestTheLastReleaseUpgradesUnderWrites(t *testing.T) {
+	s, m := bootLastRelease(t)
+	check := s.startLoad()
+	write(t, m, "/root/new/untied.service", untied)
+	transcript(t, m, `
+$ ./strake upgrade --only m1 --only m3
+^  m2 holds back level 1: it runs an older version, or is out of reach$
+$ strake status && ! fleetctl apply new && ! fleetctl start new/untied.service && ! fleetctl cat untied.service
+^Cluster level: 0\n  m2 holds back level 1
+untied.service: line 4: Untie needs cluster level 1
+$ old/strake upgrade strake`)
+	awaitOutput(t, m, "strake status | grep level", fmt.Sprint("Cluster level: ", kv.MaxLevel))
+	transcript(t, m, `
+$ test -x /usr/bin/mk-docker-opts.sh && fleetctl apply new && ! strake upgrade old/strake
+upgrade stopped at m3: that version is too old for cluster level `+fmt.Sprint(kv.MaxLevel))
+	check()
+
+	run(t, m, "fleetctl destroy db@3.container www@3")
+	run(t, s.machines[2], "strake leave --force")
+	transcript(t, s.machines[2], `
+$ ! old/`+strings.TrimSpace(run(t, m, "strake token"))+`
+join refused: the cluster has level `+fmt.Sprint(kv.MaxLevel)+`, this version supports 0`)
+}
+
+func TestAMachineRollsBackToTheLastRelease(t *testing.T) {
+	s, m := bootLastRelease(t)
+	check := s.startLoad()
+	// This unit is unhealthy under a version that ends with the word "bad".
+	write(t, s.machines[1], "/root/check", "! tail -c 4 /proc/$(systemctl show -P MainPID strake)/exe | grep -q bad")
+	write(t, m, "/root/picky.service", "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nMachineMetadata=hostname=m2\nHealthCheck=/bin/sh /root/check\n")
+	run(t, m, "cd /root && fleetctl start picky")
+	s.awaitHealthy(m, threeMembers)
+	transcript(t, m, `
+$ (cat strake; echo bad) >bad && ./strake upgrade --only m3 --only m1
+$ ! strake upgrade bad --only m2
+upgrade stopped at m2: the new version failed its trial .*picky.service fails its health check on m2.*, and the old one runs again
+$ strake status
+^Cluster level: 0$
+$ strake upgrade old/strake --only m3 && strake status | grep -c $(sha256sum old/strake | cut -c-7)
+^2$`)
+	check()
+}
+
+func TestTheLastReleaseReturnsAfterAPowerCutButNotWithoutData(t *testing.T) {
+	s, m := bootLastRelease(t)
+	run(t, m, "systemd-run --unit=up /root/strake upgrade --only m3")
+	awaitOutput(t, s.machines[2], "ls /etc/systemd/system/strake.service.d | grep -c ^upgrade", "1")
+	transcript(t, m, `
+$ ! ./strake upgrade --only m2 && systemctl stop up
+another upgrade is running on m3`)
+	s.powerOff(2)
+	s.powerOn(2)
+	s.awaitHealthy(m, threeMembers)
+	run(t, s.machines[2], "cmp /root/old/strake /usr/bin/strake")
+	transcript(t, m, `
+$ printf '[X-Fleet]\nMachineMetadata=hostname=m1\n' >>data/notes.container && fleetctl apply data && ./strake upgrade --only m1
+$ strake status; ! strake upgrade old/strake
+./data is in memory
+would start notes.container without the data of ./data
+$ fleetctl restart notes.container && ! strake upgrade old/strake
+would start notes.container without the data of ./data`)
+}
+
+func TestAVersionThatBreaksSomethingIsRolledBack(t *testing.T) {
+	s := bootSite(t, 1, calm)
+	m := s.machines[0]
+	for name, harm := range map[string]string{
+		"stops-unit": "systemctl stop www@1",
+		// This version ignores the sockets that systemd has kept. If there are none, httpd takes the port.
+		"blocks-dns": "unset LISTEN_FDNAMES && busybox httpd -p $(/root/strake config | awk '/listen:/ {print $2}')",
+	} {
+		write(t, m, "/root/"+name, "#!/bin/sh\ntest $1 = daemon && "+harm+"\nexec /root/strake \"$@\"\n")
+	}
+	write(t, m, "/root/failed.service", "[Service]\nExecStart=/bin/false\n")
+	transcript(t, m, `
+$ ./strake up && fleetctl start www@1 && ! strake upgrade stops-unit
+failed its trial \(www@1.service has ended on m1.*, and the old one runs again\nOn m1
+$ cmp strake /usr/bin/strake && strake status
+^Warning: the last upgrade of m1 was rolled back
+$ ! strake upgrade blocks-dns
+failed its trial \(DNS server: .*address already in use
+$ (cat strake; echo 2) >strake2 && systemd-run strake upgrade /root/strake2 && until cmp -s strake2 /usr/bin/strake; do sleep 0.1; done`)
+	s.powerOff(0)
+	s.powerOn(0)
+	s.awaitHealthy(m, "m1 member")
+	transcript(t, m, `
+$ cmp strake /usr/bin/strake
+$ eventually strake status
+# The cluster may have been healthy by the state of www@1 from before the power cut.
+rolled back: the new version was interrupted
+$ ! fleetctl start failed && strake upgrade strake2 && cmp strake2 /usr/bin/strake
+$ ! strake status | grep rolled && ! ls /usr/bin/strake.* && ! systemctl cat strake | grep upgrade`)
+}

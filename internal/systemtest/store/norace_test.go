@@ -1,0 +1,12 @@
+//go:build linux && !race
+
+package store_test
+
+// buildFlags are the flags for building the programs.
+var buildFlags []string
+
+// minParallel is the minimum number of parallel scenarios, even with fewer CPUs.
+const minParallel = 4
+
+// slowdown multiplies all time limits.
+const slowdown = 1
