@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,7 +123,7 @@ func (r *reconciler) isSteady(u desiredUnit, rec record) bool {
 		return false
 	}
 	if h.steadyAt.IsZero() || !h.steadyRun.Equal(rec.state.Since) {
-		h.steadyRun, h.steadyAt = rec.state.Since, time.Now().Add(cmp.Or(u.Options.HealthGrace, trial.DefaultGrace))
+		h.steadyRun, h.steadyAt = rec.state.Since, time.Now().Add(trial.Grace(u.Unit))
 	}
 	return r.isPast(h.steadyAt)
 }

@@ -22,10 +22,10 @@ const taskLimit = 20 * time.Minute
 
 // phaseWatch has the timers of a move in one phase. A new leader starts them again.
 type phaseWatch struct {
-	batch  string
-	phase  registry.MovePhase
-	begin  time.Time
-	trials map[string]*trial.Trial
+	batch string
+	phase registry.MovePhase
+	begin time.Time
+	trial trial.Set
 
 	progress registry.MoveProgress // at begin
 	switched bool                  // the records of the volumes name Move.To
@@ -43,7 +43,7 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 		unfinished = true
 		w := r.watches[m.Key()]
 		if w == nil || w.batch != m.Batch || w.phase != m.Phase {
-			w = &phaseWatch{batch: m.Batch, phase: m.Phase, begin: r.now, trials: map[string]*trial.Trial{}}
+			w = &phaseWatch{batch: m.Batch, phase: m.Phase, begin: r.now}
 			r.watches[m.Key()] = w
 		}
 		next, err := r.nextPhase(ctx, m, w)
@@ -80,8 +80,7 @@ func enter(m registry.Move, phase registry.MovePhase, reason string) registry.Mo
 // nextPhase returns the move in its next phase, or unchanged if it must wait.
 func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
 	if r.isMissing(m.From) || m.To != "" && r.isMissing(m.To) {
-		w.begin = r.now
-		clear(w.trials)
+		w.begin, w.trial = r.now, trial.Set{}
 		return m, nil
 	}
 	if m.Cause == registry.MoveRestart && m.Phase == registry.MoveRequested {
@@ -359,30 +358,16 @@ func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err 
 
 // observeMove reports whether all of Move.Keeps have passed their trial on a machine, or why one has failed.
 func (r *rollouts) observeMove(m registry.Move, machine string, w *phaseWatch) (passed bool, problem string) {
-	passed = true
+	var units []trial.Unit
 	for _, u := range r.unitsOf(registry.Move{Units: m.Keeps}) {
 		if u.Guest != nil && u.Machine != machine {
 			u = r.asGuest(u)
 		}
-		t := w.trials[u.Name]
-		if t == nil {
-			t = &trial.Trial{Grace: cmp.Or(u.Options.HealthGrace, trial.DefaultGrace)}
-			if w.trials[u.Name] = t; r.layout.Group(u.Name) != nil {
-				t.Strict = r.now.Add(trial.Patience)
-			}
-		}
-		v := r.verdictOn(u.Name, machine)
-		ok, failure := t.Observe(r.now, v)
-		ok = ok && (u.Move == nil || r.isConfirmed(u, v))
-		if r.continueAt(t.Next()); failure == nil && !trial.Works(v) && r.isPast(w.begin.Add(u.StartLimit())) {
-			if ok = v.OK; !ok { // a long job has not failed
-				failure = &v
-			}
-		}
-		if failure != nil {
-			return false, u.Name + " " + failure.On(r.layout.MachineName(machine))
-		}
-		passed = passed && ok
+		units = append(units, r.onTrial(u, r.verdictOn(u.Name, machine)))
+	}
+	passed, f := w.trial.Observe(r.now, units, r.continueAt)
+	if f != nil {
+		return false, f.Name + " " + f.Verdict.On(r.layout.MachineName(machine))
 	}
 	return passed, ""
 }

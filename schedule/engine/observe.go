@@ -20,11 +20,9 @@ import (
 
 // update tracks a unit with a new file on one machine. It is kept only in the leader's memory.
 type update struct {
-	trial.Trial
+	trial.Set
 	hash   unit.Hash
-	begin  time.Time
-	passed time.Time // when the unit had worked for HealthGrace; zero before
-	kept   map[string]*trial.Trial
+	passed bool
 }
 
 // verdict judges a unit that is not global.
@@ -123,89 +121,45 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	return "", err
 }
 
-// observe reports whether a unit has worked with its new file for HealthGrace, or why it has failed.
+// observe reports whether a unit with its new file and Rollout.Keeps have passed their trial, or why not.
 func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool, problem string) {
-	now, key := time.Now(), unitOnMachine{u.Name, v.Machine}
+	key := unitOnMachine{u.Name, v.Machine}
 	up := r.updates[key]
 	if up == nil || up.hash != next.Hash {
-		up = &update{hash: next.Hash, begin: now, kept: map[string]*trial.Trial{}}
-		if up.Grace = cmp.Or(next.Options.HealthGrace, trial.DefaultGrace); r.layout.Group(u.Name) != nil {
-			up.Strict = now.Add(trial.Patience)
-		}
+		up = &update{hash: next.Hash}
 		r.updates[key] = up
 	}
-	if r.states(u)[v.Machine].Run.Serving == registry.ServingWithdrawn { // the new file has not had its chance yet
-		up.begin = now
-		if !up.Strict.IsZero() {
-			up.Strict = now.Add(trial.Patience)
-		}
-		r.continueAt(now.Add(time.Second))
-	}
-	if u.Global() && !up.passed.IsZero() {
+	if u.Global() && up.passed { // the rollout has gone on to the next machine
 		return true, ""
 	}
-	passed, failure := up.Observe(now, v)
-	if failure != nil {
-		return false, "unit " + failure.String()
+	units := []trial.Unit{r.onTrial(next, v)}
+	units[0].Changed = true
+	for _, name := range u.Rollout.Keeps {
+		if other, _ := r.cache.Unit(name); other.DesiredState == registry.Launched {
+			units = append(units, r.onTrial(other, r.verdict(name)))
+		}
 	}
-	passed = passed && r.isConfirmed(u, v)
-	if r.continueAt(up.Next()); passed && up.passed.IsZero() {
-		up.passed = now
-	}
-	if done, problem := r.observeKept(u, up); trial.Works(v) {
-		return passed && done, problem
-	}
-	timeout := next.StartLimit()
-	if v.Machine == "" {
-		timeout = up.Grace
-	}
-	r.continueAt(up.begin.Add(timeout))
+	var f *trial.Failure
+	up.passed, f = up.Observe(r.now, units, r.continueAt)
 	switch {
-	case now.Sub(up.begin) < timeout:
-		return false, ""
+	case f == nil:
+		return up.passed, ""
+	case !f.Changed:
+		return false, fmt.Sprintf("%s worked before, but now %s", f.Name, f.Verdict)
+	case f.After == 0:
+		return false, "unit " + f.Verdict.String()
 	case v.Machine == "":
 		return false, "no machine can run the unit: " + r.whyUnplaced(u.Name)
 	case v.Kind == registry.Unhealthy:
-		return false, fmt.Sprintf("unit is not healthy after %v: %s", timeout, r.states(u)[v.Machine].Health)
+		return false, fmt.Sprintf("unit is not healthy after %v: %s", f.After, f.State.Health)
 	}
-	return false, fmt.Sprintf("unit is not active after %v", timeout)
+	return false, fmt.Sprintf("unit is not active after %v", f.After)
 }
 
-// isConfirmed reports whether the machine of a unit has lived to the end of its trial, see Run.Steady.
-func (r *rollouts) isConfirmed(u registry.Unit, v registry.Verdict) bool {
+// onTrial returns what a trial needs to know about a unit with a verdict.
+func (r *rollouts) onTrial(u registry.Unit, v registry.Verdict) trial.Unit {
 	m, _ := r.cache.Machine(v.Machine)
-	return !m.Moves || v.Kind != registry.Working || r.states(u)[v.Machine].Run.Steady
-}
-
-// observeKept is like observe for Rollout.Keeps. Their failures count only when the unit itself has
-// passed, because they may be waiting for it.
-func (r *rollouts) observeKept(u registry.Unit, up *update) (done bool, problem string) {
-	now := time.Now()
-	done = true
-	for _, name := range u.Rollout.Keeps {
-		other, _ := r.cache.Unit(name)
-		v := r.verdict(name)
-		if other.DesiredState != registry.Launched || v.Cause == registry.CauseJob {
-			continue
-		}
-		if up.kept[name] == nil {
-			up.kept[name] = &trial.Trial{Grace: up.Grace}
-		}
-		t := up.kept[name]
-		t.Strict = cmp.Or(up.passed, now).Add(trial.Patience)
-		passed, failure := t.Observe(now, v)
-		if done = done && passed; passed || up.passed.IsZero() {
-			continue
-		}
-		deadline := up.passed.Add(other.StartLimit())
-		if r.continueAt(t.Next()); failure == nil && !v.OK && !now.Before(deadline) {
-			failure = &v
-		}
-		if r.continueAt(deadline); failure != nil && !other.RollingOut() {
-			return false, fmt.Sprintf("%s worked before, but now %s", name, failure)
-		}
-	}
-	return done, ""
+	return trial.Unit{Unit: u, Verdict: v, State: r.states(u)[v.Machine], Tied: r.layout.Group(u.Name) != nil, Confirms: m.Moves}
 }
 
 func (r *rollouts) whyUnplaced(name string) string {

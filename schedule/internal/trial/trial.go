@@ -1,5 +1,5 @@
-// Package trial decides from a series of verdicts whether a unit has started well. Rollouts and the
-// commands that wait for units both use it.
+// Package trial decides from a series of verdicts whether a unit has started well. Rollouts and moves
+// use a [Set]. The commands that wait for units use a [Trial] for each, because they have their own time limit.
 package trial
 
 import (
@@ -79,6 +79,9 @@ func (t *Trial) Next() time.Time {
 	}
 	return t.good.Add(t.Grace)
 }
+
+// Grace returns the time for which a unit must work without a restart.
+func Grace(u registry.Unit) time.Duration { return cmp.Or(u.Options.HealthGrace, DefaultGrace) }
 
 // Works reports whether a unit is as desired, and is no job whose result is open.
 func Works(v registry.Verdict) bool { return v.OK && v.Cause != registry.CauseJob }
