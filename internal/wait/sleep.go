@@ -13,3 +13,11 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 	return ctx.Err()
 }
+
+// Notify wakes the receiver of a channel with capacity 1. It does nothing if the channel is full.
+func Notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,4 +1,4 @@
-// Package wait polls for a condition, and paces regular work.
+// Package wait polls for a condition, paces regular work, and wakes goroutines.
 package wait
 
 import (

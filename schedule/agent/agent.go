@@ -244,16 +244,14 @@ func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Reg
 func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error {
 	interval := cmp.Or((a.cfg.TTL / 3).Truncate(time.Second), a.cfg.TTL/3)
 	for delay := wait.UntilBeat(interval); ; {
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, delay) != nil {
 			return nil
-		case <-time.After(delay):
 		}
 		lease := reg.Lease()
 		switch err := reg.Heartbeat(ctx); {
 		case err == nil:
 			if reg.Lease() != lease {
-				notify(a.publisher.changed)
+				wait.Notify(a.publisher.changed)
 			}
 			a.progress.heartbeat(delay)
 			delay = wait.UntilBeat(interval)
@@ -310,10 +308,8 @@ func (a *Agent) retry(ctx context.Context, failure string, f func() error) error
 			return ctx.Err()
 		}
 		a.cfg.Logger.Warn(failure+", retrying", "err", err)
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(retryDelay(a.cfg.TTL)):
+		if err := wait.Sleep(ctx, retryDelay(a.cfg.TTL)); err != nil {
+			return err
 		}
 	}
 }
@@ -346,9 +342,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 		a.leases.releaseAll(ctx)
 	}
 	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear())
-	a.mu.Lock()
-	reg := a.registration
-	a.mu.Unlock()
+	reg := a.Registration()
 	if reg == nil {
 		return err
 	}

@@ -49,9 +49,7 @@ func (r *reconciler) recordFailures(u desiredUnit, rec record) {
 		s.failures, s.isDown = 0, false
 		return
 	}
-	stored, heals := u.Unit, rec.run.Heals
-	stored.Hash, rec.run.Heals = u.stored, 0
-	v := registry.Judge(stored, registry.UnitState{Machine: r.machine.ID, State: state, Health: rec.health, Run: rec.run}, trigger)
+	v := r.judge(u, rec, trigger)
 	if v.OK {
 		s.goodRun = state.Since
 	}
@@ -62,7 +60,7 @@ func (r *reconciler) recordFailures(u desiredUnit, rec record) {
 	if s.isDown && !wasDown || hasRestarted && (s.isDown || !wasDown) {
 		r.recordFailure(u.Name, s, v, state)
 	}
-	if heals > 0 && s.failures > 0 && !s.isHealed {
+	if rec.run.Heals > 0 && s.failures > 0 && !s.isHealed {
 		s.isHealed = true
 		r.record(registry.Event{Kind: registry.EventRestart, Unit: u.Name, Text: fmt.Sprintf("%s is restarted on %s to heal it", u.Name, r.machine.Name())})
 	}

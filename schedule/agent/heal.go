@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -45,9 +46,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		h.illness = illness{}
 		return 0
 	}
-	stored := u.Unit
-	stored.Hash = u.stored
-	v := registry.Judge(stored, registry.UnitState{Machine: r.machine.ID, State: rec.state, Health: rec.health, Run: rec.run}, "")
+	v := r.judge(u, rec, "")
 	if v.OK && h.well.IsZero() {
 		h.well = now
 	}
@@ -75,6 +74,12 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		r.treat(ctx, u, v)
 	}
 	return h.heals
+}
+
+// judge returns the verdict on a record as if the agent had not healed the unit.
+func (r *reconciler) judge(u desiredUnit, rec record, trigger string) registry.Verdict {
+	rec.run.Heals = 0
+	return registry.Judge(u.original(), r.publisher.unitState(u.Name, rec), trigger)
 }
 
 // treat takes the next step for a unit that does not work, if it is due.
@@ -108,11 +113,12 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdic
 		})
 	}
 	if isDue && delay > 0 {
-		if h.heals, h.failing = h.heals+1, (time.Time{}); v.Cause == registry.CauseExit {
+		h.heals, h.failing = h.heals+1, time.Time{}
+		if v.Cause == registry.CauseExit {
 			h.again = "it " + v.String()
 		} else {
 			h.recycle = r.prepare(ctx, load, u) == nil // without the store, it might not load again
 		}
-		notify(r.changed)
+		wait.Notify(r.changed)
 	}
 }

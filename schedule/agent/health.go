@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -164,7 +165,7 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 		c.mu.Lock()
 		if c.result != result {
 			c.result = result
-			notify(changed)
+			wait.Notify(changed)
 		}
 		c.mu.Unlock()
 		select {

@@ -13,6 +13,19 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
+// jobs follows the runs of jobs and Persistent= timers, and writes them to the registry. It is owned by the
+// reconciler. Jobs with Once=yes also have a [gate].
+type jobs struct {
+	registry  *registry.Registry
+	machine   string
+	alone     bool   // the registry is away
+	gatesDir  string // Config.JobsDir
+	timersDir string
+	chores    *chores
+	alarm     *alarm
+	byKey     map[string]*job // see jobKey
+}
+
 // job follows the runs of a job or a Persistent= timer with one file. It outlives the unit on this machine
 // until the registry has the last result.
 type job struct {
@@ -24,23 +37,23 @@ type job struct {
 }
 
 // job returns the job of a desired unit.
-func (r *reconciler) job(u desiredUnit) *job {
+func (js *jobs) job(u desiredUnit) *job {
 	key := jobKey(u)
-	if r.jobs[key] == nil {
+	if js.byKey[key] == nil {
 		run := u.LastRun()
 		if u.Options.Once {
 			run = u.RunOf(u.stored)
 		}
-		r.jobs[key] = &job{run: run, recorded: run}
+		js.byKey[key] = &job{run: run, recorded: run}
 	}
-	r.jobs[key].desiredUnit = u
-	return r.jobs[key]
+	js.byKey[key].desiredUnit = u
+	return js.byKey[key]
 }
 
 func jobKey(u desiredUnit) string { return fmt.Sprint(u.Created, "-", u.stored) }
 
-func (r *reconciler) newRun(u desiredUnit, result string, started time.Time) registry.JobRun {
-	return registry.JobRun{Machine: r.machine.ID, Hash: u.stored.String(), Result: result, Started: started.UTC()}
+func (js *jobs) newRun(u desiredUnit, result string, started time.Time) registry.JobRun {
+	return registry.JobRun{Machine: js.machine, Hash: u.stored.String(), Result: result, Started: started.UTC()}
 }
 
 func (j *job) finish(result string, s unit.State) {
@@ -56,51 +69,56 @@ func latest(times ...time.Time) (last time.Time) {
 	return last
 }
 
-// recordJobs observes all jobs and timers, and writes their new runs to the registry.
-func (r *reconciler) recordJobs(ctx context.Context, actual map[string]unit.State) {
-	if r.alone {
-		return
+// update observes all jobs and timers, and writes their new runs to the registry. It returns the units whose
+// gate is outdated.
+func (js *jobs) update(ctx context.Context, desired map[string]desiredUnit, actual map[string]unit.State, isPoweringOff bool) (outdated []string) {
+	if js.alone {
+		return nil
 	}
-	for name, u := range r.desired {
-		if (u.Profile.Job || r.stampFile(u) != "") && !u.Global() && !u.Held && actual[name].Hash == u.Hash {
-			r.job(u)
+	for name, u := range desired {
+		if (u.Profile.Job || js.stampFile(u) != "") && !u.Global() && !u.Held && actual[name].Hash == u.Hash {
+			js.job(u)
 		}
 	}
-	for key, j := range r.jobs {
-		s, now := actual[j.Name], r.desired[j.Name]
+	for key, j := range js.byKey {
+		s, now := actual[j.Name], desired[j.Name]
 		isLoaded, isLeaving := s.Hash == j.Hash, jobKey(now) != key || now.paused
 		if !isLoaded {
 			s = unit.State{Active: "inactive", Since: time.Now()}
 		}
 		switch {
 		case j.Options.Once:
-			r.observeOnce(j, s, isLeaving || r.powerOff.begun.Load())
+			isOutdated := js.observeOnce(j, s, isLeaving || isPoweringOff)
+			if isOutdated {
+				outdated = append(outdated, j.Name)
+			}
 		case j.Profile.Job:
-			r.observeJob(j, s)
+			js.observeJob(j, s)
 		default:
-			if info, err := os.Stat(r.stampFile(j.desiredUnit)); err == nil && info.ModTime().After(j.run.Started) {
-				j.run = r.newRun(j.desiredUnit, registry.TimerStamped, info.ModTime())
+			if info, err := os.Stat(js.stampFile(j.desiredUnit)); err == nil && info.ModTime().After(j.run.Started) {
+				j.run = js.newRun(j.desiredUnit, registry.TimerStamped, info.ModTime())
 			}
 		}
 		if u, run := j.desiredUnit, j.run; run != j.recorded {
-			done, _ := r.chores.result(ctx, fmt.Sprint(key, run), func(ctx context.Context) error {
-				return persist(ctx, func() error { return storeRun(ctx, r.registry, u, run) })
+			done, _ := js.chores.result(ctx, fmt.Sprint(key, run), func(ctx context.Context) error {
+				return persist(ctx, func() error { return storeRun(ctx, js.registry, u, run) })
 			})
 			if done {
 				j.recorded = run
 			}
 		}
 		if isLeaving && j.run == j.recorded && (!isLoaded || now.Hash == j.Hash && !now.paused) {
-			if delete(r.jobs, key); j.Options.Once {
-				_ = os.RemoveAll(string(r.gate(j.desiredUnit))) // the permit is gone already
+			if delete(js.byKey, key); j.Options.Once {
+				_ = os.RemoveAll(string(js.gate(j.desiredUnit))) // the permit is gone already
 			}
 		}
 	}
+	return outdated
 }
 
 // hasUnrecordedRun reports whether the registry lacks a result of the named unit, or for "" of any unit.
-func (r *reconciler) hasUnrecordedRun(name string) bool {
-	for _, j := range r.jobs {
+func (js *jobs) hasUnrecordedRun(name string) bool {
+	for _, j := range js.byKey {
 		if j.run != j.recorded && (name == "" || name == j.Name) {
 			return true
 		}
@@ -125,17 +143,17 @@ func storeRun(ctx context.Context, reg *registry.Registry, u desiredUnit, run re
 }
 
 // observeJob also finds a run that has begun and ended between two states.
-func (r *reconciler) observeJob(j *job, s unit.State) {
+func (js *jobs) observeJob(j *job, s unit.State) {
 	began := latest(s.LastRun, s.LastStart)
 	if s.Active == "failed" {
 		began = cmp.Or(began, s.Since)
 	}
-	isOwn := j.run.Machine == r.machine.ID
+	isOwn := j.run.Machine == js.machine
 	hasRun := !began.IsZero() && s.Result != string(registry.CauseDependency)
 	switch {
 	case s.Active == "activating":
 		if j.wasStarted = j.wasStarted || s.Started; !isOwn || !j.run.IsOpen() || s.Since.After(j.run.Started) {
-			j.run = r.newRun(j.desiredUnit, registry.JobRunning, s.Since)
+			j.run = js.newRun(j.desiredUnit, registry.JobRunning, s.Since)
 		}
 		return
 	case !s.IsDown():
@@ -145,23 +163,23 @@ func (r *reconciler) observeJob(j *job, s unit.State) {
 	case j.run.IsOpen() && isOwn:
 		j.finish(s.Result, s)
 	case hasRun && (!isOwn || began.After(j.run.Finished)):
-		j.run = r.newRun(j.desiredUnit, "", began)
+		j.run = js.newRun(j.desiredUnit, "", began)
 		j.finish(s.Result, s)
 	}
 	j.wasStarted = false
 }
 
 // stampFile returns the file whose time tells systemd when a Persistent= timer has last elapsed, or "".
-func (r *reconciler) stampFile(u desiredUnit) string {
-	if r.timersDir == "" || !u.Profile.Persistent {
+func (js *jobs) stampFile(u desiredUnit) string {
+	if js.timersDir == "" || !u.Profile.Persistent {
 		return ""
 	}
-	return filepath.Join(r.timersDir, "stamp-"+u.Name)
+	return filepath.Join(js.timersDir, "stamp-"+u.Name)
 }
 
 // restoreStamp makes a timer continue where it was on its previous machine.
-func (r *reconciler) restoreStamp(u desiredUnit) error {
-	path, last := r.stampFile(u), u.LastRun().Started
+func (js *jobs) restoreStamp(u desiredUnit) error {
+	path, last := js.stampFile(u), u.LastRun().Started
 	if path == "" || last.IsZero() {
 		return nil
 	}
@@ -171,5 +189,5 @@ func (r *reconciler) restoreStamp(u desiredUnit) error {
 	if ahead := time.Until(last); ahead > 0 && ahead < time.Minute { // systemd would ignore the stamp, and run the job again
 		return fmt.Errorf("the clock is %v behind the last run of the timer", ahead.Round(time.Millisecond))
 	}
-	return errors.Join(os.MkdirAll(r.timersDir, 0o755), os.WriteFile(path, nil, 0o644), os.Chtimes(path, last, last))
+	return errors.Join(os.MkdirAll(js.timersDir, 0o755), os.WriteFile(path, nil, 0o644), os.Chtimes(path, last, last))
 }

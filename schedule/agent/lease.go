@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -61,7 +62,7 @@ func (ls *leases) want(ttls map[string]time.Duration) {
 	for name, l := range ls.byUnit {
 		if l.ttl != ttls[name] {
 			l.ttl, l.deadline = ttls[name], time.Time{}
-			notify(ls.wake)
+			wait.Notify(ls.wake)
 		}
 	}
 }
@@ -166,7 +167,7 @@ func (ls *leases) keep(ctx context.Context, name string, l *lease, ttl time.Dura
 	ls.mu.Unlock()
 	if now := ls.check(name); errorText(now) != errorText(before) {
 		ls.log.Info("lease has changed", "unit", name, "held", now == nil, "err", now)
-		notify(ls.changed)
+		wait.Notify(ls.changed)
 	}
 }
 

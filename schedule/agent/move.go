@@ -43,7 +43,7 @@ func (cs *chores) result(ctx context.Context, key string, work func(context.Cont
 		cs.running.Go(func() {
 			c.err = work(ctx)
 			c.done.Store(true)
-			notify(cs.changed)
+			wait.Notify(cs.changed)
 		})
 	}
 	if c.wanted = true; !c.done.Load() {
@@ -71,7 +71,7 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 		}
 		isHere := func(name string) bool {
 			u, isDesired := r.desired[name]
-			return actual[name].Name != "" || isDesired && !u.paused || r.hasUnrecordedRun(name)
+			return actual[name].Name != "" || isDesired && !u.paused || r.jobs.hasUnrecordedRun(name)
 		}
 		if !isTargetsTask(m) && slices.ContainsFunc(m.Units, isHere) {
 			continue

@@ -30,7 +30,7 @@ const (
 	doneFile    = "done"
 )
 
-func (r *reconciler) gate(u desiredUnit) gate { return gate(filepath.Join(r.jobsDir, jobKey(u))) }
+func (js *jobs) gate(u desiredUnit) gate { return gate(filepath.Join(js.gatesDir, jobKey(u))) }
 
 func (g gate) path(file string) string { return filepath.Join(string(g), file) }
 
@@ -44,38 +44,38 @@ func (g gate) create(file string) error {
 }
 
 // addGates adds the commands of steps 2 to 4 to the desired units.
-func (r *reconciler) addGates() {
+func (js *jobs) addGates(desired map[string]desiredUnit) {
 	const check = "test -e " + doneFile + " && exit 1; mv " + permitFile + " " + startedFile + " 2>/dev/null && exit 0; " +
 		"echo This job has Once=yes, and may not run again.; exit 255"
-	for name, u := range r.desired {
+	for name, u := range desired {
 		if u.Options.Once {
-			shell := fmt.Sprintf(`+/bin/sh -c 'PATH=/usr/bin:/bin; cd "%s" || exit 255; `, strings.ReplaceAll(string(r.gate(u)), "%", "%%"))
+			shell := fmt.Sprintf(`+/bin/sh -c 'PATH=/usr/bin:/bin; cd "%s" || exit 255; `, strings.ReplaceAll(string(js.gate(u)), "%", "%%"))
 			u.Unit = withServiceOption(u.Unit, "ExecCondition", []string{shell + check + "'"})
 			u.Unit = withServiceOption(u.Unit, "ExecStartPost", []string{shell + "touch " + doneFile + "'"})
-			r.desired[name] = u
+			desired[name] = u
 		}
 	}
 }
 
 // prepareOnce sets the gate of a job according to the registry.
-func (r *reconciler) prepareOnce(ctx context.Context, op operation, u desiredUnit) error {
-	g := r.gate(u)
+func (js *jobs) prepareOnce(ctx context.Context, op operation, u desiredUnit) error {
+	g := js.gate(u)
 	switch {
 	case !u.Options.Once:
 		return nil
-	case r.jobsDir == "":
+	case js.gatesDir == "":
 		return &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("this machine does not support Once=yes")}
 	case u.RunOf(u.stored).Result == registry.JobSucceeded:
 		return g.create(doneFile)
-	case r.alone || g.has(doneFile):
+	case js.alone || g.has(doneFile):
 		return nil
 	}
-	now, err := r.registry.Unit(ctx, u.Name)
-	if err != nil || now.Machine != r.machine.ID || now.Hash != u.stored || now.Created != u.Created {
+	now, err := js.registry.Unit(ctx, u.Name)
+	if err != nil || now.Machine != js.machine || now.Hash != u.stored || now.Created != u.Created {
 		return cmp.Or(err, errors.New("the unit has changed"))
 	}
-	j, run := r.job(u), now.RunOf(u.stored)
-	isOwn := run.Machine == r.machine.ID && run.IsOpen()
+	j, run := js.job(u), now.RunOf(u.stored)
+	isOwn := run.Machine == js.machine && run.IsOpen()
 	if !isOwn { // a permit may be left from an earlier stay on this machine
 		if err := os.RemoveAll(g.path(permitFile)); err != nil {
 			return err
@@ -89,13 +89,13 @@ func (r *reconciler) prepareOnce(ctx context.Context, op operation, u desiredUni
 	case j.run != j.recorded && op == start:
 		return errors.New("waiting for the record of its last run")
 	case now.MayRunOnce() || j.claiming && isOwn:
-		run, j.claiming = r.newRun(u, registry.JobClaimed, time.Time{}), true
+		run, j.claiming = js.newRun(u, registry.JobClaimed, time.Time{}), true
 	case run.IsOpen() && (!isOwn || !g.has(startedFile)):
 		run.Result = registry.JobInterrupted
 	default:
 		return nil
 	}
-	if err = r.registry.SetRun(ctx, now, run); err == nil && run.Result == registry.JobClaimed {
+	if err = js.registry.SetRun(ctx, now, run); err == nil && run.Result == registry.JobClaimed {
 		err = errors.Join(os.RemoveAll(g.path(startedFile)), g.create(permitFile))
 	}
 	if err == nil {
@@ -104,20 +104,18 @@ func (r *reconciler) prepareOnce(ctx context.Context, op operation, u desiredUni
 	return err
 }
 
-// observeOnce derives the run from the gate. The state may be older than the files.
-func (r *reconciler) observeOnce(j *job, s unit.State, isLeaving bool) {
-	g := r.gate(j.desiredUnit)
+// observeOnce derives the run from the gate. The state may be older than the files. It reports whether
+// the gate lacks a success that the registry has, as after the late report of a lost machine.
+func (js *jobs) observeOnce(j *job, s unit.State, isLeaving bool) (isOutdated bool) {
+	g := js.gate(j.desiredUnit)
 	if isLeaving && os.Remove(g.path(permitFile)) == nil {
 		j.run.Result = registry.JobReleased
 	}
-	if !g.has(startedFile) || j.run.Machine != r.machine.ID {
-		if j.RunOf(j.stored).Result == registry.JobSucceeded && !g.has(doneFile) && !isLeaving { // a lost machine has reported late
-			r.history(j.Name).prepared = false
-		}
-		return
+	if !g.has(startedFile) || j.run.Machine != js.machine {
+		return j.RunOf(j.stored).Result == registry.JobSucceeded && !g.has(doneFile) && !isLeaving
 	}
 	if j.run.Result == registry.JobClaimed {
-		j.run, j.down = r.newRun(j.desiredUnit, registry.JobRunning, time.Now()), time.Time{}
+		j.run, j.down = js.newRun(j.desiredUnit, registry.JobRunning, time.Now()), time.Time{}
 	}
 	switch {
 	case j.run.Result == registry.JobSucceeded:
@@ -130,8 +128,9 @@ func (r *reconciler) observeOnce(j *job, s unit.State, isLeaving bool) {
 	case s.Active == "failed":
 		j.finish(s.Result, s)
 	default:
-		if j.down = cmp.Or(j.down, time.Now()); r.isPast(j.down.Add(downDelay)) {
+		if j.down = cmp.Or(j.down, time.Now()); js.alarm.isPast(j.down.Add(downDelay)) {
 			j.finish(registry.JobInterrupted, s)
 		}
 	}
+	return false
 }

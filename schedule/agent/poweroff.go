@@ -38,7 +38,7 @@ type powerOff struct {
 // If ctx ends in step 1, the registration is left to expire. Unlike Shutdown, it keeps Config.StateFile.
 func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	a.powerOff.begun.Store(true)
-	notify(a.powerOff.wake)
+	wait.Notify(a.powerOff.wake)
 	a.mu.Lock()
 	reg, endRun := a.registration, a.cancel
 	a.mu.Unlock()
@@ -97,7 +97,7 @@ func (r *reconciler) stopAll(ctx context.Context, actual map[string]unit.State) 
 	if r.do(ctx, stop, stops); !isDown {
 		return
 	}
-	if p.down = cmp.Or(p.down, time.Now()); r.hasUnrecordedRun("") && !r.isPast(p.down.Add(partingWait)) {
+	if p.down = cmp.Or(p.down, time.Now()); r.jobs.hasUnrecordedRun("") && !r.isPast(p.down.Add(partingWait)) {
 		return
 	}
 	p.once.Do(func() {

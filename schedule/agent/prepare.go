@@ -17,7 +17,11 @@ const recordWait = 3 * time.Second
 
 var errUnrecorded = errors.New("waiting for the record of its volumes")
 
-// prepare provides what a unit needs from the registry before it is loaded or started.
+// prepare provides what a unit needs from the registry before it is loaded or started:
+//
+//  1. consult makes all checks that can keep the unit off this machine, before anything changes here.
+//  2. The secrets and the Runner get ready.
+//  3. A job gets its stamp or its permit. This comes last, because a permit claims the only run.
 func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) error {
 	values, err := r.consult(ctx, op, u)
 	if err == nil {
@@ -27,7 +31,7 @@ func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) e
 		err = preparer.Prepare(ctx, unit.Unit{Name: u.Name, File: u.File}, values)
 	}
 	if err == nil {
-		err = errors.Join(r.restoreStamp(u), r.prepareOnce(ctx, op, u))
+		err = errors.Join(r.jobs.restoreStamp(u), r.jobs.prepareOnce(ctx, op, u))
 	}
 	if r.history(u.Name).prepared = err == nil; err == nil {
 		r.remember(u, values)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -79,7 +80,7 @@ func (p *publisher) set(current map[string]record) {
 		upToDate = upToDate && pub.upToDate()
 	}
 	if !upToDate {
-		notify(p.changed)
+		wait.Notify(p.changed)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -27,14 +28,12 @@ const (
 // each change in the registry or of a unit's state, and when a retry is due. An
 // iteration has these steps:
 //
-//  1. Read the states of all units from the Runner and give them to the
-//     publisher.
-//  2. Compare them with the desired units. The result is a list of tasks.
-//  3. Unload units, and stop the units that depend on them. Wait until they have
-//     stopped, because new units may need their ports and memory. Wait at most
-//     unloadWait.
-//  4. Load, stop and start units. A unit starts only when the units that it
-//     refers to are loaded.
+//  1. read gets the states of all units from the Runner. All later steps see this one list.
+//  2. decide finds what each state means, and what the unit needs next.
+//  3. publish gives the results to the publisher. It comes before the tasks, which may be slow.
+//  4. Save the state file, and then confirm the steps of moves. After a confirmed stop, no boot may start
+//     the units here.
+//  5. act compares the states with the desired units, and runs the tasks. Their results cause the next iteration.
 //
 // The reconciler is owned by one goroutine. The Runner keeps the state of the
 // units, so after a restart a new reconciler continues with the same units.
@@ -52,13 +51,9 @@ type reconciler struct {
 	heals     bool
 	powerOff  *powerOff
 	leases    *leases
-
-	copies      map[string]*servedCopy
-	earlier     registry.Assignment // of the last agent; nil after the first iteration
-	connections func(context.Context, uint16) (int, error)
-
-	jobs               map[string]*job // by jobKey
-	jobsDir, timersDir string
+	jobs      *jobs
+	copies    *servedCopies
+	alarm
 
 	alone      bool // the desired units come from the state file, and the registry is away
 	saved      *stateFile
@@ -73,7 +68,6 @@ type reconciler struct {
 	named     map[string]string   // desired or loaded units by each of their unit.Links.Names
 	sockets   map[string][]string // desired sockets by their service
 	histories map[string]*history
-	wake      time.Time // of the next iteration if nothing changes; zero if there is none
 	// unloading has the units that were unloaded but have not stopped yet. The reconciler runs
 	// no other task for these units. The value is true if the unit was started: it counts as
 	// launched until it has stopped.
@@ -82,6 +76,20 @@ type reconciler struct {
 
 	awaited    []string // see awaitsUnloads
 	awaitUntil time.Time
+}
+
+// alarm is the time of the next iteration if nothing changes. It is zero if there is none.
+type alarm struct{ wake time.Time }
+
+// isPast reports whether a time has come. If not, it requests an iteration at that time.
+func (a *alarm) isPast(t time.Time) bool {
+	if !time.Now().Before(t) {
+		return true
+	}
+	if a.wake.IsZero() || t.Before(a.wake) {
+		a.wake = t
+	}
+	return false
 }
 
 type retry struct {
@@ -99,24 +107,27 @@ type retry struct {
 // ctx ends.
 func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone func()) {
 	var cache *registry.Cache
-	published := map[string]registry.UnitState{}
-	err := a.retry(ctx, "registry read failed", func() error {
-		states, err := a.cfg.Registry.States(ctx, "")
-		if err != nil {
-			return err
-		}
-		for _, s := range states {
-			if s.Machine == m.ID {
-				published[s.Unit] = s
-			}
-		}
-		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: a.cfg.Machine.ID})
+	err := a.retry(ctx, "registry read failed", func() (err error) {
+		cache, err = a.cfg.Registry.Follow(ctx, registry.Scope{Machine: m.ID})
 		return err
 	})
 	if err != nil {
 		return
 	}
 	defer cache.Close()
+	published := map[string]registry.UnitState{}
+	for _, u := range cache.Units() {
+		err := a.retry(ctx, "registry read failed", func() error {
+			states, err := a.cfg.Registry.States(ctx, u.Name)
+			if i := slices.IndexFunc(states, func(s registry.UnitState) bool { return s.Machine == m.ID }); i >= 0 {
+				published[u.Name] = states[i]
+			}
+			return err
+		})
+		if err != nil {
+			return
+		}
+	}
 	stopAlone()
 	a.runReconciler(ctx, m, cache, published)
 }
@@ -128,22 +139,28 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
-		jobs: map[string]*job{}, jobsDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir, events: a.events,
-		leases: a.leases, copies: map[string]*servedCopy{}, earlier: a.saved.units(), connections: a.cfg.Connections,
+		events: a.events, leases: a.leases, heals: a.cfg.Heal, copier: a.cfg.Copier,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
 	}
 	r.health = healthChecks{ctx: ctx, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
 	defer r.health.running.Wait()
-	r.heals, r.chores = a.cfg.Heal, chores{changed: r.changed, byKey: map[string]*chore{}}
-	r.copier = a.cfg.Copier
+	r.chores = chores{changed: r.changed, byKey: map[string]*chore{}}
 	defer r.chores.running.Wait()
+	r.jobs = &jobs{
+		registry: r.registry, machine: m.ID, alone: r.alone, gatesDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir,
+		chores: &r.chores, alarm: &r.alarm, byKey: map[string]*job{},
+	}
+	r.copies = &servedCopies{
+		machine: m.ID, connections: a.cfg.Connections, earlier: a.saved.units(),
+		chores: &r.chores, alarm: &r.alarm, changed: r.changed, byUnit: map[string]*servedCopy{},
+	}
 	watch := make(chan struct{})
 	go func() {
 		defer close(watch)
 		for range r.runner.Watch(ctx) {
-			notify(r.changed)
+			wait.Notify(r.changed)
 		}
 	}()
 	defer func() { <-watch }()
@@ -154,7 +171,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		r.index()
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
-		r.addGates()
+		r.jobs.addGates(r.desired)
 		r.addGuards()
 		r.health.machine.Store(new(r.machine))
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
@@ -203,37 +220,132 @@ func (r *reconciler) readDesired(cache *registry.Cache) <-chan struct{} {
 	return cache.Changed()
 }
 
-// notify sends on a channel with capacity 1. If the channel is full, it does
-// nothing.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // iterate runs one iteration. It returns an error if the Runner cannot list its
 // units. If a task fails, iterate schedules a retry and returns no error.
 func (r *reconciler) iterate(ctx context.Context) error {
 	begin := time.Now()
 	r.wake = time.Time{}
-	actual, err := r.readStates(ctx)
+	actual, err := r.read(ctx)
 	if err != nil {
 		return err
 	}
+	records := r.decide(ctx, actual)
+	r.publish(records, actual)
 	if !r.alone {
 		if err := r.secrets.removeUnused(r.desired, actual); err != nil {
 			r.log.Warn("failed to remove unused secrets", "err", err)
 		}
 	}
-	if r.save() { // after a confirmed stop, no boot may start the units here
+	if r.save() {
 		r.serveMoves(ctx, actual)
 	}
 	r.chores.sweep()
 	if r.powerOff.begun.Load() {
 		r.stopAll(ctx, actual)
-		return nil
+	} else {
+		r.act(ctx, actual, begin)
 	}
+	return nil
+}
+
+// read returns the states of all loaded units, and forgets the units that are gone.
+func (r *reconciler) read(ctx context.Context) (map[string]unit.State, error) {
+	list, err := r.runner.States(ctx)
+	if err != nil {
+		return nil, err
+	}
+	actual := make(map[string]unit.State, len(list))
+	for _, s := range list {
+		actual[s.Name] = s
+	}
+	maps.DeleteFunc(r.named, func(alias, name string) bool {
+		return actual[name].Name == "" && !slices.Contains(r.desired[name].Profile.Names, alias)
+	})
+	maps.DeleteFunc(r.unloading, func(name string, _ bool) bool { _, ok := actual[name]; return !ok })
+	r.health.endOthers(actual)
+	return actual, nil
+}
+
+// decide returns a record for each unit that is loaded, or cannot be loaded. It starts and stops no unit,
+// but notes in the histories what act must do.
+//
+//  1. Leases, served copies and jobs follow the units. They outlive a unit that is no longer desired.
+//  2. Mark the units that must start again. The records must not show them as started.
+//  3. Make the records, with the health checks and the failed tasks.
+//  4. Add the missing leases. A unit that waits for its lease has not failed, so step 5 must know.
+//  5. Judge each record. Healing comes first, because the events report its restarts.
+func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) map[string]record {
+	r.wantLeases(actual)
+	r.copies.update(r.desired, actual)
+	for _, name := range r.jobs.update(ctx, r.desired, actual, r.powerOff.begun.Load()) {
+		r.history(name).prepared = false
+	}
+
+	r.resume(ctx, actual)
+
+	records := make(map[string]record, len(actual))
+	for name, s := range actual {
+		records[name] = r.recordOf(s)
+	}
+	for name, retry := range r.retries {
+		if _, loaded := actual[name]; !loaded && retry.op == load && retry.reason != "" {
+			records[name] = record{run: r.history(name).Run, state: unit.State{
+				Name: name, Hash: r.desired[name].stored, Load: "error", Error: retry.reason, Active: "inactive", Sub: "dead", Since: retry.since,
+			}}
+		}
+	}
+
+	r.reportLeases(records)
+
+	for name, rec := range records {
+		if u, desired := r.desired[name]; desired {
+			rec.run.Heals = r.heal(ctx, u, rec)
+			r.recordFailures(u, rec)
+			rec.run.Steady = r.isSteady(u, rec)
+			r.fetchNext(ctx, u, &rec.run)
+			records[name] = rec
+		}
+	}
+	return records
+}
+
+// recordOf returns the record of a loaded unit.
+func (r *reconciler) recordOf(s unit.State) record {
+	// Global units are never reported as launched, because the registry can record only one
+	// launching machine per unit.
+	u, desired := r.desired[s.Name]
+	// A unit that leaves stays launched until it has stopped: the next machine waits for that.
+	isGuest := u.Guest != nil && u.Machine != r.machine.ID
+	launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
+	health := r.health.result(u.Unit, s)
+	run := registry.Run{Known: true}
+	if desired && s.Hash == u.Hash {
+		run, s.Hash = r.observe(u, s), u.stored
+		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
+			s.Error = "it depends on " + lacks + ", which is not active"
+		}
+		if retry := r.retries[s.Name]; retry.op == start && retry.reason != "" && s.Load != "error" && u.DesiredState == registry.Launched {
+			s.Result, s.Error, s.Since = string(registry.CauseRefused), retry.reason, retry.since
+		}
+	}
+	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
+	return record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired}
+}
+
+// publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows
+// from the health and from Run.Steady.
+func (r *reconciler) publish(records map[string]record, actual map[string]unit.State) {
+	r.copies.report(records, r.desired, actual)
+	r.publisher.set(records)
+}
+
+// act runs the tasks that are due at the time begin:
+//
+//  1. Withdraw the served units that must stop. Their tasks wait until the clients have left.
+//  2. Unload units, and stop the units that depend on them. Wait until they have stopped, because new
+//     units may need their ports and memory. Wait at most unloadWait.
+//  3. Load, stop and start units. A unit starts only when the units that it refers to are loaded.
+func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begin time.Time) {
 	tasks := r.tasks(actual)
 	maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 		return !slices.ContainsFunc(tasks, func(t task) bool { return t.unit == name && t.op == retry.op })
@@ -272,10 +384,9 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	}
 	for _, retry := range r.retries {
 		if retry.at.After(begin) && r.isPast(retry.at) {
-			notify(r.changed)
+			wait.Notify(r.changed)
 		}
 	}
-	return nil
 }
 
 // tasks adds to the plan what follows from the histories of the units.
@@ -304,78 +415,13 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 	return tasks
 }
 
-// readStates returns the states of all loaded units and gives them to the
-// publisher. The publisher also gets a state for each unit that the Runner
-// cannot load.
-func (r *reconciler) readStates(ctx context.Context) (map[string]unit.State, error) {
-	list, err := r.runner.States(ctx)
-	if err != nil {
-		return nil, err
-	}
-	actual := make(map[string]unit.State, len(list))
-	published := make(map[string]record, len(list))
-	for _, s := range list {
-		actual[s.Name] = s
-	}
-	maps.DeleteFunc(r.named, func(alias, name string) bool {
-		return actual[name].Name == "" && !slices.Contains(r.desired[name].Profile.Names, alias)
-	})
-	r.wantLeases(actual)
-	r.noteCopies(actual)
-	r.resume(ctx, actual)
-	r.recordJobs(ctx, actual)
-	for _, s := range list {
-		// Global units are never reported as launched, because the registry can record only one
-		// launching machine per unit.
-		u, desired := r.desired[s.Name]
-		// A unit that leaves stays launched until it has stopped: the next machine waits for that.
-		isGuest := u.Guest != nil && u.Machine != r.machine.ID
-		launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
-		health := r.health.result(u.Unit, s)
-		run := registry.Run{Known: true}
-		if desired && s.Hash == u.Hash {
-			run, s.Hash = r.observe(u, s), u.stored
-			if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
-				s.Error = "it depends on " + lacks + ", which is not active"
-			}
-			if retry := r.retries[s.Name]; retry.op == start && retry.reason != "" && s.Load != "error" && u.DesiredState == registry.Launched {
-				s.Result, s.Error, s.Since = string(registry.CauseRefused), retry.reason, retry.since
-			}
-		}
-		s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
-		published[s.Name] = record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired}
-	}
-	r.health.endOthers(actual)
-	for name, retry := range r.retries {
-		if _, loaded := actual[name]; !loaded && retry.op == load && retry.reason != "" {
-			published[name] = record{run: r.history(name).Run, state: unit.State{
-				Name: name, Hash: r.desired[name].stored, Load: "error", Error: retry.reason, Active: "inactive", Sub: "dead", Since: retry.since,
-			}}
-		}
-	}
-	r.reportLeases(published)
-	for name, rec := range published {
-		if u, desired := r.desired[name]; desired {
-			rec.run.Heals = r.heal(ctx, u, rec)
-			r.recordFailures(u, rec)
-			rec.run.Steady = r.isSteady(u, rec)
-			r.fetchNext(ctx, u, &rec.run)
-			published[name] = rec
-		}
-	}
-	r.reportServing(published, actual)
-	maps.DeleteFunc(r.unloading, func(name string, _ bool) bool { _, ok := actual[name]; return !ok })
-	r.publisher.set(published)
-	return actual, nil
-}
-
 // do runs tasks with the same operation in one call of the Runner. It returns
 // the tasks that succeeded, and schedules retries for the others.
 func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (completed []task) {
 	if len(tasks) == 0 {
 		return nil
 	}
-	defer notify(r.changed) // the next iteration publishes the results
+	defer wait.Notify(r.changed) // the next iteration publishes the results
 	var names []string
 	var units []unit.Unit
 	failed := map[string]error{}

@@ -99,17 +99,6 @@ func (r *reconciler) observe(u desiredUnit, s unit.State) registry.Run {
 	return h.Run
 }
 
-// isPast reports whether a time has come. If not, it requests an iteration at that time.
-func (r *reconciler) isPast(t time.Time) bool {
-	if !time.Now().Before(t) {
-		return true
-	}
-	if r.wake.IsZero() || t.Before(r.wake) {
-		r.wake = t
-	}
-	return false
-}
-
 // hasFinished reports whether a unit is a job that must not run again.
 func hasFinished(u desiredUnit, s unit.State) bool {
 	return u.Profile.Job && s.Active == "inactive" && s.Result != string(registry.CauseDependency)

@@ -15,13 +15,24 @@ import (
 // WithdrawTime is the time in which all machines and the caches of DNS clients learn that a unit is withdrawn.
 const WithdrawTime = 5 * time.Second
 
-// servedCopy is a loaded unit with Expose= or Host=. It stops in these steps:
+// servedCopies has the loaded units with Expose= or Host=. It is owned by the reconciler. A copy stops in
+// these steps:
 //
 //  1. The agent publishes that it is withdrawn. Ports, proxies and DNS prefer other instances.
 //  2. The agent waits for WithdrawTime.
 //  3. The agent waits until the unit has no connections, or for its DrainTimeout.
 //
 // Meanwhile the units that it needs keep running, and the reconciler goes on with all others.
+type servedCopies struct {
+	machine     string
+	connections func(context.Context, uint16) (int, error) // may be nil
+	earlier     registry.Assignment                        // of the last agent; nil after the first update
+	chores      *chores
+	alarm       *alarm
+	changed     chan struct{} // gets an element if a copy is withdrawn or put back
+	byUnit      map[string]*servedCopy
+}
+
 type servedCopy struct {
 	desiredUnit           // as it was loaded
 	isUnhealthy bool      // it gets no connections anyway
@@ -32,40 +43,40 @@ type servedCopy struct {
 // Call it if the host is about to shut down.
 func (a *Agent) Withdraw(on bool) {
 	a.powerOff.announced.Store(on)
-	notify(a.powerOff.wake)
+	wait.Notify(a.powerOff.wake)
 }
 
-// noteCopies updates r.copies.
-func (r *reconciler) noteCopies(actual map[string]unit.State) {
+// update adds the copies that are loaded, and forgets the others.
+func (cs *servedCopies) update(desired map[string]desiredUnit, actual map[string]unit.State) {
 	for name, s := range actual {
-		u, c := r.desired[name], r.copies[name]
-		switch earlier := r.earlier[name].Unit; {
+		u, c := desired[name], cs.byUnit[name]
+		switch earlier := cs.earlier[name].Unit; {
 		case u.Name != "" && s.Hash == u.Hash && u.Options.Routes == nil:
-			delete(r.copies, name)
+			delete(cs.byUnit, name)
 		case u.Name != "" && s.Hash == u.Hash && c != nil:
 			c.desiredUnit = u
 		case u.Name != "" && s.Hash == u.Hash:
-			r.copies[name] = &servedCopy{desiredUnit: u}
+			cs.byUnit[name] = &servedCopy{desiredUnit: u}
 		case c == nil && earlier.Options.Routes != nil: // its file has changed while no agent ran
-			r.copies[name] = &servedCopy{desiredUnit: desiredUnit{Unit: earlier}}
+			cs.byUnit[name] = &servedCopy{desiredUnit: desiredUnit{Unit: earlier}}
 		}
 	}
-	maps.DeleteFunc(r.copies, func(name string, _ *servedCopy) bool { return actual[name].Name == "" })
-	r.earlier = nil
+	maps.DeleteFunc(cs.byUnit, func(name string, _ *servedCopy) bool { return actual[name].Name == "" })
+	cs.earlier = nil
 }
 
-// reportServing sets Run.Serving and Run.Routes.
-func (r *reconciler) reportServing(records map[string]record, actual map[string]unit.State) {
-	for name, c := range r.copies {
+// report sets Run.Serving and Run.Routes.
+func (cs *servedCopies) report(records map[string]record, desired map[string]desiredUnit, actual map[string]unit.State) {
+	for name, c := range cs.byUnit {
 		rec, s := records[name], actual[name]
 		if rec.health != "" || !s.IsActive() {
 			c.isUnhealthy = rec.health != registry.Healthy && s.IsActive()
 		}
-		isOnTrial := c.Move != nil && c.Move.IsTrial(r.machine.ID) || c.RollingOut() && c.stored == c.Rollout.New
+		isOnTrial := c.Move != nil && c.Move.IsTrial(cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
 		switch {
 		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue
-		case !c.withdrawn.IsZero() || s.Hash != r.desired[name].Hash:
+		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
 			rec.run.Serving = registry.ServingWithdrawn
 		case rec.health == "":
 			rec.run.Serving = registry.ServingUnchecked
@@ -79,25 +90,56 @@ func (r *reconciler) reportServing(records map[string]record, actual map[string]
 	}
 }
 
+// withdraw withdraws the copies that have a task in stops, or all, and puts the others back. It returns the
+// copies that must not stop yet.
+func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, actual map[string]unit.State) (draining []*servedCopy) {
+	for name, c := range cs.byUnit {
+		s := actual[name]
+		stopping := slices.ContainsFunc(stops, func(t task) bool { return t.unit == name })
+		if isLeaving := (stopping || all) && s.IsActive() && s.Started && !c.isUnhealthy; isLeaving == c.withdrawn.IsZero() {
+			if c.withdrawn = (time.Time{}); isLeaving {
+				c.withdrawn = time.Now()
+			}
+			wait.Notify(cs.changed)
+		}
+		if stopping && !c.withdrawn.IsZero() && !cs.isDrained(ctx, c) {
+			draining = append(draining, c)
+		}
+	}
+	return draining
+}
+
+// isDrained reports whether steps 2 and 3 are over.
+func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy) bool {
+	if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
+		return false
+	}
+	if cs.connections == nil || cs.alarm.isPast(c.withdrawn.Add(WithdrawTime+c.Options.DrainTimeout)) {
+		return true
+	}
+	routes := c.Routes()
+	done, _ := cs.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn), func(ctx context.Context) error {
+		return wait.Until(ctx, func() error {
+			for _, route := range routes {
+				if n, err := cs.connections(ctx, route.Target); n > 0 || err != nil {
+					return fmt.Errorf("%d connections: %w", n, err)
+				}
+			}
+			return nil
+		})
+	})
+	return done
+}
+
 // withdraw withdraws the served units that the tasks would stop. It returns the units whose tasks must wait.
 func (r *reconciler) withdraw(ctx context.Context, tasks []task, actual map[string]unit.State) (waiting map[string]bool) {
-	if len(r.copies) == 0 {
+	if len(r.copies.byUnit) == 0 {
 		return nil
 	}
 	stops := slices.DeleteFunc(slices.Clone(tasks), func(t task) bool { return t.op != unload && t.op != stop })
 	stops, waiting = append(stops, r.dependents(stops, actual)...), map[string]bool{}
-	for name, c := range r.copies {
-		s := actual[name]
-		stopping := slices.ContainsFunc(stops, func(t task) bool { return t.unit == name })
-		if isLeaving := (stopping || r.powerOff.announced.Load()) && s.IsActive() && s.Started && !c.isUnhealthy; isLeaving == c.withdrawn.IsZero() {
-			if c.withdrawn = (time.Time{}); isLeaving {
-				c.withdrawn = time.Now()
-			}
-			notify(r.changed)
-		}
-		if stopping && !c.withdrawn.IsZero() && !r.isDrained(ctx, c) {
-			r.keepFor(c, waiting)
-		}
+	for _, c := range r.copies.withdraw(ctx, stops, r.powerOff.announced.Load(), actual) {
+		r.keepFor(c, waiting)
 	}
 	return waiting
 }
@@ -119,26 +161,4 @@ func (r *reconciler) keepFor(c *servedCopy, waiting map[string]bool) {
 			waiting[name] = true
 		}
 	}
-}
-
-// isDrained reports whether steps 2 and 3 are over.
-func (r *reconciler) isDrained(ctx context.Context, c *servedCopy) bool {
-	if !r.isPast(c.withdrawn.Add(WithdrawTime)) {
-		return false
-	}
-	if r.connections == nil || r.isPast(c.withdrawn.Add(WithdrawTime+c.Options.DrainTimeout)) {
-		return true
-	}
-	routes := c.Routes()
-	done, _ := r.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn), func(ctx context.Context) error {
-		return wait.Until(ctx, func() error {
-			for _, route := range routes {
-				if n, err := r.connections(ctx, route.Target); n > 0 || err != nil {
-					return fmt.Errorf("%d connections: %w", n, err)
-				}
-			}
-			return nil
-		})
-	})
-	return done
 }
