@@ -1,23 +1,25 @@
 package tunnel
 
 import (
-	"bufio"
-	"bytes"
+	"cmp"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
-	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
 	"golang.org/x/crypto/ssh"
+	"golang.org/x/crypto/ssh/knownhosts"
 )
 
 // KnownHosts verifies the keys of hosts with a known_hosts file of OpenSSH's format. It adds
-// new hosts to the file if the user accepts them.
+// new hosts to the file if the user accepts them. The file may have wildcards, hashed names, and
+// the markers @revoked and @cert-authority. An invalid line is an error.
 type KnownHosts struct {
 	// Path is the path of the file, and may begin with "~/". The file need not exist.
 	// Default "~/.fleetctl/known_hosts".
@@ -34,30 +36,34 @@ var (
 	errMismatch     = errors.New("host key mismatch") // the file has another key for the host
 )
 
-// knownHost is one line of the file.
+// knownHost is what the file says about one host.
 type knownHost struct {
-	patterns []string
-	key      ssh.PublicKey
+	verify       func(ssh.PublicKey) error
+	keys         []ssh.PublicKey // without those of authorities
+	hasAuthority bool
+	isOpen       bool // the last line of the file has no newline
 }
 
 // check verifies the key of a host.
-func (k KnownHosts) check(address string, key ssh.PublicKey) error {
-	host := hostName(address)
-	hosts, err := k.read()
+func (k KnownHosts) check(address string, presented ssh.PublicKey) error {
+	h, err := k.read(address)
 	if err != nil {
 		return err
 	}
-	known := false
-	for _, h := range hosts {
-		if !h.matches(host) {
-			continue
-		}
-		if bytes.Equal(h.key.Marshal(), key.Marshal()) {
-			return nil
-		}
-		known = true
+	host, key := knownhosts.Normalize(address), presented
+	cert, isCert := presented.(*ssh.Certificate)
+	if isCert {
+		key = cert.Key // without an authority, only the key of a certificate counts
 	}
-	if known {
+	if e, ok := errors.AsType[*knownhosts.RevokedError](h.verify(key)); ok {
+		return fmt.Errorf("%s:%d: the key of host %s is revoked", k.Path, e.Revoked.Line, host)
+	}
+	switch {
+	case h.has(key) || h.has(presented): // earlier versions have stored whole certificates
+		return nil
+	case h.hasAuthority && isCert:
+		return h.verify(presented)
+	case h.keys != nil:
 		k.warnChanged(host, key)
 		return errMismatch
 	}
@@ -68,7 +74,11 @@ func (k KnownHosts) check(address string, key ssh.PublicKey) error {
 		fmt.Fprintln(k.Out, "Host key verification failed.")
 		return errUnauthorized
 	}
-	if err := k.add(host, key); err != nil {
+	line := knownhosts.Line([]string{address}, key) + "\n"
+	if h.isOpen {
+		line = "\n" + line
+	}
+	if err := k.add(line); err != nil {
 		return err
 	}
 	fmt.Fprintf(k.Out, "Warning: Permanently added '%s' (%s) to the list of known hosts.\n", host, keyName(key))
@@ -88,61 +98,83 @@ func (k KnownHosts) warnChanged(host string, key ssh.PublicKey) {
 // algorithms returns the algorithms of the known keys of a host, or nil for a new host. Only these
 // algorithms are used in the handshake. Otherwise a host with several keys could present a key
 // that is not in the file.
-func (k KnownHosts) algorithms(address string) []string {
-	hosts, err := k.read()
-	if err != nil {
-		return nil // check reports the error
-	}
-	var list []string
-	for _, h := range hosts {
-		if !h.matches(hostName(address)) {
-			continue
+func (k KnownHosts) algorithms(address string) (list []string) {
+	h, _ := k.read(address) // check reports the error
+	for _, key := range h.keys {
+		if key.Type() == ssh.KeyAlgoRSA {
+			list = append(list, ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256)
 		}
-		names := []string{h.key.Type()}
-		if names[0] == ssh.KeyAlgoRSA {
-			names = []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256, ssh.KeyAlgoRSA}
-		}
-		for _, name := range names {
-			if !slices.Contains(list, name) {
-				list = append(list, name)
-			}
-		}
+		list = append(list, key.Type())
 	}
 	return list
 }
 
-// read reads the file. It skips lines with markers or hashed names, and prints a warning.
-func (k KnownHosts) read() ([]knownHost, error) {
-	text, err := os.ReadFile(k.Path)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
+// read looks a host up in the file.
+func (k KnownHosts) read(address string) (h knownHost, _ error) {
+	data, err := os.ReadFile(k.Path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return h, err
 	}
+	callback, err := k.parse(string(data), address)
+	if err != nil {
+		return h, err
+	}
+	h.verify = func(key ssh.PublicKey) error { return callback(address, &net.TCPAddr{}, key) }
+	lines := strings.Split(string(data), "\n")
+	h.isOpen = lines[len(lines)-1] != ""
+	// Package knownhosts lists the lines of a host only in the error for a wrong key.
+	wrong, _ := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize)) // the size is right
+	mismatch, ok := errors.AsType[*knownhosts.KeyError](h.verify(wrong))
+	if !ok {
+		return h, fmt.Errorf("%s: cannot look up %s", k.Path, address)
+	}
+	for _, known := range mismatch.Want {
+		if strings.HasPrefix(strings.TrimSpace(lines[known.Line-1]), "@") {
+			h.hasAuthority = true
+		} else {
+			h.keys = append(h.keys, known.Key)
+		}
+	}
+	return h, nil
+}
+
+var (
+	withoutPort = regexp.MustCompile(`\[([^\s\]]+)\]([,\s])`)
+	anyHost     = regexp.MustCompile(`(^|[,\s])\*([,\s])`)
+)
+
+// parse gives package knownhosts a copy of the file if it would misread a pattern: fleet writes "[::1]" for
+// port 22, and in OpenSSH "*" and "[host]:*" match all ports.
+func (k KnownHosts) parse(text, address string) (ssh.HostKeyCallback, error) {
+	if text == "" {
+		return knownhosts.New()
+	}
+	_, port, _ := net.SplitHostPort(address) // Dial has checked it
+	plain := anyHost.ReplaceAllString(withoutPort.ReplaceAllString(text, "$1$2"), "$1[*]:*$2")
+	if plain == text && !strings.Contains(text, "]:*") {
+		return knownhosts.New(k.Path)
+	}
+	f, err := os.CreateTemp("", "known_hosts")
 	if err != nil {
 		return nil, err
 	}
-	var hosts []knownHost
-	lines := bufio.NewScanner(bytes.NewReader(text))
-	for n := 1; lines.Scan(); n++ {
-		line := strings.TrimSpace(lines.Text())
-		if line == "" || strings.HasPrefix(line, "#") {
-			continue
-		}
-		if strings.HasPrefix(line, "@") || strings.HasPrefix(line, "|") {
-			fmt.Fprintf(k.Out, "WARN %s:%d: markers and hashed names are not supported, line is ignored\n", k.Path, n)
-			continue
-		}
-		names, rest, _ := strings.Cut(line, " ")
-		key, _, _, _, err := ssh.ParseAuthorizedKey([]byte(rest))
-		if err != nil {
-			fmt.Fprintf(k.Out, "WARN %s:%d: invalid key, line is ignored\n", k.Path, n)
-			continue
-		}
-		hosts = append(hosts, knownHost{strings.Split(names, ","), key})
+	defer os.Remove(f.Name())
+	_, err = f.WriteString(strings.ReplaceAll(plain, "]:*", "]:"+port))
+	if err = cmp.Or(err, f.Close()); err != nil {
+		return nil, err
 	}
-	return hosts, lines.Err()
+	callback, err := knownhosts.New(f.Name())
+	if err != nil {
+		return nil, errors.New(strings.Replace(err.Error(), f.Name(), k.Path, 1))
+	}
+	return callback, nil
 }
 
-func (k KnownHosts) add(host string, key ssh.PublicKey) error {
+func (h knownHost) has(key ssh.PublicKey) bool {
+	return slices.ContainsFunc(h.keys, func(known ssh.PublicKey) bool { return slices.Equal(known.Marshal(), key.Marshal()) })
+}
+
+func (k KnownHosts) add(line string) error {
 	if err := os.MkdirAll(filepath.Dir(k.Path), 0o700); err != nil {
 		return err
 	}
@@ -150,42 +182,8 @@ func (k KnownHosts) add(host string, key ssh.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(host + " " + string(ssh.MarshalAuthorizedKey(key)))
+	_, err = f.WriteString(line)
 	return errors.Join(err, f.Close())
-}
-
-// matches reports whether a host matches a pattern of the line, and none of the patterns that
-// begin with "!".
-func (h knownHost) matches(host string) bool {
-	found := false
-	for _, p := range h.patterns {
-		p, not := strings.CutPrefix(p, "!")
-		// In path.Match, brackets enclose character classes. In known_hosts they
-		// are plain characters.
-		ok, err := path.Match(strings.NewReplacer("[", `\[`, "]", `\]`).Replace(p), host)
-		if err != nil || !ok {
-			continue
-		}
-		if not {
-			return false
-		}
-		found = true
-	}
-	return found
-}
-
-// hostName returns an address in the format of the file, which omits port 22.
-func hostName(address string) string {
-	host, port, err := net.SplitHostPort(address)
-	switch {
-	case err != nil:
-		return address
-	case port != "22":
-		return "[" + host + "]:" + port
-	case strings.Contains(host, ":"):
-		return "[" + host + "]"
-	}
-	return host
 }
 
 // keyName returns the common name of a key's type, such as "RSA" or "ED25519".

@@ -35,8 +35,7 @@ func TestCheckComparesKeysWithTheFile(t *testing.T) {
 		line(t, "[10.0.0.9]:2222", 4) +
 		line(t, "[::1]", 5) +
 		line(t, "@revoked 10.0.0.7", 6) +
-		line(t, "|1|aaaa|bbbb", 7) +
-		"10.0.0.8 no key\n"
+		line(t, "|1|aaaa|bbbb", 7)
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +54,7 @@ func TestCheckComparesKeysWithTheFile(t *testing.T) {
 		{"[::1]:22", 5, ""},
 		{"a.example.org:22", 3, ""},
 		{"bad.example.org:22", 3, "unauthorized host"},
-		{"10.0.0.7:22", 6, "unauthorized host"},
+		{"10.0.0.7:22", 6, path + ":8: the key of host 10.0.0.7 is revoked"},
 		{"10.0.0.8:22", 1, "unauthorized host"},
 	} {
 		var out strings.Builder
@@ -67,8 +66,8 @@ func TestCheckComparesKeysWithTheFile(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s with key %d: got %q, want %q\n%s", c.address, c.key, got, c.want, &out)
 		}
-		if n := strings.Count(out.String(), "WARN "); n != 3 {
-			t.Errorf("%s: %d lines are warned of, want 3", c.address, n)
+		if n := strings.Count(out.String(), "WARN "); n != 0 {
+			t.Errorf("%s: %d lines are warned of, want none", c.address, n)
 		}
 	}
 }
