@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/release"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -86,7 +87,10 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 	var registered []registry.Machine
 	newest := ""
 	for _, m := range machines {
-		registered, newest = append(registered, m.Stored()), max(newest, m.Facts["podman"])
+		registered = append(registered, m.Stored())
+		if release.Compare(m.Facts["podman"], newest) > 0 {
+			newest = m.Facts["podman"]
+		}
 	}
 	layout := registry.NewLayout(units, registered, nil)
 	for _, t := range layout.Ties {
@@ -96,7 +100,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 	}
 	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return u.DesiredState == registry.Inactive })
 	for i, u := range units {
-		if newest != "" && newest < u.Profile.Podman {
+		if newest != "" && release.Compare(newest, u.Profile.Podman) < 0 {
 			p.Warnings = append(p.Warnings, p.units[u.Name].warn("", "", fmt.Sprintf("a setting needs Podman %s, and the newest in the cluster is %s", u.Profile.Podman, newest)))
 		}
 		if u.Global() || u.Profile.Untie != nil || unit.Name(u.Name).Suffix() == ".target" {
