@@ -510,7 +510,7 @@ func (n *Node) compact(due bool) (flushed bool, err error) {
 	}
 	if to := n.trimTarget(durable); to > 0 {
 		n.trim.Store(to)
-		n.appends.signal()
+		wait.Notify(n.appends.wake)
 	}
 	return flushed, nil
 }

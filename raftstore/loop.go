@@ -10,6 +10,8 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // The raft loop. Raft has no goroutine of its own: any goroutine may drive it while it holds
@@ -48,7 +50,7 @@ func (n *Node) runOnce() {
 	n.pending.Store(true)
 	for rounds := 0; n.pending.Load(); rounds++ {
 		if rounds == maxRounds || n.solo {
-			n.inbox.signal()
+			wait.Notify(n.inbox.wake)
 			return
 		}
 		if !n.loopMu.TryLock() {
@@ -385,13 +387,6 @@ type inbox struct {
 // messages, and raft sends them again as after a loss in the network.
 const maxInflow = 64 << 20
 
-func (b *inbox) signal() {
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
-}
-
 // receive adds a message from a peer, or drops it if too many wait.
 func (b *inbox) receive(m *raftpb.Message, size int) {
 	b.mu.Lock()
@@ -416,7 +411,7 @@ func (b *inbox) request(f func()) {
 	b.mu.Lock()
 	b.requests = append(b.requests, f)
 	b.mu.Unlock()
-	b.signal()
+	wait.Notify(b.wake)
 }
 
 func (b *inbox) take() (messages []*raftpb.Message, requests []func()) {
@@ -445,14 +440,7 @@ func (q *workQueue) push(w work) {
 	q.mu.Lock()
 	q.work = append(q.work, w)
 	q.mu.Unlock()
-	q.signal()
-}
-
-func (q *workQueue) signal() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(q.wake)
 }
 
 // next waits for work or a wakeup, and returns all queued work, which may be none. It

@@ -13,6 +13,8 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Node is this process's member of a cluster. All methods are safe for concurrent use.
@@ -261,10 +263,7 @@ func (e *events) publish(ev Event) {
 			}
 		}
 		r.pending = append(r.pending, ev)
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		wait.Notify(r.wake)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
 	"github.com/strakeproject/strake/kv/internal/stored"
@@ -63,7 +64,7 @@ func (s section) Load(db *state.DB, _ state.Meta) error {
 	s.db.Set(db)
 	s.leases.Reset(all)
 	s.hub.skipTo(h.revision)
-	s.wakeCleaner()
+	wait.Notify(s.dirty)
 	return nil
 }
 
@@ -356,7 +357,7 @@ func (x *applier) Publish() error {
 		s.leases.Update(x.leases)
 		s.hub.publish(x.events, x.revision)
 		if x.compacted != x.before.compacted {
-			s.wakeCleaner()
+			wait.Notify(s.dirty)
 		}
 		x.locked = false
 		s.mu.Unlock()

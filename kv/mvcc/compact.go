@@ -32,13 +32,6 @@ func (s *Store) Clean(ctx context.Context) error {
 	return nil
 }
 
-func (s *core) wakeCleaner() {
-	select {
-	case s.dirty <- struct{}{}:
-	default:
-	}
-}
-
 func (s *Store) cleanWhenDirty(ctx context.Context) error {
 	if err := s.Clean(ctx); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
@@ -188,14 +189,7 @@ func (s *Stream) Progress(ids ...int64) (revision int64, ok bool) {
 func (w *watch) wake(next int64) {
 	if w.next = next; w.idle {
 		w.idle, w.stream.queue = false, append(w.stream.queue, w)
-		w.stream.signal()
-	}
-}
-
-func (s *Stream) signal() {
-	select {
-	case s.ready <- struct{}{}:
-	default:
+		wait.Notify(w.stream.ready)
 	}
 }
 
@@ -220,7 +214,7 @@ func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
 	w := s.queue[0]
 	s.queue[0] = nil
 	if s.queue = s.queue[1:]; len(s.queue) > 0 {
-		s.signal()
+		wait.Notify(s.ready)
 	}
 	// The watch is idle from now on, so that it misses no event that is published during the poll.
 	p := poll{watch: w, from: w.next, Changes: Changes{ID: w.ID, Revision: h.revision}}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
@@ -30,15 +31,7 @@ func (e *expiryTimer) add(at int64) {
 	defer e.mu.Unlock()
 	if at < e.next {
 		e.next = at
-		e.signal()
-	}
-}
-
-// signal wakes the goroutine in WaitDue. The caller must hold mu.
-func (e *expiryTimer) signal() {
-	select {
-	case e.wake <- struct{}{}:
-	default:
+		wait.Notify(e.wake)
 	}
 }
 
@@ -64,7 +57,7 @@ func (e *expiryTimer) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.next = 0
-	e.signal()
+	wait.Notify(e.wake)
 }
 
 // isDue reports whether a node may have expired at the given time.
@@ -78,7 +71,7 @@ func (e *expiryTimer) close() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.closed = true
-	e.signal()
+	wait.Notify(e.wake)
 }
 
 // maxWait limits how stale the stored cluster clock gets while nodes have a TTL. Only commands

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -365,7 +366,7 @@ const wakeupChunk = 256
 func (h *hub) sendWakeups() {
 	if len(h.pendingWakeups) <= wakeupChunk {
 		for _, w := range h.pendingWakeups {
-			w.signal()
+			wait.Notify(w.wake)
 		}
 		clear(h.pendingWakeups)
 		h.pendingWakeups = h.pendingWakeups[:0]
@@ -376,19 +377,11 @@ func (h *hub) sendWakeups() {
 	h.wakers.Go(func() {
 		for chunk := range slices.Chunk(many, wakeupChunk) {
 			for _, w := range chunk {
-				w.signal()
+				wait.Notify(w.wake)
 			}
 			runtime.Gosched()
 		}
 	})
-}
-
-// signal wakes the goroutine that reads the watch.
-func (w *watcher) signal() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
 }
 
 // markRemovedBelow arranges for the watchers of existing keys below dir to receive the event

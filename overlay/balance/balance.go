@@ -47,6 +47,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Balancer keeps balanced ports in the kernel. Its methods are safe for concurrent use.
@@ -305,10 +307,7 @@ func Remove(table string) error {
 
 func (b *Balancer) notifyLocked() {
 	b.want.version++
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(b.wake)
 }
 
 func (b *Balancer) desired() request {

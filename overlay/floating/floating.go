@@ -42,6 +42,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
@@ -152,7 +153,7 @@ func (k *Keeper) Set(addresses []Address) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.listed = listed
-	signal(k.updated)
+	wait.Notify(k.updated)
 	return nil
 }
 
@@ -283,14 +284,7 @@ func (k *Keeper) publish(status []Status) {
 	defer k.mu.Unlock()
 	if !reflect.DeepEqual(k.status, status) {
 		k.status = status
-		signal(k.changes)
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		wait.Notify(k.changes)
 	}
 }
 

@@ -343,10 +343,7 @@ func (c *forwardConn) await(ctx context.Context, b *batch) {
 	c.mu.Lock()
 	c.canceled = append(c.canceled, b.id)
 	c.mu.Unlock()
-	select {
-	case c.cancelWakeup <- struct{}{}:
-	default:
-	}
+	wait.Notify(c.cancelWakeup)
 	timer := time.NewTimer(cancelGrace)
 	defer timer.Stop()
 	select {

@@ -300,10 +300,7 @@ func (q *sendQueue) push(data []byte) pushResult {
 	q.messages = append(q.messages, data)
 	q.bytes += cost
 	q.mu.Unlock()
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(q.wake)
 	return queued
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -219,10 +220,7 @@ func (e *endpoint) Send(m raftstore.Message) {
 	peer.mu.Lock()
 	peer.inbox = append(peer.inbox, arrival{e.self.ID, m.Data, e.net.arrives()})
 	peer.mu.Unlock()
-	select {
-	case peer.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(peer.wake)
 }
 
 func (e *endpoint) deliver() {

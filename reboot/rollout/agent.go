@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 )
@@ -147,7 +148,7 @@ func (a *Agent) Run(ctx context.Context) {
 	following.Go(func() {
 		for _, err := range kv.Follow(ctx, a.cfg.Store, root) {
 			if err == nil {
-				a.wakeUp()
+				wait.Notify(a.wake)
 			}
 		}
 	})
@@ -173,13 +174,6 @@ func (a *Agent) Run(ctx context.Context) {
 		case reply := <-a.resets:
 			reply <- a.reset(ctx)
 		}
-	}
-}
-
-func (a *Agent) wakeUp() {
-	select {
-	case a.wake <- struct{}{}:
-	default:
 	}
 }
 
@@ -429,14 +423,14 @@ func (a *Agent) arm(ctx context.Context, goal Goal) {
 		a.job, a.self.Previous = job, ""
 		go func() {
 			job.done <- a.cfg.Image.Stage(ctx, url, goal.Version, a.showProgress)
-			a.wakeUp()
+			wait.Notify(a.wake)
 		}()
 	}
 }
 
 // afterArming lets other machines go first after an error.
 func (a *Agent) afterArming(goal Goal, err error) {
-	defer a.wakeUp()
+	defer wait.Notify(a.wake)
 	if a.stale, a.diskErr, a.self.Unfit = true, nil, ""; err == nil {
 		a.cfg.Logger.Info("ready for the reboot", "version", goal.Version, "back", goal.Back)
 		return

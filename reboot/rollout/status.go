@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/reboot"
 )
 
@@ -66,7 +67,7 @@ func (a *Agent) WaitNeedReboot(ctx context.Context) error {
 
 // Check makes the agent look for an update now. The Status has the result.
 func (a *Agent) Check() (err error) {
-	defer a.wakeUp()
+	defer wait.Notify(a.wake)
 	a.update(func(s *Status) {
 		if s.State == StateTrial {
 			err = ErrTrial

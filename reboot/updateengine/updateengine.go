@@ -19,6 +19,7 @@ import (
 	"github.com/godbus/dbus/v5"
 
 	"github.com/strakeproject/strake/internal/dbusconn"
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 const (
@@ -124,10 +125,7 @@ func (c *Client) set(s Status) {
 	}
 	c.armed = needed && s.NewVersion != "" // SendNeedReboot has no version, and is never taken back
 	c.needed.Store(needed)
-	select {
-	case c.changed <- struct{}{}:
-	default:
-	}
+	wait.Notify(c.changed)
 }
 
 // isTrusted reports whether a sender runs as root or as the user of this process.

@@ -94,7 +94,7 @@ func (l *leader) follow(ctx context.Context) {
 	l.sched, l.linked = schedule.New(l.engine.cfg.Schedule), true
 	l.cache.TakeChanges()
 	if slices.ContainsFunc(l.cache.Units(), registry.Unit.RollingOut) || len(l.cache.Moves()) > 0 {
-		l.rollouts.notify()
+		wait.Notify(l.rollouts.wake)
 	}
 	l.findMissing()
 	if err := l.sched.Reset(l.cluster()); err != nil {
@@ -117,7 +117,7 @@ func (l *leader) follow(ctx context.Context) {
 		case <-l.cache.Changed():
 			changes := l.takeChanges(ctx)
 			if changes.Moves {
-				l.rollouts.notify()
+				wait.Notify(l.rollouts.wake)
 			}
 			if len(changes.Machines) > 0 {
 				l.history.noteMachines(changes)
@@ -126,7 +126,7 @@ func (l *leader) follow(ctx context.Context) {
 			for _, name := range changes.Units {
 				l.updateUnit(name)
 				if u, ok := l.cache.Unit(name); ok && u.RollingOut() {
-					l.rollouts.notify()
+					wait.Notify(l.rollouts.wake)
 				}
 			}
 		case <-machineLost:

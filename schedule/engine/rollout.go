@@ -69,7 +69,7 @@ type rollouts struct {
 	counters *counters
 	store    *storeHealth
 	history  *history
-	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out
+	wake     chan struct{} // capacity 1; has an element if a unit may be rolling out, or a move has changed
 
 	// These fields are owned by the goroutine of run.
 	cache   *registry.Cache
@@ -95,14 +95,6 @@ func newRollouts(e *Engine, h *history) *rollouts {
 	return &rollouts{
 		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
 		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1),
-	}
-}
-
-// notify tells run that a unit is rolling out, or that a move has changed.
-func (r *rollouts) notify() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
 	}
 }
 

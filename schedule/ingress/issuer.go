@@ -100,7 +100,7 @@ func (i *Issuer) SetNames(names []string) {
 	defer i.mu.Unlock()
 	if i.names == nil || !slices.Equal(i.names, valid) {
 		i.names = valid
-		notify(i.changed)
+		wait.Notify(i.changed)
 	}
 }
 
@@ -186,7 +186,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		}
 		i.setOrdering(name, true)
 		orders.Go(func() {
-			defer notify(i.changed)
+			defer wait.Notify(i.changed)
 			defer i.setOrdering(name, false)
 			i.runOrder(ctx, key, name, a)
 		})

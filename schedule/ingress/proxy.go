@@ -119,7 +119,7 @@ func (p *Proxy) Set(r Routes) {
 	defer p.mu.Unlock()
 	if !reflect.DeepEqual(p.routes, &r) {
 		p.routes, p.status.Current = &r, false
-		notify(p.changed)
+		wait.Notify(p.changed)
 	}
 }
 
@@ -383,12 +383,4 @@ func firstAlert(output string) string {
 
 func writePrivate(path string, content []byte) error {
 	return atomicfile.Write(path, bytes.NewReader(content), atomicfile.Options{Mode: 0o600})
-}
-
-// notify wakes the receiver of a channel with a buffer of one.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

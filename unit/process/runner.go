@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
 )
@@ -153,7 +154,7 @@ func (r *Runner) Close(ctx context.Context) error {
 	for _, s := range r.units {
 		s.requests.stop()
 		s.requests.unload = true
-		s.wakeUp()
+		wait.Notify(s.wake)
 	}
 	r.mu.Unlock()
 	stopped := make(chan struct{})
@@ -270,7 +271,7 @@ func (r *Runner) define(u unit.Unit, svc *service, invalid error) (*supervisor, 
 	s.service, s.invalid = svc, invalid
 	if s.requests.unload {
 		s.requests.unload, s.requests.reset = false, true
-		s.wakeUp()
+		wait.Notify(s.wake)
 	}
 	state.Load, state.Error, state.Hash = "loaded", "", u.File.Hash()
 	if invalid != nil {
@@ -290,7 +291,7 @@ func (r *Runner) Unload(_ context.Context, names ...string) error {
 			s.requests.stop()
 			s.requests.unload = true
 			r.setStarted(name, false)
-			s.wakeUp()
+			wait.Notify(s.wake)
 		}
 	}
 	return nil
@@ -332,7 +333,7 @@ func (r *Runner) request(name string, change func(*supervisor) error) error {
 	case s == nil || s.requests.unload:
 		return unit.ErrNotLoaded
 	}
-	defer s.wakeUp()
+	defer wait.Notify(s.wake)
 	return change(s)
 }
 

@@ -108,14 +108,6 @@ const (
 	resultStartLimit = "start-limit-hit"
 )
 
-// wakeUp tells the goroutine that there are new requests.
-func (s *supervisor) wakeUp() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
-
 // takeRequests returns the requested action and sets it to actionNone.
 func (s *supervisor) takeRequests() action {
 	s.r.mu.Lock()

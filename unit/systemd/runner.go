@@ -251,10 +251,7 @@ func (r *Runner) markDirty(names ...string) {
 		}
 	}
 	if len(r.dirty) > 0 {
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		wait.Notify(r.wake)
 	}
 }
 

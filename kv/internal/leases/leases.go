@@ -87,10 +87,7 @@ func (t *Table) put(r Record) {
 		return
 	}
 	if t.timers[r.ID] = (&timer{Record: r, deadline: t.elapsed() + r.TTL}); len(t.timers) == 1 {
-		select {
-		case t.wake <- struct{}{}:
-		default:
-		}
+		wait.Notify(t.wake)
 	}
 }
 

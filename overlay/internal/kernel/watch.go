@@ -11,6 +11,8 @@ import (
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Watcher joins notifications about changes into one channel. It has a goroutine for each source.
@@ -43,7 +45,7 @@ func (w *Watcher) Subscribe(family int, groups uint32, relevant func(kind uint16
 				return
 			}
 			if lost || slices.ContainsFunc(messages, func(m netlink.Message) bool { return relevant(uint16(m.Header.Type), m.Data) }) {
-				w.notify()
+				wait.Notify(w.changed)
 			}
 		}
 	})
@@ -56,19 +58,12 @@ func (w *Watcher) Include(changed <-chan struct{}) {
 		for {
 			select {
 			case <-changed:
-				w.notify()
+				wait.Notify(w.changed)
 			case <-w.open.Done():
 				return
 			}
 		}
 	})
-}
-
-func (w *Watcher) notify() {
-	select {
-	case w.changed <- struct{}{}:
-	default:
-	}
 }
 
 // Changed returns a channel that receives a value after changes.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -45,10 +46,7 @@ func (r *Recorder) Add(e registry.Event) {
 		return
 	}
 	r.queue = append(r.queue, e)
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	wait.Notify(r.wake)
 }
 
 // Run writes the events in order, and retries while the store is away. It returns soon after ctx ends.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -81,10 +82,7 @@ func (t *Table) report(state unit.State) {
 	for w := range t.watchers {
 		w.pending = slices.DeleteFunc(w.pending, func(s unit.State) bool { return s.Name == state.Name })
 		w.pending = append(w.pending, state)
-		select {
-		case w.more <- struct{}{}:
-		default:
-		}
+		wait.Notify(w.more)
 	}
 }
 
