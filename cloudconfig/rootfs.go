@@ -221,7 +221,7 @@ func (t fsWriter) link(name, target string) error {
 		_ = dir.Remove(temp)
 		return err
 	}
-	return syncDir(dir)
+	return atomicfile.SyncDirIn(dir, ".")
 }
 
 // rename renames a file within its directory.
@@ -234,7 +234,7 @@ func (t fsWriter) rename(name, base string) error {
 	if err := dir.Rename(old, base); err != nil {
 		return err
 	}
-	return syncDir(dir)
+	return atomicfile.SyncDirIn(dir, ".")
 }
 
 // remove removes a file or link. If it was the last drop-in or link of a unit, remove also
@@ -248,7 +248,7 @@ func (t fsWriter) remove(name string) error {
 	if err := dir.Remove(base); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := syncDir(dir); err != nil {
+	if err := atomicfile.SyncDirIn(dir, "."); err != nil {
 		return err
 	}
 	parent := path.Dir(name)
@@ -321,19 +321,5 @@ func (t fsWriter) makeDirs(name string) error {
 	if err := t.root.Chmod(name, dirMode); err != nil {
 		return err
 	}
-	dir, err := t.root.OpenRoot(parent)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return syncDir(dir)
-}
-
-// syncDir syncs a directory to disk.
-func syncDir(dir *os.Root) error {
-	d, err := dir.Open(".")
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return atomicfile.SyncDirIn(t.root, parent)
 }

@@ -47,6 +47,12 @@ func WriteIn(root *os.Root, name string, r io.Reader, o Options) error {
 	return replace(root, name, copyFrom(r), o)
 }
 
+// SyncDir makes the names in a directory survive a loss of power, as Options.Sync does.
+func SyncDir(path string) error { return syncDir(prefix(""), path) }
+
+// SyncDirIn is like SyncDir, for a directory in root.
+func SyncDirIn(root *os.Root, name string) error { return syncDir(root, name) }
+
 func copyFrom(r io.Reader) func(io.Writer) error {
 	return func(w io.Writer) error {
 		_, err := io.Copy(w, r)

@@ -106,15 +106,10 @@ func (c Config) writeRecord(r recoveryRecord) error {
 
 // deleteRecord orders the deletion after the renames before it, and before the start of a member.
 func (c Config) deleteRecord() error {
-	dir, err := os.Open(c.Dir)
-	if err != nil {
+	if err := atomicfile.SyncDir(c.Dir); err != nil {
 		return err
 	}
-	defer dir.Close()
-	if err := dir.Sync(); err != nil {
-		return err
-	}
-	return errors.Join(os.Remove(c.recordFile()), dir.Sync())
+	return errors.Join(os.Remove(c.recordFile()), atomicfile.SyncDir(c.Dir))
 }
 
 // PlanRecovery asks all machines, and changes nothing. It fails with ErrHasQuorum, ErrNoData or ErrRemoved,

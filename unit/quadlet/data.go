@@ -290,19 +290,10 @@ func (d dataDir) write(name string, s shipped) error {
 	if !s.bits.IsDir() {
 		return atomicfile.WriteIn(d.Root, name, strings.NewReader(s.text), o)
 	}
-	if err := errors.Join(s.create(d.Root, o.Temp), d.sync(o.Temp)); err != nil {
+	if err := errors.Join(s.create(d.Root, o.Temp), atomicfile.SyncDirIn(d.Root, o.Temp)); err != nil {
 		return err
 	}
-	return errors.Join(d.Rename(o.Temp, name), d.sync(path.Dir(name)))
-}
-
-func (d dataDir) sync(name string) error {
-	f, err := d.Open(name)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return f.Sync()
+	return errors.Join(d.Rename(o.Temp, name), atomicfile.SyncDirIn(d.Root, path.Dir(name)))
 }
 
 func (s shipped) create(root *os.Root, name string) error {

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -172,10 +173,5 @@ func install(tree, path string) error {
 			}
 		}
 	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return errors.Join(os.Rename(tree, path), dir.Sync())
+	return errors.Join(os.Rename(tree, path), atomicfile.SyncDir(filepath.Dir(path)))
 }
