@@ -217,17 +217,13 @@ func (b *Balancer) Status() Status {
 // segment. A link-local address needs the interface as its zone.
 func (b *Balancer) Adopt(ctx context.Context, addr, old netip.Addr, d time.Duration) error {
 	addr, old = addr.Unmap(), old.Unmap()
-	err := b.addHandover(addr, old, d)
-	if err == nil {
-		err = b.Sync(ctx)
-	}
-	if err != nil {
+	if err := b.addHandover(ctx, addr, old, d); err != nil {
 		return fmt.Errorf("adopt %s from %s: %w", addr, old, err)
 	}
 	return nil
 }
 
-func (b *Balancer) addHandover(addr, old netip.Addr, d time.Duration) error {
+func (b *Balancer) addHandover(ctx context.Context, addr, old netip.Addr, d time.Duration) error {
 	if !addr.IsValid() || old.BitLen() != addr.BitLen() || old == addr {
 		return errors.New("the old holder needs another address of the same family")
 	}
@@ -238,45 +234,32 @@ func (b *Balancer) addHandover(addr, old netip.Addr, d time.Duration) error {
 	if err != nil {
 		return err
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if !hasAddr(b.want.ports, addr) {
-		return errNoPort
-	}
-	handovers := map[netip.Addr]handover{}
-	maps.Copy(handovers, b.want.handovers)
-	handovers[addr] = handover{old: old, until: time.Now().Add(d)}
-	b.want.handovers = handovers
-	b.notifyLocked()
-	return nil
+	return setFor(ctx, b, &b.want.handovers, addr, handover{old: old, until: time.Now().Add(d)})
 }
 
 // Yield prepares this machine to give up a floating address. For the time d, it does not reset connections
 // that it does not know: while two machines have the address, a client may send to either of them. Yield
 // returns when the kernel has the rule. A retry is safe. The last Set must have a port of addr.
 func (b *Balancer) Yield(ctx context.Context, addr netip.Addr, d time.Duration) error {
-	err := b.addYield(addr.Unmap(), d)
-	if err == nil {
-		err = b.Sync(ctx)
-	}
-	if err != nil {
+	if err := setFor(ctx, b, &b.want.yields, addr.Unmap(), time.Now().Add(d)); err != nil {
 		return fmt.Errorf("yield %s: %w", addr, err)
 	}
 	return nil
 }
 
-func (b *Balancer) addYield(addr netip.Addr, d time.Duration) error {
+// setFor sets the entry of a floating address in a map of b.want, and waits until the kernel has it.
+func setFor[V any](ctx context.Context, b *Balancer, m *map[netip.Addr]V, addr netip.Addr, value V) error {
 	b.mu.Lock()
-	defer b.mu.Unlock()
 	if !hasAddr(b.want.ports, addr) {
+		b.mu.Unlock()
 		return errNoPort
 	}
-	yields := map[netip.Addr]time.Time{}
-	maps.Copy(yields, b.want.yields)
-	yields[addr] = time.Now().Add(d)
-	b.want.yields = yields
+	next := maps.Collect(maps.All(*m)) // unlike maps.Clone, never nil
+	next[addr] = value
+	*m = next
 	b.notifyLocked()
-	return nil
+	b.mu.Unlock()
+	return b.Sync(ctx)
 }
 
 // Connections counts the open connections to a floating address that this machine balances. They
