@@ -35,16 +35,29 @@ func Put(name string, socket syscall.Conn) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(raw.Control(func(fd uintptr) { err = send("FDSTORE=1\nFDNAME="+name, unix.UnixRights(int(fd))) }), err)
+	return errors.Join(raw.Control(func(fd uintptr) { err = ofService().Add(name, fd) }), err)
 }
 
 // Remove makes systemd close a stored socket.
-func Remove(name string) error { return send("FDSTOREREMOVE=1\nFDNAME="+name, nil) }
+func Remove(name string) error { return ofService().Remove(name) }
 
-func send(state string, rights []byte) error { return Send(os.Getenv("NOTIFY_SOCKET"), state, rights) }
+// Notifier is the path of a socket for sd_notify(3). Its methods do nothing if it is empty.
+type Notifier string
 
-// Send sends a message of sd_notify(3) to the socket at path. It does nothing if path is empty.
-func Send(path, state string, rights []byte) error {
+func ofService() Notifier { return Notifier(os.Getenv("NOTIFY_SOCKET")) }
+
+// Add stores a file under a name.
+func (path Notifier) Add(name string, fd uintptr) error {
+	return path.Send("FDSTORE=1\nFDNAME="+name, unix.UnixRights(int(fd)))
+}
+
+// Remove makes systemd close the files with a name.
+func (path Notifier) Remove(name string) error {
+	return path.Send("FDSTOREREMOVE=1\nFDNAME="+name, nil)
+}
+
+// Send sends a message.
+func (path Notifier) Send(state string, rights []byte) error {
 	if path == "" {
 		return nil
 	}
@@ -56,5 +69,5 @@ func Send(path, state string, rights []byte) error {
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &unix.Timeval{Sec: 5}); err != nil {
 		return err
 	}
-	return unix.Sendmsg(fd, []byte(state), rights, &unix.SockaddrUnix{Name: path}, 0)
+	return unix.Sendmsg(fd, []byte(state), rights, &unix.SockaddrUnix{Name: string(path)}, 0)
 }

@@ -8,8 +8,6 @@ import (
 	"os"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/strakeproject/strake/internal/fdstore"
 )
 
@@ -17,7 +15,7 @@ import (
 // FileDescriptorStoreMax=.
 type fileStore struct {
 	log     *slog.Logger
-	systemd notifySocket
+	systemd fdstore.Notifier
 
 	mu     sync.Mutex
 	files  map[string]*os.File // guarded by mu
@@ -25,7 +23,7 @@ type fileStore struct {
 }
 
 func newFileStore(cfg Config) *fileStore {
-	s := &fileStore{log: cfg.Logger, systemd: notifySocket(cfg.NotifySocket), files: map[string]*os.File{}, owners: map[string]string{}}
+	s := &fileStore{log: cfg.Logger, systemd: fdstore.Notifier(cfg.NotifySocket), files: map[string]*os.File{}, owners: map[string]string{}}
 	for _, f := range cfg.Files {
 		s.files[f.Name()] = f
 	}
@@ -41,7 +39,7 @@ func (s *fileStore) keep(prefix, name string, open func() (*os.File, error)) (*o
 		if err != nil {
 			return nil, err
 		}
-		if err := s.systemd.send("FDSTORE=1\nFDNAME="+name, unix.UnixRights(int(f.Fd()))); err != nil {
+		if err := s.systemd.Add(name, f.Fd()); err != nil {
 			s.log.Warn("failed to pass a file to systemd: a restart will lose packets", "err", err)
 		}
 		s.files[name] = f
@@ -68,15 +66,8 @@ func (s *fileStore) release(prefix string) (err error) {
 		if s.owners[name] == prefix {
 			delete(s.owners, name)
 			delete(s.files, name)
-			err = errors.Join(err, s.systemd.send("FDSTOREREMOVE=1\nFDNAME="+name, nil), f.Close())
+			err = errors.Join(err, s.systemd.Remove(name), f.Close())
 		}
 	}
 	return err
-}
-
-// notifySocket is the address for sd_notify(3), or "" without systemd.
-type notifySocket string
-
-func (address notifySocket) send(message string, rights []byte) error {
-	return fdstore.Send(string(address), message, rights)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/strakeproject/strake/internal/fdstore"
 	"github.com/strakeproject/strake/overlay"
 )
 
@@ -22,12 +23,12 @@ import (
 type monitor struct {
 	http.ServeMux
 	log      *slog.Logger
-	systemd  notifySocket
+	systemd  fdstore.Notifier
 	networks sync.Map // *overlay.Network by its directory in the store
 }
 
 func newMonitor(cfg Config) *monitor {
-	m := &monitor{log: cfg.Logger, systemd: notifySocket(cfg.NotifySocket)}
+	m := &monitor{log: cfg.Logger, systemd: fdstore.Notifier(cfg.NotifySocket)}
 	metrics := prometheus.NewRegistry()
 	metrics.MustRegister(prometheus.CollectorFunc(m.collect), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	m.Handle("/metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
@@ -86,7 +87,7 @@ func (m *monitor) notifySystemd() {
 }
 
 func (m *monitor) notify(state string) {
-	if err := m.systemd.send(state, nil); err != nil {
+	if err := m.systemd.Send(state, nil); err != nil {
 		m.log.Warn("failed to notify systemd", "err", err)
 	}
 }
