@@ -32,12 +32,13 @@ func (c *watchV3Cmd) Run(a *appV3) error {
 		return err
 	}
 	w := &watchV3{request: &pb.WatchCreateRequest{Key: span.Key, RangeEnd: span.End, StartRevision: c.Rev, PrevKv: c.PrevKV}}
-	for endpoints, begun := a.flags.Endpoints, false; ; endpoints = slices.Concat(endpoints[1:], endpoints[:1]) {
+	for endpoints := a.flags.Endpoints; ; endpoints = slices.Concat(endpoints[1:], endpoints[:1]) {
 		created := false
 		err := a.connected(endpoints, func(ctx context.Context, conn *grpc.ClientConn) error {
-			return a.follow(ctx, conn, w, func() { created, begun = true, true })
+			return a.follow(ctx, conn, w, func() { created = true })
 		})
 		// Before the watch has begun, endpoints that do not answer are probably a mistake.
+		begun := w.cluster != 0
 		isTemporary := grpcstatus.Code(err) == codes.Unavailable || begun && errors.Is(err, errNoEndpoint)
 		switch {
 		case a.ctx.Err() != nil:
@@ -49,10 +50,8 @@ func (c *watchV3Cmd) Run(a *appV3) error {
 		case !begun:
 			fmt.Fprintln(a.stderr, "The watch has not begun yet:", messageV3(err))
 		}
-		select {
-		case <-a.ctx.Done():
+		if wait.Sleep(a.ctx, time.Second) != nil {
 			return nil
-		case <-time.After(time.Second):
 		}
 	}
 }
