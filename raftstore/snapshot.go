@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // receiveState is the state of the snapshot that this member receives. There is one snapshot at
@@ -260,12 +262,7 @@ func (n *Node) pauseSnapshots(failures int) {
 	if n.solo {
 		return
 	}
-	pause := time.NewTimer(min(n.electionTimeout()<<min(failures-1, 10), maxSnapshotPause))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-n.ctx.Done():
-	}
+	_ = wait.Sleep(n.ctx, min(n.electionTimeout()<<min(failures-1, 10), maxSnapshotPause))
 }
 
 // sendCheckpoint sends a fresh checkpoint of the state machine as the snapshot. Its index may

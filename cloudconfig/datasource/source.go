@@ -45,6 +45,7 @@ import (
 
 	"github.com/strakeproject/strake/cloudconfig"
 	"github.com/strakeproject/strake/cloudconfig/network"
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Source is a place where a platform stores user-data and meta-data.
@@ -356,12 +357,5 @@ type backoff struct {
 // sleep waits for the current delay. It returns an error if ctx ends first.
 func (b *backoff) sleep(ctx context.Context) error {
 	b.next = min(max(b.first, 2*b.next), b.longest)
-	timer := time.NewTimer(b.next)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return wait.Sleep(ctx, b.next)
 }

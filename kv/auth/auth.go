@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -432,11 +433,7 @@ func (a *Authority) reload(ctx context.Context) *kv.Watch {
 		if ctx.Err() == nil && pause == minPause {
 			a.cfg.Logger.Warn("cannot read users and roles, retrying", "err", err)
 		}
-		t := time.NewTimer(pause)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if wait.Sleep(ctx, pause) != nil {
 			return nil
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -204,12 +205,7 @@ func (w *watcher) reopen(ctx context.Context) error {
 	for {
 		if w.pause > 0 {
 			// The pause is random, so that clients do not all reconnect at the same moment.
-			timer := time.NewTimer(w.pause/2 + rand.N(w.pause/2))
-			select {
-			case <-ctx.Done():
-			case <-timer.C:
-			}
-			timer.Stop()
+			_ = wait.Sleep(ctx, w.pause/2+rand.N(w.pause/2))
 		}
 		w.pause = min(max(2*w.pause, minPause), maxPause)
 		if ctx.Err() != nil {

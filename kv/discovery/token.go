@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 )
@@ -310,7 +311,7 @@ func (t *Token) get(ctx context.Context, name string) (ev kv.Event, err error) {
 
 // retry repeats a request, with backoff, until it succeeds, the service refuses it or ctx ends.
 func (t *Token) retry(ctx context.Context, what string, call func(context.Context) error) error {
-	for wait := minWait; ; wait = min(2*wait, maxWait) {
+	for pause := minWait; ; pause = min(2*pause, maxWait) {
 		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 		err := call(bounded)
 		cancel()
@@ -322,12 +323,8 @@ func (t *Token) retry(ctx context.Context, what string, call func(context.Contex
 		case !unreachable(err):
 			return refusal(err)
 		}
-		t.log.Warn("discovery: cannot reach the service, retrying", "what", what, "wait", wait, "err", err)
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		t.log.Warn("discovery: cannot reach the service, retrying", "what", what, "wait", pause, "err", err)
+		if wait.Sleep(ctx, pause) != nil {
 			return fmt.Errorf("discovery: %s: %w, after: %w", what, ctx.Err(), err)
 		}
 	}

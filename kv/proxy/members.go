@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 const (
@@ -76,17 +77,13 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	for {
 		p.refresh(ctx)
-		wait := p.cfg.RefreshInterval
+		pause := p.cfg.RefreshInterval
 		p.mu.Lock()
 		if len(p.endpoints) == 0 {
-			wait = min(wait, firstRefresh)
+			pause = min(pause, firstRefresh)
 		}
 		p.mu.Unlock()
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if wait.Sleep(ctx, pause) != nil {
 			return ctx.Err()
 		}
 	}

@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // A snapshot has a connection of its own, upgraded like a stream, on which both sides
@@ -157,14 +159,7 @@ func (l *rateLimiter) wait(ctx context.Context, n int) error {
 	if delay < 10*time.Millisecond {
 		return ctx.Err()
 	}
-	timer := time.NewTimer(delay)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return wait.Sleep(ctx, delay)
 }
 
 // SendSnapshot sends the files below dir to a peer, at most at Config.SnapshotRate.

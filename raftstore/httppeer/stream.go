@@ -88,22 +88,10 @@ func (t *Transport) runStream(p *peer, s *stream) {
 		})
 		s.traffic.addDropped(s.queue.discard())
 		t.handler.Unreachable(p.id)
-		if !sleepWithJitter(p.ctx, delay) {
+		// The pause is random, so that members do not dial each other at the same moment.
+		if wait.Sleep(p.ctx, delay/2+rand.N(delay)) != nil {
 			return
 		}
-	}
-}
-
-// sleepWithJitter waits for d/2 to 3d/2, so that members do not dial each other at the
-// same moment. It returns false if ctx ends first.
-func sleepWithJitter(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d/2 + rand.N(d))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

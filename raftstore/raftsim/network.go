@@ -247,17 +247,7 @@ func (e *endpoint) deliver() {
 // waitUntil waits until the given time. It returns false if ctx ends first.
 func waitUntil(ctx context.Context, at time.Time) bool {
 	left := time.Until(at)
-	if left <= 0 {
-		return true
-	}
-	timer := time.NewTimer(left)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return left <= 0 || wait.Sleep(ctx, left) == nil
 }
 
 // Forward calls the leader. The link must be up for the requests and again for the outcomes.

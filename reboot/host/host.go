@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/login1"
@@ -161,10 +162,7 @@ func Run(ctx context.Context, cfg Config) error {
 			log.Error("reboot failed, retrying", "err", err, "in", cfg.RetryInterval)
 			cfg.Notify(Status{Phase: phase, Err: err})
 		}
-		select {
-		case <-running.Done():
-		case <-time.After(cfg.RetryInterval):
-		}
+		_ = wait.Sleep(running, cfg.RetryInterval)
 	}
 	if err := tasks.Wait(); ctx.Err() == nil {
 		return err
@@ -240,10 +238,7 @@ func slowRetry(check probe.Func) probe.Func {
 	return func(ctx context.Context) error {
 		err := check(ctx)
 		if err != nil {
-			select {
-			case <-ctx.Done():
-			case <-time.After(5 * time.Second):
-			}
+			_ = wait.Sleep(ctx, 5*time.Second)
 		}
 		return err
 	}

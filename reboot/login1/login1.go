@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/dbusconn"
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 const (
@@ -116,12 +117,7 @@ func (l logind) call(object dbus.ObjectPath, method string, args ...any) *dbus.C
 	return l.Object(busName, object).CallWithContext(ctx, method, 0, args...)
 }
 
-func (l logind) sleep(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-l.Context().Done():
-	}
-}
+func (l logind) sleep(d time.Duration) { _ = wait.Sleep(l.Context(), d) }
 
 func (l logind) checkInhibitors() error {
 	var inhibitors []struct {

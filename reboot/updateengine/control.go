@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/godbus/dbus/v5"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Conn controls the service of [Serve], as update_engine_client does. It is safe for concurrent use.
@@ -85,10 +87,8 @@ func (c *Conn) Update(ctx context.Context, notify func(Status)) (updated bool, e
 		case s.CurrentOperation == idle || s.CurrentOperation == needReboot:
 			return s.CurrentOperation == needReboot, nil
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, time.Second/2) != nil {
 			return false, ctx.Err()
-		case <-time.After(time.Second / 2):
 		}
 	}
 }

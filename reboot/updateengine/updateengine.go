@@ -146,11 +146,7 @@ func SendNeedReboot(ctx context.Context) error {
 	if err := bus.Emit(objectPath, manager+".StatusUpdate", int64(0), 0.0, needReboot, "", int64(0)); err != nil {
 		return fmt.Errorf("error emitting signal: %w", err)
 	}
-	select {
-	case <-time.After(time.Second):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
+	return wait.Sleep(ctx, time.Second)
 }
 
 func connect(ctx context.Context) (*dbus.Conn, error) {

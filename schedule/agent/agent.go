@@ -364,10 +364,8 @@ func (a *Agent) unloadAll(ctx context.Context) ([]string, error) {
 		if len(loaded) == 0 {
 			return names, errors.Join(err, listErr)
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, 100*time.Millisecond) != nil {
 			return names, fmt.Errorf("units have not stopped: %s: %w", strings.Join(loaded, " "), ctx.Err())
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

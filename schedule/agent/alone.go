@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -25,10 +26,8 @@ const AloneAfter = 10 * time.Second
 // Run does this by itself. Call RunAlone only while you delay Run, and let it return first.
 func (a *Agent) RunAlone(ctx context.Context) {
 	for hasStore := true; hasStore; {
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, AloneAfter) != nil {
 			return
-		case <-time.After(AloneAfter):
 		}
 		if len(a.saved.units()) > 0 {
 			_, err := a.cfg.Registry.Machines(ctx)

@@ -168,10 +168,8 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 			wait.Notify(changed)
 		}
 		c.mu.Unlock()
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, next) != nil {
 			return
-		case <-time.After(next):
 		}
 	}
 }

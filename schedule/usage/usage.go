@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -66,10 +67,8 @@ func (r *Recorder) Run(ctx context.Context, meter unit.Meter) {
 		}
 		used, total := machine.read()
 		r.add(used, total, counters)
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, pause) != nil {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

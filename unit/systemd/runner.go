@@ -216,10 +216,8 @@ func (r *Runner) reconnect(ctx context.Context) {
 	r.connection().Close()
 	r.log.Warn("connection to systemd lost, reconnecting")
 	for delay := 100 * time.Millisecond; ; delay = min(2*delay, 5*time.Second) {
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, delay) != nil {
 			return
-		case <-time.After(delay):
 		}
 		b, err := connect(ctx, r.cfg.User)
 		r.mu.Lock()

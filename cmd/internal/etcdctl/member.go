@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 )
@@ -168,10 +169,8 @@ func (c *clusterHealthCmd) Run(a *app) error {
 		}
 		a.report(err)
 		fmt.Fprintf(a.stdout, "\nnext check after %d second...\n\n", healthInterval/time.Second)
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, healthInterval) != nil {
 			return nil
-		case <-time.After(healthInterval):
 		}
 	}
 }
