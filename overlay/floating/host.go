@@ -5,7 +5,6 @@ package floating
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -120,7 +119,7 @@ func (l *link) addSubnet(p netip.Prefix) {
 // addRoutes takes the routes in the order of their priority.
 func (l *link) addRoutes(routes []netlink.Route) {
 	for _, r := range routes {
-		dst := prefixOf(r.Dst)
+		dst := kernel.PrefixOf(r.Dst)
 		if dst.Bits() > 0 {
 			// An address from DHCPv6 is a /128. The router advertises its subnet.
 			if r.LinkIndex == l.index && r.Gw == nil && dst.Addr().Is6() && l.source6.IsValid() {
@@ -129,7 +128,7 @@ func (l *link) addRoutes(routes []netlink.Route) {
 			continue
 		}
 		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex, Gw: r.Gw}) {
-			switch gateway := addrOf(hop.Gw); {
+			switch gateway := kernel.AddrOf(hop.Gw); {
 			case hop.LinkIndex != l.index:
 			case gateway.Is4() && !l.gateway4.IsValid():
 				l.gateway4 = gateway
@@ -228,7 +227,7 @@ func listAddrs(conn *netlink.Handle) ([]hostAddr, error) {
 	}
 	var all []hostAddr
 	for _, a := range addrs {
-		p := prefixOf(a.IPNet)
+		p := kernel.PrefixOf(a.IPNet)
 		// The lifetimes mark a floating address. IFA_PROTO would need Linux 5.18.
 		short := a.Flags&unix.IFA_F_PERMANENT == 0 && a.PreferedLft == 0 && uint32(a.ValidLft) <= uint32(lifetime.Seconds())
 		all = append(all, hostAddr{prefix: p, link: a.LinkIndex, floating: short && p.IsSingleIP(), usable: a.Flags&unix.IFA_F_TENTATIVE == 0})
@@ -246,17 +245,4 @@ func dial() (*netlink.Handle, error) {
 		return nil, fmt.Errorf("set netlink timeout: %w", err)
 	}
 	return conn, nil
-}
-
-func addrOf(ip net.IP) netip.Addr {
-	addr, _ := netip.AddrFromSlice(ip) // zero for nil
-	return addr.Unmap()
-}
-
-func prefixOf(n *net.IPNet) netip.Prefix {
-	if n == nil {
-		return netip.Prefix{}
-	}
-	bits, _ := n.Mask.Size()
-	return netip.PrefixFrom(addrOf(n.IP), bits)
 }

@@ -169,8 +169,8 @@ func (t *Table) read() error {
 	for _, r := range routes {
 		// The routes of flannel 0.11 have the protocol "boot".
 		own := r.Protocol == Protocol || r.Protocol == unix.RTPROT_BOOT && r.LinkIndex == t.Link.Index
-		if dst := prefixOf(r.Dst); own && r.Type == unix.RTN_UNICAST && t.contains(dst) {
-			t.actual.Routes[dst] = Route{Link: r.LinkIndex, Gateway: addrOf(r.Gw), OnLink: r.Flags&unix.RTNH_F_ONLINK != 0}
+		if dst := PrefixOf(r.Dst); own && r.Type == unix.RTN_UNICAST && t.contains(dst) {
+			t.actual.Routes[dst] = Route{Link: r.LinkIndex, Gateway: AddrOf(r.Gw), OnLink: r.Flags&unix.RTNH_F_ONLINK != 0}
 		}
 	}
 	if t.Name == "" {
@@ -181,7 +181,7 @@ func (t *Table) read() error {
 		return fmt.Errorf("list addresses: %w", err)
 	}
 	for _, a := range addrs {
-		if p := prefixOf(a.IPNet); t.contains(p) {
+		if p := PrefixOf(a.IPNet); t.contains(p) {
 			t.addrs[p] = true
 		}
 	}
@@ -194,9 +194,9 @@ func (t *Table) read() error {
 			switch {
 			case n.State&netlink.NUD_PERMANENT == 0 || len(n.HardwareAddr) != 6 || n.IP == nil:
 			case family == unix.AF_BRIDGE:
-				t.actual.Forwards[MAC(n.HardwareAddr)] = addrOf(n.IP)
+				t.actual.Forwards[MAC(n.HardwareAddr)] = AddrOf(n.IP)
 			default:
-				t.actual.Neighbors[addrOf(n.IP)] = MAC(n.HardwareAddr)
+				t.actual.Neighbors[AddrOf(n.IP)] = MAC(n.HardwareAddr)
 			}
 		}
 	}
@@ -313,17 +313,19 @@ func listRoutes() ([]netlink.Route, error) {
 	return routes, nil
 }
 
-func addrOf(ip net.IP) netip.Addr {
+// AddrOf converts an address of package net. It returns the zero Addr for nil.
+func AddrOf(ip net.IP) netip.Addr {
 	a, _ := netip.AddrFromSlice(ip)
 	return a.Unmap()
 }
 
-func prefixOf(n *net.IPNet) netip.Prefix {
+// PrefixOf is the reverse of IPNet.
+func PrefixOf(n *net.IPNet) netip.Prefix {
 	if n == nil {
 		return netip.Prefix{}
 	}
 	bits, _ := n.Mask.Size()
-	return netip.PrefixFrom(addrOf(n.IP), bits)
+	return netip.PrefixFrom(AddrOf(n.IP), bits)
 }
 
 // IPNet converts a prefix for libraries that use package net.
