@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
@@ -458,7 +459,7 @@ func (s *session) stay(ctx context.Context) error {
 func (s *session) leave(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	err := errors.Join(s.backend.Remove(), removeFile(s.cfg.SubnetFile), removeFile(s.cfg.StateFile))
+	err := errors.Join(s.backend.Remove(), atomicfile.Remove(s.cfg.SubnetFile), atomicfile.Remove(s.cfg.StateFile))
 	if !s.lease.Reservation() {
 		// If this fails, the lease expires.
 		_, _ = s.cfg.Store.CompareAndDelete(ctx, s.lease.key, kv.Condition{PrevIndex: s.lease.index})

@@ -89,11 +89,3 @@ func writeFile(path, text string) error {
 	}
 	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, Temp: "." + name})
 }
-
-// removeFile removes a file if it exists.
-func removeFile(path string) error {
-	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
-}

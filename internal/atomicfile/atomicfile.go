@@ -47,6 +47,14 @@ func WriteIn(root *os.Root, name string, r io.Reader, o Options) error {
 	return replace(root, name, copyFrom(r), o)
 }
 
+// Remove removes a file if it exists.
+func Remove(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // SyncDir makes the names in a directory survive a loss of power, as Options.Sync does.
 func SyncDir(path string) error { return syncDir(prefix(""), path) }
 

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 )
@@ -63,7 +64,7 @@ func (b *trackedBackend) Remove() error {
 	if err := b.Backend.Remove(); err != nil {
 		return err
 	}
-	return removeFile(b.path)
+	return atomicfile.Remove(b.path)
 }
 
 // removeOrphans removes the saved networks that are not among the given names. None of them may be
@@ -106,13 +107,5 @@ func (d *Daemon) removeIfOrphan(ctx context.Context, path string, names []string
 	}
 	d.cfg.Logger.Info("removing a deleted network", "network", name)
 	files := d.filesOf(name)
-	return errors.Join(removeFile(files.subnet), removeFile(files.state), backend.Remove(), d.files.release(saved.Prefix))
-}
-
-// removeFile removes a file if it exists.
-func removeFile(path string) error {
-	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return errors.Join(atomicfile.Remove(files.subnet), atomicfile.Remove(files.state), backend.Remove(), d.files.release(saved.Prefix))
 }

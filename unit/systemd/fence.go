@@ -5,9 +5,7 @@ package systemd
 import (
 	"context"
 	_ "embed"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -16,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -63,10 +62,7 @@ func (r *Runner) Permit(ctx context.Context, name string, d time.Duration, renew
 
 // Forbid implements [unit.Fencer].
 func (r *Runner) Forbid(name string) error {
-	if err := os.Remove(r.leaseFile(name)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return atomicfile.Remove(r.leaseFile(name))
 }
 
 // WasFenced implements [unit.Fencer].

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -48,10 +49,7 @@ func (r *Runner) readStart(name string) *start {
 // saveStart writes the marker file, or removes it if s is nil. The caller must hold mu.
 func (r *Runner) saveStart(name string, s *start) error {
 	if s == nil {
-		if err := os.Remove(r.startedFile(name)); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
+		return atomicfile.Remove(r.startedFile(name))
 	}
 	text, err := json.Marshal(s)
 	if err != nil {
