@@ -7,15 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/memberurl"
 )
 
 // Cluster describes the cluster that replicates a Store. *member.Member implements it. Its
@@ -270,32 +269,14 @@ func readPeerURLs(r *http.Request) ([]string, error) {
 	}
 	urls := make([]string, len(doc.PeerURLs))
 	for i, s := range doc.PeerURLs {
-		if urls[i], err = checkPeerURL(strings.TrimSpace(s)); err != nil {
+		u, err := memberurl.Parse(strings.TrimSpace(s))
+		if err != nil {
 			return nil, err
 		}
+		urls[i] = u.String()
 	}
 	slices.Sort(urls)
 	return urls, nil
-}
-
-// checkPeerURL returns a normalized peer URL. It must have a scheme, a host and a port.
-func checkPeerURL(s string) (string, error) {
-	u, err := url.Parse(s)
-	if err != nil {
-		return "", err
-	}
-	switch u.Scheme {
-	case "http", "https", "unix", "unixs":
-	default:
-		return "", fmt.Errorf("URL scheme must be http, https, unix, or unixs: %s", s)
-	}
-	if _, _, err := net.SplitHostPort(u.Host); err != nil {
-		return "", fmt.Errorf(`URL address does not have the form "host:port": %s`, s)
-	}
-	if u.Path != "" {
-		return "", fmt.Errorf("URL must not contain a path: %s", s)
-	}
-	return u.String(), nil
 }
 
 // serveMachines responds with all client URLs as text.

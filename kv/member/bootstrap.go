@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 )
@@ -31,7 +32,7 @@ func ParseCluster(list string) ([]raftstore.InitialMember, error) {
 		if !ok || name == "" {
 			return nil, fmt.Errorf("initial cluster %s: %q does not have the form name=url", list, part)
 		}
-		if _, err := parseURL(u); err != nil {
+		if _, err := memberurl.Parse(u); err != nil {
 			return nil, fmt.Errorf("initial cluster %s: member %s: %w", list, name, err)
 		}
 		if seen[u] {
@@ -106,7 +107,7 @@ func matchURLs(ctx context.Context, self raftstore.InitialMember, advertised []s
 func resolveAll(ctx context.Context, urls []string) ([]string, error) {
 	out := make([]string, len(urls))
 	for i, s := range urls {
-		u, err := parseURL(s)
+		u, err := memberurl.Parse(s)
 		if err != nil {
 			return nil, err
 		}

@@ -9,11 +9,11 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"net/url"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -170,31 +170,12 @@ func ParseURLs(list string) ([]string, error) {
 	var urls []string
 	for s := range strings.SplitSeq(list, ",") {
 		s = strings.TrimSpace(s)
-		if _, err := parseURL(s); err != nil {
+		if _, err := memberurl.Parse(s); err != nil {
 			return nil, err
 		}
 		urls = append(urls, s)
 	}
 	return urls, nil
-}
-
-func parseURL(s string) (*url.URL, error) {
-	u, err := url.Parse(s)
-	if err != nil {
-		return nil, err
-	}
-	switch u.Scheme {
-	case "http", "https", "unix", "unixs":
-	default:
-		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %s", s)
-	}
-	if _, _, err := net.SplitHostPort(u.Host); err != nil {
-		return nil, fmt.Errorf("URL address does not have the form \"host:port\": %s", s)
-	}
-	if u.Path != "" {
-		return nil, fmt.Errorf("URL must not contain a path: %s", s)
-	}
-	return u, nil
 }
 
 // Listen opens a listener for each URL. The scheme must be http, the host an IP
@@ -217,7 +198,7 @@ func ListenTLS(ctx context.Context, urls []string, settings *tls.Config) ([]net.
 }
 
 func listen(ctx context.Context, s string, settings *tls.Config) (net.Listener, error) {
-	u, err := parseURL(s)
+	u, err := memberurl.Parse(s)
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
@@ -412,7 +413,7 @@ func checkURLs(urls []string) error {
 		return errors.New("no valid URLs given")
 	}
 	for _, u := range urls {
-		if _, err := parseURL(u); err != nil {
+		if _, err := memberurl.Parse(u); err != nil {
 			return err
 		}
 	}
