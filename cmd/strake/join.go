@@ -75,8 +75,8 @@ type machineFlags struct {
 	Address netip.Addr `placeholder:"IP" help:"Fixed address of this machine. Default: taken from the routes."`
 }
 
-// enter has the steps that up, join and restore share. The callback fills a new directory, which then
-// becomes stateDir. If the callback fails, the machine is unchanged.
+// enter has the steps that up, join and restore share. The callback creates stateDir. If it fails, the
+// machine is unchanged.
 func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node.Config) error) (*node.Client, error) {
 	cfg, err := loadConfig(configFile)
 	if err != nil {
@@ -85,19 +85,11 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	if err := inspect(ctx); err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp("/var/lib", "strake.new-")
-	if err != nil {
-		return nil, err
-	}
-	defer os.RemoveAll(dir)
 	machine := cfg.node()
-	machine.Dir, machine.Self = dir, trust.Machine{Name: f.Name, Addr: f.Address}
+	machine.Self = trust.Machine{Name: f.Name, Addr: f.Address}
 	if err := fill(ctx, machine); errors.Is(err, node.ErrNoAddress) {
 		return nil, fmt.Errorf("%w: set --address", err)
 	} else if err != nil {
-		return nil, err
-	}
-	if err := os.Rename(dir, stateDir); err != nil {
 		return nil, err
 	}
 	if err := install(ctx); err != nil {
@@ -115,11 +107,6 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 		return nil, fmt.Errorf("this machine is in the cluster, but not ready: %w\nSee strake status", err)
 	}
 	self := c.Identity().Self()
-	if !self.Witness {
-		if err := c.Fleet().Undrain(ctx, self.ID); err != nil { // an earlier strake leave has drained it
-			return nil, err
-		}
-	}
 	fmt.Printf("%s (%s) is up. \"strake login\" prints a link to the web page.\n", self.Name, self.Addr)
 	if cfg.Reboot.Enabled {
 		fmt.Printf("It reboots by itself if an update needs that (window: %s). To change this, see %s.\n", cmp.Or(cfg.Reboot.Windows, "any time"), configFile)

@@ -10,7 +10,6 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/unit/systemd"
 )
 
 type leaveCmd struct {
@@ -50,21 +49,20 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	if err := uninstallService(ctx); err != nil {
 		return err
 	}
-	// Any part may have been on at some time.
-	all := node.Config{Systemd: &systemd.Config{}, Network: &node.NetworkConfig{}, DNS: &node.DNSConfig{Resolved: true}}
-	if err := node.Cleanup(ctx, all); err != nil {
-		fmt.Fprintf(os.Stderr, "strake: cleanup failed, a reboot completes it: %v\n", err)
+	unclean := node.Cleanup(ctx, clientConfig())
+	if unclean != nil {
+		unclean = fmt.Errorf("the cleanup has failed, and a reboot completes it: %w", unclean)
 	}
 	kept := stateDir + time.Now().Format(".left-20060102-150405")
 	if err := os.Rename(stateDir, kept); err != nil {
-		return err
+		return errors.Join(unclean, err)
 	}
 	fmt.Println("This machine has left the cluster.")
 	if removed {
-		return os.RemoveAll(kept)
+		return errors.Join(unclean, os.RemoveAll(kept))
 	}
 	fmt.Printf("If the cluster still lists it, run \"strake remove\" on another machine.\nDelete its keys and data in %s when you no longer need them.\n", kept)
-	return nil
+	return unclean
 }
 
 type removeCmd struct {

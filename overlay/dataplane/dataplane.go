@@ -76,8 +76,11 @@ func (c Config) Backend(network overlay.NetworkConfig) (overlay.Backend, error) 
 	return &withRules{Backend: backend, cfg: c, network: network, watcher: kernel.NewWatcher()}, nil
 }
 
-// RemoveAll removes the devices, routes and firewall rules of all networks from this host. It fails
-// while a network is running.
+// ErrRunning means that a network is running on this host. Retry after it has stopped.
+var ErrRunning = kernel.ErrRunning
+
+// RemoveAll removes the devices, routes and firewall rules of all networks from this host, or fails with
+// [ErrRunning].
 func RemoveAll() error {
 	if err := kernel.RemoveAll(); err != nil {
 		return err

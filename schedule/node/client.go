@@ -45,8 +45,8 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if err := cfg.fill(); err != nil {
 		return nil, err
 	}
-	if err := cfg.checkNotLeft(); err != nil {
-		return nil, err
+	if cfg.has(leftFile) {
+		return nil, fmt.Errorf("%w: to join again, delete %s and use a new invite", cluster.ErrRemoved, cfg.Dir)
 	}
 	c := &Client{cfg: cfg}
 	if c.id, err = trust.Load(cfg.Dir); err != nil {
@@ -61,6 +61,7 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if cmp.Or(want.Name, self.Name) != self.Name || cmp.Or(want.ID, self.ID) != self.ID || cmp.Or(want.Addr, self.Addr) != self.Addr || want.Witness && !self.Witness {
 		return nil, fmt.Errorf("%w: %s has %s at %s, with the ID %s", ErrOtherMachine, cfg.Dir, self.Name, self.Addr, self.ID)
 	}
+	c.cfg.Self = self
 	if self.Witness {
 		c.cfg.Network, c.cfg.DNS, c.cfg.Services = nil, nil, false
 	}
@@ -134,7 +135,7 @@ func (c *Client) checkReady(ctx context.Context, m trust.Machine) (Report, error
 	if err != nil {
 		return r, err
 	}
-	if reason := cmp.Or(r.Failures[partStore], r.Failures[PartAgent]); reason != "" {
+	if reason := cmp.Or(r.Failures[partStore], r.Failures[PartAgent], r.Failures[partJoin]); reason != "" {
 		return r, errors.New(reason)
 	}
 	s, err := c.cluster.Status(ctx)

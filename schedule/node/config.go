@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -169,7 +171,7 @@ func (c *Config) check() (err error) {
 		return errors.New("field Dir is missing")
 	case c.Systemd != nil && c.Runner != nil:
 		return errors.New("set only one of Systemd and Runner")
-	case c.Services && (c.Systemd == nil || c.Systemd.User):
+	case c.Services && !c.ownsHost():
 		return errors.New("field Services needs the Systemd of the system")
 	case c.TTL < time.Second || c.ReplaceAfter < 0:
 		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
@@ -192,6 +194,20 @@ func (c *Config) check() (err error) {
 	}
 	return err
 }
+
+// The marks in Config.Dir.
+const (
+	newFile  = "new"  // until the node has completed its entry into the cluster
+	leftFile = "left" // after Node.Leave
+)
+
+func (c *Config) has(mark string) bool {
+	_, err := os.Stat(filepath.Join(c.Dir, mark))
+	return err == nil
+}
+
+// ownsHost reports whether the node runs the units of the system. A host has only one such node.
+func (c *Config) ownsHost() bool { return c.Systemd != nil && !c.Systemd.User }
 
 func (c *NetworkConfig) encode() string {
 	return fmt.Sprintf(`{"Network": %q, "Backend": {"Type": %q}}`, c.Range, c.Backend)

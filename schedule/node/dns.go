@@ -58,8 +58,10 @@ func (n *Node) takeSockets() (s dnsSockets) {
 	return dnsSockets{}
 }
 
-// serveDNS opens new sockets unless it gets some. It closes them.
-func (n *Node) serveDNS(ctx context.Context, s dnsSockets) (err error) {
+// serveDNS uses the sockets of the last process once, and otherwise opens new ones. It closes them.
+func (n *Node) serveDNS(ctx context.Context) (err error) {
+	s := n.keptSockets
+	n.keptSockets = dnsSockets{}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if s.udp == nil {

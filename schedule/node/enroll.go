@@ -183,7 +183,7 @@ func (r *enrollment) retry(ctx context.Context, phase enrollPhase, step func(con
 	}
 }
 
-// enter fills another directory and renames it, so that Config.Dir is complete or missing.
+// enter makes one attempt.
 func (r *enrollment) enter(ctx context.Context) error {
 	if r.isInCluster() { // an operator was faster
 		return nil
@@ -197,25 +197,18 @@ func (r *enrollment) enter(ctx context.Context) error {
 	if addr := cfg.Self.Addr; addr.IsValid() && lacksAddress(addr) {
 		return fmt.Errorf("no network interface has the address %s", addr)
 	}
-	cfg.Dir, cfg.Join = r.newDir(), Invite{}
-	if err := os.RemoveAll(cfg.Dir); err != nil { // the machine of an interrupted attempt has never run
-		return err
+	cfg.Dir, cfg.Join = r.cfg.Dir, Invite{}
+	_ = syscall.Rmdir(cfg.Dir) // only a missing directory is safe in a power cut
+	if len(r.Join) > 0 {
+		return r.join(ctx, cfg)
 	}
-	defer os.RemoveAll(cfg.Dir)
-	fill := r.join
-	if len(r.Join) == 0 {
-		fill = r.create
-	}
-	if err := fill(ctx, cfg); err != nil {
-		return err
-	}
-	if err := syncDir(cfg.Dir); err != nil {
-		return err
-	}
-	if err := syscall.Rename(cfg.Dir, r.cfg.Dir); err != nil { // unlike os.Rename, it replaces an empty directory
-		return fmt.Errorf("rename %s to %s: %w", cfg.Dir, r.cfg.Dir, err)
-	}
-	return syncDir(filepath.Dir(cfg.Dir))
+	return cfg.enter(ctx, func(ctx context.Context) (*trust.Identity, error) { // fails until the network is up
+		if err := r.checkPeers(ctx); err != nil {
+			return nil, err
+		}
+		r.cfg.Logger.Info("starting a new cluster")
+		return cfg.create(ctx)
+	})
 }
 
 func (r *enrollment) join(ctx context.Context, cfg Config) (failed error) {
@@ -234,10 +227,7 @@ func (r *enrollment) join(ctx context.Context, cfg Config) (failed error) {
 	return failed
 }
 
-func (r *enrollment) create(ctx context.Context, cfg Config) error {
-	if err := Init(ctx, cfg); err != nil { // comes first, because it fails until the network is up
-		return err
-	}
+func (r *enrollment) checkPeers(ctx context.Context) error {
 	probing, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	var probes errgroup.Group
@@ -249,11 +239,7 @@ func (r *enrollment) create(ctx context.Context, cfg Config) error {
 			return nil
 		})
 	}
-	if err := cmp.Or(probes.Wait(), ctx.Err()); err != nil {
-		return err
-	}
-	r.cfg.Logger.Info("starting a new cluster")
-	return nil
+	return cmp.Or(probes.Wait(), ctx.Err())
 }
 
 // start runs the machine, and waits until it is ready.
@@ -282,11 +268,6 @@ func (r *enrollment) start(ctx context.Context) error {
 			return err
 		}
 	}
-	if !self.Witness { // an earlier HandOver may have drained a machine with this ID
-		if err := c.endHandOver(ctx); err != nil {
-			return err
-		}
-	}
 	r.cfg.Logger.Info("this machine is ready", "machine", self.Name, "address", self.Addr)
 	return nil
 }
@@ -297,14 +278,13 @@ func (r *enrollment) isInCluster() bool {
 	return len(entries) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
-func (r *enrollment) newDir() string { return filepath.Clean(r.cfg.Dir) + ".enroll" }
-
 func (r *enrollment) tokenHash() string { return jointoken.Hash([]byte(r.Token)) }
 
 // markUsed records that the machine is in a cluster, and deletes the keys of interrupted attempts.
 func (r *enrollment) markUsed(phase enrollPhase) error {
 	r.record = enrollRecord{Phase: phase, Used: true, TokenHash: r.tokenHash()}
-	return errors.Join(r.save(), os.RemoveAll(filepath.Join(r.Dir, newKeyFile)), os.RemoveAll(r.newDir()))
+	removeAttempts(filepath.Clean(r.cfg.Dir))
+	return errors.Join(r.save(), os.RemoveAll(filepath.Join(r.Dir, newKeyFile)))
 }
 
 func (r *enrollment) save() error {
@@ -328,13 +308,4 @@ func readRecord(dir string) (r enrollRecord, err error) {
 		return enrollRecord{}, fmt.Errorf("%s: %w", path, err)
 	}
 	return r, nil
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	return dir.Sync()
 }

@@ -8,10 +8,8 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/release"
@@ -25,28 +23,6 @@ import (
 // minOutage is the shortest loss of the quorum that is an event. An election takes less.
 const minOutage = 10 * time.Second
 
-// startHistory starts the alerts, and the recording of the events that only a node knows. They need no store.
-func (n *Node) startHistory(ctx context.Context, tasks *errgroup.Group) {
-	parts := []func(context.Context){n.recordStart, n.recordOutages}
-	if n.cfg.Reboot != nil {
-		parts = append(parts, n.recordHalts)
-	}
-	if n.alerts != nil {
-		parts = append(parts, n.alerts.run, n.alerts.followEvents)
-	}
-	recording, stop := context.WithCancel(context.WithoutCancel(ctx)) // ends after the last event of the parts
-	tasks.Go(func() error { n.events.Run(recording); return nil })
-	tasks.Go(func() error {
-		defer stop()
-		var running sync.WaitGroup
-		for _, run := range parts {
-			running.Go(func() { run(ctx) })
-		}
-		running.Wait()
-		return nil
-	})
-}
-
 // record adds an event about this machine.
 func (n *Node) record(e registry.Event) {
 	e.Machine, e.MachineName = n.id.Self().ID, n.id.Self().Name
@@ -54,7 +30,7 @@ func (n *Node) record(e registry.Event) {
 }
 
 // recordStart records the boot of the host once, and versions that differ from the last recorded ones.
-func (n *Node) recordStart(ctx context.Context) {
+func (n *Node) recordStart(ctx context.Context) error {
 	self, begin := n.id.Self(), time.Now()
 	var info unix.Sysinfo_t
 	if id, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil && n.cfg.Systemd != nil && unix.Sysinfo(&info) == nil {
@@ -63,7 +39,7 @@ func (n *Node) recordStart(ctx context.Context) {
 	}
 	r := n.ownReport()
 	if r.Version == "" || n.cluster.Ready(ctx) != nil {
-		return
+		return nil
 	}
 	text := fmt.Sprintf("%s runs Strake %s (%.7s)", self.Name, r.Version, r.Program)
 	if version, _, err := release.Running("/"); err == nil && release.IsImage("/") {
@@ -71,43 +47,41 @@ func (n *Node) recordStart(ctx context.Context) {
 	}
 	var events []registry.Event
 	if wait.Until(ctx, func() (err error) { events, err = n.registry.Events(ctx, time.Time{}); return err }) != nil {
-		return
+		return nil
 	}
 	events = slices.DeleteFunc(events, func(e registry.Event) bool { return e.Kind != registry.EventUpdate || e.Machine != self.ID })
 	if len(events) == 0 || events[len(events)-1].Text != text {
 		n.record(registry.Event{Time: begin, Kind: registry.EventUpdate, Text: text})
 	}
+	return nil
 }
 
 // recordOutages records afterwards that the member on this machine had no quorum. It only reads memory.
-func (n *Node) recordOutages(ctx context.Context) {
+func (n *Node) recordOutages(ctx context.Context) error {
 	var lost time.Time
 	for {
 		select {
 		case <-ctx.Done():
-			return
+			return nil
 		case <-wait.Beat(hostInterval):
 		}
 		switch err := n.cluster.Err(); {
 		case lost.IsZero() && errors.Is(err, cluster.ErrNoQuorum):
 			lost = time.Now()
-			n.alerts.notify()
+			n.alerts.Notify()
 		case !lost.IsZero() && err == nil:
 			if d := time.Since(lost).Round(time.Second); d >= minOutage && n.cluster.Member() != nil {
 				text := fmt.Sprintf("%s reached no quorum of the store for about %v", n.id.Self().Name, d)
 				n.record(registry.Event{Time: lost, Kind: registry.EventQuorum, Text: text, Problem: true})
 			}
 			lost = time.Time{}
-			n.alerts.notify()
+			n.alerts.Notify()
 		}
 	}
 }
 
 // recordHalts records a halt of the reboots and its end. All machines give them the same IDs.
-func (n *Node) recordHalts(ctx context.Context) {
-	if n.cluster.Ready(ctx) != nil {
-		return
-	}
+func (n *Node) recordHalts(ctx context.Context) error {
 	last := ""
 	for h := range reboot.FollowHalt(ctx, n.Store()) {
 		id := ""
@@ -129,6 +103,7 @@ func (n *Node) recordHalts(ctx context.Context) {
 		}
 		last = id
 	}
+	return nil
 }
 
 // recordReboot records a change of the reboot coordinator.

@@ -13,73 +13,16 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay/daemon"
 	"github.com/strakeproject/strake/overlay/firewall"
-	"github.com/strakeproject/strake/schedule/dns/resolved"
-)
-
-// The parts that other programs on the host can break. A Baseline does not have them.
-const (
-	partFirewall    Part = "firewall"
-	partTunnel      Part = "overlay tunnel"
-	partPodmanRules Part = "Podman's firewall rules"
-	partDocker      Part = "Docker's options"
-	partStates      Part = "unit states"
-	partCloudConfig Part = "cloud-config"
-)
-
-const (
-	dockerFile = "/run/flannel/flannel_docker_opts.env"
-	// hostInterval is the time between two checks of the host.
-	hostInterval = 5 * time.Second
 )
 
 // Stalled returns an error while the node hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
 func (n *Node) Stalled() error { return n.units.Stalled() }
 
-// watchHost starts the regular checks and repairs of the host. They need no store.
-func (n *Node) watchHost(ctx context.Context, tasks *errgroup.Group) {
-	watch := func(p Part, next func() <-chan time.Time, check func(context.Context) error) {
-		tasks.Go(func() error {
-			for ctx.Err() == nil {
-				n.retry(ctx, p, check)
-				select {
-				case <-ctx.Done():
-				case <-next():
-				}
-			}
-			return nil
-		})
-	}
-	beat := func() <-chan time.Time { return wait.Beat(hostInterval) }
-	watch(partStates, beat, func(context.Context) error { return n.units.Err() })
-	isSystem := n.cfg.Systemd != nil && !n.cfg.Systemd.User
-	if isSystem {
-		watch(partPodmanRules, beat, new(firewall.PodmanRules).Repair)
-		tasks.Go(func() error { n.watchCloudConfig(ctx); return nil })
-	}
-	if n.cfg.DNS != nil && n.cfg.DNS.Resolved {
-		var route resolved.Keeper
-		watch(partResolver, beat, func(ctx context.Context) error { return route.Route(ctx, n.cfg.DNS.Domain, n.cfg.DNS.Listen) })
-	} else if isSystem { // an earlier configuration may have set the route
-		tasks.Go(func() error {
-			n.retry(ctx, partResolver, func(context.Context) error { return resolved.Remove() })
-			return nil
-		})
-	}
-	if n.cfg.Network != nil {
-		watch(partFirewall, func() <-chan time.Time { return wait.Beat(time.Minute) }, n.checkFirewall) // each report checks it, too
-		// All machines have the same beat, and WireGuard handshakes that cross each other fail.
-		watch(partTunnel, func() <-chan time.Time { return time.After(hostInterval) }, n.checkTunnel)
-	}
-}
-
 // watchCloudConfig reports the failure of a cloud-config, until its units have succeeded in this boot.
-func (n *Node) watchCloudConfig(ctx context.Context) {
+func (n *Node) watchCloudConfig(ctx context.Context) error {
 	const list = "systemctl list-units --plain --no-legend --state=failed,activating user-cloudinit* system-cloudinit* user-configdrive.service"
 	for {
 		out, err := command.Output(ctx, time.Minute, strings.Fields(list)...)
@@ -91,13 +34,13 @@ func (n *Node) watchCloudConfig(ctx context.Context) {
 				}
 			}
 			if n.setFailure(partCloudConfig, reason); len(out) == 0 {
-				return
+				return nil
 			}
 		} else if ctx.Err() == nil {
 			n.cfg.Logger.Warn("failed to check the units of the cloud-config, retrying", "err", err)
 		}
 		if wait.Sleep(ctx, 3*hostInterval) != nil {
-			return
+			return nil
 		}
 	}
 }
@@ -145,14 +88,6 @@ func (n *Node) checkTunnel(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("no answer from %s", strings.Join(names, ", "))
-}
-
-func (n *Node) writeDockerOptions() {
-	reason := ""
-	if err := daemon.WriteDockerOptions(subnetFile, dockerFile, daemon.DockerOptions{Individual: true}); err != nil {
-		reason = err.Error()
-	}
-	n.setFailure(partDocker, reason)
 }
 
 // checkJoinPath looks for a firewall between this machine and the one that has invited it. It runs

@@ -10,14 +10,18 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
@@ -48,14 +52,14 @@ func (c *Client) Invite(ctx context.Context, ttl time.Duration) (Invite, error) 
 var ErrNoAddress = errors.New("this machine has no default route")
 
 // Init makes a new machine in cfg.Dir without running it: it joins the cluster of cfg.Join, or creates one.
-// The directory must be empty or missing, and is empty after an error. If a join is interrupted, the cluster
-// may list the machine: see [Client.Remove].
+// The directory must be empty or missing, and stays so after an error. A missing one appears complete or not
+// at all, also in a power cut. If a join is interrupted, the cluster may list the machine: see [Client.Remove].
 func Init(ctx context.Context, cfg Config) error { return initWith(ctx, cfg, "") }
 
 // initWith is Init. With a keyFile, a join is safe to retry.
 func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	if cfg.Join == (Invite{}) {
-		return cfg.enter(ctx, func() (*trust.Identity, error) { return cluster.Create(ctx, cfg.cluster(), cfg.Self, cfg.Members) })
+		return cfg.enter(ctx, cfg.create)
 	}
 	token, err := trust.ParseToken(cfg.Join.Token)
 	if err != nil {
@@ -63,7 +67,7 @@ func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return cfg.enter(ctx, func() (*trust.Identity, error) {
+	return cfg.enter(ctx, func(ctx context.Context) (*trust.Identity, error) {
 		cfg.Progress("Connecting to " + cfg.joinAddr())
 		if err := cfg.checkJoinPath(ctx); err != nil {
 			return nil, err
@@ -73,6 +77,10 @@ func initWith(ctx context.Context, cfg Config, keyFile string) error {
 		}
 		return trust.Join(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self)
 	})
+}
+
+func (c *Config) create(ctx context.Context) (*trust.Identity, error) {
+	return cluster.Create(ctx, c.cluster(), c.Self, c.Members)
 }
 
 func (c *Config) joinAddr() string { return net.JoinHostPort(c.Join.Address, fmt.Sprint(c.Ports.API)) }
@@ -94,16 +102,28 @@ func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 			return registry.New(store, registry.Config{SecretKey: o.Key}).RekeySecrets(ctx, newKey)
 		}
 	}
-	return cfg.enter(ctx, func() (*trust.Identity, error) {
+	return cfg.enter(ctx, func(ctx context.Context) (*trust.Identity, error) {
 		cfg.Progress("Reading the backup")
 		return cluster.Restore(ctx, cfg.cluster(), cfg.Self, backup, o.Key, rekey)
 	})
 }
 
-// enter completes and checks the configuration, and then lets a callback fill the directory.
-func (c *Config) enter(ctx context.Context, fill func() (*trust.Identity, error)) error {
+// enter is the one way into a cluster. It changes c.
+//
+//  1. If Dir is missing, Dir becomes a new directory beside it, which gets the right name in step 4.
+//  2. It completes and checks the configuration, before a token is spent.
+//  3. The callback fills Dir.
+//  4. It marks the machine as new.
+//  5. Node.completeEntry finds the mark when the machine runs for the first time.
+func (c *Config) enter(ctx context.Context, fill func(context.Context) (*trust.Identity, error)) (err error) {
 	if err := c.fill(); err != nil {
 		return err
+	}
+	home := filepath.Clean(c.Dir)
+	removeAttempts(home)
+	if _, err := os.Stat(home); errors.Is(err, fs.ErrNotExist) {
+		c.Dir = home + ".enroll-" + rand.Text()
+		defer os.RemoveAll(c.Dir)
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
@@ -123,13 +143,58 @@ func (c *Config) enter(ctx context.Context, fill func() (*trust.Identity, error)
 	if err := c.checkPorts(); err != nil {
 		return err
 	}
-	if _, err = fill(); err != nil {
+	if _, err = fill(ctx); err == nil {
+		err = atomicfile.Write(filepath.Join(c.Dir, newFile), strings.NewReader(""), atomicfile.Options{Mode: 0o600, Sync: true})
+	}
+	if err != nil {
 		entries, _ := os.ReadDir(c.Dir) // the next call reports what remains
 		for _, e := range entries {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(c.Dir, e.Name())))
 		}
+		return err
 	}
-	return err
+	if filepath.Clean(c.Dir) == home {
+		return nil
+	}
+	if err := os.Rename(c.Dir, home); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(home))
+}
+
+// removeAttempts deletes the keys of interrupted calls of enter. Their machines have never run.
+func removeAttempts(home string) {
+	attempt := regexp.MustCompile(`^` + regexp.QuoteMeta(filepath.Base(home)) + `\.enroll(-[A-Z2-7]{26,})?$`)
+	entries, _ := os.ReadDir(filepath.Dir(home)) // the parent may be missing
+	for _, e := range entries {
+		if !attempt.MatchString(e.Name()) {
+			continue
+		}
+		if dir, err := lockDir(filepath.Join(filepath.Dir(home), e.Name())); err == nil {
+			_ = os.RemoveAll(dir.Name()) // the next call tries again
+			dir.Close()
+		}
+	}
+}
+
+// completeEntry lets a new machine take units: an earlier HandOver may have drained a machine with its ID.
+// The units that this drain has moved stay where they are.
+func (n *Node) completeEntry(ctx context.Context) error {
+	if !n.cfg.has(newFile) {
+		return nil
+	}
+	if self := n.id.Self(); !self.Witness {
+		if err := n.registry.DismissDrain(ctx, self.ID); err != nil {
+			return err
+		}
+		if err := n.fleet.Undrain(ctx, self.ID); err != nil {
+			return err
+		}
+	}
+	if err := os.Remove(filepath.Join(n.cfg.Dir, newFile)); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(n.cfg.Dir) // a mark that returned would end a later drain
 }
 
 // lockDir opens a directory, and locks it until it is closed. It does not wait.

@@ -14,25 +14,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/overlay/dataplane"
-	"github.com/strakeproject/strake/schedule/dns/resolved"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/systemd"
 )
-
-// leftFile marks the Config.Dir of a machine after Node.Leave.
-const leftFile = "left"
-
-// checkNotLeft fails if the directory has the leftFile.
-func (c *Config) checkNotLeft() error {
-	if _, err := os.Stat(filepath.Join(c.Dir, leftFile)); err == nil {
-		return fmt.Errorf("%w: to join again, delete %s and use a new invite", cluster.ErrRemoved, c.Dir)
-	}
-	return nil
-}
 
 // Removal tells what remains of a removed machine.
 type Removal struct {
@@ -42,6 +28,20 @@ type Removal struct {
 	Data []registry.Volume
 	// Unconfirmed has a problem for each machine that may still trust it.
 	Unconfirmed []Problem
+}
+
+// Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
+// Afterwards Open and Connect refuse Config.Dir with [cluster.ErrRemoved], and you can delete it.
+// If HandOver fails, the node keeps running.
+func (n *Node) Leave(ctx context.Context) error {
+	if _, err := n.HandOver(ctx); err != nil {
+		return err
+	}
+	markErr := os.WriteFile(filepath.Join(n.cfg.Dir, leftFile), nil, 0o600)
+	if err := n.Close(ctx); err != nil {
+		return errors.Join(markErr, err)
+	}
+	return errors.Join(markErr, Cleanup(ctx, n.cfg))
 }
 
 // Remove takes a machine out of the cluster, by its name or address, without moving its units first. It
@@ -59,10 +59,6 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 	r, err := c.remove(ctx, all[i])
 	if err == nil && r.Machine != c.id.Self() {
 		r.Unconfirmed = c.confirmRemoval(ctx, r.Machine)
-		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		defer cancel()
-		_ = c.registry.Deregister(ctx, r.Machine.ID) // after an error, the registration expires
-		_ = c.registry.ForgetName(ctx, r.Machine.ID) // after an error, the machine counts as down
 	}
 	return r, err
 }
@@ -106,20 +102,12 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 	return c.remove(context.WithoutCancel(ctx), self)             // it has a time limit, and must not end halfway
 }
 
-// endHandOver lets a machine that has joined again take units. Its earlier units stay where they are.
-func (c *Client) endHandOver(ctx context.Context) error {
-	if err := c.registry.DismissDrain(ctx, c.id.Self().ID); err != nil {
-		return err
-	}
-	return c.fleet.Undrain(ctx, c.id.Self().ID)
-}
-
 func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	c.cfg.Progress("Removing " + m.Name)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	volumes, err := c.registry.Volumes(ctx)
-	if err == nil && m == c.id.Self() { // it cannot write after its removal
+	if err == nil && m == c.id.Self() { // earlier versions on the other machines do not run followRemovals
 		err = c.registry.ForgetName(ctx, m.ID)
 	}
 	if err == nil {
@@ -128,6 +116,9 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	if err != nil {
 		return Removal{}, fmt.Errorf("remove %s: %w", m.Name, err)
 	}
+	if m != c.id.Self() {
+		_ = c.completeRemoval(ctx, m) // after an error, followRemovals does it
+	}
 	return removalOf(m, volumes), nil
 }
 
@@ -135,25 +126,54 @@ func removalOf(m trust.Machine, all []registry.Volume) Removal {
 	return Removal{Machine: m, Data: slices.DeleteFunc(slices.Clone(all), func(v registry.Volume) bool { return v.Machine != m.ID || v.Forgotten })}
 }
 
-// Cleanup removes what a closed node with this configuration has left on the host: units, secrets, network
-// devices, firewall rules and the route for DNS. It keeps Config.Dir and the data of units.
+// completeRemoval is the last step of each way out of the cluster. It ends the registration of a machine whose
+// key is revoked, and records the event. Otherwise its units would count as working for a TTL, and the
+// machine as lost afterwards. A retry is safe.
+func (c *Client) completeRemoval(ctx context.Context, m trust.Machine) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	return errors.Join(c.registry.Deregister(ctx, m.ID), c.registry.ForgetName(ctx, m.ID))
+}
+
+// followRemovals completes each removal, because the caller may be unable to: it has removed itself, or was
+// interrupted.
+func (n *Node) followRemovals(ctx context.Context) error {
+	for known := n.id.Machines(); ; {
+		changed, now := n.id.Changed(), n.id.Machines()
+		for _, m := range known {
+			if slices.Contains(now, m) || m == n.id.Self() {
+				continue
+			}
+			_ = wait.Until(ctx, func() error { // fails only if ctx ends
+				err := n.id.Refresh(ctx, n.Store())
+				if err != nil || n.machineByID(m.ID).ID != "" { // it may have joined again
+					return err
+				}
+				return n.completeRemoval(ctx, m)
+			})
+		}
+		known = now
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		}
+	}
+}
+
+// Cleanup removes what a closed node has left on the host: units, secrets, network devices, firewall rules,
+// the keys of sites and the route for DNS. It keeps Config.Dir and the data of units. With the Systemd of the
+// system it removes all parts that it finds, because an earlier configuration may have had them.
 func Cleanup(ctx context.Context, cfg Config) (err error) {
-	if cfg.Systemd != nil || cfg.Runner != nil {
-		err = stopUnits(ctx, cfg)
-	}
-	if cfg.Network != nil {
-		err = errors.Join(err, dataplane.RemoveAll(), os.RemoveAll(subnetFile), os.RemoveAll(dockerFile))
-	}
-	if cfg.Services {
-		err = errors.Join(err, removeServices())
-	}
-	if cfg.DNS != nil && cfg.DNS.Resolved {
-		err = errors.Join(err, resolved.Remove())
+	for _, p := range slices.Backward(cfg.parts()) {
+		if p.remove != nil && (p.on || cfg.ownsHost()) {
+			err = errors.Join(err, p.remove(ctx, cfg))
+		}
 	}
 	return err
 }
 
-func stopUnits(ctx context.Context, cfg Config) error {
+func removeUnits(ctx context.Context, cfg Config) error {
 	f, err := fleet.Open(ctx, fleet.Config{
 		Registry: registry.New(nil, registry.Config{}), // an agent that has never run does not use it
 		Machine:  registry.Machine{ID: "unregistered"}, Runner: cfg.Runner, Systemd: *cmp.Or(cfg.Systemd, &systemd.Config{}),

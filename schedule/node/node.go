@@ -8,7 +8,6 @@ import (
 	"errors"
 	"io/fs"
 	"net"
-	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -22,14 +21,16 @@ import (
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit/process"
 )
 
 // Node is a running machine. Its methods are safe for concurrent use.
 //
-// Each part runs in its own goroutine, and uses the store through a cluster.Node:
+// Each part (see parts.go) runs in its own goroutine, and uses the store through a cluster.Node:
 //
 //	Gateway ──── etcd v2 API ───────────┐
 //	Socket ───── fleet's API ┐          │
@@ -43,12 +44,14 @@ type Node struct {
 	*Client
 	units     *fleet.Fleet
 	processes *process.Runner // the default runner, or nil
-	isNew     bool            // Open has created the machine
 	probe     dataplane.Probe
 	events    *recorder.Recorder
-	alerts    *alerter // nil without a receiver
-	router    *router  // nil without Config.Services
+	alerts    *alert.Watcher
+	router    *router.Router
 	usage     usage.Recorder
+
+	keptSockets    dnsSockets    // owned by serveDNS
+	networkSettled chan struct{} // capacity 1; gets an element when the machine has its subnet, or the network has failed
 
 	public, gateway, socket net.Listener // the last two may be nil
 
@@ -63,17 +66,18 @@ type Node struct {
 // Open starts the machine in cfg.Dir. If there is none, it calls [Init] first. A restart needs no quorum,
 // and Open does not wait for one: see [Client.Ready]. The context limits only the call.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
-	n := &Node{done: make(chan struct{}), failures: map[Part]string{PartAgent: "waiting for the store"}}
+	n := &Node{done: make(chan struct{}), networkSettled: make(chan struct{}, 1), failures: map[Part]string{PartAgent: "waiting for the store"}}
 	var err error
 	if n.Client, err = Connect(cfg); errors.Is(err, fs.ErrNotExist) {
-		if n.isNew, err = true, Init(ctx, cfg); err == nil {
+		if err = Init(ctx, cfg); err == nil {
 			n.Client, err = Connect(cfg)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	n.events, n.alerts, n.router = recorder.New(n.registry, n.cfg.Logger), n.newAlerter(), n.newRouter()
+	n.events = recorder.New(n.registry, n.cfg.Logger)
+	n.alerts, n.router = n.newAlerter(), n.newRouter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.
 	if err = n.listen(); err == nil {
 		err = n.openUnits(ctx)
@@ -81,12 +85,23 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(err, n.release())
 	}
+	if n.cfg.has(newFile) {
+		n.setFailure(partJoin, "it takes no units yet")
+	}
+	n.keptSockets = n.takeSockets()
 	ctx, n.stop = context.WithCancel(context.WithoutCancel(ctx))
 	go func() {
 		defer close(n.done)
 		n.err = errors.Join(n.run(ctx), n.release())
 	}()
 	return n, nil
+}
+
+func (n *Node) newRouter() *router.Router {
+	return router.New(router.Config{
+		Self: n.id.Self(), Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
+		Call: n.call, Timeout: n.cfg.cluster().Scale(2 * time.Second), Withdraw: func(on bool) { n.units.Withdraw(on) }, Logger: n.cfg.Logger,
+	})
 }
 
 func (n *Node) listen() (err error) {
@@ -118,8 +133,8 @@ func (n *Node) openUnits(ctx context.Context) error {
 	}
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
-	if n.alerts != nil {
-		m.Capabilities = map[string]bool{alertCapability: true}
+	if n.cfg.Alert.isSet() {
+		m.Capabilities = map[string]bool{alert.Capability: true}
 	}
 	cfg := fleet.Config{
 		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
@@ -129,9 +144,9 @@ func (n *Node) openUnits(ctx context.Context) error {
 		// The member is not running yet, so Prometheus accepts any metrics from this collector.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},
 	}
-	if n.router != nil {
+	if n.cfg.Services {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
-		cfg.Connections = n.connections
+		cfg.Connections = n.router.Connections
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()
@@ -165,13 +180,18 @@ func (n *Node) run(ctx context.Context) error {
 	defer store.Wait()
 	defer stopStore()
 
+	var recording sync.WaitGroup
+	recordingCtx, stopRecording := context.WithCancel(storeCtx) // ends after the last event of the parts
+	recording.Go(func() { n.events.Run(recordingCtx) })
+	defer recording.Wait()
+	defer stopRecording()
+
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.Go(func() error { return httpserver.Serve(ctx, n.public, n.handler()) })
 	if n.socket != nil {
 		tasks.Go(func() error { return n.units.API().Serve(ctx, n.socket) })
 	}
-	tasks.Go(func() error { n.usage.Run(ctx, n.units); return nil })
-	tasks.Go(func() error { n.startParts(ctx, tasks); return nil })
+	tasks.Go(func() error { n.runParts(ctx, tasks); return nil })
 	return tasks.Wait()
 }
 
@@ -219,20 +239,6 @@ func (n *Node) Close(ctx context.Context) error {
 func (n *Node) PreparePowerOff(ctx context.Context) error {
 	var leaving sync.WaitGroup // usually logind has announced the shutdown, and this is over
 	defer leaving.Wait()
-	leaving.Go(func() { n.leaveTraffic(ctx, true) })
+	leaving.Go(func() { n.router.Leave(ctx, true) })
 	return n.units.PreparePowerOff(ctx)
-}
-
-// Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
-// Afterwards Open and Connect refuse Config.Dir with [cluster.ErrRemoved], and you can delete it.
-// If HandOver fails, the node keeps running.
-func (n *Node) Leave(ctx context.Context) error {
-	if _, err := n.HandOver(ctx); err != nil {
-		return err
-	}
-	markErr := os.WriteFile(filepath.Join(n.cfg.Dir, leftFile), nil, 0o600)
-	if err := n.Close(ctx); err != nil {
-		return errors.Join(markErr, err)
-	}
-	return errors.Join(markErr, Cleanup(ctx, n.cfg))
 }

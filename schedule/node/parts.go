@@ -4,23 +4,15 @@ package node
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"path/filepath"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay"
-	"github.com/strakeproject/strake/overlay/dataplane"
-	"github.com/strakeproject/strake/overlay/nat"
-	"github.com/strakeproject/strake/overlay/underlay"
-	"github.com/strakeproject/strake/reboot"
-	"github.com/strakeproject/strake/reboot/host"
-	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/dns/resolved"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 )
 
 // Part is a part of a node that can fail alone. The values are for people, and stay the same in all versions.
@@ -34,83 +26,161 @@ const (
 )
 
 const (
-	partStore    Part = "store"
-	partNetwork  Part = "overlay network"
-	partLeases   Part = "subnet cleanup"
-	partDNS      Part = "DNS server"
-	partResolver Part = "DNS routing"
-	partReboot   Part = "reboot coordinator"
-	partJoin     Part = "join"
+	partStore       Part = "store"
+	partNetwork     Part = "overlay network"
+	partLeases      Part = "subnet cleanup"
+	partDNS         Part = "DNS server"
+	partReboot      Part = "reboot coordinator"
+	partJoin        Part = "join"
+	partRemovals    Part = "removal of machines"
+	partFirewall    Part = "firewall"
+	partDocker      Part = "Docker's options"
+	partCloudConfig Part = "cloud-config"
 	// partNetworkConfig is separate from partNetwork, so that a warning does not roll back an upgrade.
 	partNetworkConfig Part = overlay.DefaultPrefix + "/config"
 )
 
-const subnetFile = "/run/flannel/subnet.env"
+// part is a row of the table of parts.
+type part struct {
+	name Part
+	on   bool
+	// run begins at start if the part is on, and is retried after an error. It is nil if the part runs elsewhere.
+	run   func(*Node, context.Context) error
+	start stage
+	// again makes run a regular check. It returns the timer for the next one.
+	again func() <-chan time.Time
+	// inTrial is true if a failure rolls an update back. It is false for all that other programs can break.
+	inTrial bool
+	// advice is the next step after a failure. Default: read the journal.
+	advice string
+	// remove deletes what the part leaves on the host. It accepts a host on which the part has never run.
+	remove func(context.Context, Config) error
+}
 
-var overlayRules = nat.Config{Masquerade: true, Forward: true}
+// stage is a moment in the start of a node.
+type stage int
 
-// startParts waits for the store, and starts the parts that need it.
-func (n *Node) startParts(ctx context.Context, tasks *errgroup.Group) {
-	start := func(p Part, run func(context.Context) error) {
-		tasks.Go(func() error { n.retry(ctx, p, run); return nil })
+const (
+	atOnce    stage = iota
+	withStore       // the store has answered
+	withAgent       // the machine is registered
+)
+
+const (
+	configFile = "/etc/strake.yaml"
+	// hostInterval is the time between two checks of the host.
+	hostInterval = 5 * time.Second
+)
+
+// parts returns the table of all parts. Cleanup reads it from the bottom, so the units stop first.
+func (c *Config) parts() []part {
+	var route resolved.Keeper
+	var podman firewall.PodmanRules
+	hasNetwork, hasUnits, hasRoute := c.Network != nil, !c.Self.Witness, c.DNS != nil && c.DNS.Resolved
+	beat := func(d time.Duration) func() <-chan time.Time {
+		return func() <-chan time.Time { return wait.Beat(d) }
 	}
-	n.watchHost(ctx, tasks)
-	n.startHistory(ctx, tasks)
-	if n.router != nil {
-		tasks.Go(func() error { n.router.run(ctx, n.watchShutdown); return nil })
+	return []part{
+		{name: PartGateway, inTrial: true, advice: "Correct " + configFile + ", and run: systemctl restart strake"},
+		{
+			name: partNetwork, on: hasNetwork, run: (*Node).runNetwork, start: withStore, inTrial: true, remove: removeNetwork,
+			advice: "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
+		},
+		{name: partLeases, on: hasNetwork, run: (*Node).releaseLeases, start: withStore, inTrial: true},
+		{name: partFirewall, on: hasNetwork, run: (*Node).checkFirewall, again: beat(time.Minute)}, // each report checks it, too
+		{
+			name: "overlay tunnel", on: hasNetwork, run: (*Node).checkTunnel,
+			again:  func() <-chan time.Time { return time.After(hostInterval) }, // no beat: WireGuard handshakes that cross each other fail
+			advice: "Containers cannot reach these machines. Open UDP port 51820 (vxlan: 8472) between them, also at your provider, and allow ping.",
+		},
+		{
+			name: partDNS, on: c.DNS != nil, run: (*Node).serveDNS, inTrial: true,
+			advice: "If another program has the port, change dns.listen in " + configFile + ".",
+		},
+		{
+			name: "DNS routing", on: hasRoute, again: beat(hostInterval), inTrial: true,
+			run:    func(_ *Node, ctx context.Context) error { return route.Route(ctx, c.DNS.Domain, c.DNS.Listen) },
+			remove: func(context.Context, Config) error { return resolved.Remove() },
+			advice: "Install and start systemd-resolved. With another resolver, set dns.resolved to false in " + configFile + ".",
+		},
+		{name: "earlier DNS routing", on: !hasRoute && c.ownsHost(), run: func(*Node, context.Context) error { return resolved.Remove() }},
+		{
+			name: "services", on: c.Services, run: func(n *Node, ctx context.Context) error { n.router.Run(ctx); return nil },
+			remove: func(context.Context, Config) error { return router.Remove() },
+		},
+		{
+			name: partReboot, on: c.Reboot != nil, run: (*Node).coordinateReboots, start: withAgent, inTrial: true,
+			advice: "See: locksmithctl status --all, and journalctl -u strake on that machine",
+		},
+		{
+			name: partCloudConfig, on: c.ownsHost(), run: (*Node).watchCloudConfig,
+			advice: "On that machine, see: systemctl --failed. Correct the cause, and restart this unit.",
+		},
+		{name: "Podman's firewall rules", on: c.ownsHost(), run: func(_ *Node, ctx context.Context) error { return podman.Repair(ctx) }, again: beat(hostInterval)},
+		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return n.units.Err() }, again: beat(hostInterval)},
+		{name: "alerts", on: c.Alert.isSet(), run: func(n *Node, ctx context.Context) error { n.alerts.Run(ctx); return nil }},
+		{name: "events of the start", on: true, run: (*Node).recordStart},
+		{name: "events of the quorum", on: true, run: (*Node).recordOutages},
+		{name: "events of reboots", on: c.Reboot != nil, run: (*Node).recordHalts, start: withStore},
+		{name: "usage", on: true, run: func(n *Node, ctx context.Context) error { n.usage.Run(ctx, n.units); return nil }},
+		{
+			name: "lookout", on: hasUnits && c.DeadAfter < c.TTL, start: withAgent,
+			run: func(n *Node, ctx context.Context) error { n.newLookout().Run(ctx); return nil },
+		},
+		{name: partJoin, on: true, run: (*Node).completeEntry, start: withAgent},
+		{name: partRemovals, on: true, run: (*Node).followRemovals, start: withStore},
+		{name: partStore, inTrial: true, advice: "Check that it reaches all other machines on TCP ports 2379 and 2380, and check its disk."},
+		{name: PartAgent, on: c.Systemd != nil || c.Runner != nil, inTrial: true, remove: removeUnits},
 	}
-	if kept := n.takeSockets(); n.cfg.DNS != nil {
-		start(partDNS, func(ctx context.Context) error {
-			defer func() { kept = dnsSockets{} }()
-			return n.serveDNS(ctx, kept)
-		})
+}
+
+// runParts starts the parts, stage by stage.
+func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
+	all := n.cfg.parts()
+	start := func(now stage) {
+		for _, p := range all {
+			if p.on && p.run != nil && p.start == now {
+				tasks.Go(func() error { n.runPart(ctx, p); return nil })
+			}
+		}
 	}
+	start(atOnce)
 	if n.awaitStore(ctx) != nil {
 		return
 	}
 	if n.cfg.Prepare != nil {
 		n.cfg.Prepare(ctx, n.Client)
 	}
-	if n.cfg.Network != nil {
-		// Units may need the subnet file, so give the network a head start.
-		waiting, proceed := context.WithTimeout(ctx, 2*time.Second)
-		start(partNetwork, func(ctx context.Context) error { return n.runNetwork(ctx, proceed) })
-		start(partLeases, n.releaseLeases)
-		<-waiting.Done()
-	}
+	start(withStore)
+	n.awaitSubnet(ctx)
 	tasks.Go(func() error { return n.units.Run(ctx) })
 	select {
 	case <-ctx.Done():
-		return
 	case <-n.units.Joined():
 		n.setFailure(PartAgent, "")
-	}
-	if n.cfg.DeadAfter < n.cfg.TTL && !n.id.Self().Witness {
-		tasks.Go(func() error { n.newLookout().Run(ctx); return nil })
-	}
-	if n.isNew && !n.id.Self().Witness { // an earlier HandOver may have drained a machine with this ID
-		start(partJoin, n.endHandOver)
-	}
-	if n.cfg.Reboot != nil {
-		start(partReboot, n.coordinateReboots)
+		start(withAgent)
 	}
 }
 
-// retry runs a part until it succeeds or ctx ends. A part that keeps running clears its own failure.
-func (n *Node) retry(ctx context.Context, p Part, run func(context.Context) error) {
-	for {
-		err := run(ctx)
-		if err == nil || ctx.Err() != nil {
-			n.setFailure(p, "")
-			return
-		}
-		if n.setFailure(p, err.Error()) {
-			n.cfg.Logger.Warn("part failed, retrying", "part", p, "err", err)
+// runPart runs a part until it is done or ctx ends. A part that keeps running clears its own failure.
+func (n *Node) runPart(ctx context.Context, p part) {
+	for ctx.Err() == nil {
+		var next <-chan time.Time
+		if err := p.run(n, ctx); err != nil && ctx.Err() == nil {
+			if n.setFailure(p.name, err.Error()) {
+				n.cfg.Logger.Warn("part failed, retrying", "part", p.name, "err", err)
+			}
+			next = time.After(3 * time.Second)
+		} else {
+			n.setFailure(p.name, "")
+			if p.again == nil {
+				return
+			}
+			next = p.again()
 		}
 		select {
 		case <-ctx.Done():
-			return
-		case <-time.After(3 * time.Second):
+		case <-next:
 		}
 	}
 }
@@ -124,111 +194,4 @@ func (n *Node) setFailure(p Part, reason string) bool {
 		delete(n.failures, p)
 	}
 	return old != reason
-}
-
-// runNetwork calls settled when the machine has its subnet, or the network has failed.
-func (n *Node) runNetwork(ctx context.Context, settled func()) error {
-	defer settled()
-	_, err := n.Store().Create(ctx, overlay.DefaultPrefix+"/config", n.cfg.Network.encode(), kv.CreateOptions{})
-	if err != nil && !errors.Is(err, kv.ErrKeyExists) {
-		return err
-	}
-	host := dataplane.Config{
-		Underlay: underlay.Options{PublicIP: n.id.Self().Addr}, Firewall: overlayRules,
-		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Probe: &n.probe, Logger: n.cfg.Logger,
-	}
-	network, err := overlay.New(overlay.Config{
-		Store: n.Store(), Backend: host.Backend, MachineID: n.id.Self().ID, IPMasq: true,
-		SubnetFile: subnetFile, StateFile: filepath.Join(n.cfg.Dir, lastSubnetFile), Logger: n.cfg.Logger,
-		Notify: func(s overlay.Status) {
-			n.setFailure(partNetworkConfig, s.ConfigWarning)
-			switch s.Phase {
-			case overlay.PhaseHeld:
-				n.setFailure(partNetwork, s.BackendError)
-				n.writeDockerOptions()
-				settled()
-			case overlay.PhaseLost:
-				n.setFailure(partNetwork, string(s.Phase))
-			}
-		},
-	})
-	if err != nil {
-		return err
-	}
-	defer time.AfterFunc(trialTime-3*time.Second, func() { // the first phases are a problem only if they last
-		if phase := network.Status().Phase; phase != overlay.PhaseHeld {
-			n.setFailure(partNetwork, string(phase))
-		}
-	}).Stop()
-	return network.Run(ctx)
-}
-
-// releaseLeases disconnects removed machines from the overlay network: a lease contains a WireGuard key.
-func (n *Node) releaseLeases(ctx context.Context) error {
-	for store := n.Store(); ; {
-		changed := n.id.Changed()
-		leases, err := overlay.ReadLeases(ctx, store, "")
-		if err == nil {
-			err = n.id.Refresh(ctx, store) // after the leases, so that the owner of a new lease is known
-		}
-		if err != nil {
-			return err
-		}
-		for _, l := range leases {
-			isOwner := func(m trust.Machine) bool { return m.Addr == l.Attributes.PublicIP }
-			if l.Attributes.BackendType == "" || slices.ContainsFunc(n.id.Machines(), isOwner) { // "": an unused reservation
-				continue
-			}
-			if err := overlay.Release(ctx, store, l); err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
-				return err
-			}
-		}
-		n.setFailure(partLeases, "")
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-changed:
-		}
-	}
-}
-
-func (n *Node) coordinateReboots(ctx context.Context) error {
-	strategy := reboot.StrategyLock
-	if n.cfg.Reboot.Off {
-		strategy = reboot.StrategyOff
-	}
-	windows, _ := reboot.ParseWindows(n.cfg.Reboot.Windows, time.Local) // Open has checked them
-	var last host.Status
-	return host.Run(ctx, host.Config{
-		Store: n.Store(), MachineID: n.id.Self().ID, Strategy: strategy, Drainer: n.drainer(), Logger: n.cfg.Logger,
-		Group: n.cfg.Reboot.Group, Windows: windows, HealthCommand: n.cfg.Reboot.HealthCommand,
-		NeedRebootCommand: n.cfg.Reboot.NeedRebootCommand, HealthTimeout: n.cfg.Reboot.HealthTimeout, Workload: n.workload(),
-		Notify: func(s host.Status) {
-			status := ""
-			if s.Err != nil {
-				status = fmt.Sprintf("%s within 5 minutes: %v", s, s.Err)
-			} else if s.Phase == reboot.PhaseUnhealthy {
-				status = s.String()
-			}
-			n.setFailure(partReboot, status)
-			n.recordReboot(last, s)
-			last = s
-		},
-	})
-}
-
-func rebootGroups(ctx context.Context, store kv.Store) (all []page.RebootGroup, err error) {
-	names, err := reboot.Groups(ctx, store)
-	for _, name := range names {
-		semaphore, err := reboot.NewSemaphore(reboot.SemaphoreConfig{Store: store, Group: name})
-		if err != nil {
-			return nil, err
-		}
-		state, err := semaphore.Status(ctx)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page.RebootGroup{Name: name, Slots: state.Max, Holders: state.Holders})
-	}
-	return all, err
 }

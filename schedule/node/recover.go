@@ -59,8 +59,7 @@ func (c *Client) Recover(ctx context.Context, plan cluster.Recovery) (lost []Rem
 	volumes, err := c.registry.Volumes(ctx)
 	for _, m := range plan.Lost {
 		lost = append(lost, removalOf(m, volumes))
-		err = errors.Join(err, c.registry.Deregister(ctx, m.ID)) // else its units count as working for a TTL
-		err = errors.Join(err, c.registry.ForgetName(ctx, m.ID))
+		err = errors.Join(err, c.completeRemoval(ctx, m))
 	}
 	return lost, err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 )
 
 // The requests that a Client sends to a Node.
@@ -24,6 +25,7 @@ const (
 	loginPath   = "/strake/v1/login"
 	programPath = "/strake/v1/program"
 	usagePath   = "/strake/v1/usage"
+	quiescePath = "/strake/v1/quiesce"
 )
 
 // handler serves Ports.API.
@@ -56,8 +58,8 @@ func (n *Node) handler() http.Handler {
 	} {
 		mux.Handle(pattern, n.id.Require(forMachines))
 	}
-	if n.router != nil {
-		mux.Handle("POST "+handoverPath, n.id.Require(http.HandlerFunc(n.router.serveHandover)))
+	if n.cfg.Services {
+		mux.Handle("POST "+router.HandoverPath, n.id.Require(http.HandlerFunc(n.router.ServeHandover)))
 	}
 	mux.Handle("GET "+fleet.VolumesPath, n.id.Require(n.units.Volumes()))
 	return mux
@@ -87,16 +89,21 @@ func (n *Node) ownReport() Report {
 	if err := n.cluster.Err(); err != nil {
 		r.Failures[partStore] = err.Error()
 	}
-	if n.alerts != nil {
-		r.Alerts = n.alerts.report.Load()
+	if n.cfg.Alert.isSet() {
+		r.Alerts = (*AlertReport)(n.alerts.Report())
 	}
-	if n.router != nil {
-		r.Traffic = n.router.report()
+	if n.cfg.Services {
+		r.Traffic = (*TrafficReport)(n.router.Report())
 	}
 	if n.cfg.Program != nil {
 		n.cfg.Program.Describe(&r)
 	}
 	return r
+}
+
+func (n *Node) serveQuiesce(w http.ResponseWriter, r *http.Request) {
+	n.router.Quiesce(r.Context())
+	w.WriteHeader(http.StatusNoContent)
 }
 
 func (n *Node) receiveProgram(w http.ResponseWriter, r *http.Request) {

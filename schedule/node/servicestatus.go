@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os/exec"
 	"slices"
 	"strings"
 	"time"
@@ -15,8 +14,8 @@ import (
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 // TrafficReport is what a machine says about its part in Expose= and Host=.
@@ -30,38 +29,6 @@ type TrafficReport struct {
 	HasHAProxy bool                  `json:",omitempty"`
 	// Proxy is a problem of HAProxy that concerns all names.
 	Proxy string `json:",omitempty"`
-}
-
-func (r *router) report() *TrafficReport {
-	_, missing := exec.LookPath(ingress.Command(proxyConfig())[0])
-	t := &TrafficReport{Held: r.held(), Problems: map[string]string{}, Obstacles: map[netip.Addr]string{}, HasHAProxy: missing == nil}
-	for _, s := range r.keeper.Status() {
-		if s.Problem != "" {
-			t.Obstacles[s.Addr] = s.Problem
-		}
-	}
-	ports := r.balancer.Status()
-	for _, p := range ports.Ports {
-		if p.Problem != "" {
-			t.Problems[unit.Frontend{Addr: p.Addr, Port: p.Port}.String()] = p.Problem
-		}
-	}
-	if err := r.applied.Load(); err != nil {
-		ports.Err = cmp.Or(*err, ports.Err)
-	}
-	for _, s := range r.current().Services {
-		if s.Host == "" && ports.Err != nil {
-			t.Problems[s.String()] = ports.Err.Error()
-		}
-	}
-	if r.https.wanted.Load() != nil {
-		proxy := r.https.proxy.Status()
-		t.Proxy = proxy.Problem
-		for name, text := range proxy.Sites {
-			t.Problems[unit.Frontend{Host: name}.String()] = text
-		}
-	}
-	return t
 }
 
 // ServiceStatus is the state of a frontend.
@@ -86,7 +53,7 @@ func (c *Client) readServices(ctx context.Context, s *Status) error {
 	if hosts == nil {
 		return nil
 	}
-	certificates, err := ingress.Certificates(ctx, c.issuerConfig(*cmp.Or(s.https(), &HTTPSConfig{})), hosts)
+	certificates, err := ingress.Certificates(ctx, cmp.Or(s.https(), &router.ACME{}).IssuerConfig(c.registry, c.Store(), c.cfg.Logger), hosts)
 	for i, service := range s.Services {
 		if j := slices.Index(hosts, service.Host); j >= 0 && err == nil {
 			s.Services[i].Certificate = &certificates[j]
@@ -96,9 +63,9 @@ func (c *Client) readServices(ctx context.Context, s *Status) error {
 }
 
 // https returns nil while HTTPS is off.
-func (s Status) https() *HTTPSConfig {
+func (s Status) https() *router.ACME {
 	if i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == IngressUnit }); i >= 0 {
-		return httpsOf(s.Fleet.Units[i].Unit)
+		return router.ReadACME(s.Fleet.Units[i].Unit)
 	}
 	return nil
 }

@@ -241,16 +241,9 @@ func (s Status) storeProblem() Problem {
 
 // Problems returns a problem for each failure in the report.
 func (m MachineStatus) Problems() (all []Problem) {
-	const configFile = "/etc/strake.yaml"
-	advice := map[Part]string{
-		partStore:       "Check that it reaches all other machines on TCP ports 2379 and 2380, and check its disk.",
-		PartGateway:     "Correct " + configFile + ", and run: systemctl restart strake",
-		partNetwork:     "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
-		partTunnel:      "Containers cannot reach these machines. Open UDP port 51820 (vxlan: 8472) between them, also at your provider, and allow ping.",
-		partDNS:         "If another program has the port, change dns.listen in " + configFile + ".",
-		partResolver:    "Install and start systemd-resolved. With another resolver, set dns.resolved to false in " + configFile + ".",
-		partCloudConfig: "On that machine, see: systemctl --failed. Correct the cause, and restart this unit.",
-		partReboot:      "See: locksmithctl status --all, and journalctl -u strake on that machine",
+	advice := map[Part]string{}
+	for _, p := range new(Config).parts() {
+		advice[p.name] = p.advice
 	}
 	for _, p := range slices.Sorted(maps.Keys(m.Failures)) {
 		reason := m.Failures[p]

@@ -39,9 +39,13 @@ func (c *Client) Baseline(ctx context.Context) (Baseline, error) {
 	return Baseline{r.workingParts(), o.Baseline()}, err
 }
 
-func (r Report) workingParts() []Part {
-	all := []Part{PartGateway, partNetwork, partLeases, partDNS, partResolver, partReboot, partStore, PartAgent}
-	return slices.DeleteFunc(all, func(p Part) bool { return r.Failures[p] != "" })
+func (r Report) workingParts() (all []Part) {
+	for _, p := range new(Config).parts() {
+		if p.inTrial && r.Failures[p.name] == "" {
+			all = append(all, p.name)
+		}
+	}
+	return all
 }
 
 // Trial returns nil when all of a baseline has worked for 15 seconds without a break, and the node has

@@ -256,14 +256,17 @@ func (t *Table) Close() error {
 	return t.lock.Close()
 }
 
-// RemoveAll removes the devices and routes of all tables. It fails if a table is open.
+// ErrRunning means that a table is open.
+var ErrRunning = errors.New("a network is still running on this host: stop it first")
+
+// RemoveAll removes the devices and routes of all tables, or fails with ErrRunning.
 func RemoveAll() error {
 	sockets, err := os.ReadFile("/proc/net/unix")
 	if err != nil {
 		return err
 	}
 	if strings.Contains(string(sockets), lockPrefix) {
-		return errors.New("a network is still running on this host: stop it first")
+		return ErrRunning
 	}
 	links, err := Dump(netlink.LinkList)
 	errs := []error{err}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package node
+package router
 
 import (
 	"context"
@@ -17,24 +17,20 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/reboot/login1"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// A planned move of a floating address loses no connection:
+// HandoverPath is the route of ServeHandover. A planned move of a floating address loses no connection:
 //
 //  1. The holder asks the best fit candidate.
 //  2. That machine adds a rule that passes unknown connections back.
 //  3. The holder stops resetting unknown connections, and asks again.
 //  4. The candidate takes the address. Now both have it, and a client may send to either.
 //  5. The holder deletes the address. Its kernel finishes the open connections.
-const (
-	handoverPath = "/strake/v1/handover"
-	quiescePath  = "/strake/v1/quiesce"
-)
+const HandoverPath = "/strake/v1/handover"
 
-// handover is the body of a request to handoverPath.
+// handover is the body of a request to HandoverPath.
 type handover struct {
 	Addr, From netip.Addr
 	// NeedsStore asks a machine to refuse unless it reaches the store.
@@ -51,11 +47,11 @@ const (
 )
 
 // keepHandingOver passes on the addresses that another machine serves better, until ctx ends.
-func (r *router) keepHandingOver(ctx context.Context, wake <-chan struct{}) {
+func (r *Router) keepHandingOver(ctx context.Context, wake <-chan struct{}) {
 	for reached := time.Now(); ; {
 		var again <-chan time.Time
 		held := r.held()
-		if r.cluster.Err() == nil || held == nil {
+		if r.cfg.StoreErr() == nil || held == nil {
 			reached = time.Now()
 		}
 		for _, addr := range held {
@@ -73,7 +69,7 @@ func (r *router) keepHandingOver(ctx context.Context, wake <-chan struct{}) {
 	}
 }
 
-func (r *router) held() (all []netip.Addr) {
+func (r *Router) held() (all []netip.Addr) {
 	for _, s := range r.keeper.Status() {
 		if s.Held {
 			all = append(all, s.Addr)
@@ -83,9 +79,9 @@ func (r *router) held() (all []netip.Addr) {
 }
 
 // successors returns the machines to which this one should pass an address, and its own address there.
-func (r *router) successors(addr netip.Addr, isCutOff bool) (from netip.Addr, to []traffic.Candidate) {
+func (r *Router) successors(addr netip.Addr, isCutOff bool) (from netip.Addr, to []traffic.Candidate) {
 	all := r.current().Candidates(addr)
-	i := slices.IndexFunc(all, func(c traffic.Candidate) bool { return c.ID == r.id.Self().ID })
+	i := slices.IndexFunc(all, func(c traffic.Candidate) bool { return c.ID == r.cfg.Self.ID })
 	if i < 0 || all[i].Fit && !isCutOff && !r.leaving.Load() {
 		return from, nil
 	}
@@ -94,10 +90,10 @@ func (r *router) successors(addr netip.Addr, isCutOff bool) (from netip.Addr, to
 }
 
 // handOver does the steps of the holder, if the address should leave.
-func (r *router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (failed error) {
+func (r *Router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (failed error) {
 	from, successors := r.successors(addr, isCutOff)
 	for _, c := range successors[:min(len(successors), traffic.Probers)] {
-		to := r.machineByID(c.ID)
+		to := r.cfg.Machine(c.ID)
 		h := handover{Addr: addr, From: from, NeedsStore: isCutOff && !r.leaving.Load(), Prepare: true}
 		err := r.askToTake(ctx, to, h)
 		if h.Prepare = false; err == nil {
@@ -113,26 +109,24 @@ func (r *router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (
 	return failed
 }
 
-func (r *router) handoverTimeout() time.Duration { return r.cfg.cluster().Scale(2 * time.Second) }
-
-func (r *router) askToTake(ctx context.Context, to trust.Machine, h handover) error {
-	ctx, cancel := context.WithTimeout(ctx, r.handoverTimeout())
+func (r *Router) askToTake(ctx context.Context, to trust.Machine, h handover) error {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 	defer cancel()
 	body, _ := json.Marshal(h) // cannot fail
-	return r.call(ctx, to, http.MethodPost, handoverPath, body, nil)
+	return r.cfg.Call(ctx, to, http.MethodPost, HandoverPath, body, nil)
 }
 
 // yield only logs a failure: a holder whose rules do not work must still pass its address on.
-func (r *router) yield(ctx context.Context, addr netip.Addr) {
-	ctx, cancel := context.WithTimeout(ctx, r.handoverTimeout())
+func (r *Router) yield(ctx context.Context, addr netip.Addr) {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 	defer cancel()
-	if err := r.balancer.Yield(ctx, addr, 3*r.handoverTimeout()); err != nil { // the candidate may be late
+	if err := r.balancer.Yield(ctx, addr, 3*r.cfg.Timeout); err != nil { // the candidate may be late
 		r.cfg.Logger.Warn("the handover may reset a connection", "err", err)
 	}
 }
 
-// serveHandover does the steps of the candidate.
-func (r *router) serveHandover(w http.ResponseWriter, req *http.Request) {
+// ServeHandover does the steps of the candidate.
+func (r *Router) ServeHandover(w http.ResponseWriter, req *http.Request) {
 	ctx := req.Context()
 	var h handover
 	err := json.NewDecoder(io.LimitReader(req.Body, 1<<10)).Decode(&h)
@@ -140,7 +134,7 @@ func (r *router) serveHandover(w http.ResponseWriter, req *http.Request) {
 		err = errors.New("this machine would pass the address on")
 	}
 	if err == nil && h.NeedsStore {
-		err = r.cluster.Err()
+		err = r.cfg.StoreErr()
 	}
 	if err == nil {
 		err = r.balancer.Adopt(ctx, h.Addr, h.From, r.current().DrainTimeout(h.Addr))
@@ -155,9 +149,9 @@ func (r *router) serveHandover(w http.ResponseWriter, req *http.Request) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// quiesce waits until a machine that drains or shuts down has no clients that another machine can serve.
+// Quiesce waits until a machine that drains or shuts down has no clients that another machine can serve.
 // It gives up after the longest DrainTimeout.
-func (r *router) quiesce(ctx context.Context, connections func(context.Context, uint16) (int, error)) {
+func (r *Router) Quiesce(ctx context.Context) {
 	limit := time.Duration(0)
 	for _, s := range r.current().Services {
 		limit = max(limit, s.DrainTimeout)
@@ -179,7 +173,7 @@ func (r *router) quiesce(ctx context.Context, connections func(context.Context, 
 		err = r.https.proxy.Drain(ctx)
 	}
 	if err == nil {
-		err = wait.Until(ctx, func() error { return r.checkIdle(ctx, connections) })
+		err = wait.Until(ctx, func() error { return r.checkIdle(ctx) })
 	}
 	if err != nil {
 		r.cfg.Logger.Warn("this machine still has clients", "err", err)
@@ -190,15 +184,15 @@ func (r *router) quiesce(ctx context.Context, connections func(context.Context, 
 const settleTime = 2 * time.Second
 
 // checkIdle returns an error while an address that has left, or an instance in standby, has connections.
-func (r *router) checkIdle(ctx context.Context, connections func(context.Context, uint16) (int, error)) error {
+func (r *Router) checkIdle(ctx context.Context) error {
 	for _, s := range r.keeper.Status() {
 		if err := r.checkAddressIdle(ctx, s); err != nil {
 			return err
 		}
 	}
 	for _, s := range r.current().Services {
-		for _, b := range slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !b.Standby || b.Machine != r.id.Self().ID }) {
-			if n, err := connections(ctx, b.Addr.Port()); n > 0 || err != nil {
+		for _, b := range slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !b.Standby || b.Machine != r.cfg.Self.ID }) {
+			if n, err := r.Connections(ctx, b.Addr.Port()); n > 0 || err != nil {
 				return errors.Join(fmt.Errorf("%s has %d connections", b.Unit, n), err)
 			}
 		}
@@ -206,7 +200,7 @@ func (r *router) checkIdle(ctx context.Context, connections func(context.Context
 	return nil
 }
 
-func (r *router) checkAddressIdle(ctx context.Context, s floating.Status) error {
+func (r *Router) checkAddressIdle(ctx context.Context, s floating.Status) error {
 	if s.Held {
 		return nil
 	}
@@ -216,44 +210,21 @@ func (r *router) checkAddressIdle(ctx context.Context, s floating.Status) error 
 	return nil
 }
 
-func (n *Node) serveQuiesce(w http.ResponseWriter, r *http.Request) {
-	if n.router != nil {
-		n.router.quiesce(r.Context(), n.connections)
-	}
-	w.WriteHeader(http.StatusNoContent)
-}
-
-// leaveTraffic takes this machine out of the traffic before the host shuts down, or puts it back.
-func (n *Node) leaveTraffic(ctx context.Context, on bool) {
-	if n.router == nil {
-		return
-	}
-	n.units.Withdraw(on)
-	wasLeaving := n.router.leaving.Swap(on)
-	if notify(n.router.changed); on && !wasLeaving {
-		n.router.quiesce(ctx, n.connections)
+// Leave takes this machine out of the traffic before the host shuts down, or puts it back.
+func (r *Router) Leave(ctx context.Context, on bool) {
+	r.cfg.Withdraw(on)
+	wasLeaving := r.leaving.Swap(on)
+	wait.Notify(r.changed)
+	if on && !wasLeaving {
+		r.Quiesce(ctx)
 	}
 }
 
-// watchShutdown delays each shutdown for leaveTraffic, because systemd then stops all units at once.
-func (n *Node) watchShutdown(ctx context.Context) {
-	for delay := hostInterval; ctx.Err() == nil; delay = min(2*delay, time.Hour) {
-		err := login1.DelayShutdown(ctx, "Passing clients on to other machines", n.leaveTraffic)
-		n.cfg.Logger.Debug("cannot delay a shutdown", "err", err)
+// watchShutdown delays each shutdown for Leave, because systemd then stops all units at once.
+func (r *Router) watchShutdown(ctx context.Context) {
+	for delay := 5 * time.Second; ctx.Err() == nil; delay = min(2*delay, time.Hour) {
+		err := login1.DelayShutdown(ctx, "Passing clients on to other machines", r.Leave)
+		r.cfg.Logger.Debug("cannot delay a shutdown", "err", err)
 		_ = wait.Sleep(ctx, delay)
 	}
-}
-
-// drainer also waits for the clients of this machine.
-type drainer struct {
-	*api.Client
-	node *Node
-}
-
-func (d drainer) Drain(ctx context.Context, id string) error {
-	err := d.Client.Drain(ctx, id)
-	if err == nil && d.node.router != nil {
-		d.node.router.quiesce(ctx, d.node.connections)
-	}
-	return err
 }

@@ -1,48 +1,70 @@
 //go:build linux
 
-package node
+// Package router carries out the options Expose= and Host= on one machine.
+package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
-	"net"
+	"log/slog"
 	"net/netip"
 	"os"
-	"path/filepath"
+	"os/exec"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/overlay"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/floating"
+	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // servicesDir has what carries the traffic through a restart of the node without a quorum.
 const servicesDir = "/run/strake-services"
 
-var tableFile = filepath.Join(servicesDir, "table.json")
+const tableFile = servicesDir + "/table.json"
 
-// router carries out Expose= and Host= on this machine. The kernel and HAProxy carry the packets:
+// Config connects a Router with its machine. All fields are required.
+type Config struct {
+	Self     trust.Machine
+	Registry *registry.Registry
+	Store    kv.Store
+	// StoreErr returns nil while this machine reaches the store. It does not wait.
+	StoreErr func() error
+	// Machine returns a machine of the cluster, or the zero Machine after its removal.
+	Machine func(id string) trust.Machine
+	// Call sends a request to another machine, which has Timeout to respond.
+	Call    func(ctx context.Context, to trust.Machine, method, path string, body []byte, result any) error
+	Timeout time.Duration
+	// Withdraw takes the units of this machine out of the traffic, or puts them back.
+	Withdraw func(on bool)
+	Logger   *slog.Logger
+}
+
+// Router decides where the traffic goes. The kernel and HAProxy carry the packets:
 //
 //	registry ──▶ follow ──▶ table ──▶ apply ─────▶ floating.Keeper, balance.Balancer
 //	               │          │  └──▶ handOver ──▶ another machine
 //	               ▼          └─────▶ https ─────▶ ingress.Proxy, ingress.Issuer
 //	           tableFile
-type router struct {
-	*Client
+//
+// A Router that does not run has no services.
+type Router struct {
+	cfg      Config
 	keeper   *floating.Keeper
 	balancer *balance.Balancer
 	https    *https
@@ -53,34 +75,24 @@ type router struct {
 	applied atomic.Pointer[error]         // result of the last apply
 }
 
-func (n *Node) newRouter() *router {
-	if !n.cfg.Services {
-		return nil
-	}
-	return &router{
-		Client: n.Client, https: newHTTPS(n.Client), changed: make(chan struct{}, 1),
-		keeper: floating.New(floating.Config{Logger: n.cfg.Logger}), balancer: balance.New(balance.Config{Logger: n.cfg.Logger}),
-	}
-}
-
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+// New returns a Router. It does no I/O.
+func New(cfg Config) *Router {
+	return &Router{
+		cfg: cfg, https: newHTTPS(cfg), changed: make(chan struct{}, 1),
+		keeper: floating.New(floating.Config{Logger: cfg.Logger}), balancer: balance.New(balance.Config{Logger: cfg.Logger}),
 	}
 }
 
 // current returns the zero Table if there is none yet.
-func (r *router) current() traffic.Table {
+func (r *Router) current() traffic.Table {
 	if t := r.table.Load(); t != nil {
 		return *t
 	}
 	return traffic.Table{}
 }
 
-// run needs no store. It starts watchShutdown with the first service. It returns when ctx ends, and leaves
-// addresses, rules and HAProxy as they are.
-func (r *router) run(ctx context.Context, watchShutdown func(context.Context)) {
+// Run needs no store. It returns when ctx ends, and leaves addresses, rules and HAProxy as they are.
+func (r *Router) Run(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	if err := r.readTable(); err != nil {
@@ -91,12 +103,13 @@ func (r *router) run(ctx context.Context, watchShutdown func(context.Context)) {
 	tasks.Go(func() { r.https.run(ctx) })
 	tasks.Go(func() { r.follow(ctx) })
 	handOver := make(chan struct{}, 1)
-	delayShutdown := sync.OnceFunc(func() { tasks.Go(func() { watchShutdown(ctx) }) })
+	delayShutdown := sync.OnceFunc(func() { tasks.Go(func() { r.watchShutdown(ctx) }) })
 	tasks.Go(func() { r.keepHandingOver(ctx, handOver) })
 	for {
 		if t := r.table.Load(); t != nil {
 			r.applied.Store(new(r.apply(*t)))
-			if notify(handOver); len(t.Services) > 0 {
+			wait.Notify(handOver)
+			if len(t.Services) > 0 {
 				delayShutdown()
 			}
 		}
@@ -109,7 +122,7 @@ func (r *router) run(ctx context.Context, watchShutdown func(context.Context)) {
 	}
 }
 
-func (r *router) readTable() error {
+func (r *Router) readTable() error {
 	var t traffic.Table
 	text, err := os.ReadFile(tableFile)
 	if err == nil {
@@ -124,9 +137,9 @@ func (r *router) readTable() error {
 }
 
 // follow derives the table from the registry until ctx ends.
-func (r *router) follow(ctx context.Context) {
+func (r *Router) follow(ctx context.Context) {
 	var cache *registry.Cache
-	if wait.Until(ctx, func() (err error) { cache, err = r.registry.Follow(ctx, registry.Scope{States: true}); return err }) != nil {
+	if wait.Until(ctx, func() (err error) { cache, err = r.cfg.Registry.Follow(ctx, registry.Scope{States: true}); return err }) != nil {
 		return
 	}
 	defer cache.Close()
@@ -134,7 +147,7 @@ func (r *router) follow(ctx context.Context) {
 		changes := cache.TakeChanges()
 		if isNeeded || slices.ContainsFunc(changes.Units, func(name string) bool { u, _ := cache.Unit(name); return u.Options.Routes != nil }) {
 			services := cache.Services()
-			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.machineByID(m.ID).ID == "" })
+			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.cfg.Machine(m.ID).ID == "" })
 			t := traffic.New(services, cache.Machines(), earlier)
 			r.setTable(t)
 			r.https.set(t, cache)
@@ -149,12 +162,12 @@ func (r *router) follow(ctx context.Context) {
 	}
 }
 
-func (r *router) setTable(t traffic.Table) {
+func (r *Router) setTable(t traffic.Table) {
 	if reflect.DeepEqual(r.table.Load(), &t) {
 		return
 	}
 	r.table.Store(&t)
-	notify(r.changed)
+	wait.Notify(r.changed)
 	text, err := json.Marshal(t)
 	if err == nil {
 		err = os.MkdirAll(servicesDir, 0o755)
@@ -168,8 +181,8 @@ func (r *router) setTable(t traffic.Table) {
 }
 
 // apply gives this machine its part of a table.
-func (r *router) apply(t traffic.Table) error {
-	self := r.id.Self().ID
+func (r *Router) apply(t traffic.Table) error {
+	self := r.cfg.Self.ID
 	var addresses []floating.Address
 	for _, addr := range t.Addresses() {
 		candidates := t.Candidates(addr)
@@ -207,40 +220,59 @@ func (r *router) apply(t traffic.Table) error {
 	return r.balancer.Set(ports)
 }
 
-// addFacts returns a copy of facts with the addresses of this machine. It leaves out what it cannot read.
-func (n *Node) addFacts(facts map[string]string) map[string]string {
-	facts = maps.Clone(facts)
-	facts[registry.ServicesFact] = "yes"
-	subnets, _ := floating.Subnets()
-	text, _ := os.ReadFile(subnetFile)
-	env, _ := overlay.ParseSubnetEnv(text)
-	addrs, _ := net.InterfaceAddrs()
-	var links []string
-	for _, a := range addrs {
-		switch link, _ := netip.ParsePrefix(a.String()); {
-		case n.cfg.Network != nil && link.IsValid() && link.Addr() == env.Subnet.Masked().Addr():
-			facts[registry.OverlayFact] = link.Addr().String()
-		case slices.Contains(subnets, link.Masked()) && !link.IsSingleIP():
-			links = append(links, link.String())
-		}
-	}
-	if slices.Sort(links); links != nil {
-		facts[traffic.SubnetsFact] = strings.Join(links, ",")
-	}
-	return facts
-}
-
-// connections is agent.Config.Connections.
-func (n *Node) connections(ctx context.Context, port uint16) (int, error) {
-	count, err := balance.ServerConnections(ctx, netip.AddrPortFrom(n.id.Self().Addr, port))
+// Connections is agent.Config.Connections.
+func (r *Router) Connections(ctx context.Context, port uint16) (int, error) {
+	count, err := balance.ServerConnections(ctx, netip.AddrPortFrom(r.cfg.Self.Addr, port))
 	if err != nil {
 		return 0, fmt.Errorf("count the connections of port %d: %w", port, err)
 	}
 	return count, nil
 }
 
-// removeServices deletes the rules and the files of a router that does not run. Its addresses expire.
-func removeServices() error {
+// Report has the fields of node.TrafficReport.
+type Report struct {
+	Held       []netip.Addr
+	Problems   map[string]string
+	Obstacles  map[netip.Addr]string
+	HasHAProxy bool
+	Proxy      string
+}
+
+// Report returns what this machine serves, and what it fails to serve.
+func (r *Router) Report() *Report {
+	_, missing := exec.LookPath(ingress.Command(proxyConfig())[0])
+	t := &Report{Held: r.held(), Problems: map[string]string{}, Obstacles: map[netip.Addr]string{}, HasHAProxy: missing == nil}
+	for _, s := range r.keeper.Status() {
+		if s.Problem != "" {
+			t.Obstacles[s.Addr] = s.Problem
+		}
+	}
+	ports := r.balancer.Status()
+	for _, p := range ports.Ports {
+		if p.Problem != "" {
+			t.Problems[unit.Frontend{Addr: p.Addr, Port: p.Port}.String()] = p.Problem
+		}
+	}
+	if err := r.applied.Load(); err != nil {
+		ports.Err = cmp.Or(*err, ports.Err)
+	}
+	for _, s := range r.current().Services {
+		if s.Host == "" && ports.Err != nil {
+			t.Problems[s.String()] = ports.Err.Error()
+		}
+	}
+	if r.https.wanted.Load() != nil {
+		proxy := r.https.proxy.Status()
+		t.Proxy = proxy.Problem
+		for name, text := range proxy.Sites {
+			t.Problems[unit.Frontend{Host: name}.String()] = text
+		}
+	}
+	return t
+}
+
+// Remove deletes the rules and the files of a Router that does not run. Its addresses expire.
+func Remove() error {
 	if _, err := os.Stat(servicesDir); err != nil {
 		return nil
 	}
