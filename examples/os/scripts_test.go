@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/strakeproject/strake/internal/release"
@@ -68,5 +69,41 @@ func TestPromoteSignsOnlyTheBytesThatWereBuilt(t *testing.T) {
 	}
 	if err := beta.Fetch(t.Context(), list, "strake_1.9.iso", io.Discard, nil); err == nil {
 		t.Error("the second promotion has signed a file that was changed on the web server")
+	}
+}
+
+// The versions must stay equal to those that earlier builds have published, and rise with the time.
+func TestTheDefaultVersionIsValidAtAnyTime(t *testing.T) {
+	if exec.Command("bash", "-c", "type getopt && date -d '2026-01-01 UTC'").Run() != nil {
+		t.Skip("needs bash, getopt and GNU date")
+	}
+	// The function stands in for the program, and shows it another time.
+	const script = `date() { command date -d "$NOW" "$@"; }
+		export -f date
+		version=$(./build --help | sed -n 's/.*such as //p')
+		. ./channel.sh
+		check_version "$version"
+		check_newest "$version" alpha "0  strake_$0.efi"
+		echo "$version"`
+	previous := "0"
+	for _, c := range [][2]string{
+		{"2026-12-31 23:59", "2026.12.31.2359"},
+		{"2027-01-01 00:00", "2027.1.1.0"},
+		{"2027-01-01 00:08", "2027.1.1.8"},
+		{"2027-01-01 00:20", "2027.1.1.20"},
+		{"2027-01-01 00:59", "2027.1.1.59"},
+		{"2027-01-01 01:00", "2027.1.1.100"},
+		{"2027-01-01 09:09", "2027.1.1.909"},
+		{"2027-01-01 10:00", "2027.1.1.1000"},
+		{"2027-01-10 00:01", "2027.1.10.1"},
+		{"2027-10-01 00:00", "2027.10.1.0"},
+	} {
+		cmd := exec.CommandContext(t.Context(), "bash", "-ec", script, previous)
+		cmd.Env = append(os.Environ(), "NOW="+c[0]+" UTC", "TZ=NPT-5:45")
+		out, err := cmd.CombinedOutput()
+		if got := strings.TrimSpace(string(out)); err != nil || got != c[1] {
+			t.Errorf("at %s: got %q and %v, want %s", c[0], got, err, c[1])
+		}
+		previous = c[1]
 	}
 }
