@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"os/signal"
 	"runtime"
 	"strconv"
 	"strings"
@@ -67,6 +68,12 @@ type startReply struct {
 }
 
 func newChildren() *children {
+	// Children inherit the signals that nohup or a shell makes this program ignore. They inherit no handler.
+	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
+		if signal.Ignored(s) {
+			signal.Notify(make(chan os.Signal, 1), s)
+		}
+	}
 	cs := &children{requests: make(chan startRequest), running: map[*child]struct{}{}, outputs: map[*output]struct{}{}}
 	cs.goroutines.Go(cs.starter)
 	return cs

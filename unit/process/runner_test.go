@@ -9,6 +9,7 @@ import (
 	"iter"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"runtime"
 	"strconv"
@@ -76,6 +77,19 @@ func TestAnInvalidFileIsNotUsedForARestart(t *testing.T) {
 	}
 	if st := b.wait(t, "a.service", "failed/failed"); st.Result != "resources" {
 		t.Errorf("got result %q, want resources", st.Result)
+	}
+}
+
+func TestUnitsGetTheSignalsThatTheProgramIgnores(t *testing.T) {
+	for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT} {
+		signal.Ignore(s)
+		b := newBench(t)
+		st := b.up(t, "a.service", "[Service]\nExecStart=/bin/sleep 1000\n")
+		// The program must survive its signal.
+		if err := errors.Join(syscall.Kill(os.Getpid(), s), syscall.Kill(st.MainPID, s)); err != nil {
+			t.Fatal(err)
+		}
+		b.wait(t, "a.service", "inactive/dead")
 	}
 }
 
