@@ -138,12 +138,20 @@ func (b *bench) await(r unit.Runner, want string) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), time.Minute)
 	defer cancel()
-	for range r.Watch(ctx) {
-		if b.units(r) == want {
-			return
+	if want == "" { // Watch does not report the units that were unloaded before it began
+		for b.units(r) != "" && ctx.Err() == nil {
+			time.Sleep(time.Millisecond)
+		}
+	} else {
+		for range r.Watch(ctx) {
+			if b.units(r) == want {
+				return
+			}
 		}
 	}
-	b.t.Fatalf("units are %q, want %q", b.units(r), want)
+	if got := b.units(r); ctx.Err() != nil || got != want {
+		b.t.Fatalf("units are %q, want %q", got, want)
+	}
 }
 
 func (b *bench) must(err error) {
