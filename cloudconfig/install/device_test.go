@@ -74,6 +74,7 @@ func TestRootCanBeMountedAfterTheInstallation(t *testing.T) {
 }
 
 func TestADeviceInUseIsRefused(t *testing.T) {
+	t.Parallel()
 	open := func(f *fixture, path string, flags int) *os.File {
 		file, err := os.OpenFile(path, flags, 0)
 		must(f.t, err)

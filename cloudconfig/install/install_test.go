@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -20,7 +21,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +38,29 @@ const (
 	userDataPath = "/var/lib/coreos-install/user_data"
 )
 
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "6") // many tests wait for other programs; the command line overrides this
+	m.Run()
+}
+
+// version2 is made by the first test that needs it.
+var version2 struct {
+	sync.Mutex
+	raw    []byte
+	packed string
+}
+
+// imageOfVersion2 returns a copy of the raw image, and the compressed one.
+func imageOfVersion2(t *testing.T) ([]byte, string) {
+	version2.Lock()
+	defer version2.Unlock()
+	if version2.packed == "" {
+		version2.raw = releasetest.DiskImage(t, "2", nil)
+		version2.packed = releasetest.Compress(t, version2.raw)
+	}
+	return slices.Clone(version2.raw), version2.packed
+}
+
 // fixture is a channel with version 2, an empty disk, and a Config that installs one on the other.
 type fixture struct {
 	install.Config
@@ -46,14 +72,15 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, key: releasetest.NewKey(t), image: releasetest.DiskImage(t, "2", nil), file: filepath.Join(t.TempDir(), `a disk?[1]`)}
+	image, packed := imageOfVersion2(t)
+	f := &fixture{t: t, key: releasetest.NewKey(t), image: image, file: filepath.Join(t.TempDir(), `a disk?[1]`)}
 	f.Config = install.Config{
 		Device: f.file, BaseURL: t.TempDir(), Keyring: f.key.Keyring, UserData: []byte(userData), Root: t.TempDir(), TempDir: t.TempDir(),
 		Logger: slog.New(slog.NewTextHandler(&f.log, nil)),
 	}
 	write(t, f.file, "")
 	must(t, os.Truncate(f.file, diskSize))
-	f.publish(f.BaseURL, "2", f.image)
+	f.key.Publish(f.BaseURL, map[string]string{"strake_2.img.zst": packed})
 	return f
 }
 
@@ -185,6 +212,7 @@ func write(t *testing.T, path, content string) {
 }
 
 func TestAnInstallationReplacesOldDataWithTheImageAndTheUserData(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	f.fillWithOldData()
 	var finished []install.Stage
@@ -217,6 +245,7 @@ func TestAnInstallationReplacesOldDataWithTheImageAndTheUserData(t *testing.T) {
 }
 
 func TestThePartitionTableCoversTheWholeDisk(t *testing.T) {
+	t.Parallel()
 	type table struct {
 		ID         string
 		LastLBA    int64
@@ -257,6 +286,7 @@ func TestThePartitionTableCoversTheWholeDisk(t *testing.T) {
 }
 
 func TestALocalImageCanBeRawOrCompressed(t *testing.T) {
+	t.Parallel()
 	for _, compressed := range []bool{false, true} {
 		f := newFixture(t)
 		if f.useLocal(string(f.image)); compressed {
@@ -273,6 +303,7 @@ func TestALocalImageCanBeRawOrCompressed(t *testing.T) {
 }
 
 func TestChannelAndVersionHaveTheDefaultsOfCoreOS(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	dir := t.TempDir()
 	for channel, versions := range map[string][]string{"stable": {"1", "2"}, "beta": {"1", "10", "9"}} {
@@ -309,6 +340,7 @@ func TestChannelAndVersionHaveTheDefaultsOfCoreOS(t *testing.T) {
 }
 
 func TestAFailedCheckLeavesTheDiskUnchanged(t *testing.T) {
+	t.Parallel()
 	image := func(f *fixture) string { return f.BaseURL + "/strake_2.img.zst" }
 	cut := func(s string, n int) string { return s[:len(s)-n] }
 	for _, c := range []struct {
@@ -389,6 +421,7 @@ func TestADebugfsThatFailsInSilenceIsFound(t *testing.T) {
 }
 
 func TestADryRunChecksAllAndWritesNothing(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	f.DryRun = true
 	before := f.hash()
@@ -400,6 +433,7 @@ func TestADryRunChecksAllAndWritesNothing(t *testing.T) {
 }
 
 func TestIfEmptyRefusesEachSignature(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		want    string
 		prepare func(f *fixture)
@@ -427,6 +461,7 @@ func TestIfEmptyRefusesEachSignature(t *testing.T) {
 }
 
 func TestAnInterruptionLeavesTheOldDiskOrAnEmptyOne(t *testing.T) {
+	t.Parallel()
 	for _, stage := range []install.Stage{install.StageDownload, install.StageCheck, install.StageWrite} {
 		for _, percent := range []int64{0, 50, 100} {
 			t.Run(fmt.Sprint(stage, percent), func(t *testing.T) {
@@ -460,6 +495,7 @@ func TestAnInterruptionLeavesTheOldDiskOrAnEmptyOne(t *testing.T) {
 }
 
 func TestAnImageThatChangesAfterItsCheckGetsNoPartitionTable(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	f.useLocal(string(f.image))
 	f.Progress = func(stage install.Stage, done, total int64) {
@@ -473,17 +509,21 @@ func TestAnImageThatChangesAfterItsCheckGetsNoPartitionTable(t *testing.T) {
 }
 
 func TestALockedFileIsInUse(t *testing.T) {
-	f := newFixture(t)
-	vm, err := os.Open(f.file)
-	must(t, err)
-	defer vm.Close()
-	must(t, unix.FcntlFlock(vm.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Start: 100, Len: 1}))
-	if err := f.refuse("another program has locked it"); !errors.Is(err, install.ErrInUse) {
-		t.Errorf("got %v, want ErrInUse", err)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) { // the installer waits for the lock
+		f := newFixture(t)
+		vm, err := os.Open(f.file)
+		must(t, err)
+		defer vm.Close()
+		must(t, unix.FcntlFlock(vm.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Start: 100, Len: 1}))
+		if err := f.refuse("another program has locked it"); !errors.Is(err, install.ErrInUse) {
+			t.Errorf("got %v, want ErrInUse", err)
+		}
+	})
 }
 
 func TestALockThatEndsSoonIsAwaited(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	other, err := os.Open(f.file)
 	must(t, err)
@@ -494,6 +534,7 @@ func TestALockThatEndsSoonIsAwaited(t *testing.T) {
 }
 
 func TestNetworkUnitsAreCopiedOnRequest(t *testing.T) {
+	t.Parallel()
 	const dir = "/etc/systemd/network/"
 	f := newFixture(t)
 	f.useLocal(string(releasetest.DiskImage(t, "2", map[string]string{dir + "a.network": "image", dir + "kept.network": "image"})))
@@ -528,6 +569,7 @@ func TestNetworkUnitsAreCopiedOnRequest(t *testing.T) {
 }
 
 func TestAMachineWithoutUserDataGetsAWarning(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	f.UserData = nil
 	f.install()

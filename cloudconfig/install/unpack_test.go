@@ -42,6 +42,7 @@ func zstdProgram(t *testing.T, raw []byte, flags string) string {
 
 // Repeated data between runs of zeros makes the encoder copy across the runs that are shorter than its window.
 func TestLeavingOutZerosDoesNotChangeTheContent(t *testing.T) {
+	t.Parallel()
 	for seed, flags := range []string{"-1 -T2", "-1 --single-thread", "-3 --no-check", "-5 --long=21", "-16 --zstd=wlog=20", "-1 --zstd=wlog=12", "-1 --long=27"} {
 		source := rand.NewChaCha8([32]byte{byte(seed)})
 		random, repeated := rand.New(source), make([]byte, 50_000)
@@ -66,6 +67,7 @@ func TestLeavingOutZerosDoesNotChangeTheContent(t *testing.T) {
 }
 
 func TestMostZerosOfAReleaseAreNotDecoded(t *testing.T) {
+	t.Parallel()
 	raw := append(make([]byte, 64<<20), "end"...)
 	got, chunks, err := unpack(t, zstdProgram(t, raw, "-1 -T2"))
 	if limit := len(raw) / chunkSize / 10; err != nil || !bytes.Equal(got, raw) || chunks > limit {

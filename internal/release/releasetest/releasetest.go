@@ -11,7 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"golang.org/x/crypto/openpgp" //nolint:staticcheck // signing with gpg would leave an agent running
+	"golang.org/x/crypto/openpgp"        //nolint:staticcheck // signing with gpg would leave an agent running
+	"golang.org/x/crypto/openpgp/packet" //nolint:staticcheck
 )
 
 // Key signs channels.
@@ -29,7 +30,7 @@ func NewKey(t testing.TB) *Key {
 	if _, err := exec.LookPath("gpgv"); err != nil {
 		t.Skip("needs gpgv")
 	}
-	entity, err := openpgp.NewEntity("Owner", "", "owner@example.com", nil)
+	entity, err := openpgp.NewEntity("Owner", "", "owner@example.com", &packet.Config{RSABits: 1024}) // a longer key takes ten times as long
 	k := &Key{Keyring: filepath.Join(t.TempDir(), "keyring.gpg"), t: t, entity: entity}
 	k.check(err)
 	var public bytes.Buffer
