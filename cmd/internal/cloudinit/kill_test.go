@@ -46,6 +46,7 @@ write_files:
 // The test simulates power cuts: it kills the program and its child processes after
 // different times. The next run must give the same result as a run without a kill.
 func TestARunAfterAKilledOneCompletesTheMachine(t *testing.T) {
+	t.Parallel()
 	first, next := firstConfig, nextConfig
 	if _, err := exec.LookPath("useradd"); err == nil && os.Geteuid() == 0 {
 		first, next = first+firstUsers, next+nextUsers
@@ -105,6 +106,7 @@ func TestARunAfterAKilledOneCompletesTheMachine(t *testing.T) {
 // A run can be killed between the creation of a directory and the change of its owner. sshd reads
 // no key from a directory that the user cannot enter.
 func TestAKeyDirectoryOfAKilledRunGetsItsOwner(t *testing.T) {
+	t.Parallel()
 	if _, err := exec.LookPath("useradd"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and useradd")
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"net/http"
@@ -24,12 +25,14 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "6") // the tests mostly wait; the command line overrides this
 	testscript.Main(m, map[string]func(){"coreos-cloudinit": Main})
 }
 
 // The scripts run the program on directories, images and local servers. They do not change
 // the machine.
 func TestTheProgramDoesWhatItsFlagsSay(t *testing.T) {
+	t.Parallel()
 	servers := http.NewServeMux()
 	servers.HandleFunc("GET /discovery/new", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "http://%s/discovery/token%s\n", r.Host, r.FormValue("size"))
@@ -98,46 +101,50 @@ func TestTheProgramDoesWhatItsFlagsSay(t *testing.T) {
 // A metadata service that accepts connections but never answers must not block the boot.
 // Users must still be able to log in.
 func TestOneTimeLimitHoldsForAllDocuments(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ hangs, hostname string }{
 		{"user-data", "from-meta-data"},
 		{"meta-data/", "from-user-data"},
 		{"meta-data/local-ipv4", "from-user-data"},
 	} {
-		service := http.NewServeMux()
-		service.HandleFunc("GET /2009-04-04/{what...}", func(w http.ResponseWriter, r *http.Request) {
-			switch what := r.PathValue("what"); {
-			case strings.HasPrefix(what, c.hangs):
-				<-r.Context().Done()
-			case what == "user-data":
-				fmt.Fprint(w, "#cloud-config\nhostname: from-user-data\nwrite_files: [{path: /etc/ip, content: $private_ipv4}]\n")
-			case what == "meta-data/public-keys":
-				fmt.Fprint(w, "0=ann")
-			case what == "meta-data/public-keys/0/openssh-key":
-				fmt.Fprint(w, "ssh-ed25519 AAAA ann")
-			case what == "meta-data/hostname":
-				fmt.Fprint(w, "from-meta-data")
-			case what != "":
-				http.NotFound(w, r)
+		t.Run(c.hangs, func(t *testing.T) {
+			t.Parallel()
+			service := http.NewServeMux()
+			service.HandleFunc("GET /2009-04-04/{what...}", func(w http.ResponseWriter, r *http.Request) {
+				switch what := r.PathValue("what"); {
+				case strings.HasPrefix(what, c.hangs):
+					<-r.Context().Done()
+				case what == "user-data":
+					fmt.Fprint(w, "#cloud-config\nhostname: from-user-data\nwrite_files: [{path: /etc/ip, content: $private_ipv4}]\n")
+				case what == "meta-data/public-keys":
+					fmt.Fprint(w, "0=ann")
+				case what == "meta-data/public-keys/0/openssh-key":
+					fmt.Fprint(w, "ssh-ed25519 AAAA ann")
+				case what == "meta-data/hostname":
+					fmt.Fprint(w, "from-meta-data")
+				case what != "":
+					http.NotFound(w, r)
+				}
+			})
+			server := httptest.NewServer(service)
+			t.Cleanup(server.Close)
+
+			root := t.TempDir()
+			began := time.Now()
+			out, err := exec.Command("coreos-cloudinit", "-timeout", "4s", "-root", root, "-from-ec2-metadata", server.URL+"/").CombinedOutput()
+			if took := time.Since(began); err == nil || took > 9*time.Second {
+				t.Errorf("%s hangs: the program ends after %v with %v, want an error after 4s at most\n%s", c.hangs, took, err, out)
+			}
+			if name, err := os.ReadFile(filepath.Join(root, "etc/hostname")); string(name) != c.hostname+"\n" {
+				t.Errorf("%s hangs: the host name is %q (%v), want %s\n%s", c.hangs, name, err, c.hostname, out)
+			}
+			if want := c.hangs != "meta-data/"; strings.Contains(string(out), "Authorizing 1 SSH keys") != want {
+				t.Errorf("%s hangs: want the key of the meta-data: %v\n%s", c.hangs, want, out)
+			}
+			if _, err := os.Stat(filepath.Join(root, "etc/ip")); err == nil {
+				t.Errorf("%s hangs: a file is written that lacks its address", c.hangs)
 			}
 		})
-		server := httptest.NewServer(service)
-		t.Cleanup(server.Close)
-
-		root := t.TempDir()
-		began := time.Now()
-		out, err := exec.Command("coreos-cloudinit", "-timeout", "4s", "-root", root, "-from-ec2-metadata", server.URL+"/").CombinedOutput()
-		if took := time.Since(began); err == nil || took > 9*time.Second {
-			t.Errorf("%s hangs: the program ends after %v with %v, want an error after 4s at most\n%s", c.hangs, took, err, out)
-		}
-		if name, err := os.ReadFile(filepath.Join(root, "etc/hostname")); string(name) != c.hostname+"\n" {
-			t.Errorf("%s hangs: the host name is %q (%v), want %s\n%s", c.hangs, name, err, c.hostname, out)
-		}
-		if want := c.hangs != "meta-data/"; strings.Contains(string(out), "Authorizing 1 SSH keys") != want {
-			t.Errorf("%s hangs: want the key of the meta-data: %v\n%s", c.hangs, want, out)
-		}
-		if _, err := os.Stat(filepath.Join(root, "etc/ip")); err == nil {
-			t.Errorf("%s hangs: a file is written that lacks its address", c.hangs)
-		}
 	}
 }
 

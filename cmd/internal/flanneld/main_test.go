@@ -11,6 +11,11 @@ import (
 
 var speed = flag.Bool("speed", false, "also run testdata/speed.sh, which needs an idle machine")
 
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "5") // the tests mostly wait; the command line overrides this
+	m.Run()
+}
+
 // TestScripts runs each script of testdata in network, mount and process namespaces of its own. The
 // file testdata/lab has their commands.
 //
@@ -25,7 +30,7 @@ func TestScripts(t *testing.T) {
 		}
 	}
 	bin := t.TempDir()
-	if out, err := exec.Command("go", "build", "-o", bin, "../../flanneld", "../../etcd", "../../etcdctl", "../../../examples/overlay").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", bin, "../../flanneld", "../../etcd", "../../etcdctl", "../../../examples/overlay").CombinedOutput(); err != nil {
 		t.Fatalf("%s%v", out, err)
 	}
 	scripts, _ := filepath.Glob("testdata/*.sh")

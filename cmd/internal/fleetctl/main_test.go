@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"flag"
 	"fmt"
 	"iter"
 	"net"
@@ -19,7 +20,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/strakeproject/strake/kv/httpapi"
-	"github.com/strakeproject/strake/kv/tree"
+	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
@@ -30,6 +31,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "12") // the tests mostly wait; the command line overrides this
 	testscript.Main(m, map[string]func(){"fleetctl": Main})
 }
 
@@ -80,7 +82,7 @@ func TestScripts(t *testing.T) {
 type cluster struct {
 	socket  string
 	etcd    string // URL of the store
-	store   *tree.Local
+	store   *memory.Store
 	reg     *registry.Registry
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -96,10 +98,7 @@ type machine struct {
 }
 
 func newCluster(socket string) (*cluster, error) {
-	store, err := tree.NewLocal()
-	if err != nil {
-		return nil, err
-	}
+	store := memory.New()
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &cluster{
 		socket:   socket,

@@ -22,6 +22,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/cmd/internal/etcd"
 	"github.com/strakeproject/strake/cmd/internal/proctest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -34,7 +35,9 @@ import (
 
 var large = flag.Bool("large", false, "run TestManyMachines with 1,000 machines, and measure the idle cluster")
 
-func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"engine": runEngine}) }
+func TestMain(m *testing.M) {
+	testscript.Main(m, map[string]func(){"engine": runEngine, "etcd": etcd.Main})
+}
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -65,12 +68,9 @@ func TestManyMachines(t *testing.T) {
 		machines = 1000
 	}
 	units, ctx, dir, urls := 10*machines, t.Context(), t.TempDir(), proctest.FreeURLs(t, 3)
-	if out, err := exec.Command("go", "build", "-o", dir, "../../etcd").CombinedOutput(); err != nil {
-		t.Fatalf("%s%v", out, err)
-	}
-	etcd := exec.Command(filepath.Join(dir, "etcd"), "--data-dir="+filepath.Join(dir, "data"),
+	server := proctest.Self("etcd", "--data-dir="+filepath.Join(dir, "data"),
 		"--listen-client-urls="+urls[0], "--advertise-client-urls="+urls[0], "--listen-peer-urls="+urls[1])
-	proctest.Start(t, etcd, nil)
+	proctest.Start(t, server, nil)
 
 	var started atomic.Int64
 	var running sync.WaitGroup
@@ -122,10 +122,10 @@ func TestManyMachines(t *testing.T) {
 	if *large {
 		const idle = 2 * time.Minute
 		time.Sleep(3 * time.Minute) // until no watch searches the history of the start any more
-		e, s := cpuTime(leader), cpuTime(etcd)
+		e, s := cpuTime(leader), cpuTime(server)
 		time.Sleep(idle)
 		t.Logf("idle engine: %.1f %% of a core", 100*float64(cpuTime(leader)-e)/float64(idle))
-		t.Logf("idle store: %.1f %% of a core", 100*float64(cpuTime(etcd)-s)/float64(idle))
+		t.Logf("idle store: %.1f %% of a core", 100*float64(cpuTime(server)-s)/float64(idle))
 	}
 	if got := started.Load(); got != int64(units) {
 		t.Errorf("got %d starts, want one for each of %d units", got, units)
