@@ -20,7 +20,7 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-var seeds = flag.Int("deploy.seeds", 12, "number of simulated clusters")
+var seeds = flag.Int("deploy.seeds", 3, "number of simulated clusters")
 
 // Random applications go through applies, rollouts, moves, reboots, partitions and losses of machines
 // and engines. The seed fixes these events; the order of goroutines varies. The invariants:

@@ -27,8 +27,9 @@ import (
 // fails the test if an earlier row is missing.
 type disks struct {
 	*world
-	dir  string
-	rows map[string]int // by volume; guarded by world.mu
+	dir     string
+	rows    map[string]int               // by volume; guarded by world.mu
+	volumes map[*unit.File][]unit.Volume // saves parsing at each write; guarded by world.mu
 }
 
 type disk struct {
@@ -69,7 +70,7 @@ func simulateDisks(t *testing.T, test func(d *disks)) {
 		dir = t.TempDir()
 	}
 	simulate(t, func(w *world) {
-		d := &disks{world: w, dir: dir, rows: map[string]int{}}
+		d := &disks{world: w, dir: dir, rows: map[string]int{}, volumes: map[*unit.File][]unit.Volume{}}
 		w.configure = func(cfg *agent.Config) {
 			cfg.Machine.Endpoint, cfg.Copier = "https://"+cfg.Machine.ID, d.copier(cfg.Registry, cfg.Machine.ID)
 		}
@@ -117,10 +118,13 @@ func (d *disks) write() {
 	defer d.mu.Unlock()
 	for id, m := range d.machines {
 		for _, u := range m.units {
-			for _, v := range unit.ProfileOf(u.Name, u.file).Volumes {
-				if u.IsDown() || d.Failed() {
-					continue
-				}
+			if u.IsDown() || d.Failed() {
+				continue
+			}
+			if d.volumes[u.file] == nil {
+				d.volumes[u.file] = unit.ProfileOf(u.Name, u.file).Volumes
+			}
+			for _, v := range d.volumes[u.file] {
 				path := filepath.Join(d.dir, id, v.Name, "table")
 				rows, _ := os.ReadFile(path)
 				err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, append(rows, 'x'), 0o600))
@@ -182,6 +186,7 @@ func TestAVolumeMoveLosesNoRowWhereverItIsInterrupted(t *testing.T) {
 			for name, fault := range faults {
 				for _, id := range []string{"m1", "m2", "m3"} { // one of them has the engine
 					t.Run(fmt.Sprint(phase, "+", delay, "/", name, "/", id), func(t *testing.T) {
+						t.Parallel()
 						simulateDisks(t, func(d *disks) {
 							d.begin(phase)
 							time.Sleep(delay)
