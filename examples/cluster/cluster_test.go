@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"unicode/utf8"
 
@@ -18,17 +20,25 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// testNet returns a loopback network that depends on the process ID, so that
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "4") // the tests mostly wait; the command line overrides this
+	m.Run()
+}
+
+var netsUsed atomic.Int32
+
+// testNet returns a new loopback network. It depends on the process ID, so that
 // tests in other processes rarely use the same addresses.
 func testNet() string {
-	pid := os.Getpid()
-	return fmt.Sprintf("127.%d.%d", 100+pid>>8%100, pid%256)
+	n := os.Getpid()*8 + int(netsUsed.Add(1))
+	return fmt.Sprintf("127.%d.%d", 100+n>>8%100, n%256)
 }
 
 func TestDemoSucceedsTwiceInTheSameDirectory(t *testing.T) {
-	dir := t.TempDir()
+	t.Parallel()
+	dir, network := t.TempDir(), testNet()
 	for _, start := range []string{"first", "second"} {
-		out := runDemo(t, dir)
+		out := runDemo(t, dir, network)
 		if !strings.Contains(out, "All steps succeeded.") {
 			t.Errorf("%s start: the output does not report success:\n%s", start, out)
 		}
@@ -40,9 +50,9 @@ func TestDemoSucceedsTwiceInTheSameDirectory(t *testing.T) {
 	}
 }
 
-func runDemo(t *testing.T, dir string) string {
+func runDemo(t *testing.T, dir, network string) string {
 	t.Helper()
-	conf, err := loadConfig("", testNet())
+	conf, err := loadConfig("", network)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,18 +113,21 @@ func TestInterruptedDemoFails(t *testing.T) {
 }
 
 func TestSecondClusterFailsWithAHint(t *testing.T) {
-	l, err := net.Listen("tcp", testNet()+".11:2380")
+	t.Parallel()
+	network := testNet()
+	l, err := net.Listen("tcp", network+".11:2380")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	err = run(t.Context(), flags{Exit: true, Net: testNet(), Dir: t.TempDir()})
+	err = run(t.Context(), flags{Exit: true, Net: network, Dir: t.TempDir()})
 	if err == nil || !strings.Contains(err.Error(), "is another cluster running? try --net 127.1.0") {
 		t.Errorf("got %v, want an error with the hint", err)
 	}
 }
 
 func TestErrorOfAFailedUnitHasItsJournal(t *testing.T) {
+	t.Parallel()
 	conf, err := loadConfig("", testNet())
 	if err != nil {
 		t.Fatal(err)

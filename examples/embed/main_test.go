@@ -24,7 +24,7 @@ func TestACopyInAnotherModuleRunsWithoutRoot(t *testing.T) {
 	for name, content := range map[string][]byte{"go.mod": []byte(module), "go.sum": must(os.ReadFile("../../go.sum")), "main.go": must(os.ReadFile("main.go"))} {
 		check(os.WriteFile(filepath.Join(dir, name), content, 0o644))
 	}
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-C", dir).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-C", dir, "-ldflags=-s").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	program := exec.CommandContext(t.Context(), filepath.Join(dir, "shop"))

@@ -5,6 +5,7 @@ package balance_test
 import (
 	"bufio"
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -28,6 +29,11 @@ import (
 
 // patience limits each wait. Only a failing test waits this long.
 const patience = time.Minute
+
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "6") // the tests mostly wait; the command line overrides this
+	m.Run()
+}
 
 // family has the addresses and the words of nft that differ between IPv4 and IPv6.
 type family struct {

@@ -48,7 +48,7 @@ func TestMain(m *testing.M) {
 		log.Fatal(keeper.Run(context.Background()))
 	}
 	// The tests mostly wait, so more of them than processors can run at once.
-	if err := flag.Set("test.parallel", "10"); err != nil {
+	if err := flag.Set("test.parallel", "16"); err != nil {
 		log.Fatal(err)
 	}
 	m.Run()

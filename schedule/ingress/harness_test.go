@@ -38,7 +38,7 @@ const patience = 2 * time.Minute
 var loopback = netip.MustParseAddr("127.0.0.1")
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "4") // the tests mostly wait; the command line overrides this
+	_ = flag.Set("test.parallel", "12") // the tests mostly wait; the command line overrides this
 	m.Run()
 }
 

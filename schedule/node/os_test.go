@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/netip"
+	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -63,15 +64,20 @@ func (im *image) Disarm(context.Context) error {
 
 func (im *image) Bless(context.Context) error { return im.locked(func() { im.disk.Trial = false }) }
 
+// systemBus guards the variable with the address of the system bus.
+var systemBus sync.Mutex
+
 // startBus gives the test a system bus of its own.
 func startBus(t *testing.T) *updateengine.Conn {
+	systemBus.Lock()
+	t.Cleanup(systemBus.Unlock)
 	daemon := exec.Command("dbus-daemon", "--session", "--nofork", "--print-address")
 	out := must(daemon.StdoutPipe())
 	if err := daemon.Start(); err != nil {
 		t.Skip("needs dbus-daemon")
 	}
 	t.Cleanup(func() { _, _ = daemon.Process.Signal(syscall.SIGTERM), daemon.Wait() })
-	t.Setenv("DBUS_SYSTEM_BUS_ADDRESS", strings.TrimSpace(must(bufio.NewReader(out).ReadString('\n'))))
+	check(os.Setenv("DBUS_SYSTEM_BUS_ADDRESS", strings.TrimSpace(must(bufio.NewReader(out).ReadString('\n')))))
 	return must(updateengine.Dial(t.Context()))
 }
 
@@ -91,6 +97,7 @@ func serveUpdates(t *testing.T, cfg node.Config, im *image, conn *updateengine.C
 }
 
 func TestTheUpdateServiceOfAMachineAloneAnswersLikeUpdateEngine(t *testing.T) {
+	t.Parallel()
 	ctx, conn, im := limited(t), startBus(t), &image{disk: rollout.Versions{Running: "1"}}
 	wantError(t, conn.Check(ctx), "does not run")
 	serveUpdates(t, node.Config{Dir: t.TempDir() + "/none"}, im, conn)
@@ -120,6 +127,7 @@ func TestTheUpdateServiceOfAMachineAloneAnswersLikeUpdateEngine(t *testing.T) {
 }
 
 func TestUpdatesShowInTheStatusAndOnThePage(t *testing.T) {
+	t.Parallel()
 	ctx, conn, cfg, im := limited(t), startBus(t), config(t, "a"), &image{disk: rollout.Versions{Running: "1"}}
 	cfg.PageReaders = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	a := start(t, cfg, nil)
@@ -159,6 +167,7 @@ func TestUpdatesShowInTheStatusAndOnThePage(t *testing.T) {
 }
 
 func TestAMachineThatHasUpdatedBeforeItJoinedCanRollBack(t *testing.T) {
+	t.Parallel()
 	ctx, conn, cfg, im := limited(t), startBus(t), config(t, "a"), &image{disk: rollout.Versions{Running: "1"}}
 	cfg.Dir += "/node"
 	cfg.PageReaders = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
