@@ -365,6 +365,8 @@ func (m *Machine) Run(ctx context.Context, stdin, program string, args ...string
 	cmd := exec.CommandContext(ctx, "nsenter", argv...)
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8"}
 	cmd.Env = append(cmd.Env, m.cfg.Env...)
+	// Linux shares the processors by session. The caller needs its share to forward the packets of netlab.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Stdin = strings.NewReader(stdin)
 	var out, errors bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errors

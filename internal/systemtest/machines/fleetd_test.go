@@ -349,11 +349,21 @@ func runLimited(t *testing.T, m *machinelab.Machine, shell, command string) (str
 	return m.Run(t.Context(), "", "timeout", "--signal=KILL", fmt.Sprint(enough.Seconds()), shell, "-c", command)
 }
 
+// pause waits between two attempts of a command. The pauses grow, because each attempt starts several
+// processes. They stay short with the flag -measure, which needs exact times.
+func pause(start time.Time) {
+	d := 100 * time.Millisecond
+	if *measure == 0 {
+		d = min(d+time.Since(start)/4, time.Second)
+	}
+	time.Sleep(d)
+}
+
 // awaitOutput runs a shell command again and again until it prints the expected output.
 func awaitOutput(t *testing.T, m *machinelab.Machine, command, want string) {
 	t.Helper()
 	got := ""
-	for deadline := time.Now().Add(enough); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+	for start := time.Now(); time.Since(start) < enough; pause(start) {
 		out, err := runLimited(t, m, "sh", command+"; true") // fails while the machine reboots
 		if got = strings.TrimSpace(out); err == nil && got == want {
 			return
@@ -380,12 +390,12 @@ func transcript(t *testing.T, m *machinelab.Machine, text string) {
 		var out string
 		var err error
 		var missing []string
-		for deadline := time.Now().Add(enough); ; time.Sleep(100 * time.Millisecond) {
+		for start := time.Now(); ; pause(start) {
 			out, err = runLimited(t, m, "bash", "exec 2>&1; cd /root; "+command)
 			missing = slices.DeleteFunc(slices.Clone(lines[1:]), func(pattern string) bool {
 				return strings.HasPrefix(pattern, "#") || regexp.MustCompile("(?m)"+pattern).MatchString(out)
 			})
-			if !repeat || err == nil && len(missing) == 0 || time.Now().After(deadline) {
+			if !repeat || err == nil && len(missing) == 0 || time.Since(start) > enough {
 				break
 			}
 		}

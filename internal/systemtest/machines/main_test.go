@@ -13,7 +13,9 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"maps"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -46,12 +48,31 @@ func boot(t *testing.T, c machinelab.Config) *machinelab.Machine {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), enough)
 	defer cancel()
-	m, err := machinelab.Boot(ctx, c)
+	m, err := machinelab.Boot(ctx, lean(c))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(m.Close)
 	return m
+}
+
+// lean saves processor time, which limits how many machines can run at once:
+//
+//   - Programs in Go use one thread for their goroutines. Idle threads would spin and wake each other.
+//   - An empty file masks each generator and service that has no work here. Generators run at each reload.
+func lean(c machinelab.Config) machinelab.Config {
+	files := map[string]machinelab.File{
+		"/etc/systemd/system.conf.d/lean.conf":                       {Content: "[Manager]\nDefaultEnvironment=GOMAXPROCS=1\n"},
+		"/etc/systemd/system/ldconfig.service":                       {},
+		"/etc/systemd/system/systemd-journal-catalog-update.service": {},
+		"/etc/systemd/system-generators/postgresql-generator":        {},
+	}
+	for name := range strings.FieldsSeq("cryptsetup debug getty gpt-auto hibernate-resume integritysetup rc-local run ssh system-update sysv tpm2 veritysetup") {
+		files["/etc/systemd/system-generators/systemd-"+name+"-generator"] = machinelab.File{}
+	}
+	maps.Copy(files, c.Files)
+	c.Files, c.Env = files, append([]string{"GOMAXPROCS=1"}, c.Env...)
+	return c
 }
 
 // run runs a shell command in a machine. The test fails if the command fails.

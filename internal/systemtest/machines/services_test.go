@@ -56,50 +56,49 @@ func (r *rack) reboot(m *machinelab.Machine, command string) {
 	awaitOutput(r.T, m, "test ! -e /run/old && strake status >/tmp/status && grep -c '^m.  .*  up  ' /tmp/status", "3")
 }
 
-func TestPlannedWorkLosesNoRequest(t *testing.T) {
-	t.Parallel()
-	for _, instances := range []int{1, 3} {
-		t.Run(fmt.Sprint(instances), func(t *testing.T) {
-			r, l := openShop(t, instances, patient+"reboot: {windows: ''}\n")
-			m := r.machines[0]
-			for _, step := range [][2]string{
-				{"rollout", "sed -i '/^Image/a Environment=V=2' shop/web@.container && fleetctl apply shop"},
-				{"bad rollout", `cp -r shop bad && sed -i '/^Image/a Exec=sh -c "httpd -h /www; /bin/busybox sleep 2"' bad/web@.container && ! fleetctl apply bad`},
-				{"scaling", fmt.Sprint("fleetctl scale web=2 && fleetctl scale web=", instances)},
-				{"upgrade", "(cat strake; echo 2) >strake2 && chmod +x strake2 && ./strake2 upgrade"},
-			} {
-				run(t, m, "cd /root && "+step[1])
-				r.awaitGreen(m)
-				l.wantNoLoss(step[0])
-			}
-			run(t, m, "cd /root && sed -i s/V=2/V=3/ shop/web@.container && fleetctl start --replace --no-block shop/web@1.container")
-			for _, m := range r.machines { // one of them has the engine
-				run(t, m, "sleep 2 && systemctl kill --kill-whom=main -s KILL strake && sleep 3")
-			}
-			transcript(t, m, "\n$ eventually fleetctl rollout status && strake status\n^web@1.container.*complete")
-			if got := r.each(func(_ int, m *machinelab.Machine) float64 { return number(t, run(t, m, "podman ps -q | wc -l")) }); got[0]+got[1]+got[2] != float64(instances) {
-				t.Errorf("got %v containers, want %d in all", got, instances)
-			}
-			l.wantNoLoss("kill -9 of each daemon in a rollout")
-			r.wantCopies("upgrade and kill -9", 1)
+// These are no subtests, because parallel subtests start only after all other tests, and these take longest.
+func TestPlannedWorkLosesNoRequestToOneInstance(t *testing.T)    { plannedWork(t, 1) }
+func TestPlannedWorkLosesNoRequestToThreeInstances(t *testing.T) { plannedWork(t, 3) }
 
-			holder := r.holder()
-			run(t, m, fmt.Sprint("fleetctl drain m", holder+1, " || test ", instances, " = 3")) // a third instance has no room
-			if r.holder() == holder {
-				t.Errorf("m%d keeps the address after its drain", holder+1)
-			}
-			run(t, m, fmt.Sprint("fleetctl uncordon m", holder+1))
-			l.wantNoLoss("drain of the holder")
-
-			r.reboot(r.machines[r.indexOf("web@1.container")], "touch /run/reboot-required")
-			l.wantNoLoss("coordinated reboot")
-			if instances > 1 {
-				r.reboot(r.machines[r.holder()], "systemctl --no-block reboot")
-				l.wantNoLoss("plain reboot of the holder")
-			}
-			r.lives()
-		})
+func plannedWork(t *testing.T, instances int) {
+	r, l := openShop(t, instances, patient+"reboot: {windows: ''}\n")
+	m := r.machines[0]
+	for _, step := range [][2]string{
+		{"rollout", "sed -i '/^Image/a Environment=V=2' shop/web@.container && fleetctl apply shop"},
+		{"bad rollout", `cp -r shop bad && sed -i '/^Image/a Exec=sh -c "httpd -h /www; /bin/busybox sleep 2"' bad/web@.container && ! fleetctl apply bad`},
+		{"scaling", fmt.Sprint("fleetctl scale web=2 && fleetctl scale web=", instances)},
+		{"upgrade", "(cat strake; echo 2) >strake2 && chmod +x strake2 && ./strake2 upgrade"},
+	} {
+		run(t, m, "cd /root && "+step[1])
+		r.awaitGreen(m)
+		l.wantNoLoss(step[0])
 	}
+	run(t, m, "cd /root && sed -i s/V=2/V=3/ shop/web@.container && fleetctl start --replace --no-block shop/web@1.container")
+	for _, m := range r.machines { // one of them has the engine
+		run(t, m, "sleep 2 && systemctl kill --kill-whom=main -s KILL strake && sleep 3")
+	}
+	transcript(t, m, "\n$ eventually fleetctl rollout status && strake status\n^web@1.container.*complete")
+	if got := r.each(func(_ int, m *machinelab.Machine) float64 { return number(t, run(t, m, "podman ps -q | wc -l")) }); got[0]+got[1]+got[2] != float64(instances) {
+		t.Errorf("got %v containers, want %d in all", got, instances)
+	}
+	l.wantNoLoss("kill -9 of each daemon in a rollout")
+	r.wantCopies("upgrade and kill -9", 1)
+
+	holder := r.holder()
+	run(t, m, fmt.Sprint("fleetctl drain m", holder+1, " || test ", instances, " = 3")) // a third instance has no room
+	if r.holder() == holder {
+		t.Errorf("m%d keeps the address after its drain", holder+1)
+	}
+	run(t, m, fmt.Sprint("fleetctl uncordon m", holder+1))
+	l.wantNoLoss("drain of the holder")
+
+	r.reboot(r.machines[r.indexOf("web@1.container")], "touch /run/reboot-required")
+	l.wantNoLoss("coordinated reboot")
+	if instances > 1 {
+		r.reboot(r.machines[r.holder()], "systemctl --no-block reboot")
+		l.wantNoLoss("plain reboot of the holder")
+	}
+	r.lives()
 }
 
 // gatherOnLeader drains the other machines for a moment, so that the leader of the store has the address

@@ -34,11 +34,15 @@ func openCluster(t *testing.T, tls bool) *machinelab.Cluster {
 
 // The times in docs/measurements.md are from this command:
 //
-//	STRAKE_LAB=on go test ./internal/systemtest/machines -v -run LifeOfACluster -parallel 1
-func TestTheLifeOfACluster(t *testing.T) {
+//	STRAKE_LAB=on go test ./internal/systemtest/machines -v -run LifeOfAPlainCluster -measure 1m
+func TestTheLifeOfAPlainCluster(t *testing.T) {
 	t.Parallel()
-	t.Run("plain", func(t *testing.T) { t.Parallel(); lifeOfACluster(t, openCluster(t, false), "http") })
-	t.Run("TLS", func(t *testing.T) { t.Parallel(); lifeOfACluster(t, openCluster(t, true), "https") })
+	lifeOfACluster(t, openCluster(t, false), "http")
+}
+
+func TestTheLifeOfAClusterWithTLS(t *testing.T) {
+	t.Parallel()
+	lifeOfACluster(t, openCluster(t, true), "https")
 }
 
 func lifeOfACluster(t *testing.T, c *machinelab.Cluster, scheme string) {

@@ -124,7 +124,7 @@ const (
 
 // The times in docs/measurements.md are from this command:
 //
-//	STRAKE_LAB=on go test ./internal/systemtest/machines -v -run StrakeFormsACluster
+//	STRAKE_LAB=on go test ./internal/systemtest/machines -v -run StrakeFormsACluster -measure 1m
 func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
 	s := bootSite(t, 3, "")
 	start := time.Now()

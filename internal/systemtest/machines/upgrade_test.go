@@ -29,7 +29,7 @@ var buildLastRelease = sync.OnceValues(func() ([]byte, error) {
 	defer os.RemoveAll(dir)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && CGO_ENABLED=0 go build -C "$1" -trimpath -o program ./cmd/strake`
+	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && go build -C "$1" -ldflags=-s -o program ./cmd/strake`
 	if out, err := exec.CommandContext(ctx, "sh", "-c", script, lastRelease, dir).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build %s: %w\n%s", lastRelease, err, out)
 	}
