@@ -1,0 +1,28 @@
+# Shortens the output of go test -v to the result of each package, and the output of the tests that have
+# not passed. Appends the time of each package and test to the file named by the variable times.
+
+function flush(    test) {
+	for (test in output) printf "%s", output[test]
+}
+
+/^=== (RUN|PAUSE|CONT|NAME)/ { name = $3; next }
+/^ *--- (PASS|FAIL|SKIP): / { name = $3; seconds[name] = substr($4, 2) + 0 }
+/^ *--- (PASS|SKIP): / { delete output[name]; name = ""; next }
+/^\? +\t/ { next }
+/^(ok +|FAIL)\t/ {
+	if ($1 == "FAIL") flush()
+	print
+	fflush()
+	pkg = $2
+	sub(/^github.com\/strakeproject\/strake\//, "", pkg)
+	printf("package %7.1f s  %s%s\n", $3 + 0, pkg, label) >>times
+	for (name in seconds) printf("test %7.1f s  %s %s%s\n", seconds[name], pkg, name, label) >>times
+	close(times)
+	split("", output)
+	split("", seconds)
+	name = ""
+	next
+}
+/^(# |go: |[^ ]+\.go:[0-9]+:[0-9]+: )/ { print; next } # from the compiler, at any time
+{ output[name] = output[name] $0 "\n" }
+END { flush() }
