@@ -427,11 +427,7 @@ func (d *demo) explain(name string) string {
 	if err != nil {
 		return err.Error()
 	}
-	text := e.String()
-	for _, m := range d.machines {
-		text = strings.ReplaceAll(text, m.id, m.name)
-	}
-	return text
+	return e.Describe(d.hostname)
 }
 
 // rebootAll requests a reboot of all machines at once. The reboot semaphore
