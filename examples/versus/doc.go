@@ -38,6 +38,4 @@
 // This writes millions of keys to disk, then opens, lists, copies and deletes them. It adds a
 // member to a cluster with many keys during writes, and sends one event to many watchers. Each
 // part is a separate process and prints its memory.
-//
-// docs/measurements.md contains the results.
 package main

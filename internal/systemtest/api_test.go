@@ -24,7 +24,7 @@ const (
 	// firstRecord has the Go names of the only release that a later one broke.
 	firstRecord = "7bcf6c0.txt"
 	// namesPage lists these breaks.
-	namesPage = "../../docs/upgrade.md"
+	namesPage = "../../docs/compatibility.md"
 )
 
 // releases has the SHA-256 of each release's record. Never change or remove an entry.
