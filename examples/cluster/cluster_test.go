@@ -42,6 +42,9 @@ func TestDemoSucceedsTwiceInTheSameDirectory(t *testing.T) {
 		if !strings.Contains(out, "All steps succeeded.") {
 			t.Errorf("%s start: the output does not report success:\n%s", start, out)
 		}
+		if want := "a conflict: the unit may not run beside web@"; !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+			t.Errorf("%s start: the output does not explain the unplaced unit with %q:\n%s", start, want, out)
+		}
 		for line := range strings.Lines(out) {
 			if n := utf8.RuneCountInString(strings.TrimRight(line, "\n")); n > 80 {
 				t.Errorf("%s start: line of %d columns: %s", start, n, line)
