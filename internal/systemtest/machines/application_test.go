@@ -183,13 +183,16 @@ $ systemctl stop kick && sleep 5 && ! strake status && fleetctl start kick once 
 	awaitOutput(t, m, "(systemctl show -P SoftRebootsCount; systemctl is-active kick late main; cat /var/tmp/once) | xargs", "1 active active active run")
 }
 
+// makeDebianImage is a command that makes the image localhost/debian. Its containers mount /usr.
+const makeDebianImage = `mkdir -p /tmp/debian/etc /tmp/debian/usr && cd /tmp/debian && cp -P /bin /lib* /sbin . &&
+	echo postgres:x:70:70::/:/bin/sh >etc/passwd && tar -c . | podman import --quiet - localhost/debian`
+
 func TestAGuestBookWithPostgreSQLKeepsItsRows(t *testing.T) {
 	s := bootSite(t, 3, "reboot: {enabled: false}\n")
 	s.form()
 	m := s.unpack("guestbook.txtar")
 	for _, m := range s.machines {
-		run(t, m, `mkdir -p /tmp/debian/etc /tmp/debian/usr && cd /tmp/debian && cp -P /bin /lib* /sbin . &&
-			echo postgres:x:70:70::/:/bin/sh >etc/passwd && tar -c . | podman import --quiet - localhost/debian`)
+		run(t, m, makeDebianImage)
 	}
 	const sign = "curl -sf -m 5 book.strake.internal:8080/sign.sh?"
 	transcript(t, m, `
