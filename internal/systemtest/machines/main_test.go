@@ -56,14 +56,22 @@ func boot(t *testing.T, c machinelab.Config) *machinelab.Machine {
 	return m
 }
 
+// oneThread is the file with which lean limits the services of a machine. A test can replace it.
+const oneThread = "/etc/systemd/system.conf.d/lean.conf"
+
 // lean saves processor time, which limits how many machines can run at once:
 //
 //   - Programs in Go use one thread for their goroutines. Idle threads would spin and wake each other.
 //   - An empty file masks each generator and service that has no work here. Generators run at each reload.
+//
+// With the flag -measure, lean changes nothing.
 func lean(c machinelab.Config) machinelab.Config {
+	if *measure != 0 {
+		return c
+	}
 	files := map[string]machinelab.File{
-		"/etc/systemd/system.conf.d/lean.conf":                       {Content: "[Manager]\nDefaultEnvironment=GOMAXPROCS=1\n"},
-		"/etc/systemd/system/ldconfig.service":                       {},
+		oneThread:                              {Content: "[Manager]\nDefaultEnvironment=GOMAXPROCS=1\n"},
+		"/etc/systemd/system/ldconfig.service": {},
 		"/etc/systemd/system/systemd-journal-catalog-update.service": {},
 		"/etc/systemd/system-generators/postgresql-generator":        {},
 	}

@@ -126,7 +126,8 @@ const (
 //
 //	STRAKE_LAB=on go test ./internal/systemtest/machines -v -run StrakeFormsACluster -measure 1m
 func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
-	s := bootSite(t, 3, "")
+	t.Parallel()
+	s := newSite(t, 3, func(c *machinelab.Config) { c.Files[oneThread] = machinelab.File{} }) // threads need memory
 	start := time.Now()
 	joins := s.form()
 	run(t, s.machines[0], "cd /root && fleetctl start www@1")
