@@ -57,6 +57,7 @@ func bootRack(t *testing.T, n int, config string, adjust ...func(*machinelab.Con
 	r.bootAll(n, addHost, func(c *machinelab.Config) {
 		c.Files["/etc/strake.yaml"] = machinelab.File{Content: config}
 		c.Files["/etc/hosts"] = machinelab.File{Content: "127.0.0.1 localhost\n" + floatingAddr + " " + shopName + "\n"}
+		c.Files[oneThread] = machinelab.File{} // one slow goroutine must not delay the routing
 		c.Files["/etc/systemd/system/lab.target.d/logind.conf"] = machinelab.File{Content: "[Unit]\nWants=systemd-logind.service\n"}
 		for _, f := range adjust {
 			f(c)
