@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -59,12 +60,21 @@ type Changes struct {
 //  3. Under the lock, the file is added and the event applied.
 //  4. If readers can see a difference, the unit is added to changes.
 type Cache struct {
+	*replica
+	detach  func() bool   // from the context of Follow
+	changed chan struct{} // has a value while changes is not empty
+	changes changeSet     // guarded by mu
+}
+
+// replica is the content of a Cache. The caches of one Registry with Scope{States: true} share it, because
+// it is large and changes often. Each of them has its own changes.
+type replica struct {
 	reg     *Registry
 	scope   Scope
+	start   sync.Once // starts the goroutines
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	dirs    []*directory  // immutable
-	changed chan struct{} // has a value while changes is not empty
+	dirs    []*directory // immutable
 	// machineChanged wakes followOwnUnits after a change of a machine's keys.
 	machineChanged chan struct{}
 
@@ -78,10 +88,13 @@ type Cache struct {
 	// compares them with c.records to detect changes.
 	units    map[string]unitVersion
 	machines map[string]Machine
-	changes  struct {
-		units, machines, expired, states nameSet
-		rebalance, volumes, moves        bool
-	}
+	readers  []*Cache // the open ones
+}
+
+// changeSet collects the next Changes.
+type changeSet struct {
+	units, machines, expired, states nameSet
+	rebalance, volumes, moves        bool
 }
 
 // unitVersion holds everything about a unit that readers of a Cache can see.
@@ -109,6 +122,14 @@ type directory struct {
 
 type nameSet map[string]struct{}
 
+func keysOf[V any](m map[string]V) nameSet {
+	s := nameSet{}
+	for name := range m {
+		s.add(name)
+	}
+	return s
+}
+
 func (s nameSet) add(name string) { s[name] = struct{}{} }
 
 // take returns the names, sorted, and clears the set.
@@ -120,11 +141,44 @@ func (s nameSet) take() []string {
 
 // Follow returns a Cache of the part of the registry that scope selects. The Cache watches
 // the store until ctx ends or Close is called. The first call of TakeChanges reports all
-// content as changed. Follow fails if the first read fails; later errors are logged and
-// retried.
+// content as changed. The Cache has all writes that have ended before the call. Follow fails if
+// that first read fails; later errors are logged and retried.
 func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
+	c := r.openCache(scope)
+	next := make([]uint64, len(c.dirs))
+	for i, d := range c.dirs {
+		var err error
+		if next[i], err = c.loadDirectory(ctx, d); err != nil {
+			c.release()
+			return nil, err
+		}
+	}
+	c.start.Do(func() {
+		var ctx context.Context // other caches may outlast this one
+		ctx, c.cancel = context.WithCancel(context.Background())
+		for i, d := range c.dirs {
+			d.next = next[i]
+			follow := c.follow
+			if scope.Machine != "" && !scope.States && d.key == r.keys.units() {
+				follow = c.followOwnUnits
+			}
+			c.running.Go(func() { follow(ctx, d) })
+		}
+	})
+	c.detach = context.AfterFunc(ctx, c.release)
+	return c, nil
+}
+
+// openCache returns a cache with its directories, which gets the writes of the Registry.
+func (r *Registry) openCache(scope Scope) *Cache {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for shared := range r.caches {
+		if scope == (Scope{States: true}) && shared.scope == scope {
+			return shared.newReader()
+		}
+	}
 	c := newCache(r, scope)
-	ctx, c.cancel = context.WithCancel(ctx)
 	keys := []string{r.keys.units(), r.keys.machines(), r.keys.engine(), r.keys.key(volumesDir)}
 	if scope.Machine != "" {
 		keys = []string{r.keys.units(), r.keys.machine(scope.Machine)}
@@ -136,48 +190,55 @@ func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 	for _, key := range keys {
 		c.dirs = append(c.dirs, &directory{key: key})
 	}
-	r.mu.Lock()
-	r.caches[c] = struct{}{}
-	r.mu.Unlock()
-	for _, d := range c.dirs {
-		if err := c.loadDirectory(ctx, d); err != nil {
-			c.Close()
-			return nil, err
-		}
-	}
-	for _, d := range c.dirs {
-		follow := c.follow
-		if scope.Machine != "" && !scope.States && d.key == r.keys.units() {
-			follow = c.followOwnUnits
-		}
-		c.running.Go(func() { follow(ctx, d) })
-	}
-	return c, nil
+	r.caches[c.replica] = c
+	return c
 }
 
 // newCache returns an empty cache that does not watch the store.
 func newCache(r *Registry, scope Scope) *Cache {
-	c := &Cache{
+	return (&replica{
 		reg:            r,
 		scope:          scope,
-		changed:        make(chan struct{}, 1),
+		cancel:         func() {},
 		machineChanged: make(chan struct{}, 1),
 		records:        newRecords(),
 		files:          make(map[unit.Hash]*unit.File),
 		units:          make(map[string]unitVersion),
 		machines:       make(map[string]Machine),
-	}
-	c.changes.units, c.changes.machines, c.changes.expired, c.changes.states = nameSet{}, nameSet{}, nameSet{}, nameSet{}
+	}).newReader()
+}
+
+// newReader returns a cache for which the present content counts as changed.
+func (r *replica) newReader() *Cache {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := &Cache{replica: r, changed: make(chan struct{}, 1)}
+	c.changes = changeSet{units: keysOf(r.units), machines: keysOf(r.machines), expired: nameSet{}, states: keysOf(r.records.states)}
+	r.readers = append(r.readers, c)
 	return c
 }
 
 // Close stops watching the store. The content of the cache remains readable.
 func (c *Cache) Close() {
-	c.cancel()
-	c.running.Wait()
+	c.detach()
+	c.release()
+}
+
+// release ends the goroutines if no other cache shares them. It may run twice.
+func (c *Cache) release() {
 	c.reg.mu.Lock()
-	defer c.reg.mu.Unlock()
-	delete(c.reg.caches, c)
+	c.mu.Lock()
+	c.readers = slices.DeleteFunc(c.readers, func(other *Cache) bool { return other == c })
+	isLast := len(c.readers) == 0
+	if isLast {
+		delete(c.reg.caches, c.replica)
+	}
+	c.mu.Unlock()
+	c.reg.mu.Unlock()
+	if isLast {
+		c.cancel()
+		c.running.Wait()
+	}
 }
 
 // Changed returns a channel that has a value when there are changes for TakeChanges.
@@ -260,23 +321,31 @@ func (c *Cache) Rebalance() (RebalanceRequest, bool) {
 
 // load reads a directory or a single key from the store into the cache.
 func (c *Cache) load(ctx context.Context, key string) error {
-	return c.loadDirectory(ctx, &directory{key: key})
+	_, err := c.loadDirectory(ctx, &directory{key: key})
+	return err
 }
 
-func (c *Cache) loadDirectory(ctx context.Context, d *directory) error {
+// loadDirectory returns the index of the next event. The directory's goroutine may be watching meanwhile.
+func (c *Cache) loadDirectory(ctx context.Context, d *directory) (next uint64, err error) {
+	c.mu.Lock()
+	before := d.local.watched
+	c.mu.Unlock()
 	ev, err := c.reg.read(ctx, d.key, true)
 	if e, ok := errors.AsType[*kv.Error](err); ok && e.Code == kv.CodeKeyNotFound {
 		ev = kv.Event{Index: e.Index} // a missing directory is treated like an empty one
 	} else if err != nil {
-		return err
+		return 0, err
 	}
 	loaded := newRecords()
 	loaded.addTree(c.reg.keys, ev.Node)
 	files, err := c.filesOf(ctx, slices.Collect(maps.Values(loaded.units)))
 	if err != nil {
-		return err
+		return 0, err
 	}
 	c.update(files, func() {
+		if d.local.watched > max(ev.Index, before) {
+			return // the watch was faster
+		}
 		c.replace(c.reg.keys.parse(d.key).dir, loaded)
 		d.unwatched = false
 		d.local.forget(ev.Index)
@@ -284,8 +353,7 @@ func (c *Cache) loadDirectory(ctx context.Context, d *directory) error {
 			c.apply(write)
 		}
 	})
-	d.next = ev.Index + 1
-	return nil
+	return ev.Index + 1, nil
 }
 
 // The pause before a retry doubles from minPause to maxPause. It starts again at minPause
@@ -309,7 +377,7 @@ func (c *Cache) follow(ctx context.Context, d *directory) {
 	for ctx.Err() == nil {
 		var err error
 		if reload {
-			err = c.loadDirectory(ctx, d)
+			d.next, err = c.loadDirectory(ctx, d)
 		}
 		if err == nil {
 			err = c.watch(ctx, d)
@@ -327,10 +395,7 @@ func (c *Cache) backOff(ctx context.Context, d *directory, err error) {
 	}
 	c.reg.log.Warn("registry watch failed, retrying", "key", d.key, "err", err)
 	d.pause = min(max(2*d.pause, minPause), maxPause)
-	select {
-	case <-time.After(d.pause):
-	case <-ctx.Done():
-	}
+	_ = wait.Sleep(ctx, d.pause)
 }
 
 // watch applies events until the watch fails.
@@ -359,6 +424,9 @@ func (c *Cache) watch(ctx context.Context, d *directory) error {
 			return err // the next watch begins with the same event
 		}
 		c.update(files, func() {
+			if ev.Index < d.local.watched {
+				return // a read was faster
+			}
 			if !d.local.supersede(ev) {
 				c.apply(ev)
 				for _, write := range d.local.after(ev) {
@@ -459,17 +527,17 @@ func (c *Cache) update(files map[unit.Hash]*unit.File, change func()) {
 		c.removeUnusedFiles()
 		c.maxFiles = 2*len(c.files) + 32
 	}
-	if len(c.changes.units)+len(c.changes.machines)+len(c.changes.states) == 0 && !c.changes.rebalance && !c.changes.volumes && !c.changes.moves {
-		return
+	for _, r := range c.readers {
+		if s := r.changes; len(s.units)+len(s.machines)+len(s.states) > 0 || s.rebalance || s.volumes || s.moves {
+			wait.Notify(r.changed)
+		}
 	}
-	notify(c.changed)
 }
 
-// notify sends on a channel with capacity 1, unless the channel is full.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+// note adds to the changes of each reader. The caller must hold mu.
+func (r *replica) note(add func(*changeSet)) {
+	for _, c := range r.readers {
+		add(&c.changes)
 	}
 }
 
@@ -505,7 +573,7 @@ func (c *Cache) apply(ev kv.Event) {
 	case movesDir:
 		c.noteMoves(move, c.records.moves.byKey[p.name])
 	case volumesDir:
-		c.changes.volumes = true
+		c.note(func(s *changeSet) { s.volumes = true })
 	case unitsDir:
 		for _, names := range []nameSet{held, c.records.holds[p.name]} {
 			for name := range names {
@@ -522,10 +590,10 @@ func (c *Cache) apply(ev kv.Event) {
 		c.noteMachine(p.name, ev.Action == kv.ActionExpire)
 	case statesDir:
 		if after, ok := c.records.states[p.name][p.field]; ok != exists || after != before {
-			c.changes.states.add(p.name)
+			c.note(func(s *changeSet) { s.states.add(p.name) })
 		}
 	case engineDir:
-		c.changes.rebalance = c.changes.rebalance || p.name == rebalanceKey
+		c.note(func(s *changeSet) { s.rebalance = s.rebalance || p.name == rebalanceKey })
 	}
 }
 
@@ -538,7 +606,7 @@ func (c *Cache) replace(dir string, loaded records) {
 		c.noteMoves(slices.AppendSeq(slices.Collect(maps.Values(old.moves.byKey)), maps.Values(loaded.moves.byKey))...)
 	case volumesDir:
 		c.records.volumes = loaded.volumes
-		c.changes.volumes = c.changes.volumes || len(old.volumes)+len(loaded.volumes) > 0
+		c.note(func(s *changeSet) { s.volumes = s.volumes || len(old.volumes)+len(loaded.volumes) > 0 })
 	case unitsDir:
 		c.records.units, c.records.holds = loaded.units, loaded.holds
 		for _, units := range []map[string]*unitRecord{old.units, loaded.units} {
@@ -558,13 +626,13 @@ func (c *Cache) replace(dir string, loaded records) {
 		for _, states := range []map[string]map[string]UnitState{old.states, loaded.states} {
 			for name := range states {
 				if !maps.Equal(old.states[name], loaded.states[name]) {
-					c.changes.states.add(name)
+					c.note(func(s *changeSet) { s.states.add(name) })
 				}
 			}
 		}
 	case engineDir:
 		c.records.rebalance = loaded.rebalance
-		c.changes.rebalance = c.changes.rebalance || old.rebalance != nil || loaded.rebalance != nil
+		c.note(func(s *changeSet) { s.rebalance = s.rebalance || old.rebalance != nil || loaded.rebalance != nil })
 	}
 }
 
@@ -572,7 +640,7 @@ func (c *Cache) replace(dir string, loaded records) {
 func (c *Cache) noteMoves(all ...*Move) {
 	for _, m := range all {
 		if m != nil {
-			c.changes.moves = c.changes.moves || slices.Contains([]string{"", m.From, m.To}, c.scope.Machine)
+			c.note(func(s *changeSet) { s.moves = s.moves || slices.Contains([]string{"", m.From, m.To}, c.scope.Machine) })
 			for _, name := range m.Units {
 				c.noteUnit(name)
 			}
@@ -605,27 +673,27 @@ func (c *Cache) noteUnit(name string) {
 	if c.units[name] = now; now == (unitVersion{}) {
 		delete(c.units, name)
 	}
-	c.changes.units.add(name)
+	c.note(func(s *changeSet) { s.units.add(name) })
 }
 
 // noteMachine queues a machine for TakeChanges if readers can see a difference. With
 // expired=true, a removed machine is also listed in Changes.Expired.
 func (c *Cache) noteMachine(id string, expired bool) {
-	notify(c.machineChanged)
+	wait.Notify(c.machineChanged)
 	before, existed := c.machines[id]
 	now, exists := c.records.machine(id)
 	if existed == exists && before.equal(now) {
 		return
 	}
-	c.changes.machines.add(id)
+	c.note(func(s *changeSet) { s.machines.add(id) })
 	if exists {
 		c.machines[id] = now
-		delete(c.changes.expired, id)
+		c.note(func(s *changeSet) { delete(s.expired, id) })
 		return
 	}
 	delete(c.machines, id)
 	if expired {
-		c.changes.expired.add(id)
+		c.note(func(s *changeSet) { s.expired.add(id) })
 	}
 }
 

@@ -264,19 +264,12 @@ func (r *Registry) RequestRebalance(ctx context.Context, req schedule.Rebalance)
 	if errors.Is(err, kv.ErrKeyExists) {
 		return ErrRebalancePending
 	}
-	if err != nil {
-		return fmt.Errorf("rebalance request: %w", err)
-	}
-	return nil
+	return about("rebalance request", err)
 }
 
 // RebalancePending reports whether a rebalance request waits for the engine.
 func (r *Registry) RebalancePending(ctx context.Context) (bool, error) {
-	_, err := r.read(ctx, r.keys.rebalance(), false)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return false, nil
-	}
-	return err == nil, err
+	return r.exists(ctx, r.keys.rebalance())
 }
 
 // FinishRebalance removes a request that the engine has handled. A newer request stays.

@@ -36,6 +36,7 @@ type Layout struct {
 
 	admitted map[string]map[string]bool // machine IDs by the rules of a unit
 	globals  map[string][]string        // machine IDs by global unit; nil until needed
+	hosted   map[string][]string        // results of UnitsOn; nil until needed
 	unplaced map[string]string          // reasons by unit; nil until needed
 }
 

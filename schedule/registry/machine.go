@@ -405,21 +405,14 @@ func (r *Registry) SetMachineState(ctx context.Context, machine string, s schedu
 		_, err = r.set(ctx, key, FormatMachineState(s), 0)
 	}
 	if err == nil && s != schedule.Draining {
-		err = r.dismissMoves(ctx, machine, Move.holdsBack)
+		err = r.editDrain(ctx, machine, func(m *Move) { m.Dismissed = m.holdsBack() })
 	}
-	if err != nil {
-		return fmt.Errorf("state of machine %s: %w", machine, err)
-	}
-	return nil
+	return about("state of machine "+machine, err)
 }
 
 // Machines reads the registered machines, sorted by ID.
 func (r *Registry) Machines(ctx context.Context) ([]Machine, error) {
-	c := newCache(r, Scope{})
-	if err := c.load(ctx, r.keys.machines()); err != nil {
-		return nil, err
-	}
-	return c.Machines(), nil
+	return readPart(ctx, r, (*Cache).Machines, r.keys.machines())
 }
 
 // metadataName matches the metadata keys that fleet 1.0 accepts.
@@ -441,8 +434,6 @@ func (r *Registry) SetMetadata(ctx context.Context, machine, key, value string) 
 	if err := CheckMetadata(machine, key); err != nil {
 		return err
 	}
-	if _, err := r.set(ctx, r.keys.metadata(machine, key), value, 0); err != nil {
-		return fmt.Errorf("metadata of machine %s: %w", machine, err)
-	}
-	return nil
+	_, err := r.set(ctx, r.keys.metadata(machine, key), value, 0)
+	return about("metadata of machine "+machine, err)
 }

@@ -255,27 +255,27 @@ func decodeMove(n *kv.Node) *Move {
 
 // Moves reads all moves, sorted by Key.
 func (r *Registry) Moves(ctx context.Context) ([]Move, error) {
-	c := newCache(r, Scope{})
-	if err := c.load(ctx, r.keys.key(movesDir)); err != nil {
-		return nil, err
-	}
-	return c.Moves(), nil
+	return readPart(ctx, r, (*Cache).Moves, r.keys.key(movesDir))
 }
 
 // Moves is like [Registry.Moves]. Their slices and maps must not be modified.
-func (c *Cache) Moves() (all []Move) {
+func (c *Cache) Moves() []Move {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, key := range slices.Sorted(maps.Keys(c.records.moves.byKey)) {
-		all = append(all, *c.records.moves.byKey[key])
-	}
-	return all
+	return c.records.moves.sorted()
 }
 
 // moves has immutable moves by their key, and by each of their units.
 type moves struct {
 	byKey  map[string]*Move
 	byUnit map[string][]*Move
+}
+
+func (ms moves) sorted() (all []Move) {
+	for _, key := range slices.Sorted(maps.Keys(ms.byKey)) {
+		all = append(all, *ms.byKey[key])
+	}
+	return all
 }
 
 func (ms moves) set(key string, n *kv.Node) {
@@ -334,13 +334,20 @@ func (m Move) holdsBack() bool { return m.Cause == MoveDrain && m.Phase == MoveF
 
 // UnitsOn returns the units of a machine, without the global ones. A unit with a move counts for both of
 // its machines.
-func (l *Layout) UnitsOn(machine string) (names []string) {
-	for _, m := range l.sorted {
-		if m.Machine == machine || m.isTravelling() && (m.Move.From == machine || m.Move.To == machine) {
-			names = append(names, m.Name)
+func (l *Layout) UnitsOn(machine string) []string {
+	if l.hosted == nil {
+		l.hosted = map[string][]string{}
+		for _, m := range l.sorted {
+			ids := []string{m.Machine}
+			if m.isTravelling() {
+				ids = slices.Compact(slices.Sorted(slices.Values([]string{m.Machine, m.Move.From, m.Move.To})))
+			}
+			for _, id := range ids {
+				l.hosted[id] = append(l.hosted[id], m.Name)
+			}
 		}
 	}
-	return names
+	return slices.Clone(l.hosted[machine])
 }
 
 // IsTravelling reports whether a unit has a move between two machines.

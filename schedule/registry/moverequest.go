@@ -78,26 +78,32 @@ func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
 	return err
 }
 
-// forgetDrain makes a drain try the units again that an earlier one has sent back. Unless the machine is
-// still draining, it also forgets which units have left.
+// forgetDrain makes a drain try the units again that an earlier one has sent back. If the machine is still
+// draining, the units that have left can still return, but the drain no longer depends on them.
 func (r *Registry) forgetDrain(ctx context.Context, machine string) error {
 	state, err := r.read(ctx, r.keys.machineState(machine), false)
 	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
 		return err
 	}
-	return r.dismissMoves(ctx, machine, func(m Move) bool { return m.Phase != MoveComplete || state.Node.Value != stateDraining })
+	return r.editDrain(ctx, machine, func(m *Move) {
+		m.Keeps, m.Dismissed = nil, m.Phase != MoveComplete || state.Node.Value != stateDraining
+	})
 }
 
 // DismissDrain forgets the finished moves of a machine's last drain, so that no unit returns to it.
 func (r *Registry) DismissDrain(ctx context.Context, machine string) error {
-	return r.dismissMoves(ctx, machine, func(Move) bool { return true })
+	return r.editDrain(ctx, machine, func(m *Move) { m.Dismissed = true })
 }
 
-func (r *Registry) dismissMoves(ctx context.Context, machine string, selected func(Move) bool) error {
+// editDrain changes the finished moves of a machine's last drain.
+func (r *Registry) editDrain(ctx context.Context, machine string, edit func(*Move)) error {
 	all, err := r.Moves(ctx)
-	for _, m := range all {
-		if m.Maintains(machine) && m.Finished() && selected(m) {
-			m.Dismissed = true
+	for _, old := range all {
+		m := old
+		if m.Maintains(machine) && m.Finished() {
+			edit(&m)
+		}
+		if encode(m) != encode(old) {
 			if err := r.SetMove(ctx, m); err != nil && !errors.Is(err, ErrMoveChanged) {
 				return err
 			}

@@ -87,11 +87,7 @@ func (n Names) Find(text string) (id string, err error) {
 
 // Names reads the names of all machines. The store remembers the name of a machine that is down.
 func (r *Registry) Names(ctx context.Context) (Names, error) {
-	c := newCache(r, Scope{})
-	if err := c.load(ctx, r.keys.machines()); err != nil {
-		return nil, err
-	}
-	return c.Names(), nil
+	return readPart(ctx, r, (*Cache).Names, r.keys.machines())
 }
 
 // Names is like [Registry.Names]. If Scope.Machine is set, it returns only that machine.
@@ -122,6 +118,15 @@ func (m *machineRecord) named() NamedMachine {
 		return NamedMachine{Name: m.name, Down: true}
 	}
 	return NamedMachine{Name: cmp.Or(m.object.Facts[nameFact], m.name)}
+}
+
+// CheckMachine returns ErrMachineNotFound unless a machine with this ID is or was registered.
+func (r *Registry) CheckMachine(ctx context.Context, id string) error {
+	isKnown, err := r.exists(ctx, r.keys.machine(id))
+	if err == nil && !isKnown || checkSegment("machine ID", id) != nil {
+		return ErrMachineNotFound
+	}
+	return err
 }
 
 // ForgetName removes the name of a machine that has left the cluster for good.

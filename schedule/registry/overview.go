@@ -19,6 +19,9 @@ type Overview struct {
 	Notices  []Notice
 	Layout   *Layout
 	Services []Service
+	// States are all published states, also of destroyed units, sorted by unit and machine.
+	States []UnitState
+	Moves  []Move // see [Registry.Moves]
 }
 
 // UnitSummary is a unit with its states.
@@ -47,31 +50,45 @@ func (r *Registry) Overview(ctx context.Context) (o Overview, err error) {
 	if err != nil {
 		return o, err
 	}
+	return c.Overview(), nil
+}
+
+// Overview is like [Registry.Overview]. The cache needs Scope.States.
+func (c *Cache) Overview() Overview {
 	var unreadable []UnitSummary
+	c.mu.Lock() // units, states and moves are from one moment
 	units := c.allUnits(func(name string, err error) {
 		v := Verdict{Kind: Unknown, Reason: err.Error()}
 		unreadable = append(unreadable, UnitSummary{Unit: Unit{Name: name}, Problem: v.Reason, Verdict: v, Verdicts: []Verdict{v}})
 	})
-	o = c.LayoutOf(units).Overview(c.allStates())
-	o.Units = append(o.Units, unreadable...)
+	states, moves := c.allStates(), c.records.moves.sorted()
+	c.mu.Unlock()
+	o := c.LayoutOf(units).Overview(states)
+	o.Units, o.Moves = append(o.Units, unreadable...), moves
 	slices.SortFunc(o.Units, func(a, b UnitSummary) int { return strings.Compare(a.Name, b.Name) })
-	return o, nil
+	return o
 }
 
-// snapshot reads the registry into a cache that does not watch the store.
-func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
+// readPart reads some keys or directories into a cache that does not watch the store, and returns a part of it.
+func readPart[T any](ctx context.Context, r *Registry, part func(*Cache) T, keys ...string) (none T, err error) {
 	c := newCache(r, Scope{States: true})
-	for _, dir := range []string{machinesDir, unitsDir, volumesDir, movesDir, statesDir} {
-		if err := c.load(ctx, r.keys.key(dir)); err != nil {
-			return nil, err
+	for _, key := range keys {
+		if err := c.load(ctx, key); err != nil {
+			return none, err
 		}
 	}
-	return c, nil
+	return part(c), nil
+}
+
+// snapshot reads all that a Layout and an Overview need.
+func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
+	k := r.keys
+	return readPart(ctx, r, func(c *Cache) *Cache { return c }, k.machines(), k.units(), k.key(volumesDir), k.key(movesDir), k.states())
 }
 
 // Overview returns the overview of a cluster whose agents have published the given states.
 func (l *Layout) Overview(all []UnitState) Overview {
-	o := Overview{Layout: l, Notices: l.notices()}
+	o := Overview{Layout: l, Notices: l.notices(), States: all}
 	o.Machines = slices.SortedFunc(maps.Values(l.machines), func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]UnitState{}
 	for _, s := range all {

@@ -135,8 +135,5 @@ func (r *Registry) Evict(ctx context.Context, machine string) error {
 			err = r.delete(ctx, r.keys.state(s.Unit, machine), kv.DeleteOptions{})
 		}
 	}
-	if err != nil {
-		return fmt.Errorf("evict machine %s: %w", machine, err)
-	}
-	return nil
+	return about("evict machine "+machine, err)
 }

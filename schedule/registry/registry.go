@@ -54,7 +54,7 @@ type Registry struct {
 	recorded  atomic.Uint64 // counts the events that this Registry has written
 
 	mu     sync.Mutex
-	caches map[*Cache]struct{} // open caches; guarded by mu
+	caches map[*replica]*Cache // the first cache of each open replica; guarded by mu
 }
 
 // New returns the registry in store. It does no I/O.
@@ -76,7 +76,7 @@ func New(store kv.Store, cfg Config) *Registry {
 		level:     cfg.Level,
 		derive:    cfg.Derive,
 		log:       cfg.Logger,
-		caches:    make(map[*Cache]struct{}),
+		caches:    make(map[*replica]*Cache),
 	}
 }
 
@@ -132,6 +132,23 @@ func invalidf(format string, args ...any) error {
 	return &InvalidError{Err: fmt.Errorf(format, args...)}
 }
 
+// about puts a subject such as "unit web.service" before the text of an error. It returns nil for nil.
+func about(subject string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", subject, err)
+}
+
+// exists reports whether a key exists.
+func (r *Registry) exists(ctx context.Context, key string) (bool, error) {
+	_, err := r.read(ctx, key, false)
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // read reads a key. If recursive is set, the event also has all keys below it.
 func (r *Registry) read(ctx context.Context, key string, recursive bool) (kv.Event, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
@@ -155,7 +172,7 @@ func (r *Registry) write(ctx context.Context, verb, key string, file *unit.File,
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for c := range r.caches {
+	for _, c := range r.caches {
 		c.applyLocal(ev, file)
 	}
 	return ev, nil
@@ -213,10 +230,8 @@ func (r *Registry) compareAndDelete(ctx context.Context, key string, cond kv.Con
 func (r *Registry) refresh(ctx context.Context, key string, ttl time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
-	if _, err := r.store.Set(ctx, key, "", kv.SetOptions{TTL: ttl, Refresh: true}); err != nil {
-		return fmt.Errorf("refresh %s: %w", key, err)
-	}
-	return nil
+	_, err := r.store.Set(ctx, key, "", kv.SetOptions{TTL: ttl, Refresh: true})
+	return about("refresh "+key, err)
 }
 
 // deleteIfEmpty removes a directory if it has no entries.

@@ -198,10 +198,7 @@ func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
 		err = ErrRolloutChanged
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", next.Unit, err)
-	}
-	return nil
+	return about("unit "+next.Unit, err)
 }
 
 // SwapFile is a compare-and-swap of a unit's file. The new file must already be in the
@@ -245,10 +242,7 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if conditionFailed(err) {
 		err = ErrRolloutChanged
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", name, err)
-	}
-	return nil
+	return about("unit "+name, err)
 }
 
 // File reads a unit file.

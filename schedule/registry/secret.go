@@ -65,11 +65,7 @@ func (r *Registry) HasSecret(ctx context.Context, name string) (bool, error) {
 	if unit.CheckSecretName(name) != nil {
 		return false, nil
 	}
-	_, err := r.read(ctx, r.keys.key(secretsDir, name), false)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return false, nil
-	}
-	return err == nil, err
+	return r.exists(ctx, r.keys.key(secretsDir, name))
 }
 
 // WatchSecrets calls changed whenever a secret may have changed, and first when the watch has begun. It

@@ -259,10 +259,8 @@ func (r *Registry) SetDesiredState(ctx context.Context, name string, desired Sta
 }
 
 func (r *Registry) writeDesiredState(ctx context.Context, name string, desired State) error {
-	if _, err := r.set(ctx, r.keys.desiredState(name), string(desired), 0); err != nil {
-		return fmt.Errorf("unit %s: %w", name, err)
-	}
-	return nil
+	_, err := r.set(ctx, r.keys.desiredState(name), string(desired), 0)
+	return about("unit "+name, err)
 }
 
 func checkDesiredState(name string, desired State) error {
@@ -287,10 +285,7 @@ func (r *Registry) checkExists(ctx context.Context, name string) error {
 	if errors.Is(err, kv.ErrKeyNotFound) {
 		err = ErrUnitNotFound
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", name, err)
-	}
-	return nil
+	return about("unit "+name, err)
 }
 
 // DestroyUnit removes a unit in any state, even if its file is unreadable. The agent of its
@@ -302,10 +297,7 @@ func (r *Registry) DestroyUnit(ctx context.Context, name string) error {
 	if err := r.checkExists(ctx, name); err != nil {
 		return err
 	}
-	if err := r.delete(ctx, r.keys.unit(name), kv.DeleteOptions{Dir: true, Recursive: true}); err != nil {
-		return fmt.Errorf("unit %s: %w", name, err)
-	}
-	return nil
+	return about("unit "+name, r.delete(ctx, r.keys.unit(name), kv.DeleteOptions{Dir: true, Recursive: true}))
 }
 
 // Unit reads one unit.
@@ -331,15 +323,8 @@ func (r *Registry) Unit(ctx context.Context, name string) (Unit, error) {
 // Units reads all units, sorted by name. It logs a warning for each unreadable unit and
 // leaves it out.
 func (r *Registry) Units(ctx context.Context) ([]Unit, error) {
-	c := newCache(r, Scope{States: true})
-	for _, dir := range []string{r.keys.units(), r.keys.states()} {
-		if err := c.load(ctx, dir); err != nil {
-			return nil, err
-		}
-	}
-	return c.allUnits(func(name string, err error) {
-		r.log.Warn("cannot read unit, skipping it", "unit", name, "err", err)
-	}), nil
+	skip := func(name string, err error) { r.log.Warn("cannot read unit, skipping it", "unit", name, "err", err) }
+	return readPart(ctx, r, func(c *Cache) []Unit { return c.allUnits(skip) }, r.keys.units(), r.keys.states())
 }
 
 // fileValue is the value of a unit file's key.
@@ -401,10 +386,7 @@ func (r *Registry) Schedule(ctx context.Context, unit, machine string) error {
 	if errors.Is(err, kv.ErrKeyExists) {
 		err = ErrScheduled
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	return about("unit "+unit, err)
 }
 
 // Unschedule removes a unit from a machine. If the unit is not assigned to that machine, it
@@ -417,10 +399,7 @@ func (r *Registry) Unschedule(ctx context.Context, unit, machine string) error {
 	if conditionFailed(err) {
 		err = ErrNotScheduled
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	return about("unit "+unit, err)
 }
 
 // Reschedule moves a unit from one machine to another in one write. If the unit is not
@@ -433,10 +412,7 @@ func (r *Registry) Reschedule(ctx context.Context, unit, from, to string) error 
 	if conditionFailed(err) {
 		err = ErrNotScheduled
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	return about("unit "+unit, err)
 }
 
 // Pin binds a unit to a machine until the unit is destroyed. If the unit is pinned to
@@ -452,10 +428,7 @@ func (r *Registry) Pin(ctx context.Context, unit, machine string) error {
 			err = ErrPinned
 		}
 	}
-	if err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	return about("unit "+unit, err)
 }
 
 // SetPorts stores the dynamic ports of a unit on a machine. Call it before the unit is
@@ -465,18 +438,13 @@ func (r *Registry) SetPorts(ctx context.Context, unit, machine string, ports []u
 		return err
 	}
 	numbers := strings.Trim(fmt.Sprint(ports), "[]")
-	if _, err := r.set(ctx, r.keys.ports(unit, machine), numbers, 0); err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	_, err := r.set(ctx, r.keys.ports(unit, machine), numbers, 0)
+	return about("unit "+unit, err)
 }
 
 // RemovePorts removes the dynamic ports of a unit on a machine, if it has any.
 func (r *Registry) RemovePorts(ctx context.Context, unit, machine string) error {
-	if err := r.delete(ctx, r.keys.ports(unit, machine), kv.DeleteOptions{}); err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	return about("unit "+unit, r.delete(ctx, r.keys.ports(unit, machine), kv.DeleteOptions{}))
 }
 
 // parsePorts parses a value written by SetPorts. It skips invalid numbers.

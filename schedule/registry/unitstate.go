@@ -117,10 +117,8 @@ func (r *Registry) publishState(ctx context.Context, s UnitState, life lifetime)
 	if s.State.Hash.IsZero() {
 		return invalidf("state of unit %s has no unit hash", s.Unit)
 	}
-	if _, err := r.setFor(ctx, r.keys.state(s.Unit, s.Machine), encodeState(s), life); err != nil {
-		return fmt.Errorf("state of unit %s: %w", s.Unit, err)
-	}
-	return nil
+	_, err := r.setFor(ctx, r.keys.state(s.Unit, s.Machine), encodeState(s), life)
+	return about("state of unit "+s.Unit, err)
 }
 
 // RefreshState extends the TTL of a published state. If the state has expired, it publishes s
@@ -151,10 +149,8 @@ func (r *Registry) setLaunched(ctx context.Context, unit, machine string, life l
 	if err := checkKey(unit, machine); err != nil {
 		return err
 	}
-	if _, err := r.setFor(ctx, r.keys.launched(unit), machine, life); err != nil {
-		return fmt.Errorf("unit %s: %w", unit, err)
-	}
-	return nil
+	_, err := r.setFor(ctx, r.keys.launched(unit), machine, life)
+	return about("unit "+unit, err)
 }
 
 // SetLeaving is like SetLaunched, for a unit that is stopping on the machine. The report of a destroyed
@@ -205,9 +201,5 @@ func (r *Registry) States(ctx context.Context, unit string) ([]UnitState, error)
 		}
 		key = r.keys.unitStates(unit)
 	}
-	c := newCache(r, Scope{States: true})
-	if err := c.load(ctx, key); err != nil {
-		return nil, err
-	}
-	return c.allStates(), nil
+	return readPart(ctx, r, (*Cache).allStates, key)
 }

@@ -70,11 +70,7 @@ func (l layout) volume(name string) string {
 
 // Volumes reads the records of all volumes, sorted by name. Forgotten ones are included.
 func (r *Registry) Volumes(ctx context.Context) ([]Volume, error) {
-	c := newCache(r, Scope{})
-	if err := c.load(ctx, r.keys.key(volumesDir)); err != nil {
-		return nil, err
-	}
-	return c.Volumes(), nil
+	return readPart(ctx, r, (*Cache).Volumes, r.keys.key(volumesDir))
 }
 
 // Volumes is like [Registry.Volumes]. If Scope.Machine is set, it returns none.
