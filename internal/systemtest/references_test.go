@@ -109,6 +109,7 @@ func TestTheManualHasEachOtherRoute(t *testing.T) {
 	paths := a.find(`^path ([^:]*)$`)
 	paths = append(paths, literalsOf(t, "kv/httpapi", `/v2/[\w/]+`)...) // this package also routes by prefix
 	_, page, _ := strings.Cut(routesPage(t), "\n## Other routes")
+	page += read(t, "../../CONTRIBUTING.md") // the routes between machines
 	for _, path := range paths {
 		path = strings.TrimSuffix(strings.TrimSuffix(path, "{$}"), "/")
 		if !strings.Contains(page, "`"+path+"`") && !strings.Contains(page, "`"+path+"/`") {

@@ -41,8 +41,8 @@ type ClientConfig struct {
 	// Dial opens connections, for example through an SSH tunnel. The network is "unix" or
 	// "tcp". Default: net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Timeout is the time limit for each request, except requests for journals.
-	// Default: no limit.
+	// Timeout is the time limit for each request, except requests for journals and
+	// other streams. Default: no limit.
 	Timeout time.Duration
 	// Debugf logs each request and the status of the response. Default: no logging.
 	Debugf func(format string, args ...any)
@@ -58,6 +58,7 @@ type Client struct {
 	timeout time.Duration
 	debugf  func(format string, args ...any)
 
+	status     feed[Status]
 	outage     atomic.Bool // see SawOutage
 	stopServer func()      // set by Server.Client
 }
@@ -83,6 +84,7 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 		transport.Proxy, transport.DialContext = nil, dial
 	}
 	c := &Client{http: &http.Client{Transport: transport}, token: cfg.Token, timeout: cfg.Timeout, debugf: cfg.Debugf}
+	c.status.source = c.receiveStatus
 	switch {
 	case u.Scheme == "":
 		return nil, errors.New("URL scheme undefined")
@@ -207,12 +209,13 @@ func (c *Client) Explain(ctx context.Context, name string, assumptions ...string
 }
 
 // MachineStatus returns the state of a machine and its units. If the machine is not
-// registered, the error is an [*Error] with code 404.
+// registered, the error matches registry.ErrMachineNotFound.
 func (c *Client) MachineStatus(ctx context.Context, id string) (MachineStatus, error) {
 	return get[MachineStatus](ctx, c, machinePath(id), nil)
 }
 
-// SetMachineState opens, cordons or drains a machine.
+// SetMachineState opens, cordons or drains a machine, which may be down. If the cluster has never had a
+// machine with this ID, the error matches registry.ErrMachineNotFound. For the ID of a name, see Names.
 func (c *Client) SetMachineState(ctx context.Context, id string, state schedule.MachineState) error {
 	return c.do(ctx, http.MethodPut, machinePath(id), nil, MachineStatus{State: registry.FormatMachineState(state)}, nil)
 }
@@ -344,9 +347,9 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 		return resp, nil
 	}
 	defer resp.Body.Close()
-	failure := decodeError(resp)
-	c.outage.Store(strings.HasPrefix(failure.Message, storeUnavailable))
-	return nil, failure
+	e := decodeError(resp)
+	c.outage.Store(strings.HasPrefix(e.Message, storeUnavailable))
+	return nil, e
 }
 
 // maxErrorText is the maximum length of an error text that is not JSON, in bytes.

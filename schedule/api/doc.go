@@ -7,6 +7,9 @@
 //	defer client.Close()
 //	units, err := client.Units(ctx)
 //
+// [Client.FollowStatus] yields the status after each change, and [Client.WaitForStatus] waits for a
+// condition on it. All other waits build on that.
+//
 // A [Server] gives access to a registry.Registry. It has no state of its own, so every
 // machine can run one. It is an http.Handler, and [Server.Serve] runs it with timeouts on a
 // listener.
@@ -20,14 +23,14 @@
 //	/fleet/v1/units/NAME/journal   GET: log lines of the unit, one JSON object a line
 //	/fleet/v1/units/NAME/rollout   GET: last rollout of the unit; POST: roll out its previous file
 //	/fleet/v1/units/NAME/start     POST: start a launched unit where it has stopped or failed
-//	/fleet/v1/status               GET: verdicts on all units
+//	/fleet/v1/status               GET: verdicts on all units; with ?follow=true again after each change
 //	/fleet/v1/volumes              GET: machines with data; DELETE ?name=&machineID=: forget a record
 //	/fleet/v1/hold                 PUT, DELETE {"units": [NAME]}: changes in between take effect together
 //	/fleet/v1/rollouts             GET: last rollout of each unit
 //	/fleet/v1/state                GET
 //	/fleet/v1/state/NAME           GET
 //	/fleet/v1/machines             GET, PATCH
-//	/fleet/v1/machines/ID/state    GET, PUT: cordon or drain a machine, and list its units
+//	/fleet/v1/machines/ID/state    GET, PUT: cordon or drain a machine; its units and the progress of its drain
 //	/fleet/v1/rebalance            GET, POST: move units for a better use of machines
 //	/fleet/v1/secrets              GET: names of the secrets
 //	/fleet/v1/secrets/NAME         PUT {"value": BASE64}, DELETE

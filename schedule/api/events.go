@@ -18,31 +18,23 @@ type eventList struct {
 	Events []registry.Event `json:"events"`
 }
 
-func (s *Server) listEvents(w http.ResponseWriter, r *http.Request) {
+func (s *Server) listEvents(w http.ResponseWriter, r *http.Request, _ string) error {
 	since, err := ParseSince(r.URL.Query().Get("since"), time.Now().UTC())
 	if err != nil {
-		s.fail(w, http.StatusBadRequest, err.Error())
-		return
+		return failure(http.StatusBadRequest, err.Error())
 	}
 	events, err := s.reg.Events(r.Context(), since) // also with follow, so that an outage gets its status
-	if err != nil {
-		s.failRegistry(w, err)
-		return
+	if err != nil || r.URL.Query().Get("follow") != "true" {
+		return send(w, eventList{append([]registry.Event{}, events...)}, err)
 	}
-	if r.URL.Query().Get("follow") != "true" {
-		s.send(w, http.StatusOK, eventList{append([]registry.Event{}, events...)})
-		return
-	}
-	out := http.NewResponseController(w)
-	_ = out.SetReadDeadline(time.Time{}) // it would end the response
-	w.Header().Set("Content-Type", "application/x-ndjson")
-	_ = out.Flush() // optional: some writers cannot flush
+	out := beginStream(w)
 	for e := range s.reg.FollowEvents(r.Context(), since) {
 		if json.NewEncoder(w).Encode(e) != nil {
-			return
+			break
 		}
 		_ = out.Flush()
 	}
+	return nil
 }
 
 // ParseSince reads the start of a period: an age such as 90m, 12h or 7d, a time of the last 24 hours such

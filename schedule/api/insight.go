@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,7 +8,6 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -19,28 +17,24 @@ import (
 // explain explains why a unit is on its machine, or why it has none. Each "if" in the query
 // is an assumption about the cluster. With assumptions, the response predicts what the
 // engine would do. The response is JSON, or text with "Accept: text/plain" or "alt=text".
-func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
+func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) error {
 	u, err := s.unit(r, name)
 	if err != nil {
-		s.failRegistry(w, err)
-		return
+		return err
 	}
 	layout, err := s.reg.Layout(r.Context())
 	if err != nil {
-		s.failInternal(w, err)
-		return
+		return err
 	}
 	cluster, query := layout.Cluster(), r.URL.Query()
 	for _, assumption := range query["if"] {
 		if err := assume(&cluster, layout.Names(), assumption); err != nil {
-			s.fail(w, http.StatusBadRequest, err.Error())
-			return
+			return failure(http.StatusBadRequest, err.Error())
 		}
 	}
 	e, err := s.explanation(cluster, name, len(query["if"]) > 0)
 	if err != nil {
-		s.failInternal(w, err)
-		return
+		return err
 	}
 	e.AddLayout(layout, u)
 	for _, m := range cluster.Machines {
@@ -49,83 +43,56 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, name string) {
 		}
 	}
 	if query.Get("alt") != "text" && !strings.HasPrefix(r.Header.Get("Accept"), "text/plain") {
-		s.send(w, http.StatusOK, e)
-		return
+		return send(w, e, nil)
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	_, _ = io.WriteString(w, e.String()) // an error means that the client has disconnected
+	return nil
 }
 
 // explanation explains why a unit is on its machine. With planned=true it describes the cluster
 // as it would be after the engine's next plan.
 func (s *Server) explanation(c schedule.Cluster, name string, planned bool) (Explanation, error) {
-	if !planned {
-		e, err := schedule.Explain(c, name)
-		if err != nil {
-			return Explanation{}, err
-		}
-		sched := schedule.New(s.cfg.Schedule)
-		if err := sched.Reset(c); err != nil {
-			return Explanation{}, err
-		}
-		return Explanation{Explanation: e, Candidates: sched.Why(name)}, nil
-	}
 	sched := schedule.New(s.cfg.Schedule)
 	if err := sched.Reset(c); err != nil {
 		return Explanation{}, err
 	}
+	if !planned {
+		e, err := schedule.Explain(c, name)
+		return Explanation{Explanation: e, Candidates: sched.Why(name)}, err
+	}
 	plan := sched.Plan()
 	e, err := sched.Explain(name)
-	if err != nil {
-		return Explanation{}, err
-	}
-	return Explanation{Explanation: e, Candidates: sched.Why(name), Steps: stepsOf(plan)}, nil
-}
-
-// cluster reads the cluster from the registry.
-func (s *Server) cluster(ctx context.Context) (schedule.Cluster, error) {
-	layout, err := s.reg.Layout(ctx)
-	if err != nil {
-		return schedule.Cluster{}, err
-	}
-	return layout.Cluster(), nil
+	return Explanation{Explanation: e, Candidates: sched.Why(name), Steps: stepsOf(plan)}, err
 }
 
 // journal sends the log lines of a unit, one JSON object a line. The query has "machineID"
 // (default: the machine of the unit), "lines" (default 10; all if negative) and "follow" (send
 // new lines until the client disconnects).
-func (s *Server) journal(w http.ResponseWriter, r *http.Request, name string) {
+func (s *Server) journal(w http.ResponseWriter, r *http.Request, name string) error {
 	if s.cfg.Journal == nil {
-		s.fail(w, http.StatusNotImplemented, "this server has no journals")
-		return
+		return failure(http.StatusNotImplemented, "this server has no journals")
 	}
 	machine, opts, err := journalQuery(r)
 	if err != nil {
-		s.fail(w, http.StatusBadRequest, err.Error())
-		return
+		return failure(http.StatusBadRequest, err.Error())
 	}
 	u, err := s.unit(r, name)
 	if err != nil {
-		s.failRegistry(w, err)
-		return
+		return err
 	}
 	if machine == "" {
 		machine = u.Machine
 	}
 	if machine == "" {
-		s.fail(w, http.StatusConflict, "unit has no single machine: machineID is required")
-		return
+		return failure(http.StatusConflict, "unit has no single machine: machineID is required")
 	}
 	sendJournal(w, s.cfg.Journal.Journal(r.Context(), machine, name, opts), opts)
+	return nil
 }
 
 func sendJournal(w http.ResponseWriter, entries iter.Seq2[unit.JournalEntry, error], opts unit.JournalOptions) {
-	// Remove the read deadline of the server: it would end a followed journal.
-	out := http.NewResponseController(w)
-	_ = out.SetReadDeadline(time.Time{})
-	w.Header().Set("Content-Type", "application/x-ndjson")
-	w.WriteHeader(http.StatusOK)
-	_ = out.Flush() // optional: some writers cannot flush
+	out := beginStream(w)
 	enc := json.NewEncoder(w)
 	for entry, err := range entries {
 		line := journalLine{Time: entry.Time, Unit: entry.Unit, Identifier: entry.Identifier, PID: entry.PID, Message: entry.Message}

@@ -1,16 +1,159 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 )
+
+// DrainState is the progress of a drain.
+type DrainState string
+
+// The states of a drain.
+const (
+	DrainRunning DrainState = "running"
+	DrainDone    DrainState = "done"    // only global units are left, and the moved ones work
+	DrainBlocked DrainState = "blocked" // the same, but the units of MachineStatus.Blocked stay
+	DrainFailed  DrainState = "failed"  // a unit that worked does not work elsewhere
+)
+
+// recoveryTime is the time in which a drained unit may come to work again.
+const recoveryTime = 2 * time.Minute
+
+// judgeDrain is the only rule for the end of a drain. It returns the status of a draining machine with Drain and
+// Reason. The units that must work are the Keeps of its moves, and the given ones.
+func (s Status) judgeDrain(id string, keeps []string, names registry.Names, now time.Time) MachineStatus {
+	m := s.Machines[id]
+	result := func(state DrainState, reason string) MachineStatus {
+		m.Drain, m.Reason = state, reason
+		return m
+	}
+	// 1. All moves end. The engine confirms that their units work, or takes them back.
+	var failures []string
+	for _, move := range s.Moves {
+		switch {
+		case !move.Maintains(id):
+		case !move.Finished():
+			return result(DrainRunning, "waiting for the "+move.Describe(names.Of))
+		case move.Phase == registry.MoveFailed:
+			failures = append(failures, move.Describe(names.Of))
+		case move.Phase == registry.MoveComplete && move.Cause == registry.MoveDrain:
+			// Keeps may also name units of the group that were never on the machine.
+			keeps = append(keeps, slices.DeleteFunc(slices.Clone(move.Keeps), func(name string) bool { return !slices.Contains(move.Units, name) })...)
+		}
+	}
+	// 2. All other units leave, also the ones that are only loaded, unless the scheduler has no place for them.
+	for _, name := range slices.Sorted(maps.Keys(s.Units)) {
+		isHere := slices.Contains(m.Units, name) || slices.ContainsFunc(s.States[name], func(u UnitState) bool { return u.MachineID == id })
+		switch u := s.Units[name]; {
+		case u.Global || u.DesiredState == "": // the engine skips an unreadable unit
+		case isHere && !slices.ContainsFunc(m.Blocked, func(e schedule.Explanation) bool { return e.Unit == name }):
+			return result(DrainRunning, "waiting for unit "+name+" to leave")
+		case u.Verdict.Kind == registry.Starting && u.Verdict.Machine == "": // a plan from before the drain may still put it here
+			return result(DrainRunning, "waiting for unit "+name+" to get a machine")
+		}
+	}
+	// 3. The units that have left still work.
+	for _, name := range keeps {
+		u, exists := s.Units[name]
+		switch v := u.Verdict; {
+		case !exists || v.OK || slices.Contains(m.Units, name):
+		case failures == nil && (v.Kind == registry.Starting || v.Kind == registry.Unknown || now.Sub(v.Since) < recoveryTime):
+			return result(DrainRunning, fmt.Sprintf("waiting for unit %s, which %s", name, v))
+		default:
+			failures = append(failures, "unit "+name+" "+v.On(names.Of(v.Machine)))
+		}
+	}
+	switch {
+	case failures != nil:
+		return result(DrainFailed, strings.Join(failures, "\n"))
+	case m.Blocked != nil:
+		return result(DrainBlocked, "")
+	}
+	return result(DrainDone, "")
+}
+
+func (s Status) judgeDrains(names registry.Names) {
+	for id, m := range s.Machines {
+		if m.isDraining() {
+			s.Machines[id] = s.judgeDrain(id, nil, names, time.Now())
+		}
+	}
+}
+
+func (m MachineStatus) isDraining() bool {
+	return m.State == registry.FormatMachineState(schedule.Draining)
+}
+
+// WaitForDrain waits until the drain of a machine has ended, and returns its last status even with an error. A
+// blocked drain is no error. It fails if the machine is down. If the drain has failed, the error matches
+// [ErrMoveFailed]. It retries a server that does not answer until ctx ends.
+//
+// Pass the status from before the drain, if you have it. While a cluster has machines of an old release, no move
+// records which units worked.
+func (c *Client) WaitForDrain(ctx context.Context, id string, before Status) (MachineStatus, error) {
+	return c.awaitDrain(ctx, id, before, func(Status) string { return "" })
+}
+
+// awaitDrain also waits while delay returns a reason.
+func (c *Client) awaitDrain(ctx context.Context, id string, before Status, delay func(Status) string) (m MachineStatus, err error) {
+	names, _ := c.Names(ctx) // without them, the texts have short IDs
+	var isUp bool
+	var waiting string
+	running := time.Now() // when the drain was last seen running
+	err = c.WaitForStatus(ctx, 0, func(s Status) bool {
+		waiting = delay(s)
+		if _, isUp = s.Machines[id]; !isUp {
+			return waiting == ""
+		}
+		m = s.Machines[id]
+		unrecorded := s.unrecorded(id, before)
+		if unrecorded != nil && m.isDraining() {
+			m = s.judgeDrain(id, unrecorded, names, time.Now())
+		}
+		switch {
+		case m.Drain == DrainRunning || m.Drain == "" && m.Units != nil:
+			waiting, running = cmp.Or(m.Reason, "the machine is "+m.State), time.Now()
+		case unrecorded != nil && time.Since(running) < trial.DefaultGrace: // they had no trial
+			waiting = "checking that the units keep working"
+		}
+		return waiting == ""
+	})
+	switch {
+	case err != nil:
+		return m, explainWait(waiting, err)
+	case !isUp:
+		return m, fmt.Errorf("machine %s is down; when it is back, it takes no units until you run: fleetctl uncordon %[1]s", names.Of(id))
+	case m.Drain == DrainFailed:
+		return m, moveError(m.Reason)
+	}
+	return m, nil
+}
+
+// unrecorded returns the units that worked or were starting on a machine, and have left it without a move.
+func (s Status) unrecorded(id string, before Status) (names []string) {
+	for name, u := range before.Units {
+		hasMove := func(m registry.Move) bool {
+			return m.Maintains(id) && m.Phase != registry.MoveCancelled && slices.Contains(m.Units, name)
+		}
+		worked := u.Verdict.Machine == id && !u.Global && (u.Verdict.OK || u.Verdict.Kind == registry.Starting)
+		if worked && !slices.Contains(s.Machines[id].Units, name) && !slices.ContainsFunc(s.Moves, hasMove) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
 
 // maintenanceKey is the metadata of a machine between Drain and Undrain. Its value is the state that
 // the machine had before.
@@ -37,20 +180,20 @@ func (c *Client) Drain(ctx context.Context, id string) error {
 	if err := c.SetMachineState(ctx, id, schedule.Draining); err != nil {
 		return err
 	}
-	if err := c.awaitJobs(ctx, id, time.Now().Add(registry.JobPatience)); err != nil {
-		return err
-	}
-	err = c.awaitUnits(ctx, id, func(name string, now registry.Verdict, status MachineStatus) bool {
-		if now.Machine == id || slices.Contains(status.Units, name) {
-			return slices.ContainsFunc(status.Blocked, func(e schedule.Explanation) bool { return e.Unit == name })
+	begin := time.Now()
+	_, err = c.awaitDrain(ctx, id, before, func(s Status) string {
+		if _, isUp := s.Machines[id]; !isUp { // it registers again after an outage of the store
+			return "the machine is down"
 		}
-		was := before.Units[name]
-		return now.OK || was.DesiredState != registry.Launched || was.Verdict.Machine != id || !was.Verdict.OK
+		for name, u := range s.Units { // the reboot would also interrupt the jobs that stay
+			isRunning := slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.Machine == id && v.Cause == registry.CauseJob })
+			if isRunning && time.Since(begin) < registry.JobPatience {
+				return "waiting for the job " + name
+			}
+		}
+		return ""
 	})
-	if err != nil {
-		return err
-	}
-	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) }, nil)
+	return err
 }
 
 // Undrain restores the state that a machine had before Drain: a machine that an operator has cordoned
@@ -71,9 +214,15 @@ func (c *Client) Undrain(ctx context.Context, id string) error {
 	}
 	starting, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
-	_ = c.awaitUnits(starting, id, func(_ string, now registry.Verdict, _ MachineStatus) bool {
-		// The engine may be about to schedule a unit without a machine here.
-		return now.Kind != registry.Starting && now.Cause != registry.CauseJob || now.Machine != id && now.Machine != ""
+	_ = c.WaitForStatus(starting, 0, func(s Status) bool {
+		for _, u := range s.Units {
+			// The engine may be about to schedule a unit without a machine here.
+			if v := u.Verdict; !u.Global && (v.Kind == registry.Starting || v.Cause == registry.CauseJob) && (v.Machine == id || v.Machine == "") {
+				return false
+			}
+		}
+		_, isUp := s.Machines[id]
+		return isUp
 	})
 	if err = c.bringBack(ctx, id); err != nil && !errors.Is(err, ErrMoveFailed) {
 		return err
@@ -90,35 +239,6 @@ func (c *Client) bringBack(ctx context.Context, id string) error {
 		return err
 	}
 	return c.WaitForMoves(ctx, func(m registry.Move) bool { return m.Maintains(id) && m.Cause == registry.MoveReturn }, nil)
-}
-
-// awaitUnits waits until all loaded and launched units, except global ones, meet a condition. The condition gets
-// the verdict on the unit, and the status of the machine id.
-func (c *Client) awaitUnits(ctx context.Context, id string, done func(string, registry.Verdict, MachineStatus) bool) error {
-	check := func() error {
-		status, err := c.MachineStatus(ctx, id)
-		if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusNotFound && e.Message != "" {
-			return fmt.Errorf("machine %s is down", c.MachineName(ctx, id))
-		}
-		if err != nil {
-			return err
-		}
-		all, err := c.Status(ctx)
-		for name, u := range all.Units {
-			if err == nil && u.DesiredState != registry.Inactive && !u.Global && !done(name, u.Verdict, status) {
-				return fmt.Errorf("waiting for unit %s, which %s", name, u.Verdict)
-			}
-		}
-		return err
-	}
-	for err := check(); err != nil; err = check() {
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", err, ctx.Err())
-		case <-time.After(500 * time.Millisecond):
-		}
-	}
-	return nil
 }
 
 func (c *Client) machine(ctx context.Context, id string) (Machine, error) {

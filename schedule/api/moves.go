@@ -1,12 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 
-	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -26,18 +26,17 @@ type moveList struct {
 	Batch string          `json:"batch,omitempty"`
 }
 
-func (s *Server) serveMoves(w http.ResponseWriter, r *http.Request) {
+func (s *Server) listMoves(w http.ResponseWriter, r *http.Request, _ string) error {
+	moves, err := s.reg.Moves(r.Context())
+	return send(w, moveList{Moves: moves}, err)
+}
+
+func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) error {
 	var request moveRequest
 	var list moveList
-	var err error
+	err := readJSON(r, &request)
 	switch {
-	case r.Method == http.MethodGet:
-		list.Moves, err = s.reg.Moves(r.Context())
-	case r.Method != http.MethodPost:
-		s.fail(w, http.StatusMethodNotAllowed, "only GET and POST supported against this resource")
-		return
-	case s.readJSON(w, r, &request) != nil:
-		return
+	case err != nil:
 	case request.Volume != nil && request.Return == "" && len(request.Restart) == 0:
 		list.Batch, err = s.reg.RequestVolumeMove(r.Context(), request.Volume.Name, request.Volume.From, request.Volume.To)
 	case request.Volume != nil || (request.Return == "") == (len(request.Restart) == 0):
@@ -47,16 +46,7 @@ func (s *Server) serveMoves(w http.ResponseWriter, r *http.Request) {
 	default:
 		list.Batch, err = s.reg.RequestRestart(r.Context(), request.Restart)
 	}
-	switch {
-	case errors.Is(err, registry.ErrNoMoves):
-		s.fail(w, http.StatusNotImplemented, err.Error())
-	case errors.Is(err, registry.ErrMoveChanged):
-		s.fail(w, http.StatusConflict, err.Error())
-	case err != nil:
-		s.failRegistry(w, err)
-	default:
-		s.send(w, http.StatusOK, list)
-	}
+	return send(w, list, err)
 }
 
 // Moves returns the unfinished moves, and the last ones of the past day. An old server has none.
@@ -98,10 +88,10 @@ func (c *Client) move(ctx context.Context, request moveRequest, report func(step
 func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) bool, report func(step string)) (failed error) {
 	names, _ := c.Names(ctx) // without them, the texts have short IDs
 	reported := map[string]bool{}
-	err := wait.Until(ctx, func() error {
-		all, unfinished := c.Moves(ctx)
-		failed = nil
-		for _, m := range all {
+	var waiting string
+	err := c.WaitForStatus(ctx, 0, func(s Status) bool {
+		waiting, failed = "", nil
+		for _, m := range s.Moves {
 			if !selected(m) {
 				continue
 			}
@@ -112,17 +102,22 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) 
 			}
 			switch {
 			case !m.Finished():
-				unfinished = errors.New("waiting for the " + text)
+				waiting = "waiting for the " + text
 			case m.Phase == registry.MoveFailed, m.Phase == registry.MoveCancelled && !m.Maintains(m.From) && !m.Maintains(m.To):
 				failed = errors.Join(failed, moveError(text))
 			}
 		}
-		return unfinished
+		return waiting == ""
 	})
-	if err != nil {
-		return fmt.Errorf("%w: %w", err, context.Cause(ctx))
+	return cmp.Or(explainWait(waiting, err), failed)
+}
+
+// explainWait adds to the error of a wait what it has waited for.
+func explainWait(waiting string, err error) error {
+	if err == nil || waiting == "" {
+		return err
 	}
-	return failed
+	return fmt.Errorf("%s: %w", waiting, err)
 }
 
 type moveError string

@@ -15,13 +15,9 @@ type nameList struct {
 	Names registry.Names `json:"names"`
 }
 
-func (s *Server) listNames(w http.ResponseWriter, r *http.Request) {
+func (s *Server) listNames(w http.ResponseWriter, r *http.Request, _ string) error {
 	names, err := s.reg.Names(r.Context())
-	if err != nil {
-		s.failInternal(w, err)
-		return
-	}
-	s.send(w, http.StatusOK, nameList{names})
+	return send(w, nameList{names}, err)
 }
 
 // Names returns the names of the machines. An old server knows no machines that are down.
@@ -30,11 +26,7 @@ func (c *Client) Names(ctx context.Context) (registry.Names, error) {
 		return list.Names, err
 	}
 	machines, err := c.Machines(ctx)
-	var stored []registry.Machine
-	for _, m := range machines {
-		stored = append(stored, m.Stored())
-	}
-	return registry.NamesOf(stored), err
+	return registry.NamesOf(convert(machines, Machine.Stored)), err
 }
 
 // MachineName returns the name of one machine, for a message. If the request fails, it returns the short ID.

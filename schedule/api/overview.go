@@ -2,15 +2,21 @@ package api
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Overview returns the machines and units with the verdicts of [Client.Status], for a [registry.Baseline].
-// It has no Notices, no Layout and no texts in Problem. Moved has only moves to the current machine of a unit.
+// It has no Notices, no Services and no texts in Problem. Moved has only moves to the current machine of a unit.
+// The Layout has the groups and the homes of the units, but knows no pins, rollouts and moves.
 func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
-	o, err := c.judgeStates(ctx)
+	volumes, err := c.Volumes(ctx)
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		return registry.Overview{}, err
+	}
+	o, err := c.judgeStates(ctx, volumes)
 	if err != nil {
 		return registry.Overview{}, err
 	}
@@ -19,7 +25,7 @@ func (c *Client) Overview(ctx context.Context) (registry.Overview, error) {
 		return registry.Overview{}, err
 	}
 	status, err := c.Status(ctx)
-	all := registry.Overview{Machines: o.Machines}
+	all := registry.Overview{Machines: o.Machines, Layout: o.Layout, States: o.States, Moves: moves}
 	for _, u := range o.Units {
 		if s, ok := status.Units[u.Name]; ok {
 			for i := range u.States {

@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -16,40 +15,25 @@ import (
 
 // This file has the requests that fleet 1.0 also has: units, unit states and machines.
 
-func (s *Server) listUnits(w http.ResponseWriter, r *http.Request) {
-	token, err := parsePageToken(r.URL.Query(), s.cfg.TokenLimit)
+func (s *Server) listUnits(w http.ResponseWriter, r *http.Request, _ string) error {
+	token, err := s.pageToken(r)
 	if err != nil {
-		s.fail(w, http.StatusBadRequest, err.Error())
-		return
+		return err
 	}
 	units, next, err := s.units.page(token, func() ([]registry.Unit, error) { return s.reg.Units(r.Context()) })
-	if err != nil {
-		s.failInternal(w, err)
-		return
-	}
-	page := unitPage{NextPageToken: next}
-	for _, u := range units {
-		page.Units = append(page.Units, unitOf(u))
-	}
-	s.send(w, http.StatusOK, page)
+	return send(w, unitPage{next, convert(units, unitOf)}, err)
 }
 
-func (s *Server) serveUnit(w http.ResponseWriter, r *http.Request, name string) {
-	switch r.Method {
-	case http.MethodGet:
-		u, err := s.unit(r, name)
-		if err != nil {
-			s.failRegistry(w, err)
-			return
-		}
-		s.send(w, http.StatusOK, unitOf(u))
-	case http.MethodPut:
-		s.putUnit(w, r, name)
-	case http.MethodDelete:
-		s.sendResult(w, http.StatusNoContent, notFoundIfInvalid(s.reg.DestroyUnit(r.Context(), name)))
-	default:
-		s.fail(w, http.StatusMethodNotAllowed, "only GET, PUT and DELETE supported against this resource")
+func (s *Server) getUnit(w http.ResponseWriter, r *http.Request, name string) error {
+	u, err := s.unit(r, name)
+	if err != nil {
+		return err
 	}
+	return send(w, unitOf(u), nil)
+}
+
+func (s *Server) deleteUnit(w http.ResponseWriter, r *http.Request, name string) error {
+	return sendResult(w, http.StatusNoContent, notFoundIfInvalid(s.reg.DestroyUnit(r.Context(), name)))
 }
 
 func (s *Server) unit(r *http.Request, name string) (registry.Unit, error) {
@@ -71,15 +55,14 @@ func notFoundIfInvalid(err error) error {
 const oldFleetctl = "google-api-go-client/0.5"
 
 // putUnit creates a unit, replaces its file, or changes its desired state.
-func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) {
+func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) error {
 	var body Unit
-	if err := s.readJSON(w, r, &body); err != nil {
-		return
+	if err := readJSON(r, &body); err != nil {
+		return err
 	}
 	file, err := checkUnit(body, name)
 	if err != nil {
-		s.fail(w, http.StatusBadRequest, err.Error())
-		return
+		return failure(http.StatusBadRequest, err.Error())
 	}
 	old, err := s.reg.Unit(r.Context(), name)
 	newState := cmp.Or(body.DesiredState, old.DesiredState, registry.Inactive)
@@ -88,24 +71,19 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) {
 	}
 	switch {
 	case errors.Is(err, registry.ErrUnitNotFound) && len(body.Options) == 0:
-		s.fail(w, http.StatusConflict, "unit does not exist and options field empty")
+		return failure(http.StatusConflict, "unit does not exist and options field empty")
 	case errors.Is(err, registry.ErrUnitNotFound):
-		err := s.reg.CreateUnit(r.Context(), name, file, newState)
-		if errors.Is(err, registry.ErrUnitExists) {
-			s.fail(w, http.StatusConflict, registry.ErrUnitExists.Error())
-			return
-		}
-		s.sendResult(w, http.StatusCreated, err)
+		return sendResult(w, http.StatusCreated, s.reg.CreateUnit(r.Context(), name, file, newState))
 	case err != nil:
-		s.failRegistry(w, err)
+		return err
 	case len(body.Options) > 0 && canRollOut(old, body.DesiredState, file) && (old.RollingOut() || file.Hash() != old.Hash):
-		s.sendResult(w, http.StatusAccepted, s.reg.RollOut(r.Context(), name, file))
+		return sendResult(w, http.StatusAccepted, s.reg.RollOut(r.Context(), name, file))
 	case len(body.Options) > 0 && file.Hash() != old.Hash:
-		s.sendResult(w, http.StatusCreated, s.reg.ReplaceUnit(r.Context(), name, file, newState))
+		return sendResult(w, http.StatusCreated, s.reg.ReplaceUnit(r.Context(), name, file, newState))
 	case body.DesiredState == "":
-		s.fail(w, http.StatusConflict, "must provide DesiredState to update existing unit")
+		return failure(http.StatusConflict, "must provide DesiredState to update existing unit")
 	default:
-		s.sendResult(w, http.StatusNoContent, s.reg.SetDesiredState(r.Context(), name, body.DesiredState))
+		return sendResult(w, http.StatusNoContent, s.reg.SetDesiredState(r.Context(), name, body.DesiredState))
 	}
 }
 
@@ -132,27 +110,17 @@ func checkUnit(body Unit, name string) (*unit.File, error) {
 	return file, err
 }
 
-func (s *Server) listStates(w http.ResponseWriter, r *http.Request) {
+func (s *Server) listStates(w http.ResponseWriter, r *http.Request, _ string) error {
 	query := r.URL.Query()
-	token, err := parsePageToken(query, s.cfg.TokenLimit)
+	token, err := s.pageToken(r)
 	if err != nil {
-		s.fail(w, http.StatusBadRequest, err.Error())
-		return
+		return err
 	}
 	states, next, err := s.pageOfStates(r, query, token)
-	if err != nil {
-		s.failInternal(w, err)
-		return
-	}
-	convert := stateOf
 	if query.Get("detail") == "true" {
-		convert = detailOf
+		return send(w, statePage{next, convert(states, detailOf)}, err)
 	}
-	page := statePage{NextPageToken: next}
-	for _, state := range states {
-		page.States = append(page.States, convert(state))
-	}
-	s.send(w, http.StatusOK, page)
+	return send(w, statePage{next, convert(states, stateOf)}, err)
 }
 
 // pageOfStates returns one page of the states, filtered by the unit and the machine in the
@@ -175,16 +143,12 @@ func (s *Server) pageOfStates(r *http.Request, query url.Values, token pageToken
 
 // getState sends the state of one unit. For a global unit it sends the state on the first
 // machine.
-func (s *Server) getState(w http.ResponseWriter, r *http.Request, name string) {
+func (s *Server) getState(w http.ResponseWriter, r *http.Request, name string) error {
 	states, err := s.unitStates(r, name)
-	switch {
-	case err != nil:
-		s.failInternal(w, err)
-	case len(states) == 0:
-		s.fail(w, http.StatusNotFound, "unit state does not exist")
-	default:
-		s.send(w, http.StatusOK, stateOf(states[0]))
+	if len(states) == 0 {
+		return cmp.Or[error](err, failure(http.StatusNotFound, "unit state does not exist"))
 	}
+	return send(w, stateOf(states[0]), err)
 }
 
 // unitStates reads the states of a unit, or of all units if the name is empty. For an
@@ -197,51 +161,28 @@ func (s *Server) unitStates(r *http.Request, name string) ([]registry.UnitState,
 	return states, err
 }
 
-func (s *Server) serveMachines(w http.ResponseWriter, r *http.Request) {
-	switch r.Method {
-	case http.MethodGet:
-		s.listMachines(w, r)
-	case http.MethodPatch:
-		s.patchMachines(w, r)
-	default:
-		s.fail(w, http.StatusMethodNotAllowed, "only GET and PATCH supported against this resource")
-	}
-}
-
-func (s *Server) listMachines(w http.ResponseWriter, r *http.Request) {
-	token, err := parsePageToken(r.URL.Query(), s.cfg.TokenLimit)
+func (s *Server) listMachines(w http.ResponseWriter, r *http.Request, _ string) error {
+	token, err := s.pageToken(r)
 	if err != nil {
-		s.fail(w, http.StatusBadRequest, err.Error())
-		return
+		return err
 	}
 	machines, next, err := s.machines.page(token, func() ([]registry.Machine, error) { return s.reg.Machines(r.Context()) })
-	if err != nil {
-		s.failInternal(w, err)
-		return
-	}
-	convert := machineOf
 	if r.URL.Query().Get("detail") == "true" {
-		convert = machineDetailOf
+		return send(w, machinePage{convert(machines, machineDetailOf), next}, err)
 	}
-	page := machinePage{NextPageToken: next}
-	for _, m := range machines {
-		page.Machines = append(page.Machines, convert(m))
-	}
-	s.send(w, http.StatusOK, page)
+	return send(w, machinePage{convert(machines, machineOf), next}, err)
 }
 
 // patchMachines changes the metadata of machines. If one operation is invalid, it changes
 // nothing.
-func (s *Server) patchMachines(w http.ResponseWriter, r *http.Request) {
+func (s *Server) patchMachines(w http.ResponseWriter, r *http.Request, _ string) error {
 	var ops []metadataOp
-	if err := json.NewDecoder(r.Body).Decode(&ops); err != nil {
-		s.failDecode(w, "", err)
-		return
+	if err := decodeBody(r, "", &ops); err != nil {
+		return err
 	}
 	for _, op := range ops {
 		if err := op.check(); err != nil {
-			s.fail(w, http.StatusBadRequest, err.Error())
-			return
+			return failure(http.StatusBadRequest, err.Error())
 		}
 	}
 	for _, op := range ops {
@@ -251,12 +192,11 @@ func (s *Server) patchMachines(w http.ResponseWriter, r *http.Request) {
 			value = ""
 		}
 		if err := s.reg.SetMetadata(r.Context(), machine, key, value); err != nil {
-			s.failRegistry(w, err)
-			return
+			return err
 		}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(http.StatusNoContent)
+	return sendResult(w, http.StatusNoContent, nil)
 }
 
 func (op metadataOp) check() error {

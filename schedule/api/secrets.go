@@ -34,27 +34,21 @@ func (c *Client) Secrets(ctx context.Context) ([]registry.SecretUse, error) {
 	return list.Secrets, err
 }
 
-func (s *Server) listSecrets(w http.ResponseWriter, r *http.Request) {
+func (s *Server) listSecrets(w http.ResponseWriter, r *http.Request, _ string) error {
 	all, err := s.reg.Secrets(r.Context())
-	if err != nil {
-		s.failRegistry(w, err)
-		return
-	}
-	s.send(w, http.StatusOK, secretList{all})
+	return send(w, secretList{all}, err)
 }
 
-func (s *Server) serveSecret(w http.ResponseWriter, r *http.Request, name string) {
-	switch r.Method {
-	case http.MethodPut:
-		var body secretValue
-		if s.readJSON(w, r, &body) == nil {
-			s.sendResult(w, http.StatusNoContent, s.setSecret(r.Context(), name, body.Value))
-		}
-	case http.MethodDelete:
-		s.sendResult(w, http.StatusNoContent, s.reg.RemoveSecret(r.Context(), name))
-	default:
-		s.fail(w, http.StatusMethodNotAllowed, "only PUT and DELETE supported against this resource")
+func (s *Server) putSecret(w http.ResponseWriter, r *http.Request, name string) error {
+	var body secretValue
+	if err := readJSON(r, &body); err != nil {
+		return err
 	}
+	return sendResult(w, http.StatusNoContent, s.setSecret(r.Context(), name, body.Value))
+}
+
+func (s *Server) deleteSecret(w http.ResponseWriter, r *http.Request, name string) error {
+	return sendResult(w, http.StatusNoContent, s.reg.RemoveSecret(r.Context(), name))
 }
 
 // setSecret also passes the value to units that are only loaded: their timer starts them without the agent.

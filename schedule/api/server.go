@@ -16,6 +16,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -81,6 +82,8 @@ type Server struct {
 	reg *registry.Registry
 	log *slog.Logger
 
+	routes   map[string]methods // immutable
+	status   feed[[]byte]
 	units    pagedList[registry.Unit]
 	states   pagedList[registry.UnitState]
 	machines pagedList[registry.Machine]
@@ -101,7 +104,9 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Server{cfg: cfg, reg: cfg.Registry, log: cfg.Logger}, nil
+	s := &Server{cfg: cfg, reg: cfg.Registry, log: cfg.Logger}
+	s.routes, s.status.source = s.newRoutes(), s.watchStatus
+	return s, nil
 }
 
 // Serve serves requests on l until ctx ends, and then closes l and all connections. It does
@@ -130,38 +135,41 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Server", "fleetd/"+s.cfg.Version)
+	if err := s.serve(w, r); err != nil {
+		e := s.errorOf(err)
+		_ = sendJSON(w, e.Code, errorBody{*e}) // it can be encoded
+	}
+}
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	if !s.hasToken(r) {
-		s.fail(w, http.StatusUnauthorized, "missing or wrong token")
-		return
+		return failure(http.StatusUnauthorized, "missing or wrong token")
 	}
 	if r.URL.Path == "/metrics" && s.cfg.Metrics != nil {
 		s.cfg.Metrics.ServeHTTP(w, r) // works before the server is ready
-		return
+		return nil
 	}
-	if s.serveLocalJournal(w, r) {
-		return
+	if isLocal, err := s.serveLocalJournal(w, r); isLocal {
+		return err
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
 	if s.cfg.Ready != nil {
 		select {
 		case <-s.cfg.Ready:
 		default:
-			s.fail(w, http.StatusServiceUnavailable, storeUnavailable)
-			return
+			return failure(http.StatusServiceUnavailable, storeUnavailable)
 		}
 	}
 	switch r.URL.Path {
 	case "/", "/fleet/v1", "/v1-alpha":
-		s.fail(w, http.StatusMethodNotAllowed, "")
-		return
+		return failure(http.StatusMethodNotAllowed, "")
 	}
 	for _, prefix := range []string{"/fleet/v1/", "/v1-alpha/"} {
 		if rest, ok := strings.CutPrefix(r.URL.Path, prefix); ok {
-			s.route(w, r, strings.Split(rest, "/"))
-			return
+			return s.route(w, r, strings.Split(rest, "/"))
 		}
 	}
-	s.fail(w, http.StatusNotFound, "")
+	return failure(http.StatusNotFound, "")
 }
 
 // hasToken reports whether a request has the required token.
@@ -174,62 +182,55 @@ func (s *Server) hasToken(r *http.Request) bool {
 	return ok && subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1
 }
 
-// route calls the handler of a path. The path is below /fleet/v1 and split into its segments.
-func (s *Server) route(w http.ResponseWriter, r *http.Request, path []string) {
-	switch {
-	case len(path) == 1 && path[0] == "units":
-		s.onlyGet(w, r, s.listUnits)
-	case len(path) == 2 && path[0] == "units" && path[1] != "":
-		s.serveUnit(w, r, path[1])
-	case len(path) == 3 && path[0] == "units" && path[1] != "" && path[2] == "explain":
-		s.onlyGet(w, r, func(w http.ResponseWriter, r *http.Request) { s.explain(w, r, path[1]) })
-	case len(path) == 3 && path[0] == "units" && path[1] != "" && path[2] == "journal":
-		s.onlyGet(w, r, func(w http.ResponseWriter, r *http.Request) { s.journal(w, r, path[1]) })
-	case len(path) == 3 && path[0] == "units" && path[1] != "" && path[2] == "rollout":
-		s.serveRollout(w, r, path[1])
-	case len(path) == 3 && path[0] == "units" && path[1] != "" && path[2] == "start":
-		s.requestStart(w, r, path[1])
-	case len(path) == 1 && path[0] == "status":
-		s.onlyGet(w, r, s.getStatus)
-	case len(path) == 1 && path[0] == "volumes":
-		s.serveVolumes(w, r)
-	case len(path) == 1 && path[0] == "moves":
-		s.serveMoves(w, r)
-	case len(path) == 1 && path[0] == "events":
-		s.onlyGet(w, r, s.listEvents)
-	case len(path) == 1 && path[0] == "hold":
-		s.serveHold(w, r)
-	case len(path) == 1 && path[0] == "rollouts":
-		s.onlyGet(w, r, s.listRollouts)
-	case len(path) == 1 && path[0] == "state":
-		s.onlyGet(w, r, s.listStates)
-	case len(path) == 2 && path[0] == "state" && path[1] != "":
-		s.onlyGet(w, r, func(w http.ResponseWriter, r *http.Request) { s.getState(w, r, path[1]) })
-	case len(path) == 1 && path[0] == "machines":
-		s.serveMachines(w, r)
-	case len(path) == 3 && path[0] == "machines" && path[1] != "" && path[2] == "state":
-		s.serveMachineState(w, r, path[1])
-	case len(path) == 1 && path[0] == "names":
-		s.onlyGet(w, r, s.listNames)
-	case len(path) == 1 && path[0] == "secrets":
-		s.onlyGet(w, r, s.listSecrets)
-	case len(path) == 2 && path[0] == "secrets":
-		s.serveSecret(w, r, path[1])
-	case len(path) == 1 && path[0] == "rebalance":
-		s.rebalance(w, r)
-	case len(path) == 1 && path[0] == "discovery":
-		s.discovery(w, r)
-	default:
-		s.fail(w, http.StatusNotFound, "")
+// methods has the handlers of a path. A handler sends the response, or returns an error for errorOf. It gets
+// the second segment of the path, which is the name of a unit or a secret, or the ID of a machine.
+type methods map[string]func(w http.ResponseWriter, r *http.Request, name string) error
+
+func (s *Server) newRoutes() map[string]methods {
+	path := func(segments ...string) string { return strings.Join(segments, "/") }
+	return map[string]methods{
+		path("units"):                  {"GET": s.listUnits},
+		path("units", "*"):             {"GET": s.getUnit, "PUT": s.putUnit, "DELETE": s.deleteUnit},
+		path("units", "*", "explain"):  {"GET": s.explain},
+		path("units", "*", "journal"):  {"GET": s.journal},
+		path("units", "*", "rollout"):  {"GET": s.getRollout, "POST": s.undoRollout},
+		path("units", "*", "start"):    {"POST": s.requestStart},
+		path("status"):                 {"GET": s.getStatus},
+		path("volumes"):                {"GET": s.listVolumes, "DELETE": s.forgetVolume},
+		path("moves"):                  {"GET": s.listMoves, "POST": s.requestMoves},
+		path("events"):                 {"GET": s.listEvents},
+		path("hold"):                   {"PUT": s.changeHold, "DELETE": s.changeHold},
+		path("rollouts"):               {"GET": s.listRollouts},
+		path("state"):                  {"GET": s.listStates},
+		path("state", "*"):             {"GET": s.getState},
+		path("machines"):               {"GET": s.listMachines, "PATCH": s.patchMachines},
+		path("machines", "*", "state"): {"GET": s.getMachineState, "PUT": s.putMachineState},
+		path("names"):                  {"GET": s.listNames},
+		path("secrets"):                {"GET": s.listSecrets},
+		path("secrets", "*"):           {"PUT": s.putSecret, "DELETE": s.deleteSecret},
+		path("rebalance"):              {"GET": s.getRebalance, "POST": s.postRebalance},
+		path("discovery"):              {"GET": s.discovery},
 	}
 }
 
-func (s *Server) onlyGet(w http.ResponseWriter, r *http.Request, get http.HandlerFunc) {
-	if r.Method != http.MethodGet {
-		s.fail(w, http.StatusMethodNotAllowed, "only GET supported against this resource")
-		return
+// route calls the handler of a path. The path is below /fleet/v1 and split into its segments.
+func (s *Server) route(w http.ResponseWriter, r *http.Request, path []string) error {
+	var name string
+	if len(path) > 1 && (path[1] != "" || path[0] == "secrets") {
+		name, path[1] = path[1], "*"
 	}
-	get(w, r)
+	switch handlers := s.routes[strings.Join(path, "/")]; {
+	case handlers == nil:
+		return failure(http.StatusNotFound, "")
+	case handlers[r.Method] != nil:
+		return handlers[r.Method](w, r, name)
+	case path[0] == "discovery": // as in fleet 1.0
+		return failure(http.StatusBadRequest, "only HTTP GET supported against this resource")
+	default:
+		all := slices.DeleteFunc([]string{"GET", "PUT", "PATCH", "POST", "DELETE"}, func(m string) bool { return handlers[m] == nil })
+		list := strings.Join(all[:len(all)-1], ", ") + " and " + all[len(all)-1]
+		return failure(http.StatusMethodNotAllowed, "only "+strings.TrimPrefix(list, " and ")+" supported against this resource")
+	}
 }
 
 // discoveryDocument describes the API in version 1 of Google's discovery format. Client
@@ -239,25 +240,28 @@ func (s *Server) onlyGet(w http.ResponseWriter, r *http.Request, get http.Handle
 //go:embed discovery.json
 var discoveryDocument []byte
 
-func (s *Server) discovery(w http.ResponseWriter, r *http.Request) {
-	if r.Method != http.MethodGet {
-		s.fail(w, http.StatusBadRequest, "only HTTP GET supported against this resource")
-		return
-	}
+func (s *Server) discovery(w http.ResponseWriter, _ *http.Request, _ string) error {
 	w.Header().Set("Content-Type", "application/json")
 	_, _ = w.Write(discoveryDocument) // an error means that the client has disconnected
+	return nil
 }
 
-// readJSON decodes the body of a request. If it returns an error, it has already sent the
-// response.
-func (s *Server) readJSON(w http.ResponseWriter, r *http.Request, into any) error {
+// readJSON decodes the body of a request.
+func readJSON(r *http.Request, into any) error {
 	if err := checkContentType(r); err != nil {
-		s.fail(w, http.StatusUnsupportedMediaType, err.Error())
-		return err
+		return failure(http.StatusUnsupportedMediaType, err.Error())
 	}
-	if err := json.NewDecoder(r.Body).Decode(into); err != nil {
-		s.failDecode(w, "unable to decode body: ", err)
-		return err
+	return decodeBody(r, "unable to decode body: ", into)
+}
+
+// decodeBody is like readJSON for any content type. The message of an error begins with prefix.
+func decodeBody(r *http.Request, prefix string, into any) error {
+	err := json.NewDecoder(r.Body).Decode(into)
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return failure(http.StatusRequestEntityTooLarge, fmt.Sprintf("%s%v: the limit is %d bytes", prefix, err, MaxBodyBytes))
+	}
+	if err != nil {
+		return failure(http.StatusBadRequest, prefix+err.Error())
 	}
 	return nil
 }
@@ -274,35 +278,54 @@ func checkContentType(r *http.Request) error {
 	return nil
 }
 
-// send sends a response with a JSON body.
-func (s *Server) send(w http.ResponseWriter, code int, body any) {
+// send sends the response to a read, unless that has failed.
+func send(w http.ResponseWriter, body any, err error) error {
+	if err != nil {
+		return err
+	}
+	return sendJSON(w, http.StatusOK, body)
+}
+
+func sendJSON(w http.ResponseWriter, code int, body any) error {
 	data, err := json.Marshal(body)
 	if err != nil {
-		s.failInternal(w, err)
-		return
+		return err
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	_, _ = w.Write(data) // an error means that the client has disconnected
+	return nil
 }
 
-// sendResult sends the response to a write: a status without a body, or the error.
-func (s *Server) sendResult(w http.ResponseWriter, code int, err error) {
-	if err != nil {
-		s.failRegistry(w, err)
-		return
+// sendResult sends the response to a write, unless that has failed.
+func sendResult(w http.ResponseWriter, code int, err error) error {
+	if err == nil {
+		w.WriteHeader(code)
 	}
-	w.WriteHeader(code)
+	return err
 }
 
-// fail sends an error response.
-func (s *Server) fail(w http.ResponseWriter, code int, message string) {
-	s.send(w, code, errorBody{Error{Code: code, Message: message}})
-}
+func failure(code int, message string) *Error { return &Error{Code: code, Message: message} }
 
-// failInternal logs an internal error and sends a response with status 500, or with status 503 if the
-// store is unavailable.
-func (s *Server) failInternal(w http.ResponseWriter, err error) {
+// errorOf returns the response for the error of a handler. It logs internal errors.
+func (s *Server) errorOf(err error) *Error {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e
+	}
+	switch invalid, isInvalid := errors.AsType[*registry.InvalidError](err); {
+	case isInvalid:
+		return failure(http.StatusBadRequest, invalid.Error())
+	case errors.Is(err, registry.ErrUnitNotFound):
+		return failure(http.StatusNotFound, registry.ErrUnitNotFound.Error())
+	case errors.Is(err, registry.ErrMachineNotFound):
+		return &Error{Code: http.StatusNotFound, Message: registry.ErrMachineNotFound.Error(), Reason: ReasonMachineNotFound}
+	case errors.Is(err, registry.ErrUnitExists):
+		return failure(http.StatusConflict, registry.ErrUnitExists.Error())
+	case errors.Is(err, registry.ErrRebalancePending), errors.Is(err, registry.ErrMoveChanged):
+		return failure(http.StatusConflict, err.Error())
+	case errors.Is(err, registry.ErrNoMoves):
+		return failure(http.StatusNotImplemented, err.Error())
+	}
 	s.log.Error("API request failed", "err", err)
 	code, message := http.StatusInternalServerError, []string{}
 	if isOutage(err) {
@@ -311,7 +334,7 @@ func (s *Server) failInternal(w http.ResponseWriter, err error) {
 	if s.cfg.ExposeErrors {
 		message = append(message, err.Error())
 	}
-	s.fail(w, code, strings.Join(message, ": "))
+	return failure(code, strings.Join(message, ": "))
 }
 
 // isOutage reports whether an error of the registry means that the store is unreachable, does not
@@ -319,28 +342,6 @@ func (s *Server) failInternal(w http.ResponseWriter, err error) {
 func isOutage(err error) bool {
 	return errors.Is(err, kv.ErrNotApplied) || errors.Is(err, kv.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded) ||
 		errors.Is(err, kv.ErrInternal) || errors.Is(err, &kv.Error{Code: kv.CodeLeaderElection})
-}
-
-// failRegistry sends the response for an error of the registry.
-func (s *Server) failRegistry(w http.ResponseWriter, err error) {
-	invalid, ok := errors.AsType[*registry.InvalidError](err)
-	switch {
-	case ok:
-		s.fail(w, http.StatusBadRequest, invalid.Error())
-	case errors.Is(err, registry.ErrUnitNotFound):
-		s.fail(w, http.StatusNotFound, registry.ErrUnitNotFound.Error())
-	default:
-		s.failInternal(w, err)
-	}
-}
-
-// failDecode sends the response for a body that is too large or invalid.
-func (s *Server) failDecode(w http.ResponseWriter, prefix string, err error) {
-	code := http.StatusBadRequest
-	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		code, err = http.StatusRequestEntityTooLarge, fmt.Errorf("%w: the limit is %d bytes", err, MaxBodyBytes)
-	}
-	s.fail(w, code, prefix+err.Error())
 }
 
 // pageToken selects a page of a list. Its text form is two 16-bit numbers in base64.
@@ -363,6 +364,14 @@ func decodePageToken(s string) (pageToken, error) {
 	}
 	err = binary.Read(bytes.NewReader(b), binary.LittleEndian, &t)
 	return t, err
+}
+
+func (s *Server) pageToken(r *http.Request) (pageToken, error) {
+	t, err := parsePageToken(r.URL.Query(), s.cfg.TokenLimit)
+	if err != nil {
+		return t, failure(http.StatusBadRequest, err.Error())
+	}
+	return t, nil
 }
 
 // parsePageToken returns the token in a query, or the token of the first page if the query

@@ -11,12 +11,8 @@ func (c *Client) RequestStart(ctx context.Context, name string) error {
 	return ignoreUnknownRoute(c.do(ctx, http.MethodPost, unitPath(name)+"/start", nil, nil, nil))
 }
 
-func (s *Server) requestStart(w http.ResponseWriter, r *http.Request, name string) {
-	if r.Method != http.MethodPost {
-		s.fail(w, http.StatusMethodNotAllowed, "only POST supported against this resource")
-		return
-	}
-	s.sendResult(w, http.StatusAccepted, notFoundIfInvalid(s.reg.RequestStart(r.Context(), name)))
+func (s *Server) requestStart(w http.ResponseWriter, r *http.Request, name string) error {
+	return sendResult(w, http.StatusAccepted, notFoundIfInvalid(s.reg.RequestStart(r.Context(), name)))
 }
 
 // hold is the body of PUT and DELETE /hold.
@@ -49,17 +45,15 @@ func (c *Client) Together(ctx context.Context, names []string, change func(name 
 	return err
 }
 
-func (s *Server) serveHold(w http.ResponseWriter, r *http.Request) {
+func (s *Server) changeHold(w http.ResponseWriter, r *http.Request, _ string) error {
 	var body hold
-	switch {
-	case r.Method != http.MethodPut && r.Method != http.MethodDelete:
-		s.fail(w, http.StatusMethodNotAllowed, "only PUT and DELETE supported against this resource")
-	case s.readJSON(w, r, &body) != nil:
-	case r.Method == http.MethodPut:
-		s.sendResult(w, http.StatusNoContent, s.reg.Hold(r.Context(), body.Units))
-	default:
-		s.sendResult(w, http.StatusNoContent, s.reg.Release(r.Context(), body.Units))
+	if err := readJSON(r, &body); err != nil {
+		return err
 	}
+	if r.Method == http.MethodPut {
+		return sendResult(w, http.StatusNoContent, s.reg.Hold(r.Context(), body.Units))
+	}
+	return sendResult(w, http.StatusNoContent, s.reg.Release(r.Context(), body.Units))
 }
 
 func ignoreUnknownRoute(err error) error {

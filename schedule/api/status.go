@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -17,6 +18,16 @@ type Status struct {
 	Parted []registry.Tie `json:"parted,omitempty"`
 	// Level is the level of the cluster, see [unit.CheckLevel].
 	Level int `json:"level"`
+
+	// An old server lacks the other fields, and UnitStatus.ActualState. [Client.FollowStatus] adds them.
+
+	Machines map[string]MachineStatus `json:"machines,omitempty"` // the registered ones, by ID
+	// States are the states of fleet 1.0 by unit. A destroyed unit has one until it has stopped.
+	States   map[string][]UnitState `json:"states,omitempty"`
+	Moves    []registry.Move        `json:"moves,omitempty"`    // see [Client.Moves]
+	Rollouts []Rollout              `json:"rollouts,omitempty"` // see [Client.Rollouts]
+	// Rebalancing is true while a rebalance request waits for the engine.
+	Rebalancing bool `json:"rebalancing,omitempty"`
 }
 
 // UnitStatus has the verdicts on a unit. See [registry.UnitSummary].
@@ -28,29 +39,70 @@ type UnitStatus struct {
 	Verdicts     []registry.Verdict `json:"verdicts"`
 	// LastRun is set for a job or a Persistent= timer that has run, unless it is global.
 	LastRun registry.JobRun `json:"lastRun,omitzero"`
+	// ActualState is empty for a global unit.
+	ActualState registry.State `json:"currentState,omitempty"`
 }
 
+// statusOf returns what follows from an overview alone.
 func statusOf(o registry.Overview) Status {
-	s := Status{Units: map[string]UnitStatus{}}
+	s := Status{Units: map[string]UnitStatus{}, Machines: map[string]MachineStatus{}, States: map[string][]UnitState{}, Moves: o.Moves}
 	for _, u := range o.Units {
-		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun()}
+		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.ActualState}
+		if u.Rollout != nil {
+			s.Rollouts = append(s.Rollouts, rolloutOf(*u.Rollout))
+		}
+	}
+	for _, m := range o.Machines {
+		s.Machines[m.ID] = MachineStatus{State: registry.FormatMachineState(m.State), Units: o.Layout.UnitsOn(m.ID)}
+	}
+	for _, state := range o.States {
+		s.States[state.Unit] = append(s.States[state.Unit], stateOf(state))
 	}
 	s.Parted = slices.DeleteFunc(o.Layout.Ties, func(t registry.Tie) bool { return t.State == registry.TieHolds })
 	return s
 }
 
-func (s *Server) getStatus(w http.ResponseWriter, r *http.Request) {
-	o, err := s.reg.Overview(r.Context())
-	if err != nil {
-		s.failInternal(w, err)
-		return
-	}
+// statusOf returns the whole status.
+func (s *Server) statusOf(o registry.Overview, level int, rebalancing bool) (Status, error) {
 	status := statusOf(o)
-	if status.Level, err = s.reg.Level(r.Context()); err != nil {
-		s.failInternal(w, err)
-		return
+	status.Level, status.Rebalancing = level, rebalancing
+	if !slices.ContainsFunc(o.Machines, func(m registry.Machine) bool { return m.State == schedule.Draining }) {
+		return status, nil
 	}
-	s.send(w, http.StatusOK, status)
+	plan, err := schedule.Compute(o.Layout.Cluster(), s.cfg.Schedule)
+	for _, e := range plan.Blocked {
+		if m, ok := status.Machines[e.Placed]; ok && !o.Layout.IsTravelling(e.Unit) {
+			m.Blocked = append(m.Blocked, e)
+			status.Machines[e.Placed] = m
+		}
+	}
+	status.judgeDrains(o.Layout.Names())
+	return status, err
+}
+
+// readStatus reads the status with a quorum.
+func (s *Server) readStatus(ctx context.Context) (Status, error) {
+	rebalancing, err := s.reg.RebalancePending(ctx) // before the moves that it becomes
+	if err != nil {
+		return Status{}, err
+	}
+	level, err := s.reg.Level(ctx)
+	if err != nil {
+		return Status{}, err
+	}
+	o, err := s.reg.Overview(ctx)
+	if err != nil {
+		return Status{}, err
+	}
+	return s.statusOf(o, level, rebalancing)
+}
+
+func (s *Server) getStatus(w http.ResponseWriter, r *http.Request, _ string) error {
+	if r.URL.Query().Get("follow") == "true" {
+		return s.followStatus(w, r)
+	}
+	status, err := s.readStatus(r.Context())
+	return send(w, status, err)
 }
 
 // Status returns the verdicts on all units. If the server is too old to give them, Status judges the
@@ -59,12 +111,49 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if s, err := get[Status](ctx, c, "status", nil); !isUnknownRoute(err) {
 		return s, err
 	}
-	o, err := c.judgeStates(ctx)
+	o, err := c.judgeStates(ctx, nil)
 	return statusOf(o), err
 }
 
+// collectStatus builds the whole status from the routes of an old server. It reads causes before their effects.
+func (c *Client) collectStatus(ctx context.Context) (Status, error) {
+	rebalancing, err := c.RebalancePending(ctx)
+	if ignoreUnknownRoute(err) != nil {
+		return Status{}, err
+	}
+	o, err := c.judgeStates(ctx, nil)
+	if err != nil {
+		return Status{}, err
+	}
+	s := statusOf(o)
+	for id, m := range s.Machines {
+		if m.isDraining() {
+			s.Machines[id], err = c.MachineStatus(ctx, id)
+		}
+		if errors.Is(err, registry.ErrMachineNotFound) {
+			return c.collectStatus(ctx) // it has just gone
+		} else if err != nil {
+			return Status{}, err
+		}
+	}
+	var errs [3]error
+	var judged Status
+	s.Moves, errs[0] = c.Moves(ctx)
+	s.Rollouts, errs[1] = c.Rollouts(ctx)
+	if judged, errs[2] = get[Status](ctx, c, "status", nil); errs[2] == nil {
+		for name, u := range judged.Units {
+			u.ActualState = s.Units[name].ActualState
+			judged.Units[name] = u
+		}
+		s.Units, s.Parted, s.Level = judged.Units, judged.Parted, judged.Level
+	}
+	s.Rebalancing = rebalancing
+	s.judgeDrains(o.Layout.Names())
+	return s, errors.Join(errs[0], ignoreUnknownRoute(errs[1]), ignoreUnknownRoute(errs[2]))
+}
+
 // judgeStates builds an overview from the routes of fleet 1.0.
-func (c *Client) judgeStates(ctx context.Context) (registry.Overview, error) {
+func (c *Client) judgeStates(ctx context.Context, volumes []registry.Volume) (registry.Overview, error) {
 	var errs [3]error
 	var units []Unit
 	var machines []Machine
@@ -86,11 +175,7 @@ func (c *Client) judgeStates(ctx context.Context) (registry.Overview, error) {
 			known = append(known, stored)
 		}
 	}
-	var registered []registry.Machine
-	for _, m := range machines {
-		registered = append(registered, m.Stored())
-	}
-	return registry.NewLayout(known, registered, nil).Overview(published), errors.Join(errs[:]...)
+	return registry.NewLayout(known, convert(machines, Machine.Stored), volumes).Overview(published), errors.Join(errs[:]...)
 }
 
 // isUnknownRoute reports whether the server lacks a route. A 404 for a missing unit has a message.

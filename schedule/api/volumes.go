@@ -72,25 +72,18 @@ func (c *Client) VolumeAdvice(ctx context.Context, machineID string, units []str
 	return ""
 }
 
-func (s *Server) serveVolumes(w http.ResponseWriter, r *http.Request) {
-	switch r.Method {
-	case http.MethodGet:
-		all, err := s.reg.Volumes(r.Context())
-		var names registry.Names
-		if err == nil && len(all) > 0 {
-			names, err = s.reg.Names(r.Context())
-		}
-		if err != nil {
-			s.failInternal(w, err)
-			return
-		}
-		for i, v := range all {
-			all[i].Host = cmp.Or(names[v.Machine].Name, v.Host) // the machine may have a new name
-		}
-		s.send(w, http.StatusOK, volumeList{all})
-	case http.MethodDelete:
-		s.sendResult(w, http.StatusNoContent, s.reg.ForgetVolume(r.Context(), r.URL.Query().Get("name"), r.URL.Query().Get("machineID")))
-	default:
-		s.fail(w, http.StatusMethodNotAllowed, "only GET and DELETE supported against this resource")
+func (s *Server) listVolumes(w http.ResponseWriter, r *http.Request, _ string) error {
+	all, err := s.reg.Volumes(r.Context())
+	var names registry.Names
+	if err == nil && len(all) > 0 {
+		names, err = s.reg.Names(r.Context())
 	}
+	for i, v := range all {
+		all[i].Host = cmp.Or(names[v.Machine].Name, v.Host) // the machine may have a new name
+	}
+	return send(w, volumeList{all}, err)
+}
+
+func (s *Server) forgetVolume(w http.ResponseWriter, r *http.Request, _ string) error {
+	return sendResult(w, http.StatusNoContent, s.reg.ForgetVolume(r.Context(), r.URL.Query().Get("name"), r.URL.Query().Get("machineID")))
 }

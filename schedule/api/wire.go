@@ -35,11 +35,7 @@ type Option struct {
 
 // File returns the unit file.
 func (u Unit) File() (*unit.File, error) {
-	options := make([]unit.Option, 0, len(u.Options))
-	for _, o := range u.Options {
-		options = append(options, unit.Option{Section: o.Section, Name: o.Name, Value: o.Value})
-	}
-	return unit.NewFile(options)
+	return unit.NewFile(convert(u.Options, func(o Option) unit.Option { return unit.Option{Section: o.Section, Name: o.Name, Value: o.Value} }))
 }
 
 // IsGlobal reports whether the unit has a valid file with Global=true.
@@ -71,11 +67,15 @@ func (u Unit) Stored() (registry.Unit, error) {
 }
 
 func optionsOf(f *unit.File) []Option {
-	var options []Option
-	for _, o := range f.Options() {
-		options = append(options, Option{Section: o.Section, Name: o.Name, Value: o.Value})
+	return convert(f.Options(), func(o unit.Option) Option { return Option{Section: o.Section, Name: o.Name, Value: o.Value} })
+}
+
+// convert applies a function to each element of a list.
+func convert[From, To any](list []From, to func(From) To) (all []To) {
+	for _, e := range list {
+		all = append(all, to(e))
 	}
-	return options
+	return all
 }
 
 func unitOf(u registry.Unit) Unit {
@@ -215,6 +215,9 @@ type MachineStatus struct {
 	Units []string `json:"units,omitempty"`
 	// Blocked explains which units cannot leave a draining machine.
 	Blocked []schedule.Explanation `json:"blocked,omitempty"`
+	// Drain is set for a draining machine. Reason says what a running drain waits for, or why it has failed.
+	Drain  DrainState `json:"drain,omitempty"`
+	Reason string     `json:"reason,omitempty"`
 }
 
 // Step is one change of a plan: the engine places, moves or evicts a unit.
@@ -237,11 +240,7 @@ func (s Step) String() string {
 }
 
 func stepsOf(p schedule.Plan) []Step {
-	var steps []Step
-	for _, s := range p.Steps {
-		steps = append(steps, Step{Unit: s.Unit, From: s.From, To: s.To, Cause: s.Cause})
-	}
-	return steps
+	return convert(p.Steps, func(s schedule.Step) Step { return Step{Unit: s.Unit, From: s.From, To: s.To, Cause: s.Cause} })
 }
 
 // rebalanceRequest is the body of POST /rebalance.
@@ -323,7 +322,12 @@ type journalLine struct {
 type Error struct {
 	Code    int    `json:"code"`
 	Message string `json:"message"`
+	// Reason tells programs more than Code. It is ReasonMachineNotFound, or empty.
+	Reason string `json:"reason,omitempty"`
 }
+
+// ReasonMachineNotFound is the Error.Reason for a machine that is unknown, or is down.
+const ReasonMachineNotFound = "machine-not-found"
 
 // Error returns the same text as the client of fleet 1.0.
 func (e *Error) Error() string {
@@ -333,8 +337,12 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("googleapi: Error %d: %s", e.Code, e.Message)
 }
 
-// Is makes an error with code 404 match registry.ErrUnitNotFound.
+// Is makes an error with code 404 match registry.ErrMachineNotFound if it is about a machine, and
+// registry.ErrUnitNotFound otherwise.
 func (e *Error) Is(target error) bool {
+	if e.Reason == ReasonMachineNotFound || e.Message == registry.ErrMachineNotFound.Error() { // an old server sends no reason
+		return target == registry.ErrMachineNotFound
+	}
 	return target == registry.ErrUnitNotFound && e.Code == http.StatusNotFound
 }
 

@@ -98,18 +98,18 @@ func Launch(ctx context.Context, c *api.Client, names []string) (before []api.Un
 }
 
 // WaitForMost waits until only a few of the units lack an actual state, or none has reached it for two
-// seconds. It asks for all units at once. Call it before [WaitForState] for each of many units, whose polls
-// would slow down the cluster. It leaves all errors to that function.
+// seconds. Call it before [WaitForState] for each of many units: each of those waits ends with a read of the
+// whole cluster. It leaves all errors to that function.
 func WaitForMost(ctx context.Context, c *api.Client, names []string, state registry.State) {
+	if len(names) <= fewUnits {
+		return
+	}
 	left, progress := len(names), time.Now()
-	_ = poll(ctx, 0, func(ctx context.Context) (bool, error) {
-		if left <= fewUnits {
-			return true, nil
+	_ = c.WaitForStatus(ctx, time.Nanosecond, func(s api.Status) bool {
+		lacking := slices.DeleteFunc(slices.Clone(names), func(name string) bool { u, ok := s.Units[name]; return !ok || u.ActualState == state })
+		if len(lacking) < left {
+			left, progress = len(lacking), time.Now()
 		}
-		units, err := c.Units(ctx)
-		if n := len(slices.DeleteFunc(units, func(u api.Unit) bool { return u.ActualState == state || !slices.Contains(names, u.Name) })); n < left {
-			left, progress = n, time.Now()
-		}
-		return left <= fewUnits || time.Since(progress) > 2*time.Second, err
+		return left <= fewUnits || time.Since(progress) > 2*time.Second
 	})
 }

@@ -312,8 +312,7 @@ func awaitRemoval(ctx context.Context, c *api.Client, names []string, o WaitOpti
 	// systemd kills a unit after 90 s by default.
 	ctx, cancel := context.WithTimeoutCause(ctx, max(o.Timeout, 2*time.Minute), fmt.Errorf("timed out waiting for %s to stop", strings.Join(names, ", ")))
 	defer cancel()
-	return poll(ctx, maxOutage, func(ctx context.Context) (bool, error) {
-		states, err := c.States(ctx, "")
-		return !slices.ContainsFunc(states, func(s api.UnitState) bool { return slices.Contains(names, s.Name) }), err
+	return c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
+		return !slices.ContainsFunc(names, func(name string) bool { return s.States[name] != nil })
 	})
 }

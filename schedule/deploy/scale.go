@@ -112,6 +112,17 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 	return p, nil
 }
 
+// Instances returns the number of instances that the last scale plan has given a stored template, or 0. It
+// takes a name as in [Scale]. To count the instances that work, see [api.Client.Status].
+func Instances(ctx context.Context, client *api.Client, template string) (int, error) {
+	c, err := readCluster(ctx, client)
+	if err != nil {
+		return 0, err
+	}
+	u, err := c.findTemplate(template)
+	return c.scales[u.Name], err
+}
+
 // findTemplate returns the template that "web", "web@", "web.container" or "web@.container" means.
 func (c cluster) findTemplate(arg string) (registry.Unit, error) {
 	n, hasType := unit.Name(unit.Mangle(arg)), unit.Mangle(arg) == arg

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -44,7 +43,7 @@ func (o WaitOptions) report(e Event) {
 }
 
 func (o WaitOptions) graceOf(u registry.Unit) time.Duration {
-	return cmp.Or(o.Grace, u.Options.HealthGrace, trial.DefaultGrace)
+	return cmp.Or(o.Grace, trial.Grace(u))
 }
 
 // UnitError says why a unit does not work.
@@ -117,10 +116,8 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error
 	w := waiter{begin: time.Now(), worked: map[[2]string]bool{}, timeout: o.Timeout, trials: map[[2]string]*trial.Trial{}, failed: map[[2]string]*UnitError{}}
 	var status api.Status
 	var firstFailure time.Time
-	err := poll(ctx, maxOutage, func(ctx context.Context) (_ bool, err error) {
-		if status, err = c.Status(ctx); err != nil {
-			return false, err
-		}
+	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
+		status = s
 		var waiting []*UnitError
 		for _, g := range goals {
 			waiting = append(waiting, w.observe(g, status.Units[g.Name])...)
@@ -131,7 +128,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error
 		if len(w.failed) > 0 {
 			firstFailure = cmp.Or(firstFailure, time.Now())
 		}
-		return waiting == nil || len(w.failed) > 0 && time.Since(firstFailure) > placeWait+time.Second, nil
+		return waiting == nil || len(w.failed) > 0 && time.Since(firstFailure) > placeWait+time.Second
 	})
 	errs := []error{err}
 	var names registry.Names
@@ -207,10 +204,9 @@ func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitO
 	}
 	var failed error
 	reported := map[string]string{}
-	err := poll(ctx, maxOutage, func(ctx context.Context) (bool, error) {
-		rollouts, err := c.Rollouts(ctx)
+	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		ended := true
-		for _, r := range rollouts { // a unit has none if it was destroyed, or replaced without a rollout
+		for _, r := range s.Rollouts { // a unit has none if it was destroyed, or replaced without a rollout
 			if !slices.Contains(names, r.Unit) {
 				continue
 			}
@@ -226,36 +222,13 @@ func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitO
 				failed = &RolloutError{r}
 			}
 		}
-		return ended, err
+		return ended
 	})
 	return errors.Join(err, failed)
 }
 
-// The times for which poll retries a server that does not answer.
+// The times for which a wait retries a server that does not answer.
 const (
 	maxOutage = time.Minute
-	anyOutage = time.Duration(math.MaxInt64)
+	anyOutage = 0
 )
-
-// poll calls a function at growing intervals until it reports true without an error.
-func poll(ctx context.Context, outage time.Duration, done func(context.Context) (bool, error)) error {
-	answered := time.Now()
-	for delay := 10 * time.Millisecond; ; delay = min(delay*3/2, 250*time.Millisecond) {
-		call, cancel := context.WithTimeout(ctx, maxOutage)
-		ok, err := done(call)
-		cancel()
-		switch refusal, isRefusal := errors.AsType[*api.Error](err); {
-		case err == nil && ok:
-			return nil
-		case err == nil:
-			answered = time.Now()
-		case isRefusal && refusal.Code < 500, time.Since(answered) >= outage:
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(delay):
-		}
-	}
-}

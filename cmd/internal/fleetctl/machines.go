@@ -1,13 +1,10 @@
 package fleetctl
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule"
@@ -107,30 +104,23 @@ func (c *drainCmd) Run(ctx context.Context, a *app) error {
 		return nil
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	var worked []string
-	for name, u := range before.Units {
-		if !u.Global && (u.Verdict.OK || u.Verdict.Kind == registry.Starting) && slices.Contains(ids, u.Verdict.Machine) {
-			worked = append(worked, name)
-		}
-	}
-	err = w.each(ctx, ids, "", w.drained)
-	w.attempts = cmp.Or(w.attempts, int(10*time.Minute/attemptTime)) // a start may hang for ever
-	return cmp.Or(err, w.working(ctx, worked))
+	return w.each(ctx, ids, "", func(ctx context.Context, id string) error { return w.drained(ctx, id, before) })
 }
 
-// drained waits until a machine has no units except global units. It fails if none of the
-// remaining units can move.
-func (w *waiter) drained(ctx context.Context, id string) error {
+// drained waits for the end of a drain. It fails if the machine keeps units other than global ones.
+func (w *waiter) drained(ctx context.Context, id string, before api.Status) error {
 	limited, cancel := w.limit(ctx, errTimeout)
 	defer cancel()
-	s, err := deploy.WaitForDrain(limited, w.api, id)
+	s, err := w.api.WaitForDrain(limited, id, before)
 	switch {
+	case errors.Is(err, errTimeout) && s.Units == nil && s.Reason != "":
+		return fmt.Errorf("timed out %s", s.Reason)
 	case errors.Is(err, errTimeout):
 		return fmt.Errorf("timed out waiting for machine %s to drain, it still has %s", w.machineName(ctx, id, false), strings.Join(s.Units, ", "))
-	case errors.Is(err, deploy.ErrBlocked):
-		return w.blockedError(ctx, id, s)
 	case err != nil:
 		return err
+	case s.Drain == api.DrainBlocked:
+		return w.blockedError(ctx, id, s)
 	}
 	w.output.Lock()
 	defer w.output.Unlock()

@@ -122,7 +122,7 @@ func (w *waiter) explainUnplaced(ctx context.Context, name string) {
 	fmt.Fprint(w.err, terminal.Text(e.String()))
 }
 
-// startGrace is the time for which a unit must work before start, restart and drain succeed.
+// startGrace is the time for which a unit must work before start and restart succeed.
 const startGrace = time.Second
 
 func (w *waiter) timeout() time.Duration { return time.Duration(w.attempts) * attemptTime }

@@ -66,7 +66,7 @@ func startMachine() machine {
 			}
 			conn := must(net.Dial("tcp", web.Listener.Addr().String()))
 			go ssh.DiscardRequests(requests)
-			go io.Copy(conn, channel)
+			go func() { _, _ = io.Copy(conn, channel); conn.Close() }()
 			go io.Copy(channel, conn)
 		}
 	}()
