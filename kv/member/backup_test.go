@@ -95,6 +95,7 @@ func TestAMemberWithALogOfAnotherKindIsRefused(t *testing.T) {
 }
 
 func TestTheLastMemberLeftGoesOnAlone(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for i, m := range c.members {
 		<-m.Ready()

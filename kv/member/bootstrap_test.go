@@ -105,6 +105,7 @@ func newTLSCluster(t *testing.T, settings func(i int) httppeer.TLSConfig) *clust
 }
 
 func TestMembersProveToEachOtherWhoTheyAre(t *testing.T) {
+	t.Parallel()
 	cert, key, err := member.SelfSigned(t.TempDir(), loopback())
 	if err != nil {
 		t.Fatal(err)
@@ -117,6 +118,7 @@ func TestMembersProveToEachOtherWhoTheyAre(t *testing.T) {
 }
 
 func TestMembersWithCertificatesOfTheirOwnTalkUnverified(t *testing.T) {
+	t.Parallel()
 	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	c := newTLSCluster(t, func(i int) httppeer.TLSConfig {
 		cert, key, err := member.SelfSigned(dirs[i], loopback())

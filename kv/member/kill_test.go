@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -35,6 +36,10 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 		os.Exit(0)
+	}
+	// The tests mostly wait for elections and TTLs, so many run at once. The command line overrides this.
+	if err := flag.Set("test.parallel", "10"); err != nil {
+		panic(err)
 	}
 	os.Exit(m.Run())
 }
@@ -367,6 +372,7 @@ func (f *fleet) replace(i, a, b int) {
 // TestKilledMembersLoseNoAcknowledgedWrite kills members with SIGKILL while clients
 // write: first one at a time, then all at once.
 func TestKilledMembersLoseNoAcknowledgedWrite(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
@@ -397,6 +403,7 @@ func TestKilledMembersLoseNoAcknowledgedWrite(t *testing.T) {
 // down until they need a snapshot. It kills them again while they receive it, and
 // replaces some with new members.
 func TestKilledMembersAreReplacedAndCatchUp(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts processes")
 	}

@@ -19,6 +19,7 @@ import (
 )
 
 func TestRenewalsWriteNothingAndOutliveTheLeader(t *testing.T) {
+	t.Parallel()
 	c, ctx := newCluster(t, 3), t.Context()
 	leader, follower := c.leader()
 	m := c.members[follower]
@@ -36,7 +37,7 @@ func TestRenewalsWriteNothingAndOutliveTheLeader(t *testing.T) {
 	}
 	renew := func() {
 		t.Helper()
-		for start := time.Now(); time.Since(start) < l.TTL+time.Second; {
+		for start := time.Now(); time.Since(start) < l.TTL+time.Second; time.Sleep(5 * time.Millisecond) {
 			if got, err := m.KeepAlive(ctx, l.ID); err != nil || got != l {
 				t.Fatalf("KeepAlive: got %+v, %v, want %+v", got, err, l)
 			}
@@ -66,6 +67,7 @@ func TestRenewalsWriteNothingAndOutliveTheLeader(t *testing.T) {
 }
 
 func TestAClusterBelowTheLevelHasNoLeases(t *testing.T) {
+	t.Parallel()
 	c := newTunedCluster(t, 1, func(cfg *member.Config) { cfg.HoldLevel = func() error { return errors.New("held") } })
 	if _, err := c.members[0].Grant(t.Context(), time.Second); !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("Grant: got %v, want ErrUnsupported", err)
@@ -193,6 +195,7 @@ func (r *leaseRun) hold(ctx context.Context, key string, random *rand.Rand) {
 }
 
 func TestLeasesNeverEndEarly(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts processes")
 	}

@@ -56,6 +56,7 @@ func TestASingleMemberNeedsNobody(t *testing.T) {
 }
 
 func TestAnyMemberTakesWritesAndReadsThemBack(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for i, m := range c.members {
 		key := fmt.Sprintf("/k%d", i)
@@ -68,6 +69,7 @@ func TestAnyMemberTakesWritesAndReadsThemBack(t *testing.T) {
 }
 
 func TestMembersKnowEachOther(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for _, m := range c.members {
 		<-m.Ready()
@@ -94,6 +96,7 @@ func TestMembersKnowEachOther(t *testing.T) {
 }
 
 func TestTheClusterOutlivesItsLeader(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	set(t, c.members[other], "/before", "1")
@@ -109,6 +112,7 @@ func TestTheClusterOutlivesItsLeader(t *testing.T) {
 }
 
 func TestAllMembersComeBackFromDisk(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	last := uint64(0)
 	for i := range 20 {
@@ -131,6 +135,7 @@ func TestAllMembersComeBackFromDisk(t *testing.T) {
 }
 
 func TestAFollowerDeliversWatchesInOrder(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, follower := c.leader()
 	w, err := c.members[follower].Watch(t.Context(), "/q", kv.WatchOptions{Recursive: true})
@@ -168,6 +173,7 @@ func TestAFollowerDeliversWatchesInOrder(t *testing.T) {
 }
 
 func TestATTLSurvivesTheLeaderAndRunsOutOnce(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	m := c.members[other]
@@ -205,6 +211,7 @@ func TestATTLSurvivesTheLeaderAndRunsOutOnce(t *testing.T) {
 }
 
 func TestWithoutAQuorumReadsGoOnAndWritesFail(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	set(t, c.members[leader], "/a", "1")
@@ -309,6 +316,7 @@ func TestNamesInURLsAreAsGoodAsAddresses(t *testing.T) {
 }
 
 func TestAMemberThatLostItsDataIsRefused(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for _, m := range c.members {
 		<-m.Ready()
@@ -330,6 +338,7 @@ func TestAMemberThatLostItsDataIsRefused(t *testing.T) {
 }
 
 func TestPeersAreToldTheMembers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	<-c.members[0].Ready()
 	for _, tt := range []struct {
@@ -359,6 +368,7 @@ func TestPeersAreToldTheMembers(t *testing.T) {
 }
 
 func TestActivityShowsWhatPassesBetweenMembers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	begun := time.Now()
 	for i := range 20 {
@@ -408,6 +418,7 @@ func TestAMemberAloneHasNothingToSend(t *testing.T) {
 // One member's wall clock is in the year 2038. TTLs are correct while it leads and
 // after another member has become leader.
 func TestALeaderWithAWrongClockHarmsNoTTL(t *testing.T) {
+	t.Parallel()
 	const ahead = 12 * 365 * 24 * time.Hour
 	c := newTunedCluster(t, 3, func(cfg *member.Config) {
 		if cfg.Name == "m0" {

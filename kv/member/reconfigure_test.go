@@ -15,6 +15,7 @@ import (
 )
 
 func TestAClusterGrowsToThreeAndShrinksToOne(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	set(t, c.members[0], "/before", "1")
 	// A member that never starts does not affect the cluster.
@@ -51,6 +52,7 @@ func TestAClusterGrowsToThreeAndShrinksToOne(t *testing.T) {
 }
 
 func TestARemovedMemberIsTold(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	// Remove a member while it is stopped. It gets the error when it starts again.
@@ -77,6 +79,7 @@ func TestARemovedMemberIsTold(t *testing.T) {
 }
 
 func TestWhatARemovedMemberPublishedIsForgotten(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for _, m := range c.members {
 		<-m.Ready()
@@ -92,6 +95,7 @@ func TestWhatARemovedMemberPublishedIsForgotten(t *testing.T) {
 }
 
 func TestChangesOfMembersThatAreRefusedSayWhy(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	m := c.members[leader]
@@ -145,6 +149,7 @@ func TestChangesOfMembersThatAreRefusedSayWhy(t *testing.T) {
 }
 
 func TestAMemberMovesToAnotherAddress(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	id := c.members[other].ID()
@@ -169,6 +174,7 @@ func TestAMemberMovesToAnotherAddress(t *testing.T) {
 }
 
 func TestMistakesOfJoiningAreNamed(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	<-c.members[0].Ready()
 	l := c.place()
@@ -259,6 +265,7 @@ func (c *cluster) outrun(away int) {
 }
 
 func TestAMemberThatWasAwayLongCatchesUp(t *testing.T) {
+	t.Parallel()
 	c := newTunedCluster(t, 3, tight)
 	_, away := c.leader()
 	set(t, c.members[away], "/before", "1")

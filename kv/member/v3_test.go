@@ -36,6 +36,7 @@ func wantV3(t *testing.T, m *member.Member, key, value string) {
 }
 
 func TestNoV3CommandEntersTheLogWhileAMemberMayGoBack(t *testing.T) {
+	t.Parallel()
 	var released atomic.Bool
 	c := newTunedCluster(t, 3, func(cfg *member.Config) {
 		cfg.HoldLevel = func() error {
@@ -62,6 +63,7 @@ func TestNoV3CommandEntersTheLogWhileAMemberMayGoBack(t *testing.T) {
 }
 
 func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
+	t.Parallel()
 	c := newTunedCluster(t, 3, func(cfg *member.Config) { cfg.LogRetainBytes, cfg.LogCapBytes = 16<<10, 16<<10 })
 	l, f := c.leader()
 	leader, follower, ctx := c.members[l], c.members[f], t.Context()
@@ -128,6 +130,7 @@ func TestABackupHasBothKeySpaces(t *testing.T) {
 }
 
 func TestImportersOfTheStoreCompileNoGRPC(t *testing.T) {
+	t.Parallel()
 	out, err := exec.Command("go", "list", "-deps", ".", "..", "../client", "../httpapi", "../mvcc", "../../raftstore").Output()
 	if err != nil || !bytes.Contains(out, []byte("pebble")) {
 		t.Fatalf("go list: %v, %s", err, out)

@@ -254,6 +254,7 @@ func transcript(history []porcupine.Operation) string {
 }
 
 func TestPartitionsLeaveHistoriesLinearizable(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	w := startWorkload(t, 3, func(ctx context.Context, m int, o op) answer { return perform(ctx, c.members[m], o) })
 	others := func(i int) []int { return []int{(i + 1) % 3, (i + 2) % 3} }
@@ -295,6 +296,7 @@ func (s *seats) do(ctx context.Context, seat int, o op) answer {
 // TestReplacedMembersLeaveHistoriesLinearizable replaces members, including leaders,
 // while clients write. Some members return so late that they need a snapshot.
 func TestReplacedMembersLeaveHistoriesLinearizable(t *testing.T) {
+	t.Parallel()
 	c := newTunedCluster(t, 3, tight)
 	s := &seats{members: slices.Clone(c.members)}
 	places := []int{0, 1, 2} // numbers of the members with a seat
