@@ -69,6 +69,7 @@ func checkTogether(t *testing.T, servers []*process) {
 }
 
 func TestMembersFindEachOtherByToken(t *testing.T) {
+	t.Parallel()
 	token := body(t, newService(t).URL+"/new?size=2")
 	peers := proctest.FreeURLs(t, 3)
 	servers := startAll(t, 2, nil, func(i int) []string { return discovered(t, i, peers[i], token) })
@@ -85,11 +86,22 @@ func TestMembersFindEachOtherByToken(t *testing.T) {
 	}
 }
 
+func TestAMemberServesTokens(t *testing.T) {
+	t.Parallel()
+	checkTokensOf(t, "etcd")
+}
+
 func TestEtcd34ServesTokens(t *testing.T) {
-	etcd, err := exec.LookPath("etcd")
-	if err != nil {
-		t.Skip("needs etcd")
+	t.Parallel()
+	version, err := exec.Command(installedEtcd, "--version").Output()
+	if err != nil || !strings.HasPrefix(string(version), "etcd Version: 3.4.") {
+		t.Skip("etcd 3.4 is not on PATH")
 	}
+	checkTokensOf(t, installedEtcd)
+}
+
+// checkTokensOf starts a server program, and forms a cluster with a token in its keys.
+func checkTokensOf(t *testing.T, etcd string) {
 	urls := proctest.FreeURLs(t, 4)
 	proctest.Start(t, exec.Command(etcd, "--enable-v2=true", "--data-dir", t.TempDir(), "--log-outputs=stderr",
 		"--listen-peer-urls", urls[0], "--listen-client-urls", urls[1], "--advertise-client-urls", urls[1]), nil)
@@ -117,6 +129,7 @@ func TestEtcd34ServesTokens(t *testing.T) {
 }
 
 func TestAnInterruptedStartDoesNotUseUpTheToken(t *testing.T) {
+	t.Parallel()
 	token := body(t, newService(t).URL+"/new?size=2")
 	peers := proctest.FreeURLs(t, 2)
 	args := discovered(t, 0, peers[0], token)
@@ -142,6 +155,7 @@ func TestAnInterruptedStartDoesNotUseUpTheToken(t *testing.T) {
 }
 
 func TestAMemberTooManyBecomesAProxy(t *testing.T) {
+	t.Parallel()
 	token := body(t, newService(t).URL+"/new?size=1")
 	urls := proctest.FreeURLs(t, 3)
 	m := start(t, slices.Concat(quick(), []string{
@@ -190,6 +204,7 @@ func (records) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, err
 }
 
 func TestMembersFindEachOtherByDNS(t *testing.T) {
+	t.Parallel()
 	urls := proctest.FreeURLs(t, 4)
 	peers, clients := urls[:2], urls[2:]
 	ctx, cancel := context.WithCancel(t.Context())

@@ -35,6 +35,7 @@ func leads(t *testing.T, s *process) bool {
 }
 
 func TestALeaderTransfersItsLeadershipWhenItStops(t *testing.T) {
+	t.Parallel()
 	dir, peers := t.TempDir(), proctest.FreeURLs(t, 3)
 	// The election timeout must be long enough for a busy machine. Otherwise a leader could step
 	// down, and members with a long timeout would not elect a new one in time.
@@ -77,6 +78,7 @@ func TestALeaderTransfersItsLeadershipWhenItStops(t *testing.T) {
 }
 
 func TestForceNewClusterKeepsTheData(t *testing.T) {
+	t.Parallel()
 	dir, peers := t.TempDir(), proctest.FreeURLs(t, 3)
 	servers := runCluster(t, dir, peers, quick()...)
 	for _, s := range servers {
@@ -104,6 +106,7 @@ func TestForceNewClusterKeepsTheData(t *testing.T) {
 }
 
 func TestSystemdIsNotifiedWhenTheMemberIsReady(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "notify")
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
@@ -133,6 +136,7 @@ func TestSystemdIsNotifiedWhenTheMemberIsReady(t *testing.T) {
 }
 
 func TestMetricsHealthAndStatsAreServed(t *testing.T) {
+	t.Parallel()
 	metrics := proctest.FreeURLs(t, 1)[0]
 	s := start(t, slices.Concat(anyPort("http"), quick(), []string{
 		"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--listen-metrics-urls", metrics, "--enable-pprof",
@@ -180,6 +184,7 @@ func TestMetricsHealthAndStatsAreServed(t *testing.T) {
 }
 
 func TestTheV2APICanBeTurnedOff(t *testing.T) {
+	t.Parallel()
 	further := proctest.FreeURLs(t, 1)[0]
 	s := launch(t, []string{"ETCD_ENABLE_V2=false"}, nil, slices.Concat(anyPort("http"), quick(), []string{
 		"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--listen-client-http-urls", further,
@@ -198,6 +203,7 @@ func TestTheV2APICanBeTurnedOff(t *testing.T) {
 }
 
 func TestHostsThatAreNotListedAreRefused(t *testing.T) {
+	t.Parallel()
 	metrics := proctest.FreeURLs(t, 1)[0]
 	s := start(t, slices.Concat(anyPort("http"), quick(), []string{
 		"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0", "--listen-metrics-urls", metrics, "--host-whitelist=a.example, b.example",
@@ -229,6 +235,7 @@ func TestHostsThatAreNotListedAreRefused(t *testing.T) {
 
 // The variables are those of a widely used cloud-config for clusters, with free local ports.
 func TestTheVariablesOfACloudConfigAreEnough(t *testing.T) {
+	t.Parallel()
 	token := body(t, newService(t).URL+"/new?size=1")
 	urls := proctest.FreeURLs(t, 4)
 	s := launch(t, []string{

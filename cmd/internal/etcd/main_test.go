@@ -3,6 +3,7 @@ package etcd
 import (
 	"crypto/tls"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -22,11 +23,20 @@ import (
 	"github.com/strakeproject/strake/kv/member"
 )
 
+// installedEtcd is the path of the machine's etcd, or "". During the tests, PATH has this program first.
+var installedEtcd string
+
 func TestMain(m *testing.M) {
+	// The tests mostly wait for elections, so several run at once. The command line overrides this.
+	if err := flag.Set("test.parallel", "6"); err != nil {
+		panic(err)
+	}
+	installedEtcd, _ = exec.LookPath("etcd")
 	testscript.Main(m, map[string]func(){"etcd": Main})
 }
 
 func TestFlags(t *testing.T) {
+	t.Parallel()
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata/script",
 		// status N ARGS... runs etcd and expects it to exit with N.
@@ -109,6 +119,7 @@ func (s *process) terminate(t *testing.T) {
 }
 
 func TestAMemberServesClientsAndComesBack(t *testing.T) {
+	t.Parallel()
 	args := []string{
 		"-data-dir", filepath.Join(t.TempDir(), "data"), "--listen-peer-urls=http://127.0.0.1:0",
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://client:1",
@@ -159,6 +170,7 @@ func body(t *testing.T, url string) string {
 }
 
 func TestThreeMembersMakeACluster(t *testing.T) {
+	t.Parallel()
 	peers := proctest.FreeURLs(t, 3)
 	var list []string
 	for i, u := range peers {
@@ -191,6 +203,7 @@ func TestThreeMembersMakeACluster(t *testing.T) {
 }
 
 func TestAServerJoinsAClusterAndLeavesIt(t *testing.T) {
+	t.Parallel()
 	peers := proctest.FreeURLs(t, 2)
 	ls, err := member.Listen(t.Context(), peers[:1])
 	if err != nil {

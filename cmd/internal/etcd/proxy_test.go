@@ -26,6 +26,7 @@ func awaitEndpoint(t *testing.T, url string) {
 }
 
 func TestAProxyServesAClusterAndBecomesAMember(t *testing.T) {
+	t.Parallel()
 	urls := proctest.FreeURLs(t, 3)
 	m := start(t, slices.Concat(quick(), []string{
 		"--name=n0", "--data-dir", t.TempDir(), "--listen-peer-urls", urls[0], "--initial-advertise-peer-urls", urls[0],

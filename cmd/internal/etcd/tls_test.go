@@ -39,6 +39,7 @@ func members(urls []string) string {
 func name(i int) string { return "n" + string(rune('0'+i)) }
 
 func TestThreeMembersTalkOverTLSAndKnowTheirClients(t *testing.T) {
+	t.Parallel()
 	ca := certtest.New(t)
 	cert, key := ca.Issue(t, "member", proctest.Loopback())
 	clientCert, clientKey := ca.Issue(t, "clients", "127.0.0.1")
@@ -97,6 +98,7 @@ func leaf(t *testing.T, url string, settings *tls.Config) string {
 }
 
 func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
+	t.Parallel()
 	ca := certtest.New(t)
 	cert, key := ca.Issue(t, "member", proctest.Loopback())
 	for name, flags := range map[string][]string{"plain": nil, "with CORS": {"--cors=*"}} {
@@ -122,6 +124,7 @@ func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
 }
 
 func TestTheVersionOfTLSCanBeLimited(t *testing.T) {
+	t.Parallel()
 	ca := certtest.New(t)
 	cert, key := ca.Issue(t, "member", "127.0.0.1")
 	for flag, want := range map[string]uint16{"--tls-min-version=TLS1.3": tls.VersionTLS13, "--tls-max-version=TLS1.2": tls.VersionTLS12} {
@@ -141,6 +144,7 @@ func TestTheVersionOfTLSCanBeLimited(t *testing.T) {
 
 // etcdctl 3.4 uses the v3 API by default.
 func TestEtcdctlOfEtcdUsesTheV3API(t *testing.T) {
+	t.Parallel()
 	bin, err := exec.LookPath("etcdctl")
 	if err != nil {
 		t.Skip("etcdctl is not on PATH")
@@ -171,6 +175,7 @@ func TestEtcdctlOfEtcdUsesTheV3API(t *testing.T) {
 }
 
 func TestMembersMakeCertificatesOfTheirOwn(t *testing.T) {
+	t.Parallel()
 	peers := secureURLs(proctest.FreeURLs(t, 2))
 	dirs := []string{t.TempDir(), t.TempDir()}
 	servers := startAll(t, 2, &tls.Config{InsecureSkipVerify: true}, func(i int) []string {
@@ -208,6 +213,7 @@ func TestMembersMakeCertificatesOfTheirOwn(t *testing.T) {
 }
 
 func TestACertificateThatWasRevokedIsRefused(t *testing.T) {
+	t.Parallel()
 	ca := certtest.New(t)
 	cert, key := ca.Issue(t, "member", "127.0.0.1")
 	good, bad := ca.Client(t, "good"), ca.Client(t, "bad")
