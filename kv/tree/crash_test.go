@@ -93,7 +93,7 @@ var small = tree.Config{}.WithLimits(little).WithMaxPointDeletes(2).WithMemTable
 // commands are applied. Each simulated crash must leave the state after some batch.
 func TestACrashAtAnyMomentLeavesAPrefix(t *testing.T) {
 	blobs := 0
-	for seed := range uint64(8) {
+	for seed := range seeds(2) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		batches := randomBatches(seed, 250, 12)
 		digests := map[uint64]string{}

@@ -62,7 +62,7 @@ func (l *Local) Watchers() int {
 func (t *Tree) Digest() (string, error) {
 	h := sha256.New()
 	err := stored.Scan(t.db, []byte{0}, []byte{0xff}, func(k, v []byte) (bool, error) {
-		fmt.Fprintf(h, "%q=%q\n", k, v)
+		fmt.Fprintf(h, "%d %d %s%s", len(k), len(v), k, v)
 		return true, nil
 	})
 	return fmt.Sprintf("%x", h.Sum(nil)[:8]), err

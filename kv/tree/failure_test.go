@@ -177,9 +177,12 @@ func TestAFailingDiskEndsTheTreeAndNotTheProcess(t *testing.T) {
 	}
 	source.Close()
 	kinds := map[errorfs.OpKind]int{}
-	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EIO} {
+	for i, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EIO} {
 		for _, stays := range []bool{true, false} {
-			for after := 0; ; after += 1 + after/12 {
+			for point, after := 0, 0; ; point, after = point+1, after+1+after/12 {
+				if point%2 != i && !*everything {
+					continue // the two errors take turns
+				}
 				f := newFaultyFS(errno, after, stays)
 				var log bytes.Buffer
 				j := &journal{digests: digests, dir: "state"}

@@ -3,6 +3,7 @@ package tree_test
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -19,6 +20,16 @@ import (
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
 )
+
+var everything = flag.Bool("tree.everything", false, "run four times the random histories, and fail the disk at more points")
+
+// seeds returns the number of random histories of a test.
+func seeds(usual uint64) uint64 {
+	if *everything {
+		return 4 * usual
+	}
+	return usual
+}
 
 // A batch holds the arguments of one call of Apply.
 type batch struct {
@@ -166,7 +177,7 @@ func TestAClosedTreeComesBackWhole(t *testing.T) {
 }
 
 func TestACrashLeavesAPrefix(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range seeds(5) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		batches := randomBatches(seed, 80, 5)
 		fs := vfs.NewCrashableMem()
@@ -372,7 +383,7 @@ func TestLocalIsAStore(t *testing.T) {
 // TestTheRecordCacheChangesNothing applies the same commands to trees with a large, a small
 // and an almost empty cache. With an almost empty cache each txn must read its own batch.
 func TestTheRecordCacheChangesNothing(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range seeds(2) {
 		batches := randomBatches(seed, 200, 30)
 		for _, maxPointDeletes := range []int{0, 2} {
 			cfg := tree.Config{InMemory: true}.WithLimits(little).WithMaxPointDeletes(maxPointDeletes)

@@ -19,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
 
-var crashSeeds = flag.Uint64("seglog.seeds", 8, "number of random histories with crashes, for each segment size")
+var crashSeeds = flag.Uint64("seglog.seeds", 2, "number of random histories with crashes, for each segment size")
 
 // opener returns a function that opens the log in the directory "log" of a disk.
 func opener(segmentBytes int64) func(*raftsim.Disk) (raftstore.LogStore, error) {
