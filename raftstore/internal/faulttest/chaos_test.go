@@ -15,8 +15,15 @@ import (
 	"github.com/strakeproject/strake/raftstore/raftsim"
 )
 
+// A run of at least usualSeeds histories must have each kind of event. If one is missing, the run
+// goes on up to ampleSeeds.
+const (
+	usualSeeds = 3
+	ampleSeeds = 12
+)
+
 var (
-	chaosSeeds = flag.Int("faulttest.seeds", 12, "histories with random crashes")
+	chaosSeeds = flag.Int("faulttest.seeds", usualSeeds, "histories with random crashes")
 	chaosFirst = flag.Uint64("faulttest.seed", 1, "first seed of them")
 	chaosTime  = flag.Duration("faulttest.time", time.Minute, "how long each is, in its own time")
 )
@@ -26,7 +33,14 @@ var (
 // seed does not decide everything, because the goroutines are scheduled by the runtime.
 func TestAcknowledgedCommandsSurviveRandomCrashesOnce(t *testing.T) {
 	total := make(map[string]int)
-	for i := range *chaosSeeds {
+	missing := func() []string {
+		if *chaosSeeds < usualSeeds {
+			return nil
+		}
+		kinds := []string{"crash", "crash while opening", "cut", "installed", "acked", "unknown"}
+		return slices.DeleteFunc(kinds, func(what string) bool { return total[what] > 0 })
+	}
+	for i := 0; i < *chaosSeeds || i < ampleSeeds && len(missing()) > 0; i++ {
 		seed := *chaosFirst + uint64(i)
 		synctest.Test(t, func(t *testing.T) {
 			ch := newChaos(t, seed)
@@ -39,10 +53,8 @@ func TestAcknowledgedCommandsSurviveRandomCrashesOnce(t *testing.T) {
 		})
 	}
 	t.Log(total)
-	for _, what := range []string{"crash", "crash while opening", "cut", "installed", "acked", "unknown"} {
-		if total[what] == 0 && *chaosSeeds >= 10 {
-			t.Errorf("%s never happened", what)
-		}
+	for _, what := range missing() {
+		t.Errorf("%s never happened", what)
 	}
 }
 

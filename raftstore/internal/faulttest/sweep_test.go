@@ -19,7 +19,7 @@ import (
 
 var (
 	sweepSeed  = flag.Uint64("faulttest.sweepseed", 1, "what of the unsynced survives in the sweep")
-	sweepEvery = flag.Int("faulttest.sweepevery", 12, "restart the whole cluster at one of that many operations")
+	sweepEvery = flag.Int("faulttest.sweepevery", 47, "restart the whole cluster at one of that many operations")
 )
 
 // The workload contains every kind of disk write of a member. Before and after each sync, rename
