@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -178,132 +179,151 @@ func (c *cluster) others(name string) []string {
 }
 
 func TestEveryMemberTakesCommandsAndSeesItsOwn(t *testing.T) {
-	c := newCluster(t, "a", "b", "c").startAll()
-	for i, name := range []string{"a", "b", "c", "a"} {
-		cmd := fmt.Sprintf("x%d", i)
-		if got, want := c.propose(name, cmd), fmt.Sprintf("%d:%s", i+1, cmd); got != want {
-			t.Errorf("propose on %s = %q, want %q", name, got, want)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		for i, name := range []string{"a", "b", "c", "a"} {
+			cmd := fmt.Sprintf("x%d", i)
+			if got, want := c.propose(name, cmd), fmt.Sprintf("%d:%s", i+1, cmd); got != want {
+				t.Errorf("propose on %s = %q, want %q", name, got, want)
+			}
+			if cmds := c.states[name].commands(); len(cmds) != i+1 || cmds[i] != cmd {
+				t.Errorf("%s has %q right after its own %q", name, cmds, cmd)
+			}
 		}
-		if cmds := c.states[name].commands(); len(cmds) != i+1 || cmds[i] != cmd {
-			t.Errorf("%s has %q right after its own %q", name, cmds, cmd)
-		}
-	}
+	})
 }
 
 func TestReadBarrierShowsWhatWasAcknowledgedElsewhere(t *testing.T) {
-	c := newCluster(t, "a", "b", "c").startAll()
-	for i := range 20 {
-		writer, reader := c.initial[i%3].Name, c.initial[(i+1)%3].Name
-		c.propose(writer, fmt.Sprint(i))
-		c.barrier(reader)
-		if got := len(c.states[reader].commands()); got != i+1 {
-			t.Fatalf("%s has %d commands after its barrier, want %d", reader, got, i+1)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		for i := range 20 {
+			writer, reader := c.initial[i%3].Name, c.initial[(i+1)%3].Name
+			c.propose(writer, fmt.Sprint(i))
+			c.barrier(reader)
+			if got := len(c.states[reader].commands()); got != i+1 {
+				t.Fatalf("%s has %d commands after its barrier, want %d", reader, got, i+1)
+			}
 		}
-	}
+	})
 }
 
 func TestConcurrentCommandsAreAppliedOnceAndInTheSameOrder(t *testing.T) {
-	c := newCluster(t, "a", "b", "c")
-	// Avoid a new election on a busy machine: the outcomes of commands would be unknown.
-	c.tune = func(cfg *raftstore.Config) { cfg.TickInterval = 100 * time.Millisecond }
-	c.startAll()
-	var wg sync.WaitGroup
-	for w := range 30 {
-		wg.Go(func() {
-			for i := range 50 {
-				c.propose(c.initial[w%3].Name, fmt.Sprintf("%d-%d", w, i))
-			}
-		})
-	}
-	wg.Wait()
-	c.barrier("a") // the last command may have been proposed on another member
-	want := c.states["a"].commands()
-	if len(want) != 1500 {
-		t.Fatalf("a has %d commands, want 1500", len(want))
-	}
-	seen := make(map[string]bool)
-	for _, cmd := range want {
-		if seen[cmd] {
-			t.Errorf("command %s was applied twice", cmd)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		var wg sync.WaitGroup
+		for w := range 30 {
+			wg.Go(func() {
+				for i := range 50 {
+					c.propose(c.initial[w%3].Name, fmt.Sprintf("%d-%d", w, i))
+				}
+			})
 		}
-		seen[cmd] = true
-	}
-	for _, name := range []string{"b", "c"} {
-		c.barrier(name)
-		got := c.states[name].commands()
-		for i := range want {
-			if i >= len(got) || got[i] != want[i] {
-				t.Fatalf("%s differs from a at command %d of %d", name, i, len(want))
+		wg.Wait()
+		c.barrier("a") // the last command may have been proposed on another member
+		want := c.states["a"].commands()
+		if len(want) != 1500 {
+			t.Fatalf("a has %d commands, want 1500", len(want))
+		}
+		seen := make(map[string]bool)
+		for _, cmd := range want {
+			if seen[cmd] {
+				t.Errorf("command %s was applied twice", cmd)
+			}
+			seen[cmd] = true
+		}
+		for _, name := range []string{"b", "c"} {
+			c.barrier(name)
+			got := c.states[name].commands()
+			for i := range want {
+				if i >= len(got) || got[i] != want[i] {
+					t.Fatalf("%s differs from a at command %d of %d", name, i, len(want))
+				}
 			}
 		}
-	}
+	})
 }
 
 func TestMembersRestartFromDiskWithAndWithoutTheirState(t *testing.T) {
-	c := newCluster(t, "a", "b", "c").startAll()
-	for i := range 10 {
-		c.propose("a", fmt.Sprint(i))
-	}
-	c.stopAll()
-	kept := c.states["a"]
-	c.start("a", kept)       // a state that was durable
-	c.start("b", &journal{}) // a state that was lost in a power loss
-	c.start("c", &journal{})
-	c.propose("b", "more")
-	for _, name := range []string{"a", "b", "c"} {
-		c.barrier(name)
-		if got := c.states[name].commands(); len(got) != 11 || got[0] != "0" || got[10] != "more" {
-			t.Errorf("%s has %q after the restart", name, got)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		for i := range 10 {
+			c.propose("a", fmt.Sprint(i))
 		}
-	}
+		c.stopAll()
+		kept := c.states["a"]
+		c.start("a", kept)       // a state that was durable
+		c.start("b", &journal{}) // a state that was lost in a power loss
+		c.start("c", &journal{})
+		c.propose("b", "more")
+		for _, name := range []string{"a", "b", "c"} {
+			c.barrier(name)
+			if got := c.states[name].commands(); len(got) != 11 || got[0] != "0" || got[10] != "more" {
+				t.Errorf("%s has %q after the restart", name, got)
+			}
+		}
+	})
 }
 
 func TestSingleMemberLeadsAtOnce(t *testing.T) {
-	c := newCluster(t, "a").startAll()
-	if got := c.propose("a", "x"); got != "1:x" {
-		t.Errorf("propose = %q, want 1:x", got)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a").startAll()
+		if got := c.propose("a", "x"); got != "1:x" {
+			t.Errorf("propose = %q, want 1:x", got)
+		}
+	})
 }
 
 func TestStoppedLeaderHandsOver(t *testing.T) {
-	c := newCluster(t, "a", "b", "c").startAll()
-	leader := c.leader("a", "b", "c")
-	rest := c.others(leader)
-	c.propose(rest[0], "before")
-	c.stop(leader)
-	if got := c.propose(rest[0], "after"); got != "2:after" {
-		t.Errorf("propose after hand-over = %q, want 2:after", got)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		leader := c.leader("a", "b", "c")
+		rest := c.others(leader)
+		c.propose(rest[0], "before")
+		c.stop(leader)
+		if got := c.propose(rest[0], "after"); got != "2:after" {
+			t.Errorf("propose after hand-over = %q, want 2:after", got)
+		}
+	})
 }
 
 func TestIsolatedLeaderNeverAcknowledgesAndCatchesUp(t *testing.T) {
-	c := newCluster(t, "a", "b", "c").startAll()
-	old := c.leader("a", "b", "c")
-	rest := c.others(old)
-	c.propose(old, "1")
-	c.net.Isolate(old, rest...)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		old := c.leader("a", "b", "c")
+		rest := c.others(old)
+		c.propose(old, "1")
+		c.net.Isolate(old, rest...)
 
-	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
-	defer cancel()
-	_, err := c.nodes[old].Propose(ctx, []byte("lost"))
-	if !errors.Is(err, raftstore.ErrOutcomeUnknown) && !errors.Is(err, raftstore.ErrDropped) && !errors.Is(err, raftstore.ErrNoLeader) {
-		t.Errorf("propose on the isolated leader: %v, want an unknown or dropped outcome", err)
-	}
-	if _, err := c.nodes[old].ReadBarrier(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("read barrier on the isolated leader: %v, want the deadline", err)
-	}
-	c.leader(rest...)
-	if got := c.propose(rest[0], "2"); got != "2:2" {
-		t.Errorf("propose on the majority = %q, want 2:2", got)
-	}
-	c.net.Heal()
-	c.leader("a", "b", "c")
-	c.barrier(old)
-	if got := c.states[old].commands(); len(got) < 2 || got[0] != "1" || got[1] != "2" {
-		t.Errorf("old leader has %q after the partition", got)
-	}
+		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
+		defer cancel()
+		_, err := c.nodes[old].Propose(ctx, []byte("lost"))
+		if !errors.Is(err, raftstore.ErrOutcomeUnknown) && !errors.Is(err, raftstore.ErrDropped) && !errors.Is(err, raftstore.ErrNoLeader) {
+			t.Errorf("propose on the isolated leader: %v, want an unknown or dropped outcome", err)
+		}
+		if _, err := c.nodes[old].ReadBarrier(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("read barrier on the isolated leader: %v, want the deadline", err)
+		}
+		c.leader(rest...)
+		if got := c.propose(rest[0], "2"); got != "2:2" {
+			t.Errorf("propose on the majority = %q, want 2:2", got)
+		}
+		c.net.Heal()
+		c.leader("a", "b", "c")
+		c.barrier(old)
+		if got := c.states[old].commands(); len(got) < 2 || got[0] != "1" || got[1] != "2" {
+			t.Errorf("old leader has %q after the partition", got)
+		}
+	})
 }
 
+// The writers never pause, so a fake clock would stand still.
 func TestCommandsOnAFollowerSurviveTheLossOfTheLeader(t *testing.T) {
 	c := newCluster(t, "a", "b", "c").startAll()
 	old := c.leader("a", "b", "c")
@@ -349,56 +369,65 @@ func TestCommandsOnAFollowerSurviveTheLossOfTheLeader(t *testing.T) {
 }
 
 func TestLeadRunsOnOneMemberPerTermAndEndsWithIt(t *testing.T) {
-	c := newCluster(t, "a", "b", "c")
-	var mu sync.Mutex
-	terms := make(map[uint64]string)
-	var running atomic.Int32
-	c.lead = func(name string) func(context.Context, uint64) {
-		return func(ctx context.Context, term uint64) {
-			mu.Lock()
-			if other, ok := terms[term]; ok {
-				t.Errorf("%s and %s both lead in term %d", other, name, term)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c")
+		var mu sync.Mutex
+		terms := make(map[uint64]string)
+		var running atomic.Int32
+		c.lead = func(name string) func(context.Context, uint64) {
+			return func(ctx context.Context, term uint64) {
+				mu.Lock()
+				if other, ok := terms[term]; ok {
+					t.Errorf("%s and %s both lead in term %d", other, name, term)
+				}
+				terms[term] = name
+				mu.Unlock()
+				running.Add(1)
+				<-ctx.Done()
+				running.Add(-1)
 			}
-			terms[term] = name
-			mu.Unlock()
-			running.Add(1)
-			<-ctx.Done()
-			running.Add(-1)
 		}
-	}
-	c.startAll()
-	leader := c.leader("a", "b", "c")
-	waitFor(t, func() bool { return running.Load() == 1 })
-	c.stop(leader)
-	rest := c.others(leader)
-	c.leader(rest...)
-	waitFor(t, func() bool { return running.Load() == 1 })
-	c.stopAll()
-	if n := running.Load(); n != 0 {
-		t.Errorf("%d Lead calls still run after Close", n)
-	}
+		c.startAll()
+		leader := c.leader("a", "b", "c")
+		waitFor(t, func() bool { return running.Load() == 1 })
+		c.stop(leader)
+		rest := c.others(leader)
+		c.leader(rest...)
+		waitFor(t, func() bool { return running.Load() == 1 })
+		c.stopAll()
+		if n := running.Load(); n != 0 {
+			t.Errorf("%d Lead calls still run after Close", n)
+		}
+	})
 }
 
 func TestProposeWithoutALeaderIsNotApplied(t *testing.T) {
-	c := newCluster(t, "a", "b", "c")
-	c.start("a", &journal{})
-	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
-	defer cancel()
-	_, err := c.nodes["a"].Propose(ctx, []byte("x"))
-	if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, raftstore.ErrOutcomeUnknown) {
-		t.Errorf("propose without a leader: %v, want no leader and the deadline", err)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c")
+		c.start("a", &journal{})
+		ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
+		defer cancel()
+		_, err := c.nodes["a"].Propose(ctx, []byte("x"))
+		if !errors.Is(err, raftstore.ErrNoLeader) || !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, raftstore.ErrOutcomeUnknown) {
+			t.Errorf("propose without a leader: %v, want no leader and the deadline", err)
+		}
+	})
 }
 
 func TestCommandLimitsAreEnforced(t *testing.T) {
-	c := newCluster(t, "a").startAll()
-	_, err := c.nodes["a"].Propose(context.Background(), make([]byte, 10<<20+1))
-	if !errors.Is(err, raftstore.ErrTooLarge) {
-		t.Errorf("propose of 10 MiB + 1: %v, want ErrTooLarge", err)
-	}
-	if _, err := c.nodes["a"].Propose(context.Background(), make([]byte, 10<<20)); err != nil {
-		t.Errorf("propose of 10 MiB: %v", err)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a").startAll()
+		_, err := c.nodes["a"].Propose(context.Background(), make([]byte, 10<<20+1))
+		if !errors.Is(err, raftstore.ErrTooLarge) {
+			t.Errorf("propose of 10 MiB + 1: %v, want ErrTooLarge", err)
+		}
+		if _, err := c.nodes["a"].Propose(context.Background(), make([]byte, 10<<20)); err != nil {
+			t.Errorf("propose of 10 MiB: %v", err)
+		}
+	})
 }
 
 func TestOpenRefusesAMisconfiguredMember(t *testing.T) {
@@ -436,32 +465,35 @@ func TestOpenRefusesAMisconfiguredMember(t *testing.T) {
 }
 
 func TestProposeManyKeepsOrderAndAnswersEach(t *testing.T) {
-	c := newCluster(t, "a", "b", "c").startAll()
-	leader := c.leader("a", "b", "c")
-	for i, name := range []string{leader, c.others(leader)[0]} {
-		cmds := [][]byte{[]byte("1"), make([]byte, 10<<20+1), []byte("2"), []byte("3")}
-		outs := c.nodes[name].ProposeMany(context.Background(), cmds)
-		for j, want := range []string{"1", "", "2", "3"} {
-			if want == "" {
-				if !errors.Is(outs[j].Err, raftstore.ErrTooLarge) {
-					t.Errorf("on %s: command %d: %v, want ErrTooLarge", name, j, outs[j].Err)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c").startAll()
+		leader := c.leader("a", "b", "c")
+		for i, name := range []string{leader, c.others(leader)[0]} {
+			cmds := [][]byte{[]byte("1"), make([]byte, 10<<20+1), []byte("2"), []byte("3")}
+			outs := c.nodes[name].ProposeMany(context.Background(), cmds)
+			for j, want := range []string{"1", "", "2", "3"} {
+				if want == "" {
+					if !errors.Is(outs[j].Err, raftstore.ErrTooLarge) {
+						t.Errorf("on %s: command %d: %v, want ErrTooLarge", name, j, outs[j].Err)
+					}
+					continue
 				}
-				continue
-			}
-			at := i*3 + int(want[0]-'0')
-			if got, want := string(outs[j].Result), fmt.Sprintf("%d:%s", at, want); got != want || outs[j].Err != nil {
-				t.Errorf("on %s: command %d = %q, %v, want %q", name, j, got, outs[j].Err, want)
+				at := i*3 + int(want[0]-'0')
+				if got, want := string(outs[j].Result), fmt.Sprintf("%d:%s", at, want); got != want || outs[j].Err != nil {
+					t.Errorf("on %s: command %d = %q, %v, want %q", name, j, got, outs[j].Err, want)
+				}
 			}
 		}
-	}
-	c.stop(leader)
-	rest := c.others(leader)
-	c.leader(rest...)
-	for _, out := range c.nodes[rest[0]].ProposeMany(context.Background(), [][]byte{[]byte("x"), []byte("y")}) {
-		if out.Err != nil || out.Index == 0 {
-			t.Errorf("after a change of leader: index %d, %v", out.Index, out.Err)
+		c.stop(leader)
+		rest := c.others(leader)
+		c.leader(rest...)
+		for _, out := range c.nodes[rest[0]].ProposeMany(context.Background(), [][]byte{[]byte("x"), []byte("y")}) {
+			if out.Err != nil || out.Index == 0 {
+				t.Errorf("after a change of leader: index %d, %v", out.Index, out.Err)
+			}
 		}
-	}
+	})
 }
 
 // faultyNetwork is a transport that passes each message to the function send, which can
@@ -498,54 +530,60 @@ func encode(m *raftpb.Message) []byte {
 // The test replaces the first append of each term by a heartbeat of an earlier term. So the
 // first answer that a new leader gets is an answer to an earlier term.
 func TestALeaderGoesOnAfterAnAnswerToAnEarlierTerm(t *testing.T) {
-	c := newCluster(t, "a", "b")
-	c.tune = func(cfg *raftstore.Config) {
-		terms := make(map[uint64]bool) // terms in which this member has sent an append
-		var mu sync.Mutex
-		cfg.Transport = &faultyNetwork{Transport: cfg.Transport, send: func(m *raftpb.Message) {
-			mu.Lock()
-			defer mu.Unlock()
-			if m.GetType() == raftpb.MsgApp && !terms[m.GetTerm()] {
-				terms[m.GetTerm()] = true
-				*m = raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), To: m.To, From: m.From, Term: new(uint64(1))}
-			}
-		}}
-	}
-	c.startAll()
-	if got := c.propose("a", "x"); got != "1:x" {
-		t.Errorf("propose = %q, want 1:x", got)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b")
+		c.tune = func(cfg *raftstore.Config) {
+			terms := make(map[uint64]bool) // terms in which this member has sent an append
+			var mu sync.Mutex
+			cfg.Transport = &faultyNetwork{Transport: cfg.Transport, send: func(m *raftpb.Message) {
+				mu.Lock()
+				defer mu.Unlock()
+				if m.GetType() == raftpb.MsgApp && !terms[m.GetTerm()] {
+					terms[m.GetTerm()] = true
+					*m = raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), To: m.To, From: m.From, Term: new(uint64(1))}
+				}
+			}}
+		}
+		c.startAll()
+		if got := c.propose("a", "x"); got != "1:x" {
+			t.Errorf("propose = %q, want 1:x", got)
+		}
+	})
 }
 
 // The answer contains the commit index of the member. So the leader learns that the member
 // needs no snapshot.
 func TestARefusedSnapshotIsAnsweredWithWhatIsCommitted(t *testing.T) {
-	c := newCluster(t, "a", "b")
-	nets := make(map[string]*faultyNetwork)
-	var answers atomic.Int64
-	c.tune = func(cfg *raftstore.Config) {
-		nets[cfg.Name] = &faultyNetwork{Transport: cfg.Transport, send: func(m *raftpb.Message) {
-			if m.GetType() == raftpb.MsgAppResp && m.GetIndex() > 0 {
-				answers.Add(1)
-			}
-		}}
-		cfg.Transport = nets[cfg.Name]
-	}
-	c.start("a", &archive{})
-	c.start("b", &archive{})
-	leader := c.leader("a", "b")
-	follower := c.others(leader)[0]
-	c.propose(follower, "x")
-	st := c.nodes[leader].Status()
-	c.net.Isolate(leader, follower)
-	waitFor(t, func() bool { return c.nodes[follower].Status().Leader == 0 }) // it has answered all earlier messages
-	before := answers.Load()
-	head := raftpb.Message{
-		Type: raftpb.MsgSnap.Enum(), From: new(st.ID), To: new(c.nodes[follower].Status().ID), Term: new(st.Term),
-		Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1))}},
-	}
-	if _, err := nets[follower].handler.BeginSnapshot(st.ID, encode(&head)); err == nil {
-		t.Error("a snapshot that is older than the state is not refused")
-	}
-	waitFor(t, func() bool { return answers.Load() > before })
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b")
+		nets := make(map[string]*faultyNetwork)
+		var answers atomic.Int64
+		c.tune = func(cfg *raftstore.Config) {
+			nets[cfg.Name] = &faultyNetwork{Transport: cfg.Transport, send: func(m *raftpb.Message) {
+				if m.GetType() == raftpb.MsgAppResp && m.GetIndex() > 0 {
+					answers.Add(1)
+				}
+			}}
+			cfg.Transport = nets[cfg.Name]
+		}
+		c.start("a", &archive{})
+		c.start("b", &archive{})
+		leader := c.leader("a", "b")
+		follower := c.others(leader)[0]
+		c.propose(follower, "x")
+		st := c.nodes[leader].Status()
+		c.net.Isolate(leader, follower)
+		waitFor(t, func() bool { return c.nodes[follower].Status().Leader == 0 }) // it has answered all earlier messages
+		before := answers.Load()
+		head := raftpb.Message{
+			Type: raftpb.MsgSnap.Enum(), From: new(st.ID), To: new(c.nodes[follower].Status().ID), Term: new(st.Term),
+			Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1))}},
+		}
+		if _, err := nets[follower].handler.BeginSnapshot(st.ID, encode(&head)); err == nil {
+			t.Error("a snapshot that is older than the state is not refused")
+		}
+		waitFor(t, func() bool { return answers.Load() > before })
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"pgregory.net/rapid"
 
@@ -55,39 +56,42 @@ func (l *list) commands() []string {
 // A member that was stopped gets the state as a snapshot, because the log was trimmed. After
 // a restart all members still have their state.
 func TestAStateOfThreeFunctionsIsReplicatedSavedAndSent(t *testing.T) {
-	c := newCluster(t, "a", "b", "c")
-	c.tune = func(cfg *raftstore.Config) {
-		cfg.LogRetainBytes, cfg.LogCapBytes, cfg.FlushBytes = 1<<10, 1<<10, 1<<10
-	}
-	for _, m := range c.initial {
-		c.start(m.Name, newList())
-	}
-	c.propose("c", "first")
-	away := c.nodes["c"]
-	c.stop("c")
-	last := away.Status().Last
-	padding := strings.Repeat("x", 1<<10)
-	for i := range 10 {
-		if got, want := c.propose("a", padding), fmt.Sprint(i+2); got != want {
-			t.Errorf("result %s, want %s", got, want)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c")
+		c.tune = func(cfg *raftstore.Config) {
+			cfg.LogRetainBytes, cfg.LogCapBytes, cfg.FlushBytes = 1<<10, 1<<10, 1<<10
 		}
-	}
-	waitFor(t, func() bool { return c.nodes["a"].Status().First > last+1 && c.nodes["b"].Status().First > last+1 })
-	c.start("c", newList())
-	c.barrier("c")
-	if n := c.nodes["c"].Stats().SnapshotsReceived; n == 0 {
-		t.Error("the member that was away has caught up without a snapshot")
-	}
-	for _, m := range c.initial {
-		c.stop(m.Name)
-		c.start(m.Name, newList())
-	}
-	for _, m := range c.initial {
-		c.barrier(m.Name)
-		if got := c.states[m.Name].commands(); len(got) != 11 || got[0] != "first" {
-			t.Errorf("%s has %d commands after its restart, want 11", m.Name, len(got))
+		for _, m := range c.initial {
+			c.start(m.Name, newList())
 		}
-	}
+		c.propose("c", "first")
+		away := c.nodes["c"]
+		c.stop("c")
+		last := away.Status().Last
+		padding := strings.Repeat("x", 1<<10)
+		for i := range 10 {
+			if got, want := c.propose("a", padding), fmt.Sprint(i+2); got != want {
+				t.Errorf("result %s, want %s", got, want)
+			}
+		}
+		waitFor(t, func() bool { return c.nodes["a"].Status().First > last+1 && c.nodes["b"].Status().First > last+1 })
+		c.start("c", newList())
+		c.barrier("c")
+		if n := c.nodes["c"].Stats().SnapshotsReceived; n == 0 {
+			t.Error("the member that was away has caught up without a snapshot")
+		}
+		for _, m := range c.initial {
+			c.stop(m.Name)
+			c.start(m.Name, newList())
+		}
+		for _, m := range c.initial {
+			c.barrier(m.Name)
+			if got := c.states[m.Name].commands(); len(got) != 11 || got[0] != "first" {
+				t.Errorf("%s has %d commands after its restart, want 11", m.Name, len(got))
+			}
+		}
+	})
 }
 
 // openList returns a new list with the state that was saved in dir, as after a crash.
@@ -104,6 +108,7 @@ func openList(t testing.TB, dir string) (*list, raftstore.Position) {
 // A crash loses only the commands since the last flush. After it, Open returns the position
 // of the last flush, and the state has exactly the commands up to this position.
 func TestAfterACrashASavedStateIsThatOfItsPosition(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "")
 		if err != nil {

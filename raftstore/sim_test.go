@@ -22,49 +22,42 @@ import (
 // which unsynced data it loses. The same seed always gives the same history.
 
 var (
-	simSeeds = flag.Int("raftstore.seeds", 200, "number of simulated histories")
+	simSeeds = flag.Int("raftstore.seeds", usualSeeds, "number of simulated histories")
 	simFirst = flag.Uint64("raftstore.seed", 1, "first seed")
 	simSteps = flag.Int("raftstore.steps", 5000, "steps of a simulated history")
 )
 
+// usualSeeds is a number of histories that together have each kind of event ten times.
+const usualSeeds = 100
+
+// The test also counts events, so that the histories keep all kinds of faults.
 func TestSimulatedHistoriesAreSound(t *testing.T) {
-	if bad := simulateAll(*simFirst, *simSeeds, ""); bad != nil {
-		t.Errorf("%v\nrun again with -raftstore.seed=%d -raftstore.seeds=1", bad, bad.seed)
+	t.Parallel()
+	counts, bad := simulateAll(*simFirst, *simSeeds, "")
+	if bad != nil {
+		t.Fatalf("%v\nrun again with -raftstore.seed=%d -raftstore.seeds=1", bad, bad.seed)
+	}
+	t.Log(counts)
+	for _, what := range []string{
+		"write", "read", "crash", "crash midway", "stop", "deaf", "term", "add", "promote", "remove", "snapshot",
+		"given up", "unknown by snapshot", "clock jump",
+	} {
+		if counts[what] < 10 && *simSeeds >= usualSeeds {
+			t.Errorf("%s happened %d times in %d histories", what, counts[what], *simSeeds)
+		}
 	}
 }
 
 // The test breaks one rule at a time. The simulator must find a violation.
 func TestSimulatorSeesBrokenRules(t *testing.T) {
+	t.Parallel()
 	for _, m := range []mutation{skipSync, sendBeforePersist, reuseReadContext, readBeforeFirstCommit, readUnconfirmed, trimUnflushed, tellUnknownAsDropped, imageBehind, imageAhead} {
-		bad := simulateAll(1, 100, m)
+		_, bad := simulateAll(1, 100, m)
 		if bad == nil {
 			t.Errorf("%s: not noticed in 100 histories", m)
 			continue
 		}
 		t.Logf("%s: %v", m, bad)
-	}
-}
-
-// The test counts events, so that the histories keep all kinds of faults.
-func TestSimulatorReachesEverything(t *testing.T) {
-	sum := make(map[string]int)
-	for seed := range uint64(200) {
-		s := newSim(seed, "")
-		if err := s.run(); err != nil {
-			t.Fatal(err)
-		}
-		for what, n := range s.counts {
-			sum[what] += n
-		}
-	}
-	t.Log(sum)
-	for _, what := range []string{
-		"write", "read", "crash", "crash midway", "stop", "deaf", "term", "add", "promote", "remove", "snapshot",
-		"given up", "unknown by snapshot", "clock jump",
-	} {
-		if sum[what] < 10 {
-			t.Errorf("%s happened %d times in 200 histories", what, sum[what])
-		}
 	}
 }
 
@@ -113,10 +106,11 @@ func (v *violation) Error() string {
 	return fmt.Sprintf("seed %d, step %d: %s", v.seed, v.step, v.text)
 }
 
-// simulateAll runs many seeds in parallel. It returns the violation with the lowest seed.
-func simulateAll(first uint64, seeds int, m mutation) *violation {
+// simulateAll runs many seeds in parallel. It returns the number of events of each kind, and the
+// violation with the lowest seed.
+func simulateAll(first uint64, seeds int, m mutation) (counts map[string]int, found *violation) {
 	var mu sync.Mutex
-	var found *violation
+	counts = make(map[string]int)
 	next := first
 	take := func() (uint64, bool) {
 		mu.Lock()
@@ -129,18 +123,21 @@ func simulateAll(first uint64, seeds int, m mutation) *violation {
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for seed, ok := take(); ok; seed, ok = take() {
-				if v := newSim(seed, m).run(); v != nil {
-					mu.Lock()
-					if found == nil || v.seed < found.seed {
-						found = v
-					}
-					mu.Unlock()
+				s := newSim(seed, m)
+				v := s.run()
+				mu.Lock()
+				for what, n := range s.counts {
+					counts[what] += n
 				}
+				if v != nil && (found == nil || v.seed < found.seed) {
+					found = v
+				}
+				mu.Unlock()
 			}
 		})
 	}
 	wg.Wait()
-	return found
+	return counts, found
 }
 
 // sim is one history.

@@ -309,6 +309,7 @@ func TestAStrangerIsRefusedAndChangesNothing(t *testing.T) {
 }
 
 func TestACertificateIsGoodForItsMemberOnly(t *testing.T) {
+	t.Parallel()
 	ca := testAuthority(t, "ca")
 	c := newNodes(t, func(name string) *httppeer.TLS { return loadTLS(t, fileConfig(ca.files(t, name))) }, "a", "b")
 	c.propose("a", "1")
@@ -355,6 +356,7 @@ func TestACertificateIsGoodForItsMemberOnly(t *testing.T) {
 }
 
 func TestAMemberThatWasAwayLearnsOfItsNewLeader(t *testing.T) {
+	t.Parallel()
 	c := newNodes(t, nil, "a", "b", "x")
 	c.propose("a", "1")
 	away := c.members["x"].url

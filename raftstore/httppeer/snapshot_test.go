@@ -194,6 +194,7 @@ func TestASnapshotThatWasCutGoesOnWithWhatIsMissing(t *testing.T) {
 }
 
 func TestWhateverHappensOnTheWayASnapshotArrivesWholeOrNotAtAll(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	rapid.Check(t, func(rt *rapid.T) {
 		faults := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) [2]int {
