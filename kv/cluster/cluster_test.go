@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -36,6 +37,12 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 )
 
+func TestMain(m *testing.M) {
+	// The tests mostly wait for timeouts, so many run at once. The command line overrides this.
+	must(0, flag.Set("test.parallel", "12"))
+	m.Run()
+}
+
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -58,7 +65,7 @@ type machine struct {
 func newMachine(t *testing.T, name string) *machine {
 	addr := netip.AddrFrom4([4]byte{127, 1 + rand.N[byte](250), rand.N[byte](255), 1 + rand.N[byte](250)})
 	return &machine{t: t, self: trust.Machine{Name: name, ID: name, Addr: addr}, cfg: cluster.Config{
-		Dir: t.TempDir(), ClientPort: 12379, PeerPort: 12380, RecoveryPort: 12381, ReplaceAfter: 6 * time.Second, Interval: 300 * time.Millisecond,
+		Dir: t.TempDir(), ClientPort: 12379, PeerPort: 12380, RecoveryPort: 12381, ReplaceAfter: 4 * time.Second, Interval: 300 * time.Millisecond,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
 	}}
 }
@@ -134,23 +141,36 @@ func (m *machine) awaitMembers(want string) {
 	})
 }
 
-func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
-	a := create(t, 3)
-	b, c := a.admit("b"), a.admit("c")
-	a.awaitMembers("a b c")
-	d := c.admit("d")
-
+// keepWriting writes through m until check is called. check reads each acknowledged write on a machine.
+func (m *machine) keepWriting() (check func(on *machine)) {
 	var acknowledged []string
 	var writer sync.WaitGroup
-	writing, stop := context.WithCancel(t.Context())
+	writing, stop := context.WithCancel(m.t.Context())
 	writer.Go(func() {
 		for i, tick := 0, time.Tick(20*time.Millisecond); writing.Err() == nil; i++ {
-			if ev, err := d.Store().Set(writing, fmt.Sprint("/written/", i), "x", kv.SetOptions{}); err == nil {
+			if ev, err := m.Store().Set(writing, fmt.Sprint("/written/", i), "x", kv.SetOptions{}); err == nil {
 				acknowledged = append(acknowledged, ev.Node.Key)
 			}
 			<-tick
 		}
 	})
+	return func(on *machine) {
+		stop()
+		if writer.Wait(); len(acknowledged) < 10 {
+			m.t.Errorf("only %d writes succeeded", len(acknowledged))
+		}
+		for _, key := range acknowledged {
+			must(on.Store().Get(m.t.Context(), key, kv.GetOptions{}))
+		}
+	}
+}
+
+func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
+	a := create(t, 3)
+	b, c := a.admit("b"), a.admit("c")
+	a.awaitMembers("a b c")
+	d := c.admit("d")
+	check := d.keepWriting()
 
 	a.stop()
 	d.awaitMembers("a? b c")
@@ -168,24 +188,24 @@ func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
 	if _, err := peer.Get("https://" + d.self.Addr.String() + ":12380/members"); err == nil {
 		t.Error("a removed machine can use the peer port")
 	}
+	check(a)
+}
 
-	// A machine replaces its own member if the data is gone.
+func TestAMachineReplacesItsOwnMemberIfTheDataIsGone(t *testing.T) {
+	a := create(t, 3)
+	b, c := a.admit("b"), a.admit("c")
+	a.awaitMembers("a b c")
+	check := b.keepWriting()
+
 	c.stop()
-	d.awaitMembers("a c? d")
-	if err := d.Remove(t.Context(), a.id.Self()); !errors.Is(err, cluster.ErrWouldLoseQuorum) {
+	b.awaitMembers("a b c?")
+	if err := b.Remove(t.Context(), a.id.Self()); !errors.Is(err, cluster.ErrWouldLoseQuorum) {
 		t.Errorf("removal of the second healthy member: got %v", err)
 	}
 	must(0, os.RemoveAll(c.cfg.Dir+"/store"))
 	c.start()
-	d.awaitMembers("a c d")
-
-	stop()
-	if writer.Wait(); len(acknowledged) < 10 {
-		t.Errorf("only %d writes succeeded", len(acknowledged))
-	}
-	for _, key := range acknowledged {
-		must(c.Store().Get(t.Context(), key, kv.GetOptions{}))
-	}
+	b.awaitMembers("a b c")
+	check(c)
 }
 
 func TestAMemberReturnsAfterAllItsPeersWereReplaced(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -126,49 +127,57 @@ func TestARecoveryUsesTheLatestDataAndEndsOldWatches(t *testing.T) {
 	}
 }
 
-func TestAnInterruptedRecoveryIsDroppedOrCompleted(t *testing.T) {
-	source, ctx := create(t, 4), t.Context()
-	other, c, d := source.admit("b"), source.admit("c"), source.admit("d")
+// loseHalf stops two of four members. It returns the plan of a recovery, its source and the other survivor.
+func loseHalf(t *testing.T) (plan cluster.Recovery, source, other *machine, lost []*machine) {
+	source = create(t, 4)
+	other, lost = source.admit("b"), []*machine{source.admit("c"), source.admit("d")}
 	source.awaitMembers("a b c d")
-	plan := func() cluster.Recovery {
-		c.stop()
-		d.stop()
-		p := must(source.PlanRecovery(ctx))
-		if p.Source != source.id.Self() {
-			source, other = other, source
-		}
-		return p
+	for _, m := range lost {
+		m.stop()
 	}
-	awaitPause := func() {
-		other.await("no quorum: waiting for the recovery on "+source.self.Name, func() string { return fmt.Sprint(other.Err()) })
-		wantIs(t, c.CheckQuorum(ctx), cluster.ErrNoQuorum)
+	plan = must(source.PlanRecovery(t.Context()))
+	if plan.Source != source.id.Self() {
+		source, other = other, source
 	}
+	return plan, source, other, lost
+}
 
-	// The source fails before the commit.
-	p := plan()
+// awaitPause starts the lost machines, and checks that m gives them no quorum while it waits for the source.
+func (m *machine) awaitPause(source *machine, lost []*machine) {
+	m.t.Helper()
+	for _, l := range lost {
+		l.start()
+	}
+	m.await("no quorum: waiting for the recovery on "+source.self.Name, func() string { return fmt.Sprint(m.Err()) })
+	wantIs(m.t, lost[0].CheckQuorum(m.t.Context()), cluster.ErrNoQuorum)
+}
+
+func TestARecoveryIsDroppedIfItsSourceFailsBeforeTheCommit(t *testing.T) {
+	plan, source, other, lost := loseHalf(t)
 	other.afterPause.Store(new(source.stop))
-	if other.Recover(ctx, p) == nil {
+	if other.Recover(t.Context(), plan) == nil {
 		t.Fatal("the recovery has succeeded without its source")
 	}
 	source.stop()
-	c.start()
-	d.start()
-	awaitPause()
+	other.awaitPause(source, lost)
 	source.start()
 	source.awaitMembers("a b c d")
-	other.afterPause.Store(nil)
+	for _, m := range []*machine{source, other} { // nothing stays that could hinder the next recovery
+		m.await("[]", func() string { return fmt.Sprint(must(filepath.Glob(m.cfg.Dir + "/*recover*"))) })
+	}
+}
 
-	// The other survivor misses the commit, and meets the lost machines first.
-	p = plan()
+// The other survivor misses the commit, and meets the lost machines first.
+func TestASurvivorCompletesARecoveryWhoseCommitItHasMissed(t *testing.T) {
+	plan, source, other, lost := loseHalf(t)
+	ctx := t.Context()
 	other.afterPause.Store(new(other.stopRun))
-	must(0, source.Recover(ctx, p))
+	must(0, source.Recover(ctx, plan))
 	must(source.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
 	source.stop()
 	other.stop()
 	other.start()
-	c.start()
-	d.start()
-	awaitPause()
+	other.awaitPause(source, lost)
 	source.start()
 	other.awaitMembers("a b")
 	must(other.Store().Get(ctx, "/color", kv.GetOptions{}))
@@ -176,17 +185,9 @@ func TestAnInterruptedRecoveryIsDroppedOrCompleted(t *testing.T) {
 
 // recoverUnnoticed returns the stopped source of a recovery, and a survivor that has missed the commit.
 func recoverUnnoticed(t *testing.T) (source, other *machine) {
-	source, ctx := create(t, 4), t.Context()
-	other, c, d := source.admit("b"), source.admit("c"), source.admit("d")
-	source.awaitMembers("a b c d")
-	c.stop()
-	d.stop()
-	plan := must(source.PlanRecovery(ctx))
-	if plan.Source != source.id.Self() {
-		source, other = other, source
-	}
+	plan, source, other, _ := loseHalf(t)
 	other.afterPause.Store(new(other.stopRun))
-	must(0, source.Recover(ctx, plan))
+	must(0, source.Recover(t.Context(), plan))
 	source.stop()
 	other.stop()
 	other.afterPause.Store(nil)
