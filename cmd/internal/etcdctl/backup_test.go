@@ -35,11 +35,11 @@ type started struct {
 	peer string
 }
 
-func startOn(t *testing.T, etcd, dir, name, peer string) *started {
+func startOn(t *testing.T, dir, name, peer string) *started {
 	t.Helper()
 	url := freeURL(t)
 	s := &started{peer: peer}
-	s.proc = startServer(t, etcd, dir, url, peer, "--name", name, "--initial-cluster", name+"="+peer)
+	s.proc = startServer(t, ourServer, dir, url, peer, "--name", name, "--initial-cluster", name+"="+peer)
 	var err error
 	if s.Client, err = client.New(client.Config{Endpoints: []string{url}}); err != nil {
 		t.Fatal(err)
@@ -59,8 +59,12 @@ func (s *started) count(t *testing.T) int {
 	if err != nil {
 		t.Fatal(err)
 	}
+	exists := make(map[string]bool)
+	for _, n := range ev.Node.Nodes {
+		exists[n.Key] = true
+	}
 	for i := range ev.Node.Nodes {
-		if !slices.ContainsFunc(ev.Node.Nodes, func(n kv.Node) bool { return n.Key == fmt.Sprint("/n/", i) }) {
+		if !exists[fmt.Sprint("/n/", i)] {
 			t.Errorf("of %d keys, /n/%d is missing", len(ev.Node.Nodes), i)
 		}
 	}
@@ -68,9 +72,10 @@ func (s *started) count(t *testing.T) int {
 }
 
 func TestABackupOfABusyMemberContainsAllAcknowledgedWrites(t *testing.T) {
-	etcd, dir := server(t), t.TempDir()
+	t.Parallel()
+	dir := t.TempDir()
 	data, backup := filepath.Join(dir, "data"), filepath.Join(dir, "backup")
-	s := startOn(t, etcd, data, "default", freeURL(t))
+	s := startOn(t, data, "default", freeURL(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	wrote := make(chan int, 1) // number of acknowledged writes
@@ -97,7 +102,7 @@ func TestABackupOfABusyMemberContainsAllAcknowledgedWrites(t *testing.T) {
 		if stderr, err := etcdctl(t, "backup", "--data-dir", data, "--backup-dir", to); err != nil {
 			t.Fatalf("backup: %v, %s", err, stderr)
 		}
-		copied := startOn(t, etcd, to, "default", freeURL(t))
+		copied := startOn(t, to, "default", freeURL(t))
 		if got := copied.count(t); got < acknowledged {
 			t.Errorf("the copy has %d keys of %d that were acknowledged", got, acknowledged)
 		}
@@ -113,9 +118,10 @@ func TestABackupOfABusyMemberContainsAllAcknowledgedWrites(t *testing.T) {
 }
 
 func TestABackupFileIsRestoredUnderAnotherName(t *testing.T) {
-	etcd, dir := server(t), t.TempDir()
+	t.Parallel()
+	dir := t.TempDir()
 	data, file, restored := filepath.Join(dir, "data"), filepath.Join(dir, "file"), filepath.Join(dir, "restored")
-	s := startOn(t, etcd, data, "default", freeURL(t))
+	s := startOn(t, data, "default", freeURL(t))
 	for i := range 10 {
 		if _, err := s.Set(t.Context(), fmt.Sprint("/n/", i), "v", kv.SetOptions{}); err != nil {
 			t.Fatal(err)
@@ -134,7 +140,7 @@ func TestABackupFileIsRestoredUnderAnotherName(t *testing.T) {
 	if stderr, err := etcdctl(t, append([]string{"restore", "--backup-file", file}, args...)...); err != nil {
 		t.Fatalf("restore: %v, %s", err, stderr)
 	}
-	r := startOn(t, etcd, restored, "n1", peer)
+	r := startOn(t, restored, "n1", peer)
 	members, err := r.Members(t.Context())
 	if err != nil || len(members) != 1 || members[0].Name != "n1" || !slices.Equal(members[0].PeerURLs, []string{peer}) {
 		t.Errorf("members %+v, %v; want n1 at %s alone", members, err, peer)
@@ -155,7 +161,7 @@ func TestABackupFileIsRestoredUnderAnotherName(t *testing.T) {
 	if stderr, err := etcdctl(t, "restore", "--backup-dir", data, "--data-dir", again, "--name", "n2"); err != nil {
 		t.Fatalf("restore: %v, %s", err, stderr)
 	}
-	if got := startOn(t, etcd, again, "n2", freeURL(t)).count(t); got != 10 {
+	if got := startOn(t, again, "n2", freeURL(t)).count(t); got != 10 {
 		t.Errorf("the member restored from a directory has %d keys, want 10", got)
 	}
 	refuseBadBackups(t, data, file)

@@ -38,11 +38,11 @@ var withEtcd34 = flag.Bool("etcd34", false, "also test etcdctl 3.4 with etcd 3.4
 //
 // The output shows indexes as B+n, and placeholders for URLs, IDs and times.
 func TestBothToolsSayTheSameOfBothServers(t *testing.T) {
+	t.Parallel()
 	ours, err := exec.LookPath("etcdctl") // testscript.Main has put our program first on PATH
 	if err != nil {
 		t.Fatal(err)
 	}
-	ourServer := server(t)
 	for _, tool := range []struct {
 		name, path string
 		missing    string

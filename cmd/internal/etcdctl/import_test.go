@@ -15,6 +15,7 @@ import (
 )
 
 func TestKeysOfEtcd34AreImported(t *testing.T) {
+	t.Parallel()
 	etcd := etcd34("etcd", "")
 	if etcd == "" {
 		t.Skip("etcd 3.4 is not on PATH")
@@ -35,7 +36,7 @@ func TestKeysOfEtcd34AreImported(t *testing.T) {
 			}
 		}
 	}
-	s := startOn(t, server(t), filepath.Join(dir, "new"), "default", freeURL(t))
+	s := startOn(t, filepath.Join(dir, "new"), "default", freeURL(t))
 	if stderr, err := etcdctl(t, "--endpoints", s.Endpoints()[0], "import", "--from", url, "--hidden", "/_hidden"); err != nil || stderr != "" {
 		t.Fatalf("import: %v, %s", err, stderr)
 	}
@@ -59,6 +60,7 @@ func TestKeysOfEtcd34AreImported(t *testing.T) {
 }
 
 func TestRolesMayBeSeparatedByCommas(t *testing.T) {
+	t.Parallel()
 	got := ""
 	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)

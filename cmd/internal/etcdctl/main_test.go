@@ -3,12 +3,9 @@ package etcdctl
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -17,51 +14,17 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/strakeproject/strake/cmd/internal/etcd"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/tree"
 )
 
+// ourServer is the name on PATH under which the test binary is cmd/etcd.
+const ourServer = "strake-etcd"
+
 func TestMain(m *testing.M) {
-	testscript.Main(withServer{m}, map[string]func(){"etcdctl": Main})
-}
-
-// withServer is a testing.M that deletes the compiled server after the tests.
-type withServer struct{ *testing.M }
-
-func (w withServer) Run() int {
-	status := w.M.Run()
-	if built.path != "" {
-		_ = os.RemoveAll(filepath.Dir(built.path))
-	}
-	return status
-}
-
-// built is the compiled server. The first call of server builds it.
-var built struct {
-	once sync.Once
-	path string
-	err  error
-}
-
-// server returns the path of the compiled cmd/etcd.
-func server(t *testing.T) string {
-	t.Helper()
-	built.once.Do(func() {
-		dir, err := os.MkdirTemp("", "etcdctl-test-")
-		if err != nil {
-			built.err = err
-			return
-		}
-		built.path = filepath.Join(dir, "etcd")
-		if out, err := exec.Command("go", "build", "-o", built.path, "../../etcd").CombinedOutput(); err != nil {
-			built.err = fmt.Errorf("build the server: %w\n%s", err, out)
-		}
-	})
-	if built.err != nil {
-		t.Fatal(built.err)
-	}
-	return built.path
+	testscript.Main(m, map[string]func(){"etcdctl": Main, ourServer: etcd.Main})
 }
 
 // TestScripts runs each script in testdata with a new server at $URL, which is also the default
@@ -74,6 +37,7 @@ func server(t *testing.T) string {
 //	leaderless                report no leader
 //	sick                      report that the server is unhealthy
 func TestScripts(t *testing.T) {
+	t.Parallel()
 	command := func(do func(s *fakeServer, args []string) error) func(*testscript.TestScript, bool, []string) {
 		return func(ts *testscript.TestScript, _ bool, args []string) {
 			ts.Check(do(ts.Value(serverKey{}).(*fakeServer), args))

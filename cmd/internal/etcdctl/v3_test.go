@@ -38,6 +38,7 @@ func serveV3(t *testing.T, dir, listen string) (url string, stop func(), err err
 // TestScriptsOfV3 runs each script in testdata/v3 with ETCDCTL_API=3. The command "serve DIR" starts a member
 // and makes it the default endpoint.
 func TestScriptsOfV3(t *testing.T) {
+	t.Parallel()
 	serve := func(ts *testscript.TestScript, _ bool, args []string) {
 		url, stop, err := serveV3(t, ts.MkAbs(args[0]), "http://127.0.0.1:0")
 		ts.Defer(stop)
@@ -60,13 +61,12 @@ type watchRig struct {
 }
 
 func newWatchRig(t *testing.T) *watchRig {
-	t.Setenv("ETCDCTL_API", "3")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	r := &watchRig{T: t, ctx: ctx, dir: t.TempDir(), urls: proctest.FreeURLs(t, 3), stop: func() {}}
 	t.Cleanup(cancel)
 	r.serve(0)
 	r.put(0, "a", "1")
-	r.watch = exec.CommandContext(ctx, "etcdctl", "--endpoints", r.urls[0]+","+r.urls[1], "--dial-timeout=30s", "watch", "--rev=1", "a")
+	r.watch = r.etcdctl(r.urls[0]+","+r.urls[1], "watch", "--rev=1", "a")
 	var errOut, errErr error
 	r.out, errOut = r.watch.StdoutPipe()
 	r.err, errErr = r.watch.StderrPipe()
@@ -76,6 +76,12 @@ func newWatchRig(t *testing.T) *watchRig {
 	t.Cleanup(func() { _ = r.watch.Wait() }) // the end of ctx has killed it
 	r.expect("PUT\na\n1\n")
 	return r
+}
+
+func (r *watchRig) etcdctl(endpoints string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(r.ctx, "etcdctl", append([]string{"--endpoints", endpoints, "--dial-timeout=30s"}, args...)...)
+	cmd.Env = append(cmd.Environ(), "ETCDCTL_API=3")
+	return cmd
 }
 
 // serve replaces the member by one at a URL.
@@ -89,7 +95,7 @@ func (r *watchRig) serve(url int) {
 }
 
 func (r *watchRig) put(url int, key, value string) {
-	if out, err := exec.CommandContext(r.ctx, "etcdctl", "--endpoints", r.urls[url], "--dial-timeout=30s", "put", key, value).CombinedOutput(); err != nil {
+	if out, err := r.etcdctl(r.urls[url], "put", key, value).CombinedOutput(); err != nil {
 		r.Fatalf("%v: %s", err, out)
 	}
 }
@@ -102,6 +108,7 @@ func (r *watchRig) expect(want string) {
 }
 
 func TestAWatchOfV3GoesOnAtAnotherEndpoint(t *testing.T) {
+	t.Parallel()
 	r := newWatchRig(t)
 	r.serve(2) // where the watch cannot see it
 	r.put(2, "a", "2")
@@ -111,11 +118,12 @@ func TestAWatchOfV3GoesOnAtAnotherEndpoint(t *testing.T) {
 }
 
 func TestAWatchOfV3EndsAtAnotherCluster(t *testing.T) {
+	t.Parallel()
 	r := newWatchRig(t)
 	file := filepath.Join(t.TempDir(), "snapshot")
 	r.dir = t.TempDir()
-	for _, args := range [][]string{{"save", file}, {"restore", file, "--data-dir", r.dir}} {
-		if out, err := exec.CommandContext(r.ctx, "etcdctl", append([]string{"--endpoints", r.urls[0], "--dial-timeout=30s", "snapshot"}, args...)...).CombinedOutput(); err != nil {
+	for _, args := range [][]string{{"snapshot", "save", file}, {"snapshot", "restore", file, "--data-dir", r.dir}} {
+		if out, err := r.etcdctl(r.urls[0], args...).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
@@ -129,6 +137,7 @@ func TestAWatchOfV3EndsAtAnotherCluster(t *testing.T) {
 
 // A watch that falls behind the revisions of other keys cannot go on after a compaction.
 func TestAQuietWatchOfV3KeepsUpWithTheRevision(t *testing.T) {
+	t.Parallel()
 	r := newWatchRig(t)
 	r.put(0, "b", "1")
 	for lines := bufio.NewScanner(r.err); !strings.Contains(lines.Text(), "will go on at revision 4:"); {
