@@ -5,6 +5,8 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/json"
+	"errors"
+	"flag"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -21,6 +23,15 @@ import (
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
 )
+
+func TestMain(m *testing.M) {
+	// Each step of the model of users needs bcrypt, and the tests of members mostly wait for
+	// elections. The command line overrides both flags.
+	if err := errors.Join(flag.Set("rapid.checks", "30"), flag.Set("test.parallel", "4")); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
 
 // guardedAPI returns an API with authentication and a user root with the password "top".
 func guardedAPI(t testing.TB, cfg httpapi.Config) *httpapi.API {
@@ -97,6 +108,7 @@ func (m *rules) matcher(user, password, method string, recursive bool) *regexp.R
 // TestRequestsAreAllowedAsInTheModel changes users and roles at random, and compares which
 // requests the API and the model allow.
 func TestRequestsAreAllowedAsInTheModel(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		api, m := guardedAPI(t, httpapi.Config{}), newRules()
 		users := rapid.SampledFrom([]string{"al", "bo", "root"})

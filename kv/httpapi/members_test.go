@@ -169,6 +169,7 @@ func (s *memberServer) expect(t *testing.T, want, method, path, who, body string
 }
 
 func TestUsersAndRolesApplyToAllMembersAndAfterARestart(t *testing.T) {
+	t.Parallel()
 	c := startServers(t, 3)
 	a, b := c.list[0], c.list[1]
 	a.expect(t, "201", "PUT", "/v2/auth/users/root", "", `{"user":"root","password":"top"}`)
@@ -204,6 +205,7 @@ func TestUsersAndRolesApplyToAllMembersAndAfterARestart(t *testing.T) {
 }
 
 func TestMembersAreAddedAndRemovedOverHTTP(t *testing.T) {
+	t.Parallel()
 	c := startServers(t, 3)
 	l := c.place()
 	body := fmt.Sprintf(`{"peerURLs":[%q]}`, c.urls[3])
@@ -230,6 +232,7 @@ func TestMembersAreAddedAndRemovedOverHTTP(t *testing.T) {
 }
 
 func TestStatisticsShowTheMembers(t *testing.T) {
+	t.Parallel()
 	c := startServers(t, 3)
 	for i := range 10 {
 		c.list[i%3].expect(t, "201", "PUT", fmt.Sprintf("/v2/keys/k%d", i), "", "value=1&ttl=1")
