@@ -23,10 +23,10 @@ type system struct {
 	flags []string // in addition to the common ones
 }
 
-// strake builds Strake's etcd in dir.
+// strake builds Strake's etcd in dir. The linker is faster without debug information.
 func strake(ctx context.Context, dir string) (system, error) {
 	s := system{name: "strake", bin: filepath.Join(dir, "strake-etcd")}
-	out, err := exec.CommandContext(ctx, "go", "build", "-o", s.bin, "github.com/strakeproject/strake/cmd/etcd").CombinedOutput()
+	out, err := exec.CommandContext(ctx, "go", "build", "-ldflags=-w", "-o", s.bin, "github.com/strakeproject/strake/cmd/etcd").CombinedOutput()
 	if err != nil {
 		return s, fmt.Errorf("build cmd/etcd: %w\n%s", err, out)
 	}
