@@ -20,10 +20,6 @@ func TestMembers(t *testing.T) {
 		if err != nil || leader.Name != "default" || !slices.Equal(leader.PeerURLs, []string{s.peer}) {
 			t.Fatalf("leader %+v, %v; want the only member", leader, err)
 		}
-		_, err = members.Add(ctx, s.peer)
-		expectError(t, "add a peer URL twice", err, "peerURL exists")
-		_, err = members.Add(ctx, "http://127.0.0.1:9/x")
-		expectError(t, "add a URL with a path", err, "URL must not contain a path")
 		// waitApplied waits until raft has applied the last change of members, because etcd 3.4
 		// responds earlier and drops any further change until then. A linearizable read returns
 		// only after that.
@@ -33,6 +29,11 @@ func TestMembers(t *testing.T) {
 				t.Error(err)
 			}
 		}
+		_, err = members.Add(ctx, s.peer)
+		expectError(t, "add a peer URL twice", err, "peerURL exists")
+		waitApplied()
+		_, err = members.Add(ctx, "http://127.0.0.1:9/x")
+		expectError(t, "add a URL with a path", err, "URL must not contain a path")
 		expectError(t, "remove an unknown member", members.Remove(ctx, "abc"), "unexpected status code 404")
 		waitApplied()
 		expectError(t, "update an unknown member", members.Update(ctx, "abc", []string{"http://127.0.0.1:9"}), "No such member: abc")

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 	dir, err := os.MkdirTemp("", "clientv2test-")
 	if err == nil {
 		ours = filepath.Join(dir, "etcd")
-		build := exec.Command("go", "build", "-o", ours, "./cmd/etcd")
+		build := exec.Command("go", "build", "-ldflags=-w", "-o", ours, "./cmd/etcd")
 		build.Dir = "../../.." // the root of the project
 		build.Stdout, build.Stderr = os.Stderr, os.Stderr
 		err = build.Run()
