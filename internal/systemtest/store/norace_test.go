@@ -2,8 +2,8 @@
 
 package store_test
 
-// buildFlags are the flags for building the programs.
-var buildFlags []string
+// buildFlags are the flags for building the programs. The linker is faster without debug information.
+var buildFlags = []string{"-ldflags=-w"}
 
 // minParallel is the minimum number of parallel scenarios, even with fewer CPUs.
 const minParallel = 4
