@@ -231,6 +231,7 @@ func TestDamageToTheLastCommandOfAnIdleMemberIsNoticed(t *testing.T) {
 			log, err := seglog.Open(t.Context(), seglog.Config{Dir: crashed})
 			if err == nil {
 				log.Close()
+				time.Sleep(200 * time.Millisecond) // each attempt copies the segment
 				return false
 			}
 			if !errors.Is(err, raftstore.ErrCorrupt) {
