@@ -135,7 +135,10 @@ func putFile(t *testing.T, at, text string, mode fs.FileMode) {
 	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(at, []byte(text), mode); err != nil {
+	if old, err := os.Stat(at); err == nil {
+		mode = old.Mode()
+	}
+	if err := errors.Join(os.WriteFile(at, []byte(text), mode), os.Chmod(at, mode)); err != nil { // despite the umask
 		t.Fatal(err)
 	}
 }

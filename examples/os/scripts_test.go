@@ -56,7 +56,7 @@ func TestPromoteSignsOnlyTheBytesThatWereBuilt(t *testing.T) {
 		{"mkdir -p files/var && ! $os/build --files files www", "files/var: only the folders usr and etc"},
 		{"mkdir bin && ln -s $(type -P bash dirname realpath date getopt) bin && ! PATH=$PWD/bin $os/build www", `mmdebstrap: install(?s:.*)gpg: install`},
 	} {
-		out, err := exec.CommandContext(t.Context(), "bash", "-ec", "os=$PWD; cd $0; "+step[0], dir).CombinedOutput()
+		out, err := exec.CommandContext(t.Context(), "bash", "-ec", "export LC_ALL=C; os=$PWD; cd $0; "+step[0], dir).CombinedOutput()
 		if err != nil || !regexp.MustCompile(step[1]).Match(out) {
 			t.Fatalf("%s: got %v\n%s\nwant %s", step[0], err, out, step[1])
 		}

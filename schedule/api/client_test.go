@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -18,10 +19,21 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
+// socketPath returns a new path. That of t.TempDir can be too long for a socket.
+func socketPath(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "api")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return filepath.Join(dir, "fleet.sock")
+}
+
 // connect starts a server on a Unix socket and returns a client for it.
 func connect(t *testing.T, reg *registry.Registry, cfg api.ServerConfig) *api.Client {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "fleet.sock")
+	path := socketPath(t)
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -148,7 +147,7 @@ func TestRequestsOverTCPNeedTheToken(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for _, network := range []string{"tcp", "unix"} {
-		l, err := net.Listen(network, map[string]string{"tcp": "127.0.0.1:0", "unix": filepath.Join(t.TempDir(), "s")}[network])
+		l, err := net.Listen(network, map[string]string{"tcp": "127.0.0.1:0", "unix": socketPath(t)}[network])
 		if err != nil {
 			t.Fatal(err)
 		}

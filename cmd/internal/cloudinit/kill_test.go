@@ -58,6 +58,7 @@ func TestARunAfterAKilledOneCompletesTheMachine(t *testing.T) {
 			t.Fatal(err)
 		}
 		cmd := exec.Command("coreos-cloudinit", "-prune", "-root", root, "-from-file", config)
+		cmd.Env = append(os.Environ(), "SOURCE_DATE_EPOCH=1700000000") // /etc/shadow has the day, which may end during the test
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		return cmd
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,7 +15,8 @@ import (
 )
 
 func TestAStalledProgramSendsNothingToTheWatchdog(t *testing.T) {
-	path, log := filepath.Join(t.TempDir(), "s"), slog.New(slog.DiscardHandler)
+	t.Chdir(t.TempDir()) // the whole path can be too long for a socket
+	path, log := "/proc/self/cwd/s", slog.New(slog.DiscardHandler)
 	t.Setenv("NOTIFY_SOCKET", path)
 	t.Setenv("WATCHDOG_USEC", "")
 	systemd, err := net.ListenPacket("unixgram", path)
