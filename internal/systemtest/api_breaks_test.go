@@ -16,6 +16,7 @@ import (
 )
 
 func TestAPIUpdateAcceptsNoBreak(t *testing.T) {
+	t.Parallel()
 	text := read(t, recordDir+"/breaks.txtar")
 	change := regexp.MustCompile(`«(.*?)¦(.*?)»`)
 	record := joinLines(exampleAPI(t, change.ReplaceAllString(text, "$1")).except(nil))

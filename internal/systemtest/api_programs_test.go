@@ -38,8 +38,8 @@ func (a *api) addCommands(t *testing.T) (bin string) {
 	overlay, err := json.Marshal(map[string]any{"Replace": replace})
 	must(t, err)
 	write(t, bin+"/overlay.json", string(overlay))
-	// strake contains the other programs, and linking each of them is slow.
-	runGo(t, a.root, "build", "-ldflags=-s", "-overlay", bin+"/overlay.json", "-o", bin, "./cmd/strake")
+	// strake contains the other programs, and linking each of them is slow. So is optimizing them again.
+	runGo(t, a.root, "build", "-ldflags=-s", "-gcflags=./cmd/...=-N -l", "-overlay", bin+"/overlay.json", "-o", bin, "./cmd/strake")
 	for _, name := range a.find(`^program (.*)`) {
 		if name != "strake" {
 			must(t, os.Symlink("strake", filepath.Join(bin, name)))

@@ -21,6 +21,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -40,11 +41,25 @@ type goPackage struct {
 	GoFiles                       []string
 }
 
+// listings has the output of "go list" for each root. Tests that run at once would compile the same packages.
+var listings = struct {
+	sync.Mutex
+	byRoot map[string][]byte
+}{byRoot: map[string][]byte{}}
+
+func listPackages(t *testing.T, root string) []byte {
+	listings.Lock()
+	defer listings.Unlock()
+	if listings.byRoot[root] == nil {
+		listings.byRoot[root] = runGo(t, root, "list", "-export", "-deps", "-json=ImportPath,Name,Dir,Export,GoFiles", "./...")
+	}
+	return listings.byRoot[root]
+}
+
 func loadModule(t *testing.T, root string) *api {
 	a := &api{root: root, features: map[string]bool{}, aliases: map[string]string{}}
 	exports := map[string]string{}
-	list := runGo(t, root, "list", "-export", "-deps", "-json=ImportPath,Name,Dir,Export,GoFiles", "./...")
-	for d := json.NewDecoder(bytes.NewReader(list)); d.More(); {
+	for d := json.NewDecoder(bytes.NewReader(listPackages(t, root))); d.More(); {
 		var p goPackage
 		must(t, d.Decode(&p))
 		exports[p.ImportPath] = p.Export

@@ -38,7 +38,13 @@ var (
 	checkout = flag.String("record", "", "write api.txt into this `checkout` of a release, and compare nothing")
 )
 
+func TestMain(m *testing.M) {
+	_ = flag.Set("test.parallel", "4") // the machines wait while the API is read; the command line overrides this
+	m.Run()
+}
+
 func TestAPIKeepsAllRecordedFeatures(t *testing.T) {
+	t.Parallel()
 	if *checkout != "" {
 		write(t, filepath.Join(*checkout, "api.txt"), joinLines(readAPI(t, *checkout).except(nil)))
 		return
@@ -49,6 +55,7 @@ func TestAPIKeepsAllRecordedFeatures(t *testing.T) {
 }
 
 func TestAPIBreaksSinceTheFirstReleaseAreInTheManual(t *testing.T) {
+	t.Parallel()
 	a := loadModule(t, "../..")
 	a.addGo(t)
 	for _, problem := range checkTable(read(t, namesPage), a.lost(readLines(t, filepath.Join(recordDir, firstRecord)))) {

@@ -104,6 +104,7 @@ func TestTheManualAndTheDiscoveryDocumentHaveEachRouteOfFleet(t *testing.T) {
 }
 
 func TestTheManualHasEachOtherRoute(t *testing.T) {
+	t.Parallel()
 	a := loadModule(t, "../..")
 	a.addConstants(t)
 	paths := a.find(`^path ([^:]*)$`)

@@ -69,6 +69,7 @@ func unpack(t *testing.T, release string) string {
 }
 
 func TestTheDataOfEachReleaseOpensWhole(t *testing.T) {
+	t.Parallel()
 	for _, release := range []string{"7bcf6c0", "5ace910"} {
 		for _, name := range []string{"killed", "stopped", "restarted", "refused", "backup-dir", "backup-file", "killed-copy", "restarted-forced"} {
 			if name == "refused" && release != "7bcf6c0" {
@@ -136,6 +137,7 @@ func await(t *testing.T, what string, done func() bool) {
 }
 
 func TestTheTTLsOfEachReleaseEnd(t *testing.T) {
+	t.Parallel()
 	for _, release := range []string{"7bcf6c0", "5ace910"} {
 		dir := unpack(t, release)
 		recorded, _, _ := strings.Cut(string(must(os.ReadFile(dir+"/stopped.answers"))), "\n")
@@ -151,6 +153,7 @@ func TestTheTTLsOfEachReleaseEnd(t *testing.T) {
 }
 
 func TestARefusalChangesNoFile(t *testing.T) {
+	t.Parallel()
 	appendEntry := func(format byte, rest ...byte) func(string) {
 		return func(dir string) {
 			log := must(seglog.Open(t.Context(), seglog.Config{Dir: dir + "/log"}))
@@ -194,6 +197,7 @@ func hashFiles(t *testing.T, dir string) (all string) {
 }
 
 func TestTheRollbackWindowAndABackupKeepTheLevel(t *testing.T) {
+	t.Parallel()
 	var passed atomic.Int64
 	cfg := member.Config{
 		DataDir: unpack(t, "5ace910") + "/stopped", HeartbeatInterval: 5 * time.Millisecond, ElectionTimeout: 50 * time.Millisecond,
@@ -221,6 +225,14 @@ func (h *trial) HoldLevel() error {
 	return errors.New("on trial")
 }
 
+// recordedPorts guards the address and the ports that the machine of a release has stored.
+var recordedPorts sync.Mutex
+
+func reservePorts(t *testing.T) {
+	recordedPorts.Lock()
+	t.Cleanup(recordedPorts.Unlock)
+}
+
 func runMachine(t *testing.T, cfg cluster.Config, id *trust.Identity) *cluster.Node {
 	node := must(cluster.New(cfg, id))
 	var running sync.WaitGroup
@@ -231,6 +243,8 @@ func runMachine(t *testing.T, cfg cluster.Config, id *trust.Identity) *cluster.N
 }
 
 func TestTheStateAndTheBackupOfAMachineOpenWhole(t *testing.T) {
+	t.Parallel()
+	reservePorts(t)
 	for _, way := range []string{"state", "backup"} {
 		t.Run(way, func(t *testing.T) {
 			dir, ctx := unpack(t, "5ace910"), t.Context()
@@ -253,6 +267,8 @@ func TestTheStateAndTheBackupOfAMachineOpenWhole(t *testing.T) {
 }
 
 func TestASpareHoldsTheLevelBack(t *testing.T) {
+	t.Parallel()
+	reservePorts(t)
 	var first, second trial
 	cfg := cluster.Config{Dir: unpack(t, "5ace910") + "/machine", ClientPort: 22379, PeerPort: 22380, Interval: 200 * time.Millisecond, LevelHolder: &first}
 	id, ctx := must(trust.Load(cfg.Dir)), t.Context()
