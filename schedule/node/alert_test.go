@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -41,7 +42,7 @@ func TestAlertsSurviveTheSenderTheReceiverAndTheQuorum(t *testing.T) {
 	configs := map[string]node.Config{}
 	for _, name := range []string{"a", "b", "c"} {
 		cfg := config(t, name)
-		cfg.Alert = node.AlertConfig{URL: hook.URL, After: 3 * time.Second}
+		cfg.Alert, cfg.TTL = node.AlertConfig{URL: hook.URL, After: 2 * time.Second}, 5*time.Second
 		configs[name] = cfg
 	}
 	a := start(t, configs["a"], nil)
@@ -56,9 +57,9 @@ func TestAlertsSurviveTheSenderTheReceiverAndTheQuorum(t *testing.T) {
 	check(b.Close(limited(t)))
 	expect("c: Problem: no quorum on c: .*; no response from a, b")
 
-	open(t, configs["b"])
+	b = open(t, configs["b"])
 	expect("c: Resolved: no quorum on c: .*")
-	open(t, configs["a"])
+	a = open(t, configs["a"])
 	expect("[ab]: Resolved: a does not respond: .*")
 
 	var history string
@@ -68,4 +69,10 @@ func TestAlertsSurviveTheSenderTheReceiverAndTheQuorum(t *testing.T) {
 	if want := `(?s)a is lost: .*b has sent an alert: Problem.*c reached no quorum.*a is up again`; !regexp.MustCompile(want).MatchString(history) {
 		t.Errorf("got the events\n%s\nwant %s", history, want)
 	}
+
+	var closing sync.WaitGroup // one after the other, the last would wait for a quorum
+	for _, n := range []*node.Node{a, b, c} {
+		closing.Go(func() { check(n.Close(limited(t))) })
+	}
+	closing.Wait()
 }
