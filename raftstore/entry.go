@@ -10,6 +10,8 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/strakeproject/strake/internal/wire"
 )
 
 // entryData is the data of a log entry: commands that a leader proposed together.
@@ -60,7 +62,7 @@ func (f *entryData) encode() []byte {
 		b[0] = levelFormat
 		b = binary.AppendUvarint(b, uint64(f.level))
 	}
-	return appendChunks(b, f.cmds)
+	return wire.AppendList(b, f.cmds)
 }
 
 // entryError returns the error for a log entry that cannot be decoded. This is ErrCorrupt,
@@ -81,30 +83,22 @@ func decodeEntryData(b []byte) (entryData, error) {
 	if format > levelFormat {
 		return entryData{}, tooNew("commands have format %d, this program knows %d", format, levelFormat)
 	}
-	f := entryData{origin: binary.BigEndian.Uint64(b[1:]), incarnation: binary.BigEndian.Uint64(b[9:])}
-	b = b[17:]
-	wallAt := 8
+	d := wire.Decoder{Rest: b[1:]}
+	f := entryData{origin: uint64(d.Int64()), incarnation: uint64(d.Int64()), seq: d.Uvarint(), stamp: d.Int64()}
 	if format == firstFormat { // its stamp is the wall clock
-		wallAt, f.isFirstFormat = 0, true
+		f.wall, f.isFirstFormat = f.stamp, true
+	} else {
+		f.wall = d.Int64()
 	}
-	seq, n := binary.Uvarint(b)
-	if n <= 0 || len(b) < n+wallAt+8 {
+	var level uint64
+	if format == levelFormat {
+		level = d.Uvarint()
+	}
+	f.level, f.cmds = int(level), d.List()
+	if !d.Done() || level > math.MaxInt32 {
 		return entryData{}, errBadEntry
 	}
-	f.seq = seq
-	f.stamp = int64(binary.BigEndian.Uint64(b[n:]))
-	f.wall = int64(binary.BigEndian.Uint64(b[n+wallAt:]))
-	b = b[n+wallAt+8:]
-	if format == levelFormat {
-		level, n := binary.Uvarint(b)
-		if n <= 0 || level > math.MaxInt32 {
-			return entryData{}, errBadEntry
-		}
-		f.level, b = int(level), b[n:]
-	}
-	cmds, err := splitChunks(b)
-	f.cmds = cmds
-	return f, err
+	return f, nil
 }
 
 // entryOf decodes the data of the entry at an index, and checks its level.
@@ -150,39 +144,4 @@ func (c *Config) changeOf(index uint64, data []byte) (cc *raftpb.ConfChangeV2, f
 		err = tooNew("log entry %d has the unknown change %q", index, ch.Op)
 	}
 	return cc, f, ch, err
-}
-
-// appendChunks appends a counted list of byte strings.
-func appendChunks(b []byte, chunks [][]byte) []byte {
-	b = binary.AppendUvarint(b, uint64(len(chunks)))
-	for _, c := range chunks {
-		b = binary.AppendUvarint(b, uint64(len(c)))
-		b = append(b, c...)
-	}
-	return b
-}
-
-// splitChunks decodes the output of appendChunks. The chunks alias b. Further bytes at the
-// end are an error.
-func splitChunks(b []byte) ([][]byte, error) {
-	count, n := binary.Uvarint(b)
-	// Each chunk takes at least one byte. A larger count is invalid, and must not
-	// cause a large allocation.
-	if n <= 0 || count > uint64(len(b)-n) {
-		return nil, errBadEntry
-	}
-	b = b[n:]
-	chunks := make([][]byte, count)
-	for i := range chunks {
-		size, n := binary.Uvarint(b)
-		if n <= 0 || size > uint64(len(b)-n) {
-			return nil, errBadEntry
-		}
-		chunks[i] = b[n : n+int(size) : n+int(size)]
-		b = b[n+int(size):]
-	}
-	if len(b) != 0 {
-		return nil, errBadEntry
-	}
-	return chunks, nil
 }

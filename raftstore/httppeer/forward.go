@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/internal/wire"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -390,16 +391,16 @@ func (c *forwardConn) run(ctx context.Context, tasks *sync.WaitGroup) {
 // read handles the server's frames.
 func (c *forwardConn) read() error {
 	return c.readFrames(func(payload []byte) error {
-		d := decoder{payload}
-		switch kind, id := d.byte(), d.uvarint(); kind {
+		d := &wire.Decoder{Rest: payload}
+		switch kind, id := d.Byte(), d.Uvarint(); kind {
 		case outcomesFrame, partialFrame:
-			outs, err := d.outcomes()
+			outs, err := decodeOutcomes(d)
 			if err != nil {
 				return err
 			}
 			return c.handleOutcomes(id, outs, kind == outcomesFrame)
 		case goAwayFrame:
-			if err := d.end(); err != nil {
+			if err := checkEnd(d); err != nil {
 				return err
 			}
 			c.handleGoAway(id)
@@ -634,10 +635,10 @@ func (s *forwardServer) sendGoAway() {
 // read handles the client's frames until the connection ends.
 func (s *forwardServer) read(ctx context.Context) error {
 	return s.readFrames(func(payload []byte) error {
-		d := decoder{payload}
-		switch kind, id := d.byte(), d.uvarint(); kind {
+		d := &wire.Decoder{Rest: payload}
+		switch kind, id := d.Byte(), d.Uvarint(); kind {
 		case batchFrame:
-			cmds, err := d.commands()
+			cmds, err := decodeCommands(d)
 			if err != nil {
 				return err
 			}
@@ -648,7 +649,7 @@ func (s *forwardServer) read(ctx context.Context) error {
 			return s.startBatch(ctx, id, size, cmds)
 		case cancelFrame:
 			s.cancel(id)
-			return d.end()
+			return checkEnd(d)
 		default:
 			return errMalformed
 		}

@@ -10,6 +10,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/wire"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -126,17 +127,17 @@ func statusOf(err error) byte {
 
 var errMalformed = errors.New("httppeer: malformed message")
 
-// outcomes decodes the rest of the message as outcomes.
-func (d *decoder) outcomes() ([]raftstore.Outcome, error) {
-	outs := make([]raftstore.Outcome, d.count(3))
+// decodeOutcomes decodes the rest of the message as outcomes.
+func decodeOutcomes(d *wire.Decoder) ([]raftstore.Outcome, error) {
+	outs := make([]raftstore.Outcome, d.Count(3))
 	for i := range outs {
-		status := d.byte()
+		status := d.Byte()
 		if int(status) >= len(statusErrors) {
 			return nil, errMalformed
 		}
-		outs[i] = raftstore.Outcome{Err: statusErrors[status], Index: d.uvarint(), Result: d.bytes()}
+		outs[i] = raftstore.Outcome{Err: statusErrors[status], Index: d.Uvarint(), Result: d.Bytes()}
 	}
-	return outs, d.end()
+	return outs, checkEnd(d)
 }
 
 func appendCommands(b []byte, cmds [][]byte) []byte {
@@ -144,74 +145,18 @@ func appendCommands(b []byte, cmds [][]byte) []byte {
 	for _, c := range cmds {
 		size += binary.MaxVarintLen64 + len(c)
 	}
-	b = binary.AppendUvarint(slices.Grow(b, size), uint64(len(cmds)))
-	for _, c := range cmds {
-		b = binary.AppendUvarint(b, uint64(len(c)))
-		b = append(b, c...)
-	}
-	return b
+	return wire.AppendList(slices.Grow(b, size), cmds)
 }
 
-// commands decodes the rest of the message as commands.
-func (d *decoder) commands() ([][]byte, error) {
-	cmds := make([][]byte, d.count(1))
-	for i := range cmds {
-		cmds[i] = d.bytes()
-	}
-	return cmds, d.end()
+// decodeCommands decodes the rest of the message as commands.
+func decodeCommands(d *wire.Decoder) ([][]byte, error) {
+	cmds := d.List()
+	return cmds, checkEnd(d)
 }
 
-// decoder reads fields from b. After a malformed field b is nil, and all later reads
-// return zero values.
-type decoder struct{ b []byte }
-
-func (d *decoder) fail() { d.b = nil }
-
-func (d *decoder) byte() byte {
-	if len(d.b) == 0 {
-		d.fail()
-		return 0
-	}
-	c := d.b[0]
-	d.b = d.b[1:]
-	return c
-}
-
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.fail()
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-// count reads the length of a list whose items have at least `size` bytes each. It rejects a
-// length that cannot fit into the remaining bytes, so that a short message cannot cause a large
-// allocation.
-func (d *decoder) count(size int) int {
-	n := d.uvarint()
-	if n > uint64(len(d.b)/size) {
-		d.fail()
-		return 0
-	}
-	return int(n)
-}
-
-func (d *decoder) bytes() []byte {
-	n := d.uvarint()
-	if n > uint64(len(d.b)) {
-		d.fail()
-		return nil
-	}
-	v := d.b[:n:n]
-	d.b = d.b[n:]
-	return v
-}
-
-func (d *decoder) end() error {
-	if d.b == nil || len(d.b) > 0 {
+// checkEnd fails if a field was malformed, or if the message has more bytes.
+func checkEnd(d *wire.Decoder) error {
+	if !d.Done() {
 		return errMalformed
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/wire"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -13,11 +14,11 @@ func FuzzDecodeOutcomes(f *testing.F) {
 	f.Add(appendOutcomes(nil, []raftstore.Outcome{{Index: 9, Result: []byte("r")}, {Err: raftstore.ErrDropped}}))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 0x0f})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		outs, err := (&decoder{b}).outcomes()
+		outs, err := decodeOutcomes(&wire.Decoder{Rest: b})
 		if err != nil {
 			return
 		}
-		again, err := (&decoder{appendOutcomes(nil, outs)}).outcomes()
+		again, err := decodeOutcomes(&wire.Decoder{Rest: appendOutcomes(nil, outs)})
 		if err != nil || len(again) != len(outs) {
 			t.Fatalf("decode(encode(%v)) = %v, %v", outs, again, err)
 		}
@@ -34,7 +35,7 @@ func FuzzDecodeCommands(f *testing.F) {
 	f.Add([]byte{2, 1, 'a', 0})
 	f.Add(binary.AppendUvarint(nil, 1<<60))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		cmds, err := (&decoder{b}).commands()
+		cmds, err := decodeCommands(&wire.Decoder{Rest: b})
 		if err != nil {
 			return
 		}
