@@ -42,10 +42,8 @@ func (d *daemon) completeUpgrade(ctx context.Context) {
 	isUpgrade := isSwitching()
 	skipped := func(message string) { d.log.Info(message) }
 	for pause := time.Duration(0); ; pause = 3 * time.Second {
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, pause) != nil {
 			return
-		case <-time.After(pause):
 		}
 		if wait.Until(ctx, checkFinal) != nil {
 			return
