@@ -2,6 +2,7 @@ package cloudconfig
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,12 +101,8 @@ func Apply(ctx context.Context, p *Plan, m Machine) error {
 	}
 	defer root.Close()
 	a := &applier{Machine: m, fs: fsWriter{root}, state: p.state.clone()}
-	if a.Logger == nil {
-		a.Logger = slog.New(slog.DiscardHandler)
-	}
-	if a.Programs == nil {
-		a.Programs = systemPrograms{}
-	}
+	a.Logger = cmp.Or(a.Logger, slog.New(slog.DiscardHandler))
+	a.Programs = cmp.Or[Programs](a.Programs, systemPrograms{})
 	for _, note := range p.Notes {
 		a.Logger.Info(note)
 	}

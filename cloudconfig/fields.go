@@ -1,6 +1,7 @@
 package cloudconfig
 
 import (
+	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -696,10 +697,7 @@ func (o option) field(to *string) field {
 }
 
 func (o option) variable(prefix string) string {
-	if o.name != "" {
-		return o.name
-	}
-	return prefix + strings.ToUpper(o.key)
+	return cmp.Or(o.name, prefix+strings.ToUpper(o.key))
 }
 
 // reportDiscovery adds a warning for an invalid discovery URL.

@@ -152,9 +152,7 @@ func decode(data []byte) *decoder {
 	d.mapping(root, "", configFields(&d.config))
 	d.finishFiles()
 	d.finishStrake()
-	if d.config.Hostname == "" {
-		d.config.Hostname = hostOf(d.config.FQDN)
-	}
+	d.config.Hostname = cmp.Or(d.config.Hostname, hostOf(d.config.FQDN))
 	for i := range d.config.Passwords {
 		d.config.Passwords[i].Expire = !d.noExpire
 	}

@@ -256,9 +256,7 @@ func (p *planner) currentHostname() string {
 // addFile adds a desired file. It replaces an earlier desired file with the same path.
 func (p *planner) addFile(w desiredFile) {
 	w.path = p.persistentPath(path.Join("/", w.path))
-	if w.unit == "" {
-		w.unit = unitOf(w.path)
-	}
+	w.unit = cmp.Or(w.unit, unitOf(w.path))
 	w.file.Path = w.path
 	if i, ok := p.indexOf[w.path]; ok {
 		p.desired[i].path = ""

@@ -48,9 +48,7 @@ const renewalsPerTTL = 5
 // The index is the store index at which the lock was taken, so it is higher for each new holder.
 func Lock(ctx context.Context, store Store, key string, opts LockOptions, run func(ctx context.Context, index uint64) error) error {
 	opts.TTL = cmp.Or(opts.TTL, 10*time.Second)
-	if opts.Logger == nil {
-		opts.Logger = slog.New(slog.DiscardHandler)
-	}
+	opts.Logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	l := &lock{LockOptions: opts, store: store, key: Clean(key)}
 	if err := l.acquire(ctx); err != nil {
 		return fmt.Errorf("lock %s: %w", l.key, err)

@@ -159,9 +159,7 @@ func New(cfg Config) (*Network, error) {
 	cfg.SubnetFile = cmp.Or(cfg.SubnetFile, "/run/flannel/subnet.env")
 	cfg.TTL = cmp.Or(cfg.TTL, 24*time.Hour)
 	cfg.RenewMargin = cmp.Or(cfg.RenewMargin, time.Hour)
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Rand == nil {
 		cfg.Rand = rand.IntN
 	}

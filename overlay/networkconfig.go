@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -181,10 +182,7 @@ func (c *NetworkConfig) setIPv6(in *configJSON) error {
 	if c.IPv6Network = in.IPv6Network.Masked(); !c.IPv6Network.Addr().Is6() {
 		return errors.New("IPv6Network is missing or not IPv6")
 	}
-	bits := int(in.IPv6SubnetLen)
-	if bits == 0 {
-		bits = max(64, c.IPv6Network.Bits()+2)
-	}
+	bits := cmp.Or(int(in.IPv6SubnetLen), max(64, c.IPv6Network.Bits()+2))
 	if bits > 126 || bits < c.IPv6Network.Bits()+2 {
 		return fmt.Errorf("IPv6SubnetLen %d is not between /%d and /126", bits, c.IPv6Network.Bits()+2)
 	}

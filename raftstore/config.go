@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -130,18 +131,18 @@ func (c *Config) fill() error {
 	case c.Transport == nil:
 		return errors.New("raftstore: Config.Transport is nil")
 	}
-	orDefault(&c.Token, "etcd-cluster")
-	orDefault(&c.TickInterval, 100*time.Millisecond)
-	orDefault(&c.HeartbeatTicks, 1)
-	orDefault(&c.ElectionTicks, 10)
-	orDefault(&c.MaxCommandBytes, 10<<20)
-	orDefault(&c.MaxQueueBytes, 32<<20)
-	orDefault(&c.MaxUncommittedBytes, 64<<20)
-	orDefault(&c.TailCacheBytes, 32<<20)
-	orDefault(&c.LogRetainBytes, 64<<20)
-	orDefault(&c.LogCapBytes, 1<<30)
-	orDefault(&c.FlushBytes, 128<<20)
-	orDefault(&c.FlushInterval, 10*time.Minute)
+	c.Token = cmp.Or(c.Token, "etcd-cluster")
+	c.TickInterval = cmp.Or(c.TickInterval, 100*time.Millisecond)
+	c.HeartbeatTicks = cmp.Or(c.HeartbeatTicks, 1)
+	c.ElectionTicks = cmp.Or(c.ElectionTicks, 10)
+	c.MaxCommandBytes = cmp.Or(c.MaxCommandBytes, 10<<20)
+	c.MaxQueueBytes = cmp.Or(c.MaxQueueBytes, 32<<20)
+	c.MaxUncommittedBytes = cmp.Or(c.MaxUncommittedBytes, 64<<20)
+	c.TailCacheBytes = cmp.Or(c.TailCacheBytes, 32<<20)
+	c.LogRetainBytes = cmp.Or(c.LogRetainBytes, 64<<20)
+	c.LogCapBytes = cmp.Or(c.LogCapBytes, 1<<30)
+	c.FlushBytes = cmp.Or(c.FlushBytes, 128<<20)
+	c.FlushInterval = cmp.Or(c.FlushInterval, 10*time.Minute)
 	if c.ElectionTicks <= c.HeartbeatTicks {
 		return fmt.Errorf("raftstore: Config.ElectionTicks is %d, must exceed HeartbeatTicks, which is %d", c.ElectionTicks, c.HeartbeatTicks)
 	}
@@ -152,15 +153,11 @@ func (c *Config) fill() error {
 // fillSeams sets the defaults of the fields that tests replace: file system, clocks, random
 // numbers and logger.
 func (c *Config) fillSeams() {
-	if c.FS == nil {
-		c.FS = durable.OS()
-	}
+	c.FS = cmp.Or[FS](c.FS, durable.OS())
 	if s, ok := c.StateMachine.(*inMemory); ok {
 		s.files = c.FS
 	}
-	if c.Rand == nil {
-		c.Rand = rand.Reader
-	}
+	c.Rand = cmp.Or(c.Rand, rand.Reader)
 	if c.Now == nil {
 		c.Now = time.Now
 	}
@@ -168,14 +165,5 @@ func (c *Config) fillSeams() {
 		start := time.Now()
 		c.Elapsed = func() time.Duration { return time.Since(start) }
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-}
-
-func orDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 }

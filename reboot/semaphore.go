@@ -1,6 +1,7 @@
 package reboot
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -81,9 +82,7 @@ func NewSemaphore(cfg SemaphoreConfig) (*Semaphore, error) {
 	if cfg.TTL != 0 && cfg.TTL < time.Second {
 		return nil, fmt.Errorf("reboot semaphore: TTL %v is less than a second", cfg.TTL)
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Semaphore{store: cfg.Store, key: kv.Join(root, "semaphore"), ttl: cfg.TTL, log: cfg.Logger, haltOnFailure: cfg.HaltOnFailure, workload: cfg.Workload}
 	switch cfg.Group {
 	case "":

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 )
@@ -126,7 +127,7 @@ func joinEqual(all []Explanation, prefix string) string {
 // String returns one line: "2 web.service m1 -> m2 conflict by db.service".
 func (s Step) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d %s %s -> %s %s", s.Wave, s.Unit, orDash(s.From), orDash(s.To), s.Cause)
+	fmt.Fprintf(&b, "%d %s %s -> %s %s", s.Wave, s.Unit, cmp.Or(s.From, "-"), cmp.Or(s.To, "-"), s.Cause)
 	if s.By != "" {
 		b.WriteString(" by " + s.By)
 	}
@@ -137,11 +138,4 @@ func (s Step) String() string {
 		b.WriteString(" stop-first")
 	}
 	return b.String()
-}
-
-func orDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
 }

@@ -56,10 +56,7 @@ func (p *planner) preempt() (evicted bool) {
 	if !p.opts.Preempt {
 		return false
 	}
-	limit := p.opts.MaxVictims
-	if limit == 0 {
-		limit = defaultMaxVictims
-	}
+	limit := cmp.Or(p.opts.MaxVictims, defaultMaxVictims)
 	groups := p.pendingGroups(func(u *unit) bool { return u.noVictims == p.retryVersion })
 	// Small groups come first, because only few units have to leave for them.
 	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.size, b.size)) })

@@ -46,9 +46,7 @@ const defaultMinGain = wholeShare / 64
 // better. It does not move units with MachineID, Replaces, NotMovable, NotPreemptible or
 // Hold. If the budget was enough, a second call moves no unit.
 func (s *Scheduler) Rebalance(r Rebalance) Plan {
-	if r.MinGain == 0 {
-		r.MinGain = defaultMinGain
-	}
+	r.MinGain = cmp.Or(r.MinGain, defaultMinGain)
 	return s.plan(func(p *planner) {
 		b := rebalancer{p, r, p.movedCount() + r.Budget}
 		for range maxRounds {

@@ -1,6 +1,7 @@
 package unit
 
 import (
+	"cmp"
 	"path"
 	"slices"
 	"strconv"
@@ -33,9 +34,7 @@ func (r *optionReader) podman(o *Options) {
 			o.Ports = append(o.Ports, p)
 		}
 	}
-	if o.Request.Memory == 0 {
-		o.Request.Memory = memory
-	}
+	o.Request.Memory = cmp.Or(o.Request.Memory, memory)
 	volumes, _ := r.volumes(b)
 	i := slices.IndexFunc(volumes, func(v Volume) bool { return !v.ReadOnly })
 	if i >= 0 && !o.Global && len(r.values([]string{"Pin"})) == 0 {

@@ -102,9 +102,7 @@ func Open(ctx context.Context, cfg Config) (*Authority, error) {
 	cfg.MaxWaiting = max(cmp.Or(cfg.MaxWaiting, 64), 0)
 	cfg.MaxChecks = max(cfg.MaxChecks, 0)
 	cfg.Cost = cmp.Or(cfg.Cost, bcryptCost)
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	a := &Authority{
 		cfg:       cfg,
 		passwords: newPasswords(cfg.Cost, cfg.MaxChecks, cfg.MaxWaiting),

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -54,9 +55,7 @@ type check struct {
 }
 
 func newPasswords(cost, concurrent, maxWaiting int) *passwords {
-	if concurrent == 0 {
-		concurrent = max(1, runtime.GOMAXPROCS(0)/2)
-	}
+	concurrent = cmp.Or(concurrent, max(1, runtime.GOMAXPROCS(0)/2))
 	p := &passwords{
 		cost: cost, slots: make(chan struct{}, concurrent), maxWaiting: maxWaiting,
 		correct: make(map[string]mac), checks: make(map[checkKey]*check),

@@ -45,7 +45,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	cfg.WatchRenewal = cmp.Or(cfg.WatchRenewal, 30*time.Second)
-	c := &Client{cfg: cfg, transport: cfg.Transport, logger: cfg.Logger}
+	c := &Client{cfg: cfg, transport: cfg.Transport, logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))}
 	if c.transport == nil {
 		connect := min(cfg.Timeout, maxConnectTime)
 		c.transport = &http.Transport{
@@ -57,9 +57,6 @@ func New(cfg Config) (*Client, error) {
 			IdleConnTimeout:     90 * time.Second,
 			DisableCompression:  true,
 		}
-	}
-	if c.logger == nil {
-		c.logger = slog.New(slog.DiscardHandler)
 	}
 	c.endpoints.Store(&endpoints{urls: urls})
 	return c, nil
@@ -183,10 +180,7 @@ type StatusError struct {
 
 // Error returns the server's message, or the status.
 func (e *StatusError) Error() string {
-	if e.Message != "" {
-		return e.Message
-	}
-	return fmt.Sprintf("unexpected status code %d", e.Status)
+	return cmp.Or(e.Message, fmt.Sprintf("unexpected status code %d", e.Status))
 }
 
 // Is matches [kv.ErrInternal] if the status is 502, 503 or 504. A proxy sends these while it reaches no

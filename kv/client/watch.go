@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -74,9 +75,7 @@ func (c *Client) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*
 		return nil, fmt.Errorf("watch %s: %w", key, err)
 	}
 	w.began = w.polled
-	if w.next == 0 {
-		w.next = w.began + 1
-	}
+	w.next = cmp.Or(w.next, w.began+1)
 	return &kv.Watch{
 		Index: w.began,
 		Events: func(yield func(kv.Event, error) bool) {

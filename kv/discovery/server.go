@@ -51,12 +51,8 @@ const (
 // NewServer returns a Server.
 func NewServer(cfg ServerConfig) *Server {
 	cfg.URL = strings.TrimSuffix(cfg.URL, "/")
-	if cfg.Rand == nil {
-		cfg.Rand = rand.Reader
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Server{cfg: cfg, mux: http.NewServeMux()}
 	s.mux.HandleFunc("/new", s.serveNew)
 	s.mux.HandleFunc("GET /health", s.serveHealth)

@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,12 +45,8 @@ var ErrNotInSRV = errors.New("cannot find local etcd member")
 // Cluster fails with ErrNotInSRV if no record belongs to this member. It also fails if neither https nor
 // http records are found.
 func (s SRV) Cluster(ctx context.Context, name string, peerURLs []string) (string, error) {
-	if s.Resolver == nil {
-		s.Resolver = net.DefaultResolver
-	}
-	if s.Logger == nil {
-		s.Logger = slog.New(slog.DiscardHandler)
-	}
+	s.Resolver = cmp.Or[Resolver](s.Resolver, net.DefaultResolver)
+	s.Logger = cmp.Or(s.Logger, slog.New(slog.DiscardHandler))
 	own, err := s.ownAddrs(ctx, peerURLs)
 	if err != nil {
 		return "", err

@@ -114,9 +114,7 @@ func New(cfg Config) (*Token, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Token{store: store, dir: dir, log: cfg.Logger, close: transport.CloseIdleConnections}, nil
 }
 

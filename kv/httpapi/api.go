@@ -99,9 +99,7 @@ func (c Config) withDefaults() Config {
 			c.Cluster = cl
 		}
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if m, ok := c.Store.(interface{ RequestTimeout() time.Duration }); ok {
 		c.RequestTimeout = cmp.Or(c.RequestTimeout, m.RequestTimeout())
 	}

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,9 +56,7 @@ func (a *API) streamPeriod(w fastpath.ResponseWriter, watch *kv.Watch, from uint
 		}
 		return w.Flush()
 	}
-	if from == 0 {
-		from = watch.Index + 1
-	}
+	from = cmp.Or(from, watch.Index+1)
 	if h := a.success(watch.Index); first {
 		err = send(func() error { return w.Begin(&h) })
 	}

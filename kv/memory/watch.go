@@ -105,9 +105,7 @@ func (w *watcher) matchesPast(ev kv.Event) bool {
 func (s *Store) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*kv.Watch, error) {
 	w := &watcher{key: kv.Clean(key), recursive: opts.Recursive, from: opts.From, wake: make(chan struct{}, 1)}
 	began, err := s.do(ctx, func() (kv.Event, error) {
-		if w.from == 0 {
-			w.from = s.index + 1
-		}
+		w.from = cmp.Or(w.from, s.index+1)
 		if w.from < s.oldest() {
 			return kv.Event{}, s.cleared(w.from)
 		}

@@ -94,12 +94,8 @@ func New(cfg Config) (*Proxy, error) {
 	cfg.FailureWait = cmp.Or(cfg.FailureWait, 5*time.Second)
 	cfg.DialTimeout = cmp.Or(cfg.DialTimeout, time.Second)
 	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, 5*time.Second)
-	if cfg.Observer == nil {
-		cfg.Observer = noObserver{}
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Observer = cmp.Or[Observer](cfg.Observer, noObserver{})
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Proxy{
 		cfg: cfg, members: cfg.transport(cfg.TLS),
 		peers: &http.Client{Transport: cfg.transport(cfg.PeerTLS), Timeout: peerTimeout},

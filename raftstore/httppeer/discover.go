@@ -1,6 +1,7 @@
 package httppeer
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,9 +24,7 @@ const headerLevels = "X-Raft-Levels"
 // at the given peer URLs, one after the other, until one answers. A nil client means
 // http.DefaultClient.
 func Discover(ctx context.Context, client *http.Client, urls ...string) (raftstore.Cluster, error) {
-	if client == nil {
-		client = http.DefaultClient
-	}
+	client = cmp.Or(client, http.DefaultClient)
 	var errs []error
 	for _, u := range urls {
 		c, err := discoverAt(ctx, client, u)

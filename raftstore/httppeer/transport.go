@@ -1,6 +1,7 @@
 package httppeer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -90,9 +91,7 @@ const (
 
 // New returns a Transport. It opens no connection before a Node calls Start.
 func New(cfg Config) *Transport {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.DialContext == nil {
 		cfg.DialContext = (&net.Dialer{Timeout: connectTimeout}).DialContext
 	}

@@ -1,6 +1,7 @@
 package seglog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,15 +86,9 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		return nil, errors.New("seglog: Config.Dir is empty")
 	}
 	s := &Store{fs: c.FS, dir: c.Dir, log: c.Logger, maxFileSize: int(c.SegmentBytes), readOnly: c.ReadOnly}
-	if s.fs == nil {
-		s.fs = osFS{durable.OS()}
-	}
-	if s.log == nil {
-		s.log = slog.New(slog.DiscardHandler)
-	}
-	if s.maxFileSize == 0 {
-		s.maxFileSize = defaultSegmentSize
-	}
+	s.fs = cmp.Or[FS](s.fs, osFS{durable.OS()})
+	s.log = cmp.Or(s.log, slog.New(slog.DiscardHandler))
+	s.maxFileSize = cmp.Or(s.maxFileSize, defaultSegmentSize)
 	s.maxFileSize = roundUp(min(max(s.maxFileSize, minSegmentSize), maxSegmentSize), pageSize)
 	if err := s.open(ctx); err != nil {
 		return nil, fmt.Errorf("seglog: open %s: %w", c.Dir, errors.Join(err, s.release()))

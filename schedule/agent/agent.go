@@ -127,9 +127,7 @@ type Agent struct {
 
 // New returns an agent. Call Run to start it.
 func New(cfg Config) (*Agent, error) {
-	if cfg.TTL == 0 {
-		cfg.TTL = DefaultTTL
-	}
+	cfg.TTL = cmp.Or(cfg.TTL, DefaultTTL)
 	switch {
 	case cfg.Registry == nil:
 		return nil, errors.New("agent config: Registry is missing")
@@ -140,9 +138,7 @@ func New(cfg Config) (*Agent, error) {
 	case cfg.TTL < time.Second:
 		return nil, fmt.Errorf("agent config: TTL %v is less than a second", cfg.TTL)
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	saved := &stateFile{registry: cfg.Registry, path: cfg.StateFile}
 	if err := saved.read(); err != nil {
 		cfg.Logger.Warn("ignoring the saved units", "file", cfg.StateFile, "err", err)

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -100,10 +101,7 @@ type missingMachines struct {
 func (m *missingMachines) updateTTL(machines []registry.Machine) {
 	longest := time.Duration(0)
 	for _, machine := range machines {
-		if machine.TTL == 0 {
-			machine.TTL = defaultMachineTTL
-		}
-		longest = max(longest, machine.TTL)
+		longest = max(longest, cmp.Or(machine.TTL, defaultMachineTTL))
 	}
 	if longest > 0 {
 		m.ttl = longest

@@ -3,6 +3,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -73,20 +74,14 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		env:      map[string]string{},
 		id:       newID(),
 		dir:      cfg.Dir,
-		maxBytes: cfg.JournalBytes,
-		log:      cfg.Logger,
+		maxBytes: cmp.Or(cfg.JournalBytes, 256<<10),
+		log:      cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
 		killed:   make(chan struct{}),
 		closed:   make(chan struct{}),
 		units:    map[string]*supervisor{},
 		journals: map[string]*journal{},
 	}
 	r.states = states.New(r.closed)
-	if r.maxBytes == 0 {
-		r.maxBytes = 256 << 10
-	}
-	if r.log == nil {
-		r.log = slog.New(slog.DiscardHandler)
-	}
 	if cfg.Env == nil {
 		cfg.Env = []string{defaultPath}
 	}
@@ -386,10 +381,7 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 			defer r.mu.Unlock()
 			r.releaseJournal(j)
 		}()
-		lines := opts.Lines
-		if lines == 0 {
-			lines = 10
-		}
+		lines := cmp.Or(opts.Lines, 10)
 		for from := j.tail(lines); ; {
 			entries, next, more := j.since(from)
 			for _, e := range entries {

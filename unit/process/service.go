@@ -3,6 +3,7 @@
 package process
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -146,12 +147,7 @@ func (r *settings) startLimit(s *service) {
 
 // timeouts reads the timeouts. The value 0 means no timeout.
 func (r *settings) timeouts(s *service) {
-	zeroIsInfinite := func(d time.Duration) time.Duration {
-		if d == 0 {
-			return infinite
-		}
-		return d
-	}
+	zeroIsInfinite := func(d time.Duration) time.Duration { return cmp.Or(d, infinite) }
 	start, stop := 90*time.Second, 90*time.Second
 	if s.oneshot {
 		start = infinite
@@ -399,9 +395,7 @@ func (e exit) String() string {
 	if e.signal != 0 {
 		number, name = int(e.signal), e.status()
 	}
-	if name == "" {
-		name = "n/a"
-	}
+	name = cmp.Or(name, "n/a")
 	return fmt.Sprintf("code=%s, status=%d/%s", e.reason(), number, name)
 }
 

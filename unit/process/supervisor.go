@@ -3,6 +3,7 @@
 package process
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -613,10 +614,7 @@ func (a *activation) spawn(c command) (*child, error) {
 	if !c.verbatim {
 		argv = expandArgs(argv, env)
 	}
-	identifier := a.svc.identifier
-	if identifier == "" {
-		identifier = c.name()
-	}
+	identifier := cmp.Or(a.svc.identifier, c.name())
 	p, err := a.s.r.children.start(program{
 		path: path, argv: argv, env: entries(env), dir: dir, credential: a.as.credential,
 		log: func(pid int, lines []string) { a.s.log.add(identifier, pid, lines...) },

@@ -1,6 +1,7 @@
 package quadlet
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -16,10 +17,7 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 	if q == nil {
 		return r.runner.Journal(ctx, name, opts)
 	}
-	limit := opts.Lines
-	if limit == 0 {
-		limit = 10
-	}
+	limit := cmp.Or(opts.Lines, 10)
 	if !opts.Follow {
 		opts.Lines = 4 * limit // some of them are events
 	}

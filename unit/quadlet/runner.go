@@ -93,12 +93,8 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	if err := cfg.Overlay.check(); err != nil {
 		return nil, err
 	}
-	if cfg.Dir == "" {
-		cfg.Dir = DefaultDir
-	}
-	if cfg.Generator == "" {
-		cfg.Generator = DefaultGenerator
-	}
+	cfg.Dir = cmp.Or(cfg.Dir, DefaultDir)
+	cfg.Generator = cmp.Or(cfg.Generator, DefaultGenerator)
 	if podman.Within(cfg.Dir, "/run") || podman.Within(cfg.Dir, "/var/run") {
 		cfg.DataDir = cmp.Or(cfg.DataDir, DefaultDataDir)
 	}

@@ -1,6 +1,7 @@
 package systemd
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"io"
@@ -65,9 +66,7 @@ func (l *journalLine) entry(name string) unit.JournalEntry {
 	microseconds, _ := strconv.ParseInt(l.Realtime, 10, 64)
 	pid, _ := strconv.Atoi(l.PID)
 	e := unit.JournalEntry{Time: time.UnixMicro(microseconds), Unit: name, Identifier: string(l.Identifier), PID: pid, Message: string(l.Message)}
-	if e.Identifier == "" {
-		e.Identifier = string(l.Comm)
-	}
+	e.Identifier = cmp.Or(e.Identifier, string(l.Comm))
 	return e
 }
 

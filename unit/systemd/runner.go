@@ -97,19 +97,14 @@ var _ unit.Runner = (*Runner)(nil)
 // Open connects to systemd. It finds the units of an earlier Runner with the same Dir. The
 // context applies to Open only.
 func Open(ctx context.Context, cfg Config) (*Runner, error) {
-	if cfg.Dir == "" {
-		cfg.Dir = DefaultDir
-	}
+	cfg.Dir = cmp.Or(cfg.Dir, DefaultDir)
 	r := &Runner{
 		cfg:   cfg,
-		log:   cfg.Logger,
+		log:   cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
 		done:  make(chan struct{}),
 		wake:  make(chan struct{}, 1),
 		units: map[string]*loaded{},
 		dirty: map[string]bool{},
-	}
-	if r.log == nil {
-		r.log = slog.New(slog.DiscardHandler)
 	}
 	r.states = states.New(r.done)
 	if err := r.findUnits(); err != nil {

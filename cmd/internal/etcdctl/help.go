@@ -1,6 +1,7 @@
 package etcdctl
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -17,10 +18,7 @@ const (
 // etcdctl 3.4. The help of a command omits the global flags.
 func printHelp(_ kong.HelpOptions, ctx *kong.Context) error {
 	app := ctx.Model.Node
-	node := ctx.Selected()
-	if node == nil {
-		node = app
-	}
+	node := cmp.Or(ctx.Selected(), app)
 	h := helpWriter{w: ctx.Stdout}
 	path := strings.TrimSpace(app.Name + " " + strings.TrimPrefix(node.Path(), app.Name))
 	h.section("NAME", path+" - "+node.Help)

@@ -1,6 +1,7 @@
 package fleetd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -94,10 +95,7 @@ func (p *process) load() (*settings, error) {
 	if _, err := newParser(&first, nil, p.stdout, p.stderr).Parse(p.args); err != nil {
 		return nil, err
 	}
-	path := first.Config
-	if path == "" {
-		path = defaultFile
-	}
+	path := cmp.Or(first.Config, defaultFile)
 	text, err := os.ReadFile(path)
 	if err != nil && (first.Config != "" || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, fmt.Errorf("unable to use config file %s: %w", path, err)

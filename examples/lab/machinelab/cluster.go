@@ -3,6 +3,7 @@
 package machinelab
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	_ "embed"
@@ -60,9 +61,7 @@ type Cluster struct {
 
 // OpenCluster starts the discovery service. Call Add to boot the machines.
 func OpenCluster(ctx context.Context, cfg ClusterConfig) (c *Cluster, err error) {
-	if cfg.Progress == nil {
-		cfg.Progress = io.Discard
-	}
+	cfg.Progress = cmp.Or(cfg.Progress, io.Discard)
 	c = &Cluster{cfg: cfg, token: rand.Text()}
 	if c.network, err = netlab.New(1); err != nil {
 		return nil, err

@@ -117,9 +117,7 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 	if err := Available(); err != nil {
 		return nil, err
 	}
-	if c.Name == "" {
-		c.Name = "machine"
-	}
+	c.Name = cmp.Or(c.Name, "machine")
 	dir, err := os.MkdirTemp("", "strake-machine-")
 	if err != nil {
 		return nil, err
@@ -252,9 +250,7 @@ func (m *Machine) prepare(c Config) error {
 		if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
 			return err
 		}
-		if file.Mode == 0 {
-			file.Mode = 0o644
-		}
+		file.Mode = cmp.Or(file.Mode, 0o644)
 		if err := os.WriteFile(at, []byte(file.Content), file.Mode); err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,9 +88,7 @@ func (c *copier) read(ctx context.Context, source kv.Store, key string) error {
 	if err != nil {
 		return fmt.Errorf("read source: %w", err)
 	}
-	if c.report.Index == 0 {
-		c.report.Index = ev.Index
-	}
+	c.report.Index = cmp.Or(c.report.Index, ev.Index)
 	c.flatten(ev.Node)
 	ev, err = c.target.Get(ctx, key, opts)
 	if errors.Is(err, kv.ErrKeyNotFound) || errors.Is(err, kv.ErrNotDir) {

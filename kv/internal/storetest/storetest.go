@@ -3,6 +3,7 @@
 package storetest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -106,9 +107,7 @@ func observe(ctx context.Context, l Store, o *observer, wg *sync.WaitGroup) {
 		o.err = err
 		return
 	}
-	if o.from == 0 {
-		o.from = w.Index + 1
-	}
+	o.from = cmp.Or(o.from, w.Index+1)
 	wg.Go(func() {
 		for ev, err := range w.Events {
 			if err != nil {
