@@ -14,6 +14,7 @@ import (
 	"net/mail"
 	"net/netip"
 	"net/textproto"
+	"slices"
 	"strings"
 )
 
@@ -114,12 +115,8 @@ func isBase64(data []byte) bool {
 	if err != nil {
 		return false
 	}
-	for _, prefix := range []string{"\x1f\x8b", "#cloud-config", "#!", "{", "Content-Type:", "MIME-Version:"} {
-		if bytes.HasPrefix(trimBOM(raw), []byte(prefix)) {
-			return true
-		}
-	}
-	return false
+	prefixes := []string{"\x1f\x8b", "#cloud-config", "#!", "{", "Content-Type:", "MIME-Version:"}
+	return slices.ContainsFunc(prefixes, func(p string) bool { return bytes.HasPrefix(trimBOM(raw), []byte(p)) })
 }
 
 // UserData is the content of a machine's user-data.

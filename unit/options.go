@@ -459,9 +459,7 @@ func (r *optionReader) metadata() map[string][]string {
 		if m == nil {
 			m = map[string][]string{}
 		}
-		if !slices.Contains(m[key], val) {
-			m[key] = append(m[key], val)
-		}
+		m[key] = appendNew(m[key], val)
 	}
 	return m
 }

@@ -30,9 +30,7 @@ func (r *optionReader) podman(o *Options) {
 	}
 	o.Require = append(o.Require, Condition{Text: "podman>=" + version})
 	for _, p := range r.publishedPorts(b) {
-		if !slices.Contains(o.Ports, p) {
-			o.Ports = append(o.Ports, p)
-		}
+		o.Ports = appendNew(o.Ports, p)
 	}
 	o.Request.Memory = cmp.Or(o.Request.Memory, memory)
 	volumes, _ := r.volumes(b)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -141,9 +142,7 @@ func (c *Client) getOnce(ctx context.Context, r request) ([]byte, error) {
 	if req.URL.Host == "" {
 		return nil, permanent("%q names no host", redact(r.url))
 	}
-	for name, values := range r.header {
-		req.Header[name] = values
-	}
+	maps.Copy(req.Header, r.header)
 	client := &c.user
 	if r.platform {
 		client = &c.platform

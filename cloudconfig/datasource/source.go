@@ -39,6 +39,7 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -301,12 +302,7 @@ func poll(ctx context.Context, source Source, index int, answers chan<- answer) 
 
 // mayCome reports whether any source is available or can become available.
 func mayCome(last []error) bool {
-	for _, err := range last {
-		if !errors.Is(err, ErrPermanent) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(last, func(err error) bool { return !errors.Is(err, ErrPermanent) })
 }
 
 // firstAvailable returns the index of the first available source, or -1. If waitForAll is true,

@@ -3,6 +3,7 @@ package network
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -113,11 +114,7 @@ func parseDebian(data []byte) ([]*link, error) {
 	if err := p.connect(); err != nil {
 		return nil, err
 	}
-	var links []*link
-	for _, l := range p.links {
-		links = append(links, l)
-	}
-	return links, nil
+	return slices.Collect(maps.Values(p.links)), nil
 }
 
 // iface parses an iface stanza. An interface may have several stanzas, usually one for IPv4 and

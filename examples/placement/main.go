@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -119,7 +120,7 @@ func (f flags) change(c *schedule.Cluster) error {
 		{f.Lose, func(i int) { c.Machines = append(c.Machines[:i], c.Machines[i+1:]...) }},
 	} {
 		for _, id := range of.ids {
-			i := machineIndex(*c, id)
+			i := slices.IndexFunc(c.Machines, func(m schedule.Machine) bool { return m.ID == id })
 			if i < 0 {
 				return fmt.Errorf("there is no machine %s", id)
 			}
@@ -127,15 +128,6 @@ func (f flags) change(c *schedule.Cluster) error {
 		}
 	}
 	return nil
-}
-
-func machineIndex(c schedule.Cluster, id string) int {
-	for i, m := range c.Machines {
-		if m.ID == id {
-			return i
-		}
-	}
-	return -1
 }
 
 // explain prints the reasons that --why and --why-not ask for.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,10 +15,7 @@ import (
 
 // outcome returns the cluster after the plan.
 func outcome(c schedule.Cluster, p schedule.Plan, s *schedule.Scheduler) schedule.Cluster {
-	after := schedule.Cluster{Machines: c.Machines, Units: slices.Clone(c.Units), Placed: make(map[string]string)}
-	for name, id := range s.All() {
-		after.Placed[name] = id
-	}
+	after := schedule.Cluster{Machines: c.Machines, Units: slices.Clone(c.Units), Placed: maps.Collect(s.All())}
 	given := make(map[string][]uint16)
 	for _, step := range p.Steps {
 		given[step.Unit] = step.Ports

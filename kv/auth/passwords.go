@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"runtime"
 	"strings"
 	"sync"
@@ -190,9 +191,5 @@ func (p *passwords) forget(users map[string]account) {
 	for _, u := range users {
 		stored[u.Hash] = struct{}{}
 	}
-	for hash := range p.correct {
-		if !stored.has(hash) {
-			delete(p.correct, hash)
-		}
-	}
+	maps.DeleteFunc(p.correct, func(hash string, _ mac) bool { return !stored.has(hash) })
 }

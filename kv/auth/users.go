@@ -135,10 +135,7 @@ func (s set) has(item string) bool { _, ok := s[item]; return ok }
 
 // sorted returns the items in order, never nil.
 func (s set) sorted() []string {
-	items := make([]string, 0, len(s))
-	for it := range s {
-		items = append(items, it)
-	}
+	items := slices.AppendSeq(make([]string, 0, len(s)), maps.Keys(s))
 	slices.Sort(items)
 	return items
 }

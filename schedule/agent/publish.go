@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -235,9 +236,7 @@ func (p *publisher) remove(ctx context.Context, name string) error {
 // that this agent has published. The caller must wait until run has returned.
 func (p *publisher) removeAll(ctx context.Context, names []string) error {
 	p.mu.Lock()
-	for name := range p.units {
-		names = append(names, name)
-	}
+	names = slices.AppendSeq(names, maps.Keys(p.units))
 	p.mu.Unlock()
 	slices.Sort(names)
 	errs := forEach(slices.Compact(names), func(name string) error { return p.remove(ctx, name) })

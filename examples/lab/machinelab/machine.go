@@ -24,6 +24,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -242,9 +243,7 @@ func (m *Machine) prepare(c Config) error {
 		"/etc/systemd/system/lab.target": {Content: "[Unit]\nDescription=Machine of a lab\n" +
 			"Requires=basic.target dbus.socket\nAfter=basic.target dbus.socket\nAllowIsolate=yes\n"},
 	}
-	for path, file := range c.Files {
-		files[path] = file
-	}
+	maps.Copy(files, c.Files)
 	for path, file := range files {
 		at := filepath.Join(m.dir, "upper", path)
 		if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
