@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -83,9 +82,5 @@ func ParseSubnetEnv(data []byte) (SubnetEnv, error) {
 
 // writeFile replaces a file atomically. It creates missing directories.
 func writeFile(path, text string) error {
-	dir, name := filepath.Split(path)
-	if err := os.MkdirAll(filepath.Clean(dir), 0o755); err != nil {
-		return err
-	}
-	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, Temp: "." + name})
+	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Temp: "." + filepath.Base(path)})
 }

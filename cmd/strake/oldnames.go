@@ -170,10 +170,7 @@ func isOwnUnit(path string) bool {
 }
 
 func writeUnit(path string, text []byte) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	return atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o644, Sync: true})
+	return atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Sync: true})
 }
 
 func exists(path string) bool {

@@ -22,6 +22,8 @@ type Options struct {
 	Umask bool
 	// Owner owns the file. Default: the user of the process.
 	Owner *Owner
+	// DirMode, if it is not 0, lets Write and WriteFunc make missing directories, as os.MkdirAll does.
+	DirMode fs.FileMode
 	// Sync makes the file and its name survive a loss of power.
 	Sync bool
 	// Temp is the name of the temporary file, in the directory of the path or in the root. With a fixed
@@ -33,11 +35,16 @@ type Options struct {
 // Owner is a user and a group. An ID of -1 keeps the default.
 type Owner struct{ UID, GID int }
 
-// Write replaces the file at path with the content of r. The directory must exist.
+// Write replaces the file at path with the content of r. Without DirMode, the directory must exist.
 func Write(path string, r io.Reader, o Options) error { return WriteFunc(path, copyFrom(r), o) }
 
 // WriteFunc is like Write, for the content that fill writes. If fill fails, the old file stays.
 func WriteFunc(path string, fill func(io.Writer) error, o Options) error {
+	if o.DirMode != 0 {
+		if err := os.MkdirAll(filepath.Dir(path), o.DirMode); err != nil {
+			return err
+		}
+	}
 	dir, name := filepath.Split(path)
 	return replace(prefix(dir), name, fill, o)
 }

@@ -57,3 +57,12 @@ func TestLinksDoNotLeadOutOfARoot(t *testing.T) {
 	checkOnly(t, outside, "old")
 	checkOnly(t, filepath.Join(root.Name(), "link"), "new")
 }
+
+func TestDirMode(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "a", "b", "file")
+	if err := Write(path, strings.NewReader("text"), Options{Mode: 0o600}); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("without DirMode: got %v, want a missing directory", err)
+	}
+	must(t, Write(path, strings.NewReader("text"), Options{Mode: 0o600, DirMode: 0o700}))
+	checkOnly(t, path, "text")
+}

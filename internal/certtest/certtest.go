@@ -2,6 +2,7 @@
 package certtest
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -12,10 +13,11 @@ import (
 	"math/big"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
 )
 
 // Authority is a CA that signs certificates for tests.
@@ -122,10 +124,7 @@ func sign(t *testing.T, by *Authority, template *x509.Certificate) (*ecdsa.Priva
 func writePEM(t *testing.T, path, kind string, der []byte) {
 	t.Helper()
 	text := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
-	if err := os.WriteFile(path+".new", text, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Rename(path+".new", path); err != nil {
+	if err := atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o600}); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -211,8 +211,5 @@ func save(file string, peerURLs []string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		return err
-	}
-	return atomicfile.Write(file, bytes.NewReader(b), atomicfile.Options{Mode: 0o600, Temp: filepath.Base(file) + ".bak"})
+	return atomicfile.Write(file, bytes.NewReader(b), atomicfile.Options{Mode: 0o600, DirMode: 0o700, Temp: filepath.Base(file) + ".bak"})
 }

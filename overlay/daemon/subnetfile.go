@@ -88,10 +88,7 @@ func replaceFile(path string, content []byte) error {
 	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
 		return os.WriteFile(path, content, 0o644) // for example /dev/stdout
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	return atomicfile.Write(path, bytes.NewReader(content), atomicfile.Options{Mode: 0o644, Umask: true, Temp: filepath.Base(path) + ".tmp"})
+	return atomicfile.Write(path, bytes.NewReader(content), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Umask: true, Temp: filepath.Base(path) + ".tmp"})
 }
 
 // WritePodmanNetwork creates or updates a Podman network with the subnet of a subnet file. dir is

@@ -186,10 +186,7 @@ func batch(names []string, fail func(name string, err error), do func(names []st
 
 // writeFile replaces a file in one step. It creates missing directories.
 func writeFile(path, text string) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, Umask: true, Temp: ".new"})
+	return atomicfile.Write(path, strings.NewReader(text), atomicfile.Options{Mode: 0o644, DirMode: 0o755, Umask: true, Temp: ".new"})
 }
 
 func (r *Runner) paths(names []string) []string {
