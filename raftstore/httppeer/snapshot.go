@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/raftstore/internal/durable"
 )
 
 // A snapshot has a connection of its own, upgraded like a stream, on which both sides
@@ -515,7 +516,7 @@ func (r *snapshotReceiver) isComplete(file string, d fs.DirEntry, want manifestF
 	if err != nil || crc != want.CRC {
 		return false, err
 	}
-	return true, syncFile(file)
+	return true, durable.Sync(file)
 }
 
 // receiveFile receives a file and starts its last sync. If anything fails, it removes
@@ -606,15 +607,6 @@ func syncTree(dir string) error {
 		if err != nil || !d.IsDir() {
 			return err
 		}
-		return syncFile(path)
+		return durable.Sync(path)
 	})
-}
-
-// syncFile syncs a file or directory.
-func syncFile(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }

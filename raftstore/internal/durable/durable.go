@@ -94,8 +94,11 @@ func (osDisk) List(dir string) ([]string, error) {
 	return names, err
 }
 
-func (osDisk) SyncDir(dir string) error {
-	f, err := os.Open(dir)
+func (osDisk) SyncDir(dir string) error { return Sync(dir) }
+
+// Sync syncs a file or directory of the operating system.
+func Sync(path string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
