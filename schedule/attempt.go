@@ -117,15 +117,7 @@ func (s *search) reorder() {
 	for _, way := range []func([]*group){s.placeInOrder, s.placePacked} {
 		order := slices.Clone(s.groups)
 		for range reorderings {
-			slices.SortStableFunc(order, func(a, b *group) int {
-				if a.priority != b.priority || a.isPlaced() == b.isPlaced() {
-					return cmp.Compare(b.priority, a.priority)
-				}
-				if b.isPlaced() {
-					return -1
-				}
-				return 1
-			})
+			sortByPriority(order, (*group).isUnplaced)
 			if s.tryOrder(way, order); !slices.ContainsFunc(s.groups, (*group).isUnplaced) {
 				return
 			}

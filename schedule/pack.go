@@ -53,16 +53,21 @@ func (s *search) placeByName(groups []*group) {
 // Spread come first.
 func (s *search) placeSpreadFirst(groups []*group) {
 	order := slices.Clone(groups)
-	slices.SortStableFunc(order, func(a, b *group) int {
-		if a.priority != b.priority || a.hasSpread() == b.hasSpread() {
+	sortByPriority(order, (*group).hasSpread)
+	s.placeInOrder(order)
+}
+
+// sortByPriority is a stable sort. Among groups of equal priority, the preferred ones come first.
+func sortByPriority(groups []*group, isPreferred func(*group) bool) {
+	slices.SortStableFunc(groups, func(a, b *group) int {
+		if a.priority != b.priority || isPreferred(a) == isPreferred(b) {
 			return cmp.Compare(b.priority, a.priority)
 		}
-		if a.hasSpread() {
+		if isPreferred(a) {
 			return -1
 		}
 		return 1
 	})
-	s.placeInOrder(order)
 }
 
 func (g *group) hasSpread() bool {
