@@ -52,18 +52,12 @@ func (c *Client) AddMember(ctx context.Context, peerURLs []string) (kv.Member, e
 
 // RemoveMember removes a member from the cluster. The member can never join again with the same ID.
 func (c *Client) RemoveMember(ctx context.Context, id uint64) error {
-	if err := c.change(ctx, http.MethodDelete, memberPath(id), nil, nil); err != nil {
-		return fmt.Errorf("remove member %x: %w", id, err)
-	}
-	return nil
+	return c.administer(ctx, fmt.Sprintf("remove member %x", id), http.MethodDelete, memberPath(id), nil)
 }
 
 // UpdateMember changes the peer URLs of a member.
 func (c *Client) UpdateMember(ctx context.Context, id uint64, peerURLs []string) error {
-	if err := c.change(ctx, http.MethodPut, memberPath(id), peersJSON{peerURLs}, nil); err != nil {
-		return fmt.Errorf("update member %x: %w", id, err)
-	}
-	return nil
+	return c.administer(ctx, fmt.Sprintf("update member %x", id), http.MethodPut, memberPath(id), peersJSON{peerURLs})
 }
 
 // Healthy reports whether the member at the given client URL can serve linearizable reads. The
@@ -135,18 +129,12 @@ func (c *Client) AuthEnabled(ctx context.Context) (bool, error) {
 
 // EnableAuth enables authentication. The user root must exist.
 func (c *Client) EnableAuth(ctx context.Context) error {
-	if err := c.change(ctx, http.MethodPut, enablePath, nil, nil); err != nil {
-		return fmt.Errorf("enable authentication: %w", err)
-	}
-	return nil
+	return c.administer(ctx, "enable authentication", http.MethodPut, enablePath, nil)
 }
 
 // DisableAuth disables authentication. Users and roles stay.
 func (c *Client) DisableAuth(ctx context.Context) error {
-	if err := c.change(ctx, http.MethodDelete, enablePath, nil, nil); err != nil {
-		return fmt.Errorf("disable authentication: %w", err)
-	}
-	return nil
+	return c.administer(ctx, "disable authentication", http.MethodDelete, enablePath, nil)
 }
 
 // Users returns the names of all users.
@@ -190,10 +178,7 @@ func (c *Client) RevokeRoles(ctx context.Context, name string, roles []string) e
 
 // RemoveUser deletes a user.
 func (c *Client) RemoveUser(ctx context.Context, name string) error {
-	if err := c.change(ctx, http.MethodDelete, userPath(name), nil, nil); err != nil {
-		return fmt.Errorf("remove user %s: %w", name, err)
-	}
-	return nil
+	return c.administer(ctx, "remove user "+name, http.MethodDelete, userPath(name), nil)
 }
 
 // Roles returns the names of all roles.
@@ -237,10 +222,7 @@ func (c *Client) RevokePermissions(ctx context.Context, r Role) error {
 
 // RemoveRole deletes a role. Users keep its name in their list of roles.
 func (c *Client) RemoveRole(ctx context.Context, name string) error {
-	if err := c.change(ctx, http.MethodDelete, rolePath(name), nil, nil); err != nil {
-		return fmt.Errorf("remove role %s: %w", name, err)
-	}
-	return nil
+	return c.administer(ctx, "remove role "+name, http.MethodDelete, rolePath(name), nil)
 }
 
 const (
@@ -253,17 +235,11 @@ func userPath(name string) string { return usersPath + "/" + name }
 func rolePath(name string) string { return rolesPath + "/" + name }
 
 func (c *Client) changeUser(ctx context.Context, op string, u userChange) error {
-	if err := c.change(ctx, http.MethodPut, userPath(u.User), u, nil); err != nil {
-		return fmt.Errorf("%s user %s: %w", op, u.User, err)
-	}
-	return nil
+	return c.administer(ctx, fmt.Sprintf("%s user %s", op, u.User), http.MethodPut, userPath(u.User), u)
 }
 
 func (c *Client) changeRole(ctx context.Context, op string, r roleChange) error {
-	if err := c.change(ctx, http.MethodPut, rolePath(r.Role), r, nil); err != nil {
-		return fmt.Errorf("%s role %s: %w", op, r.Role, err)
-	}
-	return nil
+	return c.administer(ctx, fmt.Sprintf("%s role %s", op, r.Role), http.MethodPut, rolePath(r.Role), r)
 }
 
 type userChange struct {
@@ -342,6 +318,14 @@ func (c *Client) getJSON(ctx context.Context, path string, out any) error {
 	}
 	if err := json.Unmarshal(resp.body, out); err != nil {
 		return fmt.Errorf("decode %s: %w", path, err)
+	}
+	return nil
+}
+
+// administer is like change, for a response without a body. An error begins with `what`.
+func (c *Client) administer(ctx context.Context, what, method, path string, in any) error {
+	if err := c.change(ctx, method, path, in, nil); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
 	}
 	return nil
 }
