@@ -37,6 +37,15 @@ func (m *mount) do(kind OpKind, path string, f func() error) error {
 	return err
 }
 
+// result is like do, for an operation that returns a value.
+func result[T any](m *mount, kind OpKind, path string, f func() (T, error)) (v T, err error) {
+	err = m.do(kind, path, func() (err error) {
+		v, err = f()
+		return err
+	})
+	return v, err
+}
+
 func (m *mount) apply(fault error, f func() error) error {
 	m.disk.power.RLock()
 	defer m.disk.power.RUnlock()
@@ -51,11 +60,7 @@ func (m *mount) apply(fault error, f func() error) error {
 
 // open opens a file. The operation has the given kind.
 func (m *mount) open(kind OpKind, name string, open func() (vfs.File, error)) (vfs.File, error) {
-	var file vfs.File
-	err := m.do(kind, name, func() (err error) {
-		file, err = open()
-		return err
-	})
+	file, err := result(m, kind, name, open)
 	if err != nil {
 		return nil, err
 	}
@@ -106,28 +111,16 @@ func (m *mount) MkdirAll(dir string, perm fs.FileMode) error {
 	return m.do(OpMkdir, dir, func() error { return m.mem.MkdirAll(dir, perm) })
 }
 
-func (m *mount) Lock(name string) (c io.Closer, err error) {
-	err = m.do(OpCreate, name, func() (err error) {
-		c, err = m.mem.Lock(name)
-		return err
-	})
-	return c, err
+func (m *mount) Lock(name string) (io.Closer, error) {
+	return result(m, OpCreate, name, func() (io.Closer, error) { return m.mem.Lock(name) })
 }
 
-func (m *mount) List(dir string) (names []string, err error) {
-	err = m.do(OpRead, dir, func() (err error) {
-		names, err = m.mem.List(dir)
-		return err
-	})
-	return names, err
+func (m *mount) List(dir string) ([]string, error) {
+	return result(m, OpRead, dir, func() ([]string, error) { return m.mem.List(dir) })
 }
 
-func (m *mount) Stat(name string) (info vfs.FileInfo, err error) {
-	err = m.do(OpRead, name, func() (err error) {
-		info, err = m.mem.Stat(name)
-		return err
-	})
-	return info, err
+func (m *mount) Stat(name string) (vfs.FileInfo, error) {
+	return result(m, OpRead, name, func() (vfs.FileInfo, error) { return m.mem.Stat(name) })
 }
 
 func (m *mount) PathBase(path string) string                     { return m.mem.PathBase(path) }
@@ -145,27 +138,16 @@ type mountFile struct {
 	lost atomic.Bool // a sync failed
 }
 
-func (f *mountFile) Read(p []byte) (n int, err error) {
-	err = f.m.do(OpRead, f.name, func() (err error) {
-		n, err = f.File.Read(p)
-		return err
-	})
-	return n, err
+func (f *mountFile) Read(p []byte) (int, error) {
+	return result(f.m, OpRead, f.name, func() (int, error) { return f.File.Read(p) })
 }
 
-func (f *mountFile) ReadAt(p []byte, off int64) (n int, err error) {
-	err = f.m.do(OpRead, f.name, func() (err error) {
-		n, err = f.File.ReadAt(p, off)
-		return err
-	})
-	return n, err
+func (f *mountFile) ReadAt(p []byte, off int64) (int, error) {
+	return result(f.m, OpRead, f.name, func() (int, error) { return f.File.ReadAt(p, off) })
 }
 
 func (f *mountFile) Write(p []byte) (n int, err error) {
-	err = f.m.do(OpWrite, f.name, func() (err error) {
-		n, err = f.File.Write(p)
-		return err
-	})
+	n, err = result(f.m, OpWrite, f.name, func() (int, error) { return f.File.Write(p) })
 	if err != nil {
 		// Write a copy, because File.Write may modify its argument.
 		half := slices.Clone(p[:len(p)/2])
@@ -180,12 +162,8 @@ func (f *mountFile) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
-func (f *mountFile) WriteAt(p []byte, off int64) (n int, err error) {
-	err = f.m.do(OpWrite, f.name, func() (err error) {
-		n, err = f.File.WriteAt(p, off)
-		return err
-	})
-	return n, err
+func (f *mountFile) WriteAt(p []byte, off int64) (int, error) {
+	return result(f.m, OpWrite, f.name, func() (int, error) { return f.File.WriteAt(p, off) })
 }
 
 func (f *mountFile) Sync() error {
