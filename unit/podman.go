@@ -29,9 +29,7 @@ func (r *optionReader) podman(o *Options) {
 		}
 	}
 	o.Require = append(o.Require, Condition{Text: "podman>=" + version})
-	for _, p := range r.publishedPorts(b) {
-		o.Ports = appendNew(o.Ports, p)
-	}
+	o.Ports = appendNew(o.Ports, r.publishedPorts(b)...)
 	o.Request.Memory = cmp.Or(o.Request.Memory, memory)
 	volumes, _ := r.volumes(b)
 	i := slices.IndexFunc(volumes, func(v Volume) bool { return !v.ReadOnly })

@@ -400,11 +400,9 @@ func (s *Server) serveResult(r *http.Request, m *machine) ([]byte, error) {
 }
 
 func (s *Server) record(m *machine, result string) error {
-	if err := os.MkdirAll(s.cfg.Dir, 0o700); err != nil { // the user may have deleted all records
-		return err
-	}
 	text := fmt.Sprintf("%s at %s\n", result, time.Now().UTC().Format(time.RFC3339))
-	return atomicfile.Write(s.recordPath(m), strings.NewReader(text), atomicfile.Options{Mode: 0o600, Sync: true})
+	// The user may have deleted all records, with their directory.
+	return atomicfile.Write(s.recordPath(m), strings.NewReader(text), atomicfile.Options{Mode: 0o600, DirMode: 0o700, Sync: true})
 }
 
 // find returns the machine of a request, or nil.

@@ -147,14 +147,13 @@ func (r *settings) startLimit(s *service) {
 
 // timeouts reads the timeouts. The value 0 means no timeout.
 func (r *settings) timeouts(s *service) {
-	zeroIsInfinite := func(d time.Duration) time.Duration { return cmp.Or(d, infinite) }
 	start, stop := 90*time.Second, 90*time.Second
 	if s.oneshot {
 		start = infinite
 	}
 	start, stop = r.duration("TimeoutSec", start), r.duration("TimeoutSec", stop)
-	s.startTimeout = zeroIsInfinite(r.duration("TimeoutStartSec", start))
-	s.stopTimeout = zeroIsInfinite(r.duration("TimeoutStopSec", stop))
+	s.startTimeout = cmp.Or(r.duration("TimeoutStartSec", start), infinite)
+	s.stopTimeout = cmp.Or(r.duration("TimeoutStopSec", stop), infinite)
 }
 
 // check returns an error if settings exclude each other, or if this program may

@@ -44,11 +44,7 @@ func (a *app) switchAuth(args []string, done string, do func(*client.Client, con
 		return plainFailure("No arguments accepted")
 	}
 	return a.administer(func(ctx context.Context, cl *client.Client) error {
-		if err := do(cl, ctx); err != nil {
-			return err
-		}
-		fmt.Fprintln(a.stdout, done)
-		return nil
+		return a.say(done, do(cl, ctx))
 	})
 }
 
