@@ -176,7 +176,7 @@ func (c *config) userIDs() (ids []uint32, failed error) {
 
 // clientConfig returns the configuration for a process beside the daemon. It must work with a broken file.
 func clientConfig() node.Config {
-	cfg := node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Progress: progress}
+	cfg := node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Socket: fleet.DefaultSocket, Progress: progress}
 	if c, err := loadConfig(configFile); err == nil {
 		cfg.ElectionTimeout = c.Store.ElectionTimeout
 	}

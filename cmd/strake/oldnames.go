@@ -99,6 +99,7 @@ func installUnits(ctx context.Context, program string, skipped func(message stri
 // removeOldNames stops the units and removes their files. The caller must reload systemd.
 func removeOldNames(ctx context.Context) error {
 	var files []string // oldNameDir depends on them
+	defer atomicfile.RemoveEmpty(filepath.Dir(oldNames[0].wantsLink()), filepath.Dir(upholdFile))
 	for _, n := range oldNames {
 		if isOwnUnit(n.file()) {
 			if n.conflict() == "" {

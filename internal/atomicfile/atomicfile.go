@@ -62,6 +62,13 @@ func Remove(path string) error {
 	return nil
 }
 
+// RemoveEmpty removes those of the directories that are empty, in order.
+func RemoveEmpty(dirs ...string) {
+	for _, dir := range dirs {
+		_ = syscall.Rmdir(dir)
+	}
+}
+
 // SyncDir makes the names in a directory survive a loss of power, as Options.Sync does.
 func SyncDir(path string) error { return syncDir(prefix(""), path) }
 

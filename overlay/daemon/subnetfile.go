@@ -101,7 +101,7 @@ func WritePodmanNetwork(subnetFile, dir, name string) error {
 	if err != nil {
 		return err
 	}
-	path, id := filepath.Join(dir, name+".json"), fmt.Sprintf("%x", sha256.Sum256([]byte("flanneld "+name)))
+	path, id := filepath.Join(dir, name+".json"), podmanNetworkID(name)
 	if old, err := os.ReadFile(path); err == nil && !strings.Contains(string(old), id) {
 		return fmt.Errorf("podman has another network with the name %s", name)
 	}
@@ -121,4 +121,20 @@ func WritePodmanNetwork(subnetFile, dir, name string) error {
 		return err
 	}
 	return replaceFile(path, text)
+}
+
+// RemovePodmanNetworks removes all networks that WritePodmanNetwork has defined in dir.
+func RemovePodmanNetworks(dir string) (err error) {
+	entries, _ := os.ReadDir(dir) // a host without Podman lacks the directory
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		if text, _ := os.ReadFile(path); strings.Contains(string(text), podmanNetworkID(strings.TrimSuffix(e.Name(), ".json"))) {
+			err = errors.Join(err, os.Remove(path))
+		}
+	}
+	return err
+}
+
+func podmanNetworkID(name string) string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte("flanneld "+name)))
 }

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -133,7 +134,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if image := (sysupdate.Image{Root: cfg.Root}); image.CheckBlessed(ctx) != nil {
 		wiring.Ready, wiring.ReadyTimeout = probe.All(slowRetry(image.CheckBlessed), wiring.Ready), max(wiring.ReadyTimeout, 30*time.Minute)
 	}
-	state := &coordinatorFile{path: filepath.Join(cfg.Root, "run/update-engine/coordinator.conf"), strategy: cfg.Strategy}
+	state := &coordinatorFile{path: filepath.Join(cfg.Root, coordinatorPath), strategy: cfg.Strategy}
 	var phase reboot.Phase
 	wiring.Notify = func(p reboot.Phase) {
 		phase = p
@@ -250,6 +251,20 @@ func checkNoShutdown(ctx context.Context) error {
 		return errors.New("system is stopping")
 	}
 	return ctx.Err()
+}
+
+const coordinatorPath = "run/update-engine/coordinator.conf"
+
+// RemoveCoordinatorFile removes the file that Run leaves below Config.Root, unless a coordinator runs.
+func RemoveCoordinatorFile(root string) error {
+	path := filepath.Join(root, coordinatorPath)
+	f, err := openLocked(path)
+	if err != nil {
+		return nil // it is in use, or this user has written none
+	}
+	defer f.Close()
+	defer atomicfile.RemoveEmpty(filepath.Dir(path))
+	return os.Remove(path)
 }
 
 // coordinatorFile tells scripts which program reboots the machine. Its lock excludes a second one.

@@ -13,7 +13,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -198,7 +197,7 @@ func (r *enrollment) enter(ctx context.Context) error {
 		return fmt.Errorf("no network interface has the address %s", addr)
 	}
 	cfg.Dir, cfg.Join = r.cfg.Dir, Invite{}
-	_ = syscall.Rmdir(cfg.Dir) // only a missing directory is safe in a power cut
+	atomicfile.RemoveEmpty(cfg.Dir) // only a missing directory is safe in a power cut
 	if len(r.Join) > 0 {
 		return r.join(ctx, cfg)
 	}

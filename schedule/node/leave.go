@@ -11,12 +11,15 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
 )
 
@@ -181,8 +184,21 @@ func removeUnits(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	return f.StopUnits(ctx)
+	err = f.StopUnits(ctx)
+	f.Close()
+	if err != nil || !cfg.ownsHost() {
+		return err
+	}
+	dir := cmp.Or(cfg.Systemd.Dir, systemd.DefaultDir)
+	links, _ := filepath.Glob("/run/systemd/system/*") // the pattern is valid
+	for _, link := range links {
+		if target, _ := os.Readlink(link); strings.HasPrefix(target, dir+"/") { // the guard of AtMostOnce=
+			err = errors.Join(err, os.Remove(link))
+		}
+	}
+	err = errors.Join(err, os.RemoveAll(dir))
+	atomicfile.RemoveEmpty(quadlet.DefaultDir, filepath.Dir(quadlet.DefaultDir)) // version 0.1.0 kept data there
+	return err
 }
 
 // confirmRemoval returns a problem for each machine that may still trust a removed one.

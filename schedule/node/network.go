@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
@@ -148,7 +149,7 @@ func removeNetwork(_ context.Context, cfg Config) error {
 	if errors.Is(err, dataplane.ErrRunning) && cfg.Network == nil {
 		return nil
 	}
-	err = errors.Join(err, os.RemoveAll(subnetFile), os.RemoveAll(dockerFile))
-	_ = os.Remove(filepath.Dir(subnetFile)) // fails if it has other files
+	err = errors.Join(err, os.RemoveAll(subnetFile), os.RemoveAll(dockerFile), daemon.RemovePodmanNetworks(podmanNetworks))
+	atomicfile.RemoveEmpty(filepath.Dir(subnetFile))
 	return err
 }

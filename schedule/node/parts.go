@@ -4,6 +4,7 @@ package node
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -11,6 +12,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 )
@@ -81,6 +83,7 @@ func (c *Config) parts() []part {
 		return func() <-chan time.Time { return wait.Beat(d) }
 	}
 	return []part{
+		{name: "socket", on: c.Socket != "", remove: func(_ context.Context, c Config) error { return os.RemoveAll(c.Socket) }},
 		{name: PartGateway, inTrial: true, advice: "Correct " + configFile + ", and run: systemctl restart strake"},
 		{
 			name: partNetwork, on: hasNetwork, run: (*Node).runNetwork, start: withStore, inTrial: true, remove: removeNetwork,
@@ -110,6 +113,7 @@ func (c *Config) parts() []part {
 		},
 		{
 			name: partReboot, on: c.Reboot != nil, run: (*Node).coordinateReboots, start: withAgent, inTrial: true,
+			remove: func(context.Context, Config) error { return host.RemoveCoordinatorFile("/") },
 			advice: "See: locksmithctl status --all, and journalctl -u strake on that machine",
 		},
 		{
