@@ -36,12 +36,12 @@ func (e Explanation) Describe(name func(id string) string) string {
 		slices.SortFunc(near, func(a, b NearMiss) int { return strings.Compare(name(a.Machine), name(b.Machine)) })
 		isEach := len(near) == r.Machines && len(r.Ports) < 2 // near has the details of each machine
 		if !isEach {
-			lines = append(lines, "  "+r.Describe(name)+".")
+			lines = append(lines, "  "+sentence(r.Describe(name)))
 		}
 		for _, n := range near {
 			one := Rejection{Reason: n.Reason, Machines: 1, Sample: []string{n.Machine}, Ports: r.Ports}
 			if isEach {
-				lines = append(lines, "  "+one.Describe(name)+".")
+				lines = append(lines, "  "+sentence(one.Describe(name)))
 			} else if e.Admitting == 0 && r.Alone < r.Machines {
 				lines = append(lines, "  "+name(n.Machine)+" meets all other rules.")
 			}
@@ -52,10 +52,13 @@ func (e Explanation) Describe(name func(id string) string) string {
 		for i, m := range c.Moves {
 			c.Moves[i].To = name(m.To)
 		}
-		lines = append(lines, "It would fit "+c.String()+".")
+		lines = append(lines, sentence("It would fit "+c.String()))
 	}
 	return strings.Join(lines, "\n") + "\n"
 }
+
+// sentence ends text with a full stop, unless it ends with the dots of a shortened list.
+func sentence(text string) string { return strings.TrimSuffix(text, ".") + "." }
 
 // The parts of details that Describe rewrites. The functions in rules write them.
 var (
