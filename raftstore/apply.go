@@ -76,7 +76,7 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 	}
 	var cmds []Command
 	var decoded []entryData
-	size := 0
+	size, level := 0, n.Level()
 	for i, e := range entries {
 		if size += len(e.GetData()); e.GetType() != raftpb.EntryNormal || size > maxEntryBytes && i > 0 {
 			break
@@ -90,7 +90,9 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 			n.followStamp(&f, pos)
 		}
 		for seq, data := range f.cmds {
-			cmds = append(cmds, Command{Index: pos.Index, Seq: seq, Term: pos.Term, Stamp: pos.Stamp, Wall: pos.Wall, Data: data})
+			cmds = append(cmds, Command{
+				Index: pos.Index, Seq: seq, Term: pos.Term, Stamp: pos.Stamp, Wall: pos.Wall, Data: data, Level: level, Unawaited: !n.isOwn(&f),
+			})
 		}
 		decoded = append(decoded, f)
 	}

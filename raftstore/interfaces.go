@@ -85,6 +85,10 @@ type Command struct {
 	Wall int64
 	// Data is the argument of Propose.
 	Data []byte
+	// Level is a level that the cluster has reached, see Levels. Members may see different ones.
+	Level int
+	// Unawaited is true if this member discards the result, because another process has proposed the command.
+	Unawaited bool
 }
 
 // Position is the position of a state machine in the log.

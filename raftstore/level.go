@@ -23,8 +23,8 @@ import (
 //  3. Each member writes the level to its identity file before it applies that change. From then on,
 //     a version below the level refuses the directory and its backups, and cannot join.
 //
-// A new cluster also starts at level 0, and rises within a few election timeouts. Until then, retry after
-// ErrLevel, or watch [Node.Level].
+// A new cluster takes its level before it records that any founder has run, so it needs no more than a
+// majority for that. In the moment before, retry after ErrLevel, or watch [Node.Level].
 //
 // Propose refuses a command above the cluster's level. A member that finds an unknown command in the
 // log stops with ErrLevel instead of skipping the command.
@@ -100,7 +100,9 @@ func (n *Node) runLevel() {
 	var logged MemberLevel
 	for tick := time.Tick(n.electionTimeout()); n.Level() < n.cfg.maxLevel(); {
 		if s := n.Status(); s.Role == Leader && n.lead.ready.Load() == s.Term { // so that its membership is current
-			if l := n.raiseLevel(); l.ID != 0 && l != logged && n.ctx.Err() == nil {
+			l := n.raiseLevel()
+			n.levelIsHeld.Store(l.ID != 0)
+			if l.ID != 0 && l != logged && n.ctx.Err() == nil {
 				logged = l
 				n.log.Info("raftstore: a member holds the cluster level back", "clusterLevel", n.Level(),
 					"member", fmt.Sprintf("%x", l.ID), "supports", l.Max, "hold", l.Hold)
@@ -110,8 +112,16 @@ func (n *Node) runLevel() {
 		case <-n.ctx.Done():
 			return
 		case <-tick:
+		case <-n.levelDue:
 		}
 	}
+}
+
+// awaitsFirstLevel reports whether the cluster is new, and may still take its level without silent members.
+func (n *Node) awaitsFirstLevel() bool {
+	ms := n.membership()
+	hasRun := func(m Member) bool { return m.Storage != 0 }
+	return ms.Level == 0 && n.cfg.maxLevel() > 0 && !n.levelIsHeld.Load() && !slices.ContainsFunc(ms.Members, hasRun)
 }
 
 // raiseLevel proposes the highest level that all members support, or returns a member that objects.

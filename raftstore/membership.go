@@ -15,6 +15,8 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/strakeproject/strake/internal/wait"
 )
 
 // Member is one member of a cluster.
@@ -471,6 +473,10 @@ func (n *Node) stepChange(st *loopState, calls []*call, c change) bool {
 // Every tick calls it.
 func (n *Node) recordDisks(st *loopState) {
 	if st.role != raft.StateLeader || n.lead.ready.Load() != st.term || !n.changes.empty() {
+		return
+	}
+	if n.awaitsFirstLevel() {
+		wait.Notify(n.levelDue)
 		return
 	}
 	n.unrecorded[n.id] = n.storage

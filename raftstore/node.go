@@ -78,8 +78,10 @@ type Node struct {
 	events      events
 	recorder    recorder
 	counters    counters
-	appending   gauge // the current write to the log
-	applying    gauge // the current call of Apply
+	appending   gauge         // the current write to the log
+	applying    gauge         // the current call of Apply
+	levelDue    chan struct{} // capacity 1; wakes runLevel
+	levelIsHeld atomic.Bool   // a member has objected to the next level
 
 	loopMu  sync.Mutex
 	pending atomic.Bool // an iteration of the loop has work

@@ -53,6 +53,17 @@ type Histogram struct {
 // so on. The last bucket has no upper limit.
 func BucketLimit(i int) time.Duration { return 50 * time.Microsecond << i }
 
+// Observe counts a duration.
+func (h *Histogram) Observe(d time.Duration) {
+	h.Buckets[bucketOf(d)]++
+	h.Count++
+	h.Sum += d
+}
+
+func bucketOf(d time.Duration) int {
+	return min(bits.Len64(uint64(max(d-1, 0)/BucketLimit(0))), len(Histogram{}.Buckets)-1)
+}
+
 // counters are the counters of Stats.
 type counters struct {
 	applied, lost, unknown, refused                     atomic.Uint64
@@ -69,8 +80,7 @@ type histogram struct {
 }
 
 func (h *histogram) observe(d time.Duration) {
-	i := bits.Len64(uint64(max(d-1, 0) / (50 * time.Microsecond)))
-	h.buckets[min(i, len(h.buckets)-1)].Add(1)
+	h.buckets[bucketOf(d)].Add(1)
 	h.sum.Add(int64(d))
 }
 

@@ -289,6 +289,7 @@ func (n *Node) start(pos Position, id identity) (err error) {
 	n.leader.watches = make(map[*leaderWatch]struct{})
 	n.snapshots.failures = make(map[uint64]int)
 	n.unrecorded = make(map[uint64]uint64)
+	n.levelDue = make(chan struct{}, 1)
 	n.recentlyActive = make(map[uint64]bool)
 	n.pos = pos
 	n.setApplied(pos)
