@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -30,12 +31,15 @@ type applier struct {
 	caller      caller
 	wanted      bool // a call on this member waits for the result
 
-	events    []Event
-	leases    map[kv.LeaseID]*leases.Record // the changed leases; nil for one that has ended
-	outcomes  []outcome
-	key       []byte
-	record    []byte
-	logRecord []byte // of the revision that is being written, or empty
+	// Once the events have reached maxEventBytes, the applier keeps no further values: it drops the events,
+	// reads its own writes from the batch, and writes undo records ahead.
+	eventBytes int
+	events     []Event
+	leases     map[kv.LeaseID]*leases.Record // the changed leases; nil for one that has ended
+	outcomes   []outcome
+	key        []byte
+	record     []byte
+	logRecord  []byte // of the revision that is being written, or empty
 }
 
 type outcome struct {
@@ -192,8 +196,7 @@ func (x *applier) do(o Op) (res Result, err error) {
 	return res, x.endRevision()
 }
 
-// maxDeleteBytes limits what one request deletes. The batch holds all of it as undo records, and Pebble
-// panics at 4 GiB, which would stop every member at the same log entry.
+// maxDeleteBytes limits what one request deletes. All versions must refuse the same requests.
 const maxDeleteBytes = 1 << 30
 
 func (x *applier) check(o Op, deletable *int64) error {
@@ -240,25 +243,27 @@ func (x *applier) put(p *Put, res *Result) error {
 			res.KeyValues = []KeyValue{*old}
 		}
 	}
+	x.store.puts.Add(1)
 	return x.change(p.Key, old, v)
 }
 
-func (x *applier) delete(d *Delete, res *Result) error {
-	found, err := x.read(&Range{Span: d.Span})
-	if err != nil {
-		return err
-	}
-	for i := range found.KeyValues {
-		old := &found.KeyValues[i]
-		x.beginRevision()
-		if err := x.change(old.Key, old, nil); err != nil {
-			return err
+func (x *applier) delete(d *Delete, res *Result) (err error) {
+	isReturned := d.Previous && x.wanted
+	scanErr := x.scan(d.Span, x.revision, func(old *KeyValue) bool {
+		if !d.single() && (isReturned || !x.isLarge()) {
+			old = new(*old)
+			old.Key, old.Value = bytes.Clone(old.Key), bytes.Clone(old.Value)
 		}
-	}
-	if res.Count = found.Count; d.Previous {
-		res.KeyValues = found.KeyValues
-	}
-	return nil
+		if isReturned {
+			res.KeyValues = append(res.KeyValues, *old)
+		}
+		res.Count++
+		x.store.deletes.Add(1)
+		x.beginRevision()
+		err = x.change(old.Key, old, nil)
+		return err == nil
+	})
+	return errors.Join(err, scanErr)
 }
 
 // beginRevision takes the next revision, unless the command has done so.
@@ -279,23 +284,48 @@ func (x *applier) endRevision() error {
 	return err
 }
 
-// change replaces the version of a key in the revision that has begun. nil means no version.
+// change replaces the version of a key in the revision that has begun. nil means no version. It keeps the
+// arguments unless isLarge.
 func (x *applier) change(key []byte, old, v *KeyValue) error {
 	c := change{key: key, deleted: v == nil}
 	if old != nil { // its bytes move to the undo record, so the size stays
-		x.key, x.record = undoKey(x.key[:0], key, x.revision), appendRecord(x.record[:0], old)
-		if err := x.batch.Set(x.key, x.record, nil); err != nil {
+		if err := x.writeUndo(old); err != nil {
 			return err
 		}
 		c.undoSize = int64(len(key) + len(x.record))
 	}
 	x.logRecord = appendChange(x.logRecord, c)
+	if err := x.setCurrent(key, old, v); err != nil || x.isLarge() {
+		return err
+	}
 	e := Event{Deleted: v == nil, KeyValue: v, Previous: old}
 	if v == nil {
 		e.KeyValue = &KeyValue{Key: key, ModRevision: x.revision}
 	}
-	x.events = append(x.events, e)
-	return x.setCurrent(key, old, v)
+	x.events, x.eventBytes = append(x.events, e), x.eventBytes+e.size()
+	if !x.isLarge() {
+		return nil
+	}
+	batch, err := x.tables()
+	x.reader, x.events, x.changed = batch, nil, nil
+	return err
+}
+
+const maxEventBytes = 8 << 20
+
+func (x *applier) isLarge() bool { return x.eventBytes >= maxEventBytes }
+
+// writeUndo leaves the record in x.record. An undo record of a committed version may go ahead of the batch:
+// until the batch follows, it equals the current record, so each read has the same result.
+func (x *applier) writeUndo(old *KeyValue) (err error) {
+	to := x.batch.Batch
+	if x.isLarge() && old.ModRevision <= x.before.revision {
+		if to, err = x.batch.Ahead(); err != nil {
+			return err
+		}
+	}
+	x.key, x.record = undoKey(x.key[:0], old.Key, x.revision), appendRecord(x.record[:0], old)
+	return to.Set(x.key, x.record, nil)
 }
 
 // setCurrent writes the current record of a key, and moves the key to its new lease.
@@ -318,6 +348,9 @@ func (x *applier) setCurrent(key []byte, old, v *KeyValue) (err error) {
 	}
 	if from != to && to != 0 {
 		err = errors.Join(err, x.batch.Set(append(leaseKey(tableAttached, to), key...), nil, nil))
+	}
+	if x.isLarge() {
+		return err
 	}
 	if x.changed == nil {
 		x.changed = map[string]*KeyValue{}
@@ -355,7 +388,11 @@ func (x *applier) Publish() error {
 	if x.locked {
 		s.head = x.head
 		s.leases.Update(x.leases)
-		s.hub.publish(x.events, x.revision)
+		if x.isLarge() {
+			s.hub.skipTo(x.revision)
+		} else {
+			s.hub.publish(x.events, x.revision)
+		}
 		if x.compacted != x.before.compacted {
 			wait.Notify(s.dirty)
 		}
@@ -379,5 +416,6 @@ func (x *applier) Close() {
 	clear(x.changed)
 	clear(x.events)
 	clear(x.outcomes)
-	x.locked, x.leases, x.events, x.outcomes, x.logRecord = false, nil, x.events[:0], x.outcomes[:0], x.logRecord[:0]
+	x.locked, x.leases, x.eventBytes = false, nil, 0
+	x.events, x.outcomes, x.logRecord = x.events[:0], x.outcomes[:0], x.logRecord[:0]
 }

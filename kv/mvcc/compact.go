@@ -22,7 +22,7 @@ func (s *Store) Compact(ctx context.Context, revision int64) error {
 	return err
 }
 
-// Clean returns when the space of all compacted versions is free.
+// Clean returns when no compacted version counts for the quota.
 func (s *Store) Clean(ctx context.Context) error {
 	for goal := s.currentHead().compacted; s.currentHead().cleaned < goal; {
 		if _, err := s.propose(ctx, s.command(codeClean, 0)); err != nil {
@@ -30,6 +30,23 @@ func (s *Store) Clean(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Defragment calls Clean, and then returns the space of all deleted data to the file system of this member.
+// A member also does this by itself after a large compaction. Defragment needs the role root.
+func (s *Store) Defragment(ctx context.Context) error {
+	if err := s.CheckRoot(); err != nil {
+		return err
+	}
+	if err := s.Clean(ctx); err != nil {
+		return err
+	}
+	db := s.db.Acquire()
+	if db == nil {
+		return ErrClosed
+	}
+	defer db.Release()
+	return db.Reclaim(ctx)
 }
 
 func (s *Store) cleanWhenDirty(ctx context.Context) error {
@@ -129,6 +146,7 @@ func (x *applier) clean() error {
 				return nil
 			}
 			x.size -= c.undoSize
+			x.batch.Freed += c.undoSize
 			x.key = undoKey(x.key[:0], c.key, revision)
 			return x.batch.Delete(x.key, nil)
 		})
@@ -140,7 +158,7 @@ func (x *applier) clean() error {
 }
 
 // SkipRevisions raises the revision by n and compacts the history, so that clients notice the loss of
-// writes that they have seen. It does nothing to a store that was never used. The change is not replicated:
+// writes that they have seen. The change is not replicated:
 // call it right after the database was opened, on the first member of a new cluster.
 func (s *Store) SkipRevisions(n int64) error {
 	s.mu.Lock()
@@ -150,9 +168,6 @@ func (s *Store) SkipRevisions(n int64) error {
 		return ErrClosed
 	}
 	defer db.Release()
-	if record, err := stored.Get(db, headKey); record == nil {
-		return err
-	}
 	s.head.revision += n
 	s.head.compacted = s.head.revision
 	s.hub.skipTo(s.head.revision)

@@ -35,7 +35,10 @@ type hub struct {
 // A group has the watches of one span.
 type group struct {
 	Span
-	watches map[*watch]struct{}
+	watches map[*watch]struct{} // guarded by hub.mu
+
+	finding sync.Mutex
+	past    history // the last result of the method history; guarded by finding
 }
 
 type groupKey struct {
@@ -75,13 +78,12 @@ func (h *hub) add(w *watch) {
 		}
 		h.countPrefix(key, 1)
 	}
-	g.watches[w] = struct{}{}
+	g.watches[w], w.group = struct{}{}, g
 	h.watches++
 }
 
 func (h *hub) remove(w *watch) {
-	key := groupOf(w.Span)
-	g := h.groups[key]
+	key, g := groupOf(w.Span), w.group
 	delete(g.watches, w)
 	if h.watches--; len(g.watches) == 0 {
 		if delete(h.groups, key); key.kind == otherSpan {
@@ -161,7 +163,8 @@ func (h *hub) since(revision int64) []Event {
 	return h.recent[sort.Search(len(h.recent), func(i int) bool { return h.recent[i].KeyValue.ModRevision >= revision }):]
 }
 
-// skipTo moves to the revision of a new database. The watches read the skipped events from its log.
+// skipTo moves to the revision of a new database, or of a large batch. The watches read the skipped events
+// from the log.
 func (h *hub) skipTo(revision int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -161,7 +161,7 @@ func (s *Store) TimeToLive(ctx context.Context, id kv.LeaseID, withKeys bool) (s
 	return st, nil
 }
 
-// Leases returns all leases, ordered by ID.
+// Leases returns all leases, ordered by ID. It needs the right to read all their keys.
 func (s *Store) Leases(ctx context.Context) (all []Lease, err error) {
 	if err := s.Sync(ctx); err != nil {
 		return nil, err
@@ -170,9 +170,15 @@ func (s *Store) Leases(ctx context.Context) (all []Lease, err error) {
 		if err = v.checkUser(s.caller); err == nil {
 			all, err = v.allLeases()
 		}
+		for i := 0; i < len(all) && err == nil; i++ {
+			err = v.checkLease(s.caller, all[i].ID, Read)
+		}
 		return err
 	})
-	return all, err
+	if err != nil {
+		return nil, err
+	}
+	return all, nil
 }
 
 // expireBatch is the largest number of leases that one command ends.

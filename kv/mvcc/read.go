@@ -21,7 +21,7 @@ type view struct {
 	reader pebble.Reader
 	counts *countCache // nil in Apply, where a revision is not complete yet
 
-	// Only Apply has the fields below. Its reader lacks the batch.
+	// Only Apply has the fields below. Its reader lacks the batch, unless changed is dropped.
 	batch   *state.Batch
 	changed map[string]*KeyValue // the keys that the batch has changed; nil for a deleted one
 }
@@ -80,18 +80,18 @@ func (v *view) scan(s Span, revision int64, visit func(*KeyValue) bool) (err err
 	if err != nil || s.empty() {
 		return err
 	}
-	current, err := iterate(r, s, tableCurrent, currentKey)
+	current, err := r.NewIter(bounds(s, tableCurrent, currentKey))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, current.Close()) }()
-	past := undoCursor{revision: revision}
+	var past undoCursor
 	if revision < v.revision {
-		if past.it, err = iterate(r, s, tableUndo, undoPrefix); err != nil {
+		if past.it, err = r.NewIter(bounds(s, tableUndo, undoPrefix)); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, past.it.Close()) }()
-		past.settle(past.it.First())
+		past.arrive(past.it.First())
 	}
 	var found KeyValue
 	for n, more := 1, current.First(); more || past.valid; n++ {
@@ -104,56 +104,68 @@ func (v *view) scan(s Span, revision int64, visit func(*KeyValue) bool) (err err
 		} else if past.valid {
 			order = bytes.Compare(current.Key()[1:], past.key)
 		}
-		if order < 0 {
-			found, err = decodeRecord(current.Key()[1:], current.Value())
-		} else {
+		isReplaced := order >= 0 && past.skipUpTo(revision)
+		if isReplaced {
 			found, err = decodeRecord(past.key, past.it.Value())
+		} else if order <= 0 {
+			found, err = decodeRecord(current.Key()[1:], current.Value())
 		}
-		if err != nil || found.ModRevision <= revision && !visit(&found) {
+		if err != nil || (isReplaced || order <= 0) && found.ModRevision <= revision && !visit(&found) {
 			return err
 		}
 		if order <= 0 {
 			more = current.Next()
 		}
-		if order >= 0 {
-			past.settle(past.seek(math.MaxInt64))
+		if isReplaced {
+			past.skipUpTo(math.MaxInt64 - 1)
 		}
 	}
 	return nil
 }
 
-func iterate(r pebble.Reader, s Span, table byte, encode func(b, key []byte) []byte) (*pebble.Iterator, error) {
+// bounds returns the part of a table that has the keys of a span with an end.
+func bounds(s Span, table byte, encode func(b, key []byte) []byte) *pebble.IterOptions {
 	upper := tableEnd(table)
 	if !s.endless() {
 		upper = encode(nil, s.End)
 	}
-	return r.NewIter(&pebble.IterOptions{LowerBound: encode(nil, s.Key), UpperBound: upper})
+	return &pebble.IterOptions{LowerBound: encode(nil, s.Key), UpperBound: upper}
 }
 
-// An undoCursor stops at the first undo record after a revision, once for each key that has one.
+// An undoCursor walks the undo records key by key. It never looks beyond the next key, so a page of a list
+// reads only its own keys.
 type undoCursor struct {
-	it       *pebble.Iterator
-	revision int64
-	valid    bool
-	key      []byte
-	target   []byte
+	it     *pebble.Iterator
+	valid  bool
+	key    []byte
+	prefix []byte // undoPrefix of key
 }
 
-// settle continues from the first undo record of a key.
-func (c *undoCursor) settle(valid bool) {
-	for valid && lastNumber(c.it.Key()) <= c.revision {
-		valid = c.seek(c.revision + 1)
-	}
-	if c.valid = valid; valid {
-		c.key = keyOfUndo(c.key[:0], c.it.Key())
+// arrive notes that the iterator is at the first undo record of a key, or at the end.
+func (c *undoCursor) arrive(valid bool) {
+	c.valid = valid
+	if valid {
+		at := c.it.Key()
+		c.key, c.prefix = keyOfUndo(c.key[:0], at), append(c.prefix[:0], at[:len(at)-8]...)
 	}
 }
 
-// seek skips the undo records of the iterator's key before a revision.
-func (c *undoCursor) seek(revision int64) bool {
-	at := c.it.Key()
-	c.target = appendNumber(append(c.target[:0], at[:len(at)-8]...), revision)
-	return c.it.SeekGE(c.target)
+// skipUpTo moves to the key's first undo record after a revision. If there is none, it moves to the next key,
+// and returns false.
+func (c *undoCursor) skipUpTo(revision int64) bool {
+	for steps, valid := 0, true; ; steps++ {
+		switch {
+		case !valid || !bytes.HasPrefix(c.it.Key(), c.prefix):
+			c.arrive(valid)
+			return false
+		case lastNumber(c.it.Key()) > revision:
+			return true
+		case steps < 4: // cheaper than a seek
+			valid = c.it.Next()
+		default:
+			valid = c.it.SeekGE(appendNumber(c.prefix, revision+1))
+		}
+	}
 }
 
 func (h *head) checkRevision(revision int64) error {

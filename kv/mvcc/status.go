@@ -18,6 +18,8 @@ type Status struct {
 	Bytes, QuotaBytes int64
 	Watches           int
 	Alarms            []Alarm
+	// Puts and Deletes count the keys that this process has changed.
+	Puts, Deletes int64 `json:",omitempty"`
 }
 
 // An Alarm restricts the whole cluster until it is cleared.
@@ -42,7 +44,7 @@ func (s *Store) Status() Status {
 	h := s.currentHead()
 	return Status{
 		Revision: h.revision, Compacted: h.compacted, Keys: h.keys, Bytes: h.size, QuotaBytes: s.cfg.QuotaBytes,
-		Watches: s.hub.count(), Alarms: slices.Clone(h.Alarms),
+		Watches: s.hub.count(), Alarms: slices.Clone(h.Alarms), Puts: s.puts.Load(), Deletes: s.deletes.Load(),
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -62,15 +63,16 @@ type Store struct {
 
 // core is what all results of [Store.As] share.
 type core struct {
-	cfg        Config
-	replicator Replicator
-	db         state.Ref
-	leases     *leases.Table
-	hub        hub
-	counts     countCache
-	dirty      chan struct{} // capacity 1; signaled when a compaction has left records to delete
-	importing  sync.Mutex    // held by Import, and while leases expire
-	applier    applier       // owned by the state.Machine
+	cfg           Config
+	replicator    Replicator
+	db            state.Ref
+	leases        *leases.Table
+	hub           hub
+	counts        countCache
+	puts, deletes atomic.Int64
+	dirty         chan struct{} // capacity 1; signaled when a compaction has left records to delete
+	importing     sync.Mutex    // held by Import, and while leases expire
+	applier       applier       // owned by the state.Machine
 
 	// The applier holds mu from before a commit until it has published the batch. So a reader that holds mu
 	// finds the database, the head and the hub at the same revision.

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv/internal/stored"
 )
 
 // Watch describes a watch.
@@ -92,8 +94,10 @@ type Stream struct {
 type watch struct {
 	Watch
 	stream *Stream
-	// fromLog makes the first poll ignore the recent events, which may be compacted.
+	group  *group
+	// fromLog makes the next poll ignore the recent events: they may be compacted, or are many.
 	fromLog bool
+	past    history // while the watch reads the log
 
 	// Guarded by hub.mu.
 	idle bool
@@ -138,12 +142,18 @@ func (s *Stream) Watch(spec Watch) (Changes, error) {
 		return Changes{}, ErrClosed
 	}
 	w := &watch{Watch: spec, stream: s, idle: true, next: cmp.Or(spec.From, h.revision+1)}
-	s.watches[w.ID], w.fromLog = w, w.next <= head.compacted
+	s.watches[w.ID], w.fromLog = w, w.next <= head.compacted || h.revision-w.next > maxRecentLag
 	if h.add(w); w.next <= h.revision {
 		w.wake(w.next)
 	}
 	return Changes{ID: w.ID, Revision: h.revision}, nil
 }
+
+// maxRecentLag is the number of revisions up to which a new watch looks at each recent event.
+const maxRecentLag = 100
+
+// As gives later watches the permissions of a user, see [Store.As]. The running ones go on.
+func (s *Stream) As(user string) { s.store = s.store.As(user) }
 
 // Cancel removes a watch, and reports whether it existed.
 func (s *Stream) Cancel(id int64) bool {
@@ -227,12 +237,16 @@ func (s *Stream) Poll(ctx context.Context) (c Changes, err error) {
 	} else if err := s.store.inView(ctx, p.readLog); err != nil {
 		return c, err
 	}
-	if p.Compacted != 0 {
+	switch {
+	case p.Compacted != 0:
 		s.Cancel(w.ID)
-	} else if p.stoppedAt != 0 {
+	case p.stoppedAt != 0:
+		w.fromLog = w.past.has(p.stoppedAt)
 		h.mu.Lock()
 		w.wake(p.stoppedAt)
 		h.mu.Unlock()
+	default:
+		w.past = history{}
 	}
 	return p.Changes, nil
 }
@@ -242,13 +256,15 @@ type poll struct {
 	Changes
 	watch     *watch
 	from      int64
+	revisions int
 	bytes     int
 	stoppedAt int64 // the revision at which a limit has stopped the poll, or 0
 }
 
 // stopsAt must be called before the first event of each revision.
 func (p *poll) stopsAt(revision int64) bool {
-	if revision-p.from >= pollRevisions || p.bytes >= pollBytes {
+	p.revisions++
+	if p.revisions > pollRevisions || p.bytes >= pollBytes {
 		p.stoppedAt = revision
 	}
 	return p.stoppedAt != 0
@@ -286,26 +302,46 @@ func (p *poll) readLog(v *view) error {
 		p.Compacted = v.compacted
 		return nil
 	}
-	return stored.Scan(v.reader, logKey(nil, p.from), logKey(nil, p.Revision+1), func(key, record []byte) (bool, error) {
-		revision := lastNumber(key)
-		if p.stopsAt(revision) {
-			return false, nil
-		}
-		return true, eachChange(record, func(c change) (err error) {
-			if !p.wants(c.key, c.deleted) {
-				return nil
-			}
-			e := Event{Deleted: c.deleted}
-			if c.deleted {
-				e.KeyValue = &KeyValue{Key: bytes.Clone(c.key), ModRevision: revision}
-			} else if e.KeyValue, err = v.at(c.key, revision); e.KeyValue == nil {
-				return cmp.Or(err, fmt.Errorf("the history lacks revision %d of %q", revision, c.key))
-			}
-			if p.watch.Previous && c.undoSize > 0 && revision > v.compacted {
-				e.Previous, err = readRecord(v.reader, undoKey(nil, c.key, revision), c.key)
-			}
-			p.add(e)
+	w := p.watch
+	if !w.past.has(p.from) {
+		var err error
+		if w.past, err = w.group.history(v, p.from); err != nil {
 			return err
-		})
+		}
+	}
+	it, err := v.reader.NewIter(&pebble.IterOptions{LowerBound: logKey(nil, p.from), UpperBound: logKey(nil, p.Revision+1)})
+	if err != nil {
+		return err
+	}
+	for _, revision := range w.past.since(p.from) {
+		if err != nil || revision > p.Revision || p.stopsAt(revision) {
+			break
+		}
+		if it.SeekGE(logKey(nil, revision)) && lastNumber(it.Key()) == revision { // a restore leaves no record
+			err = p.readRevision(v, revision, it.Value())
+		}
+	}
+	if p.stoppedAt == 0 && w.past.to < p.Revision {
+		p.stoppedAt = w.past.to + 1
+	}
+	return errors.Join(err, it.Close())
+}
+
+func (p *poll) readRevision(v *view, revision int64, record []byte) error {
+	return eachChange(record, func(c change) (err error) {
+		if !p.wants(c.key, c.deleted) {
+			return nil
+		}
+		e := Event{Deleted: c.deleted}
+		if c.deleted {
+			e.KeyValue = &KeyValue{Key: bytes.Clone(c.key), ModRevision: revision}
+		} else if e.KeyValue, err = v.at(c.key, revision); e.KeyValue == nil {
+			return cmp.Or(err, fmt.Errorf("the history lacks revision %d of %q", revision, c.key))
+		}
+		if p.watch.Previous && c.undoSize > 0 && revision > v.compacted {
+			e.Previous, err = readRecord(v.reader, undoKey(nil, c.key, revision), c.key)
+		}
+		p.add(e)
+		return err
 	})
 }

@@ -22,10 +22,17 @@ type DB struct {
 	users   sync.WaitGroup // goroutines that read the database; Close must wait for them
 	failure *failure
 	marked  bool // it has the current format version; owned by Apply
+	*reclaimer
 }
 
 // Release ends a read that [Ref.Acquire] has begun.
 func (db *DB) Release() { db.users.Done() }
+
+// awaitUsers ends a Reclaim, and waits for all readers.
+func (db *DB) awaitUsers() {
+	db.beginClose()
+	db.users.Wait()
+}
 
 // A Ref gives readers the current database. It is safe for concurrent use.
 type Ref struct {
@@ -52,7 +59,8 @@ func (r *Ref) Acquire() *DB {
 
 // open opens or creates the database in dir.
 func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) {
-	db = &DB{failure: newFailure(c.Logger)}
+	db = &DB{failure: newFailure(c.Logger), reclaimer: &reclaimer{}}
+	db.closing, db.beginClose = context.WithCancel(context.Background())
 	o := c.options(db.failure)
 	if readOnly {
 		o.ReadOnly, o.CacheSize = true, 1<<20

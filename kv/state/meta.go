@@ -30,6 +30,7 @@ var (
 	metaFormat     = []byte("mf")
 	metaState      = []byte("ma")
 	metaMembership = []byte("mc")
+	metaProgress   = []byte("mp")
 )
 
 // formatVersion is the version of the key layout and of all encodings in the database. Format 1
@@ -95,4 +96,37 @@ func (m *Meta) decode(b []byte) error {
 		return errors.New("malformed position record")
 	}
 	return nil
+}
+
+// progress names the first commands of an entry after Meta.Position, which the database has already. Apply
+// skips them when the entry comes again. The zero value means none.
+type progress struct {
+	entry    uint64
+	stamp    int64 // tells the entry from one at the same index in a restored cluster
+	commands int
+}
+
+func (p progress) has(c *raftstore.Command) bool {
+	return c.Index == p.entry && c.Stamp == p.stamp && c.Seq < p.commands
+}
+
+func (p progress) write(b *pebble.Batch) error {
+	if p == (progress{}) {
+		return b.Delete(metaProgress, nil)
+	}
+	record := binary.AppendVarint(binary.AppendUvarint(nil, p.entry), p.stamp)
+	return b.Set(metaProgress, binary.AppendUvarint(record, uint64(p.commands)), nil)
+}
+
+func readProgress(r pebble.Reader) (progress, error) {
+	record, err := stored.Get(r, metaProgress)
+	if record == nil {
+		return progress{}, err
+	}
+	d := stored.Decoder{Rest: record}
+	p := progress{entry: d.Uvarint(), stamp: d.Varint(), commands: int(d.Uvarint())}
+	if !d.Done() {
+		return p, errors.New("malformed record of a partly applied entry")
+	}
+	return p, err
 }

@@ -2,7 +2,7 @@
 // checkpoints. The key spaces of kv/tree and kv/mvcc are [Section]s of it. They write to one batch, so a
 // crash, a snapshot or a backup has all of them at the same log entry.
 //
-// The first byte of a database key is its table. This package has the keys "ma", "mc" and "mf". kv/tree has
+// The first byte of a database key is its table. This package has the keys "ma", "mc", "mf" and "mp". kv/tree has
 // the other tables with a lower-case letter, and kv/mvcc has the upper-case letters.
 //
 // The database needs no write-ahead log, because each batch contains its position in the raft
@@ -12,16 +12,13 @@
 package state
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/raftstore"
@@ -83,7 +80,8 @@ type Machine struct {
 	db      *DB
 	partial *DB // only some sections use it, because its installation has failed
 	closed  bool
-	meta    Meta // after the last committed batch
+	meta    Meta     // after the last committed batch
+	done    progress // likewise
 	txns    []Txn
 	ends    []int // where each result ends in the encoded results
 	record  []byte
@@ -119,7 +117,7 @@ func (m *Machine) Install(_ context.Context, dir string) (raftstore.Position, er
 	if err := m.use(dir); err != nil {
 		return raftstore.Position{}, fmt.Errorf("install %s: %w", dir, err)
 	}
-	old.users.Wait()
+	old.awaitUsers()
 	if err := old.Close(); err != nil {
 		// Harmless: the old database is not used any more.
 		m.cfg.Logger.Warn("failed to close the replaced state", slog.Any("err", err))
@@ -133,6 +131,10 @@ func (m *Machine) use(dir string) error {
 	if err != nil {
 		return err
 	}
+	done, err := readProgress(db)
+	if err != nil {
+		return errors.Join(db.failure.or(err), db.Close())
+	}
 	for i, s := range m.sections {
 		switch err := s.Load(db, meta); {
 		case err != nil && i == 0:
@@ -142,55 +144,9 @@ func (m *Machine) use(dir string) error {
 			return db.failure.or(err)
 		}
 	}
-	m.db, m.meta = db, meta
+	m.db, m.meta, m.done = db, meta, done
 	m.ref.Set(db)
 	return nil
-}
-
-// Apply implements [raftstore.StateMachine].
-func (m *Machine) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte, error) {
-	size := 0
-	for _, c := range cmds {
-		size += len(c.Data)
-	}
-	b, err := m.newBatch(4 * size)
-	if err != nil {
-		return nil, err
-	}
-	m.txns = m.txns[:0]
-	for _, s := range m.sections {
-		m.txns = append(m.txns, s.Begin(b))
-	}
-	defer func() {
-		for _, x := range m.txns {
-			x.Close()
-		}
-		_ = b.Close() // committed, or discarded after an error
-	}()
-	all := make([]byte, 0, 64*len(cmds))
-	m.ends = m.ends[:0]
-	for i := range cmds {
-		c, owner := &cmds[i], len(m.sections)-1
-		for owner > 0 && !m.sections[owner].Owns(c.Data) {
-			owner--
-		}
-		b.Meta.advance(c.Stamp, c.Wall)
-		if all, err = m.txns[owner].Apply(c, all); err != nil {
-			return nil, fmt.Errorf("apply command %d of entry %d: %w", c.Seq, c.Index, m.db.failure.or(err))
-		}
-		m.ends = append(m.ends, len(all))
-	}
-	b.Meta.advance(pos.Stamp, pos.Wall)
-	b.Meta.Position, b.Meta.Position.Stamp = pos, b.Meta.Clock
-	if err := m.commit(b, m.txns); err != nil {
-		return nil, fmt.Errorf("commit up to entry %d: %w", pos.Index, m.db.failure.or(err))
-	}
-	results := make([][]byte, len(cmds))
-	begin := 0
-	for i, end := range m.ends {
-		results[i], begin = all[begin:end:end], end
-	}
-	return results, nil
 }
 
 // Rewrite commits a change that is not replicated, and loads all sections again. Call it right after Open,
@@ -200,58 +156,14 @@ func (m *Machine) Rewrite(change func(*Batch) error) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = b.Close() }()
+	defer b.discard()
 	if err = change(b); err == nil {
-		err = m.commit(b, nil)
+		err = m.commit(b, nil, progress{})
 	}
 	for _, s := range m.sections {
 		if err == nil {
 			err = s.Load(m.db, m.meta)
 		}
-	}
-	return err
-}
-
-// retainBatch is the size in bytes up to which Pebble reuses the memory of a batch. It allows
-// for batches being three to four times as large as the commands that they apply.
-const retainBatch = 8 << 20
-
-func (m *Machine) newBatch(size int) (*Batch, error) {
-	if m.db == nil || m.partial != nil {
-		return nil, ErrClosed
-	}
-	if err := m.db.failure.or(nil); err != nil {
-		return nil, err
-	}
-	b := m.db.NewBatch(pebble.WithInitialSizeBytes(size), pebble.WithMaxRetainedSizeBytes(retainBatch))
-	return &Batch{Batch: b, DB: m.db, Meta: m.meta}, nil
-}
-
-func (m *Machine) commit(b *Batch, txns []Txn) error {
-	for _, x := range txns {
-		if err := x.Prepare(); err != nil {
-			return err
-		}
-	}
-	m.record = b.Meta.append(m.record[:0])
-	err := b.Set(metaState, m.record, nil)
-	if !m.db.marked {
-		err = errors.Join(err, b.Set(metaFormat, []byte{formatVersion}, nil))
-	}
-	if members := b.Meta.Position.Membership; !bytes.Equal(members, m.meta.Position.Membership) {
-		err = errors.Join(err, b.Set(metaMembership, members, nil))
-	}
-	if err == nil {
-		err = b.Commit(pebble.NoSync)
-	}
-	if err != nil {
-		return err
-	}
-	m.db.marked = true
-	m.meta = b.Meta
-	m.meta.Position.Membership = slices.Clone(b.Meta.Position.Membership)
-	for _, x := range txns {
-		err = errors.Join(err, x.Publish())
 	}
 	return err
 }
@@ -332,7 +244,7 @@ func (m *Machine) Close() (err error) {
 	m.ref.Set(nil)
 	for _, db := range []*DB{m.db, m.partial} {
 		if db != nil {
-			db.users.Wait()
+			db.awaitUsers()
 			err = errors.Join(err, db.failure.or(errors.Join(db.flush(context.Background()), db.Close())))
 		}
 	}
@@ -341,27 +253,4 @@ func (m *Machine) Close() (err error) {
 		return fmt.Errorf("close: %w", err)
 	}
 	return nil
-}
-
-// A Batch has the writes of all sections for one call of Apply.
-type Batch struct {
-	*pebble.Batch
-	DB   *DB  // has the state before the batch
-	Meta Meta // as of the current command
-}
-
-// Readable converts the batch, if necessary, to an indexed Pebble batch, which supports reads. A Batch
-// starts write-only because that is faster.
-func (b *Batch) Readable() (*pebble.Batch, error) {
-	if !b.Indexed() {
-		indexed := b.DB.NewIndexedBatch()
-		if err := indexed.Apply(b.Batch, nil); err != nil {
-			return nil, errors.Join(err, indexed.Close())
-		}
-		if err := b.Close(); err != nil {
-			return nil, errors.Join(err, indexed.Close())
-		}
-		b.Batch = indexed
-	}
-	return b.Batch, nil
 }

@@ -7,6 +7,8 @@ import (
 	"math"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/internal/leases"
 	"github.com/strakeproject/strake/kv/internal/stored"
@@ -26,6 +28,9 @@ type txn struct {
 	next      int64       // the earliest expiry that a command has set
 	ranges    int         // range deletions in the batch
 	hubLocked bool        // the txn holds hub.mu, from the first removal of a directory or from commit
+
+	eventBytes int // encoded size of the events that are not written yet
+	written    int // number of events that writeAhead has written, and left without their values
 
 	leases map[kv.LeaseID]*leases.Record // the changed leases; nil for one that has ended
 }
@@ -50,6 +55,9 @@ func (t *Tree) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte
 func (x *txn) Apply(c *raftstore.Command, results []byte) ([]byte, error) {
 	x.entry, x.term = c.Index, c.Term
 	res, err := x.command(c.Data)
+	if c.Unawaited { // a result has the values of its key
+		return results, err
+	}
 	return res.append(results), err
 }
 
@@ -66,7 +74,7 @@ func (x *txn) Close() {
 // Prepare adds the events to the batch, and deletes old ones.
 func (x *txn) Prepare() error {
 	t := x.t
-	if err := x.writeEvents(); err != nil {
+	if err := x.writeEvents(func() (*pebble.Batch, error) { return x.b.Batch, nil }); err != nil {
 		return err
 	}
 	if err := t.hist.save(x.b.Batch, &t.scratch); err != nil {
@@ -93,6 +101,9 @@ func (x *txn) Publish() error {
 	if !x.hubLocked {
 		t.hub.mu.Lock()
 		x.hubLocked = true
+	}
+	if x.written > 0 { // watchers must read these events from the changelog
+		t.hub.first = t.scratch.events[x.written-1].Index + 1
 	}
 	t.hub.publish(t.scratch.events, x.state.Index, t.floor.Load())
 	t.timer.add(x.next)

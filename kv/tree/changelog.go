@@ -48,10 +48,13 @@ func (x *txn) emit(action kv.Action, node kv.Node, prev *kv.Node, refresh bool) 
 	segment := x.t.hist.add(x.t.cfg.limits, ev.Index, x.state.Clock, int64(bytes))
 	n := len(s.batches)
 	if n == 0 || s.batches[n-1].entry != x.entry || s.batches[n-1].segment != segment || s.batches[n-1].bytes >= eventBatchBytes {
+		if err := x.writeAhead(); err != nil {
+			return kv.Event{}, err
+		}
 		s.batches = append(s.batches, eventBatch{entry: x.entry, segment: segment})
-		n++
 	}
-	batch := &s.batches[n-1]
+	x.eventBytes += bytes
+	batch := &s.batches[len(s.batches)-1]
 	batch.last = ev.Index
 	batch.events++
 	batch.bytes += bytes
@@ -64,12 +67,44 @@ func (x *txn) useIndex() {
 	x.t.hist.add(x.t.cfg.limits, x.state.Index, x.state.Clock, 0)
 }
 
-// writeEvents adds the events to the Pebble batch, after the nodes: Pebble inserts
-// faster if each key is close to the previous one.
-func (x *txn) writeEvents() error {
-	events := x.t.scratch.events
+// maxEventBytes limits the values of the events that a txn keeps in memory.
+const maxEventBytes = 8 << 20
+
+// writeAhead writes the events ahead of the batch if they are large. All their records must be complete. No
+// reader asks for an event beyond the store index, and dropAhead deletes them after a crash.
+func (x *txn) writeAhead() error {
+	if x.eventBytes < maxEventBytes {
+		return nil
+	}
+	s := &x.t.scratch
+	if err := x.writeEvents(x.b.Ahead); err != nil {
+		return err
+	}
+	for _, batch := range s.batches {
+		for range batch.events {
+			s.events[x.written].Node.Value, s.events[x.written].PrevNode = "", nil
+			x.written++
+		}
+	}
+	s.batches, x.eventBytes = s.batches[:0], 0
+	return nil
+}
+
+// dropAhead deletes the events beyond the store index. The replay may divide them into other records.
+func dropAhead(db *state.DB, index uint64) error {
+	lower, upper := eventKey(index+1), tableEnd(tableEvent)
+	return stored.Scan(db, lower, upper, func(_, _ []byte) (bool, error) { return false, db.DeleteRange(lower, upper, pebble.NoSync) })
+}
+
+// writeEvents writes the events, after the nodes: Pebble inserts faster if each key is close to the previous one.
+func (x *txn) writeEvents(target func() (*pebble.Batch, error)) error {
+	events := x.t.scratch.events[x.written:]
 	for _, batch := range x.t.scratch.batches {
-		op := x.b.SetDeferred(eventKeyLen, batch.bytes)
+		to, err := target()
+		if err != nil {
+			return err
+		}
+		op := to.SetDeferred(eventKeyLen, batch.bytes)
 		appendEventKey(op.Key[:0], batch.last)
 		b := op.Value[:0]
 		for i := range events[:batch.events] {

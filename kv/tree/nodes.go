@@ -184,6 +184,7 @@ func (x *txn) removeNode(action kv.Action, key string, old *record) (kv.Event, e
 		return kv.Event{}, err
 	}
 	x.t.cache.put(key, nil, true)
+	x.b.Freed += int64(len(key) + len(old.value))
 	if old.dir {
 		if err := x.removeBelow(key); err != nil {
 			return kv.Event{}, err
@@ -221,6 +222,7 @@ func (x *txn) removeBelow(dir string) error {
 	var attached []attachment
 	err = stored.Scan(b, lower, upper, func(k, v []byte) (bool, error) {
 		keys = append(keys, append([]byte{}, k...))
+		x.b.Freed += int64(len(k) + len(v))
 		if len(v) > 0 && v[0]&recordLease != 0 {
 			r, err := decodeRecord(v)
 			if attached = append(attached, attachment{r.lease, string(k[1:])}); err != nil {
@@ -235,7 +237,9 @@ func (x *txn) removeBelow(dir string) error {
 	if len(keys) > x.t.cfg.maxPointDeletes {
 		x.ranges++
 		x.t.cache.clear()
-		return errors.Join(x.detachBelow(dir), x.b.DeleteRange(lower, upper, nil))
+		size, err := x.b.DB.EstimateDiskUsage(lower, upper)
+		x.b.Freed += int64(size)
+		return errors.Join(err, x.detachBelow(dir), x.b.DeleteRange(lower, upper, nil))
 	}
 	for _, a := range attached {
 		if err := x.reattach(a.key, a.lease, 0); err != nil {

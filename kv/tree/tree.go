@@ -149,7 +149,7 @@ func (s section) Begin(b *state.Batch) state.Txn {
 func (s section) Load(db *state.DB, st state.Meta) error {
 	t := s.t
 	var hist history
-	if err := hist.load(db); err != nil {
+	if err := errors.Join(hist.load(db), dropAhead(db, st.Index)); err != nil {
 		return err
 	}
 	leases, err := readLeases(db)

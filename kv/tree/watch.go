@@ -439,15 +439,15 @@ func (h *hub) publish(evs []event, index, floor uint64) {
 }
 
 // trim drops the oldest events from the ring until it is within its limits and has no event
-// older than the history.
+// older than the history or h.first.
 func (h *hub) trim() {
 	for h.ring.n > 0 {
 		ev := h.ring.at(0)
-		if ev.Index >= h.floor && h.bytes <= h.limits.ringBytes && h.ring.n <= h.limits.ringEvents {
+		if ev.Index >= max(h.floor, h.first) && h.bytes <= h.limits.ringBytes && h.ring.n <= h.limits.ringEvents {
 			break
 		}
 		h.bytes -= ev.memory // not ev.size(), which would read memory no longer in the CPU cache
-		h.first = ev.Index + 1
+		h.first = max(h.first, ev.Index+1)
 		h.ring.pop()
 	}
 	h.first = max(h.first, h.floor)
