@@ -69,6 +69,10 @@ func (t *Transport) connect(ctx context.Context, u *url.URL) (net.Conn, error) {
 		return t.dialPlain(ctx, "tcp", hostPort(u, "80"))
 	case "https":
 		return t.dialTLS(ctx, "tcp", hostPort(u, "443"))
+	case "unix":
+		return t.dialPlain(ctx, "unix", u.Host)
+	case "unixs":
+		return t.dialTLS(ctx, "unix", u.Host)
 	}
 	return nil, fmt.Errorf("peer URL %s is neither http nor https", u)
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -122,7 +123,7 @@ func (t *Transport) queryMembers() {
 	ctx, cancel := context.WithTimeout(t.ctx, refreshTimeout)
 	defer cancel()
 	client := &http.Client{
-		Transport:     &http.Transport{DialContext: t.dialPlain, DialTLSContext: t.dialTLS, DisableKeepAlives: true},
+		Transport:     unixurl.Allow(&http.Transport{DialContext: t.dialPlain, DialTLSContext: t.dialTLS, DisableKeepAlives: true}),
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	urls := slices.Clone(t.seeds)

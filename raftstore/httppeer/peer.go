@@ -27,6 +27,8 @@ type PeerStats struct {
 	// RTT is the average round-trip time of about the last eight pings on the
 	// control stream. It is 0 until it is known.
 	RTT time.Duration
+	// RTTs has the round-trip times of all pings.
+	RTTs raftstore.Histogram
 	// Streams is how many of the two streams to the peer are open.
 	Streams int
 	// Queued is the number of bytes that wait to be sent.
@@ -130,7 +132,7 @@ type traffic struct {
 	dropped                  atomic.Uint64
 
 	mu        sync.Mutex
-	connStats PeerStats // only Streams, Reconnects and RTT; guarded by mu
+	connStats PeerStats // only Streams, Reconnects, RTT and RTTs; guarded by mu
 }
 
 func (c *traffic) stats(now time.Time) PeerStats {
@@ -158,6 +160,7 @@ func (c *traffic) addDropped(messages int) { c.dropped.Add(uint64(messages)) }
 func (c *traffic) addRTT(took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.connStats.RTTs.Observe(took)
 	if c.connStats.RTT == 0 {
 		c.connStats.RTT = took
 		return

@@ -178,7 +178,7 @@ func (t *Transport) checkSender(from raftstore.Member, c *tls.ConnectionState) e
 		return t.handler.Contact(from)
 	}
 	p := t.peer(from.ID)
-	if p != nil {
+	if p != nil && !t.tls.skipsHost(c.PeerCertificates[0]) {
 		if err := p.checkHost(c.PeerCertificates[0]); err != nil {
 			return err
 		}

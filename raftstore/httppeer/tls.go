@@ -21,6 +21,9 @@ type TLSConfig struct {
 	// CertFile contains this member's certificate, followed by any intermediate ones.
 	// KeyFile contains its private key. Both are PEM.
 	CertFile, KeyFile string
+	// ClientCertFile and ClientKeyFile replace them when this member dials. The member then also accepts
+	// peers whose certificate names no host. Default: none.
+	ClientCertFile, ClientKeyFile string
 	// CAFile contains the certificates of the authorities that sign for peers, in PEM.
 	// It may be empty only with AllowAnonymous; the system's authorities are then
 	// trusted.
@@ -45,6 +48,8 @@ type TLSConfig struct {
 	// certificate must have one of them as common name, DNS name, IP address or
 	// URI. A wildcard certificate matches, too.
 	AllowedNames []string
+	// AnyHost accepts a client whose certificate is not valid for the host of its peer URL.
+	AnyHost bool
 	// AllowAnonymous accepts clients without a certificate, as etcd does without
 	// --peer-client-cert-auth. Connections are then encrypted and the server is
 	// verified, but any host can pose as a member that dials.
@@ -70,8 +75,9 @@ type TLSConfig struct {
 // Open connections are not affected. If changed files cannot be used, for example
 // because a new certificate is there before its key, the previous ones stay in use.
 type TLS struct {
-	cfg TLSConfig
-	log *slog.Logger
+	cfg    TLSConfig
+	log    *slog.Logger
+	dialer *TLS // has ClientCertFile, or is nil
 
 	mu       sync.Mutex
 	versions fileVersions // of the files when last read, usable or not
@@ -92,6 +98,13 @@ func LoadTLS(cfg TLSConfig) (*TLS, error) {
 	s.versions = s.fileVersions()
 	if err := s.load(); err != nil {
 		return nil, fmt.Errorf("httppeer: %w", err)
+	}
+	if cfg.ClientCertFile != "" || cfg.ClientKeyFile != "" {
+		cfg.CertFile, cfg.KeyFile, cfg.ClientCertFile, cfg.ClientKeyFile, cfg.Certificate = cfg.ClientCertFile, cfg.ClientKeyFile, "", "", nil
+		var err error
+		if s.dialer, err = LoadTLS(cfg); err != nil {
+			return nil, err
+		}
 	}
 	return s, nil
 }
@@ -145,6 +158,9 @@ func (s *TLS) minVersion() uint16 {
 // not follow later changes: call Client again for each connection, as the Transport
 // does.
 func (s *TLS) Client() *tls.Config {
+	if s.dialer != nil {
+		return s.dialer.Client()
+	}
 	cert, roots := s.current()
 	c := s.common()
 	c.RootCAs, c.InsecureSkipVerify = roots, s.cfg.Unverified
@@ -201,6 +217,11 @@ func (s *TLS) checkName(c tls.ConnectionState) error {
 	}
 	s.log.Warn("httppeer: certificate has no allowed name", "cn", leaf.Subject.CommonName, "dns", leaf.DNSNames, "ip", leaf.IPAddresses)
 	return fmt.Errorf("httppeer: certificate of %q has no allowed name", leaf.Subject.CommonName)
+}
+
+// skipsHost reports whether a client may have any peer URL.
+func (s *TLS) skipsHost(leaf *x509.Certificate) bool {
+	return s.cfg.AnyHost || s.dialer != nil && len(leaf.DNSNames)+len(leaf.IPAddresses) == 0
 }
 
 // hasName reports whether a certificate is valid for name.
@@ -291,7 +312,7 @@ func (s *TLS) loadRoots() (*x509.CertPool, error) {
 // CAs, because peers will probably refuse it. It only warns, since the cause may be temporary:
 // a clock that is not set yet, or a CA rotation in progress.
 func (s *TLS) warnIfRefused(cert *tls.Certificate, roots *x509.CertPool) {
-	if s.cfg.AllowAnonymous || s.cfg.ForClients || cert.Leaf == nil || s.cfg.Certificate != nil {
+	if s.cfg.AllowAnonymous || s.cfg.ForClients || cert.Leaf == nil || s.cfg.Certificate != nil || s.cfg.ClientCertFile != "" {
 		return
 	}
 	intermediates := x509.NewCertPool()

@@ -7,14 +7,19 @@ import (
 	"net/url"
 )
 
-// Parse parses a URL that has a scheme, a host and a port, and no path.
+// Parse parses a URL that has a scheme, a host and a port, and no path. With the schemes unix and unixs, host
+// and path together name a socket.
 func Parse(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
 	if err != nil {
 		return nil, err
 	}
 	switch u.Scheme {
-	case "http", "https", "unix", "unixs":
+	case "http", "https":
+	case "unix", "unixs":
+		if u.Host+u.Path != "" {
+			return u, nil
+		}
 	default:
 		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %s", s)
 	}
