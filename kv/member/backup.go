@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -62,28 +63,63 @@ func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
 	if err := copied.fill(); err != nil {
 		return err
 	}
-	offline, err := copied.offlineConfig(ctx)
+	return copied.rewrite(ctx, func(t *tree.Tree, v3 *mvcc.Store) error {
+		return errors.Join(t.SkipIndexes(n), v3.SkipRevisions(int64(n)))
+	})
+}
+
+// RestoreDir is like Restore, for a backup by CopyDir.
+func RestoreDir(ctx context.Context, from string, to Config) error {
+	if err := CopyDir(ctx, from, to); err != nil {
+		return err
+	}
+	if err := to.fill(); err != nil {
+		return err
+	}
+	return to.completeRestore(ctx, nil)
+}
+
+// completeRestore is the last step of each restore. After an error, it removes the new member.
+//
+// It takes the v3 key space beyond all revisions that clients may have seen, so that their watches end with
+// mvcc.ErrCompacted. A fixed step alone would repeat revisions if one backup is restored twice. So the
+// revision also follows the clock, with more revisions a second than a cluster writes. It keeps to 14 digits
+// until 2057, because the JSON of Lua rounds longer numbers.
+func (c *Config) completeRestore(ctx context.Context, err error) error {
+	const step, tick = 1_000_000_000, 10 * time.Microsecond
+	byClock := int64(time.Since(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)) / tick)
+	if err == nil {
+		err = c.rewrite(ctx, func(_ *tree.Tree, v3 *mvcc.Store) error { return v3.SkipRevisions(max(step, byClock-v3.Revision())) })
+	}
+	if err != nil {
+		err = errors.Join(err, os.RemoveAll(c.memberDir()))
+	}
+	return err
+}
+
+// rewrite changes the state of a copy that has never run.
+func (c *Config) rewrite(ctx context.Context, change func(*tree.Tree, *mvcc.Store) error) error {
+	offline, err := c.offlineConfig(ctx)
 	if err != nil {
 		return err
 	}
-	t, v3 := copied.newState(nil)
-	offline.StateMachine = skippingTree{t, v3, n}
+	t, v3 := c.newState(nil)
+	offline.StateMachine = changedTree{t, func() error { return change(t, v3) }}
 	return raftstore.Recover(ctx, offline)
 }
 
-// skippingTree skips indexes when it is opened.
-type skippingTree struct {
+// changedTree makes a change when it is opened.
+type changedTree struct {
 	*tree.Tree
-	v3 *mvcc.Store
-	n  uint64
+	change func() error
 }
 
-func (t skippingTree) Open(ctx context.Context, dir string) (raftstore.Position, error) {
+func (t changedTree) Open(ctx context.Context, dir string) (raftstore.Position, error) {
 	pos, err := t.Tree.Open(ctx, dir)
 	if err != nil {
 		return pos, err
 	}
-	return pos, errors.Join(t.SkipIndexes(t.n), t.v3.SkipRevisions(int64(t.n)))
+	return pos, t.change()
 }
 
 // maxCopyAttempts limits how often a copy is tried. An attempt fails if the source flushes
@@ -152,17 +188,13 @@ func BackupFile(ctx context.Context, from, file string) error {
 }
 
 // Restore creates a member in to.DataDir from a backup. As with CopyDir, it is the only member
-// of a new cluster and gets the Name and AdvertisePeerURLs of `to`. If Restore fails, it
-// removes the new member.
+// of a new cluster and gets the Name and AdvertisePeerURLs of `to`. Its v3 key space has no history, and a
+// revision far beyond that of the old cluster. If Restore fails, it removes the new member.
 func Restore(ctx context.Context, r io.Reader, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err
 	}
-	err := to.restore(ctx, r)
-	if err != nil {
-		err = errors.Join(err, os.RemoveAll(to.memberDir()))
-	}
-	return err
+	return to.completeRestore(ctx, to.restore(ctx, r))
 }
 
 func (c *Config) restore(ctx context.Context, r io.Reader) error {

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -111,6 +112,10 @@ func resolveAll(ctx context.Context, urls []string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
+		out[i] = s
+		if strings.HasPrefix(u.Scheme, "unix") {
+			continue
+		}
 		if ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", u.Hostname()); err == nil && len(ips) > 0 {
 			slices.SortFunc(ips, func(a, b netip.Addr) int { return a.Unmap().Compare(b.Unmap()) })
 			u.Host = net.JoinHostPort(ips[0].Unmap().String(), u.Port())
@@ -130,7 +135,7 @@ func (c *Config) peerClient() *http.Client {
 	if c.PeerTLS != nil {
 		transport.TLSClientConfig = c.PeerTLS.Client()
 	}
-	return &http.Client{Timeout: peerTimeout, Transport: transport}
+	return &http.Client{Timeout: peerTimeout, Transport: unixurl.Allow(transport)}
 }
 
 // peers returns all members of InitialCluster except this one.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/internal/memberurl"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -164,8 +165,8 @@ func (c *Config) fill() error {
 // requestTimeout is the same as in etcd 3.4: two elections plus 5 s.
 func (c *Config) requestTimeout() time.Duration { return 5*time.Second + 2*c.ElectionTimeout }
 
-// ParseURLs parses a comma-separated list of URLs. As in etcd 3.4, each has a scheme,
-// a host and a port, and no path.
+// ParseURLs parses a comma-separated list of URLs. As in etcd, each has a scheme, a host and a port, and no
+// path. With the schemes unix and unixs, host and path together name a socket.
 func ParseURLs(list string) ([]string, error) {
 	var urls []string
 	for s := range strings.SplitSeq(list, ",") {
@@ -178,13 +179,13 @@ func ParseURLs(list string) ([]string, error) {
 	return urls, nil
 }
 
-// Listen opens a listener for each URL. The scheme must be http, the host an IP
+// Listen opens a listener for each URL. The scheme must be unix, or else http with an IP
 // address or localhost.
 func Listen(ctx context.Context, urls []string) ([]net.Listener, error) {
 	return ListenTLS(ctx, urls, nil)
 }
 
-// ListenTLS is like Listen, but also accepts https URLs, which use the given TLS configuration.
+// ListenTLS is like Listen, but also accepts https and unixs URLs, which use the given TLS configuration.
 func ListenTLS(ctx context.Context, urls []string, settings *tls.Config) ([]net.Listener, error) {
 	var ls []net.Listener
 	for _, s := range urls {
@@ -202,23 +203,23 @@ func listen(ctx context.Context, s string, settings *tls.Config) (net.Listener, 
 	if err != nil {
 		return nil, err
 	}
-	switch {
-	case u.Scheme == "https" && settings == nil:
-		return nil, fmt.Errorf("cannot listen on %s: https needs a certificate and a key", s)
-	case u.Scheme != "http" && u.Scheme != "https":
-		return nil, fmt.Errorf("cannot listen on %s: only http and https URLs are served", s)
+	isSecure := strings.HasSuffix(u.Scheme, "s")
+	if isSecure && settings == nil {
+		return nil, fmt.Errorf("cannot listen on %s: %s needs a certificate and a key", s, u.Scheme)
 	}
-	if host := u.Hostname(); host != "localhost" && host != "" {
-		if _, err := netip.ParseAddr(host); err != nil {
-			return nil, fmt.Errorf("expected IP in URL for binding (%s)", s)
-		}
+	var l net.Listener
+	switch _, notIP := netip.ParseAddr(u.Hostname()); {
+	case strings.HasPrefix(u.Scheme, "unix"):
+		l, err = unixurl.Listen(ctx, u.Host+u.Path)
+	case notIP != nil && u.Hostname() != "localhost" && u.Hostname() != "":
+		return nil, fmt.Errorf("expected IP in URL for binding (%s)", s)
+	default:
+		l, err = new(net.ListenConfig).Listen(ctx, "tcp", u.Host)
 	}
-	var lc net.ListenConfig
-	l, err := lc.Listen(ctx, "tcp", u.Host)
 	if err != nil {
 		return nil, fmt.Errorf("listen on %s: %w", s, err)
 	}
-	if u.Scheme == "https" {
+	if isSecure {
 		l = tls.NewListener(l, settings)
 	}
 	return l, nil

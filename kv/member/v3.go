@@ -22,7 +22,7 @@ import (
 // other methods of the Member, but no keys and no leases.
 //
 // Below [kv.V3Level] the key space is empty, and writes fail with errors.ErrUnsupported. A new cluster
-// reaches the level within a few election timeouts, see [Member.WaitLevel].
+// has the level a moment after its first election, see [Member.WaitLevel].
 func (m *Member) V3() *mvcc.Store { return m.v3 }
 
 // WaitLevel returns when the cluster has at least the given level.
@@ -100,7 +100,7 @@ func (r replicator) Clock() int64 { return r.node.Clock() }
 
 // RestoreV3 creates a member whose v3 key space has the content of a dump, see package kv/snapfile. Its v2
 // key space is empty. As with Restore, it is the only member of a new cluster, and gets the Name and
-// AdvertisePeerURLs of `to`. If RestoreV3 fails, it removes the new member.
+// AdvertisePeerURLs of `to`. It skips revisions in the same way. If RestoreV3 fails, it removes the new member.
 func RestoreV3(ctx context.Context, d mvcc.Dump, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err
@@ -126,7 +126,7 @@ func RestoreV3(ctx context.Context, d mvcc.Dump, to Config) error {
 		return fmt.Errorf("restore the v3 key space: %w", err)
 	}
 	// The copy has new IDs. So the cluster cannot be mistaken for an earlier one at the same URLs.
-	return CopyDir(ctx, tmp, to)
+	return RestoreDir(ctx, tmp, to)
 }
 
 // restorePrefix begins the name of the folder in which RestoreV3 works.

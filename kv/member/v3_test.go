@@ -117,15 +117,63 @@ func TestABackupHasBothKeySpaces(t *testing.T) {
 	set(t, m, "/a", "v2")
 	seen := putV3(t, m, "a", "v3") // only the log has it yet
 	var backup bytes.Buffer
-	if err := errors.Join(member.Backup(ctx, from.DataDir, t.TempDir(), &backup), member.Restore(ctx, &backup, to), member.SkipIndexes(ctx, to, 100)); err != nil {
+	if err := errors.Join(member.Backup(ctx, from.DataDir, t.TempDir(), &backup), member.Restore(ctx, bytes.NewReader(backup.Bytes()), to)); err != nil {
 		t.Fatal(err)
 	}
 	restored := open(to)
 	defer restored.Close(ctx)
 	wantValue(t, restored, "/a", "v2", kv.GetOptions{Quorum: true})
 	wantV3(t, restored, "a", "v3")
-	if st := restored.V3().Status(); st.Revision != seen+100 || st.Compacted != st.Revision {
+	if st := restored.V3().Status(); st.Revision < seen+1e9 || st.Compacted != st.Revision {
+		t.Errorf("after the restore of revision %d: got %+v, want a billion more and no history", seen, st)
+	}
+
+	copied, fromFile, fromDir, fromDump := member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}, member.Config{DataDir: t.TempDir()}
+	if err := errors.Join(member.CopyDir(ctx, from.DataDir, copied), member.SkipIndexes(ctx, copied, 100)); err != nil {
+		t.Fatal(err)
+	}
+	skipped := open(copied)
+	defer skipped.Close(ctx)
+	if st := skipped.V3().Status(); st.Revision != seen+100 || st.Compacted != st.Revision {
 		t.Errorf("after skipping 100 revisions from %d: got %+v", seen, st)
+	}
+
+	// Each further restore of the same data passes the revisions of the one before.
+	seen = putV3(t, restored, "a", "later")
+	for i, restore := range []func() error{
+		func() error { return member.Restore(ctx, &backup, fromFile) },
+		func() error { return member.RestoreDir(ctx, from.DataDir, fromDir) },
+		func() error {
+			return m.V3().Export(ctx, func(d mvcc.Dump) error { return member.RestoreV3(ctx, d, fromDump) })
+		},
+	} {
+		if err := restore(); err != nil {
+			t.Fatal(err)
+		}
+		again := open([]member.Config{fromFile, fromDir, fromDump}[i])
+		defer again.Close(ctx)
+		for _, err := range again.V3().Watch(ctx, mvcc.Watch{Span: mvcc.Key("a"), From: seen + 1}) {
+			if !errors.Is(err, mvcc.ErrCompacted) {
+				t.Errorf("restore %d: a watch after revision %d gets %v, want ErrCompacted", i, seen, err)
+			}
+		}
+		seen = putV3(t, again, "a", "later")
+	}
+}
+
+func TestANewClusterHasItsLevelAfterTheLossOfAnyMember(t *testing.T) {
+	t.Parallel()
+	for _, losesLeader := range []bool{false, true} {
+		c := newCluster(t, 3)
+		for _, m := range c.members {
+			<-m.Ready()
+		}
+		lost, other := c.leader()
+		if !losesLeader {
+			lost, other = other, lost
+		}
+		c.net.isolate(lost)
+		waitFor(t, func() bool { return c.members[other].Level() == kv.MaxLevel })
 	}
 }
 

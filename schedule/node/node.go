@@ -167,6 +167,9 @@ func (n *Node) collectMember(metrics chan<- prometheus.Metric) {
 			c.Collect(metrics)
 		}
 	}
+	if v3 := n.cluster.V3(); v3 != nil {
+		v3.Collector().Collect(metrics)
+	}
 }
 
 func (n *Node) run(ctx context.Context) error {
