@@ -88,6 +88,14 @@ func (n *Node) Member() *member.Member {
 	return nil
 }
 
+// V3 returns the server of the v3 API on that member, or nil. Use it for metrics.
+func (n *Node) V3() *rpc.Server {
+	if local := n.local.Load(); local != nil {
+		return local.v3
+	}
+	return nil
+}
+
 // controller decides whether this machine is a member. No leader appoints members: a machine adds
 // itself, which proves that it is up. Each check has these steps:
 //
@@ -282,6 +290,7 @@ func (c *controller) moveData(to string) error {
 // localMember is a running member with its server for clients.
 type localMember struct {
 	*member.Member
+	v3     *rpc.Server
 	cancel context.CancelFunc // ends tasks
 	tasks  sync.WaitGroup
 	lease  kv.Lease    // of the heartbeat, or zero; owned by check
@@ -326,6 +335,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 
 	guarded := guardedMember{local.Member, c.Node}
 	v3 := rpc.New(rpc.Config{Member: guarded, ElectionTimeout: cfg.ElectionTimeout, TempDir: c.cfg.Dir, Logger: c.cfg.Logger})
+	local.v3 = v3
 	api := httpapi.New(httpapi.Config{Store: guarded, V3: v3ForMachines{v3}, Logger: c.cfg.Logger})
 	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {

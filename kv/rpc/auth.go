@@ -74,9 +74,19 @@ func (s authService) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (res
 	return resp, err
 }
 
-func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
-	h, err := s.changePassword(ctx, mvcc.AccessChange{Action: mvcc.SetPassword, User: r.Name}, r.Password, r.HashedPassword)
-	return &pb.AuthUserChangePasswordResponse{Header: h}, err
+// UserChangePassword gives no password to a user that was added without one.
+func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (resp *pb.AuthUserChangePasswordResponse, err error) {
+	access, err := s.latest(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	resp = &pb.AuthUserChangePasswordResponse{}
+	if c := (mvcc.AccessChange{Action: mvcc.SetPassword, User: r.Name}); len(access.Users[r.Name].Hash) == 0 {
+		resp.Header, err = s.change(ctx, c)
+	} else {
+		resp.Header, err = s.changePassword(ctx, c, r.Password, r.HashedPassword)
+	}
+	return resp, err
 }
 
 func (s authService) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest) (*pb.AuthUserDeleteResponse, error) {

@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 )
@@ -30,6 +31,7 @@ func (s clusterService) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 		return nil, err
 	}
 	added, err := s.cfg.Member.AddMember(ctx, r.PeerURLs)
+	added.Learner = r.IsLearner // scripts read the line that etcdctl prints for it
 	return &pb.MemberAddResponse{Header: s.header(0), Member: fromMember(added), Members: s.members()}, err
 }
 
@@ -52,18 +54,23 @@ func (s clusterService) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 	return &pb.MemberRemoveResponse{Header: s.header(0), Members: s.members()}, err
 }
 
-// MemberPromote succeeds once the leader has promoted the member. Tools retry it until then.
+// MemberPromote waits a moment for the leader, which promotes each learner that has caught up.
 func (s clusterService) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
 	if err := s.requireRoot(ctx); err != nil {
 		return nil, err
 	}
-	switch m, found := s.member(r.ID); {
-	case !found:
-		return nil, rpctypes.ErrGRPCMemberNotFound
-	case m.Learner:
-		return nil, rpctypes.ErrGRPCLearnerNotReady
+	ctx, cancel := context.WithTimeout(ctx, 3*s.cfg.ElectionTimeout)
+	defer cancel()
+	err := wait.Until(ctx, func() error {
+		if m, _ := s.member(r.ID); m.Learner {
+			return rpctypes.ErrGRPCLearnerNotReady
+		}
+		return nil
+	})
+	if _, found := s.member(r.ID); !found {
+		err = rpctypes.ErrGRPCMemberNotFound
 	}
-	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members()}, nil
+	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members()}, err
 }
 
 func (s clusterService) checkChange(ctx context.Context, peerURLs []string) error {

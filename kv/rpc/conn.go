@@ -21,7 +21,7 @@ import (
 func (s *Server) ServeConn(c net.Conn, others *http.Server) {
 	defer c.Close()
 	defer context.AfterFunc(s.stopping, func() { time.AfterFunc(grace, func() { c.Close() }) })()
-	served := &conn{Conn: c, client: clientAddr{Addr: c.RemoteAddr()}, closed: make(chan struct{})}
+	served := &conn{Conn: c, metrics: s.metrics, client: clientAddr{Addr: c.RemoteAddr()}, closed: make(chan struct{})}
 	if others != nil {
 		again, isGRPC, err := findProtocol(c)
 		switch {
@@ -43,12 +43,25 @@ func (s *Server) ServeConn(c net.Conn, others *http.Server) {
 
 type conn struct {
 	net.Conn
-	client clientAddr
-	once   sync.Once
-	closed chan struct{}
+	client  clientAddr
+	metrics *metrics
+	once    sync.Once
+	closed  chan struct{}
 }
 
 func (c *conn) RemoteAddr() net.Addr { return c.client }
+
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.metrics.received.Add(float64(n))
+	return n, err
+}
+
+func (c *conn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	c.metrics.sent.Add(float64(n))
+	return n, err
+}
 
 func (c *conn) Close() error {
 	c.once.Do(func() { close(c.closed) })

@@ -202,6 +202,7 @@ func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request, readiness bo
 			return err
 		}},
 		{"linearizable_read", func() error { return s.store.Sync(ctx) }},
+		{"v3_api", func() error { return s.awaitLevel(ctx) }},
 		{"data_corruption", func() error { return failIf(s.Alarmed("NOSPACE") != "", "alarm activated: CORRUPT") }},
 		{"non_learner", func() error {
 			self, _ := s.member(s.cfg.Member.Status().ID)

@@ -61,23 +61,23 @@ func (s *Server) guarded(access *mvcc.Access) bool {
 }
 
 // identify returns the store with the permissions of the sender of a call. While access control is enabled,
-// it fails for a stranger.
-func (s *Server) identify(ctx context.Context) (*mvcc.Store, error) {
+// it fails for a stranger. With anyAge it also accepts a token that has not been used for long.
+func (s *Server) identify(ctx context.Context, anyAge bool) (*mvcc.Store, error) {
 	access := s.store.Access()
 	if !access.Enabled && !s.guarded(access) {
 		return s.stranger, nil
 	}
-	name, err := s.userOf(ctx, access)
+	name, err := s.userOf(ctx, access, anyAge)
 	if err != nil && !errors.Is(err, mvcc.ErrUserEmpty) && s.cfg.Member.Status().Leader != 0 && s.store.Sync(ctx) == nil {
-		name, err = s.userOf(ctx, s.store.Access()) // the user may be new to this member
+		name, err = s.userOf(ctx, s.store.Access(), anyAge) // the user may be new to this member
 	}
 	return s.store.As(name), err
 }
 
-func (s *Server) userOf(ctx context.Context, access *mvcc.Access) (string, error) {
+func (s *Server) userOf(ctx context.Context, access *mvcc.Access, anyAge bool) (string, error) {
 	for _, key := range []string{rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 && values[0] != "" {
-			return s.verify(ctx, access, strings.TrimPrefix(values[0], "Bearer "))
+			return s.verify(ctx, access, strings.TrimPrefix(values[0], "Bearer "), anyAge)
 		}
 	}
 	name := commonNameOf(ctx)
@@ -112,13 +112,13 @@ func (s *Server) sign(ctx context.Context, access *mvcc.Access, name string, iss
 	return claims + "." + base64.RawURLEncoding.EncodeToString(mac.Sum(nil)), err
 }
 
-func (s *Server) verify(ctx context.Context, access *mvcc.Access, token string) (string, error) {
+func (s *Server) verify(ctx context.Context, access *mvcc.Access, token string, anyAge bool) (string, error) {
 	user, rest, _ := strings.Cut(token, ".")
 	number, _, _ := strings.Cut(rest, ".")
 	name, _ := base64.RawURLEncoding.DecodeString(user) // a malformed token differs from the signed one
 	issued, _ := strconv.ParseInt(number, 10, 64)
 	want, err := s.sign(ctx, access, string(name), issued)
-	if err == nil && (!hmac.Equal([]byte(token), []byte(want)) || !s.tokens.use(token, time.Unix(issued, 0), s.cfg.TokenTTL)) {
+	if err == nil && (!hmac.Equal([]byte(token), []byte(want)) || !anyAge && !s.tokens.use(token, time.Unix(issued, 0), s.cfg.TokenTTL)) {
 		err = rpctypes.ErrGRPCInvalidAuthToken
 	}
 	return string(name), err

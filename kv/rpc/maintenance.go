@@ -65,14 +65,8 @@ func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	return resp, nil
 }
 
-// Defragment waits until the compacted versions no longer count for the quota. Pebble rewrites its files
-// by itself.
 func (s maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	err := storeOf(ctx).CheckRoot()
-	if err == nil {
-		err = s.store.Clean(ctx)
-	}
-	return &pb.DefragmentResponse{}, err
+	return &pb.DefragmentResponse{}, storeOf(ctx).Defragment(ctx)
 }
 
 func (s maintenanceService) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {

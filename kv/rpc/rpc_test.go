@@ -95,6 +95,9 @@ func TestBelowTheLevelClientsAreToldSo(t *testing.T) {
 	if got := text(must(http.Get(s.url + "/version"))); !strings.Contains(got, `"etcdcluster":"2.3.0"`) {
 		t.Errorf("/version is %s, want the cluster version 2.3.0", got)
 	}
+	if got := text(must(http.Get(s.url + "/readyz"))); !strings.HasPrefix(got, "503 ") || !strings.Contains(got, "[-]v3_api failed") {
+		t.Errorf("/readyz is %s, want that the check v3_api fails", got)
+	}
 }
 
 func TestTheGatewaySpeaksTheJSONOfEtcd(t *testing.T) {

@@ -100,6 +100,7 @@ type Server struct {
 	grpc     *grpc.Server
 	routes   map[string]route // by path below /v3; immutable after New
 	tokens   tokens
+	metrics  *metrics
 	bcrypts  chan struct{} // has an element for each running bcrypt
 
 	stopping context.Context // ends the calls that may wait for ever
@@ -154,6 +155,7 @@ func New(cfg Config) *Server {
 	}
 	s.registerLocks()
 	grpc_health_v1.RegisterHealthServer(s.grpc, health.NewServer())
+	s.metrics = newMetrics(s.grpc.GetServiceInfo())
 	return s
 }
 
@@ -193,21 +195,33 @@ func (s *Server) admit(ctx context.Context, method string) (context.Context, err
 	if s.cfg.Member.Status().Leader == 0 && requiresLeader(ctx) {
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
-	if s.Version() == "" { // a new cluster needs a moment
-		waiting, cancel := context.WithTimeout(ctx, 3*s.cfg.ElectionTimeout)
-		defer cancel()
-		switch err := s.cfg.Member.WaitLevel(waiting, kv.V3Level); {
-		case err != nil && s.cfg.Member.Status().Leader == 0:
-			return nil, rpctypes.ErrGRPCNoLeader
-		case err != nil:
-			return nil, rpctypes.ErrGRPCNotCapable
-		}
+	if err := s.awaitLevel(ctx); err != nil {
+		return nil, err
 	}
-	if method == pb.Auth_Authenticate_FullMethodName || method == pb.Watch_Watch_FullMethodName { // they check users
+	switch method {
+	case pb.Auth_Authenticate_FullMethodName, pb.Watch_Watch_FullMethodName: // they check users
+		return ctx, nil
+	case pb.Auth_AuthStatus_FullMethodName: // a script asks it before it has a user
 		return ctx, nil
 	}
-	store, err := s.identify(ctx)
+	store, err := s.identify(ctx, false)
 	return context.WithValue(ctx, storeKey{}, store), err
+}
+
+// awaitLevel fails if the cluster does not serve the API. A new cluster needs a moment.
+func (s *Server) awaitLevel(ctx context.Context) error {
+	if s.Version() != "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*s.cfg.ElectionTimeout)
+	defer cancel()
+	switch err := s.cfg.Member.WaitLevel(ctx, kv.V3Level); {
+	case err == nil:
+		return nil
+	case s.cfg.Member.Status().Leader == 0:
+		return rpctypes.ErrGRPCNoLeader
+	}
+	return rpctypes.ErrGRPCNotCapable
 }
 
 func requiresLeader(ctx context.Context) bool {
@@ -215,19 +229,21 @@ func requiresLeader(ctx context.Context) bool {
 }
 
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
+	call := s.metrics.begin(info.FullMethod)
 	admitted, err := s.admit(ctx, info.FullMethod)
 	if err == nil {
 		resp, err = handler(admitted, req)
 	}
-	return resp, s.toStatus(ctx, err)
+	return resp, call.end(s.toStatus(ctx, err))
 }
 
 func (s *Server) stream(impl any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	call := s.metrics.begin(info.FullMethod)
 	ctx, err := s.admit(stream.Context(), info.FullMethod)
 	if err == nil {
 		err = s.untilStopped(ctx, func(ctx context.Context) error { return handler(impl, streamWith{stream, ctx}) })
 	}
-	return s.toStatus(stream.Context(), err)
+	return call.end(s.toStatus(stream.Context(), err))
 }
 
 type streamWith struct {

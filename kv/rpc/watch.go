@@ -27,9 +27,9 @@ type watchStream struct {
 	*Server
 	ctx     context.Context
 	client  pb.Watch_WatchServer
-	user    *mvcc.Store  // nil before the first watch
-	events  *mvcc.Stream // nil before the first watch
+	events  *mvcc.Stream
 	watches map[int64]*watchState
+	isKnown bool // a watch has begun with a user
 	// progressWanted is set from a request for progress until all watches have caught up.
 	progressWanted bool
 }
@@ -43,18 +43,10 @@ type watchState struct {
 const noWatch = -1
 
 func (s watchService) Watch(client pb.Watch_WatchServer) (err error) {
-	w := &watchStream{Server: s.Server, ctx: client.Context(), client: client, watches: map[int64]*watchState{}}
-	defer func() {
-		if w.events != nil {
-			w.events.Close()
-		}
-	}()
+	w := &watchStream{Server: s.Server, ctx: client.Context(), client: client, events: s.stranger.NewStream(), watches: map[int64]*watchState{}}
+	defer w.events.Close()
 	requests, ended := receive(w.ctx, client.Recv, 0)
 	for tick := time.Tick(s.cfg.ProgressInterval); err == nil; {
-		var ready <-chan struct{}
-		if w.events != nil {
-			ready = w.events.Ready()
-		}
 		select {
 		case <-w.ctx.Done():
 			return w.ctx.Err()
@@ -64,7 +56,7 @@ func (s watchService) Watch(client pb.Watch_WatchServer) (err error) {
 			} else if requests = nil; !errors.Is(ended(), io.EOF) { // the watches outlive the requests
 				return ended()
 			}
-		case <-ready:
+		case <-w.events.Ready():
 			err = w.sendEvents()
 		case <-tick:
 			err = w.notifyIdle()
@@ -119,17 +111,16 @@ func (w *watchStream) create(r *pb.WatchCreateRequest) error {
 	return w.client.Send(refusal)
 }
 
-// logIn finds the user at the first watch. The stream then outlives the token, which a client cannot renew.
-// A stranger is checked each time, because access control may have been enabled meanwhile.
+// logIn finds the user of a new watch: the password or the access control may have changed since the last one.
+// Only the age of the token counts no more, because a client cannot renew the token of a stream.
 func (w *watchStream) logIn() error {
-	if w.user != nil && w.user != w.stranger {
-		return nil
+	user, err := w.identify(w.ctx, w.isKnown)
+	if err != nil {
+		return err
 	}
-	user, err := w.identify(w.ctx)
-	if err == nil && w.user == nil {
-		w.user, w.events = user, user.NewStream()
-	}
-	return err
+	w.isKnown = w.isKnown || user.User() != ""
+	w.events.As(user.User())
+	return nil
 }
 
 func (w *watchStream) sendEvents() error {

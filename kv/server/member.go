@@ -165,6 +165,10 @@ func (c *Config) listen(ctx context.Context, log *slog.Logger) (l listeners, err
 func boundURLs(urls []string, ls []net.Listener) (bound []string) {
 	for i, l := range ls {
 		addr := l.Addr().String()
+		if l.Addr().Network() == "unix" {
+			bound = append(bound, urls[i])
+			continue
+		}
 		bound = append(bound, urls[i][:strings.LastIndex(urls[i], ":")]+addr[strings.LastIndex(addr, ":"):])
 	}
 	return bound
@@ -203,7 +207,7 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 		Version: version, Metrics: metrics, Profiler: c.Profiler, LogLevel: c.LogLevel, Logger: log,
 		MaxBodyBytes: c.MaxRequestBytes, V3: v3, NoV2: c.NoV2,
 	})
-	registry.MustRegister(apimetrics.New(api))
+	registry.MustRegister(apimetrics.New(api), v3.Collector())
 	g, ctx := errgroup.WithContext(ctx)
 	for _, l := range ls.clients {
 		log.Info("serving clients", "addr", l.Addr())

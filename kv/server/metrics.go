@@ -3,6 +3,7 @@ package server
 import (
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
+	"github.com/strakeproject/strake/kv/rpc"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/raftmetrics"
@@ -61,11 +63,15 @@ func hexID(id uint64) string { return strconv.FormatUint(id, 16) }
 type scrape struct{ out chan<- prometheus.Metric }
 
 func (s scrape) add(kind prometheus.ValueType, name, help string, v float64, labels ...string) {
-	var names, values []string
+	s.out <- prometheus.MustNewConstMetric(describe(name, help, labels), kind, v)
+}
+
+func describe(name, help string, labels []string) *prometheus.Desc {
+	values := prometheus.Labels{}
 	for i := 0; i < len(labels); i += 2 {
-		names, values = append(names, labels[i]), append(values, labels[i+1])
+		values[labels[i]] = labels[i+1]
 	}
-	s.out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, v, values...)
+	return prometheus.NewDesc(name, help, nil, values)
 }
 
 func (s scrape) gauge(name, help string, v float64, labels ...string) {
@@ -76,14 +82,14 @@ func (s scrape) counter(name, help string, v float64, labels ...string) {
 	s.add(prometheus.CounterValue, name, help, v, labels...)
 }
 
-func (s scrape) histogram(name, help string, h raftstore.Histogram) {
+func (s scrape) histogram(name, help string, h raftstore.Histogram, labels ...string) {
 	buckets := make(map[float64]uint64, len(h.Buckets))
 	var sum uint64
 	for i, n := range h.Buckets[:len(h.Buckets)-1] {
 		sum += n
 		buckets[float64(raftstore.BucketLimit(i))/float64(time.Second)] = sum
 	}
-	s.out <- prometheus.MustNewConstHistogram(prometheus.NewDesc(name, help, nil, nil), h.Count, h.Sum.Seconds(), buckets)
+	s.out <- prometheus.MustNewConstHistogram(describe(name, help, labels), h.Count, h.Sum.Seconds(), buckets)
 }
 
 func (s scrape) server(m *member.Member) {
@@ -97,7 +103,8 @@ func (s scrape) server(m *member.Member) {
 	s.gauge("etcd_server_is_leader", "1 if this member is the leader.", boolean(st.Role == raftstore.Leader))
 	s.gauge("etcd_server_is_learner", "1 if this member is a learner.", boolean(learner))
 	s.gauge("etcd_server_id", "Member id, as a label.", 1, "server_id", hexID(st.ID))
-	s.gauge("etcd_server_version", "Server version, as a label.", 1, "server_version", version)
+	s.gauge("etcd_server_version", "Server version, as a label.", 1, "server_version", rpc.Version)
+	s.gauge("etcd_cluster_version", "Version of the API, as a label.", 1, "cluster_version", strings.TrimSuffix(rpc.Version, ".0"))
 	s.counter("etcd_server_leader_changes_seen_total", "Leader changes that this member saw.", float64(stats.LeaderChanges))
 	s.gauge("etcd_server_proposals_committed_total", "Last committed log index.", float64(st.Commit))
 	s.gauge("etcd_server_proposals_applied_total", "Last applied log index.", float64(st.Applied))
@@ -120,6 +127,8 @@ func (s scrape) v3(st mvcc.Status) {
 		s.gauge(name, "Size of the v3 keys and values, with their history.", float64(st.Bytes))
 	}
 	s.gauge("etcd_server_quota_backend_bytes", "Limit of that size.", float64(st.QuotaBytes))
+	s.counter("etcd_mvcc_put_total", "Keys that this member has put.", float64(st.Puts))
+	s.counter("etcd_mvcc_delete_total", "Keys that this member has deleted.", float64(st.Deletes))
 	s.gauge("etcd_debugging_mvcc_keys_total", "Keys of the v3 API.", float64(st.Keys))
 	s.gauge("etcd_debugging_mvcc_watcher_total", "Watches of the v3 API on this member.", float64(st.Watches))
 	s.gauge("etcd_debugging_mvcc_current_revision", "Current revision.", float64(st.Revision))
@@ -133,6 +142,7 @@ func (s scrape) peer(self string, p httppeer.PeerStats) {
 	s.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to the peer.", float64(p.Sent), "To", id)
 	s.counter("etcd_network_peer_received_bytes_total", "Bytes received from the peer.", float64(p.Received), "From", id)
 	s.counter("etcd_network_peer_sent_failures_total", "Messages to the peer that were dropped.", float64(p.Dropped), "To", id)
+	s.histogram("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the peer.", p.RTTs, "To", id)
 	s.gauge("etcd_network_peer_round_trip_average_seconds", "Recent round-trip time to the peer.", p.RTT.Seconds(), "To", id)
 }
 

@@ -35,8 +35,8 @@ type Config struct {
 	// Discovery finds the initial cluster. Default: Member.InitialCluster lists it.
 	Discovery Discovery
 
-	// ListenClientURLs are the URLs to serve clients on. Each has an IP address or localhost. Port 0 is
-	// any free port. Default [member.DefaultClientURL].
+	// ListenClientURLs are the URLs to serve clients on. Each has an IP address or localhost, or is a
+	// socket such as unix:///run/etcd.sock. Port 0 is any free port. Default [member.DefaultClientURL].
 	ListenClientURLs []string
 	// ListenPeerURLs are the URLs to serve peers on. Default [member.DefaultPeerURL].
 	ListenPeerURLs []string
@@ -93,10 +93,17 @@ type TLS struct {
 	CAFile string
 	// CRLFile lists revoked certificates. Default: none.
 	CRLFile string
-	// ClientCertAuth requires a certificate for each incoming connection. Default: any host may connect.
+	// ClientCertAuth requires a certificate for each incoming connection, and makes its common name the
+	// user. CAFile alone also requires one. Default: any host may connect.
 	ClientCertAuth bool
-	// AllowedNames are the accepted names in these certificates. It needs ClientCertAuth. Default: all.
+	// AllowAnonymous lets any host connect although CAFile is set. The server logs a warning. Default: off.
+	AllowAnonymous bool
+	// AllowedNames are the accepted names in the required certificates. Default: all.
 	AllowedNames []string
+	// ClientCertFile and ClientKeyFile are for outgoing connections. Default: CertFile and KeyFile.
+	ClientCertFile, ClientKeyFile string
+	// AnyHost accepts a peer whose certificate is not for the host of its URL. Default: off.
+	AnyHost bool
 }
 
 // Discovery finds the members of a new cluster by URL, or else by Domain. A server with data ignores it.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -37,11 +38,12 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 			return nil, fmt.Errorf("--auto-tls: %w", err)
 		}
 	}
-	if len(f.AllowedNames) > 0 && !f.ClientCertAuth {
+	isOpen := f.isOpen("", log)
+	if len(f.AllowedNames) > 0 && isOpen {
 		return nil, errors.New("--client-cert-allowed-hostname needs --client-cert-auth")
 	}
 	loaded, err := httppeer.LoadTLS(httppeer.TLSConfig{
-		CertFile: cert, KeyFile: key, CAFile: f.CAFile, AllowAnonymous: !f.ClientCertAuth,
+		CertFile: cert, KeyFile: key, CAFile: f.CAFile, AllowAnonymous: isOpen,
 		Revoked: revoked, AllowedNames: f.AllowedNames, ForClients: true, Logger: log,
 	})
 	if err != nil {
@@ -65,12 +67,22 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 	return server, nil
 }
 
+// isOpen reports whether a listener accepts connections without a certificate. prefix begins its flags.
+func (f *TLS) isOpen(prefix string, log *slog.Logger) bool {
+	if !f.ClientCertAuth && f.CAFile != "" && f.AllowAnonymous {
+		log.Warn("--" + prefix + "client-cert-auth=false lets hosts without a certificate connect: etcd would refuse them, because --" + prefix + "trusted-ca-file is set")
+	}
+	return !f.ClientCertAuth && (f.CAFile == "" || f.AllowAnonymous)
+}
+
 // cipherSuites returns the ids of a list of cipher suites, or nil for an empty list.
 func cipherSuites(names []string) ([]uint16, error) {
 	var ids []uint16
 	for _, name := range names {
 		all := slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites())
-		i := slices.IndexFunc(all, func(s *tls.CipherSuite) bool { return s.Name == name })
+		i := slices.IndexFunc(all, func(s *tls.CipherSuite) bool {
+			return s.Name == name || strings.HasSuffix(name, "POLY1305") && s.Name == name+"_SHA256"
+		})
 		if i < 0 {
 			return nil, fmt.Errorf("--cipher-suites: unexpected TLS cipher suite %q", name)
 		}
@@ -98,12 +110,16 @@ func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 	}
 	cfg := httppeer.TLSConfig{
 		CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.CAFile, Revoked: revoked,
-		AllowAnonymous: !f.ClientCertAuth, AllowedNames: f.AllowedNames, Logger: log,
+		AllowAnonymous: f.isOpen("peer-", log), AllowedNames: f.AllowedNames, Logger: log,
+		ClientCertFile: f.ClientCertFile, ClientKeyFile: f.ClientKeyFile, AnyHost: f.AnyHost,
 	}
 	if len(cfg.AllowedNames) > 0 && cfg.AllowAnonymous {
 		return nil, errors.New("--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-client-cert-auth")
 	}
 	if f.Auto && cfg.CertFile == "" {
+		if !cfg.AllowAnonymous {
+			log.Warn("--peer-auto-tls verifies no certificate: any host can act as a member")
+		}
 		dir := filepath.Join(c.Member.DataDir, "fixtures", "peer")
 		if cfg.CertFile, cfg.KeyFile, err = member.SelfSigned(dir, hosts(c.ListenPeerURLs)...); err != nil {
 			return nil, fmt.Errorf("--peer-auto-tls: %w", err)
@@ -124,7 +140,7 @@ func dialTLS(f TLS, crlFlag string) (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := client.TLSFiles{CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.CAFile}.Config()
+	c, err := client.TLSFiles{CertFile: cmp.Or(f.ClientCertFile, f.CertFile), KeyFile: cmp.Or(f.ClientKeyFile, f.KeyFile), CAFile: f.CAFile}.Config()
 	if err == nil && revoked != nil {
 		c.VerifyConnection = revoked.Check
 	}
@@ -144,13 +160,15 @@ func loadRevocations(flag, path string) (*httppeer.Revocations, error) {
 	return r, nil
 }
 
-func isHTTPS(url string) bool { return strings.HasPrefix(url, "https://") }
+func isHTTPS(url string) bool {
+	return strings.HasPrefix(url, "https://") || strings.HasPrefix(url, "unixs://")
+}
 
 // hosts returns the host names and addresses in the URLs, each one once. It skips invalid URLs.
 func hosts(urls []string) []string {
 	var all []string
 	for _, s := range urls {
-		if u, err := url.Parse(s); err == nil && !slices.Contains(all, u.Hostname()) {
+		if u, err := url.Parse(s); err == nil && u.Hostname() != "" && !slices.Contains(all, u.Hostname()) {
 			all = append(all, u.Hostname())
 		}
 	}

@@ -152,3 +152,93 @@ func BenchmarkRestart(b *testing.B) {
 		})
 	}
 }
+
+// compare reports the median processor time of Strake and of etcd for a step, which returns that time.
+func compare(b *testing.B, prepare func(*node, *clientv3.Client) (step func() time.Duration)) {
+	kinds := []string{"strake", "etcd"}
+	var steps []func() time.Duration
+	for _, kind := range kinds {
+		nodes, c := startCluster(b, kind, 1)
+		steps = append(steps, prepare(nodes[0], c))
+	}
+	var cpu [2][]float64
+	for b.Loop() {
+		for i, step := range steps {
+			cpu[i] = append(cpu[i], step().Seconds())
+		}
+	}
+	for i, kind := range kinds {
+		b.ReportMetric(median(cpu[i]), kind+"-cpu-s")
+	}
+	b.ReportMetric(0, "ns/op")
+}
+
+// BenchmarkResume lets 2,000 watches of single keys resume over 50,000 revisions of other keys, after a restart.
+// It ends when each has got the one event of its key.
+func BenchmarkResume(b *testing.B) {
+	const watches, revisions = 2000, 50_000
+	ctx := b.Context()
+	compare(b, func(n *node, c *clientv3.Client) func() time.Duration {
+		var writers sync.WaitGroup
+		for writer := range 50 {
+			writers.Go(func() {
+				for i := writer; i < revisions; i += 50 {
+					must(c.Put(ctx, benchKey(i), value))
+				}
+			})
+		}
+		writers.Wait()
+		var last []clientv3.Op
+		for i := range watches {
+			if last = append(last, clientv3.OpPut(fmt.Sprint("/watched/", i), "")); len(last) == 100 {
+				must(c.Txn(ctx).Then(last...).Commit())
+				last = nil
+			}
+		}
+		return func() time.Duration {
+			n.kill()
+			n.start()
+			await(b, "the port", n.listens)
+			n.connect()
+			before, _ := n.usage()
+			stream := must(pb.NewWatchClient(n.dial()).Watch(ctx))
+			go func() {
+				for i := range watches {
+					create := &pb.WatchCreateRequest{Key: fmt.Append(nil, "/watched/", i), StartRevision: 2}
+					must(0, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+				}
+			}()
+			for events := 0; events < watches; {
+				events += len(must(stream.Recv()).Events)
+			}
+			after, _ := n.usage()
+			return after - before
+		}
+	})
+}
+
+// BenchmarkPages lists 100,000 keys with history in pages of 500, at the last revision and after a write elsewhere.
+func BenchmarkPages(b *testing.B) {
+	ctx := b.Context()
+	for _, writes := range []int{0, 1} {
+		b.Run(fmt.Sprint("writes=", writes), func(b *testing.B) {
+			compare(b, func(n *node, c *clientv3.Client) func() time.Duration {
+				fill(b, c, 100_000)
+				fill(b, c, 100_000)
+				return func() time.Duration {
+					revision := must(c.Put(ctx, "/other", "")).Header.Revision
+					for range writes {
+						must(c.Put(ctx, "/other", ""))
+					}
+					before, _ := n.usage()
+					for key, more := "/registry/", true; more; {
+						page := must(c.Get(ctx, key, clientv3.WithRange("/registry0"), clientv3.WithLimit(500), clientv3.WithRev(revision)))
+						key, more = string(page.Kvs[len(page.Kvs)-1].Key)+"\x00", page.More
+					}
+					after, _ := n.usage()
+					return after - before
+				}
+			})
+		})
+	}
+}
