@@ -23,7 +23,7 @@
 // # Security
 //
 // Any host that reaches a peer port without TLS can act as a member. Use a trusted network, or
-// https peer URLs with --peer-client-cert-auth. A member's certificate must be valid for the
+// https peer URLs with --peer-trusted-ca-file. A member's certificate must be valid for the
 // host of its peer URL. All members may share one certificate that lists all hosts.
 //
 // # Flags and exit status
@@ -31,6 +31,7 @@
 // Each flag can also be set by an environment variable (ETCD_NAME for --name) or in the YAML
 // file of --config-file. A flag overrides the variable, and the variable overrides the file.
 // Flags of other etcd versions that have no effect here are logged once and ignored.
+// docs/etcd-flags.md has each flag of etcd 3.7.
 //
 // The exit status is 0 after SIGTERM or SIGINT and after the member was removed from its
 // cluster, 2 for an invalid flag, and 1 for other errors. A leader transfers its leadership

@@ -17,7 +17,7 @@ import (
 
 // check validates the flags and returns the configuration that they describe.
 func (f *flags) check() (*server.Config, error) {
-	if err := f.applyDeprecated(); err != nil {
+	if err := cmp.Or(f.Refused.check(), f.applyDeprecated()); err != nil {
 		return nil, err
 	}
 	m, c, s, p := &f.Member, &f.Clustering, &f.Security, &f.Proxying
@@ -60,11 +60,13 @@ func (f *flags) check() (*server.Config, error) {
 		},
 		ClientTLS: server.TLS{
 			CertFile: s.CertFile, KeyFile: s.KeyFile, CAFile: s.TrustedCAFile, CRLFile: s.ClientCRLFile, Auto: s.AutoTLS,
-			ClientCertAuth: s.ClientCertAuth, AllowedNames: nonEmpty(s.ClientCertAllowedHostname),
+			ClientCertAuth: is(s.ClientCertAuth, true), AllowAnonymous: is(s.ClientCertAuth, false),
+			AllowedNames: splitNames(s.ClientCertAllowedCN, s.ClientCertAllowedHostname), ClientCertFile: s.ClientCertFile, ClientKeyFile: s.ClientKeyFile,
 		},
 		PeerTLS: server.TLS{
 			CertFile: s.PeerCertFile, KeyFile: s.PeerKeyFile, CAFile: s.PeerTrustedCAFile, CRLFile: s.PeerCRLFile, Auto: s.PeerAutoTLS,
-			ClientCertAuth: s.PeerClientCertAuth, AllowedNames: nonEmpty(s.PeerCertAllowedCN, s.PeerCertAllowedHostname),
+			ClientCertAuth: is(s.PeerClientCertAuth, true), AllowAnonymous: is(s.PeerClientCertAuth, false), AnyHost: s.PeerAnyHost || s.OldPeerAnyHost,
+			AllowedNames: splitNames(s.PeerCertAllowedCN, s.PeerCertAllowedHostname), ClientCertFile: s.PeerClientCertFile, ClientKeyFile: s.PeerClientKeyFile,
 		},
 		Discovery: server.Discovery{
 			URL: c.Discovery, HTTPProxy: c.DiscoveryProxy, ProxyIfFull: c.DiscoveryFallback == "proxy",
@@ -111,10 +113,10 @@ func (s *securityFlags) applyVersions(cfg *server.Config) error {
 func (f *flags) applyDeprecated() error {
 	old, s := &f.Deprecated, &f.Security
 	if old.CAFile != "" {
-		s.TrustedCAFile, s.ClientCertAuth = cmp.Or(s.TrustedCAFile, old.CAFile), true
+		s.TrustedCAFile, s.ClientCertAuth = cmp.Or(s.TrustedCAFile, old.CAFile), new(true)
 	}
 	if old.PeerCAFile != "" {
-		s.PeerTrustedCAFile, s.PeerClientCertAuth = cmp.Or(s.PeerTrustedCAFile, old.PeerCAFile), true
+		s.PeerTrustedCAFile, s.PeerClientCertAuth = cmp.Or(s.PeerTrustedCAFile, old.PeerCAFile), new(true)
 	}
 	if old.LogOutput != "" && f.Logging.LogOutputs == "default" {
 		f.Logging.LogOutputs = old.LogOutput
@@ -168,6 +170,18 @@ func milliseconds(n uint) time.Duration { return time.Duration(n) * time.Millise
 func splitList(s string) []string {
 	return nonEmpty(strings.Split(strings.ReplaceAll(s, " ", ""), ",")...)
 }
+
+// splitNames is like splitList, but keeps the spaces inside a name.
+func splitNames(lists ...string) []string {
+	names := strings.Split(strings.Join(lists, ","), ",")
+	for i := range names {
+		names[i] = strings.TrimSpace(names[i])
+	}
+	return nonEmpty(names...)
+}
+
+// is reports whether a flag is given, and has the value.
+func is(flag *bool, value bool) bool { return flag != nil && *flag == value }
 
 func nonEmpty(all ...string) []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })

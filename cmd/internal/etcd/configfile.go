@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -63,7 +64,7 @@ func (c *configFile) addSection(n *yaml.Node, prefix string, ignored *[]string) 
 	if n.Kind != yaml.MappingNode {
 		return c.errorAt(n, "is not a mapping of flags to values")
 	}
-	sections := map[string]string{"client-transport-security": "", "peer-transport-security": "peer-"}
+	sections := map[string]string{"client-transport-security": "", "peer-transport-security": "peer-", "discovery-config": "discovery-"}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, node := n.Content[i], n.Content[i+1]
 		if sectionPrefix, ok := sections[key.Value]; ok && prefix == "" {
@@ -75,8 +76,8 @@ func (c *configFile) addSection(n *yaml.Node, prefix string, ignored *[]string) 
 			continue
 		}
 		name := prefix + key.Value
-		if prefix == "peer-" && strings.HasPrefix(key.Value, "allowed-") {
-			name = "peer-cert-" + key.Value
+		if strings.HasPrefix(key.Value, "allowed-") {
+			name = cmp.Or(prefix, "client-") + "cert-" + key.Value
 		}
 		if is, _ := isIgnored(name); is {
 			*ignored = append(*ignored, c.path+": "+key.Value)

@@ -1,6 +1,8 @@
 package etcd
 
 import (
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,7 +13,8 @@ import (
 	"github.com/strakeproject/strake/kv/member"
 )
 
-// flags holds the supported command-line flags; isIgnored lists those without effect. Lists
+// flags holds the supported command-line flags; isIgnored lists those without effect, and
+// docs/etcd-flags.md has both. Lists
 // are comma-separated. Fields of type uint are durations in milliseconds.
 type flags struct {
 	Member     memberFlags     `embed:"" group:"member"`
@@ -22,6 +25,7 @@ type flags struct {
 	Logging    loggingFlags    `embed:"" group:"logging"`
 	Unsafe     unsafeFlags     `embed:"" group:"unsafe"`
 	Deprecated deprecatedFlags `embed:"" group:"deprecated"`
+	Refused    refusedFlags    `embed:""`
 
 	ConfigFile string `placeholder:"FILE" help:"YAML file that sets flags by name."`
 	Version    bool   `env:"-" help:"Print the version and exit."`
@@ -71,22 +75,55 @@ type securityFlags struct {
 	HostWhitelist             string `default:"*" placeholder:"HOSTS" help:"Allowed Host headers over http, or * for all. Prevents DNS rebinding."`
 	CertFile                  string `placeholder:"FILE" help:"Certificate for https client URLs; reloaded when it changes."`
 	KeyFile                   string `placeholder:"FILE" help:"Private key of --cert-file."`
-	ClientCertAuth            bool   `help:"Require client certificates. The common name is the default user."`
-	TrustedCAFile             string `placeholder:"FILE" name:"trusted-ca-file" help:"CA certificates for clients; default the system's."`
-	ClientCertAllowedHostname string `placeholder:"NAME" help:"Name that client certificates must have."`
+	ClientCertAuth            *bool  `help:"Make the common name of a certificate the default user. With false, require none."`
+	TrustedCAFile             string `placeholder:"FILE" name:"trusted-ca-file" help:"CA certificates for clients. Each client then needs a certificate."`
+	ClientCertAllowedHostname string `placeholder:"NAMES" help:"Names of which a client certificate must have one."`
+	ClientCertAllowedCN       string `name:"client-cert-allowed-cn" hidden:""` // etcd has it only in its file
+	ClientCertFile            string `placeholder:"FILE" help:"Certificate of a proxy as a client; default --cert-file."`
+	ClientKeyFile             string `placeholder:"FILE" help:"Private key of --client-cert-file."`
 	AutoTLS                   bool   `name:"auto-tls" help:"Use a self-signed certificate for https client URLs."`
 	CipherSuites              string `placeholder:"SUITES" help:"Cipher suites for TLS 1.2 clients; default Go's."`
 	TLSMinVersion             string `name:"tls-min-version" placeholder:"VERSION" help:"Lowest version for clients: TLS1.2, the default, or TLS1.3."`
 	TLSMaxVersion             string `name:"tls-max-version" placeholder:"VERSION" help:"Highest version for clients: TLS1.2, or TLS1.3, the default."`
 	PeerCertFile              string `placeholder:"FILE" help:"Certificate for https peer URLs, as server and as client."`
 	PeerKeyFile               string `placeholder:"FILE" help:"Private key of --peer-cert-file."`
-	PeerClientCertAuth        bool   `help:"Require peer certificates. Without it any host can act as a member."`
-	PeerTrustedCAFile         string `placeholder:"FILE" name:"peer-trusted-ca-file" help:"CA certificates for peers."`
-	PeerCertAllowedCN         string `placeholder:"NAME" name:"peer-cert-allowed-cn" help:"Name that peer certificates must have."`
-	PeerCertAllowedHostname   string `placeholder:"NAME" help:"Second name to accept in peer certificates."`
+	PeerClientCertFile        string `placeholder:"FILE" help:"Certificate for connections to peers; default --peer-cert-file."`
+	PeerClientKeyFile         string `placeholder:"FILE" help:"Private key of --peer-client-cert-file."`
+	PeerClientCertAuth        *bool  `help:"Require peer certificates. With false, any host can act as a member."`
+	PeerTrustedCAFile         string `placeholder:"FILE" name:"peer-trusted-ca-file" help:"CA certificates for peers. Each peer then needs a certificate."`
+	PeerCertAllowedCN         string `placeholder:"NAMES" name:"peer-cert-allowed-cn" help:"Names of which a peer certificate must have one."`
+	PeerCertAllowedHostname   string `placeholder:"NAMES" help:"Further names to accept in peer certificates."`
 	PeerAutoTLS               bool   `name:"peer-auto-tls" help:"Use self-signed peer certificates: encrypted, but not authenticated."`
 	ClientCRLFile             string `placeholder:"FILE" name:"client-crl-file" help:"Revoked client certificates (CRL); reloaded when it changes."`
 	PeerCRLFile               string `placeholder:"FILE" name:"peer-crl-file" help:"Revoked peer certificates (CRL); reloaded when it changes."`
+
+	PeerAnyHost    bool `name:"peer-skip-client-san-verification" env:"ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION" help:"Accept a peer whose certificate is for another host."`
+	OldPeerAnyHost bool `name:"experimental-peer-skip-client-san-verification" env:"ETCD_EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION" hidden:""`
+}
+
+// refusedFlags would make the server work in another way than the operator expects.
+type refusedFlags struct {
+	DiscoveryToken     string `hidden:""`
+	DiscoveryEndpoints string `hidden:""`
+	AuthToken          string `hidden:""`
+}
+
+func (f *refusedFlags) check() error {
+	switch {
+	case f.DiscoveryToken != "" || f.DiscoveryEndpoints != "":
+		return errors.New("--discovery-token and --discovery-endpoints: discovery by the v3 API is missing: use --initial-cluster, --discovery-srv or --discovery")
+	case strings.HasPrefix(f.AuthToken, "jwt") && !strings.Contains(f.AuthToken, "priv-key="):
+		return errors.New("--auth-token: tokens of another issuer do not work: remove the flag, and give the clients passwords or certificates")
+	}
+	return nil
+}
+
+// checkCommand explains the subcommands of etcd.
+func checkCommand(args []string) error {
+	if len(args) > 0 && (args[0] == "gateway" || args[0] == "grpc-proxy") {
+		return fmt.Errorf("the command %s is missing: give the clients all endpoints, or use a TCP proxy such as HAProxy, or this command of etcd", args[0])
+	}
+	return nil
 }
 
 type loggingFlags struct {
@@ -171,14 +208,15 @@ func unknownVariables(app *kong.Application, env map[string]string) []string {
 // value.
 func isIgnored(name string) (ignored, noValue bool) {
 	switch name {
-	case "experimental-watch-progress-notify-interval":
+	case "experimental-watch-progress-notify-interval", "experimental-peer-skip-client-san-verification":
 		return false, false
 	case
 		// etcd 0.4
 		"force", "f", "v", "vv", "vvv", "verbose", "very-verbose", "very-very-verbose", "snapshot", "strtrace",
 		// etcd 3.x: pre-votes are always enabled.
 		"pre-vote", "initial-election-tick-advance", "enable-log-rotation",
-		"socket-reuse-port", "socket-reuse-address", "unsafe-no-fsync", "memory-mlock":
+		"socket-reuse-port", "socket-reuse-address", "unsafe-no-fsync", "memory-mlock",
+		"enable-distributed-tracing", "discovery-insecure-transport", "discovery-insecure-skip-tls-verify":
 		return true, true
 	case
 		// etcd 0.4
@@ -188,10 +226,16 @@ func isIgnored(name string) (ignored, noValue bool) {
 		// etcd 2.x
 		"max-snapshots", "max-wals", "log-package-levels",
 		// etcd 3.x: settings of its database and its logs.
-		"backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type", "auth-token", "metrics",
+		"backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type", "metrics",
 		"log-format", "log-rotation-config-json", "self-signed-cert-validity", "snapshot-catchup-entries", "v2-deprecation",
 		"bootstrap-defrag-threshold-megabytes", "compaction-batch-limit", "compaction-sleep-interval", "downgrade-check-time",
-		"feature-gates", "max-learners", "warning-apply-duration", "warning-unary-request-duration":
+		"feature-gates", "max-learners", "warning-apply-duration", "warning-unary-request-duration",
+		"corrupt-check-time", "compact-hash-check-time", "raft-read-timeout", "raft-write-timeout",
+		"distributed-tracing-address", "distributed-tracing-service-name", "distributed-tracing-instance-id", "distributed-tracing-sampling-rate",
+		// etcd 3.x: settings for --discovery-token, and keys of its file.
+		"discovery-dial-timeout", "discovery-request-timeout", "discovery-keepalive-time", "discovery-keepalive-timeout",
+		"discovery-cert", "discovery-key", "discovery-cacert", "discovery-user", "discovery-password", "discovery-client",
+		"socket-options", "grpc-additional-server-options", "skip-client-san-verification":
 		return true, false
 	}
 	return strings.HasPrefix(name, "experimental-"), false

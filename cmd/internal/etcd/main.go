@@ -47,6 +47,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 		printVersion(stdout)
 		return 0
 	}
+	if err := checkCommand(args); err != nil {
+		return fail(1, err)
+	}
 	var f flags
 	var file configFile
 	parser := newParser(&f, &file, kong.Writers(stdout, stderr))
@@ -76,6 +79,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 	}
 	if f.Deprecated.LogOutput != "" {
 		log.Warn("--log-output is deprecated, use --log-outputs")
+	}
+	if f.Refused.AuthToken != "" {
+		ignored = append(ignored, "--auth-token")
 	}
 	for _, name := range append(ignored, ignoredKeys...) {
 		log.Warn("ignored a flag that has no effect", "flag", name)

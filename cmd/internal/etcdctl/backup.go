@@ -77,7 +77,7 @@ func (c *restoreCmd) Run(a *app) error {
 		return plainFailure(err.Error())
 	}
 	if c.BackupDir != "" {
-		return a.onFiles(member.CopyDir(ctx, c.BackupDir, to), c.BackupDir+" is restored to "+c.DataDir)
+		return a.onFiles(member.RestoreDir(ctx, c.BackupDir, to), c.BackupDir+" is restored to "+c.DataDir)
 	}
 	return a.onFiles(a.restoreFile(ctx, c.BackupFile, to), c.BackupFile+" is restored to "+c.DataDir)
 }

@@ -69,12 +69,17 @@ func runV3(a *app, args []string) int {
 	if completion.Print(a.stdout, parser.Model, os.Getenv) {
 		return exitOK
 	}
+	hasCommand := false // a "--" before the key only ends the flags
+	if i := slices.Index(args, "--"); i >= 0 {
+		_, lacksKey := parser.Parse(args[:i])
+		hasCommand = lacksKey == nil || slices.Contains(args[i+1:], "--")
+	}
 	parsed, err := parser.Parse(args)
 	if failed, ok := errors.AsType[*kong.ParseError](err); ok {
 		parsed = failed.Context
 	}
 	switch {
-	case parsed != nil && strings.HasPrefix(parsed.Command(), "watch") && slices.Contains(args, "--"):
+	case parsed != nil && strings.HasPrefix(parsed.Command(), "watch") && hasCommand:
 		err = errors.New("this watch cannot run a command after --: use the etcdctl of etcd, which works with Strake")
 	case err != nil:
 		err = explainUsage(err)

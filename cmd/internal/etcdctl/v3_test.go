@@ -66,7 +66,7 @@ func newWatchRig(t *testing.T) *watchRig {
 	t.Cleanup(cancel)
 	r.serve(0)
 	r.put(0, "a", "1")
-	r.watch = r.etcdctl(r.urls[0]+","+r.urls[1], "watch", "--rev=1", "a")
+	r.watch = r.etcdctl(r.urls[0]+","+r.urls[1], "watch", "--rev=1", "--", "-a", "b") // the range has only the key a
 	var errOut, errErr error
 	r.out, errOut = r.watch.StdoutPipe()
 	r.err, errErr = r.watch.StderrPipe()
@@ -122,7 +122,7 @@ func TestAWatchOfV3EndsAtAnotherCluster(t *testing.T) {
 	r := newWatchRig(t)
 	file := filepath.Join(t.TempDir(), "snapshot")
 	r.dir = t.TempDir()
-	for _, args := range [][]string{{"snapshot", "save", file}, {"snapshot", "restore", file, "--data-dir", r.dir}} {
+	for _, args := range [][]string{{"snapshot", "save", file}, {"snapshot", "restore", file, "--data-dir", r.dir, "--bump-revision=1000", "--mark-compacted"}} {
 		if out, err := r.etcdctl(r.urls[0], args...).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}

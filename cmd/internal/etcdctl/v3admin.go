@@ -204,6 +204,8 @@ type snapshotRestoreCmd struct {
 	InitialCluster           string `help:"must name only this member; add the others later"`
 	InitialClusterToken      string `hidden:""`
 	SkipHashCheck            bool   `help:"accept a file that was copied from a data directory of etcd"`
+	BumpRevision             int64  `placeholder:"N" help:"skip N more revisions; each restore skips at least a billion"`
+	MarkCompacted            bool   `help:"no effect: each restore compacts the history"`
 }
 
 func (c *snapshotRestoreCmd) Run(a *appV3) error {
@@ -212,9 +214,15 @@ func (c *snapshotRestoreCmd) Run(a *appV3) error {
 			return errors.Join(err, errors.New(`--initial-cluster: restore one member, start it, and add the others with "member add"`))
 		}
 	}
+	if c.BumpRevision < 0 || c.BumpRevision > 1<<60 {
+		return fmt.Errorf("--bump-revision: %d is out of range", c.BumpRevision)
+	}
 	to, err := newMember(c.DataDir, c.Name, c.InitialAdvertisePeerURLs)
 	if err == nil {
-		err = snapfile.Read(c.File, snapfile.Options{SkipChecksum: c.SkipHashCheck}, func(d mvcc.Dump) error { return member.RestoreV3(a.ctx, d, to) })
+		err = snapfile.Read(c.File, snapfile.Options{SkipChecksum: c.SkipHashCheck}, func(d mvcc.Dump) error {
+			d.Revision += c.BumpRevision
+			return member.RestoreV3(a.ctx, d, to)
+		})
 	}
 	if errors.Is(err, snapfile.ErrNoChecksum) {
 		err = fmt.Errorf(`%w. A copy of etcd's file db needs --skip-hash-check; a backup of Strake needs "restore" without ETCDCTL_API=3`, err)
