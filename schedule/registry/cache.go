@@ -373,7 +373,9 @@ var (
 // follow watches a directory until ctx ends. If events were missed, it reads the directory
 // again.
 func (c *Cache) follow(ctx context.Context, d *directory) {
+	c.mu.Lock() // another reader may be loading the directory
 	reload := d.unwatched
+	c.mu.Unlock()
 	for ctx.Err() == nil {
 		var err error
 		if reload {

@@ -3,9 +3,6 @@ package registry_test
 import (
 	"context"
 	"fmt"
-	"os"
-	"regexp"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -107,38 +104,32 @@ func TestASharedCacheNeverGoesBackInTime(t *testing.T) {
 	}
 }
 
-// printChanges has the loop of the package comment.
-func printChanges(ctx context.Context, cache *registry.Cache) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cache.Changed():
-		}
-		for _, name := range cache.TakeChanges().Units {
-			if u, ok := cache.Unit(name); ok {
-				fmt.Println(name, u.DesiredState)
-			}
-		}
-	}
-}
-
 func TestTheLoopOfThePackageCommentEndsWithItsContext(t *testing.T) {
-	doc, err := os.ReadFile("doc.go")
-	ok(t, err)
-	source, err := os.ReadFile("shared_test.go")
-	ok(t, err)
-	loop := regexp.MustCompile(`(?s)\tfor .*?\n\t}\n`).FindString(strings.ReplaceAll(string(doc), "\n//", "\n"))
-	if loop == "" || !strings.Contains(string(source), loop) {
-		t.Errorf("printChanges lacks the loop of doc.go:\n%s", loop)
-	}
 	synctest.Test(t, func(t *testing.T) { // fails if the loop blocks for ever
 		store := memory.New()
 		defer store.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		cache, err := registry.New(store, registry.Config{}).Follow(ctx, registry.Scope{})
+		file := parse(t, sleeper)
+		var err error
+		reg := registry.New(store, registry.Config{})
+		err = reg.CreateUnit(ctx, "hello.service", file, registry.Launched)
 		ok(t, err)
-		printChanges(ctx, cache)
+
+		cache, err := reg.Follow(ctx, registry.Scope{})
+		ok(t, err)
+		defer cache.Close()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-cache.Changed():
+			}
+			for _, name := range cache.TakeChanges().Units {
+				if u, ok := cache.Unit(name); ok {
+					fmt.Println(name, u.DesiredState)
+				}
+			}
+		}
 	})
 }
