@@ -95,7 +95,13 @@ func (c *cluster) add(via int) int {
 func (c *cluster) remove(via, i int) {
 	c.t.Helper()
 	id := c.id(i)
-	if err := c.members[via].RemoveMember(c.t.Context(), id); err != nil {
+	var err error
+	deadline := time.Now().Add(10 * time.Second)
+	waitFor(c.t, func() bool { // a new leader refuses until it has heard from the others
+		err = c.members[via].RemoveMember(c.t.Context(), id)
+		return !errors.Is(err, raftstore.ErrWouldLoseQuorum) || time.Now().After(deadline)
+	})
+	if err != nil {
 		c.t.Fatalf("remove member %x: %v", id, err)
 	}
 	c.gone[i] = true

@@ -56,11 +56,8 @@ func TestARemovedMemberIsTold(t *testing.T) {
 	c := newCluster(t, 3)
 	leader, other := c.leader()
 	// Remove a member while it is stopped. It gets the error when it starts again.
-	id := c.members[other].ID()
 	c.halt(other)
-	if err := c.members[leader].RemoveMember(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	c.remove(leader, other)
 	m, err := member.Open(t.Context(), c.config(other, listen(t, c.addrs[other])))
 	if err == nil {
 		<-m.Done()
@@ -88,9 +85,7 @@ func TestWhatARemovedMemberPublishedIsForgotten(t *testing.T) {
 	id := c.members[other].ID()
 	waitFor(t, func() bool { return c.members[leader].Published(id) })
 	c.halt(other)
-	if err := c.members[leader].RemoveMember(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	c.remove(leader, other)
 	waitFor(t, func() bool { return !c.members[leader].Published(id) })
 }
 
