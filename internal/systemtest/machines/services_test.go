@@ -86,6 +86,8 @@ func plannedWork(t *testing.T, instances int) {
 
 	holder := r.holder()
 	run(t, m, fmt.Sprint("fleetctl drain m", holder+1, " || test ", instances, " = 3")) // a third instance has no room
+	// A drain waits for the units, not for the address.
+	r.holder(holder)
 	if r.holder() == holder {
 		t.Errorf("m%d keeps the address after its drain", holder+1)
 	}
