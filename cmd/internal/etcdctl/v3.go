@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -157,6 +159,13 @@ func (a *appV3) connected(endpoints []string, do func(context.Context, *grpc.Cli
 
 func (a *appV3) dial(endpoint string) (*grpc.ClientConn, error) {
 	f, transport := a.flags, insecure.NewCredentials()
+	var options []grpc.DialOption
+	if scheme, socket, _ := strings.Cut(endpoint, "://"); scheme == "unix" || scheme == "unixs" {
+		endpoint = strings.Replace(scheme, "unix", "http", 1) + "://" + filepath.Base(socket)
+		options = append(options, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", socket)
+		}))
+	}
 	address, plain := strings.CutPrefix(endpoint, "http://")
 	address, secure := strings.CutPrefix(address, "https://")
 	address, _, _ = strings.Cut(address, "/")
@@ -167,9 +176,9 @@ func (a *appV3) dial(endpoint string) (*grpc.ClientConn, error) {
 		}
 		transport = credentials.NewTLS(settings)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(transport),
+	conn, err := grpc.NewClient("passthrough:///"+address, append(options, grpc.WithTransportCredentials(transport),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: f.CommandTimeout}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<31-1)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<31-1)))...)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -36,17 +37,26 @@ func serveV3(t *testing.T, dir, listen string) (url string, stop func(), err err
 }
 
 // TestScriptsOfV3 runs each script in testdata/v3 with ETCDCTL_API=3. The command "serve DIR" starts a member
-// and makes it the default endpoint.
+// and makes it the default endpoint. "serve-unix DIR" does so on a socket.
 func TestScriptsOfV3(t *testing.T) {
 	t.Parallel()
-	serve := func(ts *testscript.TestScript, _ bool, args []string) {
-		url, stop, err := serveV3(t, ts.MkAbs(args[0]), "http://127.0.0.1:0")
+	serveAt := func(ts *testscript.TestScript, dir, listen string) {
+		url, stop, err := serveV3(t, ts.MkAbs(dir), listen)
 		ts.Defer(stop)
 		ts.Check(err)
 		ts.Setenv("ETCDCTL_API", "3")
 		ts.Setenv("ETCDCTL_ENDPOINTS", url)
 	}
-	testscript.Run(t, testscript.Params{Dir: "testdata/v3", Cmds: map[string]func(*testscript.TestScript, bool, []string){"serve": serve}})
+	testscript.Run(t, testscript.Params{Dir: "testdata/v3", Cmds: map[string]func(*testscript.TestScript, bool, []string){
+		"serve": func(ts *testscript.TestScript, _ bool, args []string) { serveAt(ts, args[0], "http://127.0.0.1:0") },
+		"serve-unix": func(ts *testscript.TestScript, _ bool, args []string) {
+			dir, err := os.MkdirTemp("/tmp", "etcd") // the path of a socket must be short
+			ts.Check(err)
+			ts.Defer(func() { _ = os.RemoveAll(dir) })
+			serveAt(ts, args[0], "unix://"+dir+"/s")
+			ts.Setenv("ETCDCTL_ENDPOINTS", "unix://"+dir+"/s")
+		},
+	}})
 }
 
 // watchRig has a watch of the key "a" at the first two of three URLs, and at most one member at a time.
