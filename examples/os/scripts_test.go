@@ -72,7 +72,7 @@ func TestPromoteSignsOnlyTheBytesThatWereBuilt(t *testing.T) {
 	}
 }
 
-// The versions must stay equal to those that earlier builds have published, and rise with the time.
+// A time must give the version that earlier builds gave it, and a later time a higher version.
 func TestTheDefaultVersionIsValidAtAnyTime(t *testing.T) {
 	if exec.Command("bash", "-c", "type getopt && date -d '2026-01-01 UTC'").Run() != nil {
 		t.Skip("needs bash, getopt and GNU date")

@@ -38,7 +38,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The tests mostly wait for timeouts, so many run at once. The command line overrides this.
+	// The tests mostly wait for timeouts, so run many in parallel. The flag -parallel overrides the number.
 	must(0, flag.Set("test.parallel", "12"))
 	m.Run()
 }

@@ -188,8 +188,8 @@ func BackupFile(ctx context.Context, from, file string) error {
 }
 
 // Restore creates a member in to.DataDir from a backup. As with CopyDir, it is the only member
-// of a new cluster and gets the Name and AdvertisePeerURLs of `to`. Its v3 key space has no history, and a
-// revision far beyond that of the old cluster. If Restore fails, it removes the new member.
+// of a new cluster and gets the Name and AdvertisePeerURLs of `to`. Its v3 key space has no history, and its
+// revision skips at least a billion. If Restore fails, it removes the new member.
 func Restore(ctx context.Context, r io.Reader, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err

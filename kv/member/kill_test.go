@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
-	// The tests mostly wait for elections and TTLs, so many run at once. The command line overrides this.
+	// The tests mostly wait for elections and TTLs, so run many in parallel. The flag -parallel overrides the number.
 	if err := flag.Set("test.parallel", "10"); err != nil {
 		panic(err)
 	}

@@ -14,8 +14,8 @@ import (
 )
 
 // flags holds the supported command-line flags; isIgnored lists those without effect, and
-// docs/etcd-flags.md has both. Lists
-// are comma-separated. Fields of type uint are durations in milliseconds.
+// docs/etcd-flags.md has both. Lists are comma-separated. Fields of type uint are durations
+// in milliseconds.
 type flags struct {
 	Member     memberFlags     `embed:"" group:"member"`
 	Clustering clusteringFlags `embed:"" group:"clustering"`
