@@ -91,7 +91,8 @@ func TestWhatARemovedMemberPublishedIsForgotten(t *testing.T) {
 
 func TestChangesOfMembersThatAreRefusedSayWhy(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
+	// The leader must stay: a new one refuses each removal until it has heard from the others.
+	c := newTunedCluster(t, 3, func(cfg *member.Config) { cfg.ElectionTimeout = 10 * election })
 	leader, other := c.leader()
 	m := c.members[leader]
 	ghost, err := m.AddMember(t.Context(), []string{"http://127.0.0.1:1"})

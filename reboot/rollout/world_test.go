@@ -283,6 +283,7 @@ func (w *world) publish(version string, f flaw) {
 
 // summary has the phase, what each machine runs and does, the halt, and the tries.
 func (w *world) summary() string {
+	synctest.Wait() // an agent writes to the store first, and shows its status afterwards
 	c := must(rollout.Read(w.Context(), w.store, nil))
 	all := []string{string(c.Phase("stable"))}
 	for _, m := range c.Machines {

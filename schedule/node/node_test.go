@@ -152,6 +152,12 @@ func TestARestartNeedsNoQuorumAndABackupRestoresAll(t *testing.T) {
 	b := start(t, second, a)
 	deployWeb(t, a, "")
 	must(a.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
+	check(wait.Until(ctx, func() error { // until then, a is a quorum by itself
+		if role := must(a.Status(ctx)).Machines[1].Role; role != "member" {
+			return errors.New("b is a " + role)
+		}
+		return nil
+	}))
 	check(errors.Join(a.Close(ctx), b.Close(ctx)))
 	a = open(t, first)
 	awaitStatus(t, a, "a up; b unreachable; this machine reaches no quorum.*")

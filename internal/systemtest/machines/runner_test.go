@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/systemd"
 )
@@ -159,9 +160,14 @@ func TestTheSystemdRunner(t *testing.T) {
 		// once.service is inactive before it runs as well.
 		finished := "until [ -e /run/once ] && [ $(systemctl is-active once.service) = inactive ]; do sleep 0.01; done"
 		ok(t, exec.CommandContext(ctx, "sh", "-c", finished).Run())
-		awaitUnit(ctx, t, r, "once.service", "inactive/dead")
-		before, err := r.States(ctx)
-		ok(t, err)
+		var before []unit.State
+		ok(t, wait.Until(ctx, func() (err error) { // the Runner learns of the run later than systemctl
+			before, err = r.States(ctx)
+			if slices.ContainsFunc(before, func(s unit.State) bool { return s.Name == "once.service" && (!s.IsDown() || s.MainPID != 0) }) {
+				return fmt.Errorf("once.service still runs: %+v", before)
+			}
+			return err
+		}))
 		ok(t, r.Close())
 		r = openRunner(ctx, t)
 		after, err := r.States(ctx)
