@@ -38,6 +38,7 @@ func CopyDir(ctx context.Context, from string, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err
 	}
+	defer undoMkdir(to.DataDir)()
 	src := Config{DataDir: from}
 	for attempt := 1; ; attempt++ {
 		retry, err := to.copyOnce(ctx, src.memberDir())
@@ -70,6 +71,7 @@ func SkipIndexes(ctx context.Context, copied Config, n uint64) error {
 
 // RestoreDir is like Restore, for a backup by CopyDir.
 func RestoreDir(ctx context.Context, from string, to Config) error {
+	defer undoMkdir(to.DataDir)()
 	if err := CopyDir(ctx, from, to); err != nil {
 		return err
 	}
@@ -194,6 +196,7 @@ func Restore(ctx context.Context, r io.Reader, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err
 	}
+	defer undoMkdir(to.DataDir)()
 	return to.completeRestore(ctx, to.restore(ctx, r))
 }
 
@@ -218,6 +221,21 @@ func (c *Config) fillNew() error {
 		return err
 	}
 	return nil
+}
+
+// undoMkdir returns a function that removes dir and its parents, if they are missing now and empty then.
+func undoMkdir(dir string) (undo func()) {
+	var missing []string
+	for dir = filepath.Clean(dir); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
+			missing = append(missing, dir)
+		}
+	}
+	return func() {
+		for _, dir := range missing {
+			_ = os.Remove(dir) // it fails for a directory with a member
+		}
+	}
 }
 
 // offlineConfig opens the log of a member that is not running. It returns the

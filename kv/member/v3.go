@@ -105,6 +105,7 @@ func RestoreV3(ctx context.Context, d mvcc.Dump, to Config) error {
 	if err := to.fillNew(); err != nil {
 		return err
 	}
+	defer undoMkdir(to.DataDir)()
 	if err := os.MkdirAll(to.DataDir, 0o700); err != nil {
 		return err
 	}

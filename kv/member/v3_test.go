@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"strings"
 	"sync/atomic"
@@ -100,6 +101,22 @@ func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
 		t.Errorf("the renewal returns %v, %v, want %v", renewed, err, lease)
 	}
 	waitFor(t, func() bool { return follower.Snapshots() > 0 })
+}
+
+func TestARefusedRestoreLeavesNoDirectory(t *testing.T) {
+	t.Parallel()
+	ctx, parent := t.Context(), t.TempDir()
+	to := member.Config{DataDir: parent + "/new/data"}
+	damaged := mvcc.Dump{Revision: 1, Keys: func(yield func(*mvcc.KeyValue, error) bool) { yield(nil, errors.New("damaged")) }}
+	for name, restore := range map[string]func() error{
+		"Restore":   func() error { return member.Restore(ctx, strings.NewReader("no backup"), to) },
+		"RestoreV3": func() error { return member.RestoreV3(ctx, damaged, to) },
+	} {
+		refusal := restore()
+		if left, err := os.ReadDir(parent); refusal == nil || err != nil || len(left) > 0 {
+			t.Errorf("%s returns %v and leaves %v, %v; want an error and an empty parent", name, refusal, left, err)
+		}
+	}
 }
 
 func TestABackupHasBothKeySpaces(t *testing.T) {
