@@ -12,6 +12,17 @@ import (
 	"syscall"
 )
 
+// Is reports whether a scheme is unix or unixs.
+func Is(scheme string) bool { return scheme == "unix" || scheme == "unixs" }
+
+// HTTPScheme returns http for unix, https for unixs, and any other scheme unchanged.
+func HTTPScheme(scheme string) string {
+	if Is(scheme) {
+		return strings.Replace(scheme, "unix", "http", 1)
+	}
+	return scheme
+}
+
 // Listen listens on a socket. It replaces the socket of a process that has ended, and no other file.
 func Listen(ctx context.Context, path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == fs.ModeSocket {
@@ -47,6 +58,6 @@ type overSocket struct{ *http.Transport }
 
 func (t overSocket) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
-	r.URL.Scheme = strings.Replace(r.URL.Scheme, "unix", "http", 1)
+	r.URL.Scheme = HTTPScheme(r.URL.Scheme)
 	return t.Transport.RoundTrip(r)
 }

@@ -113,7 +113,7 @@ func resolveAll(ctx context.Context, urls []string) ([]string, error) {
 			return nil, err
 		}
 		out[i] = s
-		if strings.HasPrefix(u.Scheme, "unix") {
+		if unixurl.Is(u.Scheme) {
 			continue
 		}
 		if ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", u.Hostname()); err == nil && len(ips) > 0 {

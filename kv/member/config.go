@@ -203,13 +203,13 @@ func listen(ctx context.Context, s string, settings *tls.Config) (net.Listener, 
 	if err != nil {
 		return nil, err
 	}
-	isSecure := strings.HasSuffix(u.Scheme, "s")
+	isSecure := unixurl.HTTPScheme(u.Scheme) == "https"
 	if isSecure && settings == nil {
 		return nil, fmt.Errorf("cannot listen on %s: %s needs a certificate and a key", s, u.Scheme)
 	}
 	var l net.Listener
 	switch _, notIP := netip.ParseAddr(u.Hostname()); {
-	case strings.HasPrefix(u.Scheme, "unix"):
+	case unixurl.Is(u.Scheme):
 		l, err = unixurl.Listen(ctx, u.Host+u.Path)
 	case notIP != nil && u.Hostname() != "localhost" && u.Hostname() != "":
 		return nil, fmt.Errorf("expected IP in URL for binding (%s)", s)

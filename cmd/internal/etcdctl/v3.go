@@ -26,6 +26,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/build"
 	"github.com/strakeproject/strake/cmd/internal/completion"
+	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/rpc"
 )
@@ -160,8 +161,8 @@ func (a *appV3) connected(endpoints []string, do func(context.Context, *grpc.Cli
 func (a *appV3) dial(endpoint string) (*grpc.ClientConn, error) {
 	f, transport := a.flags, insecure.NewCredentials()
 	var options []grpc.DialOption
-	if scheme, socket, _ := strings.Cut(endpoint, "://"); scheme == "unix" || scheme == "unixs" {
-		endpoint = strings.Replace(scheme, "unix", "http", 1) + "://" + filepath.Base(socket)
+	if scheme, socket, _ := strings.Cut(endpoint, "://"); unixurl.Is(scheme) {
+		endpoint = unixurl.HTTPScheme(scheme) + "://" + filepath.Base(socket)
 		options = append(options, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		}))

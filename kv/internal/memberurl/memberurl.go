@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+
+	"github.com/strakeproject/strake/internal/unixurl"
 )
 
 // Parse parses a URL that has a scheme, a host and a port, and no path. With the schemes unix and unixs, host
@@ -14,13 +16,10 @@ func Parse(s string) (*url.URL, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch u.Scheme {
-	case "http", "https":
-	case "unix", "unixs":
-		if u.Host+u.Path != "" {
-			return u, nil
-		}
-	default:
+	if unixurl.Is(u.Scheme) && u.Host+u.Path != "" {
+		return u, nil
+	}
+	if scheme := unixurl.HTTPScheme(u.Scheme); scheme != "http" && scheme != "https" {
 		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %s", s)
 	}
 	if _, _, err := net.SplitHostPort(u.Host); err != nil {
