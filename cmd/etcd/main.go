@@ -30,6 +30,7 @@
 //
 // Each flag can also be set by an environment variable (ETCD_NAME for --name) or in the YAML
 // file of --config-file. A flag overrides the variable, and the variable overrides the file.
+// Beside a file, each flag and variable gives a warning, because etcd ignores them.
 // Flags of other etcd versions that have no effect here are logged once and ignored.
 // docs/etcd-flags.md has each flag of etcd 3.7.
 //

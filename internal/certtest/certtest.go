@@ -48,14 +48,18 @@ func New(t *testing.T) *Authority {
 // File returns the path of the authority's certificate.
 func (a *Authority) File() string { return filepath.Join(a.dir, "ca.crt") }
 
-// Issue writes a certificate for an IP address and its private key. It returns the paths of both
-// files.
+// Issue writes a certificate for an IP address or a DNS name, and its private key. It returns the paths
+// of both files.
 func (a *Authority) Issue(t *testing.T, name, host string) (cert, key string) {
 	t.Helper()
-	k, der := sign(t, a, &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, IPAddresses: []net.IP{net.ParseIP(host)},
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, DNSNames: []string{host},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	})
+	}
+	if ip := net.ParseIP(host); ip != nil {
+		template.DNSNames, template.IPAddresses = nil, []net.IP{ip}
+	}
+	k, der := sign(t, a, template)
 	keyDER, err := x509.MarshalPKCS8PrivateKey(k)
 	if err != nil {
 		t.Fatal(err)

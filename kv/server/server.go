@@ -98,8 +98,11 @@ type TLS struct {
 	ClientCertAuth bool
 	// AllowAnonymous lets any host connect although CAFile is set. The server logs a warning. Default: off.
 	AllowAnonymous bool
-	// AllowedNames are the accepted names in the required certificates. Default: all.
+	// AllowedNames are the accepted names in the required certificates, in any field. Default: all.
 	AllowedNames []string
+	// AllowedCNs and AllowedHostnames replace AllowedNames with the rules of etcd. A certificate must have
+	// one of these common names, or be valid for one of these hosts. Default: none.
+	AllowedCNs, AllowedHostnames []string
 	// ClientCertFile and ClientKeyFile are for outgoing connections. Default: CertFile and KeyFile.
 	ClientCertFile, ClientKeyFile string
 	// AnyHost accepts a peer whose certificate is not for the host of its URL. Default: off.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/unixurl"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore/httppeer"
@@ -39,12 +40,15 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 		}
 	}
 	isOpen := f.isOpen("", log)
-	if len(f.AllowedNames) > 0 && isOpen {
+	if !isOpen && f.CAFile == "" {
+		return nil, errors.New("--client-cert-auth needs --trusted-ca-file")
+	}
+	if len(f.names()) > 0 && isOpen {
 		return nil, errors.New("--client-cert-allowed-hostname needs --client-cert-auth")
 	}
 	loaded, err := httppeer.LoadTLS(httppeer.TLSConfig{
 		CertFile: cert, KeyFile: key, CAFile: f.CAFile, AllowAnonymous: isOpen,
-		Revoked: revoked, AllowedNames: f.AllowedNames, ForClients: true, Logger: log,
+		Revoked: revoked, AllowedNames: f.names(), Verify: f.checkName(log), ForClients: true, Logger: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("TLS for clients: %w", err)
@@ -73,6 +77,27 @@ func (f *TLS) isOpen(prefix string, log *slog.Logger) bool {
 		log.Warn("--" + prefix + "client-cert-auth=false lets hosts without a certificate connect: etcd would refuse them, because --" + prefix + "trusted-ca-file is set")
 	}
 	return !f.ClientCertAuth && (f.CAFile == "" || f.AllowAnonymous)
+}
+
+// names returns all allowed names. httppeer demands a certificate with one of them in any field.
+func (f *TLS) names() []string {
+	return slices.Concat(f.AllowedNames, f.AllowedCNs, f.AllowedHostnames)
+}
+
+// checkName returns the check that follows: the name must be in the right field.
+func (f *TLS) checkName(log *slog.Logger) func(tls.ConnectionState) error {
+	if len(f.AllowedCNs)+len(f.AllowedHostnames) == 0 {
+		return nil
+	}
+	return func(c tls.ConnectionState) error {
+		leaf := c.PeerCertificates[0]
+		isValidFor := func(host string) bool { return leaf.VerifyHostname(host) == nil }
+		if slices.Contains(f.AllowedCNs, leaf.Subject.CommonName) || slices.ContainsFunc(f.AllowedHostnames, isValidFor) {
+			return nil
+		}
+		log.Warn("certificate has an allowed name only in the wrong field", "cn", leaf.Subject.CommonName, "dns", leaf.DNSNames, "ip", leaf.IPAddresses)
+		return fmt.Errorf("certificate of %q has no allowed name", leaf.Subject.CommonName)
+	}
 }
 
 // cipherSuites returns the ids of a list of cipher suites, or nil for an empty list.
@@ -110,7 +135,7 @@ func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 	}
 	cfg := httppeer.TLSConfig{
 		CertFile: f.CertFile, KeyFile: f.KeyFile, CAFile: f.CAFile, Revoked: revoked,
-		AllowAnonymous: f.isOpen("peer-", log), AllowedNames: f.AllowedNames, Logger: log,
+		AllowAnonymous: f.isOpen("peer-", log), AllowedNames: f.names(), Verify: f.checkName(log), Logger: log,
 		ClientCertFile: f.ClientCertFile, ClientKeyFile: f.ClientKeyFile, AnyHost: f.AnyHost,
 	}
 	if len(cfg.AllowedNames) > 0 && cfg.AllowAnonymous {
@@ -125,6 +150,9 @@ func (c *Config) peerTLS(log *slog.Logger) (*httppeer.TLS, error) {
 			return nil, fmt.Errorf("--peer-auto-tls: %w", err)
 		}
 		cfg.CAFile, cfg.AllowAnonymous, cfg.Unverified = "", true, true
+	}
+	if !cfg.AllowAnonymous && cfg.CAFile == "" {
+		return nil, errors.New("--peer-client-cert-auth needs --peer-trusted-ca-file")
 	}
 	loaded, err := httppeer.LoadTLS(cfg)
 	if err != nil {
@@ -161,7 +189,8 @@ func loadRevocations(flag, path string) (*httppeer.Revocations, error) {
 }
 
 func isHTTPS(url string) bool {
-	return strings.HasPrefix(url, "https://") || strings.HasPrefix(url, "unixs://")
+	scheme, _, _ := strings.Cut(url, "://")
+	return unixurl.HTTPScheme(scheme) == "https"
 }
 
 // hosts returns the host names and addresses in the URLs, each one once. It skips invalid URLs.

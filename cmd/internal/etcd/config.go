@@ -61,12 +61,14 @@ func (f *flags) check() (*server.Config, error) {
 		ClientTLS: server.TLS{
 			CertFile: s.CertFile, KeyFile: s.KeyFile, CAFile: s.TrustedCAFile, CRLFile: s.ClientCRLFile, Auto: s.AutoTLS,
 			ClientCertAuth: is(s.ClientCertAuth, true), AllowAnonymous: is(s.ClientCertAuth, false),
-			AllowedNames: splitNames(s.ClientCertAllowedCN, s.ClientCertAllowedHostname), ClientCertFile: s.ClientCertFile, ClientKeyFile: s.ClientKeyFile,
+			AllowedCNs: splitList(s.ClientCertAllowedCN), AllowedHostnames: splitList(s.ClientCertAllowedHostname),
+			ClientCertFile: s.ClientCertFile, ClientKeyFile: s.ClientKeyFile,
 		},
 		PeerTLS: server.TLS{
 			CertFile: s.PeerCertFile, KeyFile: s.PeerKeyFile, CAFile: s.PeerTrustedCAFile, CRLFile: s.PeerCRLFile, Auto: s.PeerAutoTLS,
 			ClientCertAuth: is(s.PeerClientCertAuth, true), AllowAnonymous: is(s.PeerClientCertAuth, false), AnyHost: s.PeerAnyHost || s.OldPeerAnyHost,
-			AllowedNames: splitNames(s.PeerCertAllowedCN, s.PeerCertAllowedHostname), ClientCertFile: s.PeerClientCertFile, ClientKeyFile: s.PeerClientKeyFile,
+			AllowedCNs: splitList(s.PeerCertAllowedCN), AllowedHostnames: splitList(s.PeerCertAllowedHostname),
+			ClientCertFile: s.PeerClientCertFile, ClientKeyFile: s.PeerClientKeyFile,
 		},
 		Discovery: server.Discovery{
 			URL: c.Discovery, HTTPProxy: c.DiscoveryProxy, ProxyIfFull: c.DiscoveryFallback == "proxy",
@@ -166,18 +168,13 @@ func (f *flags) applyDeprecated() error {
 
 func milliseconds(n uint) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// splitList splits a list at its commas and drops spaces and empty items.
+// splitList splits a list at its commas and drops empty items and the spaces around items.
 func splitList(s string) []string {
-	return nonEmpty(strings.Split(strings.ReplaceAll(s, " ", ""), ",")...)
-}
-
-// splitNames is like splitList, but keeps the spaces inside a name.
-func splitNames(lists ...string) []string {
-	names := strings.Split(strings.Join(lists, ","), ",")
-	for i := range names {
-		names[i] = strings.TrimSpace(names[i])
+	items := strings.Split(s, ",")
+	for i := range items {
+		items[i] = strings.TrimSpace(items[i])
 	}
-	return nonEmpty(names...)
+	return nonEmpty(items...)
 }
 
 // is reports whether a flag is given, and has the value.

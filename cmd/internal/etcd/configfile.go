@@ -150,6 +150,20 @@ func (c *configFile) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (an
 	return nil, nil
 }
 
+// overrides returns the flags and variables that take effect beside the file, if there is one.
+func (c *configFile) overrides(parsed *kong.Context) (names []string) {
+	for _, flag := range parsed.Flags() {
+		switch {
+		case c.path == "" || flag.Name == "config-file":
+		case slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag == flag && !p.Resolved }):
+			names = append(names, "--"+flag.Name)
+		default:
+			names = append(names, slices.DeleteFunc(slices.Clone(flag.Envs), func(v string) bool { return c.env[v] == "" })...)
+		}
+	}
+	return names
+}
+
 // locate adds the file and the line to a parser error about a value in the file. It returns false
 // for other errors.
 func (c *configFile) locate(err error) (located error, ok bool) {

@@ -111,7 +111,7 @@ func TestListsOfNamesAndSeparateClientCertificatesWork(t *testing.T) {
 	dialCert, dialKey := ca.Issue(t, "a dialer", "192.0.2.1")
 	clientCert, clientKey := ca.Issue(t, "clients", "127.0.0.1")
 	peers := secureURLs(proctest.FreeURLs(t, 2))
-	servers := startAll(t, 2, ca.Client(t, "b"), func(i int) []string {
+	servers := startAll(t, 2, clientWith(t, ca, "user", "b"), func(i int) []string {
 		return slices.Concat(anyPort("https"), quick(), []string{
 			"--name", name(i), "--data-dir", t.TempDir(), "--initial-cluster", members(peers), "--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i],
 			"--peer-cert-file", cert, "--peer-key-file", key, "--peer-client-cert-file", dialCert, "--peer-client-key-file", dialKey,
@@ -122,11 +122,46 @@ func TestListsOfNamesAndSeparateClientCertificatesWork(t *testing.T) {
 	})
 	orFail(servers[0].Set(t.Context(), "/a", "1", kv.SetOptions{}))
 	for name, isAllowed := range map[string]bool{"a": true, "c": false} {
-		settings := ca.Client(t, name)
+		settings := clientWith(t, ca, "user", name)
 		settings.MaxVersion = tls.VersionTLS12
 		if err := certtest.Handshake(servers[1].url, settings); (err == nil) != isAllowed {
 			t.Errorf("the client %s gets the error %v", name, err)
 		}
+	}
+}
+
+// clientWith returns the settings of a client whose certificate has a common name and a host.
+func clientWith(t *testing.T, ca *certtest.Authority, cn, host string) *tls.Config {
+	settings := ca.Client(t, "")
+	settings.Certificates = []tls.Certificate{orFail(tls.LoadX509KeyPair(ca.Issue(t, cn, host)))}
+	return settings
+}
+
+func TestAnAllowedNameCountsOnlyInItsOwnField(t *testing.T) {
+	t.Parallel()
+	ca := certtest.New(t)
+	cert, key := ca.Issue(t, "member", "127.0.0.1")
+	peerCert, peerKey := ca.Issue(t, "peer", proctest.Loopback())
+	for _, peerFlag := range []string{"cn", "hostname"} {
+		peer := secureURLs(proctest.FreeURLs(t, 1))[0]
+		s := launch(t, nil, clientWith(t, ca, "user", "a.example"), slices.Concat(anyPort("https"), quick(), []string{
+			"--data-dir", t.TempDir(), "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+			"--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca.File(), "--client-cert-allowed-hostname=a.example",
+			"--peer-cert-file", peerCert, "--peer-key-file", peerKey, "--peer-trusted-ca-file", ca.File(), "--peer-cert-allowed-" + peerFlag + "=a.example",
+		})...).await(t)
+		for _, c := range []struct{ cn, host, admittedBy string }{
+			{"a.example", "b.example", "cn"},
+			{"other", "a.example", "hostname"},
+			{"other", "*.example", "hostname"},
+			{"*.example", "b.example", ""},
+		} {
+			for url, flag := range map[string]string{s.url: "hostname", peer: peerFlag} {
+				if err := certtest.Handshake(url, clientWith(t, ca, c.cn, c.host)); (err == nil) != (flag == c.admittedBy) {
+					t.Errorf("%s allows the %s a.example: common name %s with host %s gets the error %v", url, flag, c.cn, c.host, err)
+				}
+			}
+		}
+		s.terminate(t)
 	}
 }
 

@@ -77,7 +77,7 @@ type securityFlags struct {
 	KeyFile                   string `placeholder:"FILE" help:"Private key of --cert-file."`
 	ClientCertAuth            *bool  `help:"Make the common name of a certificate the default user. With false, require none."`
 	TrustedCAFile             string `placeholder:"FILE" name:"trusted-ca-file" help:"CA certificates for clients. Each client then needs a certificate."`
-	ClientCertAllowedHostname string `placeholder:"NAMES" help:"Names of which a client certificate must have one."`
+	ClientCertAllowedHostname string `placeholder:"NAMES" help:"Hosts; a client certificate must be valid for one."`
 	ClientCertAllowedCN       string `name:"client-cert-allowed-cn" hidden:""` // etcd has it only in its file
 	ClientCertFile            string `placeholder:"FILE" help:"Certificate of a proxy as a client; default --cert-file."`
 	ClientKeyFile             string `placeholder:"FILE" help:"Private key of --client-cert-file."`
@@ -91,8 +91,8 @@ type securityFlags struct {
 	PeerClientKeyFile         string `placeholder:"FILE" help:"Private key of --peer-client-cert-file."`
 	PeerClientCertAuth        *bool  `help:"Require peer certificates. With false, any host can act as a member."`
 	PeerTrustedCAFile         string `placeholder:"FILE" name:"peer-trusted-ca-file" help:"CA certificates for peers. Each peer then needs a certificate."`
-	PeerCertAllowedCN         string `placeholder:"NAMES" name:"peer-cert-allowed-cn" help:"Names of which a peer certificate must have one."`
-	PeerCertAllowedHostname   string `placeholder:"NAMES" help:"Further names to accept in peer certificates."`
+	PeerCertAllowedCN         string `placeholder:"NAMES" name:"peer-cert-allowed-cn" help:"Common names; a peer certificate must have one."`
+	PeerCertAllowedHostname   string `placeholder:"NAMES" help:"Hosts; a peer certificate must be valid for one."`
 	PeerAutoTLS               bool   `name:"peer-auto-tls" help:"Use self-signed peer certificates: encrypted, but not authenticated."`
 	ClientCRLFile             string `placeholder:"FILE" name:"client-crl-file" help:"Revoked client certificates (CRL); reloaded when it changes."`
 	PeerCRLFile               string `placeholder:"FILE" name:"peer-crl-file" help:"Revoked peer certificates (CRL); reloaded when it changes."`

@@ -62,7 +62,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		return fail(1, err)
 	}
-	if _, err := parser.Parse(args); err != nil {
+	parsed, err := parser.Parse(args)
+	if err != nil {
 		return fail(parseError(err, &file))
 	}
 	if f.Version {
@@ -76,6 +77,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 	log, level, err := f.Logging.logger(stdout, stderr)
 	if err != nil {
 		return fail(1, err)
+	}
+	for _, name := range file.overrides(parsed) {
+		log.Warn("a setting from outside --config-file takes effect: etcd would ignore it", "setting", name, "file", file.path)
 	}
 	if f.Deprecated.LogOutput != "" {
 		log.Warn("--log-output is deprecated, use --log-outputs")
