@@ -1,8 +1,10 @@
 package unit
 
 import (
+	"encoding/base64"
 	"fmt"
 	"maps"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,19 +17,36 @@ import (
 //	Line="PORT=80\n"
 //	Line="DEBUG=no\n"
 //
+// If a name does not fit into a header, or the quotes would make the unit too large, the name is escaped as
+// in a URL and the lines are in base64:
+//
+//	[X-Data a%5D.txt]
+//	Line=eAo=
+//
 // systemd and Podman ignore these sections.
 const (
 	filePrefix = "X-File "
+	dataPrefix = "X-Data "
 	fileLine   = "Line"
+	// maxQuoted is the size of the largest request. Below it, a unit keeps the form that all versions read.
+	maxQuoted = 4 << 20
 )
 
-// WithFiles returns a copy of f that contains the given files. The keys are their
-// names. It returns an error for a name that cannot be part of a section header.
+// WithFiles returns a copy of f that contains the given files. The keys are their names.
 func (f *File) WithFiles(files map[string]string) (*File, error) {
-	options := f.Options()
+	options, size := f.Options(), 0
+	for _, text := range files {
+		quoted := strconv.Quote(text)
+		size += len(quoted) + strings.Count(quoted, `\`) // JSON doubles them
+	}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		for _, line := range pieces(files[name]) {
-			options = append(options, Option{Section: filePrefix + name, Name: fileLine, Value: strconv.Quote(line)})
+		section, lines, encode := filePrefix+name, pieces(files[name]), strconv.Quote
+		if size > maxQuoted || (Option{Section: section, Name: fileLine}).check() != "" {
+			section, lines = dataPrefix+url.PathEscape(name), blocks(files[name])
+			encode = func(block string) string { return base64.StdEncoding.EncodeToString([]byte(block)) }
+		}
+		for _, line := range lines {
+			options = append(options, Option{Section: section, Name: fileLine, Value: encode(line)})
 		}
 	}
 	with, err := NewFile(options)
@@ -37,21 +56,41 @@ func (f *File) WithFiles(files map[string]string) (*File, error) {
 	return with, nil
 }
 
+// sectionLevel is the cluster level that the sections of encoded files and of images need.
+const sectionLevel = 5
+
+// checkSectionLevel is the part of CheckLevel for these sections.
+func checkSectionLevel(f *File, level int) error {
+	for _, o := range f.Options() {
+		name, isData := strings.CutPrefix(o.Section, dataPrefix)
+		what := "a pull of new images"
+		if isData {
+			what = "the file " + name
+		}
+		if level < sectionLevel && (isData || o.Section == imagesSection) {
+			return &OptionError{Key: o.Section, Reason: fmt.Sprintf("%s needs cluster level %d, and the cluster has %d: upgrade all machines first", what, sectionLevel, level)}
+		}
+	}
+	return nil
+}
+
 // pieces returns the lines of a text. If there are very many, or one is very long, it returns blocks
 // instead: each line costs about 50 bytes in a request.
 func pieces(text string) []string {
 	lines := slices.Collect(strings.Lines(text))
-	if text == "" {
-		return []string{""}
-	}
-	if len(lines) <= 20000 && !slices.ContainsFunc(lines, func(line string) bool { return len(line) > maxLine/5 }) {
+	if text != "" && len(lines) <= 20000 && !slices.ContainsFunc(lines, func(line string) bool { return len(line) > maxLine/5 }) {
 		return lines
 	}
-	lines = nil
-	for block := range slices.Chunk([]byte(text), 32<<10) {
-		lines = append(lines, string(block))
+	return blocks(text)
+}
+
+// blocks returns at least one block.
+func blocks(text string) (all []string) {
+	const size = 32 << 10
+	for ; len(text) > size; text = text[size:] {
+		all = append(all, text[:size])
 	}
-	return lines
+	return append(all, text)
 }
 
 // SplitFiles returns f without the files that it contains, and these files by
@@ -59,6 +98,14 @@ func pieces(text string) []string {
 func (f *File) SplitFiles() (*File, map[string]string) {
 	rest, texts := &File{}, map[string][]byte{}
 	for i, o := range f.Options() {
+		if escaped, isData := strings.CutPrefix(o.Section, dataPrefix); isData {
+			name, errName := url.PathUnescape(escaped)
+			block, errBlock := base64.StdEncoding.DecodeString(o.Value)
+			if errName == nil && errBlock == nil {
+				texts[name] = append(texts[name], block...)
+				continue
+			}
+		}
 		name, isFile := strings.CutPrefix(o.Section, filePrefix)
 		if !isFile {
 			rest.options = append(rest.options, o)

@@ -157,3 +157,15 @@ func (n Name) Expand(s string) string {
 		"%n", string(n), "%N", n.Stem(), "%p", n.Prefix(), "%i", n.Instance(),
 	).Replace(s)
 }
+
+// CheckNewName is like CheckName, but also refuses a name that is too long for the files of a machine.
+func CheckNewName(name string) error {
+	limit := 255
+	if Name(name).IsQuadlet() {
+		limit -= len("-network.service") - len(".network")
+	}
+	if err := CheckName(name); err != nil || len(name) <= limit {
+		return err
+	}
+	return &NameError{Name: name, Reason: fmt.Sprintf("unit name exceeds maximum length (%d)", limit)}
+}

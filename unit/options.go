@@ -1,6 +1,7 @@
 package unit
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"path"
@@ -180,15 +181,15 @@ var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
-	"AtMostOnce", "Expose", "Host", "DrainTimeout",
+	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3}
+var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3, "Owner": 5}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option. The same holds for
-// Driver=overlay in a network of the unit.
+// Driver=overlay in a network of the unit, and for the sections of images and encoded files.
 func CheckLevel(f *File, level int) error {
 	r := optionReader{file: f}
 	for _, key := range newKeys {
@@ -201,7 +202,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return checkNetworkLevel(f, level)
+	return cmp.Or(checkSectionLevel(f, level), checkNetworkLevel(f, level))
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

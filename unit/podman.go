@@ -2,6 +2,7 @@ package unit
 
 import (
 	"cmp"
+	"fmt"
 	"path"
 	"slices"
 	"strconv"
@@ -16,6 +17,9 @@ import (
 // precedence.
 func (r *optionReader) podman(o *Options) {
 	if !r.name.IsQuadlet() {
+		for _, v := range r.values([]string{"Owner"}) {
+			r.warn(v.key, v.line, "Owner works only in Quadlet files: set User= in [Service]")
+		}
 		return
 	}
 	b := bundleOf(string(r.name), r.file)
@@ -29,6 +33,11 @@ func (r *optionReader) podman(o *Options) {
 		}
 	}
 	o.Require = append(o.Require, Condition{Text: "podman>=" + version})
+	for line, text := range r.file.all(fleetSection, "Owner") { // an error would stop a unit from before this option
+		if _, _, ok := podman.ParseOwner(text); !ok {
+			r.warn("Owner", line, fmt.Sprintf("Owner %q is not USER or USER:HOME, such as ann:/srv/ann", text))
+		}
+	}
 	o.Ports = appendNew(o.Ports, r.publishedPorts(b)...)
 	o.Request.Memory = cmp.Or(o.Request.Memory, memory)
 	volumes, _ := r.volumes(b)

@@ -31,6 +31,7 @@ type Profile struct {
 	// Installed is true if [Install] makes another unit start this one.
 	Installed bool
 	// RestartDelay and StartTimeout are RestartSec= and TimeoutStartSec=; 0 if unset or infinite.
+	// StartTimeout is at least a minute more than HealthStartPeriod=.
 	RestartDelay, StartTimeout time.Duration
 	// Secrets are the names in Quadlet's Secret=.
 	Secrets []string
@@ -38,7 +39,15 @@ type Profile struct {
 	Podman string
 	// Networks are the networks of the container or pod that span the machines.
 	Networks []Network
+	// Images, Paths and Owner are what the unit needs from its machine, see [Supplier]. Images has the
+	// names that the files tell exactly, and Owner is "" for root.
+	Images []ImageUse
+	Paths  []string
+	Owner  string
 }
+
+// NeedsSupply reports whether the unit needs images, paths or a user of its machine.
+func (p Profile) NeedsSupply() bool { return len(p.Images)+len(p.Paths) > 0 || p.Owner != "" }
 
 // Links connect a unit with other units, and with data.
 type Links struct {
@@ -108,6 +117,9 @@ func ProfileOf(name string, f *File) Profile {
 	for _, part := range b.Parts {
 		p.StartTimeout = max(p.StartTimeout, finite(cmp.Or(part.Value("Service", "TimeoutStartSec"), part.Value("Service", "TimeoutSec"))))
 		if podman.Section(part.Name) == "Container" {
+			if period, _ := time.ParseDuration(part.Get("HealthStartPeriod")); period > 0 { // Podman reports errors
+				p.StartTimeout = max(p.StartTimeout, period+time.Minute)
+			}
 			for _, value := range podman.Words(part.All("Secret", "--secret")...) {
 				p.Secrets = appendNew(p.Secrets, podman.Secret(part.Expand(value))["source"])
 			}
@@ -117,8 +129,21 @@ func ProfileOf(name string, f *File) Profile {
 			p.addNetworks(b, part)
 		}
 	}
+	if r.name.IsQuadlet() {
+		p.addSupplies(b)
+	}
 	p.Needs = slices.DeleteFunc(p.Needs, func(l Link) bool { return slices.Contains(p.Names, l.Name) })
 	return p
+}
+
+func (p *Profile) addSupplies(b podman.Bundle) {
+	p.Owner = b.Owner
+	p.Paths, _ = b.Paths()
+	for _, use := range b.Images() {
+		if use.Obstacle == "" {
+			p.Images = appendNew(p.Images, ImageUse{use.Name, use.Policy == "always" || use.Policy == "newer", use.AutoUpdate})
+		}
+	}
 }
 
 // podmanExec matches the container in a command such as "podman exec -u postgres db pg_dump".

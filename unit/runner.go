@@ -134,9 +134,13 @@ type Preparer interface {
 
 // HealthChecker is a Runner that can see failures inside an active unit.
 type HealthChecker interface {
-	// HealthCheck returns the check of a loaded unit, or nil. The check returns why the unit is unhealthy.
+	// HealthCheck returns the check of a loaded unit, or nil. The check returns why the unit is unhealthy,
+	// or ErrStarting. Get a new check for each run of the unit.
 	HealthCheck(name string) func(context.Context) error
 }
+
+// ErrStarting means that a unit has not yet passed its own health check, and has not failed it either.
+var ErrStarting = errors.New("has not passed its health check yet")
 
 // Fencer is a Runner that can end a unit at a deadline, even if this program is dead or frozen by then.
 // Each unit has a guard: another unit, which runs only until the deadline. Give the unit BindsTo= and

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -27,7 +28,7 @@ const parentName = "_parent"
 //   - files and directories with relative paths, for example EnvironmentFile=web.env
 //   - the drop-ins of each file, for example web.container.d/ports.conf or container.d/all.conf
 //
-// An error names the file and the line that refers to a missing file.
+// An error names the file and the line that refers to a missing file, or to a link that leaves dir.
 func Bundle(dir fs.FS, name string) (*unit.File, error) {
 	e, err := ReadEntry(dir, name)
 	return e.File, err
@@ -126,6 +127,13 @@ func (b *bundler) collect(s *source) error {
 	delete(b.files, b.Name)
 	if !isBundle {
 		b.addFleetOptions()
+	}
+	for _, use := range b.bundle().Images() {
+		if use.Obstacle != "" {
+			s, line := b.locate(podman.Problem{Part: use.Part.Name, Key: use.Obstacle})
+			text := "the cluster cannot tell which image " + use.Name + " is, so each machine runs the version that it finds"
+			s.Warnings = append(slices.Clip(s.Warnings), unit.Warning{Key: use.Obstacle, Line: line, Text: text})
+		}
 	}
 	return b.checkOverlay()
 }
@@ -227,7 +235,7 @@ func (b *bundler) addReferences(p podman.Part, dir string, o podman.Option) (_ p
 	case "EnvironmentFile", "Yaml", "ConfigMap", "File", "IgnoreFile":
 		o = podman.MapWords(o, func(ref string) string { return file(ref, false) })
 	case "SetWorkingDirectory":
-		switch recipe, _ := fs.ReadFile(b.dir, path.Join(dir, p.Get("File"))); { // File= reports errors
+		switch recipe, _ := infolder.Read(b.dir, path.Join(dir, p.Get("File"))); { // File= reports errors
 		case o.Text() == "unit":
 			file(".", true)
 		case o.Text() == "file" && copiesFiles.Match(recipe):
@@ -296,6 +304,9 @@ func (b *bundler) nameOf(file string) string {
 
 // addPath adds a file, or all files of a directory. Modes matter only for files that a container sees.
 func (b *bundler) addPath(name, file string, mounted bool) error {
+	if err := infolder.Check(b.dir, file); err != nil {
+		return fmt.Errorf("%w: put the file itself there", err)
+	}
 	info, err := fs.Stat(b.dir, file)
 	if err != nil {
 		return reason(file, err)
@@ -411,7 +422,7 @@ func AddLine(dir fs.FS, text string) string {
 	if m == nil {
 		return text
 	}
-	file, err := fs.ReadFile(dir, m[1])
+	file, err := infolder.Read(dir, m[1])
 	if err != nil {
 		return text
 	}

@@ -57,10 +57,17 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 	if err != nil {
 		return nil, nil, err
 	}
-	input := map[string]shipped{}
-	for _, p := range parts {
+	input, images, pinned := map[string]shipped{}, r.imagesFor(u), map[string]string{}
+	for i, p := range parts {
+		if p.Options, err = pin(b.Bundle, p, images, pinned); err == nil && b.Owner != "" && p.Unit == u.Name {
+			p, err = b.AsOwner(p, b.account)
+			b.Parts[i].Overrides = p.Overrides
+		}
+		if err != nil {
+			return nil, nil, err
+		}
 		var options []podman.Option
-		for _, o := range secrets.rewrite(p) {
+		for _, o := range secrets.rewrite(p, b.HasUserNS(p)) {
 			if o.Section == "Container" && o.Name == "EnvironmentFile" {
 				o = podman.MapWords(o, func(file string) string { return secrets.credential(p, file) })
 			}
@@ -80,6 +87,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 		input[p.Name] = shipped{text: "[" + podman.Section(p.Name) + "]\n" + forPodman(f), mode: defaultMode(false)}
 	}
 	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values)), HasNames: hasNames}
+	q.Images, q.pinned = images, pinned
 	dir := r.versionDir(u.Name, q.Hash) + inputSuffix
 	defer os.RemoveAll(dir)
 	if err := writeFiles(dir, input); err != nil {
@@ -119,6 +127,11 @@ func (r *Runner) install(name string, q *quadlet, b unpacked) error {
 	}
 	if filepath.Ext(name) == ".kube" { // Podman resolves the paths in the YAML when the service starts
 		if err := r.linkFolders(dir, b.folders); err != nil {
+			return err
+		}
+	}
+	for file, text := range q.pinned {
+		if err := replaceFile(filepath.Join(dir, file), []byte(text), mode{bits: 0o600}); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package quadlet
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,12 +19,13 @@ const podmanTimeout = 30 * time.Second
 
 // container has the fields of "podman ps" that the Runner needs.
 type container struct {
-	Names         []string
-	Labels        map[string]string
-	State, Status string
-	ExitCode      int
-	Restarts      int
-	StartedAt     int64
+	Names          []string
+	Labels         map[string]string
+	State, Status  string
+	Image, ImageID string
+	ExitCode       int
+	Restarts       int
+	StartedAt      int64
 }
 
 func (c container) service() string { return c.Labels["PODMAN_SYSTEMD_UNIT"] }
@@ -39,35 +41,54 @@ func listContainers(ctx context.Context) (all []container, err error) {
 	return slices.DeleteFunc(all, func(c container) bool { return len(c.Names) == 0 }), nil
 }
 
-// HealthCheck implements [unit.HealthChecker]. systemd sees neither the result of HealthCmd=, nor the
-// end of a container of a .kube file.
+// HealthCheck implements [unit.HealthChecker]. systemd sees neither the result of a container's check, nor
+// the end of a container of a .kube file. The first check finds out whether the image has one. If not, the
+// unit has no check until its next Start.
 func (r *Runner) HealthCheck(name string) func(context.Context) error {
 	q := r.quadlet(name)
-	if q == nil || !q.Checked {
+	if q == nil || len(q.Containers) == 0 || q.hasNoCheck.Load() {
 		return nil
 	}
-	watches := map[string]hangWatch{} // by container
+	watches, hasCheck := map[string]*checkWatch{}, q.Checked // by container
 	return func(ctx context.Context) error {
+		if q.hasNoCheck.Load() {
+			return nil
+		}
 		all, err := r.awaitContainers(ctx)
+		var starting error
 		for _, c := range all {
-			switch {
-			case !q.owns(c.service()):
+			if !q.owns(c.service()) || !q.Checked && !strings.Contains(c.Status, "healthy") && !c.isStarting() {
+				continue
+			}
+			if hasCheck = true; watches[c.Names[0]] == nil || watches[c.Names[0]].started != c.StartedAt {
+				watches[c.Names[0]] = &checkWatch{name: c.Names[0], started: c.StartedAt}
+			}
+			switch w := watches[c.Names[0]]; {
 			case strings.Contains(c.Status, "unhealthy"):
 				return fmt.Errorf("podman reports that container %s is unhealthy", c.Names[0])
 			case c.State != "running" && (c.ExitCode != 0 || q.Lasting):
 				return fmt.Errorf("container %s has exited with %d", c.Names[0], c.ExitCode)
 			case c.Restarts > 1 && time.Since(time.Unix(c.StartedAt, 0)) < 10*time.Second:
 				return fmt.Errorf("podman restarts container %s again and again", c.Names[0])
-			case strings.Contains(c.Status, "healthy"):
-				w := watches[c.Names[0]]
-				if w.hangs(ctx, c.Names[0]) {
-					return fmt.Errorf("the health check of container %s does not return", c.Names[0])
-				}
-				watches[c.Names[0]] = w
+			case c.isStarting():
+				starting = cmp.Or(starting, w.awaitFirstPass(ctx))
+			case strings.Contains(c.Status, "healthy") && w.hangs(ctx):
+				return fmt.Errorf("the health check of container %s does not return", c.Names[0])
 			}
 		}
-		return err
+		switch {
+		case hasCheck:
+			return cmp.Or(err, starting)
+		case err != nil: // a failure would restart a container that may have no check
+			return unit.ErrStarting
+		}
+		q.hasNoCheck.Store(true)
+		return nil
 	}
+}
+
+func (c container) isStarting() bool {
+	return c.State == "running" && strings.Contains(c.Status, "starting")
 }
 
 // awaitContainers lists the containers, however long Podman hangs. A timeout must not fail a health

@@ -35,6 +35,7 @@ const (
 type unpacked struct {
 	podman.Bundle
 	modes   modes
+	account podman.Account    // of Owner=; set only for a Load
 	folders map[string]string // unit.Volume.Name by source, for the relative paths that hold data
 }
 
@@ -73,6 +74,9 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 	add := func(name string, isDir bool) {
 		if rest, ok := strings.CutPrefix(podman.Relative(name)+"/", source+"/"); ok {
 			m := cmp.Or(b.modes[name], defaultMode(isDir))
+			if a := b.account; a.Name != "" { // as in the owner's own folder
+				m.owner = cmp.Or(m.owner, owner{a.UIDs[0].First, a.GIDs[0].First})
+			}
 			for dir := name; dir != "."; dir = path.Dir(dir) {
 				m.owner = cmp.Or(m.owner, users[dir])
 			}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -63,9 +64,17 @@ func (x *index) addTop(dir fs.FS) {
 
 func (x *index) read(s *source) *source {
 	if s.File == nil && s.err == nil {
-		text, err := fs.ReadFile(x.dir, s.Path)
+		text, err := infolder.Read(x.dir, s.Path)
 		if s.text, s.err = string(text), err; err == nil {
 			s.parse(s.text)
+		}
+		// Links to unit files are usual, and a file that is no unit file has failed by now.
+		if outside := infolder.Check(x.dir, s.Path); outside != nil && len(text) > 0 {
+			if s.err != nil || len(s.Warnings) > 0 { // their texts may quote the file
+				s.File, s.Warnings, s.err = nil, nil, outside
+			} else {
+				s.Warnings = []unit.Warning{{Text: outside.Error()}}
+			}
 		}
 	}
 	return s

@@ -67,14 +67,16 @@ type Runner struct {
 	runner  unit.Runner
 	version podmanVersion
 	podman  podmanQueue
+	store   imageStore
 	overdue atomic.Int32 // number of health checks for Err
 
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
 	rescued []string                     // folders that a rescue writes; guarded by files
 
-	mu    sync.Mutex
-	units map[string]*quadlet // loaded Quadlet files by name; guarded by mu
+	mu     sync.Mutex
+	units  map[string]*quadlet          // loaded Quadlet files by name; guarded by mu
+	images map[string]map[string]string // from UseImages until Unload, by unit; guarded by mu
 }
 
 var _ interface {
@@ -103,6 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet config: %w", err)
 	}
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
+	r.store.dir, r.images = cfg.Dir, map[string]map[string]string{}
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
@@ -167,7 +170,8 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 	if err != nil {
 		return &unit.RunError{Op: "prepare", Unit: u.Name, Err: err}
 	}
-	if q.Format == 0 && q.isRunning(states) || q.Format > 0 && slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) {
+	isCurrent := slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) && maps.Equal(q.Images, r.imagesFor(u))
+	if q.Format == 0 && q.isRunning(states) || q.Format > 0 && isCurrent {
 		return nil
 	}
 	return r.load(ctx, u)
@@ -212,6 +216,10 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 // add compiles a Quadlet file and adds it to r.units. It returns the services.
 func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]unit.Unit, error) {
 	b := unpack(u)
+	var err error
+	if b.account, err = accountOf(b.Bundle); err != nil {
+		return nil, err
+	}
 	q, services, err := r.compile(ctx, u, b)
 	if err != nil {
 		return nil, err
@@ -318,6 +326,11 @@ func (r *Runner) renameErrors(err error) error {
 
 // Start implements [unit.Runner].
 func (r *Runner) Start(ctx context.Context, names ...string) error {
+	for _, name := range names {
+		if q := r.quadlet(name); q != nil {
+			q.hasNoCheck.Store(false) // a local image may be a new one
+		}
+	}
 	return r.renameErrors(r.runner.Start(ctx, r.mainServices(names)...))
 }
 
@@ -370,6 +383,7 @@ func (r *Runner) Unload(ctx context.Context, names ...string) error {
 	r.mu.Lock()
 	for _, name := range names {
 		delete(r.secrets, name)
+		delete(r.images, name)
 		if q := r.units[name]; q != nil {
 			q.unloading = true
 		}

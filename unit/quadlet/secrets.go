@@ -27,7 +27,7 @@ type secretCopy struct {
 	Secret, Path string
 	Mode         fs.FileMode
 	UID, GID     int
-	// Podman is the name of a secret of Podman that reads the file, for type=env.
+	// Podman is the name of a secret of Podman that reads the file: for type=env, and in a user namespace.
 	Podman string `json:",omitempty"`
 }
 
@@ -68,26 +68,17 @@ func (w *secretRewriter) credential(p podman.Part, source string) string {
 
 // rewrite returns the options of a container, with the copies in place of Secret=. A secret that the
 // cluster lacks stays a secret of this machine's Podman.
-func (w *secretRewriter) rewrite(p podman.Part) (options []podman.Option) {
+func (w *secretRewriter) rewrite(p podman.Part, hasUserNS bool) (options []podman.Option) {
 	values := podman.Words(p.All("Secret", "--secret")...)
 	isOurs := func(value string) bool { return w.values[podman.Secret(p.Expand(value))["source"]] != nil }
 	if podman.Section(p.Name) != "Container" || !slices.ContainsFunc(values, isOurs) {
 		return p.Options
 	}
-	for _, o := range p.Options {
-		if found, rest := podman.CutFlags(o.Text(), "--secret"); o.Name == "PodmanArgs" && found != nil {
-			if o.Value = podman.Quote(rest...); rest == nil {
-				continue
-			}
-		}
-		if o.Section != "Container" || o.Name != "Secret" {
-			options = append(options, o)
-		}
-	}
+	options = p.Without("Secret", "--secret")
 	for _, value := range values {
 		o := podman.Option{Section: "Container", Name: "Secret", Value: podman.Quote(value)}
 		if isOurs(value) {
-			o.Name, o.Value = w.add(p.Name, podman.Secret(p.Expand(value)))
+			o.Name, o.Value = w.add(p.Name, podman.Secret(p.Expand(value)), hasUserNS)
 		}
 		options = append(options, o)
 	}
@@ -95,7 +86,7 @@ func (w *secretRewriter) rewrite(p podman.Part) (options []podman.Option) {
 }
 
 // add adds a copy, and returns the setting that brings it into the container.
-func (w *secretRewriter) add(file string, settings map[string]string) (key, value string) {
+func (w *secretRewriter) add(file string, settings map[string]string, hasUserNS bool) (key, value string) {
 	c := secretCopy{Secret: settings["source"], Path: filepath.Join(w.dir, strconv.Itoa(len(w.copies))), Mode: 0o444}
 	target, isEnv := cmp.Or(settings["target"], c.Secret), settings["type"] == "env"
 	for name, text := range settings {
@@ -116,11 +107,16 @@ func (w *secretRewriter) add(file string, settings map[string]string) (key, valu
 			w.err = fmt.Errorf("%s: Secret=%s: %s=%s is invalid", file, c.Secret, name, text)
 		}
 	}
-	if isEnv {
+	// Only Podman knows the IDs that the owner of the file has in a user namespace.
+	isMapped := hasUserNS && (c.Mode&0o004 == 0 || c.UID+c.GID > 0)
+	if isEnv || isMapped {
 		c.Podman = "fleet-" + shortName(c.Path)
 	}
-	if w.copies = append(w.copies, c); isEnv {
+	switch w.copies = append(w.copies, c); {
+	case isEnv:
 		return "Secret", escapeSpecifiers(podman.Quote(c.Podman + ",type=env,target=" + target))
+	case isMapped:
+		return "Secret", escapeSpecifiers(podman.Quote(fmt.Sprintf("%s,target=%s,uid=%d,gid=%d,mode=0%o", c.Podman, target, c.UID, c.GID, c.Mode)))
 	}
 	if !path.IsAbs(target) {
 		target = path.Join("/run/secrets", target)

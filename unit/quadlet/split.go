@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing/fstest"
 
+	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -31,7 +32,7 @@ func Split(dir fs.FS, name string) (fs.FS, error) {
 var separator = regexp.MustCompile(`\n---[ \t]*\n`)
 
 func split(dir fs.FS, name string) (parts []*source, err error) {
-	text, err := fs.ReadFile(dir, name)
+	text, err := infolder.Read(dir, name)
 	if err != nil {
 		return nil, err
 	}
@@ -89,4 +90,20 @@ func (l layers) Open(name string) (fs.File, error) {
 		return l[1].Open(name)
 	}
 	return f, err
+}
+
+// ReadLink implements [fs.ReadLinkFS].
+func (l layers) ReadLink(name string) (string, error) {
+	if _, err := fs.Lstat(l[0], name); err == nil {
+		return fs.ReadLink(l[0], name)
+	}
+	return fs.ReadLink(l[1], name)
+}
+
+// Lstat implements [fs.ReadLinkFS].
+func (l layers) Lstat(name string) (fs.FileInfo, error) {
+	if info, err := fs.Lstat(l[0], name); err == nil {
+		return info, nil
+	}
+	return fs.Lstat(l[1], name)
 }

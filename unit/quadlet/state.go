@@ -10,6 +10,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -32,7 +33,8 @@ type quadlet struct {
 	Borrowed []string `json:",omitempty"`
 	// Members are the containers that must run while their pod does.
 	Members []string `json:",omitempty"`
-	// Checked is true if Podman knows more about the health of the unit than systemd.
+	// Checked is true if the files say that Podman knows more about the health of the unit than systemd.
+	// An image can have a check, too.
 	Checked bool `json:",omitempty"`
 	// Lasting is true for a .kube file whose containers must all run.
 	Lasting     bool         `json:",omitempty"`
@@ -42,11 +44,16 @@ type quadlet struct {
 	Kept string `json:",omitempty"`
 	// HasNames is true if containers on other machines look up the address of the unit.
 	HasNames bool `json:",omitempty"`
+	// Images has REPOSITORY@DIGEST for the names of images.
+	Images map[string]string `json:",omitempty"`
 
-	inMemory  []string // folders with data below Config.Dir, see beginRescue
-	rescueErr error    // from beginRescue
-	unloading bool     // guarded by Runner.mu
-	stopped   bool     // the unit has not run since Stop; guarded by Runner.mu
+	pinned    map[string]string // YAML files with these images, by name
+	inMemory  []string          // folders with data below Config.Dir, see beginRescue
+	rescueErr error             // from beginRescue
+	unloading bool              // guarded by Runner.mu
+	stopped   bool              // the unit has not run since Stop; guarded by Runner.mu
+
+	hasNoCheck atomic.Bool // see HealthCheck
 
 	address   netip.Addr // on the overlay; guarded by Runner.mu
 	addressOf int        // the main process that address belongs to; guarded by Runner.mu

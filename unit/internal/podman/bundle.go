@@ -38,12 +38,15 @@ type Part struct {
 	// Unit is the unit of the cluster that the part belongs to. It differs from the name of the
 	// bundle for the container in Network=other.container.
 	Unit string
+	// Home is the home of Bundle.Owner, or "".
+	Home string
 }
 
 // Bundle is a Quadlet file with the files that it refers to.
 type Bundle struct {
 	Parts []Part            // the file itself, then the others
 	Files map[string]string // texts by name
+	Owner string            // the user in Owner=; "" for root
 }
 
 // NewBundle merges the drop-ins. The callback parses a Quadlet file or drop-in.
@@ -55,15 +58,16 @@ func NewBundle(name string, main []Option, files map[string]string, parse func(t
 		}
 		return options
 	}
+	owner, home, _ := ParseOwner(Part{Options: main}.Value("X-Fleet", "Owner"))
 	merge := func(file string, options []Option) Part {
-		p := Part{Name: file, Options: slices.Concat(options, dropIns(file)), Unit: name}
+		p := Part{Name: file, Options: slices.Concat(options, dropIns(file)), Unit: name, Home: home}
 		p.Overrides = dropIns(p.Service())
 		if p.HasContainers() && file != name {
 			p.Unit = cmp.Or(p.Get("Pod"), file)
 		}
 		return p
 	}
-	b := Bundle{Parts: []Part{merge(name, main)}, Files: files}
+	b := Bundle{Parts: []Part{merge(name, main)}, Files: files, Owner: owner}
 	others := map[string]Part{}
 	for _, file := range names {
 		if Section(file) == "" || file == name || strings.Contains(file, "/") {
@@ -234,11 +238,10 @@ func (p Part) Expand(text string) string {
 	stem := strings.TrimSuffix(service, path.Ext(service))
 	prefix, instance, _ := strings.Cut(stem, "@")
 	credentials := "/run/credentials/" + service
-	return strings.NewReplacer(
+	return strings.NewReplacer(append(p.directories(),
 		"%%", "%", "%n", service, "%N", stem, "%p", prefix, "%i", instance, "%I", strings.ReplaceAll(instance, "-", "/"),
-		"%j", prefix[strings.LastIndexByte(prefix, '-')+1:], "%d", credentials, "${CREDENTIALS_DIRECTORY}", credentials,
-		"%h", "/root", "%S", "/var/lib", "%C", "/var/cache", "%L", "/var/log", "%E", "/etc", "%t", "/run", "%T", "/tmp", "%V", "/var/tmp",
-	).Replace(text)
+		"%j", prefix[strings.LastIndexByte(prefix, '-')+1:], "%d", credentials, "${CREDENTIALS_DIRECTORY}", credentials, "%T", "/tmp", "%V", "/var/tmp",
+	)...).Replace(text)
 }
 
 // Words splits lines at white space outside quotes, and removes the quotes.

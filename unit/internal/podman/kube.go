@@ -138,3 +138,43 @@ func (k *Kube) add(pod kubeObject, objects []kubeObject, dir string) {
 		}
 	}
 }
+
+// ReplaceImages returns YAML in which containers have the given images, by their names, and pull them only
+// if they are missing.
+func ReplaceImages(text string, images map[string]string) (string, error) {
+	var replace func(n *yaml.Node, isContainer bool)
+	replace = func(n *yaml.Node, isContainer bool) {
+		fields := map[string]*yaml.Node{}
+		for i, child := range n.Content {
+			if n.Kind != yaml.MappingNode {
+				replace(child, isContainer)
+			} else if key := n.Content[i&^1].Value; i%2 == 1 {
+				fields[key] = child
+				replace(child, key == "containers" || key == "initContainers")
+			}
+		}
+		if image := fields["image"]; isContainer && image != nil && images[image.Value] != "" {
+			image.Value = images[image.Value]
+			if policy := fields["imagePullPolicy"]; policy != nil {
+				policy.Value = "IfNotPresent"
+			}
+		}
+	}
+	var result []string
+	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var document yaml.Node
+		err := documents.Decode(&document)
+		if errors.Is(err, io.EOF) {
+			return strings.Join(result, "---\n"), nil
+		}
+		if err != nil {
+			return "", err
+		}
+		replace(&document, false)
+		changed, err := yaml.Marshal(&document)
+		if err != nil {
+			return "", err
+		}
+		result = append(result, string(changed))
+	}
+}

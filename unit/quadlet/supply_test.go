@@ -13,9 +13,14 @@ import (
 
 // pullingPodman has the images named "here", and cannot pull those named "bad".
 const pullingPodman = `#!/bin/sh
-case "$*" in "image exists "*here*) exit 0;; image*) exit 1;; esac
+case "$*" in
+"image inspect "*here* | "image inspect "*pulled*) echo '[{"Id": "pulled", "Digest": "sha256:1", "RepoTags": ["images.example/a:1"]}]'; exit;;
+"image inspect "*) echo "Error: image not known" >&2; exit 125;;
+images* | tag*) exit;;
+esac
 shift 2; echo "$*" >>"$0.log"
 case "$*" in *bad*) exit 125;; esac
+echo pulled
 `
 
 func TestFetchPullsWhatTheStartWouldPull(t *testing.T) {
@@ -29,21 +34,24 @@ func TestFetchPullsWhatTheStartWouldPull(t *testing.T) {
 		{web + "a", "a"},
 		{web + "bad", "bad fails"},
 		{web + "here", ""},
-		{web + "bad\nPull=never", ""},
-		{web + "bad\nPodmanArgs=--pull never", ""},
+		{web + "here-bad\nPull=never", ""},
+		{web + "bad\nPodmanArgs=--pull never", " fails"},
 		{web + "here-bad\nPull=always", "here-bad fails"},
 		{web + "here-bad\nPull=newer", "here-bad"},
 		{web + "a\nPodmanArgs=--tls-verify=false --authfile /etc/a", "--tls-verify=false --authfile=/etc/a a"},
-		{web + "bad\nPodmanArgs=--authfile %d/auth", ""},
+		{web + "bad\nPodmanArgs=--authfile %d/auth", "bad"},
 		{web + "bad:${TAG}", ""},
 		{web + "oci-archive:/bad", ""},
-		{web + "bad\n[Service]\nExecStartPre=/login", ""},
-		{web + "bad\n[Unit]\nAfter=load.service", ""},
+		{web + "bad\n[Service]\nExecStartPre=/login", "bad"},
+		{web + "bad\n[Service]\nExecStartPre=mkdir -p /srv/a", "bad fails"},
+		{web + "bad\n[Service]\nExecStartPre=podman load -i /bad.tar", ""},
+		{web + "localhost/a", " fails"},
+		{web + "bad\n[Unit]\nAfter=load.service", "bad"},
 		{web + "images.example/bad\n[Unit]\nAfter=login.service", "images.example/bad"},
-		{web + "a.image\n-- a.image --\n[Image]\nImage=here\nTLSVerify=no\nCreds=u:p", "--tls-verify=false --creds=u:p here"},
+		{web + "a.image\n-- a.image --\n[Image]\nImage=b\nTLSVerify=no\nCreds=u:p", "--tls-verify=false --creds=u:p b"},
 		{web + "a.build\n-- a.build --\n[Build]\nImageTag=bad\nFile=/Containerfile", ""},
 		{"-- p.pod --\n[Pod]\nPodName=p\n" + web + "a\nPod=p.pod", "a"},
-		{"-- k.kube --\n[Kube]\nYaml=k.yml\n-- k.yml --\nspec: {containers: [{image: a}, {image: bad, imagePullPolicy: Never}]}", "a"},
+		{"-- k.kube --\n[Kube]\nYaml=k.yml\n-- k.yml --\nspec: {containers: [{image: a}, {image: here-bad, imagePullPolicy: Never}]}", "a"},
 	} {
 		name := strings.Fields(c[0])[1]
 		f, err := quadlet.Bundle(files(c[0]+"\n"), name)

@@ -1,0 +1,32 @@
+// Package lastlines selects the log lines that explain the failure of a unit.
+package lastlines
+
+import (
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+// Searched is the number of lines to read for Select.
+const Searched = 100
+
+const shown = 10
+
+// Select returns the last ten lines. Podman's last error comes first if the lines of systemd have pushed it out.
+func Select(journal iter.Seq2[unit.JournalEntry, error]) (lines []string, err error) {
+	for e, failed := range journal {
+		if err = failed; err != nil {
+			break
+		}
+		lines = append(lines, e.Message)
+	}
+	first := max(0, len(lines)-shown)
+	for i, line := range slices.Backward(lines) {
+		if strings.HasPrefix(line, "Error: ") {
+			return slices.Concat(lines[min(i, first):min(i+1, first)], lines[first:]), err
+		}
+	}
+	return lines[first:], err
+}

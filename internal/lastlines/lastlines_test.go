@@ -1,0 +1,28 @@
+package lastlines_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/strakeproject/strake/internal/lastlines"
+	"github.com/strakeproject/strake/unit"
+)
+
+func TestTheLastErrorOfPodmanIsAmongTheLines(t *testing.T) {
+	const ten = "0,1,2,3,4,5,6,7,8,9"
+	for journal, want := range map[string]string{
+		"a,b":                             "a,b",
+		"a," + ten:                        ten,
+		"Error: old,Error: x,a," + ten:    "Error: x," + ten,
+		"Error: old," + ten + ",Error: x": ten[2:] + ",Error: x",
+	} {
+		got, err := lastlines.Select(func(yield func(unit.JournalEntry, error) bool) {
+			for line := range strings.SplitSeq(journal, ",") {
+				yield(unit.JournalEntry{Message: line}, nil)
+			}
+		})
+		if strings.Join(got, ",") != want || err != nil {
+			t.Errorf("%s: got %q and %v, want %s", journal, got, err, want)
+		}
+	}
+}

@@ -1,0 +1,182 @@
+package quadlet
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+var _ interface {
+	unit.Fetcher
+	unit.Supplier
+} = (*Runner)(nil)
+
+// Fetch implements [unit.Fetcher]. It pulls the images of containers, pods, .image and .kube files, and
+// builds none. It skips an image unless the files tell its name, and fails only if the start would.
+func (r *Runner) Fetch(ctx context.Context, u unit.Unit) error {
+	_, err := r.supplyImages(ctx, u, unit.SupplyOptions{})
+	if lack, ok := errors.AsType[*unit.LackError](err); ok && !lack.Doubtful {
+		return &unit.RunError{Op: "fetch", Unit: u.Name, Err: err}
+	}
+	return nil
+}
+
+// Supply implements [unit.Supplier].
+func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) (unit.Images, error) {
+	if !unit.Name(u.Name).IsQuadlet() {
+		return nil, nil
+	}
+	var doubt error
+	if !o.Pull {
+		if lack := checkPaths(unpack(u).Bundle, o.Coming); lack != nil && !lack.Doubtful && !o.Adopt {
+			return nil, lack
+		} else if lack != nil {
+			doubt = lack
+		}
+	}
+	images, err := r.supplyImages(ctx, u, o)
+	return images, cmp.Or(err, doubt)
+}
+
+func checkPaths(b podman.Bundle, coming []string) *unit.LackError {
+	if _, err := accountOf(b); err != nil {
+		return &unit.LackError{Reason: err.Error(), Path: true}
+	}
+	paths, help := b.Paths()
+	for _, name := range paths {
+		isComing := slices.ContainsFunc(coming, func(c string) bool { return podman.Within(name, c) || podman.Within(c, name) })
+		if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) && !isComing && !awaitsMount(name) {
+			return &unit.LackError{Reason: name + " does not exist", Path: true, Doubtful: help != podman.NoHelp}
+		}
+	}
+	return nil
+}
+
+// awaitsMount reports whether a path is on a file system that systemd would mount for the start.
+func awaitsMount(name string) bool {
+	mounts, _ := os.ReadFile("/proc/self/mounts") // without the file, nothing counts as mounted
+	for ; name != "/"; name = path.Dir(name) {
+		mount := strings.NewReplacer("-", `\x2d`, " ", `\x20`, "/", "-").Replace(name[1:]) + ".mount"
+		for _, dir := range []string{"/etc/systemd/system", "/run/systemd/system", "/run/systemd/generator"} {
+			if _, err := os.Stat(filepath.Join(dir, mount)); err == nil && !strings.Contains(string(mounts), " "+name+" ") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// supplyImages gets all images that it can. The error is the worst one.
+func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOptions) (_ unit.Images, worst error) {
+	uses := slices.DeleteFunc(unpack(u).Images(), func(use podman.ImageUse) bool { return use.Obstacle != "" })
+	running, err := r.runningContainers(ctx, u.Name, o.Adopt, uses)
+	if err != nil {
+		return nil, err
+	}
+	images := unit.Images{}
+	for _, use := range uses {
+		if _, done := images[use.Name]; done {
+			continue
+		}
+		image, err := r.store.get(ctx, use, o, running)
+		lack, isLack := errors.AsType[*unit.LackError](err)
+		switch {
+		case err == nil:
+			images[use.Name] = image
+		case !isLack || o.Pull || use.Help == podman.NoHelp:
+			return images, err
+		case use.Help == podman.OutsideHelp:
+			lack.Doubtful, worst = true, lack
+		}
+	}
+	return images, worst
+}
+
+// runningContainers returns the containers of a loaded unit, if some may run an image that nobody has chosen.
+func (r *Runner) runningContainers(ctx context.Context, name string, adopt bool, uses []podman.ImageUse) ([]container, error) {
+	q := r.quadlet(name)
+	if !adopt || q == nil || !slices.ContainsFunc(uses, func(use podman.ImageUse) bool { return q.Images[use.Name] == "" && !isLocal(use) }) {
+		return nil, nil
+	}
+	all, err := listContainers(ctx)
+	return slices.DeleteFunc(all, func(c container) bool { return !q.owns(c.service()) || c.State != "running" }), err
+}
+
+// UseImages implements [unit.Supplier].
+func (r *Runner) UseImages(name string, images unit.Images) {
+	references := map[string]string{}
+	for name, image := range images {
+		if !image.IsLocal() {
+			references[name] = image.String()
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.images[name] = references
+}
+
+// KeepImages implements [unit.Supplier]. It leaves alone the images of other programs, and those of containers.
+func (r *Runner) KeepImages(ctx context.Context, needed []unit.Image) error {
+	return r.store.keep(ctx, needed)
+}
+
+// imagesFor returns quadlet.Images for the next Load of a unit.
+func (r *Runner) imagesFor(u unit.Unit) map[string]string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	images := maps.Clone(r.images[u.Name])
+	if q := r.units[u.Name]; images == nil && q != nil && q.Hash == u.File.Hash() {
+		return q.Images
+	}
+	return images
+}
+
+// pinnedSuffix marks the copy of a YAML file that has the digests.
+const pinnedSuffix = ".pinned"
+
+// pin returns the options of a part with digests in place of the names of images. Podman's own updates are
+// off, because they would bypass the trial. It adds the changed YAML files to a map.
+func pin(b podman.Bundle, p podman.Part, images, files map[string]string) (_ []podman.Option, err error) {
+	image := images[p.ImageName()]
+	if i := slices.IndexFunc(b.Parts, func(o podman.Part) bool { return o.Name == p.Get("Image") }); i >= 0 {
+		image = images[b.Parts[i].ImageName()]
+	}
+	switch section := podman.Section(p.Name); {
+	case section == "Container" && image != "":
+		p.Options = p.Without("Image")
+		p.Options = p.Without("Pull", "--pull")
+		p.Options = p.With("Image", image)
+	case section == "Image" && image != "": // a unit may require the service, which must not need the registry
+		p.Options = p.Without("Image")
+		return append(p.With("Image", image), podman.Option{Section: "Service", Name: "SuccessExitStatus", Value: "125"}), nil
+	case section == "Kube" && len(images) > 0:
+		p.Options = slices.Clone(p.Options)
+		for i, o := range p.Options {
+			if o.Section != "Kube" || o.Name != "Yaml" {
+				continue
+			}
+			p.Options[i] = podman.MapWords(o, func(ref string) string {
+				name := path.Clean(p.Expand(ref))
+				text, isBundled := b.Files[name]
+				if !isBundled || err != nil {
+					return ref
+				}
+				files[name+pinnedSuffix], err = podman.ReplaceImages(text, images)
+				return ref + pinnedSuffix
+			})
+		}
+	default:
+		return p.Options, nil
+	}
+	return p.Without("AutoUpdate"), err
+}
