@@ -281,6 +281,7 @@ func (a *Agent) describe(ctx context.Context) registry.Machine {
 		facts = a.cfg.Facts(ctx)
 	}
 	m.Facts, m.Moves = map[string]string{}, true
+	_, m.Supplies = a.cfg.Runner.(unit.Supplier)
 	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
 		found, err := finder.Facts(ctx)
 		if err != nil && ctx.Err() == nil {

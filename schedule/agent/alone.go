@@ -138,9 +138,9 @@ func (r *reconciler) save() bool {
 }
 
 // remember adds a prepared unit to the next state file.
-func (r *reconciler) remember(u desiredUnit, secrets map[string][]byte) {
+func (r *reconciler) remember(u desiredUnit, secrets map[string][]byte, images unit.Images) {
 	if !r.alone && r.saved.path != "" {
-		r.assignment[u.Name], r.unsaved = registry.AssignedUnit{Unit: u.original(), Secrets: secrets}, true
+		r.assignment[u.Name], r.unsaved = registry.AssignedUnit{Unit: u.original(), Secrets: secrets, Images: images}, true
 	}
 }
 

@@ -58,13 +58,16 @@ type healthCheck struct {
 	since  time.Time // when the unit became active
 	cancel context.CancelFunc
 
-	mu     sync.Mutex
-	result string // see registry.UnitState.Health; guarded by mu
+	limit time.Duration // for the first pass; 0 leaves it to the Runner
+
+	mu      sync.Mutex
+	result  string // see registry.UnitState.Health; guarded by mu
+	checked bool   // the opposite of Run.Unchecked; guarded by mu
 }
 
 // result returns the result of the last health check of a unit. It starts the
 // checks when the unit becomes active, and ends them when it is not active.
-func (h *healthChecks) result(u registry.Unit, s unit.State) string {
+func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isUnchecked bool) {
 	c := h.checks[s.Name]
 	check, firstDelay := h.checkOf(u)
 	lastDelay := healthyDelay
@@ -78,13 +81,13 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 		c = nil
 	}
 	if !active {
-		return ""
+		return "", false
 	}
 	if c == nil {
 		var ctx context.Context
-		c = &healthCheck{hash: s.Hash, since: s.Since}
+		c = &healthCheck{hash: s.Hash, since: s.Since, limit: u.Options.HealthTimeout}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
-			c.result = e.Health
+			c.result, c.checked = e.Health, !e.Run.Unchecked
 		}
 		delete(h.earlier, s.Name)
 		ctx, c.cancel = context.WithCancel(h.ctx)
@@ -93,7 +96,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) string {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.result
+	return c.result, !c.checked
 }
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
@@ -151,9 +154,9 @@ func (h *healthChecks) endOthers(loaded map[string]unit.State) {
 
 // run checks the unit until ctx ends.
 func (c *healthCheck) run(ctx context.Context, check func(context.Context) error, pause, maxPause time.Duration, changed chan<- struct{}) {
-	for delay := minCheckDelay; ; {
-		result, next := registry.Healthy, pause
-		if err := check(ctx); err != nil {
+	for delay, begin := minCheckDelay, time.Now(); ; {
+		result, next, err := registry.Healthy, pause, check(ctx)
+		if err != nil {
 			result, next = err.Error(), delay
 			delay = min(2*delay, maxCheckDelay)
 		} else {
@@ -162,15 +165,21 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 		if ctx.Err() != nil {
 			return
 		}
-		c.mu.Lock()
-		if c.result != result {
-			c.result = result
-			wait.Notify(changed)
+		if !errors.Is(err, unit.ErrStarting) || c.limit > 0 && time.Since(begin) >= c.limit { // else the last result holds
+			c.set(result, changed)
 		}
-		c.mu.Unlock()
 		if wait.Sleep(ctx, next) != nil {
 			return
 		}
+	}
+}
+
+func (c *healthCheck) set(result string, changed chan<- struct{}) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.result != result || !c.checked {
+		c.result, c.checked = result, true
+		wait.Notify(changed)
 	}
 }
 

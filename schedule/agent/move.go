@@ -91,13 +91,13 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 		m = r.copyVolumes(ctx, m)
 	}
 	for i := 0; m.Phase == registry.MovePreparing && i < len(m.Units) && m.Message == ""; i++ {
-		err := r.fetch(ctx, func() (registry.Unit, error) {
+		err := r.fetch(ctx, m.Volumes, func() (registry.Unit, error) {
 			u, err := r.registry.Unit(ctx, m.Units[i])
 			if err == nil && u.DesiredState == registry.Inactive { // it will not start
 				err = registry.ErrUnitNotFound
 			}
 			if err == nil && i == 0 && m.Cause == registry.MoveRollout && u.RollingOut() {
-				return r.withNextFile(ctx, u)
+				return withFile(ctx, r.registry, u, u.Rollout.New)
 			}
 			return u, err
 		})
@@ -118,7 +118,7 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 // isSteady returns Run.Steady.
 func (r *reconciler) isSteady(u desiredUnit, rec record) bool {
 	h := r.history(u.Name)
-	if u.Move == nil && !u.RollingOut() || !rec.state.IsActive() || rec.health != "" && rec.health != registry.Healthy {
+	if u.Move == nil && !u.RollingOut() || !rec.state.IsActive() || rec.run.Unchecked || rec.health != "" && rec.health != registry.Healthy {
 		h.steadyAt = time.Time{}
 		return false
 	}
@@ -135,7 +135,16 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry
 		return
 	}
 	done, err := r.chores.result(ctx, u.Name+u.Rollout.ID, func(ctx context.Context) error {
-		return r.fetch(ctx, func() (registry.Unit, error) { return r.withNextFile(ctx, u.Unit) })
+		var next registry.Unit
+		err := r.fetch(ctx, nil, func() (_ registry.Unit, err error) {
+			next, err = withFile(ctx, r.registry, u.Unit, u.Rollout.New)
+			return next, err
+		})
+		rules := func(o unit.Options) string { return fmt.Sprint(o.MachineID, o.MachineMetadata, o.MachineOf, o.Require) }
+		if lack, ok := errors.AsType[*unit.LackError](err); ok && lack.Path && rules(next.Options) != rules(u.Options) {
+			return nil // the path may be on the next machine
+		}
+		return err
 	})
 	if done {
 		run.Fetched = u.Rollout.ID
@@ -145,17 +154,18 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry
 	}
 }
 
-// withNextFile returns a unit with the new file of its rollout.
-func (r *reconciler) withNextFile(ctx context.Context, u registry.Unit) (registry.Unit, error) {
-	f, err := r.registry.File(ctx, u.Rollout.New)
+// withFile returns a unit with another file of the registry.
+func withFile(ctx context.Context, reg *registry.Registry, u registry.Unit, h unit.Hash) (registry.Unit, error) {
+	f, err := reg.File(ctx, h)
 	if err != nil {
 		return u, err
 	}
 	return u.WithFile(f)
 }
 
-// fetch reads a unit, checks its secrets and pulls its images. It changes no loaded unit.
-func (r *reconciler) fetch(ctx context.Context, read func() (registry.Unit, error)) error {
+// fetch reads a unit, checks its secrets and paths, and pulls its images. It changes no loaded unit. The
+// volumes are about to arrive.
+func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func() (registry.Unit, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
 	var u registry.Unit
@@ -165,7 +175,17 @@ func (r *reconciler) fetch(ctx context.Context, read func() (registry.Unit, erro
 		}
 		return err
 	})
-	if fetcher, ok := r.runner.(unit.Fetcher); ok && err == nil {
+	if r.supplies.supplier != nil && err == nil {
+		var f found
+		var o unit.SupplyOptions
+		for _, v := range volumes {
+			o.Coming = append(o.Coming, v.Name)
+		}
+		err = persist(ctx, func() (err error) { f, err = r.supplies.look(ctx, u, o); return err })
+		if f.lack != nil && !f.lack.Doubtful {
+			return f.lack
+		}
+	} else if fetcher, ok := r.runner.(unit.Fetcher); ok && err == nil {
 		err = fetcher.Fetch(ctx, unit.Unit{Name: u.Name, File: u.File})
 	}
 	if e, ok := errors.AsType[*unit.RunError](err); ok {

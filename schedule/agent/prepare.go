@@ -19,11 +19,16 @@ var errUnrecorded = errors.New("waiting for the record of its volumes")
 
 // prepare provides what a unit needs from the registry before it is loaded or started:
 //
-//  1. consult makes all checks that can keep the unit off this machine, before anything changes here.
+//  1. supplies.use and consult make all checks that can keep the unit off this machine, before anything
+//     changes here.
 //  2. The secrets and the Runner get ready.
 //  3. A job gets its stamp or its permit. This comes last, because a permit claims the only run.
 func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) error {
-	values, err := r.consult(ctx, op, u)
+	var values map[string][]byte
+	images, err := r.supplies.use(op, u, r.assignment[u.Name], r.runner)
+	if err == nil {
+		values, err = r.consult(ctx, op, u)
+	}
 	if err == nil {
 		err = r.secrets.write(u, values)
 	}
@@ -34,7 +39,7 @@ func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) e
 		err = errors.Join(r.jobs.restoreStamp(u), r.jobs.prepareOnce(ctx, op, u))
 	}
 	if r.history(u.Name).prepared = err == nil; err == nil {
-		r.remember(u, values)
+		r.remember(u, values, images)
 	}
 	return err
 }

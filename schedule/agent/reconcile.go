@@ -53,6 +53,7 @@ type reconciler struct {
 	leases    *leases
 	jobs      *jobs
 	copies    *servedCopies
+	supplies  *supplies
 	alarm
 
 	alone      bool // the desired units come from the state file, and the registry is away
@@ -156,6 +157,13 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		machine: m.ID, connections: a.cfg.Connections, earlier: a.saved.units(),
 		chores: &r.chores, alarm: &r.alarm, changed: r.changed, byUnit: map[string]*servedCopy{},
 	}
+	r.supplies = &supplies{
+		registry: r.registry, machine: m.ID, chores: &r.chores, alarm: &r.alarm, log: r.log, settled: map[string]bool{},
+		lanes: [roles]chan struct{}{isLoaded: make(chan struct{}, 1), asStandby: make(chan struct{}, 1)}, sweepAt: time.Now().Add(sweepInterval),
+	}
+	if !r.alone {
+		r.supplies.supplier, _ = r.runner.(unit.Supplier)
+	}
 	watch := make(chan struct{})
 	go func() {
 		defer close(watch)
@@ -216,7 +224,8 @@ func (r *reconciler) readDesired(cache *registry.Cache) <-chan struct{} {
 	if m, ok := cache.Machine(r.machine.ID); ok {
 		r.machine = m
 	}
-	r.desired, r.moves, r.unsaved = desiredUnits(r.machine, cache.Units()), cache.Moves(), true
+	r.supplies.units, r.supplies.layout = cache.Units(), nil
+	r.desired, r.moves, r.unsaved = desiredUnits(r.machine, r.supplies.units), cache.Moves(), true
 	return cache.Changed()
 }
 
@@ -269,7 +278,8 @@ func (r *reconciler) read(ctx context.Context) (map[string]unit.State, error) {
 // decide returns a record for each unit that is loaded, or cannot be loaded. It starts and stops no unit,
 // but notes in the histories what act must do.
 //
-//  1. Leases, served copies and jobs follow the units. They outlive a unit that is no longer desired.
+//  1. Leases, served copies and jobs follow the units. They outlive a unit that is no longer desired. So
+//     do supplies.
 //  2. Mark the units that must start again. The records must not show them as started.
 //  3. Make the records, with the health checks and the failed tasks.
 //  4. Add the missing leases. A unit that waits for its lease has not failed, so step 5 must know.
@@ -282,6 +292,11 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	}
 
 	r.resume(ctx, actual)
+
+	for _, name := range r.supplies.update(ctx, r.machine, r.desired, actual) {
+		r.history(name).prepared = false
+		delete(r.retries, name)
+	}
 
 	records := make(map[string]record, len(actual))
 	for name, s := range actual {
@@ -317,10 +332,11 @@ func (r *reconciler) recordOf(s unit.State) record {
 	// A unit that leaves stays launched until it has stopped: the next machine waits for that.
 	isGuest := u.Guest != nil && u.Machine != r.machine.ID
 	launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
-	health := r.health.result(u.Unit, s)
+	health, isUnchecked := r.health.result(u.Unit, s)
 	run := registry.Run{Known: true}
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
+		run.Unchecked, run.Images = isUnchecked, r.supplies.images(s.Name)
 		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
 			s.Error = "it depends on " + lacks + ", which is not active"
 		}
@@ -358,7 +374,8 @@ func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begi
 		var batch []task
 		for _, t := range tasks {
 			_, unloading := r.unloading[t.unit]
-			isEarly := waiting[t.unit] || (op == load || op == start) && r.checkLease(r.desired[t.unit]) != nil
+			isEarly := waiting[t.unit] || (op == load || op == start) && r.checkLease(r.desired[t.unit]) != nil ||
+				op == load && t.op == load && r.supplies.awaits(r.machine, r.desired, t.unit)
 			if t.op == op && !unloading && !isEarly && !r.retries[t.unit].at.After(begin) && !r.desired[t.unit].Held {
 				batch = append(batch, t)
 			}

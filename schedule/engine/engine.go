@@ -45,6 +45,8 @@ type Config struct {
 	// Journal supplies the log lines that are stored with a failed rollout. Default: no lines
 	// are stored.
 	Journal JournalSource
+	// Images pulls the images for AutoUpdate=registry. Default: no such updates.
+	Images ImageSource
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger
 }
@@ -60,6 +62,7 @@ type Registered interface {
 //	Run ── campaign ──> Lease ── lead ──┬─ renewLease: every interval
 //	           ^                        ├─ leader.run: Cache.Changed ──> Plan ──> writes
 //	           │                        ├─ history.followMachines: record their events
+//	           │                        ├─ upkeep: choose standbys, delete old files, update images
 //	           │                        └─ rollouts.run: replace unit files
 //	           └────── lease lost ────────────┘
 //
@@ -209,6 +212,7 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 	l := newLeader(e)
 	var running sync.WaitGroup
 	running.Go(func() { l.rollouts.run(leadCtx) })
+	running.Go(func() { l.upkeep.run(leadCtx) })
 	running.Go(func() { l.history.followMachines(leadCtx, e.cfg.Interval) })
 	running.Go(func() { // the next renewal may not ask the store
 		if e.cfg.Agent != nil && e.cfg.Registry.WaitForNoLeader(leadCtx) == nil {

@@ -11,7 +11,7 @@ import (
 
 // hasLinks reports whether a unit can have ties or data.
 func hasLinks(u registry.Unit) bool {
-	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes) > 0 || u.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
+	return len(u.Profile.Needs)+len(u.Profile.Shares)+len(u.Profile.Volumes)+len(u.Supplies) > 0 || u.Held || u.RollingOut() || u.Move != nil || u.Moved != nil
 }
 
 // arrange gives the scheduler the rules that follow from ties and data. A change of one unit can change
@@ -57,7 +57,11 @@ func (l *leader) recordVolumes(ctx context.Context, steps []schedule.Step) error
 		if !moves {
 			machine = u.Machine
 		}
-		if _, up := l.cache.Machine(machine); !up || u.Move != nil && u.Move.Cause == registry.MoveVolume { // the move writes the records
+		m, up := l.cache.Machine(machine)
+		if !up || u.Move != nil && u.Move.Cause == registry.MoveVolume { // the move writes the records
+			continue
+		}
+		if m.Supplies && u.Profile.NeedsSupply() && !u.IsSupplied(machine) { // data must not bind a unit that cannot start there
 			continue
 		}
 		if err := l.reg.RecordVolumes(ctx, l.layout, name, machine); err != nil {

@@ -38,6 +38,7 @@ type leader struct {
 	sched    *schedule.Scheduler
 	missing  missingMachines
 	rollouts *rollouts // has a goroutine of its own
+	upkeep   *upkeep   // likewise
 	history  *history
 	// waiting has the units whose next placement is an event: they have lost their machine, or an
 	// earlier leader has found none. It is nil before the first plan.
@@ -63,6 +64,7 @@ func newLeader(e *Engine) *leader {
 		reg:      e.cfg.Registry,
 		missing:  missingMachines{until: map[string]time.Time{}, ttl: defaultMachineTTL},
 		rollouts: newRollouts(e, h),
+		upkeep:   newUpkeep(e, h),
 		problems: map[string]string{},
 	}
 }
@@ -110,6 +112,7 @@ func (l *leader) follow(ctx context.Context) {
 		if !l.schedule(ctx) {
 			retry = time.After(l.engine.cfg.Interval)
 		}
+		wait.Notify(l.upkeep.wake)
 		if at, ok := l.missing.next(); ok {
 			machineLost = time.After(time.Until(at))
 		}

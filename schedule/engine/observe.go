@@ -150,6 +150,8 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 		return false, "unit " + f.Verdict.String()
 	case v.Machine == "":
 		return false, "no machine can run the unit: " + r.whyUnplaced(u.Name)
+	case f.State.Run.Unchecked:
+		return false, fmt.Sprintf("unit has not passed its health check after %v", f.After)
 	case v.Kind == registry.Unhealthy:
 		return false, fmt.Sprintf("unit is not healthy after %v: %s", f.After, f.State.Health)
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/lastlines"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/trial"
@@ -371,13 +372,9 @@ func (r *rollouts) lastLines(ctx context.Context, machine, name string) []string
 	}
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
-	var lines []string
-	for e, err := range r.journal.Journal(ctx, machine, name, unit.JournalOptions{}) {
-		if err != nil {
-			r.log.Warn("journal of a failed unit cannot be read", "unit", name, "machine", r.cache.MachineName(machine), "err", err)
-			break
-		}
-		lines = append(lines, e.Message)
+	lines, err := lastlines.Select(r.journal.Journal(ctx, machine, name, unit.JournalOptions{Lines: lastlines.Searched}))
+	if err != nil {
+		r.log.Warn("journal of a failed unit cannot be read", "unit", name, "machine", r.cache.MachineName(machine), "err", err)
 	}
 	return lines
 }

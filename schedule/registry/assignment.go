@@ -18,6 +18,7 @@ type Assignment map[string]AssignedUnit
 type AssignedUnit struct {
 	Unit    Unit
 	Secrets map[string][]byte
+	Images  unit.Images
 	// Bound is true if no other machine can take the unit while its machine is away.
 	Bound bool
 }
@@ -62,6 +63,7 @@ type assignedValue struct {
 	Created      uint64            `json:"created"`
 	Ports        []uint16          `json:"ports,omitempty"`
 	Secrets      map[string][]byte `json:"secrets,omitempty"`
+	Images       unit.Images       `json:"images,omitempty"`
 	Bound        bool              `json:"bound,omitempty"`
 	Services     bool              `json:"services,omitempty"` // see unitObject
 	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes
@@ -80,7 +82,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 	values := map[string]assignedValue{}
 	for name, e := range a {
 		u := e.Unit
-		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Bound: e.Bound}
+		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Images: e.Images, Bound: e.Bound}
 		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
@@ -125,7 +127,7 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 		if err != nil {
 			return nil, fmt.Errorf("unit %s: %w", name, err)
 		}
-		a[name] = AssignedUnit{u, v.Secrets, v.Bound}
+		a[name] = AssignedUnit{u, v.Secrets, v.Images, v.Bound}
 	}
 	return a, nil
 }

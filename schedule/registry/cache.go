@@ -19,7 +19,7 @@ import (
 // no unit states. This is what an engine needs.
 type Scope struct {
 	// Machine is a machine ID. If it is set, the Cache contains only what the agent of that
-	// machine needs: the units that are scheduled to it, global units, and the machine.
+	// machine needs: the units that are scheduled to it or have a Supply there, global units, and the machine.
 	Machine string
 	// States also selects the unit states. They change much more often than units and
 	// machines.
@@ -104,7 +104,7 @@ type unitVersion struct {
 	rollout                                           uint64 // ModifiedIndex; 0 if there is none
 	desired, scheduled, launched, pin, portsOnMachine string
 	start, moves, runs                                uint64
-	leaving                                           string
+	leaving, application, supplies                    string
 	guest                                             *Guest
 	held                                              bool
 }
@@ -527,7 +527,7 @@ func (c *Cache) update(files map[unit.Hash]*unit.File, change func()) {
 	change()
 	if len(c.files) > c.maxFiles {
 		c.removeUnusedFiles()
-		c.maxFiles = 2*len(c.files) + 32
+		c.maxFiles = len(c.files) + len(c.files)/4 + 2 // a file may be large
 	}
 	for _, r := range c.readers {
 		if s := r.changes; len(s.units)+len(s.machines)+len(s.states) > 0 || s.rebalance || s.volumes || s.moves {
@@ -661,6 +661,9 @@ func (c *Cache) noteUnit(name string) {
 				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
 				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.index, guest: rec.guest,
 			}
+			if now.application = rec.application; rec.supplies != nil {
+				now.supplies = fmt.Sprint(rec.supplies)
+			}
 			if c.scope.States {
 				now.launched = rec.launched
 			}
@@ -704,7 +707,8 @@ func (c *Cache) inScope(rec *unitRecord) bool {
 	if rec.object == nil || rec.corrupt != nil {
 		return false
 	}
-	return c.scope.Machine == "" || rec.scheduled == c.scope.Machine || rec.guest.isOn(c.scope.Machine) || c.mayBeGlobal(rec)
+	_, isStandby := rec.supplies[c.scope.Machine]
+	return c.scope.Machine == "" || isStandby || rec.scheduled == c.scope.Machine || rec.guest.isOn(c.scope.Machine) || c.mayBeGlobal(rec)
 }
 
 // mayBeGlobal reports whether a unit is or could be global. fleet 1.0 records this only in the
@@ -767,6 +771,8 @@ func (c *Cache) unit(name string) (Unit, error) {
 		StartRequest: rec.start,
 		Held:         c.records.holds.has(name),
 		Leaving:      rec.leaving(),
+		Supplies:     rec.supplies,
+		Application:  rec.application,
 		derive:       c.reg.derive,
 		provenance:   rec.object.provenance,
 		runs:         rec.runs.since(rec.created),

@@ -48,15 +48,7 @@ func (r *Registry) SetGuest(ctx context.Context, name string, g Guest) error {
 	if err := checkKey(name, g.Machine); err != nil {
 		return err
 	}
-	key := r.keys.key(unitsDir, name, guestKey)
-	if _, err := r.set(ctx, key, encode(guestValue{g.Machine, g.Hash.String()}), 0); err != nil {
-		return err
-	}
-	if err := r.checkExists(ctx, name); err != nil { // a later unit with this name must not inherit it
-		_ = r.ClearGuest(ctx, name) // the engine removes a guest without a move
-		return err
-	}
-	return nil
+	return r.setBeside(ctx, name, encode(guestValue{g.Machine, g.Hash.String()}), guestKey)
 }
 
 // ClearGuest removes the second copy of a unit. It keeps running if the unit is now scheduled to its machine.

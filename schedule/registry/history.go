@@ -3,10 +3,12 @@ package registry
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/unit"
 )
 
 // recentWork returns warnings about the moves and rollouts of a unit that an operator may have missed.
@@ -37,6 +39,33 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 		warn("See: fleetctl rollout status "+u.Name, "has an older file than %s, because its rollout has failed", l.sorted[i].Name)
 	} else if time.Since(r.Failed) < 24*time.Hour {
 		warn("See: fleetctl rollout status "+u.Name, "has its previous file: %s", r.Message)
+	}
+	return all
+}
+
+// outdatedTemplates finds the templates whose instances have all got another file. A client writes the template
+// last, and may have ended before that.
+func (l *Layout) outdatedTemplates() (all []Notice) {
+	instances := map[string][]*member{}
+	for _, m := range l.sorted {
+		if t := unit.Name(m.Name).Template(); l.members[t] != nil && t != m.Name && m.DesiredState == Launched {
+			instances[t] = append(instances[t], m)
+		}
+	}
+	// Only scaling adds the one section, and only a pull the other.
+	content := func(f *unit.File) []unit.Option {
+		return slices.DeleteFunc(f.WithImages(nil).Options(), func(o unit.Option) bool { return o.Section == "X-Scale" })
+	}
+	for _, name := range slices.Sorted(maps.Keys(instances)) {
+		isCurrent := func(m *member) bool { return m.Rollout == nil || m.Rollout.State != RolloutComplete }
+		if slices.ContainsFunc(instances[name], isCurrent) {
+			continue
+		}
+		template, _ := unit.NewFile(content(l.members[name].File)) // from a valid file
+		first, _ := unit.NewFile(content(instances[name][0].File))
+		if h := template.Hash(); first.Hash() != h && instances[name][0].Rollout.Old == h {
+			all = append(all, Notice{Text: name + " has an older file than its instances, and a new instance would get it", Advice: "Run fleetctl apply again"})
+		}
 	}
 	return all
 }

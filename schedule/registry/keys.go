@@ -34,6 +34,9 @@ import (
 //	<root>/job/<unit>/start               see Registry.RequestStart; has a TTL
 //	<root>/job/<unit>/runs                see JobRun
 //	<root>/job/<unit>/guest               see Guest
+//	<root>/job/<unit>/application         see Registry.SetApplication
+//	<root>/job/<unit>/supplies/<machine>  see Supply
+//	<root>/images/<hash>                  see imagesValue
 //	<root>/lease/unit/<unit>              see UnitLease
 //	<root>/moves/<unit>,<cause>           see Move; has a TTL when it has ended
 //	<root>/volumes/<hash of name>         machines that have the data of a volume
@@ -58,6 +61,7 @@ const (
 	volumesDir  = "volumes"
 	eventsDir   = "events"
 	rosterDir   = "roster"
+	imagesDir   = "images"
 )
 
 // The keys of a unit, of a machine, and of the engine.
@@ -73,6 +77,8 @@ const (
 	startKey        = "start"
 	runsKey         = "runs"
 	guestKey        = "guest"
+	applicationKey  = "application"
+	suppliesKey     = "supplies"
 
 	metadataKey     = "metadata"
 	machineStateKey = "state"
@@ -116,7 +122,7 @@ type path struct {
 	dir   string // unitsDir, statesDir, ...
 	name  string // unit name, machine ID or rebalanceKey
 	field string // objectKey, ...; below statesDir a machine ID
-	item  string // below portsKey a machine ID; below metadataKey a metadata key
+	item  string // below portsKey and suppliesKey a machine ID; below metadataKey a metadata key
 }
 
 // parse splits a key. It returns the zero path if the key is not below the root or has too

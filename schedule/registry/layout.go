@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/constraint"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -20,6 +21,7 @@ import (
 //  3. Each group becomes rules that the scheduler knows. A group with a home gets MachineID. In any
 //     other group, all units get MachineOf with one of them. A ring of MachineOf would be simpler, but
 //     would stop a running group when a new unit does not fit.
+//  4. A group without a home avoids the machines that lack its images or paths, see steer.
 //
 // A Layout does no I/O. It must not be used concurrently.
 type Layout struct {
@@ -62,6 +64,8 @@ type group struct {
 	members []*member
 	homed   *member // has the home of the group; nil if there is none
 	tied    bool    // joined by more than MachineOf=
+
+	require, prefer *constraint.Expr // see steer; may be nil
 }
 
 // noMachine is a MachineID that no machine has.
@@ -114,8 +118,10 @@ func newLayout(units []Unit, machines []Machine, volumes []Volume, names Names) 
 	}
 	l.tieAll()
 	for _, m := range l.sorted {
-		if g := m.group; g != nil && g.tied && g.members[0] == m {
-			l.arrange(g)
+		if g := m.group; g != nil && g.members[0] == m {
+			if l.steer(g); g.tied {
+				l.arrange(g)
+			}
 		}
 	}
 	return l
@@ -258,10 +264,13 @@ func (l *Layout) fits(g *group, id string) bool {
 	})
 }
 
-// rules returns the unit with only the rules of its file.
+// rules returns the unit with only the rules of its file, and those of steer.
 func (m *member) rules() schedule.Unit {
 	s := m.Schedulable()
 	s.MachineID, s.Active = m.Options.MachineID, m.isActive()
+	if m.group != nil {
+		m.group.addSteering(&s)
+	}
 	return s
 }
 
@@ -272,8 +281,8 @@ func (l *Layout) allowed(m *member) map[string]bool {
 	}
 	key := fmt.Sprint(m.Options.MachineID, m.Options.MachineMetadata, m.Options.Require)
 	if l.admitted[key] == nil {
-		s := m.rules()
-		s = schedule.Unit{Name: s.Name, Active: true, Global: true, MachineID: s.MachineID, Metadata: s.Metadata, Require: s.Require}
+		s := m.Schedulable()
+		s = schedule.Unit{Name: s.Name, Active: true, Global: true, MachineID: m.Options.MachineID, Metadata: s.Metadata, Require: s.Require}
 		l.admitted[key] = map[string]bool{}
 		for id, machine := range l.machines {
 			if ok, _ := schedule.AdmitsGlobal(machine.Schedulable(), nil, s); ok {
@@ -318,7 +327,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 // Affects reports whether Schedulable can differ from [Unit.Schedulable], or the unit has volumes.
 func (l *Layout) Affects(name string) bool {
 	m := l.members[name]
-	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.group != nil && (m.group.tied || slices.ContainsFunc(m.group.members, (*member).isTravelling)))
+	return m != nil && (m.Held || m.Move != nil || m.Moved != nil || len(m.Profile.Volumes) > 0 || m.group != nil && (m.group.tied || m.group.require != nil || m.group.prefer != nil || slices.ContainsFunc(m.group.members, (*member).isTravelling)))
 }
 
 // Cluster returns the layout in the form that package schedule uses.

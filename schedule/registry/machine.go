@@ -52,14 +52,19 @@ type Machine struct {
 	Identity string
 	// Moves is true if the agent does the tasks of a Move. Package agent sets it.
 	Moves bool
+	// Supplies is true if the agent writes a Supply for its units. Package agent sets it.
+	Supplies bool
 }
 
 // Schedulable returns the machine in the form that package schedule uses.
 func (m Machine) Schedulable() schedule.Machine {
 	labels := m.Metadata
-	if len(m.Facts) > 0 {
-		labels = maps.Clone(m.Facts)
+	if len(m.Facts) > 0 || m.Supplies {
+		labels = maps.Collect(maps.All(m.Facts))
 		maps.Copy(labels, m.Metadata)
+	}
+	if m.Supplies {
+		labels[idLabel] = m.ID
 	}
 	return schedule.Machine{
 		ID:        m.ID,
@@ -73,7 +78,7 @@ func (m Machine) Schedulable() schedule.Machine {
 
 func (m Machine) equal(o Machine) bool {
 	return m.ID == o.ID && m.PublicIP == o.PublicIP && m.Version == o.Version && m.Endpoint == o.Endpoint && m.Identity == o.Identity &&
-		m.Dedicated == o.Dedicated && m.PortRange == o.PortRange && m.State == o.State && m.TTL == o.TTL && m.Moves == o.Moves &&
+		m.Dedicated == o.Dedicated && m.PortRange == o.PortRange && m.State == o.State && m.TTL == o.TTL && m.Moves == o.Moves && m.Supplies == o.Supplies &&
 		maps.Equal(m.Metadata, o.Metadata) && maps.Equal(m.Facts, o.Facts) && maps.Equal(m.Capabilities, o.Capabilities) && sameCapacity(m.Capacity, o.Capacity)
 }
 
@@ -101,6 +106,7 @@ type machineValue struct {
 	TTL          int64          `json:",omitempty"` // milliseconds
 	Level        int            `json:",omitempty"` // the highest level that the machine supports
 	Moves        bool           `json:",omitempty"`
+	Supplies     bool           `json:",omitempty"`
 
 	Facts map[string]string `json:",omitempty"`
 }
@@ -126,6 +132,7 @@ func encodeMachine(m Machine, incarnation string, ttl time.Duration) string {
 		TTL:          ttl.Milliseconds(),
 		Level:        kv.MaxLevel,
 		Moves:        m.Moves,
+		Supplies:     m.Supplies,
 	}
 	if c := m.Capacity; c != nil {
 		v.Capacity = &capacityValue{MilliCPU: c.CPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
@@ -154,6 +161,7 @@ func decodeMachine(id, value string) (Machine, error) {
 		Identity:     v.Identity,
 		Dedicated:    v.Dedicated,
 		Moves:        v.Moves,
+		Supplies:     v.Supplies,
 		TTL:          time.Duration(v.TTL) * time.Millisecond,
 	}
 	if c := v.Capacity; c != nil {

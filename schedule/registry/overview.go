@@ -35,6 +35,8 @@ type UnitSummary struct {
 	// is the worst of them.
 	Verdict  Verdict
 	Verdicts []Verdict
+	// NoStandby tells what the other machines lack, if the unit could fail over but none of them can take it.
+	NoStandby string
 }
 
 // Notice is a finding that does not show in the verdict on a unit.
@@ -88,7 +90,7 @@ func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
 
 // Overview returns the overview of a cluster whose agents have published the given states.
 func (l *Layout) Overview(all []UnitState) Overview {
-	o := Overview{Layout: l, Notices: l.notices(), States: all}
+	o := Overview{Layout: l, Notices: append(l.notices(), l.outdatedTemplates()...), States: all}
 	o.Machines = slices.SortedFunc(maps.Values(l.machines), func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]UnitState{}
 	for _, s := range all {
@@ -123,6 +125,9 @@ func (l *Layout) Overview(all []UnitState) Overview {
 				text := fmt.Sprintf("%s on %s: %s", m.Name, o.MachineName(state.Machine), state.State.Warning)
 				o.Notices = append(o.Notices, Notice{Text: text, Advice: "Run: fleetctl restart " + m.Name})
 			}
+		}
+		if s.NoStandby = l.whyNoStandby(m); s.NoStandby != "" {
+			o.Notices = append(o.Notices, Notice{Text: m.Name + ": no second machine can take it: " + s.NoStandby, Advice: "Give a second machine what it lacks"})
 		}
 		o.Notices = append(append(o.Notices, l.recentWork(s)...), l.failedRun(s)...)
 		o.Units = append(o.Units, s)
@@ -203,6 +208,9 @@ func (l *Layout) WhyUnplaced(name string) string {
 		}
 		if home.Reason != "" {
 			reasons = append(reasons, home.Reason)
+		}
+		if m.group != nil && m.group.require != nil {
+			reasons = append(reasons, l.lacks(m))
 		}
 		for _, r := range e.Rejected {
 			if home.Reason == "" || r.Code != schedule.CodeMachineID && (r.Machines > len(r.Sample) || slices.Contains(r.Sample, m.machineID)) {

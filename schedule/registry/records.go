@@ -48,6 +48,9 @@ type unitRecord struct {
 	runs      jobRuns
 	guest     *Guest // immutable, and without Ports
 
+	application string
+	supplies    map[string]Supply // immutable; nil if there are none
+
 	options *unit.Options // parsed from the unit file when first needed
 	profile *unit.Profile // valid if options is set
 }
@@ -93,7 +96,7 @@ func (r *records) set(p path, n *kv.Node) {
 			r.units[p.name] = rec
 		}
 		rec.set(p, n)
-		if rec.object == nil && rec.desired+rec.scheduled+rec.launched+rec.pin == "" && len(rec.ports) == 0 && rec.rollout == nil && rec.guest == nil {
+		if rec.object == nil && rec.desired+rec.scheduled+rec.launched+rec.pin+rec.application == "" && len(rec.ports)+len(rec.supplies) == 0 && rec.rollout == nil && rec.guest == nil {
 			delete(r.units, p.name)
 		}
 	case machinesDir:
@@ -154,6 +157,8 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 			delete(ports, p.item)
 		}
 		u.ports = ports
+	case p.field == suppliesKey:
+		u.supplies = withSupply(u.supplies, p.item, n)
 	case p.item != "":
 		// The layout has no such key.
 	case p.field == objectKey:
@@ -176,6 +181,8 @@ func (u *unitRecord) set(p path, n *kv.Node) {
 		u.runs = decodeRuns(n)
 	case p.field == guestKey:
 		u.guest, u.options = decodeGuest(n), nil
+	case p.field == applicationKey:
+		u.application = value
 	case p.field == pinKey:
 		u.pin = value
 	case p.field == rolloutKey:

@@ -125,6 +125,10 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 // unfinished rollout of the unit. RollOut does nothing if the unit would end up with this file
 // anyway.
 func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error {
+	return r.rollOut(ctx, name, f, false)
+}
+
+func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUndo bool) error {
 	if _, err := r.writeFile(ctx, name, f, Launched); err != nil {
 		return err
 	}
@@ -153,6 +157,9 @@ func (r *Registry) RollOut(ctx context.Context, name string, f *unit.File) error
 		if expected == next.New {
 			return nil
 		}
+		if err := r.inheritImages(ctx, u, f, isUndo); err != nil {
+			return err
+		}
 		if err := r.SetRollout(ctx, next); !errors.Is(err, ErrRolloutChanged) {
 			return err
 		}
@@ -176,7 +183,7 @@ func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	return r.RollOut(ctx, name, f)
+	return r.rollOut(ctx, name, f, true)
 }
 
 // SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process
@@ -256,15 +263,10 @@ func (r *Registry) File(ctx context.Context, h unit.Hash) (*unit.File, error) {
 
 // Rollouts reads the last rollout of each unit, sorted by unit.
 func (r *Registry) Rollouts(ctx context.Context) ([]Rollout, error) {
-	ev, err := r.read(ctx, r.keys.units(), true)
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return nil, nil
-	}
+	loaded, err := r.readRecords(ctx, r.keys.units())
 	if err != nil {
 		return nil, err
 	}
-	loaded := newRecords()
-	loaded.addTree(r.keys, ev.Node)
 	var list []Rollout
 	for _, name := range slices.Sorted(maps.Keys(loaded.units)) {
 		if rec := loaded.units[name]; rec.object != nil && rec.rollout != nil {

@@ -84,6 +84,10 @@ type Unit struct {
 	// Guest is the second copy of the unit, or nil. In a Cache for the machine of that copy, File and Ports
 	// are those of the copy.
 	Guest *Guest
+	// Supplies is by machine ID. It must not be changed.
+	Supplies map[string]Supply
+	// Application is the name that SetApplication has given, or "".
+	Application string
 
 	portsBack  []uint16 // on Move.From
 	derive     unitfile.Derive
@@ -154,6 +158,9 @@ func decodeUnitObject(value string) (unitObject, error) {
 // with an [*InvalidError]. The desired state of a template must be Inactive. If the name
 // is taken, it fails with ErrUnitExists.
 func (r *Registry) CreateUnit(ctx context.Context, name string, f *unit.File, desired State) error {
+	if err := unit.CheckNewName(name); err != nil {
+		return &InvalidError{Err: err}
+	}
 	// If two callers create the same unit, only one of them succeeds in creating the
 	// object key. The other one must not write the desired state.
 	err := r.writeUnit(ctx, "create", name, f, desired, func(ctx context.Context, key, value string) (kv.Event, error) {
@@ -173,6 +180,13 @@ func (r *Registry) ReplaceUnit(ctx context.Context, name string, f *unit.File, d
 	// CreatedIndex.
 	err := r.writeUnit(ctx, "update", name, f, desired, func(ctx context.Context, key, value string) (kv.Event, error) {
 		old, err := r.read(ctx, key, false)
+		if err == nil && unit.Name(name).IsQuadlet() {
+			if u, unreadable := r.Unit(ctx, name); unreadable == nil {
+				err = r.inheritImages(ctx, u, f, false)
+			} else if !errors.Is(unreadable, errCorrupt) {
+				err = unreadable
+			}
+		}
 		if err == nil { // only now: a refused file must not end a rollout
 			err = r.delete(ctx, r.keys.rollout(name), kv.DeleteOptions{})
 		}
@@ -219,8 +233,8 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := r.checkServices(ctx, name, f); err != nil {
 		return "", err
 	}
-	_, err = r.create(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0)
-	if err != nil && !errors.Is(err, kv.ErrKeyExists) {
+	// Write a file that exists, too: the new index keeps Collect away.
+	if _, err = r.set(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0); err != nil {
 		return "", fmt.Errorf("unit %s: %w", name, err)
 	}
 	return object, nil
@@ -300,6 +314,27 @@ func (r *Registry) DestroyUnit(ctx context.Context, name string) error {
 	return about("unit "+name, r.delete(ctx, r.keys.unit(name), kv.DeleteOptions{Dir: true, Recursive: true}))
 }
 
+// SetApplication records the application that a unit belongs to, until the unit is destroyed.
+func (r *Registry) SetApplication(ctx context.Context, name, application string) error {
+	if err := checkSegment("unit name", name); err != nil {
+		return err
+	}
+	return r.setBeside(ctx, name, application, applicationKey)
+}
+
+// setBeside writes a key in the directory of a unit, unless the unit is gone: a later unit with that name
+// must not inherit it.
+func (r *Registry) setBeside(ctx context.Context, name, value string, path ...string) error {
+	if _, err := r.set(ctx, r.keys.key(append([]string{unitsDir, name}, path...)...), value, 0); err != nil {
+		return about("unit "+name, err)
+	}
+	err := r.checkExists(ctx, name)
+	if errors.Is(err, ErrUnitNotFound) {
+		return errors.Join(err, r.delete(ctx, r.keys.key(unitsDir, name, path[0]), kv.DeleteOptions{Recursive: true}), r.deleteIfEmpty(ctx, r.keys.unit(name)))
+	}
+	return err
+}
+
 // Unit reads one unit.
 func (r *Registry) Unit(ctx context.Context, name string) (Unit, error) {
 	if err := unit.CheckName(name); err != nil {
@@ -325,55 +360,6 @@ func (r *Registry) Unit(ctx context.Context, name string) (Unit, error) {
 func (r *Registry) Units(ctx context.Context) ([]Unit, error) {
 	skip := func(name string, err error) { r.log.Warn("cannot read unit, skipping it", "unit", name, "err", err) }
 	return readPart(ctx, r, func(c *Cache) []Unit { return c.allUnits(skip) }, r.keys.units(), r.keys.states())
-}
-
-// fileValue is the value of a unit file's key.
-type fileValue struct {
-	Raw string
-}
-
-func decodeFile(value string) (*unit.File, error) {
-	var v fileValue
-	if err := json.Unmarshal([]byte(value), &v); err != nil {
-		return nil, fmt.Errorf("unit file: %w", err)
-	}
-	return unit.Parse([]byte(v.Raw))
-}
-
-// maxSingleReads is the largest number of unit files that are read one by one. For more
-// files, one read of the whole directory is cheaper.
-const maxSingleReads = 32
-
-// readFiles adds the unit files with the given hashes to files. It adds nil for a missing
-// or invalid file, so that only the units with this file are unreadable.
-func (r *Registry) readFiles(ctx context.Context, hashes []unit.Hash, files map[unit.Hash]*unit.File) error {
-	values := make(map[string]string)
-	if len(hashes) > maxSingleReads {
-		ev, err := r.read(ctx, r.keys.files(), true)
-		if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
-			return err
-		}
-		for _, n := range ev.Node.Nodes {
-			values[n.Key] = n.Value
-		}
-	}
-	for _, h := range hashes {
-		key := r.keys.file(h)
-		if len(hashes) <= maxSingleReads {
-			ev, err := r.read(ctx, key, false)
-			if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
-				return err
-			}
-			values[key] = ev.Node.Value
-		}
-		f, err := decodeFile(values[key])
-		if err != nil {
-			r.log.Warn("cannot read unit file", "key", key, "err", err)
-			f = nil
-		}
-		files[h] = f
-	}
-	return nil
 }
 
 // Schedule assigns a unit to a machine. If the unit is already assigned to a machine, even

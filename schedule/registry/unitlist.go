@@ -99,6 +99,11 @@ func (c *Cache) desiredLists() map[string]unitList {
 		case lists[rec.scheduled] != nil:
 			lists[rec.scheduled][name] = rec.version
 		}
+		for id := range rec.supplies {
+			if lists[id] != nil && c.inScope(rec) {
+				lists[id][name] = rec.version
+			}
+		}
 		if g := rec.guest; g != nil && lists[g.Machine] != nil {
 			lists[g.Machine][name] = rec.version
 		}

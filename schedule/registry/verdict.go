@@ -82,6 +82,10 @@ type Run struct {
 	Routes  string  `json:"routes,omitempty"`
 	// NoLease tells why the machine lacks the lease of a unit with AtMostOnce=.
 	NoLease string `json:"noLease,omitempty"`
+	// Unchecked is true while an active unit has neither passed nor failed its health check.
+	Unchecked bool `json:"unchecked,omitempty"`
+	// Images has REPOSITORY@DIGEST for each image of the unit, separated by spaces.
+	Images string `json:"images,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -132,6 +136,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "is stopped for a " + string(u.Move.Cause)}
 	case state.Hash != hash && u.Leaving != "":
 		return Verdict{Kind: Starting, Reason: "waits until its old copy has stopped"}
+	case state.Hash != hash && u.Profile.Images != nil && u.Machine == s.Machine && u.Supplies[s.Machine].Hash != hash.String():
+		return Verdict{Kind: Starting, Reason: "waits for its images"}
 	case state.Hash != hash:
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
 	case state.Load == "error":
@@ -164,7 +170,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "waits for its start"}
 	case state.IsActive() && s.Health != "" && s.Health != Healthy:
 		return Verdict{Kind: Unhealthy, Reason: "fails its health check"} // its output may be confidential
-	case state.IsActive() && s.Health == "" && (u.Options.HealthCheck != "" || u.Options.Routes != nil) && hash == u.Hash:
+	case state.IsActive() && s.Health == "" && (s.Run.Unchecked || (u.Options.HealthCheck != "" || u.Options.Routes != nil) && hash == u.Hash):
 		return Verdict{Kind: Starting, Reason: "waits for its first health check"}
 	case state.IsActive() && state.Sub == "waiting":
 		return Verdict{Kind: Waiting}

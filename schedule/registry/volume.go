@@ -26,6 +26,8 @@ type Volume struct {
 	// Forgotten is set by ForgetVolume, and for the unused copy of a move.
 	// The record remains so that an older pin cannot bring it back.
 	Forgotten bool `json:"forgotten,omitempty"`
+	// Application is that of its users. It stays when they are destroyed.
+	Application string `json:"application,omitempty"`
 }
 
 // VolumeUser is a unit that writes a Volume.
@@ -93,7 +95,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 	for _, v := range m.Profile.Volumes {
 		user, known := VolumeUser{Unit: name, Source: v.Source, Free: m.isFree()}, l.volumes[v.Name]
 		isHere := func(c Volume) bool { return c.Machine == machine }
-		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) {
+		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) && l.applicationOf(known[i], m) == known[i].Application {
 			continue
 		}
 		copies, err := r.updateVolume(ctx, v.Name, func(copies []Volume) ([]Volume, error) {
@@ -114,7 +116,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 			}
 			here := &copies[slices.IndexFunc(copies, isHere)]
 			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool { return u.Unit == name && u.Source == v.Source }), user)
-			here.Forgotten = false
+			here.Forgotten, here.Application = false, l.applicationOf(*here, m)
 			return copies, nil
 		})
 		if err != nil {
@@ -123,6 +125,15 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 		l.volumes[v.Name] = copies
 	}
 	return nil
+}
+
+// applicationOf returns Volume.Application with a further user. Of two applications, the first one stays.
+func (l *Layout) applicationOf(v Volume, user *member) string {
+	if user.Application == "" || user.Application == v.Application ||
+		v.Application != "" && slices.ContainsFunc(l.sorted, func(m *member) bool { return m.Application == v.Application }) {
+		return v.Application
+	}
+	return user.Application
 }
 
 // ForgetVolume ends the record that a machine has a volume. The data stays on its disk, and the users of

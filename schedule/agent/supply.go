@@ -1,0 +1,325 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// lackWait is the time that the engine has to find a machine with what this one lacks.
+	lackWait = 3 * time.Second
+	// A machine that lacks something looks again after minLook. The delay doubles up to maxLook, and for a
+	// standby up to maxStandbyLook. A machine that has it all looks again after calmLook.
+	minLook, maxLook, maxStandbyLook, calmLook = time.Second, 30 * time.Second, 10 * time.Minute, time.Hour
+	// sweepInterval is the time between two removals of images. An image goes at the second one.
+	sweepInterval = 10 * time.Minute
+)
+
+// supplies gets the images and checks the paths of the units of this machine, and of the units for which it
+// is a standby, see registry.Supply. A unit passes these steps before it is loaded:
+//
+//  1. look gets what the unit needs, and records the images that have no record yet.
+//  2. A group that is new here waits until all its units have a result, so that none of them binds it to
+//     this machine with its data.
+//  3. If the machine lacks something, the engine has lackWait to move the group. Then the unit fails to
+//     load, unless the lack is doubtful. The other units go on.
+//
+// It is owned by the reconciler. Without a Supplier it does nothing.
+type supplies struct {
+	registry *registry.Registry
+	supplier unit.Supplier // may be nil
+	machine  string
+	chores   *chores
+	alarm    *alarm
+	log      *slog.Logger
+	lanes    [roles]chan struct{} // limit the looks for which no unit waits; capacity 1, or nil
+
+	units   []registry.Unit  // all units in the scope of the machine
+	layout  *registry.Layout // of the desired units; nil until needed
+	byUnit  map[string]*supply
+	settled map[string]bool // the desired units that have been loaded here
+	sweepAt time.Time
+}
+
+// role is the reason why a machine needs the supplies of a unit.
+type role int
+
+const (
+	toLoad role = iota
+	isLoaded
+	asStandby
+	roles
+)
+
+// supply is the state of one unit with one file.
+type supply struct {
+	hash    unit.Hash
+	created uint64
+	role    role
+
+	looks   int       // counts the finished looks
+	next    time.Time // of the next look
+	delay   time.Duration
+	found   *found    // result of the last look; nil before the first one
+	pending *found    // written by the chore of the running look
+	lacking time.Time // since when the unit to load lacks something
+	waits   bool      // the unit must not be loaded yet
+}
+
+type found struct {
+	images   unit.Images // that the unit must run
+	lack     *unit.LackError
+	complete bool // the machine has all images
+}
+
+// update advances all units. It returns those with a new result.
+func (s *supplies) update(ctx context.Context, machine registry.Machine, desired map[string]desiredUnit, actual map[string]unit.State) (changed []string) {
+	if s.supplier == nil {
+		return nil
+	}
+	maps.DeleteFunc(s.settled, func(name string, _ bool) bool { return desired[name].Name == "" })
+	for name := range actual {
+		s.settled[name] = desired[name].Name != ""
+	}
+	before := s.byUnit
+	s.byUnit = make(map[string]*supply, len(before))
+	for _, u := range s.units {
+		d, isDesired := desired[u.Name]
+		_, isAsked := u.Supplies[s.machine]
+		if !u.Profile.NeedsSupply() || u.DesiredState == registry.Inactive || !isDesired && !isAsked {
+			continue
+		}
+		role := asStandby
+		if isDesired && actual[u.Name].Hash == d.Hash {
+			role = isLoaded
+		} else if isDesired && !d.paused {
+			role = toLoad
+		}
+		p := before[u.Name]
+		if p == nil || p.hash != u.Hash || p.created != u.Created || p.role == asStandby && role != asStandby {
+			p = &supply{hash: u.Hash, created: u.Created}
+		}
+		if s.byUnit[u.Name], p.role = p, role; s.advance(ctx, u, p) {
+			changed = append(changed, u.Name)
+		}
+	}
+	for _, u := range s.units {
+		if p := s.byUnit[u.Name]; p != nil {
+			s.report(ctx, u, p, s.isNew(machine, desired, u.Name, p))
+		}
+	}
+	if machine.Facts["podman"] != "" && s.alarm.isPast(s.sweepAt) {
+		units := s.units
+		if done, _ := s.chores.result(ctx, fmt.Sprint("sweep", s.sweepAt), func(ctx context.Context) error { return s.sweep(ctx, units) }); done {
+			s.sweepAt = time.Now().Add(sweepInterval)
+			s.alarm.isPast(s.sweepAt)
+		}
+	}
+	return changed
+}
+
+// advance runs a look if one is due. It reports whether the result differs from the last one.
+func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool {
+	if !s.alarm.isPast(p.next) {
+		return false
+	}
+	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded}
+	key := fmt.Sprintf("look %p %d %d", p, p.looks, p.role)
+	if s.chores.byKey[key] == nil {
+		p.pending = result
+	}
+	done, err := s.chores.result(ctx, key, func(ctx context.Context) (err error) {
+		if lane != nil {
+			select {
+			case lane <- struct{}{}:
+				defer func() { <-lane }()
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+		*result, err = s.look(ctx, u, o)
+		return err
+	})
+	if !done {
+		return false
+	}
+	last := p.found
+	if p.looks++; err == nil {
+		p.found = p.pending
+	} else if ctx.Err() == nil {
+		s.log.Warn("images cannot be recorded, retrying", "unit", u.Name, "err", err)
+	}
+	p.delay = min(max(2*p.delay, minLook), map[bool]time.Duration{true: maxLook, false: maxStandbyLook}[p.role == toLoad])
+	if p.next = time.Now().Add(p.delay); err == nil && p.found.complete && p.found.lack == nil {
+		p.next, p.delay, p.lacking = time.Now().Add(calmLook), 0, time.Time{}
+	}
+	s.alarm.isPast(p.next)
+	return err == nil && (last == nil || last.String() != p.found.String() || (last.lack == nil) != (p.found.lack == nil))
+}
+
+// look gets the supplies of a unit. It fails only if the registry does. If another machine records an image
+// first, look gets that one.
+func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptions) (f found, err error) {
+	if o.Images, err = s.registry.Images(ctx, u, s.machine); err == nil && len(u.Profile.Images) > 0 {
+		o.Login, err = s.registry.Login(ctx)
+	}
+	if _, isInvalid := errors.AsType[*registry.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
+		return f, err
+	}
+	for {
+		here, err := s.supplier.Supply(ctx, unit.Unit{Name: u.Name, File: u.File}, o)
+		if f.lack, _ = errors.AsType[*unit.LackError](err); err != nil && f.lack == nil && ctx.Err() == nil {
+			s.log.Warn("images cannot be checked, retrying", "unit", u.Name, "err", err)
+		}
+		f.complete = err == nil && !slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { _, ok := here[use.Name]; return !ok })
+		if len(here) > 0 {
+			if o.Images, err = s.registry.PinImages(ctx, u, s.machine, here, o.Adopt); err != nil {
+				return f, err
+			}
+		}
+		isLate := func(name string) bool {
+			return !o.Images[name].IsLocal() && !here[name].IsLocal() && !here[name].Same(o.Images[name])
+		}
+		if !slices.ContainsFunc(slices.Collect(maps.Keys(here)), isLate) {
+			f.images = maps.Collect(maps.All(o.Images))
+			maps.Copy(f.images, here)
+			return f, ctx.Err()
+		}
+	}
+}
+
+// String returns Run.Images.
+func (f *found) String() string {
+	var names []string
+	for _, image := range f.images {
+		names = append(names, image.String())
+	}
+	return strings.TrimSpace(strings.Join(slices.Compact(slices.Sorted(slices.Values(names))), " "))
+}
+
+// isNew reports whether the group of a unit to load has not run here yet. It sets p.waits.
+func (s *supplies) isNew(machine registry.Machine, desired map[string]desiredUnit, name string, p *supply) bool {
+	if p.waits = false; p.role != toLoad {
+		return false
+	}
+	group := append(s.groupOf(machine, desired, name), name)
+	isNew := !desired[name].Global() && !slices.ContainsFunc(group, func(name string) bool { return s.settled[name] })
+	p.waits = p.found == nil || isNew && slices.ContainsFunc(group, s.holdsBack)
+	return isNew
+}
+
+func (s *supplies) groupOf(machine registry.Machine, desired map[string]desiredUnit, name string) []string {
+	if s.layout == nil {
+		units := slices.DeleteFunc(slices.Clone(s.units), func(u registry.Unit) bool { return desired[u.Name].Name == "" })
+		s.layout = registry.NewLayout(units, []registry.Machine{machine}, nil)
+	}
+	return s.layout.Group(name)
+}
+
+// holdsBack reports whether a unit of a new group may still leave.
+func (s *supplies) holdsBack(name string) bool {
+	p := s.byUnit[name]
+	if p == nil || p.role != toLoad || p.found == nil || p.found.lack == nil {
+		return p != nil && p.role == toLoad && p.found == nil
+	}
+	p.lacking = cmp.Or(p.lacking, time.Now())
+	return !s.alarm.isPast(p.lacking.Add(lackWait))
+}
+
+// awaits reports whether a unit must not be loaded yet. A unit without needs waits for its new group, too.
+func (s *supplies) awaits(machine registry.Machine, desired map[string]desiredUnit, name string) bool {
+	if p := s.byUnit[name]; p != nil || len(s.byUnit) == 0 {
+		return p != nil && p.waits
+	}
+	group := s.groupOf(machine, desired, name)
+	return !slices.ContainsFunc(append(group, name), func(name string) bool { return s.settled[name] }) && slices.ContainsFunc(group, s.holdsBack)
+}
+
+// report writes the registry.Supply of a unit if it has changed. A machine that goes on with a unit lacks nothing.
+func (s *supplies) report(ctx context.Context, u registry.Unit, p *supply, isNew bool) {
+	if p.found == nil || u.Global() || p.waits && p.found.lack == nil {
+		return
+	}
+	next, stored := registry.Supply{Hash: u.Hash.String()}, u.Supplies[s.machine]
+	if lack := p.found.lack; lack != nil && (p.role == asStandby || p.role == toLoad && (p.waits || !lack.Doubtful)) {
+		next.Lacks, next.Stays = lack.Reason, p.role == toLoad && !isNew
+	}
+	if stored.Hash == next.Hash && stored.Stays == next.Stays && (stored.Lacks == "") == (next.Lacks == "") && (stored.Lacks == next.Lacks || p.looks > 1 && !p.found.lack.Path) {
+		return // the errors of a pull differ each time
+	}
+	_, _ = s.chores.result(ctx, fmt.Sprint("supply ", u.Name, u.Created, stored, next), func(ctx context.Context) error {
+		return persist(ctx, func() error { return s.registry.SetSupply(ctx, u.Name, s.machine, next) })
+	})
+}
+
+// use passes the images of a unit to the Runner, and returns them. It fails if the unit cannot be loaded. The
+// images of the state file count until the first look.
+func (s *supplies) use(op operation, u desiredUnit, saved registry.AssignedUnit, runner unit.Runner) (images unit.Images, _ error) {
+	if saved.Unit.Hash == u.stored {
+		images = saved.Images
+	}
+	if p := s.byUnit[u.Name]; p != nil && p.found != nil {
+		if images = p.found.images; op == load && p.found.lack != nil && !p.found.lack.Doubtful {
+			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: p.found.lack}
+		}
+	}
+	if supplier, ok := runner.(unit.Supplier); ok && images != nil {
+		supplier.UseImages(u.Name, images)
+	}
+	return images, nil
+}
+
+// retry lets the next update look at a unit again.
+func (s *supplies) retry(name string) {
+	if p := s.byUnit[name]; p != nil && p.delay > 0 {
+		p.next, p.delay = time.Time{}, 0
+	}
+}
+
+// images returns Run.Images.
+func (s *supplies) images(name string) string {
+	if p := s.byUnit[name]; p != nil && p.found != nil {
+		return p.found.String()
+	}
+	return ""
+}
+
+// sweep keeps the images of the present, the previous and the next file of each unit.
+func (s *supplies) sweep(ctx context.Context, units []registry.Unit) (err error) {
+	defer func() {
+		if err != nil && ctx.Err() == nil {
+			s.log.Warn("unused images cannot be removed", "err", err)
+		}
+	}()
+	var needed []unit.Image
+	for _, u := range slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return !unit.Name(u.Name).IsQuadlet() }) {
+		hashes := []unit.Hash{u.Hash}
+		if r := u.Rollout; r != nil && (r.State != registry.RolloutFailed || u.RollingOut()) {
+			hashes = append(hashes, r.New, r.Old)
+		}
+		for _, h := range slices.Compact(hashes) {
+			version := u
+			if h != u.Hash {
+				if version, err = withFile(ctx, s.registry, u, h); err != nil {
+					return err
+				}
+			}
+			images, err := s.registry.Images(ctx, version, s.machine)
+			if err != nil {
+				return err
+			}
+			needed = slices.AppendSeq(needed, maps.Values(images))
+		}
+	}
+	return s.supplier.KeepImages(ctx, needed)
+}

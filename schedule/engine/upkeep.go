@@ -1,0 +1,233 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// ImageSource pulls images on the machines of the cluster.
+type ImageSource interface {
+	// PullImages gets the latest images of a unit on a machine, or on any if the ID is empty.
+	PullImages(ctx context.Context, machineID string, u unit.Unit) (unit.Images, error)
+}
+
+// upkeep does the work of a leader for which no unit waits. It reads the cache of the leader. Each of its
+// three tasks has a goroutine:
+//
+//   - chooseStandbys asks a second machine to get the images of each unit that can fail over.
+//   - collect deletes the files of old versions.
+//   - update rolls out new images for AutoUpdate=registry, each day at 00:00 UTC.
+type upkeep struct {
+	Config
+	history *history
+	wake    chan struct{} // capacity 1; has an element after a plan
+	garbage chan struct{} // capacity 1; has an element if a file may have become unused
+}
+
+const (
+	// standbyDelay is the least time between two choices of standbys. It grows with the time that a choice takes.
+	standbyDelay = 200 * time.Millisecond
+	// maxStandbys is the number of further machines that keep the images of a unit. The second one saves a pull
+	// while the first one reboots.
+	maxStandbys = 2
+)
+
+func newUpkeep(e *Engine, h *history) *upkeep {
+	return &upkeep{Config: e.cfg, history: h, wake: make(chan struct{}, 1), garbage: make(chan struct{}, 1)}
+}
+
+// run returns when ctx ends.
+func (k *upkeep) run(ctx context.Context) {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	tasks.Go(func() { k.collect(ctx) })
+	tasks.Go(func() {
+		for k.Images != nil && wait.Sleep(ctx, wait.UntilBeat(24*time.Hour)) == nil {
+			k.update(ctx)
+		}
+	})
+	var files map[unit.Hash]bool
+	for delay := standbyDelay; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-k.wake:
+		}
+		_ = wait.Sleep(ctx, delay)
+		begin, cache := time.Now(), k.history.cache.Load()
+		units := cache.Units()
+		if now := filesOf(units); !maps.Equal(now, files) {
+			files = now
+			wait.Notify(k.garbage)
+		}
+		err := k.chooseStandbys(ctx, cache, units)
+		if delay = max(standbyDelay, 10*time.Since(begin)); err != nil && ctx.Err() == nil {
+			k.Logger.Warn("standbys cannot be chosen, retrying", "err", err)
+			delay = k.Interval
+			wait.Notify(k.wake)
+		}
+	}
+}
+
+func filesOf(units []registry.Unit) map[unit.Hash]bool {
+	files := map[unit.Hash]bool{}
+	for _, u := range units {
+		if files[u.Hash] = true; u.Rollout != nil {
+			files[u.Rollout.Old], files[u.Rollout.New] = true, true
+		}
+	}
+	return files
+}
+
+// collect also runs each hour, for the files of writes that have failed.
+func (k *upkeep) collect(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-k.garbage:
+		case <-wait.Beat(time.Hour):
+		}
+		var unused map[string]uint64
+		for isFirst := true; (isFirst || len(unused) > 0) && wait.Sleep(ctx, registry.CollectDelay) == nil; isFirst = false {
+			var err error
+			if unused, err = k.Registry.Collect(ctx, unused); err != nil && ctx.Err() == nil {
+				k.Logger.Warn("old unit files cannot be deleted, retrying", "err", err)
+			}
+		}
+	}
+}
+
+// chooseStandbys asks the machine that would get a unit if its machine were lost. A machine that lacks
+// something is out of the next such plan, so the search goes on until one has it all.
+func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, units []registry.Unit) (err error) {
+	if !slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Supplies != nil }) {
+		return nil
+	}
+	layout := cache.LayoutOf(units)
+	targets := map[string]map[string]string{} // by lost machine and unit
+	for _, u := range units {
+		if !layout.NeedsStandby(u.Name) {
+			for _, id := range surplus(cache, layout, u) {
+				err = errors.Join(err, k.Registry.RemoveSupply(ctx, u.Name, id))
+			}
+			continue
+		}
+		if targets[u.Machine] == nil {
+			targets[u.Machine] = k.planLoss(layout, u.Machine)
+		}
+		m, _ := cache.Machine(targets[u.Machine][u.Name])
+		if _, isAsked := u.Supplies[m.ID]; m.Supplies && !isAsked {
+			if failed := k.Registry.SetSupply(ctx, u.Name, m.ID, registry.Supply{}); !errors.Is(failed, registry.ErrUnitNotFound) {
+				err = errors.Join(err, failed)
+			}
+		}
+	}
+	return err
+}
+
+// planLoss returns the next machines of the units if a machine were lost.
+func (k *upkeep) planLoss(layout *registry.Layout, lost string) map[string]string {
+	c := layout.Cluster()
+	c.Machines = slices.DeleteFunc(c.Machines, func(m schedule.Machine) bool { return m.ID == lost })
+	plan, _ := schedule.Compute(c, schedule.Options{Strategy: k.Schedule.Strategy}) // the registry has only valid entries
+	targets := map[string]string{}
+	for _, s := range plan.Steps {
+		targets[s.Unit] = s.To
+	}
+	return targets
+}
+
+// surplus returns the machines that need not keep the images of a unit.
+func surplus(cache *registry.Cache, layout *registry.Layout, u registry.Unit) (ids []string) {
+	if u.Move != nil {
+		return nil
+	}
+	rank := func(id string) string {
+		m, up := cache.Machine(id)
+		return fmt.Sprint(!up, m.State != schedule.Open, u.IsSupplied(id), id) // a machine that was just asked comes first
+	}
+	home, standbys := layout.Home(u.Name), maxStandbys
+	isBound := home.Reason != "" && u.Machine != ""
+	for _, id := range slices.SortedFunc(maps.Keys(u.Supplies), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) }) {
+		_, isKnown := layout.Names()[id]
+		switch {
+		case u.RunsOn(id) || id == home.Machine:
+		case !isKnown || isBound || u.Global() || !u.Profile.NeedsSupply():
+			ids = append(ids, id)
+		case u.Supplies[id].Lacks != "":
+		case standbys > 0:
+			standbys--
+		default:
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// update pulls the images of each file once, and then requests the rollouts together.
+func (k *upkeep) update(ctx context.Context) {
+	cache := k.history.cache.Load()
+	if level, err := k.Registry.Level(ctx); cache == nil || err == nil && level < pullLevel {
+		return
+	}
+	latest := map[string]unit.Images{} // by file and names
+	for _, u := range cache.Units() {
+		isActive := u.DesiredState == registry.Launched || u.DesiredState == registry.Loaded && u.Profile.Job
+		if !isActive || u.RollingOut() || !slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return use.AutoUpdate }) {
+			continue
+		}
+		var err error
+		key := fmt.Sprint(u.Hash, u.Profile.Images)
+		if latest[key] == nil {
+			latest[key], err = k.Images.PullImages(ctx, u.Machine, unit.Unit{Name: u.Name, File: u.File})
+		}
+		if err == nil {
+			err = k.rollOutImages(ctx, u, latest[key])
+		}
+		if err != nil && ctx.Err() == nil {
+			k.Logger.Warn("automatic update failed", "unit", u.Name, "err", err)
+			k.history.recorder.Add(registry.Event{Kind: registry.EventRollout, Unit: u.Name, Problem: true, Text: "the automatic update of " + u.Name + " has failed: " + err.Error()})
+		}
+	}
+}
+
+// pullLevel is the cluster level from which all machines run the images of a pull.
+const pullLevel = 5
+
+// rollOutImages does not try an image again that has failed, or that a user has taken back.
+func (k *upkeep) rollOutImages(ctx context.Context, before registry.Unit, latest unit.Images) error {
+	u, err := k.Registry.Unit(ctx, before.Name)
+	if err != nil || u.Hash != before.Hash || u.DesiredState != before.DesiredState || u.RollingOut() {
+		return err
+	}
+	present, err := k.Registry.Images(ctx, u, "")
+	if err != nil {
+		return err
+	}
+	next := maps.Clone(present)
+	for _, use := range u.Profile.Images {
+		if use.AutoUpdate {
+			next[use.Name] = latest[use.Name]
+		}
+	}
+	f := u.File.WithImages(next)
+	switch r := u.Rollout; {
+	case present.Has(next) || r != nil && (r.New == f.Hash() || r.Old == f.Hash()):
+		return nil
+	case u.DesiredState == registry.Launched:
+		return k.Registry.RollOut(ctx, u.Name, f)
+	}
+	return k.Registry.ReplaceUnit(ctx, u.Name, f, u.DesiredState)
+}
