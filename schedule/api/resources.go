@@ -73,9 +73,19 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 	case errors.Is(err, registry.ErrUnitNotFound) && len(body.Options) == 0:
 		return failure(http.StatusConflict, "unit does not exist and options field empty")
 	case errors.Is(err, registry.ErrUnitNotFound):
-		return sendResult(w, http.StatusCreated, s.reg.CreateUnit(r.Context(), name, file, newState))
+		err = s.reg.CreateUnit(r.Context(), name, file, newState)
+		if err == nil && body.Application != "" {
+			err = s.reg.SetApplication(r.Context(), name, body.Application)
+		}
+		return sendResult(w, http.StatusCreated, err)
+	case err == nil && body.Application != "" && body.Application != old.Application:
+		err = s.reg.SetApplication(r.Context(), name, body.Application)
+	}
+	switch {
 	case err != nil:
 		return err
+	case len(body.Options) == 0 && body.DesiredState == "" && body.Application != "":
+		return sendResult(w, http.StatusNoContent, nil)
 	case len(body.Options) > 0 && canRollOut(old, body.DesiredState, file) && (old.RollingOut() || file.Hash() != old.Hash):
 		return sendResult(w, http.StatusAccepted, s.reg.RollOut(r.Context(), name, file))
 	case len(body.Options) > 0 && file.Hash() != old.Hash:
@@ -94,6 +104,8 @@ func canRollOut(old registry.Unit, desired registry.State, file *unit.File) bool
 	return old.DesiredState == registry.Launched && desired == registry.Launched && err == nil && o.Global == old.Global()
 }
 
+const maxApplication = 255
+
 // checkUnit makes those checks of a PUT that do not need the registry. It returns the unit
 // file.
 func checkUnit(body Unit, name string) (*unit.File, error) {
@@ -102,6 +114,9 @@ func checkUnit(body Unit, name string) (*unit.File, error) {
 	}
 	if err := unit.CheckName(name); err != nil {
 		return nil, err
+	}
+	if len(body.Application) > maxApplication {
+		return nil, fmt.Errorf("the name of an application has at most %d bytes", maxApplication)
 	}
 	file, err := body.File()
 	if err == nil && body.DesiredState != "" {

@@ -59,6 +59,8 @@ type ServerConfig struct {
 	// Journal is the source of log lines. Default: requests for journals fail with
 	// status 501.
 	Journal JournalSource
+	// Images pulls images. Default: such requests fail with status 501.
+	Images ImageSource
 	// Runner has the journals of [ThisMachine]. Default: all journals need the store.
 	Runner unit.Runner
 	// Metrics handles requests for /metrics. Default: status 404.
@@ -192,6 +194,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("units"):                  {"GET": s.listUnits},
 		path("units", "*"):             {"GET": s.getUnit, "PUT": s.putUnit, "DELETE": s.deleteUnit},
 		path("units", "*", "explain"):  {"GET": s.explain},
+		path("units", "*", "images"):   {"GET": s.getImages, "POST": s.pullImages},
 		path("units", "*", "journal"):  {"GET": s.journal},
 		path("units", "*", "rollout"):  {"GET": s.getRollout, "POST": s.undoRollout},
 		path("units", "*", "start"):    {"POST": s.requestStart},

@@ -41,13 +41,15 @@ type UnitStatus struct {
 	LastRun registry.JobRun `json:"lastRun,omitzero"`
 	// ActualState is empty for a global unit.
 	ActualState registry.State `json:"currentState,omitempty"`
+	// NoStandby is [registry.UnitSummary.NoStandby].
+	NoStandby string `json:"noStandby,omitempty"`
 }
 
 // statusOf returns what follows from an overview alone.
 func statusOf(o registry.Overview) Status {
 	s := Status{Units: map[string]UnitStatus{}, Machines: map[string]MachineStatus{}, States: map[string][]UnitState{}, Moves: o.Moves}
 	for _, u := range o.Units {
-		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.ActualState}
+		s.Units[u.Name] = UnitStatus{u.DesiredState, u.Hash.String(), u.Global(), u.Verdict, u.Verdicts, u.LastRun(), u.ActualState, u.NoStandby}
 		if u.Rollout != nil {
 			s.Rollouts = append(s.Rollouts, rolloutOf(*u.Rollout))
 		}

@@ -24,6 +24,9 @@ type Unit struct {
 	MachineID string   `json:"machineID,omitempty"`
 	Name      string   `json:"name,omitempty"`
 	Options   []Option `json:"options,omitempty"`
+	// Application is the name of the application that the unit belongs to. A request without one keeps it. A
+	// server below cluster level 5 may ignore it.
+	Application string `json:"application,omitempty"`
 }
 
 // Option is one line of a unit file, such as ExecStart=/bin/true.
@@ -55,7 +58,7 @@ func NewUnit(name string, f *unit.File, desired registry.State) Unit {
 
 // Stored returns the unit as the registry has it, as far as the API tells.
 func (u Unit) Stored() (registry.Unit, error) {
-	stored := registry.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID}
+	stored := registry.Unit{Name: u.Name, DesiredState: u.DesiredState, ActualState: u.ActualState, Machine: u.MachineID, Application: u.Application}
 	if u.ActualState == registry.Launched {
 		stored.LaunchedOn = u.MachineID
 	}
@@ -85,6 +88,7 @@ func unitOf(u registry.Unit) Unit {
 		MachineID:    u.Machine,
 		Name:         u.Name,
 		Options:      optionsOf(u.File),
+		Application:  u.Application,
 	}
 }
 
@@ -104,6 +108,8 @@ type UnitState struct {
 	SystemdActiveState string     `json:"systemdActiveState,omitempty"`
 	SystemdLoadState   string     `json:"systemdLoadState,omitempty"`
 	SystemdSubState    string     `json:"systemdSubState,omitempty"`
+	// Images has REPOSITORY@DIGEST for each image, separated by spaces. It comes with detail=true.
+	Images string `json:"images,omitempty"`
 }
 
 // stateOf returns a state with the fields of fleet 1.0.
@@ -122,7 +128,7 @@ func stateOf(s registry.UnitState) UnitState {
 func detailOf(s registry.UnitState) UnitState {
 	d := stateOf(s)
 	d.Error, d.Health, d.MainPID, d.Result = s.State.Error, s.Health, s.State.MainPID, s.State.Result
-	if !s.State.Since.IsZero() {
+	if d.Images = s.Run.Images; !s.State.Since.IsZero() {
 		d.Since = &s.State.Since
 	}
 	return d

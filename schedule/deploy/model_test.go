@@ -7,6 +7,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
@@ -23,6 +24,7 @@ import (
 //	Data=NAME            the unit writes this data
 //	Fault=               reject, exit, quit (with 0), loop, hang, or poison (breaks the units that need it)
 //	Check=               any value adds a health check, which fails while the process is frozen
+//	WarmUp=8s            the check passes only after this time
 //	Stateless=           any value lets a second copy run
 //	StopTime=8s
 //	RunTime=8s           the unit is a job that takes this time
@@ -35,6 +37,8 @@ type model struct {
 	booted  time.Time // all units depend on this event, as on sysinit.target
 	changed chan struct{}
 	agent   *agent.Agent
+	pins    map[string]unit.Images // by unit
+	isOld   bool                   // its agent knows no images
 }
 
 type modelUnit struct {
@@ -43,12 +47,13 @@ type modelUnit struct {
 	unloading bool
 	frozen    bool
 	machine   *model
+	image     string
 }
 
 func (u *modelUnit) get(key string) []string { return u.file.Values("X-Model", key) }
 
 func (u *modelUnit) fault() string {
-	if u.machine.broken[u.machine.id] {
+	if u.machine.broken[u.machine.id] || strings.Contains(u.image, "bad") {
 		return "exit"
 	}
 	return u.file.Value("X-Model", "Fault")
@@ -73,6 +78,9 @@ func (m *model) HealthCheck(name string) func(context.Context) error {
 		defer m.mu.Unlock()
 		if u.frozen {
 			return errors.New("timeout")
+		}
+		if warmUp, _ := time.ParseDuration(u.file.Value("X-Model", "WarmUp")); time.Since(u.Since) < warmUp {
+			return unit.ErrStarting
 		}
 		return nil
 	}
@@ -122,7 +130,12 @@ func (m *model) Load(_ context.Context, units ...unit.Unit) (err error) {
 }
 
 func (m *model) Unload(_ context.Context, names ...string) error {
-	return m.each("unload", names, func(u *modelUnit) error { u.Started, u.unloading = false, true; m.stop(u); return nil })
+	return m.each("unload", names, func(u *modelUnit) error {
+		u.Started, u.unloading = false, true
+		delete(m.pins, u.Name)
+		m.stop(u)
+		return nil
+	})
 }
 
 func (m *model) Stop(_ context.Context, names ...string) error {
@@ -185,6 +198,7 @@ func (m *model) tick() {
 			u.Pending, u.Restarts, u.LastStart = false, 0, time.Now()
 			m.set(u, "activating", "start-pre", "success")
 			m.noteStart(m.id, u)
+			m.chooseImage(u)
 		case u.Sub == "auto-restart":
 			u.Restarts++
 			m.set(u, "active", "running", "success")

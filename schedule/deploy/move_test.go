@@ -160,6 +160,7 @@ func TestNothingStopsForAMissingImageOrSecret(t *testing.T) {
 		})
 	}
 	simulate(t, func(w *world) {
+		w.locked(func() { w.localTag[[2]string{"m1", "missing"}], w.local["m1"]["built"] = "built", false })
 		w.deploy("-- web.container --\n[Container]\nImage=missing")
 		w.want(w.client.Drain(w.Context(), w.where("web.container")), ".*failed: web.container cannot be prepared: no such image")
 		w.want(w.countStarts(), "map.web.container:1.")

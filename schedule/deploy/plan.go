@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,9 @@ type Plan struct {
 
 	units  map[string]Unit
 	scales map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
+
+	applications map[string]string // by unit, where it changes
+	exists       map[string]bool   // the units of the cluster
 }
 
 // Change is one step of a Plan.
@@ -30,6 +34,8 @@ type Change struct {
 	Unit string
 	// Leaves is the data that stays on the machines after Destroy.
 	Leaves []registry.Volume
+	// Images are the new images that PlanOptions.Pull has found.
+	Images []unit.Image
 
 	isLate bool // it changes a template or a stopped copy, which must wait until instances have proved the file
 	isDown bool // the unit is launched with this file, but has stopped or failed
@@ -52,14 +58,24 @@ func (c Change) String() string { return string(c.Verb) + " " + c.Unit }
 
 // PlanOptions change a Plan.
 type PlanOptions struct {
-	// Prune destroys all units of the cluster that the folder does not have. It keeps the instances
-	// that [NewScalePlan] has given to a template of the folder.
+	// Prune destroys the units that the folder does not have, except those of other applications. It keeps
+	// the instances that [NewScalePlan] has given to a template of the folder.
 	Prune bool
+	// Application is the name of the application. Default: the name of the application of which the folder
+	// has all units, or Folder.Name. Without a name, new units belong to no application.
+	Application string
+	// TakeOver lets the folder replace units of other applications, and use their data.
+	TakeOver bool
+	// Owner is the value of Owner= for the Quadlet files that have none. Default: a unit keeps its owner.
+	Owner string
+	// Pull asks the registries for the latest images. NewPlan then waits while the machines pull them.
+	Pull bool
 }
 
 // cluster is what a plan knows about the cluster.
 type cluster struct {
-	units   map[string]registry.Unit // a template without its number of instances
+	units   map[string]registry.Unit // a template without its number of instances, and no file with the images of a pull
+	pulled  map[string]registry.Unit // the units with such images
 	scales  map[string]int           // these numbers
 	volumes []registry.Volume
 	pruned  []string
@@ -70,12 +86,15 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	if err != nil {
 		return c, fmt.Errorf("list units: %w", err)
 	}
-	c.units, c.scales = map[string]registry.Unit{}, map[string]int{}
+	c.units, c.pulled, c.scales = map[string]registry.Unit{}, map[string]registry.Unit{}, map[string]int{}
 	for _, u := range units {
 		c.units[u.Name], _ = u.Stored() // an invalid file differs from each file of a folder
 		if stored := c.units[u.Name]; unit.Name(u.Name).IsTemplate() && scaleOf(stored.File) > 0 {
 			c.scales[u.Name] = scaleOf(stored.File)
 			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
+		} else if len(stored.File.Images()) > 0 {
+			c.pulled[u.Name] = stored
+			c.units[u.Name], _ = stored.WithFile(stored.File.WithImages(nil))
 		}
 	}
 	if c.volumes, err = readVolumes(ctx, client); err != nil {
@@ -99,21 +118,35 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 }
 
 // NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
-// or a higher cluster level. A changed template is rolled out to the instances that were made from it.
+// or a higher cluster level, or if it belongs to another application. A changed template is rolled out to
+// the instances that were made from it.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
 	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
 	}
+	if o.Pull && status.Level < applicationLevel {
+		return nil, fmt.Errorf("a pull of new images needs cluster level %d, and the cluster has %d: upgrade all machines first", applicationLevel, status.Level)
+	}
+	p, units := &Plan{units: map[string]Unit{}, applications: map[string]string{}, exists: map[string]bool{}}, slices.Clone(f.Units)
+	id := c.identify(f, o)
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		isKept := func(u Unit) bool { return u.Name == name || u.Name == unit.Name(name).Template() && c.isScaled(name) }
-		if o.Prune && !isOwn(c.units[name]) && !slices.ContainsFunc(f.Units, isKept) {
+		if p.exists[name] = true; o.Prune && !isOwn(c.units[name]) && id.same[c.applicationOf(name)] && !slices.ContainsFunc(f.Units, isKept) {
 			c.pruned = append(c.pruned, name)
 		}
 	}
-	p, units := &Plan{units: map[string]Unit{}}, slices.Clone(f.Units)
-	if p.Warnings, err = c.nameData(units); err != nil {
+	owners, err := c.giveOwners(units, f, o.Owner)
+	if err != nil {
 		return nil, err
+	}
+	names, errData := c.nameData(units)
+	p.Warnings = slices.Concat(owners, names)
+	if err := cmp.Or(p.claim(c, id, units, o), errData); err != nil {
+		return nil, err
+	}
+	if status.Level < applicationLevel {
+		clear(p.applications)
 	}
 	followers, warnings, err := c.followers(units, rollouts)
 	if err != nil {
@@ -121,8 +154,15 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	p.Warnings = append(p.Warnings, warnings...)
 	var parsed, changed []registry.Unit
+	puller := puller{client, map[string]unit.Images{}}
 	for i, u := range slices.Concat(units, followers) {
-		old := c.units[u.Name]
+		var images []unit.Image
+		old := c.stored(u.Name)
+		if u.File = c.version(u.Name, u.File); o.Pull {
+			if u.File, images, err = puller.pull(ctx, old, u.Unit); err != nil {
+				return nil, err
+			}
+		}
 		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", u.Name, err)
@@ -134,7 +174,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		next.DesiredState, p.units[u.Name] = u.DesiredState, u
 		parsed = append(parsed, next)
 		if change := compare(old, next, status.Units[u.Name], rollouts); change.Verb != "" {
-			change.isLate = change.isLate || i >= len(units) && u.DesiredState != registry.Launched
+			change.Images, change.isLate = images, change.isLate || i >= len(units) && u.DesiredState != registry.Launched
 			p.Changes, changed = append(p.Changes, change), append(changed, next)
 			p.Warnings = addWarnings(p.Warnings, c.warnAboutChange(u, next)...)
 		}
@@ -146,7 +186,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	for _, name := range c.pruned {
 		at := len(p.Changes)
 		if slices.ContainsFunc(changed, func(u registry.Unit) bool {
-			return u.Hash != c.units[u.Name].Hash && isInTheWay(c.units[name], c.units[u.Name], u)
+			return u.Hash != c.stored(u.Name).Hash && isInTheWay(c.units[name], c.units[u.Name], u)
 		}) {
 			at = 0
 		}
@@ -164,7 +204,7 @@ func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
 			w := p.units[u.Name].warn(e.Key, "", e.Reason)
 			if e.Key == "Driver" {
 				w = p.units[u.Name].warn(e.Key, "overlay", e.Reason)
-			} else if w.Line == 0 { // see nameData
+			} else if w.Line == 0 && e.Key == "Data" { // see nameData
 				w.Text = "sharing a folder with another unit" + strings.TrimPrefix(e.Reason, e.Key)
 			}
 			if !strings.Contains(fmt.Sprint(err), w.String()) { // units share a network
@@ -226,7 +266,10 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 }
 
 func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
-	rest, err := p.Changes, error(nil)
+	rest, err := p.Changes, p.recordApplications(ctx, c)
+	if err != nil {
+		return err
+	}
 	if p.scales == nil { // a scale plan destroys nothing before the other instances work
 		if rest, err = destroy(ctx, c, rest, o); err != nil {
 			return err
@@ -242,7 +285,9 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 		if o.report(Event{Change: &change}); change.isDown {
 			err = c.RequestStart(ctx, name)
 		} else {
-			err = c.PutUnit(ctx, api.NewUnit(name, u.File, u.DesiredState))
+			next := api.NewUnit(name, u.File, u.DesiredState)
+			next.Application = p.applications[name]
+			err = c.PutUnit(ctx, next)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", change, err)

@@ -34,6 +34,11 @@ var ErrNoUnits = errors.New("the folder contains no unit files")
 type Folder struct {
 	Units    []Unit // sorted by name
 	Warnings []Warning
+	// Name is the default of PlanOptions.Application. Owner is the value of Owner= for the units that are
+	// new in the cluster. [ReadDir] sets them.
+	Name, Owner string
+
+	environment map[string]string // from environment.d
 }
 
 // Unit is a unit of a Folder.
@@ -73,7 +78,7 @@ func Read(dir fs.FS) (f Folder, err error) {
 			errs = append(errs, err)
 		}
 	}
-	if err := errors.Join(append(errs, f.relate())...); err != nil {
+	if err := errors.Join(append(errs, f.relate(), f.readEnvironment(dir, ""))...); err != nil {
 		return Folder{}, err
 	}
 	for _, s := range skipped {
@@ -86,7 +91,7 @@ func Read(dir fs.FS) (f Folder, err error) {
 }
 
 // ReadUnit reads one unit, see [quadlet.ReadEntry]. It asks the cluster where the data of its relative
-// folders is, as NewPlan does. If the file is missing, the error matches [fs.ErrNotExist].
+// folders is and who owns it, as NewPlan does. If the file is missing, the error matches [fs.ErrNotExist].
 func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit, []Warning, error) {
 	e, err := quadlet.ReadEntry(dir, name)
 	if err != nil {
@@ -95,6 +100,20 @@ func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit,
 	u, warnings, err := check(e)
 	if err != nil {
 		return u, warnings, err
+	}
+	if unit.Name(name).IsQuadlet() {
+		old, err := c.Unit(ctx, name)
+		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+			return Unit{}, nil, err
+		}
+		state, units := cluster{units: map[string]registry.Unit{}}, []Unit{u}
+		if err == nil {
+			state.units[name], _ = old.Stored() // an invalid file has no owner
+		}
+		more, err := state.giveOwners(units, Folder{}, "")
+		if u, warnings = units[0], append(warnings, more...); err != nil {
+			return Unit{}, nil, err
+		}
 	}
 	next, _ := registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // check has accepted it
 	if len(e.Paths)+len(next.Profile.Networks) == 0 {
@@ -154,6 +173,8 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 	case err != nil:
 	case len(body) > api.MaxBodyBytes:
 		err = fmt.Errorf("the unit takes %d bytes in a request, and the limit is %d", len(body), api.MaxBodyBytes)
+	case unit.CheckNewName(e.Name) != nil:
+		err = unit.CheckNewName(e.Name)
 	case e.Name[0] == '_':
 		err = errors.New(`unit name cannot start in "_"`)
 	case e.File.String() == "" && unit.Name(e.Name).Suffix() == ".target": // the API takes no empty file

@@ -1,9 +1,12 @@
 package deploy_test
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -70,6 +73,7 @@ func TestFoldersAreReadAsOnOneHost(t *testing.T) {
 func FuzzRead(f *testing.F) {
 	f.Add("-- a.container --\n[Container]\nVolume= \\\n./d:/d\nNetwork=b.container\n-- d/x --\n-- s/b.container --\n[Container]\nMount=src=../d\nPod=p.pod\n-- p.pod --\n")
 	f.Add("-- k.kube --\n[Kube]\nYaml=y\nSetWorkingDirectory=yaml\n-- y --\nspec: {volumes: [{hostPath: {path: y}}]}\n-- t@.service --\n[Unit]\nA=b\n-- t@1.timer --\n[Timer]\nA=b")
+	f.Add("-- environment.d/a.conf --\nA=${B:-${HOME}}\\$\nB='%'\n-- a.container --\n[Container]\nImage=${A}\nUIDMap=+1:@2:3\n[X-Fleet]\nOwner=ann:/a\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		dir := files(text)
 		maps.DeleteFunc(dir, func(name string, _ *fstest.MapFile) bool { return !fs.ValidPath(name) || name == "." })
@@ -80,6 +84,65 @@ func FuzzRead(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestAFolderIsReadOnlyInside(t *testing.T) {
+	parent := t.TempDir()
+	const site = "[Container]\nImage=x\nVolume=./site:/www:ro\nEnvironmentFile=site.env\n"
+	for name, text := range map[string]string{"private": "PASSWORD\n", "linked.container": "[Container]\nImage=x\n"} {
+		if err := os.WriteFile(filepath.Join(parent, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, c := range []struct{ link, target, want string }{
+		{"site/x", "../site.env", "files [site.env site/x]"},
+		{"site/x", "DIR/site.env", "files [site.env site/x]"},
+		{"site/x", "../../private", "k.container: line 3: Volume=./site:/www:ro: site/x is a link to ../../private, which is outside the folder"},
+		{"site/x", parent + "/private", "site/x is a link to " + parent + "/private, which is outside"},
+		{"site/x", "DIR/../private", "which is outside"},
+		{"site/up", "../..", "site/up is a link to ../.., which is outside"},
+		{"site.env", "../private", "line 4: EnvironmentFile=site.env: site.env is a link to ../private"},
+		{"a.service", "../private", "error: a.service is a link to ../private, which is outside the folder\n"},
+		{"a.container", "../linked.container", "warning: a.container: a.container is a link to ../linked.container, which is outside the folder\n"},
+		{"environment.d/a.conf", "../../private", "environment.d/a.conf is a link to ../../private"},
+	} {
+		dir := filepath.Join(parent, fmt.Sprint(i))
+		err := os.CopyFS(dir, files("-- k.container --\n"+site+"-- site.env --\nA=b\n-- environment.d/b.conf --\n"))
+		_ = os.Remove(filepath.Join(dir, c.link))
+		if err := errors.Join(err, os.Mkdir(dir+"/site", 0o755), os.Symlink(strings.Replace(c.target, "DIR", dir, 1), filepath.Join(dir, c.link))); err != nil {
+			t.Fatal(err)
+		}
+		if got := describe(os.DirFS(dir), ""); !strings.Contains(got, c.want) || strings.Contains(got, "PASSWORD") {
+			t.Errorf("%s to %s: got\n%swant %s", c.link, c.target, got, c.want)
+		}
+	}
+}
+
+func TestSizesAreCheckedFirstAndAllNamesAndBytesFit(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"disk.image", "big.service"} {
+		if err := errors.Join(os.WriteFile(filepath.Join(dir, name), nil, 0o600), os.Truncate(filepath.Join(dir, name), 1<<38)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := describe(os.DirFS(dir), ""); got != "error: big.service is larger than 8388608 bytes\n" {
+		t.Errorf("got %s", got)
+	}
+	for length, want := range map[int]string{255: "launched", 256: "exceeds maximum length (255)"} {
+		if got := describe(files("-- "+strings.Repeat("a", length-8)+".service --\n[Service]\nExecStart=/bin/a"), ""); !strings.Contains(got, want) {
+			t.Errorf("a name of %d bytes: got %s, want %s", length, got, want)
+		}
+	}
+	for name, text := range map[string]string{"d/[id].js": "x", "d/zeros": strings.Repeat("\x00", 1e6)} {
+		f, err := deploy.Read(fstest.MapFS{"a.container": {Data: []byte("[Container]\nImage=x\nVolume=./d:/d:ro\n")}, name: {Data: []byte(text)}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		stored, err := unit.Parse([]byte(f.Units[0].File.String()))
+		if _, bundled := stored.SplitFiles(); err != nil || bundled[name] != text || unit.CheckLevel(stored, 4) == nil || unit.CheckLevel(stored, 5) != nil {
+			t.Errorf("%s: got %d bytes and %v, want %d bytes from level 5 on", name, len(bundled[name]), err, len(text))
+		}
+	}
 }
 
 // BenchmarkBundle reads a container with a list of hosts: from a folder, and as 0.1.0 has stored it.

@@ -74,21 +74,22 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 		rolling := slices.IndexFunc(rollouts, func(r api.Rollout) bool { return r.Unfinished() && unit.Name(r.Unit).Template() == template.Name })
 		for i := 1; i <= s.Instances; i++ {
 			name := instanceName(template.Name, i)
-			next, exists := c.units[name]
+			next := c.stored(name)
+			exists := next.Name != ""
 			if !exists && rolling >= 0 {
 				return nil, fmt.Errorf("%s would get an outdated file, because the rollout of %s has not ended: see fleetctl rollout status", name, rollouts[rolling].Unit)
 			}
 			if !exists {
-				if next, err = (registry.Unit{Name: name}).WithFile(template.File); err != nil {
+				if next, err = (registry.Unit{Name: name}).WithFile(c.version(name, template.File)); err != nil {
 					return nil, fmt.Errorf("%s: %w", name, err)
 				}
 			}
-			if next.Hash != template.Hash {
+			if exists && c.units[name].Hash != template.Hash {
 				p.Warnings = append(p.Warnings, Warning{File: name, Text: "keeps its file, which differs from " + template.Name + "; fleetctl apply gives all instances the same"})
 			}
 			next.DesiredState = registry.Launched
 			p.units[name] = Unit{quadlet.Entry{Unit: unit.Unit{Name: name, File: next.File}}, registry.Launched}
-			if change := compare(c.units[name], next, status.Units[name], nil); change.Verb != "" {
+			if change := compare(c.stored(name), next, status.Units[name], nil); change.Verb != "" {
 				p.Changes, changed = append(p.Changes, change), append(changed, next)
 			}
 		}

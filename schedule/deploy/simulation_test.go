@@ -29,6 +29,8 @@ var seeds = flag.Int("deploy.seeds", 3, "number of simulated clusters")
 //  2. A unit whose verdict is OK works. An apply that succeeds has reached its goal.
 //  3. When the faults end, all units run, and then nothing moves.
 //  4. A rollout or a move that breaks a unit goes back.
+//  5. Only a rollout changes the image of a unit, although its tag moves all the time.
+//  6. The store has only the present and the previous file of each unit.
 func TestSimulatedClustersKeepTheInvariants(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -125,7 +127,8 @@ func (s *simulation) run() {
 		apps = append(apps, a)
 		s.mustApply(a)
 	}
-	for range 14 {
+	for i := range 14 {
+		s.push("x", fmt.Sprint("v", i+2))
 		s.step(apps[s.IntN(len(apps))], s.pick("m1", "m2", "m3"))
 		s.check(s.down == "" && s.drained == "")
 	}
@@ -133,6 +136,9 @@ func (s *simulation) run() {
 	before := s.countStarts()
 	if time.Sleep(2 * time.Minute); s.countStarts() != before {
 		s.Errorf("units start without a fault:\nbefore %s\nafter  %s", before, s.countStarts())
+	}
+	if units := s.count("job"); max(s.count("unit"), s.count("images")) > 2*units {
+		s.Errorf("%d units have %d files and %d records of images", units, s.count("unit"), s.count("images"))
 	}
 	if strings.Contains(before, ".service") {
 		s.Errorf("the job of a timer has run: %s", before)
@@ -142,7 +148,7 @@ func (s *simulation) run() {
 func (s *simulation) step(a *application, machine string) {
 	ctx, u := s.Context(), s.pick(a.units...)
 	event := s.pick("upgrade", "data", "grow", "bad version", "bad unit", "destroy", "drain", "loss", "loss in a rollout", "restart", "soft reboot", "heal",
-		"partition", "reboot", "bad update", "bad machine", "fault in a move", "fault in a move", "restart of units")
+		"partition", "reboot", "bad update", "bad machine", "fault in a move", "fault in a move", "restart of units", "pull", "bad pull")
 	s.Log(event, u, machine)
 	switch event {
 	case "upgrade", "data":
@@ -156,12 +162,21 @@ func (s *simulation) step(a *application, machine string) {
 		s.heal()
 		s.addUnit(a)
 		s.mustApply(a)
+	case "pull", "bad pull":
+		if s.heal(); event == "bad pull" {
+			s.push("x", "bad")
+		}
+		if _, err := s.apply(a.dir, deploy.PlanOptions{Pull: true}); (err == nil) != (event == "pull") {
+			s.Fatalf("%s: got %v", event, err)
+		}
+		s.locked(func() { maps.DeleteFunc(s.localTag, func(_ [2]string, image string) bool { return image == "x-bad" }) })
 	case "bad version", "bad unit":
 		s.heal()
 		s.mustApply(a)
 		bad, fault := &application{name: a.name, dir: maps.Clone(a.dir)}, s.pick("reject", "exit", "quit", "loop", "hang", "poison")
 		if event == "bad unit" {
 			u = "bad.container"
+			s.locked(func() { delete(s.last, u) })
 			bad.add(u, "[Container]\nImage=x\n[X-Model]\n%s", s.pick("", "Needs=missing.service"))
 		}
 		isNeeded := slices.ContainsFunc(a.units, func(v string) bool { return strings.Contains(string(a.dir[v].Data), "Needs="+u) })
@@ -180,6 +195,9 @@ func (s *simulation) step(a *application, machine string) {
 			s.ok(s.client.DestroyUnit(ctx, u))
 		}
 		time.Sleep(time.Duration(s.IntN(3000)) * time.Millisecond)
+		s.locked(func() {
+			maps.DeleteFunc(s.last, func(name string, _ start) bool { return slices.Contains(a.units, name) })
+		})
 		s.mustApply(a)
 	case "drain":
 		if s.drained == "" && machine != s.down {

@@ -21,7 +21,8 @@ import (
 
 // Each file of testdata/cluster runs in a cluster of its own. Each command is followed by the status.
 //
-//	apply [prune]        apply the folder in the input
+//	apply [prune]        apply the folder in the input; also: dir=NAME, name=NAME, take-over, owner=USER, cat=UNIT
+//	applications         list them; destroy-application NAME
 //	append               append the input to the files of the last folder, and apply it
 //	scale                set the numbers of instances in the input, such as web=3
 //	legacy UNIT=MACHINE  store and place the folder in the input as 0.1.0 does, and then upgrade
@@ -46,7 +47,26 @@ func (w *world) command(d *datadriven.TestData, last *application) (out string, 
 	switch ctx := w.Context(); d.Cmd {
 	case "apply":
 		last.dir = files(d.Input)
-		return w.apply(last.dir, deploy.PlanOptions{Prune: d.HasArg("prune")})
+		o, cat := deploy.PlanOptions{Prune: d.HasArg("prune"), TakeOver: d.HasArg("take-over")}, ""
+		w.folderName = ""
+		for key, value := range map[string]*string{"dir": &w.folderName, "name": &o.Application, "owner": &o.Owner, "cat": &cat} {
+			d.MaybeScanArgs(w.T, key, value)
+		}
+		out, err = w.apply(last.dir, o)
+		if u, missing := w.reg.Unit(ctx, cat); missing == nil {
+			_, bundled := u.File.SplitFiles()
+			out += fmt.Sprintf("owner %q, paths %v, files %q\n", u.Profile.Owner, u.Profile.Paths, bundled)
+		}
+		return out, err
+	case "applications":
+		all, err := deploy.Applications(ctx, w.client)
+		return fmt.Sprintln(all), err
+	case "destroy-application":
+		plan, err := deploy.NewDestroyPlan(ctx, w.client, d.CmdArgs[0].Key)
+		if err != nil {
+			return "", err
+		}
+		return w.carryOut(ctx, plan, nil)
 	case "append":
 		for name, f := range files(d.Input) {
 			last.add(name, "%s", strings.TrimSpace(string(f.Data)))

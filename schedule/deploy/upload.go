@@ -139,6 +139,13 @@ func (u *uploader) instantiate(ctx context.Context, ua unitArg, template api.Uni
 // put uploads a unit. It records warnings about its options.
 func (u *uploader) put(ctx context.Context, name string, f localFile, desired registry.State) error {
 	u.Warnings = f.warnings
+	if u.Previous == "" && unit.Name(name).Instance() != "" && unit.ProfileOf(name, f.File).Images != nil {
+		c, err := readCluster(ctx, u.api)
+		if err != nil {
+			return err
+		}
+		f.File = c.version(name, f.File)
+	}
 	if err := u.api.PutUnit(ctx, api.NewUnit(name, f.File, desired)); err != nil {
 		return fmt.Errorf("failed creating unit %s: %w", name, err)
 	}
@@ -160,6 +167,9 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		return "", err
 	}
 	local.File = withScale(local.File, scaleOf(stored))
+	if stored.WithImages(nil).Hash() == local.Hash() {
+		local.File = stored
+	}
 	unfinished := false // then the stored file is the old one
 	if len(u.replaceable) > 0 && existing.DesiredState == registry.Launched {
 		r, err := u.api.Rollout(ctx, ua.name)

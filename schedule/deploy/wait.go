@@ -34,6 +34,7 @@ type Event struct {
 	Rollout *api.Rollout  // has a new state
 	Waiting []*UnitError  // are the units that have not yet passed; sent after each look at the cluster
 	Parted  *registry.Tie // is a tie of one of the units that does not hold, but is no error
+	Warning *Warning      // is about a unit that works
 }
 
 func (o WaitOptions) report(e Event) {
@@ -138,6 +139,11 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error
 	for _, key := range slices.SortedFunc(maps.Keys(w.failed), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
 		w.failed[key].machine = names.Of(key[1])
 		errs = append(errs, w.failed[key])
+	}
+	for _, g := range goals {
+		if why := status.Units[g.Name].NoStandby; why != "" {
+			o.report(Event{Warning: &Warning{File: g.Name, Text: "no second machine can take it: " + why}})
+		}
 	}
 	for _, t := range status.Parted {
 		switch {

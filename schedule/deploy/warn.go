@@ -46,6 +46,12 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 			}
 		}
 	}
+	for _, file := range next.Profile.Paths {
+		if w := u.warn("EnvironmentFile", path.Base(file), ""); w.Line > 0 && !slices.Contains(old.Profile.Paths, file) {
+			w.Text = file + " does not travel with the unit: it runs only on machines that have the file, and apply sees no edits; a relative path avoids both"
+			warnings = append(warnings, w)
+		}
+	}
 	for _, v := range dataOf(c.volumes, u.Name) {
 		has := func(w unit.Volume) bool { return w.Overlaps(v.Name) }
 		if slices.ContainsFunc(old.Profile.Volumes, has) && !slices.ContainsFunc(next.Profile.Volumes, has) {

@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 var verbose = flag.Bool("deploy.log", false, "print the logs of engines and agents")
@@ -39,6 +40,8 @@ type world struct {
 	heals   bool              // for daemons that start
 	disk    string            // has the files of the agents; "" if they keep none
 
+	folderName string // for apply
+
 	noLeases atomic.Bool // as in etcd 3.4
 
 	configure func(*agent.Config) // for daemons that start; may be nil
@@ -50,6 +53,7 @@ type world struct {
 	broken   map[string]bool      // machines on which all units fail
 	cut      map[string]bool      // machines that do not reach the store
 	stale    map[string]time.Time // until when a machine may run units that it has lost
+	images
 }
 
 func simulate(t *testing.T, test func(w *world)) {
@@ -59,9 +63,9 @@ func simulate(t *testing.T, test func(w *world)) {
 		w := &world{
 			T: t, store: store, reg: registry.New(store, registry.Config{SecretKey: secretKey}), daemons: map[string]func(){},
 			machines: map[string]*model{}, data: map[string]string{}, starts: map[string]int{},
-			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{},
+			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{}, images: newImages(),
 		}
-		server, err := api.NewServer(api.ServerConfig{Registry: w.reg})
+		server, err := api.NewServer(api.ServerConfig{Registry: w.reg, Images: w})
 		w.ok(err)
 		listener := pipes{t.Context(), make(chan net.Conn)}
 		go server.Serve(t.Context(), listener)
@@ -129,7 +133,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.machines[id] == nil {
-		w.machines[id] = &model{world: w, id: id, units: map[string]*modelUnit{}, booted: time.Now(), changed: make(chan struct{}, 1)}
+		w.machines[id] = &model{world: w, id: id, units: map[string]*modelUnit{}, pins: map[string]unit.Images{}, booted: time.Now(), changed: make(chan struct{}, 1)}
 	}
 	var log *slog.Logger
 	if *verbose {
@@ -144,7 +148,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	a, err := agent.New(cfg)
 	w.machines[id].agent = a
 	w.ok(err)
-	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Interval: time.Second, Agent: a, Logger: log})
+	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Interval: time.Second, Agent: a, Images: w, Logger: log})
 	w.ok(err)
 	ctx, cancel := context.WithCancel(w.Context())
 	var running sync.WaitGroup
@@ -201,6 +205,7 @@ func (w *world) apply(dir fs.FS, o deploy.PlanOptions) (out string, err error) {
 	if err != nil {
 		return "", err
 	}
+	folder.Name = w.folderName
 	plan, err := deploy.NewPlan(ctx, w.client, folder, o)
 	if err != nil {
 		return "", err

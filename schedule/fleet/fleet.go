@@ -151,7 +151,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Logger: log}); err != nil {
+	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Images: puller{f}, Logger: log}); err != nil {
 		return err
 	}
 	metrics := prometheus.NewRegistry()
@@ -162,7 +162,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		}
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
-		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Runner: cfg.Runner,
+		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Logger: log,
 		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})

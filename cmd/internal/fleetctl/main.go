@@ -36,6 +36,7 @@ type cli struct {
 	Unload        unloadCmd        `cmd:"" help:"Stop units and remove them from their machines."`
 	Destroy       destroyCmd       `cmd:"" help:"Stop units and remove them from the cluster."`
 	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files of a directory."`
+	Application   applicationCmd   `cmd:"" help:"List or destroy the applications that apply has made."`
 	Scale         scaleCmd         `cmd:"" help:"Set the number of instances of templates."`
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
 	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/strakeproject/strake/internal/lastlines"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -36,6 +37,11 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 		case e.Change != nil:
 			a.say("%s", e.Change)
 			a.printLeft(e.Change.Leaves)
+			for _, image := range e.Change.Images {
+				a.say("  new image %s", image)
+			}
+		case e.Warning != nil:
+			a.warn(*e.Warning)
 		case e.Parted != nil && !slices.Contains(a.warned, e.Parted.String()):
 			a.warn(deploy.Warning{Text: e.Parted.String()})
 		case e.Rollout != nil && (e.Rollout.State != registry.RolloutPending || e.Rollout.Message != ""):
@@ -87,10 +93,9 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 			a.note("  see: fleetctl explain %s", e.Unit)
 		case e.Verdict.Machine != "" && e.Verdict.Cause != registry.CauseRefused && e.Verdict.Kind != registry.Unknown:
 			reading, cancel := context.WithTimeout(ctx, 5*time.Second)
-			for line, err := range a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{}) {
-				if err == nil { // the reason is printed already
-					a.note("  %s", line.Message)
-				}
+			lines, _ := lastlines.Select(a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{Lines: lastlines.Searched})) // the reason is printed already
+			for _, line := range lines {
+				a.note("  %s", line)
 			}
 			cancel()
 		}

@@ -173,6 +173,9 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 	if v.Restarts > 0 {
 		a.say(" Restarts: %d", v.Restarts)
 	}
+	for _, image := range strings.Fields(s.Images) {
+		a.say("    Image: %s", image)
+	}
 	if s.Health != "" {
 		a.say("   Health: %s", s.Health)
 	}

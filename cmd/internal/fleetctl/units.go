@@ -171,13 +171,14 @@ func (c *stopCmd) Run(ctx context.Context, a *app) error {
 			return a.fail("Unable to stop unit %s in state inactive", u.Name)
 		}
 	}
+	before, _ := a.api.Status(ctx) // without it, a new run ends the wait only when it has stopped, too
 	names, err := setDesiredState(ctx, a, namesOf(units), registry.Loaded, "stop")
 	if err != nil {
 		return a.fail("Error stopping units: %v", err)
 	}
 	// Accept both states: a stopped unit is loaded if it has a machine, and inactive otherwise.
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	return c.wait(ctx, w, names, "stop", "stopped", w.state(registry.Loaded, registry.Inactive))
+	return c.wait(ctx, w, names, "stop", "stopped", inTurn(w.state(registry.Loaded, registry.Inactive), w.ended(before)))
 }
 
 type unloadCmd struct {
@@ -196,7 +197,7 @@ func (c *unloadCmd) Run(ctx context.Context, a *app) error {
 		return a.fail("Error unloading units: %v", err)
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	return c.wait(ctx, w, names, "unload", "unloaded", w.state(registry.Inactive))
+	return c.wait(ctx, w, names, "unload", "unloaded", inTurn(w.state(registry.Inactive), w.removed))
 }
 
 // wait waits for units, unless --no-block is set, and prints whether the command succeeded.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -141,6 +142,38 @@ func (w *waiter) stopped(ctx context.Context, name string) error {
 	ctx, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to stop", name))
 	defer cancel()
 	return deploy.WaitForStop(ctx, w.api, name)
+}
+
+// ended is like stopped, but accepts a run that a timer or another unit has started since an earlier status.
+func (w *waiter) ended(before api.Status) func(context.Context, string) error {
+	return func(ctx context.Context, name string) error {
+		ctx, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to stop", name))
+		defer cancel()
+		since := func(s api.Status, machine string) (t time.Time) {
+			for _, v := range s.Units[name].Verdicts {
+				if v.Machine == machine {
+					t = v.Since
+				}
+			}
+			return t
+		}
+		return w.api.WaitForStatus(ctx, 0, func(now api.Status) bool {
+			return !slices.ContainsFunc(now.States[name], func(s api.UnitState) bool {
+				isNew := s.SystemdActiveState != "deactivating" && before.Units != nil && since(now, s.MachineID).After(since(before, s.MachineID))
+				return s.SystemdActiveState != "inactive" && s.SystemdActiveState != "failed" && !isNew
+			})
+		})
+	}
+}
+
+// inTurn returns a wait that consists of two.
+func inTurn(first, second func(context.Context, string) error) func(context.Context, string) error {
+	return func(ctx context.Context, name string) error {
+		if err := first(ctx, name); err != nil {
+			return err
+		}
+		return second(ctx, name)
+	}
 }
 
 // removed waits until no machine reports a state of a unit.

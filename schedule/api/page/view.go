@@ -144,7 +144,7 @@ func (s *snapshot) clusterView(loggedIn bool) clusterView {
 		n.Text, _, _ = strings.Cut(n.Text, "\n") // the log has the rest
 		f := finding{Notice: n}
 		if name, rest, _ := strings.Cut(n.Text, ": "); s.unit(name) != nil {
-			f.Unit, f.Text = name, rest
+			f.Unit, f.Text = name, hideReason(rest, loggedIn)
 		}
 		switch {
 		case !n.Problem:
@@ -311,6 +311,7 @@ func (s *snapshot) timeline(name string, loggedIn bool) timeline {
 		if what, _, hasReason := strings.Cut(e.Text, ": "); hasReason && e.Kind == registry.EventRollout && !loggedIn {
 			e.Text = what + ": log in to read the reason" // it can have the output of a health check
 		}
+		e.Text = hideReason(e.Text, loggedIn)
 		row := event{Event: e, Clock: e.Time.Local().Format(time.TimeOnly)}
 		if day := e.Time.Local().Format("Monday, " + time.DateOnly); day != above {
 			row.Day, above = day, day
@@ -374,6 +375,7 @@ func (s *snapshot) unitView(name string, loggedIn bool) (v unitView, ok bool) {
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
 		Explanation: full.String(), Timeline: s.timeline(name, loggedIn), Volumes: s.volumeRows(name),
 	}
+	v.Problem = hideReason(v.Problem, loggedIn)
 	v.File, _ = u.File.SplitFiles()
 	for _, verdict := range u.Verdicts {
 		if p := s.placedUnit(name, verdict); verdict.Machine != "" && p.Plots != nil {
@@ -382,6 +384,17 @@ func (s *snapshot) unitView(name string, loggedIn bool) (v unitView, ok bool) {
 	}
 	sortByUrgency(v.Placed, func(p placedUnit) (tone, string) { return p.Tone, p.Machine })
 	return v, true
+}
+
+// quotesFile matches the texts before a reason that can have a value of a unit file.
+var quotesFile = regexp.MustCompile(`(cannot load it|cannot be loaded[^:]*|cannot be prepared|no second machine can take it): `)
+
+// hideReason keeps such reasons from readers, who may not see unit files.
+func hideReason(text string, loggedIn bool) string {
+	if at := quotesFile.FindStringIndex(text); at != nil && !loggedIn {
+		return text[:at[1]] + "log in to read the reason"
+	}
+	return text
 }
 
 var digits = regexp.MustCompile(`\d+`)

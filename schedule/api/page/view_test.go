@@ -51,6 +51,23 @@ func wantPage(t *testing.T, p *page.Page, status int, texts ...string) string {
 	return got
 }
 
+func TestAReaderSeesNoValueOfAFileThatCannotBeLoaded(t *testing.T) {
+	cfg := oneMachine(t)
+	u, err := cfg.Registry.Unit(t.Context(), "web.service")
+	state := registry.UnitState{Unit: u.Name, Machine: "m1", State: unit.State{Hash: u.Hash, Load: "error", Error: "invalid port hunter2"}}
+	failure := registry.Event{Kind: registry.EventFailure, Unit: u.Name, Text: "web.service cannot be loaded on attic: invalid port hunter2"}
+	if err := errors.Join(err, cfg.Registry.PublishState(t.Context(), state, time.Hour), cfg.Registry.RecordEvent(t.Context(), failure)); err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range []string{"/", "/units/web.service"} {
+		w := httptest.NewRecorder()
+		page.New(cfg).ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+		if got := w.Body.String(); strings.Contains(got, "hunter2") || !strings.Contains(got, "attic cannot load it: log in to read the reason") {
+			t.Errorf("%s: got\n%s", path, got)
+		}
+	}
+}
+
 func TestFiguresThatAreMissingOrOldAreUnknown(t *testing.T) {
 	history := func(age time.Duration, cpu ...int64) usage.History {
 		return usage.History{

@@ -1,0 +1,73 @@
+package fleetctl
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+)
+
+type applicationCmd struct {
+	List    applicationListCmd    `cmd:"" help:"List the applications with their units."`
+	Destroy applicationDestroyCmd `cmd:"" help:"Destroy all units of an application. Its data stays."`
+}
+
+type applicationListCmd struct {
+	tableFlags
+	Fields string `default:"application,state,units" help:"Columns: application, state, units."`
+}
+
+// Run lists the applications. The state is the verdict on the first unit that is not as desired.
+func (c *applicationListCmd) Run(ctx context.Context, a *app) error {
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	all, err := deploy.Applications(ctx, a.api)
+	if err != nil {
+		return a.fail("Error retrieving the applications: %v", err)
+	}
+	status, err := a.api.Status(ctx)
+	if err != nil {
+		return a.fail("Error retrieving the status: %v", err)
+	}
+	columns := map[string]column[deploy.Application]{
+		"application": func(_ context.Context, e deploy.Application) string { return e.Name },
+		"units":       func(_ context.Context, e deploy.Application) string { return strings.Join(e.Units, ",") },
+		"state": func(_ context.Context, e deploy.Application) string {
+			if i := slices.IndexFunc(e.Units, func(name string) bool { u, ok := status.Units[name]; return ok && !u.Verdict.OK }); i >= 0 {
+				return string(status.Units[e.Units[i]].Verdict.Kind)
+			}
+			return "ok"
+		},
+	}
+	fields, err := parseFields(a, c.Fields, columns)
+	if err == nil {
+		printTable(ctx, a.out, c.tableFlags, fields, columns, all)
+	}
+	return err
+}
+
+type applicationDestroyCmd struct {
+	DryRun bool   `short:"n" help:"Print the changes, but do not make them."`
+	Yes    bool   `short:"y" help:"Do not ask on a terminal."`
+	Name   string `arg:"" help:"Name from application list."`
+}
+
+// Run destroys the units, and waits until they have stopped.
+func (c *applicationDestroyCmd) Run(ctx context.Context, a *app) error {
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	plan, err := deploy.NewDestroyPlan(ctx, a.api, c.Name)
+	if err != nil {
+		return a.failEach(ctx, "Error destroying units", err)
+	}
+	if a.showPlan(ctx, plan, c.DryRun); c.DryRun {
+		return nil
+	}
+	if !c.Yes && !a.confirm(ctx, "These units belong to "+c.Name, plan.Changes) {
+		return a.fail("Nothing was changed")
+	}
+	return a.failEach(ctx, "Error destroying units", plan.Apply(ctx, a.api, deploy.WaitOptions{Report: a.reporter(ctx)}))
+}

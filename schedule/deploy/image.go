@@ -1,0 +1,79 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// A pull adds its images to the file of a unit, see unit.File.WithImages. The folder does not have them, so
+// a plan compares the files without them. After an edit, the server passes them on to the new file.
+
+// stored returns a unit with the images of its last pull.
+func (c cluster) stored(name string) registry.Unit {
+	if u, ok := c.pulled[name]; ok {
+		return u
+	}
+	return c.units[name]
+}
+
+// version returns a file of the folder as the unit has it. A new instance gets it as the others have it.
+func (c cluster) version(name string, f *unit.File) *unit.File {
+	if len(c.pulled) == 0 {
+		return f
+	}
+	_, exists := c.units[name]
+	template, hash := unit.Name(name).Template(), f.Hash()
+	for _, other := range slices.Sorted(maps.Keys(c.pulled)) {
+		isSibling := !exists && template != "" && template != name && unit.Name(other).Template() == template
+		if (other == name || isSibling) && c.units[other].Hash == hash {
+			return c.pulled[other].File
+		}
+	}
+	return f
+}
+
+// puller asks the cluster for the latest images, once for all instances of a template.
+type puller struct {
+	client *api.Client
+	latest map[string]unit.Images
+}
+
+// pull returns a file with the latest images, and those that the unit does not have yet. If there are none,
+// the file stays as it is.
+func (p *puller) pull(ctx context.Context, old registry.Unit, u unit.Unit) (_ *unit.File, changed []unit.Image, err error) {
+	uses := unit.ProfileOf(u.Name, u.File).Images
+	if len(uses) == 0 || unit.Name(u.Name).IsTemplate() {
+		return u.File, nil, nil
+	}
+	key := fmt.Sprint(u.File.WithImages(nil).Hash(), uses)
+	if p.latest[key] == nil {
+		if p.latest[key], err = p.client.PullImages(ctx, old.Machine, u); err != nil {
+			if e, ok := errors.AsType[*api.Error](err); ok && e.Message != "" {
+				err = errors.New(e.Message)
+			}
+			return nil, nil, fmt.Errorf("%s: %w", u.Name, err)
+		}
+	}
+	var present unit.Images
+	if old.Name != "" {
+		if present, err = p.client.Images(ctx, u.Name); err != nil {
+			return nil, nil, fmt.Errorf("%s: %w", u.Name, err)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.latest[key])) {
+		if image := p.latest[key][name]; !present.Has(unit.Images{name: image}) {
+			changed = append(changed, image)
+		}
+	}
+	if changed == nil {
+		return u.File, nil, nil
+	}
+	return u.File.WithImages(p.latest[key]), changed, nil
+}

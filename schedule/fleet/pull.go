@@ -1,0 +1,55 @@
+//go:build linux
+
+package fleet
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// pullLimit is the time for the images of one unit.
+const pullLimit = time.Hour
+
+// puller is the source of images for the API and the engine.
+type puller struct{ *Fleet }
+
+// PullImages gets the latest images of a unit on the given machine, which will need them. If that machine is
+// down or has no API for others, it takes this machine, or any with Podman.
+func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (unit.Images, error) {
+	ctx, cancel := context.WithTimeout(ctx, pullLimit)
+	defer cancel()
+	machines, err := f.cfg.Registry.Machines(ctx)
+	if err != nil {
+		return nil, err
+	}
+	machines = slices.DeleteFunc(machines, func(m registry.Machine) bool {
+		return !m.Supplies || m.Facts["podman"] == "" || m.Endpoint == "" && m.ID != f.cfg.Machine.ID
+	})
+	if len(machines) == 0 {
+		return nil, errors.New("no machine that this one can reach has Podman")
+	}
+	chosen := machines[0].ID
+	for _, id := range []string{f.cfg.Machine.ID, machine} {
+		if slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == id }) {
+			chosen = id
+		}
+	}
+	if supplier, ok := f.cfg.Runner.(unit.Supplier); ok && chosen == f.cfg.Machine.ID {
+		login, err := f.cfg.Registry.Login(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return supplier.Supply(ctx, u, unit.SupplyOptions{Pull: true, Login: login})
+	}
+	client, err := f.client(ctx, chosen)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	return client.PullImages(ctx, chosen, u)
+}
