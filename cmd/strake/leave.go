@@ -33,6 +33,9 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 		defer cancel()
 		removal, err = c.HandOver(moving)
 	}
+	if errors.Is(err, cluster.ErrRemoved) { // by another machine, or by a leave that was interrupted
+		err = nil
+	}
 	switch {
 	case err == nil || cmd.Force:
 	case errors.Is(err, cluster.ErrNoQuorum): // --force could take the last copy of the store away
@@ -79,6 +82,7 @@ func (cmd removeCmd) Run(ctx context.Context, c *node.Client) error {
 	}
 	printData(r)
 	fmt.Printf("%s is removed. Its certificate and all unused tokens are revoked.\n", r.Machine.Name)
+	fmt.Println("If it still runs, it keeps its units and their secrets until you run there: strake leave --force")
 	fmt.Println("If it was stolen, change all secrets. Its disk also decrypts future backups, until: strake restore --new-key")
 	printProblems("Problem", r.Unconfirmed)
 	return nil

@@ -178,10 +178,22 @@ func removeAttempts(home string) {
 }
 
 // completeEntry lets a new machine take units: an earlier HandOver may have drained a machine with its ID.
-// The units that this drain has moved stay where they are.
+// The units that this drain has moved stay where they are. After a restore, it removes the registrations
+// and unit states of the old machines, which would look alive until they expire.
 func (n *Node) completeEntry(ctx context.Context) error {
 	if !n.cfg.has(newFile) {
 		return nil
+	}
+	if len(n.id.Machines()) == 1 {
+		registered, err := n.registry.Machines(ctx)
+		for _, m := range registered {
+			if err == nil && n.machineByID(m.ID).ID == "" {
+				err = n.registry.Evict(ctx, m.ID)
+			}
+		}
+		if err != nil {
+			return err
+		}
 	}
 	if self := n.id.Self(); !self.Witness {
 		if err := n.registry.DismissDrain(ctx, self.ID); err != nil {

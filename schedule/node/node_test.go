@@ -173,6 +173,9 @@ func TestARestartNeedsNoQuorumAndABackupRestoresAll(t *testing.T) {
 	wantError(t, node.Restore(ctx, first, bytes.NewReader(backup.Bytes()), key), "needs an empty directory")
 	check(node.Restore(ctx, third, &backup, key))
 	c := start(t, third, nil)
+	if s := must(c.Status(ctx)); s.Fleet.Units[0].Verdict.OK && s.Fleet.Units[0].Machine != "c" {
+		t.Errorf("right after the restore, the unit %s", s.Fleet.Units[0].Verdict.On(s.Fleet.Units[0].Machine))
+	}
 	awaitStatus(t, c, "c up; web.service is working on c")
 	if got := must(c.Store().Get(ctx, "/color", kv.GetOptions{})).Node.Value; got != "red" {
 		t.Errorf("got %q, want red", got)

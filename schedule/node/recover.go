@@ -18,6 +18,9 @@ const restoreCommands = "(umask 077; strake recovery-key >key) && strake backup 
 // refresh reads the list of machines. Without a quorum it fails quickly, with [cluster.ErrNoQuorum].
 func (c *Client) refresh(ctx context.Context) error {
 	if err := c.cluster.CheckQuorum(ctx); err != nil {
+		if _, answer := c.cluster.PlanRecovery(ctx); errors.Is(answer, cluster.ErrRemoved) {
+			return cluster.ErrRemoved
+		}
 		return fmt.Errorf("%w\nBring them back, or see: strake status", err)
 	}
 	return c.id.Refresh(ctx, c.Store())
