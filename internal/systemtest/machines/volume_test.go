@@ -40,5 +40,5 @@ $ fleetctl volume move systemd-rows m1 && podman volume ls -q --filter label=tea
 	s.on("app", "cat /var/lib/app/starts", "m2 m2 m1 m2 m1")
 	transcript(t, m, `
 $ sed -i s,localhost/web,localhost/typo, shop/db.container && id=$(podman ps -q) && ! fleetctl apply shop && test $id = $(podman ps -q)
-pull localhost/typo: Error: `)
+the image localhost/typo does not exist`)
 }
