@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -42,8 +43,8 @@ func (n *Node) runAppends() {
 //  4. At the end the log is trimmed, if the compactor asked for it.
 func (n *Node) appendAll(batch []work) error {
 	for rest := batch; len(rest) > 0; {
-		if rest[0].storeCommit {
-			if err := n.raftLog.storeCommit(); err != nil {
+		if task := rest[0].task; task != nil {
+			if err := task(); err != nil {
 				return fmt.Errorf("raftstore: %w", err)
 			}
 			rest = rest[1:]
@@ -59,7 +60,7 @@ func (n *Node) appendAll(batch []work) error {
 		var responses []*raftpb.Message
 		writes, withEntries := 0, int32(0)
 		for _, w := range rest {
-			if writes > 0 && (w.storeCommit || w.message.GetSnapshot() != nil) {
+			if writes > 0 && (w.task != nil || w.message.GetSnapshot() != nil) {
 				break
 			}
 			writes++
@@ -163,9 +164,15 @@ func (n *Node) storeCommit(st *loopState) {
 	}
 	if st.commitAge += n.cfg.TickInterval; st.commitAge >= maxCommitAge {
 		st.commitAge = 0
-		n.appendsLeft.Add(1)
-		n.appends.push(work{storeCommit: true})
+		n.handTask(n.raftLog.storeCommit)
 	}
+}
+
+// handTask runs a task on the append goroutine. An error ends the node. Only a task from the loop
+// may use the fields of raftLog that have no lock.
+func (n *Node) handTask(task func() error) {
+	n.appendsLeft.Add(1)
+	n.appends.push(work{task: task})
 }
 
 // raftLog is the log as raft sees it: the LogStore, with recent entries in memory. The
@@ -478,12 +485,14 @@ func (n *Node) runCompactor() {
 	defer n.recoverBroken("compactor")
 	flushed := time.Now()
 	for {
+		var shrunk chan struct{}
 		select {
 		case <-n.ctx.Done():
 			return
+		case shrunk = <-n.shrinks:
 		case <-wait.Beat(time.Second):
 		}
-		did, err := n.compact(time.Since(flushed) > n.cfg.FlushInterval)
+		did, err := n.compact(time.Since(flushed) > n.cfg.FlushInterval, shrunk)
 		if err != nil {
 			if n.ctx.Err() == nil {
 				n.fail(err)
@@ -498,29 +507,62 @@ func (n *Node) runCompactor() {
 
 // compact trims the log. It first flushes the state machine if the unflushed entries exceed
 // FlushBytes, or if FlushInterval has passed (`due`). It reports whether it has flushed.
-func (n *Node) compact(due bool) (flushed bool, err error) {
+// If shrunk is not nil, compact serves ShrinkLog, and the append goroutine closes shrunk at the end.
+func (n *Node) compact(due bool, shrunk chan struct{}) (flushed bool, err error) {
 	durable := n.snapshotter.Durable()
 	waiting := n.raftLog.bytesAfter(durable)
-	if waiting > n.cfg.FlushBytes || due && waiting > 0 {
+	if waiting > n.cfg.FlushBytes || due && waiting > 0 || shrunk != nil {
 		if err := n.snapshotter.Flush(n.ctx); err != nil {
 			return false, fmt.Errorf("raftstore: flush state: %w", err)
 		}
 		flushed = true
 		durable = n.snapshotter.Durable()
 	}
-	if to := n.trimTarget(durable); to > 0 {
+	if shrunk != nil {
+		to := n.trimTarget(durable)
+		n.handTask(func() error {
+			err := n.raftLog.trim(to)
+			if store, ok := n.cfg.Log.(interface{ Shrink() error }); ok && err == nil {
+				err = store.Shrink()
+			}
+			if err == nil {
+				close(shrunk)
+			}
+			return err
+		})
+	} else if to := n.trimTarget(min(durable, n.raftLog.indexBefore(n.cfg.LogRetainBytes))); to > 0 {
 		n.trim.Store(to)
 		wait.Notify(n.appends.wake)
 	}
 	return flushed, nil
 }
 
-// trimTarget returns the index up to which the log can be trimmed.
+// ShrinkLog flushes the state, and trims this member's log without regard to Config.LogRetainBytes.
+// A leader still keeps the entries that an active member needs. Any other member that lags then gets
+// a snapshot. If the LogStore has a method Shrink() error, ShrinkLog calls it between two appends.
+// Without a Snapshotter, ShrinkLog does nothing.
+func (n *Node) ShrinkLog(ctx context.Context) error {
+	for requests, shrunk := n.shrinks, make(chan struct{}); n.snapshotter != nil; {
+		select {
+		case requests <- shrunk:
+			requests = nil
+		case <-shrunk:
+			return nil
+		case <-n.ctx.Done():
+			return ErrStopped
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// trimTarget returns the index up to which the log can be trimmed: at most durable.
 func (n *Node) trimTarget(durable uint64) uint64 {
 	// Keep unflushed entries, because a restart replays them. Keep entries after raft's applied
 	// index, because raft reads them before it starts an election.
 	st := n.Status()
-	target := min(durable, st.Applied, n.raftLog.indexBefore(n.cfg.LogRetainBytes))
+	target := min(durable, st.Applied)
 	// A leader keeps up to LogCapBytes for active members that lag.
 	if slowest := st.slowestMatch(); slowest < target {
 		target = max(slowest, min(target, n.raftLog.indexBefore(n.cfg.LogCapBytes)))

@@ -77,8 +77,8 @@ type Config struct {
 	// TailCacheBytes is the maximum size of the recent log entries in memory. Default 32 MiB.
 	TailCacheBytes int64
 
-	// LogRetainBytes is how much of the log every member always keeps, for members that lag.
-	// Default 64 MiB.
+	// LogRetainBytes is how much of the log every member keeps, for members that lag. Only
+	// Node.ShrinkLog keeps less. Default 64 MiB.
 	LogRetainBytes int64
 	// LogCapBytes is how much of the log a leader keeps at most while an active member needs
 	// it. A member that lags even more gets a snapshot. Default 1 GiB.

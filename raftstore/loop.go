@@ -424,9 +424,9 @@ func (b *inbox) take() (messages []*raftpb.Message, requests []func()) {
 
 // work is a work item for the append or the apply goroutine. One field is set.
 type work struct {
-	message     *raftpb.Message
-	install     *installation
-	storeCommit bool
+	message *raftpb.Message
+	install *installation
+	task    func() error // see handTask
 }
 
 // workQueue carries work to one goroutine, in order and without loss.

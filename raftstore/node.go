@@ -58,7 +58,8 @@ type Node struct {
 	// appendsLeft counts the work items that the append goroutine has not finished. While it
 	// is 0, the loop owns the fields of raftLog that have no lock.
 	appendsLeft atomic.Int32
-	trim        atomic.Uint64 // index up to which the append goroutine must trim the log
+	trim        atomic.Uint64      // index up to which the append goroutine must trim the log
+	shrinks     chan chan struct{} // carries the calls of ShrinkLog to the compactor
 	proposals   callQueue
 	changes     callQueue
 	inDoubt     proposedEntries
@@ -109,7 +110,7 @@ type Node struct {
 
 // newNode returns a Node for prepare.
 func newNode(cfg Config) *Node {
-	return &Node{cfg: cfg, done: make(chan struct{}), failed: make(chan struct{})}
+	return &Node{cfg: cfg, done: make(chan struct{}), failed: make(chan struct{}), shrinks: make(chan chan struct{})}
 }
 
 func (n *Node) membership() membership { return *n.members.Load() }

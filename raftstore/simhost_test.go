@@ -185,8 +185,10 @@ func (h *simHost) appendTurn() {
 		batch := n.appends.take()
 		if h.sim.mutation == sendBeforePersist {
 			for _, w := range batch {
-				n.release(w.message.GetResponses())
-				w.message.Responses = nil
+				if w.message != nil {
+					n.release(w.message.GetResponses())
+					w.message.Responses = nil
+				}
 			}
 		}
 		return n.appendAll(batch)
@@ -207,7 +209,11 @@ func (h *simHost) runTask() {
 
 func (h *simHost) compact() {
 	h.do("compact", func() error {
-		_, err := h.node.compact(h.sim.chance(3000))
+		var shrunk chan struct{}
+		if h.sim.seed > usualSeeds && h.sim.chance(500) { // the usual seeds keep the histories that show each mutation
+			shrunk = make(chan struct{})
+		}
+		_, err := h.node.compact(h.sim.chance(3000), shrunk)
 		if h.sim.mutation == trimUnflushed {
 			h.node.trim.Store(min(h.node.Status().Applied, h.node.raftLog.indexBefore(h.node.cfg.LogRetainBytes)))
 		}

@@ -312,6 +312,9 @@ func (m *Member) TransferLeadership(ctx context.Context, to uint64) error {
 	return m.node.TransferLeadership(ctx, to)
 }
 
+// ShrinkLog frees the disk space of the log entries that this member has applied, see [raftstore.Node.ShrinkLog].
+func (m *Member) ShrinkLog(ctx context.Context) error { return m.node.ShrinkLog(ctx) }
+
 // Stats returns counters since Open.
 func (m *Member) Stats() raftstore.Stats { return m.node.Stats() }
 

@@ -103,6 +103,39 @@ func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
 	waitFor(t, func() bool { return follower.Snapshots() > 0 })
 }
 
+func TestAfterShrinkLogMembersCatchUpAndRestart(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	l, f := c.leader()
+	putV3(t, c.members[l], "a", "old")
+	c.halt(f)
+	putV3(t, c.members[l], "a", "new")
+	_, missed := c.members[l].Log()
+	others := []int{(f + 1) % 3, (f + 2) % 3}
+	for _, i := range others {
+		waitFor(t, func() bool { // a leader keeps the entries until it notices the loss
+			if err := c.members[i].ShrinkLog(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			oldest, _ := c.members[i].Log()
+			return oldest > missed
+		})
+	}
+	for _, i := range others {
+		c.halt(i)
+	}
+	for i := range 3 {
+		c.start(i)
+	}
+	for _, m := range c.members {
+		waitFor(t, func() bool { return m.CheckHealth(t.Context()) == nil })
+		wantV3(t, m, "a", "new")
+	}
+	if c.members[f].Snapshots() == 0 {
+		t.Error("the member that lagged got no snapshot")
+	}
+}
+
 func TestARefusedRestoreLeavesNoDirectory(t *testing.T) {
 	t.Parallel()
 	ctx, parent := t.Context(), t.TempDir()

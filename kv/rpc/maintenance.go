@@ -66,7 +66,11 @@ func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 }
 
 func (s maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	return &pb.DefragmentResponse{}, storeOf(ctx).Defragment(ctx)
+	err := storeOf(ctx).Defragment(ctx)
+	if m, ok := s.cfg.Member.(interface{ ShrinkLog(context.Context) error }); ok && err == nil {
+		err = m.ShrinkLog(ctx)
+	}
+	return &pb.DefragmentResponse{}, err
 }
 
 func (s maintenanceService) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {

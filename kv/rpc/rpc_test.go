@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -47,17 +48,19 @@ type server struct {
 	api    *rpc.Server
 	v2Auth *auth.Authority
 	url    string
+	dir    string
 }
 
 func start(t testing.TB, hold func() error) *server {
+	dir := t.TempDir()
 	m := must(member.Open(t.Context(), member.Config{
-		DataDir: t.TempDir(), HeartbeatInterval: 20 * time.Millisecond, ElectionTimeout: 100 * time.Millisecond, HoldLevel: hold,
+		DataDir: dir, HeartbeatInterval: 20 * time.Millisecond, ElectionTimeout: 100 * time.Millisecond, HoldLevel: hold,
 	}))
 	if <-m.Ready(); hold == nil {
 		must(0, m.WaitLevel(t.Context(), kv.V3Level))
 	}
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
-	s := &server{url: "http://" + l.Addr().String(), v2Auth: must(auth.Open(t.Context(), auth.Config{Store: m, Cost: 4}))}
+	s := &server{dir: dir, url: "http://" + l.Addr().String(), v2Auth: must(auth.Open(t.Context(), auth.Config{Store: m, Cost: 4}))}
 	s.api = rpc.New(rpc.Config{Member: m, ElectionTimeout: 100 * time.Millisecond, V2Auth: s.v2Auth, BcryptCost: 4})
 	ctx := t.Context()
 	var serving sync.WaitGroup
@@ -272,4 +275,29 @@ func FuzzTheGatewayAnswersAnyBody(f *testing.F) {
 			t.Errorf("%s %s: got %d %s", path, body, w.Code, w.Body)
 		}
 	})
+}
+
+func TestDefragmentFreesTheLog(t *testing.T) {
+	s, ctx := start(t, nil), t.Context()
+	logBytes := func() (sum int64) {
+		for _, file := range must(os.ReadDir(s.dir + "/member/log")) {
+			sum += must(file.Info()).Size()
+		}
+		return sum
+	}
+	for range 20 { // more than one segment
+		must(s.Put(ctx, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, 1<<20)}))
+	}
+	deleted := must(s.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("a")}))
+	must(s.Compact(ctx, &pb.CompactionRequest{Revision: deleted.Header.Revision, Physical: true}))
+	before := logBytes()
+	for try := 0; logBytes() > 1<<20; try++ { // an entry that arrives meanwhile keeps its segment
+		if try == 5 {
+			t.Fatalf("the log had %d bytes, and still has %d", before, logBytes())
+		}
+		must(pb.NewMaintenanceClient(s).Defragment(ctx, &pb.DefragmentRequest{}))
+	}
+	if before < 20<<20 {
+		t.Errorf("before the call the log had %d bytes, want 20 MiB", before)
+	}
 }

@@ -40,7 +40,7 @@ import (
 // Version is the release of etcd whose v3 API this package serves. Clients choose features by it.
 const Version = "3.7.0"
 
-// Member is a member of a cluster. *member.Member implements it.
+// Member is a member of a cluster. *member.Member implements it. Defragment also calls its ShrinkLog, if it has one.
 type Member interface {
 	V3() *mvcc.Store
 	Level() int

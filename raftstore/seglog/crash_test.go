@@ -1,6 +1,7 @@
 package seglog_test
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -95,9 +96,18 @@ func TestCrashesAtEveryOperation(t *testing.T) {
 			}
 		})
 		for i, g := range workload(120) {
-			if err := rec.Append(g, i%3 != 0); err != nil {
+			err := rec.Append(g, i%3 != 0)
+			if err == nil && (i == 48 || i == 69 || i == 70) {
+				err = log.(*seglog.Store).Shrink()
+			}
+			if err != nil {
 				t.Fatal(err)
 			}
+		}
+		// The log ends without entries, and with only a new segment.
+		st, _ := log.State()
+		if err := errors.Join(rec.Append(raftstore.LogGroup{Trim: &raftstore.LogPosition{Index: st.Last, Term: 1}}, false), log.(*seglog.Store).Shrink()); err != nil {
+			t.Fatal(err)
 		}
 		d.Watch(nil)
 		t.Logf("segments of %d: %d leftovers; operations %v", segmentBytes, len(moments), counts)

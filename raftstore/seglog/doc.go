@@ -35,8 +35,8 @@
 // Segment files have 16 MiB. They grow in steps, so that a small log takes little
 // space. When all entries of a segment are trimmed, its file is reused for a later
 // segment, because overwriting a file costs less than extending a new one. Up to two
-// files wait for reuse. The header of each segment contains the state of the log at
-// that point, so that older segments can be removed.
+// files wait for reuse, until [Store.Shrink] removes them. The header of each segment
+// contains the state of the log at that point, so that older segments can be removed.
 //
 // An Append is one write and, with sync, one fdatasync, in the caller's goroutine. It
 // allocates only the index of the entries in memory, 12 bytes each.

@@ -399,6 +399,29 @@ func (s *Store) recycleSegments() error {
 	}
 }
 
+// Shrink returns the space of trimmed entries to the file system, except in a segment that still has
+// entries. Do not call it at the same time as Append. A disk error is final, as in Append.
+func (s *Store) Shrink() error {
+	if err := s.Append(raftstore.LogGroup{}, true); err != nil {
+		return err
+	}
+	// Begin a small segment, so that the current one can go, too.
+	for _, step := range []func() error{s.removeSpares, s.rotate, s.finish, s.recycleSegments, s.removeSpares} {
+		if err := step(); err != nil {
+			return s.markFailed(err)
+		}
+	}
+	return nil
+}
+
+func (s *Store) removeSpares() (err error) {
+	for _, name := range s.spares {
+		err = errors.Join(err, s.fs.RemoveAll(s.path(name)))
+	}
+	s.spares = nil
+	return err
+}
+
 // Close syncs the log and closes it. It returns an error if the disk has failed
 // before.
 func (s *Store) Close() error {
