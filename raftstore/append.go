@@ -398,6 +398,12 @@ func (l *raftLog) count(entries []*raftpb.Entry) {
 	}
 }
 
+func (l *raftLog) total() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.appended
+}
+
 // bytesAfter estimates the bytes appended after an index.
 func (l *raftLog) bytesAfter(index uint64) int64 {
 	l.mu.Lock()
@@ -484,6 +490,7 @@ func entryKind(t raftpb.EntryType) EntryKind {
 func (n *Node) runCompactor() {
 	defer n.recoverBroken("compactor")
 	flushed := time.Now()
+	quiet := quietLog{checked: flushed}
 	for {
 		var shrunk chan struct{}
 		select {
@@ -491,6 +498,9 @@ func (n *Node) runCompactor() {
 			return
 		case shrunk = <-n.shrinks:
 		case <-wait.Beat(time.Second):
+			if quiet.due(&n.cfg, n.raftLog.total()) {
+				shrunk = make(chan struct{})
+			}
 		}
 		did, err := n.compact(time.Since(flushed) > n.cfg.FlushInterval, shrunk)
 		if err != nil {
@@ -503,6 +513,26 @@ func (n *Node) runCompactor() {
 			flushed = time.Now()
 		}
 	}
+}
+
+// A quietLog notices when a large log has stopped growing. Only further writes would trim it.
+type quietLog struct {
+	checked     time.Time
+	size, freed int64 // bytes appended up to the last check, and up to the last time that due was true
+}
+
+// due reports whether the log should shrink. appended counts all bytes that it has ever got.
+func (q *quietLog) due(cfg *Config, appended int64) bool {
+	if time.Since(q.checked) < cfg.FlushInterval {
+		return false
+	}
+	grown := appended - q.size
+	q.checked, q.size, q.freed = time.Now(), appended, min(q.freed, appended) // a snapshot resets the count
+	if grown > cfg.LogRetainBytes/64 || appended-q.freed < cfg.LogRetainBytes/16 {
+		return false
+	}
+	q.freed = appended
+	return true
 }
 
 // compact trims the log. It first flushes the state machine if the unflushed entries exceed

@@ -77,8 +77,9 @@ type Config struct {
 	// TailCacheBytes is the maximum size of the recent log entries in memory. Default 32 MiB.
 	TailCacheBytes int64
 
-	// LogRetainBytes is how much of the log every member keeps, for members that lag. Only
-	// Node.ShrinkLog keeps less. Default 64 MiB.
+	// LogRetainBytes is how much of the log every member keeps, for members that lag. Default 64 MiB.
+	// Node.ShrinkLog keeps less. A member calls it by itself if its log has a 16th of this size, and has
+	// grown by less than a 64th during a FlushInterval.
 	LogRetainBytes int64
 	// LogCapBytes is how much of the log a leader keeps at most while an active member needs
 	// it. A member that lags even more gets a snapshot. Default 1 GiB.

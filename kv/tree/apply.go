@@ -80,7 +80,7 @@ func (x *txn) Prepare() error {
 	if err := t.hist.save(x.b.Batch, &t.scratch); err != nil {
 		return err
 	}
-	dropped, err := t.hist.prune(x.b.Batch, t.cfg.limits, x.state.Index, x.state.Clock)
+	dropped, err := t.hist.prune(x.b, t.cfg.limits, x.state.Index, x.state.Clock)
 	if err != nil {
 		return err
 	}
@@ -107,6 +107,7 @@ func (x *txn) Publish() error {
 	}
 	t.hub.publish(t.scratch.events, x.state.Index, t.floor.Load())
 	t.timer.add(x.next)
+	t.timer.setPrune(t.hist.due(t.cfg.limits))
 	return t.limitRanges(x.ranges)
 }
 

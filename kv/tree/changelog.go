@@ -184,9 +184,9 @@ func decodeEventBatch(b []byte) ([]event, error) {
 	}
 }
 
-// limits bounds the event history. An event is kept while it is recent by count or by age,
-// unless the history exceeds its size in bytes. ringEvents and ringBytes bound the in-memory
-// copy of the latest events.
+// limits bounds the event history. An event is kept while it is recent by age, unless the history exceeds
+// its size in bytes. An older one is kept while it is recent by count, unless the history exceeds agedBytes.
+// ringEvents and ringBytes bound the in-memory copy of the latest events.
 type limits struct {
 	events uint64
 	age    time.Duration
@@ -194,6 +194,9 @@ type limits struct {
 
 	ringEvents, ringBytes int
 }
+
+// agedBytes holds the 1,000 events that etcd keeps, if each has 4 KiB.
+const agedBytes = 4 << 20
 
 func (l *limits) setDefaults() {
 	if l.events == 0 {
@@ -275,20 +278,31 @@ func (h *history) save(b *pebble.Batch, s *scratch) error {
 }
 
 // prune deletes the segments that exceed the limits and returns their number.
-func (h *history) prune(b *pebble.Batch, lim limits, index uint64, clock int64) (dropped int, err error) {
+func (h *history) prune(b *state.Batch, lim limits, index uint64, clock int64) (dropped int, err error) {
 	for ; len(h.segs) > 1; dropped++ {
 		s := h.segs[0]
-		old := index-s.last >= lim.events && clock-s.stamp > int64(lim.age)
+		old := (index-s.last >= lim.events || h.bytes > agedBytes) && clock-s.stamp > int64(lim.age)
 		if !old && h.bytes <= lim.bytes {
 			return dropped, nil
 		}
-		if err := s.delete(b); err != nil {
+		if err := s.delete(b.Batch); err != nil {
 			return dropped, err
+		}
+		if h.bytes <= lim.bytes && index-s.last < lim.events { // else writes go on, and free the space
+			b.Freed += s.bytes
 		}
 		h.bytes -= s.bytes
 		h.segs = h.segs[1:]
 	}
 	return dropped, nil
+}
+
+// due returns the cluster time from which prune deletes a segment although nothing is written, or never.
+func (h *history) due(lim limits) int64 {
+	if len(h.segs) < 2 || h.bytes <= agedBytes {
+		return never
+	}
+	return h.segs[0].stamp + int64(lim.age) + 1
 }
 
 // SkipIndexes raises the store index by n, and deletes the history. The change is not replicated: call

@@ -10,6 +10,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/tree"
@@ -113,6 +115,30 @@ func TestForgottenEventsLeaveTheDisk(t *testing.T) {
 	if all, apart := diskUse(t, dir); all > 2*kept || apart == 0 {
 		t.Errorf("after events of %d bytes: %d bytes on disk, %d of them apart; history keeps %d", 2*values*bytes, all, apart, kept)
 	}
+}
+
+func TestAnIdleStoreForgetsLargeEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, err := tree.OpenLocalTree("", tree.Config{InMemory: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		for range 12 { // 24 MiB of events, with the previous values
+			if _, err := l.Set(t.Context(), "/a", strings.Repeat("x", 1<<20), kv.SetOptions{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, step := range []struct {
+			idle   time.Duration
+			oldest uint64
+		}{{9 * time.Minute, 1}, {2 * time.Minute, 12}, {24 * time.Hour, 12}} {
+			time.Sleep(step.idle)
+			if got := l.Floor(); got != step.oldest {
+				t.Errorf("after another %v, the history begins at %d, want %d", step.idle, got, step.oldest)
+			}
+		}
+	})
 }
 
 // diskUse returns the size of all files in dir, and the size of the blob files alone.

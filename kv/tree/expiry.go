@@ -20,6 +20,7 @@ const never = math.MaxInt64
 type expiryTimer struct {
 	mu     sync.Mutex
 	next   int64 // the earliest expiry, or an earlier time
+	prune  int64 // when old history can go
 	closed bool
 	wake   chan struct{} // capacity 1; signaled when next became earlier or the timer was closed
 }
@@ -33,6 +34,16 @@ func (e *expiryTimer) add(at int64) {
 		e.next = at
 		wait.Notify(e.wake)
 	}
+}
+
+// setPrune tells the timer when a command would delete old history.
+func (e *expiryTimer) setPrune(at int64) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if at < e.prune {
+		wait.Notify(e.wake)
+	}
+	e.prune = at
 }
 
 // load sets the timer to the earliest expiry in the database. It holds mu during the read, so
@@ -49,7 +60,7 @@ func (e *expiryTimer) load(r pebble.Reader) (at int64, closed bool, err error) {
 		e.next = at
 		return false, nil
 	})
-	return e.next, e.closed, err
+	return min(e.next, e.prune), e.closed, err
 }
 
 // reset makes the next caller of isDue or WaitDue read the earliest expiry from a new database.
@@ -60,11 +71,11 @@ func (e *expiryTimer) reset() {
 	wait.Notify(e.wake)
 }
 
-// isDue reports whether a node may have expired at the given time.
+// isDue reports whether a node may have expired, or old history can go, at the given time.
 func (e *expiryTimer) isDue(now int64) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.next <= now
+	return min(e.next, e.prune) <= now
 }
 
 func (e *expiryTimer) close() {
@@ -80,7 +91,7 @@ func (e *expiryTimer) close() {
 const maxWait = time.Hour
 
 // WaitDue blocks until the caller must propose an OpExpire command: when a node has expired,
-// or after an hour if any node has a TTL. The hourly command saves the cluster's clock.
+// when old history can go, or after an hour if any node has a TTL. The hourly command saves the cluster's clock.
 //
 // Pass the clock that timestamps commands. WaitDue notices expiries that are set while it
 // waits. Only one goroutine may call it at a time.

@@ -49,6 +49,9 @@ func (c Config) WithMaxPointDeletes(n int) Config {
 // Floor returns the oldest index of the history.
 func (t *Tree) Floor() uint64 { return t.floor.Load() }
 
+// Floor returns the oldest index of the history.
+func (l *Local) Floor() uint64 { return l.tree.Floor() }
+
 // Watchers returns the number of watchers in the hub.
 func (l *Local) Watchers() int {
 	n := 0

@@ -121,7 +121,7 @@ func NewShared(cfg Config, others ...state.Section) *Tree {
 	}
 	start := time.Now()
 	t := &Tree{
-		cfg: cfg, hub: newHub(cfg.limits), timer: expiryTimer{next: never, wake: make(chan struct{}, 1)},
+		cfg: cfg, hub: newHub(cfg.limits), timer: expiryTimer{next: never, prune: never, wake: make(chan struct{}, 1)},
 		cache: newRecordCache(cfg.RecordBytes), leases: leases.New(func() time.Duration { return time.Since(start) }),
 	}
 	t.machine = state.New(state.Config{
@@ -202,6 +202,7 @@ func (t *Tree) wrap(err error) error {
 func (t *Tree) setDatabase(db *state.DB, st state.Meta, hist history) {
 	t.db, t.hist = db, hist
 	t.cache.clear()
+	t.timer.setPrune(hist.due(t.cfg.limits))
 	t.floor.Store(hist.floor(st.Index))
 	t.ref.Set(db)
 	t.wallOffset.Store(st.WallOffset)

@@ -26,9 +26,9 @@ import (
 )
 
 // BenchmarkVersions stores 40 small units, and 1,500 versions of one with a file of 0.9 MB. It reports the
-// costs after the first and the last version, each when the node has been idle for three minutes.
+// costs after the first and the last version, each when the node has come to rest.
 //
-//	go test ./schedule/node -run - -bench Versions -benchtime 1x -timeout 30m
+//	go test ./schedule/node -run - -bench Versions -benchtime 1x -timeout 1h
 func BenchmarkVersions(b *testing.B) {
 	ctx := b.Context()
 	cfg := node.Config{Dir: b.TempDir(), Self: trust.Machine{Name: "a", ID: "a", Addr: netip.MustParseAddr("127.9.9.9")}, Ports: node.Ports{Client: 13379, Peer: 13380, API: 13381}}
@@ -42,8 +42,8 @@ func BenchmarkVersions(b *testing.B) {
 		dir := fstest.MapFS{name: {Data: []byte("[Container]\nImage=x\nVolume=./site:/www:ro\n")}, "site/app.js": {Data: base64.StdEncoding.AppendEncode(nil, data)}}
 		check(n.Fleet().PutUnit(ctx, api.NewUnit(name, must(quadlet.Bundle(dir, name)), registry.Inactive)))
 	}
-	measure := func(when string) {
-		time.Sleep(3 * time.Minute)
+	measure := func(when string, idle time.Duration) {
+		time.Sleep(idle)
 		debug.FreeOSMemory() // as the daemon does each minute
 		var disk, resident int64
 		check(filepath.WalkDir(cfg.Dir, func(_ string, e fs.DirEntry, _ error) error {
@@ -71,9 +71,9 @@ func BenchmarkVersions(b *testing.B) {
 		store(fmt.Sprintf("small%d.container", i), 100)
 	}
 	store("site.container", 900e3)
-	measure("first")
+	measure("first", 3*time.Minute)
 	for range 1499 {
 		store("site.container", 900e3)
 	}
-	measure("last")
+	measure("last", 22*time.Minute) // the log shrinks after a whole quiet FlushInterval
 }

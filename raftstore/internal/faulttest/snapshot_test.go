@@ -73,6 +73,35 @@ func TestTheLogStaysForWhoIsBeingSentASnapshot(t *testing.T) {
 	})
 }
 
+func TestALogThatHasStoppedGrowingShrinks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "a", "b", "c")
+		c.tune = func(cfg *raftstore.Config) { cfg.LogRetainBytes, cfg.FlushInterval = 1<<20, 3*time.Second }
+		c.start(c.names()...)
+		defer c.stop()
+		leader := c.leader(c.names()...)
+		first := c.node(leader).Status().First
+		for i := range 10 {
+			c.write(leader, fmt.Sprint("busy ", i), 8, 2000)
+			time.Sleep(time.Second)
+		}
+		busy := c.node(leader).Status()
+		if busy.First != first {
+			t.Errorf("while it grows, the log begins at %d", busy.First)
+		}
+		time.Sleep(10 * time.Second)
+		c.write(leader, "afterwards", 1, 10)
+		if err := c.check(c.names()...); err != nil {
+			t.Error(err)
+		}
+		for _, name := range c.names() {
+			if st := c.node(name).Status(); st.First < busy.Last || c.node(name).Stats().SnapshotsReceived != 0 {
+				t.Errorf("the log of %s begins at %d, want %d or later without a snapshot", name, st.First, busy.Last)
+			}
+		}
+	})
+}
+
 // The leader receives no messages. The others commit its entries, and trim them before the old
 // leader learns the outcome from a snapshot.
 func TestACallerIsNotToldThatWhatASnapshotHoldsWasDropped(t *testing.T) {
