@@ -199,6 +199,9 @@ const shellTimeout = time.Minute
 func (s *session) shell(t *testing.T, b *strings.Builder, line string) {
 	ctx, cancel := context.WithTimeout(t.Context(), shellTimeout)
 	defer cancel()
+	if strings.HasSuffix(t.Name(), "/auth") { // on a busy host, bcrypt takes longer than the client waits by default
+		line = strings.ReplaceAll(line, "etcdctl ", "etcdctl --timeout 20s --total-timeout 40s ")
+	}
 	cmd := exec.CommandContext(ctx, "sh", "-c", line)
 	cmd.Dir = s.dir
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(s.dir, "bin")+":"+os.Getenv("PATH"),

@@ -166,7 +166,7 @@ quit.service: has ended on m1: it has exited, was stopped, or has an unmet condi
 sick.container: health check failed on m1`)
 	transcript(t, m, `
 $ ! resolvectl query loop.strake.internal
-$ touch repaired && mv down/late.service up && fleetctl apply --prune up && strake status
+$ touch repaired && mv down/late.service up && fleetctl apply --take-over up && fleetctl application destroy down && strake status
 ^once.service .* finished$
 $ echo Nice=1 >>up/main.service && fleetctl apply up && systemctl is-active kick
 $ systemctl stop kick && sleep 5 && ! strake status && fleetctl start kick once && systemctl is-active kick

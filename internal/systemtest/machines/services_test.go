@@ -65,7 +65,7 @@ func plannedWork(t *testing.T, instances int) {
 	m := r.machines[0]
 	for _, step := range [][2]string{
 		{"rollout", "sed -i '/^Image/a Environment=V=2' shop/web@.container && fleetctl apply shop"},
-		{"bad rollout", `cp -r shop bad && sed -i '/^Image/a Exec=sh -c "httpd -h /www; /bin/busybox sleep 2"' bad/web@.container && ! fleetctl apply bad`},
+		{"bad rollout", `cp -r shop bad && sed -i 's/Grace=3s/Grace=20s/; /^Image/a Exec=sh -c "httpd -h /www; /bin/busybox sleep 2"' bad/web@.container && ! fleetctl apply bad`},
 		{"scaling", fmt.Sprint("fleetctl scale web=2 && fleetctl scale web=", instances)},
 		{"upgrade", "(cat strake; echo 2) >strake2 && chmod +x strake2 && ./strake2 upgrade"},
 	} {

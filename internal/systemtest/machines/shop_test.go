@@ -83,8 +83,11 @@ func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
 	ok(t, err)
 	r := bootRack(t, 3, "")
 	flags, root := r.startCA()
-	for _, m := range r.machines {
-		run(t, m, "podman tag localhost/web registry.example.com/shop:1 && podman tag localhost/web registry.example.com/shop:2")
+	const tags = "registry.example.com/shop:1 registry.example.com/shop:2"
+	image := run(t, r.machines[0], "podman tag web "+tags+" && podman save -q -m "+tags+" | base64")
+	for _, m := range r.machines { // all have the same image, as from a registry
+		write(t, m, "/tmp/shop", image)
+		run(t, m, "base64 -d /tmp/shop | podman load -q")
 		write(t, m, "/root/root.pem", root)
 	}
 	text := strings.NewReplacer("192.0.2.", "10.77.0.", "apt install", "dpkg -s", "--acme admin@example.com", "--acme admin@example.com"+flags,
