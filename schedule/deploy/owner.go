@@ -203,6 +203,13 @@ func withOwner(u Unit, owner string, old *unit.File, variables map[string]string
 	return main.WithFiles(files)
 }
 
+var adaptingOption = regexp.MustCompile(`[:,](U|idmap|chown)\b`)
+
+// adaptsOwners reports whether a line mounts files with the IDs of the container.
+func adaptsOwners(o unit.Option) bool {
+	return (o.Name == "Volume" || o.Name == "Mount") && adaptingOption.MatchString(o.Value)
+}
+
 func isOwnerWarning(w unit.Warning) bool { return w.Key == "Owner" }
 
 // hasOption reports whether a callback accepts a line in the files of a unit.
@@ -241,8 +248,12 @@ func (u Unit) warnAboutOwner(owner string) (warnings []Warning) {
 	for _, s := range u.Sources {
 		for i, o := range s.File.Options() {
 			warn := func(text string) { warnings = addWarnings(warnings, Warning{s.Path, s.File.Line(i), text}) }
-			if isUser && o.Name == "UserNS" && strings.HasPrefix(o.Value, "auto") {
+			switch {
+			case o.Name != "UserNS" || !strings.HasPrefix(o.Value, "auto"):
+			case isUser:
 				warn("with an owner, all containers with UserNS=auto get the same IDs, as with UserNS=nomap")
+			case len(unit.ProfileOf(u.Name, u.File).Volumes) > 0 && !u.hasOption(adaptsOwners):
+				warn("UserNS=auto may give the container other IDs than its data has: add the option idmap or U to its volumes")
 			}
 			for _, word := range ofUser.FindAllString(o.Value, -1) {
 				switch name := strings.Trim(word, "${}"); {

@@ -2,11 +2,13 @@ package quadlet
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -52,4 +54,17 @@ func rangesOf(u *user.User, own, file string) ([]podman.Range, error) {
 		return nil, errors.Join(fmt.Errorf("the owner %s has no IDs in %s", u.Username, file), errID, errFile)
 	}
 	return ranges, nil
+}
+
+// imageHasUser reports whether the image of a container has a USER. An image that exists only after the
+// start counts as having none. So does that of a .build file, or each machine might answer differently.
+func imageHasUser(ctx context.Context, b podman.Bundle, p podman.Part, pinned map[string]string) (bool, error) {
+	if i := slices.IndexFunc(b.Parts, func(o podman.Part) bool { return o.Name == p.Get("Image") }); i >= 0 {
+		p = b.Parts[i]
+	}
+	if p.ImageName() == "" {
+		return false, nil
+	}
+	found, err := inspectImage(ctx, cmp.Or(pinned[p.ImageName()], p.ImageName()))
+	return found.User != "", err
 }

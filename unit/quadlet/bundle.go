@@ -129,7 +129,9 @@ func (b *bundler) collect(s *source) error {
 		b.addFleetOptions()
 	}
 	for _, use := range b.bundle().Images() {
-		if use.Obstacle != "" {
+		// Without a file, a variable is empty or comes from environment.d, which a plan adds later.
+		isOpen := use.Obstacle == "Image" && strings.Contains(use.Name, "${") && use.Part.Values("Service", "EnvironmentFile") == nil
+		if use.Obstacle != "" && !isOpen {
 			s, line := b.locate(podman.Problem{Part: use.Part.Name, Key: use.Obstacle})
 			text := "the cluster cannot tell which image " + use.Name + " is, so each machine runs the version that it finds"
 			s.Warnings = append(slices.Clip(s.Warnings), unit.Warning{Key: use.Obstacle, Line: line, Text: text})

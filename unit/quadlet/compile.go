@@ -2,6 +2,7 @@ package quadlet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,7 +61,12 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 	input, images, pinned := map[string]shipped{}, r.imagesFor(u), map[string]string{}
 	for i, p := range parts {
 		if p.Options, err = pin(b.Bundle, p, images, pinned); err == nil && b.Owner != "" && p.Unit == u.Name {
-			p, err = b.AsOwner(p, b.account)
+			var unknown error
+			p, err = b.AsOwner(p, b.account, func() (hasUser bool) {
+				hasUser, unknown = imageHasUser(ctx, b.Bundle, p, images)
+				return hasUser
+			})
+			err = cmp.Or(err, unknown)
 			b.Parts[i].Overrides = p.Overrides
 		}
 		if err != nil {

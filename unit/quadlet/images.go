@@ -44,7 +44,7 @@ var holdTag = regexp.MustCompile(`^(.+):strake-[0-9a-f]{12}(?:-(.+))?$`)
 
 // storedImage has the fields of "podman image inspect" and "podman images" that imageStore needs.
 type storedImage struct {
-	ID, Digest                   string
+	ID, Digest, User             string
 	RepoTags, RepoDigests, Names []string
 	Containers                   int
 }

@@ -17,7 +17,7 @@ type Help int
 // The kinds of help.
 const (
 	NoHelp      Help = iota
-	OutsideHelp      // from a unit that it depends on, which may log in or be the registry
+	OutsideHelp      // from a unit that it depends on, which may log in or be the registry; or a condition skips the start
 	OwnHelp          // from its own commands and settings
 )
 
@@ -44,10 +44,11 @@ var (
 		`^Service\.Exec(Condition|StartPre)=.*(podman|buildah|skopeo)\s.*\b(build|bud|load|import|tag|copy)\s|` +
 		`^\w+\.PodmanArgs=.*--(arch|os|variant|platform|rootfs|build|context-dir|all-tags)(=|\s|$)`)
 	// ownPull matches the settings with which the start may succeed where a pull has failed.
-	ownPull = regexp.MustCompile(`^(Unit\.Condition.*|\w+\.StartWithPod|Service\.(Exec(Condition|StartPre)|EnvironmentFile))=|` +
+	ownPull = regexp.MustCompile(`^(\w+\.StartWithPod|Service\.(Exec(Condition|StartPre)|EnvironmentFile))=|` +
 		`^Service\.Environment=.*(AUTH|(?i:proxy))|^\w+\.PodmanArgs=.*(\$|--signature-policy)`)
+	awaitsPath = regexp.MustCompile(`^Unit\.Condition(Path|File|Directory)\w+=[/%]`)
 	// makesPaths matches the settings that may create any path. Those that makesFolders matches do no more than that.
-	makesPaths   = regexp.MustCompile(`^(Unit\.Condition.*|Service\.Exec(Condition|StartPre))=`)
+	makesPaths   = regexp.MustCompile(`^Service\.Exec(Condition|StartPre)=`)
 	makesFolders = regexp.MustCompile(`^Service\.((State|Cache|Logs|Configuration)Directory=|ExecStartPre=\S*\b(mkdir|chown|chmod|sleep)\s[^;]*$)`)
 )
 
@@ -133,6 +134,13 @@ func (p Part) makes(image string) bool {
 
 func (b Bundle) outsideHelp() Help {
 	for _, p := range b.Parts {
+		// A service that waits for a path is down without it. A job is only skipped.
+		isJob := slices.Contains(p.Values("Service", "Type"), "oneshot")
+		if p.match(func(s string) bool {
+			return strings.HasPrefix(s, "Unit.Condition") && (isJob || !awaitsPath.MatchString(s))
+		}) != "" {
+			return OutsideHelp
+		}
 		for _, key := range []string{"After", "Wants", "Requires", "BindsTo"} {
 			for _, name := range Words(p.Values("Unit", key)...) {
 				isPart := slices.ContainsFunc(b.Parts, func(o Part) bool { return name == o.Name || name == o.Service() })

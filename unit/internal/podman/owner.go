@@ -46,8 +46,9 @@ type Account struct {
 // Range is a series of IDs.
 type Range struct{ First, Count int }
 
-// AsOwner returns a part of the bundle with the paths and IDs of an account.
-func (b Bundle) AsOwner(p Part, a Account) (Part, error) {
+// AsOwner returns a part of the bundle with the paths and IDs of an account. It may ask whether the
+// image of the part has a USER.
+func (b Bundle) AsOwner(p Part, a Account, imageHasUser func() bool) (Part, error) {
 	uid, gid := strconv.Itoa(a.UIDs[0].First), strconv.Itoa(a.GIDs[0].First)
 	p.Options, p.Overrides = p.forUser(p.Options, a, uid, gid), p.forUser(p.Overrides, a, uid, gid)
 	if Section(p.Name) == "Volume" {
@@ -80,8 +81,11 @@ func (b Bundle) AsOwner(p Part, a Account) (Part, error) {
 		switch {
 		case Section(p.Name) == "Kube":
 			return p, fmt.Errorf("%s: UserNS=keep-id does not work with Owner= in a .kube file: remove it, or use a .pod file", p.Name)
-		case Section(p.Name) == "Container" && p.All("User", "--user", "-u") == nil:
+		case Section(p.Name) != "Container":
+		case p.All("User", "--user", "-u") == nil && !imageHasUser():
 			p.Options = p.With("PodmanArgs", "--user="+uid+":"+gid)
+		case settings["uid"]+settings["gid"] == "":
+			p.Options = p.With("PodmanArgs", "--group-add="+gid)
 		}
 	}
 	if holder.Name != p.Name || mode == "container" || mode == "ns" {

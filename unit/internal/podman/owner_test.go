@@ -23,7 +23,7 @@ func asAnn(name, lines string) string {
 		options = append(options, podman.Option{Section: section, Name: key, Value: value})
 	}
 	b := podman.NewBundle(name, options, nil, nil)
-	p, err := b.AsOwner(b.Parts[0], ann)
+	p, err := b.AsOwner(b.Parts[0], ann, func() bool { return b.Parts[0].ImageName() == "with-user" })
 	if err != nil {
 		return err.Error()
 	}
@@ -41,6 +41,7 @@ func TestAnOwnerGetsWhatRootlessPodmanGives(t *testing.T) {
 		{"a.container", "Container.UserNS=keep-id", "=--user=1000:50\nContainer.PodmanArgs=--uidmap=0:100000:1000 --uidmap=1000:1000:1 --uidmap=1001:101000:1000 --uidmap=2001:500000:100 " +
 			"--gidmap=0:200000:50 --gidmap=50:50:1 --gidmap=51:200050:65486\n"},
 		{"a.container", "Container.PodmanArgs=--userns keep-id:uid=5000,gid=0\nContainer.User=7", "Container.User=7\nContainer.PodmanArgs=--uidmap=0:100000:2000 --uidmap=2000:500000:100 --uidmap=5000:1000:1 --gidmap=0:50:1 "},
+		{"a.container", "Container.UserNS=keep-id\nContainer.Image=with-user", "=with-user\nContainer.PodmanArgs=--group-add=50\nContainer.PodmanArgs=--uidmap=0:100000:1000 "},
 		{"a.container", "Container.UserNS=nomap", "=--uidmap=0:100000:2000 --uidmap=2000:500000:100 --gidmap=0:200000:65536\n"},
 		{"a.container", "Container.UIDMap=33:0:1\nContainer.UIDMap=0:1:33", "=--uidmap=0:100000:33 --uidmap=33:1000:1 --gidmap=0:200000:33 --gidmap=33:50:1\n"},
 		{"a.container", "Container.UIDMap=+u9:@%U", "=--uidmap=0:100000:9 --uidmap=9:1000:1 --uidmap=10:100009:1991 --uidmap=2001:500000:100 --gidmap=0:50:1 "},
