@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -212,6 +213,18 @@ func TestAVolumeStaysWhereItWasLastWrittenAndCanMoveBack(t *testing.T) {
 		d.want(d.site(), "m1")
 		tables, _ := filepath.Glob(d.dir + "/*/rows*/table")
 		d.want(tables, `\S*m1/rows/table \S*m1/rows.kept-1/table \S*m2/rows/table.`)
+	})
+}
+
+func TestTheFoldersAboveAMovedVolumeKeepTheirOwners(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		owner := cmp.Or(os.Getuid(), 1500) // only root can give a folder away
+		d.ok(errors.Join(os.Chown(d.dir+"/m1/srv", owner, -1), os.Chmod(d.dir+"/m1/srv", 0o750)))
+		d.ok(d.move("m1", "m2"))
+		var got syscall.Stat_t
+		if d.ok(syscall.Stat(d.dir+"/m2/srv", &got)); int(got.Uid) != owner || got.Mode&0o777 != 0o750 {
+			t.Errorf("the folder has the owner %d and the mode %o", got.Uid, got.Mode)
+		}
 	})
 }
 

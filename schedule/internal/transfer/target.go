@@ -4,6 +4,7 @@ package transfer
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -99,7 +100,25 @@ func (c *Copier) prepare(ctx context.Context, m registry.Move, index int) (v inc
 	if err != nil {
 		return v, err
 	}
-	return v, errors.Join(c.checkUnused(ctx, v), os.MkdirAll(filepath.Dir(v.path), 0o755), os.RemoveAll(v.staging()))
+	return v, errors.Join(c.checkUnused(ctx, v), makeParents(filepath.Dir(v.path), v.Parents), os.RemoveAll(v.staging()))
+}
+
+// makeParents creates the missing folders as they are on the source, because they may be in the home of a user.
+func makeParents(dir string, like []parent) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if len(like) == 0 || like[0].Name != filepath.Base(dir) { // an earlier version, or a link on one machine
+		return os.MkdirAll(dir, 0o755)
+	}
+	if err := cmp.Or(makeParents(filepath.Dir(dir), like[1:]), os.MkdirAll(dir, 0o700)); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(dir, unix.O_DIRECTORY|unix.O_NOFOLLOW, 0) // that user may have replaced it
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Chown(int(like[0].UID), int(like[0].GID)), unix.Fchmod(int(f.Fd()), like[0].Mode), f.Close())
 }
 
 func (c *Copier) define(ctx context.Context, v incoming) error {

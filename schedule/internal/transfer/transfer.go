@@ -25,6 +25,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -55,6 +57,23 @@ type summary struct {
 	Size     int64  `json:"size"`
 	Settings []byte `json:"settings,omitempty"` // see unit.VolumeKeeper
 	Changes  []byte `json:"changes"`            // see filetree.ChangeTimes
+
+	Parents []parent `json:"parents,omitempty"` // the folders above the volume, the nearest first
+}
+
+type parent struct {
+	Name string `json:"name"`
+	UID  uint32 `json:"uid"`
+	GID  uint32 `json:"gid"`
+	Mode uint32 `json:"mode"`
+}
+
+func parentsOf(path string) (all []parent) {
+	var s unix.Stat_t
+	for dir := filepath.Dir(path); dir != filepath.Dir(dir) && unix.Stat(dir, &s) == nil; dir = filepath.Dir(dir) { // measure reports the error
+		all = append(all, parent{filepath.Base(dir), s.Uid, s.Gid, s.Mode &^ unix.S_IFMT})
+	}
+	return all
 }
 
 // measure omits Changes while the units still run.
@@ -84,7 +103,7 @@ func (c *Copier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	path, settings, err := c.inspect(ctx, moves[i].Volumes[n])
-	s := summary{Settings: settings}
+	s := summary{Settings: settings, Parents: parentsOf(path)}
 	if err == nil && !wantsFiles {
 		err = errors.Join(s.measure(ctx, moves[i], path), c.checkLinks(ctx, moves[i], moves[i].Volumes[n], path))
 	}
