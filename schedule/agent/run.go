@@ -119,7 +119,6 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 		if isRequested {
 			h.Request, h.prepared, h.illness = u.StartRequest, false, illness{}
 			delete(r.retries, name)
-			r.supplies.retry(name)
 		}
 		neverRan := s.Result == string(registry.CauseDependency)
 		switch {

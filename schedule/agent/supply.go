@@ -65,6 +65,7 @@ const (
 type supply struct {
 	hash    unit.Hash
 	created uint64
+	request uint64 // Unit.StartRequest
 	role    role
 
 	looks   int       // counts the finished looks
@@ -109,7 +110,12 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 		if p == nil || p.hash != u.Hash || p.created != u.Created || p.role == asStandby && role != asStandby {
 			p = &supply{hash: u.Hash, created: u.Created}
 		}
-		if s.byUnit[u.Name], p.role = p, role; s.advance(ctx, u, p) {
+		if u.StartRequest > p.request && p.delay > 0 { // the user may have mended something, so the last result is void
+			if p.next, p.delay = (time.Time{}), 0; role == toLoad {
+				p.found = nil
+			}
+		}
+		if s.byUnit[u.Name], p.role, p.request = p, role, u.StartRequest; s.advance(ctx, u, p) {
 			changed = append(changed, u.Name)
 		}
 	}
@@ -277,13 +283,6 @@ func (s *supplies) use(op operation, u desiredUnit, saved registry.AssignedUnit,
 		supplier.UseImages(u.Name, images)
 	}
 	return images, nil
-}
-
-// retry lets the next update look at a unit again.
-func (s *supplies) retry(name string) {
-	if p := s.byUnit[name]; p != nil && p.delay > 0 {
-		p.next, p.delay = time.Time{}, 0
-	}
 }
 
 // images returns Run.Images.

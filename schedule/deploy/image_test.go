@@ -23,6 +23,7 @@ import (
 type images struct {
 	tags     map[string]string          // by name; a missing name has its first version
 	isDown   bool                       // the registry does not answer
+	lookTime time.Duration              // that Supply takes
 	local    map[string]map[string]bool // by machine; true after a call of KeepImages without it
 	localTag map[[2]string]string       // by machine and name
 	paths    map[string]string          // the machines that have a path; all have the other paths
@@ -72,6 +73,10 @@ func (m *model) getImage(name, digest string, mustPull bool) string {
 }
 
 func (m *model) Supply(_ context.Context, u unit.Unit, o unit.SupplyOptions) (unit.Images, error) {
+	var delay time.Duration
+	if m.locked(func() { delay = m.lookTime }); delay > 0 {
+		time.Sleep(delay)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p, found := unit.ProfileOf(u.Name, u.File), unit.Images{}
@@ -310,6 +315,20 @@ func TestAFailOverNeedsNoRegistry(t *testing.T) {
 		w.want(w.notices(), ".*app.container: no second machine can take it: on m3: no such image.*")
 		w.locked(func() { w.isDown = false })
 		time.Sleep(2 * time.Minute)
+		w.want(w.notices(), `\[\]`)
+	})
+}
+
+func TestAnApplyAfterARepairDoesNotReportTheOldLack(t *testing.T) {
+	simulate(t, func(w *world) {
+		const folder = "-- web.container --\n[Container]\nImage=x\n"
+		w.locked(func() { w.isDown, w.lookTime = true, time.Second })
+		_, err := w.apply(files(folder), deploy.PlanOptions{})
+		w.want(err, "unit web.container cannot be loaded on m.: no such image")
+		time.Sleep(5 * time.Minute)
+		w.locked(func() { w.isDown = false })
+		w.deploy(folder)
+		time.Sleep(5 * time.Second)
 		w.want(w.notices(), `\[\]`)
 	})
 }
