@@ -160,8 +160,14 @@ func TestNothingStopsForAMissingImageOrSecret(t *testing.T) {
 		})
 	}
 	simulate(t, func(w *world) {
-		w.locked(func() { w.localTag[[2]string{"m1", "missing"}], w.local["m1"]["built"] = "built", false })
-		w.deploy("-- web.container --\n[Container]\nImage=missing")
+		w.deploy("-- web.container --\n[Container]\nImage=x")
+		time.Sleep(time.Minute)
+		w.locked(func() { // someone has removed the image from the standby
+			w.isDown = true
+			for _, images := range w.local {
+				clear(images)
+			}
+		})
 		w.want(w.client.Drain(w.Context(), w.where("web.container")), ".*failed: web.container cannot be prepared: no such image")
 		w.want(w.countStarts(), "map.web.container:1.")
 	})
