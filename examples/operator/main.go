@@ -8,6 +8,7 @@ import (
 	"context"
 	"flag"
 	"log"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,7 +41,8 @@ func operate(ctx context.Context, fleet *api.Client) error {
 				webs++
 			}
 		}
-		if webs == workers {
+		isRolling := slices.ContainsFunc(status.Rollouts, func(r api.Rollout) bool { return strings.HasPrefix(r.Unit, "web@") && r.Unfinished() })
+		if webs == workers || isRolling { // a rollout takes each instance away for a moment
 			continue
 		}
 		plan, err := deploy.NewScalePlan(ctx, fleet, deploy.Scale{Template: "worker", Instances: webs})
