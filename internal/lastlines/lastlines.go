@@ -5,8 +5,6 @@ import (
 	"iter"
 	"slices"
 	"strings"
-
-	"github.com/strakeproject/strake/unit"
 )
 
 // Searched is the number of lines to read for Select.
@@ -15,12 +13,12 @@ const Searched = 100
 const shown = 10
 
 // Select returns the last ten lines. Podman's last error comes first if the lines of systemd have pushed it out.
-func Select(journal iter.Seq2[unit.JournalEntry, error]) (lines []string, err error) {
+func Select[Entry any](journal iter.Seq2[Entry, error], message func(Entry) string) (lines []string, err error) {
 	for e, failed := range journal {
 		if err = failed; err != nil {
 			break
 		}
-		lines = append(lines, e.Message)
+		lines = append(lines, message(e))
 	}
 	first := max(0, len(lines)-shown)
 	for i, line := range slices.Backward(lines) {

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/strakeproject/strake/internal/lastlines"
-	"github.com/strakeproject/strake/unit"
 )
 
 func TestTheLastErrorOfPodmanIsAmongTheLines(t *testing.T) {
@@ -16,11 +15,11 @@ func TestTheLastErrorOfPodmanIsAmongTheLines(t *testing.T) {
 		"Error: old,Error: x,a," + ten:    "Error: x," + ten,
 		"Error: old," + ten + ",Error: x": ten[2:] + ",Error: x",
 	} {
-		got, err := lastlines.Select(func(yield func(unit.JournalEntry, error) bool) {
+		got, err := lastlines.Select(func(yield func(string, error) bool) {
 			for line := range strings.SplitSeq(journal, ",") {
-				yield(unit.JournalEntry{Message: line}, nil)
+				yield(line, nil)
 			}
-		})
+		}, strings.Clone)
 		if strings.Join(got, ",") != want || err != nil {
 			t.Errorf("%s: got %q and %v, want %s", journal, got, err, want)
 		}

@@ -372,7 +372,8 @@ func (r *rollouts) lastLines(ctx context.Context, machine, name string) []string
 	}
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
-	lines, err := lastlines.Select(r.journal.Journal(ctx, machine, name, unit.JournalOptions{Lines: lastlines.Searched}))
+	journal := r.journal.Journal(ctx, machine, name, unit.JournalOptions{Lines: lastlines.Searched})
+	lines, err := lastlines.Select(journal, func(e unit.JournalEntry) string { return e.Message })
 	if err != nil {
 		r.log.Warn("journal of a failed unit cannot be read", "unit", name, "machine", r.cache.MachineName(machine), "err", err)
 	}

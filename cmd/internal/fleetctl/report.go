@@ -93,7 +93,8 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 			a.note("  see: fleetctl explain %s", e.Unit)
 		case e.Verdict.Machine != "" && e.Verdict.Cause != registry.CauseRefused && e.Verdict.Kind != registry.Unknown:
 			reading, cancel := context.WithTimeout(ctx, 5*time.Second)
-			lines, _ := lastlines.Select(a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{Lines: lastlines.Searched})) // the reason is printed already
+			journal := a.api.Journal(reading, e.Verdict.Machine, e.Unit, unit.JournalOptions{Lines: lastlines.Searched})
+			lines, _ := lastlines.Select(journal, func(e unit.JournalEntry) string { return e.Message }) // the reason is printed already
 			for _, line := range lines {
 				a.note("  %s", line)
 			}
