@@ -136,7 +136,9 @@ func (m *Machine) commit(b *Batch, txns []Txn, done progress) error {
 		return err
 	}
 	m.db.marked = true
-	m.db.noteFreed(b.Freed)
+	if b.Freed > 0 {
+		m.db.noteFreed(b.Freed, minReclaim)
+	}
 	m.meta, m.done = b.Meta, done
 	m.meta.Position.Membership = slices.Clone(b.Meta.Position.Membership)
 	for _, x := range txns {

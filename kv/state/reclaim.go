@@ -24,22 +24,24 @@ func (db *DB) Reclaim(ctx context.Context) error {
 	return db.failure.or(db.Compact(ctx, []byte{0}, []byte{0xff}, true))
 }
 
-// minReclaim is the least garbage for which the database rewrites its files by itself.
-const minReclaim = 32 << 20
+// minReclaim is the least garbage for which the database rewrites its files at once. minReclaimAtFlush is
+// enough at a Flush, which is rare.
+const minReclaim, minReclaimAtFlush = 32 << 20, 1 << 20
 
 // noteFreed calls Reclaim in the background if a quarter of the files is garbage. Pebble frees space only
 // while further writes come, so an idle store would keep it.
-func (db *DB) noteFreed(bytes int64) {
-	if bytes == 0 || db.freed.Add(bytes) < minReclaim || db.reclaiming.Swap(true) {
+func (db *DB) noteFreed(bytes, least int64) {
+	if db.freed.Add(bytes) < least || db.reclaiming.Swap(true) {
 		return
 	}
 	db.users.Go(func() {
 		for db.closing.Err() == nil {
 			seen := db.freed.Load()
-			if seen >= max(minReclaim, int64(db.Metrics().DiskSpaceUsage()/4)) {
+			if seen >= max(least, int64(db.Metrics().DiskSpaceUsage()/4)) {
 				if err := db.Reclaim(db.closing); err != nil && db.closing.Err() == nil {
 					db.failure.log.Warn("state: failed to free the space of deleted keys", "err", err)
 				}
+				least = minReclaim
 				continue
 			}
 			db.reclaiming.Store(false)

@@ -200,6 +200,7 @@ func (m *Machine) Flush(ctx context.Context) error {
 	if err := db.flush(ctx); err != nil {
 		return fmt.Errorf("flush: %w", err)
 	}
+	db.noteFreed(0, minReclaimAtFlush)
 	return nil
 }
 

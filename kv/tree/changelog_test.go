@@ -141,6 +141,30 @@ func TestAnIdleStoreForgetsLargeEvents(t *testing.T) {
 	})
 }
 
+func TestAFlushFreesALittleGarbage(t *testing.T) {
+	dir := t.TempDir()
+	tr, _ := open(t, tree.Config{}.WithLimits(tree.Limits{Events: 1}), dir)
+	value := make([]byte, 4<<20)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
+	for i, c := range []tree.Command{{Op: tree.OpSet, Key: "/a", Value: string(value)}, {Op: tree.OpDelete, Key: "/a"}, {Op: tree.OpSet, Key: "/b"}} {
+		pos := raftstore.Position{Index: uint64(i + 1), Term: 1}
+		apply(t, tr, batch{cmds: []raftstore.Command{{Index: pos.Index, Stamp: int64(i) * 1e9, Data: c.Encode()}}, pos: pos})
+		if i == 1 {
+			continue // the event of the deletion still has the value
+		}
+		if err := tr.Flush(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		if all, _ := diskUse(t, dir); all < 1<<20 {
+			return
+		} else if time.Now().After(deadline) {
+			t.Fatalf("the files still have %d bytes", all)
+		}
+	}
+}
+
 // diskUse returns the size of all files in dir, and the size of the blob files alone.
 func diskUse(t *testing.T, dir string) (all, apart int) {
 	t.Helper()
