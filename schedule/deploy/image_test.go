@@ -319,6 +319,18 @@ func TestAFailOverNeedsNoRegistry(t *testing.T) {
 	})
 }
 
+func TestAnEditDoesNotBringTheImageOfAUnitWithTheSameFile(t *testing.T) {
+	simulate(t, func(w *world) {
+		const file, edit = "[Container]\nImage=x\n", "Label=a\n"
+		w.deploy("-- a.container --\n" + file + "[X-Fleet]\nPrefer=hostname=m1\n")
+		w.push("x", "v2")
+		w.locked(func() { clear(w.localTag) })
+		w.deploy("-- b.container --\n" + file + edit)
+		w.deploy("-- a.container --\n" + file + edit)
+		w.want(w.imagesOf("a.")+" "+w.imagesOf("b."), `\[?x-v1\]? \[?x-v2\]?`)
+	})
+}
+
 func TestAnApplyAfterARepairDoesNotReportTheOldLack(t *testing.T) {
 	simulate(t, func(w *world) {
 		const folder = "-- web.container --\n[Container]\nImage=x\n"

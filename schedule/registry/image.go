@@ -111,7 +111,7 @@ func (r *Registry) PinImages(ctx context.Context, u Unit, machine string, found 
 
 // inheritImages gives a new file of a unit the images that the unit has under the same names. So an edit
 // upgrades nothing, except with Pull=always. The file may have run before with other images: it keeps these
-// if it is restored, or if another unit has it.
+// if it is restored, or for the other units that have it.
 func (r *Registry) inheritImages(ctx context.Context, u Unit, f *unit.File, isRestored bool) error {
 	from, own := u.Hash, f.Images()
 	if u.RollingOut() {
@@ -139,10 +139,21 @@ func (r *Registry) inheritImages(ctx context.Context, u Unit, f *unit.File, isRe
 			for _, use := range uses {
 				image, isPinned := old.Images[holder][use.Name]
 				present, hasRun := v.Images[holder][use.Name]
+				// Instances follow each other. Any other unit shares a file only by chance, and needs an exception.
+				_, hasOwn := old.Images[u.Name][use.Name]
+				isSingle := holder == "" && !hasOwn && !isRestored && !u.Global() && unit.Name(u.Name).Template() == ""
+				if _, isStale := v.Images[u.Name][use.Name]; isStale && isSingle {
+					delete(v.Images[u.Name], use.Name)
+					changed = true
+				}
 				if hasRun && (use.Refresh || isPinned && !present.Same(image)) {
 					if shared, err := isShared(); err != nil {
 						return false, err
 					} else if shared || isRestored {
+						if isSingle && !use.Refresh {
+							v.set(u.Name, use.Name, image)
+							changed = true
+						}
 						continue
 					}
 					delete(v.Images[holder], use.Name)
