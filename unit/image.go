@@ -75,7 +75,7 @@ func (f *File) Images() Images {
 	return all
 }
 
-// WithImages returns f with the given images in place of those that it has. It leaves out local images.
+// WithImages returns f with its pinned images replaced by the given ones. It leaves out local images.
 func (f *File) WithImages(all Images) *File {
 	options := slices.DeleteFunc(f.Options(), func(o Option) bool { return o.Section == imagesSection })
 	for _, name := range slices.Sorted(maps.Keys(all)) {

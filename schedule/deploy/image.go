@@ -45,8 +45,8 @@ type puller struct {
 	latest map[string]unit.Images
 }
 
-// pull returns a file with the latest images, and those that the unit does not have yet. If there are none,
-// the file stays as it is.
+// pull returns the file with the latest images, and a list of the images that are new for the unit. If no
+// image is new, it returns the file unchanged.
 func (p *puller) pull(ctx context.Context, old registry.Unit, u unit.Unit) (_ *unit.File, changed []unit.Image, err error) {
 	uses := unit.ProfileOf(u.Name, u.File).Images
 	if len(uses) == 0 || unit.Name(u.Name).IsTemplate() {

@@ -190,7 +190,7 @@ func withOwner(u Unit, owner string, old *unit.File, variables map[string]string
 	}
 	text := ""
 	for _, name := range slices.Sorted(maps.Keys(lines)) {
-		// Root's Podman gets the variables, so it must not get those that would redirect it.
+		// Root's Podman inherits these variables. The owner's PATH or HOME would change its programs and files.
 		if owner != "root" && name != "PATH" && userVariables[name] == "" && u.mentions(name) && !u.sets(name) {
 			text += lines[name]
 		}

@@ -70,8 +70,8 @@ func withSupply(old map[string]Supply, machine string, n *kv.Node) map[string]Su
 // idLabel is the label by which the rules of a Layout name a machine that has Supplies.
 const idLabel = "machine-id"
 
-// steer keeps a group without a home off the machines that lack something for it, as long as another
-// machine may have it. If the group has lost its machine, it prefers those that have its images.
+// steer excludes the machines that lack an image or a path of a group without a home, as long as another
+// machine may have them. After the loss of its machine, the group prefers the machines that have its images.
 func (l *Layout) steer(g *group) {
 	if g.homed != nil || !slices.ContainsFunc(g.members, func(m *member) bool { return m.Supplies != nil }) {
 		return

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -56,15 +55,13 @@ func rangesOf(u *user.User, own, file string) ([]podman.Range, error) {
 	return ranges, nil
 }
 
-// imageHasUser reports whether the image of a container has a USER. An image that exists only after the
-// start counts as having none. So does that of a .build file, or each machine might answer differently.
+// imageHasUser reports whether the image of a container has a USER. It returns false for an image that is
+// not on the machine yet. It always returns false for a .build file, so that all machines give the same answer.
 func imageHasUser(ctx context.Context, b podman.Bundle, p podman.Part, pinned map[string]string) (bool, error) {
-	if i := slices.IndexFunc(b.Parts, func(o podman.Part) bool { return o.Name == p.Get("Image") }); i >= 0 {
-		p = b.Parts[i]
-	}
-	if p.ImageName() == "" {
+	name := imageNameOf(b, p)
+	if name == "" {
 		return false, nil
 	}
-	found, err := inspectImage(ctx, cmp.Or(pinned[p.ImageName()], p.ImageName()))
+	found, err := inspectImage(ctx, cmp.Or(pinned[name], name))
 	return found.User != "", err
 }

@@ -102,7 +102,7 @@ func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOpt
 	return images, worst
 }
 
-// runningContainers returns the containers of a loaded unit, if some may run an image that nobody has chosen.
+// runningContainers returns the running containers of a loaded unit, but only if an image of the unit has no digest yet.
 func (r *Runner) runningContainers(ctx context.Context, name string, adopt bool, uses []podman.ImageUse) ([]container, error) {
 	q := r.quadlet(name)
 	if !adopt || q == nil || !slices.ContainsFunc(uses, func(use podman.ImageUse) bool { return q.Images[use.Name] == "" && !isLocal(use) }) {
@@ -141,16 +141,22 @@ func (r *Runner) imagesFor(u unit.Unit) map[string]string {
 	return images
 }
 
+// imageNameOf returns the image name of a part. It follows a reference to an .image file, and returns ""
+// for a .build file.
+func imageNameOf(b podman.Bundle, p podman.Part) string {
+	if i := slices.IndexFunc(b.Parts, func(o podman.Part) bool { return o.Name == p.Get("Image") }); i >= 0 {
+		p = b.Parts[i]
+	}
+	return p.ImageName()
+}
+
 // pinnedSuffix marks the copy of a YAML file that has the digests.
 const pinnedSuffix = ".pinned"
 
 // pin returns the options of a part with digests in place of the names of images. Podman's own updates are
 // off, because they would bypass the trial. It adds the changed YAML files to a map.
 func pin(b podman.Bundle, p podman.Part, images, files map[string]string) (_ []podman.Option, err error) {
-	image := images[p.ImageName()]
-	if i := slices.IndexFunc(b.Parts, func(o podman.Part) bool { return o.Name == p.Get("Image") }); i >= 0 {
-		image = images[b.Parts[i].ImageName()]
-	}
+	image := images[imageNameOf(b, p)]
 	switch section := podman.Section(p.Name); {
 	case section == "Container" && image != "":
 		p.Options = p.Without("Image")

@@ -188,7 +188,7 @@ func (p Part) pullFlags() (flags []string, isCertain bool) {
 }
 
 // Paths returns the files and folders that must be on the disk of the machine before the start. It leaves
-// out those that the unit may create.
+// out the paths that the unit's own commands may create.
 func (b Bundle) Paths() (all []string, help Help) {
 	hasMatch := func(accepts func(string) bool) bool {
 		return slices.ContainsFunc(b.Parts, func(p Part) bool { return p.match(accepts) != "" })
