@@ -64,7 +64,7 @@ func (f *faultyFS) fails(dir string) (hit []errorfs.Op, meant bool) {
 		switch {
 		case op.Kind == errorfs.OpRemove || op.Kind == errorfs.OpRemoveAll: // leaves a file behind, which is harmless
 		case op.Kind == errorfs.OpLink: // the file is copied instead
-		case dir == "state-2" && strings.HasPrefix(op.Path, "state/"): // a file of the replaced state
+		case dir == "state-2" && strings.HasPrefix(op.Path+"/", "state/"): // the replaced state, or a file of it
 		default:
 			meant = true
 		}
