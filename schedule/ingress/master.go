@@ -30,6 +30,7 @@ const (
 	reloadInterval = time.Second
 	reloadTimeout  = time.Minute
 	socketTimeout  = 20 * time.Second
+	hangTimeout    = 5 * time.Second // for a worker that has nothing to load
 )
 
 var (
@@ -39,17 +40,57 @@ var (
 
 func newMaster(dir string) *master { return &master{dir: dir, lock: make(chan struct{}, 1)} }
 
-// description returns the description in the configuration of the current worker.
-func (m *master) description(ctx context.Context) (description string, err error) {
+// worker is the state of the current worker.
+type worker struct {
+	description string // from its configuration
+	// up has each site with backends: true if one is up. unchecked has the sites with a backend that waits
+	// for its first check. HAProxy uses such a backend, but up does not count it.
+	up, unchecked map[string]bool
+}
+
+// worker asks the current worker for its state. The timeout starts after the reloads of this process.
+func (m *master) worker(ctx context.Context, timeout time.Duration) (w worker, err error) {
+	var answer []byte
 	err = m.locked(ctx, func() error {
-		info, err := m.query(ctx, "@1 show info")
-		if err == nil && setting(info, "Pid:") == "" {
-			return fmt.Errorf("HAProxy has no worker that answers: %q", oneLine(string(info)))
-		}
-		description = setting(info, "description:")
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		answer, err = m.query(ctx, "@1 show info; @1 show servers state")
 		return err
 	})
-	return description, err
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return w, fmt.Errorf("HAProxy hangs: it has not answered for %v", timeout)
+	case err != nil:
+		return w, err
+	case setting(answer, "Pid:") == "":
+		return w, fmt.Errorf("HAProxy has no worker that answers: %q", oneLine(string(answer)))
+	}
+	w = worker{setting(answer, "description:"), map[string]bool{}, map[string]bool{}}
+	for line := range strings.Lines(string(answer)) {
+		const backend, server, state, lastCheck = 1, 3, 5, 10 // columns of "show servers state"
+		f := strings.Fields(line)
+		if len(f) <= lastCheck || f[server] == "relay" {
+			continue
+		}
+		if site, ok := strings.CutPrefix(f[backend], "site:"); ok {
+			running, checked := f[state] == "2", f[lastCheck] != "1"
+			w.up[site] = w.up[site] || running && checked
+			w.unchecked[site] = w.unchecked[site] || !checked
+		}
+	}
+	return w, nil
+}
+
+// unreachable returns the sites whose backends are all down. A reload forgets the checks, so a site keeps
+// its last result until the new ones are done.
+func (w worker) unreachable(last []string) (sites []string) {
+	for site, up := range w.up {
+		if !up && (!w.unchecked[site] || slices.Contains(last, site)) {
+			sites = append(sites, site)
+		}
+	}
+	slices.Sort(sites)
+	return sites
 }
 
 // reload returns when a new worker has replaced the current one. Only HAProxy 2.7 and later answer the

@@ -62,15 +62,18 @@ type ProxyConfig struct {
 
 // ProxyStatus is the state of a [Proxy].
 type ProxyStatus struct {
-	// Running is true if HAProxy has a worker. The worker may have an older configuration.
+	// Running is true if HAProxy has a worker that answers. The worker may have an older configuration.
 	Running bool `json:"running"`
 	// Current is true if the worker serves the routes of the last Set, without their invalid parts.
 	Current bool `json:"current"`
-	// Problem concerns all sites: HAProxy is not installed, is not running, has refused the
+	// Problem concerns all sites: HAProxy is not installed, is not running, hangs, has refused the
 	// configuration, or has failed to reload.
 	Problem string `json:"problem,omitempty"`
 	// Sites has a text for each site with a bad name, backend or certificate.
 	Sites map[string]string `json:"sites,omitempty"`
+	// Unreachable has the sorted names of the sites that have backends, but none that passes the check of
+	// HAProxy. It is empty if Running is false.
+	Unreachable []string `json:"unreachable,omitempty"`
 }
 
 // The names in ProxyConfig.Dir.
@@ -128,7 +131,7 @@ func (p *Proxy) Status() ProxyStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.status
-	s.Sites = maps.Clone(s.Sites)
+	s.Sites, s.Unreachable = maps.Clone(s.Sites), slices.Clone(s.Unreachable)
 	return s
 }
 
@@ -276,13 +279,13 @@ func (p *Proxy) test(ctx context.Context, c config) error {
 
 // activate does step 4.
 func (p *Proxy) activate(ctx context.Context, in installation) ProxyStatus {
-	running, err := p.master.description(ctx)
+	running, err := p.master.worker(ctx, hangTimeout)
 	status := ProxyStatus{Running: err == nil, Sites: in.sites}
-	if want := setting(in.text, "description"); err == nil && in.text != nil && running != want {
+	if want := setting(in.text, "description"); err == nil && in.text != nil && running.description != want {
 		if err = p.master.reload(ctx); err == nil {
-			running, err = p.master.description(ctx)
+			running, err = p.master.worker(ctx, socketTimeout)
 		}
-		if err == nil && running != want {
+		if err == nil && running.description != want {
 			err = fmt.Errorf("%w: it does not read %s", errReload, filepath.Join(p.cfg.Dir, configFile))
 		}
 		if err == nil {
@@ -292,6 +295,7 @@ func (p *Proxy) activate(ctx context.Context, in installation) ProxyStatus {
 	if err = cmp.Or(in.err, err); err != nil && in.routes != nil {
 		status.Problem = err.Error()
 	}
+	status.Unreachable = running.unreachable(p.Status().Unreachable)
 	status.Current = err == nil && in.text != nil
 	return status
 }

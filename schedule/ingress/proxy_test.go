@@ -279,6 +279,52 @@ func TestDeadBackendsAreRetriedElsewhere(t *testing.T) {
 	check(t, m.drain())
 }
 
+func TestStatusNamesTheSitesWithoutAReachableBackend(t *testing.T) {
+	t.Parallel()
+	good, dead := says(t, "good").addr, netip.AddrPortFrom(loopback, freePort(t))
+	routes := ingress.Routes{Sites: []ingress.Site{
+		{Name: "refused.test", Backends: []netip.AddrPort{dead}},
+		{Name: "cut.test", Backends: []netip.AddrPort{cutOff(t)}},
+		{Name: "half.test", Backends: []netip.AddrPort{dead, good}},
+		{Name: "empty.test"},
+	}}
+	m := serve(t, routes)
+	unreachable := func(sites ...string) error {
+		got := m.Status().Unreachable
+		return want(slices.Equal(got, sites), "got the unreachable sites %q, want %q", got, sites)
+	}
+	eventually(t, func() error { return unreachable("cut.test", "refused.test") })
+	routes.Thumbprint = "new"
+	m.apply(routes)
+	check(t, unreachable("cut.test", "refused.test")) // the new worker has not checked them yet
+	routes.Sites[0].Backends = []netip.AddrPort{good}
+	m.apply(routes)
+	eventually(t, func() error { return unreachable("cut.test") })
+}
+
+func TestStatusReportsAHungHAProxy(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"worker", "all"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := serve(t, shop(says(t, "shop").addr))
+			pid := -m.haproxy.Pid
+			if name == "worker" {
+				_, err := fmt.Sscan(m.children()[0], &pid)
+				check(t, err)
+			}
+			check(t, syscall.Kill(pid, syscall.SIGSTOP))
+			begin := time.Now()
+			m.awaitProblem("HAProxy hangs: it has not answered for 5s")
+			t.Logf("reported after %v", time.Since(begin))
+			s := m.Status()
+			check(t, want(!s.Running && !s.Current, "got %+v, want it not running", s))
+			check(t, syscall.Kill(pid, syscall.SIGCONT))
+			m.awaitCurrent()
+		})
+	}
+}
+
 func TestBadSiteLeavesTheOthersAlone(t *testing.T) {
 	t.Parallel()
 	web := []netip.AddrPort{says(t, "web").addr}
