@@ -101,6 +101,8 @@ type Options struct {
 	AtMostOnce time.Duration
 	// Routes are the values of Expose= and Host=. A unit that has some is "served".
 	Routes []Route
+	// AllowFrom are the networks whose clients may reach the ports of Expose=. If it is empty, all may.
+	AllowFrom []netip.Prefix
 	// DrainTimeout is the longest wait for open connections before a served unit stops.
 	DrainTimeout time.Duration
 }
@@ -181,11 +183,11 @@ var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
-	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner",
+	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3, "Owner": 5}
+var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3, "Owner": 5, "AllowFrom": 5}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option. The same holds for
@@ -222,7 +224,8 @@ func CheckLevel(f *File, level int) error {
 // ParseOptions returns an [*OptionError] in these cases: two options exclude
 // each other, a hard constraint has an empty value, or an option that is new
 // since fleet 1.0 has an invalid value. Unknown options, and invalid values
-// that fleet ignores, only cause warnings.
+// that fleet ignores, only cause warnings. So does an invalid AllowFrom=, because
+// a stored unit may be older than this option. The registry refuses it in a new file.
 func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	r := optionReader{name: Name(name), file: f}
 	r.checkKeys()

@@ -49,10 +49,12 @@ const (
 	DefaultDrainTimeout = 30 * time.Second
 )
 
-// WithoutServices returns a file without AtMostOnce=, Expose=, Host= and DrainTimeout=. If it has none of
-// them, the result is f itself.
+// WithoutServices returns a file without AtMostOnce=, Expose=, Host=, DrainTimeout= and AllowFrom=. If it has
+// none of them, the result is f itself.
 func WithoutServices(f *File) *File {
-	isService := func(o Option) bool { return o.Section == fleetSection && keyLevels[o.Name] == 3 }
+	isService := func(o Option) bool {
+		return o.Section == fleetSection && (keyLevels[o.Name] == 3 || o.Name == "AllowFrom")
+	}
 	if f == nil || !slices.ContainsFunc(f.options, isService) {
 		return f
 	}
@@ -60,7 +62,7 @@ func WithoutServices(f *File) *File {
 	return rest
 }
 
-// service reads AtMostOnce=, Expose=, Host= and DrainTimeout=. It needs the ports of the unit.
+// service reads AtMostOnce=, Expose=, Host=, AllowFrom= and DrainTimeout=. It needs the ports of the unit.
 func (r *optionReader) service(o *Options) {
 	r.atMostOnce(o)
 	for _, key := range []string{"Expose", "Host"} {
@@ -78,6 +80,7 @@ func (r *optionReader) service(o *Options) {
 			}
 		}
 	}
+	o.AllowFrom = r.allowFrom()
 	d := r.duration("DrainTimeout")
 	if o.Routes != nil {
 		o.DrainTimeout = cmp.Or(d, DefaultDrainTimeout)
@@ -90,6 +93,47 @@ func (r *optionReader) service(o *Options) {
 			r.warn(v.key, v.line, "DrainTimeout has no effect without Expose= or Host=")
 		}
 	}
+}
+
+// allowFrom reads AllowFrom=. It turns an error into the only warning with this key, and returns nil then.
+func (r *optionReader) allowFrom() (all []netip.Prefix) {
+	own := optionReader{name: r.name, file: r.file}
+	for _, v := range own.newFields("AllowFrom") {
+		networks, err := parseSource(v.text)
+		if err != nil {
+			own.fail(v, "%q %v", v.text, err)
+		}
+		if len(r.values([]string{"Expose"})) == 0 {
+			own.fail(v, "needs Expose=: it limits no other port")
+		}
+		all = append(all, networks...)
+	}
+	if own.err != nil {
+		r.warn(own.err.Key, own.err.Line, own.err.Reason)
+		return nil
+	}
+	if hosts := r.values([]string{"Host"}); all != nil && hosts != nil {
+		r.warn("Host", hosts[0].line, "AllowFrom does not limit HTTPS: all clients can reach the names of Host=")
+	}
+	return all
+}
+
+// parseSource parses an address, a network, or "all".
+func parseSource(text string) ([]netip.Prefix, error) {
+	if text == "all" {
+		return []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}, nil
+	}
+	if addr, err := netip.ParseAddr(text); err == nil {
+		text = fmt.Sprint(addr, "/", addr.BitLen())
+	}
+	p, err := netip.ParsePrefix(text)
+	switch {
+	case err != nil || p.Addr().Is4In6():
+		return nil, errors.New("is neither an address, a network such as 192.0.2.0/24 or 2001:db8::/32, nor all")
+	case p != p.Masked():
+		return nil, fmt.Errorf("is ambiguous: write %s for the address, or %s for the network", p.Addr(), p.Masked())
+	}
+	return []netip.Prefix{p}, nil
 }
 
 func (r *optionReader) runsProcesses() bool {

@@ -73,6 +73,31 @@ func TestWrongServiceOptionsAreRefusedWithTheirLine(t *testing.T) {
 	}
 }
 
+func TestAllowFromListsNetworksOrIsIgnoredWithAWarning(t *testing.T) {
+	const exposed = "[X-Fleet]\nExpose=80:8080\n"
+	for text, want := range map[string]string{
+		exposed + "AllowFrom=192.0.2.7 10.0.0.0/8\nAllowFrom=2001:db8::/32 ::1": "[192.0.2.7/32 10.0.0.0/8 2001:db8::/32 ::1/128] []",
+		exposed + "AllowFrom=all":                      "[0.0.0.0/0 ::/0] []",
+		exposed + "AllowFrom=::1\nHost=a.example:8080": "[::1/128] [{Host 4 AllowFrom does not limit HTTPS",
+		exposed + "AllowFrom=::1\nAllowFrom=office":    `[] [{AllowFrom 4 AllowFrom "office" is neither`,
+		exposed + "AllowFrom=fe80::1%%eth0":            "is neither",
+		exposed + "AllowFrom=::ffff:192.0.2.7":         "is neither",
+		exposed + "AllowFrom=10.0.0.0/33":              "is neither",
+		exposed + "AllowFrom=192.0.2.7/2":              "write 192.0.2.7 for the address, or 192.0.0.0/2",
+		exposed + "AllowFrom=":                         "[] [{AllowFrom 3 AllowFrom is empty",
+		"[X-Fleet]\nHost=a.example:80\nAllowFrom=all":  "[] [{AllowFrom 3 AllowFrom needs Expose=",
+	} {
+		o, warnings, err := serviceOptions(t, "a.service", text)
+		if got := fmt.Sprint(o.AllowFrom, warnings); !strings.Contains(got, want) || err != nil {
+			t.Errorf("%q: got %s, %v, want %s", text, got, err, want)
+		}
+	}
+	f, err := unit.Parse([]byte(exposed + "AllowFrom=all"))
+	if err != nil || unit.CheckLevel(f, 4) == nil || unit.CheckLevel(f, 5) != nil {
+		t.Errorf("got %v, %v and %v, want an error only for level 4", err, unit.CheckLevel(f, 4), unit.CheckLevel(f, 5))
+	}
+}
+
 func TestAtMostOnceWarnsOfProcessesThatItCannotKill(t *testing.T) {
 	for _, c := range []struct {
 		name, text string

@@ -21,7 +21,7 @@ import (
 func TestTheManualHasEachUnitOption(t *testing.T) {
 	page := read(t, "../../docs/options.md")
 	parse := func(line string) ([]unit.Warning, error) {
-		if strings.HasPrefix(line, "DrainTimeout=") {
+		if strings.HasPrefix(line, "DrainTimeout=") || strings.HasPrefix(line, "AllowFrom=") {
 			line += "\nExpose=80"
 		}
 		f, err := unit.Parse([]byte("[Container]\nImage=web\nPublishPort=8080:8080\nVolume=./data:/data\n[Service]\nType=oneshot\n[X-Fleet]\n" + line + "\n"))

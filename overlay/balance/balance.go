@@ -91,6 +91,10 @@ type Port struct {
 	Port uint16
 	// Backends serve the clients of their own family, IPv4 or IPv6.
 	Backends []Backend
+	// AllowFrom are the networks whose clients may open a connection. The kernel drops the attempts of other
+	// clients, also of a family that the list lacks. This machine may always connect, and so may containers
+	// on a bridge that Podman or Docker has named. A change spares open connections. Default: all clients.
+	AllowFrom []netip.Prefix
 }
 
 // Backend is a server for a Port.
@@ -147,7 +151,7 @@ func (b *Balancer) Set(ports []Port) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	same := slices.EqualFunc(ports, b.want.ports, func(p, q Port) bool {
-		return comparePorts(p, q) == 0 && slices.Equal(p.Backends, q.Backends)
+		return comparePorts(p, q) == 0 && slices.Equal(p.Backends, q.Backends) && slices.Equal(p.AllowFrom, q.AllowFrom)
 	})
 	if !same || b.want.version == 0 {
 		b.want.ports = ports
@@ -324,7 +328,7 @@ func normalize(ports []Port) ([]Port, error) {
 	ports = slices.Clone(ports)
 	for i := range ports {
 		p := &ports[i]
-		p.Addr, p.Backends = p.Addr.Unmap(), slices.Clone(p.Backends)
+		p.Addr, p.Backends, p.AllowFrom = p.Addr.Unmap(), slices.Clone(p.Backends), slices.Clone(p.AllowFrom)
 		for j, b := range p.Backends {
 			p.Backends[j].Addr = netip.AddrPortFrom(b.Addr.Addr().Unmap(), b.Addr.Port())
 		}
@@ -350,6 +354,11 @@ func (p Port) validate(all []Port) error {
 	}
 	if p.Addr.IsValid() && !isRoutable(p.Addr) {
 		return errors.New("the address is not a routable unicast address")
+	}
+	for _, network := range p.AllowFrom {
+		if !network.IsValid() || network.Addr().Is4In6() {
+			return fmt.Errorf("the allowed source %s is neither an IPv4 nor an IPv6 network", network)
+		}
 	}
 	for i, b := range p.Backends {
 		addr := b.Addr.Addr()

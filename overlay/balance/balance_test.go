@@ -42,6 +42,8 @@ func TestSetRefusesInvalidPorts(t *testing.T) {
 		{[]balance.Port{{Port: 80, Backends: []balance.Backend{{}}}}, "needs a routable"},
 		{[]balance.Port{{Port: 80, Backends: backends("192.0.2.2:81", "192.0.2.3:81", "192.0.2.2:81")}}, "192.0.2.2:81 is listed twice"},
 		{[]balance.Port{{Addr: addr("192.0.2.9"), Port: 80, Backends: backends("192.0.2.9:81")}}, "has a floating address"},
+		{[]balance.Port{{Port: 80, AllowFrom: []netip.Prefix{{}}}}, "the allowed source"},
+		{[]balance.Port{{Port: 80, AllowFrom: networks("::ffff:192.0.2.0/120")}}, "the allowed source"},
 	} {
 		if err := balance.New(balance.Config{}).Set(c.ports); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("Set(%v): got %v, want %q", c.ports, err, c.want)
@@ -181,6 +183,76 @@ func TestAContainerServesEveryKindOfClient(t *testing.T) {
 	})
 }
 
+func networks(list ...string) (all []netip.Prefix) {
+	for _, text := range list {
+		all = append(all, netip.MustParsePrefix(text))
+	}
+	return all
+}
+
+func TestOnlyAllowedClientsOpenConnections(t *testing.T) {
+	inBothFamilies(t, func(t *testing.T, l *lab) {
+		m1, m2, friend, stranger := l.add(1), l.add(2), l.add(9), l.add(17)
+		m1.hold(l.floating)
+		m1.publish(8081, m1.container(2).serve(80, "container"))
+		b, ports := m1.run(), []netip.AddrPort{l.floatingAt(80), m1.at(81)}
+		allow := func(backend balance.Backend, list ...netip.Prefix) {
+			backends := []balance.Backend{backend}
+			b.set(balance.Port{Addr: l.floating, Port: 80, Backends: backends, AllowFrom: list}, balance.Port{Port: 81, Backends: backends, AllowFrom: list})
+		}
+		around := func(m *machine) netip.Prefix { return netip.PrefixFrom(m.addr, m.addr.BitLen()-3).Masked() }
+		far := remote(m2.serve(8080, "m2"))
+		for answer, backend := range map[string]balance.Backend{
+			sees("process", friend.addr):   local(m1.serve(8080, "process")),
+			sees("container", friend.addr): local(m1.at(8081)),
+			sees("m2", m1.addr):            far,
+		} {
+			allow(backend, append(networks("198.51.100.0/24", "2001:db8:1::/48"), around(friend))...)
+			stranger.expectSilence(ports...)
+			for _, to := range ports {
+				friend.expect(to, answer)
+				m1.connect(to)
+			}
+		}
+
+		answer := sees("m2", m1.addr)
+		allow(far, around(friend))
+		open := []net.Conn{friend.connect(ports[0]), friend.connect(ports[1])}
+		allow(far, around(stranger))
+		friend.expectSilence(ports...)
+		for i, to := range ports {
+			stranger.expect(to, answer)
+			friend.expectOn(open[i], answer)
+		}
+
+		everyone := networks("0.0.0.0/0", "::/0")
+		allow(far, everyone[map[family]int{ipv4: 1, ipv6: 0}[l.family]])
+		stranger.expectSilence(ports...)
+		allow(far, everyone...)
+		friend.expect(ports[0], answer)
+
+		// Two ports with one number have their own lists.
+		backends, list := []balance.Backend{far}, []netip.Prefix{around(friend)}
+		b.set(l.port(far), balance.Port{Port: 80, Backends: backends, AllowFrom: list})
+		stranger.expect(l.floatingAt(80), answer)
+		stranger.expectSilence(m1.at(80))
+		b.set(balance.Port{Addr: l.floating, Port: 80, Backends: backends, AllowFrom: list}, balance.Port{Port: 80, Backends: backends})
+		stranger.expect(m1.at(80), answer)
+		stranger.expectSilence(l.floatingAt(80))
+	})
+}
+
+func TestLocalContainersNeedNoEntryInAllowFrom(t *testing.T) {
+	inBothFamilies(t, func(t *testing.T, l *lab) {
+		m1, m2 := l.add(1), l.add(2)
+		m1.run().set(balance.Port{Port: 80, Backends: []balance.Backend{remote(m2.serve(8080, "m2"))}, AllowFrom: networks("198.51.100.0/24")})
+		for i, bridge := range []string{"podman3", "podman-1a2b3c", "cni-podman0", "docker0", "br-0123456789ab"} {
+			m1.containerOn(bridge, 10+i).awaitAnswer(m1.at(80), sees("m2", m1.addr))
+		}
+		m1.containerOn("br-lan", 20).expectSilence(m1.at(80))
+	})
+}
+
 func TestTheTargetOfALocalBackendFollowsItsInstance(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, ipv4)
@@ -214,7 +286,7 @@ func TestRulesReturnAfterOtherProgramsChangeThem(t *testing.T) {
 		iptables := l.name + "tables"
 		m1.hold(l.floating)
 		backends := []balance.Backend{remote(m2.serve(8080, "m2")), remote(m2.serve(8081, "m2"))}
-		b := m1.run().set(l.port(backends...), balance.Port{Port: 81})
+		b := m1.run().set(l.port(backends...), balance.Port{Port: 81, AllowFrom: networks("10.0.0.0/8", "::/0")})
 		m1.must(b.adopt(l.floating, m2.addr, time.Hour))
 		for _, script := range []string{
 			"nft flush ruleset",

@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 
@@ -25,6 +26,28 @@ import (
 type host struct {
 	addrs     []netip.Prefix
 	listeners []netip.AddrPort
+	bridges   []string // of Docker's own networks; only while a port has AllowFrom
+}
+
+// dockerBridge is exact, because an uplink can have a name such as br-lan.
+var dockerBridge = regexp.MustCompile(`^br-[0-9a-f]{12}$`)
+
+func (h *host) findBridges(ports []Port) error {
+	if !slices.ContainsFunc(ports, func(p Port) bool { return len(p.AllowFrom) > 0 }) {
+		h.bridges = nil
+		return nil
+	}
+	links, err := net.Interfaces()
+	if err != nil {
+		return fmt.Errorf("list interfaces: %w", err)
+	}
+	h.bridges = nil
+	for _, link := range links {
+		if dockerBridge.MatchString(link.Name) {
+			h.bridges = append(h.bridges, link.Name)
+		}
+	}
+	return nil
 }
 
 func (h *host) inspect(ctx context.Context) error {

@@ -5,6 +5,7 @@ package balance_test
 import (
 	"bufio"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -116,11 +117,18 @@ func (m *machine) plug(bridge, network string, n int) *machine {
 }
 
 // container returns a namespace on the bridge of m.
-func (m *machine) container(n int) *machine {
-	m.sh("ip link show podman0 || { ip link add podman0 address 02:00:00:00:00:01 up type bridge mcast_snooping 0; ip address add %s1/%d dev podman0 %s; }",
-		m.bridge, m.bits, m.flags)
-	c := m.plug("podman0", m.bridge, n)
-	c.sh("ip route add default via %s1", m.bridge)
+func (m *machine) container(n int) *machine { return m.behind("podman0", m.bridge, n) }
+
+// containerOn returns a namespace on a new bridge of m. n is from 10 to 87.
+func (m *machine) containerOn(bridge string, n int) *machine {
+	return m.behind(bridge, strings.Replace(m.bridge, "88", fmt.Sprint(n), 1), n)
+}
+
+func (m *machine) behind(bridge, network string, n int) *machine {
+	m.sh("ip link show %s || { ip link add %[1]s address 02:00:00:00:00:01 up type bridge mcast_snooping 0; ip address add %s1/%d dev %[1]s %[4]s; }",
+		bridge, network, m.bits, m.flags)
+	c := m.plug(bridge, network, n)
+	c.sh("ip route add default via %s1", network)
 	return c
 }
 
@@ -380,6 +388,20 @@ func (m *machine) expectRefusal(to netip.AddrPort) {
 	m.Helper()
 	if got, err := m.get(to, patience); err == nil || !strings.Contains(err.Error(), "connection refused") {
 		m.Errorf("from %s to %s: got %q and %v, want a refusal", m.addr, to, got, err)
+	}
+}
+
+// expectSilence checks that new connections get no answer at all.
+func (m *machine) expectSilence(to ...netip.AddrPort) {
+	m.Helper()
+	for _, to := range to {
+		conn, err := m.dial(to, 200*time.Millisecond)
+		if err == nil {
+			conn.Close()
+		}
+		if e, ok := errors.AsType[net.Error](err); !ok || !e.Timeout() {
+			m.Errorf("from %s to %s: got %v, want a timeout", m.addr, to, err)
+		}
 	}
 }
 

@@ -130,7 +130,7 @@ func (r *reconciler) reconcile(ctx context.Context, want request) (status Status
 	inspects := !r.inspected
 	var hostErr, forwardErr, writeErr error
 	if inspects {
-		hostErr = r.host.inspect(ctx)
+		hostErr = errors.Join(r.host.inspect(ctx), r.host.findBridges(want.ports))
 		r.findLocals(ctx, want.ports)
 	}
 	next, ports := r.plan(want)
@@ -205,7 +205,7 @@ func (r *reconciler) plan(want request) (next plan, statuses []PortStatus) {
 			if !usable || !p.serves(f) {
 				continue
 			}
-			s := service{family: f, addr: p.Addr, port: p.Port}
+			s := service{family: f, addr: p.Addr, port: p.Port, allowFrom: p.AllowFrom}
 			backends, silent := r.dropSilent(p.backendsOf(f))
 			for _, b := range backends {
 				t, problem := r.targetOf(b, want.ports)
@@ -226,6 +226,7 @@ func (r *reconciler) plan(want request) (next plan, statuses []PortStatus) {
 		status.Problem = strings.Join(problems, "; ")
 		statuses = append(statuses, status)
 	}
+	next.bridges = r.host.bridges
 	next.handovers = maps.Clone(r.handovers)
 	maps.DeleteFunc(next.handovers, func(_ netip.Addr, h handover) bool { return time.Now().After(h.until) })
 	next.yields = maps.Clone(want.yields)

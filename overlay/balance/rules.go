@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/google/nftables"
@@ -24,24 +25,26 @@ import (
 // statement dup. A packet passes the chains in this order:
 //
 //	handover      packets of unknown connections go to the old holder, or are dropped
-//	prerouting    new connections from outside and from containers --+
-//	output        new connections from this machine -----------------+--> ports: DNAT or reject
+//	prerouting    new connections from outside and from containers --> clients: drop --+
+//	output        new connections from this machine -----------------------------------+--> ports: DNAT or reject
 //	postrouting   masquerade
 //
 // The chains never change. A transaction replaces only their rules, so each packet sees either the old
 // or the new rules.
 type plan struct {
 	services  []service
+	bridges   []string // see host
 	handovers map[netip.Addr]handover
 	yields    map[netip.Addr]time.Time
 }
 
 // service is a Port in one family.
 type service struct {
-	family  family
-	addr    netip.Addr
-	port    uint16
-	targets []target
+	family    family
+	addr      netip.Addr
+	port      uint16
+	targets   []target
+	allowFrom []netip.Prefix // of both families
 }
 
 // target is the destination of a DNAT.
@@ -290,8 +293,8 @@ func (p plan) chains(f family) []chain {
 	}
 
 	// A NAT chain also sees the answer of reject, which is not new.
-	enter := func() *nftables.Rule {
-		return kernel.NewRule("new connections", ctHas(expr.CtKeySTATE, expr.CtStateBitNEW), []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: "ports"}})
+	enter := func(name string) *nftables.Rule {
+		return kernel.NewRule("new connections to "+name, ctHas(expr.CtKeySTATE, expr.CtStateBitNEW), []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: name}})
 	}
 	skipProbe := kernel.NewRule("probes of backends",
 		[]expr.Any{&expr.Meta{Key: expr.MetaKeyMARK, Register: 1}, &expr.Cmp{Register: 1, Data: native(markProbe)}}, verdict(expr.VerdictAccept))
@@ -301,26 +304,58 @@ func (p plan) chains(f family) []chain {
 	// Podman and Docker have the priorities -100 and 100. Package nat has 99.
 	return []chain{
 		{nftables.Chain{Name: "ports"}, append(ofFloating, ofMachine...)},
+		{nftables.Chain{Name: "clients"}, p.clientRules(f)},
 		base("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -150, unknown...),
-		base("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -110, enter()),
-		base("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110, skipProbe, enter()),
+		base("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -110, enter("clients"), enter("ports")),
+		base("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110, skipProbe, enter("ports")),
 		base("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, 90, sources...),
 	}
+}
+
+// clientRules drop the new connections that Port.AllowFrom does not admit.
+func (p plan) clientRules(f family) (rules []*nftables.Rule) {
+	services := slices.DeleteFunc(slices.Clone(p.services), func(s service) bool { return s.family != f })
+	if !slices.ContainsFunc(services, func(s service) bool { return len(s.allowFrom) > 0 }) {
+		return nil
+	}
+	admit := verdict(expr.VerdictReturn)
+	// Podman numbers its bridges, and the bridge of the overlay is podman-ID.
+	for _, name := range append([]string{"podman*", "cni-podman*", "docker0", "docker_gwbridge"}, p.bridges...) {
+		rules = append(rules, kernel.NewRule("containers on "+name, arrivesOn(name), admit))
+	}
+	for _, s := range slices.Backward(services) { // floating addresses first, because a port without address matches them too
+		name, otherwise := portName(s.addr, s.port), verdict(expr.VerdictDrop)
+		for _, network := range s.allowFrom {
+			if familyOf(network.Addr()) == f {
+				rules = append(rules, kernel.NewRule(fmt.Sprint(name, " admits ", network), s.match(), kernel.MatchPrefix(f.source, expr.CmpOpEq, network), admit))
+			}
+		}
+		comment := name + " drops other clients"
+		if len(s.allowFrom) == 0 {
+			comment, otherwise = name+" admits all clients", admit
+		}
+		rules = append(rules, kernel.NewRule(comment, s.match(), otherwise))
+	}
+	return rules
+}
+
+// match selects the packets for the port.
+func (s service) match() []expr.Any {
+	port := slices.Concat(protocol(expr.CmpOpEq, unix.IPPROTO_TCP), []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+		&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, s.port)},
+	})
+	if s.addr.IsValid() {
+		return slices.Concat(s.family.to(single(s.addr)), port)
+	}
+	// The kernel does not route a packet from loopback to a backend.
+	return slices.Concat(port, kernel.MatchPrefix(s.family.destination, expr.CmpOpNeq, s.family.loopback), isLocal(expr.CmpOpEq))
 }
 
 // rules returns one rule for each target. With three targets, the first rule takes a third of the
 // connections, the second takes half of the rest, and the last takes all others.
 func (s service) rules() (rules []*nftables.Rule) {
-	name := portName(s.addr, s.port)
-	match := slices.Concat(protocol(expr.CmpOpEq, unix.IPPROTO_TCP), []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-		&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, s.port)},
-	})
-	if s.addr.IsValid() {
-		match = slices.Concat(s.family.to(single(s.addr)), match)
-	} else { // the kernel does not route a packet from loopback to a backend
-		match = slices.Concat(match, kernel.MatchPrefix(s.family.destination, expr.CmpOpNeq, s.family.loopback), isLocal(expr.CmpOpEq))
-	}
+	name, match := portName(s.addr, s.port), s.match()
 	if len(s.targets) == 0 {
 		return []*nftables.Rule{kernel.NewRule(name+" has no backend", match, isLocal(expr.CmpOpEq), reset())}
 	}
@@ -383,6 +418,15 @@ func (p plan) handoverRules(addr netip.Addr) (rules []*nftables.Rule) {
 
 func (f family) to(p netip.Prefix) []expr.Any {
 	return kernel.MatchPrefix(f.destination, expr.CmpOpEq, p)
+}
+
+// arrivesOn matches the name of the input interface. It may end with a star.
+func arrivesOn(pattern string) []expr.Any {
+	name, isPrefix := strings.CutSuffix(pattern, "*")
+	if !isPrefix {
+		name += strings.Repeat("\x00", unix.IFNAMSIZ-len(name))
+	}
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, &expr.Cmp{Register: 1, Data: []byte(name)}}
 }
 
 // isLocal tests whether this machine has the destination address.

@@ -150,6 +150,8 @@ type Service struct {
 	Global       bool          `json:"global,omitempty"`
 	DrainTimeout time.Duration `json:"drainTimeout"`
 	Backends     []Backend     `json:"backends,omitempty"`
+	// AllowFrom are the networks whose clients may reach a port. If it is empty, all may.
+	AllowFrom []netip.Prefix `json:"allowFrom,omitempty"`
 	// Conflict tells why the cluster does not serve the frontend, or is "".
 	Conflict string `json:"conflict,omitempty"`
 }
@@ -179,12 +181,18 @@ func services(units []Unit, machines map[string]Machine, states func(unit string
 		isServing := slices.ContainsFunc(states(u.Name), func(s UnitState) bool { return s.Run.Serving != "" })
 		for _, r := range u.Options.Routes {
 			isSame := func(s Service) bool { return s.Frontend == r.Frontend && s.Owner == ownerOf(u) }
-			if u.DesiredState != Launched && !isServing || slices.ContainsFunc(all, isSame) {
+			if u.DesiredState != Launched && !isServing {
 				continue
 			}
-			s := Service{Frontend: r.Frontend, Owner: ownerOf(u), Global: u.Global(), DrainTimeout: u.Options.DrainTimeout}
-			s.Conflict = conflict(u, r.Frontend, units, machines, func(other Unit) bool { return other.DesiredState == Launched && other.Created < u.Created })
-			all = append(all, s)
+			i := slices.IndexFunc(all, isSame)
+			if i < 0 {
+				s := Service{Frontend: r.Frontend, Owner: ownerOf(u), Global: u.Global(), DrainTimeout: u.Options.DrainTimeout}
+				s.Conflict = conflict(u, r.Frontend, units, machines, func(other Unit) bool { return other.DesiredState == Launched && other.Created < u.Created })
+				i, all = len(all), append(all, s)
+			}
+			if r.Host == "" {
+				all[i].AllowFrom = mergeSources(all[i].AllowFrom, u.Options.AllowFrom)
+			}
 		}
 	}
 	for i, s := range all {
@@ -206,6 +214,21 @@ func services(units []Unit, machines map[string]Machine, states func(unit string
 		return cmp.Or(cmp.Compare(a.Host, b.Host), a.Addr.Compare(b.Addr), cmp.Compare(a.Port, b.Port))
 	})
 	return all
+}
+
+// mergeSources combines the values of AllowFrom= of two instances. A restriction wins over none, and over
+// "all". Two restrictions add up, so a rollout admits the old and the new clients until it ends.
+func mergeSources(a, b []netip.Prefix) []netip.Prefix {
+	isOpen := func(list []netip.Prefix) bool {
+		return list == nil || slices.Contains(list, netip.PrefixFrom(netip.IPv4Unspecified(), 0)) && slices.Contains(list, netip.PrefixFrom(netip.IPv6Unspecified(), 0))
+	}
+	lists := [][]netip.Prefix{a, b}
+	if isOpen(a) != isOpen(b) {
+		lists = slices.DeleteFunc(lists, isOpen)
+	}
+	all := slices.Concat(lists...)
+	slices.SortFunc(all, netip.Prefix.Compare)
+	return slices.Compact(all)
 }
 
 // conflict returns why a unit cannot have a frontend, or "". Of two units that want it, the one that
@@ -230,10 +253,13 @@ func conflict(u Unit, f unit.Frontend, units []Unit, machines map[string]Machine
 }
 
 // CheckServices returns a [*unit.OptionError] if a unit with this file would take a frontend or a port
-// from one of the given units, or if the machines do not serve frontends.
+// from one of the given units, if the machines do not serve frontends, or if AllowFrom= is invalid.
 func CheckServices(name string, f *unit.File, units []Unit, machines []Machine) error {
 	u, err := Unit{Name: name}.WithFile(f)
 	if err != nil {
+		return err
+	}
+	if err := checkAllowFrom(name, f); err != nil {
 		return err
 	}
 	byID := map[string]Machine{}
@@ -256,9 +282,20 @@ func CheckServices(name string, f *unit.File, units []Unit, machines []Machine) 
 	return nil
 }
 
+// checkAllowFrom refuses the values that unit.ParseOptions tolerates for the sake of stored units.
+func checkAllowFrom(name string, f *unit.File) error {
+	_, warnings, _ := unit.ParseOptions(name, f) // the caller has checked the file
+	for _, w := range warnings {
+		if w.Key == "AllowFrom" {
+			return &unit.OptionError{Key: w.Key, Line: w.Line, Reason: w.Text}
+		}
+	}
+	return nil
+}
+
 // checkServices is CheckServices with the content of the registry. It returns an [*InvalidError].
 func (r *Registry) checkServices(ctx context.Context, name string, f *unit.File) error {
-	if o, _, _ := unit.ParseOptions(name, f); o.Routes == nil { // the caller has checked the file
+	if o, _, _ := unit.ParseOptions(name, f); o.Routes == nil && checkAllowFrom(name, f) == nil { // the caller has checked the file
 		return nil
 	}
 	c, err := r.snapshot(ctx)

@@ -3,6 +3,8 @@ package registry_test
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -38,6 +40,63 @@ func TestAnEarlierUnitKeepsIgnoringTheOptionsOfServices(t *testing.T) {
 	want(old, 0, errors.Join(err1, err2, err3, err4, err5, err6))
 	want(next, unit.MinLease, errors.Join(r.RollOut(ctx, name, next), r.SwapFile(ctx, name, old.Hash(), next.Hash())))
 	want(old, 0, r.SwapFile(ctx, name, next.Hash(), old.Hash()))
+}
+
+func fleetFile(t *testing.T, options string) *unit.File {
+	f, err := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n[X-Fleet]\n" + options))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+func TestOnlyAStoredUnitMayHaveAnInvalidAllowFrom(t *testing.T) {
+	for options, want := range map[string]string{
+		"AllowFrom=office\nExpose=80:8080": `line 4: AllowFrom "office" is neither`,
+		"AllowFrom=all\nAtMostOnce=yes":    "line 4: AllowFrom needs Expose=",
+		"AllowFrom=all":                    "line 4: AllowFrom needs Expose=",
+	} {
+		ctx, store, f := t.Context(), openStore(t), fleetFile(t, options)
+		r := registry.New(store, registry.Config{})
+		err := r.CreateUnit(ctx, "new.service", f, registry.Launched)
+		if _, ok := errors.AsType[*registry.InvalidError](err); !ok || !strings.Contains(err.Error(), want) {
+			t.Errorf("a new unit with %q: got %v, want %s", options, err, want)
+		}
+
+		file, err1 := json.Marshal(map[string]string{"Raw": f.String()})
+		object, err2 := json.Marshal(map[string]any{"Name": "old.service", "UnitHash": [20]byte(f.Hash()), "Services": true})
+		_, err3 := store.Set(ctx, registry.DefaultPrefix+"unit/"+f.Hash().String(), string(file), kv.SetOptions{})
+		_, err4 := store.Set(ctx, registry.DefaultPrefix+"job/old.service/object", string(object), kv.SetOptions{})
+		u, err := r.Unit(ctx, "old.service")
+		if err := errors.Join(err, err1, err2, err3, err4); err != nil || u.Options.AllowFrom != nil || (u.Options.Routes != nil) != strings.Contains(options, "Expose") {
+			t.Errorf("a stored unit with %q: got %+v, %v, want its options without AllowFrom", options, u.Options, err)
+		}
+	}
+}
+
+func TestARestrictionOfOneInstanceHoldsForItsService(t *testing.T) {
+	for _, c := range [][3]string{
+		{"", "", "[]"},
+		{"", "AllowFrom=all", "[0.0.0.0/0 ::/0]"},
+		{"", "AllowFrom=10.0.0.0/8", "[10.0.0.0/8]"},
+		{"AllowFrom=10.0.0.0/8", "", "[10.0.0.0/8]"},
+		{"AllowFrom=all", "AllowFrom=10.0.0.0/8", "[10.0.0.0/8]"},
+		{"AllowFrom=::1 10.0.0.0/8", "AllowFrom=10.0.0.0/8 192.0.2.7", "[10.0.0.0/8 192.0.2.7/32 ::1/128]"},
+	} {
+		ctx, r := t.Context(), registry.New(openStore(t), registry.Config{})
+		const routes = "Ports=8080\nExpose=80\nHost=a.example\n"
+		err1 := r.CreateUnit(ctx, "web@1.service", fleetFile(t, routes+c[0]), registry.Launched)
+		err2 := r.CreateUnit(ctx, "web@2.service", fleetFile(t, routes+c[1]), registry.Launched)
+		cache, err := r.Follow(ctx, registry.Scope{States: true})
+		if err := errors.Join(err, err1, err2); err != nil {
+			t.Fatal(err)
+		}
+		got := cache.Services()
+		cache.Close()
+		if len(got) != 2 || fmt.Sprint(got[0].AllowFrom) != c[2] || got[1].AllowFrom != nil {
+			t.Errorf("%q and %q: got %+v, want %s for the port, and nothing for the name", c[0], c[1], got, c[2])
+		}
+	}
 }
 
 func TestOnlyOneMachineHasTheLeaseOfAUnit(t *testing.T) {

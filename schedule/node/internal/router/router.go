@@ -211,7 +211,7 @@ func (r *Router) apply(t traffic.Table) error {
 		if s.Host != "" || s.Addr.IsValid() && !usable[s.Addr] {
 			continue
 		}
-		p := balance.Port{Addr: s.Addr, Port: s.Port}
+		p := balance.Port{Addr: s.Addr, Port: s.Port, AllowFrom: s.AllowFrom}
 		for _, b := range traffic.Backends(s, self) {
 			p.Backends = append(p.Backends, balance.Backend{Addr: t.Reach(b, s.Addr), Local: b.Machine == self, Start: b.Since.String()})
 		}
