@@ -29,7 +29,8 @@
 // # Changes to the machine
 //
 // The Balancer turns on IP forwarding if a backend needs it, and never turns it off. It sets hairpin
-// mode on the bridge port of a local container. It uses the bits 0x30000000 of the conntrack mark.
+// mode on the bridge port of a local container. It uses the bits 0x30000000 of the conntrack mark, and
+// sets Podman's bit 0x1000 for a local container. It lowers the MSS of its connections to fit their routes.
 //
 // In nftables, a table cannot accept a packet that another table drops. So one rule at the end of
 // iptables' chain FORWARD accepts the balanced connections, if this chain exists. Other firewalls must

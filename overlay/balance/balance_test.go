@@ -253,6 +253,48 @@ func TestLocalContainersNeedNoEntryInAllowFrom(t *testing.T) {
 	})
 }
 
+func TestLargeMessagesPassANarrowRouteWithoutICMP(t *testing.T) {
+	inBothFamilies(t, func(t *testing.T, l *lab) {
+		m1, m2, client := l.add(1), l.add(2), l.add(9)
+		web, message := m2.container(2), make([]byte, 20000)
+		web.listen(80, func(conn net.Conn) { _, _ = io.CopyN(conn, conn, int64(len(message))) })
+		m2.publish(8080, web.at(80))
+		m2.sh("cd /proc/sys/net; echo 1 >ipv4/ip_forward; echo 1 >ipv6/conf/all/forwarding")
+		m1.sh("ip route add %s dev eth0 mtu 1300", m2.addr)
+		m2.sh("ip route add %s dev eth0 mtu 1300", m1.addr)
+		for _, m := range []*machine{client, m1, web} {
+			m.sh(`echo 0 >/proc/sys/net/ipv4/tcp_mtu_probing
+				nft 'table inet firewall { chain input { type filter hook input priority 0; icmp type destination-unreachable drop; icmpv6 type packet-too-big drop; }; }'`)
+		}
+		m1.run().set(balance.Port{Port: 80, Backends: []balance.Backend{remote(m2.at(8080))}})
+		for _, m := range []*machine{client, m1} {
+			conn, err := m.dial(m1.at(80), patience)
+			m.must(err)
+			t.Cleanup(func() { conn.Close() })
+			m.must(conn.SetDeadline(time.Now().Add(patience)))
+			_, err = conn.Write(message)
+			m.must(err)
+			if n, err := io.ReadFull(conn, message); err != nil {
+				t.Errorf("from %s: got %d bytes and %v, want %d", m.addr, n, err, len(message))
+			}
+		}
+	})
+}
+
+func TestAContainerOnAnIsolatedNetworkReachesALocalBackend(t *testing.T) {
+	inBothFamilies(t, func(t *testing.T, l *lab) {
+		m1 := l.add(1)
+		web, client := m1.container(2), m1.containerOn("podman1", 10)
+		m1.publish(8080, web.serve(80, "web"))
+		// Since version 2.1, netavark lets only connections with its mark pass between two bridges.
+		m1.sh(`nft 'table inet netavark { chain forward { type filter hook forward priority 0
+			ct mark & 0x1000 == 0x1000 accept; iifname podman1 oifname podman0 drop; iifname podman0 oifname podman1 drop; }; }'`)
+		m1.run().set(balance.Port{Port: 80, Backends: []balance.Backend{local(m1.at(8080))}})
+		client.expect(m1.at(80), sees("web", client.addr))
+		client.expectSilence(web.at(80))
+	})
+}
+
 func TestTheTargetOfALocalBackendFollowsItsInstance(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, ipv4)

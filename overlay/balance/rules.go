@@ -27,6 +27,7 @@ import (
 //	handover      packets of unknown connections go to the old holder, or are dropped
 //	prerouting    new connections from outside and from containers --> clients: drop --+
 //	output        new connections from this machine -----------------------------------+--> ports: DNAT or reject
+//	mss           SYN packets get the MSS of their route; own-mss has those for a client on this machine
 //	postrouting   masquerade
 //
 // The chains never change. A transaction replaces only their rules, so each packet sees either the old
@@ -87,8 +88,12 @@ const (
 	// These bits are in the conntrack mark.
 	markBalanced   = 0x10000000
 	markMasquerade = 0x20000000
+	markPublished  = 0x1000 // netavark lets such a connection pass between isolated networks
 	// markProbe is the packet mark of sendSYN. The chain output does not balance such a packet.
 	markProbe = 0x10000000
+
+	// These bits are in the flags of TCP.
+	syn, ack = 0x02, 0x10
 
 	// The next program reads these comments back. Keep their format.
 	portFormat     = "port %d"
@@ -308,6 +313,8 @@ func (p plan) chains(f family) []chain {
 		base("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -150, unknown...),
 		base("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -110, enter("clients"), enter("ports")),
 		base("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110, skipProbe, enter("ports")),
+		base("mss", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, -150, clampMSS()),
+		base("own-mss", nftables.ChainTypeFilter, nftables.ChainHookInput, -150, clampOwnMSS()),
 		base("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, 90, sources...),
 	}
 }
@@ -367,6 +374,8 @@ func (s service) rules() (rules []*nftables.Rule) {
 		mark, place := uint32(markBalanced), "local"
 		if t.remote {
 			mark, place = markBalanced|markMasquerade, "remote"
+		} else if t.forwarded {
+			mark, place = markBalanced|markPublished, "container"
 		}
 		rules = append(rules, kernel.NewRule(fmt.Sprintf("%s to %s %s", name, place, t.addr), match, choose, []expr.Any{
 			&expr.Ct{Key: expr.CtKeyMARK, Register: 1},
@@ -380,17 +389,38 @@ func (s service) rules() (rules []*nftables.Rule) {
 	return rules
 }
 
+// clampMSS makes both ends of a connection send segments that fit a tunnel, even if they get no ICMP. The
+// kernel takes the narrower of the routes to the source and to the destination, and never raises the MSS.
+// The rule must run before the source is translated.
+func clampMSS() *nftables.Rule {
+	return kernel.NewRule("segments fit the route", ctHas(expr.CtKeyMARK, markBalanced), setMSS(
+		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},
+		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2},
+	))
+}
+
+// clampOwnMSS is for a client on this machine with a remote backend. If it has connected to an address of
+// this machine, it may not learn the MTU even from ICMP. A rule for input cannot read a route, so this one
+// assumes the smallest MTU of IPv6.
+func clampOwnMSS() *nftables.Rule {
+	const mss = 1280 - 60
+	return kernel.NewRule("segments fit any tunnel", ctHas(expr.CtKeyMARK, markMasquerade),
+		setMSS(&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, mss)}))
+}
+
+// setMSS lowers the MSS of a SYN packet to the value that load puts into register 1.
+func setMSS(load ...expr.Any) []expr.Any {
+	const optionMSS = 2
+	write := &expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2}
+	return slices.Concat(tcpFlags(syn, expr.CmpOpEq, syn), load, []expr.Any{write})
+}
+
 // handoverRules handle TCP packets for a floating address that neither belong to a known connection nor
 // open one. Without a rule, such a packet gets a reset, which ends a connection that another machine carries.
 // The holder does send this reset when no handover runs, so that clients notice the crash of the old holder.
 func (p plan) handoverRules(addr netip.Addr) (rules []*nftables.Rule) {
-	const syn, ack = 0x02, 0x10
 	f, drop := familyOf(addr), verdict(expr.VerdictDrop)
-	stray := slices.Concat(f.to(single(addr)), protocol(expr.CmpOpEq, unix.IPPROTO_TCP), []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 13, Len: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn | ack}, Xor: []byte{0}},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{syn}},
-	})
+	stray := slices.Concat(f.to(single(addr)), tcpFlags(syn|ack, expr.CmpOpNeq, syn))
 	unknown := ctHas(expr.CtKeySTATE, expr.CtStateBitNEW|expr.CtStateBitINVALID)
 	if h, ok := p.handovers[addr]; ok {
 		// If the address moves back, two machines pass packets to each other. dup lowers the TTL, but
@@ -436,6 +466,15 @@ func isLocal(op expr.CmpOp) []expr.Any {
 
 func protocol(op expr.CmpOp, number uint8) []expr.Any {
 	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: []byte{number}}}
+}
+
+// tcpFlags compares the bits of a mask in the flags of a TCP packet.
+func tcpFlags(mask byte, op expr.CmpOp, want byte) []expr.Any {
+	return append(protocol(expr.CmpOpEq, unix.IPPROTO_TCP),
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 13, Len: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		&expr.Cmp{Op: op, Register: 1, Data: []byte{want}},
+	)
 }
 
 // ctHas matches if a field of the conntrack entry has one of the bits.
