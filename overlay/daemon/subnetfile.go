@@ -115,7 +115,8 @@ func WritePodmanNetwork(subnetFile, dir, name string) error {
 	text, err := json.MarshalIndent(object{
 		"name": name, "id": id, "driver": "bridge", "network_interface": "podman-" + id[:6],
 		"subnets": subnets, "ipv6_enabled": env.IPv6Subnet.IsValid(), "dns_enabled": true,
-		"options": object{"mtu": fmt.Sprint(env.MTU)}, "ipam_options": object{"driver": "host-local"},
+		"options":      object{"mtu": fmt.Sprint(env.MTU), "isolate": "false"}, // the default changes with Podman 6
+		"ipam_options": object{"driver": "host-local"},
 	}, "", "  ")
 	if err != nil {
 		return err
