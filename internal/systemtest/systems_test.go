@@ -17,7 +17,7 @@ import (
 
 var systems = flag.String("systems", "", "type-check the portable packages for these `systems`, such as darwin/arm64,windows/amd64")
 
-// portable lists the programs and packages that work on all systems.
+// portable lists the programs and packages that work on all systems. strake works on all kinds of Linux.
 const portable = "./cmd/etcdctl ./cmd/fleetctl ./cmd/locksmithctl ./cmd/coreos-cloudinit ./unit/process ./overlay ./reboot"
 
 // The test uses the type checker of the compiler, but generates no code, and skips the functions of other
@@ -29,7 +29,11 @@ func TestThePortablePackagesTypeCheckOnOtherSystems(t *testing.T) {
 	for system := range strings.SplitSeq(*systems, ",") {
 		t.Run(system, func(t *testing.T) {
 			goos, goarch, _ := strings.Cut(system, "/")
-			list := exec.CommandContext(t.Context(), "go", append(strings.Fields("list -deps -json=ImportPath,Dir,GoFiles,ImportMap"), strings.Fields(portable)...)...)
+			packages := strings.Fields(portable)
+			if goos == "linux" {
+				packages = append(packages, "./cmd/strake")
+			}
+			list := exec.CommandContext(t.Context(), "go", append(strings.Fields("list -deps -json=ImportPath,Dir,GoFiles,ImportMap"), packages...)...)
 			list.Dir, list.Stderr = "../..", t.Output()
 			list.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS="+goos, "GOARCH="+goarch)
 			out, err := list.Output()
