@@ -27,7 +27,18 @@ $ curl -sk -w '%{http_code}' https://10.77.0.2:49153/strake/v1/volume
 $ mount -t tmpfs -o size=1m small /srv && ! fleetctl volume move systemd-rows m1 && umount /srv
 the target needs \d+ MiB in /srv, and has 1 MiB free
 $ mount -t tmpfs -o size=1g,nr_inodes=3 small /srv && ! fleetctl volume move systemd-rows m1 && test -z "$(ls -A /srv)" && umount /srv
-no space left on device
+the target needs \d+ inodes in /srv, and has 2 free`)
+	s.on("app", "cat /var/lib/app/starts", "m2")
+
+	// The data outgrows the target after the first check, so the units stop and return.
+	const dropIn = "/etc/systemd/system/app.service.d"
+	run(t, old, "touch -r /srv/shop /root/stamp && mkdir -p "+dropIn+
+		` && printf '[Service]\nExecStopPost=+/usr/bin/fallocate -l 8M /srv/shop/big\n' >`+dropIn+"/grow.conf && systemctl daemon-reload")
+	transcript(t, m, `
+$ mount -t tmpfs -o size=132m small /srv && ! fleetctl volume move systemd-rows m1 && test -z "$(ls -A /srv)" && umount /srv
+the target needs 136 MiB in /srv, and has 132 MiB free`)
+	run(t, old, "rm "+dropIn+"/grow.conf /srv/shop/big && touch -r /root/stamp /srv/shop && systemctl daemon-reload")
+	transcript(t, m, `
 $ fleetctl volume move systemd-rows m1 && podman volume ls -q --filter label=team=shop
 ^An unused copy stays on m2: podman volume systemd-rows$
 ^An unused copy stays on m2: /srv/shop$

@@ -45,6 +45,39 @@ func TestACopyHasAllThatTheOriginalHas(t *testing.T) {
 	}
 }
 
+func TestAttributesOfOnePlaceStayBehind(t *testing.T) {
+	from, to := t.TempDir(), t.TempDir()+"/copy"
+	bound := []string{"user.strake.epoch", "trusted.strake.epoch", "trusted.SGI_OTHER", "security.evm"}
+	for _, name := range bound[1:] {
+		_ = unix.Setxattr(from, name, []byte{3, 2}, 0) // needs root
+	}
+	var stream bytes.Buffer
+	err := errors.Join(unix.Setxattr(from, bound[0], []byte("v"), 0), unix.Setxattr(from, "user.strakes", []byte("v"), 0),
+		filetree.Send(t.Context(), &stream, from), filetree.Receive(t.Context(), &stream, to, func(int64) {}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range append(bound, "user.strakes") {
+		if _, err := unix.Getxattr(to, name, nil); (err == nil) != (name == "user.strakes") {
+			t.Errorf("%s of the copy: got %v, want only user.strakes", name, err)
+		}
+	}
+}
+
+func TestSmallFilesAndFoldersTakeWholeBlocks(t *testing.T) {
+	dir := t.TempDir()
+	shell(t, dir, "mkdir a; for i in $(seq 100); do head -c 300 /dev/urandom >a/$i; done; ln a/1 hard; truncate -s 1G hole")
+	u, err := filetree.Measure(t.Context(), dir)
+	if err != nil || u.Inodes != 103 {
+		t.Fatalf("got %+v, %v, want 103 inodes", u, err)
+	}
+	for reported, block := range map[int]int64{1024: 1024, 4096: 4096, 65536: 65536, 1 << 20: 4096} {
+		if got, want := u.Space(reported), 102*block+104*256; got != want {
+			t.Errorf("with blocks of %d bytes: got %d, want %d", reported, got, want)
+		}
+	}
+}
+
 // busyWriter changes a file whenever it gets data.
 type busyWriter struct {
 	bytes.Buffer

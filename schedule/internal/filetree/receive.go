@@ -18,7 +18,7 @@ import (
 
 // Receive creates a tree from the output of Send, writes it to disk, reads it again and compares it with
 // the original. The root must not exist, and its parent must be private to the caller. The reported
-// amounts add up to about twice the Size. After an error, the caller removes the tree.
+// amounts add up to about twice Usage.Size. After an error, the caller removes the tree.
 func Receive(ctx context.Context, r io.Reader, root string, report func(amount int64)) error {
 	parent, err := os.Open(filepath.Dir(root)) // Syncfs reports the failed writes from now on
 	if err != nil {

@@ -10,6 +10,7 @@ package filetree
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/gob"
@@ -20,6 +21,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -47,7 +49,7 @@ type file struct {
 
 func (f *file) is(kind uint32) bool { return f.Mode&unix.S_IFMT == kind }
 
-// weight returns the share of a record in the result of Size.
+// weight returns the share of a record in Usage.Size.
 func (r record) weight() int64 {
 	if r.File != nil {
 		return fileWeight
@@ -62,15 +64,43 @@ const (
 	selinuxLabel = "security.selinux"
 )
 
-// Size estimates the bytes that a copy takes.
-func Size(ctx context.Context, root string) (size int64, err error) {
-	err = walk(ctx, root, func(_, sameAs string, st *unix.Stat_t) error {
-		if size += fileWeight; sameAs == "" && st.Mode&unix.S_IFMT == unix.S_IFREG {
-			size += min(st.Size, st.Blocks*512)
+// Usage estimates what a copy takes. Other versions read its JSON, and the first ones wrote only Size.
+type Usage struct {
+	// Size is the amount of work, in bytes.
+	Size   int64 `json:"size"`
+	Inodes int64 `json:"inodes,omitempty"`
+	// Rounded has the bytes on disk for each usual size of a block.
+	Rounded map[int]int64 `json:"rounded,omitempty"`
+}
+
+// Space returns the bytes on a file system that reports this size of a block. ZFS and NFS report much more
+// than a small file takes.
+func (u Usage) Space(block int) int64 {
+	return cmp.Or(u.Rounded[block], u.Rounded[blockSize], u.Size)
+}
+
+// Measure returns the Usage of a tree.
+func Measure(ctx context.Context, root string) (Usage, error) {
+	u := Usage{Rounded: map[int]int64{}}
+	err := walk(ctx, root, func(_, sameAs string, st *unix.Stat_t) error {
+		var data, stored int64
+		if sameAs == "" {
+			u.Inodes++
+		}
+		switch kind := st.Mode & unix.S_IFMT; {
+		case kind == unix.S_IFDIR:
+			stored = 1 // fileWeight covers its entries
+		case kind == unix.S_IFREG && sameAs == "":
+			data = min(st.Size, st.Blocks*512)
+			stored = data
+		}
+		u.Size += fileWeight + data
+		for block := int64(1 << 10); block <= 64<<10; block *= 2 {
+			u.Rounded[int(block)] += fileWeight + (stored+block-1)/block*block
 		}
 		return nil
 	})
-	return size, err
+	return u, err
 }
 
 // Send writes a tree for Receive. It fails if the tree changes meanwhile. Receive gets the error, too.
@@ -191,6 +221,10 @@ func readData(path string, buffer []byte, emit func(record) error) error {
 	}
 }
 
+// boundAttribute matches the attributes that belong to one place, and so are neither copied nor compared:
+// XFS's second view of ACLs, the kernel's signature of an inode, and the marks that tell copies apart.
+var boundAttribute = regexp.MustCompile(`^(trusted\.SGI_|security\.evm$|(trusted|user)\.strake\.)`)
+
 func attributes(path string) (map[string][]byte, error) {
 	if n, err := unix.Llistxattr(path, nil); err == nil && n == 0 || errors.Is(err, unix.ENOTSUP) {
 		return nil, nil
@@ -201,6 +235,9 @@ func attributes(path string) (map[string][]byte, error) {
 		return nil, err
 	}
 	for _, name := range strings.FieldsFunc(string(buffer[:n]), func(r rune) bool { return r == 0 }) {
+		if boundAttribute.MatchString(name) {
+			continue
+		}
 		if n, err = unix.Lgetxattr(path, name, buffer); err != nil {
 			return nil, err
 		}

@@ -23,8 +23,11 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// reserve is the space that a copy leaves free, because the store may be on the same disk.
-const reserve = 128 << 20
+// A copy leaves these bytes and inodes free, because the store may be on the same disk.
+const reserve, reserveInodes = 128 << 20, 1000
+
+// demand is what volumes take on one file system.
+type demand struct{ bytes, inodes int64 }
 
 // incoming is a volume on its way to this machine.
 type incoming struct {
@@ -49,7 +52,7 @@ func (c *Copier) Copy(ctx context.Context, m registry.Move, report func(registry
 	}
 	var all []incoming
 	var progress registry.MoveProgress
-	needed := map[uint64]int64{} // bytes by device
+	needed := map[uint64]demand{} // by device
 	for i, v := range m.Volumes {
 		if slices.ContainsFunc(m.Volumes, func(o unit.Volume) bool { return isPart(v, o) }) {
 			continue
@@ -140,8 +143,8 @@ func (c *Copier) checkUnused(ctx context.Context, v incoming) error {
 	return err
 }
 
-// checkDisk adds the volume to the bytes that its device needs, and checks that it can take them.
-func (v incoming) checkDisk(needed map[uint64]int64) error {
+// checkDisk adds the volume to the demand on its device, and checks that the device can meet it.
+func (v incoming) checkDisk(needed map[uint64]demand) error {
 	var self unix.Statx_t
 	if unix.Statx(unix.AT_FDCWD, v.path, 0, 0, &self) == nil && self.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
 		return fmt.Errorf("%s is a mount point on the target: make it a link to a folder on that disk", v.path)
@@ -152,11 +155,44 @@ func (v incoming) checkDisk(needed map[uint64]int64) error {
 	if err := errors.Join(unix.Stat(dir, &parent), unix.Statfs(dir, &disk)); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	needed[parent.Dev] += v.Size
-	if free, need := disk.Bavail*uint64(disk.Bsize), uint64(needed[parent.Dev]+reserve); free < need {
+	d := needed[parent.Dev]
+	needed[parent.Dev] = demand{d.bytes + v.Space(int(disk.Bsize)), d.inodes + v.Inodes}
+	return needed[parent.Dev].check(dir, &disk)
+}
+
+// check fails unless the file system of dir can meet the demand and keep the reserve.
+func (d demand) check(dir string, disk *unix.Statfs_t) error {
+	if free, need := disk.Bavail*uint64(disk.Bsize), uint64(d.bytes+reserve); free < need {
 		return fmt.Errorf("the target needs %d MiB in %s, and has %d MiB free", need>>20, dir, free>>20)
 	}
+	if need := uint64(d.inodes + reserveInodes); disk.Files > 0 && disk.Ffree < need { // btrfs reports no inodes
+		return fmt.Errorf("the target needs %d inodes in %s, and has %d free", need, dir, disk.Ffree)
+	}
 	return nil
+}
+
+// reserveGuard ends a stream when the disk of dir is down to its reserve. An estimate can be too low, and
+// other programs write, too.
+type reserveGuard struct {
+	io.Reader
+	dir       string
+	unchecked int // bytes since the last check
+}
+
+func (g *reserveGuard) Read(p []byte) (int, error) {
+	if g.unchecked >= 16<<10 { // a few hundred empty files
+		g.unchecked = 0
+		var disk unix.Statfs_t
+		if err := unix.Statfs(g.dir, &disk); err != nil {
+			return 0, fmt.Errorf("%s: %w", g.dir, err)
+		}
+		if err := (demand{}).check(g.dir, &disk); err != nil {
+			return 0, fmt.Errorf("the disk is down to its reserve: %w", err)
+		}
+	}
+	n, err := g.Reader.Read(p)
+	g.unchecked += n
+	return n, err
 }
 
 // receive does steps 2 and 3.
@@ -166,7 +202,10 @@ func (c *Copier) receive(ctx context.Context, m registry.Move, v incoming, repor
 	}
 	defer os.RemoveAll(v.staging())
 	tree := filepath.Join(v.staging(), "data")
-	if err := c.get(ctx, m, v.index, "files", func(r io.Reader) error { return filetree.Receive(ctx, r, tree, report) }); err != nil {
+	write := func(r io.Reader) error {
+		return filetree.Receive(ctx, &reserveGuard{Reader: r, dir: filepath.Dir(v.path)}, tree, report)
+	}
+	if err := c.get(ctx, m, v.index, "files", write); err != nil {
 		return err
 	}
 	if err := errors.Join(ctx.Err(), c.checkUnused(ctx, v)); err != nil {

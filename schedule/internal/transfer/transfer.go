@@ -54,7 +54,7 @@ func New(reg *registry.Registry, runner unit.Runner, machineID string, transport
 
 // summary describes a volume on the source.
 type summary struct {
-	Size     int64  `json:"size"`
+	filetree.Usage
 	Settings []byte `json:"settings,omitempty"` // see unit.VolumeKeeper
 	Changes  []byte `json:"changes"`            // see filetree.ChangeTimes
 
@@ -78,7 +78,7 @@ func parentsOf(path string) (all []parent) {
 
 // measure omits Changes while the units still run.
 func (s *summary) measure(ctx context.Context, m registry.Move, path string) (err error) {
-	if s.Size, err = filetree.Size(ctx, path); err == nil && m.Phase == registry.MoveCopying {
+	if s.Usage, err = filetree.Measure(ctx, path); err == nil && m.Phase == registry.MoveCopying {
 		s.Changes, err = filetree.ChangeTimes(ctx, path)
 	}
 	return err
