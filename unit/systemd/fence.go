@@ -8,22 +8,22 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file implements unit.Fencer. The deadline of a unit is in a file, on the clock CLOCK_BOOTTIME: that
-// clock never jumps, and goes on in a suspend. The guard is a shell loop, so it needs nothing of this program:
+// This file implements unit.Fencer. The deadline of a unit is in a file, on the clock of /proc/uptime: that
+// clock never jumps, and goes on in a suspend. Both sides read the file, because in an LXC guest it differs from
+// CLOCK_BOOTTIME. The guard is a shell loop, so it needs nothing of this program:
 //
 //	deadline - 1 s   the guard ends at its last look before the deadline; systemd begins to stop the unit
-//	deadline + 2 s   at the latest, the watchdog ends a guard that hangs
 //	2 s after that   the guard's ExecStopPost= kills all that is left of the unit
+//	deadline + 2 s   the watchdog ends a guard that hangs; from now on, ExecStopPost= kills at once
 
 //go:embed guard.service
 var guardText string
@@ -42,11 +42,11 @@ func (r *Runner) Permit(ctx context.Context, name string, d time.Duration, renew
 	if err := r.awaitGuard(ctx); err != nil {
 		return fmt.Errorf("install %s: %w", guardTemplate, err)
 	}
-	var now unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
-		return err
+	now, err := uptime()
+	if err != nil {
+		return fmt.Errorf("read the clock of the guard: %w", err)
 	}
-	deadline := (time.Duration(now.Nano()) + d).Milliseconds() / 10
+	deadline := (now + d).Milliseconds() / 10
 	write := func() error { return writeFile(r.leaseFile(name), fmt.Sprintln(deadline)) }
 	text, _ := os.ReadFile(r.leaseFile(name)) // without the file there is no deadline to shorten
 	if old, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); old > deadline {
@@ -60,6 +60,15 @@ func (r *Runner) Permit(ctx context.Context, name string, d time.Duration, renew
 	return write()
 }
 
+func uptime() (time.Duration, error) {
+	text, err := os.ReadFile("/proc/uptime")
+	if err != nil {
+		return 0, err
+	}
+	seconds, _, _ := strings.Cut(string(text), " ")
+	return time.ParseDuration(seconds + "s")
+}
+
 // Forbid implements [unit.Fencer].
 func (r *Runner) Forbid(name string) error {
 	return atomicfile.Remove(r.leaseFile(name))
@@ -67,6 +76,50 @@ func (r *Runner) Forbid(name string) error {
 
 // WasFenced implements [unit.Fencer].
 func (r *Runner) WasFenced(name string) bool { return !isMissing(r.leaseFile(name) + ".fenced") }
+
+const escapeWarning = "AtMostOnce= cannot stop a process that has left the unit's control group, so it may run twice: " +
+	"use User= or setpriv instead of su, runuser -l or PAMName="
+
+// findEscapes looks for guarded services with a process that the guard cannot kill. systemd reports no move
+// of a process. A result holds until the main process ends, so a short-lived child gives a steady warning.
+func (r *Runner) findEscapes() {
+	r.mu.Lock()
+	guarded := map[string]*loaded{}
+	for name, u := range r.units {
+		if u.guarded {
+			guarded[name] = u
+		}
+	}
+	r.mu.Unlock()
+	for name, u := range guarded {
+		if s := r.states.Get(name); s.MainPID != 0 && s.Warning == "" && hasEscaped(name, strconv.Itoa(s.MainPID)) {
+			r.mu.Lock()
+			u.escaped = s.MainPID
+			r.mu.Unlock()
+			r.markDirty(name)
+		}
+	}
+}
+
+// isGuarded reports whether a unit is bound to its own guard. The service of a container is not.
+func (r *Runner) isGuarded(name, text string) bool { return strings.Contains(text, r.Guard(name)) }
+
+// hasEscaped reports whether a process or one of its descendants is in a control group outside of a unit.
+func hasEscaped(name, pid string) bool {
+	inside, outside := false, false
+	groups, _ := os.ReadFile("/proc/" + pid + "/cgroup") // the process may have ended
+	for line := range strings.FieldsSeq(string(groups)) {
+		// systemd uses one of these two hierarchies. In cgroup v1, a zombie has the path "/".
+		if strings.HasPrefix(line, "0::") || strings.Contains(line, ":name=systemd:") {
+			inside, outside = inside || strings.Contains(line+"/", name+"/"), outside || !strings.HasSuffix(line, ":/")
+		}
+	}
+	lists, _ := filepath.Glob("/proc/" + pid + "/task/*/children") // the pattern is valid
+	return outside && !inside || slices.ContainsFunc(lists, func(list string) bool {
+		children, _ := os.ReadFile(list)
+		return slices.ContainsFunc(strings.Fields(string(children)), func(child string) bool { return hasEscaped(name, child) })
+	})
+}
 
 // awaitGuard waits for installGuard. A reload of systemd may take longer than a renewal has, so the
 // installation goes on for the next call. Each of its requests ends after callTimeout.

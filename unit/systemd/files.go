@@ -140,13 +140,14 @@ func (r *Runner) changedUnits(units []unit.Unit) []unit.Unit {
 func (r *Runner) define(u unit.Unit) (replaced bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	old := r.units[u.Name]
-	if old == nil {
-		r.units[u.Name] = &loaded{hash: u.File.Hash(), text: u.File.String()}
-		return false
+	l, replaced := r.units[u.Name]
+	if !replaced {
+		l = &loaded{}
+		r.units[u.Name] = l
 	}
-	old.hash, old.text, old.unloading = u.File.Hash(), u.File.String(), false
-	return true
+	l.hash, l.text, l.unloading = u.File.Hash(), u.File.String(), false
+	l.guarded = r.isGuarded(u.Name, l.text)
+	return replaced
 }
 
 // foreignFiles returns the unit files of the machine that have the name of one of the units, but

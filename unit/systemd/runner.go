@@ -90,6 +90,8 @@ type loaded struct {
 	text      string // of the file
 	start     *start // nil unless unit.State.Started is true
 	unloading bool   // run removes the unit when it has stopped
+	guarded   bool   // see isGuarded
+	escaped   int    // the main process for which findEscapes has found an escape, or 0
 }
 
 var _ unit.Runner = (*Runner)(nil)
@@ -115,6 +117,8 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("systemd runner: %w", err)
 	}
 	r.readStates(ctx)
+	r.findEscapes()
+	r.readStates(ctx) // a restart of the program must not interrupt a warning
 	running, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
 	go r.run(running)
@@ -139,7 +143,7 @@ func (r *Runner) findUnits() error {
 		if err != nil {
 			return err
 		}
-		u := &loaded{text: string(text)}
+		u := &loaded{text: string(text), guarded: r.isGuarded(name, string(text))}
 		if f, err := unit.Parse(text); err == nil {
 			u.hash = f.Hash() // after an error the hash is zero, so the file will be replaced
 		}
@@ -192,6 +196,7 @@ func (r *Runner) run(ctx context.Context) {
 		case <-ping:
 			ping = wait.Beat(pingInterval)
 			_, _ = b.SystemStateContext(ctx) // a timeout closes b.lost
+			r.findEscapes()
 		case <-restore:
 			if restore = wait.Beat(restoreInterval); changed.check(r.cfg.Dir, r.startedFile("")) {
 				r.restoreFiles(ctx)
@@ -297,6 +302,9 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 		state.Name, state.Hash = name, u.hash
 		if u.start != nil {
 			r.addStart(&state, u.start)
+		}
+		if u.guarded && u.escaped != 0 && u.escaped == state.MainPID {
+			state.Warning = escapeWarning
 		}
 		r.states.Set(state)
 	}
