@@ -48,7 +48,8 @@ type Certificate struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// Own is true if the user has set the secret. An [Issuer] never replaces it.
 	Own bool `json:"own,omitempty"`
-	// Renews is the time of the renewal. It is zero unless an Issuer has ordered the certificate.
+	// Renews is the time of the renewal, unless the CA asks for an earlier one. It is zero unless an Issuer
+	// has ordered the certificate.
 	Renews time.Time `json:"renews,omitzero"`
 	// Problem says why the certificate is unusable, or that it has expired.
 	Problem string `json:"problem,omitempty"`
@@ -57,7 +58,9 @@ type Certificate struct {
 	// NextTry is the earliest time of the next order. It is set during an order and after a failure.
 	NextTry time.Time `json:"nextTry,omitzero"`
 
-	directory string // of the CA from which an Issuer has ordered it
+	directory string    // of the CA from which an Issuer has ordered it
+	id        string    // see renewalID; empty unless an Issuer has ordered it
+	issued    time.Time // set with id
 }
 
 // orderedFrom begins the secret of an ordered certificate. The URL of the directory follows on the same
@@ -79,6 +82,7 @@ func Inspect(host string, secret []byte, now time.Time) Certificate {
 	c.Issuer, c.Expires = oneLine(leaf.Issuer.String()), leaf.NotAfter
 	if !c.Own {
 		c.Renews = leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
+		c.id, c.issued = renewalID(leaf), leaf.NotBefore
 	}
 	if now.After(leaf.NotAfter) {
 		c.Problem = "the certificate has expired on " + leaf.NotAfter.UTC().Format(time.DateOnly)

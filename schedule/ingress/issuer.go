@@ -22,6 +22,7 @@ import (
 
 // Issuer orders and renews certificates. It accepts the CA's terms of service. A name is due if it has no
 // certificate, if two thirds of the lifetime have passed, or if the certificate is from another directory.
+// It is also due if the CA's renewal information (ARI) says so, which the issuer reads twice a day.
 // A certificate that the user has set is never due. For each name that is due, the issuer
 //
 //  1. waits for the time of the next try in the store,
@@ -36,8 +37,9 @@ type Issuer struct {
 	changed chan struct{}
 
 	mu       sync.Mutex
-	names    []string        // guarded by mu; nil before the first SetNames; the elements are immutable
-	ordering map[string]bool // guarded by mu
+	names    []string          // guarded by mu; nil before the first SetNames; the elements are immutable
+	ordering map[string]bool   // guarded by mu
+	advice   map[string]advice // guarded by mu; by Certificate.id
 }
 
 // IssuerConfig configures an [Issuer]. Secrets, Store and Key are required.
@@ -57,7 +59,8 @@ type IssuerConfig struct {
 	// nothing for this long after it first sees the account. Default: 15 seconds.
 	AccountDelay time.Duration
 	// RetryDelay follows the first failed order of a name. It doubles with each failure, up to 256 times
-	// its value. It is also the interval at which the issuer reads the secrets. Default: one minute.
+	// its value, or 1440 times for a name without a valid certificate. It is also the interval at which
+	// the issuer reads the secrets. Default: one minute.
 	RetryDelay time.Duration
 	// Now is the clock for expiry and back-off. Default: time.Now.
 	Now func() time.Time
@@ -79,10 +82,11 @@ func NewIssuer(cfg IssuerConfig) *Issuer {
 	cfg.Directory = cmp.Or(cfg.Directory, acme.LetsEncryptURL)
 	cfg.AccountDelay, cfg.RetryDelay = cmp.Or(cfg.AccountDelay, 15*time.Second), cmp.Or(cfg.RetryDelay, time.Minute)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.HTTPClient = cmp.Or(cfg.HTTPClient, http.DefaultClient)
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	return &Issuer{cfg: cfg, changed: make(chan struct{}, 1), ordering: map[string]bool{}}
+	return &Issuer{cfg: cfg, changed: make(chan struct{}, 1), ordering: map[string]bool{}, advice: map[string]advice{}}
 }
 
 // SetNames replaces the host names that need a certificate. It ignores names that fail [CheckName], and
@@ -148,6 +152,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		return delay, err
 	}
 	var errs []error
+	var ask []Certificate
 	for name, a := range attempts {
 		// A removed name keeps its back-off, because it may return.
 		if !slices.Contains(names, name) && !i.isOrdering(name) && i.cfg.Now().After(a.NextTry) {
@@ -164,7 +169,12 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 			continue
 		}
 		a, now := attempts[name], i.cfg.Now()
-		if !i.isDue(cert) {
+		isAdvised, mustAsk := i.adviceFor(cert, now)
+		if mustAsk {
+			ask = append(ask, cert)
+		}
+		isAdvised = isAdvised || a.Advised != "" && a.Advised == cert.id
+		if !i.isDue(cert) && !isAdvised {
 			if !cert.Own {
 				delay = min(delay, cert.Renews.Sub(now))
 			}
@@ -179,7 +189,11 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 			continue
 		}
 		a.Count++
-		a.NextTry = now.Add(i.backoff(a.Count))
+		backoff := i.backoff(a.Count, cert)
+		a.NextTry = now.Add(backoff)
+		if isAdvised {
+			a.Advised = cert.id
+		}
 		if a, err = i.putAttempt(ctx, name, a); err != nil {
 			errs = append(errs, ignoreConflict(err))
 			continue
@@ -188,17 +202,20 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		orders.Go(func() {
 			defer wait.Notify(i.changed)
 			defer i.setOrdering(name, false)
-			i.runOrder(ctx, key, name, a)
+			i.runOrder(ctx, key, name, a, backoff)
 		})
-		if err := wait.Sleep(ctx, orderSpacing); err != nil {
-			return delay, err
+		if wait.Sleep(ctx, orderSpacing) != nil {
+			break
 		}
+	}
+	if ask != nil {
+		orders.Go(func() { i.askForAdvice(ctx, ask) })
 	}
 	return delay, errors.Join(errs...)
 }
 
 // runOrder does the steps 3 and 4.
-func (i *Issuer) runOrder(ctx context.Context, key crypto.Signer, name string, a attempt) {
+func (i *Issuer) runOrder(ctx context.Context, key crypto.Signer, name string, a attempt, backoff time.Duration) {
 	err := i.renew(ctx, key, name)
 	switch {
 	case ctx.Err() != nil:
@@ -207,9 +224,9 @@ func (i *Issuer) runOrder(ctx context.Context, key crypto.Signer, name string, a
 		err = i.deleteAttempt(ctx, name, a)
 	default:
 		now := i.cfg.Now()
-		a.Failure, a.NextTry = oneLine(err.Error()), now.Add(i.backoff(a.Count))
+		a.Failure, a.NextTry = oneLine(err.Error()), now.Add(backoff)
 		if refusal, ok := errors.AsType[*acme.Error](err); ok {
-			a.NextTry = now.Add(max(i.backoff(a.Count), retryAfter(refusal.Header, now)))
+			a.NextTry = now.Add(max(backoff, retryAfter(refusal.Header, now)))
 		}
 		i.cfg.Logger.Warn("failed to order a certificate", "host", name, "error", a.Failure, "retry", a.NextTry)
 		_, err = i.putAttempt(ctx, name, a)
@@ -251,7 +268,14 @@ func (i *Issuer) isDue(c Certificate) bool {
 	return !c.Own && (c.directory != i.cfg.Directory || !i.cfg.Now().Before(c.Renews))
 }
 
-func (i *Issuer) backoff(count int) time.Duration { return i.cfg.RetryDelay << min(max(count-1, 0), 8) }
+// backoff returns the delay after the nth order. A CA pauses a name that fails several times a day for months.
+func (i *Issuer) backoff(n int, c Certificate) time.Duration {
+	limit := time.Duration(256)
+	if c.Expires.IsZero() || c.Problem != "" {
+		limit = 24 * 60
+	}
+	return i.cfg.RetryDelay * min(1<<min(max(n-1, 0), 11), limit)
+}
 
 func (i *Issuer) isOrdering(name string) bool {
 	i.mu.Lock()
@@ -284,6 +308,9 @@ type attempt struct {
 	Count   int       `json:"count"`   // orders since the last success
 	NextTry time.Time `json:"nextTry"`
 	Failure string    `json:"failure,omitempty"`
+	// Advised is the ID of a certificate that the CA wants replaced. The next issuer then keeps the record,
+	// also before it has the advice itself.
+	Advised string `json:"advised,omitempty"`
 
 	index uint64 // 0 if the record is not in the store
 }
