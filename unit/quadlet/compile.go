@@ -77,11 +77,12 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 			if o.Section == "Container" && o.Name == "EnvironmentFile" {
 				o = podman.MapWords(o, func(file string) string { return secrets.credential(p, file) })
 			}
-			options = append(options, podman.MapMounts(o, func(m podman.Mount) string {
+			options = append(options, podman.MapAndLabelMounts(o, func(m podman.Mount) (source string, isOurs bool) {
 				if folder := b.folders[podman.Relative(p.Expand(m.Source))]; folder != "" && podman.IsRelative(m.Source) {
-					return escapeSpecifiers(filepath.Join(r.cfg.DataDir, folder))
+					return escapeSpecifiers(filepath.Join(r.cfg.DataDir, folder)), true
 				}
-				return secrets.credential(p, m.Source)
+				source = secrets.credential(p, m.Source)
+				return source, source != m.Source || podman.IsRelative(source) && filepath.IsLocal(p.Expand(source))
 			}))
 		}
 		f, err := fromPodman(options)

@@ -153,3 +153,44 @@ func TestDataFromElsewhereStaysAsItIs(t *testing.T) {
 	b.must(b.load("backup.container", "[Container]\nExec=/bin/true\nVolume=./in:/in:ro\n[X-Fleet]\nData=./in:notes.container/data\n-- in/c --\n1"))
 	b.wantFiles("with a unit of another folder", "notes.container/data", "a=restored b=1 c=1")
 }
+
+func TestOnlyTheFilesOfTheRunnerGetASharedLabel(t *testing.T) {
+	mounts := [][2]string{
+		{"Volume=./html:/a:ro", "Volume=./html:/a:ro,z"},
+		{"Volume=./data:/b", "/data:/b:z"},
+		{"Volume=%d/pw:/c:ro", "/credentials/pw:/c:ro,z"},
+		{"Volume=./html:/d:Z,ro", "Volume=./html:/d:Z,ro"},
+		{"Volume=./html:/e:O", "Volume=./html:/e:O"},
+		{"Volume=/srv/own:/f", "Volume=/srv/own:/f"},
+		{"Volume=named:/g", "Volume=named:/g"},
+		{"Volume=%d/other:/h", "Volume=%d/other:/h"},
+		{"Mount=type=bind,src=./html,dst=/i,ro", "Mount=type=bind,src=./html,dst=/i,ro,relabel=shared"},
+		{"Mount=type=bind,src=./html,dst=/j,ro,relabel=private", "dst=/j,ro,relabel=private"},
+		{"Mount=type=bind,src=/srv/own,dst=/k", "Mount=type=bind,src=/srv/own,dst=/k"},
+	}
+	text := "-- a.container --\n[Container]\nExec=/bin/true\n"
+	for _, m := range mounts {
+		text += m[0] + "\n"
+	}
+	f, err := quadlet.Bundle(files(text+"-- html/index.html --\nhello\n-- data/a --\n"), "a.container")
+	b, u := newBench(t), unit.Unit{Name: "a.container", File: f}
+	b.must(err)
+	input, secrets := b.withOverlay(func(string) error { return nil }), map[string][]byte{"pw": []byte("secret")}
+	b.must(b.Prepare(t.Context(), u, secrets))
+	b.must(b.Load(t.Context(), u))
+	got, err := os.ReadFile(input)
+	b.must(err)
+	for _, m := range mounts {
+		if !strings.Contains(string(got), m[1]+"\n") {
+			t.Errorf("%s: got\n%s\nwant a line that ends in %s", m[0], got, m[1])
+		}
+	}
+
+	// The next Runner may be a later version. It leaves the services of a loaded unit as they are.
+	b.must(os.Remove(input))
+	b.open()
+	b.must(b.Prepare(t.Context(), u, secrets))
+	if _, err := os.Stat(input); err == nil {
+		t.Error("the next Runner has compiled the unit again")
+	}
+}

@@ -28,15 +28,27 @@ func Within(name, dir string) bool { return name == dir || strings.HasPrefix(nam
 
 // MapMounts returns an option in which the callback has replaced the source of each mount.
 func MapMounts(o Option, replace func(Mount) string) Option {
+	return MapAndLabelMounts(o, func(m Mount) (string, bool) { return replace(m), false })
+}
+
+// MapAndLabelMounts is like MapMounts. If the callback returns true, the mount also gets the SELinux label
+// that all containers share. A label of the user stays, and Podman allows none for an overlay.
+func MapAndLabelMounts(o Option, replace func(Mount) (source string, label bool)) Option {
+	refusesLabel := func(flag string) bool {
+		return flag == "z" || flag == "Z" || flag == "O" || strings.HasPrefix(flag, "relabel=")
+	}
 	if o.Section != "Container" && o.Section != "Pod" && o.Section != "Build" {
 		return o
 	}
 	switch o.Name {
 	case "Volume":
 		if source, rest, ok := strings.Cut(o.Text(), ":"); ok { // else the volume ends with its container
-			_, list, _ := strings.Cut(rest, ":")
+			target, list, _ := strings.Cut(rest, ":")
 			flags := strings.Split(list, ",")
-			if next := replace(Mount{source, slices.Contains(flags, "ro") || slices.Contains(flags, "O")}); next != source {
+			next, label := replace(Mount{source, slices.Contains(flags, "ro") || slices.Contains(flags, "O")})
+			if label && !slices.ContainsFunc(flags, refusesLabel) {
+				o.Value = next + ":" + target + ":" + strings.TrimPrefix(list+",z", ",")
+			} else if next != source {
 				o.Value = next + ":" + rest
 			}
 		}
@@ -53,7 +65,12 @@ func MapMounts(o Option, replace func(Mount) string) Option {
 			}
 			isImage := slices.Contains(fields, "type=image") || slices.Contains(fields, "type=artifact")
 			if m.Source != "" && (!isImage || Section(m.Source) != "") {
-				fields[at] = strings.TrimSuffix(fields[at], m.Source) + replace(m)
+				next, label := replace(m)
+				fields[at] = strings.TrimSuffix(fields[at], m.Source) + next
+				isBind := slices.Contains(fields, "type=bind") || slices.Contains(fields, "type=glob")
+				if label && isBind && !slices.ContainsFunc(fields, refusesLabel) {
+					fields = append(fields, "relabel=shared")
+				}
 			}
 			return strings.Join(fields, ",")
 		})
