@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -84,19 +85,14 @@ const escapeWarning = "AtMostOnce= cannot stop a process that has left the unit'
 // of a process. A result holds until the main process ends, so a short-lived child gives a steady warning.
 func (r *Runner) findEscapes() {
 	r.mu.Lock()
-	guarded := map[string]*loaded{}
+	defer r.mu.Unlock()
 	for name, u := range r.units {
-		if u.guarded {
-			guarded[name] = u
+		if !u.guarded {
+			continue
 		}
-	}
-	r.mu.Unlock()
-	for name, u := range guarded {
-		if s := r.states.Get(name); s.MainPID != 0 && s.Warning == "" && hasEscaped(name, strconv.Itoa(s.MainPID)) {
-			r.mu.Lock()
-			u.escaped = s.MainPID
-			r.mu.Unlock()
-			r.markDirty(name)
+		if pid := r.states.Get(name).MainPID; pid != 0 && pid != u.escaped && hasEscaped(name, strconv.Itoa(pid)) {
+			u.escaped, r.dirty[name] = pid, true
+			wait.Notify(r.wake)
 		}
 	}
 }
