@@ -12,5 +12,5 @@
 // The answer to an HTTP-01 challenge is its token, a dot and the [Thumbprint] of the account. So every
 // HAProxy can answer every challenge, and needs no state for it.
 //
-// The package is tested with HAProxy 2.6 and 3.0.
+// The package needs HAProxy 2.6 or later, and is tested with 2.6 and 3.0.
 package ingress

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -34,6 +35,7 @@ import (
 type Proxy struct {
 	cfg     ProxyConfig // immutable
 	master  *master
+	selinux string // the mount point of selinuxfs
 	changed chan struct{}
 
 	mu     sync.Mutex
@@ -67,7 +69,7 @@ type ProxyStatus struct {
 	// Current is true if the worker serves the routes of the last Set, without their invalid parts.
 	Current bool `json:"current"`
 	// Problem concerns all sites: HAProxy is not installed, is not running, hangs, has refused the
-	// configuration, or has failed to reload.
+	// configuration, or has failed to reload; or SELinux is in its way.
 	Problem string `json:"problem,omitempty"`
 	// Sites has a text for each site with a bad name, backend or certificate.
 	Sites map[string]string `json:"sites,omitempty"`
@@ -102,7 +104,7 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	if cfg.User == "" && os.Geteuid() == 0 {
 		cfg.User = "haproxy"
 	}
-	return &Proxy{cfg: cfg, master: newMaster(cfg.Dir), changed: make(chan struct{}, 1)}
+	return &Proxy{cfg: cfg, master: newMaster(cfg.Dir), selinux: "/sys/fs/selinux", changed: make(chan struct{}, 1)}
 }
 
 // Command returns the command line of HAProxy, for a service with Type=notify. It fails until a [Proxy]
@@ -267,8 +269,19 @@ func (p *Proxy) test(ctx context.Context, c config) error {
 	if err != nil {
 		return fmt.Errorf("write the configuration of HAProxy: %w", err)
 	}
+	if p.selinuxValue(connectAny) != "" { // also if it is permissive, which can end at any time
+		_, err = command.Output(ctx, checkTimeout, "chcon", "-R", "system_u:object_r:haproxy_var_lib_t:s0", p.cfg.Dir)
+		if err != nil && p.selinuxValue("enforce") == "1" {
+			return fmt.Errorf("label the files of HAProxy for SELinux: %w", err)
+		}
+	}
 	_, err = command.Output(ctx, checkTimeout, program, "-c", "-f", candidate)
 	if _, exited := errors.AsType[*exec.ExitError](err); exited {
+		// HAProxy 2.4 lacks a keyword. It would also close its ports in a reload, and lose connections.
+		version, _ := command.Output(ctx, checkTimeout, program, "-v") // without it, the alert must do
+		if old := regexp.MustCompile(`^HA-?Proxy version (1\.\d+|2\.[0-5])\b`).FindSubmatch(version); old != nil {
+			return fmt.Errorf("HAProxy %s is too old: install version 2.6 or later", old[1])
+		}
 		return fmt.Errorf("%w: %s", errRefused, firstAlert(err.Error()))
 	}
 	if err != nil {
@@ -295,9 +308,21 @@ func (p *Proxy) activate(ctx context.Context, in installation) ProxyStatus {
 	if err = cmp.Or(in.err, err); err != nil && in.routes != nil {
 		status.Problem = err.Error()
 	}
+	if in.text != nil && p.selinuxValue("enforce") == "1" && p.selinuxValue(connectAny) == "0" {
+		status.Problem = "SELinux keeps HAProxy from its ports; run: setsebool -P haproxy_connect_any on"
+	}
 	status.Unreachable = running.unreachable(p.Status().Unreachable)
 	status.Current = err == nil && in.text != nil
 	return status
+}
+
+// connectAny exists if the policy of SELinux confines HAProxy, as on Fedora and RHEL.
+const connectAny = "booleans/haproxy_connect_any"
+
+// selinuxValue returns "0" or "1" for a file of selinuxfs, or "" if there is no such file.
+func (p *Proxy) selinuxValue(name string) string {
+	text, _ := os.ReadFile(filepath.Join(p.selinux, name))
+	return string(text[:min(len(text), 1)]) // the pending value of a boolean follows
 }
 
 // setStatus stores the status for some routes, and logs the new problems.

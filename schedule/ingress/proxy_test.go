@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -424,6 +425,57 @@ func TestFailuresKeepTheLastGoodConfiguration(t *testing.T) {
 			m.apply(routes)
 			m.expect("https://shop.test/", "200 new")
 		})
+	}
+}
+
+// script writes a program into a new directory. The test must not be parallel: a concurrent fork could
+// hold the file open for writing.
+func script(t *testing.T, name, text string) string {
+	path := filepath.Join(t.TempDir(), name)
+	check(t, os.WriteFile(path, []byte("#!/bin/sh\n"+text+"\n"), 0o700))
+	return path
+}
+
+func TestOldHAProxyIsRefusedByName(t *testing.T) {
+	for version, problem := range map[string]string{
+		"HAProxy version 2.4.24-0ubuntu0.22.04.1": "HAProxy 2.4 is too old: install version 2.6 or later",
+		"HA-Proxy version 2.2.9-2+deb11u6":        "HAProxy 2.2 is too old",
+		"HAProxy version 2.10.1":                  "refused the configuration: unknown keyword",
+	} {
+		program := script(t, "haproxy", `[ $1 = -v ] && exec echo `+version+`; echo "[ALERT] (1) : unknown keyword" >&2; exit 1`)
+		m := newMachine(t, func(c *ingress.ProxyConfig) { c.Program = program })
+		m.Set(shop())
+		m.awaitProblem(problem)
+	}
+}
+
+func TestProxyLabelsItsFilesAndChecksTheBooleanOfSELinux(t *testing.T) {
+	chcon := script(t, "chcon", `echo "$@" >"$0.log"`)
+	t.Setenv("PATH", filepath.Dir(chcon)+":"+os.Getenv("PATH"))
+	for _, c := range []struct {
+		enforce, boolean, problem string
+		labels                    bool
+	}{
+		{"0", "0 0", "HAProxy is not running", true},
+		{"1", "", "HAProxy is not running", false},
+		{"1", "1 1", "HAProxy is not running", true},
+		{"1", "0 1", "setsebool -P haproxy_connect_any on", true},
+	} {
+		files, dir := fstest.MapFS{"enforce": {Data: []byte(c.enforce)}}, t.TempDir()
+		if c.boolean != "" {
+			files["booleans/haproxy_connect_any"] = &fstest.MapFile{Data: []byte(c.boolean)}
+		}
+		check(t, errors.Join(os.CopyFS(dir, files), os.RemoveAll(chcon+".log")))
+		m := newMachine(t)
+		m.stopProxy()
+		m.SetSELinuxFS(dir)
+		m.Set(shop())
+		stop := background(t, m.Run)
+		m.awaitProblem(c.problem)
+		stop()
+		got, _ := os.ReadFile(chcon + ".log")
+		labels := string(got) == "-R system_u:object_r:haproxy_var_lib_t:s0 "+m.cfg.Dir+"\n"
+		check(t, want(labels == c.labels, "%+v: chcon got %q", c, got))
 	}
 }
 
