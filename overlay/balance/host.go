@@ -33,21 +33,17 @@ type host struct {
 var dockerBridge = regexp.MustCompile(`^br-[0-9a-f]{12}$`)
 
 func (h *host) findBridges(ports []Port) error {
+	h.bridges = nil
 	if !slices.ContainsFunc(ports, func(p Port) bool { return len(p.AllowFrom) > 0 }) {
-		h.bridges = nil
 		return nil
 	}
 	links, err := net.Interfaces()
-	if err != nil {
-		return fmt.Errorf("list interfaces: %w", err)
-	}
-	h.bridges = nil
 	for _, link := range links {
 		if dockerBridge.MatchString(link.Name) {
 			h.bridges = append(h.bridges, link.Name)
 		}
 	}
-	return nil
+	return wrap("list interfaces", err)
 }
 
 func (h *host) inspect(ctx context.Context) error {

@@ -306,6 +306,7 @@ func (p plan) chains(f family) []chain {
 	base := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...*nftables.Rule) chain {
 		return chain{nftables.Chain{Name: name, Type: kind, Hooknum: hook, Priority: &priority}, rules}
 	}
+	outgoingMSS, incomingMSS := mssRules()
 	// Podman and Docker have the priorities -100 and 100. Package nat has 99.
 	return []chain{
 		{nftables.Chain{Name: "ports"}, append(ofFloating, ofMachine...)},
@@ -313,8 +314,8 @@ func (p plan) chains(f family) []chain {
 		base("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -150, unknown...),
 		base("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -110, enter("clients"), enter("ports")),
 		base("output", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110, skipProbe, enter("ports")),
-		base("mss", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, -150, clampMSS()),
-		base("own-mss", nftables.ChainTypeFilter, nftables.ChainHookInput, -150, clampOwnMSS()),
+		base("mss", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, -150, outgoingMSS),
+		base("own-mss", nftables.ChainTypeFilter, nftables.ChainHookInput, -150, incomingMSS),
 		base("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, 90, sources...),
 	}
 }
@@ -331,17 +332,16 @@ func (p plan) clientRules(f family) (rules []*nftables.Rule) {
 		rules = append(rules, kernel.NewRule("containers on "+name, arrivesOn(name), admit))
 	}
 	for _, s := range slices.Backward(services) { // floating addresses first, because a port without address matches them too
-		name, otherwise := portName(s.addr, s.port), verdict(expr.VerdictDrop)
+		name, others, otherwise := portName(s.addr, s.port), " drops other clients", verdict(expr.VerdictDrop)
 		for _, network := range s.allowFrom {
 			if familyOf(network.Addr()) == f {
 				rules = append(rules, kernel.NewRule(fmt.Sprint(name, " admits ", network), s.match(), kernel.MatchPrefix(f.source, expr.CmpOpEq, network), admit))
 			}
 		}
-		comment := name + " drops other clients"
 		if len(s.allowFrom) == 0 {
-			comment, otherwise = name+" admits all clients", admit
+			others, otherwise = " admits all clients", admit
 		}
-		rules = append(rules, kernel.NewRule(comment, s.match(), otherwise))
+		rules = append(rules, kernel.NewRule(name+others, s.match(), otherwise))
 	}
 	return rules
 }
@@ -389,30 +389,19 @@ func (s service) rules() (rules []*nftables.Rule) {
 	return rules
 }
 
-// clampMSS makes both ends of a connection send segments that fit a tunnel, even if they get no ICMP. The
-// kernel takes the narrower of the routes to the source and to the destination, and never raises the MSS.
-// The rule must run before the source is translated.
-func clampMSS() *nftables.Rule {
-	return kernel.NewRule("segments fit the route", ctHas(expr.CtKeyMARK, markBalanced), setMSS(
-		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},
-		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2},
-	))
-}
-
-// clampOwnMSS is for a client on this machine with a remote backend. If it has connected to an address of
-// this machine, it may not learn the MTU even from ICMP. A rule for input cannot read a route, so this one
-// assumes the smallest MTU of IPv6.
-func clampOwnMSS() *nftables.Rule {
-	const mss = 1280 - 60
-	return kernel.NewRule("segments fit any tunnel", ctHas(expr.CtKeyMARK, markMasquerade),
-		setMSS(&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, mss)}))
-}
-
-// setMSS lowers the MSS of a SYN packet to the value that load puts into register 1.
-func setMSS(load ...expr.Any) []expr.Any {
-	const optionMSS = 2
+// mssRules make both ends of a connection send segments that fit a tunnel, even if they get no ICMP. The kernel
+// never raises the MSS. outgoing takes the narrower of the routes to the untranslated source and to the
+// destination. incoming is for a client on this machine, which may not learn the MTU even from ICMP. A rule
+// for input cannot read a route, so it assumes the smallest MTU of IPv6.
+func mssRules() (outgoing, incoming *nftables.Rule) {
+	const optionMSS, smallest = 2, 1280 - 60
+	isSYN := tcpFlags(syn, expr.CmpOpEq, syn)
 	write := &expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2}
-	return slices.Concat(tcpFlags(syn, expr.CmpOpEq, syn), load, []expr.Any{write})
+	toBigEndian := &expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2}
+	ofRoute := []expr.Any{&expr.Rt{Register: 1, Key: expr.RtTCPMSS}, toBigEndian, write}
+	fixed := []expr.Any{&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, smallest)}, write}
+	return kernel.NewRule("segments fit the route", ctHas(expr.CtKeyMARK, markBalanced), isSYN, ofRoute),
+		kernel.NewRule("segments fit any tunnel", ctHas(expr.CtKeyMARK, markMasquerade), isSYN, fixed)
 }
 
 // handoverRules handle TCP packets for a floating address that neither belong to a known connection nor

@@ -83,18 +83,17 @@ func (u Usage) Space(block int) int64 {
 func Measure(ctx context.Context, root string) (Usage, error) {
 	u := Usage{Rounded: map[int]int64{}}
 	err := walk(ctx, root, func(_, sameAs string, st *unix.Stat_t) error {
-		var data, stored int64
+		var stored int64
+		u.Size += fileWeight
 		if sameAs == "" {
 			u.Inodes++
 		}
-		switch kind := st.Mode & unix.S_IFMT; {
-		case kind == unix.S_IFDIR:
+		if kind := st.Mode & unix.S_IFMT; kind == unix.S_IFDIR {
 			stored = 1 // fileWeight covers its entries
-		case kind == unix.S_IFREG && sameAs == "":
-			data = min(st.Size, st.Blocks*512)
-			stored = data
+		} else if kind == unix.S_IFREG && sameAs == "" {
+			stored = min(st.Size, st.Blocks*512)
+			u.Size += stored
 		}
-		u.Size += fileWeight + data
 		for block := int64(1 << 10); block <= 64<<10; block *= 2 {
 			u.Rounded[int(block)] += fileWeight + (stored+block-1)/block*block
 		}

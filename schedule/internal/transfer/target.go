@@ -202,10 +202,8 @@ func (c *Copier) receive(ctx context.Context, m registry.Move, v incoming, repor
 	}
 	defer os.RemoveAll(v.staging())
 	tree := filepath.Join(v.staging(), "data")
-	write := func(r io.Reader) error {
-		return filetree.Receive(ctx, &reserveGuard{Reader: r, dir: filepath.Dir(v.path)}, tree, report)
-	}
-	if err := c.get(ctx, m, v.index, "files", write); err != nil {
+	guard := func(r io.Reader) io.Reader { return &reserveGuard{Reader: r, dir: filepath.Dir(v.path)} }
+	if err := c.get(ctx, m, v.index, "files", func(r io.Reader) error { return filetree.Receive(ctx, guard(r), tree, report) }); err != nil {
 		return err
 	}
 	if err := errors.Join(ctx.Err(), c.checkUnused(ctx, v)); err != nil {
