@@ -4,6 +4,7 @@ package floating
 
 import (
 	"bytes"
+	"math"
 	"net/netip"
 	"slices"
 	"time"
@@ -18,20 +19,20 @@ const (
 
 // These limits count rounds, not time. So a process that does not run observes no silence.
 const (
-	takeoverAfter = 10 // silent probes before the best candidate takes the address
+	takeoverAfter = 10 // silent rounds before the best candidate takes the address
 	roundsPerRank = 3
-	burstAfter    = 2  // silent probes before each probe becomes a burst
-	askAfter      = 3  // rounds without contact before the machine asks a witness
+	probeRounds   = 5  // the last of these rounds, in which the candidate probes
+	checkAfter    = 20 // rounds between the probes of a holder without rivals
+	greetEvery    = 3  // rounds between the beacons of a candidate that hears the holder
+	askAfter      = 5  // rounds without contact before the machine asks a witness
 	doubtAfter    = 8  // rounds without contact before doubt begins; less than takeoverAfter
 	isolatedAfter = 30 // rounds without contact before a holder gives up
 	doubtRounds   = 10 // rounds of contact that end the doubt
-	strangerAfter = 20 // answers from a MAC address that no peer has
+	strangerAfter = 5  // rounds in which a rival stays unknown after the queries for all peers
 )
 
 const (
-	// With 30% loss in each direction, ten single probes in a row fail every three minutes.
-	// With bursts it takes decades.
-	burst         = 4
+	burst         = 4 // copies of an NDP probe
 	announcements = 3
 	maxRivals     = 16 // bounds the memory and the queries during a flood
 )
@@ -39,10 +40,13 @@ const (
 // election decides whether this machine holds one address on one link. It does no I/O and reads no
 // clock. The caller passes all received claims to hear, and then calls round.
 //
-//  1. Candidates and the holder probe the address in each round. The kernel of a holder answers.
-//  2. A candidate takes the address after enough silent probes, and announces it.
-//  3. Each MAC address that answers is a rival. The machine asks it for the addresses of the
-//     peers. A rival that has none of them is a stranger, and the holder gives way to it.
+//  1. The holder claims the address in a beacon in each round. A beacon is not ARP, so switches do
+//     not limit it. It also names the permanent addresses of its sender. Candidates send it less often.
+//  2. A candidate that hears no claim probes the address. The kernel of a holder answers, also while
+//     its program restarts. The candidate repeats the answer in its beacon, so that worse candidates
+//     need not probe. After enough silence it takes the address, and announces it.
+//  3. Each MAC address that claims the address is a rival. The machine asks an unknown one for the
+//     addresses of the peers. A rival that has none of them is a stranger, and the holder gives way to it.
 //  4. A machine that hears nothing asks its witnesses: the gateway and the peers. If at least two
 //     exist and none answers, the machine is in doubt, because it is probably cut off. With a
 //     gateway it then takes nothing, and soon gives the address up. Without a gateway it goes on:
@@ -58,6 +62,7 @@ type election struct {
 	Address
 	mac     mac
 	gateway netip.Addr // zero if the link has none
+	budget  *budget    // shared by all elections
 
 	held     bool
 	reason   string        // why held last changed
@@ -65,13 +70,18 @@ type election struct {
 	renewed  time.Duration // time of the last write to the kernel
 	announce int           // announcements left to send
 	handover bool          // the announcements belong to a planned handover
-	silent   int           // probes in a row without an answer
+	owed     int           // announcements that so far were only in beacons
+	class    class         // of the next one; urgent if clients may send to another machine
+	silent   int           // rounds without a claim
+	probes   int           // sent in these rounds
+	rounds   int
 	rivals   []*rival
+	macs     map[netip.Addr]mac // of the peers
 
-	lonely  int        // rounds since the last answer of a witness or a rival
+	lonely  int        // rounds since the last claim of a witness or a rival
+	asked   int        // witnesses asked in these rounds
 	doubt   int        // rounds until the doubt ends
 	witness netip.Addr // the witness that answered last
-	cursor  int        // selects the next witness to ask
 }
 
 type mac [6]byte
@@ -81,7 +91,11 @@ type rival struct {
 	mac       mac
 	peer      netip.Addr // zero until the rival answers for the address of a peer
 	quiet     int        // rounds since its last claim
-	answers   int        // rounds with a claim, since this machine last took the address
+	absent    int        // rounds since its last claim of any address
+	age       int        // rounds since its first claim
+	queries   int        // for the addresses of peers
+	relay     bool       // it has answered a probe since the last round
+	answers   int        // rounds as a peer or after enough queries, since this machine last took the address
 	announced int        // rounds with an announcement, likewise
 	announces bool       // it has announced since the last round
 	mutes     int        // rounds for which its last announcement suppresses ours
@@ -94,6 +108,7 @@ type claim struct {
 	addr      netip.Addr
 	mac       mac
 	announced bool // sent to all, not as an answer
+	beacon    bool // received in a beacon
 }
 
 // query asks which interface has an address.
@@ -108,24 +123,39 @@ type actions struct {
 	write    bool // add the address to the kernel, or renew its lifetime
 	announce bool
 	queries  []query
+	beacon   bool    // send a beacon, even without claims
+	claims   []claim // for the beacon
 }
+
+// beaconCopies returns how often the caller sends a beacon. With 30% loss, ten single beacons and five
+// probes in a row would fail about once a week.
+func beaconCopies(claims []claim) int { return min(1+len(claims), 2) }
 
 // resume continues an address that an earlier process has left in the kernel.
 func (e *election) resume(now time.Duration) {
 	e.held, e.reason = true, "found on the interface"
 	e.last, e.renewed, e.doubt = now, now-renewal, doubtRounds
+	e.countAnswers(now)
+}
+
+// countAnswers charges the budget for the probes that the kernel has answered without the process.
+func (e *election) countAnswers(now time.Duration) {
+	for range urgentLimit / 2 { // two addresses use it up
+		e.budget.spend(now, query{addr: e.Addr, to: e.mac}, urgent)
+	}
 }
 
 // take begins a planned handover to this machine.
 func (e *election) take(now time.Duration) actions {
 	e.acquire(now, "planned handover")
-	e.handover, e.doubt = true, 0
-	return actions{write: true, announce: true}
+	e.handover, e.doubt, e.owed = true, 0, 1
+	return actions{write: true, announce: e.tellsClients(now)}
 }
 
 func (e *election) acquire(now time.Duration, reason string) {
 	e.held, e.reason = true, reason
 	e.last, e.renewed, e.announce = now, now, announcements
+	e.silent, e.probes, e.class = 0, 0, urgent
 	for _, r := range e.rivals {
 		*r = rival{mac: r.mac, peer: r.peer, quiet: r.quiet}
 	}
@@ -133,36 +163,47 @@ func (e *election) acquire(now time.Duration, reason string) {
 
 func (e *election) release(reason string) {
 	e.held, e.reason = false, reason
-	e.silent, e.announce, e.handover = 0, 0, false
+	e.silent, e.probes, e.announce, e.owed, e.handover = 0, 0, 0, 0, false
 }
 
 // active reports whether the election needs rounds.
 func (e *election) active() bool { return e.held || !e.Standby }
 
 // forget drops the observations, which become outdated while the election is not active.
-func (e *election) forget() { e.rivals, e.silent, e.lonely = nil, 0, 0 }
+func (e *election) forget() { e.rivals, e.silent, e.probes, e.lonely = nil, 0, 0, 0 }
 
 // hear records a claim from another machine on the link.
 func (e *election) hear(c claim) {
 	i := slices.IndexFunc(e.rivals, func(r *rival) bool { return r.mac == c.mac })
+	if i >= 0 {
+		e.rivals[i].absent = 0
+	}
 	switch {
 	case c.addr == e.Addr:
-		e.silent, e.lonely = 0, 0
+		e.silent, e.probes, e.lonely = 0, 0, 0
 		if i < 0 {
 			if i = len(e.rivals); i == maxRivals {
 				return
 			}
 			e.rivals = append(e.rivals, &rival{mac: c.mac})
+			if !e.handover {
+				e.class = urgent
+			}
 		}
 		r := e.rivals[i]
-		r.quiet, r.announces = 0, r.announces || c.announced
-	case slices.Contains(e.Peers, c.addr):
-		e.lonely, e.witness = 0, c.addr
-		if i >= 0 {
+		r.quiet, r.announces, r.relay = 0, r.announces || c.announced, r.relay || !c.beacon && !c.announced
+	case slices.Contains(e.Peers, c.addr) || c.addr == e.gateway:
+		e.lonely = 0
+		if !c.beacon {
+			e.witness = c.addr
+		}
+		if e.macs == nil {
+			e.macs = map[netip.Addr]mac{}
+		}
+		e.macs[c.addr] = c.mac
+		if i >= 0 && slices.Contains(e.Peers, c.addr) {
 			e.rivals[i].peer = c.addr
 		}
-	case c.addr == e.gateway:
-		e.lonely, e.witness = 0, c.addr
 	}
 }
 
@@ -172,6 +213,9 @@ func (e *election) round(now time.Duration, present bool) actions {
 	stalled := now-e.last > stall
 	e.last = now
 	e.countClaims()
+	if stalled && e.held {
+		e.countAnswers(now)
+	}
 
 	switch {
 	case e.cutOff(doubtAfter) || stalled && e.held:
@@ -182,9 +226,9 @@ func (e *election) round(now time.Duration, present bool) actions {
 
 	switch {
 	case !e.held && e.gateway.IsValid() && e.cutOff(doubtAfter):
-		e.silent = 0
+		e.silent, e.probes = 0, 0
 	case !e.held:
-		if !e.Standby && e.silent >= takeoverAfter+roundsPerRank*e.Rank {
+		if !e.Standby && e.silent >= e.patience() && e.probes >= e.probesNeeded() {
 			e.rivals = nil
 			e.acquire(now, "no other machine answers")
 			a.write = true
@@ -204,26 +248,65 @@ func (e *election) round(now time.Duration, present bool) actions {
 	}
 
 	if e.held {
-		a.announce = e.announces()
+		announced := e.announces()
+		a.announce = e.tellsClients(now)
+		// A holder that hears nothing may be unable to receive. The probes of the candidates decide.
+		if e.lonely < doubtAfter {
+			// A rival must not give way before the clients know.
+			a.claims = append(a.claims, claim{addr: e.Addr, mac: e.mac, announced: announced && e.class == routine && (e.handover || len(e.rivals) > 0)})
+		}
 	}
 	if !e.active() {
 		e.forget()
 		return a
 	}
-	a.queries = e.queries()
-	e.silent++
-	e.lonely++
+	a.queries = e.queries(now)
 	for _, r := range e.rivals {
-		r.quiet++
+		if r.relay {
+			a.claims = append(a.claims, claim{addr: e.Addr, mac: r.mac})
+		}
+		r.quiet, r.absent, r.age, r.relay = r.quiet+1, r.absent+1, r.age+1, false
 	}
+	a.beacon = len(a.claims) > 0 || e.silent > 1 || e.rounds%greetEvery == 0
+	e.silent, e.lonely, e.rounds = e.silent+1, e.lonely+1, e.rounds+1
 	return a
+}
+
+// patience returns the silent rounds after which the machine counts the last claim as ended.
+func (e *election) patience() int {
+	if e.held {
+		return takeoverAfter
+	}
+	return takeoverAfter + roundsPerRank*e.Rank
+}
+
+// probesNeeded returns the unanswered probes before a takeover. If the holder is silent for all its
+// addresses, one for each must do, because the budget has no room for more.
+func (e *election) probesNeeded() int {
+	lives := func(r *rival) bool { return r.absent < min(r.quiet, takeoverAfter) }
+	if e.held || len(e.rivals) > 0 && !slices.ContainsFunc(e.rivals, lives) {
+		return 1
+	}
+	return probeRounds
+}
+
+// reserve returns the ARP packets that a takeover which may be near still needs: a probe and an announcement.
+func (e *election) reserve() int {
+	if e == nil || e.held || e.Addr.Is6() || e.silent < probeRounds {
+		return 0
+	}
+	return 2 - min(e.probes, 1)
 }
 
 // countClaims adds the claims since the last round to the counters of the rivals.
 func (e *election) countClaims() {
-	e.rivals = slices.DeleteFunc(e.rivals, func(r *rival) bool { return r.quiet >= takeoverAfter })
+	// A candidate keeps the rival that it heard last.
+	e.rivals = slices.DeleteFunc(e.rivals, func(r *rival) bool { return r.quiet >= takeoverAfter && (e.held || r.quiet > e.silent) })
 	for _, r := range e.rivals {
-		if r.quiet == 0 {
+		if i := slices.IndexFunc(e.Peers, func(peer netip.Addr) bool { return e.macs[peer] == r.mac }); i >= 0 {
+			r.peer = e.Peers[i]
+		}
+		if r.peer.IsValid() && r.quiet == 0 || !r.peer.IsValid() && r.queries >= e.queriesNeeded() {
 			r.answers++
 		}
 		r.mutes = max(r.mutes-1, 0)
@@ -234,6 +317,10 @@ func (e *election) countClaims() {
 		}
 	}
 }
+
+// queriesNeeded returns the unanswered queries before a rival can be a stranger: one for each peer,
+// and more for few peers, because some may be lost.
+func (e *election) queriesNeeded() int { return max(len(e.Peers), min(4*len(e.Peers), 12)) }
 
 // losesTo reports whether the holder must give way to a rival.
 func (e *election) losesTo(r *rival) bool {
@@ -267,54 +354,81 @@ func (e *election) announces() bool {
 			wait += 6
 		}
 		defend := r.quiet == 0 && r.peer.IsValid() && (e.handover || r.answers >= wait)
-		gone := r.quiet == 2 && r.answers > 0 // clients may still send to it
+		// Clients may still send to a rival that has ended its beacons, or its answers.
+		gone := r.answers > 0 && (r.quiet == 2 && r.peer.IsValid() || r.quiet == takeoverAfter-1)
 		if defend || gone {
+			if e.announce == 0 || gone || r.mutes > 0 {
+				e.class = urgent
+			}
 			e.announce = announcements
 		}
 		muted = muted || r.mutes > 0
 	}
 	if e.announce == 0 {
 		e.handover = false
-		return false
 	}
 	if muted && !e.handover {
+		e.owed = 0
 		return false
 	}
-	e.announce--
+	if e.announce == 0 {
+		return false
+	}
+	e.announce, e.owed = e.announce-1, min(e.owed+1, announcements)
+	return true
+}
+
+// tellsClients reports whether the holder sends an announcement with ARP or NDP now.
+func (e *election) tellsClients(now time.Duration) bool {
+	if e.owed == 0 || !e.budget.spend(now, query{addr: e.Addr, to: e.mac}, e.class) {
+		return false
+	}
+	e.owed, e.class = e.owed-1, routine
 	return true
 }
 
 func (e *election) precedes(r *rival) bool { return bytes.Compare(e.mac[:], r.mac[:]) < 0 }
 
-// queries returns the questions of one round.
-func (e *election) queries() []query {
-	var all []query
-	if witnesses := e.witnesses(); e.lonely >= askAfter && len(witnesses) > 0 {
+// queries returns the questions of one round that the budget allows.
+func (e *election) queries(now time.Duration) (all []query) {
+	// ask counts a query that is sent. The first ones have the class c.
+	ask := func(q query, count *int, first int, c class) {
+		if *count >= first {
+			c = routine
+		}
+		if e.budget.has(now, q) {
+			*count++
+		} else if e.budget.spend(now, q, c) {
+			all, *count = append(all, q), *count+1
+		}
+	}
+	switch alone := e.held && len(e.rivals) == 0; {
+	case alone && e.silent >= checkAfter*(e.probes+1):
+		ask(query{addr: e.Addr}, &e.probes, 0, routine)
+	case !alone && e.silent >= e.patience()-probeRounds:
+		ask(query{addr: e.Addr}, &e.probes, e.probesNeeded(), urgent)
+	}
+	if e.Addr.Is6() {
+		all = slices.Repeat(all, burst)
+	}
+	if witnesses := e.witnesses(); e.lonely >= askAfter && len(witnesses) >= 2 {
 		// One witness is enough as long as it answers. So the traffic does not grow with the peers.
-		if !slices.Contains(witnesses, e.witness) {
-			e.witness = witnesses[0]
+		i := max(slices.Index(witnesses, e.witness), 0)
+		if e.asked%3 > 0 {
+			i = (e.asked - e.asked/3 - 1) % len(witnesses)
 		}
-		all = append(all, query{addr: e.witness})
-		if e.lonely > askAfter {
-			for range min(len(witnesses), burst) {
-				e.cursor = (e.cursor + 1) % len(witnesses)
-				all = append(all, query{addr: witnesses[e.cursor]})
-			}
-		}
+		ask(query{addr: witnesses[i]}, &e.asked, 2, witness)
+	} else {
+		e.asked = 0
 	}
 	for _, r := range e.rivals {
-		// A stranger is asked again from time to time, because the list of peers may be late.
-		if r.quiet == 0 && !r.peer.IsValid() && (!r.isStranger() || r.answers%strangerAfter == 0) {
-			for _, peer := range e.Peers {
-				all = append(all, query{addr: peer, to: r.mac})
-			}
+		// The beacon of a peer usually comes first. A stranger is asked again from time to time,
+		// because the list of peers may be late.
+		if len(e.Peers) > 0 && !r.peer.IsValid() && r.age >= 2 && r.answers%takeoverAfter == 0 {
+			ask(query{addr: e.Peers[r.queries%len(e.Peers)], to: r.mac}, &r.queries, e.queriesNeeded(), urgent)
 		}
 	}
-	probes := 1
-	if e.held && len(e.rivals) > 0 || !e.held && e.silent >= burstAfter {
-		probes = burst
-	}
-	return append(all, slices.Repeat([]query{{addr: e.Addr}}, probes)...)
+	return all
 }
 
 func (e *election) witnesses() []netip.Addr {
@@ -333,7 +447,7 @@ func (e *election) isolated() bool { return e.gateway.IsValid() && e.cutOff(isol
 
 // others returns the peer that has answered last, and a stranger. Each is zero if there is none.
 func (e *election) others() (holder netip.Addr, stranger mac) {
-	quiet := takeoverAfter + 1
+	quiet := math.MaxInt
 	for _, r := range e.rivals {
 		if r.isStranger() {
 			stranger = r.mac

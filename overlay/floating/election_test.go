@@ -22,19 +22,27 @@ var (
 
 // simulation is a segment with a clock of its own. Side 0 has the gateway and a client.
 type simulation struct {
-	t        *testing.T
-	rand     *rand.Rand
-	now      time.Duration
-	loss     float64 // of each packet
+	*simSegment
+	addr     netip.Addr
 	machines []*simMachine
 	client   *simMachine   // where the client sends; only announcements change it
 	dark     time.Duration // how long the client has had no service
 	moves    int           // how often the client has changed the machine
 	takes    int
+}
+
+// simSegment is what the simulations of several addresses share.
+type simSegment struct {
+	t        *testing.T
+	rand     *rand.Rand
+	now      time.Duration
+	loss     float64 // of each packet
+	filtered bool    // the segment drops beacons
+	all      []*simulation
 	log      []string
 }
 
-// simMachine is a kernel and a process. A stranger has no election.
+// simMachine is a kernel and a process, for one address. A stranger has no election.
 type simMachine struct {
 	*election
 	addr    netip.Addr
@@ -44,29 +52,75 @@ type simMachine struct {
 	expires time.Duration // of the floating address in the kernel
 	next    time.Duration // round
 	queue   []claim
+	deaf    bool
+	*simHost
+}
+
+// simHost is what the addresses of a machine share.
+type simHost struct {
+	all    []*simMachine
+	shared budget
+	arp    []simPacket // sent by the process or the kernel
+}
+
+type simPacket struct {
+	at   time.Duration
+	kind string
+	addr netip.Addr
+}
+
+func (p simPacket) String() string { return fmt.Sprintln(p.at, p.kind, p.addr) }
+
+func (m *simMachine) receive(c claim) {
+	for _, m := range m.all {
+		if m.election != nil && m.active() && !m.deaf && c.mac != m.hw {
+			m.queue = append(m.queue, c)
+		}
+	}
+}
+
+// restart replaces the election, as a new process does.
+func (m *simMachine) restart(s *simulation) {
+	m.election, m.queue = &election{Address: m.Address, mac: m.hw, gateway: m.gateway, budget: m.budget}, nil
+	if s.has(m) {
+		m.resume(s.now)
+	}
 }
 
 // simulate runs a test for each seed. Machine i has rank i, and machine 0 holds the address.
 func simulate(t *testing.T, machines int, gateway bool, test func(*simulation)) {
 	for seed := range *seeds {
-		s := &simulation{t: t, rand: rand.New(rand.NewPCG(seed, 0))}
-		s.logf("seed %d, %d machines, gateway %v", seed, machines, gateway)
-		for i, n := range s.rand.Perm(machines) {
-			m := &simMachine{election: new(election), addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)}), hw: mac{2, 5: byte(n + 1)}}
-			m.Address, m.mac, m.next = Address{Addr: simAddr, Rank: i}, m.hw, s.random(interval)
+		s := newSimulation(t, seed, machines, 1, gateway)
+		s.run(3*time.Second + s.random(renewal))
+		s.wantHolder(s.machines[0])
+		s.dark, s.moves, s.takes = 0, 0, 0
+		test(s)
+	}
+}
+
+// newSimulation returns the simulation of the first address. The machines have the same index in all.
+func newSimulation(t *testing.T, seed uint64, machines, addresses int, gateway bool) *simulation {
+	segment := &simSegment{t: t, rand: rand.New(rand.NewPCG(seed, 0))}
+	for addr := simAddr; len(segment.all) < addresses; addr = addr.Next() {
+		segment.all = append(segment.all, &simulation{simSegment: segment, addr: addr})
+	}
+	first := segment.all[0]
+	first.logf("seed %d, %d machines, %d addresses, gateway %v", seed, machines, addresses, gateway)
+	for i, n := range segment.rand.Perm(machines) {
+		host, next := new(simHost), first.random(interval)
+		for _, s := range segment.all {
+			m := &simMachine{simHost: host, addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)}), hw: mac{2, 5: byte(n + 1)}, next: next}
+			m.election = &election{Address: Address{Addr: s.addr, Rank: i}, mac: m.hw, budget: &host.shared}
 			if gateway {
 				m.gateway = simGateway
 			}
 			for _, other := range s.machines {
 				m.Peers, other.Peers = append(m.Peers, other.addr), append(other.Peers, m.addr)
 			}
-			s.machines = append(s.machines, m)
+			s.machines, host.all = append(s.machines, m), append(host.all, m)
 		}
-		s.run(3*time.Second + s.random(renewal))
-		s.wantHolder(s.machines[0])
-		s.dark, s.moves, s.takes = 0, 0, 0
-		test(s)
 	}
+	return first
 }
 
 // everyLayout simulates two, three and twenty machines, with and without a gateway.
@@ -82,7 +136,7 @@ func (s *simulation) random(d time.Duration) time.Duration {
 }
 
 func (s *simulation) logf(format string, args ...any) {
-	s.log = append(s.log, s.now.String()+" "+fmt.Sprintf(format, args...))
+	s.log = append(s.log, s.now.String()+" "+s.addr.String()+": "+fmt.Sprintf(format, args...))
 }
 
 func (s *simulation) want(ok bool, format string, args ...any) {
@@ -103,21 +157,52 @@ func (s *simulation) wantHolder(want *simMachine) {
 	}
 }
 
+// run advances all addresses. The fields frozen and next of the first address count for the machine.
 func (s *simulation) run(d time.Duration) {
 	const step = 5 * time.Millisecond
 	for end := s.now + d; s.now < end; s.now += step {
-		for _, m := range s.machines {
-			if m.election == nil || m.frozen || m.next > s.now {
-				continue
+		for i, m := range s.all[0].machines {
+			if m.election != nil && !m.frozen && m.next <= s.now {
+				m.next = s.now + interval + s.random(2*step)
+				s.round(i)
 			}
-			for _, c := range m.queue {
-				m.hear(c)
-			}
-			m.queue, m.next = m.queue[:0], s.now+interval+s.random(2*step)
-			s.apply(m, m.round(s.now, s.has(m)))
 		}
-		if s.client == nil || s.client.side != 0 || !s.has(s.client) {
-			s.dark += step
+		for _, s := range s.all {
+			if s.client == nil || s.client.side != 0 || s.client.deaf || !s.has(s.client) {
+				s.dark += step
+			}
+		}
+	}
+}
+
+// round does the work of loop.round for a machine.
+func (s *simulation) round(machine int) {
+	sender := s.machines[machine]
+	sender.shared.reserved = 0
+	for _, m := range sender.all {
+		for _, c := range m.queue {
+			m.hear(c)
+		}
+		m.queue = m.queue[:0]
+		sender.shared.reserved += m.reserve()
+	}
+	var claims []claim
+	beacon := false
+	for _, i := range s.rand.Perm(len(s.all)) {
+		s, m := s.all[i], sender.all[i]
+		a := m.round(s.now, s.has(m))
+		s.apply(m, a)
+		claims, beacon = append(claims, a.claims...), beacon || a.beacon
+	}
+	if !beacon || s.filtered {
+		return
+	}
+	received := parseBeacon(encodeBeacon(append(claims, claim{addr: sender.addr, mac: sender.hw})))
+	for _, other := range slices.Repeat(s.machines, beaconCopies(claims)) {
+		if other != sender && other.side == sender.side && s.arrives() {
+			for _, c := range received {
+				other.receive(c)
+			}
 		}
 	}
 }
@@ -141,9 +226,13 @@ func (s *simulation) apply(m *simMachine, a actions) {
 		s.moves++
 		s.logf("the client sends to %s", m.addr)
 	}
+	if a.announce {
+		m.arp = append(m.arp, simPacket{s.now, "announcement", s.addr})
+	}
 	for _, q := range a.queries {
+		m.arp = append(m.arp, simPacket{s.now, "query", q.addr})
 		if q.addr == simGateway && m.side == 0 && s.arrives() && s.arrives() {
-			m.queue = append(m.queue, claim{addr: simGateway, mac: mac{4}})
+			m.receive(claim{addr: simGateway, mac: mac{4}})
 		}
 	}
 	for _, other := range s.machines {
@@ -151,12 +240,15 @@ func (s *simulation) apply(m *simMachine, a actions) {
 			continue
 		}
 		if a.announce && s.arrives() {
-			other.queue = append(other.queue, claim{simAddr, m.hw, true})
+			other.receive(claim{addr: s.addr, mac: m.hw, announced: true})
 		}
 		for _, q := range a.queries {
-			owns := q.addr == other.addr || q.addr == simAddr && s.has(other)
-			if owns && (q.to == mac{} || q.to == other.hw) && s.arrives() && s.arrives() {
-				m.queue = append(m.queue, claim{addr: q.addr, mac: other.hw})
+			owns := q.addr == other.addr || q.addr == s.addr && s.has(other)
+			if owns && (q.to == mac{} || q.to == other.hw) && !other.deaf && s.arrives() {
+				other.arp = append(other.arp, simPacket{s.now, "answer", q.addr})
+				if s.arrives() {
+					m.receive(claim{addr: q.addr, mac: other.hw})
+				}
 			}
 		}
 	}
@@ -267,10 +359,38 @@ func TestSimulatedHandoverMovesTheClientOnce(t *testing.T) {
 	})
 }
 
+func TestSimulatedHolderThatCannotReceiveIsReplaced(t *testing.T) {
+	simulate(t, 3, true, func(s *simulation) {
+		s.machines[0].deaf = true
+		s.run(5 * time.Second)
+		s.wantHolder(s.machines[1])
+		s.want(s.dark < 2500*time.Millisecond, "got a gap of %v", s.dark)
+	})
+}
+
+// A machine with an older version also sends no beacons.
+func TestSimulatedSegmentWithoutBeacons(t *testing.T) {
+	test := func(s *simulation) {
+		s.filtered = true
+		s.run(10 * time.Second)
+		s.want(s.takes == 0 && s.dark == 0, "got %d takeovers and a gap of %v, want none", s.takes, s.dark)
+		s.machines[0].side = 1
+		s.run(2 * time.Second)
+		s.want(s.dark < 1600*time.Millisecond, "got a gap of %v, want less than 1.6s", s.dark)
+		s.machines[0].side = 0
+		s.run(5 * time.Second)
+		s.wantHolder(s.client)
+	}
+	for machines := 2; machines <= 3; machines++ {
+		simulate(t, machines, true, test)
+		simulate(t, machines, false, test)
+	}
+}
+
 func TestSimulatedStrangerKeepsItsAddress(t *testing.T) {
 	everyLayout(t, func(s *simulation) {
 		machines := s.machines
-		stranger := &simMachine{hw: mac{byte(s.rand.IntN(2) * 6), 1}, expires: time.Hour}
+		stranger := &simMachine{hw: mac{byte(s.rand.IntN(2) * 6), 1}, expires: time.Hour, simHost: new(simHost)}
 		s.machines = append(slices.Clone(machines), stranger)
 		s.run(10 * time.Second)
 		for _, m := range machines {
@@ -301,10 +421,7 @@ func TestSimulatedFaultsEndWithOneHolder(t *testing.T) {
 			case 4:
 				m.expires = 0
 			case 5:
-				m.election, m.queue = &election{Address: m.Address, mac: m.hw, gateway: m.gateway}, nil
-				if s.has(m) {
-					m.resume(s.now)
-				}
+				m.restart(s)
 			case 6:
 				if !m.frozen {
 					s.apply(m, m.take(s.now))

@@ -7,9 +7,14 @@
 //	fmt.Println(keeper.Set([]floating.Address{{Addr: netip.MustParseAddr("192.0.2.10")}}))
 //
 // [Keeper.Run] then takes part in the choice of a holder for each address.
-// The machines probe the address with ARP or NDP ten times a second, and the kernel of the holder
-// answers. So a restart of the program moves nothing. After a second of silence the best candidate
-// takes the address. A holder keeps it when a better candidate appears.
+// The holder broadcasts a beacon with the EtherType 0x88B5 ten times a second. If it stops, the candidates
+// probe the address with ARP or NDP, and the kernel of the holder answers. So a restart of the program
+// moves nothing. After a second of silence the best candidate takes the address. A holder keeps it
+// when a better candidate appears.
+//
+// A Keeper sends at most 12 ARP packets a second, because some switches shut a port at more than 15.
+// So a takeover of more than five IPv4 addresses takes longer. On a segment that drops the beacons,
+// the kernel of a holder answers the probes of all candidates, and may exceed that rate.
 //
 // The address has a lifetime of 10 seconds in the kernel, which the Keeper renews. So a machine loses
 // the address if its program is frozen or has ended.
@@ -32,6 +37,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"reflect"
@@ -77,7 +83,7 @@ type Address struct {
 	// Addr must be in a subnet of the machine, see [Subnets].
 	Addr netip.Addr
 	// Rank is the place of this machine among the candidates, from 0, the best, to 1000. The machine
-	// takes the address after 10 + 3*Rank silent probes.
+	// takes the address after 10 + 3*Rank tenths of a second of silence.
 	Rank int
 	// Standby means that the machine gets the address only by Take. It sends no probes unless it
 	// holds the address, and keeps a held address until Release.
@@ -161,7 +167,7 @@ func (k *Keeper) Set(addresses []Address) error {
 // The old holder does not defend the address. It should call Release next, and otherwise gives the
 // address up within about a second.
 //
-// Take waits for Run. It fails if the address has a problem, see [Status]. A retry is safe.
+// Take waits for Run, and up to a second for the limit on ARP. It fails if the address has a problem, see [Status]. A retry is safe.
 func (k *Keeper) Take(ctx context.Context, addr netip.Addr) error {
 	if err := k.call(ctx, addr, true); err != nil {
 		return fmt.Errorf("floating: take %s: %w", addr, err)
@@ -239,18 +245,23 @@ func (k *Keeper) Run(ctx context.Context) error {
 		k.mu.Unlock()
 		l.update(listed)
 		var result error
-		if call.result != nil {
+		waits := call.take && call.addr.Is4() && !l.budget.allows(l.now(), urgent) // for its announcement
+		if call.result != nil && !waits {
 			result = l.serve(call)
 		}
 		if due {
 			l.round()
 		}
 		k.publish(l.status())
-		if call.result != nil {
-			call.result <- result
+		var requests <-chan request // nil while a call waits
+		if !waits {
+			if call.result != nil {
+				call.result <- result
+			}
+			call, requests = request{}, k.requests
 		}
 
-		busy := l.err != nil
+		busy := l.err != nil || waits
 		if slices.ContainsFunc(l.entries, (*entry).active) {
 			busy = true
 		} else {
@@ -265,14 +276,14 @@ func (k *Keeper) Run(ctx context.Context) error {
 		if timer == nil && l.watcher != nil {
 			changed = l.watcher.Changed()
 		}
-		due, call = false, request{}
+		due = false
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-k.updated:
 		case <-changed:
 			l.stale = true
-		case call = <-k.requests:
+		case call = <-requests:
 		case <-timer:
 			timer, due = nil, true
 		}
@@ -298,6 +309,7 @@ type loop struct {
 	host    *host           // nil until it was read
 	stale   bool            // host must be read again
 	err     error           // stops all rounds until the next update
+	budget  budget
 }
 
 // entry is a listed address.
@@ -396,7 +408,7 @@ func (l *loop) configure(e *entry, a Address) {
 		return
 	}
 	if previous == nil || previous.index != e.link.index {
-		e.election = new(election)
+		e.election = &election{budget: &l.budget}
 		if l.host.holds(e.link, e.addr) {
 			e.election.resume(l.now())
 		}
@@ -433,9 +445,26 @@ func (l *loop) round() {
 	if l.err != nil {
 		return
 	}
+	l.budget.reserved = 0
 	for _, e := range l.entries {
-		if e.election != nil {
-			l.apply(e, e.election.round(l.now(), l.host.holds(e.link, e.addr)))
+		l.budget.reserved += e.election.reserve()
+	}
+	beacons := map[*link][]claim{}
+	for _, i := range rand.Perm(len(l.entries)) { // no address is always last at the budget
+		if e := l.entries[i]; e.election != nil {
+			a := e.election.round(l.now(), l.host.holds(e.link, e.addr))
+			l.apply(e, a)
+			if a.beacon && e.placeErr == nil {
+				beacons[e.link] = append(beacons[e.link], a.claims...)
+			}
+		}
+	}
+	for _, e := range l.entries {
+		if claims, ok := beacons[e.link]; ok {
+			delete(beacons, e.link)
+			for range beaconCopies(claims) {
+				e.sendErr = cmp.Or(e.sendErr, l.wire.sendBeacon(e.link, slices.Concat(e.link.own, claims)))
+			}
 		}
 	}
 }
@@ -497,7 +526,7 @@ func (l *loop) apply(e *entry, a actions) {
 		e.sendErr = cmp.Or(e.sendErr, l.wire.ask(e.link, q))
 	}
 	if e.sendErr != nil {
-		e.election.silent = 0 // a probe that was not sent proves nothing
+		e.election.silent, e.election.probes = 0, 0 // a probe that was not sent proves nothing
 	}
 }
 

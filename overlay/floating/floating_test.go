@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -93,6 +94,20 @@ func TestLossMovesNothing(t *testing.T) {
 	l.wantCalm(func() {
 		l.sh(l.segment.Switch(), `nft 'table bridge t { chain c { type filter hook forward priority 0; numgen random mod 100 < 30 drop; }; }'`)
 		time.Sleep(6 * time.Second)
+	})
+}
+
+func TestBeaconsReplaceProbes(t *testing.T) {
+	l := newLab(t, 2, true)
+	l.start()
+	// The holder probes every two seconds and announces as often. The candidate has no reason to probe.
+	l.await(func() string {
+		got := l.sh(l.segment.Switch(), `nft 'table bridge t { chain c { type filter hook prerouting priority 0; ether type arp counter; }; }'
+			sleep 2; nft list table bridge t; nft delete table bridge t`)
+		if !regexp.MustCompile(`packets [1-4] `).MatchString(got) {
+			return "got\n" + got + "want 1 to 4 ARP packets in two seconds"
+		}
+		return ""
 	})
 }
 

@@ -44,6 +44,7 @@ type link struct {
 	name    string
 	mac     mac
 	subnets []netip.Prefix
+	own     []claim // the permanent addresses
 	// The senders of queries, and the default gateways. Each may be zero.
 	source4, source6, gateway4, gateway6 netip.Addr
 }
@@ -107,6 +108,7 @@ func (l *link) addAddrs(addrs []hostAddr) {
 			l.source6 = addr
 		}
 		l.addSubnet(a.prefix)
+		l.own = append(l.own, claim{addr: a.prefix.Addr(), mac: l.mac})
 	}
 }
 

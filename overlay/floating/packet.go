@@ -3,6 +3,8 @@
 package floating
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -12,11 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// wire sends and receives ARP (RFC 826, RFC 5227) and NDP (RFC 4861) on all links.
+// wire sends and receives ARP (RFC 826, RFC 5227), NDP (RFC 4861) and beacons on all links.
 //
 // Its sockets never block, and no goroutine waits for them. Each round first reads all that the
 // kernel has queued. So an answer that has arrived counts, however late the process runs.
-type wire struct{ arp, ndp int }
+type wire struct{ arp, ndp, beacon int }
 
 const (
 	arpSize    = 28
@@ -32,10 +34,19 @@ const (
 	flagOverride  = 0x20
 
 	maxPacket = 1500
+
+	// A beacon is a broadcast with a header and claims. Each claim has an IPv6 or IPv4-mapped address,
+	// a MAC address, and a byte that is 1 for an announcement.
+	beaconType   = 0x88b5 // IEEE 802 reserves this EtherType for local use
+	beaconHeader = "strake\x00\x01"
+	claimSize    = 16 + 6 + 1
+	maxClaims    = 50 // in one beacon; fits the least MTU of IPv6
 )
 
 // arpHeader stands for Ethernet and IPv4, with the sizes of their addresses.
 const arpHeader = "\x00\x01\x08\x00\x06\x04"
+
+var broadcast = mac{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
 func openWire() (*wire, error) {
 	const (
@@ -67,7 +78,11 @@ func openWire() (*wire, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open NDP socket: %w", err), unix.Close(arp))
 	}
-	return &wire{arp, ndp}, nil
+	beacon, err := openSocket(beaconType, []unix.SockFilter{{Code: unix.BPF_RET, K: maxPacket}})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open beacon socket: %w", err), unix.Close(arp), unix.Close(ndp))
+	}
+	return &wire{arp, ndp, beacon}, nil
 }
 
 func openSocket(protocol uint16, filter []unix.SockFilter) (int, error) {
@@ -86,14 +101,28 @@ func openSocket(protocol uint16, filter []unix.SockFilter) (int, error) {
 	return socket, nil
 }
 
-func (w *wire) close() error { return errors.Join(unix.Close(w.arp), unix.Close(w.ndp)) }
+func (w *wire) close() error {
+	return errors.Join(unix.Close(w.arp), unix.Close(w.ndp), unix.Close(w.beacon))
+}
 
 // receive calls hear for each queued claim, with the index of its link.
 func (w *wire) receive(hear func(link int, c claim)) error {
-	return errors.Join(drain(w.arp, parseARP, hear), drain(w.ndp, parseNDP, hear))
+	single := func(parse func([]byte) (claim, bool)) func(int, mac, []byte) {
+		return func(link int, from mac, p []byte) {
+			if c, ok := parse(p); ok {
+				c.mac = from
+				hear(link, c)
+			}
+		}
+	}
+	return errors.Join(drain(w.arp, single(parseARP)), drain(w.ndp, single(parseNDP)), drain(w.beacon, func(link int, _ mac, p []byte) {
+		for _, c := range parseBeacon(p) {
+			hear(link, c)
+		}
+	}))
 }
 
-func drain(socket int, parse func([]byte) (claim, bool), hear func(int, claim)) error {
+func drain(socket int, handle func(link int, from mac, p []byte)) error {
 	var buf [maxPacket]byte
 	for range 4096 { // more than the queue holds; a flood must not stop the rounds
 		n, from, err := unix.Recvfrom(socket, buf[:], 0)
@@ -107,10 +136,7 @@ func drain(socket int, parse func([]byte) (claim, bool), hear func(int, claim)) 
 		if !ok || int(sender.Halen) != len(mac{}) || sender.Pkttype == unix.PACKET_OTHERHOST {
 			continue
 		}
-		if c, ok := parse(buf[:n]); ok {
-			c.mac = mac(sender.Addr[:])
-			hear(sender.Ifindex, c)
-		}
+		handle(sender.Ifindex, mac(sender.Addr[:]), buf[:n])
 	}
 	return nil
 }
@@ -144,10 +170,14 @@ func (w *wire) announce(l *link, addr netip.Addr) error {
 }
 
 func (w *wire) sendARP(l *link, to mac, sender, target netip.Addr) error {
-	if to == (mac{}) {
-		to = mac{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+	return send(w.arp, unix.ETH_P_ARP, l, cmp.Or(to, broadcast), encodeARP(l.mac, sender, target))
+}
+
+func (w *wire) sendBeacon(l *link, claims []claim) (err error) {
+	for part := range slices.Chunk(claims, maxClaims) {
+		err = cmp.Or(err, send(w.beacon, beaconType, l, broadcast, encodeBeacon(part)))
 	}
-	return send(w.arp, unix.ETH_P_ARP, l, to, encodeARP(l.mac, sender, target))
+	return err
 }
 
 func (w *wire) sendNDP(l *link, to mac, group netip.Addr, kind byte, target netip.Addr) error {
@@ -166,6 +196,26 @@ func send(socket int, protocol uint16, l *link, to mac, packet []byte) error {
 		return fmt.Errorf("send on %s: %w", l.name, err)
 	}
 	return nil
+}
+
+func encodeBeacon(claims []claim) []byte {
+	p := []byte(beaconHeader)
+	for _, c := range claims {
+		addr := c.addr.As16()
+		p = append(append(append(p, addr[:]...), c.mac[:]...), 0)
+		if c.announced {
+			p[len(p)-1] = 1
+		}
+	}
+	return p
+}
+
+func parseBeacon(p []byte) (all []claim) {
+	p, ok := bytes.CutPrefix(p, []byte(beaconHeader))
+	for ; ok && len(p) >= claimSize; p = p[claimSize:] {
+		all = append(all, claim{addr: netip.AddrFrom16([16]byte(p)).Unmap(), mac: mac(p[16:]), announced: p[22] == 1, beacon: true})
+	}
+	return all
 }
 
 func encodeARP(from mac, sender, target netip.Addr) []byte {
