@@ -61,6 +61,9 @@ type Machine struct {
 	// PortRange is the first and the last port that the scheduler may give to units with
 	// DynamicPorts. If it is zero, the machine has no such ports.
 	PortRange [2]uint16
+	// An Unfit machine keeps its units. It gets a unit only if no other machine can take it, and
+	// none in a rebalance.
+	Unfit bool
 }
 
 // MachineState says whether a machine keeps its units, and whether it takes new units.
@@ -107,7 +110,7 @@ func (m *Machine) validate() error {
 
 func equalMachines(a, b *Machine) bool {
 	return a.ID == b.ID &&
-		a.State == b.State && a.Dedicated == b.Dedicated && a.PortRange == b.PortRange &&
+		a.State == b.State && a.Unfit == b.Unfit && a.Dedicated == b.Dedicated && a.PortRange == b.PortRange &&
 		maps.Equal(a.Metadata, b.Metadata) &&
 		(a.Capacity == nil) == (b.Capacity == nil) &&
 		(a.Capacity == nil || equalResources(a.Capacity, b.Capacity))

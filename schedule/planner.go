@@ -59,11 +59,29 @@ func (p *planner) run() {
 
 func (p *planner) placeAll() {
 	for range maxRounds {
-		if !p.placePending() && !p.preempt() && !p.drain() {
+		if !p.preferringFit(p.placePending) && !p.preempt() && !p.preferringFit(p.drain) {
 			return
 		}
 	}
 	p.incomplete = true
+}
+
+// preferringFit runs a step without the unfit machines, and with them when it has no more to do.
+func (p *planner) preferringFit(step func() bool) bool {
+	return !p.unfit.Empty() && p.onlyFit(step) || step()
+}
+
+// onlyFit runs a step as if the unfit machines were cordoned.
+func (p *planner) onlyFit(step func() bool) bool {
+	all := p.open
+	p.open = all.CopyInto(nil)
+	p.open.AndNot(p.unfit)
+	defer func() {
+		if p.open = all; !p.unfit.Empty() {
+			p.retryVersion++ // the step has not tried all machines
+		}
+	}()
+	return step()
 }
 
 // evict removes a unit from its machine. Afterwards the planner looks for another

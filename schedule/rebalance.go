@@ -50,7 +50,7 @@ func (s *Scheduler) Rebalance(r Rebalance) Plan {
 	return s.plan(func(p *planner) {
 		b := rebalancer{p, r, p.movedCount() + r.Budget}
 		for range maxRounds {
-			if !b.run() {
+			if !p.onlyFit(b.run) {
 				break
 			}
 			p.validateChanged()

@@ -32,6 +32,7 @@ type state struct {
 	byID      []*node          // in order of machine ID
 	machines  map[string]*node // by machine ID
 	open      nodeset.Set      // nodes that take units
+	unfit     nodeset.Set      // open nodes with Machine.Unfit
 	draining  nodeset.Set      // nodes that lose their units
 	dedicated nodeset.Set      // nodes with Machine.Dedicated
 	shares    shares           // used resources of the nodes, for scoring
@@ -228,7 +229,7 @@ func (s *state) removeMachine(id string) {
 	s.byID = slices.Delete(s.byID, nd.order, nd.order+1)
 	s.renumber(nd.order)
 	s.nodes[nd.index] = nil
-	for _, set := range []nodeset.Set{s.open, s.draining, s.changed} {
+	for _, set := range []nodeset.Set{s.open, s.unfit, s.draining, s.changed} {
 		set.Remove(nd.index)
 	}
 	for _, sel := range s.selectors {
@@ -249,6 +250,7 @@ func (s *state) renumber(from int) {
 // unit is counted on the node.
 func (s *state) describe(nd *node) {
 	s.open.Put(nd.index, nd.State == Open)
+	s.unfit.Put(nd.index, nd.State == Open && nd.Unfit)
 	s.draining.Put(nd.index, nd.losesUnits())
 	s.dedicated.Put(nd.index, nd.Dedicated != "")
 	s.changed.Add(nd.index)
