@@ -176,6 +176,18 @@ type VolumeKeeper interface {
 	DefineVolume(ctx context.Context, v Volume, settings []byte) error
 }
 
+// VolumeMarker is a Runner that can attach a text to the files of a volume. The mark is no file, and is
+// gone when the files are removed or replaced. With it, a unit starts only on its own data.
+type VolumeMarker interface {
+	// VolumeMark returns the mark, or "". The error matches fs.ErrNotExist if the machine has no such files,
+	// and errors.ErrUnsupported if their file system keeps no marks.
+	VolumeMark(ctx context.Context, v Volume) (string, error)
+	// MarkVolume returns when the mark is on the disk.
+	MarkVolume(ctx context.Context, v Volume, mark string) error
+	// MayMount reports whether the files may appear only in the start of the unit.
+	MayMount(u Unit, v Volume) bool
+}
+
 // FactFinder is a Runner that knows what its machine can run, such as the version of Podman.
 type FactFinder interface {
 	// Facts returns labels by which units select machines. With an error it returns the last known ones.

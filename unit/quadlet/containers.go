@@ -95,6 +95,7 @@ func (c container) isStarting() bool {
 // check: the restart would stop a container that works, and Podman could not start it again.
 func (r *Runner) awaitContainers(ctx context.Context) ([]container, error) {
 	all, err := listContainers(ctx)
+	r.trouble.note(err)
 	hangs := func() bool { return errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil }
 	if hangs() {
 		r.overdue.Add(1)
@@ -121,6 +122,7 @@ func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, ser
 	}
 	return r.podman.do(ctx, fmt.Sprint(name, q.Hash, q.Secrets), func(ctx context.Context) error {
 		if err := checkContainers(ctx, services); err != nil {
+			r.trouble.note(err)
 			return err
 		}
 		return registerSecrets(ctx, q.Secrets)

@@ -25,6 +25,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -69,6 +71,10 @@ type Runner struct {
 	podman  podmanQueue
 	store   imageStore
 	overdue atomic.Int32 // number of health checks for Err
+	trouble podmanTrouble
+
+	marks  singleflight.Group // see withFolder
+	places sync.Map           // the path of each volume of Podman that has had a look at its mark
 
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files

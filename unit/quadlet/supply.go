@@ -45,6 +45,7 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 		}
 	}
 	images, err := r.supplyImages(ctx, u, o)
+	r.trouble.note(err)
 	return images, cmp.Or(err, doubt)
 }
 

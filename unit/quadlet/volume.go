@@ -72,16 +72,25 @@ func (r *Runner) withVersions(v unit.Volume, use func(map[string]version)) error
 	}
 	r.files.Lock()
 	defer r.files.Unlock()
-	r.mu.Lock()
-	units := maps.Clone(r.units)
-	r.mu.Unlock()
-	for name, q := range units {
-		if q.inMemory != nil { // the folder may be behind, see rescue.go
-			return fmt.Errorf("%s has data in memory: restart it first", name)
-		}
+	if err := r.checkOnDisk(); err != nil {
+		return err
 	}
 	return r.openData(func(d dataDir) error { use(d.versions); return nil })
 }
+
+// checkOnDisk returns an error while the folders of Config.DataDir may be behind, see rescue.go.
+func (r *Runner) checkOnDisk() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, q := range r.units {
+		if q.inMemory != nil {
+			return fmt.Errorf("%s has data in memory: restart it first", name)
+		}
+	}
+	return nil
+}
+
+var errMountedByPodman = errors.New("podman mounts it from a device or a driver, so it cannot be copied")
 
 func inspectPodmanVolume(ctx context.Context, name string) (path string, s volumeSettings, err error) {
 	type volume struct {
@@ -102,7 +111,7 @@ func inspectPodmanVolume(ctx context.Context, name string) (path string, s volum
 	}
 	v := all[i]
 	if v.Driver != "local" || v.Options["device"]+v.Options["type"] != "" {
-		return "", s, errors.New("podman mounts it from a device or a driver, so it cannot be copied")
+		return "", s, errMountedByPodman
 	}
 	s = volumeSettings{Labels: v.Labels, Options: v.Options["o"]}
 	// Podman may give a new volume without an owner to the user of its first container.
