@@ -40,6 +40,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -62,6 +63,9 @@ type Config struct {
 	// Facts returns the current value of Machine.Facts. The agent calls it at its start, and once per
 	// TTL. Default: the facts do not change. A Runner that is a [unit.FactFinder] adds its own.
 	Facts func(context.Context) map[string]string
+	// Conditions returns what the machine cannot do now. It must not wait. The agent calls it every five
+	// seconds. Default: none.
+	Conditions func(context.Context) registry.Conditions
 	// TTL is the time after which the machine and the states of its units expire
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
 	// Minimum: 1 s.
@@ -116,8 +120,10 @@ type Agent struct {
 	powerOff  *powerOff
 	saved     *stateFile
 	leases    *leases
-	joined    chan struct{} // closed when registration is set
-	done      chan struct{} // closed when Run has returned
+	unsteady  atomic.Pointer[time.Time] // end of the condition KeepsGettingLost
+	returned  chan struct{}             // capacity 1; has an element if the machine may have been lost
+	joined    chan struct{}             // closed when registration is set
+	done      chan struct{}             // closed when Run has returned
 
 	mu           sync.Mutex
 	cancel       context.CancelFunc     // ends Run; nil before Run
@@ -159,6 +165,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg:       cfg,
 		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, cfg.TTL, cfg.Logger),
 		events:    recorder.New(cfg.Registry, cfg.Logger),
+		returned:  make(chan struct{}, 1),
 		joined:    make(chan struct{}),
 		done:      make(chan struct{}),
 	}, nil
@@ -205,7 +212,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			cancel(err)
 		}
 	})
-	goroutines.Go(func() { a.updateFacts(ctx, reg) })
+	goroutines.Go(func() { a.keepDescribing(ctx, reg, machine) })
 	goroutines.Go(func() { a.events.Run(ctx) })
 	goroutines.Go(func() { a.leases.run(ctx) })
 	goroutines.Go(func() { a.publisher.run(ctx, reg) })
@@ -239,7 +246,7 @@ func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Reg
 // another agent has registered the machine.
 func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error {
 	interval := cmp.Or((a.cfg.TTL / 3).Truncate(time.Second), a.cfg.TTL/3)
-	for delay := wait.UntilBeat(interval); ; {
+	for delay, last := wait.UntilBeat(interval), time.Now(); ; {
 		if wait.Sleep(ctx, delay) != nil {
 			return nil
 		}
@@ -249,7 +256,11 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 			if reg.Lease() != lease {
 				wait.Notify(a.publisher.changed)
 			}
+			if reg.Lease() != lease || time.Since(last) > a.cfg.TTL {
+				wait.Notify(a.returned)
+			}
 			a.progress.heartbeat(delay)
+			last = time.Now()
 			delay = wait.UntilBeat(interval)
 		case errors.Is(err, registry.ErrSuperseded):
 			return err
@@ -260,27 +271,13 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 	}
 }
 
-// updateFacts publishes changed facts until ctx ends.
-func (a *Agent) updateFacts(ctx context.Context, reg *registry.Registration) {
-	for _, finds := a.cfg.Runner.(unit.FactFinder); finds || a.cfg.Facts != nil; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-wait.Beat(a.cfg.TTL):
-		}
-		if err := reg.Update(ctx, a.describe(ctx)); err != nil && ctx.Err() == nil {
-			a.cfg.Logger.Warn("publishing the facts of the machine failed, retrying", "err", err)
-		}
-	}
-}
-
 // describe returns the machine with the facts of the Runner and those of the Config, which take precedence.
 func (a *Agent) describe(ctx context.Context) registry.Machine {
 	m, facts := a.cfg.Machine, a.cfg.Machine.Facts
 	if a.cfg.Facts != nil {
 		facts = a.cfg.Facts(ctx)
 	}
-	m.Facts, m.Moves = map[string]string{}, true
+	m.Facts, m.Moves, m.Conditions = map[string]string{}, true, a.Conditions(ctx)
 	_, m.Supplies = a.cfg.Runner.(unit.Supplier)
 	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
 		found, err := finder.Facts(ctx)

@@ -123,6 +123,9 @@ func (r *reconciler) save() bool {
 		if u := r.desired[name]; u.stored != e.Unit.Hash || u.paused && u.Move.Cause != registry.MoveRestart {
 			delete(r.assignment, name)
 		} else {
+			if c := r.data.byUnit[name]; c != nil {
+				e.Epochs = c.last.epochs
+			}
 			e.Unit = u.original()
 			r.assignment[name] = e
 		}

@@ -42,7 +42,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 	h, now := r.history(u.Name), time.Now()
 	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != registry.MovePending && u.Move.Phase != registry.MovePreparing ||
 		u.RollingOut() && u.Rollout.State != registry.RolloutPending
-	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != registry.Launched || u.paused {
+	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != registry.Launched || u.paused || rec.run.Data.Volume != "" {
 		h.illness = illness{}
 		return 0
 	}
@@ -103,7 +103,11 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdic
 	if last.Hash != u.stored.String() || last.Batch == h.outlived {
 		last = registry.Move{}
 	}
-	if isHopeless && !r.alone && !u.Global() && u.Move == nil && r.isPast(h.since.Add(doubled(moveAfter, 2*last.Rounds, maxMoveAfter))) {
+	patience := doubled(moveAfter, 2*last.Rounds, maxMoveAfter)
+	if r.machine.Conditions.BreaksUnits() && last.Rounds == 0 {
+		isHopeless, patience = true, minHeal
+	}
+	if isHopeless && !r.alone && !u.Global() && u.Move == nil && r.isPast(h.since.Add(patience)) {
 		h.since = time.Now()
 		r.isPast(h.since.Add(moveAfter))
 		m := registry.Move{Units: []string{u.Name}, Cause: registry.MoveHeal, From: r.machine.ID, Rounds: last.Rounds, Hash: u.stored.String()}

@@ -71,8 +71,8 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	c := h.checks[s.Name]
 	check, firstDelay := h.checkOf(u)
 	lastDelay := healthyDelay
-	if routes := u.Routes(); routes != nil {
-		check, firstDelay, lastDelay = h.checkServed(routes, check, u.Options.HealthCheck == ""), servedDelay, servedDelay
+	if u.Routes() != nil {
+		check, firstDelay, lastDelay = h.checkServed(u, check), servedDelay, servedDelay
 	}
 	active := s.IsActive() && s.Hash == u.Hash && check != nil
 	if c != nil && (!active || c.hash != s.Hash || !c.since.Equal(s.Since)) {
@@ -113,15 +113,22 @@ func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, ti
 
 // checkServed adds to a check, which may be nil, that the targets take connections at the address that the
 // other machines use. A costly check keeps the pace of other units while it passes.
-func (h *healthChecks) checkServed(routes []unit.Route, check func(context.Context) error, isCostly bool) func(context.Context) error {
+func (h *healthChecks) checkServed(u registry.Unit, check func(context.Context) error) func(context.Context) error {
 	var passed time.Time
+	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
+	isProxy := u.File.Value("X-Strake", "Command") == "https"
 	return func(ctx context.Context) error {
 		for _, r := range routes {
 			conn, err := h.dial(ctx, "tcp", h.backendOf(r).String())
 			if err != nil {
 				return fmt.Errorf("health check failed: other machines cannot connect; check the port, and listen on all addresses: %w", err)
 			}
-			conn.Close()
+			if isCostly && (r.Host != "" || isProxy) {
+				err = h.checkAnswers(ctx, conn, r)
+			}
+			if conn.Close(); err != nil {
+				return err
+			}
 		}
 		if check == nil || isCostly && time.Since(passed) < healthyDelay {
 			return nil
@@ -132,6 +139,28 @@ func (h *healthChecks) checkServed(routes []unit.Route, check func(context.Conte
 		}
 		return err
 	}
+}
+
+// checkAnswers fails if a web server hangs. Its kernel would still accept connections. Most servers close a
+// connection whose client has nothing to say, and log nothing. Otherwise any answer to a request counts.
+func (h *healthChecks) checkAnswers(ctx context.Context, conn net.Conn, r unit.Route) error {
+	isSilent := func(conn net.Conn, limit time.Duration) bool {
+		_ = conn.SetReadDeadline(time.Now().Add(limit)) // fails only if the read does
+		_, err := conn.Read(make([]byte, 1))
+		return errors.Is(err, os.ErrDeadlineExceeded)
+	}
+	if tcp, ok := conn.(*net.TCPConn); !ok || tcp.CloseWrite() != nil || !isSilent(conn, time.Second) {
+		return nil
+	}
+	conn, err := h.dial(ctx, "tcp", h.backendOf(r).String())
+	if err == nil {
+		defer conn.Close()
+		_, err = fmt.Fprintf(conn, "HEAD / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", cmp.Or(r.Host, "localhost"))
+	}
+	if err != nil || isSilent(conn, checkTimeout) {
+		return fmt.Errorf("health check failed: port %d takes connections, but does not answer", r.Target)
+	}
+	return nil
 }
 
 // backendOf returns the address to which the other machines send the connections of a route.

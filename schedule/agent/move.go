@@ -66,6 +66,9 @@ func (cs *chores) sweep() {
 // serveMoves does the tasks that moves have for this machine, see registry.Move.Actor.
 func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.State) {
 	for _, m := range r.moves {
+		if r.hasLeftCopies(m) {
+			_, _ = r.chores.result(ctx, fmt.Sprint("left ", m.Batch, m.Phase), func(ctx context.Context) error { return r.data.markLeft(ctx, m) })
+		}
 		if m.Actor() != r.machine.ID || m.Done {
 			continue
 		}
@@ -87,8 +90,12 @@ func isTargetsTask(m registry.Move) bool {
 
 // finishTask is a chore.
 func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
-	if m.Cause == registry.MoveVolume && isTargetsTask(m) {
+	if m.Cause == registry.MoveVolume && isTargetsTask(m) && m.Message == "" {
 		m = r.copyVolumes(ctx, m)
+	} else if m.Phase == registry.MoveStopping {
+		if err := r.data.checkSource(ctx, m); err != nil {
+			m.Message = err.Error()
+		}
 	}
 	for i := 0; m.Phase == registry.MovePreparing && i < len(m.Units) && m.Message == ""; i++ {
 		err := r.fetch(ctx, m.Volumes, func() (registry.Unit, error) {

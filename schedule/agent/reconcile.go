@@ -54,6 +54,7 @@ type reconciler struct {
 	jobs      *jobs
 	copies    *servedCopies
 	supplies  *supplies
+	data      *dataChecks
 	alarm
 
 	alone      bool // the desired units come from the state file, and the registry is away
@@ -161,6 +162,10 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		registry: r.registry, machine: m.ID, chores: &r.chores, alarm: &r.alarm, log: r.log, settled: map[string]bool{},
 		lanes: [roles]chan struct{}{isLoaded: make(chan struct{}, 1), asStandby: make(chan struct{}, 1)}, sweepAt: time.Now().Add(sweepInterval),
 	}
+	r.data = &dataChecks{
+		marks: &marks{registry: r.registry, machine: m.ID, alone: r.alone, log: r.log, unconfirmed: map[string]string{}}, chores: &r.chores, alarm: &r.alarm,
+	}
+	r.data.marker, _ = r.runner.(unit.VolumeMarker)
 	if !r.alone {
 		r.supplies.supplier, _ = r.runner.(unit.Supplier)
 	}
@@ -279,10 +284,10 @@ func (r *reconciler) read(ctx context.Context) (map[string]unit.State, error) {
 // but notes in the histories what act must do.
 //
 //  1. Leases, served copies and jobs follow the units. They outlive a unit that is no longer desired. So
-//     do supplies.
+//     do supplies and the checks of data.
 //  2. Mark the units that must start again. The records must not show them as started.
 //  3. Make the records, with the health checks and the failed tasks.
-//  4. Add the missing leases. A unit that waits for its lease has not failed, so step 5 must know.
+//  4. Add the missing leases and data. A unit that waits for them has not failed, so step 5 must know.
 //  5. Judge each record. Healing comes first, because the events report its restarts.
 func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) map[string]record {
 	r.wantLeases(actual)
@@ -298,6 +303,8 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 		delete(r.retries, name)
 	}
 
+	r.unsaved = r.data.update(ctx, r, actual) || r.unsaved
+
 	records := make(map[string]record, len(actual))
 	for name, s := range actual {
 		records[name] = r.recordOf(s)
@@ -311,6 +318,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	}
 
 	r.reportLeases(records)
+	r.reportData(records)
 
 	for name, rec := range records {
 		if u, desired := r.desired[name]; desired {
@@ -374,7 +382,7 @@ func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begi
 		var batch []task
 		for _, t := range tasks {
 			_, unloading := r.unloading[t.unit]
-			isEarly := waiting[t.unit] || (op == load || op == start) && r.checkLease(r.desired[t.unit]) != nil ||
+			isEarly := waiting[t.unit] || (op == load || op == start) && (r.checkLease(r.desired[t.unit]) != nil || r.data.awaits(t.unit)) ||
 				op == load && t.op == load && r.supplies.awaits(r.machine, r.desired, t.unit)
 			if t.op == op && !unloading && !isEarly && !r.retries[t.unit].at.After(begin) && !r.desired[t.unit].Held {
 				batch = append(batch, t)
@@ -383,7 +391,8 @@ func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begi
 		if op == start {
 			batch = r.inOrder(batch, func(name string) bool {
 				_, unloading := r.unloading[name]
-				return loaded[name] || !unloading && actual[name].Hash == r.desired[name].Hash
+				isUnchecked := !actual[name].IsActive() && r.data.awaits(name) // systemd would start it
+				return !isUnchecked && (loaded[name] || !unloading && actual[name].Hash == r.desired[name].Hash)
 			})
 		}
 		if len(batch) == 0 {
@@ -426,7 +435,7 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 			tasks = append(tasks, task{prepare, name, "unit is loaded"})
 		}
 	}
-	if r.alone {
+	if tasks = r.data.guard(tasks, actual); r.alone {
 		return onlyAdditions(tasks, r.desired, actual)
 	}
 	return tasks
@@ -484,6 +493,7 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 		case prepare:
 			continue
 		case load: // a refused start may have lacked this unit
+			r.data.void(t.unit)
 			maps.DeleteFunc(r.retries, func(_ string, retry retry) bool { return retry.op == start })
 		case start:
 			r.history(t.unit).again = ""

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/registry"
@@ -34,10 +35,19 @@ func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.
 			written = time.Now()
 		})
 	}
+	if failure == nil && m.Phase == registry.MoveCopying {
+		failure = r.data.markCopies(ctx, m)
+	}
 	if m.Progress = progress; failure != nil {
 		m.Message = failure.Error()
 	}
 	return m
+}
+
+// hasLeftCopies reports whether a move may have taken volumes from this machine, and no move is bringing some back.
+func (r *reconciler) hasLeftCopies(m registry.Move) bool {
+	return m.Cause == registry.MoveVolume && m.From == r.machine.ID && (m.Phase == registry.MoveStarting || m.Finished()) &&
+		!slices.ContainsFunc(r.moves, func(o registry.Move) bool { return o.Cause == m.Cause && o.To == m.From && !o.Finished() })
 }
 
 // checkUnlocked keeps a unit from writing data that is being copied, also if the unit is newer than the

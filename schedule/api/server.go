@@ -63,6 +63,8 @@ type ServerConfig struct {
 	Images ImageSource
 	// Runner has the journals of [ThisMachine]. Default: all journals need the store.
 	Runner unit.Runner
+	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
+	Findings FindingSource
 	// Metrics handles requests for /metrics. Default: status 404.
 	Metrics http.Handler
 	// Token must be in each request over TCP: "Authorization: Bearer TOKEN". Requests over a
@@ -199,7 +201,8 @@ func (s *Server) newRoutes() map[string]methods {
 		path("units", "*", "rollout"):  {"GET": s.getRollout, "POST": s.undoRollout},
 		path("units", "*", "start"):    {"POST": s.requestStart},
 		path("status"):                 {"GET": s.getStatus},
-		path("volumes"):                {"GET": s.listVolumes, "DELETE": s.forgetVolume},
+		path("volumes"):                {"GET": s.listVolumes, "PUT": s.acceptVolume, "DELETE": s.forgetVolume},
+		path("findings"):               {"GET": s.listFindings},
 		path("moves"):                  {"GET": s.listMoves, "POST": s.requestMoves},
 		path("events"):                 {"GET": s.listEvents},
 		path("hold"):                   {"PUT": s.changeHold, "DELETE": s.changeHold},

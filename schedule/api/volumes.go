@@ -37,6 +37,11 @@ type volumeMove struct {
 	To   string `json:"to"`
 }
 
+// AcceptVolume declares the files of a machine to be the data of a volume. See [registry.Registry.AcceptVolume].
+func (c *Client) AcceptVolume(ctx context.Context, name, from, to string) error {
+	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{name, from, to}, nil)
+}
+
 // MoveVolume stops the users of a volume, copies all their data from one machine ID to another, starts
 // them there, and waits for the end. The cluster goes on if ctx ends, and a second call waits for the same
 // move. The errors are those of Restart. After ErrMoveFailed, Volumes tells which machine has the data.
@@ -86,4 +91,12 @@ func (s *Server) listVolumes(w http.ResponseWriter, r *http.Request, _ string) e
 
 func (s *Server) forgetVolume(w http.ResponseWriter, r *http.Request, _ string) error {
 	return sendResult(w, http.StatusNoContent, s.reg.ForgetVolume(r.Context(), r.URL.Query().Get("name"), r.URL.Query().Get("machineID")))
+}
+
+func (s *Server) acceptVolume(w http.ResponseWriter, r *http.Request, _ string) error {
+	var v volumeMove
+	if err := readJSON(r, &v); err != nil {
+		return err
+	}
+	return sendResult(w, http.StatusNoContent, s.reg.AcceptVolume(r.Context(), v.Name, v.From, v.To))
 }

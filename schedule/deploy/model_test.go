@@ -25,6 +25,7 @@ import (
 //	Fault=               reject, exit, quit (with 0), loop, hang, or poison (breaks the units that need it)
 //	Check=               any value adds a health check, which fails while the process is frozen
 //	WarmUp=8s            the check passes only after this time
+//	Mounts=              any value lets the start mount the volumes
 //	Stateless=           any value lets a second copy run
 //	StopTime=8s
 //	RunTime=8s           the unit is a job that takes this time
@@ -199,6 +200,7 @@ func (m *model) tick() {
 			m.set(u, "activating", "start-pre", "success")
 			m.noteStart(m.id, u)
 			m.chooseImage(u)
+			m.useVolumes(u)
 		case u.Sub == "auto-restart":
 			u.Restarts++
 			m.set(u, "active", "running", "success")

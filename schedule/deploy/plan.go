@@ -255,14 +255,17 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 }
 
 // Apply sends all changes at once, and waits until the rollouts have ended and all units of the folder
-// work. Only then does it destroy the pruned units. A template changes after the rollouts.
-// The cluster rolls back a replacement that fails, also
+// work. Only then does it destroy the pruned units. A template changes after the rollouts. At last, the
+// ports of Expose= must be served. The cluster rolls back a replacement that fails, also
 // if ctx ends. After an error, a new plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if p.scales != nil {
 		return p.scale(ctx, c, o)
 	}
-	return p.apply(ctx, c, o)
+	if err := p.apply(ctx, c, o); err != nil {
+		return err
+	}
+	return p.awaitPorts(ctx, c)
 }
 
 func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {

@@ -3,8 +3,10 @@ package deploy
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
@@ -26,7 +28,9 @@ func commandOf(u registry.Unit) string {
 
 // checkServices refuses the options that the registry would refuse, before the plan changes anything.
 func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
-	if !slices.ContainsFunc(changed, func(u registry.Unit) bool { return u.Options.Routes != nil || u.Options.AtMostOnce > 0 }) {
+	if !slices.ContainsFunc(changed, func(u registry.Unit) bool {
+		return u.Options.Routes != nil || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
+	}) {
 		return nil
 	}
 	o, err := client.Overview(ctx)
@@ -58,4 +62,42 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 		}
 	}
 	return failed
+}
+
+// portPatience is the time that an address has to find its holder after its units work.
+const portPatience = 15 * time.Second
+
+// awaitPorts waits until the cluster finds no problem with the ports that the launched units expose. It leaves
+// out names, whose certificates may take long.
+func (p *Plan) awaitPorts(ctx context.Context, c *api.Client) error {
+	ports := map[unit.Frontend]bool{}
+	for name, u := range p.units {
+		o, _, _ := unit.ParseOptions(name, u.File) // NewPlan has checked it
+		for _, r := range o.Routes {
+			if r.Host == "" && u.DesiredState == registry.Launched {
+				ports[r.Frontend] = true
+			}
+		}
+	}
+	for end := time.Now().Add(portPatience); len(ports) > 0; {
+		all, err := c.Findings(ctx)
+		i := slices.IndexFunc(all, func(f api.Finding) bool {
+			return slices.ContainsFunc(f.Frontends, func(port unit.Frontend) bool { return ports[port] })
+		})
+		if err == nil && i < 0 || errors.Is(err, errors.ErrUnsupported) { // an earlier version cannot tell
+			return nil
+		}
+		if err == nil {
+			err = fmt.Errorf("the units run, but %s. %s", all[i].Text, all[i].Advice)
+		}
+		if time.Now().After(end) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+		}
+	}
+	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 var seeds = flag.Int("deploy.seeds", 3, "number of simulated clusters")
@@ -25,12 +26,13 @@ var seeds = flag.Int("deploy.seeds", 3, "number of simulated clusters")
 // Random applications go through applies, rollouts, moves, reboots, partitions and losses of machines
 // and engines. The seed fixes these events; the order of goroutines varies. The invariants:
 //
-//  1. A unit never starts away from its data, and not beside its old copy unless a machine is cut off.
+//  1. A unit never starts away from its data or on an old copy, and not beside its old copy unless a machine is cut off.
 //  2. A unit whose verdict is OK works. An apply that succeeds has reached its goal.
 //  3. When the faults end, all units run, and then nothing moves.
 //  4. A rollout or a move that breaks a unit goes back.
 //  5. Only a rollout changes the image of a unit, although its tag moves all the time.
 //  6. The store has only the present and the previous file of each unit.
+//  7. A disk that would fail a unit is reported before it does.
 func TestSimulatedClustersKeepTheInvariants(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -111,6 +113,7 @@ func (s *simulation) addUnit(a *application) string {
 }
 
 func (s *simulation) run() {
+	s.locked(func() { s.written = map[string]int{} })
 	if s.IntN(4) > 0 {
 		s.enableHealing()
 	}
@@ -148,7 +151,8 @@ func (s *simulation) run() {
 func (s *simulation) step(a *application, machine string) {
 	ctx, u := s.Context(), s.pick(a.units...)
 	event := s.pick("upgrade", "data", "grow", "bad version", "bad unit", "destroy", "drain", "loss", "loss in a rollout", "restart", "soft reboot", "heal",
-		"partition", "reboot", "bad update", "bad machine", "fault in a move", "fault in a move", "restart of units", "pull", "bad pull")
+		"partition", "reboot", "bad update", "bad machine", "fault in a move", "fault in a move", "restart of units", "pull", "bad pull",
+		"lost volume", "stale volume", "read-only disk")
 	s.Log(event, u, machine)
 	switch event {
 	case "upgrade", "data":
@@ -286,9 +290,58 @@ func (s *simulation) operate(event string, a *application, other string) {
 			s.Fatalf("%s works on %q after a fault of %s in the drain of %s", a.units[0], on, s.down, machine)
 		}
 		s.ok(s.client.SetMachineState(ctx, machine, schedule.Open))
+	case "lost volume", "stale volume":
+		s.harmVolume(event, machine)
+	case "read-only disk":
+		s.setReadOnly(true, other)
+		s.want(s.problems(), other+" cannot run containers: .*")
+		const name = "new.container"
+		s.locked(func() { delete(s.last, name) })
+		s.launch(name, "[Container]\nImage=x")
+		if time.Sleep(ttl); s.where(name) == "" || s.where(name) == other && s.countFit() > 0 {
+			s.Fatalf("a new unit works on %q, although the disk of %s is read-only", s.where(name), other)
+		}
+		s.ok(s.client.DestroyUnit(ctx, name))
+		s.setReadOnly(false, other)
 	case "restart of units":
 		s.ok(s.client.Restart(ctx, a.units, nil))
 	}
+}
+
+func (s *simulation) countFit() int {
+	machines, err := s.reg.Machines(s.Context())
+	s.ok(err)
+	return len(slices.DeleteFunc(machines, func(m registry.Machine) bool { return len(m.Conditions) > 0 }))
+}
+
+// harmVolume takes a volume from a machine, or replaces it by an older copy, until the status has told so.
+func (s *simulation) harmVolume(event, machine string) {
+	volumes, err := s.reg.Volumes(s.Context())
+	s.ok(err)
+	o, err := s.reg.Overview(s.Context())
+	s.ok(err)
+	volumes = slices.DeleteFunc(volumes, func(v registry.Volume) bool {
+		return v.Machine != machine || !slices.ContainsFunc(o.Units, func(u registry.UnitSummary) bool {
+			return slices.ContainsFunc(u.Profile.Volumes, func(used unit.Volume) bool { return used.Name == v.Name })
+		})
+	})
+	if len(volumes) == 0 {
+		return
+	}
+	name, want := volumes[s.IntN(len(volumes))].Name, "is missing"
+	right := s.swap(machine, name)
+	if event == "stale volume" {
+		s.swap(machine, name, dataCopy{mark: "1999/X", starts: right.starts - 1})
+		want = "is an old copy"
+	}
+	if s.IntN(2) == 0 { // else the unit runs on
+		s.powerOff(machine)
+		s.powerOn(machine)
+	}
+	time.Sleep(time.Minute)
+	s.want(s.problems(), ".*volume "+name+" "+want+".*")
+	s.check(false)
+	s.swap(machine, name, right)
 }
 
 func (a *application) hasData() bool {

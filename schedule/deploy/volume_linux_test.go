@@ -10,12 +10,14 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -35,13 +37,18 @@ type disks struct {
 
 type disk struct {
 	unit.Runner
-	dir string
+	dir     string
+	arrived func(unit.Volume)
 }
 
 func (d disk) InspectVolume(_ context.Context, v unit.Volume) (string, []byte, error) {
 	return filepath.Join(d.dir, v.Name), nil, nil
 }
-func (disk) DefineVolume(context.Context, unit.Volume, []byte) error { return nil }
+
+func (d disk) DefineVolume(_ context.Context, v unit.Volume, _ []byte) error {
+	d.arrived(v)
+	return nil
+}
 
 const shopWithData = `-- db.container --
 [Container]
@@ -91,7 +98,7 @@ func simulateDisks(t *testing.T, test func(d *disks)) {
 }
 
 func (d *disks) copier(reg *registry.Registry, id string) *transfer.Copier {
-	return transfer.New(reg, disk{dir: filepath.Join(d.dir, id)}, id, d)
+	return transfer.New(reg, disk{dir: filepath.Join(d.dir, id), arrived: func(v unit.Volume) { d.swap(id, v.Name, dataCopy{}) }}, id, d)
 }
 
 func (d *disks) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -364,5 +371,46 @@ func TestAVolumeMovesWithTheVolumesInsideIt(t *testing.T) {
 		d.deploy("-- other.container --\n[Container]\nImage=x\nVolume=/srv/shop/part:/p")
 		d.ok(d.move("m1", "m2"))
 		d.want(d.site()+d.where("other.container"), "m2m2")
+	})
+}
+
+func TestARestoredStoreStartsNoUnitOnTheCopyThatAMoveHasLeft(t *testing.T) {
+	for _, hasEpochs := range []bool{true, false} {
+		simulateDisks(t, func(d *disks) {
+			backup, err := d.store.Get(d.Context(), registry.DefaultPrefix+"/volumes", kv.GetOptions{Recursive: true})
+			d.ok(err)
+			d.ok(d.move("m1", "m2"))
+			for _, id := range []string{"m1", "m2", "m3"} {
+				d.powerOff(id)
+			}
+			for _, n := range backup.Node.Nodes {
+				if !hasEpochs { // as from an earlier release
+					n.Value = regexp.MustCompile(`,"epoch":"[^"]*"`).ReplaceAllString(n.Value, "")
+				}
+				_, err = d.store.Set(d.Context(), n.Key, n.Value, kv.SetOptions{})
+				d.ok(err)
+			}
+			d.ok(d.reg.Repin(d.Context(), "app.service", "m1"))
+			for _, name := range []string{"app.service", db} {
+				d.ok(d.reg.Reschedule(d.Context(), name, "m2", "m1"))
+			}
+			d.enableHealing()
+			d.want(d.problems(), `.*waits for its data on m1: volume rows is an old copy: the data has moved to m2 \| To use .*: fleetctl volume accept rows m2.*`)
+			d.want(d.move("m1", "m3"), ".*on the source: volume .* is an old copy.*")
+			d.ok(d.client.AcceptVolume(d.Context(), "rows", "m1", "m2"))
+			d.want(d.problems()+d.site(), "m2")
+		})
+	}
+}
+
+func TestDataThatAMoveHasBroughtIsMissedBeforeItsFirstStart(t *testing.T) {
+	simulateDisks(t, func(d *disks) {
+		for _, name := range []string{"app.service", db} {
+			d.ok(d.reg.SetDesiredState(d.Context(), name, registry.Inactive))
+		}
+		d.ok(d.move("m1", "m2"))
+		d.swap("m2", "rows")
+		d.ok(d.reg.SetDesiredState(d.Context(), db, registry.Launched))
+		d.want(d.problems(), ".*waits for its data on m2: volume rows is missing.*")
 	})
 }

@@ -53,7 +53,9 @@ type world struct {
 	broken   map[string]bool      // machines on which all units fail
 	cut      map[string]bool      // machines that do not reach the store
 	stale    map[string]time.Time // until when a machine may run units that it has lost
+	readOnly map[string]bool      // machines that report a condition
 	images
+	storage
 }
 
 func simulate(t *testing.T, test func(w *world)) {
@@ -64,6 +66,7 @@ func simulate(t *testing.T, test func(w *world)) {
 			T: t, store: store, reg: registry.New(store, registry.Config{SecretKey: secretKey}), daemons: map[string]func(){},
 			machines: map[string]*model{}, data: map[string]string{}, starts: map[string]int{},
 			broken: map[string]bool{}, cut: map[string]bool{}, stale: map[string]time.Time{}, images: newImages(),
+			readOnly: map[string]bool{}, storage: storage{copies: map[place]dataCopy{}},
 		}
 		server, err := api.NewServer(api.ServerConfig{Registry: w.reg, Images: w})
 		w.ok(err)
@@ -141,7 +144,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	}
 	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey})
 	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
-	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Logger: log}
+	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
 	if w.configure != nil {
 		w.configure(&cfg)
 	}

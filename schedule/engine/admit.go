@@ -16,7 +16,7 @@ import (
 // This file decides which units move together, and where to.
 
 // requestMoves turns the steps of drains and rebalances into moves, and drops the steps of groups that
-// have a move. It returns the other steps.
+// have a move, and of units that a lost machine keeps. It returns the other steps.
 func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest []schedule.Step, err error) {
 	isPlanned := func(s schedule.Step) bool {
 		return s.To != "" && (s.Cause == schedule.CodeDraining || s.Cause == schedule.CodeRebalance)
@@ -52,13 +52,22 @@ func (l *leader) requestMoves(ctx context.Context, steps []schedule.Step) (rest 
 	}
 	for _, s := range steps {
 		isAdmitted := busy[s.Unit] != "" && busy[s.Unit] != registry.MoveRequested || l.arranged[s.Unit].Move != nil
-		if s.Cause != schedule.CodeInactive && (taken[s.Unit] || isAdmitted && s.From != "" || l.layout.BlocksWayBack(s.Unit, s.To)) {
+		if s.Cause != schedule.CodeInactive && (l.isKept(s) || taken[s.Unit] || isAdmitted && s.From != "" || l.layout.BlocksWayBack(s.Unit, s.To)) {
 			l.updateUnit(s.Unit)
 		} else {
 			rest = append(rest, s)
 		}
 	}
 	return rest, err
+}
+
+// isKept reports whether a step would only take a unit from a lost machine that keeps its units.
+func (l *leader) isKept(s schedule.Step) bool {
+	if s.Cause != schedule.CodeMachineLost || s.To != "" || !l.cache.KeepsUnits(s.From) {
+		return false
+	}
+	u, _ := l.cache.Unit(s.Unit)
+	return u.DesiredState != registry.Inactive
 }
 
 // isOutdated reports whether a move of the unit has ended since the plan began.
@@ -96,7 +105,11 @@ func (r *rollouts) admit(m registry.Move) registry.Move {
 		choices = []func(string) bool{func(id string) bool { return isPlanned(id) && isUntried(id) }, isUntried, func(string) bool { return true }}
 	case registry.MoveHeal:
 		if reason = r.whyStay(m); reason == "" {
-			choices, reason = []func(string) bool{isUntried}, "it has failed on each machine that can take it"
+			mayHelp := func(id string) bool {
+				to, _ := r.cache.Machine(id)
+				return isUntried(id) && !to.Conditions.BreaksUnits()
+			}
+			choices, reason = []func(string) bool{mayHelp}, "it has failed on each machine that can take it"
 		}
 	}
 	for _, allowed := range choices {

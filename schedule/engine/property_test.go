@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"fmt"
+	"maps"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,6 +33,15 @@ func TestClusterIsValidAfterRandomEvents(t *testing.T) {
 			synctest.Wait()
 			c, err := w.cluster()
 			must(t, err)
+			// A lost machine that takes no units keeps those that are active. Compute shows that no other can take them.
+			cache, err := w.reg.Follow(w.ctx, registry.Scope{})
+			must(t, err)
+			defer cache.Close()
+			maps.DeleteFunc(c.Placed, func(name, id string) bool {
+				u, _ := cache.Unit(name)
+				_, up := cache.Machine(id)
+				return !up && cache.KeepsUnits(id) && u.DesiredState != registry.Inactive
+			})
 			if faults := schedule.Check(c); len(faults) > 0 {
 				rt.Fatalf("placements that may not be: %v\n%s", faults, w.takeLog())
 			}

@@ -22,6 +22,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -83,9 +84,12 @@ type Config struct {
 	TLS *tls.Config
 	// MoveVolumes lets volumes move to this machine. All machines must serve [Fleet.Volumes]. Default: off.
 	MoveVolumes bool
-	// Facts and Connections are those of [agent.Config].
+	// Facts, Conditions and Connections are those of [agent.Config]. The Fleet adds a failure of Podman.
 	Facts       func(context.Context) map[string]string
+	Conditions  func(context.Context) registry.Conditions
 	Connections func(ctx context.Context, port uint16) (int, error)
+	// Findings is that of [api.ServerConfig].
+	Findings api.FindingSource
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
 	// Collectors add to /metrics, which has the metrics of the engine and of the process.
@@ -147,6 +151,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
 		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
+		Conditions: f.hostConditions,
 	})
 	if err != nil {
 		return err
@@ -163,7 +168,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
-		Token: cfg.Token, Ready: f.Joined(), Logger: log,
+		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Logger: log,
 		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	return err
@@ -229,6 +234,22 @@ func (f *Fleet) Err() (err error) {
 		err = cmp.Or(err, containers.Err())
 	}
 	return cmp.Or(err, f.Stalled())
+}
+
+// Conditions is [agent.Agent.Conditions].
+func (f *Fleet) Conditions(ctx context.Context) registry.Conditions { return f.agent.Conditions(ctx) }
+
+func (f *Fleet) hostConditions(ctx context.Context) registry.Conditions {
+	all := registry.Conditions{}
+	if containers, ok := f.cfg.Runner.(*quadlet.Runner); ok {
+		if err := containers.PodmanErr(ctx); err != nil {
+			all[registry.CannotContain] = err.Error()
+		}
+	}
+	if f.cfg.Conditions != nil {
+		maps.Copy(all, f.cfg.Conditions(ctx))
+	}
+	return all
 }
 
 // API returns the server of the API, for a mux of your own.

@@ -21,6 +21,8 @@ type AssignedUnit struct {
 	Images  unit.Images
 	// Bound is true if no other machine can take the unit while its machine is away.
 	Bound bool
+	// Epochs has Volume.Epoch by the name of each volume that has one.
+	Epochs map[string]string
 }
 
 // Bind sets the field Bound of all units.
@@ -65,6 +67,7 @@ type assignedValue struct {
 	Secrets      map[string][]byte `json:"secrets,omitempty"`
 	Images       unit.Images       `json:"images,omitempty"`
 	Bound        bool              `json:"bound,omitempty"`
+	Epochs       map[string]string `json:"epochs,omitempty"`
 	Services     bool              `json:"services,omitempty"` // see unitObject
 	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes
 }
@@ -82,7 +85,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 	values := map[string]assignedValue{}
 	for name, e := range a {
 		u := e.Unit
-		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Images: e.Images, Bound: e.Bound}
+		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Images: e.Images, Bound: e.Bound, Epochs: e.Epochs}
 		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
@@ -127,7 +130,7 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 		if err != nil {
 			return nil, fmt.Errorf("unit %s: %w", name, err)
 		}
-		a[name] = AssignedUnit{u, v.Secrets, v.Images, v.Bound}
+		a[name] = AssignedUnit{u, v.Secrets, v.Images, v.Bound, v.Epochs}
 	}
 	return a, nil
 }

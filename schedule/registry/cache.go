@@ -590,6 +590,9 @@ func (c *Cache) apply(ev kv.Event) {
 		c.noteUnit(p.name)
 	case machinesDir:
 		c.noteMachine(p.name, ev.Action == kv.ActionExpire)
+		if p.field == machineStateKey && n == nil { // see KeepsUnits
+			c.note(func(s *changeSet) { s.machines.add(p.name) })
+		}
 	case statesDir:
 		if after, ok := c.records.states[p.name][p.field]; ok != exists || after != before {
 			c.note(func(s *changeSet) { s.states.add(p.name) })

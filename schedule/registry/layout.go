@@ -32,6 +32,7 @@ type Layout struct {
 	members  map[string]*member
 	machines map[string]Machine   // by ID
 	names    Names                // including the machines that only a volume records
+	closed   map[string]bool      // see Cache.KeepsUnits
 	volumes  map[string][]Volume  // by name
 	below    map[string][]Volume  // by each folder that contains them
 	on       map[string][]*member // by machine ID; the global units under ""
@@ -141,7 +142,21 @@ func (c *Cache) Layout() *Layout { return c.LayoutOf(c.Units()) }
 
 // LayoutOf is like Layout, with the given units. Unlike [NewLayout], it knows the names of machines that are down.
 func (c *Cache) LayoutOf(units []Unit) *Layout {
-	return newLayout(units, c.Machines(), c.Volumes(), c.Names())
+	l := newLayout(units, c.Machines(), c.Volumes(), c.Names())
+	l.closed = map[string]bool{}
+	for id := range l.on {
+		l.closed[id] = c.KeepsUnits(id)
+	}
+	return l
+}
+
+// KeepsUnits reports whether a machine is cordoned or draining, also while it is down. It would not get units back,
+// so those that no other machine can take stay scheduled to it when it is lost.
+func (c *Cache) KeepsUnits(machine string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	rec := c.records.machines[machine]
+	return rec != nil && rec.state != ""
 }
 
 // Names returns the names of the machines. The map must not be modified.

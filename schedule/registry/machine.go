@@ -54,6 +54,8 @@ type Machine struct {
 	Moves bool
 	// Supplies is true if the agent writes a Supply for its units. Package agent sets it.
 	Supplies bool
+	// Conditions tell what the machine cannot do now.
+	Conditions Conditions
 }
 
 // Schedulable returns the machine in the form that package schedule uses.
@@ -73,13 +75,14 @@ func (m Machine) Schedulable() schedule.Machine {
 		State:     m.State,
 		Dedicated: m.Dedicated,
 		PortRange: m.PortRange,
+		Unfit:     len(m.Conditions) > 0,
 	}
 }
 
 func (m Machine) equal(o Machine) bool {
 	return m.ID == o.ID && m.PublicIP == o.PublicIP && m.Version == o.Version && m.Endpoint == o.Endpoint && m.Identity == o.Identity &&
 		m.Dedicated == o.Dedicated && m.PortRange == o.PortRange && m.State == o.State && m.TTL == o.TTL && m.Moves == o.Moves && m.Supplies == o.Supplies &&
-		maps.Equal(m.Metadata, o.Metadata) && maps.Equal(m.Facts, o.Facts) && maps.Equal(m.Capabilities, o.Capabilities) && sameCapacity(m.Capacity, o.Capacity)
+		maps.Equal(m.Conditions, o.Conditions) && maps.Equal(m.Metadata, o.Metadata) && maps.Equal(m.Facts, o.Facts) && maps.Equal(m.Capabilities, o.Capabilities) && sameCapacity(m.Capacity, o.Capacity)
 }
 
 func sameCapacity(a, b *schedule.Resources) bool {
@@ -108,7 +111,8 @@ type machineValue struct {
 	Moves        bool           `json:",omitempty"`
 	Supplies     bool           `json:",omitempty"`
 
-	Facts map[string]string `json:",omitempty"`
+	Facts      map[string]string `json:",omitempty"`
+	Conditions Conditions        `json:",omitempty"`
 }
 
 type capacityValue struct {
@@ -133,6 +137,7 @@ func encodeMachine(m Machine, incarnation string, ttl time.Duration) string {
 		Level:        kv.MaxLevel,
 		Moves:        m.Moves,
 		Supplies:     m.Supplies,
+		Conditions:   m.Conditions,
 	}
 	if c := m.Capacity; c != nil {
 		v.Capacity = &capacityValue{MilliCPU: c.CPU, Memory: c.Memory, Disk: c.Disk, Counters: c.Counters}
@@ -162,6 +167,7 @@ func decodeMachine(id, value string) (Machine, error) {
 		Dedicated:    v.Dedicated,
 		Moves:        v.Moves,
 		Supplies:     v.Supplies,
+		Conditions:   v.Conditions,
 		TTL:          time.Duration(v.TTL) * time.Millisecond,
 	}
 	if c := v.Capacity; c != nil {

@@ -108,10 +108,10 @@ func (l *Layout) Overview(all []UnitState) Overview {
 		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
 		s.States = slices.DeleteFunc(states[m.Name], func(s UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
-		case s.Verdict.Cause == CauseLoad:
+		case s.Verdict.Cause == CauseLoad && s.state().Run.Data.Volume == "":
 			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
 		case s.Verdict.Cause == CauseExit:
-			failed := s.States[slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == s.Verdict.Machine })]
+			failed := s.state()
 			s.Problem = strings.TrimSuffix(fmt.Sprintf("failed on %s: %s: %s", o.MachineName(failed.Machine), failed.State.Result, s.Verdict.Detail), ": ")
 		case s.Verdict.Kind == Unplaced:
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
@@ -121,9 +121,12 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			s.Problem = s.Verdict.On(o.MachineName(s.Verdict.Machine))
 		}
 		for _, state := range s.States {
+			about := fmt.Sprintf("%s on %s: ", m.Name, o.MachineName(state.Machine))
 			if state.State.Warning != "" {
-				text := fmt.Sprintf("%s on %s: %s", m.Name, o.MachineName(state.Machine), state.State.Warning)
-				o.Notices = append(o.Notices, Notice{Text: text, Advice: "Run: fleetctl restart " + m.Name})
+				o.Notices = append(o.Notices, Notice{Text: about + state.State.Warning, Advice: warningAdvice(m.Name, state.State.Warning)})
+			}
+			if fault := state.Run.Data; fault.Volume != "" && state.State.Load != "error" {
+				o.Notices = append(o.Notices, Notice{Text: about + fault.String() + "; the unit will not start again", Advice: fault.Advice(), Problem: true})
 			}
 		}
 		if s.NoStandby = l.whyNoStandby(m); s.NoStandby != "" {
@@ -133,6 +136,14 @@ func (l *Layout) Overview(all []UnitState) Overview {
 		o.Units = append(o.Units, s)
 	}
 	return o
+}
+
+// state returns the state that the Verdict is about, or the zero state.
+func (s UnitSummary) state() UnitState {
+	if i := slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == s.Verdict.Machine }); i >= 0 {
+		return s.States[i]
+	}
+	return UnitState{}
 }
 
 // MachineName is like [Names.Of]. Without a Layout it knows only the registered machines.
@@ -160,7 +171,9 @@ func (l *Layout) Judge(name string, states []UnitState) (all []Verdict) {
 	}
 	for _, id := range l.machinesOf(m) {
 		v := Judge(m.Unit, cmp.Or(byMachine[id], UnitState{Machine: id}), m.trigger)
-		if _, up := l.machines[id]; !up {
+		if _, up := l.machines[id]; !up && l.closed[id] && l.WhyUnplaced(name) != "" { // see Cache.KeepsUnits
+			break
+		} else if !up {
 			v = Verdict{Kind: Unknown, Reason: "is out of reach", Detail: "the machine sends no heartbeat", Machine: id}
 		}
 		all = append(all, v)

@@ -86,6 +86,8 @@ type Run struct {
 	Unchecked bool `json:"unchecked,omitempty"`
 	// Images has REPOSITORY@DIGEST for each image of the unit, separated by spaces.
 	Images string `json:"images,omitempty"`
+	// Data keeps the unit from being loaded. A run that has begun on the right data goes on.
+	Data DataFault `json:"data,omitzero"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -140,6 +142,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "waits for its images"}
 	case state.Hash != hash:
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
+	case state.Load == "error" && s.Run.Data.Volume != "":
+		return failing(CauseLoad, "waits for its data")
 	case state.Load == "error":
 		return failing(CauseLoad, "cannot be loaded")
 	case s.Run.NoLease != "" && !state.IsActive() && (launched || trigger != "" || state.Load != "loaded"):

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -28,6 +29,8 @@ type Volume struct {
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Application is that of its users. It stays when they are destroyed.
 	Application string `json:"application,omitempty"`
+	// Epoch identifies the data, see [unit.VolumeMarker]. Each move gives it a new one.
+	Epoch string `json:"epoch,omitempty"`
 }
 
 // VolumeUser is a unit that writes a Volume.
@@ -111,10 +114,14 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 					c.Users[i].Left = u.Left || u.Unit == name && !isHere(c) && !m.Global()
 				}
 			}
-			if !slices.ContainsFunc(copies, isHere) {
+			isNew := !slices.ContainsFunc(copies, isHere)
+			if isNew {
 				copies = append(copies, Volume{Name: v.Name, Machine: machine, Host: l.names[machine].Name})
 			}
 			here := &copies[slices.IndexFunc(copies, isHere)]
+			if isGivenUp || isNew && slices.ContainsFunc(copies, func(c Volume) bool { return c.Forgotten }) {
+				here.Epoch = epoch.Any
+			}
 			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool { return u.Unit == name && u.Source == v.Source }), user)
 			here.Forgotten, here.Application = false, l.applicationOf(*here, m)
 			return copies, nil

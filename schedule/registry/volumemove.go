@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -22,6 +23,11 @@ type MoveProgress struct {
 // Carries reports whether the move copies a volume, a part of it, or a folder that contains it.
 func (m Move) Carries(volume string) bool {
 	return slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return v.Overlaps(volume) })
+}
+
+// Takes reports whether the move gives a volume to its target: it copies the volume, or a folder that contains it.
+func (m Move) Takes(volume string) bool {
+	return slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return v.Overlaps(volume) && len(v.Name) <= len(volume) })
 }
 
 // Locks reports whether the move forbids a machine to load a unit that writes the volume.
@@ -64,11 +70,23 @@ func (r *Registry) RequestVolumeMove(ctx context.Context, name, from, to string)
 // the other volumes of those units, and so on. Unloaded and destroyed units count, because they could not
 // start again with their data on two machines. An [*InvalidError] tells why the move is not possible.
 func (l *Layout) PlanVolumeMove(name, from, to string) (Move, error) {
-	m := Move{Cause: MoveVolume, From: from, To: to}
-	var all []Volume
+	m, err := l.gatherVolumes(name, from, to)
+	if err != nil {
+		return m, err
+	}
+	return m, cmp.Or(l.checkUp(from), l.checkVolumeMove(m))
+}
+
+func (l *Layout) allVolumes() (all []Volume) {
 	for _, name := range slices.Sorted(maps.Keys(l.volumes)) {
 		all = append(all, l.volumes[name]...)
 	}
+	return all
+}
+
+// gatherVolumes is PlanVolumeMove without the checks of the machines.
+func (l *Layout) gatherVolumes(name, from, to string) (Move, error) {
+	m, all := Move{Cause: MoveVolume, From: from, To: to}, l.allVolumes()
 	here := slices.DeleteFunc(slices.Clone(all), func(c Volume) bool { return c.Machine != from || !c.binds() })
 	first := slices.IndexFunc(here, func(c Volume) bool { return c.Name == name })
 	if first < 0 {
@@ -99,7 +117,7 @@ func (l *Layout) PlanVolumeMove(name, from, to string) (Move, error) {
 		}
 	}
 	slices.Sort(m.Units)
-	return m, l.checkVolumeMove(m, all)
+	return m, nil
 }
 
 func (m Move) has(unit string) bool { return slices.Contains(m.Units, unit) }
@@ -125,18 +143,23 @@ func (l *Layout) addVolume(m *Move, c Volume) {
 	}
 }
 
-func (l *Layout) checkVolumeMove(m Move, records []Volume) error {
+func (l *Layout) checkUp(machine string) error {
+	if _, up := l.machines[machine]; !up {
+		return invalidf("machine %s is out of reach", l.MachineName(machine))
+	}
+	return nil
+}
+
+func (l *Layout) checkVolumeMove(m Move) error {
 	isEnd := func(id string) bool { return id == m.From || id == m.To }
-	for _, id := range []string{m.From, m.To} {
-		if _, up := l.machines[id]; !up {
-			return invalidf("machine %s is out of reach", l.MachineName(id))
-		}
+	if err := l.checkUp(m.To); err != nil {
+		return err
 	}
 	target := l.MachineName(m.To)
 	if l.machines[m.To].State != schedule.Open {
 		return invalidf("%s takes no units, see: fleetctl uncordon %[1]s", target)
 	}
-	for _, c := range records {
+	for _, c := range l.allVolumes() {
 		if c.Machine == m.To && !c.Forgotten && m.Carries(c.Name) {
 			return invalidf("%s has its own data in %s, see: fleetctl volume forget --help", target, c.Name)
 		}
@@ -185,10 +208,8 @@ func (r *Registry) CurrentMove(ctx context.Context, m Move) (Move, error) {
 // the next one knows that no unit uses these files. It fails if the machine has data under this name.
 func (r *Registry) RecordSpareCopy(ctx context.Context, name, machine string) error {
 	_, err := r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
-		switch i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == machine }); {
-		case i < 0:
-			return append(copies, Volume{Name: name, Machine: machine, Users: []VolumeUser{}, Forgotten: true}), nil
-		case !copies[i].Forgotten:
+		copies, i := withSpare(copies, name, machine)
+		if !copies[i].Forgotten {
 			return nil, invalidf("the target has its own data")
 		}
 		return copies, nil
@@ -206,17 +227,30 @@ func (r *Registry) SwitchVolumes(ctx context.Context, m Move) error {
 	if err != nil {
 		return err
 	}
+	return r.switchVolumes(ctx, l, m, func(spare Volume) (string, error) {
+		_, err := r.CurrentMove(ctx, m) // a frozen engine must not undo a later move
+		return spare.Epoch, err
+	})
+}
+
+// switchVolumes asks a callback for the epoch of each new record. It passes the forgotten record of the target, if any.
+func (r *Registry) switchVolumes(ctx context.Context, l *Layout, m Move, epochOf func(spare Volume) (string, error)) (err error) {
 	for _, name := range slices.Sorted(maps.Keys(l.volumes)) {
-		if !slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return v.Overlaps(name) && len(v.Name) <= len(name) }) {
+		if !m.Takes(name) {
 			continue
 		}
 		_, err := r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
-			_, err := r.CurrentMove(ctx, m) // a frozen engine must not undo a later move
+			var spare Volume
+			if i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == m.To }); i >= 0 {
+				spare = copies[i]
+			}
+			next, err := epochOf(spare)
 			i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == m.From && !c.Forgotten })
 			if err != nil || i < 0 {
 				return copies, err
 			}
-			moved := Volume{Name: name, Machine: m.To, Host: l.names[m.To].Name, Users: slices.Clone(copies[i].Users)}
+			moved := copies[i]
+			moved.Machine, moved.Host, moved.Users, moved.Epoch = m.To, l.names[m.To].Name, slices.Clone(moved.Users), next
 			copies[i].forget()
 			return append(slices.DeleteFunc(copies, func(c Volume) bool { return c.Machine == m.To }), moved), nil
 		})

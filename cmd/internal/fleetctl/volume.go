@@ -17,6 +17,7 @@ import (
 type volumeCmd struct {
 	List   volumeListCmd   `cmd:"" help:"List which machine has which data."`
 	Move   volumeMoveCmd   `cmd:"" help:"Stop the users of a volume, copy their data, start them there."`
+	Accept volumeAcceptCmd `cmd:"" help:"Declare the files of a machine to be the data, and copy nothing."`
 	Forget volumeForgetCmd `cmd:"" help:"Let units start without this data. The files stay on the machine."`
 }
 
@@ -114,6 +115,35 @@ func withoutStatus(err error) error {
 		return errors.New(refusal.Message)
 	}
 	return err
+}
+
+type volumeAcceptCmd struct {
+	From    string `placeholder:"NAME" help:"Host name or ID in volume list, if several machines have the volume."`
+	Volume  string `arg:"" help:"Name from volume list."`
+	Machine string `arg:"" optional:"" help:"Other machine that has the files of this volume, and of those beside it."`
+}
+
+// Help implements kong.HelpProvider.
+func (*volumeAcceptCmd) Help() string {
+	return "A unit waits if its volume is missing, or is an old copy. First try to mount its disk, or to put the data back. " +
+		"Without a machine, this command lets the units start on all that their machine has now, even on nothing."
+}
+
+// Run changes the record of a volume. It does not wait for the units.
+func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
+	v, err := a.findVolume(ctx, c.Volume, c.From, "--from")
+	to := []string{v.Machine}
+	if err == nil && c.Machine != "" {
+		to, err = findMachines(ctx, a, c.Machine)
+	}
+	if err != nil {
+		return err
+	}
+	if err := a.api.AcceptVolume(ctx, v.Name, v.Machine, to[0]); err != nil {
+		return withoutStatus(err)
+	}
+	a.say("Volume %s is now what %s has in %s. Its units start there.", v.Name, a.nameColumn(ctx, to[0]), location(v))
+	return nil
 }
 
 type volumeForgetCmd struct {

@@ -88,12 +88,10 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 	for _, id := range slices.Sorted(maps.Keys(names)) { // such a machine may have left on purpose
 		addDown(registry.Machine{ID: id, Facts: map[string]string{"hostname": names[id].Name}}, false)
 	}
-	for _, u := range s.Overview.Units {
-		if u.Problem != "" {
-			s.Findings = append(s.Findings, registry.Notice{Text: u.Name + ": " + u.Problem, Problem: true})
-		}
+	for _, m := range s.Overview.Machines {
+		s.Findings = append(s.Findings, m.Conditions.Findings(m.Name())...)
 	}
-	s.Findings = append(s.Findings, s.Overview.Notices...)
+	s.Findings = append(s.Findings, s.Overview.Findings()...)
 	return s
 }
 

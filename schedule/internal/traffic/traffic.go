@@ -31,6 +31,9 @@ type Machine struct {
 	State schedule.MachineState `json:"state,omitempty"`
 	// Gone is true if it is no longer registered. Its kernel may still answer for an address.
 	Gone bool `json:"gone,omitempty"`
+	// Unfit is true if it has a registry.Condition, and CannotServe if it has that one.
+	Unfit       bool `json:"unfit,omitempty"`
+	CannotServe bool `json:"cannotServe,omitempty"`
 }
 
 // New returns the table of a cluster. It keeps the given earlier machines as gone ones.
@@ -52,7 +55,7 @@ func New(services []registry.Service, machines []registry.Machine, earlier []Mac
 // Of returns a table with machines and no services.
 func Of(machines ...registry.Machine) (t Table) {
 	for _, m := range machines {
-		next := Machine{ID: m.ID, State: m.State}
+		next := Machine{ID: m.ID, State: m.State, Unfit: len(m.Conditions) > 0, CannotServe: m.Conditions[registry.CannotServe] != ""}
 		for text := range strings.SplitSeq(m.Facts[SubnetsFact], ",") {
 			if link, err := netip.ParsePrefix(text); err == nil {
 				next.Links = append(next.Links, link)
@@ -132,7 +135,7 @@ func (t Table) Candidates(addr netip.Addr) (all []Candidate) {
 }
 
 func (c Candidate) handicap() (n int) {
-	for _, isWorse := range []bool{c.Gone, !c.Fit, c.State != schedule.Open, c.isRemote} {
+	for _, isWorse := range []bool{c.Gone, !c.Fit, c.CannotServe, c.Unfit, c.State != schedule.Open, c.isRemote} {
 		if n *= 2; isWorse {
 			n++
 		}

@@ -43,6 +43,25 @@ func TestTheBestCandidateIsOpenAndHasAnInstance(t *testing.T) {
 	}
 }
 
+func TestAMachineWithAConditionIsAWorseCandidate(t *testing.T) {
+	var machines []registry.Machine
+	for i, c := range []registry.Condition{registry.CannotServe, registry.KeepsGettingLost, ""} {
+		m := machine(string(c), fmt.Sprintf("192.0.2.%d/24", i+1), schedule.Open)
+		if c != "" {
+			m.Conditions = registry.Conditions{c: "reason"}
+		}
+		machines = append(machines, m)
+	}
+	s := registry.Service{Frontend: unit.Frontend{Addr: addr, Port: 80}, Backends: []registry.Backend{{Machine: string(registry.CannotServe)}}}
+	got := ""
+	for _, c := range traffic.New([]registry.Service{s}, machines, nil).Candidates(addr) {
+		got += c.ID + ";"
+	}
+	if want := ";keeps getting lost;cannot serve;"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 func TestAnIPv6AddressReachesItsBackendsByIPv6(t *testing.T) {
 	floating := netip.MustParseAddr("2001:db8::10")
 	b := registry.Backend{Machine: "m1", Addr: netip.MustParseAddrPort("10.244.1.0:8080")}

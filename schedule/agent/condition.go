@@ -1,0 +1,75 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	conditionInterval = 5 * time.Second
+	// A machine keeps getting lost after maxLosses within lossWindow, until such a window has none.
+	maxLosses, lossWindow = 3, 30 * time.Minute
+)
+
+// Conditions returns the result of Config.Conditions, and adds whether the machine keeps getting lost.
+func (a *Agent) Conditions(ctx context.Context) registry.Conditions {
+	all := registry.Conditions{}
+	if a.cfg.Conditions != nil {
+		maps.Copy(all, a.cfg.Conditions(ctx))
+	}
+	if until := a.unsteady.Load(); until != nil && time.Now().Before(*until) {
+		all[registry.KeepsGettingLost] = fmt.Sprintf("it was lost at least %d times within %.0f minutes", maxLosses, lossWindow.Minutes())
+	}
+	return all
+}
+
+// keepDescribing publishes changed facts and conditions until ctx ends. The machine m is registered.
+func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, m registry.Machine) {
+	_, finds := a.cfg.Runner.(unit.FactFinder)
+	interval := min(a.cfg.TTL, conditionInterval)
+	// The engine records a loss a moment after the return, so the events are read in two rounds.
+	for reads, described, isStored := 2, time.Now(), true; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-a.returned:
+			reads = 2
+			continue
+		case <-wait.Beat(interval):
+		}
+		if reads > 0 && a.countLosses(ctx) == nil { // the heartbeat logs an outage of the store
+			reads--
+		}
+		if (finds || a.cfg.Facts != nil) && time.Since(described) > a.cfg.TTL-interval/2 {
+			m, described, isStored = a.describe(ctx), time.Now(), false
+		} else if now := a.Conditions(ctx); !maps.Equal(now, m.Conditions) {
+			m.Conditions, isStored = now, false
+		}
+		if isStored {
+			continue
+		}
+		err := reg.Update(ctx, m)
+		if isStored = err == nil; !isStored && ctx.Err() == nil {
+			a.cfg.Logger.Warn("publishing the facts of the machine failed, retrying", "err", err)
+		}
+	}
+}
+
+// countLosses reads the events, because a machine that loses power cannot count for itself.
+func (a *Agent) countLosses(ctx context.Context) error {
+	events, err := a.cfg.Registry.Events(ctx, time.Now().Add(-lossWindow))
+	events = slices.DeleteFunc(events, func(e registry.Event) bool {
+		return e.Kind != registry.EventMachineLost || e.Machine != a.cfg.Machine.ID
+	})
+	if len(events) >= maxLosses {
+		a.unsteady.Store(new(events[len(events)-1].Time.Add(lossWindow)))
+	}
+	return err
+}

@@ -1,0 +1,239 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// marks compares the volumes of this machine with their records, and marks them. See package epoch. Its methods
+// run in chores.
+type marks struct {
+	registry *registry.Registry
+	marker   unit.VolumeMarker // may be nil
+	machine  string
+	alone    bool
+	log      *slog.Logger
+
+	mu sync.Mutex // held from the read of a record without an epoch until its write
+	// unconfirmed has the marks whose record may still be written, by volume. A retry must use the same. Guarded by mu.
+	unconfirmed map[string]string
+}
+
+// dataLook is the result of a look at the volumes of a unit.
+type dataLook struct {
+	epochs     map[string]string // by volume; immutable
+	isComplete bool              // epochs has all that the records will ever have
+	isCalm     bool              // no look is needed soon
+	fault      registry.DataFault
+	isDoubtful bool // the start of the unit may end the fault
+}
+
+// look reads the store only if the last look was incomplete, or a volume differs from it. After an error, the
+// result is for the epochs of the last look.
+func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last dataLook) (dataLook, error) {
+	l := dataLook{epochs: last.epochs, isComplete: last.isComplete}
+	if m.alone || last.isComplete && s.Name != "" {
+		m.compareAll(ctx, u, s, &l)
+		if l.isCalm = l.fault.Volume == ""; m.alone || l.isCalm {
+			return l, nil
+		}
+	}
+	level, err := m.registry.Level(ctx)
+	if err == nil && level < epoch.Level {
+		return dataLook{isCalm: true}, nil
+	}
+	var records []registry.Volume
+	if err == nil {
+		records, err = m.records(ctx)
+	}
+	if err != nil {
+		m.compareAll(ctx, u, s, &l)
+		return l, err
+	}
+	l = dataLook{epochs: map[string]string{}, isComplete: true}
+	var open []registry.Volume
+	for _, v := range u.Profile.Volumes {
+		i := slices.IndexFunc(records, func(c registry.Volume) bool { return c.Name == v.Name && !c.Forgotten })
+		if i < 0 {
+			l.isComplete = l.isComplete && v.ReadOnly
+		} else if _, hasPlace := records[i].Place(); hasPlace {
+			l.epochs[v.Name] = records[i].Epoch
+			if epoch.IsOpen(records[i].Epoch) && (s.IsActive() || !m.marker.MayMount(unit.Unit{Name: u.Name, File: u.File}, v)) {
+				open = append(open, records[i])
+			}
+		}
+	}
+	m.compareAll(ctx, u, s, &l)
+	for _, c := range open {
+		if l.fault.Volume != "" && c.Epoch != epoch.Any { // compareAll may not have come to it
+			continue
+		}
+		if mark, err := m.adopt(ctx, c.Name); err == nil {
+			l.epochs[c.Name] = mark
+		} else if !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
+			m.log.Warn("failed to mark a volume, retrying", "volume", c.Name, "err", err)
+		}
+	}
+	for _, recorded := range l.epochs {
+		l.isComplete = l.isComplete && !epoch.IsOpen(recorded)
+	}
+	l.isCalm = l.isComplete && l.fault.Volume == ""
+	return l, nil
+}
+
+// compareAll sets the fault of a look. A certain fault comes before a doubtful one.
+func (m *marks) compareAll(ctx context.Context, u registry.Unit, s unit.State, l *dataLook) {
+	l.fault, l.isDoubtful = registry.DataFault{}, false
+	for _, v := range u.Profile.Volumes {
+		recorded, isKnown := l.epochs[v.Name]
+		if !isKnown {
+			continue
+		}
+		if fault := m.compare(ctx, v, recorded); fault.Volume != "" {
+			l.fault = fault
+			l.isDoubtful = !s.IsActive() && fault.MovedTo == "" && m.marker.MayMount(unit.Unit{Name: u.Name, File: u.File}, v)
+			if !l.isDoubtful {
+				return
+			}
+		}
+	}
+}
+
+func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) registry.DataFault {
+	mark, err := m.read(ctx, v)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if recorded == "" || recorded == epoch.Any {
+			return registry.DataFault{}
+		}
+		return registry.DataFault{Volume: v.Name, Reason: "cannot be read: " + err.Error(), Unreadable: true}
+	}
+	reason, movedTo := epoch.Compare(recorded, mark, err == nil)
+	if reason == "" {
+		return registry.DataFault{}
+	}
+	if movedTo != "" {
+		movedTo = m.registry.MachineName(ctx, movedTo)
+	}
+	return registry.DataFault{Volume: v.Name, Reason: reason, MovedTo: movedTo}
+}
+
+func (m *marks) read(ctx context.Context, v unit.Volume) (string, error) {
+	mark, err := m.marker.VolumeMark(ctx, v)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return epoch.Unmarked, nil
+	}
+	return mark, err
+}
+
+// records returns the records of this machine.
+func (m *marks) records(ctx context.Context) ([]registry.Volume, error) {
+	all, err := m.registry.Volumes(ctx)
+	return slices.DeleteFunc(all, func(c registry.Volume) bool { return c.Machine != m.machine }), err
+}
+
+// adopt gives a volume its epoch, unless the look of another unit was faster, and returns it.
+func (m *marks) adopt(ctx context.Context, name string) (string, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	records, err := m.records(ctx)
+	i := slices.IndexFunc(records, func(c registry.Volume) bool { return c.Name == name && !c.Forgotten })
+	switch {
+	case err != nil || i < 0:
+		return "", cmp.Or(err, fs.ErrNotExist)
+	case !epoch.IsOpen(records[i].Epoch):
+		delete(m.unconfirmed, name)
+		return records[i].Epoch, nil
+	}
+	place, _ := records[i].Place()
+	m.unconfirmed[name] = cmp.Or(m.unconfirmed[name], epoch.New(time.Now()))
+	mark, err := m.write(ctx, place, m.unconfirmed[name])
+	if err == nil {
+		delete(m.unconfirmed, name)
+	}
+	return mark, err
+}
+
+// write marks the files of a volume, and then records the mark.
+func (m *marks) write(ctx context.Context, v unit.Volume, mark string) (string, error) {
+	err := m.marker.MarkVolume(ctx, v, mark)
+	if errors.Is(err, errors.ErrUnsupported) {
+		mark, err = epoch.Unmarked, nil
+	}
+	if err != nil {
+		return "", err
+	}
+	return mark, m.registry.SetEpoch(ctx, v.Name, m.machine, mark)
+}
+
+// eachTaken calls a function for each volume that a move takes from its source. It does nothing below epoch.Level.
+func (m *marks) eachTaken(ctx context.Context, move registry.Move, do func(registry.Volume, unit.Volume) error) error {
+	var level int
+	var all []registry.Volume
+	if m.marker == nil || move.Cause != registry.MoveVolume {
+		return nil
+	}
+	err := persist(ctx, func() (err error) {
+		if level, err = m.registry.Level(ctx); err == nil {
+			all, err = m.registry.Volumes(ctx)
+		}
+		return err
+	})
+	for _, c := range all {
+		if place, hasPlace := c.Place(); err == nil && level >= epoch.Level && hasPlace && c.Machine == move.From && move.Takes(c.Name) {
+			err = do(c, place)
+		}
+	}
+	return err
+}
+
+// checkSource keeps a move from passing other files off as the data.
+func (m *marks) checkSource(ctx context.Context, move registry.Move) error {
+	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+		if fault := m.compare(ctx, place, c.Epoch); fault.Volume != "" && !c.Forgotten {
+			return fmt.Errorf("on the source: %s; see: fleetctl volume accept --help", fault)
+		}
+		return nil
+	})
+}
+
+// markCopies gives new epochs to the volumes that have arrived.
+func (m *marks) markCopies(ctx context.Context, move registry.Move) error {
+	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+		if c.Forgotten {
+			return nil
+		}
+		_, err := m.write(ctx, place, epoch.New(time.Now()))
+		if errors.Is(err, fs.ErrNotExist) { // a part that has never been written
+			err = m.registry.SetEpoch(ctx, c.Name, m.machine, "")
+		}
+		if err != nil {
+			return fmt.Errorf("mark volume %s: %w", c.Name, err)
+		}
+		return nil
+	})
+}
+
+// markLeft marks the copies that a move has left on this machine. A store from a backup may name them again.
+func (m *marks) markLeft(ctx context.Context, move registry.Move) error {
+	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+		mark, err := m.read(ctx, place)
+		if err == nil && (c.Forgotten || move.Phase == registry.MoveStarting) && mark != epoch.Unmarked && (mark == c.Epoch || mark == "" && epoch.IsOpen(c.Epoch)) {
+			err = m.marker.MarkVolume(ctx, place, epoch.Left(move.To))
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
+			m.log.Warn("failed to mark an unused copy", "volume", c.Name, "err", err)
+		}
+		return nil
+	})
+}

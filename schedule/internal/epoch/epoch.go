@@ -1,0 +1,55 @@
+// Package epoch has the identity of data. The record of a volume and a mark on its files have the same
+// epoch, and a unit starts only if they agree. The package does no I/O.
+//
+//	first start   the record has no epoch; the agent marks the files, and then writes the record
+//	move          the target marks its copy, and the record takes that epoch; the source marks its copy as left
+//	accept        the record gets Any or Present, and the agent goes on as at the first start
+package epoch
+
+import (
+	"crypto/rand"
+	"strings"
+	"time"
+)
+
+// Level is the cluster level from which all machines keep the epochs of records.
+const Level = 5
+
+// These values stand in place of an epoch.
+const (
+	Any      = "any"      // a user has accepted all that the machine has, even nothing
+	Present  = "present"  // a user has accepted the files of the machine, which must exist
+	Unmarked = "unmarked" // the file system keeps no marks; it is the mark of all its files, too
+)
+
+const leftPrefix = "left for "
+
+// New returns a random epoch. It begins with the time, which serves only to word a difference.
+func New(now time.Time) string { return now.UTC().Format(time.RFC3339) + "/" + rand.Text() }
+
+// Left returns the mark of a copy that a move to a machine has left behind.
+func Left(machineID string) string { return leftPrefix + machineID }
+
+// IsOpen reports whether a record still waits for its epoch.
+func IsOpen(recorded string) bool { return recorded == "" || recorded == Any || recorded == Present }
+
+// Compare returns why files are not the data of a record, as the end of a sentence about the volume, or "".
+// It also returns the ID of the machine to which the data has moved, if the mark tells it.
+func Compare(recorded, mark string, exists bool) (difference, movedTo string) {
+	movedTo, isLeft := strings.CutPrefix(mark, leftPrefix)
+	switch {
+	case recorded == Any, recorded == Present && exists, recorded == "" && !isLeft, exists && mark == recorded:
+		return "", ""
+	case !exists:
+		return "is missing", ""
+	case isLeft:
+		return "is an old copy", movedTo
+	case mark == "" || mark == Unmarked || recorded == Unmarked:
+		return "is missing: its place has other files, or none", ""
+	}
+	made, _, _ := strings.Cut(mark, "/")
+	if mark < recorded {
+		return "is an old copy, which came here at " + made, ""
+	}
+	return "is newer than its record, as after a restore of the cluster: it came here at " + made, ""
+}

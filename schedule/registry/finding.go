@@ -1,0 +1,76 @@
+package registry
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// Condition is something that a machine cannot do now. Such a machine gets a unit only if no other machine can
+// take it. The units that work there stay.
+type Condition string
+
+// The conditions. Each completes a sentence about the machine.
+const (
+	CannotWrite      Condition = "cannot write"
+	CannotContain    Condition = "cannot run containers"
+	CannotServe      Condition = "cannot serve" // its floating addresses go to a machine that can
+	KeepsGettingLost Condition = "keeps getting lost"
+)
+
+// Conditions has the reason for each condition of a machine.
+type Conditions map[Condition]string
+
+// BreaksUnits reports whether a condition explains why units fail on the machine.
+func (c Conditions) BreaksUnits() bool { return c[CannotWrite] != "" || c[CannotContain] != "" }
+
+var conditionAdvice = map[Condition]string{
+	CannotWrite:      "On that machine, free space or repair the disk. See: df -h, df -i, and journalctl -k",
+	CannotContain:    "On that machine, see: podman ps, df -h, and journalctl -k",
+	CannotServe:      "Check that it reaches the machines of these units, and see: journalctl -u strake -u ingress",
+	KeepsGettingLost: "Check its power, its network and its load. It gets new units again after half an hour without a loss. See: fleetctl events",
+}
+
+// Findings returns a finding for each condition of the named machine.
+func (c Conditions) Findings(machine string) (all []Notice) {
+	for _, kind := range slices.Sorted(maps.Keys(c)) {
+		advice, isKnown := conditionAdvice[kind]
+		if !isKnown { // of a later version
+			advice = "On that machine, see: strake status"
+		}
+		all = append(all, Notice{Text: machine + " " + string(kind) + ": " + c[kind], Advice: advice, Problem: kind != KeepsGettingLost})
+	}
+	return all
+}
+
+// Findings returns the problem of each unit with its next step, and then the Notices.
+func (o Overview) Findings() (all []Notice) {
+	for _, u := range o.Units {
+		if u.Problem != "" {
+			all = append(all, Notice{Text: u.Name + ": " + u.Problem, Advice: u.advice(), Problem: true})
+		}
+	}
+	return append(all, o.Notices...)
+}
+
+func (s UnitSummary) advice() string {
+	switch state := s.state(); {
+	case len(s.States) == 0:
+		return "See: fleetctl explain " + s.Name
+	case state.Run.Data.Volume != "":
+		return state.Run.Data.Advice()
+	case s.Verdict.Kind == Stopped && !state.Run.Known: // its agent ignores a start
+		return "To start it again: fleetctl restart " + s.Name
+	case s.Verdict.Kind == Stopped:
+		return "If it is a job, give it Type=oneshot. To start it again: fleetctl start " + s.Name
+	}
+	return "See: fleetctl status " + s.Name
+}
+
+// warningAdvice returns the next step for a unit.State.Warning.
+func warningAdvice(name, warning string) string {
+	if strings.HasPrefix(warning, "AtMostOnce=") {
+		return "Change its file. Until then it can run twice."
+	}
+	return "Run: fleetctl restart " + name
+}
