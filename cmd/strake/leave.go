@@ -45,7 +45,7 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	default:
 		return fmt.Errorf("%w\nTo leave anyway, run: strake leave --force", err)
 	}
-	removed := err == nil
+	removed, isCopy := err == nil, errors.Is(err, node.ErrOtherMachine)
 	printData(removal)
 
 	progress("Stopping the units of this machine")
@@ -64,7 +64,12 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	if removed {
 		return errors.Join(unclean, os.RemoveAll(kept))
 	}
-	fmt.Printf("If the cluster still lists it, run \"strake remove\" on another machine.\nDelete its keys and data in %s when you no longer need them.\n", kept)
+	if isCopy {
+		fmt.Println("It had the files of another machine, which stays in the cluster.")
+	} else {
+		fmt.Println("If the cluster still lists it, run \"strake remove\" on another machine.")
+	}
+	fmt.Printf("Delete its keys and data in %s when you no longer need them.\n", kept)
 	return unclean
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// AlertConfig names the receiver of a message when a problem begins and when it ends. One of the machines
-// that have a receiver sends it, so give all the same one.
+// AlertConfig names the receiver of a message when a problem begins and when it ends, and when a warning begins.
+// One of the machines that have a receiver sends it, so give all the same one.
 type AlertConfig struct {
 	// URL gets a POST with JSON. Its field "text" suits the webhooks of chats. Default: none.
 	URL string
@@ -83,12 +83,15 @@ func (n *Node) lookForAlerts(ctx context.Context) (alert.View, error) {
 			v.Problems = append(v.Problems, alert.Problem{What: p.What, Advice: p.Advice})
 		}
 	}
+	for _, p := range s.Warnings {
+		v.Warnings = append(v.Warnings, alert.Problem{What: p.What, Advice: p.Advice})
+	}
 	return v, err
 }
 
 // hides reports whether a machine that does not respond keeps a problem out of the Status.
 func (s Status) hides(subject string) bool {
-	return slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && strings.HasSuffix(subject, " "+m.Name) }) ||
+	return slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && slices.Contains(strings.Fields(subject), m.Name) }) ||
 		slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == subject && !u.Verdict.OK })
 }
 
@@ -106,7 +109,7 @@ func (s Status) quorumAlert() []alert.Problem {
 			return nil
 		}
 	}
-	p := s.Problems[0] // a root cause, or the problem of the store
+	p := s.Problems[0] // a cause, or the problem of the store
 	what := "no quorum on " + s.self.Name + ": " + p.What
 	if silent != nil {
 		what += "; no response from " + strings.Join(silent, ", ")

@@ -7,14 +7,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"net/netip"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // maxClockOffset is far above the error of a measurement, which is the time limit of a report.
@@ -33,26 +31,10 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, s cluster.S
 	return m
 }
 
-// lacksAddress reports whether no interface of this host has an address.
-func lacksAddress(a netip.Addr) bool {
-	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 0)))
-	if err == nil {
-		_ = conn.Close()
-	}
-	return errors.Is(err, syscall.EADDRNOTAVAIL)
-}
-
 // rootCause returns a problem of this machine that explains all others.
 func (s Status) rootCause() (Problem, bool) {
 	if s.addressGone {
-		otherwise := "To use the new address, run \"strake leave --force\" here, and join again."
-		if len(s.Machines) == 1 {
-			otherwise = "To use the new address, which restarts all units:\n  " + restoreCommands
-		}
-		return Problem{
-			fmt.Sprintf("this machine no longer has the address %s, under which the cluster knows it", s.self.Addr),
-			"Give it this address again, as a static address or a DHCP reservation. " + otherwise,
-		}, true
+		return s.addressProblem(), true
 	}
 	removed := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool {
 		return s.StoreErr != nil && errors.Is(m.Err, cluster.ErrRemoved) || m.Machine == s.self && m.Failures[partStore] == cluster.ErrRemoved.Error()
@@ -75,6 +57,7 @@ func (s Status) reachProblems(m MachineStatus) []Problem {
 		advice = "It is rebooting for an update. If it does not return, check its console."
 	case m.Machine == s.self:
 		advice = "This is the daemon of this machine. See: systemctl status strake, and journalctl -u strake"
+	case isAnswer(m.Err) || slices.ContainsFunc(s.Fleet.Machines, func(r registry.Machine) bool { return r.ID == m.ID }):
 	case s.StoreErr == nil:
 		advice += " If it is lost for ever, run: strake remove " + m.Name
 	}

@@ -76,6 +76,23 @@ func (c *Config) checkFirewall(flows []firewall.Flow) error {
 	return nil
 }
 
+// bypassWarnings finds the exposed ports that the firewall of this host seems to close. The kernel forwards their
+// connections, so the rules for the host's own ports do not see them.
+func (n *Node) bypassWarnings() (all []Problem) {
+	self := n.id.Self()
+	stranger, neighbor := netip.AddrFrom4([4]byte{198, 51, 100, 1}), self.Addr.Next() // a host may have no default route
+	for _, s := range n.router.OpenPorts() {
+		err := firewall.Check(firewall.Flow{From: stranger, To: self.Addr, Port: s.Port}, firewall.Flow{From: neighbor, To: self.Addr, Port: s.Port})
+		if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
+			all = append(all, Problem{
+				fmt.Sprintf("%s of %s is open to all clients: on %s, %v, but Expose= passes that firewall", s.Frontend, s.Owner, self.Name, blocked),
+				"Name the clients with AllowFrom= in [X-Fleet], or say AllowFrom=all.",
+			})
+		}
+	}
+	return all
+}
+
 func (n *Node) checkTunnel(ctx context.Context) error {
 	var names []string
 	silent := n.probe.Unreachable(ctx, n.cfg.Ports.API)

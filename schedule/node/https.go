@@ -8,9 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"time"
 
-	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -66,21 +64,7 @@ func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {
 		return err
 	}
 	c.cfg.Progress("Starting HAProxy on all machines")
-	if err := plan.Apply(ctx, c.fleet, deploy.WaitOptions{}); err != nil {
-		return err
-	}
-	c.cfg.Progress("Waiting for the ports")
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.cluster().Scale(15*time.Second))
-	defer cancel()
-	return wait.Until(ctx, func() error {
-		s, err := c.Status(ctx)
-		for _, service := range s.Services {
-			if service.Owner == unit.Name(IngressUnit).Prefix() && len(service.problems) > 0 {
-				return errors.New(service.problems[0].What)
-			}
-		}
-		return cmp.Or(err, s.StoreErr)
-	})
+	return plan.Apply(ctx, c.fleet, deploy.WaitOptions{})
 }
 
 // DisableHTTPS stops HAProxy on all machines. The certificates stay among the secrets.

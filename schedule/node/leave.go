@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -49,8 +50,12 @@ func (n *Node) Leave(ctx context.Context) error {
 
 // Remove takes a machine out of the cluster, by its name or address, without moving its units first. It
 // revokes the machine's certificate and all unused invites, and the other nodes release its subnet. If
-// too few members are healthy, it changes nothing and fails with [cluster.ErrWouldLoseQuorum].
+// too few members are healthy, it changes nothing and fails with [cluster.ErrWouldLoseQuorum]. On a clone, it
+// fails with [ErrOtherMachine].
 func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
+	if err := c.checkOriginal(ctx); err != nil {
+		return Removal{}, err
+	}
 	if err := c.refresh(ctx); err != nil {
 		return Removal{}, err
 	}
@@ -69,6 +74,9 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 // HandOver moves the units of this machine to others, and then removes it like Remove. It fails if a unit
 // cannot move. After an error, the machine takes units again.
 func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
+	if lacksAddress(c.id.Self().Addr) {
+		return r, cmp.Or(c.checkOriginal(ctx), errAddressGone(c.id.Self()))
+	}
 	if err := c.refresh(ctx); err != nil {
 		return r, err
 	}
@@ -135,7 +143,10 @@ func removalOf(m trust.Machine, all []registry.Volume) Removal {
 func (c *Client) completeRemoval(ctx context.Context, m trust.Machine) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	return errors.Join(c.registry.Deregister(ctx, m.ID), c.registry.ForgetName(ctx, m.ID))
+	if err := c.registry.Deregister(ctx, m.ID); err != nil {
+		return err
+	}
+	return errors.Join(c.registry.ForgetName(ctx, m.ID), c.registry.SetMachineState(ctx, m.ID, schedule.Open)) // else it keeps units
 }
 
 // followRemovals completes each removal, because the caller may be unable to: it has removed itself, or was

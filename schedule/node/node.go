@@ -10,6 +10,7 @@ import (
 	"net"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -23,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/node/internal/disk"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit/process"
@@ -38,8 +40,8 @@ import (
 //	agent, engine, DNS ──────┘          │
 //	overlay network, reboot coordinator ┘
 //
-// An error of a listener, the agent or the engine ends the node. The other parts are retried, and
-// [Client.Status] shows their errors.
+// An error of a listener, the agent or the engine ends the node, and so does the loss of its address. The other
+// parts are retried, and [Client.Status] shows their errors.
 type Node struct {
 	*Client
 	units     *fleet.Fleet
@@ -49,6 +51,8 @@ type Node struct {
 	alerts    *alert.Watcher
 	router    *router.Router
 	usage     usage.Recorder
+	disks     disk.Watcher
+	ownDisks  atomic.Pointer[[]ownDisk] // nil before the first look
 
 	keptSockets    dnsSockets    // owned by serveDNS
 	networkSettled chan struct{} // capacity 1; gets an element when the machine has its subnet, or the network has failed
@@ -76,6 +80,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	n.disks = disk.Watcher{Patience: n.cfg.cluster().Scale(10 * time.Second), Sys: "/sys", Proc: "/proc"}
 	n.events = recorder.New(n.registry, n.cfg.Logger)
 	n.alerts, n.router = n.newAlerter(), n.newRouter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.
@@ -140,9 +145,9 @@ func (n *Node) openUnits(ctx context.Context) error {
 		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
 		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), n.cfg.cluster().Scale(time.Second)), // the engine's TTL must be shorter than the machine's TTL
 		Heal:     !n.cfg.DisableHealing, MoveVolumes: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
-		DisableAgent: self.Witness, DisableEngine: self.Witness,
-		// The member is not running yet, so Prometheus accepts any metrics from this collector.
-		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember)},
+		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client,
+		// The node is not running yet, so Prometheus accepts any metrics from these collectors.
+		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(n.collectFindings)},
 	}
 	if n.cfg.Services {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
@@ -176,12 +181,22 @@ func (n *Node) run(ctx context.Context) error {
 	// The store ends last, so that the engine can release its lease.
 	var store sync.WaitGroup
 	storeCtx, stopStore := context.WithCancel(context.WithoutCancel(ctx))
-	store.Go(func() { n.cluster.Run(storeCtx) })
 	if n.gateway != nil {
 		store.Go(func() { n.cluster.ServeGateway(storeCtx, n.gateway, n.cfg.Gateway.Users) })
 	}
 	defer store.Wait()
 	defer stopStore()
+
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.Go(func() error { return httpserver.Serve(ctx, n.public, n.handler()) })
+	if n.socket != nil {
+		tasks.Go(func() error { return n.units.API().Serve(ctx, n.socket) })
+	}
+	if n.awaitAddress(ctx) != nil {
+		return tasks.Wait()
+	}
+	tasks.Go(func() error { return n.watchAddress(ctx) })
+	store.Go(func() { n.cluster.Run(storeCtx) })
 
 	var recording sync.WaitGroup
 	recordingCtx, stopRecording := context.WithCancel(storeCtx) // ends after the last event of the parts
@@ -189,11 +204,6 @@ func (n *Node) run(ctx context.Context) error {
 	defer recording.Wait()
 	defer stopRecording()
 
-	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.Go(func() error { return httpserver.Serve(ctx, n.public, n.handler()) })
-	if n.socket != nil {
-		tasks.Go(func() error { return n.units.API().Serve(ctx, n.socket) })
-	}
 	tasks.Go(func() error { n.runParts(ctx, tasks); return nil })
 	return tasks.Wait()
 }

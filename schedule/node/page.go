@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api/page"
@@ -19,14 +18,15 @@ import (
 func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
 	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
-	for i, p := range slices.Concat(s.Problems, s.Warnings) {
-		result.Findings = append(result.Findings, registry.Notice{Text: p.What, Advice: p.Advice, Problem: i < len(s.Problems)})
+	for _, f := range s.Findings() {
+		result.Findings = append(result.Findings, registry.Notice{Text: f.Text, Advice: f.Advice, Problem: f.Problem})
 	}
 	for _, m := range s.Machines {
 		card := page.Machine{
 			ID: m.ID, Name: m.Name, Addr: m.Addr, State: m.State, Role: m.Role, Version: m.Version, Witness: m.Witness, Down: m.Err != nil,
 		}
-		for _, p := range m.Problems() {
+		unfit, _ := split(m.Conditions.Findings(m.Name))
+		for _, p := range append(unfit, m.Problems()...) {
 			line, _, _ := strings.Cut(p.What, "\n")
 			card.Problems = append(card.Problems, line)
 		}

@@ -74,6 +74,8 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 		n.setFailure(partFirewall, reason)
 	}
 	report := n.ownReport()
+	_, report.Warnings = n.judgeDisks()
+	report.Warnings, report.Conditions = append(report.Warnings, n.bypassWarnings()...), n.units.Conditions(r.Context())
 	describeOS(r.Context(), &report)
 	_ = json.NewEncoder(w).Encode(report)
 }

@@ -106,7 +106,7 @@ func (s Status) judgeServices(now time.Time) (problems, warnings []Problem) {
 			if m.Traffic == nil || service.Conflict != "" {
 				continue
 			}
-			if text := m.Traffic.Problems[service.String()]; text == "no backend" && service.Backends == nil {
+			if text := m.Traffic.Problems[service.String()]; service.Backends == nil && (text == "no backend" || text == "" && service.Host != "" && s.https() != nil) {
 				service.fail(fmt.Sprintf("%s has no backend, because no instance of %s works", service.Frontend, service.Owner), "See: fleetctl list-units")
 			} else if text != "" {
 				service.fail(fmt.Sprintf("%s on %s: %s", service.Frontend, m.Name, text), "On that machine, see: ss -ltnp, and journalctl -u strake")
@@ -120,7 +120,7 @@ func (s Status) judgeServices(now time.Time) (problems, warnings []Problem) {
 		warnings = append(warnings, service.warnings...)
 	}
 	for _, m := range s.Machines {
-		if m.Traffic != nil && m.Traffic.Proxy != "" {
+		if m.Traffic != nil && m.Traffic.Proxy != "" && !strings.Contains(m.Conditions[registry.CannotServe], m.Traffic.Proxy) {
 			problems = append(problems, Problem{fmt.Sprintf("HTTPS on %s: %s", m.Name, m.Traffic.Proxy), "See: fleetctl status " + IngressUnit})
 		}
 	}
@@ -161,16 +161,20 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	h, c := s.https(), service.Certificate
 	about, setOwn := "the certificate of "+service.Host, "To set one, run: fleetctl secret set "+ingress.SecretName(service.Host)+" <key-and-chain.pem"
 	warn := func(what, advice string) { service.warnings = append(service.warnings, Problem{what, advice}) }
+	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
 	case h == nil:
 		service.fail(service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
 	case c.Failure != "" && h.Email != "" && !c.Own:
 		what := fmt.Sprintf("the order of %s has failed: %s", about, strings.ReplaceAll(c.Failure, "\n", " "))
 		advice := fmt.Sprintf("The CA must reach the name at port 80. The next try is at %s.", c.NextTry.Local().Format(time.DateTime))
-		if c.Problem != "" || c.Expires.IsZero() {
+		switch ends := "; the old one ends " + c.Expires.Local().Format(time.DateTime); {
+		case c.Problem != "" || c.Expires.IsZero():
 			service.fail(what, advice)
-		} else {
-			warn(what+"; the old one ends "+c.Expires.Local().Format(time.DateTime), advice)
+		case isOverdue:
+			service.fail(what+ends, advice)
+		default:
+			warn(what+ends, advice)
 		}
 	case c.Problem != "" && h.Email != "" && !c.Own:
 		service.fail(about+": "+c.Problem, "A new one is being ordered. Wait two minutes.")
@@ -180,6 +184,8 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 		service.fail(about+" is being ordered, and clients get a self-signed one", "Wait a minute.")
 	case c.Expires.IsZero():
 		service.fail(service.Host+" has no certificate, and clients get a self-signed one", setOwn+"\n  Or run strake https again, with --acme.")
+	case isOverdue && h.Email != "":
+		service.fail(about+" is not renewed, and ends "+c.Expires.Local().Format(time.DateTime), "On each machine, see: journalctl -u strake")
 	case (c.Own || h.Email == "") && c.Expires.Sub(now) < expiryWarning:
 		warn(about+" ends "+c.Expires.Local().Format(time.DateTime)+", and nothing renews it", setOwn)
 	}

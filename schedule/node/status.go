@@ -84,6 +84,9 @@ type Report struct {
 	Traffic *TrafficReport `json:",omitempty"`
 	// V3 is nil on a spare. Its alarms are not in Failures, either.
 	V3 *mvcc.Status `json:",omitempty"`
+	// Conditions and Warnings are not in Failures, either. Other machines get them without the store.
+	Conditions registry.Conditions `json:",omitempty"`
+	Warnings   []Problem           `json:",omitempty"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -135,11 +138,7 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 			s.doubt(m)
 		}
 	}
-	problems, warnings := s.OSFindings()
-	unserved, risks := s.judgeServices(time.Now())
-	alarms, filling := s.judgeV3()
-	s.Problems = slices.Concat(s.problems(), problems, unserved, alarms)
-	s.Warnings = slices.Concat(s.warnings(), s.rebootWarnings(), warnings, risks, filling)
+	s.judge(time.Now())
 	return s, ctx.Err()
 }
 
@@ -185,10 +184,7 @@ func (s Status) role(m MachineStatus) string {
 	return "member"
 }
 
-func (s Status) problems() (all []Problem) {
-	if p, ok := s.rootCause(); ok {
-		return []Problem{p}
-	}
+func (s Status) machineProblems() (all []Problem) {
 	if s.StoreErr != nil {
 		all = append(all, s.storeProblem())
 	}
@@ -202,27 +198,10 @@ func (s Status) problems() (all []Problem) {
 		}
 		all = append(all, m.Problems()...)
 	}
-	for _, u := range s.Fleet.Units {
-		switch {
-		case u.Problem != "" && len(u.States) == 0:
-			all = append(all, Problem{u.Name + ": " + u.Problem, "See: fleetctl explain " + u.Name})
-		case u.Problem != "" && u.Verdict.Kind == registry.Stopped && !u.States[0].Run.Known: // its agent ignores a start
-			all = append(all, Problem{u.Name + ": " + u.Problem, "To start it again: fleetctl restart " + u.Name})
-		case u.Problem != "" && u.Verdict.Kind == registry.Stopped:
-			all = append(all, Problem{u.Name + ": " + u.Problem, "If it is a job, give it Type=oneshot. To start it again: fleetctl start " + u.Name})
-		case u.Problem != "":
-			all = append(all, Problem{u.Name + ": " + u.Problem, "See: fleetctl status " + u.Name})
-		}
-	}
-	for _, n := range s.Fleet.Notices {
-		if n.Problem {
-			all = append(all, Problem{n.Text, n.Advice})
-		}
-	}
 	return all
 }
 
-// storeProblem advises a recovery only if no machine in reach has a quorum.
+// storeProblem advises a recovery only if no machine in reach has a quorum, and some machine is silent.
 func (s Status) storeProblem() Problem {
 	for _, m := range s.Machines {
 		if m.Err == nil && m.Failures[partStore] == "" {
@@ -233,7 +212,7 @@ func (s Status) storeProblem() Problem {
 		}
 	}
 	advice := "Bring back a majority of the members, or the network to them."
-	if len(s.Machines) > 1 {
+	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && m.Machine != s.self }) {
 		advice += "\n  Only if they are lost for ever, go on without them: strake recover"
 	}
 	return Problem{"this machine reaches no quorum of the store, so only units that are bound to it can start here", advice}
@@ -258,12 +237,7 @@ func (m MachineStatus) Problems() (all []Problem) {
 	return all
 }
 
-func (s Status) warnings() (all []Problem) {
-	for _, n := range s.Fleet.Notices {
-		if !n.Problem {
-			all = append(all, Problem{n.Text, n.Advice})
-		}
-	}
+func (s Status) upgradeWarnings() (all []Problem) {
 	for _, m := range s.Machines {
 		if m.RolledBack != "" && !m.Switching {
 			all = append(all, Problem{

@@ -30,7 +30,7 @@ func (s Status) judgeV3() (problems, warnings []Problem) {
 		problems = []Problem{{"the v3 API refuses puts: it has the alarm NOSPACE, and uses " + usage, fmt.Sprintf(free+", and then "+disarm, v3.Revision)}}
 	}
 	if problems == nil && v3.QuotaBytes > 0 && v3.Bytes > v3.QuotaBytes/5*4 {
-		warnings = []Problem{{"the keys and the history of the v3 API use " + usage, fmt.Sprintf(free, v3.Revision)}}
+		warnings = []Problem{{"the v3 API is nearly full: its keys and its history use " + usage, fmt.Sprintf(free, v3.Revision)}}
 	}
 	return problems, warnings
 }

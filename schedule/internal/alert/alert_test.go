@@ -62,6 +62,31 @@ func TestOneMessageBeginsAProblemAndOneEndsIt(t *testing.T) {
 	}
 }
 
+func TestAWarningIsSentOnceAndHasNoEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var got, state string
+		for hour, c := range "wwww.ww.....w" {
+			tracker := alert.Tracker{
+				After: 3 * time.Hour, Warns: true,
+				Load: func(context.Context) (string, error) { return state, nil },
+				Save: func(_ context.Context, s string) error { state = s; return nil },
+				Send: func(_ context.Context, m alert.Message) error { got += m.Status + " " + m.Text + "\n"; return nil },
+			}
+			var check alert.Check
+			if c == 'w' {
+				check.Problems = []alert.Problem{{What: fmt.Sprint("the disk fills: hour ", hour)}}
+			}
+			if _, err := tracker.Update(t.Context(), check); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Hour)
+		}
+		if want := "warning Warning: the disk fills: hour 0\nwarning Warning: the disk fills: hour 12\n"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
+
 func TestAStoreThatTakesNoWritesRepeatsNoMessage(t *testing.T) {
 	sent := 0
 	tracker := alert.Tracker{

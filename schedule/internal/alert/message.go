@@ -9,6 +9,7 @@ import (
 // The values of Message.Status.
 const (
 	StatusProblem  = "problem"
+	StatusWarning  = "warning"
 	StatusResolved = "resolved"
 	StatusTest     = "test"
 )
@@ -30,7 +31,7 @@ type Message struct {
 
 // NewMessage returns a message without a Machine.
 func NewMessage(status string, problems ...Problem) Message {
-	label := map[string]string{StatusProblem: "Problem", StatusResolved: "Resolved", StatusTest: "Test"}[status]
+	label := map[string]string{StatusProblem: "Problem", StatusWarning: "Warning", StatusResolved: "Resolved", StatusTest: "Test"}[status]
 	var lines []string
 	for _, p := range problems[:min(len(problems), maxLines)] {
 		lines = append(lines, label+": "+firstLine(p.What))

@@ -41,6 +41,8 @@ type Tracker struct {
 	Send func(context.Context, Message) error
 	// After is the time for which a problem must be gone.
 	After time.Duration
+	// Warns sends beginnings as warnings, and no ends.
+	Warns bool
 
 	entries map[string]entry // by subject
 	unsaved bool             // entries is newer than the saved state
@@ -77,7 +79,7 @@ func (t *Tracker) Update(ctx context.Context, c Check) (next time.Time, err erro
 	before := maps.Clone(t.entries)
 	begun, ended, next := t.advance(c)
 	if len(begun) > 0 {
-		if err = t.Send(ctx, t.message(StatusProblem, begun)); err == nil {
+		if err = t.Send(ctx, t.message(map[bool]string{false: StatusProblem, true: StatusWarning}[t.Warns], begun)); err == nil {
 			for _, subject := range begun {
 				e := t.entries[subject]
 				e.Sent = true
@@ -86,7 +88,10 @@ func (t *Tracker) Update(ctx context.Context, c Check) (next time.Time, err erro
 		}
 	}
 	if len(ended) > 0 && err == nil {
-		if err = t.Send(ctx, t.message(StatusResolved, ended)); err == nil {
+		if !t.Warns {
+			err = t.Send(ctx, t.message(StatusResolved, ended))
+		}
+		if err == nil {
 			maps.DeleteFunc(t.entries, func(subject string, _ entry) bool { return slices.Contains(ended, subject) })
 		}
 	}

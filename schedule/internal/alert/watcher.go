@@ -25,7 +25,10 @@ import (
 const Capability = "ALERTS"
 
 const (
-	stateKey = "/_coreos.com/strake/alerts"
+	problemsKey = "/_coreos.com/strake/alerts"
+	warningsKey = "/_coreos.com/strake/warnings"
+	// warningMemory keeps a figure that wavers around its limit from sending its warning again and again.
+	warningMemory = 6 * time.Hour
 
 	interval = time.Minute
 	// grace lets a node that stops complete a call and save it. Otherwise the next sender would repeat it.
@@ -54,6 +57,7 @@ type View struct {
 	// With NoQuorum, Problems has only the lost quorum, or nothing if another machine reports it.
 	NoQuorum  bool
 	Problems  []Problem
+	Warnings  []Problem
 	Rebooting bool
 	IsHidden  func(subject string) bool // see Check
 }
@@ -73,6 +77,7 @@ type Report struct {
 type Watcher struct {
 	cfg             Config
 	cluster, quorum Tracker
+	warnings        Tracker
 	sendErr         error         // of this check
 	wake            chan struct{} // capacity 1
 
@@ -83,7 +88,7 @@ type Watcher struct {
 // NewWatcher returns a Watcher. It does no I/O.
 func NewWatcher(cfg Config) *Watcher {
 	w := &Watcher{cfg: cfg, wake: make(chan struct{}, 1)}
-	w.cluster = Tracker{After: cfg.After, Send: w.send, Load: w.load, Save: w.save}
+	w.cluster, w.warnings = w.inStore(problemsKey, Tracker{After: cfg.After}), w.inStore(warningsKey, Tracker{After: warningMemory, Warns: true})
 	w.quorum = Tracker{
 		After: cfg.After, Send: w.send,
 		Save: func(_ context.Context, state string) error {
@@ -169,8 +174,10 @@ func (w *Watcher) check(ctx context.Context) (next time.Time) {
 	}
 	if !isSender {
 		w.cluster.Reset()
+		w.warnings.Reset()
 	} else if !v.NoQuorum {
 		update(&w.cluster, Check{Problems: v.Problems, IsHidden: v.IsHidden}, v.Rebooting)
+		update(&w.warnings, Check{Problems: v.Warnings, IsHidden: v.IsHidden}, v.Rebooting)
 	}
 	report := Report{NoQuorum: w.quorum.HasSent()}
 	if w.sendErr != nil {
@@ -188,19 +195,23 @@ func (w *Watcher) send(ctx context.Context, m Message) error {
 	return err
 }
 
-func (w *Watcher) load(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	ev, err := w.cfg.Store.Get(ctx, stateKey, kv.GetOptions{})
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		err = nil
+// inStore completes a Tracker whose state is a key of the store.
+func (w *Watcher) inStore(key string, t Tracker) Tracker {
+	t.Send = w.send
+	t.Load = func(ctx context.Context) (string, error) {
+		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		ev, err := w.cfg.Store.Get(ctx, key, kv.GetOptions{})
+		if errors.Is(err, kv.ErrKeyNotFound) {
+			err = nil
+		}
+		return ev.Node.Value, err
 	}
-	return ev.Node.Value, err
-}
-
-func (w *Watcher) save(ctx context.Context, state string) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	_, err := w.cfg.Store.Set(ctx, stateKey, state, kv.SetOptions{})
-	return err
+	t.Save = func(ctx context.Context, state string) error {
+		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		_, err := w.cfg.Store.Set(ctx, key, state, kv.SetOptions{})
+		return err
+	}
+	return t
 }

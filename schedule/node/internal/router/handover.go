@@ -60,6 +60,9 @@ func (r *Router) keepHandingOver(ctx context.Context, wake <-chan struct{}) {
 			}
 			again = wait.Beat(handoverInterval)
 		}
+		if len(r.held()) < len(held) && r.Trouble() != "" {
+			r.dismissClients(ctx)
+		}
 		select {
 		case <-ctx.Done():
 			return
@@ -82,11 +85,15 @@ func (r *Router) held() (all []netip.Addr) {
 func (r *Router) successors(addr netip.Addr, isCutOff bool) (from netip.Addr, to []traffic.Candidate) {
 	all := r.current().Candidates(addr)
 	i := slices.IndexFunc(all, func(c traffic.Candidate) bool { return c.ID == r.cfg.Self.ID })
-	if i < 0 || all[i].Fit && !isCutOff && !r.leaving.Load() {
+	if i < 0 {
+		return from, nil
+	}
+	mustLeave := !all[i].Fit || isCutOff || r.leaving.Load()
+	if !mustLeave && r.Trouble() == "" { // its own entry in the table is late, and needs the store
 		return from, nil
 	}
 	from, self := all[i].Addr, all[i].ID
-	return from, slices.DeleteFunc(all, func(c traffic.Candidate) bool { return !c.Fit || c.ID == self })
+	return from, slices.DeleteFunc(all, func(c traffic.Candidate) bool { return !c.Fit || c.ID == self || c.CannotServe && !mustLeave })
 }
 
 // handOver does the steps of the holder, if the address should leave.

@@ -68,6 +68,7 @@ type Router struct {
 	keeper   *floating.Keeper
 	balancer *balance.Balancer
 	https    *https
+	trouble  trouble
 
 	table   atomic.Pointer[traffic.Table] // nil until the file or the store has given one
 	changed chan struct{}                 // capacity 1; has an element if table has changed

@@ -1,0 +1,96 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// fillingPercent is the use of a disk above which it gets a warning.
+const fillingPercent = 90
+
+// ownDisk is a path that this machine writes, with the condition that follows from a fault of its disk. The disk
+// of a volume gives no condition, because other units do not need it.
+type ownDisk struct {
+	path      string
+	condition registry.Condition
+}
+
+var graphRoot = regexp.MustCompile(`(?m)^\s*graphroot\s*=\s*["'](/[^"']*)`)
+
+// systemDisks returns the paths that all units need.
+func (c *Config) systemDisks() []ownDisk {
+	storage := "/var/lib/containers/storage"
+	text, _ := os.ReadFile("/etc/containers/storage.conf") // without the file, Podman has its default
+	if m := graphRoot.FindSubmatch(text); m != nil {
+		storage = string(m[1])
+	}
+	all := []ownDisk{{c.Dir, registry.CannotWrite}}
+	if _, err := os.Stat(quadlet.DefaultGenerator); err == nil && c.ownsHost() && !c.Self.Witness {
+		all = append(all, ownDisk{quadlet.DefaultDataDir, registry.CannotWrite}, ownDisk{storage, registry.CannotContain})
+	}
+	return all
+}
+
+// lookAtDisks starts a look at the disks of the system, and at those of the volumes in use.
+func (n *Node) lookAtDisks(ctx context.Context) error {
+	all := n.cfg.systemDisks()
+	active, _ := n.units.ActiveUnits(ctx) // the part "unit states" reports the error
+	for _, u := range active {
+		for _, v := range u.Profile.Volumes {
+			if filepath.IsAbs(v.Name) && !v.ReadOnly && !slices.Contains(all, ownDisk{path: v.Name}) {
+				all = append(all, ownDisk{path: v.Name})
+			}
+		}
+	}
+	var paths []string
+	for _, d := range all {
+		paths = append(paths, d.path)
+	}
+	n.disks.Look(paths...)
+	n.ownDisks.Store(&all)
+	return nil
+}
+
+// judgeDisks returns the conditions that follow from the disks, and the warnings. It names each disk once.
+func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []Problem) {
+	conditions, seen := registry.Conditions{}, map[string]bool{}
+	all := n.ownDisks.Load()
+	if all == nil {
+		return conditions, nil
+	}
+	for _, d := range *all {
+		s := n.disks.State(d.path)
+		key, about := fmt.Sprint(s.Device, s.Fault), fmt.Sprintf("the disk of %s on %s ", d.path, n.id.Self().Name)
+		switch {
+		case seen[key]:
+		case s.Fault != "" && d.condition != "":
+			conditions[d.condition] = fmt.Sprintf("the disk of %s %s", d.path, s.Fault)
+		case s.Fault != "":
+			warnings = append(warnings, Problem{about + s.Fault, "Units keep data there. On that machine, see: df -h, df -i, and journalctl -k"})
+		case s.Used > fillingPercent:
+			warnings = append(warnings, Problem{
+				fmt.Sprintf("%sis filling up: %d %% is used, and %d MiB are free", about, s.Used, s.Free>>20), "Free some space there. See: df -h, df -i, and podman system df",
+			})
+		}
+		seen[key] = true
+	}
+	return conditions, warnings
+}
+
+// conditions is fleet.Config.Conditions.
+func (n *Node) conditions(context.Context) registry.Conditions {
+	all, _ := n.judgeDisks()
+	if reason := n.router.Trouble(); reason != "" {
+		all[registry.CannotServe] = reason
+	}
+	return all
+}

@@ -1,0 +1,79 @@
+//go:build linux
+
+package node
+
+import (
+	"errors"
+	"regexp"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// wantFindings judges a status that no cluster in a test could reach in time.
+func wantFindings(t *testing.T, s Status, now time.Time, want string) {
+	t.Helper()
+	s.judge(now)
+	got := ""
+	for _, f := range s.Findings() {
+		got += map[bool]string{true: "Problem: ", false: "Warning: "}[f.Problem] + f.Text + " | " + f.Advice + "\n"
+	}
+	if !regexp.MustCompile("^" + want + "$").MatchString(got) {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+func TestAFailedRenewalIsAnnouncedLongBeforeTheEnd(t *testing.T) {
+	const day = 24 * time.Hour
+	ends := time.Date(2030, 6, 1, 0, 0, 0, 0, time.UTC)
+	file, err := router.ProxyFile(nil, router.ACME{Email: "admin@example.com"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		left    time.Duration
+		failure string
+		want    string
+	}{
+		{29 * day, "", ""},
+		{29 * day, "refused", "Warning: the order of the certificate of shop has failed: refused; the old one ends .*\n"},
+		{14 * day, "refused", "Problem: the order of the certificate of shop has failed: refused; the old one ends .*\n"},
+		{14 * day, "", "Problem: the certificate of shop is not renewed, and ends .*\n"},
+	} {
+		s := Status{
+			Fleet: registry.Overview{Units: []registry.UnitSummary{{Unit: registry.Unit{Name: IngressUnit, File: file, DesiredState: registry.Launched}}}},
+			Services: []ServiceStatus{{
+				Service:     registry.Service{Frontend: unit.Frontend{Host: "shop"}},
+				Certificate: &ingress.Certificate{Expires: ends, Renews: ends.Add(-30 * day), Failure: c.failure},
+			}},
+		}
+		wantFindings(t, s, ends.Add(-c.left), c.want)
+	}
+}
+
+func TestTheCauseComesFirst(t *testing.T) {
+	s := Status{StoreErr: errors.New("no quorum")}
+	for _, name := range []string{"m1", "m2"} {
+		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{Name: name}, Report: Report{
+			Failures: map[Part]string{partStore: "no space"}, Conditions: registry.Conditions{registry.CannotWrite: "the disk is full"},
+		}})
+	}
+	wantFindings(t, s, time.Now(), `Problem: m1 cannot write: the disk is full .*
+Problem: m2 cannot write.*
+Problem: this machine reaches no quorum.* \| Bring back a majority of the members, or the network to them.
+(Problem: store on m.*\n){2}`)
+}
+
+func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
+	m2, timeout := trust.Machine{Name: "m2", ID: "2"}, errors.New("timeout")
+	const kept = `Problem: m2 does not respond.*"systemctl status strake".\n`
+	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}}, time.Now(), ".*strake remove m2\n")
+	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: syscall.ECONNREFUSED}}}, time.Now(), kept)
+	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}, Fleet: registry.Overview{Machines: []registry.Machine{{ID: "2"}}}}, time.Now(), kept)
+}
