@@ -292,6 +292,12 @@ $ eventually ! strake status
 ^Problem: \*:2222 on m1: a local program already listens
 ^Problem: https://`+shopName+` is not served: HTTPS is off
 ^\*:2222 +all machines +- +taken.service on m1:8003$
+$ mkdir busy && cp used.service busy && ! fleetctl apply busy
+the units run, but no machine holds the address `+outsideAddr+`: m1 reports: the address is in use
+$ nft 'table inet lab { chain in { type filter hook input priority 0; tcp dport 2222 drop; }; }' && ! strake status
+^Warning: \*:2222 of taken is open to all clients: on m1, nftables chain inet lab in blocks TCP port 2222
+$ echo AllowFrom=10.77.0.0/24 >>taken.service && fleetctl start --replace taken.service
+$ eventually ! strake status >out && ! grep 'open to all' out
 $ ! fleetctl apply wrong && ! fleetctl cat a.service
 b.service: line 5: Host is not possible: https://`+shopName+` belongs to named.service
 $ fleetctl destroy used far taken && ! strake https `+floatingAddr+` && ! fleetctl cat ingress.service

@@ -4,10 +4,12 @@ package machines_test
 
 import (
 	"cmp"
+	"crypto/tls"
 	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -39,6 +41,11 @@ type soak struct {
 	*rack
 	*rand.Rand
 	client       *machinelab.Machine // no fault hits it during an event
+	clone        *machinelab.Machine // is not in the cluster
+	web          *http.Client
+	greenAndDown time.Time     // since when the status is green and the site fails; zero otherwise
+	falseGreen   time.Duration // the sum of such times
+	longest      time.Duration // the longest of them
 	looks        int
 	acknowledged map[string][]string  // rows by database
 	unnoticed    map[string]time.Time // since when a dead service counts as working
@@ -46,9 +53,10 @@ type soak struct {
 
 func TestSoak(t *testing.T) {
 	s := &soak{
-		rack: bootRack(t, 5, "reboot: {windows: ''}\n"), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
+		rack: bootRack(t, 6, "reboot: {windows: ''}\n"), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
 		acknowledged: map[string][]string{}, unnoticed: map[string]time.Time{},
 	}
+	s.clone, s.machines = s.machines[5], s.machines[:5]
 	s.form()
 	s.join(s.machines[3], s.machines[0])
 	s.join(s.machines[4], s.machines[0])
@@ -58,9 +66,12 @@ func TestSoak(t *testing.T) {
 	write(t, s.client, "/root/served/store@.container", servedWeb)
 	write(t, s.client, "/root/served/db.service", guardedUnit)
 	run(t, s.client, "fleetctl apply /root/served && fleetctl scale store=2")
+	s.web = s.rack.client(&tls.Config{InsecureSkipVerify: true})
+	s.web.Timeout = 2 * time.Second
 	clients, counts := s.startClients(byPort, byName), map[string]int{}
 	for n := range *soakEvents {
-		event := s.pick("power cut", "cut link", "frozen daemon", "drain", "good rollout", "bad rollout", "reboot", "update", "killed service", "blackout")
+		event := s.pick("power cut", "cut link", "frozen daemon", "drain", "good rollout", "bad rollout", "reboot", "update", "killed service", "blackout",
+			"lost volume", "stale volume", "clone", "read-only disk", "hung proxy")
 		if cycle := strings.Split(*soakCycle, ","); *soakCycle != "" {
 			event = cycle[n%len(cycle)]
 		}
@@ -69,7 +80,7 @@ func TestSoak(t *testing.T) {
 		s.client = s.machines[(target+1)%len(s.machines)]
 		s.do(event, target)
 		s.settle()
-		if slices.Contains([]string{"power cut", "cut link", "frozen daemon", "blackout"}, event) {
+		if slices.Contains([]string{"power cut", "cut link", "frozen daemon", "blackout", "hung proxy"}, event) {
 			clients.take(event)
 		} else {
 			clients.wantNoLoss(event)
@@ -79,6 +90,7 @@ func TestSoak(t *testing.T) {
 		}
 		counts[event]++
 	}
+	t.Logf("the status was green while the site was down for %.0f s in all, and for at most %.0f s in a row", s.falseGreen.Seconds(), s.longest.Seconds())
 	t.Logf("db.service has had %d copies", len(s.lives()))
 	t.Logf("%v; %d looks at %d services; acknowledged rows: %d and %d", counts, s.looks, len(soakPorts),
 		len(s.acknowledged[soakDatabases[0]]), len(s.acknowledged[soakDatabases[1]]))
@@ -112,6 +124,19 @@ func (s *soak) do(event string, i int) {
 	case "killed service":
 		unit := s.pick(slices.Sorted(maps.Keys(soakPorts))...)
 		run(s.T, s.machines[s.indexOf(unit)], "systemctl kill -s KILL "+strings.TrimSuffix(unit, ".container"))
+	case "lost volume", "stale volume":
+		s.harmVolume(event)
+	case "clone":
+		write(s.T, s.clone, "/root/disk", run(s.T, m, "tar -cz --exclude=store -C / etc/machine-id var/lib/strake etc/systemd/system/strake.service | base64"))
+		s.watch(s.clone, "base64 -d /root/disk | tar -xz --overwrite -C / && cp /root/strake /usr/bin && systemctl daemon-reload && systemctl start strake && sleep 15 && "+
+			`test ! -e /root/beats && test -z "$(podman ps -aq)" && strake leave --force && rm -r /var/lib/strake.left-*`)
+	case "read-only disk":
+		run(s.T, m, "mount --rbind /var/lib/containers /var/lib/containers && mount -o remount,bind,ro /var/lib/containers")
+		s.lookUntil("the condition", func(status string, _ bool) bool { return strings.Contains(status, name+" cannot run containers") })
+		run(s.T, m, "mount -o remount,bind,rw /var/lib/containers")
+	case "hung proxy":
+		run(s.T, s.machines[s.holder()], "systemctl kill -s STOP ingress")
+		s.lookUntil("the problem", func(status string, _ bool) bool { return strings.Contains(status, "Problem: ingress.service") })
 	case "drain": // it fails on a machine with data
 		s.watch(s.client, "{ fleetctl drain "+name+" || fleetctl volume list | grep -w "+name+"; } && fleetctl uncordon "+name)
 	case "good rollout":
@@ -125,6 +150,20 @@ func (s *soak) do(event string, i int) {
 			return err == nil
 		})
 	}
+}
+
+// harmVolume takes the rows from a stopped database, or gives it a copy without their mark, until the status says so.
+func (s *soak) harmVolume(event string) {
+	const rows = "/var/lib/fleet/data/notes.container/data"
+	m, harm := s.machines[s.indexOf("notes.container")], "true"
+	if event == "stale volume" {
+		harm = "cp -r " + rows + ".away " + rows + " && : >" + rows + "/rows"
+	}
+	run(s.T, m, "fleetctl stop notes.container && mv "+rows+" "+rows+".away && "+harm+" && fleetctl start --no-block notes.container")
+	s.lookUntil("the problem", func(status string, _ bool) bool {
+		return strings.Contains(status, "notes.container: waits for its data")
+	})
+	s.watch(m, "sleep 3 && rm -rf "+rows+" && mv "+rows+".away "+rows)
 }
 
 // watch runs a command, and looks at the services meanwhile.
@@ -174,7 +213,9 @@ func (s *soak) lookUntil(what string, done func(status string, allAnswer bool) b
 		}
 		asked := time.Now()
 		answers := s.ask("{"+strings.Join(slices.Collect(maps.Values(soakPorts)), ",")+"}", "", `-w '%{http_code}:%{remote_port}\n'`)
+		siteErr := post(s.web, byName)
 		status, allAnswer := run(s.T, s.client, "strake status 2>&1; true"), true
+		s.countFalseGreen(asked, siteErr != nil && strings.Contains(status, "Everything runs as desired"), status)
 		for unit, port := range soakPorts {
 			copies := strings.Count(answers, "200:"+port)
 			allAnswer = allAnswer && copies == 1
@@ -190,6 +231,18 @@ func (s *soak) lookUntil(what string, done func(status string, allAnswer bool) b
 		if time.Since(start) > enough {
 			s.fail("timeout waiting for "+what, status)
 		}
+	}
+}
+
+// countFalseGreen measures the time from the first look with a green status and a failing site until the next other look.
+func (s *soak) countFalseGreen(asked time.Time, holds bool, status string) {
+	if holds {
+		if s.greenAndDown = cmp.Or(s.greenAndDown, asked); asked.Sub(s.greenAndDown) > noticeTime {
+			s.fail("the site is down, but the status is green", status)
+		}
+	} else if !s.greenAndDown.IsZero() {
+		d := asked.Sub(s.greenAndDown)
+		s.falseGreen, s.longest, s.greenAndDown = s.falseGreen+d, max(s.longest, d), time.Time{}
 	}
 }
 
