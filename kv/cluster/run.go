@@ -160,6 +160,7 @@ func (c *controller) check(ctx context.Context) error {
 		local.works.Store(localErr == nil)
 		if c.cutOff.Store(localErr != nil); localErr == nil {
 			c.downSince = nil
+			local.watches.open()
 			return c.client.SetEndpoints(c.endpoints(self))
 		}
 	}
@@ -176,6 +177,11 @@ func (c *controller) check(ctx context.Context) error {
 	}
 	if own, _ := s.On(self); c.Member() != nil && c.Member().ID() != own.ID { // no peer has told it of its removal
 		return c.deleteData()
+	}
+	if own, _ := s.On(self); !own.Healthy && slices.ContainsFunc(s.Members, func(m Member) bool { return m.Healthy }) {
+		if local := c.local.Load(); local != nil {
+			local.watches.close()
+		}
 	}
 	if c.hasVacancy(s) {
 		if portErr != nil {
@@ -295,6 +301,8 @@ type localMember struct {
 	tasks  sync.WaitGroup
 	lease  kv.Lease    // of the heartbeat, or zero; owned by check
 	works  atomic.Bool // no request has failed since the last heartbeat
+
+	watches watchGate
 }
 
 // startMember starts the member. A member without data needs the list of all members.
@@ -339,6 +347,8 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	api := httpapi.New(httpapi.Config{Store: guarded, V3: v3ForMachines{v3}, Logger: c.cfg.Logger})
 	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
+		case r.URL.Query().Get("wait") == "true":
+			local.watches.serve(w, r, api)
 		case path != membersPath && path != backupPath:
 			api.ServeHTTP(w, r)
 		case local.CheckHealth(r.Context()) != nil:

@@ -1,0 +1,48 @@
+//go:build linux && soak
+
+package machines_test
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"testing"
+	"time"
+)
+
+// The state of m1, which leads the store, is on a file system in an image. That image is on a second one. While
+// the second is frozen, the device of the first completes no write.
+func TestSoakOfASlowAndAHungDisk(t *testing.T) {
+	r := bootRack(t, 3, "reboot: {enabled: false}\n")
+	bad, m := r.machines[0], r.machines[1]
+	pid, err := bad.PID()
+	ok(t, err)
+	run(t, bad, "mknod /dev/loop-control c 10 237 && for i in $(seq 0 63); do mknod /dev/loop$i b 7 $i; done")
+	for _, disk := range [][3]string{{"/var/lib/containers/lower", "2G", "/lower"}, {"/lower/upper", "1G", "/upper"}} {
+		ok(t, exec.Command("mkfs.ext4", "-q", fmt.Sprint("/proc/", pid, "/root", disk[0]), disk[1]).Run())
+		run(t, bad, fmt.Sprintf("mkdir -p %[2]s && mount -o loop %[1]s %[2]s", disk[0], disk[2]))
+	}
+	run(t, bad, "cp -ax /var/lib/. /upper && mount --rbind /var/lib/containers /upper/containers && mount --rbind /upper /var/lib")
+	t.Cleanup(func() {
+		_, _ = bad.Run(context.Background(), "", "sh", "-c", "systemctl stop stutter; fsfreeze -u /lower") // it may be thawed already
+	})
+	r.deployShop(3, guardedUnit)
+	l := r.startClients(byPort, byName)
+	for i, fault := range []struct{ name, begin, end, want string }{
+		{"slow disk", "systemd-run -u stutter sh -c 'while fsfreeze -f /lower; do sleep 4; fsfreeze -u /lower; done'", "systemctl stop stutter; fsfreeze -u /lower; true", "is slow"},
+		{"hung disk", "fsfreeze -f /lower", "fsfreeze -u /lower", "does not answer"},
+	} {
+		begin := time.Now()
+		run(t, bad, fault.begin)
+		transcript(t, m, "\n$ eventually etcdctl set /beat 1; ! strake status\n^Problem: m1 cannot write: the disk of /var/lib/strake "+fault.want)
+		t.Logf("%s: reported after %.0f s", fault.name, time.Since(begin).Seconds())
+		name := fmt.Sprint("new", i, ".service")
+		write(t, m, "/root/"+name, "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nPrefer=hostname=m1\n")
+		transcript(t, m, "\n$ sleep 6 && fleetctl start "+name+" && fleetctl list-units --fields=unit,host,active\n^"+name+"\\s+m[23]\\s+active")
+		t.Log(run(t, m, "strake status; true"))
+		run(t, bad, fault.end)
+		r.awaitGreen(m)
+		l.wantNoLoss(fault.name)
+	}
+	r.lives()
+}
