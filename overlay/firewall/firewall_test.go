@@ -71,6 +71,11 @@ func TestCheckNamesAChainOnlyIfItIsCertainToDrop(t *testing.T) {
 		{"iptables -A FORWARD -m conntrack --ctstate ESTABLISHED -j ACCEPT; iptables -A FORWARD -j REJECT", "iptables chain FORWARD" + forward},
 		{"iptables -P FORWARD DROP; iptables -A FORWARD -m conntrack --ctstate NEW -j ACCEPT", ""},
 		{"iptables -A INPUT -p udp --dport 51820 -j DROP", "iptables chain INPUT blocks UDP port 51820"},
+		{"iptables -P INPUT DROP; iptables -A INPUT -p udp -m multiport --dports 53,1000:2000,60000 -j ACCEPT", "iptables chain INPUT blocks UDP port 51820"},
+		{"iptables -P INPUT DROP; iptables -A INPUT -p udp -m multiport --dports 53,51000:52000 -j ACCEPT", ""},
+		{"iptables -P INPUT DROP; iptables -A INPUT -p udp -m multiport --dports 1000:2000,51820 -j ACCEPT", ""},
+		{"iptables -P INPUT DROP; iptables -A INPUT -p udp -m multiport ! --dports 53,54 -j ACCEPT", ""},
+		{"iptables -P INPUT DROP; iptables -A INPUT -p udp -m multiport --sports 53,54 -j ACCEPT", ""},
 		// Docker 28 writes such rules.
 		{"for c in DOCKER-USER DOCKER; do iptables -N $c; iptables -A FORWARD -j $c; done; iptables -A DOCKER ! -i docker0 -o docker0 -j DROP", "Docker" + forward},
 		{"iptables -t raw -A PREROUTING -d 10.244.1.2 ! -i docker0 -j DROP", "Docker" + forward},

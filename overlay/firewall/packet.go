@@ -5,6 +5,7 @@ package firewall
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/google/nftables/expr"
@@ -116,9 +117,32 @@ func (p packet) extension(e *expr.Match) match {
 		differs = info.InvFlags == 0 && isOutside(info.DstPorts)
 	case *xt.Udp:
 		differs = info.InvFlags == 0 && isOutside(info.DstPorts)
+	case *xt.Unknown:
+		if ranges, ok := destinationPorts(e, *info); ok {
+			differs = !slices.ContainsFunc(ranges, func(r [2]uint16) bool { return !isOutside(r) })
+		}
 	}
 	if differs {
 		return never
 	}
 	return maybe
+}
+
+// destinationPorts decodes the ranges of "-m multiport --dports", which ufw writes for a list of ports. The
+// layout is xt_multiport_v1 of the kernel: the direction, a count, the ports, a flag for each port that begins
+// a range, and the flag for a negation.
+func destinationPorts(e *expr.Match, info []byte) (ranges [][2]uint16, ok bool) {
+	const destination, slots = 1, 15
+	if e.Name != "multiport" || e.Rev != 1 || len(info) < 3+3*slots || info[0] != destination || info[1] > slots || info[2+3*slots] != 0 {
+		return nil, false
+	}
+	port := func(i int) uint16 { return binary.NativeEndian.Uint16(info[2+2*i:]) }
+	for i := 0; i < int(info[1]); i++ {
+		first := port(i)
+		if info[2+2*slots+i] != 0 {
+			i++
+		}
+		ranges = append(ranges, [2]uint16{first, port(i)})
+	}
+	return ranges, true
 }
