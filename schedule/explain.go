@@ -298,7 +298,7 @@ func (x explainer) inOrder(nodes nodeset.Set) []*node {
 	return list
 }
 
-// Candidate is a machine that can run a unit. Candidates are compared by Uneven, then by
+// Candidate is a machine that can run a unit. Candidates are compared by Unfit, then by Uneven, then by
 // SoftConflicts, and so on in the order of the fields.
 type Candidate struct {
 	Machine string `json:"machine"`
@@ -316,11 +316,16 @@ type Candidate struct {
 	// better.
 	Score int64 `json:"score"`
 	Units int   `json:"units"`
+	// Unfit is Machine.Unfit.
+	Unfit bool `json:"unfit,omitempty"`
 }
 
 // String returns one line: "m1: uneven [1 0], score 512, 3 units".
 func (c Candidate) String() string {
 	s := c.Machine + ": "
+	if c.Unfit {
+		s += "unfit, "
+	}
 	if c.Uneven != nil {
 		s += fmt.Sprintf("uneven %d, ", c.Uneven)
 	}
@@ -350,19 +355,25 @@ func (s *Scheduler) Why(name string) []Candidate {
 	}
 	sc := s.state.newScorer(s.opts.Strategy, []*unit{u}, u.total)
 	var candidates []Candidate
-	evenestFirst([]*unit{u}, nodes, func(equal nodeset.Set) bool {
-		for _, r := range sc.scan(equal, nil, equal.Count()) {
-			candidates = append(candidates, Candidate{
-				Machine:       s.state.nodes[r.node].ID,
-				Uneven:        u.unevenAt(int(r.node)),
-				SoftConflicts: u.softConflicts(int(r.node)),
-				Preference:    u.preference(int(r.node)),
-				Score:         r.score(),
-				Units:         r.units(),
-			})
-		}
-		return true
-	})
+	fit := slices.Clone(nodes)
+	fit.AndNot(s.state.unfit)
+	nodes.And(s.state.unfit)
+	for _, part := range []nodeset.Set{fit, nodes} {
+		evenestFirst([]*unit{u}, part, func(equal nodeset.Set) bool {
+			for _, r := range sc.scan(equal, nil, equal.Count()) {
+				candidates = append(candidates, Candidate{
+					Machine:       s.state.nodes[r.node].ID,
+					Uneven:        u.unevenAt(int(r.node)),
+					SoftConflicts: u.softConflicts(int(r.node)),
+					Preference:    u.preference(int(r.node)),
+					Score:         r.score(),
+					Units:         r.units(),
+					Unfit:         s.state.nodes[r.node].Unfit,
+				})
+			}
+			return true
+		})
+	}
 	return candidates
 }
 

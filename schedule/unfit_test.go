@@ -36,6 +36,9 @@ func TestAnUnfitMachineIsTheLastChoice(t *testing.T) {
 		add(schedule.Unit{Name: fmt.Sprint("web@", i), Spread: schedule.Spread{Keys: []string{"zone"}}})
 	}
 	want(s.Plan(), "map[b:6]")
+	if why := s.Why("web@0"); len(why) != 2 || why[0].Machine != "b" || !why[1].Unfit {
+		t.Errorf("got the candidates %v, want the unfit one last", why)
+	}
 	want(s.Rebalance(schedule.Rebalance{Budget: 10}), "map[]")
 	for i := range 2 {
 		add(schedule.Unit{Name: fmt.Sprint("db@", i), Conflicts: []string{"db@*"}})

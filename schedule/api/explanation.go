@@ -44,6 +44,11 @@ func (e Explanation) String() string {
 		}
 		fmt.Fprintf(&b, "The %s machine is %s.\n", rank, c)
 	}
+	for _, c := range e.Candidates {
+		if c.Unfit {
+			fmt.Fprintf(&b, "%s has a condition, so it is the last choice. See: strake status\n", e.name(c.Machine))
+		}
+	}
 	if e.Pinned != "" {
 		fmt.Fprintf(&b, "It is pinned: %s.\n", e.Pinned)
 	}
