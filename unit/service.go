@@ -97,7 +97,7 @@ func (r *optionReader) service(o *Options) {
 
 // allowFrom reads AllowFrom=. It turns an error into the only warning with this key, and returns nil then.
 func (r *optionReader) allowFrom() (all []netip.Prefix) {
-	own := optionReader{name: r.name, file: r.file}
+	own, isOpen := optionReader{name: r.name, file: r.file}, false
 	for _, v := range own.newFields("AllowFrom") {
 		networks, err := parseSource(v.text)
 		if err != nil {
@@ -106,7 +106,10 @@ func (r *optionReader) allowFrom() (all []netip.Prefix) {
 		if len(r.values([]string{"Expose"})) == 0 {
 			own.fail(v, "needs Expose=: it limits no other port")
 		}
-		all = append(all, networks...)
+		if all = append(all, networks...); len(all) > len(networks) && (v.text == "all" || isOpen) {
+			own.fail(v, "has all beside other entries, which would limit nothing")
+		}
+		isOpen = v.text == "all"
 	}
 	if own.err != nil {
 		r.warn(own.err.Key, own.err.Line, own.err.Reason)

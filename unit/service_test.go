@@ -84,6 +84,8 @@ func TestAllowFromListsNetworksOrIsIgnoredWithAWarning(t *testing.T) {
 		exposed + "AllowFrom=::ffff:192.0.2.7":         "is neither",
 		exposed + "AllowFrom=10.0.0.0/33":              "is neither",
 		exposed + "AllowFrom=192.0.2.7/2":              "write 192.0.2.7 for the address, or 192.0.0.0/2",
+		exposed + "AllowFrom=all ::1":                  "[] [{AllowFrom 3 AllowFrom has all beside",
+		exposed + "AllowFrom=::1\nAllowFrom=all":       "[] [{AllowFrom 4 AllowFrom has all beside",
 		exposed + "AllowFrom=":                         "[] [{AllowFrom 3 AllowFrom is empty",
 		"[X-Fleet]\nHost=a.example:80\nAllowFrom=all":  "[] [{AllowFrom 3 AllowFrom needs Expose=",
 	} {

@@ -282,11 +282,12 @@ func CheckServices(name string, f *unit.File, units []Unit, machines []Machine) 
 	return nil
 }
 
-// checkAllowFrom refuses the values that unit.ParseOptions tolerates for the sake of stored units.
+// checkAllowFrom refuses the values that unit.ParseOptions tolerates for the sake of stored units. It also
+// refuses a misspelled AllowFrom=, which would leave a port open.
 func checkAllowFrom(name string, f *unit.File) error {
-	_, warnings, _ := unit.ParseOptions(name, f) // the caller has checked the file
+	o, warnings, _ := unit.ParseOptions(name, f) // the caller has checked the file
 	for _, w := range warnings {
-		if w.Key == "AllowFrom" {
+		if w.Key == "AllowFrom" || o.Routes != nil && unit.Suggest(w.Key, []string{"AllowFrom"}) != "" {
 			return &unit.OptionError{Key: w.Key, Line: w.Line, Reason: w.Text}
 		}
 	}

@@ -53,6 +53,7 @@ func fleetFile(t *testing.T, options string) *unit.File {
 func TestOnlyAStoredUnitMayHaveAnInvalidAllowFrom(t *testing.T) {
 	for options, want := range map[string]string{
 		"AllowFrom=office\nExpose=80:8080": `line 4: AllowFrom "office" is neither`,
+		"Allowfrom=::1\nExpose=80:8080":    `line 4: unrecognized requirement in [X-Fleet] section: "Allowfrom", did you mean "AllowFrom"?`,
 		"AllowFrom=all\nAtMostOnce=yes":    "line 4: AllowFrom needs Expose=",
 		"AllowFrom=all":                    "line 4: AllowFrom needs Expose=",
 	} {
