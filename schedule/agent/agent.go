@@ -120,10 +120,12 @@ type Agent struct {
 	powerOff  *powerOff
 	saved     *stateFile
 	leases    *leases
-	unsteady  atomic.Pointer[time.Time] // end of the condition KeepsGettingLost
-	returned  chan struct{}             // capacity 1; has an element if the machine may have been lost
-	joined    chan struct{}             // closed when registration is set
-	done      chan struct{}             // closed when Run has returned
+	unsteady  atomic.Pointer[time.Time]         // end of the condition KeepsGettingLost
+	returned  chan struct{}                     // capacity 1; has an element if the machine may have been lost
+	asked     chan struct{}                     // capacity 1; has an element if a caller has seen the conditions
+	waiting   atomic.Pointer[[]registry.Notice] // see WaitingAlone
+	joined    chan struct{}                     // closed when registration is set
+	done      chan struct{}                     // closed when Run has returned
 
 	mu           sync.Mutex
 	cancel       context.CancelFunc     // ends Run; nil before Run
@@ -166,6 +168,7 @@ func New(cfg Config) (*Agent, error) {
 		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, cfg.TTL, cfg.Logger),
 		events:    recorder.New(cfg.Registry, cfg.Logger),
 		returned:  make(chan struct{}, 1),
+		asked:     make(chan struct{}, 1),
 		joined:    make(chan struct{}),
 		done:      make(chan struct{}),
 	}, nil
@@ -277,7 +280,7 @@ func (a *Agent) describe(ctx context.Context) registry.Machine {
 	if a.cfg.Facts != nil {
 		facts = a.cfg.Facts(ctx)
 	}
-	m.Facts, m.Moves, m.Conditions = map[string]string{}, true, a.Conditions(ctx)
+	m.Facts, m.Moves, m.Conditions = map[string]string{}, true, a.conditions(ctx)
 	_, m.Supplies = a.cfg.Runner.(unit.Supplier)
 	if finder, ok := a.cfg.Runner.(unit.FactFinder); ok {
 		found, err := finder.Facts(ctx)

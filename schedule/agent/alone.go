@@ -35,7 +35,17 @@ func (a *Agent) RunAlone(ctx context.Context) {
 		}
 	}
 	a.cfg.Logger.Warn("no quorum, running the units that are bound to this machine")
+	defer a.waiting.Store(nil)
 	a.runReconciler(ctx, a.cfg.Machine, nil, nil)
+}
+
+// WaitingAlone names the units that RunAlone does not start, because their data is not as recorded. No state in
+// the store tells that.
+func (a *Agent) WaitingAlone() []registry.Notice {
+	if all := a.waiting.Load(); all != nil {
+		return *all
+	}
+	return nil
 }
 
 // startAlone calls RunAlone in the background. The result ends it, and can be called again.

@@ -18,8 +18,14 @@ const (
 	maxLosses, lossWindow = 3, 30 * time.Minute
 )
 
-// Conditions returns the result of Config.Conditions, and adds whether the machine keeps getting lost.
+// Conditions returns the result of Config.Conditions, and adds whether the machine keeps getting lost. If
+// the engine does not know them yet, the agent publishes them at once.
 func (a *Agent) Conditions(ctx context.Context) registry.Conditions {
+	defer wait.Notify(a.asked)
+	return a.conditions(ctx)
+}
+
+func (a *Agent) conditions(ctx context.Context) registry.Conditions {
 	all := registry.Conditions{}
 	if a.cfg.Conditions != nil {
 		maps.Copy(all, a.cfg.Conditions(ctx))
@@ -42,14 +48,15 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, 
 		case <-a.returned:
 			reads = 2
 			continue
+		case <-a.asked:
 		case <-wait.Beat(interval):
-		}
-		if reads > 0 && a.countLosses(ctx) == nil { // the heartbeat logs an outage of the store
-			reads--
+			if reads > 0 && a.countLosses(ctx) == nil { // the heartbeat logs an outage of the store
+				reads--
+			}
 		}
 		if (finds || a.cfg.Facts != nil) && time.Since(described) > a.cfg.TTL-interval/2 {
 			m, described, isStored = a.describe(ctx), time.Now(), false
-		} else if now := a.Conditions(ctx); !maps.Equal(now, m.Conditions) {
+		} else if now := a.conditions(ctx); !maps.Equal(now, m.Conditions) {
 			m.Conditions, isStored = now, false
 		}
 		if isStored {

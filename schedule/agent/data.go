@@ -19,7 +19,7 @@ const dataBeat = time.Minute
 // dataChecks keeps units from running on other data than their records name:
 //
 //  1. Each change of a unit voids the last look at its volumes. The unit is loaded or started only after a new one.
-//  2. A unit with a fault is unloaded, so that no timer or other unit can start it.
+//  2. A unit with a fault is unloaded, so that no other unit can start it. Its timer stops, because it would fail.
 //  3. systemd also starts units by itself. Such a run ends after its look. A run that has passed one only gets a report.
 //
 // It is owned by the reconciler. Without a VolumeMarker it does nothing.
@@ -143,6 +143,32 @@ func (d *dataChecks) guard(tasks []task, actual map[string]unit.State) []task {
 		}
 	}
 	return tasks
+}
+
+// holdTriggers keeps each timer, socket and path stopped while the unit that it starts waits for its data.
+func (r *reconciler) holdTriggers(tasks []task, actual map[string]unit.State) []task {
+	for name, c := range r.data.byUnit {
+		if s := actual[name]; c.fault().Volume == "" || s.Name != "" && !r.data.mustLeave(s) {
+			continue
+		}
+		for _, trigger := range r.triggersOf(r.desired[name]) {
+			tasks = slices.DeleteFunc(tasks, func(t task) bool { return t.unit == trigger && t.op == start })
+			if s := actual[trigger]; s.Started && s.Hash == r.desired[trigger].Hash {
+				tasks = append(tasks, task{stop, trigger, name + " waits for its data"})
+			}
+		}
+	}
+	return tasks
+}
+
+// notices describes the faults for a machine without a quorum, where no command can accept them.
+func (d *dataChecks) notices() (all []registry.Notice) {
+	for _, name := range slices.Sorted(maps.Keys(d.byUnit)) {
+		if fault := d.byUnit[name].fault(); fault.Volume != "" {
+			all = append(all, registry.Notice{Text: name + " waits for its data: " + fault.String(), Advice: "Mount its disk, or put the data back."})
+		}
+	}
+	return all
 }
 
 // reportData adds the faults to the records. A unit that waits for its data gets a record.

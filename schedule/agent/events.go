@@ -43,7 +43,7 @@ func (r *reconciler) recordFailures(u desiredUnit, rec record) {
 	s.isSeen, s.restarts = true, state.Restarts
 	trigger := ""
 	if u.DesiredState != registry.Launched && (state.Active == "failed" || s.failures > 0) {
-		trigger = r.triggerOf(u)
+		trigger = cmp.Or(r.triggersOf(u)...)
 	}
 	if u.DesiredState != registry.Launched && trigger == "" || u.paused || r.powerOff.begun.Load() {
 		s.failures, s.isDown = 0, false
@@ -106,15 +106,15 @@ func (r *reconciler) recordFailure(name string, s *failureSeries, v registry.Ver
 	r.record(e)
 }
 
-// triggerOf returns a launched timer, socket or path that starts a unit, or "".
-func (r *reconciler) triggerOf(u desiredUnit) string {
+// triggersOf returns the launched timers, sockets and paths that start a unit.
+func (r *reconciler) triggersOf(u desiredUnit) (names []string) {
 	starts := func(l unit.Link) bool { return l.Key == "Unit" && slices.Contains(u.Profile.Names, l.Name) }
 	for name, other := range r.desired {
 		if other.DesiredState == registry.Launched && slices.ContainsFunc(other.Profile.Needs, starts) {
-			return name
+			names = append(names, name)
 		}
 	}
-	return ""
+	return names
 }
 
 func (r *reconciler) record(e registry.Event) {

@@ -193,7 +193,9 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		for registryChanged := false; !registryChanged; {
 			a.progress.begin(len(r.desired))
 			err := r.iterate(ctx)
-			a.progress.end()
+			if a.progress.end(); r.alone {
+				a.waiting.Store(new(r.data.notices()))
+			}
 			var retry <-chan time.Time
 			if !r.wake.IsZero() {
 				retry = time.After(time.Until(r.wake))
@@ -435,7 +437,7 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 			tasks = append(tasks, task{prepare, name, "unit is loaded"})
 		}
 	}
-	if tasks = r.data.guard(tasks, actual); r.alone {
+	if tasks = r.holdTriggers(r.data.guard(tasks, actual), actual); r.alone {
 		return onlyAdditions(tasks, r.desired, actual)
 	}
 	return tasks

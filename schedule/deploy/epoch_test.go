@@ -107,7 +107,7 @@ func (w *world) problems() string {
 			lines = append(lines, n.Text+" | "+n.Advice)
 		}
 	}
-	return strings.Join(lines, "\n")
+	return strings.ReplaceAll(strings.Join(lines, "\n"), "\n  ", " ")
 }
 
 const (
@@ -147,6 +147,7 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 			harm()
 			w.bootAlone("m1")
 			w.want(w.activeOn("m1"), `\[\]`)
+			w.want(w.machines["m1"].agent.WaitingAlone(), `\[{db.container waits for its data: volume rows is .*`)
 			w.setCut("m1", false)
 		},
 	}
@@ -168,6 +169,21 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestATimerRestsWhileItsJobWaitsForData(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(dbOnM1 + "[Service]\nType=oneshot\n-- db.timer --\n[Timer]\nOnCalendar=daily\n")
+		w.locked(func() { w.copies[place{"m1", "rows"}], w.copies[place{"m1", "/srv/wal"}] = dataCopy{}, dataCopy{} })
+		time.Sleep(2 * time.Minute)
+		right := w.swap("m1", "rows")
+		time.Sleep(time.Minute)
+		w.want(w.problems(), "(?s)"+isMissing+".*")
+		w.want(w.activeOn("m1"), `\[\]`)
+		w.swap("m1", "rows", right)
+		time.Sleep(time.Minute)
+		w.want(fmt.Sprint(w.problems(), w.activeOn("m1")), `\[db.timer\]`)
+	})
 }
 
 func TestAUserAcceptsTheLossOfData(t *testing.T) {

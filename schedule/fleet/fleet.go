@@ -268,6 +268,9 @@ func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg
 // RunAlone is [agent.Agent.RunAlone].
 func (f *Fleet) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
 
+// WaitingAlone is [agent.Agent.WaitingAlone].
+func (f *Fleet) WaitingAlone() []registry.Notice { return f.agent.WaitingAlone() }
+
 // ActiveUnits is [agent.Agent.ActiveUnits].
 func (f *Fleet) ActiveUnits(ctx context.Context) ([]registry.Unit, error) {
 	return f.agent.ActiveUnits(ctx)

@@ -76,6 +76,9 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	report := n.ownReport()
 	_, report.Warnings = n.judgeDisks()
 	report.Warnings, report.Conditions = append(report.Warnings, n.bypassWarnings()...), n.units.Conditions(r.Context())
+	for _, w := range n.units.WaitingAlone() {
+		report.Warnings = append(report.Warnings, Problem{"on " + n.id.Self().Name + ", " + w.Text, w.Advice})
+	}
 	describeOS(r.Context(), &report)
 	_ = json.NewEncoder(w).Encode(report)
 }

@@ -28,6 +28,8 @@ func TestMachinesAndDataMatchTheirRecords(t *testing.T) {
 	r.join(m2, m1)
 	write(t, m2, "/root/db/db.container", dbWithVolumes)
 	write(t, m2, "/root/new/new.container", "[Container]\nImage=localhost/web\nRunInit=yes\n[X-Fleet]\nPrefer=hostname=m2\nHealthGrace=1s\n")
+	write(t, m2, "/root/db/dump.container", "[Container]\nImage=localhost/web\nVolume=/srv/wal:/wal\n[Service]\nType=oneshot\n")
+	write(t, m2, "/root/db/dump.timer", "[Timer]\nOnActiveSec=1d\n")
 	transcript(t, m2, `
 $ eventually strake status
 ^Cluster level: [5-9]
@@ -39,8 +41,11 @@ $ podman exec db busybox find /rows /wal -mindepth 1
 $ fleetctl stop db.container && umount /srv/wal && ! fleetctl start db.container && ! strake status
 ^Problem: db.container: waits for its data on m2: volume /srv/wal is missing
 fleetctl volume accept /srv/wal$
+$ ! fleetctl start dump.container && fleetctl stop dump.container
+$ eventually ! systemctl is-active dump.timer
 $ test -z "$(podman ps -q)" && mount --bind /root/disk /srv/wal
 $ eventually strake status
+$ systemctl is-active dump.timer
 $ fleetctl stop db.container && podman volume rm rows && ! fleetctl start db.container
 volume rows is missing
 $ ! podman volume exists rows && fleetctl volume accept rows
