@@ -25,7 +25,7 @@ func (s *Status) judge(now time.Time) {
 	var effects []registry.Notice
 	for _, m := range s.Machines {
 		causes := maps.Clone(m.Conditions)
-		if reason := causes[registry.CannotServe]; reason != "" { // a dead machine or unit may explain it
+		if reason := causes[registry.CannotServe]; reason != "" && (m.Traffic == nil || m.Traffic.Proxy == "") { // a dead machine or unit may explain it
 			effects = append(effects, registry.Conditions{registry.CannotServe: reason}.Findings(m.Name)...)
 			delete(causes, registry.CannotServe)
 		}

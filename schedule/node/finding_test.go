@@ -70,6 +70,17 @@ Problem: this machine reaches no quorum.* \| Bring back a majority of the member
 (Problem: store on m.*\n){2}`)
 }
 
+func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
+	const hang = "HAProxy hangs"
+	s := Status{
+		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Report: Report{
+			Traffic: &TrafficReport{Proxy: hang}, Conditions: registry.Conditions{registry.CannotServe: hang},
+		}}},
+		Fleet: registry.Overview{Units: []registry.UnitSummary{{Unit: registry.Unit{Name: "web.service"}, Problem: "is down"}}},
+	}
+	wantFindings(t, s, time.Now(), "Problem: m1 cannot serve: HAProxy hangs.*\nProblem: web.service: is down.*\n")
+}
+
 func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
 	m2, timeout := trust.Machine{Name: "m2", ID: "2"}, errors.New("timeout")
 	const kept = `Problem: m2 does not respond.*"systemctl status strake".\n`

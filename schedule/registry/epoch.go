@@ -38,8 +38,10 @@ func (f DataFault) Advice() string {
 		return "Check the disk and Podman on that machine."
 	case f.MovedTo != "":
 		return fmt.Sprintf("To use the data on %s, run: %s %s\n  Only if that is lost, go on with the old copy: %[2]s", f.MovedTo, accept, shellWord(f.MovedTo))
+	case !strings.HasPrefix(f.Reason, "is missing"):
+		return "The record names other files. Put those back, or go on with these: " + accept
 	}
-	return "Mount its disk, or put the data back. To go on with what that machine has now, even nothing, run: " + accept
+	return "Mount its disk, or put the data back.\n  To go on with the files that you have restored from a backup, or with none, run: " + accept
 }
 
 var plainWord = regexp.MustCompile(`^[\w@+=:,./-]+$`)

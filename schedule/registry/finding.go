@@ -27,7 +27,7 @@ func (c Conditions) BreaksUnits() bool { return c[CannotWrite] != "" || c[Cannot
 var conditionAdvice = map[Condition]string{
 	CannotWrite:      "On that machine, free space or repair the disk. See: df -h, df -i, and journalctl -k",
 	CannotContain:    "On that machine, see: podman ps, df -h, and journalctl -k",
-	CannotServe:      "Check that it reaches the machines of these units, and see: journalctl -u strake -u ingress",
+	CannotServe:      "If it reaches no server, check its network. On that machine, see: journalctl -u strake -u ingress",
 	KeepsGettingLost: "Check its power, its network and its load. It gets new units again after half an hour without a loss. See: fleetctl events",
 }
 

@@ -170,7 +170,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return failing(CauseHung, fmt.Sprintf("hangs in its start (%s) for over %v", state.Sub, u.StartLimit()))
 	case state.Active == "activating":
 		return Verdict{Kind: Starting, Reason: "is starting (" + state.Sub + ")", Detail: state.Error}
-	case state.Pending || launched && !started:
+	case state.Active != "deactivating" && state.Pending || launched && !started:
 		return Verdict{Kind: Starting, Reason: "waits for its start"}
 	case state.IsActive() && s.Health != "" && s.Health != Healthy:
 		return Verdict{Kind: Unhealthy, Reason: "fails its health check"} // its output may be confidential
@@ -182,11 +182,11 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Finished}
 	case state.IsActive():
 		return Verdict{Kind: Working}
-	case state.Result == string(CauseDependency):
+	case state.Result == string(CauseDependency) && !state.Pending:
 		return failing(CauseDependency, "cannot start")
 	case state.Active == "failed":
 		return failing(CauseExit, "has failed ("+state.Result+")")
-	case trigger != "":
+	case trigger != "" && !state.Pending:
 		return Verdict{Kind: Waiting, Reason: "waits for " + trigger}
 	case state.Active == "deactivating": // the next state tells whether it fails, stops or restarts
 		return Verdict{Kind: Starting, Reason: "is stopping (" + state.Sub + ")", Detail: state.Error}

@@ -21,7 +21,7 @@ type Problem struct {
 // Subject returns the start of a problem's text, which stays the same while reasons, counts and times change:
 // "web.service", "DNS server on m1", "m2 does not respond", "the clock of m1".
 func Subject(what string) string {
-	for _, separator := range []string{": ", " since ", " shows ", "\n"} {
+	for _, separator := range []string{": ", " since ", " shows ", ", and ends ", " ends ", "\n"} {
 		what, _, _ = strings.Cut(what, separator)
 	}
 	return what
