@@ -62,7 +62,7 @@ $ eventually ! strake status
 ^Problem: m2 cannot run containers: the disk of /var/lib/containers/storage is read-only
 $ eventually etcdctl get /_coreos.com/fleet/machines/$(cat /etc/machine-id)/object
 cannot run containers
-$ fleetctl apply new && fleetctl list-units --fields=unit,host && umount /var/lib/containers
+$ fleetctl apply new && fleetctl list-units --fields=unit,host && umount --lazy /var/lib/containers
 ^new.container\s+m1$
 ^db.container\s+m2$
 $ eventually strake status`)
