@@ -24,18 +24,23 @@ func shell(t *testing.T, dir, script string) string {
 	return string(out)
 }
 
+const (
+	makeAllKinds = `mkdir -p a/empty; seq 100000 >a/rows; ln a/rows hard; ln -s /nowhere soft; mkfifo pipe; touch "$(printf 'x\377\ny')"
+		truncate -s 9000001 sparse; echo middle >>sparse; truncate -s 20M sparse
+		[ $(id -u) != 0 ] || chown -hR 70:71 .; chmod 6751 hard; chmod 1770 a; touch -hd '2001-02-03 04:05:06.789' a soft`
+	listAllKinds = `find . -printf '%p %M %U:%G %n %T@ %l\n' | sort; cksum hard sparse`
+)
+
 func TestACopyHasAllThatTheOriginalHas(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()+"/copy"
-	shell(t, from, `mkdir -p a/empty; seq 100000 >a/rows; ln a/rows hard; ln -s /nowhere soft; mkfifo pipe; touch "$(printf 'x\377\ny')"
-		truncate -s 9000001 sparse; echo middle >>sparse; truncate -s 20M sparse
-		[ $(id -u) != 0 ] || chown -hR 70:71 .; chmod 6751 hard; chmod 1770 a; touch -hd '2001-02-03 04:05:06.789' a soft`)
+	shell(t, from, makeAllKinds)
 	var stream bytes.Buffer
 	err := errors.Join(unix.Setxattr(from+"/a", "user.tag", []byte("v\x00"), 0),
 		filetree.Send(t.Context(), &stream, from), filetree.Receive(t.Context(), &stream, to, func(int64) {}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	const list = `find . -printf '%p %M %U:%G %n %T@ %l\n' | sort; cksum hard sparse; du -m sparse`
+	const list = listAllKinds + "; du -m sparse"
 	if got, want := shell(t, to, list), shell(t, from, list); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}

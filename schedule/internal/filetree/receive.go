@@ -20,6 +20,23 @@ import (
 // the original. The root must not exist, and its parent must be private to the caller. The reported
 // amounts add up to about twice Usage.Size. After an error, the caller removes the tree.
 func Receive(ctx context.Context, r io.Reader, root string, report func(amount int64)) error {
+	var want []byte
+	err := write(root, func(w *writer) (err error) {
+		want, err = w.writeAll(gob.NewDecoder(r), report)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	got, err := read(ctx, root, func(r record) error { report(r.weight()); return nil })
+	if err == nil && !bytes.Equal(got, want) {
+		return errors.New("verification failed: the copy differs from the original")
+	}
+	return err
+}
+
+// write lets a function create the files of a tree, and then completes its folders and writes it to disk.
+func write(root string, fill func(*writer) error) error {
 	parent, err := os.Open(filepath.Dir(root)) // Syncfs reports the failed writes from now on
 	if err != nil {
 		return err
@@ -27,8 +44,7 @@ func Receive(ctx context.Context, r io.Reader, root string, report func(amount i
 	defer parent.Close()
 	_ = unix.Fremovexattr(int(parent.Fd()), "system.posix_acl_default") // if there is one, all files would inherit it
 	w := writer{root: root, isDir: map[string]bool{}}
-	want, err := w.writeAll(gob.NewDecoder(r), report)
-	if err := errors.Join(err, w.closeFile()); err != nil {
+	if err := errors.Join(fill(&w), w.closeFile()); err != nil {
 		return err
 	}
 	for _, dir := range slices.Backward(w.dirs) {
@@ -39,11 +55,7 @@ func Receive(ctx context.Context, r io.Reader, root string, report func(amount i
 	if err := unix.Syncfs(int(parent.Fd())); err != nil {
 		return fmt.Errorf("sync %s: %w", root, err)
 	}
-	got, err := read(ctx, root, func(r record) error { report(r.weight()); return nil })
-	if err == nil && !bytes.Equal(got, want) {
-		return errors.New("verification failed: the copy differs from the original")
-	}
-	return err
+	return nil
 }
 
 type writer struct {
