@@ -172,7 +172,8 @@ type VolumeKeeper interface {
 	// InspectVolume returns the path for the files of a volume, and its settings in a format of the Runner.
 	// The error matches fs.ErrNotExist if the volume has no path before DefineVolume.
 	InspectVolume(ctx context.Context, v Volume) (path string, settings []byte, err error)
-	// DefineVolume takes over the settings from another machine. It changes no file of the volume.
+	// DefineVolume takes over the settings from another machine, or the defaults if they are nil. It changes no
+	// file of the volume.
 	DefineVolume(ctx context.Context, v Volume, settings []byte) error
 }
 

@@ -311,7 +311,10 @@ func (c *Client) do(ctx context.Context, method, path string, query url.Values, 
 // request sends a request. If the status of the response is an error, it returns an [*Error].
 func (c *Client) request(ctx context.Context, method, path string, query url.Values, in any) (*http.Response, error) {
 	var body io.Reader
-	if in != nil {
+	contentType := "application/json"
+	if archive, ok := in.(tarBody); ok {
+		body, contentType = archive, "application/x-tar"
+	} else if in != nil {
 		data, err := json.Marshal(in)
 		if err != nil {
 			return nil, err
@@ -327,7 +330,7 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 		return nil, err
 	}
 	if in != nil {
-		req.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", contentType)
 	}
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)

@@ -30,7 +30,7 @@ import (
 const (
 	// DefaultTokenLimit is the default number of entries in one page of a list.
 	DefaultTokenLimit = 100
-	// MaxBodyBytes is the maximum size of a request body.
+	// MaxBodyBytes is the maximum size of a request body, except that of an import.
 	MaxBodyBytes = 4 << 20
 	// maxHeader is the maximum size of the header of a request.
 	maxHeader = 64 << 10
@@ -63,6 +63,8 @@ type ServerConfig struct {
 	Images ImageSource
 	// Runner has the journals of [ThisMachine]. Default: all journals need the store.
 	Runner unit.Runner
+	// Archives exports and imports volumes. Default: such requests fail with status 501.
+	Archives VolumeArchiver
 	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
 	Findings FindingSource
 	// Metrics handles requests for /metrics. Default: status 404.
@@ -156,7 +158,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	if isLocal, err := s.serveLocalJournal(w, r); isLocal {
 		return err
 	}
-	r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
+	if r.URL.Path != "/fleet/v1/"+archivePath {
+		r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
+	}
 	if s.cfg.Ready != nil {
 		select {
 		case <-s.cfg.Ready:
@@ -202,6 +206,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("units", "*", "start"):    {"POST": s.requestStart},
 		path("status"):                 {"GET": s.getStatus},
 		path("volumes"):                {"GET": s.listVolumes, "PUT": s.acceptVolume, "DELETE": s.forgetVolume},
+		path(archivePath):              {"GET": s.exportVolume, "PUT": s.importVolume},
 		path("findings"):               {"GET": s.listFindings},
 		path("moves"):                  {"GET": s.listMoves, "POST": s.requestMoves},
 		path("events"):                 {"GET": s.listEvents},

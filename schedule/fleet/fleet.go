@@ -168,7 +168,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
-		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Logger: log,
+		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Logger: log,
 		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	return err

@@ -79,6 +79,16 @@ func (r *Registry) SetEpoch(ctx context.Context, name, machine, mark string) err
 	return err
 }
 
+// ReplaceEpoch is like SetEpoch, but changes any record. Call it after the files have been replaced.
+func (r *Registry) ReplaceEpoch(ctx context.Context, name, machine, mark string) error {
+	_, err := r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
+		copies, i := withSpare(copies, name, machine)
+		copies[i].Epoch = mark
+		return copies, nil
+	})
+	return err
+}
+
 // withSpare adds a forgotten record if the machine has none, and returns the index of its record.
 func withSpare(copies []Volume, name, machine string) ([]Volume, int) {
 	if i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == machine }); i >= 0 {
@@ -107,12 +117,7 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 		return err
 	}
 	if from == to {
-		_, err := r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
-			copies, i := withSpare(copies, name, from)
-			copies[i].Epoch = epoch.Any
-			return copies, nil
-		})
-		return err
+		return r.ReplaceEpoch(ctx, name, from, epoch.Any)
 	}
 	for _, u := range l.sorted {
 		isRunning := slices.ContainsFunc(c.States(u.Name), func(s UnitState) bool { return s.Machine == from && !s.State.IsDown() })

@@ -48,7 +48,7 @@ func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byt
 		return nil
 	}
 	var s volumeSettings
-	if err := json.Unmarshal(settings, &s); err != nil {
+	if err := json.Unmarshal(settings, &s); err != nil && settings != nil {
 		return fmt.Errorf("settings of volume %s: %w", v.Name, err)
 	}
 	if v.IsFolder() {
@@ -57,7 +57,10 @@ func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byt
 			maps.Copy(all, s.Shipped)
 		})
 	}
-	argv := []string{"podman", "volume", "create", "--ignore", "--opt=o=" + s.Options}
+	argv := []string{"podman", "volume", "create", "--ignore"}
+	if s.Options != "" {
+		argv = append(argv, "--opt=o="+s.Options)
+	}
 	for name, value := range s.Labels {
 		argv = append(argv, "--label="+name+"="+value)
 	}

@@ -17,6 +17,8 @@ import (
 type volumeCmd struct {
 	List   volumeListCmd   `cmd:"" help:"List which machine has which data."`
 	Move   volumeMoveCmd   `cmd:"" help:"Stop the users of a volume, copy their data, start them there."`
+	Export volumeExportCmd `cmd:"" help:"Write the files of a volume as a tar file."`
+	Import volumeImportCmd `cmd:"" help:"Replace the files of a volume, and keep the former ones."`
 	Accept volumeAcceptCmd `cmd:"" help:"Declare the files of a machine to be the data, and copy nothing."`
 	Forget volumeForgetCmd `cmd:"" help:"Let units start without this data. The files stay on the machine."`
 }

@@ -95,15 +95,20 @@ func (c *Copier) prepare(ctx context.Context, m registry.Move, index int) (v inc
 	if v.summary, err = c.getSummary(ctx, m, index); err != nil {
 		return v, err
 	}
-	if v.path, _, err = c.inspect(ctx, v.Volume); errors.Is(err, fs.ErrNotExist) {
-		if err = c.define(ctx, v); err == nil {
-			v.path, _, err = c.inspect(ctx, v.Volume)
-		}
-	}
-	if err != nil {
+	if err := c.locate(ctx, &v); err != nil {
 		return v, err
 	}
 	return v, errors.Join(c.checkUnused(ctx, v), makeParents(filepath.Dir(v.path), v.Parents), os.RemoveAll(v.staging()))
+}
+
+// locate sets the path of a volume. It defines one that has none yet.
+func (c *Copier) locate(ctx context.Context, v *incoming) (err error) {
+	if v.path, _, err = c.inspect(ctx, v.Volume); errors.Is(err, fs.ErrNotExist) {
+		if err = c.define(ctx, *v); err == nil {
+			v.path, _, err = c.inspect(ctx, v.Volume)
+		}
+	}
+	return err
 }
 
 // makeParents creates the missing folders as they are on the source, because they may be in the home of a user.
@@ -212,22 +217,23 @@ func (c *Copier) receive(ctx context.Context, m registry.Move, v incoming, repor
 	if err := c.reg.RecordSpareCopy(ctx, v.Name, c.machine); err != nil {
 		return err
 	}
-	if err := install(tree, v.path); err != nil {
+	if _, err := install(tree, v.path); err != nil {
 		return err
 	}
 	return c.define(ctx, v)
 }
 
 // install renames a tree. Files that have the name so far become PATH.kept-1, PATH.kept-2 and so on.
-func install(tree, path string) error {
+// It returns that name, or "".
+func install(tree, path string) (kept string, _ error) {
 	_ = unix.Rmdir(path) // succeeds only if it is empty
 	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil }
 	for n := 1; exists(path); n++ {
-		if kept := fmt.Sprint(path, ".kept-", n); !exists(kept) {
+		if kept = fmt.Sprint(path, ".kept-", n); !exists(kept) {
 			if err := os.Rename(path, kept); err != nil {
-				return err
+				return "", err
 			}
 		}
 	}
-	return errors.Join(os.Rename(tree, path), atomicfile.SyncDir(filepath.Dir(path)))
+	return kept, errors.Join(os.Rename(tree, path), atomicfile.SyncDir(filepath.Dir(path)))
 }

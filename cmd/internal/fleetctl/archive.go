@@ -1,0 +1,89 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+)
+
+type archiveFlags struct {
+	Machine string `placeholder:"NAME" help:"Host name or ID, if several machines have the volume."`
+	Volume  string `arg:"" help:"Name from volume list."`
+}
+
+type volumeExportCmd struct {
+	archiveFlags
+	File string `arg:"" default:"-" help:"File to write. It changes only after a success. Default: standard output."`
+}
+
+// Run writes a volume as a tar file.
+func (c *volumeExportCmd) Run(ctx context.Context, a *app) error {
+	if c.File == "-" && isTerminal(a.out) {
+		return errors.New("name a file, or redirect the output")
+	}
+	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
+	if err != nil {
+		return err
+	}
+	export := func(w io.Writer) error {
+		return withoutStatus(a.api.ExportVolume(ctx, v.Name, v.Machine, io.MultiWriter(w, &meter{app: a, last: time.Now()})))
+	}
+	if c.File == "-" {
+		return export(a.out)
+	}
+	if info, err := os.Stat(c.File); err == nil && !info.Mode().IsRegular() { // a rename would replace it
+		return fmt.Errorf("%s is no regular file: redirect the output instead", c.File)
+	}
+	return atomicfile.WriteFunc(c.File, export, atomicfile.Options{Mode: 0o600, Sync: true})
+}
+
+type volumeImportCmd struct {
+	archiveFlags
+	File string `arg:"" default:"-" help:"Tar file, also with gzip. Default: standard input."`
+}
+
+// Run replaces a volume by the content of a tar file.
+func (c *volumeImportCmd) Run(ctx context.Context, a *app) (err error) {
+	in := a.in
+	if c.File != "-" {
+		if in, err = os.Open(c.File); err != nil {
+			return err
+		}
+		defer in.Close()
+	} else if isTerminal(in) {
+		return errors.New("name a file, or redirect the input")
+	}
+	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
+	if err != nil {
+		return err
+	}
+	kept, err := a.api.ImportVolume(ctx, v.Name, v.Machine, io.TeeReader(in, &meter{app: a, last: time.Now()}))
+	if err != nil {
+		return withoutStatus(err)
+	}
+	a.say("Volume %s on %s has the new files.", v.Name, v.Where())
+	if kept != "" {
+		a.say("The former ones stay there, in %s", kept)
+	}
+	return nil
+}
+
+// meter counts the bytes that it gets, and shows them on a terminal every few seconds.
+type meter struct {
+	*app
+	bytes int64
+	last  time.Time
+}
+
+func (m *meter) Write(p []byte) (int, error) {
+	if m.bytes += int64(len(p)); time.Since(m.last) > 3*time.Second {
+		m.last = time.Now()
+		m.progress(fmt.Sprintf("%d MiB so far", m.bytes>>20))
+	}
+	return len(p), nil
+}

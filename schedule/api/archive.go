@@ -1,0 +1,149 @@
+package api
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+// VolumeArchiver reads and writes the volumes of all machines as tar files. A [Client] is one.
+type VolumeArchiver interface {
+	// ExportVolume writes the files of a volume as they were at one moment. It stops no unit, and fails if
+	// they change meanwhile. After an error, the output is unusable.
+	ExportVolume(ctx context.Context, name, machineID string, w io.Writer) error
+	// ImportVolume replaces the files of a volume that no unit uses. The input may be compressed with gzip. The
+	// result is the path of the former files on the machine, or "" if there were none.
+	ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, err error)
+}
+
+const (
+	archivePath = "archive"
+	// resultTrailer follows an export. It is "ok", or the quoted reason of a failure.
+	resultTrailer = "Export-Result"
+	// archiveSilence ends an export or an import whose client has stalled.
+	archiveSilence = 5 * time.Minute
+)
+
+type importResult struct {
+	Kept string `json:"kept,omitempty"`
+}
+
+// tarBody is a body that request sends as it is.
+type tarBody struct{ io.Reader }
+
+// ExportVolume implements [VolumeArchiver]. ClientConfig.Timeout does not apply.
+func (c *Client) ExportVolume(ctx context.Context, name, machineID string, w io.Writer) error {
+	resp, err := c.request(ctx, http.MethodGet, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, nil)
+	if err != nil {
+		return explainArchive(err)
+	}
+	defer resp.Body.Close()
+	if _, err := io.Copy(w, resp.Body); err != nil {
+		return fmt.Errorf("the export was interrupted: %w", err)
+	}
+	result := resp.Trailer.Get(resultTrailer)
+	if reason, err := strconv.Unquote(result); err == nil {
+		return &Error{Code: http.StatusConflict, Message: reason}
+	}
+	if result != "ok" {
+		return errors.New("the server has not confirmed the export; a proxy may have dropped its trailer")
+	}
+	return nil
+}
+
+// ImportVolume implements [VolumeArchiver]. ClientConfig.Timeout does not apply.
+func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, _ error) {
+	resp, err := c.request(ctx, http.MethodPut, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
+	if err != nil {
+		return "", explainArchive(err)
+	}
+	defer resp.Body.Close()
+	var result importResult
+	if err := json.NewDecoder(resp.Body).Decode(&result); err != nil {
+		return "", fmt.Errorf("import volume %s: invalid response: %w", name, err)
+	}
+	return result.Kept, nil
+}
+
+func explainArchive(err error) error {
+	if isUnknownRoute(err) {
+		return fmt.Errorf("a machine is too old to export or import volumes, upgrade it: %w", errors.ErrUnsupported)
+	}
+	return err
+}
+
+// archiveFailure returns the error for the client.
+func archiveFailure(name string, err error) *Error {
+	if e, isPassedOn := errors.AsType[*Error](err); isPassedOn {
+		return e
+	}
+	return &Error{Code: http.StatusConflict, Message: fmt.Sprintf("volume %s: %v", name, err)}
+}
+
+const noArchives = "this server cannot export or import volumes"
+
+func (s *Server) exportVolume(w http.ResponseWriter, r *http.Request, _ string) error {
+	if s.cfg.Archives == nil {
+		return failure(http.StatusNotImplemented, noArchives)
+	}
+	name, out := r.URL.Query().Get("name"), &exportWriter{w: w}
+	buffered := bufio.NewWriterSize(out, 64<<10)
+	err := s.cfg.Archives.ExportVolume(r.Context(), name, r.URL.Query().Get("machineID"), buffered)
+	if err != nil && !out.hasBegun {
+		return archiveFailure(name, err)
+	}
+	result := "ok"
+	if err = errors.Join(err, buffered.Flush()); err != nil {
+		result = strconv.QuoteToASCII(archiveFailure(name, err).Message)
+	}
+	w.Header().Set(resultTrailer, result)
+	return nil
+}
+
+type exportWriter struct {
+	w        http.ResponseWriter
+	hasBegun bool
+}
+
+func (e *exportWriter) Write(p []byte) (int, error) {
+	if !e.hasBegun {
+		e.hasBegun = true
+		e.w.Header().Set("Content-Type", "application/x-tar")
+		e.w.Header().Set("Trailer", resultTrailer)
+	}
+	control := http.NewResponseController(e.w)
+	_ = control.SetWriteDeadline(time.Now().Add(archiveSilence)) // without deadlines, the context ends the export
+	defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
+	return e.w.Write(p)
+}
+
+func (s *Server) importVolume(w http.ResponseWriter, r *http.Request, _ string) error {
+	if s.cfg.Archives == nil {
+		return failure(http.StatusNotImplemented, noArchives)
+	}
+	name := r.URL.Query().Get("name")
+	kept, err := s.cfg.Archives.ImportVolume(r.Context(), name, r.URL.Query().Get("machineID"), importReader{r.Body, http.NewResponseController(w)})
+	if err != nil {
+		return archiveFailure(name, err)
+	}
+	return send(w, importResult{kept}, nil)
+}
+
+// importReader replaces the server's time limit for a whole request by one for each read.
+type importReader struct {
+	io.Reader
+	control *http.ResponseController
+}
+
+func (r importReader) Read(p []byte) (int, error) {
+	_ = r.control.SetReadDeadline(time.Now().Add(archiveSilence)) // without deadlines, there is no limit to replace
+	defer func() { _ = r.control.SetReadDeadline(time.Time{}) }()
+	return r.Reader.Read(p)
+}

@@ -1,0 +1,35 @@
+//go:build linux
+
+package fleet
+
+import (
+	"context"
+	"io"
+)
+
+// archiver is the api.VolumeArchiver of a machine. It passes the volumes of other machines on to their API.
+type archiver struct{ *Fleet }
+
+func (f archiver) ExportVolume(ctx context.Context, name, machine string, w io.Writer) error {
+	if machine == f.cfg.Machine.ID {
+		return f.copier.Export(ctx, name, w)
+	}
+	client, err := f.client(ctx, machine)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return client.ExportVolume(ctx, name, machine, w)
+}
+
+func (f archiver) ImportVolume(ctx context.Context, name, machine string, r io.Reader) (kept string, _ error) {
+	if machine == f.cfg.Machine.ID {
+		return f.copier.Import(ctx, name, r)
+	}
+	client, err := f.client(ctx, machine)
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	return client.ImportVolume(ctx, name, machine, r)
+}
