@@ -158,9 +158,6 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	if isLocal, err := s.serveLocalJournal(w, r); isLocal {
 		return err
 	}
-	if r.URL.Path != "/fleet/v1/"+archivePath {
-		r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
-	}
 	if s.cfg.Ready != nil {
 		select {
 		case <-s.cfg.Ready:
@@ -174,6 +171,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	}
 	for _, prefix := range []string{"/fleet/v1/", "/v1-alpha/"} {
 		if rest, ok := strings.CutPrefix(r.URL.Path, prefix); ok {
+			if rest != archivePath {
+				r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
+			}
 			return s.route(w, r, strings.Split(rest, "/"))
 		}
 	}
