@@ -3,10 +3,14 @@ package command
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -18,23 +22,72 @@ func Output(ctx context.Context, limit time.Duration, argv ...string) ([]byte, e
 
 // Pipe is like Output, with a text as the standard input.
 func Pipe(ctx context.Context, limit time.Duration, input string, argv ...string) ([]byte, error) {
+	var stdout bytes.Buffer
+	err := Stream{In: strings.NewReader(input), Out: &stdout}.Run(ctx, limit, argv...)
+	return stdout.Bytes(), err
+}
+
+// Stream connects a program. All fields are optional.
+type Stream struct {
+	In  io.Reader
+	Out io.Writer
+	Dir string
+	Env []string // beside those of this process
+	// Grace is the time that the program gets after SIGINT. Default: it is killed, and Run does not wait.
+	Grace time.Duration
+}
+
+// Run is like Output. It writes nothing to Out after it has returned.
+func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not answered in %v: %w", argv[0], limit, context.DeadlineExceeded))
 	defer cancel()
-	var stdout, stderr bytes.Buffer
+	var text bytes.Buffer
+	stdout, stderr := &gate{w: cmp.Or(s.Out, io.Discard)}, &gate{w: &text}
+	defer stdout.close()
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = strings.NewReader(input), &stdout, &stderr, 5*time.Second
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = s.In, stdout, stderr, s.Dir, cmp.Or(s.Grace, 5*time.Second)
+	cmd.Env = append(cmd.Environ(), s.Env...)
+	if s.Grace > 0 {
+		cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Run() }()
+	var err error
 	select {
-	case <-ctx.Done(): // a process that waits for a dead disk outlives the signal
-		return nil, context.Cause(ctx)
-	case err := <-ended:
-		switch {
-		case err != nil && ctx.Err() != nil:
-			err = context.Cause(ctx)
-		case err != nil && stderr.Len() > 0:
-			err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
+	case err = <-ended:
+	case <-ctx.Done():
+		select {
+		case <-ended:
+		case <-time.After(2 * s.Grace): // a process that waits for a dead disk outlives the signal
 		}
-		return stdout.Bytes(), err
+		err = ctx.Err()
 	}
+	stderr.close()
+	if err != nil && ctx.Err() != nil {
+		if err = context.Cause(ctx); s.Grace == 0 {
+			return err
+		}
+	}
+	if err != nil && text.Len() > 0 {
+		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(text.Bytes()))
+	}
+	return err
+}
+
+// gate drops all that a program writes after close.
+type gate struct {
+	mu sync.Mutex
+	w  io.Writer
+}
+
+func (g *gate) Write(p []byte) (int, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.w.Write(p)
+}
+
+func (g *gate) close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.w = io.Discard
 }
