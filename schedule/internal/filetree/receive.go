@@ -35,6 +35,14 @@ func Receive(ctx context.Context, r io.Reader, root string, report func(amount i
 	return err
 }
 
+// Copy is Send and Receive on one machine.
+func Copy(ctx context.Context, from, to string, report func(amount int64)) error {
+	r, w := io.Pipe()
+	defer r.Close()
+	go func() { w.CloseWithError(Send(ctx, w, from)) }()
+	return Receive(ctx, r, to, report)
+}
+
 // write lets a function create the files of a tree, and then completes its folders and writes it to disk.
 func write(root string, fill func(*writer) error) error {
 	parent, err := os.Open(filepath.Dir(root)) // Syncfs reports the failed writes from now on

@@ -132,6 +132,17 @@ func ChangeTimes(ctx context.Context, root string) ([]byte, error) {
 	return sum.Sum(nil), err
 }
 
+// Sum returns a hash of all that both btrfs and restic keep of the files below a folder. It omits sockets, and the
+// times of folders.
+func Sum(ctx context.Context, root string) ([]byte, error) {
+	return readSome(ctx, root, func(record) error { return nil }, func(f *file) bool {
+		if f.is(unix.S_IFDIR) {
+			f.Modified.Sec = 0
+		}
+		return f.Name != "." && !f.is(unix.S_IFSOCK)
+	})
+}
+
 // walk visits all files in lexical order. It follows no links.
 func walk(ctx context.Context, root string, visit func(name, sameAs string, st *unix.Stat_t) error) error {
 	linked := map[string]string{} // first name by device and inode
@@ -156,10 +167,18 @@ func walk(ctx context.Context, root string, visit func(name, sameAs string, st *
 // read emits the records of a tree, and returns its checksum. The sum omits what depends on the file
 // system: fractions of seconds, and whether zeros are a hole.
 func read(ctx context.Context, root string, emit func(record) error) ([]byte, error) {
+	return readSome(ctx, root, emit, func(*file) bool { return true })
+}
+
+// readSome is like read. A function can change or skip each file.
+func readSome(ctx context.Context, root string, emit func(record) error, counts func(*file) bool) ([]byte, error) {
 	sum, buffer, zeros := sha256.New(), make([]byte, 64*blockSize), make([]byte, blockSize)
 	err := walk(ctx, root, func(name, sameAs string, st *unix.Stat_t) (err error) {
 		path := filepath.Join(root, name)
 		f := &file{Name: name, SameAs: sameAs, Mode: st.Mode, UID: st.Uid, GID: st.Gid, Accessed: st.Atim, Modified: st.Mtim}
+		if !counts(f) {
+			return nil
+		}
 		if f.Attributes, err = attributes(path); err != nil {
 			return &fs.PathError{Op: "getxattr", Path: path, Err: err}
 		}

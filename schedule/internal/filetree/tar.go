@@ -36,11 +36,16 @@ var kinds = map[uint32]byte{
 // WriteTar writes a tree as it was at one moment, or fails with ErrChanged. If the tree is in use, it reads it
 // twice, because a write through mmap may change no time. After an error, the output is no valid tar file.
 func WriteTar(ctx context.Context, w io.Writer, root string, isInUse bool) error {
+	return WriteTarAs(ctx, w, root, filepath.Base(root), isInUse)
+}
+
+// WriteTarAs is like WriteTar, with the name for a root that is a single file.
+func WriteTarAs(ctx context.Context, w io.Writer, root, name string, isInUse bool) error {
 	before, err := ChangeTimes(ctx, root)
 	if err != nil {
 		return changedIfGone(root, err)
 	}
-	out := tarWriter{Writer: tar.NewWriter(w), base: filepath.Base(root)}
+	out := tarWriter{Writer: tar.NewWriter(w), base: name}
 	sum, err := read(ctx, root, out.add)
 	again := sum
 	if err == nil && isInUse {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -150,8 +151,7 @@ func (c *Copier) checkUnused(ctx context.Context, v incoming) error {
 
 // checkDisk adds the volume to the demand on its device, and checks that the device can meet it.
 func (v incoming) checkDisk(needed map[uint64]demand) error {
-	var self unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, v.path, 0, 0, &self) == nil && self.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+	if pool.IsMountPoint(v.path) {
 		return fmt.Errorf("%s is a mount point on the target: make it a link to a folder on that disk", v.path)
 	}
 	var parent unix.Stat_t
@@ -225,7 +225,18 @@ func (c *Copier) receive(ctx context.Context, m registry.Move, v incoming, repor
 
 // install renames a tree. Files that have the name so far become PATH.kept-1, PATH.kept-2 and so on.
 // It returns that name, or "".
-func install(tree, path string) (kept string, _ error) {
+func install(tree, path string) (kept string, err error) {
+	if kept, err = setAside(path); err != nil {
+		return "", err
+	}
+	return kept, errors.Join(os.Rename(tree, path), atomicfile.SyncDir(filepath.Dir(path)))
+}
+
+// setAside frees a path for install.
+func setAside(path string) (kept string, _ error) {
+	if isEmptyFile(path) {
+		return "", os.Remove(path)
+	}
 	_ = unix.Rmdir(path) // succeeds only if it is empty
 	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil }
 	for n := 1; exists(path); n++ {
@@ -235,5 +246,11 @@ func install(tree, path string) (kept string, _ error) {
 			}
 		}
 	}
-	return kept, errors.Join(os.Rename(tree, path), atomicfile.SyncDir(filepath.Dir(path)))
+	return kept, nil
+}
+
+// isEmptyFile is true for the file that the mount of a single file leaves behind.
+func isEmptyFile(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.Mode().IsRegular() && info.Size() == 0
 }

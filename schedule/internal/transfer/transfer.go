@@ -166,23 +166,29 @@ func (c *Copier) inspect(ctx context.Context, v unit.Volume) (path string, setti
 
 // get requests a part of a volume from the source, and passes the response to a function.
 func (c *Copier) get(ctx context.Context, m registry.Move, volume int, part string, read func(io.Reader) error) error {
-	machines, err := c.reg.Machines(ctx)
+	query := fmt.Sprintf("batch=%s&volume=%d&part=%s", m.Batch, volume, part)
+	return Get(ctx, c.reg, c.transport, m.From, query, silenceLimit, func(r io.Reader, _ *http.Response) error { return read(r) })
+}
+
+// Get sends a query to Path on a machine. It ends the request if that sends nothing for the time limit.
+func Get(ctx context.Context, reg *registry.Registry, transport http.RoundTripper, machine, query string, limit time.Duration, read func(io.Reader, *http.Response) error) error {
+	machines, err := reg.Machines(ctx)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(machines, func(source registry.Machine) bool { return source.ID == m.From })
+	i := slices.IndexFunc(machines, func(source registry.Machine) bool { return source.ID == machine })
 	if i < 0 || !strings.HasPrefix(machines[i].Endpoint, "https://") {
 		return errors.New("the source is out of reach over TLS")
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silence := time.AfterFunc(silenceLimit, func() { cancel(fmt.Errorf("timeout: the source has sent nothing for %v", silenceLimit)) })
+	silence := time.AfterFunc(limit, func() { cancel(fmt.Errorf("timeout: the source has sent nothing for %v", limit)) })
 	defer silence.Stop()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s%s?batch=%s&volume=%d&part=%s", machines[i].Endpoint, Path, m.Batch, volume, part), nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, machines[i].Endpoint+Path+"?"+query, nil)
 	if err != nil {
 		return err
 	}
-	response, err := c.transport.RoundTrip(request)
+	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return err
 	}
@@ -191,15 +197,16 @@ func (c *Copier) get(ctx context.Context, m registry.Move, volume int, part stri
 		text, _ := io.ReadAll(io.LimitReader(response.Body, 1024)) // a part of the reason is enough
 		return fmt.Errorf("on the source: %s", strings.TrimSpace(string(text)))
 	}
-	return read(watchedReader{response.Body, silence})
+	return read(watchedReader{response.Body, silence, limit}, response)
 }
 
 type watchedReader struct {
 	io.Reader
 	silence *time.Timer
+	limit   time.Duration
 }
 
 func (r watchedReader) Read(p []byte) (int, error) {
-	r.silence.Reset(silenceLimit)
+	r.silence.Reset(r.limit)
 	return r.Reader.Read(p)
 }

@@ -1,0 +1,256 @@
+//go:build linux
+
+// Package pool keeps subvolumes on btrfs, and sends their snapshots. If its folder is on another file system,
+// it mounts an image there, and lets it grow. The name of a subvolume is FOLDER/NAME.
+package pool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/command"
+)
+
+const (
+	// An image keeps headroom free, or a quarter of its data. It leaves hostReserve on its own disk.
+	headroom, hostReserve = 2 << 30, 512 << 20
+	// reserve is the space that only live data may take.
+	reserve = 256 << 20
+	minStep = 64 << 20
+	// limit is the time for one command, which may have to flush much.
+	limit = 10 * time.Minute
+)
+
+// Pool is the pool of one machine. It is safe for concurrent use, but the calls that change one FOLDER must not overlap.
+type Pool struct {
+	Dir string
+
+	mu     sync.Mutex // held while the mount or the size changes
+	isTidy bool       // no unfinished copy of an earlier process is left; guarded by mu
+}
+
+func (p *Pool) image() string { return p.Dir + ".img" }
+
+// Path returns the folder of a subvolume.
+func (p *Pool) Path(name string) string { return filepath.Join(p.Dir, name) }
+
+// Check returns why this machine can have no pool.
+func Check() error {
+	if _, err := exec.LookPath("mkfs.btrfs"); err != nil {
+		return errors.New("btrfs-progs is not installed")
+	}
+	known, _ := os.ReadFile("/proc/filesystems")                         // without the file, the module decides
+	modules, _ := filepath.Glob("/lib/modules/*/kernel/fs/btrfs/btrfs*") // the pattern is valid
+	if modules == nil && !strings.Contains(string(known), "btrfs") {
+		return errors.New("the kernel has no btrfs")
+	}
+	return nil
+}
+
+func run(ctx context.Context, argv ...string) error {
+	if _, err := command.Output(ctx, limit, argv...); err != nil {
+		return fmt.Errorf("%s %s: %w", argv[0], argv[1], err)
+	}
+	return nil
+}
+
+func exists(path string) bool { _, err := os.Lstat(path); return err == nil }
+
+// IsMountPoint reports whether something is mounted at a path.
+func IsMountPoint(path string) bool {
+	var s unix.Statx_t
+	return unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, 0, &s) == nil && s.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+}
+
+func (p *Pool) isMounted() bool {
+	var s unix.Statfs_t
+	return unix.Statfs(p.Dir, &s) == nil && uint32(s.Type) == unix.BTRFS_SUPER_MAGIC && (IsMountPoint(p.Dir) || !exists(p.image()))
+}
+
+// Mount makes the pool usable. If there is none, it creates one, or else fails with fs.ErrNotExist.
+func (p *Pool) Mount(ctx context.Context, create bool) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if create || exists(p.image()) {
+		if err := os.MkdirAll(p.Dir, 0o700); err != nil {
+			return err
+		}
+	}
+	if !p.isMounted() {
+		if err := p.mountImage(ctx, create); err != nil {
+			return err
+		}
+		p.isTidy = false
+	}
+	if !p.isTidy {
+		if err := p.removeUnfinished(ctx); err != nil {
+			return err
+		}
+		p.isTidy = true
+	}
+	return nil
+}
+
+func (p *Pool) mountImage(ctx context.Context, create bool) error {
+	if !exists(p.image()) {
+		if !create {
+			return fmt.Errorf("the pool %s: %w", p.Dir, fs.ErrNotExist)
+		}
+		if err := p.createImage(ctx); err != nil {
+			return fmt.Errorf("create the pool %s: %w", p.Dir, err)
+		}
+	}
+	if err := run(ctx, "mount", p.image(), p.Dir, "-t", "btrfs", "-o", "loop,noatime,nodiscard"); err != nil {
+		return err
+	}
+	_ = p.setUpLoop(ctx, "--direct-io=on") // it only saves a second cache, and some file systems refuse it
+	return nil
+}
+
+func (p *Pool) createImage(ctx context.Context) error {
+	if err := Check(); err != nil {
+		return err
+	}
+	fstab, _ := os.ReadFile("/etc/fstab") // a machine may have none
+	if IsMountPoint(p.Dir) || regexp.MustCompile(`(?m)^[^#\s]+\s+`+regexp.QuoteMeta(p.Dir)+`/?\s`).Match(fstab) {
+		return errors.New("its disk is not mounted, or is no btrfs")
+	}
+	next := p.image() + ".new"
+	if err := os.RemoveAll(next); err != nil {
+		return err
+	}
+	defer os.Remove(next)
+	size := min(headroom*5/4, p.hostRoom()/2)
+	if size < 2*reserve {
+		return fmt.Errorf("it needs %d MiB of free space", (4*reserve+hostReserve)>>20)
+	}
+	if err := allocate(next, size); err != nil {
+		return err
+	}
+	// Small nodes and a single copy of the metadata more than halve the bytes of a commit.
+	if err := run(ctx, "mkfs.btrfs", "-q", "-K", "-m", "single", "-n", fmt.Sprint(os.Getpagesize()), next); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(next, p.image()), atomicfile.SyncDir(filepath.Dir(p.Dir)))
+}
+
+// allocate gives a file all its blocks. With holes, the pool would turn read-only when its host is full.
+func allocate(path string, size int64) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, size&^(1<<20-1)), f.Sync(), f.Close()); err != nil {
+		return fmt.Errorf("allocate %s: %w", path, err)
+	}
+	return nil
+}
+
+// setUpLoop passes an option to the loop device of the pool.
+func (p *Pool) setUpLoop(ctx context.Context, option string) error {
+	out, err := command.Output(ctx, limit, "findmnt", "--noheadings", "--first-only", "--nofsroot", "--output=SOURCE", "--mountpoint="+p.Dir)
+	if err != nil {
+		return fmt.Errorf("find the device of %s: %w", p.Dir, err)
+	}
+	return run(ctx, "losetup", option, strings.TrimSpace(string(out)))
+}
+
+// space returns zeros if the file system does not answer.
+func space(dir string) (size, free int64) {
+	var s unix.Statfs_t
+	_ = unix.Statfs(dir, &s)
+	return int64(s.Blocks * uint64(s.Bsize)), int64(s.Bavail * uint64(s.Bsize))
+}
+
+func (p *Pool) hostRoom() int64 {
+	_, free := space(filepath.Dir(p.Dir))
+	return free - hostReserve
+}
+
+// Grow enlarges a mounted image early, and fills the holes that fstrim has made. It fails unless the pool then has
+// room for more bytes, beside the reserve of live data.
+func (p *Pool) Grow(ctx context.Context, more int64) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.isMounted() {
+		return nil
+	}
+	size, free := space(p.Dir)
+	var err error
+	if image := (unix.Stat_t{}); unix.Stat(p.image(), &image) == nil && image.Size >= size {
+		want, room := max(headroom, (size-free)/4), p.hostRoom()
+		next := image.Size
+		if step := min(more+want, max(room/2, more+2*reserve-free), room); free < want+more && step >= minStep && free+step > more {
+			next = max(next, size+step)
+		}
+		if next > image.Size || image.Blocks*512 < image.Size {
+			err = allocate(p.image(), next)
+		}
+		if err == nil && next-size >= minStep {
+			err = errors.Join(p.setUpLoop(ctx, "--set-capacity"), run(ctx, "btrfs", "filesystem", "resize", "max", p.Dir))
+		}
+	}
+	if _, free = space(p.Dir); free < more+reserve {
+		return fmt.Errorf("the pool %s has no room for %d MiB more, and cannot grow", p.Dir, (more+reserve)>>20)
+	}
+	return err
+}
+
+// Guard runs work that fills the pool, and ends it before it takes the reserve of live data. Now and then it
+// reports by how many bytes the pool has filled.
+func (p *Pool) Guard(ctx context.Context, report func(bytes int64), work func(context.Context) error) error {
+	if err := p.Grow(ctx, 0); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	used := func() int64 { size, free := space(p.Dir); return size - free }
+	ended, before := make(chan error), used()
+	go func() { ended <- work(ctx) }()
+	for tick := time.Tick(100 * time.Millisecond); ; {
+		select {
+		case err := <-ended:
+			if err != nil && ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			return err
+		case <-tick:
+			if err := p.Grow(ctx, 0); err != nil {
+				cancel(err)
+			}
+			report(max(0, used()-before))
+		}
+	}
+}
+
+// RemoveIfEmpty deletes an image without any file. No other call may overlap with it.
+func (p *Pool) RemoveIfEmpty(ctx context.Context) error {
+	if !exists(p.image()) {
+		return nil
+	}
+	if err := p.Mount(ctx, false); err != nil {
+		return err
+	}
+	if entries, err := os.ReadDir(p.Dir); err != nil || len(entries) > 0 {
+		return err
+	}
+	if out, err := command.Output(ctx, limit, "losetup", "--associated", p.image()); err != nil || len(out) == 0 { // a user's disk hides it
+		return err
+	}
+	if err := unix.Unmount(p.Dir, 0); err != nil {
+		return fmt.Errorf("unmount %s: %w", p.Dir, err)
+	}
+	return errors.Join(os.Remove(p.image()), os.Remove(p.Dir))
+}

@@ -1,0 +1,454 @@
+//go:build linux
+
+package transfer
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Pooled keeps volumes in the subvolumes of a pool, and shows the live ones at their usual places:
+//
+//	SUBVOLUME/FOLDER/_data         the files of a volume; see Folder
+//	SUBVOLUME/FOLDER/volume.json   see manifest
+//
+// For a volume of Podman, the folder above its files is a link to FOLDER. With a mount, "podman volume prune" would
+// delete the data. With a link to _data, Podman would give the link to the container's user, and not the folder.
+// Each other place is a bind mount, because StateDirectory= and the options :U and :Z follow no link.
+type Pooled struct {
+	*pool.Pool
+	Copier *Copier
+	Runner interface {
+		VolumePath(context.Context, unit.Volume) (string, error)
+		ShipFolder(unit.Unit, unit.Volume) error
+	}
+}
+
+const dataName, manifestName = "_data", "volume.json"
+
+// manifest has all that another machine needs to know about a volume, because a dead source cannot answer.
+type manifest struct {
+	unit.Volume
+	// Settings are those of unit.VolumeKeeper, as the machine with the subvolume Live has them.
+	Settings []byte   `json:",omitempty"`
+	Live     string   `json:",omitempty"`
+	Parents  []parent `json:",omitempty"`
+	// Private is true if systemd keeps the files below privateDir, for DynamicUser=.
+	Private bool `json:",omitempty"`
+}
+
+const privateDir = "/var/lib/private/"
+
+var oddCharacters = regexp.MustCompile(`[^\w.@-]+`)
+
+// Folder returns the name of a volume in a subvolume, which is also the tag of its backups.
+func Folder(volume string) string {
+	if plain := strings.Trim(oddCharacters.ReplaceAllString(volume, "-"), "-."); plain != volume {
+		return fmt.Sprintf("%.100s+%.4x", plain, sha256.Sum256([]byte(volume)))
+	}
+	return volume
+}
+
+func isPodmans(v unit.Volume) bool { return !v.IsFolder() && !filepath.IsAbs(v.Name) }
+
+func (p Pooled) folder(name string, v unit.Volume) string {
+	return filepath.Join(p.Path(name), Folder(v.Name))
+}
+
+func (p Pooled) data(name string, v unit.Volume) string {
+	return filepath.Join(p.folder(name, v), dataName)
+}
+
+func (p Pooled) manifests(name string) (all []manifest, _ error) {
+	entries, err := os.ReadDir(p.Path(name))
+	for _, e := range entries {
+		var m manifest
+		text, err := os.ReadFile(filepath.Join(p.Path(name), e.Name(), manifestName))
+		if errors.Is(err, fs.ErrNotExist) || !e.IsDir() { // Adopt was interrupted
+			continue
+		}
+		if err = cmp.Or(err, json.Unmarshal(text, &m)); err != nil {
+			return nil, fmt.Errorf("%s: %w", p.Path(name), err)
+		}
+		all = append(all, m)
+	}
+	return all, err
+}
+
+// find returns the manifest of a volume, or of the one that contains it.
+func (p Pooled) find(name, volume string) (manifest, error) {
+	all, err := p.manifests(name)
+	if i := slices.IndexFunc(all, func(m manifest) bool { return strings.HasPrefix(volume+"/", m.Name+"/") }); i >= 0 {
+		return all[i], nil
+	}
+	return manifest{}, cmp.Or(err, fmt.Errorf("volume %s in %s: %w", volume, p.Path(name), fs.ErrNotExist))
+}
+
+func (p Pooled) write(name string, m manifest) error {
+	text, _ := json.Marshal(m) // cannot fail
+	return atomicfile.Write(filepath.Join(p.folder(name, m.Volume), manifestName), bytes.NewReader(text), atomicfile.Options{Mode: 0o600, Sync: true})
+}
+
+// Volumes returns the volumes in a subvolume.
+func (p Pooled) Volumes(name string) (all []unit.Volume, _ error) {
+	manifests, err := p.manifests(name)
+	for _, m := range manifests {
+		all = append(all, m.Volume)
+	}
+	return all, err
+}
+
+// place returns the path at which the units find a volume.
+func (p Pooled) place(ctx context.Context, m manifest) (string, error) {
+	path, err := p.Runner.VolumePath(ctx, m.Volume)
+	if m.Private {
+		path = privateDir + strings.TrimPrefix(path, "/var/lib/")
+	}
+	if real, missing := filepath.EvalSymlinks(path); missing == nil && !isPodmans(m.Volume) {
+		path = real
+	}
+	return path, err
+}
+
+func isSame(a, b string) bool {
+	x, errA := os.Stat(a)
+	y, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(x, y)
+}
+
+// mountsAt returns the mount points at or below a path that show no volume of a pool, and whether the path shows one.
+func mountsAt(path string) (foreign []string, isOurs bool) {
+	table, _ := os.ReadFile("/proc/self/mountinfo") // without it, a rename fails later
+	for line := range strings.Lines(string(table)) {
+		fields := strings.Fields(line)
+		switch point := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]); {
+		case !strings.HasPrefix(point+"/", strings.TrimSuffix(path, "/")+"/"):
+		case ourMount.MatchString(fields[3]):
+			isOurs = isOurs || point == path
+		default:
+			foreign = append(foreign, point)
+		}
+	}
+	return foreign, isOurs
+}
+
+var ourMount = regexp.MustCompile(`/live-\w+/[^/]+/` + dataName)
+
+// isAttached reports whether a place shows any subvolume.
+func (p Pooled) isAttached(v unit.Volume, place string) bool {
+	if isPodmans(v) {
+		target, _ := os.Readlink(filepath.Dir(place))
+		return strings.HasPrefix(target, p.Dir+"/")
+	}
+	_, isOurs := mountsAt(place)
+	return isOurs
+}
+
+var systemFolder = regexp.MustCompile(`^/(etc|usr|var|var/(lib|log|cache)|var/lib/(strake|fleet|containers)|home|root|boot)?$`)
+
+// checkPlace fails if the files at a place cannot make way.
+func checkPlace(place string) error {
+	switch foreign, _ := mountsAt(place); {
+	case systemFolder.MatchString(place):
+		return fmt.Errorf("%s belongs to the system: mount it with :ro, or name a folder in it", place)
+	case foreign != nil:
+		return fmt.Errorf("%s is a mount point: mount it with :ro, or name a folder on that disk", foreign[0])
+	}
+	return nil
+}
+
+// Expect fails if this machine could not show the volume of another one, because it has other data in that place.
+func (p Pooled) Expect(ctx context.Context, v unit.Volume) error {
+	place, err := p.place(ctx, manifest{Volume: v})
+	if err != nil || p.isAttached(v, place) || isEmptyFile(place) {
+		return err
+	}
+	return cmp.Or(checkPlace(place), p.Copier.checkUnused(ctx, incoming{Volume: v, path: place}))
+}
+
+// MakeRoom prepares Adopt for some volumes, and fails if that would. Their units may still run.
+func (p Pooled) MakeRoom(ctx context.Context, volumes []unit.Volume) error {
+	if err := p.Mount(ctx, true); err != nil {
+		return err
+	}
+	var size int64
+	for _, v := range volumes {
+		place, _, err := p.Copier.inspect(ctx, v)
+		if strings.Contains(v.Name, "$") || isPodmans(v) && strings.Contains(v.Name, "/") {
+			err = errors.New("the files do not tell its place")
+		}
+		if err == nil {
+			err = checkPlace(place)
+		}
+		if err == nil {
+			var usage filetree.Usage
+			usage, err = filetree.Measure(ctx, place)
+			size += usage.Space(0)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("volume %s: %w", v.Name, err)
+		}
+	}
+	return p.Grow(ctx, size)
+}
+
+// Adopt copies a volume of a unit from its place into a subvolume that lacks it. A new volume is empty.
+func (p Pooled) Adopt(ctx context.Context, name string, u unit.Unit, v unit.Volume) error {
+	if err := p.MakeRoom(ctx, []unit.Volume{v}); err != nil {
+		return err
+	}
+	isDynamic := slices.Contains([]string{"yes", "true", "on", "1"}, strings.ToLower(u.File.Value("Service", "DynamicUser")))
+	m := manifest{Volume: v, Private: isDynamic && strings.HasPrefix(v.Name, "/var/lib/")}
+	place, err := p.place(ctx, manifest{Volume: v})
+	if err == nil && p.isAttached(v, place) { // it has left another group
+		err = p.detach(v, place)
+	}
+	_, missing := os.Lstat(place)
+	isShipped := err == nil && missing != nil && v.IsFolder()
+	if isShipped {
+		err = p.Runner.ShipFolder(u, v)
+	}
+	if err = cmp.Or(err, os.RemoveAll(p.folder(name, v)), os.Mkdir(p.folder(name, v), 0o700)); err != nil {
+		return err
+	}
+	if _, err = os.Lstat(place); errors.Is(err, fs.ErrNotExist) {
+		err = os.Mkdir(p.data(name, v), 0o755)
+	} else if err == nil {
+		m.Parents, err = parentsOf(place), filetree.Copy(ctx, place, p.data(name, v), func(int64) {})
+	}
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(p.folder(name, v)))
+	}
+	if isShipped { // the unit has never run on these files
+		defer os.RemoveAll(place)
+	}
+	return p.write(name, m)
+}
+
+// Release puts a copy of a volume in its place, instead of the live data.
+func (p Pooled) Release(ctx context.Context, live string, v unit.Volume) error {
+	if err := p.Attach(ctx, live, v); err != nil {
+		return err
+	}
+	m, _ := p.find(live, v.Name) // Attach has read both
+	place, _ := p.place(ctx, m)
+	beside := incoming{path: place + "+"}
+	if isPodmans(v) {
+		beside.path = filepath.Dir(place) + "+"
+	}
+	defer os.RemoveAll(beside.staging())
+	tree := filepath.Join(beside.staging(), dataName)
+	err := cmp.Or(os.RemoveAll(beside.staging()), copyOut(ctx, p.data(live, v), tree, func(int64) {}))
+	if err == nil {
+		err = p.detach(v, place)
+	}
+	if err == nil {
+		_, err = install(tree, place)
+	}
+	return err
+}
+
+// copyOut copies a tree into a new private folder, if its disk has room.
+func copyOut(ctx context.Context, from, to string, report func(int64)) (err error) {
+	v := incoming{path: to}
+	v.Usage, err = filetree.Measure(ctx, from)
+	if err = cmp.Or(err, os.MkdirAll(filepath.Dir(to), 0o700), v.checkDisk(map[uint64]demand{})); err != nil {
+		return err
+	}
+	return filetree.Copy(ctx, from, to, report)
+}
+
+// Extract copies each volume of a subvolume to DIR/FOLDER.
+func (p Pooled) Extract(ctx context.Context, name, dir string, report func(bytes int64)) error {
+	if entries, _ := os.ReadDir(dir); len(entries) > 0 {
+		return fmt.Errorf("%s is not empty", dir)
+	}
+	var done int64
+	all, err := p.Volumes(name)
+	for _, v := range all {
+		err = errors.Join(err, copyOut(ctx, p.data(name, v), filepath.Join(dir, Folder(v.Name)), func(n int64) { done += n / 2; report(done) }))
+	}
+	return err
+}
+
+// Shows returns nil if the place of a volume shows the live data.
+func (p Pooled) Shows(ctx context.Context, live string, v unit.Volume) error {
+	m, err := p.find(live, v.Name)
+	if err != nil {
+		return err
+	}
+	place, err := p.place(ctx, m)
+	if err == nil && !isSame(place, p.data(live, m.Volume)) {
+		err = fmt.Errorf("%s has other files, or none", place)
+	}
+	return err
+}
+
+// Attach shows the live data at the place of a volume. Other files there become PATH.kept-1 and so on.
+func (p Pooled) Attach(ctx context.Context, live string, v unit.Volume) error {
+	m, err := p.find(live, v.Name)
+	if err != nil || p.Shows(ctx, live, v) == nil {
+		return err
+	}
+	v = m.Volume
+	place, errPlace := p.place(ctx, m)
+	data, err := os.Lstat(p.data(live, v))
+	if err = cmp.Or(err, errPlace); err == nil {
+		err = cmp.Or(p.detach(v, place), checkPlace(place))
+	}
+	// Podman sets the owner of a volume when it defines it. That must come before the link.
+	if err == nil && m.Settings != nil && (m.Live != live || isPodmans(v)) {
+		err = p.Copier.define(ctx, incoming{Volume: v, summary: summary{Settings: m.Settings}})
+	}
+	if err == nil && m.Private {
+		err = os.MkdirAll(privateDir, 0o700)
+	}
+	if isPodmans(v) {
+		_ = unix.Rmdir(place) // succeeds only if it is empty
+		place, m.Parents = filepath.Dir(place), nil
+	}
+	if err == nil {
+		err = makeParents(filepath.Dir(place), m.Parents)
+	}
+	if err == nil {
+		_, err = setAside(place)
+	}
+	switch {
+	case err != nil:
+		return err
+	case isPodmans(v):
+		return os.Symlink(p.folder(live, v), place)
+	case data.IsDir():
+		err = os.Mkdir(place, 0o700)
+	default:
+		err = os.WriteFile(place, nil, 0o600)
+	}
+	if err == nil {
+		err = os.NewSyscallError("mount "+place, unix.Mount(p.data(live, v), place, "", unix.MS_BIND, ""))
+	}
+	return err
+}
+
+// detach empties a place that shows any subvolume.
+func (p Pooled) detach(v unit.Volume, place string) error {
+	switch {
+	case !p.isAttached(v, place):
+		return nil
+	case isPodmans(v):
+		return errors.Join(os.Remove(filepath.Dir(place)), os.Mkdir(filepath.Dir(place), 0o700), os.Mkdir(place, 0o755))
+	}
+	if err := unix.Unmount(place, unix.MNT_DETACH); err != nil {
+		return os.NewSyscallError("unmount "+place, err)
+	}
+	return os.Remove(place)
+}
+
+// Detach empties the place of a volume if it shows this subvolume.
+func (p Pooled) Detach(ctx context.Context, live string, v unit.Volume) error {
+	m, err := p.find(live, v.Name)
+	if err != nil {
+		return err
+	}
+	place, err := p.place(ctx, m)
+	if err != nil || !isSame(place, p.data(live, v)) {
+		return err
+	}
+	return p.detach(v, place)
+}
+
+// Drop deletes a volume from live data.
+func (p Pooled) Drop(ctx context.Context, live string, v unit.Volume) error {
+	if err := p.Detach(ctx, live, v); err != nil {
+		return err
+	}
+	return errors.Join(os.RemoveAll(p.data(live, v)), os.RemoveAll(p.folder(live, v)))
+}
+
+// Describe brings the settings in live data up to date. If the Runner does not answer, the old ones stay.
+func (p Pooled) Describe(ctx context.Context, live string) error {
+	all, err := p.manifests(live)
+	for _, m := range all {
+		path, settings, unknown := p.Copier.inspect(ctx, m.Volume)
+		if unknown == nil && isSame(path, p.data(live, m.Volume)) && (m.Live != live || !bytes.Equal(settings, m.Settings)) {
+			m.Settings, m.Live = settings, live
+			err = errors.Join(err, p.write(live, m))
+		}
+	}
+	return err
+}
+
+// Sum returns a hash of all volumes in a subvolume.
+func (p Pooled) Sum(ctx context.Context, name string) (string, error) {
+	sum, err := filetree.Sum(ctx, p.Path(name))
+	return fmt.Sprintf("%x", sum), err
+}
+
+// pathOf returns the files of a volume or of a part of it. It follows no link that a container has made.
+func (p Pooled) pathOf(name, volume string) (string, manifest, error) {
+	m, err := p.find(name, volume)
+	if err != nil {
+		return "", m, err
+	}
+	root, err := filepath.EvalSymlinks(p.data(name, m.Volume))
+	path := root + strings.TrimPrefix(volume, m.Name)
+	if real, _ := filepath.EvalSymlinks(path); err == nil && real != path {
+		err = fmt.Errorf("it is missing, or a link leads it out of %s", m.Name)
+	}
+	return path, m, err
+}
+
+// Export writes a volume of a snapshot as a tar file.
+func (p Pooled) Export(ctx context.Context, name, volume string, w io.Writer) error {
+	path, _, err := p.pathOf(name, volume)
+	if err != nil {
+		return err
+	}
+	return filetree.WriteTarAs(ctx, w, path, filepath.Base(volume), false)
+}
+
+// Import replaces a volume in live data. It calls keep when the tar file is complete, and before the exchange.
+func (p Pooled) Import(ctx context.Context, live, volume string, r io.Reader, keep func() error) error {
+	path, m, err := p.pathOf(live, volume)
+	if _, errUsed := p.Copier.findUnused(ctx, volume); err != nil || errUsed != nil {
+		return cmp.Or(errUsed, err)
+	}
+	var tree string
+	in := incoming{path: path}
+	defer os.RemoveAll(in.staging())
+	err = cmp.Or(os.RemoveAll(in.staging()), p.Guard(ctx, func(int64) {}, func(ctx context.Context) (err error) {
+		tree, err = in.unpack(ctx, r)
+		return err
+	}))
+	if err == nil {
+		_, err = p.Copier.findUnused(ctx, volume)
+	}
+	if err == nil {
+		err = keep()
+	}
+	if err == nil && volume == m.Name {
+		err = p.Detach(ctx, live, m.Volume)
+	}
+	if err == nil {
+		err = os.NewSyscallError("exchange "+path, unix.Renameat2(unix.AT_FDCWD, tree, unix.AT_FDCWD, path, unix.RENAME_EXCHANGE))
+	}
+	return errors.Join(err, atomicfile.SyncDir(filepath.Dir(path)), p.Attach(ctx, live, m.Volume))
+}
