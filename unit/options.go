@@ -105,6 +105,11 @@ type Options struct {
 	AllowFrom []netip.Prefix
 	// DrainTimeout is the longest wait for open connections before a served unit stops.
 	DrainTimeout time.Duration
+
+	// Copies is the number of machines that have the volumes of the unit's group. 1 gives only backups.
+	Copies int
+	// Failover is how long the machine of the data must be lost before the group starts from a copy. 0 means never.
+	Failover time.Duration
 }
 
 // Condition is a condition on machine metadata. Package schedule/constraint
@@ -183,11 +188,11 @@ var newKeys = []string{
 	"Memory", "CPU", "Disk", "Resources", "Ports", "Priority", "Preemptible", "Movable",
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
-	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom",
+	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom", "Copies", "Failover",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3, "Owner": 5, "AllowFrom": 5}
+var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3, "Owner": 5, "AllowFrom": 5, "Copies": 5, "Failover": 5}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option. The same holds for
@@ -247,6 +252,7 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	r.podman(&o)
 	r.rollout(&o)
 	r.service(&o)
+	r.copies(&o)
 	o.Secrets = r.secrets()
 	r.checkNewRules(o)
 	if r.err != nil {

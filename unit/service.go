@@ -52,14 +52,7 @@ const (
 // WithoutServices returns a file without AtMostOnce=, Expose=, Host=, DrainTimeout= and AllowFrom=. If it has
 // none of them, the result is f itself.
 func WithoutServices(f *File) *File {
-	isService := func(o Option) bool {
-		return o.Section == fleetSection && (keyLevels[o.Name] == 3 || o.Name == "AllowFrom")
-	}
-	if f == nil || !slices.ContainsFunc(f.options, isService) {
-		return f
-	}
-	rest, _ := NewFile(slices.DeleteFunc(f.Options(), isService)) // the options are from a valid file
-	return rest
+	return without(f, func(key string) bool { return keyLevels[key] == 3 || key == "AllowFrom" })
 }
 
 // service reads AtMostOnce=, Expose=, Host=, AllowFrom= and DrainTimeout=. It needs the ports of the unit.
@@ -139,8 +132,9 @@ func parseSource(text string) ([]netip.Prefix, error) {
 	return []netip.Prefix{p}, nil
 }
 
-func (r *optionReader) runsProcesses() bool {
-	return slices.Contains([]string{".service", ".container", ".pod", ".kube"}, r.name.Suffix())
+// RunsProcesses reports whether the unit is a service, or has containers.
+func (n Name) RunsProcesses() bool {
+	return slices.Contains([]string{".service", ".container", ".pod", ".kube"}, n.Suffix())
 }
 
 func (r *optionReader) atMostOnce(o *Options) {
@@ -162,7 +156,7 @@ func (r *optionReader) atMostOnce(o *Options) {
 	if o.AtMostOnce == 0 {
 		return
 	}
-	if !r.runsProcesses() {
+	if !r.name.RunsProcesses() {
 		r.fail(last, "works only in a .service, .container, .pod or .kube file")
 	}
 	if why := r.escapesKill(); why != "" {
@@ -251,7 +245,7 @@ func (r *optionReader) addRoute(o *Options, route Route) error {
 	target := Port{Number: route.Target}
 	isKnown := slices.Contains(o.Ports, target)
 	switch {
-	case !r.runsProcesses() && r.name.Suffix() != ".socket":
+	case !r.name.RunsProcesses() && r.name.Suffix() != ".socket":
 		return errors.New("works only in a .service, .socket, .container, .pod or .kube file")
 	case r.name.IsTemplate() && r.hasOpenPorts(): // each instance is checked
 		return nil

@@ -2,6 +2,7 @@ package quadlet
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -14,8 +15,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -206,7 +209,9 @@ func (d dataDir) withdraw(name string) (err error) {
 	case d.exists(kept):
 		err = errors.Join(d.Remove(name), d.Rename(kept, name))
 	default:
-		err = d.Remove(name)
+		if err = d.Remove(name); crossesMount(err) {
+			return nil
+		}
 	}
 	if err == nil {
 		delete(d.versions, name)
@@ -267,6 +272,35 @@ func (d dataDir) keep(name, suffix string) error {
 	return d.Rename(name, kept)
 }
 
+func crossesMount(err error) bool {
+	return errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EBUSY)
+}
+
+// Rename also works for a folder that is a mount of the pool. A single file that is one gets the new content.
+func (d dataDir) Rename(from, to string) error {
+	err := d.Root.Rename(from, to)
+	if !crossesMount(err) {
+		return err
+	}
+	argv := []string{"mv", "-fT", "--"}
+	if errors.Is(err, syscall.EBUSY) {
+		argv = []string{"cp", "-aT", "--"}
+	}
+	for _, name := range []string{from, to} { // a container cannot redirect an open folder
+		dir, err := d.Open(path.Dir(name))
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+		argv = append(argv, fmt.Sprintf("/proc/%d/fd/%d/%s", os.Getpid(), dir.Fd(), path.Base(name)))
+	}
+	if _, err = command.Output(context.Background(), podmanTimeout, argv...); err == nil {
+		_, err = command.Output(context.Background(), podmanTimeout, "sync", "-f", argv[len(argv)-1])
+		_ = d.Remove(from) // it is gone, or is the mount
+	}
+	return err
+}
+
 func (d dataDir) exists(name string) bool {
 	_, err := d.Lstat(name)
 	return !errors.Is(err, fs.ErrNotExist)
@@ -292,7 +326,9 @@ func (d dataDir) write(name string, s shipped) error {
 		return err
 	}
 	if !s.bits.IsDir() {
-		return atomicfile.WriteIn(d.Root, name, strings.NewReader(s.text), o)
+		if err := atomicfile.WriteIn(d.Root, name, strings.NewReader(s.text), o); !crossesMount(err) {
+			return err
+		}
 	}
 	if err := errors.Join(s.create(d.Root, o.Temp), atomicfile.SyncDirIn(d.Root, o.Temp)); err != nil {
 		return err

@@ -104,11 +104,8 @@ func (r *Runner) withFolder(ctx context.Context, v unit.Volume, key string, use 
 
 // placeOf is like InspectVolume. It asks Podman only if the last path of a volume is gone.
 func (r *Runner) placeOf(ctx context.Context, v unit.Volume) (string, error) {
-	switch {
-	case v.IsFolder():
-		return filepath.Join(r.cfg.DataDir, v.Name), r.checkOnDisk()
-	case filepath.IsAbs(v.Name):
-		return v.Name, nil
+	if v.IsFolder() || filepath.IsAbs(v.Name) {
+		return r.VolumePath(ctx, v)
 	}
 	if path, ok := r.places.Load(v.Name); ok {
 		if _, err := os.Stat(path.(string)); err == nil {

@@ -76,6 +76,8 @@ type Runner struct {
 	marks  singleflight.Group // see withFolder
 	places sync.Map           // the path of each volume of Podman that has had a look at its mark
 
+	volumesDir atomic.Pointer[string] // of Podman; nil until VolumePath has asked
+
 	files   sync.Mutex                   // held while files in Dir change; locked before mu
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
 	rescued []string                     // folders that a rescue writes; guarded by files

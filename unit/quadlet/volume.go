@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
@@ -66,6 +67,35 @@ func (r *Runner) DefineVolume(ctx context.Context, v unit.Volume, settings []byt
 	}
 	_, err := command.Output(ctx, podmanTimeout, append(argv, "--", v.Name)...)
 	return err
+}
+
+// VolumePath is like InspectVolume, but also tells where Podman would create a volume. It asks Podman only once.
+func (r *Runner) VolumePath(ctx context.Context, v unit.Volume) (string, error) {
+	switch {
+	case v.IsFolder():
+		return filepath.Join(r.cfg.DataDir, v.Name), r.checkOnDisk()
+	case filepath.IsAbs(v.Name):
+		return v.Name, nil
+	case r.volumesDir.Load() == nil:
+		out, err := command.Output(ctx, podmanTimeout, "podman", "info", "--format={{.Store.VolumePath}}")
+		if err != nil {
+			return "", fmt.Errorf("find podman's volumes: %w", err)
+		}
+		r.volumesDir.Store(new(strings.TrimSpace(string(out))))
+	}
+	return filepath.Join(*r.volumesDir.Load(), v.Name, "_data"), nil
+}
+
+// ShipFolder creates a folder beside the file of a unit, as Load would.
+func (r *Runner) ShipFolder(u unit.Unit, v unit.Volume) (err error) {
+	r.files.Lock()
+	defer r.files.Unlock()
+	b := unpack(u)
+	if b.account, err = accountOf(b.Bundle); err != nil {
+		return err
+	}
+	b.folders = map[string]string{v.Source: v.Name}
+	return r.changeData(b, dataDir.update)
 }
 
 // withVersions lets a function read or change the content of shippedFile.

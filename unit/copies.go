@@ -1,0 +1,49 @@
+package unit
+
+import (
+	"slices"
+	"time"
+)
+
+// maxCopies is the largest value of Copies=.
+const maxCopies = 9
+
+// WithoutCopies returns a file without Copies= and Failover=. If it has neither, the result is f itself.
+func WithoutCopies(f *File) *File {
+	return without(f, func(key string) bool { return key == "Copies" || key == "Failover" })
+}
+
+// without returns a file without some options of [X-Fleet], or f itself if it has none of them.
+func without(f *File, match func(key string) bool) *File {
+	isMatch := func(o Option) bool { return o.Section == fleetSection && match(o.Name) }
+	if f == nil || !slices.ContainsFunc(f.options, isMatch) {
+		return f
+	}
+	rest, _ := NewFile(slices.DeleteFunc(f.Options(), isMatch)) // the options are from a valid file
+	return rest
+}
+
+// copies reads Copies= and Failover=.
+func (r *optionReader) copies(o *Options) {
+	o.Copies, o.Failover = r.number("Copies", 1, maxCopies), r.duration("Failover")
+	for _, v := range r.newValues("Copies") {
+		switch p := ProfileOf(string(r.name), r.file); {
+		case o.Global:
+			r.fail(v, "cannot be used with Global")
+		case p.Unpinned:
+			r.fail(v, "cannot be used with Pin=no")
+		case p.Volumes == nil && len(PossibleData(string(r.name), r.file)) > 0:
+			r.fail(v, "needs Pin=first in a plain service")
+		}
+	}
+	for _, v := range r.newValues("Failover") {
+		switch {
+		case o.Failover < MinLease || o.Failover > 7*24*time.Hour:
+			r.fail(v, "%q is not a time from 20s to 7d", v.text)
+		case o.Copies < 2:
+			r.fail(v, "needs Copies=2 or more in the same file")
+		case r.escapesKill() != "":
+			r.warn(v.key, v.line, "Failover cannot kill all processes of this unit, so a slow stop may overlap with the next copy: "+r.escapesKill())
+		}
+	}
+}
