@@ -48,6 +48,8 @@ type config struct {
 		DeadAfter time.Duration `yaml:"dead-after"`
 		PortRange string        `yaml:"port-range"`
 		Heal      bool
+
+		CopyInterval time.Duration `yaml:"copy-interval"`
 	}
 	Store struct {
 		Members      int
@@ -127,6 +129,8 @@ func (c *config) check() (err error) {
 	switch {
 	case c.Machine.TTL < 3*time.Second:
 		return errors.New("machine.ttl must be at least 3s")
+	case c.Machine.CopyInterval < time.Second || c.Machine.CopyInterval > 30*time.Second:
+		return errors.New("machine.copy-interval must be from 1s to 30s")
 	case c.Machine.DeadAfter != 0 && c.Machine.DeadAfter < 3500*time.Millisecond:
 		return errors.New("machine.dead-after must be 0s or at least 3.5s")
 	case !slices.Contains([]int{1, 3, 5, 7}, c.Store.Members):
@@ -187,7 +191,7 @@ func clientConfig() node.Config {
 func (c *config) node() node.Config {
 	cfg := node.Config{
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, ElectionTimeout: c.Store.ElectionTimeout, Gateway: &node.GatewayConfig{},
-		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
+		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, CopyInterval: c.Machine.CopyInterval, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: true, Services: true, PageReaders: c.Page.Readers, Progress: progress, Alert: c.Alert,
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,

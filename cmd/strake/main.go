@@ -47,7 +47,7 @@ type cli struct {
 	Leave       leaveCmd       `cmd:"" help:"Drain this machine and take it out of the cluster."`
 	Remove      removeCmd      `cmd:"" help:"Remove a lost machine and revoke its certificate."`
 	Recover     recoverCmd     `cmd:"" help:"Go on without a lost majority of the machines."`
-	Backup      backupCmd      `cmd:"" help:"Write an encrypted backup of the store."`
+	Backup      backupCmd      `cmd:"" help:"Back up the store to a file, or all data to a repository."`
 	RecoveryKey recoveryKeyCmd `cmd:"" help:"Print the key that decrypts the backups of this cluster."`
 	Restore     restoreCmd     `cmd:"" help:"Start a new cluster from a backup."`
 	Upgrade     upgradeCmd     `cmd:"" help:"Install a version of strake on all machines, one by one."`

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"os"
 
-	"golang.org/x/term"
-
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
@@ -30,7 +28,7 @@ func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 	printMachines("Latest data:", plan.Source)
 	printMachines("Unreadable data:", plan.Damaged...)
 	printMachines("Lost:", plan.Lost...)
-	if fmt.Println(recoverWarning); !cmd.Yes && !confirmed(ctx) {
+	if fmt.Println(recoverWarning); !cmd.Yes && !terminal.Confirm(ctx, os.Stdin, os.Stdout) {
 		return errors.New("nothing has changed. To go on, run: strake recover --yes")
 	}
 	lost, err := c.Recover(ctx, plan)
@@ -50,25 +48,5 @@ func printMachines(label string, all ...trust.Machine) {
 	}
 	if len(all) > 0 {
 		fmt.Println(label)
-	}
-}
-
-// confirmed asks a user at a terminal.
-func confirmed(ctx context.Context) bool {
-	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return false
-	}
-	fmt.Print("Type yes to go on: ")
-	yes := make(chan bool, 1)
-	go func() {
-		var answer string
-		_, err := fmt.Scanln(&answer)
-		yes <- err == nil && answer == "yes"
-	}()
-	select {
-	case <-ctx.Done():
-		return false
-	case ok := <-yes:
-		return ok
 	}
 }

@@ -13,6 +13,8 @@ machine:
   port-range: 20000-20999
   ## Restart services that fail or stay unhealthy, and then try another machine.
   heal: true
+  ## Time between two copies of a volume with Copies=, while it changes. From 1s to 30s.
+  copy-interval: 30s
 
 store:
   ## Number of machines that hold the store: 1, 3, 5 or 7. Only "strake up" reads it.

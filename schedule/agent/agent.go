@@ -88,6 +88,8 @@ type Config struct {
 	Heal bool
 	// Copier gets the volumes that move to this machine. Default: such a move fails before a unit stops.
 	Copier Copier
+	// Pool keeps the volumes of units with Copies=. Default: such units fail to load.
+	Pool Pool
 	// Fencer ends a unit with AtMostOnce= that has lost its lease. Default: the Runner if it is one;
 	// otherwise such units fail to load.
 	Fencer unit.Fencer

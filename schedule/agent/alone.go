@@ -141,6 +141,10 @@ func (r *reconciler) save() bool {
 		}
 	}
 	r.assignment.Bind(r.machine)
+	for name, e := range r.assignment { // another machine may have taken over
+		e.Bound = e.Bound && r.pooling.wishes[name].Copies < 2
+		r.assignment[name] = e
+	}
 	err := r.saved.write(r.assignment)
 	if r.unsaved = err != nil; err == nil {
 		return true

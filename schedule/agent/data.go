@@ -61,7 +61,7 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 		if c.hash != u.stored || c.request < u.StartRequest {
 			c.hash, c.request, c.refused, c.last.isComplete = u.stored, u.StartRequest, false, false
 		}
-		if now := fmt.Sprint(u.stored, u.DesiredState, c.request, s.Hash, s.Active, s.Since, r.history(name).again); now != c.occasion {
+		if now := fmt.Sprint(u.stored, u.DesiredState, c.request, s.Hash, s.Active, s.Since, r.history(name).again, livesOf(r.pooling.groups, u.Unit, d.machine)); now != c.occasion {
 			c.occasion, c.isValid, c.pending, c.next, c.delay = now, false, nil, time.Time{}, 0
 		}
 		d.byUnit[name] = c
@@ -148,7 +148,8 @@ func (d *dataChecks) guard(tasks []task, actual map[string]unit.State) []task {
 // holdTriggers keeps each timer, socket and path stopped while the unit that it starts waits for its data.
 func (r *reconciler) holdTriggers(tasks []task, actual map[string]unit.State) []task {
 	for name, c := range r.data.byUnit {
-		if s := actual[name]; c.fault().Volume == "" || s.Name != "" && !r.data.mustLeave(s) {
+		isMoving := r.pooling.isDisturbed(r.desired[name], r.desired)
+		if s := actual[name]; !isMoving && (c.fault().Volume == "" || s.Name != "" && !r.data.mustLeave(s)) {
 			continue
 		}
 		for _, trigger := range r.triggersOf(r.desired[name]) {

@@ -21,6 +21,7 @@ import (
 type marks struct {
 	registry *registry.Registry
 	marker   unit.VolumeMarker // may be nil
+	pool     Pool              // may be nil
 	machine  string
 	alone    bool
 	log      *slog.Logger
@@ -36,7 +37,8 @@ type dataLook struct {
 	isComplete bool              // epochs has all that the records will ever have
 	isCalm     bool              // no look is needed soon
 	fault      registry.DataFault
-	isDoubtful bool // the start of the unit may end the fault
+	unattached registry.DataFault // result of attach
+	isDoubtful bool               // the start of the unit may end the fault
 }
 
 // look reads the store only if the last look was incomplete, or a volume differs from it. After an error, the
@@ -44,6 +46,9 @@ type dataLook struct {
 func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last dataLook) (dataLook, error) {
 	l := dataLook{epochs: last.epochs, isComplete: last.isComplete}
 	if m.alone || last.isComplete && s.Name != "" {
+		if err := m.attach(ctx, u, s, &l); err != nil {
+			return l, err
+		}
 		m.compareAll(ctx, u, s, &l)
 		if l.isCalm = l.fault.Volume == ""; m.alone || l.isCalm {
 			return l, nil
@@ -57,17 +62,24 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 	if err == nil {
 		records, err = m.records(ctx)
 	}
+	var groups registry.VolumeGroups
+	if err == nil && m.pool != nil {
+		groups, err = m.registry.VolumeGroups(ctx)
+	}
 	if err != nil {
 		m.compareAll(ctx, u, s, &l)
 		return l, err
 	}
-	l = dataLook{epochs: map[string]string{}, isComplete: true}
+	l = dataLook{epochs: livesOf(groups, u, m.machine), isComplete: true}
+	if err := m.attach(ctx, u, s, &l); err != nil {
+		return l, err
+	}
 	var open []registry.Volume
 	for _, v := range u.Profile.Volumes {
 		i := slices.IndexFunc(records, func(c registry.Volume) bool { return c.Name == v.Name && !c.Forgotten })
 		if i < 0 {
 			l.isComplete = l.isComplete && v.ReadOnly
-		} else if _, hasPlace := records[i].Place(); hasPlace {
+		} else if _, hasPlace := records[i].Place(); hasPlace && !epoch.IsLive(l.epochs[v.Name]) {
 			l.epochs[v.Name] = records[i].Epoch
 			if epoch.IsOpen(records[i].Epoch) && (s.IsActive() || !m.marker.MayMount(unit.Unit{Name: u.Name, File: u.File}, v)) {
 				open = append(open, records[i])
@@ -92,9 +104,32 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 	return l, nil
 }
 
+// attach brings the live data of the pool to the places of a unit that is not loaded.
+func (m *marks) attach(ctx context.Context, u registry.Unit, s unit.State, l *dataLook) error {
+	for _, v := range u.Profile.Volumes {
+		if live := l.epochs[v.Name]; epoch.IsLive(live) && s.Name == "" && m.pool != nil {
+			fault, err := m.pool.Attach(ctx, live, v, m.alone)
+			if err != nil {
+				return err
+			}
+			l.unattached = cmp.Or(l.unattached, poolFault(v, fault))
+		}
+	}
+	return nil
+}
+
+func poolFault(v unit.Volume, err error) registry.DataFault {
+	if err == nil {
+		return registry.DataFault{}
+	}
+	return registry.DataFault{Volume: v.Name, Reason: "does not come from the pool: " + err.Error()}
+}
+
 // compareAll sets the fault of a look. A certain fault comes before a doubtful one.
 func (m *marks) compareAll(ctx context.Context, u registry.Unit, s unit.State, l *dataLook) {
-	l.fault, l.isDoubtful = registry.DataFault{}, false
+	if l.fault, l.isDoubtful = l.unattached, false; l.fault.Volume != "" {
+		return
+	}
 	for _, v := range u.Profile.Volumes {
 		recorded, isKnown := l.epochs[v.Name]
 		if !isKnown {
@@ -102,7 +137,7 @@ func (m *marks) compareAll(ctx context.Context, u registry.Unit, s unit.State, l
 		}
 		if fault := m.compare(ctx, v, recorded); fault.Volume != "" {
 			l.fault = fault
-			l.isDoubtful = !s.IsActive() && fault.MovedTo == "" && m.marker.MayMount(unit.Unit{Name: u.Name, File: u.File}, v)
+			l.isDoubtful = !s.IsActive() && fault.MovedTo == "" && !epoch.IsLive(recorded) && m.marker.MayMount(unit.Unit{Name: u.Name, File: u.File}, v)
 			if !l.isDoubtful {
 				return
 			}
@@ -111,6 +146,9 @@ func (m *marks) compareAll(ctx context.Context, u registry.Unit, s unit.State, l
 }
 
 func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) registry.DataFault {
+	if epoch.IsLive(recorded) && m.pool != nil {
+		return poolFault(v, m.pool.Shows(ctx, recorded, v))
+	}
 	mark, err := m.read(ctx, v)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		if recorded == "" || recorded == epoch.Any {
@@ -180,7 +218,7 @@ func (m *marks) write(ctx context.Context, v unit.Volume, mark string) (string, 
 func (m *marks) eachTaken(ctx context.Context, move registry.Move, do func(registry.Volume, unit.Volume) error) error {
 	var level int
 	var all []registry.Volume
-	if m.marker == nil || move.Cause != registry.MoveVolume {
+	if m.marker == nil || move.Cause != registry.MoveVolume || move.Group.ID != "" {
 		return nil
 	}
 	err := persist(ctx, func() (err error) {

@@ -79,7 +79,7 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 		if !isTargetsTask(m) && slices.ContainsFunc(m.Units, isHere) {
 			continue
 		}
-		_, _ = r.chores.result(ctx, fmt.Sprint(m.Key(), m.Batch, m.Phase), func(ctx context.Context) error { return r.finishTask(ctx, m) })
+		_, _ = r.chores.result(ctx, fmt.Sprint(m.Key(), m.Batch, m.Phase, m.To), func(ctx context.Context) error { return r.finishTask(ctx, m) })
 	}
 }
 
@@ -90,7 +90,7 @@ func isTargetsTask(m registry.Move) bool {
 
 // finishTask is a chore.
 func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
-	if m.Cause == registry.MoveVolume && isTargetsTask(m) && m.Message == "" {
+	if m.Volumes != nil && isTargetsTask(m) && m.Message == "" {
 		m = r.copyVolumes(ctx, m)
 	} else if m.Phase == registry.MoveStopping {
 		if err := r.data.checkSource(ctx, m); err != nil {
@@ -147,6 +147,9 @@ func (r *reconciler) fetchNext(ctx context.Context, u desiredUnit, run *registry
 			next, err = withFile(ctx, r.registry, u.Unit, u.Rollout.New)
 			return next, err
 		})
+		if err == nil {
+			err = r.checkNextPool(ctx, next)
+		}
 		rules := func(o unit.Options) string { return fmt.Sprint(o.MachineID, o.MachineMetadata, o.MachineOf, o.Require) }
 		if lack, ok := errors.AsType[*unit.LackError](err); ok && lack.Path && rules(next.Options) != rules(u.Options) {
 			return nil // the path may be on the next machine

@@ -52,6 +52,13 @@ func (a *Agent) PreparePowerOff(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("units have not stopped: %w", ctx.Err())
 	}
+	if a.cfg.Pool != nil { // a fail-over may follow
+		flushing, cancel := context.WithTimeout(ctx, partingWait)
+		defer cancel()
+		if err := a.cfg.Pool.Flush(flushing); err != nil {
+			a.cfg.Logger.Warn("failed to copy the last writes", "err", err)
+		}
+	}
 	endRun()
 	<-a.done
 	leaving, cancel := context.WithTimeout(ctx, partingWait)

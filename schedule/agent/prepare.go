@@ -59,7 +59,11 @@ func (r *reconciler) consult(ctx context.Context, op operation, u desiredUnit) (
 			return nil, err
 		}
 	}
-	return r.secrets.read(ctx, op, u.Unit)
+	values, err := r.secrets.read(ctx, op, u.Unit)
+	if err == nil && op == load {
+		err = r.checkPool(ctx, u)
+	}
+	return values, err
 }
 
 // checkVolumes keeps a unit from starting away from its data. A new file reaches the agent and the

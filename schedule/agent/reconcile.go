@@ -55,6 +55,7 @@ type reconciler struct {
 	copies    *servedCopies
 	supplies  *supplies
 	data      *dataChecks
+	pooling   *pooling
 	alarm
 
 	alone      bool // the desired units come from the state file, and the registry is away
@@ -165,6 +166,8 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 	r.data = &dataChecks{
 		marks: &marks{registry: r.registry, machine: m.ID, alone: r.alone, log: r.log, unconfirmed: map[string]string{}}, chores: &r.chores, alarm: &r.alarm,
 	}
+	r.pooling = &pooling{pool: a.cfg.Pool, machine: m.ID, byUnit: map[string]*arrangement{}}
+	r.data.pool = a.cfg.Pool
 	r.data.marker, _ = r.runner.(unit.VolumeMarker)
 	if !r.alone {
 		r.supplies.supplier, _ = r.runner.(unit.Supplier)
@@ -185,6 +188,9 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)
 		r.jobs.addGates(r.desired)
+		if !r.alone {
+			r.pooling.wish(r.machine, r.desired)
+		}
 		r.addGuards()
 		r.health.machine.Store(new(r.machine))
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
@@ -233,6 +239,8 @@ func (r *reconciler) readDesired(cache *registry.Cache) <-chan struct{} {
 	}
 	r.supplies.units, r.supplies.layout = cache.Units(), nil
 	r.desired, r.moves, r.unsaved = desiredUnits(r.machine, r.supplies.units), cache.Moves(), true
+	r.pooling.groups = cache.VolumeGroups()
+	r.supplies.groups = r.pooling.groups
 	return cache.Changed()
 }
 
@@ -305,6 +313,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 		delete(r.retries, name)
 	}
 
+	r.arrangePool(ctx, actual)
 	r.unsaved = r.data.update(ctx, r, actual) || r.unsaved
 
 	records := make(map[string]record, len(actual))
@@ -321,6 +330,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 
 	r.reportLeases(records)
 	r.reportData(records)
+	r.reportPool(records)
 
 	for name, rec := range records {
 		if u, desired := r.desired[name]; desired {
@@ -437,7 +447,7 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 			tasks = append(tasks, task{prepare, name, "unit is loaded"})
 		}
 	}
-	if tasks = r.holdTriggers(r.data.guard(tasks, actual), actual); r.alone {
+	if tasks = r.holdTriggers(r.data.guard(r.guardPool(tasks, actual), actual), actual); r.alone {
 		return onlyAdditions(tasks, r.desired, actual)
 	}
 	return tasks

@@ -44,7 +44,8 @@ type supplies struct {
 	log      *slog.Logger
 	lanes    [roles]chan struct{} // limit the looks for which no unit waits; capacity 1, or nil
 
-	units   []registry.Unit  // all units in the scope of the machine
+	units   []registry.Unit // all units in the scope of the machine
+	groups  registry.VolumeGroups
 	layout  *registry.Layout // of the desired units; nil until needed
 	byUnit  map[string]*supply
 	settled map[string]bool // the desired units that have been loaded here
@@ -139,7 +140,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	if !s.alarm.isPast(p.next) {
 		return false
 	}
-	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded}
+	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded, Coming: volumesOf(s.groups, u.Name)}
 	key := fmt.Sprintf("look %p %d %d", p, p.looks, p.role)
 	if s.chores.byKey[key] == nil {
 		p.pending = result

@@ -23,8 +23,12 @@ const progressInterval = 2 * time.Second
 // copyVolumes does the part of a task that is about data, and returns the move with its result.
 func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.Move {
 	failure, progress, written := errors.New("the target cannot copy volumes: that needs the mutual TLS of strake"), m.Progress, time.Now()
-	if r.copier != nil {
-		failure = r.copier.Copy(ctx, m, func(p registry.MoveProgress) {
+	copier := r.copier
+	if m.Group.ID != "" {
+		copier = r.pooling.pool
+	}
+	if copier != nil {
+		failure = copier.Copy(ctx, m, func(p registry.MoveProgress) {
 			if progress = p; time.Since(written) < progressInterval {
 				return
 			}

@@ -18,6 +18,8 @@ type moveRequest struct {
 	Restart []string    `json:"restart,omitempty"` // units
 	Return  string      `json:"return,omitempty"`  // machine ID
 	Volume  *volumeMove `json:"volume,omitempty"`
+
+	Recovery *registry.Recovery `json:"recovery,omitempty"`
 }
 
 // moveList is the response to GET and POST /moves.
@@ -37,6 +39,10 @@ func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) 
 	err := readJSON(r, &request)
 	switch {
 	case err != nil:
+	case request.Recovery != nil:
+		var m registry.Move
+		m, err = s.reg.RequestRecovery(r.Context(), *request.Recovery)
+		list = moveList{[]registry.Move{m}, m.Batch}
 	case request.Volume != nil && request.Return == "" && len(request.Restart) == 0:
 		list.Batch, err = s.reg.RequestVolumeMove(r.Context(), request.Volume.Name, request.Volume.From, request.Volume.To)
 	case request.Volume != nil || (request.Return == "") == (len(request.Restart) == 0):
@@ -72,6 +78,9 @@ func (c *Client) move(ctx context.Context, request moveRequest, report func(step
 	}
 	if err != nil {
 		return last, err
+	}
+	if list.Batch == "" && len(list.Moves) > 0 { // a dry run
+		return list.Moves[0], nil
 	}
 	err = c.WaitForMoves(ctx, func(m registry.Move) bool {
 		if m.Batch == list.Batch {

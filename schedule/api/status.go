@@ -72,8 +72,10 @@ func (s *Server) statusOf(o registry.Overview, level int, rebalancing bool) (Sta
 		return status, nil
 	}
 	plan, err := schedule.Compute(o.Layout.Cluster(), s.cfg.Schedule)
+	drains := o.Layout.GroupDrains()
 	for _, e := range plan.Blocked {
-		if m, ok := status.Machines[e.Placed]; ok && !o.Layout.IsTravelling(e.Unit) {
+		hasCopies := slices.ContainsFunc(drains, func(m registry.Move) bool { return slices.Contains(m.Units, e.Unit) })
+		if m, ok := status.Machines[e.Placed]; ok && !o.Layout.IsTravelling(e.Unit) && !hasCopies {
 			m.Blocked = append(m.Blocked, e)
 			status.Machines[e.Placed] = m
 		}

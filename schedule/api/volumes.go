@@ -13,7 +13,8 @@ import (
 )
 
 type volumeList struct {
-	Volumes []registry.Volume `json:"volumes,omitempty"`
+	Volumes []registry.Volume     `json:"volumes,omitempty"`
+	Groups  registry.VolumeGroups `json:"groups,omitempty"`
 }
 
 // Volumes lists the records of volumes, including forgotten ones. If the server is too old to have
@@ -24,6 +25,23 @@ func (c *Client) Volumes(ctx context.Context) ([]registry.Volume, error) {
 		err = fmt.Errorf("the server keeps no records of volumes, upgrade it: %w", errors.ErrUnsupported)
 	}
 	return list.Volumes, err
+}
+
+// VolumeGroups lists the records of the volumes with Copies=. An old server has none.
+func (c *Client) VolumeGroups(ctx context.Context) (registry.VolumeGroups, error) {
+	list, err := get[volumeList](ctx, c, "volumes", nil)
+	return list.Groups, ignoreUnknownRoute(err)
+}
+
+// ForgetKept deletes kept data. See [registry.Registry.ForgetKept].
+func (c *Client) ForgetKept(ctx context.Context, name string) error {
+	return c.do(ctx, http.MethodDelete, "volumes", url.Values{"kept": {name}}, nil, nil)
+}
+
+// RecoverVolume carries out a fail-over or a restore, see [registry.Registry.RequestRecovery], and waits until
+// the units work. The cluster goes on if ctx ends. The errors are those of Restart.
+func (c *Client) RecoverVolume(ctx context.Context, q registry.Recovery, report func(step string)) (registry.Move, error) {
+	return c.move(ctx, moveRequest{Recovery: &q}, report)
 }
 
 // ForgetVolume ends the record that a machine has a volume. See [registry.Registry.ForgetVolume].
@@ -86,10 +104,14 @@ func (s *Server) listVolumes(w http.ResponseWriter, r *http.Request, _ string) e
 	for i, v := range all {
 		all[i].Host = cmp.Or(names[v.Machine].Name, v.Host) // the machine may have a new name
 	}
-	return send(w, volumeList{all}, err)
+	groups, errGroups := s.reg.VolumeGroups(r.Context())
+	return send(w, volumeList{all, groups}, cmp.Or(err, errGroups))
 }
 
 func (s *Server) forgetVolume(w http.ResponseWriter, r *http.Request, _ string) error {
+	if name := r.URL.Query().Get("kept"); name != "" {
+		return sendResult(w, http.StatusNoContent, s.reg.ForgetKept(r.Context(), name))
+	}
 	return sendResult(w, http.StatusNoContent, s.reg.ForgetVolume(r.Context(), r.URL.Query().Get("name"), r.URL.Query().Get("machineID")))
 }
 

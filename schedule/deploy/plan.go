@@ -192,7 +192,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		}
 		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
-	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
+	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
 	return p, nil

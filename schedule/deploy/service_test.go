@@ -27,6 +27,10 @@ type guards struct {
 	fenced map[string]*modelUnit
 }
 
+func newGuards(m *model) *guards {
+	return &guards{m, map[string]*time.Timer{}, map[string]*modelUnit{}}
+}
+
 func (*guards) Guard(name string) string { return "guard@" + name + ".service" }
 
 func (g *guards) Permit(ctx context.Context, name string, d time.Duration, renew func(context.Context) error) error {
@@ -52,7 +56,7 @@ func (g *guards) killAt(name string, deadline time.Time) {
 	g.timers[name] = time.AfterFunc(time.Until(deadline)+unit.FenceTime, func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if u := g.units[name]; u != nil && !u.IsDown() {
+		if u := g.units[name]; u != nil && !u.IsDown() && slices.Contains(u.file.Values("Unit", "BindsTo"), g.Guard(name)) {
 			u.Pending, g.fenced[name] = false, u
 			g.set(u, "failed", "failed", "signal")
 		}
@@ -71,7 +75,7 @@ func (w *world) enableServices(busy *time.Time) {
 	w.configure = func(cfg *agent.Config) {
 		m := cfg.Runner.(*model)
 		if all[m] == nil {
-			all[m] = &guards{m, map[string]*time.Timer{}, map[string]*modelUnit{}}
+			all[m] = newGuards(m)
 		}
 		cfg.Machine.PublicIP, cfg.Machine.Facts[registry.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
 		cfg.Fencer = all[m]

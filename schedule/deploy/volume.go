@@ -2,7 +2,11 @@ package deploy
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -30,7 +34,7 @@ func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, repor
 		if !isMoved || v.Machine != from || v.Forgotten {
 			continue
 		}
-		if from != to {
+		if from != to && m.Group.ID == "" { // a pool leaves no unused copy
 			left = append(left, v)
 		}
 		for _, u := range v.Users {
@@ -43,4 +47,59 @@ func MoveVolume(ctx context.Context, c *api.Client, name, from, to string, repor
 		return status.Units[name].DesiredState != registry.Launched || m.Phase == registry.MoveComplete && slices.Contains(m.Keeps, name)
 	})
 	return left, Wait(ctx, c, unproven, WaitOptions{})
+}
+
+// checkCopies names the machines that lack the programs for Copies=. It fails if a unit could not start for that reason.
+func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
+	askers := slices.DeleteFunc(slices.Clone(changed), func(u registry.Unit) bool { return u.Options.Copies == 0 || u.DesiredState == registry.Inactive })
+	if len(askers) == 0 {
+		return nil
+	}
+	o, err := client.Overview(ctx)
+	if err != nil {
+		return err
+	}
+	lacking := func(fact string) (names []string) {
+		for _, m := range o.Machines {
+			if m.Facts[fact] == "" {
+				names = append(names, m.Name())
+			}
+		}
+		slices.Sort(names)
+		return names
+	}
+	after, noPool, noRestic := maps.Clone(c.units), lacking(registry.PoolFact), lacking(registry.ResticFact)
+	for _, u := range changed {
+		after[u.Name] = u
+	}
+	layout := registry.NewLayout(slices.Collect(maps.Values(after)), o.Machines, c.volumes)
+	for _, u := range askers {
+		warn := func(key, text string) { p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn(key, "", text)) }
+		text := "btrfs-progs, or btrfs in the kernel, is missing on " + strings.Join(noPool, ", ")
+		isStuck, hasData := len(noPool) == len(o.Machines), false
+		for _, name := range append(layout.Group(u.Name), u.Name) {
+			isStuck = isStuck || slices.Contains(noPool, o.MachineName(layout.Home(name).Machine))
+			hasData = hasData || slices.ContainsFunc(after[name].Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly })
+			if layout.Home(name).Reason == "" && after[name].Profile.Volumes == nil && !after[name].Profile.Unpinned && len(unit.PossibleData(name, after[name].File)) > 0 {
+				warn("Copies", "the data of "+name+" gets no copies, and keeps the group from moving: add Pin=first or Pin=no to that unit")
+			}
+		}
+		switch {
+		case isStuck:
+			failed = errors.Join(failed, errors.New(p.units[u.Name].warn("Copies", "", text).String()))
+		case !hasData:
+			warn("Copies", "Copies= has no effect: neither this unit nor one that is tied to it writes a volume")
+		case noPool != nil:
+			warn("Copies", text+", so no copy can be there")
+		case u.Options.Copies > len(o.Machines):
+			warn("Copies", fmt.Sprintf("the cluster has room for only %d of these copies, one on each machine", len(o.Machines)))
+		}
+		if noRestic != nil {
+			warn("Copies", "restic is missing on "+strings.Join(noRestic, ", ")+", so no backup can be made there")
+		}
+		if u.Options.Failover > 0 && len(o.Machines) == 2 {
+			warn("Failover", "with two machines and no witness, the unit stops when either machine fails")
+		}
+	}
+	return failed
 }

@@ -181,6 +181,9 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 		if trial.Works(v) && !w.worked[key] {
 			w.worked[key], w.begin = true, now
 		}
+		if v.Cause == registry.CauseCopy {
+			w.begin = now
+		}
 		v.Detail = quadlet.Entry{Sources: g.sources}.AddLine(v.Detail)
 		passed, failure := w.trials[key].Observe(now, v)
 		isBusy := v.Cause == registry.CauseJob || g.Options.HealthTimeout == 0 && (v.Cause == registry.CauseHung || v.Kind == registry.Starting)

@@ -44,7 +44,8 @@ type world struct {
 
 	noLeases atomic.Bool // as in etcd 3.4
 
-	configure func(*agent.Config) // for daemons that start; may be nil
+	configure func(*agent.Config)   // for daemons that start; may be nil
+	beside    func(context.Context) // runs in the daemon that configure has last seen; may be nil
 
 	mu       sync.Mutex
 	machines map[string]*model    // those with power
@@ -156,6 +157,9 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	ctx, cancel := context.WithCancel(w.Context())
 	var running sync.WaitGroup
 	running.Go(func() { _ = a.Run(ctx) })
+	if beside := w.beside; beside != nil {
+		running.Go(func() { beside(ctx) })
+	}
 	if withEngine {
 		running.Go(func() { _ = e.Run(ctx) })
 	}

@@ -86,7 +86,7 @@ func onMachine(cache *registry.Cache, names []string, machine string) []string {
 // admit completes a requested move with its group and its machine. It returns the move unchanged while
 // one of the units has another move.
 func (r *rollouts) admit(m registry.Move) registry.Move {
-	if m.Cause == registry.MoveVolume {
+	if m.Volumes != nil {
 		return r.admitVolumes(m)
 	}
 	group := slices.Concat(m.Units[:1], onMachine(r.cache, r.layout.Group(m.Units[0]), m.From))
@@ -154,12 +154,14 @@ func (r *rollouts) relocate(m registry.Move, l *registry.Layout, allowed func(id
 		}
 	}
 	// Units without a machine must not compete for the room.
-	c.Units = slices.DeleteFunc(c.Units, func(u schedule.Unit) bool { return !u.Global && c.Placed[u.Name] == "" })
+	c.Units = slices.DeleteFunc(c.Units, func(u schedule.Unit) bool {
+		return !u.Global && c.Placed[u.Name] == "" && !slices.Contains(m.Units, u.Name)
+	})
 	for i, u := range c.Units {
 		if slices.Contains(m.Units, u.Name) {
 			delete(c.Placed, u.Name)
 			c.Units[i].Given = nil
-			if m.Cause == registry.MoveVolume { // its home moves, too
+			if m.Volumes != nil { // its home moves, too
 				c.Units[i].MachineID = m.To
 			}
 		}

@@ -127,6 +127,8 @@ func (h *history) recordMove(m registry.Move) {
 	switch {
 	case m.Cause == registry.MoveRestart:
 		e.Kind, e.Machine, e.From = registry.EventRestart, m.From, ""
+	case m.Cause == registry.MoveRestore:
+		e.Kind, m.Units = registry.EventData, nil
 	case m.Phase == registry.MoveCancelled:
 		e.Machine, e.From, m.Units = m.From, "", m.Units[:min(len(m.Units), 1)]
 	}
@@ -147,6 +149,14 @@ func (h *history) recordMove(m registry.Move) {
 			e.Text = fmt.Sprintf("%s failed to move from %s to %s (%s): %s", e.Unit, from, to, m.Cause, m.Message)
 		}
 		h.add(e)
+	}
+}
+
+// recordRecovery records that a fail-over or a restore has replaced data.
+func (h *history) recordRecovery(m registry.Move) {
+	if m.IsRecovery() {
+		text := fmt.Sprintf("%s of volume %s: %s goes on with the data from %s UTC", m.Cause, m.Volumes[0].Name, h.name(m.To), m.Group.Time.Format(time.DateTime))
+		h.add(registry.Event{ID: m.Group.Epoch, Kind: registry.EventData, Machine: m.To, From: m.From, Text: text, Problem: m.Cause == registry.MoveFailover})
 	}
 }
 

@@ -58,7 +58,7 @@ func (l *leader) recordVolumes(ctx context.Context, steps []schedule.Step) error
 			machine = u.Machine
 		}
 		m, up := l.cache.Machine(machine)
-		if !up || u.Move != nil && u.Move.Cause == registry.MoveVolume { // the move writes the records
+		if !up || u.Move != nil && u.Move.Volumes != nil { // the move writes the records
 			continue
 		}
 		if m.Supplies && u.Profile.NeedsSupply() && !u.IsSupplied(machine) { // data must not bind a unit that cannot start there

@@ -46,6 +46,9 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 			w = &phaseWatch{batch: m.Batch, phase: m.Phase, begin: r.now}
 			r.watches[m.Key()] = w
 		}
+		if w.progress != m.Progress { // a copy may take any time while it makes progress
+			w.progress, w.begin = m.Progress, r.now
+		}
 		next, err := r.nextPhase(ctx, m, w)
 		if err == nil {
 			err = r.failRollout(ctx, m, next)
@@ -71,7 +74,10 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 // enter returns a move in another phase. It keeps the first reason for a failure.
 func enter(m registry.Move, phase registry.MovePhase, reason string) registry.Move {
 	m.Phase, m.Message = phase, cmp.Or(m.Message, reason)
-	if phase == registry.MoveFailed && !slices.Contains(m.Tried, m.To) {
+	if m.Finished() && m.Group.Back != "" {
+		m = endWayBack(m)
+	}
+	if m.Phase == registry.MoveFailed && !slices.Contains(m.Tried, m.To) {
 		m.Tried = append(slices.Clip(m.Tried), m.To)
 	}
 	return m
@@ -92,7 +98,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 	case registry.MoveCopying:
 		return r.awaitCopy(m, w), nil
 	case registry.MoveStarting, registry.MoveRestoring:
-		if m.Cause == registry.MoveVolume && m.Phase == registry.MoveStarting {
+		if m.Volumes != nil && m.Phase == registry.MoveStarting {
 			return r.startOnCopy(ctx, m, w)
 		}
 		return r.confirm(ctx, m, w)
@@ -121,6 +127,8 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 		return enter(m, registry.MovePreparing, ""), nil
 	case m.Phase == registry.MovePreparing && m.Done && m.Message != "":
 		return enter(m, registry.MoveFailed, ""), nil
+	case m.Phase == registry.MovePreparing && m.Done && m.Group.Dir != "":
+		return enter(m, registry.MoveComplete, ""), nil
 	case m.Phase == registry.MovePreparing && m.Done && r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
 	case m.Phase == registry.MovePreparing && m.Done:
 		m.Keeps = r.working(m)
@@ -128,7 +136,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 			return enter(m, registry.MoveOverlapping, ""), nil
 		}
 		return enter(m, registry.MoveStopping, ""), nil
-	case m.Phase == registry.MoveStopping && m.Cause == registry.MoveVolume && r.hasStopped(m):
+	case m.Phase == registry.MoveStopping && m.Volumes != nil && (r.hasStopped(m) || !r.isUp(m.From)):
 		return enter(m, registry.MoveCopying, ""), nil
 	case m.Phase == registry.MoveStopping && r.hasStopped(m):
 		return enter(m, registry.MoveStarting, ""), nil
@@ -147,7 +155,7 @@ func (r *rollouts) isPast(t time.Time) bool {
 // unitsOf returns the units of a move that a user has not unloaded or destroyed since.
 func (r *rollouts) unitsOf(m registry.Move) (all []registry.Unit) {
 	for _, name := range m.Units {
-		if u, ok := r.cache.Unit(name); ok && u.DesiredState != registry.Inactive && (u.Machine != "" || u.Global()) {
+		if u, ok := r.cache.Unit(name); ok && u.DesiredState != registry.Inactive && (u.Machine != "" || u.Global() || m.IsRecovery()) {
 			all = append(all, u)
 		}
 	}
@@ -160,18 +168,18 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 	to, isToUp := r.cache.Machine(cmp.Or(m.To, m.From))
 	units := r.unitsOf(m)
 	switch {
-	case !isFromUp:
+	case !isFromUp && !m.IsRecovery():
 		return "the old machine is out of reach"
 	case !isToUp:
 		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
 		return registry.ErrNoMoves.Error()
-	case m.Cause == registry.MoveVolume:
+	case m.Cause == registry.MoveDrain && from.State != schedule.Draining && m.Group.Back == "":
+		return "the drain has ended"
+	case m.Volumes != nil:
 		return r.whyKeepVolumes(m)
 	case len(units) == 0:
 		return "the unit is no longer loaded"
-	case m.Cause == registry.MoveDrain && from.State != schedule.Draining:
-		return "the drain has ended"
 	case m.Cause == registry.MoveRollout && !awaitsMove(units[0], m):
 		return "the rollout has ended"
 	case m.Cause == registry.MoveHeal && r.verdictOn(m.Units[0], m.From).OK:
@@ -203,6 +211,9 @@ func (r *rollouts) awaitsWave(m registry.Move) bool {
 // mayBegin keeps a move from taking down more instances than MaxUnavailable allows, together with other
 // moves and rollouts. It does not wait for broken instances, which may never work.
 func (r *rollouts) mayBegin(m registry.Move) bool {
+	if m.IsRecovery() && (m.Cause == registry.MoveFailover || !r.isUp(m.From)) { // the units are down already
+		return true
+	}
 	for _, u := range r.unitsOf(m) {
 		if r.busy[groupOf(u)] >= max(u.Options.MaxUnavailable, 1) || r.isGroupBusy(u) {
 			return false
@@ -251,8 +262,8 @@ func (r *rollouts) hasRunningJob(m registry.Move) bool {
 
 // working returns Move.Keeps. A unit that is still starting counts, unless it moves because it fails.
 func (r *rollouts) working(m registry.Move) (keeps []string) {
-	if len(m.Units) == 0 {
-		return nil
+	if len(m.Units) == 0 || m.IsRecovery() { // the goal is that all units work
+		return m.Units
 	}
 	affected := append(r.layout.Group(m.Units[0]), m.Units...)
 	first, _ := r.cache.Unit(m.Units[0])
@@ -299,14 +310,14 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 	good, bad := registry.MoveComplete, registry.MoveReturning
 	hasWayBack := r.isUp(m.From)
 	for _, u := range r.unitsOf(m) { // a new unit of the group may have got data meanwhile
-		hasWayBack = hasWayBack && (r.layout.Home(u.Name).Reason == "" || m.Cause == registry.MoveVolume)
+		hasWayBack = hasWayBack && (r.layout.Home(u.Name).Reason == "" || m.Volumes != nil)
 	}
 	switch {
 	case m.Phase == registry.MoveRestoring && !hasWayBack:
 		return enter(m, registry.MoveFailed, ""), nil
 	case m.Phase == registry.MoveRestoring:
 		good, bad = registry.MoveFailed, registry.MoveFailed
-	case !hasWayBack || m.From == m.To || m.Cause == registry.MoveVolume:
+	case !hasWayBack || m.From == m.To || m.Volumes != nil:
 		bad = registry.MoveFailed
 	}
 	if m.Phase == registry.MoveStarting && !r.isUp(m.To) {
@@ -349,7 +360,11 @@ func (r *rollouts) place(ctx context.Context, m registry.Move) (wrote bool, err 
 		}
 		if err == nil {
 			start := time.Now()
-			err = r.reg.Reschedule(ctx, u.Name, u.Machine, m.Site())
+			if u.Machine == "" {
+				err = r.reg.Schedule(ctx, u.Name, m.Site())
+			} else {
+				err = r.reg.Reschedule(ctx, u.Name, u.Machine, m.Site())
+			}
 			r.counters.wrote(schedule.Step{Unit: u.Name, From: u.Machine, To: m.Site(), Cause: cause}, time.Since(start), err)
 		}
 	}

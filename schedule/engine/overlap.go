@@ -17,7 +17,7 @@ import (
 // startsFirst reports whether a move takes a working served unit to another machine, and may run two copies.
 func (r *rollouts) startsFirst(m registry.Move) bool {
 	units := r.unitsOf(m)
-	return m.From != m.To && m.Cause != registry.MoveVolume && whyOneCopy(units) == "" && slices.ContainsFunc(units, r.isServing)
+	return m.From != m.To && m.Volumes == nil && whyOneCopy(units) == "" && slices.ContainsFunc(units, r.isServing)
 }
 
 func (r *rollouts) isServing(u registry.Unit) bool { return r.states(u)[u.Machine].Run.Serving != "" }

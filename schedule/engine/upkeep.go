@@ -25,7 +25,8 @@ type ImageSource interface {
 // upkeep does the work of a leader for which no unit waits. It reads the cache of the leader. Each of its
 // three tasks has a goroutine:
 //
-//   - chooseStandbys asks a second machine to get the images of each unit that can fail over.
+//   - chooseStandbys asks a second machine to get the images of each unit that can fail over. A copyWatch
+//     shares its goroutine.
 //   - collect deletes the files of old versions.
 //   - update rolls out new images for AutoUpdate=registry, each day at 00:00 UTC.
 type upkeep struct {
@@ -58,8 +59,14 @@ func (k *upkeep) run(ctx context.Context) {
 		}
 	})
 	var files map[unit.Hash]bool
+	copies := copyWatch{reg: k.Registry, since: map[groupTimer]time.Time{}}
 	for delay := standbyDelay; ; {
+		var due <-chan time.Time
+		if !copies.next.IsZero() {
+			due = time.After(time.Until(copies.next))
+		}
 		select {
+		case <-due:
 		case <-ctx.Done():
 			return
 		case <-k.wake:
@@ -71,9 +78,9 @@ func (k *upkeep) run(ctx context.Context) {
 			files = now
 			wait.Notify(k.garbage)
 		}
-		err := k.chooseStandbys(ctx, cache, units)
+		err := errors.Join(copies.tend(ctx, cache, units), k.chooseStandbys(ctx, cache, units))
 		if delay = max(standbyDelay, 10*time.Since(begin)); err != nil && ctx.Err() == nil {
-			k.Logger.Warn("standbys cannot be chosen, retrying", "err", err)
+			k.Logger.Warn("holders or standbys cannot be chosen, retrying", "err", err)
 			delay = k.Interval
 			wait.Notify(k.wake)
 		}
@@ -118,6 +125,9 @@ func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, unit
 	layout := cache.LayoutOf(units)
 	targets := map[string]map[string]string{} // by lost machine and unit
 	for _, u := range units {
+		for _, id := range holdersOf(layout, u) {
+			err = errors.Join(err, k.askForSupply(ctx, cache, u, id))
+		}
 		if !layout.NeedsStandby(u.Name) {
 			for _, id := range surplus(cache, layout, u) {
 				err = errors.Join(err, k.Registry.RemoveSupply(ctx, u.Name, id))
@@ -127,14 +137,19 @@ func (k *upkeep) chooseStandbys(ctx context.Context, cache *registry.Cache, unit
 		if targets[u.Machine] == nil {
 			targets[u.Machine] = k.planLoss(layout, u.Machine)
 		}
-		m, _ := cache.Machine(targets[u.Machine][u.Name])
-		if _, isAsked := u.Supplies[m.ID]; m.Supplies && !isAsked {
-			if failed := k.Registry.SetSupply(ctx, u.Name, m.ID, registry.Supply{}); !errors.Is(failed, registry.ErrUnitNotFound) {
-				err = errors.Join(err, failed)
-			}
-		}
+		err = errors.Join(err, k.askForSupply(ctx, cache, u, targets[u.Machine][u.Name]))
 	}
 	return err
+}
+
+func (k *upkeep) askForSupply(ctx context.Context, cache *registry.Cache, u registry.Unit, machine string) error {
+	m, _ := cache.Machine(machine)
+	if _, isAsked := u.Supplies[machine]; m.Supplies && !isAsked {
+		if err := k.Registry.SetSupply(ctx, u.Name, machine, registry.Supply{}); !errors.Is(err, registry.ErrUnitNotFound) {
+			return err
+		}
+	}
+	return nil
 }
 
 // planLoss returns the next machines of the units if a machine were lost.
@@ -163,7 +178,7 @@ func surplus(cache *registry.Cache, layout *registry.Layout, u registry.Unit) (i
 	for _, id := range slices.SortedFunc(maps.Keys(u.Supplies), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) }) {
 		_, isKnown := layout.Names()[id]
 		switch {
-		case u.RunsOn(id) || id == home.Machine:
+		case u.RunsOn(id) || id == home.Machine || slices.Contains(holdersOf(layout, u), id):
 		case !isKnown || isBound || u.Global() || !u.Profile.NeedsSupply():
 			ids = append(ids, id)
 		case u.Supplies[id].Lacks != "":

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -12,10 +14,10 @@ import (
 // This file has the steps in which a move with volumes differs from other moves.
 
 // admitVolumes is admit for a move with volumes. Only one runs at a time, so no two share a volume, or
-// count on the same free space.
+// count on the same free space. The move of a group waits only for those of the same group.
 func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
 	if slices.ContainsFunc(r.moves, func(o registry.Move) bool {
-		return o.Cause == registry.MoveVolume && !o.Finished() && o.Phase != registry.MoveRequested
+		return o.Volumes != nil && o.Group.ID == m.Group.ID && o.Group.Dir == "" && !o.Finished() && o.Phase != registry.MoveRequested
 	}) {
 		return m
 	}
@@ -26,18 +28,37 @@ func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
 			return m
 		}
 	}
-	to, ports := r.relocate(placed, r.layout, func(id string) bool { return id == m.To })
-	if m.Ports = ports; to == "" && placed.Units != nil {
-		return enter(m, registry.MoveCancelled, r.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
+	if m.Group.ID != "" {
+		m.Group.Epoch = epoch.Name()
 	}
-	return enter(m, registry.MovePending, "")
+	to, ports := r.relocate(placed, r.layout, func(id string) bool { return id == m.To })
+	if m.Ports = ports; to != "" || placed.Units == nil || m.From == m.To {
+		return enter(m, registry.MovePending, "")
+	}
+	end := registry.MoveCancelled
+	if m.Cause == registry.MoveDrain { // see admit
+		end = registry.MoveFailed
+	}
+	return enter(m, end, r.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
 }
 
 // whyKeepVolumes returns why the data of a move must stay where it is, or "".
 func (r *rollouts) whyKeepVolumes(m registry.Move) string {
+	if m.Group.Dir != "" || m.Group.Back != "" {
+		return ""
+	}
+	g := r.layout.VolumeGroups().Of(m.Volumes[0].Name, m.From)
 	now, err := r.layout.PlanVolumeMove(m.Volumes[0].Name, m.From, m.To)
-	if err != nil {
+	if m.IsRecovery() {
+		now, err = r.layout.PlanGroupMove(g, m.Cause, m.To)
+	}
+	switch {
+	case g.ID != m.Group.ID:
+		return "the data has changed its place"
+	case err != nil:
 		return err.Error()
+	case m.Group.Automatic && (g.Failover == 0 || !g.Holder(m.To).IsCurrent()):
+		return "the copy is no longer fit for an automatic fail-over"
 	}
 	for _, name := range now.Units {
 		if !slices.Contains(m.Units, name) {
@@ -57,11 +78,8 @@ func (r *rollouts) whyKeepVolumes(m registry.Move) string {
 	return ""
 }
 
-// awaitCopy ends the phase "copying". A copy may take any time while it makes progress.
+// awaitCopy ends the phase "copying".
 func (r *rollouts) awaitCopy(m registry.Move, w *phaseWatch) registry.Move {
-	if w.progress != m.Progress {
-		w.progress, w.begin = m.Progress, r.now
-	}
 	switch reason := r.whyCancel(m); {
 	case reason != "" || m.Message != "":
 		return enter(m, registry.MoveRestoring, reason)
@@ -81,10 +99,29 @@ func (r *rollouts) startOnCopy(ctx context.Context, m registry.Move, w *phaseWat
 			return m, err
 		}
 		w.switched = true
+		r.history.recordRecovery(m)
 	}
+	isBack := m.Group.Back != ""
 	m, err := r.confirm(ctx, m, w)
-	if m.Phase == registry.MoveFailed {
+	switch {
+	case m.Phase != registry.MoveFailed || isBack:
+	case m.IsRecovery():
+		m.Message += "; the volumes have the data from " + m.Group.Time.Format(time.DateTime) + " UTC all the same"
+	case m.Group.ID != "" && r.isUp(m.From) && r.isUp(m.To):
+		m.Group = registry.GroupMove{ID: m.Group.ID, Epoch: epoch.Name(), Back: m.Message}
+		m.From, m.To, m.Phase, m.Message, m.Ports = m.To, m.From, registry.MoveStopping, "", nil
+	default:
 		m.Message += fmt.Sprintf("; the data stays there, because it may have changed. To copy it back: fleetctl volume move %s %s", m.Volumes[0].Name, r.layout.MachineName(m.From))
 	}
 	return m, err
+}
+
+// endWayBack returns a move that has gone back as a failed one, in its first direction.
+func endWayBack(m registry.Move) registry.Move {
+	result := "; the data is back, with all writes"
+	if m.Message != "" {
+		result = "; on the way back: " + m.Message
+	}
+	m.From, m.To, m.Phase, m.Message, m.Group.Back = m.To, m.From, registry.MoveFailed, m.Group.Back+result, ""
+	return m
 }

@@ -12,6 +12,11 @@ type archiver struct{ *Fleet }
 
 func (f archiver) ExportVolume(ctx context.Context, name, machine string, w io.Writer) error {
 	if machine == f.cfg.Machine.ID {
+		if id, err := f.groupOf(ctx, name); err != nil {
+			return err
+		} else if id != "" {
+			return f.keeper.Export(ctx, id, name, w)
+		}
 		return f.copier.Export(ctx, name, w)
 	}
 	client, err := f.client(ctx, machine)
@@ -24,6 +29,11 @@ func (f archiver) ExportVolume(ctx context.Context, name, machine string, w io.W
 
 func (f archiver) ImportVolume(ctx context.Context, name, machine string, r io.Reader) (kept string, _ error) {
 	if machine == f.cfg.Machine.ID {
+		if id, err := f.groupOf(ctx, name); err != nil {
+			return "", err
+		} else if id != "" {
+			return f.keeper.Import(ctx, id, name, r)
+		}
 		return f.copier.Import(ctx, name, r)
 	}
 	client, err := f.client(ctx, machine)

@@ -28,6 +28,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -40,6 +41,8 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
+	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -84,6 +87,8 @@ type Config struct {
 	TLS *tls.Config
 	// MoveVolumes lets volumes move to this machine. All machines must serve [Fleet.Volumes]. Default: off.
 	MoveVolumes bool
+	// Pool keeps the volumes of units with Copies=. Call [Fleet.RunPool], too. Default: such units fail to load.
+	Pool *PoolConfig
 	// Facts, Conditions and Connections are those of [agent.Config]. The Fleet adds a failure of Podman.
 	Facts       func(context.Context) map[string]string
 	Conditions  func(context.Context) registry.Conditions
@@ -106,6 +111,10 @@ type Fleet struct {
 	api      *api.Server
 	copier   *transfer.Copier
 	services *systemd.Runner // nil with the caller's Runner
+
+	pool    *pool.Pool // nil without Config.Pool, as is keeper
+	keeper  *copies.Keeper
+	poolErr atomic.Pointer[error]
 
 	jobsDir, timersDir string // empty with the caller's Runner
 }
@@ -137,9 +146,17 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	f.copier = transfer.New(reg, cfg.Runner, cfg.Machine.ID, &http.Transport{
+	transport := &http.Transport{
 		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&net.Dialer{Timeout: 30 * time.Second}).DialContext,
-	})
+	}
+	f.copier = transfer.New(reg, cfg.Runner, cfg.Machine.ID, transport)
+	var keeper agent.Pool
+	if cfg.Pool != nil {
+		if err := f.openPool(ctx, transport); err != nil {
+			return err
+		}
+		keeper = f.keeper
+	}
 	var copier agent.Copier
 	if cfg.MoveVolumes {
 		copier = f.copier
@@ -151,7 +168,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
 		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
-		Conditions: f.hostConditions,
+		Conditions: f.hostConditions, Pool: keeper,
 	})
 	if err != nil {
 		return err
@@ -258,9 +275,17 @@ func (f *Fleet) API() *api.Server { return f.api }
 // VolumesPath is the route of [Fleet.Volumes], below Machine.Endpoint.
 const VolumesPath = transfer.Path
 
-// Volumes serves the files of the volumes that are moving away from this machine. It checks no
-// credentials: serve it only behind mutual TLS.
-func (f *Fleet) Volumes() http.Handler { return f.copier }
+// Volumes serves the files of the volumes that are moving away from this machine, and the snapshots of its pool.
+// It checks no credentials: serve it only behind mutual TLS.
+func (f *Fleet) Volumes() http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("group") && f.keeper != nil {
+			f.keeper.ServeHTTP(w, r)
+		} else {
+			f.copier.ServeHTTP(w, r)
+		}
+	})
+}
 
 // States returns the states of the units on this machine. It needs no store.
 func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg.Runner.States(ctx) }

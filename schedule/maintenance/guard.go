@@ -47,6 +47,7 @@ const steadyTime = 15 * time.Second
 
 // Admit returns nil if holder may go down together with others. Members of the store go down one at a time.
 // The last working instance of a template or a global unit stays up while another instance is broken.
+// All machines stay up while a copy of a volume is filling or behind.
 func (g *Guard) Admit(ctx context.Context, holder string, others []string) error {
 	o, err := g.Overview(ctx)
 	if err != nil {
@@ -57,7 +58,7 @@ func (g *Guard) Admit(ctx context.Context, holder string, others []string) error
 		return nil // it runs no unit
 	}
 	staying := slices.DeleteFunc(slices.Clone(o.Machines), func(m registry.Machine) bool { return m.ID == self.ID || g.isAmong(m, others...) })
-	if err := checkInstances(o, self.ID, staying); err != nil || len(others) == 0 || g.Members == nil {
+	if err := cmp.Or(checkInstances(o, self.ID, staying), checkCopies(o)); err != nil || len(others) == 0 || g.Members == nil {
 		return err
 	}
 	members, err := g.Members(ctx)
@@ -67,6 +68,20 @@ func (g *Guard) Admit(ctx context.Context, holder string, others []string) error
 	for _, addr := range members {
 		if addr != self.PublicIP && !slices.ContainsFunc(staying, func(m registry.Machine) bool { return m.PublicIP == addr }) {
 			return fmt.Errorf("the member at %s may be rebooting, so the store could lose its quorum", addr)
+		}
+	}
+	return nil
+}
+
+func checkCopies(o registry.Overview) error {
+	if o.Layout == nil {
+		return nil
+	}
+	for _, g := range o.Layout.VolumeGroups() {
+		for _, h := range g.Holders {
+			if !h.IsCurrent() && len(slices.DeleteFunc(slices.Clone(g.Holders), func(o registry.Holder) bool { return !o.IsCurrent() })) < g.Copies-1 {
+				return fmt.Errorf("the copy of volume %s on %s is not current", g.Volumes[0].Name, o.MachineName(h.Machine))
+			}
 		}
 	}
 	return nil

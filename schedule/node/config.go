@@ -61,6 +61,8 @@ type Config struct {
 	DisableHealing bool
 	// Systemd makes systemd run the units, and Podman the Quadlet files. It needs root. Default: off.
 	Systemd *systemd.Config
+	// CopyInterval is the time between two copies of a volume with Copies=. Default and maximum: 30 s.
+	CopyInterval time.Duration
 	// Runner runs the units if Systemd is nil. The caller closes it. Default: package unit/process.
 	Runner unit.Runner
 

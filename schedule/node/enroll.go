@@ -201,7 +201,7 @@ func (r *enrollment) enter(ctx context.Context) error {
 	if len(r.Join) > 0 {
 		return r.join(ctx, cfg)
 	}
-	return cfg.enter(ctx, func(ctx context.Context) (*trust.Identity, error) { // fails until the network is up
+	return cfg.enter(ctx, nil, func(ctx context.Context) (*trust.Identity, error) { // fails until the network is up
 		if err := r.checkPeers(ctx); err != nil {
 			return nil, err
 		}

@@ -3,10 +3,12 @@
 package node
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +19,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -26,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -59,7 +61,7 @@ func Init(ctx context.Context, cfg Config) error { return initWith(ctx, cfg, "")
 // initWith is Init. With a keyFile, a join is safe to retry.
 func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	if cfg.Join == (Invite{}) {
-		return cfg.enter(ctx, cfg.create)
+		return cfg.enter(ctx, nil, cfg.create)
 	}
 	token, err := trust.ParseToken(cfg.Join.Token)
 	if err != nil {
@@ -67,7 +69,7 @@ func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return cfg.enter(ctx, func(ctx context.Context) (*trust.Identity, error) {
+	return cfg.enter(ctx, nil, func(ctx context.Context) (*trust.Identity, error) {
 		cfg.Progress("Connecting to " + cfg.joinAddr())
 		if err := cfg.checkJoinPath(ctx); err != nil {
 			return nil, err
@@ -96,13 +98,19 @@ type RestoreOptions struct {
 // Restore is like Init, but creates a cluster with the content of a [Client.Backup]. The other machines
 // must join it as new machines. A unit with data waits for a machine with the ID that had the data.
 func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions) error {
+	return restore(ctx, cfg, backup, o, restic.Repository{})
+}
+
+// restore notes in the mark of the new machine where the backup is from.
+func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions, from restic.Repository) error {
+	mark, _ := json.Marshal(from) // cannot fail
 	var rekey func(kv.Store, string) error
 	if o.NewKey {
 		rekey = func(store kv.Store, newKey string) error {
 			return registry.New(store, registry.Config{SecretKey: o.Key}).RekeySecrets(ctx, newKey)
 		}
 	}
-	return cfg.enter(ctx, func(ctx context.Context) (*trust.Identity, error) {
+	return cfg.enter(ctx, mark, func(ctx context.Context) (*trust.Identity, error) {
 		cfg.Progress("Reading the backup")
 		return cluster.Restore(ctx, cfg.cluster(), cfg.Self, backup, o.Key, rekey)
 	})
@@ -115,7 +123,7 @@ func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 //  3. The callback fills Dir.
 //  4. It marks the machine as new.
 //  5. Node.completeEntry finds the mark when the machine runs for the first time.
-func (c *Config) enter(ctx context.Context, fill func(context.Context) (*trust.Identity, error)) (err error) {
+func (c *Config) enter(ctx context.Context, mark []byte, fill func(context.Context) (*trust.Identity, error)) (err error) {
 	if err := c.fill(); err != nil {
 		return err
 	}
@@ -144,7 +152,7 @@ func (c *Config) enter(ctx context.Context, fill func(context.Context) (*trust.I
 		return err
 	}
 	if _, err = fill(ctx); err == nil {
-		err = atomicfile.Write(filepath.Join(c.Dir, newFile), strings.NewReader(""), atomicfile.Options{Mode: 0o600, Sync: true})
+		err = atomicfile.Write(filepath.Join(c.Dir, newFile), bytes.NewReader(mark), atomicfile.Options{Mode: 0o600, Sync: true})
 	}
 	if err != nil {
 		entries, _ := os.ReadDir(c.Dir) // the next call reports what remains
@@ -183,6 +191,11 @@ func removeAttempts(home string) {
 func (n *Node) completeEntry(ctx context.Context) error {
 	if !n.cfg.has(newFile) {
 		return nil
+	}
+	if mark, err := os.ReadFile(filepath.Join(n.cfg.Dir, newFile)); err != nil || len(mark) > 0 {
+		if err = cmp.Or(err, n.pauseData(ctx, mark)); err != nil {
+			return err
+		}
 	}
 	if len(n.id.Machines()) == 1 {
 		registered, err := n.registry.Machines(ctx)

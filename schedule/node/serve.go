@@ -26,6 +26,8 @@ const (
 	programPath = "/strake/v1/program"
 	usagePath   = "/strake/v1/usage"
 	quiescePath = "/strake/v1/quiesce"
+
+	repositoryPath = "/strake/v1/repository"
 )
 
 // handler serves Ports.API.
@@ -55,6 +57,8 @@ func (n *Node) handler() http.Handler {
 		"GET " + silentPath:   n.serveSilent,
 		"PUT " + programPath:  n.receiveProgram,
 		"POST " + quiescePath: n.serveQuiesce,
+
+		"POST " + repositoryPath: n.serveRepository,
 	} {
 		mux.Handle(pattern, n.id.Require(forMachines))
 	}
@@ -78,6 +82,9 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	report.Warnings, report.Conditions = append(report.Warnings, n.bypassWarnings()...), n.units.Conditions(r.Context())
 	for _, w := range n.units.WaitingAlone() {
 		report.Warnings = append(report.Warnings, Problem{"on " + n.id.Self().Name + ", " + w.Text, w.Advice})
+	}
+	if err := n.units.PoolErr(); err != nil {
+		report.Warnings = append(report.Warnings, Problem{"on " + n.id.Self().Name + ", " + err.Error(), "Free some space there, or delete kept data. See: fleetctl volume list"})
 	}
 	describeOS(r.Context(), &report)
 	_ = json.NewEncoder(w).Encode(report)

@@ -69,6 +69,7 @@ type assignedValue struct {
 	Bound        bool              `json:"bound,omitempty"`
 	Epochs       map[string]string `json:"epochs,omitempty"`
 	Services     bool              `json:"services,omitempty"` // see unitObject
+	Copies       bool              `json:"copies,omitempty"`   // likewise
 	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes
 }
 
@@ -86,6 +87,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 	for name, e := range a {
 		u := e.Unit
 		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Images: e.Images, Bound: e.Bound, Epochs: e.Epochs}
+		v.Copies = u.Options.Copies > 0
 		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
@@ -124,7 +126,7 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 		u.runs.Runs = []JobRun{v.Run}
 		f, err := unit.Parse(v.File)
 		if err == nil {
-			u, err = u.WithFile(unitObject{Services: v.Services}.effective(f))
+			u, err = u.WithFile(unitObject{Services: v.Services, Copies: v.Copies}.effective(f))
 			u.File, u.Hash = f, f.Hash()
 		}
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -37,7 +38,7 @@ type Changes struct {
 	States    []string // names of units whose state on a machine changed
 	Rebalance bool     // a rebalance request was created or removed
 	Moves     bool     // a move has changed
-	Volumes   bool     // the record of a volume has changed
+	Volumes   bool     // the record of a volume, a volume group or the repository has changed
 }
 
 // Cache is a copy of the registry in memory. It watches the store to stay up to date. A
@@ -183,7 +184,7 @@ func (r *Registry) openCache(scope Scope) *Cache {
 	if scope.Machine != "" {
 		keys = []string{r.keys.units(), r.keys.machine(scope.Machine)}
 	}
-	keys = append(keys, r.keys.key(movesDir))
+	keys = append(keys, r.keys.key(movesDir), r.keys.key(groupsDir))
 	if scope.States {
 		keys = append(keys, r.keys.states())
 	}
@@ -574,7 +575,7 @@ func (c *Cache) apply(ev kv.Event) {
 	switch p.dir {
 	case movesDir:
 		c.noteMoves(move, c.records.moves.byKey[p.name])
-	case volumesDir:
+	case volumesDir, groupsDir:
 		c.note(func(s *changeSet) { s.volumes = true })
 	case unitsDir:
 		for _, names := range []nameSet{held, c.records.holds[p.name]} {
@@ -609,6 +610,9 @@ func (c *Cache) replace(dir string, loaded records) {
 	case movesDir:
 		c.records.moves = loaded.moves
 		c.noteMoves(slices.AppendSeq(slices.Collect(maps.Values(old.moves.byKey)), maps.Values(loaded.moves.byKey))...)
+	case groupsDir:
+		c.records.groups = loaded.groups
+		c.note(func(s *changeSet) { s.volumes = s.volumes || !reflect.DeepEqual(old.groups, loaded.groups) })
 	case volumesDir:
 		c.records.volumes = loaded.volumes
 		c.note(func(s *changeSet) { s.volumes = s.volumes || len(old.volumes)+len(loaded.volumes) > 0 })

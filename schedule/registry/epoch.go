@@ -36,6 +36,8 @@ func (f DataFault) Advice() string {
 	switch {
 	case f.Unreadable:
 		return "Check the disk and Podman on that machine."
+	case strings.Contains(f.Reason, "pool"):
+		return "See the problem of its volume in: strake status"
 	case f.MovedTo != "":
 		return fmt.Sprintf("To use the data on %s, run: %s %s\n  Only if that is lost, go on with the old copy: %[2]s", f.MovedTo, accept, shellWord(f.MovedTo))
 	case !strings.HasPrefix(f.Reason, "is missing"):
@@ -116,6 +118,17 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 	if err != nil {
 		return err
 	}
+	if g := l.groups.WithID(m.Group.ID); g.ID != "" && g.Fault == "" && l.checkUp(from) == nil {
+		return invalidf("the data of volume %s is in the pool of %s. To replace it, see: fleetctl volume restore --help", name, l.MachineName(from))
+	}
+	if from == to && m.Group.ID != "" { // all volumes of the pool are lost together
+		for _, v := range m.Volumes {
+			if err := r.ReplaceEpoch(ctx, v.Name, from, epoch.Any); err != nil {
+				return err
+			}
+		}
+		return r.leaveGroups(ctx, l, m)
+	}
 	if from == to {
 		return r.ReplaceEpoch(ctx, name, from, epoch.Any)
 	}
@@ -126,6 +139,9 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 		}
 	}
 	if err := l.checkVolumeMove(m); err != nil {
+		return err
+	}
+	if err := r.leaveGroups(ctx, l, m); err != nil {
 		return err
 	}
 	return r.switchVolumes(ctx, l, m, func(Volume) (string, error) { return epoch.Present, nil })

@@ -60,6 +60,7 @@ const (
 	EventUpdate       EventKind = "update" // a machine runs another version of Strake or of its operating system
 	EventQuorum       EventKind = "quorum" // the store had no quorum
 	EventAlert        EventKind = "alert"  // an alert was sent
+	EventData         EventKind = "data"   // a fail-over or a restore has replaced data
 )
 
 // The limits of the history. Each writer enforces them once in trimEvery records.

@@ -40,6 +40,8 @@ import (
 //	<root>/lease/unit/<unit>              see UnitLease
 //	<root>/moves/<unit>,<cause>           see Move; has a TTL when it has ended
 //	<root>/volumes/<hash of name>         machines that have the data of a volume
+//	<root>/groups/<ID>                    see VolumeGroup
+//	<root>/groups/repository              see Repository
 //	<root>/machines/<machine>/state       "cordoned" or "draining"
 //	<root>/machines/<machine>/name        see Names
 //	<root>/machines/<machine>/units       see unitList
@@ -59,6 +61,7 @@ const (
 	engineDir   = "engine"
 	movesDir    = "moves"
 	volumesDir  = "volumes"
+	groupsDir   = "groups"
 	eventsDir   = "events"
 	rosterDir   = "roster"
 	imagesDir   = "images"
@@ -85,7 +88,8 @@ const (
 	machineNameKey  = "name"
 	unitListKey     = "units"
 
-	rebalanceKey = "rebalance"
+	rebalanceKey  = "rebalance"
+	repositoryKey = "repository"
 )
 
 func (l layout) key(segments ...string) string { return string(l) + "/" + strings.Join(segments, "/") }

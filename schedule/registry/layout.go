@@ -37,6 +37,10 @@ type Layout struct {
 	below    map[string][]Volume  // by each folder that contains them
 	on       map[string][]*member // by machine ID; the global units under ""
 
+	groups     VolumeGroups
+	repository Repository
+
+	ifLoaded *Layout                    // with all units launched; nil until needed
 	admitted map[string]map[string]bool // machine IDs by the rules of a unit
 	globals  map[string][]string        // machine IDs by global unit; nil until needed
 	hosted   map[string][]string        // results of UnitsOn; nil until needed
@@ -143,7 +147,7 @@ func (c *Cache) Layout() *Layout { return c.LayoutOf(c.Units()) }
 // LayoutOf is like Layout, with the given units. Unlike [NewLayout], it knows the names of machines that are down.
 func (c *Cache) LayoutOf(units []Unit) *Layout {
 	l := newLayout(units, c.Machines(), c.Volumes(), c.Names())
-	l.closed = map[string]bool{}
+	l.closed, l.groups, l.repository = map[string]bool{}, c.VolumeGroups(), c.Repository()
 	for id := range l.on {
 		l.closed[id] = c.KeepsUnits(id)
 	}

@@ -26,7 +26,7 @@ import (
 //
 // A move with Volumes is copying between stopping and starting, and goes from there to restoring if the
 // copy fails. The write that enters starting decides which copy counts. Such a move never returns, because
-// the units may have written to the new copy.
+// the units may have written to the new copy. For volumes in a pool, see GroupMove.
 //
 // A move with StartFirst is overlapping between preparing and stopping: the units are on trial on To as
 // guests, while From still runs them. If the trial fails, the move returns, and From has never stopped.
@@ -48,9 +48,11 @@ type Move struct {
 	Wave  int    `json:"wave,omitempty"`
 	// Ports are the dynamic ports on To, by unit.
 	Ports map[string][]uint16 `json:"ports,omitempty"`
-	// Volumes are the data of a move with the cause MoveVolume. The first one names the move.
+	// Volumes are the data that moves, too. The first one names the move, unless that is a drain.
 	Volumes  []unit.Volume `json:"volumes,omitempty"`
 	Progress MoveProgress  `json:"progress,omitzero"`
+	// Group is set if the Volumes are in a pool.
+	Group GroupMove `json:"group,omitzero"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`
 	// Done is set by the Actor when its task has ended. A failed task also sets Message.
@@ -81,7 +83,9 @@ const (
 	MoveHeal      MoveCause = "heal"    // the first unit keeps failing on its machine
 	MoveRestart   MoveCause = "restart" // of one unit, without its group
 	MoveVolume    MoveCause = "volume move"
-	MoveRollout   MoveCause = "rollout" // the first unit has its new file on To
+	MoveRollout   MoveCause = "rollout"   // the first unit has its new file on To
+	MoveFailover  MoveCause = "fail-over" // see GroupMove
+	MoveRestore   MoveCause = "restore"
 )
 
 // MovePhase is the progress of a Move.
@@ -157,6 +161,9 @@ func (m Move) Key() string {
 	if m.Cause == MoveVolume {
 		return fmt.Sprintf("%.16x,volume", sha256.Sum256([]byte(m.Volumes[0].Name)))
 	}
+	if m.IsRecovery() {
+		return fmt.Sprint(m.Group.ID, ",", m.Cause)
+	}
 	if m.Cause == MoveRestart { // a global unit has one for each machine
 		return fmt.Sprint(m.Units[0], ",", m.Cause, ",", m.Wave)
 	}
@@ -165,10 +172,10 @@ func (m Move) Key() string {
 
 // subject returns "unit NAME" or "volume NAME", and "" for an invalid move.
 func (m Move) subject() string {
-	switch {
-	case m.Cause == MoveVolume && len(m.Volumes) > 0:
+	switch isData := m.Cause == MoveVolume || m.IsRecovery(); {
+	case isData && len(m.Volumes) > 0:
 		return "volume " + m.Volumes[0].Name
-	case m.Cause != MoveVolume && len(m.Units) > 0:
+	case !isData && len(m.Units) > 0:
 		return "unit " + m.Units[0]
 	}
 	return ""

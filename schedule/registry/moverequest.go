@@ -66,7 +66,7 @@ func (r *Registry) RequestReturn(ctx context.Context, machine string) error {
 		return invalidf("machine %s is not registered", names.Of(machine))
 	}
 	for _, m := range all {
-		if m.Cause != MoveDrain || m.From != machine || m.Phase != MoveComplete || m.Dismissed {
+		if m.Cause != MoveDrain || m.From != machine || m.Phase != MoveComplete || m.Dismissed || m.Volumes != nil { // data would be down a second time
 			continue
 		}
 		if err := r.AddMove(ctx, Move{Units: m.Units, Cause: MoveReturn, From: m.To, To: machine}); err != nil && !errors.Is(err, ErrMoveChanged) {
@@ -114,6 +114,9 @@ func (r *Registry) editDrain(ctx context.Context, machine string, edit func(*Mov
 
 // Maintains reports whether the move is part of the last drain of a machine, or of the return after it.
 func (m Move) Maintains(machine string) bool {
+	if m.Group.Back != "" {
+		m.From = m.To
+	}
 	return !m.Dismissed && (m.Cause == MoveDrain && m.From == machine || m.Cause == MoveReturn && m.To == machine)
 }
 
@@ -130,6 +133,8 @@ func (m Move) Describe(name func(id string) string) string {
 	}
 	if p := m.Progress; m.Phase == MoveCopying && m.Message == "" && p.Size > 0 {
 		m.Message = fmt.Sprintf("%d%% of %.1f MiB", min(100*p.Done/p.Size, 100), float64(p.Size)/(1<<20))
+	} else if m.Phase == MovePreparing && m.Message == "" && p.Done > 0 {
+		m.Message = fmt.Sprintf("%.1f MiB", float64(p.Done)/(1<<20))
 	}
 	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(append(what, m.Units...), ", "), where, m.Phase, m.Message), ": ")
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/unit"
@@ -85,12 +86,12 @@ func readPart[T any](ctx context.Context, r *Registry, part func(*Cache) T, keys
 // snapshot reads all that a Layout and an Overview need.
 func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
 	k := r.keys
-	return readPart(ctx, r, func(c *Cache) *Cache { return c }, k.machines(), k.units(), k.key(volumesDir), k.key(movesDir), k.states())
+	return readPart(ctx, r, func(c *Cache) *Cache { return c }, k.machines(), k.units(), k.key(volumesDir), k.key(movesDir), k.key(groupsDir), k.states())
 }
 
 // Overview returns the overview of a cluster whose agents have published the given states.
 func (l *Layout) Overview(all []UnitState) Overview {
-	o := Overview{Layout: l, Notices: append(l.notices(), l.outdatedTemplates()...), States: all}
+	o := Overview{Layout: l, Notices: slices.Concat(l.groupNotices(time.Now()), l.notices(), l.outdatedTemplates()), States: all}
 	o.Machines = slices.SortedFunc(maps.Values(l.machines), func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]UnitState{}
 	for _, s := range all {

@@ -18,6 +18,7 @@ type records struct {
 	volumes   map[string][]Volume             // by key; immutable values
 	holds     holds
 	moves     moves
+	groups    groupRecords
 }
 
 func newRecords() records {
@@ -26,6 +27,7 @@ func newRecords() records {
 		machines: make(map[string]*machineRecord),
 		states:   make(map[string]map[string]UnitState),
 		volumes:  make(map[string][]Volume),
+		groups:   groupRecords{byID: map[string]VolumeGroup{}},
 		holds:    make(holds),
 		moves:    moves{map[string]*Move{}, map[string][]*Move{}},
 	}
@@ -83,6 +85,8 @@ func (r *records) set(p path, n *kv.Node) {
 	switch p.dir {
 	case movesDir:
 		r.moves.set(p.name, n)
+	case groupsDir:
+		r.groups.set(p.name, n)
 	case volumesDir:
 		var v volumeValue
 		if delete(r.volumes, p.name); n != nil && json.Unmarshal([]byte(n.Value), &v) == nil {

@@ -235,9 +235,12 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
 	p := o.after(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links)
-	object, err := objectOf(name, f, true, p)
+	object, err := objectOf(name, f, true, true, p)
 	if err != nil { // a failed rollout returns to the file of an earlier version
-		object, err = objectOf(name, f, false, p)
+		object, err = objectOf(name, f, true, false, p)
+	}
+	if err != nil {
+		object, err = objectOf(name, f, false, false, p)
 	}
 	if err != nil {
 		return err

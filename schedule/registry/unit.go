@@ -112,6 +112,10 @@ func (u Unit) Schedulable() schedule.Unit {
 			s.Prefer = append(s.Prefer, schedule.Preference{Weight: 1, Expr: version})
 		}
 	}
+	if u.Options.Copies > 0 && u.Machine+u.Pinned == "" { // only a first placement: a lost fact must evict no unit
+		pool, _ := constraint.Parse(PoolFact + "=yes") // it is valid
+		(&group{require: pool}).addSteering(&s)
+	}
 	if u.Options.PinFirst {
 		s.MachineID = cmp.Or(u.Pinned, s.MachineID)
 	}
@@ -143,6 +147,8 @@ type unitObject struct {
 	// Services is true if the options of services in the file count. Earlier versions took a line such as
 	// Host= with a warning, and an upgrade must not change or break such a unit.
 	Services bool `json:",omitempty"`
+	// Copies is like Services, for Copies= and Failover=.
+	Copies bool `json:",omitempty"`
 	provenance
 }
 
@@ -224,7 +230,7 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	if object, err = objectOf(name, f, true, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
+	if object, err = objectOf(name, f, true, true, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
 		return "", err
 	}
 	if err := r.checkLevel(ctx, f); err != nil {
@@ -242,8 +248,9 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 
 // objectOf returns the value for the object key of a unit with this file. If the options of the
 // file are invalid, it returns an [*InvalidError].
-func objectOf(name string, f *unit.File, services bool, p provenance) (string, error) {
+func objectOf(name string, f *unit.File, services, copies bool, p provenance) (string, error) {
 	o := unitObject{Name: name, UnitHash: f.Hash(), Services: services && unit.WithoutServices(f) != f, provenance: p}
+	o.Copies = copies && unit.WithoutCopies(f) != f
 	u, _, err := unitfile.Read(name, o.effective(f), unitfile.Estimate)
 	if err != nil {
 		return "", &InvalidError{Err: err}
@@ -254,6 +261,9 @@ func objectOf(name string, f *unit.File, services bool, p provenance) (string, e
 
 // effective returns the part of a unit's file from which its options come.
 func (o unitObject) effective(f *unit.File) *unit.File {
+	if !o.Copies {
+		f = unit.WithoutCopies(f)
+	}
 	if o.Services {
 		return f
 	}

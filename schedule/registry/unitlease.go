@@ -26,7 +26,8 @@ type UnitLease struct {
 
 // LeaseHeldError means that another machine has the lease of a unit. Retry later.
 type LeaseHeldError struct {
-	Machine string // its name
+	Machine   string // its name
+	MachineID string
 }
 
 // Error names the machine.
@@ -87,7 +88,7 @@ func (l *UnitLease) claim(ctx context.Context) error {
 	}
 	var v unitLeaseValue
 	if json.Unmarshal([]byte(ev.Node.Value), &v) != nil || v.Machine != l.machine.ID || v.Identity != l.machine.Identity {
-		return &LeaseHeldError{nameOf(v.Name, v.Machine)}
+		return &LeaseHeldError{nameOf(v.Name, v.Machine), v.Machine}
 	}
 	_, err = l.r.swapFor(ctx, l.key, l.value(), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, life)
 	return err

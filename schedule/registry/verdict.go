@@ -42,9 +42,10 @@ const (
 // Cause tells programs more than Kind.
 type Cause string
 
-// The causes. All but the first are for the kind Failing.
+// The causes. All but the first two are for the kind Failing.
 const (
 	CauseJob        Cause = "job"        // the job is running, so its result is open
+	CauseCopy       Cause = "copy"       // the start waits for a copy of data, which may take any time
 	CauseLoad       Cause = "load"       // the machine cannot load the unit
 	CauseRefused    Cause = "refused"    // the start is refused, for example because a required unit is missing
 	CauseDependency Cause = "dependency" // the start has failed on another unit
@@ -88,6 +89,8 @@ type Run struct {
 	Images string `json:"images,omitempty"`
 	// Data keeps the unit from being loaded. A run that has begun on the right data goes on.
 	Data DataFault `json:"data,omitzero"`
+	// Copying is true while data of the unit enters or leaves the pool.
+	Copying bool `json:"copying,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -142,6 +145,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "waits for its images"}
 	case state.Hash != hash:
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
+	case s.Run.Copying:
+		return Verdict{Kind: Starting, Cause: CauseCopy, Reason: "waits while its data enters or leaves the pool"}
 	case state.Load == "error" && s.Run.Data.Volume != "":
 		return failing(CauseLoad, "waits for its data")
 	case state.Load == "error":

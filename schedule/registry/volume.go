@@ -3,12 +3,11 @@ package registry
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
@@ -155,8 +154,10 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 		return err
 	}
 	var pinned []string
+	isPooled := l.groups.Of(name, machine).ID != "" // its parts leave the pool with it
+	isMeant := func(v unit.Volume) bool { return v.Name == name || isPooled && strings.HasPrefix(v.Name, name+"/") }
 	for _, m := range l.sorted {
-		if !slices.ContainsFunc(m.Profile.Volumes, func(v unit.Volume) bool { return v.Name == name && !v.ReadOnly }) {
+		if !slices.ContainsFunc(m.Profile.Volumes, func(v unit.Volume) bool { return isMeant(v) && !v.ReadOnly }) {
 			continue
 		}
 		if _, up := l.machines[machine]; up && (m.Machine == machine || m.Global() && m.DesiredState != Inactive) {
@@ -165,6 +166,9 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 		if m.Pinned == machine {
 			pinned = append(pinned, m.Name)
 		}
+	}
+	if err := r.leaveGroups(ctx, l, Move{From: machine, Volumes: []unit.Volume{{Name: name}}}); err != nil {
+		return err
 	}
 	_, err = r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
 		i := slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == machine })
@@ -183,33 +187,13 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 }
 
 // updateVolume changes the key of a volume with compare-and-swap, and returns its new content.
-func (r *Registry) updateVolume(ctx context.Context, name string, change func([]Volume) ([]Volume, error)) ([]Volume, error) {
-	for key := r.keys.volume(name); ; {
-		var v volumeValue
-		ev, err := r.read(ctx, key, false)
-		isNew := errors.Is(err, kv.ErrKeyNotFound)
-		if err == nil {
-			err = json.Unmarshal([]byte(ev.Node.Value), &v)
-		}
-		before := encode(v)
-		if err == nil || isNew {
-			v.Copies, err = change(v.Copies)
-		}
-		switch {
-		case err != nil:
-		case isNew:
-			_, err = r.create(ctx, key, encode(v), 0)
-		default:
-			value := kv.KeepUnknownFields(ev.Node.Value, before, encode(v), "machineID", "unit", "source")
-			_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, 0)
-		}
-		if err == nil {
-			return v.Copies, nil
-		}
-		if !conditionFailed(err) && !errors.Is(err, kv.ErrKeyExists) {
-			return nil, fmt.Errorf("volume %s: %w", name, err)
-		}
-	}
+func (r *Registry) updateVolume(ctx context.Context, name string, change func([]Volume) ([]Volume, error)) (copies []Volume, err error) {
+	err = update(ctx, r, r.keys.volume(name), func(v *volumeValue) (_ time.Duration, err error) {
+		v.Copies, err = change(v.Copies)
+		copies = v.Copies
+		return 0, err
+	}, "machineID", "unit", "source")
+	return copies, about("volume "+name, err)
 }
 
 // Repin is like Pin, but replaces an earlier pin. Engines that know no volume records obey only the pin.

@@ -32,7 +32,7 @@ func (m Move) Takes(volume string) bool {
 
 // Locks reports whether the move forbids a machine to load a unit that writes the volume.
 func (m Move) Locks(volume, machine string) bool {
-	return !m.Finished() && m.Phase != MoveRequested && m.Carries(volume) && (machine == m.From || machine == m.To) && machine != m.Site()
+	return !m.Finished() && m.Phase != MoveRequested && m.Group.Dir == "" && m.Carries(volume) && (machine == m.From || machine == m.To) && machine != m.Site()
 }
 
 // RequestVolumeMove asks the engine to move a volume between two machines, see [Layout.PlanVolumeMove].
@@ -92,14 +92,7 @@ func (l *Layout) gatherVolumes(name, from, to string) (Move, error) {
 	if first < 0 {
 		return m, invalidf("%s has no volume %s that binds a unit", l.MachineName(from), name)
 	}
-	var units []Unit
-	for _, u := range l.sorted {
-		if loaded := u.Unit; !unit.Name(u.Name).IsTemplate() {
-			loaded.DesiredState = Launched
-			units = append(units, loaded)
-		}
-	}
-	ifLoaded := NewLayout(units, slices.Collect(maps.Values(l.machines)), all)
+	ifLoaded, pooled := l.withAllLoaded(), l.groups.Of(name, from)
 	l.addVolume(&m, here[first])
 	for size := 0; size < len(m.Units)+len(m.Volumes); {
 		size = len(m.Units) + len(m.Volumes)
@@ -111,13 +104,30 @@ func (l *Layout) gatherVolumes(name, from, to string) (Move, error) {
 			}
 		}
 		for _, c := range here {
-			if m.Carries(c.Name) || slices.ContainsFunc(m.Units, func(name string) bool { return l.mounts(name, c) }) {
+			if m.Carries(c.Name) || pooled.Has(c.Name) || slices.ContainsFunc(m.Units, func(name string) bool { return l.mounts(name, c) }) {
 				l.addVolume(&m, c)
 			}
 		}
 	}
+	if pooled.ID != "" {
+		l.narrow(&m, pooled)
+	}
 	slices.Sort(m.Units)
 	return m, nil
+}
+
+func (l *Layout) withAllLoaded() *Layout {
+	if l.ifLoaded == nil {
+		var units []Unit
+		for _, u := range l.sorted {
+			if loaded := u.Unit; !unit.Name(u.Name).IsTemplate() {
+				loaded.DesiredState = Launched
+				units = append(units, loaded)
+			}
+		}
+		l.ifLoaded = NewLayout(units, slices.Collect(maps.Values(l.machines)), l.allVolumes())
+	}
+	return l.ifLoaded
 }
 
 func (m Move) has(unit string) bool { return slices.Contains(m.Units, unit) }
@@ -152,15 +162,15 @@ func (l *Layout) checkUp(machine string) error {
 
 func (l *Layout) checkVolumeMove(m Move) error {
 	isEnd := func(id string) bool { return id == m.From || id == m.To }
-	if err := l.checkUp(m.To); err != nil {
+	if err := cmp.Or(l.checkUp(m.To), l.checkPool(m)); err != nil {
 		return err
 	}
 	target := l.MachineName(m.To)
-	if l.machines[m.To].State != schedule.Open {
+	if l.machines[m.To].State != schedule.Open && m.To != m.From {
 		return invalidf("%s takes no units, see: fleetctl uncordon %[1]s", target)
 	}
 	for _, c := range l.allVolumes() {
-		if c.Machine == m.To && !c.Forgotten && m.Carries(c.Name) {
+		if c.Machine == m.To && m.To != m.From && !c.Forgotten && m.Carries(c.Name) {
 			return invalidf("%s has its own data in %s, see: fleetctl volume forget --help", target, c.Name)
 		}
 	}
@@ -169,7 +179,7 @@ func (l *Layout) checkVolumeMove(m Move) error {
 		switch {
 		case !m.has(u.Name) && writes && slices.ContainsFunc(l.machinesOf(u), isEnd):
 			return invalidf("%s writes the data and does not move with it: unload it first", u.Name)
-		case !m.has(u.Name):
+		case !m.has(u.Name) || m.To == m.From:
 		case !l.allowed(u)[m.To]:
 			return invalidf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
 		case u.hasDockerVolume():
@@ -198,7 +208,9 @@ func (r *Registry) CurrentMove(ctx context.Context, m Move) (Move, error) {
 	if err != nil {
 		return m, err
 	}
-	if i := slices.IndexFunc(all, func(o Move) bool { return o.Key() == m.Key() && o.Batch == m.Batch && o.Phase == m.Phase }); i >= 0 {
+	if i := slices.IndexFunc(all, func(o Move) bool {
+		return o.Key() == m.Key() && o.Batch == m.Batch && o.Phase == m.Phase && o.To == m.To
+	}); i >= 0 {
 		return all[i], nil
 	}
 	return m, fmt.Errorf("%s: %w", m.subject(), ErrMoveChanged)
@@ -224,12 +236,15 @@ func (r *Registry) SwitchVolumes(ctx context.Context, m Move) error {
 		return invalidf("the move is %s", m.Phase)
 	}
 	l, err := r.Layout(ctx)
-	if err != nil {
+	if err == nil && m.Group.ID != "" {
+		err = r.switchGroup(ctx, l, m)
+	}
+	if err != nil || m.From == m.To {
 		return err
 	}
 	return r.switchVolumes(ctx, l, m, func(spare Volume) (string, error) {
 		_, err := r.CurrentMove(ctx, m) // a frozen engine must not undo a later move
-		return spare.Epoch, err
+		return cmp.Or(m.Group.Epoch, spare.Epoch), err
 	})
 }
 

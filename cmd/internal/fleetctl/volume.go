@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -15,22 +16,31 @@ import (
 )
 
 type volumeCmd struct {
-	List   volumeListCmd   `cmd:"" help:"List which machine has which data."`
-	Move   volumeMoveCmd   `cmd:"" help:"Stop the users of a volume, copy their data, start them there."`
-	Export volumeExportCmd `cmd:"" help:"Write the files of a volume as a tar file."`
-	Import volumeImportCmd `cmd:"" help:"Replace the files of a volume, and keep the former ones."`
-	Accept volumeAcceptCmd `cmd:"" help:"Declare the files of a machine to be the data, and copy nothing."`
-	Forget volumeForgetCmd `cmd:"" help:"Let units start without this data. The files stay on the machine."`
+	List     volumeListCmd     `cmd:"" help:"List which machine has which data."`
+	Move     volumeMoveCmd     `cmd:"" help:"Stop the users of a volume, copy their data, start them there."`
+	Failover volumeFailoverCmd `cmd:"" help:"Start the users of a volume from a copy, because its machine is lost."`
+	Restore  volumeRestoreCmd  `cmd:"" help:"Bring back a backup or kept data, and keep the present data."`
+	Export   volumeExportCmd   `cmd:"" help:"Write the files of a volume as a tar file."`
+	Import   volumeImportCmd   `cmd:"" help:"Replace the files of a volume, and keep the former ones."`
+	Accept   volumeAcceptCmd   `cmd:"" help:"Declare the files of a machine to be the data, and copy nothing."`
+	Forget   volumeForgetCmd   `cmd:"" help:"Let units start without this data. The files stay on the machine."`
 }
 
 type volumeListCmd struct {
 	tableFlags
-	Fields string `default:"volume,host,machine,units,location" help:"Columns: host, location, machine, units, volume."`
+	Fields string `default:"volume,host,machine,units,location" help:"Columns: backup, copies, host, location, machine, units, volume."`
 }
 
 // Run lists the volumes. A unit that was destroyed stays in the list, because it gets its data back.
 func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
+	var groups registry.VolumeGroups
 	columns := map[string]column[registry.Volume]{
+		"copies": func(ctx context.Context, v registry.Volume) string {
+			return a.copiesColumn(ctx, groups.Of(v.Name, v.Machine))
+		},
+		"backup": func(_ context.Context, v registry.Volume) string {
+			return groups.Of(v.Name, v.Machine).Backup.Describe(time.Now())
+		},
 		"volume":   func(_ context.Context, v registry.Volume) string { return v.Name },
 		"machine":  func(ctx context.Context, v registry.Volume) string { return a.machineColumn(ctx, v.Machine, c.Full) },
 		"host":     func(_ context.Context, v registry.Volume) string { return v.Host },
@@ -50,9 +60,32 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 	}
 	volumes, err := a.volumes(ctx)
 	if err == nil {
-		printTable(ctx, a.out, c.tableFlags, fields, columns, volumes)
+		groups, err = a.api.VolumeGroups(ctx)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	if c.Output == "json" {
+		type row struct {
+			registry.Volume
+			Group registry.VolumeGroup `json:"group,omitzero"`
+		}
+		var rows []row
+		for _, v := range volumes {
+			rows = append(rows, row{v, groups.Of(v.Name, v.Machine)})
+		}
+		printTable(ctx, a.out, c.tableFlags, nil, nil, rows)
+		return nil
+	}
+	isForPeople := c.Fields == "volume,host,machine,units,location" && !c.NoLegend && len(groups) > 0 // scripts keep their columns
+	if isForPeople {
+		fields = append(fields, "copies", "backup")
+	}
+	printTable(ctx, a.out, c.tableFlags, fields, columns, volumes)
+	if isForPeople {
+		a.printKept(ctx, groups)
+	}
+	return nil
 }
 
 type volumeMoveCmd struct {
@@ -150,19 +183,34 @@ func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
 
 type volumeForgetCmd struct {
 	Machine string `placeholder:"NAME" help:"Host name or ID, if several machines have the volume."`
+	Kept    bool   `help:"Delete the kept data with this name, for good."`
 	Volume  string `arg:"" help:"Name from volume list."`
 }
 
 // Run ends the record of a volume on one machine.
 func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
+	if c.Kept {
+		err := a.connect(ctx)
+		if err == nil {
+			err = withoutStatus(a.api.ForgetKept(ctx, c.Volume))
+		}
+		if err == nil {
+			a.say("Kept data %s forgotten", c.Volume)
+		}
+		return err
+	}
 	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
 	if err != nil {
 		return err
 	}
+	place := location(v)
+	if groups, _ := a.api.VolumeGroups(ctx); groups.Of(v.Name, v.Machine).ID != "" { // only for the text
+		place = "kept data, see: fleetctl volume list"
+	}
 	if err := a.api.ForgetVolume(ctx, v.Name, v.Machine); err != nil {
 		return withoutStatus(err)
 	}
-	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, v.Where(), location(v))
+	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, v.Where(), place)
 	return nil
 }
 

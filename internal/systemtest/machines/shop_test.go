@@ -81,9 +81,9 @@ func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../docs/shop.md")
 	ok(t, err)
-	r := bootRack(t, 3, "")
+	r := bootRack(t, 3, "machine: {copy-interval: 2s}\n", withLoopDevices)
 	flags, root := r.startCA()
-	const tags = "registry.example.com/shop:1 registry.example.com/shop:2"
+	const tags = "registry.example.com/shop:1 registry.example.com/shop:2 registry.example.com/db:1"
 	image := run(t, r.machines[0], "podman tag web "+tags+" && podman save -q -m "+tags+" | base64")
 	for _, m := range r.machines { // all have the same image, as from a registry
 		write(t, m, "/tmp/shop", image)
@@ -124,12 +124,20 @@ func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
 	}
 	l.wantNoLoss("a renewal, and the loss of the CA")
 
-	holder, crash := r.holder(), time.Now()
+	holder := r.holder() // one plug hits both the address and the database
+	run(t, r.machines[0], fmt.Sprint("fleetctl volume move orders m", holder+1))
+	r.on("db", "podman exec systemd-db sh -c 'echo paid >/data/order'", "")
+	transcript(t, r.machines[0], "\n$ eventually "+allCopied)
+	crash := time.Now()
 	r.powerOff(holder)
 	r.holder(holder)
 	if got, err := r.serial(root); got != renewed || err != nil {
 		t.Errorf("the next holder has the certificate %s, %v, want %s", got, err, renewed)
 	}
-	transcript(t, r.machines[(holder+1)%3], fmt.Sprintf("\n$ eventually fleetctl list-units --fields=unit,host,active | grep -v m%d | grep -c 'container.*\\sactive'\n^3$", holder+1))
+	transcript(t, r.machines[(holder+1)%3], fmt.Sprintf("\n$ eventually fleetctl list-units --fields=unit,host,active | grep -v m%d | grep -c 'container.*\\sactive'\n^4$", holder+1))
 	l.wantOneGap("the pulled plug", crash)
+	const read = "podman exec systemd-db busybox cat /data/order 2>/dev/null; true"
+	if got := run(t, r.machines[(holder+1)%3], read) + run(t, r.machines[(holder+2)%3], read); got != "paid\n" {
+		t.Errorf("the other machines have the orders %q, want one that is paid", got)
+	}
 }

@@ -121,6 +121,7 @@ type volumeRow struct {
 	Name, Machine string
 	IsDown        bool
 	Users         []string
+	Safety        []string // a line for each copy, and one for the backup
 }
 
 type timeline struct {
@@ -332,6 +333,15 @@ func (s *snapshot) volumeRows(name string) (all []volumeRow) {
 		for _, u := range v.Users {
 			if !u.Left && s.unit(u.Unit) != nil && !slices.Contains(row.Users, u.Unit) {
 				row.Users = append(row.Users, u.Unit)
+			}
+		}
+		if l := s.Overview.Layout; l != nil {
+			g := l.VolumeGroups().Of(v.Name, v.Machine)
+			for _, h := range g.Holders {
+				row.Safety = append(row.Safety, "copy on "+s.MachineName(h.Machine)+": "+h.Describe(time.Now()))
+			}
+			if g.ID != "" {
+				row.Safety = append(row.Safety, "backup: "+g.Backup.Describe(time.Now()))
 			}
 		}
 		all = append(all, row)

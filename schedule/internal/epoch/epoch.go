@@ -27,6 +27,16 @@ const leftPrefix = "left for "
 // New returns a random epoch. It begins with the time, which serves only to word a difference.
 func New(now time.Time) string { return now.UTC().Format(time.RFC3339) + "/" + rand.Text() }
 
+// Name returns a random name for a volume group, or for one of its epochs.
+func Name() string { return strings.ToLower(rand.Text()[:10]) }
+
+// Live returns the name of the live data of a group in its pool. It is the epoch of all volumes there, which
+// have no marks.
+func Live(group, epoch string) string { return group + "/live-" + epoch }
+
+// IsLive reports whether an epoch is from Live.
+func IsLive(recorded string) bool { return strings.Contains(recorded, "/live-") }
+
 // Left returns the mark of a copy that a move to a machine has left behind.
 func Left(machineID string) string { return leftPrefix + machineID }
 

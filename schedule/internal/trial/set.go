@@ -2,6 +2,7 @@ package trial
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/registry"
@@ -13,7 +14,7 @@ const StopLimit = 20 * time.Minute
 // Set is the trial of a rollout or a move: all its units must pass at the same time. It reads no clock, and
 // its zero value is ready. Each unit takes these steps:
 //
-//  1. The trial begins when the machine has stopped the old copy. Withdrawals and slow stops do not count.
+//  1. The trial begins when the machine has stopped the old copy. Withdrawals, slow stops and copies do not count.
 //  2. If other units start with it, the unit may crash for Patience.
 //  3. The unit must work within its StartLimit, and have a machine within its grace.
 //  4. The unit must then work for its grace without a restart.
@@ -83,7 +84,8 @@ func (s *Set) Observe(now time.Time, units []Unit, wake func(time.Time)) (passed
 func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (passed bool, _ *Failure) {
 	v, grace := u.Verdict, Grace(u.Unit)
 	hasOldFile := v.Kind == registry.Starting && !u.State.State.Hash.IsZero() && u.State.State.Hash != u.Hash
-	if u.State.Run.Serving == registry.ServingWithdrawn || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
+	isCopying := slices.ContainsFunc(all, func(o Unit) bool { return o.Verdict.Cause == registry.CauseCopy })
+	if u.State.Run.Serving == registry.ServingWithdrawn || isCopying || hasOldFile && now.Before(s.begin.Add(StopLimit)) {
 		delete(s.members, u.Name)
 		wake(s.begin.Add(StopLimit))
 		return false, nil

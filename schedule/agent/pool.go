@@ -1,0 +1,276 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Pool keeps the volumes of the units with Copies=, see [registry.VolumeGroup]. Package fleet has one.
+type Pool interface {
+	// Copier does the tasks for the moves of such volumes.
+	Copier
+	// Check returns why some volumes could not enter the pool. Their units may be running.
+	Check(ctx context.Context, volumes []unit.Volume) error
+	// Arrange brings want.Volumes of a unit into a group, and records its rules. Without an ID the group is
+	// new, and without Copies the volumes leave the pool. No loaded unit uses them.
+	Arrange(ctx context.Context, u unit.Unit, want registry.VolumeGroup) error
+	// Attach makes the place of a volume show live data, or returns a fault. An error is about the store, which
+	// a machine that is alone does not ask.
+	Attach(ctx context.Context, live string, v unit.Volume, isAlone bool) (fault, err error)
+	// Shows is like Attach, but changes nothing.
+	Shows(ctx context.Context, live string, v unit.Volume) (fault error)
+	// Flush sends the last writes to the other machines.
+	Flush(ctx context.Context) error
+}
+
+var errNoPool = errors.New("this machine does not support Copies=, which needs strake with systemd")
+
+// pooling keeps the records of this machine's volume groups as its units ask:
+//
+//  1. wish finds the rules of each group. With Failover=, all its units get a lease.
+//  2. A volume is misplaced if it is not in the group that its unit wishes. All its users are unloaded.
+//  3. When the unit has passed all other checks of a load, a chore copies the volume, and writes the record.
+//  4. A unit with data is loaded only while the record agrees. Failover= enters the record only when all loaded
+//     units have their guard, and leaves it before one is loaded without.
+//
+// It is owned by the reconciler.
+type pooling struct {
+	pool    Pool // may be nil
+	machine string
+	groups  registry.VolumeGroups
+	wishes  map[string]registry.VolumeGroup // by unit; Volumes has its misplaced ones
+	byUnit  map[string]*arrangement
+}
+
+// arrangement is step 3 for one unit.
+type arrangement struct {
+	want    registry.VolumeGroup
+	cancel  context.CancelFunc // nil unless the chore runs
+	working context.Context
+	err     error
+	retry   time.Time
+}
+
+// wish sets the wishes, and adds the leases to the desired units.
+func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit) {
+	p.wishes = map[string]registry.VolumeGroup{}
+	isAsked := len(p.groups) > 0
+	for _, u := range desired {
+		isAsked = isAsked || u.Options.Copies > 0
+	}
+	if !isAsked {
+		return
+	}
+	var units []registry.Unit
+	for name, u := range desired {
+		if m := u.Move; m != nil && m.Phase == registry.MoveStarting && p.groups.WithID(m.Group.ID).Epoch != m.Group.Epoch {
+			u.paused = true // the engine has yet to switch the data
+			desired[name] = u
+		}
+		u.Machine = machine.ID
+		units = append(units, u.original())
+	}
+	for _, want := range p.groups.Wishes(machine, units) {
+		for _, name := range want.Units {
+			u := desired[name]
+			want.Volumes = slices.DeleteFunc(slices.Clone(u.Profile.Volumes), func(v unit.Volume) bool {
+				id := p.groups.Of(v.Name, p.machine).ID
+				return v.ReadOnly || u.Profile.Unpinned || want.Copies == 0 && id == "" || want.Copies > 0 && id != "" && id == want.ID
+			})
+			if want.Failover > 0 && unit.Name(name).RunsProcesses() {
+				u.Options.AtMostOnce = max(u.Options.AtMostOnce, unit.MinLease)
+			}
+			p.wishes[name], desired[name] = want, u
+		}
+	}
+}
+
+// isRecorded reports whether the records are as a unit wishes.
+func (p *pooling) isRecorded(name string) bool {
+	want := p.wishes[name]
+	return len(want.Volumes) == 0 && (want.ID == "" || want.Copies == 0 || fmt.Sprint(want.GroupRules) == fmt.Sprint(p.groups.WithID(want.ID).GroupRules))
+}
+
+// isDisturbed reports whether a unit mounts a volume that is misplaced, or on its way.
+func (p *pooling) isDisturbed(u desiredUnit, desired map[string]desiredUnit) bool {
+	for name, want := range p.wishes {
+		if p.touches(u, want.Volumes) && !desired[name].Held && (name == u.Name || p.byUnit[name] != nil && p.byUnit[name].err == nil) {
+			return true
+		}
+	}
+	for _, a := range p.byUnit {
+		if a.cancel != nil && p.touches(u, a.want.Volumes) {
+			return true
+		}
+	}
+	return false
+}
+
+// touches reports whether a unit mounts some volumes, or a part of the pooled ones that contain them.
+func (p *pooling) touches(u desiredUnit, volumes []unit.Volume) bool {
+	for _, v := range volumes {
+		for _, outer := range append([]unit.Volume{v}, p.groups.Of(v.Name, p.machine).Volumes...) {
+			if outer.Overlaps(v.Name) && slices.ContainsFunc(u.Profile.Volumes, func(o unit.Volume) bool { return o.Overlaps(outer.Name) }) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// arrangePool runs the chores of step 3. A chore whose wish has changed is cancelled, and awaited.
+func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.State) {
+	p := r.pooling
+	for name, want := range p.wishes {
+		if p.byUnit[name] == nil && len(want.Volumes) == 0 && !p.isRecorded(name) && p.pool != nil { // only the rules differ
+			p.byUnit[name] = &arrangement{want: want}
+		}
+	}
+	for name, a := range p.byUnit {
+		want, u := p.wishes[name], r.desired[name]
+		isVoid := p.isRecorded(name) || (want.Copies == 0) != (a.want.Copies == 0) || want.Failover != a.want.Failover || u.paused ||
+			slices.ContainsFunc(want.Volumes, func(v unit.Volume) bool { return !slices.Contains(a.want.Volumes, v) })
+		switch {
+		case isVoid && a.cancel == nil:
+			delete(p.byUnit, name)
+			continue
+		case isVoid:
+			a.cancel()
+		case a.cancel != nil:
+		case !r.isPast(a.retry) || !r.mayArrange(want, actual):
+			continue
+		default:
+			a.want = want
+			a.working, a.cancel = context.WithCancel(ctx)
+		}
+		working, want := a.working, a.want
+		done, err := r.chores.result(ctx, fmt.Sprintf("pool %p %v", a, a.retry), func(context.Context) error {
+			return p.pool.Arrange(working, unit.Unit{Name: name, File: u.File}, want)
+		})
+		if done {
+			a.cancel()
+			a.cancel, a.err, a.retry = nil, err, time.Now().Add(maxRetry)
+			r.isPast(a.retry)
+			maps.DeleteFunc(r.retries, func(_ string, retry retry) bool { return retry.op == load })
+		}
+	}
+}
+
+// mayArrange reports whether all loaded units allow a change of a group.
+func (r *reconciler) mayArrange(want registry.VolumeGroup, actual map[string]unit.State) bool {
+	recorded := r.pooling.groups.WithID(want.ID).Units
+	for name, s := range actual {
+		u := r.desired[name]
+		isConcerned := u.Name == "" || slices.Contains(want.Units, name) || slices.Contains(recorded, name)
+		if s.Hash != u.Hash && isConcerned || r.pooling.touches(u, want.Volumes) {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(want.Units, func(name string) bool { return r.desired[name].Held })
+}
+
+// checkPool is the last check before a unit is loaded.
+func (r *reconciler) checkPool(ctx context.Context, u desiredUnit) error {
+	p := r.pooling
+	if p.pool == nil && p.wishes[u.Name].Copies > 0 {
+		return &unit.RunError{Op: "load", Unit: u.Name, Err: errNoPool}
+	}
+	if p.pool == nil || len(u.Profile.Volumes) == 0 {
+		return nil
+	}
+	groups, err := r.registry.VolumeGroups(ctx)
+	if err != nil || !maps.Equal(livesOf(groups, u.Unit, p.machine), livesOf(p.groups, u.Unit, p.machine)) {
+		return cmp.Or(err, errUnrecorded)
+	}
+	hasLease := u.Options.AtMostOnce > 0 || !unit.Name(u.Name).RunsProcesses()
+	switch a := p.byUnit[u.Name]; {
+	case !p.isRecorded(u.Name) && a == nil:
+		p.byUnit[u.Name] = &arrangement{want: p.wishes[u.Name]}
+	case !p.isRecorded(u.Name) && a.err != nil:
+		return &unit.RunError{Op: "load", Unit: u.Name, Err: a.err}
+	case p.isRecorded(u.Name) && !p.isDisturbed(u, r.desired) && (hasLease || groups.WithID(p.wishes[u.Name].ID).Failover == 0):
+		return nil
+	}
+	return errUnrecorded
+}
+
+// checkNextPool fails if the next file of a unit would stop it for a copy that cannot work. It runs in a chore.
+func (r *reconciler) checkNextPool(ctx context.Context, next registry.Unit) error {
+	if next.Options.Copies == 0 {
+		return nil
+	}
+	if r.pooling.pool == nil {
+		return errNoPool
+	}
+	var o registry.Overview
+	if err := persist(ctx, func() (err error) { o, err = r.registry.Overview(ctx); return err }); err != nil {
+		return err
+	}
+	volumes := slices.Clone(next.Profile.Volumes)
+	for _, u := range o.Units {
+		if slices.Contains(o.Layout.Group(next.Name), u.Name) && !u.Profile.Unpinned && !u.RollingOut() {
+			volumes = append(volumes, u.Profile.Volumes...)
+		}
+	}
+	slices.SortFunc(volumes, func(a, b unit.Volume) int { return cmp.Compare(a.Name, b.Name) })
+	volumes = slices.DeleteFunc(slices.Compact(volumes), func(v unit.Volume) bool {
+		return v.ReadOnly || o.Layout.VolumeGroups().Of(v.Name, r.pooling.machine).ID != ""
+	})
+	if len(volumes) == 0 {
+		return nil
+	}
+	return r.pooling.pool.Check(ctx, volumes)
+}
+
+// livesOf returns the name of the live data for each volume of a unit that is in the pool.
+func livesOf(groups registry.VolumeGroups, u registry.Unit, machine string) map[string]string {
+	lives := map[string]string{}
+	for _, v := range u.Profile.Volumes {
+		if g := groups.Of(v.Name, machine); g.ID != "" {
+			lives[v.Name] = epoch.Live(g.ID, g.Epoch)
+		}
+	}
+	return lives
+}
+
+// guardPool replaces the tasks of the loaded units that step 2 must unload.
+func (r *reconciler) guardPool(tasks []task, actual map[string]unit.State) []task {
+	for name, u := range r.desired {
+		if actual[name].Name != "" && r.pooling.pool != nil && r.pooling.isDisturbed(u, r.desired) {
+			tasks = append(slices.DeleteFunc(tasks, func(t task) bool { return t.unit == name }), task{unload, name, "its data enters or leaves the pool"})
+		}
+	}
+	return tasks
+}
+
+// reportPool gives a record to each unit that waits for step 3.
+func (r *reconciler) reportPool(records map[string]record) {
+	for name, a := range r.pooling.byUnit {
+		if _, exists := records[name]; !exists && a.cancel != nil && r.desired[name].Name != "" {
+			rec := record{run: r.history(name).Run, state: unit.State{Name: name, Hash: r.desired[name].stored, Load: "not-found", Active: "inactive", Sub: "dead"}}
+			rec.run.Copying = true
+			records[name] = rec
+		}
+	}
+}
+
+// volumesOf returns the pooled volumes of a unit's group, wherever they are.
+func volumesOf(groups registry.VolumeGroups, name string) (names []string) {
+	for _, g := range groups {
+		for _, v := range g.Volumes {
+			if slices.Contains(g.Units, name) {
+				names = append(names, v.Name)
+			}
+		}
+	}
+	return names
+}

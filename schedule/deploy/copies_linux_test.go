@@ -1,0 +1,542 @@
+package deploy_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+const withFailover = "Copies=2\nFailover=1min"
+
+// shopWith is a database with some options, and a tied service with data of its own.
+func shopWith(options string) string {
+	return dbOnM1 + options + "\n" + appOfDB + "[Service]\nStateDirectory=app\n[X-Fleet]\nPin=first\nPrefer=hostname=m1\n"
+}
+
+// open starts the shop on m1. Its copy is on m2.
+func (p *pools) open(options string) {
+	p.Helper()
+	p.deploy(shopWith(options))
+	time.Sleep(80 * time.Second)
+}
+
+func (p *pools) groups() registry.VolumeGroups {
+	all, err := p.reg.VolumeGroups(p.Context())
+	p.ok(err)
+	return all
+}
+
+func (p *pools) group() registry.VolumeGroup {
+	all := p.groups()
+	return all[slices.IndexFunc(all, func(g registry.VolumeGroup) bool { return g.Has("rows") })]
+}
+
+// holders returns the machines with a current copy.
+func (p *pools) holders() (ids []string) {
+	for _, h := range p.group().Holders {
+		if h.IsCurrent() {
+			ids = append(ids, h.Machine)
+		}
+	}
+	return ids
+}
+
+// lost counts the acknowledged rows that the database lacks, and those that no kept data has, either.
+func (p *pools) lost() (live, forGood int) {
+	p.Helper()
+	on, groups := p.where(db), p.groups()
+	if len(on) != len("m1") {
+		p.Fatalf("the database works on %q: %s", on, p.problems())
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for volume, rows := range p.rows {
+		has := func(t *tree, row int) bool { _, ok := slices.BinarySearch(t.Rows[volume], row); return ok }
+		rows = slices.DeleteFunc(slices.Clone(rows), func(row int) bool { return has(p.disks[on].at(volume), row) })
+		live = max(live, len(rows))
+		for _, g := range groups {
+			for _, k := range g.Kept {
+				if t := p.disks[k.Machine].trees[k.Snapshot]; t != nil {
+					rows = slices.DeleteFunc(rows, func(row int) bool { return has(t, row) })
+				}
+			}
+		}
+		forGood += len(rows)
+	}
+	return live, forGood
+}
+
+// wantWhole requires that the shop works on a machine with all its rows, and that nothing needs attention.
+func (p *pools) wantWhole(on string) {
+	p.Helper()
+	p.want(p.problems(), "")
+	p.want(p.where(db)+" "+p.where("app.service"), on+" "+on)
+	p.want(fmt.Sprint(p.lost()), "0 0")
+}
+
+func (p *pools) recover(cause registry.MoveCause, o registry.RestoreOptions) error {
+	_, err := p.client.RecoverVolume(p.limited(), registry.Recovery{Cause: cause, Volume: "rows", From: p.group().Machine, RestoreOptions: o}, nil)
+	return err
+}
+
+func (p *pools) failOver() error { return p.recover(registry.MoveFailover, registry.RestoreOptions{}) }
+
+func (p *pools) forgetKept() {
+	for _, g := range p.groups() {
+		for _, k := range g.Kept {
+			p.ok(p.client.ForgetKept(p.Context(), k.Name))
+		}
+	}
+}
+
+// kinds returns the kinds of the subvolumes on all machines, after the sweeps.
+func (p *pools) kinds() string {
+	p.locked(func() { p.isIdle = true })
+	defer p.locked(func() { p.isIdle = false })
+	time.Sleep(100 * time.Second)
+	var all []string
+	for _, id := range []string{"m1", "m2", "m3"} {
+		names, _ := p.disks[id].List(p.Context())
+		for _, name := range names {
+			all = append(all, id+":"+name[11:15])
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+func (p *pools) enableBackups() {
+	p.ok(p.reg.SetSecret(p.Context(), copies.SecretName, []byte("{}")))
+	p.ok(p.reg.UpdateRepository(p.Context(), func(r *registry.Repository) { r.Address, r.Round = "there", r.Round+1 }))
+	time.Sleep(10 * time.Second)
+}
+
+func TestANewGroupStartsOnceAndInThePool(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.wantWhole("m1")
+		p.want(p.countStarts(), `map\[app.service:1 db.container:1\]`)
+		p.want(fmt.Sprint(len(p.groups()), len(p.group().Volumes), p.holders()), `1 3 \[m2\]`)
+		p.want(p.kinds(), "m1:live m1:snap m2:snap")
+		u, err := p.reg.Unit(p.Context(), db)
+		if p.ok(err); !u.IsSupplied("m2") {
+			p.Errorf("the holder lacks the image: %v", u.Supplies)
+		}
+	})
+}
+
+func TestDataEntersAndLeavesThePoolWithAllRows(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("")
+		p.locked(func() { p.disks["m1"].isFull = true })
+		_, err := p.apply(files(shopWith("Copies=1")), deploy.PlanOptions{})
+		p.want(fmt.Sprint(err, p.startsOf(db)), ".*no space left on device 1")
+
+		p.locked(func() { p.disks["m1"].isFull, p.copyTime = false, 150*time.Second }) // longer than a start may take
+		p.deploy(shopWith("Copies=1"))
+		p.locked(func() { p.copyTime = time.Second })
+		for _, options := range []string{withFailover, "Copies=3", ""} {
+			p.open(options)
+			p.wantWhole("m1")
+		}
+		p.forgetKept()
+		p.want(p.kinds(), "")
+	})
+}
+
+func TestAUnitJoinsTwoGroups(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		const wiki = "-- wiki.container --\n[Container]\nImage=db\nVolume=pages:/p\n[X-Fleet]\nCopies=1\nPrefer=hostname=m1\n"
+		p.deploy(shopWith(withFailover) + wiki)
+		p.want(len(p.groups()), "2")
+		p.deploy(shopWith(withFailover) + wiki + "[Unit]\nRequires=db.service\n")
+		p.wantWhole("m1")
+		p.ok(p.client.Drain(p.limited(), "m1"))
+		p.wantWhole(p.where("wiki.container"))
+		p.want(fmt.Sprint(len(p.group().Volumes), p.group().Failover), "4 1m0s")
+	})
+}
+
+func TestTheCopiesOutliveTheirUnits(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.ok(p.client.DestroyUnit(p.Context(), db))
+		p.want(p.kinds(), "m1:live m1:snap m2:snap")
+		p.open(withFailover)
+		p.wantWhole("m1")
+	})
+}
+
+func TestAMachineThatIsBackInTimeLosesNothing(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.powerOff("m1")
+		p.want(p.problems(), ".*After 1m0s, its units start from the copy on m2.*")
+		p.powerOn("m1")
+		time.Sleep(2 * time.Minute)
+		p.wantWhole("m1")
+	})
+}
+
+func TestAGroupFailsOverAndKeepsTheUnsentRows(t *testing.T) {
+	faults := map[string]func(p *pools, on bool){
+		"power": func(p *pools, on bool) { map[bool]func(string){true: p.powerOff, false: p.powerOn}[on]("m1") },
+		"link":  func(p *pools, on bool) { p.setCut("m1", on) },
+		"pool":  func(p *pools, on bool) { p.locked(func() { p.disks["m1"].isReadOnly = on }) },
+		"daemon": func(p *pools, on bool) {
+			if p.daemons["m1"](); !on {
+				p.powerOn("m1")
+			}
+		},
+	}
+	for name, fault := range faults {
+		t.Run(name, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.open(withFailover)
+				time.Sleep(time.Duration(50-time.Now().Second()%30) * time.Second) // 20 s after a snapshot
+				fault(p, true)
+				time.Sleep(90 * time.Second)
+				if lost, _ := p.lost(); p.where(db) != "m2" || lost == 0 || lost > 60 {
+					p.Errorf("got the database on %q without %d rows, want m2 and 1 to 60", p.where(db), lost)
+				}
+				p.want(p.problems(), `volume \S+ has failed over at .*: it lacks what was written on m1 after 2000-01-01 00:0\d:[03]0 UTC.*`)
+				fault(p, false)
+				time.Sleep(2 * time.Minute)
+				p.want(fmt.Sprint(p.lost()), `\d+ 0`)
+				p.want(p.problems(), ".*has failed over.*--kept.*")
+				p.forgetKept()
+				p.want(p.kinds()+p.problems(), "m2:live m2:snap m3:snap")
+			})
+		})
+	}
+}
+
+func TestAReturningMachineGetsOnlyTheDifference(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover + "\nRequire=hostname!=m3")
+		p.ok(p.machines["m1"].agent.PreparePowerOff(p.limited())) // it sends the last rows
+		p.powerOff("m1")
+		time.Sleep(3 * time.Minute)
+		p.powerOn("m1")
+		p.wantWhole("m2")
+		p.want(fmt.Sprint(p.holders(), p.kinds(), p.fullCopies), `\[m1\]m1:snap m2:live m2:snap1`)
+	})
+}
+
+func TestWithoutFailoverTheUnitsWaitForACommand(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.want(p.failOver(), ".*m1 is up, and has the data.*")
+		p.daemons["m1"]()
+		time.Sleep(3 * time.Minute)
+		p.want(p.problems(), ".*go on with the copy from .*: fleetctl volume failover .*")
+		p.want(p.failOver(), ".*the old machine still answers.*")
+		p.powerOff("m1")
+		p.ok(p.failOver())
+
+		p.setCut("m1", true)
+		p.powerOn("m1") // alone, it must start nothing
+		time.Sleep(time.Minute)
+		p.setCut("m1", false)
+		time.Sleep(time.Minute)
+		p.want(fmt.Sprint(p.lost()), `\d+ 0`)
+	})
+}
+
+func TestAGroupWithOneCopyStartsWithoutAQuorum(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.powerOff("m1")
+		p.setCut("m1", true)
+		p.powerOn("m1")
+		time.Sleep(time.Minute)
+		p.want(p.startsOf(db), "2")
+		p.setCut("m1", false)
+		p.wantWhole("m1")
+	})
+}
+
+func TestACopyThatIsBehindIsNamedAndNotUsed(t *testing.T) {
+	for name, c := range map[string]struct {
+		harm func(p *pools)
+		want string
+	}{
+		"full holder": {func(p *pools) { p.disks["m2"].isFull = true }, "the copy of volume .* on m2 is behind: .*no space left.*"},
+		"slow link":   {func(p *pools) { p.copyTime = 4 * time.Minute }, ".*is behind: .*too slow.*"},
+		"hung source": {func(p *pools) { p.disks["m1"].hangs = true }, ".*gets no new copies and backups: the pool is busy.*"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.open(withFailover)
+				p.locked(func() { c.harm(p) })
+				time.Sleep(130 * time.Second)
+				p.want(p.problems(), c.want)
+				p.want((&maintenance.Guard{Overview: p.reg.Overview}).Admit(p.Context(), "m3", nil), ".* on m2 is not current")
+				p.powerOff("m1")
+				time.Sleep(3 * time.Minute)
+				p.want(p.where(db), "")
+				p.ok(p.failOver())
+			})
+		})
+	}
+}
+
+func TestHoldersRecoverWithoutAPerson(t *testing.T) {
+	for name, c := range map[string]struct {
+		harm  func(p *pools)
+		after time.Duration
+		want  string
+	}{
+		"lost for long":  {func(p *pools) { p.powerOff("m2") }, 16 * time.Minute, "m3"},
+		"lost pool":      {func(p *pools) { p.locked(func() { clear(p.disks["m2"].trees) }) }, time.Minute, "m2"},
+		"bad difference": {func(p *pools) { p.locked(func() { p.disks["m2"].refusesDifferences = true }) }, 3 * time.Minute, "m2"},
+		"cut in a copy": {func(p *pools) {
+			time.Sleep(time.Duration(30500-time.Now().UnixMilli()%30000) * time.Millisecond)
+			before := p.group().Holders[0].Snapshot
+			p.setCut("m2", true)
+			time.Sleep(5 * time.Second)
+			p.want(p.group().Holders[0].Snapshot, before)
+			p.setCut("m2", false)
+		}, time.Minute, "m2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.open(withFailover)
+				c.harm(p)
+				time.Sleep(c.after)
+				if h := p.group().Holders; len(h) != 1 || h[0].Machine != c.want || !h[0].IsCurrent() || time.Since(h[0].Time) > time.Minute {
+					p.Errorf("got the holders %+v, want a fresh copy on %s", h, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestADrainMovesDataWithCopies(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.ok(p.client.Drain(p.limited(), "m1"))
+		p.want(p.where(db), "m2")
+		p.ok(p.client.Undrain(p.limited(), "m1"))
+		p.wantWhole("m2")
+		p.want(fmt.Sprint(p.kinds(), p.fullCopies), "m1:snap m2:live m2:snap1")
+
+		p.setBroken("m1", true)
+		p.want(p.client.Drain(p.limited(), "m2"), "drain of .* from m2 to m1: failed: .* on m1.*the data is back, with all writes")
+		p.wantWhole("m2")
+		p.ok(p.client.MoveVolume(p.limited(), "rows", "m2", "m3", nil))
+		p.wantWhole("m3")
+	})
+}
+
+func TestAGroupSurvivesALossInEachPhaseOfItsMove(t *testing.T) {
+	for _, phase := range []registry.MovePhase{registry.MovePreparing, registry.MoveStopping, registry.MoveCopying, registry.MoveStarting} {
+		for _, lost := range []string{"m1", "m2"} {
+			t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
+				simulatePools(t, func(p *pools) {
+					p.open("Copies=2")
+					_, err := p.reg.RequestVolumeMove(p.Context(), "rows", "m1", "m2")
+					p.ok(err)
+					p.awaitPhase(phase)
+					p.powerOff(lost)
+					time.Sleep(time.Minute)
+					p.powerOn(lost)
+					time.Sleep(time.Minute)
+					p.wantWhole(map[bool]string{false: "m1", true: "m2"}[phase == registry.MoveStarting])
+					p.want(p.group().Kept, `\[\]`)
+				})
+			})
+		}
+	}
+}
+
+func TestUnitsNeverStartOnAMissingOrOldPool(t *testing.T) {
+	for name, want := range map[string]string{"missing": "the pool lacks its data", "old": "the pool has an old copy"} {
+		t.Run(name, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.open("Copies=2")
+				old := map[string]*tree{}
+				p.locked(func() {
+					for key, t := range p.disks["m1"].trees {
+						old[key] = t.clone()
+					}
+				})
+				time.Sleep(time.Minute)
+				p.powerOff("m1")
+				maps.DeleteFunc(old, func(string, *tree) bool { return name == "missing" })
+				p.locked(func() { p.disks["m1"].trees = old })
+				p.powerOn("m1")
+				p.want(p.problems(), ".*waits for its data.*"+want+".*fleetctl volume failover.*")
+				p.want(p.startsOf(db), "1")
+				p.ok(p.failOver())
+				p.want(p.problems(), ".*has failed over.*")
+			})
+		})
+	}
+}
+
+func TestARestoredStoreDeletesNoNewerData(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		old := p.group()
+		p.ok(p.client.MoveVolume(p.limited(), "rows", "m1", "m2", nil))
+		p.ok(p.client.MoveVolume(p.limited(), "rows", "m2", "m1", nil))
+		p.powerOff("m1")
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), old.ID, func(g *registry.VolumeGroup) error { *g = old; return nil }))
+		p.powerOn("m1")
+		time.Sleep(2 * time.Minute)
+		p.want(p.problems(), ".*waits for its data.*")
+		kept := slices.MaxFunc(p.group().Kept, func(a, b registry.KeptData) int { return a.Time.Compare(b.Time) })
+		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: kept.Name}))
+		p.wantWhole("m1")
+	})
+}
+
+func TestBackupsFollowTheDataAndThenRest(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.want(p.notices(), `\[volume \S+ gets no backups\]`)
+		p.enableBackups()
+		p.want(p.notices(), `\[\]`)
+		first := time.Now()
+		p.kinds()
+		p.locked(func() { p.isIdle = true })
+		time.Sleep(135 * time.Minute)
+		count := func() (text string) {
+			root, err := p.store.Get(p.Context(), "/", kv.GetOptions{})
+			p.ok(err)
+			p.locked(func() { text = fmt.Sprint(root.Index, len(p.backups), p.disks["m1"].writes, p.disks["m2"].writes) })
+			return text
+		}
+		before := count()
+		time.Sleep(70 * time.Minute)
+		p.want(count(), before)
+		p.locked(func() {
+			p.want(len(slices.DeleteFunc(slices.Clone(p.backups), func(b savedBackup) bool { return b.tree == nil || b.machine != "m2" })), "2")
+		})
+
+		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{At: first}))
+		p.want(p.kinds(), "m1:kept m1:live m1:snap m2:snap")
+		p.want(fmt.Sprint(p.lost()), `[1-9]\d* 0`)
+	})
+}
+
+func TestTheStatusNamesBackupsThatFail(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.locked(func() { p.isIdle = true })
+		p.enableBackups()
+		age := func(d time.Duration) {
+			back := func(b *registry.Backup) { b.Time, b.Tested = b.Time.Add(-d), b.Tested.Add(-d) }
+			p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error { back(&g.Backup); return nil }))
+			p.ok(p.reg.UpdateRepository(p.Context(), func(r *registry.Repository) { back(&r.Store) }))
+		}
+		const week = 7 * 24 * time.Hour
+		p.locked(func() { p.garbles = true })
+		age(2 * week)
+		p.want(p.problems(), `the backup of volume \S+ is untested since .*: the restored files differ.*`)
+
+		snapshot := p.group().Latest
+		p.locked(func() { p.garbles, p.disks["m2"].trees[snapshot].Rows["rows"] = false, nil })
+		time.Sleep(12 * time.Minute)
+		p.want(p.notices(), `\[\]`)
+		p.locked(func() {
+			p.want(fmt.Sprint(p.thinned, p.fullCopies, len(p.disks["m2"].trees[snapshot].Rows["rows"]) > 0), "2 2 true")
+		})
+
+		p.locked(func() { p.repoFailure, p.isIdle = errors.New("access denied"), false })
+		age(4 * time.Hour)
+		time.Sleep(time.Minute)
+		p.want(p.notices(), `.*the backup of volume \S+ fails: on m2: access denied.*the backup of the store is old.*`)
+	})
+}
+
+func TestALostGroupReturnsFromItsBackup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.enableBackups()
+		p.powerOff("m1")
+		p.want(p.problems(), ".*go on with the last backup: fleetctl volume restore.*")
+		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{At: time.Unix(1, 0)}), ".*no such backup")
+		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{}))
+		p.powerOn("m1")
+		p.want(p.kinds(), "m1:kept m2:live m2:snap")
+		p.want(fmt.Sprint(p.lost()), `\d+ 0`)
+	})
+}
+
+// A group with copies meets faults, also in the middle of planned work. Each start is whole, no two machines write,
+// each acknowledged row stays in the live or the kept data, and the status reports each loss.
+func TestSimulatedCopiesKeepEachRow(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				s := simulation{world: p.world, Rand: rand.New(rand.NewPCG(uint64(seed), 1))}
+				options := s.pick("Copies=2", "Copies=3") + "\nFailover=20s"
+				p.open(options)
+				for round := range 8 {
+					p.disturb(&s, fmt.Sprint(options, "\nPriority=", round))
+					lost, forGood := p.lost()
+					if problems := p.problems(); forGood > 0 || lost > 0 && !strings.Contains(problems, "has failed over") || strings.Contains(problems, "behind") {
+						p.Fatalf("%d rows are not live, and %d are nowhere; problems: %s", lost, forGood, problems)
+					}
+				}
+				p.forgetKept()
+				p.want(strings.ReplaceAll(p.kinds(), p.where(db)+":live ", "")+p.problems(), fmt.Sprintf(`(m\d:snap ?){%d}`, p.group().Copies))
+			})
+		})
+	}
+}
+
+// disturb begins some work, adds one or two faults, and ends them again.
+func (p *pools) disturb(s *simulation, options string) {
+	source, work := p.group().Machine, s.pick("nothing", "move", "drain", "rollout")
+	switch work {
+	case "move":
+		_, err := p.reg.RequestVolumeMove(p.Context(), "rows", source, s.pick("m1", "m2", "m3"))
+		p.ok(err)
+	case "drain":
+		p.mark(source, schedule.Draining)
+	case "rollout":
+		p.ok(p.reg.RollOut(p.Context(), db, p.parse(strings.TrimPrefix(dbOnM1, "-- db.container --\n")+options+"\n")))
+	}
+	hit := map[string]string{}
+	for i := range 1 + s.IntN(2) {
+		time.Sleep(time.Duration(s.IntN(6000+i*40000)) * time.Millisecond)
+		machine, fault := s.pick(p.group().Machine, "m1", "m2", "m3"), s.pick("power", "link", "daemon")
+		if hit[machine] != "" {
+			continue
+		}
+		p.Log(time.Now().Format(time.TimeOnly), work, "on", source, fault, machine)
+		switch hit[machine] = fault; fault {
+		case "power":
+			p.powerOff(machine)
+		case "link":
+			p.setCut(machine, true)
+		default:
+			p.daemons[machine]()
+			p.locked(func() { p.stale[machine] = time.Now().Add(3 * time.Minute) })
+		}
+	}
+	for _, machine := range slices.Sorted(maps.Keys(hit)) {
+		if time.Sleep(time.Duration(s.IntN(60)) * time.Second); hit[machine] == "link" {
+			p.setCut(machine, false)
+		} else {
+			p.powerOn(machine)
+		}
+	}
+	time.Sleep(30 * time.Second)
+	p.mark(source, schedule.Open)
+	time.Sleep(90 * time.Second)
+}

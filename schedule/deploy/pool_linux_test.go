@@ -1,0 +1,398 @@
+package deploy_test
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// pools gives each machine of a world a simulated btrfs. Each second, each running unit appends one row to all its
+// volumes. The test fails if two machines do that at once, or if the volumes of a unit differ. All fields are
+// guarded by world.mu.
+type pools struct {
+	*world
+	disks   map[string]*poolDisk
+	keepers map[string]*copies.Keeper
+	profile map[*unit.File][]unit.Volume
+
+	isIdle bool
+	rows   map[string][]int // all acknowledged ones, by volume
+	clock  int              // the last row
+
+	copyTime    time.Duration
+	fullCopies  int
+	backups     []savedBackup
+	thinned     int
+	repoFailure error
+	garbles     bool // a restore returns other data
+}
+
+// tree is a subvolume. Its slices are never changed.
+type tree struct {
+	Rows    map[string][]int
+	Volumes []unit.Volume
+	Version uint64
+}
+
+func (t tree) clone() *tree { t.Rows = maps.Collect(maps.All(t.Rows)); return &t }
+
+// poolDisk implements copies.Disk.
+type poolDisk struct {
+	copies.Disk // the lab tests the other methods
+	p           *pools
+	id          string
+	trees       map[string]*tree
+	plain       *tree             // the volumes outside of the pool
+	shows       map[string]string // live data by volume
+	writes      int
+
+	isFull, isReadOnly, hangs, refusesDifferences bool
+}
+
+func simulatePools(t *testing.T, test func(p *pools)) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		p := &pools{
+			world: w, disks: map[string]*poolDisk{}, keepers: map[string]*copies.Keeper{}, profile: map[*unit.File][]unit.Volume{},
+			rows: map[string][]int{}, copyTime: time.Second,
+		}
+		dir, fences := w.TempDir(), map[*model]*guards{}
+		w.configure = func(cfg *agent.Config) {
+			id := cfg.Machine.ID
+			if p.disks[id] == nil {
+				p.disks[id] = &poolDisk{p: p, id: id, trees: map[string]*tree{}, plain: tree{}.clone()}
+			}
+			if m := w.machines[id]; fences[m] == nil { // a boot
+				fences[m], p.disks[id].shows = newGuards(m), map[string]string{}
+			}
+			cfg.Machine.Endpoint, cfg.Machine.Facts[registry.PoolFact], cfg.Machine.Facts[registry.ResticFact] = "https://"+id, "yes", "yes"
+			k := copies.New(copies.Config{
+				Registry: cfg.Registry, Machine: cfg.Machine, Runner: cfg.Runner, Disk: p.disks[id], Transport: p.disks[id], Logger: cfg.Logger,
+				Answers: func(_ context.Context, endpoint string) bool { return p.reaches(id, endpoint[len("https://"):]) },
+				Open:    func(restic.Repository) copies.Repository { return p.disks[id] },
+			})
+			p.keepers[id], cfg.Pool, cfg.Fencer, cfg.StateFile = k, k, fences[w.machines[id]], filepath.Join(dir, id)
+			store := copies.Store{Dir: filepath.Join(dir, id+".store"), Write: func(_ context.Context, w io.Writer) error { _, err := w.Write([]byte("keys")); return err }}
+			store.Version = func(ctx context.Context) (uint64, int64, error) {
+				root, err := w.store.Get(ctx, "/", kv.GetOptions{})
+				return root.Index, 0, err
+			}
+			w.beside = func(ctx context.Context) { _ = wait.Until(ctx, func() error { return k.Run(ctx, store) }) }
+		}
+		w.enableHealing()
+		go func() {
+			for wait.Sleep(w.Context(), time.Second) == nil {
+				w.locked(p.write)
+			}
+		}()
+		test(p)
+	})
+}
+
+func (p *pools) write() {
+	writers := map[string]string{}
+	for id, m := range p.machines {
+		for _, u := range m.units {
+			if u.IsDown() || u.Pending || p.isIdle || p.disks[id].isReadOnly || p.Failed() {
+				continue
+			}
+			if p.profile[u.file] == nil {
+				p.profile[u.file] = unit.ProfileOf(u.Name, u.file).Volumes
+			}
+			p.clock++
+			last := map[int]bool{}
+			for _, v := range p.profile[u.file] {
+				t := p.disks[id].at(v.Name)
+				if t == nil || writers[v.Name] != "" && writers[v.Name] != id || len(t.Rows[v.Name]) == 0 && len(p.rows[v.Name]) > 5 {
+					p.Errorf("%s writes %s on %s, where it has no data, or beside %q", u.Name, v.Name, id, writers[v.Name])
+					return
+				}
+				if rows := t.Rows[v.Name]; len(rows) > 0 {
+					last[rows[len(rows)-1]] = true
+				}
+				t.Rows[v.Name], p.rows[v.Name] = append(slices.Clip(t.Rows[v.Name]), p.clock), append(p.rows[v.Name], p.clock)
+				writers[v.Name], t.Version = id, t.Version+1
+			}
+			if len(last) > 1 {
+				p.Errorf("%s finds its volumes torn on %s: they end with the rows %v", u.Name, id, last)
+			}
+		}
+	}
+}
+
+// at returns the tree that the place of a volume shows.
+func (d *poolDisk) at(volume string) *tree {
+	if live := d.shows[volume]; live != "" {
+		return d.trees[live]
+	}
+	return d.plain
+}
+
+func (p *pools) reaches(from, to string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.machines[to] != nil && !p.cut[to] && !p.cut[from]
+}
+
+func (d *poolDisk) RoundTrip(r *http.Request) (*http.Response, error) {
+	if !d.p.reaches(d.id, r.Host) {
+		return nil, errCut
+	}
+	var k *copies.Keeper
+	var delay time.Duration
+	d.p.locked(func() { k, delay = d.p.keepers[r.Host], d.p.copyTime })
+	response := httptest.NewRecorder()
+	if k.ServeHTTP(response, r); !r.URL.Query().Has("send") {
+		return response.Result(), nil
+	}
+	if err := wait.Sleep(r.Context(), delay); err != nil || !d.p.reaches(d.id, r.Host) {
+		response.Body.Truncate(response.Body.Len() / 2)
+	}
+	return response.Result(), nil
+}
+
+// use calls a function with a subvolume, or with nil for the empty name.
+func (d *poolDisk) use(name string, f func(*tree) error) error {
+	d.p.mu.Lock()
+	defer d.p.mu.Unlock()
+	if name != "" && d.trees[name] == nil {
+		return fmt.Errorf("%s: %w", name, fs.ErrNotExist)
+	}
+	return f(d.trees[name])
+}
+
+func (d *poolDisk) put(name string, t *tree) error {
+	switch {
+	case d.isReadOnly:
+		return syscall.EROFS
+	case d.trees[name] != nil:
+		return fs.ErrExist
+	}
+	d.trees[name], d.writes = t.clone(), d.writes+1
+	return nil
+}
+
+func (*poolDisk) Path(name string) string                   { return name }
+func (*poolDisk) Expect(context.Context, unit.Volume) error { return nil }
+func (*poolDisk) Guard(ctx context.Context, _ func(int64), work func(context.Context) error) error {
+	return work(ctx)
+}
+
+func (d *poolDisk) MakeRoom(context.Context, []unit.Volume) error {
+	return d.use("", func(*tree) error {
+		if d.isFull {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+}
+
+func (d *poolDisk) Describe(ctx context.Context, _ string) error {
+	for hangs := true; ; {
+		if d.p.locked(func() { hangs = d.hangs }); !hangs || wait.Sleep(ctx, time.Second) != nil {
+			return ctx.Err()
+		}
+	}
+}
+
+func (d *poolDisk) List(context.Context) (names []string, _ error) {
+	d.p.locked(func() { names = slices.Sorted(maps.Keys(d.trees)) })
+	return names, nil
+}
+
+func (d *poolDisk) Create(_ context.Context, name string) error {
+	return d.use("", func(*tree) error { return d.put(name, &tree{}) })
+}
+
+func (d *poolDisk) Clone(_ context.Context, from, to string, _ bool) error {
+	return d.use(from, func(t *tree) error { return d.put(to, t) })
+}
+
+func (d *poolDisk) Rename(from, to string) error {
+	if err := d.Clone(context.Background(), from, to, false); err != nil {
+		return err
+	}
+	return d.Delete(context.Background(), from)
+}
+
+func (d *poolDisk) Delete(_ context.Context, name string) error {
+	return d.use("", func(*tree) error {
+		if d.isReadOnly {
+			return syscall.EROFS
+		}
+		delete(d.trees, name)
+		return nil
+	})
+}
+
+func (d *poolDisk) Version(name string) (version uint64, err error) {
+	err = d.use(name, func(t *tree) error {
+		if version = t.Version; d.isReadOnly {
+			return syscall.EROFS
+		}
+		return nil
+	})
+	return version, err
+}
+
+type stream struct {
+	Parent string
+	Tree   *tree
+}
+
+func (d *poolDisk) Send(_ context.Context, w io.Writer, name, parent string) error {
+	return d.use(name, func(t *tree) error { return json.NewEncoder(w).Encode(stream{parent, t}) })
+}
+
+func (d *poolDisk) Receive(ctx context.Context, r io.Reader, name string, _ func(int64)) error {
+	var s stream
+	text, err := io.ReadAll(r)
+	if err := errors.Join(err, json.Unmarshal(text, &s), d.MakeRoom(ctx, nil)); err != nil {
+		return err
+	}
+	return d.use(s.Parent, func(parent *tree) error {
+		if parent == nil {
+			d.p.fullCopies++
+		} else if d.refusesDifferences {
+			return errors.New("the parent is damaged")
+		}
+		return d.put(name, s.Tree)
+	})
+}
+
+func (d *poolDisk) Volumes(name string) (all []unit.Volume, err error) {
+	err = d.use(name, func(t *tree) error { all = slices.Clone(t.Volumes); return nil })
+	return all, err
+}
+
+func (d *poolDisk) Sum(_ context.Context, name string) (sum string, err error) {
+	err = d.use(name, func(t *tree) error { sum = fmt.Sprint(t.Rows); return nil })
+	return sum, err
+}
+
+func (d *poolDisk) Adopt(ctx context.Context, name string, _ unit.Unit, v unit.Volume) error {
+	var rows []int
+	var delay time.Duration
+	d.p.locked(func() { rows, delay = d.plain.Rows[v.Name], d.p.copyTime })
+	if err := errors.Join(d.MakeRoom(ctx, nil), wait.Sleep(ctx, delay)); err != nil {
+		return err
+	}
+	return d.use(name, func(t *tree) error {
+		t.Rows[v.Name], t.Volumes, t.Version = rows, append(slices.Clip(t.Volumes), v), t.Version+1
+		return nil
+	})
+}
+
+func (d *poolDisk) Release(_ context.Context, live string, v unit.Volume) error {
+	return d.use(live, func(t *tree) error {
+		d.plain.Rows[v.Name], d.shows[v.Name], d.p.copies[place{d.id, v.Name}] = t.Rows[v.Name], "", dataCopy{}
+		return nil
+	})
+}
+
+func (d *poolDisk) Shows(_ context.Context, live string, v unit.Volume) error {
+	return d.use(live, func(*tree) error {
+		if d.shows[v.Name] != live {
+			return errors.New("the place has other files")
+		}
+		return nil
+	})
+}
+
+func (d *poolDisk) Attach(_ context.Context, live string, v unit.Volume) error {
+	return d.use(live, func(*tree) error { d.shows[v.Name], d.plain.Rows[v.Name] = live, nil; return nil })
+}
+
+func (d *poolDisk) Detach(_ context.Context, live string, v unit.Volume) error {
+	return d.use(live, func(*tree) error {
+		if d.shows[v.Name] == live {
+			d.shows[v.Name] = ""
+		}
+		return nil
+	})
+}
+
+func (d *poolDisk) Drop(ctx context.Context, live string, v unit.Volume) error {
+	return errors.Join(d.Detach(ctx, live, v), d.use(live, func(t *tree) error {
+		delete(t.Rows, v.Name)
+		t.Volumes, t.Version = slices.DeleteFunc(slices.Clone(t.Volumes), func(o unit.Volume) bool { return o == v }), t.Version+1
+		return nil
+	}))
+}
+
+// savedBackup is an entry of the repository. A poolDisk is also the copies.Repository of its machine.
+type savedBackup struct {
+	time    time.Time
+	tags    []string
+	machine string
+	tree    *tree
+	file    []byte
+}
+
+func (d *poolDisk) Save(_ context.Context, dir string, at time.Time, tags []string) (id string, err error) {
+	b := savedBackup{time: at, tags: tags, machine: d.id}
+	if strings.HasSuffix(dir, ".store") {
+		b.file, _ = os.ReadFile(filepath.Join(dir, copies.StoreFile)) // its test notices an error
+		dir = ""
+	}
+	err = d.use(dir, func(t *tree) error {
+		if b.tree, id = t, fmt.Sprint(len(d.p.backups)); d.p.repoFailure == nil {
+			d.p.backups = append(d.p.backups, b)
+		}
+		return d.p.repoFailure
+	})
+	return id, err
+}
+
+func (d *poolDisk) Find(_ context.Context, tag string, at time.Time) (restic.Snapshot, error) {
+	d.p.mu.Lock()
+	defer d.p.mu.Unlock()
+	for i, b := range slices.Backward(d.p.backups) {
+		if slices.Contains(b.tags, tag) && (at.IsZero() || !b.time.After(at)) {
+			return restic.Snapshot{ID: fmt.Sprint(i), Time: b.time}, nil
+		}
+	}
+	return restic.Snapshot{}, errors.New("no such backup")
+}
+
+func (p *pools) backup(id string) savedBackup { i, _ := strconv.Atoi(id); return p.backups[i] }
+
+func (d *poolDisk) Restore(_ context.Context, id, dir string) error {
+	return d.use(dir, func(t *tree) error {
+		if *t = *d.p.backup(id).tree.clone(); d.p.garbles {
+			t.Rows["rows"] = nil
+		}
+		return nil
+	})
+}
+
+func (d *poolDisk) Dump(_ context.Context, w io.Writer, id, _ string) error {
+	return d.use("", func(*tree) error { _, err := io.Copy(w, bytes.NewReader(d.p.backup(id).file)); return err })
+}
+
+func (d *poolDisk) Thin(context.Context) error {
+	return d.use("", func(*tree) error { d.p.thinned++; return nil })
+}

@@ -1,0 +1,157 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+const (
+	// holderPatience is the time for which a holder may be down or unfit before another machine gets its copy.
+	holderPatience = 15 * time.Minute
+	// groupRetry is the least time between two equal requests for a group.
+	groupRetry = 15 * time.Second
+)
+
+// copyWatch looks after the volume groups: it chooses their holders, and requests their drains and fail-overs.
+// It is owned by the goroutine of upkeep.run. A new leader starts its timers again.
+type copyWatch struct {
+	reg   *registry.Registry
+	since map[groupTimer]time.Time
+	used  map[groupTimer]bool // in this round
+	next  time.Time           // of the next round if nothing changes; zero if there is none
+}
+
+type groupTimer struct{ epoch, about string }
+
+// hasLasted reports whether each round has asked for a timer during the time d.
+func (w *copyWatch) hasLasted(t groupTimer, d time.Duration) bool {
+	w.since[t], w.used[t] = cmp.Or(w.since[t], time.Now()), true
+	end := w.since[t].Add(d)
+	isPast := !time.Now().Before(end)
+	if !isPast && (w.next.IsZero() || end.Before(w.next)) {
+		w.next = end
+	}
+	return isPast
+}
+
+// tend is one round.
+func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []registry.Unit) (err error) {
+	w.used, w.next = map[groupTimer]bool{}, time.Time{}
+	defer maps.DeleteFunc(w.since, func(t groupTimer, _ time.Time) bool { return !w.used[t] })
+	if len(cache.VolumeGroups()) == 0 {
+		return nil
+	}
+	moves, layout := cache.Moves(), cache.LayoutOf(units)
+	drains := layout.GroupDrains()
+	for _, g := range layout.VolumeGroups() {
+		_, isUp := cache.Machine(g.Machine)
+		isLost := !isUp || g.Fault != ""
+		isDue := isLost && g.Failover > 0 && w.hasLasted(groupTimer{g.Epoch, "lost"}, g.Failover)
+		drain := slices.IndexFunc(drains, func(m registry.Move) bool { return m.Group.ID == g.ID })
+		switch {
+		case slices.ContainsFunc(moves, func(m registry.Move) bool { return m.Group.ID == g.ID && m.Group.Dir == "" && !m.Finished() }):
+			w.used[groupTimer{g.Epoch, "request"}] = true
+		case isDue:
+			if m, obstacle := layout.PlanGroupMove(g, registry.MoveFailover, ""); obstacle == nil && g.Holder(m.To).IsCurrent() { // else the status tells why
+				m.Group.Automatic = true
+				err = errors.Join(err, w.request(ctx, g, m))
+			}
+		case drain >= 0:
+			err = errors.Join(err, w.request(ctx, g, drains[drain]))
+		case !isLost && len(g.Volumes) > 0:
+			err = errors.Join(err, w.chooseHolders(ctx, cache, layout, g))
+		}
+	}
+	return err
+}
+
+func (w *copyWatch) request(ctx context.Context, g registry.VolumeGroup, m registry.Move) error {
+	t := groupTimer{g.Epoch, "request"}
+	if _, isRepeated := w.since[t]; isRepeated && !w.hasLasted(t, groupRetry) {
+		return nil
+	}
+	err := w.reg.AddMove(ctx, m)
+	if err == nil {
+		w.since[t], w.used[t] = time.Now(), true
+	}
+	return err
+}
+
+// chooseHolders adds holders until enough of them are good. It drops a holder only when enough others are current.
+func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, layout *registry.Layout, g registry.VolumeGroup) error {
+	var good, ready, unready, added []string // the ready ones are current, and could start the units
+	want, names := g.Copies-1, cache.Names()
+	for _, h := range g.Holders {
+		_, isUp := cache.Machine(h.Machine)
+		_, isKnown := names[h.Machine]
+		isAllowed, obstacle := layout.CheckHolder(g, h.Machine)
+		switch {
+		case !isKnown, isUp && !isAllowed, h.Filling && (!isUp || h.Error != ""):
+		case (obstacle != nil || h.Behind) && w.hasLasted(groupTimer{g.Epoch, h.Machine}, holderPatience):
+		default:
+			good = append(good, h.Machine)
+		}
+		if h.IsCurrent() && obstacle == nil {
+			ready = append(ready, h.Machine)
+		} else if h.IsCurrent() && isUp {
+			unready = append(unready, h.Machine)
+		}
+	}
+	// A copy on a machine that cannot start the units now is better than none.
+	for _, mustFit := range []bool{true, false} {
+		for _, id := range layout.RankTargets(g) {
+			if len(good)+len(added) >= want || g.Holder(id) != nil || slices.Contains(added, id) {
+				continue
+			}
+			if isAllowed, obstacle := layout.CheckHolder(g, id); obstacle == nil || isAllowed && !mustFit && countUp(cache, g)+len(added) < want {
+				added = append(added, id)
+			}
+		}
+	}
+	current := slices.Concat(ready, unready)
+	isSurplus := func(h registry.Holder) bool {
+		_, isKnown := names[h.Machine]
+		mayImprove := len(ready) < want && !slices.Contains(current, h.Machine)
+		return !isKnown || !mayImprove && len(current) >= want && !slices.Contains(current[:want], h.Machine)
+	}
+	if added == nil && !slices.ContainsFunc(g.Holders, isSurplus) {
+		return nil
+	}
+	return w.reg.UpdateVolumeGroup(ctx, g.ID, func(now *registry.VolumeGroup) error {
+		if now.Epoch == g.Epoch && len(now.Holders) == len(g.Holders) { // else another round follows
+			now.Holders = slices.DeleteFunc(now.Holders, isSurplus)
+			for _, id := range added {
+				now.Holders = append(now.Holders, registry.Holder{Machine: id, Filling: true})
+			}
+		}
+		return nil
+	})
+}
+
+// countUp counts the holders that are up, and have no error.
+func countUp(cache *registry.Cache, g registry.VolumeGroup) (n int) {
+	for _, h := range g.Holders {
+		if _, isUp := cache.Machine(h.Machine); isUp && h.Error == "" {
+			n++
+		}
+	}
+	return n
+}
+
+// holdersOf returns the machines that have a copy of the data of a unit's group. They keep its images, too.
+func holdersOf(layout *registry.Layout, u registry.Unit) (ids []string) {
+	for _, g := range layout.VolumeGroups() {
+		for _, h := range g.Holders {
+			if u.Profile.NeedsSupply() && u.DesiredState != registry.Inactive && slices.Contains(g.Units, u.Name) {
+				ids = append(ids, h.Machine)
+			}
+		}
+	}
+	return ids
+}

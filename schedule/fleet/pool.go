@@ -1,0 +1,117 @@
+//go:build linux
+
+package fleet
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// PoolConfig turns on the options Copies= and Failover=. It needs root, the default Runner and Config.MoveVolumes.
+// All fields but Interval are required.
+type PoolConfig struct {
+	// Dir is the pool. Unless it is on btrfs, the Fleet mounts the image Dir.img there. CacheDir is for backups.
+	Dir, CacheDir string
+	// Interval is the time between two copies of data that changes. Default: 30 s.
+	Interval time.Duration
+	// WriteStore writes a backup of the store. StoreVersion returns its v2 index and its v3 revision.
+	WriteStore   func(context.Context, io.Writer) error
+	StoreVersion func(context.Context) (index uint64, revision int64, _ error)
+}
+
+// growInterval is the time between two looks at the free space of the pool.
+const growInterval = 5 * time.Second
+
+func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error {
+	cfg := f.cfg
+	runner, ok := cfg.Runner.(*quadlet.Runner)
+	if !ok || !cfg.MoveVolumes {
+		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
+	}
+	f.pool = &pool.Pool{Dir: cfg.Pool.Dir}
+	f.keeper = copies.New(copies.Config{
+		Registry: cfg.Registry, Machine: cfg.Machine, Runner: runner, Disk: transfer.Pooled{Pool: f.pool, Copier: f.copier, Runner: runner},
+		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,
+		Open: func(r restic.Repository) copies.Repository {
+			r.CacheDir = filepath.Join(cfg.Pool.CacheDir, "restic")
+			return r
+		},
+	})
+	f.cfg.Facts = func(ctx context.Context) map[string]string {
+		facts := maps.Collect(maps.All(cfg.Machine.Facts))
+		if cfg.Facts != nil {
+			facts = maps.Collect(maps.All(cfg.Facts(ctx)))
+		}
+		for fact, lack := range map[string]error{registry.PoolFact: pool.Check(), registry.ResticFact: restic.Check()} {
+			if lack == nil {
+				facts[fact] = "yes"
+			}
+		}
+		return facts
+	}
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	if err := f.pool.RemoveIfEmpty(ctx); err != nil { // the groups in the pool report it, too
+		cfg.Logger.Warn("failed to open the pool", "err", err)
+	}
+	return nil
+}
+
+// answers reports whether a machine accepts or refuses a connection.
+func answers(ctx context.Context, endpoint string) bool {
+	conn, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", strings.TrimPrefix(endpoint, "https://"))
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil || errors.Is(err, syscall.ECONNREFUSED)
+}
+
+// RunPool keeps the copies and backups of Config.Pool until ctx ends. It lets the pool grow at once, and begins all
+// other work when ready returns nil.
+func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
+	var growing sync.WaitGroup
+	defer growing.Wait()
+	growing.Go(func() {
+		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
+			f.poolErr.Store(new(f.pool.Grow(ctx, 256<<20)))
+		}
+	})
+	store := copies.Store{Dir: filepath.Join(f.cfg.Pool.CacheDir, "store"), Write: f.cfg.Pool.WriteStore, Version: f.cfg.Pool.StoreVersion}
+	if wait.Until(ctx, ready) == nil {
+		_ = wait.Until(ctx, func() error { return f.keeper.Run(ctx, store) }) // the agent logs an outage of the store
+	}
+}
+
+// PoolErr returns an error while the pool is nearly full, and cannot grow.
+func (f *Fleet) PoolErr() error {
+	if err := f.poolErr.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// groupOf returns the ID of the group that has a volume of this machine, or "".
+func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
+	if f.keeper == nil {
+		return "", nil
+	}
+	groups, err := f.cfg.Registry.VolumeGroups(ctx)
+	return groups.Of(volume, f.cfg.Machine.ID).ID, err
+}

@@ -1,0 +1,299 @@
+//go:build linux
+
+package copies
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// silenceLimit ends a copy whose source sends nothing.
+	silenceLimit = 5 * time.Minute
+	// quickRound ends the copies before a planned stop.
+	quickRound = 2 * time.Second
+)
+
+// get passes the response of another Keeper to a function. The stream ends with the error of that Keeper.
+func (k *Keeper) get(ctx context.Context, machine string, silence time.Duration, query url.Values, read func(io.Reader) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() { // the caller may hold a lock that the fail-over needs
+		for cache := k.cache.Load(); cache != nil && wait.Sleep(ctx, time.Second) == nil; {
+			if _, isUp := cache.Machine(machine); !isUp {
+				cancel(errors.New(cache.MachineName(machine) + " is down"))
+			}
+		}
+	}()
+	return transfer.Get(ctx, k.Registry, k.Transport, machine, query.Encode(), silence, func(r io.Reader, response *http.Response) error {
+		checked := &checkedReader{Reader: r, response: response}
+		err := read(checked)
+		if ctx.Err() == nil && checked.failure.Load() != nil { // the cause, not its effect
+			return *checked.failure.Load()
+		}
+		return err
+	})
+}
+
+type checkedReader struct {
+	io.Reader
+	response *http.Response
+	failure  atomic.Pointer[error]
+}
+
+func (r *checkedReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if err == io.EOF {
+		if text, _ := url.QueryUnescape(r.response.Trailer.Get(errorTrailer)); text != "" {
+			err = errors.New("on the source: " + text)
+		}
+	}
+	if err != nil && err != io.EOF {
+		r.failure.Store(&err)
+	}
+	return n, err
+}
+
+// fetch copies a snapshot from a machine. If the difference arrives and fails twice, it copies the whole. The caller
+// holds the lock.
+func (k *Keeper) fetch(ctx context.Context, machine, name string, isWhole bool, report func(int64)) error {
+	id := parse(name).group
+	all, err := k.list(ctx, id)
+	if err != nil || all[name].name != "" {
+		return err
+	}
+	query := url.Values{"group": {id}, "send": {name}, "for": {k.self}}
+	k.with(id, func(l *local) {
+		if !isWhole && l.failures%3 < 2 {
+			query["have"] = slices.Collect(maps.Keys(all))
+		}
+	})
+	return k.get(ctx, machine, silenceLimit, query, func(r io.Reader) error {
+		err := k.Disk.Receive(ctx, r, name, report)
+		k.with(id, func(l *local) {
+			if l.failures++; err == nil {
+				l.failures = 0
+			}
+		})
+		return err
+	})
+}
+
+// pull makes this machine a holder with the latest snapshot of a group, and returns that. If fresh is set, the source
+// first takes one. The function runs while the snapshot cannot go away.
+func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(int64), use func(snapshot string) error) error {
+	return k.current(ctx, id, func(g registry.VolumeGroup) (err error) {
+		if g.Machine == k.self || g.Epoch == "" {
+			return errMoved
+		}
+		for _, v := range g.Volumes {
+			err = cmp.Or(err, k.Disk.Expect(ctx, v))
+		}
+		name, isDamaged := g.Latest, g.Holder(k.self) != nil && g.Holder(k.self).Damaged
+		if err == nil && (fresh || name == "") {
+			name, err = k.ask(ctx, g.Machine, silenceLimit, url.Values{"group": {id}, "take": {"1"}})
+		}
+		if err == nil && parse(name).epoch != g.Epoch {
+			err = errMoved
+		}
+		if err == nil && isDamaged {
+			err = k.Disk.Delete(ctx, name)
+		}
+		if err == nil {
+			err = k.fetch(ctx, g.Machine, name, isDamaged, report)
+		}
+		if err == nil {
+			err = k.record(ctx, g, parse(name))
+		}
+		if err != nil {
+			return err
+		}
+		return use(name)
+	})
+}
+
+// record makes a snapshot the copy of this machine.
+func (k *Keeper) record(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
+	return k.update(ctx, g, func(g *registry.VolumeGroup) {
+		if g.Holder(k.self) == nil {
+			g.Holders = append(g.Holders, registry.Holder{Machine: k.self, Behind: s.name != g.Latest})
+		}
+		h := g.Holder(k.self)
+		*h = registry.Holder{Machine: k.self, Snapshot: s.name, Time: s.time, Behind: h.Behind, Filling: k.checkComplete(s.name, g.Volumes) != nil}
+		if s.name != g.Latest {
+			h.Lacks = s.time
+		}
+	})
+}
+
+// checkComplete fails unless a subvolume has all volumes.
+func (k *Keeper) checkComplete(name string, want []unit.Volume) error {
+	has, err := k.Disk.Volumes(name)
+	for _, v := range want {
+		if err == nil && !slices.ContainsFunc(has, func(o unit.Volume) bool { return o.Name == v.Name }) {
+			return fmt.Errorf("the data is from before %s has joined its group; to go on without this volume, forget it", v.Name)
+		}
+	}
+	return err
+}
+
+// follow is the job of a holder.
+func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
+	if h := g.Holder(k.self); h == nil || g.Latest == "" || g.Fault != "" || h.Snapshot == g.Latest && !h.Filling && h.Lacks.IsZero() {
+		return nil
+	}
+	err := k.pull(ctx, g.ID, false, func(int64) {}, func(string) error { return nil })
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) {
+		if h := g.Holder(k.self); h != nil {
+			h.Error = textOf(err)
+		}
+	}))
+}
+
+// Copy does the tasks of the target of a move, see registry.GroupMove. It implements agent.Copier.
+func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
+	report := func(bytes int64) { progress(registry.MoveProgress{Done: bytes}) }
+	switch isPreparing := m.Phase == registry.MovePreparing; {
+	case isPreparing && m.Cause == registry.MoveRestore:
+		return k.restore(ctx, m, report)
+	case isPreparing && m.Cause == registry.MoveFailover:
+		return nil
+	case isPreparing:
+		return k.catchUp(ctx, m.Group.ID, report)
+	case !m.IsRecovery():
+		return k.pull(ctx, m.Group.ID, true, report, func(snapshot string) error { return k.stage(ctx, m, snapshot) })
+	}
+	if err := k.fence(ctx, m); err != nil || m.Cause == registry.MoveRestore {
+		return err
+	}
+	return k.current(ctx, m.Group.ID, func(g registry.VolumeGroup) error {
+		if g.Holder(k.self) == nil {
+			return errors.New("the target has no copy")
+		}
+		return k.stage(ctx, m, g.Holder(k.self).Snapshot)
+	})
+}
+
+// catchUp copies until a round is quick, or is no shorter than the one before.
+func (k *Keeper) catchUp(ctx context.Context, id string, report func(int64)) error {
+	for last := time.Duration(0); ; {
+		begin := time.Now()
+		err := k.pull(ctx, id, true, report, func(string) error { return nil })
+		took := time.Since(begin)
+		if err != nil || took < quickRound || last > 0 && took > last*9/10 {
+			return err
+		}
+		last = took
+	}
+}
+
+// stage makes the next epoch of a move from a snapshot.
+func (k *Keeper) stage(ctx context.Context, m registry.Move, snapshot string) error {
+	if parse(snapshot).name == "" {
+		return errors.New("the target has no copy")
+	}
+	return k.makeNext(ctx, m, snapshot, parse(snapshot).time, func(next string) error { return k.Disk.Clone(ctx, snapshot, next, false) })
+}
+
+// makeNext lets a function fill the next epoch, checks the result, and names its origin in the move.
+func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, at time.Time, fill func(next string) error) error {
+	next := nextOf(m.Group.ID, m.Group.Epoch)
+	groups, err := k.Registry.VolumeGroups(ctx)
+	if err == nil {
+		_, err = k.Registry.CurrentMove(ctx, m) // in a later phase, next may be the data
+	}
+	if err == nil {
+		err = k.Disk.Delete(ctx, next)
+	}
+	if err == nil {
+		err = fill(next)
+	}
+	if err == nil && m.Group.Dir == "" {
+		err = k.checkComplete(next, groups.WithID(m.Group.ID).Volumes)
+	}
+	if err == nil {
+		m, err = k.Registry.CurrentMove(ctx, m)
+	}
+	if err != nil {
+		return err
+	}
+	m.Group.Snapshot, m.Group.Time = origin, at.UTC()
+	return k.Registry.SetMove(ctx, m)
+}
+
+// fence returns nil when the source of a recovery cannot write. With Failover=, it takes the leases of all units,
+// and the agent continues them. Otherwise a user has confirmed that a silent source is off.
+func (k *Keeper) fence(ctx context.Context, m registry.Move) error {
+	groups, errGroups := k.Registry.VolumeGroups(ctx)
+	machines, err := k.Registry.Machines(ctx)
+	if err = cmp.Or(err, errGroups); err != nil || m.From == k.self {
+		return err
+	}
+	g := groups.WithID(m.Group.ID)
+	if g.Failover == 0 {
+		hasStopped := slices.ContainsFunc(machines, func(o registry.Machine) bool { return o.Endpoint == g.Endpoint })
+		if !hasStopped && k.Answers(ctx, g.Endpoint) {
+			return errors.New("the old machine still answers, so its units may be writing: turn it off, or bring it back into the cluster")
+		}
+		return nil
+	}
+	var leases []*registry.UnitLease
+	for _, name := range g.Units {
+		leases = append(leases, k.Registry.UnitLease(name, k.Machine))
+	}
+	return wait.Until(ctx, func() error {
+		for _, l := range leases {
+			err := l.Keep(ctx, unit.MinLease)
+			if held, ok := errors.AsType[*registry.LeaseHeldError](err); err != nil && (!ok || held.MachineID == m.From) {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// restore makes the next epoch from kept data or from a backup.
+func (k *Keeper) restore(ctx context.Context, m registry.Move, report func(int64)) error {
+	groups, err := k.Registry.VolumeGroups(ctx)
+	g := groups.WithID(m.Group.ID)
+	for i := 0; err == nil && m.From != m.To && i < len(g.Volumes); i++ {
+		err = k.Disk.Expect(ctx, g.Volumes[i])
+	}
+	switch kept, keptIn, errKept := groups.Kept(m.Group.Kept); {
+	case err != nil:
+	case m.Group.Kept == "":
+		err = k.restoreBackup(ctx, m, g, report)
+	case errKept != nil:
+		err = errKept
+	case kept.Machine == k.self:
+		err = k.stage(ctx, m, kept.Snapshot)
+	default:
+		err = k.locked(ctx, keptIn, func() error {
+			if err := k.fetch(ctx, kept.Machine, kept.Snapshot, false, report); err != nil {
+				return err
+			}
+			return errors.Join(k.stage(ctx, m, kept.Snapshot), k.Disk.Delete(ctx, kept.Snapshot))
+		})
+	}
+	if err != nil || m.Group.Dir == "" {
+		return err
+	}
+	return k.Disk.Extract(ctx, nextOf(g.ID, m.Group.Epoch), m.Group.Dir, report)
+}

@@ -1,0 +1,234 @@
+//go:build linux
+
+package copies
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// findStrays gives a record to the data of a group that the store does not know, as after its restore.
+func (k *Keeper) findStrays(ctx context.Context, _ registry.VolumeGroup) error {
+	names, err := k.Disk.List(ctx)
+	for _, name := range names {
+		if id := parse(name).group; k.cache.Load().VolumeGroups().WithID(id).ID != id {
+			err = errors.Join(err, k.Registry.UpdateVolumeGroup(ctx, id, func(g *registry.VolumeGroup) error { g.ID = id; return nil }))
+		}
+	}
+	return err
+}
+
+// sweep is one pass over the subvolumes of a group. Data goes only if a record proves that it lives on:
+//
+//	live, of a past epoch    goes if VolumeGroup.Covered has all its writes; else it is kept
+//	snap, of a past epoch    goes if a later snapshot of its epoch is covered, kept or here; else it is kept
+//	snap, of this epoch      goes if no record names it; a holder first records its newest one
+//	kept                     gets a record, and goes when a user forgets that
+//	next, work               go with their move or their user
+type sweep struct {
+	*Keeper
+	g     registry.VolumeGroup
+	moves []registry.Move
+	all   map[string]subvolume
+	// orphans has the time since which a snapshot is the last of its epoch. Its source usually keeps a later one.
+	orphans map[string]time.Time
+}
+
+// sweeps returns the job that sweeps a group.
+func (k *Keeper) sweeps() job {
+	orphans := map[string]time.Time{}
+	return func(ctx context.Context, g registry.VolumeGroup) error {
+		return k.locked(ctx, g.ID, func() error {
+			all, err := k.list(ctx, g.ID)
+			if len(all) == 0 && g.Holder(k.self) == nil {
+				return err
+			}
+			// A move changes the record before it ends, so one of the two names each epoch on the disk.
+			moves, errMoves := k.Registry.Moves(ctx)
+			groups, errGroups := k.Registry.VolumeGroups(ctx)
+			s := sweep{k, groups.WithID(g.ID), moves, all, orphans}
+			if errMoves != nil || errGroups != nil || s.g.ID == "" {
+				return cmp.Or(errMoves, errGroups)
+			}
+			if changed, errCopy := s.correctCopy(ctx, err); changed || err != nil {
+				return cmp.Or(err, errCopy)
+			}
+			for _, name := range slices.Sorted(maps.Keys(all)) {
+				err = errors.Join(err, s.visit(ctx, all[name]))
+			}
+			return err
+		})
+	}
+}
+
+// correctCopy makes the record tell which copy this machine has. It reports whether that was needed.
+func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
+	var newest subvolume
+	for _, o := range s.all {
+		if o.kind == "snap" && o.epoch == s.g.Epoch && o.version >= newest.version {
+			newest = o
+		}
+	}
+	_, isSourceUp := s.cache.Load().Machine(s.g.Machine)
+	switch h := s.g.Holder(s.self); {
+	case s.g.Machine == s.self:
+	case newest.name != "" && h == nil && (!isSourceUp || s.g.Fault != ""),
+		newest.name != "" && h != nil && !h.Damaged && !parse(h.Snapshot).covers(newest):
+		return true, s.record(ctx, s.g, newest)
+	case h != nil && h.Snapshot != "" && s.all[h.Snapshot].name == "":
+		return true, s.update(ctx, s.g, func(g *registry.VolumeGroup) {
+			if h := g.Holder(s.self); h != nil {
+				*h = registry.Holder{Machine: s.self, Filling: true, Behind: true, Error: textOf(broken)}
+			}
+		})
+	}
+	return false, nil
+}
+
+func (s sweep) visit(ctx context.Context, o subvolume) error {
+	g, isUsed := s.g, false
+	s.with(g.ID, func(l *local) {
+		maps.DeleteFunc(l.sent, func(machine, name string) bool {
+			return g.Holder(machine) == nil && !s.isMoving("") || parse(name).epoch != g.Epoch
+		})
+		isUsed = s.pins[o.name] > 0 || o.kind == "snap" && slices.Contains(slices.Collect(maps.Values(l.sent)), o.name)
+	})
+	isMember := g.Machine == s.self || g.Holder(s.self) != nil
+	isNamed := o.name == g.Latest || slices.ContainsFunc(g.Holders, func(h registry.Holder) bool { return h.Snapshot == o.name })
+	switch {
+	case isUsed, isMember && isNamed, o.kind == "next" && (o.epoch == g.Epoch || s.isMoving(o.epoch)):
+		return nil
+	case o.kind == "live" && o.epoch == g.Epoch && g.Machine == s.self:
+		return s.dropOthers(ctx, g)
+	case o.kind == "live":
+		return s.retire(ctx, o)
+	case o.kind == "kept" && !slices.Contains(g.Covered, o.name):
+		return s.report(ctx, g, o)
+	case o.kind == "snap" && (o.epoch != g.Epoch || g.Fault != "") && !s.isSuperseded(o):
+		if s.orphans[o.name] = cmp.Or(s.orphans[o.name], time.Now()); time.Since(s.orphans[o.name]) < s.Interval {
+			return nil
+		}
+		return s.Disk.Rename(o.name, o.as("kept"))
+	}
+	return s.Disk.Delete(ctx, o.name)
+}
+
+// isMoving reports whether an unfinished move of the group leads to an epoch, or to any if that is empty.
+func (s sweep) isMoving(epoch string) bool {
+	return slices.ContainsFunc(s.moves, func(m registry.Move) bool {
+		return !m.Finished() && m.Group.ID == s.g.ID && m.Group.Epoch == cmp.Or(epoch, m.Group.Epoch)
+	})
+}
+
+func (s sweep) isSuperseded(o subvolume) bool {
+	names := slices.Clone(s.g.Covered)
+	for _, kept := range s.g.Kept {
+		names = append(names, kept.Snapshot)
+	}
+	for _, other := range s.all {
+		if other.epoch == o.epoch && (other.kind == "live" || other.version > o.version) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return parse(name).covers(o) })
+}
+
+// retire deletes the live data of a past epoch when its units have stopped. It keeps a snapshot of unsent writes.
+func (s sweep) retire(ctx context.Context, live subvolume) error {
+	states, err := s.Runner.States(ctx)
+	if err != nil {
+		return err
+	}
+	volumes, err := s.Disk.Volumes(live.name)
+	for _, state := range states {
+		u, exists := s.cache.Load().Unit(state.Name)
+		mayWrite := !exists || u.Machine != s.self && !u.Global() && len(u.Profile.Volumes) > 0
+		if mayWrite && s.g.Machine != s.self && !state.IsDown() {
+			return fmt.Errorf("%s has not stopped yet", state.Name)
+		}
+	}
+	for _, v := range volumes {
+		err = errors.Join(err, s.Disk.Detach(ctx, live.name, v))
+	}
+	if err == nil {
+		live.version, err = s.Disk.Version(live.name)
+	}
+	isSame := func(name string) bool { return parse(name).covers(live) && live.covers(parse(name)) }
+	switch {
+	case err != nil:
+	case slices.ContainsFunc(s.g.Covered, isSame):
+		err = s.endLoss(ctx, live.epoch)
+	case !slices.ContainsFunc(s.g.Kept, func(k registry.KeptData) bool { return k.Machine == s.self && isSame(k.Snapshot) }):
+		_, err = s.keep(ctx, s.g, live.name)
+	}
+	if err != nil {
+		return err
+	}
+	return s.Disk.Delete(ctx, live.name)
+}
+
+// endLoss ends the report of a fail-over whose copy had all writes.
+func (s sweep) endLoss(ctx context.Context, epoch string) error {
+	isLoss := func(k registry.KeptData) bool { return k.Name == epoch && k.Snapshot == "" }
+	i := slices.IndexFunc(s.g.Kept, isLoss)
+	if i < 0 {
+		return nil
+	}
+	text := fmt.Sprintf("the fail-over of volume %s has lost nothing: %s had sent all writes", cmp.Or(s.g.Kept[i].Volumes...), s.Machine.Name())
+	return errors.Join(
+		s.Registry.RecordEvent(ctx, registry.Event{ID: "whole " + epoch, Time: time.Now(), Kind: registry.EventData, Machine: s.self, MachineName: s.Machine.Name(), Text: text}),
+		s.update(ctx, s.g, func(g *registry.VolumeGroup) { g.Kept = slices.DeleteFunc(g.Kept, isLoss) }),
+	)
+}
+
+// keep makes kept data of live data, and returns its snapshot. The caller holds the lock.
+func (k *Keeper) keep(ctx context.Context, g registry.VolumeGroup, live string) (string, error) {
+	name, err := k.snapshot(ctx, live, "kept")
+	if err != nil {
+		return "", err
+	}
+	return name, k.report(ctx, g, parse(name))
+}
+
+// report records kept data. It completes the record of a fail-over, if there is one.
+func (k *Keeper) report(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
+	isKnown := func(o registry.KeptData) bool { return o.Snapshot == s.name }
+	volumes, err := k.Disk.Volumes(s.name)
+	if err != nil || slices.ContainsFunc(g.Kept, isKnown) {
+		return err
+	}
+	kept := registry.KeptData{Name: fmt.Sprint(s.epoch, "-", s.version), Machine: k.self, Snapshot: s.name, Time: s.time}
+	for _, v := range volumes {
+		kept.Volumes = append(kept.Volumes, v.Name)
+	}
+	return k.update(ctx, g, func(g *registry.VolumeGroup) {
+		if i := slices.IndexFunc(g.Kept, func(o registry.KeptData) bool { return o.Name == s.epoch && o.Machine == k.self && o.Snapshot == "" }); i >= 0 {
+			g.Kept[i].Snapshot = s.name
+		} else if !slices.ContainsFunc(g.Kept, isKnown) {
+			g.Kept = append(g.Kept, kept)
+		}
+	})
+}
+
+// dropOthers takes the volumes out of live data that have left its group, and keeps them. The caller holds the lock.
+func (k *Keeper) dropOthers(ctx context.Context, g registry.VolumeGroup) error {
+	others, err := k.Disk.Volumes(liveOf(g))
+	others = slices.DeleteFunc(others, func(v unit.Volume) bool {
+		return slices.ContainsFunc(g.Volumes, func(o unit.Volume) bool { return o.Name == v.Name })
+	})
+	if len(others) > 0 {
+		_, err = k.keep(ctx, g, liveOf(g))
+	}
+	for i := 0; err == nil && i < len(others); i++ {
+		err = k.Disk.Drop(ctx, liveOf(g), others[i])
+	}
+	return err
+}

@@ -1,0 +1,213 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+const poolDir, cacheDir = "/var/lib/strake-pool", "/var/cache/strake"
+
+// Repository is a repository of restic. Its password is the [trust.Identity.Secret] of the cluster.
+type Repository struct {
+	// Address is any that restic knows, such as "sftp:backup@host:/srv/strake". All machines must reach it.
+	Address string
+	// Env has the variables for restic, such as credentials, as NAME=VALUE.
+	Env []string
+}
+
+func (r Repository) open(key string) restic.Repository {
+	if path := strings.TrimPrefix(r.Address, "local:"); !strings.Contains(path, ":") {
+		r.Address, _ = filepath.Abs(path) // restic refuses an empty address
+	}
+	return restic.Repository{Address: r.Address, Env: r.Env, Password: key}
+}
+
+// EnableBackups makes the cluster keep hourly backups of the store, and of the volumes with Copies=. It creates
+// a missing repository, and changes nothing else unless all machines that are up reach it. See [Client.BackupNow].
+func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
+	if err := c.refresh(ctx); err != nil {
+		return err
+	}
+	if c.id.Level() < epoch.Level {
+		return fmt.Errorf("backups need cluster level %d, and the cluster has %d: upgrade all machines first", epoch.Level, c.id.Level())
+	}
+	settings := r.open(c.id.Secret())
+	c.cfg.Progress("Opening the repository")
+	if err := settings.Init(ctx); err != nil && strings.Contains(err.Error(), "wrong password") {
+		return errors.New("the recovery key of this cluster does not open the repository: name a new one")
+	} else if err != nil {
+		return err
+	}
+	text, _ := json.Marshal(settings) // cannot fail
+	machines, err := c.registry.Machines(ctx)
+	for _, m := range machines {
+		c.cfg.Progress("Trying it from " + m.Name())
+		asking, cancel := context.WithTimeout(ctx, 2*time.Minute)
+		if failed := c.call(asking, c.machineByID(m.ID), http.MethodPost, repositoryPath, text, nil); failed != nil {
+			err = errors.Join(err, fmt.Errorf("%s does not reach the repository: %w", m.Name(), failed))
+		}
+		cancel()
+	}
+	if err != nil && filepath.IsAbs(settings.Address) {
+		return fmt.Errorf("%w\nAll machines must have this folder, as with NFS. For the disk of one machine, use sftp:USER@HOST:%s", err, settings.Address)
+	} else if err != nil {
+		return err
+	}
+	return c.useRepository(ctx, settings, false)
+}
+
+func (n *Node) serveRepository(w http.ResponseWriter, r *http.Request) {
+	var settings restic.Repository
+	err := json.NewDecoder(r.Body).Decode(&settings)
+	if err == nil {
+		err = settings.Reach(r.Context())
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	w.WriteHeader(http.StatusNoContent)
+}
+
+func (c *Client) useRepository(ctx context.Context, settings restic.Repository, paused bool) error {
+	text, _ := json.Marshal(settings) // cannot fail
+	if err := c.registry.SetSecret(ctx, copies.SecretName, text); err != nil {
+		return err
+	}
+	return c.registry.UpdateRepository(ctx, func(r *registry.Repository) {
+		*r = registry.Repository{Address: restic.Redact(settings.Address), Paused: paused, Round: r.Round + 1}
+	})
+}
+
+// DisableBackups ends the backups. The cluster can still restore volumes from the repository.
+func (c *Client) DisableBackups(ctx context.Context) error {
+	return c.registry.UpdateRepository(ctx, func(r *registry.Repository) { r.Paused = r.Address != "" })
+}
+
+// BackupNow asks for a backup of the store and of each volume group, and waits until the restore of each is
+// tested. The cluster goes on if ctx ends.
+func (c *Client) BackupNow(ctx context.Context) error {
+	var asked registry.Repository
+	err := c.registry.UpdateRepository(ctx, func(r *registry.Repository) {
+		if r.IsOn() && r.Store.Round > 0 { // else the first round has just begun
+			r.Round++
+		}
+		asked = *r
+	})
+	if err != nil {
+		return err
+	}
+	for shown := ""; ; {
+		l, err := c.registry.Layout(ctx)
+		if err != nil {
+			return err
+		}
+		waiting, failed := copies.JudgeRound(l, asked.Round)
+		if waiting == nil {
+			return failed
+		}
+		if text := "Saving and testing " + strings.Join(waiting, ", "); text != shown {
+			shown = text
+			c.cfg.Progress(text)
+		}
+		if err := wait.Sleep(ctx, time.Second/2); err != nil {
+			return err
+		}
+	}
+}
+
+// RestoreFrom is like Restore, with the last backup of the store in a repository up to a time, or the last of
+// all if that is zero. The new cluster only reads the repository, until [Client.EnableBackups]. Its units wait for
+// their machines, or for [api.Client.RecoverVolume].
+func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o RestoreOptions) error {
+	settings := r.open(o.Key)
+	s, err := settings.Find(ctx, copies.StoreTag, at)
+	if err != nil {
+		return err
+	}
+	if cfg.Progress != nil {
+		cfg.Progress("Using the backup from " + s.Time.Local().Format(time.DateTime))
+	}
+	backup, w := io.Pipe()
+	defer backup.Close()
+	go func() { w.CloseWithError(settings.Dump(ctx, w, s.ID, copies.StoreFile)) }()
+	return restore(ctx, cfg, backup, o, settings)
+}
+
+// pauseData is the part of completeEntry for a restored cluster. The old machines may return with newer data, and the
+// old cluster may still write to the repository.
+func (n *Node) pauseData(ctx context.Context, entry []byte) error {
+	groups, err := n.registry.VolumeGroups(ctx)
+	for _, g := range groups {
+		err = errors.Join(err, n.registry.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
+			for i := range g.Holders {
+				g.Holders[i].Behind = true
+			}
+			return nil
+		}))
+	}
+	if settings := (restic.Repository{}); json.Unmarshal(entry, &settings) == nil && settings.Address != "" {
+		return errors.Join(err, n.useRepository(ctx, settings, true))
+	}
+	return errors.Join(err, n.DisableBackups(ctx))
+}
+
+func (n *Node) poolConfig() *fleet.PoolConfig {
+	if !n.cfg.hasPool() {
+		return nil
+	}
+	return &fleet.PoolConfig{Dir: poolDir, CacheDir: cacheDir, Interval: n.cfg.CopyInterval, WriteStore: n.Backup, StoreVersion: n.storeVersion}
+}
+
+func (c *Config) hasPool() bool { return c.ownsHost() && !c.Self.Witness }
+
+func (n *Node) runPool(ctx context.Context) error {
+	n.units.RunPool(ctx, func() error {
+		select {
+		case <-ctx.Done():
+		case <-n.units.Joined():
+		}
+		if n.cfg.has(newFile) { // see pauseData
+			return errors.New("the machine is new")
+		}
+		return ctx.Err()
+	})
+	return nil
+}
+
+func removePool(ctx context.Context, _ Config) error {
+	return errors.Join(os.RemoveAll(cacheDir), (&pool.Pool{Dir: poolDir}).RemoveIfEmpty(ctx))
+}
+
+func (n *Node) storeVersion(ctx context.Context) (index uint64, revision int64, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	root, err := n.Store().Get(ctx, registry.DefaultPrefix, kv.GetOptions{})
+	s, errStatus := n.cluster.Status(ctx)
+	for _, m := range s.Members {
+		if r, _ := n.report(ctx, m.Machine); r.V3 != nil { // a quorum is up, so others answer
+			revision = max(revision, r.V3.Revision)
+		}
+	}
+	return root.Index, revision, cmp.Or(err, errStatus)
+}

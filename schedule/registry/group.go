@@ -1,0 +1,336 @@
+package registry
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
+)
+
+// VolumeGroup records volumes that are in the pool of a machine, because a unit has Copies=. They are one
+// subvolume of btrfs, so each snapshot has them all at one moment. The records of the volumes stay beside it.
+type VolumeGroup struct {
+	ID string `json:"id"`
+	// Volumes omits the volumes that are inside another one. Without volumes, the group has ended, and has no Epoch.
+	Volumes []unit.Volume `json:"volumes,omitempty"`
+	GroupRules
+	// Machine is the ID of the source, which has the live data. Endpoint is its last Machine.Endpoint.
+	Machine  string `json:"machineID"`
+	Endpoint string `json:"endpoint,omitempty"`
+	// Epoch names the live data. Each move, fail-over and restore makes a new one.
+	Epoch string `json:"epoch,omitempty"`
+	// Fault is the reason why the source cannot use the live data, or "".
+	Fault string `json:"fault,omitempty"`
+	// Latest is the newest snapshot on the source. Stuck is the reason why it gets no newer one, or "".
+	Latest string `json:"latest,omitempty"`
+	Stuck  string `json:"stuck,omitempty"`
+
+	Holders []Holder   `json:"holders,omitempty"`
+	Kept    []KeptData `json:"kept,omitempty"`
+	// Covered has the last snapshots that a later epoch continues, or that a user has given up. The machines delete
+	// the data of a past epoch only up to such a snapshot.
+	Covered []string `json:"covered,omitempty"`
+	Backup  Backup   `json:"backup,omitzero"`
+}
+
+// GroupRules is what the units of a VolumeGroup ask for.
+type GroupRules struct {
+	// Units are the units that must stay beside the data. With Failover, each of them runs only with its lease.
+	Units    []string      `json:"units,omitempty"`
+	Copies   int           `json:"copies,omitempty"`
+	Failover time.Duration `json:"failover,omitempty"`
+	// Asker is a unit with Copies=. While it is unloaded or destroyed, the rules stay.
+	Asker string `json:"asker,omitempty"`
+}
+
+// Holder is a machine that copies the snapshots of a VolumeGroup.
+type Holder struct {
+	Machine string `json:"machineID"`
+	// Snapshot is whole and on its disk. Time is when the source has taken it.
+	Snapshot string    `json:"snapshot,omitempty"`
+	Time     time.Time `json:"time,omitzero"`
+	// Lacks is the time from which it may lack writes. It is zero if it has VolumeGroup.Latest.
+	Lacks time.Time `json:"lacks,omitzero"`
+	// Filling is true until it has a snapshot of the present volumes. Behind is true if a write has waited too long.
+	Filling bool `json:"filling,omitempty"`
+	Behind  bool `json:"behind,omitempty"`
+	// Damaged is true if its copy differs from the source. It then begins again.
+	Damaged bool `json:"damaged,omitempty"`
+	// Error is the reason why its last copy has failed, or "".
+	Error string `json:"error,omitempty"`
+}
+
+// IsCurrent reports whether an automatic fail-over may use the copy.
+func (h Holder) IsCurrent() bool { return !h.Filling && !h.Behind }
+
+// KeptData is data of a VolumeGroup that no unit uses any more. Only a command deletes it.
+type KeptData struct {
+	Name    string `json:"name"`
+	Machine string `json:"machineID"`
+	// Snapshot is empty until the machine has returned after a fail-over.
+	Snapshot string    `json:"snapshot,omitempty"`
+	Volumes  []string  `json:"volumes,omitempty"`
+	Time     time.Time `json:"time"`
+	// LostAfter is set by a fail-over: the units went on with the copy from this time.
+	LostAfter time.Time `json:"lostAfter,omitzero"`
+}
+
+// Backup is the state of the backups of a VolumeGroup, or of the store.
+type Backup struct {
+	// Time is when the last backup has begun, and Tested when a restore has last given the same data.
+	Time   time.Time `json:"time,omitzero"`
+	Tested time.Time `json:"tested,omitzero"`
+	// Lacks is the time from which writes may be in no backup. It is zero if there are none.
+	Lacks time.Time `json:"lacks,omitzero"`
+	// Round is the last Repository.Round that it has answered.
+	Round int `json:"round,omitempty"`
+	// Error is the reason why the last backup or test has failed, or "".
+	Error string `json:"error,omitempty"`
+}
+
+// Repository records where the backups of a cluster go. It has no Address if there are none.
+type Repository struct {
+	Address string `json:"address,omitempty"` // without a password
+	// Paused is true if the cluster only reads it.
+	Paused bool `json:"paused,omitempty"`
+	// Round grows when a user asks for backups and their tests at once.
+	Round int    `json:"round,omitempty"`
+	Store Backup `json:"store,omitzero"`
+	// StoreVersion identifies the content of the store after its last backup.
+	StoreVersion string `json:"storeVersion,omitempty"`
+}
+
+// IsOn reports whether the cluster makes backups.
+func (r Repository) IsOn() bool { return r.Address != "" && !r.Paused }
+
+const (
+	// maxCovered bounds VolumeGroup.Covered. A machine that misses more epochs keeps its data.
+	maxCovered = 32
+	// endedTTL is the time for which machines can learn from an empty record that they may delete their data.
+	endedTTL = 30 * 24 * time.Hour
+)
+
+// Has reports whether a volume is one of the group, or inside one.
+func (g VolumeGroup) Has(volume string) bool { return Move{Volumes: g.Volumes}.Takes(volume) }
+
+// Holder returns the entry of a machine, or nil.
+func (g VolumeGroup) Holder(machine string) *Holder {
+	if i := slices.IndexFunc(g.Holders, func(h Holder) bool { return h.Machine == machine }); i >= 0 {
+		return &g.Holders[i]
+	}
+	return nil
+}
+
+// VolumeGroups are sorted by ID.
+type VolumeGroups []VolumeGroup
+
+// Of returns the group that has a volume of a machine, or the zero value.
+func (all VolumeGroups) Of(volume, machine string) VolumeGroup {
+	return all.find(func(g VolumeGroup) bool { return g.Machine == machine && g.Has(volume) })
+}
+
+// WithID returns a group, or the zero value.
+func (all VolumeGroups) WithID(id string) VolumeGroup {
+	return all.find(func(g VolumeGroup) bool { return g.ID == id })
+}
+
+func (all VolumeGroups) find(match func(VolumeGroup) bool) VolumeGroup {
+	if i := slices.IndexFunc(all, match); i >= 0 {
+		return all[i]
+	}
+	return VolumeGroup{}
+}
+
+// Kept returns kept data by its name, with the ID of its group. An error is an [*InvalidError].
+func (all VolumeGroups) Kept(name string) (_ KeptData, group string, _ error) {
+	for _, g := range all {
+		if i := slices.IndexFunc(g.Kept, func(k KeptData) bool { return k.Name == name }); i >= 0 {
+			return g.Kept[i], g.ID, nil
+		}
+	}
+	return KeptData{}, "", invalidf("no kept data has the name %s, see: fleetctl volume list", name)
+}
+
+// Wishes returns the rules that the units of one machine ask for, with the ID of the record that should have them.
+// Units belong together if they are tied, or write volumes of one record. Without Copies, their volumes must leave
+// the pool.
+func (all VolumeGroups) Wishes(machine Machine, units []Unit) (wishes []VolumeGroup) {
+	units = slices.SortedFunc(slices.Values(units), func(a, b Unit) int { return cmp.Compare(a.Name, b.Name) })
+	l, records, seen := NewLayout(units, []Machine{machine}, nil), map[string][]string{}, map[string]bool{}
+	for _, u := range l.sorted {
+		for _, v := range u.Profile.Volumes {
+			if id := all.Of(v.Name, machine.ID).ID; id != "" && !v.ReadOnly && !u.isFree() {
+				records[u.Name] = append(records[u.Name], id)
+			}
+		}
+	}
+	for _, first := range units {
+		var want VolumeGroup
+		var ids []string
+		for queue := []string{first.Name}; len(queue) > 0; queue = queue[1:] {
+			u := l.members[queue[0]]
+			if seen[u.Name] {
+				continue
+			}
+			seen[u.Name], want.Units, ids = true, append(want.Units, u.Name), append(ids, records[u.Name]...)
+			queue = append(queue, l.Group(u.Name)...)
+			for other, theirs := range records {
+				if slices.ContainsFunc(theirs, func(id string) bool { return slices.Contains(records[u.Name], id) }) {
+					queue = append(queue, other)
+				}
+			}
+			if o := u.Options; o.Copies > 0 {
+				want.Copies, want.Failover, want.Asker = max(want.Copies, o.Copies), max(want.Failover, o.Failover), max(want.Asker, u.Name)
+			}
+		}
+		if slices.Sort(want.Units); ids != nil {
+			want.ID = slices.Min(ids)
+		}
+		if g := all.WithID(want.ID); want.Copies == 0 && (l.members[g.Asker] == nil || l.members[g.Asker].Options.Copies > 0) {
+			want.Copies, want.Failover, want.Asker = g.Copies, g.Failover, g.Asker
+		}
+		if want.Copies > 0 || want.ID != "" {
+			wishes = append(wishes, want)
+		}
+	}
+	return wishes
+}
+
+// VolumeGroups reads the records of all groups.
+func (r *Registry) VolumeGroups(ctx context.Context) (VolumeGroups, error) {
+	return readPart(ctx, r, (*Cache).VolumeGroups, r.keys.key(groupsDir))
+}
+
+// VolumeGroups is like [Registry.VolumeGroups]. Their slices must not be modified.
+func (c *Cache) VolumeGroups() VolumeGroups {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.SortedFunc(maps.Values(c.records.groups.byID), func(a, b VolumeGroup) int { return cmp.Compare(a.ID, b.ID) })
+}
+
+// Repository reads the record of the backups.
+func (r *Registry) Repository(ctx context.Context) (Repository, error) {
+	return readPart(ctx, r, (*Cache).Repository, r.keys.key(groupsDir))
+}
+
+// Repository is like [Registry.Repository].
+func (c *Cache) Repository() Repository {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.records.groups.repository
+}
+
+// VolumeGroups returns the records that the layout was made with. [NewLayout] knows none.
+func (l *Layout) VolumeGroups() VolumeGroups { return l.groups }
+
+// Repository returns the record of the backups.
+func (l *Layout) Repository() Repository { return l.repository }
+
+// UpdateVolumeGroup changes a record with compare-and-swap. It calls change, perhaps several times, with the
+// record or with the zero value, and writes only a difference.
+func (r *Registry) UpdateVolumeGroup(ctx context.Context, id string, change func(*VolumeGroup) error) error {
+	if err := checkSegment("ID of a volume group", id); err != nil {
+		return err
+	}
+	return update(ctx, r, r.keys.key(groupsDir, id), func(g *VolumeGroup) (ttl time.Duration, err error) {
+		err = change(g)
+		g.Covered = g.Covered[max(0, len(g.Covered)-maxCovered):]
+		if len(g.Volumes) == 0 {
+			*g = VolumeGroup{ID: g.ID, Machine: g.Machine, Kept: g.Kept, Covered: g.Covered}
+		}
+		if len(g.Volumes)+len(g.Kept) == 0 {
+			ttl = endedTTL
+		}
+		return ttl, err
+	}, "name", "machineID", "Name")
+}
+
+// UpdateRepository is like UpdateVolumeGroup.
+func (r *Registry) UpdateRepository(ctx context.Context, change func(*Repository)) error {
+	return update(ctx, r, r.keys.key(groupsDir, repositoryKey), func(v *Repository) (time.Duration, error) { change(v); return 0, nil })
+}
+
+// ForgetKept ends the record of kept data. Its machine then deletes it. Data that a lost machine has not yet
+// reported stays, and gets a new record when the machine returns.
+func (r *Registry) ForgetKept(ctx context.Context, name string) error {
+	all, err := r.VolumeGroups(ctx)
+	if err != nil {
+		return err
+	}
+	kept, id, err := all.Kept(name)
+	if err != nil {
+		return err
+	}
+	return r.UpdateVolumeGroup(ctx, id, func(g *VolumeGroup) error {
+		g.Kept = slices.DeleteFunc(g.Kept, func(k KeptData) bool { return k.Name == name })
+		if kept.Snapshot != "" {
+			g.Covered = append(g.Covered, kept.Snapshot)
+		}
+		return nil
+	})
+}
+
+// leaveGroups takes the volumes of a move out of the groups of its source. Their files become kept data.
+func (r *Registry) leaveGroups(ctx context.Context, l *Layout, m Move) (err error) {
+	for _, old := range l.groups {
+		err = errors.Join(err, r.UpdateVolumeGroup(ctx, old.ID, func(g *VolumeGroup) error {
+			g.Volumes = slices.DeleteFunc(g.Volumes, func(v unit.Volume) bool { return g.Machine == m.From && m.Takes(v.Name) })
+			return nil
+		}))
+	}
+	return err
+}
+
+// update changes a key with JSON by compare-and-swap, unless its value stays the same. It keeps the fields of later
+// versions, for which ids identify the elements of lists.
+func update[T any](ctx context.Context, r *Registry, key string, change func(*T) (ttl time.Duration, _ error), ids ...string) error {
+	for {
+		var v T
+		var ttl time.Duration
+		ev, err := r.read(ctx, key, false)
+		isNew := errors.Is(err, kv.ErrKeyNotFound)
+		if err == nil {
+			err = json.Unmarshal([]byte(ev.Node.Value), &v)
+		}
+		before := encode(v)
+		if err == nil || isNew {
+			ttl, err = change(&v)
+		}
+		switch after := encode(v); {
+		case err != nil || after == before:
+			return err
+		case isNew:
+			_, err = r.create(ctx, key, after, ttl)
+		default:
+			_, err = r.compareAndSwap(ctx, key, kv.KeepUnknownFields(ev.Node.Value, before, after, ids...), kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, ttl)
+		}
+		if !conditionFailed(err) && !errors.Is(err, kv.ErrKeyExists) {
+			return err
+		}
+	}
+}
+
+// groupRecords has the keys of groupsDir.
+type groupRecords struct {
+	byID       map[string]VolumeGroup
+	repository Repository
+}
+
+func (r *groupRecords) set(name string, n *kv.Node) {
+	if name == repositoryKey {
+		if r.repository = (Repository{}); n != nil {
+			_ = json.Unmarshal([]byte(n.Value), &r.repository) // an invalid value counts as missing
+		}
+		return
+	}
+	delete(r.byID, name)
+	if g := (VolumeGroup{}); n != nil && json.Unmarshal([]byte(n.Value), &g) == nil && g.ID == name {
+		r.byID[name] = g
+	}
+}

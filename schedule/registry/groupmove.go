@@ -1,0 +1,279 @@
+package registry
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/unit"
+)
+
+// PoolFact is the fact of a machine that can keep a pool, and ResticFact of one that can make backups.
+const PoolFact, ResticFact = "btrfs", "restic"
+
+// GroupMove is the part of a Move that is about a VolumeGroup. The target makes the next epoch from a snapshot:
+//
+//	            preparing                 stopping                copying
+//	planned     copy until it is quick    yes                     copy the last snapshot
+//	fail-over   nothing                   if the source is up     take the leases of the units
+//	restore     read the data             if the source is up     likewise
+//
+// If the trial of a planned move fails, it goes from starting to stopping again, with From and To exchanged.
+type GroupMove struct {
+	ID string `json:"id"`
+	// Epoch is the next one. The engine sets it.
+	Epoch string `json:"epoch,omitempty"`
+	// Snapshot and Time describe the data that the target has chosen.
+	Snapshot string    `json:"snapshot,omitempty"`
+	Time     time.Time `json:"time,omitzero"`
+	// Automatic is true for a fail-over that no user has asked for.
+	Automatic bool `json:"automatic,omitempty"`
+	// Back is the failure of the trial, on the way back.
+	Back string `json:"back,omitempty"`
+	RestoreOptions
+}
+
+// RestoreOptions select the data of a restore. The zero value is the latest backup.
+type RestoreOptions struct {
+	// At selects the last backup up to a time, and Kept the name of a KeptData.
+	At   time.Time `json:"at,omitzero"`
+	Kept string    `json:"kept,omitempty"`
+	// Dir gets the files on the target, and no volume changes. It must be missing or empty.
+	Dir string `json:"dir,omitempty"`
+}
+
+// Recovery asks for a fail-over or a restore of the group of a volume.
+type Recovery struct {
+	Cause MoveCause `json:"cause"` // MoveFailover or MoveRestore
+	// From is the ID of the machine that has the volume by its record. Default of To: the best machine.
+	Volume string `json:"volume"`
+	From   string `json:"from"`
+	To     string `json:"to,omitempty"`
+	// DryRun only plans the move.
+	DryRun bool `json:"dryRun,omitempty"`
+	RestoreOptions
+}
+
+// IsRecovery reports whether the move gives up the data of its source, which may be down.
+func (m Move) IsRecovery() bool { return m.Cause == MoveFailover || m.Cause == MoveRestore }
+
+// RequestRecovery asks the engine for a move, and returns it. Without Failover=, the caller must know that a
+// lost source is off. An [*InvalidError] tells why the move is not possible.
+func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error) {
+	c, err := r.snapshot(ctx)
+	if err != nil {
+		return Move{}, err
+	}
+	l := c.Layout()
+	m, err := l.planRecovery(q)
+	if err != nil {
+		return m, err
+	}
+	for _, o := range c.Moves() {
+		if !o.Finished() && o.Group.ID == m.Group.ID {
+			return m, invalidf("wait for the %s", o.Describe(l.MachineName))
+		}
+	}
+	if q.DryRun {
+		return m, nil
+	}
+	m.Batch = rand.Text()
+	return m, r.AddMove(ctx, m)
+}
+
+func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
+	g := l.groups.Of(q.Volume, q.From)
+	kept, keptIn, errKept := l.groups.Kept(q.Kept)
+	switch {
+	case q.Cause != MoveRestore && (q.Cause != MoveFailover || q.RestoreOptions != RestoreOptions{}):
+		return m, invalidf("a recovery is a restore, or a fail-over without further options")
+	case q.Dir != "" && !strings.HasPrefix(q.Dir, "/"):
+		return m, invalidf("%s is no absolute path", q.Dir)
+	case q.Kept != "" && errKept != nil:
+		return m, errKept
+	case q.Kept != "" && (kept.Snapshot == "" || l.checkUp(kept.Machine) != nil):
+		return m, invalidf("the kept data is on %s, which has not returned", l.MachineName(kept.Machine))
+	case q.Kept != "" && !slices.ContainsFunc(kept.Volumes, unit.Volume{Name: q.Volume}.Overlaps):
+		return m, invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
+	case q.Kept == "" && q.Cause == MoveRestore && l.repository.Address == "":
+		return m, invalidf("the cluster has no backups, see: strake backup --help")
+	case g.ID == "" && (q.Dir == "" || q.Kept == ""):
+		return m, invalidf("volume %s has no copies and no backups, because none of its units has Copies=", q.Volume)
+	case q.Dir != "":
+		to := cmp.Or(q.To, kept.Machine, g.Machine)
+		m = Move{Cause: MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
+		m.Group.ID, err = cmp.Or(keptIn, g.ID), l.checkUp(to)
+	default:
+		m, err = l.PlanGroupMove(g, q.Cause, q.To)
+	}
+	m.Group.RestoreOptions = q.RestoreOptions
+	return m, err
+}
+
+// PlanGroupMove returns the move of a group to a machine, or to the best one if to is empty. An [*InvalidError]
+// tells why there is none.
+func (l *Layout) PlanGroupMove(g VolumeGroup, cause MoveCause, to string) (Move, error) {
+	m, err := l.gatherGroup(g)
+	m.Cause = cause
+	switch down := l.checkUp(g.Machine); {
+	case err != nil:
+		return m, err
+	case down != nil && !m.IsRecovery():
+		return m, invalidf("%v, see: fleetctl volume failover --help", down)
+	case down == nil && cause == MoveFailover && g.Fault == "":
+		return m, invalidf("%s is up, and has the data. To lose no writes, see: fleetctl volume move --help", l.MachineName(g.Machine))
+	}
+	targets := l.RankTargets(g)
+	if to != "" {
+		targets = []string{to}
+	} else if cause == MoveRestore && l.checkUp(g.Machine) == nil {
+		targets = slices.Insert(targets, 0, g.Machine)
+	}
+	for _, m.To = range targets {
+		obstacle := l.checkVolumeMove(m)
+		if h := g.Holder(m.To); cause == MoveFailover && (h == nil || h.Snapshot == "") {
+			obstacle = invalidf("%s has no copy of %s", l.MachineName(m.To), g.subject())
+		} else if obstacle == nil && to == "" {
+			obstacle = l.checkRoom(m)
+		}
+		if obstacle == nil {
+			return m, nil
+		}
+		err = cmp.Or(err, obstacle)
+	}
+	return m, cmp.Or(err, invalidf("no other machine is up"))
+}
+
+// gatherGroup is gatherVolumes for a group.
+func (l *Layout) gatherGroup(g VolumeGroup) (Move, error) {
+	if len(g.Volumes) == 0 {
+		return Move{}, invalidf("the volumes have left the pool")
+	}
+	return l.gatherVolumes(g.Volumes[0].Name, g.Machine, "")
+}
+
+// narrow leaves out the volumes outside of a group that only unloaded units use. They must not block a fail-over.
+func (l *Layout) narrow(m *Move, g VolumeGroup) {
+	m.Group.ID = g.ID
+	m.Volumes = slices.DeleteFunc(m.Volumes, func(v unit.Volume) bool {
+		return !g.Has(v.Name) && !slices.ContainsFunc(m.Units, func(name string) bool {
+			return l.members[name] != nil && l.members[name].DesiredState != Inactive && l.mounts(name, Volume{Name: v.Name})
+		})
+	})
+}
+
+// checkPool is the part of checkVolumeMove for a group.
+func (l *Layout) checkPool(m Move) error {
+	for _, v := range m.Volumes {
+		if l.groups.Of(v.Name, m.From).ID != m.Group.ID {
+			return invalidf("only a part of the data is in the pool: start all units of volume %s, or forget it", v.Name)
+		}
+	}
+	if m.Group.ID != "" && l.machines[m.To].Facts[PoolFact] == "" {
+		return invalidf("%s lacks btrfs-progs, or btrfs in its kernel", l.MachineName(m.To))
+	}
+	return nil
+}
+
+// checkRoom fails if the target could not start the units of a move now.
+func (l *Layout) checkRoom(m Move) error {
+	seen := map[*group]bool{nil: true}
+	for _, name := range m.Units {
+		switch u := l.members[name]; {
+		case u == nil || m.To == m.From:
+		case u.group != nil && u.lacks(m.To) != "":
+			return invalidf("%s cannot start %s: %s", l.MachineName(m.To), name, u.lacks(m.To))
+		case !seen[u.group] && !l.fits(u.group, m.To):
+			return invalidf("%s has no room for %s, or has a unit that conflicts with it", l.MachineName(m.To), name)
+		default:
+			seen[u.group] = true
+		}
+	}
+	return nil
+}
+
+// RankTargets returns the other machines that are up: the holders of a group with the best copy first, and then the
+// machines that are fit and hold the fewest copies.
+func (l *Layout) RankTargets(g VolumeGroup) []string {
+	ranks := map[string][]int64{}
+	for id, m := range l.machines {
+		rank := []int64{2, 0, int64(m.State), int64(len(m.Conditions)), 0}
+		if h := g.Holder(id); h != nil && h.IsCurrent() {
+			rank[0], rank[1] = 0, -h.Time.Unix()
+		} else if h != nil {
+			rank[0], rank[1] = 1, -h.Time.Unix()
+		}
+		for _, o := range l.groups {
+			if o.Machine == id || o.Holder(id) != nil {
+				rank[4]++
+			}
+		}
+		ranks[id] = rank
+	}
+	delete(ranks, g.Machine)
+	return slices.SortedFunc(maps.Keys(ranks), func(a, b string) int { return cmp.Or(slices.Compare(ranks[a], ranks[b]), cmp.Compare(a, b)) })
+}
+
+// CheckHolder returns why the units of a group could not go to a machine now. The flag is true if the rules allow
+// the machine all the same, so that a copy there is of use.
+func (l *Layout) CheckHolder(g VolumeGroup, machine string) (isAllowed bool, _ error) {
+	m, err := l.gatherGroup(g)
+	m.To = machine
+	isAllowed = l.machines[machine].Facts[PoolFact] != "" &&
+		!slices.ContainsFunc(m.Units, func(name string) bool { return l.members[name] != nil && !l.allowed(l.members[name])[machine] })
+	return isAllowed, cmp.Or(err, l.checkVolumeMove(m), l.checkRoom(m))
+}
+
+// GroupDrains returns a move for each group with copies that can leave a draining machine. The scheduler
+// reports their units as blocked.
+func (l *Layout) GroupDrains() (all []Move) {
+	for _, g := range l.groups {
+		if g.Copies < 2 || l.machines[g.Machine].State != schedule.Draining {
+			continue
+		}
+		m, err := l.PlanGroupMove(g, MoveDrain, "")
+		isHere, stays := false, false
+		for _, name := range m.Units {
+			if u := l.members[name]; u != nil && u.Machine == g.Machine {
+				isHere, stays = true, stays || u.Schedulable().NotMovable
+			}
+		}
+		if err == nil && isHere && !stays {
+			all = append(all, m)
+		}
+	}
+	return all
+}
+
+// switchGroup begins the epoch of a starting move.
+func (r *Registry) switchGroup(ctx context.Context, l *Layout, m Move) error {
+	return r.UpdateVolumeGroup(ctx, m.Group.ID, func(g *VolumeGroup) error {
+		if _, err := r.CurrentMove(ctx, m); err != nil || g.Epoch == m.Group.Epoch {
+			return err
+		}
+		base, now := m.Group, time.Now().UTC()
+		if m.Cause == MoveFailover {
+			loss := KeptData{Name: g.Epoch, Machine: m.From, Time: now, LostAfter: base.Time}
+			for _, v := range g.Volumes {
+				loss.Volumes = append(loss.Volumes, v.Name)
+			}
+			g.Kept = append(g.Kept, loss)
+		}
+		if m.Cause != MoveRestore {
+			g.Covered = append(g.Covered, base.Snapshot)
+			g.Holders = append(g.Holders, Holder{Machine: m.From, Snapshot: base.Snapshot, Time: base.Time, Filling: m.IsRecovery()})
+		}
+		g.Holders = slices.DeleteFunc(g.Holders, func(h Holder) bool { return h.Machine == m.To })
+		for i := range g.Holders {
+			h := &g.Holders[i]
+			h.Lacks, h.Filling = cmp.Or(h.Lacks, now), h.Filling || m.Cause == MoveRestore
+		}
+		g.Machine, g.Endpoint, g.Epoch, g.Fault, g.Latest, g.Stuck = m.To, l.machines[m.To].Endpoint, base.Epoch, "", "", ""
+		return nil
+	})
+}

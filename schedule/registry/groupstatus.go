@@ -1,0 +1,174 @@
+package registry
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// A backup is old if writes have waited for oldBackup, and untested after oldTest.
+	oldBackup = 3 * time.Hour
+	oldTest   = 9 * 24 * time.Hour
+)
+
+// subject names a group by its first volume.
+func (g VolumeGroup) subject() string { return "volume " + g.Volumes[0].Name }
+
+func timeText(t time.Time) string { return t.UTC().Format(time.DateTime + " UTC") }
+
+// Describe returns the state of a copy in a few words, such as "current, 12s old".
+func (h Holder) Describe(now time.Time) string {
+	age := max(now.Sub(h.Time), 0).Round(time.Second)
+	switch {
+	case h.Filling:
+		return "filling"
+	case h.Behind:
+		return fmt.Sprintf("behind, %v old", age)
+	case h.Lacks.IsZero() && age > time.Minute:
+		return fmt.Sprintf("current, unchanged for %v", age)
+	}
+	return fmt.Sprintf("current, %v old", age)
+}
+
+// Describe returns the state of the backups in a few words, such as "12m0s old, tested 3h0m0s ago".
+func (b Backup) Describe(now time.Time) string {
+	age := func(t time.Time) string { return max(now.Sub(t), 0).Round(time.Second).String() }
+	text := age(b.Time) + " old, tested " + age(b.Tested) + " ago"
+	if b.Time.IsZero() {
+		text = "none"
+	} else if b.Tested.IsZero() {
+		text = age(b.Time) + " old, untested"
+	}
+	if b.Error != "" {
+		return text + ", failing"
+	}
+	return text
+}
+
+// groupNotices returns the findings about copies, kept data and backups.
+func (l *Layout) groupNotices(now time.Time) (all []Notice) {
+	for _, g := range l.groups {
+		for _, k := range g.Kept {
+			all = append(all, l.keptNotice(k))
+		}
+		if len(g.Volumes) == 0 {
+			continue
+		}
+		all = append(all, l.copyNotices(g)...)
+		if l.repository.IsOn() {
+			all = append(all, g.Backup.notices(g.subject(), now)...)
+		} else {
+			all = append(all, Notice{
+				Text: g.subject() + " gets no backups", Advice: "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY")),
+			})
+		}
+	}
+	if !l.repository.IsOn() {
+		return all
+	}
+	var unsaved []string
+	for _, v := range l.allVolumes() {
+		if v.binds() && l.groups.Of(v.Name, v.Machine).ID == "" {
+			unsaved = append(unsaved, v.Name)
+		}
+	}
+	if unsaved != nil {
+		all = append(all, Notice{Text: "some volumes have no backups: " + strings.Join(unsaved, ", "), Advice: "Add Copies=1 to [X-Fleet] of their units"})
+	}
+	return append(all, l.repository.Store.notices("the store", now)...)
+}
+
+func (b Backup) notices(subject string, now time.Time) []Notice {
+	n := Notice{Advice: "The cluster retries. To try at once, run: strake backup --now"}
+	switch isOld := !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup; {
+	case isOld:
+		n.Text, n.Problem = "the backup of "+subject+" is old: it lacks the writes after "+timeText(b.Lacks), true
+	case !b.Tested.IsZero() && now.Sub(b.Tested) > oldTest:
+		n.Text, n.Problem = "the backup of "+subject+" is untested since "+timeText(b.Tested), true
+	case b.Error != "":
+		n.Text = "the backup of " + subject + " fails"
+	case b.Tested.IsZero():
+		n.Text, n.Advice = subject+" has no tested backup yet", "Wait for the first one. See: fleetctl volume list"
+	default:
+		return nil
+	}
+	n.Text = strings.TrimSuffix(n.Text+": "+b.Error, ": ")
+	return []Notice{n}
+}
+
+func (l *Layout) keptNotice(k KeptData) Notice {
+	volume, host := cmp.Or(k.Volumes...), l.MachineName(k.Machine)
+	n := Notice{
+		Text: fmt.Sprintf("%s keeps unused data of volume %s as %s: it was set aside at %s", host, volume, k.Name, timeText(k.Time)),
+		Advice: fmt.Sprintf("To look at it: fleetctl volume restore %s --kept %s --to DIR\n  To delete it: fleetctl volume forget --kept %[2]s",
+			shellWord(volume), k.Name),
+	}
+	if n.Problem = !k.LostAfter.IsZero(); n.Problem {
+		n.Text = fmt.Sprintf("volume %s has failed over at %s: it lacks what was written on %s after %s", volume, timeText(k.Time), host, timeText(k.LostAfter))
+	}
+	if k.Snapshot == "" {
+		n.Advice = fmt.Sprintf("If %s returns with its disk, it keeps these writes. To give them up: fleetctl volume forget --kept %s", host, k.Name)
+	}
+	return n
+}
+
+// copyNotices returns the findings about the source and the holders of a group.
+func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
+	source := l.MachineName(g.Machine)
+	if l.checkUp(g.Machine) != nil || g.Fault != "" {
+		text := fmt.Sprintf("%s is out of reach on %s: %s", g.subject(), source, cmp.Or(g.Fault, "the machine is down"))
+		return []Notice{{Text: text, Advice: l.recoveryAdvice(g), Problem: true}}
+	}
+	if g.Stuck != "" {
+		return []Notice{{Text: g.subject() + " gets no new copies and backups: " + g.Stuck, Advice: "Mend this on " + source, Problem: true}}
+	}
+	current, why := 0, ""
+	for _, h := range g.Holders {
+		host := l.MachineName(h.Machine)
+		if l.checkUp(h.Machine) != nil {
+			h.Error = "the machine is down"
+		}
+		switch {
+		case h.Behind && !h.Filling:
+			text := fmt.Sprintf("the copy of %s on %s is behind: it is from %s: %s", g.subject(), host, timeText(h.Time), cmp.Or(h.Error, "the copying is too slow"))
+			all = append(all, Notice{Text: text, Advice: "No automatic fail-over uses it, and reboots wait. Check the disk and the network of " + host, Problem: true})
+		case h.Filling || l.checkUp(h.Machine) != nil:
+			why = cmp.Or(why, "on "+host+": "+cmp.Or(h.Error, "the copy is filling"))
+		default:
+			current++
+		}
+	}
+	if all == nil && current+1 < g.Copies {
+		if others := slices.DeleteFunc(l.RankTargets(g), func(id string) bool { return g.Holder(id) != nil }); why == "" && len(others) > 0 {
+			_, err := l.CheckHolder(g, others[0])
+			why = cmp.Or(err, invalidf("a machine is about to begin")).Error()
+		}
+		text := fmt.Sprintf("%s has %d of %d copies: %s", g.subject(), current+1, g.Copies, cmp.Or(why, "no further machine is up"))
+		all = append(all, Notice{Text: text, Advice: "See: fleetctl volume list"})
+	}
+	if current > 0 {
+		g.Fault = "supposed"
+		if _, err := l.PlanGroupMove(g, MoveFailover, ""); err != nil {
+			all = append(all, Notice{Text: g.subject() + " could not fail over: " + err.Error(), Advice: "Mend this while " + source + " is up"})
+		}
+	}
+	return all
+}
+
+// recoveryAdvice returns the next step for a group whose source is lost.
+func (l *Layout) recoveryAdvice(g VolumeGroup) string {
+	name := shellWord(g.Volumes[0].Name)
+	switch m, err := l.PlanGroupMove(g, MoveFailover, ""); {
+	case err == nil && g.Failover > 0 && g.Holder(m.To).IsCurrent():
+		return fmt.Sprintf("After %v, its units start from the copy on %s. To do that now: fleetctl volume failover %s", g.Failover, l.MachineName(m.To), name)
+	case err == nil:
+		return fmt.Sprintf("Bring the data back, or go on with the copy from %s: fleetctl volume failover %s", timeText(g.Holder(m.To).Time), name)
+	case l.repository.Address != "":
+		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or go on with the last backup: fleetctl volume restore %s", err, name)
+	default:
+		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or see: fleetctl volume accept --help", err)
+	}
+}
