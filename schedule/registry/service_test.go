@@ -17,7 +17,7 @@ func TestAnEarlierUnitKeepsIgnoringTheOptionsOfServices(t *testing.T) {
 	const name = "a.service"
 	ctx, store := t.Context(), openStore(t)
 	r := registry.New(store, registry.Config{})
-	old, err1 := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n[X-Fleet]\nHost=m1\nAtMostOnce=yes\n"))
+	old, err1 := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n[X-Fleet]\nHost=m1\nAtMostOnce=yes\nCopies=many\n"))
 	next, err2 := unit.Parse([]byte("[Service]\nExecStart=/bin/true\n[X-Fleet]\nAtMostOnce=yes\n"))
 	file, err3 := json.Marshal(map[string]string{"Raw": old.String()})
 	object, err4 := json.Marshal(struct {

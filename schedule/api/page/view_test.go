@@ -178,3 +178,20 @@ func TestAReaderDoesNotGetTheReasonOfARolloutFromAnEvent(t *testing.T) {
 		t.Errorf("a reader gets:\n%s", got)
 	}
 }
+
+func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
+	cfg, ctx := oneMachine(t), t.Context()
+	file, _ := unit.Parse([]byte("[Container]\nImage=db\nVolume=rows:/rows\n"))
+	errUnit := cfg.Registry.CreateUnit(ctx, "db.container", file, registry.Launched)
+	layout, err := cfg.Registry.Layout(ctx)
+	err = errors.Join(errUnit, err, cfg.Registry.RecordVolumes(ctx, layout, "db.container", "m1"))
+	err = errors.Join(err, cfg.Registry.UpdateVolumeGroup(ctx, "g", func(g *registry.VolumeGroup) error {
+		g.ID, g.Machine, g.Volumes, g.Backup.Time = "g", "m1", []unit.Volume{{Name: "rows"}}, time.Now().Add(-2*time.Hour)
+		g.Holders = []registry.Holder{{Machine: "m2", Time: time.Now().Add(-time.Hour), Behind: true}}
+		return nil
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantPage(t, page.New(cfg), http.StatusOK, "copy on m2: behind, 1h0m", "backup: 2h0m", "old, untested", "the copy of volume rows on m2 is behind")
+}
