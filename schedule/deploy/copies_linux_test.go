@@ -241,6 +241,7 @@ func TestWithoutFailoverTheUnitsWaitForACommand(t *testing.T) {
 		p.daemons["m1"]()
 		time.Sleep(3 * time.Minute)
 		p.want(p.problems(), ".*go on with the copy from .*: fleetctl volume failover .*")
+		p.want(p.client.AcceptVolume(p.Context(), "rows", "m1", "m1"), ".*is in the pool of m1.*")
 		p.want(p.failOver(), ".*the old machine still answers.*")
 		p.powerOff("m1")
 		p.ok(p.failOver())
@@ -299,6 +300,7 @@ func TestHoldersRecoverWithoutAPerson(t *testing.T) {
 		want  string
 	}{
 		"lost for long":  {func(p *pools) { p.powerOff("m2") }, 16 * time.Minute, "m3"},
+		"read-only pool": {func(p *pools) { p.kinds(); p.locked(func() { p.disks["m2"].isReadOnly = true }) }, time.Minute, "m3"},
 		"lost pool":      {func(p *pools) { p.locked(func() { clear(p.disks["m2"].trees) }) }, time.Minute, "m2"},
 		"bad difference": {func(p *pools) { p.locked(func() { p.disks["m2"].refusesDifferences = true }) }, 3 * time.Minute, "m2"},
 		"cut in a copy": {func(p *pools) {
@@ -377,7 +379,7 @@ func TestUnitsNeverStartOnAMissingOrOldPool(t *testing.T) {
 				maps.DeleteFunc(old, func(string, *tree) bool { return name == "missing" })
 				p.locked(func() { p.disks["m1"].trees = old })
 				p.powerOn("m1")
-				p.want(p.problems(), ".*waits for its data.*"+want+".*fleetctl volume failover.*")
+				p.want(p.problems(), "volume .* is out of reach on m1: "+want+".*fleetctl volume failover.*waits for its data.*")
 				p.want(p.startsOf(db), "1")
 				p.ok(p.failOver())
 				p.want(p.problems(), ".*has failed over.*")
@@ -445,20 +447,83 @@ func TestTheStatusNamesBackupsThatFail(t *testing.T) {
 		const week = 7 * 24 * time.Hour
 		p.locked(func() { p.garbles = true })
 		age(2 * week)
-		p.want(p.problems(), `the backup of volume \S+ is untested since .*: the restored files differ.*`)
+		p.want(p.problems(), `the backup of volume \S+ fails its test: on m2: the restored files differ.*`)
+		time.Sleep(11 * time.Minute)
+		p.locked(func() {
+			p.want(len(slices.DeleteFunc(slices.Clone(p.backups), func(b savedBackup) bool { return b.tree == nil })), "2")
+		})
 
 		snapshot := p.group().Latest
 		p.locked(func() { p.garbles, p.disks["m2"].trees[snapshot].Rows["rows"] = false, nil })
-		time.Sleep(12 * time.Minute)
+		p.enableBackups() // finds the damaged copy
+		p.enableBackups()
 		p.want(p.notices(), `\[\]`)
 		p.locked(func() {
-			p.want(fmt.Sprint(p.thinned, p.fullCopies, len(p.disks["m2"].trees[snapshot].Rows["rows"]) > 0), "2 2 true")
+			p.want(fmt.Sprint(p.thinned, p.fullCopies, len(p.disks["m2"].trees[snapshot].Rows["rows"]) > 0), "4 2 true")
 		})
 
 		p.locked(func() { p.repoFailure, p.isIdle = errors.New("access denied"), false })
 		age(4 * time.Hour)
 		time.Sleep(time.Minute)
 		p.want(p.notices(), `.*the backup of volume \S+ fails: on m2: access denied.*the backup of the store is old.*`)
+	})
+}
+
+func TestABadBlockOnTheSourceCostsNoCopyAndNoBackup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=3")
+		p.locked(func() { p.isIdle, p.disks["m1"].hasBadBlock = true, true })
+		p.enableBackups()
+		p.want(p.problems(), ".*fails its test: .*on the source: input/output error.*")
+		p.want(fmt.Sprint(p.holders(), p.fullCopies, p.group().Backup.Time.IsZero()), `\[m2 m3\] 2 false`)
+	})
+}
+
+func TestARestoreTellsVolumesWithOneNameApart(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.locked(func() { p.isIdle = true })
+		const file = "[Container]\nImage=db\nVolume=rows:/rows\n[X-Fleet]\nCopies=1\nUntie=rows\nMachineID="
+		p.deploy("-- a.container --\n" + file + "m1\n-- b.container --\n" + file + "m2\n")
+		for i, id := range []string{"m1", "m2"} {
+			p.locked(func() { t := p.disks[id].at("rows"); t.Rows["rows"], t.Version = []int{i}, t.Version+1 })
+		}
+		p.enableBackups()
+		for i, id := range []string{"m1", "m2"} {
+			_, err := p.client.RecoverVolume(p.limited(), registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: id}, nil)
+			p.ok(err)
+			p.locked(func() { p.want(p.disks[id].at("rows").Rows["rows"][0], fmt.Sprint(i)) })
+		}
+	})
+}
+
+func TestTheNextTryTakesAnotherTarget(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=3\nFailover=1min")
+		p.setBroken("m2", true)
+		p.want(p.client.Drain(p.limited(), "m1"), ".*to m2: failed.*")
+		p.ok(p.client.Drain(p.limited(), "m1"))
+		p.ok(p.client.Undrain(p.limited(), "m1"))
+		p.setBroken("m2", false)
+		p.wantWhole("m3")
+
+		p.kinds()
+		p.powerOff("m3")
+		p.locked(func() { p.disks["m1"].isReadOnly = true })
+		time.Sleep(2 * time.Minute)
+		p.want(p.where(db), "m2")
+	})
+}
+
+func TestAForgottenVolumeKeepsItsLastRows(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.deploy("-- db.container --\n[Container]\nImage=db\nVolume=rows:/rows\n[X-Model]\nStopTime=9s\n[X-Fleet]\nCopies=1\nMachineID=m1\n")
+		p.ok(p.client.DestroyUnit(p.Context(), db))
+		p.ok(p.client.ForgetVolume(p.Context(), "rows", "m1"))
+		time.Sleep(time.Minute)
+		kept := p.groups()[0].Kept
+		p.locked(func() {
+			p.want(len(p.disks["m1"].trees[kept[0].Snapshot].Rows["rows"]), fmt.Sprint(len(p.rows["rows"])))
+		})
 	})
 }
 

@@ -69,7 +69,7 @@ type poolDisk struct {
 	shows       map[string]string // live data by volume
 	writes      int
 
-	isFull, isReadOnly, hangs, refusesDifferences bool
+	isFull, isReadOnly, hangs, refusesDifferences, hasBadBlock bool
 }
 
 func simulatePools(t *testing.T, test func(p *pools)) {
@@ -289,7 +289,13 @@ func (d *poolDisk) Volumes(name string) (all []unit.Volume, err error) {
 }
 
 func (d *poolDisk) Sum(_ context.Context, name string) (sum string, err error) {
-	err = d.use(name, func(t *tree) error { sum = fmt.Sprint(t.Rows); return nil })
+	err = d.use(name, func(t *tree) error {
+		if sum = fmt.Sprint(t.Rows); d.hasBadBlock {
+			sum = "of a part"
+			return syscall.EIO
+		}
+		return nil
+	})
 	return sum, err
 }
 
@@ -371,7 +377,8 @@ func (d *poolDisk) Find(_ context.Context, tag string, at time.Time) (restic.Sna
 	d.p.mu.Lock()
 	defer d.p.mu.Unlock()
 	for i, b := range slices.Backward(d.p.backups) {
-		if slices.Contains(b.tags, tag) && (at.IsZero() || !b.time.After(at)) {
+		lacks := func(tag string) bool { return !slices.Contains(b.tags, tag) }
+		if !slices.ContainsFunc(strings.Split(tag, ","), lacks) && (at.IsZero() || !b.time.After(at)) {
 			return restic.Snapshot{ID: fmt.Sprint(i), Time: b.time}, nil
 		}
 	}

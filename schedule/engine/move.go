@@ -140,6 +140,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 		return enter(m, registry.MoveCopying, ""), nil
 	case m.Phase == registry.MoveStopping && r.hasStopped(m):
 		return enter(m, registry.MoveStarting, ""), nil
+	case m.Cause == registry.MoveRestore && m.Phase == registry.MovePreparing: // restic has its own limit, and verifies in silence
 	case m.Actor() != "" && r.isPast(w.begin.Add(taskLimit)):
 		return enter(m, registry.MoveFailed, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(m.Actor()), m.Phase, taskLimit)), nil
 	}

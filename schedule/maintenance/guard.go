@@ -78,10 +78,8 @@ func checkCopies(o registry.Overview) error {
 		return nil
 	}
 	for _, g := range o.Layout.VolumeGroups() {
-		for _, h := range g.Holders {
-			if !h.IsCurrent() && len(slices.DeleteFunc(slices.Clone(g.Holders), func(o registry.Holder) bool { return !o.IsCurrent() })) < g.Copies-1 {
-				return fmt.Errorf("the copy of volume %s on %s is not current", g.Volumes[0].Name, o.MachineName(h.Machine))
-			}
+		if late := slices.DeleteFunc(slices.Clone(g.Holders), registry.Holder.IsCurrent); len(late) > 0 && len(g.Holders)-len(late) < g.Copies-1 {
+			return fmt.Errorf("the copy of volume %s on %s is not current", g.Volumes[0].Name, o.MachineName(late[0].Machine))
 		}
 	}
 	return nil

@@ -118,16 +118,8 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 	if err != nil {
 		return err
 	}
-	if g := l.groups.WithID(m.Group.ID); g.ID != "" && g.Fault == "" && l.checkUp(from) == nil {
-		return invalidf("the data of volume %s is in the pool of %s. To replace it, see: fleetctl volume restore --help", name, l.MachineName(from))
-	}
-	if from == to && m.Group.ID != "" { // all volumes of the pool are lost together
-		for _, v := range m.Volumes {
-			if err := r.ReplaceEpoch(ctx, v.Name, from, epoch.Any); err != nil {
-				return err
-			}
-		}
-		return r.leaveGroups(ctx, l, m)
+	if g := l.groups.WithID(m.Group.ID); g.ID != "" && (from == to || g.Fault == "" && l.checkUp(from) == nil) {
+		return invalidf("volume %s is in the pool of %s. For other data, use fleetctl volume failover or restore; to start empty, forget it", name, l.MachineName(from))
 	}
 	if from == to {
 		return r.ReplaceEpoch(ctx, name, from, epoch.Any)

@@ -43,14 +43,16 @@ func (c Conditions) Findings(machine string) (all []Notice) {
 	return all
 }
 
-// Findings returns the problem of each unit with its next step, and then the Notices.
+// Findings returns the problem of each unit with its next step, and the Notices. Those about copies come first.
 func (o Overview) Findings() (all []Notice) {
+	first := min(o.causes, len(o.Notices))
+	all = append(all, o.Notices[:first]...)
 	for _, u := range o.Units {
 		if u.Problem != "" {
 			all = append(all, Notice{Text: u.Name + ": " + u.Problem, Advice: u.advice(), Problem: true})
 		}
 	}
-	return append(all, o.Notices...)
+	return append(all, o.Notices[first:]...)
 }
 
 func (s UnitSummary) advice() string {

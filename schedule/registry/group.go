@@ -90,8 +90,9 @@ type Backup struct {
 	Lacks time.Time `json:"lacks,omitzero"`
 	// Round is the last Repository.Round that it has answered.
 	Round int `json:"round,omitempty"`
-	// Error is the reason why the last backup or test has failed, or "".
-	Error string `json:"error,omitempty"`
+	// Error is the reason why the last backup has failed, or "". TestError is the same for the last test.
+	Error     string `json:"error,omitempty"`
+	TestError string `json:"testError,omitempty"`
 }
 
 // Repository records where the backups of a cluster go. It has no Address if there are none.

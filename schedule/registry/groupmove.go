@@ -98,6 +98,8 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		return m, errKept
 	case q.Kept != "" && (kept.Snapshot == "" || l.checkUp(kept.Machine) != nil):
 		return m, invalidf("the kept data is on %s, which has not returned", l.MachineName(kept.Machine))
+	case q.Kept != "" && cmp.Or(q.To, kept.Machine) != kept.Machine:
+		return m, invalidf("the kept data is on %s, and can be restored only there", l.MachineName(kept.Machine))
 	case q.Kept != "" && !slices.ContainsFunc(kept.Volumes, unit.Volume{Name: q.Volume}.Overlaps):
 		return m, invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
 	case q.Kept == "" && q.Cause == MoveRestore && l.repository.Address == "":
@@ -109,7 +111,7 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		m = Move{Cause: MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
 		m.Group.ID, err = cmp.Or(keptIn, g.ID), l.checkUp(to)
 	default:
-		m, err = l.PlanGroupMove(g, q.Cause, q.To)
+		m, err = l.PlanGroupMove(g, q.Cause, cmp.Or(q.To, kept.Machine))
 	}
 	m.Group.RestoreOptions = q.RestoreOptions
 	return m, err
@@ -129,6 +131,14 @@ func (l *Layout) PlanGroupMove(g VolumeGroup, cause MoveCause, to string) (Move,
 		return m, invalidf("%s is up, and has the data. To lose no writes, see: fleetctl volume move --help", l.MachineName(g.Machine))
 	}
 	targets := l.RankTargets(g)
+	tried := l.lastFailure(m).Tried
+	rank := func(id string) int { // the last one that has failed comes last, but before an older copy
+		if h := g.Holder(id); cause == MoveFailover && (h == nil || !h.IsCurrent()) {
+			return len(tried)
+		}
+		return slices.Index(tried, id)
+	}
+	slices.SortStableFunc(targets, func(a, b string) int { return rank(a) - rank(b) })
 	if to != "" {
 		targets = []string{to}
 	} else if cause == MoveRestore && l.checkUp(g.Machine) == nil {
@@ -142,11 +152,24 @@ func (l *Layout) PlanGroupMove(g VolumeGroup, cause MoveCause, to string) (Move,
 			obstacle = l.checkRoom(m)
 		}
 		if obstacle == nil {
+			m.Tried = slices.DeleteFunc(slices.Clone(tried), func(id string) bool { return id == m.To })
 			return m, nil
 		}
 		err = cmp.Or(err, obstacle)
 	}
 	return m, cmp.Or(err, invalidf("no other machine is up"))
+}
+
+// lastFailure returns the last move with the same units, cause and source if it has failed, or the zero value.
+func (l *Layout) lastFailure(m Move) Move {
+	for _, name := range m.Units {
+		if u := l.members[name]; u != nil && m.Cause != MoveRestore { // a restore fails on its data, not on its machine
+			if last := u.LastMove(m.Cause); last.Phase == MoveFailed && last.From == m.From {
+				return last
+			}
+		}
+	}
+	return Move{}
 }
 
 // gatherGroup is gatherVolumes for a group.
@@ -170,8 +193,8 @@ func (l *Layout) narrow(m *Move, g VolumeGroup) {
 // checkPool is the part of checkVolumeMove for a group.
 func (l *Layout) checkPool(m Move) error {
 	for _, v := range m.Volumes {
-		if l.groups.Of(v.Name, m.From).ID != m.Group.ID {
-			return invalidf("only a part of the data is in the pool: start all units of volume %s, or forget it", v.Name)
+		if l.groups.Of(v.Name, m.From).ID != m.Group.ID && m.From != m.To {
+			return invalidf("volume %s is not in one pool with %s. If its units only read it, give the other machines its files, and forget it", v.Name, m.Volumes[0].Name)
 		}
 	}
 	if m.Group.ID != "" && l.machines[m.To].Facts[PoolFact] == "" {

@@ -42,7 +42,7 @@ func (b Backup) Describe(now time.Time) string {
 	} else if b.Tested.IsZero() {
 		text = age(b.Time) + " old, untested"
 	}
-	if b.Error != "" {
+	if b.Error+b.TestError != "" {
 		return text + ", failing"
 	}
 	return text
@@ -86,6 +86,8 @@ func (b Backup) notices(subject string, now time.Time) []Notice {
 	switch isOld := !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup; {
 	case isOld:
 		n.Text, n.Problem = "the backup of "+subject+" is old: it lacks the writes after "+timeText(b.Lacks), true
+	case b.TestError != "":
+		n.Text, n.Problem, b.Error = "the backup of "+subject+" fails its test", true, b.TestError
 	case !b.Tested.IsZero() && now.Sub(b.Tested) > oldTest:
 		n.Text, n.Problem = "the backup of "+subject+" is untested since "+timeText(b.Tested), true
 	case b.Error != "":
@@ -125,7 +127,7 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 	if g.Stuck != "" {
 		return []Notice{{Text: g.subject() + " gets no new copies and backups: " + g.Stuck, Advice: "Mend this on " + source, Problem: true}}
 	}
-	current, why := 0, ""
+	current, why, isLasting := 0, "", false
 	for _, h := range g.Holders {
 		host := l.MachineName(h.Machine)
 		if l.checkUp(h.Machine) != nil {
@@ -137,6 +139,7 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 			all = append(all, Notice{Text: text, Advice: "No automatic fail-over uses it, and reboots wait. Check the disk and the network of " + host, Problem: true})
 		case h.Filling || l.checkUp(h.Machine) != nil:
 			why = cmp.Or(why, "on "+host+": "+cmp.Or(h.Error, "the copy is filling"))
+			isLasting = isLasting || h.Behind && h.Error != ""
 		default:
 			current++
 		}
@@ -147,7 +150,7 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 			why = cmp.Or(err, invalidf("a machine is about to begin")).Error()
 		}
 		text := fmt.Sprintf("%s has %d of %d copies: %s", g.subject(), current+1, g.Copies, cmp.Or(why, "no further machine is up"))
-		all = append(all, Notice{Text: text, Advice: "See: fleetctl volume list"})
+		all = append(all, Notice{Text: text, Advice: "See: fleetctl volume list", Problem: isLasting})
 	}
 	if current > 0 {
 		g.Fault = "supposed"
@@ -162,6 +165,8 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 func (l *Layout) recoveryAdvice(g VolumeGroup) string {
 	name := shellWord(g.Volumes[0].Name)
 	switch m, err := l.PlanGroupMove(g, MoveFailover, ""); {
+	case err == nil && l.lastFailure(m).Message != "":
+		return fmt.Sprintf("Mend the cause, and run: fleetctl volume failover %s\n  The last try: %s", name, l.lastFailure(m).Describe(l.MachineName))
 	case err == nil && g.Failover > 0 && g.Holder(m.To).IsCurrent():
 		return fmt.Sprintf("After %v, its units start from the copy on %s. To do that now: fleetctl volume failover %s", g.Failover, l.MachineName(m.To), name)
 	case err == nil:
@@ -169,6 +174,6 @@ func (l *Layout) recoveryAdvice(g VolumeGroup) string {
 	case l.repository.Address != "":
 		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or go on with the last backup: fleetctl volume restore %s", err, name)
 	default:
-		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or see: fleetctl volume accept --help", err)
+		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or see: fleetctl volume forget --help", err)
 	}
 }

@@ -147,5 +147,8 @@ func (m *member) whyHome() string {
 	if m.data == "" {
 		return "Pin=first in [X-Fleet] binds the unit to " + m.host
 	}
+	if m.hasCopies {
+		return fmt.Sprintf("the live data of %s is on %s", m.data, m.host)
+	}
 	return fmt.Sprintf("the data of %s is only on %s", m.data, m.host)
 }

@@ -61,6 +61,8 @@ type member struct {
 	adopted bool   // the unit has run there before volumes had records
 	blocked string // why the unit can have no home
 
+	hasCopies bool // only for texts
+
 	machineID, machineOf string // the result
 }
 
@@ -148,6 +150,13 @@ func (c *Cache) Layout() *Layout { return c.LayoutOf(c.Units()) }
 func (c *Cache) LayoutOf(units []Unit) *Layout {
 	l := newLayout(units, c.Machines(), c.Volumes(), c.Names())
 	l.closed, l.groups, l.repository = map[string]bool{}, c.VolumeGroups(), c.Repository()
+	for _, g := range l.groups {
+		for _, name := range g.Units {
+			if m := l.members[name]; m != nil {
+				m.hasCopies = g.Holders != nil
+			}
+		}
+	}
 	for id := range l.on {
 		l.closed[id] = c.KeepsUnits(id)
 	}

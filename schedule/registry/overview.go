@@ -23,6 +23,8 @@ type Overview struct {
 	// States are all published states, also of destroyed units, sorted by unit and machine.
 	States []UnitState
 	Moves  []Move // see [Registry.Moves]
+
+	causes int // the first Notices are about data, and may explain why units are down
 }
 
 // UnitSummary is a unit with its states.
@@ -91,7 +93,8 @@ func (r *Registry) snapshot(ctx context.Context) (*Cache, error) {
 
 // Overview returns the overview of a cluster whose agents have published the given states.
 func (l *Layout) Overview(all []UnitState) Overview {
-	o := Overview{Layout: l, Notices: slices.Concat(l.groupNotices(time.Now()), l.notices(), l.outdatedTemplates()), States: all}
+	causes := l.groupNotices(time.Now())
+	o := Overview{Layout: l, Notices: slices.Concat(causes, l.notices(), l.outdatedTemplates()), States: all, causes: len(causes)}
 	o.Machines = slices.SortedFunc(maps.Values(l.machines), func(a, b Machine) int { return strings.Compare(a.ID, b.ID) })
 	states := map[string][]UnitState{}
 	for _, s := range all {

@@ -115,7 +115,7 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, machine string, 
 	}
 	mayRun := !isUp && g.Failover == 0
 	if mayRun {
-		a.note("%s must be off. If it still runs behind a broken link, volume %s gets two writers.", from, q.Volume)
+		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, q.Volume)
 	}
 	if (mayRun || q.Cause == registry.MoveFailover) && !isConfirmed && !terminal.Confirm(ctx, a.in, a.err) {
 		return errors.New("nothing has changed. To go on, add --yes")

@@ -85,7 +85,7 @@ $ eventually ! strake status
 $ eventually fleetctl volume list
 ^\w+\s+m3\s.*with the writes after
 ^rows\s+m2\s.*m3 \(current
-$ kept=$(fleetctl volume list | awk '/writes after/ {print $1}') && fleetctl volume restore rows m1 --kept $kept --to /root/kept && xargs <kept/rows/mine && fleetctl volume forget --kept $kept
+$ kept=$(fleetctl volume list | awk '/writes after/ {print $1}') && fleetctl volume restore rows --kept $kept --to /mnt/backup/kept && xargs </mnt/backup/kept/rows/mine && fleetctl volume forget --kept $kept
 ^a b c unsent$
 $ eventually strake status
 $ curl -s --unix-socket /run/fleet.sock http://m1/metrics

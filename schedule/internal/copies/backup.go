@@ -28,6 +28,8 @@ const (
 	testInterval   = 7 * 24 * time.Hour
 	// retryIntervals is the pause after a failed backup, in units of Config.Interval.
 	retryIntervals = 10
+	// testPause follows a failed test, which may have downloaded much.
+	testPause = 6 * time.Hour
 	// sumLimit is the time in which another machine must read a snapshot.
 	sumLimit = 12 * time.Hour
 	// storeLimit is the time for a backup of the store, without the thinning.
@@ -84,8 +86,8 @@ func JudgeRound(l *registry.Layout, round int) (waiting []string, failed error) 
 	judge := func(subject string, b registry.Backup) {
 		if b.Round < round {
 			waiting = append(waiting, subject)
-		} else if b.Error != "" {
-			failed = errors.Join(failed, fmt.Errorf("%s: %s", subject, b.Error))
+		} else if reason := cmp.Or(b.Error, b.TestError); reason != "" {
+			failed = errors.Join(failed, fmt.Errorf("%s: %s", subject, reason))
 		}
 	}
 	for _, g := range l.VolumeGroups() {
@@ -102,15 +104,27 @@ func JudgeRound(l *registry.Layout, round int) (waiting []string, failed error) 
 
 // attempt is the last try of a backup on this machine.
 type attempt struct {
-	round  int
-	failed time.Time
+	round          int
+	failed, tested time.Time
+}
+
+// testError is the failure of a test whose backup has succeeded.
+type testError struct{ error }
+
+func failedTest(err error) error {
+	if err == nil {
+		return nil
+	}
+	return testError{err}
 }
 
 // plan reports whether a backup is due, and whether its test is.
 func (k *Keeper) plan(b registry.Backup, round int, hasChanged bool, last attempt) (isDue, withTest bool) {
 	isPast := func(t time.Time, d time.Duration) bool { return time.Since(t) > d-k.Interval/2 || time.Until(t) > d } // a clock may have jumped
-	isAsked := b.Round < round
-	withTest = isAsked || isPast(b.Tested, testInterval) || b.Error != "" && b.Lacks.IsZero()
+	if withTest = isPast(b.Tested, testInterval); b.TestError != "" {
+		withTest = isPast(last.tested, testPause)
+	}
+	withTest = withTest || b.Round < round
 	isDue = withTest || b.Error != "" || hasChanged && isPast(b.Time, backupInterval)
 	return isDue && (round > last.round || isPast(last.failed, retryIntervals*k.Interval)), withTest
 }
@@ -125,18 +139,21 @@ func (k *Keeper) backups() job {
 			return nil
 		}
 		err := holding(ctx, k.turn, func() error { return k.backUp(ctx, g, withTest) })
-		if last = (attempt{round: round}); err != nil {
-			last.failed = time.Now()
-		}
-		return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) { k.conclude(&g.Backup, round, withTest, err) }))
+		return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) { k.conclude(&g.Backup, &last, round, withTest, err) }))
 	}
 }
 
-func (k *Keeper) conclude(b *registry.Backup, round int, withTest bool, err error) {
-	if b.Round, b.Error = round, ""; err != nil {
-		b.Error = "on " + k.Machine.Name() + ": " + textOf(err)
-	} else if withTest {
-		b.Tested = time.Now().UTC()
+// conclude notes the result of a try.
+func (k *Keeper) conclude(b *registry.Backup, last *attempt, round int, withTest bool, err error) {
+	now, reason := time.Now().UTC(), "on "+k.Machine.Name()+": "+textOf(err)
+	b.Round, b.Error, last.round, last.failed = round, "", round, time.Time{}
+	switch {
+	case errors.As(err, new(testError)):
+		b.TestError, last.tested = reason, now
+	case err != nil:
+		b.Error, last.failed = reason, now
+	case withTest:
+		b.Tested, b.TestError = now, ""
 	}
 }
 
@@ -161,14 +178,17 @@ func (k *Keeper) backUp(ctx context.Context, g registry.VolumeGroup, withTest bo
 		}
 		return k.current(ctx, g.ID, func(g registry.VolumeGroup) error { return clone(cmp.Or(g.Latest, liveOf(g))) })
 	}, func(name string) error {
-		var tags []string
 		var want string
+		var errCopies error
+		tags := []string{groupTag(g)}
 		volumes, err := k.Disk.Volumes(name)
 		for _, v := range volumes {
 			tags = append(tags, transfer.Folder(v.Name))
 		}
 		if err == nil && withTest {
-			want, err = k.compareCopies(ctx, g, s.name, name)
+			if want, errCopies = k.compareCopies(ctx, g, s.name, name); want == "" {
+				return errCopies
+			}
 		}
 		if err != nil {
 			return err
@@ -180,9 +200,12 @@ func (k *Keeper) backUp(ctx context.Context, g registry.VolumeGroup, withTest bo
 		if err != nil || !withTest {
 			return err
 		}
-		return k.testRestore(ctx, repository, g.ID, id, want)
+		return failedTest(errors.Join(errCopies, k.testRestore(ctx, repository, g.ID, id, want)))
 	})
 }
+
+// groupTag tells apart the backups of volumes with one name on several machines.
+func groupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
 
 func (k *Keeper) recordBackup(ctx context.Context, g registry.VolumeGroup, s subvolume, begin time.Time, volumes int) error {
 	err := k.update(ctx, g, func(g *registry.VolumeGroup) {
@@ -200,12 +223,14 @@ func (k *Keeper) recordBackup(ctx context.Context, g registry.VolumeGroup, s sub
 	return k.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
 }
 
-// compareCopies returns the sum of a snapshot, of which this machine has a clone. The holders whose snapshot differs
-// from the source's begin again.
+// compareCopies returns the sum of a snapshot, of which this machine has a clone, or "" if the clone is bad. The
+// holders whose snapshot differs from the source's begin again.
 func (k *Keeper) compareCopies(ctx context.Context, g registry.VolumeGroup, snapshot, clone string) (string, error) {
 	machines := []string{g.Machine}
 	for _, h := range g.Holders {
-		machines = append(machines, h.Machine)
+		if h.IsCurrent() {
+			machines = append(machines, h.Machine)
+		}
 	}
 	sums, errs := make([]string, len(machines)), make([]error, len(machines))
 	var asking sync.WaitGroup
@@ -224,7 +249,7 @@ func (k *Keeper) compareCopies(ctx context.Context, g registry.VolumeGroup, snap
 		return "", errMoved
 	}
 	for i, id := range machines {
-		if sums[0] != "" && sums[i] != sums[0] && (sums[i] != "" || i == own) {
+		if errs[0] == nil && sums[0] != "" && sums[i] != sums[0] && (sums[i] != "" || i == own) {
 			errs[i] = errors.Join(fmt.Errorf("the copy on %s differs from the source, and is made again", k.cache.Load().MachineName(id)),
 				k.update(ctx, g, func(g *registry.VolumeGroup) {
 					if h := g.Holder(id); h != nil {
@@ -232,6 +257,9 @@ func (k *Keeper) compareCopies(ctx context.Context, g registry.VolumeGroup, snap
 					}
 				}))
 		}
+	}
+	if errs[own] != nil {
+		sums[own] = ""
 	}
 	return sums[own], errors.Join(errs...)
 }
@@ -251,31 +279,30 @@ func (k *Keeper) unpack(ctx context.Context, repository Repository, id, name str
 var errDiffers = errors.New("the restored files differ from the original")
 
 func (k *Keeper) testRestore(ctx context.Context, repository Repository, group, id, want string) error {
-	err := k.withWork(ctx, group, "test", func(name string) error { return k.unpack(ctx, repository, id, name, func(int64) {}) }, func(name string) error {
+	return k.withWork(ctx, group, "test", func(name string) error { return k.unpack(ctx, repository, id, name, func(int64) {}) }, func(name string) error {
 		got, err := k.Disk.Sum(ctx, name)
 		if err == nil && got != want {
 			return errDiffers
 		}
 		return err
 	})
-	if err != nil {
-		return fmt.Errorf("test of the restore: %w", err)
-	}
-	return nil
 }
 
-func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup, report func(int64)) error {
+func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, groups registry.VolumeGroups, report func(int64)) error {
 	repository, err := k.repository(ctx)
 	if err != nil {
 		return err
 	}
-	tag := m.Volumes[0].Name
+	g, tag := groups.WithID(m.Group.ID), m.Volumes[0].Name
 	for _, v := range g.Volumes {
 		if v.Overlaps(tag) {
 			tag = v.Name
 		}
 	}
-	s, err := repository.Find(ctx, transfer.Folder(tag), m.Group.At)
+	s, err := repository.Find(ctx, transfer.Folder(tag)+","+groupTag(g), m.Group.At)
+	if err != nil && !slices.ContainsFunc(groups, func(o registry.VolumeGroup) bool { return o.ID != g.ID && o.Has(tag) }) {
+		s, err = repository.Find(ctx, transfer.Folder(tag), m.Group.At) // the volume may have been in another group
+	}
 	if err != nil {
 		return err
 	}
@@ -304,14 +331,11 @@ func (k *Keeper) storeBackups(store Store) job {
 			return err
 		}
 		isSaved, err := k.backUpStore(ctx, store, withTest)
-		if last = (attempt{round: r.Round}); err != nil {
-			last.failed = time.Now()
-		}
 		return errors.Join(err, k.Registry.UpdateRepository(ctx, func(now *registry.Repository) {
 			if now.Address != r.Address {
 				return
 			}
-			k.conclude(&now.Store, r.Round, withTest, err)
+			k.conclude(&now.Store, &last, r.Round, withTest, err)
 			if now.Store.Lacks = cmp.Or(now.Store.Lacks, now.Store.Time, begin); isSaved {
 				now.Store.Time, now.Store.Lacks = begin, time.Time{}
 			}
@@ -343,7 +367,7 @@ func (k *Keeper) backUpStore(ctx context.Context, store Store, withTest bool) (i
 		return err == nil, err
 	}
 	if err := repository.Dump(limited, got, id, StoreFile); err != nil || !bytes.Equal(got.Sum(nil), want.Sum(nil)) {
-		return true, fmt.Errorf("test of the restore: %w", cmp.Or(err, errDiffers))
+		return true, failedTest(cmp.Or(err, errDiffers))
 	}
-	return true, repository.Thin(ctx)
+	return true, failedTest(repository.Thin(ctx))
 }

@@ -13,9 +13,11 @@ import (
 	"net/url"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -68,17 +70,31 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// fetch copies a snapshot from a machine. If the difference arrives and fails twice, it copies the whole. The caller
-// holds the lock.
-func (k *Keeper) fetch(ctx context.Context, machine, name string, isWhole bool, report func(int64)) error {
+// fetch copies a snapshot from a machine. If the difference fails twice, or the present copy is damaged, it copies
+// the whole. The caller holds the lock.
+func (k *Keeper) fetch(ctx context.Context, machine, name string, isDamaged bool, report func(int64)) (err error) {
 	id := parse(name).group
 	all, err := k.list(ctx, id)
-	if err != nil || all[name].name != "" {
+	switch aside := id + "/work-" + epoch.Name(); {
+	case err != nil:
 		return err
+	case all[name].name == "":
+	case !isDamaged:
+		_, err := k.Disk.Version(name)
+		return err
+	default: // a damaged copy is better than none
+		if err := k.Disk.Rename(name, aside); err != nil {
+			return err
+		}
+		defer func() {
+			if err != nil {
+				err = errors.Join(err, k.Disk.Rename(aside, name))
+			}
+		}()
 	}
 	query := url.Values{"group": {id}, "send": {name}, "for": {k.self}}
 	k.with(id, func(l *local) {
-		if !isWhole && l.failures%3 < 2 {
+		if !isDamaged && l.failures%3 < 2 {
 			query["have"] = slices.Collect(maps.Keys(all))
 		}
 	})
@@ -109,9 +125,6 @@ func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(in
 		}
 		if err == nil && parse(name).epoch != g.Epoch {
 			err = errMoved
-		}
-		if err == nil && isDamaged {
-			err = k.Disk.Delete(ctx, name)
 		}
 		if err == nil {
 			err = k.fetch(ctx, g.Machine, name, isDamaged, report)
@@ -153,8 +166,14 @@ func (k *Keeper) checkComplete(name string, want []unit.Volume) error {
 
 // follow is the job of a holder.
 func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
-	if h := g.Holder(k.self); h == nil || g.Latest == "" || g.Fault != "" || h.Snapshot == g.Latest && !h.Filling && h.Lacks.IsZero() {
+	h := g.Holder(k.self)
+	if h == nil || g.Latest == "" || g.Fault != "" {
 		return nil
+	}
+	if h.Snapshot == g.Latest && !h.Filling && h.Error == "" && h.Lacks.IsZero() {
+		if _, err := k.Disk.Version(h.Snapshot); err == nil { // a pool can fail under idle data, too
+			return nil
+		}
 	}
 	err := k.pull(ctx, g.ID, false, func(int64) {}, func(string) error { return nil })
 	if err == nil || ctx.Err() != nil {
@@ -162,7 +181,7 @@ func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
 	}
 	return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) {
 		if h := g.Holder(k.self); h != nil {
-			h.Error = textOf(err)
+			h.Error, h.Lacks, h.Filling = textOf(err), cmp.Or(h.Lacks, time.Now().UTC()), h.Filling || errors.Is(err, syscall.EROFS)
 		}
 	}))
 }
@@ -276,21 +295,14 @@ func (k *Keeper) restore(ctx context.Context, m registry.Move, report func(int64
 	for i := 0; err == nil && m.From != m.To && i < len(g.Volumes); i++ {
 		err = k.Disk.Expect(ctx, g.Volumes[i])
 	}
-	switch kept, keptIn, errKept := groups.Kept(m.Group.Kept); {
+	switch kept, _, errKept := groups.Kept(m.Group.Kept); {
 	case err != nil:
 	case m.Group.Kept == "":
-		err = k.restoreBackup(ctx, m, g, report)
+		err = k.restoreBackup(ctx, m, groups, report)
 	case errKept != nil:
 		err = errKept
-	case kept.Machine == k.self:
-		err = k.stage(ctx, m, kept.Snapshot)
 	default:
-		err = k.locked(ctx, keptIn, func() error {
-			if err := k.fetch(ctx, kept.Machine, kept.Snapshot, false, report); err != nil {
-				return err
-			}
-			return errors.Join(k.stage(ctx, m, kept.Snapshot), k.Disk.Delete(ctx, kept.Snapshot))
-		})
+		err = k.stage(ctx, m, kept.Snapshot)
 	}
 	if err != nil || m.Group.Dir == "" {
 		return err

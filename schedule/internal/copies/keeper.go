@@ -105,6 +105,7 @@ type local struct {
 	sent     map[string]string // the last snapshot for each machine, which may still record it
 	checked  time.Time         // begin of the last look after which Latest had all writes
 	failures int               // of copies in a row
+	dropping []unit.Volume     // see dropOthers
 }
 
 // New returns a Keeper. It does no I/O.

@@ -143,17 +143,9 @@ func (s sweep) isSuperseded(o subvolume) bool {
 
 // retire deletes the live data of a past epoch when its units have stopped. It keeps a snapshot of unsent writes.
 func (s sweep) retire(ctx context.Context, live subvolume) error {
-	states, err := s.Runner.States(ctx)
-	if err != nil {
-		return err
-	}
 	volumes, err := s.Disk.Volumes(live.name)
-	for _, state := range states {
-		u, exists := s.cache.Load().Unit(state.Name)
-		mayWrite := !exists || u.Machine != s.self && !u.Global() && len(u.Profile.Volumes) > 0
-		if mayWrite && s.g.Machine != s.self && !state.IsDown() {
-			return fmt.Errorf("%s has not stopped yet", state.Name)
-		}
+	if err = cmp.Or(err, s.checkUnused(ctx, live.name, volumes)); err != nil {
+		return err
 	}
 	for _, v := range volumes {
 		err = errors.Join(err, s.Disk.Detach(ctx, live.name, v))
@@ -173,6 +165,23 @@ func (s sweep) retire(ctx context.Context, live subvolume) error {
 		return err
 	}
 	return s.Disk.Delete(ctx, live.name)
+}
+
+// checkUnused fails while a unit may write some volumes of live data. The volumes of a destroyed unit are unknown.
+func (k *Keeper) checkUnused(ctx context.Context, live string, volumes []unit.Volume) error {
+	writes := func(v unit.Volume) bool {
+		return !v.ReadOnly && registry.VolumeGroup{Volumes: volumes}.Has(v.Name) && k.Disk.Shows(ctx, live, v) == nil
+	}
+	states, err := k.Runner.States(ctx)
+	for _, state := range states {
+		if state.IsDown() {
+			continue
+		}
+		if u, err := k.Registry.Unit(ctx, state.Name); err != nil || slices.ContainsFunc(u.Profile.Volumes, writes) {
+			return fmt.Errorf("%s has not stopped yet", state.Name)
+		}
+	}
+	return err
 }
 
 // endLoss ends the report of a fail-over whose copy had all writes.
@@ -224,11 +233,20 @@ func (k *Keeper) dropOthers(ctx context.Context, g registry.VolumeGroup) error {
 	others = slices.DeleteFunc(others, func(v unit.Volume) bool {
 		return slices.ContainsFunc(g.Volumes, func(o unit.Volume) bool { return o.Name == v.Name })
 	})
-	if len(others) > 0 {
-		_, err = k.keep(ctx, g, liveOf(g))
+	var isKept bool // an earlier Drop has failed
+	k.with(g.ID, func(l *local) { isKept, l.dropping = slices.Equal(l.dropping, others), nil })
+	if len(others) > 0 && !isKept {
+		if err := k.checkUnused(ctx, liveOf(g), others); err != nil {
+			return err
+		}
+		if _, err := k.keep(ctx, g, liveOf(g)); err != nil {
+			return err
+		}
 	}
 	for i := 0; err == nil && i < len(others); i++ {
-		err = k.Disk.Drop(ctx, liveOf(g), others[i])
+		if err = k.Disk.Drop(ctx, liveOf(g), others[i]); err != nil {
+			k.with(g.ID, func(l *local) { l.dropping = others[i:] })
+		}
 	}
 	return err
 }

@@ -380,7 +380,10 @@ func (p Pooled) Drop(ctx context.Context, live string, v unit.Volume) error {
 	if err := p.Detach(ctx, live, v); err != nil {
 		return err
 	}
-	return errors.Join(os.RemoveAll(p.data(live, v)), os.RemoveAll(p.folder(live, v)))
+	if err := os.RemoveAll(p.data(live, v)); err != nil {
+		return err
+	}
+	return os.RemoveAll(p.folder(live, v))
 }
 
 // Describe brings the settings in live data up to date. If the Runner does not answer, the old ones stay.
