@@ -37,7 +37,8 @@ type Stream struct {
 	Grace time.Duration
 }
 
-// Run is like Output. It writes nothing to Out after it has returned.
+// Run is like Output. It writes nothing to Out after it has returned. It waits for a blocked In until the
+// limit, also if the program has ended.
 func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not answered in %v: %w", argv[0], limit, context.DeadlineExceeded))
 	defer cancel()
