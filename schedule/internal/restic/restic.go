@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -60,6 +61,11 @@ func Redact(text string) string { return userInfo.ReplaceAllString(text, "$1:PAS
 func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stream, args ...string) error {
 	if err := Check(); err != nil {
 		return err
+	}
+	if _, address, _ := strings.Cut(r.Address, ":"); strings.Contains(address, "://") {
+		if _, err := url.Parse(address); err != nil { // restic would quote a password that Redact cannot find
+			return errors.New("the URL of the repository is invalid: escape special characters in its password, such as / with %2F")
+		}
 	}
 	s.Grace = 10 * time.Second // to remove its lock
 	s.Env = slices.Concat([]string{"GOGC=50"}, r.Env, []string{"RESTIC_REPOSITORY=" + r.Address, "RESTIC_PASSWORD=" + r.Password, "TZ=UTC",

@@ -1,0 +1,153 @@
+//go:build linux
+
+package restic_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/restic"
+)
+
+func ok(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantError also fails if the error has a password. All passwords contain "hush".
+func wantError(t *testing.T, err error, want string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hush") {
+		t.Errorf("got the error %v, want %q and no password", err, want)
+	}
+}
+
+func needRestic(t *testing.T) {
+	t.Helper()
+	if err := restic.Check(); err != nil {
+		t.Skip(err)
+	}
+	t.Parallel()
+}
+
+// leaveLock kills a restic that has locked the repository.
+func leaveLock(t *testing.T, r restic.Repository) {
+	cmd := exec.CommandContext(t.Context(), "restic", "--no-cache", "--repo", r.Address, "backup", "--stdin")
+	cmd.Env = []string{"RESTIC_PASSWORD=" + r.Password}
+	_, err := cmd.StdinPipe()
+	ok(t, err, cmd.Start())
+	var locks []string
+	for end := time.Now().Add(time.Minute); locks == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		locks, err = filepath.Glob(r.Address + "/locks/" + strings.Repeat("?", 64))
+	}
+	ok(t, err, cmd.Process.Kill())
+	if err := cmd.Wait(); locks == nil {
+		t.Fatalf("restic has made no lock: %v", err)
+	}
+}
+
+// All steps share one repository, because each start of restic takes half a second for its key.
+func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
+	needRestic(t)
+	ctx, dir := t.Context(), t.TempDir()
+	r := restic.Repository{Address: t.TempDir(), Password: "hush", CacheDir: t.TempDir(), Env: []string{"RESTIC_PASSWORD_FILE=/missing", "TZ=Asia/Tokyo"}}
+	ok(t, r.Init(ctx), unix.Mknod(dir+"/socket", unix.S_IFSOCK|0o600, 0), command.Stream{Dir: dir}.Run(ctx, time.Minute, "sh", "-ec", `
+		mkdir -m 3770 dir empty; echo one >file; ln file dir/hard; ln -s /missing soft; mkfifo pipe; truncate -s 2M holes; echo end >>holes
+		[ $(id -u) != 0 ] || chown -h 70:71 file soft dir
+		chmod 4750 file; touch -h -d 2020-01-01 file soft`))
+	for _, name := range []string{"/file", "/dir"} {
+		if err := unix.Setxattr(dir+name, "user.a", []byte("b"), 0); !errors.Is(err, unix.ENOTSUP) {
+			ok(t, err)
+		}
+	}
+	start := time.Date(2024, 5, 1, 12, 0, 0, 0, time.FixedZone("", 2*3600))
+	save := func(after time.Duration) string {
+		id, err := r.Save(ctx, dir, start.Add(after), []string{"group", "rows"})
+		ok(t, err)
+		return id
+	}
+	find := func(t *testing.T, at time.Time, want string) {
+		t.Helper()
+		if got, err := r.Find(ctx, "rows", at); err != nil || !strings.HasPrefix(got.ID, want) {
+			t.Errorf("Find(%v): got %v, %v, want %s", at, got, err, want)
+		}
+	}
+	want, err := filetree.Sum(ctx, dir)
+	// The history needs only the last backup of an hour. Newer versions of restic also keep the oldest of all.
+	oldest, needless, hourly := save(-time.Hour), save(0), save(time.Minute)
+	ok(t, err, os.WriteFile(dir+"/file", []byte("two\n"), 0))
+	latest := save(72 * time.Hour)
+
+	t.Run("Find takes the last backup up to a time", func(t *testing.T) {
+		find(t, start, needless)
+		find(t, time.Time{}, latest)
+		_, err := r.Find(ctx, "group", start.Add(-2*time.Hour))
+		wantError(t, err, "the oldest backup is from 2024-05-01 09:00:00 UTC")
+	})
+	t.Run("Thin removes a stale lock and a needless backup", func(t *testing.T) {
+		leaveLock(t, r)
+		ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+		defer cancel()
+		ok(t, r.Thin(ctx))
+		find(t, start, oldest)
+	})
+	t.Run("Restore gives equal files", func(t *testing.T) {
+		t.Parallel()
+		to := t.TempDir()
+		ok(t, r.Restore(ctx, hourly, to))
+		if got, err := filetree.Sum(ctx, to); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("got the sum %x, %v, want %x", got, err, want)
+		}
+	})
+	t.Run("Dump gives one file", func(t *testing.T) {
+		t.Parallel()
+		var got strings.Builder
+		if err := r.Dump(ctx, &got, latest, "file"); err != nil || got.String() != "two\n" {
+			t.Errorf("got %q, %v, want two", got.String(), err)
+		}
+	})
+	t.Run("Init needs the password of an existing repository", func(t *testing.T) {
+		t.Parallel()
+		ok(t, r.Init(ctx))
+		wantError(t, restic.Repository{Address: r.Address, Password: "hush-wrong"}.Init(ctx), "wrong password")
+	})
+}
+
+func TestTheErrorOfAnUnreachableServerHasTheReasonAndNoPassword(t *testing.T) {
+	needRestic(t)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	ok(t, err)
+	ok(t, l.Close())
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // newer versions of restic retry
+	defer cancel()
+	for _, c := range []struct{ password, want string }{{"hush%", "invalid"}, {"hush/hush", "invalid"}, {"hush hush", "invalid"}, {"hush", "connection refused"}} {
+		r := restic.Repository{Address: "rest:http://user:" + c.password + "@" + l.Addr().String() + "/", Password: "hush"}
+		wantError(t, r.Reach(ctx), c.want)
+	}
+}
+
+func TestRedactRemovesOnlyPasswords(t *testing.T) {
+	for text, want := range map[string]string{
+		"rest:https://me:hu@sh@host:8000/a": "rest:https://me:PASSWORD@host:8000/a",
+		"s3:https://host:9000/a@b":          "s3:https://host:9000/a@b",
+		"sftp://me@host:22//a":              "sftp://me@host:22//a",
+	} {
+		if got := restic.Redact(text); got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}
