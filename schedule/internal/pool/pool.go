@@ -158,13 +158,22 @@ func allocate(path string, size int64) error {
 	return nil
 }
 
+// device returns the device of the uppermost mount at the folder of the pool.
+func (p *Pool) device(ctx context.Context) (string, error) {
+	out, err := command.Output(ctx, limit, "findmnt", "--noheadings", "--first-only", "--direction=backward", "--nofsroot", "--output=SOURCE", "--mountpoint="+p.Dir)
+	if err != nil {
+		return "", fmt.Errorf("find the device of %s: %w", p.Dir, err)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
 // setUpLoop passes an option to the loop device of the pool.
 func (p *Pool) setUpLoop(ctx context.Context, option string) error {
-	out, err := command.Output(ctx, limit, "findmnt", "--noheadings", "--first-only", "--nofsroot", "--output=SOURCE", "--mountpoint="+p.Dir)
+	device, err := p.device(ctx)
 	if err != nil {
-		return fmt.Errorf("find the device of %s: %w", p.Dir, err)
+		return err
 	}
-	return run(ctx, "losetup", option, strings.TrimSpace(string(out)))
+	return run(ctx, "losetup", option, device)
 }
 
 // space returns zeros if the file system does not answer.
@@ -246,7 +255,12 @@ func (p *Pool) RemoveIfEmpty(ctx context.Context) error {
 	if entries, err := os.ReadDir(p.Dir); err != nil || len(entries) > 0 {
 		return err
 	}
-	if out, err := command.Output(ctx, limit, "losetup", "--associated", p.image()); err != nil || len(out) == 0 { // a user's disk hides it
+	device, err := p.device(ctx)
+	if err != nil {
+		return err
+	}
+	out, err := command.Output(ctx, limit, "losetup", "--associated", p.image())
+	if err != nil || !strings.HasPrefix(string(out), device+":") { // a user's disk hides the image
 		return err
 	}
 	if err := unix.Unmount(p.Dir, 0); err != nil {

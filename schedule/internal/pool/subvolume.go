@@ -152,13 +152,13 @@ func (p *Pool) Receive(ctx context.Context, r io.Reader, name string, report fun
 		return err
 	}
 	dir, mark := filepath.Dir(p.Path(name)), p.Path(name)+unfinishedSuffix
+	defer atomicfile.RemoveEmpty(dir)
 	err := p.Guard(ctx, report, func(ctx context.Context) error {
 		if err := os.WriteFile(mark, nil, 0o600); err != nil { // btrfs commits it no later than the subvolume
 			return err
 		}
 		return command.Stream{In: r, Grace: 5 * time.Second}.Run(ctx, streamLimit, "btrfs", "--quiet", "receive", "--chroot", dir)
 	})
-	// btrfs accepts a stream that ends between two commands. The caller's reader must fail then.
 	if err == nil {
 		_, err = p.Version(name)
 	}
