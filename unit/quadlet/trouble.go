@@ -2,13 +2,32 @@ package quadlet
 
 import (
 	"context"
+	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"sync"
 	"time"
 )
 
 // podmanBeat is the time between two tests of a Podman whose calls succeed. An idle machine makes no call.
+// Podman writes to the disk even for a list, so the test is skipped while podmanFiles stays the same.
 const podmanBeat = 5 * time.Minute
+
+// podmanFiles describes the program, its libraries, its settings and its storage. It also changes once a day.
+func podmanFiles() string {
+	program, _ := exec.LookPath("podman") // a missing one is a change
+	text := time.Now().Format(time.DateOnly)
+	for _, pattern := range []string{program, "/etc/ld.so.cache", "/etc/containers/*", "/etc/containers/*/*", "/var/lib/containers/storage/*", "/var/lib/containers/storage/*/*.json"} {
+		paths, _ := filepath.Glob(pattern)
+		for _, path := range paths {
+			if info, err := os.Stat(path); err == nil {
+				text += fmt.Sprint(path, info.Size(), info.Mode(), info.ModTime())
+			}
+		}
+	}
+	return text
+}
 
 // podmanTrouble tells a Podman that fails from a call that fails.
 type podmanTrouble struct {
@@ -17,6 +36,7 @@ type podmanTrouble struct {
 	testing   bool      // a test is running
 	err       error     // of the first failed test in a row
 	next      time.Time // of the next regular test
+	files     string    // podmanFiles after the last test
 }
 
 // note takes the result of a call that has used Podman.
@@ -32,17 +52,23 @@ func (r *Runner) PodmanErr(ctx context.Context) error {
 	t := &r.trouble
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	isDue := false
 	if now := time.Now(); now.After(t.next) {
 		_, missing := os.Stat(r.cfg.Generator)
-		t.suspected, t.next = t.suspected || !t.next.IsZero() && missing == nil, now.Add(podmanBeat)
+		isDue, t.next = !t.next.IsZero() && missing == nil, now.Add(podmanBeat)
 	}
-	if t.suspected && !t.testing {
+	if (t.suspected || isDue) && !t.testing {
 		t.testing = true
+		suspected, files := t.suspected, t.files
 		go func() {
-			_, err := listContainers(context.WithoutCancel(ctx)) // it has a time limit
+			var err error
+			if suspected || files != podmanFiles() {
+				_, err = listContainers(context.WithoutCancel(ctx)) // it has a time limit
+				files = podmanFiles()
+			}
 			t.mu.Lock()
 			defer t.mu.Unlock()
-			t.testing, t.suspected = false, err != nil
+			t.testing, t.suspected, t.files = false, err != nil, files
 			if err == nil || t.err == nil {
 				t.err = err
 			}

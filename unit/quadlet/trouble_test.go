@@ -27,8 +27,14 @@ func TestAnIdleMachineNoticesABrokenPodman(t *testing.T) {
 		if early, late := after(time.Minute, "exit 125"), after(6*time.Minute, "exit 125"); early != nil || late == nil {
 			t.Errorf("got %v and then %v, want an error only after the regular test", early, late)
 		}
-		if err := after(time.Second, "echo []"); err != nil {
+		if err := after(time.Second, "echo []; echo >>"+dir+"/calls"); err != nil {
 			t.Errorf("after the repair: %v", err)
+		}
+		time.Sleep(6 * time.Minute)
+		_ = b.PodmanErr(t.Context())
+		synctest.Wait()
+		if calls, _ := os.ReadFile(dir + "/calls"); len(calls) != 1 {
+			t.Errorf("got %d calls of an unchanged Podman, want 1", len(calls))
 		}
 	})
 }
