@@ -46,8 +46,8 @@ type dataLook struct {
 func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last dataLook) (dataLook, error) {
 	l := dataLook{epochs: last.epochs, isComplete: last.isComplete}
 	if m.alone || last.isComplete && s.Name != "" {
-		if err := m.attach(ctx, u, s, &l); err != nil {
-			return l, err
+		if m.alone {
+			_ = m.attach(ctx, u, s, &l) // only the store gives errors
 		}
 		m.compareAll(ctx, u, s, &l)
 		if l.isCalm = l.fault.Volume == ""; m.alone || l.isCalm {
@@ -72,6 +72,9 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 	}
 	l = dataLook{epochs: livesOf(groups, u, m.machine), isComplete: true}
 	if err := m.attach(ctx, u, s, &l); err != nil {
+		if s.Name != "" { // it would start without the store
+			m.compareAll(ctx, u, s, &l)
+		}
 		return l, err
 	}
 	var open []registry.Volume
@@ -104,10 +107,10 @@ func (m *marks) look(ctx context.Context, u registry.Unit, s unit.State, last da
 	return l, nil
 }
 
-// attach brings the live data of the pool to the places of a unit that is not loaded.
+// attach brings the live data of the pool to the places of a unit that does not run.
 func (m *marks) attach(ctx context.Context, u registry.Unit, s unit.State, l *dataLook) error {
 	for _, v := range u.Profile.Volumes {
-		if live := l.epochs[v.Name]; epoch.IsLive(live) && s.Name == "" && m.pool != nil {
+		if live := l.epochs[v.Name]; epoch.IsLive(live) && (s.Name == "" || s.IsDown()) && m.pool != nil {
 			fault, err := m.pool.Attach(ctx, live, v, m.alone)
 			if err != nil {
 				return err

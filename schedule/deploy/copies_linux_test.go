@@ -168,6 +168,26 @@ func TestAUnitJoinsTwoGroups(t *testing.T) {
 	})
 }
 
+func TestAFormerUserOfTwoGroupsBlocksNoFailover(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		const wiki = "-- wiki.container --\n[Container]\nImage=db\nVolume=pages:/p\n[X-Fleet]\nPrefer=hostname=m1\n"
+		p.locked(func() { p.isIdle = true })
+		p.deploy(shopWith("") + wiki + "-- job.container --\n[Container]\nImage=db\nVolume=pages:/p\nVolume=rows:/r\n")
+		p.ok(p.client.DestroyUnit(p.Context(), "job.container"))
+		p.open(withFailover)
+		p.locked(func() { p.isIdle = false })
+		time.Sleep(time.Minute)
+		p.powerOff("m1")
+		time.Sleep(90 * time.Second)
+		p.want(p.where(db), "m2")
+
+		p.powerOn("m1")
+		time.Sleep(time.Minute)
+		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: p.group().Kept[0].Name}))
+		p.want(p.where(db)+p.problems(), "m1")
+	})
+}
+
 func TestTheCopiesOutliveTheirUnits(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open(withFailover)
@@ -222,6 +242,26 @@ func TestAGroupFailsOverAndKeepsTheUnsentRows(t *testing.T) {
 	}
 }
 
+// A timer that came before its job would not start.
+func TestAFailoverPlacesItsUnitsTogether(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.deploy(dbOnM1 + withFailover + "\n-- dump.timer --\n[Timer]\nOnCalendar=daily\n[X-Model]\nLoads=dump.container\n" +
+			"-- dump.container --\n[Container]\nImage=db\nVolume=rows:/rows\nVolume=/srv/wal:/wal\n[Service]\nType=oneshot\n")
+		time.Sleep(time.Minute)
+		p.slowVolumes.Store(true)
+		p.powerOff(p.where(db))
+		p.want(p.problems(), ".*out of reach.*")
+		for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+			o, err := p.reg.Overview(p.Context())
+			p.ok(err)
+			if job, timer := o.Units[1], o.Units[2]; !timer.Held && timer.Machine != job.Machine {
+				p.Fatalf("%s is on %q, and %s on %q", timer.Name, timer.Machine, job.Name, job.Machine)
+			}
+		}
+		p.want(p.where("dump.timer"), p.group().Machine)
+	})
+}
+
 func TestAReturningMachineGetsOnlyTheDifference(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open(withFailover + "\nRequire=hostname!=m3")
@@ -244,6 +284,7 @@ func TestWithoutFailoverTheUnitsWaitForACommand(t *testing.T) {
 		p.want(p.client.AcceptVolume(p.Context(), "rows", "m1", "m1"), ".*is in the pool of m1.*")
 		p.want(p.failOver(), ".*the old machine still answers.*")
 		p.powerOff("m1")
+		p.want(p.client.AcceptVolume(p.Context(), "rows", "m1", "m2"), ".*use fleetctl volume failover.*")
 		p.ok(p.failOver())
 
 		p.setCut("m1", true)

@@ -34,7 +34,7 @@ func (w *world) isCut(id string) bool {
 }
 
 func (l link) send(key string, request func() (kv.Event, error)) (kv.Event, error) {
-	if strings.HasSuffix(key, "/target") {
+	if strings.HasSuffix(key, "/target") || l.slowVolumes.Load() && strings.Contains(key, "/volumes/") {
 		time.Sleep(time.Duration(crc32.ChecksumIEEE([]byte(key))%400) * time.Millisecond)
 	}
 	if l.isCut(l.id) {

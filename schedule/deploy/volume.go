@@ -89,6 +89,8 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 			failed = errors.Join(failed, errors.New(p.units[u.Name].warn("Copies", "", text).String()))
 		case !hasData:
 			warn("Copies", "Copies= has no effect: neither this unit nor one that is tied to it writes a volume")
+		case u.Options.Copies > 1 && (u.Options.MachineID != "" || len(u.Options.MachineMetadata["hostname"]) == 1):
+			warn("Copies", "the rules allow only one machine, so there will be no copy: use Prefer=hostname=NAME")
 		case noPool != nil:
 			warn("Copies", text+", so no copy can be there")
 		case u.Options.Copies > len(o.Machines):

@@ -42,7 +42,8 @@ type world struct {
 
 	folderName string // for apply
 
-	noLeases atomic.Bool // as in etcd 3.4
+	noLeases    atomic.Bool // as in etcd 3.4
+	slowVolumes atomic.Bool // the records of volumes arrive apart, too
 
 	configure func(*agent.Config)   // for daemons that start; may be nil
 	beside    func(context.Context) // runs in the daemon that configure has last seen; may be nil

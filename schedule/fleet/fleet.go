@@ -112,9 +112,10 @@ type Fleet struct {
 	copier   *transfer.Copier
 	services *systemd.Runner // nil with the caller's Runner
 
-	pool    *pool.Pool // nil without Config.Pool, as is keeper
-	keeper  *copies.Keeper
-	poolErr atomic.Pointer[error]
+	pool          *pool.Pool // nil without Config.Pool, as is keeper
+	keeper        *copies.Keeper
+	poolErr       atomic.Pointer[error]
+	poolIsDeleted atomic.Bool
 
 	jobsDir, timersDir string // empty with the caller's Runner
 }
@@ -262,6 +263,9 @@ func (f *Fleet) hostConditions(ctx context.Context) registry.Conditions {
 		if err := containers.PodmanErr(ctx); err != nil {
 			all[registry.CannotContain] = err.Error()
 		}
+	}
+	if f.poolIsDeleted.Load() {
+		all[registry.CannotWrite] = "the image of its pool is deleted, so the next boot ends the data there: move its volumes away, and then reboot it"
 	}
 	if f.cfg.Conditions != nil {
 		maps.Copy(all, f.cfg.Conditions(ctx))

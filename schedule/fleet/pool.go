@@ -91,6 +91,7 @@ func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
 	growing.Go(func() {
 		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
 			f.poolErr.Store(new(f.pool.Grow(ctx, 256<<20)))
+			f.poolIsDeleted.Store(f.pool.IsDeleted())
 		}
 	})
 	store := copies.Store{Dir: filepath.Join(f.cfg.Pool.CacheDir, "store"), Write: f.cfg.Pool.WriteStore, Version: f.cfg.Pool.StoreVersion}

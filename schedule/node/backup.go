@@ -141,6 +141,9 @@ func (c *Client) BackupNow(ctx context.Context) error {
 // their machines, or for [api.Client.RecoverVolume].
 func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o RestoreOptions) error {
 	settings := r.open(o.Key)
+	if err := settings.Reach(ctx); err != nil {
+		return err
+	}
 	s, err := settings.Find(ctx, copies.StoreTag, at)
 	if err != nil {
 		return err

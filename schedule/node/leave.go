@@ -109,8 +109,25 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 		}
 		return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
 	}
+	if err := c.handOverGroups(ctx); err != nil {
+		return r, err
+	}
 	_ = c.call(ctx, self, http.MethodPost, quiescePath, nil, nil) // a daemon that does not answer has no address
 	return c.remove(context.WithoutCancel(ctx), self)             // it has a time limit, and must not end halfway
+}
+
+// handOverGroups moves the volumes with copies that a drain leaves behind, because no loaded unit uses them.
+func (c *Client) handOverGroups(ctx context.Context) error {
+	l, err := c.registry.Layout(ctx)
+	if err != nil {
+		return err
+	}
+	for _, g := range l.VolumeGroups() {
+		if m, obstacle := l.PlanGroupMove(g, registry.MoveVolume, ""); obstacle == nil && g.Copies > 1 && g.Machine == c.id.Self().ID { // else the Removal names them
+			err = errors.Join(err, c.fleet.MoveVolume(ctx, g.Volumes[0].Name, m.From, m.To, c.cfg.Progress))
+		}
+	}
+	return err
 }
 
 func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {

@@ -118,7 +118,9 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 	if err != nil {
 		return err
 	}
-	if g := l.groups.WithID(m.Group.ID); g.ID != "" && (from == to || g.Fault == "" && l.checkUp(from) == nil) {
+	g := l.groups.WithID(m.Group.ID)
+	hasCopy := slices.ContainsFunc(g.Holders, func(h Holder) bool { return h.Snapshot != "" && l.checkUp(h.Machine) == nil })
+	if g.ID != "" && (from == to || hasCopy || g.Fault == "" && l.checkUp(from) == nil) {
 		return invalidf("volume %s is in the pool of %s. For other data, use fleetctl volume failover or restore; to start empty, forget it", name, l.MachineName(from))
 	}
 	if from == to {

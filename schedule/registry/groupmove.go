@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -104,12 +105,12 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		return m, invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
 	case q.Kept == "" && q.Cause == MoveRestore && l.repository.Address == "":
 		return m, invalidf("the cluster has no backups, see: strake backup --help")
-	case g.ID == "" && (q.Dir == "" || q.Kept == ""):
-		return m, invalidf("volume %s has no copies and no backups, because none of its units has Copies=", q.Volume)
+	case g.ID == "" && q.Dir == "":
+		return m, invalidf("volume %s is not in a pool, because none of its units has Copies=. For earlier backups, use restore with --to", q.Volume)
 	case q.Dir != "":
-		to := cmp.Or(q.To, kept.Machine, g.Machine)
+		to := cmp.Or(q.To, kept.Machine, q.From)
 		m = Move{Cause: MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
-		m.Group.ID, err = cmp.Or(keptIn, g.ID), l.checkUp(to)
+		m.Group.ID, err = cmp.Or(keptIn, g.ID, epoch.Name()), l.checkUp(to)
 	default:
 		m, err = l.PlanGroupMove(g, q.Cause, cmp.Or(q.To, kept.Machine))
 	}
@@ -178,16 +179,6 @@ func (l *Layout) gatherGroup(g VolumeGroup) (Move, error) {
 		return Move{}, invalidf("the volumes have left the pool")
 	}
 	return l.gatherVolumes(g.Volumes[0].Name, g.Machine, "")
-}
-
-// narrow leaves out the volumes outside of a group that only unloaded units use. They must not block a fail-over.
-func (l *Layout) narrow(m *Move, g VolumeGroup) {
-	m.Group.ID = g.ID
-	m.Volumes = slices.DeleteFunc(m.Volumes, func(v unit.Volume) bool {
-		return !g.Has(v.Name) && !slices.ContainsFunc(m.Units, func(name string) bool {
-			return l.members[name] != nil && l.members[name].DesiredState != Inactive && l.mounts(name, Volume{Name: v.Name})
-		})
-	})
 }
 
 // checkPool is the part of checkVolumeMove for a group.
@@ -286,6 +277,9 @@ func (r *Registry) switchGroup(ctx context.Context, l *Layout, m Move) error {
 				loss.Volumes = append(loss.Volumes, v.Name)
 			}
 			g.Kept = append(g.Kept, loss)
+		}
+		if i := slices.IndexFunc(g.Kept, func(k KeptData) bool { return k.Name == base.Kept }); i >= 0 { // the lost writes are back
+			g.Kept[i].LostAfter = time.Time{}
 		}
 		if m.Cause != MoveRestore {
 			g.Covered = append(g.Covered, base.Snapshot)

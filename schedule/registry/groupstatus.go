@@ -27,8 +27,6 @@ func (h Holder) Describe(now time.Time) string {
 		return "filling"
 	case h.Behind:
 		return fmt.Sprintf("behind, %v old", age)
-	case h.Lacks.IsZero() && age > time.Minute:
-		return fmt.Sprintf("current, unchanged for %v", age)
 	}
 	return fmt.Sprintf("current, %v old", age)
 }
@@ -104,7 +102,7 @@ func (b Backup) notices(subject string, now time.Time) []Notice {
 func (l *Layout) keptNotice(k KeptData) Notice {
 	volume, host := cmp.Or(k.Volumes...), l.MachineName(k.Machine)
 	n := Notice{
-		Text: fmt.Sprintf("%s keeps unused data of volume %s as %s: it was set aside at %s", host, volume, k.Name, timeText(k.Time)),
+		Text: fmt.Sprintf("%s keeps unused data as %s: %s, set aside at %s", host, k.Name, strings.Join(k.Volumes, ", "), timeText(k.Time)),
 		Advice: fmt.Sprintf("To look at it: fleetctl volume restore %s --kept %s --to DIR\n  To delete it: fleetctl volume forget --kept %[2]s",
 			shellWord(volume), k.Name),
 	}

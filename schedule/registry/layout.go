@@ -345,6 +345,8 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 		}
 	} else if m.Machine == "" && m.group != nil && slices.ContainsFunc(m.group.members, (*member).isTravelling) {
 		s.Active = false // it joins its group when that has arrived
+	} else if m.Machine == "" && m.Move != nil && m.Move.IsRecovery() && m.Move.Phase == MoveStarting {
+		s.Active = false // the move places it, when all volumes have their new records
 	}
 	if m.machineOf != "" {
 		s.MachineOf = append(slices.Clip(s.MachineOf), m.machineOf)

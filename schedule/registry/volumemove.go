@@ -93,24 +93,29 @@ func (l *Layout) gatherVolumes(name, from, to string) (Move, error) {
 		return m, invalidf("%s has no volume %s that binds a unit", l.MachineName(from), name)
 	}
 	ifLoaded, pooled := l.withAllLoaded(), l.groups.Of(name, from)
+	// A pool has the volumes of loaded units. The data and the ties of other units must not block its fail-over.
+	counts := func(name string) bool {
+		return pooled.ID == "" || l.members[name] != nil && l.members[name].DesiredState != Inactive
+	}
+	tied := ifLoaded
+	if m.Group.ID = pooled.ID; pooled.ID != "" {
+		tied = l
+	}
 	l.addVolume(&m, here[first])
 	for size := 0; size < len(m.Units)+len(m.Volumes); {
 		size = len(m.Units) + len(m.Volumes)
 		for _, u := range ifLoaded.sorted {
 			isUser := !u.isFree() && u.home == from && slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool { return m.Carries(v.Name) })
 			isHere := u.Machine == from || u.Machine == "" && (u.home == "" || u.home == from)
-			if isHere && !m.has(u.Name) && (isUser || slices.ContainsFunc(append(l.Group(u.Name), ifLoaded.Group(u.Name)...), m.has)) {
+			if isHere && !m.has(u.Name) && (isUser || slices.ContainsFunc(append(l.Group(u.Name), tied.Group(u.Name)...), m.has)) {
 				m.Units = append(m.Units, u.Name)
 			}
 		}
 		for _, c := range here {
-			if m.Carries(c.Name) || pooled.Has(c.Name) || slices.ContainsFunc(m.Units, func(name string) bool { return l.mounts(name, c) }) {
+			if m.Carries(c.Name) || pooled.Has(c.Name) || slices.ContainsFunc(m.Units, func(name string) bool { return counts(name) && l.mounts(name, c) }) {
 				l.addVolume(&m, c)
 			}
 		}
-	}
-	if pooled.ID != "" {
-		l.narrow(&m, pooled)
 	}
 	slices.Sort(m.Units)
 	return m, nil

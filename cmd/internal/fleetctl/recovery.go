@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -27,7 +28,7 @@ func (c *volumeFailoverCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, c.Machine, c.Yes)
+	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, v.Where(), c.Machine, c.Yes)
 }
 
 type volumeRestoreCmd struct {
@@ -57,13 +58,14 @@ func (c *volumeRestoreCmd) Run(ctx context.Context, a *app) error {
 	if c.All {
 		return c.restoreAll(ctx, a, q)
 	}
+	var v registry.Volume
 	if c.Kept == "" || c.To == "" { // else the volume needs no record
-		v, err := a.findVolume(ctx, c.Volume, c.From, "--from")
+		v, err = a.findVolume(ctx, c.Volume, c.From, "--from")
 		if q.From = v.Machine; err != nil {
 			return err
 		}
 	}
-	return a.recover(ctx, q, c.Machine, c.Yes)
+	return a.recover(ctx, q, v.Where(), c.Machine, c.Yes)
 }
 
 func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, q registry.Recovery) (failed error) {
@@ -84,7 +86,7 @@ func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, q registry.Re
 			a.say("Volume %s stays as it is: %s has its data", v.Name, v.Where())
 		default:
 			q.Volume, q.From = v.Name, v.Machine
-			if err := a.recover(ctx, q, "", c.Yes); err != nil {
+			if err := a.recover(ctx, q, v.Where(), "", c.Yes); err != nil {
 				failed = a.fail("Volume %s: %v", v.Name, err)
 			}
 		}
@@ -92,8 +94,9 @@ func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, q registry.Re
 	return failed
 }
 
-// recover carries out a fail-over or a restore. It asks first if the machine of the data is lost.
-func (a *app) recover(ctx context.Context, q registry.Recovery, machine string, isConfirmed bool) error {
+// recover carries out a fail-over or a restore. It asks first if the machine of the data is lost, or if several
+// applications share it.
+func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine string, isConfirmed bool) error {
 	if machine != "" {
 		to, err := findMachines(ctx, a, machine)
 		if err != nil {
@@ -108,27 +111,45 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, machine string, 
 	if err = cmp.Or(err, errStatus, errGroups); err != nil {
 		return withoutStatus(err)
 	}
-	g, from, to := groups.WithID(plan.Group.ID), a.nameColumn(ctx, plan.From), a.nameColumn(ctx, plan.To)
+	g, to := groups.WithID(plan.Group.ID), a.nameColumn(ctx, plan.To)
 	_, isUp := status.Machines[plan.From]
 	if h := g.Holder(plan.To); q.Cause == registry.MoveFailover && h != nil {
 		a.note("The copy on %s is from %s (%s). Later writes stay behind on %s.", to, localTime(h.Time), h.Describe(time.Now()), from)
+	}
+	volumes, err := a.volumes(ctx)
+	if err != nil {
+		return err
+	}
+	applications := map[string]bool{}
+	for _, v := range volumes {
+		if q.Dir == "" && v.Machine == g.Machine && g.Has(v.Name) && v.Application != "" {
+			applications[v.Application] = true
+		}
+	}
+	if len(applications) > 1 {
+		a.note("This replaces the data of the applications %s, which are one group.", strings.Join(slices.Sorted(maps.Keys(applications)), " and "))
 	}
 	mayRun := !isUp && g.Failover == 0
 	if mayRun {
 		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, q.Volume)
 	}
-	if (mayRun || q.Cause == registry.MoveFailover) && !isConfirmed && !terminal.Confirm(ctx, a.in, a.err) {
+	if (mayRun || len(applications) > 1 || q.Cause == registry.MoveFailover) && !isConfirmed && !terminal.Confirm(ctx, a.in, a.err) {
 		return errors.New("nothing has changed. To go on, add --yes")
 	}
 	q.DryRun, q.To = false, plan.To
-	m, err := a.api.RecoverVolume(ctx, q, func(step string) { a.note("%s", step) })
+	m, err := a.api.RecoverVolume(ctx, q, func(step string) {
+		if !strings.Contains(step, ": failed: ") { // the error tells that
+			a.note("%s", step)
+		}
+	})
+	origin := cmp.Or(q.Kept, localTime(m.Group.Time))
 	switch {
 	case err != nil:
 		return withoutStatus(err)
 	case q.Dir != "":
-		a.say("The files from %s are in %s on %s", localTime(m.Group.Time), q.Dir, to)
+		a.say("The files from %s are in %s on %s, in a folder for each volume", origin, q.Dir, to)
 	default:
-		a.say("Volume %s is on %s, with the data from %s", q.Volume, to, localTime(m.Group.Time))
+		a.say("Volume %s is on %s, with the data from %s", q.Volume, to, origin)
 	}
 	return nil
 }

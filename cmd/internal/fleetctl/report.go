@@ -88,7 +88,7 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 		switch {
 		case !ok && strings.Contains(err.Error(), " is only on "): // the cluster sends the reason as text
 			a.note("  see: fleetctl volume list; \"volume move\" moves the data, and \"volume forget\" gives it up")
-		case strings.Contains(err.Error(), "waits for its data"):
+		case strings.Contains(err.Error(), "waits for its data") && !strings.Contains(err.Error(), "the pool"):
 			a.note("  see: fleetctl volume accept --help")
 		case !ok:
 		case e.Verdict.Kind == registry.Unplaced:

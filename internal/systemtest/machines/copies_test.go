@@ -92,8 +92,16 @@ $ curl -s --unix-socket /run/fleet.sock http://m1/metrics
 ^strake_copy_age_seconds.*machine="m3",volume="rows"`)
 
 	// Podman removes only the link.
-	run(t, s.machines[1], "fleetctl stop app.service db.container && podman volume prune -f && fleetctl start --no-block db.container app.service")
-	awaitOutput(t, s.machines[1], read+" | xargs", want("a b c d"))
+	run(t, s.machines[1], "fleetctl stop app.service db.container && podman volume prune -f && fleetctl start db.container app.service")
+	s.on("db", read, want("a b c d"))
+	transcript(t, s.machines[1], `
+$ rm /var/lib/strake-pool.img
+$ eventually ! strake status
+^Problem: m2 cannot write: the image of its pool is deleted
+$ fleetctl destroy app.service db.container && strake leave`)
+	transcript(t, m, `
+$ fleetctl volume export rows | tar -xO ./mine | xargs
+^a b c d$`)
 }
 
 func TestAClusterReturnsFromItsRepository(t *testing.T) {
@@ -135,5 +143,7 @@ $ mkdir -p wiki/files && echo logo >wiki/files/logo && printf '[Volume]\nLabel=t
 	write(t, fresh, "/root/wiki/wiki.container", "[Container]\nImage=localhost/web\nContainerName=wiki\nRunInit=yes\nVolume=pages.volume:/pages\nVolume=./files:/files\n[X-Fleet]\nHealthGrace=1s\n")
 	transcript(t, fresh, `
 $ fleetctl apply wiki && ! podman exec wiki busybox grep btrfs /proc/mounts && `+read+`
-^one two three imported$`)
+^one two three imported$
+$ fleetctl volume restore systemd-pages --to /root/old && xargs <old/systemd-pages/page
+^one two three$`)
 }

@@ -158,7 +158,7 @@ func (k *Keeper) checkComplete(name string, want []unit.Volume) error {
 	has, err := k.Disk.Volumes(name)
 	for _, v := range want {
 		if err == nil && !slices.ContainsFunc(has, func(o unit.Volume) bool { return o.Name == v.Name }) {
-			return fmt.Errorf("the data is from before %s has joined its group; to go on without this volume, forget it", v.Name)
+			return fmt.Errorf("the data is from before %s has joined its group. Restore it with --to and import the files, or forget that volume", v.Name)
 		}
 	}
 	return err
@@ -307,5 +307,5 @@ func (k *Keeper) restore(ctx context.Context, m registry.Move, report func(int64
 	if err != nil || m.Group.Dir == "" {
 		return err
 	}
-	return k.Disk.Extract(ctx, nextOf(g.ID, m.Group.Epoch), m.Group.Dir, report)
+	return k.Disk.Extract(ctx, nextOf(m.Group.ID, m.Group.Epoch), m.Group.Dir, report)
 }
