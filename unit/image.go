@@ -108,6 +108,8 @@ type SupplyOptions struct {
 	Adopt bool
 	// Pull asks the registry for the latest images. Supply then checks nothing else.
 	Pull bool
+	// Routine allows the last result for the unit, if nothing on the machine seems to have changed.
+	Routine bool
 	// Coming are paths that the machine is about to get.
 	Coming []string
 	// Login is the content of a containers-auth.json(5). Default: the logins of the machine.

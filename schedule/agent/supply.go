@@ -141,6 +141,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 		return false
 	}
 	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded, Coming: volumesOf(s.groups, u.Name)}
+	o.Routine = p.role != toLoad && p.found != nil && p.found.complete
 	key := fmt.Sprintf("look %p %d %d", p, p.looks, p.role)
 	if s.chores.byKey[key] == nil {
 		p.pending = result
@@ -185,6 +186,7 @@ func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptio
 	}
 	for {
 		here, err := s.supplier.Supply(ctx, unit.Unit{Name: u.Name, File: u.File}, o)
+		o.Routine = false // a further round is about other images
 		if f.lack, _ = errors.AsType[*unit.LackError](err); err != nil && f.lack == nil && ctx.Err() == nil {
 			s.log.Warn("images cannot be checked, retrying", "unit", u.Name, "err", err)
 		}

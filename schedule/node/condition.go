@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/registry"
@@ -24,18 +23,11 @@ type ownDisk struct {
 	condition registry.Condition
 }
 
-var graphRoot = regexp.MustCompile(`(?m)^\s*graphroot\s*=\s*["'](/[^"']*)`)
-
 // systemDisks returns the paths that all units need.
 func (c *Config) systemDisks() []ownDisk {
-	storage := "/var/lib/containers/storage"
-	text, _ := os.ReadFile("/etc/containers/storage.conf") // without the file, Podman has its default
-	if m := graphRoot.FindSubmatch(text); m != nil {
-		storage = string(m[1])
-	}
 	all := []ownDisk{{c.Dir, registry.CannotWrite}}
 	if _, err := os.Stat(quadlet.DefaultGenerator); err == nil && c.ownsHost() && !c.Self.Witness {
-		all = append(all, ownDisk{quadlet.DefaultDataDir, registry.CannotWrite}, ownDisk{storage, registry.CannotContain})
+		all = append(all, ownDisk{quadlet.DefaultDataDir, registry.CannotWrite}, ownDisk{quadlet.StorageDir(), registry.CannotContain})
 	}
 	return all
 }

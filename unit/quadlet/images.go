@@ -36,6 +36,7 @@ type imageStore struct {
 
 	mu       sync.RWMutex // get holds it for reading, so that keep removes nothing meanwhile
 	unneeded sync.Map     // the IDs that the last call of keep has spared once
+	kept     string       // what the last keep without work has seen; guarded by mu
 }
 
 const byDigest = "_"
@@ -202,6 +203,10 @@ func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
 		return nil
 	}
 	defer s.mu.Unlock()
+	state := fmt.Sprint(slices.SortedFunc(slices.Values(needed), func(a, b unit.Image) int { return cmp.Compare(a.ID, b.ID) }), podmanFiles())
+	if state == s.kept {
+		return nil
+	}
 	var all []storedImage
 	out, err := command.Output(ctx, podmanTimeout, "podman", "images", "--format=json")
 	if err == nil {
@@ -210,6 +215,7 @@ func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
 	if err != nil {
 		return fmt.Errorf("list images: %w", err)
 	}
+	s.kept = state
 	seen := map[string]bool{} // Podman lists an image once for each tag
 	for _, i := range all {
 		names := i.ownNames()
@@ -219,7 +225,10 @@ func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
 		seen[i.ID] = true
 		if i.Containers > 0 || slices.ContainsFunc(needed, i.is) {
 			s.unneeded.Delete(i.ID)
-		} else if _, again := s.unneeded.LoadOrStore(i.ID, true); again {
+			continue
+		}
+		s.kept = ""
+		if _, again := s.unneeded.LoadOrStore(i.ID, true); again {
 			s.unneeded.Delete(i.ID)
 			_, failed := command.Output(ctx, podmanTimeout, append([]string{"podman", "rmi", "--"}, names...)...)
 			err = errors.Join(err, failed)

@@ -85,6 +85,10 @@ type Runner struct {
 	mu     sync.Mutex
 	units  map[string]*quadlet          // loaded Quadlet files by name; guarded by mu
 	images map[string]map[string]string // from UseImages until Unload, by unit; guarded by mu
+
+	// supplied has the results of Supply while podmanFiles returns suppliedAt. Both are guarded by mu.
+	supplied   map[string]unit.Images
+	suppliedAt string
 }
 
 var _ interface {

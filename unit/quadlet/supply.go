@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -44,8 +45,23 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 			doubt = lack
 		}
 	}
+	files, key := podmanFiles(), fmt.Sprint(u.Name, u.File.Hash())
+	r.mu.Lock()
+	if r.suppliedAt != files {
+		r.suppliedAt, r.supplied = files, map[string]unit.Images{}
+	}
+	supplied := r.supplied
+	images, isKnown := supplied[key]
+	r.mu.Unlock()
+	if isKnown && o.Routine {
+		return maps.Clone(images), doubt
+	}
 	images, err := r.supplyImages(ctx, u, o)
-	r.trouble.note(err)
+	if r.trouble.note(err); err == nil && !o.Pull {
+		r.mu.Lock()
+		supplied[key] = maps.Clone(images)
+		r.mu.Unlock()
+	}
 	return images, cmp.Or(err, doubt)
 }
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"sync"
 	"time"
 )
@@ -14,11 +15,22 @@ import (
 // Podman writes to the disk even for a list, so the test is skipped while podmanFiles stays the same.
 const podmanBeat = 5 * time.Minute
 
+var graphRoot = regexp.MustCompile(`(?m)^\s*graphroot\s*=\s*["'](/[^"']*)`)
+
+// StorageDir returns the folder with the images and containers of root. It does not ask Podman.
+func StorageDir() string {
+	text, _ := os.ReadFile("/etc/containers/storage.conf") // without the file, Podman has its default
+	if m := graphRoot.FindSubmatch(text); m != nil {
+		return string(m[1])
+	}
+	return "/var/lib/containers/storage"
+}
+
 // podmanFiles describes the program, its libraries, its settings and its storage. It also changes once a day.
 func podmanFiles() string {
 	program, _ := exec.LookPath("podman") // a missing one is a change
-	text := time.Now().Format(time.DateOnly)
-	for _, pattern := range []string{program, "/etc/ld.so.cache", "/etc/containers/*", "/etc/containers/*/*", "/var/lib/containers/storage/*", "/var/lib/containers/storage/*/*.json"} {
+	storage, text := StorageDir(), time.Now().Format(time.DateOnly)
+	for _, pattern := range []string{program, "/etc/ld.so.cache", "/etc/containers/*", "/etc/containers/*/*", storage + "/db.sql", storage + "/*/*.json"} {
 		paths, _ := filepath.Glob(pattern)
 		for _, path := range paths {
 			if info, err := os.Stat(path); err == nil {
