@@ -23,6 +23,8 @@ func TestTheManualHasEachUnitOption(t *testing.T) {
 	parse := func(line string) ([]unit.Warning, error) {
 		if strings.HasPrefix(line, "DrainTimeout=") || strings.HasPrefix(line, "AllowFrom=") {
 			line += "\nExpose=80"
+		} else if strings.HasPrefix(line, "Failover=") {
+			line += "\nCopies=2"
 		}
 		f, err := unit.Parse([]byte("[Container]\nImage=web\nPublishPort=8080:8080\nVolume=./data:/data\n[Service]\nType=oneshot\n[X-Fleet]\n" + line + "\n"))
 		must(t, err)

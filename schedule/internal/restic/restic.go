@@ -68,8 +68,10 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 		}
 	}
 	s.Grace = 10 * time.Second // to remove its lock
-	s.Env = slices.Concat([]string{"GOGC=50"}, r.Env, []string{"RESTIC_REPOSITORY=" + r.Address, "RESTIC_PASSWORD=" + r.Password, "TZ=UTC",
-		"RESTIC_REPOSITORY_FILE=", "RESTIC_PASSWORD_FILE=", "RESTIC_PASSWORD_COMMAND="})
+	s.Env = slices.Concat([]string{"GOGC=50"}, r.Env, []string{
+		"RESTIC_REPOSITORY=" + r.Address, "RESTIC_PASSWORD=" + r.Password, "TZ=UTC",
+		"RESTIC_REPOSITORY_FILE=", "RESTIC_PASSWORD_FILE=", "RESTIC_PASSWORD_COMMAND=",
+	})
 	// Under strake.service, the kernel would else end the units first when memory is short.
 	argv := []string{"choom", "-n", "500", "--", "nice", "restic", "--quiet", "--no-cache"}
 	if r.CacheDir != "" {
