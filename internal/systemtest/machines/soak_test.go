@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 var (
@@ -28,9 +29,9 @@ var (
 var (
 	soakPorts = map[string]string{
 		"orders.container": "8101", "front.container": "8102", "notes.container": "8103", "cache.container": "8104",
-		"web@1.service": "8111", "web@2.service": "8112",
+		"ledger.container": "8105", "web@1.service": "8111", "web@2.service": "8112",
 	}
-	soakDatabases = []string{"orders.container", "notes.container"}
+	soakDatabases = []string{"orders.container", "notes.container", "ledger.container"}
 )
 
 // noticeTime is how long the status may call a dead service working: the TTL of a machine, and an election.
@@ -53,7 +54,7 @@ type soak struct {
 
 func TestSoak(t *testing.T) {
 	s := &soak{
-		rack: bootRack(t, 6, "reboot: {windows: ''}\n"), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
+		rack: bootRack(t, 6, "reboot: {windows: ''}\n", withLoopDevices), Rand: rand.New(rand.NewPCG(*soakSeed, 0)),
 		acknowledged: map[string][]string{}, unnoticed: map[string]time.Time{},
 	}
 	s.clone, s.machines = s.machines[5], s.machines[:5]
@@ -71,16 +72,20 @@ func TestSoak(t *testing.T) {
 	clients, counts := s.startClients(byPort, byName), map[string]int{}
 	for n := range *soakEvents {
 		event := s.pick("power cut", "cut link", "frozen daemon", "drain", "good rollout", "bad rollout", "reboot", "update", "killed service", "blackout",
-			"lost volume", "stale volume", "clone", "read-only disk", "hung proxy")
+			"lost volume", "stale volume", "clone", "read-only disk", "hung proxy", "fail-over")
 		if cycle := strings.Split(*soakCycle, ","); *soakCycle != "" {
 			event = cycle[n%len(cycle)]
 		}
 		target := s.IntN(len(s.machines))
+		if event == "fail-over" {
+			target = s.indexOf("ledger.container")
+		}
 		t.Logf("%s event %d: %s, m%d", time.Now().Format(time.TimeOnly), n, event, target+1)
 		s.client = s.machines[(target+1)%len(s.machines)]
 		s.do(event, target)
-		s.settle()
-		if slices.Contains([]string{"power cut", "cut link", "frozen daemon", "blackout", "hung proxy"}, event) {
+		isCrash := slices.Contains([]string{"power cut", "cut link", "frozen daemon", "blackout", "hung proxy", "fail-over"}, event)
+		s.settle(isCrash)
+		if isCrash {
 			clients.take(event)
 		} else {
 			clients.wantNoLoss(event)
@@ -92,8 +97,8 @@ func TestSoak(t *testing.T) {
 	}
 	t.Logf("the status was green while the site was down for %.0f s in all, and for at most %.0f s in a row", s.falseGreen.Seconds(), s.longest.Seconds())
 	t.Logf("db.service has had %d copies", len(s.lives()))
-	t.Logf("%v; %d looks at %d services; acknowledged rows: %d and %d", counts, s.looks, len(soakPorts),
-		len(s.acknowledged[soakDatabases[0]]), len(s.acknowledged[soakDatabases[1]]))
+	t.Logf("%v; %d looks at %d services; acknowledged rows: %d, %d and %d", counts, s.looks, len(soakPorts),
+		len(s.acknowledged[soakDatabases[0]]), len(s.acknowledged[soakDatabases[1]]), len(s.acknowledged[soakDatabases[2]]))
 }
 
 func (s *soak) pick(list ...string) string { return list[s.IntN(len(list))] }
@@ -107,6 +112,10 @@ func (s *soak) do(event string, i int) {
 	case "power cut":
 		s.powerOff(i)
 		s.watch(s.client, outage)
+		s.powerOn(i)
+	case "fail-over":
+		s.powerOff(i)
+		s.lookUntil("the fail-over", func(status string, _ bool) bool { return strings.Contains(status, "has failed over") })
 		s.powerOn(i)
 	case "blackout":
 		for i := range s.machines {
@@ -178,10 +187,18 @@ func (s *soak) watch(m *machinelab.Machine, command string) {
 }
 
 // settle waits until the status is green and each service answers on exactly one machine. It then
-// checks the rows.
-func (s *soak) settle() {
+// checks the rows. Only a crash may leave rows in kept data.
+func (s *soak) settle(isCrash bool) {
+	var kept []string
 	s.lookUntil("a healthy cluster", func(status string, allAnswer bool) bool {
-		return allAnswer && strings.Contains(status, "Everything runs as desired") && strings.Count(status, "  up  ") == len(s.machines)
+		g := s.onlyGroup(s.client)
+		if isCrash && allAnswer && hasFoundKept(g) {
+			for _, k := range g.Kept {
+				kept = append(kept, s.takeKept(k)...)
+			}
+		}
+		return allAnswer && slices.ContainsFunc(g.Holders, registry.Holder.IsCurrent) &&
+			strings.Contains(status, "Everything runs as desired") && strings.Count(status, "  up  ") == len(s.machines)
 	})
 	for _, db := range soakDatabases {
 		var stored []string
@@ -189,12 +206,28 @@ func (s *soak) settle() {
 			stored = strings.Fields(s.ask(soakPorts[db], "data/rows", ""))
 			return len(stored) > 0
 		})
+		if db == "ledger.container" && kept != nil {
+			before := len(s.acknowledged[db])
+			s.acknowledged[db] = slices.DeleteFunc(s.acknowledged[db], func(row string) bool {
+				return slices.Contains(kept, row) && !slices.Contains(stored, row)
+			})
+			s.Logf("%d rows were only in kept data", before-len(s.acknowledged[db]))
+		}
 		for _, row := range s.acknowledged[db] {
 			if !slices.Contains(stored, row) {
 				s.Fatalf("%s has lost row %s", db, row)
 			}
 		}
 	}
+}
+
+// takeKept returns the rows in kept data of the ledger, and forgets that data.
+func (s *soak) takeKept(k registry.KeptData) []string {
+	run(s.T, s.client, "fleetctl volume restore ledger --to /root/kept --kept "+k.Name+" && fleetctl volume forget --kept "+k.Name)
+	keeper := slices.IndexFunc(s.machines, func(m *machinelab.Machine) bool {
+		return strings.HasPrefix(run(s.T, m, "cat /etc/machine-id"), k.Machine)
+	})
+	return strings.Fields(run(s.T, s.machines[keeper], "cat /root/kept/ledger/rows && rm -r /root/kept"))
 }
 
 // ask sends a request to all machines, and returns the answers.
