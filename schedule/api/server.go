@@ -34,6 +34,9 @@ const (
 	MaxBodyBytes = 4 << 20
 	// maxHeader is the maximum size of the header of a request.
 	maxHeader = 64 << 10
+	// startPatience is the time after its start in which a server lets requests wait for ServerConfig.Ready.
+	// systemd lets the next command run before the machine is registered.
+	startPatience = 2 * time.Second
 	// storeUnavailable is the message of fleet 1.0 for status 503.
 	storeUnavailable = "fleet server unable to communicate with etcd"
 )
@@ -73,7 +76,7 @@ type ServerConfig struct {
 	// Unix socket need none, because the socket has permissions. Default: no request needs one.
 	Token string
 	// Ready is closed when the machine of the server is registered. Until then, all requests
-	// fail with status 503. Default: the server is ready immediately.
+	// fail with status 503, but in its first two seconds they wait. Default: the server is ready immediately.
 	Ready <-chan struct{}
 	// ExposeErrors adds the reason to responses with status 500 or 503. Set it only if all
 	// clients may see internal errors. Default: the reason is only logged.
@@ -88,6 +91,7 @@ type Server struct {
 	reg *registry.Registry
 	log *slog.Logger
 
+	created  time.Time
 	routes   map[string]methods // immutable
 	status   feed[[]byte]
 	units    pagedList[registry.Unit]
@@ -110,7 +114,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg, reg: cfg.Registry, log: cfg.Logger}
+	s := &Server{cfg: cfg, reg: cfg.Registry, log: cfg.Logger, created: time.Now()}
 	s.routes, s.status.source = s.newRoutes(), s.watchStatus
 	return s, nil
 }
@@ -159,6 +163,11 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if s.cfg.Ready != nil {
+		select {
+		case <-s.cfg.Ready:
+		case <-r.Context().Done():
+		case <-time.After(time.Until(s.created.Add(startPatience))):
+		}
 		select {
 		case <-s.cfg.Ready:
 		default:
