@@ -404,6 +404,33 @@ func TestAGroupSurvivesALossInEachPhaseOfItsMove(t *testing.T) {
 	}
 }
 
+// The fail-over uses a copy from before the move, so only the dead target has all rows.
+func TestATargetThatDiesBeforeItsFirstStartKeepsTheData(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=3\nFailover=20s")
+		p.startDaemon("m2", false) // m1 leads
+		p.setCut("m3", true)
+		time.Sleep(15 * time.Second)
+		_, err := p.reg.RequestVolumeMove(p.Context(), "rows", "m1", "m2")
+		p.ok(err)
+		for !p.awaitPhase(registry.MoveCopying).Done {
+			time.Sleep(10 * time.Millisecond)
+		}
+		p.setCut("m2", true)
+		p.awaitPhase(registry.MoveStarting)
+		time.Sleep(time.Second)
+		p.powerOff("m2")
+		p.powerOff("m1")
+		p.setCut("m2", false)
+		p.setCut("m3", false)
+		time.Sleep(90 * time.Second)
+		p.powerOn("m1")
+		p.powerOn("m2")
+		time.Sleep(2 * time.Minute)
+		p.want(fmt.Sprint(p.lost()), `[1-9]\d* 0`)
+	})
+}
+
 func TestUnitsNeverStartOnAMissingOrOldPool(t *testing.T) {
 	for name, want := range map[string]string{"missing": "the pool lacks its data", "old": "the pool has an old copy"} {
 		t.Run(name, func(t *testing.T) {

@@ -34,7 +34,7 @@ type VolumeGroup struct {
 	Holders []Holder   `json:"holders,omitempty"`
 	Kept    []KeptData `json:"kept,omitempty"`
 	// Covered has the last snapshots that a later epoch continues, or that a user has given up. The machines delete
-	// the data of a past epoch only up to such a snapshot.
+	// the data of a past epoch only up to such a snapshot. It also names the live data of each epoch that a move has begun.
 	Covered []string `json:"covered,omitempty"`
 	Backup  Backup   `json:"backup,omitzero"`
 }
@@ -112,7 +112,7 @@ func (r Repository) IsOn() bool { return r.Address != "" && !r.Paused }
 
 const (
 	// maxCovered bounds VolumeGroup.Covered. A machine that misses more epochs keeps its data.
-	maxCovered = 32
+	maxCovered = 64
 	// endedTTL is the time for which machines can learn from an empty record that they may delete their data.
 	endedTTL = 30 * 24 * time.Hour
 )

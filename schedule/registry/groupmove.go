@@ -271,6 +271,7 @@ func (r *Registry) switchGroup(ctx context.Context, l *Layout, m Move) error {
 			return err
 		}
 		base, now := m.Group, time.Now().UTC()
+		g.Covered = append(g.Covered, epoch.Live(g.ID, base.Epoch))
 		if m.Cause == MoveFailover {
 			loss := KeptData{Name: g.Epoch, Machine: m.From, Time: now, LostAfter: base.Time}
 			for _, v := range g.Volumes {

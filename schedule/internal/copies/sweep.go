@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -32,7 +33,7 @@ func (k *Keeper) findStrays(ctx context.Context, _ registry.VolumeGroup) error {
 //	snap, of a past epoch    goes if a later snapshot of its epoch is covered, kept or here; else it is kept
 //	snap, of this epoch      goes if no record names it; a holder first records its newest one
 //	kept                     gets a record, and goes when a user forgets that
-//	next, work               go with their move or their user
+//	next, work               go with their move or their user; if its epoch has begun, next counts as live
 type sweep struct {
 	*Keeper
 	g     registry.VolumeGroup
@@ -106,6 +107,8 @@ func (s sweep) visit(ctx context.Context, o subvolume) error {
 	switch {
 	case isUsed, isMember && isNamed, o.kind == "next" && (o.epoch == g.Epoch || s.isMoving(o.epoch)):
 		return nil
+	case o.kind == "next" && slices.Contains(g.Covered, epoch.Live(g.ID, o.epoch)): // this machine was lost before its first start
+		return s.Disk.Rename(o.name, epoch.Live(g.ID, o.epoch))
 	case o.kind == "live" && o.epoch == g.Epoch && g.Machine == s.self:
 		return s.dropOthers(ctx, g)
 	case o.kind == "live":
