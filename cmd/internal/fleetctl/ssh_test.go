@@ -39,9 +39,10 @@ func startSSHD(ts *testscript.TestScript, address string) {
 		ts.Check(os.MkdirAll(filepath.Dir(path), 0o700))
 		ts.Check(ts.Exec("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path))
 	}
-	// StrictModes refuses keys in a directory that others can write, such as /tmp.
-	config := fmt.Sprintf("HostKey %s\nAuthorizedKeysFile %s.pub\nStrictModes no\nUsePAM no\nPidFile none\nSetEnv PATH=%s\n",
-		hostKey, userKey, ts.Getenv("PATH"))
+	// StrictModes refuses keys in a directory that others can write, such as /tmp. In its own home, the shell
+	// would run the user's start-up files, which can print.
+	config := fmt.Sprintf("HostKey %s\nAuthorizedKeysFile %s.pub\nStrictModes no\nUsePAM no\nPidFile none\nPermitUserRC no\nSetEnv \"PATH=%s\" \"HOME=%s\"\n",
+		hostKey, userKey, ts.Getenv("PATH"), filepath.Dir(hostKey))
 	ts.Check(os.WriteFile(hostKey+".conf", []byte(config), 0o600))
 
 	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
