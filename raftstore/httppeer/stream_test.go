@@ -381,6 +381,12 @@ func TestARemovedPeerIsCutOff(t *testing.T) {
 	})
 }
 
+// goroutinesInBubbles omits the goroutines of the runtime and of earlier tests with real sockets.
+func goroutinesInBubbles() int {
+	stacks := make([]byte, 1<<20)
+	return strings.Count(string(stacks[:runtime.Stack(stacks, true)]), "synctest bubble ")
+}
+
 func TestARemovedPeerLeavesNoGoroutines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimNet()
@@ -389,7 +395,7 @@ func TestARemovedPeerLeavesNoGoroutines(t *testing.T) {
 		b.start(t)
 		b.echo()
 		synctest.Wait()
-		before := runtime.NumGoroutine()
+		before := goroutinesInBubbles()
 
 		a.SetPeer(b.member)
 		b.SetPeer(a.member)
@@ -402,7 +408,7 @@ func TestARemovedPeerLeavesNoGoroutines(t *testing.T) {
 		b.RemovePeer(0xa)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		if n := runtime.NumGoroutine(); n > before {
+		if n := goroutinesInBubbles(); n > before || before == 0 {
 			t.Errorf("%d goroutines, %d before there were peers", n, before)
 		}
 	})

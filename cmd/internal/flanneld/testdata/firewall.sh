@@ -29,7 +29,7 @@ on h1 nft 'table ip nat { chain POSTROUTING { type nat hook postrouting priority
 heals 'iptables-nft -P FORWARD DROP'
 heals 'iptables-nft -D FORWARD 2; iptables-nft -D FORWARD 2'
 await arrives c1 c2 10.1.2.2 10.1.1.2
-prints '-A FORWARD -s 10.1.0.0/16 .*-j ACCEPT' on h1 iptables-nft -S
+await prints '-A FORWARD -s 10.1.0.0/16 .*-j ACCEPT' on h1 iptables-nft -S
 
 # A restart writes no rule again.
 on h1 nft --handle --stateless list ruleset >rules
