@@ -240,8 +240,14 @@ func (s *Semaphore) LockWait(ctx context.Context, holder string) error {
 		if _, full := errors.AsType[*FullError](err); full {
 			retry.reset() // the store works
 			// All waiting machines compete for each free slot. After many lost races they slow down.
-			if lost++; pauseAfterConflicts(ctx, lost) == nil && s.waitFree(ctx) == nil {
-				continue
+			if lost++; pauseAfterConflicts(ctx, lost) == nil {
+				switch err := s.waitFree(ctx); {
+				case errors.Is(err, errRecheck):
+					lost = 0
+					continue
+				case err == nil:
+					continue
+				}
 			}
 		}
 		if err := retry.wait(ctx); err != nil {
@@ -261,6 +267,9 @@ func checkHolder(holder string) error {
 	}
 	return nil
 }
+
+// errRecheck means that waitFree has seen no slot become free, so there is no race.
+var errRecheck = errors.New("time for another look")
 
 // waitFree waits until a slot may be free.
 func (s *Semaphore) waitFree(ctx context.Context) error {
@@ -290,7 +299,7 @@ func (s *Semaphore) waitFree(ctx context.Context) error {
 		}
 	}
 	if errors.Is(err, kv.ErrHistoryCleared) || ctx.Err() != nil {
-		return nil
+		return errRecheck
 	}
 	return err
 }
