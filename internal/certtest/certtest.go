@@ -30,7 +30,7 @@ type Authority struct {
 func serial() *big.Int { return new(big.Int).SetBytes([]byte(rand.Text()[:16])) }
 
 // New returns an authority with a new key.
-func New(t *testing.T) *Authority {
+func New(t testing.TB) *Authority {
 	t.Helper()
 	a := &Authority{dir: t.TempDir()}
 	var der []byte
@@ -50,7 +50,7 @@ func (a *Authority) File() string { return filepath.Join(a.dir, "ca.crt") }
 
 // Issue writes a certificate for an IP address or a DNS name, and its private key. It returns the paths
 // of both files.
-func (a *Authority) Issue(t *testing.T, name, host string) (cert, key string) {
+func (a *Authority) Issue(t testing.TB, name, host string) (cert, key string) {
 	t.Helper()
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, DNSNames: []string{host},
@@ -72,7 +72,7 @@ func (a *Authority) Issue(t *testing.T, name, host string) (cert, key string) {
 
 // Revoke writes a revocation list with the given certificates and returns its path. It replaces
 // the previous list.
-func (a *Authority) Revoke(t *testing.T, certs ...*x509.Certificate) string {
+func (a *Authority) Revoke(t testing.TB, certs ...*x509.Certificate) string {
 	t.Helper()
 	list := &x509.RevocationList{Number: serial(), NextUpdate: time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)}
 	for _, c := range certs {
@@ -89,7 +89,7 @@ func (a *Authority) Revoke(t *testing.T, certs ...*x509.Certificate) string {
 
 // Client returns the TLS settings of a client that trusts the authority. If name is not empty,
 // the client has a certificate.
-func (a *Authority) Client(t *testing.T, name string) *tls.Config {
+func (a *Authority) Client(t testing.TB, name string) *tls.Config {
 	t.Helper()
 	c := &tls.Config{RootCAs: x509.NewCertPool()}
 	c.RootCAs.AddCert(a.cert)
@@ -105,7 +105,7 @@ func (a *Authority) Client(t *testing.T, name string) *tls.Config {
 
 // sign creates a key and a certificate signed by an authority. If by is nil, the certificate is
 // self-signed.
-func sign(t *testing.T, by *Authority, template *x509.Certificate) (*ecdsa.PrivateKey, []byte) {
+func sign(t testing.TB, by *Authority, template *x509.Certificate) (*ecdsa.PrivateKey, []byte) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -125,7 +125,7 @@ func sign(t *testing.T, by *Authority, template *x509.Certificate) (*ecdsa.Priva
 }
 
 // writePEM replaces a file atomically.
-func writePEM(t *testing.T, path, kind string, der []byte) {
+func writePEM(t testing.TB, path, kind string, der []byte) {
 	t.Helper()
 	text := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 	if err := atomicfile.Write(path, bytes.NewReader(text), atomicfile.Options{Mode: 0o600}); err != nil {

@@ -81,7 +81,8 @@ type Config struct {
 	// than LogRetainBytes. Beyond this cap the member gets a snapshot. Default 1 GiB.
 	LogCapBytes int64
 	// CacheBytes is the size of the database's block cache. The other caches and buffers are
-	// proportional to it. They fill up even if clients only refresh TTLs. Default 128 MiB.
+	// proportional to it. They fill up even if clients only refresh TTLs. Default: the block cache follows the
+	// size of the data, from 16 to 128 MiB, and the others have a few MiB.
 	CacheBytes int64
 
 	// V3 has the limits of the v3 key space, and how long it keeps its history.

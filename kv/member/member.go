@@ -111,7 +111,7 @@ func (m *Member) open(ctx context.Context) error {
 		MaxCommandBytes: maxCommandBytes,
 		LogRetainBytes:  m.cfg.LogRetainBytes,
 		LogCapBytes:     m.cfg.LogCapBytes,
-		TailCacheBytes:  m.cfg.CacheBytes / 4,
+		TailCacheBytes:  cmp.Or(m.cfg.CacheBytes/4, 2<<20),
 		FlushBytes:      2 * m.cfg.LogRetainBytes,
 		Now:             m.cfg.Now,
 		Logger:          m.cfg.Logger,

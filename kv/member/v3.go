@@ -40,7 +40,7 @@ func (c *Config) newState(r mvcc.Replicator) (*tree.Tree, *mvcc.Store) {
 	cfg := c.V3
 	cfg.Logger = cmp.Or(cfg.Logger, c.Logger)
 	cfg.MinLeaseTTL = cmp.Or(cfg.MinLeaseTTL, c.ElectionTimeout*3/2)
-	cfg.WatchBytes = cmp.Or(cfg.WatchBytes, int(c.CacheBytes/8))
+	cfg.WatchBytes = cmp.Or(cfg.WatchBytes, int(c.CacheBytes/8), 1<<20)
 	v3 := mvcc.New(cfg, r)
 	return tree.NewShared(tree.Config{CacheBytes: c.CacheBytes, Logger: c.Logger}, v3.Section()), v3
 }

@@ -129,6 +129,7 @@ func (m *Machine) commit(b *Batch, txns []Txn, done progress) error {
 	if done != m.done {
 		err = errors.Join(err, done.write(b.Batch))
 	}
+	m.db.noteChange(int64(b.Len()) + b.Freed)
 	if err = errors.Join(err, b.commitAhead()); err == nil {
 		err = b.Commit(pebble.NoSync)
 	}

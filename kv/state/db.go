@@ -21,7 +21,8 @@ type DB struct {
 	*pebble.DB
 	users   sync.WaitGroup // goroutines that read the database; Close must wait for them
 	failure *failure
-	marked  bool // it has the current format version; owned by Apply
+	marked  bool   // it has the current format version; owned by Apply
+	sizer   *sizer // nil if the size of the cache is fixed
 	*reclaimer
 }
 
@@ -62,8 +63,11 @@ func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) 
 	db = &DB{failure: newFailure(c.Logger), reclaimer: &reclaimer{}}
 	db.closing, db.beginClose = context.WithCancel(context.Background())
 	o := c.options(db.failure)
-	if readOnly {
-		o.ReadOnly, o.CacheSize = true, 1<<20
+	if o.ReadOnly = readOnly; readOnly {
+		o.CacheSize = 1 << 20
+	} else {
+		db.sizer = c.setMemory(o, dir)
+		defer o.Cache.Unref()
 	}
 	if db.DB, err = pebble.Open(dir, o); err != nil {
 		return nil, meta, db.failure.or(err)
@@ -126,7 +130,6 @@ func (c *Config) options(f *failure) *pebble.Options {
 		DisableWAL:         true,
 		FormatMajorVersion: pebble.FormatValueSeparation,
 		FS:                 c.FS,
-		MemTableSize:       uint64(c.MemTableBytes),
 		Logger:             engineLogger{f},
 		EventListener: &pebble.EventListener{
 			BackgroundError: f.report,
@@ -140,9 +143,6 @@ func (c *Config) options(f *failure) *pebble.Options {
 		o.FS = vfs.Default
 	}
 	o.FS = pebbleguard.Wrap(linkFS{o.FS}, f.report)
-	o.MemTableStopWritesThreshold = 3
-	// Pebble counts memtables as part of the cache, so add their size.
-	o.CacheSize = c.CacheBytes + 3*int64(o.MemTableSize)
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}

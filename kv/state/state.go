@@ -31,9 +31,9 @@ var ErrClosed = errors.New("state: not open")
 type Config struct {
 	// InMemory keeps the state in memory instead of in the directory given to Open.
 	InMemory bool
-	// CacheBytes limits the memory for blocks read from disk. Default 128 MiB.
+	// CacheBytes limits the memory for blocks read from disk. Default: a sixteenth of the files, from 16 to 128 MiB.
 	CacheBytes int64
-	// MemTableBytes is the size of the write buffer. Default: a quarter of CacheBytes, at least 1 MiB.
+	// MemTableBytes is the size of the write buffer. Default: a quarter of the cache at Open, at least 1 MiB.
 	MemTableBytes int
 	// FS has the files. Default: the file system of the machine.
 	FS vfs.FS
@@ -92,8 +92,6 @@ var _ raftstore.Snapshotter = (*Machine)(nil)
 // New returns a Machine. Call Open before anything else.
 func New(cfg Config, first Section, others ...Section) *Machine {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	cfg.CacheBytes = cmp.Or(cfg.CacheBytes, 128<<20)
-	cfg.MemTableBytes = cmp.Or(cfg.MemTableBytes, int(min(max(cfg.CacheBytes/4, 1<<20), 1<<30)))
 	return &Machine{cfg: cfg, sections: append([]Section{first}, others...)}
 }
 

@@ -28,11 +28,11 @@ type Config struct {
 	// InMemory keeps the state in memory instead of in the directory given to Open.
 	// Close discards it.
 	InMemory bool
-	// CacheBytes limits the memory for blocks read from disk. Default 128 MiB; 4 MiB
-	// if InMemory. The write buffer is a quarter of it, and the recent events in memory an eighth.
+	// CacheBytes limits the memory for blocks read from disk. The write buffer is a quarter of it, and the recent
+	// events in memory an eighth. Default: it follows the size of the files, see [state.Config]; 4 MiB if InMemory.
 	CacheBytes int64
 	// RecordBytes limits the cache of recently used nodes, so that commands rarely read
-	// nodes from disk. Default: half of CacheBytes; 1 MiB if InMemory.
+	// nodes from disk. Default: half of CacheBytes, or else 32 MiB; 1 MiB if InMemory.
 	RecordBytes int64
 	// Logger receives the messages of the storage engine. Default: they are discarded.
 	Logger *slog.Logger
@@ -100,20 +100,17 @@ func NewShared(cfg Config, others ...state.Section) *Tree {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	if cfg.CacheBytes == 0 {
-		cfg.CacheBytes = 128 << 20
-		if cfg.InMemory {
-			cfg.CacheBytes = 4 << 20
-		}
+	if cfg.CacheBytes == 0 && cfg.InMemory {
+		cfg.CacheBytes = 4 << 20
 	}
 	if cfg.RecordBytes == 0 {
-		cfg.RecordBytes = cfg.CacheBytes / 2
+		cfg.RecordBytes = cmp.Or(cfg.CacheBytes/2, 32<<20)
 		if cfg.InMemory {
 			cfg.RecordBytes = 1 << 20
 		}
 	}
 	if cfg.limits.ringBytes == 0 && !cfg.InMemory {
-		cfg.limits.ringBytes = int(cfg.CacheBytes / 8)
+		cfg.limits.ringBytes = int(cmp.Or(cfg.CacheBytes/8, 2<<20))
 	}
 	cfg.limits.setDefaults()
 	if cfg.maxPointDeletes == 0 {

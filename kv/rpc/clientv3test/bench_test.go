@@ -17,7 +17,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/strakeproject/strake/internal/certtest"
 )
 
 var value = base64.StdEncoding.EncodeToString(randomBytes(192))
@@ -47,9 +50,11 @@ func (n *node) usage() (cpu time.Duration, mib float64) {
 	return time.Duration(field(14)+field(15)) * 10 * time.Millisecond, float64(field(24)*os.Getpagesize()) / (1 << 20)
 }
 
+type sender func(c *grpc.ClientConn, number int)
+
 // load sends requests from many goroutines for half a second. It returns their rate, and the processor time
 // that the nodes have used for each, in microseconds.
-func load(nodes []*node, conns []pb.KVClient, clients int, send func(pb.KVClient, int)) (rate, cpu float64) {
+func load(nodes []*node, conns []*grpc.ClientConn, clients int, send sender) (rate, cpu float64) {
 	used := func() (sum time.Duration) {
 		for _, n := range nodes {
 			cpu, _ := n.usage()
@@ -84,33 +89,64 @@ func BenchmarkRequests(b *testing.B) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1600)) // the client takes less from the servers
 	ctx, kinds := b.Context(), []string{"strake", "etcd"}
 	key := func(i, offset int) []byte { return []byte(benchKey(i*7919%(keys-100) + offset)) }
-	put := func(c pb.KVClient, i int) { must(c.Put(ctx, &pb.PutRequest{Key: key(i, 0), Value: []byte(value)})) }
-	get := func(c pb.KVClient, i int) { must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0)})) }
-	list := func(c pb.KVClient, i int) {
-		must(c.Range(ctx, &pb.RangeRequest{Key: key(i, 0), RangeEnd: key(i, 100)}))
+	put := func(c *grpc.ClientConn, i int) {
+		must(pb.NewKVClient(c).Put(ctx, &pb.PutRequest{Key: key(i, 0), Value: []byte(value)}))
 	}
+	get := func(c *grpc.ClientConn, i int) { must(pb.NewKVClient(c).Range(ctx, &pb.RangeRequest{Key: key(i, 0)})) }
+	list := func(c *grpc.ClientConn, i int) {
+		must(pb.NewKVClient(c).Range(ctx, &pb.RangeRequest{Key: key(i, 0), RangeEnd: key(i, 100)}))
+	}
+	txn := func(c *grpc.ClientConn, i int) {
+		exists := &pb.Compare{Key: key(i, 0), Result: pb.Compare_GREATER, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{}}
+		write := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key(i, 0), Value: []byte(value)}}}
+		must(pb.NewKVClient(c).Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{exists}, Success: []*pb.RequestOp{write}}))
+	}
+	lease := func(c *grpc.ClientConn, i int) {
+		id := must(pb.NewLeaseClient(c).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 60})).ID
+		must(pb.NewKVClient(c).Put(ctx, &pb.PutRequest{Key: fmt.Append(nil, "/leased/", i), Lease: id}))
+		must(pb.NewLeaseClient(c).LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id}))
+	}
+	watched := func(c *grpc.ClientConn, i int) {
+		must(pb.NewKVClient(c).Put(ctx, &pb.PutRequest{Key: fmt.Append(nil, "/watched/", i%1000), Value: []byte(value)}))
+	}
+	ca := certtest.New(b)
+	cert, certKey := ca.Issue(b, "server", "127.0.0.1")
+	b.Setenv(tlsVariable, ca.File()+":"+cert+":"+certKey)
+	mutual := ca.Client(b, "client")
+	mutual.ServerName = "127.0.0.1"
 	for _, size := range []int{1, 3} {
 		b.Run(fmt.Sprint("members=", size), func(b *testing.B) {
 			var nodes [2][]*node
-			var conns [2][]pb.KVClient
+			var plain, secure [2][]*grpc.ClientConn
 			for i, kind := range kinds {
 				var c *clientv3.Client
 				nodes[i], c = startCluster(b, kind, size)
 				fill(b, c, keys)
-				for leader := leaderOf(b, c, nodes[i]); len(conns[i]) < 4; {
-					conns[i] = append(conns[i], pb.NewKVClient(leader.dial()))
+				leader := leaderOf(b, c, nodes[i])
+				for range 4 {
+					conn := must(grpc.NewClient(leader.address+tlsPort, grpc.WithTransportCredentials(credentials.NewTLS(mutual))))
+					b.Cleanup(func() { conn.Close() })
+					plain[i], secure[i] = append(plain[i], leader.dial()), append(secure[i], conn)
+				}
+				for range 10 {
+					go drain(must(pb.NewWatchClient(leader.dial()).Watch(b.Context())), "/watched/", "/watched0")
 				}
 			}
 			for _, l := range []struct {
 				name    string
 				clients int
-				send    func(pb.KVClient, int)
-			}{{"get", 1, get}, {"get", 64, get}, {"range100", 64, list}, {"put", 1, put}, {"put", 64, put}, {"put", 256, put}} {
+				send    sender
+				conns   [2][]*grpc.ClientConn
+			}{
+				{"get", 1, get, plain}, {"get", 64, get, plain}, {"range100", 64, list, plain}, {"put", 1, put, plain}, {"put", 64, put, plain},
+				{"put", 256, put, plain}, {"txn", 1, txn, plain}, {"txn", 64, txn, plain}, {"lease", 64, lease, plain},
+				{"watch10", 64, watched, plain}, {"tls-get", 64, get, secure}, {"tls-put", 64, put, secure},
+			} {
 				b.Run(fmt.Sprintf("%s/clients=%d", l.name, l.clients), func(b *testing.B) {
 					var rates, cpu [2][]float64
 					for turn := 0; b.Loop(); turn++ {
 						for _, i := range []int{turn % 2, 1 - turn%2} {
-							rate, used := load(nodes[i], conns[i], l.clients, l.send)
+							rate, used := load(nodes[i], l.conns[i], l.clients, l.send)
 							rates[i], cpu[i] = append(rates[i], rate), append(cpu[i], used)
 						}
 					}
@@ -119,11 +155,50 @@ func BenchmarkRequests(b *testing.B) {
 						b.ReportMetric(median(cpu[i]), kind+"-µs/op")
 					}
 					b.ReportMetric(median(rates[0])/median(rates[1]), "ratio")
+					b.ReportMetric(median(cpu[0])/median(cpu[1]), "cpu-ratio")
 					b.ReportMetric(0, "ns/op")
 				})
 			}
 		})
 	}
+}
+
+// drain watches a range until the stream ends.
+func drain(stream pb.Watch_WatchClient, from, to string) {
+	create := &pb.WatchCreateRequest{Key: []byte(from), RangeEnd: []byte(to)}
+	for err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err == nil; {
+		_, err = stream.Recv()
+	}
+}
+
+// BenchmarkMemory reports the resident memory of one new member right after 70,000 writes of 64 clients to 10,000 keys,
+// with 50 MB of values. One iteration is one turn.
+func BenchmarkMemory(b *testing.B) {
+	kinds := []string{"strake", "etcd"}
+	var started, filled [2][]float64
+	for b.Loop() {
+		for i, kind := range kinds {
+			nodes, c := startCluster(b, kind, 1)
+			_, before := nodes[0].usage()
+			var writers sync.WaitGroup
+			for writer := range 64 {
+				writers.Go(func() {
+					for n := writer; n < 70_000; n += 64 {
+						must(c.Put(b.Context(), benchKey(n*7919%10_000), string(randomBytes(715))))
+					}
+				})
+			}
+			writers.Wait()
+			_, after := nodes[0].usage()
+			started[i], filled[i] = append(started[i], before), append(filled[i], after)
+			nodes[0].kill()
+		}
+	}
+	for i, kind := range kinds {
+		b.ReportMetric(median(started[i]), kind+"-MiB-started")
+		b.ReportMetric(median(filled[i]), kind+"-MiB-filled")
+	}
+	b.ReportMetric(0, "ns/op")
 }
 
 // dial returns a connection without the retries of clientv3, whose cost would hide that of the servers.

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -52,8 +53,10 @@ func TestMain(m *testing.M) {
 			jump.Store(int64(rand.N(48*time.Hour) - 24*time.Hour))
 		}
 	}()
+	clients, files := listenURLs(address)
 	panic(server.New(server.Config{
-		ListenClientURLs: []string{clientURL(address)}, ListenPeerURLs: []string{peerURL(address)}, Profiler: http.DefaultServeMux,
+		ClientTLS:        server.TLS{CAFile: files[0], CertFile: files[1], KeyFile: files[2]},
+		ListenClientURLs: clients, ListenPeerURLs: []string{peerURL(address)}, Profiler: http.DefaultServeMux,
 		Member: member.Config{
 			Name: name, DataDir: dir, InitialCluster: must(member.ParseCluster(cluster)), DialPeer: dialUnlessCut(dir),
 			Now: func() time.Time { return time.Now().Add(time.Duration(jump.Load())) },
@@ -66,7 +69,22 @@ func serveEtcd(name, dir, address, cluster string) {
 	cfg.Name, cfg.Dir, cfg.InitialCluster, cfg.LogLevel = name, dir, cluster, "error"
 	clients, peers := []url.URL{*must(url.Parse(clientURL(address)))}, []url.URL{*must(url.Parse(peerURL(address)))}
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls, cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = clients, clients, peers, peers
+	if all, files := listenURLs(address); len(all) > 1 {
+		cfg.ListenClientUrls = append(cfg.ListenClientUrls, *must(url.Parse(all[1])))
+		cfg.ClientTLSInfo.TrustedCAFile, cfg.ClientTLSInfo.CertFile, cfg.ClientTLSInfo.KeyFile = files[0], files[1], files[2]
+	}
 	panic(<-must(embed.StartEtcd(cfg)).Err())
+}
+
+// tlsVariable has the files of the authority, the certificate and the key. With it, a server also listens on tlsPort.
+const tlsVariable, tlsPort = "CLIENTV3TEST_TLS", ":22381"
+
+func listenURLs(address string) (urls []string, files [3]string) {
+	urls = []string{clientURL(address)}
+	if copy(files[:], filepath.SplitList(os.Getenv(tlsVariable))) > 0 {
+		urls = append(urls, "https://"+address+tlsPort)
+	}
+	return urls, files
 }
 
 func clientURL(address string) string { return "http://" + address + ":22379" }
