@@ -232,8 +232,14 @@ func (a *Agent) Run(ctx context.Context) error {
 // join registers the machine. It fails only if ctx ends.
 func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Registration, err error) {
 	incarnation := rand.Text()
-	err = a.retry(ctx, "machine registration failed", func() (err error) {
-		reg, err = a.cfg.Registry.Join(ctx, m, incarnation, a.cfg.TTL)
+	err = a.retry(ctx, "machine registration failed", func() error {
+		hasReturned, err := a.cfg.Registry.HasSeen(ctx, m.ID)
+		if hasReturned {
+			wait.Notify(a.returned)
+		}
+		if err == nil {
+			reg, err = a.cfg.Registry.Join(ctx, m, incarnation, a.cfg.TTL)
+		}
 		return err
 	})
 	if err != nil {

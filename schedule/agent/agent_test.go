@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -465,6 +466,24 @@ func TestUnitsSurviveAnOutageOfTheRegistry(t *testing.T) {
 	})
 }
 
+// After a cut link, the store can apply a write that has timed out after the writes that followed it.
+func TestALateWriteLeavesNoOldState(t *testing.T) {
+	for then, want := range map[string]string{"active": "a.service active launched", "unloaded": ""} {
+		withAgent(t, func(e *env) {
+			e.scheduled("a.service", registry.Launched)
+			e.want("running", "a.service active launched")
+			e.store.delayNextState(10 * time.Second)
+			e.runner.set("a.service", "deactivating")
+			synctest.Wait()
+			if e.runner.set("a.service", "active"); then == "unloaded" {
+				e.ok(e.reg.Unschedule(e.Context(), "a.service", "m1"))
+			}
+			time.Sleep(12 * time.Second)
+			e.want(then, want)
+		})
+	}
+}
+
 func TestAgentWaitsUntilTheMachineIDIsFree(t *testing.T) {
 	withAgent(t, func(e *env) {
 		e.stop()
@@ -509,7 +528,11 @@ type unreliableStore struct {
 	mu      sync.Mutex
 	down    bool
 	watches []context.CancelFunc
+	delay   atomic.Int64
 }
+
+// delayNextState lets the next write of a unit's state time out, and applies it later.
+func (o *unreliableStore) delayNextState(d time.Duration) { o.delay.Store(int64(d)) }
 
 func (o *unreliableStore) begin() {
 	o.mu.Lock()
@@ -545,6 +568,10 @@ func (o *unreliableStore) Get(ctx context.Context, key string, opts kv.GetOption
 func (o *unreliableStore) Set(ctx context.Context, key, value string, opts kv.SetOptions) (kv.Event, error) {
 	if err := o.err(); err != nil {
 		return kv.Event{}, err
+	}
+	if strings.Contains(key, "/states/") && o.delay.Load() > 0 {
+		time.AfterFunc(time.Duration(o.delay.Swap(0)), func() { _, _ = o.Store.Set(context.WithoutCancel(ctx), key, value, opts) })
+		return kv.Event{}, kv.ErrOutcomeUnknown
 	}
 	return o.Store.Set(ctx, key, value, opts)
 }

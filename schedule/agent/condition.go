@@ -41,7 +41,7 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, 
 	_, finds := a.cfg.Runner.(unit.FactFinder)
 	interval := min(a.cfg.TTL, conditionInterval)
 	// The engine records a loss a moment after the return, so the events are read in two rounds.
-	for reads, described, isStored := 2, time.Now(), true; ; {
+	for reads, described, isStored := 0, time.Now(), true; ; {
 		select {
 		case <-ctx.Done():
 			return

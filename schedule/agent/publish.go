@@ -19,6 +19,10 @@ import (
 // parallel.
 const parallelWrites = 5
 
+// lateWrites is the time for which a write with an unknown outcome may still arrive, and undo later writes.
+// The members of the store close a silent connection well before.
+const lateWrites = 30 * time.Second
+
 // publisher writes the states of the machine's units to the registry. It writes changes
 // immediately, and keeps the entries alive, see [registry.Registration.Lease]. It retries failed writes.
 type publisher struct {
@@ -53,6 +57,8 @@ type publication struct {
 	// unknown is true if the registry may not hold the last published record, for example after
 	// a failed write.
 	unknown bool
+	// doubted is the time until which the record is written again and again, see lateWrites. It is zero afterwards.
+	doubted time.Time
 }
 
 func (p *publication) upToDate() bool { return !p.unknown && p.published == p.current }
@@ -101,18 +107,40 @@ func (p *publisher) run(ctx context.Context, reg *registry.Registration) {
 			return
 		case <-p.changed:
 		case <-retry:
+			retry = nil
+			p.repeatDoubted()
 		case <-refresh.C:
 			all = all || reg.Lease().ID == 0
 		}
 		errs := p.publish(ctx, all)
 		if len(errs) == 0 {
-			all, retry = false, nil
+			if all = false; retry == nil && p.hasDoubts() {
+				retry = time.After(retryDelay(p.ttl))
+			}
 			continue
 		}
 		if ctx.Err() == nil {
 			p.log.Warn("publishing unit states failed, retrying", "units", len(errs), "err", errs[0])
 		}
 		retry = time.After(retryDelay(p.ttl))
+	}
+}
+
+func (p *publisher) hasDoubts() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(slices.Collect(maps.Values(p.units)), func(pub *publication) bool { return !pub.doubted.IsZero() })
+}
+
+// repeatDoubted makes publish write the records that a late write may have replaced.
+func (p *publisher) repeatDoubted() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, pub := range p.units {
+		pub.unknown = pub.unknown || !pub.doubted.IsZero()
+		if time.Now().After(pub.doubted) {
+			pub.doubted = time.Time{}
+		}
 	}
 }
 
@@ -187,7 +215,10 @@ func (p *publisher) publishUnit(ctx context.Context, name string, lease kv.Lease
 	if pub.unknown = err != nil; err == nil {
 		pub.published, pub.lease = before.current, lease
 	}
-	if pub.upToDate() && pub.current == (record{}) {
+	if errors.Is(err, kv.ErrOutcomeUnknown) {
+		pub.doubted = time.Now().Add(lateWrites)
+	}
+	if pub.upToDate() && pub.current == (record{}) && pub.doubted.IsZero() {
 		delete(p.units, name)
 	}
 	return err

@@ -113,6 +113,8 @@ func (l *leader) follow(ctx context.Context) {
 			retry = time.After(l.engine.cfg.Interval)
 		}
 		wait.Notify(l.upkeep.wake)
+		// A round of a large cluster reads all units, so let changes gather: 100 ms for 1,000 machines.
+		_ = wait.Sleep(ctx, time.Duration(len(l.machines)/100)*10*time.Millisecond)
 		if at, ok := l.missing.next(); ok {
 			machineLost = time.After(time.Until(at))
 		}

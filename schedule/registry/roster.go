@@ -43,6 +43,18 @@ func (e rosterEntry) departure(id string, kind EventKind, text string) Event {
 	return event
 }
 
+// HasSeen reports whether an engine has ever seen a machine. Otherwise it has no events.
+func (r *Registry) HasSeen(ctx context.Context, machine string) (bool, error) {
+	if err := checkSegment("machine ID", machine); err != nil {
+		return false, err
+	}
+	_, err := r.read(ctx, r.keys.key(rosterDir, machine), false)
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // deregister deletes the registration of a machine, if it meets the condition. The returned function
 // records the event, and only logs a failure.
 func (r *Registry) deregister(ctx context.Context, id string, cond kv.Condition, kind EventKind, text string) (record func(), err error) {
