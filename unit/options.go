@@ -339,10 +339,15 @@ func (r *optionReader) fail(v value, format string, args ...any) {
 	}
 }
 
+// OptionNames returns the keys of [X-Fleet], with the old names that fleet accepts.
+func OptionNames() []string {
+	return slices.Concat([]string{"MachineID", "MachineOf", "MachineMetadata", "Conflicts"}, replacesKeys, globalKeys, newKeys,
+		machineIDKeys, machineOfKeys, metadataKeys, conflictsKeys)
+}
+
 // checkKeys warns about unknown options, with the same text as fleet.
 func (r *optionReader) checkKeys() {
-	known := slices.Concat([]string{"MachineID", "MachineOf", "MachineMetadata", "Conflicts"}, replacesKeys, globalKeys, newKeys,
-		machineIDKeys, machineOfKeys, metadataKeys, conflictsKeys)
+	known := OptionNames()
 	for i, o := range r.file.Options() {
 		if o.Section != fleetSection || slices.Contains(known, o.Name) {
 			continue

@@ -202,6 +202,10 @@ type JournalOptions struct {
 	Lines int
 	// Follow waits for new lines until the context ends.
 	Follow bool
+	// Since, Until and Grep select among those lines, so use them with a negative Lines. A Runner may ignore them:
+	// see Filter. Grep is a regular expression for the message. Without a capital letter it ignores case.
+	Since, Until time.Time
+	Grep         string
 }
 
 // JournalEntry is one line in the log of a unit.

@@ -16,6 +16,8 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
+
+	"github.com/strakeproject/strake/internal/distinct"
 )
 
 // Flow is a new connection that arrives at this host. The routes of the host tell its interfaces, and
@@ -58,8 +60,8 @@ func Check(flows ...Flow) error {
 		for _, base := range rules.chains {
 			if last := rules.drops(base, p); last != "" {
 				name, commands := p.remedy(rules.owner(base, last, p), base)
-				blocked.Reasons = appendNew(blocked.Reasons, name+" blocks "+p.String())
-				blocked.Commands = appendNew(blocked.Commands, commands...)
+				blocked.Reasons = distinct.Append(blocked.Reasons, name+" blocks "+p.String())
+				blocked.Commands = distinct.Append(blocked.Commands, commands...)
 			}
 		}
 	}
@@ -67,15 +69,6 @@ func Check(flows ...Flow) error {
 		return rules.err
 	}
 	return &blocked
-}
-
-func appendNew(list []string, more ...string) []string {
-	for _, s := range more {
-		if !slices.Contains(list, s) {
-			list = append(list, s)
-		}
-	}
-	return list
 }
 
 // owner returns the program that manages a base chain. last is the chain that has dropped the packet.

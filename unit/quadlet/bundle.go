@@ -279,7 +279,9 @@ func (b *bundler) addRelative(p podman.Part, dir, ref string, mounted bool) (str
 		targets, _ = fs.Glob(b.dir, target) // a bad pattern matches nothing
 	}
 	for _, target := range targets {
-		if err := b.addPath(b.nameOf(target), target, mounted); err != nil {
+		if _, err := fs.Lstat(b.dir, target); errors.Is(err, fs.ErrNotExist) && slices.Contains(p.Values(modesSection, "Create"), ref) {
+			b.modes[b.nameOf(target)] = defaultMode(true)
+		} else if err := b.addPath(b.nameOf(target), target, mounted); err != nil {
 			return ref, err
 		}
 	}

@@ -27,9 +27,10 @@ type checkWatch struct {
 	execs  []string  // commands that ran in the container then
 }
 
-// inspection has the fields of "podman container inspect" that a checkWatch needs.
+// inspection has the fields of "podman container inspect" that the Runner needs.
 type inspection struct {
 	ExecIDs []string
+	Mounts  []struct{ Name, Destination string }
 	State   struct {
 		Health struct{ Log []struct{ End string } }
 	}
@@ -44,9 +45,9 @@ type inspection struct {
 }
 
 // inspect returns nil after an error. The next list of containers shows the reason.
-func (w *checkWatch) inspect(ctx context.Context) *inspection {
+func inspect(ctx context.Context, container string) *inspection {
 	var all []inspection
-	out, err := command.Output(ctx, podmanTimeout, "podman", "container", "inspect", "--", w.name)
+	out, err := command.Output(ctx, podmanTimeout, "podman", "container", "inspect", "--", container)
 	if err != nil || json.Unmarshal(out, &all) != nil || len(all) != 1 {
 		return nil
 	}
@@ -67,7 +68,7 @@ func (w *checkWatch) awaitFirstPass(ctx context.Context) error {
 		return nil
 	}
 	if w.settings == nil {
-		w.settings = w.inspect(ctx)
+		w.settings = inspect(ctx, w.name)
 	}
 	age := time.Since(time.Unix(w.started, 0))
 	if w.settings == nil || wait.Sleep(ctx, time.Until(w.probed.Add(min(age/4, 10*time.Second)))) != nil {
@@ -104,7 +105,7 @@ func (w *checkWatch) hangs(ctx context.Context) bool {
 	if time.Now().Before(w.next) {
 		return false
 	}
-	c, result := w.inspect(ctx), ""
+	c, result := inspect(ctx, w.name), ""
 	if c == nil {
 		return false
 	}

@@ -6,12 +6,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // podmanTimeout limits each call of podman, which can wait for ever for a lock.
@@ -26,6 +29,7 @@ type container struct {
 	ExitCode       int
 	Restarts       int
 	StartedAt      int64
+	IsInfra        bool
 }
 
 func (c container) service() string { return c.Labels["PODMAN_SYSTEMD_UNIT"] }
@@ -57,6 +61,9 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		all, err := r.awaitContainers(ctx)
 		var starting error
 		for _, c := range all {
+			if q.owns(c.service()) && c.Labels[podman.KeepsVolumesLabel] != "" && q.fleeting.Load() == nil {
+				q.findFleetingVolumes(ctx, c.Names[0])
+			}
 			if !q.owns(c.service()) || !q.Checked && !strings.Contains(c.Status, "healthy") && !c.isStarting() {
 				continue
 			}
@@ -87,14 +94,61 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 	}
 }
 
+// anonymousVolume matches the name that Podman or Docker gives to a volume without one.
+var anonymousVolume = regexp.MustCompile(`^[0-9a-f]{64}$`)
+
+// findFleetingVolumes records the paths at which a container has a volume that ends with it.
+func (q *quadlet) findFleetingVolumes(ctx context.Context, container string) {
+	c := inspect(ctx, container)
+	if c == nil {
+		return
+	}
+	var paths []string
+	for _, m := range c.Mounts {
+		if anonymousVolume.MatchString(m.Name) {
+			paths = append(paths, m.Destination)
+		}
+	}
+	slices.Sort(paths)
+	q.fleeting.Store(&paths)
+}
+
 func (c container) isStarting() bool {
 	return c.State == "running" && strings.Contains(c.Status, "starting")
+}
+
+// sharedList lets the health checks that wait at the same time share one run of Podman.
+type sharedList struct {
+	turn  chan struct{} // capacity 1; has an element while a caller uses all and read
+	begun atomic.Uint64 // counts the runs
+	read  uint64        // the run that has found all
+	all   []container
+}
+
+// get returns the result of a run that has begun after the call. The caller must not change it.
+func (l *sharedList) get(ctx context.Context) ([]container, error) {
+	asked := l.begun.Load()
+	select {
+	case l.turn <- struct{}{}:
+		defer func() { <-l.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if l.read > asked {
+		return l.all, nil
+	}
+	run := l.begun.Add(1)
+	all, err := listContainers(ctx)
+	if err == nil {
+		l.all, l.read = all, run
+	}
+	return all, err
 }
 
 // awaitContainers lists the containers, however long Podman hangs. A timeout must not fail a health
 // check: the restart would stop a container that works, and Podman could not start it again.
 func (r *Runner) awaitContainers(ctx context.Context) ([]container, error) {
-	all, err := listContainers(ctx)
+	all, err := r.listed.get(ctx)
 	r.trouble.note(err)
 	hangs := func() bool { return errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil }
 	if hangs() {
@@ -102,7 +156,7 @@ func (r *Runner) awaitContainers(ctx context.Context) ([]container, error) {
 		defer r.overdue.Add(-1)
 	}
 	for hangs() {
-		all, err = listContainers(ctx)
+		all, err = r.listed.get(ctx)
 	}
 	return all, err
 }
@@ -115,13 +169,19 @@ func (r *Runner) Err() error {
 	return nil
 }
 
+// listing has the containers that the first unit of one Load has found. Only the jobs of podmanQueue use it.
+type listing struct {
+	containers []container
+	isRead     bool
+}
+
 // preparePodman does all that a unit needs from Podman before it is loaded.
-func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, services []unit.Unit) error {
+func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, services []unit.Unit, l *listing) error {
 	if len(q.Containers) == 0 && len(q.Secrets) == 0 {
 		return nil
 	}
 	return r.podman.do(ctx, fmt.Sprint(name, q.Hash, q.Secrets), func(ctx context.Context) error {
-		if err := checkContainers(ctx, services); err != nil {
+		if err := l.check(ctx, services); err != nil {
 			r.trouble.note(err)
 			return err
 		}
@@ -129,9 +189,9 @@ func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, ser
 	})
 }
 
-// checkContainers returns an error if a service needs a container name that an unrelated container
+// check returns an error if a service needs a container name that an unrelated container
 // already has. Starting the service would replace that container.
-func checkContainers(ctx context.Context, services []unit.Unit) error {
+func (l *listing) check(ctx context.Context, services []unit.Unit) (err error) {
 	owners := map[string]string{} // service by container name
 	for _, s := range services {
 		for _, line := range s.File.Values("Service", "ExecStart") {
@@ -144,8 +204,11 @@ func checkContainers(ctx context.Context, services []unit.Unit) error {
 	if len(owners) == 0 {
 		return nil
 	}
-	containers, err := listContainers(ctx)
-	for _, c := range containers {
+	if !l.isRead {
+		l.containers, err = listContainers(ctx)
+		l.isRead = err == nil
+	}
+	for _, c := range l.containers {
 		if service := owners[c.Names[0]]; service != "" && service != c.service() {
 			return fmt.Errorf("this machine has another container with the name %s", c.Names[0])
 		}

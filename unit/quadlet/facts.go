@@ -1,8 +1,12 @@
 package quadlet
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 )
@@ -14,8 +18,11 @@ type podmanVersion struct {
 	modified time.Time // of the generator
 }
 
-// Facts implements [unit.FactFinder] with the fact "podman". A known version stays while a package
-// manager replaces the generator, because its loss would evict all containers.
+// DockerVolumesFact has the names of Docker's volumes on a machine, with commas between them.
+const DockerVolumesFact = "docker-volumes"
+
+// Facts implements [unit.FactFinder] with the facts "podman" and [DockerVolumesFact]. A known version stays while
+// a package manager replaces the generator, because its loss would evict all containers.
 func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error) {
 	v := &r.version
 	v.mu.Lock()
@@ -29,5 +36,26 @@ func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error)
 	if v.text == "" {
 		return nil, err
 	}
-	return map[string]string{"podman": v.text}, err
+	facts = map[string]string{"podman": v.text}
+	if names := dockerVolumes(); names != "" {
+		facts[DockerVolumesFact] = names
+	}
+	return facts, err
+}
+
+// dockerVolumes reads the folder of Docker, whose daemon may be stopped. It leaves out the names beyond 16 KiB.
+func dockerVolumes() (names string) {
+	var settings struct {
+		Root string `json:"data-root"`
+	}
+	if text, err := os.ReadFile("/etc/docker/daemon.json"); err == nil {
+		_ = json.Unmarshal(text, &settings) // Docker does not start with an invalid file
+	}
+	entries, _ := os.ReadDir(filepath.Join(cmp.Or(settings.Root, "/var/lib/docker"), "volumes")) // most machines have none
+	for _, e := range entries {
+		if e.IsDir() && !anonymousVolume.MatchString(e.Name()) && len(names) < 16<<10 {
+			names += "," + e.Name()
+		}
+	}
+	return strings.TrimPrefix(names, ",")
 }

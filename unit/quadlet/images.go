@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
+	"golang.org/x/sync/singleflight"
 )
 
 // pullTimeout limits the download of one image.
@@ -37,6 +38,17 @@ type imageStore struct {
 	mu       sync.RWMutex // get holds it for reading, so that keep removes nothing meanwhile
 	unneeded sync.Map     // the IDs that the last call of keep has spared once
 	kept     string       // what the last keep without work has seen; guarded by mu
+	looks    singleflight.Group
+}
+
+// find is inspectImage for the many instances that start at once. They share only an image that was found.
+func (s *imageStore) find(ctx context.Context, name string) (storedImage, error) {
+	isOwn := false
+	result, err, _ := s.looks.Do(name, func() (any, error) { isOwn = true; return inspectImage(ctx, name) })
+	if found, _ := result.(storedImage); isOwn || found.ID != "" {
+		return found, err
+	}
+	return inspectImage(ctx, name)
 }
 
 const byDigest = "_"
@@ -67,7 +79,7 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 	want, isPinned := o.Images[use.Name]
 	name, repository := use.Name, ""
 	if isLocal(use) || isPinned && want.IsLocal() {
-		found, err := inspectImage(ctx, name)
+		found, err := s.find(ctx, name)
 		if err == nil && found.ID == "" {
 			err = &unit.LackError{Reason: "the image " + name + " does not exist, and comes from no registry"}
 		}
@@ -79,7 +91,7 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 	} else if isPinned && !o.Pull {
 		return s.getPinned(ctx, use, want, o.Login)
 	}
-	found, err := inspectImage(ctx, name)
+	found, err := s.find(ctx, name)
 	if err != nil {
 		return unit.Image{}, err
 	}
@@ -109,7 +121,7 @@ func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want un
 		names = append(names, want.Repository+"@"+digest)
 	}
 	for _, name := range append([]string{want.ID}, names...) {
-		if found, err := inspectImage(ctx, name); err != nil {
+		if found, err := s.find(ctx, name); err != nil {
 			return image, err
 		} else if found.ID != "" {
 			return s.hold(ctx, found, want.Repository, "")

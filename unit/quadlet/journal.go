@@ -8,38 +8,70 @@ import (
 	"sync"
 
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // Journal implements [unit.Runner]. The log of a Quadlet file contains the lines of all its services,
 // because a container does not start if its image or volume fails. It omits podman's log of events.
 func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	q := r.quadlet(name)
-	if q == nil {
+	if !unit.Name(name).IsQuadlet() {
 		return r.runner.Journal(ctx, name, opts)
 	}
-	limit := cmp.Or(opts.Lines, 10)
+	services := []string{podman.Part{Name: name}.Service()} // of a unit that has left this machine
+	if q := r.quadlet(name); q != nil {
+		services = q.services()
+	}
+	limit, read := cmp.Or(opts.Lines, 10), r.readJournals
 	if !opts.Follow {
-		opts.Lines = 4 * limit // some of them are events
+		opts.Lines, read = 4*limit, r.mergeJournals // some of them are events
 	}
 	return func(yield func(unit.JournalEntry, error) bool) {
 		var past []unit.JournalEntry
-		for line, err := range r.readJournals(ctx, q.services(), opts) {
+		for line, err := range read(ctx, services, opts) {
 			line.Unit = name
 			if err == nil && line.Identifier == "podman" {
 				continue
 			}
-			if err == nil && !opts.Follow {
+			if err == nil && !opts.Follow && limit > 0 {
 				past = append(past, line)
 			} else if !yield(line, err) {
 				return
 			}
 		}
-		slices.SortStableFunc(past, func(a, b unit.JournalEntry) int { return a.Time.Compare(b.Time) })
-		if limit > 0 && limit < len(past) {
-			past = past[len(past)-limit:]
-		}
-		for _, line := range past {
+		for _, line := range past[len(past)-min(max(limit, 0), len(past)):] {
 			if !yield(line, nil) {
+				return
+			}
+		}
+	}
+}
+
+// mergeJournals yields the past lines of several services by time. It keeps only one line of each in memory.
+func (r *Runner) mergeJournals(ctx context.Context, services []string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+	type head struct {
+		line unit.JournalEntry
+		next func() (unit.JournalEntry, error, bool)
+	}
+	return func(yield func(unit.JournalEntry, error) bool) {
+		var heads []head // sorted by time
+		advance := func(h head) bool {
+			line, err, ok := h.next()
+			if ok && err == nil {
+				heads = append(heads, head{line, h.next})
+				slices.SortStableFunc(heads, func(a, b head) int { return a.line.Time.Compare(b.line.Time) })
+			}
+			return err == nil || yield(line, err)
+		}
+		for _, service := range services {
+			next, stop := iter.Pull2(r.runner.Journal(ctx, service, opts))
+			defer stop()
+			if !advance(head{next: next}) {
+				return
+			}
+		}
+		for len(heads) > 0 {
+			first := heads[0]
+			if heads = heads[1:]; !yield(first.line, nil) || !advance(first) {
 				return
 			}
 		}

@@ -20,7 +20,8 @@ import (
 //	File="start.sh" 755 0:0
 //	Directory="data" 700 999:999
 //
-// The defaults are 644 and 755. The owner 0:0 means the User= of the container.
+// The defaults are 644 and 755. The owner 0:0 means the User= of the container. In a file of the folder,
+// Create=./data in this section makes a missing ./data an empty directory.
 const (
 	modesSection = "X-Modes"
 	modeFormat   = "%q %o %d:%d"

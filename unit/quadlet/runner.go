@@ -71,6 +71,7 @@ type Runner struct {
 	podman  podmanQueue
 	store   imageStore
 	overdue atomic.Int32 // number of health checks for Err
+	listed  sharedList
 	trouble podmanTrouble
 
 	marks  singleflight.Group // see withFolder
@@ -117,7 +118,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet config: %w", err)
 	}
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
-	r.store.dir, r.images = cfg.Dir, map[string]map[string]string{}
+	r.store.dir, r.images, r.listed.turn = cfg.Dir, map[string]map[string]string{}, make(chan struct{}, 1)
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
@@ -200,10 +201,11 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 	}
 	var errs []error
 	var services []unit.Unit
+	var containers listing
 	for _, u := range units {
 		compiled, err := []unit.Unit{u}, error(nil)
 		if unit.Name(u.Name).IsQuadlet() {
-			compiled, err = r.add(ctx, u, states)
+			compiled, err = r.add(ctx, u, states, &containers)
 		} else if users := r.users()[u.Name]; len(users) > 0 {
 			err = fmt.Errorf("this machine runs %s, which has the same service", users[0])
 		}
@@ -226,7 +228,7 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 }
 
 // add compiles a Quadlet file and adds it to r.units. It returns the services.
-func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]unit.Unit, error) {
+func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, containers *listing) ([]unit.Unit, error) {
 	b := unpack(u)
 	var err error
 	if b.account, err = accountOf(b.Bundle); err != nil {
@@ -252,7 +254,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State) ([]u
 			return nil, fmt.Errorf("this machine runs another unit with the name %s", name)
 		}
 	}
-	if err := r.preparePodman(ctx, u.Name, q, services); err != nil {
+	if err := r.preparePodman(ctx, u.Name, q, services, containers); err != nil {
 		return nil, err
 	}
 	if old != nil && old.inMemory != nil {
@@ -341,6 +343,7 @@ func (r *Runner) Start(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		if q := r.quadlet(name); q != nil {
 			q.hasNoCheck.Store(false) // a local image may be a new one
+			q.fleeting.Store(nil)
 		}
 	}
 	return r.renameErrors(r.runner.Start(ctx, r.mainServices(names)...))

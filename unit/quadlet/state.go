@@ -53,7 +53,8 @@ type quadlet struct {
 	unloading bool              // guarded by Runner.mu
 	stopped   bool              // the unit has not run since Stop; guarded by Runner.mu
 
-	hasNoCheck atomic.Bool // see HealthCheck
+	hasNoCheck atomic.Bool              // see HealthCheck
+	fleeting   atomic.Pointer[[]string] // see findFleetingVolumes
 
 	address   netip.Addr // on the overlay; guarded by Runner.mu
 	addressOf int        // the main process that address belongs to; guarded by Runner.mu
@@ -118,6 +119,8 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		if q.Kept != "" {
 			state.Warning += "; a second set of this data is in " + q.Kept + ": compare the two"
 		}
+	} else if paths := q.fleeting.Load(); paths != nil && *paths != nil {
+		state.Warning = "each stop deletes the data in " + strings.Join(*paths, ", ") + ", for which only its image has a volume"
 	}
 	return state, true
 }

@@ -26,10 +26,22 @@ var _ interface {
 // builds none. It skips an image unless the files tell its name, and fails only if the start would.
 func (r *Runner) Fetch(ctx context.Context, u unit.Unit) error {
 	_, err := r.supplyImages(ctx, u, unit.SupplyOptions{})
-	if lack, ok := errors.AsType[*unit.LackError](err); ok && !lack.Doubtful {
+	if lack, ok := errors.AsType[*unit.LackError](err); ok && (!lack.Doubtful || r.hasHadAllHelp(u)) {
 		return &unit.RunError{Op: "fetch", Unit: u.Name, Err: err}
 	}
 	return nil
+}
+
+// hasHadAllHelp reports whether a unit is loaded, and depends only on loaded containers. Such a container can be the
+// registry, but then it is that already. It can neither log the machine in nor load an image.
+func (r *Runner) hasHadAllHelp(u unit.Unit) bool {
+	helpers, isConditional := unpack(u).Helpers()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, q := range r.units {
+		helpers = slices.DeleteFunc(helpers, func(helper string) bool { return len(q.Containers) > 0 && helper == name || q.owns(helper) })
+	}
+	return r.units[u.Name] != nil && len(helpers) == 0 && !isConditional
 }
 
 // Supply implements [unit.Supplier].

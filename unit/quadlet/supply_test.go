@@ -70,3 +70,35 @@ func TestFetchPullsWhatTheStartWouldPull(t *testing.T) {
 		}
 	}
 }
+
+// Each Compose service with depends_on has such a dependency. A mistyped tag must not stop its running version.
+func TestFetchExpectsNoImageFromALoadedContainer(t *testing.T) {
+	b, dir := newBench(t), t.TempDir()
+	b.must(b.load("db.container", web))
+	b.must(b.load("web.container", web))
+	b.must(os.WriteFile(dir+"/podman", []byte(pullingPodman), 0o700))
+	t.Setenv("PATH", dir)
+	for after, fails := range map[string]bool{"db.service": true, "db.container": true, "db.service login.service": false} {
+		f, err := quadlet.Bundle(files("-- web.container --\n[Container]\nImage=bad\n[Unit]\nAfter="+after+"\n"), "web.container")
+		b.must(err)
+		if err := b.Fetch(t.Context(), unit.Unit{Name: "web.container", File: f}); (err != nil) != fails {
+			t.Errorf("After=%s: got the error %v", after, err)
+		}
+	}
+}
+
+func TestUnitsThatAreLoadedTogetherShareOneListOfContainers(t *testing.T) {
+	b, dir := newBench(t), t.TempDir()
+	b.must(os.WriteFile(dir+"/podman", []byte("#!/bin/sh\necho \"$1\" >>\"$0.log\"; echo []\n"), 0o700))
+	t.Setenv("PATH", dir)
+	var units []unit.Unit
+	for _, name := range []string{"a.container", "b.container"} {
+		f, err := quadlet.Bundle(files("-- "+name+" --\n[Container]\nExec=/bin/true --name "+name+"\n"), name)
+		b.must(err)
+		units = append(units, unit.Unit{Name: name, File: f})
+	}
+	b.must(b.Load(t.Context(), units...))
+	if log, _ := os.ReadFile(dir + "/podman.log"); string(log) != "ps\n" {
+		t.Errorf("Podman has run %q", log)
+	}
+}

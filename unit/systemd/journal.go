@@ -27,6 +27,12 @@ func journalCommand(filter string, opts unit.JournalOptions) []string {
 		lines = "all"
 	}
 	command := []string{"journalctl", filter, "--lines=" + lines, "--output=json", "--all", "--quiet"}
+	if !opts.Since.IsZero() {
+		command = append(command, "--since=@"+strconv.FormatInt(max(opts.Since.Unix(), 0), 10))
+	}
+	if !opts.Until.IsZero() {
+		command = append(command, "--until=@"+strconv.FormatInt(max(opts.Until.Unix()+1, 0), 10))
+	}
 	if opts.Follow {
 		command = append(command, "--follow")
 	}

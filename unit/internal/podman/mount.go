@@ -12,6 +12,10 @@ type Mount struct {
 	ReadOnly bool
 }
 
+// KeepsVolumesLabel marks a container whose author expects the volumes of its image to last, as they do with
+// Compose. Quadlet deletes them at each stop.
+const KeepsVolumesLabel = "strake.expects-lasting-volumes"
+
 // IsRelative reports whether a source is a path beside the Quadlet file.
 func IsRelative(source string) bool { return strings.HasPrefix(source, ".") }
 

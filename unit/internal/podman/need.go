@@ -133,24 +133,32 @@ func (p Part) makes(image string) bool {
 }
 
 func (b Bundle) outsideHelp() Help {
+	if units, isConditional := b.Helpers(); units != nil || isConditional {
+		return OutsideHelp
+	}
+	return NoHelp
+}
+
+// Helpers returns the reasons for OutsideHelp: the other units that the unit depends on, and whether a condition may skip it.
+func (b Bundle) Helpers() (units []string, isConditional bool) {
 	for _, p := range b.Parts {
 		// A service that waits for a path is down without it. A job is only skipped.
 		isJob := slices.Contains(p.Values("Service", "Type"), "oneshot")
 		if p.match(func(s string) bool {
 			return strings.HasPrefix(s, "Unit.Condition") && (isJob || !awaitsPath.MatchString(s))
 		}) != "" {
-			return OutsideHelp
+			isConditional = true
 		}
 		for _, key := range []string{"After", "Wants", "Requires", "BindsTo"} {
 			for _, name := range Words(p.Values("Unit", key)...) {
 				isPart := slices.ContainsFunc(b.Parts, func(o Part) bool { return name == o.Name || name == o.Service() })
 				if !isPart && !slices.Contains([]string{"network.target", "network-online.target", "local-fs.target"}, name) {
-					return OutsideHelp
+					units = append(units, name)
 				}
 			}
 		}
 	}
-	return NoHelp
+	return units, isConditional
 }
 
 // pullFlags returns the flags for "podman pull". It reports whether the start has no others.
