@@ -1,0 +1,4 @@
+services:
+  web:
+    image: nginx
+    network_mode: host

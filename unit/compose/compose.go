@@ -1,0 +1,164 @@
+// Package compose turns a folder with a Compose file into a folder with Quadlet files:
+//
+//	project, err := compose.Load(context.Background(), "testdata/shop", compose.Options{})
+//	units, skipped, err := quadlet.ReadFolder(project.FS())
+//
+// To run the units, give project.FS() to Read of package deploy.
+// In the project shop, the service db becomes shop-db.container, the volume rows shop_rows.volume, and the
+// default network shop_default.network. The data in ./data has the name shop.compose/data.
+// The result depends only on the files of the folder, and not on the environment of the process.
+package compose
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing/fstest"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// ErrNoFile is the error of Load for a folder without a Compose file.
+var ErrNoFile = errors.New("the folder has no Compose file")
+
+// Options change what Load does.
+type Options struct {
+	// Name is the name of the project. Default: COMPOSE_PROJECT_NAME in .env, or else name: in the file, or
+	// else the name of the folder.
+	Name string
+}
+
+// Project is a translated Compose project.
+type Project struct {
+	Name string
+	// Warnings name what does not work as with Docker, each with its file, line and service.
+	Warnings []string
+
+	sources *sources
+	files   map[string]*file // generated, by name
+}
+
+// Find returns the name of the Compose file of a folder, or "".
+func Find(dir string) string {
+	s := sources{dir: os.DirFS(dir)}
+	_ = s.readVariables() // Load reports the error
+	if names := s.composeFiles(); len(names) > 0 {
+		return names[0]
+	}
+	return ""
+}
+
+// Load reads the Compose file of a folder with its override file and .env, and translates it. The error names each
+// key without a mapping. The Compose loader logs through logrus, so Load redirects its standard logger meanwhile.
+func Load(ctx context.Context, dir string, o Options) (*Project, error) {
+	abs, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	s := &sources{dir: os.DirFS(abs), path: abs}
+	project, err := s.load(ctx, o.Name)
+	if err != nil {
+		return nil, err
+	}
+	t := translator{sources: s, project: project, files: map[string]*file{}}
+	for _, name := range project.ServiceNames() {
+		t.addService(project.Services[name])
+	}
+	if err := errors.Join(s.errs...); err != nil {
+		return nil, err
+	}
+	return &Project{Name: project.Name, Warnings: s.warnings, sources: s, files: t.files}, nil
+}
+
+// FS returns the folder with the generated files in place of the Compose files.
+func (p *Project) FS() fs.FS {
+	top := fstest.MapFS{}
+	for name, f := range p.files {
+		text, _ := f.render()
+		top[name] = &fstest.MapFile{Data: []byte(text), Mode: 0o644, Sys: p.sources.author.Sys()}
+	}
+	return overlay{p.sources.dir, top, p.sources.names}
+}
+
+// Quadlets returns the generated files as the text of one .quadlets file. That file gives the same units.
+func (p *Project) Quadlets() string {
+	var texts []string
+	for _, name := range slices.Sorted(maps.Keys(p.files)) {
+		text, _ := p.files[name].render()
+		texts = append(texts, text)
+	}
+	return strings.TrimPrefix(strings.Join(texts, "\n---\n"), "\n")
+}
+
+// Has reports whether the project has a generated file with this name, such as shop-db.container.
+func (p *Project) Has(name string) bool { return p.files[name] != nil }
+
+// IsService reports whether a unit is from a service of a Compose file, also by way of [Project.Quadlets].
+func IsService(f *unit.File) bool {
+	return slices.Contains(f.Values("Container", "Label"), podman.KeepsVolumesLabel+"=true")
+}
+
+// generatedName matches "shop-db.container" and "shop-db.container: line 3". The first group is the text before
+// it, unless the name is a part of a command or of the name of data.
+var generatedName = regexp.MustCompile(`(^|\b[Uu]nit |rollout of )([\w.-]+\.(?:container|volume|network|build))(?:: line (\d+))?(:| )`)
+
+var addOption = regexp.MustCompile(`\b(add \w+)=(\S+) to \[X-Fleet\]`)
+
+// Explain returns a warning or an error about a generated file with its place in the Compose file.
+// Other texts stay unchanged.
+func (p *Project) Explain(text string) string {
+	m := generatedName.FindStringSubmatch(text)
+	if m == nil || p.files[m[2]] == nil {
+		return text
+	}
+	f := p.files[m[2]]
+	text = addOption.ReplaceAllString(text, `$1: "$2" to x-fleet`)
+	if m[1] != "" || m[4] != ":" {
+		return strings.Replace(text, m[2], m[2]+" ("+p.sources.where(f.origin...)+")", 1)
+	}
+	_, settings := f.render()
+	line, _ := strconv.Atoi(m[3]) // 0 for the whole file
+	s, rest := settings[line], text[len(m[0]):]
+	if s.advice != "" && strings.Contains(rest, s.trouble) {
+		rest = rest[:strings.Index(rest, s.trouble)] + s.advice
+	}
+	return p.sources.where(slices.Concat(f.origin, s.origin)...) + ":" + rest
+}
+
+// overlay is a folder with further files at its top.
+type overlay struct {
+	dir    fs.FS
+	top    fstest.MapFS
+	hidden []string // are left out of the list of the top
+}
+
+func (o overlay) layer(name string) fs.FS {
+	if o.top[name] != nil {
+		return o.top
+	}
+	return o.dir
+}
+
+func (o overlay) Open(name string) (fs.File, error)      { return o.layer(name).Open(name) }
+func (o overlay) Stat(name string) (fs.FileInfo, error)  { return fs.Stat(o.layer(name), name) }
+func (o overlay) Lstat(name string) (fs.FileInfo, error) { return fs.Lstat(o.layer(name), name) }
+func (o overlay) ReadLink(name string) (string, error)   { return fs.ReadLink(o.layer(name), name) }
+
+func (o overlay) ReadDir(name string) ([]fs.DirEntry, error) {
+	entries, err := fs.ReadDir(o.dir, name)
+	if name != "." || err != nil {
+		return entries, err
+	}
+	generated, err := o.top.ReadDir(".")
+	entries = append(slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return slices.Contains(o.hidden, e.Name()) }), generated...)
+	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return strings.Compare(a.Name(), b.Name()) })
+	return entries, err
+}

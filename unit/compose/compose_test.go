@@ -1,0 +1,171 @@
+package compose_test
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/rogpeppe/go-internal/txtar"
+
+	"github.com/strakeproject/strake/unit/compose"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+var update = flag.Bool("update", false, "rewrite the results in testdata")
+
+func write(t testing.TB, files ...string) (dir string) {
+	t.Helper()
+	dir = filepath.Join(t.TempDir(), "shop")
+	for pair := range slices.Chunk(files, 2) {
+		name := filepath.Join(dir, pair[0])
+		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(pair[1]), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+func hashes(t *testing.T, dir fs.FS) (all []string) {
+	t.Helper()
+	entries, skipped, err := quadlet.ReadFolder(dir)
+	if err != nil || skipped != nil {
+		t.Fatalf("got the error %v, and skipped %v", err, skipped)
+	}
+	for _, e := range entries {
+		all = append(all, e.Name+" "+e.File.Hash().Short())
+	}
+	return all
+}
+
+// Each archive has folders. The file RESULT ends a folder, and has its warnings, and its error or its Quadlet files.
+func TestFoldersAreTranslated(t *testing.T) {
+	t.Setenv("FROM_SHELL", "the shell")
+	names, _ := filepath.Glob("testdata/*.txtar")
+	for _, name := range names {
+		archive, err := txtar.ParseFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var files []string
+		for i, f := range archive.Files {
+			if f.Name != "RESULT" {
+				files = append(files, f.Name, string(f.Data))
+				continue
+			}
+			got := translate(t, write(t, files...))
+			if archive.Files[i].Data = []byte(got); got != string(f.Data) && !*update {
+				t.Errorf("%s: %q gives\n%s\nwant\n%s", name, files, got, f.Data)
+			}
+			files = nil
+		}
+		if *update {
+			if err := os.WriteFile(name, txtar.Format(archive), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+// translate also checks that the printed files give the same units in place of the Compose file.
+func translate(t *testing.T, dir string) (result string) {
+	p, err := compose.Load(t.Context(), dir, compose.Options{})
+	if err != nil {
+		return fmt.Sprintln(err)
+	}
+	for _, w := range p.Warnings {
+		result += "WARNING: " + w + "\n"
+	}
+	want := hashes(t, p.FS())
+	if err := os.WriteFile(filepath.Join(dir, "all.quadlets"), []byte(p.Quadlets()), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if got := hashes(t, os.DirFS(dir)); !slices.Equal(got, want) || got == nil {
+		t.Errorf("the printed files give the units %v, want %v", got, want)
+	}
+	return result + p.Quadlets()
+}
+
+func TestAMissingFolderIsLikeAnEmptyOne(t *testing.T) {
+	dir := write(t, "compose.yaml", "services: {db: {image: db, volumes: [./a/data:/data]}}")
+	p, err := compose.Load(t.Context(), dir, compose.Options{Name: "other"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := hashes(t, p.FS())
+	if err := errors.Join(os.MkdirAll(dir+"/a/data", 0o755), os.Chmod(dir+"/a/data", 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	if got := hashes(t, p.FS()); !slices.Equal(got, want) || !strings.HasPrefix(got[0], "other-db.container ") {
+		t.Errorf("got %v with the folder, and %v without it", got, want)
+	}
+}
+
+func TestNoLinkLeadsOutOfTheFolder(t *testing.T) {
+	outside := filepath.Join(write(t, "private", "KEY=secret\n"), "private")
+	for link, text := range map[string]string{
+		".env":         "services: {db: {image: db}}",
+		"db.env":       "services: {db: {image: db, env_file: db.env}}",
+		"base.yaml":    "services: {db: {extends: {file: base.yaml, service: db}}}",
+		"sub/.env":     "include: [sub/compose.yaml]",
+		"sub/more.env": "include: [{path: sub/compose.yaml, env_file: sub/more.env}]",
+		"sub/db.env":   "include: [sub/compose.yaml]",
+	} {
+		dir := write(t, "compose.yaml", text, "sub/compose.yaml", "services: {db: {image: db, env_file: db.env}}")
+		if err := os.Symlink(outside, filepath.Join(dir, link)); err != nil {
+			t.Skip(err)
+		}
+		if _, err := compose.Load(t.Context(), dir, compose.Options{}); err == nil || !strings.Contains(err.Error(), link+" is a link to") {
+			t.Errorf("with a link at %s, got the error %v", link, err)
+		}
+	}
+}
+
+func TestLaterMessagesNameTheService(t *testing.T) {
+	dir := write(t, "compose.yaml", "services:\n  db:\n    image: db\n    volumes:\n      - rows:/rows\n      - ./data:/data\nvolumes: {rows: }\n",
+		"data/large", strings.Repeat("x", 2<<20))
+	p, err := compose.Load(t.Context(), dir, compose.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _, err = quadlet.ReadFolder(p.FS())
+	for text, want := range map[string]string{
+		fmt.Sprint(err): "compose.yaml: line 6: service db: volumes: Volume=./data:/data: the files of shop-db.container are larger than 1048576 bytes: " +
+			"move the files away, apply the folder, and bring them in with fleetctl volume import; see docs/compose.md",
+		"unit shop-db.container has failed":         "unit shop-db.container (compose.yaml: line 2: service db) has failed",
+		"shop_rows.volume: it exists":               "compose.yaml: line 7: volume rows: it exists",
+		"own.container: line 3: shop-db.container ": "own.container: line 3: shop-db.container ",
+	} {
+		if got := p.Explain(text); got != want {
+			t.Errorf("%q gives\n%q, want\n%q", text, got, want)
+		}
+	}
+}
+
+// No value adds a line to the generated file, or makes it invalid.
+func FuzzAValueStaysText(f *testing.F) {
+	for _, value := range []string{"a\n[Service]\nExecStartPre=x", `tail\`, `"`, "\n---\n", " ", "%h$x", "\x1b[2J"} {
+		f.Add(value)
+	}
+	f.Fuzz(func(t *testing.T, value string) {
+		for _, keys := range []string{
+			"command: [V], entrypoint: [V], environment: {A: V}, labels: {V: a}, healthcheck: {test: V}",
+			"user: V", "working_dir: V", "volumes: [{type: volume, target: V}]", "x-fleet: {Host: V}", "networks: {default: {aliases: [V]}}",
+		} {
+			text := "services: {db: {image: db, " + strings.ReplaceAll(keys, "V", fmt.Sprintf("%+q", strings.ReplaceAll(value, "$", "$$"))) + "}}"
+			p, err := compose.Load(t.Context(), write(t, "compose.yaml", text), compose.Options{})
+			if err != nil {
+				continue
+			}
+			entries, _, err := quadlet.ReadFolder(p.FS())
+			if err != nil || len(entries) != 1 || entries[0].File.Value("Service", "ExecStartPre") != "" || entries[0].File.Value("Install", "WantedBy") == "" {
+				t.Errorf("%s gives the error %v for\n%s", text, err, p.Quadlets())
+			}
+		}
+	})
+}

@@ -1,0 +1,335 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// translator makes the files of a loaded project. It collects the mistakes in its sources.
+type translator struct {
+	*sources
+	project *types.Project
+	files   map[string]*file
+}
+
+// newFile adds a file for a service, volume or network.
+func (t *translator) newFile(name string, origin ...string) *file {
+	if _, err := fs.Lstat(t.dir, name); err == nil {
+		t.fail(origin, "the folder has a file %s already: rename one of them", name)
+	} else if err := unit.CheckNewName(name); err != nil {
+		t.fail(origin, "%v", err)
+	}
+	t.files[name] = &file{sources: t.sources, name: name, origin: origin}
+	return t.files[name]
+}
+
+// stem returns "shop-db" for the service db.
+func (t *translator) stem(service string) string { return t.project.Name + "-" + service }
+
+func (t *translator) containerName(service string) string {
+	return cmp.Or(t.project.Services[service].ContainerName, t.stem(service)+"-1")
+}
+
+// service is a service with its .container file.
+type service struct {
+	*translator
+	*file
+	c types.ServiceConfig
+}
+
+func (s service) refuse(origin from, format string, args ...any) {
+	s.file.fail(s.at(origin), format, args...)
+}
+
+func (s service) note(origin from, format string, args ...any) {
+	s.file.warn(s.at(origin), format, args...)
+}
+
+func (t *translator) addService(c types.ServiceConfig) {
+	s := service{t, t.newFile(t.stem(c.Name)+".container", "services", c.Name), c}
+	if c.GetScale() > 1 {
+		s.refuse("deploy replicas", "a service has one container: for more, write a template such as %s@.container, and use fleetctl scale", c.Name)
+	}
+	s.add("", "Unit.Description", "Service "+c.Name+" of the project "+t.project.Name)
+	s.set("container_name", "ContainerName", t.containerName(c.Name))
+	s.addImage()
+	s.addProcess()
+	s.addNetworks()
+	s.addPorts()
+	s.addVolumes()
+	s.addSecrets()
+	s.addPermissions()
+	s.addResources()
+	s.addDependencies()
+	s.addLife()
+	s.add("", "Install.WantedBy", "multi-user.target")
+	s.addFleetOptions()
+}
+
+func (s service) addProcess() {
+	c := s.c
+	if c.Entrypoint != nil {
+		s.list("entrypoint", "Entrypoint", c.Entrypoint)
+	}
+	s.words("command", "Exec", c.Command...)
+	s.assign("environment", "Environment", c.Environment.ToMapping())
+	s.assign("labels", "Label", c.Labels)
+	s.add("", "Label", podman.KeepsVolumesLabel+"=true")
+	s.set("user", "User", c.User)
+	s.set("group_add", "GroupAdd", c.GroupAdd...)
+	s.set("working_dir", "WorkingDir", c.WorkingDir)
+	s.set("stop_signal", "StopSignal", c.StopSignal)
+	flag(s.file, "tty", "--tty", c.Tty)
+	if c.Init != nil && *c.Init {
+		s.add("init", "RunInit", "true")
+	}
+	if c.StopGracePeriod != nil {
+		s.add("stop_grace_period", "StopTimeout", seconds(time.Duration(*c.StopGracePeriod)))
+		s.add("stop_grace_period", "Service.TimeoutStopSec", seconds(time.Duration(*c.StopGracePeriod)+30*time.Second))
+	}
+	switch {
+	case c.Logging == nil || c.Logging.Driver == "journald" && len(c.Logging.Options) == 0:
+	case c.Logging.Driver == "none":
+		s.add("logging", "LogDriver", "none")
+	case slices.Contains([]string{"", "json-file", "local", "journald"}, c.Logging.Driver):
+		s.note("logging", "it has no effect: the log goes to the journal, which has its own limits")
+	default:
+		s.refuse("logging driver", "the log goes to the journal, and cannot go to %s", c.Logging.Driver)
+	}
+}
+
+func (s service) addPermissions() {
+	c := s.c
+	flag(s.file, "privileged", "--privileged", c.Privileged)
+	flag(s.file, "userns_mode", "--userns", c.UserNSMode)
+	s.set("cap_drop", "DropCapability", c.CapDrop...)
+	s.set("cap_add", "AddCapability", c.CapAdd...)
+	if c.ReadOnly {
+		s.add("read_only", "ReadOnly", "true")
+	}
+	for _, d := range c.Devices {
+		flag(s.file, "devices", "--device", strings.TrimRight(d.Source+":"+d.Target+":"+d.Permissions, ":"))
+	}
+	for _, option := range c.SecurityOpt {
+		name, value := option, "true"
+		if i := strings.IndexAny(option, "=:"); i >= 0 {
+			name, value = option[:i], option[i+1:]
+		}
+		switch {
+		case name == "no-new-privileges":
+			s.set("security_opt", "NoNewPrivileges", value)
+		case name == "seccomp" && value != "unconfined" && !strings.HasPrefix(value, "/"):
+			s.refuse("security_opt", "a seccomp profile needs an absolute path on the machines")
+		case name == "systempaths":
+			flag(s.file, "security_opt", "--security-opt", "unmask=ALL")
+		default:
+			flag(s.file, "security_opt", "--security-opt", name+"="+value)
+		}
+	}
+	for _, namespace := range [][2]string{{"ipc", c.Ipc}, {"pid", c.Pid}, {"uts", c.Uts}} {
+		key, mode := namespace[0], namespace[1]
+		if other, ok := strings.CutPrefix(mode, types.ServicePrefix); ok {
+			mode = "container:" + s.containerName(other)
+		}
+		flag(s.file, from(key), "--"+key, mode)
+	}
+	sysctls := map[string]string{}
+	if c.NetworkMode == "" || c.NetworkMode == "bridge" { // Docker lets each user of a container listen on port 80
+		sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
+	}
+	maps.Copy(sysctls, c.Sysctls)
+	s.assign("sysctls", "Sysctl", sysctls)
+}
+
+func (s service) addResources() {
+	c := s.c
+	limits := types.Resource{NanoCPUs: types.NanoCPUs(c.CPUS), MemoryBytes: c.MemLimit, Pids: c.PidsLimit}
+	reserved := types.Resource{MemoryBytes: c.MemReservation}
+	if c.Deploy != nil {
+		more := cmp.Or(c.Deploy.Resources.Limits, &limits)
+		limits = types.Resource{NanoCPUs: cmp.Or(more.NanoCPUs, limits.NanoCPUs), MemoryBytes: cmp.Or(more.MemoryBytes, limits.MemoryBytes), Pids: cmp.Or(more.Pids, limits.Pids)}
+		more = cmp.Or(c.Deploy.Resources.Reservations, &reserved)
+		reserved.NanoCPUs, reserved.MemoryBytes = more.NanoCPUs, cmp.Or(more.MemoryBytes, reserved.MemoryBytes)
+	}
+	flag(s.file, "cpus", "--cpus", float32(limits.NanoCPUs))
+	flag(s.file, "mem_limit", "--memory", int64(limits.MemoryBytes))
+	flag(s.file, "memswap_limit", "--memory-swap", int64(c.MemSwapLimit))
+	flag(s.file, "cpu_shares", "--cpu-shares", c.CPUShares)
+	flag(s.file, "cpuset", "--cpuset-cpus", c.CPUSet)
+	flag(s.file, "oom_score_adj", "--oom-score-adj", c.OomScoreAdj)
+	for _, n := range []struct {
+		origin from
+		key    string
+		value  int64
+	}{
+		{"pids_limit", "PidsLimit", limits.Pids},
+		{"shm_size", "ShmSize", int64(c.ShmSize)},
+		{"deploy resources", "X-Fleet.Memory", int64(reserved.MemoryBytes)},
+	} {
+		if n.value != 0 {
+			s.add(n.origin, n.key, fmt.Sprint(n.value))
+		}
+	}
+	if reserved.NanoCPUs != 0 {
+		s.add("deploy resources", "X-Fleet.CPU", fmt.Sprintf("%.0fm", reserved.NanoCPUs*1000))
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.Ulimits)) {
+		u := c.Ulimits[name]
+		s.set("ulimits", "Ulimit", fmt.Sprintf("%s=%d:%d", name, cmp.Or(u.Single, u.Soft), cmp.Or(u.Single, u.Hard)))
+	}
+}
+
+// addDependencies uses Requires= only where the start must fail without the other service, or where the file asks
+// for a common restart. It would also restart this service with each upgrade of the other one.
+func (s service) addDependencies() {
+	for _, name := range slices.Sorted(maps.Keys(s.c.DependsOn)) {
+		if _, isEnabled := s.project.Services[name]; !isEnabled {
+			continue
+		}
+		d, key := s.c.DependsOn[name], "Unit.Wants"
+		isLink := slices.ContainsFunc(s.c.Links, func(link string) bool { return strings.HasPrefix(link+":", name+":") }) // the loader sets Restart
+		if d.Required && (d.Condition != types.ServiceConditionStarted || d.Restart && !isLink) {
+			key = "Unit.Requires"
+		}
+		s.add(from("depends_on "+name), key, s.stem(name)+".service")
+		s.add(from("depends_on "+name), "Unit.After", s.stem(name)+".service")
+	}
+}
+
+// isAwaited reports whether another service waits for a condition of this one.
+func (s service) isAwaited(condition string) bool {
+	return slices.ContainsFunc(s.project.ServiceNames(), func(other string) bool {
+		return s.project.Services[other].DependsOn[s.c.Name].Condition == condition
+	})
+}
+
+// addLife says when the service has started, and what follows its end.
+func (s service) addLife() {
+	options, _ := s.c.Extensions["x-fleet"].(map[string]any)
+	isJob := s.isAwaited(types.ServiceConditionCompletedSuccessfully) || podman.IsTrue(fmt.Sprint(options["Once"]))
+	limit := s.addHealthCheck()
+	switch {
+	case isJob:
+		s.add("", "Service.Type", "oneshot")
+		s.add("", "Service.RemainAfterExit", "yes")
+	case !s.isAwaited(types.ServiceConditionHealthy):
+	case limit == 0:
+		s.refuse("healthcheck", "the check is disabled, but another service waits for service_healthy")
+	default:
+		s.add("healthcheck", "Notify", "healthy")
+		s.add("healthcheck", "Service.TimeoutStartSec", seconds(limit+timeToPull))
+	}
+	policy, tries, _ := strings.Cut(s.c.Restart, ":")
+	switch {
+	case policy == "":
+		return
+	case policy == "no":
+		s.add("restart", "X-Fleet.Heal", "no")
+		return
+	case !slices.Contains([]string{"always", "unless-stopped", "on-failure"}, policy):
+		s.refuse("restart", "%q is not no, always, unless-stopped or on-failure", s.c.Restart)
+	case policy == "on-failure" || isJob: // systemd repeats no job that has succeeded
+		s.add("restart", "Service.Restart", "on-failure")
+	default:
+		s.add("restart", "Service.Restart", "always")
+	}
+	s.add("restart", "Service.RestartSec", "3") // with a shorter delay, systemd gives up after five starts
+	if tries != "" {
+		s.note("restart", "the number has no effect: the service is restarted until it works")
+	}
+}
+
+// timeToPull is added to the time in which a service must get healthy.
+const timeToPull = 2 * time.Minute
+
+// addHealthCheck returns the time until the check must have passed, or 0 if it is disabled. The image may have
+// a check of its own, for which the defaults of Docker count.
+func (s service) addHealthCheck() time.Duration {
+	h := *cmp.Or(s.c.HealthCheck, &types.HealthCheckConfig{})
+	if h.Disable || len(h.Test) > 0 && h.Test[0] == "NONE" {
+		s.add("healthcheck", "HealthCmd", "none")
+		return 0
+	}
+	or := func(d *types.Duration, usual time.Duration) time.Duration {
+		return cmp.Or(time.Duration(*cmp.Or(d, new(types.Duration))), usual)
+	}
+	interval, timeout, period := or(h.Interval, 30*time.Second), or(h.Timeout, 30*time.Second), or(h.StartPeriod, 0)
+	retries := cmp.Or(*cmp.Or(h.Retries, new(uint64)), 3)
+	limit := period + time.Duration(retries)*(interval+timeout)
+	if len(h.Test) < 2 {
+		if h.Retries != nil || cmp.Or(h.Interval, h.Timeout, h.StartPeriod) != nil {
+			s.note("healthcheck", "Podman keeps the times of the image's check: to change them, add test")
+		}
+		return limit
+	}
+	test := func(key string) {
+		switch { // Podman 5.4 misreads a list that begins with CMD, and gives a list of one word to a shell
+		case h.Test[0] != "CMD":
+			s.list("healthcheck test", key, []string{"CMD-SHELL", strings.Join(h.Test[1:], " ")})
+		case len(h.Test) > 2:
+			s.list("healthcheck test", key, h.Test[1:])
+		case len(strings.Fields(h.Test[1])) == 1:
+			s.set("healthcheck test", key, "CMD "+h.Test[1])
+		default:
+			s.refuse("healthcheck test", "CMD needs the program and each argument as an element of the list; or use CMD-SHELL")
+		}
+	}
+	test("HealthCmd")
+	s.add("healthcheck interval", "HealthInterval", interval.String())
+	s.add("healthcheck timeout", "HealthTimeout", timeout.String())
+	s.add("healthcheck retries", "HealthRetries", fmt.Sprint(retries))
+	if period > 0 {
+		s.add("healthcheck start_period", "HealthStartPeriod", period.String())
+	}
+	// Docker checks more often at first. Podman's check for that never gives up, so it needs the time limit of the start.
+	if early := or(h.StartInterval, 5*time.Second); period > 0 && early < interval && s.isAwaited(types.ServiceConditionHealthy) {
+		test("HealthStartupCmd")
+		s.add("healthcheck start_interval", "HealthStartupInterval", early.String())
+		s.add("healthcheck timeout", "HealthStartupTimeout", timeout.String())
+	}
+	return limit
+}
+
+func seconds(d time.Duration) string {
+	return strconv.FormatInt(int64((d+time.Second-1)/time.Second), 10)
+}
+
+// addFleetOptions copies x-fleet. The reader of the folder checks the values.
+func (s service) addFleetOptions() {
+	options, ok := s.c.Extensions["x-fleet"].(map[string]any)
+	if !ok && s.c.Extensions["x-fleet"] != nil {
+		s.refuse("x-fleet", "it must be a mapping, such as {Copies: 2}")
+	}
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		origin := from("x-fleet " + key)
+		values, isList := options[key].([]any)
+		if !isList {
+			values = []any{options[key]}
+		}
+		if !slices.Contains(unit.OptionNames(), key) {
+			s.refuse(origin, "this is not the name of an option, such as %s", cmp.Or(unit.Suggest(key, unit.OptionNames()), "Copies"))
+			continue
+		}
+		for _, value := range values {
+			switch value := value.(type) {
+			case bool:
+				s.add(origin, "X-Fleet."+key, map[bool]string{true: "yes", false: "no"}[value])
+			case string, int, float64:
+				s.add(origin, "X-Fleet."+key, fmt.Sprint(value))
+			default:
+				s.refuse(origin, "the value must be a text, a number, true, false, or a list of these")
+			}
+		}
+	}
+}

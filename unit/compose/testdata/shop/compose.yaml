@@ -1,0 +1,5 @@
+services:
+  db:
+    image: postgres
+  web:
+    image: nginx

@@ -1,0 +1,172 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// tooLarge begins the advice in the error for files that do not fit into a unit.
+const tooLarge = ": use a volume or an image for large files"
+
+func (s service) addVolumes() {
+	s.set("tmpfs", "Tmpfs", s.c.Tmpfs...)
+	for _, v := range s.c.Volumes {
+		s.addVolume(v, from("volumes :"+v.Target))
+	}
+	for _, ref := range s.c.Configs {
+		v := types.ServiceVolumeConfig{Type: types.VolumeTypeBind, Source: s.project.Configs[ref.Source].File, ReadOnly: true}
+		if v.Target = path.Join("/", cmp.Or(ref.Target, ref.Source)); v.Source != "" { // else checkKeys has refused it
+			s.addVolume(v, "configs")
+		}
+	}
+	for _, ref := range s.c.VolumesFrom {
+		other, isContainer := strings.CutPrefix(ref, types.ContainerPrefix)
+		if name, _, _ := strings.Cut(ref, ":"); !isContainer {
+			other = s.containerName(name) + ref[len(name):]
+		}
+		flag(s.file, "volumes_from", "--volumes-from", other)
+	}
+}
+
+var notInName = regexp.MustCompile(`[^\w.-]+`)
+
+func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
+	var options []string
+	if v.ReadOnly {
+		options = append(options, "ro")
+	}
+	if v.Bind != nil {
+		options = append(options, v.Bind.SELinux, v.Bind.Propagation)
+	}
+	if v.Volume != nil && v.Volume.NoCopy {
+		options = append(options, "nocopy")
+	}
+	if v.Tmpfs != nil && v.Tmpfs.Size != 0 {
+		options = append(options, fmt.Sprint("size=", int64(v.Tmpfs.Size)))
+	}
+	if v.Tmpfs != nil && v.Tmpfs.Mode != 0 {
+		options = append(options, fmt.Sprintf("mode=%o", v.Tmpfs.Mode))
+	}
+	target := strings.TrimSuffix(v.Target+":"+strings.Join(slices.DeleteFunc(options, func(o string) bool { return o == "" }), ","), ":")
+	if strings.ContainsAny(v.Source, ":$") || strings.Contains(v.Target, ":") || !path.IsAbs(v.Target) {
+		s.refuse(origin, "Podman cannot mount %q at %q", v.Source, v.Target)
+		return
+	}
+	switch source := path.Clean(v.Source); {
+	case v.Type == types.VolumeTypeTmpfs:
+		s.set(origin, "Tmpfs", target)
+	case v.Type == types.VolumeTypeVolume && v.Source == "": // Compose keeps such a volume, and Quadlet would delete it
+		key := s.c.Name + notInName.ReplaceAllString(strings.ReplaceAll(v.Target, "/", "_"), "-")
+		f := s.newFile(s.project.Name+"_"+key+".volume", s.at("volumes")...)
+		f.set("", "VolumeName", s.project.Name+"_"+key)
+		s.set(origin, "Volume", f.name+":"+target)
+	case v.Type == types.VolumeTypeVolume:
+		s.set(origin, "Volume", s.volume(v.Source)+":"+target)
+	case v.Type != types.VolumeTypeBind:
+		s.refuse(origin, "the type %s has no mapping", v.Type)
+	case source == "/etc/timezone": // newer distributions lack this file, and Docker would create a folder
+		s.add(origin, "Timezone", "local")
+	case source == "/var/run/docker.sock" || source == "/run/docker.sock":
+		s.note(origin, "the service gets the socket of Podman, which is root on all machines, and shows only the containers of one")
+		s.set(origin, "Volume", "/run/podman/podman.sock:"+target)
+		s.add(origin, "Unit.Requires", "podman.socket")
+		s.add(origin, "Unit.After", "podman.socket")
+	case path.IsAbs(source):
+		s.set(origin, "Volume", source+":"+target)
+	default:
+		source, _ = s.relativePath(origin, v.Source)
+		line := s.add(origin, "Volume", escapeForSystemd(source+":"+target))
+		line.trouble, line.advice = tooLarge, ": move the files away, apply the folder, and bring them in with fleetctl volume import; see docs/compose.md"
+		if !v.ReadOnly { // by default the data has the name of a unit, and a renamed service would start without it
+			s.add(origin, "X-Fleet.Data", source+":"+path.Join(s.project.Name+".compose", strings.ReplaceAll(source, `\`, "_")))
+		}
+		if v.Bind != nil && bool(v.Bind.CreateHostPath) {
+			s.add(origin, "X-Modes.Create", source)
+		}
+	}
+}
+
+// relativePath returns "./data" for a path inside the folder.
+func (s service) relativePath(origin from, name string) (_ string, ok bool) {
+	clean := path.Clean(filepath.ToSlash(name))
+	switch {
+	case strings.HasPrefix(name, "~"):
+		s.refuse(origin, "%s depends on the user: write the absolute path that it has on the machines", name)
+	case !fs.ValidPath(clean) || strings.Contains(clean, ":"):
+		s.refuse(origin, "%s is outside the folder", name)
+	case strings.ContainsAny(clean, "%$"):
+		s.refuse(origin, "the path %s must contain neither %% nor $", name)
+	default:
+		ok = true
+	}
+	return podman.Relative(clean), ok
+}
+
+// volume returns the file of a volume, or the name of an external one.
+func (t *translator) volume(key string) string {
+	v, name := t.project.Volumes[key], t.project.Name+"_"+key+".volume"
+	if v.External {
+		t.warn([]string{"volumes", key, "external"}, "Podman creates %s empty if the machine of the service lacks it", v.Name)
+		return v.Name
+	}
+	if f := t.files[name]; f != nil && f.origin[0] == "volumes" {
+		return name
+	}
+	f := t.newFile(name, "volumes", key)
+	f.set("name", "VolumeName", v.Name)
+	f.assign("labels", "Label", v.Labels)
+	if v.Driver != "local" {
+		f.set("driver", "Driver", v.Driver)
+	}
+	for _, option := range slices.Sorted(maps.Keys(v.DriverOpts)) {
+		key, value := map[string]string{"device": "Device", "type": "Type", "o": "Options"}[option], v.DriverOpts[option]
+		if option == "device" && strings.Contains(v.DriverOpts["o"], "bind") && !path.IsAbs(value) {
+			t.fail(f.at("driver_opts device"), "%s is not an absolute path: mount it in the service instead", value)
+		}
+		if key != "" && v.DriverOpts["device"] != "" {
+			f.set("driver_opts", key, value)
+		} else {
+			flag(f, "driver_opts", "--opt", option+"="+value)
+		}
+	}
+	return name
+}
+
+// addSecrets refers to secrets of the cluster. Their values must not enter a unit, which is not encrypted.
+func (s service) addSecrets() {
+	for _, ref := range s.c.Secrets {
+		secret, origin := s.project.Secrets[ref.Source], from("secrets "+ref.Source)
+		if err := unit.CheckSecretName(secret.Name); err != nil || strings.Contains(ref.Target+ref.UID+ref.GID, ",") {
+			s.refuse(origin, "%v", cmp.Or(err, fmt.Errorf("%s must not contain a comma", ref.Target)))
+		}
+		text := secret.Name + ",target=" + cmp.Or(ref.Target, ref.Source)
+		for _, option := range []string{",uid=" + ref.UID, ",gid=" + ref.GID} {
+			if !strings.HasSuffix(option, "=") {
+				text += option
+			}
+		}
+		if ref.Mode != nil {
+			text += fmt.Sprintf(",mode=%04o", int64(*ref.Mode))
+		}
+		s.words(origin, "Secret", text)
+		line := s.add(origin, "X-Fleet.Secrets", secret.Name) // makes a missing secret an error
+		line.trouble = "fleetctl secret set " + secret.Name
+		if secret.File != "" {
+			line.advice = line.trouble + " < " + quote(filepath.Join(s.file.path, secret.File))
+		} else if secret.Environment != "" {
+			line.advice = line.trouble + ", and enter the value of " + secret.Environment
+		}
+	}
+}
