@@ -32,7 +32,7 @@ func (s *Server) serveLocalJournal(w http.ResponseWriter, r *http.Request) (bool
 	case len(found) != 1:
 		return true, failure(http.StatusNotFound, "unit is not loaded on this machine")
 	default:
-		sendJournal(w, s.cfg.Runner.Journal(r.Context(), found[0].Name, opts), opts)
+		sendJournal(r.Context(), w, s.cfg.Runner.Journal(r.Context(), found[0].Name, opts), opts)
 	}
 	return true, nil
 }

@@ -99,6 +99,7 @@ func (s *Server) exportVolume(w http.ResponseWriter, r *http.Request, _ string) 
 	if err != nil && !out.hasBegun {
 		return archiveFailure(name, err)
 	}
+	_ = s.record(r, nil, "", "exported the volume "+name) // also a part of it
 	result := "ok"
 	if err = errors.Join(err, buffered.Flush()); err != nil {
 		result = strconv.QuoteToASCII(archiveFailure(name, err).Message)
@@ -133,7 +134,7 @@ func (s *Server) importVolume(w http.ResponseWriter, r *http.Request, _ string) 
 	if err != nil {
 		return archiveFailure(name, err)
 	}
-	return send(w, importResult{kept}, nil)
+	return send(w, importResult{kept}, s.record(r, nil, "", "imported the volume "+name))
 }
 
 // importReader replaces the server's time limit for a whole request by one for each read.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -14,10 +15,13 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -36,8 +40,14 @@ type ClientConfig struct {
 	// TLS is the configuration of https connections. Default: the system's certificate
 	// authorities and no client certificate.
 	TLS *tls.Config
-	// Token is sent with each request. See ServerConfig.Token.
+	// Token is sent with each request. See ServerConfig.Token. The token of a grant also identifies its
+	// cluster, so the client needs no TLS configuration.
 	Token string
+	// Author is the name in the history for the changes of a client on TCP without a grant. Default: the user of
+	// this process.
+	Author string
+	// IsRelay marks such a client as one that passes on requests which another server has recorded.
+	IsRelay bool
 	// Dial opens connections, for example through an SSH tunnel. The network is "unix" or
 	// "tcp". Default: net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -54,7 +64,8 @@ type ClientConfig struct {
 type Client struct {
 	base    string // URL
 	http    *http.Client
-	token   string
+	header  http.Header // of each request; immutable
+	author  func() string
 	timeout time.Duration
 	debugf  func(format string, args ...any)
 
@@ -77,14 +88,32 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: cfg.TLS, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 16}
-	dial := new(net.Dialer).DialContext
-	if cfg.Dial != nil {
-		dial = cfg.Dial
-		transport.Proxy, transport.DialContext = nil, dial
+	header := http.Header{}
+	if cfg.Token != "" {
+		header.Set("Authorization", "Bearer "+cfg.Token)
 	}
-	c := &Client{http: &http.Client{Transport: transport}, token: cfg.Token, timeout: cfg.Timeout, debugf: cfg.Debugf}
+	if cfg.IsRelay {
+		header.Set(relayHeader, "true")
+	}
+	switch grant, err := jointoken.ParseGrant(cfg.Token); {
+	case !jointoken.IsGrant(cfg.Token):
+	case err != nil:
+		return nil, err
+	case u.Scheme != "https":
+		return nil, fmt.Errorf("a grant needs an endpoint such as https://10.0.0.1:49153, not %s", cfg.Endpoint)
+	case cfg.TLS == nil:
+		cfg.TLS = trustCluster(grant)
+	}
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: cfg.TLS, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 16}
+	// A quiet stream, such as a journal, notices a dead machine after 25 seconds.
+	dial := (&net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3}}).DialContext
+	if cfg.Dial != nil {
+		transport.Proxy, dial = nil, cfg.Dial
+	}
+	transport.DialContext = dial
+	c := &Client{http: &http.Client{Transport: transport}, header: header, timeout: cfg.Timeout, debugf: cfg.Debugf}
 	c.status.source = c.receiveStatus
+	c.author = sync.OnceValue(func() string { return url.PathEscape(cmp.Or(cfg.Author, author.Self())) })
 	switch {
 	case u.Scheme == "":
 		return nil, errors.New("URL scheme undefined")
@@ -249,11 +278,14 @@ func (c *Client) RebalancePending(ctx context.Context) (bool, error) {
 // Journal returns the log lines of a unit on a machine. If machineID is empty, the server
 // uses the machine that the unit is scheduled to.
 func (c *Client) Journal(ctx context.Context, machineID, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	query := url.Values{"lines": {strconv.Itoa(opts.Lines)}, "follow": {strconv.FormatBool(opts.Follow)}}
-	if machineID != "" {
-		query.Set("machineID", machineID)
+	query := sinceQuery(opts.Since)
+	query["lines"], query["follow"] = []string{strconv.Itoa(opts.Lines)}, []string{strconv.FormatBool(opts.Follow)}
+	for key, value := range map[string]string{"machineID": machineID, "grep": opts.Grep, "until": sinceQuery(opts.Until).Get("since")} {
+		if value != "" {
+			query.Set(key, value)
+		}
 	}
-	return func(yield func(unit.JournalEntry, error) bool) {
+	return opts.Filter(func(yield func(unit.JournalEntry, error) bool) {
 		resp, err := c.request(ctx, http.MethodGet, unitPath(name)+"/journal", query, nil)
 		if err != nil {
 			yield(unit.JournalEntry{}, err)
@@ -275,7 +307,7 @@ func (c *Client) Journal(ctx context.Context, machineID, name string, opts unit.
 				return
 			}
 		}
-	}
+	}) // an old server sends all lines
 }
 
 func unitPath(name string) string { return "units/" + url.PathEscape(name) }
@@ -314,6 +346,8 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 	contentType := "application/json"
 	if archive, ok := in.(tarBody); ok {
 		body, contentType = archive, "application/x-tar"
+	} else if stream, ok := in.(duplexBody); ok {
+		body = stream
 	} else if in != nil {
 		data, err := json.Marshal(in)
 		if err != nil {
@@ -329,11 +363,13 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 	if err != nil {
 		return nil, err
 	}
+	req.Header = c.header.Clone()
+	_, req.Close = in.(duplexBody) // else a server that refuses it waits for the end of the body
 	if in != nil {
 		req.Header.Set("Content-Type", contentType)
 	}
-	if c.token != "" {
-		req.Header.Set("Authorization", "Bearer "+c.token)
+	if method != http.MethodGet || path == archivePath {
+		req.Header.Set(authorHeader, c.author())
 	}
 	c.debugf("HTTP %s %s", method, target)
 	resp, err := c.http.Do(req)

@@ -14,11 +14,12 @@
 // machine can run one. It is an http.Handler, and [Server.Serve] runs it with timeouts on a
 // listener.
 //
-// Users of the API can run any command as root on all machines.
-// Serve it on a Unix socket and restrict access with the file mode of the socket.
+// Users of the API can run any command as root on all machines, unless [WithCaller] gives them a lower [Role].
+// Serve it on a Unix socket and restrict access with the file mode of the socket. Each change is an event with its author.
 //
 //	/fleet/v1/units                GET
 //	/fleet/v1/units/NAME           GET, PUT, DELETE
+//	/fleet/v1/units/NAME/exec      POST: run a command in the unit
 //	/fleet/v1/units/NAME/explain   GET: why the unit is on its machine, or has none
 //	/fleet/v1/units/NAME/journal   GET: log lines of the unit, one JSON object a line
 //	/fleet/v1/units/NAME/rollout   GET: last rollout of the unit; POST: roll out its previous file

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -87,14 +89,14 @@ func (s *Server) journal(w http.ResponseWriter, r *http.Request, name string) er
 	if machine == "" {
 		return failure(http.StatusConflict, "unit has no single machine: machineID is required")
 	}
-	sendJournal(w, s.cfg.Journal.Journal(r.Context(), machine, name, opts), opts)
+	sendJournal(r.Context(), w, s.cfg.Journal.Journal(r.Context(), machine, name, opts), opts)
 	return nil
 }
 
-func sendJournal(w http.ResponseWriter, entries iter.Seq2[unit.JournalEntry, error], opts unit.JournalOptions) {
+func sendJournal(ctx context.Context, w http.ResponseWriter, entries iter.Seq2[unit.JournalEntry, error], opts unit.JournalOptions) {
 	out := beginStream(w)
 	enc := json.NewEncoder(w)
-	for entry, err := range entries {
+	for entry, err := range opts.Filter(entries) {
 		line := journalLine{Time: entry.Time, Unit: entry.Unit, Identifier: entry.Identifier, PID: entry.PID, Message: entry.Message}
 		if err != nil {
 			line = journalLine{Error: err.Error()}
@@ -106,6 +108,9 @@ func sendJournal(w http.ResponseWriter, entries iter.Seq2[unit.JournalEntry, err
 			_ = out.Flush()
 		}
 	}
+	if ctx.Err() != nil { // else the journal would look complete
+		_ = enc.Encode(journalLine{Error: context.Cause(ctx).Error()})
+	}
 }
 
 func journalQuery(r *http.Request) (machine string, opts unit.JournalOptions, err error) {
@@ -115,6 +120,9 @@ func journalQuery(r *http.Request) (machine string, opts unit.JournalOptions, er
 			return "", opts, fmt.Errorf("invalid number of lines %q", lines)
 		}
 	}
-	opts.Follow = query.Get("follow") == "true"
-	return query.Get("machineID"), opts, nil
+	opts.Follow, opts.Grep = query.Get("follow") == "true", query.Get("grep")
+	if opts.Since, err = ParseSince(query.Get("since"), time.Now().UTC()); err == nil {
+		opts.Until, err = ParseSince(query.Get("until"), time.Now().UTC())
+	}
+	return query.Get("machineID"), opts, err
 }

@@ -37,20 +37,30 @@ func (s *Server) requestMoves(w http.ResponseWriter, r *http.Request, _ string) 
 	var request moveRequest
 	var list moveList
 	err := readJSON(r, &request)
+	if err == nil && request.Recovery != nil { // it gives up data, and can write files anywhere
+		err = require(r, RoleAdmin)
+	}
 	switch {
 	case err != nil:
 	case request.Recovery != nil:
 		var m registry.Move
 		m, err = s.reg.RequestRecovery(r.Context(), *request.Recovery)
 		list = moveList{[]registry.Move{m}, m.Batch}
+		if !request.Recovery.DryRun {
+			err = s.record(r, err, "", fmt.Sprintf("asked for a %s of the volume %s", request.Recovery.Cause, request.Recovery.Volume))
+		}
 	case request.Volume != nil && request.Return == "" && len(request.Restart) == 0:
 		list.Batch, err = s.reg.RequestVolumeMove(r.Context(), request.Volume.Name, request.Volume.From, request.Volume.To)
+		err = s.record(r, err, "", "asked to move the volume "+request.Volume.Name+" to "+s.machineName(r, request.Volume.To))
 	case request.Volume != nil || (request.Return == "") == (len(request.Restart) == 0):
 		err = &registry.InvalidError{Err: errors.New("set one of restart, return and volume")}
 	case request.Return != "":
-		err = s.reg.RequestReturn(r.Context(), request.Return)
+		err = s.record(r, s.reg.RequestReturn(r.Context(), request.Return), "", "asked for the return of the units of "+s.machineName(r, request.Return))
 	default:
 		list.Batch, err = s.reg.RequestRestart(r.Context(), request.Restart)
+		for _, name := range request.Restart {
+			err = s.record(r, err, name, "restarted "+name)
+		}
 	}
 	return send(w, list, err)
 }

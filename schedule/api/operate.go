@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -31,7 +32,7 @@ func (s *Server) putMachineState(w http.ResponseWriter, r *http.Request, id stri
 	if err := s.reg.CheckMachine(r.Context(), id); err != nil {
 		return err
 	}
-	return sendResult(w, http.StatusNoContent, s.reg.SetMachineState(r.Context(), id, state))
+	return sendResult(w, http.StatusNoContent, s.record(r, s.reg.SetMachineState(r.Context(), id, state), "", author.MachineChange(s.machineName(r, id), state)))
 }
 
 func (s *Server) getRebalance(w http.ResponseWriter, r *http.Request, _ string) error {
@@ -60,7 +61,7 @@ func (s *Server) postRebalance(w http.ResponseWriter, r *http.Request, _ string)
 	req := schedule.Rebalance{Goal: goal, Budget: body.Budget, MinGain: body.MinGain}
 	steps := stepsOf(sched.Rebalance(req))
 	if r.URL.Query().Get("dryRun") != "true" {
-		err = s.reg.RequestRebalance(r.Context(), req)
+		err = s.record(r, s.reg.RequestRebalance(r.Context(), req), "", "asked for a rebalance")
 	}
 	return send(w, rebalanceStatus{Steps: steps}, err)
 }
@@ -79,5 +80,5 @@ func (s *Server) getRollout(w http.ResponseWriter, r *http.Request, name string)
 }
 
 func (s *Server) undoRollout(w http.ResponseWriter, r *http.Request, name string) error {
-	return sendResult(w, http.StatusAccepted, s.reg.UndoRollout(r.Context(), name))
+	return sendResult(w, http.StatusAccepted, s.record(r, s.reg.UndoRollout(r.Context(), name), name, "undone the rollout of "+name))
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,7 +22,7 @@ func (s *Server) listUnits(w http.ResponseWriter, r *http.Request, _ string) err
 		return err
 	}
 	units, next, err := s.units.page(token, func() ([]registry.Unit, error) { return s.reg.Units(r.Context()) })
-	return send(w, unitPage{next, convert(units, unitOf)}, err)
+	return send(w, unitPage{next, convert(units, func(u registry.Unit) Unit { return unitFor(r, u) })}, err)
 }
 
 func (s *Server) getUnit(w http.ResponseWriter, r *http.Request, name string) error {
@@ -29,11 +30,11 @@ func (s *Server) getUnit(w http.ResponseWriter, r *http.Request, name string) er
 	if err != nil {
 		return err
 	}
-	return send(w, unitOf(u), nil)
+	return send(w, unitFor(r, u), nil)
 }
 
 func (s *Server) deleteUnit(w http.ResponseWriter, r *http.Request, name string) error {
-	return sendResult(w, http.StatusNoContent, notFoundIfInvalid(s.reg.DestroyUnit(r.Context(), name)))
+	return sendResult(w, http.StatusNoContent, s.record(r, notFoundIfInvalid(s.reg.DestroyUnit(r.Context(), name)), name, "destroyed "+name))
 }
 
 func (s *Server) unit(r *http.Request, name string) (registry.Unit, error) {
@@ -60,10 +61,14 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 	if err := readJSON(r, &body); err != nil {
 		return err
 	}
+	if err := require(r, RoleAdmin); err != nil && (len(body.Options) > 0 || body.Application != "") {
+		return err
+	}
 	file, err := checkUnit(body, name)
 	if err != nil {
 		return failure(http.StatusBadRequest, err.Error())
 	}
+	hash := file.Hash()
 	old, err := s.reg.Unit(r.Context(), name)
 	newState := cmp.Or(body.DesiredState, old.DesiredState, registry.Inactive)
 	if body.DesiredState == "" && r.UserAgent() == oldFleetctl {
@@ -77,23 +82,28 @@ func (s *Server) putUnit(w http.ResponseWriter, r *http.Request, name string) er
 		if err == nil && body.Application != "" {
 			err = s.reg.SetApplication(r.Context(), name, body.Application)
 		}
-		return sendResult(w, http.StatusCreated, err)
+		return sendResult(w, http.StatusCreated, s.record(r, err, name, fmt.Sprintf("created %s as %s, with the file %s", name, newState, hash.Short())))
 	case err == nil && body.Application != "" && body.Application != old.Application:
-		err = s.reg.SetApplication(r.Context(), name, body.Application)
+		err = s.record(r, s.reg.SetApplication(r.Context(), name, body.Application), name, "put "+name+" into the application "+body.Application)
 	}
+	replaced := fmt.Sprintf("replaced the file %s of %s with %s", old.Hash.Short(), name, hash.Short())
 	switch {
 	case err != nil:
 		return err
 	case len(body.Options) == 0 && body.DesiredState == "" && body.Application != "":
 		return sendResult(w, http.StatusNoContent, nil)
-	case len(body.Options) > 0 && canRollOut(old, body.DesiredState, file) && (old.RollingOut() || file.Hash() != old.Hash):
-		return sendResult(w, http.StatusAccepted, s.reg.RollOut(r.Context(), name, file))
-	case len(body.Options) > 0 && file.Hash() != old.Hash:
-		return sendResult(w, http.StatusCreated, s.reg.ReplaceUnit(r.Context(), name, file, newState))
+	case len(body.Options) > 0 && canRollOut(old, body.DesiredState, file) && (old.RollingOut() || hash != old.Hash):
+		return sendResult(w, http.StatusAccepted, s.record(r, s.reg.RollOut(r.Context(), name, file), name, replaced))
+	case len(body.Options) > 0 && hash != old.Hash:
+		return sendResult(w, http.StatusCreated, s.record(r, s.reg.ReplaceUnit(r.Context(), name, file, newState), name, replaced))
 	case body.DesiredState == "":
 		return failure(http.StatusConflict, "must provide DesiredState to update existing unit")
 	default:
-		return sendResult(w, http.StatusNoContent, s.reg.SetDesiredState(r.Context(), name, body.DesiredState))
+		err = s.reg.SetDesiredState(r.Context(), name, body.DesiredState)
+		if body.DesiredState != old.DesiredState {
+			err = s.record(r, err, name, author.StateChange(old, body.DesiredState))
+		}
+		return sendResult(w, http.StatusNoContent, err)
 	}
 }
 
@@ -206,7 +216,8 @@ func (s *Server) patchMachines(w http.ResponseWriter, r *http.Request, _ string)
 		if op.Op == "remove" {
 			value = ""
 		}
-		if err := s.reg.SetMetadata(r.Context(), machine, key, value); err != nil {
+		text := fmt.Sprintf("set the metadata %s=%s of %s", key, value, s.machineName(r, machine))
+		if err := s.record(r, s.reg.SetMetadata(r.Context(), machine, key, value), "", text); err != nil {
 			return err
 		}
 	}

@@ -44,11 +44,11 @@ func (s *Server) putSecret(w http.ResponseWriter, r *http.Request, name string) 
 	if err := readJSON(r, &body); err != nil {
 		return err
 	}
-	return sendResult(w, http.StatusNoContent, s.setSecret(r.Context(), name, body.Value))
+	return sendResult(w, http.StatusNoContent, s.record(r, s.setSecret(r.Context(), name, body.Value), "", "set the secret "+name))
 }
 
 func (s *Server) deleteSecret(w http.ResponseWriter, r *http.Request, name string) error {
-	return sendResult(w, http.StatusNoContent, s.reg.RemoveSecret(r.Context(), name))
+	return sendResult(w, http.StatusNoContent, s.record(r, s.reg.RemoveSecret(r.Context(), name), "", "removed the secret "+name))
 }
 
 // setSecret also passes the value to units that are only loaded: their timer starts them without the agent.

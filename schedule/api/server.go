@@ -30,7 +30,7 @@ import (
 const (
 	// DefaultTokenLimit is the default number of entries in one page of a list.
 	DefaultTokenLimit = 100
-	// MaxBodyBytes is the maximum size of a request body, except that of an import.
+	// MaxBodyBytes is the maximum size of a request body, except that of an import or a command.
 	MaxBodyBytes = 4 << 20
 	// maxHeader is the maximum size of the header of a request.
 	maxHeader = 64 << 10
@@ -68,6 +68,8 @@ type ServerConfig struct {
 	Runner unit.Runner
 	// Archives exports and imports volumes. Default: such requests fail with status 501.
 	Archives VolumeArchiver
+	// Executor runs commands in units. Default: such requests fail with status 501.
+	Executor Executor
 	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
 	Findings FindingSource
 	// Metrics handles requests for /metrics. Default: status 404.
@@ -127,6 +129,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	srv := &http.Server{
 		Handler:           s,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
+		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ReadHeaderTimeout: 10 * time.Second,
 		ReadTimeout:       30 * time.Second,
 		IdleTimeout:       2 * time.Minute,
@@ -155,6 +158,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	if !s.hasToken(r) {
 		return failure(http.StatusUnauthorized, "missing or wrong token")
 	}
+	if err := require(r, RoleRead); err != nil {
+		return err
+	}
 	if r.URL.Path == "/metrics" && s.cfg.Metrics != nil {
 		s.cfg.Metrics.ServeHTTP(w, r) // works before the server is ready
 		return nil
@@ -180,7 +186,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	}
 	for _, prefix := range []string{"/fleet/v1/", "/v1-alpha/"} {
 		if rest, ok := strings.CutPrefix(r.URL.Path, prefix); ok {
-			if rest != archivePath {
+			if isExec := strings.Count(rest, "/") == 2 && strings.HasSuffix(rest, "/exec"); rest != archivePath && !isExec {
 				r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
 			}
 			return s.route(w, r, strings.Split(rest, "/"))
@@ -199,37 +205,44 @@ func (s *Server) hasToken(r *http.Request) bool {
 	return ok && subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1
 }
 
-// methods has the handlers of a path. A handler sends the response, or returns an error for errorOf. It gets
-// the second segment of the path, which is the name of a unit or a secret, or the ID of a machine.
-type methods map[string]func(w http.ResponseWriter, r *http.Request, name string) error
+// methods has the handlers of a path.
+type methods map[string]handler
+
+// handler sends the response, or returns an error for errorOf. It gets the second segment of the path, which is
+// the name of a unit or a secret, or the ID of a machine. It may require more than the least role for some bodies.
+type handler struct {
+	serve func(w http.ResponseWriter, r *http.Request, name string) error
+	least Role
+}
 
 func (s *Server) newRoutes() map[string]methods {
 	path := func(segments ...string) string { return strings.Join(segments, "/") }
 	return map[string]methods{
-		path("units"):                  {"GET": s.listUnits},
-		path("units", "*"):             {"GET": s.getUnit, "PUT": s.putUnit, "DELETE": s.deleteUnit},
-		path("units", "*", "explain"):  {"GET": s.explain},
-		path("units", "*", "images"):   {"GET": s.getImages, "POST": s.pullImages},
-		path("units", "*", "journal"):  {"GET": s.journal},
-		path("units", "*", "rollout"):  {"GET": s.getRollout, "POST": s.undoRollout},
-		path("units", "*", "start"):    {"POST": s.requestStart},
-		path("status"):                 {"GET": s.getStatus},
-		path("volumes"):                {"GET": s.listVolumes, "PUT": s.acceptVolume, "DELETE": s.forgetVolume},
-		path(archivePath):              {"GET": s.exportVolume, "PUT": s.importVolume},
-		path("findings"):               {"GET": s.listFindings},
-		path("moves"):                  {"GET": s.listMoves, "POST": s.requestMoves},
-		path("events"):                 {"GET": s.listEvents},
-		path("hold"):                   {"PUT": s.changeHold, "DELETE": s.changeHold},
-		path("rollouts"):               {"GET": s.listRollouts},
-		path("state"):                  {"GET": s.listStates},
-		path("state", "*"):             {"GET": s.getState},
-		path("machines"):               {"GET": s.listMachines, "PATCH": s.patchMachines},
-		path("machines", "*", "state"): {"GET": s.getMachineState, "PUT": s.putMachineState},
-		path("names"):                  {"GET": s.listNames},
-		path("secrets"):                {"GET": s.listSecrets},
-		path("secrets", "*"):           {"PUT": s.putSecret, "DELETE": s.deleteSecret},
-		path("rebalance"):              {"GET": s.getRebalance, "POST": s.postRebalance},
-		path("discovery"):              {"GET": s.discovery},
+		path("units"):                  {"GET": {s.listUnits, RoleRead}},
+		path("units", "*"):             {"GET": {s.getUnit, RoleRead}, "PUT": {s.putUnit, RoleOperate}, "DELETE": {s.deleteUnit, RoleAdmin}},
+		path("units", "*", "exec"):     {"POST": {s.exec, RoleAdmin}},
+		path("units", "*", "explain"):  {"GET": {s.explain, RoleRead}},
+		path("units", "*", "images"):   {"GET": {s.getImages, RoleRead}, "POST": {s.pullImages, RoleAdmin}},
+		path("units", "*", "journal"):  {"GET": {s.journal, RoleRead}},
+		path("units", "*", "rollout"):  {"GET": {s.getRollout, RoleRead}, "POST": {s.undoRollout, RoleOperate}},
+		path("units", "*", "start"):    {"POST": {s.requestStart, RoleOperate}},
+		path("status"):                 {"GET": {s.getStatus, RoleRead}},
+		path("volumes"):                {"GET": {s.listVolumes, RoleRead}, "PUT": {s.acceptVolume, RoleAdmin}, "DELETE": {s.forgetVolume, RoleAdmin}},
+		path(archivePath):              {"GET": {s.exportVolume, RoleAdmin}, "PUT": {s.importVolume, RoleAdmin}},
+		path("findings"):               {"GET": {s.listFindings, RoleRead}},
+		path("moves"):                  {"GET": {s.listMoves, RoleRead}, "POST": {s.requestMoves, RoleOperate}},
+		path("events"):                 {"GET": {s.listEvents, RoleRead}},
+		path("hold"):                   {"PUT": {s.changeHold, RoleOperate}, "DELETE": {s.changeHold, RoleOperate}},
+		path("rollouts"):               {"GET": {s.listRollouts, RoleRead}},
+		path("state"):                  {"GET": {s.listStates, RoleRead}},
+		path("state", "*"):             {"GET": {s.getState, RoleRead}},
+		path("machines"):               {"GET": {s.listMachines, RoleRead}, "PATCH": {s.patchMachines, RoleAdmin}},
+		path("machines", "*", "state"): {"GET": {s.getMachineState, RoleRead}, "PUT": {s.putMachineState, RoleOperate}},
+		path("names"):                  {"GET": {s.listNames, RoleRead}},
+		path("secrets"):                {"GET": {s.listSecrets, RoleRead}},
+		path("secrets", "*"):           {"PUT": {s.putSecret, RoleAdmin}, "DELETE": {s.deleteSecret, RoleAdmin}},
+		path("rebalance"):              {"GET": {s.getRebalance, RoleRead}, "POST": {s.postRebalance, RoleOperate}},
+		path("discovery"):              {"GET": {s.discovery, RoleRead}},
 	}
 }
 
@@ -242,12 +255,15 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request, path []string) er
 	switch handlers := s.routes[strings.Join(path, "/")]; {
 	case handlers == nil:
 		return failure(http.StatusNotFound, "")
-	case handlers[r.Method] != nil:
-		return handlers[r.Method](w, r, name)
+	case handlers[r.Method].serve != nil:
+		if err := require(r, handlers[r.Method].least); err != nil {
+			return err
+		}
+		return handlers[r.Method].serve(w, r, name)
 	case path[0] == "discovery": // as in fleet 1.0
 		return failure(http.StatusBadRequest, "only HTTP GET supported against this resource")
 	default:
-		all := slices.DeleteFunc([]string{"GET", "PUT", "PATCH", "POST", "DELETE"}, func(m string) bool { return handlers[m] == nil })
+		all := slices.DeleteFunc([]string{"GET", "PUT", "PATCH", "POST", "DELETE"}, func(m string) bool { return handlers[m].serve == nil })
 		list := strings.Join(all[:len(all)-1], ", ") + " and " + all[len(all)-1]
 		return failure(http.StatusMethodNotAllowed, "only "+strings.TrimPrefix(list, " and ")+" supported against this resource")
 	}

@@ -3,7 +3,10 @@ package api
 import (
 	"context"
 	"net/http"
+	"slices"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // RequestStart starts a launched unit where it has stopped or failed. An old server ignores it.
@@ -12,7 +15,12 @@ func (c *Client) RequestStart(ctx context.Context, name string) error {
 }
 
 func (s *Server) requestStart(w http.ResponseWriter, r *http.Request, name string) error {
-	return sendResult(w, http.StatusAccepted, notFoundIfInvalid(s.reg.RequestStart(r.Context(), name)))
+	states, _ := s.reg.States(r.Context(), name) // without them, the request counts as a change
+	err := notFoundIfInvalid(s.reg.RequestStart(r.Context(), name))
+	if len(states) == 0 || slices.ContainsFunc(states, func(u registry.UnitState) bool { return !u.State.IsActive() }) {
+		err = s.record(r, err, name, "started "+name+" again")
+	}
+	return sendResult(w, http.StatusAccepted, err)
 }
 
 // hold is the body of PUT and DELETE /hold.

@@ -110,9 +110,10 @@ func (s *Server) listVolumes(w http.ResponseWriter, r *http.Request, _ string) e
 
 func (s *Server) forgetVolume(w http.ResponseWriter, r *http.Request, _ string) error {
 	if name := r.URL.Query().Get("kept"); name != "" {
-		return sendResult(w, http.StatusNoContent, s.reg.ForgetKept(r.Context(), name))
+		return sendResult(w, http.StatusNoContent, s.record(r, s.reg.ForgetKept(r.Context(), name), "", "deleted the kept data "+name))
 	}
-	return sendResult(w, http.StatusNoContent, s.reg.ForgetVolume(r.Context(), r.URL.Query().Get("name"), r.URL.Query().Get("machineID")))
+	name, machine := r.URL.Query().Get("name"), r.URL.Query().Get("machineID")
+	return sendResult(w, http.StatusNoContent, s.record(r, s.reg.ForgetVolume(r.Context(), name, machine), "", "forgotten the volume "+name+" on "+s.machineName(r, machine)))
 }
 
 func (s *Server) acceptVolume(w http.ResponseWriter, r *http.Request, _ string) error {
@@ -120,5 +121,5 @@ func (s *Server) acceptVolume(w http.ResponseWriter, r *http.Request, _ string) 
 	if err := readJSON(r, &v); err != nil {
 		return err
 	}
-	return sendResult(w, http.StatusNoContent, s.reg.AcceptVolume(r.Context(), v.Name, v.From, v.To))
+	return sendResult(w, http.StatusNoContent, s.record(r, s.reg.AcceptVolume(r.Context(), v.Name, v.From, v.To), "", "accepted the volume "+v.Name+" on "+s.machineName(r, cmp.Or(v.To, v.From))))
 }

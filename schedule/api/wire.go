@@ -27,6 +27,8 @@ type Unit struct {
 	// Application is the name of the application that the unit belongs to. A request without one keeps it. A
 	// server below cluster level 5 may ignore it.
 	Application string `json:"application,omitempty"`
+	// HiddenHash is set if the server has hidden values in Options, see [RoleRead]. It is the hash of the real file.
+	HiddenHash string `json:"hiddenHash,omitempty"`
 }
 
 // Option is one line of a unit file, such as ExecStart=/bin/true.
@@ -66,7 +68,10 @@ func (u Unit) Stored() (registry.Unit, error) {
 	if err != nil {
 		return stored, err
 	}
-	return stored.WithFile(f)
+	if stored, err = stored.WithFile(f); err == nil && u.HiddenHash != "" {
+		stored.Hash, err = unit.ParseHash(u.HiddenHash)
+	}
+	return stored, err
 }
 
 func optionsOf(f *unit.File) []Option {

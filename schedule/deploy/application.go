@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -117,7 +118,7 @@ func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err e
 			}
 			text := fmt.Sprintf("%s has the data that the application %s has written on %s", v.source, v.Application, v.Where())
 			if !v.isImplied || o.TakeOver || id.name == "" {
-				p.Warnings = addWarnings(p.Warnings, u.warn("Volume", v.source, text))
+				p.Warnings = distinct.Append(p.Warnings, u.warn("Volume", v.source, text))
 				continue
 			}
 			err = errors.Join(err, errors.New(u.warn("Volume", v.source, fmt.Sprintf(

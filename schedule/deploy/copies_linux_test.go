@@ -146,6 +146,11 @@ func TestDataEntersAndLeavesThePoolWithAllRows(t *testing.T) {
 		p.locked(func() { p.disks["m1"].isFull, p.copyTime = false, 150*time.Second }) // longer than a start may take
 		p.deploy(shopWith("Copies=1"))
 		p.locked(func() { p.copyTime = time.Second })
+		folder, err := deploy.Read(files(shopWith("")))
+		p.ok(err)
+		plan, err := deploy.NewPlan(p.Context(), p.client, folder, deploy.PlanOptions{})
+		p.ok(err)
+		p.want(plan.Warnings, ".*the unit loses Copies=, so its volumes get no more copies and backups.*")
 		for _, options := range []string{withFailover, "Copies=3", ""} {
 			p.open(options)
 			p.wantWhole("m1")

@@ -165,6 +165,33 @@ func (m *mount) derive(mounts []*mount) (name string) {
 	return name
 }
 
+// checkRenames refuses a new unit that would write the data of a running one with the same image, which the folder no
+// longer has. Two database servers on one folder lose rows, and between containers their lock file does not stop them.
+func (p *Plan) checkRenames(changed []registry.Unit, left []string) (err error) {
+	written := func(u registry.Unit) (pairs []string) { // "IMAGE VOLUME", without registry and tag
+		for _, v := range u.Profile.Volumes {
+			for _, image := range u.Profile.Images {
+				if name, _, _ := strings.Cut(path.Base(image.Name), ":"); !v.ReadOnly {
+					pairs = append(pairs, strings.TrimSuffix(name, "@sha256")+" "+v.Name)
+				}
+			}
+		}
+		return pairs
+	}
+	for _, u := range changed {
+		for _, name := range left {
+			old := p.before.units[name]
+			_, volume, isShared := strings.Cut(firstCommon(written(u), written(old)), " ")
+			if isShared && !p.exists[u.Name] && old.DesiredState == registry.Launched && u.DesiredState == registry.Launched && !strings.Contains(name, "@") {
+				err = errors.Join(err, errors.New(p.units[u.Name].warn("Image", "", fmt.Sprintf(
+					"%s and %s, which the folder no longer has, would both write %s: add --prune to destroy %[2]s first, or apply both in one folder",
+					u.Name, name, volume)).String()))
+			}
+		}
+	}
+	return err
+}
+
 // twin returns one of the named units that has the same file as a new unit, apart from [X-Fleet], or "".
 func (c cluster) twin(u Unit, names []string) string {
 	settings := func(f *unit.File) []string {
@@ -209,18 +236,21 @@ func (c cluster) warnIfOrphaned(m *mount) []Warning {
 	}
 	var guesses [2][]Warning
 	for _, v := range c.volumes {
+		var found [2][]Warning // of several users, one is enough
 		for _, u := range v.Users {
-			isLikely := slices.Contains(c.pruned, u.Unit) || c.twin(*m.unit, []string{u.Unit}) != "" || m.settled && unit.Suggest(m.name, []string{v.Name}) != ""
+			isMisspelt := m.settled && unit.Suggest(m.name, []string{v.Name}) != "" && (u.Unit == m.unit.Name || !c.isUsed(v))
+			isLikely := slices.Contains(c.pruned, u.Unit) || c.twin(*m.unit, []string{u.Unit}) != "" || isMisspelt
 			w := m.unit.warn("Volume", m.source, fmt.Sprintf(
 				"%s starts with only the files of the folder; to use the data that %s has left on %s, add Data=%[1]s:%[4]s to [X-Fleet]", m.source, u.Unit, v.Where(), v.Name))
 			switch {
 			case u.Source != m.source || v.Forgotten:
 			case isLikely:
-				guesses[0] = append(guesses[0], w)
+				found[0] = []Warning{w}
 			case !m.settled && !c.isUsed(v):
-				guesses[1] = append(guesses[1], w)
+				found[1] = []Warning{w}
 			}
 		}
+		guesses[0], guesses[1] = append(guesses[0], found[0]...), append(guesses[1], found[1]...)
 	}
 	if guesses[0] != nil {
 		return guesses[0]

@@ -66,6 +66,8 @@ func checkKeys(s quadlet.Source) (warnings []unit.Warning) {
 			if i := slices.IndexFunc(strings.Fields(o.Value), isNoUnit); i >= 0 && !strings.Contains(o.Value, "\n") {
 				warn(fmt.Sprintf("%s= ignores %q, which is not the name of a unit", o.Name, strings.Fields(o.Value)[i]), "")
 			}
+		case section == "Service" && o.Name == "EnvironmentFile" && strings.IndexAny(strings.TrimPrefix(o.Value, "-")+"/", "/%") != 0:
+			warn("systemd ignores a relative path here, and the file does not travel with the unit: use Environment=, Secrets=, or a path on the machines", "")
 		case strings.Contains(o.Value, " # ") && !strings.ContainsAny(o.Value, "\"'\n") && o.Name != "Description":
 			warn("a comment needs a line of its own: here it is a part of the value", "")
 		case section == "Network" && o.Name == "Driver" && !isOverlayDriver(o) && unit.Suggest(strings.Trim(o.Value, "'"), []string{"overlay"}) != "":

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -17,7 +18,7 @@ import (
 func (p *Plan) checkNetworks(c cluster, changed, folder []registry.Unit) error {
 	for _, u := range changed {
 		warnings, err := c.checkNetworks(p.units[u.Name], u, folder)
-		if p.Warnings = addWarnings(p.Warnings, warnings...); err != nil {
+		if p.Warnings = distinct.Append(p.Warnings, warnings...); err != nil {
 			return err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -150,7 +151,7 @@ func (c cluster) giveOwners(units []Unit, f Folder, asked string) (warnings []Wa
 		if old != nil && old.Hash() == units[i].File.Hash() {
 			continue
 		}
-		warnings = addWarnings(warnings, units[i].warnAboutOwner(cmp.Or(owner, asked))...)
+		warnings = distinct.Append(warnings, units[i].warnAboutOwner(cmp.Or(owner, asked))...)
 		if before := unit.ProfileOf(u.Name, old); old != nil && len(before.Volumes) > 0 && before.Owner != unit.ProfileOf(u.Name, units[i].File).Owner {
 			warnings = append(warnings, u.warn("Volume", "", "the unit gets another owner, but its data keeps its IDs, and stays at its old paths"))
 		}
@@ -247,7 +248,7 @@ func (u Unit) warnAboutOwner(owner string) (warnings []Warning) {
 	}
 	for _, s := range u.Sources {
 		for i, o := range s.File.Options() {
-			warn := func(text string) { warnings = addWarnings(warnings, Warning{s.Path, s.File.Line(i), text}) }
+			warn := func(text string) { warnings = distinct.Append(warnings, Warning{s.Path, s.File.Line(i), text}) }
 			switch {
 			case o.Name != "UserNS" || !strings.HasPrefix(o.Value, "auto"):
 			case isUser:

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -21,6 +22,7 @@ type Plan struct {
 	// Warnings come from the comparison with the cluster. See also Folder.Warnings.
 	Warnings []Warning
 
+	before cluster
 	units  map[string]Unit
 	scales map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
 
@@ -79,6 +81,8 @@ type cluster struct {
 	scales  map[string]int           // these numbers
 	volumes []registry.Volume
 	pruned  []string
+
+	isHidden bool // the caller does not see the whole files
 }
 
 func readCluster(ctx context.Context, client *api.Client) (c cluster, err error) {
@@ -88,6 +92,7 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	}
 	c.units, c.pulled, c.scales = map[string]registry.Unit{}, map[string]registry.Unit{}, map[string]int{}
 	for _, u := range units {
+		c.isHidden = c.isHidden || u.HiddenHash != ""
 		c.units[u.Name], _ = u.Stored() // an invalid file differs from each file of a folder
 		if stored := c.units[u.Name]; unit.Name(u.Name).IsTemplate() && scaleOf(stored.File) > 0 {
 			c.scales[u.Name] = scaleOf(stored.File)
@@ -107,6 +112,9 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts []api.Rollout, status api.Status, err error) {
 	if c, err = readCluster(ctx, client); err != nil {
 		return c, nil, status, err
+	}
+	if c.isHidden {
+		return c, nil, status, errors.New("this needs the role admin, because other roles do not see the whole files of the units")
 	}
 	if rollouts, err = client.Rollouts(ctx); err != nil {
 		return c, nil, status, fmt.Errorf("list rollouts: %w", err)
@@ -130,11 +138,15 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	p, units := &Plan{units: map[string]Unit{}, applications: map[string]string{}, exists: map[string]bool{}}, slices.Clone(f.Units)
 	id := c.identify(f, o)
+	var left []string // the units of the application that the folder no longer has
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		isKept := func(u Unit) bool { return u.Name == name || u.Name == unit.Name(name).Template() && c.isScaled(name) }
-		if p.exists[name] = true; o.Prune && !isOwn(c.units[name]) && id.same[c.applicationOf(name)] && !slices.ContainsFunc(f.Units, isKept) {
-			c.pruned = append(c.pruned, name)
+		if p.exists[name] = true; !isOwn(c.units[name]) && id.same[c.applicationOf(name)] && !slices.ContainsFunc(f.Units, isKept) {
+			left = append(left, name)
 		}
+	}
+	if o.Prune {
+		c.pruned, left = left, nil
 	}
 	owners, err := c.giveOwners(units, f, o.Owner)
 	if err != nil {
@@ -176,9 +188,10 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		if change := compare(old, next, status.Units[u.Name], rollouts); change.Verb != "" {
 			change.Images, change.isLate = images, change.isLate || i >= len(units) && u.DesiredState != registry.Launched
 			p.Changes, changed = append(p.Changes, change), append(changed, next)
-			p.Warnings = addWarnings(p.Warnings, c.warnAboutChange(u, next)...)
+			p.Warnings = distinct.Append(p.Warnings, c.warnAboutChange(u, next)...)
 		}
 	}
+	p.warnAboutLosses(c, parsed)
 	order := []Verb{Submit, Load, Start, Replace}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return slices.Index(order, a.Verb) - slices.Index(order, b.Verb) })
 	late := slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return !c.isLate })
@@ -192,7 +205,8 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		}
 		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
-	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
+	p.before = c
+	if err := errors.Join(p.checkRenames(changed, left), p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
 	return p, nil

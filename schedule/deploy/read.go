@@ -20,6 +20,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
@@ -73,7 +74,7 @@ func Read(dir fs.FS) (f Folder, err error) {
 	errs := []error{err}
 	for _, e := range entries {
 		u, warnings, err := check(e)
-		f.Units, f.Warnings = append(f.Units, u), addWarnings(f.Warnings, warnings...)
+		f.Units, f.Warnings = append(f.Units, u), distinct.Append(f.Warnings, warnings...)
 		if !slices.ContainsFunc(errs, func(e error) bool { return fmt.Sprint(e) == fmt.Sprint(err) }) { // of a shared drop-in
 			errs = append(errs, err)
 		}
@@ -262,13 +263,4 @@ func (u Unit) warn(key, value, text string) Warning {
 		return Warning{File: u.Sources[0].Path, Text: text}
 	}
 	return Warning{File: u.Name, Text: text}
-}
-
-func addWarnings(list []Warning, more ...Warning) []Warning {
-	for _, w := range more {
-		if !slices.Contains(list, w) {
-			list = append(list, w)
-		}
-	}
-	return list
 }

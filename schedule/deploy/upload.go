@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -160,6 +161,12 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		return "", err
 	}
 	local, err := u.read(ctx, ua)
+	if existing.HiddenHash != "" && len(u.replaceable) == 0 { // the caller can compare only what it sees
+		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != stored.WithImages(nil).Hash() {
+			return Differs, nil
+		}
+		return NoFile, nil
+	}
 	if errors.Is(err, os.ErrNotExist) {
 		return NoFile, nil
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -74,7 +75,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 	}
 	layout := registry.NewLayout(slices.Collect(maps.Values(after)), o.Machines, c.volumes)
 	for _, u := range askers {
-		warn := func(key, text string) { p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn(key, "", text)) }
+		warn := func(key, text string) { p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn(key, "", text)) }
 		text := "btrfs-progs, or btrfs in the kernel, is missing on " + strings.Join(noPool, ", ")
 		isStuck, hasData := len(noPool) == len(o.Machines), false
 		for _, name := range append(layout.Group(u.Name), u.Name) {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/release"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -61,6 +62,35 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 	return warnings
 }
 
+// warnAboutLosses names the protections and sites that the folder no longer has, as in a checkout without its override file.
+func (p *Plan) warnAboutLosses(c cluster, units []registry.Unit) {
+	settings := func(u registry.Unit) (all []string) {
+		if u.Options.Copies > 0 {
+			all = append(all, "Copies=, so its volumes get no more copies and backups, and their units restart")
+		}
+		if u.Options.Failover > 0 {
+			all = append(all, "Failover=, so it waits for a lost machine")
+		}
+		for _, r := range u.Options.Routes {
+			if r.Host != "" {
+				all = append(all, "Host="+r.Host+", so it no longer serves that site")
+			}
+		}
+		return all
+	}
+	var kept []string
+	for _, u := range units {
+		kept = append(kept, settings(u)...)
+	}
+	for _, u := range units {
+		for _, lost := range settings(c.units[u.Name]) {
+			if !slices.Contains(kept, lost) {
+				kept, p.Warnings = append(kept, lost), append(p.Warnings, p.units[u.Name].warn("", "", "the unit loses "+lost))
+			}
+		}
+	}
+}
+
 func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []registry.Unit) error {
 	if !slices.ContainsFunc(units, func(u registry.Unit) bool { return len(u.Options.Secrets)+len(u.Profile.Secrets) > 0 }) {
 		return nil
@@ -77,15 +107,27 @@ func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []reg
 			case i < len(u.Options.Secrets):
 				err = errors.Join(err, errors.New(p.units[u.Name].warn("Secrets", name, text).String()))
 			default:
-				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn("Secret", name, text+", unless Podman has it on all machines"))
+				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Secret", name, text+", unless Podman has it on all machines"))
 			}
 		}
 	}
 	return err
 }
 
+// warnAboutDocker names the new volumes of a unit that have their data in Docker.
+func (p *Plan) warnAboutDocker(c cluster, u registry.Unit, m registry.Machine) {
+	inDocker := strings.Split(m.Facts[quadlet.DockerVolumesFact], ",")
+	for _, v := range u.Profile.Volumes {
+		isNew := !slices.ContainsFunc(c.volumes, func(known registry.Volume) bool { return known.Name == v.Name && !known.Forgotten })
+		if isNew && unit.Name(u.Name).IsQuadlet() && slices.Contains(inDocker, v.Name) {
+			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Volume", v.Source, fmt.Sprintf(
+				"%s has a volume %s of Docker, but Podman does not see it, and starts with an empty one: copy it with fleetctl volume import, see docs/compose.md", m.Name(), v.Name)))
+		}
+	}
+}
+
 // checkPlacement warns about units that may belong together, but will not be placed together.
-func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []registry.Unit) error {
+func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster, units []registry.Unit) error {
 	machines, err := client.Machines(ctx)
 	if err != nil {
 		return fmt.Errorf("list machines: %w", err)
@@ -93,7 +135,15 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 	var registered []registry.Machine
 	newest := ""
 	for _, m := range machines {
-		registered = append(registered, m.Stored())
+		stored := m.Stored()
+		registered = append(registered, stored)
+		for _, u := range units {
+			p.warnAboutDocker(c, u, stored)
+			if m.Facts[registry.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && usesHostNetwork(u) && mayBeRoot(u) {
+				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
+					"and so control all machines: give the container another user, or set store.users: [] in /etc/strake.yaml on all machines"))
+			}
+		}
 		if release.Compare(m.Facts["podman"], newest) > 0 {
 			newest = m.Facts["podman"]
 		}
@@ -101,7 +151,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 	layout := registry.NewLayout(units, registered, nil)
 	for _, t := range layout.Ties {
 		if t.State != registry.TieHolds {
-			p.Warnings = addWarnings(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))
+			p.Warnings = distinct.Append(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))
 		}
 	}
 	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return u.DesiredState == registry.Inactive })
@@ -121,7 +171,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 			case i == j || other.Global() || slices.Contains(group, other.Name):
 			case slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return names(l.Name) }): // the tie has a warning
 			case sharedOverlay(u, other).Overlay:
-				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warnAboutOrder(u, other)...)
+				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warnAboutOrder(u, other)...)
 			case slices.ContainsFunc(u.Profile.Wants, names):
 				key = "Wants"
 			case slices.ContainsFunc(u.Profile.After, names):
@@ -132,7 +182,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 				key, value, isOnHost = "Network", "host", false
 			}
 			if key != "" {
-				p.Warnings = addWarnings(p.Warnings, p.units[u.Name].warn(key, value, fmt.Sprintf(
+				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn(key, value, fmt.Sprintf(
 					"%s may run on another machine: if they need one, add MachineOf=%[1]s to [X-Fleet], and otherwise Untie=%[1]s", other.Name)))
 			}
 		}
@@ -142,6 +192,14 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, units []r
 
 func usesHostNetwork(u registry.Unit) bool {
 	return u.File.Value(unit.Name(u.Name).QuadletSection(), "Network") == "host"
+}
+
+// mayBeRoot reports whether the files give a container neither another user nor a namespace. Its image may.
+func mayBeRoot(u registry.Unit) bool {
+	section := unit.Name(u.Name).QuadletSection()
+	user, _, _ := strings.Cut(u.File.Value(section, "User"), ":")
+	namespace := u.File.Value(section, "UserNS") + u.File.Value(section, "UIDMap") + u.Profile.Owner
+	return slices.Contains([]string{"", "0", "root"}, user) && slices.Contains([]string{"", "host", "keep-id"}, namespace)
 }
 
 // mentions reports whether a command names a volume or path, or a part of it.

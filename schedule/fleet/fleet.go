@@ -43,6 +43,7 @@ import (
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/pool"
+	"github.com/strakeproject/strake/schedule/internal/session"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -186,7 +187,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	}
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
-		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Logger: log,
+		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
 		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	return err
@@ -214,6 +215,9 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 // listener fails or another process takes the ID of this machine. The units keep running. Call it once.
 func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 	tasks, ctx := errgroup.WithContext(ctx)
+	if f.services != nil {
+		go session.EndOrphans(f.cfg.Machine.ID) // a process on a hung disk can block it
+	}
 	if f.cfg.DisableAgent {
 		tasks.Go(func() error { <-ctx.Done(); return nil })
 	} else {

@@ -43,7 +43,7 @@ func (f *Fleet) client(ctx context.Context, id string) (*api.Client, error) {
 		case m.Endpoint == "":
 			return nil, fmt.Errorf("machine %s serves no API for other machines: set --listen there", id)
 		default:
-			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: f.cfg.TLS, Token: f.cfg.Token})
+			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: f.cfg.TLS, Token: f.cfg.Token, IsRelay: true})
 		}
 	}
 	return nil, fmt.Errorf("machine %s is not in the cluster", id)

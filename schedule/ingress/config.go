@@ -155,6 +155,7 @@ func (c *config) text() []byte {
 
 	line("\nfrontend http")
 	bind(c.HTTPPort, "")
+	b.WriteString(accessLog)
 	line("  http-request set-var(txn.host) %s", hostName)
 	if c.thumbprint != "" {
 		line("  acl challenge path_reg '^/[.]well-known/acme-challenge/[-_A-Za-z0-9]+$'")
@@ -169,7 +170,8 @@ func (c *config) text() []byte {
 
 	line("\nfrontend https")
 	bind(c.HTTPSPort, " ssl alpn h2,http/1.1 crt-list "+filepath.Join(certDir, listFile))
-	b.WriteString(forwardedHeaders + routeByHost)
+	line("  http-request set-var(txn.host) %s", hostName)
+	b.WriteString(accessLog + forwardedHeaders + routeByHost)
 
 	// After a reload, the old worker answers one more request on each keep-alive connection. Its backends
 	// may all be gone by then, so it relays the request to the current worker. If HAProxy is stopping,
@@ -224,6 +226,13 @@ defaults
   srvtcpka-idle 10s
   srvtcpka-intvl 5s
   srvtcpka-cnt 3
+`
+
+// accessLog writes a line for each request to the journal. It leaves out the query, which may have a token. HAProxy
+// escapes control characters in the path.
+const accessLog = `  log stdout format raw local0 info
+  option dontlognull
+  log-format "client=%ci site=%[var(txn.host),json] status=%ST server=%s method=%HM path=%{+Q,+E}HPO bytes=%B ms=%Ta"
 `
 
 // forwardedHeaders replaces what a client claims about itself. CGI does not tell "_" from "-".

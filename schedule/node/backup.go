@@ -73,7 +73,7 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	} else if err != nil {
 		return err
 	}
-	return c.useRepository(ctx, settings, false)
+	return c.record(ctx, c.useRepository(ctx, settings, false), "turned on the backups to "+restic.Redact(settings.Address))
 }
 
 func (n *Node) serveRepository(w http.ResponseWriter, r *http.Request) {
@@ -101,8 +101,10 @@ func (c *Client) useRepository(ctx context.Context, settings restic.Repository, 
 
 // DisableBackups ends the backups. The cluster can still restore volumes from the repository.
 func (c *Client) DisableBackups(ctx context.Context) error {
-	return c.registry.UpdateRepository(ctx, func(r *registry.Repository) { r.Paused = r.Address != "" })
+	return c.record(ctx, c.registry.UpdateRepository(ctx, pauseBackups), "turned off the backups")
 }
+
+func pauseBackups(r *registry.Repository) { r.Paused = r.Address != "" }
 
 // BackupNow asks for a backup of the store and of each volume group, and waits until the restore of each is
 // tested. The cluster goes on if ctx ends.
@@ -170,9 +172,11 @@ func (n *Node) pauseData(ctx context.Context, entry []byte) error {
 		}))
 	}
 	if settings := (restic.Repository{}); json.Unmarshal(entry, &settings) == nil && settings.Address != "" {
-		return errors.Join(err, n.useRepository(ctx, settings, true))
+		err = errors.Join(err, n.useRepository(ctx, settings, true))
+	} else {
+		err = errors.Join(err, n.registry.UpdateRepository(ctx, pauseBackups))
 	}
-	return errors.Join(err, n.DisableBackups(ctx))
+	return n.Client.record(ctx, err, "restored the cluster from a backup, and writes no backups")
 }
 
 func (n *Node) poolConfig() *fleet.PoolConfig {

@@ -16,12 +16,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/grant"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -34,6 +37,8 @@ type Client struct {
 	registry  *registry.Registry
 	fleet     *api.Client
 	transport *http.Transport
+	grants    *grant.List
+	author    string // of the changes
 }
 
 // ErrOtherMachine means that Config.Dir belongs to another machine than Config.Self, as on a cloned disk.
@@ -69,9 +74,13 @@ func Connect(cfg Config) (_ *Client, err error) {
 		return nil, err
 	}
 	c.registry = registry.New(c.Store(), registry.Config{SecretKey: c.id.Secret(), Level: c.id, Logger: cfg.Logger})
+	c.grants, c.author = grant.New(c.Store(), jointoken.Hash(c.id.CA())), author.Self()
+	if cfg.isDaemon {
+		c.author = "the daemon on " + self.Name
+	}
 	c.transport = &http.Transport{TLSClientConfig: c.id.Client(), DisableKeepAlives: true}
 	c.fleet, err = api.NewClient(api.ClientConfig{
-		Endpoint: cfg.apiURL(self), TLS: c.id.Client(), Timeout: 30 * time.Second,
+		Endpoint: cfg.apiURL(self), TLS: c.id.Client(), Timeout: 30 * time.Second, Author: c.author,
 		Dial: new(net.Dialer).DialContext, // never through a proxy
 	})
 	return c, err
@@ -114,7 +123,7 @@ func (c *Client) Login(ctx context.Context) (url string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	var code string
-	if err := c.call(ctx, c.id.Self(), http.MethodPost, loginPath, nil, &code); err != nil {
+	if err := c.call(ctx, c.id.Self(), http.MethodPost, loginPath, []byte(c.author), &code); err != nil {
 		return "", err
 	}
 	return c.cfg.apiURL(c.id.Self()) + "/login#" + code, nil

@@ -82,6 +82,9 @@ type Config struct {
 	ListenAll bool
 	// PageReaders are the networks whose browsers may read the web page without a login. Default: none.
 	PageReaders []netip.Prefix
+	// PageCertificate and PageKey are files in PEM, for the browsers that ask for a name of that certificate.
+	// Default: the certificate of the machine.
+	PageCertificate, PageKey string
 
 	// Program lets [Client.Upgrade] replace your program. Default: the node refuses upgrades.
 	Program Program
@@ -91,6 +94,8 @@ type Config struct {
 	Progress func(step string)
 	// Logger gets the messages of all parts. Default: no logging.
 	Logger *slog.Logger
+
+	isDaemon bool // set by Open
 }
 
 // Ports are the TCP ports of a machine. All use TLS.

@@ -72,7 +72,7 @@ func (c *Client) DisableHTTPS(ctx context.Context) error {
 	if exists, err := c.readIngress(ctx); !exists {
 		return err
 	}
-	if err := c.registry.DestroyUnit(ctx, IngressUnit); err != nil {
+	if err := c.record(ctx, c.registry.DestroyUnit(ctx, IngressUnit), "turned off HTTPS"); err != nil {
 		return err
 	}
 	c.cfg.Progress("Stopping HAProxy on all machines")

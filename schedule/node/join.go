@@ -27,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
+	"github.com/strakeproject/strake/schedule/internal/grant"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -47,7 +48,7 @@ func (c *Client) Invite(ctx context.Context, ttl time.Duration) (Invite, error) 
 	if err != nil {
 		return Invite{}, err
 	}
-	return Invite{c.id.Self().Addr.String(), token.String()}, nil
+	return Invite{c.id.Self().Addr.String(), token.String()}, c.record(ctx, nil, "made the join token "+grant.JoinPrefix+token.ID())
 }
 
 // ErrNoAddress means that Config.Self.Addr has no default on this host. Set it.

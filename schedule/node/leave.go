@@ -138,7 +138,7 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	if err == nil && m == c.id.Self() { // earlier versions on the other machines do not run followRemovals
 		err = c.registry.ForgetName(ctx, m.ID)
 	}
-	if err == nil {
+	if err = c.record(ctx, err, "asked to remove "+m.Name); err == nil { // afterwards this machine may have no access
 		err = c.cluster.Remove(ctx, m)
 	}
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"net"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,6 +27,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/node/internal/disk"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -72,6 +74,7 @@ type Node struct {
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{done: make(chan struct{}), networkSettled: make(chan struct{}, 1), failures: map[Part]string{PartAgent: "waiting for the store"}}
 	var err error
+	cfg.isDaemon = true
 	if n.Client, err = Connect(cfg); errors.Is(err, fs.ErrNotExist) {
 		if err = Init(ctx, cfg); err == nil {
 			n.Client, err = Connect(cfg)
@@ -114,7 +117,7 @@ func (n *Node) listen() (err error) {
 		return err
 	}
 	// A flood of connections must not take the file descriptors and the memory of the store.
-	n.public = tls.NewListener(netutil.LimitListener(n.public, 512), n.id.Server(tls.VerifyClientCertIfGiven))
+	n.public = tls.NewListener(netutil.LimitListener(n.public, 512), n.serverTLS())
 	if n.cfg.Gateway != nil {
 		if n.gateway, err = net.Listen("tcp", n.cfg.gatewayAddr()); err != nil {
 			return err
@@ -138,6 +141,9 @@ func (n *Node) openUnits(ctx context.Context) error {
 	}
 	m.PublicIP, m.Endpoint, m.Identity, m.Facts["hostname"] = self.Addr, n.cfg.apiURL(self), self.Addr.String(), self.Name
 	m.Metadata, m.PortRange = n.cfg.Metadata, n.cfg.PortRange
+	if n.cfg.Gateway != nil && slices.Contains(n.cfg.Gateway.Users, 0) {
+		m.Facts[registry.OpenStoreFact] = "yes"
+	}
 	if n.cfg.Alert.isSet() {
 		m.Capabilities = map[string]bool{alert.Capability: true}
 	}
@@ -197,6 +203,7 @@ func (n *Node) run(ctx context.Context) error {
 	}
 	tasks.Go(func() error { return n.watchAddress(ctx) })
 	store.Go(func() { n.cluster.Run(storeCtx) })
+	store.Go(func() { n.grants.Follow(storeCtx) })
 
 	var recording sync.WaitGroup
 	recordingCtx, stopRecording := context.WithCancel(storeCtx) // ends after the last event of the parts

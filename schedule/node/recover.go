@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -17,8 +18,14 @@ const restoreCommands = "(umask 077; strake recovery-key >key) && strake backup 
 
 // refresh reads the list of machines. Without a quorum it fails quickly, with [cluster.ErrNoQuorum].
 func (c *Client) refresh(ctx context.Context) error {
+	// A removed machine reaches no quorum either. The survey that tells them apart takes as long as the check.
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answer := make(chan error, 1)
+	survey := sync.OnceFunc(func() { _, err := c.cluster.PlanRecovery(asking); answer <- err })
+	defer time.AfterFunc(500*time.Millisecond, survey).Stop()
 	if err := c.cluster.CheckQuorum(ctx); err != nil {
-		if _, answer := c.cluster.PlanRecovery(ctx); errors.Is(answer, cluster.ErrRemoved) {
+		if survey(); errors.Is(<-answer, cluster.ErrRemoved) {
 			return cluster.ErrRemoved
 		}
 		return fmt.Errorf("%w\nBring them back, or see: strake status", err)
@@ -59,6 +66,7 @@ func (c *Client) Recover(ctx context.Context, plan cluster.Recovery) (lost []Rem
 			return nil, fmt.Errorf("the store is recovered, but %s is not ready: %w", m.Name, err)
 		}
 	}
+	_ = c.record(ctx, nil, "recovered the store from the data of "+plan.Source.Name)
 	volumes, err := c.registry.Volumes(ctx)
 	for _, m := range plan.Lost {
 		lost = append(lost, removalOf(m, volumes))

@@ -5,9 +5,11 @@ package node
 import (
 	"encoding/json"
 	"errors"
+	"io"
 	"maps"
 	"net/http"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/kv/cluster"
@@ -34,22 +36,23 @@ const (
 func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
 		Registry: n.registry, Journal: n.units, Readers: n.cfg.PageReaders, Logger: n.cfg.Logger,
-		Status: n.pageStatus, Usage: n.fetchUsage,
+		Status: n.pageStatus, Usage: n.fetchUsage, Grants: n.grants,
 	})
 	login := func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS.PeerCertificates[0].Subject.CommonName != n.id.Self().Name { // the session would outlive a revocation
 			http.Error(w, "only this machine can ask for a code", http.StatusUnauthorized)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(web.NewCode())
+		name, _ := io.ReadAll(io.LimitReader(r.Body, 200)) // an earlier version sends none
+		_ = json.NewEncoder(w).Encode(web.NewCodeFor(string(name)))
 	}
 	mux := http.NewServeMux()
 	mux.Handle("/", web)
 	mux.Handle("POST "+trust.JoinPath, n.id.JoinHandler(n.Store()))
 	mux.Handle("POST "+cluster.RecoveryPath, n.cluster.RecoveryHandler())
+	mux.Handle("/fleet/", n.admit(n.units.API()))
+	mux.Handle("/metrics", n.admit(n.units.API()))
 	for pattern, forMachines := range map[string]http.HandlerFunc{
-		"/fleet/":             n.units.API().ServeHTTP,
-		"/metrics":            n.units.API().ServeHTTP,
 		"GET " + reportPath:   n.serveReport,
 		"GET " + usagePath:    n.serveUsage,
 		"POST " + loginPath:   login,
@@ -79,7 +82,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	}
 	report := n.ownReport()
 	_, report.Warnings = n.judgeDisks()
-	report.Warnings, report.Conditions = append(report.Warnings, n.bypassWarnings()...), n.units.Conditions(r.Context())
+	report.Warnings, report.Conditions = slices.Concat(report.Warnings, n.bypassWarnings(), n.certificateWarnings()), n.units.Conditions(r.Context())
 	for _, w := range n.units.WaitingAlone() {
 		report.Warnings = append(report.Warnings, Problem{"on " + n.id.Self().Name + ", " + w.Text, w.Advice})
 	}

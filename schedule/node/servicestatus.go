@@ -163,6 +163,8 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	warn := func(what, advice string) { service.warnings = append(service.warnings, Problem{what, advice}) }
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
+	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return router.IsProxy(u.Unit) }):
+		service.fail(service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
 	case h == nil:
 		service.fail(service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
 	case c.Failure != "" && h.Email != "" && !c.Own:

@@ -71,6 +71,7 @@ func (c *Client) Upgrade(ctx context.Context, content []byte, o UpgradeOptions) 
 	if o.Done == nil {
 		o.Done = func(trust.Machine, Report, Report) {}
 	}
+	_ = c.record(ctx, nil, "begun an upgrade")
 	for _, m := range slices.Backward(machines) { // the latest machines are usually spares
 		if err := c.upgrade(ctx, m, content, o.Done); err != nil {
 			return cluster.Level{}, fmt.Errorf("upgrade stopped at %s: %w", m.Name, err)

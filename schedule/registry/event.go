@@ -34,6 +34,8 @@ type Event struct {
 	FromName    string `json:"fromMachine,omitempty"`
 	// Text is a sentence with the names and the reason. It can contain control characters.
 	Text string `json:"text"`
+	// Author is set for EventChange: a user such as "ann on m1", or "grant ci".
+	Author string `json:"author,omitempty"`
 	// Problem is true if something has gone wrong.
 	Problem bool `json:"problem,omitempty"`
 	// ID names the occurrence. The history ignores a second event with the same ID, so a retry is safe.
@@ -61,18 +63,21 @@ const (
 	EventQuorum       EventKind = "quorum" // the store had no quorum
 	EventAlert        EventKind = "alert"  // an alert was sent
 	EventData         EventKind = "data"   // a fail-over or a restore has replaced data
+	EventChange       EventKind = "change" // a person or a program has asked for something
 )
 
-// The limits of the history. Each writer enforces them once in trimEvery records.
+// The limits of the history. Each writer enforces them at its first record, and then once in trimEvery records.
+// That reads the whole history, so changes, which come by the thousand, count only a tenth.
 const (
 	maxEvents           = 2000
-	maxEventsPerSubject = 100 // a unit or machine that keeps failing must not push out the others
-	maxEventText        = 500 // bytes
+	maxChanges          = 2000 // beside those: a large deployment must not push out the failures, nor they an author
+	maxEventsPerSubject = 100  // a unit or machine that keeps failing must not push out the others
+	maxEventText        = 500  // bytes
 	trimEvery           = 25
 )
 
 // Events reads the events at or after since, oldest first. The history has about the last 2,000 events,
-// and the last 100 of one unit or machine.
+// and the last 100 of one unit or machine. It also has about the last 2,000 events of EventChange.
 func (r *Registry) Events(ctx context.Context, since time.Time) ([]Event, error) {
 	all, _, err := r.readEvents(ctx)
 	return byTime(all, since), err
@@ -153,7 +158,8 @@ func (r *Registry) RecordEvent(ctx context.Context, e Event) error {
 	if errors.Is(err, kv.ErrKeyExists) {
 		return nil
 	}
-	if err == nil && r.recorded.Add(1)%trimEvery == 1 {
+	weight := map[bool]uint64{true: 1, false: 10}[e.Kind == EventChange]
+	if err == nil && (r.recorded.Add(weight)-1)%(10*trimEvery) < weight {
 		if err := r.trimEvents(ctx); err != nil && ctx.Err() == nil {
 			r.log.Warn("failed to remove old events", "err", err)
 		}
@@ -163,11 +169,14 @@ func (r *Registry) RecordEvent(ctx context.Context, e Event) error {
 
 func (r *Registry) trimEvents(ctx context.Context) error {
 	all, _, err := r.readEvents(ctx)
-	kept, bySubject := 0, map[string]int{}
+	kept, changes, bySubject := 0, 0, map[string]int{}
 	for _, e := range slices.Backward(all) {
 		subject := cmp.Or(e.Unit, e.Machine, string(e.Kind))
-		if bySubject[subject]++; kept < maxEvents && bySubject[subject] <= maxEventsPerSubject {
+		if e.Kind == EventChange && changes < maxChanges {
+			changes++
+		} else if e.Kind != EventChange && kept < maxEvents && bySubject[subject] < maxEventsPerSubject {
 			kept++
+			bySubject[subject]++
 		} else if err == nil {
 			err = r.delete(ctx, e.ID, kv.DeleteOptions{})
 		}

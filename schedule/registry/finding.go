@@ -74,5 +74,8 @@ func warningAdvice(name, warning string) string {
 	if strings.HasPrefix(warning, "AtMostOnce=") {
 		return "Change its file. Until then it can run twice."
 	}
+	if strings.HasPrefix(warning, "each stop deletes") {
+		return "Add the path to the volumes of the service, or to its tmpfs if the data may go. Copy the present files first, with podman cp."
+	}
 	return "Run: fleetctl restart " + name
 }

@@ -119,6 +119,8 @@ func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
 	switch run := u.RunOf(u.Hash); {
 	case u.Options.Once && u.DesiredState == Launched && run.Result == JobSucceeded && willSkip:
 		return Verdict{Kind: Finished}
+	case u.Options.Once && v.Kind == Finished && run.IsOpen(): // a loss of the machine would still make it an interrupted one
+		return Verdict{Kind: Starting, Reason: "waits for the record of its run"}
 	case !u.Options.Once || v.Cause != CauseExit && v.Kind != Finished || run.IsOpen() || u.MayRunOnce():
 	case run.Result == JobSucceeded:
 		return Verdict{Kind: Finished}

@@ -110,6 +110,9 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			continue
 		}
 		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
+		if template := l.members[unit.Name(m.Name).Template()]; template != nil && s.Application == "" {
+			s.Application = template.Application
+		}
 		s.States = slices.DeleteFunc(states[m.Name], func(s UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == CauseLoad && s.state().Run.Data.Volume == "":

@@ -52,7 +52,7 @@ type Registry struct {
 	level     Leveler
 	derive    unitfile.Derive
 	log       *slog.Logger
-	recorded  atomic.Uint64 // counts the events that this Registry has written
+	recorded  atomic.Uint64 // weighs the events that this Registry has written, see trimEvery
 
 	mu     sync.Mutex
 	caches map[*replica]*Cache // the first cache of each open replica; guarded by mu

@@ -32,6 +32,8 @@ const (
 	ServicesFact = "services"
 	// OverlayFact has the address of the machine in the overlay network.
 	OverlayFact = "overlay"
+	// OpenStoreFact is set if root can use the store without a certificate.
+	OpenStoreFact = "open-store"
 )
 
 // ServiceAddr returns the address at which other machines reach the served units of this one.

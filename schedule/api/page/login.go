@@ -1,15 +1,19 @@
 package page
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"maps"
+	"net"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/api"
 )
 
 const (
@@ -19,17 +23,35 @@ const (
 	cookieName = "__Host-session"
 )
 
+// session is what a code or a cookie stands for.
+type session struct {
+	name    string // of a user with a code
+	grant   string // or else a token, which each request checks again
+	expires time.Time
+}
+
 // NewCode returns a code for one login. The link /login#CODE fills it into the form.
-func (p *Page) NewCode() string { return p.codes.issue(CodeTTL) }
+func (p *Page) NewCode() string { return p.NewCodeFor("") }
+
+// NewCodeFor is like NewCode. The name is the author of the user's changes.
+func (p *Page) NewCodeFor(name string) string { return p.codes.issue(session{name: name}, CodeTTL) }
 
 func (p *Page) login(w http.ResponseWriter, r *http.Request) {
-	if !p.codes.take(strings.TrimSpace(r.PostFormValue("code"))) {
+	code := strings.TrimSpace(r.PostFormValue("code"))
+	s, ok := p.codes.take(code)
+	if !ok && p.cfg.Grants != nil {
+		_, err := p.cfg.Grants.Admit(r.Context(), code)
+		s, ok = session{grant: code}, err == nil
+	}
+	if !ok {
 		p.send(w, http.StatusForbidden, view{Login: true, Error: "The code is wrong, used or expired."})
 		return
 	}
 	p.cfg.Logger.Info("login to the web page", "client", r.RemoteAddr)
+	host, _, _ := net.SplitHostPort(r.RemoteAddr)
+	s.name = cmp.Or(s.name, "a login from "+host)
 	http.SetCookie(w, &http.Cookie{
-		Name: cookieName, Value: p.sessions.issue(sessionTTL), Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		Name: cookieName, Value: p.sessions.issue(s, sessionTTL), Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
 	})
 	http.Redirect(w, r, "/", http.StatusSeeOther)
 }
@@ -41,46 +63,83 @@ func (p *Page) logout(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/", http.StatusSeeOther)
 }
 
-func (p *Page) isLoggedIn(r *http.Request) bool {
+func (p *Page) sessionOf(r *http.Request) (session, bool) {
 	c, err := r.Cookie(cookieName)
-	return err == nil && p.sessions.has(c.Value)
+	if err != nil {
+		return session{}, false
+	}
+	return p.sessions.get(c.Value)
+}
+
+// identify returns a request with its user. The removal of the user's grant ends its context.
+func (p *Page) identify(r *http.Request) *http.Request {
+	s, ok := p.sessionOf(r)
+	if ok && s.grant == "" {
+		return r.WithContext(api.WithCaller(r.Context(), api.Caller{Name: s.name, Role: api.RoleAdmin}))
+	}
+	if ok {
+		if ctx, err := p.cfg.Grants.Admit(r.Context(), s.grant); err == nil {
+			return r.WithContext(ctx)
+		}
+	}
+	return r
+}
+
+// roleOf returns "" unless the user is logged in. That can end during a request.
+func (p *Page) roleOf(r *http.Request) api.Role {
+	if _, ok := p.sessionOf(r); !ok {
+		return ""
+	}
+	return api.CallerOf(r.Context()).Role
 }
 
 func (p *Page) mayRead(r *http.Request) bool {
 	client, _ := netip.ParseAddrPort(r.RemoteAddr) // an invalid address is in no network
-	return p.isLoggedIn(r) || slices.ContainsFunc(p.cfg.Readers, func(n netip.Prefix) bool { return n.Contains(client.Addr()) })
+	return p.roleOf(r) != "" || slices.ContainsFunc(p.cfg.Readers, func(n netip.Prefix) bool { return n.Contains(client.Addr()) })
 }
 
 // tokenSet has random tokens that expire. It keeps their hashes, so that the time of a lookup
 // reveals nothing.
 type tokenSet struct {
-	mu      sync.Mutex
-	expires map[[sha256.Size]byte]time.Time // guarded by mu
+	mu  sync.Mutex
+	all map[[sha256.Size]byte]session // guarded by mu
 }
 
-func (s *tokenSet) issue(ttl time.Duration) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.expires == nil {
-		s.expires = map[[sha256.Size]byte]time.Time{}
+// maxSessions is the limit for one grant, whose holder can log in again and again.
+const maxSessions = 100
+
+func (t *tokenSet) issue(s session, ttl time.Duration) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.all == nil {
+		t.all = map[[sha256.Size]byte]session{}
 	}
-	maps.DeleteFunc(s.expires, func(_ [sha256.Size]byte, at time.Time) bool { return time.Now().After(at) })
+	same := 0
+	maps.DeleteFunc(t.all, func(_ [sha256.Size]byte, old session) bool {
+		if s.grant != "" && old.grant == s.grant {
+			same++
+		}
+		return time.Now().After(old.expires) || same >= maxSessions && old.grant == s.grant
+	})
 	token := rand.Text()
-	s.expires[sha256.Sum256([]byte(token))] = time.Now().Add(ttl)
+	s.expires = time.Now().Add(ttl)
+	t.all[sha256.Sum256([]byte(token))] = s
 	return token
 }
 
-func (s *tokenSet) has(token string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Now().Before(s.expires[sha256.Sum256([]byte(token))])
+func (t *tokenSet) get(token string) (s session, isValid bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s = t.all[sha256.Sum256([]byte(token))]
+	return s, time.Now().Before(s.expires)
 }
 
-// take removes a token, and reports whether it was valid.
-func (s *tokenSet) take(token string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// take is like get, and removes the token.
+func (t *tokenSet) take(token string) (s session, wasValid bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	hash := sha256.Sum256([]byte(token))
-	defer delete(s.expires, hash)
-	return time.Now().Before(s.expires[hash])
+	s = t.all[hash]
+	delete(t.all, hash)
+	return s, time.Now().Before(s.expires)
 }

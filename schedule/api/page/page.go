@@ -10,7 +10,8 @@
 //
 //   - A stranger sees only the login form.
 //   - A client in Config.Readers sees the state of the cluster, and can change nothing.
-//   - After the login, a user also sees journals and unit files, and can start, stop, drain and undo.
+//   - After the login, a user also sees journals and unit files, and can start, stop, restart, drain and undo.
+//     A login with a grant has only the rights of its [api.Role].
 //
 // The login needs TLS. Sessions are in memory, and end with the process.
 package page
@@ -26,10 +27,10 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -57,6 +58,8 @@ type Config struct {
 	Expected func() []registry.Machine
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
+	// Grants lets users log in with the token of a grant. Default: only with a code.
+	Grants api.Gate
 	// Logger receives logins and changes. Default: no logging.
 	Logger *slog.Logger
 }
@@ -80,7 +83,7 @@ func New(cfg Config) *Page {
 		"pathEscape": url.PathEscape, "stateText": stateText,
 	}).ParseFS(files, "*.html"))}
 	p.cluster.cfg, p.cluster.turn = cfg, make(chan struct{}, 1)
-	p.cluster.render = func(s *snapshot, loggedIn bool) string { return p.render("cluster", s.clusterView(loggedIn)) }
+	p.cluster.render = func(s *snapshot, role api.Role) string { return p.render("cluster", s.clusterView(role, "")) }
 	mux := http.NewServeMux()
 	mux.Handle("GET /page.css", http.FileServerFS(files))
 	mux.Handle("GET /page.js", http.FileServerFS(files))
@@ -91,6 +94,7 @@ func New(cfg Config) *Page {
 	mux.HandleFunc("GET /units/{unit}", p.show)
 	mux.HandleFunc("GET /units/{unit}/journal/{machine}", p.journal)
 	mux.HandleFunc("POST /units/{unit}", p.change)
+	mux.HandleFunc("GET /machines/{machine}", p.ask)
 	mux.HandleFunc("POST /machines/{machine}", p.change)
 	p.handler = http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), 4096)
 	return p
@@ -101,31 +105,35 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Security-Policy", "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
-	p.handler.ServeHTTP(w, r)
+	p.handler.ServeHTTP(w, p.identify(r))
 }
 
 // view is the input of the frame of all pages.
 type view struct {
-	Title    string
-	Login    bool // show the login form
-	LoggedIn bool
-	Live     bool // the browser subscribes to changes
-	Error    string
-	Content  template.HTML // the output of another template
+	Title   string
+	Login   bool       // show the login form
+	User    api.Caller // zero before the login
+	Live    bool       // the browser subscribes to changes
+	Error   string
+	Content template.HTML // the output of another template
 }
 
 // read returns the view of the whole cluster, or of the unit in the path.
 func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
-	name := r.PathValue("unit")
-	v, status = view{Title: name, LoggedIn: p.isLoggedIn(r), Live: true}, http.StatusOK
+	name, role, filter := r.PathValue("unit"), p.roleOf(r), strings.TrimSpace(r.FormValue("filter"))
+	v, status = view{Title: name, User: api.CallerOf(r.Context()), Live: true}, http.StatusOK
 	if s.StoreErr != nil {
 		v.Error, status = fmt.Sprintf("The store is unavailable (%v). Units without AtMostOnce= keep running.", s.StoreErr), http.StatusServiceUnavailable
 	}
-	if name == "" {
-		v.Content = template.HTML(s.content[v.LoggedIn]())
-	} else if u, ok := s.unitView(name, v.LoggedIn); ok {
-		u.HasJournal = p.cfg.Journal != nil
-		v.Content = template.HTML(p.render("unit", u))
+	if name == "" && filter != "" {
+		v.Content = p.html("cluster", s.clusterView(role, filter))
+	} else if name == "" {
+		v.Content = template.HTML(s.content[role]())
+	} else if u, ok := s.unitView(name, role); ok {
+		if u.HasJournal = p.cfg.Journal != nil; u.LoggedIn && u.Rollout != nil {
+			u.Diff = p.diff(r, name, u.Rollout.Old, u.Rollout.New)
+		}
+		v.Content = p.html("unit", u)
 	} else if s.StoreErr == nil {
 		v.Error, status = "The unit "+name+" does not exist.", http.StatusNotFound
 	}
@@ -136,6 +144,8 @@ func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 func (p *Page) show(w http.ResponseWriter, r *http.Request) {
 	if !p.mayRead(r) {
 		http.Redirect(w, r, "/login", http.StatusSeeOther)
+	} else if r.FormValue("ask") != "" {
+		p.ask(w, r)
 	} else if r.Header.Get("Accept") == eventStream {
 		p.follow(w, r)
 	} else if s, err := p.cluster.get(r.Context()); err == nil {
@@ -175,7 +185,7 @@ func (p *Page) follow(w http.ResponseWriter, r *http.Request) {
 
 // journal sends one event for each log line.
 func (p *Page) journal(w http.ResponseWriter, r *http.Request) {
-	if !p.isLoggedIn(r) || p.cfg.Journal == nil {
+	if p.roleOf(r) == "" || p.cfg.Journal == nil {
 		http.Error(w, "log in to read journals", http.StatusForbidden)
 		return
 	}
@@ -184,9 +194,13 @@ func (p *Page) journal(w http.ResponseWriter, r *http.Request) {
 		sendEvent(w, err.Error())
 		return
 	}
-	for e, err := range p.cfg.Journal.Journal(r.Context(), r.PathValue("machine"), u.Name, unit.JournalOptions{Lines: 100, Follow: true}) {
+	opts := unit.JournalOptions{Lines: 100, Follow: true, Grep: regexp.QuoteMeta(r.FormValue("search"))}
+	if opts.Grep != "" {
+		opts.Lines = searchedLines
+	}
+	for e, err := range opts.Filter(p.cfg.Journal.Journal(r.Context(), r.PathValue("machine"), u.Name, opts)) {
 		switch {
-		case !p.isLoggedIn(r):
+		case p.roleOf(r) == "":
 			return
 		case err != nil:
 			sendEvent(w, err.Error())
@@ -196,35 +210,7 @@ func (p *Page) journal(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// change carries out the action of a button.
-func (p *Page) change(w http.ResponseWriter, r *http.Request) {
-	if !p.isLoggedIn(r) {
-		p.send(w, http.StatusForbidden, view{Login: true, Error: "Log in to make changes."})
-		return
-	}
-	ctx, reg, action, back := r.Context(), p.cfg.Registry, r.PostFormValue("action"), r.URL.EscapedPath()
-	var err error
-	switch name := r.PathValue("unit"); {
-	case name == "":
-		var state schedule.MachineState
-		if state, err = registry.ParseMachineState(action); err == nil {
-			back, err = "/", reg.SetMachineState(ctx, r.PathValue("machine"), state)
-		}
-	case action == "start":
-		err = reg.RequestStart(ctx, name)
-	case action == "undo":
-		err = reg.UndoRollout(ctx, name)
-	default:
-		err = reg.SetDesiredState(ctx, name, registry.State(action))
-	}
-	if err != nil {
-		p.send(w, http.StatusConflict, view{LoggedIn: true, Error: "The change failed: " + err.Error()})
-		return
-	}
-	p.cluster.changes.Add(1)
-	p.cfg.Logger.Info("change from the web page", "path", r.URL.Path, "action", action, "client", r.RemoteAddr)
-	http.Redirect(w, r, back, http.StatusSeeOther)
-}
+func (p *Page) html(name string, v any) template.HTML { return template.HTML(p.render(name, v)) }
 
 func (p *Page) render(name string, v any) string {
 	var b bytes.Buffer
@@ -243,6 +229,7 @@ func (p *Page) send(w http.ResponseWriter, status int, v view) {
 const (
 	eventStream       = "text/event-stream"
 	heartbeatInterval = 5 * time.Second
+	searchedLines     = 10000
 )
 
 // sendEvent ignores errors: if the client disconnects, the context of the request ends.

@@ -5,17 +5,18 @@ const main = document.querySelector("main");
 const offline = document.querySelector("#offline");
 const journal = document.querySelector("#journal");
 const machine = journal.querySelector("select");
+const search = journal.querySelector("input");
 const lines = journal.querySelector("pre");
 
 const maxLines = 1000;
 const silenceTimeout = 15000; // in ms; the server sends an event every few seconds
 const retryDelay = 3000;
 
-let content, log, silence;
+let content, log, silence, chosen, searched = ""; // the last two come from the user
 let lastHeard = new Date();
 
 function followContent() {
-  content = new EventSource(location.pathname);
+  content = new EventSource(location.pathname + location.search);
   reconnectAfter(silenceTimeout);
   content.onmessage = (event) => {
     offline.hidden = true;
@@ -55,7 +56,7 @@ function show(html) {
 
 // update changes only the nodes that differ, so that the focus and the selection stay.
 function update(node, next) {
-  if (node.isEqualNode(next)) return;
+  if (node.isEqualNode(next) || node.id === "journal-place" && next.id === node.id) return;
   if (node.nodeType !== Node.ELEMENT_NODE || !node.cloneNode().isEqualNode(next.cloneNode())) {
     node.replaceWith(next);
     return;
@@ -67,13 +68,15 @@ function update(node, next) {
 
 // followJournal shows the journal on the selected machine. If the unit moves, it follows the unit.
 function followJournal() {
+  const place = main.querySelector("#journal-place");
+  if (place && journal.parentNode !== place) place.append(journal);
   const options = [...main.querySelectorAll("[data-journal]")].map(
-    ({dataset: d}) => new Option(d.name, d.journal, false, d.journal === machine.value));
-  const ids = (list) => [...list].map((option) => option.value).join();
+    ({dataset: d}) => new Option(d.name, d.journal, false, d.journal === chosen));
+  const ids = (list) => [...list].map((option) => option.value + option.text).join();
   if (ids(options) !== ids(machine.options)) machine.replaceChildren(...options);
   journal.hidden = options.length === 0;
 
-  const path = `${location.pathname}/journal/${machine.value}`;
+  const path = `${location.pathname}/journal/${machine.value}?${new URLSearchParams({search: searched})}`;
   if (log?.url.endsWith(path) && log.readyState !== EventSource.CLOSED) return;
   log?.close();
   lines.replaceChildren();
@@ -105,7 +108,8 @@ function fillInCode() {
   }
 }
 
-machine.onchange = followJournal;
+machine.onchange = () => { chosen = machine.value; followJournal(); };
+search.onchange = () => { searched = search.value; followJournal(); };
 document.onvisibilitychange = reconnect;
 window.onhashchange = fillInCode;
 reconnect();

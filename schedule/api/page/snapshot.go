@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 )
@@ -33,8 +34,8 @@ type snapshot struct {
 	changes uint64 // evaluator.changes before the evaluation
 
 	layoutMu sync.Mutex // held while Overview.Layout is in use
-	// content has the start page for readers (false) and after the login (true), rendered at the first call.
-	content map[bool]func() string
+	// content has the start page for each role, and for readers (""), rendered at the first call.
+	content map[api.Role]func() string
 }
 
 // fetched is the last answer of a machine, with the ages at the time of the last request.
@@ -57,7 +58,7 @@ func (f fetched) aged(now time.Time) fetched {
 // expired makes the next one, and the other viewers wait for it. Without viewers it does nothing.
 type evaluator struct {
 	cfg     Config
-	render  func(s *snapshot, loggedIn bool) string
+	render  func(s *snapshot, role api.Role) string
 	turn    chan struct{} // capacity 1; full during an evaluation
 	latest  atomic.Pointer[snapshot]
 	changes atomic.Uint64 // counts the changes by buttons; each one expires the latest snapshot
@@ -127,9 +128,9 @@ func (e *evaluator) evaluate(ctx context.Context, known map[string]fetched) *sna
 		s.usage[m.ID] = answers[i]
 	}
 
-	s.content = map[bool]func() string{
-		false: sync.OnceValue(func() string { return e.render(s, false) }),
-		true:  sync.OnceValue(func() string { return e.render(s, true) }),
+	s.content = map[api.Role]func() string{}
+	for _, role := range []api.Role{"", api.RoleRead, api.RoleOperate, api.RoleAdmin} {
+		s.content[role] = sync.OnceValue(func() string { return e.render(s, role) })
 	}
 	s.expires = time.Now().Add(min(time.Second+4*time.Since(start), 5*time.Second)) // a large cluster takes longer to read
 	return s

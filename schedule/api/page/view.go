@@ -11,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -72,17 +73,19 @@ func (f folded[T]) Len() int { return len(f.Shown) + len(f.Rest) }
 // clusterView is the input of the start page.
 type clusterView struct {
 	*snapshot
-	LoggedIn           bool
-	Problems, Warnings folded[finding]
-	Cards              []card
-	HasIndex           bool
-	MachinesUp         int
-	Units              folded[unitRow]
-	UnitsOK            int
-	Rollouts           []registry.UnitSummary
-	Timeline           timeline
-	Volumes            folded[volumeRow]
-	VolumesErr         error
+	LoggedIn, MayChange bool
+	Filter              string
+	UnitCount           int // with the units that the filter hides
+	Problems, Warnings  folded[finding]
+	Cards               []card
+	HasIndex            bool
+	MachinesUp          int
+	Units               folded[unitRow]
+	UnitsOK             int
+	Rollouts            []registry.UnitSummary
+	Timeline            timeline
+	Volumes             folded[volumeRow]
+	VolumesErr          error
 }
 
 // finding is a problem or a warning. Unit is set if the text is about a unit.
@@ -113,8 +116,9 @@ type placedUnit struct {
 
 type unitRow struct {
 	registry.UnitSummary
-	Tone   tone
-	Actual []string // such as "active (running) on a, b"
+	Tone    tone
+	Actual  []string // such as "active (running) on a, b"
+	Heading string   // is set in the first row of an application
 }
 
 type volumeRow struct {
@@ -135,8 +139,10 @@ type event struct {
 	Day, Clock string // Day is "" if the event above has the same one
 }
 
-func (s *snapshot) clusterView(loggedIn bool) clusterView {
+func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
+	loggedIn := role != ""
 	v := clusterView{
+		MayChange: role.Allows(api.RoleOperate), Filter: filter, UnitCount: len(s.Overview.Units),
 		snapshot: s, LoggedIn: loggedIn, Cards: s.cards(), HasIndex: len(s.Machines) > manyMachines,
 		Timeline: s.timeline("", loggedIn), Volumes: fold(s.volumeRows(""), shownRows), VolumesErr: s.volumesErr,
 	}
@@ -164,7 +170,11 @@ func (s *snapshot) clusterView(loggedIn bool) clusterView {
 	}
 	var rows []unitRow
 	for _, u := range s.Overview.Units {
-		rows = append(rows, unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)})
+		row := unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)}
+		text := strings.ToLower(fmt.Sprint(u.Name, " ", row.Application, " ", u.Verdict.Kind, " ", row.Actual))
+		if !slices.ContainsFunc(strings.Fields(strings.ToLower(filter)), func(word string) bool { return !strings.Contains(text, word) }) {
+			rows = append(rows, row)
+		}
 		if u.Verdict.OK {
 			v.UnitsOK++
 		}
@@ -173,8 +183,25 @@ func (s *snapshot) clusterView(loggedIn bool) clusterView {
 		}
 	}
 	sortByUrgency(rows, func(r unitRow) (tone, string) { return r.Tone, r.Name })
-	v.Units = fold(rows, shownRows)
+	if v.Units = fold(byApplication(rows), shownRows); filter != "" {
+		v.Units = fold(rows, len(rows))
+	}
 	return v
+}
+
+// byApplication groups sorted rows in place. The application with the most urgent unit comes first.
+func byApplication(rows []unitRow) []unitRow {
+	first := map[string]int{}
+	for i, r := range slices.Backward(rows) {
+		first[r.Application] = i
+	}
+	slices.SortStableFunc(rows, func(a, b unitRow) int { return first[a.Application] - first[b.Application] })
+	for i, r := range rows {
+		if (i == 0 || r.Application != rows[i-1].Application) && (r.Application != "" || len(first) > 1) {
+			rows[i].Heading = cmp.Or(r.Application, "In no application")
+		}
+	}
+	return rows
 }
 
 // MachineName also knows witnesses, which are not in the registry.
@@ -359,17 +386,19 @@ func (s *snapshot) volumeRows(name string) (all []volumeRow) {
 type unitView struct {
 	*snapshot
 	unitRow
-	LoggedIn, HasJournal bool
-	Placed               []placedUnit
-	File                 *unit.File // without bundled files
-	Explanation          string
-	Timeline             timeline
-	Volumes              []volumeRow
+	LoggedIn, MayChange, HasJournal bool
+	Earlier                         map[string]string // the names of the other machines that have had the unit, by ID
+	Diff                            []diffLine        // of the last rollout
+	Placed                          []placedUnit
+	File                            *unit.File // without bundled files
+	Explanation                     string
+	Timeline                        timeline
+	Volumes                         []volumeRow
 }
 
 // unitView returns false if the unit does not exist.
-func (s *snapshot) unitView(name string, loggedIn bool) (v unitView, ok bool) {
-	u := s.unit(name)
+func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
+	u, loggedIn := s.unit(name), role != ""
 	if u == nil {
 		return v, false
 	}
@@ -387,6 +416,18 @@ func (s *snapshot) unitView(name string, loggedIn bool) (v unitView, ok bool) {
 	}
 	v.Problem = hideReason(v.Problem, loggedIn)
 	v.File, _ = u.File.SplitFiles()
+	v.MayChange, v.Earlier = role.Allows(api.RoleOperate), map[string]string{}
+	if !role.Allows(api.RoleAdmin) {
+		v.File = unittext.Hide(v.File)
+	}
+	for _, e := range s.events {
+		for _, id := range []string{e.From, e.Machine} {
+			isUp := slices.ContainsFunc(s.Overview.Machines, func(m registry.Machine) bool { return m.ID == id })
+			if e.Unit == name && isUp && !slices.ContainsFunc(u.States, func(state registry.UnitState) bool { return state.Machine == id }) {
+				v.Earlier[id] = s.MachineName(id)
+			}
+		}
+	}
 	for _, verdict := range u.Verdicts {
 		if p := s.placedUnit(name, verdict); verdict.Machine != "" && p.Plots != nil {
 			v.Placed = append(v.Placed, p)

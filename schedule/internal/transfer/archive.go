@@ -130,6 +130,9 @@ func (c *Copier) Import(ctx context.Context, name string, r io.Reader) (kept str
 		return "", err
 	}
 	in := incoming{Volume: v.Volume}
+	if err := c.awaitFiles(ctx, v); err != nil {
+		return "", err
+	}
 	if err := c.locate(ctx, &in); err != nil {
 		return "", err
 	}
@@ -153,6 +156,15 @@ func (c *Copier) Import(ctx context.Context, name string, r io.Reader) (kept str
 		return kept, fmt.Errorf("it may have the new files already; the former ones are in %s: %w", cmp.Or(kept, "their place"), err)
 	}
 	return kept, nil
+}
+
+// awaitFiles gives an accepted volume that Podman lacks an epoch that no files have. Otherwise its units would
+// start on the empty volume that locate defines.
+func (c *Copier) awaitFiles(ctx context.Context, v recorded) error {
+	if _, _, err := c.inspect(ctx, v.Volume); v.epoch != epoch.Present || !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return c.reg.ReplaceEpoch(ctx, v.Name, c.machine, epoch.New(time.Now()))
 }
 
 // findUnused is find for a volume that no unit uses. A unit that has just come to this machine gets a few seconds

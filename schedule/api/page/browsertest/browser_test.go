@@ -75,20 +75,39 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 	defer file.Close()
 	must(file.WriteString("GET /<b>bold</b>\n"))
 	b.read("tail: GET /<b>bold</b>")
+	b.do(chromedp.SendKeys(chromedp.CSS("#journal input"), "<b>\r"))
+	b.read(`Journal cellar \w+ \d+ [\d:]+ tail: GET /<b>bold</b> The last hour`)
+	b.click("Restart")
+	b.read("has restarted web@1.service on the web page", `active \(running\) on cellar.*Journal .*The last hour`)
+	b.click("Stop")
+	b.read(`Stop web@1.service\? web@1.service stays stopped until you start it. It stops on cellar.`)
+	b.click("Cancel")
+	b.read(`active \(running\) on cellar`)
+	b.click("Stop")
 	b.click("Stop")
 	b.read(`inactive \(dead\) on cellar`)
 	b.click("Start")
 	b.read(`active \(running\) on cellar`)
 
 	must(0, c.reg.RollOut(t.Context(), "web@1.service", service("Environment=VERSION=2\n"+web)))
-	b.read("Last rollout complete", "VERSION=2")
+	b.read(`Last rollout complete .*\+Environment=VERSION=2`)
 	b.checkLooks("unit")
 	b.click("Undo rollout")
-	b.read(`Last rollout complete Unit file \[Service\] ExecStart`)
+	b.read(`restarts with its previous file.* -Environment=VERSION=2`)
+	b.checkLooks("undo")
+	b.click("Undo")
+	b.read(`Last rollout complete .* -Environment=VERSION=2 .* Unit file \[Service\] ExecStart`)
 
 	b.click("Strake")
 	b.read("Rollouts .*web@1.service complete")
+	must(0, c.reg.SetApplication(t.Context(), "web@1.service", "shop"))
+	b.read("In no application .*render.service .* shop web@1.service launched")
+	b.do(chromedp.SendKeys(chromedp.CSS("#filter"), "SHOP cellar\r"))
+	b.read(`Verdict shop web@1.service launched active \(running\) on cellar working Rollouts`)
 	b.clickIn("//article[.//h3 = 'cellar']", "Drain")
+	b.read(`Drain cellar\? .* These units restart on other machines.*web@1.service`)
+	b.checkLooks("drain")
+	b.click("Drain")
 	b.read("cellar draining 10.0.0.1", `web@1.service launched active \(running\) on attic`)
 	must(0, c.agents[0].Shutdown(t.Context()))
 	b.read("Problem: cellar is down", "cellar down 10.0.0.1")
@@ -183,7 +202,7 @@ func (b browser) clickIn(parent, label string) {
 // screen, and that all text has the contrast that WCAG AA requires.
 func (b browser) checkLooks(name string) {
 	b.Helper()
-	for _, width := range []int64{360, 1280} {
+	for _, width := range []int64{360, 390, 1280} {
 		for _, scheme := range []string{"dark", "light"} {
 			b.do(chromedp.EmulateViewport(width, 700, chromedp.EmulateMobile))
 			must(chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{

@@ -1,0 +1,201 @@
+package page
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/author"
+	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// mayChange sends the refusal if the user may not press buttons.
+func (p *Page) mayChange(w http.ResponseWriter, r *http.Request) bool {
+	switch role := p.roleOf(r); {
+	case role == "":
+		p.send(w, http.StatusForbidden, view{Login: true, Error: "Log in to make changes."})
+	case !role.Allows(api.RoleOperate):
+		p.send(w, http.StatusForbidden, view{User: api.CallerOf(r.Context()), Error: "A change needs the role operate."})
+	default:
+		return true
+	}
+	return false
+}
+
+// change carries out the action of a button.
+func (p *Page) change(w http.ResponseWriter, r *http.Request) {
+	if !p.mayChange(w, r) {
+		return
+	}
+	ctx, reg, action, back := r.Context(), p.cfg.Registry, r.PostFormValue("action"), r.URL.EscapedPath()
+	name, user := r.PathValue("unit"), api.CallerOf(ctx)
+	var text string
+	var err error
+	switch {
+	case name == "":
+		var state schedule.MachineState
+		if state, err = registry.ParseMachineState(action); err == nil {
+			names, _ := reg.Names(ctx) // without them, the event has the short ID
+			text = author.MachineChange(names.Of(r.PathValue("machine")), state)
+			back, err = "/", reg.SetMachineState(ctx, r.PathValue("machine"), state)
+		}
+	case action == "start":
+		text, err = "started "+name+" again", reg.RequestStart(ctx, name)
+	case action == "restart":
+		text = "restarted " + name
+		_, err = reg.RequestRestart(ctx, []string{name})
+	case action == "undo":
+		text, err = "undone the rollout of "+name, reg.UndoRollout(ctx, name)
+	default:
+		text = author.StateChange(registry.Unit{Name: name, DesiredState: registry.Launched}, registry.State(action))
+		err = reg.SetDesiredState(ctx, name, registry.State(action))
+	}
+	if err != nil {
+		p.send(w, http.StatusConflict, view{User: user, Error: "The change failed: " + err.Error()})
+		return
+	}
+	if err := author.Record(ctx, reg, user.Name, name, text+" on the web page"); err != nil {
+		p.cfg.Logger.Warn("failed to record a change", "err", err)
+	}
+	p.cluster.changes.Add(1)
+	p.cfg.Logger.Info("change from the web page", "path", r.URL.Path, "action", action, "client", r.RemoteAddr, "author", user.Name)
+	http.Redirect(w, r, back, http.StatusSeeOther)
+}
+
+// question is the input of the page that comes before Stop, Drain and Undo.
+type question struct {
+	Title, Button, Action string
+	Path, Back            string // for yes, and for no
+	Effects               []string
+	Diff                  []diffLine
+}
+
+// ask says what an action affects, and has the button that carries it out.
+func (p *Page) ask(w http.ResponseWriter, r *http.Request) {
+	if !p.mayChange(w, r) {
+		return
+	}
+	s, err := p.cluster.get(r.Context())
+	if err != nil {
+		return
+	}
+	v, q := view{User: api.CallerOf(r.Context())}, question{Path: r.URL.EscapedPath(), Back: r.URL.EscapedPath(), Action: r.FormValue("ask")}
+	u, id := s.unit(r.PathValue("unit")), r.PathValue("machine")
+	switch {
+	case s.StoreErr != nil:
+		v.Error = "The store is unavailable, so no change is possible."
+	case u != nil && q.Action == string(registry.Loaded):
+		q.Title, q.Button, q.Effects = "Stop "+u.Name+"?", "Stop", s.effectsOfStop(u)
+	case u != nil && q.Action == "undo" && u.Rollout != nil:
+		q.Title, q.Button, q.Diff = "Undo the rollout of "+u.Name+"?", "Undo", p.diff(r, u.Name, u.Rollout.New, u.Rollout.Old)
+		q.Effects = append([]string{u.Name + " restarts with its previous file. Its data does not go back."}, sentence("These units restart, too: ", s.dependents(u.Name))...)
+	case slices.ContainsFunc(s.Overview.Machines, func(m registry.Machine) bool { return m.ID == id }):
+		q.Title, q.Button, q.Action, q.Back = "Drain "+s.MachineName(id)+"?", "Drain", registry.FormatMachineState(schedule.Draining), "/"
+		q.Effects = s.effectsOfDrain(id)
+	default:
+		v.Error = "There is no such unit, machine or action."
+	}
+	if v.Error != "" {
+		p.send(w, http.StatusConflict, v)
+		return
+	}
+	v.Title, v.Content = q.Title, p.html("question", q)
+	p.send(w, http.StatusOK, v)
+}
+
+func sentence(start string, names []string) []string {
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{start + strings.Join(names, ", ") + "."}
+}
+
+func (s *snapshot) dependents(name string) []string {
+	units := make([]registry.Unit, len(s.Overview.Units))
+	for i, u := range s.Overview.Units {
+		units[i] = u.Unit
+	}
+	return unittext.Dependents(units, name)
+}
+
+func (s *snapshot) effectsOfStop(u *registry.UnitSummary) []string {
+	var machines []string
+	for _, state := range u.States {
+		machines = append(machines, s.MachineName(state.Machine))
+	}
+	others := s.dependents(u.Name)
+	effects := slices.Concat([]string{u.Name + " stays stopped until you start it."}, sentence("It stops on ", machines), sentence("These units stop, too: ", others))
+	isProxy := u.File.Value("X-Strake", "Command") == "https"
+	var frontends []unit.Frontend
+	left := map[unit.Frontend]bool{} // has another working unit
+	for _, other := range s.Overview.Units {
+		stops := other.Name == u.Name || slices.Contains(others, other.Name)
+		for _, route := range other.Options.Routes {
+			if hit := stops || isProxy && route.Host != ""; hit && !slices.Contains(frontends, route.Frontend) {
+				frontends = append(frontends, route.Frontend)
+			} else if !hit && other.Verdict.Kind == registry.Working {
+				left[route.Frontend] = true
+			}
+		}
+	}
+	for _, f := range frontends {
+		effects = append(effects, fmt.Sprint(f, map[bool]string{true: " is still served by other units.", false: " will not answer."}[left[f]]))
+	}
+	return effects
+}
+
+func (s *snapshot) effectsOfDrain(id string) []string {
+	s.layoutMu.Lock()
+	defer s.layoutMu.Unlock()
+	layout := s.Overview.Layout
+	var withCopy, moving, staying []string
+	for _, g := range layout.VolumeGroups() {
+		if m, err := layout.PlanGroupMove(g, registry.MoveDrain, ""); err == nil && g.Copies > 1 {
+			withCopy = append(withCopy, m.Units...)
+		}
+	}
+	for _, name := range layout.UnitsOn(id) {
+		if reason := layout.Home(name).Reason; reason != "" && !slices.Contains(withCopy, name) {
+			staying = append(staying, name+" stays: "+reason+".")
+		} else {
+			moving = append(moving, name)
+		}
+	}
+	return slices.Concat(
+		[]string{s.MachineName(id) + " takes no units until you uncordon it."},
+		sentence("These units restart on other machines, if their rules allow one: ", moving), staying)
+}
+
+// diffLine is a line of a diff. Its class is added, removed or "".
+type diffLine struct{ Class, Text string }
+
+// diff compares two versions of a unit, as far as the user may see them.
+func (p *Page) diff(r *http.Request, name string, from, to unit.Hash) (lines []diffLine) {
+	var files [2]*unit.File
+	for i, hash := range []unit.Hash{from, to} {
+		f, err := p.cfg.Registry.File(r.Context(), hash)
+		if err != nil {
+			return []diffLine{{Text: "A version of the file is not available: " + err.Error()}}
+		}
+		if files[i] = f; !p.roleOf(r).Allows(api.RoleAdmin) {
+			files[i] = unittext.Hide(f)
+		}
+	}
+	for line := range strings.Lines(unittext.Diff(name, files[0], files[1])) {
+		if !strings.HasPrefix(line, "--- "+name) {
+			label, isLabel := strings.CutPrefix(line, "+++ "+name)
+			if lines = append(lines, diffLine{map[byte]string{'+': "added", '-': "removed"}[line[0]], line}); isLabel {
+				lines[len(lines)-1] = diffLine{"file", name + label}
+			}
+		}
+	}
+	if lines == nil && from != to {
+		return []diffLine{{Text: "Only hidden values differ."}}
+	}
+	return lines
+}

@@ -1,0 +1,26 @@
+package deploy
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/internal/unittext"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Diff returns the lines that a change of a plan from [NewPlan] adds and removes, in the unit, its files and its
+// images. It hides the values of env files, and all that looks like a password or a key.
+func (p *Plan) Diff(c Change) string {
+	return unittext.Diff(c.Unit, p.before.stored(c.Unit).File, p.units[c.Unit].File)
+}
+
+// Restarts returns the running units that the plan restarts. The replaced units come first, and their dependents follow.
+func (p *Plan) Restarts() (names []string) {
+	for _, c := range p.Changes {
+		if c.Verb == Replace {
+			names = append(names, c.Unit)
+		}
+	}
+	staying := slices.DeleteFunc(slices.Collect(maps.Values(p.before.units)), func(u registry.Unit) bool { return slices.Contains(p.before.pruned, u.Name) })
+	return append(names, unittext.Dependents(staying, names...)...)
+}

@@ -1,0 +1,31 @@
+//go:build linux
+
+package fleet
+
+import (
+	"context"
+	"errors"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/session"
+	"github.com/strakeproject/strake/unit"
+)
+
+// executor is the api.Executor of a machine. It passes the commands for other machines on to their API.
+type executor struct{ *Fleet }
+
+func (f executor) Exec(ctx context.Context, machine, name string, e api.Exec) (status int, err error) {
+	if machine == f.cfg.Machine.ID {
+		runner, ok := f.cfg.Runner.(unit.Enterer)
+		if !ok {
+			return 0, errors.New("the machine of the unit cannot run commands in it")
+		}
+		return session.Run(ctx, runner, machine, name, e)
+	}
+	client, err := f.client(ctx, machine)
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	return client.Exec(ctx, machine, name, e)
+}

@@ -1,0 +1,156 @@
+// Package unittext shows unit files to people who must not see the passwords in them.
+package unittext
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/rogpeppe/go-internal/diff"
+
+	"github.com/strakeproject/strake/unit"
+)
+
+const hidden = "(hidden)"
+
+// isHarmless reports whether a setting has only names, numbers and times. Any command or variable can have a password.
+func isHarmless(o unit.Option) bool {
+	const keys = `ContainerName EnvironmentFile Image Network OnCalendar Pod PublishPort RemainAfterExit Restart RestartSec
+		Secret TimeoutStartSec Type User Volume`
+	if slices.Contains([]string{"Unit", "Install", "X-Fleet", "X-Scale", "X-Images", "X-Modes"}, o.Section) {
+		return o.Name != "HealthCheck"
+	}
+	return slices.Contains(strings.Fields(keys), o.Name) || o.Section == "X-Strake" && o.Name == "Command"
+}
+
+// Hide returns a file with only its harmless values, and only the names of the files that it contains.
+func Hide(f *unit.File) *unit.File {
+	main, files := f.SplitFiles()
+	options := main.Options()
+	for i, o := range options {
+		if !isHarmless(o) {
+			options[i].Value = hidden
+		}
+	}
+	for name := range files {
+		files[name] = hidden
+	}
+	main, _ = unit.NewFile(options) // they are from a valid file
+	main, _ = main.WithFiles(files)
+	return main
+}
+
+// Diff returns the changed lines of a unit, of its files and of its images, as diff -u does. A file may be nil. It hides
+//
+//   - the values in env files, and the variables, commands and labels of a Compose service, which may come from one;
+//   - the value after a name such as PASSWORD= or --token, with its further lines, and the password in a URL;
+//   - the whole of a file that has such a name, a private key or a Secret of Kubernetes, or that only its owner may read.
+func Diff(name string, old, next *unit.File) string {
+	before, after := textsOf(name, old), textsOf(name, next)
+	both := strings.Join(slices.Concat(slices.Collect(maps.Values(before)), slices.Collect(maps.Values(after))), "\n")
+	all := maps.Clone(before)
+	maps.Copy(all, after)
+	var b strings.Builder
+	for _, label := range slices.Sorted(maps.Keys(all)) {
+		was, existed := before[label]
+		is, exists := after[label]
+		if was == is && existed == exists {
+			continue
+		}
+		file, texts := strings.TrimPrefix(label, name+"/"), was+"\n"+is
+		isUnit := label == name || unit.Name(file).IsQuadlet() || strings.HasSuffix(path.Dir(file), ".d")
+		isEnv := !isUnit && (envName.MatchString(file) || regexp.MustCompile(`EnvironmentFile=.*`+regexp.QuoteMeta(path.Base(file))).MatchString(both))
+		fmt.Fprintf(&b, "--- %s (cluster)\n+++ %[1]s\n", label)
+		switch {
+		case !utf8.ValidString(texts) || strings.Contains(texts, "\x00"):
+			b.WriteString("The file differs, and is no text.\n")
+		case !isUnit && !isEnv && (secretName.MatchString(file) || secretText.MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))):
+			b.WriteString("The file differs, and may be secret.\n")
+		default:
+			masks := masksOf(texts, isUnit, isEnv)
+			lines := strings.SplitAfter(string(diff.Diff("", []byte(was), "", []byte(is))), "\n")
+			for _, line := range lines[min(3, len(lines)):max(len(lines)-1, min(3, len(lines)))] {
+				text := strings.TrimSuffix(line[1:], "\n")
+				b.WriteString(line[:1] + cmp.Or(masks[text], text) + "\n")
+			}
+		}
+	}
+	return b.String()
+}
+
+// fromCompose is a line of each container that package compose has made.
+const fromCompose = "\nLabel=strake.expects-lasting-volumes="
+
+const secretWord = `(?i:pass|pwd|secret|token|key|credential|auth|salt|dsn|webhook)`
+
+var (
+	envName     = regexp.MustCompile(`(^|[./])env($|[./])`)
+	secretName  = regexp.MustCompile(secretWord)
+	secretText  = regexp.MustCompile(`PRIVATE KEY|kind:\s*"?Secret\b`)
+	secretValue = regexp.MustCompile(`(` + secretWord + `[\w.-]*(?:["']?\]?\s*[=:>]|["']\s*,)\s*|(?:^\s*|-)[\w-]*` + secretWord + `[\w-]*["\s,]+|\s(?i:password|identified by)\s+)\S.*`)
+	secretNext  = regexp.MustCompile(`\bname:\s*["']?[\w.-]*` + secretWord + `[\w.-]*["']?\s*$`) // a variable of Kubernetes
+	secretBlock = regexp.MustCompile(secretWord + `[\w.-]*["']?\s*[=:>]+\s*(?:[|>][-+\d]*|[\[{(])?\s*$`)
+	urlPassword = regexp.MustCompile(`(://[^:/@\s]*:)\S*@`)
+	variable    = regexp.MustCompile(`^\s*(?:(?:Environment|Label)="?|export )?[\w.-]+=`)
+)
+
+// masksOf returns the lines that have something to hide, each with its replacement.
+func masksOf(texts string, isUnit, isEnv bool) map[string]string {
+	masks, isCompose := map[string]string{}, strings.Contains(texts, fromCompose)
+	blockIndent, isQuoted, isContinued := math.MaxInt, false, false
+	for text := range strings.SplitSeq(texts, "\n") {
+		indent := len(text) - len(strings.TrimLeft(text, " \t"))
+		if strings.TrimSpace(text) == "" {
+			continue
+		}
+		shown := text[:indent] + hidden
+		if indent <= blockIndent && !isQuoted && !isContinued {
+			if shown, blockIndent = mask(text, isUnit, isEnv, isCompose), math.MaxInt; secretBlock.MatchString(text) {
+				blockIndent = indent
+			}
+		}
+		if isContinued = shown != text && strings.HasSuffix(text, `\`) || secretNext.MatchString(text); shown != text {
+			masks[text] = shown
+			isQuoted = isQuoted != (strings.Count(text, `"""`)%2 == 1)
+		}
+	}
+	return masks
+}
+
+// mask hides what a line shows without the ones before it.
+func mask(text string, isUnit, isEnv, isCompose bool) string {
+	key, _, _ := strings.Cut(text, "=")
+	switch {
+	case isEnv && strings.Trim(text[len(key):], `="' `) == "": // no variable, or the last line of a value in base64
+		return hidden
+	case isEnv, isCompose && slices.Contains([]string{"Environment", "Label", "Exec", "Entrypoint", "HealthCmd", "HealthStartupCmd"}, key):
+		return variable.FindString(text) + hidden
+	case isUnit && (key == "Secrets" || isHarmless(unit.Option{Name: key})):
+		return text
+	}
+	return secretValue.ReplaceAllString(urlPassword.ReplaceAllString(text, "${1}"+hidden+"@"), "${1}"+hidden)
+}
+
+// textsOf returns the parts of a unit by their labels.
+func textsOf(name string, f *unit.File) map[string]string {
+	texts := map[string]string{}
+	if f == nil {
+		return texts
+	}
+	main, files := f.WithImages(nil).SplitFiles()
+	texts[name] = main.String()
+	for file, text := range files {
+		texts[name+"/"+file] = text
+	}
+	images := f.Images()
+	for _, image := range slices.Sorted(maps.Keys(images)) {
+		texts[name] += "# " + image + " is " + images[image].String() + "\n"
+	}
+	return texts
+}
