@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -69,7 +70,10 @@ type config struct {
 		Listen   netip.AddrPort
 		Resolved bool
 	}
-	Page   struct{ Readers []netip.Prefix }
+	Page struct {
+		Readers          []netip.Prefix
+		Certificate, Key string
+	}
 	Reboot struct {
 		Enabled           bool
 		Windows, Group    string
@@ -193,6 +197,7 @@ func (c *config) node() node.Config {
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, ElectionTimeout: c.Store.ElectionTimeout, Gateway: &node.GatewayConfig{},
 		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.ports, CopyInterval: c.Machine.CopyInterval, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: true, Services: true, PageReaders: c.Page.Readers, Progress: progress, Alert: c.Alert,
+		PageCertificate: c.Page.Certificate, PageKey: cmp.Or(c.Page.Key, c.Page.Certificate),
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,
 			HealthTimeout: c.Reboot.HealthTimeout, NeedRebootCommand: c.Reboot.NeedRebootCommand,

@@ -43,6 +43,7 @@ type cli struct {
 	Token       tokenCmd       `cmd:"" help:"Print the join command for one more machine."`
 	Status      statusCmd      `cmd:"" help:"Show what runs, what is wrong, and what to do."`
 	Login       loginCmd       `cmd:"" help:"Print a login link for the web page."`
+	Grant       grantCmd       `cmd:"" help:"Give a person or a program a role, without SSH."`
 	HTTPS       httpsCmd       `cmd:"" name:"https" help:"Serve the units with Host= by HTTPS, and order their certificates."`
 	Leave       leaveCmd       `cmd:"" help:"Drain this machine and take it out of the cluster."`
 	Remove      removeCmd      `cmd:"" help:"Remove a lost machine and revoke its certificate."`

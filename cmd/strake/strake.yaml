@@ -46,6 +46,9 @@ dns:
 page:
   ## Networks whose browsers may look at the page without a login.
   readers: [127.0.0.0/8]
+  ## Your own certificate with its chain, and its key unless that is in the same file.
+  certificate: ""
+  key: ""
 
 reboot:
   ## Drain and reboot this machine after an update, in turn with the others.

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/unit"
 )
 
 const noQuorum = `The cluster has no quorum, or this machine cannot reach it. Units without AtMostOnce= keep running.
@@ -17,7 +16,7 @@ func (c *journalCmd) printLocal(ctx context.Context, a *app) (failure error) {
 	for _, name := range unitNames(c.Units) {
 		logs = append(logs, api.UnitLog{Unit: name, MachineID: api.ThisMachine})
 	}
-	for l, err := range api.MergeJournals(ctx, a.api, logs, unit.JournalOptions{Lines: c.Lines, Follow: c.Follow}) {
+	for l, err := range api.MergeJournals(ctx, a.api, logs, c.options) {
 		if l.Log.MachineID = "local"; err != nil {
 			failure = a.fail("Error reading journal of %s: %v", l.Log.Unit, err)
 		} else {

@@ -18,10 +18,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
+	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/tunnel"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/compose"
 )
 
 const defaultEndpoint = api.DefaultEndpoint
@@ -34,7 +36,7 @@ type globals struct {
 	KeyFile        string  `env:"FLEETCTL_KEY_FILE,FLEETCTL_ETCD_KEYFILE" aliases:"etcd-keyfile" placeholder:"PATH" help:"Key of the TLS client certificate."`
 	CertFile       string  `env:"FLEETCTL_CERT_FILE,FLEETCTL_ETCD_CERTFILE" aliases:"etcd-certfile" placeholder:"PATH" help:"TLS client certificate."`
 	CAFile         string  `name:"ca-file" env:"FLEETCTL_CA_FILE,FLEETCTL_ETCD_CAFILE" aliases:"etcd-cafile" placeholder:"PATH" help:"Certificate authorities for TLS. Default: the system's."`
-	TokenFile      string  `env:"FLEETCTL_TOKEN_FILE" placeholder:"PATH" help:"File with the token of fleetd's --token-file."`
+	TokenFile      string  `env:"FLEETCTL_TOKEN_FILE" placeholder:"PATH" help:"File with the token of a grant, or of fleetd's --token-file. Default: the token in FLEETCTL_TOKEN."`
 	RequestTimeout float64 `env:"FLEETCTL_REQUEST_TIMEOUT" default:"0" placeholder:"SECONDS" help:"Timeout of one request. 0 means no timeout."`
 	SSHUsername    string  `name:"ssh-username" env:"FLEETCTL_SSH_USERNAME" default:"core" placeholder:"NAME" help:"SSH user name on the machines."`
 	SSHTimeout     float64 `name:"ssh-timeout" env:"FLEETCTL_SSH_TIMEOUT" default:"10" placeholder:"SECONDS" help:"Timeout for opening an SSH connection."`
@@ -61,6 +63,8 @@ type app struct {
 	tunnel   *tunnel.Client   // nil without --tunnel
 	store    *client.Client   // nil without --driver=etcd
 	files    map[string]fs.FS // folders of uploaded unit files by unit name
+	project  *compose.Project // nil unless the command has read a Compose file
+	hasGrant bool             // the user has no SSH then
 	warned   []string         // texts of the printed warnings
 	dialing  sync.Mutex       // held by dialSSH
 
@@ -116,13 +120,14 @@ func (a *app) createClient(ctx context.Context) (err error) {
 	if cfg.TLS, err = a.tlsConfig(); err != nil {
 		return err
 	}
-	if a.TokenFile != "" {
+	if cfg.Token = strings.TrimSpace(os.Getenv("FLEETCTL_TOKEN")); a.TokenFile != "" {
 		token, err := os.ReadFile(a.TokenFile)
 		if err != nil {
 			return err
 		}
 		cfg.Token = strings.TrimSpace(string(token))
 	}
+	a.hasGrant = jointoken.IsGrant(cfg.Token)
 	if a.Tunnel != "" {
 		if err := a.openTunnel(ctx); err != nil {
 			return err

@@ -3,54 +3,55 @@ package fleetctl
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/strakeproject/strake/schedule/deploy"
 )
 
 type applyCmd struct {
-	DryRun   bool          `short:"n" help:"Print the changes, but do not make them."`
-	Prune    bool          `help:"Destroy the units that the directory lacks, except those of other applications."`
-	Pull     bool          `help:"Roll out the latest images of the registries."`
-	Name     string        `help:"Name of the application. Default: the name of the directory."`
-	TakeOver bool          `help:"Replace units of other applications, and use their data."`
-	Owner    string        `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`
-	Yes      bool          `short:"y" help:"Do not ask on a terminal before --prune destroys units."`
-	Timeout  time.Duration `default:"1m" help:"Time for a new unit to work."`
-	Dir      string        `arg:"" type:"existingdir" help:"Directory with unit files."`
+	DryRun bool `short:"n" help:"Print the changes, but do not make them."`
+	Print  bool `help:"Print the Quadlet files for the Compose file, and change nothing."`
+	folderFlags
+	Yes     bool          `short:"y" help:"Do not ask on a terminal before --prune destroys units."`
+	Timeout time.Duration `default:"1m" help:"Time for a new unit to work. A Compose project has its own limits by default."`
 }
 
 // Run makes the cluster run the units of a directory. See package deploy.
-func (c *applyCmd) Run(ctx context.Context, a *app) error {
-	folder, err := deploy.ReadDir(c.Dir)
-	if a.warn(folder.Warnings...); errors.Is(err, deploy.ErrNoUnits) {
-		return a.fail("Error reading units: %s contains no unit files", c.Dir)
+func (c *applyCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
+	if c.Print {
+		return c.print(ctx, a)
 	}
+	plan, err := c.plan(ctx, a, "Error applying units")
 	if err != nil {
-		return a.failEach(ctx, "Error reading units", err)
-	}
-	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	if c.Pull {
-		a.progress("Pulling the latest images")
-	}
-	plan, err := deploy.NewPlan(ctx, a.api, folder, deploy.PlanOptions{
-		Prune: c.Prune, Pull: c.Pull, Application: c.Name, TakeOver: c.TakeOver, Owner: c.Owner,
-	})
-	if err != nil {
-		return a.failEach(ctx, "Error applying units", err)
-	}
 	if a.showPlan(ctx, plan, c.DryRun); c.DryRun {
+		if slices.ContainsFunc(plan.Changes, func(c deploy.Change) bool { return c.Verb == deploy.Replace }) {
+			a.note("To see the changed lines, run fleetctl diff with the same arguments.")
+		}
 		return nil
 	}
 	if !c.Yes && !a.confirm(ctx, "These units are not in "+c.Dir, plan.Changes) {
 		return a.fail("Nothing was changed")
 	}
+	if a.project != nil && !isGiven(line, "timeout") {
+		c.Timeout = 0 // a migration or a start period may take longer
+	}
 	return a.failEach(ctx, "Error applying units", plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: a.reporter(ctx)}))
+}
+
+// print needs no cluster.
+func (c *applyCmd) print(ctx context.Context, a *app) error {
+	c.Compose = new(true)
+	if _, err := c.read(ctx, a); err != nil {
+		return err
+	}
+	return a.printFile(a.project.Quadlets())
 }
 
 // showPlan prints the warnings of a plan, and in a dry run its changes.

@@ -111,6 +111,9 @@ func splitArguments(model *kong.Node, args []string) (flags, plain []string, sep
 // findCommand returns the command with this name or unique prefix. For example, "list-m" is
 // list-machines.
 func findCommand(model *kong.Node, prefix string) (*kong.Node, error) {
+	if prefix == "ex" { // it was unique before exec
+		prefix = "explain"
+	}
 	var found []*kong.Node
 	var foundNames, known []string
 	for _, c := range model.Children {
@@ -135,4 +138,9 @@ func findCommand(model *kong.Node, prefix string) (*kong.Node, error) {
 		return found[0], nil
 	}
 	return nil, fmt.Errorf("ambiguous command %q: %s", prefix, strings.Join(foundNames, ", "))
+}
+
+// isGiven reports whether a command line has a flag.
+func isGiven(line *kong.Context, flag string) bool {
+	return slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == flag })
 }

@@ -2,16 +2,21 @@ package fleetctl
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -21,28 +26,40 @@ import (
 
 type journalCmd struct {
 	sshPort
-	Lines  int      `default:"10" help:"Number of lines to print. A negative number prints all."`
-	Follow bool     `short:"f" help:"Print new lines until interrupted."`
-	Output string   `default:"short" help:"Format: short, short-iso, short-precise, json or cat. Other formats of journalctl need SSH."`
-	Sudo   bool     `help:"Run journalctl with sudo if fleetctl reads the journal with SSH."`
-	Units  []string `arg:"" optional:"" name:"unit" help:"Units, or patterns such as 'web@*'."`
+	Lines       int      `default:"10" help:"Number of lines to print. A negative number prints all, as do --since, --until and --grep by default."`
+	Since       string   `placeholder:"TIME" help:"Start, such as 2h, 7d, 14:05 or 2026-03-01."`
+	Until       string   `placeholder:"TIME" help:"End, in the same form."`
+	Grep        string   `short:"g" placeholder:"PATTERN" help:"Regular expression for the lines. Without a capital letter it ignores case."`
+	Application string   `placeholder:"NAME" help:"All units of this application."`
+	Follow      bool     `short:"f" help:"Print new lines until interrupted."`
+	Output      string   `default:"short" help:"Format: short, short-iso, short-precise, json or cat. Other formats of journalctl need SSH."`
+	Sudo        bool     `help:"Run journalctl with sudo if fleetctl reads the journal with SSH."`
+	Units       []string `arg:"" optional:"" name:"unit" help:"Units, applications, or patterns such as 'web@*'."`
 
 	earlier []api.UnitLog // on machines that the units have left
+	options unit.JournalOptions
 }
 
 // Run prints the log lines of units, for a global unit from all machines, and for others also from their
 // earlier machines. It accepts patterns such as 'web@*'.
-func (c *journalCmd) Run(ctx context.Context, a *app) error {
-	if len(c.Units) == 0 {
+func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
+	if len(c.Units) == 0 && c.Application == "" {
 		return a.fail("One unit file must be provided.")
+	}
+	if err := c.readOptions(isGiven(line, "lines")); err != nil {
+		return exitCode(usageError(err))
 	}
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
 	var logs, movable []api.UnitLog
-	for _, arg := range c.Units {
-		units, err := matchingUnits(ctx, a, arg)
-		if a.api.SawOutage() && c.hasOwnFormat() {
+	args := c.Units
+	if c.Application != "" {
+		args = append(args, "")
+	}
+	for _, arg := range args {
+		units, err := c.matchingUnits(ctx, a, arg)
+		if a.api.SawOutage() && c.hasOwnFormat() && len(c.Units) > 0 {
 			return c.printLocal(ctx, a)
 		}
 		if err != nil {
@@ -54,11 +71,14 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 				return err
 			}
 			if logs = append(logs, some...); !u.IsGlobal() {
-				movable = append(movable, some...)
+				movable = append(movable, cmp.Or(append(some, api.UnitLog{Unit: u.Name})...))
+			}
+			if some == nil {
+				a.note("Unit %s does not appear to be running.", u.Name)
 			}
 		}
 	}
-	if !c.hasOwnFormat() {
+	if !c.hasOwnFormat() && logs != nil {
 		return c.runJournalctl(ctx, a, logs)
 	}
 	if !c.Follow && len(movable) > 0 {
@@ -70,28 +90,77 @@ func (c *journalCmd) Run(ctx context.Context, a *app) error {
 			a.note("Older lines of %s may be on a machine that is down: %s", name, strings.Join(down[name], ", "))
 		}
 	}
+	if len(logs)+len(c.earlier) == 0 {
+		return exitCode(1)
+	}
 	return c.print(ctx, a, logs)
+}
+
+// readOptions sets c.options. The machines send all lines that match, and print keeps the last ones.
+func (c *journalCmd) readOptions(hasLines bool) (err error) {
+	o, now := &c.options, time.Now()
+	*o = unit.JournalOptions{Lines: c.Lines, Follow: c.Follow, Grep: c.Grep}
+	var errs [3]error
+	o.Since, errs[0] = api.ParseSince(c.Since, now)
+	o.Until, errs[1] = api.ParseSince(c.Until, now)
+	_, errs[2] = regexp.Compile(c.Grep)
+	switch err := errors.Join(errs[:]...); {
+	case err != nil || c.Since+c.Until+c.Grep == "":
+		return err
+	case !c.hasOwnFormat():
+		return fmt.Errorf("--since, --until and --grep do not work with --output %s", c.Output)
+	case c.Until != "" && (c.Follow || o.Until.Before(o.Since)):
+		return errors.New("--until must not be before --since, and does not work with --follow")
+	case !c.Follow || c.Since != "":
+		o.Lines = -1
+	}
+	if !hasLines {
+		c.Lines = -1
+	}
+	return nil
 }
 
 func (c *journalCmd) hasOwnFormat() bool {
 	return slices.Contains([]string{"short", "short-iso", "short-precise", "json", "cat"}, c.Output)
 }
 
-// matchingUnits returns the unit with a name, or all units that match a pattern.
-func matchingUnits(ctx context.Context, a *app, arg string) ([]api.Unit, error) {
-	if !isPattern(arg) {
-		u, err := findUnit(ctx, a, a.existingName(ctx, arg))
-		return []api.Unit{u}, err
+// matchingUnits returns the units for an argument, which names a unit or an application, or is a pattern.
+// The argument "" stands for --application.
+func (c *journalCmd) matchingUnits(ctx context.Context, a *app, arg string) ([]api.Unit, error) {
+	var name string
+	if arg != "" && !isPattern(arg) {
+		name = a.existingName(ctx, arg)
+		if u, err := a.api.Unit(ctx, name); err == nil {
+			return []api.Unit{u}, nil
+		} else if !errors.Is(err, registry.ErrUnitNotFound) {
+			return nil, a.fail("Error retrieving Unit %s: %v", name, err)
+		}
 	}
 	all, err := a.api.Units(ctx)
 	if err != nil {
 		return nil, a.fail("Error retrieving list of units from repository: %v", err)
 	}
-	matching := slices.DeleteFunc(api.MatchUnits(all, arg), func(u api.Unit) bool { return !u.IsGlobal() && u.MachineID == "" })
-	if len(matching) == 0 {
-		return nil, a.fail("No running unit matches %s.", arg)
+	if isPattern(arg) {
+		matching := slices.DeleteFunc(api.MatchUnits(all, arg), func(u api.Unit) bool { return !u.IsGlobal() && u.MachineID == "" })
+		if len(matching) == 0 {
+			return nil, a.fail("No running unit matches %s.", arg)
+		}
+		return matching, nil
 	}
-	return matching, nil
+	owners := map[string]string{}
+	for _, u := range all {
+		owners[u.Name] = u.Application
+	}
+	all = slices.DeleteFunc(all, func(u api.Unit) bool {
+		return unit.Name(u.Name).IsTemplate() || cmp.Or(u.Application, owners[unit.Name(u.Name).Template()]) != cmp.Or(arg, c.Application)
+	})
+	switch {
+	case len(all) > 0:
+		return all, nil
+	case arg == "":
+		return nil, a.fail("Application %s does not exist.", c.Application)
+	}
+	return nil, a.fail("Unit %s does not exist%s.", name, a.hintAtWhole(ctx, arg))
 }
 
 func logsOf(ctx context.Context, a *app, u api.Unit) ([]api.UnitLog, error) {
@@ -109,9 +178,6 @@ func logsOf(ctx context.Context, a *app, u api.Unit) ([]api.UnitLog, error) {
 			logs = append(logs, api.UnitLog{Unit: u.Name, MachineID: s.MachineID})
 		}
 	}
-	if len(logs) == 0 {
-		return nil, a.fail("Unit %s does not appear to be running.", u.Name)
-	}
 	return logs, nil
 }
 
@@ -128,7 +194,7 @@ func (j journals) Journal(ctx context.Context, machine, name string, opts unit.J
 	return func(yield func(unit.JournalEntry, error) bool) {
 		first := true
 		for e, err := range j.api.Journal(ctx, machine, name, opts) {
-			if err != nil && first && ctx.Err() == nil {
+			if err != nil && first && ctx.Err() == nil && !j.hasGrant {
 				j.debugf("cannot get the journal of %s from fleetd: %v", name, err)
 				j.remoteJournal(ctx, machine, name, opts)(func(e unit.JournalEntry, other error) bool {
 					if other != nil {
@@ -164,7 +230,7 @@ func (j journals) remoteJournal(ctx context.Context, machine, name string, opts 
 			}
 			w.CloseWithError(err) // nil means io.EOF
 		}()
-		systemd.ReadJournal(output, name)(yield)
+		opts.Filter(systemd.ReadJournal(output, name))(yield)
 	}
 }
 
@@ -224,8 +290,12 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 		return nil
 	}
 	unread := map[api.UnitLog]bool{}
-	lines := api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, slices.Concat(logs, c.earlier), unit.JournalOptions{Lines: c.Lines, Follow: c.Follow})
-	for l, err := range api.LastLines(lines, c.Lines, c.earlier) {
+	lines := api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, slices.Concat(logs, c.earlier), c.options)
+	cut := c.earlier
+	if c.options.Lines < 0 && !c.Follow {
+		cut = slices.Concat(logs, c.earlier)
+	}
+	for l, err := range api.LastLines(lines, c.Lines, cut) {
 		if err != nil {
 			unread[l.Log] = true
 			a.note("Error reading journal of %s on %s: %v", l.Log.Unit, a.machineName(ctx, l.Log.MachineID, false), err)
@@ -235,6 +305,9 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
+	}
+	if logs == nil {
+		logs = c.earlier
 	}
 	return checkUnread(a, logs, unread)
 }
@@ -272,5 +345,5 @@ func formatEntry(machine string, e unit.JournalEntry, timeLayout string) string 
 	if e.PID != 0 {
 		process += fmt.Sprintf("[%d]", e.PID)
 	}
-	return fmt.Sprintf("%s %s %s: %s", e.Time.Local().Format(timeLayout), machine, process, e.Message)
+	return fmt.Sprintf("%s %s %s: %s", e.Time.Local().Format(timeLayout), machine, process, strings.TrimSuffix(e.Message, "\n"))
 }

@@ -216,8 +216,10 @@ func (c *listUnitFilesCmd) columns(a *app) map[string]column[unitRow] {
 		return a.machineColumn(ctx, u.MachineID, c.Full)
 	}
 	return map[string]column[unitRow]{
-		"unit":   func(_ context.Context, u unitRow) string { return u.Name },
-		"hash":   func(_ context.Context, u unitRow) string { return formatHash(u.file.Hash().String(), c.Full) },
+		"unit": func(_ context.Context, u unitRow) string { return u.Name },
+		"hash": func(_ context.Context, u unitRow) string {
+			return formatHash(cmp.Or(u.HiddenHash, u.file.Hash().String()), c.Full)
+		},
 		"dstate": func(_ context.Context, u unitRow) string { return string(u.DesiredState) },
 		"state": func(_ context.Context, u unitRow) string {
 			if u.global {

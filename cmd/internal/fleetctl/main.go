@@ -35,7 +35,8 @@ type cli struct {
 	Restart       restartCmd       `cmd:"" help:"Stop units and start them again on the same machines."`
 	Unload        unloadCmd        `cmd:"" help:"Stop units and remove them from their machines."`
 	Destroy       destroyCmd       `cmd:"" help:"Stop units and remove them from the cluster."`
-	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files of a directory."`
+	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files or the Compose file of a directory."`
+	Diff          diffCmd          `cmd:"" help:"Show the lines that apply would change, and what would restart."`
 	Application   applicationCmd   `cmd:"" help:"List or destroy the applications that apply has made."`
 	Scale         scaleCmd         `cmd:"" help:"Set the number of instances of templates."`
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
@@ -43,7 +44,8 @@ type cli struct {
 	Volume        volumeCmd        `cmd:"" help:"Show and forget which machine has which data."`
 	Cat           catCmd           `cmd:"" help:"Print the unit file of a unit."`
 	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
-	Journal       journalCmd       `cmd:"" help:"Print the log of a unit."`
+	Journal       journalCmd       `cmd:"" help:"Print the log of units or of an application."`
+	Exec          execCmd          `cmd:"" help:"Run a command in the container or the service of a unit."`
 	Events        eventsCmd        `cmd:"" help:"Show what has happened in the cluster, and why."`
 	Explain       explainCmd       `cmd:"" help:"Explain why units are on their machines, or on none."`
 	Cordon        cordonCmd        `cmd:"" help:"Schedule no new units to machines."`

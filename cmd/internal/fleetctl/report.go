@@ -24,7 +24,7 @@ import (
 func (a *app) warn(warnings ...deploy.Warning) {
 	for _, w := range warnings {
 		a.warned = append(a.warned, w.Text)
-		a.note("WARNING: %s", w)
+		a.note("WARNING: %s", a.explain(w.String()))
 	}
 }
 
@@ -83,7 +83,7 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 		return err
 	}
 	for _, err := range flatten(err) {
-		a.note("%s: %s", prefix, a.describe(ctx, err))
+		a.note("%s: %s", prefix, a.explain(a.describe(ctx, err)))
 		e, ok := errors.AsType[*deploy.UnitError](err)
 		switch {
 		case !ok && strings.Contains(err.Error(), " is only on "): // the cluster sends the reason as text

@@ -53,12 +53,16 @@ func (c *catCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return a.fail("Unit %s has an invalid unit file: %v", name, err)
 	}
-	text := f.String()
-	if isTerminal(a.out) { // a file or a pipe gets the exact text
+	return a.printFile(f.String())
+}
+
+// printFile escapes control characters only on a terminal. A file or a pipe gets the exact text.
+func (a *app) printFile(text string) error {
+	if isTerminal(a.out) {
 		text = terminal.Text(text)
 	}
-	fmt.Fprint(a.out, text)
-	return nil
+	_, err := fmt.Fprint(a.out, text)
+	return err
 }
 
 // exitNotRunning is the exit code of "systemctl status" for a unit that is not active.

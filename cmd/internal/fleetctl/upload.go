@@ -31,6 +31,18 @@ func (a *app) existingName(ctx context.Context, arg string) string {
 	return name
 }
 
+// hintAtWhole returns the end of a sentence about an argument that names a container of a pod, or "".
+func (a *app) hintAtWhole(ctx context.Context, arg string) string {
+	all, _ := a.api.Units(ctx) // it is only a hint
+	for _, u := range all {
+		stored, _ := u.Stored()
+		if _, files := stored.File.SplitFiles(); unit.Name(u.Name).Suffix() == ".pod" && files[strings.TrimSuffix(arg, ".container")+".container"] != "" {
+			return "; " + arg + " is a container of " + u.Name
+		}
+	}
+	return ""
+}
+
 // suggest names the unit that an argument may mean. Commands that change its state must not guess: a
 // second "destroy backup" would remove the timer.
 func (a *app) suggest(ctx context.Context, arg string) {

@@ -1,6 +1,7 @@
 package fleetctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"path"
@@ -178,6 +179,9 @@ func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
 		return withoutStatus(err)
 	}
 	a.say("Volume %s is now what %s has in %s. Its units start there.", v.Name, a.nameColumn(ctx, to[0]), location(v))
+	if to[0] != v.Machine {
+		a.say("The files on %s stay there, and no unit uses them.", cmp.Or(v.Host, v.Machine))
+	}
 	return nil
 }
 

@@ -1,0 +1,93 @@
+package fleetctl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/unit"
+)
+
+type execCmd struct {
+	TTY       bool     `short:"t" name:"tty" help:"Give the command a terminal."`
+	Machine   string   `placeholder:"NAME" help:"Machine, for a global unit."`
+	Container string   `placeholder:"NAME" help:"Container, for a pod or a .kube file."`
+	Unit      string   `arg:"" help:"Unit."`
+	Command   []string `arg:"" help:"Command and its arguments, after --."`
+}
+
+// exitNoCommand is the exit code if the command has not run, or its result is unknown. ssh has the same.
+const exitNoCommand exitCode = 255
+
+// Run runs a command in a unit. fleetctl exits with the exit code of the command.
+func (c *execCmd) Run(ctx context.Context, a *app) error {
+	if a.connect(ctx) != nil {
+		return exitNoCommand
+	}
+	status, err := c.run(ctx, a)
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Message != "" {
+		a.note("Error running the command in %s: %s%s", c.Unit, refusal.Message, a.hintAtWhole(ctx, c.Unit))
+	} else if err != nil && ctx.Err() == nil {
+		a.note("Error running the command in %s: %v", c.Unit, err)
+	}
+	if err != nil {
+		return exitNoCommand
+	}
+	return exitCode(status)
+}
+
+func (c *execCmd) run(ctx context.Context, a *app) (status int, err error) {
+	e := api.Exec{Command: unit.Command{Args: c.Command, Container: c.Container, Terminal: c.TTY}, Stdin: a.in, Stdout: a.out, Stderr: a.err}
+	machine := ""
+	if c.Machine != "" {
+		names, err := a.api.Names(ctx)
+		if err == nil {
+			machine, err = names.Find(c.Machine)
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	name := a.existingName(ctx, c.Unit)
+	if c.TTY {
+		e.Env = []string{"TERM=" + cmp.Or(os.Getenv("TERM"), "xterm")}
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		e.Window, e.Resized = followWindow(ctx, int(os.Stdout.Fd()))
+	}
+	if fd := int(a.in.Fd()); c.TTY && term.IsTerminal(fd) {
+		before, err := term.MakeRaw(fd)
+		if err != nil {
+			return 0, err
+		}
+		defer func() { _ = term.Restore(fd, before) }() // the terminal may be gone
+	}
+	return a.api.Exec(ctx, machine, name, e)
+}
+
+// followWindow returns the size of a terminal, and its later sizes. It polls, because Windows has no signal for them.
+func followWindow(ctx context.Context, fd int) (api.Window, <-chan api.Window) {
+	read := func() api.Window {
+		columns, rows, _ := term.GetSize(fd) // without a terminal, the server has a default
+		return api.Window{Columns: uint16(columns), Rows: uint16(rows)}
+	}
+	first, resized := read(), make(chan api.Window)
+	go func() {
+		for last := first; wait.Sleep(ctx, 200*time.Millisecond) == nil; {
+			if now := read(); now != last {
+				last = now
+				select {
+				case resized <- now:
+				case <-ctx.Done():
+				}
+			}
+		}
+	}()
+	return first, resized
+}
