@@ -51,7 +51,8 @@ func TestTheManualHasEachUnitOption(t *testing.T) {
 	compareWithCode(t, "options.md", documented, options)
 }
 
-func TestTheManualAndTheDiscoveryDocumentHaveEachRouteOfFleet(t *testing.T) {
+// fleetRoutes returns the routes below /fleet/v1, such as "GET /units/{}", and the discovery document.
+func fleetRoutes(t *testing.T) (routes []string, discovery []byte) {
 	store := memory.New()
 	defer store.Close()
 	server, err := fleetapi.NewServer(fleetapi.ServerConfig{Registry: registry.New(store, registry.Config{})})
@@ -63,7 +64,6 @@ func TestTheManualAndTheDiscoveryDocumentHaveEachRouteOfFleet(t *testing.T) {
 	}
 
 	// Try the paths WORD, WORD/{}, WORD/WORD and WORD/{}/WORD with all words in the source of the server.
-	var routes []string
 	try := func(path string) bool {
 		refused := send("UNKNOWN", path)
 		if refused.Code == http.StatusNotFound {
@@ -87,6 +87,11 @@ func TestTheManualAndTheDiscoveryDocumentHaveEachRouteOfFleet(t *testing.T) {
 			}
 		}
 	}
+	return routes, send("GET", "/discovery").Body.Bytes()
+}
+
+func TestTheManualAndTheDiscoveryDocumentHaveEachRouteOfFleet(t *testing.T) {
+	routes, discovery := fleetRoutes(t)
 	fleet, _, _ := strings.Cut(routesPage(t), "\n## Other routes")
 	compareWithCode(t, "api.md", submatches("(?m)^\\| `([A-Z]+ /[^`]*)`", fleet), routes)
 
@@ -95,7 +100,7 @@ func TestTheManualAndTheDiscoveryDocumentHaveEachRouteOfFleet(t *testing.T) {
 			Methods map[string]struct{ HTTPMethod, Path string }
 		}
 	}
-	must(t, json.Unmarshal(send("GET", "/discovery").Body.Bytes(), &document))
+	must(t, json.Unmarshal(discovery, &document))
 	described := []string{"GET /discovery"}
 	for _, resource := range document.Resources {
 		for _, m := range resource.Methods {

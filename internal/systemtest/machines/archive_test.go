@@ -41,10 +41,10 @@ $ gzip <wal.tar | fleetctl volume import /srv/wal && fleetctl start db.container
 	r.powerOff(1)
 	transcript(t, m1, `
 $ eventually fleetctl volume accept rows m1
-$ fleetctl volume import rows rows.tar
-$ eventually ! strake status
-volume /srv/wal is missing
 $ fleetctl volume import /srv/wal wal.tar
+$ eventually ! strake status
+volume rows is missing
+$ (head -c 1024 rows.tar; sleep 4; tail -c +1025 rows.tar) | fleetctl volume import rows
 $ eventually podman exec db busybox true`)
 	if got := run(t, m1, list); got != want {
 		t.Errorf("on the other machine: got\n%swant\n%s", got, want)

@@ -266,7 +266,7 @@ func (s *site) timeStart(command, pattern string, n int) float64 {
 
 // awaitFiles looks from the host, so that it costs the machines nothing.
 func (s *site) awaitFiles(pattern string, n int, limit time.Duration) bool {
-	for start := time.Now(); time.Since(start) < limit; time.Sleep(25 * time.Millisecond) {
+	for start := time.Now(); time.Since(start) < limit; time.Sleep(10 * time.Millisecond) {
 		count := 0
 		for _, m := range s.machines {
 			pid, _ := m.PID()                                                                   // 0 if it is off
@@ -282,7 +282,9 @@ func (s *site) awaitFiles(pattern string, n int, limit time.Duration) bool {
 
 // awaitRemoval waits until only the first n units run, and deletes the files of the others.
 func (s *site) awaitRemoval(n int) {
-	sleepers := func(_ int, m *machinelab.Machine) float64 { return number(s.T, run(s.T, m, "pgrep -cx sleep || true")) }
+	sleepers := func(_ int, m *machinelab.Machine) float64 {
+		return number(s.T, run(s.T, m, "pgrep -cf '^(busybox )?sleep ' || true"))
+	}
 	for counts := s.each(sleepers); counts[0]+counts[1]+counts[2] > float64(n); counts = s.each(sleepers) {
 		time.Sleep(time.Second)
 	}

@@ -4,11 +4,13 @@ package machines_test
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -56,6 +58,7 @@ func TestSoakOfPostgreSQL(t *testing.T) {
 		t.Logf("%s event %d: %s; source m%d, holder m%d", time.Now().Format(time.TimeOnly), n, event, s.source+1, s.holder+1)
 		mayLose := s.do(event)
 		s.settle()
+		s.compareCopies()
 		s.check(mayLose)
 		counts[event]++
 	}
@@ -178,6 +181,28 @@ func (s *postgresSoak) settle() {
 
 func hasFoundKept(g registry.VolumeGroup) bool {
 	return g.ID != "" && !slices.ContainsFunc(g.Kept, func(k registry.KeptData) bool { return k.Snapshot == "" })
+}
+
+// compareCopies requires that the copy of the holder has the bytes of its original. A move would show only some differences.
+func (s *postgresSoak) compareCopies() {
+	var sums [2]string
+	s.await("a snapshot that lasts for a comparison", func() bool {
+		name := "/var/lib/strake-pool/" + s.onlyGroup(s.machines[0]).Holders[0].Snapshot
+		var errs [2]error
+		var both sync.WaitGroup
+		for i, machine := range []int{s.source, s.holder} {
+			both.Go(func() {
+				sums[i], errs[i] = s.machines[machine].Run(s.Context(), "", "bash", "-ec",
+					`set -o pipefail; cd $0; find . -type f -print0 | sort -z | xargs -0 cksum; test -d $0`, name)
+			})
+		}
+		both.Wait()
+		return errors.Join(errs[:]...) == nil
+	})
+	if sums[0] != sums[1] {
+		differing := slices.DeleteFunc(strings.Split(sums[1], "\n"), func(line string) bool { return strings.Contains(sums[0], line) })
+		s.Fatalf("the copy on m%d differs from its original on m%d in %q", s.holder+1, s.source+1, differing)
+	}
 }
 
 // check looks for two writers and for each acknowledged row, and then forgets the kept data.

@@ -1,0 +1,34 @@
+//go:build linux
+
+package machines_test
+
+import "testing"
+
+func TestComposeProjectsRunSideBySide(t *testing.T) {
+	s := bootSite(t, 1, "reboot: {enabled: false}\n")
+	write(t, s.machines[0], "/var/lib/docker/volumes/shop_rows/_data/old", "from Docker\n")
+	run(t, s.machines[0], "/root/strake up")
+	transcript(t, s.unpack("compose.txtar"), `
+$ ! fleetctl apply shop && fleetctl list-units --no-legend | wc -l
+^Error applying units: compose.yaml: line 27: service web: secrets.key: secret shop_key does not exist: create it with fleetctl secret set shop_key < /root/shop/key.txt$
+^0$
+$ fleetctl secret set shop_key </root/shop/key.txt && fleetctl apply shop && fleetctl apply blog
+^WARNING: compose.yaml: line 11: service db: volumes: m1 has a volume shop_rows of Docker, but Podman does not see it
+$ curl -s 10.77.0.1:8080; podman exec blog-web-1 wget -qO - http://db/ http://database/; podman exec shop-web-1 wget -qO - http://db/starts
+# The web server has started after the migration, and that after the database was healthy.
+\Ashop\nblog\nblog\nstart\n\z
+$ podman exec shop-web-1 sh -c 'printf "<%s>" "$TEXT" "$Q" $(busybox cat /run/secrets/key); echo kept >/cache/file'
+\A<hello \$USER 50%d \$\{x\} "quoted" it's\nline\\ two\t><two words><hunter2>\z
+$ ps -ww -o args= $(pgrep -f '^/run/podman-init.*busybox cp')
+-h /www  ; \$1 100%$
+$ eventually strake status
+blog-db.container on m1: each stop deletes the data in /var/lib/db, for which only its image has a volume
+$ fleetctl stop shop-web.container shop-migrate.container shop-db.container
+$ tar -C /var/lib/docker/volumes/shop_rows/_data -c . | fleetctl volume import shop_rows && fleetctl apply shop
+$ podman tag web web:2 && echo TAG=2 >>shop/.env && fleetctl apply shop
+^rollout of shop-db.container complete$
+$ podman exec shop-web-1 sh -c 'wget -qO - http://db/old http://db/starts; busybox cat /cache/file'
+\Afrom Docker\nstart\nstart\nkept\n\z
+$ for p in shop blog; do fleetctl apply -n --print $p >printed && rm $p/*compose.y* && mv printed $p/$p.quadlets && fleetctl apply --prune $p; done
+\ANothing to change\nNothing to change\n\z`)
+}
