@@ -73,8 +73,9 @@ func TestRootCanBeMountedAfterTheInstallation(t *testing.T) {
 	}
 }
 
+// Only the refusals run in parallel. A program that another test is starting has a copy of each open file for a
+// moment, and so would keep the claim of an installation that has ended.
 func TestADeviceInUseIsRefused(t *testing.T) {
-	t.Parallel()
 	open := func(f *fixture, path string, flags int) *os.File {
 		file, err := os.OpenFile(path, flags, 0)
 		must(f.t, err)
@@ -99,11 +100,11 @@ func TestADeviceInUseIsRefused(t *testing.T) {
 	} {
 		for _, flags := range []string{"", "--partscan"} {
 			t.Run(want+" "+flags, func(t *testing.T) {
-				t.Parallel()
 				f := newFixture(t)
 				f.attach(strings.Fields(flags)...)
 				f.install()
 				use(f)
+				t.Parallel()
 				if err := f.refuse(want); !errors.Is(err, install.ErrInUse) {
 					t.Errorf("got %v, want ErrInUse", err)
 				}
