@@ -138,9 +138,18 @@ func BenchmarkRequests(b *testing.B) {
 				send    sender
 				conns   [2][]*grpc.ClientConn
 			}{
-				{"get", 1, get, plain}, {"get", 64, get, plain}, {"range100", 64, list, plain}, {"put", 1, put, plain}, {"put", 64, put, plain},
-				{"put", 256, put, plain}, {"txn", 1, txn, plain}, {"txn", 64, txn, plain}, {"lease", 64, lease, plain},
-				{"watch10", 64, watched, plain}, {"tls-get", 64, get, secure}, {"tls-put", 64, put, secure},
+				{"get", 1, get, plain},
+				{"get", 64, get, plain},
+				{"range100", 64, list, plain},
+				{"put", 1, put, plain},
+				{"put", 64, put, plain},
+				{"put", 256, put, plain},
+				{"txn", 1, txn, plain},
+				{"txn", 64, txn, plain},
+				{"lease", 64, lease, plain},
+				{"watch10", 64, watched, plain},
+				{"tls-get", 64, get, secure},
+				{"tls-put", 64, put, secure},
 			} {
 				b.Run(fmt.Sprintf("%s/clients=%d", l.name, l.clients), func(b *testing.B) {
 					var rates, cpu [2][]float64
