@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/unit"
@@ -90,6 +91,23 @@ func (f *frameWriter) keepAlive(ctx context.Context, resized <-chan Window) (err
 	return err
 }
 
+// sendInput returns the error of a read. It then sends no EOF, so that the command does not take a part for the whole.
+func (f *frameWriter) sendInput(stdin io.Reader) error {
+	for b := make([]byte, 32<<10); stdin != nil; {
+		n, err := stdin.Read(b)
+		if n > 0 && f.send(execFrame{Stdin: b[:n]}) != nil {
+			return nil // the response tells why
+		}
+		if errors.Is(err, io.EOF) || errors.Is(err, syscall.EBADF) { // nohup opens the input only for writing
+			break
+		} else if err != nil {
+			return err
+		}
+	}
+	_ = f.send(execFrame{EOF: true})
+	return nil
+}
+
 type writerFunc func([]byte) error
 
 func (f writerFunc) Write(p []byte) (int, error) { return len(p), f(p) }
@@ -99,8 +117,8 @@ type duplexBody struct{ io.ReadCloser }
 
 // Exec implements [Executor]. ClientConfig.Timeout does not apply.
 func (c *Client) Exec(ctx context.Context, machineID, name string, e Exec) (status int, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	body, pipe := io.Pipe()
 	defer pipe.Close()
 	out := &frameWriter{w: pipe, flush: func() error { return nil }}
@@ -109,7 +127,7 @@ func (c *Client) Exec(ctx context.Context, machineID, name string, e Exec) (stat
 			_ = out.keepAlive(ctx, e.Resized)
 		}
 	}()
-	silence := time.AfterFunc(execSilence, cancel)
+	silence := time.AfterFunc(execSilence, func() { cancel(errors.New("the server is silent")) })
 	defer silence.Stop()
 	resp, err := c.request(ctx, http.MethodPost, unitPath(name)+"/exec", url.Values{"machineID": {machineID}}, duplexBody{body})
 	if isUnknownRoute(err) {
@@ -120,16 +138,16 @@ func (c *Client) Exec(ctx context.Context, machineID, name string, e Exec) (stat
 	}
 	defer resp.Body.Close()
 	go func() { // a refused command takes no input
-		if e.Stdin != nil {
-			_, _ = io.Copy(writerFunc(func(p []byte) error { return out.send(execFrame{Stdin: p}) }), struct{ io.Reader }{e.Stdin})
+		if err := out.sendInput(e.Stdin); err != nil {
+			cancel(fmt.Errorf("the input has failed: %w", err))
+			pipe.CloseWithError(err)
 		}
-		_ = out.send(execFrame{EOF: true})
 	}()
 	for frames := json.NewDecoder(resp.Body); ; {
 		var frame execFrame
 		silence.Reset(execSilence)
 		if err := frames.Decode(&frame); err != nil {
-			return 0, fmt.Errorf("the connection is lost, which ends the command: %w", err)
+			return 0, fmt.Errorf("the connection is lost, which ends the command: %w", cmp.Or(context.Cause(ctx), err))
 		}
 		silence.Stop() // the output may wait for its reader
 		switch {
@@ -163,8 +181,10 @@ func (s *Server) exec(w http.ResponseWriter, r *http.Request, name string) error
 		return err
 	}
 	machine := cmp.Or(r.URL.Query().Get("machineID"), u.Machine)
-	if machine == "" {
-		return failure(http.StatusConflict, "the unit is on no machine, see: strake status; for a global one, add --machine")
+	if machine == "" && u.Global() {
+		return failure(http.StatusConflict, "the unit is global: add --machine")
+	} else if machine == "" {
+		return failure(http.StatusConflict, "the unit is on no machine, see: fleetctl status --cluster")
 	}
 	program := first.Command.Args[0]
 	if strings.ContainsAny(program, "= \t\n") { // like the arguments, it may have a password
@@ -203,7 +223,9 @@ func (s *Server) exec(w http.ResponseWriter, r *http.Request, name string) error
 	} else if err != nil {
 		last = execFrame{Error: cmp.Or(context.Cause(ctx), err).Error()}
 	}
-	_ = out.send(last) // the client notices a lost connection
+	if errors.Join(stdin.Close(), out.send(last)) == nil {
+		<-ctx.Done() // the client hangs up first. If a write of its input failed, it would lose the last frames.
+	}
 	return nil
 }
 

@@ -118,8 +118,9 @@ func startWithTerminal(cmd *exec.Cmd, e api.Exec) (wait func() error, err error)
 // feed reads all input, also what the command does not take: the heartbeats of the client lie behind it.
 func feed(w io.Writer, input io.Reader, finish func()) {
 	input = cmp.Or[io.Reader](input, strings.NewReader(""))
-	_, _ = io.Copy(w, input)
-	finish()
+	if _, err := io.Copy(w, input); err == nil { // a lost connection is not the end of the input
+		finish()
+	}
 	_, _ = io.Copy(io.Discard, input)
 }
 

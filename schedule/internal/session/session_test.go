@@ -62,6 +62,27 @@ func connect(t *testing.T) (*api.Client, *registry.Registry) {
 
 func shell(script string) unit.Command { return unit.Command{Args: []string{"sh", "-c", script}} }
 
+func TestACommandDoesNotTakeAFailedInputForItsEnd(t *testing.T) {
+	client, _ := connect(t)
+	failure, file := errors.New("bad sector"), filepath.Join(t.TempDir(), "pid")
+	stdin, input := io.Pipe()
+	var pid []byte
+	go func() {
+		_ = wait.Until(t.Context(), func() (err error) { pid, err = os.ReadFile(file); return err })
+		input.CloseWithError(failure)
+	}()
+	script := fmt.Sprintf("printf $$ >%s.new; mv %[1]s.new %[1]s; read line; : >%[1]s", file)
+	if status, err := client.Exec(t.Context(), "m1", "a.service", api.Exec{Command: shell(script), Stdin: stdin}); !errors.Is(err, failure) {
+		t.Fatalf("got status %d and the error %v, want %v", status, err, failure)
+	}
+	for err := error(nil); err == nil; time.Sleep(10 * time.Millisecond) {
+		_, err = os.Stat("/proc/" + string(pid))
+	}
+	if text, _ := os.ReadFile(file); len(text) == 0 {
+		t.Error("the command has seen the end of its input")
+	}
+}
+
 func TestStreamsAndStatus(t *testing.T) {
 	client, reg := connect(t)
 	input := bytes.Repeat([]byte("\x00\xff\r\n"), 2<<20) // more than the limit of a body
