@@ -38,7 +38,8 @@ func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]stri
 	set("IgnoreSIGPIPE", false) // as in a terminal: otherwise "yes | head" complains
 	set(map[bool]string{true: "PartOf", false: "BindsTo"}[service["MainPID"] == uint32(0)], name)
 	for key := range strings.FieldsSeq(`User Group SupplementaryGroups DynamicUser WorkingDirectory RootDirectory PrivateTmp PrivateNetwork
-		StateDirectory CacheDirectory LogsDirectory Environment EnvironmentFiles LoadCredential`) {
+		StateDirectory CacheDirectory LogsDirectory Environment EnvironmentFiles LoadCredential
+		ConfigurationDirectory UMask StateDirectoryMode CacheDirectoryMode LogsDirectoryMode ConfigurationDirectoryMode`) {
 		switch value := service[key].(type) {
 		case string:
 			if value != "" {
@@ -46,6 +47,8 @@ func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]stri
 			}
 		case bool:
 			set(key, value)
+		case uint32: // without its mode, systemd would open a folder to all users
+			set(key, fmt.Sprintf("%04o", value))
 		case []string:
 			for _, text := range value {
 				if key == "Environment" {
@@ -63,6 +66,9 @@ func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]stri
 				}
 			}
 		}
+	}
+	if dirs, _ := service["RuntimeDirectory"].([]string); len(dirs) > 0 && !r.cfg.User { // with the setting, the end of the command would delete them
+		argv = append(argv, "--setenv=RUNTIME_DIRECTORY=/run/"+strings.Join(dirs, ":/run/"))
 	}
 	for _, text := range c.Env {
 		argv = append(argv, "--setenv="+text)
