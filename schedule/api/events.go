@@ -116,6 +116,10 @@ func (c *Client) EarlierLogs(ctx context.Context, logs []UnitLog) (earlier []Uni
 	if err != nil {
 		return nil, nil, err
 	}
+	moves, err := c.Moves(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
 	units, seen := map[string]bool{}, map[UnitLog]bool{}
 	for _, l := range logs {
 		units[l.Unit], seen[l] = true, true
@@ -134,6 +138,13 @@ func (c *Client) EarlierLogs(ctx context.Context, logs []UnitLog) (earlier []Uni
 	for _, e := range events {
 		add(UnitLog{e.Unit, e.From}, e.FromName)
 		add(UnitLog{e.Unit, e.Machine}, e.MachineName)
+	}
+	for _, m := range moves {
+		for _, name := range m.Units {
+			if m.StartFirst && !m.Finished() { // the second copy has no event yet
+				add(UnitLog{name, m.To}, "")
+			}
+		}
 	}
 	return earlier, down, nil
 }

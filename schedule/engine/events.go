@@ -76,13 +76,15 @@ func (h *history) add(e registry.Event) {
 	h.recorder.Add(e)
 }
 
-// recordStep records a written step. The first start of a unit and an unload are no events.
+// recordStep records a written step. The first start of a unit is no event.
 func (l *leader) recordStep(s schedule.Step) {
 	h, wasWaiting := l.history, l.waiting[s.Unit]
 	e := registry.Event{Kind: registry.EventMove, Unit: s.Unit, Machine: s.To, From: s.From}
 	switch delete(l.waiting, s.Unit); {
-	case s.Cause == schedule.CodeInactive || s.From == "" && !wasWaiting:
+	case s.From == "" && (s.Cause == schedule.CodeInactive || !wasWaiting):
 		return
+	case s.Cause == schedule.CodeInactive: // only this event tells where its journal is
+		e.Text = fmt.Sprintf("%s leaves %s: it was unloaded", s.Unit, h.name(s.From))
 	case s.From == "":
 		e.Text = fmt.Sprintf("%s is placed on %s", s.Unit, h.name(s.To))
 	case s.To != "":

@@ -36,9 +36,13 @@ type journalCmd struct {
 	Sudo        bool     `help:"Run journalctl with sudo if fleetctl reads the journal with SSH."`
 	Units       []string `arg:"" optional:"" name:"unit" help:"Units, applications, or patterns such as 'web@*'."`
 
-	earlier []api.UnitLog // on machines that the units have left
-	options unit.JournalOptions
+	earlier   []api.UnitLog // on machines that the units have left
+	options   unit.JournalOptions
+	isPartial bool // a machine of the cluster may have more lines
 }
+
+// isSearch reports whether the user asks for all lines of some kind. Then a missing journal is an error.
+func (c *journalCmd) isSearch() bool { return c.Since+c.Until+c.Grep != "" }
 
 // Run prints the log lines of units, for a global unit from all machines, and for others also from their
 // earlier machines. It accepts patterns such as 'web@*'.
@@ -53,6 +57,7 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 		return err
 	}
 	var logs, movable []api.UnitLog
+	var global []string
 	args := c.Units
 	if c.Application != "" {
 		args = append(args, "")
@@ -72,6 +77,8 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 			}
 			if logs = append(logs, some...); !u.IsGlobal() {
 				movable = append(movable, cmp.Or(append(some, api.UnitLog{Unit: u.Name})...))
+			} else {
+				global = append(global, u.Name)
 			}
 			if some == nil {
 				a.note("Unit %s does not appear to be running.", u.Name)
@@ -81,19 +88,46 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 	if !c.hasOwnFormat() && logs != nil {
 		return c.runJournalctl(ctx, a, logs)
 	}
-	if !c.Follow && len(movable) > 0 {
-		earlier, down, err := a.api.EarlierLogs(ctx, movable)
-		if c.earlier = earlier; err != nil {
-			a.debugf("cannot get the earlier machines: %v", err)
-		}
-		for _, name := range slices.Sorted(maps.Keys(down)) {
-			a.note("Older lines of %s may be on a machine that is down: %s", name, strings.Join(down[name], ", "))
+	if !c.Follow {
+		if err := c.findEarlier(ctx, a, movable, global); err != nil && c.isSearch() {
+			c.isPartial = true
+			a.note("Error retrieving the earlier machines: %v", err)
 		}
 	}
 	if len(logs)+len(c.earlier) == 0 {
 		return exitCode(1)
 	}
 	return c.print(ctx, a, logs)
+}
+
+// findEarlier sets c.earlier, and names the machines whose lines are out of reach.
+func (c *journalCmd) findEarlier(ctx context.Context, a *app, movable []api.UnitLog, global []string) error {
+	earlier, absent, errLogs := a.api.EarlierLogs(ctx, movable)
+	machines, err := a.api.Names(ctx)
+	if c.earlier = earlier; errLogs != nil || err != nil {
+		return cmp.Or(errLogs, err)
+	}
+	var down []string
+	hasNames := false // the cluster forgets a machine without a name as soon as it is down
+	for _, m := range machines {
+		if hasNames = hasNames || m.Name != ""; m.Down {
+			down = append(down, m.Name)
+		}
+	}
+	for _, name := range global {
+		absent[name] = down
+	}
+	for _, name := range slices.Sorted(maps.Keys(absent)) {
+		for _, machine := range slices.Sorted(slices.Values(absent[name])) {
+			if hasNames && !slices.Contains(down, machine) {
+				a.note("Older lines of %s were on a machine that has left the cluster: %s", name, machine)
+				continue
+			}
+			c.isPartial = true
+			a.note("Older lines of %s may be on a machine that is down: %s", name, machine)
+		}
+	}
+	return nil
 }
 
 // readOptions sets c.options. The machines send all lines that match, and print keeps the last ones.
@@ -103,9 +137,13 @@ func (c *journalCmd) readOptions(hasLines bool) (err error) {
 	var errs [3]error
 	o.Since, errs[0] = api.ParseSince(c.Since, now)
 	o.Until, errs[1] = api.ParseSince(c.Until, now)
+	// A time of day that is still to come means yesterday only if --since is earlier than that.
+	if today, err := api.ParseSince(now.Format(time.DateOnly)+" "+c.Until, now); err == nil && (c.Since == "" || o.Until.Before(o.Since)) {
+		o.Until = today
+	}
 	_, errs[2] = regexp.Compile(c.Grep)
 	switch err := errors.Join(errs[:]...); {
-	case err != nil || c.Since+c.Until+c.Grep == "":
+	case err != nil || !c.isSearch():
 		return err
 	case !c.hasOwnFormat():
 		return fmt.Errorf("--since, --until and --grep do not work with --output %s", c.Output)
@@ -141,7 +179,9 @@ func (c *journalCmd) matchingUnits(ctx context.Context, a *app, arg string) ([]a
 		return nil, a.fail("Error retrieving list of units from repository: %v", err)
 	}
 	if isPattern(arg) {
-		matching := slices.DeleteFunc(api.MatchUnits(all, arg), func(u api.Unit) bool { return !u.IsGlobal() && u.MachineID == "" })
+		matching := slices.DeleteFunc(api.MatchUnits(all, arg), func(u api.Unit) bool {
+			return !u.IsGlobal() && u.MachineID == "" && (!c.isSearch() || unit.Name(u.Name).IsTemplate())
+		})
 		if len(matching) == 0 {
 			return nil, a.fail("No running unit matches %s.", arg)
 		}
@@ -305,6 +345,9 @@ func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) erro
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
+	}
+	if c.isSearch() && (c.isPartial || len(unread) > 0) {
+		return a.fail("The search is incomplete.")
 	}
 	if logs == nil {
 		logs = c.earlier

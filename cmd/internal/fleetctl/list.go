@@ -93,6 +93,9 @@ func (c *listMachinesCmd) Run(ctx context.Context, a *app) error {
 	machines, err := a.api.Machines(ctx)
 	if err != nil {
 		a.note("Error retrieving list of active machines from fleet API (%v)", err)
+		if a.hasGrant { // the error has the cause
+			return exitCode(1)
+		}
 		a.note("Possible issues:")
 		a.note("  etcd is unhealthy and/or lost quorum")
 		return a.fail("  connection cannot be established to any etcd servers")

@@ -141,7 +141,9 @@ func (a *app) describeRollout(ctx context.Context, r api.Rollout) string {
 		text += ": " + r.Message
 	}
 	if r.MachineID != "" {
-		text += " on " + a.machineName(ctx, r.MachineID, false)
+		if where := " on " + a.machineName(ctx, r.MachineID, false); !strings.Contains(text+":", where+":") {
+			text += where
+		}
 	}
 	return text
 }

@@ -70,16 +70,41 @@ const exitNotRunning exitCode = 3
 
 type statusCmd struct {
 	sshPort
-	Units []string `arg:"" optional:"" name:"unit" help:"Units."`
+	Cluster bool     `help:"Show the problems and warnings of strake status instead."`
+	Units   []string `arg:"" optional:"" name:"unit" help:"Units."`
+}
+
+// printFindings fails if the cluster has a problem.
+func printFindings(ctx context.Context, a *app) error {
+	all, err := a.api.Findings(ctx)
+	if err != nil {
+		return a.fail("Error retrieving the status: %v", err)
+	}
+	for _, f := range all {
+		kind := "Warning"
+		if f.Problem {
+			kind, err = "Problem", exitCode(1)
+		}
+		a.say("%s: %s", kind, strings.TrimSpace(f.Text+"\n  "+f.Advice))
+	}
+	if err == nil {
+		a.say("Everything runs as desired.")
+	}
+	return err
 }
 
 // Run shows the state of units on all their machines.
 func (c *statusCmd) Run(ctx context.Context, a *app) error {
-	if len(c.Units) == 0 {
+	if len(c.Units) == 0 && !c.Cluster {
 		return nil
+	} else if len(c.Units) > 0 && c.Cluster {
+		return a.fail("--cluster takes no units.")
 	}
 	if err := a.connect(ctx); err != nil {
 		return err
+	}
+	if c.Cluster {
+		return printFindings(ctx, a)
 	}
 	status, err := a.api.Status(ctx)
 	if err != nil {

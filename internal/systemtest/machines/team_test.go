@@ -22,6 +22,10 @@ $ echo in | fleetctl exec web -- sh -c 'busybox cat; echo $COLOR; exit 3'; echo 
 \Ain\nred\n3\n\z
 $ echo in | fleetctl exec worker -- sh -c 'cat; id -un; pwd; echo "$GREETING" $0 $(cat $CREDENTIALS_DIRECTORY/key); exit 4' '%h${x}'; echo $?
 \Ain\nwww-data\n/usr\n50% hello %h\$\{x\} hunter2\n4\n\z
+$ fleetctl exec worker -- dash -c 'umask; ls -d $RUNTIME_DIRECTORY; stat -c %a $LOGS_DIRECTORY' && ! fleetctl exec worker -- cat </root
+\A0077\n/run/worker\n700\n.*the input has failed: .*is a directory
+$ eventually fleetctl status --cluster
+^Everything runs as desired.$
 $ for signal in TERM PIPE KILL; do fleetctl exec worker -- sh -c "kill -$signal "'$$' 2>&1; echo $?; done
 \A143\n141\n137\n\z
 $ for unit in web worker; do sleep 30 | script -qc "stty cols 99 rows 33; fleetctl exec -t $unit -- sh -c 'busybox sleep 1; busybox stty size'; pkill -x -g 0 sleep" /dev/null & done 2>&1 | head -n 2
@@ -36,6 +40,9 @@ $ sed -i s/red/blue/ shop/web.container && ! fleetctl diff shop && fleetctl appl
 ^\+Environment=COLOR=blue$
 $ fleetctl drain m2; fleetctl journal --grep '^started web' web | cut -d ' ' -f 4- | grep -o 'm[12]' | uniq | xargs
 ^m2 (m1 m2 )?m1$
+$ fleetctl start --no-block broken.service
+$ eventually ! fleetctl status --cluster
+^Problem: broken.service: .*\n  \S
 $ fleetctl events | grep -c 'grant ann has asked to run sh in '
 ^7$
 $ systemd-run --unit=exec-shell sh -c 'sleep 777 | script -qec "fleetctl exec -t web -- sh -i" /dev/null'`)
