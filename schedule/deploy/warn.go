@@ -39,11 +39,16 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 			warnings = append(warnings, Warning{File: s.Path, Text: "Podman does not change a " + s.Type()[1:] + " that exists; for the new settings, " + advice})
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(after)) {
-		for _, v := range next.Profile.Volumes {
-			if text, existed := before[name]; existed && text != after[name] && v.IsFolder() && !v.ReadOnly && within(name, path.Clean(v.Source)) {
-				file := path.Join(u.Paths[v.Source], strings.TrimPrefix("./"+name, v.Source))
+	for _, v := range next.Profile.Volumes {
+		isInside := func(name string) bool { return v.IsFolder() && !v.ReadOnly && within(name, path.Clean(v.Source)) }
+		for _, name := range slices.Sorted(maps.Keys(before)) {
+			file := path.Join(u.Paths[v.Source], strings.TrimPrefix("./"+name, v.Source))
+			switch text, stays := after[name]; {
+			case !isInside(name) || stays && text == before[name]:
+			case stays:
 				warnings = append(warnings, Warning{File: file, Text: "the file is replaced; if a container has changed it, that version moves to " + quadlet.DefaultDataDir + "/.kept"})
+			case !quadlet.KeepsFiles(unit.Unit{Name: u.Name, File: next.File}, v.Source):
+				warnings = append(warnings, Warning{File: file, Text: "the file is deleted from the volume, too, unless a container has changed it; fleetctl rollout undo brings it back"})
 			}
 		}
 	}

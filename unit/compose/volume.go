@@ -94,8 +94,21 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 		}
 		if v.Bind != nil && bool(v.Bind.CreateHostPath) {
 			s.add(origin, "X-Modes.Create", source)
+			if _, err := fs.Lstat(s.file.dir, path.Clean(source)); err != nil && !s.isWritten(source) {
+				s.note(origin, "%s does not exist, and no service writes it, so it is an empty folder", source)
+			}
 		}
 	}
+}
+
+// isWritten reports whether a service can write a relative path, or a part of it.
+func (t *translator) isWritten(source string) bool {
+	return slices.ContainsFunc(t.project.ServiceNames(), func(name string) bool {
+		return slices.ContainsFunc(t.project.Services[name].Volumes, func(v types.ServiceVolumeConfig) bool {
+			other := podman.Relative(path.Clean(v.Source))
+			return v.Type == types.VolumeTypeBind && !v.ReadOnly && (podman.Within(source, other) || podman.Within(other, source))
+		})
+	})
 }
 
 // relativePath returns "./data" for a path inside the folder.

@@ -57,7 +57,8 @@ func unpack(u unit.Unit) unpacked {
 type shipped struct {
 	text string
 	mode
-	unit string
+	unit       string
+	isOptional bool // the user's folder may lack it, see KeepsFiles
 }
 
 // content returns the files and directories at a relative path. Their names begin with target instead.
@@ -74,6 +75,7 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 		}
 	}
 	all := map[string]shipped{}
+	isCompose := slices.Contains(b.Parts[0].Values("Container", "Label"), podman.KeepsVolumesLabel+"=true")
 	add := func(name string, isDir bool) {
 		if rest, ok := strings.CutPrefix(podman.Relative(name)+"/", source+"/"); ok {
 			m := cmp.Or(b.modes[name], defaultMode(isDir))
@@ -84,7 +86,7 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 				m.owner = cmp.Or(m.owner, users[dir])
 			}
 			m.owner = cmp.Or(m.owner, users["."])
-			all[path.Join(target, rest)] = shipped{b.Files[name], m, b.Parts[0].Name}
+			all[path.Join(target, rest)] = shipped{b.Files[name], m, b.Parts[0].Name, isCompose}
 		}
 	}
 	for _, name := range slices.AppendSeq(slices.AppendSeq([]string{path.Clean(source)}, maps.Keys(b.modes)), maps.Keys(b.Files)) {
@@ -98,6 +100,17 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 		}
 	}
 	return all, nil
+}
+
+// KeepsFiles reports whether a unit deletes none of the files that its earlier versions have shipped to a path such as
+// ./data. That is so if the path is missing or empty in a Compose project, as in each new checkout.
+func KeepsFiles(u unit.Unit, source string) bool {
+	content, _ := unpack(u).content(source, ".") // an invalid bundle has none
+	return isLeftOut(".", content)
+}
+
+func isLeftOut(folder string, content map[string]shipped) bool {
+	return len(content) == 1 && content[folder].isOptional && content[folder].bits.IsDir()
 }
 
 // version identifies a shipped file: the hash of its text, its mode, and the unit that has brought it.
@@ -169,6 +182,8 @@ func (r *Runner) openData(change func(dataDir) error) error {
 //	has a version back had changed it   the container's file returns from keptDir
 //	lacks the file     left it alone    the file is deleted
 //	lacks the file     changed it       the file stays
+//
+// KeepsFiles is the exception.
 func (d dataDir) update(folder string, content map[string]shipped) error {
 	if _, err := d.Lstat(folder + replacedSuffix); err == nil && !d.exists(folder) { // a rescue has lost power
 		if err := d.Rename(folder+replacedSuffix, folder); err != nil {
@@ -176,6 +191,16 @@ func (d dataDir) update(folder string, content map[string]shipped) error {
 		}
 	}
 	isNew, isCopied := !d.exists(folder), d.versions[folder] == version{}
+	if !isNew && isLeftOut(folder, content) {
+		if info, err := d.Lstat(folder); err != nil || !info.IsDir() {
+			return err
+		}
+		for name, v := range d.versions {
+			if podman.Within(name, folder) {
+				d.versions[name] = version{Hash: v.Hash, Mode: v.Mode} // no unit withdraws it
+			}
+		}
+	}
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(d.versions))) {
 		_, stays := content[name]
 		if !podman.Within(name, folder) || !isNew && (stays || d.versions[name].Unit != content[folder].unit) {

@@ -39,12 +39,14 @@ func (b *bench) wantFiles(when, dir, want string) {
 }
 
 // ship replaces notes.container by a version with the given files, such as "a=text b=text".
-func (b *bench) ship(list string) error {
+func (b *bench) ship(list string) error { return b.shipWith("", list) }
+
+func (b *bench) shipWith(lines, list string) error {
 	b.must(b.Unload(b.t.Context(), "notes.container"))
 	for b.units(b) != "" {
 		time.Sleep(time.Millisecond)
 	}
-	return b.load("notes.container", notes+regexp.MustCompile(`(\S+)=(\S+) ?`).ReplaceAllString(list, "-- data/$1 --\n$2\n")+"-- end --\n")
+	return b.load("notes.container", notes+lines+regexp.MustCompile(`(\S+)=(\S+) ?`).ReplaceAllString(list, "-- data/$1 --\n$2\n")+"-- end --\n")
 }
 
 func TestAFolderKeepsWhatTheContainerWrote(t *testing.T) {
@@ -68,6 +70,14 @@ func TestAFolderKeepsWhatTheContainerWrote(t *testing.T) {
 	b.wantFiles("same name", ".kept/"+dir, "new=mine")
 	b.must(b.ship(first))
 	b.wantFiles("rollback", dir, "both=mine dropped=1 edited=mine left=mine new=mine updated=1")
+}
+
+func TestAMissingFolderOfComposeDeletesNothing(t *testing.T) {
+	b := newBench(t)
+	for _, step := range [][2]string{{"a=1 b=1", "a=1 b=1"}, {"", "a=1 b=1"}, {"b=2 c=2", "a=1 b=2 c=2"}, {"b=2", "a=1 b=2"}} {
+		b.must(b.shipWith("Label=strake.expects-lasting-volumes=true\n[X-Modes]\nCreate=./data\n", step[0]))
+		b.wantFiles("with "+step[0], "notes.container/data", step[1])
+	}
 }
 
 func TestShippedFilesDoNotFollowTheLinksOfAContainer(t *testing.T) {
