@@ -185,8 +185,8 @@ func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func
 		}
 		return err
 	})
+	var f found
 	if r.supplies.supplier != nil && err == nil {
-		var f found
 		var o unit.SupplyOptions
 		for _, v := range volumes {
 			o.Coming = append(o.Coming, v.Name)
@@ -195,7 +195,9 @@ func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func
 		if f.lack != nil && !f.lack.Doubtful {
 			return f.lack
 		}
-	} else if fetcher, ok := r.runner.(unit.Fetcher); ok && err == nil {
+	}
+	// Fetch knows whether the units on this machine can still bring a missing image.
+	if fetcher, ok := r.runner.(unit.Fetcher); ok && err == nil && (r.supplies.supplier == nil || f.lack != nil && !f.lack.Path) {
 		err = fetcher.Fetch(ctx, unit.Unit{Name: u.Name, File: u.File})
 	}
 	if e, ok := errors.AsType[*unit.RunError](err); ok {

@@ -29,6 +29,8 @@ $ podman tag web web:2 && echo TAG=2 >>shop/.env && fleetctl apply shop
 ^rollout of shop-db.container complete$
 $ podman exec shop-web-1 sh -c 'wget -qO - http://db/old http://db/starts; busybox cat /cache/file'
 \Afrom Docker\nstart\nstart\nkept\n\z
+$ cp -r shop typo && sed -i '/^  web:/{n;s/$/:typo/}' typo/compose.yaml && podman ps -q >before && ! fleetctl apply --name shop typo && podman ps -q | cmp - before
+the image localhost/web:typo does not exist
 $ for p in shop blog; do fleetctl apply -n --print $p >printed && rm $p/*compose.y* && mv printed $p/$p.quadlets && fleetctl apply --prune $p; done
 \ANothing to change\nNothing to change\n\z`)
 }
