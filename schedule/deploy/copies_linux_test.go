@@ -600,6 +600,19 @@ func TestAForgottenVolumeKeepsItsLastRows(t *testing.T) {
 	})
 }
 
+func TestTheStatusTellsThatACopyIsFromBeforeARestore(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.enableBackups()
+		go p.recover(registry.MoveRestore, registry.RestoreOptions{})
+		p.awaitPhase(registry.MoveStarting)
+		time.Sleep(time.Second)
+		p.powerOff("m1")
+		time.Sleep(5 * time.Minute)
+		p.want(p.problems(), "(?s).*restore it: fleetctl volume restore.*from before the last restore.*")
+	})
+}
+
 func TestALostGroupReturnsFromItsBackup(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")

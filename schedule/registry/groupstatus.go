@@ -167,6 +167,9 @@ func (l *Layout) recoveryAdvice(g VolumeGroup) string {
 		return fmt.Sprintf("Mend the cause, and run: fleetctl volume failover %s\n  The last try: %s", name, l.lastFailure(m).Describe(l.MachineName))
 	case err == nil && g.Failover > 0 && g.Holder(m.To).IsCurrent():
 		return fmt.Sprintf("After %v, its units start from the copy on %s. To do that now: fleetctl volume failover %s", g.Failover, l.MachineName(m.To), name)
+	case err == nil && g.Holder(m.To).Filling:
+		return fmt.Sprintf("Bring the data back, or restore it: fleetctl volume restore %s\n  The copy from %s is from before the last restore, fail-over or new volume. "+
+			"To go on with it: fleetctl volume failover %[1]s", name, timeText(g.Holder(m.To).Time))
 	case err == nil:
 		return fmt.Sprintf("Bring the data back, or go on with the copy from %s: fleetctl volume failover %s", timeText(g.Holder(m.To).Time), name)
 	case l.repository.Address != "":

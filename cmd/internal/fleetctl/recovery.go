@@ -150,8 +150,24 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine st
 		a.say("The files from %s are in %s on %s, in a folder for each volume", origin, q.Dir, to)
 	default:
 		a.say("Volume %s is on %s, with the data from %s", q.Volume, to, origin)
+		if q.Cause == registry.MoveRestore {
+			a.warnAboutLaterVersions(ctx, m)
+		}
 	}
 	return nil
+}
+
+// warnAboutLaterVersions names the units of a restore that may do again what it was meant to undo.
+func (a *app) warnAboutLaterVersions(ctx context.Context, m registry.Move) {
+	events, err := a.api.Events(ctx, m.Group.Time)
+	if err != nil {
+		a.note("WARNING: cannot tell whether the units are newer than this data: %v", err)
+	}
+	for _, name := range m.Units {
+		if slices.ContainsFunc(events, func(e registry.Event) bool { return e.Kind == registry.EventRollout && e.Unit == name && !e.Problem }) {
+			a.note("WARNING: %s has changed since then, and runs on this data now. If that version did the damage, apply the old one, and restore again.", name)
+		}
+	}
 }
 
 func localTime(t time.Time) string { return t.Local().Format(time.DateTime + " MST") }

@@ -120,7 +120,9 @@ $ fleetctl apply wiki && strake status
 $ strake backup --to /mnt/backup/restic && strake recovery-key >/mnt/backup/key && date '+%F %T' >first && sleep 1
 $ podman exec wiki sh -c 'echo two >>/pages/page' && strake backup --now && fleetctl volume list
 old, tested
+$ sed -i '/^Image/a Environment=V=2' wiki/wiki.container && fleetctl apply wiki
 $ podman exec wiki sh -c 'echo three >>/pages/page' && fleetctl volume restore systemd-pages --at "$(cat first)" && `+read+`
+^WARNING: wiki.container has changed since then
 ^one logo$
 $ eventually fleetctl volume list
 former data
