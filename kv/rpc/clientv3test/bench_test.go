@@ -114,6 +114,8 @@ func BenchmarkRequests(b *testing.B) {
 	b.Setenv(tlsVariable, ca.File()+":"+cert+":"+certKey)
 	mutual := ca.Client(b, "client")
 	mutual.ServerName = "127.0.0.1"
+	bare, _ := startCluster(b, "floor", 1)
+	toBare := []*grpc.ClientConn{bare[0].dial()}
 	for _, size := range []int{1, 3} {
 		b.Run(fmt.Sprint("members=", size), func(b *testing.B) {
 			var nodes [2][]*node
@@ -153,7 +155,12 @@ func BenchmarkRequests(b *testing.B) {
 			} {
 				b.Run(fmt.Sprintf("%s/clients=%d", l.name, l.clients), func(b *testing.B) {
 					var rates, cpu [2][]float64
+					var least []float64
 					for turn := 0; b.Loop(); turn++ {
+						if size == 1 && l.clients == 1 {
+							_, used := load(bare, toBare, 1, l.send)
+							least = append(least, used)
+						}
 						for _, i := range []int{turn % 2, 1 - turn%2} {
 							rate, used := load(nodes[i], l.conns[i], l.clients, l.send)
 							rates[i], cpu[i] = append(rates[i], rate), append(cpu[i], used)
@@ -165,6 +172,9 @@ func BenchmarkRequests(b *testing.B) {
 					}
 					b.ReportMetric(median(rates[0])/median(rates[1]), "ratio")
 					b.ReportMetric(median(cpu[0])/median(cpu[1]), "cpu-ratio")
+					if least != nil {
+						b.ReportMetric(median(least)/median(cpu[1]), "floor-ratio")
+					}
 					b.ReportMetric(0, "ns/op")
 				})
 			}

@@ -41,8 +41,11 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 	kind, name, dir, address, cluster := os.Args[2], os.Args[3], os.Args[4], os.Args[5], os.Args[6]
-	if kind == "etcd" {
+	switch kind {
+	case "etcd":
 		serveEtcd(name, dir, address, cluster)
+	case "floor":
+		serveFloor(dir, address)
 	}
 	// SIGUSR1 makes the wall clock jump.
 	var jump atomic.Int64
