@@ -117,6 +117,14 @@ func (s *site) checkMemory(when string, limit int) {
 	}
 }
 
+// startWriter starts load.service, which runs a command, and writes some keys a second beside it. It lists the
+// acknowledged ones in /root/acknowledged. A curl for each key would cost more than the whole cluster.
+func startWriter(t *testing.T, m *machinelab.Machine, prefix string, rate int, beside string) {
+	write(t, m, "/root/load", beside+` & curl -sf -m 5 --rate `+strconv.Itoa(rate)+`/s -H Connection:close -X PUT -d value=$$ "127.0.0.1:2379/v2/keys`+prefix+`[1-100000]" \
+		-w '%{stderr}%{exitcode} %{url.path}\n' 2>&1 >/dev/null | while read code path; do test $code != 0 || echo ${path#/v2/keys} >>/root/acknowledged; done`)
+	transcript(t, m, "\n$ systemd-run --unit=load -p StandardOutput=null sh /root/load\n$ eventually test -s acknowledged")
+}
+
 const (
 	threeMembers = "m1 member m2 member m3 member"
 	askByName    = "curl -sf -m 1 http://www.strake.internal:8080/"
@@ -146,8 +154,7 @@ func TestStrakeFormsAClusterAndSurvivesEachMachine(t *testing.T) {
 		others := "$(fleetctl list-machines --full --no-legend | grep -vF " + s.hosts[i].Addr().String() + " | cut -f1)"
 		run(t, client, "fleetctl drain "+others+" && fleetctl uncordon "+others)
 		awaitOutput(t, client, askByName, "hello from "+name)
-		write(t, client, "/root/load", "for i in $(seq 100000); do "+askByName+" & curl -sf -m 5 -X PUT 127.0.0.1:2379/v2/keys/"+name+"/$i && echo /"+name+"/$i >>/root/acknowledged; sleep 0.05; done")
-		run(t, client, "systemd-run --unit=load -p StandardOutput=null sh /root/load && until test -s /root/acknowledged; do sleep 0.1; done")
+		startWriter(t, client, "/"+name+"/", 20, "while sleep 0.2; do "+askByName+" & done")
 
 		start := time.Now()
 		s.powerOff(i)

@@ -71,9 +71,7 @@ func (s *site) startLoad() (check func()) {
 	var before []string
 	for _, m := range s.machines {
 		awaitOutput(t, m, "podman exec db sh -c 'echo row >/rows/first' && "+data, "row hunter2")
-		write(t, m, "/root/load", `for i in $(seq 100000); do key=/load/$(hostname)-$i
-			curl -sf -m 5 -X PUT 127.0.0.1:2379/v2/keys$key -d value=$i && echo $key >>/root/acknowledged; sleep 0.1; done`)
-		run(t, m, "systemd-run --unit=load -p StandardOutput=null sh /root/load")
+		startWriter(t, m, "/load/$(hostname)-", 5, "true")
 		before = append(before, run(t, m, runs))
 	}
 	return func() {

@@ -6,7 +6,7 @@ package store_test
 var buildFlags = []string{"-ldflags=-w"}
 
 // minParallel is the minimum number of parallel scenarios, even with fewer CPUs.
-const minParallel = 4
+const minParallel = 6
 
 // slowdown multiplies all time limits.
 const slowdown = 1
