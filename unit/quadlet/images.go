@@ -19,7 +19,6 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
-	"golang.org/x/sync/singleflight"
 )
 
 // pullTimeout limits the download of one image.
@@ -38,17 +37,7 @@ type imageStore struct {
 	mu       sync.RWMutex // get holds it for reading, so that keep removes nothing meanwhile
 	unneeded sync.Map     // the IDs that the last call of keep has spared once
 	kept     string       // what the last keep without work has seen; guarded by mu
-	looks    singleflight.Group
-}
-
-// find is inspectImage for the many instances that start at once. They share only an image that was found.
-func (s *imageStore) find(ctx context.Context, name string) (storedImage, error) {
-	isOwn := false
-	result, err, _ := s.looks.Do(name, func() (any, error) { isOwn = true; return inspectImage(ctx, name) })
-	if found, _ := result.(storedImage); isOwn || found.ID != "" {
-		return found, err
-	}
-	return inspectImage(ctx, name)
+	imageFinder
 }
 
 const byDigest = "_"

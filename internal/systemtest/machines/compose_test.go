@@ -32,5 +32,7 @@ $ podman exec shop-web-1 sh -c 'wget -qO - http://db/old http://db/starts; busyb
 $ cp -r shop typo && sed -i '/^  web:/{n;s/$/:typo/}' typo/compose.yaml && podman ps -q >before && ! fleetctl apply --name shop typo && podman ps -q | cmp - before
 the image localhost/web:typo does not exist
 $ for p in shop blog; do fleetctl apply -n --print $p >printed && rm $p/*compose.y* && mv printed $p/$p.quadlets && fleetctl apply --prune $p; done
-\ANothing to change\nNothing to change\n\z`)
+\ANothing to change\nNothing to change\n\z
+$ podman untag web:2 localhost/web:2 && sed -i '/^Image=.*:2/a Environment=V=3' shop/shop.quadlets && ! fleetctl apply shop
+the image localhost/web:2 does not exist`)
 }
