@@ -82,7 +82,7 @@ func (l *load) client(ctx context.Context, i int, end time.Time) ([]time.Duratio
 		once = func() (time.Duration, error) { return l.notice(c, w, i) }
 	}
 	var times []time.Duration
-	for time.Now().Before(end) {
+	for time.Now().Before(end) || l.Op == "put" && l.Clients > 1 && l.next.Load() < int64(l.Keys) { // the gets need all keys
 		took, err := once()
 		if err != nil {
 			return nil, fmt.Errorf("%s at %s: %w", l.Op, c.RemoteAddr(), err)
