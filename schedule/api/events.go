@@ -108,6 +108,15 @@ func (c *Client) FollowEvents(ctx context.Context, since time.Time) iter.Seq2[re
 // EarlierLogs returns the journals on the other machines that the units of logs have run on, as far as the
 // events tell. The result down has the names of such machines that are not registered, by unit.
 func (c *Client) EarlierLogs(ctx context.Context, logs []UnitLog) (earlier []UnitLog, down map[string][]string, err error) {
+	return c.earlierLogs(ctx, logs, false)
+}
+
+// AllEarlierLogs is like EarlierLogs, but also has the machines on which a unit ran until it was unloaded.
+func (c *Client) AllEarlierLogs(ctx context.Context, logs []UnitLog) (earlier []UnitLog, down map[string][]string, err error) {
+	return c.earlierLogs(ctx, logs, true)
+}
+
+func (c *Client) earlierLogs(ctx context.Context, logs []UnitLog, withUnloads bool) (earlier []UnitLog, down map[string][]string, err error) {
 	events, err := c.Events(ctx, time.Time{})
 	if err != nil {
 		return nil, nil, err
@@ -136,6 +145,9 @@ func (c *Client) EarlierLogs(ctx context.Context, logs []UnitLog) (earlier []Uni
 		seen[l] = true
 	}
 	for _, e := range events {
+		if e.Kind == registry.EventUnload && !withUnloads {
+			continue
+		}
 		add(UnitLog{e.Unit, e.From}, e.FromName)
 		add(UnitLog{e.Unit, e.Machine}, e.MachineName)
 	}

@@ -84,7 +84,7 @@ func (l *leader) recordStep(s schedule.Step) {
 	case s.From == "" && (s.Cause == schedule.CodeInactive || !wasWaiting):
 		return
 	case s.Cause == schedule.CodeInactive: // only this event tells where its journal is
-		e.Text = fmt.Sprintf("%s leaves %s: it was unloaded", s.Unit, h.name(s.From))
+		e.Kind, e.Text = registry.EventUnload, fmt.Sprintf("%s leaves %s: it was unloaded", s.Unit, h.name(s.From))
 	case s.From == "":
 		e.Text = fmt.Sprintf("%s is placed on %s", s.Unit, h.name(s.To))
 	case s.To != "":

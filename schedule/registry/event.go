@@ -63,6 +63,7 @@ const (
 	EventQuorum       EventKind = "quorum" // the store had no quorum
 	EventAlert        EventKind = "alert"  // an alert was sent
 	EventData         EventKind = "data"   // a fail-over or a restore has replaced data
+	EventUnload       EventKind = "unload" // a unit has left its machine because it is inactive
 	EventChange       EventKind = "change" // a person or a program has asked for something
 )
 

@@ -102,7 +102,11 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 
 // findEarlier sets c.earlier, and names the machines whose lines are out of reach.
 func (c *journalCmd) findEarlier(ctx context.Context, a *app, movable []api.UnitLog, global []string) error {
-	earlier, absent, errLogs := a.api.EarlierLogs(ctx, movable)
+	find := a.api.EarlierLogs // as in fleet 1.0, an unloaded unit has no journal
+	if c.isSearch() {
+		find = a.api.AllEarlierLogs
+	}
+	earlier, absent, errLogs := find(ctx, movable)
 	machines, err := a.api.Names(ctx)
 	if c.earlier = earlier; errLogs != nil || err != nil {
 		return cmp.Or(errLogs, err)
