@@ -20,8 +20,10 @@ import (
 // lastRelease is the commit of version 0.1.0.
 const lastRelease = "5ace910"
 
-// buildLastRelease returns the program strake of lastRelease.
-var buildLastRelease = sync.OnceValues(func() ([]byte, error) {
+var buildLastRelease = sync.OnceValues(func() ([]byte, error) { return buildRelease(lastRelease) })
+
+// buildRelease returns the program strake of a commit.
+func buildRelease(commit string) ([]byte, error) {
 	dir, err := os.MkdirTemp("", "strake-release")
 	if err != nil {
 		return nil, err
@@ -30,11 +32,11 @@ var buildLastRelease = sync.OnceValues(func() ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && go build -C "$1" -ldflags=-s -o program ./cmd/strake`
-	if out, err := exec.CommandContext(ctx, "sh", "-c", script, lastRelease, dir).CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("build %s: %w\n%s", lastRelease, err, out)
+	if out, err := exec.CommandContext(ctx, "sh", "-c", script, commit, dir).CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("build %s: %w\n%s", commit, err, out)
 	}
 	return os.ReadFile(filepath.Join(dir, "program"))
-})
+}
 
 // bootLastRelease forms a cluster of three machines with /root/old/strake.
 func bootLastRelease(t *testing.T) (*site, *machinelab.Machine) {
