@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/release"
@@ -41,13 +42,14 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 	}
 	for _, v := range next.Profile.Volumes {
 		isInside := func(name string) bool { return v.IsFolder() && !v.ReadOnly && within(name, path.Clean(v.Source)) }
+		keepsFiles := sync.OnceValue(func() bool { return quadlet.KeepsFiles(unit.Unit{Name: u.Name, File: next.File}, v.Source) })
 		for _, name := range slices.Sorted(maps.Keys(before)) {
 			file := path.Join(u.Paths[v.Source], strings.TrimPrefix("./"+name, v.Source))
 			switch text, stays := after[name]; {
 			case !isInside(name) || stays && text == before[name]:
 			case stays:
 				warnings = append(warnings, Warning{File: file, Text: "the file is replaced; if a container has changed it, that version moves to " + quadlet.DefaultDataDir + "/.kept"})
-			case !quadlet.KeepsFiles(unit.Unit{Name: u.Name, File: next.File}, v.Source):
+			case !keepsFiles():
 				warnings = append(warnings, Warning{File: file, Text: "the file is deleted from the volume, too, unless a container has changed it; fleetctl rollout undo brings it back"})
 			}
 		}
