@@ -150,7 +150,7 @@ func (c *Config) options(f *failure) *pebble.Options {
 	// Use large table files: creating a file costs as much as writing 100 records.
 	o.TargetFileSizes[0] = 8 << 20
 	// The usual scheduler looks ten times a second whether it may run more compactions at once, which is a
-	// quarter of the work of an idle machine. With a fixed limit, the end of one compaction starts the next.
+	// third of the wake-ups of an idle machine. With a fixed limit, the end of one compaction starts the next.
 	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, 1 }
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	o.Experimental.SpanPolicyFunc = storagePolicy

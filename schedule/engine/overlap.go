@@ -175,7 +175,7 @@ func (r *rollouts) failRollout(ctx context.Context, m, next registry.Move) error
 	if !awaitsMove(u, m) {
 		return nil
 	}
-	if u.Guest != nil && r.judgeGuest(u).Kind == registry.Unhealthy { // unlike that of a move, the message is not for all readers
+	if u.Guest != nil && r.judgeGuest(u).Kind == registry.Unhealthy { // the page shows a rollout's message only after a login
 		next.Message += ": " + r.states(u)[m.To].Health
 	}
 	return r.failGroup(ctx, u, r.groups()[groupOf(u)], m.To, next.Message)
