@@ -91,3 +91,6 @@ require (
 )
 
 replace github.com/strakeproject/strake => ../../..
+
+// The version of the main module. With another one, Go compiles Pebble and the whole store a second time.
+replace golang.org/x/exp => golang.org/x/exp v0.0.0-20230626212559-97b1e661b5df
