@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/release"
+	"github.com/strakeproject/strake/internal/settings"
 )
 
 //go:embed strake.service
@@ -45,7 +46,7 @@ func install(ctx context.Context) error {
 	}
 	if _, err := os.Stat(configFile); err != nil {
 		// Comment out the settings, so that a later version can change a default.
-		text := regexp.MustCompile(`(?m)^( +|)([a-z-]+: )`).ReplaceAll(defaults, []byte("$1#$2"))
+		text := regexp.MustCompile(`(?m)^( +|)([a-z-]+: )`).ReplaceAll([]byte(settings.Defaults), []byte("$1#$2"))
 		if err := os.WriteFile(configFile, text, 0o644); err != nil {
 			return err
 		}

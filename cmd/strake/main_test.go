@@ -5,6 +5,8 @@ import (
 	"testing/fstest"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/strakeproject/strake/internal/settings"
 )
 
 func TestMain(m *testing.M) {
@@ -15,7 +17,7 @@ func TestMain(m *testing.M) {
 func TestScripts(t *testing.T) { testscript.Run(t, testscript.Params{Dir: "testdata"}) }
 
 func FuzzParseConfig(f *testing.F) {
-	f.Add(defaults)
+	f.Add([]byte(settings.Defaults))
 	f.Add([]byte("machine: [1]\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if c, err := parseConfig(text, fstest.MapFS{}); err == nil && (c.Machine.TTL <= 0 || c.Store.Members%2 == 0) {

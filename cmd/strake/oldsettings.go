@@ -68,7 +68,7 @@ func (c *config) inherit(root fs.FS) {
 	all, c.oldErr = readVariables(root)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		changed, v := *c, all[name]
-		switch err := cmp.Or(changed.set(name, all), changed.check()); {
+		switch err := cmp.Or(changed.set(name, all), changed.Check()); {
 		case errors.Is(err, errNoEffect):
 			c.notes = append(c.notes, fmt.Sprintf("%s: %s %v", v.place, name, err))
 		case err != nil:

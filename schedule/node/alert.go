@@ -6,13 +6,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -30,15 +30,7 @@ type AlertConfig struct {
 }
 
 // Check returns an error if a field is invalid.
-func (c AlertConfig) Check() error {
-	if u, err := url.Parse(c.URL); c.URL != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
-		return errors.New("alert.url must be a URL that begins with http:// or https://")
-	}
-	if c.After != 0 && c.After < time.Second {
-		return errors.New("alert.after must be at least 1s")
-	}
-	return nil
-}
+func (c AlertConfig) Check() error { return settings.Alert(c).Check() }
 
 // Test sends a message with the status "test". It needs no cluster.
 func (c AlertConfig) Test(ctx context.Context) error {

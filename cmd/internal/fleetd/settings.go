@@ -7,11 +7,9 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"math"
 	"net/netip"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -20,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/conffile"
 	"github.com/strakeproject/strake/cmd/internal/service"
 	"github.com/strakeproject/strake/cmd/internal/storeflags"
+	strakeyaml "github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -241,7 +240,7 @@ func (s *settings) describe(m *registry.Machine) (err error) {
 		}
 	}
 	if s.PortRange != "" {
-		if m.PortRange, err = ParsePortRange(s.PortRange); err != nil {
+		if m.PortRange, err = strakeyaml.ParsePortRange(s.PortRange); err != nil {
 			return fmt.Errorf("--port-range: %w", err)
 		}
 	}
@@ -257,20 +256,4 @@ func ParseMetadata(text string) map[string]string {
 		}
 	}
 	return values
-}
-
-// ParsePortRange parses "FIRST-LAST".
-func ParsePortRange(text string) (ports [2]uint16, err error) {
-	first, last, _ := strings.Cut(text, "-")
-	for i, word := range []string{first, last} {
-		n, err := strconv.Atoi(strings.TrimSpace(word))
-		if err != nil || n < 1 || n > math.MaxUint16 {
-			return ports, fmt.Errorf("%q is not a range like 20000-20999", text)
-		}
-		ports[i] = uint16(n)
-	}
-	if ports[0] > ports[1] {
-		return ports, fmt.Errorf("%q begins after its end", text)
-	}
-	return ports, nil
 }

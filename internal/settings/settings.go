@@ -1,0 +1,184 @@
+// Package settings reads and checks /etc/strake.yaml, for strake and for the validation of a cloud-config that writes it.
+package settings
+
+import (
+	"bytes"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/reboot"
+)
+
+const (
+	// File is the path of the settings on a machine.
+	File = "/etc/strake.yaml"
+	// minElectionTimeout equals cluster.DefaultElectionTimeout, whose package has the whole store.
+	minElectionTimeout = 1250 * time.Millisecond
+)
+
+// Defaults documents each field of Settings, and is the only source of its default.
+//
+//go:embed strake.yaml
+var Defaults string
+
+// Settings is the content of File.
+type Settings struct {
+	Machine struct {
+		Metadata  map[string]string
+		TTL       time.Duration
+		DeadAfter time.Duration `yaml:"dead-after"`
+		PortRange string        `yaml:"port-range"`
+		Heal      bool
+
+		CopyInterval time.Duration `yaml:"copy-interval"`
+	}
+	Store struct {
+		Members      int
+		ReplaceAfter time.Duration `yaml:"replace-after"`
+		Users        []string
+
+		ElectionTimeout time.Duration `yaml:"election-timeout"`
+	}
+	Network struct {
+		Enabled bool
+		Range   netip.Prefix
+		Backend string
+	}
+	DNS struct {
+		Enabled  bool
+		Domain   string
+		Listen   netip.AddrPort
+		Resolved bool
+	}
+	Page struct {
+		Readers          []netip.Prefix
+		Certificate, Key string
+	}
+	Reboot struct {
+		Enabled           bool
+		Windows, Group    string
+		HealthCommand     string        `yaml:"health-command"`
+		HealthTimeout     time.Duration `yaml:"health-timeout"`
+		NeedRebootCommand string        `yaml:"need-reboot-command"`
+	}
+	Alert Alert
+	Debug bool
+
+	Ports [2]uint16 `yaml:"-"` // parsed from Machine.PortRange
+}
+
+// Default returns the settings of a machine without the file.
+func Default() (c Settings) {
+	if err := c.Read([]byte(Defaults)); err != nil {
+		panic(err)
+	}
+	return c
+}
+
+// Read replaces the settings that a text names, and checks the result.
+func (c *Settings) Read(text []byte) error {
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	decoder.KnownFields(true)
+	err := decoder.Decode(c)
+	for err == nil {
+		var next yaml.Node
+		if err = decoder.Decode(&next); err == nil && len(next.Content) > 0 && next.Content[0].ShortTag() != "!!null" {
+			return fmt.Errorf("line %d: a second YAML document begins: remove the ---", next.Line)
+		}
+	}
+	if at, ok := errors.AsType[*yaml.LoadError](err); ok {
+		reason := regexp.MustCompile(`^field (.*) not found in type .*`).ReplaceAllString(at.Message, "unknown setting $1")
+		return fmt.Errorf("line %d: %s", at.Mark.Line, reason)
+	}
+	if !errors.Is(err, io.EOF) {
+		return err
+	}
+	return c.Check()
+}
+
+// Check returns an error for the first wrong value, and sets Ports.
+func (c *Settings) Check() (err error) {
+	switch {
+	case c.Machine.TTL < 3*time.Second:
+		return errors.New("machine.ttl must be at least 3s")
+	case c.Machine.CopyInterval < time.Second || c.Machine.CopyInterval > 30*time.Second:
+		return errors.New("machine.copy-interval must be from 1s to 30s")
+	case c.Machine.DeadAfter != 0 && c.Machine.DeadAfter < 3500*time.Millisecond:
+		return errors.New("machine.dead-after must be 0s or at least 3.5s")
+	case !slices.Contains([]int{1, 3, 5, 7}, c.Store.Members):
+		return errors.New("store.members must be 1, 3, 5 or 7")
+	case c.Store.ReplaceAfter < 5*time.Second:
+		return errors.New("store.replace-after must be at least 5s")
+	case c.Store.ElectionTimeout < minElectionTimeout || c.Store.ElectionTimeout > 30*time.Second:
+		return errors.New("store.election-timeout must be from 1.25s to 30s")
+	case c.Store.ElectionTimeout > minElectionTimeout && c.Machine.TTL < 8*c.Store.ElectionTimeout:
+		return fmt.Errorf("with this store.election-timeout, machine.ttl must be at least %v", 8*c.Store.ElectionTimeout)
+	case !slices.Contains([]string{"wireguard", "vxlan", "host-gw"}, c.Network.Backend):
+		return errors.New("network.backend must be wireguard, vxlan or host-gw")
+	case !c.Network.Range.Addr().Is4() || c.Network.Range.Bits() > 22:
+		return errors.New("network.range must be an IPv4 network with at least four subnets of size /24")
+	case !regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`).MatchString(c.DNS.Domain):
+		return errors.New("dns.domain must be a name such as strake.internal")
+	case c.Reboot.HealthTimeout < 20*time.Second:
+		return errors.New("reboot.health-timeout must be at least 20s")
+	case c.DNS.Listen.Port() == 0:
+		return errors.New("dns.listen must be an address with a port")
+	}
+	for key, value := range c.Machine.Metadata {
+		if value == "" && strings.ContainsAny(key, "=:") { // YAML reads {disk=ssd} as a key without a value
+			return fmt.Errorf("machine.metadata: write %q as \"KEY: VALUE\", with a space after the colon", key)
+		}
+	}
+	if c.Ports, err = ParsePortRange(c.Machine.PortRange); err != nil {
+		return fmt.Errorf("machine.port-range: %w", err)
+	}
+	if _, err := reboot.ParseWindows(c.Reboot.Windows, time.Local); err != nil {
+		return fmt.Errorf("reboot.windows: %w", err)
+	}
+	return c.Alert.Check()
+}
+
+// Alert has the fields of node.AlertConfig.
+type Alert struct {
+	URL, Command string
+	After        time.Duration
+}
+
+// Check returns an error if a field is invalid.
+func (c Alert) Check() error {
+	if u, err := url.Parse(c.URL); c.URL != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
+		return errors.New("alert.url must be a URL that begins with http:// or https://")
+	}
+	if c.After != 0 && c.After < time.Second {
+		return errors.New("alert.after must be at least 1s")
+	}
+	return nil
+}
+
+// ParsePortRange parses "FIRST-LAST".
+func ParsePortRange(text string) (ports [2]uint16, err error) {
+	first, last, _ := strings.Cut(text, "-")
+	for i, word := range []string{first, last} {
+		n, err := strconv.Atoi(strings.TrimSpace(word))
+		if err != nil || n < 1 || n > math.MaxUint16 {
+			return ports, fmt.Errorf("%q is not a range like 20000-20999", text)
+		}
+		ports[i] = uint16(n)
+	}
+	if ports[0] > ports[1] {
+		return ports, fmt.Errorf("%q begins after its end", text)
+	}
+	return ports, nil
+}
