@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/internal/settings"
 )
 
 // This file defines all keys of a cloud-config.
@@ -49,7 +51,7 @@ func configFields(c *Config) []field {
 	return []field{
 		{key: "hostname", to: text(&c.Hostname)},
 		{key: "fqdn", to: text(&c.FQDN), check: checkOneLine},
-		{key: "ssh_authorized_keys", to: texts(&c.SSHAuthorizedKeys)},
+		{key: "ssh_authorized_keys", to: sshKeys(&c.SSHAuthorizedKeys)},
 		{key: "users", to: structs(&c.Users, userFields, User{Name: defaultUser})},
 		{key: "ssh_import_id", to: unsupported(importUnsupported)},
 		{key: "password", to: passwords(&c.Passwords, defaultUser+":"), alias: true},
@@ -109,7 +111,7 @@ func userFields(u *User) []field {
 		{key: "lock_passwd", to: flag(&u.LockPassword)},
 		{key: "sudo", to: sudo(&u.Sudo)},
 		{key: "ssh_import_id", to: unsupported(importUnsupported)},
-		{key: "ssh_authorized_keys", to: texts(&u.SSHAuthorizedKeys)},
+		{key: "ssh_authorized_keys", to: sshKeys(&u.SSHAuthorizedKeys)},
 		{key: "coreos_ssh_import_github", to: oneOf(&u.SSHImportGithubUsers), alias: true, deprecated: importDeprecated},
 		{key: "coreos_ssh_import_github_users", to: texts(&u.SSHImportGithubUsers), deprecated: importDeprecated},
 		{key: "coreos_ssh_import_url", to: text(&u.SSHImportURL), deprecated: importDeprecated},
@@ -543,6 +545,7 @@ func (at location) key(item location, name string) location {
 
 // finishFiles converts the items of write_files to Files.
 func (d *decoder) finishFiles() {
+	var settingsAt *location
 	for i := range d.files {
 		f := &d.files[i]
 		name := path.Join("/", f.path)
@@ -561,6 +564,12 @@ func (d *decoder) finishFiles() {
 			mode = 0
 		}
 		d.config.WriteFiles = append(d.config.WriteFiles, File{Path: name, Content: content, Mode: mode, Owner: f.owner, Append: f.append, Defer: f.deferred})
+		if name == settings.File {
+			settingsAt = &f.at
+		}
+	}
+	if settingsAt != nil {
+		d.checkSettings(*settingsAt)
 	}
 }
 

@@ -114,10 +114,14 @@ func decimal(number float64, text string) string {
 
 // texts returns a target for a list of strings. It skips items of another type. A single string
 // counts as a list with one item.
-func texts(to *[]string) target {
+func texts(to *[]string) target { return checkedTexts(to, func(*decoder, location, string) {}) }
+
+// checkedTexts is texts, and calls check for each text.
+func checkedTexts(to *[]string, check func(d *decoder, at location, text string)) target {
 	return target{typeName: "[]string", decode: func(d *decoder, at location) bool {
 		if s, ok := d.scalar(at); ok && !s.null {
 			*to = append(*to, s.text)
+			check(d, at, s.text)
 			return true
 		}
 		return d.items(at, func() { *to = nil }, func(item location) bool {
@@ -125,6 +129,7 @@ func texts(to *[]string) target {
 			ok := text(&s).decode(d, item)
 			if ok {
 				*to = append(*to, s)
+				check(d, item, s)
 			}
 			return ok
 		}, "string")

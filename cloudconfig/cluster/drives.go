@@ -66,6 +66,11 @@ func WriteDrives(ctx context.Context, cfg DrivesConfig) (written []Machine, err 
 		if err := writeConfig(base+".yaml", configs[i]); err != nil {
 			return written, err
 		}
+		if i == 0 && cfg.Logger != nil { // the other machines have the same warnings
+			for _, entry := range cloudconfig.Validate(configs[i]) {
+				cfg.Logger.Warn(fmt.Sprintf("%s.yaml: %s", base, entry))
+			}
+		}
 		drive := configdrive.Drive{UserData: configs[i], Hostname: m.Name}
 		if err := drive.Files().Write(base + ".iso"); err != nil {
 			return written, err
@@ -88,6 +93,9 @@ func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte,
 		return nil, nil, errors.New("-name-prefix contains a slash")
 	}
 	machines, err := Machines(cfg.NamePrefix, cfg.Size, cfg.AddressFirst)
+	if err == nil {
+		err = checkAddresses(machines, template)
+	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -112,6 +120,22 @@ func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte,
 	c.Logger = cfg.Logger
 	configs, err = c.Render(template)
 	return configs, machines, err
+}
+
+// checkAddresses refuses the first and the last address of an IPv4 network. The network is a /24, unless the template says otherwise.
+func checkAddresses(machines []Machine, template []byte) error {
+	bits, advice := 24, "; for a larger network, write its size in the template, as in "+ipPlaceholder+"/16"
+	if match := regexp.MustCompile(ipPlaceholder + `/(\d+)`).FindSubmatch(template); match != nil {
+		bits, _ = strconv.Atoi(string(match[1])) // too many digits give the largest number
+		advice = ""
+	}
+	for _, m := range machines {
+		network := netip.PrefixFrom(m.Address, bits).Masked()
+		if m.Address.Is4() && bits < 31 && (m.Address == network.Addr() || !network.Contains(m.Address.Next())) {
+			return fmt.Errorf("%s would get %s, the broadcast or network address of %s: choose another -address-first%s", m.Name, m.Address, network, advice)
+		}
+	}
+	return nil
 }
 
 // readKeys reads public keys from a file like authorized_keys.

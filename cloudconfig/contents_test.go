@@ -1,0 +1,58 @@
+package cloudconfig_test
+
+import (
+	"crypto/ed25519"
+	"fmt"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/strakeproject/strake/cloudconfig"
+)
+
+func TestValidateFindsEachCutOfAnSSHKey(t *testing.T) {
+	public, err := ssh.NewPublicKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public())
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := strings.TrimSpace(string(ssh.MarshalAuthorizedKey(public)))
+	for _, format := range []string{
+		"#cloud-config\nssh_authorized_keys:\n  - %q\n",
+		"#cloud-config\n\nssh_authorized_keys: %q\n",
+		"#cloud-config\nusers:\n  - {name: web, ssh-authorized-keys: [%q]}\n",
+	} {
+		for _, whole := range []string{key, key + " me@laptop", `from="10.0.0.1",command="a b" ` + key, "# two\r\n" + key + "\r\n\n" + key, "ssh-new AAAAB3NzaC1uZXc="} {
+			if report := cloudconfig.Validate(fmt.Appendf(nil, format, whole)); len(report) > 0 {
+				t.Errorf("%q: got %s, want no entry", whole, report)
+			}
+		}
+		for n := 1; n < len(key); n++ {
+			for _, cut := range []string{key[:n], key[:n] + "... me@laptop", key[:n] + "\n" + key[n:]} {
+				if report := cloudconfig.Validate(fmt.Appendf(nil, format, cut)); len(report) != 1 || report[0].Line != 3 {
+					t.Fatalf("%q: got %q, want one entry for line 3", cut, report)
+				}
+			}
+		}
+	}
+}
+
+func TestValidateChecksTheSettingsOfStrake(t *testing.T) {
+	const slow = `content: "store: {election-timeout: 3s}"}`
+	for rest, want := range map[string]string{
+		`content: "machine: {ttl: 30s}"}`:               "",
+		`content: "dns: {listen: '$private_ipv4:53'}"}`: "",
+		slow + "\ncoreos: {fleet: {agent_ttl: 30s}}":    "",
+		slow:                               "line 3: warning: /etc/strake.yaml: with this store.election-timeout, machine.ttl must be at least 24s",
+		`content: "machine:\n  tll: 30s"}`: "line 3: warning: /etc/strake.yaml: line 2: unknown setting tll",
+		`content: "reboot: {windows: at night}"}`:                                                            "line 3: warning: /etc/strake.yaml: reboot.windows: ",
+		`content: "alert: {url: example.com}"}`:                                                              "line 3: warning: /etc/strake.yaml: alert.url must be",
+		`encoding: b64, content: c3RvcmU6IHttZW1iZXJzOiAyfQ==}`:                                              "line 3: warning: /etc/strake.yaml: store.members must be",
+		`content: "machine:\n"}` + "\n" + `  - {path: /etc/strake.yaml, append: true, content: "  ttl: 1s"}`: "line 4: warning: /etc/strake.yaml: machine.ttl must be",
+	} {
+		got := cloudconfig.Validate([]byte("#cloud-config\nwrite_files:\n  - {path: /etc/strake.yaml, " + rest + "\n")).String()
+		if !strings.HasPrefix(got, want) || want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", rest, got, want)
+		}
+	}
+}
