@@ -331,9 +331,9 @@ func (sc *scorer) scan(nodes nodeset.Set, request amounts, want int) []ranked {
 	best := make([]ranked, 0, min(want, len(sc.nodes)))
 	worst := ranked{soft: math.MaxInt64, key: math.MaxUint64} // of best, once it is full
 	for i, word := range nodes {
-		for word = sc.prune(i*64, word, worst.key); word != 0; word &= word - 1 {
+		for ; word != 0; word &= word - 1 {
 			r := sc.rank(i*64 + bits.TrailingZeros64(word))
-			if !r.before(&worst) || !sc.fits(&r, request) {
+			if !r.before(&worst) || !sc.nodes[r.node].fits(request) {
 				continue
 			}
 			if len(best) < want {
@@ -349,34 +349,4 @@ func (sc *scorer) scan(nodes nodeset.Set, request amounts, want int) []ranked {
 		}
 	}
 	return best
-}
-
-// fits reports whether a ranked node has room for a request. The score of Balance is the share of
-// the most used resource, so a score well below 100 % already answers the question.
-func (sc *scorer) fits(r *ranked, request amounts) bool {
-	return sc.strategy == Balance && r.score() < wholeShare*9/10 || sc.nodes[r.node].fits(request)
-}
-
-// prune takes a word of a nodeset.Set, which begins at the node first. It removes nodes whose key is
-// certain to exceed the limit. It reads only CPU and memory, and is several times faster than
-// rank.
-func (sc *scorer) prune(first int, word, limit uint64) uint64 {
-	if sc.soft != nil || sc.strategy == Pack {
-		return word
-	}
-	sh := &sc.shares
-	used, added, class, units, width := sh.used, sc.added, sh.class, sh.units, sh.width
-	balance := sc.strategy == Balance
-	for rest := word; rest != 0; rest &= rest - 1 {
-		node := first + bits.TrailingZeros64(rest)
-		key := uint64(units[node]) << orderBits
-		if balance {
-			u, a := node*width, int(class[node])*width
-			key |= uint64(max(used[u]+added[a], used[u+1]+added[a+1])) << (orderBits + unitsBits)
-		}
-		if key > limit {
-			word &^= rest & -rest
-		}
-	}
-	return word
 }
