@@ -31,7 +31,10 @@ func buildRelease(commit string) ([]byte, error) {
 	defer os.RemoveAll(dir)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && go build -C "$1" -ldflags=-s -o program ./cmd/strake`
+	// With older versions of golang.org/x, the compiler would have to build Pebble and most other modules again.
+	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && cat ../../../go.sum >>"$1/go.sum" &&
+		go mod edit $(awk '$1 ~ /^golang.org.x/ { print "-require=" $1 "@" $2 }' ../../../go.mod) "$1/go.mod" &&
+		go build -C "$1" -mod=mod -ldflags=-s -o program ./cmd/strake`
 	if out, err := exec.CommandContext(ctx, "sh", "-c", script, commit, dir).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build %s: %w\n%s", commit, err, out)
 	}
