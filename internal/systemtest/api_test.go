@@ -31,6 +31,7 @@ const (
 var releases = map[string]string{
 	firstRecord:   "c7fbb8c8928e1039c7468683f456314d4698322fa6c22bfab1ab70df960dcafc",
 	"5ace910.txt": "d9412c13ec0c4e524d3233a47f139e150aa1c3019852b5c163db3a8d438821ff",
+	"b4b5638.txt": "677ed9a9f0c5b48c036a5ec4b211c59b3425d4a09ab51075bee8a55f0d222964",
 }
 
 var (

@@ -30,6 +30,8 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/mvcc"
+	"github.com/strakeproject/strake/kv/snapfile"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/raftstore"
@@ -51,6 +53,9 @@ func ok(t *testing.T, err error) {
 	}
 }
 
+// storedReleases have their data in testdata/releases. The first one has no strake, and v3 begins with the third one.
+var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638"}
+
 // unpack returns a folder with the data of a release, see testdata/releases/record.
 func unpack(t *testing.T, release string) string {
 	dir := t.TempDir()
@@ -70,7 +75,7 @@ func unpack(t *testing.T, release string) string {
 
 func TestTheDataOfEachReleaseOpensWhole(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"7bcf6c0", "5ace910"} {
+	for _, release := range storedReleases {
 		for _, name := range []string{"killed", "stopped", "restarted", "refused", "backup-dir", "backup-file", "killed-copy", "restarted-forced"} {
 			if name == "refused" && release != "7bcf6c0" {
 				continue
@@ -93,6 +98,9 @@ func TestTheDataOfEachReleaseOpensWhole(t *testing.T) {
 				}
 				compareAnswers(t, cfg, answers[1:])
 				compareAnswers(t, cfg, answers[1:]) // in the formats of this version
+				if slices.Contains(storedReleases[2:], release) {
+					compareV3(t, cfg, source == "restarted" || source == "backup")
+				}
 			})
 		}
 	}
@@ -127,6 +135,32 @@ func compareAnswers(t *testing.T, cfg member.Config, answers []string) {
 	}
 }
 
+// compareV3 checks the v3 keys, to which the restart of the release has added one.
+func compareV3(t *testing.T, cfg member.Config, restarted bool) {
+	m := must(member.Open(t.Context(), cfg))
+	defer func() { ok(t, m.Close(t.Context())) }()
+	await(t, "a leader", func() bool { return m.Status().Leader != 0 })
+	got, want := "", "first/color=blue 2 3 2; "
+	if restarted {
+		want += "second/color=blue 6 7 2; "
+	}
+	for _, k := range must(m.V3().Range(t.Context(), mvcc.Range{Span: mvcc.Span{Key: []byte("a"), End: []byte("z")}})).KeyValues {
+		got += fmt.Sprintf("%s=%s %d %d %d; ", k.Key, k.Value, k.CreateRevision, k.ModRevision, k.Version)
+	}
+	if got != want {
+		t.Errorf("got the v3 keys %q, want %q", got, want)
+	}
+}
+
+func TestTheSnapshotOfEachReleaseRestores(t *testing.T) {
+	t.Parallel()
+	for _, release := range storedReleases[2:] {
+		cfg := member.Config{DataDir: t.TempDir()}
+		ok(t, snapfile.Read(unpack(t, release)+"/snapshot.db", snapfile.Options{}, func(d mvcc.Dump) error { return member.RestoreV3(t.Context(), d, cfg) }))
+		compareV3(t, cfg, true)
+	}
+}
+
 func await(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for start := time.Now(); !done(); time.Sleep(20 * time.Millisecond) {
@@ -138,7 +172,7 @@ func await(t *testing.T, what string, done func() bool) {
 
 func TestTheTTLsOfEachReleaseEnd(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"7bcf6c0", "5ace910"} {
+	for _, release := range storedReleases {
 		dir := unpack(t, release)
 		recorded, _, _ := strings.Cut(string(must(os.ReadFile(dir+"/stopped.answers"))), "\n")
 		later := must(time.Parse(time.RFC3339, recorded)).Add(90 * time.Minute)
@@ -245,9 +279,10 @@ func runMachine(t *testing.T, cfg cluster.Config, id *trust.Identity) *cluster.N
 func TestTheStateAndTheBackupOfAMachineOpenWhole(t *testing.T) {
 	t.Parallel()
 	reservePorts(t)
-	for _, way := range []string{"state", "backup"} {
-		t.Run(way, func(t *testing.T) {
-			dir, ctx := unpack(t, "5ace910"), t.Context()
+	for i := range 2 * len(storedReleases[1:]) {
+		release, way := storedReleases[1+i/2], []string{"state", "backup"}[i%2]
+		t.Run(release+"/"+way, func(t *testing.T) {
+			dir, ctx := unpack(t, release), t.Context()
 			cfg := cluster.Config{Dir: dir + "/machine", ClientPort: 22379, PeerPort: 22380}
 			id := must(trust.Load(cfg.Dir))
 			if way == "backup" {

@@ -28,6 +28,7 @@ func main() {
 	for node.Err() != nil && ctx.Err() == nil {
 		time.Sleep(50 * time.Millisecond)
 	}
+	time.Sleep(10 * time.Second) // the cluster reaches the level of the release
 	reg := registry.New(node.Store(), registry.Config{SecretKey: id.Secret()})
 	check(reg.SetSecret(ctx, "password", []byte("hunter2")))
 	file, err := unit.NewFile([]unit.Option{{Section: "Service", Name: "ExecStart", Value: "/bin/sleep infinity"}})
