@@ -141,8 +141,10 @@ func (c *journalCmd) readOptions(hasLines bool) (err error) {
 	var errs [3]error
 	o.Since, errs[0] = api.ParseSince(c.Since, now)
 	o.Until, errs[1] = api.ParseSince(c.Until, now)
-	// A time of day that is still to come means yesterday only if --since is earlier than that.
-	if today, err := api.ParseSince(now.Format(time.DateOnly)+" "+c.Until, now); err == nil && (c.Since == "" || o.Until.Before(o.Since)) {
+	// A time of day that is still to come means yesterday only if --since is an earlier time of that day.
+	day := now.Format(time.DateOnly) + " "
+	_, notOfDay := api.ParseSince(day+c.Since, now)
+	if today, err := api.ParseSince(day+c.Until, now); err == nil && (notOfDay != nil || o.Until.Before(o.Since)) {
 		o.Until = today
 	}
 	_, errs[2] = regexp.Compile(c.Grep)
