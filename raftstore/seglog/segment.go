@@ -17,8 +17,8 @@ const (
 	maxGrowth   = 1 << 20
 )
 
-// zeros is the largest extension of a file. Read-only.
-var zeros = make([]byte, maxGrowth)
+// zeros is the largest extension of a file. Read-only. Outside the heap, it takes no memory.
+var zeros [maxGrowth]byte
 
 // tail is the last segment, to which records are appended.
 type tail struct {
