@@ -1,6 +1,6 @@
 // Command versus compares Strake's etcd with etcd 3.4: the responses of the v2 API, the speed,
-// and the size that it can handle. etcd 3.4 must be on PATH. The comparisons with etcd 3.7, Docker Swarm and
-// Nomad need a module of their own or the lab: docs/measurements.md has their commands.
+// and the size that it can handle. etcd 3.4 must be on PATH. The script "all" in this folder also compares
+// containers and whole machines with Docker Swarm, and the v3 API with etcd 3.7.
 //
 // # Responses
 //

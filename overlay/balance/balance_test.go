@@ -624,6 +624,8 @@ func TestAConnectionFromBeforeTheRulesHarmsNoLaterOne(t *testing.T) {
 	})
 }
 
+// BenchmarkPort compares a balanced port with a direct connection. Its floor is a machine that has only the two
+// rules with which the kernel translates a connection to a remote server.
 func BenchmarkPort(b *testing.B) {
 	for _, load := range []struct {
 		name, unit         string
@@ -633,12 +635,12 @@ func BenchmarkPort(b *testing.B) {
 		{"stream", "MB/s", 1, 128 << 20, 128 << 20 / 1e6},
 		{"connect", "conn/s", 200, 1, 200},
 	} {
-		for _, place := range []string{"local", "remote"} {
+		for _, place := range []string{"local", "remote", "floor"} {
 			b.Run(load.name+"/"+place, func(b *testing.B) {
 				l := newLab(b, ipv4)
 				server, client := l.add(1), l.add(9)
 				holder, backend := server, local(server.at(8080))
-				if place == "remote" {
+				if place != "local" {
 					holder, backend = l.add(2), remote(server.at(8080))
 				}
 				data := make([]byte, min(load.bytes, 256<<10))
@@ -648,7 +650,13 @@ func BenchmarkPort(b *testing.B) {
 					}
 				})
 				holder.hold(l.floating)
-				holder.run().set(l.port(backend))
+				if place == "floor" {
+					holder.sh(`echo 1 >/proc/sys/net/ipv4/ip_forward; nft 'table ip floor {
+						chain in { type nat hook prerouting priority -100; tcp dport 80 dnat to %s; }
+						chain out { type nat hook postrouting priority 100; masquerade; }; }'`, backend.Addr)
+				} else {
+					holder.run().set(l.port(backend))
+				}
 
 				var rates [2][]float64
 				buffer := make([]byte, len(data))

@@ -126,12 +126,17 @@ func TestMeasure(t *testing.T) {
 		"", "idle disk writes of a machine, 5 units", "idle CPU of the daemon, 5 units", "start 150 units, until all run", "the same with systemctl on one machine",
 		"idle disk writes of a machine, 155 units", "idle CPU of the daemon, 155 units", "memory of the daemon, 155 units", "a machine dies until its unit runs",
 	}
-	for _, s := range []scheduler{strakeScheduler, nomadScheduler} {
+	compare(t, rows, scheduler.measure, strakeScheduler, nomadScheduler)
+}
+
+// compare prints a table with a column for each scheduler.
+func compare(t *testing.T, rows []string, column func(scheduler, *testing.T) []string, all ...scheduler) {
+	for _, s := range all {
 		if s.service == "nomad" && *nomad == "" {
 			continue
 		}
 		t.Run(s.service, func(t *testing.T) {
-			for i, cell := range s.measure(t) {
+			for i, cell := range column(s, t) {
 				rows[i] += "\t" + cell
 			}
 		})

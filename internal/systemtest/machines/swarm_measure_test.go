@@ -7,7 +7,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"text/tabwriter"
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
@@ -79,16 +78,7 @@ func TestMeasureContainers(t *testing.T) {
 		"45 containers run", "the same with systemctl on each machine", "idle CPU of a machine, 50 containers", "memory of a machine, 50 containers",
 		"a machine dies until its container runs",
 	}
-	for _, s := range []scheduler{strakeContainers, swarmContainers} {
-		t.Run(s.service, func(t *testing.T) {
-			for i, cell := range s.measureContainers(t) {
-				rows[i] += "\t" + cell
-			}
-		})
-	}
-	table := tabwriter.NewWriter(t.Output(), 0, 0, 3, ' ', 0)
-	fmt.Fprintln(table, strings.Join(rows, "\n"))
-	ok(t, table.Flush())
+	compare(t, rows, scheduler.measureContainers, strakeContainers, swarmContainers)
 }
 
 func (sch scheduler) measureContainers(t *testing.T) []string {
