@@ -1,8 +1,8 @@
 # Shortens the output of go test -v to the result of each package, and the output of the tests that have
 # not passed. Appends the time of each package and test to the file named by the variable times.
 
-function flush(    test) {
-	for (test in output) printf "%s", output[test]
+function flush(    test, i) {
+	for (test in output) for (i = 1; i <= output[test]; i++) print lines[test, i]
 }
 
 /^=== (RUN|PAUSE|CONT|NAME)/ { name = $3; next }
@@ -19,10 +19,11 @@ function flush(    test) {
 	for (name in seconds) printf("test %7.1f s  %s %s%s\n", seconds[name], pkg, name, label) >>times
 	close(times)
 	split("", output)
+	split("", lines)
 	split("", seconds)
 	name = ""
 	next
 }
 /^(# |go: |[^ ]+\.go:[0-9]+:[0-9]+: )/ { print; next } # from the compiler, at any time
-{ output[name] = output[name] $0 "\n" }
+{ lines[name, ++output[name]] = $0 }
 END { flush() }

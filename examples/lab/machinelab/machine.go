@@ -71,6 +71,8 @@ type Config struct {
 	Root string
 	// Tree is a directory whose subdirectory usr is added to the root file system, see [Install].
 	Tree string
+	// TempDir is the directory in which the machine keeps its writes. Default: os.TempDir.
+	TempDir string
 	// Env has additional variables for Run, as NAME=VALUE.
 	Env []string
 	// Files maps absolute paths in the machine to files that are written before the boot.
@@ -119,7 +121,7 @@ func Boot(ctx context.Context, c Config) (*Machine, error) {
 		return nil, err
 	}
 	c.Name = cmp.Or(c.Name, "machine")
-	dir, err := os.MkdirTemp("", "strake-machine-")
+	dir, err := os.MkdirTemp(c.TempDir, "strake-machine-")
 	if err != nil {
 		return nil, err
 	}
