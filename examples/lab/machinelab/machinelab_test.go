@@ -115,9 +115,19 @@ func TestMachinesHaveControlGroupsOfTheirOwn(t *testing.T) {
 	}
 }
 
-func TestAMachineThatIsClosedLeavesNothingBehind(t *testing.T) {
-	dir := t.TempDir()
+// ownTempDir sets TMPDIR to a new directory. The path of t.TempDir can be too long for a socket.
+func ownTempDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
 	t.Setenv("TMPDIR", dir)
+	return dir
+}
+
+func TestAMachineThatIsClosedLeavesNothingBehind(t *testing.T) {
+	dir := ownTempDir(t)
 	m := boot(t, machinelab.Config{})
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 {
@@ -140,8 +150,7 @@ func TestAMachineThatIsClosedLeavesNothingBehind(t *testing.T) {
 }
 
 func TestABootThatIsGivenUpLeavesNothingBehind(t *testing.T) {
-	dir := t.TempDir()
-	t.Setenv("TMPDIR", dir)
+	dir := ownTempDir(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := machinelab.Boot(ctx, machinelab.Config{}); !errors.Is(err, context.Canceled) {
