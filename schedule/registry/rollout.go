@@ -167,9 +167,13 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 }
 
 // UndoRollout requests that the engine gives a unit its previous file again. If there is none, it
-// fails with an [*InvalidError].
+// fails with an [*InvalidError]. An instance that was added after a rollout has the previous file of the
+// other instances, as long as one of these is not undone.
 func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 	u, err := r.Unit(ctx, name)
+	if err == nil && u.Rollout == nil && unit.Name(name).Instance() != "" {
+		u.Rollout, err = r.rolloutBefore(ctx, u)
+	}
 	if err != nil {
 		return err
 	}
@@ -184,6 +188,18 @@ func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
 	return r.rollOut(ctx, name, f, true)
+}
+
+// rolloutBefore returns a rollout that gave another instance the file of u before u was created, or nil.
+func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) {
+	all, err := r.Units(ctx)
+	for _, other := range all {
+		past := other.Rollout
+		if past != nil && past.State == RolloutComplete && past.New == u.Hash && past.index < u.Created && unit.Name(other.Name).Template() == unit.Name(u.Name).Template() {
+			return past, nil
+		}
+	}
+	return nil, err
 }
 
 // SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process

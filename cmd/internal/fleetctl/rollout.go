@@ -2,7 +2,9 @@ package fleetctl
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -44,7 +46,7 @@ func (c *rolloutStatusCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	rollouts, err := findRollouts(ctx, a, c.Units)
+	rollouts, _, err := findRollouts(ctx, a, c.Units)
 	if err != nil {
 		return err
 	}
@@ -60,38 +62,43 @@ func (c *rolloutStatusCmd) Run(ctx context.Context, a *app) error {
 	return nil
 }
 
-// findRollouts returns the rollouts of the units named by args, or all if there are no args.
-func findRollouts(ctx context.Context, a *app, args []string) ([]api.Rollout, error) {
+// findRollouts returns the rollouts of the units named by args, or all if there are no args. It also
+// returns the launched units that match a pattern, but have had no rollout.
+func findRollouts(ctx context.Context, a *app, args []string) (found []api.Rollout, without []string, _ error) {
 	if err := a.connect(ctx); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	rollouts, err := a.api.Rollouts(ctx)
 	if err != nil {
-		return nil, a.fail("Error retrieving list of rollouts: %v", err)
+		return nil, nil, a.fail("Error retrieving list of rollouts: %v", err)
 	}
 	if len(args) == 0 {
-		return rollouts, nil
+		return rollouts, nil, nil
 	}
 	all, err := a.api.Units(ctx)
 	if err != nil {
-		return nil, a.fail("Error retrieving list of units from repository: %v", err)
+		return nil, nil, a.fail("Error retrieving list of units from repository: %v", err)
 	}
-	var found []api.Rollout
 	for _, arg := range args {
 		names, n := namesOf(api.MatchUnits(all, arg)), len(found)
 		if len(names) > 1 && !isPattern(arg) {
-			return nil, a.fail("Found more than one unit for %s: %s", arg, strings.Join(names, ", "))
+			return nil, nil, a.fail("Found more than one unit for %s: %s", arg, strings.Join(names, ", "))
 		}
 		for _, r := range rollouts {
 			if slices.Contains(names, r.Unit) {
 				found = append(found, r)
 			}
 		}
+		for _, u := range api.MatchUnits(all, arg) {
+			if u.DesiredState == registry.Launched && !slices.Contains(without, u.Name) && !slices.ContainsFunc(found, func(r api.Rollout) bool { return r.Unit == u.Name }) {
+				without = append(without, u.Name)
+			}
+		}
 		if len(found) == n {
-			return nil, a.fail("No rollout of %s.", arg)
+			return nil, nil, a.fail("No rollout of %s.", arg)
 		}
 	}
-	return found, nil
+	return found, without, nil
 }
 
 type rolloutUndoCmd struct {
@@ -101,12 +108,25 @@ type rolloutUndoCmd struct {
 
 // Run rolls out the previous files of units, except those whose last rollout has failed.
 func (c *rolloutUndoCmd) Run(ctx context.Context, a *app) error {
-	rollouts, err := findRollouts(ctx, a, c.Units)
+	rollouts, without, err := findRollouts(ctx, a, c.Units)
 	if err != nil {
 		return err
 	}
 	var names []string
+	for _, name := range without { // first, because they take the previous file from the rollouts of the others
+		err := a.api.UndoRollout(ctx, name)
+		if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == http.StatusBadRequest {
+			a.note("Nothing to undo: %s", refusal.Message)
+		} else if err != nil {
+			return a.fail("Error undoing rollout of unit %s: %v", name, err)
+		} else {
+			names = append(names, name)
+		}
+	}
 	for _, r := range rollouts {
+		if slices.Contains(names, r.Unit) { // a second undo would take back the first one
+			continue
+		}
 		if r.State == registry.RolloutFailed {
 			a.note("Unit %s has its previous file, because its rollout has failed", r.Unit)
 			continue
