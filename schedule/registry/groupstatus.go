@@ -109,7 +109,7 @@ func (l *Layout) keptNotice(k KeptData) Notice {
 	if n.Problem = !k.LostAfter.IsZero(); n.Problem {
 		n.Text = fmt.Sprintf("volume %s has failed over at %s: it lacks what was written on %s after %s", volume, timeText(k.Time), host, timeText(k.LostAfter))
 	}
-	if k.Snapshot == "" {
+	if k.Snapshot == "" || l.checkUp(k.Machine) != nil {
 		n.Advice = fmt.Sprintf("If %s returns with its disk, it keeps these writes. To give them up: fleetctl volume forget --kept %s", host, k.Name)
 	}
 	return n

@@ -83,3 +83,20 @@ func TestNameIsWrittenOnceAndOutlivesTheRegistration(t *testing.T) {
 	}
 	check("ForgetName", r.ForgetName(ctx, "0123456789"), registry.NamedMachine{})
 }
+
+func TestTheStatusTellsALostMachineFromOneWithItsName(t *testing.T) {
+	ctx, r := t.Context(), registry.New(openStore(t), registry.Config{})
+	for _, id := range []string{"old", "new"} {
+		reg, err := r.Join(ctx, registry.Machine{ID: id, Identity: id, Facts: map[string]string{"hostname": "m1"}}, id, time.Minute)
+		if err == nil && id == "old" {
+			err = reg.Leave(ctx)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	o, err := r.Overview(ctx)
+	if got, want := o.MachineName("old")+", "+o.MachineName("new"), "m1 (former), m1"; err != nil || got != want {
+		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+}
