@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -86,6 +87,9 @@ func run(args []string) int {
 	}
 	command, err := parser.Parse(args)
 	if err != nil {
+		if slices.Contains(args, "exec") && strings.HasPrefix(err.Error(), "unknown flag") {
+			err = fmt.Errorf("%w\nIf it belongs to the command, write: fleetctl exec UNIT -- COMMAND", err)
+		}
 		return usageError(err)
 	}
 	a := &app{globals: c.globals, files: map[string]fs.FS{}, in: os.Stdin, out: os.Stdout, err: os.Stderr}
