@@ -11,7 +11,7 @@ import (
 )
 
 // This file checks texts that other programs read. A mistake in them shows only on the machine, and can lock
-// its owner out. The entries are warnings, because Parse keeps the values.
+// its owner out. Parse keeps the values.
 
 // sshKeys is texts for the lines of authorized_keys.
 func sshKeys(to *[]string) target {
@@ -20,8 +20,11 @@ func sshKeys(to *[]string) target {
 			if line = strings.TrimSpace(line); line == "" || line[0] == '#' || line == "<SSH_KEY>" { // see package cluster
 				continue
 			}
-			// sshd may know more algorithms.
-			if _, _, _, _, err := ssh.ParseAuthorizedKey([]byte(line)); err != nil && !strings.Contains(err.Error(), "unknown key algorithm") {
+			_, comment, _, _, err := ssh.ParseAuthorizedKey([]byte(line))
+			if strings.Contains(comment, " AAAA") { // each key begins so
+				d.addEntry(ruleValues, SeverityWarning, at, "%s has a second key in its comment", at.path).Hint = `begin each key with "- "`
+			}
+			if err != nil && !strings.Contains(err.Error(), "unknown key algorithm") { // sshd may know more
 				d.addEntry(ruleValues, SeverityWarning, at, "%s is not a whole public SSH key", at.path).Hint = "copy the whole line of the file that ends in .pub"
 				return
 			}
@@ -48,6 +51,6 @@ func (d *decoder) checkSettings(at location) {
 		s.Machine.TTL = max(s.Machine.TTL, ttl) // strake inherits it, and store.election-timeout may need it
 	}
 	if err := s.Read([]byte(text)); err != nil {
-		d.addEntry(ruleContents, SeverityWarning, at, "%s: %v", settings.File, err)
+		d.addEntry(ruleContents, SeverityError, at, "%s: %v", settings.File, err)
 	}
 }

@@ -27,6 +27,9 @@ func TestValidateFindsEachCutOfAnSSHKey(t *testing.T) {
 				t.Errorf("%q: got %s, want no entry", whole, report)
 			}
 		}
+		if report := cloudconfig.Validate(fmt.Appendf(nil, format, key+" me@laptop "+key)); !strings.Contains(report.String(), "second key") {
+			t.Errorf("two keys in a line: got %q", report)
+		}
 		for n := 1; n < len(key); n++ {
 			for _, cut := range []string{key[:n], key[:n] + "... me@laptop", key[:n] + "\n" + key[n:]} {
 				if report := cloudconfig.Validate(fmt.Appendf(nil, format, cut)); len(report) != 1 || report[0].Line != 3 {
@@ -43,12 +46,14 @@ func TestValidateChecksTheSettingsOfStrake(t *testing.T) {
 		`content: "machine: {ttl: 30s}"}`:               "",
 		`content: "dns: {listen: '$private_ipv4:53'}"}`: "",
 		slow + "\ncoreos: {fleet: {agent_ttl: 30s}}":    "",
-		slow:                               "line 3: warning: /etc/strake.yaml: with this store.election-timeout, machine.ttl must be at least 24s",
-		`content: "machine:\n  tll: 30s"}`: "line 3: warning: /etc/strake.yaml: line 2: unknown setting tll",
-		`content: "reboot: {windows: at night}"}`:                                                            "line 3: warning: /etc/strake.yaml: reboot.windows: ",
-		`content: "alert: {url: example.com}"}`:                                                              "line 3: warning: /etc/strake.yaml: alert.url must be",
-		`encoding: b64, content: c3RvcmU6IHttZW1iZXJzOiAyfQ==}`:                                              "line 3: warning: /etc/strake.yaml: store.members must be",
-		`content: "machine:\n"}` + "\n" + `  - {path: /etc/strake.yaml, append: true, content: "  ttl: 1s"}`: "line 4: warning: /etc/strake.yaml: machine.ttl must be",
+		slow:                                                    "line 3: error: /etc/strake.yaml: with this store.election-timeout, machine.ttl must be at least 24s",
+		`content: "machine:\n  tll: 30s"}`:                      "line 3: error: /etc/strake.yaml: line 2: unknown setting tll",
+		`content: "machine: {ttl: 20}"}`:                        "line 3: error: /etc/strake.yaml: line 1: 20 is not a time such as 20s",
+		`content: "machine.ttl: 20s"}`:                          "line 3: error: /etc/strake.yaml: line 1: unknown setting machine.ttl: write machine: {ttl: VALUE}",
+		`content: "reboot: {windows: at night}"}`:               "line 3: error: /etc/strake.yaml: reboot.windows: ",
+		`content: "alert: {url: example.com}"}`:                 "line 3: error: /etc/strake.yaml: alert.url must be",
+		`encoding: b64, content: c3RvcmU6IHttZW1iZXJzOiAyfQ==}`: "line 3: error: /etc/strake.yaml: store.members must be",
+		`content: "machine:\n"}` + "\n" + `  - {path: /etc/strake.yaml, append: true, content: "  ttl: 1s"}`: "line 4: error: /etc/strake.yaml: machine.ttl must be",
 	} {
 		got := cloudconfig.Validate([]byte("#cloud-config\nwrite_files:\n  - {path: /etc/strake.yaml, " + rest + "\n")).String()
 		if !strings.HasPrefix(got, want) || want == "" && got != "" {

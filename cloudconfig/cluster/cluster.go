@@ -186,7 +186,7 @@ func (c *Cluster) Render(template []byte) ([][]byte, error) {
 			return nil, &MissingError{Line: 1 + strings.Count(before, "\n"), Placeholder: p.placeholder}
 		}
 	}
-	text = repeatLines(text, sshKeyPlaceholder, c.SSHKeys)
+	text = insertKeys(text, c.SSHKeys)
 	text = tokenURL.ReplaceAllStringFunc(text, func(url string) string {
 		if c.Logger != nil && strings.TrimSuffix(url, tokenPlaceholder) != strings.TrimSuffix(c.Discovery, path.Base(c.Discovery)) {
 			c.Logger.Warn(fmt.Sprintf("The token is from %s: replacing %s with its URL; the template may say %s instead", c.Discovery, url, discoveryPlaceholder))
@@ -271,16 +271,24 @@ func checkStrake(configs [][]byte, hasPlaceholder bool) error {
 	return nil
 }
 
-// repeatLines repeats each line that contains the placeholder, once for each value.
-func repeatLines(text, placeholder string, values []string) string {
+// wholeValue matches a line whose whole value in YAML is the placeholder of a key.
+var wholeValue = regexp.MustCompile(`^(\s*(?:-|[\w-]+:)\s+\[?\s*)["']?` + sshKeyPlaceholder + `["']?(\s*\]?\s*(?:#.*)?)$`)
+
+// insertKeys repeats each line that contains the placeholder, once for each key. It quotes a key that YAML could misread.
+func insertKeys(text string, keys []string) string {
 	var out strings.Builder
 	for line := range strings.Lines(text) {
-		if !strings.Contains(line, placeholder) {
+		if !strings.Contains(line, sshKeyPlaceholder) {
 			out.WriteString(line)
 			continue
 		}
-		for _, value := range values {
-			out.WriteString(strings.TrimRight(strings.ReplaceAll(line, placeholder, value), "\n") + "\n")
+		line = strings.TrimSuffix(line, "\n")
+		for _, key := range keys {
+			if around := wholeValue.FindStringSubmatch(line); around != nil && strings.ContainsAny(key, `:#,?"'\[]{}`) {
+				out.WriteString(around[1] + strconv.Quote(key) + around[2] + "\n")
+			} else {
+				out.WriteString(strings.ReplaceAll(line, sshKeyPlaceholder, key) + "\n")
+			}
 		}
 	}
 	return out.String()

@@ -141,3 +141,18 @@ coreos:
 		}
 	})
 }
+
+func TestAKeyStaysTextInATemplate(t *testing.T) {
+	for _, key := range []string{`ssh-ed25519 AAAA work: laptop`, `from="a,b",command="c #d" ssh-ed25519 AAAA it's`, `ssh-ed25519 AAAA PC\user`} {
+		for _, value := range []string{"\n- <SSH_KEY>", "\r\n  - \"<SSH_KEY>\"\r", "\n- '<SSH_KEY>' # mine", " [<SSH_KEY>]"} {
+			c := cluster.Cluster{Machines: machines(t, 1, "10.0.0.1"), SSHKeys: []string{key}}
+			texts, err := c.Render([]byte("#cloud-config\nssh_authorized_keys:" + value + "\n"))
+			if err != nil {
+				t.Fatalf("%q in %q: %v", key, value, err)
+			}
+			if got, err := cloudconfig.Parse(texts[0]); err != nil || len(got.SSHAuthorizedKeys) != 1 || got.SSHAuthorizedKeys[0] != key {
+				t.Errorf("%q in %q: got %s, %v", key, value, texts[0], err)
+			}
+		}
+	}
+}

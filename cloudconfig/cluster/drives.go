@@ -13,6 +13,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -122,7 +123,7 @@ func (cfg *DrivesConfig) render(ctx context.Context, template []byte) ([][]byte,
 	return configs, machines, err
 }
 
-// checkAddresses refuses the first and the last address of an IPv4 network. The network is a /24, unless the template says otherwise.
+// checkAddresses refuses the gateway, and the first and the last address of an IPv4 network. The network is a /24, unless the template says otherwise.
 func checkAddresses(machines []Machine, template []byte) error {
 	bits, advice := 24, "; for a larger network, write its size in the template, as in "+ipPlaceholder+"/16"
 	if match := regexp.MustCompile(ipPlaceholder + `/(\d+)`).FindSubmatch(template); match != nil {
@@ -130,6 +131,9 @@ func checkAddresses(machines []Machine, template []byte) error {
 		advice = ""
 	}
 	for _, m := range machines {
+		if slices.Contains(strings.Fields(string(template)), "Gateway="+m.Address.String()) {
+			return fmt.Errorf("%s would get %s, the address of the gateway: choose another -address-first", m.Name, m.Address)
+		}
 		network := netip.PrefixFrom(m.Address, bits).Masked()
 		if m.Address.Is4() && bits < 31 && (m.Address == network.Addr() || !network.Contains(m.Address.Next())) {
 			return fmt.Errorf("%s would get %s, the broadcast or network address of %s: choose another -address-first%s", m.Name, m.Address, network, advice)
@@ -148,10 +152,10 @@ func readKeys(name string) ([]string, error) {
 	for i, line := range bytes.Split(bytes.TrimPrefix(text, []byte("\ufeff")), []byte("\n")) {
 		switch key := string(bytes.TrimSpace(line)); {
 		case key == "" || strings.HasPrefix(key, "#"):
-		case publicKey.MatchString(key):
+		case len(cloudconfig.Validate(fmt.Appendf(nil, "#cloud-config\nssh_authorized_keys: %q\n", key))) == 0:
 			keys = append(keys, key)
 		default: // the error must not quote the line, which may be secret
-			return nil, fmt.Errorf("%s: line %d is not a public SSH key: give the file that ends in .pub, with each key on one line", name, i+1)
+			return nil, fmt.Errorf("%s: line %d is not a public SSH key: give the file that ends in .pub, with each whole key on one line", name, i+1)
 		}
 	}
 	if len(keys) == 0 {
@@ -159,9 +163,6 @@ func readKeys(name string) ([]string, error) {
 	}
 	return keys, nil
 }
-
-// publicKey matches the type and the data in a line of authorized_keys.
-var publicKey = regexp.MustCompile(`(^|\s)(ssh|ecdsa|sk)-\S+\s+AAAA|^(ssh|ecdsa|sk)-\S+\s+\S`)
 
 // createToken creates a token for the cluster at the discovery service. It returns the URL
 // of the token.

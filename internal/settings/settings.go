@@ -100,6 +100,8 @@ func (c *Settings) Read(text []byte) error {
 	}
 	if at, ok := errors.AsType[*yaml.LoadError](err); ok {
 		reason := regexp.MustCompile(`^field (.*) not found in type .*`).ReplaceAllString(at.Message, "unknown setting $1")
+		reason = regexp.MustCompile(`^unknown setting (\w+)\.(\S+)$`).ReplaceAllString(reason, "$0: write $1: {$2: VALUE}")
+		reason = regexp.MustCompile("^cannot construct .*`(.*)` into time.Duration$").ReplaceAllString(reason, "$1 is not a time such as 20s or 5m")
 		return fmt.Errorf("line %d: %s", at.Mark.Line, reason)
 	}
 	if !errors.Is(err, io.EOF) {
