@@ -211,16 +211,9 @@ type failure struct {
 }
 
 func failures(m *machine) []failure {
-	const secondUsr = (1 + 512 + 32 + 2048 + 32) << 20
 	const crash = `systemd.run="/bin/sh -c 'echo c >/proc/sysrq-trigger'"`
 	return []failure{
-		{name: "a changed byte in /usr", console: "dm-verity device corrupted", damage: func() {
-			disk, err := os.OpenFile(m.disk, os.O_WRONLY, 0)
-			check(m.t, err)
-			defer disk.Close()
-			_, err = disk.WriteAt([]byte{1}, secondUsr)
-			check(m.t, err)
-		}},
+		{name: "a changed byte in /usr", console: "dm-verity device corrupted", damage: func() { m.damage(secondUsr) }},
 		{name: "the loss of the partition of /usr", console: "Timed out waiting for device", damage: func() { m.run("sfdisk", "--delete", m.disk, "5") }},
 		{name: "a frozen kernel", parameters: "panic=0 " + crash, console: "end Kernel panic"},
 		{name: "an initrd that hangs", parameters: "root=/dev/absent rootfstype=ext4 rootflags=x-systemd.device-timeout=0", console: "no limit"},
@@ -233,7 +226,7 @@ func rollBack(m *machine) {
 	m.awaitOutput("reports its version", 3*time.Minute, "strake os status", `solo +2 `)
 	m.sh("strake os rollback")
 	m.awaitOutput("waits for its reboot", 5*time.Minute, kernels, `strake_2\+0-0.efi`)
-	m.sh("systemd-run --on-active=1 systemctl reboot")
+	m.sh(reboot)
 	m.awaitBoot("1", 10*time.Minute)
 	m.awaitOutput("has the data of version 2", 3*time.Minute, "etcdctl get /new; update_engine_client -check_for_update >/dev/null 2>&1; strake os status", `^yes\n.*solo +1 .*skips 2`)
 }

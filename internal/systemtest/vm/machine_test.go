@@ -98,6 +98,18 @@ func (m *machine) powerOn() {
 	})
 }
 
+// The offsets of the two partitions of /usr.
+const firstUsr, secondUsr = (1 + 512 + 32) << 20, (1 + 512 + 32 + 2048 + 32) << 20
+
+// damage changes one byte of the disk.
+func (m *machine) damage(offset int64) {
+	disk, err := os.OpenFile(m.disk, os.O_WRONLY, 0)
+	check(m.t, err)
+	defer disk.Close()
+	_, err = disk.WriteAt([]byte{1}, offset)
+	check(m.t, err)
+}
+
 var escape = regexp.MustCompile(`\x1b[\[(][0-9;?=!]*[A-Za-z]|[\r\x1b]`)
 
 func (m *machine) console() string {
@@ -197,6 +209,9 @@ func (m *machine) awaitBoot(version string, limit time.Duration) {
 	m.awaitOutput("has booted version "+version, limit, "cat /etc/version; echo; systemctl is-system-running --wait || systemctl --failed", "^"+version+"\n(running|degraded)")
 	m.want("systemctl --failed --no-legend", "^$")
 }
+
+// reboot is a script that returns before the machine goes down.
+const reboot = "systemd-run --on-active=1 --timer-property=AccuracySec=1s systemctl reboot"
 
 // kernels is a script that lists the versions on the disk, with their counters.
 const kernels = "echo $(ls $(bootctl -x)/EFI/Linux)"

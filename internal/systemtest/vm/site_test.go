@@ -1,6 +1,6 @@
 //go:build linux && vm
 
-// These tests build four versions of the operating system with examples/os/build, and boot them in QEMU
+// These tests build several versions of the operating system with examples/os/build, and boot them in QEMU
 // under software emulation, in network namespaces of their own.
 //
 // They need root, take more than an hour, and have the build tag "vm". Run them with ".ci/run vm".
@@ -63,8 +63,13 @@ func path(parts ...string) string { return filepath.Join(*dir, filepath.Join(par
 func build(t *testing.T, last int) {
 	runHere(t, "go", "build", "-o", path()+"/", "../../../cmd/coreos-install", "../../../cmd/discovery")
 	for i, files := range versions[:last] {
-		buildVersion(t, "alpha", fmt.Sprint(i+1), files, "--virtual", "--package", "busybox-static", "--reuse", path("trees"))
+		buildVersion(t, "alpha", fmt.Sprint(i+1), files, small()...)
 	}
+}
+
+// small returns the options of a quick build.
+func small() []string {
+	return []string{"--virtual", "--package", "busybox-static", "--reuse", path("trees")}
 }
 
 var oneMachine, signing sync.Mutex
@@ -90,8 +95,9 @@ func buildVersion(t *testing.T, channel, version string, files [][2]string, opti
 		check(t, os.MkdirAll(filepath.Dir(name), 0o755))
 		check(t, os.WriteFile(name, []byte(f[1]), mode))
 	}
+	options = append([]string{"--keys", path("keys")}, options...)
 	runHere(t, "../../../examples/os/build", append(options, "--channel", channel, "--version", version, "--files", path("files", version),
-		"--server", "http://"+server, "--keys", path("keys"), path("releases"))...)
+		"--server", "http://"+server, path("releases"))...)
 }
 
 func runHere(t *testing.T, program string, args ...string) {
