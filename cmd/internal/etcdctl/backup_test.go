@@ -1,6 +1,7 @@
 package etcdctl
 
 import (
+	"archive/tar"
 	"bytes"
 	"context"
 	"errors"
@@ -182,8 +183,17 @@ func refuseBadBackups(t *testing.T, data, file string) {
 		}
 		return path
 	}
+	// Damage the first byte of a table. Much of a small archive is padding, which a restore does not read.
+	rest := bytes.NewReader(good)
+	for files, name := tar.NewReader(rest), ""; !strings.HasSuffix(name, ".sst"); {
+		header, err := files.Next()
+		if err != nil {
+			t.Fatalf("found no table in the backup: %v", err)
+		}
+		name = header.Name
+	}
 	flipped := bytes.Clone(good)
-	flipped[len(flipped)/2] ^= 1
+	flipped[len(good)-rest.Len()] ^= 1
 	for _, c := range []struct {
 		args []string
 		want string
