@@ -33,7 +33,10 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-var large = flag.Bool("large", false, "run TestManyMachines with 1,000 machines, and measure the idle cluster")
+var (
+	large  = flag.Bool("large", false, "run TestManyMachines with 1,000 machines")
+	atRest = flag.Bool("idle", false, "let TestManyMachines measure the idle cluster, for five minutes")
+)
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"engine": runEngine, "etcd": etcd.Main})
@@ -61,7 +64,7 @@ func runEngine() {
 // TestManyMachines runs ten units on each machine. Store, engine and agents are three processes that
 // use HTTP. Only systemd is simulated.
 //
-//	go test ./cmd/internal/fleetd -run ManyMachines -v -large
+//	go test ./cmd/internal/fleetd -run ManyMachines -v -large -idle
 func TestManyMachines(t *testing.T) {
 	machines := 80
 	if *large {
@@ -119,7 +122,7 @@ func TestManyMachines(t *testing.T) {
 	})
 	t.Logf("%d units submitted and running on %d machines: %v", units, machines, time.Since(start).Round(time.Millisecond))
 
-	if *large {
+	if *atRest {
 		const idle = 2 * time.Minute
 		time.Sleep(3 * time.Minute) // until no watch searches the history of the start any more
 		e, s := cpuTime(leader), cpuTime(server)
