@@ -209,6 +209,27 @@ func TestOnlyAPullChangesTheImageOfAllInstances(t *testing.T) {
 	})
 }
 
+func TestUploadedInstancesGetThePulledImage(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(webTemplate)
+		_, err := w.scale([]string{"web=1"})
+		w.ok(err)
+		w.push("x", "v2")
+		_, err = w.apply(files(webTemplate), deploy.PlanOptions{Pull: true})
+		w.ok(err)
+		w.push("x", "v3")
+		var names []string
+		for i := range 20 {
+			names = append(names, fmt.Sprintf("web@%d.container", i+2))
+		}
+		_, err = deploy.UploadAll(w.Context(), w.client, names, deploy.UploadOptions{})
+		w.ok(err)
+		_, err = deploy.Launch(w.Context(), w.client, names)
+		w.ok(errors.Join(err, deploy.Wait(w.Context(), w.client, names, deploy.WaitOptions{})))
+		w.want(w.imagesOf("web"), "(x-v2 ){20}x-v2")
+	})
+}
+
 func TestAnUndoAndAnEditWithPullAlwaysGetTheRightImage(t *testing.T) {
 	simulate(t, func(w *world) {
 		const app = "-- app.container --\n[Container]\nImage=x\nPull=always\n"

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -56,7 +57,11 @@ func UploadAll(ctx context.Context, c *api.Client, paths []string, o UploadOptio
 	overlap := len(o.Replace) == 0 && len(names) == len(paths) && !slices.ContainsFunc(paths, func(path string) bool {
 		return names[unit.Name(parseUnitArg(path).name).Template()]
 	})
-	return forAll(paths, overlap, func(path string) (Uploaded, error) { return Upload(ctx, c, path, o) })
+	read := func() (cluster, error) { return readCluster(ctx, c) }
+	if overlap { // no upload changes the images that another one takes
+		read = sync.OnceValues(read)
+	}
+	return forAll(paths, overlap, func(path string) (Uploaded, error) { return upload(ctx, c, path, o, read) })
 }
 
 // SetDesiredState changes the desired state of units, and returns them as they were before. A unit that is

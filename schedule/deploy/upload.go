@@ -54,8 +54,12 @@ const (
 //  3. for an instance: its template in the registry
 //  4. for an instance: the local file of its template
 func Upload(ctx context.Context, c *api.Client, path string, o UploadOptions) (Uploaded, error) {
+	return upload(ctx, c, path, o, func() (cluster, error) { return readCluster(ctx, c) })
+}
+
+func upload(ctx context.Context, c *api.Client, path string, o UploadOptions, siblings func() (cluster, error)) (Uploaded, error) {
 	ua := parseUnitArg(path)
-	u := uploader{api: c, replaceable: o.Replace, Uploaded: Uploaded{Name: ua.name}}
+	u := uploader{api: c, siblings: siblings, replaceable: o.Replace, Uploaded: Uploaded{Name: ua.name}}
 	if err := unit.CheckName(ua.name); err != nil {
 		return u.Uploaded, err
 	}
@@ -92,6 +96,7 @@ func parseUnitArg(arg string) unitArg {
 type uploader struct {
 	Uploaded
 	api         *api.Client
+	siblings    func() (cluster, error) // reads the instances whose images a new one takes
 	replaceable []registry.State
 	dirErr      error // why Dir is nil; it matters only if the local file is needed
 }
@@ -141,7 +146,7 @@ func (u *uploader) instantiate(ctx context.Context, ua unitArg, template api.Uni
 func (u *uploader) put(ctx context.Context, name string, f localFile, desired registry.State) error {
 	u.Warnings = f.warnings
 	if u.Previous == "" && unit.Name(name).Instance() != "" && unit.ProfileOf(name, f.File).Images != nil {
-		c, err := readCluster(ctx, u.api)
+		c, err := u.siblings()
 		if err != nil {
 			return err
 		}
