@@ -103,6 +103,9 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 			cancel()
 		}
 	}
+	if _, ok := errors.AsType[*deploy.RolloutError](err); ok {
+		a.note("A unit whose rollout has failed goes back to its previous file. See: fleetctl status")
+	}
 	return exitCode(1)
 }
 
