@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -55,15 +56,15 @@ func TestAMachineOutlivesItsKeyAFullDiskAndADamagedVersion(t *testing.T) {
 	m.sh("echo yes >/etc/kept; sync")
 	m.powerOff()
 	m.damage(firstUsr)
-	chooseOldVersion(m, "11")
+	chooseOldVersion(m)
 	m.awaitBoot("11", 10*time.Minute)
 	m.want("cat /etc/kept; ! update_engine_client -update 2>&1; update_engine_client -reset_status", "^yes\n.*12")
 	update("12", "strake_11.efi strake_12.efi")
 }
 
-// chooseOldVersion lets a damaged version panic, and then presses the key for the second entry of the boot menu.
-func chooseOldVersion(m *machine, version string) {
-	monitor, before := path("monitor"), m.boots(version)
+// chooseOldVersion lets a damaged version panic, and then chooses the second entry of the boot menu.
+func chooseOldVersion(m *machine) {
+	monitor := path("monitor")
 	m.devices = func(boot int) []string { return append(virtioDisk(boot), "-monitor", "unix:"+monitor+",server,nowait") }
 	m.powerOn()
 	m.await("the damaged version panics", 10*time.Minute, func() error {
@@ -72,14 +73,20 @@ func chooseOldVersion(m *machine, version string) {
 		}
 		return nil
 	})
-	// The menu waits for two seconds. Between two boots there is no monitor.
-	for start := time.Now(); m.boots(version) == before && time.Since(start) < 10*time.Minute; {
+	press := func(key string) {
 		conn, err := net.DialTimeout("unix", monitor, time.Second)
-		if err == nil {
-			fmt.Fprintln(conn, "sendkey 2")
+		if err == nil { // between two boots there is no monitor
+			defer conn.Close()
+			fmt.Fprintln(conn, "sendkey", key)
 		}
-		if time.Sleep(500 * time.Millisecond); err == nil {
-			conn.Close()
+		time.Sleep(500 * time.Millisecond)
+	}
+	// The menu waits for two seconds. A digit stops it, marks an entry, and draws the entries again.
+	stopped := regexp.MustCompile(`Boot in [^\n]*Strake \d[^\n]*\z`)
+	for start := time.Now(); !stopped.MatchString(m.console()); press("2") {
+		if time.Since(start) > 10*time.Minute {
+			m.t.Fatal("the boot menu has not stopped")
 		}
 	}
+	press("ret")
 }
