@@ -8,11 +8,13 @@ import (
 	"testing"
 
 	"golang.org/x/crypto/bcrypt"
+
+	"github.com/strakeproject/strake/examples/lab/machinelab"
 )
 
-func TestAUnitKeepsItsImageUntilARollout(t *testing.T) {
-	s := bootSite(t, 3, "reboot: {enabled: false}\n")
-	s.form()
+// serveImages unpacks images.txtar on the first machine, and starts a registry there. auth.json has its login.
+func (s *site) serveImages() *machinelab.Machine {
+	t := s.T
 	m := s.unpack("images.txtar")
 	for _, m := range s.machines {
 		write(t, m, "/etc/containers/registries.conf.d/lab.conf", "[[registry]]\nlocation = \"10.77.0.1:5000\"\ninsecure = true\n")
@@ -21,12 +23,20 @@ func TestAUnitKeepsItsImageUntilARollout(t *testing.T) {
 	ok(t, err)
 	write(t, m, "/root/htpasswd", "ci:"+string(hash)+"\n")
 	write(t, m, "/root/auth.json", fmt.Sprintf(`{"auths": {"10.77.0.1:5000": {"auth": %q}}}`, base64.StdEncoding.EncodeToString([]byte("ci:secret"))))
+	transcript(t, m, `
+$ systemd-run --quiet --unit=registry docker-registry serve /root/registry.yml
+$ eventually curl -s 127.0.0.1:5000/v2/`)
+	return m
+}
+
+func TestAUnitKeepsItsImageUntilARollout(t *testing.T) {
+	s := bootSite(t, 3, "reboot: {enabled: false}\n")
+	s.form()
+	m := s.serveImages()
 	const version = "curl -s -m 2 10.77.0.2:8080 || curl -s -m 2 10.77.0.3:8080"
 
 	t.Log("one login serves all machines, and only a pull brings a new image")
 	transcript(t, m, `
-$ systemd-run --quiet --unit=registry docker-registry serve /root/registry.yml
-$ eventually curl -s 127.0.0.1:5000/v2/
 $ ./release.sh v1 && fleetctl secret set registry-auth <auth.json && fleetctl apply notes && fleetctl apply kinds && fleetctl status notes
 Image: 10.77.0.1:5000/notes@sha256:
 $ ./release.sh v2 && echo Priority=1 >>notes/notes.container && fleetctl apply notes && `+version+`

@@ -21,11 +21,12 @@ func TestSoakAnUpgradeFromLevel4RestartsNothingAndLosesNoRequest(t *testing.T) {
 		c.Programs["/root/new/strake"], c.Programs["/root/strake"] = c.Programs["/root/strake"], program
 	})
 	r.deployShop(3, guardedUnit)
-	m := r.machines[0]
-	write(t, m, "/root/notes/notes.container", "[Container]\nImage=localhost/web\nRunInit=yes\nVolume=rows:/rows\n"+
+	m := r.serveImages()
+	write(t, m, "/root/notes/notes.container", "[Container]\nImage=10.77.0.1:5000/notes:latest\nRunInit=yes\nVolume=rows:/rows\n"+
 		"Volume=%d/db-password:/password:ro\n[X-Fleet]\nSecrets=db-password\nMachineMetadata=hostname=m1\n")
 	write(t, m, "/root/notes/job.service", "[Service]\nType=oneshot\nExecStart=/usr/bin/etcdctl mk --in-order /runs x\n[Install]\nWantedBy=multi-user.target\n[X-Fleet]\nOnce=yes\n")
 	transcript(t, m, `
+$ ./release.sh v1 && podman pull --quiet --authfile auth.json 10.77.0.1:5000/notes
 $ `+setSecret+` && fleetctl apply notes && podman exec systemd-notes sh -c 'echo row >/rows/first'
 $ ETCDCTL_API=3 etcdctl put color red && strake recovery-key >key && strake backup backup`)
 	runs := func() (all []string) {
@@ -46,6 +47,7 @@ $ new/strake upgrade --only m1 && strake status
 $ new/strake upgrade
 $ eventually strake status
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$
+$ eventually sh -c "fleetctl status notes | grep Image:.10.77.0.1:5000/notes@sha256:"
 $ fleetctl apply shop && fleetctl apply notes && fleetctl application list
 ^notes\s
 ^shop\s
