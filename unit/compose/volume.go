@@ -60,6 +60,10 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 		options = append(options, fmt.Sprintf("mode=%o", v.Tmpfs.Mode))
 	}
 	target := strings.TrimSuffix(v.Target+":"+strings.Join(slices.DeleteFunc(options, func(o string) bool { return o == "" }), ","), ":")
+	if v.Source == "" && strings.Index(v.Target, ":") == 1 {
+		s.refuse(origin, "Compose takes %q for a path with a drive letter: give the volume a longer name", v.Target)
+		return
+	}
 	if strings.ContainsAny(v.Source, ":$") || strings.Contains(v.Target, ":") || !path.IsAbs(v.Target) {
 		s.refuse(origin, "Podman cannot mount %q at %q", v.Source, v.Target)
 		return
