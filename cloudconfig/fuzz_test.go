@@ -97,6 +97,7 @@ func FuzzRead(f *testing.F) {
 func FuzzSubstitute(f *testing.F) {
 	f.Add("$private_ipv4$public_ipv4 \\$private_ipv6 $public_ipv6s")
 	f.Add("\\\\$private_ipv4\n$$private_ipv4")
+	f.Add("a\rb\r\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		one := netip.MustParseAddr("192.0.2.1")
 		u, err := cloudconfig.Read([]byte("#!"+text), cloudconfig.Addresses{PublicIPv4: one, PrivateIPv4: one, PublicIPv6: one, PrivateIPv6: one})
@@ -111,7 +112,11 @@ func FuzzSubstitute(f *testing.F) {
 		if escaped != 0 {
 			t.Errorf("script %q becomes %q", text, got)
 		}
-		if strings.Count(got, "\n") != strings.Count(text, "\n") {
+		lines := strings.Count(text, "\n")
+		if i := strings.IndexAny(text, "\r\n"); i >= 0 && text[i] == '\r' { // then a bare CR ends a line, too
+			lines += strings.Count(text, "\r") - strings.Count(text, "\r\n")
+		}
+		if strings.Count(got, "\n") != lines {
 			t.Errorf("script %q becomes %q, which has other lines", text, got)
 		}
 	})
