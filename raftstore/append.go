@@ -164,7 +164,7 @@ func (n *Node) storeCommit(st *loopState) {
 	}
 	if st.commitAge += n.cfg.TickInterval; st.commitAge >= maxCommitAge {
 		st.commitAge = 0
-		n.handTask(n.raftLog.storeCommit)
+		n.handTask(func() error { return n.raftLog.storeCommit(false) })
 	}
 }
 
@@ -320,14 +320,13 @@ func (l *raftLog) append(entries []*raftpb.Entry, hard *HardState, promised bool
 	return nil
 }
 
-// storeCommit writes the latest commit index without a sync: no other member relies on
-// it.
-func (l *raftLog) storeCommit() error {
+// storeCommit writes the latest commit index. Only pairGuard needs a sync.
+func (l *raftLog) storeCommit(sync bool) error {
 	hard := l.lastHard
-	if hard == l.stored {
+	if hard == l.stored && !sync {
 		return nil
 	}
-	if err := l.store.Append(LogGroup{Hard: &hard}, false); err != nil {
+	if err := l.store.Append(LogGroup{Hard: &hard}, sync); err != nil {
 		return fmt.Errorf("append commit index to log: %w", err)
 	}
 	l.stored = hard

@@ -38,6 +38,7 @@ type loopState struct {
 	transferTerm         uint64            // term in which this member offered its leadership because of a stall
 	out                  []*raftpb.Message // messages that raft wants sent at the end of the iteration
 	commitAge            time.Duration     // how long the commit index on disk has been outdated
+	pair                 pairGuard
 }
 
 // maxRounds limits the iterations in one call of runOnce, so that a caller is not kept busy
@@ -99,17 +100,23 @@ func (n *Node) runLoop() {
 // the messages that raft returns.
 func (n *Node) iterate(st *loopState) {
 	n.counters.iterations.Add(1)
+	wasHeld := len(st.out) > 0 // then new commands wait, or they would prolong the hold
 	n.step()
 	n.handleReady(st)
 	// Every iteration serves commands, changes and reads, so that none can starve another.
-	proposed, changed, asked := n.appendProposals(st), n.proposeChange(st), n.sendReads(st)
+	proposed, changed, asked := !wasHeld && n.appendProposals(st), !wasHeld && n.proposeChange(st), n.sendReads(st)
 	if proposed || changed || asked {
 		n.handleReady(st)
 	}
-	n.dispatch(st.out)
-	clear(st.out)
-	st.out = st.out[:0]
-	n.receive.move(offered, idle) // still offered: raft has ignored the snapshot
+	if !n.holdsMessages(st) {
+		n.dispatch(st.out)
+		clear(st.out)
+		st.out = st.out[:0]
+		n.receive.move(offered, idle) // still offered: raft has ignored the snapshot
+		if wasHeld {
+			n.runOnce()
+		}
+	}
 	n.publish()
 }
 
@@ -136,7 +143,7 @@ func (n *Node) step() {
 		if m.GetType() == raftpb.MsgReadIndex && !n.mayConfirmReads() {
 			continue // the reader asks again
 		}
-		if isLateAnswer(m) && m.GetTerm() == n.raft.BasicStatus().GetTerm() {
+		if isLateAnswer(m) && m.GetTerm() == n.raft.BasicStatus().GetTerm() || n.outranks(m) {
 			continue
 		}
 		if raft.IsLocalMsgTarget(m.GetFrom()) || m.GetFrom() == n.id {

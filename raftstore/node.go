@@ -153,7 +153,7 @@ func (n *Node) tearDown() {
 	n.inDoubt.abandon(errors.Join(ErrStopped, ErrOutcomeUnknown))
 	n.reads.abandon(ErrStopped)
 	// Store the commit index, so that the next start can replay the log without a quorum.
-	err := n.raftLog.storeCommit()
+	err := n.raftLog.storeCommit(false)
 	if err := errors.Join(err, n.cfg.StateMachine.Close(), n.cfg.Log.Close()); err != nil {
 		n.fail(fmt.Errorf("raftstore: close: %w", err))
 	}

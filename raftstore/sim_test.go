@@ -238,6 +238,11 @@ func (s *sim) run() *violation {
 	for s.step = 0; s.step < *simSteps && s.bad == nil; s.step++ {
 		s.act()
 	}
+	return s.settle()
+}
+
+// settle ends the faults, and requires that all members catch up.
+func (s *sim) settle() *violation {
 	s.calm = true
 	clear(s.cut)
 	clear(s.deaf)
