@@ -165,6 +165,8 @@ func TestPartsOfAQuadletsFile(t *testing.T) {
 		"[Container]": `a.quadlets: part at line 1: the comment "# FileName=NAME" is missing`,
 		"# FileName=x\n[Volume]\n---\n\n[Network]":                 `a.quadlets: part at line 4: the comment "# FileName=NAME" is missing`,
 		"# FileName=x\n[Volume]\n---\n#FileName=y\n[Service]\nA=1": "a.quadlets: part at line 4: no section such as [Container]",
+		"# FileName=x\n[Volume]\n---\n#FileName=x\n[Volume]":       "a.quadlets: two parts are called x.volume",
+		"# FileName=shop/web\n[Container]":                         `a.quadlets: part at line 1: "shop/web" cannot be the name of a unit`,
 	} {
 		_, err := quadlet.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
 		if err == nil || err.Error() != want {
@@ -173,15 +175,31 @@ func TestPartsOfAQuadletsFile(t *testing.T) {
 	}
 }
 
+func TestAnErrorInAPartNamesTheLineOfTheWholeFile(t *testing.T) {
+	text := "# FileName=x\n[Volume]\n---\n# FileName=y\n[Container]\nImage\n"
+	parts, err := quadlet.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, ofUnits := quadlet.Units(parts)
+	_, ofBundle := quadlet.Bundle(parts, "y.container")
+	for _, err := range []error{ofUnits, ofBundle} {
+		if err == nil || !strings.HasPrefix(err.Error(), "a.quadlets: line 6: ") {
+			t.Errorf("got %v, want line 6 of a.quadlets", err)
+		}
+	}
+}
+
 func FuzzSplit(f *testing.F) {
 	f.Add(shop)
+	f.Add("#FileName=0\n[Container]\n0")
 	f.Fuzz(func(t *testing.T, text string) {
 		parts, err := quadlet.Split(fstest.MapFS{"a.quadlets": &fstest.MapFile{Data: []byte(text)}}, "a.quadlets")
 		if err != nil {
 			return
 		}
 		units, err := quadlet.Units(parts)
-		if err != nil {
+		if err != nil && !strings.HasPrefix(err.Error(), "a.quadlets: ") {
 			t.Fatal(err)
 		}
 		for _, name := range units {

@@ -57,8 +57,9 @@ func (x *index) addTop(dir fs.FS) {
 	}
 	names, _ := fs.Glob(dir, "*") // fails only for a bad pattern
 	dropIns, _ := fs.Glob(dir, "*.d/*.conf")
+	whole, _ := dir.(splitFile)
 	for _, name := range append(slices.DeleteFunc(names, func(n string) bool { return !unit.Name(n).IsQuadlet() || n[0] == '.' }), dropIns...) {
-		x.add(&source{Source: Source{Name: name, Path: name}})
+		x.add(&source{Source: Source{Name: name, Path: name}, err: whole.errs[name]})
 	}
 }
 

@@ -22,11 +22,20 @@ func Split(dir fs.FS, name string) (fs.FS, error) {
 	if err != nil {
 		return nil, err
 	}
-	parts := map[string]string{}
+	parts, errs := map[string]string{}, map[string]error{}
 	for _, s := range sources {
-		parts[s.Name] = s.text
+		if parts[s.Name] != "" {
+			return nil, fmt.Errorf("%s: two parts are called %s", name, s.Name)
+		}
+		parts[s.Name], errs[s.Name] = s.text, s.err
 	}
-	return layers{mapFS(parts), dir}, nil
+	return layers{splitFile{mapFS(parts), errs}, dir}, nil
+}
+
+// splitFile has the parts of a .quadlets file.
+type splitFile struct {
+	fstest.MapFS
+	errs map[string]error // by part, with the name and the line of the whole file
 }
 
 var separator = regexp.MustCompile(`\n---[ \t]*\n`)
@@ -43,6 +52,9 @@ func split(dir fs.FS, name string) (parts []*source, err error) {
 		file, suffix := partName(part)
 		if file == "" {
 			return nil, fmt.Errorf("%s: the comment \"# FileName=NAME\" is missing", where)
+		}
+		if !fs.ValidPath(file) || strings.Contains(file, "/") || file[0] == '.' {
+			return nil, fmt.Errorf("%s: %q cannot be the name of a unit", where, file)
 		}
 		if suffix == "" {
 			return nil, fmt.Errorf("%s: no section such as [Container]", where)
