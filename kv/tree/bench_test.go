@@ -72,10 +72,10 @@ func (a *applier) apply(batch []raftstore.Command) {
 //
 //	go test -run - -bench Apply/keys=10000/ -benchtime 500000x ./kv/tree
 func BenchmarkApply(b *testing.B) {
-	for _, keys := range []int{10_000, 1_000_000} {
-		b.Run(fmt.Sprintf("keys=%d", keys), func(b *testing.B) {
+	for _, c := range []struct{ keys, cacheMiB int }{{10_000, 0}, {1_000_000, 0}, {1_000_000, 128}} {
+		b.Run(fmt.Sprintf("keys=%d,cache=%d", c.keys, c.cacheMiB), func(b *testing.B) {
 			a := &applier{
-				tb: b, tr: tree.New(tree.Config{}), keys: keys, rng: rand.New(rand.NewPCG(1, 2)),
+				tb: b, tr: tree.New(tree.Config{CacheBytes: int64(c.cacheMiB) << 20}), keys: c.keys, rng: rand.New(rand.NewPCG(1, 2)),
 				pos: raftstore.Position{Term: 1},
 			}
 			if _, err := a.tr.Open(b.Context(), b.TempDir()); err != nil {

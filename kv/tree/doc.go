@@ -42,20 +42,19 @@
 //
 // # Memory
 //
-// Memory does not grow with the number of keys. Ten million keys of 256 bytes, on a
-// busy machine with two cores:
+// The block cache grows with the data, up to a limit. Ten million keys of 256 bytes, on a
+// busy machine with two cores, without cgo:
 //
-//	write all, in batches of 500             139,000/s, RSS at most 283 MB
-//	open                                     0.02 s, RSS 27 MB
-//	read a random key from the page cache    15 µs
-//	read a recently written key              0.25 µs
-//	list all recursively                     5.8 s, RSS at most 313 MB
-//	Checkpoint during writes                 0.02 s, slowest write 2 ms
+//	write all, in batches of 500             59,000/s, RSS at most 138 MB
+//	open                                     0.04 s, RSS 23 MB
+//	read a random key                        78 µs
+//	list all recursively                     11 s, RSS at most 599 MB
+//	Checkpoint during writes                 0.03 s, slowest write 3 ms
 //	open the copy                            0.01 s
-//	remove 1,000 directories recursively     1.2 s, RSS at most 301 MB
+//	remove 1,000 directories recursively     1.4 s, RSS at most 414 MB
 //
-// With 100,000 watches of one key, each read by its own goroutine, RSS is 569 MB. An
-// event delays the next write by 11 ms and reaches all watches within 0.7 s. To
+// With 100,000 watches of one key, each read by its own goroutine, RSS is 563 MB. An
+// event delays the next write by 16 ms and reaches all watches within 0.3 s. To
 // repeat the measurement:
 //
 //	go run ./examples/versus scale
@@ -64,15 +63,14 @@
 //
 // A set writes the record of its node. All sets of one log entry share one record of
 // the changelog, which holds the values before and after. Cost of setting 256 bytes,
-// flushes and compactions included, on the same machine:
+// flushes and compactions included, in batches of ten, on the same machine; medians:
 //
-//	keys         batch size    CPU time    written to disk    allocations
-//	10,000                1      8.1 µs              390 B              5
-//	10,000               10      5.3 µs              360 B              3
-//	10,000              100      4.6 µs              340 B              3
-//	1,000,000            10      9.4 µs              640 B              4
+//	keys         CacheBytes    CPU time    written to disk    allocations
+//	10,000          default      8.8 µs              540 B              4
+//	1,000,000       default       31 µs            2,200 B              6
+//	1,000,000       128 MiB       15 µs              790 B              5
 //
 // To repeat the measurement:
 //
-//	go test -run - -bench Apply -benchtime 300000x ./kv/tree
+//	go test -run - -bench 'Apply//batch=10$' -benchtime 300000x -count 3 ./kv/tree
 package tree

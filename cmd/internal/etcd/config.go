@@ -54,6 +54,7 @@ func (f *flags) check() (*server.Config, error) {
 			HeartbeatInterval:   milliseconds(m.HeartbeatInterval),
 			ElectionTimeout:     milliseconds(m.ElectionTimeout),
 			LogRetainBytes:      int64(m.SnapshotCount) << 10, // a number of log entries in etcd 3.4; assume 1 KiB for each
+			CacheBytes:          int64(m.CacheMegabytes) << 20,
 			ForceNewCluster:     f.Unsafe.ForceNewCluster,
 			RollbackWindow:      f.Clustering.RollbackWindow,
 			Version:             version,

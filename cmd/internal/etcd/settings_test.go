@@ -32,6 +32,18 @@ func TestTheDefaultsIncludeTheOldPorts(t *testing.T) {
 	}
 }
 
+func TestTheCacheFollowsTheDataUnlessAFlagSizesIt(t *testing.T) {
+	for want, args := range map[int64][]string{0: nil, 128 << 20: {"--cache-megabytes=128"}} {
+		s, err := parse(t, args...).check()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := s.Member.CacheBytes; got != want {
+			t.Errorf("%v: got a cache of %d bytes, want %d", args, got, want)
+		}
+	}
+}
+
 func TestDeprecatedAddressFlagsSetURLs(t *testing.T) {
 	s, err := parse(t, "-addr=10.0.0.1:4001", "-peer-addr=10.0.0.1:7001", "-peer-bind-addr=0.0.0.0:7001", "-ca-file=ca").check()
 	if err != nil {
