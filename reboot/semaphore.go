@@ -130,6 +130,11 @@ func (s *Semaphore) Lock(ctx context.Context, holder string) error {
 		for _, dead := range expired {
 			st, _ = st.unlock(dead)
 		}
+		// The holder's own expired slot goes in a write of its own. A new key would revive that
+		// slot, while another machine may have seen it expire and be about to take it.
+		if slices.Contains(expired, holder) {
+			return st, nil
+		}
 		if slices.Contains(st.Holders, holder) {
 			return st, ErrHolderExists
 		}
@@ -151,6 +156,9 @@ func (s *Semaphore) Lock(ctx context.Context, holder string) error {
 	}
 	for _, dead := range expired {
 		s.recordEviction(ctx, dead, "expired")
+	}
+	if slices.Contains(expired, holder) {
+		return s.Lock(ctx, holder)
 	}
 	return nil
 }

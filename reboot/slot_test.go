@@ -157,3 +157,34 @@ func TestAThousandLockersFinish(t *testing.T) {
 	machines.Wait()
 	t.Logf("1,000 machines had the only slot for 1 ms each in %v", time.Since(start).Round(time.Millisecond))
 }
+
+// swapHook calls before ahead of its first CompareAndSwap. An error takes the place of that request.
+type swapHook struct {
+	kv.Store
+	before func() error
+}
+
+func (s *swapHook) CompareAndSwap(ctx context.Context, key, value string, c kv.Condition, o kv.UpdateOptions) (kv.Event, error) {
+	if before := s.before; before != nil {
+		s.before = nil
+		if err := before(); err != nil {
+			return kv.Event{}, err
+		}
+	}
+	return s.Store.CompareAndSwap(ctx, key, value, c, o)
+}
+
+func TestAHolderThatReturnsDuringItsEvictionDoesNotShareTheSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, store := t.Context(), newStore(t)
+		ok(t, expiring(t, store).Lock(ctx, "late"))
+		time.Sleep(2 * time.Hour)
+		late := expiring(t, &swapHook{store, func() error { return kv.ErrOutcomeUnknown }})
+		next := expiring(t, &swapHook{store, func() error { return late.Lock(ctx, "late") }})
+		err := next.Lock(ctx, "next")
+		if _, full := errors.AsType[*reboot.FullError](err); !full {
+			t.Errorf("the second machine got %v, want a full semaphore", err)
+		}
+		ok(t, late.Renew(ctx, "late"))
+	})
+}
