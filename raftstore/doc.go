@@ -79,10 +79,10 @@
 // 256 bytes.
 //
 //	                                   1 member    3 members
-//	1 proposer, median latency         154 µs      257 µs
-//	256 proposers, commands/s          476,000     129,000
-//	  CPU of all members, each         2.3 µs      8.5 µs
-//	128 readers a core, ReadBarrier/s              1,740,000
+//	1 proposer, median latency         156 µs      320 µs
+//	256 proposers, commands/s          320,000     131,000
+//	  CPU of all members, each         3.2 µs      6.7 µs
+//	128 readers a core, ReadBarrier/s              1,620,000
 //
 // The machine is shared, so these numbers vary by a third from one hour to the next.
 //

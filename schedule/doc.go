@@ -61,11 +61,11 @@
 //
 //	                                     1,000 machines   10,000 machines
 //	                                     10,375 units     102,850 units
-//	Compute for an empty cluster         21 to 26 ms      0.6 to 0.8 s
-//	Scheduler.Plan after a lost machine  0.14 ms          0.8 ms
+//	Compute for an empty cluster         20 to 27 ms      0.7 to 1.0 s
+//	Scheduler.Plan after a lost machine  0.15 ms          1.0 ms
 //
 // Compute with Pack tries several packings, and takes two to five times as long. Preemption on 100
-// full machines takes 0.8 ms for each unit.
+// full machines takes 0.7 ms for each unit.
 //
 // These commands repeat the measurements. The second one reports processor time, which includes
 // the garbage collector on the other core:
