@@ -257,7 +257,7 @@ func TestCopiesAreEqualAlsoAfterATakeOver(t *testing.T) {
 			t.Parallel()
 			a, b, ctx := newSource(t, layout), newMachine(t, layout), t.Context()
 			a.change(`mkdir dir; ln file dir/hard; ln -s /missing soft; mkfifo pipe; mknod null c 1 3
-				truncate -s 64M holes; echo end >>holes; chown -h 70:71 file soft dir; chmod 4750 file`)
+				cp --reflink file same; truncate -s 64M holes; echo end >>holes; chown -h 70:71 file soft dir; chmod 4750 file`)
 			ok(t, unix.Setxattr(a.Path("g/live/file"), "user.a", []byte("b"), 0))
 			a.copyTo(b, "g/1", "")
 			if got := stat(t, b.Path("g/1/holes")).Blocks; got > 128 {

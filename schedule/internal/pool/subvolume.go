@@ -107,6 +107,14 @@ const (
 	getChildren, childrenCount = 0xd000943d, 4088
 )
 
+func ask(dir *os.File, request uintptr, data *[4096]byte) error {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, dir.Fd(), request, uintptr(unsafe.Pointer(data)))
+	if errno == 0 || errno == unix.EOVERFLOW && request == getChildren { // the first children are enough
+		return nil
+	}
+	return errno
+}
+
 // Version writes the pool to the disk, and returns a number that grows with each change of a subvolume. A local
 // snapshot has the number of its origin. It fails if the pool takes no writes.
 func (p *Pool) Version(name string) (uint64, error) {
@@ -116,14 +124,8 @@ func (p *Pool) Version(name string) (uint64, error) {
 	}
 	defer dir.Close()
 	var info, children [4096]byte
-	ask := func(request uintptr, result *[4096]byte) error {
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, dir.Fd(), request, uintptr(unsafe.Pointer(result))); errno != 0 && errno != unix.EOVERFLOW {
-			return errno
-		}
-		return nil
-	}
 	var system unix.Statfs_t
-	switch err := errors.Join(unix.Syncfs(int(dir.Fd())), unix.Fstatfs(int(dir.Fd()), &system), ask(getInfo, &info), ask(getChildren, &children)); {
+	switch err := errors.Join(unix.Syncfs(int(dir.Fd())), unix.Fstatfs(int(dir.Fd()), &system), ask(dir, getInfo, &info), ask(dir, getChildren, &children)); {
 	case system.Flags&unix.ST_RDONLY != 0:
 		return 0, fmt.Errorf("the pool %s: %w", p.Dir, unix.EROFS)
 	case err != nil:
@@ -132,15 +134,6 @@ func (p *Pool) Version(name string) (uint64, error) {
 		return 0, fmt.Errorf("%w; see: btrfs subvolume list -o %s", ErrNested, dir.Name())
 	}
 	return binary.NativeEndian.Uint64(info[infoVersion:]), nil
-}
-
-// Send writes a snapshot for Receive. With a parent that the receiver has, too, it writes only the difference.
-func (p *Pool) Send(ctx context.Context, w io.Writer, name, parent string) error {
-	argv := []string{"btrfs", "--quiet", "send"}
-	if parent != "" {
-		argv = append(argv, "-p", p.Path(parent))
-	}
-	return command.Stream{Out: w, Grace: silenceLimit}.Run(ctx, streamLimit, append(argv, p.Path(name))...)
 }
 
 // Receive returns nil when the snapshot of Send is whole and on the disk. Otherwise nothing of it stays.
