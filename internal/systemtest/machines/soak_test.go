@@ -142,7 +142,8 @@ func (s *soak) do(event string, i int) {
 	case "read-only disk":
 		run(s.T, m, "mount --rbind /var/lib/containers /var/lib/containers && mount -o remount,bind,ro /var/lib/containers")
 		s.lookUntil("the condition", func(status string, _ bool) bool { return strings.Contains(status, name+" cannot run containers") })
-		run(s.T, m, "mount -o remount,bind,rw /var/lib/containers")
+		// The bind mount hides the mounts of running containers. While it stays, Podman cannot remove those.
+		run(s.T, m, "mount --make-rprivate /var/lib/containers && umount --lazy /var/lib/containers")
 	case "hung proxy":
 		run(s.T, s.machines[s.holder()], "systemctl kill -s STOP ingress")
 		s.lookUntil("the problem", func(status string, _ bool) bool { return strings.Contains(status, "Problem: ingress.service") })
