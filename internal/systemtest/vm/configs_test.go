@@ -41,6 +41,7 @@ func TestConfigsWrittenForCoreOSBootOnASystemForRealMachines(t *testing.T) {
 	s.channel = "metal"
 	fill := strings.NewReplacer("192.168.249.20", subnet+"20", "192.168.249.2", subnet+"1", "192.168.249.1", subnet+"1", "192.168.15.1", subnet+"1",
 		" units:\n   - name: flanneld", " units:\n   - {name: etcd.service, command: start}\n   - name: flanneld", // the slide leaves this part out
+		"ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAABAQDVexample", s.publicKey(),
 		"<IP>", subnet+"20", "<SSH_KEY>", s.publicKey(), "<HOSTNAME>", "core1", "https://discovery.etcd.io/<TOKEN>", s.newToken())
 	for _, c := range []struct{ name, file, host, script, want string }{
 		{"vmware", "vmware-static-network", "20", "hostname; systemctl is-active etcd docker; fleetctl list-machines; cat ~toor/.ssh/authorized_keys", `^coreos\nactive\nactive\n.*\.20\s.*toor@example$`},
