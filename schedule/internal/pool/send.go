@@ -18,8 +18,8 @@ import (
 
 // Send writes a snapshot for Receive. With a parent that the receiver has, too, it writes only the difference.
 //
-// Each call sends a twin that nobody else reads. The kernel drops the cached pages that it has sent, and if they
-// are part of a large folio, it zeroes them first. Another reader or sender of that file then gets zeros, and no error.
+// Each call sends a private clone, which has its own page cache. The kernel evicts the pages that it has sent, and
+// zeroes them first if they are part of a large folio. A second reader of the same file could get these zeros without an error.
 func (p *Pool) Send(ctx context.Context, w io.Writer, name, parent string) (err error) {
 	twin := filepath.Join("sending-"+rand.Text(), filepath.Base(name)) // the stream has the base name
 	if err := p.makeFolder(ctx, twin); err != nil {
