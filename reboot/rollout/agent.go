@@ -215,7 +215,7 @@ func (a *Agent) step(ctx context.Context) (time.Duration, error) {
 	case write:
 		return 0, swap(limited, a.cfg.Store, c, kv.Join(channelsDir, a.self.Channel), r)
 	case resume:
-		a.cfg.Logger.Info("a newer version ends the halt", "version", a.self.Available)
+		a.cfg.Logger.Info("ending the halt", "for", r.Goal(a.self))
 		return 0, reboot.Resume(limited, a.cfg.Store)
 	case disarm:
 		return 0, a.disarm(limited)
@@ -479,7 +479,7 @@ func (a *Agent) reset(ctx context.Context) error {
 }
 
 func (a *Agent) halt(ctx context.Context, c Cluster, r Rollout) error {
-	h := reboot.Halt{Holder: r.Failure.Machine, Reason: fmt.Sprintf("%s failed: %s", r.Target, r.Failure.Reason), Time: time.Now().UTC()}
+	h := reboot.Halt{Holder: r.Failure.Machine, Reason: r.Target.haltPrefix() + r.Failure.Reason, Time: time.Now().UTC()}
 	a.cfg.Logger.Error("halting all reboots", "machine", h.Holder, "reason", h.Reason)
 	if err := reboot.HaltAll(ctx, a.cfg.Store, h); err != nil {
 		return err

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/release"
@@ -179,6 +180,12 @@ func next(v view) (Rollout, action) {
 			return r.without(id), write
 		}
 	}
+	if reason, isLost := r.lostFailure(v.halt); isLost && v.halt.Holder == v.self.ID {
+		if bad, _ := r.IsBad(r.Target.Version); bad.Back && !r.Target.Back { // a Rollback has missed the halt
+			return r, resume
+		}
+		return r.fail(v.self.ID, reason)
+	}
 	switch {
 	case v.silent != "":
 		return r.fail(v.silent, "the machine has been silent since it began the update")
@@ -252,6 +259,17 @@ func (v view) advance() (Rollout, action) {
 		return r, disarm
 	}
 	return r.without(m.ID), write
+}
+
+// haltPrefix begins the reason of a halt that a failure of this goal has caused.
+func (g Goal) haltPrefix() string { return g.String() + " failed: " }
+
+// lostFailure returns the reason of a failure whose halt was stored, but not its record.
+func (r Rollout) lostFailure(h *reboot.Halt) (reason string, isLost bool) {
+	if h == nil || r.Failure != (Failure{}) || !r.admits(h.Holder) {
+		return "", false
+	}
+	return strings.CutPrefix(h.Reason, r.Target.haltPrefix())
 }
 
 func (r Rollout) fail(id, reason string) (Rollout, action) {

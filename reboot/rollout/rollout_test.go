@@ -68,6 +68,35 @@ func TestAFailedVersionIsTriedAgainOrSkipped(t *testing.T) {
 	})
 }
 
+// A failure takes two writes: the halt, and then the record of the channel.
+func TestAHaltWhoseSecondWriteWasLostEndsLikeAnyOther(t *testing.T) {
+	halt := func(w *world) {
+		check(reboot.HaltAll(w.Context(), w.store, reboot.Halt{Holder: "a", Reason: "update to version 2 failed: it is slow"}))
+	}
+	rollback := func(w *world) { check(rollout.Rollback(w.Context(), w.store, "stable", "2")) }
+	for name, c := range map[string]struct {
+		events func(*world)
+		want   string
+	}{
+		"no command":     {halt, `^halted.*b 1 skips 2; a: update to version 2 failed: it is slow;`},
+		"resume":         {func(w *world) { halt(w); check(rollout.Resume(w.Context(), w.store, "stable")) }, allRun("2")},
+		"rollback":       {func(w *world) { halt(w); rollback(w) }, `^idle(; \w 1 skips 2)+; \[`},
+		"rollback first": {func(w *world) { rollback(w); halt(w) }, `^idle(; \w 1 skips 2)+; \[`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, 2, nil, func(w *world) {
+				w.publish("2", "")
+				w.await("a 2 soaks")
+				w.locked(func() { w.machines[0].cut() })
+				c.events(w)
+				w.settle(c.want)
+				w.publish("3", "")
+				w.await(allRun("3"))
+			})
+		})
+	}
+}
+
 func TestAnArmedMachineDisarmsAndDoesNotReboot(t *testing.T) {
 	for name, stop := range map[string]func(*world){
 		"pause":           func(w *world) { check(rollout.Pause(w.Context(), w.store, "stable")) },

@@ -154,7 +154,17 @@ func Rollback(ctx context.Context, store kv.Store, channel, version string) erro
 }
 
 func proceed(ctx context.Context, store kv.Store, channel string, edit func(*Rollout)) error {
-	r, err := change(ctx, store, channel, func(r *Rollout) { edit(r); r.Paused = false })
+	h, err := reboot.Halted(ctx, store)
+	if err != nil {
+		return err
+	}
+	r, err := change(ctx, store, channel, func(r *Rollout) {
+		if reason, isLost := r.lostFailure(h); isLost {
+			*r, _ = r.fail(h.Holder, reason)
+		}
+		edit(r)
+		r.Paused = false
+	})
 	if err != nil || r.Failure == (Failure{}) {
 		return err
 	}
