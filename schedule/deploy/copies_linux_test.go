@@ -542,6 +542,35 @@ func TestTheStatusNamesBackupsThatFail(t *testing.T) {
 	})
 }
 
+func TestHoldersRecoverFromDamageWithoutBackups(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=3")
+		p.locked(func() { p.isIdle = true })
+		time.Sleep(2 * time.Minute)
+		snapshot := p.group().Latest
+		p.locked(func() { p.disks["m2"].trees[snapshot].Rows["rows"] = nil })
+		time.Sleep(time.Hour)
+		p.want(p.holders(), `\[m2 m3\]`)
+		p.locked(func() {
+			p.want(fmt.Sprint(p.fullCopies, len(p.disks["m2"].trees[snapshot].Rows["rows"]) > 0), "3 true")
+		})
+	})
+}
+
+func TestADifferenceThatIsUnderWayHealsNoDamagedCopy(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		time.Sleep(time.Duration(30500-time.Now().UnixMilli()%30000) * time.Millisecond)
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+			g.Holders[0].Damaged, g.Holders[0].Filling = true, true
+			return nil
+		}))
+		time.Sleep(time.Minute)
+		h := p.group().Holders[0]
+		p.locked(func() { p.want(fmt.Sprint(h.Machine, " ", h.IsCurrent(), p.fullCopies), "m2 true 2") })
+	})
+}
+
 func TestABadBlockOnTheSourceCostsNoCopyAndNoBackup(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=3")

@@ -11,11 +11,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -30,8 +28,6 @@ const (
 	retryIntervals = 10
 	// testPause follows a failed test, which may have downloaded much.
 	testPause = 6 * time.Hour
-	// sumLimit is the time in which another machine must read a snapshot.
-	sumLimit = 12 * time.Hour
 	// storeLimit is the time for a backup of the store, without the thinning.
 	storeLimit = 2 * time.Hour
 
@@ -221,47 +217,6 @@ func (k *Keeper) recordBackup(ctx context.Context, g registry.VolumeGroup, s sub
 	}
 	// A restored cluster must know the group, so the store does not wait for its hour.
 	return k.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
-}
-
-// compareCopies returns the sum of a snapshot, of which this machine has a clone, or "" if the clone is bad. The
-// holders whose snapshot differs from the source's begin again.
-func (k *Keeper) compareCopies(ctx context.Context, g registry.VolumeGroup, snapshot, clone string) (string, error) {
-	machines := []string{g.Machine}
-	for _, h := range g.Holders {
-		if h.IsCurrent() {
-			machines = append(machines, h.Machine)
-		}
-	}
-	sums, errs := make([]string, len(machines)), make([]error, len(machines))
-	var asking sync.WaitGroup
-	for i, id := range machines {
-		query := url.Values{"group": {g.ID}, "sum": {snapshot}}
-		if id == k.self {
-			query.Set("sum", clone)
-		}
-		if _, isUp := k.cache.Load().Machine(id); isUp || id == k.self {
-			asking.Go(func() { sums[i], errs[i] = k.ask(ctx, id, sumLimit, query) })
-		}
-	}
-	asking.Wait()
-	own := slices.Index(machines, k.self)
-	if own < 0 || ctx.Err() != nil {
-		return "", errMoved
-	}
-	for i, id := range machines {
-		if errs[0] == nil && sums[0] != "" && sums[i] != sums[0] && (sums[i] != "" || i == own) {
-			errs[i] = errors.Join(fmt.Errorf("the copy on %s differs from the source, and is made again", k.cache.Load().MachineName(id)),
-				k.update(ctx, g, func(g *registry.VolumeGroup) {
-					if h := g.Holder(id); h != nil {
-						h.Damaged, h.Filling = true, true
-					}
-				}))
-		}
-	}
-	if errs[own] != nil {
-		sums[own] = ""
-	}
-	return sums[own], errors.Join(errs...)
 }
 
 // unpack restores a backup into a new subvolume.

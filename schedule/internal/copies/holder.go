@@ -119,7 +119,7 @@ func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(in
 		for _, v := range g.Volumes {
 			err = cmp.Or(err, k.Disk.Expect(ctx, v))
 		}
-		name, isDamaged := g.Latest, g.Holder(k.self) != nil && g.Holder(k.self).Damaged
+		name := g.Latest
 		if err == nil && (fresh || name == "") {
 			name, err = k.ask(ctx, g.Machine, silenceLimit, url.Values{"group": {id}, "take": {"1"}})
 		}
@@ -127,7 +127,7 @@ func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(in
 			err = errMoved
 		}
 		if err == nil {
-			err = k.fetch(ctx, g.Machine, name, isDamaged, report)
+			err = k.fetch(ctx, g.Machine, name, k.hasDamage(g), report)
 		}
 		if err == nil {
 			err = k.record(ctx, g, parse(name))
@@ -139,9 +139,16 @@ func (k *Keeper) pull(ctx context.Context, id string, fresh bool, report func(in
 	})
 }
 
-// record makes a snapshot the copy of this machine.
+var errDamaged = errors.New("the copy differs from the source")
+
+// record makes a snapshot the copy of this machine. It fails if the copy was found damaged after g was read: a
+// difference inherits the damage.
 func (k *Keeper) record(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
-	return k.update(ctx, g, func(g *registry.VolumeGroup) {
+	wasDamaged, inherits := k.hasDamage(g), false
+	err := k.update(ctx, g, func(g *registry.VolumeGroup) {
+		if inherits = k.hasDamage(*g) && !wasDamaged; inherits {
+			return
+		}
 		if g.Holder(k.self) == nil {
 			g.Holders = append(g.Holders, registry.Holder{Machine: k.self, Behind: s.name != g.Latest})
 		}
@@ -151,6 +158,14 @@ func (k *Keeper) record(ctx context.Context, g registry.VolumeGroup, s subvolume
 			h.Lacks = s.time
 		}
 	})
+	if inherits {
+		return errDamaged
+	}
+	return err
+}
+
+func (k *Keeper) hasDamage(g registry.VolumeGroup) bool {
+	return g.Holder(k.self) != nil && g.Holder(k.self).Damaged
 }
 
 // checkComplete fails unless a subvolume has all volumes.
@@ -176,7 +191,7 @@ func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
 		}
 	}
 	err := k.pull(ctx, g.ID, false, func(int64) {}, func(string) error { return nil })
-	if err == nil || ctx.Err() != nil {
+	if err == nil || ctx.Err() != nil || errors.Is(err, errDamaged) {
 		return err
 	}
 	return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) {

@@ -5,6 +5,7 @@
 //	source.go   takes a snapshot after each change, and judges the holders
 //	holder.go   pulls snapshots, and makes the next epoch of a move
 //	sweep.go    deletes what the records no longer name, and keeps what exists nowhere else
+//	compare.go  finds the copies that differ from their source
 //	backup.go   gives snapshots to restic, and tests the restore
 //	units.go    brings volumes into the pool, and to their units
 //
@@ -169,6 +170,9 @@ func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name strin
 		add("sweep", g, k.sweeps())
 		if _, isUp := cache.Machine(g.Machine); isUp && g.Holder(k.self) != nil {
 			add("copy", g, k.follow)
+			if !cache.Repository().IsOn() {
+				add("comparison with the source", g, k.comparisons())
+			}
 		}
 		if g.Machine == k.self && g.Epoch != "" {
 			add("snapshot", g, k.snapshots())
