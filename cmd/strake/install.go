@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	_ "embed"
@@ -23,6 +24,7 @@ var serviceText []byte
 
 const (
 	serviceFile = "/etc/systemd/system/strake.service"
+	serviceLink = "/etc/systemd/system/multi-user.target.wants/strake.service"
 	// ownProgram is the file of this process, even if another file has taken its path.
 	ownProgram = "/proc/self/exe"
 )
@@ -54,8 +56,13 @@ func install(ctx context.Context) error {
 	if _, err := os.Stat(stateDir); err != nil {
 		return nil
 	}
-	if err := os.WriteFile(serviceFile, serviceFor(path), 0o644); err != nil {
-		return err
+	// "enable" reloads systemd. On a slow machine, the reload of each retry would use up the time of a start.
+	start := []string{"start"}
+	if text, _ := os.ReadFile(serviceFile); !bytes.Equal(text, serviceFor(path)) || !exists(serviceLink) {
+		start = []string{"enable", "--now"}
+		if err := os.WriteFile(serviceFile, serviceFor(path), 0o644); err != nil {
+			return err
+		}
 	}
 	if err := stopLocksmithd(ctx); err != nil {
 		return err
@@ -63,7 +70,7 @@ func install(ctx context.Context) error {
 	if err := installUnits(ctx, path, warn); err != nil {
 		return err
 	}
-	return systemctl(ctx, "enable", "--now", "strake.service")
+	return systemctl(ctx, append(start, "strake.service")...)
 }
 
 // installProgram copies this program to path, and links the other names to it. The image has them all.

@@ -201,6 +201,11 @@ $ curl -skN -m 13 -H 'Accept: text/event-stream' https://127.0.0.1:49153; echo e
 # The stream outlives the read timeout of the server.
 www@1.service
 ^exit 28$
+$ loaded=$(systemctl show -P UnitsLoadTimestampMonotonic) && systemctl stop strake && strake install && test "$loaded" -eq "$(systemctl show -P UnitsLoadTimestampMonotonic)" && systemctl is-active strake
+# A second installation starts the service, and does not reload systemd.
+^active$
+$ systemctl disable strake && strake install && systemctl is-enabled strake
+^enabled$
 $ mv resolvectl /usr/bin && systemctl start systemd-resolved`)
 	s.awaitHealthy(m, "m1 member")
 	awaitOutput(t, m, askByName, "hello from m1")
