@@ -14,12 +14,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/filelock"
 	"github.com/strakeproject/strake/internal/machineid"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -271,7 +271,7 @@ func RemoveCoordinatorFile(root string) error {
 type coordinatorFile struct {
 	path     string
 	strategy reboot.Strategy
-	locked   *os.File
+	locked   *filelock.File
 }
 
 // write replaces the file with one that is already locked.
@@ -294,14 +294,13 @@ func (c *coordinatorFile) write(p reboot.Phase) error {
 	return errors.Join(err, f.Close())
 }
 
-func openLocked(path string) (*os.File, error) {
+func openLocked(path string) (*filelock.File, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644)
-	if err == nil && syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
-		f.Close()
-		return nil, errors.New("file already locked")
+	f, err := filelock.Open(path, os.O_WRONLY|os.O_CREATE, 0o644)
+	if errors.Is(err, filelock.ErrLocked) {
+		return nil, errors.New("file already locked") // as locksmithd of CoreOS says
 	}
 	return f, err
 }

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/filelock"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
@@ -224,17 +225,7 @@ func (n *Node) completeEntry(ctx context.Context) error {
 }
 
 // lockDir opens a directory, and locks it until it is closed. It does not wait.
-func lockDir(path string) (*os.File, error) {
-	dir, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		dir.Close()
-		return nil, fmt.Errorf("lock %s: %w", path, err)
-	}
-	return dir, nil
-}
+func lockDir(path string) (*filelock.File, error) { return filelock.Open(path, os.O_RDONLY, 0) }
 
 // describe sets the defaults of Self.
 func (c *Config) describe(ctx context.Context) error {
@@ -269,6 +260,9 @@ func (c *Config) checkPorts() error {
 	if c.Gateway != nil {
 		all = slices.Insert(all, 0, c.gatewayAddr())
 	}
+	// A child that began now would keep the ports until its exec, and the node could not open them.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	for _, address := range all {
 		l, err := net.Listen("tcp", address)
 		if err != nil {

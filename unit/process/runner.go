@@ -18,8 +18,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/strakeproject/strake/internal/filelock"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
@@ -45,7 +44,7 @@ type Runner struct {
 	dir      string
 	maxBytes int64
 	log      *slog.Logger
-	lock     *os.File // holds the lock on dir; nil without dir
+	lock     *filelock.File // holds the lock on dir; nil without dir
 	children *children
 
 	supervisors sync.WaitGroup
@@ -115,8 +114,10 @@ func (r *Runner) openDir(ctx context.Context) (err error) {
 	if err := os.MkdirAll(filepath.Join(r.dir, "journal"), 0o700); err != nil {
 		return err
 	}
-	lock, err := os.OpenFile(filepath.Join(r.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
+	lock, err := filelock.Open(filepath.Join(r.dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, filelock.ErrLocked) {
+		return fmt.Errorf("%s belongs to a running process runner: %w", r.dir, err)
+	} else if err != nil {
 		return err
 	}
 	defer func() {
@@ -124,9 +125,6 @@ func (r *Runner) openDir(ctx context.Context) (err error) {
 			err = errors.Join(err, lock.Close())
 		}
 	}()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("%s belongs to a running process runner: %w", r.dir, err)
-	}
 	r.lock = lock
 	file := filepath.Join(r.dir, "id")
 	last, err := os.ReadFile(file)
@@ -186,9 +184,6 @@ func (r *Runner) Kill() {
 			j.close()
 		}
 		if r.lock != nil {
-			// Unlock explicitly. A child between fork and exec has a copy of the file descriptor,
-			// which would hold the lock even after Close.
-			_ = unix.Flock(int(r.lock.Fd()), unix.LOCK_UN)
 			_ = r.lock.Close()
 		}
 		close(r.closed)
