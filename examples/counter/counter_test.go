@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -12,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/strakeproject/strake/internal/porttest"
 )
 
 // asProgram is the environment variable that makes the test binary run the program.
@@ -62,20 +63,8 @@ type server struct {
 	base string
 }
 
-// freeAddr returns an unused loopback address. Other test processes use other IP addresses.
-func freeAddr(t *testing.T) string {
-	t.Helper()
-	pid := os.Getpid()
-	l, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.%d:0", 64+pid>>14&63, pid>>7&127, 1+pid&127))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
 func newServer(t *testing.T) *server {
-	peer := "http://" + freeAddr(t)
+	peer := "http://" + porttest.Addr(t)
 	s := &server{t: t, args: []string{
 		"serve", "--name", "a", "--dir", t.TempDir(), "--listen", "127.0.0.1:0", "--peer-url", peer, "--initial", "a=" + peer,
 	}}

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 )
 
@@ -49,12 +50,15 @@ type cluster struct {
 // start starts all members with the same initial list.
 func (c *cluster) start(ctx context.Context, dir string) error {
 	initial := make(map[string]string)
-	for _, name := range names {
-		l, err := net.Listen("tcp", "127.0.0.1:0") // to find a free port
-		if err != nil {
+	// The kernel gives out no port in this range, so the port of a stopped member stays free.
+	for port := 17380; len(initial) < len(names); port++ {
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
+		if errors.Is(err, syscall.EADDRINUSE) {
+			continue
+		} else if err != nil {
 			return err
 		}
-		defer l.Close()
+		name := names[len(initial)]
 		initial[name] = "http://" + l.Addr().String()
 		c.configs[name] = memberConfig{Name: name, Dir: filepath.Join(dir, name), PeerURL: initial[name], Initial: initial}
 		l.Close()

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -18,6 +17,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/internal/porttest"
 )
 
 // addCommands adds the command line of each program, as its parser knows it. Each program passes
@@ -138,14 +139,9 @@ func startServers(t *testing.T, root, bin string) map[string]string {
 	write(t, bin+"/servers.go", read(t, recordDir+"/probes/servers.go"))
 	runGo(t, root, "build", "-ldflags=-s", "-o", bin, bin+"/servers.go")
 	addr, url := map[string]string{}, map[string]string{}
-	var reserved []net.Listener
 	for name := range strings.FieldsSeq("etcd peer metrics proxy discovery fleet fleetlock") {
-		l, err := net.Listen("tcp", "127.0.0.79:0") // outgoing connections take the ports of 127.0.0.1
-		must(t, err)
-		addr[name], url[name], reserved = l.Addr().String(), "http://"+l.Addr().String(), append(reserved, l)
-	}
-	for _, l := range reserved {
-		l.Close()
+		addr[name] = porttest.Addr(t)
+		url[name] = "http://" + addr[name]
 	}
 	start := func(ready, name string, args ...string) {
 		var log strings.Builder

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -59,10 +60,7 @@ func startServers(t *testing.T, n int) *servers {
 // place returns the peer listener of a new member and adds its URL to urls.
 func (c *servers) place() net.Listener {
 	c.t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	l := porttest.Listen(c.t, porttest.Addr(c.t))
 	c.urls = append(c.urls, "http://"+l.Addr().String())
 	return l
 }
@@ -195,10 +193,7 @@ func TestUsersAndRolesApplyToAllMembersAndAfterARestart(t *testing.T) {
 	ls := make([]net.Listener, 3)
 	for i, s := range c.list {
 		s.stop(t)
-		var err error
-		if ls[i], err = net.Listen("tcp", strings.TrimPrefix(c.urls[i], "http://")); err != nil {
-			t.Fatal(err)
-		}
+		ls[i] = porttest.Listen(t, strings.TrimPrefix(c.urls[i], "http://"))
 	}
 	c.startAll(ls)
 	check()

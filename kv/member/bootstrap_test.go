@@ -2,12 +2,13 @@ package member_test
 
 import (
 	"bytes"
-	"net"
+	"crypto/tls"
 	"os"
 	"reflect"
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -86,14 +87,7 @@ func newTLSCluster(t *testing.T, settings func(i int) httppeer.TLSConfig) *clust
 			t.Error(err)
 			return
 		}
-		addr := cfg.PeerListeners[0].Addr().String()
-		cfg.PeerListeners[0].Close()
-		ls, err := member.ListenTLS(t.Context(), []string{"https://" + addr}, cfg.PeerTLS.Server())
-		if err != nil {
-			t.Error(err)
-			return
-		}
-		cfg.PeerListeners = []net.Listener{ls[0]}
+		cfg.PeerListeners[0] = tls.NewListener(cfg.PeerListeners[0], cfg.PeerTLS.Server())
 		secure := func(m raftstore.InitialMember) raftstore.InitialMember {
 			return raftstore.InitialMember{Name: m.Name, URLs: []string{"https" + m.URLs[0][len("http"):]}}
 		}
@@ -106,7 +100,7 @@ func newTLSCluster(t *testing.T, settings func(i int) httppeer.TLSConfig) *clust
 
 func TestMembersProveToEachOtherWhoTheyAre(t *testing.T) {
 	t.Parallel()
-	cert, key, err := member.SelfSigned(t.TempDir(), loopback())
+	cert, key, err := member.SelfSigned(t.TempDir(), porttest.Host())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +115,7 @@ func TestMembersWithCertificatesOfTheirOwnTalkUnverified(t *testing.T) {
 	t.Parallel()
 	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	c := newTLSCluster(t, func(i int) httppeer.TLSConfig {
-		cert, key, err := member.SelfSigned(dirs[i], loopback())
+		cert, key, err := member.SelfSigned(dirs[i], porttest.Host())
 		if err != nil {
 			t.Error(err)
 		}

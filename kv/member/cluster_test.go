@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -67,7 +67,7 @@ func newTunedCluster(t *testing.T, n int, tune func(*member.Config)) *cluster {
 func (c *cluster) place() net.Listener {
 	c.t.Helper()
 	i := len(c.members)
-	l := listen(c.t, loopback()+":0")
+	l := porttest.Listen(c.t, porttest.Addr(c.t))
 	addr := l.Addr().String()
 	c.addrs = append(c.addrs, addr)
 	c.net.name(addr, i)
@@ -145,22 +145,6 @@ func waitFor(t *testing.T, cond func() bool) {
 	}
 }
 
-// loopback returns a loopback address that only this process uses, so that the port of
-// a stopped member stays free.
-func loopback() string {
-	pid := os.Getpid()
-	return fmt.Sprintf("127.%d.%d.%d", 64+pid>>14&63, pid>>7&127, 1+pid&127)
-}
-
-func listen(t *testing.T, addr string) net.Listener {
-	t.Helper()
-	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l
-}
-
 func (c *cluster) config(i int, l net.Listener) member.Config {
 	cfg := member.Config{
 		Name: c.initial[i].Name, DataDir: filepath.Join(c.dir, c.initial[i].Name),
@@ -193,7 +177,7 @@ func (c *cluster) open(i int, l net.Listener) {
 // start opens a member that was stopped.
 func (c *cluster) start(i int) {
 	c.t.Helper()
-	if c.open(i, listen(c.t, c.addrs[i])); c.members[i] == nil {
+	if c.open(i, porttest.Listen(c.t, c.addrs[i])); c.members[i] == nil {
 		c.t.FailNow()
 	}
 }

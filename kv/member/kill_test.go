@@ -8,7 +8,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -274,9 +274,8 @@ func newFleet(t *testing.T, n int) *fleet {
 	f := &fleet{t: t, procs: make([]*process, n)}
 	var initial []raftstore.InitialMember
 	for i := range n {
-		u, l := reserve(t)
+		u := "http://" + porttest.Addr(t)
 		initial = append(initial, raftstore.InitialMember{Name: fmt.Sprintf("m%d", i), URLs: []string{u}})
-		defer l.Close()
 	}
 	for i := range n {
 		f.cfgs = append(f.cfgs, processConfig{Place: i, Dir: t.TempDir(), Initial: initial})
@@ -287,14 +286,6 @@ func newFleet(t *testing.T, n int) *fleet {
 		}
 	})
 	return f
-}
-
-// reserve returns the URL of a free port. The port is reserved until the listener is
-// closed.
-func reserve(t *testing.T) (string, net.Listener) {
-	t.Helper()
-	l := listen(t, loopback()+":0")
-	return "http://" + l.Addr().String(), l
 }
 
 func (f *fleet) start(i int) {
@@ -351,7 +342,7 @@ func (f *fleet) outrun(a, b int, last uint64) {
 func (f *fleet) replace(i, a, b int) {
 	f.t.Helper()
 	dead := f.cfgs[i].Initial[f.cfgs[i].Place]
-	u, l := reserve(f.t)
+	u := "http://" + porttest.Addr(f.t)
 	f.ask(a, b, op{Kind: "remove", Key: dead.URLs[0]})
 	f.ask(a, b, op{Kind: "add", Key: u})
 	now := slices.Clone(f.cfgs[i].Initial)
@@ -360,7 +351,6 @@ func (f *fleet) replace(i, a, b int) {
 		f.cfgs[j].Initial = now
 	}
 	f.cfgs[i].Dir, f.cfgs[i].Existing = f.t.TempDir(), true
-	l.Close()
 	f.start(i)
 	// Wait until the new member is a voter. Before that, killing another one would
 	// lose the quorum.

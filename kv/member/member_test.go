@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -281,7 +282,7 @@ func TestMistakesOfBootstrapAreNamed(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.cfg.DataDir = t.TempDir()
-			tt.cfg.PeerListeners = []net.Listener{listen(t, "127.0.0.1:0")}
+			tt.cfg.PeerListeners = []net.Listener{porttest.Listen(t, "127.0.0.1:0")}
 			m, err := member.Open(t.Context(), tt.cfg)
 			if err == nil {
 				m.Close(context.Background())
@@ -297,7 +298,7 @@ func TestMistakesOfBootstrapAreNamed(t *testing.T) {
 }
 
 func TestNamesInURLsAreAsGoodAsAddresses(t *testing.T) {
-	l := listen(t, "127.0.0.1:0")
+	l := porttest.Listen(t, "127.0.0.1:0")
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	ms, err := member.ParseCluster("a=http://localhost:" + port)
 	if err != nil {
@@ -326,7 +327,7 @@ func TestAMemberThatLostItsDataIsRefused(t *testing.T) {
 	}
 	id := c.members[1].ID()
 	c.halt(1)
-	cfg := c.config(1, listen(t, c.addrs[1]))
+	cfg := c.config(1, porttest.Listen(t, c.addrs[1]))
 	cfg.DataDir, cfg.Existing = t.TempDir(), false
 	m, err := member.Open(t.Context(), cfg)
 	if err == nil {

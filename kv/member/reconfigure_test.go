@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -58,7 +59,7 @@ func TestARemovedMemberIsTold(t *testing.T) {
 	// Remove a member while it is stopped. It gets the error when it starts again.
 	c.halt(other)
 	c.remove(leader, other)
-	m, err := member.Open(t.Context(), c.config(other, listen(t, c.addrs[other])))
+	m, err := member.Open(t.Context(), c.config(other, porttest.Listen(t, c.addrs[other])))
 	if err == nil {
 		<-m.Done()
 		err = m.Err()
@@ -66,7 +67,7 @@ func TestARemovedMemberIsTold(t *testing.T) {
 	if !errors.Is(err, kv.ErrMemberRemoved) {
 		t.Errorf("a member that was removed while it was away ends with %v", err)
 	}
-	if m, err = member.Open(t.Context(), c.config(other, listen(t, c.addrs[other]))); err == nil {
+	if m, err = member.Open(t.Context(), c.config(other, porttest.Listen(t, c.addrs[other]))); err == nil {
 		<-m.Done()
 		err = m.Err()
 	}
@@ -150,7 +151,7 @@ func TestAMemberMovesToAnotherAddress(t *testing.T) {
 	leader, other := c.leader()
 	id := c.members[other].ID()
 	c.halt(other)
-	l := listen(t, "127.0.0.1:0")
+	l := porttest.Listen(t, "127.0.0.1:0")
 	c.addrs[other] = l.Addr().String()
 	c.net.name(c.addrs[other], other)
 	c.initial[other].URLs = []string{"http://" + c.addrs[other]}
@@ -175,7 +176,7 @@ func TestMistakesOfJoiningAreNamed(t *testing.T) {
 	<-c.members[0].Ready()
 	l := c.place()
 	join := func(change func(*member.Config)) error {
-		l := listen(t, "127.0.0.1:0")
+		l := porttest.Listen(t, "127.0.0.1:0")
 		cfg := c.config(1, l)
 		change(&cfg)
 		m, err := member.Open(t.Context(), cfg)

@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
-	"github.com/strakeproject/strake/kv/internal/etcdtest"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/kv/proxy"
 )
@@ -190,7 +190,7 @@ func TestWithoutAMemberRequestsFail(t *testing.T) {
 	if status, body := ask(t, "GET", url+"/v2/keys/", ""); status != 503 || body != `{"message":"httpproxy: zero endpoints currently available"}` {
 		t.Errorf("without members: %d %s", status, body)
 	}
-	url = serve(t, proxy.Config{PeerURLs: []string{newCluster(t, "http://"+etcdtest.FreeAddr(t)).peer.URL}})
+	url = serve(t, proxy.Config{PeerURLs: []string{newCluster(t, "http://"+porttest.Addr(t)).peer.URL}})
 	await(t, url, 1)
 	if status, body := ask(t, "GET", url+"/v2/keys/", ""); status != 502 || body != `{"message":"httpproxy: unable to get response from 1 endpoint(s)"}` {
 		t.Errorf("with a dead one: %d %s", status, body)
@@ -203,7 +203,7 @@ func TestWithoutAMemberRequestsFail(t *testing.T) {
 
 func TestTheProxyRetriesAtAnotherMember(t *testing.T) {
 	m, _ := newMember(t)
-	url := serve(t, proxy.Config{PeerURLs: []string{newCluster(t, "http://"+etcdtest.FreeAddr(t), "http://"+etcdtest.FreeAddr(t), m.URL).peer.URL}, FailureWait: time.Nanosecond})
+	url := serve(t, proxy.Config{PeerURLs: []string{newCluster(t, "http://"+porttest.Addr(t), "http://"+porttest.Addr(t), m.URL).peer.URL}, FailureWait: time.Nanosecond})
 	await(t, url, 3)
 	for range 5 {
 		if status, body := ask(t, "PUT", url+"/v2/keys/a", "value=1"); status >= 300 {

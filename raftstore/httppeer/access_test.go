@@ -22,6 +22,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/seglog"
@@ -82,7 +83,11 @@ func newNodes(t *testing.T, settings func(name string) *httppeer.TLS, names ...s
 		}
 	})
 	for _, name := range names {
-		c.initial = append(c.initial, raftstore.InitialMember{Name: name, URLs: []string{c.listen(name, "127.0.0.1:0")}})
+		addr := "127.0.0.1:0" // as in the certificates
+		if settings == nil {
+			addr = porttest.Addr(t) // a member can return to it
+		}
+		c.initial = append(c.initial, raftstore.InitialMember{Name: name, URLs: []string{c.listen(name, addr)}})
 	}
 	for _, name := range names {
 		c.open(name, nil)
@@ -93,10 +98,7 @@ func newNodes(t *testing.T, settings func(name string) *httppeer.TLS, names ...s
 // listen starts a listener for a new member and returns its URL.
 func (c *nodes) listen(name, addr string, seeds ...string) string {
 	c.t.Helper()
-	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	l := porttest.Listen(c.t, addr)
 	cfg := httppeer.Config{DialContext: c.dial, Seeds: seeds}
 	scheme := "http://"
 	m := &realNode{server: &httptest.Server{Listener: l}}

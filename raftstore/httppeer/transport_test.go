@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 )
@@ -143,7 +143,8 @@ type host struct {
 
 func newHost(t testing.TB, id uint64) *host {
 	h := &host{Transport: httppeer.New(httppeer.Config{}), rec: newRecorder()}
-	h.server = httptest.NewServer(h)
+	h.server = &httptest.Server{Listener: porttest.Listen(t, porttest.Addr(t)), Config: &http.Server{Handler: h}}
+	h.server.Start()
 	h.member = raftstore.Member{ID: id, Name: fmt.Sprint(id), PeerURLs: []string{h.server.URL}, Storage: id << 8}
 	t.Cleanup(h.server.Close)
 	t.Cleanup(h.Close)
@@ -222,10 +223,7 @@ func TestStreamsComeBackAfterAPeerRestarts(t *testing.T) {
 	b.server.Close()
 	await(t, a.rec.lost, "report of the lost peer")
 
-	ln, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	ln := porttest.Listen(t, addr)
 	c := &host{Transport: httppeer.New(httppeer.Config{}), rec: newRecorder(), member: b.member}
 	c.server = &httptest.Server{Listener: ln, Config: &http.Server{Handler: c}}
 	c.server.Start()

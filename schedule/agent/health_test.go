@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,16 +20,15 @@ func TestHealthChecksSucceedOrSayWhyNot(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
-	plain, secure, closed := httptest.NewServer(unhealthy), httptest.NewTLSServer(unhealthy), httptest.NewServer(unhealthy)
+	plain, secure, closed := httptest.NewServer(unhealthy), httptest.NewTLSServer(unhealthy), porttest.Addr(t)
 	defer plain.Close()
 	defer secure.Close()
-	closed.Close()
 	for _, c := range []struct{ check, want string }{
 		{plain.URL, ""},
 		{secure.URL, ""},
 		{plain.URL + "/moved", "health check failed: status 302 Found"},
 		{plain.URL + "/broken", "health check failed: status 503 Service Unavailable"},
-		{closed.URL, "health check failed: connection refused"},
+		{"http://" + closed, "health check failed: connection refused"},
 		{"true", ""},
 		{`test "$PORT0 $PORT1" = "8000 8001"`, ""},
 		{"exit 3", "health check failed: exit status 3"},

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/api"
@@ -60,10 +61,11 @@ func TestAllRoutesAnswer503WithoutTheStore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			etcd := httptest.NewServer(handler)
 			defer etcd.Close()
+			url := etcd.URL
 			if handler == nil {
-				etcd.Close()
+				url = "http://" + porttest.Addr(t)
 			}
-			store, err := client.New(client.Config{Endpoints: []string{etcd.URL}})
+			store, err := client.New(client.Config{Endpoints: []string{url}})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/proctest"
 	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -80,7 +81,7 @@ func TestACAFileDemandsCertificatesUnlessTheOperatorSaysNo(t *testing.T) {
 	t.Parallel()
 	ca := certtest.New(t)
 	cert, key := ca.Issue(t, "member", "127.0.0.1")
-	peerCert, peerKey := ca.Issue(t, "peer", proctest.Loopback())
+	peerCert, peerKey := ca.Issue(t, "peer", porttest.Host())
 	for _, isOpen := range []bool{false, true} {
 		peer, log := secureURLs(proctest.FreeURLs(t, 1))[0], t.TempDir()+"/log"
 		args := slices.Concat(anyPort("https"), quick(), []string{
@@ -107,7 +108,7 @@ func TestACAFileDemandsCertificatesUnlessTheOperatorSaysNo(t *testing.T) {
 func TestListsOfNamesAndSeparateClientCertificatesWork(t *testing.T) {
 	t.Parallel()
 	ca := certtest.New(t)
-	cert, key := ca.Issue(t, "server", proctest.Loopback())
+	cert, key := ca.Issue(t, "server", porttest.Host())
 	dialCert, dialKey := ca.Issue(t, "a dialer", "192.0.2.1")
 	clientCert, clientKey := ca.Issue(t, "clients", "127.0.0.1")
 	peers := secureURLs(proctest.FreeURLs(t, 2))
@@ -141,7 +142,7 @@ func TestAnAllowedNameCountsOnlyInItsOwnField(t *testing.T) {
 	t.Parallel()
 	ca := certtest.New(t)
 	cert, key := ca.Issue(t, "member", "127.0.0.1")
-	peerCert, peerKey := ca.Issue(t, "peer", proctest.Loopback())
+	peerCert, peerKey := ca.Issue(t, "peer", porttest.Host())
 	for _, peerFlag := range []string{"cn", "hostname"} {
 		peer := secureURLs(proctest.FreeURLs(t, 1))[0]
 		s := launch(t, nil, clientWith(t, ca, "user", "a.example"), slices.Concat(anyPort("https"), quick(), []string{

@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/cmd/internal/proctest"
 	"github.com/strakeproject/strake/internal/certtest"
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -41,7 +42,7 @@ func name(i int) string { return "n" + string(rune('0'+i)) }
 func TestThreeMembersTalkOverTLSAndKnowTheirClients(t *testing.T) {
 	t.Parallel()
 	ca := certtest.New(t)
-	cert, key := ca.Issue(t, "member", proctest.Loopback())
+	cert, key := ca.Issue(t, "member", porttest.Host())
 	clientCert, clientKey := ca.Issue(t, "clients", "127.0.0.1")
 	peers := secureURLs(proctest.FreeURLs(t, 3))
 	settings := ca.Client(t, "user")
@@ -100,7 +101,7 @@ func leaf(t *testing.T, url string, settings *tls.Config) string {
 func TestOnePortServesHTTPAndHTTPS(t *testing.T) {
 	t.Parallel()
 	ca := certtest.New(t)
-	cert, key := ca.Issue(t, "member", proctest.Loopback())
+	cert, key := ca.Issue(t, "member", porttest.Host())
 	for name, flags := range map[string][]string{"plain": nil, "with CORS": {"--cors=*"}} {
 		t.Run(name, func(t *testing.T) {
 			plain := proctest.FreeURLs(t, 1)[0]

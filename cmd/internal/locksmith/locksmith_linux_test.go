@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/cmd/internal/locksmith"
-	"github.com/strakeproject/strake/cmd/internal/proctest"
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv/httpapi"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -49,7 +49,7 @@ func TestScripts(t *testing.T) {
 			env.Defer(func() { store.Close(); server.Close() })
 			env.Values["registry"] = registry.New(store, registry.Config{})
 			env.Vars = append(env.Vars, "LOCKSMITHCTL_ENDPOINT="+server.URL, "LOCKSMITHD_ENDPOINT="+server.URL,
-				"LOCKSMITH_ROOT="+env.WorkDir, "DBUS_SYSTEM_BUS_ADDRESS=unix:path=/nonexistent", "ADDR="+proctest.FreeAddrs(t, 1)[0])
+				"LOCKSMITH_ROOT="+env.WorkDir, "DBUS_SYSTEM_BUS_ADDRESS=unix:path=/nonexistent", "ADDR="+porttest.Addr(t))
 			return nil
 		},
 	})

@@ -9,11 +9,12 @@ package proctest
 import (
 	"bufio"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"regexp"
 	"testing"
+
+	"github.com/strakeproject/strake/internal/porttest"
 )
 
 // Process is a process whose stderr goes to the output of the test. It is killed when the test
@@ -101,42 +102,12 @@ func (p *Process) Kill() {
 	_ = p.Wait() // reports the kill
 }
 
-// FreeAddrs returns unused addresses on Loopback. No other process and no later call gets them
-// while the test runs.
-func FreeAddrs(t testing.TB, n int) []string {
-	t.Helper()
-	var addrs []string
-	for range n {
-		// Reserve the port by listening on it at another address.
-		l, err := net.Listen("tcp", ownAddr(64)+":0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = l.Close() })
-		_, port, err := net.SplitHostPort(l.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		addrs = append(addrs, net.JoinHostPort(Loopback(), port))
-	}
-	return addrs
-}
-
-// FreeURLs returns FreeAddrs as http URLs.
+// FreeURLs returns http URLs with unused addresses from [porttest.Addr].
 func FreeURLs(t testing.TB, n int) []string {
 	t.Helper()
-	urls := FreeAddrs(t, n)
-	for i, addr := range urls {
-		urls[i] = "http://" + addr
+	urls := make([]string, n)
+	for i := range urls {
+		urls[i] = "http://" + porttest.Addr(t)
 	}
 	return urls
-}
-
-// Loopback returns a loopback address that only this process uses.
-func Loopback() string { return ownAddr(128) }
-
-// ownAddr returns an address in 127.0.0.0/8 that depends on the process ID.
-func ownAddr(net int) string {
-	pid := os.Getpid()
-	return fmt.Sprintf("127.%d.%d.%d", net+pid>>14&63, pid>>7&127, 1+pid&127)
 }

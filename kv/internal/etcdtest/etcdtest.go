@@ -2,12 +2,11 @@
 package etcdtest
 
 import (
-	"fmt"
-	"net"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/strakeproject/strake/internal/porttest"
 )
 
 // Start starts a cluster with one member and returns its client address, host:port. The
@@ -22,8 +21,8 @@ func Start(t *testing.T) (addr string) {
 	if err != nil || !strings.HasPrefix(string(version), "etcd Version: 3.4.") {
 		t.Skipf("%s is not etcd 3.4: not compared with etcd", bin)
 	}
-	addr = FreeAddr(t)
-	client, peer := "http://"+addr, "http://"+FreeAddr(t)
+	addr = porttest.Addr(t)
+	client, peer := "http://"+addr, "http://"+porttest.Addr(t)
 	cmd := exec.Command(bin, "--enable-v2=true", "--data-dir", t.TempDir(), "--log-level", "error",
 		"--listen-client-urls", client, "--advertise-client-urls", client,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
@@ -36,22 +35,4 @@ func Start(t *testing.T) (addr string) {
 		_ = cmd.Wait()
 	})
 	return addr
-}
-
-// FreeAddr returns an unused address to listen on. No other call returns the same address
-// until the test ends.
-func FreeAddr(t *testing.T) string {
-	t.Helper()
-	pid := os.Getpid()
-	host := func(net int) string { return fmt.Sprintf("127.%d.%d.%d", net+pid>>14&63, pid>>7&127, 1+pid&127) }
-	l, err := net.Listen("tcp", host(64)+":0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = l.Close() })
-	_, port, err := net.SplitHostPort(l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return net.JoinHostPort(host(128), port)
 }

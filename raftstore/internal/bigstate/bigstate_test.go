@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -22,16 +22,6 @@ const loaderDir = "STRAKE_BIGSTATE_LOADER"
 
 // home is the address of the member. It is always the same, because the member list contains it.
 const home = "127.83.31.1:23831"
-
-// freeAddr returns an unused loopback address.
-func freeAddr(b *testing.B) string {
-	l, err := net.Listen("tcp", "127.83.31.2:0")
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -211,7 +201,7 @@ func benchJoin(b *testing.B, dir string) {
 // the member.
 func join(b *testing.B, m *member, dir string) time.Duration {
 	ctx := context.Background()
-	addr := freeAddr(b)
+	addr := porttest.Addr(b)
 	added, err := m.AddLearner(ctx, "b", []string{"http://" + addr})
 	if err != nil {
 		b.Fatal(err)

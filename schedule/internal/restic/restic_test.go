@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 )
@@ -129,13 +129,11 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 
 func TestTheErrorOfAnUnreachableServerHasTheReasonAndNoPassword(t *testing.T) {
 	needRestic(t)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	ok(t, err)
-	ok(t, l.Close())
+	closed := porttest.Addr(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // newer versions of restic retry
 	defer cancel()
 	for _, c := range []struct{ password, want string }{{"hush%", "invalid"}, {"hush/hush", "invalid"}, {"hush hush", "invalid"}, {"hush", "connection refused"}} {
-		r := restic.Repository{Address: "rest:http://user:" + c.password + "@" + l.Addr().String() + "/", Password: "hush"}
+		r := restic.Repository{Address: "rest:http://user:" + c.password + "@" + closed + "/", Password: "hush"}
 		wantError(t, r.Reach(ctx), c.want)
 	}
 }
