@@ -96,10 +96,7 @@ func (w worker) unreachable(last []string) (sites []string) {
 // reload returns when a new worker has replaced the current one. Only HAProxy 2.7 and later answer the
 // command with a result, so reload watches the list of processes.
 func (m *master) reload(ctx context.Context) error {
-	return m.locked(ctx, func() error {
-		if err := wait.Sleep(ctx, time.Until(m.lastReload.Add(reloadInterval))); err != nil {
-			return err
-		}
+	return m.whenReloadable(ctx, func() error {
 		defer func() { m.lastReload = time.Now() }()
 		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 		defer cancel()
@@ -122,6 +119,16 @@ func (m *master) reload(ctx context.Context) error {
 			return fmt.Errorf("%w: %s", errReload, cmp.Or(firstAlert(string(answer)), "its log has the reason"))
 		}
 		return nil
+	})
+}
+
+// whenReloadable is like locked, but first waits until the last reload is reloadInterval ago.
+func (m *master) whenReloadable(ctx context.Context, f func() error) error {
+	return m.locked(ctx, func() error {
+		if err := wait.Sleep(ctx, time.Until(m.lastReload.Add(reloadInterval))); err != nil {
+			return err
+		}
+		return f()
 	})
 }
 

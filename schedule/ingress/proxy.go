@@ -145,9 +145,17 @@ func (p *Proxy) Run(ctx context.Context) error {
 	}
 	var last installation
 	for {
-		p.mu.Lock()
-		routes := p.routes
-		p.mu.Unlock()
+		var routes *Routes
+		// Read the routes after the pause between reloads. Earlier ones could lack a backend that has returned.
+		err := p.master.whenReloadable(ctx, func() error {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			routes = p.routes
+			return nil
+		})
+		if err != nil {
+			return nil // ctx has ended
+		}
 		if routes != nil && (routes != last.routes || last.err != nil || !bytes.Equal(last.text, p.installedText())) {
 			last = p.install(ctx, routes)
 		}

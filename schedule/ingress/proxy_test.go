@@ -215,6 +215,22 @@ func TestReloadsLoseNoRequest(t *testing.T) {
 	}
 }
 
+func TestRoutesThatEndWithinThePauseAreNeverLoaded(t *testing.T) {
+	t.Parallel()
+	routes := shop(says(t, "up").addr)
+	m := serve(t, routes)
+	check(t, m.DuringPause(t.Context(), func() error {
+		m.Set(shop())
+		time.Sleep(100 * time.Millisecond) // Run must not read them now
+		m.Set(routes)
+		return nil
+	}))
+	m.awaitCurrent()
+	count, err := m.Reloads(t.Context())
+	check(t, err)
+	check(t, want(count == "0", "got %s reloads, want none", count))
+}
+
 func TestIdleConnectionReachesTheNewBackend(t *testing.T) {
 	t.Parallel()
 	old := says(t, "old")
