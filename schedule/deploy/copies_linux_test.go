@@ -371,6 +371,40 @@ func TestHoldersRecoverWithoutAPerson(t *testing.T) {
 	}
 }
 
+// rival takes the port of the shop on a machine.
+func rival(machine string) string {
+	return "-- rival-" + machine + ".service --\n[Service]\nExecStart=/rival\n[X-Fleet]\nPorts=80\nMachineID=" + machine + "\n"
+}
+
+func TestAHolderWithoutRoomIsReplacedSoon(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover + "\nPorts=80")
+		p.deploy(rival("m2"))
+		p.want(p.notices(), ".*could not fail over: m2 has no room for db.container: port: held by rival-m2.service.*")
+		time.Sleep(time.Minute)
+		p.want(p.holders(), `\[m3\]`)
+		p.powerOff("m1")
+		time.Sleep(2 * time.Minute)
+		p.want(p.where(db), "m3")
+	})
+}
+
+func TestWithoutRoomTheStatusLeadsToTheCopyAndNotToTheBackup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover + "\nPorts=80")
+		p.enableBackups()
+		p.deploy(rival("m2") + rival("m3"))
+		time.Sleep(20 * time.Minute)
+		p.want(p.holders(), `\[m2\]`) // another copy would not help
+		p.powerOff("m1")
+		time.Sleep(2 * time.Minute)
+		p.want(p.problems(), ".*rival-m2.* m2 has a copy from .* Move or unload the units that are in the way, and run: fleetctl volume failover.*")
+		p.ok(p.client.DestroyUnit(p.Context(), "rival-m2.service"))
+		time.Sleep(time.Minute)
+		p.want(p.where(db), "m2")
+	})
+}
+
 func TestADrainMovesDataWithCopies(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open(withFailover)

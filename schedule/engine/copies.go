@@ -14,6 +14,8 @@ import (
 const (
 	// holderPatience is the time for which a holder may be down or unfit before another machine gets its copy.
 	holderPatience = 15 * time.Minute
+	// roomPatience replaces holderPatience if the holder has no room for the units. That seldom ends by itself.
+	roomPatience = 30 * time.Second
 	// groupRetry is the least time between two equal requests for a group.
 	groupRetry = 15 * time.Second
 )
@@ -94,6 +96,7 @@ func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, la
 		switch {
 		case !isKnown, isUp && !isAllowed, h.Filling && (!isUp || h.Error != ""):
 		case (obstacle != nil || h.Behind) && w.hasLasted(groupTimer{g.Epoch, h.Machine}, holderPatience):
+		case errors.Is(obstacle, registry.ErrNoRoom) && w.hasLasted(groupTimer{g.Epoch, "room on " + h.Machine}, roomPatience):
 		default:
 			good = append(good, h.Machine)
 		}

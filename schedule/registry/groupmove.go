@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -194,6 +195,9 @@ func (l *Layout) checkPool(m Move) error {
 	return nil
 }
 
+// ErrNoRoom means that other units have the ports or resources of a machine, or conflict with the new ones.
+var ErrNoRoom = errors.New("no room")
+
 // checkRoom fails if the target could not start the units of a move now.
 func (l *Layout) checkRoom(m Move) error {
 	seen := map[*group]bool{nil: true}
@@ -203,7 +207,7 @@ func (l *Layout) checkRoom(m Move) error {
 		case u.group != nil && u.lacks(m.To) != "":
 			return invalidf("%s cannot start %s: %s", l.MachineName(m.To), name, u.lacks(m.To))
 		case !seen[u.group] && !l.fits(u.group, m.To):
-			return invalidf("%s has no room for %s, or has a unit that conflicts with it", l.MachineName(m.To), name)
+			return invalidf("%s has %w for %s", l.MachineName(m.To), ErrNoRoom, l.whyNoFit(u.group, m.To))
 		default:
 			seen[u.group] = true
 		}

@@ -2,6 +2,7 @@ package registry
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -153,7 +154,11 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 	if current > 0 {
 		g.Fault = "supposed"
 		if _, err := l.PlanGroupMove(g, MoveFailover, ""); err != nil {
-			all = append(all, Notice{Text: g.subject() + " could not fail over: " + err.Error(), Advice: "Mend this while " + source + " is up"})
+			advice := "Mend this while " + source + " is up"
+			if errors.Is(err, ErrNoRoom) {
+				advice = "If another machine has room, it gets a copy. Otherwise add one, or make room, while " + source + " is up"
+			}
+			all = append(all, Notice{Text: g.subject() + " could not fail over: " + err.Error(), Advice: advice})
 		}
 	}
 	return all
@@ -161,7 +166,7 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 
 // recoveryAdvice returns the next step for a group whose source is lost.
 func (l *Layout) recoveryAdvice(g VolumeGroup) string {
-	name := shellWord(g.Volumes[0].Name)
+	name, targets := shellWord(g.Volumes[0].Name), l.RankTargets(g)
 	switch m, err := l.PlanGroupMove(g, MoveFailover, ""); {
 	case err == nil && l.lastFailure(m).Message != "":
 		return fmt.Sprintf("Mend the cause, and run: fleetctl volume failover %s\n  The last try: %s", name, l.lastFailure(m).Describe(l.MachineName))
@@ -172,6 +177,13 @@ func (l *Layout) recoveryAdvice(g VolumeGroup) string {
 			"To go on with it: fleetctl volume failover %[1]s", name, timeText(g.Holder(m.To).Time))
 	case err == nil:
 		return fmt.Sprintf("Bring the data back, or go on with the copy from %s: fleetctl volume failover %s", timeText(g.Holder(m.To).Time), name)
+	case len(targets) > 0 && g.Holder(targets[0]) != nil && !g.Holder(targets[0]).Filling: // a backup would lose more
+		step := "Mend this"
+		if errors.Is(err, ErrNoRoom) {
+			step = "Move or unload the units that are in the way"
+		}
+		return fmt.Sprintf("It cannot fail over: %v.\n  %s has a copy from %s. %s, and run: fleetctl volume failover %s",
+			err, l.MachineName(targets[0]), timeText(g.Holder(targets[0]).Time), step, name)
 	case l.repository.Address != "":
 		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or go on with the last backup: fleetctl volume restore %s", err, name)
 	default:

@@ -272,11 +272,32 @@ func (l *Layout) unrest(m *member) int {
 // fits reports whether a machine can take a group, beside the units that it has. A unit that no machine
 // can run does not count.
 func (l *Layout) fits(g *group, id string) bool {
-	machine, up := l.machines[id]
-	if !up {
+	if _, up := l.machines[id]; !up {
 		return false
 	}
-	c := schedule.Cluster{Machines: []schedule.Machine{machine.Schedulable()}, Placed: map[string]string{}}
+	plan, err := schedule.Compute(l.withGroup(g, id), schedule.Options{})
+	return err == nil && !slices.ContainsFunc(plan.Unplaced, func(e schedule.Explanation) bool {
+		m := l.members[e.Unit]
+		return m.group == g && len(l.allowed(m)) > 0
+	})
+}
+
+// whyNoFit returns the rule that keeps a group from a machine, such as "web.service: port: held by db.service".
+func (l *Layout) whyNoFit(g *group, id string) string {
+	c := l.withGroup(g, id)
+	for _, m := range g.members {
+		for _, reason := range schedule.WhyNot(c, m.Name, id) {
+			if reason.Code != schedule.CodePeer && reason.Code != schedule.CodeInactive {
+				return m.Name + ": " + reason.String()
+			}
+		}
+	}
+	return g.members[0].Name + " and the units that are tied to it"
+}
+
+// withGroup returns a cluster of one machine with its units, and with a group that has no place yet.
+func (l *Layout) withGroup(g *group, id string) schedule.Cluster {
+	c := schedule.Cluster{Machines: []schedule.Machine{l.machines[id].Schedulable()}, Placed: map[string]string{}}
 	for _, m := range l.on[id] {
 		c.Units, c.Placed[m.Name] = append(c.Units, m.rules()), id
 	}
@@ -285,11 +306,7 @@ func (l *Layout) fits(g *group, id string) bool {
 			c.Units = append(c.Units, m.rules())
 		}
 	}
-	plan, err := schedule.Compute(c, schedule.Options{})
-	return err == nil && !slices.ContainsFunc(plan.Unplaced, func(e schedule.Explanation) bool {
-		m := l.members[e.Unit]
-		return m.group == g && len(l.allowed(m)) > 0
-	})
+	return c
 }
 
 // rules returns the unit with only the rules of its file, and those of steer.
