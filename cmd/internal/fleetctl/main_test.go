@@ -39,7 +39,9 @@ func TestMain(m *testing.M) {
 // memory, the API on a Unix socket, and the machines that the script adds. Commands:
 //
 //	machine DIGIT [k=v...]   add a machine with an engine; its ID is 32 times the digit; cpu=N
-//	                         is its capacity, name=NAME its name, other pairs are its metadata
+//	                         is its capacity, name=NAME its name, btrfs=yes a fact, other pairs
+//	                         are its metadata
+//	pool VOLUME DIGIT DIGIT  record a group with backups, its source and the holder of a current copy
 //	leave DIGIT              remove the machine
 //	sshd IP                  start an SSH server on $SSHPORT for the key in $WORK/.ssh
 //	await UNIT DIGIT STATE   wait until systemd on the machine reports this state of the unit
@@ -69,6 +71,9 @@ func TestScripts(t *testing.T) {
 			},
 			"leave": func(ts *testscript.TestScript, neg bool, args []string) {
 				ts.Check(ts.Value("cluster").(*cluster).leave(args[0]))
+			},
+			"pool": func(ts *testscript.TestScript, neg bool, args []string) {
+				ts.Check(ts.Value("cluster").(*cluster).recordGroup(args[0], machineID(args[1]), machineID(args[2])))
 			},
 			"sshd": func(ts *testscript.TestScript, neg bool, args []string) { startSSHD(ts, args[0]) },
 			"await": func(ts *testscript.TestScript, neg bool, args []string) {
@@ -154,15 +159,15 @@ func (c *cluster) join(digit string, metadata []string) error {
 	if err != nil {
 		return err
 	}
-	m := registry.Machine{ID: machineID(digit), PublicIP: netip.MustParseAddr("127.0.0." + digit), Metadata: make(map[string]string)}
+	m := registry.Machine{ID: machineID(digit), PublicIP: netip.MustParseAddr("127.0.0." + digit), Metadata: make(map[string]string), Facts: make(map[string]string)}
 	for _, pair := range metadata {
 		k, v, _ := strings.Cut(pair, "=")
 		if cpu, err := unit.ParseCPU(v); k == "cpu" && err == nil {
 			m.Capacity = &schedule.Resources{CPU: cpu, Memory: 1 << 30}
 			continue
 		}
-		if k == "name" {
-			m.Facts = map[string]string{"hostname": v}
+		if fact := map[string]string{"name": "hostname", "btrfs": registry.PoolFact}[k]; fact != "" {
+			m.Facts[fact] = v
 			continue
 		}
 		m.Metadata[k] = v
@@ -197,6 +202,19 @@ func (c *cluster) leave(digit string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	return errors.Join(m.agent.Shutdown(ctx), m.runner.Close(ctx))
+}
+
+func (c *cluster) recordGroup(volume, source, holder string) error {
+	ctx := context.Background()
+	err := c.reg.UpdateRepository(ctx, func(r *registry.Repository) { r.Address = "/backup" })
+	return errors.Join(err, c.reg.UpdateVolumeGroup(ctx, "group", func(g *registry.VolumeGroup) error {
+		*g = registry.VolumeGroup{
+			ID: "group", Epoch: "epoch", Machine: source, Volumes: []unit.Volume{{Name: volume}},
+			GroupRules: registry.GroupRules{Copies: 2, Failover: time.Hour},
+			Holders:    []registry.Holder{{Machine: holder, Snapshot: "epoch-1", Time: time.Now()}},
+		}
+		return nil
+	}))
 }
 
 // await waits until a machine has published the given active state of a unit.

@@ -133,7 +133,14 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine st
 	if mayRun {
 		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, q.Volume)
 	}
-	if (mayRun || len(applications) > 1 || q.Cause == registry.MoveFailover) && !isConfirmed && !terminal.Confirm(ctx, a.in, a.err) {
+	dropsCopy := q.Cause == registry.MoveRestore && q.Dir == "" && (!isUp || g.Fault != "") && slices.ContainsFunc(g.Holders, func(h registry.Holder) bool {
+		_, isUp := status.Machines[h.Machine]
+		return isUp && !h.Filling
+	})
+	if dropsCopy {
+		a.note("This also replaces the copies of volume %s, which may be newer: %s. See: fleetctl volume failover --help", q.Volume, a.copiesColumn(ctx, g))
+	}
+	if (mayRun || dropsCopy || len(applications) > 1 || q.Cause == registry.MoveFailover) && !isConfirmed && !terminal.Confirm(ctx, a.in, a.err) {
 		return errors.New("nothing has changed. To go on, add --yes")
 	}
 	q.DryRun, q.To = false, plan.To
