@@ -50,7 +50,7 @@ func (c *folderFlags) read(ctx context.Context, a *app) (folder deploy.Folder, e
 		a.warn(deploy.Warning{File: file, Text: "skipped, because the folder has unit files: add --compose to run both, or --no-compose"})
 	}
 	if a.warn(folder.Warnings...); errors.Is(err, deploy.ErrNoUnits) {
-		return folder, a.fail("Error reading units: %s contains no unit files", c.Dir)
+		return folder, a.fail("Error reading units: %s contains no unit files, and no compose.yaml", c.Dir)
 	}
 	return folder, a.failEach(ctx, "Error reading units", err)
 }
