@@ -182,7 +182,7 @@ func removeAttempts(home string) {
 		}
 		if dir, err := lockDir(filepath.Join(filepath.Dir(home), e.Name())); err == nil {
 			_ = os.RemoveAll(dir.Name()) // the next call tries again
-			dir.Close()
+			_ = dir.Close()              // nothing is written
 		}
 	}
 }
