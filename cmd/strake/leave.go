@@ -98,7 +98,7 @@ func printData(r node.Removal) {
 		fmt.Println(terminal.Cell(fmt.Sprintf("Data stays on %s: %s", r.Machine.Name, v.Name)))
 	}
 	if len(r.Data) > 0 {
-		fmt.Println("Units with this data wait until the machine joins again. If it has a copy or a backup, strake status names the command for that.")
-		fmt.Println("To start them without it: fleetctl volume forget NAME")
+		fmt.Println("Units with Failover= start from their copy. Others wait until the machine joins again; for a copy or a backup, strake status names the command.")
+		fmt.Println("Only if there is neither, start them with empty volumes: fleetctl volume forget NAME")
 	}
 }

@@ -380,7 +380,7 @@ func TestAHolderWithoutRoomIsReplacedSoon(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open(withFailover + "\nPorts=80")
 		p.deploy(rival("m2"))
-		p.want(p.notices(), ".*could not fail over: m2 has no room for db.container: port: held by rival-m2.service.*")
+		p.want(p.notices(), ".*would find no machine for a fail-over: m2 has no room for db.container: port: held by rival-m2.service.*")
 		time.Sleep(time.Minute)
 		p.want(p.holders(), `\[m3\]`)
 		p.powerOff("m1")

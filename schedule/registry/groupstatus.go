@@ -158,7 +158,7 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 			if errors.Is(err, ErrNoRoom) {
 				advice = "If another machine has room, it gets a copy. Otherwise add one, or make room, while " + source + " is up"
 			}
-			all = append(all, Notice{Text: g.subject() + " could not fail over: " + err.Error(), Advice: advice})
+			all = append(all, Notice{Text: g.subject() + " would find no machine for a fail-over: " + err.Error(), Advice: advice})
 		}
 	}
 	return all
