@@ -74,15 +74,15 @@
 //
 //	go test -run - -bench . -count 3 ./raftstore
 //
-// All members run in one process on 2 shared cores of an AMD EPYC. Their logs are on one
-// disk, where an fdatasync takes about 110 µs. Messages stay in memory, and a command has
-// 256 bytes.
+// All members run in one process on 2 shared cores of a Xeon at 2 GHz. Their logs are on one
+// disk, where a synced append takes about 125 µs. Messages stay in memory, and a command has
+// 256 bytes. The figures are medians.
 //
 //	                                   1 member    3 members
-//	1 proposer, median latency         156 µs      320 µs
-//	256 proposers, commands/s          320,000     131,000
-//	  CPU of all members, each         3.2 µs      6.7 µs
-//	128 readers a core, ReadBarrier/s              1,620,000
+//	1 proposer, median latency         219 µs      448 µs
+//	256 proposers, commands/s          138,000     67,000
+//	  CPU of all members, each         8.4 µs      16 µs
+//	128 readers a core, ReadBarrier/s              477,000
 //
 // The machine is shared, so these numbers vary by a third from one hour to the next.
 //

@@ -56,16 +56,16 @@
 //
 // # Speed
 //
-// These times are for the strategy Balance, on a virtual machine with two shared cores. The ranges
-// are the medians of different runs. The units have constraints of all kinds:
+// These times are for the strategy Balance, on two shared cores of a Xeon at 2 GHz. They are
+// medians. The units have constraints of all kinds:
 //
 //	                                     1,000 machines   10,000 machines
 //	                                     10,375 units     102,850 units
-//	Compute for an empty cluster         20 to 27 ms      0.7 to 1.0 s
-//	Scheduler.Plan after a lost machine  0.15 ms          1.0 ms
+//	Compute for an empty cluster         53 ms            1.7 s
+//	Scheduler.Plan after a lost machine  0.31 ms          2.4 ms
 //
 // Compute with Pack tries several packings, and takes two to five times as long. Preemption on 100
-// full machines takes 0.7 ms for each unit.
+// full machines takes 1.6 ms for each unit.
 //
 // These commands repeat the measurements. The second one reports processor time, which includes
 // the garbage collector on the other core:

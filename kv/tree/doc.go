@@ -43,18 +43,18 @@
 // # Memory
 //
 // The block cache grows with the data, up to a limit. Ten million keys of 256 bytes, on a
-// busy machine with two cores, without cgo:
+// virtual machine with two cores of a Xeon at 2 GHz, without cgo:
 //
-//	write all, in batches of 500             59,000/s, RSS at most 138 MB
-//	open                                     0.04 s, RSS 23 MB
-//	read a random key                        78 µs
-//	list all recursively                     11 s, RSS at most 599 MB
-//	Checkpoint during writes                 0.03 s, slowest write 3 ms
-//	open the copy                            0.01 s
-//	remove 1,000 directories recursively     1.4 s, RSS at most 414 MB
+//	write all, in batches of 500             36,000/s, RSS at most 138 MB
+//	open                                     0.11 s, RSS 23 MB
+//	read a random key                        95 µs
+//	list all recursively                     22 s, RSS at most 603 MB
+//	Checkpoint during writes                 0.04 s, slowest write 14 ms
+//	open the copy                            0.03 s
+//	remove 1,000 directories recursively     3.6 s, RSS at most 443 MB
 //
 // With 100,000 watches of one key, each read by its own goroutine, RSS is 563 MB. An
-// event delays the next write by 16 ms and reaches all watches within 0.3 s. To
+// event delays the next write by 31 ms and reaches all watches within 0.5 s. To
 // repeat the measurement:
 //
 //	go run ./examples/versus scale
@@ -66,9 +66,9 @@
 // flushes and compactions included, in batches of ten, on the same machine; medians:
 //
 //	keys         CacheBytes    CPU time    written to disk    allocations
-//	10,000          default      8.8 µs              540 B              4
-//	1,000,000       default       31 µs            2,200 B              6
-//	1,000,000       128 MiB       15 µs              790 B              5
+//	10,000          default       21 µs              550 B              4
+//	1,000,000       default       71 µs            2,200 B              6
+//	1,000,000       128 MiB       29 µs              820 B              5
 //
 // To repeat the measurement:
 //

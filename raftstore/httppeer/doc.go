@@ -105,17 +105,17 @@
 //
 //	go test -run - -bench . -count 3 ./raftstore/httppeer
 //
-// Both members run in one process on two shared cores of an AMD EPYC. They use the
+// Both members run in one process on two shared cores of a Xeon at 2 GHz. They use the
 // loopback device.
 //
 //	                                               http        TLS
-//	bulk messages of 256 KiB                       1518 MB/s   1184 MB/s
+//	bulk messages of 256 KiB                       654 MB/s    411 MB/s
 //	  allocations per message, its buffer included 2           11
-//	control message, one way, median and p99       10, 44 µs   13, 45 µs
-//	  while the bulk stream is full                10, 268 µs  11, 1294 µs
-//	snapshot of 128 MiB, checked and synced        705 MB/s    630 MB/s
+//	control message, one way, median and p99       26, 89 µs   29, 97 µs
+//	  while the bulk stream is full                20, 1293 µs 18, 2337 µs
+//	snapshot of 128 MiB, checked and synced        257 MB/s    222 MB/s
 //	processor time of both members together:
-//	  message of 1 KiB and its answer              26 µs       30 µs
-//	  forward of one command and its outcome       29 µs       32 µs
-//	    with eight callers                         17 µs       23 µs
+//	  message of 1 KiB and its answer              60 µs       92 µs
+//	  forward of one command and its outcome       79 µs       83 µs
+//	    with eight callers                         58 µs       56 µs
 package httppeer

@@ -43,14 +43,14 @@
 //
 // # Measured
 //
-// On two shared processors, wall time and processor time of each synced Append:
+// On two shared cores of a Xeon at 2 GHz, wall time and processor time of each synced Append:
 //
 //	go test -run - -bench Append -benchtime 2000x -count 2 ./raftstore/seglog
 //
-//	1 x 300 B, new files       96-98 us, 46-51 us
-//	1 x 300 B, reused files    88-89 us, 43-44 us
-//	16 x 4 KiB, new files      141-177 us, 74-113 us
-//	16 x 4 KiB, reused files   121 us, 56-58 us
+//	1 x 300 B, new files       119-125 us, 35 us
+//	1 x 300 B, reused files    127-149 us, 39-59 us
+//	16 x 4 KiB, new files      324-363 us, 91-118 us
+//	16 x 4 KiB, reused files   280-317 us, 72-77 us
 //
-// Most of the time is spent in the write and the sync. Open reads 1.3 GB/s.
+// Most of the time is spent in the write and the sync. Open reads 1.7 GB/s.
 package seglog

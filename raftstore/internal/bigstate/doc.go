@@ -13,17 +13,15 @@
 //	                %-of-disk      >= 60    of the speed of a sequential write in the same run
 //	                p99-ratio      < 3      latency of the clients during and before the join
 //
-// Results on two shared processors with a disk that writes 0.9 to 1.2 GB/s:
+// One run on two shared cores of a Xeon at 2 GHz, with a disk that writes 350 MB/s. It misses the
+// targets of the reopen and of the speed of a join:
 //
-//	reopen          256 ms
-//	checkpoint      16 ms; the p99 latency of the clients grows 3.1 times, to 4.2 ms
-//	join            294 and 318 MB/s, 32 and 28 % of the disk; the p99 latency of the clients
-//	                grows from 1.0 and 0.6 ms to 5.7 and 12.7 ms
+//	reopen          1,041 ms
+//	checkpoint      109 ms; the p99 latency of the clients grows 2.1 times, to 19 ms
+//	join            174 MB/s, 50 % of the disk; the p99 latency of the clients grows from 16 to 19 ms
 //
 // All members and clients share one process and one disk, so they slow each other down.
 //
-// A profile of a join of 3.4 s shows the limit. The receiver uses 1.7 s of processor time and the
-// sender 1.5 s, on two processors that also serve the clients. The kernel uses three quarters of
-// that, because it copies each byte four times. Checksums take 0.4 s. Each sync covers 2 MiB.
+// The processors limit a join, mostly because the kernel copies each byte four times. Each sync covers 2 MiB.
 // Larger syncs make the join faster and the clients slower; see httppeer.Config.SnapshotRate.
 package bigstate
