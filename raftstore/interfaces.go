@@ -228,8 +228,8 @@ type Handler interface {
 // Message is an encoded raft message for a member.
 type Message struct {
 	To uint64
-	// Bulk is true for a message with log entries. Send these on a connection of their own,
-	// so that a large one does not delay heartbeats.
+	// Bulk is true for a message with log entries, and for one that must not overtake them. Send these
+	// in order on a connection of their own, so that a large one does not delay heartbeats.
 	Bulk bool
 	Data []byte
 }

@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -197,8 +198,30 @@ func (n *Node) sendOut(m *raftpb.Message) {
 		n.sendSnapshot(m)
 	case m.GetType() == raftpb.MsgHeartbeat && n.loop.heartbeatsSuppressed:
 	default:
+		n.shortenProbe(m)
 		n.send(m)
 	}
+}
+
+// maxProbeBytes is the size up to which a probe keeps its entries, which saves a round trip.
+const maxProbeBytes = 1 << 10
+
+// shortenProbe takes the entries out of a large MsgApp that only looks for the end of a peer's log. Raft
+// repeats such a probe after each heartbeat until it has an answer, so the copies would fill a slow link.
+// The answer to the short probe makes raft send the entries, once.
+func (n *Node) shortenProbe(m *raftpb.Message) {
+	if m.GetType() != raftpb.MsgApp || proto.Size(m) <= maxProbeBytes {
+		return
+	}
+	keep := 0
+	if m.GetIndex() == 0 {
+		keep = 1 // an answer with index 0 would be dropped, see isLateAnswer
+	}
+	n.raft.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if id == m.GetTo() && pr.State == tracker.StateProbe {
+			m.Entries = m.GetEntries()[:keep]
+		}
+	})
 }
 
 // includes reports whether m is redundant: it carries only a commit index, and `later` brings
@@ -242,5 +265,7 @@ func (n *Node) send(m *raftpb.Message) {
 		n.fail(fmt.Errorf("raftstore: encode %s: %w", m.GetType(), err))
 		return
 	}
-	n.cfg.Transport.Send(Message{To: m.GetTo(), Bulk: len(m.GetEntries()) > 0, Data: data})
+	// An empty MsgApp must not overtake entries: the peer would reject it, and raft would send them all again.
+	bulk := m.GetType() == raftpb.MsgApp || len(m.GetEntries()) > 0
+	n.cfg.Transport.Send(Message{To: m.GetTo(), Bulk: bulk, Data: data})
 }
