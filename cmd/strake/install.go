@@ -67,7 +67,7 @@ func install(ctx context.Context) error {
 	if err := stopLocksmithd(ctx); err != nil {
 		return err
 	}
-	if err := installUnits(ctx, path, warn); err != nil {
+	if _, err := installUnits(ctx, path, warn); err != nil {
 		return err
 	}
 	return systemctl(ctx, append(start, "strake.service")...)

@@ -48,7 +48,11 @@ func (d *daemon) completeUpgrade(ctx context.Context) {
 		if wait.Until(ctx, checkFinal) != nil {
 			return
 		}
-		err := installUnits(ctx, d.program.path, skipped)
+		changed, err := installUnits(ctx, d.program.path, skipped)
+		if changed {
+			// This starts the names if systemd lacks Upholds=. The default job mode would cancel a stop of strake.
+			err = systemctl(ctx, "start", "--no-block", "--job-mode=fail", "strake.service")
+		}
 		if isUpgrade {
 			err = errors.Join(err, installLinks(d.program.path, skipped))
 		}
@@ -58,13 +62,14 @@ func (d *daemon) completeUpgrade(ctx context.Context) {
 	}
 }
 
-// installUnits brings strake.service up to date, and creates and starts the old names in place of the aliases
+// installUnits brings strake.service up to date, and creates the old names in place of the aliases
 // of earlier versions. It calls skipped with a message for each name that is not available. If all files are
 // up to date, it changes nothing. Going back to version 0.1.0 keeps the files, so they must suit it, too.
-func installUnits(ctx context.Context, program string, skipped func(message string)) error {
+// After a change, the caller must start strake.service.
+func installUnits(ctx context.Context, program string, skipped func(message string)) (changed bool, err error) {
 	service, err := os.ReadFile(serviceFile)
 	if err != nil || len(service) == 0 { // without the service, the daemon was started by hand
-		return ignoreNotExist(err)
+		return false, ignoreNotExist(err)
 	}
 	var changes []func() error
 	var available []string
@@ -81,19 +86,18 @@ func installUnits(ctx context.Context, program string, skipped func(message stri
 		changes = append(changes, func() error { return writeUnit(serviceFile, text) })
 	}
 	if len(changes) == 0 && !exists(upholdFile) {
-		return nil
+		return false, nil
 	}
 	if err := writeUnit(upholdFile, []byte("[Unit]\nUpholds="+strings.Join(available, " ")+"\n")); err != nil {
-		return err
+		return false, err
 	}
 	reload := func() error { return systemctl(ctx, "daemon-reload") }
 	for _, step := range append(changes, reload, func() error { return os.Remove(upholdFile) }, reload) {
 		if err := step(); err != nil {
-			return err
+			return false, err
 		}
 	}
-	// This starts the names if systemd lacks Upholds=. The default job mode would cancel a stop of strake.
-	return systemctl(ctx, "start", "--no-block", "--job-mode=fail", "strake.service")
+	return true, nil
 }
 
 // removeOldNames stops the units and removes their files. The caller must reload systemd.

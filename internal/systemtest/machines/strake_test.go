@@ -193,10 +193,13 @@ $ ./strake install && fleetctl version && cat /usr/bin/etcd && ! strake status
 in no cluster
 $ busybox httpd -p 2380 >/dev/null 2>&1 && ! strake up && pkill busybox
 2380: bind: address already in use
+$ mkdir -p /etc/systemd/system/strake.service.d && printf '[Service]\nExecStartPre=sh -c "sleep 1; systemctl show -P UnitsLoadTimestampMonotonic >/run/loaded"\n' >/etc/systemd/system/strake.service.d/slow.conf
 $ strake up && fleetctl start www@1 && ! strake status && ! strake leave
 ^Problem: DNS routing on m1: systemd-resolved is not installed$
 needs 3 members
 the last machine
+$ test "$(cat /run/loaded)" -lt "$(systemctl show -P InactiveExitTimestampMonotonic strake)"
+# The installation does not reload systemd while the service starts.
 $ curl -skN -m 13 -H 'Accept: text/event-stream' https://127.0.0.1:49153; echo exit $?
 # The stream outlives the read timeout of the server.
 www@1.service
