@@ -42,6 +42,8 @@ write_files:
 
 func TestClusterInstallsUpdatesAndSurvivesBadVersions(t *testing.T) {
 	build(t, 4)
+	clusterRuns.Add(1)
+	t.Cleanup(clusterRuns.Done)
 	t.Parallel()
 	s := newSite(t, "stable")
 	all := []*machine{s.add("m1", 11), s.add("m2", 12), s.add("m3", 13)}

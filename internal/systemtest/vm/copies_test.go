@@ -20,7 +20,7 @@ Prefer=hostname=m1
 
 func TestCopiesAndBackupsOutliveAnUpdateAndARollback(t *testing.T) {
 	build(t, 2)
-	besideCluster(t)
+	afterCluster(t)
 	s := newSite(t, "data")
 	m1, m2 := s.add("m1", 11), s.add("m2", 12)
 	m1.install(s.cloudConfig("hostname: m1\nstrake: {up: true}\ncoreos: {update: {reboot-strategy: 'off'}}"))

@@ -47,6 +47,9 @@ var versions = [][][2]string{
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	if err := flag.Set("test.parallel", "8"); err != nil { // tests that wait must leave a place for the cluster
+		log.Fatal(err)
+	}
 	if *dir == "" {
 		var err error
 		if *dir, err = os.MkdirTemp("/var/tmp", "strake-vm-"); err != nil {
@@ -80,6 +83,14 @@ func besideCluster(t *testing.T) {
 	t.Parallel()
 	oneMachine.Lock()
 	t.Cleanup(oneMachine.Unlock)
+}
+
+var clusterRuns sync.WaitGroup
+
+// afterCluster is like besideCluster, but starts all its tests at once when the cluster has ended. Each needs its own channel.
+func afterCluster(t *testing.T) {
+	t.Parallel()
+	clusterRuns.Wait()
 }
 
 // buildVersion does nothing if the channel has the version.
