@@ -146,7 +146,10 @@ func (n *Node) tearDown() {
 	stopped := errors.Join(ErrStopped, ErrDropped)
 	n.proposals.close(stopped)
 	n.changes.close(stopped)
+	// Callers start tasks in the forwarder and in the loop. Both must be over before the wait.
+	n.loopMu.Lock()
 	n.forwards.close(stopped)
+	n.loopMu.Unlock()
 	n.tasks.Wait()
 	n.loopMu.Lock() // never released: the loop must not run again
 	n.lead.stop()

@@ -428,7 +428,9 @@ type forwarder struct {
 
 // start starts a goroutine if it is time for another batch.
 func (f *forwarder) start(n *Node) {
-	if f.enter() {
+	f.mu.Lock() // close must not return before n.tasks counts the goroutine
+	defer f.mu.Unlock()
+	if f.enterLocked() {
 		n.tasks.Go(func() { f.run(n) })
 	}
 }
@@ -437,6 +439,10 @@ func (f *forwarder) start(n *Node) {
 func (f *forwarder) enter() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	return f.enterLocked()
+}
+
+func (f *forwarder) enterLocked() bool {
 	if f.closed || f.batches == maxForwards || f.queue.len() < max(f.calls, 1) {
 		return false
 	}
