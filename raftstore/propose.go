@@ -498,6 +498,9 @@ func (n *Node) forward(calls []*call) {
 		err = ErrOutcomeUnknown
 	}
 	if err != nil {
+		if n.ctx.Err() != nil {
+			err = errors.Join(ErrStopped, err)
+		}
 		complete(calls, Outcome{Err: err})
 		return
 	}
