@@ -204,6 +204,9 @@ func (n *Node) run(ctx context.Context) error {
 	tasks.Go(func() error { return n.watchAddress(ctx) })
 	store.Go(func() { n.cluster.Run(storeCtx) })
 	store.Go(func() { n.grants.Follow(storeCtx) })
+	if n.cfg.Services { // the floating addresses would expire while the other parts wait for a quorum in their stop
+		store.Go(func() { n.router.Run(storeCtx) })
+	}
 
 	var recording sync.WaitGroup
 	recordingCtx, stopRecording := context.WithCancel(storeCtx) // ends after the last event of the parts

@@ -107,10 +107,7 @@ func (c *Config) parts() []part {
 			advice: "Install and start systemd-resolved. With another resolver, set dns.resolved to false in " + configFile + ".",
 		},
 		{name: "earlier DNS routing", on: !hasRoute && c.ownsHost(), run: func(*Node, context.Context) error { return resolved.Remove() }},
-		{
-			name: "services", on: c.Services, run: func(n *Node, ctx context.Context) error { n.router.Run(ctx); return nil },
-			remove: func(context.Context, Config) error { return router.Remove() },
-		},
+		{name: "services", on: c.Services, remove: func(context.Context, Config) error { return router.Remove() }},
 		{
 			name: partReboot, on: c.Reboot != nil, run: (*Node).coordinateReboots, start: withAgent, inTrial: true,
 			remove: func(context.Context, Config) error { return host.RemoveCoordinatorFile("/") },

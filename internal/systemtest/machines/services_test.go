@@ -243,6 +243,23 @@ func TestServicesNeedNoQuorumAndNoDaemon(t *testing.T) {
 	r.wantCopies("return of the quorum", 2)
 }
 
+func TestADaemonRenewsItsAddressWhileItStops(t *testing.T) {
+	t.Parallel()
+	m := bootRack(t, 1, calm+"store: {election-timeout: 3s}\n").machines[0]
+	write(t, m, "/root/app/web.service", "[Service]\nExecStart=/bin/busybox httpd -f -p 8080\n[X-Fleet]\nHealthGrace=1s\nPorts=8080\nExpose="+floatingAddr+":80\n")
+	// Without the store, the engine delays the stop for five seconds. The address is due every two.
+	transcript(t, m, `
+$ ./strake up
+$ eventually strake status
+^Cluster level: [3-9]
+$ fleetctl apply app
+$ eventually strake status
+$ systemd-run -p Type=exec -p StandardOutput=append:/root/renewals ip -o monitor address
+$ nft 'table inet lab { chain in { type filter hook input priority 0; tcp dport 2379 drop; }; }'
+$ : >renewals && systemctl stop strake && grep -v ^Deleted renewals
+inet `+floatingAddr+`/`)
+}
+
 func TestTwoMachinesServeWithoutTheirWitness(t *testing.T) {
 	t.Parallel()
 	r := bootRack(t, 3, calm)
