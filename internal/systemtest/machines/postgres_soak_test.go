@@ -152,7 +152,7 @@ func (s *postgresSoak) interruptMove(target int, fault string, wait func(victim 
 }
 
 // movePhase returns "" if a machine knows of no move under way.
-func (s *postgresSoak) movePhase(machine int) string {
+func (s *site) movePhase(machine int) string {
 	var list struct{ Moves []struct{ Phase string } }
 	if err := s.askFleet(s.machines[machine], "moves", &list); err != nil {
 		return err.Error()

@@ -193,6 +193,9 @@ func (s *soak) settle(isCrash bool) {
 	var kept []string
 	s.lookUntil("a healthy cluster", func(status string, allAnswer bool) bool {
 		g := s.onlyGroup(s.client)
+		if len(g.Kept) > 0 && s.movePhase(slices.Index(s.machines, s.client)) != "" {
+			return false // the ledger answers before its fail-over ends, and a restore is refused until then
+		}
 		if isCrash && allAnswer && hasFoundKept(g) {
 			for _, k := range g.Kept {
 				kept = append(kept, s.takeKept(k)...)
