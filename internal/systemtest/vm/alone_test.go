@@ -61,7 +61,7 @@ func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	build(t, 2)
 	besideCluster(t)
 	m := newSite(t, "beta").add("solo", 14)
-	m.install("#cloud-config\nhostname: solo\ncoreos: {update: {reboot-strategy: 'off'}}\nssh_authorized_keys: [" + m.publicKey() + "]\n")
+	m.install(m.cloudConfig("hostname: solo\ncoreos: {update: {reboot-strategy: 'off'}}"))
 	m.powerOn()
 	m.awaitBoot("1", 10*time.Minute)
 	m.promote("2")
