@@ -29,6 +29,7 @@ func TestAMachineOutlivesItsKeyAFullDiskAndADamagedVersion(t *testing.T) {
 	buildVersion(t, "both", "11", nil, append(small(), "--keys", path("keys-both"))...)
 	buildVersion(t, "new", "12", nil, append(small(), "--keys", path("keys-new"))...)
 	afterCluster(t)
+	takeTurn(t)
 	m := newSite(t, "keys").add("solo", 14)
 	m.install("#cloud-config\nssh_authorized_keys: [" + m.publicKey() + "]\n")
 	m.powerOn()

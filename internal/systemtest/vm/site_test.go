@@ -81,13 +81,19 @@ var oneMachine, signing sync.Mutex
 // Call it after the builds, so that they end before any machine starts.
 func besideCluster(t *testing.T) {
 	t.Parallel()
+	takeTurn(t)
+}
+
+// takeTurn waits until no other test with one machine runs. If more machines boot at once than there are
+// processors, each needs far more processor time, and its services time out.
+func takeTurn(t *testing.T) {
 	oneMachine.Lock()
 	t.Cleanup(oneMachine.Unlock)
 }
 
 var clusterRuns sync.WaitGroup
 
-// afterCluster is like besideCluster, but starts all its tests at once when the cluster has ended. Each needs its own channel.
+// afterCluster waits until the cluster has ended. Call it after the builds. Each such test needs its own channel.
 func afterCluster(t *testing.T) {
 	t.Parallel()
 	clusterRuns.Wait()
