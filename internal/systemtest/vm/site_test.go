@@ -79,9 +79,9 @@ var oneMachine, signing sync.Mutex
 
 // besideCluster lets a test with one machine run while the cluster does, but not while another such test does.
 // Call it after the builds, so that they end before any machine starts.
-func besideCluster(t *testing.T) {
+func besideCluster(t *testing.T) (endTurn func()) {
 	t.Parallel()
-	takeTurn(t)
+	return takeTurn(t)
 }
 
 // takeTurn waits until no other test with one machine runs. If more machines boot at once than there are
