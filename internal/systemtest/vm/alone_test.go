@@ -49,18 +49,11 @@ ExecStart=/usr/bin/docker run --init --name hello -p 80:80 hello /busybox httpd 
 ExecStop=/usr/bin/docker stop hello
 `
 
-func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
-	build(t, 1)
-	besideCluster(t)
-	m := newSite(t, "beta").add("solo", 14)
-	installFromISO(m)
-	checkSystem(m)
-}
-
+// This test stands first, because it is the longest of those that run in parallel.
 func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	build(t, 2)
-	endTurn := besideCluster(t)
-	m := newSite(t, "beta").add("solo", 14)
+	t.Parallel()
+	m := newSite(t, "alone").add("solo", 14)
 	m.install(m.cloudConfig("hostname: solo\ncoreos: {update: {reboot-strategy: 'off'}}"))
 	m.powerOn()
 	m.awaitBoot("1", 10*time.Minute)
@@ -76,15 +69,19 @@ func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	m.run("cp", "--sparse=always", m.disk, armed)
 	fallBack(m, armed)
 
-	// After the rollback, strake must start and then work for a minute. Machines that reboot beside it delay that.
-	endTurn()
-	clusterRuns.Wait()
-	takeTurn(t)
 	m.powerOn()
 	m.awaitOutput("tries version 2", 10*time.Minute, "! update_engine_client -update 2>&1; "+kernels, `trial.*strake_2\+0-1.efi`)
 	m.awaitOutput("blesses version 2", 5*time.Minute, kernels, `^strake_1.efi strake_2.efi$`)
 	m.want("systemctl start strake-trial.service; cat /etc/kept /etc/shop.conf; id -un shop", "^yes\nnew in 2\nshop$")
 	rollBack(m)
+}
+
+func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
+	build(t, 1)
+	t.Parallel()
+	m := newSite(t, "beta").add("solo", 14)
+	installFromISO(m)
+	checkSystem(m)
 }
 
 // fallBack boots copies of a disk with an armed version 2, each with another fault.
@@ -175,7 +172,7 @@ func refuseBadUpdates(m *machine) {
 		check(m.t, err)
 		return content
 	}
-	list := read(path("releases/beta/SHA256SUMS"))
+	list := read(path("releases", m.channel, "SHA256SUMS"))
 	stranger := m.path("stranger")
 	releasetest.NewKey(m.t).Publish(stranger, map[string]string{"strake_9.efi": ""})
 	for _, fault := range []struct {

@@ -10,15 +10,15 @@ import (
 // Only a virtual machine has a wall clock of its own.
 func TestAJumpOfTheClockStopsNoService(t *testing.T) {
 	build(t, 1)
-	besideCluster(t)
-	s := newSite(t, "beta")
+	t.Parallel()
+	s := newSite(t, "clock")
 	m, floating := s.add("solo", 14), &machine{addr: subnet + "30"}
 	m.install(s.cloudConfig("hostname: solo"))
 	m.powerOn()
 	m.awaitBoot("1", 10*time.Minute)
 	m.sh("strake up")
 	m.awaitOutput("knows the options of services", 3*time.Minute, "strake status", "Cluster level: [3-9]")
-	m.awaitOutput("keeps its channel with the update.conf of the config", 3*time.Minute, "strake os status", `solo +1 [^\n]* beta `)
+	m.awaitOutput("keeps its channel with the update.conf of the config", 3*time.Minute, "strake os status", `solo +1 [^\n]* clock `)
 	m.sh("cat >db.service <<EOF\n[Service]\nExecStart=/bin/busybox httpd -f -p 8000 -h /etc\n" +
 		"[X-Fleet]\nAtMostOnce=yes\nPorts=8000\nExpose=" + floating.addr + ":8081\nEOF\nfleetctl start db")
 	m.awaitOutput("serves the address", 3*time.Minute, "strake status; curl -fsS -m 5 "+floating.addr+":8081/version", "1$")

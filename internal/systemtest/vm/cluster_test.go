@@ -42,15 +42,10 @@ write_files:
 
 func TestClusterInstallsUpdatesAndSurvivesBadVersions(t *testing.T) {
 	build(t, 4)
-	clusterRuns.Add(1)
-	t.Cleanup(clusterRuns.Done)
-	endTurn := takeTurn(t) // until the cluster has formed, its machines keep two processors busy
-	t.Parallel()
 	s := newSite(t, "stable")
 	all := []*machine{s.add("m1", 11), s.add("m2", 12), s.add("m3", 13)}
 	m1 := all[0]
 	form(m1, all[1], all[2])
-	endTurn()
 	m1.sh("cat >web@.service <<EOF\n" + webUnit + "EOF\nfleetctl start web@1 web@2; etcdctl set /kept yes")
 	m1.want("! strake upgrade /usr/bin/true 2>&1", "strake os update")
 	stop := s.watchService(all)

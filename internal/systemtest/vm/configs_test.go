@@ -36,8 +36,7 @@ func TestConfigsWrittenForCoreOSBootOnASystemForRealMachines(t *testing.T) {
 	const version = "100"
 	build(t, 1)
 	buildVersion(t, "metal", version, nil)
-	afterCluster(t)
-	takeTurn(t)
+	t.Parallel()
 	s := newSite(t, "gamma")
 	s.channel = "metal"
 	fill := strings.NewReplacer("192.168.249.20", subnet+"20", "192.168.249.2", subnet+"1", "192.168.249.1", subnet+"1", "192.168.15.1", subnet+"1",

@@ -20,14 +20,13 @@ Prefer=hostname=m1
 
 func TestCopiesAndBackupsOutliveAnUpdateAndARollback(t *testing.T) {
 	build(t, 2)
-	afterCluster(t)
 	s := newSite(t, "data")
 	m1, m2 := s.add("m1", 11), s.add("m2", 12)
 	m1.install(s.cloudConfig("hostname: m1\nstrake: {up: true}\ncoreos: {update: {reboot-strategy: 'off'}}"))
 	m2.install(s.cloudConfig("hostname: m2\ncoreos: {update: {server: disabled}}")) // it holds the copy and the backups
 	m1.powerOn()
+	m2.powerOn()
 	m1.awaitBoot("1", 15*time.Minute)
-	m2.powerOn() // only now: see takeTurn
 	m2.awaitBoot("1", 10*time.Minute)
 	m1.awaitOutput("has started the cluster", 5*time.Minute, "strake status", "m1")
 	m2.sh(m1.sh("strake token"))

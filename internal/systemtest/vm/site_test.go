@@ -4,6 +4,10 @@
 // under software emulation, in network namespaces of their own.
 //
 // They need root, take more than an hour, and have the build tag "vm". Run them with ".ci/run vm".
+//
+// A machine that gets only a part of a processor needs far more processor time, and its services time out.
+// So a test with several machines runs alone. A test with one calls t.Parallel after its builds: go test
+// then runs one such test per processor.
 package vm_test
 
 import (
@@ -47,9 +51,6 @@ var versions = [][][2]string{
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if err := flag.Set("test.parallel", "8"); err != nil { // tests that wait must leave a place for the cluster
-		log.Fatal(err)
-	}
 	if *dir == "" {
 		var err error
 		if *dir, err = os.MkdirTemp("/var/tmp", "strake-vm-"); err != nil {
@@ -75,32 +76,7 @@ func small() []string {
 	return []string{"--virtual", "--package", "busybox-static", "--reuse", path("trees")}
 }
 
-var oneMachine, signing sync.Mutex
-
-// besideCluster lets a test with one machine run while the cluster does, but not while another such test does.
-// Call it after the builds, so that they end before any machine starts.
-func besideCluster(t *testing.T) (endTurn func()) {
-	t.Parallel()
-	return takeTurn(t)
-}
-
-// takeTurn waits until no other test with one machine runs. If more machines boot at once than there are
-// processors, each needs far more processor time, and its services time out. The turn lasts until end is
-// called, or the test ends.
-func takeTurn(t *testing.T) (end func()) {
-	oneMachine.Lock()
-	end = sync.OnceFunc(oneMachine.Unlock)
-	t.Cleanup(end)
-	return end
-}
-
-var clusterRuns sync.WaitGroup
-
-// afterCluster waits until the cluster has ended. Call it after the builds. Each such test needs its own channel.
-func afterCluster(t *testing.T) {
-	t.Parallel()
-	clusterRuns.Wait()
-}
+var signing sync.Mutex
 
 // buildVersion does nothing if the channel has the version.
 func buildVersion(t *testing.T, channel, version string, files [][2]string, options ...string) {
@@ -136,7 +112,7 @@ type site struct {
 	intercept atomic.Pointer[func(http.ResponseWriter, *http.Request) bool]
 }
 
-// newSite returns a site whose channel has version 1.
+// newSite returns a site whose channel has version 1. Each test needs its own channel.
 func newSite(t *testing.T, channel string) *site {
 	network, err := netlab.New(1)
 	check(t, err)
