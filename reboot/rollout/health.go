@@ -64,7 +64,7 @@ func (a *Agent) probe(ctx context.Context, v view) {
 	defer cancel()
 	var err error
 	if bad, isBad := v.IsBad(a.self.Running); isBad && a.self.Trial {
-		err = errors.New(bad.Reason)
+		err = errors.New(bad.ReasonFor(a.cfg.ID))
 	} else if v.halt != nil && v.halt.Holder == a.cfg.ID {
 		err = errors.New(v.halt.Reason)
 	} else {

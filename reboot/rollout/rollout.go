@@ -49,6 +49,14 @@ type Failure struct {
 	Back bool `json:"back,omitempty"`
 }
 
+// ReasonFor returns Reason for a message about the machine with this ID, which need not be the one that failed.
+func (f Failure) ReasonFor(id string) string {
+	if f.Machine == "" || f.Machine == id {
+		return f.Reason
+	}
+	return "it failed on another machine (" + f.Reason + ")"
+}
+
 // Versions are the versions on the disk of a machine. There are at most two.
 type Versions struct {
 	Running string    `json:"running"`

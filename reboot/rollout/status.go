@@ -150,7 +150,7 @@ func (a *Agent) show(v view, act action) {
 	case v.alone && m.Failed != "" && release.Compare(m.Available, m.Failed) <= 0 && (goal == Goal{} || goal.Version == m.Failed):
 		now.State, now.Obstacle = StateFailed, fmt.Sprintf("version %s has failed on this machine, which fell back to %s", m.Failed, m.Running)
 	case goal == Goal{} && release.Compare(m.Available, m.Running) > 0:
-		now.State, now.Obstacle = StateFailed, fmt.Sprintf("version %s is bad: %s", m.Available, bad.Reason)
+		now.State, now.Obstacle = StateFailed, fmt.Sprintf("version %s is bad: %s", m.Available, bad.ReasonFor(m.ID))
 	case goal == Goal{} && m.NoServer:
 		now.State, now.Obstacle = StateIdle, "no update server is set"
 	case goal == Goal{}:

@@ -44,7 +44,7 @@ func (s Status) OSFindings() (problems, warnings []Problem) {
 		case record.Next != "" && record.Manual:
 			add(&warnings, m, "reboots are off, so the rollout waits", "On that machine, run: systemctl reboot")
 		case isBad && (!bad.Back || record.Previous == ""):
-			add(&warnings, m, fmt.Sprintf("version %s is bad: %s", bad.Version, bad.Reason), "Publish a corrected version, or see: strake os rollback")
+			add(&warnings, m, fmt.Sprintf("version %s is bad: %s", bad.Version, bad.ReasonFor(m.ID)), "Publish a corrected version, or see: strake os rollback")
 		case !record.Built.IsZero() && time.Since(record.Built) > maxImageAge:
 			add(&warnings, m, "it has no security fixes since "+record.Built.Format(time.DateOnly), "Build and publish a new version.")
 		}
