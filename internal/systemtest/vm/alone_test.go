@@ -49,7 +49,7 @@ ExecStart=/usr/bin/docker run --init --name hello -p 80:80 hello /busybox httpd 
 ExecStop=/usr/bin/docker stop hello
 `
 
-// This test stands first, because it is the longest of those that run in parallel.
+// Keep this test first in the file. It is the slowest parallel test, so it should start early.
 func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	build(t, 2)
 	t.Parallel()
@@ -67,13 +67,14 @@ func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	m.powerOff()
 	armed := m.path("armed.img")
 	m.run("cp", "--sparse=always", m.disk, armed)
-	fallBack(m, armed)
 
 	m.powerOn()
 	m.awaitOutput("tries version 2", 10*time.Minute, "! update_engine_client -update 2>&1; "+kernels, `trial.*strake_2\+0-1.efi`)
 	m.awaitOutput("blesses version 2", 5*time.Minute, kernels, `^strake_1.efi strake_2.efi$`)
 	m.want("systemctl start strake-trial.service; cat /etc/kept /etc/shop.conf; id -un shop", "^yes\nnew in 2\nshop$")
 	rollBack(m)
+
+	fallBack(m, armed)
 }
 
 func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
@@ -85,10 +86,10 @@ func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
 }
 
 // fallBack boots copies of a disk with an armed version 2, each with another fault.
-// Before and after it, the machine is off and has that disk.
 func fallBack(m *machine, armed string) {
-	parameters := m.parameters
 	for _, f := range failures(m) {
+		m.powerOff()
+		m.run("cp", "--sparse=always", armed, m.disk)
 		m.parameters = func(boot int) string {
 			if boot == 0 {
 				return f.parameters
@@ -106,10 +107,7 @@ func fallBack(m *machine, armed string) {
 			m.t.Errorf("after %s, the console lacks %q", f.name, f.console)
 		}
 		m.awaitOutput("refuses a second try", 3*time.Minute, "! update_engine_client -update 2>&1", "2")
-		m.powerOff()
-		m.run("cp", "--sparse=always", armed, m.disk)
 	}
-	m.parameters = parameters
 }
 
 func installFromISO(m *machine) {
