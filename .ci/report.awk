@@ -2,7 +2,22 @@
 # not passed. Appends the time of each package and test to the file named by the variable times.
 
 function flush(    test, i) {
-	for (test in output) for (i = 1; i <= output[test]; i++) print lines[test, i]
+	for (test in output) for (i = 1; i <= output[test]; i++) {
+		if (i > 50 && lines[test, i] ~ /^ *--- FAIL: /) repeat(test, i)
+		print lines[test, i]
+	}
+}
+
+# repeat prints the first line of a test's messages again, because the logs of machines bury the cause of a failure.
+# It leaves out the headings of those logs, and prints at most two messages in a row with the same first words.
+function repeat(test, end,    i, word, last, count) {
+	print "    in short:"
+	for (i = 1; i < end; i++) {
+		if (lines[test, i] !~ /^    [^ ]+\.go:[0-9]+: / || split(lines[test, i], word) < 3) continue
+		count = (word[1] word[2] == last) ? count + 1 : 1
+		last = word[1] word[2]
+		if (count <= 2) print lines[test, i]
+	}
 }
 
 /^=== (RUN|PAUSE|CONT|NAME)/ { name = $3; next }
