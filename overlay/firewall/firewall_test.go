@@ -19,7 +19,7 @@ var network = netip.MustParsePrefix("10.244.0.0/16")
 
 // newHost moves the test into a new network namespace, and returns its shell.
 func newHost(t *testing.T) func(script string) string {
-	for _, program := range []string{"ip", "nft", "iptables"} {
+	for _, program := range []string{"ip", "nft", "iptables", "nsenter"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip("needs " + program)
 		}

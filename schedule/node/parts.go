@@ -37,6 +37,7 @@ const (
 	partRemovals    Part = "removal of machines"
 	partFirewall    Part = "firewall"
 	partDocker      Part = "Docker's options"
+	partPodmanRules Part = "Podman's firewall rules"
 	partCloudConfig Part = "cloud-config"
 	// partNetworkConfig is separate from partNetwork, so that a warning does not roll back an upgrade.
 	partNetworkConfig Part = overlay.DefaultPrefix + "/config"
@@ -117,7 +118,9 @@ func (c *Config) parts() []part {
 			name: partCloudConfig, on: c.ownsHost(), run: (*Node).watchCloudConfig,
 			advice: "On that machine, see: systemctl --failed. Correct the cause, and restart this unit.",
 		},
-		{name: "Podman's firewall rules", on: c.ownsHost(), run: func(_ *Node, ctx context.Context) error { return podman.Repair(ctx) }, again: beat(hostInterval)},
+		{name: partPodmanRules, on: c.ownsHost(), run: func(n *Node, ctx context.Context) error {
+			return podman.Keep(ctx, hostInterval, func() { n.setFailure(partPodmanRules, "") })
+		}},
 		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return n.units.Err() }, again: beat(hostInterval)},
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
 		{name: "copies and backups", on: c.hasPool(), run: (*Node).runPool, remove: removePool},
