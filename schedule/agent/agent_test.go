@@ -466,6 +466,28 @@ func TestUnitsSurviveAnOutageOfTheRegistry(t *testing.T) {
 	})
 }
 
+func TestStatesAreOutdatedUntilAFailedWriteIsRepeated(t *testing.T) {
+	withAgent(t, func(e *env) {
+		want := func(when string, outdated bool) {
+			if age := time.Since(e.agent.LastOutdated()); (age == 0) != outdated {
+				t.Errorf("%s: the states are current for %v, want outdated=%t", when, age, outdated)
+			}
+		}
+		time.Sleep(time.Second)
+		want("without units", false)
+		e.scheduled("a.service", registry.Launched)
+		e.want("running", "a.service active launched")
+		want("after a change", false)
+		e.store.begin()
+		e.runner.set("a.service", "failed")
+		synctest.Wait()
+		e.store.end()
+		want("at the end of the outage", true)
+		time.Sleep(8 * time.Second)
+		want("afterwards", false)
+	})
+}
+
 // After a cut link, the store can apply a write that has timed out after the writes that followed it.
 func TestALateWriteLeavesNoOldState(t *testing.T) {
 	for then, want := range map[string]string{"active": "a.service active launched", "unloaded": ""} {

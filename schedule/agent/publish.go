@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -36,6 +37,20 @@ type publisher struct {
 
 	mu    sync.Mutex
 	units map[string]*publication // guarded by mu
+	isSet bool                    // set has been called; guarded by mu
+	// caughtUp is the end of the first complete publication after the start or after a failed write. It is
+	// zero until then. Guarded by mu.
+	caughtUp time.Time
+}
+
+// LastOutdated returns the last time at which the registry may have had outdated states of this machine, apart
+// from the usual delay of a write. It is the current time until the agent has published all states after
+// its start, or after a failed write.
+func (a *Agent) LastOutdated() time.Time {
+	p := a.publisher
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return cmp.Or(p.caughtUp, time.Now())
 }
 
 // record is what the agent publishes about one unit. The zero record means that the unit is not
@@ -77,7 +92,8 @@ func (p *publisher) set(current map[string]record) {
 		}
 		p.units[name].current = rec
 	}
-	upToDate := true
+	upToDate := p.isSet
+	p.isSet = true
 	for name, pub := range p.units {
 		if _, loaded := current[name]; !loaded && pub.current != (record{}) {
 			// Set pub.unknown to force the removal: an earlier agent of this machine may have
@@ -155,9 +171,18 @@ func (p *publisher) publish(ctx context.Context, all bool) []error {
 			names = append(names, name)
 		}
 	}
+	isComplete := p.isSet
 	p.mu.Unlock()
 	slices.Sort(names)
-	return forEach(names, func(name string) error { return p.publishUnit(ctx, name, lease) })
+	errs := forEach(names, func(name string) error { return p.publishUnit(ctx, name, lease) })
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(errs) > 0 {
+		p.caughtUp = time.Time{}
+	} else if isComplete && p.caughtUp.IsZero() {
+		p.caughtUp = time.Now()
+	}
+	return errs
 }
 
 // forEach calls the function f for all names, with at most parallelWrites calls

@@ -246,6 +246,14 @@ func (f *Fleet) Joined() <-chan struct{} {
 // Stalled returns an error while the agent hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
 func (f *Fleet) Stalled() error { return f.agent.Stalled() }
 
+// LastOutdated is [agent.Agent.LastOutdated]. With Config.DisableAgent, it is zero.
+func (f *Fleet) LastOutdated() time.Time {
+	if f.cfg.DisableAgent {
+		return time.Time{}
+	}
+	return f.agent.LastOutdated()
+}
+
 // Err returns an error while the published states of this machine are out of date: the agent hangs, or
 // systemd or Podman does not answer.
 func (f *Fleet) Err() (err error) {

@@ -97,6 +97,9 @@ func (n *Node) ownReport() Report {
 	n.mu.Lock()
 	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel, Time: time.Now()}
 	n.mu.Unlock()
+	if last := n.units.LastOutdated(); !last.IsZero() {
+		r.CurrentFor = new(time.Since(last))
+	}
 	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {
 		r.Applied, r.V3 = m.Status().Applied, new(m.V3().Status())

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/trust"
@@ -62,6 +63,7 @@ type MachineStatus struct {
 
 	clockOffset time.Duration // from the local clock
 	portErr     error
+	isOutdated  bool // Status.Fleet may have its states from before a restart or an outage
 }
 
 // Report is what a node says about itself. Other versions read it, too.
@@ -87,6 +89,8 @@ type Report struct {
 	// Conditions and Warnings are not in Failures, either. Other machines get them without the store.
 	Conditions registry.Conditions `json:",omitempty"`
 	Warnings   []Problem           `json:",omitempty"`
+	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness, and in earlier versions.
+	CurrentFor *time.Duration `json:",omitempty"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -95,11 +99,26 @@ type Report struct {
 	RolledBack string // completes "the new version ..." if the last upgrade was rolled back
 }
 
+// catchUpTime is the time for which Status waits until the store has the current states of all machines.
+const catchUpTime = 5 * time.Second
+
 // Status asks the store and all machines, for at most 20 seconds. A store or a machine that does not
 // answer is a problem in the result. The only error is the end of ctx.
 func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	reading, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
+	for begin := time.Now(); ; {
+		s = c.readStatus(ctx, reading)
+		if s.outdatedProblems() == nil || time.Since(begin) > catchUpTime || wait.Sleep(ctx, 200*time.Millisecond) != nil {
+			return s, ctx.Err()
+		}
+	}
+}
+
+// readStatus reads the store until reading ends, and then asks the machines.
+func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
+	var err error
+	begin := time.Now()
 	if err = c.cluster.CheckQuorum(reading); err == nil {
 		s.Store, err = c.cluster.Status(reading)
 	}
@@ -129,7 +148,11 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	machines := c.id.Machines()
 	s.Machines = make([]MachineStatus, len(machines))
 	for i, m := range machines {
-		asking.Go(func() { s.Machines[i] = c.examine(ctx, m, s.Store) })
+		asking.Go(func() {
+			found := c.examine(ctx, m, s.Store)
+			found.isOutdated = s.StoreErr == nil && found.CurrentFor != nil && *found.CurrentFor < time.Since(begin)
+			s.Machines[i] = found
+		})
 	}
 	asking.Wait()
 	for i, m := range s.Machines {
@@ -139,7 +162,17 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 		}
 	}
 	s.judge(time.Now())
-	return s, ctx.Err()
+	return s
+}
+
+// outdatedProblems leaves out the machines whose report already names the cause.
+func (s Status) outdatedProblems() (all []Problem) {
+	for _, m := range s.Machines {
+		if m.isOutdated && m.Failures[partStore] == "" && m.Failures[PartAgent] == "" {
+			all = append(all, Problem{m.Name + " has not yet reported the current states of its units", "If this lasts, see on that machine: journalctl -u strake"})
+		}
+	}
+	return all
 }
 
 // doubt withdraws the verdicts about a machine that does not respond. Its states stay in the store until
@@ -198,7 +231,7 @@ func (s Status) machineProblems() (all []Problem) {
 		}
 		all = append(all, m.Problems()...)
 	}
-	return all
+	return append(all, s.outdatedProblems()...)
 }
 
 // storeProblem advises a recovery only if no machine in reach has a quorum, and some machine is silent.

@@ -1,0 +1,50 @@
+//go:build linux
+
+package node_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/process"
+)
+
+// lateRunner lists its units only after ready is closed, and starts none.
+type lateRunner struct {
+	unit.Runner
+	ready chan struct{}
+}
+
+func (r lateRunner) States(ctx context.Context) ([]unit.State, error) {
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-r.ready:
+		return r.Runner.States(ctx)
+	}
+}
+
+func (lateRunner) Start(context.Context, ...string) error { return errors.New("out of order") }
+
+func TestTheStatusDoesNotTrustStatesFromBeforeARestart(t *testing.T) {
+	t.Parallel()
+	ctx, cfg := limited(t), config(t, "a")
+	runner := must(process.Open(ctx, process.Config{Dir: t.TempDir()}))
+	t.Cleanup(func() { check(runner.Close(context.Background())) })
+	cfg.Runner = runner
+	n := start(t, cfg, nil)
+	deployWeb(t, n, "")
+	check(n.Close(ctx))
+	check(runner.Stop(ctx, "web.service"))
+
+	late := lateRunner{runner, make(chan struct{})}
+	cfg.Runner = late
+	n = start(t, cfg, nil)
+	time.AfterFunc(500*time.Millisecond, func() { close(late.ready) })
+	if s := must(n.Status(ctx)); s.Problems == nil {
+		t.Errorf("got no problem, and the verdict %q for a stopped unit", s.Fleet.Units[0].Verdict)
+	}
+}
