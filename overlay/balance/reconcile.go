@@ -172,8 +172,8 @@ func (r *reconciler) watch() error {
 	}
 	r.watcher = kernel.NewWatcher()
 	// The messages about tables, chains and rules have the lowest numbers. Sets can change very often.
-	isRelevant := func(kind uint16, _ []byte) bool { return kind&0xff <= unix.NFT_MSG_DELRULE }
-	err := r.watcher.Subscribe(unix.NETLINK_NETFILTER, 1<<(unix.NFNLGRP_NFTABLES-1), isRelevant)
+	isRelevant := func(kind uint16, _ []byte) bool { return kind <= unix.NFT_MSG_DELRULE }
+	err := r.watcher.SubscribeNftables(isRelevant)
 	if err != nil {
 		r.stopWatching()
 	}

@@ -18,8 +18,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/hostgw"
 	"github.com/strakeproject/strake/overlay/internal/kernel"
@@ -115,7 +113,7 @@ func (b *withRules) Prepare(ctx context.Context) (overlay.Publication, error) {
 		b.watching = true
 		b.watcher.Include(b.Backend.Changed())
 		// This fails without nftables. Sync reports it if the host needs rules.
-		_ = b.watcher.Subscribe(unix.NETLINK_NETFILTER, 1<<(unix.NFNLGRP_NFTABLES-1), func(uint16, []byte) bool { return true })
+		_ = b.watcher.SubscribeNftables(func(uint16, []byte) bool { return true })
 	}
 	b.applied = netip.Prefix{}
 	return b.Backend.Prepare(ctx)

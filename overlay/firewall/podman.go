@@ -40,12 +40,17 @@ type PodmanRules struct {
 // Keep calls Repair after each flush, and at least once in each interval, which must be positive. It calls
 // intact after each success. It returns the first error of Repair, or nil when ctx ends.
 func (p *PodmanRules) Keep(ctx context.Context, interval time.Duration, intact func()) error {
-	var flushed atomic.Bool // the watcher also signals lost messages, which prove no flush
+	// The watcher also wakes the loop when it has lost messages. Only this flag says that it has seen a flush.
+	var flushed atomic.Bool
 	watcher := kernel.NewWatcher()
 	defer watcher.Close()
 	// This fails on a host without netfilter. After any other failure, the interval remains.
-	_ = watcher.Subscribe(unix.NETLINK_NETFILTER, 1<<(unix.NFNLGRP_NFTABLES-1), func(kind uint16, data []byte) bool {
-		return kind&0xff == unix.NFT_MSG_DELCHAIN && bytes.Contains(data, nl.ZeroTerminated(podmanChain)) && !flushed.Swap(true)
+	_ = watcher.SubscribeNftables(func(kind uint16, data []byte) bool {
+		isFlush := kind == unix.NFT_MSG_DELCHAIN && bytes.Contains(data, nl.ZeroTerminated(podmanChain))
+		if isFlush {
+			flushed.Store(true)
+		}
+		return isFlush
 	})
 	for ctx.Err() == nil {
 		p.flushed = flushed.Swap(false) || p.flushed

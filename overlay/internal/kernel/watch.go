@@ -52,6 +52,13 @@ func (w *Watcher) Subscribe(family int, groups uint32, relevant func(kind uint16
 	return nil
 }
 
+// SubscribeNftables adds the relevant changes of nftables as a source. The kind is one of unix.NFT_MSG_*.
+func (w *Watcher) SubscribeNftables(relevant func(kind uint16, data []byte) bool) error {
+	return w.Subscribe(unix.NETLINK_NETFILTER, 1<<(unix.NFNLGRP_NFTABLES-1), func(kind uint16, data []byte) bool {
+		return relevant(kind&0xff, data) // the upper byte names the subsystem
+	})
+}
+
 // Include adds a channel as a source.
 func (w *Watcher) Include(changed <-chan struct{}) {
 	w.sources.Go(func() {
