@@ -39,6 +39,8 @@ type Client struct {
 	transport *http.Transport
 	grants    *grant.List
 	author    string // of the changes
+
+	catchUpTime time.Duration // tests shorten it
 }
 
 // ErrOtherMachine means that Config.Dir belongs to another machine than Config.Self, as on a cloned disk.
@@ -53,7 +55,7 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if cfg.has(leftFile) {
 		return nil, fmt.Errorf("%w: to join again, delete %s and use a new invite", cluster.ErrRemoved, cfg.Dir)
 	}
-	c := &Client{cfg: cfg}
+	c := &Client{cfg: cfg, catchUpTime: catchUpTime}
 	if c.id, err = trust.Load(cfg.Dir); err != nil {
 		return nil, err
 	}

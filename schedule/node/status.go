@@ -5,6 +5,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -107,12 +108,17 @@ const catchUpTime = 5 * time.Second
 func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	reading, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
-	for begin := time.Now(); ; {
+	waiting, stop := context.WithTimeout(ctx, c.catchUpTime)
+	defer stop()
+	// If the time runs out, the problems of s name the machines that are still behind.
+	_ = wait.Until(waiting, func() error {
 		s = c.readStatus(ctx, reading)
-		if s.outdatedProblems() == nil || time.Since(begin) > catchUpTime || wait.Sleep(ctx, 200*time.Millisecond) != nil {
-			return s, ctx.Err()
+		if slices.ContainsFunc(s.Machines, MachineStatus.isCatchingUp) {
+			return errors.New("a machine is catching up")
 		}
-	}
+		return nil
+	})
+	return s, ctx.Err()
 }
 
 // readStatus reads the store until reading ends, and then asks the machines.
@@ -158,27 +164,33 @@ func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
 	for i, m := range s.Machines {
 		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
 		if m.Err != nil {
-			s.doubt(m)
+			s.doubt(m, "is out of reach")
+		} else if m.isCatchingUp() {
+			s.doubt(m, "has no current state")
 		}
 	}
 	s.judge(time.Now())
 	return s
 }
 
-// outdatedProblems leaves out the machines whose report already names the cause.
+// isCatchingUp reports whether the states of the machine are outdated, and its report names no cause.
+func (m MachineStatus) isCatchingUp() bool {
+	return m.isOutdated && m.Failures[partStore] == "" && m.Failures[PartAgent] == ""
+}
+
 func (s Status) outdatedProblems() (all []Problem) {
 	for _, m := range s.Machines {
-		if m.isOutdated && m.Failures[partStore] == "" && m.Failures[PartAgent] == "" {
+		if m.isCatchingUp() {
 			all = append(all, Problem{m.Name + " has not yet reported the current states of its units", "If this lasts, see on that machine: journalctl -u strake"})
 		}
 	}
 	return all
 }
 
-// doubt withdraws the verdicts about a machine that does not respond. Its states stay in the store until
-// they expire, one by one. The problem of the machine stands for its units.
-func (s Status) doubt(m MachineStatus) {
-	unknown := registry.Verdict{Kind: registry.Unknown, Reason: "is out of reach", Machine: m.ID}
+// doubt withdraws the verdicts about a machine that is silent or catching up. Its old states stay in the store
+// until they expire, one by one. The problem of the machine stands for its units.
+func (s Status) doubt(m MachineStatus, reason string) {
+	unknown := registry.Verdict{Kind: registry.Unknown, Reason: reason, Machine: m.ID}
 	isStale := func(v registry.Verdict) bool { return v.Machine == m.ID && (v.OK || v.Kind == registry.Starting) }
 	for i := range s.Fleet.Units {
 		u := &s.Fleet.Units[i]

@@ -5,9 +5,12 @@ package node_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/process"
 )
@@ -43,6 +46,14 @@ func TestTheStatusDoesNotTrustStatesFromBeforeARestart(t *testing.T) {
 	late := lateRunner{runner, make(chan struct{})}
 	cfg.Runner = late
 	n = start(t, cfg, nil)
+	impatient := must(node.WithCatchUpTime(n.Client, time.Millisecond).Status(ctx))
+	if got := fmt.Sprint(impatient.Problems); !strings.Contains(got, "a has not yet reported the current states") {
+		t.Errorf("while the machine is behind: got the problems %s", got)
+	}
+	if got := impatient.Fleet.Units[0].Verdict; got.OK {
+		t.Errorf("while the machine is behind: got the verdict %q for a stopped unit", got)
+	}
+
 	time.AfterFunc(500*time.Millisecond, func() { close(late.ready) })
 	if s := must(n.Status(ctx)); s.Problems == nil {
 		t.Errorf("got no problem, and the verdict %q for a stopped unit", s.Fleet.Units[0].Verdict)
