@@ -43,6 +43,9 @@ func (c Config) gatewayURL(member netip.Addr) string {
 // A client can change everything, including the list of machines. So the gateway refuses all
 // processes except those of the given user IDs.
 func (n *Node) ServeGateway(ctx context.Context, l net.Listener, users []uint32) {
+	// The first lookup after a boot makes the kernel load two modules. This one finds no socket, but it
+	// spares the first client that wait, which on a slow machine can exceed the two seconds of etcdctl.
+	_, _ = socketUser(netip.AddrPort{}, netip.AddrPort{})
 	transport := n.newTransport()
 	transport.DialTLSContext = n.dialMember
 	defer transport.CloseIdleConnections()

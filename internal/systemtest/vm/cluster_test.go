@@ -91,6 +91,7 @@ func form(m1, m2, m3 *machine) {
 	m1.awaitBoot("1", 10*time.Minute)
 	m1.awaitOutput("has started the cluster", 5*time.Minute, "strake status", "m1")
 	m1.want("ls -A /opt; readlink /proc/$(systemctl show -P MainPID strake)/exe; pgrep -c locksmithd || true", "^/usr/bin/strake\n0$")
+	m1.want("cat /proc/modules", "tcp_diag") // the gateway has loaded it before its first client
 
 	invite := strings.Fields(m1.sh("strake token"))
 	m2.install(m2.cloudConfig(fmt.Sprintf("hostname: m2\nstrake: {join: %q, token: %s}", invite[2], invite[3])))
