@@ -165,7 +165,7 @@ func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
 		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
 		if m.Err != nil {
 			s.doubt(m, "is out of reach")
-		} else if m.isCatchingUp() {
+		} else if m.isOutdated {
 			s.doubt(m, "has no current state")
 		}
 	}
@@ -187,7 +187,7 @@ func (s Status) outdatedProblems() (all []Problem) {
 	return all
 }
 
-// doubt withdraws the verdicts about a machine that is silent or catching up. Its old states stay in the store
+// doubt withdraws the verdicts about a machine that is silent or outdated. Its old states stay in the store
 // until they expire, one by one. The problem of the machine stands for its units.
 func (s Status) doubt(m MachineStatus, reason string) {
 	unknown := registry.Verdict{Kind: registry.Unknown, Reason: reason, Machine: m.ID}

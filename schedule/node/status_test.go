@@ -55,7 +55,7 @@ func TestTheStatusDoesNotTrustStatesFromBeforeARestart(t *testing.T) {
 	}
 
 	time.AfterFunc(500*time.Millisecond, func() { close(late.ready) })
-	if s := must(n.Status(ctx)); s.Problems == nil {
-		t.Errorf("got no problem, and the verdict %q for a stopped unit", s.Fleet.Units[0].Verdict)
+	if s := must(n.Status(ctx)); len(s.Problems) != 1 || !strings.Contains(fmt.Sprint(s.Problems), "web.service") {
+		t.Errorf("got the problems %v, and the verdict %q for a stopped unit", s.Problems, s.Fleet.Units[0].Verdict)
 	}
 }
