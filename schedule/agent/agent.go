@@ -204,6 +204,11 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.mu.Unlock()
 	defer close(a.done)
 
+	var goroutines sync.WaitGroup
+	defer goroutines.Wait()
+	a.resumeLeases(ctx)
+	goroutines.Go(func() { a.leases.run(ctx) })
+
 	machine := a.describe(ctx)
 	stopAlone := a.startAlone(ctx)
 	defer stopAlone()
@@ -211,7 +216,6 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err != nil {
 		return nil // ctx has ended
 	}
-	var goroutines sync.WaitGroup
 	goroutines.Go(func() {
 		if err := a.heartbeat(ctx, reg); err != nil {
 			cancel(err)
@@ -219,10 +223,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	})
 	goroutines.Go(func() { a.keepDescribing(ctx, reg, machine) })
 	goroutines.Go(func() { a.events.Run(ctx) })
-	goroutines.Go(func() { a.leases.run(ctx) })
 	goroutines.Go(func() { a.publisher.run(ctx, reg) })
 	a.reconcile(ctx, machine, stopAlone)
-	goroutines.Wait()
 	if err := context.Cause(ctx); errors.Is(err, registry.ErrSuperseded) {
 		return err
 	}

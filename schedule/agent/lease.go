@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
@@ -202,6 +203,28 @@ func (ls *leases) releaseAll(ctx context.Context) {
 	if ls.want(nil); ls.fencer != nil {
 		ls.keepAll(ctx)
 	}
+}
+
+// resumeLeases asks for the leases of the saved units that still run. Their guards have counted down since
+// the last agent ended, so they cannot wait for the registration and the reconciler.
+func (a *Agent) resumeLeases(ctx context.Context) {
+	saved := a.saved.units()
+	maps.DeleteFunc(saved, func(_ string, e registry.AssignedUnit) bool { return e.Unit.Options.AtMostOnce == 0 })
+	if len(saved) == 0 {
+		return
+	}
+	states, err := a.cfg.Runner.States(ctx)
+	if err != nil {
+		a.cfg.Logger.Warn("failed to read the unit states, the leases are renewed later", "err", err)
+		return
+	}
+	ttls := map[string]time.Duration{}
+	for _, s := range states {
+		if e, ok := saved[s.Name]; ok && !s.IsDown() {
+			ttls[s.Name] = e.Unit.Options.AtMostOnce
+		}
+	}
+	a.leases.want(ttls)
 }
 
 // addGuards binds the desired units to their guards.

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -69,16 +70,16 @@ func (g *guards) WasFenced(name string) bool {
 	return g.units[name] != nil && g.fenced[name] == g.units[name] && g.units[name].Result == "signal"
 }
 
-// enableServices gives the machines addresses and guards. A unit has connections until the time in busy.
+// enableServices gives the machines addresses, guards and state files. A unit has connections until the time in busy.
 func (w *world) enableServices(busy *time.Time) {
-	all := map[*model]*guards{}
+	all, dir := map[*model]*guards{}, w.TempDir()
 	w.configure = func(cfg *agent.Config) {
 		m := cfg.Runner.(*model)
 		if all[m] == nil {
 			all[m] = newGuards(m)
 		}
 		cfg.Machine.PublicIP, cfg.Machine.Facts[registry.ServicesFact] = netip.MustParseAddr("192.0.2."+m.id[1:]), "yes"
-		cfg.Fencer = all[m]
+		cfg.Fencer, cfg.StateFile = all[m], filepath.Join(dir, m.id)
 		cfg.Dial = func(context.Context, string, string) (net.Conn, error) { conn, _ := net.Pipe(); return conn, nil }
 		cfg.Connections = func(context.Context, uint16) (int, error) {
 			if busy != nil && time.Now().Before(*busy) {
@@ -313,6 +314,41 @@ func TestAGuardedUnitStopsOnlyWithoutItsLease(t *testing.T) {
 		w.want(s.Units["db.service"].Verdict, "waits for its lease: m1 has the lease")
 		time.Sleep(18 * time.Second)
 		w.want(w.where("db.service"), "m2")
+	})
+}
+
+// restartSlowly restarts the daemon of m1, which then needs 20 seconds to register.
+func (w *world) restartSlowly() {
+	configure, ready := w.configure, time.Now().Add(20*time.Second)
+	defer func() { w.configure = configure }()
+	w.configure = func(cfg *agent.Config) {
+		configure(cfg)
+		cfg.Facts = func(context.Context) map[string]string { time.Sleep(time.Until(ready)); return cfg.Machine.Facts }
+	}
+	w.powerOn("m1")
+}
+
+func TestAStartingAgentRenewsTheLeaseOfARunningUnitFirst(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableServices(nil)
+		w.deploy(guardedDB + "MachineID=m1")
+		w.restartSlowly()
+		time.Sleep(19 * time.Second)
+		w.want(w.activeOn("m1"), ".db.service.")
+		time.Sleep(time.Minute)
+		w.want(w.countStarts(), "map.db.service:1.")
+	})
+}
+
+func TestAStartingAgentTakesNoLeaseForAUnitThatHasEnded(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableServices(nil)
+		w.deploy(guardedDB + "MachineID=m1")
+		w.daemons["m1"]()
+		time.Sleep(time.Minute)
+		w.restartSlowly()
+		time.Sleep(5 * time.Second)
+		w.ok(w.reg.UnitLease("db.service", registry.Machine{ID: "m2"}).Keep(w.Context(), unit.MinLease))
 	})
 }
 
