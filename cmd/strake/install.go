@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	_ "embed"
 	"errors"
 	"fmt"
@@ -128,7 +127,7 @@ func uninstallService(ctx context.Context) error {
 	if err := removeOldNames(ctx); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(serviceFile), systemctl(ctx, "daemon-reload"))
+	return errors.Join(os.Remove(serviceFile), os.RemoveAll(hashFile), systemctl(ctx, "daemon-reload"))
 }
 
 func systemctl(ctx context.Context, args ...string) error {
@@ -142,14 +141,7 @@ func runningProgram() (p program, err error) {
 	if p.path, err = os.Executable(); err != nil {
 		return p, err
 	}
-	file, err := os.Open(ownProgram)
-	if err != nil {
-		return p, err
-	}
-	defer file.Close()
-	sum := sha256.New()
-	_, err = io.Copy(sum, file)
-	p.hash = fmt.Sprintf("%x", sum.Sum(nil))
+	p.hash, err = cachedHash(ownProgram, hashFile)
 	return p, err
 }
 
