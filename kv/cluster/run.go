@@ -404,6 +404,12 @@ func (m *localMember) heartbeat(ctx context.Context, ttl, timeout time.Duration)
 func (m *localMember) renewLease(ctx context.Context, ttl time.Duration) error {
 	l, err := kv.Lease{}, error(kv.ErrLeaseNotFound)
 	if m.lease.ID != 0 {
+		// The leader renews the lease even if KeepAlive then fails because this member is behind.
+		if !m.works.Load() {
+			if err := m.CheckHealth(ctx); err != nil {
+				return err
+			}
+		}
 		l, err = m.KeepAlive(ctx, m.lease.ID)
 	}
 	if errors.Is(err, kv.ErrLeaseNotFound) {

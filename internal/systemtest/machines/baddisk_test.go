@@ -10,9 +10,22 @@ import (
 	"time"
 )
 
-// The state of m1, which leads the store, is on a file system in an image. That image is on a second one. While
-// the second is frozen, the device of the first completes no write.
+// diskFault has the commands that begin and end a fault, and patterns for what the status says meanwhile.
+type diskFault struct{ name, begin, end, problem, role string }
+
+// Each fault gets a new cluster, in which m1 leads the store and the engine, and watches its own member.
 func TestSoakOfASlowAndAHungDisk(t *testing.T) {
+	for _, fault := range []diskFault{
+		{"slow disk", "systemd-run -u stutter sh -c 'while fsfreeze -f /lower; do sleep 4; fsfreeze -u /lower; done'", "systemctl stop stutter; fsfreeze -u /lower; true", "is slow", "member"},
+		{"hung disk", "fsfreeze -f /lower", "fsfreeze -u /lower", "does not answer", `member \(down\)`},
+	} {
+		t.Run(fault.name, fault.test)
+	}
+}
+
+// The state of m1 is on a file system in an image. That image is on a second one. While the second is frozen, the
+// device of the first completes no write.
+func (fault diskFault) test(t *testing.T) {
 	r := bootRack(t, 3, "reboot: {enabled: false}\n")
 	bad, m := r.machines[0], r.machines[1]
 	pid, err := bad.PID()
@@ -28,21 +41,19 @@ func TestSoakOfASlowAndAHungDisk(t *testing.T) {
 	})
 	r.deployShop(3, guardedUnit)
 	l := r.startClients(byPort, byName)
-	for i, fault := range []struct{ name, begin, end, want string }{
-		{"slow disk", "systemd-run -u stutter sh -c 'while fsfreeze -f /lower; do sleep 4; fsfreeze -u /lower; done'", "systemctl stop stutter; fsfreeze -u /lower; true", "is slow"},
-		{"hung disk", "fsfreeze -f /lower", "fsfreeze -u /lower", "does not answer"},
-	} {
-		begin := time.Now()
-		run(t, bad, fault.begin)
-		transcript(t, m, "\n$ eventually etcdctl set /beat 1; ! strake status\n^Problem: m1 cannot write: the disk of /var/lib/strake "+fault.want)
-		t.Logf("%s: reported after %.0f s", fault.name, time.Since(begin).Seconds())
-		name := fmt.Sprint("new", i, ".service")
-		write(t, m, "/root/"+name, "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nPrefer=hostname=m1\n")
-		transcript(t, m, "\n$ sleep 6 && fleetctl start "+name+" && fleetctl list-units --fields=unit,host,active\n^"+name+"\\s+m[23]\\s+active")
-		t.Log(run(t, m, "strake status; true"))
-		run(t, bad, fault.end)
-		r.awaitGreen(m)
-		l.wantNoLoss(fault.name)
-	}
+	begin := time.Now()
+	run(t, bad, fault.begin)
+	transcript(t, m, "\n$ eventually etcdctl set /beat 1; ! strake status\n^Problem: m1 cannot write: the disk of /var/lib/strake "+fault.problem)
+	t.Logf("%s: reported after %.0f s", fault.name, time.Since(begin).Seconds())
+	write(t, m, "/root/new.service", "[Service]\nExecStart=/bin/sleep infinity\n[X-Fleet]\nPrefer=hostname=m1\n")
+	transcript(t, m, `
+$ sleep 6 && fleetctl start new.service && fleetctl list-units --fields=unit,host,active
+^new.service\s+m[23]\s+active
+$ ! strake status
+^m1 .* `+fault.role)
+	t.Log(run(t, m, "strake status; true"))
+	run(t, bad, fault.end)
+	r.awaitGreen(m)
+	l.wantNoLoss(fault.name)
 	r.lives()
 }
