@@ -10,13 +10,23 @@ import (
 	"time"
 )
 
+// stutter lets the device work for a moment every four seconds. The quick requests of that moment can bring the
+// average below a second, so eight writers always wait. With lazytime, they wait in the device, not for the journal.
+const (
+	stutter = `mount -o remount,lazytime /upper && for i in 1 2 3 4 5 6 7 8; do
+	put="dd if=/dev/zero of=/upper/load$i bs=4k count=1 oflag=direct conv=notrunc status=none"
+	$put && sync /upper/load$i && systemd-run -u load$i sh -c "while $put; do sleep 0.5; done" || exit
+done && systemd-run -u stutter sh -c 'while fsfreeze -f /lower; do sleep 4; fsfreeze -u /lower; done'`
+	endStutter = "systemctl stop stutter; fsfreeze -u /lower; systemctl stop 'load?.service'" // it may be thawed already
+)
+
 // diskFault has the commands that begin and end a fault, and patterns for what the status says meanwhile.
 type diskFault struct{ name, begin, end, problem, role string }
 
 // Each fault gets a new cluster, in which m1 leads the store and the engine, and watches its own member.
 func TestSoakOfASlowAndAHungDisk(t *testing.T) {
 	for _, fault := range []diskFault{
-		{"slow disk", "systemd-run -u stutter sh -c 'while fsfreeze -f /lower; do sleep 4; fsfreeze -u /lower; done'", "systemctl stop stutter; fsfreeze -u /lower; true", "is slow", "member"},
+		{"slow disk", stutter, endStutter, "is slow", "member"},
 		{"hung disk", "fsfreeze -f /lower", "fsfreeze -u /lower", "does not answer", `member \(down\)`},
 	} {
 		t.Run(fault.name, fault.test)
@@ -37,7 +47,7 @@ func (fault diskFault) test(t *testing.T) {
 	}
 	run(t, bad, "cp -ax /var/lib/. /upper && mount --rbind /var/lib/containers /upper/containers && mount --rbind /upper /var/lib")
 	t.Cleanup(func() {
-		_, _ = bad.Run(context.Background(), "", "sh", "-c", "systemctl stop stutter; fsfreeze -u /lower") // it may be thawed already
+		_, _ = bad.Run(context.Background(), "", "sh", "-c", endStutter)
 	})
 	r.deployShop(3, guardedUnit)
 	l := r.startClients(byPort, byName)
