@@ -94,7 +94,8 @@
 //
 // The timeout of an echo starts with the ping, so it can take a second longer to
 // detect a dead connection. A broken stream is dialled again after 50 ms, then
-// after increasing delays up to 2 s, all with a jitter of half the delay. Each
+// after increasing delays up to 2 s, all with a jitter of half the delay. A
+// new stream from the peer cuts the current delay to 50 ms. Each
 // attempt uses the next of the peer's URLs. A malformed, oversized or corrupt
 // frame ends its connection and has no other effect. The send queues are bounded;
 // see [Transport.Send].

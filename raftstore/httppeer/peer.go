@@ -71,8 +71,8 @@ type peer struct {
 
 func newPeer(ctx context.Context, m raftstore.Member) *peer {
 	p := &peer{id: m.ID, name: m.Name, urls: m.PeerURLs, forwarder: newForwarder(), traffic: new(traffic), reachability: newReachability()}
-	p.control = &stream{kind: controlKind, queue: newQueue(maxControlQueue), traffic: p.traffic}
-	p.bulk = &stream{kind: bulkKind, queue: newQueue(maxBulkQueue), traffic: p.traffic}
+	p.control = &stream{kind: controlKind, queue: newQueue(maxControlQueue), traffic: p.traffic, redial: make(chan struct{}, 1)}
+	p.bulk = &stream{kind: bulkKind, queue: newQueue(maxBulkQueue), traffic: p.traffic, redial: make(chan struct{}, 1)}
 	p.ctx, p.cancel = context.WithCancel(ctx)
 	return p
 }

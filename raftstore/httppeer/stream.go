@@ -36,6 +36,7 @@ type stream struct {
 	kind    string
 	queue   *sendQueue
 	traffic *traffic
+	redial  chan struct{} // the peer has dialled this member, so it is probably back
 }
 
 const (
@@ -88,11 +89,23 @@ func (t *Transport) runStream(p *peer, s *stream) {
 		})
 		s.traffic.addDropped(s.queue.discard())
 		t.handler.Unreachable(p.id)
-		// The pause is random, so that members do not dial each other at the same moment.
-		if wait.Sleep(p.ctx, delay/2+rand.N(delay)) != nil {
+		if s.pause(p.ctx, delay) != nil {
 			return
 		}
 	}
+}
+
+// pause waits before the next dial. The time is random, so that members do not dial each other at
+// the same moment. A dial of the peer shortens it, but not to zero: two members whose streams break
+// at once would wake each other without a rest.
+func (s *stream) pause(ctx context.Context, delay time.Duration) error {
+	select {
+	case <-s.redial:
+		return wait.Sleep(ctx, minRedialDelay/2+rand.N(minRedialDelay))
+	case <-time.After(delay/2 + rand.N(delay)):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
 }
 
 // writeStream writes queued messages until the connection breaks or ctx ends. All
@@ -206,6 +219,10 @@ func (t *Transport) serveStream(w http.ResponseWriter, r *http.Request, peer raf
 		return
 	}
 	t.serveUpgraded(w, r, peer, kind, closeOnShutdown(func(conn *timeoutConn) error {
+		if p := t.peer(peer.ID); p != nil {
+			wait.Notify(p.control.redial)
+			wait.Notify(p.bulk.redial)
+		}
 		return t.readStream(conn, peer.ID, kind)
 	}))
 }

@@ -437,3 +437,18 @@ func TestAPeerWithoutURLsIsReachedOnceItHasSome(t *testing.T) {
 		sendUntilArrived(t, a, b, raftstore.Message{To: 0xb, Data: []byte("x")})
 	})
 }
+
+// A restarted member waits only briefly for its leader, and then serves old data.
+func TestAPeerThatReturnsIsDialledAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sim := newSimNet()
+		a, b := sim.host(t, 0xa, httppeer.Config{}), sim.host(t, 0xb, httppeer.Config{})
+		a.start(t, b.member)
+		time.Sleep(time.Minute)
+		b.start(t, a.member)
+		time.Sleep(100 * time.Millisecond)
+		if got := a.stats(t).Streams; got != 2 {
+			t.Errorf("%d streams to the peer are open, want 2", got)
+		}
+	})
+}
