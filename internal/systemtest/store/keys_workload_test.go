@@ -142,13 +142,22 @@ func (w *keyWorkload) readWithoutQuorum(ctx context.Context, m *machine) {
 			index, err = e.Index, nil
 		}
 		if err == nil {
-			if index < latest && m.logged(noQuorum) == 0 {
+			if index < latest && !m.logsSoon(noQuorum) {
 				w.odd(fmt.Errorf("%s showed its state at index %d after that at %d", m.name, index, latest))
 			}
 			latest = index
 		}
 		time.Sleep(5 * pause)
 	}
+}
+
+// logsSoon reports whether the log has a text, or gets it within a second. An answer of the member can
+// overtake an earlier line of its log, which comes through a pipe.
+func (m *machine) logsSoon(text string) bool {
+	for end := time.Now().Add(time.Second); m.logged(text) == 0 && time.Now().Before(end); {
+		time.Sleep(pause)
+	}
+	return m.logged(text) > 0
 }
 
 // hasTTL reports whether the key has a TTL.
