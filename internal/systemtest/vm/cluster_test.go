@@ -43,6 +43,7 @@ write_files:
 func TestClusterInstallsUpdatesAndSurvivesBadVersions(t *testing.T) {
 	build(t, 4)
 	s := newSite(t, "stable")
+	s.processors = 2
 	all := []*machine{s.add("m1", 11), s.add("m2", 12), s.add("m3", 13)}
 	m1 := all[0]
 	form(m1, all[1], all[2])

@@ -21,6 +21,7 @@ Prefer=hostname=m1
 func TestCopiesAndBackupsOutliveAnUpdateAndARollback(t *testing.T) {
 	build(t, 2)
 	s := newSite(t, "data")
+	s.processors = 2
 	m1, m2 := s.add("m1", 11), s.add("m2", 12)
 	m1.install(s.cloudConfig("hostname: m1\nstrake: {up: true}\ncoreos: {update: {reboot-strategy: 'off'}}"))
 	m2.install(s.cloudConfig("hostname: m2\ncoreos: {update: {server: disabled}}")) // it holds the copy and the backups

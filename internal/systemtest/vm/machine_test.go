@@ -74,7 +74,7 @@ func (m *machine) powerOn() {
 		for boot := 0; ctx.Err() == nil; boot++ {
 			var out strings.Builder
 			cmd := exec.CommandContext(ctx, "qemu-system-x86_64", append([]string{
-				"-accel", "tcg", "-M", "q35", "-nodefaults", "-display", "none", "-no-reboot",
+				"-accel", "tcg", "-M", "q35", "-smp", fmt.Sprint(m.processors), "-nodefaults", "-display", "none", "-no-reboot",
 				"-drive", "if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd",
 				"-drive", "if=pflash,format=raw,file=" + m.path(m.name+".vars"),
 				"-drive", "if=none,id=disk,format=raw,discard=unmap,detect-zeroes=unmap,file=" + m.disk,

@@ -108,6 +108,8 @@ type site struct {
 	host    *netlab.Host
 	channel string
 	key     ssh.Signer
+	// processors is the number for each machine. A test that runs alone sets 2: mostly, only one of its machines is busy.
+	processors int
 	// intercept may answer a request in place of the web server. It returns true then.
 	intercept atomic.Pointer[func(http.ResponseWriter, *http.Request) bool]
 }
@@ -117,7 +119,7 @@ func newSite(t *testing.T, channel string) *site {
 	network, err := netlab.New(1)
 	check(t, err)
 	t.Cleanup(network.Close)
-	s := &site{t: t, channel: channel}
+	s := &site{t: t, channel: channel, processors: 1}
 	s.host, err = network.AddHost("site")
 	check(t, err)
 	_, private, err := ed25519.GenerateKey(nil)
