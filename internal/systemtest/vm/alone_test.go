@@ -49,10 +49,7 @@ ExecStart=/usr/bin/docker run --init --name hello -p 80:80 hello /busybox httpd 
 ExecStop=/usr/bin/docker stop hello
 `
 
-// Keep this test first in the file. It is the slowest parallel test, so it should start early.
-func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
-	build(t, 2)
-	t.Parallel()
+func testAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	m := newSite(t, "alone").add("solo", 14)
 	m.install(m.cloudConfig("hostname: solo\ncoreos: {update: {reboot-strategy: 'off'}}"))
 	m.powerOn()
@@ -77,9 +74,7 @@ func TestAMachineAloneTakesOnlyGoodUpdates(t *testing.T) {
 	fallBack(m, armed)
 }
 
-func TestTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
-	build(t, 1)
-	t.Parallel()
+func testTheISOInstallsASystemForConfigsOfCoreOS(t *testing.T) {
 	m := newSite(t, "beta").add("solo", 14)
 	installFromISO(m)
 	checkSystem(m)

@@ -32,11 +32,9 @@ func (s *site) newToken() (url string) {
 }
 
 // The configs are from tutorials and talks about CoreOS. The test changes only their addresses, and fills their gaps.
-func TestConfigsWrittenForCoreOSBootOnASystemForRealMachines(t *testing.T) {
+func testConfigsWrittenForCoreOSBootOnASystemForRealMachines(t *testing.T) {
 	const version = "100"
-	build(t, 1)
 	buildVersion(t, "metal", version, nil)
-	t.Parallel()
 	s := newSite(t, "gamma")
 	s.channel = "metal"
 	fill := strings.NewReplacer("192.168.249.20", subnet+"20", "192.168.249.2", subnet+"1", "192.168.249.1", subnet+"1", "192.168.15.1", subnet+"1",

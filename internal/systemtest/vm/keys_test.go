@@ -23,12 +23,10 @@ cp -a keys-both keys-new
 echo default-key second >keys-new/gpg.conf
 key keys-new --yes --delete-secret-and-public-key "$old"`
 
-func TestAMachineOutlivesItsKeyAFullDiskAndADamagedVersion(t *testing.T) {
-	build(t, 1)
-	runHere(t, "sh", "-ec", changeKey, path())
+func testAMachineOutlivesItsKeyAFullDiskAndADamagedVersion(t *testing.T) {
+	runWithKey(t, "sh", "-ec", changeKey, path())
 	buildVersion(t, "both", "11", nil, append(small(), "--keys", path("keys-both"))...)
 	buildVersion(t, "new", "12", nil, append(small(), "--keys", path("keys-new"))...)
-	t.Parallel()
 	m := newSite(t, "keys").add("solo", 14)
 	m.install("#cloud-config\nssh_authorized_keys: [" + m.publicKey() + "]\n")
 	m.powerOn()

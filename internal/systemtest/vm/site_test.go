@@ -6,8 +6,7 @@
 // They need root, take more than an hour, and have the build tag "vm". Run them with ".ci/run vm".
 //
 // A machine that gets only a part of a processor needs far more processor time, and its services time out.
-// So a test with several machines runs alone. A test with one calls t.Parallel after its builds: go test
-// then runs one such test per processor.
+// So the test of a cluster runs alone. TestSmallSites runs the others, one per processor.
 package vm_test
 
 import (
@@ -78,6 +77,13 @@ func small() []string {
 
 var signing sync.Mutex
 
+// runWithKey is runHere for a program that stops the agent of the key at its end.
+func runWithKey(t *testing.T, program string, args ...string) {
+	signing.Lock()
+	defer signing.Unlock()
+	runHere(t, program, args...)
+}
+
 // buildVersion does nothing if the channel has the version.
 func buildVersion(t *testing.T, channel, version string, files [][2]string, options ...string) {
 	if _, err := os.Stat(path("releases", channel, "strake_"+version+".efi")); err == nil {
@@ -92,7 +98,7 @@ func buildVersion(t *testing.T, channel, version string, files [][2]string, opti
 		check(t, os.WriteFile(name, []byte(f[1]), mode))
 	}
 	options = append([]string{"--keys", path("keys")}, options...)
-	runHere(t, "../../../examples/os/build", append(options, "--channel", channel, "--version", version, "--files", path("files", version),
+	runWithKey(t, "../../../examples/os/build", append(options, "--channel", channel, "--version", version, "--files", path("files", version),
 		"--server", "http://"+server, path("releases"))...)
 }
 
