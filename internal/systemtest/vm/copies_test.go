@@ -18,16 +18,18 @@ Copies=2
 Prefer=hostname=m1
 `
 
-func testCopiesAndBackupsOutliveAnUpdateAndARollback(t *testing.T) {
+func TestCopiesAndBackupsOutliveAnUpdateAndARollback(t *testing.T) {
+	build(t, 2)
 	s := newSite(t, "data")
+	s.processors = 2
 	m1, m2 := s.add("m1", 11), s.add("m2", 12)
 	m1.install(s.cloudConfig("hostname: m1\nstrake: {up: true}\ncoreos: {update: {reboot-strategy: 'off'}}"))
 	m2.install(s.cloudConfig("hostname: m2\ncoreos: {update: {server: disabled}}")) // it holds the copy and the backups
 	m1.powerOn()
-	m1.awaitBoot("1", 15*time.Minute)
-	m1.awaitOutput("has started the cluster", 5*time.Minute, "strake status", "m1")
 	m2.powerOn()
+	m1.awaitBoot("1", 15*time.Minute)
 	m2.awaitBoot("1", 10*time.Minute)
+	m1.awaitOutput("has started the cluster", 5*time.Minute, "strake status", "m1")
 	m2.sh(m1.sh("strake token"))
 	m1.awaitOutput("has two machines", 5*time.Minute, "strake status", `m2 .* up .*level: [5-9]`)
 	m1.sh("mkdir app; cat >app/notes.service <<EOF\n" + notesUnit + "EOF\nfleetctl apply app")

@@ -6,7 +6,7 @@
 // They need root, take more than an hour, and have the build tag "vm". Run them with ".ci/run vm".
 //
 // A machine that gets only a part of a processor needs far more processor time, and its services time out.
-// So the test of a cluster runs alone. TestSmallSites runs the others, one per processor.
+// So a test with several machines runs alone. TestSmallSites runs the others, one per processor.
 package vm_test
 
 import (

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestSmallSites has the tests that keep one machine busy at a time. The slowest come first, so that all
+// TestSmallSites has the tests with one machine. The slowest come first, so that all
 // processors finish together. t.Parallel would not keep this order.
 func TestSmallSites(t *testing.T) {
 	build(t, 2)
@@ -22,7 +22,6 @@ func TestSmallSites(t *testing.T) {
 		})
 	}
 	start("alone", testAMachineAloneTakesOnlyGoodUpdates)
-	start("copies", testCopiesAndBackupsOutliveAnUpdateAndARollback)
 	start("keys", testAMachineOutlivesItsKeyAFullDiskAndADamagedVersion)
 	start("configs", testConfigsWrittenForCoreOSBootOnASystemForRealMachines)
 	start("ISO", testTheISOInstallsASystemForConfigsOfCoreOS)
