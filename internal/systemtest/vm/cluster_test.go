@@ -41,12 +41,12 @@ write_files:
 }
 
 func TestClusterInstallsUpdatesAndSurvivesBadVersions(t *testing.T) {
-	build(t, 4)
+	build(t, 1)
 	s := newSite(t, "stable")
 	s.processors = 2
 	all := []*machine{s.add("m1", 11), s.add("m2", 12), s.add("m3", 13)}
 	m1 := all[0]
-	form(m1, all[1], all[2])
+	buildAllDuring(t, func() { form(m1, all[1], all[2]) })
 	m1.sh("cat >web@.service <<EOF\n" + webUnit + "EOF\nfleetctl start web@1 web@2; etcdctl set /kept yes")
 	m1.want("! strake upgrade /usr/bin/true 2>&1", "strake os update")
 	stop := s.watchService(all)

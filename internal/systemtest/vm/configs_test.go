@@ -31,10 +31,11 @@ func (s *site) newToken() (url string) {
 	return url
 }
 
+const metalVersion = "100"
+
 // The configs are from tutorials and talks about CoreOS. The test changes only their addresses, and fills their gaps.
 func testConfigsWrittenForCoreOSBootOnASystemForRealMachines(t *testing.T) {
-	const version = "100"
-	buildVersion(t, "metal", version, nil)
+	buildVersion(t, "metal", metalVersion, nil)
 	s := newSite(t, "gamma")
 	s.channel = "metal"
 	fill := strings.NewReplacer("192.168.249.20", subnet+"20", "192.168.249.2", subnet+"1", "192.168.249.1", subnet+"1", "192.168.15.1", subnet+"1",
@@ -53,7 +54,7 @@ func testConfigsWrittenForCoreOSBootOnASystemForRealMachines(t *testing.T) {
 		m.addr, m.parameters = subnet+c.host, func(int) string { return `sshkey="` + s.publicKey() + `"` }
 		m.install(fill.Replace(string(config)))
 		m.powerOn()
-		m.awaitBoot(version, 10*time.Minute)
+		m.awaitBoot(metalVersion, 10*time.Minute)
 		m.awaitOutput("has applied "+c.file, 3*time.Minute, c.script, c.want)
 		m.want("ls /usr/lib/firmware/intel-ucode /usr/lib/modules/*/kernel/drivers/gpu >/dev/null; haproxy -v; id -un haproxy", "^HAProxy.*haproxy$")
 		m.powerOff()

@@ -23,10 +23,14 @@ cp -a keys-both keys-new
 echo default-key second >keys-new/gpg.conf
 key keys-new --yes --delete-secret-and-public-key "$old"`
 
-func testAMachineOutlivesItsKeyAFullDiskAndADamagedVersion(t *testing.T) {
+func buildForNewKey(t *testing.T) {
 	runWithKey(t, "sh", "-ec", changeKey, path())
 	buildVersion(t, "both", "11", nil, append(small(), "--keys", path("keys-both"))...)
 	buildVersion(t, "new", "12", nil, append(small(), "--keys", path("keys-new"))...)
+}
+
+func testAMachineOutlivesItsKeyAFullDiskAndADamagedVersion(t *testing.T) {
+	buildForNewKey(t)
 	m := newSite(t, "keys").add("solo", 14)
 	m.install("#cloud-config\nssh_authorized_keys: [" + m.publicKey() + "]\n")
 	m.powerOn()

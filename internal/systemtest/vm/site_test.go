@@ -64,10 +64,28 @@ func path(parts ...string) string { return filepath.Join(*dir, filepath.Join(par
 
 // build makes the programs of the site, and the versions up to last in the channel alpha.
 func build(t *testing.T, last int) {
-	runHere(t, "go", "build", "-o", path()+"/", "../../../cmd/coreos-install", "../../../cmd/discovery")
+	runHere(t, "env", "CGO_ENABLED=0", "go", "build", "-o", path()+"/", "../../../cmd/coreos-install", "../../../cmd/discovery")
+	buildAlpha(t, last)
+}
+
+func buildAlpha(t *testing.T, last int) {
 	for i, files := range versions[:last] {
 		buildVersion(t, "alpha", fmt.Sprint(i+1), files, small()...)
 	}
+}
+
+// buildAllDuring makes the versions of all tests in the processor time that f leaves.
+func buildAllDuring(t *testing.T, f func()) {
+	var building sync.WaitGroup
+	defer building.Wait()
+	building.Go(func() {
+		t.Run("builds", func(t *testing.T) {
+			buildAlpha(t, len(versions))
+			buildForNewKey(t)
+			buildVersion(t, "metal", metalVersion, nil)
+		})
+	})
+	f()
 }
 
 // small returns the options of a quick build.
@@ -102,8 +120,9 @@ func buildVersion(t *testing.T, channel, version string, files [][2]string, opti
 		"--server", "http://"+server, path("releases"))...)
 }
 
+// runHere runs a program that yields its processor to any machine.
 func runHere(t *testing.T, program string, args ...string) {
-	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd := exec.CommandContext(t.Context(), "chrt", append([]string{"--idle", "0", program}, args...)...)
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	check(t, cmd.Run())
 }
