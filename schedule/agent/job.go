@@ -56,7 +56,13 @@ func (js *jobs) newRun(u desiredUnit, result string, started time.Time) registry
 	return registry.JobRun{Machine: js.machine, Hash: u.stored.String(), Result: result, Started: started.UTC()}
 }
 
+// exitTerminated is the exit code after SIGTERM. It passes for a success in a container that an earlier release has loaded.
+const exitTerminated = 143
+
 func (j *job) finish(result string, s unit.State) {
+	if result == registry.JobSucceeded && s.ExitCode == exitTerminated && j.File.Value("Service", "SuccessExitStatus") == "" {
+		result = registry.JobInterrupted
+	}
 	j.run.Result, j.run.ExitCode, j.run.Finished = result, s.ExitCode, latest(j.run.Started, s.Since, s.LastRun, s.LastStart).UTC()
 }
 

@@ -75,6 +75,20 @@ func TestTheLastRunOfAJobIsInTheStore(t *testing.T) {
 	})
 }
 
+func TestATerminatedJobHasSucceededOnlyIfItsFileSaysSo(t *testing.T) {
+	for more, want := range map[string]string{"": "interrupted", "[Service]\nSuccessExitStatus=143": "success"} {
+		simulate(t, func(w *world) {
+			w.createJob(job("1h", more), registry.Launched)
+			w.mu.Lock()
+			m := w.machines["m1"]
+			m.units["job.service"].ExitCode = 143
+			m.set(m.units["job.service"], "inactive", "dead", "success")
+			w.mu.Unlock()
+			w.wantJob(".* " + want + " m1 1")
+		})
+	}
+}
+
 func TestAFailedRunOfATimerIsReportedAfterAFailOver(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.deploy(job("1s", "") + "\n-- job.timer --\n[Timer]\nOnCalendar=daily\n[X-Model]\nLoads=job.service")

@@ -223,7 +223,7 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 		if f, err = fromPodman(append(toPodman(f), p.Overrides...)); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		services = append(services, unit.Unit{Name: name, File: finish(f)})
+		services = append(services, unit.Unit{Name: name, File: finish(f, p)})
 		if i == 0 {
 			q.Main = name
 		}
@@ -243,12 +243,15 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 //
 //   - It removes SourcePath=, so that units that share a volume get identical volume services.
 //   - It removes the [X-...] sections, which systemd ignores.
-//   - It adds SuccessExitStatus=143, because podman exits with 143 after an ordinary stop.
-func finish(f *unit.File) *unit.File {
+//   - It adds SuccessExitStatus=143, because podman exits with 143 after an ordinary stop. A container with
+//     Type=oneshot does not get it: if it was stopped, it has not done its work.
+func finish(f *unit.File, p podman.Part) *unit.File {
 	options := slices.DeleteFunc(f.Options(), func(o unit.Option) bool {
 		return o.Name == "SourcePath" || strings.HasPrefix(o.Section, "X-")
 	})
-	options = append(options, unit.Option{Section: "Service", Name: "SuccessExitStatus", Value: "143"})
+	if !p.HasContainers() || f.Value("Service", "Type") != "oneshot" {
+		options = append(options, unit.Option{Section: "Service", Name: "SuccessExitStatus", Value: "143"})
+	}
 	finished, err := unit.NewFile(options)
 	if err != nil {
 		panic("quadlet: options of a valid file are invalid: " + err.Error())
