@@ -201,12 +201,28 @@ $ `+setSecret+` && mkdir guestbook/backups && fleetctl apply guestbook && `+sign
 ^first$
 $ printf '[Container]\nEnvironment=OPTIONS=-N50\n' >>guestbook/db.container && fleetctl apply guestbook && `+sign+`upgraded
 ^rollout of db.container complete$
-^first\nupgraded$
+^first\nupgraded$`)
+
+	const backups = "/var/lib/fleet/data/backup.container/backups/"
+	home := s.indexOf("db")
+	transcript(t, s.machines[home], `
+$ touch `+backups+`slow && systemctl start --no-block backup
+$ eventually test -e `+backups+`begun`)
+	transcript(t, m, `
+$ echo Environment=OPTIONS=-N60 >>guestbook/db.container && ! fleetctl apply guestbook
+# The update stops the running backup, and says so.
+^rollout of db.container complete$
+unit backup.container .*failed .* to run it now: fleetctl start backup.container$
+$ ! strake status
+^Problem: backup.container
+$ eventually fleetctl status backup.container | grep Last
+Last run: exit-code .* status 143
+$ fleetctl start backup.container && fleetctl stop backup.container
+$ sed -i 's|OnActiveSec=1d|OnCalendar=*:*:0/10|' guestbook/backup.timer && fleetctl apply guestbook
 $ cp -a guestbook bad && echo Environment=OPTIONS=--wrong >>bad/db.container && ! fleetctl apply bad
 ^rollout of db.container failed`)
 	awaitOutput(t, m, sign+" | xargs", "first upgraded")
 	s.awaitHealthy(m, threeMembers)
-	home := s.indexOf("db")
 	transcript(t, s.machines[home], `
 $ ! fleetctl drain $HOSTNAME && fleetctl uncordon $HOSTNAME && `+sign+`drained
 ^It is pinned: it is tied to`)
@@ -216,7 +232,7 @@ $ ! fleetctl drain $HOSTNAME && fleetctl uncordon $HOSTNAME && `+sign+`drained
 	s.powerOn(home)
 	awaitOutput(t, m, sign+" | xargs", "first upgraded drained")
 	run(t, m, sign+"rebooted")
-	awaitOutput(t, s.machines[home], "grep -x '[a-z]\\+' /var/lib/fleet/data/backup.container/backups/last.sql | xargs", "first upgraded drained rebooted")
+	awaitOutput(t, s.machines[home], "grep -x '[a-z]\\+' "+backups+"last.sql | xargs", "first upgraded drained rebooted")
 	s.awaitHealthy(m, threeMembers)
 }
 
