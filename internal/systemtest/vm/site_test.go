@@ -86,6 +86,9 @@ func buildAllDuring(t *testing.T, f func()) {
 		})
 	})
 	f()
+	if building.Wait(); t.Failed() {
+		t.FailNow()
+	}
 }
 
 // small returns the options of a quick build.
