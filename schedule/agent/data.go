@@ -21,6 +21,7 @@ const dataBeat = time.Minute
 //  1. Each change of a unit voids the last look at its volumes. The unit is loaded or started only after a new one.
 //  2. A unit with a fault is unloaded, so that no other unit can start it. Its timer stops, because it would fail.
 //  3. systemd also starts units by itself. Such a run ends after its look. A run that has passed one only gets a report.
+//  4. While data enters or leaves the pool, its places and records change one by one. A fault then only voids the look.
 //
 // It is owned by the reconciler. Without a VolumeMarker it does nothing.
 type dataChecks struct {
@@ -61,11 +62,15 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 		if c.hash != u.stored || c.request < u.StartRequest {
 			c.hash, c.request, c.refused, c.last.isComplete = u.stored, u.StartRequest, false, false
 		}
-		if now := fmt.Sprint(u.stored, u.DesiredState, c.request, s.Hash, s.Active, s.Since, r.history(name).again, livesOf(r.pooling.groups, u.Unit, d.machine)); now != c.occasion {
+		lives, isOnItsWay := livesOf(r.pooling.groups, u.Unit, d.machine), r.pooling.isOnItsWay(u)
+		if now := fmt.Sprint(u.stored, u.DesiredState, c.request, s.Hash, s.Active, s.Since, r.history(name).again, lives, isOnItsWay); now != c.occasion {
 			c.occasion, c.isValid, c.pending, c.next, c.delay = now, false, nil, time.Time{}, 0
 		}
 		d.byUnit[name] = c
 		changed = d.advance(ctx, u, s, c) || changed
+		if isOnItsWay && c.last.fault.Volume != "" {
+			c.last.fault, c.isValid = registry.DataFault{}, false
+		}
 	}
 	return changed
 }

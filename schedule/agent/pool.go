@@ -107,6 +107,11 @@ func (p *pooling) isDisturbed(u desiredUnit, desired map[string]desiredUnit) boo
 			return true
 		}
 	}
+	return p.isOnItsWay(u)
+}
+
+// isOnItsWay reports whether a chore of step 3 works on a volume that a unit mounts.
+func (p *pooling) isOnItsWay(u desiredUnit) bool {
 	for _, a := range p.byUnit {
 		if a.cancel != nil && p.touches(u, a.want.Volumes) {
 			return true

@@ -160,9 +160,26 @@ func TestDataEntersAndLeavesThePoolWithAllRows(t *testing.T) {
 	})
 }
 
+const wiki = "-- wiki.container --\n[Container]\nImage=db\nVolume=pages:/p\n[X-Fleet]\nCopies=1\nPrefer=hostname=m1\n"
+
+func TestDataOnItsWayFailsNoRollout(t *testing.T) {
+	for seed := range uint64(6) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.locked(func() { p.pauses = rand.New(rand.NewPCG(seed, 2)) })
+				plain, pooled := shopWith(""), shopWith("Copies=1")
+				for _, text := range []string{pooled, plain, pooled, plain, pooled + wiki, pooled + wiki + "[Unit]\nRequires=db.service\n"} {
+					p.deploy(text)
+					time.Sleep(20 * time.Second)
+					p.wantWhole("m1")
+				}
+			})
+		})
+	}
+}
+
 func TestAUnitJoinsTwoGroups(t *testing.T) {
 	simulatePools(t, func(p *pools) {
-		const wiki = "-- wiki.container --\n[Container]\nImage=db\nVolume=pages:/p\n[X-Fleet]\nCopies=1\nPrefer=hostname=m1\n"
 		p.deploy(shopWith(withFailover) + wiki)
 		p.want(len(p.groups()), "2")
 		p.deploy(shopWith(withFailover) + wiki + "[Unit]\nRequires=db.service\n")

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -33,6 +34,19 @@ func (w *world) isCut(id string) bool {
 	return w.cut[id]
 }
 
+// pause lets a step take time, so that other work on the pool can come between two steps.
+func (w *world) pause(ctx context.Context, limit time.Duration) {
+	var delay time.Duration
+	w.mu.Lock()
+	if w.pauses != nil {
+		delay = time.Duration(w.pauses.Int64N(int64(limit)))
+	}
+	w.mu.Unlock()
+	if delay > 0 {
+		_ = wait.Sleep(ctx, delay) // the step goes on in any case
+	}
+}
+
 func (l link) send(key string, request func() (kv.Event, error)) (kv.Event, error) {
 	if strings.HasSuffix(key, "/target") || l.slowVolumes.Load() && strings.Contains(key, "/volumes/") {
 		time.Sleep(time.Duration(crc32.ChecksumIEEE([]byte(key))%400) * time.Millisecond)
@@ -44,6 +58,9 @@ func (l link) send(key string, request func() (kv.Event, error)) (kv.Event, erro
 }
 
 func (l link) Get(ctx context.Context, key string, o kv.GetOptions) (kv.Event, error) {
+	if strings.HasSuffix(key, "/groups") {
+		l.pause(ctx, 50*time.Millisecond)
+	}
 	return l.send(key, func() (kv.Event, error) { return l.Store.Get(ctx, key, o) })
 }
 

@@ -312,14 +312,16 @@ func (d *poolDisk) Adopt(ctx context.Context, name string, _ unit.Unit, v unit.V
 	})
 }
 
-func (d *poolDisk) Release(_ context.Context, live string, v unit.Volume) error {
+func (d *poolDisk) Release(ctx context.Context, live string, v unit.Volume) error {
+	defer d.p.pause(ctx, 3*time.Second)
 	return d.use(live, func(t *tree) error {
 		d.plain.Rows[v.Name], d.shows[v.Name], d.p.copies[place{d.id, v.Name}] = t.Rows[v.Name], "", dataCopy{}
 		return nil
 	})
 }
 
-func (d *poolDisk) Shows(_ context.Context, live string, v unit.Volume) error {
+func (d *poolDisk) Shows(ctx context.Context, live string, v unit.Volume) error {
+	d.p.pause(ctx, 500*time.Millisecond)
 	return d.use(live, func(*tree) error {
 		if d.shows[v.Name] != live {
 			return errors.New("the place has other files")

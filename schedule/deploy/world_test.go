@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -56,6 +57,7 @@ type world struct {
 	cut      map[string]bool      // machines that do not reach the store
 	stale    map[string]time.Time // until when a machine may run units that it has lost
 	readOnly map[string]bool      // machines that report a condition
+	pauses   *rand.Rand           // see pause; may be nil
 	images
 	storage
 }
