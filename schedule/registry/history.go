@@ -70,15 +70,5 @@ func (l *Layout) outdatedTemplates() (all []Notice) {
 	return all
 }
 
-// MachineName is like [Overview.MachineName]. It adds " (former)" if the machine is down, and another one has taken its name.
-func (l *Layout) MachineName(id string) string {
-	name := l.names.Of(id)
-	if _, up := l.machines[id]; !up {
-		for other := range l.machines {
-			if l.names[other].Name == name {
-				return name + " (former)"
-			}
-		}
-	}
-	return name
-}
+// MachineName is like [Names.Of].
+func (l *Layout) MachineName(id string) string { return l.names.Of(id) }

@@ -48,8 +48,19 @@ func NamesOf(machines []Machine) Names {
 	return names
 }
 
-// Of is like [Machine.Name], for any machine ID.
-func (n Names) Of(id string) string { return nameOf(n[id].Name, id) }
+// Of is like [Machine.Name], for any machine ID. It adds " (former)" if the machine is down, and another one
+// has taken its name.
+func (n Names) Of(id string) string {
+	m := n[id]
+	if m.Down && m.Name != "" {
+		for _, other := range n {
+			if !other.Down && other.Name == m.Name {
+				return nameOf(m.Name, id) + " (former)"
+			}
+		}
+	}
+	return nameOf(m.Name, id)
+}
 
 // ErrMachineNotFound means that no machine has a name, ID or ID prefix.
 var ErrMachineNotFound = errors.New("machine does not exist")
@@ -72,7 +83,7 @@ func (n Names) Find(text string) (id string, err error) {
 		var found []string
 		for _, candidate := range ids {
 			if m := n[candidate]; prefix != "" && m.Down == down && (strings.HasPrefix(candidate, prefix) || !isPrefix && m.Name == text) {
-				id, found = candidate, append(found, fmt.Sprintf("%s (%s)", n.Of(candidate), candidate))
+				id, found = candidate, append(found, fmt.Sprintf("%s (%s)", nameOf(m.Name, candidate), candidate))
 			}
 		}
 		if len(found) == 1 {

@@ -99,4 +99,8 @@ func TestTheStatusTellsALostMachineFromOneWithItsName(t *testing.T) {
 	if got, want := o.MachineName("old")+", "+o.MachineName("new"), "m1 (former), m1"; err != nil || got != want {
 		t.Errorf("got %q, %v, want %q", got, err, want)
 	}
+	names, err := r.Names(ctx)
+	if got, want := names.Of("old")+", "+names.Of("new"), "m1 (former), m1"; err != nil || got != want {
+		t.Errorf("Names: got %q, %v, want %q", got, err, want)
+	}
 }

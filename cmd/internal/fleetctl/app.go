@@ -192,7 +192,8 @@ func (a *app) machineName(ctx context.Context, id string, full bool) string {
 // nameColumn returns the name of a machine, or else its short ID.
 func (a *app) nameColumn(ctx context.Context, id string) string { return a.named(ctx, id).Of(id) }
 
-// named returns the name of one machine. It requests all names if a.names lacks the machine.
+// named returns the name of one machine, or all names if it is down: another one may have its name. It requests
+// all names if a.names lacks the machine.
 func (a *app) named(ctx context.Context, id string) registry.Names {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -203,6 +204,9 @@ func (a *app) named(ctx context.Context, id string) registry.Names {
 		}
 		maps.Copy(a.names, names)
 		a.names[id] = names[id] // also if it is unknown: do not request the names again
+	}
+	if a.names[id].Down {
+		return maps.Clone(a.names)
 	}
 	return registry.Names{id: a.names[id]}
 }

@@ -113,6 +113,9 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine st
 	}
 	g, to := groups.WithID(plan.Group.ID), a.nameColumn(ctx, plan.To)
 	_, isUp := status.Machines[plan.From]
+	if names := a.named(ctx, plan.From); names[plan.From].Name != "" {
+		from = names.Of(plan.From)
+	}
 	if h := g.Holder(plan.To); q.Cause == registry.MoveFailover && h != nil {
 		a.note("The copy on %s is from %s (%s). Later writes stay behind on %s.", to, localTime(h.Time), h.Describe(time.Now()), from)
 	}
