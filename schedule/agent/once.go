@@ -115,15 +115,16 @@ func (js *jobs) observeOnce(j *job, s unit.State, isLeaving bool) (isOutdated bo
 		return j.RunOf(j.stored).Result == registry.JobSucceeded && !g.has(doneFile) && !isLeaving
 	}
 	if j.run.Result == registry.JobClaimed {
-		j.run, j.down = js.newRun(j.desiredUnit, registry.JobRunning, time.Now()), time.Time{}
+		j.run, j.down, j.wasStarted = js.newRun(j.desiredUnit, registry.JobRunning, time.Now()), time.Time{}, false
 	}
+	j.wasStarted = j.wasStarted || s.Started
 	switch {
 	case j.run.Result == registry.JobSucceeded:
 	case g.has(doneFile):
 		j.finish(registry.JobSucceeded, unit.State{Since: time.Now()})
 	case !j.run.IsOpen() || !s.IsDown():
 		j.down = time.Time{}
-	case isLeaving:
+	case isLeaving, j.wasStarted && !s.Started:
 		j.finish(registry.JobInterrupted, s)
 	case s.Active == "failed":
 		j.finish(s.Result, s)

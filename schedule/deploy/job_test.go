@@ -154,6 +154,46 @@ func TestOnlyAUserRepeatsAnInterruptedJob(t *testing.T) {
 	})
 }
 
+func TestOneStartRepeatsAJobThatAUserHasStopped(t *testing.T) {
+	for _, stopped := range []registry.State{registry.Loaded, registry.Inactive} {
+		simulate(t, func(w *world) {
+			w.enableDisks()
+			w.createJob(job("20s", "Once=yes\n[X-Model]\nStopResult=exit-code"), registry.Launched)
+			set := func(state registry.State, want string) {
+				w.Helper()
+				w.ok(w.client.SetDesiredState(w.Context(), "job.service", state))
+				w.wantJob(want)
+			}
+			set(stopped, "stopped interrupted m1 1")
+			set(registry.Launched, "finished success m1 2")
+			set(stopped, "stopped success m1 2")
+			set(registry.Launched, "finished success m1 2")
+		})
+	}
+}
+
+func TestALoadedJobCountsAsWorkingWhileItRuns(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.createJob(job("90s", ""), registry.Loaded)
+		w.mu.Lock()
+		u := w.machines["m1"].units["job.service"]
+		u.Pending, u.LastStart = true, time.Now() // as by a timer that has been stopped since
+		w.mu.Unlock()
+		w.wantJob("working running m1 1")
+		w.wantJob("stopped success m1 1")
+	})
+}
+
+func TestADrainFailsOnceIfItInterruptsAJobForGood(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.enableDisks()
+		w.createJob(job("1h", "Once=yes"), registry.Launched)
+		w.want(w.client.Drain(w.Context(), "m1"), ".*interrupted.*")
+		w.ok(w.client.Drain(w.Context(), "m1"))
+		w.wantJob("failing interrupted m1 1")
+	})
+}
+
 func TestAJobReportsItsSuccessAfterAPartition(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.enableDisks()

@@ -28,6 +28,7 @@ import (
 //	Mounts=              any value lets the start mount the volumes
 //	Stateless=           any value lets a second copy run
 //	StopTime=8s
+//	StopResult=signal    a stop leaves the unit failed, with this result
 //	RunTime=8s           the unit is a job that takes this time
 //
 // All fields are guarded by world.mu.
@@ -184,7 +185,12 @@ func (m *model) tick() {
 		}
 		switch age := time.Since(u.Since); {
 		case u.Active == "deactivating":
-			if slow, _ := time.ParseDuration(u.file.Value("X-Model", "StopTime")); age >= slow {
+			if slow, _ := time.ParseDuration(u.file.Value("X-Model", "StopTime")); age < slow {
+				break
+			}
+			if result := u.get("StopResult"); result != nil {
+				m.set(u, "failed", "failed", result[0])
+			} else {
 				m.set(u, "inactive", "dead", "success")
 			}
 		case u.unloading:

@@ -92,6 +92,18 @@ func (u Unit) MayRunOnce() bool {
 	return run.Result == "" || run.Result == JobReleased || run.Result != JobSucceeded && !run.IsOpen() && u.StartRequest > u.runs.index
 }
 
+// requestRetry lets the launch of a job with Once=yes repeat a failed run, as a start request does for a launched one.
+func (r *Registry) requestRetry(ctx context.Context, name string) error {
+	if hasRun, err := r.exists(ctx, r.keys.key(unitsDir, name, runsKey)); !hasRun {
+		return err
+	}
+	u, err := r.Unit(ctx, name)
+	if err != nil || !u.Options.Once || u.DesiredState == Launched {
+		return err
+	}
+	return r.RequestStart(ctx, name)
+}
+
 // SetRun stores a run of a unit that the caller has just read. It fails if another run was stored since.
 func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
 	if err := checkKey(u.Name, run.Machine); err != nil {

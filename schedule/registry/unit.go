@@ -279,6 +279,11 @@ func (r *Registry) SetDesiredState(ctx context.Context, name string, desired Sta
 	if err := r.checkExists(ctx, name); err != nil {
 		return err
 	}
+	if desired == Launched {
+		if err := r.requestRetry(ctx, name); err != nil {
+			return err
+		}
+	}
 	return r.writeDesiredState(ctx, name, desired)
 }
 

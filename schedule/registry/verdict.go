@@ -129,6 +129,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	}
 	started := s.Run.Started || !s.Run.Known && (u.Global() || u.LaunchedOn == s.Machine || state.Active != "inactive")
 	isRestarting := strings.HasPrefix(state.Sub, "auto-restart")
+	runningJob := Verdict{Kind: Working, Cause: CauseJob, Reason: "has not finished"}
 	failing := func(cause Cause, reason string) Verdict {
 		return Verdict{Kind: Failing, Cause: cause, Reason: reason, Detail: state.Error}
 	}
@@ -155,6 +156,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "waits for its lease", Detail: s.Run.NoLease}
 	case !launched && trigger == "" && state.IsActive(): // another unit requires it
 		return Verdict{Kind: Working}
+	case !launched && trigger == "" && u.Profile.Oneshot && state.Active == "activating": // its timer may have been stopped
+		return runningJob
 	case !launched && trigger == "":
 		return Verdict{Kind: Stopped}
 	case state.Result == string(CauseRefused):
@@ -170,7 +173,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	case isRestarting:
 		return failing(CauseRestart, "has ended ("+state.Result+") and is restarted")
 	case u.Profile.Oneshot && (state.Active == "activating" && state.Sub != "start-pre" || state.Active == "deactivating"):
-		return Verdict{Kind: Working, Cause: CauseJob, Reason: "has not finished"}
+		return runningJob
 	case s.Run.Hung:
 		return failing(CauseHung, fmt.Sprintf("hangs in its start (%s) for over %v", state.Sub, u.StartLimit()))
 	case state.Active == "activating":
