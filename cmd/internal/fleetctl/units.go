@@ -178,7 +178,18 @@ func (c *stopCmd) Run(ctx context.Context, a *app) error {
 	}
 	// Accept both states: a stopped unit is loaded if it has a machine, and inactive otherwise.
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	return c.wait(ctx, w, names, "stop", "stopped", inTurn(w.state(registry.Loaded, registry.Inactive), w.ended(before)))
+	if err := c.wait(ctx, w, names, "stop", inTurn(w.state(registry.Loaded, registry.Inactive), w.ended(before))); err != nil {
+		return err
+	}
+	for _, u := range units { // an agent stops only the units that it has started
+		if u.DesiredState == registry.Loaded && !c.NoBlock && runningOn(before, u.Name) != "" {
+			if err := c.wait(ctx, w, []string{u.Name}, "stop", inTurn(w.stopsByItself(u), w.ended(before))); err != nil {
+				return err
+			}
+		}
+	}
+	a.note("Successfully stopped units %v.", names)
+	return nil
 }
 
 type unloadCmd struct {
@@ -197,18 +208,21 @@ func (c *unloadCmd) Run(ctx context.Context, a *app) error {
 		return a.fail("Error unloading units: %v", err)
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	return c.wait(ctx, w, names, "unload", "unloaded", inTurn(w.state(registry.Inactive), w.removed))
+	if err := c.wait(ctx, w, names, "unload", inTurn(w.state(registry.Inactive), w.removed)); err != nil {
+		return err
+	}
+	a.note("Successfully unloaded units %v.", names)
+	return nil
 }
 
-// wait waits for units, unless --no-block is set, and prints whether the command succeeded.
-func (f waitFlags) wait(ctx context.Context, w *waiter, names []string, verb, participle string, wait func(context.Context, string) error) error {
+// wait waits for units, unless --no-block is set, and prints a failure.
+func (f waitFlags) wait(ctx context.Context, w *waiter, names []string, verb string, wait func(context.Context, string) error) error {
 	if f.NoBlock {
 		printTriggered(w.app, names, verb)
 	} else if err := w.each(ctx, names, "", wait); err != nil {
 		w.note("Failed to %s units %v. exit == 1.", verb, names)
 		return err
 	}
-	w.note("Successfully %s units %v.", participle, names)
 	return nil
 }
 

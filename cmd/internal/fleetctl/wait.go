@@ -1,6 +1,7 @@
 package fleetctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -164,6 +165,39 @@ func (w *waiter) ended(before api.Status) func(context.Context, string) error {
 			})
 		})
 	}
+}
+
+// stopPatience is the time in which a unit that is only loaded must begin to stop, as it may with the units that need it.
+const stopPatience = 5 * time.Second
+
+// stopsByItself returns a wait that fails if a unit that is only loaded keeps running.
+func (w *waiter) stopsByItself(u api.Unit) func(context.Context, string) error {
+	return func(ctx context.Context, name string) error {
+		limited, cancel := context.WithTimeoutCause(ctx, stopPatience, errTimeout)
+		defer cancel()
+		machine := u.MachineID
+		err := w.api.WaitForStatus(limited, 0, func(now api.Status) bool {
+			machine = runningOn(now, name)
+			return machine == ""
+		})
+		if !errors.Is(err, errTimeout) {
+			return err
+		}
+		stored, _ := u.Stored() // an invalid file has no service
+		return fmt.Errorf("unit %s still runs on %s: a timer or another unit has started it. To stop it, run there: systemctl stop %s",
+			name, w.machineName(ctx, machine, false), cmp.Or(stored.Profile.Service, name))
+	}
+}
+
+// runningOn returns a machine on which a unit has a process, or "". A volume or a network is active without one.
+func runningOn(s api.Status, name string) string {
+	for _, v := range s.Units[name].Verdicts {
+		isRunning := func(s api.UnitState) bool { return s.MachineID == v.Machine && s.SystemdSubState == "running" }
+		if v.Cause == registry.CauseJob || v.Kind == registry.Working && slices.ContainsFunc(s.States[name], isRunning) {
+			return v.Machine
+		}
+	}
+	return ""
 }
 
 // inTurn returns a wait that consists of two.

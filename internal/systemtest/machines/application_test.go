@@ -209,6 +209,9 @@ $ printf '[Container]\nEnvironment=OPTIONS=-N50\n' >>guestbook/db.container && f
 $ touch `+backups+`slow && systemctl start --no-block backup
 $ eventually test -e `+backups+`begun`)
 	transcript(t, m, `
+$ eventually fleetctl status backup.container | grep 'Last run: running'
+$ ! fleetctl stop backup.container
+unit backup.container still runs on m\d: .* systemctl stop backup.service$
 $ echo Environment=OPTIONS=-N60 >>guestbook/db.container && ! fleetctl apply guestbook
 # The update stops the running backup, and says so.
 ^rollout of db.container complete$
