@@ -162,7 +162,7 @@ type stopCmd struct {
 
 // Run stops units.
 func (c *stopCmd) Run(ctx context.Context, a *app) error {
-	units, err := findUnits(ctx, a, c.Units)
+	units, err := findUnitsToStop(ctx, a, c.Units)
 	if err != nil || len(units) == 0 {
 		return err
 	}
@@ -199,7 +199,7 @@ type unloadCmd struct {
 
 // Run stops units and removes them from their machines.
 func (c *unloadCmd) Run(ctx context.Context, a *app) error {
-	units, err := findUnits(ctx, a, c.Units)
+	units, err := findUnitsToStop(ctx, a, c.Units)
 	if err != nil || len(units) == 0 {
 		return err
 	}
@@ -361,6 +361,33 @@ func findUnits(ctx context.Context, a *app, args []string) ([]api.Unit, error) {
 	}
 	if len(units) == 0 {
 		a.note("Units not found in registry")
+	}
+	return units, nil
+}
+
+// findUnitsToStop is like findUnits, but fails if an argument means a unit that the command would leave running:
+// a short name, the service of a container, or a container of a pod.
+func findUnitsToStop(ctx context.Context, a *app, args []string) ([]api.Unit, error) {
+	units, err := findUnits(ctx, a, args)
+	if err != nil || len(units) == len(args) {
+		return units, err
+	}
+	all, err := a.api.Units(ctx)
+	if err != nil {
+		return nil, err
+	}
+	found := namesOf(units)
+	for _, arg := range args {
+		if slices.Contains(found, unitName(arg)) {
+			continue
+		}
+		meant := a.existingName(ctx, arg)
+		for _, u := range all {
+			stored, _ := u.Stored() // an invalid file has no other names
+			if (u.Name == meant || slices.Contains(stored.Profile.Names, unitName(arg))) && !slices.Contains(found, u.Name) {
+				return nil, a.fail("Nothing has changed: %s is no unit of the cluster. Use %s instead", arg, u.Name)
+			}
+		}
 	}
 	return units, nil
 }
