@@ -66,7 +66,7 @@ func (c *volumeImportCmd) Run(ctx context.Context, a *app) (err error) {
 	if err != nil {
 		return withoutStatus(err)
 	}
-	a.say("Volume %s on %s has the new files.", v.Name, v.Where())
+	a.say("Volume %s on %s has the new files.", v.Name, a.where(ctx, v))
 	if kept != "" {
 		a.say("The former ones stay there, in %s", kept)
 	}

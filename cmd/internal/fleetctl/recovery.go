@@ -28,7 +28,7 @@ func (c *volumeFailoverCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, v.Where(), c.Machine, c.Yes)
+	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, a.where(ctx, v), c.Machine, c.Yes)
 }
 
 type volumeRestoreCmd struct {
@@ -65,7 +65,7 @@ func (c *volumeRestoreCmd) Run(ctx context.Context, a *app) error {
 			return err
 		}
 	}
-	return a.recover(ctx, q, v.Where(), c.Machine, c.Yes)
+	return a.recover(ctx, q, a.where(ctx, v), c.Machine, c.Yes)
 }
 
 func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, q registry.Recovery) (failed error) {
@@ -80,13 +80,13 @@ func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, q registry.Re
 		_, binds := v.Place()
 		switch g := groups.Of(v.Name, v.Machine); {
 		case g.ID == "" && !isUp && binds:
-			failed = a.fail("Volume %s has no backup, and is only on %s. See: fleetctl volume forget --help", v.Name, v.Where())
+			failed = a.fail("Volume %s has no backup, and is only on %s. See: fleetctl volume forget --help", v.Name, a.where(ctx, v))
 		case g.ID == "" || g.Volumes[0].Name != v.Name:
 		case isUp && g.Fault == "":
-			a.say("Volume %s stays as it is: %s has its data", v.Name, v.Where())
+			a.say("Volume %s stays as it is: %s has its data", v.Name, a.where(ctx, v))
 		default:
 			q.Volume, q.From = v.Name, v.Machine
-			if err := a.recover(ctx, q, v.Where(), "", c.Yes); err != nil {
+			if err := a.recover(ctx, q, a.where(ctx, v), "", c.Yes); err != nil {
 				failed = a.fail("Volume %s: %v", v.Name, err)
 			}
 		}
@@ -113,9 +113,6 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine st
 	}
 	g, to := groups.WithID(plan.Group.ID), a.nameColumn(ctx, plan.To)
 	_, isUp := status.Machines[plan.From]
-	if names := a.named(ctx, plan.From); names[plan.From].Name != "" {
-		from = names.Of(plan.From)
-	}
 	if h := g.Holder(plan.To); q.Cause == registry.MoveFailover && h != nil {
 		a.note("The copy on %s is from %s (%s). Later writes stay behind on %s.", to, localTime(h.Time), h.Describe(time.Now()), from)
 	}

@@ -36,7 +36,7 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 		switch {
 		case e.Change != nil:
 			a.say("%s", e.Change)
-			a.printLeft(e.Change.Leaves)
+			a.printLeft(ctx, e.Change.Leaves)
 			for _, image := range e.Change.Images {
 				a.say("  new image %s", image)
 			}

@@ -330,7 +330,7 @@ func (c *destroyCmd) Run(ctx context.Context, a *app) error {
 		a.say("Destroyed %s", u.Name)
 	}
 	left, err := deploy.DataOf(ctx, a.api, namesOf(units)...)
-	if a.printLeft(left); err != nil {
+	if a.printLeft(ctx, left); err != nil {
 		a.note("WARNING: cannot list the data that stays on the machines: %v", err)
 	}
 	if c.NoBlock {

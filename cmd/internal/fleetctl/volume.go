@@ -114,7 +114,7 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 	}
 	a.say("Volume %s is on %s", v.Name, a.nameColumn(ctx, to[0]))
 	for _, v := range left {
-		a.say("An unused copy stays on %s: %s", v.Where(), location(v))
+		a.say("An unused copy stays on %s: %s", a.where(ctx, v), location(v))
 	}
 	return a.failEach(ctx, "Error waiting for units", err)
 }
@@ -140,7 +140,7 @@ func (a *app) findVolume(ctx context.Context, name, machine, flag string) (v reg
 	case len(volumes) == 0:
 		return v, a.fail("No record of volume %s matches, see: fleetctl volume list", name)
 	case len(volumes) > 1:
-		return v, a.fail("%s and %s both have volume %s: choose one with %s", volumes[0].Where(), volumes[1].Where(), name, flag)
+		return v, a.fail("%s and %s both have volume %s: choose one with %s", a.where(ctx, volumes[0]), a.where(ctx, volumes[1]), name, flag)
 	}
 	return volumes[0], nil
 }
@@ -214,7 +214,7 @@ func (c *volumeForgetCmd) Run(ctx context.Context, a *app) error {
 	if err := a.api.ForgetVolume(ctx, v.Name, v.Machine); err != nil {
 		return withoutStatus(err)
 	}
-	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, v.Where(), place)
+	a.say("Volume %s forgotten: its units may start without this data. The files stay on %s: %s", v.Name, a.where(ctx, v), place)
 	return nil
 }
 
@@ -226,10 +226,18 @@ func (a *app) volumes(ctx context.Context) ([]registry.Volume, error) {
 	return slices.DeleteFunc(all, func(v registry.Volume) bool { return v.Forgotten }), err
 }
 
+// where names the machine of a volume. The record of the volume has the name of a removed machine.
+func (a *app) where(ctx context.Context, v registry.Volume) string {
+	if names := a.named(ctx, v.Machine); names[v.Machine].Name != "" {
+		return names.Of(v.Machine)
+	}
+	return v.Where()
+}
+
 // printLeft names the data that stays after a unit is destroyed.
-func (a *app) printLeft(volumes []registry.Volume) {
+func (a *app) printLeft(ctx context.Context, volumes []registry.Volume) {
 	for _, v := range volumes {
-		a.say("Data stays on %s: %s", v.Where(), location(v))
+		a.say("Data stays on %s: %s", a.where(ctx, v), location(v))
 	}
 }
 
