@@ -169,7 +169,7 @@ type waiter struct {
 // observe records the failures of a unit, and returns the verdicts whose result is open.
 func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 	if s.DesiredState != g.DesiredState || g.exact && s.Hash != g.Hash.String() {
-		s.Verdicts = []registry.Verdict{{Kind: registry.Stopped, Reason: "was changed or destroyed in the meantime"}}
+		s.Verdicts = []registry.Verdict{{Kind: registry.Stopped, Reason: "was stopped, changed or destroyed in the meantime"}}
 	}
 	now, limit := time.Now(), cmp.Or(w.timeout, g.StartLimit())
 	limit = min(limit, cmp.Or(g.Options.HealthTimeout, limit))
