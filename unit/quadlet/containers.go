@@ -47,24 +47,25 @@ func listContainers(ctx context.Context) (all []container, err error) {
 
 // HealthCheck implements [unit.HealthChecker]. systemd sees neither the result of a container's check, nor
 // the end of a container of a .kube file. The first check finds out whether the image has one. If not, the
-// unit has no check until its next Start.
+// unit has no check until its next run: the container may have ended before that look.
 func (r *Runner) HealthCheck(name string) func(context.Context) error {
 	q := r.quadlet(name)
-	if q == nil || len(q.Containers) == 0 || q.hasNoCheck.Load() {
+	if q == nil || len(q.Containers) == 0 || q.hasNoCheck() {
 		return nil
 	}
 	watches, hasCheck := map[string]*checkWatch{}, q.Checked // by container
 	return func(ctx context.Context) error {
-		if q.hasNoCheck.Load() {
+		if q.hasNoCheck() {
 			return nil
 		}
+		run := q.run.Load()
 		all, err := r.awaitContainers(ctx)
 		var starting error
 		for _, c := range all {
 			if q.owns(c.service()) && c.Labels[podman.KeepsVolumesLabel] != "" && q.fleeting.Load() == nil {
 				q.findFleetingVolumes(ctx, c.Names[0])
 			}
-			if !q.owns(c.service()) || !q.Checked && !strings.Contains(c.Status, "healthy") && !c.isStarting() {
+			if !q.owns(c.service()) || !q.Checked && !strings.Contains(c.Status, "healthy") && !c.isStarting() && !c.isAboutToRun() {
 				continue
 			}
 			if hasCheck = true; watches[c.Names[0]] == nil || watches[c.Names[0]].started != c.StartedAt {
@@ -77,6 +78,8 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 				return fmt.Errorf("container %s has exited with %d", c.Names[0], c.ExitCode)
 			case c.Restarts > 1 && time.Since(time.Unix(c.StartedAt, 0)) < 10*time.Second:
 				return fmt.Errorf("podman restarts container %s again and again", c.Names[0])
+			case c.isAboutToRun():
+				starting = cmp.Or(starting, fmt.Errorf("container %s %w", c.Names[0], unit.ErrStarting))
 			case c.isStarting():
 				starting = cmp.Or(starting, w.awaitFirstPass(ctx))
 			case strings.Contains(c.Status, "healthy") && w.hangs(ctx):
@@ -89,9 +92,15 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		case err != nil: // a failure would restart a container that may have no check
 			return unit.ErrStarting
 		}
-		q.hasNoCheck.Store(true)
+		q.uncheckedRun.Store(&run)
 		return nil
 	}
+}
+
+// hasNoCheck reports whether HealthCheck has found nothing to check in the present run.
+func (q *quadlet) hasNoCheck() bool {
+	run := q.uncheckedRun.Load()
+	return run != nil && *run == q.run.Load()
 }
 
 // anonymousVolume matches the name that Podman or Docker gives to a volume without one.
@@ -115,6 +124,12 @@ func (q *quadlet) findFleetingVolumes(ctx context.Context, container string) {
 
 func (c container) isStarting() bool {
 	return c.State == "running" && strings.Contains(c.Status, "starting")
+}
+
+// isAboutToRun reports whether a container with a check has not run yet. Podman tells systemd that the service
+// is ready before it records the start, and "podman ps" does not wait for that.
+func (c container) isAboutToRun() bool {
+	return (c.State == "created" || c.State == "initialized") && strings.Contains(c.Status, "starting")
 }
 
 // sharedList lets the health checks that wait at the same time share one run of Podman.

@@ -342,7 +342,7 @@ func (r *Runner) renameErrors(err error) error {
 func (r *Runner) Start(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		if q := r.quadlet(name); q != nil {
-			q.hasNoCheck.Store(false) // a local image may be a new one
+			q.run.Add(1) // a local image may be a new one
 			q.fleeting.Store(nil)
 		}
 	}

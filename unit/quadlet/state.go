@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -53,8 +54,12 @@ type quadlet struct {
 	unloading bool              // guarded by Runner.mu
 	stopped   bool              // the unit has not run since Stop; guarded by Runner.mu
 
-	hasNoCheck atomic.Bool              // see HealthCheck
-	fleeting   atomic.Pointer[[]string] // see findFleetingVolumes
+	since    time.Time // of the last state; guarded by Runner.mu
+	restarts int       // of the last state; guarded by Runner.mu
+
+	run          atomic.Uint64            // grows with each start, also with one by systemd
+	uncheckedRun atomic.Pointer[uint64]   // see HealthCheck
+	fleeting     atomic.Pointer[[]string] // see findFleetingVolumes
 
 	address   netip.Addr // on the overlay; guarded by Runner.mu
 	addressOf int        // the main process that address belongs to; guarded by Runner.mu
@@ -112,6 +117,10 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		state.Active, state.Sub, state.Result = "inactive", "dead", "success"
 	}
 	state.Name, state.Hash = name, q.Hash
+	if !state.Since.Equal(q.since) || state.Restarts != q.restarts {
+		q.since, q.restarts = state.Since, state.Restarts
+		q.run.Add(1)
+	}
 	if q.rescueErr != nil {
 		state.Warning = "its data is only in memory, and a reboot would lose it: " + q.rescueErr.Error()
 	} else if q.inMemory != nil {
