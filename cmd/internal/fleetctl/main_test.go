@@ -9,7 +9,10 @@ import (
 	"iter"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
 	"net/netip"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,6 +46,7 @@ func TestMain(m *testing.M) {
 //	                         are its metadata
 //	pool VOLUME DIGIT DIGIT  record a group with backups, its source and the holder of a current copy
 //	leave DIGIT              remove the machine
+//	break ROUTE              set $BROKEN to an endpoint at which this route fails
 //	sshd IP                  start an SSH server on $SSHPORT for the key in $WORK/.ssh
 //	await UNIT DIGIT STATE   wait until systemd on the machine reports this state of the unit
 func TestScripts(t *testing.T) {
@@ -74,6 +78,11 @@ func TestScripts(t *testing.T) {
 			},
 			"pool": func(ts *testscript.TestScript, neg bool, args []string) {
 				ts.Check(ts.Value("cluster").(*cluster).recordGroup(args[0], machineID(args[1]), machineID(args[2])))
+			},
+			"break": func(ts *testscript.TestScript, neg bool, args []string) {
+				proxy := ts.Value("cluster").(*cluster).breakRoute(args[0])
+				ts.Defer(proxy.Close)
+				ts.Setenv("BROKEN", proxy.URL)
 			},
 			"sshd": func(ts *testscript.TestScript, neg bool, args []string) { startSSHD(ts, args[0]) },
 			"await": func(ts *testscript.TestScript, neg bool, args []string) {
@@ -149,6 +158,21 @@ func (c *cluster) close() error {
 		all = errors.Join(all, err)
 	}
 	return errors.Join(all, c.store.Close())
+}
+
+// breakRoute starts a proxy for the API that answers one route with an error.
+func (c *cluster) breakRoute(route string) *httptest.Server {
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: "localhost"})
+	proxy.Transport = &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", c.socket)
+	}}
+	return httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, route) {
+			http.Error(w, "out of order", http.StatusInternalServerError)
+		} else {
+			proxy.ServeHTTP(w, r)
+		}
+	}))
 }
 
 func machineID(digit string) string { return strings.Repeat(digit, 32) }

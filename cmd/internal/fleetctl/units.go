@@ -3,6 +3,7 @@ package fleetctl
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
@@ -166,12 +167,15 @@ func (c *stopCmd) Run(ctx context.Context, a *app) error {
 	if err != nil || len(units) == 0 {
 		return err
 	}
+	before, unknown := a.api.Status(ctx) // without it, a new run ends the wait only when it has stopped, too
 	for _, u := range units {
 		if u.DesiredState == registry.Inactive {
 			return a.fail("Unable to stop unit %s in state inactive", u.Name)
 		}
+		if u.DesiredState == registry.Loaded && unknown != nil && !c.NoBlock {
+			return a.fail("Nothing has changed: cannot tell whether unit %s runs: %v", u.Name, unknown)
+		}
 	}
-	before, _ := a.api.Status(ctx) // without it, a new run ends the wait only when it has stopped, too
 	names, err := setDesiredState(ctx, a, namesOf(units), registry.Loaded, "stop")
 	if err != nil {
 		return a.fail("Error stopping units: %v", err)
@@ -381,7 +385,10 @@ func findUnitsToStop(ctx context.Context, a *app, args []string) ([]api.Unit, er
 		if slices.Contains(found, unitName(arg)) {
 			continue
 		}
-		meant := a.existingName(ctx, arg)
+		meant := ""
+		if like := api.MatchUnits(all, filepath.Base(arg)); len(like) == 1 && !isPattern(arg) {
+			meant = like[0].Name
+		}
 		for _, u := range all {
 			stored, _ := u.Stored() // an invalid file has no other names
 			if (u.Name == meant || slices.Contains(stored.Profile.Names, unitName(arg))) && !slices.Contains(found, u.Name) {
