@@ -29,9 +29,10 @@ const (
 
 // releases has the SHA-256 of each release's record. Never change or remove an entry.
 var releases = map[string]string{
-	firstRecord:   "c7fbb8c8928e1039c7468683f456314d4698322fa6c22bfab1ab70df960dcafc",
-	"5ace910.txt": "d9412c13ec0c4e524d3233a47f139e150aa1c3019852b5c163db3a8d438821ff",
-	"b4b5638.txt": "677ed9a9f0c5b48c036a5ec4b211c59b3425d4a09ab51075bee8a55f0d222964",
+	firstRecord:    "c7fbb8c8928e1039c7468683f456314d4698322fa6c22bfab1ab70df960dcafc",
+	"5ace910.txt":  "d9412c13ec0c4e524d3233a47f139e150aa1c3019852b5c163db3a8d438821ff",
+	"b4b5638.txt":  "677ed9a9f0c5b48c036a5ec4b211c59b3425d4a09ab51075bee8a55f0d222964",
+	"762f4f21.txt": "2430cd5ff69d314bea9568a08ebd2a0c3193c57f452b2970f94168a565b6d5bf",
 }
 
 var (
