@@ -20,6 +20,8 @@ type DataFault struct {
 	MovedTo string `json:"movedTo,omitempty"`
 	// Unreadable is true if the machine cannot tell what it has.
 	Unreadable bool `json:"unreadable,omitempty"`
+	// Code is the kind of the fault. Earlier versions do not set it.
+	Code FindingCode `json:"code,omitempty"`
 }
 
 // String returns the fault as a sentence.

@@ -6,6 +6,21 @@ import (
 	"strings"
 )
 
+// Notice is a finding: something is wrong, or will be at a known time. Code and Subject identify it.
+type Notice struct {
+	// Text and Advice are for people. Their wording may change with each version.
+	Text, Advice string
+	// Problem is false for a warning.
+	Problem bool
+	Code    FindingCode
+	// Subject names the unit, machine, volume or other thing that has the fault.
+	Subject string
+}
+
+// FindingCode is the kind of a finding, such as "backup-old". The page docs/findings.md lists each
+// code with its subject and its next step. Later versions add codes, and change none.
+type FindingCode string
+
 // Condition is something that a machine cannot do now. Such a machine gets a unit only if no other machine can
 // take it. The units that work there stay.
 type Condition string

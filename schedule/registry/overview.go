@@ -42,13 +42,6 @@ type UnitSummary struct {
 	NoStandby string
 }
 
-// Notice is a finding that does not show in the verdict on a unit.
-type Notice struct {
-	Text, Advice string
-	// Problem is false for a warning.
-	Problem bool
-}
-
 // Overview reads all machines, units and states.
 func (r *Registry) Overview(ctx context.Context) (o Overview, err error) {
 	c, err := r.snapshot(ctx)

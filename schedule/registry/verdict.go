@@ -91,6 +91,8 @@ type Run struct {
 	Data DataFault `json:"data,omitzero"`
 	// Copying is true while data of the unit enters or leaves the pool.
 	Copying bool `json:"copying,omitempty"`
+	// Hold is the code of the check that keeps the unit from running on the machine. Earlier versions do not set it.
+	Hold FindingCode `json:"hold,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
