@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -17,6 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/labtest"
 )
 
 // mainVariable makes the test program run main.
@@ -31,10 +31,8 @@ func TestMain(m *testing.M) {
 }
 
 func TestAddressIsBalancedAndFailsOver(t *testing.T) {
+	labtest.Require(t)
 	segment, err := netlab.NewSegment()
-	if errors.Is(err, netlab.ErrNotRoot) {
-		t.Skip("needs root to make network namespaces")
-	}
 	check := func(err error) {
 		t.Helper()
 		if err != nil {

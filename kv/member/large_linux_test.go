@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -100,7 +101,7 @@ func TestLargeDeletionsAndTheirReplayNeedLittleMemory(t *testing.T) {
 	if name, dir, isChild := strings.Cut(os.Getenv("STRAKE_TEST_LARGE"), "="); isChild {
 		runLarge(t.Context(), name, dir)
 	}
-	if os.Getenv("STRAKE_LAB") != "on" {
+	if !labtest.Enabled() {
 		t.Skip("writing a gigabyte needs STRAKE_LAB=on")
 	}
 	for name := range largeCases {

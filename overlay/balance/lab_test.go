@@ -24,6 +24,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/balance"
 )
@@ -74,11 +75,7 @@ func inBothFamilies(t *testing.T, test func(*testing.T, *lab)) {
 }
 
 func newLab(t testing.TB, f family) *lab {
-	for _, program := range []string{"ip", "nft", "iptables"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip("needs " + program)
-		}
-	}
+	labtest.Require(t, "ip", "nft", "iptables")
 	l := &lab{newMachine(t, f), netip.MustParseAddr(f.lan + "100")}
 	l.sh("ip link add lan up type bridge mcast_snooping 0")
 	return l
@@ -91,7 +88,7 @@ func newMachine(t testing.TB, f family) *machine {
 		return err
 	})
 	if err != nil {
-		t.Skip("needs root to make a network namespace")
+		t.Fatalf("make a network namespace: %v", err)
 	}
 	t.Cleanup(func() { m.ns.Close() })
 	// A new namespace copies the IPv4 settings of the host.

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/overlay/nat"
 )
@@ -19,14 +20,10 @@ var network = netip.MustParsePrefix("10.244.0.0/16")
 
 // newHost moves the test into a new network namespace, and returns its shell.
 func newHost(t *testing.T) func(script string) string {
-	for _, program := range []string{"ip", "nft", "iptables", "nsenter"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip("needs " + program)
-		}
-	}
+	labtest.Require(t, "ip", "nft", "iptables", "nsenter")
 	runtime.LockOSThread() // the thread ends with the test
-	if syscall.Unshare(syscall.CLONE_NEWNET) != nil {
-		t.Skip("needs root to make a network namespace")
+	if err := syscall.Unshare(syscall.CLONE_NEWNET); err != nil {
+		t.Fatalf("make a network namespace: %v", err)
 	}
 	sh := func(script string) string {
 		out, err := exec.CommandContext(t.Context(), "sh", "-ec", script).CombinedOutput()

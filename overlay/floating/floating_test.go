@@ -312,7 +312,7 @@ func TestTakeWaitsForRun(t *testing.T) {
 // BenchmarkGap measures how long a client has no service after the holder is cut off. Each iteration
 // measures this package and then keepalived with its default timers:
 //
-//	go test ./overlay/floating -run '^$' -bench Gap -benchtime 9x
+//	STRAKE_LAB=on go test ./overlay/floating -run '^$' -bench Gap -benchtime 9x
 func BenchmarkGap(b *testing.B) {
 	if _, err := exec.LookPath("keepalived"); err != nil {
 		b.Skip("needs keepalived")

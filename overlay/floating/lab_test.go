@@ -4,7 +4,6 @@ package floating_test
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -21,6 +20,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/overlay/floating"
 )
 
@@ -98,15 +98,8 @@ const clientNumber = 50
 
 // newLab creates the hosts. If gateway is true, the client is the gateway of the machines.
 func newLab(t testing.TB, machines int, gateway bool) *lab {
-	for _, program := range []string{"ip", "nft"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip("needs " + program)
-		}
-	}
+	labtest.Require(t, "ip", "nft")
 	segment, err := netlab.NewSegment()
-	if errors.Is(err, netlab.ErrNotRoot) {
-		t.Skip("needs root to make network namespaces")
-	}
 	l := &lab{t: t, segment: segment, m: []*machine{nil}}
 	l.must(err)
 	t.Cleanup(segment.Close)

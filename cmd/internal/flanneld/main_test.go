@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/strakeproject/strake/internal/labtest"
 )
 
 var speed = flag.Bool("speed", false, "also run testdata/speed.sh, which needs an idle machine")
@@ -19,16 +21,9 @@ func TestMain(m *testing.M) {
 // TestScripts runs each script of testdata in network, mount and process namespaces of its own. The
 // file testdata/lab has their commands.
 //
-//	sudo go test ./cmd/internal/flanneld -v -run /speed -speed
+//	sudo STRAKE_LAB=on go test ./cmd/internal/flanneld -v -run /speed -speed
 func TestScripts(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to make network namespaces")
-	}
-	for _, program := range []string{"ip", "nft", "iptables-nft", "ping", "curl", "iperf3", "wireguard-go"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip(err)
-		}
-	}
+	labtest.Require(t, "ip", "nft", "iptables-nft", "ping", "curl", "iperf3", "wireguard-go")
 	bin := t.TempDir()
 	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", bin, "../../flanneld", "../../etcd", "../../etcdctl", "../../../examples/overlay").CombinedOutput(); err != nil {
 		t.Fatalf("%s%v", out, err)

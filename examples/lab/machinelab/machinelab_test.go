@@ -14,10 +14,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/internal/labtest"
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv("STRAKE_LAB") != "on" {
+	if !labtest.Enabled() {
 		fmt.Println("skipped: booting machines needs STRAKE_LAB=on and root")
 		return
 	}

@@ -16,15 +16,14 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/examples/lab/netlab"
+	"github.com/strakeproject/strake/internal/labtest"
 )
 
 // network returns a network with two hosts.
 func network(t *testing.T) (n *netlab.Network, a, b *netlab.Host) {
 	t.Helper()
+	labtest.Require(t)
 	n, err := netlab.New(1)
-	if errors.Is(err, netlab.ErrNotRoot) {
-		t.Skip("needs root to make network namespaces")
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,13 +181,8 @@ func TestAProcessThatCannotBePreparedIsNotStarted(t *testing.T) {
 }
 
 func TestAProcessGetsNoReplyOverACutLink(t *testing.T) {
-	if _, err := exec.LookPath("ping"); err != nil {
-		t.Skip("needs ping")
-	}
+	labtest.Require(t, "ping")
 	network, err := netlab.New(1)
-	if errors.Is(err, netlab.ErrNotRoot) {
-		t.Skip("needs root to make network namespaces")
-	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@
 
 // The tests of this folder run clusters of real processes while networks, disks and processes fail.
 //
+//	export STRAKE_LAB=on
 //	go test ./internal/systemtest/store                                takes a minute
 //	go test ./internal/systemtest/store -lab.long=10m -timeout 0       runs each scenario for 10 minutes
 //	go test ./internal/systemtest/store -lab.seed=7                    repeats the faults of an earlier run
@@ -32,6 +33,8 @@ import (
 	"runtime"
 	"testing"
 	"time"
+
+	"github.com/strakeproject/strake/internal/labtest"
 )
 
 var (
@@ -70,8 +73,8 @@ func runTests(m *testing.M) int {
 	if *seed == 0 {
 		*seed = rand.Uint64()
 	}
-	if os.Geteuid() != 0 {
-		return m.Run() // all tests skip
+	if !labtest.Enabled() {
+		return m.Run() // the scenarios skip
 	}
 	dir, err := os.MkdirTemp("", "strake-lab-")
 	if err != nil {
@@ -94,9 +97,7 @@ func runTests(m *testing.M) int {
 // source of the test.
 func scenario(t *testing.T) *rand.Rand {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to make network namespaces")
-	}
+	labtest.Require(t)
 	t.Parallel()
 	t.Logf("seed %d", *seed)
 	return rand.New(rand.NewPCG(*seed, uint64(len(t.Name()))))
