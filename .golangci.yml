@@ -43,14 +43,9 @@ linters:
       rules:
         internal:
           list-mode: lax
-          files: ["${base-path}/internal/**", "!${base-path}/internal/{settings,systemtest}/**"]
+          files: ["${base-path}/internal/**", "!${base-path}/internal/systemtest/**"]
           allow: [github.com/strakeproject/strake/internal]
           deny: [{pkg: github.com/strakeproject/strake, desc: internal imports no other folder}]
-        settings:
-          list-mode: lax
-          files: ["${base-path}/internal/settings/**"]
-          allow: [github.com/strakeproject/strake/reboot$]
-          deny: [{pkg: github.com/strakeproject/strake, desc: settings imports only the package reboot}]
         raftstore:
           list-mode: lax
           files: ["${base-path}/raftstore/**"]

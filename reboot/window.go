@@ -2,13 +2,10 @@ package reboot
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
-	"io"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/internal/window"
 )
 
 // Window is a period of each day, or of some days of the week, in which a machine may reboot.
@@ -17,10 +14,8 @@ import (
 // later by the skipped time: at 03:30 instead of 02:30. If they repeat its start, it opens at the
 // first one. Its length is elapsed time.
 type Window struct {
-	days         [7]bool // by time.Weekday
-	hour, minute int
-	length       time.Duration
-	zone         *time.Location
+	spec window.Spec
+	zone *time.Location
 }
 
 const day = 24 * time.Hour
@@ -28,63 +23,11 @@ const day = 24 * time.Hour
 // ParseWindow parses a window in locksmith's format. start is like "04:00" or "Thu 23:00", and length
 // like "1h30m". The start can also have several days: "Mon-Wed,Sat 04:00". A nil zone means local time.
 func ParseWindow(start, length string, zone *time.Location) (Window, error) {
-	w := Window{zone: cmp.Or(zone, time.Local)}
-	period, err := 7*day, errors.New("wrong number of fields")
-	fields := strings.Fields(start)
-	if len(fields) == 1 {
-		period, fields = day, []string{"Sun-Sat", fields[0]}
-	}
-	if len(fields) == 2 {
-		err = cmp.Or(w.setDays(fields[0]), w.setTime(fields[1]))
-	}
+	spec, err := window.Parse(start, length)
 	if err != nil {
-		return Window{}, fmt.Errorf("unable to parse start: %w", err)
+		return Window{}, err
 	}
-	switch w.length, err = time.ParseDuration(strings.TrimSpace(length)); {
-	case err != nil:
-		return Window{}, fmt.Errorf("unable to parse duration: %w", err)
-	case w.length < 0:
-		return Window{}, errors.New("duration cannot be negative")
-	case w.length >= period:
-		return Window{}, errors.New("duration cannot exceed period")
-	}
-	return w, nil
-}
-
-func (w *Window) setDays(text string) error {
-	names := []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"}
-	for part := range strings.SplitSeq(text, ",") {
-		ends := strings.SplitN(strings.ToLower(part), "-", 2)
-		first, last := slices.Index(names, ends[0]), slices.Index(names, ends[len(ends)-1])
-		if first < 0 || last < 0 {
-			return fmt.Errorf("invalid day of week %q", part)
-		}
-		for i := range (last-first+7)%7 + 1 {
-			w.days[(first+i)%7] = true
-		}
-	}
-	return nil
-}
-
-func (w *Window) setTime(text string) error {
-	hourText, minuteText, _ := strings.Cut(text, ":")
-	hour, badHour := strconv.Atoi(hourText)
-	minute, badMinute := strconv.Atoi(minuteText)
-	var problem string
-	switch {
-	case badHour == nil && minuteText == "":
-		problem = io.ErrUnexpectedEOF.Error()
-	case badHour != nil || badMinute != nil:
-		problem = "expected HH:MM on the 24-hour clock"
-	case hour < 0 || hour > 23:
-		problem = "hour must be >= 0 and <= 23"
-	case minute < 0 || minute > 59:
-		problem = "minute must be >= 0 and <= 59"
-	default:
-		w.hour, w.minute = hour, minute
-		return nil
-	}
-	return fmt.Errorf("invalid time of day %q: %s", text, problem)
+	return Window{spec, cmp.Or(zone, time.Local)}, nil
 }
 
 // instant returns the first moment at which the clocks of the zone show the given time. wall has this
@@ -106,14 +49,13 @@ type Windows []Window
 
 // ParseWindows parses a list such as "Mon-Fri 02:00/1h; Sat 22:00/6h". See [ParseWindow].
 func ParseWindows(text string, zone *time.Location) (Windows, error) {
+	specs, err := window.ParseList(text)
+	if err != nil {
+		return nil, err
+	}
 	var all Windows
-	for part := range strings.FieldsFuncSeq(strings.TrimSpace(text), func(r rune) bool { return r == ';' }) {
-		start, length, _ := strings.Cut(part, "/")
-		w, err := ParseWindow(start, length, zone)
-		if err != nil {
-			return nil, fmt.Errorf("%q: %w", strings.TrimSpace(part), err)
-		}
-		all = append(all, w)
+	for _, spec := range specs {
+		all = append(all, Window{spec, cmp.Or(zone, time.Local)})
 	}
 	return all, nil
 }
@@ -125,8 +67,8 @@ func (ws Windows) Next(now time.Time) (start, end time.Time) {
 	for _, w := range ws {
 		year, month, today := now.UTC().Date()
 		for d := today - 8; d <= today+9; d++ { // a week in both directions, in any zone
-			if wall := time.Date(year, month, d, w.hour, w.minute, 0, 0, time.UTC); w.days[wall.Weekday()] {
-				periods = append(periods, [2]time.Time{w.instant(wall), w.instant(wall).Add(w.length)})
+			if wall := time.Date(year, month, d, w.spec.Hour, w.spec.Minute, 0, 0, time.UTC); w.spec.Days[wall.Weekday()] {
+				periods = append(periods, [2]time.Time{w.instant(wall), w.instant(wall).Add(w.spec.Length)})
 			}
 		}
 	}

@@ -18,7 +18,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/internal/window"
 )
 
 const (
@@ -146,7 +146,7 @@ func (c *Settings) Check() (err error) {
 	if c.Ports, err = ParsePortRange(c.Machine.PortRange); err != nil {
 		return fmt.Errorf("machine.port-range: %w", err)
 	}
-	if _, err := reboot.ParseWindows(c.Reboot.Windows, time.Local); err != nil {
+	if _, err := window.ParseList(c.Reboot.Windows); err != nil {
 		return fmt.Errorf("reboot.windows: %w", err)
 	}
 	return c.Alert.Check()
