@@ -126,15 +126,22 @@ func (k *Keeper) plan(b registry.Backup, round int, hasChanged bool, last attemp
 }
 
 // backups returns the job that backs up a group.
+//
+// Release 762f4f21 could save old blocks, see restic.Repository.Save, and the record does not name the release. So the
+// job replaces an untested backup that it has not made itself, even if the data is unchanged.
 func (k *Keeper) backups() job {
 	var last attempt
+	var hasSaved bool
 	return func(ctx context.Context, g registry.VolumeGroup) error {
 		round := k.cache.Load().Repository().Round
-		isDue, withTest := k.plan(g.Backup, round, !g.Backup.Lacks.IsZero(), last)
+		hasChanged := !g.Backup.Lacks.IsZero()
+		mayBeStale := !hasSaved && g.Backup.Time.After(g.Backup.Tested)
+		isDue, withTest := k.plan(g.Backup, round, hasChanged || mayBeStale, last)
 		if !isDue || g.Latest == "" && g.Fault+g.Stuck == "" {
 			return nil
 		}
 		err := holding(ctx, k.turn, func() error { return k.backUp(ctx, g, withTest) })
+		hasSaved = err == nil || errors.As(err, new(testError))
 		return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) { k.conclude(&g.Backup, &last, round, withTest, err) }))
 	}
 }
@@ -154,7 +161,7 @@ func (k *Keeper) conclude(b *registry.Backup, last *attempt, round int, withTest
 }
 
 // backUp saves a fresh snapshot. While the source is lost, a holder saves its copy. restic reads a clone that has
-// the same path each time, so it skips the unchanged files.
+// the same path each time, so the backups of a group are one history.
 func (k *Keeper) backUp(ctx context.Context, g registry.VolumeGroup, withTest bool) error {
 	repository, err := k.repository(ctx)
 	if err != nil {

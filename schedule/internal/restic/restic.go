@@ -1,4 +1,6 @@
 // Package restic runs the program restic, from version 0.14.
+//
+// Only the calls that write take a lock. So a restore needs no right to write, and waits for no dead machine.
 package restic
 
 import (
@@ -9,7 +11,9 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,6 +31,8 @@ const (
 	dataLimit  = 48 * time.Hour
 	// lockLimit is the longest wait for another restic.
 	lockLimit = time.Hour
+	// restoreTries bounds the restores of one backup while others change the repository.
+	restoreTries = 3
 )
 
 // Repository has all that restic needs. It is stored as JSON.
@@ -108,12 +114,16 @@ func (r Repository) Init(ctx context.Context) error {
 
 // Save backs up the content of a folder as it was at a time, and returns the ID of the backup. The path of the
 // folder names the history.
+//
+// Save reads all files, and uploads only the new chunks. Without --force, restic would skip each file whose times are
+// unchanged. But a snapshot of btrfs can have the new time of a file without its last write, and a write through
+// mmap may set no time at all.
 func (r Repository) Save(ctx context.Context, dir string, at time.Time, tags []string) (id string, err error) {
 	if err := r.Reach(ctx); err != nil {
 		return "", err
 	}
 	var out bytes.Buffer
-	err = r.run(ctx, dataLimit, command.Stream{Dir: dir, Out: &out}, "backup", "--json", host, "--time="+at.UTC().Format(time.DateTime), "--tag="+strings.Join(tags, ","), ".")
+	err = r.run(ctx, dataLimit, command.Stream{Dir: dir, Out: &out}, "backup", "--force", "--json", host, "--time="+at.UTC().Format(time.DateTime), "--tag="+strings.Join(tags, ","), ".")
 	for line := range bytes.Lines(out.Bytes()) {
 		var summary struct {
 			ID string `json:"snapshot_id"`
@@ -148,9 +158,39 @@ func (r Repository) Find(ctx context.Context, tag string, at time.Time) (Snapsho
 	return Snapshot{}, fmt.Errorf("the oldest backup is from %s UTC", all[len(all)-1].Time.UTC().Format(time.DateTime))
 }
 
-// Restore puts the files of a backup into a folder, and reads them back.
+// Restore puts the files of a backup into an empty folder, and reads them back.
+//
+// No lock keeps Thin from moving the data meanwhile. Thin replaces the index before it deletes data, so Restore begins
+// again after a failure if the index has changed.
 func (r Repository) Restore(ctx context.Context, id, dir string) error {
-	args := []string{"restore", id, "--verify", "--target=" + dir}
+	before, err := r.indexFiles(ctx)
+	if err != nil {
+		return err
+	}
+	for try := 1; ; try++ {
+		failed := r.restoreOnce(ctx, id, dir)
+		if failed == nil || try == restoreTries {
+			return failed
+		}
+		after, err := r.indexFiles(ctx)
+		if err != nil || slices.Equal(before, after) {
+			return errors.Join(failed, err)
+		}
+		before = after
+		if err := removeContent(dir); err != nil {
+			return errors.Join(failed, err)
+		}
+	}
+}
+
+func (r Repository) indexFiles(ctx context.Context) ([]string, error) {
+	var out strings.Builder
+	err := r.run(ctx, 2*reachLimit, command.Stream{Out: &out}, "list", "index", "--no-lock")
+	return slices.Sorted(strings.FieldsSeq(out.String())), err
+}
+
+func (r Repository) restoreOnce(ctx context.Context, id, dir string) error {
+	args := []string{"restore", id, "--no-lock", "--verify", "--target=" + dir}
 	err := r.run(ctx, dataLimit, command.Stream{}, append(args, "--sparse")...)
 	if err != nil && strings.Contains(err.Error(), "unknown flag") { // version 0.14
 		return r.run(ctx, dataLimit, command.Stream{}, args...)
@@ -166,5 +206,15 @@ func (r Repository) Dump(ctx context.Context, w io.Writer, id, file string) erro
 // Thin deletes the backups that the history does not need, and checks the structure of the others.
 func (r Repository) Thin(ctx context.Context) error {
 	err := r.run(ctx, dataLimit, command.Stream{}, "forget", "--prune", host, "--keep-within=24h", "--keep-hourly=24", "--keep-daily=14", "--keep-monthly=12")
-	return errors.Join(err, r.run(ctx, dataLimit, command.Stream{}, "check"))
+	// A backup beside the check does no harm: restic lists the snapshots before the index, and the index before the data.
+	return errors.Join(err, r.run(ctx, dataLimit, command.Stream{}, "check", "--no-lock"))
+}
+
+// removeContent keeps the folder itself, which may be a subvolume.
+func removeContent(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+	}
+	return err
 }

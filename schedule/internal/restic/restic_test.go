@@ -44,9 +44,9 @@ func needRestic(t *testing.T) {
 	t.Parallel()
 }
 
-// leaveLock kills a restic that has locked the repository.
-func leaveLock(t *testing.T, r restic.Repository) {
-	cmd := exec.CommandContext(t.Context(), "restic", "--no-cache", "--repo", r.Address, "backup", "--stdin")
+// leaveLock kills a restic that has locked the repository, and waits for its input.
+func leaveLock(t *testing.T, r restic.Repository, args ...string) (file string) {
+	cmd := exec.CommandContext(t.Context(), "restic", append(args, "--no-cache", "--repo", r.Address)...)
 	cmd.Env = []string{"RESTIC_PASSWORD=" + r.Password}
 	_, err := cmd.StdinPipe()
 	ok(t, err, cmd.Start())
@@ -58,6 +58,7 @@ func leaveLock(t *testing.T, r restic.Repository) {
 	if err := cmd.Wait(); locks == nil {
 		t.Fatalf("restic has made no lock: %v", err)
 	}
+	return locks[0]
 }
 
 // All steps share one repository, because each start of restic takes half a second for its key.
@@ -99,7 +100,7 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 		wantError(t, err, "the oldest backup is from 2024-05-01 09:00:00 UTC")
 	})
 	t.Run("Thin removes a stale lock and a needless backup", func(t *testing.T) {
-		leaveLock(t, r)
+		leaveLock(t, r, "backup", "--stdin")
 		ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 		defer cancel()
 		ok(t, r.Thin(ctx))
@@ -124,6 +125,63 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 		t.Parallel()
 		ok(t, r.Init(ctx))
 		wantError(t, restic.Repository{Address: r.Address, Password: "hush-wrong"}.Init(ctx), "wrong password")
+	})
+}
+
+// thinningRestic is a restic whose first restore loses against a thinning. It leaves a damaged folder.
+const thinningRestic = `#!/bin/sh -e
+PATH=${PATH#*:}
+case " $* " in
+*" restore "*)
+	if mkdir "$0.thinned"; then
+		restic --no-cache forget --keep-last=1 --prune --max-unused=0
+		mkdir -p "$TARGET/file/partial"
+		exit 1
+	fi
+esac
+exec restic "$@"
+`
+
+func TestARestoreGivesTheLastBytes(t *testing.T) {
+	needRestic(t)
+	ctx := t.Context()
+	dir := t.TempDir()
+	r := restic.Repository{Address: t.TempDir(), Password: "hush"}
+	file, err := os.Create(dir + "/file")
+	ok(t, err, r.Init(ctx))
+	ok(t, file.Truncate(3))
+	page, err := unix.Mmap(int(file.Fd()), 0, 3, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	ok(t, err, file.Close())
+	var latest string
+	for i, content := range []string{"old", "new"} {
+		copy(page, content) // only the first write to a page sets the times of the file
+		latest, err = r.Save(ctx, dir, time.Now().Add(time.Duration(i)*time.Second), []string{"rows"})
+		ok(t, err)
+	}
+	ok(t, unix.Munmap(page))
+	restore := func(t *testing.T, r restic.Repository, to string) {
+		t.Helper()
+		ok(t, r.Restore(ctx, latest, to))
+		if got, err := os.ReadFile(to + "/file"); string(got) != "new" {
+			t.Errorf("got %q, %v, want the content of the last backup", got, err)
+		}
+	}
+
+	t.Run("beside the exclusive lock of a dead restic", func(t *testing.T) {
+		lock := leaveLock(t, r, "key", "passwd", "--new-password-file=/dev/stdin")
+		restore(t, r, t.TempDir())
+		if err := os.Remove(lock); err != nil {
+			t.Errorf("the restore has written to the repository: %v", err)
+		}
+	})
+	t.Run("beside a thinning", func(t *testing.T) {
+		programs := t.TempDir()
+		to := t.TempDir()
+		ok(t, os.WriteFile(programs+"/restic", []byte(thinningRestic), 0o700))
+		disturbed := r
+		disturbed.Env = []string{"PATH=" + programs + ":" + os.Getenv("PATH"), "TARGET=" + to}
+		restore(t, disturbed, to)
+		ok(t, os.Remove(programs+"/restic.thinned"))
 	})
 }
 
