@@ -23,6 +23,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/backupround"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -229,6 +230,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("status"):                 {"GET": {s.getStatus, RoleRead}},
 		path("volumes"):                {"GET": {s.listVolumes, RoleRead}, "PUT": {s.acceptVolume, RoleAdmin}, "DELETE": {s.forgetVolume, RoleAdmin}},
 		path(archivePath):              {"GET": {s.exportVolume, RoleAdmin}, "PUT": {s.importVolume, RoleAdmin}},
+		path("backup"):                 {"GET": {s.getBackup, RoleRead}, "POST": {s.startBackup, RoleAdmin}},
 		path("findings"):               {"GET": {s.listFindings, RoleRead}},
 		path("moves"):                  {"GET": {s.listMoves, RoleRead}, "POST": {s.requestMoves, RoleOperate}},
 		path("events"):                 {"GET": {s.listEvents, RoleRead}},
@@ -357,7 +359,7 @@ func (s *Server) errorOf(err error) *Error {
 		return &Error{Code: http.StatusNotFound, Message: registry.ErrMachineNotFound.Error(), Reason: ReasonMachineNotFound}
 	case errors.Is(err, registry.ErrUnitExists):
 		return failure(http.StatusConflict, registry.ErrUnitExists.Error())
-	case errors.Is(err, registry.ErrRebalancePending), errors.Is(err, registry.ErrMoveChanged):
+	case errors.Is(err, registry.ErrRebalancePending), errors.Is(err, registry.ErrMoveChanged), errors.Is(err, backupround.ErrOff):
 		return failure(http.StatusConflict, err.Error())
 	case errors.Is(err, registry.ErrNoMoves):
 		return failure(http.StatusNotImplemented, err.Error())

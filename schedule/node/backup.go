@@ -15,9 +15,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/backupround"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/pool"
@@ -73,7 +73,9 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	} else if err != nil {
 		return err
 	}
-	return c.record(ctx, c.useRepository(ctx, settings, false), "turned on the backups to "+restic.Redact(settings.Address))
+	err = c.useRepository(ctx, settings, false)
+	c.hasEnabledBackups.Store(err == nil)
+	return c.record(ctx, err, "turned on the backups to "+restic.Redact(settings.Address))
 }
 
 func (n *Node) serveRepository(w http.ResponseWriter, r *http.Request) {
@@ -109,33 +111,25 @@ func pauseBackups(r *registry.Repository) { r.Paused = r.Address != "" }
 // BackupNow asks for a backup of the store and of each volume group, and waits until the restore of each is
 // tested. The cluster goes on if ctx ends.
 func (c *Client) BackupNow(ctx context.Context) error {
-	var asked registry.Repository
-	err := c.registry.UpdateRepository(ctx, func(r *registry.Repository) {
-		if r.IsOn() && r.Store.Round > 0 { // else the first round has just begun
-			r.Round++
-		}
-		asked = *r
-	})
+	round, err := c.startRound(ctx)
 	if err != nil {
 		return err
 	}
-	for shown := ""; ; {
-		l, err := c.registry.Layout(ctx)
-		if err != nil {
-			return err
-		}
-		waiting, failed := copies.JudgeRound(l, asked.Round)
-		if waiting == nil {
-			return failed
-		}
-		if text := "Saving and testing " + strings.Join(waiting, ", "); text != shown {
-			shown = text
-			c.cfg.Progress(text)
-		}
-		if err := wait.Sleep(ctx, time.Second/2); err != nil {
-			return err
+	read := func() (backupround.Progress, error) { return backupround.Read(ctx, c.registry, round) }
+	return backupround.Wait(ctx, read, c.cfg.Progress)
+}
+
+// startRound spares the cluster a second round while the one from this client's EnableBackups runs.
+func (c *Client) startRound(ctx context.Context) (round int, _ error) {
+	followsEnabling := c.hasEnabledBackups.Swap(false)
+	if followsEnabling {
+		r, err := c.registry.Repository(ctx)
+		if err != nil || r.Store.Round == 0 {
+			return r.Round, err
 		}
 	}
+	round, err := backupround.Start(ctx, c.registry)
+	return round, c.record(ctx, err, "asked for a backup")
 }
 
 // RestoreFrom is like Restore, with the last backup of the store in a repository up to a time, or the last of

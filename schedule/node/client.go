@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/jointoken"
@@ -39,6 +40,8 @@ type Client struct {
 	transport *http.Transport
 	grants    *grant.List
 	author    string // of the changes
+
+	hasEnabledBackups atomic.Bool // from EnableBackups to the next BackupNow
 
 	catchUpTime time.Duration // tests shorten it
 }

@@ -43,6 +43,7 @@ type cli struct {
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
 	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`
 	Volume        volumeCmd        `cmd:"" help:"Show and forget which machine has which data."`
+	Backup        backupCmd        `cmd:"" help:"Back up the store and the volumes now, and test the restore."`
 	Cat           catCmd           `cmd:"" help:"Print the unit file of a unit."`
 	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
 	Journal       journalCmd       `cmd:"" help:"Print the log of units or of an application."`

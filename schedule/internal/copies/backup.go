@@ -74,30 +74,6 @@ func saverOf(cache *registry.Cache, g registry.VolumeGroup) string {
 	return g.Machine
 }
 
-// JudgeRound returns the subjects whose backup has not yet answered a Repository.Round, and the failures of the others.
-func JudgeRound(l *registry.Layout, round int) (waiting []string, failed error) {
-	if !l.Repository().IsOn() {
-		return nil, errors.New("the cluster makes no backups, see: strake backup --help")
-	}
-	judge := func(subject string, b registry.Backup) {
-		if b.Round < round {
-			waiting = append(waiting, subject)
-		} else if reason := cmp.Or(b.Error, b.TestError); reason != "" {
-			failed = errors.Join(failed, fmt.Errorf("%s: %s", subject, reason))
-		}
-	}
-	for _, g := range l.VolumeGroups() {
-		if source, isKnown := l.Names()[g.Machine]; !isKnown || source.Down || g.Fault+g.Stuck != "" {
-			g.Backup.Round, g.Backup.Error = round, cmp.Or(g.Fault, g.Stuck, l.MachineName(g.Machine)+" is down")
-		}
-		if g.Epoch != "" {
-			judge("volume "+g.Volumes[0].Name, g.Backup)
-		}
-	}
-	judge("the store", l.Repository().Store)
-	return waiting, failed
-}
-
 // attempt is the last try of a backup on this machine.
 type attempt struct {
 	round          int

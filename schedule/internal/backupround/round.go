@@ -1,0 +1,116 @@
+// Package backupround asks a cluster for backups at once, and waits for them.
+//
+//  1. Start raises registry.Repository.Round.
+//  2. The machines save and test the store and each volume group, and note that number with each result.
+//  3. Wait reads the Progress until all results are there.
+package backupround
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+const pollInterval = time.Second / 2
+
+// ErrOff means that the cluster has no repository, or only reads it.
+var ErrOff = errors.New("the cluster makes no backups, see: strake backup --help")
+
+// Progress is the state of a round. The API sends it as JSON.
+type Progress struct {
+	// Waiting names the subjects without a result, such as "volume rows".
+	Waiting []string `json:"waiting,omitempty"`
+	// Failed has a line for each subject whose backup or test has failed.
+	Failed []string `json:"failed,omitempty"`
+}
+
+// Start begins a round, and returns its number.
+func Start(ctx context.Context, reg *registry.Registry) (round int, _ error) {
+	var asked registry.Repository
+	err := reg.UpdateRepository(ctx, func(r *registry.Repository) {
+		if r.IsOn() {
+			r.Round++
+		}
+		asked = *r
+	})
+	if err == nil && !asked.IsOn() {
+		return 0, ErrOff
+	}
+	return asked.Round, err
+}
+
+// Read returns the state of a round. The results of later rounds count, too.
+func Read(ctx context.Context, reg *registry.Registry, round int) (p Progress, _ error) {
+	l, err := reg.Layout(ctx)
+	if err != nil {
+		return p, err
+	}
+	if !l.Repository().IsOn() {
+		return p, ErrOff
+	}
+	for _, g := range l.VolumeGroups() {
+		if g.Epoch == "" { // the group has ended
+			continue
+		}
+		result := g.Backup
+		if reason := sourceFault(l, g); reason != "" {
+			result = registry.Backup{Round: round, Error: reason}
+		}
+		p.add("volume "+g.Volumes[0].Name, result, round)
+	}
+	p.add("the store", l.Repository().Store, round)
+	return p, nil
+}
+
+// Wait returns the failures of a round when it has ended. It reports each change of the waiting subjects.
+func Wait(ctx context.Context, read func() (Progress, error), report func(step string)) error {
+	for shown := ""; ; {
+		p, err := read()
+		if err != nil {
+			return err
+		}
+		if len(p.Waiting) == 0 {
+			return p.err()
+		}
+		step := "Saving and testing " + strings.Join(p.Waiting, ", ")
+		if step != shown && report != nil {
+			report(step)
+		}
+		shown = step
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
+			return err
+		}
+	}
+}
+
+func (p *Progress) add(subject string, b registry.Backup, round int) {
+	switch reason := cmp.Or(b.Error, b.TestError); {
+	case b.Round < round:
+		p.Waiting = append(p.Waiting, subject)
+	case reason != "":
+		p.Failed = append(p.Failed, subject+": "+reason)
+	}
+}
+
+func (p *Progress) err() error {
+	if len(p.Failed) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(p.Failed, "\n"))
+}
+
+// sourceFault returns why no backup of a group can have its last writes, or "".
+func sourceFault(l *registry.Layout, g registry.VolumeGroup) string {
+	if reason := cmp.Or(g.Fault, g.Stuck); reason != "" {
+		return reason
+	}
+	if source, isKnown := l.Names()[g.Machine]; !isKnown || source.Down {
+		return l.MachineName(g.Machine) + " is down"
+	}
+	return ""
+}
