@@ -40,6 +40,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/member"
@@ -107,8 +108,12 @@ func (c Config) clientAddr(a netip.Addr) string {
 	return netip.AddrPortFrom(a, cmp.Or(c.ClientPort, 2379)).String()
 }
 
+func (c Config) peerAddr(a netip.Addr) string {
+	return netip.AddrPortFrom(a, cmp.Or(c.PeerPort, 2380)).String()
+}
+
 func (c Config) peerURLs(m trust.Machine) []string {
-	return []string{"https://" + netip.AddrPortFrom(m.Addr, cmp.Or(c.PeerPort, 2380)).String()}
+	return []string{"https://" + c.peerAddr(m.Addr)}
 }
 
 func (c Config) member(self trust.Machine) member.Config {
@@ -160,9 +165,9 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 const requestTimeout = 3 * time.Second
 
 // dialer notices within three seconds that an idle connection, such as a watch, has lost its peer.
-func (c Config) dialer() *net.Dialer {
+func (c Config) dialer() *sockets.Dialer {
 	second := c.Scale(time.Second)
-	return &net.Dialer{Timeout: second * 3 / 2, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: second, Interval: second, Count: 2}}
+	return &sockets.Dialer{Timeout: second * 3 / 2, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: second, Interval: second, Count: 2}}
 }
 
 func (n *Node) newTransport() *http.Transport {

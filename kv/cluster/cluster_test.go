@@ -8,15 +8,12 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -31,17 +28,13 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 )
-
-func TestMain(m *testing.M) {
-	// The tests mostly wait for timeouts, so run many in parallel. The flag -parallel overrides the number.
-	must(0, flag.Set("test.parallel", "12"))
-	m.Run()
-}
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -53,7 +46,7 @@ func must[T any](v T, err error) T {
 // machine is a Node at a loopback address of its own.
 type machine struct {
 	*cluster.Node
-	t             *testing.T
+	t             testing.TB
 	cfg           cluster.Config
 	self          trust.Machine
 	id            *trust.Identity
@@ -62,16 +55,15 @@ type machine struct {
 	afterPause atomic.Pointer[func()]
 }
 
-func newMachine(t *testing.T, name string) *machine {
-	addr := netip.AddrFrom4([4]byte{127, 1 + rand.N[byte](250), rand.N[byte](255), 1 + rand.N[byte](250)})
+func newMachine(t testing.TB, name string) *machine {
+	addr := clustertest.Addr()
 	return &machine{t: t, self: trust.Machine{Name: name, ID: name, Addr: addr}, cfg: cluster.Config{
 		Dir: t.TempDir(), ClientPort: 12379, PeerPort: 12380, RecoveryPort: 12381, ReplaceAfter: 4 * time.Second, Interval: 300 * time.Millisecond,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
 	}}
 }
 
-func create(t *testing.T, size int) *machine {
-	t.Parallel()
+func create(t testing.TB, size int) *machine {
 	m := newMachine(t, "a")
 	must(cluster.Create(t.Context(), m.cfg, m.self, size))
 	m.start()
@@ -92,7 +84,8 @@ func (m *machine) start() {
 			(*f)()
 		}
 	})}
-	l := must(tls.Listen("tcp", m.self.Addr.String()+":12381", m.id.Server(tls.VerifyClientCertIfGiven)))
+	l := must(sockets.ListenTLS(m.t.Context(), m.self.Addr.String()+":12381", m.id.Server(tls.VerifyClientCertIfGiven)))
+	server.BaseContext = sockets.BaseContext(ctx)
 	go server.Serve(l)
 	m.stopRun = func() { cancel(); running.Wait() }
 	m.stop = func() { cancel(); l.Close(); server.Close(); running.Wait() }
@@ -101,9 +94,10 @@ func (m *machine) start() {
 
 // admit starts a new machine that joins through m.
 func (m *machine) admit(name string) *machine {
-	l := must(tls.Listen("tcp", "127.0.0.1:0", m.id.Server(tls.VerifyClientCertIfGiven)))
+	l := must(sockets.ListenTLS(m.t.Context(), "127.0.0.1:0", m.id.Server(tls.VerifyClientCertIfGiven)))
 	defer l.Close()
-	go http.Serve(l, m.id.JoinHandler(m.Store()))
+	server := &http.Server{Handler: m.id.JoinHandler(m.Store()), BaseContext: sockets.BaseContext(m.t.Context())}
+	go server.Serve(l)
 	next, ctx := newMachine(m.t, name), m.t.Context()
 	next.self.Witness = name == "witness"
 	must(trust.Join(ctx, next.cfg.Dir, l.Addr().String(), must(m.id.NewToken(ctx, m.Store(), time.Hour)), next.self))
@@ -166,122 +160,139 @@ func (m *machine) keepWriting() (check func(on *machine)) {
 }
 
 func TestSparesReplaceMembersAndNoWriteIsLost(t *testing.T) {
-	a := create(t, 3)
-	b, c := a.admit("b"), a.admit("c")
-	a.awaitMembers("a b c")
-	d := c.admit("d")
-	check := d.keepWriting()
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a := create(t, 3)
+		b, c := a.admit("b"), a.admit("c")
+		a.awaitMembers("a b c")
+		d := c.admit("d")
+		check := d.keepWriting()
 
-	a.stop()
-	d.awaitMembers("a? b c")
-	d.awaitMembers("b c d")
+		a.stop()
+		d.awaitMembers("a? b c")
+		d.awaitMembers("b c d")
 
-	// The lost machine returns as a spare, and replaces a machine that leaves.
-	a.start()
-	a.await("[]", func() string { return fmt.Sprint(must(filepath.Glob(a.cfg.Dir + "/store*"))) })
-	must(0, b.Remove(t.Context(), b.id.Self()))
-	d.awaitMembers("a c d")
-	if _, err := b.Status(t.Context()); err == nil {
-		t.Error("a removed machine can read the store")
-	}
-	peer := http.Client{Transport: &http.Transport{TLSClientConfig: b.id.Client()}}
-	if _, err := peer.Get("https://" + d.self.Addr.String() + ":12380/members"); err == nil {
-		t.Error("a removed machine can use the peer port")
-	}
-	check(a)
+		// The lost machine returns as a spare, and replaces a machine that leaves.
+		a.start()
+		a.await("[]", func() string { return fmt.Sprint(must(filepath.Glob(a.cfg.Dir + "/store*"))) })
+		must(0, b.Remove(t.Context(), b.id.Self()))
+		d.awaitMembers("a c d")
+		if _, err := b.Status(t.Context()); err == nil {
+			t.Error("a removed machine can read the store")
+		}
+		peer := http.Client{Transport: clustertest.Transport(t, b.id.Client())}
+		if _, err := peer.Get("https://" + d.self.Addr.String() + ":12380/members"); err == nil {
+			t.Error("a removed machine can use the peer port")
+		}
+		check(a)
+	})
 }
 
 func TestAMachineReplacesItsOwnMemberIfTheDataIsGone(t *testing.T) {
-	a := create(t, 3)
-	b, c := a.admit("b"), a.admit("c")
-	a.awaitMembers("a b c")
-	check := b.keepWriting()
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a := create(t, 3)
+		b, c := a.admit("b"), a.admit("c")
+		a.awaitMembers("a b c")
+		check := b.keepWriting()
 
-	c.stop()
-	b.awaitMembers("a b c?")
-	if err := b.Remove(t.Context(), a.id.Self()); !errors.Is(err, cluster.ErrWouldLoseQuorum) {
-		t.Errorf("removal of the second healthy member: got %v", err)
-	}
-	must(0, os.RemoveAll(c.cfg.Dir+"/store"))
-	c.start()
-	b.awaitMembers("a b c")
-	check(c)
+		c.stop()
+		b.awaitMembers("a b c?")
+		if err := b.Remove(t.Context(), a.id.Self()); !errors.Is(err, cluster.ErrWouldLoseQuorum) {
+			t.Errorf("removal of the second healthy member: got %v", err)
+		}
+		must(0, os.RemoveAll(c.cfg.Dir+"/store"))
+		c.start()
+		b.awaitMembers("a b c")
+		check(c)
+	})
 }
 
 func TestAMemberReturnsAfterAllItsPeersWereReplaced(t *testing.T) {
-	a := create(t, 3)
-	b, c := a.admit("b"), a.admit("c")
-	a.awaitMembers("a b c")
-	d := a.admit("d")
-	a.stop()
-	d.awaitMembers("b c d")
-	must(0, errors.Join(d.Remove(t.Context(), b.id.Self()), d.Remove(t.Context(), c.id.Self())))
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a := create(t, 3)
+		b, c := a.admit("b"), a.admit("c")
+		a.awaitMembers("a b c")
+		d := a.admit("d")
+		a.stop()
+		d.awaitMembers("b c d")
+		must(0, errors.Join(d.Remove(t.Context(), b.id.Self()), d.Remove(t.Context(), c.id.Self())))
 
-	a.start()
-	d.awaitMembers("a d")
+		a.start()
+		d.awaitMembers("a d")
 
-	// A machine that cannot listen does not add itself.
-	must(d.Store().Set(t.Context(), "/_cluster/store/size", "2", kv.SetOptions{}))
-	e := d.admit("e")
-	e.stop()
-	l := must(net.Listen("tcp", e.self.Addr.String()+":12380"))
-	e.start()
-	must(d.Store().Set(t.Context(), "/_cluster/store/size", "3", kv.SetOptions{}))
-	e.await("this machine cannot", func() string { return fmt.Sprintf("%.19v", e.Err()) })
-	d.awaitMembers("a d")
-	l.Close()
-	d.awaitMembers("a d e")
+		// A machine that cannot listen does not add itself.
+		must(d.Store().Set(t.Context(), "/_cluster/store/size", "2", kv.SetOptions{}))
+		e := d.admit("e")
+		e.stop()
+		l := must(sockets.Listen(t.Context(), e.self.Addr.String()+":12380"))
+		e.start()
+		must(d.Store().Set(t.Context(), "/_cluster/store/size", "3", kv.SetOptions{}))
+		e.await("this machine cannot", func() string { return fmt.Sprintf("%.19v", e.Err()) })
+		d.awaitMembers("a d")
+		l.Close()
+		d.awaitMembers("a d e")
+	})
 }
 
 func TestAStoreGrowsToFiveAndShrinksToOne(t *testing.T) {
-	a := create(t, 5)
-	others := []*machine{a.admit("b"), a.admit("c"), a.admit("d"), a.admit("e")}
-	a.awaitMembers("a b c d e")
-	e := others[3]
-	for i, m := range append(others[:3:3], a) {
-		must(0, e.Remove(t.Context(), m.id.Self()))
-		e.awaitMembers([]string{"a c d e", "a d e", "a e", "e"}[i])
-	}
-	if e.Remove(t.Context(), e.id.Self()) == nil {
-		t.Error("the last machine was removed")
-	}
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a := create(t, 5)
+		others := []*machine{a.admit("b"), a.admit("c"), a.admit("d"), a.admit("e")}
+		a.awaitMembers("a b c d e")
+		e := others[3]
+		for i, m := range append(others[:3:3], a) {
+			must(0, e.Remove(t.Context(), m.id.Self()))
+			e.awaitMembers([]string{"a c d e", "a d e", "a e", "e"}[i])
+		}
+		if e.Remove(t.Context(), e.id.Self()) == nil {
+			t.Error("the last machine was removed")
+		}
+	})
 }
 
 func TestABackupNeedsTheSecretOfTheCluster(t *testing.T) {
-	a, ctx := create(t, 1), t.Context()
-	spare := a.admit("b")
-	spare.awaitMembers("a")
-	must(a.Store().Set(ctx, "/confidential", "hunter2", kv.SetOptions{}))
-	var remote, local bytes.Buffer
-	must(0, spare.Backup(ctx, &remote))
-	a.stop()
-	must(0, a.BackupLocal(ctx, &local))
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a, ctx := create(t, 1), t.Context()
+		spare := a.admit("b")
+		spare.awaitMembers("a")
+		must(a.Store().Set(ctx, "/confidential", "hunter2", kv.SetOptions{}))
+		var remote, local bytes.Buffer
+		must(0, spare.Backup(ctx, &remote))
+		a.stop()
+		must(0, a.BackupLocal(ctx, &local))
 
-	for _, backup := range []string{remote.String(), local.String()} {
-		if strings.Contains(backup, "hunter2") || strings.Contains(backup, "MANIFEST") {
-			t.Error("the backup is readable")
+		for _, backup := range []string{remote.String(), local.String()} {
+			if strings.Contains(backup, "hunter2") || strings.Contains(backup, "MANIFEST") {
+				t.Error("the backup is readable")
+			}
+			restore := func(backup, secret string) (*machine, error) {
+				m := newMachine(t, "new")
+				_, err := cluster.Restore(ctx, m.cfg, m.self, strings.NewReader(backup), secret, nil)
+				return m, err
+			}
+			if _, err := restore(backup, "guess"); !errors.Is(err, cluster.ErrWrongSecret) {
+				t.Errorf("restore with another secret: got %v", err)
+			}
+			if _, err := restore(backup[:len(backup)-1], a.id.Secret()); err == nil {
+				t.Error("a truncated backup was restored")
+			}
+			m := must(restore(backup, a.id.Secret()))
+			m.start()
+			m.awaitMembers("new")
+			if got := must(m.Store().Get(ctx, "/confidential", kv.GetOptions{})).Node.Value; got != "hunter2" || len(m.id.Machines()) != 1 {
+				t.Errorf("after the restore: value %q, machines %v", got, m.id.Machines())
+			}
 		}
-		restore := func(backup, secret string) (*machine, error) {
-			m := newMachine(t, "new")
-			_, err := cluster.Restore(ctx, m.cfg, m.self, strings.NewReader(backup), secret, nil)
-			return m, err
-		}
-		if _, err := restore(backup, "guess"); !errors.Is(err, cluster.ErrWrongSecret) {
-			t.Errorf("restore with another secret: got %v", err)
-		}
-		if _, err := restore(backup[:len(backup)-1], a.id.Secret()); err == nil {
-			t.Error("a truncated backup was restored")
-		}
-		m := must(restore(backup, a.id.Secret()))
-		m.start()
-		m.awaitMembers("new")
-		if got := must(m.Store().Get(ctx, "/confidential", kv.GetOptions{})).Node.Value; got != "hunter2" || len(m.id.Machines()) != 1 {
-			t.Errorf("after the restore: value %q, machines %v", got, m.id.Machines())
-		}
-	}
+	})
 }
 
+// The gateway asks the kernel for the user of a connection, so its tests need real sockets.
 func TestTheGatewayServesOnlyTheGivenUsers(t *testing.T) {
+	t.Parallel()
 	a, ctx := create(t, 1), t.Context()
 	spare := a.admit("b")
 	spare.awaitMembers("a")
@@ -323,6 +334,7 @@ func TestTheGatewayServesOnlyTheGivenUsers(t *testing.T) {
 
 // A lookup by ports alone would find the socket of root.
 func TestTheGatewayTellsSocketsWithTheSamePortApart(t *testing.T) {
+	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Skip("needs root, to give a socket to another user")
 	}

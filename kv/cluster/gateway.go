@@ -4,7 +4,6 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -121,14 +120,15 @@ func (n *Node) route(r *httputil.ProxyRequest) {
 }
 
 // dialMember connects to a member. For anyMember, it tries the machines in the order of the client.
-func (n *Node) dialMember(ctx context.Context, network, address string) (net.Conn, error) {
-	d := tls.Dialer{NetDialer: n.cfg.dialer(), Config: n.id.Client()}
+func (n *Node) dialMember(ctx context.Context, _, address string) (net.Conn, error) {
+	d := n.cfg.dialer()
+	settings := n.id.Client()
 	if address != anyMember {
-		return d.DialContext(ctx, network, address)
+		return d.DialTLS(ctx, address, settings)
 	}
 	var errs []error
 	for _, endpoint := range n.client.Endpoints() {
-		conn, err := d.DialContext(ctx, network, strings.TrimPrefix(endpoint, "https://"))
+		conn, err := d.DialTLS(ctx, strings.TrimPrefix(endpoint, "https://"), settings)
 		if err == nil {
 			return conn, nil
 		}

@@ -76,17 +76,18 @@ func (n *Node) forwardGRPC(ctx context.Context, w http.ResponseWriter) error {
 
 // dialGRPC tries the machines in the order of the client. It skips the members of older versions.
 func (n *Node) dialGRPC(ctx context.Context) (net.Conn, error) {
-	d := tls.Dialer{NetDialer: n.cfg.dialer(), Config: n.id.Client()}
-	d.Config.NextProtos = []string{http2Protocol}
+	d := n.cfg.dialer()
+	settings := n.id.Client()
+	settings.NextProtos = []string{http2Protocol}
 	// Keep-alives do not notice a dead machine while a request is on its way, and the client has no other endpoint.
 	limit := int(n.cfg.Scale(requestTimeout).Milliseconds())
-	d.NetDialer.Control = func(_, _ string, socket syscall.RawConn) (err error) {
+	d.Control = func(_, _ string, socket syscall.RawConn) (err error) {
 		failure := socket.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, limit) })
 		return errors.Join(failure, err)
 	}
 	var errs []error
 	for _, endpoint := range n.client.Endpoints() {
-		conn, err := d.DialContext(ctx, "tcp", strings.TrimPrefix(endpoint, "https://"))
+		conn, err := d.DialTLS(ctx, strings.TrimPrefix(endpoint, "https://"), settings)
 		if err == nil && conn.(*tls.Conn).ConnectionState().NegotiatedProtocol == http2Protocol {
 			return conn, nil
 		}

@@ -13,13 +13,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 )
 
-func wantIs(t *testing.T, err, want error) {
+func wantIs(t testing.TB, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Fatalf("got %v, want %v", err, want)
@@ -28,49 +29,59 @@ func wantIs(t *testing.T, err, want error) {
 
 // direct returns a client of the v2 API of the member on m.
 func (m *machine) direct() *client.Client {
-	return must(client.New(client.Config{Endpoints: []string{"https://" + m.self.Addr.String() + ":12379"}, Transport: &http.Transport{TLSClientConfig: m.id.Client()}}))
+	return must(client.New(client.Config{Endpoints: []string{"https://" + m.self.Addr.String() + ":12379"}, Transport: clustertest.Transport(m.t, m.id.Client())}))
 }
 
 func TestARemovalRightAfterAFailureKeepsTheQuorum(t *testing.T) {
-	a, ctx := create(t, 3), t.Context()
-	b, c := a.admit("b"), a.admit("c")
-	a.awaitMembers("a b c")
-	b.stop()
-	if a.direct().RemoveMember(ctx, c.Member().ID()) == nil {
-		t.Fatal("the v2 API has removed c")
-	}
-	wantIs(t, a.Remove(ctx, c.id.Self()), cluster.ErrWouldLoseQuorum)
-	a.awaitMembers("a b? c")
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a, ctx := create(t, 3), t.Context()
+		b, c := a.admit("b"), a.admit("c")
+		a.awaitMembers("a b c")
+		b.stop()
+		if a.direct().RemoveMember(ctx, c.Member().ID()) == nil {
+			t.Fatal("the v2 API has removed c")
+		}
+		wantIs(t, a.Remove(ctx, c.id.Self()), cluster.ErrWouldLoseQuorum)
+		a.awaitMembers("a b? c")
 
-	// With a spare, the same removal is safe.
-	b.start()
-	a.awaitMembers("a b c")
-	must(0, a.admit("d").Ready(ctx))
-	b.stop()
-	must(0, a.Remove(ctx, c.id.Self()))
-	a.awaitMembers("a b? d")
+		// With a spare, the same removal is safe.
+		b.start()
+		a.awaitMembers("a b c")
+		must(0, a.admit("d").Ready(ctx))
+		b.stop()
+		must(0, a.Remove(ctx, c.id.Self()))
+		a.awaitMembers("a b? d")
+	})
 }
 
 func TestTheMembersCompleteARecordedRemoval(t *testing.T) {
-	a, ctx := create(t, 3), t.Context()
-	b := a.admit("b")
-	a.awaitMembers("a b")
-	must(a.Store().Set(ctx, "/_cluster/store/removals/"+b.id.Self().KeyHash, "", kv.SetOptions{}))
-	a.await("1 0", func() string {
-		return fmt.Sprint(len(a.id.Machines()), len(must(a.Store().Get(ctx, "/_cluster/store/removals", kv.GetOptions{})).Node.Nodes))
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a, ctx := create(t, 3), t.Context()
+		b := a.admit("b")
+		a.awaitMembers("a b")
+		must(a.Store().Set(ctx, "/_cluster/store/removals/"+b.id.Self().KeyHash, "", kv.SetOptions{}))
+		a.await("1 0", func() string {
+			return fmt.Sprint(len(a.id.Machines()), len(must(a.Store().Get(ctx, "/_cluster/store/removals", kv.GetOptions{})).Node.Nodes))
+		})
+		a.awaitMembers("a")
 	})
-	a.awaitMembers("a")
 }
 
 func TestAWitnessPassesTheLeadershipOn(t *testing.T) {
-	a := create(t, 3)
-	w := a.admit("witness")
-	a.awaitMembers("a witness")
-	must(0, a.Member().TransferLeadership(t.Context(), w.Member().ID()))
-	a.await(fmt.Sprint(a.Member().ID()), func() string { return fmt.Sprint(a.Member().Leader()) })
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a := create(t, 3)
+		w := a.admit("witness")
+		a.awaitMembers("a witness")
+		must(0, a.Member().TransferLeadership(t.Context(), w.Member().ID()))
+		a.await(fmt.Sprint(a.Member().ID()), func() string { return fmt.Sprint(a.Member().Leader()) })
+	})
 }
 
 func TestACertificateFromAWrongClockIsAccepted(t *testing.T) {
+	t.Parallel()
 	a := create(t, 1)
 	must(0, os.Remove(a.cfg.Dir+"/certificate.json"))
 	var expired *tls.Certificate
@@ -93,42 +104,45 @@ func TestACertificateFromAWrongClockIsAccepted(t *testing.T) {
 }
 
 func TestARecoveryUsesTheLatestDataAndEndsOldWatches(t *testing.T) {
-	a, ctx := create(t, 5), t.Context()
-	b, lost := a.admit("b"), []*machine{a.admit("c"), a.admit("d"), a.admit("e")}
-	a.awaitMembers("a b c d e")
-	_, err := a.PlanRecovery(ctx)
-	wantIs(t, err, cluster.ErrHasQuorum)
-	a.stop()
-	b.awaitMembers("a? b c d e")
-	must(b.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
-	must(0, b.Member().CheckHealth(ctx))
-	b.stop()
-	lost[0].awaitMembers("a? b? c d e")
-	missed := must(lost[0].Store().Set(ctx, "/color", "blue", kv.SetOptions{}))
-	for _, m := range lost {
-		m.stop()
-	}
-	a.start()
-	b.start()
-	must(0, a.Recover(ctx, must(a.PlanRecovery(ctx))))
-	a.awaitMembers("a b")
-	_, err = a.Store().Watch(ctx, "/color", kv.WatchOptions{From: missed.Index + 1})
-	wantIs(t, err, kv.ErrHistoryCleared)
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a, ctx := create(t, 5), t.Context()
+		b, lost := a.admit("b"), []*machine{a.admit("c"), a.admit("d"), a.admit("e")}
+		a.awaitMembers("a b c d e")
+		_, err := a.PlanRecovery(ctx)
+		wantIs(t, err, cluster.ErrHasQuorum)
+		a.stop()
+		b.awaitMembers("a? b c d e")
+		must(b.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
+		must(0, b.Member().CheckHealth(ctx))
+		b.stop()
+		lost[0].awaitMembers("a? b? c d e")
+		missed := must(lost[0].Store().Set(ctx, "/color", "blue", kv.SetOptions{}))
+		for _, m := range lost {
+			m.stop()
+		}
+		a.start()
+		b.start()
+		must(0, a.Recover(ctx, must(a.PlanRecovery(ctx))))
+		a.awaitMembers("a b")
+		_, err = a.Store().Watch(ctx, "/color", kv.WatchOptions{From: missed.Index + 1})
+		wantIs(t, err, kv.ErrHistoryCleared)
 
-	// The lost machines would have a quorum of their own.
-	for _, m := range lost {
-		m.start()
-	}
-	for _, m := range lost {
-		m.await(cluster.ErrRemoved.Error(), func() string { return fmt.Sprint(m.Err()) })
-	}
-	if got := must(a.Store().Get(ctx, "/color", kv.GetOptions{})); got.Node.Value != "red" || got.Index <= missed.Index {
-		t.Errorf("got %s at index %d, want red after %d", got.Node.Value, got.Index, missed.Index)
-	}
+		// The lost machines would have a quorum of their own.
+		for _, m := range lost {
+			m.start()
+		}
+		for _, m := range lost {
+			m.await(cluster.ErrRemoved.Error(), func() string { return fmt.Sprint(m.Err()) })
+		}
+		if got := must(a.Store().Get(ctx, "/color", kv.GetOptions{})); got.Node.Value != "red" || got.Index <= missed.Index {
+			t.Errorf("got %s at index %d, want red after %d", got.Node.Value, got.Index, missed.Index)
+		}
+	})
 }
 
 // loseHalf stops two of four members. It returns the plan of a recovery, its source and the other survivor.
-func loseHalf(t *testing.T) (plan cluster.Recovery, source, other *machine, lost []*machine) {
+func loseHalf(t testing.TB) (plan cluster.Recovery, source, other *machine, lost []*machine) {
 	source = create(t, 4)
 	other, lost = source.admit("b"), []*machine{source.admit("c"), source.admit("d")}
 	source.awaitMembers("a b c d")
@@ -153,38 +167,44 @@ func (m *machine) awaitPause(source *machine, lost []*machine) {
 }
 
 func TestARecoveryIsDroppedIfItsSourceFailsBeforeTheCommit(t *testing.T) {
-	plan, source, other, lost := loseHalf(t)
-	other.afterPause.Store(new(source.stop))
-	if other.Recover(t.Context(), plan) == nil {
-		t.Fatal("the recovery has succeeded without its source")
-	}
-	source.stop()
-	other.awaitPause(source, lost)
-	source.start()
-	source.awaitMembers("a b c d")
-	for _, m := range []*machine{source, other} { // nothing stays that could hinder the next recovery
-		m.await("[]", func() string { return fmt.Sprint(must(filepath.Glob(m.cfg.Dir + "/*recover*"))) })
-	}
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		plan, source, other, lost := loseHalf(t)
+		other.afterPause.Store(new(source.stop))
+		if other.Recover(t.Context(), plan) == nil {
+			t.Fatal("the recovery has succeeded without its source")
+		}
+		source.stop()
+		other.awaitPause(source, lost)
+		source.start()
+		source.awaitMembers("a b c d")
+		for _, m := range []*machine{source, other} { // nothing stays that could hinder the next recovery
+			m.await("[]", func() string { return fmt.Sprint(must(filepath.Glob(m.cfg.Dir + "/*recover*"))) })
+		}
+	})
 }
 
 // The other survivor misses the commit, and meets the lost machines first.
 func TestASurvivorCompletesARecoveryWhoseCommitItHasMissed(t *testing.T) {
-	plan, source, other, lost := loseHalf(t)
-	ctx := t.Context()
-	other.afterPause.Store(new(other.stopRun))
-	must(0, source.Recover(ctx, plan))
-	must(source.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
-	source.stop()
-	other.stop()
-	other.start()
-	other.awaitPause(source, lost)
-	source.start()
-	other.awaitMembers("a b")
-	must(other.Store().Get(ctx, "/color", kv.GetOptions{}))
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		plan, source, other, lost := loseHalf(t)
+		ctx := t.Context()
+		other.afterPause.Store(new(other.stopRun))
+		must(0, source.Recover(ctx, plan))
+		must(source.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
+		source.stop()
+		other.stop()
+		other.start()
+		other.awaitPause(source, lost)
+		source.start()
+		other.awaitMembers("a b")
+		must(other.Store().Get(ctx, "/color", kv.GetOptions{}))
+	})
 }
 
 // recoverUnnoticed returns the stopped source of a recovery, and a survivor that has missed the commit.
-func recoverUnnoticed(t *testing.T) (source, other *machine) {
+func recoverUnnoticed(t testing.TB) (source, other *machine) {
 	plan, source, other, _ := loseHalf(t)
 	other.afterPause.Store(new(other.stopRun))
 	must(0, source.Recover(t.Context(), plan))
@@ -196,9 +216,12 @@ func recoverUnnoticed(t *testing.T) (source, other *machine) {
 }
 
 func TestARecoveryCanBeRepeatedWithoutItsSource(t *testing.T) {
-	source, other := recoverUnnoticed(t)
-	must(0, other.Recover(t.Context(), must(other.PlanRecovery(t.Context()))))
-	source.start()
-	source.await(cluster.ErrRemoved.Error(), func() string { return fmt.Sprint(source.Err()) })
-	other.awaitMembers(other.self.Name)
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		source, other := recoverUnnoticed(t)
+		must(0, other.Recover(t.Context(), must(other.PlanRecovery(t.Context()))))
+		source.start()
+		source.await(cluster.ErrRemoved.Error(), func() string { return fmt.Sprint(source.Err()) })
+		other.awaitMembers(other.self.Name)
+	})
 }

@@ -12,10 +12,10 @@ import (
 	"io"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/trust"
 )
 
@@ -95,16 +95,17 @@ func firstOf[T any](ctx context.Context, enough int, items []T, test func(contex
 const probeProtocol = "strake-probe"
 
 func (c Config) ports(m trust.Machine) []string {
-	return []string{c.clientAddr(m.Addr), strings.TrimPrefix(c.peerURLs(m)[0], "https://")}
+	return []string{c.clientAddr(m.Addr), c.peerAddr(m.Addr)}
 }
 
 // CheckPorts returns an error unless this machine reaches both ports of the store on a member or a spare.
 // A spare of version 0.1.0 does not listen.
 func (n *Node) CheckPorts(ctx context.Context, m trust.Machine) error {
-	d := tls.Dialer{NetDialer: n.cfg.dialer(), Config: n.id.Client()}
-	d.Config.NextProtos = []string{probeProtocol, "http/1.1"}
+	d := n.cfg.dialer()
+	settings := n.id.Client()
+	settings.NextProtos = []string{probeProtocol, "http/1.1"}
 	for _, address := range n.cfg.ports(m) {
-		conn, err := d.DialContext(ctx, "tcp", address)
+		conn, err := d.DialTLS(ctx, address, settings)
 		if err != nil {
 			return fmt.Errorf("connect to %s: %w", address, err)
 		}
@@ -128,7 +129,7 @@ func (c *controller) holdPorts(ctx context.Context) error {
 	var serving sync.WaitGroup
 	c.held = func() { cancel(); serving.Wait() }
 	for _, address := range c.cfg.ports(c.id.Self()) {
-		l, err := tls.Listen("tcp", address, settings)
+		l, err := sockets.ListenTLS(ctx, address, settings)
 		if err != nil {
 			c.releasePorts()
 			return err

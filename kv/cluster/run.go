@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -328,14 +329,21 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	}
 	settings := c.id.Server(tls.RequireAndVerifyClientCert)
 	settings.NextProtos = []string{"http/1.1", http2Protocol}
-	clients, err := tls.Listen("tcp", c.cfg.clientAddr(self.Addr), settings)
+	clients, err := sockets.ListenTLS(ctx, c.cfg.clientAddr(self.Addr), settings)
 	if err != nil {
 		return err
 	}
-	local := &localMember{}
-	if cfg.PeerListeners, err = member.ListenTLS(ctx, cfg.AdvertisePeerURLs, cfg.PeerTLS.Server()); err == nil {
-		local.Member, err = member.Open(ctx, cfg)
+	peers, err := sockets.ListenTLS(ctx, c.cfg.peerAddr(self.Addr), cfg.PeerTLS.Server())
+	if err != nil {
+		clients.Close()
+		return err
 	}
+	cfg.PeerListeners = []net.Listener{peers}
+	if network := sockets.NetworkOf(ctx); network != nil {
+		cfg.DialPeer = network.Dial
+	}
+	local := &localMember{}
+	local.Member, err = member.Open(ctx, cfg)
 	if err != nil {
 		clients.Close()
 		return err
@@ -439,6 +447,7 @@ func (n *Node) newServer(handler http.Handler) *http.Server {
 }
 
 func (n *Node) runServer(ctx context.Context, l net.Listener, server *http.Server) {
+	server.BaseContext = sockets.BaseContext(ctx)
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	if err := server.Serve(l); ctx.Err() == nil {
 		n.cfg.Logger.Error("listener failed", "addr", l.Addr(), "err", err)

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 )
 
@@ -161,6 +162,7 @@ func join(ctx context.Context, dir, address string, token Token, stored identity
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
 		MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, VerifyConnection: token.verifyServer,
 	}}
+	transport.DialContext = new(sockets.Dialer).DialContext
 	if token.parts.CA == "" {
 		transport.TLSClientConfig.ServerName = joinKeyName
 	}
@@ -207,8 +209,8 @@ func (t Token) verifyServer(c tls.ConnectionState) error {
 // IsServer reports whether a machine of any cluster listens at a host and port. It sends no request, and
 // does not authenticate the answer.
 func IsServer(ctx context.Context, address string) bool {
-	dialer := tls.Dialer{Config: &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}}
-	conn, err := dialer.DialContext(ctx, "tcp", address)
+	settings := &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}
+	conn, err := new(sockets.Dialer).DialTLS(ctx, address, settings)
 	if err != nil {
 		return false
 	}
