@@ -108,6 +108,8 @@ type State struct {
 	// Warning is a message for the operator that does not depend on whether the
 	// unit works.
 	Warning string
+	// WarningCode is the kind of the Warning, as a code of docs/findings.md. Default: "unit-warning".
+	WarningCode string
 	// Address is the address of a running container or pod on the overlay network, see [Network].
 	Address netip.Addr
 }

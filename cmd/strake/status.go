@@ -94,6 +94,7 @@ func printProblems(label string, all []node.Problem) {
 	for _, p := range all {
 		what, _, _ := strings.Cut(p.What, "\n") // the log has the rest
 		fmt.Printf("\n%s: %s\n  %s\n", label, terminal.Text(what), terminal.Text(strings.ToUpper(p.Advice[:1])+p.Advice[1:]))
+		fmt.Printf("  Code: %s\n", terminal.Cell(string(p.Code)))
 	}
 }
 

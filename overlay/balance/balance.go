@@ -124,6 +124,8 @@ type PortStatus struct {
 	Backends []netip.AddrPort
 	// Silent are the backends that get no new connections, because their machines do not answer.
 	Silent []netip.AddrPort
+	// Unreachable is true if new connections go to a machine that does not answer, because no other backend is left.
+	Unreachable bool
 	// Problem tells why the port does not work as requested. It is empty if the port works.
 	Problem string
 }

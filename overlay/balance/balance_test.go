@@ -413,6 +413,9 @@ func TestASilentMachineGetsNoConnections(t *testing.T) {
 			waiting <- err
 		}()
 		b.await("is the last one")
+		if s := b.Status(); !s.Ports[0].Unreachable {
+			t.Errorf("got %+v, want an unreachable port", s)
+		}
 		b.set(l.port(b2, b3))
 		b.await("", b2.Addr)
 		client.must(<-waiting)

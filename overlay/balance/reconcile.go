@@ -212,6 +212,9 @@ func (r *reconciler) plan(want request) (next plan, statuses []PortStatus) {
 				if problem != "" {
 					problems = append(problems, fmt.Sprintf("backend %s %s", b.Addr, problem))
 				}
+				if !b.Local && r.machines[b.Addr.Addr()].isSilent() {
+					status.Unreachable = true
+				}
 				if t.addr.IsValid() {
 					s.targets, status.Backends = append(s.targets, t), append(status.Backends, b.Addr)
 				}

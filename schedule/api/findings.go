@@ -6,11 +6,18 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Finding is something that is wrong in the cluster, or will be. Its texts can contain control characters.
 type Finding struct {
+	// Code, Subject and Machine identify the finding, see [registry.Notice].
+	Code    registry.FindingCode `json:"code,omitempty"`
+	Subject string               `json:"subject,omitempty"`
+	Machine string               `json:"machine,omitempty"`
+
 	Text   string `json:"text"`
 	Advice string `json:"advice,omitempty"`
 	// Problem is false for a warning.
@@ -36,7 +43,18 @@ func (c *Client) Findings(ctx context.Context) ([]Finding, error) {
 	if e, ok := errors.AsType[*Error](err); isUnknownRoute(err) || ok && e.Code == http.StatusNotImplemented {
 		err = fmt.Errorf("the server has no list of findings: %w", errors.ErrUnsupported)
 	}
-	return list.Findings, err
+	return convert(list.Findings, Finding.withCode), err
+}
+
+// withCode completes the finding of a server that sends no codes.
+func (f Finding) withCode() Finding {
+	if f.Code == "" {
+		id := code.OfOldFinding(f.Text, f.Advice, f.Problem)
+		f.Code = registry.FindingCode(id.Code)
+		f.Subject = id.Subject
+		f.Machine = id.Machine
+	}
+	return f
 }
 
 func (s *Server) listFindings(w http.ResponseWriter, r *http.Request, _ string) error {

@@ -14,6 +14,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // A machine is its keys together with its address. A copy of its disk has the keys, so a host without the
@@ -77,16 +79,23 @@ func (c *Client) checkOriginal(ctx context.Context) error {
 }
 
 // addressProblem explains a host without its address.
-func (s Status) addressProblem() Problem {
+func (s Status) addressProblem() registry.Notice {
 	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Machine == s.self && m.Err == nil }) {
-		return Problem{
-			fmt.Sprintf("this host is a copy of %s, which runs at %s, so it starts nothing", s.self.Name, s.self.Addr),
-			"To make it a machine of its own, run \"strake leave --force\" here, which leaves " + s.self.Name + " alone.\n  Then give it a new /etc/machine-id and host name, and join.",
+		return registry.Notice{
+			Code:    code.MachineCloned,
+			Text:    fmt.Sprintf("this host is a copy of %s, which runs at %s, so it starts nothing", s.self.Name, s.self.Addr),
+			Advice:  "To make it a machine of its own, run \"strake leave --force\" here, which leaves " + s.self.Name + " alone.\n  Then give it a new /etc/machine-id and host name, and join.",
+			Problem: true,
 		}
 	}
 	otherwise := "To use the new address, run \"strake leave --force\" here, and join again."
 	if len(s.Machines) == 1 {
 		otherwise = "To use the new address, which restarts all units:\n  " + restoreCommands
 	}
-	return Problem{errAddressGone(s.self).Error(), "Give it this address again, as a static address or a DHCP reservation; until then it starts nothing. " + otherwise}
+	return registry.Notice{
+		Code:    code.MachineNoAddress,
+		Text:    errAddressGone(s.self).Error(),
+		Advice:  "Give it this address again, as a static address or a DHCP reservation; until then it starts nothing. " + otherwise,
+		Problem: true,
+	}
 }

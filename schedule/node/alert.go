@@ -14,6 +14,8 @@ import (
 
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -23,7 +25,7 @@ type AlertConfig struct {
 	// URL gets a POST with JSON. Its field "text" suits the webhooks of chats. Default: none.
 	URL string
 	// Command is a shell command. It gets the JSON as its input, and the variables STRAKE_ALERT_TEXT,
-	// STRAKE_ALERT_STATUS and STRAKE_ALERT_MACHINE. Default: none.
+	// STRAKE_ALERT_STATUS, STRAKE_ALERT_CODES and STRAKE_ALERT_MACHINE. Default: none.
 	Command string
 	// After is the time for which a problem must last, or be gone. It must be at least 1 s. Default: 2 min.
 	After time.Duration
@@ -39,7 +41,8 @@ func (c AlertConfig) Test(ctx context.Context) error {
 	}
 	name, _ := os.Hostname() // only for the text
 	r := alert.Receiver{URL: c.URL, Command: c.Command, Machine: name}
-	return r.Send(ctx, alert.NewMessage(alert.StatusTest, alert.Problem{What: "alerts from " + name + " arrive here", Since: time.Now().UTC()}))
+	p := alert.Problem{ID: code.ID{Code: code.Test}, What: "alerts from " + name + " arrive here", Since: time.Now().UTC()}
+	return r.Send(ctx, alert.NewMessage(alert.StatusTest, p))
 }
 
 // AlertReport is what a node says about its alerts.
@@ -49,9 +52,6 @@ type AlertReport struct {
 	// NoQuorum is true if the machine has reported a lost quorum, and not yet its end.
 	NoQuorum bool `json:",omitempty"`
 }
-
-// alertFailure begins the problem of a failing receiver.
-const alertFailure = "alerts on "
 
 func (c AlertConfig) isSet() bool { return c.URL != "" || c.Command != "" }
 
@@ -66,25 +66,52 @@ func (n *Node) newAlerter() *alert.Watcher {
 
 func (n *Node) lookForAlerts(ctx context.Context) (alert.View, error) {
 	s, err := n.Status(ctx)
+	return s.alertView(), err
+}
+
+func (s Status) alertView() alert.View {
 	if s.StoreErr != nil {
-		return alert.View{NoQuorum: true, Problems: s.quorumAlert()}, err
+		return alert.View{NoQuorum: true, Problems: s.quorumAlert()}
 	}
 	v := alert.View{IsHidden: s.hides, Rebooting: slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.State == "rebooting" })}
 	for _, p := range s.Problems {
-		if !strings.HasPrefix(p.What, alertFailure) {
-			v.Problems = append(v.Problems, alert.Problem{What: p.What, Advice: p.Advice})
+		if p.Code != code.AlertFailed {
+			v.Problems = append(v.Problems, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
 		}
 	}
 	for _, p := range s.Warnings {
-		v.Warnings = append(v.Warnings, alert.Problem{What: p.What, Advice: p.Advice})
+		v.Warnings = append(v.Warnings, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
 	}
-	return v, err
+	return v
 }
 
-// hides reports whether a machine that does not respond keeps a problem out of the Status.
-func (s Status) hides(subject string) bool {
-	return slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && slices.Contains(strings.Fields(subject), m.Name) }) ||
-		slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == subject && !u.Verdict.OK })
+// hides reports whether a fault may go on, although the Status does not list it. Its alert then stays open.
+func (s Status) hides(fault code.ID) bool {
+	takesItsPlace := func(p Problem) bool { return p.id().Hides(fault) }
+	isItsSilentMachine := func(m MachineStatus) bool { return m.Name == fault.Machine && m.Err != nil }
+	isItsUnprovenUnit := func(u registry.UnitSummary) bool { return u.Name == fault.Subject && !trial.Works(u.Verdict) }
+	switch {
+	case s.rootCause() != nil:
+		return true
+	case slices.ContainsFunc(s.Problems, takesItsPlace), slices.ContainsFunc(s.Warnings, takesItsPlace):
+		return true
+	case slices.ContainsFunc(s.Machines, isItsSilentMachine):
+		return true
+	case fault.Code == code.CopyBehind:
+		return s.isFilling(fault.Subject)
+	}
+	return slices.ContainsFunc(s.Fleet.Units, isItsUnprovenUnit)
+}
+
+// isFilling reports whether a machine gets a whole new copy of a volume, as it may for a copy that was behind.
+func (s Status) isFilling(volume string) bool {
+	for _, g := range s.Fleet.Layout.VolumeGroups() {
+		isItsGroup := len(g.Volumes) > 0 && g.Volumes[0].Name == volume
+		if isItsGroup && slices.ContainsFunc(g.Holders, func(h registry.Holder) bool { return h.Filling }) {
+			return true
+		}
+	}
+	return false
 }
 
 // quorumAlert describes the lost quorum, unless another machine reports it.
@@ -106,5 +133,5 @@ func (s Status) quorumAlert() []alert.Problem {
 	if silent != nil {
 		what += "; no response from " + strings.Join(silent, ", ")
 	}
-	return []alert.Problem{{What: what, Advice: p.Advice}}
+	return []alert.Problem{{ID: code.ID{Code: code.NoQuorum}, What: what, Advice: p.Advice}}
 }

@@ -4,8 +4,10 @@ package node
 
 import (
 	"crypto/tls"
-	"fmt"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // serverTLS serves Config.PageCertificate to the clients that ask for one of its names. Machines ask for none.
@@ -25,18 +27,23 @@ func (n *Node) serverTLS() *tls.Config {
 	return c
 }
 
-func (n *Node) certificateWarnings() []Problem {
+func (n *Node) certificateWarnings() []registry.Notice {
 	if n.cfg.PageCertificate == "" {
 		return nil
 	}
-	about, advice := "the certificate of the web page on "+n.id.Self().Name, "Replace "+n.cfg.PageCertificate+" and its key. That needs no restart."
+	name := n.id.Self().Name
+	warn := func(fault string) []registry.Notice {
+		text := "the certificate of the web page on " + name + " " + fault
+		advice := "Replace " + n.cfg.PageCertificate + " and its key. That needs no restart."
+		return []registry.Notice{machineWarning(code.PageCertificate, name, text, advice)}
+	}
 	switch own, err := tls.LoadX509KeyPair(n.cfg.PageCertificate, n.cfg.PageKey); {
 	case err != nil:
-		return []Problem{{fmt.Sprintf("%s is unusable: %v", about, err), advice}}
+		return warn("is unusable: " + err.Error())
 	case len(own.Leaf.DNSNames) == 0:
-		return []Problem{{about + " has no host name, so no browser gets it", advice}}
+		return warn("has no host name, so no browser gets it")
 	case time.Until(own.Leaf.NotAfter) < expiryWarning:
-		return []Problem{{about + " is valid only until " + own.Leaf.NotAfter.Local().Format(time.DateTime), advice}}
+		return warn("is valid only until " + own.Leaf.NotAfter.Local().Format(time.DateTime))
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -53,7 +54,7 @@ func (n *Node) lookAtDisks(ctx context.Context) error {
 }
 
 // judgeDisks returns the conditions that follow from the disks, and the warnings. It names each disk once.
-func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []Problem) {
+func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []registry.Notice) {
 	conditions, seen := registry.Conditions{}, map[string]bool{}
 	all := n.ownDisks.Load()
 	if all == nil {
@@ -61,17 +62,26 @@ func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []Problem)
 	}
 	for _, d := range *all {
 		s := n.disks.State(d.path)
-		key, about := fmt.Sprint(s.Device, s.Fault), fmt.Sprintf("the disk of %s on %s ", d.path, n.id.Self().Name)
+		key := fmt.Sprint(s.Device, s.Fault)
+		warn := func(kind registry.FindingCode, fault, advice string) {
+			name := n.id.Self().Name
+			warnings = append(warnings, registry.Notice{
+				Code:    kind,
+				Subject: d.path,
+				Machine: name,
+				Text:    fmt.Sprintf("the disk of %s on %s %s", d.path, name, fault),
+				Advice:  advice,
+			})
+		}
 		switch {
 		case seen[key]:
 		case s.Fault != "" && d.condition != "":
 			conditions[d.condition] = fmt.Sprintf("the disk of %s %s", d.path, s.Fault)
 		case s.Fault != "":
-			warnings = append(warnings, Problem{about + s.Fault, "Units keep data there. On that machine, see: df -h, df -i, and journalctl -k"})
+			warn(code.DiskFailed, s.Fault, "Units keep data there. On that machine, see: df -h, df -i, and journalctl -k")
 		case s.Used > fillingPercent:
-			warnings = append(warnings, Problem{
-				fmt.Sprintf("%sis filling up: %d %% is used, and %d MiB are free", about, s.Used, s.Free>>20), "Free some space there. See: df -h, df -i, and podman system df",
-			})
+			fault := fmt.Sprintf("is filling up: %d %% is used, and %d MiB are free", s.Used, s.Free>>20)
+			warn(code.DiskFilling, fault, "Free some space there. See: df -h, df -i, and podman system df")
 		}
 		seen[key] = true
 	}

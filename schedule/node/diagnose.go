@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -31,26 +32,39 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, s cluster.S
 	return m
 }
 
-// rootCause returns a problem of this machine that explains all others.
-func (s Status) rootCause() (Problem, bool) {
-	if s.addressGone {
-		return s.addressProblem(), true
+// rootCause returns the one problem of this machine that explains all others, or nil.
+func (s Status) rootCause() []registry.Notice {
+	switch {
+	case s.addressGone:
+		return []registry.Notice{s.addressProblem()}
+	case slices.ContainsFunc(s.Machines, s.showsRemoval):
+		return []registry.Notice{{
+			Code:    code.MachineRemoved,
+			Text:    cluster.ErrRemoved.Error(),
+			Advice:  "Its units may also run elsewhere. To stop them, run: strake leave --force",
+			Problem: true,
+		}}
 	}
-	removed := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool {
-		return s.StoreErr != nil && errors.Is(m.Err, cluster.ErrRemoved) || m.Machine == s.self && m.Failures[partStore] == cluster.ErrRemoved.Error()
-	})
-	return Problem{cluster.ErrRemoved.Error(), "Its units may also run elsewhere. To stop them, run: strake leave --force"}, removed
+	return nil
+}
+
+// showsRemoval reports whether the answer of m shows that this machine was removed from the cluster.
+func (s Status) showsRemoval(m MachineStatus) bool {
+	if s.StoreErr != nil && errors.Is(m.Err, cluster.ErrRemoved) {
+		return true
+	}
+	isRemoved := m.Removed || m.Failures[partStore] == code.OldRemoval
+	return m.Machine == s.self && isRemoved
 }
 
 // reachProblems explains why this machine does not reach another one, or its own daemon.
-func (s Status) reachProblems(m MachineStatus) []Problem {
+func (s Status) reachProblems(m MachineStatus) []registry.Notice {
 	advice := "Check its power, its network, its firewall, its address and \"systemctl status strake\"."
 	switch {
 	case m.portErr != nil:
-		return []Problem{{
-			fmt.Sprintf("%s cannot serve as a member of the store: %v", m.Name, m.portErr),
-			"Open TCP ports 2379 and 2380 between all machines, and stop other programs that use them.",
-		}}
+		text := fmt.Sprintf("%s cannot serve as a member of the store: %v", m.Name, m.portErr)
+		advice = "Open TCP ports 2379 and 2380 between all machines, and stop other programs that use them."
+		return []registry.Notice{machineProblem(code.MemberBlocked, m.Name, text, advice)}
 	case m.Err == nil:
 		return nil
 	case m.State == "rebooting":
@@ -61,21 +75,21 @@ func (s Status) reachProblems(m MachineStatus) []Problem {
 	case s.StoreErr == nil:
 		advice += " If it is lost for ever, run: strake remove " + m.Name
 	}
-	return []Problem{{fmt.Sprintf("%s does not respond: %v", m.Name, m.Err), advice}}
+	text := fmt.Sprintf("%s does not respond: %v", m.Name, m.Err)
+	return []registry.Notice{machineProblem(code.MachineUnreachable, m.Name, text, advice)}
 }
 
 // clockProblems compares each clock with the median. Of two clocks the later one counts as right, because
 // a machine without a battery boots in the past.
-func (s Status) clockProblems() (all []Problem) {
+func (s Status) clockProblems() (all []registry.Notice) {
 	known := slices.DeleteFunc(slices.Clone(s.Machines), func(m MachineStatus) bool { return m.Time.IsZero() })
 	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.clockOffset, b.clockOffset) })
 	for _, m := range known {
 		median := known[len(known)/2]
 		if (m.clockOffset - median.clockOffset).Abs() > maxClockOffset {
-			all = append(all, Problem{
-				fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime)),
-				"Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true",
-			})
+			text := fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime))
+			advice := "Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true"
+			all = append(all, machineProblem(code.ClockWrong, m.Name, text, advice))
 		}
 	}
 	return all

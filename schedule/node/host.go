@@ -16,6 +16,8 @@ import (
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Stalled returns an error while the node hangs, see [agent.Agent.Stalled]. Use it for a watchdog.
@@ -78,15 +80,18 @@ func (c *Config) checkFirewall(flows []firewall.Flow) error {
 
 // bypassWarnings finds the exposed ports that the firewall of this host seems to close. The kernel forwards their
 // connections, so the rules for the host's own ports do not see them.
-func (n *Node) bypassWarnings() (all []Problem) {
+func (n *Node) bypassWarnings() (all []registry.Notice) {
 	self := n.id.Self()
 	stranger, neighbor := netip.AddrFrom4([4]byte{198, 51, 100, 1}), self.Addr.Next() // a host may have no default route
 	for _, s := range n.router.OpenPorts() {
 		err := firewall.Check(firewall.Flow{From: stranger, To: self.Addr, Port: s.Port}, firewall.Flow{From: neighbor, To: self.Addr, Port: s.Port})
 		if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
-			all = append(all, Problem{
-				fmt.Sprintf("%s of %s is open to all clients: on %s, %v, but Expose= passes that firewall", s.Frontend, s.Owner, self.Name, blocked),
-				"Name the clients with AllowFrom= in [X-Fleet], or say AllowFrom=all.",
+			all = append(all, registry.Notice{
+				Code:    code.ServiceOpen,
+				Subject: s.Frontend.String(),
+				Machine: self.Name,
+				Text:    fmt.Sprintf("%s of %s is open to all clients: on %s, %v, but Expose= passes that firewall", s.Frontend, s.Owner, self.Name, blocked),
+				Advice:  "Name the clients with AllowFrom= in [X-Fleet], or say AllowFrom=all.",
 			})
 		}
 	}

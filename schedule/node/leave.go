@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
@@ -243,8 +244,11 @@ func (c *Client) confirmRemoval(ctx context.Context, removed trust.Machine) (unc
 		})
 		if err != nil {
 			unconfirmed = append(unconfirmed, Problem{
-				fmt.Sprintf("%s trusts %s until it reaches the store: %v", m.Name, removed.Name, err),
-				"If a thief can reach it first, also run: strake remove " + m.Name,
+				Code:    code.RemovalUnconfirmed,
+				Subject: removed.Name,
+				Machine: m.Name,
+				What:    fmt.Sprintf("%s trusts %s until it reaches the store: %v", m.Name, removed.Name, err),
+				Advice:  "If a thief can reach it first, also run: strake remove " + m.Name,
 			})
 		}
 	}

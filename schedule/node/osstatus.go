@@ -18,6 +18,8 @@ import (
 	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // maxImageAge is the age at which an image gets a warning. Debian fixes its kernel about once a month.
@@ -26,40 +28,48 @@ const maxImageAge = 60 * 24 * time.Hour
 // OSFindings returns the part of Problems and Warnings that concerns updates of the operating system.
 // A halt of the reboots is among them.
 func (s Status) OSFindings() (problems, warnings []Problem) {
+	return splitFindings(s.judgeOS())
+}
+
+func (s Status) judgeOS() (all []registry.Notice) {
 	const log = "On that machine, see: journalctl -u update-engine"
-	names := map[Problem][]string{} // machines with the same finding share a line
-	add := func(list *[]Problem, m MachineStatus, what, advice string) {
-		p := Problem{what, advice}
-		if names[p] = append(names[p], m.Name); len(names[p]) == 1 {
-			*list = append(*list, p)
+	names := map[registry.Notice][]string{} // machines with the same finding share a line
+	add := func(kind registry.FindingCode, m MachineStatus, text, advice string) {
+		n := registry.Notice{Code: kind, Text: text, Advice: advice, Problem: kind == code.OSUpdateFailed}
+		if names[n] == nil {
+			all = append(all, n)
 		}
+		names[n] = append(names[n], m.Name)
 	}
 	for _, m := range s.Machines {
 		record, _ := s.OS.Machine(m.ID)
 		switch bad, isBad := s.OS.Rollouts[record.Channel].IsBad(record.Running); {
 		case m.NoOSUpdates:
-			add(&warnings, m, "update-engine.service does not run", log)
+			add(code.OSUpdatesOff, m, "update-engine.service does not run", log)
 		case record.Err != "":
-			add(&problems, m, record.Err, "It retries every 5 minutes. To retry now: strake os update")
+			add(code.OSUpdateFailed, m, record.Err, "It retries every 5 minutes. To retry now: strake os update")
 		case record.Next != "" && record.Manual:
-			add(&warnings, m, "reboots are off, so the rollout waits", "On that machine, run: systemctl reboot")
+			add(code.OSAwaitsReboot, m, "reboots are off, so the rollout waits", "On that machine, run: systemctl reboot")
 		case isBad && (!bad.Back || record.Previous == ""):
-			add(&warnings, m, fmt.Sprintf("version %s is bad: %s", bad.Version, bad.ReasonFor(m.ID)), "Publish a corrected version, or see: strake os rollback")
+			add(code.OSVersionBad, m, fmt.Sprintf("version %s is bad: %s", bad.Version, bad.ReasonFor(m.ID)), "Publish a corrected version, or see: strake os rollback")
 		case !record.Built.IsZero() && time.Since(record.Built) > maxImageAge:
-			add(&warnings, m, "it has no security fixes since "+record.Built.Format(time.DateOnly), "Build and publish a new version.")
+			add(code.OSVersionOld, m, "it has no security fixes since "+record.Built.Format(time.DateOnly), "Build and publish a new version.")
 		}
 	}
-	for _, list := range [][]Problem{problems, warnings} {
-		for i, p := range list {
-			list[i].What = fmt.Sprintf("operating system of %s: %s", strings.Join(names[p], ", "), p.What)
-		}
+	for i, n := range all {
+		all[i].Text = fmt.Sprintf("operating system of %s: %s", strings.Join(names[n], ", "), n.Text)
 	}
 	for _, channel := range slices.Sorted(maps.Keys(s.OS.Rollouts)) {
 		if s.OS.Rollouts[channel].Paused {
-			warnings = append(warnings, Problem{"the updates of the channel " + channel + " are paused", "To go on: strake os resume"})
+			all = append(all, registry.Notice{
+				Code:    code.OSUpdatesPaused,
+				Subject: channel,
+				Text:    "the updates of the channel " + channel + " are paused",
+				Advice:  "To go on: strake os resume",
+			})
 		}
 	}
-	return append(s.rebootProblems(), problems...), warnings
+	return append(s.rebootProblems(), all...)
 }
 
 // osHaltAdvice returns "" unless an update has failed.

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 )
 
@@ -18,14 +17,12 @@ import (
 func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
 	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
-	for _, f := range s.Findings() {
-		result.Findings = append(result.Findings, registry.Notice{Text: f.Text, Advice: f.Advice, Problem: f.Problem})
-	}
+	result.Findings = joinFindings(s.Problems, s.Warnings)
 	for _, m := range s.Machines {
 		card := page.Machine{
 			ID: m.ID, Name: m.Name, Addr: m.Addr, State: m.State, Role: m.Role, Version: m.Version, Witness: m.Witness, Down: m.Err != nil,
 		}
-		unfit, _ := split(m.Conditions.Findings(m.Name))
+		unfit, _ := splitFindings(m.Conditions.Findings(m.Name))
 		for _, p := range append(unfit, m.Problems()...) {
 			line, _, _ := strings.Cut(p.What, "\n")
 			card.Problems = append(card.Problems, line)

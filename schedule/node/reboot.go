@@ -16,7 +16,9 @@ import (
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/maintenance"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 func (n *Node) coordinateReboots(ctx context.Context) error {
@@ -122,7 +124,7 @@ func rebootGroups(ctx context.Context, store kv.Store) (all []page.RebootGroup, 
 	return all, err
 }
 
-func (s Status) rebootProblems() []Problem {
+func (s Status) rebootProblems() []registry.Notice {
 	if s.Halt == nil {
 		return nil
 	}
@@ -135,10 +137,15 @@ func (s Status) rebootProblems() []Problem {
 	if !halt.Time.IsZero() {
 		what += " since " + halt.Time.Local().Format(time.DateTime)
 	}
-	return []Problem{{what + ": " + halt.String(), cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume")}}
+	return []registry.Notice{{
+		Code:    code.RebootsHalted,
+		Text:    what + ": " + halt.String(),
+		Advice:  cmp.Or(s.osHaltAdvice(), "When the next machine can reboot safely, run: locksmithctl resume"),
+		Problem: true,
+	}}
 }
 
-func (s Status) rebootWarnings() []Problem {
+func (s Status) rebootWarnings() []registry.Notice {
 	var names []string
 	for _, m := range s.Machines {
 		if m.NoUpdateSource {
@@ -148,8 +155,9 @@ func (s Status) rebootWarnings() []Problem {
 	if names == nil {
 		return nil
 	}
-	return []Problem{{
-		"no known program asks for a reboot after an update on " + strings.Join(names, ", "),
-		"Install unattended-upgrades or dnf's needs-restarting. Or set reboot.need-reboot-command or reboot.enabled in /etc/strake.yaml.",
+	return []registry.Notice{{
+		Code:   code.RebootNoSource,
+		Text:   "no known program asks for a reboot after an update on " + strings.Join(names, ", "),
+		Advice: "Install unattended-upgrades or dnf's needs-restarting. Or set reboot.need-reboot-command or reboot.enabled in /etc/strake.yaml.",
 	}}
 }

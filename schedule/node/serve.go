@@ -18,7 +18,9 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // The requests that a Client sends to a Node.
@@ -81,16 +83,28 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 		n.setFailure(partFirewall, reason)
 	}
 	report := n.ownReport()
-	_, report.Warnings = n.judgeDisks()
-	report.Warnings, report.Conditions = slices.Concat(report.Warnings, n.bypassWarnings(), n.certificateWarnings()), n.units.Conditions(r.Context())
-	for _, w := range n.units.WaitingAlone() {
-		report.Warnings = append(report.Warnings, Problem{"on " + n.id.Self().Name + ", " + w.Text, w.Advice})
-	}
-	if err := n.units.PoolErr(); err != nil {
-		report.Warnings = append(report.Warnings, Problem{"on " + n.id.Self().Name + ", " + err.Error(), "Free some space there, or delete kept data. See: fleetctl volume list"})
-	}
+	_, report.Warnings = splitFindings(n.ownWarnings())
+	report.Conditions = n.units.Conditions(r.Context())
 	describeOS(r.Context(), &report)
 	_ = json.NewEncoder(w).Encode(report)
+}
+
+// ownWarnings returns the warnings that only this machine can find.
+func (n *Node) ownWarnings() []registry.Notice {
+	name := n.id.Self().Name
+	_, ofDisks := n.judgeDisks()
+	all := slices.Concat(ofDisks, n.bypassWarnings(), n.certificateWarnings())
+	for _, w := range n.units.WaitingAlone() {
+		w.Machine = name
+		w.Text = "on " + name + ", " + w.Text
+		w.Problem = false // the lost quorum is the problem
+		all = append(all, w)
+	}
+	if err := n.units.PoolErr(); err != nil {
+		text := "on " + name + ", " + err.Error()
+		all = append(all, machineWarning(code.PoolFull, name, text, "Free some space there, or delete kept data. See: fleetctl volume list"))
+	}
+	return all
 }
 
 func (n *Node) ownReport() Report {
@@ -106,6 +120,7 @@ func (n *Node) ownReport() Report {
 	}
 	if err := n.cluster.Err(); err != nil {
 		r.Failures[partStore] = err.Error()
+		r.Removed = errors.Is(err, cluster.ErrRemoved)
 	}
 	if n.cfg.Alert.isSet() {
 		r.Alerts = (*AlertReport)(n.alerts.Report())

@@ -11,8 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -39,7 +41,7 @@ type ServiceStatus struct {
 	// Certificate is set for a Host.
 	Certificate *ingress.Certificate
 
-	problems, warnings []Problem
+	problems, warnings []registry.Notice
 }
 
 // readServices sets s.Services, without what the machines report.
@@ -90,45 +92,72 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 }
 
 // judgeServices completes s.Services with the reports of the machines, and returns all findings.
-func (s Status) judgeServices(now time.Time) (problems, warnings []Problem) {
+func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 	for i := range s.Services {
 		service := &s.Services[i]
 		switch {
 		case service.Conflict != "":
-			service.fail(fmt.Sprintf("%s of %s is not served: %s", service.Frontend, service.Owner, service.Conflict), "Change Expose=, Host= or Ports= in one of the units.")
+			service.fail(code.ServiceConflict, fmt.Sprintf("%s of %s is not served: %s", service.Frontend, service.Owner, service.Conflict), "Change Expose=, Host= or Ports= in one of the units.")
 			service.Certificate = nil
 		case service.Host != "":
 			s.judgeHost(service, now)
 		case service.Addr.IsValid():
 			s.judgeAddress(service)
 		}
-		for _, m := range s.Machines {
-			if m.Traffic == nil || service.Conflict != "" {
-				continue
-			}
-			if text := m.Traffic.Problems[service.String()]; service.Backends == nil && (text == "no backend" || text == "" && service.Host != "" && s.https() != nil) {
-				service.fail(fmt.Sprintf("%s has no backend, because no instance of %s works", service.Frontend, service.Owner), "See: fleetctl list-units")
-			} else if text != "" {
-				service.fail(fmt.Sprintf("%s on %s: %s", service.Frontend, m.Name, text), "On that machine, see: ss -ltnp, and journalctl -u strake")
-			}
+		if service.Conflict == "" {
+			s.judgeTraffic(service)
 		}
-		for _, p := range service.problems {
-			if !slices.Contains(problems, p) { // the ports of an address share its problem
-				problems = append(problems, p)
-			}
+		for _, n := range service.problems {
+			all = distinct.Append(all, n) // the ports of an address share its problem
 		}
-		warnings = append(warnings, service.warnings...)
+		all = append(all, service.warnings...)
 	}
 	for _, m := range s.Machines {
-		if m.Traffic != nil && m.Traffic.Proxy != "" && !strings.Contains(m.Conditions[registry.CannotServe], m.Traffic.Proxy) {
-			problems = append(problems, Problem{fmt.Sprintf("HTTPS on %s: %s", m.Name, m.Traffic.Proxy), "See: fleetctl status " + IngressUnit})
+		if m.Traffic == nil || m.Traffic.Proxy == "" {
+			continue
+		}
+		isReported := m.Conditions[registry.CannotServe] == m.Traffic.Proxy
+		if !isReported {
+			text := fmt.Sprintf("HTTPS on %s: %s", m.Name, m.Traffic.Proxy)
+			all = append(all, machineProblem(code.ProxyFailed, m.Name, text, "See: fleetctl status "+IngressUnit))
 		}
 	}
-	return problems, append(warnings, s.leaseWarnings()...)
+	return append(all, s.leaseWarnings()...)
 }
 
-func (s *ServiceStatus) fail(what, advice string) {
-	s.problems = append(s.problems, Problem{what, advice})
+func (s *ServiceStatus) fail(kind registry.FindingCode, text, advice string) {
+	s.problems = append(s.problems, registry.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice, Problem: true})
+}
+
+func (s *ServiceStatus) warn(kind registry.FindingCode, text, advice string) {
+	s.warnings = append(s.warnings, registry.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice})
+}
+
+// judgeTraffic adds the problems that the machines have with a service.
+func (s Status) judgeTraffic(service *ServiceStatus) {
+	isProxied := service.Host != "" && s.https() != nil
+	for _, m := range s.Machines {
+		if m.Traffic == nil {
+			continue
+		}
+		reason := m.Traffic.Problems[service.String()]
+		wantsBackend := isProxied || reason != ""
+		switch {
+		case wantsBackend && service.Backends == nil:
+			text := fmt.Sprintf("%s has no backend, because no instance of %s works", service.Frontend, service.Owner)
+			service.fail(code.ServiceNoBackend, text, "See: fleetctl list-units")
+			return
+		case reason != "":
+			service.problems = append(service.problems, registry.Notice{
+				Code:    code.ServiceFailed,
+				Subject: service.String(),
+				Machine: m.Name,
+				Text:    fmt.Sprintf("%s on %s: %s", service.Frontend, m.Name, reason),
+				Advice:  "On that machine, see: ss -ltnp, and journalctl -u strake",
+				Problem: true,
+			})
+		}
+	}
 }
 
 func (s Status) judgeAddress(service *ServiceStatus) {
@@ -143,14 +172,17 @@ func (s Status) judgeAddress(service *ServiceStatus) {
 			cause = cmp.Or(cause, fmt.Sprintf(": %s reports: %s", m.Name, text))
 		}
 	}
+	fail := func(kind registry.FindingCode, text, advice string) {
+		service.problems = append(service.problems, registry.Notice{Code: kind, Subject: addr.String(), Text: text, Advice: advice, Problem: true})
+	}
 	switch {
 	case len(service.Holders) > 1:
-		service.fail(fmt.Sprintf("%s both hold the address %s", strings.Join(service.Holders, " and "), addr), "They do not hear each other. A floating address needs one Ethernet segment.")
+		fail(code.AddressHeldTwice, fmt.Sprintf("%s both hold the address %s", strings.Join(service.Holders, " and "), addr), "They do not hear each other. A floating address needs one Ethernet segment.")
 	case len(service.Holders) == 1:
 	case !traffic.HasSubnet(s.Fleet.Machines, addr):
-		service.fail(fmt.Sprintf("no machine holds the address %s: it is in the subnet of no machine", addr), "Use a free address in the subnet of the machines, or a port without an address.")
+		fail(code.AddressNoHolder, fmt.Sprintf("no machine holds the address %s: it is in the subnet of no machine", addr), "Use a free address in the subnet of the machines, or a port without an address.")
 	default:
-		service.fail(fmt.Sprintf("no machine holds the address %s%s", addr, cause), "The address must be free, and outside the range of the DHCP server.")
+		fail(code.AddressNoHolder, fmt.Sprintf("no machine holds the address %s%s", addr, cause), "The address must be free, and outside the range of the DHCP server.")
 	}
 }
 
@@ -160,44 +192,48 @@ const expiryWarning = 14 * 24 * time.Hour
 func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	h, c := s.https(), service.Certificate
 	about, setOwn := "the certificate of "+service.Host, "To set one, run: fleetctl secret set "+ingress.SecretName(service.Host)+" <key-and-chain.pem"
-	warn := func(what, advice string) { service.warnings = append(service.warnings, Problem{what, advice}) }
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
 	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return router.IsProxy(u.Unit) }):
-		service.fail(service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
+		service.fail(code.HTTPSOff, service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
 	case h == nil:
-		service.fail(service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
+		service.fail(code.HTTPSOff, service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
 	case c.Failure != "" && h.Email != "" && !c.Own:
 		what := fmt.Sprintf("the order of %s has failed: %s", about, strings.ReplaceAll(c.Failure, "\n", " "))
 		advice := fmt.Sprintf("The CA must reach the name at port 80. The next try is at %s.", c.NextTry.Local().Format(time.DateTime))
 		switch ends := "; the old one ends " + c.Expires.Local().Format(time.DateTime); {
 		case c.Problem != "" || c.Expires.IsZero():
-			service.fail(what, advice)
+			service.fail(code.CertificateRefused, what, advice)
 		case isOverdue:
-			service.fail(what+ends, advice)
+			service.fail(code.CertificateRefused, what+ends, advice)
 		default:
-			warn(what+ends, advice)
+			service.warn(code.CertificateRefused, what+ends, advice)
 		}
 	case c.Problem != "" && h.Email != "" && !c.Own:
-		service.fail(about+": "+c.Problem, "A new one is being ordered. Wait two minutes.")
+		service.fail(code.CertificateInvalid, about+": "+c.Problem, "A new one is being ordered. Wait two minutes.")
 	case c.Problem != "":
-		service.fail(about+": "+c.Problem, setOwn)
+		service.fail(code.CertificateInvalid, about+": "+c.Problem, setOwn)
 	case c.Expires.IsZero() && h.Email != "":
-		service.fail(about+" is being ordered, and clients get a self-signed one", "Wait a minute.")
+		service.fail(code.CertificateMissing, about+" is being ordered, and clients get a self-signed one", "Wait a minute.")
 	case c.Expires.IsZero():
-		service.fail(service.Host+" has no certificate, and clients get a self-signed one", setOwn+"\n  Or run strake https again, with --acme.")
+		service.fail(code.CertificateMissing, service.Host+" has no certificate, and clients get a self-signed one", setOwn+"\n  Or run strake https again, with --acme.")
 	case isOverdue && h.Email != "":
-		service.fail(about+" is not renewed, and ends "+c.Expires.Local().Format(time.DateTime), "On each machine, see: journalctl -u strake")
+		service.fail(code.CertificateEnds, about+" is not renewed, and ends "+c.Expires.Local().Format(time.DateTime), "On each machine, see: journalctl -u strake")
 	case (c.Own || h.Email == "") && c.Expires.Sub(now) < expiryWarning:
-		warn(about+" ends "+c.Expires.Local().Format(time.DateTime)+", and nothing renews it", setOwn)
+		service.warn(code.CertificateEnds, about+" ends "+c.Expires.Local().Format(time.DateTime)+", and nothing renews it", setOwn)
 	}
 }
 
 // leaseWarnings warns if the loss of any machine stops the units with AtMostOnce=.
-func (s Status) leaseWarnings() (all []Problem) {
+func (s Status) leaseWarnings() (all []registry.Notice) {
 	for _, u := range s.Fleet.Units {
 		if u.Options.AtMostOnce > 0 && u.DesiredState == registry.Launched && len(s.Machines) > 1 && len(s.Store.Members) < 3 {
-			all = append(all, Problem{u.Name + " has AtMostOnce=, so it stops when the store loses a member", "Add a third machine. It can be a witness: strake join --witness"})
+			all = append(all, registry.Notice{
+				Code:    code.LeaseFragile,
+				Subject: u.Name,
+				Text:    u.Name + " has AtMostOnce=, so it stops when the store loses a member",
+				Advice:  "Add a third machine. It can be a witness: strake join --witness",
+			})
 		}
 	}
 	return all

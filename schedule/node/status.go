@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -42,13 +43,6 @@ type Status struct {
 	reboots     []page.RebootGroup
 	self        trust.Machine
 	addressGone bool // self.Addr is no address of this host
-}
-
-// Problem is something that is wrong.
-type Problem struct {
-	What string
-	// Advice is the next step, worded for an operator who has the programs strake and fleetctl.
-	Advice string
 }
 
 // MachineStatus is the state of one machine.
@@ -90,6 +84,8 @@ type Report struct {
 	// Conditions and Warnings are not in Failures, either. Other machines get them without the store.
 	Conditions registry.Conditions `json:",omitempty"`
 	Warnings   []Problem           `json:",omitempty"`
+	// Removed is true if the machine knows that it was removed from the cluster.
+	Removed bool `json:",omitempty"`
 	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness, and in earlier versions.
 	CurrentFor *time.Duration `json:",omitempty"`
 
@@ -178,10 +174,11 @@ func (m MachineStatus) isCatchingUp() bool {
 	return m.isOutdated && m.Failures[partStore] == "" && m.Failures[PartAgent] == ""
 }
 
-func (s Status) outdatedProblems() (all []Problem) {
+func (s Status) outdatedProblems() (all []registry.Notice) {
 	for _, m := range s.Machines {
 		if m.isCatchingUp() {
-			all = append(all, Problem{m.Name + " has not yet reported the current states of its units", "If this lasts, see on that machine: journalctl -u strake"})
+			text := m.Name + " has not yet reported the current states of its units"
+			all = append(all, machineProblem(code.MachineOutdated, m.Name, text, "If this lasts, see on that machine: journalctl -u strake"))
 		}
 	}
 	return all
@@ -229,7 +226,7 @@ func (s Status) role(m MachineStatus) string {
 	return "member"
 }
 
-func (s Status) machineProblems() (all []Problem) {
+func (s Status) machineProblems() (all []registry.Notice) {
 	if s.StoreErr != nil {
 		all = append(all, s.storeProblem())
 	}
@@ -237,22 +234,23 @@ func (s Status) machineProblems() (all []Problem) {
 	for _, m := range s.Machines {
 		all = append(all, s.reachProblems(m)...)
 		if m.Err == nil && m.MaxLevel < s.Level.Current {
-			all = append(all, Problem{
-				fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current), "Run: strake upgrade --only " + m.Name,
-			})
+			text := fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current)
+			all = append(all, machineProblem(code.VersionTooOld, m.Name, text, "Run: strake upgrade --only "+m.Name))
 		}
-		all = append(all, m.Problems()...)
+		all = append(all, m.failures()...)
 	}
 	return append(all, s.outdatedProblems()...)
 }
 
 // storeProblem advises a recovery only if no machine in reach has a quorum, and some machine is silent.
-func (s Status) storeProblem() Problem {
+func (s Status) storeProblem() registry.Notice {
 	for _, m := range s.Machines {
 		if m.Err == nil && m.Failures[partStore] == "" {
-			return Problem{
-				fmt.Sprintf("%s reaches the store, but this command does not: %v", m.Name, s.StoreErr),
-				"Retry, and check TCP port 2379. If all members were replaced while this machine was off, leave and join again.",
+			return registry.Notice{
+				Code:    code.StoreUnreachable,
+				Text:    fmt.Sprintf("%s reaches the store, but this command does not: %v", m.Name, s.StoreErr),
+				Advice:  "Retry, and check TCP port 2379. If all members were replaced while this machine was off, leave and join again.",
+				Problem: true,
 			}
 		}
 	}
@@ -260,11 +258,21 @@ func (s Status) storeProblem() Problem {
 	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && m.Machine != s.self }) {
 		advice += "\n  Only if they are lost for ever, go on without them: strake recover"
 	}
-	return Problem{"this machine reaches no quorum of the store, so only units that are bound to it can start here", advice}
+	return registry.Notice{
+		Code:    code.NoQuorum,
+		Text:    "this machine reaches no quorum of the store, so only units that are bound to it can start here",
+		Advice:  advice,
+		Problem: true,
+	}
 }
 
 // Problems returns a problem for each failure in the report.
 func (m MachineStatus) Problems() (all []Problem) {
+	all, _ = splitFindings(m.failures())
+	return all
+}
+
+func (m MachineStatus) failures() (all []registry.Notice) {
 	advice := map[Part]string{}
 	for _, p := range new(Config).parts() {
 		advice[p.name] = p.advice
@@ -274,21 +282,27 @@ func (m MachineStatus) Problems() (all []Problem) {
 		if p == partFirewall {
 			reason, advice[p], _ = strings.Cut(reason, "\n")
 		}
-		all = append(all, Problem{fmt.Sprintf("%s on %s: %s", p, m.Name, reason), cmp.Or(advice[p], "On that machine, see: journalctl -u strake")})
+		all = append(all, registry.Notice{
+			Code:    code.PartFailed,
+			Subject: string(p),
+			Machine: m.Name,
+			Text:    fmt.Sprintf("%s on %s: %s", p, m.Name, reason),
+			Advice:  cmp.Or(advice[p], "On that machine, see: journalctl -u strake"),
+			Problem: true,
+		})
 	}
 	if m.Alerts != nil && m.Alerts.Err != "" {
-		all = append(all, Problem{alertFailure + m.Name + ": " + m.Alerts.Err, "It retries. Check alert in " + configFile + " there, and run: strake test-alert"})
+		text := "alerts on " + m.Name + ": " + m.Alerts.Err
+		all = append(all, machineProblem(code.AlertFailed, m.Name, text, "It retries. Check alert in "+configFile+" there, and run: strake test-alert"))
 	}
 	return all
 }
 
-func (s Status) upgradeWarnings() (all []Problem) {
+func (s Status) upgradeWarnings() (all []registry.Notice) {
 	for _, m := range s.Machines {
 		if m.RolledBack != "" && !m.Switching {
-			all = append(all, Problem{
-				fmt.Sprintf("the last upgrade of %s was rolled back: the new version %s", m.Name, m.RolledBack),
-				"On that machine, see: journalctl -u strake -u strake-upgrade",
-			})
+			text := fmt.Sprintf("the last upgrade of %s was rolled back: the new version %s", m.Name, m.RolledBack)
+			all = append(all, machineWarning(code.UpgradeRolledBack, m.Name, text, "On that machine, see: journalctl -u strake -u strake-upgrade"))
 		}
 	}
 	return all

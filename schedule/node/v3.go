@@ -4,13 +4,16 @@ package node
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/strakeproject/strake/kv/mvcc"
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // judgeV3 returns the alarms of the v3 key space, or a warning if it is nearly full. It believes the member that
 // has applied the most.
-func (s Status) judgeV3() (problems, warnings []Problem) {
+func (s Status) judgeV3() []registry.Notice {
 	var latest Report
 	for _, m := range s.Machines {
 		if m.V3 != nil && m.Applied > latest.Applied {
@@ -19,18 +22,31 @@ func (s Status) judgeV3() (problems, warnings []Problem) {
 	}
 	v3 := latest.V3
 	if v3 == nil {
-		return nil, nil
+		return nil
 	}
 	const free, disarm = "Delete v3 keys, and run the etcdctl of etcd: compaction --physical %d", "alarm disarm"
 	usage := fmt.Sprintf("%d of %d MiB", v3.Bytes>>20, v3.QuotaBytes>>20)
-	for _, a := range v3.Alarms {
-		if a.Type == mvcc.AlarmCorrupt {
-			return []Problem{{"the v3 API refuses all writes: someone has raised the alarm CORRUPT", "To clear it, run the etcdctl of etcd: " + disarm}}, nil
-		}
-		problems = []Problem{{"the v3 API refuses puts: it has the alarm NOSPACE, and uses " + usage, fmt.Sprintf(free+", and then "+disarm, v3.Revision)}}
+	switch {
+	case slices.ContainsFunc(v3.Alarms, func(a mvcc.Alarm) bool { return a.Type == mvcc.AlarmCorrupt }):
+		return []registry.Notice{{
+			Code:    code.V3Corrupt,
+			Text:    "the v3 API refuses all writes: someone has raised the alarm CORRUPT",
+			Advice:  "To clear it, run the etcdctl of etcd: " + disarm,
+			Problem: true,
+		}}
+	case len(v3.Alarms) > 0:
+		return []registry.Notice{{
+			Code:    code.V3Full,
+			Text:    "the v3 API refuses puts: it has the alarm NOSPACE, and uses " + usage,
+			Advice:  fmt.Sprintf(free+", and then "+disarm, v3.Revision),
+			Problem: true,
+		}}
+	case v3.QuotaBytes > 0 && v3.Bytes > v3.QuotaBytes/5*4:
+		return []registry.Notice{{
+			Code:   code.V3Filling,
+			Text:   "the v3 API is nearly full: its keys and its history use " + usage,
+			Advice: fmt.Sprintf(free, v3.Revision),
+		}}
 	}
-	if problems == nil && v3.QuotaBytes > 0 && v3.Bytes > v3.QuotaBytes/5*4 {
-		warnings = []Problem{{"the v3 API is nearly full: its keys and its history use " + usage, fmt.Sprintf(free, v3.Revision)}}
-	}
-	return problems, warnings
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
 )
@@ -35,17 +36,24 @@ func (f DataFault) String() string {
 // Advice returns the next step.
 func (f DataFault) Advice() string {
 	accept := "fleetctl volume accept " + shellWord(f.Volume)
-	switch {
-	case f.Unreadable:
+	switch f.code() {
+	case code.DataUnreadable:
 		return "Check the disk and Podman on that machine."
-	case strings.Contains(f.Reason, "pool"):
+	case code.DataNotInPool:
 		return "See the problem of its volume in: strake status"
-	case f.MovedTo != "":
+	case code.DataMoved:
 		return fmt.Sprintf("To use the data on %s, run: %s %s\n  Only if that is lost, go on with the old copy: %[2]s", f.MovedTo, accept, shellWord(f.MovedTo))
-	case !strings.HasPrefix(f.Reason, "is missing"):
+	case code.DataReplaced:
 		return "The record names other files. Put those back, or go on with these: " + accept
 	}
 	return "Mount its disk, or put the data back.\n  To go on with the files that you have restored from a backup, or with none, run: " + accept
+}
+
+func (f DataFault) code() FindingCode {
+	if f.Code != "" {
+		return f.Code
+	}
+	return FindingCode(code.OfOldDataFault(f.Reason, f.MovedTo, f.Unreadable))
 }
 
 var plainWord = regexp.MustCompile(`^[\w@+=:,./-]+$`)

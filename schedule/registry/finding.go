@@ -1,20 +1,25 @@
 package registry
 
 import (
+	"cmp"
 	"maps"
 	"slices"
-	"strings"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
-// Notice is a finding: something is wrong, or will be at a known time. Code and Subject identify it.
+// Notice is a finding: something is wrong, or will be at a known time. Code, Subject and Machine identify it.
 type Notice struct {
 	// Text and Advice are for people. Their wording may change with each version.
 	Text, Advice string
 	// Problem is false for a warning.
 	Problem bool
 	Code    FindingCode
-	// Subject names the unit, machine, volume or other thing that has the fault.
+	// Subject names the unit, machine, volume or other thing that has the fault. It is empty if
+	// the code says it all.
 	Subject string
+	// Machine is the name of a machine, if each machine can have this fault on its own.
+	Machine string
 }
 
 // FindingCode is the kind of a finding, such as "backup-old". The page docs/findings.md lists each
@@ -39,21 +44,33 @@ type Conditions map[Condition]string
 // BreaksUnits reports whether a condition explains why units fail on the machine.
 func (c Conditions) BreaksUnits() bool { return c[CannotWrite] != "" || c[CannotContain] != "" }
 
-var conditionAdvice = map[Condition]string{
-	CannotWrite:      "On that machine, free space or repair the disk. See: df -h, df -i, and journalctl -k",
-	CannotContain:    "On that machine, see: podman ps, df -h, and journalctl -k",
-	CannotServe:      "If it reaches no server, check its network. On that machine, see: journalctl -u strake -u ingress",
-	KeepsGettingLost: "Check its power, its network and its load. It gets new units again after half an hour without a loss. See: fleetctl events",
+// describe returns the code and the next step for a condition.
+func (c Condition) describe() (_ FindingCode, advice string) {
+	switch c {
+	case CannotWrite:
+		return code.CannotWrite, "On that machine, free space or repair the disk. See: df -h, df -i, and journalctl -k"
+	case CannotContain:
+		return code.CannotContain, "On that machine, see: podman ps, df -h, and journalctl -k"
+	case CannotServe:
+		return code.CannotServe, "If it reaches no server, check its network. On that machine, see: journalctl -u strake -u ingress"
+	case KeepsGettingLost:
+		return code.MachineUnsteady, "Check its power, its network and its load. It gets new units again after half an hour without a loss. See: fleetctl events"
+	}
+	return code.MachineUnfit, "On that machine, see: strake status" // a condition of a later version
 }
 
 // Findings returns a finding for each condition of the named machine.
 func (c Conditions) Findings(machine string) (all []Notice) {
-	for _, kind := range slices.Sorted(maps.Keys(c)) {
-		advice, isKnown := conditionAdvice[kind]
-		if !isKnown { // of a later version
-			advice = "On that machine, see: strake status"
-		}
-		all = append(all, Notice{Text: machine + " " + string(kind) + ": " + c[kind], Advice: advice, Problem: kind != KeepsGettingLost})
+	for _, condition := range slices.Sorted(maps.Keys(c)) {
+		kind, advice := condition.describe()
+		all = append(all, Notice{
+			Code:    kind,
+			Subject: machine,
+			Machine: machine,
+			Text:    machine + " " + string(condition) + ": " + c[condition],
+			Advice:  advice,
+			Problem: condition != KeepsGettingLost,
+		})
 	}
 	return all
 }
@@ -64,7 +81,13 @@ func (o Overview) Findings() (all []Notice) {
 	all = append(all, o.Notices[:first]...)
 	for _, u := range o.Units {
 		if u.Problem != "" {
-			all = append(all, Notice{Text: u.Name + ": " + u.Problem, Advice: u.advice(), Problem: true})
+			all = append(all, Notice{
+				Code:    cmp.Or(u.Verdict.Code, code.UnitDown),
+				Subject: u.Name,
+				Text:    u.Name + ": " + u.Problem,
+				Advice:  u.advice(),
+				Problem: true,
+			})
 		}
 	}
 	return append(all, o.Notices[first:]...)
@@ -84,12 +107,41 @@ func (s UnitSummary) advice() string {
 	return "See: fleetctl status " + s.Name
 }
 
-// warningAdvice returns the next step for a unit.State.Warning.
-func warningAdvice(name, warning string) string {
-	if strings.HasPrefix(warning, "AtMostOnce=") {
-		return "Change its file. Until then it can run twice."
+// notices returns the findings in the state of a unit on the named machine that its verdict does not show.
+func (s UnitState) notices(machine string) (all []Notice) {
+	about := s.Unit + " on " + machine + ": "
+	if s.State.Warning != "" {
+		kind := s.State.WarningCode
+		if kind == "" {
+			kind = code.OfOldWarning(s.State.Warning)
+		}
+		all = append(all, Notice{
+			Code:    FindingCode(kind),
+			Subject: s.Unit,
+			Machine: machine,
+			Text:    about + s.State.Warning,
+			Advice:  warningAdvice(s.Unit, kind),
+		})
 	}
-	if strings.HasPrefix(warning, "each stop deletes") {
+	if fault := s.Run.Data; fault.Volume != "" && s.State.Load != "error" {
+		all = append(all, Notice{
+			Code:    code.DataChanged,
+			Subject: s.Unit,
+			Machine: machine,
+			Text:    about + fault.String() + "; the unit will not start again",
+			Advice:  fault.Advice(),
+			Problem: true,
+		})
+	}
+	return all
+}
+
+// warningAdvice returns the next step for a unit.State.WarningCode.
+func warningAdvice(name, kind string) string {
+	switch kind {
+	case code.UnitEscapes:
+		return "Change its file. Until then it can run twice."
+	case code.DataFleeting:
 		return "Add the path to the volumes of the service, or to its tmpfs if the data may go. Copy the present files first, with podman cp."
 	}
 	return "Run: fleetctl restart " + name

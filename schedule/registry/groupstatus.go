@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
 const (
@@ -58,10 +60,13 @@ func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 		}
 		all = append(all, l.copyNotices(g)...)
 		if l.repository.IsOn() {
-			all = append(all, g.Backup.notices(g.subject(), now)...)
+			all = append(all, g.Backup.notices(g.Volumes[0].Name, now)...)
 		} else {
 			all = append(all, Notice{
-				Text: g.subject() + " gets no backups", Advice: "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY")),
+				Code:    code.BackupOff,
+				Subject: g.Volumes[0].Name,
+				Text:    g.subject() + " gets no backups",
+				Advice:  "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY")),
 			})
 		}
 	}
@@ -75,39 +80,65 @@ func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 		}
 	}
 	if unsaved != nil {
-		all = append(all, Notice{Text: "some volumes have no backups: " + strings.Join(unsaved, ", "), Advice: "Add Copies=1 to [X-Fleet] of their units"})
+		all = append(all, Notice{
+			Code:   code.BackupPartial,
+			Text:   "some volumes have no backups: " + strings.Join(unsaved, ", "),
+			Advice: "Add Copies=1 to [X-Fleet] of their units",
+		})
 	}
-	return append(all, l.repository.Store.notices("the store", now)...)
+	return append(all, l.repository.Store.notices("", now)...)
 }
 
-func (b Backup) notices(subject string, now time.Time) []Notice {
-	n := Notice{Advice: "The cluster retries. To try at once, run: strake backup --now"}
-	switch isOld := !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup; {
-	case isOld:
-		n.Text, n.Problem = "the backup of "+subject+" is old: it lacks the writes after "+timeText(b.Lacks), true
-	case b.TestError != "":
-		n.Text, n.Problem, b.Error = "the backup of "+subject+" fails its test", true, b.TestError
-	case !b.Tested.IsZero() && now.Sub(b.Tested) > oldTest:
-		n.Text, n.Problem = "the backup of "+subject+" is untested since "+timeText(b.Tested), true
-	case b.Error != "":
-		n.Text = "the backup of " + subject + " fails"
-	case b.Tested.IsZero():
-		n.Text, n.Advice = subject+" has no tested backup yet", "Wait for the first one. See: fleetctl volume list"
-	default:
-		return nil
+// notices returns the findings about the backup of a volume, or of the store if the name is empty.
+func (b Backup) notices(volume string, now time.Time) (all []Notice) {
+	saved := "the store"
+	if volume != "" {
+		saved = "volume " + volume
 	}
-	n.Text = strings.TrimSuffix(n.Text+": "+b.Error, ": ")
-	return []Notice{n}
+	add := func(kind FindingCode, state, cause string) {
+		all = append(all, Notice{
+			Code:    kind,
+			Subject: volume,
+			Text:    strings.TrimSuffix("the backup of "+saved+" "+state+": "+cause, ": "),
+			Advice:  "The cluster retries. To try at once, run: strake backup --now",
+			Problem: kind != code.BackupFailed,
+		})
+	}
+	if !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup {
+		add(code.BackupOld, "is old: it lacks the writes after "+timeText(b.Lacks), b.Error)
+	}
+	if b.TestError != "" {
+		add(code.BackupTestFailed, "fails its test", b.TestError)
+	}
+	switch {
+	case all != nil: // these explain the lesser faults
+	case !b.Tested.IsZero() && now.Sub(b.Tested) > oldTest:
+		add(code.BackupUntested, "is untested since "+timeText(b.Tested), b.Error)
+	case b.Error != "":
+		add(code.BackupFailed, "fails", b.Error)
+	case b.Tested.IsZero():
+		all = append(all, Notice{
+			Code:    code.BackupUntested,
+			Subject: volume,
+			Text:    saved + " has no tested backup yet",
+			Advice:  "Wait for the first one. See: fleetctl volume list",
+		})
+	}
+	return all
 }
 
 func (l *Layout) keptNotice(k KeptData) Notice {
 	volume, host := cmp.Or(k.Volumes...), l.MachineName(k.Machine)
 	n := Notice{
-		Text: fmt.Sprintf("%s keeps unused data as %s: %s, set aside at %s", host, k.Name, strings.Join(k.Volumes, ", "), timeText(k.Time)),
+		Code:    code.DataKept,
+		Subject: k.Name,
+		Text:    fmt.Sprintf("%s keeps unused data as %s: %s, set aside at %s", host, k.Name, strings.Join(k.Volumes, ", "), timeText(k.Time)),
 		Advice: fmt.Sprintf("To look at it: fleetctl volume restore %s --kept %s --to DIR\n  To delete it: fleetctl volume forget --kept %[2]s",
 			shellWord(volume), k.Name),
 	}
-	if n.Problem = !k.LostAfter.IsZero(); n.Problem {
+	if !k.LostAfter.IsZero() {
+		n.Code = code.WritesLost
+		n.Problem = true
 		n.Text = fmt.Sprintf("volume %s has failed over at %s: it lacks what was written on %s after %s", volume, timeText(k.Time), host, timeText(k.LostAfter))
 	}
 	if k.Snapshot == "" || l.checkUp(k.Machine) != nil {
@@ -118,13 +149,20 @@ func (l *Layout) keptNotice(k KeptData) Notice {
 
 // copyNotices returns the findings about the source and the holders of a group.
 func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
+	volume := g.Volumes[0].Name
 	source := l.MachineName(g.Machine)
 	if l.checkUp(g.Machine) != nil || g.Fault != "" {
 		text := fmt.Sprintf("%s is out of reach on %s: %s", g.subject(), source, cmp.Or(g.Fault, "the machine is down"))
-		return []Notice{{Text: text, Advice: l.recoveryAdvice(g), Problem: true}}
+		return []Notice{{Code: code.VolumeUnreachable, Subject: volume, Text: text, Advice: l.recoveryAdvice(g), Problem: true}}
 	}
 	if g.Stuck != "" {
-		return []Notice{{Text: g.subject() + " gets no new copies and backups: " + g.Stuck, Advice: "Mend this on " + source, Problem: true}}
+		return []Notice{{
+			Code:    code.VolumeStuck,
+			Subject: volume,
+			Text:    g.subject() + " gets no new copies and backups: " + g.Stuck,
+			Advice:  "Mend this on " + source,
+			Problem: true,
+		}}
 	}
 	current, why, isLasting := 0, "", false
 	for _, h := range g.Holders {
@@ -135,7 +173,14 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 		switch {
 		case h.Behind && !h.Filling:
 			text := fmt.Sprintf("the copy of %s on %s is behind: it is from %s: %s", g.subject(), host, timeText(h.Time), cmp.Or(h.Error, "the copying is too slow"))
-			all = append(all, Notice{Text: text, Advice: "No automatic fail-over uses it, and reboots wait. Check the disk and the network of " + host, Problem: true})
+			all = append(all, Notice{
+				Code:    code.CopyBehind,
+				Subject: volume,
+				Machine: host,
+				Text:    text,
+				Advice:  "No automatic fail-over uses it, and reboots wait. Check the disk and the network of " + host,
+				Problem: true,
+			})
 		case h.Filling || l.checkUp(h.Machine) != nil:
 			why = cmp.Or(why, "on "+host+": "+cmp.Or(h.Error, "the copy is filling"))
 			isLasting = isLasting || h.Behind && h.Error != ""
@@ -149,7 +194,7 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 			why = cmp.Or(err, invalidf("a machine is about to begin")).Error()
 		}
 		text := fmt.Sprintf("%s has %d of %d copies: %s", g.subject(), current+1, g.Copies, cmp.Or(why, "no further machine is up"))
-		all = append(all, Notice{Text: text, Advice: "See: fleetctl volume list", Problem: isLasting})
+		all = append(all, Notice{Code: code.CopiesMissing, Subject: volume, Text: text, Advice: "See: fleetctl volume list", Problem: isLasting})
 	}
 	if current > 0 {
 		g.Fault = "supposed"
@@ -158,7 +203,12 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 			if errors.Is(err, ErrNoRoom) {
 				advice = "If another machine has room, it gets a copy. Otherwise add one, or make room, while " + source + " is up"
 			}
-			all = append(all, Notice{Text: g.subject() + " would find no machine for a fail-over: " + err.Error(), Advice: advice})
+			all = append(all, Notice{
+				Code:    code.VolumeNoFailover,
+				Subject: volume,
+				Text:    g.subject() + " would find no machine for a fail-over: " + err.Error(),
+				Advice:  advice,
+			})
 		}
 	}
 	return all

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -151,6 +152,8 @@ func (l *Layout) failedRun(u UnitSummary) []Notice {
 		return nil
 	}
 	return []Notice{{
+		Code:    code.JobFailed,
+		Subject: u.Name,
 		Text:    fmt.Sprintf("the last run of %s has failed on %s (%s)", u.Name, l.MachineName(run.Machine), run.Result),
 		Advice:  fmt.Sprintf("To repeat it now, run on %s: systemctl start %s", l.MachineName(u.Machine), u.Profile.Service),
 		Problem: run.Result != JobInterrupted,

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -17,7 +18,7 @@ import (
 type Overview struct {
 	Machines []Machine     // sorted by ID
 	Units    []UnitSummary // sorted by name, without templates
-	Notices  []Notice
+	Notices  []Notice      // the findings that do not show in the verdict on a unit
 	Layout   *Layout
 	Services []Service
 	// States are all published states, also of destroyed units, sorted by unit and machine.
@@ -121,16 +122,15 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			s.Problem = s.Verdict.On(o.MachineName(s.Verdict.Machine))
 		}
 		for _, state := range s.States {
-			about := fmt.Sprintf("%s on %s: ", m.Name, o.MachineName(state.Machine))
-			if state.State.Warning != "" {
-				o.Notices = append(o.Notices, Notice{Text: about + state.State.Warning, Advice: warningAdvice(m.Name, state.State.Warning)})
-			}
-			if fault := state.Run.Data; fault.Volume != "" && state.State.Load != "error" {
-				o.Notices = append(o.Notices, Notice{Text: about + fault.String() + "; the unit will not start again", Advice: fault.Advice(), Problem: true})
-			}
+			o.Notices = append(o.Notices, state.notices(o.MachineName(state.Machine))...)
 		}
 		if s.NoStandby = l.whyNoStandby(m); s.NoStandby != "" {
-			o.Notices = append(o.Notices, Notice{Text: m.Name + ": no second machine can take it: " + s.NoStandby, Advice: "Give a second machine what it lacks"})
+			o.Notices = append(o.Notices, Notice{
+				Code:    code.UnitNoStandby,
+				Subject: m.Name,
+				Text:    m.Name + ": no second machine can take it: " + s.NoStandby,
+				Advice:  "Give a second machine what it lacks",
+			})
 		}
 		o.Notices = append(append(o.Notices, l.recentWork(s)...), l.failedRun(s)...)
 		o.Units = append(o.Units, s)
@@ -182,7 +182,7 @@ func (l *Layout) Judge(name string, states []UnitState) (all []Verdict) {
 		return all
 	}
 	if why := l.WhyUnplaced(name); why != "" {
-		return []Verdict{{Kind: Unplaced, Reason: "cannot be placed", Detail: why}}
+		return []Verdict{{Kind: Unplaced, Code: code.UnitUnplaced, Reason: "cannot be placed", Detail: why}}
 	}
 	return []Verdict{{Kind: Starting, Reason: "waits for a machine"}}
 }
@@ -237,7 +237,16 @@ func (l *Layout) WhyUnplaced(name string) string {
 
 func (l *Layout) notices() (all []Notice) {
 	for _, t := range l.Ties {
-		n := Notice{Text: t.String(), Advice: t.Advice(), Problem: t.State == TieBroken}
+		n := Notice{
+			Code:    code.TieBroken,
+			Subject: t.Unit + " " + t.Other,
+			Text:    t.String(),
+			Advice:  t.Advice(),
+			Problem: t.State == TieBroken,
+		}
+		if !n.Problem {
+			n.Code = code.TieIgnored
+		}
 		if t.State == TieLegacy {
 			n.Advice = fmt.Sprintf("to join them, unload and start one that has no data; %s", n.Advice)
 		}
@@ -268,6 +277,8 @@ func (l *Layout) notices() (all []Notice) {
 		}
 		if slices.Sort(hosts); len(hosts) > 1 {
 			all = append(all, Notice{
+				Code:    code.VolumeSplit,
+				Subject: name,
 				Text:    fmt.Sprintf("volume %s has separate data on %s", name, strings.Join(hosts, " and ")),
 				Advice:  fmt.Sprintf("to keep one copy, see: fleetctl volume forget --help; to keep all, add Untie=%s to [X-Fleet] of the units", name),
 				Problem: len(users) > 1 && !untied(users[0], users[1], link) && l.excludes(users[0], users[1], link) == "",

@@ -45,6 +45,7 @@ type stateValue struct {
 	Pending      bool          `json:"pending,omitempty"`
 	Restarts     int           `json:"restarts,omitempty"`
 	Warning      string        `json:"warning,omitempty"`
+	WarningCode  string        `json:"warningCode,omitempty"`
 	Address      netip.Addr    `json:"address,omitzero"`
 	Run          Run           `json:"run,omitzero"`
 }
@@ -64,6 +65,7 @@ func encodeState(s UnitState) string {
 		Pending:      s.State.Pending,
 		Restarts:     s.State.Restarts,
 		Warning:      s.State.Warning,
+		WarningCode:  s.State.WarningCode,
 		Address:      s.State.Address,
 		Run:          s.Run,
 	}
@@ -84,19 +86,20 @@ func decodeState(name, machine, value string) (UnitState, error) {
 		return UnitState{}, fmt.Errorf("unit state: %w", err)
 	}
 	s := UnitState{Unit: name, Machine: machine, Health: v.Health, Run: v.Run, State: unit.State{
-		Name:     name,
-		Hash:     h,
-		Load:     v.LoadState,
-		Error:    v.Error,
-		Active:   v.ActiveState,
-		Sub:      v.SubState,
-		Result:   v.Result,
-		MainPID:  v.MainPID,
-		ExitCode: v.ExitCode,
-		Pending:  v.Pending,
-		Restarts: v.Restarts,
-		Warning:  v.Warning,
-		Address:  v.Address,
+		Name:        name,
+		Hash:        h,
+		Load:        v.LoadState,
+		Error:       v.Error,
+		Active:      v.ActiveState,
+		Sub:         v.SubState,
+		Result:      v.Result,
+		MainPID:     v.MainPID,
+		ExitCode:    v.ExitCode,
+		Pending:     v.Pending,
+		Restarts:    v.Restarts,
+		Warning:     v.Warning,
+		WarningCode: v.WarningCode,
+		Address:     v.Address,
 	}}
 	if v.Since != nil {
 		s.State.Since = *v.Since

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
 // Verdict says whether a unit works, and if not, why and since when.
@@ -13,6 +15,8 @@ type Verdict struct {
 	// OK is true if the unit is as desired. A unit that the user has stopped is OK.
 	OK    bool  `json:"ok"`
 	Cause Cause `json:"cause,omitempty"`
+	// Code is set if the finding about the unit has a more exact code than "unit-down".
+	Code FindingCode `json:"code,omitempty"`
 	// Reason completes a sentence about the unit: "has failed (exit-code)". Detail may add to it.
 	Reason string `json:"reason,omitempty"`
 	Detail string `json:"detail,omitempty"`
@@ -121,6 +125,9 @@ func Judge(u Unit, s UnitState, trigger string) Verdict {
 	}
 	v.Machine, v.Since, v.Restarts = s.Machine, cmp.Or(v.Since, s.State.Since), s.State.Restarts
 	v.OK = v.Kind == Working || v.Kind == Finished || v.Kind == Waiting || v.Kind == Stopped && u.DesiredState != Launched
+	if !v.OK {
+		v.Code = cmp.Or(v.Code, s.Run.Hold)
+	}
 	return v
 }
 
@@ -145,17 +152,19 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	case state.Hash != hash && u.Leaving != "":
 		return Verdict{Kind: Starting, Reason: "waits until its old copy has stopped"}
 	case state.Hash != hash && u.Profile.Images != nil && u.Machine == s.Machine && u.Supplies[s.Machine].Hash != hash.String():
-		return Verdict{Kind: Starting, Reason: "waits for its images"}
+		return Verdict{Kind: Starting, Code: code.UnitNoImage, Reason: "waits for its images"}
 	case state.Hash != hash:
 		return Verdict{Kind: Starting, Reason: "is not loaded yet"}
 	case s.Run.Copying:
-		return Verdict{Kind: Starting, Cause: CauseCopy, Reason: "waits while its data enters or leaves the pool"}
+		return Verdict{Kind: Starting, Cause: CauseCopy, Code: code.UnitCopying, Reason: "waits while its data enters or leaves the pool"}
 	case state.Load == "error" && s.Run.Data.Volume != "":
-		return failing(CauseLoad, "waits for its data")
+		v := failing(CauseLoad, "waits for its data")
+		v.Code = s.Run.Data.code()
+		return v
 	case state.Load == "error":
 		return failing(CauseLoad, "cannot be loaded")
 	case s.Run.NoLease != "" && !state.IsActive() && (launched || trigger != "" || state.Load != "loaded"):
-		return Verdict{Kind: Starting, Reason: "waits for its lease", Detail: s.Run.NoLease}
+		return Verdict{Kind: Starting, Code: code.UnitNoLease, Reason: "waits for its lease", Detail: s.Run.NoLease}
 	case !launched && trigger == "" && state.IsActive(): // another unit requires it
 		return Verdict{Kind: Working}
 	case !launched && trigger == "" && u.Profile.Oneshot && state.Active == "activating": // its timer may have been stopped

@@ -86,6 +86,7 @@ func printFindings(ctx context.Context, a *app) error {
 			kind, err = "Problem", exitCode(1)
 		}
 		a.say("%s: %s", kind, strings.TrimSpace(f.Text+"\n  "+f.Advice))
+		a.say("  Code: %s", f.Code)
 	}
 	if err == nil {
 		a.say("Everything runs as desired.")

@@ -56,7 +56,7 @@ $ eventually strake status
 ^Warning: the disk of /srv/wal on m2 is filling up: 9. % is used
 $ curl -s --unix-socket /run/fleet.sock http://fleet/metrics
 ^strake_findings{severity="problem"} 0$
-^strake_finding{severity="warning",subject="the disk of /srv/wal on m2 is filling up"} 1$
+^strake_finding{code="disk-filling",machine="m2",severity="warning",subject="/srv/wal"} 1$
 $ mount --bind /var/lib/containers /var/lib/containers && mount -o remount,bind,ro /var/lib/containers
 $ eventually ! strake status
 ^Problem: m2 cannot run containers: the disk of /var/lib/containers/storage is read-only

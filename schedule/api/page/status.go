@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -79,7 +80,13 @@ func (c Config) registryStatus(ctx context.Context) (s Status) {
 	addDown := func(m registry.Machine, isProblem bool) {
 		if known, ok := names[m.ID]; (!ok || known.Down) && !s.has(m.ID) {
 			s.Machines = append(s.Machines, Machine{ID: m.ID, Name: m.Name(), Addr: m.PublicIP, State: down, Down: true})
-			s.Findings = append(s.Findings, registry.Notice{Text: m.Name() + " is down.", Problem: isProblem})
+			s.Findings = append(s.Findings, registry.Notice{
+				Code:    code.MachineUnreachable,
+				Subject: m.Name(),
+				Machine: m.Name(),
+				Text:    m.Name() + " is down.",
+				Problem: isProblem,
+			})
 		}
 	}
 	for _, m := range expected {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
 // A timeline has a character for each minute: "." is well, "x" has a problem, and "?" hides it. With "X" and
@@ -48,9 +49,9 @@ func TestOneMessageBeginsAProblemAndOneEndsIt(t *testing.T) {
 						return nil
 					},
 				}
-				check := alert.Check{Delay: tracker.After, IsHidden: func(string) bool { return c == '?' }}
+				check := alert.Check{Delay: tracker.After, IsHidden: func(code.ID) bool { return c == '?' }}
 				if c == 'x' || c == 'X' {
-					check.Problems = []alert.Problem{{What: fmt.Sprintf("web.service: crashes in a loop (%d restarts)", minute)}}
+					check.Problems = []alert.Problem{{ID: code.ID{Code: code.UnitDown, Subject: "web.service"}, What: fmt.Sprintf("web.service: crashes in a loop (%d restarts)", minute)}}
 				}
 				_, _ = tracker.Update(t.Context(), check)
 				time.Sleep(time.Minute)
@@ -74,7 +75,7 @@ func TestAWarningIsSentOnceAndHasNoEnd(t *testing.T) {
 			}
 			var check alert.Check
 			if c == 'w' {
-				check.Problems = []alert.Problem{{What: fmt.Sprint("the disk fills: hour ", hour)}}
+				check.Problems = []alert.Problem{{ID: code.ID{Code: code.DiskFilling}, What: fmt.Sprint("the disk fills: hour ", hour)}}
 			}
 			if _, err := tracker.Update(t.Context(), check); err != nil {
 				t.Fatal(err)

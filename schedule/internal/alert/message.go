@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode"
+
+	"github.com/strakeproject/strake/internal/distinct"
 )
 
 // The values of Message.Status.
@@ -40,6 +42,15 @@ func NewMessage(status string, problems ...Problem) Message {
 		lines = append(lines, fmt.Sprintf("And %d more. See: strake status", more))
 	}
 	return Message{Text: strings.Join(lines, "\n"), Status: status, Problems: problems}
+}
+
+// codes returns each code of the message once, separated by spaces.
+func (m Message) codes() string {
+	var all []string
+	for _, p := range m.Problems {
+		all = distinct.Append(all, p.Code)
+	}
+	return strings.Join(all, " ")
 }
 
 func firstLine(text string) string {

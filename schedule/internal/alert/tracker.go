@@ -3,36 +3,28 @@ package alert
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
-// Problem is something that is wrong.
+// Problem is a finding in the form of a message.
 type Problem struct {
+	code.ID
 	What   string    `json:"what"`
 	Advice string    `json:"advice,omitempty"`
 	Since  time.Time `json:"since"`
 }
 
-// Subject returns the start of a problem's text, which stays the same while reasons, counts and times change:
-// "web.service", "DNS server on m1", "m2 does not respond", "the clock of m1".
-func Subject(what string) string {
-	for _, separator := range []string{": ", " since ", " shows ", ", and ends ", " ends ", "\n"} {
-		what, _, _ = strings.Cut(what, separator)
-	}
-	return what
-}
-
-// Tracker decides when to send a message. One goroutine uses it. Each subject takes this path:
+// Tracker decides when to send a message. One goroutine uses it. Each fault takes this path:
 //
 //	     lasts for Check.Delay        Send succeeds          gone for After; Send succeeds
 //	seen ────────────────────▶ due ───────────────▶ sent ────────────────────────────────▶ forgotten
 //
-// A subject that is only seen is forgotten when it is gone. The state is outside of the process, so another
+// A fault that is only seen is forgotten when it is gone. The state is outside of the process, so another
 // Tracker continues it. Update saves it after Send, so a crash between both repeats a message, and loses none.
 type Tracker struct {
 	// Load returns the last saved state, or "". Save is called only after a change.
@@ -44,8 +36,8 @@ type Tracker struct {
 	// Warns sends beginnings as warnings, and no ends.
 	Warns bool
 
-	entries map[string]entry // by subject
-	unsaved bool             // entries is newer than the saved state
+	entries map[code.ID]entry // by code.ID.Fault
+	unsaved bool              // entries is newer than the saved state
 }
 
 type entry struct {
@@ -60,8 +52,8 @@ type Check struct {
 	Problems []Problem // without Since
 	// Delay is the time for which a problem must last.
 	Delay time.Duration
-	// IsHidden reports whether the check could not see a subject. Default: it sees all.
-	IsHidden func(subject string) bool
+	// IsHidden reports whether the check could not see a fault. Default: it sees all.
+	IsHidden func(fault code.ID) bool
 }
 
 // Update sends the messages that are due, at most one for beginnings and one for ends. It returns when
@@ -72,18 +64,16 @@ func (t *Tracker) Update(ctx context.Context, c Check) (next time.Time, err erro
 		if err != nil {
 			return next, err
 		}
-		if t.entries = nil; json.Unmarshal([]byte(state), &t.entries) != nil || t.entries == nil {
-			t.entries = map[string]entry{}
-		}
+		t.entries = t.decode(state)
 	}
 	before := maps.Clone(t.entries)
 	begun, ended, next := t.advance(c)
 	if len(begun) > 0 {
 		if err = t.Send(ctx, t.message(map[bool]string{false: StatusProblem, true: StatusWarning}[t.Warns], begun)); err == nil {
-			for _, subject := range begun {
-				e := t.entries[subject]
+			for _, fault := range begun {
+				e := t.entries[fault]
 				e.Sent = true
-				t.entries[subject] = e
+				t.entries[fault] = e
 			}
 		}
 	}
@@ -92,19 +82,18 @@ func (t *Tracker) Update(ctx context.Context, c Check) (next time.Time, err erro
 			err = t.Send(ctx, t.message(StatusResolved, ended))
 		}
 		if err == nil {
-			maps.DeleteFunc(t.entries, func(subject string, _ entry) bool { return slices.Contains(ended, subject) })
+			maps.DeleteFunc(t.entries, func(fault code.ID, _ entry) bool { return slices.Contains(ended, fault) })
 		}
 	}
 	if t.unsaved || !maps.Equal(before, t.entries) {
-		state, _ := json.Marshal(t.entries) // cannot fail
-		saveErr := t.Save(ctx, string(state))
+		saveErr := t.Save(ctx, encode(t.entries))
 		t.unsaved, err = saveErr != nil, errors.Join(err, saveErr)
 	}
 	return next, err
 }
 
-// advance applies a check to the entries, and returns the subjects whose messages are due.
-func (t *Tracker) advance(c Check) (begun, ended []string, next time.Time) {
+// advance applies a check to the entries, and returns the faults whose messages are due.
+func (t *Tracker) advance(c Check) (begun, ended []code.ID, next time.Time) {
 	now := time.Now().UTC()
 	isPast := func(at time.Time) bool {
 		if at.After(now) && (next.IsZero() || at.Before(next)) {
@@ -112,46 +101,51 @@ func (t *Tracker) advance(c Check) (begun, ended []string, next time.Time) {
 		}
 		return !at.After(now)
 	}
-	present := map[string]Problem{}
+	present := map[code.ID]Problem{}
 	for _, p := range slices.Backward(c.Problems) {
-		subject := Subject(p.What)
-		if present[subject] = p; t.entries[subject].Since.IsZero() {
+		fault := p.Fault()
+		present[fault] = p
+		if t.entries[fault].Since.IsZero() {
 			p.Since = now
-			t.entries[subject] = entry{Problem: p}
+			t.entries[fault] = entry{Problem: p}
 		}
 	}
-	for _, subject := range slices.Sorted(maps.Keys(t.entries)) {
-		e := t.entries[subject]
+	for _, fault := range slices.SortedFunc(maps.Keys(t.entries), code.Compare) {
+		e := t.entries[fault]
 		if e.Since.After(now) { // by the clock of another machine
 			e.Since = now
 		}
-		switch p, isPresent := present[subject]; {
+		switch p, isPresent := present[fault]; {
 		case isPresent:
-			if e.Gone = (time.Time{}); !e.Due && isPast(e.Since.Add(c.Delay)) {
-				e.What, e.Advice, e.Due = p.What, p.Advice, true
+			e.Gone = time.Time{}
+			if !e.Due && isPast(e.Since.Add(c.Delay)) {
+				p.Since = e.Since
+				e.Problem = p
+				e.Due = true
 			}
 		case !e.Due:
-			delete(t.entries, subject)
+			delete(t.entries, fault)
 			continue
-		case c.IsHidden != nil && c.IsHidden(subject):
+		case c.IsHidden != nil && c.IsHidden(fault):
 			e.Gone = time.Time{}
 		case e.Gone.IsZero() || e.Gone.After(now):
 			e.Gone = now
 		}
-		if t.entries[subject] = e; e.Due && !e.Sent {
-			begun = append(begun, subject)
+		t.entries[fault] = e
+		if e.Due && !e.Sent {
+			begun = append(begun, fault)
 		}
 		if !e.Gone.IsZero() && isPast(e.Gone.Add(t.After)) {
-			ended = append(ended, subject)
+			ended = append(ended, fault)
 		}
 	}
 	return begun, ended, next
 }
 
-func (t *Tracker) message(status string, subjects []string) Message {
+func (t *Tracker) message(status string, faults []code.ID) Message {
 	var problems []Problem
-	for _, subject := range subjects {
-		problems = append(problems, t.entries[subject].Problem)
+	for _, fault := range faults {
+		problems = append(problems, t.entries[fault].Problem)
 	}
 	return NewMessage(status, problems...)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -59,7 +60,7 @@ type View struct {
 	Problems  []Problem
 	Warnings  []Problem
 	Rebooting bool
-	IsHidden  func(subject string) bool // see Check
+	IsHidden  func(fault code.ID) bool // see Check
 }
 
 // Report has the fields of node.AlertReport.
@@ -168,7 +169,7 @@ func (w *Watcher) check(ctx context.Context) (next time.Time) {
 	if v.NoQuorum {
 		e := w.lastReboot.Load()
 		isRebooting := e != nil && e.Kind == registry.EventReboot && !e.Problem && time.Since(e.Time) < rebootPatience
-		update(&w.quorum, Check{Problems: v.Problems, IsHidden: func(string) bool { return true }}, isRebooting)
+		update(&w.quorum, Check{Problems: v.Problems, IsHidden: func(code.ID) bool { return true }}, isRebooting)
 	} else {
 		update(&w.quorum, Check{}, false)
 	}

@@ -1,2 +1,113 @@
-// Package code has the values of registry.FindingCode. A released code never changes its meaning.
+// Package code has the values of registry.FindingCode. A released code never changes its meaning. Each code has
+// a row in docs/findings.md.
 package code
+
+// Machines.
+const (
+	MachineUnreachable = "machine-unreachable"
+	MachineOutdated    = "machine-outdated"
+	MachineRemoved     = "machine-removed"
+	MachineCloned      = "machine-cloned"
+	MachineUnsteady    = "machine-unsteady"
+	MachineUnfit       = "machine-unfit"
+	MachineNoAddress   = "machine-no-address"
+	CannotWrite        = "cannot-write"
+	CannotContain      = "cannot-run-containers"
+	CannotServe        = "cannot-serve"
+	ClockWrong         = "clock-wrong"
+	PartFailed         = "part-failed"
+	DiskFailed         = "disk-failed"
+	DiskFilling        = "disk-filling"
+	PoolFull           = "pool-full"
+	AlertFailed        = "alert-failed"
+	PageCertificate    = "page-certificate"
+	RemovalUnconfirmed = "removal-unconfirmed"
+)
+
+// The store.
+const (
+	NoQuorum         = "no-quorum"
+	StoreUnreachable = "store-unreachable"
+	MemberBlocked    = "member-blocked"
+	V3Corrupt        = "v3-corrupt"
+	V3Full           = "v3-full"
+	V3Filling        = "v3-filling"
+)
+
+// Units. See also hold.go.
+const (
+	UnitDown         = "unit-down"
+	UnitUnplaced     = "unit-unplaced"
+	UnitNoStandby    = "unit-no-standby"
+	UnitHealed       = "unit-healed"
+	UnitKeepsFailing = "unit-keeps-failing"
+	UnitNotDrained   = "unit-not-drained"
+	UnitNotReturned  = "unit-not-returned"
+	UnitEscapes      = "unit-escapes"
+	UnitNoNames      = "unit-no-names"
+	UnitWarning      = "unit-warning"
+	JobFailed        = "job-failed"
+	RolloutFailed    = "rollout-failed"
+	TemplateOutdated = "template-outdated"
+	TieBroken        = "tie-broken"
+	TieIgnored       = "tie-ignored"
+	LeaseFragile     = "lease-fragile"
+)
+
+// Data.
+const (
+	DataChanged       = "data-changed"
+	DataInMemory      = "data-in-memory"
+	DataFleeting      = "data-fleeting"
+	DataKept          = "data-kept"
+	WritesLost        = "writes-lost"
+	VolumeSplit       = "volume-split"
+	VolumeUnreachable = "volume-unreachable"
+	VolumeStuck       = "volume-stuck"
+	VolumeNoFailover  = "volume-no-failover"
+	CopyBehind        = "copy-behind"
+	CopiesMissing     = "copies-missing"
+	BackupOff         = "backup-off"
+	BackupPartial     = "backup-partial"
+	BackupOld         = "backup-old"
+	BackupFailed      = "backup-failed"
+	BackupTestFailed  = "backup-test-failed"
+	BackupUntested    = "backup-untested"
+)
+
+// Services.
+const (
+	ServiceConflict    = "service-conflict"
+	ServiceNoBackend   = "service-no-backend"
+	ServiceFailed      = "service-failed"
+	ServiceOpen        = "service-open"
+	AddressNoHolder    = "address-no-holder"
+	AddressHeldTwice   = "address-held-twice"
+	ProxyFailed        = "proxy-failed"
+	HTTPSOff           = "https-off"
+	CertificateMissing = "certificate-missing"
+	CertificateInvalid = "certificate-invalid"
+	CertificateRefused = "certificate-order-failed"
+	CertificateEnds    = "certificate-ends"
+)
+
+// Upgrades, reboots and the operating system.
+const (
+	VersionTooOld     = "version-too-old"
+	UpgradeRolledBack = "upgrade-rolled-back"
+	RebootsHalted     = "reboots-halted"
+	RebootNoSource    = "reboot-no-source"
+	OSUpdatesOff      = "os-updates-off"
+	OSUpdatesPaused   = "os-updates-paused"
+	OSUpdateFailed    = "os-update-failed"
+	OSAwaitsReboot    = "os-awaits-reboot"
+	OSVersionBad      = "os-version-bad"
+	OSVersionOld      = "os-version-old"
+)
+
+const (
+	// Test is the code of a test alert.
+	Test = "test"
+	// Other is the code of a finding that arrives without one, and that OfOldFinding does not know.
+	Other = "other"
+)

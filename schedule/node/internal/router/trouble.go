@@ -5,7 +5,6 @@ package router
 import (
 	"context"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -52,7 +51,7 @@ func (r *Router) findTrouble() string {
 		return ports.Err.Error()
 	}
 	for _, p := range ports.Ports {
-		if strings.Contains(p.Problem, "does not answer, but is the last one") {
+		if p.Unreachable {
 			return "it reaches no backend of " + unit.Frontend{Addr: p.Addr, Port: p.Port}.String()
 		}
 	}

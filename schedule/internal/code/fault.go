@@ -1,0 +1,61 @@
+package code
+
+import (
+	"cmp"
+	"slices"
+)
+
+// ID identifies a finding. It has these fields of registry.Notice.
+type ID struct {
+	Code    string `json:"code,omitempty"`
+	Subject string `json:"subject,omitempty"`
+	Machine string `json:"machine,omitempty"`
+}
+
+// Compare sorts by subject, machine and code.
+func Compare(a, b ID) int {
+	return cmp.Or(cmp.Compare(a.Subject, b.Subject), cmp.Compare(a.Machine, b.Machine), cmp.Compare(a.Code, b.Code))
+}
+
+// Fault returns the identity of the fault that a finding reports. A unit that does not work has one
+// fault, however often the reason changes.
+func (id ID) Fault() ID {
+	switch id.Code {
+	case UnitUnplaced, UnitNoLease, UnitNoImage, UnitNoSecret, UnitCopying,
+		DataMissing, DataReplaced, DataMoved, DataUnreadable, DataNotInPool:
+		id.Code = UnitDown
+	}
+	return id
+}
+
+// Hides reports whether the status shows this finding in place of another one, whose fault may go on.
+func (id ID) Hides(other ID) bool {
+	if id.Fault() == other.Fault() { // a problem has become a warning, or the reverse
+		return true
+	}
+	return id.Subject == other.Subject && slices.Contains(hiddenBy[other.Code], id.Code)
+}
+
+// hiddenBy has for each code the codes that can take its place.
+var hiddenBy = map[string][]string{
+	MachineNoAddress:   {MachineCloned},
+	MachineCloned:      {MachineNoAddress},
+	ProxyFailed:        {CannotServe},
+	V3Full:             {V3Corrupt},
+	VolumeStuck:        {VolumeUnreachable},
+	CopyBehind:         {VolumeUnreachable, VolumeStuck},
+	CopiesMissing:      {VolumeUnreachable, VolumeStuck, CopyBehind},
+	BackupOld:          {BackupOff},
+	BackupTestFailed:   {BackupOff},
+	BackupUntested:     {BackupOff, BackupOld, BackupTestFailed},
+	ServiceNoBackend:   {ServiceConflict, HTTPSOff},
+	ServiceFailed:      {ServiceConflict, HTTPSOff, ServiceNoBackend},
+	AddressNoHolder:    {AddressHeldTwice},
+	AddressHeldTwice:   {AddressNoHolder},
+	HTTPSOff:           {ServiceConflict},
+	CertificateMissing: {ServiceConflict, HTTPSOff, CertificateRefused, CertificateInvalid},
+	CertificateInvalid: {ServiceConflict, HTTPSOff, CertificateRefused, CertificateMissing},
+	CertificateRefused: {ServiceConflict, HTTPSOff, CertificateInvalid, CertificateMissing, CertificateEnds},
+	CertificateEnds:    {ServiceConflict, HTTPSOff, CertificateInvalid, CertificateMissing, CertificateRefused},
+	OSUpdateFailed:     {OSUpdatesOff},
+}

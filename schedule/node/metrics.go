@@ -1,0 +1,83 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// scrapeLimit is below the default timeout of Prometheus.
+const scrapeLimit = 8 * time.Second
+
+func (n *Node) collectFindings(metrics chan<- prometheus.Metric) {
+	if n.units == nil { // Open is registering the collector
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), scrapeLimit)
+	defer cancel()
+	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
+	gauge := func(name, help string, value float64, labels prometheus.Labels) {
+		metrics <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, value)
+	}
+	for severity, list := range map[string][]Problem{"problem": s.Problems, "warning": s.Warnings} {
+		gauge("strake_findings", "Number of problems and of warnings in strake status.", float64(len(list)), prometheus.Labels{"severity": severity})
+		counts := map[code.ID]float64{}
+		for _, p := range list {
+			p.Subject = strings.ToValidUTF8(p.Subject, "?")
+			p.Machine = strings.ToValidUTF8(p.Machine, "?")
+			counts[p.id()]++
+		}
+		for id, count := range counts {
+			labels := prometheus.Labels{"severity": severity, "code": id.Code, "subject": id.Subject, "machine": id.Machine}
+			gauge("strake_finding", "Number of findings in strake status with one code and subject.", count, labels)
+		}
+	}
+	if l := s.Fleet.Layout; l != nil {
+		collectAges(l, gauge)
+	}
+	for _, service := range s.Services {
+		if c := service.Certificate; c != nil && !c.Expires.IsZero() {
+			gauge("strake_certificate_expiry_timestamp_seconds", "End of the certificate of a name.", float64(c.Expires.Unix()), prometheus.Labels{"host": service.Host})
+		}
+	}
+}
+
+// collectAges reports each copy and backup. Its age is the time for which it has lacked a write, so idle data has 0.
+func collectAges(l *registry.Layout, gauge func(name, help string, value float64, _ prometheus.Labels)) {
+	age := func(lacks time.Time, exists bool) float64 {
+		if !exists {
+			return math.Inf(1)
+		} else if lacks.IsZero() {
+			return 0
+		}
+		return max(0, time.Since(lacks).Seconds())
+	}
+	backup := func(b registry.Backup, labels prometheus.Labels) {
+		gauge("strake_backup_age_seconds", "Time for which writes have been in no backup.", age(b.Lacks, !b.Time.IsZero()), labels)
+		gauge("strake_backup_test_age_seconds", "Time since the last test of a restore.", age(b.Tested, !b.Tested.IsZero()), labels)
+	}
+	for _, g := range l.VolumeGroups() {
+		for _, v := range g.Volumes {
+			backup(g.Backup, prometheus.Labels{"group": g.ID, "volume": v.Name})
+			for _, h := range g.Holders {
+				labels := prometheus.Labels{"group": g.ID, "volume": v.Name, "machine": l.MachineName(h.Machine)}
+				if h.Behind {
+					h.Lacks = cmp.Or(h.Lacks, h.Time)
+				}
+				gauge("strake_copy_age_seconds", "Time for which a copy has lacked writes.", age(h.Lacks, !h.Filling), labels)
+			}
+		}
+	}
+	if l.Repository().IsOn() {
+		backup(l.Repository().Store, prometheus.Labels{"group": "store", "volume": ""})
+	}
+}
