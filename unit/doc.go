@@ -7,7 +7,8 @@
 //
 // The package does no I/O, starts no goroutine and reads no clock. It works on
 // every operating system. Package unit/systemd implements [Runner] with systemd, and
-// package unit/process with child processes, without systemd and without root.
+// package unit/process with child processes, without systemd and without root. Package unit/memory
+// is for tests.
 //
 // # Files
 //

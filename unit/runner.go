@@ -134,6 +134,14 @@ type Preparer interface {
 	Prepare(ctx context.Context, u Unit, secrets map[string][]byte) error
 }
 
+// SecretKeeper is a Preparer that can do without the files of LoadCredential=.
+type SecretKeeper interface {
+	Preparer
+	// KeepsSecrets reports whether Prepare is all that a unit needs to get its secrets. An agent then
+	// needs no directory for them.
+	KeepsSecrets() bool
+}
+
 // HealthChecker is a Runner that can see failures inside an active unit.
 type HealthChecker interface {
 	// HealthCheck returns the check of a loaded unit, or nil. The check returns why the unit is unhealthy,

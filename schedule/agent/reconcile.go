@@ -139,7 +139,7 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone fun
 func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *registry.Cache, published map[string]registry.UnitState) {
 	r := &reconciler{
 		runner: a.cfg.Runner, publisher: a.publisher, log: a.cfg.Logger, changed: make(chan struct{}, 1),
-		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: secretFiles{a.cfg.Registry, a.cfg.SecretsDir},
+		unloading: map[string]bool{}, retries: map[string]retry{}, secrets: newSecretFiles(a.cfg),
 		registry: a.cfg.Registry, machine: m, named: map[string]string{}, histories: map[string]*history{},
 		alone: cache == nil, saved: a.saved, assignment: a.saved.units(), returning: a.saved.units(), begun: time.Now(), powerOff: a.powerOff,
 		events: a.events, leases: a.leases, heals: a.cfg.Heal, copier: a.cfg.Copier,

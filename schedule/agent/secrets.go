@@ -23,10 +23,22 @@ import (
 //  4. removeUnused deletes a file when the last unit that needs it leaves the machine.
 type secretFiles struct {
 	registry *registry.Registry
-	dir      string // "" if secrets are disabled
+	dir      string // "" if the machine has no such files
+	inRunner bool   // there is no dir, and the Runner needs none
+}
+
+func newSecretFiles(cfg Config) secretFiles {
+	f := secretFiles{registry: cfg.Registry, dir: cfg.SecretsDir}
+	if keeper, ok := cfg.Runner.(unit.SecretKeeper); ok && f.dir == "" {
+		f.inRunner = keeper.KeepsSecrets()
+	}
+	return f
 }
 
 func (f secretFiles) addCredentials(desired map[string]desiredUnit) {
+	if f.inRunner {
+		return
+	}
 	for _, u := range desired {
 		var lines []string
 		for _, name := range u.Options.Secrets {
@@ -50,7 +62,7 @@ func (f secretFiles) read(ctx context.Context, op operation, u registry.Unit) (m
 	}
 	values := map[string][]byte{}
 	for _, name := range names {
-		if f.dir == "" {
+		if f.dir == "" && !f.inRunner {
 			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("secrets are disabled on this machine")}
 		}
 		value, err := f.registry.Secret(ctx, name)
@@ -67,6 +79,9 @@ func (f secretFiles) read(ctx context.Context, op operation, u registry.Unit) (m
 
 // write creates the files for Secrets=.
 func (f secretFiles) write(u desiredUnit, values map[string][]byte) error {
+	if f.inRunner {
+		return nil
+	}
 	for _, name := range u.Options.Secrets {
 		if err := os.MkdirAll(f.dir, 0o700); err != nil {
 			return err

@@ -1,0 +1,88 @@
+package deploy_test
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/compose"
+	unitmemory "github.com/strakeproject/strake/unit/memory"
+)
+
+const shopOfVersion = `-- compose.yaml --
+name: shop
+services:
+  db:
+    image: postgres
+    volumes: [rows:/rows]
+    secrets: [password]
+    healthcheck: {test: pg_isready}
+  migrate:
+    image: migrate
+    depends_on: {db: {condition: service_healthy}}
+  web:
+    image: example.com/web:%d
+    ports: ["8080:80"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {rows: {}}
+secrets: {password: {external: true}}
+`
+
+func TestAFleetInMemoryRunsUnitsAndComposeProjects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t}
+		store := memory.New()
+		defer store.Close()
+		runner := unitmemory.New()
+		reg := registry.New(store, registry.Config{SecretKey: secretKey})
+		f, err := fleet.Open(t.Context(), fleet.Config{Registry: reg, Runner: runner, Machine: registry.Machine{ID: "m1"}})
+		w.ok(err)
+		defer f.Close()
+		listener := pipes{t.Context(), make(chan net.Conn)}
+		go f.Run(t.Context(), listener)
+		<-f.Joined()
+		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
+		w.ok(err)
+		defer w.client.Close()
+		w.ok(w.client.SetSecret(t.Context(), "password", []byte("x")))
+
+		applyShop := func(version int) error {
+			dir := t.TempDir()
+			w.ok(os.CopyFS(dir, files(fmt.Sprintf(shopOfVersion, version))))
+			project, err := compose.Load(t.Context(), dir, compose.Options{})
+			w.ok(err)
+			_, err = w.apply(project.FS(), deploy.PlanOptions{})
+			return err
+		}
+		w.ok(applyShop(1))
+		w.deploy(`-- cache.container --
+[Container]
+Image=cache
+Volume=/srv/cache:/cache
+-- job.service --
+[Service]
+Type=oneshot
+ExecStart=/job
+-- plain.service --
+[Service]
+ExecStart=/plain
+[X-Fleet]
+Secrets=password`)
+		const all = `\[cache.container plain.service shop-db.container shop-migrate.container shop-web.container\]`
+		w.want(runner.Running(), all)
+
+		runner.FailIf(func(u unit.Unit) bool { return u.File.Value("Container", "Image") == "example.com/web:2" })
+		w.want(applyShop(2), "(?s).*shop-web.container.*exit-code.*")
+		time.Sleep(time.Minute)
+		w.want(runner.Running(), all) // after the rollback
+	})
+}
