@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
+	unitmemory "github.com/strakeproject/strake/unit/memory"
 )
 
 const (
@@ -33,7 +32,7 @@ type env struct {
 	*testing.T
 	store   *unreliableStore   // used by the agent
 	reg     *registry.Registry // used by the test; always reachable
-	runner  *fakeRunner
+	runner  *faultyRunner
 	secrets string // directory
 	agent   *agent.Agent
 	stop    context.CancelFunc // cancels the context of Run
@@ -44,7 +43,7 @@ func withAgent(t *testing.T, f func(*env)) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.New()
 		t.Cleanup(func() { store.Close() })
-		e := &env{T: t, store: &unreliableStore{Store: store}, reg: registry.New(store, registry.Config{SecretKey: secretKey}), runner: newFakeRunner(), secrets: t.TempDir()}
+		e := &env{T: t, store: &unreliableStore{Store: store}, reg: registry.New(store, registry.Config{SecretKey: secretKey}), runner: newFaultyRunner(), secrets: t.TempDir()}
 		e.startAgent()
 		f(e)
 		e.stop()
@@ -329,6 +328,7 @@ func TestANewAgentKeepsTheHealthOfAProcessUntilItsFirstCheck(t *testing.T) {
 		restart(func() {}, registry.Healthy)
 		restart(func() { // another process
 			time.Sleep(time.Second)
+			e.ok(e.runner.Stop(e.Context(), "a.service"))
 			e.ok(e.runner.Start(e.Context(), "a.service"))
 		}, "")
 	})
@@ -623,26 +623,20 @@ func (o *unreliableStore) Watch(ctx context.Context, key string, opts kv.WatchOp
 	return o.Store.Watch(ctx, key, opts)
 }
 
-// fakeRunner runs no processes. A unit is active from Start to Stop.
-type fakeRunner struct {
+// faultyRunner notes the calls of a Runner in memory. It can refuse them, and delay a stop.
+type faultyRunner struct {
+	*unitmemory.Runner
 	mu      sync.Mutex
-	states  map[string]unit.State
 	refused map[string]bool // key: for example "load a.service"
 	stops   map[string]slowStop
 	log     []string // all calls, for example "load a.service"
-	changed map[chan struct{}]struct{}
 }
 
-func newFakeRunner() *fakeRunner {
-	return &fakeRunner{
-		states:  make(map[string]unit.State),
-		refused: make(map[string]bool),
-		stops:   make(map[string]slowStop),
-		changed: make(map[chan struct{}]struct{}),
-	}
+func newFaultyRunner() *faultyRunner {
+	return &faultyRunner{Runner: unitmemory.New(), refused: map[string]bool{}, stops: map[string]slowStop{}}
 }
 
-func (r *fakeRunner) refuse(verb, name string, yes bool) {
+func (r *faultyRunner) refuse(verb, name string, yes bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.refused[verb+" "+name] = yes
@@ -655,45 +649,39 @@ type slowStop struct {
 	active string
 }
 
-func (r *fakeRunner) stopSlowly(name string, d time.Duration, active string) {
+func (r *faultyRunner) stopSlowly(name string, d time.Duration, active string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stops[name] = slowStop{d, active}
 }
 
-// set changes the Active state of a unit, as if its process had exited.
-func (r *fakeRunner) set(name, active string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	s := r.states[name]
-	s.Active = active
-	r.states[name] = s
-	r.wake()
+// change edits the state of a loaded unit.
+func (r *faultyRunner) change(name string, edit func(*unit.State)) {
+	states, _ := r.States(context.Background())
+	s := states[slices.IndexFunc(states, func(s unit.State) bool { return s.Name == name })]
+	edit(&s)
+	if err := r.SetStates(s); err != nil {
+		panic(err)
+	}
 }
 
-func (r *fakeRunner) active() map[string]string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// set changes the Active state of a unit, as if its process had exited.
+func (r *faultyRunner) set(name, active string) {
+	r.change(name, func(s *unit.State) { s.Active = active })
+}
+
+func (r *faultyRunner) active() map[string]string {
+	states, _ := r.States(context.Background())
 	m := make(map[string]string)
-	for name, s := range r.states {
-		m[name] = s.Active
+	for _, s := range states {
+		m[s.Name] = s.Active
 	}
 	return m
 }
 
-// wake notifies all calls of Watch. The caller holds mu.
-func (r *fakeRunner) wake() {
-	for c := range r.changed {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
-	}
-}
-
 // each calls the function f for all units. For a unit that refuse has marked,
 // it returns an error instead.
-func (r *fakeRunner) each(verb string, names []string, f func(name string)) error {
+func (r *faultyRunner) each(verb string, names []string, f func(name string) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var errs []error
@@ -703,109 +691,37 @@ func (r *fakeRunner) each(verb string, names []string, f func(name string)) erro
 			errs = append(errs, &unit.RunError{Op: verb, Unit: name, Err: errors.New("refused")})
 			continue
 		}
-		f(name)
+		errs = append(errs, f(name))
 	}
-	r.wake()
 	return errors.Join(errs...)
 }
 
-func (r *fakeRunner) Load(_ context.Context, units ...unit.Unit) error {
-	files := make(map[string]*unit.File)
-	var names []string
+func (r *faultyRunner) Load(ctx context.Context, units ...unit.Unit) (err error) {
 	for _, u := range units {
-		files[u.Name] = u.File
-		names = append(names, u.Name)
+		err = errors.Join(err, r.each("load", []string{u.Name}, func(string) error { return r.Runner.Load(ctx, u) }))
 	}
-	return r.each("load", names, func(name string) {
-		r.states[name] = unit.State{Name: name, Hash: files[name].Hash(), Load: "loaded", Active: "inactive", Sub: "dead"}
-	})
+	return err
 }
 
-func (r *fakeRunner) Unload(_ context.Context, names ...string) error {
-	return r.each("unload", names, func(name string) {
+func (r *faultyRunner) Unload(ctx context.Context, names ...string) error {
+	return r.each("unload", names, func(name string) error {
 		stop, slow := r.stops[name]
 		if !slow {
-			delete(r.states, name)
-			return
+			return r.Runner.Unload(ctx, name)
 		}
-		s := r.states[name]
-		s.Active, s.Started = stop.active, false
-		r.states[name] = s
-		time.AfterFunc(stop.time, func() {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			delete(r.states, name)
-			r.wake()
+		r.change(name, func(s *unit.State) {
+			s.Active = stop.active
+			s.Started = false
 		})
+		time.AfterFunc(stop.time, func() { _ = r.Runner.Unload(ctx, name) })
+		return nil
 	})
 }
 
-func (r *fakeRunner) Start(_ context.Context, names ...string) error {
-	return r.each("start", names, func(name string) {
-		s := r.states[name]
-		s.Active, s.Sub, s.Started, s.Since = "active", "running", true, time.Now()
-		r.states[name] = s
-	})
+func (r *faultyRunner) Start(ctx context.Context, names ...string) error {
+	return r.each("start", names, func(name string) error { return r.Runner.Start(ctx, name) })
 }
 
-func (r *fakeRunner) Stop(_ context.Context, names ...string) error {
-	return r.each("stop", names, func(name string) {
-		s := r.states[name]
-		s.Active, s.Sub, s.Started = "inactive", "dead", false
-		r.states[name] = s
-	})
-}
-
-func (r *fakeRunner) States(context.Context) ([]unit.State, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.SortedFunc(maps.Values(r.states), func(a, b unit.State) int { return strings.Compare(a.Name, b.Name) }), nil
-}
-
-func (r *fakeRunner) Watch(ctx context.Context) iter.Seq[unit.State] {
-	return func(yield func(unit.State) bool) {
-		wake := make(chan struct{}, 1)
-		wake <- struct{}{}
-		r.mu.Lock()
-		r.changed[wake] = struct{}{}
-		r.mu.Unlock()
-		defer func() {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			delete(r.changed, wake)
-		}()
-		seen := make(map[string]unit.State)
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-wake:
-			}
-			states, _ := r.States(ctx)
-			var news []unit.State
-			there := make(map[string]bool)
-			for _, s := range states {
-				there[s.Name] = true
-				if seen[s.Name] != s {
-					news = append(news, s)
-				}
-				seen[s.Name] = s
-			}
-			for name := range seen {
-				if !there[name] {
-					delete(seen, name)
-					news = append(news, unit.State{Name: name, Load: "not-found"})
-				}
-			}
-			for _, s := range news {
-				if !yield(s) {
-					return
-				}
-			}
-		}
-	}
-}
-
-func (r *fakeRunner) Journal(context.Context, string, unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	return func(func(unit.JournalEntry, error) bool) {}
+func (r *faultyRunner) Stop(ctx context.Context, names ...string) error {
+	return r.each("stop", names, func(name string) error { return r.Runner.Stop(ctx, name) })
 }

@@ -13,13 +13,10 @@ import (
 
 // change changes the state of a.service, as systemd does.
 func (e *env) change(f func(*unit.State)) {
-	e.runner.mu.Lock()
-	s := e.runner.states["a.service"]
-	s.Since = time.Now()
-	f(&s)
-	e.runner.states[s.Name] = s
-	e.runner.wake()
-	e.runner.mu.Unlock()
+	e.runner.change("a.service", func(s *unit.State) {
+		s.Since = time.Now()
+		f(s)
+	})
 	synctest.Wait()
 }
 

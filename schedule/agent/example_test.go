@@ -10,6 +10,7 @@ import (
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
+	unitmemory "github.com/strakeproject/strake/unit/memory"
 )
 
 // Register a machine, run a unit on it, and shut it down.
@@ -19,7 +20,7 @@ func Example() {
 	defer store.Close()
 	reg := registry.New(store, registry.Config{})
 
-	runner := newFakeRunner() // in production: for example a process.Runner
+	runner := unitmemory.New() // in production: for example a process.Runner
 	a, err := agent.New(agent.Config{
 		Registry: reg,
 		Runner:   runner,

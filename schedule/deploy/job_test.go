@@ -178,6 +178,7 @@ func TestALoadedJobCountsAsWorkingWhileItRuns(t *testing.T) {
 		w.mu.Lock()
 		u := w.machines["m1"].units["job.service"]
 		u.Pending, u.LastStart = true, time.Now() // as by a timer that has been stopped since
+		u.machine.notify()
 		w.mu.Unlock()
 		w.wantJob("working running m1 1")
 		w.wantJob("stopped success m1 1")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/memory"
 )
 
 // model is the systemd of one simulated machine. So that it shares no mistake with the code under test, it
@@ -31,16 +31,24 @@ import (
 //	StopResult=signal    a stop leaves the unit failed, with this result
 //	RunTime=8s           the unit is a job that takes this time
 //
+// It adds time and dependencies to a Runner in memory, from which the agent reads the states.
 // All fields are guarded by world.mu.
 type model struct {
 	*world
-	id      string
-	units   map[string]*modelUnit
-	booted  time.Time // all units depend on this event, as on sysinit.target
-	changed chan struct{}
-	agent   *agent.Agent
-	pins    map[string]unit.Images // by unit
-	isOld   bool                   // its agent knows no images
+	unit.Runner // the same as memory, without the optional interfaces
+
+	memory *memory.Runner
+	id     string
+	units  map[string]*modelUnit
+	booted time.Time // all units depend on this event, as on sysinit.target
+	agent  *agent.Agent
+	pins   map[string]unit.Images // by unit
+	isOld  bool                   // its agent knows no images
+}
+
+func newModel(w *world, id string) *model {
+	runner := memory.New()
+	return &model{world: w, Runner: runner, memory: runner, id: id, units: map[string]*modelUnit{}, pins: map[string]unit.Images{}, booted: time.Now()}
 }
 
 type modelUnit struct {
@@ -93,10 +101,14 @@ func (m *model) set(u *modelUnit, active, sub, result string) {
 	m.notify()
 }
 
+// notify shows the states to the agent.
 func (m *model) notify() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
+	states := make([]unit.State, 0, len(m.units))
+	for _, u := range m.units {
+		states = append(states, u.State)
+	}
+	if err := m.memory.SetStates(states...); err != nil {
+		m.Error(err)
 	}
 }
 
@@ -116,7 +128,7 @@ func (m *model) each(op string, names []string, do func(*modelUnit) error) (err 
 	return err
 }
 
-func (m *model) Load(_ context.Context, units ...unit.Unit) (err error) {
+func (m *model) Load(ctx context.Context, units ...unit.Unit) (err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, u := range units {
@@ -125,6 +137,7 @@ func (m *model) Load(_ context.Context, units ...unit.Unit) (err error) {
 			err = errors.Join(err, &unit.RunError{Op: "load", Unit: u.Name, Err: errors.New("bad setting")})
 			continue
 		}
+		err = errors.Join(err, m.memory.Load(ctx, u))
 		m.units[u.Name] = loaded
 		m.set(loaded, "inactive", "dead", "success")
 	}
@@ -195,7 +208,7 @@ func (m *model) tick() {
 			}
 		case u.unloading:
 			delete(m.units, name)
-			m.notify()
+			_ = m.memory.Unload(m.Context(), name) // never fails
 		case u.Pending && needs(func(d *modelUnit) bool { return d.IsDown() }):
 			u.Pending = false
 			m.set(u, "inactive", "dead", "dependency")
@@ -223,33 +236,15 @@ func (m *model) tick() {
 	}
 }
 
-func (m *model) States(context.Context) (all []unit.State, _ error) {
+// States waits for the end of a tick.
+func (m *model) States(ctx context.Context) ([]unit.State, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(m.units)) {
-		all = append(all, m.units[name].State)
-	}
-	return all, nil
+	return m.memory.States(ctx)
 }
 
 func (m *model) Dependencies(context.Context, string) ([]unit.State, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return []unit.State{{Name: "sysinit.target", Active: "active", Since: m.booted}}, nil
-}
-
-func (m *model) Watch(ctx context.Context) iter.Seq[unit.State] {
-	return func(yield func(unit.State) bool) {
-		for yield(unit.State{}) { // the agent reads the states itself
-			select {
-			case <-ctx.Done():
-				return
-			case <-m.changed:
-			}
-		}
-	}
-}
-
-func (m *model) Journal(context.Context, string, unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	return func(func(unit.JournalEntry, error) bool) {}
 }

@@ -367,6 +367,7 @@ func (w *world) softReboot(id string) {
 		m.stop(u)
 	}
 	m.booted = time.Now()
+	m.notify()
 }
 
 func (s *simulation) heal() {

@@ -24,7 +24,6 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 var verbose = flag.Bool("deploy.log", false, "print the logs of engines and agents")
@@ -140,7 +139,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.machines[id] == nil {
-		w.machines[id] = &model{world: w, id: id, units: map[string]*modelUnit{}, pins: map[string]unit.Images{}, booted: time.Now(), changed: make(chan struct{}, 1)}
+		w.machines[id] = newModel(w, id)
 	}
 	var log *slog.Logger
 	if *verbose {

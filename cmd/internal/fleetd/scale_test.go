@@ -4,9 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"iter"
 	"log"
-	"maps"
 	"net/http"
 	"os"
 	"os/exec"
@@ -30,7 +28,7 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/memory"
 )
 
 var (
@@ -82,7 +80,7 @@ func TestManyMachines(t *testing.T) {
 	for i := range machines {
 		a := must(agent.New(agent.Config{
 			Registry: registry.New(dialStore(urls[0]), registry.Config{}),
-			Runner:   &instantRunner{started: &started, states: map[string]unit.State{}, changed: make(chan struct{}, 1)},
+			Runner:   countingRunner{memory.New(), &started},
 			Machine:  registry.Machine{ID: fmt.Sprint("m", i)},
 		}))
 		ctx, cancel := context.WithCancel(ctx)
@@ -149,47 +147,21 @@ func cpuTime(cmd *exec.Cmd) time.Duration {
 	return time.Duration(must(strconv.Atoi(stat[13]))+must(strconv.Atoi(stat[14]))) * 10 * time.Millisecond
 }
 
-// instantRunner starts units without processes. It panics if a unit is stopped.
-type instantRunner struct {
-	unit.Runner
+// countingRunner counts the starts. It panics if a unit is stopped.
+type countingRunner struct {
+	*memory.Runner
 	started *atomic.Int64
-	states  map[string]unit.State // only the agent's reconciler uses it
-	changed chan struct{}
 }
 
-func (r *instantRunner) Load(_ context.Context, units ...unit.Unit) error {
-	for _, u := range units {
-		r.states[u.Name] = unit.State{Name: u.Name, Hash: u.File.Hash(), Load: "loaded", Active: "inactive", Sub: "dead"}
-	}
-	return nil
+func (r countingRunner) Start(ctx context.Context, names ...string) error {
+	defer r.started.Add(int64(len(names)))
+	return r.Runner.Start(ctx, names...)
 }
 
-func (r *instantRunner) Start(_ context.Context, names ...string) error {
-	for _, name := range names {
-		s := r.states[name]
-		s.Started, s.Active, s.Sub = true, "active", "running"
-		r.states[name] = s
-		r.started.Add(1)
-	}
-	select {
-	case r.changed <- struct{}{}:
-	default:
-	}
-	return nil
+func (countingRunner) Stop(_ context.Context, names ...string) error {
+	panic(fmt.Sprint("the agent stops ", names))
 }
 
-func (r *instantRunner) States(context.Context) ([]unit.State, error) {
-	return slices.Collect(maps.Values(r.states)), nil
-}
-
-func (r *instantRunner) Watch(ctx context.Context) iter.Seq[unit.State] {
-	return func(yield func(unit.State) bool) {
-		for yield(unit.State{}) {
-			select {
-			case <-r.changed:
-			case <-ctx.Done():
-				return
-			}
-		}
-	}
+func (r countingRunner) Unload(ctx context.Context, names ...string) error {
+	return r.Stop(ctx, names...)
 }
