@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"syscall"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
@@ -136,10 +134,6 @@ func inspect(ctx context.Context) error {
 	defer cancel()
 	if !exists("/run/systemd/system") || wait.Until(asking, func() error { return execute(asking, "busctl", "status", "org.freedesktop.systemd1") }) != nil {
 		return errors.New("this machine must run systemd and dbus")
-	}
-	if conn, err := net.Dial("unix", fleet.DefaultSocket); err == nil {
-		conn.Close()
-		return errors.New("fleetd runs on this machine: disable it first")
 	}
 	if err := checkInstall(ctx); err != nil {
 		return fmt.Errorf("cannot install on this machine: %w", err)

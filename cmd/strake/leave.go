@@ -24,10 +24,8 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	case errors.Is(err, errNoCluster), errors.Is(err, errNotRoot):
 		return err
 	case err != nil: // the identity is damaged, or belongs to another machine
-	case cmd.Force: // a member that leaves unannounced counts against the quorum
-		trying, cancel := context.WithTimeout(ctx, 15*time.Second)
-		defer cancel()
-		removal, err = c.Remove(trying, c.Identity().Self().Addr.String())
+	case cmd.Force:
+		removal, err = c.Withdraw(ctx)
 	default:
 		moving, cancel := context.WithTimeout(ctx, cmd.Timeout)
 		defer cancel()

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,11 +8,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/node"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // The files of a switch to another version.
@@ -93,7 +90,7 @@ func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader)
 		return fmt.Errorf("the new version does not run there: %w", err)
 	}
 	if level := max(c.Identity().Level(), 1); execute(ctx, path+".new", "config", fmt.Sprint("--level=", level)) != nil {
-		if err := checkWayBack(ctx, c); err != nil {
+		if err := c.CheckDowngrade(ctx, 0); err != nil {
 			return err
 		}
 	}
@@ -102,23 +99,6 @@ func (d *daemon) Replace(ctx context.Context, c *node.Client, content io.Reader)
 	}
 	return execute(ctx, "systemd-run", "--unit=strake-upgrade", "--collect", "--service-type=exec",
 		"--property=RuntimeDirectory="+filepath.Base(switchDir), "sh", "-c", switchScript, "sh", path)
-}
-
-// checkWayBack returns an error unless version 0.1.0 can take over this machine.
-func checkWayBack(ctx context.Context, c *node.Client) error {
-	if level := c.Identity().Level(); level > 0 {
-		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
-	}
-	s, err := c.Status(ctx)
-	isHere := func(s registry.UnitState) bool { return s.Machine == c.Identity().Self().ID }
-	for _, u := range s.Fleet.Units {
-		for _, v := range u.Profile.Volumes {
-			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isHere) {
-				return fmt.Errorf("that version would start %s without the data of %s: to go back anyway, unload the unit first", u.Name, v.Source)
-			}
-		}
-	}
-	return cmp.Or(err, s.StoreErr)
 }
 
 // prepareSwitch writes the files for the trial and for the way back.

@@ -147,6 +147,9 @@ func (c *Config) enter(ctx context.Context, mark []byte, fill func(context.Conte
 	if names, err := dir.Readdirnames(0); err != nil || len(names) > 0 {
 		return cmp.Or(err, fmt.Errorf("a new machine needs an empty directory, and %s has files", c.Dir))
 	}
+	if err := c.checkSocket(); err != nil {
+		return err
+	}
 	if err := c.describe(ctx); err != nil {
 		return err
 	}
@@ -271,6 +274,19 @@ func (c *Config) checkPorts() error {
 		defer l.Close()
 	}
 	return nil
+}
+
+// checkSocket fails if another daemon serves the socket. The node would take the socket, and stop that daemon's units.
+func (c *Config) checkSocket() error {
+	if c.Socket == "" {
+		return nil
+	}
+	conn, err := net.DialTimeout("unix", c.Socket, time.Second)
+	if err != nil {
+		return nil
+	}
+	conn.Close()
+	return fmt.Errorf("%s is in use, so fleetd runs on this machine: disable it first", c.Socket)
 }
 
 // onlyAddress returns the IPv4 address of a machine that has exactly one.

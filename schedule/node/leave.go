@@ -16,6 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/fleet"
@@ -42,6 +43,34 @@ func (n *Node) Leave(ctx context.Context) error {
 	if _, err := n.HandOver(ctx); err != nil {
 		return err
 	}
+	return n.end(ctx)
+}
+
+// ForceLeave is like Leave, but calls [Client.Withdraw], and ends the node even if that fails. It also stops the
+// units of a machine that another one has removed. If isRemoved is false, the cluster may still list the machine.
+// Keep Config.Dir then: it may have the last copy of the store.
+func (n *Node) ForceLeave(ctx context.Context) (isRemoved bool, _ error) {
+	_, err := n.Withdraw(ctx)
+	if err != nil {
+		n.cfg.Logger.Warn("failed to remove this machine from the cluster", "err", err)
+	}
+	return err == nil, n.end(ctx)
+}
+
+// Withdraw removes this machine without moving its units, and gives up after 15 seconds. Try it before a machine
+// goes by force, because a member that leaves unannounced counts against the quorum. A retry is safe.
+func (c *Client) Withdraw(ctx context.Context) (Removal, error) {
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	r, err := c.Remove(ctx, c.id.Self().Addr.String())
+	if errors.Is(err, cluster.ErrRemoved) {
+		return Removal{Machine: c.id.Self()}, nil
+	}
+	return r, err
+}
+
+// end closes the node for good.
+func (n *Node) end(ctx context.Context) error {
 	markErr := os.WriteFile(filepath.Join(n.cfg.Dir, leftFile), nil, 0o600)
 	if err := n.Close(ctx); err != nil {
 		return errors.Join(markErr, err)

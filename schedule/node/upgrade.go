@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Program is the program that runs a node. It knows how it is installed.
@@ -24,8 +25,29 @@ type Program interface {
 	// level waits while the report has Switching or a failure of PartUpgrade.
 	Describe(r *Report)
 	// Replace starts a switch to the file in content, and returns before the restart. The switch should
-	// go back unless the new version passes [Client.Trial].
+	// go back unless the new version passes [Client.Trial]. For an older version, see [Client.CheckDowngrade].
 	Replace(ctx context.Context, c *Client, content io.Reader) error
+}
+
+// CheckDowngrade returns an error unless a version can take over this machine. maxLevel is the highest cluster
+// level that the version supports, or 0 for version 0.1.0.
+func (c *Client) CheckDowngrade(ctx context.Context, maxLevel int) error {
+	if level := c.id.Level(); level > maxLevel {
+		return fmt.Errorf("that version is too old for cluster level %d: to go back, restore a backup from before the upgrade", level)
+	}
+	if maxLevel > 0 {
+		return nil
+	}
+	s, err := c.Status(ctx)
+	isHere := func(s registry.UnitState) bool { return s.Machine == c.id.Self().ID }
+	for _, u := range s.Fleet.Units {
+		for _, v := range u.Profile.Volumes {
+			if v.IsFolder() && !v.ReadOnly && slices.ContainsFunc(u.States, isHere) {
+				return fmt.Errorf("that version would start %s without the data of %s: to go back anyway, unload the unit first", u.Name, v.Source)
+			}
+		}
+	}
+	return cmp.Or(err, s.StoreErr)
 }
 
 type levelHolder struct {
