@@ -103,7 +103,7 @@ func (c *Client) move(ctx context.Context, request moveRequest, report func(step
 
 // WaitForMoves waits until the selected moves have ended. It calls report, unless that is nil, with each
 // phase that it sees. The error matches ErrMoveFailed if a move has failed, or if a restart or a rebalance
-// was cancelled.
+// was cancelled. The failure of a recovery is only in the error.
 func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) bool, report func(step string)) (failed error) {
 	names, _ := c.Names(ctx) // without them, the texts have short IDs
 	reported := map[string]bool{}
@@ -115,7 +115,8 @@ func (c *Client) WaitForMoves(ctx context.Context, selected func(registry.Move) 
 				continue
 			}
 			text := m.Describe(names.Of)
-			if report != nil && !reported[text] {
+			isInError := m.IsRecovery() && m.Phase == registry.MoveFailed
+			if report != nil && !reported[text] && !isInError {
 				reported[text] = true
 				report(text)
 			}

@@ -40,8 +40,27 @@ func (c *Client) ForgetKept(ctx context.Context, name string) error {
 
 // RecoverVolume carries out a fail-over or a restore, see [registry.Registry.RequestRecovery], and waits until
 // the units work. The cluster goes on if ctx ends. The errors are those of Restart.
+//
+// It accepts all risks. A dry run returns them in Move.Risks, also from an old server. Recover of package deploy asks first.
 func (c *Client) RecoverVolume(ctx context.Context, q registry.Recovery, report func(step string)) (registry.Move, error) {
-	return c.move(ctx, moveRequest{Recovery: &q}, report)
+	m, err := c.move(ctx, moveRequest{Recovery: &q}, report)
+	if err == nil && q.DryRun && m.Risks == nil {
+		m.Risks, err = c.findRisks(ctx, m)
+	}
+	return m, err
+}
+
+// findRisks does the work of a server that is too old to name the risks of a recovery.
+func (c *Client) findRisks(ctx context.Context, m registry.Move) ([]registry.Risk, error) {
+	list, errList := get[volumeList](ctx, c, "volumes", nil)
+	status, errStatus := c.Status(ctx)
+	if err := cmp.Or(errList, errStatus); err != nil {
+		return nil, fmt.Errorf("find the risks of the %s: %w", m.Cause, err)
+	}
+	return registry.RecoveryRisks(m, list.Groups, list.Volumes, func(id string) bool {
+		_, isUp := status.Machines[id]
+		return isUp
+	}), nil
 }
 
 // ForgetVolume ends the record that a machine has a volume. See [registry.Registry.ForgetVolume].

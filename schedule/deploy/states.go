@@ -52,15 +52,6 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...reg
 	return u, cmp.Or(err, readErr)
 }
 
-// WaitForStop waits until a unit runs on no machine. It retries like [WaitForState].
-func WaitForStop(ctx context.Context, c *api.Client, name string) error {
-	return c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool {
-		return !slices.ContainsFunc(s.States[name], func(s api.UnitState) bool {
-			return s.SystemdActiveState != "inactive" && s.SystemdActiveState != "failed"
-		})
-	})
-}
-
 // WaitForRemoval waits until no machine reports a state of a unit. It retries like [WaitForState].
 func WaitForRemoval(ctx context.Context, c *api.Client, name string) error {
 	return c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool { return s.States[name] == nil })

@@ -56,7 +56,7 @@ type Recovery struct {
 	Volume string `json:"volume"`
 	From   string `json:"from"`
 	To     string `json:"to,omitempty"`
-	// DryRun only plans the move.
+	// DryRun only plans the move, and sets Move.Risks.
 	DryRun bool `json:"dryRun,omitempty"`
 	RestoreOptions
 }
@@ -82,6 +82,8 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 		}
 	}
 	if q.DryRun {
+		volumes := slices.Concat(slices.Collect(maps.Values(l.volumes))...)
+		m.Risks = RecoveryRisks(m, l.groups, volumes, func(id string) bool { return l.checkUp(id) == nil })
 		return m, nil
 	}
 	m.Batch = rand.Text()

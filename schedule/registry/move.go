@@ -67,6 +67,8 @@ type Move struct {
 	Hash string `json:"hash,omitempty"`
 	// Dismissed is true if a finished move belongs to an earlier drain.
 	Dismissed bool `json:"dismissed,omitempty"`
+	// Risks is set only in the dry run of a Recovery, and is then not nil. It is never stored.
+	Risks []Risk `json:"risks,omitzero"`
 
 	index  uint64 // ModifiedIndex of the key; 0 in a new move
 	stored string // value of the key

@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -28,7 +28,7 @@ func (c *volumeFailoverCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, a.where(ctx, v), c.Machine, c.Yes)
+	return a.recover(ctx, registry.Recovery{Cause: registry.MoveFailover, Volume: v.Name, From: v.Machine}, c.Machine, c.Yes)
 }
 
 type volumeRestoreCmd struct {
@@ -56,47 +56,38 @@ func (c *volumeRestoreCmd) Run(ctx context.Context, a *app) error {
 	}
 	q := registry.Recovery{Cause: registry.MoveRestore, Volume: c.Volume, RestoreOptions: registry.RestoreOptions{At: at, Kept: c.Kept, Dir: c.To}}
 	if c.All {
-		return c.restoreAll(ctx, a, q)
+		return c.restoreAll(ctx, a, at)
 	}
-	var v registry.Volume
 	if c.Kept == "" || c.To == "" { // else the volume needs no record
-		v, err = a.findVolume(ctx, c.Volume, c.From, "--from")
-		if q.From = v.Machine; err != nil {
+		v, err := a.findVolume(ctx, c.Volume, c.From, "--from")
+		if err != nil {
 			return err
 		}
+		q.From = v.Machine
 	}
-	return a.recover(ctx, q, a.where(ctx, v), c.Machine, c.Yes)
+	return a.recover(ctx, q, c.Machine, c.Yes)
 }
 
-func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, q registry.Recovery) (failed error) {
-	groups, errGroups := a.api.VolumeGroups(ctx)
-	volumes, errVolumes := a.volumes(ctx)
-	status, err := a.api.Status(ctx)
-	if err = cmp.Or(err, errGroups, errVolumes); err != nil {
-		return err
-	}
-	for _, v := range volumes {
-		_, isUp := status.Machines[v.Machine]
-		_, binds := v.Place()
-		switch g := groups.Of(v.Name, v.Machine); {
-		case g.ID == "" && !isUp && binds:
+func (c *volumeRestoreCmd) restoreAll(ctx context.Context, a *app, at time.Time) (failed error) {
+	for r, err := range deploy.RestoreAll(ctx, a.api, at, a.recoverOptions(ctx, c.Yes)) {
+		switch v := r.Volume; {
+		case v.Name == "":
+			return err
+		case errors.Is(err, deploy.ErrNoBackup):
 			failed = a.fail("Volume %s has no backup, and is only on %s. See: fleetctl volume forget --help", v.Name, a.where(ctx, v))
-		case g.ID == "" || g.Volumes[0].Name != v.Name:
-		case isUp && g.Fault == "":
+		case err != nil:
+			failed = a.fail("Volume %s: %v", v.Name, explainRecovery(err))
+		case r.Intact:
 			a.say("Volume %s stays as it is: %s has its data", v.Name, a.where(ctx, v))
 		default:
-			q.Volume, q.From = v.Name, v.Machine
-			if err := a.recover(ctx, q, a.where(ctx, v), "", c.Yes); err != nil {
-				failed = a.fail("Volume %s: %v", v.Name, err)
-			}
+			a.printRecovery(ctx, r)
 		}
 	}
 	return failed
 }
 
-// recover carries out a fail-over or a restore. It asks first if the machine of the data is lost, or if several
-// applications share it.
-func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine string, isConfirmed bool) error {
+// recover carries out a fail-over or a restore.
+func (a *app) recover(ctx context.Context, q registry.Recovery, machine string, isConfirmed bool) error {
 	if machine != "" {
 		to, err := findMachines(ctx, a, machine)
 		if err != nil {
@@ -104,85 +95,75 @@ func (a *app) recover(ctx context.Context, q registry.Recovery, from, machine st
 		}
 		q.To = to[0]
 	}
-	q.DryRun = true
-	plan, err := a.api.RecoverVolume(ctx, q, nil)
-	status, errStatus := a.api.Status(ctx)
-	groups, errGroups := a.api.VolumeGroups(ctx)
-	if err = cmp.Or(err, errStatus, errGroups); err != nil {
-		return withoutStatus(err)
-	}
-	g, to := groups.WithID(plan.Group.ID), a.nameColumn(ctx, plan.To)
-	_, isUp := status.Machines[plan.From]
-	if h := g.Holder(plan.To); q.Cause == registry.MoveFailover && h != nil {
-		a.note("The copy on %s is from %s (%s). Later writes stay behind on %s.", to, localTime(h.Time), h.Describe(time.Now()), from)
-	}
-	volumes, err := a.volumes(ctx)
+	r, err := deploy.Recover(ctx, a.api, q, a.recoverOptions(ctx, isConfirmed))
 	if err != nil {
-		return err
+		return explainRecovery(err)
 	}
-	applications := map[string]bool{}
-	for _, v := range volumes {
-		if q.Dir == "" && v.Machine == g.Machine && g.Has(v.Name) && v.Application != "" {
-			applications[v.Application] = true
-		}
-	}
-	if len(applications) > 1 {
-		a.note("This replaces the data of the applications %s, which are one group.", strings.Join(slices.Sorted(maps.Keys(applications)), " and "))
-	}
-	mayRun := !isUp && g.Failover == 0
-	if mayRun {
-		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, q.Volume)
-	}
-	dropsCopy := q.Cause == registry.MoveRestore && q.Dir == "" && (!isUp || g.Fault != "") && slices.ContainsFunc(g.Holders, func(h registry.Holder) bool {
-		_, isUp := status.Machines[h.Machine]
-		return isUp && !h.Filling
-	})
-	if dropsCopy {
-		a.note("This also replaces the copies of volume %s, which may be newer: %s. See: fleetctl volume failover --help", q.Volume, a.copiesColumn(ctx, g))
-	}
-	if (mayRun || dropsCopy || len(applications) > 1 || q.Cause == registry.MoveFailover) && !isConfirmed && !terminal.Confirm(ctx, a.in, a.err) {
-		return errors.New("nothing has changed. To go on, add --yes")
-	}
-	q.DryRun, q.To = false, plan.To
-	m, err := a.api.RecoverVolume(ctx, q, func(step string) {
-		if !strings.Contains(step, ": failed: ") { // the error tells that
-			a.note("%s", step)
-		}
-	})
-	origin := cmp.Or(q.Kept, localTime(m.Group.Time))
-	switch {
-	case err != nil:
-		return withoutStatus(err)
-	case q.Dir != "":
-		a.say("The files from %s are in %s on %s, in a folder for each volume", origin, q.Dir, to)
-	default:
-		a.say("Volume %s is on %s, with the data from %s", q.Volume, to, origin)
-		if q.Cause == registry.MoveRestore {
-			a.warnAboutLaterVersions(ctx, m)
-		}
-	}
+	a.printRecovery(ctx, r)
 	return nil
 }
 
-// warnAboutLaterVersions names the units of a restore that may do again what it was meant to undo.
-func (a *app) warnAboutLaterVersions(ctx context.Context, m registry.Move) {
-	events, err := a.api.Events(ctx, m.Group.Time)
-	if err != nil {
-		a.note("WARNING: cannot tell whether the units are newer than this data: %v", err)
+func explainRecovery(err error) error {
+	if errors.Is(err, deploy.ErrRisky) {
+		return errors.New("nothing has changed. To go on, add --yes")
 	}
-	for _, name := range m.Units {
-		if slices.ContainsFunc(events, func(e registry.Event) bool { return e.Kind == registry.EventRollout && e.Unit == name && !e.Problem }) {
-			a.note("WARNING: %s has changed since then, and runs on this data now. If that version did the damage, apply the old one, and restore again.", name)
+	return withoutStatus(err)
+}
+
+// recoverOptions print the risks and the progress, and ask the user.
+func (a *app) recoverOptions(ctx context.Context, isConfirmed bool) deploy.RecoverOptions {
+	return deploy.RecoverOptions{
+		Accept: func(plan deploy.VolumeRecovery) bool {
+			for _, risk := range plan.Move.Risks {
+				a.printRisk(ctx, plan.Volume, risk)
+			}
+			return isConfirmed || terminal.Confirm(ctx, a.in, a.err)
+		},
+		Report: func(step string) { a.note("%s", step) },
+	}
+}
+
+func (a *app) printRisk(ctx context.Context, v registry.Volume, risk registry.Risk) {
+	from := a.where(ctx, v)
+	switch risk.Kind {
+	case registry.RiskLostWrites:
+		for _, h := range risk.Copies {
+			a.note("The copy on %s is from %s (%s). Later writes stay behind on %s.", a.nameColumn(ctx, h.Machine), localTime(h.Time), h.Describe(time.Now()), from)
 		}
+	case registry.RiskSharedData:
+		a.note("This replaces the data of the applications %s, which are one group.", strings.Join(risk.Applications, " and "))
+	case registry.RiskTwoWriters:
+		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, v.Name)
+	case registry.RiskNewerCopies:
+		a.note("This also replaces the copies of volume %s, which may be newer: %s. See: fleetctl volume failover --help", v.Name, a.copiesColumn(ctx, risk.Copies))
+	default:
+		a.note("This has the risk %q. A newer fleetctl explains it.", risk.Kind)
+	}
+}
+
+func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
+	data := r.Move.Group
+	origin := cmp.Or(data.Kept, localTime(data.Time))
+	to := a.nameColumn(ctx, r.Move.To)
+	if data.Dir != "" {
+		a.say("The files from %s are in %s on %s, in a folder for each volume", origin, data.Dir, to)
+		return
+	}
+	a.say("Volume %s is on %s, with the data from %s", r.Volume.Name, to, origin)
+	if r.NewerErr != nil {
+		a.note("WARNING: cannot tell whether the units are newer than this data: %v", r.NewerErr)
+	}
+	for _, name := range r.Newer {
+		a.note("WARNING: %s has changed since then, and runs on this data now. If that version did the damage, apply the old one, and restore again.", name)
 	}
 }
 
 func localTime(t time.Time) string { return t.Local().Format(time.DateTime + " MST") }
 
 // copiesColumn lists the holders of a group.
-func (a *app) copiesColumn(ctx context.Context, g registry.VolumeGroup) string {
+func (a *app) copiesColumn(ctx context.Context, holders []registry.Holder) string {
 	var all []string
-	for _, h := range g.Holders {
+	for _, h := range holders {
 		all = append(all, fmt.Sprintf("%s (%s)", a.nameColumn(ctx, h.Machine), h.Describe(time.Now())))
 	}
 	return strings.Join(all, ", ")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -108,33 +107,23 @@ type rolloutUndoCmd struct {
 
 // Run rolls out the previous files of units, except those whose last rollout has failed.
 func (c *rolloutUndoCmd) Run(ctx context.Context, a *app) error {
-	rollouts, without, err := findRollouts(ctx, a, c.Units)
+	rollouts, asked, err := findRollouts(ctx, a, c.Units)
 	if err != nil {
 		return err
 	}
-	var names []string
-	for _, name := range without { // first, because they take the previous file from the rollouts of the others
-		err := a.api.UndoRollout(ctx, name)
-		if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == http.StatusBadRequest {
-			a.note("Nothing to undo: %s", refusal.Message)
-		} else if err != nil {
-			return a.fail("Error undoing rollout of unit %s: %v", name, err)
+	for _, r := range rollouts {
+		asked = append(asked, r.Unit)
+	}
+	names, skipped, err := deploy.UndoRollouts(ctx, a.api, asked)
+	for _, reason := range skipped {
+		if failed, ok := errors.AsType[*deploy.RolloutError](reason); ok {
+			a.note("Unit %s has its previous file, because its rollout has failed", failed.Rollout.Unit)
 		} else {
-			names = append(names, name)
+			a.note("Nothing to undo: %v", withoutStatus(reason))
 		}
 	}
-	for _, r := range rollouts {
-		if slices.Contains(names, r.Unit) { // a second undo would take back the first one
-			continue
-		}
-		if r.State == registry.RolloutFailed {
-			a.note("Unit %s has its previous file, because its rollout has failed", r.Unit)
-			continue
-		}
-		if err := a.api.UndoRollout(ctx, r.Unit); err != nil {
-			return a.fail("Error undoing rollout of unit %s: %v", r.Unit, err)
-		}
-		names = append(names, r.Unit)
+	if err != nil {
+		return a.fail("Error undoing %v", err)
 	}
 	if c.NoBlock {
 		printTriggered(a, names, "rollout")

@@ -3,7 +3,6 @@ package fleetctl
 import (
 	"context"
 	"errors"
-	"path/filepath"
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
@@ -167,30 +166,29 @@ func (c *stopCmd) Run(ctx context.Context, a *app) error {
 	if err != nil || len(units) == 0 {
 		return err
 	}
-	before, unknown := a.api.Status(ctx) // without it, a new run ends the wait only when it has stopped, too
-	for _, u := range units {
-		if u.DesiredState == registry.Inactive {
-			return a.fail("Unable to stop unit %s in state inactive", u.Name)
-		}
-		if u.DesiredState == registry.Loaded && unknown != nil && !c.NoBlock {
-			return a.fail("Nothing has changed: cannot tell whether unit %s runs: %v", u.Name, unknown)
-		}
+	stopping, err := deploy.Stop(ctx, a.api, namesOf(units))
+	switch {
+	case errors.Is(err, deploy.ErrInactive):
+		return a.fail("Unable to stop %v", err)
+	case stopping == nil:
+		return a.fail("Nothing has changed: %v", err)
 	}
-	names, err := setDesiredState(ctx, a, namesOf(units), registry.Loaded, "stop")
+	names := changedUnits(a, stopping.Units, registry.Loaded, "stop")
 	if err != nil {
 		return a.fail("Error stopping units: %v", err)
 	}
 	// Accept both states: a stopped unit is loaded if it has a machine, and inactive otherwise.
 	w := &waiter{app: a, attempts: c.BlockAttempts}
-	if err := c.wait(ctx, w, names, "stop", inTurn(w.state(registry.Loaded, registry.Inactive), w.ended(before))); err != nil {
+	if err := c.wait(ctx, w, names, "stop", inTurn(w.state(registry.Loaded, registry.Inactive), w.stopped(stopping))); err != nil {
 		return err
 	}
-	for _, u := range units { // an agent stops only the units that it has started
-		if u.DesiredState == registry.Loaded && !c.NoBlock && runningOn(before, u.Name) != "" {
-			if err := c.wait(ctx, w, []string{u.Name}, "stop", inTurn(w.stopsByItself(u), w.ended(before))); err != nil {
-				return err
-			}
-		}
+	confirm := w.stopped(stopping)
+	if c.NoBlock {
+		confirm = func(ctx context.Context, name string) error { return stopping.Check(ctx, a.api, name) }
+	}
+	unchanged := namesOf(slices.DeleteFunc(units, func(u api.Unit) bool { return u.DesiredState != registry.Loaded }))
+	if err := (waitFlags{}).wait(ctx, w, unchanged, "stop", confirm); err != nil {
+		return err
 	}
 	a.note("Successfully stopped units %v.", names)
 	return nil
@@ -274,26 +272,17 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	return w.working(ctx, names)
 }
 
-// restart lets the cluster restart units. If the cluster is too old for that, it only stops them all.
+// restart restarts launched units, and prints the result.
 func (w *waiter) restart(ctx context.Context, launched []string) error {
 	if len(launched) == 0 {
 		return nil
 	}
 	limited, cancel := w.limit(ctx, errTimeout)
 	defer cancel()
-	if err := w.api.Restart(limited, launched, w.progress); err == nil {
-		return w.printRestarts(ctx, launched)
-	} else if !errors.Is(err, registry.ErrNoMoves) {
+	if err := deploy.Restart(limited, w.api, launched, w.progress); err != nil {
 		return w.failEach(ctx, "Error restarting units", err)
 	}
-	stopping, err := setDesiredState(ctx, w.app, launched, registry.Loaded, "stop")
-	if err != nil {
-		return w.fail("Error stopping units: %v", err)
-	}
-	if err := w.each(ctx, stopping, statesFailed, w.state(registry.Loaded, registry.Inactive)); err != nil {
-		return err
-	}
-	return w.each(ctx, launched, runningFailed, w.stopped)
+	return w.printRestarts(ctx, launched)
 }
 
 // printRestarts prints the lines of fleetctl 1.0, which scripts compare.
@@ -369,8 +358,7 @@ func findUnits(ctx context.Context, a *app, args []string) ([]api.Unit, error) {
 	return units, nil
 }
 
-// findUnitsToStop is like findUnits, but fails if an argument means a unit that the command would leave running:
-// a short name, the service of a container, or a container of a pod.
+// findUnitsToStop is like findUnits, but fails if an argument means a unit that the command would leave running.
 func findUnitsToStop(ctx context.Context, a *app, args []string) ([]api.Unit, error) {
 	units, err := findUnits(ctx, a, args)
 	if err != nil || len(units) == len(args) {
@@ -380,21 +368,8 @@ func findUnitsToStop(ctx context.Context, a *app, args []string) ([]api.Unit, er
 	if err != nil {
 		return nil, err
 	}
-	found := namesOf(units)
-	for _, arg := range args {
-		if slices.Contains(found, unitName(arg)) {
-			continue
-		}
-		meant := ""
-		if like := api.MatchUnits(all, filepath.Base(arg)); len(like) == 1 && !isPattern(arg) {
-			meant = like[0].Name
-		}
-		for _, u := range all {
-			stored, _ := u.Stored() // an invalid file has no other names
-			if (u.Name == meant || slices.Contains(stored.Profile.Names, unitName(arg))) && !slices.Contains(found, u.Name) {
-				return nil, a.fail("Nothing has changed: %s is no unit of the cluster. Use %s instead", arg, u.Name)
-			}
-		}
+	if err := deploy.CheckNames(all, args); err != nil {
+		return nil, a.fail("Nothing has changed: %v", err)
 	}
 	return units, nil
 }

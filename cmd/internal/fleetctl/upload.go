@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -22,11 +21,9 @@ func isPattern(arg string) bool { return strings.ContainsAny(arg, "*?[") }
 // existingName is like unitName, but returns db.container for "db" if that is the only such unit.
 func (a *app) existingName(ctx context.Context, arg string) string {
 	name := unitName(arg)
-	if _, err := a.api.Unit(ctx, name); errors.Is(err, registry.ErrUnitNotFound) && !isPattern(arg) {
+	if _, err := a.api.Unit(ctx, name); errors.Is(err, registry.ErrUnitNotFound) {
 		all, _ := a.api.Units(ctx) // after an error, the caller reports the missing service
-		if found := api.MatchUnits(all, filepath.Base(arg)); len(found) == 1 {
-			return found[0].Name
-		}
+		return deploy.ResolveName(all, arg)
 	}
 	return name
 }
@@ -43,8 +40,7 @@ func (a *app) hintAtWhole(ctx context.Context, arg string) string {
 	return ""
 }
 
-// suggest names the unit that an argument may mean. Commands that change its state must not guess: a
-// second "destroy backup" would remove the timer.
+// suggest names the unit that an argument may mean.
 func (a *app) suggest(ctx context.Context, arg string) {
 	if name := a.existingName(ctx, arg); name != unitName(arg) {
 		a.note("Unit %s does not exist. Did you mean %s?", unitName(arg), name)

@@ -37,7 +37,7 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 	var groups registry.VolumeGroups
 	columns := map[string]column[registry.Volume]{
 		"copies": func(ctx context.Context, v registry.Volume) string {
-			return a.copiesColumn(ctx, groups.Of(v.Name, v.Machine))
+			return a.copiesColumn(ctx, groups.Of(v.Name, v.Machine).Holders)
 		},
 		"backup": func(_ context.Context, v registry.Volume) string {
 			return groups.Of(v.Name, v.Machine).Backup.Describe(time.Now())

@@ -1,11 +1,9 @@
 package fleetctl
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -138,66 +136,13 @@ func (w *waiter) working(ctx context.Context, names []string) error {
 	return w.fail("%s: %s", runningFailed, w.describe(ctx, flatten(err)[0]))
 }
 
-// stopped waits until a unit runs on no machine.
-func (w *waiter) stopped(ctx context.Context, name string) error {
-	ctx, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to stop", name))
-	defer cancel()
-	return deploy.WaitForStop(ctx, w.api, name)
-}
-
-// ended is like stopped, but accepts a run that a timer or another unit has started since an earlier status.
-func (w *waiter) ended(before api.Status) func(context.Context, string) error {
+// stopped returns a function that waits for the end of a stop.
+func (w *waiter) stopped(s *deploy.Stopping) func(context.Context, string) error {
 	return func(ctx context.Context, name string) error {
 		ctx, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for unit %s to stop", name))
 		defer cancel()
-		since := func(s api.Status, machine string) (t time.Time) {
-			for _, v := range s.Units[name].Verdicts {
-				if v.Machine == machine {
-					t = v.Since
-				}
-			}
-			return t
-		}
-		return w.api.WaitForStatus(ctx, 0, func(now api.Status) bool {
-			return !slices.ContainsFunc(now.States[name], func(s api.UnitState) bool {
-				isNew := s.SystemdActiveState != "deactivating" && before.Units != nil && since(now, s.MachineID).After(since(before, s.MachineID))
-				return s.SystemdActiveState != "inactive" && s.SystemdActiveState != "failed" && !isNew
-			})
-		})
+		return s.Wait(ctx, w.api, name)
 	}
-}
-
-// stopPatience is the time in which a unit that is only loaded must begin to stop, as it may with the units that need it.
-const stopPatience = 5 * time.Second
-
-// stopsByItself returns a wait that fails if a unit that is only loaded keeps running.
-func (w *waiter) stopsByItself(u api.Unit) func(context.Context, string) error {
-	return func(ctx context.Context, name string) error {
-		limited, cancel := context.WithTimeoutCause(ctx, stopPatience, errTimeout)
-		defer cancel()
-		machine := u.MachineID
-		err := w.api.WaitForStatus(limited, 0, func(now api.Status) bool {
-			machine = runningOn(now, name)
-			return machine == ""
-		})
-		if !errors.Is(err, errTimeout) {
-			return err
-		}
-		stored, _ := u.Stored() // an invalid file has no service
-		return fmt.Errorf("unit %s still runs on %s: a timer or another unit has started it. To stop it, run there: systemctl stop %s",
-			name, w.machineName(ctx, machine, false), cmp.Or(stored.Profile.Service, name))
-	}
-}
-
-// runningOn returns a machine on which a unit has a process, or "". A volume or a network is active without one.
-func runningOn(s api.Status, name string) string {
-	for _, v := range s.Units[name].Verdicts {
-		isRunning := func(s api.UnitState) bool { return s.MachineID == v.Machine && s.SystemdSubState == "running" }
-		if v.Cause == registry.CauseJob || v.Kind == registry.Working && slices.ContainsFunc(s.States[name], isRunning) {
-			return v.Machine
-		}
-	}
-	return ""
 }
 
 // inTurn returns a wait that consists of two.

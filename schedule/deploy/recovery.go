@@ -1,0 +1,133 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+var (
+	// ErrRisky means that RecoverOptions.Accept has not accepted the risks. Nothing has changed.
+	ErrRisky = errors.New("the risks of the recovery are not accepted")
+	// ErrNoBackup means that a volume without Copies= is only on a lost machine. A retry does not help.
+	ErrNoBackup = errors.New("the volume has no backup")
+)
+
+// VolumeRecovery is a fail-over or a restore of the group of one volume.
+type VolumeRecovery struct {
+	// Volume is the record from before the recovery. Without a record, only Name and Machine are set.
+	Volume registry.Volume
+	// Move is the plan with its Risks, or the result after a success.
+	Move registry.Move
+	// Intact is true if [RestoreAll] has left the group alone, because its machine has the data.
+	Intact bool
+	// Newer are the units that have had a rollout since the restored data was saved. They may repeat the damage.
+	// NewerErr is set if the cluster cannot tell.
+	Newer    []string
+	NewerErr error
+}
+
+// RecoverOptions control a recovery. The zero value accepts no risk.
+type RecoverOptions struct {
+	// Accept decides about a plan that has risks.
+	Accept func(plan VolumeRecovery) bool
+	// Report gets the progress. Default: no reports.
+	Report func(step string)
+}
+
+// Recover plans a fail-over or a restore, asks o.Accept if it has risks, and carries it out on the planned
+// machine. With q.DryRun it only plans. Apart from [ErrRisky], the errors are those of [api.Client.RecoverVolume].
+func Recover(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverOptions) (VolumeRecovery, error) {
+	r := VolumeRecovery{Volume: registry.Volume{Name: q.Volume, Machine: q.From}}
+	volumes, err := c.Volumes(ctx)
+	if err != nil {
+		return r, err
+	}
+	for _, v := range volumes {
+		if v.Name == q.Volume && v.Machine == q.From {
+			r.Volume = v
+		}
+	}
+	dry := q
+	dry.DryRun = true
+	r.Move, err = c.RecoverVolume(ctx, dry, nil)
+	if err != nil || q.DryRun {
+		return r, err
+	}
+	if len(r.Move.Risks) > 0 {
+		isAccepted := o.Accept != nil && o.Accept(r)
+		if !isAccepted {
+			return r, ErrRisky
+		}
+	}
+	q.To = r.Move.To
+	done, err := c.RecoverVolume(ctx, q, o.Report)
+	if err != nil {
+		return r, err
+	}
+	if done.Batch != "" { // else a later move has replaced the record
+		r.Move = done
+	}
+	if q.Cause == registry.MoveRestore && q.Dir == "" {
+		r.Newer, r.NewerErr = newerUnits(ctx, c, r.Move)
+	}
+	return r, nil
+}
+
+// RestoreAll calls [Recover] for each group whose machine or pool is lost, with the last backup up to a time. The
+// zero time means the latest backup. The work happens while the caller iterates, and goes on after an error.
+//
+// It yields one result for each group, and [ErrNoBackup] for each lost volume outside a group. If it cannot read
+// the cluster, it yields only that error, without a Volume.
+func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptions) iter.Seq2[VolumeRecovery, error] {
+	return func(yield func(VolumeRecovery, error) bool) {
+		groups, errGroups := c.VolumeGroups(ctx)
+		volumes, errVolumes := c.Volumes(ctx)
+		status, errStatus := c.Status(ctx)
+		if err := cmp.Or(errStatus, errGroups, errVolumes); err != nil {
+			yield(VolumeRecovery{}, err)
+			return
+		}
+		for _, v := range volumes {
+			_, isUp := status.Machines[v.Machine]
+			_, binds := v.Place()
+			g := groups.Of(v.Name, v.Machine)
+			r := VolumeRecovery{Volume: v}
+			var err error
+			switch {
+			case v.Forgotten:
+				continue
+			case g.ID == "" && !isUp && binds:
+				err = ErrNoBackup
+			case g.ID == "" || g.Volumes[0].Name != v.Name: // the first volume stands for its group
+				continue
+			case isUp && g.Fault == "":
+				r.Intact = true
+			default:
+				q := registry.Recovery{Cause: registry.MoveRestore, Volume: v.Name, From: v.Machine}
+				q.At = at
+				r, err = Recover(ctx, c, q, o)
+			}
+			if !yield(r, err) {
+				return
+			}
+		}
+	}
+}
+
+func newerUnits(ctx context.Context, c *api.Client, restore registry.Move) (names []string, err error) {
+	events, err := c.Events(ctx, restore.Group.Time)
+	for _, name := range restore.Units {
+		isRollout := func(e registry.Event) bool { return e.Kind == registry.EventRollout && e.Unit == name && !e.Problem }
+		if slices.ContainsFunc(events, isRollout) {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}

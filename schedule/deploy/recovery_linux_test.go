@@ -1,0 +1,111 @@
+package deploy_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// wantRisks checks a dry run against this server, and against one that names no risks.
+func (p *pools) wantRisks(cause registry.MoveCause, dir, want string) {
+	p.Helper()
+	old := p.clientWithMoves(func(out http.ResponseWriter, r *http.Request, server http.Handler) {
+		reply := httptest.NewRecorder()
+		server.ServeHTTP(reply, r)
+		if !strings.Contains(reply.Body.String(), `"risks":[`) {
+			p.Errorf("got %s, want a list of risks", reply.Body)
+		}
+		fmt.Fprint(out, strings.Replace(reply.Body.String(), `"risks"`, `"unknown"`, 1))
+	})
+	q := registry.Recovery{Cause: cause, Volume: "rows", From: "m1", DryRun: true}
+	q.Dir = dir
+	m, err := p.client.RecoverVolume(p.Context(), q, nil)
+	p.ok(err)
+	fromOld, err := old.RecoverVolume(p.Context(), q, nil)
+	p.ok(err)
+	if !reflect.DeepEqual(fromOld.Risks, m.Risks) {
+		p.Errorf("got %+v from an old server, want %+v", fromOld.Risks, m.Risks)
+	}
+	var words []string
+	for _, risk := range m.Risks {
+		words = append(words, string(risk.Kind))
+		words = append(words, risk.Applications...)
+		for _, h := range risk.Copies {
+			words = append(words, h.Machine)
+		}
+	}
+	p.want(strings.Join(words, " "), want)
+}
+
+func TestADryRunNamesTheRisks(t *testing.T) {
+	for _, c := range []struct{ options, failover, restore string }{
+		{"Copies=2", "lost-writes m2 two-writers", "two-writers newer-copies m2"},
+		{"Copies=2\nFailover=1h", "lost-writes m2", "newer-copies m2"},
+	} {
+		t.Run(c.options, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.open(c.options)
+				p.enableBackups()
+				p.wantRisks(registry.MoveRestore, "", "")
+				p.powerOff("m1")
+				time.Sleep(time.Minute)
+				p.wantRisks(registry.MoveFailover, "", c.failover)
+				p.wantRisks(registry.MoveRestore, "", c.restore)
+			})
+		})
+	}
+}
+
+func TestADryRunNamesTheApplicationsOfAGroup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.folderName = "shop"
+		p.open("Copies=1")
+		p.folderName = "wiki"
+		p.deploy(wiki + "[Unit]\nRequires=db.service\n")
+		p.enableBackups()
+		p.wantRisks(registry.MoveRestore, "", "shared-data shop wiki")
+		p.wantRisks(registry.MoveRestore, "/files", "")
+	})
+}
+
+func TestRestoreAllRestoresOnlyLostDataAndAsksFirst(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.deploy(strings.Replace(wiki, "Copies=1\n", "", 1))
+		p.enableBackups()
+		restoreAll := func(o deploy.RecoverOptions) (outcomes map[string]int) {
+			outcomes = map[string]int{}
+			for r, err := range deploy.RestoreAll(p.limited(), p.client, time.Time{}, o) {
+				switch {
+				case errors.Is(err, deploy.ErrNoBackup):
+					outcomes["lost "+r.Volume.Name]++
+				case errors.Is(err, deploy.ErrRisky):
+					outcomes[string(r.Move.Risks[0].Kind)]++
+				case r.Intact:
+					outcomes["intact"]++
+				default:
+					p.ok(errors.Join(err, r.NewerErr))
+					outcomes[fmt.Sprint(r.Move.Phase, r.Newer)]++
+				}
+			}
+			return outcomes
+		}
+		p.want(restoreAll(deploy.RecoverOptions{}), `map\[intact:1\]`)
+		p.deploy(shopWith("Copies=1\nHealthGrace=1s"))
+		p.powerOff("m1")
+		time.Sleep(time.Minute)
+		p.want(restoreAll(deploy.RecoverOptions{}), `map\[lost pages:1 two-writers:1\]`)
+		p.want(p.where(db), "")
+		acceptAll := deploy.RecoverOptions{Accept: func(deploy.VolumeRecovery) bool { return true }}
+		p.want(restoreAll(acceptAll), `map\[complete ?\[db.container\]:1 lost pages:1\]`)
+		p.want(p.where(db), "m[23]")
+	})
+}
