@@ -1,5 +1,5 @@
 // Command compose prints the Quadlet files for the Compose project in the current folder. To run the project,
-// give project.FS() to deploy.Read, as in ../deploy.
+// see ../deploy.
 package main
 
 import (

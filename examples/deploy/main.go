@@ -1,28 +1,60 @@
-// Command deploy makes the cluster run the units of the current folder, and waits until they work.
+// Command deploy makes the cluster run the units or the Compose project of the current folder, and waits until
+// they work. It makes the same plan as "fleetctl apply". Copy it together with deploy_test.go.
+//
+//	deploy [-n] [-prune] [-compose=true|false]
 package main
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"log"
 	"os"
+	"strconv"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/deploy/appdir"
 )
 
-func main() {
-	ctx := context.Background()
-	client := must(api.NewClient(api.ClientConfig{Endpoint: os.Getenv("FLEETCTL_ENDPOINT")}))
-	folder := must(deploy.Read(os.DirFS(".")))
-	plan := must(deploy.NewPlan(ctx, client, folder, deploy.PlanOptions{}))
-	fmt.Println("changes:", plan.Changes, "warnings:", folder.Warnings, plan.Warnings)
-	must(plan, plan.Apply(ctx, client, deploy.WaitOptions{}))
+type options struct {
+	dryRun  bool
+	prune   bool
+	compose *bool
 }
 
-func must[T any](v T, err error) T {
+func main() {
+	var o options
+	flags := flag.NewFlagSet("deploy", flag.ExitOnError)
+	flags.BoolVar(&o.dryRun, "n", false, "print the changes, but do not make them")
+	flags.BoolVar(&o.prune, "prune", false, "destroy the units that the folder lacks, except those of other applications")
+	flags.BoolFunc("compose", "include the Compose file, even beside unit files", func(text string) error {
+		include, err := strconv.ParseBool(text)
+		o.compose = &include
+		return err
+	})
+	_ = flags.Parse(os.Args[1:]) // exits after an error
+	client, err := api.NewClient(api.ClientConfig{Endpoint: os.Getenv("FLEETCTL_ENDPOINT")})
 	if err != nil {
 		log.Fatal(err)
 	}
-	return v
+	if err := run(context.Background(), client, ".", o); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(ctx context.Context, client *api.Client, path string, o options) error {
+	dir, err := appdir.Read(ctx, path, appdir.Options{Compose: o.compose})
+	if err != nil {
+		return err
+	}
+	plan, err := deploy.NewPlan(ctx, client, dir.Folder, deploy.PlanOptions{Prune: o.prune})
+	if err != nil {
+		return err
+	}
+	fmt.Println("changes:", plan.Changes, "warnings:", dir.Warnings, plan.Warnings)
+	if o.dryRun {
+		return nil
+	}
+	return plan.Apply(ctx, client, deploy.WaitOptions{})
 }

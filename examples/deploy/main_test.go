@@ -44,10 +44,18 @@ func Example() {
 
 	must(0, os.Setenv("FLEETCTL_ENDPOINT", "unix://"+socket))
 	must(0, os.Chdir("testdata"))
+	os.Args = []string{"deploy"}
 	main()
 	must(0, os.Chdir(".."))
 	fmt.Println(must(f.States(ctx))[0].Active)
 	// Output:
 	// changes: [start web.service] warnings: [] []
 	// active
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return v
 }

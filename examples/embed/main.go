@@ -33,9 +33,9 @@ func main() {
 		fmt.Println(name, "is ready")
 	}
 
-	files := fstest.MapFS{"web.service": {Data: []byte("[Service]\nExecStart=/bin/sleep 600\n")}} // or os.DirFS
+	files := fstest.MapFS{"web.service": {Data: []byte("[Service]\nExecStart=/bin/sleep 600\n")}} // or an embed.FS
 	fleet := nodes["a"].Fleet()
-	plan := must(deploy.NewPlan(ctx, fleet, must(deploy.Read(files)), deploy.PlanOptions{}))
+	plan := must(deploy.NewPlan(ctx, fleet, must(deploy.Read(files)), deploy.PlanOptions{Application: "web"}))
 	check(plan.Apply(ctx, fleet, deploy.WaitOptions{Grace: time.Second}))
 	web := must(fleet.Status(ctx)).Units["web.service"].Verdict
 	lost := web.Machine

@@ -26,7 +26,7 @@ func Example() {
 	defer n.Close(ctx)
 	check(n.Ready(ctx))
 
-	folder := must(deploy.Read(os.DirFS(units)))
+	folder := must(deploy.ReadDir(units))
 	plan := must(deploy.NewPlan(ctx, n.Fleet(), folder, deploy.PlanOptions{}))
 	check(plan.Apply(ctx, n.Fleet(), deploy.WaitOptions{})) // returns when all units work
 

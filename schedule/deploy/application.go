@@ -67,33 +67,6 @@ func (c cluster) applications() map[string][]string {
 	return byName
 }
 
-// identity says which application a folder is.
-type identity struct {
-	name string          // for the units that have none; "" if the folder has no name
-	same map[string]bool // the applications that the folder may change, and ""
-}
-
-// identify finds the applications of a folder: the one with its name, and each one of which it has all units.
-// So a checkout in a new folder continues the application.
-func (c cluster) identify(f Folder, o PlanOptions) identity {
-	id := identity{name: cmp.Or(o.Application, f.Name), same: map[string]bool{"": true}}
-	byName := c.applications()
-	var whole []string
-	for name, units := range byName {
-		isMissing := func(name string) bool {
-			return c.units[name].Application != "" && !slices.ContainsFunc(f.Units, func(u Unit) bool { return u.Name == name })
-		}
-		if name != "" && !slices.ContainsFunc(units, isMissing) {
-			whole, id.same[name] = append(whole, name), true
-		}
-	}
-	if o.Application == "" && len(whole) == 1 && (id.name == "" || byName[id.name] == nil) {
-		id.name = whole[0]
-	}
-	id.same[id.name] = true
-	return id
-}
-
 // claim sets the applications that the units of the folder must get. It refuses the units of other
 // applications, and the folders that these have left.
 func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err error) {
@@ -117,7 +90,8 @@ func (p *Plan) claim(c cluster, id identity, units []Unit, o PlanOptions) (err e
 				continue
 			}
 			text := fmt.Sprintf("%s has the data that the application %s has written on %s", v.source, v.Application, v.Where())
-			if !v.isImplied || o.TakeOver || id.name == "" {
+			mayBeSame := id.name == "" || id.hasOrigin(v.Application)
+			if !v.isImplied || o.TakeOver || mayBeSame {
 				p.Warnings = distinct.Append(p.Warnings, u.warn("Volume", v.source, text))
 				continue
 			}

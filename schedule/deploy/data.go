@@ -167,7 +167,7 @@ func (m *mount) derive(mounts []*mount) (name string) {
 
 // checkRenames refuses a new unit that would write the data of a running one with the same image, which the folder no
 // longer has. Two database servers on one folder lose rows, and between containers their lock file does not stop them.
-func (p *Plan) checkRenames(changed []registry.Unit, left []string) (err error) {
+func (p *Plan) checkRenames(changed []registry.Unit, left []string, remedy string) (err error) {
 	written := func(u registry.Unit) (pairs []string) { // "IMAGE VOLUME", without registry and tag
 		for _, v := range u.Profile.Volumes {
 			for _, image := range u.Profile.Images {
@@ -184,8 +184,8 @@ func (p *Plan) checkRenames(changed []registry.Unit, left []string) (err error) 
 			_, volume, isShared := strings.Cut(firstCommon(written(u), written(old)), " ")
 			if isShared && !p.exists[u.Name] && old.DesiredState == registry.Launched && u.DesiredState == registry.Launched && !strings.Contains(name, "@") {
 				err = errors.Join(err, errors.New(p.units[u.Name].warn("Image", "", fmt.Sprintf(
-					"%s and %s, which the folder no longer has, would both write %s: add --prune to destroy %[2]s first, or apply both in one folder",
-					u.Name, name, volume)).String()))
+					"%s and %s, which the folder no longer has, would both write %s: %s %[2]s first, or apply both in one folder",
+					u.Name, name, volume, remedy)).String()))
 			}
 		}
 	}

@@ -21,7 +21,7 @@ import (
 
 // This file keeps the meaning of files that were written for a user's rootless Podman.
 
-// ReadDir is like [Read] for a directory of this computer, and sets Folder.Name. In a user's own Quadlet folder,
+// ReadDir is like [Read] for a directory of this computer, and states Folder.Name. In a user's own Quadlet folder,
 // it also sets Folder.Owner, and reads that user's environment.d.
 func ReadDir(dir string) (Folder, error) {
 	abs, err := filepath.Abs(dir)
@@ -29,25 +29,45 @@ func ReadDir(dir string) (Folder, error) {
 		return Folder{}, err
 	}
 	f, err := Read(os.DirFS(abs))
-	f.Name = filepath.Base(abs)
+	d := describeDir(abs)
+	f.SetName(d.name)
+	if err != nil || d.owner == "" {
+		return f, err
+	}
+	f.Owner = d.owner
+	err = f.readEnvironment(os.DirFS(d.home+"/.config"), d.home)
+	return f, err
+}
+
+// directory has the facts that follow from the path of a folder.
+type directory struct {
+	name        string // of the application
+	owner, home string // empty outside a user's own Quadlet folder
+}
+
+func describeDir(abs string) directory {
+	d := directory{name: filepath.Base(abs)}
 	passwd, _ := os.ReadFile("/etc/passwd") // without the file, the computer has no such folders
 	for line := range strings.Lines(string(passwd)) {
 		user := strings.Split(line, ":")
-		if len(user) < 6 || user[2] == "0" || err != nil {
+		if len(user) < 6 || user[2] == "0" {
 			continue
 		}
-		name, home := user[0], path.Clean(user[5])
+		name := user[0]
+		home := path.Clean(user[5])
 		for _, own := range []string{home + "/.config/containers/systemd", "/etc/containers/systemd/users/" + user[2]} {
 			if !within(abs, own) {
 				continue
 			}
-			if f.Owner = strings.TrimSuffix(name+":"+home, ":/home/"+name); abs == own {
-				f.Name = name
+			d.home = home
+			d.owner = strings.TrimSuffix(name+":"+home, ":/home/"+name)
+			if abs == own {
+				d.name = name
 			}
-			return f, f.readEnvironment(os.DirFS(home+"/.config"), home)
+			return d
 		}
 	}
-	return f, err
+	return d
 }
 
 // readEnvironment adds the variables of environment.d(5). The files may be in a copy of ~/.config, or beside the units.

@@ -62,6 +62,9 @@ func (c Change) String() string { return string(c.Verb) + " " + c.Unit }
 type PlanOptions struct {
 	// Prune destroys the units that the folder does not have, except those of other applications. It keeps
 	// the instances that [NewScalePlan] has given to a template of the folder.
+	//
+	// Units without an application are destroyed only if the caller has stated the name: with Application, [ReadDir]
+	// or [Folder.SetName]. With a name that [Read] has inferred, they stay, and get a warning.
 	Prune bool
 	// Application is the name of the application. Default: the name of the application of which the folder
 	// has all units, or Folder.Name. Without a name, new units belong to no application.
@@ -127,7 +130,7 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 
 // NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
 // or a higher cluster level, or if it belongs to another application. A changed template is rolled out to
-// the instances that were made from it.
+// the instances that were made from it. See also [ErrSkippedCompose].
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
 	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
@@ -138,22 +141,26 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	p, units := &Plan{units: map[string]Unit{}, applications: map[string]string{}, exists: map[string]bool{}}, slices.Clone(f.Units)
 	id := c.identify(f, o)
-	var left []string // the units of the application that the folder no longer has
-	for _, name := range slices.Sorted(maps.Keys(c.units)) {
-		isKept := func(u Unit) bool { return u.Name == name || u.Name == unit.Name(name).Template() && c.isScaled(name) }
-		if p.exists[name] = true; !isOwn(c.units[name]) && id.same[c.applicationOf(name)] && !slices.ContainsFunc(f.Units, isKept) {
-			left = append(left, name)
-		}
+	for name := range c.units {
+		p.exists[name] = true
 	}
+	left, doubtful := c.leftovers(f, id, status.Level)
+	var spared []Warning
 	if o.Prune {
-		c.pruned, left = left, nil
+		c.pruned = left
+		left = nil
+		spared = warnAboutSpared(doubtful)
+	}
+	skipped, err := c.checkSkipped(f, id)
+	if err != nil {
+		return nil, err
 	}
 	owners, err := c.giveOwners(units, f, o.Owner)
 	if err != nil {
 		return nil, err
 	}
 	names, errData := c.nameData(units)
-	p.Warnings = slices.Concat(owners, names)
+	p.Warnings = slices.Concat(skipped, spared, owners, names)
 	if err := cmp.Or(p.claim(c, id, units, o), errData); err != nil {
 		return nil, err
 	}
@@ -206,22 +213,25 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		p.Changes = slices.Insert(p.Changes, at, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
 	p.before = c
-	if err := errors.Join(p.checkRenames(changed, left), p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
+	errRenames := errors.Join(p.checkRenames(changed, left, "add --prune to destroy"), p.checkRenames(changed, doubtful, "destroy"))
+	if err := errors.Join(errRenames, p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
 	return p, nil
 }
 
 func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
+	seen := map[Warning]bool{} // units share a network
 	for _, u := range units {
 		if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(u.File, level)); ok {
 			w := p.units[u.Name].warn(e.Key, "", e.Reason)
 			if e.Key == "Driver" {
 				w = p.units[u.Name].warn(e.Key, "overlay", e.Reason)
 			} else if w.Line == 0 && e.Key == "Data" { // see nameData
-				w.Text = "sharing a folder with another unit" + strings.TrimPrefix(e.Reason, e.Key)
+				w.Text = "sharing a folder with another unit: " + e.Reason
 			}
-			if !strings.Contains(fmt.Sprint(err), w.String()) { // units share a network
+			if !seen[w] {
+				seen[w] = true
 				err = errors.Join(err, errors.New(w.String()))
 			}
 		}

@@ -1,6 +1,6 @@
 // Package deploy makes a cluster run a folder of unit files and Quadlet files:
 //
-//	folder, err := deploy.Read(os.DirFS("shop"))
+//	folder, err := deploy.ReadDir("shop")
 //	plan, err := deploy.NewPlan(ctx, client, folder, deploy.PlanOptions{})
 //	err = plan.Apply(ctx, client, deploy.WaitOptions{Timeout: time.Minute})
 //
@@ -8,7 +8,7 @@
 // and returns nil only when all of them work. The texts of warnings and errors can contain control
 // characters from the files.
 //
-// [NewScalePlan] returns a plan for a number of instances of a stored template.
+// Package appdir also reads Compose files. [NewScalePlan] returns a plan for a number of instances of a stored template.
 package deploy
 
 import (
@@ -36,10 +36,13 @@ type Folder struct {
 	Units    []Unit // sorted by name
 	Warnings []Warning
 	// Name is the default of PlanOptions.Application. Owner is the value of Owner= for the units that are
-	// new in the cluster. [ReadDir] sets them.
+	// new in the cluster. [ReadDir] sets both, and [Read] only Name.
 	Name, Owner string
+	// Skipped is nil unless the folder also has a Compose file. Set it to nil to ignore that file.
+	Skipped *SkippedCompose
 
-	environment map[string]string // from environment.d
+	inferredName string            // the Name that Read has set
+	environment  map[string]string // from environment.d
 }
 
 // Unit is a unit of a Folder.
@@ -69,6 +72,10 @@ func (w Warning) String() string {
 
 // Read reads a folder as systemd and Podman do, see [quadlet.ReadFolder]. The error names each invalid
 // file with its line. With ErrNoUnits, the Folder has the warnings about skipped files.
+//
+// Read infers Folder.Name from a directory on disk or a Compose project. Other files, such as an embed.FS, get a name
+// from the program and their first unit. They continue the application with which they share a unit, if the same
+// program has made it. Prefer to state the name, with [ReadDir] or [Folder.SetName].
 func Read(dir fs.FS) (f Folder, err error) {
 	entries, skipped, err := quadlet.ReadFolder(dir)
 	errs := []error{err}
@@ -88,7 +95,10 @@ func Read(dir fs.FS) (f Folder, err error) {
 	if len(f.Units) == 0 {
 		return f, ErrNoUnits
 	}
-	return f, nil
+	f.Skipped = findCompose(dir)
+	f.Name, err = inferName(dir, f.Units[0].Name)
+	f.inferredName = f.Name
+	return f, err
 }
 
 // ReadUnit reads one unit, see [quadlet.ReadEntry]. It asks the cluster where the data of its relative

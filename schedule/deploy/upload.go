@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
+	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -204,7 +204,7 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 		return f, u.dirErr
 	}
 	local, warnings, err := ReadUnit(ctx, u.api, u.Dir, ua.name)
-	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && !unit.Name(ua.name).IsQuadlet() && strings.HasPrefix(err.Error(), ua.name+": line") {
+	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && !unit.Name(ua.name).IsQuadlet() && u.hasSyntaxError(ua.name) {
 		// Begin with the reason, as fleet 1.0 does: scripts match this text.
 		return f, fmt.Errorf("%s (%s, line %d)", invalid.Reason, ua.path, invalid.Line)
 	}
@@ -216,6 +216,14 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 	}
 	u.FromTemplate = local.Sources[0].Name != ua.name
 	return localFile{local.File, warnings}, nil
+}
+
+// hasSyntaxError reports whether a line of the unit's own file is invalid, and not of a drop-in or its template.
+func (u *uploader) hasSyntaxError(name string) bool {
+	text, _ := infolder.Read(u.Dir, name) // a missing file has no lines
+	_, _, err := unit.Read(name, text)
+	invalid, ok := errors.AsType[*unit.ParseError](err)
+	return ok && invalid.Line > 0
 }
 
 // localFile is a file to upload.

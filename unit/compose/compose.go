@@ -3,7 +3,7 @@
 //	project, err := compose.Load(context.Background(), "testdata/shop", compose.Options{})
 //	units, skipped, err := quadlet.ReadFolder(project.FS())
 //
-// To run the units, give project.FS() to Read of package deploy.
+// To run the units, read the folder with package schedule/deploy/appdir.
 // In the project shop, the service db becomes shop-db.container, the volume rows shop_rows.volume, and the
 // default network shop_default.network. The data in ./data has the name shop.compose/data.
 // The result depends only on the files of the folder, and not on the environment of the process.
@@ -22,8 +22,8 @@ import (
 	"strings"
 	"testing/fstest"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // ErrNoFile is the error of Load for a folder without a Compose file.
@@ -50,7 +50,7 @@ type Project struct {
 func Find(dir string) string {
 	s := sources{dir: os.DirFS(dir)}
 	_ = s.readVariables() // Load reports the error
-	if names := s.composeFiles(); len(names) > 0 {
+	if names := composefile.Merged(s.dir, s.variables); len(names) > 0 {
 		return names[0]
 	}
 	return ""
@@ -78,14 +78,15 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	return &Project{Name: project.Name, Warnings: s.warnings, sources: s, files: t.files}, nil
 }
 
-// FS returns the folder with the generated files in place of the Compose files.
+// FS returns the folder with the generated files in place of the Compose files. It carries the name of the
+// project, which Read of package deploy takes as the name of the application.
 func (p *Project) FS() fs.FS {
 	top := fstest.MapFS{}
 	for name, f := range p.files {
 		text, _ := f.render()
 		top[name] = &fstest.MapFile{Data: []byte(text), Mode: 0o644, Sys: p.sources.author.Sys()}
 	}
-	return overlay{p.sources.dir, top, p.sources.names}
+	return overlay{p.sources.dir, top, p.sources.names, p.Name}
 }
 
 // Quadlets returns the generated files as the text of one .quadlets file. That file gives the same units.
@@ -103,7 +104,7 @@ func (p *Project) Has(name string) bool { return p.files[name] != nil }
 
 // IsService reports whether a unit is from a service of a Compose file, also by way of [Project.Quadlets].
 func IsService(f *unit.File) bool {
-	return slices.Contains(f.Values("Container", "Label"), podman.KeepsVolumesLabel+"=true")
+	return composefile.IsService(f.Values("Container", "Label"))
 }
 
 // generatedName matches "shop-db.container" and "shop-db.container: line 3". The first group is the text before
@@ -135,10 +136,14 @@ func (p *Project) Explain(text string) string {
 
 // overlay is a folder with further files at its top.
 type overlay struct {
-	dir    fs.FS
-	top    fstest.MapFS
-	hidden []string // are left out of the list of the top
+	dir     fs.FS
+	top     fstest.MapFS
+	hidden  []string // are left out of the list of the top
+	project string
 }
+
+// ProjectName implements [composefile.Translated].
+func (o overlay) ProjectName() string { return o.project }
 
 func (o overlay) layer(name string) fs.FS {
 	if o.top[name] != nil {

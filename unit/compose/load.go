@@ -16,13 +16,13 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/compose-spec/compose-go/v2/cli"
 	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/sirupsen/logrus"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/infolder"
 )
@@ -39,7 +39,8 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 	if err := s.readVariables(); err != nil {
 		return nil, err
 	}
-	if s.names = s.composeFiles(); s.names == nil {
+	s.names = composefile.Merged(s.dir, s.variables)
+	if s.names == nil {
 		return nil, ErrNoFile
 	}
 	details := types.ConfigDetails{WorkingDir: s.path, Environment: s.variables}
@@ -100,33 +101,8 @@ func (s *sources) readVariables() (err error) {
 	return nil
 }
 
-func (s *sources) existing(names []string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		_, err := fs.Lstat(s.dir, name)
-		return err != nil
-	})
-}
-
-// composeFiles returns the files that Compose would merge.
-func (s *sources) composeFiles() (names []string) {
-	if list := s.variables["COMPOSE_FILE"]; list != "" {
-		for name := range strings.SplitSeq(list, cmp.Or(s.variables["COMPOSE_PATH_SEPARATOR"], ":")) {
-			names = append(names, path.Clean(name))
-		}
-		return names
-	}
-	for _, kind := range [][]string{cli.DefaultFileNames, cli.DefaultOverrideFileNames} {
-		found := s.existing(kind)
-		if len(found) == 0 {
-			break
-		}
-		names = append(names, found[0])
-	}
-	return names
-}
-
 func (s *sources) warnAboutOtherFiles() {
-	for _, name := range s.existing(slices.Concat(cli.DefaultFileNames, cli.DefaultOverrideFileNames)) {
+	for _, name := range slices.Concat(composefile.Candidates(s.dir)) {
 		if !slices.ContainsFunc(s.documents, func(d document) bool { return d.file == name }) {
 			s.warnings = append(s.warnings, name+": skipped: Compose reads only "+strings.Join(s.names, " and "))
 		}

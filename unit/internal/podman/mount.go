@@ -4,6 +4,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/strakeproject/strake/internal/composefile"
 )
 
 // Mount is a volume or a path that a container mounts.
@@ -14,7 +16,7 @@ type Mount struct {
 
 // KeepsVolumesLabel marks a container whose author expects the volumes of its image to last, as they do with
 // Compose. Quadlet deletes them at each stop.
-const KeepsVolumesLabel = "strake.expects-lasting-volumes"
+const KeepsVolumesLabel = composefile.ServiceLabel
 
 // IsRelative reports whether a source is a path beside the Quadlet file.
 func IsRelative(source string) bool { return strings.HasPrefix(source, ".") }

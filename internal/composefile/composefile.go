@@ -1,0 +1,54 @@
+// Package composefile recognizes Compose files and their units without the Compose loader, which is large.
+package composefile
+
+import (
+	"cmp"
+	"io/fs"
+	"path"
+	"slices"
+	"strings"
+)
+
+// Translated is a folder in which Quadlet files have replaced the Compose files.
+type Translated interface {
+	fs.FS
+	ProjectName() string
+}
+
+// ServiceLabel marks the container of each service.
+const ServiceLabel = "strake.expects-lasting-volumes"
+
+// IsService reports whether a container with these values of Label= is a service of a Compose file.
+func IsService(labels []string) bool { return slices.Contains(labels, ServiceLabel+"=true") }
+
+// Merged returns the files that Compose would merge. The variables are those of .env.
+func Merged(dir fs.FS, variables map[string]string) (names []string) {
+	if list := variables["COMPOSE_FILE"]; list != "" {
+		for name := range strings.SplitSeq(list, cmp.Or(variables["COMPOSE_PATH_SEPARATOR"], ":")) {
+			names = append(names, path.Clean(name))
+		}
+		return names
+	}
+	main, overrides := Candidates(dir)
+	switch {
+	case len(main) == 0:
+		return nil
+	case len(overrides) == 0:
+		return main[:1]
+	}
+	return []string{main[0], overrides[0]}
+}
+
+// Candidates returns the files of a folder that have a default name, in the order in which Compose prefers them.
+func Candidates(dir fs.FS) (main, overrides []string) {
+	main = existing(dir, "compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+	overrides = existing(dir, "compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml")
+	return main, overrides
+}
+
+func existing(dir fs.FS, names ...string) []string {
+	return slices.DeleteFunc(names, func(name string) bool {
+		_, err := fs.Lstat(dir, name)
+		return err != nil
+	})
+}

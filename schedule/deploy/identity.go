@@ -1,0 +1,131 @@
+package deploy
+
+import (
+	"cmp"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file decides which application a folder is, and so which units a plan may replace and destroy.
+
+// SetName states the name of the application. Unlike an assignment to Name, it also confirms a name that
+// [Read] has inferred. See PlanOptions.Prune.
+func (f *Folder) SetName(name string) {
+	f.Name = name
+	f.inferredName = ""
+}
+
+func (f Folder) has(name string) bool {
+	return slices.ContainsFunc(f.Units, func(u Unit) bool { return u.Name == name })
+}
+
+// inferName returns the name of a Compose project or of a directory. For files in memory it generates
+// PROGRAM/UNIT, or PROGRAM/FOLDER/UNIT after fs.Sub. A folder's name alone would not do: many programs embed "units".
+func inferName(dir fs.FS, firstUnit string) (string, error) {
+	if project, ok := dir.(composefile.Translated); ok {
+		return project.ProjectName(), nil
+	}
+	top, err := dir.Open(".")
+	if err != nil {
+		return "", err
+	}
+	defer top.Close()
+	if onDisk, ok := top.(*os.File); ok {
+		abs, err := filepath.Abs(onDisk.Name())
+		return describeDir(abs).name, err
+	}
+	info, err := top.Stat()
+	if err != nil {
+		return "", err
+	}
+	program := "program"
+	if build, ok := debug.ReadBuildInfo(); ok && build.Path != "" {
+		program = path.Base(build.Path)
+	}
+	return path.Clean(fmt.Sprintf("%.60s/%.30s/%.60s", program, info.Name(), firstUnit)), nil // the API limits the length
+}
+
+// identity says which application a folder is.
+type identity struct {
+	name       string          // for the units that have none; "" if the folder has no name
+	same       map[string]bool // the applications that the folder may change, and ""
+	isInferred bool            // the caller has stated no name
+	origin     string          // a generated name without its unit; "" for other names
+}
+
+// hasOrigin reports whether the folder and an application have generated names from the same program and folder.
+func (id identity) hasOrigin(application string) bool {
+	return id.origin != "" && path.Dir(application) == id.origin
+}
+
+// identify finds the applications of a folder:
+//
+//  1. The application with its name, unless the name is generated.
+//  2. Each application of which it has all units. So a checkout in a new directory continues the application.
+//  3. With a generated name: each application of the same origin with which it shares a unit.
+func (c cluster) identify(f Folder, o PlanOptions) identity {
+	id := identity{name: cmp.Or(o.Application, f.Name), same: map[string]bool{"": true}}
+	id.isInferred = o.Application == "" && f.Name != "" && f.Name == f.inferredName
+	byName := c.applications()
+	delete(byName, "")
+	if id.isInferred && strings.Contains(f.Name, "/") {
+		id.origin = path.Dir(f.Name)
+		for n := 2; byName[id.name] != nil; n++ {
+			id.name = fmt.Sprint(f.Name, "-", n)
+		}
+	}
+	isMissing := func(name string) bool { return c.units[name].Application != "" && !f.has(name) }
+	var continued []string
+	for name, units := range byName {
+		hasAll := !slices.ContainsFunc(units, isMissing)
+		sharesUnit := id.hasOrigin(name) && slices.ContainsFunc(units, f.has)
+		if hasAll || sharesUnit {
+			continued = append(continued, name)
+			id.same[name] = true
+		}
+	}
+	if o.Application == "" && len(continued) == 1 && byName[id.name] == nil {
+		id.name = continued[0]
+	}
+	id.same[id.name] = true
+	return id
+}
+
+// leftovers returns the units that a folder lacks. Prune destroys the former ones. The doubtful ones may be
+// former units, too, but they may also be another application.
+func (c cluster) leftovers(f Folder, id identity, level int) (former, doubtful []string) {
+	needsProof := id.isInferred && level >= applicationLevel // an older cluster records no applications
+	for _, name := range slices.Sorted(maps.Keys(c.units)) {
+		application := c.applicationOf(name)
+		hasTemplate := f.has(unit.Name(name).Template())
+		switch {
+		case f.has(name), isOwn(c.units[name]):
+		case hasTemplate && c.isScaled(name):
+		case needsProof && application == "" && !hasTemplate:
+			doubtful = append(doubtful, name)
+		case id.same[application]:
+			former = append(former, name)
+		case id.hasOrigin(application):
+			doubtful = append(doubtful, name)
+		}
+	}
+	return former, doubtful
+}
+
+func warnAboutSpared(doubtful []string) (warnings []Warning) {
+	const text = "not pruned, because it may be part of another application: if it is obsolete, run fleetctl destroy "
+	for _, name := range doubtful {
+		warnings = append(warnings, Warning{File: name, Text: text + name})
+	}
+	return warnings
+}
