@@ -181,6 +181,10 @@ func (s *Server) followStatus(w http.ResponseWriter, r *http.Request) error {
 // watchStatus is the source of the server's feed. It publishes the status as JSON after each change, and
 // again after each heartbeat.
 func (s *Server) watchStatus(ctx context.Context, publish func([]byte)) error {
+	doubted, err := s.findOutdated(ctx)
+	if err != nil {
+		return err
+	}
 	cache, err := s.reg.Follow(ctx, registry.Scope{States: true})
 	if err != nil {
 		return err
@@ -189,6 +193,9 @@ func (s *Server) watchStatus(ctx context.Context, publish func([]byte)) error {
 	var status Status
 	var line []byte
 	beat, reread := time.Tick(heartbeat), time.After(rereadAfter)
+	if len(doubted) > 0 { // the next run asks the machines again
+		reread = time.After(heartbeat)
+	}
 	for isOutdated := true; ; {
 		begin := time.Now()
 		if isOutdated {
@@ -199,7 +206,7 @@ func (s *Server) watchStatus(ctx context.Context, publish func([]byte)) error {
 				}
 			}
 			_, rebalancing := cache.Rebalance()
-			if status, err = s.statusOf(cache.Overview(), level, rebalancing); err != nil {
+			if status, err = s.statusOf(doubted.Judge(cache.Overview()), level, rebalancing); err != nil {
 				return err
 			}
 			if line, err = json.Marshal(status); err != nil {

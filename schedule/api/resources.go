@@ -153,7 +153,7 @@ func (s *Server) listStates(w http.ResponseWriter, r *http.Request, _ string) er
 func (s *Server) pageOfStates(r *http.Request, query url.Values, token pageToken) ([]registry.UnitState, string, error) {
 	name, machine := query.Get("unitName"), query.Get("machineID")
 	if name == "" && machine == "" {
-		return s.states.page(token, func() ([]registry.UnitState, error) { return s.reg.States(r.Context(), "") })
+		return s.states.page(token, func() ([]registry.UnitState, error) { return s.readStates(r.Context(), "") })
 	}
 	states, err := s.unitStates(r, name)
 	if err != nil {
@@ -179,7 +179,7 @@ func (s *Server) getState(w http.ResponseWriter, r *http.Request, name string) e
 // unitStates reads the states of a unit, or of all units if the name is empty. For an
 // invalid name it returns no states.
 func (s *Server) unitStates(r *http.Request, name string) ([]registry.UnitState, error) {
-	states, err := s.reg.States(r.Context(), name)
+	states, err := s.readStates(r.Context(), name)
 	if _, ok := errors.AsType[*registry.InvalidError](err); ok {
 		return nil, nil
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -84,8 +85,30 @@ func (s *Server) statusOf(o registry.Overview, level int, rebalancing bool) (Sta
 	return status, err
 }
 
+// findOutdated must come before the read of the states: a machine can confirm only what it has written.
+func (s *Server) findOutdated(ctx context.Context) (outdated.Machines, error) {
+	if s.cfg.Outdated == nil {
+		return nil, nil
+	}
+	return s.cfg.Outdated(ctx)
+}
+
+// readStates is like [registry.Registry.States], and marks the outdated ones.
+func (s *Server) readStates(ctx context.Context, name string) ([]registry.UnitState, error) {
+	doubted, err := s.findOutdated(ctx)
+	if err != nil {
+		return nil, err
+	}
+	states, err := s.reg.States(ctx, name)
+	return doubted.Mark(states), err
+}
+
 // readStatus reads the status with a quorum.
 func (s *Server) readStatus(ctx context.Context) (Status, error) {
+	doubted, err := s.findOutdated(ctx)
+	if err != nil {
+		return Status{}, err
+	}
 	rebalancing, err := s.reg.RebalancePending(ctx) // before the moves that it becomes
 	if err != nil {
 		return Status{}, err
@@ -98,7 +121,7 @@ func (s *Server) readStatus(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	return s.statusOf(o, level, rebalancing)
+	return s.statusOf(doubted.Judge(o), level, rebalancing)
 }
 
 func (s *Server) getStatus(w http.ResponseWriter, r *http.Request, _ string) error {

@@ -119,6 +119,7 @@ type UnitState struct {
 
 // stateOf returns a state with the fields of fleet 1.0.
 func stateOf(s registry.UnitState) UnitState {
+	s = confirmed(s)
 	return UnitState{
 		Hash:               s.State.Hash.String(),
 		MachineID:          s.Machine,
@@ -132,11 +133,29 @@ func stateOf(s registry.UnitState) UnitState {
 // detailOf returns a state with all fields.
 func detailOf(s registry.UnitState) UnitState {
 	d := stateOf(s)
+	s = confirmed(s)
 	d.Error, d.Health, d.MainPID, d.Result = s.State.Error, s.Health, s.State.MainPID, s.State.Result
 	if d.Images = s.Run.Images; !s.State.Since.IsZero() {
 		d.Since = &s.State.Since
 	}
 	return d
+}
+
+// confirmed returns the part of a state that still holds. An outdated failure stays, as in [registry.Judge].
+func confirmed(s registry.UnitState) registry.UnitState {
+	hasFailed := s.State.Active == "failed" || s.State.Load == "error"
+	if s.Outdated == "" || hasFailed {
+		return s
+	}
+	s.Health = ""
+	s.State = unit.State{
+		Hash:   s.State.Hash,
+		Load:   s.State.Load,
+		Active: string(registry.Unknown),
+		Sub:    string(registry.Unknown),
+		Error:  "it " + s.Outdated,
+	}
+	return s
 }
 
 // Rollout is the replacement of the file of a launched unit.

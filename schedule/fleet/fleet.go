@@ -42,6 +42,7 @@ import (
 	"github.com/strakeproject/strake/schedule/engine"
 	"github.com/strakeproject/strake/schedule/engine/enginemetrics"
 	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/session"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
@@ -96,6 +97,8 @@ type Config struct {
 	Connections func(ctx context.Context, port uint16) (int, error)
 	// Findings is that of [api.ServerConfig].
 	Findings api.FindingSource
+	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.
+	Outdated func(context.Context) (map[string]string, error)
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
 	// Collectors add to /metrics, which has the metrics of the engine and of the process.
@@ -188,7 +191,8 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
-		Metrics: promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
+		Outdated: f.findOutdated,
+		Metrics:  promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	return err
 }
@@ -252,6 +256,28 @@ func (f *Fleet) LastOutdated() time.Time {
 		return time.Time{}
 	}
 	return f.agent.LastOutdated()
+}
+
+func (f *Fleet) findOutdated(ctx context.Context) (map[string]string, error) {
+	found := map[string]string{}
+	if f.cfg.Outdated != nil {
+		others, err := f.cfg.Outdated(ctx)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(found, others)
+	}
+	own := outdated.Await(ctx, func() string {
+		asked := time.Now()
+		if f.LastOutdated().Before(asked) {
+			return ""
+		}
+		return outdated.Behind
+	})
+	if own != "" {
+		found[f.cfg.Machine.ID] = own
+	}
+	return found, nil
 }
 
 // Err returns an error while the published states of this machine are out of date: the agent hangs, or

@@ -170,10 +170,14 @@ func (c *Client) checkMembers(ctx context.Context, except ...trust.Machine) erro
 	return err
 }
 
-func (c *Client) report(ctx context.Context, m trust.Machine) (r Report, err error) {
+func (c *Client) report(ctx context.Context, m trust.Machine) (Report, error) {
+	return c.fetchReport(ctx, m, reportPath)
+}
+
+func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) (r Report, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.cluster().Scale(3*time.Second), errors.New("timeout"))
 	defer cancel()
-	err = c.call(ctx, m, http.MethodGet, reportPath, nil, &r)
+	err = c.call(ctx, m, http.MethodGet, path, nil, &r)
 	return r, err
 }
 

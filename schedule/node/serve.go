@@ -34,6 +34,9 @@ const (
 	repositoryPath = "/strake/v1/repository"
 )
 
+// briefQuery asks for a report without a new look at the host. Earlier versions ignore it.
+const briefQuery = "brief"
+
 // handler serves Ports.API.
 func (n *Node) handler() http.Handler {
 	web := page.New(page.Config{
@@ -75,6 +78,10 @@ func (n *Node) handler() http.Handler {
 }
 
 func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Query().Has(briefQuery) {
+		_ = json.NewEncoder(w).Encode(n.ownReport())
+		return
+	}
 	if n.cfg.Network != nil {
 		reason := ""
 		if err := n.checkFirewall(r.Context()); err != nil {

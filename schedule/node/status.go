@@ -58,7 +58,7 @@ type MachineStatus struct {
 
 	clockOffset time.Duration // from the local clock
 	portErr     error
-	isOutdated  bool // Status.Fleet may have its states from before a restart or an outage
+	outdated    string // why Status.Fleet may have its states from before a restart or an outage
 }
 
 // Report is what a node says about itself. Other versions read it, too.
@@ -152,51 +152,19 @@ func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
 	for i, m := range machines {
 		asking.Go(func() {
 			found := c.examine(ctx, m, s.Store)
-			found.isOutdated = s.StoreErr == nil && found.CurrentFor != nil && *found.CurrentFor < time.Since(begin)
+			if s.StoreErr == nil {
+				found.outdated = whyOutdated(found.Report, found.Err, begin)
+			}
 			s.Machines[i] = found
 		})
 	}
 	asking.Wait()
 	for i, m := range s.Machines {
 		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
-		if m.Err != nil {
-			s.doubt(m, "is out of reach")
-		} else if m.isOutdated {
-			s.doubt(m, "has no current state")
-		}
 	}
+	s.Fleet = s.outdatedMachines().Judge(s.Fleet)
 	s.judge(time.Now())
 	return s
-}
-
-// isCatchingUp reports whether the states of the machine are outdated, and its report names no cause.
-func (m MachineStatus) isCatchingUp() bool {
-	return m.isOutdated && m.Failures[partStore] == "" && m.Failures[PartAgent] == ""
-}
-
-func (s Status) outdatedProblems() (all []registry.Notice) {
-	for _, m := range s.Machines {
-		if m.isCatchingUp() {
-			text := m.Name + " has not yet reported the current states of its units"
-			all = append(all, machineProblem(code.MachineOutdated, m.Name, text, "If this lasts, see on that machine: journalctl -u strake"))
-		}
-	}
-	return all
-}
-
-// doubt withdraws the verdicts about a machine that is silent or outdated. Its old states stay in the store
-// until they expire, one by one. The problem of the machine stands for its units.
-func (s Status) doubt(m MachineStatus, reason string) {
-	unknown := registry.Verdict{Kind: registry.Unknown, Reason: reason, Machine: m.ID}
-	isStale := func(v registry.Verdict) bool { return v.Machine == m.ID && (v.OK || v.Kind == registry.Starting) }
-	for i := range s.Fleet.Units {
-		u := &s.Fleet.Units[i]
-		if j := slices.IndexFunc(u.Verdicts, isStale); j >= 0 {
-			if u.Verdicts[j] = unknown; u.Verdict.OK || isStale(u.Verdict) {
-				u.Verdict, u.Problem = unknown, ""
-			}
-		}
-	}
 }
 
 func (s Status) state(m MachineStatus) string {

@@ -109,6 +109,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 		}
 		s.States = slices.DeleteFunc(states[m.Name], func(s UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
+		case s.Verdict.Cause == CauseOutdated: // the problem of the machine stands for its units
 		case s.Verdict.Cause == CauseLoad && s.state().Run.Data.Volume == "":
 			s.Problem = o.MachineName(s.Verdict.Machine) + " cannot load it: " + s.Verdict.Detail
 		case s.Verdict.Cause == CauseExit:

@@ -23,6 +23,9 @@ type UnitState struct {
 	// the end of the first check.
 	Health string
 	Run    Run
+	// Outdated is not stored. A reader sets it if the machine does not confirm its states, as after an outage.
+	// It completes a sentence about the unit: "is out of reach".
+	Outdated string
 }
 
 // Healthy is the value of UnitState.Health for a healthy unit.

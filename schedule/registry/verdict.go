@@ -46,10 +46,11 @@ const (
 // Cause tells programs more than Kind.
 type Cause string
 
-// The causes. All but the first two are for the kind Failing.
+// The causes. All but the first three are for the kind Failing.
 const (
 	CauseJob        Cause = "job"        // the job is running, so its result is open
 	CauseCopy       Cause = "copy"       // the start waits for a copy of data, which may take any time
+	CauseOutdated   Cause = "outdated"   // see UnitState.Outdated
 	CauseLoad       Cause = "load"       // the machine cannot load the unit
 	CauseRefused    Cause = "refused"    // the start is refused, for example because a required unit is missing
 	CauseDependency Cause = "dependency" // the start has failed on another unit
@@ -125,6 +126,10 @@ func Judge(u Unit, s UnitState, trigger string) Verdict {
 	}
 	v.Machine, v.Since, v.Restarts = s.Machine, cmp.Or(v.Since, s.State.Since), s.State.Restarts
 	v.OK = v.Kind == Working || v.Kind == Finished || v.Kind == Waiting || v.Kind == Stopped && u.DesiredState != Launched
+	looksWell := v.OK || v.Kind == Starting
+	if looksWell && s.Outdated != "" {
+		return Verdict{Kind: Unknown, Cause: CauseOutdated, Reason: s.Outdated, Machine: v.Machine, Restarts: v.Restarts}
+	}
 	if !v.OK {
 		v.Code = cmp.Or(v.Code, s.Run.Hold)
 	}
@@ -233,10 +238,12 @@ func worst(all []Verdict) Verdict {
 		switch {
 		case v.OK:
 			return 0
-		case v.Kind == Starting:
+		case v.Cause == CauseOutdated:
 			return 1
+		case v.Kind == Starting:
+			return 2
 		}
-		return 2
+		return 3
 	}
 	found := all[0]
 	for _, v := range all {

@@ -1,0 +1,88 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/outdated"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// whyOutdated returns why the store may have had old states of a machine at some moment after since, or "".
+// It gets the result of the request for the report.
+func whyOutdated(r Report, err error, since time.Time) string {
+	switch {
+	case err != nil:
+		return outdated.Silent
+	case r.CurrentFor == nil && r.Failures[PartAgent] != "": // earlier versions report only this
+		return outdated.Behind
+	case r.CurrentFor != nil && *r.CurrentFor <= time.Since(since):
+		return outdated.Behind
+	}
+	return ""
+}
+
+// findOutdated is fleet.Config.Outdated. It asks only registered machines, so a dead one delays it only briefly.
+func (n *Node) findOutdated(ctx context.Context) (map[string]string, error) {
+	registered, err := n.registry.Machines(ctx)
+	if err != nil {
+		return nil, err
+	}
+	found := map[string]string{}
+	var mu sync.Mutex // guards found
+	var asking sync.WaitGroup
+	for _, m := range n.id.Machines() {
+		isRegistered := slices.ContainsFunc(registered, func(r registry.Machine) bool { return r.ID == m.ID })
+		if !isRegistered || m.ID == n.id.Self().ID {
+			continue
+		}
+		asking.Go(func() {
+			if reason := n.askOutdated(ctx, m); reason != "" {
+				mu.Lock()
+				defer mu.Unlock()
+				found[m.ID] = reason
+			}
+		})
+	}
+	asking.Wait()
+	return found, ctx.Err()
+}
+
+func (n *Node) askOutdated(ctx context.Context, m trust.Machine) string {
+	return outdated.Await(ctx, func() string {
+		asked := time.Now()
+		r, err := n.fetchReport(ctx, m, reportPath+"?"+briefQuery)
+		return whyOutdated(r, err, asked)
+	})
+}
+
+// isCatchingUp reports whether the states of the machine are outdated, and its report names no cause.
+func (m MachineStatus) isCatchingUp() bool {
+	return m.outdated == outdated.Behind && m.Failures[partStore] == "" && m.Failures[PartAgent] == ""
+}
+
+func (s Status) outdatedMachines() outdated.Machines {
+	all := outdated.Machines{}
+	for _, m := range s.Machines {
+		if m.outdated != "" {
+			all[m.ID] = m.outdated
+		}
+	}
+	return all
+}
+
+func (s Status) outdatedProblems() (all []registry.Notice) {
+	for _, m := range s.Machines {
+		if m.isCatchingUp() {
+			text := m.Name + " has not yet reported the current states of its units"
+			all = append(all, machineProblem(code.MachineOutdated, m.Name, text, "If this lasts, see on that machine: journalctl -u strake"))
+		}
+	}
+	return all
+}
