@@ -107,8 +107,8 @@ func TestTextIsDataAndARetrySkipsTheReceiverThatHasIt(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "out")
-	r := alert.Receiver{URL: server.URL + "/secret", Command: `{ echo "$STRAKE_ALERT_TEXT"; head -c 8; } >>` + file}
-	m := alert.NewMessage(alert.StatusProblem, alert.Problem{What: "'$(echo a)\"\x00\x1b[2J\nmore"})
+	r := alert.Receiver{URL: server.URL + "/secret", Command: `{ echo "$STRAKE_ALERT_CODES $STRAKE_ALERT_TEXT"; head -c 8; } >>` + file}
+	m := alert.NewMessage(alert.StatusProblem, alert.Problem{ID: code.ID{Code: code.UnitDown}, What: "'$(echo a)\"\x00\x1b[2J\nmore"})
 	for _, step := range []struct {
 		status int32
 		want   string
@@ -118,7 +118,7 @@ func TestTextIsDataAndARetrySkipsTheReceiverThatHasIt(t *testing.T) {
 			t.Errorf("status %d: got %s, want %s", step.status, got, step.want)
 		}
 	}
-	const want = "Problem: '$(echo a)\"  [2J\n" + `{"text":`
+	const want = "unit-down Problem: '$(echo a)\"  [2J\n" + `{"text":`
 	if got, _ := os.ReadFile(file); string(got) != want {
 		t.Errorf("the command got %q, want %q", got, want)
 	}

@@ -38,8 +38,6 @@ func (id ID) Hides(other ID) bool {
 
 // hiddenBy has for each code the codes that can take its place.
 var hiddenBy = map[string][]string{
-	MachineNoAddress:   {MachineCloned},
-	MachineCloned:      {MachineNoAddress},
 	ProxyFailed:        {CannotServe},
 	V3Full:             {V3Corrupt},
 	VolumeStuck:        {VolumeUnreachable},

@@ -1,0 +1,207 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/alert"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// alerts is the saved state of the alerts about problems, or about warnings.
+type alerts struct {
+	state string
+	warns bool
+}
+
+// look shows a status to a new sender without delays. It returns the status and the code of all that is sent.
+func (a *alerts) look(t *testing.T, s Status) (sent []string) {
+	t.Helper()
+	tracker := alert.Tracker{
+		Warns: a.warns,
+		Load:  func(context.Context) (string, error) { return a.state, nil },
+		Save: func(_ context.Context, state string) error {
+			a.state = state
+			return nil
+		},
+		Send: func(_ context.Context, m alert.Message) error {
+			for _, p := range m.Problems {
+				sent = append(sent, m.Status+" "+p.Code)
+			}
+			return nil
+		},
+	}
+	view := s.alertView()
+	check := alert.Check{Problems: view.Problems, IsHidden: view.IsHidden}
+	if a.warns {
+		check.Problems = view.Warnings
+	}
+	if _, err := tracker.Update(t.Context(), check); err != nil {
+		t.Fatal(err)
+	}
+	return sent
+}
+
+// recordedAlerts returns what 762f4f21 has saved for manyFaults.
+func recordedAlerts(t *testing.T, name string) *alerts {
+	state, err := os.ReadFile("testdata/762f4f21/" + name + ".json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &alerts{state: string(state), warns: name == "warnings"}
+}
+
+func reworded(s Status) Status {
+	for _, list := range [][]Problem{s.Problems, s.Warnings} {
+		for i := range list {
+			list[i].What = "something is wrong"
+			list[i].Advice = "Mend it."
+		}
+	}
+	return s
+}
+
+func TestARewordedFindingBeginsAndEndsNoAlert(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, a := range []alerts{{}, {warns: true}} {
+			if sent := a.look(t, reworded(manyFaults().status(t))); len(sent) < 10 {
+				t.Fatalf("got only the alerts %q", sent)
+			}
+			if sent := a.look(t, manyFaults().status(t)); sent != nil {
+				t.Errorf("got the alerts %q for other words", sent)
+			}
+		}
+	})
+}
+
+func TestAlertsOf762f4f21AreNotRepeatedAndEndWithTheirFaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		problems := recordedAlerts(t, "alerts")
+		for _, a := range []*alerts{problems, recordedAlerts(t, "warnings")} {
+			if sent := a.look(t, reworded(manyFaults().status(t))); sent != nil {
+				t.Errorf("got the alerts %q after the upgrade", sent)
+			}
+		}
+		want := len(new(alerts).look(t, manyFaults().status(t)))
+		sent := problems.look(t, scene{}.status(t))
+		if got := strings.Count(fmt.Sprint(sent), "resolved"); got != want || problems.state != "{}" {
+			t.Errorf("got %q and the state %s, want %d ends and no state", sent, problems.state, want)
+		}
+	})
+}
+
+func TestASenderOf762f4f21FindsTheAlertsOfThisVersion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a alerts
+		a.look(t, manyFaults().status(t))
+		var got, want map[string]struct{ Sent bool }
+		err := errors.Join(json.Unmarshal([]byte(a.state), &got), json.Unmarshal([]byte(recordedAlerts(t, "alerts").state), &want))
+		if err != nil || len(got) == 0 {
+			t.Fatalf("got %d alerts and %v", len(got), err)
+		}
+		for key := range got {
+			if got[key] != want[key] {
+				t.Errorf("it would resolve the alert %q", key)
+			}
+		}
+	})
+}
+
+func TestAnAlertEndsWhenItsFaultEndsAndNotWhenItGetsWorse(t *testing.T) {
+	now := time.Now()
+	long := now.AddDate(0, -1, 0)
+	good := registry.Backup{Tested: now}
+	rows := func(b registry.Backup, holders ...registry.Holder) scene {
+		return scene{groups: []registry.VolumeGroup{group("rows", b, holders...)}}
+	}
+	behind := registry.Holder{Machine: "m2", Behind: true}
+	lost := rows(good, behind)
+	lost.groups[0].Fault = "the pool is gone"
+	web := func(s unit.State, run registry.Run) scene {
+		return scene{states: []registry.UnitState{{Unit: "web.service", State: s, Run: run}}}
+	}
+	shop := func(c ingress.Certificate) scene {
+		return scene{change: func(s *Status) { s.Services = []ServiceStatus{site("shop", c)} }}
+	}
+	badDNS := scene{change: func(s *Status) { s.Machines[1].Failures = map[Part]string{partDNS: "address in use"} }}
+	type step struct {
+		scene scene
+		want  []string
+	}
+	then := func(c scene, want ...string) step { return step{c, want} }
+	for name, steps := range map[string][]step{
+		"a bad backup grows old": {
+			then(rows(registry.Backup{TestError: "differs"}), "problem backup-test-failed"),
+			then(rows(registry.Backup{TestError: "differs", Lacks: long}), "problem backup-old"),
+			then(rows(registry.Backup{TestError: "differs"}), "resolved backup-old"),
+			then(rows(good), "resolved backup-test-failed"),
+		},
+		"a second copy fails": {
+			then(rows(good, failingCopy("m2"), registry.Holder{Machine: "m3"}), "problem copies-missing"),
+			then(rows(good, failingCopy("m2"), failingCopy("m3"))),
+			then(rows(good, registry.Holder{Machine: "m2", Filling: true})),
+			then(rows(good, registry.Holder{Machine: "m2"}), "resolved copies-missing"),
+		},
+		"the source of a slow copy fails": {
+			then(rows(good, behind), "problem copy-behind"),
+			then(lost, "problem volume-unreachable"),
+			then(rows(good, registry.Holder{Machine: "m2", Filling: true}), "resolved volume-unreachable"),
+			then(rows(good, registry.Holder{Machine: "m2"}), "resolved copy-behind"),
+		},
+		"a unit is down for changing reasons": {
+			then(web(unit.State{Active: "inactive"}, registry.Run{NoLease: "m2 has it"}), "problem unit-no-lease"),
+			then(web(unit.State{Active: "failed"}, registry.Run{})),
+			then(web(unit.State{Active: "active"}, registry.Run{}), "resolved unit-no-lease"),
+		},
+		"a certificate expires": {
+			then(shop(ingress.Certificate{Expires: now.Add(time.Hour), Renews: long}), "problem certificate-ends"),
+			then(shop(ingress.Certificate{Problem: "it has expired"}), "problem certificate-invalid"),
+			then(shop(ingress.Certificate{Expires: now.AddDate(0, 3, 0)}), "resolved certificate-ends", "resolved certificate-invalid"),
+		},
+		"a faulty machine dies": {
+			then(badDNS, "problem part-failed"),
+			then(scene{change: func(s *Status) { s.Machines[1].Err = errors.New("timeout") }}, "problem machine-unreachable"),
+			then(badDNS, "resolved machine-unreachable"),
+			then(scene{change: func(s *Status) { s.addressGone = true }}, "problem machine-no-address"),
+			then(scene{}, "resolved machine-no-address", "resolved part-failed"),
+		},
+	} {
+		var a alerts
+		for i, step := range steps {
+			if got := a.look(t, step.scene.status(t)); !slices.Equal(got, step.want) {
+				t.Errorf("%s, step %d: got %q, want %q", name, i+1, got, step.want)
+			}
+		}
+	}
+}
+
+func TestTheWarningsOfAnOldMachineGetCodes(t *testing.T) {
+	for text, want := range map[string]string{
+		"the disk of /srv/a b on m1 is filling up: 91 % is used":           "disk-filling, /srv/a b, m1",
+		"the disk of /srv on m1 is read-only":                              "disk-failed, /srv, m1",
+		"*:2222 of git is open to all clients: on m1, ufw blocks it":       "service-open, *:2222, m1",
+		"the certificate of the web page on m1 has no host name":           "page-certificate, m1, m1",
+		"on m1, db.container waits for its data: volume rows is missing":   "data-missing, db.container, m1",
+		"on m1, the pool is nearly full":                                   "pool-full, m1, m1",
+		"a sentence of a program that embeds an old release: with a cause": "other, a sentence of a program that embeds an old release, ",
+	} {
+		s := Status{Machines: []MachineStatus{{Report: Report{Warnings: []Problem{{What: text}}}}}}
+		s.judge(time.Now())
+		f := s.Findings()[0]
+		if got := fmt.Sprintf("%s, %s, %s", f.Code, f.Subject, f.Machine); got != want {
+			t.Errorf("%s: got %q, want %q", text, got, want)
+		}
+	}
+}

@@ -1,0 +1,179 @@
+//go:build linux
+
+package node
+
+import (
+	"errors"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/kv/mvcc"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/reboot"
+	"github.com/strakeproject/strake/reboot/rollout"
+	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// scene describes a cluster of the machines m1, m2 and m3. The zero value has no problem.
+type scene struct {
+	groups []registry.VolumeGroup
+	states []registry.UnitState // of launched units on m1
+	store  registry.Backup
+	change func(*Status)
+}
+
+// status stores a scene in a registry, and judges it.
+func (c scene) status(t *testing.T) (s Status) {
+	t.Helper()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx := t.Context()
+	store := memory.New()
+	defer store.Close()
+	reg := registry.New(store, registry.Config{})
+	for _, name := range []string{"m1", "m2", "m3"} {
+		_, err := reg.Join(ctx, registry.Machine{ID: name, Facts: map[string]string{"hostname": name}}, name, time.Hour)
+		check(err)
+		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: name, Name: name}, Report: Report{Time: time.Now()}})
+	}
+	check(reg.UpdateRepository(ctx, func(r *registry.Repository) { *r = registry.Repository{Address: "/backups", Store: c.store} }))
+	for _, g := range c.groups {
+		check(reg.UpdateVolumeGroup(ctx, g.ID, func(stored *registry.VolumeGroup) error {
+			*stored = g
+			return nil
+		}))
+	}
+	file, err := unit.Parse([]byte("[Service]\nExecStart=/bin/server\n"))
+	check(err)
+	for _, state := range c.states {
+		state.Machine = "m1"
+		state.State.Hash = file.Hash()
+		check(reg.CreateUnit(ctx, state.Unit, file, registry.Launched))
+		check(reg.Schedule(ctx, state.Unit, "m1"))
+		check(reg.PublishState(ctx, state, time.Hour))
+	}
+	s.Fleet, err = reg.Overview(ctx)
+	check(err)
+	proxy, err := router.ProxyFile(nil, router.ACME{Email: "admin@example.com"})
+	check(err)
+	s.Fleet.Units = append(s.Fleet.Units, registry.UnitSummary{Unit: registry.Unit{Name: IngressUnit, File: proxy, DesiredState: registry.Launched}})
+	if c.change != nil {
+		c.change(&s)
+	}
+	s.judge(time.Now())
+	return s
+}
+
+// group returns a volume on m1 that wants a copy on each holder.
+func group(volume string, backup registry.Backup, holders ...registry.Holder) registry.VolumeGroup {
+	return registry.VolumeGroup{
+		ID:         volume,
+		Volumes:    []unit.Volume{{Name: volume}},
+		GroupRules: registry.GroupRules{Copies: len(holders) + 1},
+		Machine:    "m1",
+		Epoch:      "e",
+		Holders:    holders,
+		Backup:     backup,
+	}
+}
+
+func failingCopy(machine string) registry.Holder {
+	return registry.Holder{Machine: machine, Filling: true, Behind: true, Error: "no space"}
+}
+
+func site(host string, c ingress.Certificate) ServiceStatus {
+	service := registry.Service{Frontend: unit.Frontend{Host: host}, Owner: "web", Backends: []registry.Backend{{}}}
+	return ServiceStatus{Service: service, Certificate: &c}
+}
+
+// manyFaults is the scene of testdata/762f4f21. Do not add to it.
+func manyFaults() scene {
+	now := time.Now()
+	long := now.AddDate(0, -3, 0)
+	good := registry.Backup{Tested: now}
+	lost := group("lost", good)
+	lost.Fault = "the pool is gone"
+	stuck := group("stuck", good)
+	stuck.Stuck = "no space"
+	stuck.Kept = []registry.KeptData{
+		{Name: "k1", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "s"},
+		{Name: "k2", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "s", LostAfter: long},
+		{Name: "k3", Machine: "m3", Volumes: []string{"stuck"}, LostAfter: long, Time: now},
+	}
+	missing := registry.Run{Data: registry.DataFault{Volume: "/srv/my data", Reason: "is missing"}}
+	return scene{
+		store: registry.Backup{Lacks: long},
+		groups: []registry.VolumeGroup{
+			lost,
+			stuck,
+			group("old", registry.Backup{Lacks: long, Error: "timeout"}, failingCopy("m2"), registry.Holder{Machine: "m3"}),
+			group("damaged", registry.Backup{TestError: "differs"}, registry.Holder{Machine: "m2", Behind: true}),
+			group("untested", registry.Backup{Tested: long}),
+			group("failing", registry.Backup{Error: "timeout"}),
+			group("new", registry.Backup{}),
+		},
+		states: []registry.UnitState{
+			{Unit: "web@1.service", State: unit.State{Active: "failed", Result: "exit-code"}},
+			{Unit: "db.service", State: unit.State{Load: "error"}, Run: missing},
+			{Unit: "cache.service", State: unit.State{Active: "active"}, Run: missing},
+			{Unit: "queue.service", State: unit.State{Active: "active", Warning: "each stop deletes the data in /q"}},
+		},
+		change: func(s *Status) {
+			addMachineFaults(s)
+			addServiceFaults(s)
+		},
+	}
+}
+
+func addMachineFaults(s *Status) {
+	s.Level.Current = 1
+	s.Halt = &reboot.Halt{Holder: "m1", Reason: "unhealthy", Time: time.Now()}
+	s.OS.Rollouts = map[string]rollout.Rollout{"stable": {Paused: true}}
+	s.OS.Machines = []rollout.Machine{{ID: "m2", Err: "bad signature"}, {ID: "m3", Err: "no space"}}
+	s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: "m4", Name: "m4.example.com"}, Err: errors.New("timeout")})
+	m := &s.Machines[0]
+	m.clockOffset = time.Hour
+	m.portErr = errors.New("port 2380: refused")
+	m.Failures = map[Part]string{partDNS: "address in use", partFirewall: "blocked\nOpen it.", partNetworkConfig: "unknown key"}
+	m.Conditions = registry.Conditions{
+		registry.CannotWrite:      "the disk of /var is full",
+		registry.CannotContain:    "Podman hangs",
+		registry.CannotServe:      "it reaches no backend",
+		registry.KeepsGettingLost: "it was lost 3 times",
+	}
+	m.RolledBack = "does not start"
+	m.NoUpdateSource = true
+	m.NoOSUpdates = true
+	m.Applied = 1
+	m.V3 = &mvcc.Status{Alarms: []mvcc.Alarm{{Type: mvcc.AlarmNoSpace}}}
+}
+
+func addServiceFaults(s *Status) {
+	now := time.Now()
+	shared := netip.MustParseAddr("10.0.0.9")
+	s.Machines[0].Traffic = &TrafficReport{Held: []netip.Addr{shared}, Proxy: "reload failed"}
+	s.Machines[1].Traffic = &TrafficReport{
+		Held:     []netip.Addr{shared},
+		Problems: map[string]string{"*:81": "no backend", "https://new.example.com": "bad certificate"},
+	}
+	s.Services = []ServiceStatus{
+		{Service: registry.Service{Frontend: unit.Frontend{Port: 80}, Owner: "web", Conflict: "api has it"}},
+		{Service: registry.Service{Frontend: unit.Frontend{Port: 81}, Owner: "web"}},
+		{Service: registry.Service{Frontend: unit.Frontend{Addr: shared, Port: 80}}},
+		{Service: registry.Service{Frontend: unit.Frontend{Addr: netip.MustParseAddr("fd00::1"), Port: 80}}},
+		site("new.example.com", ingress.Certificate{}),
+		site("refused.example.com", ingress.Certificate{Failure: "refused"}),
+		site("expired.example.com", ingress.Certificate{Problem: "it has expired"}),
+		site("late.example.com", ingress.Certificate{Expires: now.AddDate(0, 0, 1), Renews: now.AddDate(0, 0, -29)}),
+		site("own.example.com", ingress.Certificate{Expires: now.AddDate(0, 0, 1), Own: true}),
+	}
+}
