@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -34,9 +33,9 @@ type dataChecks struct {
 // dataCheck is the state of one unit.
 type dataCheck struct {
 	hash     unit.Hash
-	request  uint64 // Unit.StartRequest
-	occasion string // describes the unit at the begin of the last look
-	round    int    // counts the looks
+	request  uint64            // Unit.StartRequest
+	occasion occasion          // of the last look
+	lives    map[string]string // result of livesOf at that time
 	next     time.Time
 	delay    time.Duration
 
@@ -45,6 +44,18 @@ type dataCheck struct {
 	isValid bool      // last is for the present occasion
 	passed  time.Time // begin of the last run that had the right data
 	refused bool      // a start has not mounted the data
+}
+
+// occasion describes a unit at the begin of a look. Each change voids the look.
+type occasion struct {
+	stored     unit.Hash
+	desired    registry.State
+	request    uint64
+	loaded     unit.Hash
+	active     string
+	since      time.Time // in UTC, so that == works
+	again      string
+	isOnItsWay bool
 }
 
 // update advances all units. It reports whether their epochs have changed.
@@ -60,16 +71,32 @@ func (d *dataChecks) update(ctx context.Context, r *reconciler, actual map[strin
 			c = &dataCheck{passed: s.Since, last: dataLook{epochs: r.assignment[name].Epochs}}
 		}
 		if c.hash != u.stored || c.request < u.StartRequest {
-			c.hash, c.request, c.refused, c.last.isComplete = u.stored, u.StartRequest, false, false
+			c.hash = u.stored
+			c.request = u.StartRequest
+			c.refused = false
+			c.last.isComplete = false
 		}
-		lives, isOnItsWay := livesOf(r.pooling.groups, u.Unit, d.machine), r.pooling.isOnItsWay(u)
-		if now := fmt.Sprint(u.stored, u.DesiredState, c.request, s.Hash, s.Active, s.Since, r.history(name).again, lives, isOnItsWay); now != c.occasion {
-			c.occasion, c.isValid, c.pending, c.next, c.delay = now, false, nil, time.Time{}, 0
+		now := occasion{
+			stored:     u.stored,
+			desired:    u.DesiredState,
+			request:    c.request,
+			loaded:     s.Hash,
+			active:     s.Active,
+			since:      s.Since.UTC(),
+			again:      r.history(name).again,
+			isOnItsWay: r.pooling.isOnItsWay(u),
+		}
+		lives := livesOf(r.pooling.groups, u.Unit, d.machine)
+		if now != c.occasion || !maps.Equal(lives, c.lives) {
+			c.occasion = now
+			c.lives = lives
+			c.void()
 		}
 		d.byUnit[name] = c
 		changed = d.advance(ctx, u, s, c) || changed
-		if isOnItsWay && c.last.fault.Volume != "" {
-			c.last.fault, c.isValid = registry.DataFault{}, false
+		if now.isOnItsWay && c.last.fault.Volume != "" {
+			c.last.fault = registry.DataFault{}
+			c.isValid = false
 		}
 	}
 	return changed
@@ -81,10 +108,10 @@ func (d *dataChecks) advance(ctx context.Context, u desiredUnit, s unit.State, c
 		if !d.alarm.isPast(c.next) {
 			return false
 		}
-		c.pending, c.round = &dataLook{}, c.round+1
+		c.pending = &dataLook{}
 	}
 	result, last := c.pending, c.last
-	done, err := d.chores.result(ctx, fmt.Sprintf("data %p %d", c, c.round), func(ctx context.Context) (err error) {
+	done, err := d.chores.result(ctx, c.pending, func(ctx context.Context) (err error) {
 		*result, err = d.look(ctx, u.original(), s, last)
 		return err
 	})
@@ -113,85 +140,81 @@ func (d *dataChecks) advance(ctx context.Context, u desiredUnit, s unit.State, c
 
 // fault returns the result of the last look. It omits data that the next start may still mount.
 func (c *dataCheck) fault() registry.DataFault {
-	if c == nil || c.last.isDoubtful && !c.refused {
+	if c.last.isDoubtful && !c.refused {
 		return registry.DataFault{}
 	}
 	return c.last.fault
 }
 
-// awaits reports whether a unit must not be loaded or started now.
-func (d *dataChecks) awaits(name string) bool {
-	c := d.byUnit[name]
-	return c != nil && (!c.isValid || c.fault().Volume != "")
+// void discards a running look, and makes the next one due.
+func (c *dataCheck) void() {
+	c.isValid = false
+	c.pending = nil
+	c.next = time.Time{}
+	c.delay = 0
 }
 
 // void demands a new look before the start of a unit. Its records may be younger than the last one.
 func (d *dataChecks) void(name string) {
 	if c := d.byUnit[name]; c != nil {
-		c.occasion, c.isValid = "", false
+		c.void()
 	}
 }
 
-// mustLeave reports whether a loaded unit must be unloaded.
-func (d *dataChecks) mustLeave(s unit.State) bool {
-	c := d.byUnit[s.Name]
-	fault := c.fault()
-	return fault.Volume != "" && c.isValid && (s.IsDown() || !fault.Unreadable && !c.passed.Equal(s.Since))
+// dataFacts is the result of the last look at the volumes of a unit.
+type dataFacts struct {
+	fault  registry.DataFault
+	isVoid bool      // the unit has changed since the look
+	passed time.Time // see dataCheck
 }
 
-// guard replaces the tasks of the units that must be unloaded.
-func (d *dataChecks) guard(tasks []task, actual map[string]unit.State) []task {
-	for _, name := range slices.Sorted(maps.Keys(d.byUnit)) {
-		if d.mustLeave(actual[name]) {
-			tasks = slices.DeleteFunc(tasks, func(t task) bool { return t.unit == name })
-			tasks = append(tasks, task{unload, name, d.byUnit[name].fault().String()})
-		}
+func (d *dataChecks) facts(name string) dataFacts {
+	c := d.byUnit[name]
+	if c == nil {
+		return dataFacts{}
 	}
-	return tasks
+	return dataFacts{fault: c.fault(), isVoid: !c.isValid, passed: c.passed}
 }
 
-// holdTriggers keeps each timer, socket and path stopped while the unit that it starts waits for its data.
-func (r *reconciler) holdTriggers(tasks []task, actual map[string]unit.State) []task {
-	for name, c := range r.data.byUnit {
-		isMoving := r.pooling.isDisturbed(r.desired[name], r.desired)
-		if s := actual[name]; !isMoving && (c.fault().Volume == "" || s.Name != "" && !r.data.mustLeave(s)) {
-			continue
-		}
-		for _, trigger := range r.triggersOf(r.desired[name]) {
-			tasks = slices.DeleteFunc(tasks, func(t task) bool { return t.unit == trigger && t.op == start })
-			if s := actual[trigger]; s.Started && s.Hash == r.desired[trigger].Hash {
-				tasks = append(tasks, task{stop, trigger, name + " waits for its data"})
-			}
-		}
+func (f dataFacts) isVerified() bool { return !f.isVoid && f.fault.Volume == "" }
+
+// checkData lets a unit run only on the data that its records name.
+func checkData(c *candidate) decision {
+	fault := c.data.fault
+	switch {
+	case c.data.isVerified(), c.op == prepare:
+		return decision{}
+	case fault.Volume == "":
+		return waitQuietly("its volumes are not checked yet")
 	}
-	return tasks
+	runsOnOtherData := !fault.Unreadable && !c.data.passed.Equal(c.state.Since)
+	mustLeave := c.state.IsDown() || runsOnOtherData
+	d := refuse(fault.Code, fault.String())
+	switch {
+	case !c.isLoaded():
+		d.stopsTriggers = true
+	case mustLeave && !c.data.isVoid:
+		d.outcome = mustUnload
+		d.stopsTriggers = true
+	case !c.state.IsDown() && !c.isUnloading: // the present run goes on
+		d = waitFor(fault.Code, fault.String())
+	}
+	d.fault = fault
+	return d
 }
 
-// notices describes the faults for a machine without a quorum, where no command can accept them.
-func (d *dataChecks) notices() (all []registry.Notice) {
-	for _, name := range slices.Sorted(maps.Keys(d.byUnit)) {
-		if fault := d.byUnit[name].fault(); fault.Volume != "" {
-			all = append(all, registry.Notice{Text: name + " waits for its data: " + fault.String(), Advice: "Mount its disk, or put the data back."})
+// dataNotices describes the faults for a machine without a quorum, where no command can accept them.
+func (r *reconciler) dataNotices() (all []registry.Notice) {
+	for _, name := range slices.Sorted(maps.Keys(r.decisions)) {
+		d := r.decisions[name].first(func(d decision) bool { return d.fault.Volume != "" })
+		if d.holds() {
+			all = append(all, registry.Notice{
+				Code:    d.finding.Code,
+				Subject: d.finding.Subject,
+				Text:    name + " waits for its data: " + d.finding.Text,
+				Advice:  "Mount its disk, or put the data back.",
+			})
 		}
 	}
 	return all
-}
-
-// reportData adds the faults to the records. A unit that waits for its data gets a record.
-func (r *reconciler) reportData(records map[string]record) {
-	for name, c := range r.data.byUnit {
-		fault := c.fault()
-		rec, isLoaded := records[name]
-		if fault.Volume == "" {
-			continue
-		}
-		if !isLoaded {
-			rec = record{run: r.history(name).Run, state: unit.State{Name: name, Hash: r.desired[name].stored, Active: "inactive", Sub: "dead"}}
-		}
-		if _, unloading := r.unloading[name]; !isLoaded || unloading || rec.state.IsDown() || r.data.mustLeave(rec.state) {
-			rec.state.Load, rec.state.Error = "error", fault.String()
-		}
-		rec.run.Data = fault
-		records[name] = rec
-	}
 }

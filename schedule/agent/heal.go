@@ -8,6 +8,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 const (
@@ -71,7 +72,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
 	if !isOnTrial && r.registry.CanMove(nil) { // below cluster level 1, a unit could not opt out
-		r.treat(ctx, u, v)
+		r.treat(ctx, u, rec.state, v)
 	}
 	return h.heals
 }
@@ -83,7 +84,7 @@ func (r *reconciler) judge(u desiredUnit, rec record, trigger string) registry.V
 }
 
 // treat takes the next step for a unit that does not work, if it is due.
-func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdict) {
+func (r *reconciler) treat(ctx context.Context, u desiredUnit, s unit.State, v registry.Verdict) {
 	h := r.history(u.Name)
 	var delay time.Duration // stays 0 if systemd or the reconciler retries the unit anyway
 	switch {
@@ -121,7 +122,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, v registry.Verdic
 		if v.Cause == registry.CauseExit {
 			h.again = "it " + v.String()
 		} else {
-			h.recycle = r.prepare(ctx, load, u) == nil // without the store, it might not load again
+			h.recycle = !r.prepare(ctx, load, u, s).holds() // without the store, it might not load again
 		}
 		wait.Notify(r.changed)
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -183,17 +184,60 @@ func (js *jobs) stampFile(u desiredUnit) string {
 	return filepath.Join(js.timersDir, "stamp-"+u.Name)
 }
 
+// missingStamp returns the last run of a timer if its stamp on this machine is older, or else the zero time.
+func (js *jobs) missingStamp(u desiredUnit) time.Time {
+	path := js.stampFile(u)
+	if path == "" {
+		return time.Time{}
+	}
+	last := u.LastRun().Started
+	if info, err := os.Stat(path); err == nil && !info.ModTime().Before(last) {
+		return time.Time{}
+	}
+	return last
+}
+
 // restoreStamp makes a timer continue where it was on its previous machine.
 func (js *jobs) restoreStamp(u desiredUnit) error {
-	path, last := js.stampFile(u), u.LastRun().Started
-	if path == "" || last.IsZero() {
+	last := js.missingStamp(u)
+	if last.IsZero() {
 		return nil
 	}
-	if info, err := os.Stat(path); err == nil && !info.ModTime().Before(last) {
-		return nil
-	}
-	if ahead := time.Until(last); ahead > 0 && ahead < time.Minute { // systemd would ignore the stamp, and run the job again
-		return fmt.Errorf("the clock is %v behind the last run of the timer", ahead.Round(time.Millisecond))
-	}
+	path := js.stampFile(u)
 	return errors.Join(os.MkdirAll(js.timersDir, 0o755), os.WriteFile(path, nil, 0o644), os.Chtimes(path, last, last))
+}
+
+// jobFacts describes a job with Once=yes, or a Persistent= timer.
+type jobFacts struct {
+	isUnsupported bool          // the machine has no directory for gates
+	isUnrecorded  bool          // the job has not succeeded, and the registry lacks its last run
+	stampAhead    time.Duration // by which the stamp to restore is ahead of the clock
+}
+
+func (js *jobs) facts(u desiredUnit) (f jobFacts) {
+	if last := js.missingStamp(u); !last.IsZero() {
+		f.stampAhead = time.Until(last)
+	}
+	if !u.Options.Once {
+		return f
+	}
+	f.isUnsupported = js.gatesDir == ""
+	if j := js.byKey[jobKey(u)]; j != nil && j.run != j.recorded {
+		hasSucceeded := u.RunOf(u.stored).Result == registry.JobSucceeded || js.gate(u).has(doneFile)
+		f.isUnrecorded = !hasSucceeded
+	}
+	return f
+}
+
+// checkJob keeps a job from running more often than it should.
+func checkJob(c *candidate) decision {
+	switch ahead := c.job.stampAhead; {
+	case c.job.isUnsupported:
+		return refuse(code.UnitUnsupported, "this machine does not support Once=yes")
+	case c.job.isUnrecorded && c.op == start:
+		return waitQuietly("its last run is not recorded yet")
+	case ahead > 0 && ahead < time.Minute: // systemd would ignore the stamp, and run the job again
+		return waitQuietly(fmt.Sprintf("the clock is %v behind the last run of the timer", ahead.Round(time.Millisecond)))
+	}
+	return decision{}
 }

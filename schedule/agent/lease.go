@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -254,8 +255,8 @@ func (r *reconciler) wantLeases(actual map[string]unit.State) {
 	r.leases.want(ttls)
 }
 
-// checkLease returns why a desired unit must be neither loaded nor started.
-func (r *reconciler) checkLease(u desiredUnit) error {
+// missingLease returns why the machine lacks a lease that a desired unit needs.
+func (r *reconciler) missingLease(u desiredUnit) error {
 	if u.Options.AtMostOnce == 0 || u.paused {
 		return nil
 	}
@@ -267,20 +268,16 @@ func (r *reconciler) wasFenced(u desiredUnit, s unit.State) bool {
 	return u.Options.AtMostOnce > 0 && r.leases.fencer != nil && s.IsDown() && r.leases.fencer.WasFenced(u.Name)
 }
 
-// reportLeases adds the missing leases to the records. A unit that waits for its first lease gets a record.
-func (r *reconciler) reportLeases(records map[string]record) {
-	for name, u := range r.desired {
-		rec, isLoaded := records[name]
-		err := r.checkLease(u)
-		if err == nil || rec.state.IsActive() {
-			continue
-		}
-		if !isLoaded {
-			rec = record{run: r.history(name).Run, state: unit.State{Name: name, Hash: u.stored, Load: "not-found", Active: "inactive", Sub: "dead"}}
-		}
-		if rec.run.NoLease = err.Error(); errors.Is(err, errNoFencer) || errors.Is(err, errors.ErrUnsupported) {
-			rec.state.Load, rec.state.Error = "error", err.Error()
-		}
-		records[name] = rec
+// checkLease lets a unit with AtMostOnce= load and start only with its lease.
+func checkLease(c *candidate) decision {
+	switch err := c.noLease; {
+	case err == nil, c.op == prepare:
+		return decision{}
+	case c.state.IsActive(): // the lease returns, or the guard ends the unit
+		return waitQuietly(err.Error())
+	case errors.Is(err, errNoFencer), errors.Is(err, errors.ErrUnsupported):
+		return refuse(code.UnitNoLease, err.Error())
+	default:
+		return waitFor(code.UnitNoLease, err.Error())
 	}
 }

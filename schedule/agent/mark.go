@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -125,7 +126,7 @@ func poolFault(v unit.Volume, err error) registry.DataFault {
 	if err == nil {
 		return registry.DataFault{}
 	}
-	return registry.DataFault{Volume: v.Name, Reason: "does not come from the pool: " + err.Error()}
+	return registry.DataFault{Volume: v.Name, Code: code.DataNotInPool, Reason: "does not come from the pool: " + err.Error()}
 }
 
 // compareAll sets the fault of a look. A certain fault comes before a doubtful one.
@@ -157,16 +158,17 @@ func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) reg
 		if recorded == "" || recorded == epoch.Any {
 			return registry.DataFault{}
 		}
-		return registry.DataFault{Volume: v.Name, Reason: "cannot be read: " + err.Error(), Unreadable: true}
+		return registry.DataFault{Volume: v.Name, Code: code.DataUnreadable, Reason: "cannot be read: " + err.Error(), Unreadable: true}
 	}
-	reason, movedTo := epoch.Compare(recorded, mark, err == nil)
-	if reason == "" {
+	difference := epoch.Compare(recorded, mark, err == nil)
+	if difference.Code == "" {
 		return registry.DataFault{}
 	}
-	if movedTo != "" {
-		movedTo = m.registry.MachineName(ctx, movedTo)
+	fault := registry.DataFault{Volume: v.Name, Code: registry.FindingCode(difference.Code), Reason: difference.Reason}
+	if difference.MovedTo != "" {
+		fault.MovedTo = m.registry.MachineName(ctx, difference.MovedTo)
 	}
-	return registry.DataFault{Volume: v.Name, Reason: reason, MovedTo: movedTo}
+	return fault
 }
 
 func (m *marks) read(ctx context.Context, v unit.Volume) (string, error) {

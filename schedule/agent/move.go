@@ -23,7 +23,7 @@ const fetchLimit = 15 * time.Minute
 type chores struct {
 	changed chan struct{}
 	running sync.WaitGroup
-	byKey   map[string]*chore // owned by the reconciler
+	byKey   map[any]*chore // owned by the reconciler
 }
 
 type chore struct {
@@ -33,8 +33,8 @@ type chore struct {
 	err    error // set before done
 }
 
-// result starts a chore unless it exists, and returns its result if it has ended.
-func (cs *chores) result(ctx context.Context, key string, work func(context.Context) error) (done bool, err error) {
+// result starts a chore unless it exists, and returns its result if it has ended. The key must be comparable.
+func (cs *chores) result(ctx context.Context, key any, work func(context.Context) error) (done bool, err error) {
 	c := cs.byKey[key]
 	if c == nil {
 		c = &chore{}
@@ -179,12 +179,16 @@ func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func
 	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
 	var u registry.Unit
+	var secrets secretFacts
 	err := persist(ctx, func() (err error) {
 		if u, err = read(); err == nil {
-			_, err = r.secrets.read(ctx, prepare, u)
+			secrets, err = r.secrets.read(ctx, u)
 		}
 		return err
 	})
+	if secrets.missing != nil {
+		return secrets.missing
+	}
 	var f found
 	if r.supplies.supplier != nil && err == nil {
 		var o unit.SupplyOptions
@@ -212,7 +216,7 @@ func persist(ctx context.Context, request func() error) (err error) {
 		if err = ctx.Err(); err == nil {
 			err = request()
 		}
-		if _, isFinal := errors.AsType[*unit.RunError](err); isFinal || errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, registry.ErrMoveChanged) {
+		if errors.Is(err, registry.ErrUnitNotFound) || errors.Is(err, registry.ErrMoveChanged) {
 			return nil
 		}
 		return err
@@ -222,13 +226,21 @@ func persist(ctx context.Context, request func() error) (err error) {
 
 // checkPlacement keeps a unit from starting again on the machine that it has left. The end of a move and
 // the new placement reach the agent in any order.
-func (r *reconciler) checkPlacement(ctx context.Context, u desiredUnit) error {
+func checkPlacement(c *candidate) decision {
+	if c.hasLeft {
+		return waitQuietly("the unit has moved away")
+	}
+	return decision{}
+}
+
+// hasLeft reports whether a unit has had a move, and the store now places it on another machine.
+func (r *reconciler) hasLeft(ctx context.Context, u desiredUnit) (bool, error) {
 	if len(u.Moved) == 0 || u.Global() || u.Moved[0].Site() == r.machine.ID {
-		return nil
+		return false, nil
 	}
 	now, err := r.registry.Unit(ctx, u.Name)
-	if err == nil && !now.RunsOn(r.machine.ID) {
-		return errors.New("the unit has moved away")
+	if err != nil {
+		return false, err
 	}
-	return err
+	return !now.RunsOn(r.machine.ID), nil
 }

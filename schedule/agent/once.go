@@ -58,13 +58,11 @@ func (js *jobs) addGates(desired map[string]desiredUnit) {
 }
 
 // prepareOnce sets the gate of a job according to the registry.
-func (js *jobs) prepareOnce(ctx context.Context, op operation, u desiredUnit) error {
+func (js *jobs) prepareOnce(ctx context.Context, u desiredUnit) error {
 	g := js.gate(u)
 	switch {
 	case !u.Options.Once:
 		return nil
-	case js.gatesDir == "":
-		return &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("this machine does not support Once=yes")}
 	case u.RunOf(u.stored).Result == registry.JobSucceeded:
 		return g.create(doneFile)
 	case js.alone || g.has(doneFile):
@@ -86,8 +84,6 @@ func (js *jobs) prepareOnce(ctx context.Context, op operation, u desiredUnit) er
 		return nil
 	case run.Result == registry.JobSucceeded:
 		return g.create(doneFile)
-	case j.run != j.recorded && op == start:
-		return errors.New("waiting for the record of its last run")
 	case now.MayRunOnce() || j.claiming && isOwn:
 		run, j.claiming = js.newRun(u, registry.JobClaimed, time.Time{}), true
 	case run.IsOpen() && (!isOwn || !g.has(startedFile)):

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -60,6 +60,22 @@ type arrangement struct {
 	retry   time.Time
 }
 
+// arrangementKey identifies the chore of one attempt.
+type arrangementKey struct {
+	arrangement *arrangement
+	due         time.Time
+}
+
+// serves reports whether the arrangement still leads to a wish.
+func (a *arrangement) serves(want registry.VolumeGroup) bool {
+	hasSameDirection := (want.Copies == 0) == (a.want.Copies == 0)
+	lacksVolume := slices.ContainsFunc(want.Volumes, func(v unit.Volume) bool { return !slices.Contains(a.want.Volumes, v) })
+	return hasSameDirection && !lacksVolume && want.Failover == a.want.Failover
+}
+
+// begin requests step 3 for a unit.
+func (p *pooling) begin(name string) { p.byUnit[name] = &arrangement{want: p.wishes[name]} }
+
 // wish sets the wishes, and adds the leases to the desired units.
 func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit) {
 	p.wishes = map[string]registry.VolumeGroup{}
@@ -97,13 +113,26 @@ func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit)
 // isRecorded reports whether the records are as a unit wishes.
 func (p *pooling) isRecorded(name string) bool {
 	want := p.wishes[name]
-	return len(want.Volumes) == 0 && (want.ID == "" || want.Copies == 0 || fmt.Sprint(want.GroupRules) == fmt.Sprint(p.groups.WithID(want.ID).GroupRules))
+	switch {
+	case len(want.Volumes) > 0:
+		return false
+	case want.ID == "", want.Copies == 0:
+		return true
+	}
+	recorded := p.groups.WithID(want.ID)
+	hasSameUnits := slices.Equal(want.Units, recorded.Units) && want.Asker == recorded.Asker
+	return hasSameUnits && want.Copies == recorded.Copies && want.Failover == recorded.Failover
 }
 
 // isDisturbed reports whether a unit mounts a volume that is misplaced, or on its way.
 func (p *pooling) isDisturbed(u desiredUnit, desired map[string]desiredUnit) bool {
 	for name, want := range p.wishes {
-		if p.touches(u, want.Volumes) && !desired[name].Held && (name == u.Name || p.byUnit[name] != nil && p.byUnit[name].err == nil) {
+		if !p.touches(u, want.Volumes) || desired[name].Held {
+			continue
+		}
+		a := p.byUnit[name]
+		hasBegun := a != nil && a.err == nil
+		if name == u.Name || hasBegun {
 			return true
 		}
 	}
@@ -136,14 +165,14 @@ func (p *pooling) touches(u desiredUnit, volumes []unit.Volume) bool {
 func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.State) {
 	p := r.pooling
 	for name, want := range p.wishes {
-		if p.byUnit[name] == nil && len(want.Volumes) == 0 && !p.isRecorded(name) && p.pool != nil { // only the rules differ
-			p.byUnit[name] = &arrangement{want: want}
+		onlyRulesDiffer := len(want.Volumes) == 0 && !p.isRecorded(name)
+		if onlyRulesDiffer && p.byUnit[name] == nil && p.pool != nil {
+			p.begin(name)
 		}
 	}
 	for name, a := range p.byUnit {
 		want, u := p.wishes[name], r.desired[name]
-		isVoid := p.isRecorded(name) || (want.Copies == 0) != (a.want.Copies == 0) || want.Failover != a.want.Failover || u.paused ||
-			slices.ContainsFunc(want.Volumes, func(v unit.Volume) bool { return !slices.Contains(a.want.Volumes, v) })
+		isVoid := p.isRecorded(name) || u.paused || !a.serves(want)
 		switch {
 		case isVoid && a.cancel == nil:
 			delete(p.byUnit, name)
@@ -158,12 +187,14 @@ func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.Sta
 			a.working, a.cancel = context.WithCancel(ctx)
 		}
 		working, want := a.working, a.want
-		done, err := r.chores.result(ctx, fmt.Sprintf("pool %p %v", a, a.retry), func(context.Context) error {
+		done, err := r.chores.result(ctx, arrangementKey{a, a.retry}, func(context.Context) error {
 			return p.pool.Arrange(working, unit.Unit{Name: name, File: u.File}, want)
 		})
 		if done {
 			a.cancel()
-			a.cancel, a.err, a.retry = nil, err, time.Now().Add(maxRetry)
+			a.cancel = nil
+			a.err = err
+			a.retry = time.Now().Add(maxRetry)
 			r.isPast(a.retry)
 			maps.DeleteFunc(r.retries, func(_ string, retry retry) bool { return retry.op == load })
 		}
@@ -183,29 +214,78 @@ func (r *reconciler) mayArrange(want registry.VolumeGroup, actual map[string]uni
 	return !slices.ContainsFunc(want.Units, func(name string) bool { return r.desired[name].Held })
 }
 
-// checkPool is the last check before a unit is loaded.
-func (r *reconciler) checkPool(ctx context.Context, u desiredUnit) error {
-	p := r.pooling
-	if p.pool == nil && p.wishes[u.Name].Copies > 0 {
-		return &unit.RunError{Op: "load", Unit: u.Name, Err: errNoPool}
+// poolFacts says how far the volumes of a unit are from its wish.
+type poolFacts struct {
+	isUnsupported bool        // the unit wishes copies, and the machine has no pool
+	isDisturbed   bool        // see pooling.isDisturbed
+	isUnrecorded  bool        // the records are not as the unit wishes
+	hasBegun      bool        // step 3 is requested
+	isCopying     bool        // its chore runs
+	err           error       // of its last chore
+	stored        *groupFacts // nil unless a unit with volumes is due to be loaded
+}
+
+// groupFacts come from the store.
+type groupFacts struct {
+	isCacheBehind bool // the wishes are for other live data
+	hasFailover   bool
+}
+
+func (p *pooling) facts(u desiredUnit, desired map[string]desiredUnit) poolFacts {
+	if p.pool == nil {
+		return poolFacts{isUnsupported: p.wishes[u.Name].Copies > 0}
 	}
+	f := poolFacts{isDisturbed: p.isDisturbed(u, desired), isUnrecorded: !p.isRecorded(u.Name)}
+	if a := p.byUnit[u.Name]; a != nil {
+		f.hasBegun = true
+		f.isCopying = a.cancel != nil
+		f.err = a.err
+	}
+	return f
+}
+
+func (r *reconciler) readGroups(ctx context.Context, u desiredUnit) (*groupFacts, error) {
+	p := r.pooling
 	if p.pool == nil || len(u.Profile.Volumes) == 0 {
-		return nil
+		return nil, nil
 	}
 	groups, err := r.registry.VolumeGroups(ctx)
-	if err != nil || !maps.Equal(livesOf(groups, u.Unit, p.machine), livesOf(p.groups, u.Unit, p.machine)) {
-		return cmp.Or(err, errUnrecorded)
+	if err != nil {
+		return nil, err
 	}
-	hasLease := u.Options.AtMostOnce > 0 || !unit.Name(u.Name).RunsProcesses()
-	switch a := p.byUnit[u.Name]; {
-	case !p.isRecorded(u.Name) && a == nil:
-		p.byUnit[u.Name] = &arrangement{want: p.wishes[u.Name]}
-	case !p.isRecorded(u.Name) && a.err != nil:
-		return &unit.RunError{Op: "load", Unit: u.Name, Err: a.err}
-	case p.isRecorded(u.Name) && !p.isDisturbed(u, r.desired) && (hasLease || groups.WithID(p.wishes[u.Name].ID).Failover == 0):
-		return nil
+	return &groupFacts{
+		isCacheBehind: !maps.Equal(livesOf(groups, u.Unit, p.machine), livesOf(p.groups, u.Unit, p.machine)),
+		hasFailover:   groups.WithID(p.wishes[u.Name].ID).Failover > 0,
+	}, nil
+}
+
+// checkPool decides on steps 2 to 4 of pooling.
+func checkPool(c *candidate) (d decision) {
+	const copying = "its data enters or leaves the pool"
+	const unrecorded = "the record of its volume group is about to change"
+	p := c.pool
+	lacksGuard := c.unit.Options.AtMostOnce == 0 && unit.Name(c.unit.Name).RunsProcesses()
+	switch {
+	case p.isDisturbed && c.isLoaded():
+		d = decision{outcome: mustUnload, finding: registry.Notice{Text: copying}}
+	case p.isCopying && !c.isLoaded():
+		d = waitFor(code.UnitCopying, copying)
+	case !c.isDue, c.op != load:
+	case p.isUnsupported:
+		d = refuse(code.UnitUnsupported, errNoPool.Error())
+	case p.stored == nil:
+	case p.stored.isCacheBehind:
+		d = waitQuietly(unrecorded)
+	case p.isUnrecorded && !p.hasBegun:
+		d = waitQuietly(unrecorded)
+		d.step = arrangeVolumes
+	case p.isUnrecorded && p.err != nil:
+		d = refuse(code.DataNotInPool, p.err.Error())
+	case p.isUnrecorded, p.isDisturbed, p.stored.hasFailover && lacksGuard:
+		d = waitQuietly(unrecorded)
 	}
-	return errUnrecorded
+	d.stopsTriggers = p.isDisturbed && !c.unit.paused
+	return d
 }
 
 // checkNextPool fails if the next file of a unit would stop it for a copy that cannot work. It runs in a chore.
@@ -245,27 +325,6 @@ func livesOf(groups registry.VolumeGroups, u registry.Unit, machine string) map[
 		}
 	}
 	return lives
-}
-
-// guardPool replaces the tasks of the loaded units that step 2 must unload.
-func (r *reconciler) guardPool(tasks []task, actual map[string]unit.State) []task {
-	for name, u := range r.desired {
-		if actual[name].Name != "" && r.pooling.pool != nil && r.pooling.isDisturbed(u, r.desired) {
-			tasks = append(slices.DeleteFunc(tasks, func(t task) bool { return t.unit == name }), task{unload, name, "its data enters or leaves the pool"})
-		}
-	}
-	return tasks
-}
-
-// reportPool gives a record to each unit that waits for step 3.
-func (r *reconciler) reportPool(records map[string]record) {
-	for name, a := range r.pooling.byUnit {
-		if _, exists := records[name]; !exists && a.cancel != nil && r.desired[name].Name != "" {
-			rec := record{run: r.history(name).Run, state: unit.State{Name: name, Hash: r.desired[name].stored, Load: "not-found", Active: "inactive", Sub: "dead"}}
-			rec.run.Copying = true
-			records[name] = rec
-		}
-	}
 }
 
 // volumesOf returns the pooled volumes of a unit's group, wherever they are.

@@ -101,7 +101,8 @@ func (r *reconciler) stopAll(ctx context.Context, actual map[string]unit.State) 
 	for _, t := range stops {
 		r.unloading[t.unit] = actual[t.unit].Started
 	}
-	if r.do(ctx, stop, stops); !isDown {
+	r.do(ctx, stop, stops, actual)
+	if !isDown {
 		return
 	}
 	if p.down = cmp.Or(p.down, time.Now()); r.jobs.hasUnrecordedRun("") && !r.isPast(p.down.Add(partingWait)) {

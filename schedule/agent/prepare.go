@@ -4,107 +4,220 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
-// recordWait is how long a unit waits until the engine records its volumes, or moves it away.
-const recordWait = 3 * time.Second
+// This file collects the facts for runChecks, and acts on its decisions.
 
-var errUnrecorded = errors.New("waiting for the record of its volumes")
+// candidate returns a unit with the facts that need no I/O.
+func (r *reconciler) candidate(op operation, u desiredUnit, s unit.State) *candidate {
+	c := &candidate{unit: u, op: op, state: s}
+	_, c.isUnloading = r.unloading[u.Name]
+	c.data = r.data.facts(u.Name)
+	c.noLease = r.missingLease(u)
+	c.pool = r.pooling.facts(u, r.desired)
+	if op == load {
+		c.images = r.supplies.facts(r.machine, r.desired, u.Name)
+	}
+	return c
+}
 
-// prepare provides what a unit needs from the registry before it is loaded or started:
-//
-//  1. supplies.use and consult make all checks that can keep the unit off this machine, before anything
-//     changes here.
-//  2. The secrets and the Runner get ready.
-//  3. A job gets its stamp or its permit. This comes last, because a permit claims the only run.
-func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit) error {
-	var values map[string][]byte
-	images, err := r.supplies.use(op, u, r.assignment[u.Name], r.runner)
-	if err == nil {
-		values, err = r.consult(ctx, op, u)
+// readFacts adds the facts from the disk and the store. The cache is not enough: it gets the changes of
+// different records in any order.
+func (r *reconciler) readFacts(ctx context.Context, c *candidate) (err error) {
+	u := c.unit
+	c.isDue = true
+	c.job = r.jobs.facts(u)
+	if r.alone {
+		c.secrets.values = r.assignment[u.Name].Secrets
+		return nil
 	}
-	if err == nil {
-		err = r.secrets.write(u, values)
+	if c.op == load {
+		if c.hasLeft, err = r.hasLeft(ctx, u); err != nil {
+			return err
+		}
 	}
-	if preparer, ok := r.runner.(unit.Preparer); ok && err == nil {
-		err = preparer.Prepare(ctx, unit.Unit{Name: u.Name, File: u.File}, values)
+	if c.op == load || !r.history(u.Name).prepared {
+		if c.volumes, err = r.readVolumes(ctx, u, c.op); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = errors.Join(r.jobs.restoreStamp(u), r.jobs.prepareOnce(ctx, op, u))
+	if c.secrets, err = r.secrets.read(ctx, u.Unit); err != nil {
+		return err
 	}
-	if r.history(u.Name).prepared = err == nil; err == nil {
-		r.remember(u, values, images)
+	if c.op == load {
+		c.pool.stored, err = r.readGroups(ctx, u)
 	}
 	return err
 }
 
-// consult checks that a unit may run on this machine, and returns its secrets.
-func (r *reconciler) consult(ctx context.Context, op operation, u desiredUnit) (map[string][]byte, error) {
-	if r.alone {
-		return r.assignment[u.Name].Secrets, nil
-	}
-	if op == load {
-		if err := r.checkPlacement(ctx, u); err != nil {
-			return nil, err
+// checkAll checks each desired unit for its next operation.
+func (r *reconciler) checkAll(actual map[string]unit.State) {
+	r.decisions = map[string]decisions{}
+	for name, u := range r.desired {
+		op := load
+		if actual[name].Hash == u.Hash {
+			op = start
+		}
+		if all := runChecks(r.candidate(op, u, actual[name])); all != nil {
+			r.decisions[name] = all
 		}
 	}
-	if op == load || !r.history(u.Name).prepared {
-		if err := r.checkVolumes(ctx, u, op != load); err != nil {
-			return nil, err
-		}
-	}
-	values, err := r.secrets.read(ctx, op, u.Unit)
-	if err == nil && op == load {
-		err = r.checkPool(ctx, u)
-	}
-	return values, err
 }
 
-// checkVolumes keeps a unit from starting away from its data. A new file reaches the agent and the
-// engine at the same time, so the placement alone proves nothing.
-//
-// The agent writes the records itself for a global unit, for a unit that is loaded already, and if the
-// engine is of a version that does not write them.
-func (r *reconciler) checkVolumes(ctx context.Context, u desiredUnit, isLoaded bool) error {
-	if len(u.Profile.Volumes) == 0 {
-		return nil
-	}
-	if err := r.checkUnlocked(ctx, u); err != nil {
-		return err
-	}
-	volumes, err := r.registry.Volumes(ctx)
-	if err != nil {
-		return err
-	}
-	h := r.history(u.Name)
-	layout := registry.NewLayout([]registry.Unit{u.Unit}, []registry.Machine{r.machine}, volumes)
-	home := layout.Home(u.Name)
-	isAway := home.Reason != "" && home.Machine != r.machine.ID
-	isMissing := slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool {
-		return !v.ReadOnly && !slices.ContainsFunc(volumes, func(c registry.Volume) bool {
-			return c.Name == v.Name && c.Machine == r.machine.ID && c.UsedBy(u.Name) && !c.Forgotten
-		})
-	})
-	if !isLoaded && !u.Global() && (isAway || isMissing) {
-		if h.unrecorded = cmp.Or(h.unrecorded, time.Now()); time.Since(h.unrecorded) < recordWait {
-			return errUnrecorded
+// obey adds the unloads and stops that the checks demand, and removes the tasks that would undo them.
+func (r *reconciler) obey(tasks []task, actual map[string]unit.State) []task {
+	for _, name := range slices.Sorted(maps.Keys(r.decisions)) {
+		all := r.decisions[name]
+		if d := all.first(func(d decision) bool { return d.outcome == mustUnload }); d.holds() {
+			tasks = slices.DeleteFunc(tasks, func(t task) bool { return t.unit == name })
+			tasks = append(tasks, task{unload, name, d.finding.Text})
 		}
-		if layout, err = r.registry.Layout(ctx); err != nil { // the rules of other units may allow a second copy
+		if !slices.ContainsFunc(all, func(d decision) bool { return d.stopsTriggers }) {
+			continue
+		}
+		for _, trigger := range r.triggersOf(r.desired[name]) {
+			tasks = slices.DeleteFunc(tasks, func(t task) bool { return t.unit == trigger && t.op == start })
+			if s := actual[trigger]; s.Started && s.Hash == r.desired[trigger].Hash {
+				tasks = append(tasks, task{stop, trigger, name + " waits for its data"})
+			}
+		}
+	}
+	return tasks
+}
+
+// show adds the decisions on a unit, and the result of its last attempt, to its record. A unit that is not
+// loaded gets a record with the given Run, but only if there is a finding to publish.
+func (rec record) show(u desiredUnit, run registry.Run, all decisions, last retry) record {
+	isLoaded := rec.state.Name != ""
+	lastLoadCounts := last.op == load && !isLoaded
+	if lastLoadCounts {
+		all = append(slices.Clip(all), last.decision)
+	}
+	shown := all.published()
+	if !isLoaded {
+		if !shown.holds() {
+			return rec
+		}
+		rec.run = run
+		rec.state = unit.State{Name: u.Name, Hash: u.stored, Load: "not-found", Active: "inactive", Sub: "dead"}
+	}
+	if !rec.state.IsActive() {
+		rec.run.Hold = shown.finding.Code
+	}
+
+	hasItsFile := isLoaded && rec.state.Hash == u.stored && rec.state.Load != "error"
+	lastStartCounts := last.op == start && hasItsFile && u.DesiredState == registry.Launched
+	switch {
+	case last.outcome != mustRefuse:
+	case lastLoadCounts:
+		rec.state.Since = last.since
+	case lastStartCounts:
+		rec.state.Result = string(registry.CauseRefused)
+		rec.state.Error = last.finding.Text
+		rec.state.Since = last.since
+		if rec.run.Hold == "" {
+			rec.run.Hold = last.finding.Code
+		}
+	}
+	if shown.finding.Problem {
+		rec.state.Load = "error"
+		rec.state.Error = shown.finding.Text
+		rec.run.Hold = shown.finding.Code
+	}
+
+	// Earlier versions know only these fields.
+	rec.run.Copying = shown.finding.Code == code.UnitCopying
+	for _, d := range all {
+		if d.fault.Volume != "" {
+			rec.run.Data = d.fault
+		}
+		if d.finding.Code == code.UnitNoLease {
+			rec.run.NoLease = d.finding.Text
+		}
+	}
+	return rec
+}
+
+// prepare checks a unit whose task is due, and provides what the unit needs. The task may run if the
+// decision does not hold the unit.
+func (r *reconciler) prepare(ctx context.Context, op operation, u desiredUnit, s unit.State) decision {
+	c := r.candidate(op, u, s)
+	c.storeErr = r.readFacts(ctx, c)
+	h := r.history(u.Name)
+	h.prepared = false
+	for _, d := range runChecks(c) {
+		if err := r.takeStep(ctx, d.step, c); err != nil {
+			return r.failure(op, u.Name, err)
+		}
+		if d.holds() {
+			r.logHold(c, d)
+			return d
+		}
+	}
+	if err := r.provide(ctx, c); err != nil {
+		return r.failure(op, u.Name, err)
+	}
+	h.prepared = true
+	return decision{}
+}
+
+func (r *reconciler) takeStep(ctx context.Context, s step, c *candidate) error {
+	h := r.history(c.unit.Name)
+	switch s {
+	case awaitRecords:
+		h.unrecorded = cmp.Or(h.unrecorded, time.Now())
+	case recordVolumes:
+		h.unrecorded = time.Time{}
+		return r.registry.RecordVolumes(ctx, c.volumes.layout, c.unit.Name, r.machine.ID)
+	case arrangeVolumes:
+		r.pooling.begin(c.unit.Name)
+	}
+	return nil
+}
+
+// provide passes the images and the secrets of a unit to the Runner. A job gets its stamp or its permit last,
+// because a permit claims the only run.
+func (r *reconciler) provide(ctx context.Context, c *candidate) error {
+	u := c.unit
+	images := r.supplies.use(u, r.assignment[u.Name], r.runner)
+	if err := r.secrets.write(u, c.secrets.values); err != nil {
+		return err
+	}
+	if preparer, ok := r.runner.(unit.Preparer); ok {
+		if err := preparer.Prepare(ctx, unit.Unit{Name: u.Name, File: u.File}, c.secrets.values); err != nil {
 			return err
 		}
-		if id := layout.Schedulable(u.Name).MachineID; isAway && !strings.HasPrefix(r.machine.ID, id) {
-			return &unit.RunError{Op: "load", Unit: u.Name, Err: errors.New(home.Reason)}
-		}
-		if now, err := r.registry.Unit(ctx, u.Name); err != nil || now.Hash != u.stored || now.Machine != r.machine.ID {
-			return cmp.Or(err, errUnrecorded)
-		}
 	}
-	h.unrecorded = time.Time{}
-	return r.registry.RecordVolumes(ctx, layout, u.Name, r.machine.ID)
+	if err := errors.Join(r.jobs.restoreStamp(u), r.jobs.prepareOnce(ctx, u)); err != nil {
+		return err
+	}
+	r.remember(u, c.secrets.values, images)
+	return nil
+}
+
+// logHold warns of each failed attempt, and logs the begin of each wait.
+func (r *reconciler) logHold(c *candidate, d decision) {
+	log := r.log.With("task", c.op.String(), "unit", c.unit.Name)
+	switch {
+	case d.finding.Problem || c.storeErr != nil:
+		log.Warn("task failed", "err", d.finding.Text)
+	case d.finding != r.retries[c.unit.Name].finding:
+		log.Info("task waits", "reason", d.finding.Text)
+	}
+}
+
+// failure logs the error of a task. The unit fails only if the Runner blames it, and otherwise waits.
+func (r *reconciler) failure(op operation, name string, err error) decision {
+	r.log.Warn("task failed", "task", op.String(), "unit", name, "err", err)
+	if e, ok := errors.AsType[*unit.RunError](err); ok && !errors.Is(err, unit.ErrInProgress) {
+		return refuse("", e.Err.Error())
+	}
+	return waitQuietly(err.Error())
 }

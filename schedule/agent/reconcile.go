@@ -75,7 +75,8 @@ type reconciler struct {
 	// no other task for these units. The value is true if the unit was started: it counts as
 	// launched until it has stopped.
 	unloading map[string]bool
-	retries   map[string]retry // units whose last task failed
+	retries   map[string]retry     // units whose last task failed, or had to wait
+	decisions map[string]decisions // of the checks in this iteration, by unit
 
 	awaited    []string // see awaitsUnloads
 	awaitUntil time.Time
@@ -101,9 +102,8 @@ type retry struct {
 	hash  unit.Hash // of the desired file; a changed file is not delayed
 	op    operation
 	since time.Time // of the first failure
-	// reason says why the Runner cannot load or start this unit. It is empty if the failure is
-	// not specific to the unit, such as an unreachable registry.
-	reason string
+
+	decision // of the check that has held the task, or for its error
 }
 
 // reconcile follows the registry and the Runner, and runs the reconciler until
@@ -149,7 +149,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 	}
 	r.health = healthChecks{ctx: ctx, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
 	defer r.health.running.Wait()
-	r.chores = chores{changed: r.changed, byKey: map[string]*chore{}}
+	r.chores = chores{changed: r.changed, byKey: map[any]*chore{}}
 	defer r.chores.running.Wait()
 	r.jobs = &jobs{
 		registry: r.registry, machine: m.ID, alone: r.alone, gatesDir: a.cfg.JobsDir, timersDir: a.cfg.TimersDir,
@@ -200,7 +200,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 			a.progress.begin(len(r.desired))
 			err := r.iterate(ctx)
 			if a.progress.end(); r.alone {
-				a.waiting.Store(new(r.data.notices()))
+				a.waiting.Store(new(r.dataNotices()))
 			}
 			var retry <-chan time.Time
 			if !r.wake.IsZero() {
@@ -296,8 +296,8 @@ func (r *reconciler) read(ctx context.Context) (map[string]unit.State, error) {
 //  1. Leases, served copies and jobs follow the units. They outlive a unit that is no longer desired. So
 //     do supplies and the checks of data.
 //  2. Mark the units that must start again. The records must not show them as started.
-//  3. Make the records, with the health checks and the failed tasks.
-//  4. Add the missing leases and data. A unit that waits for them has not failed, so step 5 must know.
+//  3. Make the records, with the health checks.
+//  4. Add the decisions of runChecks, and the failed tasks. A unit that waits has not failed, so step 5 must know.
 //  5. Judge each record. Healing comes first, because the events report its restarts.
 func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) map[string]record {
 	r.wantLeases(actual)
@@ -320,17 +320,14 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	for name, s := range actual {
 		records[name] = r.recordOf(s)
 	}
-	for name, retry := range r.retries {
-		if _, loaded := actual[name]; !loaded && retry.op == load && retry.reason != "" {
-			records[name] = record{run: r.history(name).Run, state: unit.State{
-				Name: name, Hash: r.desired[name].stored, Load: "error", Error: retry.reason, Active: "inactive", Sub: "dead", Since: retry.since,
-			}}
+
+	r.checkAll(actual)
+	for name, u := range r.desired {
+		rec := records[name].show(u, r.history(name).Run, r.decisions[name], r.retries[name])
+		if rec.state.Name != "" {
+			records[name] = rec
 		}
 	}
-
-	r.reportLeases(records)
-	r.reportData(records)
-	r.reportPool(records)
 
 	for name, rec := range records {
 		if u, desired := r.desired[name]; desired {
@@ -359,9 +356,6 @@ func (r *reconciler) recordOf(s unit.State) record {
 		run.Unchecked, run.Images = isUnchecked, r.supplies.images(s.Name)
 		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
 			s.Error = "it depends on " + lacks + ", which is not active"
-		}
-		if retry := r.retries[s.Name]; retry.op == start && retry.reason != "" && s.Load != "error" && u.DesiredState == registry.Launched {
-			s.Result, s.Error, s.Since = string(registry.CauseRefused), retry.reason, retry.since
 		}
 	}
 	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
@@ -393,17 +387,14 @@ func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begi
 		}
 		var batch []task
 		for _, t := range tasks {
-			_, unloading := r.unloading[t.unit]
-			isEarly := waiting[t.unit] || (op == load || op == start) && (r.checkLease(r.desired[t.unit]) != nil || r.data.awaits(t.unit)) ||
-				op == load && t.op == load && r.supplies.awaits(r.machine, r.desired, t.unit)
-			if t.op == op && !unloading && !isEarly && !r.retries[t.unit].at.After(begin) && !r.desired[t.unit].Held {
+			if t.op == op && !waiting[t.unit] && r.isDue(t, actual[t.unit], begin) {
 				batch = append(batch, t)
 			}
 		}
 		if op == start {
 			batch = r.inOrder(batch, func(name string) bool {
 				_, unloading := r.unloading[name]
-				isUnchecked := !actual[name].IsActive() && r.data.awaits(name) // systemd would start it
+				isUnchecked := !actual[name].IsActive() && !r.data.facts(name).isVerified() // systemd would start it
 				return !isUnchecked && (loaded[name] || !unloading && actual[name].Hash == r.desired[name].Hash)
 			})
 		}
@@ -411,9 +402,9 @@ func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begi
 			continue
 		}
 		if op == unload {
-			r.do(ctx, stop, r.dependents(batch, actual))
+			r.do(ctx, stop, r.dependents(batch, actual), actual)
 		}
-		for _, t := range r.do(ctx, op, batch) {
+		for _, t := range r.do(ctx, op, batch, actual) {
 			if loaded[t.unit] = op != unload; op == unload {
 				r.unloading[t.unit] = actual[t.unit].Started
 				r.awaited, r.awaitUntil = append(r.awaited, t.unit), cmp.Or(r.awaitUntil, time.Now().Add(unloadWait))
@@ -427,7 +418,21 @@ func (r *reconciler) act(ctx context.Context, actual map[string]unit.State, begi
 	}
 }
 
-// tasks adds to the plan what follows from the histories of the units.
+// isDue reports whether a task may be tried at the given time.
+func (r *reconciler) isDue(t task, s unit.State, now time.Time) bool {
+	u := r.desired[t.unit]
+	_, isUnloading := r.unloading[t.unit]
+	switch {
+	case isUnloading, u.Held, r.retries[t.unit].at.After(now):
+		return false
+	case t.op == unload, t.op == stop:
+		return true
+	}
+	// Check again, because an earlier task of this iteration may have changed the facts.
+	return !slices.ContainsFunc(runChecks(r.candidate(t.op, u, s)), decision.holds)
+}
+
+// tasks adds to the plan what follows from the histories of the units, and from the checks.
 func (r *reconciler) tasks(actual map[string]unit.State) []task {
 	tasks := plan(r.desired, actual)
 	planned := map[string]bool{}
@@ -447,7 +452,8 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 			tasks = append(tasks, task{prepare, name, "unit is loaded"})
 		}
 	}
-	if tasks = r.holdTriggers(r.data.guard(r.guardPool(tasks, actual), actual), actual); r.alone {
+	tasks = r.obey(tasks, actual)
+	if r.alone {
 		return onlyAdditions(tasks, r.desired, actual)
 	}
 	return tasks
@@ -455,18 +461,18 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 
 // do runs tasks with the same operation in one call of the Runner. It returns
 // the tasks that succeeded, and schedules retries for the others.
-func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (completed []task) {
+func (r *reconciler) do(ctx context.Context, op operation, tasks []task, actual map[string]unit.State) (completed []task) {
 	if len(tasks) == 0 {
 		return nil
 	}
 	defer wait.Notify(r.changed) // the next iteration publishes the results
 	var names []string
 	var units []unit.Unit
-	failed := map[string]error{}
+	held := map[string]decision{}
 	for _, t := range tasks {
 		if op != unload && op != stop {
-			if err := r.prepare(ctx, op, r.desired[t.unit]); err != nil {
-				failed[t.unit] = err
+			held[t.unit] = r.prepare(ctx, op, r.desired[t.unit], actual[t.unit])
+			if held[t.unit].holds() {
 				continue
 			}
 		}
@@ -484,20 +490,12 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 	case start:
 		err = r.runner.Start(ctx, names...)
 	}
-	maps.Copy(failed, errorsByUnit(names, err))
+	for name, err := range errorsByUnit(names, err) {
+		held[name] = r.failure(op, name, err)
+	}
 	for _, t := range tasks {
-		if err := failed[t.unit]; err != nil {
-			delay := min(max(2*r.retries[t.unit].delay, minRetry), maxRetry)
-			retry := retry{at: time.Now().Add(delay), delay: delay, hash: r.desired[t.unit].Hash, op: op, since: cmp.Or(r.retries[t.unit].since, time.Now())}
-			if e, ok := errors.AsType[*unit.RunError](err); ok && !errors.Is(err, unit.ErrInProgress) {
-				retry.reason = e.Err.Error()
-			}
-			if r.retries[t.unit] = retry; op == start { // a pod counts as started without one of its containers
-				r.history(t.unit).again = t.reason
-			}
-			if !errors.Is(err, errUnrecorded) {
-				r.log.Warn("task failed", "task", op.String(), "unit", t.unit, "err", err, "retry", delay)
-			}
+		if d := held[t.unit]; d.holds() {
+			r.retryLater(t, d)
 			continue
 		}
 		delete(r.retries, t.unit)
@@ -514,6 +512,22 @@ func (r *reconciler) do(ctx context.Context, op operation, tasks []task) (comple
 		completed = append(completed, t)
 	}
 	return completed
+}
+
+func (r *reconciler) retryLater(t task, d decision) {
+	last := r.retries[t.unit]
+	delay := min(max(2*last.delay, minRetry), maxRetry)
+	r.retries[t.unit] = retry{
+		at:       time.Now().Add(delay),
+		delay:    delay,
+		hash:     r.desired[t.unit].Hash,
+		op:       t.op,
+		since:    cmp.Or(last.since, time.Now()),
+		decision: d,
+	}
+	if t.op == start { // a pod counts as started without one of its containers
+		r.history(t.unit).again = t.reason
+	}
 }
 
 // awaitsUnloads reports whether other tasks must wait for units that are stopping. They wait for at most

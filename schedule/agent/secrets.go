@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -49,13 +50,27 @@ func (f secretFiles) addCredentials(desired map[string]desiredUnit) {
 	}
 }
 
-// read returns the values of a unit's secrets. They include those of Quadlet's Secret= that the cluster
-// has. It returns a *unit.RunError, which fails a rollout, only if a retry cannot help.
-func (f secretFiles) read(ctx context.Context, op operation, u registry.Unit) (map[string][]byte, error) {
+// secretFacts has the secrets of a unit.
+type secretFacts struct {
+	values  map[string][]byte
+	missing error // why a secret is not available; a retry cannot help
+}
+
+// checkSecrets refuses a unit that lacks a secret.
+func checkSecrets(c *candidate) decision {
+	if c.secrets.missing != nil {
+		return refuse(code.UnitNoSecret, c.secrets.missing.Error())
+	}
+	return decision{}
+}
+
+// read returns the secrets of a unit. They include those of Quadlet's Secret= that the cluster has. An error
+// is about the store.
+func (f secretFiles) read(ctx context.Context, u registry.Unit) (secretFacts, error) {
 	names := slices.Clone(u.Options.Secrets)
 	for _, name := range u.Profile.Secrets {
 		if exists, err := f.registry.HasSecret(ctx, name); err != nil {
-			return nil, err
+			return secretFacts{}, err
 		} else if exists {
 			names = append(names, name)
 		}
@@ -63,18 +78,18 @@ func (f secretFiles) read(ctx context.Context, op operation, u registry.Unit) (m
 	values := map[string][]byte{}
 	for _, name := range names {
 		if f.dir == "" && !f.inRunner {
-			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: errors.New("secrets are disabled on this machine")}
+			return secretFacts{missing: errors.New("secrets are disabled on this machine")}, nil
 		}
 		value, err := f.registry.Secret(ctx, name)
 		if _, invalid := errors.AsType[*registry.InvalidError](err); invalid {
-			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: err}
+			return secretFacts{missing: err}, nil
 		}
 		if err != nil {
-			return nil, err
+			return secretFacts{}, err
 		}
 		values[name] = value
 	}
-	return values, nil
+	return secretFacts{values: values}, nil
 }
 
 // write creates the files for Secrets=.

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -78,6 +79,13 @@ type supply struct {
 	waits   bool      // the unit must not be loaded yet
 }
 
+// lookKey identifies the chore of one look.
+type lookKey struct {
+	supply *supply
+	looks  int
+	role   role
+}
+
 type found struct {
 	images   unit.Images // that the unit must run
 	lack     *unit.LackError
@@ -142,7 +150,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	}
 	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded, Coming: volumesOf(s.groups, u.Name)}
 	o.Routine = p.role != toLoad && p.found != nil && p.found.complete
-	key := fmt.Sprintf("look %p %d %d", p, p.looks, p.role)
+	key := lookKey{p, p.looks, p.role}
 	if s.chores.byKey[key] == nil {
 		p.pending = result
 	}
@@ -271,21 +279,48 @@ func (s *supplies) report(ctx context.Context, u registry.Unit, p *supply, isNew
 	})
 }
 
-// use passes the images of a unit to the Runner, and returns them. It fails if the unit cannot be loaded. The
-// images of the state file count until the first look.
-func (s *supplies) use(op operation, u desiredUnit, saved registry.AssignedUnit, runner unit.Runner) (images unit.Images, _ error) {
+// imageFacts is the result of the last look for a unit to load.
+type imageFacts struct {
+	isAwaited bool            // see supplies.awaits
+	lack      *unit.LackError // may be nil
+}
+
+func (s *supplies) facts(machine registry.Machine, desired map[string]desiredUnit, name string) imageFacts {
+	f := imageFacts{isAwaited: s.awaits(machine, desired, name)}
+	if p := s.byUnit[name]; p != nil && p.found != nil {
+		f.lack = p.found.lack
+	}
+	return f
+}
+
+// checkImages lets a unit load only with its images and paths. A lack counts only when the load is due: until
+// then, an earlier check may find its cause.
+func checkImages(c *candidate) decision {
+	switch lack := c.images.lack; {
+	case c.images.isAwaited:
+		return waitQuietly("the images and paths of its group are not checked yet")
+	case !c.isDue, lack == nil, lack.Doubtful:
+		return decision{}
+	case lack.Path:
+		return refuse(code.UnitNoPath, lack.Reason)
+	default:
+		return refuse(code.UnitNoImage, lack.Reason)
+	}
+}
+
+// use passes the images of a unit to the Runner, and returns them. The images of the state file count until
+// the first look.
+func (s *supplies) use(u desiredUnit, saved registry.AssignedUnit, runner unit.Runner) (images unit.Images) {
 	if saved.Unit.Hash == u.stored {
 		images = saved.Images
 	}
 	if p := s.byUnit[u.Name]; p != nil && p.found != nil {
-		if images = p.found.images; op == load && p.found.lack != nil && !p.found.lack.Doubtful {
-			return nil, &unit.RunError{Op: op.String(), Unit: u.Name, Err: p.found.lack}
-		}
+		images = p.found.images
 	}
 	if supplier, ok := runner.(unit.Supplier); ok && images != nil {
 		supplier.UseImages(u.Name, images)
 	}
-	return images, nil
+	return images
 }
 
 // images returns Run.Images.

@@ -3,11 +3,13 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // Copier brings the volumes of a move to this machine. Package fleet has one.
@@ -54,16 +56,101 @@ func (r *reconciler) hasLeftCopies(m registry.Move) bool {
 		!slices.ContainsFunc(r.moves, func(o registry.Move) bool { return o.Cause == m.Cause && o.To == m.From && !o.Finished() })
 }
 
-// checkUnlocked keeps a unit from writing data that is being copied, also if the unit is newer than the
-// move. Call it before reading the records of the volumes: they change before the move ends.
-func (r *reconciler) checkUnlocked(ctx context.Context, u desiredUnit) error {
+// recordWait is how long a unit waits until the engine records its volumes, or moves it away.
+const recordWait = 3 * time.Second
+
+// volumeFacts is what the store says about the volumes of a unit.
+type volumeFacts struct {
+	moving string           // a volume that the unit writes, and a move is copying
+	layout *registry.Layout // nil if the records were not read
+	// isUnrecorded is true if the unit is to be loaded, and the records do not place all its volumes here.
+	isUnrecorded bool
+	isOverdue    bool   // that has lasted for recordWait; only then are the fields below set
+	elsewhere    string // why the unit must run on another machine, or ""
+	hasChanged   bool   // the unit has another file or machine by now
+}
+
+// checkVolumes keeps a unit from starting away from its data, and from writing data that is being copied. A new
+// file reaches the agent and the engine at the same time, so the placement alone proves nothing.
+//
+// The agent writes the records itself for a global unit, for a unit that is loaded already, and if the
+// engine is of a version that does not write them.
+func checkVolumes(c *candidate) decision {
+	switch v := c.volumes; {
+	case v.moving != "":
+		return waitQuietly("volume " + v.moving + " is moving")
+	case v.elsewhere != "":
+		return refuse(code.DataElsewhere, v.elsewhere)
+	case v.isUnrecorded && !v.isOverdue, v.hasChanged:
+		d := waitQuietly("its volumes are not recorded yet")
+		d.step = awaitRecords
+		return d
+	case v.layout != nil:
+		return decision{step: recordVolumes}
+	}
+	return decision{}
+}
+
+// readVolumes reads the moves before the records, because the records change before a move ends.
+func (r *reconciler) readVolumes(ctx context.Context, u desiredUnit, op operation) (f volumeFacts, err error) {
+	if len(u.Profile.Volumes) == 0 {
+		return f, nil
+	}
+	f.moving, err = r.movingVolume(ctx, u)
+	if err != nil || f.moving != "" {
+		return f, err
+	}
+	records, err := r.registry.Volumes(ctx)
+	if err != nil {
+		return f, err
+	}
+	f.layout = registry.NewLayout([]registry.Unit{u.Unit}, []registry.Machine{r.machine}, records)
+	if op != load || u.Global() {
+		return f, nil
+	}
+	home := f.layout.Home(u.Name)
+	isAway := home.Reason != "" && home.Machine != r.machine.ID
+	f.isUnrecorded = isAway || lacksRecord(u, records, r.machine.ID)
+	if !f.isUnrecorded {
+		return f, nil
+	}
+	since := r.history(u.Name).unrecorded
+	f.isOverdue = !since.IsZero() && time.Since(since) >= recordWait
+	if !f.isOverdue {
+		return f, nil
+	}
+	f.layout, err = r.registry.Layout(ctx) // the rules of other units may allow a second copy
+	if err != nil {
+		return f, err
+	}
+	if isAway && !strings.HasPrefix(r.machine.ID, f.layout.Schedulable(u.Name).MachineID) {
+		f.elsewhere = home.Reason
+		return f, nil
+	}
+	now, err := r.registry.Unit(ctx, u.Name)
+	f.hasChanged = now.Hash != u.stored || now.Machine != r.machine.ID
+	return f, err
+}
+
+// movingVolume returns a volume that a unit must not write now, or "". The unit may be newer than the move.
+func (r *reconciler) movingVolume(ctx context.Context, u desiredUnit) (string, error) {
 	moves, err := r.registry.Moves(ctx)
 	for _, m := range moves {
 		for _, v := range u.Profile.Volumes {
 			if !v.ReadOnly && m.Locks(v.Name, r.machine.ID) {
-				return fmt.Errorf("volume %s is moving", v.Name)
+				return v.Name, nil
 			}
 		}
 	}
-	return err
+	return "", err
+}
+
+// lacksRecord reports whether a unit writes a volume that is not recorded for it on the machine.
+func lacksRecord(u desiredUnit, records []registry.Volume, machine string) bool {
+	return slices.ContainsFunc(u.Profile.Volumes, func(v unit.Volume) bool {
+		return !v.ReadOnly && !slices.ContainsFunc(records, func(c registry.Volume) bool {
+			isHere := c.Machine == machine && !c.Forgotten
+			return isHere && c.Name == v.Name && c.UsedBy(u.Name)
+		})
+	})
 }

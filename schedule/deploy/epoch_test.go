@@ -148,6 +148,8 @@ func TestAUnitWaitsForItsOwnData(t *testing.T) {
 			w.bootAlone("m1")
 			w.want(w.activeOn("m1"), `\[\]`)
 			w.want(w.machines["m1"].agent.WaitingAlone(), `\[{db.container waits for its data: volume rows is .*`)
+			notice := w.machines["m1"].agent.WaitingAlone()[0]
+			w.want(string(notice.Code)+" "+notice.Subject, "data-(missing|replaced) db.container")
 			w.setCut("m1", false)
 		},
 	}

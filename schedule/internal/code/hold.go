@@ -2,14 +2,17 @@ package code
 
 // The checks of a machine give these codes when they hold a unit back. The subject is the unit.
 const (
-	UnitNoLease  = "unit-no-lease"
-	UnitNoImage  = "unit-no-image"
-	UnitNoSecret = "unit-no-secret"
-	UnitCopying  = "unit-copying"
+	UnitNoLease     = "unit-no-lease"
+	UnitNoImage     = "unit-no-image"
+	UnitNoPath      = "unit-no-path"
+	UnitNoSecret    = "unit-no-secret"
+	UnitCopying     = "unit-copying"
+	UnitUnsupported = "unit-unsupported"
 
 	DataMissing    = "data-missing"
 	DataReplaced   = "data-replaced"
 	DataMoved      = "data-moved"
+	DataElsewhere  = "data-elsewhere"
 	DataUnreadable = "data-unreadable"
 	DataNotInPool  = "data-not-in-pool"
 )

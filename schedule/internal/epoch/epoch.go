@@ -10,6 +10,8 @@ import (
 	"crypto/rand"
 	"strings"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
 // Level is the cluster level from which all machines keep the epochs of records.
@@ -43,23 +45,29 @@ func Left(machineID string) string { return leftPrefix + machineID }
 // IsOpen reports whether a record still waits for its epoch.
 func IsOpen(recorded string) bool { return recorded == "" || recorded == Any || recorded == Present }
 
-// Compare returns why files are not the data of a record, as the end of a sentence about the volume, or "".
-// It also returns the ID of the machine to which the data has moved, if the mark tells it.
-func Compare(recorded, mark string, exists bool) (difference, movedTo string) {
+// Difference says why files are not the data of a record. The zero value means that they are.
+type Difference struct {
+	Code    string
+	Reason  string // the end of a sentence about the volume
+	MovedTo string // ID of the machine to which the data has moved, if the mark tells it
+}
+
+// Compare compares the mark of files with their record.
+func Compare(recorded, mark string, exists bool) Difference {
 	movedTo, isLeft := strings.CutPrefix(mark, leftPrefix)
 	switch {
 	case recorded == Any, recorded == Present && exists, recorded == "" && !isLeft, exists && mark == recorded:
-		return "", ""
+		return Difference{}
 	case !exists:
-		return "is missing", ""
+		return Difference{Code: code.DataMissing, Reason: "is missing"}
 	case isLeft:
-		return "is an old copy", movedTo
+		return Difference{Code: code.DataMoved, Reason: "is an old copy", MovedTo: movedTo}
 	case mark == "" || mark == Unmarked || recorded == Unmarked:
-		return "is missing: its place has other files, or none", ""
+		return Difference{Code: code.DataMissing, Reason: "is missing: its place has other files, or none"}
 	}
 	made, _, _ := strings.Cut(mark, "/")
 	if mark < recorded {
-		return "is an old copy, which came here at " + made, ""
+		return Difference{Code: code.DataReplaced, Reason: "is an old copy, which came here at " + made}
 	}
-	return "is newer than its record, as after a restore of the cluster: it came here at " + made, ""
+	return Difference{Code: code.DataReplaced, Reason: "is newer than its record, as after a restore of the cluster: it came here at " + made}
 }

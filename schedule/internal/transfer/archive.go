@@ -99,7 +99,7 @@ func (c *Copier) Export(ctx context.Context, name string, w io.Writer) error {
 		if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}
-		if difference, _ := epoch.Compare(v.epoch, mark, true); difference != "" {
+		if difference := epoch.Compare(v.epoch, mark, true).Reason; difference != "" {
 			return errors.New("it " + difference + "; see: strake status")
 		}
 	}
