@@ -61,7 +61,7 @@ type renewals struct {
 	mu   sync.Mutex
 	next *renewalRound // nil if no caller waits for it; guarded by mu
 
-	running sync.Mutex
+	running wait.Mutex
 	last    time.Time // begin of the last round; guarded by running
 }
 

@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 )
@@ -47,7 +47,7 @@ type Lease struct {
 	// continue to write until its own lease would have expired.
 	Wait time.Duration
 
-	mu    sync.Mutex
+	mu    wait.Mutex
 	index uint64   // ModifiedIndex of the last successful write; guarded by mu
 	bound kv.Lease // of the machine at that write, or zero; guarded by mu
 }

@@ -8,10 +8,10 @@ import (
 	"maps"
 	"net/netip"
 	"regexp"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 )
@@ -200,7 +200,7 @@ type Registration struct {
 	incarnation string
 	presence    atomic.Pointer[presence] // stored under mu, when the machine's key hangs on it
 
-	mu    sync.Mutex
+	mu    wait.Mutex
 	value string // guarded by mu
 	index uint64 // ModifiedIndex of the last successful write; guarded by mu
 	// inDoubt is true after a failed write, which may have changed the key; guarded by mu
