@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"github.com/strakeproject/strake/internal/sockets"
 )
 
 // Serve serves HTTP. It returns nil when ctx ends.
@@ -16,6 +18,7 @@ func Serve(ctx context.Context, l net.Listener, handler http.Handler) error {
 		Handler: handler, ReadTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
 		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, 0), // a stranger could fill the log with failed handshakes
 	}
+	server.BaseContext = sockets.BaseContext(ctx)
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err

@@ -3,7 +3,7 @@
 // that, because it stands still while a goroutine waits for a real socket.
 //
 // The context carries the network, because the calls cross public packages whose API has no place for it. So
-// a server must derive the contexts of its requests from its own context, see [BaseContext].
+// code that may connect to a machine uses [Background] in place of context.Background.
 package sockets
 
 import (
@@ -31,10 +31,14 @@ func NetworkOf(ctx context.Context) Network {
 	return n
 }
 
-// BaseContext is for the field of http.Server. The requests get the network of ctx, and do not end with ctx.
+// Background is context.Background with the network of ctx. It has no other value of ctx, and never ends.
+func Background(ctx context.Context) context.Context {
+	return WithNetwork(context.Background(), NetworkOf(ctx))
+}
+
+// BaseContext is [Background] for the field of http.Server.
 func BaseContext(ctx context.Context) func(net.Listener) context.Context {
-	base := WithNetwork(context.Background(), NetworkOf(ctx))
-	return func(net.Listener) context.Context { return base }
+	return func(net.Listener) context.Context { return Background(ctx) }
 }
 
 // Listen listens at a TCP address. The listener outlives ctx.

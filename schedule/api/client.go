@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/jointoken"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/author"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -106,7 +107,7 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 	}
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: cfg.TLS, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 16}
 	// A quiet stream, such as a journal, notices a dead machine after 25 seconds.
-	dial := (&net.Dialer{Timeout: 10 * time.Second, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3}}).DialContext
+	dial := (&sockets.Dialer{Timeout: 10 * time.Second, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3}}).DialContext
 	if cfg.Dial != nil {
 		transport.Proxy, dial = nil, cfg.Dial
 	}

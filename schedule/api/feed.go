@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -38,13 +39,13 @@ type update[T any] struct {
 }
 
 // join adds a follower, which must call leave.
-func (f *feed[T]) join() chan update[T] {
+func (f *feed[T]) join(ctx context.Context) chan update[T] {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	inbox := make(chan update[T], 1)
 	if f.endRun == nil {
 		f.followers, f.endRun = map[chan update[T]]bool{}, func() {}
-		go f.run()
+		go f.run(sockets.Background(ctx))
 	}
 	f.followers[inbox] = false
 	if f.hasPublished {
@@ -62,8 +63,8 @@ func (f *feed[T]) leave(inbox chan update[T]) {
 	}
 }
 
-func (f *feed[T]) run() {
-	for ctx := f.beginRun(); ctx != nil; ctx = f.beginRun() {
+func (f *feed[T]) run(base context.Context) {
+	for ctx := f.beginRun(base); ctx != nil; ctx = f.beginRun(base) {
 		err := f.source(ctx, func(value T) { f.publish(update[T]{value: value}) })
 		if err != nil && ctx.Err() == nil {
 			f.publish(update[T]{err: err})
@@ -73,7 +74,7 @@ func (f *feed[T]) run() {
 }
 
 // beginRun returns nil if there are no followers.
-func (f *feed[T]) beginRun() (ctx context.Context) {
+func (f *feed[T]) beginRun(base context.Context) (ctx context.Context) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.endRun()
@@ -82,7 +83,7 @@ func (f *feed[T]) beginRun() (ctx context.Context) {
 		f.followers[inbox] = true
 	}
 	if len(f.followers) > 0 {
-		ctx, f.endRun = context.WithCancel(context.Background())
+		ctx, f.endRun = context.WithCancel(base)
 	}
 	return ctx
 }

@@ -40,7 +40,7 @@ const (
 // FollowStatus then tries again, unless the server has refused the request. It polls a server of an earlier release.
 func (c *Client) FollowStatus(ctx context.Context) iter.Seq2[Status, error] {
 	return func(yield func(Status, error) bool) {
-		inbox := c.status.join()
+		inbox := c.status.join(ctx)
 		defer c.status.leave(inbox)
 		for {
 			select {
@@ -61,7 +61,7 @@ func (c *Client) FollowStatus(ctx context.Context) iter.Seq2[Status, error] {
 // It returns the cause of ctx if that ends. It returns the last error if the server refuses the request, or has
 // given no status for maxOutage. Zero means no limit.
 func (c *Client) WaitForStatus(ctx context.Context, maxOutage time.Duration, done func(Status) bool) error {
-	inbox := c.status.join()
+	inbox := c.status.join(ctx)
 	defer func() { c.status.leave(inbox) }()
 	var last update[Status]
 	var again <-chan time.Time
@@ -84,7 +84,7 @@ func (c *Client) WaitForStatus(ctx context.Context, maxOutage time.Duration, don
 			return nil
 		default:
 			c.status.leave(inbox)
-			inbox, isFresh = c.status.join(), true
+			inbox, isFresh = c.status.join(ctx), true
 		}
 	}
 }
@@ -147,7 +147,7 @@ func (c *Client) pollStatus(ctx context.Context, publish func(Status)) error {
 }
 
 func (s *Server) followStatus(w http.ResponseWriter, r *http.Request) error {
-	inbox := s.status.join()
+	inbox := s.status.join(r.Context())
 	defer s.status.leave(inbox)
 	var out *http.ResponseController
 	var sent []byte

@@ -36,6 +36,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/api"
@@ -152,7 +153,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		}
 	}
 	transport := &http.Transport{
-		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&net.Dialer{Timeout: 30 * time.Second}).DialContext,
+		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&sockets.Dialer{Timeout: 30 * time.Second}).DialContext,
 	}
 	f.copier = transfer.New(reg, cfg.Runner, cfg.Machine.ID, transport)
 	var keeper agent.Pool

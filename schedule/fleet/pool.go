@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/pool"
@@ -76,7 +76,7 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 
 // answers reports whether a machine accepts or refuses a connection.
 func answers(ctx context.Context, endpoint string) bool {
-	conn, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", strings.TrimPrefix(endpoint, "https://"))
+	conn, err := (&sockets.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", strings.TrimPrefix(endpoint, "https://"))
 	if err == nil {
 		conn.Close()
 	}

@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/jointoken"
 	"github.com/strakeproject/strake/internal/machineid"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -83,10 +83,10 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if cfg.isDaemon {
 		c.author = "the daemon on " + self.Name
 	}
-	c.transport = &http.Transport{TLSClientConfig: c.id.Client(), DisableKeepAlives: true}
+	c.transport = &http.Transport{TLSClientConfig: c.id.Client(), DialContext: new(sockets.Dialer).DialContext, DisableKeepAlives: true}
 	c.fleet, err = api.NewClient(api.ClientConfig{
 		Endpoint: cfg.apiURL(self), TLS: c.id.Client(), Timeout: 30 * time.Second, Author: c.author,
-		Dial: new(net.Dialer).DialContext, // never through a proxy
+		Dial: new(sockets.Dialer).DialContext, // never through a proxy
 	})
 	return c, err
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/schedule/node"
@@ -15,34 +16,38 @@ import (
 
 func TestForceLeaveEndsANodeThatCannotHandOver(t *testing.T) {
 	t.Parallel()
-	ctx := limited(t)
-	a := start(t, config(t, "a"), nil)
-	for _, name := range []string{"pinned", "removed"} {
-		cfg := config(t, name)
-		n := start(t, cfg, a)
-		if name == "pinned" {
-			deployWeb(t, a, "MachineID=pinned")
-		} else {
-			must(a.Remove(ctx, name))
+	clustertest.Run(t, func(t testing.TB) {
+		ctx := limited(t)
+		a := start(t, config(t, "a"), nil)
+		for _, name := range []string{"pinned", "removed"} {
+			cfg := config(t, name)
+			n := start(t, cfg, a)
+			if name == "pinned" {
+				deployWeb(t, a, "MachineID=pinned")
+			} else {
+				must(a.Remove(ctx, name))
+			}
+			if !must(n.ForceLeave(ctx)) {
+				t.Errorf("%s: got no removal, want one", name)
+			}
+			check(n.Wait())
+			if _, err := node.Open(ctx, cfg); !errors.Is(err, cluster.ErrRemoved) {
+				t.Errorf("%s: got %v from Open, want ErrRemoved", name, err)
+			}
 		}
-		if !must(n.ForceLeave(ctx)) {
-			t.Errorf("%s: got no removal, want one", name)
+		if must(a.ForceLeave(ctx)) {
+			t.Error("the last machine counts as removed, although it has the only copy of the store")
 		}
-		check(n.Wait())
-		if _, err := node.Open(ctx, cfg); !errors.Is(err, cluster.ErrRemoved) {
-			t.Errorf("%s: got %v from Open, want ErrRemoved", name, err)
-		}
-	}
-	if must(a.ForceLeave(ctx)) {
-		t.Error("the last machine counts as removed, although it has the only copy of the store")
-	}
+	})
 }
 
 func TestAVersionBelowTheClusterLevelIsRefused(t *testing.T) {
 	t.Parallel()
-	a := start(t, config(t, "a"), nil)
-	check(a.CheckDowngrade(t.Context(), kv.MaxLevel))
-	wantError(t, a.CheckDowngrade(t.Context(), kv.MaxLevel-1), "too old for cluster level")
+	clustertest.Run(t, func(t testing.TB) {
+		a := start(t, config(t, "a"), nil)
+		check(a.CheckDowngrade(t.Context(), kv.MaxLevel))
+		wantError(t, a.CheckDowngrade(t.Context(), kv.MaxLevel-1), "too old for cluster level")
+	})
 }
 
 func TestInitRefusesABusySocket(t *testing.T) {

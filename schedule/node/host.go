@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/internal/code"
@@ -115,14 +116,14 @@ func (n *Node) checkTunnel(ctx context.Context) error {
 // checkJoinPath looks for a firewall between this machine and the one that has invited it. It runs
 // before a join spends the token.
 func (c *Config) checkJoinPath(ctx context.Context) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", c.joinAddr())
+	conn, err := new(sockets.Dialer).DialContext(ctx, "tcp", c.joinAddr())
 	if err != nil {
 		return fmt.Errorf("check the address, and that TCP port %d is open there: %w", c.Ports.API, err)
 	}
 	conn.Close()
 	peer := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 	for _, port := range []uint16{c.Ports.Client, c.Ports.Peer} {
-		conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", netip.AddrPortFrom(peer, port).String())
+		conn, err := (&sockets.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", netip.AddrPortFrom(peer, port).String())
 		if err == nil {
 			conn.Close()
 		} else if !errors.Is(err, syscall.ECONNREFUSED) { // a spare does not listen

@@ -24,6 +24,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/filelock"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
@@ -153,7 +154,7 @@ func (c *Config) enter(ctx context.Context, mark []byte, fill func(context.Conte
 	if err := c.describe(ctx); err != nil {
 		return err
 	}
-	if err := c.checkPorts(); err != nil {
+	if err := c.checkPorts(ctx); err != nil {
 		return err
 	}
 	if _, err = fill(ctx); err == nil {
@@ -258,7 +259,7 @@ func (c *Config) describe(ctx context.Context) error {
 }
 
 // checkPorts runs before a join spends the token.
-func (c *Config) checkPorts() error {
+func (c *Config) checkPorts(ctx context.Context) error {
 	all := []string{netip.AddrPortFrom(c.Self.Addr, c.Ports.Client).String(), netip.AddrPortFrom(c.Self.Addr, c.Ports.Peer).String(), c.apiAddr(c.Self.Addr)}
 	if c.Gateway != nil {
 		all = slices.Insert(all, 0, c.gatewayAddr())
@@ -267,7 +268,7 @@ func (c *Config) checkPorts() error {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	for _, address := range all {
-		l, err := net.Listen("tcp", address)
+		l, err := sockets.Listen(ctx, address)
 		if err != nil {
 			return fmt.Errorf("strake needs this port: %w", err)
 		}

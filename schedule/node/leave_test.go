@@ -11,13 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // departures returns the kinds of the events in which a machine has gone.
-func departures(t *testing.T, n *node.Node, id string) (kinds []registry.EventKind) {
+func departures(t testing.TB, n *node.Node, id string) (kinds []registry.EventKind) {
 	for _, e := range must(n.Fleet().Events(t.Context(), time.Time{})) {
 		if e.Machine == id && (e.Kind == registry.EventMachineDown || e.Kind == registry.EventMachineLost) {
 			kinds = append(kinds, e.Kind)
@@ -28,83 +29,89 @@ func departures(t *testing.T, n *node.Node, id string) (kinds []registry.EventKi
 
 func TestEachWayOutIsRecordedAsARemoval(t *testing.T) {
 	t.Parallel()
-	ctx := limited(t)
-	a := start(t, config(t, "a"), nil)
-	for _, way := range []struct {
-		name string
-		take func(*node.Node) error
-	}{
-		{"leaves", func(n *node.Node) error { return n.Leave(ctx) }},
-		{"is-removed", func(*node.Node) error { _, err := a.Remove(ctx, "is-removed"); return err }},
-		{"removes-itself", func(n *node.Node) error { _, err := n.Remove(ctx, "removes-itself"); return err }},
-	} {
-		cfg := config(t, way.name)
-		cfg.TTL = time.Hour // only a removal ends the registration
-		check(way.take(start(t, cfg, a)))
-		err := wait.Until(ctx, func() error {
-			if got, want := departures(t, a, way.name), []registry.EventKind{registry.EventMachineDown}; !slices.Equal(got, want) {
-				return fmt.Errorf("the machine that %s: got the events %v, want %v", way.name, got, want)
+	clustertest.Run(t, func(t testing.TB) {
+		ctx := limited(t)
+		a := start(t, config(t, "a"), nil)
+		for _, way := range []struct {
+			name string
+			take func(*node.Node) error
+		}{
+			{"leaves", func(n *node.Node) error { return n.Leave(ctx) }},
+			{"is-removed", func(*node.Node) error { _, err := a.Remove(ctx, "is-removed"); return err }},
+			{"removes-itself", func(n *node.Node) error { _, err := n.Remove(ctx, "removes-itself"); return err }},
+		} {
+			cfg := config(t, way.name)
+			cfg.TTL = time.Hour // only a removal ends the registration
+			check(way.take(start(t, cfg, a)))
+			err := wait.Until(ctx, func() error {
+				if got, want := departures(t, a, way.name), []registry.EventKind{registry.EventMachineDown}; !slices.Equal(got, want) {
+					return fmt.Errorf("the machine that %s: got the events %v, want %v", way.name, got, want)
+				}
+				if got := must(registry.New(a.Store(), registry.Config{}).Names(ctx)); len(got) != 1 {
+					return fmt.Errorf("the machine that %s: got the names %v, want only a", way.name, got)
+				}
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
 			}
-			if got := must(registry.New(a.Store(), registry.Config{}).Names(ctx)); len(got) != 1 {
-				return fmt.Errorf("the machine that %s: got the names %v, want only a", way.name, got)
-			}
-			return nil
-		})
-		if err != nil {
-			t.Fatal(err)
 		}
-	}
+	})
 }
 
 // The program strake calls Init, and another process calls Open.
 func TestAMachineThatJoinsAgainTakesUnitsAndMovesNone(t *testing.T) {
 	t.Parallel()
-	ctx := limited(t)
-	a := start(t, config(t, "a"), nil)
-	deployWeb(t, a, "HealthGrace=1s")
-	b := start(t, config(t, "b"), a)
-	check(a.Leave(ctx))
+	clustertest.Run(t, func(t testing.TB) {
+		ctx := limited(t)
+		a := start(t, config(t, "a"), nil)
+		deployWeb(t, a, "HealthGrace=1s")
+		b := start(t, config(t, "b"), a)
+		check(a.Leave(ctx))
 
-	again := config(t, "a")
-	again.Join = must(b.Invite(ctx, time.Hour))
-	check(node.Init(ctx, again))
-	a = start(t, again, nil)
-	if got := must(b.Fleet().MachineStatus(ctx, "a")).State; got != "open" {
-		t.Errorf("a is ready and %s, want open", got)
-	}
-	for _, m := range must(b.Fleet().Moves(ctx)) {
-		if m.To == "a" {
-			t.Errorf("got the move %+v, want none to a", m)
+		again := config(t, "a")
+		again.Join = must(b.Invite(ctx, time.Hour))
+		check(node.Init(ctx, again))
+		a = start(t, again, nil)
+		if got := must(b.Fleet().MachineStatus(ctx, "a")).State; got != "open" {
+			t.Errorf("a is ready and %s, want open", got)
 		}
-	}
+		for _, m := range must(b.Fleet().Moves(ctx)) {
+			if m.To == "a" {
+				t.Errorf("got the move %+v, want none to a", m)
+			}
+		}
 
-	check(a.Fleet().Drain(ctx, "a"))
-	check(a.Close(ctx))
-	start(t, again, nil)
-	if got := must(b.Fleet().MachineStatus(ctx, "a")).State; got != "draining" {
-		t.Errorf("a is %s after a restart, want that only its first start ends a drain", got)
-	}
+		check(a.Fleet().Drain(ctx, "a"))
+		check(a.Close(ctx))
+		start(t, again, nil)
+		if got := must(b.Fleet().MachineStatus(ctx, "a")).State; got != "draining" {
+			t.Errorf("a is %s after a restart, want that only its first start ends a drain", got)
+		}
+	})
 }
 
 func TestAMissingDirectoryAppearsWholeOrNotAtAll(t *testing.T) {
 	t.Parallel()
-	cfg := config(t, "a")
-	parent := cfg.Dir
-	cfg.Dir = filepath.Join(parent, "machine")
-	want := func(names string) {
-		t.Helper()
-		var got []string
-		for _, e := range must(os.ReadDir(parent)) {
-			got = append(got, e.Name())
+	clustertest.Run(t, func(t testing.TB) {
+		cfg := config(t, "a")
+		parent := cfg.Dir
+		cfg.Dir = filepath.Join(parent, "machine")
+		want := func(names string) {
+			t.Helper()
+			var got []string
+			for _, e := range must(os.ReadDir(parent)) {
+				got = append(got, e.Name())
+			}
+			if strings.Join(got, " ") != names {
+				t.Errorf("got the directories %v, want %s", got, names)
+			}
 		}
-		if strings.Join(got, " ") != names {
-			t.Errorf("got the directories %v, want %s", got, names)
-		}
-	}
-	check(os.MkdirAll(cfg.Dir+".enroll-"+strings.Repeat("A", 26)+"/interrupted", 0o700))
-	check(os.Mkdir(cfg.Dir+".enrollment", 0o700))
-	wantError(t, node.Restore(t.Context(), cfg, strings.NewReader("no backup"), node.RestoreOptions{Key: "key"}), "backup")
-	want("machine.enrollment")
-	check(node.Init(t.Context(), cfg))
-	want("machine machine.enrollment")
+		check(os.MkdirAll(cfg.Dir+".enroll-"+strings.Repeat("A", 26)+"/interrupted", 0o700))
+		check(os.Mkdir(cfg.Dir+".enrollment", 0o700))
+		wantError(t, node.Restore(t.Context(), cfg, strings.NewReader("no backup"), node.RestoreOptions{Key: "key"}), "backup")
+		want("machine.enrollment")
+		check(node.Init(t.Context(), cfg))
+		want("machine machine.enrollment")
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -17,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/internal/lookout"
 )
@@ -32,7 +32,7 @@ const pulseTimeout = 10 * time.Second
 
 func (n *Node) newLookout() *lookout.Lookout {
 	return &lookout.Lookout{
-		Self: n.watched(n.id.Self()), DeadAfter: n.cfg.DeadAfter, Dial: new(net.Dialer).DialContext, Send: n.sendPulses, Logger: n.cfg.Logger,
+		Self: n.watched(n.id.Self()), DeadAfter: n.cfg.DeadAfter, Dial: new(sockets.Dialer).DialContext, Send: n.sendPulses, Logger: n.cfg.Logger,
 		Machines: func() (all []lookout.Machine) {
 			for _, m := range n.id.Machines() {
 				all = append(all, n.watched(m))
@@ -54,7 +54,7 @@ func (n *Node) watched(m trust.Machine) lookout.Machine {
 
 // sendPulses tells the receiver the DeadAfter of this machine, because its TTL is its own setting, too.
 func (n *Node) sendPulses(ctx context.Context, to lookout.Machine, pulses io.ReadCloser) error {
-	dialer := net.Dialer{Timeout: 2 * time.Second, Control: func(_, _ string, c syscall.RawConn) (err error) {
+	dialer := sockets.Dialer{Timeout: 2 * time.Second, Control: func(_, _ string, c syscall.RawConn) (err error) {
 		return errors.Join(c.Control(func(fd uintptr) {
 			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int((n.cfg.DeadAfter + pulseTimeout).Milliseconds()))
 		}), err)

@@ -18,11 +18,11 @@ import (
 // scrapeLimit is below the default timeout of Prometheus.
 const scrapeLimit = 8 * time.Second
 
-func (n *Node) collectFindings(metrics chan<- prometheus.Metric) {
+func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Metric) {
 	if n.units == nil { // Open is registering the collector
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), scrapeLimit)
+	ctx, cancel := context.WithTimeout(ctx, scrapeLimit)
 	defer cancel()
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
 	gauge := func(name, help string, value float64, labels prometheus.Labels) {

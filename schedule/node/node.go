@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/httpserver"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/server"
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
@@ -87,7 +88,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.events = recorder.New(n.registry, n.cfg.Logger)
 	n.alerts, n.router = n.newAlerter(), n.newRouter()
 	// The ports come first: if this machine runs already, its units and its socket must stay.
-	if err = n.listen(); err == nil {
+	if err = n.listen(ctx); err == nil {
 		err = n.openUnits(ctx)
 	}
 	if err != nil {
@@ -112,14 +113,14 @@ func (n *Node) newRouter() *router.Router {
 	})
 }
 
-func (n *Node) listen() (err error) {
-	if n.public, err = net.Listen("tcp", n.cfg.apiAddr(n.id.Self().Addr)); err != nil {
+func (n *Node) listen(ctx context.Context) (err error) {
+	if n.public, err = sockets.Listen(ctx, n.cfg.apiAddr(n.id.Self().Addr)); err != nil {
 		return err
 	}
 	// A flood of connections must not take the file descriptors and the memory of the store.
 	n.public = tls.NewListener(netutil.LimitListener(n.public, 512), n.serverTLS())
 	if n.cfg.Gateway != nil {
-		if n.gateway, err = net.Listen("tcp", n.cfg.gatewayAddr()); err != nil {
+		if n.gateway, err = sockets.Listen(ctx, n.cfg.gatewayAddr()); err != nil {
 			return err
 		}
 	}
@@ -147,6 +148,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	if n.cfg.Alert.isSet() {
 		m.Capabilities = map[string]bool{alert.Capability: true}
 	}
+	collectFindings := func(metrics chan<- prometheus.Metric) { n.collectFindings(sockets.Background(ctx), metrics) }
 	cfg := fleet.Config{
 		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
 		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), n.cfg.cluster().Scale(time.Second)), // the engine's TTL must be shorter than the machine's TTL
@@ -154,7 +156,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client, Pool: n.poolConfig(),
 		Outdated: n.findOutdated,
 		// The node is not running yet, so Prometheus accepts any metrics from these collectors.
-		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(n.collectFindings)},
+		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(collectFindings)},
 	}
 	if n.cfg.Services {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -18,6 +17,8 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/client"
@@ -26,31 +27,38 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/memory"
 )
 
 // config returns a machine at a loopback address of its own.
-func config(t *testing.T, name string) node.Config {
-	addr := netip.AddrFrom4([4]byte{127, 1 + rand.N[byte](250), rand.N[byte](255), 1 + rand.N[byte](250)})
+func config(t testing.TB, name string) node.Config {
+	addr := clustertest.Addr()
 	return node.Config{
 		Dir: t.TempDir(), Self: trust.Machine{Name: name, ID: name, Addr: addr}, Ports: node.Ports{Client: 13379, Peer: 13380, API: 13381},
 		Logger: slog.New(slog.NewTextHandler(t.Output(), nil)).With("on", name),
 	}
 }
 
-func limited(t *testing.T) context.Context {
+func limited(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func open(t *testing.T, cfg node.Config) *node.Node {
+// open opens a node until the test ends. A child process would stop the fake clock, so there the default
+// Runner is in memory. Like the child processes, its units do not outlive the node.
+func open(t testing.TB, cfg node.Config) *node.Node {
+	onFakeClock := sockets.NetworkOf(t.Context()) != nil
+	if onFakeClock && cfg.Runner == nil {
+		cfg.Runner = memory.New()
+	}
 	n := must(node.Open(t.Context(), cfg))
 	t.Cleanup(func() { check(n.Close(context.Background())) })
 	return n
 }
 
 // start opens a node and waits for it. With a sponsor, it joins that cluster.
-func start(t *testing.T, cfg node.Config, sponsor *node.Node) *node.Node {
+func start(t testing.TB, cfg node.Config, sponsor *node.Node) *node.Node {
 	if sponsor != nil {
 		cfg.Join = must(sponsor.Invite(t.Context(), time.Hour))
 	}
@@ -59,13 +67,13 @@ func start(t *testing.T, cfg node.Config, sponsor *node.Node) *node.Node {
 	return n
 }
 
-func deployWeb(t *testing.T, n *node.Node, options string) {
+func deployWeb(t testing.TB, n *node.Node, options string) {
 	folder := must(deploy.Read(fstest.MapFS{"web.service": {Data: []byte("[Service]\nExecStart=/bin/sleep 600\n[X-Fleet]\n" + options)}}))
 	check(must(deploy.NewPlan(t.Context(), n.Fleet(), folder, deploy.PlanOptions{})).Apply(limited(t), n.Fleet(), deploy.WaitOptions{Grace: time.Millisecond}))
 }
 
 // awaitStatus waits until the machines, units and problems match a regular expression.
-func awaitStatus(t *testing.T, n *node.Node, want string) {
+func awaitStatus(t testing.TB, n *node.Node, want string) {
 	t.Helper()
 	err := wait.Until(limited(t), func() error {
 		s := must(n.Status(t.Context()))
@@ -89,7 +97,7 @@ func awaitStatus(t *testing.T, n *node.Node, want string) {
 	}
 }
 
-func wantError(t *testing.T, err error, text string) {
+func wantError(t testing.TB, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
 		t.Errorf("got %v, want an error with %q", err, text)
@@ -98,114 +106,124 @@ func wantError(t *testing.T, err error, text string) {
 
 func TestMachinesLeaveAreRemovedAndJoinAgain(t *testing.T) {
 	t.Parallel()
-	ctx, first := limited(t), config(t, "a")
-	a := start(t, first, nil)
-	deployWeb(t, a, "")
-	wantError(t, a.Leave(ctx), "the last machine")
-	b := start(t, config(t, "b"), a)
-	check(a.Leave(ctx))
-	check(a.Wait())
-	_, err := node.Open(ctx, first)
-	wantError(t, err, "to join again, delete "+first.Dir)
-	awaitStatus(t, b, "b up; web.service is working on b")
+	clustertest.Run(t, func(t testing.TB) {
+		ctx, first := limited(t), config(t, "a")
+		a := start(t, first, nil)
+		deployWeb(t, a, "")
+		wantError(t, a.Leave(ctx), "the last machine")
+		b := start(t, config(t, "b"), a)
+		check(a.Leave(ctx))
+		check(a.Wait())
+		_, err := node.Open(ctx, first)
+		wantError(t, err, "to join again, delete "+first.Dir)
+		awaitStatus(t, b, "b up; web.service is working on b")
 
-	start(t, config(t, "a"), b)
-	c := start(t, config(t, "c"), b)
-	check(c.Close(ctx))
-	awaitStatus(t, b, "b up; a up; c unreachable; web.service is working on b; c does not respond.*")
-	if r := must(b.Remove(ctx, "c")); r.Machine.Name != "c" || r.Unconfirmed != nil {
-		t.Errorf("got %+v, want a confirmed removal of c", r)
-	}
-	awaitStatus(t, b, "b up; a up; web.service is working on b")
-	for id, m := range must(registry.New(b.Store(), registry.Config{}).Names(ctx)) {
-		if m.Down {
-			t.Errorf("got the name %s for %s, want none after its removal", m.Name, id)
+		start(t, config(t, "a"), b)
+		c := start(t, config(t, "c"), b)
+		check(c.Close(ctx))
+		awaitStatus(t, b, "b up; a up; c unreachable; web.service is working on b; c does not respond.*")
+		if r := must(b.Remove(ctx, "c")); r.Machine.Name != "c" || r.Unconfirmed != nil {
+			t.Errorf("got %+v, want a confirmed removal of c", r)
 		}
-	}
+		awaitStatus(t, b, "b up; a up; web.service is working on b")
+		for id, m := range must(registry.New(b.Store(), registry.Config{}).Names(ctx)) {
+			if m.Down {
+				t.Errorf("got the name %s for %s, want none after its removal", m.Name, id)
+			}
+		}
+	})
 }
 
 func TestNoUnitWorksOnAMachineThatDoesNotRespond(t *testing.T) {
 	t.Parallel()
-	a := start(t, config(t, "a"), nil)
-	start(t, config(t, "b"), a)
-	c := start(t, config(t, "c"), a)
-	deployWeb(t, a, "MachineID=c")
-	check(c.Close(limited(t)))
-	if u := must(a.Status(limited(t))).Fleet.Units; len(u) > 0 && u[0].Verdict.OK {
-		t.Errorf("got the verdict %q, want none that is OK", u[0].Verdict)
-	}
+	clustertest.Run(t, func(t testing.TB) {
+		a := start(t, config(t, "a"), nil)
+		start(t, config(t, "b"), a)
+		c := start(t, config(t, "c"), a)
+		deployWeb(t, a, "MachineID=c")
+		check(c.Close(limited(t)))
+		if u := must(a.Status(limited(t))).Fleet.Units; len(u) > 0 && u[0].Verdict.OK {
+			t.Errorf("got the verdict %q, want none that is OK", u[0].Verdict)
+		}
+	})
 }
 
 func TestAMachineWithAUnitThatCannotMoveStays(t *testing.T) {
 	t.Parallel()
-	a := start(t, config(t, "a"), nil)
-	start(t, config(t, "b"), a)
-	deployWeb(t, a, "MachineID=a")
-	wantError(t, a.Leave(limited(t)), "web.service cannot move")
-	awaitStatus(t, a, "a up; b up; web.service is working on a")
+	clustertest.Run(t, func(t testing.TB) {
+		a := start(t, config(t, "a"), nil)
+		start(t, config(t, "b"), a)
+		deployWeb(t, a, "MachineID=a")
+		wantError(t, a.Leave(limited(t)), "web.service cannot move")
+		awaitStatus(t, a, "a up; b up; web.service is working on a")
+	})
 }
 
 func TestARestartNeedsNoQuorumAndABackupRestoresAll(t *testing.T) {
 	t.Parallel()
-	ctx, first, second := limited(t), config(t, "a"), config(t, "b")
-	a := start(t, first, nil)
-	b := start(t, second, a)
-	deployWeb(t, a, "")
-	must(a.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
-	check(wait.Until(ctx, func() error { // until then, a is a quorum by itself
-		if role := must(a.Status(ctx)).Machines[1].Role; role != "member" {
-			return errors.New("b is a " + role)
-		}
-		return nil
-	}))
-	check(errors.Join(a.Close(ctx), b.Close(ctx)))
-	a = open(t, first)
-	awaitStatus(t, a, "a up; b unreachable; this machine reaches no quorum.*")
-	b = start(t, second, nil)
-	awaitStatus(t, a, "a up; b up; web.service is working on .")
+	clustertest.Run(t, func(t testing.TB) {
+		ctx, first, second := limited(t), config(t, "a"), config(t, "b")
+		a := start(t, first, nil)
+		b := start(t, second, a)
+		deployWeb(t, a, "")
+		must(a.Store().Set(ctx, "/color", "red", kv.SetOptions{}))
+		check(wait.Until(ctx, func() error { // until then, a is a quorum by itself
+			if role := must(a.Status(ctx)).Machines[1].Role; role != "member" {
+				return errors.New("b is a " + role)
+			}
+			return nil
+		}))
+		check(errors.Join(a.Close(ctx), b.Close(ctx)))
+		a = open(t, first)
+		awaitStatus(t, a, "a up; b unreachable; this machine reaches no quorum.*")
+		b = start(t, second, nil)
+		awaitStatus(t, a, "a up; b up; web.service is working on .")
 
-	var backup bytes.Buffer
-	tool := must(node.Connect(second))
-	defer tool.Close()
-	check(tool.Backup(ctx, &backup))
-	third, key := config(t, "c"), node.RestoreOptions{Key: b.Identity().Secret()}
-	wantError(t, node.Restore(ctx, third, bytes.NewReader(backup.Bytes()[:backup.Len()/2]), key), "read the backup")
-	wantError(t, node.Restore(ctx, first, bytes.NewReader(backup.Bytes()), key), "needs an empty directory")
-	check(node.Restore(ctx, third, &backup, key))
-	c := start(t, third, nil)
-	if s := must(c.Status(ctx)); s.Fleet.Units[0].Verdict.OK && s.Fleet.Units[0].Machine != "c" {
-		t.Errorf("right after the restore, the unit %s", s.Fleet.Units[0].Verdict.On(s.Fleet.Units[0].Machine))
-	}
-	awaitStatus(t, c, "c up; web.service is working on c")
-	if got := must(c.Store().Get(ctx, "/color", kv.GetOptions{})).Node.Value; got != "red" {
-		t.Errorf("got %q, want red", got)
-	}
+		var backup bytes.Buffer
+		tool := must(node.Connect(second))
+		defer tool.Close()
+		check(tool.Backup(ctx, &backup))
+		third, key := config(t, "c"), node.RestoreOptions{Key: b.Identity().Secret()}
+		wantError(t, node.Restore(ctx, third, bytes.NewReader(backup.Bytes()[:backup.Len()/2]), key), "read the backup")
+		wantError(t, node.Restore(ctx, first, bytes.NewReader(backup.Bytes()), key), "needs an empty directory")
+		check(node.Restore(ctx, third, &backup, key))
+		c := start(t, third, nil)
+		if s := must(c.Status(ctx)); s.Fleet.Units[0].Verdict.OK && s.Fleet.Units[0].Machine != "c" {
+			t.Errorf("right after the restore, the unit %s", s.Fleet.Units[0].Verdict.On(s.Fleet.Units[0].Machine))
+		}
+		awaitStatus(t, c, "c up; web.service is working on c")
+		if got := must(c.Store().Get(ctx, "/color", kv.GetOptions{})).Node.Value; got != "red" {
+			t.Errorf("got %q, want red", got)
+		}
+	})
 }
 
 func TestABadConfigSpendsNoInviteAndHarmsNoNode(t *testing.T) {
 	t.Parallel()
-	first, second := config(t, "a"), config(t, "b")
-	a := start(t, first, nil)
-	second.Join = must(a.Invite(t.Context(), time.Hour))
-	for want, change := range map[string]func(*node.Config){
-		"Dir is missing":         func(c *node.Config) { c.Dir = "" },
-		"TTL is less":            func(c *node.Config) { c.TTL = 10 },
-		"unknown backend":        func(c *node.Config) { c.Network = &node.NetworkConfig{Backend: "vxlna"} },
-		"malformed token":        func(c *node.Config) { c.Join.Token = "" },
-		"needs this port":        func(c *node.Config) { c.Self.Addr = first.Self.Addr },
-		"choose another name":    func(c *node.Config) { c.Self.Name = "a" },
-		"to another machine":     func(c *node.Config) { c.Dir = first.Dir },
-		"address already in use": func(c *node.Config) { *c = first },
-	} {
-		cfg := second
-		change(&cfg)
-		_, err := node.Open(t.Context(), cfg)
-		wantError(t, err, want)
-	}
-	start(t, second, nil)
-	awaitStatus(t, a, "a up; b up")
-	_, err := a.Upgrade(limited(t), []byte("program"), node.UpgradeOptions{})
-	wantError(t, err, "takes no upgrades")
+	clustertest.Run(t, func(t testing.TB) {
+		first, second := config(t, "a"), config(t, "b")
+		a := start(t, first, nil)
+		second.Join = must(a.Invite(t.Context(), time.Hour))
+		for want, change := range map[string]func(*node.Config){
+			"Dir is missing":         func(c *node.Config) { c.Dir = "" },
+			"TTL is less":            func(c *node.Config) { c.TTL = 10 },
+			"unknown backend":        func(c *node.Config) { c.Network = &node.NetworkConfig{Backend: "vxlna"} },
+			"malformed token":        func(c *node.Config) { c.Join.Token = "" },
+			"needs this port":        func(c *node.Config) { c.Self.Addr = first.Self.Addr },
+			"choose another name":    func(c *node.Config) { c.Self.Name = "a" },
+			"to another machine":     func(c *node.Config) { c.Dir = first.Dir },
+			"address already in use": func(c *node.Config) { *c = first },
+		} {
+			cfg := second
+			change(&cfg)
+			_, err := node.Open(t.Context(), cfg)
+			wantError(t, err, want)
+		}
+		start(t, second, nil)
+		awaitStatus(t, a, "a up; b up")
+		_, err := a.Upgrade(limited(t), []byte("program"), node.UpgradeOptions{})
+		wantError(t, err, "takes no upgrades")
+	})
 }
 
 func TestDNSGatewayAndSocketNeedNoRoot(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/reboot/updateengine"
@@ -68,7 +69,7 @@ func (im *image) Bless(context.Context) error { return im.locked(func() { im.dis
 var systemBus sync.Mutex
 
 // startBus gives the test a system bus of its own.
-func startBus(t *testing.T) *updateengine.Conn {
+func startBus(t testing.TB) *updateengine.Conn {
 	systemBus.Lock()
 	t.Cleanup(systemBus.Unlock)
 	daemon := exec.Command("dbus-daemon", "--session", "--nofork", "--print-address")
@@ -82,7 +83,7 @@ func startBus(t *testing.T) *updateengine.Conn {
 }
 
 // serveUpdates runs the update service until the returned function is called.
-func serveUpdates(t *testing.T, cfg node.Config, im *image, conn *updateengine.Conn) (stop func()) {
+func serveUpdates(t testing.TB, cfg node.Config, im *image, conn *updateengine.Conn) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -197,9 +198,9 @@ func TestAMachineThatHasUpdatedBeforeItJoinedCanRollBack(t *testing.T) {
 	awaitPage(t, a, cfg, "waits for its reboot into 1")
 }
 
-func awaitPage(t *testing.T, n *node.Node, cfg node.Config, want string) {
+func awaitPage(t testing.TB, n *node.Node, cfg node.Config, want string) {
 	t.Helper()
-	browser := http.Client{Transport: &http.Transport{TLSClientConfig: n.Identity().Client()}}
+	browser := http.Client{Transport: clustertest.Transport(t, n.Identity().Client())}
 	defer browser.CloseIdleConnections()
 	if err := wait.Until(limited(t), func() error {
 		response := must(browser.Get("https://" + netip.AddrPortFrom(cfg.Self.Addr, cfg.Ports.API).String()))

@@ -10,9 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/unit"
-	"github.com/strakeproject/strake/unit/process"
+	"github.com/strakeproject/strake/unit/memory"
 )
 
 // lateRunner lists its units only after ready is closed, and starts none.
@@ -34,28 +35,29 @@ func (lateRunner) Start(context.Context, ...string) error { return errors.New("o
 
 func TestTheStatusDoesNotTrustStatesFromBeforeARestart(t *testing.T) {
 	t.Parallel()
-	ctx, cfg := limited(t), config(t, "a")
-	runner := must(process.Open(ctx, process.Config{Dir: t.TempDir()}))
-	t.Cleanup(func() { check(runner.Close(context.Background())) })
-	cfg.Runner = runner
-	n := start(t, cfg, nil)
-	deployWeb(t, n, "")
-	check(n.Close(ctx))
-	check(runner.Stop(ctx, "web.service"))
+	clustertest.Run(t, func(t testing.TB) {
+		ctx, cfg := limited(t), config(t, "a")
+		runner := memory.New()
+		cfg.Runner = runner
+		n := start(t, cfg, nil)
+		deployWeb(t, n, "")
+		check(n.Close(ctx))
+		check(runner.Stop(ctx, "web.service"))
 
-	late := lateRunner{runner, make(chan struct{})}
-	cfg.Runner = late
-	n = start(t, cfg, nil)
-	impatient := must(node.WithCatchUpTime(n.Client, time.Millisecond).Status(ctx))
-	if got := fmt.Sprint(impatient.Problems); !strings.Contains(got, "a has not yet reported the current states") {
-		t.Errorf("while the machine is behind: got the problems %s", got)
-	}
-	if got := impatient.Fleet.Units[0].Verdict; got.OK {
-		t.Errorf("while the machine is behind: got the verdict %q for a stopped unit", got)
-	}
+		late := lateRunner{runner, make(chan struct{})}
+		cfg.Runner = late
+		n = start(t, cfg, nil)
+		impatient := must(node.WithCatchUpTime(n.Client, time.Millisecond).Status(ctx))
+		if got := fmt.Sprint(impatient.Problems); !strings.Contains(got, "a has not yet reported the current states") {
+			t.Errorf("while the machine is behind: got the problems %s", got)
+		}
+		if got := impatient.Fleet.Units[0].Verdict; got.OK {
+			t.Errorf("while the machine is behind: got the verdict %q for a stopped unit", got)
+		}
 
-	time.AfterFunc(500*time.Millisecond, func() { close(late.ready) })
-	if s := must(n.Status(ctx)); len(s.Problems) != 1 || !strings.Contains(fmt.Sprint(s.Problems), "web.service") {
-		t.Errorf("got the problems %v, and the verdict %q for a stopped unit", s.Problems, s.Fleet.Units[0].Verdict)
-	}
+		time.AfterFunc(500*time.Millisecond, func() { close(late.ready) })
+		if s := must(n.Status(ctx)); len(s.Problems) != 1 || !strings.Contains(fmt.Sprint(s.Problems), "web.service") {
+			t.Errorf("got the problems %v, and the verdict %q for a stopped unit", s.Problems, s.Fleet.Units[0].Verdict)
+		}
+	})
 }

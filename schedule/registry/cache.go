@@ -155,8 +155,8 @@ func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 		}
 	}
 	c.start.Do(func() {
-		var ctx context.Context // other caches may outlast this one
-		ctx, c.cancel = context.WithCancel(context.Background())
+		ctx := context.WithoutCancel(ctx) // other caches may outlast this one
+		ctx, c.cancel = context.WithCancel(ctx)
 		for i, d := range c.dirs {
 			d.next = next[i]
 			follow := c.follow
