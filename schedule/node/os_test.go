@@ -16,6 +16,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/strakeproject/strake/internal/clustertest"
@@ -82,18 +83,35 @@ func startBus(t testing.TB) *updateengine.Conn {
 	return must(updateengine.Dial(t.Context()))
 }
 
-// serveUpdates runs the update service until the returned function is called.
-func serveUpdates(t testing.TB, cfg node.Config, im *image, conn *updateengine.Conn) (stop func()) {
+func (im *image) config() node.OSConfig {
+	settings := func() (rollout.Settings, error) { return rollout.Settings{Server: "server"}, nil }
+	return node.OSConfig{Image: im, Settings: settings}
+}
+
+// inBackground runs a service until stop is called, or the test ends.
+func inBackground(t testing.TB, service func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	running.Go(func() {
-		settings := func() (rollout.Settings, error) { return rollout.Settings{Server: "server"}, nil }
-		// The bus may not have released the name of the last service yet.
-		check(wait.Until(ctx, func() error { return node.RunOSUpdates(ctx, cfg, node.OSConfig{Image: im, Settings: settings}) }))
-	})
+	running.Go(func() { check(service(ctx)) })
 	stop = func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
-	check(wait.Until(limited(t), func() error { _, err := conn.Status(ctx); return err }))
+	return stop
+}
+
+// serveUpdates runs the update service until the returned function is called.
+func serveUpdates(t testing.TB, cfg node.Config, im *image, conn *updateengine.Conn) (stop func()) {
+	stop = inBackground(t, func(ctx context.Context) error {
+		// The bus may not have released the name of the last service yet.
+		return wait.Until(ctx, func() error { return node.RunOSUpdates(ctx, cfg, im.config()) })
+	})
+	check(wait.Until(limited(t), func() error { _, err := conn.Status(t.Context()); return err }))
+	return stop
+}
+
+// runUpdates is serveUpdates for the fake clock.
+func runUpdates(t testing.TB, cfg node.Config, im *image) (stop func()) {
+	stop = inBackground(t, func(ctx context.Context) error { return node.RunOSUpdatesWithoutBus(ctx, cfg, im.config()) })
+	synctest.Wait()
 	return stop
 }
 
@@ -129,42 +147,46 @@ func TestTheUpdateServiceOfAMachineAloneAnswersLikeUpdateEngine(t *testing.T) {
 
 func TestUpdatesShowInTheStatusAndOnThePage(t *testing.T) {
 	t.Parallel()
-	ctx, conn, cfg, im := limited(t), startBus(t), config(t, "a"), &image{disk: rollout.Versions{Running: "1"}}
-	cfg.PageReaders = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	a := start(t, cfg, nil)
-	deployWeb(t, a, "")
-	updates := a.OSUpdates("")
-	wantError(t, updates.Check(ctx), node.ErrNoImage.Error())
-	stop := serveUpdates(t, cfg, im, conn)
-	boot := func(v rollout.Versions) {
-		stop()
-		im.disk = v
-		stop = serveUpdates(t, cfg, im, conn)
-	}
-	awaitPage(t, a, cfg, "<th>a<td>1<.*stable<td>has not checked yet")
-	wantError(t, a.OSUpdates("beta").Pause(ctx), "no machine follows")
-	_, err := updates.Rollback(ctx)
-	wantError(t, err, "no version before 1 on the disk of a")
-	wantError(t, updates.Check(ctx), "a: check for an update: <server> is down")
-	awaitStatus(t, a, ".*; operating system of a: check for an update: <server> is down")
-	awaitPage(t, a, cfg, "banner bad.*&lt;server&gt; is down")
+	clustertest.Run(t, func(t testing.TB) {
+		ctx := limited(t)
+		cfg := config(t, "a")
+		im := &image{disk: rollout.Versions{Running: "1"}}
+		cfg.PageReaders = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+		a := start(t, cfg, nil)
+		deployWeb(t, a, "")
+		updates := a.OSUpdates("")
+		wantError(t, updates.Check(ctx), node.ErrNoImage.Error())
+		stop := runUpdates(t, cfg, im)
+		boot := func(v rollout.Versions) {
+			stop()
+			im.disk = v
+			stop = runUpdates(t, cfg, im)
+		}
+		awaitPage(t, a, cfg, "<th>a<td>1<.*stable<td>has not checked yet")
+		wantError(t, a.OSUpdates("beta").Pause(ctx), "no machine follows")
+		_, err := updates.Rollback(ctx)
+		wantError(t, err, "no version before 1 on the disk of a")
+		wantError(t, updates.Check(ctx), "a: check for an update: <server> is down")
+		awaitStatus(t, a, ".*; operating system of a: check for an update: <server> is down")
+		awaitPage(t, a, cfg, "banner bad.*&lt;server&gt; is down")
 
-	check(errors.Join(updates.Pause(ctx), im.locked(func() { im.newest = "2" })))
-	wantError(t, updates.Check(ctx), "is paused")
-	check(updates.Resume(ctx))
-	awaitPage(t, a, cfg, "waits for its reboot into 2")
-	check(exec.Command("grep", "-q", "web.service", cfg.Dir+"/before-update.json").Run())
-	boot(rollout.Versions{Running: "2", Previous: "1", Trial: true})
-	awaitPage(t, a, cfg, "<td>2<.*on trial\n")
-	boot(rollout.Versions{Running: "1", Failed: "2"})
-	wantError(t, updates.Wait(ctx), "a: update to version 2 failed: the machine fell back to version 1")
-	awaitStatus(t, a, ".*; reboots are halted since .*: a: update to version 2 failed.*")
-	awaitPage(t, a, cfg, "strake os resume")
-	if got := must(updates.Rollback(ctx)); got != "2" {
-		t.Errorf("the rollback has condemned version %s", got)
-	}
-	check(updates.Wait(ctx))
-	awaitStatus(t, a, "a up; web.service is working on a")
+		check(errors.Join(updates.Pause(ctx), im.locked(func() { im.newest = "2" })))
+		wantError(t, updates.Check(ctx), "is paused")
+		check(updates.Resume(ctx))
+		awaitPage(t, a, cfg, "waits for its reboot into 2")
+		check(exec.Command("grep", "-q", "web.service", cfg.Dir+"/before-update.json").Run())
+		boot(rollout.Versions{Running: "2", Previous: "1", Trial: true})
+		awaitPage(t, a, cfg, "<td>2<.*on trial\n")
+		boot(rollout.Versions{Running: "1", Failed: "2"})
+		wantError(t, updates.Wait(ctx), "a: update to version 2 failed: the machine fell back to version 1")
+		awaitStatus(t, a, ".*; reboots are halted since .*: a: update to version 2 failed.*")
+		awaitPage(t, a, cfg, "strake os resume")
+		if got := must(updates.Rollback(ctx)); got != "2" {
+			t.Errorf("the rollback has condemned version %s", got)
+		}
+		check(updates.Wait(ctx))
+		awaitStatus(t, a, "a up; web.service is working on a")
+	})
 }
 
 func TestABadVersionIsNotBlamedOnAMachineWhereItWorks(t *testing.T) {

@@ -46,6 +46,11 @@ type OSConfig struct {
 //
 // It returns nil when ctx ends, and when the machine in cfg.Dir joins or leaves a cluster. Call it again then.
 func RunOSUpdates(ctx context.Context, cfg Config, o OSConfig) error {
+	return runOSUpdates(ctx, cfg, o, updateengine.Serve)
+}
+
+// runOSUpdates makes the agent, which serve runs until its context ends.
+func runOSUpdates(ctx context.Context, cfg Config, o OSConfig, serve func(context.Context, *rollout.Agent) error) error {
 	if o.Image == nil {
 		if o.Image = (sysupdate.Image{}); !(sysupdate.Image{}).IsInstalled() {
 			return errors.New("this machine has not booted Strake's image from a disk")
@@ -89,7 +94,7 @@ func RunOSUpdates(ctx context.Context, cfg Config, o OSConfig) error {
 	}
 	a, err := rollout.NewAgent(agent)
 	if err == nil {
-		err = updateengine.Serve(ctx, a)
+		err = serve(ctx, a)
 	}
 	if ctx.Err() != nil {
 		return nil

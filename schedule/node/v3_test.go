@@ -16,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/schedule/node"
 )
 
+// The gateway asks the kernel for the user of a connection, so this test needs real sockets.
 func TestUsersAndAlarmsOfV3ShowInTheStatusAndStopNoMachine(t *testing.T) {
 	t.Parallel()
 	ctx := limited(t)
