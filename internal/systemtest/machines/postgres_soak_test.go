@@ -14,10 +14,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/examples/lab/machinelab"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-var postgresEvents = flag.Int("postgres.events", 100, "number of random events of TestSoakOfPostgreSQL")
+var (
+	postgresBackups = flag.Int("postgres.backups", 10, "number of rounds of TestSoakBackupsOfPostgreSQL")
+	postgresEvents  = flag.Int("postgres.events", 100, "number of random events of TestSoakOfPostgreSQL")
+)
 
 // smallPostgres has a short WAL, so that events also hit checkpoints and reused segments.
 const smallPostgres = `Copies=2
@@ -70,6 +74,58 @@ func TestSoakOfPostgreSQL(t *testing.T) {
 	t.Logf("%d acknowledged rows, of which %d were only in kept data; %d starts on kept data", s.checked, s.checked-len(s.live), s.keptStarts)
 	t.Logf("seconds from the loss of the source to working: %s", summary(s.failovers))
 	t.Logf("seconds between two writers: %s", summary(s.margins))
+}
+
+// TestSoakBackupsOfPostgreSQL makes pairs of backups. The first one meets files that checkpoints write. The second one
+// meets the same files at rest. With Copies=1 the source makes the backups, and else a holder.
+func TestSoakBackupsOfPostgreSQL(t *testing.T) {
+	for _, copies := range []string{"Copies=1", "Copies=2"} {
+		t.Run(copies, func(t *testing.T) {
+			shared := map[string]string{"/mnt/backup": t.TempDir()}
+			s := &postgresSoak{postgres: bootPostgres(t, quickCopies, func(c *machinelab.Config) { c.Devices = shared })}
+			t.Cleanup(s.logJournals)
+			s.deploy(1, copies)
+			s.source = s.indexOf("db")
+			m := s.machines[s.source]
+			const login = " -h 127.0.0.1 -U postgres -d postgres "
+			run(t, m, postgresBin+"pgbench"+login+"-iq --partitions 100 && strake backup --to /mnt/backup/restic")
+			write(t, m, "/root/checkpoints.sql", "CHECKPOINT \\watch 0.1\n")
+			for range *postgresBackups {
+				stopLoad := s.startLoad(100)
+				run(t, m, "systemd-run --collect --unit=checkpoints "+postgresBin+"psql"+login+"-qf /root/checkpoints.sql")
+				rest := func() {
+					// Later writes would give each file a new time, and so hide an old block.
+					s.await("the snapshot of the backup", s.isSaving)
+					stopLoad()
+					run(t, m, "systemctl stop checkpoints")
+				}
+				s.checkBackup(rest)
+				s.query(s.source, postgresPort, "CHECKPOINT")
+				s.checkBackup(func() {})
+			}
+		})
+	}
+}
+
+func (s *postgresSoak) isSaving() bool {
+	return slices.ContainsFunc(s.machines, func(m *machinelab.Machine) bool {
+		return run(s.T, m, "ls -d /var/lib/strake-pool/*/work-backup; true") != ""
+	})
+}
+
+// checkBackup requires that a new backup has equal sums of pgbench, and all rows from before the call.
+func (s *postgresSoak) checkBackup(meanwhile func()) {
+	before := s.history()
+	done := make(chan error, 1)
+	go func() {
+		_, err := s.machines[s.source].Run(s.Context(), "", "timeout", "600", "fleetctl", "backup")
+		done <- err
+	}()
+	meanwhile()
+	ok(s.T, <-done)
+	if lost := s.missingInRestored(s.source, "", before); len(lost) > 0 {
+		s.Fatalf("the backup lacks %d of %d earlier rows, from row %d on", len(lost), len(before), lost[0].row)
+	}
 }
 
 // do reports whether the event allows a fail-over.
@@ -226,7 +282,8 @@ func (s *postgresSoak) check(mayLose bool) {
 	}
 	s.live = slices.DeleteFunc(s.live, func(c commit) bool { return slices.Contains(lost, c) })
 	for _, k := range s.onlyGroup(m).Kept {
-		rest := s.missingInKept(k, lost)
+		rest := s.missingInRestored(slices.Index(s.ids, k.Machine), "--kept "+k.Name, lost)
+		s.keptStarts++
 		if first := slices.IndexFunc(lost, func(c commit) bool { return !slices.Contains(rest, c) }); first >= 0 {
 			transcript(s.T, m, fmt.Sprintf("\n$ ! strake status\n^Problem: volume .* lacks what was written on m%d after\n--kept %s", lost[first].machine+1, k.Name))
 			if at := lost[first].acknowledged; at.Before(k.LostAfter) {
@@ -242,15 +299,13 @@ func (s *postgresSoak) check(mayLose bool) {
 	s.awaitGreen(m)
 }
 
-// missingInKept starts a second PostgreSQL on kept data, and returns the commits that it lacks.
-func (s *postgresSoak) missingInKept(k registry.KeptData, commits []commit) []commit {
+// missingInRestored starts a second PostgreSQL on the files from a restore with some flags, and returns the commits that it lacks.
+func (s *postgresSoak) missingInRestored(i int, flags string, commits []commit) []commit {
 	const control = "setpriv --reuid 65534 --regid 65534 --clear-groups " + postgresBin + "pg_ctl -D /srv/kept/rows/pg "
-	i := slices.Index(s.ids, k.Machine)
-	run(s.T, s.machines[i], "timeout 180 fleetctl volume restore rows --to /srv/kept --kept "+k.Name+` && chmod 755 /srv/kept && cd /srv/kept/rows/pg &&
+	run(s.T, s.machines[i], "timeout 180 fleetctl volume restore rows --to /srv/kept "+flags+` && chmod 755 /srv/kept && cd /srv/kept/rows/pg &&
 		ln -sfn /srv/kept/wal/pg pg_wal && rm -f postmaster.pid && echo host all all all trust >pg_hba.conf &&
 		`+control+`start -l log -o "-F -p 5433 -h 0.0.0.0 -k ''" || { cat log >&2; false; }`)
 	defer run(s.T, s.machines[i], control+"stop -m immediate && rm -r /srv/kept")
-	s.keptStarts++
 	return s.missing(i, 5433, commits)
 }
 
