@@ -54,7 +54,7 @@ func ok(t *testing.T, err error) {
 }
 
 // storedReleases have their data in testdata/releases. The first one has no strake, and v3 begins with the third one.
-var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638"}
+var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638", "762f4f21"}
 
 // unpack returns a folder with the data of a release, see testdata/releases/record.
 func unpack(t *testing.T, release string) string {

@@ -24,12 +24,15 @@ func withLoopDevices(c *machinelab.Config) {
 }
 
 // bootPools boots machines that can have pools, and that share the folder /mnt/backup.
-func bootPools(t *testing.T, n int, config string) *site {
+func bootPools(t *testing.T, n int, config string, adjust ...func(*machinelab.Config)) *site {
 	t.Parallel()
 	shared := t.TempDir()
 	s := newSite(t, n, func(c *machinelab.Config) {
 		withLoopDevices(c)
 		c.Files["/etc/strake.yaml"], c.Devices = machinelab.File{Content: config}, map[string]string{"/mnt/backup": shared}
+		for _, f := range adjust {
+			f(c)
+		}
 	})
 	t.Cleanup(func() {
 		for i, m := range s.machines {

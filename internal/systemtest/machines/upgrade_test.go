@@ -41,6 +41,18 @@ func buildRelease(commit string) ([]byte, error) {
 	return os.ReadFile(filepath.Join(dir, "program"))
 }
 
+// withRelease makes /root/strake the program of a commit. The present version is /root/new/strake.
+func withRelease(t *testing.T, commit string) func(*machinelab.Config) {
+	old, err := buildRelease(commit)
+	ok(t, err)
+	program := t.TempDir() + "/strake"
+	ok(t, os.WriteFile(program, old, 0o755))
+	return func(c *machinelab.Config) {
+		c.Programs["/root/new/strake"] = c.Programs["/root/strake"]
+		c.Programs["/root/strake"] = program
+	}
+}
+
 // bootLastRelease forms a cluster of three machines with /root/old/strake.
 func bootLastRelease(t *testing.T) (*site, *machinelab.Machine) {
 	debianRoot(t)
@@ -160,6 +172,26 @@ $ strake status; ! strake upgrade old/strake
 would start notes.container without the data of ./data
 $ fleetctl restart notes.container && ! strake upgrade old/strake
 would start notes.container without the data of ./data`)
+}
+
+func TestCopiesAndBackupsGoOnThroughAnUpgradeFromLevel5(t *testing.T) {
+	s := bootPools(t, 3, quickCopies, withRelease(t, "762f4f21"))
+	s.form()
+	m := s.unpack("copies.txtar")
+	check := s.startLoad()
+	transcript(t, m, `
+$ echo Copies=3 >>wiki/wiki.container && fleetctl apply wiki && fleetctl exec wiki -- sh -c 'echo one >/pages/page'
+$ strake backup --to /mnt/backup/restic && ! (exec -a fleetctl new/strake backup)
+the server is too old to start a backup
+$ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && fleetctl backup
+$ fleetctl volume move systemd-pages m2 && fleetctl exec wiki -- sh -c 'echo three >>/pages/page'
+$ eventually `+allCopied+`
+$ strake upgrade /root/strake --only m1 && cmp strake /usr/bin/strake && new/strake upgrade
+$ fleetctl exec wiki -- busybox cat /pages/page | xargs
+^one two three$
+$ fleetctl volume restore systemd-pages --to /mnt/backup/last && xargs </mnt/backup/last/systemd-pages/page
+^one two$`)
+	check()
 }
 
 func TestAVersionThatBreaksSomethingIsRolledBack(t *testing.T) {

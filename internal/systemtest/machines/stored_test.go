@@ -1,0 +1,140 @@
+//go:build linux
+
+package machines_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/kv"
+)
+
+var recordRelease = flag.String("record", "", "`commit` whose machines TestRecordMachines records")
+
+// releasesWithPools have the files of two machines in ../testdata/releases.
+var releasesWithPools = []string{"762f4f21"}
+
+const (
+	// storedFiles has all that Strake stores on a machine, with the data of Podman and of the registry.
+	storedFiles = "etc/strake.yaml var/lib/strake* var/lib/fleet var/lib/plain var/lib/containers"
+	exactTar    = "tar --xattrs --xattrs-include='*' --numeric-owner --sparse -C /"
+	readShop    = "fleetctl exec db -- busybox cat /version /password /files/logo /rows/rows | xargs"
+	withGrant   = "fleetctl --endpoint https://10.77.0.1:49153 --token-file /mnt/backup/"
+)
+
+func storedArchive(release string, machine int) string {
+	return fmt.Sprintf("../testdata/releases/%s-m%d.tar.gz", release, machine+1)
+}
+
+// withStoredID gives a machine the ID that it has in the records.
+func withStoredID(c *machinelab.Config) {
+	c.Files["/etc/machine-id"] = machinelab.File{Content: fmt.Sprintf("%s%031d\n", c.Name[1:], 0)}
+}
+
+// extract unpacks some paths of a recorded machine, or all.
+func (s *site) extract(release string, machine int, paths string) {
+	archive, err := os.ReadFile(storedArchive(release, machine))
+	ok(s.T, err)
+	_, err = s.machines[machine].Run(limited(s.T), string(archive), "sh", "-c", exactTar+" -xz "+paths)
+	ok(s.T, err)
+}
+
+// TestRecordMachines is a step of ../testdata/releases/record. The file rows of the volume rows ends up as:
+//
+//	one            in the first backup
+//	one two        in the last backup
+//	one two kept   in kept data
+//	one two live   in the live data on m1, and in its copy on m2
+func TestRecordMachines(t *testing.T) {
+	if *recordRelease == "" {
+		t.Skip("needs the flag -record")
+	}
+	s := bootPools(t, 2, quickCopies, withStoredID, withRelease(t, *recordRelease))
+	m := s.serveImages()
+	s.unpack("stored.txtar")
+	run(t, m, "/root/strake up")
+	s.join(s.machines[1], m)
+	add := func(row string) string { return "podman exec db busybox sh -c 'echo " + row + " >>/rows/rows'" }
+	transcript(t, m, `
+$ ./release.sh v1 && fleetctl secret set registry-auth <auth.json && echo hunter2 | fleetctl secret set db-password
+$ fleetctl apply shop && echo written >/var/lib/plain/note && ./release.sh v2
+$ for role in admin operate; do strake grant add $role --role $role >/mnt/backup/$role || exit; done
+$ `+add("one")+` && podman exec db busybox sh -c 'chown 70:71 /rows/rows && chmod 640 /rows/rows'
+$ strake backup --to /mnt/backup/restic && strake recovery-key >/mnt/backup/key && date -u +%FT%TZ >/mnt/backup/first && sleep 1
+$ `+add("two")+` && strake backup --now
+$ `+add("kept")+` && fleetctl volume restore rows && `+add("live")+`
+$ eventually `+allCopied+`
+$ eventually strake status && `+readShop+`
+keeps unused data
+^v1 hunter2 logo one two live$`)
+	for _, m := range s.machines {
+		run(t, m, "systemctl kill --kill-whom=main -s STOP strake") // the store stays as after a crash
+	}
+	for i, paths := range []string{storedFiles + " mnt/backup", storedFiles} {
+		transcript(t, s.machines[i], `
+$ podman rm --all --force && podman rmi localhost/web && podman image prune --force && rm -rf /var/lib/containers/cache
+$ sync -f /var/lib/strake-pool && fsfreeze -f /var/lib/strake-pool && { cp --sparse=always /var/lib/strake-pool.img .; fsfreeze -u /var/lib/strake-pool; }
+$ mv strake-pool.img /var/lib && cd / && `+exactTar+` --exclude='var/lib/strake-pool/*' -cf /root/stored.tar $(ls -d `+paths+` 2>/dev/null)`)
+		ok(t, os.WriteFile(storedArchive(*recordRelease, i), []byte(run(t, s.machines[i], "gzip -9n </root/stored.tar")), 0o644))
+	}
+}
+
+func TestTheMachinesOfEachReleaseStartOnTheirData(t *testing.T) {
+	t.Parallel()
+	for _, release := range releasesWithPools {
+		t.Run(release, func(t *testing.T) {
+			s := bootPools(t, 2, quickCopies, withStoredID)
+			for i := range s.machines {
+				s.extract(release, i, "")
+			}
+			m := s.serveImages()
+			s.unpack("stored.txtar")
+			for _, m := range s.machines {
+				run(t, m, "/root/strake install")
+			}
+			transcript(t, m, `
+$ eventually `+readShop+`
+# The tag of the image has moved to v2.
+^v1 hunter2 logo one two live$
+$ eventually strake status && systemctl is-active plain && cat /var/lib/plain/note
+^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$
+^written$
+$ fleetctl apply shop && fleetctl application list --no-legend
+^Nothing to change$
+^shop\s.*db.container,plain.service$
+$ fleetctl volume restore rows --to /root/kept --kept $(fleetctl volume list | awk '/former data/ {print $1}') && xargs <kept/rows/rows
+^one two kept$
+$ ! `+withGrant+`operate backup && `+withGrant+`admin backup && fleetctl events
+# The test of the backup also compares the copy with the live data.
+^this needs the role admin, and grant operate has the role operate$
+its restore is tested
+grant admin has asked for a backup
+$ fleetctl volume move rows m2 && `+readShop+`
+^v1 hunter2 logo one two live$
+$ fleetctl stop plain && rm -r /var/lib/plain && mkdir /var/lib/plain && fleetctl start --no-block plain
+$ eventually ! strake status
+# The new folder lacks the recorded epoch.
+fleetctl volume accept /var/lib/plain`)
+		})
+	}
+}
+
+func TestTheRepositoryOfEachReleaseRestoresWithoutAWrite(t *testing.T) {
+	t.Parallel()
+	for _, release := range releasesWithPools {
+		t.Run(release, func(t *testing.T) {
+			s := bootPools(t, 1, quickCopies)
+			s.extract(release, 0, "mnt/backup var/lib/containers/registry")
+			transcript(t, s.serveImages(), `
+$ mount -o remount,bind,ro /mnt/backup && ./strake restore --from /mnt/backup/restic --key-file /mnt/backup/key
+$ fleetctl volume restore --yes rows && `+readShop+` && podman exec db busybox stat -c '%u:%g %a' /rows/rows
+^v1 hunter2 logo one two$
+^70:71 640$
+$ fleetctl volume restore rows --at $(cat /mnt/backup/first) --to /root/first && xargs <first/rows/rows
+^one$`)
+		})
+	}
+}
