@@ -1,7 +1,7 @@
 //go:build linux
 
 // These tests boot machines with systemd, and run Strake on them. They need root, and the programs that
-// .ci/run installs:
+// ".ci/run full" installs:
 //
 //	examples/lab/debian-root /var/tmp/strake-root
 //	STRAKE_LAB=on STRAKE_LAB_ROOT=/var/tmp/strake-root go test ./internal/systemtest/machines -run NAME
