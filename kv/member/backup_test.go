@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -96,37 +97,39 @@ func TestAMemberWithALogOfAnotherKindIsRefused(t *testing.T) {
 
 func TestTheLastMemberLeftGoesOnAlone(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	for i, m := range c.members {
-		<-m.Ready()
-		set(t, m, "/a", string(rune('0'+i)))
-	}
-	// Two members are a quorum, so member 0 may not have the last value yet. A quorum read
-	// waits for it.
-	wantValue(t, c.members[0], "/a", "2", kv.GetOptions{Quorum: true})
-	clusterID := c.members[0].ClusterID()
-	lost := []uint64{c.members[1].ID(), c.members[2].ID()}
-	for i := range c.members {
-		c.halt(i)
-	}
-	c.gone[1], c.gone[2] = true, true
-	c.tune = func(cfg *member.Config) { cfg.ForceNewCluster = true }
-	c.start(0)
-	m := c.members[0]
-	wantValue(t, m, "/a", "2", kv.GetOptions{Quorum: true})
-	set(t, m, "/b", "3")
-	if got := m.Members(); len(got) != 1 || got[0].PeerURLs[0] != c.initial[0].URLs[0] {
-		t.Errorf("members are %+v", got)
-	}
-	if m.ClusterID() == clusterID {
-		t.Error("the cluster is still the one that the lost members belong to")
-	}
-	waitFor(t, func() bool { return !m.Published(lost[0]) && !m.Published(lost[1]) })
-	// Members can be added to the new cluster.
-	c.tune = nil
-	i := c.add(0)
-	c.awaitVote(i)
-	wantValue(t, c.members[i], "/b", "3", kv.GetOptions{Quorum: true})
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		for i, m := range c.members {
+			<-m.Ready()
+			set(t, m, "/a", string(rune('0'+i)))
+		}
+		// Two members are a quorum, so member 0 may not have the last value yet. A quorum read
+		// waits for it.
+		wantValue(t, c.members[0], "/a", "2", kv.GetOptions{Quorum: true})
+		clusterID := c.members[0].ClusterID()
+		lost := []uint64{c.members[1].ID(), c.members[2].ID()}
+		for i := range c.members {
+			c.halt(i)
+		}
+		c.gone[1], c.gone[2] = true, true
+		c.tune = func(cfg *member.Config) { cfg.ForceNewCluster = true }
+		c.start(0)
+		m := c.members[0]
+		wantValue(t, m, "/a", "2", kv.GetOptions{Quorum: true})
+		set(t, m, "/b", "3")
+		if got := m.Members(); len(got) != 1 || got[0].PeerURLs[0] != c.initial[0].URLs[0] {
+			t.Errorf("members are %+v", got)
+		}
+		if m.ClusterID() == clusterID {
+			t.Error("the cluster is still the one that the lost members belong to")
+		}
+		waitFor(t, func() bool { return !m.Published(lost[0]) && !m.Published(lost[1]) })
+		// Members can be added to the new cluster.
+		c.tune = nil
+		i := c.add(0)
+		c.awaitVote(i)
+		wantValue(t, c.members[i], "/b", "3", kv.GetOptions{Quorum: true})
+	})
 }
 
 func TestWithoutDataAForcedClusterIsAnOrdinaryOne(t *testing.T) {

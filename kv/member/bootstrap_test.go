@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -77,10 +76,10 @@ func TestListenWantsAddresses(t *testing.T) {
 	}
 }
 
-// newTLSCluster is newCluster over TLS.
+// newTLSCluster is a cluster with TLS on real sockets.
 func newTLSCluster(t *testing.T, settings func(i int) httppeer.TLSConfig) *cluster {
 	t.Helper()
-	return newTunedCluster(t, 3, func(cfg *member.Config) {
+	return newClusterOn(t, onSockets(), 3, func(cfg *member.Config) {
 		i := int(cfg.Name[1] - '0')
 		var err error
 		if cfg.PeerTLS, err = httppeer.LoadTLS(settings(i)); err != nil {
@@ -100,7 +99,7 @@ func newTLSCluster(t *testing.T, settings func(i int) httppeer.TLSConfig) *clust
 
 func TestMembersProveToEachOtherWhoTheyAre(t *testing.T) {
 	t.Parallel()
-	cert, key, err := member.SelfSigned(t.TempDir(), porttest.Host())
+	cert, key, err := member.SelfSigned(t.TempDir(), "127.0.0.1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +114,7 @@ func TestMembersWithCertificatesOfTheirOwnTalkUnverified(t *testing.T) {
 	t.Parallel()
 	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 	c := newTLSCluster(t, func(i int) httppeer.TLSConfig {
-		cert, key, err := member.SelfSigned(dirs[i], porttest.Host())
+		cert, key, err := member.SelfSigned(dirs[i], "127.0.0.1")
 		if err != nil {
 			t.Error(err)
 		}

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/raftstore"
@@ -23,8 +23,8 @@ const (
 	election  = 200 * time.Millisecond
 )
 
-// A cluster is several members in this process. They use real files and a loopback
-// network that tests can interrupt.
+// A cluster is several members in this process. They use real files and a network that
+// tests can interrupt.
 type cluster struct {
 	t       *testing.T
 	dir     string
@@ -37,6 +37,7 @@ type cluster struct {
 	members []*member.Member     // nil when stopped
 }
 
+// newCluster starts a cluster on a network in memory. Call it inside synctest.Test.
 func newCluster(t *testing.T, n int) *cluster {
 	t.Helper()
 	return newTunedCluster(t, n, nil)
@@ -44,7 +45,12 @@ func newCluster(t *testing.T, n int) *cluster {
 
 func newTunedCluster(t *testing.T, n int, tune func(*member.Config)) *cluster {
 	t.Helper()
-	c := &cluster{t: t, dir: t.TempDir(), net: newNetwork(), tune: tune, gone: map[int]bool{}}
+	return newClusterOn(t, inMemory(), n, tune)
+}
+
+func newClusterOn(t *testing.T, network *network, n int, tune func(*member.Config)) *cluster {
+	t.Helper()
+	c := &cluster{t: t, dir: t.TempDir(), net: network, tune: tune, gone: map[int]bool{}}
 	var ls []net.Listener
 	for range n {
 		ls = append(ls, c.place())
@@ -67,12 +73,21 @@ func newTunedCluster(t *testing.T, n int, tune func(*member.Config)) *cluster {
 func (c *cluster) place() net.Listener {
 	c.t.Helper()
 	i := len(c.members)
-	l := porttest.Listen(c.t, porttest.Addr(c.t))
+	l := c.listen("127.0.0.1:0")
 	addr := l.Addr().String()
 	c.addrs = append(c.addrs, addr)
 	c.net.name(addr, i)
 	c.initial = append(c.initial, raftstore.InitialMember{Name: fmt.Sprintf("m%d", i), URLs: []string{"http://" + addr}})
 	c.members = append(c.members, nil)
+	return l
+}
+
+func (c *cluster) listen(addr string) net.Listener {
+	c.t.Helper()
+	l, err := c.net.listen("tcp", addr)
+	if err != nil {
+		c.t.Fatal(err)
+	}
 	return l
 }
 
@@ -177,7 +192,7 @@ func (c *cluster) open(i int, l net.Listener) {
 // start opens a member that was stopped.
 func (c *cluster) start(i int) {
 	c.t.Helper()
-	if c.open(i, porttest.Listen(c.t, c.addrs[i])); c.members[i] == nil {
+	if c.open(i, c.listen(c.addrs[i])); c.members[i] == nil {
 		c.t.FailNow()
 	}
 }
@@ -229,6 +244,9 @@ func (c *cluster) leader() (leader, other int) {
 
 // A network connects the members, except those that a test has isolated.
 type network struct {
+	listen func(network, addr string) (net.Listener, error)
+	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
+
 	mu    sync.Mutex
 	place map[string]int // member number by address
 	cut   map[int]bool   // isolated members
@@ -237,8 +255,23 @@ type network struct {
 
 var errCut = errors.New("network is cut")
 
-func newNetwork() *network {
-	return &network{place: map[string]int{}, cut: map[int]bool{}, conns: map[net.Conn][2]int{}}
+// onSockets returns a network of real sockets, which needs the real clock.
+func onSockets() *network {
+	return &network{
+		listen: net.Listen,
+		dial:   new(net.Dialer).DialContext,
+		place:  map[string]int{},
+		cut:    map[int]bool{},
+		conns:  map[net.Conn][2]int{},
+	}
+}
+
+func inMemory() *network {
+	var memory memnet.Network
+	n := onSockets()
+	n.listen = memory.Listen
+	n.dial = memory.Dial
+	return n
 }
 
 func (n *network) name(addr string, i int) {
@@ -249,8 +282,7 @@ func (n *network) name(addr string, i int) {
 
 func (n *network) dialer(from int) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	return func(ctx context.Context, proto, addr string) (net.Conn, error) {
-		var d net.Dialer
-		conn, err := d.DialContext(ctx, proto, addr)
+		conn, err := n.dial(ctx, proto, addr)
 		if err != nil {
 			return nil, err
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -36,10 +35,6 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 		os.Exit(0)
-	}
-	// The tests mostly wait for elections and TTLs, so run many in parallel. The flag -parallel overrides the number.
-	if err := flag.Set("test.parallel", "10"); err != nil {
-		panic(err)
 	}
 	os.Exit(m.Run())
 }
@@ -81,7 +76,7 @@ func runProcess(env string) error {
 	if p.Tight {
 		tight(&cfg)
 	}
-	f := &faults{net: newNetwork(), initial: p.Initial}
+	f := &faults{net: onSockets(), initial: p.Initial}
 	for i, m := range p.Initial {
 		f.net.name(strings.TrimPrefix(m.URLs[0], "http://"), i)
 	}

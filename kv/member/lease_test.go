@@ -10,6 +10,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -20,61 +21,65 @@ import (
 
 func TestRenewalsWriteNothingAndOutliveTheLeader(t *testing.T) {
 	t.Parallel()
-	c, ctx := newCluster(t, 3), t.Context()
-	leader, follower := c.leader()
-	m := c.members[follower]
-	// A new cluster writes its level, and the disk and the name of each member.
-	waitFor(t, func() bool { return m.Level() >= kv.LeaseLevel && m.KnowsAllDisks() })
-	for _, other := range c.members {
-		<-other.Ready()
-	}
-	l, err := m.Grant(ctx, 3*time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := m.Set(ctx, "/up", "yes", kv.SetOptions{Lease: l.ID}); err != nil {
-		t.Fatal(err)
-	}
-	renew := func() {
-		t.Helper()
-		for start := time.Now(); time.Since(start) < l.TTL+time.Second; time.Sleep(5 * time.Millisecond) {
-			if got, err := m.KeepAlive(ctx, l.ID); err != nil || got != l {
-				t.Fatalf("KeepAlive: got %+v, %v, want %+v", got, err, l)
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := newCluster(t, 3), t.Context()
+		leader, follower := c.leader()
+		m := c.members[follower]
+		// A new cluster writes its level, and the disk and the name of each member.
+		waitFor(t, func() bool { return m.Level() >= kv.LeaseLevel && m.KnowsAllDisks() })
+		for _, other := range c.members {
+			<-other.Ready()
+		}
+		l, err := m.Grant(ctx, 3*time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := m.Set(ctx, "/up", "yes", kv.SetOptions{Lease: l.ID}); err != nil {
+			t.Fatal(err)
+		}
+		renew := func() {
+			t.Helper()
+			for start := time.Now(); time.Since(start) < l.TTL+time.Second; time.Sleep(5 * time.Millisecond) {
+				if got, err := m.KeepAlive(ctx, l.ID); err != nil || got != l {
+					t.Fatalf("KeepAlive: got %+v, %v, want %+v", got, err, l)
+				}
 			}
 		}
-	}
-	before := m.Status()
-	renew()
-	if after := m.Status(); after.Last-before.Last > after.Term-before.Term { // each election has an entry
-		t.Errorf("the renewals have written %d entries", after.Last-before.Last)
-	}
-	c.net.isolate(leader)
-	renew()
-	wantValue(t, m, "/up", "yes", kv.GetOptions{Quorum: true})
-	w, err := m.Watch(ctx, "/up", kv.WatchOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for ev, err := range w.Events {
-		if err != nil || ev.Action != kv.ActionExpire {
-			t.Errorf("got %+v, %v, want the expiry", ev, err)
+		before := m.Status()
+		renew()
+		if after := m.Status(); after.Last-before.Last > after.Term-before.Term { // each election has an entry
+			t.Errorf("the renewals have written %d entries", after.Last-before.Last)
 		}
-		break
-	}
-	if _, err := m.KeepAlive(ctx, l.ID); !errors.Is(err, kv.ErrLeaseNotFound) {
-		t.Errorf("KeepAlive after the expiry: got %v, want ErrLeaseNotFound", err)
-	}
+		c.net.isolate(leader)
+		renew()
+		wantValue(t, m, "/up", "yes", kv.GetOptions{Quorum: true})
+		w, err := m.Watch(ctx, "/up", kv.WatchOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for ev, err := range w.Events {
+			if err != nil || ev.Action != kv.ActionExpire {
+				t.Errorf("got %+v, %v, want the expiry", ev, err)
+			}
+			break
+		}
+		if _, err := m.KeepAlive(ctx, l.ID); !errors.Is(err, kv.ErrLeaseNotFound) {
+			t.Errorf("KeepAlive after the expiry: got %v, want ErrLeaseNotFound", err)
+		}
+	})
 }
 
 func TestAClusterBelowTheLevelHasNoLeases(t *testing.T) {
 	t.Parallel()
-	c := newTunedCluster(t, 1, func(cfg *member.Config) { cfg.HoldLevel = func() error { return errors.New("held") } })
-	if _, err := c.members[0].Grant(t.Context(), time.Second); !errors.Is(err, errors.ErrUnsupported) {
-		t.Errorf("Grant: got %v, want ErrUnsupported", err)
-	}
-	if _, err := c.members[0].KeepAlive(t.Context(), 1); !errors.Is(err, kv.ErrLeaseNotFound) {
-		t.Errorf("KeepAlive: got %v, want ErrLeaseNotFound", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newTunedCluster(t, 1, func(cfg *member.Config) { cfg.HoldLevel = func() error { return errors.New("held") } })
+		if _, err := c.members[0].Grant(t.Context(), time.Second); !errors.Is(err, errors.ErrUnsupported) {
+			t.Errorf("Grant: got %v, want ErrUnsupported", err)
+		}
+		if _, err := c.members[0].KeepAlive(t.Context(), 1); !errors.Is(err, kv.ErrLeaseNotFound) {
+			t.Errorf("KeepAlive: got %v, want ErrLeaseNotFound", err)
+		}
+	})
 }
 
 // performOnLease executes an op whose Value is the ID of a lease.

@@ -377,8 +377,9 @@ func (m *Member) RemoveMember(ctx context.Context, id uint64) error {
 	ctx, cancel := m.withTimeout(ctx)
 	defer cancel()
 	err := m.node.Remove(ctx, id)
-	if errors.Is(err, raftstore.ErrStopped) && id == m.ID() {
-		// This member removed itself and may have stopped before Remove returned.
+	hasNoAnswer := errors.Is(err, raftstore.ErrStopped) || errors.Is(err, raftstore.ErrOutcomeUnknown)
+	if hasNoAnswer && id == m.ID() {
+		// A member that removes itself may stop, or lose its connection, before the answer arrives.
 		select {
 		case <-m.node.Done():
 			if errors.Is(m.node.Err(), raftstore.ErrRemoved) {

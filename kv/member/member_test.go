@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/strakeproject/strake/internal/porttest"
@@ -58,7 +59,7 @@ func TestASingleMemberNeedsNobody(t *testing.T) {
 
 func TestAnyMemberTakesWritesAndReadsThemBack(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
+	c := newClusterOn(t, onSockets(), 3, nil)
 	for i, m := range c.members {
 		key := fmt.Sprintf("/k%d", i)
 		set(t, m, key, "v")
@@ -71,174 +72,186 @@ func TestAnyMemberTakesWritesAndReadsThemBack(t *testing.T) {
 
 func TestMembersKnowEachOther(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	for _, m := range c.members {
-		<-m.Ready()
-	}
-	for _, m := range c.members {
-		if err := m.CheckHealth(t.Context()); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		for _, m := range c.members {
+			<-m.Ready()
 		}
-		got := m.Members()
-		if len(got) != 3 {
-			t.Fatalf("members: %+v", got)
-		}
-		for _, info := range got {
-			i := strings.TrimPrefix(info.Name, "m")
-			want := []string{"http://client" + i}
-			if !reflect.DeepEqual(info.ClientURLs, want) || len(info.PeerURLs) != 1 {
-				t.Errorf("member %+v, want client URLs %v", info, want)
+		for _, m := range c.members {
+			if err := m.CheckHealth(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			got := m.Members()
+			if len(got) != 3 {
+				t.Fatalf("members: %+v", got)
+			}
+			for _, info := range got {
+				i := strings.TrimPrefix(info.Name, "m")
+				want := []string{"http://client" + i}
+				if !reflect.DeepEqual(info.ClientURLs, want) || len(info.PeerURLs) != 1 {
+					t.Errorf("member %+v, want client URLs %v", info, want)
+				}
+			}
+			if !reflect.DeepEqual(got, c.members[0].Members()) {
+				t.Errorf("members differ: %+v and %+v", got, c.members[0].Members())
 			}
 		}
-		if !reflect.DeepEqual(got, c.members[0].Members()) {
-			t.Errorf("members differ: %+v and %+v", got, c.members[0].Members())
-		}
-	}
+	})
 }
 
 func TestTheClusterOutlivesItsLeader(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	leader, other := c.leader()
-	set(t, c.members[other], "/before", "1")
-	c.halt(leader)
-	set(t, c.members[other], "/while", "2")
-	c.start(leader)
-	for _, key := range []string{"/before", "/while"} {
-		if _, err := c.members[leader].Get(t.Context(), key, kv.GetOptions{Quorum: true}); err != nil {
-			t.Errorf("after its return the old leader has no %s: %v", key, err)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		leader, other := c.leader()
+		set(t, c.members[other], "/before", "1")
+		c.halt(leader)
+		set(t, c.members[other], "/while", "2")
+		c.start(leader)
+		for _, key := range []string{"/before", "/while"} {
+			if _, err := c.members[leader].Get(t.Context(), key, kv.GetOptions{Quorum: true}); err != nil {
+				t.Errorf("after its return the old leader has no %s: %v", key, err)
+			}
 		}
-	}
-	set(t, c.members[leader], "/after", "3")
+		set(t, c.members[leader], "/after", "3")
+	})
 }
 
 func TestAllMembersComeBackFromDisk(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	last := uint64(0)
-	for i := range 20 {
-		last = set(t, c.members[i%3], fmt.Sprintf("/k%d", i), "v").Index
-	}
-	for i := range c.members {
-		c.halt(i)
-	}
-	// A member with data ignores InitialCluster.
-	c.initial = []raftstore.InitialMember{{Name: "m0"}, {Name: "m1"}, {Name: "m2"}}
-	for i := range c.members {
-		c.start(i)
-	}
-	for _, m := range c.members {
-		ev, err := m.Get(t.Context(), "/", kv.GetOptions{Quorum: true})
-		if err != nil || len(ev.Node.Nodes) != 20 || ev.Index < last {
-			t.Errorf("after a restart the root has %d nodes at index %d, %v", len(ev.Node.Nodes), ev.Index, err)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		last := uint64(0)
+		for i := range 20 {
+			last = set(t, c.members[i%3], fmt.Sprintf("/k%d", i), "v").Index
 		}
-	}
+		for i := range c.members {
+			c.halt(i)
+		}
+		// A member with data ignores InitialCluster.
+		c.initial = []raftstore.InitialMember{{Name: "m0"}, {Name: "m1"}, {Name: "m2"}}
+		for i := range c.members {
+			c.start(i)
+		}
+		for _, m := range c.members {
+			ev, err := m.Get(t.Context(), "/", kv.GetOptions{Quorum: true})
+			if err != nil || len(ev.Node.Nodes) != 20 || ev.Index < last {
+				t.Errorf("after a restart the root has %d nodes at index %d, %v", len(ev.Node.Nodes), ev.Index, err)
+			}
+		}
+	})
 }
 
 func TestAFollowerDeliversWatchesInOrder(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	leader, follower := c.leader()
-	w, err := c.members[follower].Watch(t.Context(), "/q", kv.WatchOptions{Recursive: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	const n = 50
-	var writer sync.WaitGroup
-	defer writer.Wait()
-	writer.Go(func() {
-		for i := range n {
-			_, err := c.members[leader].CreateInOrder(context.Background(), "/q", fmt.Sprint(i), kv.CreateOptions{})
-			if err != nil {
-				t.Error(err)
-			}
-		}
-	})
-	i, index := 0, uint64(0)
-	for ev, err := range w.Events {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		leader, follower := c.leader()
+		w, err := c.members[follower].Watch(t.Context(), "/q", kv.WatchOptions{Recursive: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ev.Node.Value != fmt.Sprint(i) || ev.Index <= index {
-			t.Fatalf("event %d is %+v, after index %d", i, ev, index)
+		const n = 50
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			for i := range n {
+				_, err := c.members[leader].CreateInOrder(context.Background(), "/q", fmt.Sprint(i), kv.CreateOptions{})
+				if err != nil {
+					t.Error(err)
+				}
+			}
+		})
+		i, index := 0, uint64(0)
+		for ev, err := range w.Events {
+			if err != nil {
+				t.Fatal(err)
+			}
+			if ev.Node.Value != fmt.Sprint(i) || ev.Index <= index {
+				t.Fatalf("event %d is %+v, after index %d", i, ev, index)
+			}
+			index = ev.Index
+			if i++; i == n {
+				break
+			}
 		}
-		index = ev.Index
-		if i++; i == n {
-			break
+		c.halt(follower)
+		if _, err := c.members[leader].Get(t.Context(), "/q", kv.GetOptions{}); err != nil {
+			t.Error(err)
 		}
-	}
-	c.halt(follower)
-	if _, err := c.members[leader].Get(t.Context(), "/q", kv.GetOptions{}); err != nil {
-		t.Error(err)
-	}
+	})
 }
 
 func TestATTLSurvivesTheLeaderAndRunsOutOnce(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	leader, other := c.leader()
-	m := c.members[other]
-	w, err := m.Watch(t.Context(), "/ttl", kv.WatchOptions{Recursive: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i := range 3 {
-		if _, err := m.Set(t.Context(), fmt.Sprintf("/ttl/%d", i), "v", kv.SetOptions{TTL: time.Second}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if _, err := m.Set(t.Context(), "/ttl/late", "v", kv.SetOptions{TTL: 2 * time.Second}); err != nil {
-		t.Fatal(err)
-	}
-	c.halt(leader)
-	var expired []string
-	for ev, err := range w.Events {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		leader, other := c.leader()
+		m := c.members[other]
+		w, err := m.Watch(t.Context(), "/ttl", kv.WatchOptions{Recursive: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if ev.Action != kv.ActionExpire {
-			continue
+		for i := range 3 {
+			if _, err := m.Set(t.Context(), fmt.Sprintf("/ttl/%d", i), "v", kv.SetOptions{TTL: time.Second}); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if early := time.Until(ev.PrevNode.Expiration); early > 0 {
-			t.Errorf("%s expired %v early", ev.Node.Key, early)
+		if _, err := m.Set(t.Context(), "/ttl/late", "v", kv.SetOptions{TTL: 2 * time.Second}); err != nil {
+			t.Fatal(err)
 		}
-		if expired = append(expired, ev.Node.Key); ev.Node.Key == "/ttl/late" {
-			break
+		c.halt(leader)
+		var expired []string
+		for ev, err := range w.Events {
+			if err != nil {
+				t.Fatal(err)
+			}
+			if ev.Action != kv.ActionExpire {
+				continue
+			}
+			if early := time.Until(ev.PrevNode.Expiration); early > 0 {
+				t.Errorf("%s expired %v early", ev.Node.Key, early)
+			}
+			if expired = append(expired, ev.Node.Key); ev.Node.Key == "/ttl/late" {
+				break
+			}
 		}
-	}
-	if got, want := strings.Join(expired, " "), "/ttl/0 /ttl/1 /ttl/2 /ttl/late"; got != want {
-		t.Errorf("expired %s, want %s", got, want)
-	}
+		if got, want := strings.Join(expired, " "), "/ttl/0 /ttl/1 /ttl/2 /ttl/late"; got != want {
+			t.Errorf("expired %s, want %s", got, want)
+		}
+	})
 }
 
 func TestWithoutAQuorumReadsGoOnAndWritesFail(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	leader, other := c.leader()
-	set(t, c.members[leader], "/a", "1")
-	c.net.isolate(leader)
-	c.net.isolate(other)
-	wantValue(t, c.members[leader], "/a", "1", kv.GetOptions{})
-	for _, i := range []int{leader, other} {
-		ctx, cancel := context.WithTimeout(t.Context(), 3*election)
-		_, err := c.members[i].Set(ctx, "/a", "2", kv.SetOptions{})
-		cancel()
-		e, ok := errors.AsType[*kv.Error](err)
-		if !ok || e.Code != kv.CodeRaftInternal || !strings.HasPrefix(e.Cause, "etcdserver: request timed out") {
-			t.Errorf("write without a quorum: %v", err)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		leader, other := c.leader()
+		set(t, c.members[leader], "/a", "1")
+		c.net.isolate(leader)
+		c.net.isolate(other)
+		wantValue(t, c.members[leader], "/a", "1", kv.GetOptions{})
+		for _, i := range []int{leader, other} {
+			ctx, cancel := context.WithTimeout(t.Context(), 3*election)
+			_, err := c.members[i].Set(ctx, "/a", "2", kv.SetOptions{})
+			cancel()
+			e, ok := errors.AsType[*kv.Error](err)
+			if !ok || e.Code != kv.CodeRaftInternal || !strings.HasPrefix(e.Cause, "etcdserver: request timed out") {
+				t.Errorf("write without a quorum: %v", err)
+			}
+			if errors.Is(err, kv.ErrNotApplied) == errors.Is(err, kv.ErrOutcomeUnknown) {
+				t.Errorf("write without a quorum: outcome is neither known nor unknown: %v", err)
+			}
+			ctx, cancel = context.WithTimeout(t.Context(), 3*election)
+			_, err = c.members[i].Get(ctx, "/a", kv.GetOptions{Quorum: true})
+			cancel()
+			if !errors.Is(err, kv.ErrInternal) {
+				t.Errorf("quorum read without a quorum: %v", err)
+			}
 		}
-		if errors.Is(err, kv.ErrNotApplied) == errors.Is(err, kv.ErrOutcomeUnknown) {
-			t.Errorf("write without a quorum: outcome is neither known nor unknown: %v", err)
-		}
-		ctx, cancel = context.WithTimeout(t.Context(), 3*election)
-		_, err = c.members[i].Get(ctx, "/a", kv.GetOptions{Quorum: true})
-		cancel()
-		if !errors.Is(err, kv.ErrInternal) {
-			t.Errorf("quorum read without a quorum: %v", err)
-		}
-	}
-	c.net.heal()
-	set(t, c.members[other], "/a", "3")
+		c.net.heal()
+		set(t, c.members[other], "/a", "3")
+	})
 }
 
 func TestMistakesOfBootstrapAreNamed(t *testing.T) {
@@ -318,29 +331,31 @@ func TestNamesInURLsAreAsGoodAsAddresses(t *testing.T) {
 
 func TestAMemberThatLostItsDataIsRefused(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	for _, m := range c.members {
-		<-m.Ready()
-		if err := m.CheckHealth(t.Context()); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		for _, m := range c.members {
+			<-m.Ready()
+			if err := m.CheckHealth(t.Context()); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	id := c.members[1].ID()
-	c.halt(1)
-	cfg := c.config(1, porttest.Listen(t, c.addrs[1]))
-	cfg.DataDir, cfg.Existing = t.TempDir(), false
-	m, err := member.Open(t.Context(), cfg)
-	if err == nil {
-		m.Close(context.Background())
-	}
-	if want := fmt.Sprintf("member %x has already been bootstrapped", id); err == nil || !strings.HasSuffix(err.Error(), want) {
-		t.Errorf("got %v, want %s", err, want)
-	}
+		id := c.members[1].ID()
+		c.halt(1)
+		cfg := c.config(1, c.listen(c.addrs[1]))
+		cfg.DataDir, cfg.Existing = t.TempDir(), false
+		m, err := member.Open(t.Context(), cfg)
+		if err == nil {
+			m.Close(context.Background())
+		}
+		if want := fmt.Sprintf("member %x has already been bootstrapped", id); err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	})
 }
 
 func TestPeersAreToldTheMembers(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
+	c := newClusterOn(t, onSockets(), 1, nil)
 	<-c.members[0].Ready()
 	for _, tt := range []struct {
 		method, path string
@@ -370,7 +385,7 @@ func TestPeersAreToldTheMembers(t *testing.T) {
 
 func TestActivityShowsWhatPassesBetweenMembers(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
+	c := newClusterOn(t, onSockets(), 3, nil) // on the fake clock, a round trip takes no time
 	begun := time.Now()
 	for i := range 20 {
 		if _, err := c.members[0].Set(t.Context(), fmt.Sprintf("/k%d", i), "v", kv.SetOptions{TTL: time.Second}); err != nil {
@@ -420,56 +435,58 @@ func TestAMemberAloneHasNothingToSend(t *testing.T) {
 // after another member has become leader.
 func TestALeaderWithAWrongClockHarmsNoTTL(t *testing.T) {
 	t.Parallel()
-	const ahead = 12 * 365 * 24 * time.Hour
-	c := newTunedCluster(t, 3, func(cfg *member.Config) {
-		if cfg.Name == "m0" {
-			cfg.Now = func() time.Time { return time.Now().Add(ahead) }
+	synctest.Test(t, func(t *testing.T) {
+		const ahead = 12 * 365 * 24 * time.Hour
+		c := newTunedCluster(t, 3, func(cfg *member.Config) {
+			if cfg.Name == "m0" {
+				cfg.Now = func() time.Time { return time.Now().Add(ahead) }
+			}
+		})
+		setTTL := func(key string, ttl time.Duration) {
+			t.Helper()
+			_, other := c.leader()
+			if _, err := c.members[other].Set(t.Context(), key, "v", kv.SetOptions{TTL: ttl}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		gone := func(key string) bool {
+			_, other := c.leader()
+			_, err := c.members[other].Get(t.Context(), key, kv.GetOptions{Quorum: true})
+			return errors.Is(err, kv.ErrKeyNotFound)
+		}
+		// Transfer leadership until the member leads.
+		lead := func(i int) {
+			t.Helper()
+			waitFor(t, func() bool {
+				leader, _ := c.leader()
+				if leader != i {
+					// The member may refuse leadership, so try again.
+					ctx, cancel := context.WithTimeout(t.Context(), election)
+					defer cancel()
+					_ = c.members[leader].Transfer(ctx, c.id(i))
+				}
+				return leader == i
+			})
+		}
+
+		lead(1)
+		setTTL("/before", time.Hour)
+		lead(0)
+		setTTL("/during", time.Hour)
+		setTTL("/short", 10*time.Millisecond)
+		waitFor(t, func() bool { return gone("/short") })
+		lead(1)
+		setTTL("/after", 10*time.Millisecond)
+		waitFor(t, func() bool { return gone("/after") })
+		for _, key := range []string{"/before", "/during"} {
+			ev, err := c.members[1].Get(t.Context(), key, kv.GetOptions{Quorum: true})
+			if err != nil {
+				t.Errorf("%s has an hour to live: %v", key, err)
+				continue
+			}
+			if left := time.Until(ev.Node.Expiration); left < 50*time.Minute || left > time.Hour {
+				t.Errorf("%s is said to expire in %v, want nearly an hour", key, left)
+			}
 		}
 	})
-	setTTL := func(key string, ttl time.Duration) {
-		t.Helper()
-		_, other := c.leader()
-		if _, err := c.members[other].Set(t.Context(), key, "v", kv.SetOptions{TTL: ttl}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	gone := func(key string) bool {
-		_, other := c.leader()
-		_, err := c.members[other].Get(t.Context(), key, kv.GetOptions{Quorum: true})
-		return errors.Is(err, kv.ErrKeyNotFound)
-	}
-	// Transfer leadership until the member leads.
-	lead := func(i int) {
-		t.Helper()
-		waitFor(t, func() bool {
-			leader, _ := c.leader()
-			if leader != i {
-				// The member may refuse leadership, so try again.
-				ctx, cancel := context.WithTimeout(t.Context(), election)
-				defer cancel()
-				_ = c.members[leader].Transfer(ctx, c.id(i))
-			}
-			return leader == i
-		})
-	}
-
-	lead(1)
-	setTTL("/before", time.Hour)
-	lead(0)
-	setTTL("/during", time.Hour)
-	setTTL("/short", 10*time.Millisecond)
-	waitFor(t, func() bool { return gone("/short") })
-	lead(1)
-	setTTL("/after", 10*time.Millisecond)
-	waitFor(t, func() bool { return gone("/after") })
-	for _, key := range []string{"/before", "/during"} {
-		ev, err := c.members[1].Get(t.Context(), key, kv.GetOptions{Quorum: true})
-		if err != nil {
-			t.Errorf("%s has an hour to live: %v", key, err)
-			continue
-		}
-		if left := time.Until(ev.Node.Expiration); left < 50*time.Minute || left > time.Hour {
-			t.Errorf("%s is said to expire in %v, want nearly an hour", key, left)
-		}
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/strakeproject/strake/kv"
@@ -38,102 +39,109 @@ func wantV3(t *testing.T, m *member.Member, key, value string) {
 
 func TestNoV3CommandEntersTheLogWhileAMemberMayGoBack(t *testing.T) {
 	t.Parallel()
-	var released atomic.Bool
-	c := newTunedCluster(t, 3, func(cfg *member.Config) {
-		cfg.HoldLevel = func() error {
-			if released.Load() {
-				return nil
+	synctest.Test(t, func(t *testing.T) {
+		var released atomic.Bool
+		c := newTunedCluster(t, 3, func(cfg *member.Config) {
+			cfg.HoldLevel = func() error {
+				if released.Load() {
+					return nil
+				}
+				return errors.New("on trial")
 			}
-			return errors.New("on trial")
+		})
+		_, other := c.leader()
+		m := c.members[other]
+		if _, err := m.V3().Put(t.Context(), mvcc.Put{Key: []byte("/a")}); !errors.Is(err, errors.ErrUnsupported) || !errors.Is(err, kv.ErrNotApplied) {
+			t.Errorf("below the level: got %v, want unsupported and not applied", err)
+		}
+		released.Store(true)
+		set(t, m, "/a", "v2")
+		if revision := putV3(t, m, "/a", "v3"); revision != 2 {
+			t.Errorf("the first write has revision %d, want 2", revision)
+		}
+		for _, m := range c.members {
+			wantV3(t, m, "/a", "v3")
+			wantValue(t, m, "/a", "v2", kv.GetOptions{Quorum: true})
 		}
 	})
-	_, other := c.leader()
-	m := c.members[other]
-	if _, err := m.V3().Put(t.Context(), mvcc.Put{Key: []byte("/a")}); !errors.Is(err, errors.ErrUnsupported) || !errors.Is(err, kv.ErrNotApplied) {
-		t.Errorf("below the level: got %v, want unsupported and not applied", err)
-	}
-	released.Store(true)
-	set(t, m, "/a", "v2")
-	if revision := putV3(t, m, "/a", "v3"); revision != 2 {
-		t.Errorf("the first write has revision %d, want 2", revision)
-	}
-	for _, m := range c.members {
-		wantV3(t, m, "/a", "v3")
-		wantValue(t, m, "/a", "v2", kv.GetOptions{Quorum: true})
-	}
 }
 
 func TestASnapshotBringsV3KeysLeasesAndEvents(t *testing.T) {
 	t.Parallel()
-	c := newTunedCluster(t, 3, func(cfg *member.Config) { cfg.LogRetainBytes, cfg.LogCapBytes = 16<<10, 16<<10 })
-	l, f := c.leader()
-	leader, follower, ctx := c.members[l], c.members[f], t.Context()
-	first := putV3(t, follower, "first", "")
-	stream := follower.V3().NewStream()
-	defer stream.Close()
-	if _, err := stream.Watch(mvcc.Watch{Span: mvcc.Prefix("k")}); err != nil {
-		t.Fatal(err)
-	}
-	c.net.isolate(f)
-	lease, err := leader.V3().Grant(ctx, mvcc.Lease{TTL: time.Hour})
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, behind := follower.Log()
-	last := first
-	for oldest, _ := leader.Log(); oldest <= behind+10; oldest, _ = leader.Log() {
-		last = putV3(t, leader, fmt.Sprint("k", last%7), strings.Repeat("x", 4<<10))
-	}
-	c.net.heal()
-	for next := first + 1; next <= last; {
-		<-stream.Ready()
-		changes, err := stream.Poll(ctx)
-		for _, e := range changes.Events {
-			if next++; e.KeyValue.ModRevision != next-1 {
-				t.Fatalf("got the event of revision %d, want %d", e.KeyValue.ModRevision, next-1)
+	synctest.Test(t, func(t *testing.T) {
+		c := newTunedCluster(t, 3, func(cfg *member.Config) { cfg.LogRetainBytes, cfg.LogCapBytes = 16<<10, 16<<10 })
+		l, f := c.leader()
+		leader, follower, ctx := c.members[l], c.members[f], t.Context()
+		first := putV3(t, follower, "first", "")
+		stream := follower.V3().NewStream()
+		defer stream.Close()
+		if _, err := stream.Watch(mvcc.Watch{Span: mvcc.Prefix("k")}); err != nil {
+			t.Fatal(err)
+		}
+		c.net.isolate(f)
+		lease, err := leader.V3().Grant(ctx, mvcc.Lease{TTL: time.Hour})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, behind := follower.Log()
+		last := first
+		for oldest, _ := leader.Log(); oldest <= behind+10; oldest, _ = leader.Log() {
+			last = putV3(t, leader, fmt.Sprint("k", last%7), strings.Repeat("x", 4<<10))
+			time.Sleep(heartbeat) // the fake clock must advance before the leader shortens its log
+		}
+		c.net.heal()
+		for next := first + 1; next <= last; {
+			<-stream.Ready()
+			changes, err := stream.Poll(ctx)
+			for _, e := range changes.Events {
+				if next++; e.KeyValue.ModRevision != next-1 {
+					t.Fatalf("got the event of revision %d, want %d", e.KeyValue.ModRevision, next-1)
+				}
+			}
+			if err != nil || changes.Compacted != 0 {
+				t.Fatalf("the watch has ended: %v, %d", err, changes.Compacted)
 			}
 		}
-		if err != nil || changes.Compacted != 0 {
-			t.Fatalf("the watch has ended: %v, %d", err, changes.Compacted)
+		if renewed, err := follower.V3().KeepAlive(ctx, lease.ID); err != nil || renewed[0] != lease {
+			t.Errorf("the renewal returns %v, %v, want %v", renewed, err, lease)
 		}
-	}
-	if renewed, err := follower.V3().KeepAlive(ctx, lease.ID); err != nil || renewed[0] != lease {
-		t.Errorf("the renewal returns %v, %v, want %v", renewed, err, lease)
-	}
-	waitFor(t, func() bool { return follower.Snapshots() > 0 })
+		waitFor(t, func() bool { return follower.Snapshots() > 0 })
+	})
 }
 
 func TestAfterShrinkLogMembersCatchUpAndRestart(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	l, f := c.leader()
-	putV3(t, c.members[l], "a", "old")
-	c.halt(f)
-	putV3(t, c.members[l], "a", "new")
-	_, missed := c.members[l].Log()
-	others := []int{(f + 1) % 3, (f + 2) % 3}
-	for _, i := range others {
-		waitFor(t, func() bool { // a leader keeps the entries until it notices the loss
-			if err := c.members[i].ShrinkLog(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			oldest, _ := c.members[i].Log()
-			return oldest > missed
-		})
-	}
-	for _, i := range others {
-		c.halt(i)
-	}
-	for i := range 3 {
-		c.start(i)
-	}
-	for _, m := range c.members {
-		waitFor(t, func() bool { return m.CheckHealth(t.Context()) == nil })
-		wantV3(t, m, "a", "new")
-	}
-	if c.members[f].Snapshots() == 0 {
-		t.Error("the member that lagged got no snapshot")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		l, f := c.leader()
+		putV3(t, c.members[l], "a", "old")
+		c.halt(f)
+		putV3(t, c.members[l], "a", "new")
+		_, missed := c.members[l].Log()
+		others := []int{(f + 1) % 3, (f + 2) % 3}
+		for _, i := range others {
+			waitFor(t, func() bool { // a leader keeps the entries until it notices the loss
+				if err := c.members[i].ShrinkLog(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				oldest, _ := c.members[i].Log()
+				return oldest > missed
+			})
+		}
+		for _, i := range others {
+			c.halt(i)
+		}
+		for i := range 3 {
+			c.start(i)
+		}
+		for _, m := range c.members {
+			waitFor(t, func() bool { return m.CheckHealth(t.Context()) == nil })
+			wantV3(t, m, "a", "new")
+		}
+		if c.members[f].Snapshots() == 0 {
+			t.Error("the member that lagged got no snapshot")
+		}
+	})
 }
 
 func TestARefusedRestoreLeavesNoDirectory(t *testing.T) {
@@ -213,18 +221,20 @@ func TestABackupHasBothKeySpaces(t *testing.T) {
 
 func TestANewClusterHasItsLevelAfterTheLossOfAnyMember(t *testing.T) {
 	t.Parallel()
-	for _, losesLeader := range []bool{false, true} {
-		c := newCluster(t, 3)
-		for _, m := range c.members {
-			<-m.Ready()
+	synctest.Test(t, func(t *testing.T) {
+		for _, losesLeader := range []bool{false, true} {
+			c := newCluster(t, 3)
+			for _, m := range c.members {
+				<-m.Ready()
+			}
+			lost, other := c.leader()
+			if !losesLeader {
+				lost, other = other, lost
+			}
+			c.net.isolate(lost)
+			waitFor(t, func() bool { return c.members[other].Level() == kv.MaxLevel })
 		}
-		lost, other := c.leader()
-		if !losesLeader {
-			lost, other = other, lost
-		}
-		c.net.isolate(lost)
-		waitFor(t, func() bool { return c.members[other].Level() == kv.MaxLevel })
-	}
+	})
 }
 
 func TestImportersOfTheStoreCompileNoGRPC(t *testing.T) {

@@ -10,7 +10,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -113,7 +115,9 @@ type workload struct {
 	members int
 	do      func(ctx context.Context, member int, o op) answer
 
-	start  time.Time
+	// steps orders the calls and returns. On the fake clock, successive operations have the same
+	// time, and the checker would accept them in any order.
+	steps  atomic.Int64
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	acked  chan int // number of a member that acknowledged a write
@@ -133,7 +137,7 @@ const (
 
 func startWorkload(t *testing.T, members int, do func(ctx context.Context, member int, o op) answer) *workload {
 	ctx, cancel := context.WithCancel(t.Context())
-	w := &workload{members: members, do: do, start: time.Now(), cancel: cancel, acked: make(chan int)}
+	w := &workload{members: members, do: do, cancel: cancel, acked: make(chan int)}
 	for c := range clients {
 		w.wg.Go(func() { w.client(ctx, c) })
 	}
@@ -151,6 +155,9 @@ func (w *workload) client(ctx context.Context, c int) {
 		return c % w.members
 	}
 	for n := 0; ctx.Err() == nil; n++ {
+		if n%4 == 0 {
+			time.Sleep(heartbeat) // the fake clock advances only while all clients wait
+		}
 		o := op{Kind: "get", Key: fmt.Sprintf("/reg/%d", r.IntN(keys))}
 		if r.IntN(3) > 0 {
 			o.Kind, o.Value = "set", fmt.Sprintf("%d-%d", c, n)
@@ -183,9 +190,9 @@ func (w *workload) client(ctx context.Context, c int) {
 func (w *workload) one(c, m int, o op) answer {
 	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 	defer cancel()
-	call := time.Since(w.start).Nanoseconds()
+	call := w.steps.Add(1)
 	a := w.do(ctx, m, o)
-	ret := time.Since(w.start).Nanoseconds()
+	ret := w.steps.Add(1)
 	if a.Outcome == "lost" {
 		return a
 	}
@@ -248,29 +255,31 @@ func (w *workload) check(t *testing.T) {
 func transcript(history []porcupine.Operation) string {
 	var b strings.Builder
 	for _, h := range slices.SortedFunc(slices.Values(history), func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) }) {
-		fmt.Fprintf(&b, "%v to %v client %d: %+v -> %+v\n", time.Duration(h.Call), time.Duration(h.Return), h.ClientId, h.Input, h.Output)
+		fmt.Fprintf(&b, "%v to %v client %d: %+v -> %+v\n", h.Call, h.Return, h.ClientId, h.Input, h.Output)
 	}
 	return b.String()
 }
 
 func TestPartitionsLeaveHistoriesLinearizable(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	w := startWorkload(t, 3, func(ctx context.Context, m int, o op) answer { return perform(ctx, c.members[m], o) })
-	others := func(i int) []int { return []int{(i + 1) % 3, (i + 2) % 3} }
-	for round := range 5 {
-		w.progress(50, 0, 1, 2)
-		leader, follower := c.leader()
-		cut := leader
-		if round%3 == 2 {
-			cut = follower
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		w := startWorkload(t, 3, func(ctx context.Context, m int, o op) answer { return perform(ctx, c.members[m], o) })
+		others := func(i int) []int { return []int{(i + 1) % 3, (i + 2) % 3} }
+		for round := range 5 {
+			w.progress(50, 0, 1, 2)
+			leader, follower := c.leader()
+			cut := leader
+			if round%3 == 2 {
+				cut = follower
+			}
+			c.net.isolate(cut)
+			w.progress(50, others(cut)...)
+			c.net.heal()
+			w.progress(5, cut)
 		}
-		c.net.isolate(cut)
-		w.progress(50, others(cut)...)
-		c.net.heal()
-		w.progress(5, cut)
-	}
-	w.check(t)
+		w.check(t)
+	})
 }
 
 // seats has the members that a workload uses, by seat number. A test can replace the member
@@ -297,35 +306,37 @@ func (s *seats) do(ctx context.Context, seat int, o op) answer {
 // while clients write. Some members return so late that they need a snapshot.
 func TestReplacedMembersLeaveHistoriesLinearizable(t *testing.T) {
 	t.Parallel()
-	c := newTunedCluster(t, 3, tight)
-	s := &seats{members: slices.Clone(c.members)}
-	places := []int{0, 1, 2} // numbers of the members with a seat
-	w := startWorkload(t, 3, s.do)
-	for round := range 4 {
-		w.progress(40, 0, 1, 2)
-		leader, follower := c.leader()
-		gone := leader
-		if round%2 == 1 {
-			gone = follower
+	synctest.Test(t, func(t *testing.T) {
+		c := newTunedCluster(t, 3, tight)
+		s := &seats{members: slices.Clone(c.members)}
+		places := []int{0, 1, 2} // numbers of the members with a seat
+		w := startWorkload(t, 3, s.do)
+		for round := range 4 {
+			w.progress(40, 0, 1, 2)
+			leader, follower := c.leader()
+			gone := leader
+			if round%2 == 1 {
+				gone = follower
+			}
+			seat := slices.Index(places, gone)
+			away := places[(seat+1)%3]
+			c.outrun(away)
+			c.start(away)
+			s.take((seat+1)%3, c.members[away])
+			w.progress(5, (seat+1)%3)
+			places[seat] = c.add(away)
+			c.awaitVote(places[seat])
+			c.remove(gone, gone)
+			<-c.members[gone].Done()
+			c.members[gone] = nil
+			s.take(seat, c.members[places[seat]])
+			w.progress(5, seat)
 		}
-		seat := slices.Index(places, gone)
-		away := places[(seat+1)%3]
-		c.outrun(away)
-		c.start(away)
-		s.take((seat+1)%3, c.members[away])
-		w.progress(5, (seat+1)%3)
-		places[seat] = c.add(away)
-		c.awaitVote(places[seat])
-		c.remove(gone, gone)
-		<-c.members[gone].Done()
-		c.members[gone] = nil
-		s.take(seat, c.members[places[seat]])
-		w.progress(5, seat)
-	}
-	w.check(t)
-	for _, i := range places {
-		t.Logf("member %d installed %d snapshots", i, c.members[i].Snapshots())
-	}
+		w.check(t)
+		for _, i := range places {
+			t.Logf("member %d installed %d snapshots", i, c.members[i].Snapshots())
+		}
+	})
 }
 
 func TestTheCheckerSeesALostWrite(t *testing.T) {
