@@ -21,8 +21,8 @@ func Compare(a, b ID) int {
 // fault, however often the reason changes.
 func (id ID) Fault() ID {
 	switch id.Code {
-	case UnitUnplaced, UnitNoLease, UnitNoImage, UnitNoSecret, UnitCopying,
-		DataMissing, DataReplaced, DataMoved, DataUnreadable, DataNotInPool:
+	case UnitUnplaced, UnitNoLease, UnitNoImage, UnitNoPath, UnitNoSecret, UnitCopying, UnitUnsupported,
+		DataMissing, DataReplaced, DataMoved, DataElsewhere, DataUnreadable, DataNotInPool:
 		id.Code = UnitDown
 	}
 	return id
