@@ -146,7 +146,8 @@ func (s Status) unrecorded(id string, before Status) (names []string) {
 		hasMove := func(m registry.Move) bool {
 			return m.Maintains(id) && m.Phase != registry.MoveCancelled && slices.Contains(m.Units, name)
 		}
-		worked := u.Verdict.Machine == id && !u.Global && (u.Verdict.OK || u.Verdict.Kind == registry.Starting)
+		mayWork := u.Verdict.OK || u.Verdict.Kind == registry.Starting || u.Verdict.Cause == registry.CauseOutdated
+		worked := u.Verdict.Machine == id && !u.Global && mayWork
 		if worked && !slices.Contains(s.Machines[id].Units, name) && !slices.ContainsFunc(s.Moves, hasMove) {
 			names = append(names, name)
 		}

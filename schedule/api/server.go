@@ -73,9 +73,8 @@ type ServerConfig struct {
 	Executor Executor
 	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
 	Findings FindingSource
-	// Outdated returns a [registry.UnitState.Outdated] for each machine that does not confirm its states, by ID.
-	// The server calls it before it reads states. Default: a state counts until it expires.
-	Outdated func(context.Context) (map[string]string, error)
+	// Outdated is asked before each read of states. Default: a state counts until it expires.
+	Outdated OutdatedSource
 	// Metrics handles requests for /metrics. Default: status 404.
 	Metrics http.Handler
 	// Token must be in each request over TCP: "Authorization: Bearer TOKEN". Requests over a

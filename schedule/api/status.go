@@ -85,12 +85,18 @@ func (s *Server) statusOf(o registry.Overview, level int, rebalancing bool) (Sta
 	return status, err
 }
 
+// OutdatedSource asks machines whether the store has their current states.
+type OutdatedSource interface {
+	// Outdated returns a [registry.UnitState.Outdated] for each machine that does not confirm its states, by ID.
+	Outdated(ctx context.Context) (map[string]string, error)
+}
+
 // findOutdated must come before the read of the states: a machine can confirm only what it has written.
 func (s *Server) findOutdated(ctx context.Context) (outdated.Machines, error) {
 	if s.cfg.Outdated == nil {
 		return nil, nil
 	}
-	return s.cfg.Outdated(ctx)
+	return s.cfg.Outdated.Outdated(ctx)
 }
 
 // readStates is like [registry.Registry.States], and marks the outdated ones.

@@ -186,7 +186,8 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", u.Name, err)
 		}
-		isRunning := old.DesiredState == registry.Launched && status.Units[u.Name].Verdict.Kind == registry.Working
+		mayWork := status.Units[u.Name].Verdict.Kind == registry.Working || isOutdated(status.Units[u.Name])
+		isRunning := old.DesiredState == registry.Launched && mayWork
 		if u.DesiredState == registry.Loaded && isRunning && (!next.Profile.Job || old.Hash == next.Hash) {
 			u.DesiredState = registry.Launched // a user has started it, and Load would stop it
 		}

@@ -31,12 +31,15 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...reg
 		u, readErr = c.Unit(reading, name)
 		return errors.Is(readErr, registry.ErrUnitNotFound) || readErr == nil && (u.IsGlobal() || slices.Contains(states, u.ActualState))
 	}
-	if hasArrived() {
+	if hasArrived() && u.ActualState != registry.Launched { // only the status tells whether "launched" still holds
 		return u, readErr
 	}
 	refused := false
 	err = c.WaitForStatus(ctx, anyOutage, func(s api.Status) bool {
 		now, isListed := s.Units[name]
+		if now.ActualState == registry.Launched && isOutdated(now) {
+			return false
+		}
 		if !isListed || now.Global || slices.Contains(states, now.ActualState) {
 			refused = false
 			return hasArrived()
@@ -50,6 +53,11 @@ func WaitForState(ctx context.Context, c *api.Client, name string, states ...reg
 		return u, ErrRefused
 	}
 	return u, cmp.Or(err, readErr)
+}
+
+// isOutdated reports whether a machine of the unit has not confirmed its state.
+func isOutdated(u api.UnitStatus) bool {
+	return slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.Cause == registry.CauseOutdated })
 }
 
 // WaitForRemoval waits until no machine reports a state of a unit. It retries like [WaitForState].

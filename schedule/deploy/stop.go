@@ -44,6 +44,8 @@ func Stop(ctx context.Context, c *api.Client, names []string) (*Stopping, error)
 			return u, fmt.Errorf("unit %s %w", name, ErrInactive)
 		case u.DesiredState == registry.Loaded && errStatus != nil:
 			return u, fmt.Errorf("cannot tell whether unit %s runs: %w", name, errStatus)
+		case u.DesiredState == registry.Loaded && isOutdated(before.Units[name]):
+			return u, fmt.Errorf("cannot tell whether unit %s runs: its machine has not confirmed its state", name)
 		}
 		return u, nil
 	})
@@ -126,9 +128,10 @@ func hasEnded(before, now api.Status, name string) bool {
 		}
 		return time.Time{}
 	}
+	knowsBefore := before.Units != nil && !isOutdated(before.Units[name])
 	for _, s := range now.States[name] {
 		isDown := s.SystemdActiveState == "inactive" || s.SystemdActiveState == "failed"
-		hasChanged := before.Units != nil && since(now, s.MachineID).After(since(before, s.MachineID))
+		hasChanged := knowsBefore && since(now, s.MachineID).After(since(before, s.MachineID))
 		isNewRun := hasChanged && s.SystemdActiveState != "deactivating"
 		if !isDown && !isNewRun {
 			return false

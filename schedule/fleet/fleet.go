@@ -99,7 +99,7 @@ type Config struct {
 	// Findings is that of [api.ServerConfig].
 	Findings api.FindingSource
 	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.
-	Outdated func(context.Context) (map[string]string, error)
+	Outdated api.OutdatedSource
 	// TokenLimit is the number of entries in one page of a list. Default: [api.DefaultTokenLimit].
 	TokenLimit uint16
 	// Collectors add to /metrics, which has the metrics of the engine and of the process.
@@ -192,7 +192,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
-		Outdated: f.findOutdated,
+		Outdated: outdated.Source(f.findOutdated),
 		Metrics:  promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
 	return err
@@ -262,7 +262,7 @@ func (f *Fleet) LastOutdated() time.Time {
 func (f *Fleet) findOutdated(ctx context.Context) (map[string]string, error) {
 	found := map[string]string{}
 	if f.cfg.Outdated != nil {
-		others, err := f.cfg.Outdated(ctx)
+		others, err := f.cfg.Outdated.Outdated(ctx)
 		if err != nil {
 			return nil, err
 		}

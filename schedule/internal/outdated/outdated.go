@@ -36,6 +36,12 @@ func Await(ctx context.Context, ask func() string) string {
 	}
 }
 
+// Source makes a function an api.OutdatedSource.
+type Source func(context.Context) (map[string]string, error)
+
+// Outdated calls the function.
+func (s Source) Outdated(ctx context.Context) (map[string]string, error) { return s(ctx) }
+
 // Machines has the reason for each machine with outdated states, by ID.
 type Machines map[string]string
 
