@@ -103,7 +103,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 // the first success. The Runner's check passes before a container has had time to crash, so it is soon repeated.
 func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, time.Duration) {
 	if u.Options.HealthCheck != "" {
-		return func(ctx context.Context) error { return checkHealth(ctx, u) }, healthyDelay
+		return func(ctx context.Context) error { return checkHealth(ctx, u, checkTimeout) }, healthyDelay
 	}
 	if checker, ok := h.runner.(unit.HealthChecker); ok {
 		return checker.HealthCheck(u.Name), time.Second
@@ -214,8 +214,8 @@ func (c *healthCheck) set(result string, changed chan<- struct{}) {
 
 // checkHealth runs the health check of a unit once. The error is the reason why the
 // unit is not healthy.
-func checkHealth(ctx context.Context, u registry.Unit) error {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+func checkHealth(ctx context.Context, u registry.Unit, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	check := requestURL
 	if !strings.HasPrefix(u.Options.HealthCheck, "http://") && !strings.HasPrefix(u.Options.HealthCheck, "https://") {
@@ -223,7 +223,7 @@ func checkHealth(ctx context.Context, u registry.Unit) error {
 	}
 	err := check(ctx, u)
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("health check timed out after %v", checkTimeout)
+		return fmt.Errorf("health check timed out after %v", timeout)
 	}
 	return err
 }

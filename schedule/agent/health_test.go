@@ -5,6 +5,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/internal/porttest"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -34,15 +35,25 @@ func TestHealthChecksSucceedOrSayWhyNot(t *testing.T) {
 		{"exit 3", "health check failed: exit status 3"},
 		{"echo one; echo two >&2; false", "health check failed: exit status 1: two"},
 		{"yes | head -c 1000000; echo; echo end; false", "health check failed: exit status 1: end"},
-		{"sleep 1000 & sleep 1000", "health check timed out after 5s"},
 	} {
 		u := registry.Unit{Name: "a.service", Ports: []uint16{8000, 8001}, Options: unit.Options{HealthCheck: c.check}}
 		got := ""
-		if err := checkHealth(t.Context(), u); err != nil {
+		if err := checkHealth(t.Context(), u, checkTimeout); err != nil {
 			got = err.Error()
 		}
 		if got != c.want {
 			t.Errorf("%s: got %q, want %q", strings.TrimPrefix(c.check, plain.URL), got, c.want)
 		}
+	}
+}
+
+func TestAHealthCheckThatHangsTimesOut(t *testing.T) {
+	if checkTimeout != 5*time.Second {
+		t.Errorf("got the timeout %v, want the 5s that units rely on", checkTimeout)
+	}
+	u := registry.Unit{Options: unit.Options{HealthCheck: "sleep 1000 & sleep 1000"}}
+	const want = "health check timed out after 300ms"
+	if err := checkHealth(t.Context(), u, 300*time.Millisecond); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %q", err, want)
 	}
 }

@@ -251,7 +251,8 @@ func (r *reconciler) inOrder(starts []task, isLoaded func(name string) bool) (so
 	for _, t := range starts {
 		ready[t.unit] = t
 		visit(t.unit, map[string]bool{}, func(name string) {
-			if !isLoaded(name) && (name == t.unit || r.retries[name].outcome != mustRefuse) {
+			isAwaited := name == t.unit || r.retries[name].outcome != mustRefuse
+			if isAwaited && !isLoaded(name) {
 				delete(ready, t.unit)
 			}
 		})
