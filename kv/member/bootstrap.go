@@ -79,6 +79,14 @@ func (c *Config) self(ctx context.Context) (raftstore.InitialMember, error) {
 // matchURLs checks that InitialCluster lists this member with the URLs that it
 // advertises. Host names match the addresses they resolve to.
 func matchURLs(ctx context.Context, self raftstore.InitialMember, advertised []string) error {
+	if slices.Equal(self.URLs, advertised) { // equal names need no name server
+		for _, u := range advertised {
+			if _, err := memberurl.Parse(u); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 	listed, err := resolveAll(ctx, self.URLs)
 	if err != nil {
 		return err
