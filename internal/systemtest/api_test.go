@@ -40,11 +40,6 @@ var (
 	checkout = flag.String("record", "", "write api.txt into this `checkout` of a release, and compare nothing")
 )
 
-func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "4") // the machines wait while the API is read; the command line overrides this
-	m.Run()
-}
-
 func TestAPIKeepsAllRecordedFeatures(t *testing.T) {
 	t.Parallel()
 	if *checkout != "" {

@@ -13,7 +13,6 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
-	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -25,6 +24,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/clustertest"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -46,7 +47,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func ok(t *testing.T, err error) {
+func ok(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -56,8 +57,17 @@ func ok(t *testing.T, err error) {
 // storedReleases have their data in testdata/releases. The first one has no strake, and v3 begins with the third one.
 var storedReleases = []string{"7bcf6c0", "5ace910", "b4b5638", "762f4f21"}
 
+// onFakeClock is clustertest.Run from today on, because the recorded certificates are not valid in 2000.
+func onFakeClock(t *testing.T, test func(testing.TB)) {
+	today := time.Now().Round(0)
+	clustertest.Run(t, func(t testing.TB) {
+		time.Sleep(time.Until(today))
+		test(t)
+	})
+}
+
 // unpack returns a folder with the data of a release, see testdata/releases/record.
-func unpack(t *testing.T, release string) string {
+func unpack(t testing.TB, release string) string {
 	dir := t.TempDir()
 	archive := tar.NewReader(must(gzip.NewReader(bytes.NewReader(must(os.ReadFile("testdata/releases/" + release + ".tar.gz"))))))
 	for {
@@ -82,25 +92,27 @@ func TestTheDataOfEachReleaseOpensWhole(t *testing.T) {
 			}
 			t.Run(release+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				dir := unpack(t, release)
-				source, way, _ := strings.Cut(name, "-")
-				answers := strings.Split(strings.TrimSpace(string(must(os.ReadFile(filepath.Join(dir, source+".answers"))))), "\n")
-				age := time.Since(must(time.Parse(time.RFC3339, answers[0]))) - time.Minute
-				cfg := member.Config{DataDir: filepath.Join(dir, name), CacheBytes: 4 << 20, Now: func() time.Time { return time.Now().Add(-age) }}
-				switch way {
-				case "file":
-					cfg.DataDir = t.TempDir()
-					ok(t, member.Restore(t.Context(), bytes.NewReader(must(os.ReadFile(filepath.Join(dir, name)))), cfg))
-				case "copy":
-					ok(t, member.CopyDir(t.Context(), filepath.Join(dir, source), cfg))
-				case "forced":
-					cfg.DataDir, cfg.ForceNewCluster = filepath.Join(dir, source), true
-				}
-				compareAnswers(t, cfg, answers[1:])
-				compareAnswers(t, cfg, answers[1:]) // in the formats of this version
-				if slices.Contains(storedReleases[2:], release) {
-					compareV3(t, cfg, source == "restarted" || source == "backup")
-				}
+				onFakeClock(t, func(t testing.TB) {
+					dir := unpack(t, release)
+					source, way, _ := strings.Cut(name, "-")
+					answers := strings.Split(strings.TrimSpace(string(must(os.ReadFile(filepath.Join(dir, source+".answers"))))), "\n")
+					age := time.Since(must(time.Parse(time.RFC3339, answers[0]))) - time.Minute
+					cfg := member.Config{DataDir: filepath.Join(dir, name), CacheBytes: 4 << 20, Now: func() time.Time { return time.Now().Add(-age) }}
+					switch way {
+					case "file":
+						cfg.DataDir = t.TempDir()
+						ok(t, member.Restore(t.Context(), bytes.NewReader(must(os.ReadFile(filepath.Join(dir, name)))), cfg))
+					case "copy":
+						ok(t, member.CopyDir(t.Context(), filepath.Join(dir, source), cfg))
+					case "forced":
+						cfg.DataDir, cfg.ForceNewCluster = filepath.Join(dir, source), true
+					}
+					compareAnswers(t, cfg, answers[1:], name == "stopped")
+					compareAnswers(t, cfg, answers[1:], false) // in the formats of this version
+					if slices.Contains(storedReleases[2:], release) {
+						compareV3(t, cfg, source == "restarted" || source == "backup")
+					}
+				})
 			})
 		}
 	}
@@ -108,17 +120,25 @@ func TestTheDataOfEachReleaseOpensWhole(t *testing.T) {
 
 // compareAnswers runs a member until it has the current level, and compares its answers with the
 // recorded ones. The remaining seconds of a TTL may differ, but not its end.
-func compareAnswers(t *testing.T, cfg member.Config, answers []string) {
+// Without fullCost, the logins use cheapPasswords.
+func compareAnswers(t testing.TB, cfg member.Config, answers []string, fullCost bool) {
 	m, err := member.Open(t.Context(), cfg)
 	ok(t, err)
 	defer func() { ok(t, m.Close(t.Context())) }()
 	await(t, "the current level", func() bool { return m.Level() == kv.MaxLevel })
-	authority := must(auth.Open(t.Context(), auth.Config{Store: m}))
+	var users kv.Store = cheapPasswords{m}
+	if fullCost {
+		users = m
+	}
+	authority := must(auth.Open(t.Context(), auth.Config{Store: users}))
 	defer authority.Close()
-	server := httptest.NewServer(httpapi.New(httpapi.Config{Store: m, Auth: authority}))
+	l := must(sockets.Listen(t.Context(), "127.0.0.1:0"))
+	server := &http.Server{Handler: httpapi.New(httpapi.Config{Store: m, Auth: authority})}
+	go server.Serve(l)
 	defer server.Close()
+	client := &http.Client{Timeout: time.Minute, Transport: clustertest.Transport(t, nil)}
 	get := func(user, path string) (int, string) {
-		response := must((&http.Client{Timeout: time.Minute}).Get("http://" + user + server.Listener.Addr().String() + "/v2/" + path))
+		response := must(client.Get("http://" + user + l.Addr().String() + "/v2/" + path))
 		defer response.Body.Close()
 		return response.StatusCode, strings.TrimSpace(string(must(io.ReadAll(response.Body))))
 	}
@@ -136,7 +156,7 @@ func compareAnswers(t *testing.T, cfg member.Config, answers []string) {
 }
 
 // compareV3 checks the v3 keys, to which the restart of the release has added one.
-func compareV3(t *testing.T, cfg member.Config, restarted bool) {
+func compareV3(t testing.TB, cfg member.Config, restarted bool) {
 	m := must(member.Open(t.Context(), cfg))
 	defer func() { ok(t, m.Close(t.Context())) }()
 	await(t, "a leader", func() bool { return m.Status().Leader != 0 })
@@ -154,14 +174,16 @@ func compareV3(t *testing.T, cfg member.Config, restarted bool) {
 
 func TestTheSnapshotOfEachReleaseRestores(t *testing.T) {
 	t.Parallel()
-	for _, release := range storedReleases[2:] {
-		cfg := member.Config{DataDir: t.TempDir()}
-		ok(t, snapfile.Read(unpack(t, release)+"/snapshot.db", snapfile.Options{}, func(d mvcc.Dump) error { return member.RestoreV3(t.Context(), d, cfg) }))
-		compareV3(t, cfg, true)
-	}
+	onFakeClock(t, func(t testing.TB) {
+		for _, release := range storedReleases[2:] {
+			cfg := member.Config{DataDir: t.TempDir()}
+			ok(t, snapfile.Read(unpack(t, release)+"/snapshot.db", snapfile.Options{}, func(d mvcc.Dump) error { return member.RestoreV3(t.Context(), d, cfg) }))
+			compareV3(t, cfg, true)
+		}
+	})
 }
 
-func await(t *testing.T, what string, done func() bool) {
+func await(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	for start := time.Now(); !done(); time.Sleep(20 * time.Millisecond) {
 		if time.Since(start) > time.Minute {
@@ -172,18 +194,20 @@ func await(t *testing.T, what string, done func() bool) {
 
 func TestTheTTLsOfEachReleaseEnd(t *testing.T) {
 	t.Parallel()
-	for _, release := range storedReleases {
-		dir := unpack(t, release)
-		recorded, _, _ := strings.Cut(string(must(os.ReadFile(dir+"/stopped.answers"))), "\n")
-		later := must(time.Parse(time.RFC3339, recorded)).Add(90 * time.Minute)
-		m := must(member.Open(t.Context(), member.Config{DataDir: dir + "/stopped", Now: func() time.Time { return later }}))
-		await(t, "the end of a TTL of one hour", func() bool {
-			_, err := m.Get(t.Context(), "/first/lease", kv.GetOptions{})
-			return errors.Is(err, kv.ErrKeyNotFound)
-		})
-		_, err := m.Get(t.Context(), "/first/folder", kv.GetOptions{}) // it has two hours
-		ok(t, errors.Join(err, m.Close(t.Context())))
-	}
+	onFakeClock(t, func(t testing.TB) {
+		for _, release := range storedReleases {
+			dir := unpack(t, release)
+			recorded, _, _ := strings.Cut(string(must(os.ReadFile(dir+"/stopped.answers"))), "\n")
+			later := must(time.Parse(time.RFC3339, recorded)).Add(90 * time.Minute)
+			m := must(member.Open(t.Context(), member.Config{DataDir: dir + "/stopped", Now: func() time.Time { return later }}))
+			await(t, "the end of a TTL of one hour", func() bool {
+				_, err := m.Get(t.Context(), "/first/lease", kv.GetOptions{})
+				return errors.Is(err, kv.ErrKeyNotFound)
+			})
+			_, err := m.Get(t.Context(), "/first/folder", kv.GetOptions{}) // it has two hours
+			ok(t, errors.Join(err, m.Close(t.Context())))
+		}
+	})
 }
 
 func TestARefusalChangesNoFile(t *testing.T) {
@@ -232,21 +256,23 @@ func hashFiles(t *testing.T, dir string) (all string) {
 
 func TestTheRollbackWindowAndABackupKeepTheLevel(t *testing.T) {
 	t.Parallel()
-	var passed atomic.Int64
-	cfg := member.Config{
-		DataDir: unpack(t, "5ace910") + "/stopped", HeartbeatInterval: 5 * time.Millisecond, ElectionTimeout: 50 * time.Millisecond,
-		RollbackWindow: time.Hour, Now: func() time.Time { return time.Now().Add(time.Duration(passed.Load())) },
-	}
-	m := must(member.Open(t.Context(), cfg))
-	defer m.Close(t.Context())
-	time.Sleep(10 * cfg.ElectionTimeout)
-	var backup bytes.Buffer
-	ok(t, member.Backup(t.Context(), cfg.DataDir, t.TempDir(), &backup))
-	if hold := m.MemberLevels(t.Context())[0].Hold; m.Level() != 0 || !strings.Contains(hold, "may go back") || !strings.Contains(backup.String(), `{"format":1,`) {
-		t.Errorf("level %d, hold %q: want level 0, a hold, and a backup of format 1", m.Level(), hold)
-	}
-	passed.Store(int64(time.Hour))
-	await(t, "the current level", func() bool { return m.Level() == kv.MaxLevel })
+	onFakeClock(t, func(t testing.TB) {
+		var passed atomic.Int64
+		cfg := member.Config{
+			DataDir: unpack(t, "5ace910") + "/stopped", HeartbeatInterval: 5 * time.Millisecond, ElectionTimeout: 50 * time.Millisecond,
+			RollbackWindow: time.Hour, Now: func() time.Time { return time.Now().Add(time.Duration(passed.Load())) },
+		}
+		m := must(member.Open(t.Context(), cfg))
+		defer m.Close(t.Context())
+		time.Sleep(10 * cfg.ElectionTimeout)
+		var backup bytes.Buffer
+		ok(t, member.Backup(t.Context(), cfg.DataDir, t.TempDir(), &backup))
+		if hold := m.MemberLevels(t.Context())[0].Hold; m.Level() != 0 || !strings.Contains(hold, "may go back") || !strings.Contains(backup.String(), `{"format":1,`) {
+			t.Errorf("level %d, hold %q: want level 0, a hold, and a backup of format 1", m.Level(), hold)
+		}
+		passed.Store(int64(time.Hour))
+		await(t, "the current level", func() bool { return m.Level() == kv.MaxLevel })
+	})
 }
 
 // trial is a cluster.LevelHolder.
@@ -259,15 +285,7 @@ func (h *trial) HoldLevel() error {
 	return errors.New("on trial")
 }
 
-// recordedPorts guards the address and the ports that the machine of a release has stored.
-var recordedPorts sync.Mutex
-
-func reservePorts(t *testing.T) {
-	recordedPorts.Lock()
-	t.Cleanup(recordedPorts.Unlock)
-}
-
-func runMachine(t *testing.T, cfg cluster.Config, id *trust.Identity) *cluster.Node {
+func runMachine(t testing.TB, cfg cluster.Config, id *trust.Identity) *cluster.Node {
 	node := must(cluster.New(cfg, id))
 	var running sync.WaitGroup
 	running.Go(func() { node.Run(t.Context()); node.Close() })
@@ -278,54 +296,57 @@ func runMachine(t *testing.T, cfg cluster.Config, id *trust.Identity) *cluster.N
 
 func TestTheStateAndTheBackupOfAMachineOpenWhole(t *testing.T) {
 	t.Parallel()
-	reservePorts(t)
 	for i := range 2 * len(storedReleases[1:]) {
 		release, way := storedReleases[1+i/2], []string{"state", "backup"}[i%2]
 		t.Run(release+"/"+way, func(t *testing.T) {
-			dir, ctx := unpack(t, release), t.Context()
-			cfg := cluster.Config{Dir: dir + "/machine", ClientPort: 22379, PeerPort: 22380}
-			id := must(trust.Load(cfg.Dir))
-			if way == "backup" {
-				cfg.Dir = t.TempDir()
-				id = must(cluster.Restore(ctx, cfg, id.Self(), bytes.NewReader(must(os.ReadFile(dir+"/machine-backup"))), id.Secret(), nil))
-			}
-			node := runMachine(t, cfg, id)
-			await(t, "the current level", func() bool { return node.Member().Level() == kv.MaxLevel })
-			reg := registry.New(node.Store(), registry.Config{SecretKey: id.Secret()})
-			u := must(reg.Unit(ctx, "web.service"))
-			got := fmt.Sprintf("%s, %s, %s", must(reg.Secret(ctx, "password")), u.DesiredState, u.File.Value("Service", "ExecStart"))
-			if want := "hunter2, launched, /bin/sleep infinity"; got != want {
-				t.Errorf("got %q, want %q", got, want)
-			}
+			onFakeClock(t, func(t testing.TB) {
+				dir, ctx := unpack(t, release), t.Context()
+				cfg := cluster.Config{Dir: dir + "/machine", ClientPort: 22379, PeerPort: 22380}
+				id := must(trust.Load(cfg.Dir))
+				if way == "backup" {
+					cfg.Dir = t.TempDir()
+					id = must(cluster.Restore(ctx, cfg, id.Self(), bytes.NewReader(must(os.ReadFile(dir+"/machine-backup"))), id.Secret(), nil))
+				}
+				node := runMachine(t, cfg, id)
+				await(t, "the current level", func() bool { return node.Member().Level() == kv.MaxLevel })
+				reg := registry.New(node.Store(), registry.Config{SecretKey: id.Secret()})
+				u := must(reg.Unit(ctx, "web.service"))
+				got := fmt.Sprintf("%s, %s, %s", must(reg.Secret(ctx, "password")), u.DesiredState, u.File.Value("Service", "ExecStart"))
+				if want := "hunter2, launched, /bin/sleep infinity"; got != want {
+					t.Errorf("got %q, want %q", got, want)
+				}
+			})
 		})
 	}
 }
 
 func TestASpareHoldsTheLevelBack(t *testing.T) {
 	t.Parallel()
-	reservePorts(t)
-	var first, second trial
-	cfg := cluster.Config{Dir: unpack(t, "5ace910") + "/machine", ClientPort: 22379, PeerPort: 22380, Interval: 200 * time.Millisecond, LevelHolder: &first}
-	id, ctx := must(trust.Load(cfg.Dir)), t.Context()
-	node := runMachine(t, cfg, id)
-	must(node.Store().Set(ctx, "/_cluster/store/size", "1", kv.SetOptions{}))
-	l := must(tls.Listen("tcp", "127.0.0.1:0", id.Server(tls.VerifyClientCertIfGiven)))
-	defer l.Close()
-	go http.Serve(l, id.JoinHandler(node.Store()))
-	cfg.Dir, cfg.LevelHolder = t.TempDir(), &second
-	token := must(id.NewToken(ctx, node.Store(), time.Hour))
-	spare := must(trust.Join(ctx, cfg.Dir, l.Addr().String(), token, trust.Machine{Name: "m2", ID: "m2", Addr: netip.MustParseAddr("127.23.79.3")}))
-	wantHold := func(reason string) {
-		time.Sleep(2 * time.Second) // the level could rise in this time
-		await(t, reason, func() bool {
-			level, err := node.Level(ctx)
-			return err == nil && slices.Equal(level.Holds, []cluster.Hold{{Machine: spare.Self(), Reason: reason}}) && node.Member().Level() == 0
-		})
-	}
-	first.passed.Store(true)
-	wantHold("it runs an older version, or is out of reach")
-	runMachine(t, cfg, spare)
-	wantHold("on trial")
-	second.passed.Store(true)
-	await(t, "the current level", func() bool { return spare.Level() == kv.MaxLevel && node.Member().Level() == kv.MaxLevel })
+	onFakeClock(t, func(t testing.TB) {
+		var first, second trial
+		cfg := cluster.Config{Dir: unpack(t, "5ace910") + "/machine", ClientPort: 22379, PeerPort: 22380, Interval: 200 * time.Millisecond, LevelHolder: &first}
+		id, ctx := must(trust.Load(cfg.Dir)), t.Context()
+		node := runMachine(t, cfg, id)
+		must(node.Store().Set(ctx, "/_cluster/store/size", "1", kv.SetOptions{}))
+		l := must(sockets.ListenTLS(ctx, "127.0.0.1:0", id.Server(tls.VerifyClientCertIfGiven)))
+		defer l.Close()
+		server := &http.Server{Handler: id.JoinHandler(node.Store()), BaseContext: sockets.BaseContext(ctx)}
+		go server.Serve(l)
+		cfg.Dir, cfg.LevelHolder = t.TempDir(), &second
+		token := must(id.NewToken(ctx, node.Store(), time.Hour))
+		spare := must(trust.Join(ctx, cfg.Dir, l.Addr().String(), token, trust.Machine{Name: "m2", ID: "m2", Addr: netip.MustParseAddr("127.23.79.3")}))
+		wantHold := func(reason string) {
+			time.Sleep(2 * time.Second) // the level could rise in this time
+			await(t, reason, func() bool {
+				level, err := node.Level(ctx)
+				return err == nil && slices.Equal(level.Holds, []cluster.Hold{{Machine: spare.Self(), Reason: reason}}) && node.Member().Level() == 0
+			})
+		}
+		first.passed.Store(true)
+		wantHold("it runs an older version, or is out of reach")
+		runMachine(t, cfg, spare)
+		wantHold("on trial")
+		second.passed.Store(true)
+		await(t, "the current level", func() bool { return spare.Level() == kv.MaxLevel && node.Member().Level() == kv.MaxLevel })
+	})
 }
