@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"net/http"
@@ -25,9 +24,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Each step of the model of users needs bcrypt, and the tests of members mostly wait for
-	// elections. The command line overrides both flags.
-	if err := errors.Join(flag.Set("rapid.checks", "30"), flag.Set("test.parallel", "4")); err != nil {
+	// Each step of the model of users needs bcrypt. The command line overrides the number.
+	if err := flag.Set("rapid.checks", "30"); err != nil {
 		panic(err)
 	}
 	m.Run()

@@ -14,11 +14,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
 	"github.com/strakeproject/strake/kv/httpapi"
@@ -26,13 +27,14 @@ import (
 	"github.com/strakeproject/strake/kv/member"
 )
 
-// servers is a cluster in this process. Its members communicate over loopback and store
+// servers is a cluster in this process. Its members communicate in memory and store
 // their state on disk. Each has its own API.
 type servers struct {
 	t    *testing.T
 	dir  string
 	urls []string // peer URLs
 	list []*memberServer
+	net  memnet.Network
 }
 
 type memberServer struct {
@@ -60,9 +62,36 @@ func startServers(t *testing.T, n int) *servers {
 // place returns the peer listener of a new member and adds its URL to urls.
 func (c *servers) place() net.Listener {
 	c.t.Helper()
-	l := porttest.Listen(c.t, porttest.Addr(c.t))
+	l := c.listen("127.0.0.1:0")
 	c.urls = append(c.urls, "http://"+l.Addr().String())
 	return l
+}
+
+func (c *servers) listen(addr string) net.Listener {
+	l, err := c.net.Listen("tcp", addr)
+	if err != nil {
+		panic(err) // start runs outside the goroutine of the test
+	}
+	return l
+}
+
+func (c *servers) dialPeer(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := c.net.Dial(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return delayedConn{conn}, nil
+}
+
+// delayedConn gives the statistics a latency to measure on the fake clock.
+type delayedConn struct{ net.Conn }
+
+func (c delayedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if err == nil {
+		time.Sleep(time.Millisecond)
+	}
+	return n, err
 }
 
 func memberName(i int) string { return fmt.Sprintf("m%d", i) }
@@ -93,8 +122,7 @@ func (c *servers) start(i int, l net.Listener, existing bool) *memberServer {
 		Name: memberName(i), DataDir: filepath.Join(c.dir, memberName(i)),
 		PeerListeners: []net.Listener{l}, AdvertisePeerURLs: c.urls[i : i+1],
 		InitialCluster: initial, Existing: existing, AdvertiseClientURLs: []string{fmt.Sprintf("http://client%d:2379", i)},
-		// A long timeout avoids elections on a busy machine. They could make the outcome of a
-		// change unknown.
+		DialPeer:          c.dialPeer,
 		HeartbeatInterval: 50 * time.Millisecond, ElectionTimeout: time.Second,
 	})
 	if err != nil {
@@ -107,7 +135,10 @@ func (c *servers) start(i int, l net.Listener, existing bool) *memberServer {
 		return nil
 	}
 	api := httpapi.New(httpapi.Config{Store: m, Auth: a})
-	return &memberServer{m, a, httptest.NewServer(api)}
+	server := &httptest.Server{Listener: c.listen("127.0.0.1:0"), Config: &http.Server{Handler: api}}
+	server.Start()
+	server.Client().Transport = &http.Transport{DialContext: c.net.Dial}
+	return &memberServer{m, a, server}
 }
 
 func (s *memberServer) stop(t *testing.T) {
@@ -139,7 +170,7 @@ func (s *memberServer) ask(t *testing.T, method, path, who, body string) string 
 	if name, password, ok := strings.Cut(who, ":"); ok {
 		req.SetBasicAuth(name, password)
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := s.http.Client().Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,91 +199,97 @@ func (s *memberServer) expect(t *testing.T, want, method, path, who, body string
 
 func TestUsersAndRolesApplyToAllMembersAndAfterARestart(t *testing.T) {
 	t.Parallel()
-	c := startServers(t, 3)
-	a, b := c.list[0], c.list[1]
-	a.expect(t, "201", "PUT", "/v2/auth/users/root", "", `{"user":"root","password":"top"}`)
-	b.expect(t, "200", "PUT", "/v2/auth/users/al", "", `{"user":"al","password":"pw","roles":["r"]}`)
-	a.expect(t, "201", "PUT", "/v2/auth/roles/r", "", `{"role":"r","permissions":{"kv":{"read":["/a*"],"write":["/a*"]}}}`)
-	b.expect(t, "201", "PUT", "/v2/auth/roles/guest", "", `{"role":"guest"}`)
-	a.expect(t, "200", "PUT", "/v2/auth/enable", "", "")
-	check := func() {
-		t.Helper()
-		for i, s := range c.list {
-			s.expect(t, "401", "GET", "/v2/keys/a", "", "")
-			s.expect(t, "401", "GET", "/v2/keys/a", "al:no", "")
-			s.expect(t, "401", "GET", "/v2/keys/b", "al:pw", "")
-			s.expect(t, "20", "PUT", fmt.Sprintf("/v2/keys/a%d", i), "al:pw", "value=1")
-			s.expect(t, `200 {"users":[{"user":"al",`, "GET", "/v2/auth/users", "root:top", "")
-			s.expect(t, "401", "DELETE", "/v2/members/1", "al:pw", "")
-			s.expect(t, "404", "DELETE", "/v2/members/1", "root:top", "")
-			s.expect(t, "400", "GET", "/v2/keys/_strake/auth", "root:top", "")
+	synctest.Test(t, func(t *testing.T) {
+		c := startServers(t, 3)
+		a, b := c.list[0], c.list[1]
+		a.expect(t, "201", "PUT", "/v2/auth/users/root", "", `{"user":"root","password":"top"}`)
+		b.expect(t, "200", "PUT", "/v2/auth/users/al", "", `{"user":"al","password":"pw","roles":["r"]}`)
+		a.expect(t, "201", "PUT", "/v2/auth/roles/r", "", `{"role":"r","permissions":{"kv":{"read":["/a*"],"write":["/a*"]}}}`)
+		b.expect(t, "201", "PUT", "/v2/auth/roles/guest", "", `{"role":"guest"}`)
+		a.expect(t, "200", "PUT", "/v2/auth/enable", "", "")
+		check := func() {
+			t.Helper()
+			for i, s := range c.list {
+				s.expect(t, "401", "GET", "/v2/keys/a", "", "")
+				s.expect(t, "401", "GET", "/v2/keys/a", "al:no", "")
+				s.expect(t, "401", "GET", "/v2/keys/b", "al:pw", "")
+				s.expect(t, "20", "PUT", fmt.Sprintf("/v2/keys/a%d", i), "al:pw", "value=1")
+				s.expect(t, `200 {"users":[{"user":"al",`, "GET", "/v2/auth/users", "root:top", "")
+				s.expect(t, "401", "DELETE", "/v2/members/1", "al:pw", "")
+				s.expect(t, "404", "DELETE", "/v2/members/1", "root:top", "")
+				s.expect(t, "400", "GET", "/v2/keys/_strake/auth", "root:top", "")
+			}
 		}
-	}
-	check()
+		check()
 
-	ls := make([]net.Listener, 3)
-	for i, s := range c.list {
-		s.stop(t)
-		ls[i] = porttest.Listen(t, strings.TrimPrefix(c.urls[i], "http://"))
-	}
-	c.startAll(ls)
-	check()
+		ls := make([]net.Listener, 3)
+		for i, s := range c.list {
+			s.stop(t)
+			ls[i] = c.listen(strings.TrimPrefix(c.urls[i], "http://"))
+		}
+		c.startAll(ls)
+		check()
+	})
 }
 
 func TestMembersAreAddedAndRemovedOverHTTP(t *testing.T) {
 	t.Parallel()
-	c := startServers(t, 3)
-	l := c.place()
-	body := fmt.Sprintf(`{"peerURLs":[%q]}`, c.urls[3])
-	answer := c.list[0].ask(t, "POST", "/v2/members", "", body)
-	var added struct{ ID string }
-	if err := json.Unmarshal([]byte(strings.TrimPrefix(answer, "201 ")), &added); err != nil || added.ID == "" {
-		t.Fatalf("add: %s", answer)
-	}
-	c.list[1].expect(t, `409 {"message":"membership: peerURL exists"}`, "POST", "/v2/members", "", body)
-	c.list = append(c.list, c.start(3, l, true))
-	c.list[0].expect(t, "200 http://client0:2379, http://client1:2379, http://client2:2379, http://client3:2379", "GET", "/v2/machines", "", "")
+	synctest.Test(t, func(t *testing.T) {
+		c := startServers(t, 3)
+		l := c.place()
+		body := fmt.Sprintf(`{"peerURLs":[%q]}`, c.urls[3])
+		answer := c.list[0].ask(t, "POST", "/v2/members", "", body)
+		var added struct{ ID string }
+		if err := json.Unmarshal([]byte(strings.TrimPrefix(answer, "201 ")), &added); err != nil || added.ID == "" {
+			t.Fatalf("add: %s", answer)
+		}
+		c.list[1].expect(t, `409 {"message":"membership: peerURL exists"}`, "POST", "/v2/members", "", body)
+		c.list = append(c.list, c.start(3, l, true))
+		c.list[0].expect(t, "200 http://client0:2379, http://client1:2379, http://client2:2379, http://client3:2379", "GET", "/v2/machines", "", "")
 
-	c.list[2].expect(t, "204", "PUT", "/v2/members/"+added.ID, "", body)
-	c.list[2].expect(t, "409", "PUT", "/v2/members/"+added.ID, "", fmt.Sprintf(`{"peerURLs":[%q]}`, c.urls[0]))
-	c.list[2].expect(t, "404", "PUT", "/v2/members/12", "", `{"peerURLs":["http://127.0.0.1:1"]}`)
-	c.list[2].expect(t, "400", "PUT", "/v2/members/"+added.ID, "", `{"peerURLs":["http://127.0.0.1"]}`)
-	c.list[1].expect(t, "204", "DELETE", "/v2/members/"+added.ID, "", "")
-	c.list[0].expect(t, `410 {"message":"Member permanently removed: `+added.ID, "DELETE", "/v2/members/"+added.ID, "", "")
-	gone := c.list[3]
-	c.list = c.list[:3]
-	<-gone.Done()
-	gone.http.Close()
-	gone.auth.Close()
+		c.list[2].expect(t, "204", "PUT", "/v2/members/"+added.ID, "", body)
+		c.list[2].expect(t, "409", "PUT", "/v2/members/"+added.ID, "", fmt.Sprintf(`{"peerURLs":[%q]}`, c.urls[0]))
+		c.list[2].expect(t, "404", "PUT", "/v2/members/12", "", `{"peerURLs":["http://127.0.0.1:1"]}`)
+		c.list[2].expect(t, "400", "PUT", "/v2/members/"+added.ID, "", `{"peerURLs":["http://127.0.0.1"]}`)
+		c.list[1].expect(t, "204", "DELETE", "/v2/members/"+added.ID, "", "")
+		c.list[0].expect(t, `410 {"message":"Member permanently removed: `+added.ID, "DELETE", "/v2/members/"+added.ID, "", "")
+		gone := c.list[3]
+		c.list = c.list[:3]
+		<-gone.Done()
+		gone.http.Close()
+		gone.auth.Close()
+	})
 }
 
 func TestStatisticsShowTheMembers(t *testing.T) {
 	t.Parallel()
-	c := startServers(t, 3)
-	for i := range 10 {
-		c.list[i%3].expect(t, "201", "PUT", fmt.Sprintf("/v2/keys/k%d", i), "", "value=1&ttl=1")
-	}
-	for _, s := range c.list {
+	synctest.Test(t, func(t *testing.T) {
+		c := startServers(t, 3)
 		for i := range 10 {
-			s.expect(t, "404", "GET", fmt.Sprintf("/v2/keys/k%d", i), "", "") // expired
+			c.list[i%3].expect(t, "201", "PUT", fmt.Sprintf("/v2/keys/k%d", i), "", "value=1&ttl=1")
 		}
-		leads := s.Leader() == s.ID()
-		id := fmt.Sprintf(`"id":"%x"`, s.ID())
-		self := s.ask(t, "GET", "/v2/stats/self", "", "")
-		state := map[bool]string{true: "StateLeader", false: "StateFollower"}[leads]
-		if !strings.Contains(self, id) || !strings.Contains(self, state) || !strings.Contains(self, fmt.Sprintf(`"leader":"%x"`, s.Leader())) {
-			t.Errorf("self: %s, want %s, %s, leader %x", self, id, state, s.Leader())
+		for _, s := range c.list {
+			for i := range 10 {
+				s.expect(t, "404", "GET", fmt.Sprintf("/v2/keys/k%d", i), "", "") // expired
+			}
+			leads := s.Leader() == s.ID()
+			id := fmt.Sprintf(`"id":"%x"`, s.ID())
+			self := s.ask(t, "GET", "/v2/stats/self", "", "")
+			state := map[bool]string{true: "StateLeader", false: "StateFollower"}[leads]
+			if !strings.Contains(self, id) || !strings.Contains(self, state) || !strings.Contains(self, fmt.Sprintf(`"leader":"%x"`, s.Leader())) {
+				t.Errorf("self: %s, want %s, %s, leader %x", self, id, state, s.Leader())
+			}
+			s.expect(t, `200 {"getsSuccess":`, "GET", "/v2/stats/store", "", "")
+			if store := s.ask(t, "GET", "/v2/stats/store", "", ""); !strings.Contains(store, `"expireCount":10`) {
+				t.Errorf("store: %s, want 10 expired", store)
+			}
+			if !leads {
+				s.expect(t, `403 {"message":"not current leader"}`, "GET", "/v2/stats/leader", "", "")
+				continue
+			}
+			checkFollowers(t, c, s)
 		}
-		s.expect(t, `200 {"getsSuccess":`, "GET", "/v2/stats/store", "", "")
-		if store := s.ask(t, "GET", "/v2/stats/store", "", ""); !strings.Contains(store, `"expireCount":10`) {
-			t.Errorf("store: %s, want 10 expired", store)
-		}
-		if !leads {
-			s.expect(t, `403 {"message":"not current leader"}`, "GET", "/v2/stats/leader", "", "")
-			continue
-		}
-		checkFollowers(t, c, s)
-	}
+	})
 }
 
 // checkFollowers waits until the leader has statistics of all followers.

@@ -17,12 +17,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/strakeproject/strake/internal/porttest"
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/httppeer"
 	"github.com/strakeproject/strake/raftstore/seglog"
@@ -55,13 +56,14 @@ func (s *tally) all() string {
 	return strings.Join(s.cmds, " ")
 }
 
-// nodes is a cluster of real members on the loopback device.
+// nodes is a cluster of real members on a network in memory.
 type nodes struct {
 	t       *testing.T
 	dir     string
 	initial []raftstore.InitialMember
 	tls     func(name string) *httppeer.TLS // nil for plain HTTP
 	members map[string]*realNode
+	network memnet.Network
 
 	mu    sync.Mutex
 	dials map[string]int // by address
@@ -73,6 +75,7 @@ type realNode struct {
 	transport *httppeer.Transport
 	server    *httptest.Server
 	url       string
+	network   *memnet.Network
 }
 
 func newNodes(t *testing.T, settings func(name string) *httppeer.TLS, names ...string) *nodes {
@@ -84,9 +87,6 @@ func newNodes(t *testing.T, settings func(name string) *httppeer.TLS, names ...s
 	})
 	for _, name := range names {
 		addr := "127.0.0.1:0" // as in the certificates
-		if settings == nil {
-			addr = porttest.Addr(t) // a member can return to it
-		}
 		c.initial = append(c.initial, raftstore.InitialMember{Name: name, URLs: []string{c.listen(name, addr)}})
 	}
 	for _, name := range names {
@@ -98,10 +98,13 @@ func newNodes(t *testing.T, settings func(name string) *httppeer.TLS, names ...s
 // listen starts a listener for a new member and returns its URL.
 func (c *nodes) listen(name, addr string, seeds ...string) string {
 	c.t.Helper()
-	l := porttest.Listen(c.t, addr)
+	l, err := c.network.Listen("tcp", addr)
+	if err != nil {
+		c.t.Fatal(err)
+	}
 	cfg := httppeer.Config{DialContext: c.dial, Seeds: seeds}
 	scheme := "http://"
-	m := &realNode{server: &httptest.Server{Listener: l}}
+	m := &realNode{server: &httptest.Server{Listener: l}, network: &c.network}
 	if c.tls != nil {
 		cfg.TLS, scheme = c.tls(name), "https://"
 		m.server.Listener = tls.NewListener(l, cfg.TLS.Server())
@@ -117,7 +120,7 @@ func (c *nodes) dial(ctx context.Context, network, addr string) (net.Conn, error
 	c.mu.Lock()
 	c.dials[addr]++
 	c.mu.Unlock()
-	return (&net.Dialer{Timeout: time.Second}).DialContext(ctx, network, addr)
+	return c.network.Dial(ctx, network, addr)
 }
 
 func (c *nodes) open(name string, join *raftstore.Cluster) {
@@ -215,7 +218,7 @@ type intruder struct {
 func (i intruder) send(t *testing.T, to *realNode, path string, frames ...[]byte) (int, string) {
 	t.Helper()
 	addr := to.url[strings.LastIndex(to.url, "/")+1:]
-	conn, err := net.Dial("tcp", addr)
+	conn, err := to.network.Dial(t.Context(), "tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -259,141 +262,147 @@ func (i intruder) send(t *testing.T, to *realNode, path string, frames ...[]byte
 var peerPaths = []string{"/raft/v1/stream?kind=control", "/raft/v1/stream?kind=bulk", "/raft/v1/snapshot", "/raft/v1/forward"}
 
 func TestAStrangerIsRefusedAndChangesNothing(t *testing.T) {
-	c := newNodes(t, nil, "a")
-	a := c.members["a"]
-	c.propose("a", "1")
-	before := a.Status()
-	trap, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer trap.Close()
-	goroutines := runtime.NumGoroutine()
+	synctest.Test(t, func(t *testing.T) {
+		c := newNodes(t, nil, "a")
+		a := c.members["a"]
+		c.propose("a", "1")
+		before := a.Status()
+		trap, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer trap.Close()
+		goroutines := runtime.NumGoroutine()
 
-	stranger := intruder{id: 0xdead, storage: 1, url: "http://" + trap.Addr().String()}
-	beat, err := proto.Marshal(&raftpb.Message{
-		Type: raftpb.MsgHeartbeat.Enum(), From: new(stranger.id), To: new(before.ID), Term: new(uint64(1000)),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	entry, err := proto.Marshal(&raftpb.Message{
-		Type: raftpb.MsgApp.Enum(), From: new(stranger.id), To: new(before.ID), Term: new(uint64(1000)),
-		Index: new(before.Last), LogTerm: new(before.Term), Commit: new(before.Last + 1),
-		Entries: []*raftpb.Entry{{Index: new(before.Last + 1), Term: new(uint64(1000))}},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, path := range peerPaths {
-		if status, text := stranger.send(t, a, path, beat, entry); status != http.StatusForbidden {
-			t.Errorf("%s: status %d, want 403: %s", path, status, text)
+		stranger := intruder{id: 0xdead, storage: 1, url: "http://" + trap.Addr().String()}
+		beat, err := proto.Marshal(&raftpb.Message{
+			Type: raftpb.MsgHeartbeat.Enum(), From: new(stranger.id), To: new(before.ID), Term: new(uint64(1000)),
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if now := a.Status(); now.Leader != before.ID || now.Term != before.Term {
-		t.Errorf("member %x leads in term %d, want %x in term %d", now.Leader, now.Term, before.ID, before.Term)
-	}
-	c.propose("a", "2")
-	if peers := a.transport.Peers(); len(peers) != 0 {
-		t.Errorf("the member has peers %+v, want none", peers)
-	}
-	c.mu.Lock()
-	if len(c.dials) != 0 {
-		t.Errorf("the member has dialled %v", c.dials)
-	}
-	c.mu.Unlock()
-	c.eventually("goroutines end", func() error {
-		if n := runtime.NumGoroutine(); n > goroutines {
-			return fmt.Errorf("%d run, %d before the stranger came", n, goroutines)
+		entry, err := proto.Marshal(&raftpb.Message{
+			Type: raftpb.MsgApp.Enum(), From: new(stranger.id), To: new(before.ID), Term: new(uint64(1000)),
+			Index: new(before.Last), LogTerm: new(before.Term), Commit: new(before.Last + 1),
+			Entries: []*raftpb.Entry{{Index: new(before.Last + 1), Term: new(uint64(1000))}},
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-		return nil
+		for _, path := range peerPaths {
+			if status, text := stranger.send(t, a, path, beat, entry); status != http.StatusForbidden {
+				t.Errorf("%s: status %d, want 403: %s", path, status, text)
+			}
+		}
+		if now := a.Status(); now.Leader != before.ID || now.Term != before.Term {
+			t.Errorf("member %x leads in term %d, want %x in term %d", now.Leader, now.Term, before.ID, before.Term)
+		}
+		c.propose("a", "2")
+		if peers := a.transport.Peers(); len(peers) != 0 {
+			t.Errorf("the member has peers %+v, want none", peers)
+		}
+		c.mu.Lock()
+		if len(c.dials) != 0 {
+			t.Errorf("the member has dialled %v", c.dials)
+		}
+		c.mu.Unlock()
+		c.eventually("goroutines end", func() error {
+			if n := runtime.NumGoroutine(); n > goroutines {
+				return fmt.Errorf("%d run, %d before the stranger came", n, goroutines)
+			}
+			return nil
+		})
 	})
 }
 
 func TestACertificateIsGoodForItsMemberOnly(t *testing.T) {
 	t.Parallel()
-	ca := testAuthority(t, "ca")
-	c := newNodes(t, func(name string) *httppeer.TLS { return loadTLS(t, fileConfig(ca.files(t, name))) }, "a", "b")
-	c.propose("a", "1")
-	a, b := c.members["a"], c.members["b"]
-	i := slices.IndexFunc(a.Members(), func(m raftstore.Member) bool { return m.ID == b.Status().ID })
-	c.eventually("b's disk is on record", func() error {
-		if a.Members()[i].Storage == 0 {
-			return fmt.Errorf("it is not")
+	synctest.Test(t, func(t *testing.T) {
+		ca := testAuthority(t, "ca")
+		c := newNodes(t, func(name string) *httppeer.TLS { return loadTLS(t, fileConfig(ca.files(t, name))) }, "a", "b")
+		c.propose("a", "1")
+		a, b := c.members["a"], c.members["b"]
+		i := slices.IndexFunc(a.Members(), func(m raftstore.Member) bool { return m.ID == b.Status().ID })
+		c.eventually("b's disk is on record", func() error {
+			if a.Members()[i].Storage == 0 {
+				return fmt.Errorf("it is not")
+			}
+			return nil
+		})
+		known := a.Members()[i]
+		// A member that has not started yet, so the cluster does not know its disk id.
+		newcomer, err := a.AddLearner(t.Context(), "c", []string{c.listen("c", "127.0.0.1:0")})
+		if err != nil {
+			t.Fatal(err)
 		}
-		return nil
-	})
-	known := a.Members()[i]
-	// A member that has not started yet, so the cluster does not know its disk id.
-	newcomer, err := a.AddLearner(t.Context(), "c", []string{c.listen("c", "127.0.0.1:0")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	elsewhere := ca.pairFor(t, "elsewhere", net.IPv4(127, 0, 0, 9))
-	own := ca.pair(t, "b")
-	for _, tc := range []struct {
-		name string
-		id   uint64
-		cert tls.Certificate
-		want int
-		text string
-	}{
-		{"unknown id, certificate of another host", 0xdead, elsewhere, http.StatusForbidden, "unknown member"},
-		{"unknown id, certificate of this host", 0xdead, own, http.StatusForbidden, "unknown member"},
-		{"id of a new member, certificate of another host", newcomer.ID, elsewhere, http.StatusForbidden, "none of the hosts"},
-		{"id of a member, certificate of another host", known.ID, elsewhere, http.StatusForbidden, "none of the hosts"},
-		{"id of a member, its certificate", known.ID, own, http.StatusSwitchingProtocols, ""},
-	} {
-		in := intruder{id: tc.id, storage: known.Storage, tls: &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{tc.cert}}}
-		for _, path := range peerPaths {
-			if status, text := in.send(t, a, path); status != tc.want || !strings.Contains(text, tc.text) {
-				t.Errorf("%s: %s: status %d, want %d: %q, want %q", tc.name, path, status, tc.want, text, tc.text)
+		elsewhere := ca.pairFor(t, "elsewhere", net.IPv4(127, 0, 0, 9))
+		own := ca.pair(t, "b")
+		for _, tc := range []struct {
+			name string
+			id   uint64
+			cert tls.Certificate
+			want int
+			text string
+		}{
+			{"unknown id, certificate of another host", 0xdead, elsewhere, http.StatusForbidden, "unknown member"},
+			{"unknown id, certificate of this host", 0xdead, own, http.StatusForbidden, "unknown member"},
+			{"id of a new member, certificate of another host", newcomer.ID, elsewhere, http.StatusForbidden, "none of the hosts"},
+			{"id of a member, certificate of another host", known.ID, elsewhere, http.StatusForbidden, "none of the hosts"},
+			{"id of a member, its certificate", known.ID, own, http.StatusSwitchingProtocols, ""},
+		} {
+			in := intruder{id: tc.id, storage: known.Storage, tls: &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{tc.cert}}}
+			for _, path := range peerPaths {
+				if status, text := in.send(t, a, path); status != tc.want || !strings.Contains(text, tc.text) {
+					t.Errorf("%s: %s: status %d, want %d: %q, want %q", tc.name, path, status, tc.want, text, tc.text)
+				}
 			}
 		}
-	}
-	c.propose("b", "2")
-	info := a.Cluster()
-	c.open("c", &info)
-	c.catchesUp("c", "1 2")
+		c.propose("b", "2")
+		info := a.Cluster()
+		c.open("c", &info)
+		c.catchesUp("c", "1 2")
+	})
 }
 
 func TestAMemberThatWasAwayLearnsOfItsNewLeader(t *testing.T) {
 	t.Parallel()
-	c := newNodes(t, nil, "a", "b", "x")
-	c.propose("a", "1")
-	away := c.members["x"].url
-	addr := strings.TrimPrefix(away, "http://")
-	c.stop("x")
-	c.add("a", "c")
-	c.propose("a", "2")
-	lead := func(name string) {
-		t.Helper()
-		id := c.members[name].Status().ID
-		c.eventually(name+" leads", func() error {
-			for _, m := range c.members {
-				if m.Node != nil && m.Status().Leader != id {
-					_ = m.TransferLeadership(c.within(), id) // the next round checks the result
-					return fmt.Errorf("%x leads", m.Status().Leader)
+	synctest.Test(t, func(t *testing.T) {
+		c := newNodes(t, nil, "a", "b", "x")
+		c.propose("a", "1")
+		away := c.members["x"].url
+		addr := strings.TrimPrefix(away, "http://")
+		c.stop("x")
+		c.add("a", "c")
+		c.propose("a", "2")
+		lead := func(name string) {
+			t.Helper()
+			id := c.members[name].Status().ID
+			c.eventually(name+" leads", func() error {
+				for _, m := range c.members {
+					if m.Node != nil && m.Status().Leader != id {
+						_ = m.TransferLeadership(c.within(), id) // the next round checks the result
+						return fmt.Errorf("%x leads", m.Status().Leader)
+					}
 				}
-			}
-			return nil
-		})
-	}
-	lead("c")
-	c.listen("x", addr)
-	c.open("x", nil)
-	c.catchesUp("x", "1 2")
+				return nil
+			})
+		}
+		lead("c")
+		c.listen("x", addr)
+		c.open("x", nil)
+		c.catchesUp("x", "1 2")
 
-	// All other members are replaced while this one is away. It knows no current
-	// member, so it needs a URL in Seeds.
-	c.stop("x")
-	c.add("c", "d")
-	c.add("c", "e")
-	for _, name := range []string{"a", "b", "c"} {
-		c.remove("d", name)
-	}
-	c.propose("d", "3")
-	c.listen("x", addr, c.members["e"].url)
-	c.open("x", nil)
-	c.catchesUp("x", "1 2 3")
+		// All other members are replaced while this one is away. It knows no current
+		// member, so it needs a URL in Seeds.
+		c.stop("x")
+		c.add("c", "d")
+		c.add("c", "e")
+		for _, name := range []string{"a", "b", "c"} {
+			c.remove("d", name)
+		}
+		c.propose("d", "3")
+		c.listen("x", addr, c.members["e"].url)
+		c.open("x", nil)
+		c.catchesUp("x", "1 2 3")
+	})
 }

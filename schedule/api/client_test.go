@@ -10,8 +10,10 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/memnet"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
@@ -159,17 +161,25 @@ func TestClientRefusesBadEndpoints(t *testing.T) {
 }
 
 func TestServerFailuresReadAsFleetsClientGivesThem(t *testing.T) {
-	srv := httptest.NewServer(newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: make(chan struct{})}))
-	defer srv.Close()
-	c, err := api.NewClient(api.ClientConfig{Endpoint: srv.URL})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	_, err = c.Units(t.Context())
-	if got, want := fmt.Sprint(err), "googleapi: Error 503: fleet server unable to communicate with etcd"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var network memnet.Network
+		l, err := network.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		srv := &http.Server{Handler: newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: make(chan struct{})})}
+		go srv.Serve(l)
+		defer srv.Close()
+		c, err := api.NewClient(api.ClientConfig{Endpoint: "http://" + l.Addr().String(), Dial: network.Dial})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		_, err = c.Units(t.Context())
+		if got, want := fmt.Sprint(err), "googleapi: Error 503: fleet server unable to communicate with etcd"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
 }
 
 func TestClientOperatesACluster(t *testing.T) {

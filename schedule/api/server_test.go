@@ -168,16 +168,18 @@ func TestRequestsOverTCPNeedTheToken(t *testing.T) {
 }
 
 func TestServerIsUnavailableUntilReady(t *testing.T) {
-	ready := make(chan struct{})
-	s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: ready})
-	want := "503 application/json\n" + `{"error":{"code":503,"message":"fleet server unable to communicate with etcd"}}` + "\n"
-	if got := exchange(t, s, "GET /fleet/v1/units"); got != want {
-		t.Errorf("before: got %s, want %s", got, want)
-	}
-	close(ready)
-	if got, want := exchange(t, s, "GET /fleet/v1/units"), "200 application/json\n{}\n"; got != want {
-		t.Errorf("afterwards: got %s, want %s", got, want)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ready := make(chan struct{})
+		s := newServer(t, registry.New(openStore(t), registry.Config{}), api.ServerConfig{Ready: ready})
+		want := "503 application/json\n" + `{"error":{"code":503,"message":"fleet server unable to communicate with etcd"}}` + "\n"
+		if got := exchange(t, s, "GET /fleet/v1/units"); got != want {
+			t.Errorf("before: got %s, want %s", got, want)
+		}
+		close(ready)
+		if got, want := exchange(t, s, "GET /fleet/v1/units"), "200 application/json\n{}\n"; got != want {
+			t.Errorf("afterwards: got %s, want %s", got, want)
+		}
+	})
 }
 
 func TestOverlongBodyIsRefused(t *testing.T) {
