@@ -22,6 +22,7 @@ type cluster struct {
 	config
 	log      *slog.Logger
 	machines []*machine
+	downtime time.Duration // of a machine that reboots
 
 	// These clients access the cluster from outside, like an operator.
 	store    *client.Client
@@ -35,6 +36,7 @@ type cluster struct {
 
 func newCluster(conf config, dir string, log *slog.Logger) (*cluster, error) {
 	c := &cluster{config: conf, log: log, reboots: reboots{finished: make(chan string, 100), running: map[*machine]struct{}{}}}
+	c.downtime = 300 * time.Millisecond
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -187,7 +189,7 @@ func (c *cluster) reboot(m *machine) {
 	c.reboots.goroutines.Go(func() {
 		m.halt()
 		select {
-		case <-time.After(300 * time.Millisecond):
+		case <-time.After(c.downtime):
 		case <-c.ctx.Done():
 			return
 		}

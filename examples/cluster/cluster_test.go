@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -14,16 +13,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 	"unicode/utf8"
 
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
-
-func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "4") // the tests mostly wait; the command line overrides this
-	m.Run()
-}
 
 var netsUsed atomic.Int32
 
@@ -64,6 +59,7 @@ func runDemo(t *testing.T, dir, network string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	c.downtime = 50 * time.Millisecond
 	var out strings.Builder
 	d := &demo{cluster: c, printer: newPrinter(io.MultiWriter(&out, testWriter{t}))}
 	err = d.run(t.Context())
