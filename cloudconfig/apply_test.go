@@ -33,6 +33,7 @@ import (
 //	cat path=P         print a file
 //	ls                 print all files
 func TestApplyTranscripts(t *testing.T) {
+	t.Parallel()
 	datadriven.Walk(t, "testdata/apply", func(t *testing.T, path string) {
 		m := &machine{dir: t.TempDir(), active: make(map[string]bool), failing: make(map[string]bool)}
 		datadriven.RunTest(t, path, m.run)

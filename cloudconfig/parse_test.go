@@ -186,6 +186,7 @@ func TestNestedAliasesHaveALimit(t *testing.T) {
 }
 
 func TestCompressedContentsCannotFillTheMemory(t *testing.T) {
+	t.Parallel()
 	bomb := gzipped(t, 65<<20)
 	_, err := cloudconfig.Parse([]byte("#cloud-config\nwrite_files: [{path: /a, encoding: gz+b64, content: " + bomb + "}]\n"))
 	if err == nil || !strings.Contains(err.Error(), "64 MiB") {
@@ -286,6 +287,7 @@ func compress(t testing.TB, data []byte) []byte {
 }
 
 func TestPackedUserDataHasLimits(t *testing.T) {
+	t.Parallel()
 	config := []byte("#cloud-config\n")
 	bomb := compress(t, append(config, bytes.Repeat([]byte("#"), 65<<20)...))
 	part := "--b\nContent-Transfer-Encoding: base64\n\n" + base64.StdEncoding.EncodeToString(compress(t, append(config, bytes.Repeat([]byte("#"), 30<<20)...))) + "\n"

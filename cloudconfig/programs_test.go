@@ -237,6 +237,7 @@ func TestApplyNeedsARoot(t *testing.T) {
 
 // This test runs the lines of the setup script that append, with all paths inside an image.
 func TestADeferredAppendHappensOnce(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ old, content, want string }{
 		{"", "a\nb\n", "a\nb\n"},
 		{"x", "a\n", "x\na\n"},

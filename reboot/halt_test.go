@@ -101,6 +101,7 @@ func (s *site) want(reboots int, reason string) {
 }
 
 func TestAFailedRebootHaltsAllGroupsUntilResume(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		fault, reason string
 		reboots       int

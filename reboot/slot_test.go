@@ -97,6 +97,7 @@ func (s erraticStore) CompareAndSwap(ctx context.Context, key, value string, c k
 }
 
 func TestHoldersThatCrashNeverExceedTheMaximum(t *testing.T) {
+	t.Parallel()
 	for round := range 12 {
 		synctest.Test(t, func(t *testing.T) {
 			slots, store := round%3+1, newStore(t)
@@ -135,27 +136,30 @@ func TestHoldersThatCrashNeverExceedTheMaximum(t *testing.T) {
 }
 
 func TestAThousandLockersFinish(t *testing.T) {
-	sem, start := expiring(t, newStore(t)), time.Now()
-	ok(t, sem.Lock(t.Context(), "first"))
-	var holders atomic.Int64
-	var started, machines sync.WaitGroup
-	for i := range 1000 {
-		started.Add(1)
-		machines.Go(func() {
-			started.Done()
-			err := sem.LockWait(t.Context(), fmt.Sprint(i))
-			n := holders.Add(1)
-			time.Sleep(time.Millisecond)
-			holders.Add(-1)
-			if err = errors.Join(err, sem.Unlock(t.Context(), fmt.Sprint(i))); err != nil || n > 1 {
-				t.Errorf("machine %d: %d holders, %v", i, n, err)
-			}
-		})
-	}
-	started.Wait()
-	ok(t, sem.Unlock(t.Context(), "first"))
-	machines.Wait()
-	t.Logf("1,000 machines had the only slot for 1 ms each in %v", time.Since(start).Round(time.Millisecond))
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		sem, start := expiring(t, newStore(t)), time.Now()
+		ok(t, sem.Lock(t.Context(), "first"))
+		var holders atomic.Int64
+		var started, machines sync.WaitGroup
+		for i := range 1000 {
+			started.Add(1)
+			machines.Go(func() {
+				started.Done()
+				err := sem.LockWait(t.Context(), fmt.Sprint(i))
+				n := holders.Add(1)
+				time.Sleep(time.Millisecond)
+				holders.Add(-1)
+				if err = errors.Join(err, sem.Unlock(t.Context(), fmt.Sprint(i))); err != nil || n > 1 {
+					t.Errorf("machine %d: %d holders, %v", i, n, err)
+				}
+			})
+		}
+		started.Wait()
+		ok(t, sem.Unlock(t.Context(), "first"))
+		machines.Wait()
+		t.Logf("1,000 machines had the only slot for 1 ms each in %v of fake time", time.Since(start).Round(time.Millisecond))
+	})
 }
 
 // swapHook calls before ahead of its first CompareAndSwap. An error takes the place of that request.

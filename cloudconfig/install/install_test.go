@@ -9,7 +9,6 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -41,7 +40,6 @@ const (
 func TestMain(m *testing.M) {
 	unix.Umask(0o022) // the installer copies the modes of the files that the tests write
 
-	_ = flag.Set("test.parallel", "6") // many tests wait for other programs; the command line overrides this
 	m.Run()
 }
 

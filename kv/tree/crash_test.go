@@ -92,6 +92,7 @@ var small = tree.Config{}.WithLimits(little).WithMaxPointDeletes(2).WithMemTable
 // TestACrashAtAnyMomentLeavesAPrefix flushes, copies and replaces the state while
 // commands are applied. Each simulated crash must leave the state after some batch.
 func TestACrashAtAnyMomentLeavesAPrefix(t *testing.T) {
+	t.Parallel()
 	blobs := 0
 	for seed := range seeds(2) {
 		r := rand.New(rand.NewPCG(seed, 3))

@@ -162,6 +162,7 @@ func (j *journal) refuses(t *testing.T, tr *tree.Tree, b batch) {
 const installed = 59
 
 func TestAFailingDiskEndsTheTreeAndNotTheProcess(t *testing.T) {
+	t.Parallel()
 	batches := randomBatches(11, 90, 6)
 	digests := map[uint64]string{}
 	copied := vfs.NewMem()

@@ -177,6 +177,7 @@ func TestAClosedTreeComesBackWhole(t *testing.T) {
 }
 
 func TestACrashLeavesAPrefix(t *testing.T) {
+	t.Parallel()
 	for seed := range seeds(5) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		batches := randomBatches(seed, 80, 5)
@@ -366,6 +367,7 @@ func newLocal(t *testing.T) *tree.Local {
 // TestLocalIsAStore also runs with a ring so small that watches usually read the
 // changelog.
 func TestLocalIsAStore(t *testing.T) {
+	t.Parallel()
 	for _, ring := range []int{0, 8} {
 		t.Run(fmt.Sprintf("ring of %d", ring), func(t *testing.T) {
 			storetest.Run(t, func(t *testing.T, historyEvents int) storetest.Store {
@@ -383,6 +385,7 @@ func TestLocalIsAStore(t *testing.T) {
 // TestTheRecordCacheChangesNothing applies the same commands to trees with a large, a small
 // and an almost empty cache. With an almost empty cache each txn must read its own batch.
 func TestTheRecordCacheChangesNothing(t *testing.T) {
+	t.Parallel()
 	for seed := range seeds(2) {
 		batches := randomBatches(seed, 200, 30)
 		for _, maxPointDeletes := range []int{0, 2} {

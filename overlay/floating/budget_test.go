@@ -76,6 +76,7 @@ func (s *simulation) wantTakes(most int) {
 }
 
 func TestSimulatedARPRateAtRest(t *testing.T) {
+	t.Parallel()
 	everyCluster(t, 0, func(s *simulation) {
 		s.run(10 * time.Second)
 		s.wantTakes(0)
@@ -83,6 +84,7 @@ func TestSimulatedARPRateAtRest(t *testing.T) {
 }
 
 func TestSimulatedARPRateWithLoss(t *testing.T) {
+	t.Parallel()
 	everyCluster(t, 0, func(s *simulation) {
 		s.loss = 0.3
 		s.run(20 * time.Second)
@@ -91,6 +93,7 @@ func TestSimulatedARPRateWithLoss(t *testing.T) {
 }
 
 func TestSimulatedARPRateWhileTheHolderRestarts(t *testing.T) {
+	t.Parallel()
 	everyCluster(t, 0, func(s *simulation) {
 		old := s.machines[0]
 		old.frozen = true
@@ -108,6 +111,7 @@ func TestSimulatedARPRateWhileTheHolderRestarts(t *testing.T) {
 }
 
 func TestSimulatedARPRateInAFailover(t *testing.T) {
+	t.Parallel()
 	everyCluster(t, 1600*time.Millisecond, func(s *simulation) {
 		for _, m := range s.machines[0].all {
 			m.side = 1
@@ -122,6 +126,7 @@ func TestSimulatedARPRateInAFailover(t *testing.T) {
 }
 
 func TestSimulatedARPRateInAHandover(t *testing.T) {
+	t.Parallel()
 	everyCluster(t, 0, func(s *simulation) {
 		pause := s.random(2 * interval)
 		for _, s := range s.all {
@@ -143,6 +148,7 @@ func TestSimulatedARPRateInAHandover(t *testing.T) {
 }
 
 func TestSimulatedManyAddressesShareTheBudget(t *testing.T) {
+	t.Parallel()
 	for seed := range *seeds / 4 {
 		s := newSimulation(t, seed, 2+int(seed%2), 20, true)
 		for _, s := range s.all {
@@ -162,6 +168,7 @@ func TestSimulatedManyAddressesShareTheBudget(t *testing.T) {
 }
 
 func TestSimulatedStrangerWithFiveAddressesIsFound(t *testing.T) {
+	t.Parallel()
 	for seed := range *seeds / 4 {
 		s, host := newSimulation(t, seed, 3, 5, true), new(simHost)
 		for _, s := range s.all {

@@ -255,6 +255,7 @@ func (s *simulation) apply(m *simMachine, a actions) {
 }
 
 func TestSimulatedHolderIsCutOffAndReturnsWithoutASecondGap(t *testing.T) {
+	t.Parallel()
 	everyLayout(t, func(s *simulation) {
 		old := s.machines[0]
 		old.side = 1
@@ -270,6 +271,7 @@ func TestSimulatedHolderIsCutOffAndReturnsWithoutASecondGap(t *testing.T) {
 }
 
 func TestSimulatedCandidateIsCutOffAndReturnsUnnoticed(t *testing.T) {
+	t.Parallel()
 	everyLayout(t, func(s *simulation) {
 		m := s.machines[1]
 		m.side = 1
@@ -283,6 +285,7 @@ func TestSimulatedCandidateIsCutOffAndReturnsUnnoticed(t *testing.T) {
 }
 
 func TestSimulatedLastMachineHoldsTheAddress(t *testing.T) {
+	t.Parallel()
 	test := func(s *simulation) {
 		last := len(s.machines) - 1
 		for _, m := range s.machines[:last] {
@@ -298,6 +301,7 @@ func TestSimulatedLastMachineHoldsTheAddress(t *testing.T) {
 }
 
 func TestSimulatedLossMovesNothing(t *testing.T) {
+	t.Parallel()
 	for _, gateway := range []bool{true, false} {
 		simulate(t, 3, gateway, func(s *simulation) {
 			s.loss = 0.3
@@ -308,6 +312,7 @@ func TestSimulatedLossMovesNothing(t *testing.T) {
 }
 
 func TestSimulatedStallsMoveNothing(t *testing.T) {
+	t.Parallel()
 	simulate(t, 3, true, func(s *simulation) {
 		for range 20 {
 			m := s.machines[s.rand.IntN(3)]
@@ -321,6 +326,7 @@ func TestSimulatedStallsMoveNothing(t *testing.T) {
 }
 
 func TestSimulatedFrozenHolderDoesNotTakeTheAddressBack(t *testing.T) {
+	t.Parallel()
 	everyLayout(t, func(s *simulation) {
 		old := s.machines[0]
 		old.frozen = true
@@ -333,6 +339,7 @@ func TestSimulatedFrozenHolderDoesNotTakeTheAddressBack(t *testing.T) {
 }
 
 func TestSimulatedHolderDoesNotGiveWayToAFrozenMachine(t *testing.T) {
+	t.Parallel()
 	everyLayout(t, func(s *simulation) {
 		old := s.machines[0]
 		old.frozen, old.side = true, 1
@@ -345,6 +352,7 @@ func TestSimulatedHolderDoesNotGiveWayToAFrozenMachine(t *testing.T) {
 }
 
 func TestSimulatedHandoverMovesTheClientOnce(t *testing.T) {
+	t.Parallel()
 	everyLayout(t, func(s *simulation) {
 		old, next := s.machines[0], s.machines[1]
 		old.Standby, next.Standby = s.rand.IntN(2) == 0, s.rand.IntN(2) == 0
@@ -360,6 +368,7 @@ func TestSimulatedHandoverMovesTheClientOnce(t *testing.T) {
 }
 
 func TestSimulatedHolderThatCannotReceiveIsReplaced(t *testing.T) {
+	t.Parallel()
 	simulate(t, 3, true, func(s *simulation) {
 		s.machines[0].deaf = true
 		s.run(5 * time.Second)
@@ -370,6 +379,7 @@ func TestSimulatedHolderThatCannotReceiveIsReplaced(t *testing.T) {
 
 // A machine with an older version also sends no beacons.
 func TestSimulatedSegmentWithoutBeacons(t *testing.T) {
+	t.Parallel()
 	test := func(s *simulation) {
 		s.filtered = true
 		s.run(10 * time.Second)
@@ -388,6 +398,7 @@ func TestSimulatedSegmentWithoutBeacons(t *testing.T) {
 }
 
 func TestSimulatedStrangerKeepsItsAddress(t *testing.T) {
+	t.Parallel()
 	everyLayout(t, func(s *simulation) {
 		machines := s.machines
 		stranger := &simMachine{hw: mac{byte(s.rand.IntN(2) * 6), 1}, expires: time.Hour, simHost: new(simHost)}
@@ -404,6 +415,7 @@ func TestSimulatedStrangerKeepsItsAddress(t *testing.T) {
 }
 
 func TestSimulatedFaultsEndWithOneHolder(t *testing.T) {
+	t.Parallel()
 	test := func(s *simulation) {
 		if s.rand.IntN(4) == 0 {
 			for _, m := range s.machines {

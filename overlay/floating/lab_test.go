@@ -47,9 +47,8 @@ func TestMain(m *testing.M) {
 		}
 		log.Fatal(keeper.Run(context.Background()))
 	}
-	// The tests mostly wait, so more of them than processors can run at once.
-	if err := flag.Set("test.parallel", "16"); err != nil {
-		log.Fatal(err)
+	if labtest.Enabled() {
+		_ = flag.Set("test.parallel", "16") // the labs wait for the kernel; the command line overrides this
 	}
 	m.Run()
 }

@@ -65,6 +65,7 @@ func busyLog(t *testing.T, n uint64, use func(log *seglog.Store, dir string) err
 }
 
 func TestReadersFindWhatIsThereWhileFilesComeAndGo(t *testing.T) {
+	t.Parallel()
 	busyLog(t, 2000, func(log *seglog.Store, _ string) error {
 		st, err := log.State()
 		if err != nil || st.Last == st.Base.Index {

@@ -149,6 +149,7 @@ func show(entries []raftstore.LogEntry, err error) string {
 // One operation fails and all later ones would succeed. The store must not write any more, since
 // there may be a gap before the new data.
 func TestAFailingDiskEndsTheStoreAndNotTheProcess(t *testing.T) {
+	t.Parallel()
 	for _, errno := range []syscall.Errno{syscall.EIO, syscall.ENOSPC} {
 		for _, kind := range []raftsim.OpKind{raftsim.OpCreate, raftsim.OpWrite, raftsim.OpSync, raftsim.OpSyncDir, raftsim.OpRename} {
 			t.Run(errno.Error()+"/"+string(kind), func(t *testing.T) {

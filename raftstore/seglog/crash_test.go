@@ -68,6 +68,7 @@ func (m moment) String() string {
 // operation of a log. It opens what is left, with another power loss while opening,
 // and continues to use the log.
 func TestCrashesAtEveryOperation(t *testing.T) {
+	t.Parallel()
 	for _, segmentBytes := range []int64{8 << 10, 20 << 10} {
 		rng := rand.New(rand.NewPCG(1, uint64(segmentBytes)))
 		open := opener(segmentBytes)

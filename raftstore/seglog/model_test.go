@@ -106,6 +106,7 @@ func sameEntry(a, b raftstore.LogEntry) bool {
 // TestALogIsLikeOneInMemory performs the same random operations on a log and the
 // model.
 func TestALogIsLikeOneInMemory(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		d := raftsim.NewDisk()
 		open := opener(rapid.SampledFrom([]int64{8 << 10, 100 << 10, 0}).Draw(t, "segment"))

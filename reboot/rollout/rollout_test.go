@@ -39,6 +39,7 @@ func TestAGoodVersionSoaksAndThenReachesAll(t *testing.T) {
 }
 
 func TestABadVersionReachesOneMachineOnce(t *testing.T) {
+	t.Parallel()
 	for f, reason := range map[flaw]string{
 		panics: "fell back to version 1", crashes: "fell back to version 1", offline: "fell back to version 1",
 		sick: "fell back to version 1: web.service has failed", decays: "is unhealthy: web.service has failed", freezes: "has been silent.*",
@@ -142,6 +143,7 @@ func TestANewerVersionEndsNoOtherHalt(t *testing.T) {
 }
 
 func TestARollbackGoesOneByOneAndLasts(t *testing.T) {
+	t.Parallel()
 	for _, when := range []string{"downloads", "on trial", "soaks", `^rolling.*its reboot`, allRun("2")} {
 		simulate(t, 3, nil, func(w *world) {
 			w.publish("2", "")
@@ -219,8 +221,10 @@ func TestAMachineAloneTriesAVersionOnce(t *testing.T) {
 // The power fails before and after changes of the disk and the store. The methods of life check that at most
 // one machine is at risk, and that no machine gives up its only good version.
 func TestSimulatedPowerCutsInEachState(t *testing.T) {
+	t.Parallel()
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			r := rand.New(rand.NewPCG(uint64(seed), 1))
 			simulate(t, 2+r.IntN(4), func(w *world) { w.rand = rand.New(rand.NewPCG(uint64(seed), 2)) }, func(w *world) {
 				w.locked(func() { w.cutRate = r.Float64() / 5 })

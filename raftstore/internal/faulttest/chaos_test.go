@@ -32,6 +32,7 @@ var (
 // their start. Each time a random share of the unsynced data is lost. Partitions happen too. The
 // seed does not decide everything, because the goroutines are scheduled by the runtime.
 func TestAcknowledgedCommandsSurviveRandomCrashesOnce(t *testing.T) {
+	t.Parallel()
 	total := make(map[string]int)
 	missing := func() []string {
 		if *chaosSeeds < usualSeeds {

@@ -28,6 +28,7 @@ var (
 // The test changes single bytes of each file of a member, and truncates files. The member may
 // refuse to start, or stop. If it runs, its data must be correct.
 func TestForgedBytesAreNeverServed(t *testing.T) {
+	t.Parallel()
 	outcomes := forgeFiles(t, func(name string) bool { return !strings.HasSuffix(name, ".json") })
 	for _, class := range []string{"log segment", "log marker", "state table", "state MANIFEST", "state marker"} {
 		if len(outcomes[class]) == 0 {

@@ -36,6 +36,7 @@ func threeMembers(t *testing.T) (c *cluster, names []string) {
 // error of the disk, and the others must continue. After a restart the member has all its data,
 // with or without a power loss.
 func TestAFailingDiskEndsItsMemberAlone(t *testing.T) {
+	t.Parallel()
 	hit := make(map[raftsim.OpKind]int)
 	for _, role := range []string{"leader", "follower"} {
 		for _, path := range []string{"log/", "member/"} {

@@ -26,6 +26,7 @@ var (
 // and directory sync, the test copies the disk as a power loss would leave it. Then it opens a
 // member on each copy. For some points it copies all disks and restarts the whole cluster.
 func TestCrashesAtEverySyncAndRename(t *testing.T) {
+	t.Parallel()
 	s := &sweep{rng: rand.New(rand.NewPCG(*sweepSeed, 0)), counts: make(map[string]int)}
 	synctest.Test(t, func(t *testing.T) { s.run(t) })
 	t.Logf("%d leftovers of single disks, %d of all; operations: %v", len(s.lone), len(s.all), s.counts)
