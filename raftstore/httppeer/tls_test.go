@@ -483,9 +483,9 @@ func TestAFileOfRevocationsThatIsMendedLetsPeersInAgain(t *testing.T) {
 	b := newTLSHost(t, 0xb, httppeer.Config{TLS: revokable(t, ca, pairB, "", new(logBuffer))})
 	// The new file has the size and modification time of the old one.
 	other := crl(ca.revoke(t, ca.pair(t, "c")))
-	if len(other) != len(onlyB) {
-		t.Fatalf("lists of %d and %d bytes", len(other), len(onlyB))
-	}
+	size := max(len(other), len(onlyB)) // the length of a signed list varies
+	other += strings.Repeat("\n", size-len(other))
+	onlyB += strings.Repeat("\n", size-len(onlyB))
 	for _, step := range []struct{ lists, want string }{
 		{other, "b"}, {onlyB, "was revoked"}, {other, "b"}, {"", "not known"}, {"", "not known"}, {other, "b"},
 	} {
