@@ -106,7 +106,7 @@ func TestAProgramRunsAContainer(t *testing.T) {
 		ok(t, err)
 		defer client.Close()
 
-		folder, err := deploy.Read(os.DirFS("shop"))
+		folder, err := deploy.ReadDir("shop")
 		ok(t, err)
 		plan, err := deploy.NewPlan(ctx, client, folder, deploy.PlanOptions{})
 		ok(t, err)
