@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )

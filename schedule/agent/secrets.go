@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )

@@ -12,9 +12,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

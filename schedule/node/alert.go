@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 )

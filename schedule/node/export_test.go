@@ -9,11 +9,11 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 )
 
-// WithCatchUpTime returns a copy of c whose Status waits only that long for current states.
-func WithCatchUpTime(c *Client, limit time.Duration) *Client {
-	changed := *c
-	changed.catchUpTime = limit
-	return &changed
+// SetCatchUpTime sets how long the Status of c waits for current states. It returns the former limit.
+func SetCatchUpTime(c *Client, limit time.Duration) time.Duration {
+	former := c.catchUpTime
+	c.catchUpTime = limit
+	return former
 }
 
 // RunOSUpdatesWithoutBus is RunOSUpdates for the fake clock, which a connection to D-Bus would stop.

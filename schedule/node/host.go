@@ -13,11 +13,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/firewall"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

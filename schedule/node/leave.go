@@ -15,12 +15,12 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"

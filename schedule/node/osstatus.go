@@ -14,11 +14,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/release"
 	"github.com/strakeproject/strake/reboot/sysupdate"
 	"github.com/strakeproject/strake/reboot/updateengine"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

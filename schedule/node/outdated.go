@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/trust"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/registry"
 )

@@ -10,13 +10,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/reboot/probe"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/maintenance"
 	"github.com/strakeproject/strake/schedule/registry"
 )

@@ -14,11 +14,11 @@ import (
 
 	"github.com/strakeproject/strake/kv/cluster"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
 )

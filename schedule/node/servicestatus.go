@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"

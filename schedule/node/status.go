@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/mvcc"
@@ -21,7 +22,6 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

@@ -47,7 +47,9 @@ func TestTheStatusDoesNotTrustStatesFromBeforeARestart(t *testing.T) {
 		late := lateRunner{runner, make(chan struct{})}
 		cfg.Runner = late
 		n = start(t, cfg, nil)
-		impatient := must(node.WithCatchUpTime(n.Client, time.Millisecond).Status(ctx))
+		usual := node.SetCatchUpTime(n.Client, time.Millisecond)
+		impatient := must(n.Status(ctx))
+		node.SetCatchUpTime(n.Client, usual)
 		if got := fmt.Sprint(impatient.Problems); !strings.Contains(got, "a has not yet reported the current states") {
 			t.Errorf("while the machine is behind: got the problems %s", got)
 		}

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/mvcc"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

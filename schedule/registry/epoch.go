@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
 )

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 // Notice is a finding: something is wrong, or will be at a known time. Code, Subject and Machine identify it.

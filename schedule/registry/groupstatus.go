@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 const (

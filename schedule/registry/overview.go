@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/unit"
 )
 

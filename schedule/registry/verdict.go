@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 // Verdict says whether a unit works, and if not, why and since when.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -85,6 +86,7 @@ func (r *Runner) addAddress(s *unit.State, q *quadlet, main unit.State) {
 		addr, err := r.cfg.Overlay.addressBelow(main.MainPID)
 		if err != nil {
 			if main.IsActive() && s.Warning == "" { // before that, the container may not exist yet
+				s.WarningCode = code.UnitNoNames
 				s.Warning = "other machines cannot look up its names: " + err.Error()
 			}
 			return

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -122,13 +123,16 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		q.run.Add(1)
 	}
 	if q.rescueErr != nil {
+		state.WarningCode = code.DataInMemory
 		state.Warning = "its data is only in memory, and a reboot would lose it: " + q.rescueErr.Error()
 	} else if q.inMemory != nil {
+		state.WarningCode = code.DataInMemory
 		state.Warning = strings.Join(q.inMemory, ", ") + " is in memory, with a copy on disk every 5 seconds; the next restart of the unit moves it to disk"
 		if q.Kept != "" {
 			state.Warning += "; a second set of this data is in " + q.Kept + ": compare the two"
 		}
 	} else if paths := q.fleeting.Load(); paths != nil && *paths != nil {
+		state.WarningCode = code.DataFleeting
 		state.Warning = "each stop deletes the data in " + strings.Join(*paths, ", ") + ", for which only its image has a volume"
 	}
 	return state, true

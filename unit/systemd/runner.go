@@ -32,6 +32,7 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
@@ -304,6 +305,7 @@ func (r *Runner) readState(ctx context.Context, b *bus, name string, status dbus
 			r.addStart(&state, u.start)
 		}
 		if u.guarded && u.escaped != 0 && u.escaped == state.MainPID {
+			state.WarningCode = code.UnitEscapes
 			state.Warning = escapeWarning
 		}
 		r.states.Set(state)

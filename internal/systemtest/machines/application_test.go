@@ -264,6 +264,7 @@ $ for d in data volume tied/network tied/sidecar; do fleetctl apply $d || exit; 
 ^4$
 $ fleetctl start web.container && ! strake status
 ^Warning: notes@1.container on m1: ./data is in memory
+^  Code: data-in-memory$
 ^Warning: .* Network=app.network, but an older version has placed them apart
 ^Problem: volume systemd-media has separate data on m. and m.`)
 	if after := containers(); after != before {

@@ -42,7 +42,7 @@ $ fleetctl drain m2; fleetctl journal --grep '^started web' web | cut -d ' ' -f 
 ^m2 (m1 m2 )?m1$
 $ fleetctl start --no-block broken.service
 $ eventually ! fleetctl status --cluster
-^Problem: broken.service: .*\n  \S
+^Problem: broken.service: .*\n  \S.*\n  Code: unit-down$
 $ fleetctl events | grep -c 'grant ann has asked to run sh in '
 ^7$
 $ systemd-run --unit=exec-shell sh -c 'sleep 777 | script -qec "fleetctl exec -t web -- sh -i" /dev/null'`)

@@ -16,8 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/alert"
-	"github.com/strakeproject/strake/schedule/internal/code"
 )
 
 // A timeline has a character for each minute: "." is well, "x" has a problem, and "?" hides it. With "X" and

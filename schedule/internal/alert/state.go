@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 // The saved state is a JSON object of entries. During an upgrade, the sender can be of any release:

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 // Problem is a finding in the form of a message.

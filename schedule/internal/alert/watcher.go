@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
-	"github.com/strakeproject/strake/schedule/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 // Level is the cluster level from which all machines keep the epochs of records.

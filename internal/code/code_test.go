@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/strakeproject/strake/schedule/internal/code"
+	"github.com/strakeproject/strake/internal/code"
 )
 
 const constant = `(?m)^\t\w+ += "(.+)"`
@@ -27,7 +27,7 @@ func find(t *testing.T, file, pattern string) (all []string) {
 func TestTheManualHasEachCodeWithItsNextStep(t *testing.T) {
 	want := slices.Concat(find(t, "code.go", constant), find(t, "hold.go", constant))
 	slices.Sort(want)
-	got := find(t, "../../../docs/findings.md", "(?m)^\\| `(\\S+)` \\| .+ \\| .+ \\| .+ \\|$")
+	got := find(t, "../../docs/findings.md", "(?m)^\\| `(\\S+)` \\| .+ \\| .+ \\| .+ \\|$")
 	if !slices.Equal(got, want) {
 		t.Errorf("got the rows\n%s\nwant\n%s", got, want)
 	}
