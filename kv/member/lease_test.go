@@ -204,6 +204,16 @@ func TestLeasesNeverEndEarly(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
+	for i, jump := range []string{"2h", "-2h"} {
+		t.Run("the clock jumps by "+jump, func(t *testing.T) {
+			t.Parallel()
+			holdLeasesDuringFaults(t, uint64(i+1), jump)
+		})
+	}
+}
+
+// holdLeasesDuringFaults isolates the leader, pauses it, lets its clock jump, and kills it.
+func holdLeasesDuringFaults(t *testing.T, seed uint64, jump string) {
 	r := &leaseRun{fleet: newFleet(t, 3), start: time.Now()}
 	for i := range r.procs {
 		r.fleet.start(i)
@@ -213,7 +223,7 @@ func TestLeasesNeverEndEarly(t *testing.T) {
 	var holders sync.WaitGroup
 	for h := range 12 {
 		holders.Go(func() {
-			for n, random := 0, rand.New(rand.NewPCG(uint64(h), 1)); ctx.Err() == nil; n++ {
+			for n, random := 0, rand.New(rand.NewPCG(uint64(h), seed)); ctx.Err() == nil; n++ {
 				r.hold(ctx, fmt.Sprintf("/held/%d-%d", h, n), random)
 			}
 		})
@@ -223,10 +233,10 @@ func TestLeasesNeverEndEarly(t *testing.T) {
 			r.ask(i, i, o)
 		}
 	}
-	for round := range 8 {
+	for round := range 4 {
 		time.Sleep(700 * time.Millisecond)
 		leader := int(r.ask(0, 1, op{Kind: "leader"}).Index)
-		switch p := r.procs[leader].cmd.Process; round % 4 {
+		switch p := r.procs[leader].cmd.Process; round {
 		case 0:
 			tell(op{Kind: "isolate", Value: fmt.Sprint(leader)})
 			time.Sleep(1200 * time.Millisecond)
@@ -238,12 +248,13 @@ func TestLeasesNeverEndEarly(t *testing.T) {
 				t.Error(err)
 			}
 		case 2:
-			r.ask(leader, leader, op{Kind: "jump", Value: fmt.Sprint(4-round, "h")})
+			r.ask(leader, leader, op{Kind: "jump", Value: jump})
 		case 3:
 			r.kill(leader)
 			r.fleet.start(leader)
 		}
 	}
+	time.Sleep(700 * time.Millisecond) // for renewals at the next leader
 	stop()
 	holders.Wait()
 	if t.Logf("%d renewals, %d expiries", r.renewed, r.expired); r.renewed == 0 || r.expired == 0 {
