@@ -61,11 +61,26 @@ func leaveLock(t *testing.T, r restic.Repository, args ...string) (file string) 
 	return locks[0]
 }
 
-// All steps share one repository, because each start of restic takes half a second for its key.
+// emptyRepository returns the address of a repository with the password "hush". It is the result of "restic init",
+// but its key file has scrypt's N=128, r=1, p=1. With the usual values, each start of restic takes half a second.
+func emptyRepository(t *testing.T) string {
+	dir := t.TempDir()
+	ok(t, os.CopyFS(dir, os.DirFS("testdata/empty")))
+	return dir
+}
+
+func TestInitMakesARepositoryThatTakesABackup(t *testing.T) {
+	needRestic(t)
+	r := restic.Repository{Address: t.TempDir(), Password: "hush", Env: []string{"RESTIC_PASSWORD_FILE=/missing"}}
+	ok(t, r.Init(t.Context()))
+	_, err := r.Save(t.Context(), "testdata", time.Now(), []string{"rows"})
+	ok(t, err)
+}
+
 func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 	needRestic(t)
 	ctx, dir := t.Context(), t.TempDir()
-	r := restic.Repository{Address: t.TempDir(), Password: "hush", CacheDir: t.TempDir(), Env: []string{"RESTIC_PASSWORD_FILE=/missing", "TZ=Asia/Tokyo"}}
+	r := restic.Repository{Address: emptyRepository(t), Password: "hush", CacheDir: t.TempDir(), Env: []string{"RESTIC_PASSWORD_FILE=/missing", "TZ=Asia/Tokyo"}}
 	ok(t, r.Init(ctx), unix.Mknod(dir+"/socket", unix.S_IFSOCK|0o600, 0), command.Stream{Dir: dir}.Run(ctx, time.Minute, "sh", "-ec", `
 		mkdir -m 3770 dir empty; echo one >file; ln file dir/hard; ln -s /missing soft; mkfifo pipe; truncate -s 2M holes; echo end >>holes
 		[ $(id -u) != 0 ] || chown -h 70:71 file soft dir
@@ -146,7 +161,7 @@ func TestARestoreGivesTheLastBytes(t *testing.T) {
 	needRestic(t)
 	ctx := t.Context()
 	dir := t.TempDir()
-	r := restic.Repository{Address: t.TempDir(), Password: "hush"}
+	r := restic.Repository{Address: emptyRepository(t), Password: "hush"}
 	file, err := os.Create(dir + "/file")
 	ok(t, err, r.Init(ctx))
 	ok(t, file.Truncate(3))
