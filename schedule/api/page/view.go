@@ -88,12 +88,6 @@ type clusterView struct {
 	VolumesErr          error
 }
 
-// finding is a problem or a warning. Unit is set if the text is about a unit.
-type finding struct {
-	registry.Notice
-	Unit string
-}
-
 // card shows one machine.
 type card struct {
 	Machine
@@ -148,11 +142,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	}
 	var problems, unreachable, warnings []finding
 	for _, n := range s.Findings {
-		n.Text, _, _ = strings.Cut(n.Text, "\n") // the log has the rest
-		f := finding{Notice: n}
-		if name, rest, _ := strings.Cut(n.Text, ": "); s.unit(name) != nil {
-			f.Unit, f.Text = name, hideReason(rest, loggedIn)
-		}
+		f := s.findingOf(n, loggedIn)
 		switch {
 		case !n.Problem:
 			warnings = append(warnings, f)
@@ -336,10 +326,9 @@ func (s *snapshot) timeline(name string, loggedIn bool) timeline {
 		if name != "" && e.Unit != name || len(all) == maxEvents {
 			continue
 		}
-		if what, _, hasReason := strings.Cut(e.Text, ": "); hasReason && e.Kind == registry.EventRollout && !loggedIn {
-			e.Text = what + ": log in to read the reason" // it can have the output of a health check
+		if !loggedIn && eventQuotesFile(e) {
+			e.Text = hideReason(e.Text)
 		}
-		e.Text = hideReason(e.Text, loggedIn)
 		row := event{Event: e, Clock: e.Time.Local().Format(time.TimeOnly)}
 		if day := e.Time.Local().Format("Monday, " + time.DateOnly); day != above {
 			row.Day, above = day, day
@@ -414,7 +403,9 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
 		Explanation: full.String(), Timeline: s.timeline(name, loggedIn), Volumes: s.volumeRows(name),
 	}
-	v.Problem = hideReason(v.Problem, loggedIn)
+	if !loggedIn && verdictQuotesFile(u.Verdict) {
+		v.Problem = hideReason(v.Problem)
+	}
 	v.File, _ = u.File.SplitFiles()
 	v.MayChange, v.Earlier = role.Allows(api.RoleOperate), map[string]string{}
 	if !role.Allows(api.RoleAdmin) {
@@ -435,17 +426,6 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 	}
 	sortByUrgency(v.Placed, func(p placedUnit) (tone, string) { return p.Tone, p.Machine })
 	return v, true
-}
-
-// quotesFile matches the texts before a reason that can have a value of a unit file.
-var quotesFile = regexp.MustCompile(`(cannot load it|cannot be loaded[^:]*|cannot be prepared|no second machine can take it): `)
-
-// hideReason keeps such reasons from readers, who may not see unit files.
-func hideReason(text string, loggedIn bool) string {
-	if at := quotesFile.FindStringIndex(text); at != nil && !loggedIn {
-		return text[:at[1]] + "log in to read the reason"
-	}
-	return text
 }
 
 var digits = regexp.MustCompile(`\d+`)

@@ -51,6 +51,26 @@ func wantPage(t *testing.T, p *page.Page, status int, texts ...string) string {
 	return got
 }
 
+func TestTheCodeDecidesWhatAReaderSeesOfAFinding(t *testing.T) {
+	cfg := oneMachine(t)
+	cfg.Status = func(ctx context.Context) (s page.Status) {
+		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
+		for _, code := range []registry.FindingCode{"unit-no-standby", "rollout-failed", "unit-not-drained"} {
+			s.Findings = append(s.Findings, registry.Notice{Code: code, Subject: "web.service", Text: "in other words: hunter2"})
+		}
+		return s
+	}
+	for _, kind := range []registry.EventKind{registry.EventMove, registry.EventReboot, registry.EventAlert} {
+		if err := cfg.Registry.RecordEvent(t.Context(), registry.Event{Kind: kind, Text: "it went wrong: hunter2", Problem: true}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got := wantPage(t, page.New(cfg), http.StatusOK, "in other words: log in", "it went wrong: log in", "Code: rollout-failed")
+	if strings.Contains(got, "hunter2") {
+		t.Errorf("got\n%s", got)
+	}
+}
+
 func TestAReaderSeesNoValueOfAFileThatCannotBeLoaded(t *testing.T) {
 	cfg := oneMachine(t)
 	u, err := cfg.Registry.Unit(t.Context(), "web.service")

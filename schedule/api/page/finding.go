@@ -1,0 +1,71 @@
+package page
+
+import (
+	"strings"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// This file decides what a visitor sees of a finding or an event. A reader without a login may not see unit files.
+// So the page hides each reason that can have a value of a file, or the output of a health check.
+
+// finding is a problem or a warning. Unit is set if a link to it stands before the text.
+type finding struct {
+	registry.Notice
+	Unit string
+}
+
+func (s *snapshot) findingOf(n registry.Notice, loggedIn bool) finding {
+	id := code.ID{Code: string(n.Code), Subject: n.Subject}
+	if id.Code == "" { // from a Config.Status that was written for an earlier release
+		id = code.OfOldFinding(n.Text, n.Advice, n.Problem)
+	}
+	f := finding{Notice: n}
+	f.Text, _, _ = strings.Cut(f.Text, "\n") // the log has the rest
+	u := s.unit(id.Subject)
+	if u == nil {
+		return f
+	}
+	if rest, beginsWithName := strings.CutPrefix(f.Text, u.Name+": "); beginsWithName {
+		f.Unit = u.Name
+		f.Text = rest
+	}
+	if !loggedIn && findingQuotesFile(id, u.Verdict) {
+		f.Text = hideReason(f.Text)
+	}
+	return f
+}
+
+func findingQuotesFile(id code.ID, v registry.Verdict) bool {
+	switch id.Fault().Code {
+	case code.UnitDown:
+		return verdictQuotesFile(v)
+	case code.UnitNoStandby, code.UnitKeepsFailing, code.UnitNotDrained, code.UnitNotReturned, code.RolloutFailed:
+		return true
+	}
+	return false
+}
+
+func verdictQuotesFile(v registry.Verdict) bool {
+	return v.Cause == registry.CauseLoad && !code.IsWrongData(string(v.Code))
+}
+
+func eventQuotesFile(e registry.Event) bool {
+	switch e.Kind {
+	case registry.EventRollout, registry.EventFailure, registry.EventAlert:
+		return true
+	case registry.EventMachineLost:
+		return false
+	}
+	return e.Problem // planned work that has failed quotes the verdicts on its units
+}
+
+// hideReason keeps the part of a text before its first colon.
+func hideReason(text string) string {
+	what, _, hasReason := strings.Cut(text, ": ")
+	if !hasReason {
+		return text
+	}
+	return what + ": log in to read the reason"
+}
