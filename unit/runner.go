@@ -134,12 +134,11 @@ type Preparer interface {
 	Prepare(ctx context.Context, u Unit, secrets map[string][]byte) error
 }
 
-// SecretKeeper is a Preparer that can do without the files of LoadCredential=.
-type SecretKeeper interface {
-	Preparer
-	// KeepsSecrets reports whether Prepare is all that a unit needs to get its secrets. An agent then
-	// needs no directory for them.
-	KeepsSecrets() bool
+// Simulator is a Runner for tests. An agent leaves the host alone for its units: it writes no secrets, runs no
+// health checks, and connects to no ports. It also ignores Once=, AtMostOnce=, Copies= and Failover=.
+type Simulator interface {
+	// Simulates reports whether the units have no processes and no files.
+	Simulates() bool
 }
 
 // HealthChecker is a Runner that can see failures inside an active unit.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -48,15 +49,38 @@ func TestABadUpdateGoesBack(t *testing.T) {
 	})
 }
 
+func TestASiteWithADatabaseGetsItsUpdate(t *testing.T) {
+	const services = `
+  db:
+    image: example.com/db:1
+    volumes: [./rows:/var/lib/db]
+    x-fleet: {Copies: 2, Failover: 2min, Secrets: password}
+  migrate:
+    image: example.com/web:%[1]d
+    x-fleet: {Once: "yes"}
+  web:
+    image: example.com/web:%[1]d
+    ports: ["8080:80"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    x-fleet: {Host: shop.example.com, HealthCheck: "http://localhost:8080/", AtMostOnce: "yes"}
+`
+	synctest.Test(t, func(t *testing.T) {
+		client, runner := newCluster(t)
+		ok(t, client.SetSecret(t.Context(), "password", []byte("hunter2")))
+		for version := range 2 {
+			ok(t, run(t.Context(), client, project(t, "shop", fmt.Sprintf(services, version)), options{}))
+			wantRunning(t, runner, "shop-db.container", "shop-web.container")
+		}
+	})
+}
+
 // newCluster runs the real API, engine and agent in memory until the test ends. It opens no socket, because the
 // fake clock stands still while a goroutine waits for one.
 func newCluster(t *testing.T) (*api.Client, *memory.Runner) {
 	store := kvmemory.New()
-	reg := registry.New(store, registry.Config{})
+	reg := registry.New(store, registry.Config{SecretKey: "a key of 32 bytes for this test."})
 	runner := memory.New()
-	facts, err := runner.Facts(t.Context())
-	ok(t, err)
-	machine, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: registry.Machine{ID: "m1", Facts: facts}})
+	machine, err := agent.New(agent.Config{Registry: reg, Runner: runner, Machine: registry.Machine{ID: "m1"}})
 	ok(t, err)
 	scheduler, err := engine.New(engine.Config{Registry: reg, MachineID: "m1"})
 	ok(t, err)

@@ -299,6 +299,9 @@ func (a *Agent) describe(ctx context.Context) registry.Machine {
 		}
 		maps.Copy(m.Facts, found)
 	}
+	if isSimulated(a.cfg.Runner) {
+		addSimulatedFacts(m.Facts)
+	}
 	maps.Copy(m.Facts, facts)
 	return m
 }

@@ -725,3 +725,6 @@ func (r *faultyRunner) Start(ctx context.Context, names ...string) error {
 func (r *faultyRunner) Stop(ctx context.Context, names ...string) error {
 	return r.each("stop", names, func(name string) error { return r.Runner.Stop(ctx, name) })
 }
+
+// Simulates keeps the health checks and the files of secrets real.
+func (*faultyRunner) Simulates() bool { return false }

@@ -74,6 +74,9 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	if u.Routes() != nil {
 		check, firstDelay, lastDelay = h.checkServed(u, check), servedDelay, servedDelay
 	}
+	if check != nil && isSimulated(h.runner) {
+		check = func(context.Context) error { return nil }
+	}
 	active := s.IsActive() && s.Hash == u.Hash && check != nil
 	if c != nil && (!active || c.hash != s.Hash || !c.since.Equal(s.Since)) {
 		c.cancel()

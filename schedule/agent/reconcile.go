@@ -184,6 +184,9 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 	for {
 		outdated := r.readDesired(cache)
 		recheck := r.keepReturning(ctx)
+		if isSimulated(r.runner) {
+			dropHostOptions(r.desired)
+		}
 		r.index()
 		maps.DeleteFunc(r.histories, func(name string, _ *history) bool { return r.desired[name].Name == "" || r.desired[name].paused })
 		r.secrets.addCredentials(r.desired)

@@ -25,15 +25,11 @@ import (
 type secretFiles struct {
 	registry *registry.Registry
 	dir      string // "" if the machine has no such files
-	inRunner bool   // there is no dir, and the Runner needs none
+	inRunner bool   // the Runner needs no files
 }
 
 func newSecretFiles(cfg Config) secretFiles {
-	f := secretFiles{registry: cfg.Registry, dir: cfg.SecretsDir}
-	if keeper, ok := cfg.Runner.(unit.SecretKeeper); ok && f.dir == "" {
-		f.inRunner = keeper.KeepsSecrets()
-	}
-	return f
+	return secretFiles{registry: cfg.Registry, dir: cfg.SecretsDir, inRunner: isSimulated(cfg.Runner)}
 }
 
 func (f secretFiles) addCredentials(desired map[string]desiredUnit) {

@@ -8,8 +8,7 @@
 // is active and healthy until its stop. It works in a bubble of testing/synctest.
 //
 // The Runner does not simulate systemd: no timer elapses, and Requires= and Restart= have no effect.
-// Some options of [X-Fleet] are the work of the agent, and stay real. The agent runs HealthCheck=, and
-// connects to the ports of Expose= and Host=. Once=, AtMostOnce= and Copies= need systemd.
+// An agent accepts all options of [X-Fleet] for it, but makes no copies and holds no leases, see [unit.Simulator].
 package memory
 
 import (
@@ -40,7 +39,8 @@ type Runner struct {
 var _ interface {
 	unit.Runner
 	unit.FactFinder
-	unit.SecretKeeper
+	unit.Preparer
+	unit.Simulator
 } = (*Runner)(nil)
 
 type loadedUnit struct {
@@ -106,8 +106,8 @@ func (r *Runner) Facts(context.Context) (map[string]string, error) {
 	return map[string]string{"podman": "5.7.0"}, nil
 }
 
-// KeepsSecrets implements [unit.SecretKeeper], so the agent needs no SecretsDir.
-func (r *Runner) KeepsSecrets() bool { return true }
+// Simulates implements [unit.Simulator].
+func (r *Runner) Simulates() bool { return true }
 
 // Prepare implements [unit.Preparer]. If a name in Secret= has no value, the container fails at its start.
 func (r *Runner) Prepare(_ context.Context, u unit.Unit, secrets map[string][]byte) error {
