@@ -16,3 +16,8 @@ const (
 	DataUnreadable = "data-unreadable"
 	DataNotInPool  = "data-not-in-pool"
 )
+
+// IsWrongData reports whether a unit waits for files that "fleetctl volume accept" can replace.
+func IsWrongData(code string) bool {
+	return code == DataMissing || code == DataReplaced || code == DataMoved
+}

@@ -58,6 +58,15 @@ func OfOldDataFault(reason, movedTo string, unreadable bool) string {
 	return DataReplaced
 }
 
+// OldResult returns the Result of a registry.Verdict that has only a Reason.
+func OldResult(reason string) string {
+	result, hasFailed := strings.CutPrefix(reason, "has failed (")
+	if !hasFailed {
+		return ""
+	}
+	return strings.TrimSuffix(result, ")")
+}
+
 var oldPatterns = sync.OnceValue(func() (all []*regexp.Regexp) {
 	words := strings.NewReplacer(
 		"NAME", `([^\s:,]+)`,

@@ -269,8 +269,14 @@ func (v view) advance() (Rollout, action) {
 	return r.without(m.ID), write
 }
 
-// haltPrefix begins the reason of a halt that a failure of this goal has caused.
-func (g Goal) haltPrefix() string { return g.String() + " failed: " }
+// haltPrefix begins the reason of a halt that a failure of this goal has caused. It is a stored format: each
+// release finds the halts of the others by it. So it does not follow the wording of String.
+func (g Goal) haltPrefix() string {
+	if g.Back {
+		return "rollback from version " + g.Version + " failed: "
+	}
+	return "update to version " + g.Version + " failed: "
+}
 
 // lostFailure returns the reason of a failure whose halt was stored, but not its record.
 func (r Rollout) lostFailure(h *reboot.Halt) (reason string, isLost bool) {

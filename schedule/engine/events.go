@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -116,7 +115,7 @@ func (l *leader) plainReason(s schedule.Step) string {
 	case s.Cause == schedule.CodeConflict:
 		return "it conflicts with " + s.By
 	}
-	return strings.Replace(l.reason(s), "target Machine("+s.From+") unable to run unit", from+" cannot run it", 1)
+	return l.reasonWith(s, from+" cannot run it: ")
 }
 
 // recordMove records a move if it has finished, with an event for each of its units.

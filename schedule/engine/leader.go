@@ -468,7 +468,11 @@ func (l *leader) logStep(s schedule.Step, err error) {
 // reason returns the reason for a step. Where fleet 1.0 logs the same reason, the text is
 // the same.
 func (l *leader) reason(s schedule.Step) string {
-	unable := fmt.Sprintf("target Machine(%s) unable to run unit: ", s.From)
+	return l.reasonWith(s, fmt.Sprintf("target Machine(%s) unable to run unit: ", s.From))
+}
+
+// reasonWith begins with unable if the machine breaks a rule of the unit.
+func (l *leader) reasonWith(s schedule.Step, unable string) string {
 	u, _ := l.cache.Unit(s.Unit)
 	switch s.Cause {
 	case schedule.CodeNew:

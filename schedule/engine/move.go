@@ -383,7 +383,7 @@ func (r *rollouts) observeMove(m registry.Move, machine string, w *phaseWatch) (
 	}
 	passed, f := w.trial.Observe(r.now, units, r.continueAt)
 	if f != nil {
-		return false, f.Name + " " + f.Verdict.On(r.layout.MachineName(machine))
+		return false, f.Name + " " + f.Verdict.On(r.layout.MachineName(machine)) + dataHint(f.Verdict)
 	}
 	return passed, ""
 }

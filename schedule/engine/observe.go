@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -82,7 +83,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	next, err := r.file(ctx, u.Name, u.Rollout.New)
 	if id := next.Options.MachineID; next.Options.PinFirst && u.Pinned != "" && id != u.Options.MachineID && !strings.HasPrefix(u.Pinned, id) {
 		if home := r.layout.Home(u.Name); home.Machine == u.Pinned {
-			return fmt.Sprintf("no machine can run the unit: %s, but it has MachineID=%s", home.Reason, id), nil
+			return noMachine(home.Reason+", but it has MachineID="+id, next, home), nil
 		}
 	}
 	if err != nil || u.Machine == "" || !r.layout.Affects(u.Name) && !hasLinks(next) ||
@@ -116,7 +117,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	}
 	plan, err := schedule.Compute(c, schedule.Options{})
 	if why := after.WhyUnplaced(u.Name); why != "" && slices.ContainsFunc(plan.Unplaced, func(e schedule.Explanation) bool { return e.Unit == u.Name }) {
-		return "no machine can run the unit: " + why, nil
+		return noMachine(why, next, after.Home(u.Name)), nil
 	}
 	return "", err
 }
@@ -145,17 +146,35 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	case f == nil:
 		return up.passed, ""
 	case !f.Changed:
-		return false, fmt.Sprintf("%s worked before, but now %s", f.Name, f.Verdict)
+		return false, fmt.Sprintf("%s worked before, but now %s", f.Name, f.Verdict) + dataHint(f.Verdict)
 	case f.After == 0:
-		return false, "unit " + f.Verdict.String()
+		return false, "unit " + f.Verdict.String() + dataHint(f.Verdict)
 	case v.Machine == "":
-		return false, "no machine can run the unit: " + r.whyUnplaced(u.Name)
+		return false, noMachine(r.whyUnplaced(u.Name), next, r.layout.Home(u.Name))
 	case f.State.Run.Unchecked:
 		return false, fmt.Sprintf("unit has not passed its health check after %v", f.After)
 	case v.Kind == registry.Unhealthy:
 		return false, fmt.Sprintf("unit is not healthy after %v: %s", f.After, f.State.Health)
 	}
 	return false, fmt.Sprintf("unit is not active after %v", f.After)
+}
+
+// noMachine returns the message of a rollout whose file fits nowhere. If data binds the unit, it names the ways out.
+func noMachine(why string, u registry.Unit, home registry.Home) string {
+	message := "no machine can run the unit: " + why
+	hasOnlyPin := home.Machine != "" && len(u.Profile.Volumes) == 0
+	if home.Reason == "" || hasOnlyPin {
+		return message
+	}
+	return message + `; see: fleetctl volume list; "volume move" moves the data, and "volume forget" gives it up`
+}
+
+// dataHint returns the end of a message about a unit that waits for its data, or "".
+func dataHint(v registry.Verdict) string {
+	if code.IsWrongData(string(v.Code)) {
+		return "; see: fleetctl volume accept --help"
+	}
+	return ""
 }
 
 // onTrial returns what a trial needs to know about a unit with a verdict.

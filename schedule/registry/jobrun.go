@@ -139,7 +139,7 @@ func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
 		return Verdict{Kind: Finished}
 	default:
 		detail := "it has Once=yes, and its run has the result " + run.Result + "; fleetctl start or apply repeats it"
-		return Verdict{Kind: Failing, Cause: CauseExit, Reason: "has failed (" + run.Result + ")", Detail: detail}
+		return failedWith(run.Result, detail)
 	}
 	return v
 }

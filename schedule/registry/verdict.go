@@ -17,6 +17,8 @@ type Verdict struct {
 	Cause Cause `json:"cause,omitempty"`
 	// Code is set if the finding about the unit has a more exact code than "unit-down".
 	Code FindingCode `json:"code,omitempty"`
+	// Result is set for CauseExit. It is the result of the run, such as "exit-code" or "timeout".
+	Result string `json:"result,omitempty"`
 	// Reason completes a sentence about the unit: "has failed (exit-code)". Detail may add to it.
 	Reason string `json:"reason,omitempty"`
 	Detail string `json:"detail,omitempty"`
@@ -209,7 +211,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	case state.Result == string(CauseDependency) && !state.Pending:
 		return failing(CauseDependency, "cannot start")
 	case state.Active == "failed":
-		return failing(CauseExit, "has failed ("+state.Result+")")
+		return failedWith(state.Result, state.Error)
 	case trigger != "" && !state.Pending:
 		return Verdict{Kind: Waiting, Reason: "waits for " + trigger}
 	case state.Active == "deactivating": // the next state tells whether it fails, stops or restarts
@@ -218,6 +220,10 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Finished}
 	}
 	return Verdict{Kind: Stopped, Reason: "has ended", Detail: cmp.Or(state.Error, "it has exited, was stopped, or has an unmet condition")}
+}
+
+func failedWith(result, detail string) Verdict {
+	return Verdict{Kind: Failing, Cause: CauseExit, Result: result, Reason: "has failed (" + result + ")", Detail: detail}
 }
 
 // String returns the reason with the detail.

@@ -1,17 +1,18 @@
 package fleetctl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/term"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/lastlines"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -86,11 +87,9 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 		a.note("%s: %s", prefix, a.explain(a.describe(ctx, err)))
 		e, ok := errors.AsType[*deploy.UnitError](err)
 		switch {
-		case !ok && strings.Contains(err.Error(), " is only on "): // the cluster sends the reason as text
-			a.note("  see: fleetctl volume list; \"volume move\" moves the data, and \"volume forget\" gives it up")
-		case strings.Contains(err.Error(), "waits for its data") && !strings.Contains(err.Error(), "the pool"):
-			a.note("  see: fleetctl volume accept --help")
 		case !ok:
+		case code.IsWrongData(string(e.Verdict.Code)):
+			a.note("  see: fleetctl volume accept --help")
 		case e.Verdict.Kind == registry.Unplaced:
 			a.note("  see: fleetctl explain %s", e.Unit)
 		case e.Verdict.Machine != "" && e.Verdict.Cause != registry.CauseRefused && e.Verdict.Kind != registry.Unknown:
@@ -129,9 +128,13 @@ func (a *app) describe(ctx context.Context, err error) string {
 	if !ok || e.Verdict.Machine == "" {
 		return err.Error()
 	}
-	text := e.On(a.machineName(ctx, e.Verdict.Machine, false))
+	shown := *e
+	if result := cmp.Or(e.Verdict.Result, code.OldResult(e.Verdict.Reason)); result != "" {
+		shown.Verdict.Reason = "is failed (" + result + ")" // scripts match this text
+	}
+	text := shown.On(a.machineName(ctx, e.Verdict.Machine, false))
 	if dir := a.files[e.Unit]; dir != nil {
 		text = quadlet.AddLine(dir, text)
 	}
-	return strings.Replace(text, " has failed (", " is failed (", 1) // scripts match this text
+	return text
 }
