@@ -73,7 +73,7 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	image, packed := imageOfVersion2(t)
-	f := &fixture{t: t, key: releasetest.NewKey(t), image: image, file: filepath.Join(t.TempDir(), `a disk?[1]`)}
+	f := &fixture{t: t, key: releasetest.SharedKey(t), image: image, file: filepath.Join(t.TempDir(), `a disk?[1]`)}
 	f.Config = install.Config{
 		Device: f.file, BaseURL: t.TempDir(), Keyring: f.key.Keyring, UserData: []byte(userData), Root: t.TempDir(), TempDir: t.TempDir(),
 		Logger: slog.New(slog.NewTextHandler(&f.log, nil)),

@@ -90,7 +90,7 @@ type site struct {
 func newSite(t *testing.T) *site {
 	t.Parallel()
 	server := t.TempDir()
-	s := &site{t: t, key: releasetest.NewKey(t), channel: server + "/beta", stop: func() {}}
+	s := &site{t: t, key: releasetest.SharedKey(t), channel: server + "/beta", stop: func() {}}
 	s.key.Publish(s.channel, filesOf("9"))
 	s.key.Publish(s.channel, filesOf("10"))
 	s.cfg = netboot.Config{

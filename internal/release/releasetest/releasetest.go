@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"golang.org/x/crypto/openpgp"        //nolint:staticcheck // signing with gpg would leave an agent running
@@ -27,10 +28,27 @@ type Key struct {
 // NewKey makes a key. It skips the test if gpgv is missing.
 func NewKey(t testing.TB) *Key {
 	t.Helper()
+	return keyOf(t, newEntity)
+}
+
+// SharedKey is like NewKey, but faster: all calls return the same key, each with its own keyring.
+func SharedKey(t testing.TB) *Key {
+	t.Helper()
+	return keyOf(t, sharedEntity)
+}
+
+var sharedEntity = sync.OnceValues(newEntity)
+
+func newEntity() (*openpgp.Entity, error) {
+	return openpgp.NewEntity("Owner", "", "owner@example.com", &packet.Config{RSABits: 1024}) // a longer key takes ten times as long
+}
+
+func keyOf(t testing.TB, getEntity func() (*openpgp.Entity, error)) *Key {
+	t.Helper()
 	if _, err := exec.LookPath("gpgv"); err != nil {
 		t.Skip("needs gpgv")
 	}
-	entity, err := openpgp.NewEntity("Owner", "", "owner@example.com", &packet.Config{RSABits: 1024}) // a longer key takes ten times as long
+	entity, err := getEntity()
 	k := &Key{Keyring: filepath.Join(t.TempDir(), "keyring.gpg"), t: t, entity: entity}
 	k.check(err)
 	var public bytes.Buffer
