@@ -281,6 +281,7 @@ func TestANewVolumeWaitsForTheEndOfAMove(t *testing.T) {
 }
 
 func TestAMoveSurvivesEventsInEachPhase(t *testing.T) {
+	t.Parallel()
 	events := map[string]func(*world, registry.Move){
 		"outage": func(w *world, m registry.Move) {
 			w.cutAll(true)

@@ -295,6 +295,7 @@ func TestUnitsOfAnEarlierVersionKeepWhatTheyRun(t *testing.T) {
 }
 
 func TestAutoUpdatesAreRolloutsWithATrial(t *testing.T) {
+	t.Parallel()
 	simulate(t, func(w *world) {
 		w.deploy("-- app.container --\n[Container]\nImage=x\nAutoUpdate=registry\n-- db.container --\n[Container]\nImage=x\n")
 		w.push("x", "v2")

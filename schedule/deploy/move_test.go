@@ -79,6 +79,7 @@ func TestAUnitThatFailsOnOneMachineHealsOnAnother(t *testing.T) {
 }
 
 func TestAUnitThatFailsEverywhereSlowsDownAndIsReported(t *testing.T) {
+	t.Parallel()
 	for _, fault := range []string{"exit", "loop", "reject"} {
 		simulate(t, func(w *world) {
 			w.enableHealing()

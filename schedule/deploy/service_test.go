@@ -136,6 +136,7 @@ func servedWeb(instances int, more string) string {
 }
 
 func TestPlannedWorkLosesNoRequest(t *testing.T) {
+	t.Parallel()
 	for _, instances := range []int{1, 2, 3} {
 		for _, ports := range []string{"Ports=8080", "Ports=dynamic:1"} {
 			simulate(t, func(w *world) {
@@ -170,6 +171,7 @@ func TestPlannedWorkLosesNoRequest(t *testing.T) {
 }
 
 func TestAMoveThatStartsFirstSurvivesEachLoss(t *testing.T) {
+	t.Parallel()
 	for _, lose := range []string{"engine", "from", "to"} {
 		for delay := time.Duration(0); delay < 16*time.Second; delay += 1500 * time.Millisecond {
 			simulate(t, func(w *world) {

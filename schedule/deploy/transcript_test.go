@@ -28,6 +28,7 @@ import (
 //	legacy UNIT=MACHINE  store and place the folder in the input as 0.1.0 does, and then upgrade
 //	destroy UNIT...      also: drain, off and on MACHINE, forget VOLUME MACHINE
 func TestClusterTranscripts(t *testing.T) {
+	t.Parallel()
 	datadriven.Walk(t, "testdata/cluster", func(t *testing.T, path string) {
 		simulate(t, func(w *world) {
 			last := &application{}

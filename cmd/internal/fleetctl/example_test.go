@@ -17,7 +17,7 @@ func TestTheExampleMakesThePlanOfApply(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	example := filepath.Join(root, "deploy")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", example, "../../../examples/deploy").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", example, "../../../examples/deploy").CombinedOutput(); err != nil {
 		t.Fatalf("build the example: %v\n%s", err, out)
 	}
 	ok := func(err error) {
