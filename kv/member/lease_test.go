@@ -204,16 +204,6 @@ func TestLeasesNeverEndEarly(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
-	for i, jump := range []string{"2h", "-2h"} {
-		t.Run("the clock jumps by "+jump, func(t *testing.T) {
-			t.Parallel()
-			holdLeasesDuringFaults(t, uint64(i+1), jump)
-		})
-	}
-}
-
-// holdLeasesDuringFaults isolates the leader, pauses it, lets its clock jump, and kills it.
-func holdLeasesDuringFaults(t *testing.T, seed uint64, jump string) {
 	r := &leaseRun{fleet: newFleet(t, 3), start: time.Now()}
 	for i := range r.procs {
 		r.fleet.start(i)
@@ -223,7 +213,7 @@ func holdLeasesDuringFaults(t *testing.T, seed uint64, jump string) {
 	var holders sync.WaitGroup
 	for h := range 12 {
 		holders.Go(func() {
-			for n, random := 0, rand.New(rand.NewPCG(uint64(h), seed)); ctx.Err() == nil; n++ {
+			for n, random := 0, rand.New(rand.NewPCG(uint64(h), 1)); ctx.Err() == nil; n++ {
 				r.hold(ctx, fmt.Sprintf("/held/%d-%d", h, n), random)
 			}
 		})
@@ -233,10 +223,10 @@ func holdLeasesDuringFaults(t *testing.T, seed uint64, jump string) {
 			r.ask(i, i, o)
 		}
 	}
-	for round := range 4 {
+	for round := range 8 {
 		time.Sleep(700 * time.Millisecond)
 		leader := int(r.ask(0, 1, op{Kind: "leader"}).Index)
-		switch p := r.procs[leader].cmd.Process; round {
+		switch p := r.procs[leader].cmd.Process; round % 4 {
 		case 0:
 			tell(op{Kind: "isolate", Value: fmt.Sprint(leader)})
 			time.Sleep(1200 * time.Millisecond)
@@ -248,13 +238,12 @@ func holdLeasesDuringFaults(t *testing.T, seed uint64, jump string) {
 				t.Error(err)
 			}
 		case 2:
-			r.ask(leader, leader, op{Kind: "jump", Value: jump})
+			r.ask(leader, leader, op{Kind: "jump", Value: fmt.Sprint(4-round, "h")})
 		case 3:
 			r.kill(leader)
 			r.fleet.start(leader)
 		}
 	}
-	time.Sleep(700 * time.Millisecond) // for renewals at the next leader
 	stop()
 	holders.Wait()
 	if t.Logf("%d renewals, %d expiries", r.renewed, r.expired); r.renewed == 0 || r.expired == 0 {

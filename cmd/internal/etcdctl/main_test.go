@@ -3,7 +3,6 @@ package etcdctl
 import (
 	"context"
 	"errors"
-	"flag"
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
@@ -25,7 +24,6 @@ import (
 const ourServer = "strake-etcd"
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "4") // many tests wait; the command line overrides this
 	testscript.Main(m, map[string]func(){"etcdctl": Main, ourServer: etcd.Main})
 }
 
