@@ -42,13 +42,15 @@ type RecoverOptions struct {
 }
 
 // Recover plans a fail-over or a restore, asks o.Accept if it has risks, and carries it out on the planned
-// machine. With q.DryRun it only plans. Apart from [ErrRisky], the errors are those of [api.Client.RecoverVolume].
+// machine. q.From may be empty if only one machine has the volume. With q.DryRun it only plans.
+// Apart from [ErrRisky], the errors are those of [api.Client.RecoverVolume].
 func Recover(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverOptions) (VolumeRecovery, error) {
 	r := VolumeRecovery{Volume: registry.Volume{Name: q.Volume, Machine: q.From}}
 	volumes, err := c.Volumes(ctx)
 	if err != nil {
 		return r, err
 	}
+	q.From = cmp.Or(q.From, onlyMachineOf(q.Volume, volumes))
 	for _, v := range volumes {
 		if v.Name == q.Volume && v.Machine == q.From {
 			r.Volume = v
@@ -119,6 +121,15 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 			}
 		}
 	}
+}
+
+// onlyMachineOf returns the ID of the machine with a volume, or "" if there are none or several.
+func onlyMachineOf(name string, volumes []registry.Volume) string {
+	isOther := func(v registry.Volume) bool { return v.Name != name || v.Forgotten }
+	if found := slices.DeleteFunc(slices.Clone(volumes), isOther); len(found) == 1 {
+		return found[0].Machine
+	}
+	return ""
 }
 
 func newerUnits(ctx context.Context, c *api.Client, restore registry.Move) (names []string, err error) {

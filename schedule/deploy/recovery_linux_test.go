@@ -64,6 +64,20 @@ func TestADryRunNamesTheRisks(t *testing.T) {
 	}
 }
 
+func TestARecoveryFindsTheMachineOfItsVolume(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.enableBackups()
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", DryRun: true}
+		r, err := deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{})
+		p.ok(err)
+		p.want(r.Move.From, "m1")
+		q.From = "attic"
+		_, err = deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{})
+		p.want(err, `.*volume rows has no record on a machine with the ID "attic".*`)
+	})
+}
+
 func TestADryRunNamesTheApplicationsOfAGroup(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.folderName = "shop"
