@@ -63,7 +63,7 @@ func (c cluster) isFromSkipped(service string, f Folder, id identity) bool {
 	case f.Skipped.Has != nil && f.Skipped.Has(service):
 		return true
 	case application != "":
-		return id.same[application] || slices.ContainsFunc(f.Units, isSibling)
+		return id.same[application] || id.hasOrigin(application) || slices.ContainsFunc(f.Units, isSibling)
 	case f.Skipped.Has != nil:
 		return false
 	}

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -60,29 +61,29 @@ type identity struct {
 	name       string          // for the units that have none; "" if the folder has no name
 	same       map[string]bool // the applications that the folder may change, and ""
 	isInferred bool            // the caller has stated no name
-	origin     string          // a generated name without its unit; "" for other names
+	origin     string          // an inferred name without its unit; "" for a stated name
 }
 
-// hasOrigin reports whether the folder and an application have generated names from the same program and folder.
+// hasOrigin reports whether an application may have its name from the same program, or from a directory of the same name.
 func (id identity) hasOrigin(application string) bool {
-	return id.origin != "" && path.Dir(application) == id.origin
+	if id.origin == "" {
+		return false
+	}
+	return application == id.origin || path.Dir(application) == id.origin
 }
 
 // identify finds the applications of a folder:
 //
-//  1. The application with its name, unless the name is generated.
+//  1. The application with its name, unless the name is inferred. Many directories are called "deploy".
 //  2. Each application of which it has all units. So a checkout in a new directory continues the application.
-//  3. With a generated name: each application of the same origin with which it shares a unit.
+//  3. With an inferred name: each application of the same origin with which it shares a unit.
 func (c cluster) identify(f Folder, o PlanOptions) identity {
 	id := identity{name: cmp.Or(o.Application, f.Name), same: map[string]bool{"": true}}
 	id.isInferred = o.Application == "" && f.Name != "" && f.Name == f.inferredName
 	byName := c.applications()
 	delete(byName, "")
-	if id.isInferred && strings.Contains(f.Name, "/") {
-		id.origin = path.Dir(f.Name)
-		for n := 2; byName[id.name] != nil; n++ {
-			id.name = fmt.Sprint(f.Name, "-", n)
-		}
+	if id.isInferred {
+		id.name, id.origin = f.freeName(byName)
 	}
 	isMissing := func(name string) bool { return c.units[name].Application != "" && !f.has(name) }
 	var continued []string
@@ -101,6 +102,29 @@ func (c cluster) identify(f Folder, o PlanOptions) identity {
 	return id
 }
 
+// freeName returns a name for a folder with an inferred name, and its origin. The name is unused, or its
+// application shares a unit with the folder.
+func (f Folder) freeName(byName map[string][]string) (name, origin string) {
+	isForeign := func(name string) bool { return byName[name] != nil && !slices.ContainsFunc(byName[name], f.has) }
+	origin = f.Name
+	separator := "/" // no directory has such a name
+	if isGenerated := strings.Contains(f.Name, "/"); isGenerated {
+		origin = path.Dir(f.Name)
+		separator = "-"
+	}
+	name = f.Name
+	for n := 2; isForeign(name); n++ {
+		name = fmt.Sprint(f.Name, separator, n)
+	}
+	return name, origin
+}
+
+// isOfOtherProject reports whether a unit is a service of a Compose project with another name than the folder.
+func (f Folder) isOfOtherProject(u registry.Unit) bool {
+	isService := u.File != nil && composefile.IsService(u.File.Values("Container", "Label"))
+	return isService && !strings.HasPrefix(u.Name, f.Name+"-")
+}
+
 // leftovers returns the units that a folder lacks. Prune destroys the former ones. The doubtful ones may be
 // former units, too, but they may also be another application.
 func (c cluster) leftovers(f Folder, id identity, level int) (former, doubtful []string) {
@@ -112,6 +136,8 @@ func (c cluster) leftovers(f Folder, id identity, level int) (former, doubtful [
 		case f.has(name), isOwn(c.units[name]):
 		case hasTemplate && c.isScaled(name):
 		case needsProof && application == "" && !hasTemplate:
+			doubtful = append(doubtful, name)
+		case application == "" && f.isOfOtherProject(c.units[name]):
 			doubtful = append(doubtful, name)
 		case id.same[application]:
 			former = append(former, name)

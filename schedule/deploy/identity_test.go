@@ -117,6 +117,33 @@ func TestAGeneratedNameIsNotUsedTwice(t *testing.T) {
 	})
 }
 
+func TestDirectoriesWithOneNameAndNoCommonUnitAreTwoApplications(t *testing.T) {
+	simulate(t, func(w *world) {
+		const spared = `(warning: \S+: not pruned[^\n]*\n)+`
+		dir := func(application string, services ...string) fs.FS {
+			return os.DirFS(w.onDisk("deploy", asQuadlets(application, "v1", services)))
+		}
+		w.wantPruned(dir("shop", "db", "web"), "start.*")
+		w.wantPruned(dir("blog", "db", "web"), spared+"start blog-db.container\nstart blog-web.container\n")
+		w.wantPruned(dir("blog", "web"), spared+"destroy blog-db.container\n")
+		w.wantPruned(dir("shop", "web"), spared+"destroy shop-db.container\n")
+		w.want(fmt.Sprint(deploy.Applications(w.Context(), w.client)), `\[{deploy \[shop-web.container\]} {deploy/2 \[blog-web.container\]}\] <nil>`)
+	})
+}
+
+func TestAStatedNameKeepsAnotherProjectThatHasNoApplication(t *testing.T) {
+	simulate(t, func(w *world) {
+		for _, name := range []string{"shop", "blog"} {
+			_, err := w.apply(asProject(w, name, "v1", "db", "web"), deploy.PlanOptions{})
+			w.ok(err)
+		}
+		w.folderName = "blog"
+		out, err := w.apply(asProject(w, "blog", "v1", "web"), deploy.PlanOptions{Application: "blog", Prune: true})
+		w.ok(err)
+		w.want(out, `(warning: shop-\S+: not pruned[^\n]*\n){2}destroy blog-db.container\n`)
+	})
+}
+
 func TestASparedUnitGetsNoSecondWriter(t *testing.T) {
 	simulate(t, func(w *world) {
 		const database = ".container --\n[Container]\nImage=db\nVolume=rows:/rows"
