@@ -27,13 +27,7 @@ func (k *Keeper) findStrays(ctx context.Context, _ registry.VolumeGroup) error {
 	return err
 }
 
-// sweep is one pass over the subvolumes of a group. Data goes only if a record proves that it lives on:
-//
-//	live, of a past epoch    goes if VolumeGroup.Covered has all its writes; else it is kept
-//	snap, of a past epoch    goes if a later snapshot of its epoch is covered, kept or here; else it is kept
-//	snap, of this epoch      goes if no record names it; a holder first records its newest one
-//	kept                     gets a record, and goes when a user forgets that
-//	next, work               go with their move or their user; if its epoch has begun, next counts as live
+// sweep is one pass over the subvolumes of a group. It collects the evidence for fateOf, and carries out the result.
 type sweep struct {
 	*Keeper
 	g     registry.VolumeGroup
@@ -95,33 +89,62 @@ func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
 }
 
 func (s sweep) visit(ctx context.Context, o subvolume) error {
-	g, isUsed := s.g, false
-	s.with(g.ID, func(l *local) {
-		maps.DeleteFunc(l.sent, func(machine, name string) bool {
-			return g.Holder(machine) == nil && !s.isMoving("") || parse(name).epoch != g.Epoch
-		})
-		isUsed = s.pins[o.name] > 0 || o.kind == "snap" && slices.Contains(slices.Collect(maps.Values(l.sent)), o.name)
-	})
-	isMember := g.Machine == s.self || g.Holder(s.self) != nil
-	isNamed := o.name == g.Latest || slices.ContainsFunc(g.Holders, func(h registry.Holder) bool { return h.Snapshot == o.name })
-	switch {
-	case isUsed, isMember && isNamed, o.kind == "next" && (o.epoch == g.Epoch || s.isMoving(o.epoch)):
-		return nil
-	case o.kind == "next" && slices.Contains(g.Covered, epoch.Live(g.ID, o.epoch)): // this machine was lost before its first start
-		return s.Disk.Rename(o.name, epoch.Live(g.ID, o.epoch))
-	case o.kind == "live" && o.epoch == g.Epoch && g.Machine == s.self:
-		return s.dropOthers(ctx, g)
-	case o.kind == "live":
+	switch f := fateOf(s.evidenceOf(o)); {
+	case f.deletes():
+		return s.Disk.Delete(ctx, o.name)
+	case f == becomesLive:
+		return s.Disk.Rename(o.name, epoch.Live(s.g.ID, o.epoch))
+	case f == becomesKept:
+		return s.keepOrphan(o)
+	case f == getsRecord:
+		return s.report(ctx, s.g, o)
+	case f == isTrimmed:
+		return s.dropOthers(ctx, s.g)
+	case f == isRetired:
 		return s.retire(ctx, o)
-	case o.kind == "kept" && !slices.Contains(g.Covered, o.name):
-		return s.report(ctx, g, o)
-	case o.kind == "snap" && (o.epoch != g.Epoch || g.Fault != "") && !s.isSuperseded(o):
-		if s.orphans[o.name] = cmp.Or(s.orphans[o.name], time.Now()); time.Since(s.orphans[o.name]) < s.Interval {
-			return nil
-		}
-		return s.Disk.Rename(o.name, o.as("kept"))
 	}
-	return s.Disk.Delete(ctx, o.name)
+	return nil
+}
+
+func (s sweep) evidenceOf(o subvolume) evidence {
+	g := s.g
+	isMember := g.Machine == s.self || g.Holder(s.self) != nil
+	isCopy := slices.ContainsFunc(g.Holders, func(h registry.Holder) bool { return h.Snapshot == o.name })
+	isRecorded := isCopy || o.name == g.Latest
+	return evidence{
+		kind:          o.kind,
+		isInUse:       s.isInUse(o),
+		isNamed:       isMember && isRecorded,
+		isOfThisEpoch: o.epoch == g.Epoch,
+		isOnSource:    g.Machine == s.self,
+		hasFault:      g.Fault != "",
+		isAwaited:     s.isMoving(o.epoch),
+		hasBegun:      slices.Contains(g.Covered, epoch.Live(g.ID, o.epoch)),
+		isForgotten:   slices.Contains(g.Covered, o.name),
+		isSuperseded:  s.isSuperseded(o),
+	}
+}
+
+// isInUse first forgets the parents that no machine needs any more.
+func (s sweep) isInUse(o subvolume) (isUsed bool) {
+	s.with(s.g.ID, func(l *local) {
+		maps.DeleteFunc(l.sent, func(machine, name string) bool {
+			getsCopies := s.g.Holder(machine) != nil || s.isMoving("")
+			return !getsCopies || parse(name).epoch != s.g.Epoch
+		})
+		isParent := o.kind == "snap" && slices.Contains(slices.Collect(maps.Values(l.sent)), o.name)
+		isUsed = isParent || s.pins[o.name] > 0
+	})
+	return isUsed
+}
+
+// keepOrphan waits for one interval, see sweep.orphans.
+func (s sweep) keepOrphan(o subvolume) error {
+	s.orphans[o.name] = cmp.Or(s.orphans[o.name], time.Now())
+	if time.Since(s.orphans[o.name]) < s.Interval {
+		return nil
+	}
+	return s.Disk.Rename(o.name, o.as("kept"))
 }
 
 // isMoving reports whether an unfinished move of the group leads to an epoch, or to any if that is empty.
