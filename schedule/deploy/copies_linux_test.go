@@ -388,6 +388,16 @@ func TestHoldersRecoverWithoutAPerson(t *testing.T) {
 	}
 }
 
+func TestACutLinkCausesNoWholeCopy(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.locked(func() { p.cutCopies = 2 })
+		time.Sleep(3 * time.Minute)
+		h := p.group().Holders[0]
+		p.locked(func() { p.want(fmt.Sprint(h.IsCurrent(), p.cutCopies, p.fullCopies), "true 0 1") })
+	})
+}
+
 // rival takes the port of the shop on a machine.
 func rival(machine string) string {
 	return "-- rival-" + machine + ".service --\n[Service]\nExecStart=/rival\n[X-Fleet]\nPorts=80\nMachineID=" + machine + "\n"

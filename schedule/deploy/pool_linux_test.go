@@ -18,6 +18,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -43,6 +44,7 @@ type pools struct {
 	clock  int              // the last row
 
 	copyTime    time.Duration
+	cutCopies   int // the number of next copies whose connection breaks
 	fullCopies  int
 	backups     []savedBackup
 	thinned     int
@@ -168,10 +170,17 @@ func (d *poolDisk) RoundTrip(r *http.Request) (*http.Response, error) {
 	if k.ServeHTTP(response, r); !r.URL.Query().Has("send") {
 		return response.Result(), nil
 	}
-	if err := wait.Sleep(r.Context(), delay); err != nil || !d.p.reaches(d.id, r.Host) {
-		response.Body.Truncate(response.Body.Len() / 2)
+	isCut := wait.Sleep(r.Context(), delay) != nil || !d.p.reaches(d.id, r.Host)
+	d.p.locked(func() {
+		isCut = isCut || d.p.cutCopies > 0
+		d.p.cutCopies = max(0, d.p.cutCopies-1)
+	})
+	result := response.Result()
+	if isCut {
+		half := io.LimitReader(result.Body, int64(response.Body.Len()/2))
+		result.Body = io.NopCloser(io.MultiReader(half, iotest.ErrReader(io.ErrUnexpectedEOF)))
 	}
-	return response.Result(), nil
+	return result, nil
 }
 
 // use calls a function with a subvolume, or with nil for the empty name.

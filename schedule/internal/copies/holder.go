@@ -31,7 +31,7 @@ const (
 )
 
 // get passes the response of another Keeper to a function. The stream ends with the error of that Keeper.
-func (k *Keeper) get(ctx context.Context, machine string, silence time.Duration, query url.Values, read func(io.Reader) error) error {
+func (k *Keeper) get(ctx context.Context, machine string, silence time.Duration, query url.Values, read func(*checkedReader) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() { // the caller may hold a lock that the fail-over needs
@@ -55,6 +55,7 @@ type checkedReader struct {
 	io.Reader
 	response *http.Response
 	failure  atomic.Pointer[error]
+	isCut    atomic.Bool // the failure is of the connection, and not of the source
 }
 
 func (r *checkedReader) Read(p []byte) (int, error) {
@@ -63,6 +64,8 @@ func (r *checkedReader) Read(p []byte) (int, error) {
 		if text, _ := url.QueryUnescape(r.response.Trailer.Get(errorTrailer)); text != "" {
 			err = errors.New("on the source: " + text)
 		}
+	} else if err != nil {
+		r.isCut.Store(true)
 	}
 	if err != nil && err != io.EOF {
 		r.failure.Store(&err)
@@ -98,11 +101,14 @@ func (k *Keeper) fetch(ctx context.Context, machine, name string, isDamaged bool
 			query["have"] = slices.Collect(maps.Keys(all))
 		}
 	})
-	return k.get(ctx, machine, silenceLimit, query, func(r io.Reader) error {
+	return k.get(ctx, machine, silenceLimit, query, func(r *checkedReader) error {
 		err := k.Disk.Receive(ctx, r, name, report)
 		k.with(id, func(l *local) {
-			if l.failures++; err == nil {
+			switch {
+			case err == nil:
 				l.failures = 0
+			case !r.isCut.Load(): // a cut link says nothing about the parent
+				l.failures++
 			}
 		})
 		return err

@@ -223,6 +223,6 @@ func (k *Keeper) ask(ctx context.Context, machine string, silence time.Duration,
 		err := k.serve(ctx, &text, query)
 		return text.String(), err
 	}
-	err := k.get(ctx, machine, silence, query, func(r io.Reader) error { _, err := io.Copy(&text, r); return err })
+	err := k.get(ctx, machine, silence, query, func(r *checkedReader) error { _, err := io.Copy(&text, r); return err })
 	return text.String(), err
 }
