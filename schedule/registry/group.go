@@ -81,35 +81,6 @@ type KeptData struct {
 	LostAfter time.Time `json:"lostAfter,omitzero"`
 }
 
-// Backup is the state of the backups of a VolumeGroup, or of the store.
-type Backup struct {
-	// Time is when the last backup has begun, and Tested when a restore has last given the same data.
-	Time   time.Time `json:"time,omitzero"`
-	Tested time.Time `json:"tested,omitzero"`
-	// Lacks is the time from which writes may be in no backup. It is zero if there are none.
-	Lacks time.Time `json:"lacks,omitzero"`
-	// Round is the last Repository.Round that it has answered.
-	Round int `json:"round,omitempty"`
-	// Error is the reason why the last backup has failed, or "". TestError is the same for the last test.
-	Error     string `json:"error,omitempty"`
-	TestError string `json:"testError,omitempty"`
-}
-
-// Repository records where the backups of a cluster go. It has no Address if there are none.
-type Repository struct {
-	Address string `json:"address,omitempty"` // without a password
-	// Paused is true if the cluster only reads it.
-	Paused bool `json:"paused,omitempty"`
-	// Round grows when a user asks for backups and their tests at once.
-	Round int    `json:"round,omitempty"`
-	Store Backup `json:"store,omitzero"`
-	// StoreVersion identifies the content of the store after its last backup.
-	StoreVersion string `json:"storeVersion,omitempty"`
-}
-
-// IsOn reports whether the cluster makes backups.
-func (r Repository) IsOn() bool { return r.Address != "" && !r.Paused }
-
 const (
 	// maxCovered bounds VolumeGroup.Covered. A machine that misses more epochs keeps its data.
 	maxCovered = 64
@@ -215,23 +186,8 @@ func (c *Cache) VolumeGroups() VolumeGroups {
 	return slices.SortedFunc(maps.Values(c.records.groups.byID), func(a, b VolumeGroup) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// Repository reads the record of the backups.
-func (r *Registry) Repository(ctx context.Context) (Repository, error) {
-	return readPart(ctx, r, (*Cache).Repository, r.keys.key(groupsDir))
-}
-
-// Repository is like [Registry.Repository].
-func (c *Cache) Repository() Repository {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.records.groups.repository
-}
-
 // VolumeGroups returns the records that the layout was made with. [NewLayout] knows none.
 func (l *Layout) VolumeGroups() VolumeGroups { return l.groups }
-
-// Repository returns the record of the backups.
-func (l *Layout) Repository() Repository { return l.repository }
 
 // UpdateVolumeGroup changes a record with compare-and-swap. It calls change, perhaps several times, with the
 // record or with the zero value, and writes only a difference.
@@ -250,11 +206,6 @@ func (r *Registry) UpdateVolumeGroup(ctx context.Context, id string, change func
 		}
 		return ttl, err
 	}, "name", "machineID", "Name")
-}
-
-// UpdateRepository is like UpdateVolumeGroup.
-func (r *Registry) UpdateRepository(ctx context.Context, change func(*Repository)) error {
-	return update(ctx, r, r.keys.key(groupsDir, repositoryKey), func(v *Repository) (time.Duration, error) { change(v); return 0, nil })
 }
 
 // ForgetKept ends the record of kept data. Its machine then deletes it. Data that a lost machine has not yet

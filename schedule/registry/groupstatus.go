@@ -11,12 +11,6 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 )
 
-const (
-	// A backup is old if writes have waited for oldBackup, and untested after oldTest.
-	oldBackup = 3 * time.Hour
-	oldTest   = 9 * 24 * time.Hour
-)
-
 // subject names a group by its first volume.
 func (g VolumeGroup) subject() string { return "volume " + g.Volumes[0].Name }
 
@@ -34,21 +28,6 @@ func (h Holder) Describe(now time.Time) string {
 	return fmt.Sprintf("current, %v old", age)
 }
 
-// Describe returns the state of the backups in a few words, such as "12m0s old, tested 3h0m0s ago".
-func (b Backup) Describe(now time.Time) string {
-	age := func(t time.Time) string { return max(now.Sub(t), 0).Round(time.Second).String() }
-	text := age(b.Time) + " old, tested " + age(b.Tested) + " ago"
-	if b.Time.IsZero() {
-		text = "none"
-	} else if b.Tested.IsZero() {
-		text = age(b.Time) + " old, untested"
-	}
-	if b.Error+b.TestError != "" {
-		return text + ", failing"
-	}
-	return text
-}
-
 // groupNotices returns the findings about copies, kept data and backups.
 func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 	for _, g := range l.groups {
@@ -59,72 +38,9 @@ func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 			continue
 		}
 		all = append(all, l.copyNotices(g)...)
-		if l.repository.IsOn() {
-			all = append(all, g.Backup.notices(g.Volumes[0].Name, now)...)
-		} else {
-			all = append(all, Notice{
-				Code:    code.BackupOff,
-				Subject: g.Volumes[0].Name,
-				Text:    g.subject() + " gets no backups",
-				Advice:  "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY")),
-			})
-		}
+		all = append(all, l.groupBackupNotices(g, now)...)
 	}
-	if !l.repository.IsOn() {
-		return all
-	}
-	var unsaved []string
-	for _, v := range l.allVolumes() {
-		if v.binds() && l.groups.Of(v.Name, v.Machine).ID == "" {
-			unsaved = append(unsaved, v.Name)
-		}
-	}
-	if unsaved != nil {
-		all = append(all, Notice{
-			Code:   code.BackupPartial,
-			Text:   "some volumes have no backups: " + strings.Join(unsaved, ", "),
-			Advice: "Add Copies=1 to [X-Fleet] of their units",
-		})
-	}
-	return append(all, l.repository.Store.notices("", now)...)
-}
-
-// notices returns the findings about the backup of a volume, or of the store if the name is empty.
-func (b Backup) notices(volume string, now time.Time) (all []Notice) {
-	saved := "the store"
-	if volume != "" {
-		saved = "volume " + volume
-	}
-	add := func(kind FindingCode, state, cause string) {
-		all = append(all, Notice{
-			Code:    kind,
-			Subject: volume,
-			Text:    strings.TrimSuffix("the backup of "+saved+" "+state+": "+cause, ": "),
-			Advice:  "The cluster retries. To try at once, run: strake backup --now",
-			Problem: kind != code.BackupFailed,
-		})
-	}
-	if !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup {
-		add(code.BackupOld, "is old: it lacks the writes after "+timeText(b.Lacks), b.Error)
-	}
-	if b.TestError != "" {
-		add(code.BackupTestFailed, "fails its test", b.TestError)
-	}
-	switch {
-	case all != nil: // these explain the lesser faults
-	case !b.Tested.IsZero() && now.Sub(b.Tested) > oldTest:
-		add(code.BackupUntested, "is untested since "+timeText(b.Tested), b.Error)
-	case b.Error != "":
-		add(code.BackupFailed, "fails", b.Error)
-	case b.Tested.IsZero():
-		all = append(all, Notice{
-			Code:    code.BackupUntested,
-			Subject: volume,
-			Text:    saved + " has no tested backup yet",
-			Advice:  "Wait for the first one. See: fleetctl volume list",
-		})
-	}
-	return all
+	return append(all, l.otherBackupNotices(now)...)
 }
 
 func (l *Layout) keptNotice(k KeptData) Notice {

@@ -202,18 +202,6 @@ func (k *Keeper) recordBackup(ctx context.Context, g registry.VolumeGroup, s sub
 	return k.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
 }
 
-// unpack restores a backup into a new subvolume.
-func (k *Keeper) unpack(ctx context.Context, repository Repository, id, name string, report func(int64)) error {
-	err := k.locked(ctx, parse(name).group, func() error { return k.Disk.Create(ctx, name) })
-	if err == nil {
-		err = k.Disk.Guard(ctx, report, func(ctx context.Context) error { return repository.Restore(ctx, id, k.Disk.Path(name)) })
-	}
-	if err == nil {
-		_, err = k.Disk.Version(name)
-	}
-	return err
-}
-
 var errDiffers = errors.New("the restored files differ from the original")
 
 func (k *Keeper) testRestore(ctx context.Context, repository Repository, group, id, want string) error {
@@ -224,27 +212,6 @@ func (k *Keeper) testRestore(ctx context.Context, repository Repository, group, 
 		}
 		return err
 	})
-}
-
-func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, groups registry.VolumeGroups, report func(int64)) error {
-	repository, err := k.repository(ctx)
-	if err != nil {
-		return err
-	}
-	g, tag := groups.WithID(m.Group.ID), m.Volumes[0].Name
-	for _, v := range g.Volumes {
-		if v.Overlaps(tag) {
-			tag = v.Name
-		}
-	}
-	s, err := repository.Find(ctx, transfer.Folder(tag)+","+groupTag(g), m.Group.At)
-	if err != nil && !slices.ContainsFunc(groups, func(o registry.VolumeGroup) bool { return o.ID != g.ID && o.Has(tag) }) {
-		s, err = repository.Find(ctx, transfer.Folder(tag), m.Group.At) // the volume may have been in another group
-	}
-	if err != nil {
-		return err
-	}
-	return k.makeNext(ctx, m, s.ID, s.Time, func(next string) error { return k.unpack(ctx, repository, s.ID, next, report) })
 }
 
 // storeBackups returns the job that backs up the store, and thins the repository out with each test. The first machine

@@ -3,7 +3,9 @@
 // Package copies does the work of one machine for the volume groups, see registry.VolumeGroup:
 //
 //	source.go   takes a snapshot after each change, and judges the holders
-//	holder.go   pulls snapshots, and makes the next epoch of a move
+//	holder.go   pulls snapshots
+//	move.go     makes the next epoch of a move
+//	restore.go  reads a backup or kept data, and keeps the old source from writing
 //	sweep.go    deletes what the records no longer name, and keeps what exists nowhere else
 //	compare.go  finds the copies that differ from their source
 //	backup.go   gives snapshots to restic, and tests the restore

@@ -1,0 +1,82 @@
+//go:build linux
+
+package copies
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// Copy does the tasks of the target of a move, see registry.GroupMove. It implements agent.Copier.
+func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
+	report := func(bytes int64) { progress(registry.MoveProgress{Done: bytes}) }
+	switch isPreparing := m.Phase == registry.MovePreparing; {
+	case isPreparing && m.Cause == registry.MoveRestore:
+		return k.restore(ctx, m, report)
+	case isPreparing && m.Cause == registry.MoveFailover:
+		return nil
+	case isPreparing:
+		return k.catchUp(ctx, m.Group.ID, report)
+	case !m.IsRecovery():
+		return k.pull(ctx, m.Group.ID, true, report, func(snapshot string) error { return k.stage(ctx, m, snapshot) })
+	}
+	if err := k.fence(ctx, m); err != nil || m.Cause == registry.MoveRestore {
+		return err
+	}
+	return k.current(ctx, m.Group.ID, func(g registry.VolumeGroup) error {
+		if g.Holder(k.self) == nil {
+			return errors.New("the target has no copy")
+		}
+		return k.stage(ctx, m, g.Holder(k.self).Snapshot)
+	})
+}
+
+// catchUp copies until a round is quick, or is no shorter than the one before.
+func (k *Keeper) catchUp(ctx context.Context, id string, report func(int64)) error {
+	for last := time.Duration(0); ; {
+		begin := time.Now()
+		err := k.pull(ctx, id, true, report, func(string) error { return nil })
+		took := time.Since(begin)
+		if err != nil || took < quickRound || last > 0 && took > last*9/10 {
+			return err
+		}
+		last = took
+	}
+}
+
+// stage makes the next epoch of a move from a snapshot.
+func (k *Keeper) stage(ctx context.Context, m registry.Move, snapshot string) error {
+	if parse(snapshot).name == "" {
+		return errors.New("the target has no copy")
+	}
+	return k.makeNext(ctx, m, snapshot, parse(snapshot).time, func(next string) error { return k.Disk.Clone(ctx, snapshot, next, false) })
+}
+
+// makeNext lets a function fill the next epoch, checks the result, and names its origin in the move.
+func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, at time.Time, fill func(next string) error) error {
+	next := nextOf(m.Group.ID, m.Group.Epoch)
+	groups, err := k.Registry.VolumeGroups(ctx)
+	if err == nil {
+		_, err = k.Registry.CurrentMove(ctx, m) // in a later phase, next may be the data
+	}
+	if err == nil {
+		err = k.Disk.Delete(ctx, next)
+	}
+	if err == nil {
+		err = fill(next)
+	}
+	if err == nil && m.Group.Dir == "" {
+		err = k.checkComplete(next, groups.WithID(m.Group.ID).Volumes)
+	}
+	if err == nil {
+		m, err = k.Registry.CurrentMove(ctx, m)
+	}
+	if err != nil {
+		return err
+	}
+	m.Group.Snapshot, m.Group.Time = origin, at.UTC()
+	return k.Registry.SetMove(ctx, m)
+}
