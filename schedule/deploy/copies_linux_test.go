@@ -709,7 +709,7 @@ func TestALostGroupReturnsFromItsBackup(t *testing.T) {
 		p.enableBackups()
 		p.powerOff("m1")
 		p.want(p.problems(), ".*go on with the last backup: fleetctl volume restore.*")
-		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{At: time.Unix(1, 0)}), ".*no such backup")
+		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{At: time.Unix(1, 0)}), ".*the oldest backup is from .*")
 		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{}))
 		p.powerOn("m1")
 		p.want(p.kinds(), "m1:kept m2:live m2:snap")

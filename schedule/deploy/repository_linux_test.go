@@ -3,7 +3,6 @@ package deploy_test
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -41,16 +40,17 @@ func (d *poolDisk) Save(_ context.Context, dir string, at time.Time, tags []stri
 	return id, err
 }
 
-func (d *poolDisk) Find(_ context.Context, tag string, at time.Time) (restic.Snapshot, error) {
+func (d *poolDisk) Snapshots(_ context.Context, tags ...string) (all []restic.Snapshot, _ error) {
 	d.p.mu.Lock()
 	defer d.p.mu.Unlock()
 	for i, b := range slices.Backward(d.p.backups) {
-		lacks := func(tag string) bool { return !slices.Contains(b.tags, tag) }
-		if !slices.ContainsFunc(strings.Split(tag, ","), lacks) && (at.IsZero() || !b.time.After(at)) {
-			return restic.Snapshot{ID: fmt.Sprint(i), Time: b.time}, nil
+		s := restic.Snapshot{ID: fmt.Sprint(i), Time: b.time, Tags: b.tags}
+		if slices.ContainsFunc(tags, s.HasTag) {
+			all = append(all, s)
 		}
 	}
-	return restic.Snapshot{}, errors.New("no such backup")
+	slices.SortStableFunc(all, func(a, b restic.Snapshot) int { return b.Time.Compare(a.Time) })
+	return all, nil
 }
 
 func (p *pools) backup(id string) savedBackup { i, _ := strconv.Atoi(id); return p.backups[i] }

@@ -140,7 +140,11 @@ func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o 
 	if err := settings.Reach(ctx); err != nil {
 		return err
 	}
-	s, err := settings.Find(ctx, copies.StoreTag, at)
+	all, err := settings.Snapshots(ctx, copies.StoreTag)
+	if err != nil {
+		return err
+	}
+	s, err := restic.Find(all, copies.StoreTag, at)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,8 @@ type Backup struct {
 	// Time is when the last backup has begun, and Tested when a restore has last given the same data.
 	Time   time.Time `json:"time,omitzero"`
 	Tested time.Time `json:"tested,omitzero"`
+	// Data is the time of the snapshot in the last backup of a group. It is zero below cluster level 6.
+	Data time.Time `json:"data,omitzero"`
 	// Lacks is the time from which writes may be in no backup. It is zero if there are none.
 	Lacks time.Time `json:"lacks,omitzero"`
 	// Round is the last Repository.Round that it has answered.

@@ -16,6 +16,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -40,7 +41,7 @@ const (
 // Repository has the backups. restic.Repository implements and documents it.
 type Repository interface {
 	Save(ctx context.Context, dir string, at time.Time, tags []string) (id string, err error)
-	Find(ctx context.Context, tag string, at time.Time) (restic.Snapshot, error)
+	Snapshots(ctx context.Context, tags ...string) ([]restic.Snapshot, error)
 	Restore(ctx context.Context, id, dir string) error
 	Dump(ctx context.Context, w io.Writer, id, file string) error
 	Thin(ctx context.Context) error
@@ -187,9 +188,16 @@ func (k *Keeper) backUp(ctx context.Context, g registry.VolumeGroup, withTest bo
 func groupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
 
 func (k *Keeper) recordBackup(ctx context.Context, g registry.VolumeGroup, s subvolume, begin time.Time, volumes int) error {
-	err := k.update(ctx, g, func(g *registry.VolumeGroup) {
+	level, err := k.Registry.Level(ctx)
+	if err != nil {
+		return err
+	}
+	err = k.update(ctx, g, func(g *registry.VolumeGroup) {
 		if volumes < len(g.Volumes) { // one has just joined
 			return
+		}
+		if level >= epoch.PointLevel {
+			g.Backup.Data = s.time
 		}
 		if g.Backup.Time, g.Backup.Lacks = begin, s.time; g.Latest == s.name {
 			g.Backup.Lacks = time.Time{}

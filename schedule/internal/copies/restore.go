@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -36,21 +37,65 @@ func (k *Keeper) restore(ctx context.Context, m registry.Move, report func(int64
 	return k.Disk.Extract(ctx, nextOf(m.Group.ID, m.Group.Epoch), m.Group.Dir, report)
 }
 
+// Backups returns all backups that a restore of a group may take, newest first. Snapshot.Tags has the
+// transfer.Folder of each volume in a backup.
+//
+// A volume may have been in another group before. The backups of that group count if they are older than all
+// backups of the volume in this group, and if no other group has a volume with that name now.
+func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.Snapshot, error) {
+	groups, err := k.Registry.VolumeGroups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	repository, err := k.repository(ctx)
+	if err != nil {
+		return nil, err
+	}
+	tags := []string{groupTag(g)}
+	for _, v := range g.Volumes {
+		hasName := func(o registry.VolumeGroup) bool { return o.ID != g.ID && o.Has(v.Name) }
+		if !slices.ContainsFunc(groups, hasName) {
+			tags = append(tags, transfer.Folder(v.Name))
+		}
+	}
+	all, err := repository.Snapshots(ctx, tags...)
+	if err != nil {
+		return nil, err
+	}
+	var usable []restic.Snapshot
+	hasJoined := map[string]bool{} // by tag: an older backup of this group has the volume
+	for _, s := range slices.Backward(all) {
+		isOwn := s.HasTag(groupTag(g))
+		isEarlier := func(tag string) bool { return s.HasTag(tag) && !hasJoined[tag] }
+		if isOwn || slices.ContainsFunc(tags, isEarlier) {
+			usable = append(usable, s)
+		}
+		for _, tag := range s.Tags {
+			hasJoined[tag] = hasJoined[tag] || isOwn
+		}
+	}
+	slices.Reverse(usable)
+	return usable, nil
+}
+
 func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, groups registry.VolumeGroups, report func(int64)) error {
 	repository, err := k.repository(ctx)
 	if err != nil {
 		return err
 	}
-	g, tag := groups.WithID(m.Group.ID), m.Volumes[0].Name
+	g := groups.WithID(m.Group.ID)
+	volume := m.Volumes[0] // with Dir, it may be inside a volume of the group, or have left the group
 	for _, v := range g.Volumes {
-		if v.Overlaps(tag) {
-			tag = v.Name
+		if v.Overlaps(volume.Name) {
+			volume = v
 		}
 	}
-	s, err := repository.Find(ctx, transfer.Folder(tag)+","+groupTag(g), m.Group.At)
-	if err != nil && !slices.ContainsFunc(groups, func(o registry.VolumeGroup) bool { return o.ID != g.ID && o.Has(tag) }) {
-		s, err = repository.Find(ctx, transfer.Folder(tag), m.Group.At) // the volume may have been in another group
+	g.Volumes = []unit.Volume{volume}
+	all, err := k.Backups(ctx, g)
+	if err != nil {
+		return err
 	}
+	s, err := restic.Find(all, transfer.Folder(volume.Name), m.Group.At)
 	if err != nil {
 		return err
 	}

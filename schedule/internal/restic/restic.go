@@ -48,7 +48,13 @@ type Repository struct {
 type Snapshot struct {
 	ID   string    `json:"id"`
 	Time time.Time `json:"time"`
+	Tags []string  `json:"tags"`
+	// Lacks has the files that were unreadable, relative to the saved folder.
+	Lacks []string `json:"-"`
 }
+
+// HasTag reports whether the backup was saved with a tag.
+func (s Snapshot) HasTag(tag string) bool { return slices.Contains(s.Tags, tag) }
 
 // Check returns an error if this machine lacks restic.
 func Check() error {
@@ -141,21 +147,41 @@ func (r Repository) Save(ctx context.Context, dir string, at time.Time, tags []s
 	return id, err
 }
 
-// Find returns the last backup with a tag up to a time, or the last of all if the time is zero.
-func (r Repository) Find(ctx context.Context, tag string, at time.Time) (Snapshot, error) {
-	var out bytes.Buffer
-	var all []Snapshot
-	if err := r.run(ctx, 2*reachLimit, command.Stream{Out: &out}, "snapshots", "--json", "--no-lock", host, "--tag="+tag); err != nil {
-		return Snapshot{}, err
+// Snapshots returns the backups that have one of some tags, newest first.
+func (r Repository) Snapshots(ctx context.Context, tags ...string) ([]Snapshot, error) {
+	args := []string{"snapshots", "--json", "--no-lock", host}
+	for _, tag := range tags {
+		args = append(args, "--tag="+tag)
 	}
-	if err := json.Unmarshal(out.Bytes(), &all); err != nil || len(all) == 0 {
-		return Snapshot{}, errors.Join(fmt.Errorf("the repository has no backup with the tag %s", tag), err)
+	var out bytes.Buffer
+	if err := r.run(ctx, 2*reachLimit, command.Stream{Out: &out}, args...); err != nil {
+		return nil, err
+	}
+	var all []Snapshot
+	if err := json.Unmarshal(out.Bytes(), &all); err != nil {
+		return nil, fmt.Errorf("restic snapshots: %w", err)
 	}
 	slices.SortStableFunc(all, func(a, b Snapshot) int { return b.Time.Compare(a.Time) })
-	if i := slices.IndexFunc(all, func(s Snapshot) bool { return at.IsZero() || !s.Time.After(at) }); i >= 0 {
-		return all[i], nil
+	return all, nil
+}
+
+// Find returns the last backup with a tag up to a time, or the last of all if the time is zero. The list has the
+// newest backup first.
+func Find(all []Snapshot, tag string, at time.Time) (Snapshot, error) {
+	var oldest Snapshot
+	for _, s := range all {
+		if !s.HasTag(tag) {
+			continue
+		}
+		if at.IsZero() || !s.Time.After(at) {
+			return s, nil
+		}
+		oldest = s
 	}
-	return Snapshot{}, fmt.Errorf("the oldest backup is from %s UTC", all[len(all)-1].Time.UTC().Format(time.DateTime))
+	if oldest.ID == "" {
+		return Snapshot{}, fmt.Errorf("the repository has no backup with the tag %s", tag)
+	}
+	return Snapshot{}, fmt.Errorf("the oldest backup is from %s UTC", oldest.Time.UTC().Format(time.DateTime))
 }
 
 // Restore puts the files of a backup into an empty folder, and reads them back.

@@ -44,6 +44,13 @@ func needRestic(t *testing.T) {
 	t.Parallel()
 }
 
+func list(t *testing.T, r restic.Repository) []restic.Snapshot {
+	t.Helper()
+	all, err := r.Snapshots(t.Context(), "rows", "other")
+	ok(t, err)
+	return all
+}
+
 // leaveLock kills a restic that has locked the repository, and waits for its input.
 func leaveLock(t *testing.T, r restic.Repository, args ...string) (file string) {
 	cmd := exec.CommandContext(t.Context(), "restic", append(args, "--no-cache", "--repo", r.Address)...)
@@ -98,7 +105,7 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 	}
 	find := func(t *testing.T, at time.Time, want string) {
 		t.Helper()
-		if got, err := r.Find(ctx, "rows", at); err != nil || !strings.HasPrefix(got.ID, want) {
+		if got, err := restic.Find(list(t, r), "rows", at); err != nil || !strings.HasPrefix(got.ID, want) {
 			t.Errorf("Find(%v): got %v, %v, want %s", at, got, err, want)
 		}
 	}
@@ -111,7 +118,7 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 	t.Run("Find takes the last backup up to a time", func(t *testing.T) {
 		find(t, start, needless)
 		find(t, time.Time{}, latest)
-		_, err := r.Find(ctx, "group", start.Add(-2*time.Hour))
+		_, err := restic.Find(list(t, r), "group", start.Add(-2*time.Hour))
 		wantError(t, err, "the oldest backup is from 2024-05-01 09:00:00 UTC")
 	})
 	t.Run("Thin removes a stale lock and a needless backup", func(t *testing.T) {
