@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -223,7 +224,7 @@ func (m *marks) write(ctx context.Context, v unit.Volume, mark string) (string, 
 func (m *marks) eachTaken(ctx context.Context, move registry.Move, do func(registry.Volume, unit.Volume) error) error {
 	var level int
 	var all []registry.Volume
-	if m.marker == nil || move.Cause != registry.MoveVolume || move.Group.ID != "" {
+	if m.marker == nil || procedure.KindOf(move) != procedure.CopyFiles {
 		return nil
 	}
 	err := persist(ctx, func() (err error) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -76,23 +77,19 @@ func (r *reconciler) serveMoves(ctx context.Context, actual map[string]unit.Stat
 			u, isDesired := r.desired[name]
 			return actual[name].Name != "" || isDesired && !u.paused || r.jobs.hasUnrecordedRun(name)
 		}
-		if !isTargetsTask(m) && slices.ContainsFunc(m.Units, isHere) {
+		if procedure.StepOf(m).Task.Stops() && slices.ContainsFunc(m.Units, isHere) {
 			continue
 		}
 		_, _ = r.chores.result(ctx, fmt.Sprint(m.Key(), m.Batch, m.Phase, m.To), func(ctx context.Context) error { return r.finishTask(ctx, m) })
 	}
 }
 
-// isTargetsTask reports whether the task is to get something, rather than to stop the units.
-func isTargetsTask(m registry.Move) bool {
-	return m.Phase == registry.MovePreparing || m.Phase == registry.MoveCopying
-}
-
 // finishTask is a chore.
 func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
-	if m.Volumes != nil && isTargetsTask(m) && m.Message == "" {
+	task := procedure.StepOf(m).Task
+	if task.IsAboutData() && m.Message == "" {
 		m = r.copyVolumes(ctx, m)
-	} else if m.Phase == registry.MoveStopping {
+	} else if task == procedure.StopSource {
 		if err := r.data.checkSource(ctx, m); err != nil {
 			m.Message = err.Error()
 		}

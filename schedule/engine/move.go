@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -74,13 +75,20 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 // enter returns a move in another phase. It keeps the first reason for a failure.
 func enter(m registry.Move, phase registry.MovePhase, reason string) registry.Move {
 	m.Phase, m.Message = phase, cmp.Or(m.Message, reason)
-	if m.Finished() && m.Group.Back != "" {
+	if m.Finished() && procedure.KindOf(m) == procedure.WayBack {
 		m = endWayBack(m)
 	}
 	if m.Phase == registry.MoveFailed && !slices.Contains(m.Tried, m.To) {
 		m.Tried = append(slices.Clip(m.Tried), m.To)
 	}
 	return m
+}
+
+// succeed and fail return a move in the phase that follows by its procedure.
+func succeed(m registry.Move) registry.Move { return enter(m, procedure.StepOf(m).Next, "") }
+
+func fail(m registry.Move, reason string) registry.Move {
+	return enter(m, procedure.StepOf(m).Failed, reason)
 }
 
 // nextPhase returns the move in its next phase, or unchanged if it must wait.
@@ -97,54 +105,73 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 	switch m.Phase {
 	case registry.MoveCopying:
 		return r.awaitCopy(m, w), nil
-	case registry.MoveStarting, registry.MoveRestoring:
-		if m.Volumes != nil && m.Phase == registry.MoveStarting {
+	case registry.MoveStarting:
+		if m.Volumes != nil {
 			return r.startOnCopy(ctx, m, w)
 		}
+		return r.confirm(ctx, m, w)
+	case registry.MoveRestoring:
 		return r.confirm(ctx, m, w)
 	case registry.MoveOverlapping:
 		return r.overlap(ctx, m, w)
 	case registry.MoveReturning:
 		if !r.isUp(m.To) || r.hasStopped(m) {
-			return enter(m, registry.MoveRestoring, ""), nil
+			return succeed(m), nil
 		}
-	default:
-		if m.Phase == registry.MoveStopping && m.StartFirst && r.isUp(m.To) { // the guests have the clients by now
-			if !r.isUp(m.From) {
-				return enter(m, registry.MoveStarting, ""), nil
-			}
-		} else if reason := r.whyCancel(m); reason != "" {
+		return r.awaitTask(m, w), nil
+	}
+	guestsHaveClients := m.Phase == registry.MoveStopping && m.StartFirst && r.isUp(m.To)
+	if !guestsHaveClients {
+		if reason := r.whyCancel(m); reason != "" {
 			if !r.reg.CanMove(r.cache.Machines()) {
 				m.Rounds++
 			}
 			return enter(m, registry.MoveCancelled, reason), nil
 		}
 	}
-	switch {
-	case m.Phase == registry.MoveRequested:
+	switch m.Phase {
+	case registry.MoveRequested:
 		return r.admit(m), nil
-	case m.Phase == registry.MovePending && r.mayBegin(m):
-		return enter(m, registry.MovePreparing, ""), nil
-	case m.Phase == registry.MovePreparing && m.Done && m.Message != "":
-		return enter(m, registry.MoveFailed, ""), nil
-	case m.Phase == registry.MovePreparing && m.Done && m.Group.Dir != "":
-		return enter(m, registry.MoveComplete, ""), nil
-	case m.Phase == registry.MovePreparing && m.Done && r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
-	case m.Phase == registry.MovePreparing && m.Done:
-		m.Keeps = r.working(m)
-		if m.StartFirst = m.StartFirst || r.startsFirst(m); m.StartFirst {
-			return enter(m, registry.MoveOverlapping, ""), nil
+	case registry.MovePending:
+		if r.mayBegin(m) {
+			return enter(m, registry.MovePreparing, ""), nil
 		}
-		return enter(m, registry.MoveStopping, ""), nil
-	case m.Phase == registry.MoveStopping && m.Volumes != nil && (r.hasStopped(m) || !r.isUp(m.From)):
-		return enter(m, registry.MoveCopying, ""), nil
-	case m.Phase == registry.MoveStopping && r.hasStopped(m):
-		return enter(m, registry.MoveStarting, ""), nil
-	case m.Cause == registry.MoveRestore && m.Phase == registry.MovePreparing: // restic has its own limit, and verifies in silence
-	case m.Actor() != "" && r.isPast(w.begin.Add(taskLimit)):
-		return enter(m, registry.MoveFailed, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(m.Actor()), m.Phase, taskLimit)), nil
+	case registry.MovePreparing:
+		return r.awaitPreparation(m, w), nil
+	case registry.MoveStopping:
+		if r.hasStopped(m) || !r.isUp(m.From) { // whyCancel has ended the moves that need their source
+			return succeed(m), nil
+		}
+		return r.awaitTask(m, w), nil
 	}
 	return m, nil
+}
+
+// awaitPreparation ends the phase "preparing".
+func (r *rollouts) awaitPreparation(m registry.Move, w *phaseWatch) registry.Move {
+	switch {
+	case !m.Done && procedure.StepOf(m).Task == procedure.ReadPoint: // restic has its own limit
+		return m
+	case !m.Done:
+		return r.awaitTask(m, w)
+	case m.Message != "":
+		return fail(m, "")
+	case procedure.KindOf(m) == procedure.Extract:
+		return succeed(m)
+	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
+		return m
+	}
+	m.Keeps = r.working(m)
+	m.StartFirst = m.StartFirst || r.startsFirst(m)
+	return succeed(m)
+}
+
+// awaitTask fails a move after taskLimit.
+func (r *rollouts) awaitTask(m registry.Move, w *phaseWatch) registry.Move {
+	if r.isPast(w.begin.Add(taskLimit)) {
+		return fail(m, fmt.Sprintf("%s is still %s after %v", r.layout.MachineName(m.Actor()), m.Phase, taskLimit))
+	}
+	return m
 }
 
 // isPast reports whether a time has come. If not, it requests an iteration at that time.
@@ -175,7 +202,7 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
 		return registry.ErrNoMoves.Error()
-	case m.Cause == registry.MoveDrain && from.State != schedule.Draining && m.Group.Back == "":
+	case m.Cause == registry.MoveDrain && from.State != schedule.Draining && procedure.KindOf(m) != procedure.WayBack:
 		return "the drain has ended"
 	case m.Volumes != nil:
 		return r.whyKeepVolumes(m)
@@ -308,7 +335,7 @@ func (r *rollouts) isMissing(machine string) bool {
 
 // confirm schedules the units to the site of the move, and waits until they work there.
 func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
-	good, bad := registry.MoveComplete, registry.MoveReturning
+	bad := procedure.StepOf(m).Failed
 	hasWayBack := r.isUp(m.From)
 	for _, u := range r.unitsOf(m) { // a new unit of the group may have got data meanwhile
 		hasWayBack = hasWayBack && (r.layout.Home(u.Name).Reason == "" || m.Volumes != nil)
@@ -316,9 +343,7 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 	switch {
 	case m.Phase == registry.MoveRestoring && !hasWayBack:
 		return enter(m, registry.MoveFailed, ""), nil
-	case m.Phase == registry.MoveRestoring:
-		good, bad = registry.MoveFailed, registry.MoveFailed
-	case !hasWayBack || m.From == m.To || m.Volumes != nil:
+	case !hasWayBack || m.From == m.To:
 		bad = registry.MoveFailed
 	}
 	if m.Phase == registry.MoveStarting && !r.isUp(m.To) {
@@ -334,7 +359,7 @@ func (r *rollouts) confirm(ctx context.Context, m registry.Move, w *phaseWatch) 
 	case problem != "":
 		return enter(m, bad, problem), nil
 	case passed:
-		return enter(m, good, ""), nil
+		return succeed(m), nil
 	}
 	return m, nil
 }

@@ -59,9 +59,9 @@ func (r *rollouts) overlap(ctx context.Context, m registry.Move, w *phaseWatch) 
 	}
 	switch passed, problem := r.observeMove(m, m.To, w); {
 	case problem != "":
-		return enter(m, registry.MoveReturning, problem), nil
+		return fail(m, problem), nil
 	case passed:
-		return enter(m, registry.MoveStopping, ""), nil
+		return succeed(m), nil
 	}
 	return m, nil
 }

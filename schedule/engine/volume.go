@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -17,7 +18,7 @@ import (
 // count on the same free space. The move of a group waits only for those of the same group.
 func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
 	if slices.ContainsFunc(r.moves, func(o registry.Move) bool {
-		return o.Volumes != nil && o.Group.ID == m.Group.ID && o.Group.Dir == "" && !o.Finished() && o.Phase != registry.MoveRequested
+		return changesData(o, m.Group.ID) && o.Phase != registry.MoveRequested
 	}) {
 		return m
 	}
@@ -42,9 +43,15 @@ func (r *rollouts) admitVolumes(m registry.Move) registry.Move {
 	return enter(m, end, r.layout.MachineName(m.To)+" has no room for the units, or has a unit that conflicts with them")
 }
 
+// changesData reports whether an unfinished move changes the data of a group, or data outside the pool if the ID is empty.
+func changesData(m registry.Move, group string) bool {
+	hasData := m.Volumes != nil && procedure.KindOf(m) != procedure.Extract
+	return hasData && m.Group.ID == group && !m.Finished()
+}
+
 // whyKeepVolumes returns why the data of a move must stay where it is, or "".
 func (r *rollouts) whyKeepVolumes(m registry.Move) string {
-	if m.Group.Dir != "" || m.Group.Back != "" {
+	if kind := procedure.KindOf(m); kind == procedure.Extract || kind == procedure.WayBack {
 		return ""
 	}
 	g := r.layout.VolumeGroups().Of(m.Volumes[0].Name, m.From)
@@ -82,11 +89,11 @@ func (r *rollouts) whyKeepVolumes(m registry.Move) string {
 func (r *rollouts) awaitCopy(m registry.Move, w *phaseWatch) registry.Move {
 	switch reason := r.whyCancel(m); {
 	case reason != "" || m.Message != "":
-		return enter(m, registry.MoveRestoring, reason)
+		return fail(m, reason)
 	case m.Done:
-		return enter(m, registry.MoveStarting, "")
+		return succeed(m)
 	case r.isPast(w.begin.Add(taskLimit)):
-		return enter(m, registry.MoveRestoring, fmt.Sprintf("the copy has made no progress for %v", taskLimit))
+		return fail(m, fmt.Sprintf("the copy has made no progress for %v", taskLimit))
 	}
 	return m
 }
@@ -101,19 +108,28 @@ func (r *rollouts) startOnCopy(ctx context.Context, m registry.Move, w *phaseWat
 		w.switched = true
 		r.history.recordRecovery(m)
 	}
-	isBack := m.Group.Back != ""
+	kind := procedure.KindOf(m)
 	m, err := r.confirm(ctx, m, w)
 	switch {
-	case m.Phase != registry.MoveFailed || isBack:
+	case m.Phase != registry.MoveFailed || kind == procedure.WayBack:
 	case m.IsRecovery():
 		m.Message += "; the volumes have the data from " + m.Group.Time.Format(time.DateTime) + " UTC all the same"
-	case m.Group.ID != "" && r.isUp(m.From) && r.isUp(m.To):
-		m.Group = registry.GroupMove{ID: m.Group.ID, Epoch: epoch.Name(), Back: m.Message}
-		m.From, m.To, m.Phase, m.Message, m.Ports = m.To, m.From, registry.MoveStopping, "", nil
+	case kind == procedure.CopyPool && r.isUp(m.From) && r.isUp(m.To):
+		m = beginWayBack(m)
 	default:
 		m.Message += fmt.Sprintf("; the data stays there, because it may have changed. To copy it back: fleetctl volume move %s %s", m.Volumes[0].Name, r.layout.MachineName(m.From))
 	}
 	return m, err
+}
+
+// beginWayBack turns a failed move round.
+func beginWayBack(m registry.Move) registry.Move {
+	m.Group = registry.GroupMove{ID: m.Group.ID, Epoch: epoch.Name(), Back: m.Message}
+	m.From, m.To = m.To, m.From
+	m.Phase = registry.MoveStopping
+	m.Message = ""
+	m.Ports = nil
+	return m
 }
 
 // endWayBack returns a move that has gone back as a failed one, in its first direction.

@@ -7,25 +7,33 @@ import (
 	"errors"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/procedure"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Copy does the tasks of the target of a move, see registry.GroupMove. It implements agent.Copier.
 func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
 	report := func(bytes int64) { progress(registry.MoveProgress{Done: bytes}) }
-	switch isPreparing := m.Phase == registry.MovePreparing; {
-	case isPreparing && m.Cause == registry.MoveRestore:
-		return k.restore(ctx, m, report)
-	case isPreparing && m.Cause == registry.MoveFailover:
-		return nil
-	case isPreparing:
+	switch procedure.StepOf(m).Task {
+	case procedure.CatchUp:
 		return k.catchUp(ctx, m.Group.ID, report)
-	case !m.IsRecovery():
+	case procedure.CopyRest:
 		return k.pull(ctx, m.Group.ID, true, report, func(snapshot string) error { return k.stage(ctx, m, snapshot) })
+	case procedure.ReadPoint:
+		return k.restore(ctx, m, report)
+	case procedure.Fence:
+		return k.fence(ctx, m)
+	case procedure.FenceAndUse:
+		if err := k.fence(ctx, m); err != nil {
+			return err
+		}
+		return k.useCopy(ctx, m)
 	}
-	if err := k.fence(ctx, m); err != nil || m.Cause == registry.MoveRestore {
-		return err
-	}
+	return nil
+}
+
+// useCopy makes the next epoch of a fail-over.
+func (k *Keeper) useCopy(ctx context.Context, m registry.Move) error {
 	return k.current(ctx, m.Group.ID, func(g registry.VolumeGroup) error {
 		if g.Holder(k.self) == nil {
 			return errors.New("the target has no copy")
@@ -68,7 +76,7 @@ func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, a
 	if err == nil {
 		err = fill(next)
 	}
-	if err == nil && m.Group.Dir == "" {
+	if err == nil && procedure.KindOf(m) != procedure.Extract {
 		err = k.checkComplete(next, groups.WithID(m.Group.ID).Volumes)
 	}
 	if err == nil {
