@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -57,7 +58,7 @@ func (w *copyWatch) tend(ctx context.Context, cache *registry.Cache, units []reg
 		isDue := isLost && g.Failover > 0 && w.hasLasted(groupTimer{g.Epoch, "lost"}, g.Failover)
 		drain := slices.IndexFunc(drains, func(m registry.Move) bool { return m.Group.ID == g.ID })
 		switch {
-		case slices.ContainsFunc(moves, func(m registry.Move) bool { return m.Group.ID == g.ID && m.Group.Dir == "" && !m.Finished() }):
+		case slices.ContainsFunc(moves, func(m registry.Move) bool { return changesData(m, g.ID) }):
 			w.used[groupTimer{g.Epoch, "request"}] = true
 		case isDue:
 			if m, obstacle := layout.PlanGroupMove(g, registry.MoveFailover, ""); obstacle == nil && g.Holder(m.To).IsCurrent() { // else the status tells why
@@ -127,12 +128,7 @@ func (w *copyWatch) chooseHolders(ctx context.Context, cache *registry.Cache, la
 		return nil
 	}
 	return w.reg.UpdateVolumeGroup(ctx, g.ID, func(now *registry.VolumeGroup) error {
-		if now.Epoch == g.Epoch && len(now.Holders) == len(g.Holders) { // else another round follows
-			now.Holders = slices.DeleteFunc(now.Holders, isSurplus)
-			for _, id := range added {
-				now.Holders = append(now.Holders, registry.Holder{Machine: id, Filling: true})
-			}
-		}
+		transition.HoldersChosen(now, g, isSurplus, added)
 		return nil
 	})
 }

@@ -81,13 +81,6 @@ type KeptData struct {
 	LostAfter time.Time `json:"lostAfter,omitzero"`
 }
 
-const (
-	// maxCovered bounds VolumeGroup.Covered. A machine that misses more epochs keeps its data.
-	maxCovered = 64
-	// endedTTL is the time for which machines can learn from an empty record that they may delete their data.
-	endedTTL = 30 * 24 * time.Hour
-)
-
 // Has reports whether a volume is one of the group, or inside one.
 func (g VolumeGroup) Has(volume string) bool { return Move{Volumes: g.Volumes}.Takes(volume) }
 
@@ -190,21 +183,22 @@ func (c *Cache) VolumeGroups() VolumeGroups {
 func (l *Layout) VolumeGroups() VolumeGroups { return l.groups }
 
 // UpdateVolumeGroup changes a record with compare-and-swap. It calls change, perhaps several times, with the
-// record or with the zero value, and writes only a difference.
+// record or with the zero value, and writes only a difference. It fails with an [*InvalidError] if the change would
+// break an invariant of the record.
 func (r *Registry) UpdateVolumeGroup(ctx context.Context, id string, change func(*VolumeGroup) error) error {
 	if err := checkSegment("ID of a volume group", id); err != nil {
 		return err
 	}
-	return update(ctx, r, r.keys.key(groupsDir, id), func(g *VolumeGroup) (ttl time.Duration, err error) {
-		err = change(g)
-		g.Covered = g.Covered[max(0, len(g.Covered)-maxCovered):]
-		if len(g.Volumes) == 0 {
-			*g = VolumeGroup{ID: g.ID, Machine: g.Machine, Kept: g.Kept, Covered: g.Covered}
+	return update(ctx, r, r.keys.key(groupsDir, id), func(g *VolumeGroup) (time.Duration, error) {
+		before := *g
+		before.Volumes = slices.Clone(g.Volumes)
+		before.Holders = slices.Clone(g.Holders)
+		before.Kept = slices.Clone(g.Kept)
+		if err := change(g); err != nil {
+			return 0, err
 		}
-		if len(g.Volumes)+len(g.Kept) == 0 {
-			ttl = endedTTL
-		}
-		return ttl, err
+		ttl := g.tidy()
+		return ttl, checkTransition(id, before, *g)
 	}, "name", "machineID", "Name")
 }
 
@@ -215,24 +209,21 @@ func (r *Registry) ForgetKept(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	kept, id, err := all.Kept(name)
+	_, id, err := all.Kept(name)
 	if err != nil {
 		return err
 	}
 	return r.UpdateVolumeGroup(ctx, id, func(g *VolumeGroup) error {
-		g.Kept = slices.DeleteFunc(g.Kept, func(k KeptData) bool { return k.Name == name })
-		if kept.Snapshot != "" {
-			g.Covered = append(g.Covered, kept.Snapshot)
-		}
+		g.forgetKept(name)
 		return nil
 	})
 }
 
-// leaveGroups takes the volumes of a move out of the groups of its source. Their files become kept data.
+// leaveGroups takes the volumes of a move out of the groups of its source.
 func (r *Registry) leaveGroups(ctx context.Context, l *Layout, m Move) (err error) {
 	for _, old := range l.groups {
 		err = errors.Join(err, r.UpdateVolumeGroup(ctx, old.ID, func(g *VolumeGroup) error {
-			g.Volumes = slices.DeleteFunc(g.Volumes, func(v unit.Volume) bool { return g.Machine == m.From && m.Takes(v.Name) })
+			g.leave(m)
 			return nil
 		}))
 	}

@@ -278,28 +278,7 @@ func (r *Registry) switchGroup(ctx context.Context, l *Layout, m Move) error {
 		if _, err := r.CurrentMove(ctx, m); err != nil || g.Epoch == m.Group.Epoch {
 			return err
 		}
-		base, now := m.Group, time.Now().UTC()
-		g.Covered = append(g.Covered, epoch.Live(g.ID, base.Epoch))
-		if m.Cause == MoveFailover {
-			loss := KeptData{Name: g.Epoch, Machine: m.From, Time: now, LostAfter: base.Time}
-			for _, v := range g.Volumes {
-				loss.Volumes = append(loss.Volumes, v.Name)
-			}
-			g.Kept = append(g.Kept, loss)
-		}
-		if i := slices.IndexFunc(g.Kept, func(k KeptData) bool { return k.Name == base.Kept }); i >= 0 { // the lost writes are back
-			g.Kept[i].LostAfter = time.Time{}
-		}
-		if m.Cause != MoveRestore {
-			g.Covered = append(g.Covered, base.Snapshot)
-			g.Holders = append(g.Holders, Holder{Machine: m.From, Snapshot: base.Snapshot, Time: base.Time, Filling: m.IsRecovery()})
-		}
-		g.Holders = slices.DeleteFunc(g.Holders, func(h Holder) bool { return h.Machine == m.To })
-		for i := range g.Holders {
-			h := &g.Holders[i]
-			h.Lacks, h.Filling = cmp.Or(h.Lacks, now), h.Filling || m.Cause == MoveRestore
-		}
-		g.Machine, g.Endpoint, g.Epoch, g.Fault, g.Latest, g.Stuck = m.To, l.machines[m.To].Endpoint, base.Epoch, "", "", ""
+		g.switchTo(m, l.machines[m.To].Endpoint, time.Now().UTC())
 		return nil
 	})
 }

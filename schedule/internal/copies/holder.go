@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -150,18 +151,13 @@ var errDamaged = errors.New("the copy differs from the source")
 // record makes a snapshot the copy of this machine. It fails if the copy was found damaged after g was read: a
 // difference inherits the damage.
 func (k *Keeper) record(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
-	wasDamaged, inherits := k.hasDamage(g), false
+	var inherits bool
+	wasDamaged := k.hasDamage(g)
 	err := k.update(ctx, g, func(g *registry.VolumeGroup) {
-		if inherits = k.hasDamage(*g) && !wasDamaged; inherits {
-			return
-		}
-		if g.Holder(k.self) == nil {
-			g.Holders = append(g.Holders, registry.Holder{Machine: k.self, Behind: s.name != g.Latest})
-		}
-		h := g.Holder(k.self)
-		*h = registry.Holder{Machine: k.self, Snapshot: s.name, Time: s.time, Behind: h.Behind, Filling: k.checkComplete(s.name, g.Volumes) != nil}
-		if s.name != g.Latest {
-			h.Lacks = s.time
+		inherits = k.hasDamage(*g) && !wasDamaged
+		if !inherits {
+			lacksVolumes := k.checkComplete(s.name, g.Volumes) != nil
+			transition.Copied(g, registry.Holder{Machine: k.self, Snapshot: s.name, Time: s.time, Filling: lacksVolumes})
 		}
 	})
 	if inherits {
@@ -201,8 +197,6 @@ func (k *Keeper) follow(ctx context.Context, g registry.VolumeGroup) error {
 		return err
 	}
 	return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) {
-		if h := g.Holder(k.self); h != nil {
-			h.Error, h.Lacks, h.Filling = textOf(err), cmp.Or(h.Lacks, time.Now().UTC()), h.Filling || errors.Is(err, syscall.EROFS)
-		}
+		transition.CopyFailed(g, k.self, textOf(err), errors.Is(err, syscall.EROFS), time.Now().UTC())
 	}))
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -88,14 +89,10 @@ func (k *Keeper) take(ctx context.Context, id string) (latest string, err error)
 		})
 		_, isFault := errors.AsType[faultError](err)
 		errRecord := k.update(ctx, g, func(g *registry.VolumeGroup) {
-			if g.Fault, g.Stuck, g.Endpoint = "", textOf(err), k.Machine.Endpoint; isFault {
-				g.Fault, g.Stuck = g.Stuck, ""
-			}
-			if err == nil && g.Latest != latest {
-				g.Latest, g.Backup.Lacks = latest, cmp.Or(g.Backup.Lacks, since)
-				for i, h := range g.Holders {
-					g.Holders[i].Lacks = cmp.Or(h.Lacks, since)
-				}
+			if err != nil {
+				transition.SourceFailed(g, k.Machine.Endpoint, textOf(err), isFault)
+			} else {
+				transition.SnapshotTaken(g, k.Machine.Endpoint, latest, since)
 			}
 		})
 		if errRecord == nil && (err == nil || isFault) {
@@ -135,14 +132,7 @@ func (k *Keeper) judgements() job {
 		if g.Fault != "" || !slices.ContainsFunc(g.Holders, isWrong) && (!isStuck || g.Stuck != "") {
 			return nil
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) {
-			for i, h := range g.Holders {
-				g.Holders[i].Behind = isBehind(h)
-			}
-			if isStuck {
-				g.Stuck = cmp.Or(g.Stuck, "the pool is busy, or does not answer")
-			}
-		})
+		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.HoldersJudged(g, isBehind, isStuck) })
 	}
 }
 

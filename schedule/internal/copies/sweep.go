@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -21,7 +22,10 @@ func (k *Keeper) findStrays(ctx context.Context, _ registry.VolumeGroup) error {
 	names, err := k.Disk.List(ctx)
 	for _, name := range names {
 		if id := parse(name).group; k.cache.Load().VolumeGroups().WithID(id).ID != id {
-			err = errors.Join(err, k.Registry.UpdateVolumeGroup(ctx, id, func(g *registry.VolumeGroup) error { g.ID = id; return nil }))
+			err = errors.Join(err, k.Registry.UpdateVolumeGroup(ctx, id, func(g *registry.VolumeGroup) error {
+				transition.Found(g, id)
+				return nil
+			}))
 		}
 	}
 	return err
@@ -79,11 +83,7 @@ func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
 		newest.name != "" && h != nil && !h.Damaged && !parse(h.Snapshot).covers(newest):
 		return true, s.record(ctx, s.g, newest)
 	case h != nil && h.Snapshot != "" && s.all[h.Snapshot].name == "":
-		return true, s.update(ctx, s.g, func(g *registry.VolumeGroup) {
-			if h := g.Holder(s.self); h != nil {
-				*h = registry.Holder{Machine: s.self, Filling: true, Behind: true, Error: textOf(broken)}
-			}
-		})
+		return true, s.update(ctx, s.g, func(g *registry.VolumeGroup) { transition.CopyLost(g, s.self, textOf(broken)) })
 	}
 	return false, nil
 }
@@ -212,15 +212,14 @@ func (k *Keeper) checkUnused(ctx context.Context, live string, volumes []unit.Vo
 
 // endLoss ends the report of a fail-over whose copy had all writes.
 func (s sweep) endLoss(ctx context.Context, epoch string) error {
-	isLoss := func(k registry.KeptData) bool { return k.Name == epoch && k.Snapshot == "" }
-	i := slices.IndexFunc(s.g.Kept, isLoss)
+	i := slices.IndexFunc(s.g.Kept, func(k registry.KeptData) bool { return transition.IsAwaitedLoss(k, epoch) })
 	if i < 0 {
 		return nil
 	}
 	text := fmt.Sprintf("the fail-over of volume %s has lost nothing: %s had sent all writes", cmp.Or(s.g.Kept[i].Volumes...), s.Machine.Name())
 	return errors.Join(
 		s.Registry.RecordEvent(ctx, registry.Event{ID: "whole " + epoch, Time: time.Now(), Kind: registry.EventData, Machine: s.self, MachineName: s.Machine.Name(), Text: text}),
-		s.update(ctx, s.g, func(g *registry.VolumeGroup) { g.Kept = slices.DeleteFunc(g.Kept, isLoss) }),
+		s.update(ctx, s.g, func(g *registry.VolumeGroup) { transition.NothingLost(g, epoch) }),
 	)
 }
 
@@ -235,22 +234,15 @@ func (k *Keeper) keep(ctx context.Context, g registry.VolumeGroup, live string) 
 
 // report records kept data. It completes the record of a fail-over, if there is one.
 func (k *Keeper) report(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
-	isKnown := func(o registry.KeptData) bool { return o.Snapshot == s.name }
 	volumes, err := k.Disk.Volumes(s.name)
-	if err != nil || slices.ContainsFunc(g.Kept, isKnown) {
+	if err != nil || transition.HasKept(g, s.name) {
 		return err
 	}
 	kept := registry.KeptData{Name: fmt.Sprint(s.epoch, "-", s.version), Machine: k.self, Snapshot: s.name, Time: s.time}
 	for _, v := range volumes {
 		kept.Volumes = append(kept.Volumes, v.Name)
 	}
-	return k.update(ctx, g, func(g *registry.VolumeGroup) {
-		if i := slices.IndexFunc(g.Kept, func(o registry.KeptData) bool { return o.Name == s.epoch && o.Machine == k.self && o.Snapshot == "" }); i >= 0 {
-			g.Kept[i].Snapshot = s.name
-		} else if !slices.ContainsFunc(g.Kept, isKnown) {
-			g.Kept = append(g.Kept, kept)
-		}
-	})
+	return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.Kept(g, s.epoch, kept) })
 }
 
 // dropOthers takes the volumes out of live data that have left its group, and keeps them. The caller holds the lock.

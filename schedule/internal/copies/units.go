@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -33,9 +34,7 @@ func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want registry.VolumeG
 			return nil
 		}
 		return k.Registry.UpdateVolumeGroup(ctx, want.ID, func(g *registry.VolumeGroup) error {
-			if g.Machine == k.self {
-				g.GroupRules = want.GroupRules
-			}
+			transition.RulesChanged(g, k.self, want.GroupRules)
 			return nil
 		})
 	})
@@ -94,11 +93,8 @@ func (k *Keeper) adopt(ctx context.Context, u unit.Unit, v unit.Volume, want reg
 			if now.Epoch != g.Epoch {
 				return errMoved
 			}
-			now.ID, now.Machine, now.Endpoint, now.Epoch, now.GroupRules = want.ID, k.self, k.Machine.Endpoint, next, want.GroupRules
-			now.Volumes, now.Latest, now.Backup = append(now.Volumes, v), "", registry.Backup{}
-			for i := range now.Holders {
-				now.Holders[i].Filling = true
-			}
+			want.Epoch = next
+			transition.VolumeJoined(now, want, k.Machine, v)
 			return nil
 		})
 	})
@@ -125,9 +121,7 @@ func (k *Keeper) release(ctx context.Context, id string, v unit.Volume) error {
 		if err != nil {
 			return err
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) {
-			g.Volumes = slices.DeleteFunc(g.Volumes, func(o unit.Volume) bool { return o == v })
-		})
+		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.VolumeLeft(g, v) })
 	})
 }
 

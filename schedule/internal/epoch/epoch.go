@@ -39,6 +39,13 @@ func Name() string { return strings.ToLower(rand.Text()[:10]) }
 // have no marks.
 func Live(group, epoch string) string { return group + "/live-" + epoch }
 
+// Of returns the epoch in the name of a subvolume, which is GROUP/KIND-EPOCH or GROUP/KIND-EPOCH-VERSION-TIME.
+func Of(subvolume string) string {
+	_, rest, _ := strings.Cut(subvolume, "-")
+	name, _, _ := strings.Cut(rest, "-")
+	return name
+}
+
 // IsLive reports whether an epoch is from Live.
 func IsLive(recorded string) bool { return strings.Contains(recorded, "/live-") }
 
