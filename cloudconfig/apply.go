@@ -207,6 +207,8 @@ func (a *applier) step(ctx context.Context, s Step) error {
 		switch {
 		case s.Op == OpUser && s.made:
 			a.recordUnfinished(s)
+		case s.Op == OpHome:
+			a.state.markUnfinished(s.Target)
 		case s.Op == OpGroup:
 			a.missingGroups = append(a.missingGroups, s.Target)
 		}
@@ -371,7 +373,9 @@ func (a *applier) script(ctx context.Context, s Step) error {
 // clean up.
 func (s *state) recordIntent(step Step) {
 	switch step.Op {
-	case OpRemove, OpDisable, OpCommand, OpHome, OpPassword:
+	case OpRemove, OpDisable, OpCommand, OpPassword:
+	case OpHome:
+		s.markUnfinished(step.Target)
 	case OpKeys:
 		if !step.revokes() {
 			s.record(step)
@@ -383,6 +387,13 @@ func (s *state) recordIntent(step Step) {
 	default:
 		s.record(step)
 	}
+}
+
+// markUnfinished lets the next run complete a user.
+func (s *state) markUnfinished(name string) {
+	user := s.Users[name]
+	user.Unfinished = true
+	s.Users[name] = user
 }
 
 // record records an executed step.

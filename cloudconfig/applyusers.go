@@ -49,7 +49,7 @@ func (a *applier) home(name string) error {
 	if err != nil {
 		return err
 	}
-	if uid, _ := ownerOf(info); uid != user.uid || info.Mode().Perm() == 0 {
+	if isUnfinishedDir(a.fs.root, at, info, user) {
 		if err := errors.Join(a.fs.root.Chmod(at, root.homeMode()), a.chown(a.fs.root, at, user)); err != nil {
 			return err
 		}
@@ -62,8 +62,39 @@ func (a *applier) home(name string) error {
 	return a.copySkeleton(root, home, user)
 }
 
-// copySkeleton copies missing files from /etc/skel to a home directory. It also replaces files
-// that are empty or belong to another user, because a killed useradd leaves such files.
+// isUnfinishedDir reports whether a directory may lack its owner or its mode. useradd sets the owner
+// first and the mode second, and only then fills the directory.
+func isUnfinishedDir(parent *os.Root, name string, info fs.FileInfo, user *account) bool {
+	if uid, _ := ownerOf(info); uid != user.uid || info.Mode().Perm() == 0 {
+		return true
+	}
+	entries, err := fs.ReadDir(parent.FS(), name)
+	return err == nil && len(entries) == 0
+}
+
+// copyBlock divides the size of each write of useradd, except for the last one of a file.
+const copyBlock = 1024
+
+// isUnfinishedCopy reports whether a killed useradd may have left an entry of a home directory.
+// The argument content is that of the file in /etc/skel.
+func isUnfinishedCopy(home *os.Root, name string, info fs.FileInfo, content string, user *account) bool {
+	uid, _ := ownerOf(info)
+	switch {
+	case info.IsDir():
+		return isUnfinishedDir(home, name, info, user)
+	case uid != user.uid || info.Size() == 0:
+		return true
+	case !info.Mode().IsRegular():
+		return false
+	case info.Size()%copyBlock != 0 || info.Size() >= int64(len(content)):
+		return false
+	}
+	written, err := home.ReadFile(name)
+	return err == nil && strings.HasPrefix(content, string(written))
+}
+
+// copySkeleton copies missing files from /etc/skel to a home directory. It also completes the files
+// and directories that a killed useradd has left.
 func (a *applier) copySkeleton(root fsView, home *os.Root, user *account) error {
 	at, err := root.resolve("/etc/skel", true)
 	if err != nil {
@@ -91,20 +122,19 @@ func (a *applier) copySkeleton(root fsView, home *os.Root, user *account) error 
 		if err != nil && !missing {
 			return err
 		}
-		if !missing {
-			if uid, _ := ownerOf(info); uid == user.uid && (d.Type() != 0 || info.Size() > 0) {
-				return nil
-			}
-		}
 		source, err := fsView{skeleton}.look(name)
 		switch {
 		case err != nil:
 			return err
+		case !missing && !isUnfinishedCopy(home, name, info, source.content, user):
+			return nil
+		case !missing && info.IsDir() != d.IsDir(): // the user has replaced it
+			return nil
 		case d.IsDir():
 			if err := home.Mkdir(name, source.mode); err != nil && !errors.Is(err, fs.ErrExist) {
 				return err
 			}
-			return a.chown(home, name, user)
+			return errors.Join(home.Chmod(name, source.mode), a.chown(home, name, user))
 		case source.kind == regular:
 			uid, gid := a.ids(user)
 			return fsWriter{home}.write(File{Path: name, Content: source.content, Mode: source.mode}, uid, gid)

@@ -64,8 +64,8 @@ type fileState struct {
 type userState struct {
 	// Disabled is true after a run disabled the user.
 	Disabled bool `json:"disabled"`
-	// Unfinished is true until useradd succeeds. If useradd was killed, parts of the user can
-	// be missing.
+	// Unfinished is true until useradd succeeds, and while a run creates the home directory again.
+	// If that run was killed, parts of the user can be missing.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 

@@ -203,3 +203,101 @@ func describe(t *testing.T, root string) string {
 	}
 	return b.String()
 }
+
+// homeRoot returns an image in which a complete run has created ann, and a function that applies the configuration again.
+func homeRoot(t *testing.T) (root string, run func() error) {
+	t.Helper()
+	if _, err := exec.LookPath("useradd"); err != nil || os.Geteuid() != 0 {
+		t.Skip("needs root and useradd")
+	}
+	root = killedRoot(t)
+	config := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(config, []byte("#cloud-config\nusers: [{name: ann}]\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	run = func() error {
+		if out, err := exec.Command("coreos-cloudinit", "-root", root, "-from-file", config).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w\n%s", err, out)
+		}
+		return nil
+	}
+	if err := run(); err != nil {
+		t.Fatal(err)
+	}
+	// The test copies this directory itself: the useradd of Debian 12 fails to do so in an image.
+	inDir(t, root, `mkdir -m 750 etc/skel/.config; seq 5000 >etc/skel/.config/long
+		cp -a etc/skel/.config home/ann; chown -R --reference home/ann home/ann/.config`)
+	return root, run
+}
+
+func inDir(t *testing.T, dir, script string) {
+	t.Helper()
+	cmd := exec.Command("sh", "-ec", script)
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+}
+
+// markUnfinished writes the state that a run leaves if it is killed.
+const markUnfinished = `echo '{"version": 1, "users": {"ann": {"unfinished": true}}}' >$(ls var/lib/coreos-cloudinit/state/*.json)`
+
+// useradd gives each directory and file first its owner, then its mode, and then its content.
+func TestAHomeIsCompletedAfterEachStepOfUseradd(t *testing.T) {
+	t.Parallel()
+	const emptyHome = "rm -r ann/.config ann/.profile ann/.bashrc; "
+	for killedAfter, script := range map[string]string{
+		"mkdir of the home":       emptyHome + "chown 0:0 ann; chmod 0 ann",
+		"first chmod of the home": emptyHome + "chown 0:0 ann; chmod 755 ann",
+		"chown of the home":       emptyHome + "chmod 755 ann",
+		"mkdir of a directory":    "rm ann/.config/long; chown 0:0 ann/.config; chmod 700 ann/.config",
+		"chown of a directory":    "rm ann/.config/long; chmod 700 ann/.config",
+		"chown of a file":         ": >ann/.profile; chmod 600 ann/.profile",
+		"first write of a file":   "truncate -s 8192 ann/.config/long",
+	} {
+		root, run := homeRoot(t)
+		homes := filepath.Join(root, "home")
+		want := describe(t, homes)
+		inDir(t, root, markUnfinished)
+		inDir(t, homes, script)
+		if err := run(); err != nil {
+			t.Fatal(err)
+		}
+		if got := describe(t, homes); got != want {
+			t.Errorf("killed after the %s: got\n%.200s\nwant\n%.200s", killedAfter, without(got, want), without(want, got))
+		}
+	}
+}
+
+func TestCompletingAHomeKeepsTheChangesOfItsUser(t *testing.T) {
+	t.Parallel()
+	root, run := homeRoot(t)
+	homes := filepath.Join(root, "home")
+	inDir(t, root, markUnfinished)
+	inDir(t, homes, "chmod 755 ann ann/.config; seq 100 >ann/.config/long")
+	want := describe(t, homes)
+	if err := run(); err != nil {
+		t.Fatal(err)
+	}
+	if got := describe(t, homes); got != want {
+		t.Errorf("got\n%.200s\nwant\n%.200s", without(got, want), without(want, got))
+	}
+}
+
+func TestAHomeThatWasCreatedAgainInPartIsCompleted(t *testing.T) {
+	t.Parallel()
+	root, run := homeRoot(t)
+	homes := filepath.Join(root, "home")
+	want := describe(t, homes)
+	inDir(t, root, "rm -r home/ann; mv etc/skel skel; ln -s skel etc/skel")
+	if run() == nil {
+		t.Fatal("got no error, although /etc/skel is a link to itself")
+	}
+	inDir(t, root, "rm etc/skel; mv skel etc/skel")
+	if err := run(); err != nil {
+		t.Fatal(err)
+	}
+	if got := describe(t, homes); got != want {
+		t.Errorf("got\n%.200s\nwant\n%.200s", without(got, want), without(want, got))
+	}
+}
