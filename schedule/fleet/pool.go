@@ -83,7 +83,7 @@ func answers(ctx context.Context, endpoint string) bool {
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// RunPool keeps the copies and backups of Config.Pool until ctx ends. It lets the pool grow at once, and begins all
+// RunPool keeps the copies and backups of Config.Pool until ctx ends. It resizes the pool at once, and begins all
 // other work when ready returns nil.
 func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
 	var growing sync.WaitGroup
@@ -92,6 +92,14 @@ func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
 		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
 			f.poolErr.Store(new(f.pool.Grow(ctx, 256<<20)))
 			f.poolIsDeleted.Store(f.pool.IsDeleted())
+		}
+	})
+	growing.Go(func() {
+		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
+			err := f.pool.Shrink(ctx, time.Now())
+			if err != nil && ctx.Err() == nil {
+				f.cfg.Logger.Warn("failed to shrink the pool", "err", err)
+			}
 		}
 	})
 	store := copies.Store{Dir: filepath.Join(f.cfg.Pool.CacheDir, "store"), Write: f.cfg.Pool.WriteStore, Version: f.cfg.Pool.StoreVersion}

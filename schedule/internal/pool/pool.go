@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package pool keeps subvolumes on btrfs, and sends their snapshots. If its folder is on another file system,
-// it mounts an image there, and lets it grow. The name of a subvolume is FOLDER/NAME.
+// it mounts an image there, and lets it grow and shrink. The name of a subvolume is FOLDER/NAME.
 package pool
 
 import (
@@ -37,8 +37,11 @@ const (
 type Pool struct {
 	Dir string
 
-	mu     sync.Mutex // held while the mount or the size changes
-	isTidy bool       // no unfinished copy of an earlier process is left; guarded by mu
+	kernel string // replaces the release of the running kernel in tests
+
+	mu       sync.Mutex // held while the mount or the length of the image changes
+	isTidy   bool       // no unfinished copy of an earlier process is left; guarded by mu
+	shrinker shrinker   // guarded by mu
 }
 
 func (p *Pool) image() string { return p.Dir + ".img" }
@@ -167,6 +170,24 @@ func (p *Pool) device(ctx context.Context) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
+var errNotOnImage = errors.New("a disk of the user hides the image")
+
+// checkOnImage fails unless the file system at the folder of the pool is that of the image.
+func (p *Pool) checkOnImage(ctx context.Context) error {
+	device, err := p.device(ctx)
+	if err != nil {
+		return err
+	}
+	out, err := command.Output(ctx, limit, "losetup", "--associated", p.image())
+	if err != nil {
+		return err
+	}
+	if !strings.HasPrefix(string(out), device+":") {
+		return errNotOnImage
+	}
+	return nil
+}
+
 // setUpLoop passes an option to the loop device of the pool.
 func (p *Pool) setUpLoop(ctx context.Context, option string) error {
 	device, err := p.device(ctx)
@@ -189,30 +210,63 @@ func (p *Pool) hostRoom() int64 {
 }
 
 // Grow enlarges a mounted image early, and fills the holes that fstrim has made. It fails unless the pool then has
-// room for more bytes, beside the reserve of live data.
+// room for more bytes, beside the reserve of live data. If more exceeds that reserve, Shrink leaves the room for a while.
 func (p *Pool) Grow(ctx context.Context, more int64) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.isMounted() {
 		return nil
 	}
-	size, free := space(p.Dir)
-	var err error
-	if image := (unix.Stat_t{}); unix.Stat(p.image(), &image) == nil && image.Size >= size {
-		want, room := max(headroom, (size-free)/4), p.hostRoom()
-		next := image.Size
-		if step := min(more+want, max(room/2, more+2*reserve-free), room); free < want+more && step >= minStep && free+step > more {
-			next = max(next, size+step)
+	isForNewData := more > reserve
+	if p.shrinker.interrupt != nil {
+		if _, free := space(p.Dir); free >= minFreeInStep && !isForNewData {
+			return nil
 		}
-		if next > image.Size || image.Blocks*512 < image.Size {
-			err = allocate(p.image(), next)
-		}
-		if err == nil && next-size >= minStep {
-			err = errors.Join(p.setUpLoop(ctx, "--set-capacity"), run(ctx, "btrfs", "filesystem", "resize", "max", p.Dir))
+		if err := p.interruptStep(ctx, errNeedsRoom); err != nil {
+			return err
 		}
 	}
-	if _, free = space(p.Dir); free < more+reserve {
+	err := p.growImage(ctx, more)
+	if _, free := space(p.Dir); free < more+reserve {
 		return fmt.Errorf("the pool %s has no room for %d MiB more, and cannot grow", p.Dir, (more+reserve)>>20)
+	}
+	if isForNewData {
+		p.shrinker.pause(time.Now())
+	}
+	return err
+}
+
+func (p *Pool) growImage(ctx context.Context, more int64) error {
+	size, free := space(p.Dir)
+	var image unix.Stat_t
+	if unix.Stat(p.image(), &image) != nil || image.Size < size { // the pool is on the user's own btrfs
+		return nil
+	}
+	u := usage{size: size, free: free}
+	room := p.hostRoom()
+	share := max(room/2, more+2*reserve-free) // the image takes more than half of the room only if it must
+	step := min(more+u.aim()-free, share, room)
+	isShort := free < u.wanted()+more
+	next := image.Size
+	if isShort && step >= minStep && free+step > more {
+		next = max(next, size+step)
+	}
+	if next > image.Size || image.Blocks*512 < image.Size {
+		if err := allocate(p.image(), next); err != nil {
+			return err
+		}
+	}
+	if next-size < minStep {
+		return nil
+	}
+	if err := p.setUpLoop(ctx, "--set-capacity"); err != nil { // after a shrink, the device may be larger than the image
+		return err
+	}
+	resize := []string{"btrfs", "filesystem", "resize", "max", p.Dir}
+	err := run(ctx, resize...)
+	// A balance excludes a resize, and the kernel resumes the balance of a shrink after a power cut.
+	if err != nil && run(ctx, "btrfs", "balance", "cancel", p.Dir) == nil {
+		return run(ctx, resize...)
 	}
 	return err
 }
@@ -220,6 +274,8 @@ func (p *Pool) Grow(ctx context.Context, more int64) error {
 // Guard runs work that fills the pool, and ends it before it takes the reserve of live data. Now and then it
 // reports by how many bytes the pool has filled.
 func (p *Pool) Guard(ctx context.Context, report func(bytes int64), work func(context.Context) error) error {
+	p.count(&p.shrinker.guards, 1)
+	defer p.count(&p.shrinker.guards, -1)
 	if err := p.Grow(ctx, 0); err != nil {
 		return err
 	}
@@ -255,12 +311,10 @@ func (p *Pool) RemoveIfEmpty(ctx context.Context) error {
 	if entries, err := os.ReadDir(p.Dir); err != nil || len(entries) > 0 {
 		return err
 	}
-	device, err := p.device(ctx)
-	if err != nil {
-		return err
-	}
-	out, err := command.Output(ctx, limit, "losetup", "--associated", p.image())
-	if err != nil || !strings.HasPrefix(string(out), device+":") { // a user's disk hides the image
+	switch err := p.checkOnImage(ctx); {
+	case errors.Is(err, errNotOnImage):
+		return nil
+	case err != nil:
 		return err
 	}
 	if err := unix.Unmount(p.Dir, 0); err != nil {

@@ -21,6 +21,13 @@ import (
 // Each call sends a private clone, which has its own page cache. The kernel evicts the pages that it has sent, and
 // zeroes them first if they are part of a large folio. A second reader of the same file could get these zeros without an error.
 func (p *Pool) Send(ctx context.Context, w io.Writer, name, parent string) (err error) {
+	if !sendsDuringRelocation(cmp.Or(p.kernel, kernelRelease())) {
+		release, err := p.excludeRelocation(ctx)
+		defer release()
+		if err != nil {
+			return err
+		}
+	}
 	twin := filepath.Join("sending-"+rand.Text(), filepath.Base(name)) // the stream has the base name
 	if err := p.makeFolder(ctx, twin); err != nil {
 		return err
