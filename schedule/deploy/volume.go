@@ -76,7 +76,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 	layout := registry.NewLayout(slices.Collect(maps.Values(after)), o.Machines, c.volumes)
 	for _, u := range askers {
 		warn := func(key, text string) { p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn(key, "", text)) }
-		text := "btrfs-progs, or btrfs in the kernel, is missing on " + strings.Join(noPool, ", ")
+		text := poolLacks(o.Machines)
 		isStuck, hasData := len(noPool) == len(o.Machines), false
 		for _, name := range append(layout.Group(u.Name), u.Name) {
 			isStuck = isStuck || slices.Contains(noPool, o.MachineName(layout.Home(name).Machine))
@@ -105,4 +105,16 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 		}
 	}
 	return failed
+}
+
+// poolLacks says what each machine lacks that can keep no pool.
+func poolLacks(machines []registry.Machine) string {
+	var all []string
+	for _, m := range machines {
+		if lack := m.PoolLack(); lack != "" {
+			all = append(all, lack)
+		}
+	}
+	slices.Sort(all)
+	return strings.Join(all, "; ")
 }

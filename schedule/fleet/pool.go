@@ -59,10 +59,14 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 		if cfg.Facts != nil {
 			facts = maps.Collect(maps.All(cfg.Facts(ctx)))
 		}
-		for fact, lack := range map[string]error{registry.PoolFact: pool.Check(), registry.ResticFact: restic.Check()} {
-			if lack == nil {
-				facts[fact] = "yes"
-			}
+		var missing pool.MissingError
+		if errors.As(f.pool.Check(), &missing) {
+			facts[registry.PoolLacksFact] = string(missing)
+		} else {
+			facts[registry.PoolFact] = "yes"
+		}
+		if restic.Check() == nil {
+			facts[registry.ResticFact] = "yes"
 		}
 		return facts
 	}
@@ -90,7 +94,7 @@ func (f *Fleet) RunPool(ctx context.Context, ready func() error) {
 	defer growing.Wait()
 	growing.Go(func() {
 		for wait.Sleep(ctx, wait.UntilBeat(growInterval)) == nil {
-			f.poolErr.Store(new(f.pool.Grow(ctx, 256<<20)))
+			f.poolErr.Store(new(f.pool.Grow(ctx, 256<<20))) // more would keep the pool from shrinking
 			f.poolIsDeleted.Store(f.pool.IsDeleted())
 		}
 	})

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -81,11 +82,21 @@ func (n *Node) judgeDisks() (conditions registry.Conditions, warnings []registry
 			warn(code.DiskFailed, s.Fault, "Units keep data there. On that machine, see: df -h, df -i, and journalctl -k")
 		case s.Used > fillingPercent:
 			fault := fmt.Sprintf("is filling up: %d %% is used, and %d MiB are free", s.Used, s.Free>>20)
-			warn(code.DiskFilling, fault, "Free some space there. See: df -h, df -i, and podman system df")
+			warn(code.DiskFilling, fault, fillingAdvice(s.Device))
 		}
 		seen[key] = true
 	}
 	return conditions, warnings
+}
+
+// fillingAdvice says how to free space on a device. It names the pool if the device has its image.
+func fillingAdvice(device uint64) string {
+	size := (&pool.Pool{Dir: poolDir}).ImageSizeOn(device)
+	if size == 0 {
+		return "Free some space there. See: df -h, df -i, and podman system df"
+	}
+	return fmt.Sprintf("Free some space there. The pool takes %d MiB, and shrinks a few minutes after you delete files in its "+
+		"volumes, or kept data. See: fleetctl volume list, df -h, df -i, and podman system df", size>>20)
 }
 
 // conditions is fleet.Config.Conditions.

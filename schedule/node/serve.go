@@ -109,7 +109,7 @@ func (n *Node) ownWarnings() []registry.Notice {
 	}
 	if err := n.units.PoolErr(); err != nil {
 		text := "on " + name + ", " + err.Error()
-		all = append(all, machineWarning(code.PoolFull, name, text, "Free some space there, or delete kept data. See: fleetctl volume list"))
+		all = append(all, machineWarning(code.PoolFull, name, text, "Free some space on its disk, or delete files in its volumes, or kept data. See: fleetctl volume list"))
 	}
 	return all
 }

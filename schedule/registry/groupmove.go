@@ -18,6 +18,18 @@ import (
 // PoolFact is the fact of a machine that can keep a pool, and ResticFact of one that can make backups.
 const PoolFact, ResticFact = "btrfs", "restic"
 
+// PoolLacksFact names the thing that a machine without PoolFact lacks, such as "loop devices".
+const PoolLacksFact = "pool-lacks"
+
+// PoolLack returns a sentence that says why the machine can keep no pool, or "" if it can.
+func (m Machine) PoolLack() string {
+	if m.Facts[PoolFact] != "" {
+		return ""
+	}
+	const unknown = "btrfs-progs, btrfs in the kernel, or loop devices" // an older release does not tell
+	return m.Name() + " lacks " + cmp.Or(m.Facts[PoolLacksFact], unknown)
+}
+
 // GroupMove is the part of a Move that is about a VolumeGroup. The target makes the next epoch from a snapshot:
 //
 //	            preparing                 stopping                copying
@@ -194,7 +206,7 @@ func (l *Layout) checkPool(m Move) error {
 		}
 	}
 	if m.Group.ID != "" && l.machines[m.To].Facts[PoolFact] == "" {
-		return invalidf("%s lacks btrfs-progs, or btrfs in its kernel", l.MachineName(m.To))
+		return invalidf("%s", l.machines[m.To].PoolLack())
 	}
 	return nil
 }

@@ -116,7 +116,7 @@ func TestAClusterReturnsFromItsRepository(t *testing.T) {
 $ ./strake up && fleetctl apply wiki && podman exec wiki sh -c 'echo one >/pages/page' && echo Copies=1 >>wiki/wiki.container
 $ mv /usr/sbin/mkfs.btrfs . && systemctl restart strake
 $ eventually ! fleetctl apply -n wiki
-wiki.container: line 10: btrfs-progs, or btrfs in the kernel, is missing on m1
+wiki.container: line 10: m1 lacks btrfs-progs$
 $ mv mkfs.btrfs /usr/sbin && systemctl restart strake
 $ eventually fleetctl apply -n wiki
 $ fleetctl apply wiki && strake status

@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -49,17 +48,13 @@ func (p *Pool) image() string { return p.Dir + ".img" }
 // Path returns the folder of a subvolume.
 func (p *Pool) Path(name string) string { return filepath.Join(p.Dir, name) }
 
-// Check returns why this machine can have no pool.
-func Check() error {
-	if _, err := exec.LookPath("mkfs.btrfs"); err != nil {
-		return errors.New("btrfs-progs is not installed")
+// ImageSizeOn returns the size of the image if it is a file on a device, and otherwise 0.
+func (p *Pool) ImageSizeOn(device uint64) int64 {
+	var image unix.Stat_t
+	if unix.Stat(p.image(), &image) != nil || image.Dev != device {
+		return 0
 	}
-	known, _ := os.ReadFile("/proc/filesystems")                         // without the file, the module decides
-	modules, _ := filepath.Glob("/lib/modules/*/kernel/fs/btrfs/btrfs*") // the pattern is valid
-	if modules == nil && !strings.Contains(string(known), "btrfs") {
-		return errors.New("the kernel has no btrfs")
-	}
-	return nil
+	return image.Size
 }
 
 func run(ctx context.Context, argv ...string) error {
@@ -123,7 +118,7 @@ func (p *Pool) mountImage(ctx context.Context, create bool) error {
 }
 
 func (p *Pool) createImage(ctx context.Context) error {
-	if err := Check(); err != nil {
+	if err := p.Check(); err != nil {
 		return err
 	}
 	fstab, _ := os.ReadFile("/etc/fstab") // a machine may have none

@@ -81,7 +81,7 @@ type machine struct {
 // newMachine returns a pool that does not exist yet. Its host is a sparse image, so allocated blocks cost nothing.
 func newMachine(t *testing.T, layout string) machine {
 	t.Helper()
-	if os.Getenv(inNamespace) == "" || pool.Check() != nil || unix.Access("/dev/loop-control", unix.W_OK) != nil {
+	if os.Getenv(inNamespace) == "" || new(pool.Pool).Check() != nil || unix.Access("/dev/loop-control", unix.W_OK) != nil {
 		t.Skip("needs root, loop devices, btrfs and btrfs-progs")
 	}
 	dir := t.TempDir()
