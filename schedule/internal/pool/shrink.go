@@ -223,7 +223,10 @@ func (p *Pool) excludeRelocation(ctx context.Context) (release func(), _ error) 
 func sendsDuringRelocation(kernelRelease string) bool {
 	var major, minor int
 	_, _ = fmt.Sscanf(kernelRelease, "%d.%d", &major, &minor) // an unknown kernel counts as old
-	return major > 5 || major == 5 && minor >= 16
+	if major == 5 {
+		return minor >= 16
+	}
+	return major > 5
 }
 
 func (p *Pool) runStep(ctx context.Context, s step) error {
@@ -236,9 +239,7 @@ func (p *Pool) runStep(ctx context.Context, s step) error {
 	resize := []string{"btrfs", "filesystem", "resize", strconv.FormatInt(s.size, 10), p.Dir}
 	if err := relocate(ctx, resize...); err != nil {
 		// The usual cause is ENOSPC: no gap is large enough for the chunks at the end. The program has no exit code for it.
-		if p.pack(ctx, metadataRoom+2*maxStep) != nil && ctx.Err() != nil {
-			return err
-		}
+		_ = p.pack(ctx, metadataRoom+2*maxStep) // less room may be enough, and the second resize tells
 		if err := relocate(ctx, resize...); err != nil {
 			return err
 		}
