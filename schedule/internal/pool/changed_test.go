@@ -55,7 +55,7 @@ func TestTouchChangedTouchesOnlyTheChangedFiles(t *testing.T) {
 			t.Parallel()
 			m := newSource(t, layout)
 			m.change(`mkdir -p a/b many; for f in a/b/deep same append frozen setuid; do echo 1 >$f; done
-				ln a/b/deep link; ln -s file soft; chattr +a append; cd many; seq 5000 | xargs touch`)
+				ln a/b/deep link; ln -s file soft; chattr +a append; cd many; touch $(seq 5000)`)
 			m.snapshot("g/1", "")
 			if got := m.touched("g/1", "g/1"); got != nil {
 				t.Errorf("without a change: got %q, want no file", got)

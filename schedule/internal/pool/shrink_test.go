@@ -104,6 +104,27 @@ func TestAnImageWithSparseChunksShrinks(t *testing.T) {
 	m.wantIntact(sum)
 }
 
+// checkFrozenImage stops all writes to the image, and checks it as a power cut would leave it.
+const checkFrozenImage = `fsfreeze --freeze .; trap 'fsfreeze --unfreeze .' EXIT
+	super=$(btrfs inspect-internal dump-super pool.img)
+	set -- ${super##*dev_item.total_bytes}
+	[ $1 -le $(stat -c %s pool.img) ]
+	btrfs check --readonly --force pool.img`
+
+func TestTheImageIsWholeAtEachMomentOfAShrink(t *testing.T) {
+	t.Parallel()
+	m := newEmptiedPool(t, 6, "large*[1-9]")
+	ended := make(chan error, 1)
+	go func() { ended <- m.shrink(t.Context()) }()
+	checks := 0
+	for ; len(ended) == 0; checks++ {
+		sh(t, filepath.Dir(m.Dir), checkFrozenImage)
+		time.Sleep(10 * time.Millisecond)
+	}
+	ok(t, <-ended)
+	t.Logf("%d checks passed until the image had %d MB", checks, m.imageSize()/1e6)
+}
+
 func TestAGrownImageDoesNotShrinkAgain(t *testing.T) {
 	t.Parallel()
 	m := newSource(t, onExt4)
@@ -217,7 +238,7 @@ func TestGrowInterruptsARealRelocation(t *testing.T) {
 	m.change("fallocate -l 7G large; head -c 400M /dev/zero >small; sync -f .; rm large; sync -f .")
 	sum := m.smallFiles()
 	// The kernel counts the bytes of the chunk that it moves as reserved before it writes them.
-	uuid := sh(t, m.Dir, `btrfs inspect-internal dump-super ../pool.img | awk '$1 == "fsid" {print $2}'`)
+	uuid := sh(t, m.Dir, "blkid --probe --output value --match-tag UUID ../pool.img")
 	isMoving := func() bool {
 		reserved, err := os.ReadFile("/sys/fs/btrfs/" + uuid + "/allocation/data/bytes_reserved")
 		ok(t, err)
