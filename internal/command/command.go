@@ -31,6 +31,8 @@ func Pipe(ctx context.Context, limit time.Duration, input string, argv ...string
 type Stream struct {
 	In  io.Reader
 	Out io.Writer
+	// Err gets the standard error, which an error contains all the same.
+	Err io.Writer
 	Dir string
 	Env []string // beside those of this process
 	// Grace is the time that the program gets after SIGINT. Default: it is killed, and Run does not wait.
@@ -43,7 +45,8 @@ func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) er
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s has not answered in %v: %w", argv[0], limit, context.DeadlineExceeded))
 	defer cancel()
 	var text bytes.Buffer
-	stdout, stderr := &gate{w: cmp.Or(s.Out, io.Discard)}, &gate{w: &text}
+	stdout := &gate{w: cmp.Or(s.Out, io.Discard)}
+	stderr := &gate{w: io.MultiWriter(&text, cmp.Or(s.Err, io.Discard))}
 	defer stdout.close()
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = s.In, stdout, stderr, s.Dir, cmp.Or(s.Grace, 5*time.Second)
