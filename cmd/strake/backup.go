@@ -8,10 +8,12 @@ import (
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/conffile"
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/node"
@@ -24,6 +26,8 @@ type backupCmd struct {
 	To  string `placeholder:"REPOSITORY" xor:"what" help:"Keep hourly backups of the store and the volumes there, with restic."`
 	Now bool   `xor:"what" help:"Make these backups at once, and test their restore."`
 	Off bool   `xor:"what" help:"End these backups."`
+
+	AppendOnly bool `help:"Delete no old backups in the repository of --to."`
 	envFlag
 }
 
@@ -57,8 +61,12 @@ func (f envFlag) repository(address string) (node.Repository, error) {
 
 // Validate implements a hook of kong.
 func (cmd backupCmd) Validate() error {
-	if (cmd.File != "") == (cmd.To != "" || cmd.Now || cmd.Off) || cmd.Local && cmd.File == "" || cmd.EnvFile != "" && cmd.To == "" {
-		return errors.New("want [--local] FILE, --to REPOSITORY [--env-file PATH], --now or --off")
+	hasFile := cmd.File != ""
+	isAboutRepository := cmd.To != "" || cmd.Now || cmd.Off
+	needsTo := cmd.EnvFile != "" || cmd.AppendOnly
+	switch {
+	case hasFile == isAboutRepository, cmd.Local && !hasFile, needsTo && cmd.To == "":
+		return errors.New("want [--local] FILE, --to REPOSITORY [--env-file PATH] [--append-only], --now or --off")
 	}
 	return nil
 }
@@ -68,6 +76,7 @@ func (cmd backupCmd) toRepository(ctx context.Context, c *node.Client) error {
 	if cmd.To != "" {
 		r, err := cmd.repository(cmd.To)
 		if err == nil {
+			r.AppendOnly = cmd.AppendOnly
 			err = c.EnableBackups(ctx, r)
 		}
 		if err != nil {
@@ -119,6 +128,8 @@ type restoreCmd struct {
 	File    *os.File `arg:"" optional:"" help:"File from strake backup."`
 	From    string   `placeholder:"REPOSITORY" help:"Repository from strake backup --to, in place of a file."`
 	At      string   `placeholder:"TIME" help:"Use its last backup up to a time, such as 3h or 2026-03-01."`
+	History string   `placeholder:"NAME" help:"Use the backups of one cluster, if the repository has several."`
+	Drill   bool     `help:"Only try the restore, beside the live cluster."`
 	KeyFile []byte   `required:"" type:"filecontent" placeholder:"PATH" help:"File with the output of strake recovery-key."`
 	NewKey  bool     `help:"Replace the recovery key, for example after a theft."`
 	envFlag
@@ -126,8 +137,11 @@ type restoreCmd struct {
 
 // Validate implements a hook of kong.
 func (cmd restoreCmd) Validate() error {
-	if (cmd.File == nil) == (cmd.From == "") || cmd.From == "" && cmd.At+cmd.EnvFile != "" {
-		return errors.New("want FILE, or --from REPOSITORY [--at TIME] [--env-file PATH]")
+	hasOneSource := (cmd.File == nil) != (cmd.From == "")
+	needsFrom := cmd.At+cmd.History+cmd.EnvFile != ""
+	lacksFrom := needsFrom && cmd.From == ""
+	if !hasOneSource || lacksFrom {
+		return errors.New("want FILE, or --from REPOSITORY [--at TIME] [--history NAME] [--env-file PATH]")
 	}
 	return nil
 }
@@ -139,13 +153,20 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 		return err
 	}
 	c, err := cmd.enter(ctx, func(ctx context.Context, cfg node.Config) error {
-		o := node.RestoreOptions{Key: strings.TrimSpace(string(cmd.KeyFile)), NewKey: cmd.NewKey}
+		o := node.RestoreOptions{Key: strings.TrimSpace(string(cmd.KeyFile)), NewKey: cmd.NewKey, Drill: cmd.Drill, History: cmd.History}
 		if cmd.From != "" {
-			return node.RestoreFrom(ctx, cfg, r, at, o)
+			return restoreFrom(ctx, cfg, r, at, o)
 		}
 		return node.Restore(ctx, cfg, cmd.File, o)
 	})
 	if err != nil {
+		return err
+	}
+	if cmd.Drill {
+		fmt.Println("This cluster is a drill. Run \"fleetctl volume restore --all\", and check the data. \"strake leave --force\" ends the drill.")
+		return nil
+	}
+	if err := warnOfOldCluster(ctx, c); err != nil {
 		return err
 	}
 	fmt.Println("Machines of the old cluster must run \"strake leave --force\" before they join.")
@@ -153,4 +174,35 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 		fmt.Println("When the machines have joined, run \"fleetctl volume restore --all\", and then \"strake backup --to\" again.")
 	}
 	return invite(ctx, c)
+}
+
+func warnOfOldCluster(ctx context.Context, c *node.Client) error {
+	s, err := c.Status(ctx)
+	if err = cmp.Or(err, s.StoreErr); err != nil {
+		return err
+	}
+	if running := s.Fleet.Layout.Repository().History.Beside; running != "" {
+		fmt.Printf("Warning: the old cluster still runs on %s, so the backups of this one will count as a drill's.\n", running)
+		fmt.Println("  For a drill that leaves the old cluster alone, run \"strake leave --force\" here, and restore with --drill.")
+	}
+	return nil
+}
+
+// restoreFrom offers the newest history that is no drill, if the library is in doubt.
+func restoreFrom(ctx context.Context, cfg node.Config, r node.Repository, at time.Time, o node.RestoreOptions) error {
+	err := node.RestoreFrom(ctx, cfg, r, at, o)
+	doubt, isInDoubt := errors.AsType[*node.HistoryError](err)
+	if !isInDoubt {
+		return err
+	}
+	fmt.Fprintln(os.Stderr, terminal.Text(doubt.Error()))
+	i := slices.IndexFunc(doubt.Histories, func(h node.History) bool { return !h.Drill })
+	if i >= 0 {
+		o.History = doubt.Histories[i].Name
+		fmt.Fprintf(os.Stderr, "The newest history that is no drill is %s.\n", terminal.Cell(o.History))
+	}
+	if i < 0 || !terminal.Confirm(ctx, os.Stdin, os.Stderr) {
+		return errors.New("nothing has changed. To choose a history, add --history NAME")
+	}
+	return node.RestoreFrom(ctx, cfg, r, at, o)
 }

@@ -72,6 +72,10 @@ const (
 	BackupOld         = "backup-old"
 	BackupFailed      = "backup-failed"
 	BackupTestFailed  = "backup-test-failed"
+	BackupIncomplete  = "backup-incomplete"
+	BackupThinFailed  = "backup-thin-failed"
+	BackupUnreachable = "backup-unreachable"
+	Drill             = "drill"
 	BackupUntested    = "backup-untested"
 )
 

@@ -45,6 +45,19 @@ func Create(ctx context.Context, cfg Config, self trust.Machine, size int) (*tru
 // If rekey is nil, the new cluster keeps the secret. Otherwise it gets a new one, and rekey must encrypt
 // the caller's data in the store again.
 func Restore(ctx context.Context, cfg Config, self trust.Machine, backup io.Reader, secret string, rekey func(store kv.Store, newSecret string) error) (*trust.Identity, error) {
+	return RestoreWith(ctx, cfg, self, backup, secret, RestoreSteps{Rekey: rekey})
+}
+
+// RestoreSteps change a restored store before the new cluster runs for the first time. Both are optional.
+type RestoreSteps struct {
+	// Prepare comes first. The store is still that of the old cluster, see [trust.ReadMachines].
+	Prepare func(kv.Store) error
+	// Rekey is as for [Restore].
+	Rekey func(store kv.Store, newSecret string) error
+}
+
+// RestoreWith is like Restore, with a further step.
+func RestoreWith(ctx context.Context, cfg Config, self trust.Machine, backup io.Reader, secret string, steps RestoreSteps) (*trust.Identity, error) {
 	if err := cfg.checkEmpty(); err != nil {
 		return nil, err
 	}
@@ -62,11 +75,18 @@ func Restore(ctx context.Context, cfg Config, self trust.Machine, backup io.Read
 	if err != nil {
 		return nil, fmt.Errorf("read the backup: %w", err)
 	}
-	if rekey == nil {
-		return cfg.bootstrap(ctx, self, secret, func(kv.Store) error { return nil })
+	if steps.Rekey != nil {
+		secret = rand.Text()
 	}
-	secret = rand.Text()
-	return cfg.bootstrap(ctx, self, secret, func(store kv.Store) error { return rekey(store, secret) })
+	return cfg.bootstrap(ctx, self, secret, func(store kv.Store) (err error) {
+		if steps.Prepare != nil {
+			err = steps.Prepare(store)
+		}
+		if err != nil || steps.Rekey == nil {
+			return err
+		}
+		return steps.Rekey(store, secret)
+	})
 }
 
 func (c Config) checkEmpty() error {

@@ -71,6 +71,19 @@ func (id *Identity) Machines() []Machine {
 	return id.list.Machines
 }
 
+// ReadMachines returns the list of machines in a store. It needs no Identity, and so also reads a restored backup.
+func ReadMachines(ctx context.Context, store kv.Store) ([]Machine, error) {
+	var l list
+	ev, err := store.Get(ctx, listKey, kv.GetOptions{})
+	if err == nil {
+		err = json.Unmarshal([]byte(ev.Node.Value), &l)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the list of machines: %w", err)
+	}
+	return l.Machines, nil
+}
+
 // Version returns the version of the last known list of machines. It grows with each change.
 func (id *Identity) Version() uint64 {
 	id.mu.Lock()

@@ -19,7 +19,7 @@ type Copier interface {
 	Copy(ctx context.Context, m registry.Move, report func(registry.MoveProgress)) error
 }
 
-// progressInterval is the time between two writes of Move.Progress.
+// progressInterval is the time between two writes of Move.Progress in one step.
 const progressInterval = 2 * time.Second
 
 // copyVolumes does the part of a task that is about data, and returns the move with its result.
@@ -31,7 +31,9 @@ func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.
 	}
 	if copier != nil {
 		failure = copier.Copy(ctx, m, func(p registry.MoveProgress) {
-			if progress = p; time.Since(written) < progressInterval {
+			isNewStep := p.Step != progress.Step
+			progress = p
+			if !isNewStep && time.Since(written) < progressInterval {
 				return
 			}
 			if now, err := r.registry.CurrentMove(ctx, m); err == nil {
@@ -44,7 +46,11 @@ func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.
 	if failure == nil && m.Phase == registry.MoveCopying {
 		failure = r.data.markCopies(ctx, m)
 	}
-	if m.Progress = progress; failure != nil {
+	m.Progress = progress
+	if progress.Step != "" { // the numbers are those of the step
+		m.Progress = registry.MoveProgress{}
+	}
+	if failure != nil {
 		m.Message = failure.Error()
 	}
 	return m

@@ -6,6 +6,10 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // savedRows returns the number of rows in each backup of the group.
@@ -58,5 +62,277 @@ func TestBackupNowSavesEarlierWritesOrSaysWhyNot(t *testing.T) {
 		p.locked(func() { p.repoFailure = nil })
 		p.powerOff("m1")
 		p.want(backUp(), `volume \S+: m1 is down`)
+	})
+}
+
+// lastBackup returns the last backup of the group.
+func (p *pools) lastBackup() (last savedBackup) {
+	p.locked(func() {
+		for _, b := range p.backups {
+			if b.tree != nil {
+				last = b
+			}
+		}
+	})
+	return last
+}
+
+func (p *pools) changeRepository(change func(*registry.Repository)) {
+	p.ok(p.reg.UpdateRepository(p.Context(), change))
+}
+
+// rest ends the writes, and makes a tested backup of them all.
+func (p *pools) rest() {
+	p.locked(func() { p.isIdle = true })
+	p.enableBackups()
+}
+
+// setRows replaces the rows of the database, which must be idle.
+func (p *pools) setRows(rows ...int) {
+	on := p.group().Machine
+	p.locked(func() {
+		t := p.disks[on].at("rows")
+		t.Rows["rows"] = rows
+		t.Version++
+	})
+}
+
+func (p *pools) liveRows() (rows []int) {
+	on := p.group().Machine
+	p.locked(func() { rows = p.disks[on].at("rows").Rows["rows"] })
+	return rows
+}
+
+func TestOnlyTheSequelOfAGoodBackupSkipsFiles(t *testing.T) {
+	for _, options := range []string{"Copies=1", "Copies=2"} {
+		t.Run(options, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				wantNext := func(isIncremental bool, after string) {
+					p.Helper()
+					_ = p.client.BackupNow(p.limited(), nil) // some fail on purpose
+					if got := p.lastBackup().isIncremental; got != isIncremental {
+						p.Errorf("after %s: got incremental %v, want %v", after, got, isIncremental)
+					}
+				}
+				p.open(options)
+				p.enableBackups()
+				p.want(p.lastBackup().isIncremental, "false")
+				wantNext(true, "a good backup")
+
+				p.locked(func() { p.garbles = true })
+				wantNext(true, "a second good backup")
+				p.locked(func() { p.garbles = false })
+				wantNext(false, "a failed test")
+
+				p.changeRepository(func(r *registry.Repository) { r.Address = "elsewhere" })
+				wantNext(false, "a change of the repository")
+				p.startDaemon(p.lastBackup().machine, true)
+				time.Sleep(time.Minute)
+				wantNext(false, "a restart")
+				p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Partial: true}))
+				time.Sleep(time.Minute)
+				wantNext(false, "a restore")
+			})
+		})
+	}
+}
+
+func TestABadFileCostsOnlyItself(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.rest()
+		whole := p.lastBackup().Time.UTC().Format(time.RFC3339)
+		p.setRows(1)
+		p.locked(func() { p.disks["m1"].hasBadBlock = true })
+		p.want(p.client.BackupNow(p.limited(), nil), `volume \S+: the backup lacks unreadable files: "rows/table"`)
+		p.want(p.problems(), `the backup of volume \S+ lacks files that are unreadable in the pool: "rows/table" \| Check the disk [^\n]*`)
+
+		count := len(p.savedRows())
+		p.setRows(2)
+		time.Sleep(62 * time.Minute)
+		p.want(len(p.savedRows())-count, "1") // the failed test ends no hourly backup
+
+		p.locked(func() { p.disks["m1"].hasBadBlock = false })
+		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{}), `.*the backup lacks "rows/table". Nothing has changed.* --partial.* --at `+whole)
+		p.want(p.liveRows(), `\[2\]`)
+		p.ok(p.client.BackupNow(p.limited(), nil))
+		p.want(p.notices(), `\[\]`)
+	})
+}
+
+func TestTheSourceRepeatsTheBackupOfABadCopy(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2")
+		p.rest()
+		p.setRows(1)
+		p.locked(func() { p.disks["m2"].hasBadBlock = true })
+		time.Sleep(62 * time.Minute)
+		var machines []string
+		p.locked(func() {
+			for _, b := range p.backups {
+				if b.tree != nil && b.Lacks == nil {
+					machines = append(machines, fmt.Sprint(b.machine, b.tree.Rows["rows"][:1]))
+				}
+			}
+		})
+		p.want(machines, `\[m2\[\d+\] m1\[1\]\]`)
+		p.want(p.problems(), "")
+	})
+}
+
+func TestARestoreNamesWhatTheRepositoryHasLost(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.rest()
+		p.locked(func() { p.isRotten = true })
+		p.enableBackups()
+		p.want(p.problems(), `.*fails its test: on m1: failed to read "rows/table" from the repository.*strake backup --to NEW-REPOSITORY`)
+
+		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}), `.*"rows/table".*All other files are in /old`)
+		p.locked(func() { p.want(len(p.extracted.Rows["/srv/wal"]), `[1-9]\d+`) })
+
+		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{}), `.*"rows/table".*Nothing has changed.*--partial.*`)
+		p.want(len(p.liveRows()), `[1-9]\d+`)
+
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		q.Partial = true
+		m, err := p.client.RecoverVolume(p.limited(), q, nil)
+		p.ok(err)
+		p.want(fmt.Sprint(m.Group.Lost, p.liveRows()), `"rows/table"\[\]`)
+	})
+}
+
+func TestEachFailureHasItsAdvice(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.rest()
+		p.locked(func() { p.disks["m1"].isFull = true })
+		p.enableBackups()
+		p.want(p.problems(), ".*fails its test: on m1: no space left on device.*Free some space on that machine.*")
+		p.locked(func() {
+			p.want(len(p.downloads), "1") // only that of the first test
+			p.disks["m1"].isFull = false
+		})
+
+		p.enableBackups()
+		p.locked(func() { p.repoFailure = restic.ErrUnreachable })
+		p.enableBackups()
+		o, err := p.reg.Overview(p.Context())
+		p.ok(err)
+		p.want(o.Notices[0].Text+o.Notices[0].Advice, ".* fails: on m1: the repository is unreachable.*its login or SSH key.*")
+	})
+}
+
+func TestARefusedThinningIsOnlyAWarning(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.locked(func() { p.thinFailure = errors.New("403") })
+		p.rest()
+		p.ok(p.client.BackupNow(p.limited(), nil))
+		p.want(p.problems(), "")
+		p.want(p.notices(), `\[old backups cannot be deleted, so the repository grows: on m1: 403\]`)
+
+		p.changeRepository(func(r *registry.Repository) { r.AppendOnly = true })
+		p.ok(p.client.BackupNow(p.limited(), nil))
+		p.want(p.notices(), `\[\]`)
+		p.locked(func() { p.want(p.thinned, "2") })
+	})
+}
+
+func TestThePauseOfAFailingTestDoublesAndOutlastsARestart(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.locked(func() { p.garbles = true })
+		p.rest()
+		// The simulation of weeks would take minutes, so the record gets older instead.
+		downloadsAfter := func(d time.Duration) (count int) {
+			p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+				g.Backup.TestFailed = time.Now().Add(-d)
+				return nil
+			}))
+			p.startDaemon("m1", true)
+			time.Sleep(time.Minute)
+			p.locked(func() { count = len(p.downloads) })
+			return count
+		}
+		for i, days := range []time.Duration{1, 2, 4, 7, 7} {
+			pause := days * 24 * time.Hour
+			p.want(fmt.Sprint(downloadsAfter(pause-time.Hour), downloadsAfter(pause)), fmt.Sprint(i+1, i+2))
+		}
+	})
+}
+
+func TestARestoreSaysWhatItWaitsFor(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		stepsOf := func(o registry.RestoreOptions) (steps []string) {
+			q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1", RestoreOptions: o}
+			_, err := p.client.RecoverVolume(p.limited(), q, func(step string) { steps = append(steps, step) })
+			p.ok(err)
+			return steps
+		}
+		p.open(withFailover)
+		p.rest()
+		p.locked(func() { p.stepTime = 3 * time.Second })
+		p.want(stepsOf(registry.RestoreOptions{Dir: "/old"}), ".*: downloading, 25% of 4.0 MiB.*: waiting for the repository, which does not answer.*: verifying .*")
+
+		p.locked(func() { p.stepTime = 0 })
+		p.setCut("m1", true)
+		time.Sleep(ttl + time.Second) // its leases last longer
+		p.want(stepsOf(registry.RestoreOptions{}), ".*copying: waiting until the old machine loses the lease of .*")
+	})
+}
+
+// A drill shares the repository with the live cluster. One simulated cluster plays both in turn.
+func TestAClusterRestoresOnlyItsOwnHistory(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		save := func(history registry.BackupHistory, row int) {
+			p.changeRepository(func(r *registry.Repository) { r.History = history })
+			p.setRows(row)
+			p.enableBackups()
+		}
+		restored := func(history registry.BackupHistory) (rows []int) {
+			p.changeRepository(func(r *registry.Repository) { r.History = history })
+			p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}))
+			p.locked(func() { rows = p.extracted.Rows["rows"] })
+			return rows
+		}
+		p.open("Copies=1")
+		p.rest()
+		var live registry.BackupHistory
+		save(live, 1)
+		drill := registry.BackupHistory{Name: "drill", Parent: &registry.BackupHistory{End: time.Now()}}
+		time.Sleep(time.Minute)
+		save(live, 2)
+		p.want(restored(drill), `\[1\]`)
+
+		save(drill, 3)
+		p.want(restored(live), `\[2\]`)
+		p.want(restored(drill), `\[3\]`)
+
+		parent := drill
+		parent.End = time.Now()
+		p.want(restored(registry.BackupHistory{Name: "third", Parent: &parent}), `\[3\]`)
+	})
+}
+
+func TestOnlyADrillRestoresBesideTheOldMachine(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.rest()
+		p.changeRepository(func(r *registry.Repository) {
+			r.Paused = true
+			r.History = registry.BackupHistory{Name: "second", Parent: &registry.BackupHistory{End: time.Now()}}
+		})
+		p.powerOff("m1")
+		p.locked(func() { p.machines["m1"] = newModel(p.world, "m1") }) // it answers, and is outside of this cluster
+		time.Sleep(2 * time.Minute)
+		p.want(p.recover(registry.MoveRestore, registry.RestoreOptions{}), ".*the old machine still answers.*--drill")
+		p.locked(func() { p.want(len(p.downloads), "1") }) // only that of the first test
+
+		p.changeRepository(func(r *registry.Repository) { r.History.Drill = true })
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows"}
+		_, err := deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{}) // accepts no risk
+		p.ok(err)
+		p.want(p.notices(), `\[this cluster is a restore drill[^\]]*\]`)
 	})
 }

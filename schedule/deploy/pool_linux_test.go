@@ -46,6 +46,7 @@ type pools struct {
 	thinned     int
 	repoFailure error
 	garbles     bool // a restore returns other data
+	repositoryState
 }
 
 // tree is a subvolume. Its slices are never changed.
@@ -202,9 +203,6 @@ func (d *poolDisk) put(name string, t *tree) error {
 
 func (*poolDisk) Path(name string) string                   { return name }
 func (*poolDisk) Expect(context.Context, unit.Volume) error { return nil }
-func (*poolDisk) Guard(ctx context.Context, _ func(int64), work func(context.Context) error) error {
-	return work(ctx)
-}
 
 func (d *poolDisk) MakeRoom(context.Context, []unit.Volume) error {
 	return d.use("", func(*tree) error {

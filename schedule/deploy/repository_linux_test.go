@@ -2,6 +2,7 @@ package deploy_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -10,55 +11,137 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/copies"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 )
 
-// savedBackup is an entry of the repository. A poolDisk is also the copies.Repository of its machine.
-type savedBackup struct {
-	time    time.Time
-	tags    []string
-	machine string
-	tree    *tree
-	file    []byte
+// repositoryState is a part of pools. A poolDisk is also the copies.Repository of its machine.
+type repositoryState struct {
+	touched     map[string]uint64 // the version for the last TouchChanged, by machine
+	downloads   []time.Time
+	stepTime    time.Duration // of each step of a restore
+	isRotten    bool          // the repository has lost the volume rows of each backup
+	thinFailure error
+	extracted   *tree
 }
 
-func (d *poolDisk) Save(_ context.Context, dir string, at time.Time, tags []string) (id string, err error) {
-	b := savedBackup{time: at, tags: tags, machine: d.id}
+// savedBackup is an entry of the repository.
+type savedBackup struct {
+	restic.Snapshot
+	machine       string
+	tree          *tree
+	file          []byte
+	isIncremental bool
+	isForgotten   bool
+}
+
+// badFile is the file that a bad block hits. It stands for all rows of its volume.
+const badFile = "rows/_data/table"
+
+func (d *poolDisk) TouchChanged(_ context.Context, name string, since uint64) error {
+	return d.use(name, func(*tree) error {
+		d.p.touched = map[string]uint64{d.id: since}
+		return nil
+	})
+}
+
+func (d *poolDisk) Grow(ctx context.Context, _ int64) error { return d.MakeRoom(ctx, nil) }
+
+// Guard reports each second. The pool never fills.
+func (*poolDisk) Guard(ctx context.Context, report func(int64), work func(context.Context) error) error {
+	ended := make(chan error)
+	go func() { ended <- work(ctx) }()
+	for {
+		select {
+		case err := <-ended:
+			return err
+		case <-time.After(time.Second):
+			report(1 << 20)
+		}
+	}
+}
+
+func (d *poolDisk) Extract(_ context.Context, name, _ string, _ func(int64)) error {
+	return d.use(name, func(t *tree) error {
+		d.p.extracted = t.clone()
+		return nil
+	})
+}
+
+func (d *poolDisk) Save(_ context.Context, dir string, o restic.SaveOptions) (restic.Snapshot, error) {
+	b := savedBackup{machine: d.id, isIncremental: o.Parent != ""}
+	b.Time = o.Time
+	b.Tags = append(slices.Clip(o.Tags), fmt.Sprint("bytes:", 4<<20))
+	b.History = cmp.Or(o.History, restic.FirstHistory)
 	if strings.HasSuffix(dir, ".store") {
 		b.file, _ = os.ReadFile(filepath.Join(dir, copies.StoreFile)) // its test notices an error
 		dir = ""
 	}
-	err = d.use(dir, func(t *tree) error {
-		if b.tree, id = t, fmt.Sprint(len(d.p.backups)); d.p.repoFailure == nil {
-			d.p.backups = append(d.p.backups, b)
+	err := d.use(dir, func(t *tree) error {
+		since, isTouched := d.p.touched[d.id]
+		delete(d.p.touched, d.id)
+		switch {
+		case d.p.repoFailure != nil:
+			return d.p.repoFailure
+		case b.isIncremental && (!isTouched || since > d.p.backup(o.Parent).tree.Version):
+			d.p.Errorf("%s lets restic skip files that have changed since backup %s", d.id, o.Parent)
+		case t != nil && d.hasBadBlock && !o.MayLack:
+			return syscall.EIO
 		}
-		return d.p.repoFailure
+		if t != nil {
+			b.tree = t.clone()
+		}
+		if t != nil && d.hasBadBlock {
+			b.Lacks = []string{badFile}
+			b.tree.Rows["rows"] = nil
+		}
+		b.ID = fmt.Sprint(len(d.p.backups))
+		d.p.backups = append(d.p.backups, b)
+		return nil
 	})
-	return id, err
+	return b.Snapshot, err
 }
 
 func (d *poolDisk) Snapshots(_ context.Context, tags ...string) (all []restic.Snapshot, _ error) {
 	d.p.mu.Lock()
 	defer d.p.mu.Unlock()
-	for i, b := range slices.Backward(d.p.backups) {
-		s := restic.Snapshot{ID: fmt.Sprint(i), Time: b.time, Tags: b.tags}
-		if slices.ContainsFunc(tags, s.HasTag) {
-			all = append(all, s)
+	for _, b := range slices.Backward(d.p.backups) {
+		if !b.isForgotten && slices.ContainsFunc(tags, b.HasTag) {
+			all = append(all, b.Snapshot)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b restic.Snapshot) int { return b.Time.Compare(a.Time) })
 	return all, nil
 }
 
-func (p *pools) backup(id string) savedBackup { i, _ := strconv.Atoi(id); return p.backups[i] }
+func (p *pools) backup(id string) *savedBackup { i, _ := strconv.Atoi(id); return &p.backups[i] }
 
-func (d *poolDisk) Restore(_ context.Context, id, dir string) error {
+func (d *poolDisk) Restore(ctx context.Context, s restic.Snapshot, dir string, report func(restic.Step)) error {
+	var stepTime time.Duration
+	d.p.locked(func() {
+		stepTime = d.p.stepTime
+		d.p.downloads = append(d.p.downloads, time.Now())
+	})
+	for _, step := range []restic.Step{restic.Downloading, restic.Retrying, restic.Verifying} {
+		report(step)
+		if err := wait.Sleep(ctx, stepTime); err != nil {
+			return err
+		}
+	}
 	return d.use(dir, func(t *tree) error {
-		if *t = *d.p.backup(id).tree.clone(); d.p.garbles {
+		*t = *d.p.backup(s.ID).tree.clone()
+		if d.p.garbles || d.p.isRotten {
 			t.Rows["rows"] = nil
+		}
+		switch {
+		case d.p.isRotten:
+			return &restic.LossError{Files: []string{badFile}, Count: 1, Cause: restic.ErrDamaged}
+		case s.Lacks != nil:
+			return &restic.LossError{Files: s.Lacks, Count: len(s.Lacks)}
 		}
 		return nil
 	})
@@ -68,6 +151,22 @@ func (d *poolDisk) Dump(_ context.Context, w io.Writer, id, _ string) error {
 	return d.use("", func(*tree) error { _, err := io.Copy(w, bytes.NewReader(d.p.backup(id).file)); return err })
 }
 
-func (d *poolDisk) Thin(context.Context) error {
-	return d.use("", func(*tree) error { d.p.thinned++; return nil })
+func (d *poolDisk) Forget(_ context.Context, id string) error {
+	return d.use("", func(*tree) error {
+		d.p.backup(id).isForgotten = true
+		return nil
+	})
 }
+
+func (d *poolDisk) Thin(ctx context.Context, history string) error {
+	record, err := d.p.reg.Repository(ctx)
+	if err == nil && history != record.History.Name {
+		d.p.Errorf("%s thins the history %q, want %q", d.id, history, record.History.Name)
+	}
+	return d.use("", func(*tree) error {
+		d.p.thinned++
+		return d.p.thinFailure
+	})
+}
+
+func (*poolDisk) Verify(context.Context) error { return nil }

@@ -66,6 +66,9 @@ func (n *Node) newAlerter() *alert.Watcher {
 
 func (n *Node) lookForAlerts(ctx context.Context) (alert.View, error) {
 	s, err := n.Status(ctx)
+	if s.isDrill() || n.cfg.has(drillFile) { // an empty view would resolve the open alerts of the old cluster
+		return alert.View{}, errors.New("a drill sends no alerts")
+	}
 	return s.alertView(), err
 }
 

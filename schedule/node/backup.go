@@ -8,13 +8,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/backupround"
@@ -33,6 +33,8 @@ type Repository struct {
 	Address string
 	// Env has the variables for restic, such as credentials, as NAME=VALUE.
 	Env []string
+	// AppendOnly keeps the cluster from deleting old backups. It needs cluster level 6, and a restore ignores it.
+	AppendOnly bool
 }
 
 func (r Repository) open(key string) restic.Repository {
@@ -50,6 +52,9 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	}
 	if c.id.Level() < epoch.Level {
 		return fmt.Errorf("backups need cluster level %d, and the cluster has %d: upgrade all machines first", epoch.Level, c.id.Level())
+	}
+	if r.AppendOnly && c.id.Level() < epoch.PointLevel {
+		return fmt.Errorf("an append-only repository needs cluster level %d, and the cluster has %d: upgrade all machines first", epoch.PointLevel, c.id.Level())
 	}
 	settings := r.open(c.id.Secret())
 	c.cfg.Progress("Opening the repository")
@@ -73,7 +78,7 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	} else if err != nil {
 		return err
 	}
-	err = c.useRepository(ctx, settings, false)
+	err = c.useRepository(ctx, settings, registry.Repository{AppendOnly: r.AppendOnly})
 	c.hasEnabledBackups.Store(err == nil)
 	return c.record(ctx, err, "turned on the backups to "+restic.Redact(settings.Address))
 }
@@ -91,13 +96,17 @@ func (n *Node) serveRepository(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-func (c *Client) useRepository(ctx context.Context, settings restic.Repository, paused bool) error {
+// useRepository replaces the record with next, which has only the options.
+func (c *Client) useRepository(ctx context.Context, settings restic.Repository, next registry.Repository) error {
 	text, _ := json.Marshal(settings) // cannot fail
 	if err := c.registry.SetSecret(ctx, copies.SecretName, text); err != nil {
 		return err
 	}
 	return c.registry.UpdateRepository(ctx, func(r *registry.Repository) {
-		*r = registry.Repository{Address: restic.Redact(settings.Address), Paused: paused, Round: r.Round + 1}
+		next.Address = restic.Redact(settings.Address)
+		next.Round = r.Round + 1
+		next.History = r.History
+		*r = next
 	})
 }
 
@@ -132,49 +141,54 @@ func (c *Client) startRound(ctx context.Context) (round int, _ error) {
 	return round, c.record(ctx, err, "asked for a backup")
 }
 
-// RestoreFrom is like Restore, with the last backup of the store in a repository up to a time, or the last of
-// all if that is zero. The new cluster only reads the repository, until [Client.EnableBackups]. Its units wait for
-// their machines, or for [api.Client.RecoverVolume].
-func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o RestoreOptions) error {
-	settings := r.open(o.Key)
-	if err := settings.Reach(ctx); err != nil {
-		return err
-	}
-	all, err := settings.Snapshots(ctx, copies.StoreTag)
-	if err != nil {
-		return err
-	}
-	s, err := restic.Find(all, copies.StoreTag, at)
-	if err != nil {
-		return err
-	}
-	if cfg.Progress != nil {
-		cfg.Progress("Using the backup from " + s.Time.Local().Format(time.DateTime))
-	}
-	backup, w := io.Pipe()
-	defer backup.Close()
-	go func() { w.CloseWithError(settings.Dump(ctx, w, s.ID, copies.StoreFile)) }()
-	return restore(ctx, cfg, backup, o, settings)
+const (
+	// Each machine tries the repository after reachInterval, or after reachRetry if that has failed.
+	reachInterval = time.Hour
+	reachRetry    = 5 * time.Minute
+)
+
+// reachCheck is the last try of the repository on this machine. It is immutable.
+type reachCheck struct {
+	round int // of the record, which grows with each new address
+	next  time.Time
+	err   error
 }
 
-// pauseData is the part of completeEntry for a restored cluster. The old machines may return with newer data, and the
-// old cluster may still write to the repository.
-func (n *Node) pauseData(ctx context.Context, entry []byte) error {
-	groups, err := n.registry.VolumeGroups(ctx)
-	for _, g := range groups {
-		err = errors.Join(err, n.registry.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
-			for i := range g.Holders {
-				g.Holders[i].Behind = true
-			}
-			return nil
-		}))
+// tryRepository finds out early whether this machine could make a backup or a restore. It writes nothing to the store.
+func (n *Node) tryRepository(ctx context.Context) error {
+	r, err := n.registry.Repository(ctx)
+	if err != nil {
+		return nil // the part "store" reports an outage
 	}
-	if settings := (restic.Repository{}); json.Unmarshal(entry, &settings) == nil && settings.Address != "" {
-		err = errors.Join(err, n.useRepository(ctx, settings, true))
-	} else {
-		err = errors.Join(err, n.registry.UpdateRepository(ctx, pauseBackups))
+	awaitsRestore := r.Paused && r.History.Parent != nil && r.Store.Time.IsZero()
+	if !r.IsOn() && !awaitsRestore {
+		n.reach.Store(nil)
+		return nil
 	}
-	return n.Client.record(ctx, err, "restored the cluster from a backup, and writes no backups")
+	if last := n.reach.Load(); last != nil && last.round == r.Round && time.Now().Before(last.next) {
+		return nil
+	}
+	settings, err := copies.ReadSettings(ctx, n.registry)
+	if err != nil {
+		return nil // the backups report it
+	}
+	check := &reachCheck{round: r.Round, next: time.Now().Add(reachInterval), err: settings.Reach(ctx)}
+	if check.err != nil {
+		check.next = time.Now().Add(reachRetry)
+	}
+	n.reach.Store(check)
+	return nil
+}
+
+func (n *Node) repositoryWarnings() []registry.Notice {
+	check := n.reach.Load()
+	if check == nil || check.err == nil {
+		return nil
+	}
+	name := n.id.Self().Name
+	text := fmt.Sprintf("%s does not reach the repository, so it can make no backup and no restore: %v", name, check.err)
+	advice := "Give it restic, and the SSH key or the mount that the other machines have. It tries again within five minutes."
+	return []registry.Notice{machineWarning(code.BackupUnreachable, name, text, advice)}
 }
 
 func (n *Node) poolConfig() *fleet.PoolConfig {

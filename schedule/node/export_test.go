@@ -23,3 +23,6 @@ func RunOSUpdatesWithoutBus(ctx context.Context, cfg Config, o OSConfig) error {
 		return nil
 	})
 }
+
+// ChooseBackup is the choice that RestoreFrom makes.
+var ChooseBackup = chooseBackup

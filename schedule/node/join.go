@@ -8,10 +8,8 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net"
 	"net/netip"
@@ -25,13 +23,10 @@ import (
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/filelock"
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/internal/grant"
-	"github.com/strakeproject/strake/schedule/internal/restic"
-	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // Invite lets one machine join a cluster. Keep it secret.
@@ -89,35 +84,6 @@ func (c *Config) create(ctx context.Context) (*trust.Identity, error) {
 }
 
 func (c *Config) joinAddr() string { return net.JoinHostPort(c.Join.Address, fmt.Sprint(c.Ports.API)) }
-
-// RestoreOptions tell Restore how to read a backup.
-type RestoreOptions struct {
-	// Key is the [trust.Identity.Secret] of the old cluster. Required.
-	Key string
-	// NewKey gives the new cluster another key, for example after a theft.
-	NewKey bool
-}
-
-// Restore is like Init, but creates a cluster with the content of a [Client.Backup]. The other machines
-// must join it as new machines. A unit with data waits for a machine with the ID that had the data.
-func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions) error {
-	return restore(ctx, cfg, backup, o, restic.Repository{})
-}
-
-// restore notes in the mark of the new machine where the backup is from.
-func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions, from restic.Repository) error {
-	mark, _ := json.Marshal(from) // cannot fail
-	var rekey func(kv.Store, string) error
-	if o.NewKey {
-		rekey = func(store kv.Store, newKey string) error {
-			return registry.New(store, registry.Config{SecretKey: o.Key}).RekeySecrets(ctx, newKey)
-		}
-	}
-	return cfg.enter(ctx, mark, func(ctx context.Context) (*trust.Identity, error) {
-		cfg.Progress("Reading the backup")
-		return cluster.Restore(ctx, cfg.cluster(), cfg.Self, backup, o.Key, rekey)
-	})
-}
 
 // enter is the one way into a cluster. It changes c.
 //
@@ -197,6 +163,9 @@ func removeAttempts(home string) {
 func (n *Node) completeEntry(ctx context.Context) error {
 	if !n.cfg.has(newFile) {
 		return nil
+	}
+	if err := n.markDrill(ctx); err != nil {
+		return err
 	}
 	if mark, err := os.ReadFile(filepath.Join(n.cfg.Dir, newFile)); err != nil || len(mark) > 0 {
 		if err = cmp.Or(err, n.pauseData(ctx, mark)); err != nil {

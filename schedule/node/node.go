@@ -56,7 +56,8 @@ type Node struct {
 	router    *router.Router
 	usage     usage.Recorder
 	disks     disk.Watcher
-	ownDisks  atomic.Pointer[[]ownDisk] // nil before the first look
+	ownDisks  atomic.Pointer[[]ownDisk]  // nil before the first look
+	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
 
 	keptSockets    dnsSockets    // owned by serveDNS
 	networkSettled chan struct{} // capacity 1; gets an element when the machine has its subnet, or the network has failed

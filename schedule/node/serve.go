@@ -100,7 +100,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 func (n *Node) ownWarnings() []registry.Notice {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
-	all := slices.Concat(ofDisks, n.bypassWarnings(), n.certificateWarnings())
+	all := slices.Concat(ofDisks, n.bypassWarnings(), n.certificateWarnings(), n.repositoryWarnings())
 	for _, w := range n.units.WaitingAlone() {
 		w.Machine = name
 		w.Text = "on " + name + ", " + w.Text

@@ -99,6 +99,7 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 		case service.Conflict != "":
 			service.fail(code.ServiceConflict, fmt.Sprintf("%s of %s is not served: %s", service.Frontend, service.Owner, service.Conflict), "Change Expose=, Host= or Ports= in one of the units.")
 			service.Certificate = nil
+		case s.isDrill(): // it holds no address, and orders no certificate
 		case service.Host != "":
 			s.judgeHost(service, now)
 		case service.Addr.IsValid():

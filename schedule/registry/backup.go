@@ -3,10 +3,12 @@ package registry
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/backupfault"
 )
 
 // Backup is the state of the backups of a VolumeGroup, or of the store.
@@ -23,6 +25,14 @@ type Backup struct {
 	// Error is the reason why the last backup has failed, or "". TestError is the same for the last test.
 	Error     string `json:"error,omitempty"`
 	TestError string `json:"testError,omitempty"`
+	// Cause and TestCause select the advice for these errors. They are empty if the cause is unknown.
+	Cause     string `json:"cause,omitempty"`
+	TestCause string `json:"testCause,omitempty"`
+	// TestFailures counts the failed tests in a row, and TestFailed is the time of the last one.
+	TestFailures int       `json:"testFailures,omitempty"`
+	TestFailed   time.Time `json:"testFailed,omitzero"`
+	// Unreadable names the files that the last backup lacks, or is "".
+	Unreadable string `json:"unreadable,omitempty"`
 }
 
 // Repository records where the backups of a cluster go. It has no Address if there are none.
@@ -35,6 +45,30 @@ type Repository struct {
 	Store Backup `json:"store,omitzero"`
 	// StoreVersion identifies the content of the store after its last backup.
 	StoreVersion string `json:"storeVersion,omitempty"`
+	// AppendOnly is true if the cluster deletes no backups. ThinError is why the last thinning has failed, or "".
+	AppendOnly bool   `json:"appendOnly,omitempty"`
+	ThinError  string `json:"thinError,omitempty"`
+	// History stays when the address changes.
+	History BackupHistory `json:"history,omitzero"`
+}
+
+// BackupHistory names the backups of one cluster. Each restore of a cluster begins a new history. A cluster saves and
+// thins only its own. It restores from its own, and from the ancestors up to their ends:
+//
+//	strake   ──●──●──●──●──●──●──●──   the live cluster
+//	drill               └──●──●        takes the first four, and its own
+type BackupHistory struct {
+	// Name is the host name for restic. It is empty for "strake", the history of a cluster that no restore has made.
+	Name string `json:"name,omitempty"`
+	// Drill is true if the cluster only tries a restore. It then leaves the cluster of its parent undisturbed.
+	Drill bool `json:"drill,omitempty"`
+	// Beside names the machines of the parent's cluster that were running at the restore, unless it was a Drill. If
+	// there were any, later restores take the backups for a drill's. Warn the user of that.
+	Beside string `json:"beside,omitempty"`
+	// Parent is the history that the cluster was restored from, or nil. It must not be modified.
+	Parent *BackupHistory `json:"parent,omitempty"`
+	// End is set in a Parent. Its later backups are not from an ancestor of this cluster.
+	End time.Time `json:"end,omitzero"`
 }
 
 // IsOn reports whether the cluster makes backups.
@@ -75,7 +109,10 @@ func (b Backup) Describe(now time.Time) string {
 	} else if b.Tested.IsZero() {
 		text = age(b.Time) + " old, untested"
 	}
-	if b.Error+b.TestError != "" {
+	switch {
+	case b.Unreadable != "":
+		return text + ", incomplete"
+	case b.Error+b.TestError != "":
 		return text + ", failing"
 	}
 	return text
@@ -85,6 +122,9 @@ func (b Backup) Describe(now time.Time) string {
 func (l *Layout) groupBackupNotices(g VolumeGroup, now time.Time) []Notice {
 	if l.repository.IsOn() {
 		return g.Backup.notices(g.Volumes[0].Name, now)
+	}
+	if l.repository.History.Drill {
+		return nil
 	}
 	return []Notice{{
 		Code:    code.BackupOff,
@@ -96,8 +136,23 @@ func (l *Layout) groupBackupNotices(g VolumeGroup, now time.Time) []Notice {
 
 // otherBackupNotices returns the findings about the backups of the store, and about the volumes outside the pool.
 func (l *Layout) otherBackupNotices(now time.Time) (all []Notice) {
+	if l.repository.History.Drill {
+		all = append(all, Notice{
+			Code:   code.Drill,
+			Text:   "this cluster is a restore drill: it holds no floating address, orders no certificate, and sends no alert",
+			Advice: "To end the drill, run on each of its machines: strake leave --force",
+		})
+	}
 	if !l.repository.IsOn() {
-		return nil
+		return all
+	}
+	if reason := l.repository.ThinError; reason != "" {
+		all = append(all, Notice{
+			Code: code.BackupThinFailed,
+			Text: "old backups cannot be deleted, so the repository grows: " + reason,
+			Advice: "Let the login delete files, and run: strake backup --now\n  " +
+				"If the repository is append-only, run \"strake backup --to\" again, with --append-only",
+		})
 	}
 	var unsaved []string
 	for _, v := range l.allVolumes() {
@@ -121,27 +176,31 @@ func (b Backup) notices(volume string, now time.Time) (all []Notice) {
 	if volume != "" {
 		saved = "volume " + volume
 	}
-	add := func(kind FindingCode, state, cause string) {
+	add := func(kind FindingCode, state, reason, cause string) {
 		all = append(all, Notice{
 			Code:    kind,
 			Subject: volume,
-			Text:    strings.TrimSuffix("the backup of "+saved+" "+state+": "+cause, ": "),
-			Advice:  "The cluster retries. To try at once, run: strake backup --now",
+			Text:    strings.TrimSuffix("the backup of "+saved+" "+state+": "+reason, ": "),
+			Advice:  backupAdvice(cause, volume),
 			Problem: kind != code.BackupFailed,
 		})
 	}
 	if !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup {
-		add(code.BackupOld, "is old: it lacks the writes after "+timeText(b.Lacks), b.Error)
+		add(code.BackupOld, "is old: it lacks the writes after "+timeText(b.Lacks), b.Error, b.Cause)
 	}
-	if b.TestError != "" {
-		add(code.BackupTestFailed, "fails its test", b.TestError)
+	if b.Unreadable != "" {
+		add(code.BackupIncomplete, "lacks files that are unreadable in the pool", b.Unreadable, backupfault.BadFile)
+	}
+	isExplained := b.Unreadable != "" && b.TestCause == backupfault.BadFile
+	if b.TestError != "" && !isExplained {
+		add(code.BackupTestFailed, "fails its test", b.TestError, b.TestCause)
 	}
 	switch {
 	case all != nil: // these explain the lesser faults
 	case !b.Tested.IsZero() && now.Sub(b.Tested) > oldTest:
-		add(code.BackupUntested, "is untested since "+timeText(b.Tested), b.Error)
+		add(code.BackupUntested, "is untested since "+timeText(b.Tested), b.Error, b.Cause)
 	case b.Error != "":
-		add(code.BackupFailed, "fails", b.Error)
+		add(code.BackupFailed, "fails", b.Error, b.Cause)
 	case b.Tested.IsZero():
 		all = append(all, Notice{
 			Code:    code.BackupUntested,
@@ -151,4 +210,28 @@ func (b Backup) notices(volume string, now time.Time) (all []Notice) {
 		})
 	}
 	return all
+}
+
+// backupAdvice returns the step that mends a cause from package backupfault.
+func backupAdvice(cause, volume string) string {
+	const retry = "run: strake backup --now"
+	switch cause {
+	case backupfault.Unreachable:
+		return "Check that this machine has restic, its login or SSH key, and a route to the repository. Then " + retry
+	case backupfault.Damaged:
+		return "New backups there would use the damaged data again. Keep the repository for its old backups, and run: strake backup --to NEW-REPOSITORY"
+	case backupfault.BadFile:
+		return "Check the disk of that machine, and replace or delete the files. Then " + retry +
+			"\n  To get them from an earlier backup: fleetctl volume restore " + shellWord(volume) + " --at TIME --to DIR"
+	case backupfault.BadCopy:
+		return "Check the disk of that machine. When \"fleetctl volume list\" shows the copy as current, " + retry
+	case backupfault.NoRoom:
+		return "The test needs room for the volumes a second time. Free some space on that machine, and " + retry
+	}
+	return "The cluster retries. To try at once, " + retry
+}
+
+// relevantRisks omits the second writer in a drill, whose data is apart from that of the old machines.
+func (r Repository) relevantRisks(all []Risk) []Risk {
+	return slices.DeleteFunc(all, func(risk Risk) bool { return r.History.Drill && risk.Kind == RiskTwoWriters })
 }

@@ -49,6 +49,8 @@ type GroupMove struct {
 	Automatic bool `json:"automatic,omitempty"`
 	// Back is the failure of the trial, on the way back.
 	Back string `json:"back,omitempty"`
+	// Lost names the files that a restore could not read.
+	Lost string `json:"lost,omitempty"`
 	RestoreOptions
 }
 
@@ -59,6 +61,9 @@ type RestoreOptions struct {
 	Kept string    `json:"kept,omitempty"`
 	// Dir gets the files on the target, and no volume changes. It must be missing or empty.
 	Dir string `json:"dir,omitempty"`
+	// Partial accepts a backup of which some files are missing or damaged, see GroupMove.Lost. Without it such a restore
+	// fails, and changes no volume. Dir gets the other files all the same.
+	Partial bool `json:"partial,omitempty"`
 }
 
 // Recovery asks for a fail-over or a restore of the group of a volume.
@@ -96,6 +101,7 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 	if q.DryRun {
 		volumes := slices.Concat(slices.Collect(maps.Values(l.volumes))...)
 		m.Risks = RecoveryRisks(m, l.groups, volumes, func(id string) bool { return l.checkUp(id) == nil })
+		m.Risks = l.repository.relevantRisks(m.Risks)
 		return m, nil
 	}
 	m.Batch = rand.Text()

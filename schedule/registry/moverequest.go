@@ -131,10 +131,8 @@ func (m Move) Describe(name func(id string) string) string {
 	for _, v := range m.Volumes {
 		what = append(what, v.Name)
 	}
-	if p := m.Progress; m.Phase == MoveCopying && m.Message == "" && p.Size > 0 {
-		m.Message = fmt.Sprintf("%d%% of %.1f MiB", min(100*p.Done/p.Size, 100), float64(p.Size)/(1<<20))
-	} else if m.Phase == MovePreparing && m.Message == "" && p.Done > 0 {
-		m.Message = fmt.Sprintf("%.1f MiB", float64(p.Done)/(1<<20))
+	if m.Message == "" {
+		m.Message = m.Progress.describe(m.Phase)
 	}
 	return strings.TrimSuffix(fmt.Sprintf("%s of %s %s: %s: %s", m.Cause, strings.Join(append(what, m.Units...), ", "), where, m.Phase, m.Message), ": ")
 }

@@ -18,6 +18,22 @@ import (
 type MoveProgress struct {
 	Size int64 `json:"size"`
 	Done int64 `json:"done"`
+	// Step tells people what the target does or waits for, such as "downloading". It may be empty.
+	Step string `json:"step,omitempty"`
+}
+
+// describe returns "" if there is nothing to tell in a phase.
+func (p MoveProgress) describe(phase MovePhase) string {
+	var amount string
+	switch isKnown := phase == MoveCopying || p.Step != ""; {
+	case phase != MovePreparing && phase != MoveCopying:
+		return ""
+	case isKnown && p.Size > 0:
+		amount = fmt.Sprintf("%d%% of %.1f MiB", min(100*p.Done/p.Size, 100), float64(p.Size)/(1<<20))
+	case phase == MovePreparing && p.Done > 0:
+		amount = fmt.Sprintf("%.1f MiB", float64(p.Done)/(1<<20))
+	}
+	return strings.Trim(p.Step+", "+amount, ", ")
 }
 
 // Carries reports whether the move copies a volume, a part of it, or a folder that contains it.

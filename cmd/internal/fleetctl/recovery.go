@@ -35,6 +35,7 @@ type volumeRestoreCmd struct {
 	At      string `placeholder:"TIME" xor:"data" help:"Use the last backup up to a time, such as 3h, 22:00 or 2026-03-01."`
 	Kept    string `placeholder:"NAME" xor:"data,all" help:"Use kept data from volume list."`
 	All     bool   `xor:"all,to" help:"Restore each volume whose machine or pool is lost."`
+	Partial bool   `xor:"all" help:"Go on if some files of the backup are missing or damaged."`
 	To      string `placeholder:"DIR" xor:"to" help:"Only put the files into a folder, on the machine of the data."`
 	From    string `placeholder:"NAME" help:"Host name or ID in volume list, if several machines have the volume."`
 	Yes     bool   `short:"y" help:"Do not ask. You confirm that a lost machine is off."`
@@ -54,7 +55,7 @@ func (c *volumeRestoreCmd) Run(ctx context.Context, a *app) error {
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	q := registry.Recovery{Cause: registry.MoveRestore, Volume: c.Volume, RestoreOptions: registry.RestoreOptions{At: at, Kept: c.Kept, Dir: c.To}}
+	q := registry.Recovery{Cause: registry.MoveRestore, Volume: c.Volume, RestoreOptions: registry.RestoreOptions{At: at, Kept: c.Kept, Dir: c.To, Partial: c.Partial}}
 	if c.All {
 		return c.restoreAll(ctx, a, at)
 	}
@@ -145,6 +146,9 @@ func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
 	data := r.Move.Group
 	origin := cmp.Or(data.Kept, localTime(data.Time))
 	to := a.nameColumn(ctx, r.Move.To)
+	if data.Lost != "" {
+		a.note("WARNING: the restore lacks %s. The parts of a damaged file are in NAME.damaged.", data.Lost)
+	}
 	if data.Dir != "" {
 		a.say("The files from %s are in %s on %s, in a folder for each volume", origin, data.Dir, to)
 		return

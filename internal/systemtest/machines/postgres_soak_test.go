@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	postgresBackups = flag.Int("postgres.backups", 10, "number of rounds of TestSoakBackupsOfPostgreSQL")
+	postgresBackups = flag.Int("postgres.backups", 10, "number of rounds of the soaks of backups")
 	postgresEvents  = flag.Int("postgres.events", 100, "number of random events of TestSoakOfPostgreSQL")
 )
 
@@ -77,7 +77,8 @@ func TestSoakOfPostgreSQL(t *testing.T) {
 }
 
 // TestSoakBackupsOfPostgreSQL makes pairs of backups. The first one meets files that checkpoints write. The second one
-// meets the same files at rest. With Copies=1 the source makes the backups, and else a holder.
+// meets the same files at rest, and reads only those that have changed. With Copies=1 the source makes the backups, and
+// else a holder.
 func TestSoakBackupsOfPostgreSQL(t *testing.T) {
 	for _, copies := range []string{"Copies=1", "Copies=2"} {
 		t.Run(copies, func(t *testing.T) {
@@ -102,12 +103,67 @@ func TestSoakBackupsOfPostgreSQL(t *testing.T) {
 				s.checkBackup(rest)
 				s.query(s.source, postgresPort, "CHECKPOINT")
 				s.checkBackup(func() {})
+				wantIncremental(t, m)
 			}
 		})
 	}
 }
 
-func (s *postgresSoak) isSaving() bool {
+// wantIncremental requires that the last backup of the only group has skipped some files.
+func wantIncremental(t *testing.T, m *machinelab.Machine) {
+	t.Helper()
+	transcript(t, m, `
+$ strake recovery-key >key && restic -r /mnt/backup/restic -p key snapshots --no-lock --json --latest 1 --tag group:$(ls /var/lib/strake-pool)
+"files_unmodified":[1-9]`)
+}
+
+// mappedWriter keeps 300 files mapped. It counts up in one after the other, and writes only while the file "go" exists.
+// Only the first write to a clean page sets the times of a file.
+const mappedWriter = `import itertools, mmap, os, time
+pages = []
+for i in range(300):
+    fd = os.open(f"/var/lib/rows/{i:03}", os.O_RDWR | os.O_CREAT)
+    os.ftruncate(fd, 8192)
+    pages.append(mmap.mmap(fd, 8192))
+for n in itertools.count():
+    while not os.path.exists("/root/go"):
+        time.sleep(0.01)
+    pages[n % 200][:8] = n.to_bytes(8)
+    time.sleep(0.002)
+`
+
+// TestSoakBackupsOfMappedFiles is like TestSoakBackupsOfPostgreSQL, with a program that writes through mmap.
+func TestSoakBackupsOfMappedFiles(t *testing.T) {
+	for _, copies := range []string{"Copies=1", "Copies=2"} {
+		t.Run(copies, func(t *testing.T) {
+			s := bootPools(t, 2, quickCopies)
+			m := s.machines[0]
+			write(t, m, "/root/writer.py", mappedWriter)
+			write(t, m, "/root/app/writer.service", "[Service]\nStateDirectory=rows\nExecStart=/usr/bin/python3 /root/writer.py\n"+
+				"[X-Fleet]\nHealthGrace=1s\nPin=first\nRequire=hostname=m1\n"+copies+"\n")
+			run(t, m, "/root/strake up")
+			s.join(s.machines[1], m)
+			run(t, m, "cd /root && fleetctl apply app && strake backup --to /mnt/backup/restic")
+			for range *postgresBackups {
+				run(t, m, "touch /root/go && sleep 1")
+				done := make(chan error, 1)
+				go func() {
+					_, err := m.Run(t.Context(), "", "timeout", "600", "fleetctl", "backup")
+					done <- err
+				}()
+				for len(done) == 0 && !s.isSaving() {
+					time.Sleep(20 * time.Millisecond)
+				}
+				run(t, m, "rm /root/go")
+				ok(t, <-done)
+				run(t, m, "cd /root && fleetctl backup && fleetctl volume restore /var/lib/rows --to /root/old && diff -r /var/lib/rows old/* && rm -r old")
+				wantIncremental(t, m)
+			}
+		})
+	}
+}
+
+func (s *site) isSaving() bool {
 	return slices.ContainsFunc(s.machines, func(m *machinelab.Machine) bool {
 		return run(s.T, m, "ls -d /var/lib/strake-pool/*/work-backup; true") != ""
 	})

@@ -92,6 +92,8 @@ func (p *Progress) add(subject string, b registry.Backup, round int) {
 	switch reason := cmp.Or(b.Error, b.TestError); {
 	case b.Round < round:
 		p.Waiting = append(p.Waiting, subject)
+	case b.Error == "" && b.Unreadable != "":
+		p.Failed = append(p.Failed, subject+": the backup lacks unreadable files: "+b.Unreadable)
 	case reason != "":
 		p.Failed = append(p.Failed, subject+": "+reason)
 	}

@@ -3,22 +3,22 @@
 package copies
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"slices"
+	"strings"
+	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -27,42 +27,39 @@ const (
 	testInterval   = 7 * 24 * time.Hour
 	// retryIntervals is the pause after a failed backup, in units of Config.Interval.
 	retryIntervals = 10
-	// testPause follows a failed test, which may have downloaded much.
-	testPause = 6 * time.Hour
-	// storeLimit is the time for a backup of the store, without the thinning.
-	storeLimit = 2 * time.Hour
+	// firstTestPause follows a failed test, which may have downloaded much. It doubles up to testInterval.
+	firstTestPause = 24 * time.Hour
 
 	// SecretName names the secret with the restic.Repository.
 	SecretName = "strake-backups"
-	// StoreTag is the tag of the backups of the store, and StoreFile their only file. No volume has such a tag.
-	StoreTag, StoreFile = "strake:store", "store.age"
 )
 
 // Repository has the backups. restic.Repository implements and documents it.
 type Repository interface {
-	Save(ctx context.Context, dir string, at time.Time, tags []string) (id string, err error)
+	Save(ctx context.Context, dir string, o restic.SaveOptions) (restic.Snapshot, error)
 	Snapshots(ctx context.Context, tags ...string) ([]restic.Snapshot, error)
-	Restore(ctx context.Context, id, dir string) error
+	Restore(ctx context.Context, s restic.Snapshot, dir string, report func(restic.Step)) error
 	Dump(ctx context.Context, w io.Writer, id, file string) error
-	Thin(ctx context.Context) error
+	Forget(ctx context.Context, id string) error
+	Thin(ctx context.Context, history string) error
+	Verify(ctx context.Context) error
 }
 
-// Store is the store of the cluster, for its backups.
-type Store struct {
-	// Dir gets the file for restic. The Keeper deletes the folder afterwards.
-	Dir   string
-	Write func(context.Context, io.Writer) error
-	// Version returns the index of the last write of the registry's key space, and the revision of the other one.
-	Version func(context.Context) (index uint64, revision int64, _ error)
-}
-
-func (k *Keeper) repository(ctx context.Context) (Repository, error) {
-	var settings restic.Repository
-	text, err := k.Registry.Secret(ctx, SecretName)
-	if err == nil {
-		err = json.Unmarshal(text, &settings)
+// ReadSettings returns all that restic needs for the repository of a cluster.
+func ReadSettings(ctx context.Context, reg *registry.Registry) (settings restic.Repository, _ error) {
+	text, err := reg.Secret(ctx, SecretName)
+	if err != nil {
+		return settings, err
 	}
-	return k.Open(settings), err
+	err = json.Unmarshal(text, &settings)
+	return settings, err
+}
+
+// repository returns the repository with its record.
+func (k *Keeper) repository(ctx context.Context) (Repository, registry.Repository, error) {
+	record, errRecord := k.Registry.Repository(ctx)
+	settings, err := ReadSettings(ctx, k.Registry)
+	return k.Open(settings), record, cmp.Or(errRecord, err)
 }
 
 // saverOf returns the machine that backs up a group. A holder spares the source that work.
@@ -75,212 +72,336 @@ func saverOf(cache *registry.Cache, g registry.VolumeGroup) string {
 	return g.Machine
 }
 
-// attempt is the last try of a backup on this machine.
-type attempt struct {
-	round          int
-	failed, tested time.Time
+// groupTag tells apart the backups of volumes with one name on several machines.
+func groupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
+
+// saver is the job that backs up one group in one epoch:
+//
+//  1. It clones a fresh snapshot. restic reads the clone at the same path each time.
+//  2. It saves the clone, and records the backup. No fault that a later step finds can keep the data from being saved.
+//  3. If a test is due, it compares the clone with the source and the other copies.
+//  4. It restores the backup, and compares the result with the clone.
+//
+// The times of a file do not show each write: a snapshot can have the new time without the last block, and mmap may
+// set no time. So restic reads all files, unless the job knows its last backup and the pool marks what has changed since.
+type saver struct {
+	*Keeper
+	last attempt
+	base base
+	// hasSaved is false until the job has made a backup. Release 762f4f21 could save old blocks, and the record does
+	// not name the release. So the job replaces an untested backup that it has not made, even if the data is unchanged.
+	hasSaved bool
 }
 
-// testError is the failure of a test whose backup has succeeded.
-type testError struct{ error }
+// base is the last backup of a saver. It is the zero value after each failure.
+type base struct {
+	id, address, epoch string
+	version            uint64 // of the clone, in the pool of this machine
+}
 
-func failedTest(err error) error {
-	if err == nil {
+// attempt is the last try of a backup on this machine.
+type attempt struct {
+	round  int
+	failed time.Time
+}
+
+func (k *Keeper) backups() job { return (&saver{Keeper: k}).step }
+
+func (s *saver) step(ctx context.Context, g registry.VolumeGroup) error {
+	round := s.cache.Load().Repository().Round
+	hasChanged := !g.Backup.Lacks.IsZero()
+	mayBeStale := !s.hasSaved && g.Backup.Time.After(g.Backup.Tested)
+	isDue, withTest := s.plan(g.Backup, round, hasChanged || mayBeStale, s.last)
+
+	// The source may have the files that this copy cannot read, and the comparison finds that out.
+	hasBadCopy := g.Machine != s.self && g.Backup.Unreadable != ""
+	if hasBadCopy && g.Backup.Error+g.Backup.TestError == "" {
+		isDue = true
+		withTest = true
+	}
+	awaitsSnapshot := g.Latest == "" && g.Fault+g.Stuck == ""
+	if !isDue || awaitsSnapshot {
 		return nil
 	}
-	return testError{err}
+	isTest, err := s.backUp(ctx, g, withTest)
+	s.hasSaved = err == nil || isTest
+	if err != nil {
+		s.base = base{}
+	}
+	if errors.Is(err, errHandedOver) {
+		return nil
+	}
+	o := s.conclude(&s.last, round, isTest, err)
+	return errors.Join(err, s.update(ctx, g, func(g *registry.VolumeGroup) { transition.Concluded(&g.Backup, o) }))
 }
 
 // plan reports whether a backup is due, and whether its test is.
 func (k *Keeper) plan(b registry.Backup, round int, hasChanged bool, last attempt) (isDue, withTest bool) {
 	isPast := func(t time.Time, d time.Duration) bool { return time.Since(t) > d-k.Interval/2 || time.Until(t) > d } // a clock may have jumped
-	if withTest = isPast(b.Tested, testInterval); b.TestError != "" {
-		withTest = isPast(last.tested, testPause)
+	switch {
+	case b.Round < round:
+		withTest = true
+	case b.TestError != "":
+		withTest = isPast(b.TestFailed, testPause(b.TestFailures))
+	default:
+		withTest = isPast(b.Tested, testInterval)
 	}
-	withTest = withTest || b.Round < round
 	isDue = withTest || b.Error != "" || hasChanged && isPast(b.Time, backupInterval)
-	return isDue && (round > last.round || isPast(last.failed, retryIntervals*k.Interval)), withTest
+	mayTry := round > last.round || isPast(last.failed, retryIntervals*k.Interval)
+	return isDue && mayTry, withTest
 }
 
-// backups returns the job that backs up a group.
-//
-// Release 762f4f21 could save old blocks, see restic.Repository.Save, and the record does not name the release. So the
-// job replaces an untested backup that it has not made itself, even if the data is unchanged.
-func (k *Keeper) backups() job {
-	var last attempt
-	var hasSaved bool
-	return func(ctx context.Context, g registry.VolumeGroup) error {
-		round := k.cache.Load().Repository().Round
-		hasChanged := !g.Backup.Lacks.IsZero()
-		mayBeStale := !hasSaved && g.Backup.Time.After(g.Backup.Tested)
-		isDue, withTest := k.plan(g.Backup, round, hasChanged || mayBeStale, last)
-		if !isDue || g.Latest == "" && g.Fault+g.Stuck == "" {
+func testPause(failures int) time.Duration {
+	pause := firstTestPause
+	for i := 1; i < failures && pause < testInterval; i++ {
+		pause *= 2
+	}
+	return min(pause, testInterval)
+}
+
+// conclude remembers a try, and returns it for the record.
+func (k *Keeper) conclude(last *attempt, round int, isTest bool, err error) transition.Outcome {
+	o := transition.Outcome{Round: round, Time: time.Now().UTC(), IsTest: isTest}
+	if err != nil {
+		o.Error = k.reasonOf(err)
+		o.Cause = causeOf(err)
+	}
+	*last = attempt{round: round}
+	if err != nil && !isTest {
+		last.failed = o.Time
+	}
+	return o
+}
+
+func (k *Keeper) reasonOf(err error) string { return "on " + k.Machine.Name() + ": " + textOf(err) }
+
+// causeOf returns the cause that needs a person most.
+func causeOf(err error) string {
+	switch {
+	case errors.Is(err, restic.ErrUnreachable):
+		return backupfault.Unreachable
+	case errors.Is(err, restic.ErrDamaged):
+		return backupfault.Damaged
+	case errors.As(err, new(noRoomError)):
+		return backupfault.NoRoom
+	case errors.As(err, new(badFileError)):
+		return backupfault.BadFile
+	case errors.As(err, new(badCopyError)):
+		return backupfault.BadCopy
+	}
+	return ""
+}
+
+type (
+	noRoomError  struct{ error }
+	badFileError struct{ error }
+	badCopyError struct{ error }
+)
+
+var (
+	errDiffers = errors.New("the restored files differ from the original")
+	// errHandedOver means that the copy of this machine is damaged, and that another machine repeats the backup.
+	errHandedOver = errors.New("another machine makes the backup")
+)
+
+// backupRun is one backup of a group.
+type backupRun struct {
+	*saver
+	g          registry.VolumeGroup
+	repository Repository
+	record     registry.Repository
+
+	begin    time.Time
+	clone    string    // the subvolume that restic reads
+	snapshot subvolume // its origin
+}
+
+// backUp reports whether it has come as far as the test.
+func (s *saver) backUp(ctx context.Context, g registry.VolumeGroup, withTest bool) (isTest bool, err error) {
+	r := &backupRun{saver: s, g: g}
+	r.repository, r.record, err = s.repository(ctx)
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var saved restic.Snapshot
+	var others *comparison
+	save := func(name string) error {
+		r.clone = name
+		return holding(ctx, s.turn, func() (err error) {
+			if err := r.makeClone(ctx); err != nil {
+				return err
+			}
+			if withTest { // the other machines would delete the snapshot during a long backup
+				others = s.askForSums(ctx, g, r.snapshot.name)
+			}
+			saved, err = r.save(ctx)
+			return err
+		})
+	}
+	test := func(string) error {
+		if !withTest {
 			return nil
 		}
-		err := holding(ctx, k.turn, func() error { return k.backUp(ctx, g, withTest) })
-		hasSaved = err == nil || errors.As(err, new(testError))
-		return errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) { k.conclude(&g.Backup, &last, round, withTest, err) }))
+		isTest = true
+		return holding(ctx, s.testTurn, func() error { return r.test(ctx, saved, others) })
 	}
+	err = s.withWork(ctx, g.ID, "backup", save, test)
+	return isTest, err
 }
 
-// conclude notes the result of a try.
-func (k *Keeper) conclude(b *registry.Backup, last *attempt, round int, withTest bool, err error) {
-	now, reason := time.Now().UTC(), "on "+k.Machine.Name()+": "+textOf(err)
-	b.Round, b.Error, last.round, last.failed = round, "", round, time.Time{}
-	switch {
-	case errors.As(err, new(testError)):
-		b.TestError, last.tested = reason, now
-	case err != nil:
-		b.Error, last.failed = reason, now
-	case withTest:
-		b.Tested, b.TestError = now, ""
+// makeClone clones a fresh snapshot. While the source is lost, a holder clones its copy.
+func (r *backupRun) makeClone(ctx context.Context) error {
+	g := r.g
+	r.begin = time.Now().UTC()
+	clone := func(snapshot string) error {
+		r.snapshot = parse(snapshot)
+		readOnly := r.base.id == "" // see markChanges
+		return r.Disk.Clone(ctx, snapshot, r.clone, readOnly)
 	}
+	_, isUp := r.cache.Load().Machine(g.Machine)
+	isSourceLost := !isUp || g.Fault != ""
+	switch h := g.Holder(r.self); {
+	case h != nil && isSourceLost:
+		return clone(h.Snapshot)
+	case g.Machine != r.self:
+		return r.pull(ctx, g.ID, true, func(int64) {}, clone)
+	}
+	if _, err := r.take(ctx, g.ID); err != nil {
+		return err
+	}
+	return r.current(ctx, g.ID, func(g registry.VolumeGroup) error { return clone(cmp.Or(g.Latest, liveOf(g))) })
 }
 
-// backUp saves a fresh snapshot. While the source is lost, a holder saves its copy. restic reads a clone that has
-// the same path each time, so the backups of a group are one history.
-func (k *Keeper) backUp(ctx context.Context, g registry.VolumeGroup, withTest bool) error {
-	repository, err := k.repository(ctx)
+// markChanges gives a new ctime to the files that have changed since the base, and returns the ID of that backup. It
+// returns "" if restic must read all files.
+func (r *backupRun) markChanges(ctx context.Context, next base) (parent string) {
+	isSameLine := r.base.address == next.address && r.base.epoch == next.epoch
+	if r.base.id == "" || !isSameLine || r.base.version > next.version {
+		return ""
+	}
+	if err := r.Disk.TouchChanged(ctx, r.clone, r.base.version); err != nil {
+		r.Logger.Warn("failed to find the changed files, reading all", "group", r.g.ID, "err", err)
+		return ""
+	}
+	return r.base.id
+}
+
+// save gives the clone to restic, and records the backup.
+func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
+	level, errLevel := r.Registry.Level(ctx)
+	volumes, errVolumes := r.Disk.Volumes(r.clone)
+	if err := cmp.Or(errLevel, errVolumes); err != nil {
+		return restic.Snapshot{}, asBadFile(err)
+	}
+	knowsPoints := level >= epoch.PointLevel // an earlier version would restore a backup without naming what it lacks
+	o := restic.SaveOptions{History: r.record.History.Name, Time: r.snapshot.time, Tags: []string{groupTag(r.g)}, MayLack: knowsPoints}
+	for _, v := range volumes {
+		o.Tags = append(o.Tags, transfer.Folder(v.Name))
+	}
+	version, errVersion := r.Disk.Version(r.clone)
+	next := base{address: r.record.Address, epoch: r.snapshot.epoch, version: version}
+	if errVersion == nil {
+		o.Parent = r.markChanges(ctx, next)
+	}
+	saved, err := r.repository.Save(ctx, r.Disk.Path(r.clone), o)
 	if err != nil {
-		return err
+		return saved, err
 	}
-	var s subvolume
-	begin := time.Now().UTC()
-	return k.withWork(ctx, g.ID, "backup", func(name string) error {
-		clone := func(snapshot string) error { s = parse(snapshot); return k.Disk.Clone(ctx, snapshot, name, true) }
-		if _, isUp := k.cache.Load().Machine(g.Machine); g.Holder(k.self) != nil && (!isUp || g.Fault != "") {
-			return clone(g.Holder(k.self).Snapshot)
-		} else if g.Machine != k.self {
-			return k.pull(ctx, g.ID, true, func(int64) {}, clone)
-		}
-		if _, err := k.take(ctx, g.ID); err != nil {
-			return err
-		}
-		return k.current(ctx, g.ID, func(g registry.VolumeGroup) error { return clone(cmp.Or(g.Latest, liveOf(g))) })
-	}, func(name string) error {
-		var want string
-		var errCopies error
-		tags := []string{groupTag(g)}
-		volumes, err := k.Disk.Volumes(name)
-		for _, v := range volumes {
-			tags = append(tags, transfer.Folder(v.Name))
-		}
-		if err == nil && withTest {
-			if want, errCopies = k.compareCopies(ctx, g, s.name, name); want == "" {
-				return errCopies
-			}
-		}
-		if err != nil {
-			return err
-		}
-		id, err := repository.Save(ctx, k.Disk.Path(name), s.time, tags)
-		if err == nil {
-			err = k.recordBackup(ctx, g, s, begin, len(volumes))
-		}
-		if err != nil || !withTest {
-			return err
-		}
-		return failedTest(errors.Join(errCopies, k.testRestore(ctx, repository, g.ID, id, want)))
-	})
-}
-
-// groupTag tells apart the backups of volumes with one name on several machines.
-func groupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
-
-func (k *Keeper) recordBackup(ctx context.Context, g registry.VolumeGroup, s subvolume, begin time.Time, volumes int) error {
-	level, err := k.Registry.Level(ctx)
-	if err != nil {
-		return err
+	if errVersion == nil {
+		next.id = saved.ID
 	}
-	err = k.update(ctx, g, func(g *registry.VolumeGroup) {
-		if volumes < len(g.Volumes) { // one has just joined
-			return
-		}
-		if level >= epoch.PointLevel {
-			g.Backup.Data = s.time
-		}
-		if g.Backup.Time, g.Backup.Lacks = begin, s.time; g.Latest == s.name {
-			g.Backup.Lacks = time.Time{}
-		}
-	})
-	if err != nil || !g.Backup.Time.IsZero() {
-		return err
+	r.base = next
+	s := transition.SavedSnapshot{
+		Name:        r.snapshot.name,
+		Time:        r.snapshot.time,
+		Begin:       r.begin,
+		Volumes:     len(volumes),
+		Unreadable:  nameFiles(saved.Lacks, len(saved.Lacks)),
+		KnowsPoints: knowsPoints,
+	}
+	err = r.update(ctx, r.g, func(g *registry.VolumeGroup) { transition.Saved(g, s) })
+	if err != nil || !r.g.Backup.Time.IsZero() {
+		return saved, err
 	}
 	// A restored cluster must know the group, so the store does not wait for its hour.
-	return k.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
+	return saved, r.Registry.UpdateRepository(ctx, func(r *registry.Repository) { r.StoreVersion = "" })
 }
 
-var errDiffers = errors.New("the restored files differ from the original")
+// asBadFile gives a cause to the error of a read in a pool. The error of another machine is only a text.
+func asBadFile(err error) error {
+	if err != nil && strings.Contains(err.Error(), syscall.EIO.Error()) {
+		return badFileError{err}
+	}
+	return err
+}
 
-func (k *Keeper) testRestore(ctx context.Context, repository Repository, group, id, want string) error {
-	return k.withWork(ctx, group, "test", func(name string) error { return k.unpack(ctx, repository, id, name, func(int64) {}) }, func(name string) error {
-		got, err := k.Disk.Sum(ctx, name)
+// test compares the clone with the copies, and then with a restore of its backup.
+func (r *backupRun) test(ctx context.Context, saved restic.Snapshot, others *comparison) error {
+	want, damaged, errCopies := others.finish(ctx, r.clone)
+	if slices.Contains(damaged, r.self) {
+		return r.handOver(ctx, saved, errCopies)
+	}
+	errCopies = errors.Join(errCopies, r.markDamaged(ctx, r.g, damaged))
+	if want == "" {
+		return errCopies
+	}
+	download := func(name string) error {
+		if err := r.Disk.Grow(ctx, saved.Size()); err != nil {
+			return noRoomError{err}
+		}
+		return r.unpack(ctx, r.repository, saved, name, func(registry.MoveProgress) {})
+	}
+	compare := func(name string) error {
+		got, err := r.Disk.Sum(ctx, name)
 		if err == nil && got != want {
 			return errDiffers
 		}
 		return err
-	})
+	}
+	err := r.withWork(ctx, r.g.ID, "test", download, compare)
+	if loss, isLoss := errors.AsType[*restic.LossError](err); isLoss {
+		err = describeLoss(loss)
+	}
+	return errors.Join(errCopies, err)
 }
 
-// storeBackups returns the job that backs up the store, and thins the repository out with each test. The first machine
-// with restic does it.
-func (k *Keeper) storeBackups(store Store) job {
-	var last attempt
-	var unchanged time.Time
-	return func(ctx context.Context, _ registry.VolumeGroup) error {
-		r, machines := k.cache.Load().Repository(), k.cache.Load().Machines()
-		first := max(0, slices.IndexFunc(machines, func(m registry.Machine) bool { return m.Facts[registry.ResticFact] != "" }))
-		if r.StoreVersion == "" {
-			r.Store.Time, unchanged = time.Time{}, time.Time{}
+// handOver withdraws a backup that was made from a damaged copy. The change of the record ends this job.
+func (r *backupRun) handOver(ctx context.Context, saved restic.Snapshot, cause error) error {
+	if !r.record.AppendOnly {
+		if err := r.repository.Forget(ctx, saved.ID); err != nil { // the next backup comes before it in each list
+			r.Logger.Warn("failed to delete the backup of a damaged copy", "group", r.g.ID, "backup", saved.ID, "err", err)
 		}
-		isDue, withTest := k.plan(r.Store, r.Round, time.Since(unchanged) >= retryIntervals*k.Interval, last)
-		if !isDue || !r.IsOn() || len(machines) == 0 || machines[first].ID != k.self {
-			return nil
-		}
-		begin := time.Now().UTC()
-		index, revision, err := store.Version(ctx)
-		if err != nil || !withTest && r.Store.Error == "" && r.StoreVersion == fmt.Sprint(index, revision) {
-			unchanged = begin
-			return err
-		}
-		isSaved, err := k.backUpStore(ctx, store, withTest)
-		return errors.Join(err, k.Registry.UpdateRepository(ctx, func(now *registry.Repository) {
-			if now.Address != r.Address {
-				return
-			}
-			k.conclude(&now.Store, &last, r.Round, withTest, err)
-			if now.Store.Lacks = cmp.Or(now.Store.Lacks, now.Store.Time, begin); isSaved {
-				now.Store.Time, now.Store.Lacks = begin, time.Time{}
-			}
-			if isSaved && now.StoreVersion == r.StoreVersion {
-				now.StoreVersion = fmt.Sprint(index+1, revision) // this write is no change
-			}
-		}))
 	}
+	reason := r.reasonOf(cause)
+	err := r.update(ctx, r.g, func(g *registry.VolumeGroup) { transition.SavedDamagedCopy(g, r.self, reason, r.snapshot.time) })
+	return cmp.Or(err, errHandedOver)
 }
 
-func (k *Keeper) backUpStore(ctx context.Context, store Store, withTest bool) (isSaved bool, _ error) {
-	limited, cancel := context.WithTimeout(ctx, storeLimit)
-	defer cancel()
-	repository, err := k.repository(ctx)
-	if err = cmp.Or(err, os.MkdirAll(store.Dir, 0o700)); err != nil {
-		return false, err
+// namedFiles bounds the names in a record. The journal has all.
+const namedFiles = 10
+
+// nameFiles lists files of a backup as "restore --to" names them. The count may exceed their number.
+func nameFiles(files []string, count int) string {
+	var names []string
+	for _, file := range files[:min(len(files), namedFiles)] {
+		names = append(names, fmt.Sprintf("%.200q", strings.Replace(file, "/_data", "", 1)))
 	}
-	defer os.RemoveAll(store.Dir)
-	file, err := os.Create(filepath.Join(store.Dir, StoreFile))
-	if err != nil {
-		return false, err
+	switch rest := count - len(names); {
+	case rest > 0 && names == nil:
+		return fmt.Sprintf("%d of its files", rest)
+	case rest > 0:
+		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), rest)
 	}
-	want, got, begin := sha256.New(), sha256.New(), time.Now()
-	if err := errors.Join(store.Write(limited, io.MultiWriter(file, want)), file.Close()); err != nil {
-		return false, err
+	return strings.Join(names, ", ")
+}
+
+// describeLoss returns an error that names the files.
+func describeLoss(loss *restic.LossError) error {
+	names := nameFiles(loss.Files, loss.Count)
+	if loss.Cause == nil {
+		return fmt.Errorf("the backup lacks %s", names)
 	}
-	id, err := repository.Save(limited, store.Dir, begin, []string{StoreTag})
-	if err != nil || !withTest {
-		return err == nil, err
-	}
-	if err := repository.Dump(limited, got, id, StoreFile); err != nil || !bytes.Equal(got.Sum(nil), want.Sum(nil)) {
-		return true, failedTest(cmp.Or(err, errDiffers))
-	}
-	return true, failedTest(repository.Thin(ctx))
+	return fmt.Errorf("failed to read %s from the repository: %w", names, loss.Cause)
 }

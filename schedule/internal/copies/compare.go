@@ -11,12 +11,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const (
 	// firstComparison spares a machine that has just started, and comes before the next of its daily reboots.
 	firstComparison = time.Hour
+	// comparisonPause follows a failed comparison.
+	comparisonPause = 6 * time.Hour
 	// sumLimit is the time in which another machine must read a snapshot.
 	sumLimit = 12 * time.Hour
 )
@@ -39,51 +42,80 @@ func (k *Keeper) comparisons() job {
 			return err
 		}
 		defer unpin()
-		_, err = k.compareCopies(ctx, g, g.Holders[0].Snapshot, g.Holders[0].Snapshot)
+		snapshot := g.Holders[0].Snapshot
+		_, damaged, err := k.askForSums(ctx, g, snapshot).finish(ctx, snapshot)
+		err = errors.Join(err, k.markDamaged(ctx, g, damaged))
 		if next = time.Now().Add(testInterval); err != nil {
-			next = time.Now().Add(testPause)
+			next = time.Now().Add(comparisonPause)
 		}
 		return err
 	}
 }
 
-// compareCopies returns the sum of a snapshot, of which this machine has a clone, or "" if the clone is bad. The
-// holders whose snapshot differs from the source's begin again.
-func (k *Keeper) compareCopies(ctx context.Context, g registry.VolumeGroup, snapshot, clone string) (string, error) {
-	machines := []string{g.Machine}
+// comparison collects the sums of one snapshot on the source and on the current holders.
+type comparison struct {
+	*Keeper
+	group    string
+	machines []string // the source comes first
+	asking   sync.WaitGroup
+	// These have an element for each machine. A machine that is down, or lacks the snapshot, has an empty sum.
+	sums []string
+	errs []error
+}
+
+// askForSums lets the other machines begin to read a snapshot. They end with ctx.
+func (k *Keeper) askForSums(ctx context.Context, g registry.VolumeGroup, snapshot string) *comparison {
+	c := &comparison{Keeper: k, group: g.ID, machines: []string{g.Machine}}
 	for _, h := range g.Holders {
 		if h.IsCurrent() {
-			machines = append(machines, h.Machine)
+			c.machines = append(c.machines, h.Machine)
 		}
 	}
-	sums, errs := make([]string, len(machines)), make([]error, len(machines))
-	var asking sync.WaitGroup
-	for i, id := range machines {
-		query := url.Values{"group": {g.ID}, "sum": {snapshot}}
-		if id == k.self {
-			query.Set("sum", clone)
-		}
-		if _, isUp := k.cache.Load().Machine(id); isUp || id == k.self {
-			asking.Go(func() { sums[i], errs[i] = k.ask(ctx, id, sumLimit, query) })
+	c.sums = make([]string, len(c.machines))
+	c.errs = make([]error, len(c.machines))
+	for i, id := range c.machines {
+		if _, isUp := k.cache.Load().Machine(id); isUp && id != k.self {
+			c.asking.Go(func() { c.read(ctx, i, snapshot) })
 		}
 	}
-	asking.Wait()
-	own := slices.Index(machines, k.self)
+	return c
+}
+
+func (c *comparison) read(ctx context.Context, i int, name string) {
+	sum, err := c.ask(ctx, c.machines[i], sumLimit, url.Values{"group": {c.group}, "sum": {name}})
+	c.sums[i] = sum
+	c.errs[i] = asBadFile(err)
+}
+
+// finish reads the clone that this machine has of the snapshot. It returns the sum, or "" if the clone is bad, and the
+// holders whose snapshot differs from the source's.
+func (c *comparison) finish(ctx context.Context, clone string) (sum string, damaged []string, _ error) {
+	own := slices.Index(c.machines, c.self)
+	if own >= 0 {
+		c.read(ctx, own, clone)
+	}
+	c.asking.Wait()
 	if own < 0 || ctx.Err() != nil {
-		return "", errMoved
+		return "", nil, errMoved
 	}
-	for i, id := range machines {
-		if errs[0] == nil && sums[0] != "" && sums[i] != sums[0] && (sums[i] != "" || i == own) {
-			errs[i] = errors.Join(fmt.Errorf("the copy on %s differs from the source, and is made again", k.cache.Load().MachineName(id)),
-				k.update(ctx, g, func(g *registry.VolumeGroup) {
-					if h := g.Holder(id); h != nil {
-						h.Damaged, h.Filling = true, true
-					}
-				}))
+	hasOriginal := c.errs[0] == nil && c.sums[0] != ""
+	for i, id := range c.machines {
+		hasAnswered := c.sums[i] != "" || i == own
+		if hasOriginal && hasAnswered && c.sums[i] != c.sums[0] {
+			damaged = append(damaged, id)
+			c.errs[i] = badCopyError{fmt.Errorf("the copy on %s differs from the source, and is made again", c.cache.Load().MachineName(id))}
 		}
 	}
-	if errs[own] != nil {
-		sums[own] = ""
+	if c.errs[own] == nil {
+		sum = c.sums[own]
 	}
-	return sums[own], errors.Join(errs...)
+	return sum, damaged, errors.Join(c.errs...)
+}
+
+// markDamaged lets some holders begin again.
+func (k *Keeper) markDamaged(ctx context.Context, g registry.VolumeGroup, holders []string) (err error) {
+	for _, id := range holders {
+		err = errors.Join(err, k.update(ctx, g, func(g *registry.VolumeGroup) { transition.CopyDamaged(g, id) }))
+	}
+	return err
 }

@@ -2,14 +2,15 @@
 
 // Package copies does the work of one machine for the volume groups, see registry.VolumeGroup:
 //
-//	source.go   takes a snapshot after each change, and judges the holders
-//	holder.go   pulls snapshots
-//	move.go     makes the next epoch of a move
-//	restore.go  reads a backup or kept data, and keeps the old source from writing
-//	sweep.go    deletes what the records no longer name, and keeps what exists nowhere else
-//	compare.go  finds the copies that differ from their source
-//	backup.go   gives snapshots to restic, and tests the restore
-//	units.go    brings volumes into the pool, and to their units
+//	source.go       takes a snapshot after each change, and judges the holders
+//	holder.go       pulls snapshots
+//	move.go         makes the next epoch of a move
+//	restore.go      reads a backup or kept data, and keeps the old source from writing
+//	sweep.go        deletes what the records no longer name, and keeps what exists nowhere else
+//	compare.go      finds the copies that differ from their source
+//	backup.go       gives snapshots to restic, and tests the restore
+//	storebackup.go  does the same for the store, and thins the repository
+//	units.go        brings volumes into the pool, and to their units
 //
 // The folder of a group in the pool has these subvolumes. VERSION grows with each change, and TIME is in seconds:
 //
@@ -52,6 +53,8 @@ type Disk interface {
 	Rename(from, to string) error
 	Delete(ctx context.Context, name string) error
 	Version(name string) (uint64, error)
+	TouchChanged(ctx context.Context, name string, since uint64) error
+	Grow(ctx context.Context, more int64) error
 	Send(ctx context.Context, w io.Writer, name, parent string) error
 	Receive(ctx context.Context, r io.Reader, name string, report func(bytes int64)) error
 	Guard(ctx context.Context, report func(bytes int64), work func(context.Context) error) error
@@ -95,6 +98,8 @@ type Keeper struct {
 	self  string
 	cache atomic.Pointer[registry.Cache] // set by Run
 	turn  chan struct{}                  // has an element while restic makes a backup
+	// testTurn has an element while a backup is tested. The backups of other groups go on meanwhile.
+	testTurn chan struct{}
 
 	mu     sync.Mutex
 	groups map[string]*local // by ID; guarded by mu
@@ -114,7 +119,7 @@ type local struct {
 // New returns a Keeper. It does no I/O.
 func New(cfg Config) *Keeper {
 	cfg.Interval, cfg.Logger = cmp.Or(cfg.Interval, DefaultInterval), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	return &Keeper{Config: cfg, self: cfg.Machine.ID, turn: make(chan struct{}, 1), groups: map[string]*local{}, pins: map[string]int{}}
+	return &Keeper{Config: cfg, self: cfg.Machine.ID, turn: make(chan struct{}, 1), testTurn: make(chan struct{}, 1), groups: map[string]*local{}, pins: map[string]int{}}
 }
 
 // job is one step of a goroutine. It runs at each Interval, and after each change of a record.

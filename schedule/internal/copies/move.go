@@ -20,11 +20,11 @@ func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(regist
 	case procedure.CopyRest:
 		return k.pull(ctx, m.Group.ID, true, report, func(snapshot string) error { return k.stage(ctx, m, snapshot) })
 	case procedure.ReadPoint:
-		return k.restore(ctx, m, report)
+		return k.restore(ctx, m, progress)
 	case procedure.Fence:
-		return k.fence(ctx, m)
+		return k.fence(ctx, m, progress)
 	case procedure.FenceAndUse:
-		if err := k.fence(ctx, m); err != nil {
+		if err := k.fence(ctx, m, progress); err != nil {
 			return err
 		}
 		return k.useCopy(ctx, m)

@@ -6,7 +6,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/restic"
@@ -15,30 +18,61 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
+// These are the values of MoveProgress.Step.
+const (
+	stepLooking     = "looking for the backup in the repository"
+	stepDownloading = "downloading"
+	stepRetrying    = "waiting for the repository, which does not answer"
+	stepVerifying   = "verifying"
+	stepExtracting  = "copying the files into the folder"
+)
+
 // restore makes the next epoch from kept data or from a backup.
-func (k *Keeper) restore(ctx context.Context, m registry.Move, report func(int64)) error {
+func (k *Keeper) restore(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
 	groups, err := k.Registry.VolumeGroups(ctx)
-	g := groups.WithID(m.Group.ID)
-	for i := 0; err == nil && m.From != m.To && i < len(g.Volumes); i++ {
-		err = k.Disk.Expect(ctx, g.Volumes[i])
+	if err != nil {
+		return err
 	}
-	switch kept, _, errKept := groups.Kept(m.Group.Kept); {
-	case err != nil:
-	case m.Group.Kept == "":
-		err = k.restoreBackup(ctx, m, groups, report)
-	case errKept != nil:
-		err = errKept
-	default:
-		err = k.stage(ctx, m, kept.Snapshot)
+	g := groups.WithID(m.Group.ID)
+	if m.From != m.To {
+		for _, v := range g.Volumes {
+			if err := k.Disk.Expect(ctx, v); err != nil {
+				return err
+			}
+		}
+		if err := k.checkSourceIsOff(ctx, g); err != nil { // the fence would fail after the whole download
+			return err
+		}
+	}
+	var loss error
+	if m.Group.Kept == "" {
+		loss, err = k.restoreBackup(ctx, m, g, progress)
+	} else {
+		err = k.restoreKept(ctx, m, groups)
 	}
 	if err != nil || m.Group.Dir == "" {
 		return err
 	}
-	return k.Disk.Extract(ctx, nextOf(m.Group.ID, m.Group.Epoch), m.Group.Dir, report)
+	report := func(bytes int64) { progress(registry.MoveProgress{Step: stepExtracting, Done: bytes}) }
+	if err := k.Disk.Extract(ctx, nextOf(m.Group.ID, m.Group.Epoch), m.Group.Dir, report); err != nil {
+		return errors.Join(err, loss)
+	}
+	if loss != nil && !m.Group.Partial {
+		return fmt.Errorf("%w. All other files are in %s", loss, m.Group.Dir)
+	}
+	return nil
 }
 
-// Backups returns all backups that a restore of a group may take, newest first. Snapshot.Tags has the
-// transfer.Folder of each volume in a backup.
+func (k *Keeper) restoreKept(ctx context.Context, m registry.Move, groups registry.VolumeGroups) error {
+	kept, _, err := groups.Kept(m.Group.Kept)
+	if err != nil {
+		return err
+	}
+	return k.stage(ctx, m, kept.Snapshot)
+}
+
+// Backups returns all backups that a restore of a group may take, newest first. They are from the history of this
+// cluster, or from its ancestors. Snapshot.Tags has the transfer.Folder of each volume in a backup.
 //
 // A volume may have been in another group before. The backups of that group count if they are older than all
 // backups of the volume in this group, and if no other group has a volume with that name now.
@@ -47,7 +81,7 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	if err != nil {
 		return nil, err
 	}
-	repository, err := k.repository(ctx)
+	repository, record, err := k.repository(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -65,6 +99,9 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	var usable []restic.Snapshot
 	hasJoined := map[string]bool{} // by tag: an older backup of this group has the volume
 	for _, s := range slices.Backward(all) {
+		if !continues(record.History, s) {
+			continue
+		}
 		isOwn := s.HasTag(groupTag(g))
 		isEarlier := func(tag string) bool { return s.HasTag(tag) && !hasJoined[tag] }
 		if isOwn || slices.ContainsFunc(tags, isEarlier) {
@@ -78,12 +115,19 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	return usable, nil
 }
 
-func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, groups registry.VolumeGroups, report func(int64)) error {
-	repository, err := k.repository(ctx)
-	if err != nil {
-		return err
+// continues reports whether a backup is from a history, or from an ancestor before its end.
+func continues(history registry.BackupHistory, s restic.Snapshot) bool {
+	for h := &history; h != nil; h = h.Parent {
+		isInTime := h.End.IsZero() || !s.Time.After(h.End)
+		if isInTime && s.History == cmp.Or(h.Name, restic.FirstHistory) {
+			return true
+		}
 	}
-	g := groups.WithID(m.Group.ID)
+	return false
+}
+
+// findBackup returns the backup for a restore, and the last whole one up to its time, if there is one.
+func (k *Keeper) findBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup) (found, whole restic.Snapshot, _ error) {
 	volume := m.Volumes[0] // with Dir, it may be inside a volume of the group, or have left the group
 	for _, v := range g.Volumes {
 		if v.Overlaps(volume.Name) {
@@ -93,51 +137,142 @@ func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, groups regi
 	g.Volumes = []unit.Volume{volume}
 	all, err := k.Backups(ctx, g)
 	if err != nil {
-		return err
+		return found, whole, err
 	}
-	s, err := restic.Find(all, transfer.Folder(volume.Name), m.Group.At)
-	if err != nil {
-		return err
-	}
-	return k.makeNext(ctx, m, s.ID, s.Time, func(next string) error { return k.unpack(ctx, repository, s.ID, next, report) })
+	tag := transfer.Folder(volume.Name)
+	found, err = restic.Find(all, tag, m.Group.At)
+	all = slices.DeleteFunc(all, func(s restic.Snapshot) bool { return len(s.Lacks) > 0 })
+	whole, _ = restic.Find(all, tag, found.Time) // it only adds to an advice
+	return found, whole, err
 }
 
-// unpack restores a backup into a new subvolume.
-func (k *Keeper) unpack(ctx context.Context, repository Repository, id, name string, report func(int64)) error {
-	err := k.locked(ctx, parse(name).group, func() error { return k.Disk.Create(ctx, name) })
-	if err == nil {
-		err = k.Disk.Guard(ctx, report, func(ctx context.Context) error { return repository.Restore(ctx, id, k.Disk.Path(name)) })
+// restoreBackup makes the next epoch. It goes on after the loss of files only for a folder, or if a user has asked
+// for that. It then returns the loss, and names it in the move.
+func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup, progress func(registry.MoveProgress)) (loss, _ error) {
+	progress(registry.MoveProgress{Step: stepLooking})
+	repository, _, err := k.repository(ctx)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		_, err = k.Disk.Version(name)
+	s, whole, err := k.findBackup(ctx, m, g)
+	if err != nil {
+		return nil, err
 	}
-	return err
+	acceptsLoss := m.Group.Partial || m.Group.Dir != ""
+	refuse := func(loss error) error {
+		other := "To take an earlier backup, add --at"
+		if len(s.Lacks) > 0 && whole.ID != "" {
+			other = "To take the last whole backup, add --at " + whole.Time.UTC().Format(time.RFC3339)
+		}
+		return fmt.Errorf("%w. Nothing has changed. To restore all other files, add --partial. %s", loss, other)
+	}
+	if len(s.Lacks) > 0 && !acceptsLoss {
+		return nil, refuse(describeLoss(&restic.LossError{Files: s.Lacks, Count: len(s.Lacks)}))
+	}
+	err = k.makeNext(ctx, m, s.ID, s.Time, func(next string) error {
+		err := k.unpack(ctx, repository, s, next, progress)
+		lost, isLoss := errors.AsType[*restic.LossError](err)
+		if !isLoss {
+			return err
+		}
+		for _, file := range lost.Files {
+			k.Logger.Warn("failed to restore a file", "group", m.Group.ID, "backup", s.ID, "file", file)
+		}
+		loss = describeLoss(lost)
+		if !acceptsLoss {
+			return refuse(loss)
+		}
+		now, err := k.Registry.CurrentMove(ctx, m)
+		if err != nil {
+			return err
+		}
+		now.Group.Lost = nameFiles(lost.Files, lost.Count)
+		return k.Registry.SetMove(ctx, now)
+	})
+	return loss, err
+}
+
+// unpack restores a backup into a new subvolume. After a *restic.LossError, the subvolume has all other files.
+func (k *Keeper) unpack(ctx context.Context, repository Repository, s restic.Snapshot, name string, progress func(registry.MoveProgress)) error {
+	if err := k.locked(ctx, parse(name).group, func() error { return k.Disk.Create(ctx, name) }); err != nil {
+		return err
+	}
+	var step atomic.Int64 // a restic.Step
+	var done int64
+	report := func(bytes int64) {
+		if bytes > done { // restic says nothing after a successful retry
+			step.CompareAndSwap(int64(restic.Retrying), int64(restic.Downloading))
+		}
+		done = max(done, bytes)
+		switch restic.Step(step.Load()) {
+		case restic.Downloading:
+			progress(registry.MoveProgress{Step: stepDownloading, Size: s.Size(), Done: done})
+		case restic.Retrying:
+			progress(registry.MoveProgress{Step: stepRetrying, Size: s.Size(), Done: done})
+		case restic.Verifying:
+			progress(registry.MoveProgress{Step: stepVerifying})
+		}
+	}
+	report(0)
+	isStopped := true // by the Guard, which then returns its own error
+	err := k.Disk.Guard(ctx, report, func(guarded context.Context) error {
+		err := repository.Restore(guarded, s, k.Disk.Path(name), func(now restic.Step) { step.Store(int64(now)) })
+		isStopped = guarded.Err() != nil
+		return err
+	})
+	switch {
+	case err != nil && isStopped && ctx.Err() == nil:
+		return noRoomError{err}
+	case err != nil && !errors.As(err, new(*restic.LossError)):
+		return err
+	}
+	_, errFlush := k.Disk.Version(name)
+	return cmp.Or(errFlush, err)
+}
+
+// checkSourceIsOff fails if the lost source of a group without Failover= may be writing. A drill runs beside it.
+func (k *Keeper) checkSourceIsOff(ctx context.Context, g registry.VolumeGroup) error {
+	record, errRecord := k.Registry.Repository(ctx)
+	machines, err := k.Registry.Machines(ctx)
+	if err = cmp.Or(err, errRecord); err != nil {
+		return err
+	}
+	isInCluster := slices.ContainsFunc(machines, func(o registry.Machine) bool { return o.Endpoint == g.Endpoint })
+	isHarmless := g.Failover > 0 || isInCluster || record.History.Drill
+	if isHarmless || !k.Answers(ctx, g.Endpoint) {
+		return nil
+	}
+	const fault = "the old machine still answers, so its units may be writing: turn it off, or bring it back into the cluster"
+	if record.History.Parent == nil {
+		return errors.New(fault)
+	}
+	return errors.New(fault + `. For a drill, run "strake leave --force" here, and then "strake restore" with --drill`)
 }
 
 // fence returns nil when the source of a recovery cannot write. With Failover=, it takes the leases of all units,
 // and the agent continues them. Otherwise a user has confirmed that a silent source is off.
-func (k *Keeper) fence(ctx context.Context, m registry.Move) error {
-	groups, errGroups := k.Registry.VolumeGroups(ctx)
-	machines, err := k.Registry.Machines(ctx)
-	if err = cmp.Or(err, errGroups); err != nil || m.From == k.self {
+func (k *Keeper) fence(ctx context.Context, m registry.Move, progress func(registry.MoveProgress)) error {
+	groups, err := k.Registry.VolumeGroups(ctx)
+	if err != nil || m.From == k.self {
 		return err
 	}
 	g := groups.WithID(m.Group.ID)
 	if g.Failover == 0 {
-		hasStopped := slices.ContainsFunc(machines, func(o registry.Machine) bool { return o.Endpoint == g.Endpoint })
-		if !hasStopped && k.Answers(ctx, g.Endpoint) {
-			return errors.New("the old machine still answers, so its units may be writing: turn it off, or bring it back into the cluster")
-		}
-		return nil
+		return k.checkSourceIsOff(ctx, g)
 	}
 	var leases []*registry.UnitLease
 	for _, name := range g.Units {
 		leases = append(leases, k.Registry.UnitLease(name, k.Machine))
 	}
 	return wait.Until(ctx, func() error {
-		for _, l := range leases {
+		for i, l := range leases {
 			err := l.Keep(ctx, unit.MinLease)
-			if held, ok := errors.AsType[*registry.LeaseHeldError](err); err != nil && (!ok || held.MachineID == m.From) {
+			held, isHeld := errors.AsType[*registry.LeaseHeldError](err)
+			switch {
+			case isHeld && held.MachineID == m.From:
+				progress(registry.MoveProgress{Step: "waiting until the old machine loses the lease of " + g.Units[i]})
+				return err
+			case err != nil && !isHeld:
 				return err
 			}
 		}

@@ -44,6 +44,10 @@ func needRestic(t *testing.T) {
 	t.Parallel()
 }
 
+func rowsAt(at time.Time) restic.SaveOptions {
+	return restic.SaveOptions{Time: at, Tags: []string{"rows"}}
+}
+
 func list(t *testing.T, r restic.Repository) []restic.Snapshot {
 	t.Helper()
 	all, err := r.Snapshots(t.Context(), "rows", "other")
@@ -80,7 +84,7 @@ func TestInitMakesARepositoryThatTakesABackup(t *testing.T) {
 	needRestic(t)
 	r := restic.Repository{Address: t.TempDir(), Password: "hush", Env: []string{"RESTIC_PASSWORD_FILE=/missing"}}
 	ok(t, r.Init(t.Context()))
-	_, err := r.Save(t.Context(), "testdata", time.Now(), []string{"rows"})
+	_, err := r.Save(t.Context(), "testdata", rowsAt(time.Now()))
 	ok(t, err)
 }
 
@@ -99,9 +103,9 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 	}
 	start := time.Date(2024, 5, 1, 12, 0, 0, 0, time.FixedZone("", 2*3600))
 	save := func(after time.Duration) string {
-		id, err := r.Save(ctx, dir, start.Add(after), []string{"group", "rows"})
+		s, err := r.Save(ctx, dir, restic.SaveOptions{Time: start.Add(after), Tags: []string{"group", "rows"}})
 		ok(t, err)
-		return id
+		return s.ID
 	}
 	find := func(t *testing.T, at time.Time, want string) {
 		t.Helper()
@@ -125,13 +129,13 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 		leaveLock(t, r, "backup", "--stdin")
 		ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 		defer cancel()
-		ok(t, r.Thin(ctx))
+		ok(t, r.Thin(ctx, ""), r.Verify(ctx))
 		find(t, start, oldest)
 	})
 	t.Run("Restore gives equal files", func(t *testing.T) {
 		t.Parallel()
 		to := t.TempDir()
-		ok(t, r.Restore(ctx, hourly, to))
+		ok(t, r.Restore(ctx, restic.Snapshot{ID: hourly}, to, func(restic.Step) {}))
 		if got, err := filetree.Sum(ctx, to); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("got the sum %x, %v, want %x", got, err, want)
 		}
@@ -174,16 +178,16 @@ func TestARestoreGivesTheLastBytes(t *testing.T) {
 	ok(t, file.Truncate(3))
 	page, err := unix.Mmap(int(file.Fd()), 0, 3, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	ok(t, err, file.Close())
-	var latest string
+	var latest restic.Snapshot
 	for i, content := range []string{"old", "new"} {
 		copy(page, content) // only the first write to a page sets the times of the file
-		latest, err = r.Save(ctx, dir, time.Now().Add(time.Duration(i)*time.Second), []string{"rows"})
+		latest, err = r.Save(ctx, dir, rowsAt(time.Now().Add(time.Duration(i)*time.Second)))
 		ok(t, err)
 	}
 	ok(t, unix.Munmap(page))
 	restore := func(t *testing.T, r restic.Repository, to string) {
 		t.Helper()
-		ok(t, r.Restore(ctx, latest, to))
+		ok(t, r.Restore(ctx, latest, to, func(restic.Step) {}))
 		if got, err := os.ReadFile(to + "/file"); string(got) != "new" {
 			t.Errorf("got %q, %v, want the content of the last backup", got, err)
 		}
@@ -214,7 +218,11 @@ func TestTheErrorOfAnUnreachableServerHasTheReasonAndNoPassword(t *testing.T) {
 	defer cancel()
 	for _, c := range []struct{ password, want string }{{"hush%", "invalid"}, {"hush/hush", "invalid"}, {"hush hush", "invalid"}, {"hush", "connection refused"}} {
 		r := restic.Repository{Address: "rest:http://user:" + c.password + "@" + closed + "/", Password: "hush"}
-		wantError(t, r.Reach(ctx), c.want)
+		err := r.Reach(ctx)
+		wantError(t, err, c.want)
+		if !errors.Is(err, restic.ErrUnreachable) {
+			t.Errorf("got %v, want ErrUnreachable", err)
+		}
 	}
 }
 

@@ -76,7 +76,9 @@ func (h *https) set(t traffic.Table, cache *registry.Cache) {
 	u, _ := cache.Unit(ProxyUnit)
 	if config := ReadACME(u); config != nil {
 		first := slices.IndexFunc(t.Machines, func(m traffic.Machine) bool { return !m.Gone })
-		next = &httpsState{config: *config, issues: config.Email != "" && first >= 0 && t.Machines[first].ID == h.cfg.Self.ID}
+		isFirst := first >= 0 && t.Machines[first].ID == h.cfg.Self.ID
+		isDrill := cache.Repository().History.Drill // the names lead to the old cluster
+		next = &httpsState{config: *config, issues: config.Email != "" && isFirst && !isDrill}
 		for _, s := range slices.DeleteFunc(slices.Clone(t.Services), func(s registry.Service) bool { return s.Host == "" }) {
 			site := ingress.Site{Name: s.Host}
 			for _, b := range traffic.Backends(s, "") {

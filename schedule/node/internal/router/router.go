@@ -148,6 +148,9 @@ func (r *Router) follow(ctx context.Context) {
 		changes := cache.TakeChanges()
 		if isNeeded || slices.ContainsFunc(changes.Units, func(name string) bool { u, _ := cache.Unit(name); return u.Options.Routes != nil }) {
 			services := cache.Services()
+			if cache.Repository().History.Drill { // the floating addresses belong to the old cluster
+				services = slices.DeleteFunc(slices.Clone(services), func(s registry.Service) bool { return s.Addr.IsValid() })
+			}
 			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.cfg.Machine(m.ID).ID == "" })
 			t := traffic.New(services, cache.Machines(), earlier)
 			r.setTable(t)

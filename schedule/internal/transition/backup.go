@@ -1,0 +1,96 @@
+package transition
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// SavedSnapshot describes a backup of a group that is in the repository.
+type SavedSnapshot struct {
+	Name string
+	// Time is when the source has taken the snapshot, and Begin when the backup has begun.
+	Time, Begin time.Time
+	// Volumes is the number of volumes in the snapshot.
+	Volumes int
+	// Unreadable names the files that the backup lacks.
+	Unreadable string
+	// KnowsPoints is true from epoch.PointLevel on. An earlier version would leave an outdated Backup.Data.
+	KnowsPoints bool
+}
+
+// Saved records a backup, unless it lacks a volume that has just joined.
+func Saved(g *registry.VolumeGroup, s SavedSnapshot) {
+	if s.Volumes < len(g.Volumes) {
+		return
+	}
+	b := &g.Backup
+	b.Time = s.Begin
+	b.Unreadable = s.Unreadable
+	b.Lacks = s.Time
+	if g.Latest == s.Name {
+		b.Lacks = time.Time{}
+	}
+	if s.KnowsPoints {
+		b.Data = s.Time
+	}
+}
+
+// Outcome is the end of one try to back up a group or the store.
+type Outcome struct {
+	Round int
+	Time  time.Time
+	// IsTest is true if the backup has succeeded, and a test has followed.
+	IsTest bool
+	// Error is empty after a success. Cause is from package backupfault.
+	Error, Cause string
+}
+
+// Concluded records an outcome, and so answers its round.
+func Concluded(b *registry.Backup, o Outcome) {
+	b.Round = o.Round
+	if !o.IsTest {
+		b.Error = o.Error
+		b.Cause = o.Cause
+		return
+	}
+	b.Error = ""
+	b.Cause = ""
+	b.TestError = o.Error
+	b.TestCause = o.Cause
+	if o.Error != "" {
+		b.TestFailed = o.Time
+		b.TestFailures++
+		return
+	}
+	b.Tested = o.Time
+	b.TestFailed = time.Time{}
+	b.TestFailures = 0
+}
+
+// CopyDamaged makes a holder begin again, because its copy differs from the source.
+func CopyDamaged(g *registry.VolumeGroup, machine string) {
+	if h := g.Holder(machine); h != nil {
+		h.Damaged = true
+		h.Filling = true
+	}
+}
+
+// SavedDamagedCopy is like CopyDamaged for the holder that has made the last backup. The next machine repeats that
+// backup at once, and answers the round.
+func SavedDamagedCopy(g *registry.VolumeGroup, machine, reason string, snapshotTime time.Time) {
+	CopyDamaged(g, machine)
+	g.Backup.Error = reason
+	g.Backup.Cause = backupfault.BadCopy
+	g.Backup.Lacks = cmp.Or(g.Backup.Lacks, snapshotTime)
+	g.Backup.Unreadable = ""
+}
+
+// ClusterRestored ends the automatic fail-overs of a group, because its old machines may return with newer data.
+func ClusterRestored(g *registry.VolumeGroup) {
+	for i := range g.Holders {
+		g.Holders[i].Behind = true
+	}
+}

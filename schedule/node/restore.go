@@ -1,0 +1,233 @@
+//go:build linux
+
+package node
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/copies"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/restic"
+	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// drillFile marks the directory of a machine in a drill, for the time in which it cannot read the store.
+const drillFile = "drill"
+
+// RestoreOptions tell Restore how to read a backup.
+type RestoreOptions struct {
+	// Key is the [trust.Identity.Secret] of the old cluster. Required.
+	Key string
+	// NewKey gives the new cluster another key, for example after a theft.
+	NewKey bool
+	// Drill makes a cluster that can run beside the old one. It holds no floating address, orders no certificate, and
+	// sends no alert. It restores volumes while their old machines run. It stays a drill for good.
+	Drill bool
+	// History is the [History.Name] that RestoreFrom takes. Default: the one with the newest backup, see [HistoryError].
+	History string
+}
+
+// History describes the backups that one cluster has made of its store. Each restore begins a new history.
+type History struct {
+	Name        string
+	First, Last time.Time
+	// Drill is true if the cluster was restored as a drill, or while machines of the old cluster were running.
+	Drill bool
+}
+
+// HistoryError means that RestoreFrom cannot tell which cluster to restore: the newest backup is from a drill, or
+// another cluster has made backups at the same time. Nothing has changed. Set RestoreOptions.History.
+type HistoryError struct {
+	// Histories has the one with the newest backup first.
+	Histories []History
+}
+
+func (e *HistoryError) Error() string {
+	text := "the repository has the backups of several clusters, or of a drill:"
+	for _, h := range e.Histories {
+		text += fmt.Sprintf("\n  %-18s from %s to %s", h.Name, h.First.Local().Format(time.DateTime), h.Last.Local().Format(time.DateTime))
+		if h.Drill {
+			text += "  (drill)"
+		}
+	}
+	return text
+}
+
+// Restore is like Init, but creates a cluster with the content of a [Client.Backup]. The other machines
+// must join it as new machines. A unit with data waits for a machine with the ID that had the data.
+//
+// The Status of the new cluster has a [registry.BackupHistory], which tells whether old machines were still running.
+func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions) error {
+	return restore(ctx, cfg, backup, o, restic.Repository{}, time.Now())
+}
+
+// RestoreFrom is like Restore, with the last backup of the store in a repository up to a time, or the last of
+// all if that is zero. The new cluster only reads the repository, until [Client.EnableBackups]. Its units wait for
+// their machines, or for [api.Client.RecoverVolume]. An error may be a [*HistoryError].
+func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o RestoreOptions) error {
+	settings := r.open(o.Key)
+	if err := settings.Reach(ctx); err != nil {
+		return err
+	}
+	all, err := settings.Snapshots(ctx)
+	if err != nil {
+		return err
+	}
+	s, err := chooseBackup(all, o.History, at)
+	if err != nil {
+		return err
+	}
+	if cfg.Progress != nil {
+		cfg.Progress("Using the backup from " + s.Time.Local().Format(time.DateTime))
+	}
+	// The clock of this machine may be behind those of the old ones.
+	end := time.Now()
+	newest := all[slices.IndexFunc(all, func(o restic.Snapshot) bool { return o.History == s.History })]
+	if newest.Time.After(end) {
+		end = newest.Time
+	}
+	backup, w := io.Pipe()
+	defer backup.Close()
+	go func() { w.CloseWithError(settings.Dump(ctx, w, s.ID, copies.StoreFile)) }()
+	return restore(ctx, cfg, backup, o, settings, end)
+}
+
+// chooseBackup returns the last backup of the store up to a time. Without the name of a history, it fails if in doubt.
+func chooseBackup(all []restic.Snapshot, history string, at time.Time) (restic.Snapshot, error) {
+	histories := historiesOf(all)
+	if history != "" {
+		if !slices.ContainsFunc(histories, func(h History) bool { return h.Name == history }) {
+			var names []string
+			for _, h := range histories {
+				names = append(names, h.Name)
+			}
+			return restic.Snapshot{}, fmt.Errorf("the repository has no history %q, only: %s", history, cmp.Or(strings.Join(names, ", "), "none"))
+		}
+		all = slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool { return s.History != history })
+	}
+	s, err := restic.Find(all, copies.StoreTag, at)
+	if err != nil || history != "" {
+		return s, err
+	}
+	own := histories[slices.IndexFunc(histories, func(h History) bool { return h.Name == s.History })]
+	overlaps := func(h History) bool { return h != own && !h.First.After(own.Last) && !h.Last.Before(own.First) }
+	if own.Drill || slices.ContainsFunc(histories, overlaps) {
+		return restic.Snapshot{}, &HistoryError{histories}
+	}
+	return s, nil
+}
+
+// historiesOf keeps the order of the backups, which is newest first.
+func historiesOf(all []restic.Snapshot) (histories []History) {
+	for _, s := range all {
+		if !s.HasTag(copies.StoreTag) {
+			continue
+		}
+		i := slices.IndexFunc(histories, func(h History) bool { return h.Name == s.History })
+		if i < 0 {
+			i = len(histories)
+			histories = append(histories, History{Name: s.History, Last: s.Time, Drill: s.HasTag(copies.DrillTag)})
+		}
+		histories[i].First = s.Time
+	}
+	return histories
+}
+
+// restore notes in the mark of the new machine where the backup is from. The old history ends at the given time.
+func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions, from restic.Repository, end time.Time) error {
+	mark, _ := json.Marshal(from) // cannot fail
+	open := func(store kv.Store) *registry.Registry { return registry.New(store, registry.Config{SecretKey: o.Key}) }
+	var steps cluster.RestoreSteps
+	// The record comes before the first start, so that no part of a drill ever takes itself for the old cluster.
+	steps.Prepare = func(store kv.Store) error {
+		next := registry.BackupHistory{Name: "strake-" + epoch.Name(), Drill: o.Drill}
+		if !o.Drill {
+			old, err := trust.ReadMachines(ctx, store)
+			if err != nil {
+				return err
+			}
+			next.Beside = strings.Join(cfg.findRunning(ctx, old), ", ")
+		}
+		return open(store).UpdateRepository(ctx, func(r *registry.Repository) {
+			parent := r.History
+			parent.End = end.UTC()
+			next.Parent = &parent
+			r.History = next
+		})
+	}
+	if o.NewKey {
+		steps.Rekey = func(store kv.Store, newKey string) error { return open(store).RekeySecrets(ctx, newKey) }
+	}
+	return cfg.enter(ctx, mark, func(ctx context.Context) (*trust.Identity, error) {
+		cfg.Progress("Reading the backup")
+		return cluster.RestoreWith(ctx, cfg.cluster(), cfg.Self, backup, o.Key, steps)
+	})
+}
+
+// findRunning returns the names of the old machines that accept connections at their API.
+func (c *Config) findRunning(ctx context.Context, old []trust.Machine) []string {
+	names := make([]string, len(old))
+	var dialing sync.WaitGroup
+	for i, m := range old {
+		if m.Addr == c.Self.Addr {
+			continue
+		}
+		dialing.Go(func() {
+			dialer := sockets.Dialer{Timeout: 2 * time.Second}
+			if conn, err := dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(m.Addr, c.Ports.API).String()); err == nil {
+				conn.Close()
+				names[i] = m.Name
+			}
+		})
+	}
+	dialing.Wait()
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
+}
+
+// pauseData is the part of completeEntry for a restored cluster. The old machines may return with newer data.
+func (n *Node) pauseData(ctx context.Context, entry []byte) error {
+	groups, err := n.registry.VolumeGroups(ctx)
+	for _, g := range groups {
+		err = errors.Join(err, n.registry.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
+			transition.ClusterRestored(g)
+			return nil
+		}))
+	}
+	if settings := (restic.Repository{}); json.Unmarshal(entry, &settings) == nil && settings.Address != "" {
+		err = errors.Join(err, n.useRepository(ctx, settings, registry.Repository{Paused: true}))
+	} else {
+		err = errors.Join(err, n.registry.UpdateRepository(ctx, pauseBackups))
+	}
+	return n.Client.record(ctx, err, "restored the cluster from a backup, and writes no backups")
+}
+
+// markDrill is the part of completeEntry that writes drillFile.
+func (n *Node) markDrill(ctx context.Context) error {
+	r, err := n.registry.Repository(ctx)
+	if err != nil || !r.History.Drill {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(n.cfg.Dir, drillFile), strings.NewReader(""), atomicfile.Options{Mode: 0o600, Sync: true})
+}
+
+// isDrill is false while the store is unknown.
+func (s Status) isDrill() bool {
+	return s.Fleet.Layout != nil && s.Fleet.Layout.Repository().History.Drill
+}
