@@ -118,6 +118,27 @@ $ eventually strake status
 Code: backup-unreachable$`)
 }
 
+// rotBlock changes the first line of digits in the image of the pool, so that the checksum of its block is wrong.
+const rotBlock = `python3 -c 'import mmap, os
+image = mmap.mmap(os.open("/var/lib/strake-pool.img", os.O_RDWR), 0)
+image[image.find(b"777777770\n777777771\n")] = 0
+image.flush()'`
+
+func TestABadBlockInThePoolCostsOneFile(t *testing.T) {
+	m := bootPools(t, 1, quickCopies).machines[0]
+	write(t, m, "/root/app/notes.service", notes)
+	transcript(t, m, `
+$ ./strake up && fleetctl apply app && cd /var/lib/notes && seq 777777770 777877770 >old && echo one >good && sync -f .`)
+	run(t, m, rotBlock)
+	transcript(t, m, `
+$ ! strake backup --to /mnt/backup/restic && ! strake status
+^Problem: the backup of volume /var/lib/notes lacks files that are unreadable in the pool: "\S+/old"$
+$ echo two >>/var/lib/notes/good && ! strake backup --now && ! fleetctl volume restore /var/lib/notes --to /root/out && cat out/*/* | xargs
+the backup lacks "\S+/old". All other files are in /root/out
+^one two$
+$ rm /var/lib/notes/old && strake backup --now && strake status`)
+}
+
 // TestMeasureABackup prints what the backups of 5 GB read and send. The repository is a folder.
 func TestMeasureABackup(t *testing.T) {
 	if *measure == 0 {
