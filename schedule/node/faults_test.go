@@ -5,6 +5,7 @@ package node
 import (
 	"errors"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -75,6 +76,12 @@ func (c scene) status(t *testing.T) (s Status) {
 
 // group returns a volume on m1 that wants a copy on each holder.
 func group(volume string, backup registry.Backup, holders ...registry.Holder) registry.VolumeGroup {
+	holders = slices.Clone(holders)
+	for i, h := range holders {
+		if !h.Filling {
+			holders[i].Snapshot = volume + "/snap-e-1-1"
+		}
+	}
 	return registry.VolumeGroup{
 		ID:         volume,
 		Volumes:    []unit.Volume{{Name: volume}},
@@ -105,8 +112,8 @@ func manyFaults() scene {
 	stuck := group("stuck", good)
 	stuck.Stuck = "no space"
 	stuck.Kept = []registry.KeptData{
-		{Name: "k1", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "s"},
-		{Name: "k2", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "s", LostAfter: long},
+		{Name: "k1", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "stuck/kept-d-1-1"},
+		{Name: "k2", Machine: "m2", Volumes: []string{"stuck"}, Snapshot: "stuck/kept-c-1-1", LostAfter: long},
 		{Name: "k3", Machine: "m3", Volumes: []string{"stuck"}, LostAfter: long, Time: now},
 	}
 	missing := registry.Run{Data: registry.DataFault{Volume: "/srv/my data", Reason: "is missing"}}

@@ -235,7 +235,7 @@ func (c *cluster) recordGroup(volume, source, holder string) error {
 		*g = registry.VolumeGroup{
 			ID: "group", Epoch: "epoch", Machine: source, Volumes: []unit.Volume{{Name: volume}},
 			GroupRules: registry.GroupRules{Copies: 2, Failover: time.Hour},
-			Holders:    []registry.Holder{{Machine: holder, Snapshot: "epoch-1", Time: time.Now()}},
+			Holders:    []registry.Holder{{Machine: holder, Snapshot: "group/snap-epoch-1-1", Time: time.Now()}},
 		}
 		return nil
 	}))
