@@ -6,6 +6,7 @@ const (
 	UnitNoImage     = "unit-no-image"
 	UnitNoPath      = "unit-no-path"
 	UnitNoSecret    = "unit-no-secret"
+	UnitNoPoint     = "unit-no-point"
 	UnitCopying     = "unit-copying"
 	UnitUnsupported = "unit-unsupported"
 

@@ -13,7 +13,8 @@ import (
 //  2. When a task is due, prepare reads the store and checks the unit again. The first check that holds
 //     the unit ends the attempt. That decision is published until the next attempt.
 //
-// The pool comes after the other checks of a load, because its step copies data.
+// The pool comes after the other checks of a load, because its step copies data. The point comes last, so that it
+// has as many writes as possible.
 func runChecks(c *candidate) (all decisions) {
 	for _, check := range [...]func(*candidate) decision{
 		checkData,
@@ -25,6 +26,7 @@ func runChecks(c *candidate) (all decisions) {
 		checkSecrets,
 		checkJob,
 		checkPool,
+		checkPoint,
 	} {
 		if d := check(c); d != (decision{}) {
 			d.finding.Subject = c.unit.Name
@@ -53,6 +55,7 @@ type candidate struct {
 	volumes  volumeFacts
 	secrets  secretFacts
 	job      jobFacts
+	point    pointFacts
 }
 
 func (c *candidate) isLoaded() bool { return c.state.Name != "" }
@@ -75,6 +78,7 @@ const (
 	awaitRecords        // begin recordWait, unless it has begun
 	recordVolumes       // write the records of the volumes
 	arrangeVolumes      // move the volumes into the pool, or out of it
+	keepPoints          // take a snapshot of the data that the unit may change
 )
 
 // decision is the result of one check. The zero value lets the unit go.

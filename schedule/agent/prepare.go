@@ -52,6 +52,7 @@ func (r *reconciler) readFacts(ctx context.Context, c *candidate) (err error) {
 		return err
 	}
 	if c.op == load {
+		c.point = r.points.facts(u, r.pooling.groups)
 		c.pool.stored, err = r.readGroups(ctx, u)
 	}
 	return err
@@ -178,6 +179,8 @@ func (r *reconciler) takeStep(ctx context.Context, s step, c *candidate) error {
 		return r.registry.RecordVolumes(ctx, c.volumes.layout, c.unit.Name, r.machine.ID)
 	case arrangeVolumes:
 		r.pooling.begin(c.unit.Name)
+	case keepPoints:
+		r.points.begin(c)
 	}
 	return nil
 }

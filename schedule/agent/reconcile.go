@@ -56,6 +56,7 @@ type reconciler struct {
 	supplies  *supplies
 	data      *dataChecks
 	pooling   *pooling
+	points    points
 	alarm
 
 	alone      bool // the desired units come from the state file, and the registry is away
@@ -167,6 +168,8 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		marks: &marks{registry: r.registry, machine: m.ID, alone: r.alone, log: r.log, unconfirmed: map[string]string{}}, chores: &r.chores, alarm: &r.alarm,
 	}
 	r.pooling = &pooling{pool: a.cfg.Pool, machine: m.ID, byUnit: map[string]*arrangement{}}
+	r.points.byUnit = map[string]*pointRequest{}
+	r.points.keeper, _ = a.cfg.Pool.(pointKeeper)
 	r.data.pool = a.cfg.Pool
 	r.data.marker, _ = r.runner.(unit.VolumeMarker)
 	if !r.alone {
@@ -317,6 +320,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	}
 
 	r.arrangePool(ctx, actual)
+	r.keepPoints(ctx, actual)
 	r.unsaved = r.data.update(ctx, r, actual) || r.unsaved
 
 	records := make(map[string]record, len(actual))

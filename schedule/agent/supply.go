@@ -135,7 +135,8 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 	}
 	if machine.Facts["podman"] != "" && s.alarm.isPast(s.sweepAt) {
 		units := s.units
-		if done, _ := s.chores.result(ctx, fmt.Sprint("sweep", s.sweepAt), func(ctx context.Context) error { return s.sweep(ctx, units) }); done {
+		groups := s.groups
+		if done, _ := s.chores.result(ctx, fmt.Sprint("sweep", s.sweepAt), func(ctx context.Context) error { return s.sweep(ctx, units, groups) }); done {
 			s.sweepAt = time.Now().Add(sweepInterval)
 			s.alarm.isPast(s.sweepAt)
 		}
@@ -331,8 +332,8 @@ func (s *supplies) images(name string) string {
 	return ""
 }
 
-// sweep keeps the images of the present, the previous and the next file of each unit.
-func (s *supplies) sweep(ctx context.Context, units []registry.Unit) (err error) {
+// sweep keeps the images of the present, the previous and the next file of each unit, and of the files that an undo may need.
+func (s *supplies) sweep(ctx context.Context, units []registry.Unit, groups registry.VolumeGroups) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("unused images cannot be removed", "err", err)
@@ -340,7 +341,7 @@ func (s *supplies) sweep(ctx context.Context, units []registry.Unit) (err error)
 	}()
 	var needed []unit.Image
 	for _, u := range slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return !unit.Name(u.Name).IsQuadlet() }) {
-		hashes := []unit.Hash{u.Hash}
+		hashes := append([]unit.Hash{u.Hash}, filesOfPoints(groups, u.Name)...)
 		if r := u.Rollout; r != nil && (r.State != registry.RolloutFailed || u.RollingOut()) {
 			hashes = append(hashes, r.New, r.Old)
 		}

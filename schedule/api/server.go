@@ -69,6 +69,8 @@ type ServerConfig struct {
 	Runner unit.Runner
 	// Archives exports and imports volumes. Default: such requests fail with status 501.
 	Archives VolumeArchiver
+	// Backups lists the backups of a volume group. Default: its recovery points have only the last one.
+	Backups BackupSource
 	// Executor runs commands in units. Default: such requests fail with status 501.
 	Executor Executor
 	// Findings is the source of [Client.Findings]. Default: such requests fail with status 501.
@@ -233,6 +235,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("volumes"):                {"GET": {s.listVolumes, RoleRead}, "PUT": {s.acceptVolume, RoleAdmin}, "DELETE": {s.forgetVolume, RoleAdmin}},
 		path(archivePath):              {"GET": {s.exportVolume, RoleAdmin}, "PUT": {s.importVolume, RoleAdmin}},
 		path("backup"):                 {"GET": {s.getBackup, RoleRead}, "POST": {s.startBackup, RoleAdmin}},
+		path("points"):                 {"GET": {s.listPoints, RoleRead}},
 		path("findings"):               {"GET": {s.listFindings, RoleRead}},
 		path("moves"):                  {"GET": {s.listMoves, RoleRead}, "POST": {s.requestMoves, RoleOperate}},
 		path("events"):                 {"GET": {s.listEvents, RoleRead}},

@@ -205,7 +205,7 @@ func TestAFormerUserOfTwoGroupsBlocksNoFailover(t *testing.T) {
 
 		p.powerOn("m1")
 		time.Sleep(time.Minute)
-		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: p.group().Kept[0].Name}))
+		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: p.group().Kept[1].Name})) // the first is from before Copies=
 		p.want(p.where(db)+p.problems(), "m1")
 	})
 }
@@ -699,7 +699,7 @@ func TestTheStatusTellsThatACopyIsFromBeforeARestore(t *testing.T) {
 		time.Sleep(time.Second)
 		p.powerOff("m1")
 		time.Sleep(5 * time.Minute)
-		p.want(p.problems(), "(?s).*restore it: fleetctl volume restore.*from before the last restore.*")
+		p.want(p.problems(), "(?s).*the last backup: fleetctl volume restore.*from before the last restore.*")
 	})
 }
 

@@ -27,6 +27,7 @@ import (
 //	WarmUp=8s            the check passes only after this time
 //	Mounts=              any value lets the start mount the volumes
 //	Stateless=           any value lets a second copy run
+//	Migrates=rows        the start changes the live data of this volume, see pools.migrate
 //	StopTime=8s
 //	StopResult=signal    a stop leaves the unit failed, with this result
 //	RunTime=8s           the unit is a job that takes this time

@@ -218,6 +218,9 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	if err := errors.Join(errRenames, p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
+	if err := p.warnAboutPoints(ctx, client, changed, status); err != nil {
+		return nil, err
+	}
 	return p, nil
 }
 
@@ -248,9 +251,7 @@ func compare(old, next registry.Unit, status api.UnitStatus, rollouts []api.Roll
 	})
 	switch {
 	case old.Hash == next.Hash && old.DesiredState == next.DesiredState && !isChanging:
-		c.isDown = next.DesiredState == registry.Launched && slices.ContainsFunc(status.Verdicts, func(v registry.Verdict) bool {
-			return v.Kind == registry.Stopped || v.Kind == registry.Failing
-		})
+		c.isDown = next.DesiredState == registry.Launched && isDown(status)
 		if c.isDown {
 			c.Verb = Start
 		}
@@ -264,6 +265,11 @@ func compare(old, next registry.Unit, status api.UnitStatus, rollouts []api.Roll
 		c.Verb = Start
 	}
 	return c
+}
+
+// isDown reports whether a unit has stopped or failed on one of its machines.
+func isDown(status api.UnitStatus) bool {
+	return slices.ContainsFunc(status.Verdicts, func(v registry.Verdict) bool { return v.Kind == registry.Stopped || v.Kind == registry.Failing })
 }
 
 // isInTheWay reports whether the change of a unit takes over a name, a port or the data of a pruned one.

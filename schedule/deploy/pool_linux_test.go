@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/iotest"
@@ -34,6 +35,8 @@ type pools struct {
 	disks   map[string]*poolDisk
 	keepers map[string]*copies.Keeper
 	profile map[*unit.File][]unit.Volume
+
+	allowsTornVolumes bool // as after an undo that keeps a new volume
 
 	isIdle bool
 	rows   map[string][]int // all acknowledged ones, by volume
@@ -68,7 +71,7 @@ type poolDisk struct {
 	shows       map[string]string // live data by volume
 	writes      int
 
-	isFull, isReadOnly, hangs, refusesDifferences, hasBadBlock bool
+	isFull, isReadOnly, hangs, refusesDifferences, hasBadBlock, refusesPoints bool
 }
 
 func simulatePools(t *testing.T, test func(p *pools)) {
@@ -94,6 +97,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 				Open:    func(restic.Repository) copies.Repository { return p.disks[id] },
 			})
 			p.keepers[id], cfg.Pool, cfg.Fencer, cfg.StateFile = k, k, fences[w.machines[id]], filepath.Join(dir, id)
+			cfg.JobsDir = fmt.Sprint(dir, "/", id, "-jobs-", w.machines[id].booted.UnixNano())
 			store := copies.Store{Dir: filepath.Join(dir, id+".store"), Write: func(_ context.Context, w io.Writer) error { _, err := w.Write([]byte("keys")); return err }}
 			store.Version = func(ctx context.Context) (uint64, int64, error) {
 				root, err := w.store.Get(ctx, "/", kv.GetOptions{})
@@ -101,6 +105,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 			}
 			w.beside = func(ctx context.Context) { _ = wait.Until(ctx, func() error { return k.Run(ctx, store) }) }
 		}
+		w.onStart = p.migrate
 		w.enableHealing()
 		go func() {
 			for wait.Sleep(w.Context(), time.Second) == nil {
@@ -135,7 +140,7 @@ func (p *pools) write() {
 				t.Rows[v.Name], p.rows[v.Name] = append(slices.Clip(t.Rows[v.Name]), p.clock), append(p.rows[v.Name], p.clock)
 				writers[v.Name], t.Version = id, t.Version+1
 			}
-			if len(last) > 1 {
+			if len(last) > 1 && !p.allowsTornVolumes {
 				p.Errorf("%s finds its volumes torn on %s: they end with the rows %v", u.Name, id, last)
 			}
 		}
@@ -234,7 +239,20 @@ func (d *poolDisk) Clone(_ context.Context, from, to string, _ bool) error {
 	return d.use(from, func(t *tree) error { return d.put(to, t) })
 }
 
+func (d *poolDisk) CopyVolume(_ context.Context, from, to string, v unit.Volume) error {
+	return d.use(from, func(t *tree) error {
+		d.trees[to].Rows[v.Name] = t.Rows[v.Name]
+		d.trees[to].Volumes = append(slices.Clip(d.trees[to].Volumes), v)
+		return nil
+	})
+}
+
 func (d *poolDisk) Rename(from, to string) error {
+	var isRefused bool
+	d.p.locked(func() { isRefused = d.refusesPoints && strings.Contains(to, "/undo-") })
+	if isRefused {
+		return syscall.ENOSPC
+	}
 	if err := d.Clone(context.Background(), from, to, false); err != nil {
 		return err
 	}

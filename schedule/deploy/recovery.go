@@ -76,7 +76,7 @@ func Recover(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverO
 	if done.Batch != "" { // else a later move has replaced the record
 		r.Move = done
 	}
-	if q.Cause == registry.MoveRestore && q.Dir == "" {
+	if q.Cause == registry.MoveRestore && q.Dir == "" && !q.Undo {
 		r.Newer, r.NewerErr = newerUnits(ctx, c, r.Move)
 	}
 	return r, nil

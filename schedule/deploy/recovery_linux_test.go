@@ -41,6 +41,9 @@ func (p *pools) wantRisks(cause registry.MoveCause, dir, want string) {
 		for _, h := range risk.Copies {
 			words = append(words, h.Machine)
 		}
+		for _, point := range risk.Newer {
+			words = append(words, string(point.Kind))
+		}
 	}
 	p.want(strings.Join(words, " "), want)
 }
@@ -54,6 +57,7 @@ func TestADryRunNamesTheRisks(t *testing.T) {
 			simulatePools(t, func(p *pools) {
 				p.open(c.options)
 				p.enableBackups()
+				time.Sleep(time.Minute) // the copy becomes newer than the backup
 				p.wantRisks(registry.MoveRestore, "", "")
 				p.powerOff("m1")
 				time.Sleep(time.Minute)

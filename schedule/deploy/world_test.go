@@ -47,6 +47,7 @@ type world struct {
 
 	configure func(*agent.Config)   // for daemons that start; may be nil
 	beside    func(context.Context) // runs in the daemon that configure has last seen; may be nil
+	onStart   func(*modelUnit)      // runs under mu
 
 	mu       sync.Mutex
 	machines map[string]*model    // those with power
@@ -113,6 +114,9 @@ func (w *world) tickAll() {
 // noteStart checks that a unit never starts away from its data, or beside an old copy.
 func (w *world) noteStart(machine string, u *modelUnit) {
 	w.starts[u.Name]++
+	if w.onStart != nil {
+		w.onStart(u)
+	}
 	isSure := func(id string) bool { return !w.cut[id] && time.Now().After(w.stale[id]) }
 	for id, m := range w.machines {
 		old := m.units[u.Name]

@@ -157,6 +157,9 @@ func (h *history) recordMove(m registry.Move) {
 func (h *history) recordRecovery(m registry.Move) {
 	if m.IsRecovery() {
 		text := fmt.Sprintf("%s of volume %s: %s goes on with the data from %s UTC", m.Cause, m.Volumes[0].Name, h.name(m.To), m.Group.Time.Format(time.DateTime))
+		if m.Group.Undo != nil {
+			text += ", and with the units of that time"
+		}
 		h.add(registry.Event{ID: m.Group.Epoch, Kind: registry.EventData, Machine: m.To, From: m.From, Text: text, Problem: m.Cause == registry.MoveFailover})
 	}
 }

@@ -104,6 +104,9 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 	}
 	switch m.Phase {
 	case registry.MoveCopying:
+		if m.Group.Undo != nil && m.Done && m.Message == "" {
+			return r.awaitUndo(ctx, m, w)
+		}
 		return r.awaitCopy(m, w), nil
 	case registry.MoveStarting:
 		if m.Volumes != nil {

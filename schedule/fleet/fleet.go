@@ -192,6 +192,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
+		Backups:  backupLister{f},
 		Outdated: outdated.Source(f.findOutdated),
 		Metrics:  promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})

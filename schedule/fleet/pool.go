@@ -128,3 +128,13 @@ func (f *Fleet) groupOf(ctx context.Context, volume string) (string, error) {
 	groups, err := f.cfg.Registry.VolumeGroups(ctx)
 	return groups.Of(volume, f.cfg.Machine.ID).ID, err
 }
+
+// backupLister implements api.BackupSource.
+type backupLister struct{ *Fleet }
+
+func (f backupLister) Backups(ctx context.Context, g registry.VolumeGroup) ([]registry.RecoveryPoint, error) {
+	if f.keeper == nil {
+		return nil, errors.New("this machine has no pool, and so does not read the repository")
+	}
+	return f.keeper.BackupPoints(ctx, g)
+}

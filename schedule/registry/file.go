@@ -96,7 +96,7 @@ const CollectDelay = 25 * time.Second
 // collectLevel is the cluster level from which each writer stores a file again that exists.
 const collectLevel = 5
 
-// Collect deletes the unit files that no unit, rollout or move refers to, and the records of their images. It
+// Collect deletes the unit files that no unit, rollout, move or recovery point refers to, and the records of their images. It
 // deletes only the keys that its last call has returned, unless they were written since. Call it again
 // until it returns none.
 func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused map[string]uint64, _ error) {
@@ -115,7 +115,7 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 			unused[n.Key] = n.ModifiedIndex
 		}
 	}
-	all, err := r.readRecords(ctx, r.keys.units(), r.keys.key(movesDir))
+	all, err := r.readRecords(ctx, r.keys.units(), r.keys.key(movesDir), r.keys.key(groupsDir))
 	if err != nil {
 		return last, err
 	}
@@ -131,10 +131,21 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 			keep(h.String())
 		}
 	}
+	var versions []UnitVersion
 	for _, m := range all.moves.byKey {
-		if !m.Finished() {
-			keep(m.Hash)
+		if m.Finished() {
+			continue
 		}
+		keep(m.Hash)
+		if m.Group.Undo != nil {
+			versions = append(versions, m.Group.Undo.Units...)
+		}
+	}
+	for _, g := range all.groups.byID {
+		versions = append(versions, g.versions()...)
+	}
+	for _, v := range versions {
+		keep(v.Hash)
 	}
 	for key, index := range unused {
 		if last[key] != index {

@@ -34,9 +34,15 @@ type VolumeGroup struct {
 	Holders []Holder   `json:"holders,omitempty"`
 	Kept    []KeptData `json:"kept,omitempty"`
 	// Covered has the last snapshots that a later epoch continues, or that a user has given up. The machines delete
-	// the data of a past epoch only up to such a snapshot. It also names the live data of each epoch that a move has begun.
+	// the data of a past epoch only up to such a snapshot. It also names the live data of each epoch that a move has begun,
+	// or that a restore has ended.
 	Covered []string `json:"covered,omitempty"`
 	Backup  Backup   `json:"backup,omitzero"`
+
+	// Version has the files with which the units run on the data. LastUpdate is the time of the last snapshot from
+	// before a change of them. Both are set from cluster level 6 on. See Update.
+	Version    []UnitVersion `json:"version,omitempty"`
+	LastUpdate time.Time     `json:"lastUpdate,omitzero"`
 }
 
 // GroupRules is what the units of a VolumeGroup ask for.
@@ -69,7 +75,7 @@ type Holder struct {
 // IsCurrent reports whether an automatic fail-over may use the copy.
 func (h Holder) IsCurrent() bool { return !h.Filling && !h.Behind }
 
-// KeptData is data of a VolumeGroup that no unit uses any more. Only a command deletes it.
+// KeptData is data of a VolumeGroup that no unit uses any more. Only a command deletes it, unless it has an Update.
 type KeptData struct {
 	Name    string `json:"name"`
 	Machine string `json:"machineID"`
@@ -79,6 +85,8 @@ type KeptData struct {
 	Time     time.Time `json:"time"`
 	// LostAfter is set by a fail-over: the units went on with the copy from this time.
 	LostAfter time.Time `json:"lostAfter,omitzero"`
+	// Update is set for a snapshot from before an update. It must not be modified.
+	Update *Update `json:"update,omitempty"`
 }
 
 // Has reports whether a volume is one of the group, or inside one.

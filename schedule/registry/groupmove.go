@@ -51,6 +51,8 @@ type GroupMove struct {
 	Back string `json:"back,omitempty"`
 	// Lost names the files that a restore could not read.
 	Lost string `json:"lost,omitempty"`
+	// Undo is set if a restore also brings back the units. It must not be modified.
+	Undo *Undo `json:"undo,omitempty"`
 	RestoreOptions
 }
 
@@ -75,6 +77,8 @@ type Recovery struct {
 	To     string `json:"to,omitempty"`
 	// DryRun only plans the move, and sets Move.Risks.
 	DryRun bool `json:"dryRun,omitempty"`
+	// Undo lets the restore of a point from before an update bring back the units, too. Kept names the point.
+	Undo bool `json:"undo,omitempty"`
 	RestoreOptions
 }
 
@@ -100,7 +104,7 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 	}
 	if q.DryRun {
 		volumes := slices.Concat(slices.Collect(maps.Values(l.volumes))...)
-		m.Risks = RecoveryRisks(m, l.groups, volumes, func(id string) bool { return l.checkUp(id) == nil })
+		m.Risks = RecoveryRisks(m, l.groups, volumes, l.isUp)
 		m.Risks = l.repository.relevantRisks(m.Risks)
 		return m, nil
 	}
@@ -118,6 +122,10 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		return m, invalidf("%s is no absolute path", q.Dir)
 	case q.Kept != "" && errKept != nil:
 		return m, errKept
+	case q.Undo && (kept.Update == nil || keptIn != g.ID):
+		return m, invalidf("an undo needs a point of volume %s from before an update, see: fleetctl volume points %[1]s", q.Volume)
+	case q.Undo && q.Dir != "":
+		return m, invalidf("an undo puts no files into a folder")
 	case q.Kept != "" && (kept.Snapshot == "" || l.checkUp(kept.Machine) != nil):
 		return m, invalidf("the kept data is on %s, which has not returned", l.MachineName(kept.Machine))
 	case q.Kept != "" && cmp.Or(q.To, kept.Machine) != kept.Machine:
@@ -138,6 +146,10 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		m, err = l.PlanGroupMove(g, q.Cause, cmp.Or(q.To, kept.Machine))
 	}
 	m.Group.RestoreOptions = q.RestoreOptions
+	if q.Undo {
+		m.Group.Undo = l.planUndo(g, kept.Update)
+		m.Group.Time = kept.Time
+	}
 	return m, err
 }
 

@@ -73,7 +73,7 @@ func changeFaults(before, after VolumeGroup) (all []string) {
 	}
 	for _, k := range before.Kept {
 		isListed := slices.ContainsFunc(after.Kept, func(o KeptData) bool { return o.Snapshot == k.Snapshot })
-		mayGo := k.Snapshot == "" || slices.Contains(after.Covered, k.Snapshot)
+		mayGo := k.Snapshot == "" || k.Update != nil || slices.Contains(after.Covered, k.Snapshot)
 		if !isListed && !mayGo {
 			all = append(all, "the kept data "+k.Name+" loses its record without a command")
 		}
@@ -87,7 +87,7 @@ func (g *VolumeGroup) tidy() (ttl time.Duration) {
 	if len(g.Volumes) > 0 {
 		return 0
 	}
-	*g = VolumeGroup{ID: g.ID, Machine: g.Machine, Kept: g.Kept, Covered: g.Covered}
+	*g = VolumeGroup{ID: g.ID, Machine: g.Machine, Kept: g.Kept, Covered: g.Covered, LastUpdate: g.LastUpdate}
 	if len(g.Kept) > 0 {
 		return 0
 	}
@@ -97,7 +97,7 @@ func (g *VolumeGroup) tidy() (ttl time.Duration) {
 // forgetKept gives up kept data. Its machine then deletes it.
 func (g *VolumeGroup) forgetKept(name string) {
 	for _, k := range g.Kept {
-		if k.Name == name && k.Snapshot != "" {
+		if k.Name == name && k.Snapshot != "" && k.Update == nil {
 			g.Covered = append(g.Covered, k.Snapshot)
 		}
 	}
@@ -160,7 +160,18 @@ func (g *VolumeGroup) noteLoss(m Move, now time.Time) {
 
 // goBack records a restore. The copies no longer lead to the live data.
 func (g *VolumeGroup) goBack(restore GroupMove) {
+	if ended := epoch.Live(g.ID, g.Epoch); !slices.Contains(g.Covered, ended) {
+		g.Covered = append(g.Covered, ended)
+	}
+	if restore.Undo != nil {
+		g.Version = slices.DeleteFunc(slices.Clone(restore.Undo.Units), func(v UnitVersion) bool { return v.Hash == "" })
+	}
 	for i, k := range g.Kept {
+		if k.Update != nil {
+			closed := *k.Update
+			closed.Closed = true
+			g.Kept[i].Update = &closed
+		}
 		if k.Name == restore.Kept { // the lost writes are back
 			g.Kept[i].LostAfter = time.Time{}
 		}

@@ -32,7 +32,9 @@ func (h Holder) Describe(now time.Time) string {
 func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 	for _, g := range l.groups {
 		for _, k := range g.Kept {
-			all = append(all, l.keptNotice(k))
+			if k.Update == nil { // such a point ends by itself
+				all = append(all, l.keptNotice(k))
+			}
 		}
 		if len(g.Volumes) == 0 {
 			continue
@@ -48,7 +50,7 @@ func (l *Layout) keptNotice(k KeptData) Notice {
 	n := Notice{
 		Code:    code.DataKept,
 		Subject: k.Name,
-		Text:    fmt.Sprintf("%s keeps unused data as %s: %s, set aside at %s", host, k.Name, strings.Join(k.Volumes, ", "), timeText(k.Time)),
+		Text:    fmt.Sprintf("%s keeps unused data as %s: %s, from %s", host, k.Name, strings.Join(k.Volumes, ", "), timeText(k.Time)),
 		Advice: fmt.Sprintf("To look at it: fleetctl volume restore %s --kept %s --to DIR\n  To delete it: fleetctl volume forget --kept %[2]s",
 			shellWord(volume), k.Name),
 	}
@@ -128,31 +130,4 @@ func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 		}
 	}
 	return all
-}
-
-// recoveryAdvice returns the next step for a group whose source is lost.
-func (l *Layout) recoveryAdvice(g VolumeGroup) string {
-	name, targets := shellWord(g.Volumes[0].Name), l.RankTargets(g)
-	switch m, err := l.PlanGroupMove(g, MoveFailover, ""); {
-	case err == nil && l.lastFailure(m).Message != "":
-		return fmt.Sprintf("Mend the cause, and run: fleetctl volume failover %s\n  The last try: %s", name, l.lastFailure(m).Describe(l.MachineName))
-	case err == nil && g.Failover > 0 && g.Holder(m.To).IsCurrent():
-		return fmt.Sprintf("After %v, its units start from the copy on %s. To do that now: fleetctl volume failover %s", g.Failover, l.MachineName(m.To), name)
-	case err == nil && g.Holder(m.To).Filling:
-		return fmt.Sprintf("Bring the data back, or restore it: fleetctl volume restore %s\n  The copy from %s is from before the last restore, fail-over or new volume. "+
-			"To go on with it: fleetctl volume failover %[1]s", name, timeText(g.Holder(m.To).Time))
-	case err == nil:
-		return fmt.Sprintf("Bring the data back, or go on with the copy from %s: fleetctl volume failover %s", timeText(g.Holder(m.To).Time), name)
-	case len(targets) > 0 && g.Holder(targets[0]) != nil && !g.Holder(targets[0]).Filling: // a backup would lose more
-		step := "Mend this"
-		if errors.Is(err, ErrNoRoom) {
-			step = "Move or unload the units that are in the way"
-		}
-		return fmt.Sprintf("It cannot fail over: %v.\n  %s has a copy from %s. %s, and run: fleetctl volume failover %s",
-			err, l.MachineName(targets[0]), timeText(g.Holder(targets[0]).Time), step, name)
-	case l.repository.Address != "":
-		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or go on with the last backup: fleetctl volume restore %s", err, name)
-	default:
-		return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or see: fleetctl volume forget --help", err)
-	}
 }

@@ -35,11 +35,15 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 	if r == nil || r.State != RolloutFailed || u.DesiredState != Launched {
 		return all
 	}
+	advice := "See: fleetctl rollout status " + u.Name
+	if p, ok := l.groups.UndoPoint(u.Name, r.New.String()); ok {
+		advice += fmt.Sprintf("\n  If the update has damaged the data, go back to %s: %s", timeText(p.Time), p.Command(l.MachineName))
+	}
 	isAhead := func(m *member) bool { return m.Hash == r.New && m.Name != u.Name && m.DesiredState == Launched }
 	if i := slices.IndexFunc(l.sorted, isAhead); i >= 0 && r.New != r.Old {
-		warn(code.RolloutFailed, "See: fleetctl rollout status "+u.Name, "has an older file than %s, because its rollout has failed", l.sorted[i].Name)
+		warn(code.RolloutFailed, advice, "has an older file than %s, because its rollout has failed", l.sorted[i].Name)
 	} else if time.Since(r.Failed) < 24*time.Hour {
-		warn(code.RolloutFailed, "See: fleetctl rollout status "+u.Name, "has its previous file: %s", r.Message)
+		warn(code.RolloutFailed, advice, "has its previous file: %s", r.Message)
 	}
 	return all
 }

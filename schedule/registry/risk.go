@@ -1,6 +1,11 @@
 package registry
 
-import "slices"
+import (
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+)
 
 // Risk is a harm that a fail-over or a restore may do. A person should accept it first.
 type Risk struct {
@@ -9,6 +14,10 @@ type Risk struct {
 	Copies []Holder `json:"copies,omitempty"`
 	// Applications is set for RiskSharedData, and sorted.
 	Applications []string `json:"applications,omitempty"`
+	// Newer is set for RiskOlderPoint, newest first. It has at most one backup.
+	Newer []RecoveryPoint `json:"newer,omitempty"`
+	// Reversible is true if the present data is intact, and becomes kept data.
+	Reversible bool `json:"reversible,omitempty"`
 }
 
 // RiskKind identifies a Risk. Later versions may add kinds, so do not accept an unknown one.
@@ -19,7 +28,9 @@ const (
 	RiskLostWrites  RiskKind = "lost-writes"  // the writes after the copy stay behind on the source
 	RiskSharedData  RiskKind = "shared-data"  // the group has the data of several applications
 	RiskTwoWriters  RiskKind = "two-writers"  // the source may run behind a broken link, and no lease stops it
-	RiskNewerCopies RiskKind = "newer-copies" // the restore replaces copies from which a fail-over could start
+	RiskNewerCopies RiskKind = "newer-copies" // the restore replaces newer copies, from which a fail-over could start
+	RiskOlderPoint  RiskKind = "older-point"  // a newer recovery point is within reach
+	RiskUndo        RiskKind = "undo"         // the writes since the update leave the live data, and the units of Undo.Changed change
 )
 
 // RecoveryRisks returns the risks of a planned recovery. The result is never nil. The callback gets a machine ID.
@@ -43,11 +54,50 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 		risks = append(risks, Risk{Kind: RiskTwoWriters})
 	}
 	isLost := !isUp(m.From) || g.Fault != ""
-	hasCopy := slices.ContainsFunc(g.Holders, func(h Holder) bool { return isUp(h.Machine) && !h.Filling })
-	if m.Cause == MoveRestore && isLost && hasCopy {
-		risks = append(risks, Risk{Kind: RiskNewerCopies, Copies: slices.Clone(g.Holders)})
+	if m.Group.Undo != nil {
+		risks = append(risks, Risk{Kind: RiskUndo, Reversible: !isLost})
+	}
+	points := g.RecoveryPoints(nil, isUp)
+	taken := timeTaken(m, points)
+	replaced := Risk{Kind: RiskNewerCopies}
+	older := Risk{Kind: RiskOlderPoint, Reversible: !isLost}
+	for _, p := range points {
+		switch {
+		case !p.Time.After(taken):
+		case p.Kind != PointCopy || m.Cause == MoveFailover:
+			if p.isAdvisable() {
+				older.Newer = append(older.Newer, p)
+			}
+		case isLost && isUp(p.Machine): // beside intact data, a copy has only what the user wants to leave
+			h := *g.Holder(p.Machine)
+			if !h.Filling || epoch.Of(h.Snapshot) == g.Epoch {
+				replaced.Copies = append(replaced.Copies, h)
+			}
+		}
+	}
+	if replaced.Copies != nil {
+		risks = append(risks, replaced)
+	}
+	if older.Newer != nil {
+		risks = append(risks, older)
 	}
 	return risks
+}
+
+// timeTaken returns the time of the point that a recovery takes, or a later one for a restore with At.
+func timeTaken(m Move, points []RecoveryPoint) (taken time.Time) {
+	for _, p := range points {
+		switch {
+		case m.Cause == MoveFailover && p.Kind == PointCopy && p.Machine == m.To,
+			m.Cause == MoveRestore && m.Group.Kept != "" && p.Name == m.Group.Kept,
+			m.Cause == MoveRestore && m.Group.Kept == "" && p.Kind == PointBackup:
+			taken = p.Time
+		}
+	}
+	if at := m.Group.At; !at.IsZero() && at.Before(taken) {
+		return at
+	}
+	return taken
 }
 
 // applications returns the sorted names of the applications with data in the group.

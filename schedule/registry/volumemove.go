@@ -257,7 +257,11 @@ func (r *Registry) SwitchVolumes(ctx context.Context, m Move) error {
 		return invalidf("the move is %s", m.Phase)
 	}
 	l, err := r.Layout(ctx)
-	if err == nil && m.Group.ID != "" {
+	switch {
+	case err != nil:
+	case m.Group.Undo != nil:
+		err = r.switchWithUnits(ctx, l, m)
+	case m.Group.ID != "":
 		err = r.switchGroup(ctx, l, m)
 	}
 	if err != nil || m.From == m.To {

@@ -119,7 +119,7 @@ type volumeRow struct {
 	Name, Machine string
 	IsDown        bool
 	Users         []string
-	Safety        []string // a line for each copy, and one for the backup
+	Safety        []string // see safetyOf
 }
 
 type timeline struct {
@@ -352,13 +352,7 @@ func (s *snapshot) volumeRows(name string) (all []volumeRow) {
 			}
 		}
 		if l := s.Overview.Layout; l != nil {
-			g := l.VolumeGroups().Of(v.Name, v.Machine)
-			for _, h := range g.Holders {
-				row.Safety = append(row.Safety, "copy on "+s.MachineName(h.Machine)+": "+h.Describe(time.Now()))
-			}
-			if g.ID != "" {
-				row.Safety = append(row.Safety, "backup: "+g.Backup.Describe(time.Now()))
-			}
+			row.Safety = safetyOf(l, l.VolumeGroups().Of(v.Name, v.Machine), s.MachineName)
 		}
 		all = append(all, row)
 	}

@@ -207,11 +207,13 @@ func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
 	err = errors.Join(errUnit, err, cfg.Registry.RecordVolumes(ctx, layout, "db.container", "m1"))
 	err = errors.Join(err, cfg.Registry.UpdateVolumeGroup(ctx, "g", func(g *registry.VolumeGroup) error {
 		g.ID, g.Machine, g.Volumes, g.Backup.Time = "g", "m1", []unit.Volume{{Name: "rows"}}, time.Now().Add(-2*time.Hour)
-		g.Holders = []registry.Holder{{Machine: "m2", Time: time.Now().Add(-time.Hour), Behind: true}}
+		g.Holders = []registry.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Now().Add(-time.Hour), Behind: true}}
+		g.Epoch = "e"
+		g.Kept = []registry.KeptData{{Name: "k", Machine: "m1", Time: time.Now().Add(-time.Minute), Update: &registry.Update{}}}
 		return nil
 	}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantPage(t, page.New(cfg), http.StatusOK, "copy on m2: behind, 1h0m", "backup: 2h0m", "old, untested", "the copy of volume rows on m2 is behind")
+	wantPage(t, page.New(cfg), http.StatusOK, "before an update, on attic as k: 1m", "copy on m2: behind, 1h0m", "backup: 2h0m", "old, untested", "the copy of volume rows on m2 is behind")
 }

@@ -16,6 +16,7 @@ type evidence struct {
 	hasBegun     bool // a move has made its epoch live
 	isForgotten  bool // VolumeGroup.Covered names it
 	isSuperseded bool // later data of its epoch is covered, kept or here
+	hasEnded     bool // as a point from before an update, it has left the record or has expired
 }
 
 // fate is what becomes of a subvolume. The zero value keeps it as it is.
@@ -34,6 +35,7 @@ const (
 	goesWithItsMove  // the move has ended before a unit could write
 	goesByCommand    // a user has given it up
 	goesAsSuperseded // later data of its epoch exists
+	goesAsEnded      // the time of the point is over
 )
 
 func (f fate) deletes() bool { return f >= goesAsScratch }
@@ -60,6 +62,10 @@ func fateOf(e evidence) fate {
 			return goesByCommand
 		}
 		return getsRecord
+	case "undo":
+		if e.hasEnded {
+			return goesAsEnded
+		}
 	case "next":
 		isNeeded := e.isOfThisEpoch || e.isAwaited
 		if !isNeeded && e.hasBegun {

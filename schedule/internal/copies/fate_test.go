@@ -12,12 +12,12 @@ func allEvidence(t *testing.T) (all []evidence) {
 	var e evidence
 	facts := []*bool{
 		&e.isInUse, &e.isNamed, &e.isOfThisEpoch, &e.isOnSource, &e.hasFault,
-		&e.isAwaited, &e.hasBegun, &e.isForgotten, &e.isSuperseded,
+		&e.isAwaited, &e.hasBegun, &e.isForgotten, &e.isSuperseded, &e.hasEnded,
 	}
 	if want := reflect.TypeFor[evidence]().NumField() - 1; len(facts) != want {
 		t.Fatalf("the test varies %d of %d facts", len(facts), want)
 	}
-	for _, e.kind = range []string{"live", "snap", "kept", "next", "work", "later"} {
+	for _, e.kind = range []string{"live", "snap", "kept", "undo", "next", "work", "later"} {
 		for bits := range 1 << len(facts) {
 			for i, fact := range facts {
 				*fact = bits>>i&1 == 1
@@ -41,6 +41,7 @@ func TestASubvolumeGoesIfAndOnlyIfNothingNeedsIt(t *testing.T) {
 			"no user has given it up":         e.kind == "kept" && !e.isForgotten,
 			"it is the last of a past epoch":  isLastOfItsEpoch && !e.isOfThisEpoch,
 			"the live data is lost":           isLastOfItsEpoch && e.hasFault,
+			"an undo may need it":             e.kind == "undo" && !e.hasEnded,
 			"its move goes on":                e.kind == "next" && e.isAwaited,
 			"it is the data of this epoch":    e.kind == "next" && e.isOfThisEpoch,
 			"it was the data of a past epoch": e.kind == "next" && e.hasBegun,

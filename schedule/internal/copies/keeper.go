@@ -10,6 +10,7 @@
 //	compare.go      finds the copies that differ from their source
 //	backup.go       gives snapshots to restic, and tests the restore
 //	storebackup.go  does the same for the store, and thins the repository
+//	update.go       takes a snapshot before each update of the units
 //	units.go        brings volumes into the pool, and to their units
 //
 // The folder of a group in the pool has these subvolumes. VERSION grows with each change, and TIME is in seconds:
@@ -18,6 +19,7 @@
 //	next-EPOCH                the same, until the record names its epoch
 //	snap-EPOCH-VERSION-TIME   a read-only snapshot; it has this name on all machines
 //	kept-EPOCH-VERSION-TIME   a snapshot that only a command deletes
+//	undo-EPOCH-VERSION-TIME   a snapshot from before an update
 //	work-NAME                 a backup, a test or an export uses it
 package copies
 
@@ -70,6 +72,7 @@ type Disk interface {
 	Attach(ctx context.Context, live string, v unit.Volume) error
 	Detach(ctx context.Context, live string, v unit.Volume) error
 	Drop(ctx context.Context, live string, v unit.Volume) error
+	CopyVolume(ctx context.Context, from, to string, v unit.Volume) error
 	Extract(ctx context.Context, name, dir string, report func(bytes int64)) error
 	Export(ctx context.Context, name, volume string, w io.Writer) error
 	Import(ctx context.Context, live, volume string, r io.Reader, keep func() error) error
@@ -175,6 +178,7 @@ func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name strin
 	}
 	for _, g := range cache.VolumeGroups() {
 		add("sweep", g, k.sweeps())
+		add("end of recovery points", g, k.endPoints)
 		if _, isUp := cache.Machine(g.Machine); isUp && g.Holder(k.self) != nil {
 			add("copy", g, k.follow)
 			if !cache.Repository().IsOn() {
@@ -184,6 +188,7 @@ func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name strin
 		if g.Machine == k.self && g.Epoch != "" {
 			add("snapshot", g, k.snapshots())
 			add("check of the holders", g, k.judgements())
+			add("record of the units", g, k.followUnits)
 		}
 		if cache.Repository().IsOn() && g.Epoch != "" && saverOf(cache, g) == k.self {
 			add("backup", g, k.backups())
@@ -286,7 +291,7 @@ type subvolume struct {
 	time                     time.Time
 }
 
-var subvolumeName = regexp.MustCompile(`^([a-z2-7]{10})/(live|next|snap|kept|work)-([a-z2-7]+)(?:-(\d+)-(\d+))?$`)
+var subvolumeName = regexp.MustCompile(`^([a-z2-7]{10})/(live|next|snap|kept|undo|work)-([a-z2-7]+)(?:-(\d+)-(\d+))?$`)
 
 func parse(name string) subvolume {
 	m := subvolumeName.FindStringSubmatch(name)

@@ -22,7 +22,10 @@ func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(regist
 	case procedure.ReadPoint:
 		return k.restore(ctx, m, progress)
 	case procedure.Fence:
-		return k.fence(ctx, m, progress)
+		if err := k.fence(ctx, m, progress); err != nil || m.Group.Undo == nil {
+			return err
+		}
+		return k.addNewVolumes(ctx, m)
 	case procedure.FenceAndUse:
 		if err := k.fence(ctx, m, progress); err != nil {
 			return err
@@ -76,7 +79,8 @@ func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, a
 	if err == nil {
 		err = fill(next)
 	}
-	if err == nil && procedure.KindOf(m) != procedure.Extract {
+	mustBeComplete := procedure.KindOf(m) != procedure.Extract && m.Group.Undo == nil // see addNewVolumes
+	if err == nil && mustBeComplete {
 		err = k.checkComplete(next, groups.WithID(m.Group.ID).Volumes)
 	}
 	if err == nil {

@@ -166,6 +166,7 @@ const errorTrailer = "Strake-Error"
 // ServeHTTP answers the Keepers of other machines. The caller authenticates them. The query has a group, and one of:
 //
 //	take=1                         the result of take
+//	before=UNIT&file=HASH          nothing, after takePoint
 //	sum=NAME                       the sum of a snapshot, or nothing if this machine lacks it
 //	send=NAME&have=NAME&for=ID     the snapshot, as a difference to one of those that the other machine has
 func (k *Keeper) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -180,6 +181,9 @@ func (k *Keeper) serve(ctx context.Context, w io.Writer, query url.Values) error
 		latest, err := k.take(ctx, id)
 		fmt.Fprint(w, latest)
 		return err
+	}
+	if query.Has("before") {
+		return k.takePoint(ctx, id, query.Get("before"), query.Get("file"))
 	}
 	for _, name := range append(query["have"], name) {
 		defer k.pin(name)()

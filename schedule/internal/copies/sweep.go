@@ -77,15 +77,27 @@ func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
 		}
 	}
 	_, isSourceUp := s.cache.Load().Machine(s.g.Machine)
+	isSourceLost := !isSourceUp || s.g.Fault != ""
 	switch h := s.g.Holder(s.self); {
 	case s.g.Machine == s.self:
-	case newest.name != "" && h == nil && (!isSourceUp || s.g.Fault != ""),
-		newest.name != "" && h != nil && !h.Damaged && !parse(h.Snapshot).covers(newest):
+	case newest.name != "" && h == nil && isSourceLost,
+		newest.name != "" && h != nil && !h.Damaged && !parse(h.Snapshot).covers(newest),
+		newest.name != "" && h != nil && isSourceLost && s.hasRecovered(*h):
 		return true, s.record(ctx, s.g, newest)
 	case h != nil && h.Snapshot != "" && s.all[h.Snapshot].name == "":
 		return true, s.update(ctx, s.g, func(g *registry.VolumeGroup) { transition.CopyLost(g, s.self, textOf(broken)) })
 	}
 	return false, nil
+}
+
+// hasRecovered reports whether a copy was out of use only while its pool took no writes. With a source, the next
+// copy would tell.
+func (s sweep) hasRecovered(h registry.Holder) bool {
+	if !h.Filling || h.Damaged || h.Error == "" {
+		return false
+	}
+	_, err := s.Disk.Version(h.Snapshot)
+	return err == nil
 }
 
 func (s sweep) visit(ctx context.Context, o subvolume) error {
@@ -122,7 +134,15 @@ func (s sweep) evidenceOf(o subvolume) evidence {
 		hasBegun:      slices.Contains(g.Covered, epoch.Live(g.ID, o.epoch)),
 		isForgotten:   slices.Contains(g.Covered, o.name),
 		isSuperseded:  s.isSuperseded(o),
+		hasEnded:      s.hasEnded(o),
 	}
+}
+
+// hasEnded reports whether the time of a point is over. A point that is newer than the record has never been in it.
+func (s sweep) hasEnded(o subvolume) bool {
+	wasRecorded := !o.time.After(s.g.LastUpdate)
+	isExpired := time.Since(o.time) > transition.PointLife
+	return (wasRecorded || isExpired) && !transition.HasKept(s.g, o.name)
 }
 
 // isInUse first forgets the parents that no machine needs any more.
@@ -157,10 +177,13 @@ func (s sweep) isMoving(epoch string) bool {
 func (s sweep) isSuperseded(o subvolume) bool {
 	names := slices.Clone(s.g.Covered)
 	for _, kept := range s.g.Kept {
-		names = append(names, kept.Snapshot)
+		if kept.Update == nil {
+			names = append(names, kept.Snapshot)
+		}
 	}
 	for _, other := range s.all {
-		if other.epoch == o.epoch && (other.kind == "live" || other.version > o.version) {
+		isLater := other.kind == "live" || other.version > o.version
+		if other.epoch == o.epoch && isLater && other.kind != "undo" { // such a point does not last
 			return true
 		}
 	}
@@ -180,11 +203,12 @@ func (s sweep) retire(ctx context.Context, live subvolume) error {
 		live.version, err = s.Disk.Version(live.name)
 	}
 	isSame := func(name string) bool { return parse(name).covers(live) && live.covers(parse(name)) }
+	isKept := func(k registry.KeptData) bool { return k.Machine == s.self && k.Update == nil && isSame(k.Snapshot) }
 	switch {
 	case err != nil:
 	case slices.ContainsFunc(s.g.Covered, isSame):
 		err = s.endLoss(ctx, live.epoch)
-	case !slices.ContainsFunc(s.g.Kept, func(k registry.KeptData) bool { return k.Machine == s.self && isSame(k.Snapshot) }):
+	case !slices.ContainsFunc(s.g.Kept, isKept):
 		_, err = s.keep(ctx, s.g, live.name)
 	}
 	if err != nil {
@@ -234,15 +258,21 @@ func (k *Keeper) keep(ctx context.Context, g registry.VolumeGroup, live string) 
 
 // report records kept data. It completes the record of a fail-over, if there is one.
 func (k *Keeper) report(ctx context.Context, g registry.VolumeGroup, s subvolume) error {
-	volumes, err := k.Disk.Volumes(s.name)
+	kept, err := k.describeKept(fmt.Sprint(s.epoch, "-", s.version), s)
 	if err != nil || transition.HasKept(g, s.name) {
 		return err
 	}
-	kept := registry.KeptData{Name: fmt.Sprint(s.epoch, "-", s.version), Machine: k.self, Snapshot: s.name, Time: s.time}
+	return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.Kept(g, s.epoch, kept) })
+}
+
+// describeKept returns the entry for a snapshot of this machine.
+func (k *Keeper) describeKept(name string, s subvolume) (registry.KeptData, error) {
+	kept := registry.KeptData{Name: name, Machine: k.self, Snapshot: s.name, Time: s.time}
+	volumes, err := k.Disk.Volumes(s.name)
 	for _, v := range volumes {
 		kept.Volumes = append(kept.Volumes, v.Name)
 	}
-	return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.Kept(g, s.epoch, kept) })
+	return kept, err
 }
 
 // dropOthers takes the volumes out of live data that have left its group, and keeps them. The caller holds the lock.

@@ -223,7 +223,7 @@ func (p *Pool) Grow(ctx context.Context, more int64) error {
 	}
 	err := p.growImage(ctx, more)
 	if _, free := space(p.Dir); free < more+reserve {
-		return fmt.Errorf("the pool %s has no room for %d MiB more, and cannot grow", p.Dir, (more+reserve)>>20)
+		return fmt.Errorf("the pool %s has no room for %d MiB more, and cannot grow: %w", p.Dir, (more+reserve)>>20, unix.ENOSPC)
 	}
 	if isForNewData {
 		p.shrinker.pause(time.Now())

@@ -386,6 +386,24 @@ func (p Pooled) Drop(ctx context.Context, live string, v unit.Volume) error {
 	return os.RemoveAll(p.folder(live, v))
 }
 
+// CopyVolume copies a volume into another subvolume, in place of an unfinished copy. Its manifest comes last.
+func (p Pooled) CopyVolume(ctx context.Context, from, to string, v unit.Volume) error {
+	m, err := p.find(from, v.Name)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(os.RemoveAll(p.folder(to, v)), os.Mkdir(p.folder(to, v), 0o700)); err != nil {
+		return err
+	}
+	err = p.Guard(ctx, func(int64) {}, func(ctx context.Context) error {
+		return filetree.Copy(ctx, p.data(from, v), p.data(to, v), func(int64) {})
+	})
+	if err != nil {
+		return err
+	}
+	return p.write(to, m)
+}
+
 // Describe brings the settings in live data up to date. If the Runner does not answer, the old ones stay.
 func (p Pooled) Describe(ctx context.Context, live string) error {
 	all, err := p.manifests(live)

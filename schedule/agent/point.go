@@ -1,0 +1,111 @@
+package agent
+
+import (
+	"context"
+	"slices"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// pointKeeper is a Pool that keeps recovery points from before updates, see [registry.Update].
+type pointKeeper interface {
+	// KeepPoints returns nil when a unit may be loaded with its file.
+	KeepPoints(ctx context.Context, u registry.Unit) error
+}
+
+// points holds back a new file of a unit until the data that it may change has a recovery point. It is owned by the
+// reconciler.
+type points struct {
+	keeper pointKeeper // may be nil
+	byUnit map[string]*pointRequest
+}
+
+// pointRequest is one attempt to get the points for one load of a unit.
+type pointRequest struct {
+	hash   unit.Hash
+	isDone bool
+	err    error // of this attempt, or of the one before while it runs
+}
+
+// pointFacts is the state of the request for a unit.
+type pointFacts struct {
+	isMissing bool
+	isRunning bool
+	err       error
+}
+
+func (p *points) facts(u desiredUnit, groups registry.VolumeGroups) (f pointFacts) {
+	needsPoint := func(g registry.VolumeGroup) bool { return transition.NeedsPoint(g, u.original()) }
+	f.isMissing = p.keeper != nil && slices.ContainsFunc(groups, needsPoint)
+	if q := p.byUnit[u.Name]; q != nil && q.hash == u.stored {
+		hasSucceeded := q.isDone && q.err == nil
+		f.isMissing = f.isMissing && !hasSucceeded
+		f.isRunning = !q.isDone
+		f.err = q.err
+	}
+	return f
+}
+
+// begin requests the points for a unit.
+func (p *points) begin(c *candidate) {
+	p.byUnit[c.unit.Name] = &pointRequest{hash: c.unit.stored, err: c.point.err}
+}
+
+// keepPoints runs the chores of the requests. A request ends with the load of its unit.
+func (r *reconciler) keepPoints(ctx context.Context, actual map[string]unit.State) {
+	for name, q := range r.points.byUnit {
+		u := r.desired[name]
+		if u.stored != q.hash || u.paused || actual[name].Name != "" {
+			delete(r.points.byUnit, name)
+			continue
+		}
+		if q.isDone {
+			continue
+		}
+		done, err := r.chores.result(ctx, q, func(ctx context.Context) error { return r.points.keeper.KeepPoints(ctx, u.original()) })
+		if !done {
+			continue
+		}
+		isNews := err == nil || q.err == nil
+		q.isDone = true
+		q.err = err
+		if isNews {
+			delete(r.retries, name)
+		}
+	}
+}
+
+// checkPoint lets a new file load only after the snapshot of the data that it may change.
+func checkPoint(c *candidate) decision {
+	if !c.point.isMissing {
+		return decision{}
+	}
+	d := waitQuietly("its data gets a recovery point")
+	if c.point.err != nil {
+		d = refuse(code.UnitNoPoint, "no recovery point from before the update: "+c.point.err.Error())
+	}
+	if !c.point.isRunning {
+		d.step = keepPoints
+	}
+	return d
+}
+
+// filesOfPoints returns the files that a unit had at the recovery points.
+func filesOfPoints(groups registry.VolumeGroups, name string) (files []unit.Hash) {
+	for _, g := range groups {
+		for _, k := range g.Kept {
+			if k.Update == nil {
+				continue
+			}
+			for _, v := range k.Update.Before {
+				if h, err := unit.ParseHash(v.Hash); err == nil && v.Unit == name {
+					files = append(files, h)
+				}
+			}
+		}
+	}
+	return files
+}

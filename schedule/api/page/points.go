@@ -1,0 +1,38 @@
+package page
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// safetyOf returns a line for each recovery point of a group, newest first. The copies and the backup that do not
+// exist yet come last.
+func safetyOf(l *registry.Layout, g registry.VolumeGroup, name func(id string) string) (lines []string) {
+	now := time.Now()
+	copyOn := func(h registry.Holder) string { return "copy on " + name(h.Machine) + ": " + h.Describe(now) }
+	backup := "backup: " + g.Backup.Describe(now)
+	for _, p := range l.RecoveryPoints(g, nil) {
+		age := max(now.Sub(p.Time), 0).Round(time.Second)
+		switch p.Kind {
+		case registry.PointCopy:
+			lines = append(lines, copyOn(*g.Holder(p.Machine)))
+		case registry.PointBackup:
+			lines = append(lines, backup)
+		case registry.PointUpdate:
+			lines = append(lines, fmt.Sprintf("before an update, on %s as %s: %v old", name(p.Machine), p.Name, age))
+		default:
+			lines = append(lines, fmt.Sprintf("kept on %s as %s: %v old", name(p.Machine), p.Name, age))
+		}
+	}
+	for _, h := range g.Holders {
+		if h.Snapshot == "" {
+			lines = append(lines, copyOn(h))
+		}
+	}
+	if g.ID != "" && g.Backup.Time.IsZero() {
+		lines = append(lines, backup)
+	}
+	return lines
+}

@@ -1,0 +1,76 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// backupListLimit is the time for which a request waits for the repository.
+const backupListLimit = 20 * time.Second
+
+// BackupSource reads the repository of the backups.
+type BackupSource interface {
+	// Backups returns a point for each backup that a restore of the group may take.
+	Backups(ctx context.Context, g registry.VolumeGroup) ([]registry.RecoveryPoint, error)
+}
+
+// PointList has the recovery points of a volume group.
+type PointList struct {
+	// Points are sorted, newest first.
+	Points []registry.RecoveryPoint `json:"points"`
+	// BackupError is the reason why Points has at most the last backup, or "".
+	BackupError string `json:"backupError,omitempty"`
+}
+
+// RecoveryPoints lists the copies, the kept data and the backups of the group that has a volume of a machine. If the
+// server is too old, the error matches [errors.ErrUnsupported].
+func (c *Client) RecoveryPoints(ctx context.Context, volume, machineID string) (PointList, error) {
+	list, err := get[PointList](ctx, c, "points", url.Values{"volume": {volume}, "machineID": {machineID}})
+	if isUnknownRoute(err) {
+		err = fmt.Errorf("the server is too old to list recovery points, upgrade it: %w", errors.ErrUnsupported)
+	}
+	return list, err
+}
+
+func (s *Server) listPoints(w http.ResponseWriter, r *http.Request, _ string) error {
+	l, err := s.reg.Layout(r.Context())
+	if err != nil {
+		return err
+	}
+	volume := r.URL.Query().Get("volume")
+	g := l.VolumeGroups().Of(volume, r.URL.Query().Get("machineID"))
+	if g.ID == "" {
+		return failure(http.StatusBadRequest, fmt.Sprintf("volume %s is in no pool of that machine; only volumes with Copies= have recovery points", volume))
+	}
+	var list PointList
+	var backups []registry.RecoveryPoint
+	if l.Repository().Address != "" {
+		backups, err = s.readBackups(r.Context(), g)
+	}
+	if err != nil {
+		list.BackupError = err.Error()
+	}
+	list.Points = append([]registry.RecoveryPoint{}, l.RecoveryPoints(g, backups)...)
+	return sendJSON(w, http.StatusOK, list)
+}
+
+// readBackups returns nil only with an error.
+func (s *Server) readBackups(ctx context.Context, g registry.VolumeGroup) ([]registry.RecoveryPoint, error) {
+	if s.cfg.Backups == nil {
+		return nil, errors.New("this machine does not read the repository")
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, backupListLimit, errors.New("timeout: the repository does not answer"))
+	defer cancel()
+	all, err := s.cfg.Backups.Backups(ctx, g)
+	if err != nil {
+		return nil, cmp.Or(context.Cause(ctx), err)
+	}
+	return append([]registry.RecoveryPoint{}, all...), nil
+}

@@ -1,0 +1,346 @@
+package deploy_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// damage is the key in tree.Rows that a unit with the option Migrates= of its model sets, as soon as it starts.
+const damage = "damage"
+
+// migrate changes the live data of the volumes that a starting unit names, on any machine. The caller holds the lock.
+func (p *pools) migrate(u *modelUnit) {
+	for _, volume := range u.get("Migrates") {
+		for _, d := range p.disks {
+			if t := d.at(volume); t != nil && t != d.plain {
+				t.Rows[damage] = append(slices.Clip(t.Rows[damage]), p.clock)
+				t.Version++
+			}
+		}
+	}
+}
+
+// version returns the shop with a web server on m3. Only the application connects that unit with the data.
+func version(options, web string) string {
+	return shopWith(options) + "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nMachineID=m3\n[X-Model]\n" + web + "\n"
+}
+
+// migration returns a job beside the database.
+func migration(model string) string {
+	return "-- migrate.service --\n[Unit]\nRequires=db.service\n[Service]\nType=oneshot\n[X-Fleet]\nOnce=yes\n[X-Model]\nRunTime=1s\n" + model + "\n"
+}
+
+func (p *pools) openShop(text string) {
+	p.Helper()
+	p.folderName = "shop"
+	p.deploy(text)
+	time.Sleep(80 * time.Second)
+}
+
+// failToDeploy returns the point that the failure leads to.
+func (p *pools) failToDeploy(text string) registry.RecoveryPoint {
+	p.Helper()
+	_, failure := p.apply(files(text), deploy.PlanOptions{})
+	point, ok, err := deploy.UndoPointAfter(p.Context(), p.client, failure)
+	if !ok {
+		p.Fatalf("got no point and %v after the error %v", err, failure)
+	}
+	time.Sleep(40 * time.Second)
+	return point
+}
+
+func (p *pools) undo(kept string) error {
+	q := registry.Recovery{Volume: "rows"}
+	q.Kept = kept
+	_, err := deploy.UndoUpdate(p.limited(), p.client, q, deploy.RecoverOptions{Accept: func(deploy.VolumeRecovery) bool { return true }})
+	return err
+}
+
+func (p *pools) acknowledged(volume string) (rows []int) {
+	p.locked(func() { rows = slices.Clone(p.rows[volume]) })
+	return rows
+}
+
+func (p *pools) rowsOn(volume, key string) (rows []int) {
+	p.Helper()
+	groups := p.groups()
+	g := groups[slices.IndexFunc(groups, func(g registry.VolumeGroup) bool { return g.Has(volume) })]
+	p.locked(func() { rows = p.disks[g.Machine].at(volume).Rows[key] })
+	return rows
+}
+
+// wantUndone requires the files of a folder, no damage, and some rows.
+func (p *pools) wantUndone(text string, rows []int) {
+	p.Helper()
+	p.want(p.problems(), "")
+	p.want(p.rowsOn("rows", damage), `\[\]`)
+	live := p.rowsOn("rows", "rows")
+	if len(live) < len(rows) || !slices.Equal(live[:len(rows)], rows) {
+		p.Errorf("got the rows %v, want them to begin with %v", live, rows)
+	}
+	changes, err := p.apply(files(text), deploy.PlanOptions{})
+	p.ok(err)
+	if strings.Contains(changes, "replace") || strings.Contains(changes, "start") {
+		p.Errorf("the old folder still has changes: %s", changes)
+	}
+}
+
+func (p *pools) points() (kinds []string) {
+	p.Helper()
+	list, err := p.client.RecoveryPoints(p.Context(), "rows", p.group().Machine)
+	p.ok(err)
+	for _, point := range list.Points {
+		kinds = append(kinds, string(point.Kind))
+	}
+	return kinds
+}
+
+func TestOneCommandTakesBackAFailedUpdateWithItsData(t *testing.T) {
+	old := version("Copies=2", "")
+	const bad = "Migrates=rows\nFault=exit"
+	for name, next := range map[string]string{
+		"in the database":    version("Copies=2\n[X-Model]\n"+bad, ""),
+		"on another machine": version("Copies=2", bad),
+		"in a new job":       old + migration(bad),
+		"with a new volume":  version("Copies=2\n[Container]\nVolume=cache:/cache", bad),
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				p.openShop(old)
+				p.want(p.points(), `\[copy\]`)
+				rows := p.acknowledged("rows")
+				p.locked(func() { p.allowsTornVolumes = name == "with a new volume" })
+				point := p.failToDeploy(next)
+				p.want(p.rowsOn("rows", damage), `\[\d.*`) // data never goes back unasked
+				p.want(p.points(), `\[copy before-update\]`)
+				p.ok(p.undo(point.Name))
+				p.wantUndone(old, rows)
+				p.want(fmt.Sprint(p.lost()), `\d+ 0`)
+			})
+		})
+	}
+}
+
+func TestAPointHasTheLastWriteOfTheOldUnit(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		const old = dbOnM1 + "Copies=1\n[X-Model]\nStopTime=9s\n"
+		p.openShop(old)
+		point := p.failToDeploy(old + "Migrates=rows\nFault=exit\n")
+		p.want(p.notices(), ".*has its previous file.*")
+		migrated := p.rowsOn("rows", damage)[0]
+		rows := slices.DeleteFunc(p.acknowledged("rows"), func(row int) bool { return row > migrated })
+		o, err := p.reg.Overview(p.Context())
+		p.ok(err)
+		p.want(fmt.Sprint(o.Notices), ".*fleetctl volume undo /srv/wal --kept "+point.Name+".*")
+		p.ok(p.undo(""))
+		p.wantUndone(old, rows)
+		if strings.Contains(fmt.Sprint(p.notices()), "previous file") {
+			p.Errorf("the status still has the failed rollout: %v", p.notices())
+		}
+		if err := p.undo(""); !errors.Is(err, deploy.ErrNoPoint) {
+			p.Errorf("a second undo gives %v, want ErrNoPoint", err)
+		}
+	})
+}
+
+func TestAnUpdateThatHasPassedItsTrialCanBeUndoneAndRepeated(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		const worker = "-- worker.service --\n[Service]\nExecStart=/worker\n"
+		old := version("Copies=2", "") + migration("") + worker
+		next := version("Copies=2", "Version=2") + migration("Migrates=rows")
+		p.openShop(old)
+		rows := p.acknowledged("rows")
+		_, err := p.apply(files(next), deploy.PlanOptions{Prune: true, Application: "shop"})
+		p.ok(err)
+		p.deploy(next + "-- blog.service --\n[Service]\nExecStart=/blog\n")
+		p.ok(p.client.MoveVolume(p.limited(), "rows", "m1", "m2", nil))
+		time.Sleep(30 * time.Minute) // unused files go meanwhile
+
+		p.ok(p.undo(p.group().Kept[0].Name))
+		p.want(p.where("worker.service")+"|"+p.where("blog.service"), `m\d\|`)
+		p.wantUndone(old, rows)
+
+		p.deploy(next)
+		p.want(p.rowsOn("rows", damage), `\[\d+\]`) // the job has run again
+	})
+}
+
+func TestRetriesDoNotPushOutTheGoodPoint(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		old := version("Copies=1", "Version=good")
+		p.openShop(version("Copies=1", ""))
+		p.deploy(old)
+		rows := p.acknowledged("rows")
+		first := p.failToDeploy(version("Copies=1", "Migrates=rows\nFault=exit"))
+		for try := range 8 {
+			point := p.failToDeploy(version("Copies=1", fmt.Sprint("Migrates=rows\nFault=exit\nTry=", try/2)))
+			p.want(point.Name, first.Name)
+		}
+		p.want(p.kinds(), "m1:live m1:snap( m1:undo){5}")
+		p.ok(p.undo(""))
+		p.wantUndone(old, rows)
+	})
+}
+
+func TestHastyFixesDoNotPushOutTheGoodPoint(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		old := version("Copies=1", "")
+		p.openShop(old)
+		rows := p.acknowledged("rows")
+		p.deploy(version("Copies=1", "Migrates=rows"))
+		good := p.group().Kept[0].Name
+		for try := range 8 {
+			p.deploy(version("Copies=1", fmt.Sprint("Try=", try)))
+		}
+		p.ok(p.undo(good))
+		p.wantUndone(old, rows)
+	})
+}
+
+func TestAnUndoTakesAllGroupsOfTheApplication(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		pages := strings.Replace(wiki, "m1", "m2", 1)
+		old := version("Copies=1", "") + pages
+		p.openShop(old)
+		rows := p.acknowledged("rows")
+		point := p.failToDeploy(version("Copies=1", "Migrates=rows\nMigrates=pages\nFault=exit") + pages)
+		p.want(p.rowsOn("pages", damage), `\[\d.*`)
+		q := registry.Recovery{Volume: point.Volume}
+		q.Kept = point.Name
+		if _, err := deploy.UndoUpdate(p.limited(), p.client, q, deploy.RecoverOptions{}); !errors.Is(err, deploy.ErrRisky) {
+			p.Errorf("got %v without Accept, want ErrRisky", err)
+		}
+		p.ok(p.undo(""))
+		p.wantUndone(old, rows)
+		p.want(p.rowsOn("pages", damage), `\[\]`)
+		p.want(p.points(), `\[kept before-update\]`)
+	})
+}
+
+func TestOnlyANewFileOfTheApplicationLeavesAPoint(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.openShop(version("Copies=2", "") + "-- api@.service --\n[Service]\nExecStart=/api\n-- api@1.service --\n[Service]\nExecStart=/api\n")
+		p.ok(p.client.Restart(p.limited(), []string{db, "web.service"}, nil))
+		p.ok(p.client.Drain(p.limited(), "m1"))
+		p.powerOff("m3")
+		p.powerOn("m3")
+		plan, err := deploy.NewScalePlan(p.Context(), p.client, deploy.Scale{Template: "api@.service", Instances: 3})
+		p.ok(err)
+		p.ok(plan.Apply(p.limited(), p.client, deploy.WaitOptions{}))
+		p.folderName = "blog"
+		p.deploy("-- blog.service --\n[Service]\nExecStart=/blog\n")
+		p.want(p.points(), `\[copy\]`)
+	})
+}
+
+func TestAPointEnds(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.openShop(version("Copies=1", ""))
+		for try := range 3 {
+			p.deploy(version("Copies=1", fmt.Sprint("Try=", try)))
+		}
+		p.want(p.notices(), `\[volume \S+ gets no backups\]`)
+		p.ok(p.client.ForgetKept(p.Context(), p.group().Kept[0].Name))
+		p.want(p.kinds(), "m1:live m1:snap m1:undo m1:undo")
+
+		last := p.group().Kept[1]
+		p.want(last.Update.Expires.Sub(last.Time), "168h0m0s")
+		p.locked(func() { p.disks["m1"].isFull = true })
+		p.want(p.kinds()+" "+p.group().Kept[0].Name, "m1:live m1:snap m1:undo "+last.Name)
+
+		p.ok(p.reg.UpdateVolumeGroup(p.Context(), p.group().ID, func(g *registry.VolumeGroup) error {
+			g.Kept[0].Update.Expires = time.Now()
+			return nil
+		}))
+		p.want(p.kinds(), "m1:live m1:snap")
+	})
+}
+
+func TestAnUpdateNeverLacksItsPointInSilence(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.openShop(version("Copies=1", ""))
+		p.locked(func() { p.disks["m1"].refusesPoints = true })
+		_, err := p.apply(files(version("Copies=1", "Migrates=rows")), deploy.PlanOptions{})
+		p.want(err, ".*no recovery point from before the update: volume .*no space left.*")
+		p.want(p.problems()+p.where("web.service"), "m3")
+		p.want(p.rowsOn("rows", damage), `\[\]`)
+
+		p.powerOff("m1")
+		time.Sleep(time.Minute)
+		out, _ := p.apply(files(version("Copies=1", "Version=maintenance")), deploy.PlanOptions{}) // the database is down
+		p.want(out, ".*gets no recovery point from before this update: its machine is down.*")
+		u, err := p.reg.Unit(p.Context(), "web.service")
+		p.ok(err)
+		p.want(u.Rollout.State, "complete")
+		events, err := p.reg.Events(p.Context(), time.Time{})
+		p.ok(err)
+		p.want(events, ".*the update of web.service leaves no recovery point.*")
+	})
+}
+
+func TestAnUndoSurvivesALossInEachPhase(t *testing.T) {
+	for _, phase := range []registry.MovePhase{registry.MovePreparing, registry.MoveStopping, registry.MoveCopying, registry.MoveStarting} {
+		for _, lost := range []string{"m1", "m3"} {
+			t.Run(fmt.Sprint(phase, " ", lost), func(t *testing.T) {
+				simulatePools(t, func(p *pools) {
+					old := version("Copies=2", "")
+					p.openShop(old)
+					rows := p.acknowledged("rows")
+					p.deploy(version("Copies=2\n[X-Model]\nMigrates=rows", "Migrates=rows"))
+					point := p.group().Kept[0].Name
+					result := make(chan error, 1)
+					go func() { result <- p.undo(point) }()
+					p.awaitPhase(phase)
+					p.powerOff(lost)
+					time.Sleep(time.Minute)
+					p.powerOn(lost)
+					time.Sleep(time.Minute)
+					if <-result != nil {
+						p.ok(p.undo(point))
+					}
+					p.wantUndone(old, rows)
+				})
+			})
+		}
+	}
+}
+
+func TestTheAdviceLeadsToTheNewestPoint(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=2\nRequire=hostname!=m3")
+		p.enableBackups()
+		p.powerOff("m2")
+		time.Sleep(3 * time.Minute)
+		p.ok(p.client.BackupNow(p.limited(), nil))
+		p.powerOff("m1")
+		p.powerOn("m2")
+		time.Sleep(time.Minute)
+		p.want(p.points(), `\[backup copy\]`)
+		p.want(p.problems(), ".*go on with the last backup: fleetctl volume restore.*")
+		p.wantRisks(registry.MoveRestore, "", "two-writers")
+		p.wantRisks(registry.MoveFailover, "", "lost-writes m2 two-writers older-point backup")
+	})
+}
+
+func TestACopyCountsAgainWhenItsPoolTakesWrites(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover + "\nRequire=hostname!=m3")
+		p.enableBackups()
+		time.Sleep(time.Minute)
+		p.locked(func() { p.disks["m2"].isReadOnly = true })
+		time.Sleep(40 * time.Second)
+		p.powerOff("m1")
+		p.want(p.problems(), ".*The newest point is the copy on m2 .*, but its pool has failed: .*read-only.*")
+		p.wantRisks(registry.MoveRestore, "", "newer-copies m2")
+		p.locked(func() { p.disks["m2"].isReadOnly = false })
+		time.Sleep(2 * time.Minute)
+		p.want(p.where(db), "m2")
+	})
+}

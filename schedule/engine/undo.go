@@ -1,0 +1,79 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// awaitUndo ends the phase "copying" of an undo, whose data is ready. It gives the units their files from before the
+// update, and waits until no machine has a later one: that would change the old data again. The files get no trial,
+// because they may not work on the present data.
+func (r *rollouts) awaitUndo(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
+	const retry = "; the units may have their old files, but the data is unchanged: repeat the command"
+	if !r.isUp(m.To) {
+		return fail(m, r.layout.MachineName(m.To)+" is out of reach"+retry), nil
+	}
+	var err error
+	var late string
+	for _, v := range m.Group.Undo.Units {
+		u, exists := r.cache.Unit(v.Unit)
+		if !exists {
+			continue
+		}
+		isReady, failure := r.putBack(ctx, u, v)
+		err = errors.Join(err, failure)
+		if !isReady || r.runsOtherFile(v) {
+			late = v.Unit
+		}
+	}
+	switch {
+	case late == "":
+		return succeed(m), nil
+	case r.isPast(w.begin.Add(taskLimit)):
+		return fail(m, fmt.Sprintf("%s still has its new file after %v%s", late, taskLimit, retry)), nil
+	}
+	return m, err
+}
+
+// putBack makes the next write for a unit of an undo. It reports true if none was needed.
+func (r *rollouts) putBack(ctx context.Context, u registry.Unit, v registry.UnitVersion) (isReady bool, _ error) {
+	if v.Hash == "" {
+		if u.DesiredState == registry.Inactive {
+			return true, nil
+		}
+		return false, r.reg.SetDesiredState(ctx, u.Name, registry.Inactive)
+	}
+	old, err := unit.ParseHash(v.Hash)
+	if err != nil {
+		return false, err
+	}
+	if last := u.Rollout; last != nil && (last.State != registry.RolloutComplete || last.New != old) {
+		next := *last
+		next.State = registry.RolloutComplete
+		next.Old = u.Hash
+		next.New = old
+		next.Message = ""
+		next.Machine = ""
+		next.Machines = nil
+		next.Journal = nil
+		return false, r.reg.SetRollout(ctx, next)
+	}
+	if u.Hash != old {
+		return false, r.reg.SwapFile(ctx, u.Name, u.Hash, old)
+	}
+	return true, nil
+}
+
+// runsOtherFile reports whether a machine that is up still has another file of a unit.
+func (r *rollouts) runsOtherFile(v registry.UnitVersion) bool {
+	for _, s := range r.cache.States(v.Unit) {
+		if r.isUp(s.Machine) && s.State.Hash.String() != v.Hash {
+			return true
+		}
+	}
+	return false
+}

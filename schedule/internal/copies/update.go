@@ -1,0 +1,228 @@
+//go:build linux
+
+package copies
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"reflect"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/transition"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// pointLimit is the time in which a source must take the snapshot for an update.
+	pointLimit = 2 * time.Minute
+	// pointRetry is the pause before a machine asks again, while the unit or the group is changing.
+	pointRetry = 250 * time.Millisecond
+)
+
+// KeepPoints returns nil when each group that a new file of a unit may change has a point from before it. See
+// registry.Update.
+func (k *Keeper) KeepPoints(ctx context.Context, u registry.Unit) error {
+	if level, err := k.Registry.Level(ctx); err != nil || level < epoch.PointLevel {
+		return err
+	}
+	for pause := time.Duration(0); ; pause = pointRetry {
+		if err := wait.Sleep(ctx, pause); err != nil {
+			return err
+		}
+		// An undo puts its files into the version before it ends, so the moves come first.
+		moves, errMoves := k.Registry.Moves(ctx)
+		groups, errGroups := k.Registry.VolumeGroups(ctx)
+		machines, errMachines := k.Registry.Machines(ctx)
+		if cmp.Or(errMoves, errGroups, errMachines) != nil { // the unit waits for the store, and does not fail
+			continue
+		}
+		groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return !transition.NeedsPoint(g, u) })
+		if len(groups) == 0 || isPartOfUndo(u, moves) {
+			return nil
+		}
+		for _, g := range groups {
+			if err := k.askForPoint(ctx, g, u, machines); err != nil {
+				return fmt.Errorf("volume %s: %w", g.Volumes[0].Name, err)
+			}
+		}
+	}
+}
+
+func isPartOfUndo(u registry.Unit, moves []registry.Move) bool {
+	return slices.ContainsFunc(moves, func(m registry.Move) bool {
+		return !m.Finished() && m.Group.Undo != nil && transition.Has(m.Group.Undo.Units, u.Name, u.Hash)
+	})
+}
+
+// askForPoint lets the update go on without a point if the group can get none. The status has a problem for such a
+// group, and the update may be its cure.
+func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u registry.Unit, machines []registry.Machine) error {
+	reason := cmp.Or(g.Fault, g.Stuck)
+	if !slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == g.Machine }) {
+		reason = "its machine is down"
+	}
+	if reason == "" {
+		ctx, cancel := context.WithTimeout(ctx, pointLimit)
+		defer cancel()
+		_, err := k.ask(ctx, g.Machine, pointLimit, url.Values{"group": {g.ID}, "before": {u.Name}, "file": {u.Hash.String()}})
+		return err
+	}
+	units, err := k.Registry.Units(ctx)
+	if err != nil {
+		return err
+	}
+	now := time.Now().UTC()
+	err = k.Registry.RecordEvent(ctx, registry.Event{
+		ID:      "no point " + g.ID + u.Name + u.Hash.String(),
+		Time:    now,
+		Kind:    registry.EventData,
+		Unit:    u.Name,
+		Problem: true,
+		Text:    fmt.Sprintf("the update of %s leaves no recovery point of volume %s: %s", u.Name, g.Volumes[0].Name, reason),
+	})
+	if err != nil {
+		return err
+	}
+	return ignoreMove(k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UpdateBegan(g, units, registry.KeptData{Time: now}) }))
+}
+
+// ignoreMove is for the calls that KeepPoints repeats until the record is right.
+func ignoreMove(err error) error {
+	if errors.Is(err, errMoved) {
+		return nil
+	}
+	return err
+}
+
+// takePoint is the part of KeepPoints on the source. It does nothing if the request is outdated.
+func (k *Keeper) takePoint(ctx context.Context, id, name, file string) error {
+	return ignoreMove(k.current(ctx, id, func(g registry.VolumeGroup) error {
+		units, err := k.Registry.Units(ctx)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == name && transition.NextFile(u).String() == file })
+		if i < 0 || g.Machine != k.self {
+			return nil
+		}
+		next := units[i]
+		next.Hash = transition.NextFile(next)
+		if len(g.Version) == 0 {
+			transition.UnitsSeen(&g, units, time.Now().UTC())
+		}
+		if !transition.NeedsPoint(g, next) {
+			return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, time.Now().UTC()) })
+		}
+		point, err := k.snapshotBeforeUpdate(ctx, g)
+		if err != nil {
+			return err
+		}
+		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UpdateBegan(g, units, point) })
+	}))
+}
+
+// snapshotBeforeUpdate returns the new point, without its Update. The caller holds the lock.
+func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g registry.VolumeGroup) (point registry.KeptData, _ error) {
+	if _, err := k.open(ctx, g); err != nil {
+		return point, err
+	}
+	// Two snapshots of unchanged data differ only in their second.
+	if err := wait.Sleep(ctx, min(time.Until(g.LastUpdate.Add(time.Second)), time.Second)); err != nil {
+		return point, err
+	}
+	name, err := k.snapshot(ctx, liveOf(g), "undo")
+	if err != nil {
+		return point, err
+	}
+	return k.describeKept(epoch.Name(), parse(name))
+}
+
+// followUnits is the job of a source that keeps registry.VolumeGroup.Version up to date.
+func (k *Keeper) followUnits(ctx context.Context, g registry.VolumeGroup) error {
+	if level, err := k.level(ctx, g); err != nil || level < epoch.PointLevel {
+		return err
+	}
+	cached := g
+	transition.UnitsSeen(&cached, k.cache.Load().Units(), time.Now().UTC())
+	if reflect.DeepEqual(cached.Version, g.Version) {
+		return nil
+	}
+	return k.current(ctx, g.ID, func(g registry.VolumeGroup) error {
+		units, err := k.Registry.Units(ctx)
+		if err != nil {
+			return err
+		}
+		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, time.Now().UTC()) })
+	})
+}
+
+// level spares a group with a version the question, because the level never falls.
+func (k *Keeper) level(ctx context.Context, g registry.VolumeGroup) (int, error) {
+	if len(g.Version) > 0 {
+		return epoch.PointLevel, nil
+	}
+	return k.Registry.Level(ctx)
+}
+
+// endPoints is the job that drops the points of a group. Each machine has it, because theirs may be lost.
+func (k *Keeper) endPoints(ctx context.Context, g registry.VolumeGroup) error {
+	hasPoint := slices.ContainsFunc(g.Kept, func(p registry.KeptData) bool { return p.Update != nil && p.Machine == k.self })
+	isFull := hasPoint && errors.Is(k.Disk.MakeRoom(ctx, nil), syscall.ENOSPC)
+	end := func(g *registry.VolumeGroup) {
+		transition.PointsExpired(g, time.Now())
+		if isFull {
+			transition.PoolFilled(g, k.self)
+		}
+	}
+	cached := g
+	end(&cached)
+	if len(cached.Kept) == len(g.Kept) {
+		return nil
+	}
+	return k.update(ctx, g, end)
+}
+
+// addNewVolumes completes the next epoch of an undo. The volumes that have joined the group since the point keep
+// their present files. The units have stopped.
+func (k *Keeper) addNewVolumes(ctx context.Context, m registry.Move) error {
+	groups, err := k.Registry.VolumeGroups(ctx)
+	if err != nil {
+		return err
+	}
+	g := groups.WithID(m.Group.ID)
+	next := nextOf(g.ID, m.Group.Epoch)
+	has, err := k.Disk.Volumes(next)
+	missing := slices.DeleteFunc(slices.Clone(g.Volumes), func(v unit.Volume) bool {
+		return slices.ContainsFunc(has, func(o unit.Volume) bool { return o.Name == v.Name })
+	})
+	if err != nil || len(missing) == 0 {
+		return err
+	}
+	add := func(from string) error {
+		for _, v := range missing {
+			if err := k.Disk.CopyVolume(ctx, from, next, v); err != nil {
+				return fmt.Errorf("volume %s is newer than the point: %w", v.Name, err)
+			}
+		}
+		_, err := k.Disk.Version(next)
+		return err
+	}
+	_, isUp := k.cache.Load().Machine(g.Machine)
+	switch h := g.Holder(k.self); {
+	case g.Machine == k.self:
+		return add(liveOf(g))
+	case isUp && g.Fault == "":
+		return k.pull(ctx, g.ID, true, func(int64) {}, add)
+	case h != nil && h.Snapshot != "":
+		return k.locked(ctx, g.ID, func() error { return add(h.Snapshot) })
+	}
+	return fmt.Errorf("volume %s is newer than the point, and is out of reach: bring it back, or forget it", missing[0].Name)
+}

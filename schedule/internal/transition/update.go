@@ -1,0 +1,243 @@
+package transition
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file has the rules for the recovery points from before updates, see registry.Update.
+
+const (
+	// PointLife is the time after which a point goes.
+	PointLife = 7 * 24 * time.Hour
+	// maxPoints bounds the points of a group, because each one holds on to old blocks.
+	maxPoints = 5
+	// retryWindow is the time after a failed update in which the next one counts as a retry.
+	retryWindow = 24 * time.Hour
+	// goneLife is the time for which a destroyed unit stays in the version. An update destroys the units that are in
+	// its way, and may then pull images for a long time.
+	goneLife = 20 * time.Minute
+)
+
+// NeedsPoint reports whether a group needs a point before a unit is loaded with its file.
+func NeedsPoint(g registry.VolumeGroup, u registry.Unit) bool {
+	r := u.Rollout
+	hasPreviousFile := r != nil && r.State != registry.RolloutComplete && r.Old == u.Hash
+	return len(g.Volumes) > 0 && g.Affects(u) && !hasPreviousFile && !Has(g.Version, u.Name, u.Hash)
+}
+
+// Has reports whether a version has a unit with a file. A further instance of a template is nothing new.
+func Has(version []registry.UnitVersion, name string, file unit.Hash) bool {
+	if i := indexOf(version, name); i >= 0 {
+		return version[i].Hash == file.String()
+	}
+	template := unit.Name(name).Template()
+	return template != "" && slices.ContainsFunc(version, func(v registry.UnitVersion) bool {
+		return unit.Name(v.Unit).Template() == template && v.Hash == file.String()
+	})
+}
+
+func indexOf(version []registry.UnitVersion, name string) int {
+	return slices.IndexFunc(version, func(v registry.UnitVersion) bool { return v.Unit == name })
+}
+
+func hashIn(version []registry.UnitVersion, name string) string {
+	if i := indexOf(version, name); i >= 0 {
+		return version[i].Hash
+	}
+	return ""
+}
+
+// with returns a sorted version that has an entry in place of the one for the same unit.
+func with(version []registry.UnitVersion, v registry.UnitVersion) []registry.UnitVersion {
+	version = slices.DeleteFunc(slices.Clone(version), func(o registry.UnitVersion) bool { return o.Unit == v.Unit })
+	version = append(version, v)
+	slices.SortFunc(version, func(a, b registry.UnitVersion) int { return strings.Compare(a.Unit, b.Unit) })
+	return version
+}
+
+func entryOf(u registry.Unit, file unit.Hash) registry.UnitVersion {
+	return registry.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.Application}
+}
+
+// previousFile returns the file that a unit has last worked with.
+func previousFile(u registry.Unit) unit.Hash {
+	if u.RollingOut() {
+		return u.Rollout.Old
+	}
+	return u.Hash
+}
+
+// NextFile returns the file that a unit has, or is about to get.
+func NextFile(u registry.Unit) unit.Hash {
+	if u.RollingOut() && u.Rollout.State != registry.RolloutFailed {
+		return u.Rollout.New
+	}
+	return previousFile(u)
+}
+
+// UnitsSeen lets the version follow all changes of the units that are no update. A group without a version gets its
+// first one.
+func UnitsSeen(g *registry.VolumeGroup, units []registry.Unit, now time.Time) {
+	isFirst := len(g.Version) == 0
+	for range 2 { // the first round may bring in an application
+		for _, u := range units {
+			seeUnit(g, u, isFirst)
+		}
+	}
+	var version []registry.UnitVersion
+	for _, v := range g.Version {
+		i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == v.Unit })
+		if i < 0 && v.Gone.IsZero() {
+			v.Gone = now
+		}
+		isLongGone := i < 0 && now.Sub(v.Gone) > goneLife
+		isUnrelated := i >= 0 && !isRelated(*g, units[i])
+		if !isLongGone && !isUnrelated {
+			version = append(version, v)
+		}
+	}
+	g.Version = version
+}
+
+func seeUnit(g *registry.VolumeGroup, u registry.Unit, isFirst bool) {
+	if i := indexOf(g.Version, u.Name); i >= 0 {
+		entry := entryOf(u, previousFile(u))
+		hasFailed := u.Rollout != nil && u.Rollout.State == registry.RolloutFailed
+		if !hasFailed {
+			entry.Hash = g.Version[i].Hash
+		}
+		g.Version = with(g.Version, entry)
+		return
+	}
+	hasRun := u.ActualState == registry.Launched || u.RollingOut()
+	isNothingNew := isFirst || hasRun || Has(g.Version, u.Name, u.Hash)
+	if isNothingNew && g.Affects(u) && u.DesiredState != registry.Inactive {
+		g.Version = with(g.Version, entryOf(u, previousFile(u)))
+	}
+}
+
+// isRelated is like Affects, but an application counts only while one of its units belongs beside the data.
+func isRelated(g registry.VolumeGroup, u registry.Unit) bool {
+	if len(g.Units) > 0 {
+		g.Version = slices.DeleteFunc(slices.Clone(g.Version), func(v registry.UnitVersion) bool { return !slices.Contains(g.Units, v.Unit) })
+	}
+	return g.Affects(u) || u.DesiredState == registry.Inactive
+}
+
+// UpdateBegan puts the requested files of all units into the version. It records the snapshot of point as the data
+// from before them, unless there is none.
+func UpdateBegan(g *registry.VolumeGroup, units []registry.Unit, point registry.KeptData) {
+	UnitsSeen(g, units, point.Time)
+	update := &registry.Update{Before: g.Version, Expires: point.Time.Add(PointLife)}
+	for _, u := range units {
+		if !g.Affects(u) || u.DesiredState == registry.Inactive {
+			continue
+		}
+		if u.RollingOut() { // the version may have the file of an earlier try
+			update.Before = with(update.Before, entryOf(u, u.Rollout.Old))
+		}
+		next := entryOf(u, NextFile(u))
+		if !Has(update.Before, u.Name, NextFile(u)) {
+			update.After = append(update.After, registry.UnitVersion{Unit: u.Name, Hash: next.Hash})
+		}
+		g.Version = with(g.Version, next)
+	}
+	g.Version = slices.DeleteFunc(slices.Clone(g.Version), func(v registry.UnitVersion) bool { return !v.Gone.IsZero() })
+	if point.Snapshot == "" {
+		return
+	}
+	if last, ok := lastPoint(*g); ok && isRetry(last, update, units, point.Time) {
+		first, _ := g.UndoPoint()
+		update.RetryOf = first.Name
+	}
+	point.Update = update
+	g.Kept = append(g.Kept, point)
+	g.LastUpdate = point.Time
+	thin(g)
+}
+
+func lastPoint(g registry.VolumeGroup) (registry.KeptData, bool) {
+	for _, k := range slices.Backward(g.Kept) {
+		if k.Update != nil {
+			return k, true
+		}
+	}
+	return registry.KeptData{}, false
+}
+
+// isRetry reports whether the update after the last point has failed, or is being taken back.
+func isRetry(last registry.KeptData, next *registry.Update, units []registry.Unit, now time.Time) bool {
+	if last.Update.Closed || now.Sub(last.Time) > retryWindow {
+		return false
+	}
+	for _, tried := range last.Update.After {
+		old := hashIn(last.Update.Before, tried.Unit)
+		isRolledBack := old != "" && hashIn(next.Before, tried.Unit) == old
+		isTakenBack := old != "" && hashIn(next.After, tried.Unit) == old
+		if isRolledBack || isTakenBack || hasFailedRun(units, tried) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasFailedRun finds the failure of a job that has had no rollout, such as a new migration.
+func hasFailedRun(units []registry.Unit, job registry.UnitVersion) bool {
+	file, err := unit.ParseHash(job.Hash)
+	i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == job.Unit })
+	if err != nil || i < 0 {
+		return false
+	}
+	return !slices.Contains([]string{"", registry.JobSucceeded, registry.JobReleased}, units[i].RunOf(file).Result)
+}
+
+// thin drops the surplus points. It never drops the newest one, nor the one that an undo takes. A point goes first if
+// the data has been restored since, then if it is a retry, and then the closer it has followed its predecessor.
+// So the first point of a hectic hour outlasts the others.
+func thin(g *registry.VolumeGroup) {
+	points := slices.DeleteFunc(slices.Clone(g.Kept), func(k registry.KeptData) bool { return k.Update == nil })
+	if len(points) <= maxPoints {
+		return
+	}
+	advised, _ := g.UndoPoint()
+	var least string
+	var leastWorth time.Duration
+	for i, k := range points[:len(points)-1] {
+		worth := PointLife
+		switch {
+		case k.Name == advised.Name:
+			continue
+		case k.Update.Closed:
+			worth = -2
+		case k.Update.RetryOf != "":
+			worth = -1
+		case i > 0:
+			worth = k.Time.Sub(points[i-1].Time)
+		}
+		if least == "" || worth < leastWorth {
+			least = k.Name
+			leastWorth = worth
+		}
+	}
+	dropPoints(g, func(k registry.KeptData) bool { return k.Name == least })
+}
+
+// PointsExpired drops the points whose time is over.
+func PointsExpired(g *registry.VolumeGroup, now time.Time) {
+	dropPoints(g, func(k registry.KeptData) bool { return now.After(k.Update.Expires) })
+}
+
+// PoolFilled drops the points on a machine, except the one that an undo takes. The live data needs their room.
+func PoolFilled(g *registry.VolumeGroup, machine string) {
+	advised, _ := g.UndoPoint()
+	dropPoints(g, func(k registry.KeptData) bool { return k.Machine == machine && k.Name != advised.Name })
+}
+
+func dropPoints(g *registry.VolumeGroup, goes func(registry.KeptData) bool) {
+	g.Kept = slices.DeleteFunc(slices.Clone(g.Kept), func(k registry.KeptData) bool { return k.Update != nil && goes(k) })
+}

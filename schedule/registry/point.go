@@ -1,0 +1,220 @@
+package registry
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/unit"
+)
+
+// RecoveryPoint is the data of a VolumeGroup at one time, with its place. A fail-over, a restore and an undo each
+// take one.
+type RecoveryPoint struct {
+	Kind PointKind `json:"kind"`
+	Time time.Time `json:"time"`
+	// Volume is the first volume of the group. It stands for all of them.
+	Volume string `json:"volume"`
+	// Machine is the ID of the machine that has the data. It is empty for a backup.
+	Machine string `json:"machineID,omitempty"`
+	// Name is that of the KeptData. It is empty for a copy and for a backup.
+	Name string `json:"name,omitempty"`
+	// Updated has the units that the update has changed, for PointUpdate.
+	Updated []string `json:"updated,omitempty"`
+	// RetryOf is as in Update.
+	RetryOf string `json:"retryOf,omitempty"`
+	// SetAside is true if a command has made the group go on without this data. No advice prefers such a point.
+	SetAside bool `json:"setAside,omitempty"`
+	// Obstacle is the reason why the group cannot simply go on with the point now, or "".
+	Obstacle string `json:"obstacle,omitempty"`
+}
+
+// PointKind is the origin of a RecoveryPoint.
+type PointKind string
+
+// The kinds of recovery points. Of two points with one time, the earlier kind comes first.
+const (
+	PointCopy   PointKind = "copy"
+	PointUpdate PointKind = "before-update"
+	PointKept   PointKind = "kept"
+	PointBackup PointKind = "backup"
+)
+
+// Command returns the line that makes the group go on with the point. The function returns the name of a machine.
+func (p RecoveryPoint) Command(name func(id string) string) string {
+	volume := shellWord(p.Volume)
+	switch p.Kind {
+	case PointCopy:
+		return fmt.Sprintf("fleetctl volume failover %s %s", volume, shellWord(name(p.Machine)))
+	case PointUpdate:
+		return fmt.Sprintf("fleetctl volume undo %s --kept %s", volume, p.Name)
+	case PointKept:
+		return fmt.Sprintf("fleetctl volume restore %s --kept %s", volume, p.Name)
+	}
+	return fmt.Sprintf("fleetctl volume restore %s --at %s", volume, p.Time.UTC().Format(time.RFC3339))
+}
+
+// Describe returns words such as "the copy on m2 from 2026-03-01 22:00:00 UTC". The function is as for Command.
+func (p RecoveryPoint) Describe(name func(id string) string) string {
+	switch p.Kind {
+	case PointCopy:
+		return fmt.Sprintf("the copy on %s from %s", name(p.Machine), timeText(p.Time))
+	case PointUpdate:
+		if p.RetryOf != "" {
+			return fmt.Sprintf("the data on %s from after a failed update, at %s", name(p.Machine), timeText(p.Time))
+		}
+		return fmt.Sprintf("the data on %s from before the update at %s", name(p.Machine), timeText(p.Time))
+	case PointKept:
+		return fmt.Sprintf("the kept data on %s from %s", name(p.Machine), timeText(p.Time))
+	}
+	return "the backup from " + timeText(p.Time)
+}
+
+// isAdvisable reports whether advice may lead to the point.
+func (p RecoveryPoint) isAdvisable() bool { return p.Obstacle == "" && !p.SetAside }
+
+// RecoveryPoints returns the points of a group, newest first. The record knows only the last backup, which stands in
+// if backups is nil. The callback gets a machine ID.
+func (g VolumeGroup) RecoveryPoints(backups []RecoveryPoint, isUp func(machine string) bool) (all []RecoveryPoint) {
+	if len(g.Volumes) == 0 {
+		return nil
+	}
+	for _, h := range g.Holders {
+		if h.Snapshot != "" {
+			all = append(all, g.copyPoint(h))
+		}
+	}
+	for _, k := range g.Kept {
+		all = append(all, g.keptPoint(k))
+	}
+	all = append(all, backups...)
+	if backups == nil && !g.Backup.Time.IsZero() {
+		all = append(all, RecoveryPoint{Kind: PointBackup, Time: g.backupTime()})
+	}
+	for i, p := range all {
+		all[i].Volume = g.Volumes[0].Name
+		if p.Machine != "" && !isUp(p.Machine) {
+			all[i].Obstacle = "its machine is down"
+		}
+	}
+	kinds := []PointKind{PointCopy, PointUpdate, PointKept, PointBackup}
+	slices.SortStableFunc(all, func(a, b RecoveryPoint) int {
+		return cmp.Or(b.Time.Compare(a.Time), slices.Index(kinds, a.Kind)-slices.Index(kinds, b.Kind))
+	})
+	return all
+}
+
+// RecoveryPoints is [VolumeGroup.RecoveryPoints] with the machines of the layout.
+func (l *Layout) RecoveryPoints(g VolumeGroup, backups []RecoveryPoint) []RecoveryPoint {
+	return g.RecoveryPoints(backups, l.isUp)
+}
+
+func (l *Layout) isUp(machine string) bool { return l.checkUp(machine) == nil }
+
+func (g VolumeGroup) copyPoint(h Holder) RecoveryPoint {
+	p := RecoveryPoint{Kind: PointCopy, Time: h.Time, Machine: h.Machine}
+	switch {
+	case h.Damaged:
+		p.Obstacle = "it differs from its original"
+	case h.Filling && h.Error != "":
+		p.Obstacle = "its pool has failed: " + h.Error
+	case h.Filling:
+		p.Obstacle = "it is from before the last restore, fail-over or new volume"
+	}
+	return p
+}
+
+func (g VolumeGroup) keptPoint(k KeptData) RecoveryPoint {
+	p := RecoveryPoint{Kind: PointKept, Time: k.Time, Machine: k.Machine, Name: k.Name}
+	if k.Update != nil {
+		p.Kind = PointUpdate
+		p.SetAside = k.Update.Closed
+		p.RetryOf = k.Update.RetryOf
+		for _, v := range k.Update.After {
+			p.Updated = append(p.Updated, v.Unit)
+		}
+		return p
+	}
+	// Data of an unknown epoch is newer than the record, as after a restore of the cluster.
+	made := epoch.Of(k.Snapshot)
+	isKnown := made == g.Epoch || slices.Contains(g.Covered, epoch.Live(g.ID, made))
+	p.SetAside = isKnown && k.LostAfter.IsZero()
+	missing := slices.IndexFunc(g.Volumes, func(v unit.Volume) bool { return !slices.Contains(k.Volumes, v.Name) })
+	switch {
+	case k.Snapshot == "":
+		p.Obstacle = "its machine has not found it so far"
+	case missing >= 0:
+		p.Obstacle = "it lacks volume " + g.Volumes[missing].Name
+	}
+	return p
+}
+
+// backupTime returns the time of the data in the last backup.
+func (g VolumeGroup) backupTime() time.Time {
+	if !g.Backup.Data.IsZero() {
+		return g.Backup.Data
+	}
+	// Earlier versions record only when the backup has begun.
+	bounds := []time.Time{g.Backup.Time, cmp.Or(g.Backup.Lacks, g.Backup.Time)}
+	for _, h := range g.Holders {
+		hasAllWrites := h.Lacks.IsZero() && !h.Filling
+		if hasAllWrites {
+			bounds = append(bounds, h.Time)
+		}
+	}
+	return slices.MinFunc(bounds, time.Time.Compare)
+}
+
+// recoveryAdvice returns the next step for a group whose source is lost. It leads to the newest point.
+func (l *Layout) recoveryAdvice(g VolumeGroup) string {
+	volume := shellWord(g.Volumes[0].Name)
+	failover, obstacle := l.PlanGroupMove(g, MoveFailover, "")
+	lastTry := l.lastFailure(failover)
+	comesByItself := obstacle == nil && g.Failover > 0 && g.Holder(failover.To).IsCurrent()
+	if comesByItself && lastTry.Message == "" {
+		return fmt.Sprintf("After %v, its units start from the copy on %s. To do that now: fleetctl volume failover %s", g.Failover, l.MachineName(failover.To), volume)
+	}
+
+	points := l.RecoveryPoints(g, nil)
+	var top RecoveryPoint
+	var more string
+	for _, p := range points {
+		if p.isAdvisable() {
+			top = p
+			break
+		}
+		if more == "" && !p.SetAside {
+			more = "\n  The newest point is " + p.Describe(l.MachineName) + ", but " + p.Obstacle + "."
+		}
+	}
+	const goOn = "Bring the data back, or go on with "
+	more += "\n  For all recovery points, see: fleetctl volume points " + volume
+	switch {
+	case top.Kind == PointCopy && obstacle != nil:
+		return fmt.Sprintf("It cannot fail over: %v.\n  %s has a copy from %s. %s, and run: fleetctl volume failover %s",
+			obstacle, l.MachineName(top.Machine), timeText(top.Time), mendingOf(obstacle), volume) + more
+	case top.Kind == PointCopy && lastTry.Message != "":
+		return fmt.Sprintf("Mend the cause, and run: fleetctl volume failover %s\n  The last try: %s", volume, lastTry.Describe(l.MachineName)) + more
+	case top.Kind == PointCopy:
+		return fmt.Sprintf(goOn+"the copy from %s: %s", timeText(top.Time), top.Command(l.MachineName)) + more
+	case top.Kind == PointBackup:
+		return fmt.Sprintf(goOn+"the last backup: fleetctl volume restore %s\n  It is from %s.", volume, timeText(top.Time)) + more
+	case top.Kind != "":
+		return goOn + top.Describe(l.MachineName) + ": " + top.Command(l.MachineName) + more
+	case l.repository.Address != "": // the record of a restored cluster may be older than the first backup
+		return goOn + "the last backup: fleetctl volume restore " + volume + more
+	case len(points) > 0:
+		return "Bring the data back. No recovery point is ready for use." + more
+	}
+	return fmt.Sprintf("It cannot fail over: %v.\n  Bring the data back, or see: fleetctl volume forget --help", obstacle)
+}
+
+func mendingOf(obstacle error) string {
+	if errors.Is(obstacle, ErrNoRoom) {
+		return "Move or unload the units that are in the way"
+	}
+	return "Mend this"
+}
