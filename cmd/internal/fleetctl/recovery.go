@@ -115,8 +115,13 @@ func explainRecovery(err error) error {
 func (a *app) recoverOptions(ctx context.Context, isConfirmed bool) deploy.RecoverOptions {
 	return deploy.RecoverOptions{
 		Accept: func(plan deploy.VolumeRecovery) bool {
+			isReversible := true
 			for _, risk := range plan.Move.Risks {
-				a.printRisk(ctx, plan.Volume, risk)
+				a.printRisk(ctx, plan, risk)
+				isReversible = isReversible && risk.Reversible
+			}
+			if isReversible && !isTerminal(a.in) { // a script cannot answer, and loses nothing
+				return true
 			}
 			return isConfirmed || terminal.Confirm(ctx, a.in, a.err)
 		},
@@ -124,7 +129,8 @@ func (a *app) recoverOptions(ctx context.Context, isConfirmed bool) deploy.Recov
 	}
 }
 
-func (a *app) printRisk(ctx context.Context, v registry.Volume, risk registry.Risk) {
+func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk registry.Risk) {
+	v := plan.Volume
 	from := a.where(ctx, v)
 	switch risk.Kind {
 	case registry.RiskLostWrites:
@@ -136,7 +142,15 @@ func (a *app) printRisk(ctx context.Context, v registry.Volume, risk registry.Ri
 	case registry.RiskTwoWriters:
 		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, v.Name)
 	case registry.RiskNewerCopies:
-		a.note("This also replaces the copies of volume %s, which may be newer: %s. See: fleetctl volume failover --help", v.Name, a.copiesColumn(ctx, risk.Copies))
+		a.note("This also replaces the copies of volume %s, which are newer: %s. See: fleetctl volume failover --help", v.Name, a.copiesColumn(ctx, risk.Copies))
+	case registry.RiskOlderPoint:
+		a.note("Volume %s has newer data within reach:", v.Name)
+		for _, p := range risk.Newer {
+			a.note("  %s: %s", p.Describe(a.namer(ctx)), p.Command(a.namer(ctx)))
+		}
+	case registry.RiskUndo:
+		a.note("Volume %s goes back to %s. Its later writes remain only in kept data.", v.Name, localTime(plan.Move.Group.Time))
+		a.printUndoneUnits(plan.Move.Group.Undo)
 	default:
 		a.note("This has the risk %q. A newer fleetctl explains it.", risk.Kind)
 	}
@@ -158,7 +172,7 @@ func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
 		a.note("WARNING: cannot tell whether the units are newer than this data: %v", r.NewerErr)
 	}
 	for _, name := range r.Newer {
-		a.note("WARNING: %s has changed since then, and runs on this data now. If that version did the damage, apply the old one, and restore again.", name)
+		a.note("WARNING: %s has changed since then, and runs on this data now. If that version did the damage, apply the old one and restore again, or see: fleetctl volume undo --help", name)
 	}
 }
 
@@ -191,6 +205,8 @@ func (a *app) printKept(ctx context.Context, groups registry.VolumeGroups) {
 		"volumes": func(_ context.Context, k registry.KeptData) string { return strings.Join(k.Volumes, ",") },
 		"content": func(_ context.Context, k registry.KeptData) string {
 			switch {
+			case k.Update != nil:
+				return "from before an update, until " + localTime(k.Update.Expires)
 			case k.Snapshot == "":
 				return "not found so far"
 			case k.LostAfter.IsZero():

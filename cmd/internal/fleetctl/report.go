@@ -105,6 +105,7 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 	if _, ok := errors.AsType[*deploy.RolloutError](err); ok {
 		a.note("A unit whose rollout has failed goes back to its previous file. See: fleetctl status")
 	}
+	a.printUndo(ctx, err)
 	return exitCode(1)
 }
 

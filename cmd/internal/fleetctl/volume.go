@@ -18,9 +18,11 @@ import (
 
 type volumeCmd struct {
 	List     volumeListCmd     `cmd:"" help:"List which machine has which data."`
+	Points   volumePointsCmd   `cmd:"" help:"List the copies, kept data and backups of a volume, newest first."`
 	Move     volumeMoveCmd     `cmd:"" help:"Stop the users of a volume, copy their data, start them there."`
 	Failover volumeFailoverCmd `cmd:"" help:"Start the users of a volume from a copy, because its machine is lost."`
 	Restore  volumeRestoreCmd  `cmd:"" help:"Bring back a backup or kept data, and keep the present data."`
+	Undo     volumeUndoCmd     `cmd:"" help:"Bring back the units and the data from before an update."`
 	Export   volumeExportCmd   `cmd:"" help:"Write the files of a volume as a tar file."`
 	Import   volumeImportCmd   `cmd:"" help:"Replace the files of a volume, and keep the former ones."`
 	Accept   volumeAcceptCmd   `cmd:"" help:"Declare the files of a machine to be the data, and copy nothing."`

@@ -1,0 +1,41 @@
+//go:build linux
+
+package machines_test
+
+import "testing"
+
+func TestOneCommandUndoesAMigrationThatHasDroppedAColumn(t *testing.T) {
+	s := bootPools(t, 1, quickCopies)
+	const (
+		sql          = "podman exec shop-db-1 psql -At -c "
+		acknowledged = "journalctl -o cat -u shop-web | grep ^acknowledged | sort -u"
+		hasAllRows   = sql + `"SELECT 'acknowledged ' || id FROM orders WHERE address = 'Main Street'" | sort | comm -13 - before | wc -l`
+	)
+	transcript(t, s.unpack("undo.txtar"), `
+$ chmod -R a+rX shop passwd && ./strake up && fleetctl apply shop && cp -r shop old
+$ eventually `+acknowledged+`
+^acknowledged 10$
+$ cat bad.sql >>shop/schema.sql && echo '# the second version' >>shop/web.sh && `+acknowledged+` >before
+$ ! fleetctl apply shop >failure 2>&1 && cat failure
+relation "customers" does not exist
+^  fleetctl volume undo shop_rows --kept \w+$
+$ ! `+sql+`'SELECT address FROM orders'
+column "address" does not exist
+$ ! fleetctl apply shop >retry 2>&1 && tail -1 retry >a && tail -1 failure | cmp - a
+$ strake status; fleetctl volume points shop_rows
+If the update has damaged the data, .*fleetctl volume undo shop_rows
+before-update\s+m1\s+fleetctl volume undo shop_rows --kept \w+\s+update of shop-migrate.container,shop-web.container$
+$ $(tail -1 failure)
+^Volume shop_rows is on m1, with the data and the units from
+$ `+hasAllRows+` && fleetctl apply old --name shop
+^0$
+^Nothing to change$
+$ eventually strake status
+keeps unused data
+
+# The same migration without its second statement passes the trial.
+$ sed -i '/customers/d' shop/schema.sql && `+sql+`"SELECT 'acknowledged ' || id FROM orders" | sort >before && fleetctl apply shop
+$ fleetctl volume undo shop_rows && `+hasAllRows+` && fleetctl apply old --name shop
+^0$
+^Nothing to change$`)
+}
