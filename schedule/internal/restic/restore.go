@@ -59,7 +59,7 @@ func (e *LossError) Unwrap() error { return e.Cause }
 // After a *LossError, each file under its own name is whole. The parts of another file are in NAME.damaged.
 //
 // No lock keeps Thin from moving the data meanwhile. Thin replaces the index before it deletes data, so Restore begins
-// again after a failure if the index has changed.
+// again after a failure if a file of the index is gone. A backup only adds one.
 func (r Repository) Restore(ctx context.Context, s Snapshot, dir string, report func(Step)) error {
 	before, err := r.indexFiles(ctx)
 	if err != nil {
@@ -74,7 +74,8 @@ func (r Repository) Restore(ctx context.Context, s Snapshot, dir string, report 
 		if err != nil {
 			return kindError{errors.Join(failed, err), ErrUnreachable}
 		}
-		isFinal := try == restoreTries || slices.Equal(before, after)
+		isThinned := slices.ContainsFunc(before, func(index string) bool { return !slices.Contains(after, index) })
+		isFinal := try == restoreTries || !isThinned
 		switch {
 		case isFinal && len(bad) == 0:
 			return failed
@@ -91,7 +92,7 @@ func (r Repository) Restore(ctx context.Context, s Snapshot, dir string, report 
 func (r Repository) indexFiles(ctx context.Context) ([]string, error) {
 	var out strings.Builder
 	err := r.run(ctx, 2*reachLimit, command.Stream{Out: &out}, "list", "index", "--no-lock")
-	return slices.Sorted(strings.FieldsSeq(out.String())), err
+	return strings.Fields(out.String()), err
 }
 
 // restoreOnce returns the files that have failed, but only if restic has tried all others.
