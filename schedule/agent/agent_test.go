@@ -405,6 +405,22 @@ func TestUnitsSurviveACrashAndANewAgentAdoptsThem(t *testing.T) {
 	})
 }
 
+func TestAfterABootNoStateFromBeforeItCountsAsCurrent(t *testing.T) {
+	withAgent(t, func(e *env) {
+		e.scheduled("a.service", registry.Launched)
+		e.want("running", "a.service active launched")
+		e.stop()
+		e.ok(<-e.ended)
+
+		e.runner = newFaultyRunner()
+		e.ok(e.reg.Hold(e.Context(), []string{"a.service"})) // stands for a slow check before the load
+		e.startAgent()
+		e.want("booted", "")
+		e.ok(e.reg.Release(e.Context(), []string{"a.service"}))
+		e.want("loaded", "a.service active launched")
+	})
+}
+
 func TestNewAgentDoesNotRepeatAFinishedJob(t *testing.T) {
 	withAgent(t, func(e *env) {
 		e.scheduled("job.service", registry.Launched)

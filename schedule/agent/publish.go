@@ -35,9 +35,10 @@ type publisher struct {
 
 	registration *registry.Registration // set by run
 
-	mu    sync.Mutex
-	units map[string]*publication // guarded by mu
-	isSet bool                    // set has been called; guarded by mu
+	mu      sync.Mutex
+	units   map[string]*publication // guarded by mu
+	earlier []string                // see inherit; guarded by mu
+	isSet   bool                    // set has been called; guarded by mu
 	// caughtUp is the end of the first complete publication after the start or after a failed write. It is
 	// zero until then. Guarded by mu.
 	caughtUp time.Time
@@ -82,6 +83,14 @@ func newPublisher(reg *registry.Registry, machine string, ttl time.Duration, log
 	return &publisher{reg: reg, machine: machine, ttl: ttl, log: log, changed: make(chan struct{}, 1), units: map[string]*publication{}}
 }
 
+// inherit names the units whose states an earlier agent of this machine has left in the registry. The next call of
+// set replaces these states, or removes them: after a boot, they are about processes that no longer exist.
+func (p *publisher) inherit(names []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.earlier = names
+}
+
 // set replaces the current records of all units.
 func (p *publisher) set(current map[string]record) {
 	p.mu.Lock()
@@ -92,6 +101,12 @@ func (p *publisher) set(current map[string]record) {
 		}
 		p.units[name].current = rec
 	}
+	for _, name := range p.earlier {
+		if p.units[name] == nil {
+			p.units[name] = &publication{unknown: true}
+		}
+	}
+	p.earlier = nil
 	upToDate := p.isSet
 	p.isSet = true
 	for name, pub := range p.units {

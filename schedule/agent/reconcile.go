@@ -133,6 +133,7 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone fun
 		}
 	}
 	stopAlone()
+	a.publisher.inherit(slices.Collect(maps.Keys(published)))
 	a.runReconciler(ctx, m, cache, published)
 }
 
