@@ -1,10 +1,12 @@
 package deploy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -21,7 +23,12 @@ type SkippedCompose struct {
 	File string
 	// Has reports whether the file defines a unit. If it is nil, NewPlan goes by the name of the application.
 	Has func(unit string) bool
+
+	project string // the name that the files state, or ""
 }
+
+// projectName matches a plain name at the top level of a Compose file.
+var projectName = regexp.MustCompile(`(?m)^name:[ \t]+["']?([a-z0-9][a-z0-9_-]*)["']?\s*(#.*)?$`)
 
 // findCompose returns the Compose file that Read does not translate, or nil.
 func findCompose(dir fs.FS) *SkippedCompose {
@@ -37,7 +44,14 @@ func findCompose(dir fs.FS) *SkippedCompose {
 	if len(names) == 0 {
 		return nil
 	}
-	return &SkippedCompose{File: names[0]}
+	skipped := &SkippedCompose{File: names[0], project: variables["COMPOSE_PROJECT_NAME"]}
+	for _, name := range slices.Backward(names) {
+		text, _ := infolder.Read(dir, name) // without it, the name of the folder counts
+		if stated := projectName.FindSubmatch(text); stated != nil && skipped.project == "" {
+			skipped.project = string(stated[1])
+		}
+	}
+	return skipped
 }
 
 // checkSkipped warns about a skipped Compose file, and fails if the cluster has one of its services.
@@ -62,10 +76,12 @@ func (c cluster) isFromSkipped(service string, f Folder, id identity) bool {
 	switch {
 	case f.Skipped.Has != nil && f.Skipped.Has(service):
 		return true
+	case application != "" && application == f.Skipped.project:
+		return true
 	case application != "":
 		return id.same[application] || id.hasOrigin(application) || slices.ContainsFunc(f.Units, isSibling)
 	case f.Skipped.Has != nil:
 		return false
 	}
-	return strings.HasPrefix(service, id.name+"-") || slices.Contains(c.pruned, service)
+	return strings.HasPrefix(service, cmp.Or(f.Skipped.project, id.name)+"-") || slices.Contains(c.pruned, service)
 }

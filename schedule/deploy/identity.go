@@ -155,3 +155,15 @@ func warnAboutSpared(doubtful []string) (warnings []Warning) {
 	}
 	return warnings
 }
+
+// warnAboutStranger notices a folder that may have the name of an application only by chance.
+func (c cluster) warnAboutStranger(f Folder) []Warning {
+	for _, name := range c.pruned {
+		application := c.applicationOf(name)
+		if application != "" && !slices.ContainsFunc(c.applications()[application], f.has) {
+			const text = "the folder shares no unit with the application %s, and replaces all of it: if it is another application, give it another name"
+			return []Warning{{Text: fmt.Sprintf(text, application)}}
+		}
+	}
+	return nil
+}

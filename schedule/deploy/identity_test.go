@@ -168,8 +168,22 @@ func TestAPlanRefusesToSkipAComposeFileThatRuns(t *testing.T) {
 				if !errors.Is(errStated, deploy.ErrSkippedCompose) || !errors.Is(errInferred, deploy.ErrSkippedCompose) {
 					w.Errorf("%q in %q: got %v and %v, want ErrSkippedCompose", file, application, errStated, errInferred)
 				}
+				renamed := w.onDisk("shop-v2", side+"-- compose.yaml --\nname: 'shop' # a comment")
+				if _, err := w.readAndPrune(os.DirFS(renamed)); !errors.Is(err, deploy.ErrSkippedCompose) {
+					w.Errorf("in %q: got %v for a renamed checkout, want ErrSkippedCompose", application, err)
+				}
 				w.wantPruned(os.DirFS(w.onDisk("blog", side+file)), `warning: \S+: skipped, because.*\nstart side.service\n`)
 			})
 		}
 	}
+}
+
+func TestAFolderThatPrunesAWholeApplicationGetsAWarning(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.folderName = "blog"
+		w.deploy("-- wordpress.service --\n[Service]\nExecStart=/bin/php")
+		out, err := w.apply(files("-- ghost.service --\n[Service]\nExecStart=/bin/node"), deploy.PlanOptions{Prune: true})
+		w.ok(err)
+		w.want(out, "warning: the folder shares no unit with the application blog.*destroy wordpress.service.*")
+	})
 }

@@ -149,7 +149,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	if o.Prune {
 		c.pruned = left
 		left = nil
-		spared = warnAboutSpared(doubtful)
+		spared = append(warnAboutSpared(doubtful), c.warnAboutStranger(f)...)
 	}
 	skipped, err := c.checkSkipped(f, id)
 	if err != nil {

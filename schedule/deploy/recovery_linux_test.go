@@ -79,6 +79,8 @@ func TestARecoveryFindsTheMachineOfItsVolume(t *testing.T) {
 		q.From = "attic"
 		_, err = deploy.Recover(p.limited(), p.client, q, deploy.RecoverOptions{})
 		p.want(err, `.*volume rows has no record on a machine with the ID "attic".*`)
+		_, err = deploy.Recover(p.limited(), p.client, registry.Recovery{Cause: q.Cause, Volume: "rosw"}, deploy.RecoverOptions{})
+		p.want(err, ".*no volume has the name rosw.*")
 	})
 }
 

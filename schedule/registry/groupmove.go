@@ -134,6 +134,8 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		return m, invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
 	case q.Kept == "" && q.Cause == MoveRestore && l.repository.Address == "":
 		return m, invalidf("the cluster has no backups, see: strake backup --help")
+	case g.ID == "" && q.Dir == "" && l.volumes[q.Volume] == nil:
+		return m, invalidf("no volume has the name %s, see: fleetctl volume list", q.Volume)
 	case g.ID == "" && q.Dir == "" && !slices.ContainsFunc(l.volumes[q.Volume], func(v Volume) bool { return v.Machine == q.From }):
 		return m, invalidf("volume %s has no record on a machine with the ID %q, see: fleetctl volume list", q.Volume, q.From)
 	case g.ID == "" && q.Dir == "":
