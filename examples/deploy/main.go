@@ -11,6 +11,7 @@ import (
 	"log"
 	"os"
 	"strconv"
+	"strings"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -34,13 +35,26 @@ func main() {
 		return err
 	})
 	_ = flags.Parse(os.Args[1:]) // exits after an error
-	client, err := api.NewClient(api.ClientConfig{Endpoint: os.Getenv("FLEETCTL_ENDPOINT")})
+	client, err := connect()
 	if err != nil {
 		log.Fatal(err)
 	}
 	if err := run(context.Background(), client, ".", o); err != nil {
 		log.Fatal(err)
 	}
+}
+
+// connect uses the variables of fleetctl. Without them, it reaches the socket of this machine.
+func connect() (*api.Client, error) {
+	token := os.Getenv("FLEETCTL_TOKEN")
+	if path := os.Getenv("FLEETCTL_TOKEN_FILE"); path != "" {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		token = string(text)
+	}
+	return api.NewClient(api.ClientConfig{Endpoint: os.Getenv("FLEETCTL_ENDPOINT"), Token: strings.TrimSpace(token)})
 }
 
 func run(ctx context.Context, client *api.Client, path string, o options) error {
