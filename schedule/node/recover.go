@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -22,10 +21,14 @@ func (c *Client) refresh(ctx context.Context) error {
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answer := make(chan error, 1)
-	survey := sync.OnceFunc(func() { _, err := c.cluster.PlanRecovery(asking); answer <- err })
-	defer time.AfterFunc(500*time.Millisecond, survey).Stop()
+	survey := func() { _, err := c.cluster.PlanRecovery(asking); answer <- err }
+	later := time.AfterFunc(500*time.Millisecond, survey)
+	defer later.Stop()
 	if err := c.cluster.CheckQuorum(ctx); err != nil {
-		if survey(); errors.Is(<-answer, cluster.ErrRemoved) {
+		if isDue := later.Stop(); isDue {
+			survey()
+		}
+		if errors.Is(<-answer, cluster.ErrRemoved) {
 			return cluster.ErrRemoved
 		}
 		return fmt.Errorf("%w\nBring them back, or see: strake status", err)
