@@ -54,8 +54,12 @@ func (r *rollouts) advanceMoves(ctx context.Context) (unfinished bool) {
 		if err == nil {
 			err = r.failRollout(ctx, m, next)
 		}
+		if err == nil && next.Phase == m.Phase && next.Progress != m.Progress {
+			err = r.reg.SetMove(ctx, next)
+		}
 		if err == nil && next.Phase != m.Phase {
 			next.Done = false
+			next.Progress.Step = ""
 			if err = r.reg.SetMove(ctx, next); err == nil {
 				r.log.Info(next.Describe(r.layout.MachineName))
 				r.history.recordMove(next)
@@ -139,6 +143,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 		if r.mayBegin(m) {
 			return enter(m, registry.MovePreparing, ""), nil
 		}
+		return waitFor(m, "a rollout or a move of its units"), nil
 	case registry.MovePreparing:
 		return r.awaitPreparation(m, w), nil
 	case registry.MoveStopping:
@@ -162,11 +167,19 @@ func (r *rollouts) awaitPreparation(m registry.Move, w *phaseWatch) registry.Mov
 	case procedure.KindOf(m) == procedure.Extract:
 		return succeed(m)
 	case r.hasRunningJob(m) && !r.isPast(w.begin.Add(registry.JobPatience)):
-		return m
+		return waitFor(m, fmt.Sprintf("a running job, for at most %v", registry.JobPatience))
 	}
 	m.Keeps = r.working(m)
 	m.StartFirst = m.StartFirst || r.startsFirst(m)
 	return succeed(m)
+}
+
+// waitFor tells the user of a recovery why it stands still.
+func waitFor(m registry.Move, what string) registry.Move {
+	if m.IsRecovery() {
+		m.Progress = registry.MoveProgress{Step: "waiting for " + what}
+	}
+	return m
 }
 
 // awaitTask fails a move after taskLimit.
@@ -245,6 +258,9 @@ func (r *rollouts) mayBegin(m registry.Move) bool {
 	if m.IsRecovery() && (m.Cause == registry.MoveFailover || !r.isUp(m.From)) { // the units are down already
 		return true
 	}
+	if m.Group.Undo != nil { // it ends the rollouts, whose migration may hang
+		return true
+	}
 	for _, u := range r.unitsOf(m) {
 		if r.busy[groupOf(u)] >= max(u.Options.MaxUnavailable, 1) || r.isGroupBusy(u) {
 			return false
@@ -285,9 +301,9 @@ func (r *rollouts) verdictOn(name, machine string) registry.Verdict {
 	return registry.Verdict{Kind: registry.Starting, Reason: "is not loaded yet", Machine: machine}
 }
 
-// hasRunningJob reports whether a move would interrupt a job. A restart is meant to.
+// hasRunningJob reports whether a move would interrupt a job. A restart and an undo are meant to.
 func (r *rollouts) hasRunningJob(m registry.Move) bool {
-	return m.Cause != registry.MoveRestart &&
+	return m.Cause != registry.MoveRestart && m.Group.Undo == nil &&
 		slices.ContainsFunc(m.Units, func(name string) bool { return r.verdictOn(name, m.From).Cause == registry.CauseJob })
 }
 
