@@ -344,3 +344,41 @@ func TestACopyCountsAgainWhenItsPoolTakesWrites(t *testing.T) {
 		p.want(p.where(db), "m2")
 	})
 }
+
+func TestAnUndoEndsAMigrationThatHangsAndARestoreSaysThatItWaits(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		old := version("Copies=1", "") + migration("")
+		p.openShop(old)
+		p.enableBackups()
+		rows := p.acknowledged("rows")
+		hanging := strings.Replace(version("Copies=1", "")+migration("Migrates=rows"), "RunTime=1s", "RunTime=5h", 1)
+		p.ok(p.reg.RollOut(p.Context(), "migrate.service", p.parse(string(files(hanging)["migrate.service"].Data))))
+		time.Sleep(20 * time.Second)
+		begin := time.Now()
+		p.ok(p.undo(""))
+		if took := time.Since(begin); took > time.Minute {
+			p.Errorf("the undo took %v", took)
+		}
+		p.wantUndone(old, rows)
+
+		p.ok(p.reg.RollOut(p.Context(), "migrate.service", p.parse(string(files(hanging)["migrate.service"].Data))))
+		time.Sleep(20 * time.Second)
+		var steps []string
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		_, _ = p.client.RecoverVolume(p.limited(), q, func(step string) { steps = append(steps, step) }) // it may time out
+		p.want(steps, ".*: waiting for a (rollout|running job).*")
+	})
+}
+
+func TestTheNextVersionOfADestroyedApplicationLeavesAPoint(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		const old = dbOnM1 + "Copies=1\n"
+		p.openShop(old)
+		p.ok(p.client.DestroyUnit(p.Context(), db))
+		time.Sleep(25 * time.Minute)
+		rows := p.acknowledged("rows")
+		p.deploy(old + "[X-Model]\nMigrates=rows\n")
+		p.ok(p.undo(""))
+		p.wantUndone(old, rows)
+	})
+}

@@ -92,7 +92,7 @@ func (g VolumeGroup) RecoveryPoints(backups []RecoveryPoint, isUp func(machine s
 	}
 	all = append(all, backups...)
 	if backups == nil && !g.Backup.Time.IsZero() {
-		all = append(all, RecoveryPoint{Kind: PointBackup, Time: g.backupTime()})
+		all = append(all, g.backupPoint())
 	}
 	for i, p := range all {
 		all[i].Volume = g.Volumes[0].Name
@@ -148,6 +148,14 @@ func (g VolumeGroup) keptPoint(k KeptData) RecoveryPoint {
 		p.Obstacle = "its machine has not found it so far"
 	case missing >= 0:
 		p.Obstacle = "it lacks volume " + g.Volumes[missing].Name
+	}
+	return p
+}
+
+func (g VolumeGroup) backupPoint() RecoveryPoint {
+	p := RecoveryPoint{Kind: PointBackup, Time: g.backupTime()}
+	if g.Backup.Unreadable != "" {
+		p.Obstacle = "it lacks " + g.Backup.Unreadable
 	}
 	return p
 }

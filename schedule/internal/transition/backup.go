@@ -33,7 +33,7 @@ func Saved(g *registry.VolumeGroup, s SavedSnapshot) {
 	if g.Latest == s.Name {
 		b.Lacks = time.Time{}
 	}
-	if s.KnowsPoints {
+	if s.KnowsPoints && s.Time.After(b.Data) { // the holder of a lost source may save an older snapshot
 		b.Data = s.Time
 	}
 }

@@ -89,13 +89,15 @@ func UnitsSeen(g *registry.VolumeGroup, units []registry.Unit, now time.Time) {
 			seeUnit(g, u, isFirst)
 		}
 	}
+	// The version of a destroyed application stays, so that its next one counts as an update.
+	isRunning := slices.ContainsFunc(units, func(u registry.Unit) bool { return indexOf(g.Version, u.Name) >= 0 })
 	var version []registry.UnitVersion
 	for _, v := range g.Version {
 		i := slices.IndexFunc(units, func(u registry.Unit) bool { return u.Name == v.Unit })
 		if i < 0 && v.Gone.IsZero() {
 			v.Gone = now
 		}
-		isLongGone := i < 0 && now.Sub(v.Gone) > goneLife
+		isLongGone := i < 0 && isRunning && now.Sub(v.Gone) > goneLife
 		isUnrelated := i >= 0 && !isRelated(*g, units[i])
 		if !isLongGone && !isUnrelated {
 			version = append(version, v)
