@@ -277,15 +277,19 @@ func copyOut(ctx context.Context, from, to string, report func(int64)) (err erro
 	return filetree.Copy(ctx, from, to, report)
 }
 
-// Extract copies each volume of a subvolume to DIR/FOLDER.
+// Extract copies each volume of a subvolume to DIR/FOLDER. It needs no manifests, which a damaged backup may lack.
 func (p Pooled) Extract(ctx context.Context, name, dir string, report func(bytes int64)) error {
 	if entries, _ := os.ReadDir(dir); len(entries) > 0 {
 		return fmt.Errorf("%s is not empty", dir)
 	}
 	var done int64
-	all, err := p.Volumes(name)
-	for _, v := range all {
-		err = errors.Join(err, copyOut(ctx, p.data(name, v), filepath.Join(dir, Folder(v.Name)), func(n int64) { done += n / 2; report(done) }))
+	folders, err := os.ReadDir(p.Path(name))
+	for _, folder := range folders {
+		data := filepath.Join(p.Path(name), folder.Name(), dataName)
+		if _, missing := os.Lstat(data); errors.Is(missing, fs.ErrNotExist) || !folder.IsDir() {
+			continue
+		}
+		err = errors.Join(err, copyOut(ctx, data, filepath.Join(dir, folder.Name()), func(n int64) { done += n / 2; report(done) }))
 	}
 	return err
 }
