@@ -99,6 +99,9 @@ func fail(m registry.Move, reason string) registry.Move {
 func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch) (registry.Move, error) {
 	if r.isMissing(m.From) || m.To != "" && r.isMissing(m.To) {
 		w.begin, w.trial = r.now, trial.Set{}
+		if m.Phase == registry.MoveRequested { // later, the progress belongs to an agent
+			m = waitFor(m, "a silent machine, which may return after the outage of the store")
+		}
 		return m, nil
 	}
 	if m.Cause == registry.MoveRestart && m.Phase == registry.MoveRequested {

@@ -26,7 +26,7 @@ type MoveProgress struct {
 func (p MoveProgress) describe(phase MovePhase) string {
 	var amount string
 	switch isKnown := phase == MoveCopying || p.Step != ""; {
-	case phase == MovePending:
+	case phase == MoveRequested, phase == MovePending:
 	case phase != MovePreparing && phase != MoveCopying:
 		return ""
 	case isKnown && p.Size > 0:
