@@ -533,6 +533,7 @@ func TestARestoredStoreDeletesNoNewerData(t *testing.T) {
 		p.powerOn("m1")
 		time.Sleep(2 * time.Minute)
 		p.want(p.problems(), ".*waits for its data.*")
+		p.want(p.problems(), ".*The newest point is the kept data on m1 .*, but its origin is unknown.*")
 		kept := slices.MaxFunc(p.group().Kept, func(a, b registry.KeptData) int { return a.Time.Compare(b.Time) })
 		p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Kept: kept.Name}))
 		p.wantWhole("m1")
@@ -637,7 +638,7 @@ func TestABadBlockOnTheSourceCostsNoCopyAndNoBackup(t *testing.T) {
 		p.open("Copies=3")
 		p.locked(func() { p.isIdle, p.disks["m1"].hasBadBlock = true, true })
 		p.enableBackups()
-		p.want(p.problems(), ".*fails its test: .*on the source: input/output error.*")
+		p.want(p.problems(), ".*fails its test: .*m1 cannot read its data: on the source: input/output error.*")
 		p.want(fmt.Sprint(p.holders(), p.fullCopies, p.group().Backup.Time.IsZero()), `\[m2 m3\] 2 false`)
 	})
 }

@@ -382,3 +382,22 @@ func TestTheNextVersionOfADestroyedApplicationLeavesAPoint(t *testing.T) {
 		p.wantUndone(old, rows)
 	})
 }
+
+func TestDataOfAnUnknownOriginIsNotPreferredToABackup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.enableBackups()
+		p.powerOff("m1")
+		p.locked(func() { p.isIdle = true })
+		g := p.group()
+		p.locked(func() { p.disks["m2"].trees[g.ID+"/live-drill"] = &tree{Volumes: g.Volumes, Version: 1} })
+		time.Sleep(2 * time.Minute)
+		p.want(p.points(), `\[kept backup\]`)
+		p.want(p.problems(), ".*go on with the last backup: .*but its origin is unknown.*")
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1", DryRun: true}
+		q.Kept = p.group().Kept[0].Name
+		m, err := p.client.RecoverVolume(p.Context(), q, nil)
+		p.ok(err)
+		p.want(m.Risks, ".*older-point.*backup.*")
+	})
+}

@@ -75,7 +75,7 @@ func (e *HistoryError) Error() string {
 //
 // The Status of the new cluster has a [registry.BackupHistory], which tells whether old machines were still running.
 func Restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions) error {
-	return restore(ctx, cfg, backup, o, restic.Repository{}, time.Now())
+	return restore(ctx, cfg, backup, o, restic.Repository{}, nil)
 }
 
 // RestoreFrom is like Restore, with the last backup of the store in a repository up to a time, or the last of
@@ -97,16 +97,11 @@ func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o 
 	if cfg.Progress != nil {
 		cfg.Progress("Using the backup from " + s.Time.Local().Format(time.DateTime))
 	}
-	// The clock of this machine may be behind those of the old ones.
-	end := time.Now()
-	newest := all[slices.IndexFunc(all, func(o restic.Snapshot) bool { return o.History == s.History })]
-	if newest.Time.After(end) {
-		end = newest.Time
-	}
+	history := slices.DeleteFunc(all, func(o restic.Snapshot) bool { return o.History != s.History })
 	backup, w := io.Pipe()
 	defer backup.Close()
 	go func() { w.CloseWithError(settings.Dump(ctx, w, s.ID, copies.StoreFile)) }()
-	return restore(ctx, cfg, backup, o, settings, end)
+	return restore(ctx, cfg, backup, o, settings, history)
 }
 
 // chooseBackup returns the last backup of the store up to a time. Without the name of a history, it fails if in doubt.
@@ -150,8 +145,12 @@ func historiesOf(all []restic.Snapshot) (histories []History) {
 	return histories
 }
 
-// restore notes in the mark of the new machine where the backup is from. The old history ends at the given time.
-func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions, from restic.Repository, end time.Time) error {
+// restore notes in the mark of the new machine where the backup is from. It gets the backups of the old history, newest first.
+func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions, from restic.Repository, history []restic.Snapshot) error {
+	end := time.Now()
+	if len(history) > 0 && history[0].Time.After(end) { // the clock of this machine is behind those of the old ones
+		end = history[0].Time
+	}
 	mark, _ := json.Marshal(from) // cannot fail
 	open := func(store kv.Store) *registry.Registry { return registry.New(store, registry.Config{SecretKey: o.Key}) }
 	var steps cluster.RestoreSteps
@@ -164,6 +163,9 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 				return err
 			}
 			next.Beside = strings.Join(cfg.findRunning(ctx, old), ", ")
+		}
+		if err := noteLastBackups(ctx, open(store), history); err != nil {
+			return err
 		}
 		return open(store).UpdateRepository(ctx, func(r *registry.Repository) {
 			parent := r.History
@@ -179,6 +181,22 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 		cfg.Progress("Reading the backup")
 		return cluster.RestoreWith(ctx, cfg.cluster(), cfg.Self, backup, o.Key, steps)
 	})
+}
+
+// noteLastBackups lets the status name the backup that a restore of each group takes.
+func noteLastBackups(ctx context.Context, reg *registry.Registry, history []restic.Snapshot) error {
+	groups, err := reg.VolumeGroups(ctx)
+	for _, g := range groups {
+		last, missing := restic.Find(history, copies.GroupTag(g), time.Time{})
+		if missing != nil {
+			continue
+		}
+		err = errors.Join(err, reg.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
+			transition.BackupFound(g, last.Time.UTC())
+			return nil
+		}))
+	}
+	return err
 }
 
 // findRunning returns the names of the old machines that accept connections at their API.

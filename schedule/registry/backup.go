@@ -221,7 +221,7 @@ func backupAdvice(cause, volume string) string {
 	case backupfault.Damaged:
 		return "New backups there would use the damaged data again. Keep the repository for its old backups, and run: strake backup --to NEW-REPOSITORY"
 	case backupfault.BadFile:
-		return "Check the disk of that machine, and replace or delete the files. Then " + retry +
+		return "Check the disk of the machine that cannot read the files, and replace or delete them. Then " + retry +
 			"\n  To get them from an earlier backup: fleetctl volume restore " + shellWord(volume) + " --at TIME --to DIR"
 	case backupfault.BadCopy:
 		return "Check the disk of that machine. When \"fleetctl volume list\" shows the copy as current, " + retry

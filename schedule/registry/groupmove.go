@@ -146,6 +146,9 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		m.Group.ID, err = cmp.Or(keptIn, g.ID, epoch.Name()), l.checkUp(to)
 	default:
 		m, err = l.PlanGroupMove(g, q.Cause, cmp.Or(q.To, kept.Machine))
+		if errors.Is(err, ErrNoRoom) {
+			err = invalidf("%w. %s, or add a machine", err, mendingOf(err))
+		}
 	}
 	m.Group.RestoreOptions = q.RestoreOptions
 	if q.Undo {

@@ -28,7 +28,7 @@ type RecoveryPoint struct {
 	RetryOf string `json:"retryOf,omitempty"`
 	// SetAside is true if a command has made the group go on without this data. No advice prefers such a point.
 	SetAside bool `json:"setAside,omitempty"`
-	// Obstacle is the reason why the group cannot simply go on with the point now, or "".
+	// Obstacle is the reason why the group cannot or should not simply go on with the point now, or "".
 	Obstacle string `json:"obstacle,omitempty"`
 }
 
@@ -138,18 +138,25 @@ func (g VolumeGroup) keptPoint(k KeptData) RecoveryPoint {
 		}
 		return p
 	}
-	// Data of an unknown epoch is newer than the record, as after a restore of the cluster.
-	made := epoch.Of(k.Snapshot)
-	isKnown := made == g.Epoch || slices.Contains(g.Covered, epoch.Live(g.ID, made))
-	p.SetAside = isKnown && k.LostAfter.IsZero()
+	p.SetAside = !g.isStranger(k) && k.LostAfter.IsZero()
 	missing := slices.IndexFunc(g.Volumes, func(v unit.Volume) bool { return !slices.Contains(k.Volumes, v.Name) })
 	switch {
 	case k.Snapshot == "":
 		p.Obstacle = "its machine has not found it so far"
 	case missing >= 0:
 		p.Obstacle = "it lacks volume " + g.Volumes[missing].Name
+	case g.isStranger(k):
+		p.Obstacle = "its origin is unknown, and it may be much older: look at its files first"
 	}
 	return p
+}
+
+// isStranger reports whether kept data is of an epoch that the record has never had. A restored cluster finds such
+// data on an old machine, or after a drill. Its time is only when it was found.
+func (g VolumeGroup) isStranger(k KeptData) bool {
+	made := epoch.Of(k.Snapshot)
+	isKnown := made == g.Epoch || slices.ContainsFunc(g.Covered, func(name string) bool { return epoch.Of(name) == made })
+	return !isKnown && k.LostAfter.IsZero() && k.Update == nil
 }
 
 func (g VolumeGroup) backupPoint() RecoveryPoint {

@@ -59,6 +59,9 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 	}
 	points := g.RecoveryPoints(nil, isUp)
 	taken := timeTaken(m, points)
+	if kept, _, err := groups.Kept(m.Group.Kept); err == nil && g.isStranger(kept) { // each other point may be newer
+		taken = time.Time{}
+	}
 	replaced := Risk{Kind: RiskNewerCopies}
 	older := Risk{Kind: RiskOlderPoint, Reversible: !isLost}
 	for _, p := range points {

@@ -130,6 +130,10 @@ func TestTheRepositoryOfEachReleaseRestoresWithoutAWrite(t *testing.T) {
 			s.extract(release, 0, "mnt/backup var/lib/containers/registry")
 			transcript(t, s.serveImages(), `
 $ mount -o remount,bind,ro /mnt/backup && ./strake restore --from /mnt/backup/restic --key-file /mnt/backup/key
+$ fleetctl volume points rows --fields time,kind | awk '/backup/ {print "It is from", $1, $2; exit}' >last && test -s last
+$ eventually strake status | grep -Ff last
+$ mount -t tmpfs none /mnt/backup && ! fleetctl volume restore --yes rows && umount /mnt/backup
+m1 cannot read the repository: restic snapshots: exit status 10: Fatal: repository does not exist.*and repeat the command$
 $ fleetctl volume restore --yes rows && `+readShop+` && podman exec db busybox stat -c '%u:%g %a' /rows/rows
 ^v1 hunter2 logo one two$
 ^70:71 640$

@@ -25,6 +25,9 @@ func safetyOf(l *registry.Layout, g registry.VolumeGroup, name func(id string) s
 		default:
 			lines = append(lines, fmt.Sprintf("kept on %s as %s: %v old", name(p.Machine), p.Name, age))
 		}
+		if p.SetAside {
+			lines[len(lines)-1] += ", set aside"
+		}
 	}
 	for _, h := range g.Holders {
 		if h.Snapshot == "" {

@@ -72,8 +72,8 @@ func saverOf(cache *registry.Cache, g registry.VolumeGroup) string {
 	return g.Machine
 }
 
-// groupTag tells apart the backups of volumes with one name on several machines.
-func groupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
+// GroupTag tells apart the backups of volumes with one name on several machines.
+func GroupTag(g registry.VolumeGroup) string { return "group:" + g.ID }
 
 // saver is the job that backs up one group in one epoch:
 //
@@ -296,7 +296,7 @@ func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
 		return restic.Snapshot{}, asBadFile(err)
 	}
 	knowsPoints := level >= epoch.PointLevel // an earlier version would restore a backup without naming what it lacks
-	o := restic.SaveOptions{History: r.record.History.Name, Time: r.snapshot.time, Tags: []string{groupTag(r.g)}, MayLack: knowsPoints}
+	o := restic.SaveOptions{History: r.record.History.Name, Time: r.snapshot.time, Tags: []string{GroupTag(r.g)}, MayLack: knowsPoints}
 	for _, v := range volumes {
 		o.Tags = append(o.Tags, transfer.Folder(v.Name))
 	}

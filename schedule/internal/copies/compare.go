@@ -84,7 +84,9 @@ func (k *Keeper) askForSums(ctx context.Context, g registry.VolumeGroup, snapsho
 func (c *comparison) read(ctx context.Context, i int, name string) {
 	sum, err := c.ask(ctx, c.machines[i], sumLimit, url.Values{"group": {c.group}, "sum": {name}})
 	c.sums[i] = sum
-	c.errs[i] = asBadFile(err)
+	if err != nil {
+		c.errs[i] = asBadFile(fmt.Errorf("%s cannot read its data: %w", c.cache.Load().MachineName(c.machines[i]), err))
+	}
 }
 
 // finish reads the clone that this machine has of the snapshot. It returns the sum, or "" if the clone is bad, and the

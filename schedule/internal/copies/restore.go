@@ -85,7 +85,7 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	if err != nil {
 		return nil, err
 	}
-	tags := []string{groupTag(g)}
+	tags := []string{GroupTag(g)}
 	for _, v := range g.Volumes {
 		hasName := func(o registry.VolumeGroup) bool { return o.ID != g.ID && o.Has(v.Name) }
 		if !slices.ContainsFunc(groups, hasName) {
@@ -94,7 +94,8 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	}
 	all, err := repository.Snapshots(ctx, tags...)
 	if err != nil {
-		return nil, err
+		const next = "Bring the repository back, or mend the login or the route of that machine, and repeat the command"
+		return nil, fmt.Errorf("%s cannot read the repository: %w. %s", k.Machine.Name(), err, next)
 	}
 	var usable []restic.Snapshot
 	hasJoined := map[string]bool{} // by tag: an older backup of this group has the volume
@@ -102,7 +103,7 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 		if !continues(record.History, s) {
 			continue
 		}
-		isOwn := s.HasTag(groupTag(g))
+		isOwn := s.HasTag(GroupTag(g))
 		isEarlier := func(tag string) bool { return s.HasTag(tag) && !hasJoined[tag] }
 		if isOwn || slices.ContainsFunc(tags, isEarlier) {
 			usable = append(usable, s)

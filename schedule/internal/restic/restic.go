@@ -13,6 +13,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
@@ -166,8 +167,16 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 	}
 }
 
+// exitError matches the last words of a restic from version 0.18 on, if it has the flag --json.
+var exitError = regexp.MustCompile(`\{"message_type":"exit_error".*\}`)
+
 // failure returns one short line without passwords.
 func failure(subcommand, text string) error {
+	text = exitError.ReplaceAllStringFunc(text, func(line string) string {
+		var e struct{ Message string }
+		_ = json.Unmarshal([]byte(line), &e) // the line stays as it is
+		return cmp.Or(e.Message, line)
+	})
 	return fmt.Errorf("restic %s: %.400s", subcommand, strings.Join(strings.Fields(Redact(text)), " "))
 }
 

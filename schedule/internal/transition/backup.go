@@ -88,6 +88,18 @@ func SavedDamagedCopy(g *registry.VolumeGroup, machine, reason string, snapshotT
 	g.Backup.Unreadable = ""
 }
 
+// BackupFound records the last backup of a group in a restored cluster, whose store is usually older than that.
+func BackupFound(g *registry.VolumeGroup, data time.Time) {
+	b := &g.Backup
+	if len(g.Volumes) == 0 || !data.After(b.Data) {
+		return
+	}
+	b.Data = data
+	if data.After(b.Time) {
+		b.Time = data
+	}
+}
+
 // ClusterRestored ends the automatic fail-overs of a group, because its old machines may return with newer data.
 func ClusterRestored(g *registry.VolumeGroup) {
 	for i := range g.Holders {
