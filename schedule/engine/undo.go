@@ -51,8 +51,9 @@ func (r *rollouts) putBack(ctx context.Context, u registry.Unit, v registry.Unit
 	if err != nil {
 		return false, err
 	}
-	if last := u.Rollout; last != nil && (last.State != registry.RolloutComplete || last.New != old) {
-		next := *last
+	isSettled := u.Rollout == nil || u.Rollout.State == registry.RolloutComplete && u.Rollout.New == old
+	if !isSettled {
+		next := *u.Rollout
 		next.State = registry.RolloutComplete
 		next.Old = u.Hash
 		next.New = old

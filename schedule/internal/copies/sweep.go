@@ -78,11 +78,14 @@ func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
 	}
 	_, isSourceUp := s.cache.Load().Machine(s.g.Machine)
 	isSourceLost := !isSourceUp || s.g.Fault != ""
-	switch h := s.g.Holder(s.self); {
+	h := s.g.Holder(s.self)
+	isUnrecorded := h == nil && isSourceLost
+	isNewer := h != nil && !h.Damaged && !parse(h.Snapshot).covers(newest)
+	isBack := h != nil && isSourceLost && s.hasRecovered(*h)
+	isMisrecorded := isUnrecorded || isNewer || isBack
+	switch {
 	case s.g.Machine == s.self:
-	case newest.name != "" && h == nil && isSourceLost,
-		newest.name != "" && h != nil && !h.Damaged && !parse(h.Snapshot).covers(newest),
-		newest.name != "" && h != nil && isSourceLost && s.hasRecovered(*h):
+	case newest.name != "" && isMisrecorded:
 		return true, s.record(ctx, s.g, newest)
 	case h != nil && h.Snapshot != "" && s.all[h.Snapshot].name == "":
 		return true, s.update(ctx, s.g, func(g *registry.VolumeGroup) { transition.CopyLost(g, s.self, textOf(broken)) })
@@ -142,7 +145,10 @@ func (s sweep) evidenceOf(o subvolume) evidence {
 func (s sweep) hasEnded(o subvolume) bool {
 	wasRecorded := !o.time.After(s.g.LastUpdate)
 	isExpired := time.Since(o.time) > transition.PointLife
-	return (wasRecorded || isExpired) && !transition.HasKept(s.g, o.name)
+	if transition.HasKept(s.g, o.name) {
+		return false
+	}
+	return wasRecorded || isExpired
 }
 
 // isInUse first forgets the parents that no machine needs any more.

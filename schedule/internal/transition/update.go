@@ -27,7 +27,10 @@ const (
 func NeedsPoint(g registry.VolumeGroup, u registry.Unit) bool {
 	r := u.Rollout
 	hasPreviousFile := r != nil && r.State != registry.RolloutComplete && r.Old == u.Hash
-	return len(g.Volumes) > 0 && g.Affects(u) && !hasPreviousFile && !Has(g.Version, u.Name, u.Hash)
+	if len(g.Volumes) == 0 || hasPreviousFile {
+		return false
+	}
+	return g.Affects(u) && !Has(g.Version, u.Name, u.Hash)
 }
 
 // Has reports whether a version has a unit with a file. A further instance of a template is nothing new.
