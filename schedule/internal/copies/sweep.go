@@ -96,7 +96,8 @@ func (s sweep) correctCopy(ctx context.Context, broken error) (bool, error) {
 // hasRecovered reports whether a copy was out of use only while its pool took no writes. With a source, the next
 // copy would tell.
 func (s sweep) hasRecovered(h registry.Holder) bool {
-	if !h.Filling || h.Damaged || h.Error == "" {
+	hasFailed := h.Filling && h.Error != ""
+	if !hasFailed || h.Damaged || h.Snapshot == "" {
 		return false
 	}
 	_, err := s.Disk.Version(h.Snapshot)
