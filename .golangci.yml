@@ -9,6 +9,7 @@ linters:
   enable:
     - depguard
     - errcheck
+    - forbidigo
     - gochecknoinits
     - govet
     - ineffassign
@@ -24,7 +25,14 @@ linters:
       - linters: [errcheck]
         path: _test\.go
         source: '^\s*go |\.(Close|Stop|Remove|RemoveAll)\('
+      # These programs are not protected from the OOM killer.
+      - linters: [forbidigo]
+        path: (_test\.go$|test/|^examples/|^cloudconfig/|^cmd/internal/|^internal/command/)
   settings:
+    forbidigo:
+      forbid:
+        - pattern: ^exec\.Command(Context)?$
+          msg: use command.New, or the program inherits the daemon's protection from the OOM killer
     staticcheck:
       # Without quick fixes and rules on the form of names and comments.
       checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"time"
@@ -48,7 +47,7 @@ func (s Stream) Run(ctx context.Context, limit time.Duration, argv ...string) er
 	stdout := &gate{w: cmp.Or(s.Out, io.Discard)}
 	stderr := &gate{w: io.MultiWriter(&text, cmp.Or(s.Err, io.Discard))}
 	defer stdout.close()
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd := New(ctx, argv...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = s.In, stdout, stderr, s.Dir, cmp.Or(s.Grace, 5*time.Second)
 	cmd.Env = append(cmd.Environ(), s.Env...)
 	if s.Grace > 0 {

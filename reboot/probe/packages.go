@@ -8,13 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/strakeproject/strake/internal/command"
 )
 
 // RebootRequired succeeds if the package manager asks for a reboot, and the upgrade has finished. Debian and
@@ -88,7 +89,7 @@ func (d *dnf) needsReboot(ctx context.Context) bool {
 	if database == d.database && (d.retry.IsZero() || time.Now().Before(d.retry)) {
 		return d.needed
 	}
-	cmd := exec.CommandContext(ctx, filepath.Join(d.root, "usr/bin/dnf"), "--cacheonly", "--disablerepo=*", "needs-restarting", "-r")
+	cmd := command.New(ctx, filepath.Join(d.root, "usr/bin/dnf"), "--cacheonly", "--disablerepo=*", "needs-restarting", "-r")
 	cmd.Env, cmd.WaitDelay = append(os.Environ(), "LC_ALL=C", "LANGUAGE=C"), time.Second
 	out, err := cmd.Output()
 	// Each error also has the exit status 1, and must not reboot the machine again and again.

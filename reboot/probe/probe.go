@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -65,13 +66,13 @@ func All(funcs ...Func) Func {
 
 // Command runs a shell command, and succeeds if its exit status is 0. When the context ends, it kills
 // the command with its children.
-func Command(command string) Func {
+func Command(script string) Func {
 	return func(ctx context.Context) error {
-		cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
+		cmd := command.New(ctx, "/bin/sh", "-c", script)
 		cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, time.Second
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 		if out, err := cmd.CombinedOutput(); err != nil && err != exec.ErrWaitDelay {
-			return fmt.Errorf("%s: %w: %s", command, cmp.Or(ctx.Err(), err), bytes.TrimSpace(out[max(0, len(out)-500):]))
+			return fmt.Errorf("%s: %w: %s", script, cmp.Or(ctx.Err(), err), bytes.TrimSpace(out[max(0, len(out)-500):]))
 		}
 		return nil
 	}
@@ -99,7 +100,7 @@ func HTTP(url string) Func {
 // Systemd succeeds if "systemctl is-system-running" prints one of the states.
 func Systemd(states ...string) Func {
 	return func(ctx context.Context) error {
-		out, err := exec.CommandContext(ctx, "systemctl", "is-system-running").Output()
+		out, err := command.New(ctx, "systemctl", "is-system-running").Output()
 		switch state := string(bytes.TrimSpace(out)); {
 		case state == "":
 			return fmt.Errorf("systemctl is-system-running: %w", err)

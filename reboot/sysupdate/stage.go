@@ -13,7 +13,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -171,7 +170,7 @@ func (im Image) update(ctx context.Context, dir, version string, progress func(f
 
 	ctx, cancel := context.WithTimeout(ctx, stageTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, im.path("usr/lib/systemd/systemd-sysupdate"), "--definitions="+dir, "update", version)
+	cmd := command.New(ctx, im.path("usr/lib/systemd/systemd-sysupdate"), "--definitions="+dir, "update", version)
 	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+socket.LocalAddr().String(), "SYSTEMD_LOG_TARGET=console", "SYSTEMD_LOG_LEVEL=warning")
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, 10*time.Second
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

@@ -11,13 +11,13 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -260,7 +260,7 @@ func requestURL(ctx context.Context, u registry.Unit) error {
 // runCommand runs the command in a process group of its own, so that it can also
 // kill the children of the shell.
 func runCommand(ctx context.Context, u registry.Unit) error {
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", u.Options.HealthCheck)
+	cmd := command.New(ctx, "/bin/sh", "-c", u.Options.HealthCheck)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	for i, port := range u.Ports {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("PORT%d=%d", i, port))

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	programs "github.com/strakeproject/strake/internal/command"
 )
 
 // children are the child processes of a Runner. These goroutines handle them:
@@ -125,6 +127,7 @@ func (cs *children) start(prog program) (*child, error) {
 	if started.err != nil {
 		return nil, errors.Join(started.err, out.close())
 	}
+	programs.Unprotect(started.p.Pid)
 	c := &child{pid: started.p.Pid, os: started.p, out: out, done: make(chan struct{})}
 	if c.fd, err = openPID(c.pid); err != nil {
 		_ = unix.Kill(-c.pid, unix.SIGKILL) // fails only if the process has exited

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -174,7 +173,7 @@ func (r *Runner) generate(ctx context.Context, dir, out string) error {
 	ctx, cancel := context.WithTimeout(ctx, podmanTimeout)
 	defer cancel()
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, r.cfg.Generator, "-no-kmsg-log", out)
+	cmd := command.New(ctx, r.cfg.Generator, "-no-kmsg-log", out)
 	cmd.Env = append(os.Environ(), "QUADLET_UNIT_DIRS="+dir)
 	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
 	err := cmd.Run()

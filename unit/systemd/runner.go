@@ -22,7 +22,6 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -33,6 +32,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/states"
@@ -344,11 +344,11 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 	if r.cfg.User {
 		filter = "--user-unit="
 	}
-	command := journalCommand(filter+name, opts)
+	argv := journalCommand(filter+name, opts)
 	return func(yield func(unit.JournalEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+		cmd := command.New(ctx, argv...)
 		var stderr bytes.Buffer
 		cmd.Stderr = &stderr
 		stdout, err := cmd.StdoutPipe()

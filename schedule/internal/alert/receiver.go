@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/internal/sockets"
 )
 
@@ -85,7 +86,7 @@ func (r *Receiver) post(ctx context.Context, body []byte) error {
 
 func (r *Receiver) execute(ctx context.Context, m Message, body []byte) error {
 	var stderr head
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", r.Command)
+	cmd := command.New(ctx, "/bin/sh", "-c", r.Command)
 	cmd.Env = append(os.Environ(), "STRAKE_ALERT_STATUS="+m.Status, "STRAKE_ALERT_TEXT="+m.Text, "STRAKE_ALERT_MACHINE="+m.Machine, "STRAKE_ALERT_CODES="+m.codes())
 	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(append(body, '\n')), &stderr, time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -148,8 +148,7 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 		"RESTIC_REPOSITORY=" + r.Address, "RESTIC_PASSWORD=" + r.Password, "TZ=UTC",
 		"RESTIC_REPOSITORY_FILE=", "RESTIC_PASSWORD_FILE=", "RESTIC_PASSWORD_COMMAND=",
 	})
-	// Under strake.service, the kernel would else end the units first when memory is short.
-	argv := []string{"choom", "-n", "500", "--", "nice", "restic", "--quiet", "--no-cache"}
+	argv := []string{"nice", "restic", "--quiet", "--no-cache"}
 	if r.CacheDir != "" {
 		argv = append(argv[:len(argv)-1], "--cleanup-cache", "--cache-dir="+r.CacheDir)
 	}
@@ -159,7 +158,7 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 			return nil
 		}
 		if !strings.Contains(err.Error(), "already locked") || time.Now().After(end) || wait.Sleep(ctx, 3*time.Second) != nil {
-			return failure(args[0], strings.TrimPrefix(err.Error(), "choom "))
+			return failure(args[0], strings.TrimPrefix(err.Error(), "nice "))
 		}
 		if err := r.run(ctx, reachLimit, command.Stream{}, "unlock"); err != nil {
 			return err

@@ -23,6 +23,7 @@ import (
 
 	"github.com/creack/pty"
 
+	"github.com/strakeproject/strake/internal/command"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/unit"
 )
@@ -47,7 +48,7 @@ func Run(ctx context.Context, runner unit.Enterer, machine, name string, e api.E
 	if err != nil {
 		return 0, err
 	}
-	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd := command.New(context.WithoutCancel(ctx), argv...) // the function below ends it
 	start := startWithPipes
 	if e.Terminal {
 		start = startWithTerminal

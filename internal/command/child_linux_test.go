@@ -1,0 +1,38 @@
+package command_test
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/internal/command"
+)
+
+func TestTheKernelEndsAProgramAndItsChildrenBeforeTheUnits(t *testing.T) {
+	if _, err := os.Stat("/usr/bin/choom"); err != nil {
+		t.Skip("needs choom")
+	}
+	out, err := command.Output(t.Context(), time.Minute, "sh", "-c", "cat /proc/$$/oom_score_adj /proc/self/oom_score_adj; true")
+	scores := strings.Fields(string(out))
+	if err != nil || len(scores) != 2 {
+		t.Fatalf("got %q, %v, want two scores", out, err)
+	}
+	for _, text := range scores {
+		if score, _ := strconv.Atoi(text); score < 500 {
+			t.Errorf("got the score %s, want at least 500", text)
+		}
+	}
+}
+
+func TestAProgramKeepsItsProcessAndItsArguments(t *testing.T) {
+	cmd := command.New(t.Context(), "sh", "-c", `echo $$ "$@"`, "sh", "-n", "--", "a  b")
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := strconv.Itoa(cmd.Process.Pid) + " -n -- a  b\n"; string(out) != want {
+		t.Errorf("got %q, want %q", out, want)
+	}
+}
