@@ -50,19 +50,20 @@ func (n *node) usage() (cpu time.Duration, mib float64) {
 	return time.Duration(field(14)+field(15)) * 10 * time.Millisecond, float64(field(24)*os.Getpagesize()) / (1 << 20)
 }
 
+func cpuOf(nodes []*node) (sum time.Duration) {
+	for _, n := range nodes {
+		cpu, _ := n.usage()
+		sum += cpu
+	}
+	return sum
+}
+
 type sender func(c *grpc.ClientConn, number int)
 
 // load sends requests from many goroutines for half a second. It returns their rate, and the processor time
 // that the nodes have used for each, in microseconds.
 func load(nodes []*node, conns []*grpc.ClientConn, clients int, send sender) (rate, cpu float64) {
-	used := func() (sum time.Duration) {
-		for _, n := range nodes {
-			cpu, _ := n.usage()
-			sum += cpu
-		}
-		return sum
-	}
-	before, start := used(), time.Now()
+	before, start := cpuOf(nodes), time.Now()
 	var sent atomic.Int64
 	var all sync.WaitGroup
 	for client := range clients {
@@ -74,7 +75,7 @@ func load(nodes []*node, conns []*grpc.ClientConn, clients int, send sender) (ra
 	}
 	all.Wait()
 	n := float64(sent.Load())
-	return n / time.Since(start).Seconds(), float64((used() - before).Microseconds()) / n
+	return n / time.Since(start).Seconds(), float64((cpuOf(nodes) - before).Microseconds()) / n
 }
 
 func median(values []float64) float64 {

@@ -163,6 +163,11 @@ func startCluster(t testing.TB, kind string, size int) ([]*node, *clientv3.Clien
 
 func (n *node) start() {
 	n.process = exec.Command(os.Args[0], "serve", n.kind, n.name, n.dir, n.address, n.cluster)
+	if isProgram := strings.Contains(n.kind, "/"); isProgram {
+		n.process = exec.Command(n.kind, "--name", n.name, "--data-dir", n.dir, "--initial-cluster", n.cluster,
+			"--listen-client-urls", clientURL(n.address), "--advertise-client-urls", clientURL(n.address),
+			"--listen-peer-urls", peerURL(n.address), "--initial-advertise-peer-urls", peerURL(n.address))
+	}
 	n.kill = run(n.t, n.process)
 }
 
