@@ -24,10 +24,14 @@ const (
 
 // Apply implements [raftstore.StateMachine].
 func (m *Machine) Apply(cmds []raftstore.Command, pos raftstore.Position) ([][]byte, error) {
+	db, err := m.acquire()
+	if err != nil {
+		return nil, err
+	}
+	defer db.Release()
 	all := make([]byte, 0, 64*len(cmds))
 	m.ends = m.ends[:0]
 	for isFirst := true; isFirst || len(m.ends) < len(cmds); isFirst = false {
-		var err error
 		if all, err = m.applyBatch(cmds[len(m.ends):], pos, all); err != nil {
 			return nil, err
 		}
@@ -102,9 +106,6 @@ func (m *Machine) applyBatch(cmds []raftstore.Command, pos raftstore.Position, r
 const retainBatch = 8 << 20
 
 func (m *Machine) newBatch(size int) (*Batch, error) {
-	if m.db == nil || m.partial != nil {
-		return nil, ErrClosed
-	}
 	if err := m.db.failure.or(nil); err != nil {
 		return nil, err
 	}
@@ -129,8 +130,7 @@ func (m *Machine) commit(b *Batch, txns []Txn, done progress) error {
 	if done != m.done {
 		err = errors.Join(err, done.write(b.Batch))
 	}
-	m.db.noteChange(int64(b.Len()) + b.Freed)
-	if err = errors.Join(err, b.commitAhead()); err == nil {
+	if err = errors.Join(err, m.db.noteWrite(b), b.commitAhead()); err == nil {
 		err = b.Commit(pebble.NoSync)
 	}
 	if err != nil {

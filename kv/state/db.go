@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,16 +19,56 @@ import (
 
 // A DB is an open Pebble database.
 type DB struct {
-	*pebble.DB
+	*pebble.DB // guarded by gate; nil after reopen has failed
+	// Each user and the owner hold gate for reading. reopen holds it for writing, but never waits for it.
+	gate        sync.RWMutex
+	compactions pebble.CompactionScheduler // guarded by gate
+
+	cfg      *Config
+	dir      string
+	fs       vfs.FS
+	sections []Section
+
 	users   sync.WaitGroup // goroutines that read the database; Close must wait for them
 	failure *failure
 	marked  bool   // it has the current format version; owned by Apply
-	sizer   *sizer // nil if the size of the cache is fixed
+	sizer   *sizer // nil if the sizes of the buffers are fixed
 	*reclaimer
 }
 
 // Release ends a read that [Ref.Acquire] has begun.
-func (db *DB) Release() { db.users.Done() }
+func (db *DB) Release() {
+	db.gate.RUnlock()
+	db.users.Done()
+}
+
+// acquire makes the caller a user. It fails if the database is lost.
+func (db *DB) acquire() bool {
+	db.users.Add(1)
+	db.gate.RLock()
+	if db.DB == nil {
+		db.Release()
+		return false
+	}
+	return true
+}
+
+// goUser runs f in the background, as a user. The caller must be a user too.
+func (db *DB) goUser(f func()) {
+	db.acquire() // cannot fail, because the caller holds the gate
+	go func() {
+		defer db.Release()
+		f()
+	}()
+}
+
+// Close closes Pebble, unless reopen has lost it.
+func (db *DB) Close() error {
+	if db.DB == nil {
+		return nil
+	}
+	return db.DB.Close()
+}
 
 // awaitUsers ends a Reclaim, and waits for all readers.
 func (db *DB) awaitUsers() {
@@ -52,24 +93,21 @@ func (r *Ref) Set(db *DB) {
 func (r *Ref) Acquire() *DB {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.db != nil {
-		r.db.users.Add(1)
+	if r.db == nil || !r.db.acquire() {
+		return nil
 	}
 	return r.db
 }
 
 // open opens or creates the database in dir.
 func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) {
-	db = &DB{failure: newFailure(c.Logger), reclaimer: &reclaimer{}}
+	db = &DB{cfg: c, dir: dir, failure: newFailure(c.Logger), reclaimer: &reclaimer{}}
+	db.fs = c.guardedFS(db.failure)
 	db.closing, db.beginClose = context.WithCancel(context.Background())
-	o := c.options(db.failure)
-	if o.ReadOnly = readOnly; readOnly {
-		o.CacheSize = 1 << 20
-	} else {
-		db.sizer = c.setMemory(o, dir)
-		defer o.Cache.Unref()
+	if c.CacheBytes == 0 && !readOnly {
+		db.sizer = &sizer{}
 	}
-	if db.DB, err = pebble.Open(dir, o); err != nil {
+	if db.DB, err = db.openPebble(readOnly); err != nil {
 		return nil, meta, db.failure.or(err)
 	}
 	if db.marked, err = checkFormat(db); err == nil {
@@ -79,6 +117,20 @@ func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) 
 		return nil, meta, errors.Join(err, db.Close())
 	}
 	return db, meta, nil
+}
+
+func (db *DB) openPebble(readOnly bool) (*pebble.DB, error) {
+	o := options(db.fs, db.failure)
+	o.Experimental.SpanPolicyFunc = db.storagePolicy
+	o.Experimental.ValueSeparationPolicy = db.blobPolicy
+	db.compactions = o.Experimental.CompactionScheduler
+	if o.ReadOnly = readOnly; readOnly {
+		o.CacheSize = 1 << 20
+	} else {
+		db.cfg.setMemory(o, db.dir, db.sizer)
+		defer o.Cache.Unref()
+	}
+	return pebble.Open(db.dir, o)
 }
 
 // durable returns the log index of the last batch on disk. It returns 0 if the storage
@@ -122,64 +174,79 @@ func (db *DB) flush(ctx context.Context) error {
 	return db.failure.or(nil)
 }
 
+// guardedFS returns a file system that reports its first error to f, and then writes nothing more to disk.
+func (c *Config) guardedFS(f *failure) vfs.FS {
+	fsys := cmp.Or(c.FS, vfs.Default)
+	if c.InMemory {
+		fsys = vfs.NewMem()
+	}
+	return pebbleguard.Wrap(linkFS{fsys}, f.report)
+}
+
 // options returns the Pebble options. They disable the write-ahead log, since raft applies
-// lost batches again from its own log. Storage errors are reported to f. After the first
-// storage error nothing more is written to disk.
-func (c *Config) options(f *failure) *pebble.Options {
+// lost batches again from its own log. Storage errors are reported to f.
+func options(fsys vfs.FS, f *failure) *pebble.Options {
 	o := &pebble.Options{
 		DisableWAL:         true,
 		FormatMajorVersion: pebble.FormatValueSeparation,
-		FS:                 c.FS,
+		FS:                 fsys,
 		Logger:             engineLogger{f},
 		EventListener: &pebble.EventListener{
 			BackgroundError: f.report,
 			DataCorruption:  func(info pebble.DataCorruptionInfo) { f.report(info.Details) },
 		},
 	}
-	if c.InMemory {
-		o.FS = vfs.NewMem()
-	}
-	if o.FS == nil {
-		o.FS = vfs.Default
-	}
-	o.FS = pebbleguard.Wrap(linkFS{o.FS}, f.report)
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	o.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
 	// Use large table files: creating a file costs as much as writing 100 records.
 	o.TargetFileSizes[0] = 8 << 20
+	// Compact after four flushes, not after two: a compaction rewrites much more than a flush has added.
+	o.L0CompactionThreshold = 8
+	o.L0StopWritesThreshold = 20
 	// The usual scheduler looks ten times a second whether it may run more compactions at once, which is a
 	// third of the wake-ups of an idle machine. With a fixed limit, the end of one compaction starts the next.
 	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, 1 }
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
-	o.Experimental.SpanPolicyFunc = storagePolicy
-	o.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy {
-		return pebble.ValueSeparationPolicy{
-			Enabled: true, MinimumSize: minBlobBytes, MaxBlobReferenceDepth: 10,
-			TargetGarbageRatio: 1, // never rewrite a file: its events are deleted at about the same time
-		}
-	}
 	return o
 }
 
-// minBlobBytes is the size from which Pebble stores a changelog record in a blob file,
-// separately from its key.
-const minBlobBytes = 128
-
-// storagePolicy stores the records of kv/tree's changelog in blob files, so that compactions
-// copy only the keys. It also keeps the changelog and the other tables in separate
-// files, so that the files of deleted events can be removed whole.
-func storagePolicy(start []byte) (pebble.SpanPolicy, []byte, error) {
-	together := pebble.SpanPolicy{ValueStoragePolicy: pebble.ValueStorageLowReadLatency}
-	begin, end := []byte("e"), []byte("f")
-	switch {
-	case bytes.Compare(start, begin) < 0:
-		return together, begin, nil
-	case bytes.Compare(start, end) < 0:
-		return pebble.SpanPolicy{}, end, nil
+// blobPolicy says from which size Pebble stores a value in a blob file, separately from its key. It also says
+// how many such files a table file may refer to, before a compaction copies the values.
+func (db *DB) blobPolicy() pebble.ValueSeparationPolicy {
+	policy := pebble.ValueSeparationPolicy{
+		Enabled: true, MinimumSize: 128, MaxBlobReferenceDepth: 10,
+		TargetGarbageRatio: 1, // never rewrite a file: its records are deleted at about the same time
 	}
-	return together, nil, nil
+	if db.IsGrown() {
+		// The undo records of each flush overlap all earlier ones. A scan reads a whole block for each value.
+		policy.MinimumSize = 1 << 10
+		policy.MaxBlobReferenceDepth = 200
+	}
+	return policy
+}
+
+// fileBorders are the keys at which a new file begins. A compaction rewrites all files that its input overlaps,
+// so a file with the end of one large table and the start of the next would draw in both tables.
+// The borders surround the undo records and the current records of kv/mvcc, and the changelog of kv/tree.
+const fileBorders = "HILef"
+
+// storagePolicy stores history in blob files, so that compactions copy only the keys. The files of deleted
+// history can be removed whole. This holds for the changelog of kv/tree, and during fast writes for the undo
+// records of kv/mvcc. Slow writes would leave a small file of these with each flush.
+func (db *DB) storagePolicy(start []byte) (policy pebble.SpanPolicy, end []byte, err error) {
+	isChangelog := bytes.HasPrefix(start, []byte("e"))
+	isUndo := bytes.HasPrefix(start, []byte("H"))
+	if usesBlobs := isChangelog || isUndo && db.IsGrown(); !usesBlobs {
+		policy.ValueStoragePolicy = pebble.ValueStorageLowReadLatency
+	}
+	for _, border := range []byte(fileBorders) {
+		if end := []byte{border}; bytes.Compare(start, end) < 0 {
+			return policy, end, nil
+		}
+	}
+	return policy, nil, nil
 }
 
 // linkFS falls back to copying if the file system has no hard links. Pebble's own fallback

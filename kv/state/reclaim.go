@@ -34,7 +34,7 @@ func (db *DB) noteFreed(bytes, least int64) {
 	if db.freed.Add(bytes) < least || db.reclaiming.Swap(true) {
 		return
 	}
-	db.users.Go(func() {
+	db.goUser(func() {
 		for db.closing.Err() == nil {
 			seen := db.freed.Load()
 			if seen >= max(least, int64(db.Metrics().DiskSpaceUsage()/4)) {

@@ -31,9 +31,12 @@ var ErrClosed = errors.New("state: not open")
 type Config struct {
 	// InMemory keeps the state in memory instead of in the directory given to Open.
 	InMemory bool
-	// CacheBytes limits the memory for blocks read from disk. Default: a sixteenth of the files, from 16 to 128 MiB.
+	// CacheBytes limits the memory for blocks read from disk. Default: a sixteenth of the files, from 16 to 128 MiB,
+	// and 128 MiB during fast writes. Some time after these, the Machine shrinks its buffers, and calls
+	// [runtime/debug.FreeOSMemory] once.
 	CacheBytes int64
-	// MemTableBytes is the size of the write buffer. Default: a quarter of the cache at Open, at least 1 MiB.
+	// MemTableBytes is the size of the write buffer. Default: a quarter of CacheBytes, at least 1 MiB.
+	// Without CacheBytes it is 8 MiB, and 32 MiB during fast writes.
 	MemTableBytes int
 	// FS has the files. Default: the file system of the machine.
 	FS vfs.FS
@@ -42,6 +45,9 @@ type Config struct {
 }
 
 // A Section is one key space in the database. The Machine calls one method at a time.
+//
+// If a Section has a method Shrink(), the Machine calls it when its buffers shrink after fast writes. Shrink
+// frees the caches of the section. It must not acquire the database, or wait for a reader.
 type Section interface {
 	// Owns reports whether a command is for this section. The first section gets all commands that no
 	// other section owns.
@@ -108,11 +114,13 @@ func (m *Machine) Open(_ context.Context, dir string) (raftstore.Position, error
 
 // Install implements [raftstore.Snapshotter]. Reads continue meanwhile.
 func (m *Machine) Install(_ context.Context, dir string) (raftstore.Position, error) {
-	old := m.db
-	if old == nil || m.partial != nil {
-		return raftstore.Position{}, ErrClosed
+	old, err := m.acquire()
+	if err != nil {
+		return raftstore.Position{}, err
 	}
-	if err := m.use(dir); err != nil {
+	err = m.use(dir)
+	old.Release()
+	if err != nil {
 		return raftstore.Position{}, fmt.Errorf("install %s: %w", dir, err)
 	}
 	old.awaitUsers()
@@ -123,12 +131,24 @@ func (m *Machine) Install(_ context.Context, dir string) (raftstore.Position, er
 	return m.meta.Position, nil
 }
 
+// acquire returns the database for the owner, who must release it.
+func (m *Machine) acquire() (*DB, error) {
+	switch {
+	case m.db == nil || m.partial != nil:
+		return nil, ErrClosed
+	case !m.db.acquire():
+		return nil, m.db.failure.or(ErrClosed)
+	}
+	return m.db, nil
+}
+
 // use opens the database in dir, and makes it the current one.
 func (m *Machine) use(dir string) error {
 	db, meta, err := m.cfg.open(dir, false)
 	if err != nil {
 		return err
 	}
+	db.sections = m.sections
 	done, err := readProgress(db)
 	if err != nil {
 		return errors.Join(db.failure.or(err), db.Close())
@@ -150,6 +170,11 @@ func (m *Machine) use(dir string) error {
 // Rewrite commits a change that is not replicated, and loads all sections again. Call it right after Open,
 // on the first member of a new cluster.
 func (m *Machine) Rewrite(change func(*Batch) error) error {
+	db, err := m.acquire()
+	if err != nil {
+		return err
+	}
+	defer db.Release()
 	b, err := m.newBatch(0)
 	if err != nil {
 		return err
