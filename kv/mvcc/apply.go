@@ -65,12 +65,15 @@ func (s section) Load(db *state.DB, _ state.Meta) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.head = h
+	s.cache.clear()
 	s.db.Set(db)
 	s.leases.Reset(all)
 	s.hub.skipTo(h.revision)
 	wait.Notify(s.dirty)
 	return nil
 }
+
+func (s section) Shrink() { s.cache.clear() }
 
 func (s section) Unload() {
 	s.db.Set(nil)
@@ -80,7 +83,7 @@ func (s section) Unload() {
 func (s section) Begin(b *state.Batch) state.Txn {
 	x := &s.applier
 	x.store, x.before = s.core, s.head
-	x.view = view{head: s.head, ctx: context.Background(), reader: b.DB, batch: b, changed: x.changed}
+	x.view = view{head: s.head, ctx: context.Background(), reader: b.DB, cache: &s.cache, batch: b, changed: x.changed}
 	return x
 }
 
@@ -289,10 +292,11 @@ func (x *applier) endRevision() error {
 func (x *applier) change(key []byte, old, v *KeyValue) error {
 	c := change{key: key, deleted: v == nil}
 	if old != nil { // its bytes move to the undo record, so the size stays
-		if err := x.writeUndo(old); err != nil {
+		size, err := x.writeUndo(old)
+		if err != nil {
 			return err
 		}
-		c.undoSize = int64(len(key) + len(x.record))
+		c.undoSize = int64(len(key) + size)
 	}
 	x.logRecord = appendChange(x.logRecord, c)
 	if err := x.setCurrent(key, old, v); err != nil || x.isLarge() {
@@ -308,6 +312,7 @@ func (x *applier) change(key []byte, old, v *KeyValue) error {
 	}
 	batch, err := x.tables()
 	x.reader, x.events, x.changed = batch, nil, nil
+	x.cache = nil
 	return err
 }
 
@@ -315,17 +320,17 @@ const maxEventBytes = 8 << 20
 
 func (x *applier) isLarge() bool { return x.eventBytes >= maxEventBytes }
 
-// writeUndo leaves the record in x.record. An undo record of a committed version may go ahead of the batch:
+// writeUndo returns the length of the record. An undo record of a committed version may go ahead of the batch:
 // until the batch follows, it equals the current record, so each read has the same result.
-func (x *applier) writeUndo(old *KeyValue) (err error) {
+func (x *applier) writeUndo(old *KeyValue) (size int, err error) {
 	to := x.batch.Batch
 	if x.isLarge() && old.ModRevision <= x.before.revision {
 		if to, err = x.batch.Ahead(); err != nil {
-			return err
+			return 0, err
 		}
 	}
-	x.key, x.record = undoKey(x.key[:0], old.Key, x.revision), appendRecord(x.record[:0], old)
-	return to.Set(x.key, x.record, nil)
+	x.key = undoKey(x.key[:0], old.Key, x.revision)
+	return setRecord(to, x.key, old)
 }
 
 // setCurrent writes the current record of a key, and moves the key to its new lease.
@@ -338,10 +343,11 @@ func (x *applier) setCurrent(key []byte, old, v *KeyValue) (err error) {
 	if x.key = currentKey(x.key[:0], key); v == nil {
 		err = x.batch.Delete(x.key, nil)
 	} else {
-		to, x.record = v.Lease, appendRecord(x.record[:0], v)
+		var size int
+		size, err = setRecord(x.batch.Batch, x.key, v)
+		to = v.Lease
 		x.keys++
-		x.size += int64(len(key) + len(x.record))
-		err = x.batch.Set(x.key, x.record, nil)
+		x.size += int64(len(key) + size)
 	}
 	if from != to && from != 0 {
 		err = errors.Join(err, x.batch.Delete(append(leaseKey(tableAttached, from), key...), nil))
@@ -388,6 +394,11 @@ func (x *applier) Publish() error {
 	if x.locked {
 		s.head = x.head
 		s.leases.Update(x.leases)
+		if x.batch.DB.IsGrown() && !x.isLarge() {
+			s.cache.update(x.changed)
+		} else {
+			s.cache.clear()
+		}
 		if x.isLarge() {
 			s.hub.skipTo(x.revision)
 		} else {

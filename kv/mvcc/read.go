@@ -20,6 +20,7 @@ type view struct {
 	ctx    context.Context
 	reader pebble.Reader
 	counts *countCache // nil in Apply, where a revision is not complete yet
+	cache  *writeCache // nil for a snapshot, and once changed is dropped
 
 	// Only Apply has the fields below. Its reader lacks the batch, unless changed is dropped.
 	batch   *state.Batch
@@ -38,6 +39,10 @@ func (v *view) tables() (pebble.Reader, error) {
 func (v *view) current(key []byte) (*KeyValue, error) {
 	if changed, ok := v.changed[string(key)]; ok {
 		return changed, nil
+	}
+	if record := v.cache.get(key); record != nil {
+		cached, err := decodeRecord(bytes.Clone(key), record)
+		return &cached, err
 	}
 	return readRecord(v.reader, currentKey(make([]byte, 0, 1+len(key)), key), key)
 }

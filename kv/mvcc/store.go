@@ -69,6 +69,7 @@ type core struct {
 	leases        *leases.Table
 	hub           hub
 	counts        countCache
+	cache         writeCache
 	puts, deletes atomic.Int64
 	dirty         chan struct{} // capacity 1; signaled when a compaction has left records to delete
 	importing     sync.Mutex    // held by Import, and while leases expire
@@ -179,7 +180,7 @@ func (s *Store) Sync(ctx context.Context) error { return s.replicator.ReadBarrie
 
 // readKey reads one key without the cost of a snapshot. It gives up at an error or a concurrent write.
 func (s *Store) readKey(ctx context.Context, r *Range) (Result, bool) {
-	v := view{head: s.currentHead(), ctx: ctx}
+	v := view{head: s.currentHead(), ctx: ctx, cache: &s.cache}
 	db := s.db.Acquire()
 	if db == nil {
 		return Result{}, false

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -102,6 +103,20 @@ func appendRecord(b []byte, v *KeyValue) []byte {
 	return append(b, v.Value...)
 }
 
+// setRecord writes a version under a database key, and returns the length of its record. It copies the
+// value only once.
+func setRecord(to *pebble.Batch, at []byte, v *KeyValue) (int, error) {
+	numbers := *v
+	numbers.Value = nil
+	start := appendRecord(make([]byte, 0, 4*binary.MaxVarintLen64), &numbers)
+	size := len(start) + len(v.Value)
+	op := to.SetDeferred(len(at), size)
+	copy(op.Key, at)
+	copy(op.Value, start)
+	copy(op.Value[len(start):], v.Value)
+	return size, op.Finish()
+}
+
 // decodeRecord returns a version that shares the memory of the arguments.
 func decodeRecord(key, record []byte) (KeyValue, error) {
 	d := stored.Decoder{Rest: record}
@@ -123,7 +138,7 @@ func readRecord(r pebble.Reader, at, key []byte) (*KeyValue, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := append(append(make([]byte, 0, len(key)+len(record)), key...), record...)
+	b := append(slices.Clip(key), record...) // copies both; make would first clear the memory
 	v, err := decodeRecord(b[:len(key):len(key)], b[len(key):])
 	return &v, errors.Join(err, closer.Close())
 }

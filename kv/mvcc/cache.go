@@ -1,0 +1,74 @@
+package mvcc
+
+import (
+	"slices"
+	"sync"
+)
+
+// A writeCache has the current records of recently written keys. Each put reads the version that it replaces,
+// and a search in a large memtable costs as much as the write itself.
+//
+// The applier updates the cache while it holds core.mu for a commit. So a record is as new as the head.
+// A nil cache knows nothing.
+type writeCache struct {
+	mu      sync.RWMutex
+	records map[string][]byte // the values are immutable
+	bytes   int
+}
+
+const (
+	maxWriteCache = 16 << 20
+	// maxCachedValue keeps a few large values from displacing all others. Their search is cheap beside their copy.
+	maxCachedValue = 16 << 10
+	// cachedOverhead is about the memory of an entry without its key and record.
+	cachedOverhead = 80
+)
+
+// get returns the record of a key, or nil.
+func (c *writeCache) get(key []byte) []byte {
+	if c == nil {
+		return nil
+	}
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.records[string(key)]
+}
+
+// update copies the changes of a batch, since they share the memory of whole log entries.
+func (c *writeCache) update(changed map[string]*KeyValue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.records == nil {
+		c.records = map[string][]byte{}
+	}
+	for key, v := range changed {
+		c.remove(key)
+		if v == nil || len(v.Value) > maxCachedValue {
+			continue
+		}
+		record := appendRecord(nil, v)
+		c.records[key] = slices.Clip(record)
+		c.bytes += cachedOverhead + len(key) + len(record)
+	}
+	for key := range c.records { // in random order
+		if c.bytes <= maxWriteCache {
+			break
+		}
+		c.remove(key)
+	}
+}
+
+// remove needs mu.
+func (c *writeCache) remove(key string) {
+	if record, ok := c.records[key]; ok {
+		c.bytes -= cachedOverhead + len(key) + len(record)
+		delete(c.records, key)
+	}
+}
+
+func (c *writeCache) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.records = nil
+	c.bytes = 0
+}
