@@ -1,49 +1,98 @@
 package unit
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"maps"
+	"path"
+	"regexp"
 	"slices"
 	"strings"
 )
 
-// Image identifies the content that the name of an image has stood for. The zero Image means an image that no
-// registry has: each machine runs its own.
+// Image identifies the content that the name of an image has stood for. There are three kinds:
+//
+//   - An image from a registry has Digests.
+//   - An own image comes from a build or an archive. It has only IDs, and the machines get it from each other.
+//   - The zero Image is local: each machine runs what the name means there.
 type Image struct {
 	// Repository is the full name without a tag.
 	Repository string `json:"repository,omitempty"`
-	ID         string `json:"id,omitempty"`
-	// Digests belong to the manifests of the image, one for several architectures first. A registry may
-	// know only some of them.
+	// ID is the ID on one architecture.
+	ID string `json:"id,omitempty"`
+	// Digests belong to the manifests of the image, and to its index. A registry may know only some of them.
 	Digests []string `json:"digests,omitempty"`
 	// Pulled is true if a registry is known to have had the image.
 	Pulled bool `json:"pulled,omitempty"`
+	// IDs has the known IDs by architecture, such as "amd64".
+	IDs map[string]string `json:"ids,omitempty"`
+	// Copied is true in a result of [Supplier.Supply] if the machine has the image from another machine, and
+	// so without its digests.
+	Copied bool `json:"copied,omitempty"`
 }
 
 // IsLocal reports whether the image is the zero Image.
-func (i Image) IsLocal() bool { return len(i.Digests) == 0 }
+func (i Image) IsLocal() bool { return len(i.Digests)+len(i.IDs) == 0 }
+
+// IsOwn reports whether the image comes from a build or an archive.
+func (i Image) IsOwn() bool { return len(i.Digests) == 0 && len(i.IDs) > 0 }
 
 // Same reports whether two images are one version, perhaps for different architectures.
 func (i Image) Same(other Image) bool {
+	for architecture, id := range i.IDs {
+		if id == other.IDs[architecture] {
+			return true
+		}
+	}
+	if i.IsOwn() && other.IsOwn() {
+		return false
+	}
 	return i.ID == other.ID || slices.ContainsFunc(i.Digests, func(d string) bool { return slices.Contains(other.Digests, d) })
 }
 
-// String returns REPOSITORY@DIGEST, or "" for a local image.
+// String returns REPOSITORY@DIGEST, the Tag of an own image, or "" for a local image.
 func (i Image) String() string {
-	if i.IsLocal() {
+	switch {
+	case i.IsLocal():
 		return ""
+	case i.IsOwn():
+		return i.Tag()
 	}
 	return i.Repository + "@" + i.Digests[0]
 }
 
+// Tag returns the name under which a machine keeps an image that it has not pulled, such as localhost/strake/app:3f2a1b9c0d12.
+func (i Image) Tag() string {
+	id := i.ID
+	if id == "" && len(i.IDs) > 0 {
+		id = i.IDs[slices.Min(slices.Collect(maps.Keys(i.IDs)))]
+	}
+	return fmt.Sprintf("localhost/strake/%s:%.12s", strings.ToLower(path.Base(cmp.Or(i.Repository, "image"))), id)
+}
+
+var (
+	architecturePattern = regexp.MustCompile(`^[a-z0-9_]{1,20}$`)
+	idPattern           = regexp.MustCompile(`^[0-9a-f]{64}$`)
+)
+
+// IsArchitecture reports whether a text can be a key of Image.IDs.
+func IsArchitecture(text string) bool { return architecturePattern.MatchString(text) }
+
 // Images has the images of a unit by their names in its files.
 type Images map[string]Image
 
-// Has reports whether the images include the same version of each of the others that is not local.
+// Has reports whether the images include the same version of each of the others that is not local. An own image
+// must have each architecture of the other one.
 func (all Images) Has(others Images) bool {
 	for name, image := range others {
 		if !image.IsLocal() && !image.Same(all[name]) {
 			return false
+		}
+		for architecture, id := range image.IDs {
+			if image.IsOwn() && (all[name].IDs[architecture] != id || !all[name].IsOwn()) {
+				return false
+			}
 		}
 	}
 	return true
@@ -62,7 +111,45 @@ type ImageUse struct {
 //
 //	[X-Images]
 //	Image=NAME REPOSITORY ID DIGEST...
-const imagesSection, imageKey = "X-Images", "Image"
+//	Own=NAME ARCHITECTURE=ID...
+const imagesSection, imageKey, ownKey = "X-Images", "Image", "Own"
+
+// ownLevel is the cluster level from which all machines run own images.
+const ownLevel = 6
+
+// parseOwn returns the zero Image for an invalid line.
+func parseOwn(line string) (name string, image Image) {
+	name, pairs, _ := strings.Cut(line, " ")
+	for pair := range strings.FieldsSeq(pairs) {
+		architecture, id, _ := strings.Cut(pair, "=")
+		if !IsArchitecture(architecture) || !idPattern.MatchString(id) {
+			return name, Image{}
+		}
+		if image.IDs == nil {
+			image = Image{Repository: name, ID: id, IDs: map[string]string{}}
+		}
+		image.IDs[architecture] = id
+	}
+	if i := strings.LastIndexAny(image.Repository, ":/"); i >= 0 && name[i] == ':' {
+		image.Repository = name[:i]
+	}
+	return name, image
+}
+
+// checkOwnImages refuses a file whose own images a machine would ignore.
+func checkOwnImages(f *File, level int) error {
+	for _, line := range f.Values(imagesSection, ownKey) {
+		name, image := parseOwn(line)
+		switch {
+		case !image.IsOwn():
+			return &OptionError{Key: imagesSection, Reason: fmt.Sprintf("%q is not NAME ARCHITECTURE=ID, with an ID of 64 digits", line)}
+		case level < ownLevel:
+			reason := fmt.Sprintf("the image %s needs cluster level %d, and the cluster has %d: upgrade all machines first", name, ownLevel, level)
+			return &OptionError{Key: imagesSection, Reason: reason}
+		}
+	}
+	return nil
+}
 
 // Images returns the images that [File.WithImages] has added.
 func (f *File) Images() Images {
@@ -72,6 +159,11 @@ func (f *File) Images() Images {
 			all[words[0]] = Image{Repository: words[1], ID: words[2], Digests: words[3:], Pulled: true}
 		}
 	}
+	for _, line := range f.Values(imagesSection, ownKey) {
+		if name, image := parseOwn(line); image.IsOwn() {
+			all[name] = image
+		}
+	}
 	return all
 }
 
@@ -79,7 +171,13 @@ func (f *File) Images() Images {
 func (f *File) WithImages(all Images) *File {
 	options := slices.DeleteFunc(f.Options(), func(o Option) bool { return o.Section == imagesSection })
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if i := all[name]; !i.IsLocal() {
+		if i := all[name]; i.IsOwn() {
+			line := name
+			for _, architecture := range slices.Sorted(maps.Keys(i.IDs)) {
+				line += " " + architecture + "=" + i.IDs[architecture]
+			}
+			options = append(options, Option{Section: imagesSection, Name: ownKey, Value: strings.Join(strings.Fields(line), " ")})
+		} else if !i.IsLocal() {
 			words := strings.Fields(strings.Join(append([]string{name, i.Repository, i.ID}, i.Digests...), " "))
 			options = append(options, Option{Section: imagesSection, Name: imageKey, Value: strings.Join(words, " ")})
 		}
@@ -90,7 +188,7 @@ func (f *File) WithImages(all Images) *File {
 // Supplier is a Runner whose units need images and paths of the machine. With it, a unit has the same
 // images on each machine and each day.
 type Supplier interface {
-	// Supply checks the paths of a unit, and then gets the images of its [Profile]. It changes no loaded unit,
+	// Supply checks all that the start of a unit needs, and gets the images of its [Profile]. It changes no loaded unit,
 	// and may take long. The result has the images that the machine has, also after an error. It may lack an
 	// image that the start can get. If the machine cannot run the unit, the error is a [*LackError].
 	Supply(ctx context.Context, u Unit, o SupplyOptions) (Images, error)
@@ -98,6 +196,13 @@ type Supplier interface {
 	UseImages(name string, images Images)
 	// KeepImages removes the images that Supply has pulled, unless they are needed now, or were at the last call.
 	KeepImages(ctx context.Context, needed []Image) error
+}
+
+// SupplyWatcher is a [Supplier] that can tell at little cost whether the result of Supply may have changed.
+type SupplyWatcher interface {
+	// SupplyStamp returns a text that changes when the machine gains or loses something that the unit needs.
+	// The Images of the options are the last result of Supply.
+	SupplyStamp(u Unit, o SupplyOptions) string
 }
 
 // SupplyOptions are the options of [Supplier.Supply].
@@ -110,8 +215,12 @@ type SupplyOptions struct {
 	Pull bool
 	// Routine allows the last result for the unit, if nothing on the machine seems to have changed.
 	Routine bool
+	// Retry repeats a pull that was of no use, because a user has acted since.
+	Retry bool
 	// Coming are paths that the machine is about to get.
 	Coming []string
+	// IsNetworkComing reports whether another unit creates a network of Podman. Default: none does.
+	IsNetworkComing func(name string) bool
 	// Login is the content of a containers-auth.json(5). Default: the logins of the machine.
 	Login []byte
 }
@@ -119,9 +228,9 @@ type SupplyOptions struct {
 // LackError is the reason why a machine cannot run a unit that other machines may be able to run.
 type LackError struct {
 	Reason string
-	// Path is true if the machine lacks a path or a user, and false for an image.
+	// Path is true if the machine lacks anything but an image, such as a path, a user or a device.
 	Path bool
-	// Doubtful is true if a unit that this one depends on may provide it.
+	// Doubtful is true if the start may work all the same: a unit that this one depends on may provide the thing.
 	Doubtful bool
 }
 

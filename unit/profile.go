@@ -44,6 +44,8 @@ type Profile struct {
 	Images []ImageUse
 	Paths  []string
 	Owner  string
+	// MadeNetworks are the networks of Podman that the unit may create.
+	MadeNetworks []string
 }
 
 // NeedsSupply reports whether the unit needs images, paths or a user of its machine.
@@ -105,6 +107,7 @@ func ProfileOf(name string, f *File) Profile {
 	b := bundleOf(name, f)
 	main := b.Parts[0]
 	p := Profile{Service: main.Service(), Podman: featureVersion(b), Networks: networksOf(b)}
+	p.MadeNetworks = b.MadeNetworks()
 	p.Untie = texts(r.newFields("Untie"))
 	p.Volumes, p.Shares = r.volumes(b)
 	p.Oneshot = main.Value("Service", "Type") == "oneshot" || r.name.IsQuadlet() && !main.HasContainers()

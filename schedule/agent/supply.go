@@ -22,6 +22,8 @@ const (
 	// A machine that lacks something looks again after minLook. The delay doubles up to maxLook, and for a
 	// standby up to maxStandbyLook. A machine that has it all looks again after calmLook.
 	minLook, maxLook, maxStandbyLook, calmLook = time.Second, 30 * time.Second, 10 * time.Minute, time.Hour
+	// watchInterval is the time between two comparisons of the stamps, see unit.SupplyWatcher.
+	watchInterval = time.Minute
 	// sweepInterval is the time between two removals of images. An image goes at the second one.
 	sweepInterval = 10 * time.Minute
 )
@@ -51,6 +53,8 @@ type supplies struct {
 	byUnit  map[string]*supply
 	settled map[string]bool // the desired units that have been loaded here
 	sweepAt time.Time
+	watchAt time.Time
+	changed *[]*supply // written by the chore of the running watch
 }
 
 // role is the reason why a machine needs the supplies of a unit.
@@ -77,6 +81,7 @@ type supply struct {
 	pending *found    // written by the chore of the running look
 	lacking time.Time // since when the unit to load lacks something
 	waits   bool      // the unit must not be loaded yet
+	retries bool      // the next look is the first one, or a user has asked for a start
 }
 
 // lookKey identifies the chore of one look.
@@ -89,7 +94,9 @@ type lookKey struct {
 type found struct {
 	images   unit.Images // that the unit must run
 	lack     *unit.LackError
-	complete bool // the machine has all images
+	complete bool   // the machine has all images
+	failure  string // why the look could not tell
+	stamp    string // of the machine after the look
 }
 
 // update advances all units. It returns those with a new result.
@@ -101,6 +108,7 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 	for name := range actual {
 		s.settled[name] = desired[name].Name != ""
 	}
+	s.watch(ctx)
 	before := s.byUnit
 	s.byUnit = make(map[string]*supply, len(before))
 	for _, u := range s.units {
@@ -117,9 +125,10 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 		}
 		p := before[u.Name]
 		if p == nil || p.hash != u.Hash || p.created != u.Created || p.role == asStandby && role != asStandby {
-			p = &supply{hash: u.Hash, created: u.Created}
+			p = &supply{hash: u.Hash, created: u.Created, retries: true}
 		}
 		if u.StartRequest > p.request && p.delay > 0 { // the user may have mended something, so the last result is void
+			p.retries = true
 			if p.next, p.delay = (time.Time{}), 0; role == toLoad {
 				p.found = nil
 			}
@@ -144,6 +153,47 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 	return changed
 }
 
+// watch makes the next look of a unit due if the machine has gained or lost something that the unit needs. It asks
+// neither the registry nor Podman, so it can run each minute.
+func (s *supplies) watch(ctx context.Context) {
+	watcher, ok := s.supplier.(unit.SupplyWatcher)
+	if !ok || len(s.byUnit) == 0 || !s.alarm.isPast(s.watchAt) {
+		return
+	}
+	key := fmt.Sprint("watch", s.watchAt)
+	var checks []func()
+	if s.chores.byKey[key] == nil {
+		changed := new([]*supply)
+		s.changed = changed
+		for _, u := range s.units {
+			p := s.byUnit[u.Name]
+			if p == nil || p.found == nil || p.hash != u.Hash {
+				continue
+			}
+			last, coming := p.found, volumesOf(s.groups, u.Name)
+			checks = append(checks, func() {
+				if watcher.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: last.images, Coming: coming}) != last.stamp {
+					*changed = append(*changed, p)
+				}
+			})
+		}
+	}
+	done, _ := s.chores.result(ctx, key, func(context.Context) error { // a path may be on a disk that hangs
+		for _, check := range checks {
+			check()
+		}
+		return nil
+	})
+	if !done {
+		return
+	}
+	for _, p := range *s.changed {
+		p.next = time.Time{}
+	}
+	s.watchAt = time.Now().Add(watchInterval)
+	s.alarm.isPast(s.watchAt)
+}
+
 // advance runs a look if one is due. It reports whether the result differs from the last one.
 func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool {
 	if !s.alarm.isPast(p.next) {
@@ -151,6 +201,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	}
 	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded, Coming: volumesOf(s.groups, u.Name)}
 	o.Routine = p.role != toLoad && p.found != nil && p.found.complete
+	o.Retry = p.retries
 	key := lookKey{p, p.looks, p.role}
 	if s.chores.byKey[key] == nil {
 		p.pending = result
@@ -171,6 +222,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 		return false
 	}
 	last := p.found
+	p.retries = false
 	if p.looks++; err == nil {
 		p.found = p.pending
 	} else if ctx.Err() == nil {
@@ -187,7 +239,11 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 // look gets the supplies of a unit. It fails only if the registry does. If another machine records an image
 // first, look gets that one.
 func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptions) (f found, err error) {
-	if o.Images, err = s.registry.Images(ctx, u, s.machine); err == nil && len(u.Profile.Images) > 0 {
+	o.IsNetworkComing = func(name string) bool {
+		units, err := s.registry.Units(ctx)
+		return err != nil || slices.ContainsFunc(units, func(other registry.Unit) bool { return slices.Contains(other.Profile.MadeNetworks, name) })
+	}
+	if o.Images, err = s.wantedImages(ctx, u, o.Adopt); err == nil && len(u.Profile.Images) > 0 {
 		o.Login, err = s.registry.Login(ctx)
 	}
 	if _, isInvalid := errors.AsType[*registry.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
@@ -196,7 +252,9 @@ func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptio
 	for {
 		here, err := s.supplier.Supply(ctx, unit.Unit{Name: u.Name, File: u.File}, o)
 		o.Routine = false // a further round is about other images
+		o.Retry = false
 		if f.lack, _ = errors.AsType[*unit.LackError](err); err != nil && f.lack == nil && ctx.Err() == nil {
+			f.failure = err.Error()
 			s.log.Warn("images cannot be checked, retrying", "unit", u.Name, "err", err)
 		}
 		f.complete = err == nil && !slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { _, ok := here[use.Name]; return !ok })
@@ -211,9 +269,32 @@ func (s *supplies) look(ctx context.Context, u registry.Unit, o unit.SupplyOptio
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(here)), isLate) {
 			f.images = maps.Collect(maps.All(o.Images))
 			maps.Copy(f.images, here)
+			if watcher, ok := s.supplier.(unit.SupplyWatcher); ok {
+				f.stamp = watcher.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: f.images, Coming: o.Coming})
+			}
 			return f, ctx.Err()
 		}
 	}
+}
+
+// wantedImages returns the images that a unit must run. A name without one gets the loaded image of that name.
+func (s *supplies) wantedImages(ctx context.Context, u registry.Unit, isLoaded bool) (unit.Images, error) {
+	pins, err := s.registry.Images(ctx, u, s.machine)
+	open := slices.DeleteFunc(slices.Clone(u.Profile.Images), func(use unit.ImageUse) bool { _, ok := pins[use.Name]; return ok })
+	if err != nil || len(open) == 0 || isLoaded {
+		return pins, err
+	}
+	loaded, err := s.registry.LoadedImages(ctx)
+	found := unit.Images{}
+	for _, use := range open {
+		if i := slices.IndexFunc(loaded, func(l registry.LoadedImage) bool { return l.Matches(use.Name) }); i >= 0 {
+			found[use.Name] = loaded[i].Image
+		}
+	}
+	if len(found) == 0 {
+		return pins, err
+	}
+	return s.registry.PinImages(ctx, u, s.machine, found, false)
 }
 
 // String returns Run.Images.
@@ -272,12 +353,23 @@ func (s *supplies) report(ctx context.Context, u registry.Unit, p *supply, isNew
 	if lack := p.found.lack; lack != nil && (p.role == asStandby || p.role == toLoad && (p.waits || !lack.Doubtful)) {
 		next.Lacks, next.Stays = lack.Reason, p.role == toLoad && !isNew
 	}
-	if stored.Hash == next.Hash && stored.Stays == next.Stays && (stored.Lacks == "") == (next.Lacks == "") && (stored.Lacks == next.Lacks || p.looks > 1 && !p.found.lack.Path) {
-		return // the errors of a pull differ each time
+	if p.role == asStandby && p.found.failure != "" {
+		next.Lacks = "its images cannot be checked: " + p.found.failure
+	}
+	isAboutImage := p.found.lack == nil || !p.found.lack.Path
+	// The errors of a pull differ each time, for example in a port.
+	isSameLack := stored.Lacks == next.Lacks || p.looks > 1 && isAboutImage && gist(stored.Lacks) == gist(next.Lacks)
+	if stored.Hash == next.Hash && stored.Stays == next.Stays && isSameLack {
+		return
 	}
 	_, _ = s.chores.result(ctx, fmt.Sprint("supply ", u.Name, u.Created, stored, next), func(ctx context.Context) error {
 		return persist(ctx, func() error { return s.registry.SetSupply(ctx, u.Name, s.machine, next) })
 	})
+}
+
+// gist returns a reason without its numbers and identifiers.
+func gist(reason string) string {
+	return strings.Join(slices.DeleteFunc(strings.Fields(reason), func(word string) bool { return strings.ContainsAny(word, "0123456789") }), " ")
 }
 
 // imageFacts is the result of the last look for a unit to load.
@@ -333,13 +425,17 @@ func (s *supplies) images(name string) string {
 }
 
 // sweep keeps the images of the present, the previous and the next file of each unit, and of the files that an undo may need.
+// It also keeps the own images of all other units, because no registry could replace them.
 func (s *supplies) sweep(ctx context.Context, units []registry.Unit, groups registry.VolumeGroups) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("unused images cannot be removed", "err", err)
 		}
 	}()
-	var needed []unit.Image
+	needed, err := s.registry.OwnImages(ctx)
+	if err != nil {
+		return err
+	}
 	for _, u := range slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return !unit.Name(u.Name).IsQuadlet() }) {
 		hashes := append([]unit.Hash{u.Hash}, filesOfPoints(groups, u.Name)...)
 		if r := u.Rollout; r != nil && (r.State != registry.RolloutFailed || u.RollingOut()) {

@@ -61,19 +61,24 @@ func (p *puller) pull(ctx context.Context, old registry.Unit, u unit.Unit) (_ *u
 			return nil, nil, fmt.Errorf("%s: %w", u.Name, err)
 		}
 	}
-	var present unit.Images
-	if old.Name != "" {
-		if present, err = p.client.Images(ctx, u.Name); err != nil {
-			return nil, nil, fmt.Errorf("%s: %w", u.Name, err)
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(p.latest[key])) {
-		if image := p.latest[key][name]; !present.Has(unit.Images{name: image}) {
-			changed = append(changed, image)
-		}
-	}
-	if changed == nil {
-		return u.File, nil, nil
+	if changed, err = p.newFor(ctx, old, p.latest[key]); changed == nil {
+		return u.File, nil, err
 	}
 	return u.File.WithImages(p.latest[key]), changed, nil
+}
+
+// newFor returns the images that a unit does not run yet.
+func (p *puller) newFor(ctx context.Context, old registry.Unit, images unit.Images) (changed []unit.Image, err error) {
+	var present unit.Images
+	if old.Name != "" {
+		if present, err = p.client.Images(ctx, old.Name); err != nil {
+			return nil, fmt.Errorf("%s: %w", old.Name, err)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(images)) {
+		if !present.Has(unit.Images{name: images[name]}) {
+			changed = append(changed, images[name])
+		}
+	}
+	return changed, nil
 }

@@ -173,14 +173,15 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	p.Warnings = append(p.Warnings, warnings...)
 	var parsed, changed []registry.Unit
-	puller := puller{client, map[string]unit.Images{}}
+	chooser, err := newImageChooser(ctx, client, c, o.Pull)
+	if err != nil {
+		return nil, err
+	}
 	for i, u := range slices.Concat(units, followers) {
 		var images []unit.Image
 		old := c.stored(u.Name)
-		if u.File = c.version(u.Name, u.File); o.Pull {
-			if u.File, images, err = puller.pull(ctx, old, u.Unit); err != nil {
-				return nil, err
-			}
+		if u.File, images, err = chooser.choose(ctx, u.Unit); err != nil {
+			return nil, err
 		}
 		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
 		if err != nil {

@@ -203,10 +203,11 @@ func (k *upkeep) update(ctx context.Context) {
 		if !isActive || u.RollingOut() || !slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return use.AutoUpdate }) {
 			continue
 		}
-		var err error
-		key := fmt.Sprint(u.Hash, u.Profile.Images)
-		if latest[key] == nil {
-			latest[key], err = k.Images.PullImages(ctx, u.Machine, unit.Unit{Name: u.Name, File: u.File})
+		present, err := k.Registry.Images(ctx, u, "") // with them, the machine asks no registry for an own image
+		maps.DeleteFunc(present, func(_ string, image unit.Image) bool { return !image.IsOwn() })
+		key := fmt.Sprint(u.Hash, u.Profile.Images, present)
+		if latest[key] == nil && err == nil {
+			latest[key], err = k.Images.PullImages(ctx, u.Machine, unit.Unit{Name: u.Name, File: u.File.WithImages(present)})
 		}
 		if err == nil {
 			err = k.rollOutImages(ctx, u, latest[key])
@@ -233,7 +234,7 @@ func (k *upkeep) rollOutImages(ctx context.Context, before registry.Unit, latest
 	}
 	next := maps.Clone(present)
 	for _, use := range u.Profile.Images {
-		if use.AutoUpdate {
+		if use.AutoUpdate && !present[use.Name].IsOwn() {
 			next[use.Name] = latest[use.Name]
 		}
 	}

@@ -90,6 +90,9 @@ type Config struct {
 	TLS *tls.Config
 	// MoveVolumes lets volumes move to this machine. All machines must serve [Fleet.Volumes]. Default: off.
 	MoveVolumes bool
+	// ShareImages lets this machine get images from the others. All machines must serve [Fleet.Images]. It needs
+	// the default Runner. Default: off, so an image without a registry runs only on the machine that has it.
+	ShareImages bool
 	// Pool keeps the volumes of units with Copies=. Call [Fleet.RunPool], too. Default: such units fail to load.
 	Pool *PoolConfig
 	// Facts, Conditions and Connections are those of [agent.Config]. The Fleet adds a failure of Podman.
@@ -115,6 +118,7 @@ type Fleet struct {
 	engine   *engine.Engine
 	api      *api.Server
 	copier   *transfer.Copier
+	peers    *quadlet.Peers  // nil without Config.ShareImages
 	services *systemd.Runner // nil with the caller's Runner
 
 	pool          *pool.Pool // nil without Config.Pool, as is keeper
@@ -147,13 +151,16 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		}
 	}
 	cfg.Machine.Version = cmp.Or(cfg.Machine.Version, Version)
+	transport := &http.Transport{
+		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&sockets.Dialer{Timeout: 30 * time.Second}).DialContext,
+	}
+	if cfg.ShareImages {
+		f.peers = &quadlet.Peers{URLs: f.peerURLs, Client: &http.Client{Transport: transport}}
+	}
 	if cfg.Runner == nil {
 		if err := f.openSystemd(ctx); err != nil {
 			return err
 		}
-	}
-	transport := &http.Transport{
-		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&sockets.Dialer{Timeout: 30 * time.Second}).DialContext,
 	}
 	f.copier = transfer.New(reg, cfg.Runner, cfg.Machine.ID, transport)
 	var keeper agent.Pool
@@ -193,6 +200,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
 		Backups:  backupLister{f},
+		Loader:   imageLoader{f},
 		Outdated: outdated.Source(f.findOutdated),
 		Metrics:  promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}),
 	})
@@ -212,7 +220,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay, Peers: f.peers})
 	return err
 }
 
@@ -228,6 +236,9 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 		tasks.Go(func() error { <-ctx.Done(); return nil })
 	} else {
 		tasks.Go(func() error { return f.agent.Run(ctx) })
+	}
+	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.peers != nil {
+		tasks.Go(func() error { f.keepImages(ctx, runner); return nil })
 	}
 	if !f.cfg.DisableEngine {
 		tasks.Go(func() error { return f.engine.Run(ctx) })

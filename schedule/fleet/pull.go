@@ -4,7 +4,6 @@ package fleet
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -23,15 +22,12 @@ type puller struct{ *Fleet }
 func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (unit.Images, error) {
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
-	machines, err := f.cfg.Registry.Machines(ctx)
+	machines, err := f.imageMachines(ctx)
 	if err != nil {
 		return nil, err
 	}
-	machines = slices.DeleteFunc(machines, func(m registry.Machine) bool {
-		return !m.Supplies || m.Facts["podman"] == "" || m.Endpoint == "" && m.ID != f.cfg.Machine.ID
-	})
 	if len(machines) == 0 {
-		return nil, errors.New("no machine that this one can reach has Podman")
+		return nil, errNoPodman
 	}
 	chosen := machines[0].ID
 	for _, id := range []string{f.cfg.Machine.ID, machine} {

@@ -154,7 +154,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	cfg := fleet.Config{
 		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
 		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), n.cfg.cluster().Scale(time.Second)), // the engine's TTL must be shorter than the machine's TTL
-		Heal:     !n.cfg.DisableHealing, MoveVolumes: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
+		Heal:     !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
 		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client, Pool: n.poolConfig(),
 		Outdated: outdated.Source(n.findOutdated),
 		// The node is not running yet, so Prometheus accepts any metrics from these collectors.

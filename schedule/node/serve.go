@@ -74,6 +74,9 @@ func (n *Node) handler() http.Handler {
 		mux.Handle("POST "+router.HandoverPath, n.id.Require(http.HandlerFunc(n.router.ServeHandover)))
 	}
 	mux.Handle("GET "+fleet.VolumesPath, n.id.Require(n.units.Volumes()))
+	for _, method := range []string{"GET ", "POST ", "PUT "} {
+		mux.Handle(method+fleet.ImagesPath, n.id.Require(n.units.Images()))
+	}
 	return mux
 }
 

@@ -97,14 +97,18 @@ const CollectDelay = 25 * time.Second
 const collectLevel = 5
 
 // Collect deletes the unit files that no unit, rollout, move or recovery point refers to, and the records of their images. It
+// also forgets the loaded images whose names no unit has had for a week. Otherwise it
 // deletes only the keys that its last call has returned, unless they were written since. Call it again
 // until it returns none.
 func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused map[string]uint64, _ error) {
 	if level, err := r.Level(ctx); err != nil || level < collectLevel {
 		return nil, err
 	}
+	if err := r.collectLoaded(ctx); err != nil {
+		return last, err
+	}
 	unused = map[string]uint64{}
-	for _, dir := range []string{filesDir, imagesDir} {
+	for _, dir := range []string{filesDir, imagesDir, ownDir} {
 		// An earlier version may have left thousands of files.
 		listing, cancel := context.WithTimeout(ctx, 5*time.Minute)
 		ev, err := r.store.Get(listing, r.keys.key(dir), kv.GetOptions{Quorum: true})
@@ -122,6 +126,7 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 	keep := func(hash string) {
 		delete(unused, r.keys.key(filesDir, hash))
 		delete(unused, r.keys.key(imagesDir, hash))
+		delete(unused, r.keys.key(ownDir, hash))
 	}
 	for _, rec := range all.units {
 		if rec.corrupt != nil {

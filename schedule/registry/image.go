@@ -1,9 +1,12 @@
 package registry
 
 import (
+	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -24,12 +27,39 @@ func (r *Registry) Login(ctx context.Context) ([]byte, error) {
 	return r.Secret(ctx, LoginSecret)
 }
 
+// checkLogin returns the rest of a sentence about the secret. It quotes no password.
+func checkLogin(value []byte) error {
+	var file struct {
+		Auths       map[string]struct{ Auth, IdentityToken string }
+		CredHelpers map[string]string
+	}
+	if json.Unmarshal(value, &file) != nil {
+		return errors.New("is no JSON in the format of containers-auth.json")
+	}
+	if len(file.Auths)+len(file.CredHelpers) == 0 {
+		return errors.New(`has no login under "auths"`)
+	}
+	for _, host := range slices.Sorted(maps.Keys(file.Auths)) {
+		login := file.Auths[host]
+		pair, err := base64.StdEncoding.DecodeString(login.Auth)
+		switch {
+		case login.IdentityToken != "" || file.CredHelpers[host] != "":
+		case login.Auth == "":
+			return fmt.Errorf("has no password for %q, which may be in a keychain", host)
+		case err != nil || !bytes.Contains(pair, []byte(":")):
+			return fmt.Errorf("does not have USER:PASSWORD in base64 for %q", host)
+		}
+	}
+	return nil
+}
+
 // imagesValue records the images of one unit file, so all instances of a template have the same. A name
 // gets its image from the first of these:
 //
 //  1. the section that a pull has added to the file, see [unit.File.WithImages]
 //  2. the previous file of the unit, see inheritImages
-//  3. the first machine that gets the unit, see PinImages
+//  3. the loaded image of that name, see [Registry.LoadedImages]
+//  4. the first machine that gets the unit, see PinImages
 type imagesValue struct {
 	// Images is by holder. The holder "" has the images for all units. The others are exceptions for units
 	// that ran another image before there were records: "UNIT", or for a global unit "UNIT/MACHINE".
@@ -90,10 +120,11 @@ func (r *Registry) PinImages(ctx context.Context, u Unit, machine string, found 
 			}
 			switch pin, isPinned := pins[name]; {
 			case !isPinned:
-			case pin.IsLocal() || image.IsLocal():
+			case pin.IsLocal() || image.IsLocal() || pin.IsOwn():
 				continue
-			case pin.Same(image): // only a pull tells the digests that the registry has
-				if pin.Pulled || !image.Pulled {
+			case pin.Same(image):
+				var isNews bool
+				if image, isNews = complete(pin, image); !isNews {
 					continue
 				}
 			case isRunning:
@@ -109,6 +140,19 @@ func (r *Registry) PinImages(ctx context.Context, u Unit, machine string, found 
 	return v.of(u, machine), about("images of unit "+u.Name, err)
 }
 
+// complete adds what a machine has learned about an image: the ID on its architecture, and after a pull the
+// digests that the registry has.
+func complete(pin, found unit.Image) (_ unit.Image, isNews bool) {
+	ids := maps.Collect(maps.All(found.IDs))
+	maps.Copy(ids, pin.IDs)
+	isNews = len(ids) > len(pin.IDs)
+	if found.Pulled && !pin.Pulled {
+		pin, isNews = found, true
+	}
+	pin.IDs = ids
+	return pin, isNews
+}
+
 // inheritImages gives a new file of a unit the images that the unit has under the same names. So an edit
 // upgrades nothing, except with Pull=always. The file may have run before with other images: it keeps these
 // if it is restored, or for the other units that have it.
@@ -117,7 +161,7 @@ func (r *Registry) inheritImages(ctx context.Context, u Unit, f *unit.File, isRe
 	if u.RollingOut() {
 		from = u.Rollout.Old
 	}
-	uses := slices.DeleteFunc(unit.ProfileOf(u.Name, f).Images, func(use unit.ImageUse) bool { return own[use.Name].ID != "" })
+	uses := slices.DeleteFunc(unit.ProfileOf(u.Name, f).Images, func(use unit.ImageUse) bool { return !own[use.Name].IsLocal() })
 	if len(uses) == 0 || from == f.Hash() || unit.Name(u.Name).IsTemplate() {
 		return nil
 	}
@@ -195,6 +239,9 @@ func (r *Registry) updateImages(ctx context.Context, h unit.Hash, change func(im
 		}
 		before := encode(v)
 		changed, err := change(v)
+		if err == nil && changed {
+			err = r.noteOwnImages(ctx, h, v)
+		}
 		switch {
 		case err != nil || !changed:
 			return v, err

@@ -46,6 +46,8 @@ import (
 //	<root>/machines/<machine>/name        see Names
 //	<root>/machines/<machine>/units       see unitList
 //	<root>/engine/rebalance               request to the engine; has a TTL
+//	<root>/own-images/<hash of file>      see OwnImages
+//	<root>/loaded-images/<hash of name>   see LoadedImage
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/events/<hash of ID>            see Event
 //	<root>/roster/<machine>               the machine as the events have last described it
@@ -65,6 +67,8 @@ const (
 	eventsDir   = "events"
 	rosterDir   = "roster"
 	imagesDir   = "images"
+	ownDir      = "own-images"
+	loadedDir   = "loaded-images"
 )
 
 // The keys of a unit, of a machine, and of the engine.

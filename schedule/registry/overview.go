@@ -130,7 +130,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 				Code:    code.UnitNoStandby,
 				Subject: m.Name,
 				Text:    m.Name + ": no second machine can take it: " + s.NoStandby,
-				Advice:  "Give a second machine what it lacks",
+				Advice:  "It would not survive its machine. Give a second machine what it lacks",
 			})
 		}
 		o.Notices = append(append(o.Notices, l.recentWork(s)...), l.failedRun(s)...)

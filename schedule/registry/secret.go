@@ -33,6 +33,11 @@ func (r *Registry) SetSecret(ctx context.Context, name string, value []byte) err
 	if len(value) == 0 || len(value) > MaxSecretBytes {
 		return invalidf("secret %s must have 1 to %d bytes", name, MaxSecretBytes)
 	}
+	if name == LoginSecret {
+		if err := checkLogin(value); err != nil {
+			return invalidf("secret %s %w. Make it with: podman login --authfile FILE REGISTRY", name, err)
+		}
+	}
 	_, err = r.set(ctx, r.keys.key(secretsDir, name), base64.StdEncoding.EncodeToString(aead.Seal(nil, nil, value, nil)), 0)
 	return err
 }

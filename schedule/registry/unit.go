@@ -243,6 +243,9 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if _, err = r.set(ctx, r.keys.file(f.Hash()), encode(fileValue{Raw: f.String()}), 0); err != nil {
 		return "", fmt.Errorf("unit %s: %w", name, err)
 	}
+	if err := r.pinOwnImages(ctx, f); err != nil {
+		return "", fmt.Errorf("unit %s: %w", name, err)
+	}
 	return object, nil
 }
 

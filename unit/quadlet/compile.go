@@ -49,15 +49,22 @@ func (r *Runner) versionDir(name string, h unit.Hash) string {
 // because the generator would also compile files in mounted directories.
 const inputSuffix = ".input"
 
+// compileOptions has what differs between a load and a rehearsal.
+type compileOptions struct {
+	dir     string // for the input of the generator
+	secrets map[string][]byte
+	images  map[string]string
+}
+
 // compile returns the services that Podman's generator makes of a unit. It merges the drop-ins itself,
 // because Podman 4.9 ignores them.
-func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet, []unit.Unit, error) {
-	secrets := secretRewriter{dir: r.secretsDir(u.Name), values: r.secrets[u.Name]}
+func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with compileOptions) (*quadlet, []unit.Unit, error) {
+	secrets := secretRewriter{dir: r.secretsDir(u.Name), values: with.secrets}
 	parts, hasNames, err := r.joinOverlay(b.Bundle)
 	if err != nil {
 		return nil, nil, err
 	}
-	input, images, pinned := map[string]shipped{}, r.imagesFor(u), map[string]string{}
+	input, images, pinned := map[string]shipped{}, with.images, map[string]string{}
 	for i, p := range parts {
 		if p.Options, err = pin(b.Bundle, p, images, pinned); err == nil && b.Owner != "" && p.Unit == u.Name {
 			var unknown error
@@ -94,7 +101,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked) (*quadlet
 	}
 	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values)), HasNames: hasNames}
 	q.Images, q.pinned = images, pinned
-	dir := r.versionDir(u.Name, q.Hash) + inputSuffix
+	dir := with.dir
 	defer os.RemoveAll(dir)
 	if err := writeFiles(dir, input); err != nil {
 		return nil, nil, err

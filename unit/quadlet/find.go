@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"golang.org/x/sync/singleflight"
+
+	"github.com/strakeproject/strake/internal/imagearchive"
 )
 
 // imageFinder saves the runs of inspectImage, each of which delays a start by a sixth. It remembers an image
@@ -22,7 +24,7 @@ type imageFinder struct {
 }
 
 func (f *imageFinder) find(ctx context.Context, name string) (storedImage, error) {
-	text, _ := os.ReadFile(StorageDir() + "/overlay-images/images.json") // with another driver, Podman answers each time
+	text, _ := os.ReadFile(imageList()) // with another driver, Podman answers each time
 	list := sha256.Sum256(text)
 	f.mu.Lock()
 	if f.list != list {
@@ -45,3 +47,19 @@ func (f *imageFinder) find(ctx context.Context, name string) (storedImage, error
 	}
 	return found, err
 }
+
+// findID returns the zero value unless the machine has an image with exactly this ID.
+func (f *imageFinder) findID(ctx context.Context, id string) (storedImage, error) {
+	text, err := os.ReadFile(imageList())
+	if !imagearchive.IsID(id) || err == nil && !bytes.Contains(text, []byte(id)) {
+		return storedImage{}, nil
+	}
+	found, err := f.find(ctx, id)
+	if found.ID != id {
+		return storedImage{}, err
+	}
+	return found, err
+}
+
+// imageList returns the file in which Podman lists its images.
+func imageList() string { return StorageDir() + "/overlay-images/images.json" }

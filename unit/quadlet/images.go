@@ -1,16 +1,15 @@
 package quadlet
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
+	"maps"
 	"path"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -21,9 +20,6 @@ import (
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// pullTimeout limits the download of one image.
-const pullTimeout = time.Hour
-
 // imageStore finds, pulls and removes the images of Podman.
 //
 // It holds each image with a tag of its own, because Podman prunes an image whose tag has moved on. The
@@ -31,8 +27,16 @@ const pullTimeout = time.Hour
 //
 //	REPOSITORY:strake-ID       the image was there before
 //	REPOSITORY:strake-ID-TAG   it was pulled by this tag, or with "_" by its digest
+//	localhost/strake/NAME:ID   it comes from a build, an archive or a peer
 type imageStore struct {
-	dir string // for the files with logins
+	dir   string // for the files with logins
+	peers *Peers // may be nil
+
+	sends  chan struct{} // has an element for each image that is on its way to a peer
+	copies sync.Map      // by ID, a channel that closes when the copy from a peer ends
+	adding sync.Mutex    // one image at a time counts on the free space
+	fresh  sync.Map      // by ID, the time until which keep spares a new image
+	paused sync.Map      // a pullResult for each pull that must not be repeated yet
 
 	mu       sync.RWMutex // get holds it for reading, so that keep removes nothing meanwhile
 	unneeded sync.Map     // the IDs that the last call of keep has spared once
@@ -49,6 +53,15 @@ type storedImage struct {
 	ID, Digest, User             string
 	RepoTags, RepoDigests, Names []string
 	Containers                   int
+	Architecture, ManifestType   string
+	RootFS                       struct{ Layers []string }
+}
+
+func (i storedImage) layers() (ids []string) {
+	for _, digest := range i.RootFS.Layers {
+		ids = append(ids, strings.TrimPrefix(digest, "sha256:"))
+	}
+	return ids
 }
 
 // isLocal reports whether the files say that no registry has an image.
@@ -58,27 +71,31 @@ func isLocal(use podman.ImageUse) bool {
 
 // get returns the image for a name, from the first of these that applies:
 //
-//  1. A local image is only looked for.
-//  2. A running container keeps its image.
-//  3. The image of o.Images must be there, or is pulled.
-//  4. The name means what it would mean for "podman run".
+//  1. An own image must be there, or comes from a peer.
+//  2. A local image is only looked for.
+//  3. A running container keeps its image.
+//  4. The image of o.Images must be there, comes from a peer, or is pulled.
+//  5. The name means what it would mean for "podman run".
 func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.SupplyOptions, running []container) (unit.Image, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	want, isPinned := o.Images[use.Name]
-	name, repository := use.Name, ""
-	if isLocal(use) || isPinned && want.IsLocal() {
-		found, err := s.find(ctx, name)
-		if err == nil && found.ID == "" {
-			err = &unit.LackError{Reason: "the image " + name + " does not exist, and comes from no registry"}
-		}
-		return unit.Image{}, err
+	switch {
+	case want.IsOwn() && o.Pull:
+		return want, nil
+	case want.IsOwn():
+		return s.getOwn(ctx, use.Name, want)
+	case isLocal(use) || isPinned && want.IsLocal():
+		return unit.Image{}, s.checkLocal(ctx, use.Name)
 	}
-	if i := slices.IndexFunc(running, func(c container) bool { return shortImageName(c.Image) == shortImageName(name) }); i >= 0 {
+	name, repository := use.Name, ""
+	i := slices.IndexFunc(running, func(c container) bool { return shortImageName(c.Image) == shortImageName(name) })
+	isRunning := i >= 0
+	if isRunning {
 		name, use.Policy = running[i].ImageID, "missing"
 		repository, _ = splitImageName(running[i].Image)
 	} else if isPinned && !o.Pull {
-		return s.getPinned(ctx, use, want, o.Login)
+		return s.getPinned(ctx, use, want, o)
 	}
 	found, err := s.find(ctx, name)
 	if err != nil {
@@ -87,40 +104,104 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 	if repository = cmp.Or(repository, found.repository(name)); strings.HasPrefix(repository, "localhost/") {
 		return unit.Image{}, nil
 	}
-	if found.ID == "" || o.Pull || use.Policy != "missing" {
-		image, err := s.pull(ctx, name, use.Flags, o.Login)
-		if err == nil || found.ID == "" || o.Pull || use.Policy == "always" {
+	isUsable := found.ID != "" && (isRunning || canRun(found.Architecture))
+	if !isUsable || o.Pull || use.Policy != "missing" {
+		image, err := s.pull(ctx, name, use, o, func(i unit.Image) bool { return canRun(architectureOf(i)) })
+		if err == nil && !canRun(architectureOf(image)) {
+			return unit.Image{}, wrongArchitecture(name, architectureOf(image), false)
+		}
+		if err != nil && found.ID != "" && !isUsable && !o.Pull {
+			return unit.Image{}, wrongArchitecture(name, found.Architecture, false)
+		}
+		if err == nil || !isUsable || o.Pull || use.Policy == "always" {
 			return image, err
 		}
 	}
 	return s.hold(ctx, found, repository, "")
 }
 
-var (
-	// notInRegistry matches the answers of a registry that lacks an image. Some deny the access instead.
-	notInRegistry = regexp.MustCompile(`(?i)manifest unknown|name unknown|not found|denied|no such host`)
-	notInStore    = regexp.MustCompile(`image not known|no such image`)
-)
+func (s *imageStore) checkLocal(ctx context.Context, name string) error {
+	found, err := s.find(ctx, name)
+	switch {
+	case err != nil:
+		return err
+	case found.ID == "":
+		return &unit.LackError{Reason: "the image " + name + " does not exist, and comes from no registry"}
+	case !canRun(found.Architecture):
+		return wrongArchitecture(name, found.Architecture, true)
+	}
+	return nil
+}
 
-// getPinned tries the tag after the digests, because an image that was built here and then pushed has
-// another digest in the registry.
-func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want unit.Image, login []byte) (image unit.Image, err error) {
-	var names []string
+var notInStore = regexp.MustCompile(`image not known|no such image`)
+
+// getPinned looks on the machine, then on its peers, and then in the registry. Any digest may belong to another
+// architecture, so it checks each result.
+func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want unit.Image, o unit.SupplyOptions) (unit.Image, error) {
+	id := cmp.Or(want.IDs[runtime.GOARCH], want.ID)
+	var digests []string
 	for _, digest := range want.Digests {
-		names = append(names, want.Repository+"@"+digest)
+		digests = append(digests, want.Repository+"@"+digest)
 	}
-	for _, name := range append([]string{want.ID}, names...) {
-		if found, err := s.find(ctx, name); err != nil {
-			return image, err
-		} else if found.ID != "" {
-			return s.hold(ctx, found, want.Repository, "")
+	var foreign storedImage
+	for _, name := range append([]string{id}, digests...) {
+		found, err := s.find(ctx, name)
+		switch {
+		case err != nil:
+			return unit.Image{}, err
+		case found.ID == "":
+		case isNative(found.Architecture):
+			return s.holdPinned(ctx, found, want)
+		default:
+			foreign = found
 		}
 	}
-	for _, name := range append(names, use.Name) {
-		image, err = s.pull(ctx, name, use.Flags, login)
-		if err == nil && image.Same(want) || err != nil && !notInRegistry.MatchString(err.Error()) {
-			return image, err
+	errPeers := errNoPeer
+	if foreign.ID != id && s.peers != nil {
+		if errPeers = s.copy(ctx, want.Repository, id, isNative); errPeers == nil {
+			return copyOf(want, id, runtime.GOARCH), nil
 		}
+	}
+	image, err := s.pullPinned(ctx, use, want, digests, o)
+	if err == nil && isNative(architectureOf(image)) {
+		return image, nil
+	}
+	if err == nil {
+		foreign, err = s.find(ctx, image.ID)
+	}
+	switch lack, isLack := errors.AsType[*unit.LackError](err); {
+	case foreign.ID != "" && canRun(foreign.Architecture):
+		return s.holdPinned(ctx, foreign, want)
+	case err == nil:
+		return unit.Image{}, wrongArchitecture(use.Name, architectureOf(image), len(want.IDs) == 0)
+	case isLack && !errors.Is(errPeers, errNoPeer):
+		lack.Reason += "; the copy from another machine has failed: " + errPeers.Error()
+	}
+	return unit.Image{}, err
+}
+
+// pullPinned tries the tag after the digests, because an image that was built here and then pushed has
+// another digest in the registry. It returns an image for another architecture only if there is no other.
+func (s *imageStore) pullPinned(ctx context.Context, use podman.ImageUse, want unit.Image, digests []string, o unit.SupplyOptions) (foreign unit.Image, err error) {
+	isUseful := func(image unit.Image) bool { return image.Same(want) && isNative(architectureOf(image)) }
+	for _, name := range append(digests, use.Name) {
+		if name == use.Name && foreign.ID != "" {
+			break
+		}
+		var image unit.Image
+		image, err = s.pull(ctx, name, use, o, isUseful)
+		switch {
+		case err != nil && !notInRegistry.MatchString(err.Error()):
+			return unit.Image{}, err
+		case err != nil:
+		case isUseful(image):
+			return image, nil
+		case image.Same(want):
+			foreign = image
+		}
+	}
+	if foreign.ID != "" {
+		return foreign, nil
 	}
 	if own, _ := inspectImage(ctx, use.Name); err != nil && !want.Pulled && own.ID != "" {
 		return unit.Image{}, nil // each machine has built its own under the name of a registry
@@ -129,57 +210,30 @@ func (s *imageStore) getPinned(ctx context.Context, use podman.ImageUse, want un
 	return unit.Image{}, cmp.Or[error](err, &unit.LackError{Reason: reason})
 }
 
-// pull returns a *unit.LackError if Podman has refused the image.
-func (s *imageStore) pull(ctx context.Context, name string, flags []string, login []byte) (unit.Image, error) {
-	before, err := command.Output(ctx, podmanTimeout, "podman", "images", "--quiet", "--no-trunc")
-	if err != nil {
-		return unit.Image{}, fmt.Errorf("list images: %w", err)
+// holdPinned is hold for an image that may have come from a peer.
+func (s *imageStore) holdPinned(ctx context.Context, found storedImage, want unit.Image) (unit.Image, error) {
+	isPulled := slices.ContainsFunc(want.Digests, func(digest string) bool { return slices.Contains(found.RepoDigests, want.Repository+"@"+digest) })
+	if isPulled || !slices.ContainsFunc(found.RepoTags, isCopyTag) {
+		return s.hold(ctx, found, want.Repository, "")
 	}
-	if hasLogin(login, name) { // the flags of the unit come later, and win
-		file, err := os.CreateTemp(s.dir, ".login-")
-		if err != nil {
-			return unit.Image{}, err
-		}
-		defer os.Remove(file.Name())
-		_, err = file.Write(login)
-		if err := errors.Join(err, file.Close()); err != nil {
-			return unit.Image{}, err
-		}
-		flags = append([]string{"--authfile=" + file.Name()}, flags...)
-	}
-	id, err := command.Output(ctx, pullTimeout, slices.Concat([]string{"podman", "pull", "--quiet"}, flags, []string{name})...)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
-		text := "\n" + strings.TrimPrefix(err.Error(), exit.Error()+": ") // earlier lines are about retries
-		err = &unit.LackError{Reason: fmt.Sprintf("pull %s: %s", name, text[max(0, strings.LastIndex(text, "\nError: "))+1:])}
-	}
-	if err != nil {
-		return unit.Image{}, err
-	}
-	found, err := inspectImage(ctx, string(bytes.TrimSpace(id)))
-	if err != nil || found.ID == "" {
-		return unit.Image{}, cmp.Or(err, fmt.Errorf("image %s is gone after its pull", name))
-	}
-	_, tag := splitImageName(name)
-	if bytes.Contains(before, []byte(found.ID)) {
-		tag = ""
-	}
-	image, err := s.hold(ctx, found, found.repository(name), tag)
-	image.Pulled = true
-	return image, err
+	return copyOf(want, found.ID, found.Architecture), s.tagCopy(ctx, found, want.Repository)
 }
 
-// hasLogin reports whether a login may be for the registry of an image. Otherwise it would hide the logins
-// of the machine.
-func hasLogin(login []byte, image string) bool {
-	host, _, isQualified := strings.Cut(image, "/")
-	return len(login) > 0 && (!isQualified || !strings.ContainsAny(host, ".:") || bytes.Contains(login, []byte(host)))
+func copyOf(want unit.Image, id, architecture string) unit.Image {
+	return unit.Image{Repository: want.Repository, ID: id, IDs: map[string]string{architecture: id}, Digests: want.Digests, Copied: true}
 }
+
+// isCopyTag reports whether a name comes from [unit.Image.Tag].
+func isCopyTag(name string) bool { return strings.HasPrefix(name, "localhost/strake/") }
 
 // hold gives an image its tag. pulledBy is empty unless the image is new.
 func (s *imageStore) hold(ctx context.Context, found storedImage, repository, pulledBy string) (unit.Image, error) {
 	s.unneeded.Delete(found.ID)
 	image := unit.Image{Repository: repository, ID: found.ID}
-	for _, name := range found.RepoDigests { // Podman's first digest is that of this architecture
+	if found.Architecture != "" {
+		image.IDs = map[string]string{found.Architecture: found.ID}
+	}
+	for _, name := range found.RepoDigests { // the order means nothing, but loaded units refer to the first
 		if _, digest, _ := strings.Cut(name, "@"); digest != found.Digest && !slices.Contains(image.Digests, digest) {
 			image.Digests = append(image.Digests, digest)
 		}
@@ -229,6 +283,10 @@ func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
 			continue
 		}
 		s.kept = ""
+		if until, isNew := s.fresh.Load(i.ID); isNew && time.Now().Before(until.(time.Time)) {
+			continue
+		}
+		s.fresh.Delete(i.ID)
 		if _, again := s.unneeded.LoadOrStore(i.ID, true); again {
 			s.unneeded.Delete(i.ID)
 			_, failed := command.Output(ctx, podmanTimeout, append([]string{"podman", "rmi", "--"}, names...)...)
@@ -239,12 +297,18 @@ func (s *imageStore) keep(ctx context.Context, needed []unit.Image) error {
 }
 
 func (i storedImage) is(image unit.Image) bool {
-	return i.ID == image.ID || slices.ContainsFunc(image.Digests, func(digest string) bool { return slices.Contains(i.RepoDigests, image.Repository+"@"+digest) })
+	if image.IsOwn() { // a machine may keep it for others
+		return slices.Contains(slices.Collect(maps.Values(image.IDs)), i.ID)
+	}
+	return i.ID == image.ID || i.ID == image.IDs[runtime.GOARCH] || slices.ContainsFunc(image.Digests, func(digest string) bool { return slices.Contains(i.RepoDigests, image.Repository+"@"+digest) })
 }
 
 // ownNames returns the names of an image that come from imageStore.
 func (i storedImage) ownNames() (names []string) {
 	for _, hold := range i.Names {
+		if isCopyTag(hold) {
+			names = append(names, hold)
+		}
 		m := holdTag.FindStringSubmatch(hold)
 		for _, name := range i.Names {
 			if m != nil && (name == hold || m[2] != "" && (name == m[1]+":"+m[2] || strings.HasPrefix(name, m[1]+"@"))) && !slices.Contains(names, name) {
@@ -277,6 +341,9 @@ func (i storedImage) repository(name string) (best string) {
 	want, _ := splitImageName(name)
 	least := 5
 	for _, other := range slices.Concat(i.RepoTags, i.RepoDigests) {
+		if isCopyTag(other) {
+			continue
+		}
 		r, _ := splitImageName(other)
 		if rank := slices.Index([]bool{r == want, r == "localhost/"+want, strings.HasSuffix(r, "/"+want), path.Base(r) == path.Base(want), true}, true); rank < least {
 			best, least = r, rank

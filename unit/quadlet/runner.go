@@ -55,6 +55,8 @@ type Config struct {
 	Patience time.Duration
 	// Overlay connects containers across machines. Default: Load refuses networks with Driver=overlay.
 	Overlay *Overlay
+	// Peers have the images that this machine lacks. Default: an own image runs only on the machine that has it.
+	Peers *Peers
 }
 
 // Runner runs Quadlet files and other units. It implements [unit.Runner] on top of another Runner,
@@ -120,6 +122,9 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
 	r.store.dir, r.images, r.listed.turn = cfg.Dir, map[string]map[string]string{}, make(chan struct{}, 1)
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
+	r.store.peers = cfg.Peers
+	r.store.sends = make(chan struct{}, maxSends)
+	_ = os.RemoveAll(r.store.tempRoot()) // a broken disk of Podman must not keep plain units from running
 	if err := r.findUnits(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}
@@ -234,7 +239,8 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	if b.account, err = accountOf(b.Bundle); err != nil {
 		return nil, err
 	}
-	q, services, err := r.compile(ctx, u, b)
+	dir := r.versionDir(u.Name, u.File.Hash()) + inputSuffix
+	q, services, err := r.compile(ctx, u, b, compileOptions{dir: dir, secrets: r.secrets[u.Name], images: r.imagesFor(u)})
 	if err != nil {
 		return nil, err
 	}

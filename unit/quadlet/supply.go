@@ -57,7 +57,11 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 			doubt = lack
 		}
 	}
-	files, key := podmanFiles(), fmt.Sprint(u.Name, u.File.Hash())
+	isAhead := !o.Pull && !o.Adopt // a loaded unit has passed these checks
+	if isAhead && doubt == nil {
+		doubt = checkDevices(unpack(u).Equipment())
+	}
+	files, key := podmanFiles()+describeFiles(r.cfg.Generator), fmt.Sprint(u.Name, u.File.Hash())
 	r.mu.Lock()
 	if r.suppliedAt != files {
 		r.suppliedAt, r.supplied = files, map[string]unit.Images{}
@@ -69,7 +73,11 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 		return maps.Clone(images), doubt
 	}
 	images, err := r.supplyImages(ctx, u, o)
-	if r.trouble.note(err); err == nil && !o.Pull {
+	r.trouble.note(err)
+	if err == nil && isAhead {
+		err = r.rehearse(ctx, u, o)
+	}
+	if err == nil && !o.Pull {
 		r.mu.Lock()
 		supplied[key] = maps.Clone(images)
 		r.mu.Unlock()
@@ -113,18 +121,27 @@ func (r *Runner) supplyImages(ctx context.Context, u unit.Unit, o unit.SupplyOpt
 		return nil, err
 	}
 	images := unit.Images{}
+	if o.Images == nil {
+		o.Images = u.File.Images()
+		maps.DeleteFunc(o.Images, func(_ string, image unit.Image) bool { return !image.IsOwn() })
+	}
 	for _, use := range uses {
 		if _, done := images[use.Name]; done {
 			continue
 		}
 		image, err := r.store.get(ctx, use, o, running)
 		lack, isLack := errors.AsType[*unit.LackError](err)
+		_, isFinal := errors.AsType[finalLack](err)
 		switch {
 		case err == nil:
 			images[use.Name] = image
+		case isFinal && lack.Doubtful && !o.Pull:
+			worst = lack
+		case isFinal:
+			return images, lack
 		case !isLack || o.Pull || use.Help == podman.NoHelp:
 			return images, err
-		case use.Help == podman.OutsideHelp:
+		case use.Help == podman.OutsideHelp || !o.Images[use.Name].IsLocal(): // a standby is not ready without a known image
 			lack.Doubtful, worst = true, lack
 		}
 	}
@@ -145,7 +162,9 @@ func (r *Runner) runningContainers(ctx context.Context, name string, adopt bool,
 func (r *Runner) UseImages(name string, images unit.Images) {
 	references := map[string]string{}
 	for name, image := range images {
-		if !image.IsLocal() {
+		if image.Copied {
+			references[name] = image.Tag()
+		} else if !image.IsLocal() {
 			references[name] = image.String()
 		}
 	}

@@ -18,7 +18,7 @@ case "$*" in
 "image inspect "*) echo "Error: image not known" >&2; exit 125;;
 images* | tag*) exit;;
 esac
-shift 2; echo "$*" >>"$0.log"
+shift 3; echo "$*" >>"$0.log"
 case "$*" in *bad*) exit 125;; esac
 echo pulled
 `

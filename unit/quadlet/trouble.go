@@ -28,9 +28,18 @@ func StorageDir() string {
 
 // podmanFiles describes the program, its libraries, its settings and its storage. It also changes once a day.
 func podmanFiles() string {
+	storage := StorageDir()
+	return time.Now().Format(time.DateOnly) + describeFiles(append(podmanSettings(), storage+"/db.sql", storage+"/*/*.json")...)
+}
+
+// podmanSettings returns the patterns for the program, its libraries and its settings.
+func podmanSettings() []string {
 	program, _ := exec.LookPath("podman") // a missing one is a change
-	storage, text := StorageDir(), time.Now().Format(time.DateOnly)
-	for _, pattern := range []string{program, "/etc/ld.so.cache", "/etc/containers/*", "/etc/containers/*/*", storage + "/db.sql", storage + "/*/*.json"} {
+	return []string{program, "/etc/ld.so.cache", "/etc/containers/*", "/etc/containers/*/*"}
+}
+
+func describeFiles(patterns ...string) (text string) {
+	for _, pattern := range patterns {
 		paths, _ := filepath.Glob(pattern)
 		for _, path := range paths {
 			if info, err := os.Stat(path); err == nil {

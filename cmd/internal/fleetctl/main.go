@@ -41,6 +41,7 @@ type cli struct {
 	Application   applicationCmd   `cmd:"" help:"List or destroy the applications that apply has made."`
 	Scale         scaleCmd         `cmd:"" help:"Set the number of instances of templates."`
 	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
+	Image         imageCmd         `cmd:"" help:"Load, list and remove images that no registry has."`
 	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`
 	Volume        volumeCmd        `cmd:"" help:"Show and forget which machine has which data."`
 	Backup        backupCmd        `cmd:"" help:"Back up the store and the volumes now, and test the restore."`

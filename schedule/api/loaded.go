@@ -1,0 +1,120 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// ImageLoader hands images to the cluster. A [Client] is one.
+type ImageLoader interface {
+	// LoadImages reads the output of "docker save" or "podman save", which may be compressed with gzip or zstd.
+	// Each name in it becomes a [registry.LoadedImage]. No unit changes until its next apply.
+	LoadImages(ctx context.Context, archive io.Reader, o LoadImageOptions) ([]LoadResult, error)
+}
+
+// LoadImageOptions are the options of [ImageLoader.LoadImages].
+type LoadImageOptions struct {
+	// Add keeps the images that a name has for other architectures. Default: the name has only the new images.
+	Add bool
+}
+
+// LoadResult is one name of an archive.
+type LoadResult struct {
+	registry.LoadedImage
+	// Machines are the names of the machines that have the image now.
+	Machines []string `json:"machines"`
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+const (
+	loadedPath = "images"
+	// loadLevel is the cluster level from which all machines run loaded images.
+	loadLevel = 6
+)
+
+type loadedList struct {
+	Images []registry.LoadedImage `json:"images"`
+}
+
+type loadResults struct {
+	Images []LoadResult `json:"images"`
+}
+
+// LoadImages implements [ImageLoader]. ClientConfig.Timeout does not apply.
+func (c *Client) LoadImages(ctx context.Context, archive io.Reader, o LoadImageOptions) ([]LoadResult, error) {
+	resp, err := c.request(ctx, http.MethodPost, loadedPath, url.Values{"add": {strconv.FormatBool(o.Add)}}, tarBody{archive})
+	if err != nil {
+		return nil, explainLoaded(err)
+	}
+	defer resp.Body.Close()
+	var results loadResults
+	if err := json.NewDecoder(resp.Body).Decode(&results); err != nil {
+		return nil, fmt.Errorf("load images: invalid response: %w", err)
+	}
+	return results.Images, nil
+}
+
+// LoadedImages is [registry.Registry.LoadedImages]. A server that is too old has none.
+func (c *Client) LoadedImages(ctx context.Context) ([]registry.LoadedImage, error) {
+	list, err := get[loadedList](ctx, c, loadedPath, nil)
+	if isUnknownRoute(err) {
+		return nil, nil
+	}
+	return list.Images, err
+}
+
+// RemoveLoadedImage is [registry.Registry.RemoveLoadedImage].
+func (c *Client) RemoveLoadedImage(ctx context.Context, name string) error {
+	return explainLoaded(c.do(ctx, http.MethodDelete, loadedPath, url.Values{"name": {name}}, nil, nil))
+}
+
+func explainLoaded(err error) error {
+	if isUnknownRoute(err) {
+		return fmt.Errorf("a machine is too old to load images, upgrade it: %w", errors.ErrUnsupported)
+	}
+	return err
+}
+
+func (s *Server) listLoadedImages(w http.ResponseWriter, r *http.Request, _ string) error {
+	all, err := s.reg.LoadedImages(r.Context())
+	return send(w, loadedList{all}, err)
+}
+
+func (s *Server) removeLoadedImage(w http.ResponseWriter, r *http.Request, _ string) error {
+	name := r.URL.Query().Get("name")
+	err := s.record(r, s.reg.RemoveLoadedImage(r.Context(), name), "", "removed the loaded image "+name)
+	if err == nil {
+		w.WriteHeader(http.StatusNoContent)
+	}
+	return err
+}
+
+func (s *Server) loadImages(w http.ResponseWriter, r *http.Request, _ string) error {
+	if s.cfg.Loader == nil {
+		return failure(http.StatusNotImplemented, "this server cannot load images")
+	}
+	level, err := s.reg.Level(r.Context()) // before the upload, which may take long
+	if err != nil {
+		return err
+	}
+	if level < loadLevel {
+		return failure(http.StatusBadRequest, fmt.Sprintf("a loaded image needs cluster level %d, and the cluster has %d: upgrade all machines first", loadLevel, level))
+	}
+	archive := importReader{r.Body, http.NewResponseController(w)}
+	results, err := s.cfg.Loader.LoadImages(r.Context(), archive, LoadImageOptions{Add: r.URL.Query().Get("add") == "true"})
+	if _, isPassedOn := errors.AsType[*Error](err); err != nil && !isPassedOn && !isOutage(err) {
+		return failure(http.StatusConflict, err.Error())
+	}
+	for _, result := range results {
+		_ = s.record(r, nil, "", fmt.Sprintf("loaded the image %s (%.12s)", result.Name, result.Image.ID))
+	}
+	return send(w, loadResults{results}, err)
+}

@@ -1,0 +1,238 @@
+//go:build linux
+
+package fleet
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// No registry has an own image, so it must never depend on one machine. Each such image has keepers, whether or
+// not a unit runs it. The machine that gets a new image hands it to a keeper at once. Later the keepers look for
+// themselves, and so replace a lost one.
+const (
+	keeperCount    = 2
+	keeperInterval = 5 * time.Minute
+)
+
+// ImagesPath is the route of [Fleet.Images], below Machine.Endpoint.
+const ImagesPath = "/strake/v1/image"
+
+// Images hands the images of this machine to the others, with GET and POST. PUT makes it get one from them.
+// It checks no credentials: serve it only behind mutual TLS.
+func (f *Fleet) Images() http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		runner, ok := f.cfg.Runner.(*quadlet.Runner)
+		switch {
+		case !ok:
+			http.Error(w, "this machine has no images", http.StatusNotFound)
+		case r.Method != http.MethodPut:
+			runner.ServeImage(w, r)
+		default:
+			name, id := r.URL.Query().Get("name"), r.URL.Query().Get("id")
+			err := runner.CopyImage(r.Context(), unit.Image{Repository: name, IDs: map[string]string{"": id}})
+			if err == nil {
+				_, err = runner.HoldImage(r.Context(), name, id)
+			}
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute)) // the copy may have outlasted the server's
+			if err != nil {
+				http.Error(w, err.Error(), http.StatusConflict)
+			}
+		}
+	})
+}
+
+// imageMachines returns the machines with Podman that this one can reach, and this one if it has Podman.
+func (f *Fleet) imageMachines(ctx context.Context) ([]registry.Machine, error) {
+	machines, err := f.cfg.Registry.Machines(ctx)
+	return slices.DeleteFunc(machines, func(m registry.Machine) bool {
+		return !m.Supplies || m.Facts["podman"] == "" || m.Endpoint == "" && m.ID != f.cfg.Machine.ID
+	}), err
+}
+
+func (f *Fleet) isSelf(m registry.Machine) bool { return m.ID == f.cfg.Machine.ID }
+
+func (f *Fleet) peerURLs(ctx context.Context) (urls []string, _ error) {
+	machines, err := f.imageMachines(ctx)
+	for _, m := range slices.DeleteFunc(machines, f.isSelf) {
+		urls = append(urls, m.Endpoint+ImagesPath)
+	}
+	return urls, err
+}
+
+// rankKeepers puts the keepers of an image first. All versions have the same keepers, and so share their layers.
+func rankKeepers(machines []registry.Machine, image unit.Image) []registry.Machine {
+	rank := func(m registry.Machine) string {
+		return fmt.Sprintf("%t %x", len(m.Conditions) > 0, sha256.Sum256([]byte(m.ID+path.Base(image.Repository))))
+	}
+	return slices.SortedFunc(slices.Values(machines), func(a, b registry.Machine) int { return strings.Compare(rank(a), rank(b)) })
+}
+
+// keepImages runs until ctx ends.
+func (f *Fleet) keepImages(ctx context.Context, runner *quadlet.Runner) {
+	for wait.Sleep(ctx, keeperInterval) == nil {
+		if err := f.copyKeptImages(ctx, runner); err != nil && ctx.Err() == nil {
+			f.cfg.Logger.Warn("failed to keep a spare copy of an image, retrying", "err", err)
+		}
+	}
+}
+
+func (f *Fleet) copyKeptImages(ctx context.Context, runner *quadlet.Runner) error {
+	images, err := f.cfg.Registry.OwnImages(ctx)
+	if len(images) == 0 {
+		return err
+	}
+	machines, unknown := f.imageMachines(ctx)
+	for _, image := range images {
+		if i := slices.IndexFunc(rankKeepers(machines, image), f.isSelf); i >= 0 && i < keeperCount {
+			err = errors.Join(err, runner.CopyImage(ctx, image))
+		}
+	}
+	return errors.Join(err, unknown)
+}
+
+// keepNewImage holds an image that this machine has just made, and hands it to a second machine.
+func (f *Fleet) keepNewImage(ctx context.Context, name, id string) (unit.Image, error) {
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	if !ok {
+		return unit.Image{}, errors.New("this machine has no Podman")
+	}
+	image, err := runner.HoldImage(ctx, name, id)
+	if err != nil {
+		return image, err
+	}
+	if _, err := f.handOver(ctx, image); err != nil {
+		f.cfg.Logger.Warn("no second machine has a new image yet", "image", name, "err", err)
+	}
+	return image, ctx.Err()
+}
+
+// hasImage reports whether any machine has the image with an ID.
+func (f *Fleet) hasImage(ctx context.Context, id string) bool {
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	return ok && runner.HasImage(ctx, id)
+}
+
+// handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
+func (f *Fleet) handOver(ctx context.Context, image unit.Image) (host string, _ error) {
+	machines, err := f.imageMachines(ctx)
+	others := rankKeepers(slices.DeleteFunc(machines, f.isSelf), image)
+	if f.peers == nil && len(others) > 0 {
+		return "", errors.New("the machines do not share images")
+	}
+	for _, m := range others[:min(len(others), keeperCount)] {
+		failed := f.sendImage(ctx, m, image)
+		if failed == nil {
+			return m.Name(), nil
+		}
+		err = errors.Join(err, fmt.Errorf("on %s: %w", m.Name(), failed))
+	}
+	return "", err
+}
+
+func (f *Fleet) sendImage(ctx context.Context, m registry.Machine, image unit.Image) error {
+	ctx, cancel := context.WithTimeout(ctx, pullLimit)
+	defer cancel()
+	for _, id := range image.IDs {
+		query := url.Values{"name": {image.Repository}, "id": {id}}
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, m.Endpoint+ImagesPath+"?"+query.Encode(), nil)
+		if err != nil {
+			return err
+		}
+		resp, err := f.peers.Client.Do(req)
+		if err != nil {
+			return err
+		}
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, 1000)) // the status is enough
+		resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(string(text)))
+		}
+	}
+	return nil
+}
+
+// imageLoader is the api.ImageLoader of a machine. Without Podman, it passes an archive on.
+type imageLoader struct{ *Fleet }
+
+func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.LoadImageOptions) ([]api.LoadResult, error) {
+	machines, err := f.imageMachines(ctx)
+	if err != nil {
+		return nil, err
+	}
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	self := slices.IndexFunc(machines, f.isSelf)
+	if !ok || self < 0 {
+		return f.passOn(ctx, slices.DeleteFunc(machines, f.isSelf), archive, o)
+	}
+	images, err := runner.LoadImages(ctx, archive)
+	if err != nil {
+		return nil, err
+	}
+	earlier, err := f.cfg.Registry.LoadedImages(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var results []api.LoadResult
+	for _, name := range slices.Sorted(maps.Keys(images)) {
+		result := api.LoadResult{Machines: []string{machines[self].Name()}}
+		if second, err := f.handOver(ctx, images[name]); err != nil {
+			result.Warnings = append(result.Warnings, "no second machine has it: "+err.Error())
+		} else if second != "" {
+			result.Machines = append(result.Machines, second)
+		}
+		result.LoadedImage = registry.LoadedImage{Name: name, Image: images[name], Time: time.Now().UTC()}
+		if i := slices.IndexFunc(earlier, func(l registry.LoadedImage) bool { return l.Matches(name) }); i >= 0 && o.Add {
+			result.Image.IDs = earlier[i].Image.IDs
+			maps.Copy(result.Image.IDs, images[name].IDs)
+		}
+		if lacking := lackingArchitectures(machines, result.Image); lacking != nil {
+			result.Warnings = append(result.Warnings, "it is not for the machines with "+strings.Join(lacking, " or "))
+		}
+		if err := f.cfg.Registry.SetLoadedImage(ctx, result.LoadedImage); err != nil {
+			return nil, err
+		}
+		results = append(results, result)
+	}
+	return results, nil
+}
+
+func (f imageLoader) passOn(ctx context.Context, others []registry.Machine, archive io.Reader, o api.LoadImageOptions) ([]api.LoadResult, error) {
+	if len(others) == 0 {
+		return nil, errNoPodman
+	}
+	client, err := f.client(ctx, others[0].ID)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	return client.LoadImages(ctx, archive, o)
+}
+
+var errNoPodman = errors.New("no machine that this one can reach has Podman")
+
+func lackingArchitectures(machines []registry.Machine, image unit.Image) (lacking []string) {
+	for _, m := range machines {
+		if architecture := m.Facts["arch"]; architecture != "" && image.IDs[architecture] == "" {
+			lacking = append(lacking, architecture)
+		}
+	}
+	slices.Sort(lacking)
+	return slices.Compact(lacking)
+}

@@ -1,0 +1,190 @@
+package registry
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
+)
+
+// LoadedImage is a name that stands for an image from an archive. While the cluster has the name, each unit
+// gets this image at its next apply, and no registry is asked.
+type LoadedImage struct {
+	Name  string     `json:"name"`
+	Image unit.Image `json:"image"`
+	// Time is that of the load.
+	Time time.Time `json:"time"`
+}
+
+// Matches reports whether the name of an image in a unit means this image. Docker and Podman complete a short
+// name differently, so app, localhost/app:latest and docker.io/library/app are one name.
+func (l LoadedImage) Matches(name string) bool { return plainImageName(name) == plainImageName(l.Name) }
+
+func plainImageName(name string) string {
+	name = strings.TrimPrefix(name, "localhost/")
+	name = strings.TrimPrefix(name, "docker.io/")
+	name = strings.TrimPrefix(name, "library/")
+	if !strings.Contains(name[strings.LastIndex(name, "/")+1:], ":") {
+		name += ":latest"
+	}
+	return name
+}
+
+type loadedValue struct {
+	LoadedImage
+	// Used is a recent time at which a unit had the name.
+	Used time.Time `json:"used"`
+}
+
+const (
+	// loadedLife is the time for which a name stays that no unit has.
+	loadedLife = 7 * 24 * time.Hour
+	// ownLevel is the cluster level from which all machines run own images.
+	ownLevel = 6
+)
+
+func (r *Registry) loadedKey(name string) string {
+	return r.keys.key(loadedDir, fmt.Sprintf("%.20x", sha256.Sum256([]byte(plainImageName(name)))))
+}
+
+// SetLoadedImage gives a name to an own image. It changes no unit.
+func (r *Registry) SetLoadedImage(ctx context.Context, l LoadedImage) error {
+	if l.Name == "" || !l.Image.IsOwn() {
+		return invalidf("a loaded image needs a name and an ID")
+	}
+	level, err := r.Level(ctx)
+	if err != nil {
+		return err
+	}
+	if level < ownLevel {
+		return invalidf("a loaded image needs cluster level %d, and the cluster has %d: upgrade all machines first", ownLevel, level)
+	}
+	_, err = r.set(ctx, r.loadedKey(l.Name), encode(loadedValue{LoadedImage: l, Used: l.Time}), 0)
+	return err
+}
+
+// RemoveLoadedImage forgets a name. Units keep their image. An unknown name is an [*InvalidError].
+func (r *Registry) RemoveLoadedImage(ctx context.Context, name string) error {
+	exists, err := r.exists(ctx, r.loadedKey(name))
+	if err != nil {
+		return err
+	}
+	if !exists {
+		return invalidf("no loaded image has the name %q, see: fleetctl image list", name)
+	}
+	return r.delete(ctx, r.loadedKey(name), kv.DeleteOptions{})
+}
+
+// LoadedImages returns the loaded images, sorted by name.
+func (r *Registry) LoadedImages(ctx context.Context) (all []LoadedImage, _ error) {
+	dir, err := r.read(ctx, r.keys.key(loadedDir), false)
+	for _, n := range dir.Node.Nodes {
+		var v loadedValue
+		if json.Unmarshal([]byte(n.Value), &v) == nil && v.Image.IsOwn() { // Collect deletes a damaged record
+			all = append(all, v.LoadedImage)
+		}
+	}
+	slices.SortFunc(all, func(a, b LoadedImage) int { return strings.Compare(a.Name, b.Name) })
+	return all, ignoreMissing(err)
+}
+
+// collectLoaded deletes the names that no unit has had for loadedLife.
+func (r *Registry) collectLoaded(ctx context.Context) error {
+	dir, err := r.read(ctx, r.keys.key(loadedDir), false)
+	var units []Unit
+	for _, n := range dir.Node.Nodes {
+		var v loadedValue
+		_ = json.Unmarshal([]byte(n.Value), &v) // a damaged record was never used
+		if time.Since(v.Used) < 24*time.Hour {
+			continue
+		}
+		if units == nil {
+			if units, err = r.Units(ctx); err != nil {
+				return err
+			}
+		}
+		isUsed := slices.ContainsFunc(units, func(u Unit) bool {
+			return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
+		})
+		unchanged, before := kv.Condition{PrevIndex: n.ModifiedIndex}, encode(v)
+		var failed error
+		switch {
+		case isUsed:
+			v.Used = time.Now().UTC()
+			_, failed = r.compareAndSwap(ctx, n.Key, kv.KeepUnknownFields(n.Value, before, encode(v)), unchanged, 0)
+		case time.Since(v.Used) > loadedLife:
+			failed = r.compareAndDelete(ctx, n.Key, unchanged)
+		}
+		if failed != nil && !conditionFailed(failed) {
+			return failed
+		}
+	}
+	return ignoreMissing(err)
+}
+
+// OwnImages returns the images that no registry has, and that the cluster still needs: the loaded ones, and the
+// images of each stored version of a unit. An image may occur several times.
+func (r *Registry) OwnImages(ctx context.Context) (all []unit.Image, _ error) {
+	loaded, err := r.LoadedImages(ctx) // first: a unit may take an image before its name goes
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range loaded {
+		all = append(all, l.Image)
+	}
+	dir, err := r.read(ctx, r.keys.key(ownDir), false)
+	for _, n := range dir.Node.Nodes {
+		var v ownValue
+		if invalid := json.Unmarshal([]byte(n.Value), &v); invalid != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w", n.Key, invalid))
+		}
+		all = append(all, v.Images...)
+	}
+	return all, ignoreMissing(err)
+}
+
+// ownValue repeats the own images of one imagesValue. Each machine reads all of these records, and most files have none.
+type ownValue struct {
+	Images []unit.Image `json:"images"`
+}
+
+// noteOwnImages precedes each write of an imagesValue.
+func (r *Registry) noteOwnImages(ctx context.Context, h unit.Hash, v imagesValue) error {
+	var own ownValue
+	for _, holder := range slices.Sorted(maps.Keys(v.Images)) {
+		for _, name := range slices.Sorted(maps.Keys(v.Images[holder])) {
+			if image := v.Images[holder][name]; image.IsOwn() {
+				own.Images = append(own.Images, image)
+			}
+		}
+	}
+	if own.Images == nil {
+		return nil
+	}
+	_, err := r.set(ctx, r.keys.key(ownDir, h.String()), encode(own), 0)
+	return err
+}
+
+// pinOwnImages records the own images that a file names, so that the machines keep them even if no unit runs the file.
+func (r *Registry) pinOwnImages(ctx context.Context, f *unit.File) error {
+	own := f.Images()
+	maps.DeleteFunc(own, func(_ string, image unit.Image) bool { return !image.IsOwn() })
+	if len(own) == 0 {
+		return nil
+	}
+	_, err := r.updateImages(ctx, f.Hash(), func(v imagesValue) (changed bool, _ error) {
+		for name, image := range own {
+			v.set("", name, image)
+		}
+		return true, nil // also if it is equal, to keep Collect away
+	})
+	return err
+}

@@ -1,0 +1,345 @@
+package quadlet
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/imagearchive"
+)
+
+// Peers are the machines that hand images to each other. A copy has these steps:
+//
+//  1. The receiver asks all peers with GET ?id=ID. Each peer that has the image answers with an offer.
+//  2. The receiver sends the layers that it has with POST ?id=ID. The peer streams the output of "podman save"
+//     without these layers.
+//  3. The receiver unpacks the stream on the disk of Podman, and checks the ID and each layer.
+//  4. Podman pulls the image from that folder. So a stream that ends early never reaches Podman.
+type Peers struct {
+	// URLs returns where the other machines serve [Runner.ServeImage].
+	URLs func(context.Context) ([]string, error)
+	// Client must have no time limit.
+	Client *http.Client
+}
+
+const (
+	offerTimeout = 5 * time.Second
+	// silence ends a copy that has stalled. A sender is silent while Podman reads a layer.
+	silence = 5 * time.Minute
+	// copyTimeout limits a whole copy.
+	copyTimeout = 6 * time.Hour
+	// maxAsked peers are asked at once, and a machine sends maxSends images at once.
+	maxAsked, maxSends = 32, 2
+)
+
+type offer struct {
+	ID           string   `json:"id"`
+	Architecture string   `json:"architecture"`
+	IsOCI        bool     `json:"oci,omitempty"`
+	Layers       []string `json:"layers"`
+
+	url string
+}
+
+type copyRequest struct {
+	Omit []string `json:"omit"`
+}
+
+// errNoPeer means that no other machine has an image.
+var errNoPeer = errors.New("no other machine has it")
+
+// ServeImage hands the images of this machine to [Peers]. It checks no credentials: serve it only behind mutual TLS.
+func (r *Runner) ServeImage(w http.ResponseWriter, req *http.Request) {
+	found, err := r.store.findID(req.Context(), req.URL.Query().Get("id"))
+	switch {
+	case err != nil:
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	case found.ID == "":
+		http.Error(w, "this machine does not have the image", http.StatusNotFound)
+	case req.Method == http.MethodGet:
+		o := offer{ID: found.ID, Architecture: found.Architecture, IsOCI: strings.Contains(found.ManifestType, ".oci."), Layers: found.layers()}
+		_ = json.NewEncoder(w).Encode(o)
+	default:
+		out := &patientWriter{w: w}
+		err := r.store.send(req.Context(), out, found, req.Body)
+		if err != nil && out.hasBegun {
+			panic(http.ErrAbortHandler)
+		} else if err != nil {
+			http.Error(w, err.Error(), http.StatusConflict)
+		}
+	}
+}
+
+func (s *imageStore) send(ctx context.Context, w io.Writer, image storedImage, body io.Reader) error {
+	var request copyRequest
+	if err := json.NewDecoder(io.LimitReader(body, 1<<20)).Decode(&request); err != nil {
+		return err
+	}
+	select {
+	case s.sends <- struct{}{}:
+		defer func() { <-s.sends }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	dir, err := s.tempDir()
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	var largest int64 // Podman writes each layer to a file first
+	sizes := storedLayers()
+	for _, id := range image.layers() {
+		largest = max(largest, sizes[id])
+	}
+	if err := imagearchive.Guard(dir).Check(largest); err != nil {
+		return err
+	}
+	compressed, err := zstd.NewWriter(w, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<20))
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var saving sync.WaitGroup
+	defer saving.Wait()
+	defer cancel()
+	saved, out := io.Pipe()
+	defer saved.Close()
+	saving.Go(func() {
+		save := command.Stream{Out: out, Env: []string{"TMPDIR=" + dir}}
+		out.CloseWithError(save.Run(ctx, copyTimeout, "podman", "save", "--quiet", "--format=docker-archive", image.ID))
+	})
+	if err := imagearchive.Thin(compressed, saved, request.Omit); err != nil {
+		return fmt.Errorf("save image %.12s: %w", image.ID, err)
+	}
+	return compressed.Close()
+}
+
+// patientWriter replaces the server's time limit for a whole response by one for each write.
+type patientWriter struct {
+	w        http.ResponseWriter
+	hasBegun bool
+}
+
+func (p *patientWriter) Write(data []byte) (int, error) {
+	p.hasBegun = true
+	control := http.NewResponseController(p.w)
+	_ = control.SetWriteDeadline(time.Now().Add(silence)) // without deadlines, the context ends the copy
+	defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
+	return p.w.Write(data)
+}
+
+// offers yields the peers that have an image, the fastest first. It closes the channel after the last answer.
+func (s *imageStore) offers(ctx context.Context, id string) (<-chan offer, error) {
+	if s.peers == nil {
+		return nil, errors.New("the machines do not share images")
+	}
+	urls, err := s.peers.URLs(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list the other machines: %w", err)
+	}
+	offers := make(chan offer, len(urls))
+	go func() {
+		var asks sync.WaitGroup
+		slots := make(chan struct{}, maxAsked)
+		for _, url := range urls {
+			slots <- struct{}{}
+			asks.Go(func() {
+				defer func() { <-slots }()
+				if o := s.ask(ctx, url+"?id="+id); o.ID == id {
+					offers <- o
+				}
+			})
+		}
+		asks.Wait()
+		close(offers)
+	}()
+	return offers, nil
+}
+
+// ask returns the zero value if a peer lacks the image, is down, or is too old.
+func (s *imageStore) ask(ctx context.Context, url string) offer {
+	ctx, cancel := context.WithTimeout(ctx, offerTimeout)
+	defer cancel()
+	body, err := s.peers.request(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return offer{}
+	}
+	defer body.Close()
+	o := offer{url: url}
+	if json.NewDecoder(io.LimitReader(body, 1<<20)).Decode(&o) != nil {
+		return offer{}
+	}
+	return o
+}
+
+func (p *Peers) request(ctx context.Context, method, url string, body []byte) (io.ReadCloser, error) {
+	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	resp, err := p.Client.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode != http.StatusOK {
+		defer resp.Body.Close()
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, 1000)) // the status is enough
+		return nil, fmt.Errorf("on %s: %s", req.URL.Hostname(), cmp.Or(string(bytes.TrimSpace(text)), resp.Status))
+	}
+	return resp.Body, nil
+}
+
+// copy gets an image from a peer, unless the machine has it. It takes only an architecture that the callback accepts.
+// The image has the tag of [unit.Image.Tag] afterwards. The caller must hold s.mu for reading.
+func (s *imageStore) copy(ctx context.Context, repository, id string, accepts func(architecture string) bool) error {
+	done := make(chan struct{})
+	for { // instances that start at once share a copy
+		other, isBusy := s.copies.LoadOrStore(id, done)
+		if !isBusy {
+			break
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	defer close(done)
+	defer s.copies.Delete(id)
+	found, err := s.findID(ctx, id)
+	if err != nil {
+		return err
+	}
+	if found.ID != "" {
+		return s.tagCopy(ctx, found, repository)
+	}
+	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
+	defer cancel()
+	offers, err := s.offers(ctx, id)
+	if err != nil {
+		return err
+	}
+	err = errNoPeer
+	for o := range offers {
+		if !accepts(o.Architecture) {
+			continue
+		}
+		present := storedLayers()
+		err = s.receive(ctx, o, repository, present)
+		if errors.Is(err, errRefused) && len(present) > 0 { // a layer may have gone since, or be unusable
+			err = s.receive(ctx, o, repository, nil)
+		}
+		if err == nil {
+			return nil
+		}
+	}
+	return err
+}
+
+func (s *imageStore) receive(ctx context.Context, o offer, repository string, present map[string]int64) error {
+	dir, err := s.tempDir()
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	var request copyRequest
+	for _, id := range o.Layers {
+		if _, ok := present[id]; ok {
+			request.Omit = append(request.Omit, id)
+		}
+	}
+	text, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	streaming, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := time.AfterFunc(silence, func() { cancel(fmt.Errorf("the sender was silent for %v", silence)) })
+	defer watchdog.Stop()
+	body, err := s.peers.request(streaming, http.MethodPost, o.url, text)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	images, err := imagearchive.Unpack(watchedReader{body, watchdog}, dir, present)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(images, func(image imagearchive.Image) bool { return image.ID == o.ID })
+	if i < 0 {
+		return fmt.Errorf("the sender has sent the image %.12s instead", images[0].ID)
+	}
+	return s.add(ctx, dir, images[i], repository, o.IsOCI)
+}
+
+type watchedReader struct {
+	io.Reader
+	watchdog *time.Timer
+}
+
+func (r watchedReader) Read(p []byte) (int, error) {
+	r.watchdog.Reset(silence)
+	return r.Reader.Read(p)
+}
+
+// errRefused means that Podman has not taken an image that is complete.
+var errRefused = errors.New("podman has refused the image")
+
+// add hands an unpacked image to Podman, and tags it. It goes on if ctx ends, because a killed Podman leaves layers behind.
+func (s *imageStore) add(ctx context.Context, dir string, image imagearchive.Image, repository string, isOCI bool) error {
+	s.adding.Lock()
+	defer s.adding.Unlock()
+	ctx = context.WithoutCancel(ctx)
+	found, err := s.findID(ctx, image.ID)
+	if err != nil {
+		return err
+	}
+	if found.ID != "" {
+		return s.tagCopy(ctx, found, repository)
+	}
+	if err := imagearchive.Guard(dir).Check(2 * image.Size); err != nil { // Podman copies each layer before it unpacks it
+		return err
+	}
+	if err := image.Select(dir, isOCI); err != nil {
+		return err
+	}
+	pull := command.Stream{Env: []string{"TMPDIR=" + dir}}
+	if err := pull.Run(ctx, pullTimeout, "podman", "pull", "--quiet", "dir:"+dir); err != nil {
+		return fmt.Errorf("%w: %w", errRefused, err)
+	}
+	if found, err = s.findID(ctx, image.ID); err != nil || found.ID == "" {
+		return cmp.Or(err, fmt.Errorf("podman has given the image %.12s another ID", image.ID))
+	}
+	return s.tagCopy(ctx, found, repository)
+}
+
+// storedLayers returns the sizes of Podman's layers by ID. No command lists them. Without the file, a copy has all layers.
+func storedLayers() map[string]int64 {
+	var layers []struct {
+		ID   string `json:"diff-digest"`
+		Size int64  `json:"diff-size"`
+	}
+	text, _ := os.ReadFile(filepath.Join(StorageDir(), "overlay-layers/layers.json"))
+	_ = json.Unmarshal(text, &layers)
+	sizes := map[string]int64{}
+	for _, layer := range layers {
+		if id := strings.TrimPrefix(layer.ID, "sha256:"); imagearchive.IsID(id) {
+			sizes[id] = layer.Size
+		}
+	}
+	return sizes
+}
