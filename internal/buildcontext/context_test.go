@@ -1,0 +1,184 @@
+package buildcontext_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/strakeproject/strake/internal/buildcontext"
+)
+
+func open(t *testing.T, dir fs.FS, ignore string) buildcontext.Context {
+	t.Helper()
+	patterns, err := buildcontext.ParseIgnore([]byte(ignore))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return buildcontext.Context{Dir: dir, Ignore: patterns}
+}
+
+func pack(t *testing.T, c buildcontext.Context) (buildcontext.Summary, *bytes.Buffer) {
+	t.Helper()
+	var archive bytes.Buffer
+	summary, err := c.Scan(t.Context())
+	if err = errors.Join(err, c.WriteTar(t.Context(), &archive, summary)); err != nil {
+		t.Fatal(err)
+	}
+	return summary, &archive
+}
+
+func anySize(int64) error { return nil }
+
+func TestIgnoredFilesFollowDockersRules(t *testing.T) {
+	dir := fstest.MapFS{}
+	for name := range strings.FieldsSeq("a.pem README.md src/b.pem src/main.go lib/big/x lib/keep/y") {
+		dir[name] = &fstest.MapFile{}
+	}
+	for ignore, want := range map[string]string{
+		"":                               "README.md a.pem lib lib/big lib/big/x lib/keep lib/keep/y src src/b.pem src/main.go",
+		"*.pem\nlib":                     "README.md src src/b.pem src/main.go",
+		"\uFEFF**/*.pem\r\n /lib/ \r\n":  "README.md src src/main.go",
+		"# src\n./lib\n!lib/keep\n*.*\n": "lib lib/keep lib/keep/y src src/b.pem src/main.go",
+		"*\n!**/*.go":                    "src src/main.go",
+		"*\n!src\nsrc/?.pem":             "src src/main.go",
+		"!README.md\n*":                  "",
+	} {
+		c := open(t, dir, ignore)
+		_, archive := pack(t, c)
+		var got []string
+		for files := tar.NewReader(archive); ; {
+			h, err := files.Next()
+			if err != nil {
+				break
+			}
+			got = append(got, h.Name)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q leaves %v, want %s", ignore, got, want)
+		}
+		for name := range dir {
+			if c.Ignore.Excludes(name, false) == strings.Contains(" "+want+" ", " "+name+" ") {
+				t.Errorf("%q: Excludes(%s) disagrees with the archive", ignore, name)
+			}
+		}
+	}
+}
+
+func TestAnIgnoreFileThatWouldMatchNothingIsRefused(t *testing.T) {
+	for text, want := range map[string]string{
+		"\xff\xfe*\x00.\x00p\x00": "UTF-16",
+		"*.pem\r.env\r":           "carriage return",
+		"a\n\n[z\n":               `line 3: "[z" is not a valid pattern`,
+		"a\n!\n":                  "line 2",
+	} {
+		if _, err := buildcontext.ParseIgnore([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q gives the error %v, want %q", text, err, want)
+		}
+	}
+}
+
+func TestOnlyWhatABuildSeesChangesTheSum(t *testing.T) {
+	base := fstest.MapFS{
+		"run.sh":               {Data: []byte("a"), Mode: 0o755},
+		"link":                 {Data: []byte("run.sh"), Mode: fs.ModeSymlink},
+		".git/HEAD":            {Data: []byte("ref: refs/heads/main\n")},
+		".git/refs/heads/main": {Data: []byte("1111\n")},
+	}
+	before, _ := pack(t, open(t, base, "*.log"))
+	for _, c := range []struct {
+		name    string
+		file    fstest.MapFile
+		differs bool
+	}{
+		{"run.sh", fstest.MapFile{Data: []byte("a"), Mode: 0o755, ModTime: time.Now()}, false},
+		{"new.log", fstest.MapFile{}, false},
+		{".git/index", fstest.MapFile{Data: []byte("times")}, false},
+		{".git/refs/heads/main", fstest.MapFile{Data: []byte("2222\n")}, true},
+		{"run.sh", fstest.MapFile{Data: []byte("b"), Mode: 0o755}, true},
+		{"run.sh", fstest.MapFile{Data: []byte("a"), Mode: 0o644}, true},
+		{"link", fstest.MapFile{Data: []byte("/etc/passwd"), Mode: fs.ModeSymlink}, true},
+		{"empty", fstest.MapFile{Mode: fs.ModeDir}, true},
+	} {
+		dir := maps.Clone(base)
+		dir[c.name] = &c.file
+		after, _ := pack(t, open(t, dir, "*.log"))
+		if differs := after.Sum != before.Sum; differs != c.differs {
+			t.Errorf("with %s as %+v, the sum differs: %t", c.name, c.file, differs)
+		}
+		err := open(t, dir, "*.log").WriteTar(t.Context(), io.Discard, before)
+		if errors.Is(err, buildcontext.ErrChanged) != c.differs {
+			t.Errorf("with %s changed after the scan, got the error %v", c.name, err)
+		}
+	}
+}
+
+func TestAContextHasALimit(t *testing.T) {
+	dir := t.TempDir()
+	video := filepath.Join(dir, "media", "video")
+	if err := errors.Join(os.Mkdir(filepath.Dir(video), 0o755), os.WriteFile(video, nil, 0o644), os.Truncate(video, 5<<30)); err != nil {
+		t.Skip(err)
+	}
+	const want = "the files have 5120 MiB, and the limit is 4096 MiB: add the largest to .dockerignore, such as media with 5120 MiB"
+	if _, err := open(t, os.DirFS(dir), "").Scan(t.Context()); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+	if _, err := open(t, os.DirFS(dir), "media").Scan(t.Context()); err != nil {
+		t.Errorf("with the folder ignored: %v", err)
+	}
+	var header bytes.Buffer
+	_ = tar.NewWriter(&header).WriteHeader(&tar.Header{Name: "video", Size: 5 << 30})
+	if err := buildcontext.Extract(t.Context(), &header, t.TempDir(), anySize); err == nil || !strings.Contains(err.Error(), "4096 MiB") {
+		t.Errorf("the machine gives the error %v", err)
+	}
+}
+
+func TestAContextArrivesAsItIs(t *testing.T) {
+	dir := fstest.MapFS{
+		"bin":        {Mode: fs.ModeDir | 0o750},
+		"bin/run.sh": {Data: []byte("echo"), Mode: fs.ModeSetgid | 0o775},
+		"a b\n.txt":  {Data: []byte("text"), Mode: 0o600},
+		"etc":        {Data: []byte("/etc"), Mode: fs.ModeSymlink},
+	}
+	sent, archive := pack(t, open(t, dir, ""))
+	cut := bytes.Clone(archive.Bytes()[:514])
+	target := t.TempDir()
+	if err := buildcontext.Extract(t.Context(), archive, target, anySize); err != nil {
+		t.Fatal(err)
+	}
+	if got, _ := pack(t, open(t, os.DirFS(target), "")); got != sent {
+		t.Errorf("got %+v, want %+v", got, sent)
+	}
+	if err := buildcontext.Extract(t.Context(), bytes.NewReader(cut), t.TempDir(), anySize); err == nil {
+		t.Error("a cut archive gives no error")
+	}
+}
+
+func FuzzExtractStaysInItsFolder(f *testing.F) {
+	f.Add("link", "..", "link/file")
+	f.Add("link", "x", "../file")
+	f.Add("link", "../file", "link")
+	f.Fuzz(func(t *testing.T, link, target, file string) {
+		var archive bytes.Buffer
+		w := tar.NewWriter(&archive)
+		_ = w.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: link, Linkname: strings.TrimLeft(target, "/")})
+		_ = w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: strings.TrimLeft(file, "/")})
+		_ = w.Close()
+		parent := t.TempDir()
+		if err := os.Mkdir(parent+"/context", 0o755); err != nil {
+			t.Fatal(err)
+		}
+		_ = buildcontext.Extract(t.Context(), &archive, parent+"/context", anySize)
+		if entries, _ := os.ReadDir(parent); len(entries) != 1 {
+			t.Errorf("beside the folder there is %v", entries)
+		}
+	})
+}
