@@ -52,3 +52,6 @@ func existing(dir fs.FS, names ...string) []string {
 		return err != nil
 	})
 }
+
+// BuildSection is the section of a generated .build file for what Podman's keys cannot say.
+const BuildSection = "X-Build"

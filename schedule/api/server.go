@@ -67,6 +67,8 @@ type ServerConfig struct {
 	Images ImageSource
 	// Loader takes archives of images. Default: such requests fail with status 501.
 	Loader ImageLoader
+	// Builder builds images. Default: such requests fail with status 501.
+	Builder Builder
 	// Runner has the journals of [ThisMachine]. Default: all journals need the store.
 	Runner unit.Runner
 	// Archives exports and imports volumes. Default: such requests fail with status 501.
@@ -193,7 +195,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) error {
 	}
 	for _, prefix := range []string{"/fleet/v1/", "/v1-alpha/"} {
 		if rest, ok := strings.CutPrefix(r.URL.Path, prefix); ok {
-			if isExec := strings.Count(rest, "/") == 2 && strings.HasSuffix(rest, "/exec"); rest != archivePath && rest != loadedPath && !isExec {
+			isExec := strings.Count(rest, "/") == 2 && strings.HasSuffix(rest, "/exec")
+			isUpload := slices.Contains([]string{archivePath, loadedPath, buildsPath}, rest)
+			if !isExec && !isUpload {
 				r.Body = http.MaxBytesReader(w, r.Body, MaxBodyBytes)
 			}
 			return s.route(w, r, strings.Split(rest, "/"))
@@ -237,6 +241,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("volumes"):                {"GET": {s.listVolumes, RoleRead}, "PUT": {s.acceptVolume, RoleAdmin}, "DELETE": {s.forgetVolume, RoleAdmin}},
 		path(archivePath):              {"GET": {s.exportVolume, RoleAdmin}, "PUT": {s.importVolume, RoleAdmin}},
 		path(loadedPath):               {"GET": {s.listLoadedImages, RoleRead}, "POST": {s.loadImages, RoleAdmin}, "DELETE": {s.removeLoadedImage, RoleAdmin}},
+		path(buildsPath):               {"GET": {s.getBuildSources, RoleAdmin}, "POST": {s.build, RoleAdmin}},
 		path("backup"):                 {"GET": {s.getBackup, RoleRead}, "POST": {s.startBackup, RoleAdmin}},
 		path("points"):                 {"GET": {s.listPoints, RoleRead}},
 		path("findings"):               {"GET": {s.listFindings, RoleRead}},

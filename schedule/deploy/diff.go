@@ -11,7 +11,8 @@ import (
 // Diff returns the lines that a change of a plan from [NewPlan] adds and removes, in the unit, its files and its
 // images. It hides the values of env files, and all that looks like a password or a key.
 func (p *Plan) Diff(c Change) string {
-	return unittext.Diff(c.Unit, p.before.stored(c.Unit).File, p.units[c.Unit].File)
+	next, notes := p.builds.shown(c.Unit, p.units[c.Unit].File)
+	return unittext.Diff(c.Unit, p.before.stored(c.Unit).File, next) + notes
 }
 
 // Restarts returns the running units that the plan restarts. The replaced units come first, and their dependents follow.

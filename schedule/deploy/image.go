@@ -31,7 +31,7 @@ func (c cluster) version(name string, f *unit.File) *unit.File {
 	_, exists := c.units[name]
 	template, hash := unit.Name(name).Template(), f.Hash()
 	for _, other := range slices.Sorted(maps.Keys(c.pulled)) {
-		isSibling := !exists && template != "" && template != name && unit.Name(other).Template() == template
+		isSibling := !exists && template != "" && template != name && (other == template || unit.Name(other).Template() == template)
 		if (other == name || isSibling) && c.units[other].Hash == hash {
 			return c.pulled[other].File
 		}

@@ -21,7 +21,10 @@ type Plan struct {
 	Changes []Change // in the order of execution
 	// Warnings come from the comparison with the cluster. See also Folder.Warnings.
 	Warnings []Warning
+	// Builds come before all Changes. Apply drops the change of a unit whose image has come out the same.
+	Builds []Build
 
+	builds *builds // nil after Apply has run them
 	before cluster
 	units  map[string]Unit
 	scales map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
@@ -36,7 +39,7 @@ type Change struct {
 	Unit string
 	// Leaves is the data that stays on the machines after Destroy.
 	Leaves []registry.Volume
-	// Images are the new images that PlanOptions.Pull has found.
+	// Images are the new images that PlanOptions.Pull has found, or that Apply has built.
 	Images []unit.Image
 
 	isLate bool // it changes a template or a stopped copy, which must wait until instances have proved the file
@@ -73,7 +76,8 @@ type PlanOptions struct {
 	TakeOver bool
 	// Owner is the value of Owner= for the Quadlet files that have none. Default: a unit keeps its owner.
 	Owner string
-	// Pull asks the registries for the latest images. NewPlan then waits while the machines pull them.
+	// Pull asks the registries for the latest images. NewPlan then waits while the machines pull them. Apply runs
+	// each build again, with the latest bases.
 	Pull bool
 }
 
@@ -100,7 +104,8 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 		if stored := c.units[u.Name]; unit.Name(u.Name).IsTemplate() && scaleOf(stored.File) > 0 {
 			c.scales[u.Name] = scaleOf(stored.File)
 			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
-		} else if len(stored.File.Images()) > 0 {
+		}
+		if stored := c.units[u.Name]; len(stored.File.Images()) > 0 {
 			c.pulled[u.Name] = stored
 			c.units[u.Name], _ = stored.WithFile(stored.File.WithImages(nil))
 		}
@@ -131,6 +136,9 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 // NewPlan compares a folder with the cluster. It fails if a unit needs a secret that does not exist,
 // or a higher cluster level, or if it belongs to another application. A changed template is rolled out to
 // the instances that were made from it. See also [ErrSkippedCompose].
+//
+// NewPlan reads each build context, and builds nothing. For a new Compose service with both image and build, it
+// waits while a machine tries to pull the image.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
 	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
@@ -167,20 +175,27 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	if status.Level < applicationLevel {
 		clear(p.applications)
 	}
+	chooser, err := newImageChooser(ctx, client, c, o.Pull)
+	if err != nil {
+		return nil, err
+	}
+	p.builds = newBuilds(chooser, status)
+	unbuilt, err := p.builds.detach(ctx, units)
+	if err != nil {
+		return nil, err
+	}
+	p.Warnings = distinct.Append(p.Warnings, unbuilt...)
 	followers, warnings, err := c.followers(units, rollouts)
 	if err != nil {
 		return nil, err
 	}
 	p.Warnings = append(p.Warnings, warnings...)
 	var parsed, changed []registry.Unit
-	chooser, err := newImageChooser(ctx, client, c, o.Pull)
-	if err != nil {
-		return nil, err
-	}
 	for i, u := range slices.Concat(units, followers) {
 		var images []unit.Image
 		old := c.stored(u.Name)
-		if u.File, images, err = chooser.choose(ctx, u.Unit); err != nil {
+		changeTo := func(next registry.Unit) Change { return compare(old, next, status.Units[u.Name], rollouts) }
+		if u.File, images, err = p.builds.choose(ctx, u, changeTo); err != nil {
 			return nil, err
 		}
 		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
@@ -194,12 +209,13 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		}
 		next.DesiredState, p.units[u.Name] = u.DesiredState, u
 		parsed = append(parsed, next)
-		if change := compare(old, next, status.Units[u.Name], rollouts); change.Verb != "" {
+		if change := changeTo(next); change.Verb != "" {
 			change.Images, change.isLate = images, change.isLate || i >= len(units) && u.DesiredState != registry.Launched
 			p.Changes, changed = append(p.Changes, change), append(changed, next)
 			p.Warnings = distinct.Append(p.Warnings, c.warnAboutChange(u, next)...)
 		}
 	}
+	p.Builds = p.builds.todo
 	p.warnAboutLosses(c, parsed)
 	order := []Verb{Submit, Load, Start, Replace}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return slices.Index(order, a.Verb) - slices.Index(order, b.Verb) })
@@ -286,13 +302,16 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 	return takes(next) && !takes(old)
 }
 
-// Apply sends all changes at once, and waits until the rollouts have ended and all units of the folder
+// Apply runs the builds. After a [*BuildError], it has changed nothing. Then it sends all changes at once, and waits until the rollouts have ended and all units of the folder
 // work. Only then does it destroy the pruned units. A template changes after the rollouts. At last, the
 // ports of Expose= must be served. The cluster rolls back a replacement that fails, also
 // if ctx ends. After an error, a new plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if p.scales != nil {
 		return p.scale(ctx, c, o)
+	}
+	if err := p.build(ctx, c, o); err != nil {
+		return err
 	}
 	if err := p.apply(ctx, c, o); err != nil {
 		return err

@@ -275,6 +275,7 @@ func (c cluster) followers(folder []Unit, rollouts []api.Rollout) (all []Unit, w
 		wasCopy := slices.ContainsFunc(rollouts, func(r api.Rollout) bool { return r.Unit == name && r.PreviousHash == stored.String() })
 		switch {
 		case c.isScaled(name):
+		case template.Builds != nil && old.Hash == stored && !slices.Contains(c.pruned, name): // only the image may change
 		case slices.Contains(c.pruned, name) || stored == template.File.Hash():
 			continue
 		case old.Hash != stored && old.Hash != template.File.Hash() && !wasCopy:

@@ -35,6 +35,9 @@ type Event struct {
 	Waiting []*UnitError  // are the units that have not yet passed; sent after each look at the cluster
 	Parted  *registry.Tie // is a tie of one of the units that does not hold, but is no error
 	Warning *Warning      // is about a unit that works
+	Build   *Build        // is about to begin
+	// BuildOutput is a line that the last Build has written. It may contain control characters.
+	BuildOutput string
 }
 
 func (o WaitOptions) report(e Event) {

@@ -199,6 +199,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.api, err = api.NewServer(api.ServerConfig{
 		Registry: reg, Version: Version, TokenLimit: cfg.TokenLimit, Journal: f, Images: puller{f}, Runner: cfg.Runner,
 		Token: cfg.Token, Ready: f.Joined(), Findings: cfg.Findings, Archives: archiver{f}, Executor: executor{f}, Logger: log,
+		Builder:  f.newBuilder(),
 		Backups:  backupLister{f},
 		Loader:   imageLoader{f},
 		Outdated: outdated.Source(f.findOutdated),
@@ -243,6 +244,7 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 	if !f.cfg.DisableEngine {
 		tasks.Go(func() error { return f.engine.Run(ctx) })
 	}
+	tasks.Go(func() error { return f.sweepBuilds(ctx) })
 	for _, l := range listeners {
 		tasks.Go(func() error { return f.api.Serve(ctx, l) })
 	}

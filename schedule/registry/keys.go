@@ -48,6 +48,7 @@ import (
 //	<root>/engine/rebalance               request to the engine; has a TTL
 //	<root>/own-images/<hash of file>      see OwnImages
 //	<root>/loaded-images/<hash of name>   see LoadedImage
+//	<root>/builds/<ID of image>           see BuildSources
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/events/<hash of ID>            see Event
 //	<root>/roster/<machine>               the machine as the events have last described it
@@ -66,6 +67,7 @@ const (
 	groupsDir   = "groups"
 	eventsDir   = "events"
 	rosterDir   = "roster"
+	buildsDir   = "builds"
 	imagesDir   = "images"
 	ownDir      = "own-images"
 	loadedDir   = "loaded-images"

@@ -25,7 +25,8 @@ var knownKeys = map[string]string{
 		oom_score_adj pid pids_limit platform ports privileged profiles pull_policy read_only restart scale secrets
 		security_opt shm_size stdin_open stop_grace_period stop_signal sysctls tmpfs tty ulimits user userns_mode uts
 		volumes volumes_from working_dir`,
-	"services.*.build":                         "context dockerfile args target labels",
+	"services.*.build": `context dockerfile dockerfile_inline args target labels network extra_hosts shm_size no_cache pull
+		cache_from cache_to tags platforms secrets ssh additional_contexts`,
 	"services.*.configs":                       "source target",
 	"services.*.deploy":                        "replicas resources",
 	"services.*.deploy.resources.limits":       "cpus memory pids",

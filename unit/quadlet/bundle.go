@@ -26,6 +26,7 @@ const parentName = "_parent"
 //   - volumes, networks, images and builds that a file names, for example data.volume
 //   - the containers of a pod: all .container files in dir with Pod= and its name
 //   - files and directories with relative paths, for example EnvironmentFile=web.env
+//   - the context of a build, without the files that its .dockerignore or .containerignore names
 //   - the drop-ins of each file, for example web.container.d/ports.conf or container.d/all.conf
 //
 // An error names the file and the line that refers to a missing file, or to a link that leaves dir.
@@ -44,7 +45,11 @@ func ReadEntry(dir fs.FS, name string) (Entry, error) {
 		file = unit.Name(name).Template()
 	}
 	x.addTop(dir)
-	return x.entry(name, x.add(&source{Source: Source{Name: file, Path: file}}), nil)
+	e, err := x.entry(name, x.add(&source{Source: Source{Name: file, Path: file}}), nil)
+	if err == nil && e.Builds != nil && e.Builds.Unbundled != nil {
+		return Entry{}, fmt.Errorf("%w; or apply the folder, which keeps a build context out of the unit", e.Builds.Unbundled)
+	}
+	return e, err
 }
 
 // bundler collects the files of one unit.
@@ -58,17 +63,27 @@ type bundler struct {
 	author  owner // of the unit file
 	added   map[*source]bool
 	size    int64
+
+	main        podman.Part // the unit file with its drop-ins
+	skipsBuilds bool        // leave out the .build files and their contexts
+	context     buildFiles  // of the build whose context is being added
 }
 
-// entry makes the unit with the given name from a file. It appends the extra options.
-func (x *index) entry(name string, s *source, extra []unit.Option) (Entry, error) {
-	if s.used = true; x.read(s).err != nil {
+func (x *index) newBundler(name string, s *source) *bundler {
+	b := &bundler{index: x, base: path.Dir(s.Path), files: map[string]string{}, modes: modes{}, added: map[*source]bool{}}
+	b.Name = name
+	b.Paths = map[string]string{}
+	return b
+}
+
+// bundleUnit collects the unit of a file. It appends the extra options.
+func (b *bundler) bundleUnit(s *source, extra []unit.Option) (Entry, error) {
+	if s.used = true; b.read(s).err != nil {
 		return Entry{}, s.err
 	}
-	b := bundler{index: x, base: path.Dir(s.Path), files: map[string]string{}, modes: modes{}, added: map[*source]bool{}}
-	b.Name, b.Paths = name, map[string]string{}
+	b.main = b.part(s)
 	collect := b.collectPlain
-	if unit.Name(name).IsQuadlet() {
+	if unit.Name(b.Name).IsQuadlet() {
 		collect = b.collect
 	}
 	if err := collect(s); err != nil {
@@ -173,6 +188,9 @@ func (b *bundler) addPart(name string, file *source) error {
 		if err := b.use(s); err != nil {
 			return err
 		}
+		if b.skipsBuilds && path.Ext(name) == ".build" && name != b.Name {
+			continue
+		}
 		options, text := toPodman(s.File), s.text
 		for i, o := range options {
 			var err error
@@ -237,6 +255,12 @@ func (b *bundler) addReferences(p podman.Part, dir string, o podman.Option) (_ p
 	case "EnvironmentFile", "Yaml", "ConfigMap", "File", "IgnoreFile":
 		o = podman.MapWords(o, func(ref string) string { return file(ref, false) })
 	case "SetWorkingDirectory":
+		if podman.Section(p.Name) == "Build" {
+			if err := b.beginContext(p, dir); err != nil {
+				return o, err
+			}
+			defer func() { b.context = buildFiles{} }()
+		}
 		switch recipe, _ := infolder.Read(b.dir, path.Join(dir, p.Get("File"))); { // File= reports errors
 		case o.Text() == "unit":
 			file(".", true)
@@ -263,6 +287,20 @@ func (b *bundler) addReferences(p podman.Part, dir string, o podman.Option) (_ p
 		}
 	}
 	return o, err
+}
+
+// beginContext makes addPath skip the ignored files of a build.
+func (b *bundler) beginContext(p podman.Part, dir string) (err error) {
+	b.context, err = findBuildFiles(b.dir, dir, p, b.isCompose())
+	if _, ok := errors.AsType[obstacle](err); ok { // a path is on the machine, or has a specifier
+		b.context = buildFiles{context: path.Join(dir, strings.TrimSuffix(p.Expand(p.Get("SetWorkingDirectory")), "unit"))}
+		b.context.ignore, _ = readIgnore(b.dir, b.context, "", false, false) // the build reports errors
+		return nil
+	}
+	if err == nil && b.context.dockerfile == "" {
+		return errors.New("a Dockerfile within the file needs a cluster that builds once: upgrade all machines first")
+	}
+	return err
 }
 
 // addRelative adds the files at a path that is relative to dir. It returns the path for the bundle.
@@ -337,8 +375,13 @@ func (b *bundler) addPath(name, file string, mounted bool) error {
 		b.modes.add(name, info, b.author, info.IsDir() && len(entries) == 0)
 	}
 	for _, e := range entries {
-		if err == nil && path.Join(file, e.Name()) != ".git" {
-			err = b.addPath(path.Join(name, e.Name()), path.Join(file, e.Name()), mounted)
+		below := path.Join(file, e.Name())
+		isIgnored := b.context.excludes(below, e.IsDir()) && !podman.Within(b.context.dockerfile, below)
+		if isIgnored || below == ".git" {
+			continue
+		}
+		if err == nil {
+			err = b.addPath(path.Join(name, e.Name()), below, mounted)
 		}
 	}
 	return err

@@ -20,6 +20,8 @@ type Entry struct {
 	Sources []Source
 	// Paths maps each relative mount of the unit, such as "./data", to its path in the directory.
 	Paths map[string]string
+	// Builds is nil unless the unit has .build files that one machine can build for all.
+	Builds *Builds
 }
 
 // Source is a unit file or a drop-in as its author wrote it.
@@ -175,7 +177,7 @@ func (f *folder) addDirectory(dir string) (below []string, err error) {
 			f.skip(file, "it is masked, or not a regular file")
 		case !isDir:
 			f.addFile(file)
-		case name == ".git":
+		case name == ".git", name == "node_modules":
 		case suffix == ".d" && hasType("."+owner), (suffix == ".wants" || suffix == ".requires") && hasType(owner):
 			f.addUnitDirectory(file, owner, suffix)
 		case name[0] == '.' && name != ".config": // such as the trash of a file manager

@@ -30,6 +30,8 @@ type source struct {
 	text string
 	err  error
 	used bool
+
+	recipe *Recipe // of a .build file; nil until a unit needs it
 }
 
 func newIndex(dir fs.FS) *index {

@@ -76,6 +76,8 @@ type Runner struct {
 	listed  sharedList
 	trouble podmanTrouble
 
+	buildTurn chan struct{} // full during a build and a sweep of its cache
+
 	marks  singleflight.Group // see withFolder
 	places sync.Map           // the path of each volume of Podman that has had a look at its mark
 
@@ -121,6 +123,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	}
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
 	r.store.dir, r.images, r.listed.turn = cfg.Dir, map[string]map[string]string{}, make(chan struct{}, 1)
+	r.buildTurn = make(chan struct{}, 1)
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	r.store.peers = cfg.Peers
 	r.store.sends = make(chan struct{}, maxSends)

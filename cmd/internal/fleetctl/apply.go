@@ -42,7 +42,11 @@ func (c *applyCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
 	if a.project != nil && !isGiven(line, "timeout") {
 		c.Timeout = 0 // a migration or a start period may take longer
 	}
-	return a.failEach(ctx, "Error applying units", plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: a.reporter(ctx)}))
+	err = plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: a.reporter(ctx)})
+	if err == nil && len(plan.Builds) > 0 && len(plan.Changes) == 0 {
+		a.say("Nothing to change: the build has given the same image")
+	}
+	return a.failEach(ctx, "Error applying units", err)
 }
 
 // print needs no cluster.
@@ -59,10 +63,14 @@ func (a *app) showPlan(ctx context.Context, plan *deploy.Plan, isDryRun bool) {
 	if a.warn(plan.Warnings...); len(plan.Changes) == 0 {
 		a.say("Nothing to change")
 	}
+	if !isDryRun {
+		return
+	}
+	for _, build := range plan.Builds {
+		a.say("%s", build)
+	}
 	for _, change := range plan.Changes {
-		if isDryRun {
-			a.reporter(ctx)(deploy.Event{Change: &change})
-		}
+		a.reporter(ctx)(deploy.Event{Change: &change})
 	}
 }
 

@@ -18,6 +18,9 @@ func (c *diffCmd) Run(ctx context.Context, a *app) error {
 	if a.warn(plan.Warnings...); len(plan.Changes) == 0 {
 		return nil
 	}
+	for _, build := range plan.Builds {
+		a.say("%s", build)
+	}
 	for _, change := range plan.Changes {
 		a.reporter(ctx)(deploy.Event{Change: &change})
 		if text := plan.Diff(change); text != "" {

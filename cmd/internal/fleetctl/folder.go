@@ -11,7 +11,7 @@ import (
 // folderFlags say how a directory becomes a plan.
 type folderFlags struct {
 	Prune    bool   `help:"Destroy the units that the directory lacks, except those of other applications."`
-	Pull     bool   `help:"Roll out the latest images of the registries."`
+	Pull     bool   `help:"Roll out the latest images, and build with the latest bases."`
 	Name     string `help:"Name of the application and of the Compose project. Default: the name of the directory."`
 	TakeOver bool   `help:"Replace units of other applications, and use their data."`
 	Owner    string `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`

@@ -41,6 +41,10 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 			for _, image := range e.Change.Images {
 				a.say("  new image %s", image)
 			}
+		case e.Build != nil:
+			a.say("%s", e.Build)
+		case e.BuildOutput != "":
+			a.note("  %s", e.BuildOutput)
 		case e.Warning != nil:
 			a.warn(*e.Warning)
 		case e.Parted != nil && !slices.Contains(a.warned, e.Parted.String()):
@@ -77,7 +81,9 @@ func isTerminal(w io.Writer) bool {
 
 // failEach prints one line for each joined error, and the last log lines of failed units.
 func (a *app) failEach(ctx context.Context, prefix string, err error) error {
-	if err != nil && ctx.Err() != nil {
+	if _, isBuild := errors.AsType[*deploy.BuildError](err); isBuild && ctx.Err() != nil {
+		a.note("Interrupted. The build has ended, and nothing was changed.")
+	} else if err != nil && ctx.Err() != nil {
 		a.note("Interrupted. The cluster goes on with the changes that it has received. For the rest, run the command again.")
 	}
 	if err == nil || ctx.Err() != nil {

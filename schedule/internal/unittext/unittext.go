@@ -49,6 +49,7 @@ func Hide(f *unit.File) *unit.File {
 // Diff returns the changed lines of a unit, of its files and of its images, as diff -u does. A file may be nil. It hides
 //
 //   - the values in env files, and the variables, commands and labels of a Compose service, which may come from one;
+//   - the arguments of a build;
 //   - the value after a name such as PASSWORD= or --token, with its further lines, and the password in a URL;
 //   - the whole of a file that has such a name, a private key or a Secret of Kubernetes, or that only its owner may read.
 func Diff(name string, old, next *unit.File) string {
@@ -97,7 +98,9 @@ var (
 	secretNext  = regexp.MustCompile(`\bname:\s*["']?[\w.-]*` + secretWord + `[\w.-]*["']?\s*$`) // a variable of Kubernetes
 	secretBlock = regexp.MustCompile(secretWord + `[\w.-]*["']?\s*[=:>]+\s*(?:[|>][-+\d]*|[\[{(])?\s*$`)
 	urlPassword = regexp.MustCompile(`(://[^:/@\s]*:)\S*@`)
-	variable    = regexp.MustCompile(`^\s*(?:(?:Environment|Label)="?|export )?[\w.-]+=`)
+	// buildArgument matches a line up to the value of its first build argument.
+	buildArgument = regexp.MustCompile(`^(BuildArg=["']?|.*?--build-arg[= ]+["']?)[\w.-]*=?`)
+	variable      = regexp.MustCompile(`^\s*(?:(?:Environment|Label)="?|export )?[\w.-]+=`)
 )
 
 // masksOf returns the lines that have something to hide, each with its replacement.
@@ -131,6 +134,8 @@ func mask(text string, isUnit, isEnv, isCompose bool) string {
 		return hidden
 	case isEnv, isCompose && slices.Contains([]string{"Environment", "Label", "Exec", "Entrypoint", "HealthCmd", "HealthStartupCmd"}, key):
 		return variable.FindString(text) + hidden
+	case isUnit && buildArgument.MatchString(text):
+		return buildArgument.FindString(text) + hidden
 	case isUnit && (key == "Secrets" || isHarmless(unit.Option{Name: key})):
 		return text
 	}

@@ -1,0 +1,146 @@
+//go:build linux
+
+package fleet
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// buildSweepInterval is the time between two calls of quadlet.Runner.SweepBuilds.
+const buildSweepInterval = time.Hour
+
+// builder is the api.Builder of a machine. It passes a build on if another machine suits it better.
+type builder struct {
+	*Fleet
+	runner *quadlet.Runner
+}
+
+// newBuilder returns nil if a built image could not reach the other machines.
+func (f *Fleet) newBuilder() api.Builder {
+	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.cfg.ShareImages {
+		return builder{f, runner}
+	}
+	return nil
+}
+
+func (f builder) Build(ctx context.Context, b unit.Build, files io.Reader, output io.Writer) (unit.Image, error) {
+	machine, err := f.choose(ctx, b.Arch)
+	if err != nil {
+		return unit.Image{}, err
+	}
+	if machine == f.cfg.Machine.ID {
+		return f.buildHere(ctx, b, files, output)
+	}
+	client, err := f.client(ctx, machine)
+	if err != nil {
+		return unit.Image{}, err
+	}
+	defer client.Close()
+	return client.Build(ctx, b, files, output)
+}
+
+// choose returns the machine for a build. It must be the same each time, because only that machine has the cache.
+// An open machine comes before a cordoned one, and this machine before the others.
+func (f builder) choose(ctx context.Context, arch string) (id string, _ error) {
+	machines, err := f.imageMachines(ctx)
+	if err != nil {
+		return "", err
+	}
+	machines = slices.DeleteFunc(machines, func(m registry.Machine) bool { return m.Facts["arch"] != arch })
+	if len(machines) == 0 {
+		return "", fmt.Errorf("no machine has Podman and the architecture %s", arch)
+	}
+	rank := func(m registry.Machine) (penalty int) {
+		if m.Conditions[registry.CannotContain] != "" || m.Conditions[registry.CannotWrite] != "" {
+			penalty += 4
+		}
+		if m.State != schedule.Open {
+			penalty += 2
+		}
+		if !f.isSelf(m) {
+			penalty++
+		}
+		return penalty
+	}
+	best := slices.MinFunc(machines, func(a, b registry.Machine) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.ID, b.ID)) })
+	return best.ID, nil
+}
+
+func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, output io.Writer) (unit.Image, error) {
+	login, err := f.cfg.Registry.Login(ctx)
+	if err != nil {
+		return unit.Image{}, err
+	}
+	names, _ := f.cfg.Registry.Names(ctx) // without them, it is the short ID
+	name := names.Of(f.cfg.Machine.ID)
+	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
+	id, err := f.runner.Build(ctx, b, quadlet.BuildOptions{Context: files, Output: output, Login: login})
+	if err != nil {
+		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
+	}
+	image, err := f.keepNewImage(ctx, b.Image, id)
+	if err != nil {
+		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
+	}
+	if image.IDs[b.Arch] == "" {
+		return unit.Image{}, fmt.Errorf("on %s: the image is not for %s, because its base is not: set the platform of the base, or build it elsewhere", name, b.Arch)
+	}
+	if b.Source == "" {
+		return image, nil
+	}
+	return image, f.cfg.Registry.AddBuildSource(ctx, id, b.Source)
+}
+
+func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]string, error) {
+	all := map[string][]string{}
+	for _, id := range ids {
+		sources, err := f.cfg.Registry.BuildSources(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		if sources != nil && f.hasImage(ctx, id) {
+			all[id] = sources
+		}
+	}
+	return all, ctx.Err()
+}
+
+// sweepBuilds removes old build caches until ctx ends.
+func (f *Fleet) sweepBuilds(ctx context.Context) error {
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	for ok {
+		if err := runner.SweepBuilds(ctx); err != nil && ctx.Err() == nil {
+			f.cfg.Logger.Warn("the build cache cannot be cleaned", "err", err)
+		}
+		ok = wait.Sleep(ctx, buildSweepInterval) == nil
+	}
+	return nil
+}
+
+// headedWriter writes a heading before the first output.
+type headedWriter struct {
+	w       io.Writer
+	heading string
+}
+
+func (h *headedWriter) Write(p []byte) (int, error) {
+	if heading := h.heading; heading != "" {
+		h.heading = ""
+		if _, err := io.WriteString(h.w, heading); err != nil {
+			return 0, err
+		}
+	}
+	return h.w.Write(p)
+}

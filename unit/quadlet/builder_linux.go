@@ -1,0 +1,331 @@
+package quadlet
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/internal/buildcontext"
+	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/imagearchive"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// buildTimeout limits one build, without the upload of its context.
+	buildTimeout = 3 * time.Hour
+	// stopTimeout is the time in which Podman may clean up after a build that has to end.
+	stopTimeout = 5 * time.Second
+)
+
+// BuildOptions are the options of [Runner.Build].
+type BuildOptions struct {
+	// Context is a tar file. Required. Build reads it to its end before it writes to Output.
+	Context io.Reader
+	// Output gets the output of Podman and of the steps. Default: none.
+	Output io.Writer
+	// Login is the content of a containers-auth.json(5). For other registries, the logins of the machine count.
+	Login []byte
+}
+
+// Build builds an image on this machine, and returns its ID. Pass the ID to [Runner.HoldImage]. The machine runs
+// one build at a time. Build deletes the context before it returns, and keeps the layers as a cache: call
+// [Runner.SweepBuilds] at the start and then each hour.
+func (r *Runner) Build(ctx context.Context, b unit.Build, o BuildOptions) (id string, err error) {
+	for _, flag := range b.Flags {
+		if !portableFlag.MatchString(flag) {
+			name, _, _ := strings.Cut(flag, "=")
+			return "", fmt.Errorf("a build cannot have the flag %q, or not with this value", name)
+		}
+	}
+	dir, err := r.TempDir()
+	if err != nil {
+		return "", err
+	}
+	defer os.RemoveAll(dir)
+	job := buildJob{Build: b, dir: dir, cache: r.buildCache()}
+	if err := job.prepare(ctx, o); err != nil {
+		return "", err
+	}
+	output := cmp.Or(o.Output, io.Discard)
+	release, err := r.awaitBuildTurn(ctx, output)
+	if err != nil {
+		return "", err
+	}
+	defer release()
+	if err := job.cache.begin(ctx); err != nil {
+		return "", err
+	}
+	id, err = job.run(ctx, output)
+	ending := context.WithoutCancel(ctx)
+	if err != nil {
+		return "", errors.Join(err, job.cache.removeLeftovers(ending), job.cache.dropIfDiskIsFull(ending))
+	}
+	return id, job.cache.keep(ending, b.Image, id)
+}
+
+func (r *Runner) awaitBuildTurn(ctx context.Context, output io.Writer) (release func(), _ error) {
+	release = func() { <-r.buildTurn }
+	select {
+	case r.buildTurn <- struct{}{}:
+		return release, nil
+	default:
+		fmt.Fprintln(output, "Waiting for another build on this machine")
+	}
+	select {
+	case r.buildTurn <- struct{}{}:
+		return release, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// buildJob is one run of "podman build". All its files are in dir.
+type buildJob struct {
+	unit.Build
+	dir   string
+	cache buildCache
+	flags []string // beside those of the Build
+	env   []string
+}
+
+func (j *buildJob) path(name string) string { return filepath.Join(j.dir, name) }
+
+func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
+	if err := os.Mkdir(j.path("context"), 0o755); err != nil {
+		return err
+	}
+	if err := buildcontext.Extract(ctx, o.Context, j.path("context"), imagearchive.Guard(j.dir).Check); err != nil {
+		return fmt.Errorf("receive the context: %w", err)
+	}
+	err := errors.Join(os.WriteFile(j.path("Dockerfile"), j.Dockerfile, 0o600), os.WriteFile(j.path("ignore"), nil, 0o600))
+	if err != nil {
+		return err
+	}
+	j.env = []string{"TMPDIR=" + j.cache.dir}
+	j.flags = []string{
+		"--format=docker", // OCI's format drops HEALTHCHECK
+		"--layers", "--layer-label=" + cacheLabel, "--force-rm",
+		"--file=" + j.path("Dockerfile"),
+		"--ignorefile=" + j.path("ignore"), // the client has applied the right one
+		"--iidfile=" + j.path("id"),
+	}
+	j.flags = append(j.flags, limitFlags()...)
+	if len(o.Login) > 0 {
+		if err := writeLogins(j.path("auth.json"), o.Login); err != nil {
+			return err
+		}
+		j.flags = append(j.flags, "--authfile="+j.path("auth.json"))
+	}
+	if j.DockerNames {
+		j.env = append(j.env, "HOME="+j.path("home"))
+		return makeDockerHome(j.path("home"))
+	}
+	return nil
+}
+
+// localBase matches a line or a flag that names an image of this machine.
+var localBase = regexp.MustCompile(`(?i)(\bFROM\s+(--\S+\s+)*|=["']?)(localhost/|container-image://)`)
+
+// pullFlags come last, so that they win. "always" fails for a base that no registry has, and "newer" ignores a
+// registry that is down.
+func (j *buildJob) pullFlags() []string {
+	switch {
+	case !j.Pull:
+		return nil
+	case localBase.Match(j.Dockerfile), slices.ContainsFunc(j.Flags, localBase.MatchString):
+		return []string{"--pull=newer"}
+	}
+	return []string{"--pull=always"}
+}
+
+// run returns the ID of the image.
+func (j *buildJob) run(ctx context.Context, output io.Writer) (string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, buildTimeout, fmt.Errorf("the build has not ended in %v", buildTimeout))
+	defer cancel()
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	killed, kill := context.WithCancel(context.WithoutCancel(ctx))
+	defer kill()
+	log := &buildLog{w: output, onError: stop}
+	cmd := command.New(killed, slices.Concat([]string{"podman", "build"}, j.flags, j.Flags, j.pullFlags(), []string{j.path("context")})...)
+	cmd.Env = append(cmd.Environ(), j.env...)
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.WaitDelay = time.Second
+	watched := make(chan struct{})
+	go func() {
+		defer close(watched)
+		j.watch(ctx, killed, stop)
+		kill()
+	}()
+	err := cmd.Run()
+	kill()
+	<-watched
+	if ctx.Err() != nil {
+		return "", context.Cause(ctx)
+	}
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
+		return "", log.failure(exit)
+	}
+	if err != nil {
+		return "", fmt.Errorf("podman build: %w", err)
+	}
+	id, err := os.ReadFile(j.path("id"))
+	return strings.TrimPrefix(strings.TrimSpace(string(id)), "sha256:"), err
+}
+
+// watch stops a build before it fills the disk. After the end of ctx, it kills the running step: Podman then fails
+// and cleans up, whereas a signal to Podman would leave the step running. It returns when Podman has ended, or must be killed.
+func (j *buildJob) watch(ctx, running context.Context, stop context.CancelCauseFunc) {
+	ticker := time.NewTicker(time.Second / 4)
+	defer ticker.Stop()
+	var deadline time.Time
+	for deadline.IsZero() || time.Now().Before(deadline) {
+		select {
+		case <-running.Done():
+			return
+		case <-ticker.C:
+		}
+		if err := imagearchive.Guard(j.dir).Check(0); err != nil {
+			stop(err)
+		}
+		if ctx.Err() != nil {
+			deadline = cmp.Or(deadline, time.Now().Add(stopTimeout))
+			j.cache.killSteps()
+		}
+	}
+}
+
+// limitFlags gives the steps the limits of this process. Podman's own are higher than a machine in a container allows.
+func limitFlags() (flags []string) {
+	for name, resource := range map[string]int{"nofile": unix.RLIMIT_NOFILE, "nproc": unix.RLIMIT_NPROC} {
+		var limit unix.Rlimit
+		if unix.Getrlimit(resource, &limit) == nil && limit.Max != unix.RLIM_INFINITY {
+			flags = append(flags, fmt.Sprintf("--ulimit=%s=%d:%[2]d", name, limit.Max))
+		}
+	}
+	slices.Sort(flags)
+	return flags
+}
+
+// buildLog passes the output of a build on, and keeps its end.
+type buildLog struct {
+	w       io.Writer
+	onError func(error)
+	tail    []byte
+}
+
+func (l *buildLog) Write(p []byte) (int, error) {
+	const maxTail = 8 << 10
+	l.tail = append(l.tail, p...)
+	l.tail = l.tail[max(0, len(l.tail)-maxTail):]
+	if _, err := l.w.Write(p); err != nil { // Podman must not die of a closed pipe
+		l.onError(fmt.Errorf("write the output: %w", err))
+	}
+	return len(p), nil
+}
+
+// commonFailure matches the errors that Docker would have, too.
+var commonFailure = regexp.MustCompile(`while running runtime: exit status|initializing source|copying system image|choosing an image from manifest|` +
+	`no such file or directory|no space left|no stage or image found|target .* was not found`)
+
+func (l *buildLog) failure(exit *exec.ExitError) error {
+	text := exit.Error()
+	if at := bytes.LastIndex(l.tail, []byte("Error: ")); at >= 0 {
+		text, _, _ = strings.Cut(string(l.tail[at+len("Error: "):]), "\n")
+	}
+	switch {
+	case needsLogin.MatchString(text) && strings.Contains(text, "initializing source"):
+		text += "; for a private base, set the secret registry-auth"
+	case !commonFailure.MatchString(text):
+		text += "; if only Docker can build this Dockerfile, name the image in place of the build, and run: docker save IMAGE | fleetctl image load"
+	}
+	return errors.New(text)
+}
+
+func homeDir() string {
+	if u, err := user.Current(); err == nil {
+		return cmp.Or(os.Getenv("HOME"), u.HomeDir)
+	}
+	return cmp.Or(os.Getenv("HOME"), "/root")
+}
+
+// writeLogins adds the logins of the machine to those of the cluster, because --authfile hides all other files.
+func writeLogins(name string, cluster []byte) error {
+	runtimeFile := fmt.Sprintf("/run/containers/%d/auth.json", os.Getuid())
+	if dir := os.Getenv("XDG_RUNTIME_DIR"); dir != "" {
+		runtimeFile = dir + "/containers/auth.json"
+	}
+	type logins struct {
+		Auths       map[string]json.RawMessage `json:"auths"`
+		CredHelpers map[string]string          `json:"credHelpers,omitempty"`
+	}
+	var all, own logins
+	for _, file := range []string{homeDir() + "/.docker/config.json", homeDir() + "/.config/containers/auth.json", runtimeFile, os.Getenv("REGISTRY_AUTH_FILE")} {
+		if text, err := os.ReadFile(file); err == nil {
+			_ = json.Unmarshal(text, &all) // it adds to the maps; an invalid file has no logins
+		}
+	}
+	if err := json.Unmarshal(cluster, &own); err != nil {
+		return errors.New("the secret registry-auth is not in the format of containers-auth.json")
+	}
+	maps.DeleteFunc(all.CredHelpers, func(host, _ string) bool { return own.Auths[host] != nil })
+	if err := json.Unmarshal(cluster, &all); err != nil {
+		return err
+	}
+	text, err := json.Marshal(all)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(name, text, 0o600)
+}
+
+// alias matches a line such as "fedora" = "registry.fedoraproject.org/fedora" in a registries.conf.
+var alias = regexp.MustCompile(`(?m)^\s*("[\w./-]+")\s*=`)
+
+// makeDockerHome makes a home in which Podman finds each short name at Docker Hub. Podman has no flag for that, and
+// reads the drop-ins of the home after all other files. All else in the real home still counts, and so do mirrors.
+func makeDockerHome(home string) error {
+	const config, dropIns = ".config/containers", ".config/containers/registries.conf.d"
+	if err := os.MkdirAll(filepath.Join(home, dropIns), 0o700); err != nil {
+		return err
+	}
+	for _, pattern := range []string{".docker", config + "/*", dropIns + "/*"} {
+		targets, _ := filepath.Glob(filepath.Join(homeDir(), pattern)) // the patterns are valid
+		for _, target := range targets {
+			link := filepath.Join(home, filepath.Dir(pattern), filepath.Base(target))
+			if err := os.Symlink(target, link); err != nil && !errors.Is(err, os.ErrExist) {
+				return err
+			}
+		}
+	}
+	var aliases []string
+	for _, dir := range []string{"/usr/share/containers", "/etc/containers", filepath.Join(home, config)} {
+		files, _ := filepath.Glob(dir + "/registries.conf.d/*.conf")
+		for _, file := range append(files, dir+"/registries.conf") {
+			text, _ := os.ReadFile(file) // each may be missing
+			for _, m := range alias.FindAllSubmatch(text, -1) {
+				aliases = append(aliases, string(m[1])+` = ""`+"\n") // an empty value erases it
+			}
+		}
+	}
+	slices.Sort(aliases)
+	text := "unqualified-search-registries = [\"docker.io\"]\n[aliases]\n" + strings.Join(slices.Compact(aliases), "")
+	return os.WriteFile(filepath.Join(home, dropIns, "zz-docker-names.conf"), []byte(text), 0o600)
+}
