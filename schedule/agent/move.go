@@ -188,7 +188,7 @@ func (r *reconciler) fetch(ctx context.Context, volumes []unit.Volume, read func
 	}
 	var f found
 	if r.supplies.supplier != nil && err == nil {
-		var o unit.SupplyOptions
+		o := unit.SupplyOptions{Retry: true}
 		for _, v := range volumes {
 			o.Coming = append(o.Coming, v.Name)
 		}

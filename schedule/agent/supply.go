@@ -127,6 +127,9 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 		if p == nil || p.hash != u.Hash || p.created != u.Created || p.role == asStandby && role != asStandby {
 			p = &supply{hash: u.Hash, created: u.Created, retries: true}
 		}
+		if u.StartRequest > p.request && role == isLoaded { // a prune may have taken the image of a stopped unit
+			p.next = time.Time{}
+		}
 		if u.StartRequest > p.request && p.delay > 0 { // the user may have mended something, so the last result is void
 			p.retries = true
 			if p.next, p.delay = (time.Time{}), 0; role == toLoad {
@@ -233,7 +236,17 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 		p.next, p.delay, p.lacking = time.Now().Add(calmLook), 0, time.Time{}
 	}
 	s.alarm.isPast(p.next)
-	return err == nil && (last == nil || last.String() != p.found.String() || (last.lack == nil) != (p.found.lack == nil))
+	return err == nil && (last == nil || last.differsFrom(p.found))
+}
+
+// differsFrom reports whether the unit must be prepared again. A copied image has another name than a pulled one.
+func (f *found) differsFrom(next *found) bool {
+	for name, image := range f.images {
+		if image.Copied != next.images[name].Copied {
+			return true
+		}
+	}
+	return f.String() != next.String() || (f.lack == nil) != (next.lack == nil)
 }
 
 // look gets the supplies of a unit. It fails only if the registry does. If another machine records an image

@@ -166,7 +166,7 @@ func (s *imageStore) tagCopy(ctx context.Context, found storedImage, repository 
 func (r *Runner) TempDir() (string, error) { return r.store.tempDir() }
 
 func (s *imageStore) tempDir() (string, error) {
-	if err := os.MkdirAll(s.tempRoot(), 0o700); err != nil {
+	if err := os.MkdirAll(s.tempRoot(), 0o711); err != nil { // it may create the folder of Podman
 		return "", err
 	}
 	return os.MkdirTemp(s.tempRoot(), "")

@@ -3,7 +3,9 @@
 package quadlet_test
 
 import (
+	"fmt"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -100,5 +102,42 @@ func TestUnitsThatAreLoadedTogetherShareOneListOfContainers(t *testing.T) {
 	b.must(b.Load(t.Context(), units...))
 	if log, _ := os.ReadFile(dir + "/podman.log"); string(log) != "ps\n" {
 		t.Errorf("Podman has run %q", log)
+	}
+}
+
+// twoArchitectures pulls the image for s390x by one digest, and the one for this machine by the other. The order of
+// its digests changes with the image.
+var twoArchitectures = `#!/bin/sh
+describe() { echo '[{"Id": "'$1'", "Architecture": "'$2'", "Digest": "'$3'", "RepoDigests": ["images.example/a@sha256:index", "images.example/a@'$3'"]}]'; }
+case "$*" in
+"image inspect -- foreign") describe foreign s390x sha256:foreign;;
+"image inspect -- native") describe native ` + runtime.GOARCH + ` sha256:index;;
+"image inspect "*) echo "Error: image not known" >&2; exit 125;;
+pull*sha256:index) echo native;;
+pull*) echo foreign;;
+esac
+`
+
+func TestAMachineTakesOnlyTheImageForItsArchitecture(t *testing.T) {
+	b, dir := newBench(t), t.TempDir()
+	b.must(os.WriteFile(dir+"/podman", []byte(twoArchitectures), 0o700))
+	t.Setenv("PATH", dir)
+	const name = "images.example/a"
+	f, err := quadlet.Bundle(files("-- web.container --\n[Container]\nImage="+name+"\n"), "web.container")
+	b.must(err)
+	for _, c := range []struct {
+		pin  unit.Image
+		want string
+	}{
+		{unit.Image{Repository: name, ID: "foreign", Digests: []string{"sha256:foreign", "sha256:index"}}, "native"},
+		{unit.Image{Repository: name, ID: "foreign", Digests: []string{"sha256:index", "sha256:foreign"}}, "native"},
+		{unit.Image{Repository: name, ID: "foreign", Digests: []string{"sha256:foreign"}}, "is for s390x, and this machine is"},
+		{unit.Image{Repository: name, IDs: map[string]string{"s390x": "foreign"}}, "is for s390x, and this machine is"},
+		{unit.Image{Repository: name, IDs: map[string]string{runtime.GOARCH: "lost"}}, "the machines do not share images"},
+	} {
+		images, err := b.Supply(t.Context(), unit.Unit{Name: "web.container", File: f}, unit.SupplyOptions{Images: unit.Images{name: c.pin}})
+		if got := fmt.Sprint(images[name].ID, err); !strings.Contains(got, c.want) {
+			t.Errorf("%+v: got %s, want %s", c.pin, got, c.want)
+		}
 	}
 }

@@ -102,6 +102,7 @@ $ eventually fleetctl list-machines && `+unchanged)
 $ `+loadApp+` && ! fleetctl apply app
 ^WARNING: localhost/app:latest: no second machine has it: on m2: .*no space left for the image
 rollout of app.container failed: .*no space left for the image`)
+	transcript(t, m2, "\n$ head -c 100M /dev/zero >big && ! tar -c big | fleetctl image load\nno space left for the image")
 	transcript(t, m2, "\n$ "+unchanged+" && umount /var/lib/containers/storage/strake-tmp")
 	transcript(t, m1, "\n$ fleetctl apply app && "+appVersion+"\n^v2$")
 }
@@ -177,7 +178,7 @@ handmade.container: no second machine can take it: on m2: Podman has no network 
 lan.container: no second machine can take it: on m2: the network interface lan0 does not exist
 It would not survive its machine
 volume rows would find no machine for a fail-over: m2 cannot start db.container: unsupported key 'NewKey'
-$ ! strake status | grep 'user.container\|maker.container'`)
+$ ! strake status | grep 'user.container:\|maker.container:'`)
 	run(t, m2, "rm /root/old && "+equip)
 	transcript(t, m1, "\n$ eventually strake status >status && ! grep 'no second machine\\|no machine for' status")
 }
