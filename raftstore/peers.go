@@ -159,9 +159,10 @@ func (n *Node) plausible(m *raftpb.Message) bool {
 	// Force an election to get the lost entries back: within its term, a leader never resends
 	// acknowledged entries. This member cannot win, because its log is shorter than the others.
 	if c%(3*uint64(n.cfg.ElectionTicks)) == 0 {
-		n.inbox.receive(&raftpb.Message{
-			Type: raftpb.MsgTimeoutNow.Enum(), From: new(m.GetFrom()), To: new(n.id), Term: new(m.GetTerm()),
-		}, 0)
+		// Only a follower obeys MsgTimeoutNow. A heartbeat that commits nothing makes this member one.
+		for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgTimeoutNow} {
+			n.inbox.receive(&raftpb.Message{Type: kind.Enum(), From: new(m.GetFrom()), To: new(n.id), Term: new(m.GetTerm())}, 0)
+		}
 		n.runOnce()
 	}
 	return false
