@@ -77,6 +77,7 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 	var cmds []Command
 	var decoded []entryData
 	size, level := 0, n.Level()
+	beginsRound := false
 	for i, e := range entries {
 		if size += len(e.GetData()); e.GetType() != raftpb.EntryNormal || size > maxEntryBytes && i > 0 {
 			break
@@ -95,6 +96,10 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 			})
 		}
 		decoded = append(decoded, f)
+		beginsRound = n.isHashEntry(&f)
+		if beginsRound {
+			break
+		}
 	}
 	var results [][]byte
 	n.applying.during(func() { results, err = n.cfg.StateMachine.Apply(cmds, *pos) })
@@ -103,6 +108,9 @@ func (n *Node) applyNext(entries []*raftpb.Entry, pos *Position) (applied int, e
 	}
 	if len(results) != len(cmds) {
 		return 0, fmt.Errorf("raftstore: state machine returned %d results for %d commands", len(results), len(cmds))
+	}
+	if beginsRound {
+		n.beginRound(*pos)
 	}
 	n.setApplied(*pos)
 	for i, f := range decoded {

@@ -90,6 +90,9 @@ type Config struct {
 	// FlushInterval is the maximum time between two flushes of a changed state. Default 10 min.
 	FlushInterval time.Duration
 
+	// VerifyInterval is the time between two checks of all data, see [Verifier]. Default 24 h.
+	VerifyInterval time.Duration
+
 	// FS is the file system of Dir. Default: the operating system's.
 	FS FS
 	// Rand is the source of ids. Default: crypto/rand.Reader.
@@ -144,6 +147,10 @@ func (c *Config) fill() error {
 	c.LogCapBytes = cmp.Or(c.LogCapBytes, 1<<30)
 	c.FlushBytes = cmp.Or(c.FlushBytes, 128<<20)
 	c.FlushInterval = cmp.Or(c.FlushInterval, 10*time.Minute)
+	c.VerifyInterval = cmp.Or(c.VerifyInterval, 24*time.Hour)
+	if c.VerifyInterval < 0 {
+		return fmt.Errorf("raftstore: Config.VerifyInterval is %v, must not be negative", c.VerifyInterval)
+	}
 	if c.ElectionTicks <= c.HeartbeatTicks {
 		return fmt.Errorf("raftstore: Config.ElectionTicks is %d, must exceed HeartbeatTicks, which is %d", c.ElectionTicks, c.HeartbeatTicks)
 	}

@@ -259,9 +259,10 @@ func readChecksummed(files FS, path string) ([]byte, error) {
 //
 //	identity.json   the member and cluster that it belongs to
 //	current.json    the state's directory, and the position of the snapshot installed there
+//	corrupt.json    the mark of a condemned member, see Verifier
 //	state, state-*  the state machine's directory; there is one of them
 //	incoming        files of a snapshot that is being received
-//	outgoing-*      checkpoints that are being sent
+//	outgoing-*      checkpoints that are being sent or verified
 //
 // A snapshot is installed at the moment that current.json names its directory. After a
 // crash the next start removes all other directories.
@@ -362,4 +363,10 @@ func finishInstall(log LogStore, st LogState, installed LogPosition) (LogState, 
 		return st, fmt.Errorf("raftstore: finish installation: %w", err)
 	}
 	return LogState{Hard: hard, Base: installed, Last: installed.Index}, nil
+}
+
+// StateDir returns the directory of the state machine of the member in dir.
+func StateDir(dir string) (string, error) {
+	c, err := loadCurrent(durable.OS(), dir)
+	return filepath.Join(dir, c.Dir), err
 }

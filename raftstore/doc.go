@@ -46,6 +46,7 @@
 //   - After a restart reads show at least what they showed before; see [Open].
 //   - [Command].Stamp never decreases, and no wall clock moves it.
 //   - A member stops if its disk fails. A leader loses its leadership if its disk hangs.
+//   - If the state machine is a [Verifier], damaged data reaches no other member and no backup.
 //   - The cluster refuses a removed member. It also refuses a member whose disk was replaced,
 //     because that member may have forgotten a vote. For this check the leader records the id
 //     of each member's disk in the log, soon after the first start. A member that has not yet

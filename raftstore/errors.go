@@ -44,7 +44,7 @@ var (
 	// all members are upgraded. Or this program is too old for the cluster, the data directory or
 	// the backup. See Levels.
 	ErrLevel = errors.New("raftstore: a later version is needed")
-	// ErrCorrupt: the data directory is damaged. Remove the member and add it again with an
-	// empty directory.
+	// ErrCorrupt: the data directory is damaged, or differs from the majority, see Verifier. Remove
+	// the member and add it again with an empty directory.
 	ErrCorrupt = errors.New("raftstore: data directory is corrupt")
 )

@@ -307,6 +307,7 @@ func (n *Node) noteState(st *loopState) {
 	n.recorder.note("term", term)
 	if leader != st.leader {
 		n.recorder.note("leader", leader)
+		wait.Notify(n.checks.due)
 		n.events.publish(Event{Kind: EventLeader, Time: time.Now(), Term: term, Leader: leader})
 		// Repeat the pending ReadIndex request immediately: the old leader may never answer it.
 		n.reads.sentAt, n.reads.tries = 0, 0

@@ -40,6 +40,7 @@ type Node struct {
 	initial     membership
 	identity    identity    // as on disk; owned by the apply goroutine
 	snapshotter Snapshotter // the state machine; nil if it is no Snapshotter
+	verifier    Verifier    // likewise
 
 	rollbackUntil time.Time // the end of Config.RollbackWindow; zero if there is none
 
@@ -76,6 +77,7 @@ type Node struct {
 	snapshots   snapshotSender
 	receive     receiveState // state of the snapshot that this member receives
 	backing     sync.Mutex   // held during a backup
+	checks      checks
 	events      events
 	recorder    recorder
 	counters    counters
@@ -157,7 +159,11 @@ func (n *Node) tearDown() {
 	n.reads.abandon(ErrStopped)
 	// Store the commit index, so that the next start can replay the log without a quorum.
 	err := n.raftLog.storeCommit(false)
-	if err := errors.Join(err, n.cfg.StateMachine.Close(), n.cfg.Log.Close()); err != nil {
+	stateErr := n.cfg.StateMachine.Close()
+	if n.verifier != nil && errors.Is(stateErr, ErrCorrupt) {
+		n.condemn(stateErr)
+	}
+	if err := errors.Join(err, stateErr, n.cfg.Log.Close()); err != nil {
 		n.fail(fmt.Errorf("raftstore: close: %w", err))
 	}
 }

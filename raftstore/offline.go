@@ -56,9 +56,9 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) (Position, error) {
 		return Position{}, fmt.Errorf("raftstore: backup: %w", err)
 	}
 	defer n.cfg.FS.RemoveAll(dir)
-	pos, err := n.snapshotter.Checkpoint(ctx, dir)
+	pos, err := n.checkpoint(ctx, dir)
 	if err != nil {
-		return Position{}, fmt.Errorf("raftstore: backup: checkpoint: %w", err)
+		return Position{}, fmt.Errorf("raftstore: backup: %w", err)
 	}
 	level := n.Level() // at least the level of the checkpoint
 	info := backupInfo{Format: fileFormat(level), Level: level, ClusterID: n.clusterID, Index: pos.Index, Term: pos.Term, Taken: n.cfg.Now()}
@@ -148,7 +148,11 @@ func restore(ctx context.Context, r io.Reader, cfg *Config) error {
 	if err := durable.OS().MkdirAll(state); err != nil {
 		return err
 	}
-	if err := readBackup(ctx, cfg, r, state); err != nil {
+	err := readBackup(ctx, cfg, r, state)
+	if err == nil {
+		err = cfg.verify(ctx, state) // an earlier version has copied its files unread
+	}
+	if err != nil {
 		return errors.Join(err, os.RemoveAll(state))
 	}
 	return nil
@@ -268,6 +272,9 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 		return errors.New("no log")
 	case len(cfg.URLs) == 0:
 		return errors.New("no URLs for the member")
+	}
+	if err := checkMark(cfg); err != nil {
+		return err
 	}
 	if _, err := readIdentity(cfg); errors.Is(err, ErrLevel) { // a missing or damaged one is replaced
 		return err

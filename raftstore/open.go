@@ -102,6 +102,9 @@ func (n *Node) prepare(ctx context.Context) error {
 	if err := cfg.FS.MkdirAll(cfg.Dir); err != nil {
 		return fmt.Errorf("raftstore: %w", err)
 	}
+	if err := checkMark(cfg); err != nil {
+		return err
+	}
 	id, err := loadIdentity(cfg)
 	if err != nil {
 		return err
@@ -112,6 +115,9 @@ func (n *Node) prepare(ctx context.Context) error {
 	}
 	logState, err := openLog(cfg.Log)
 	if err != nil {
+		return err
+	}
+	if err := checkBeforeOpen(ctx, cfg, cur, logState); err != nil {
 		return err
 	}
 	pos, _, err := openState(ctx, cfg, filepath.Join(cfg.Dir, cur.Dir), id.Initial)
@@ -143,6 +149,7 @@ func (n *Node) prepare(ctx context.Context) error {
 	n.members.Store(&ms)
 	n.startClock(pos, logState.Last)
 	n.snapshotter, _ = cfg.StateMachine.(Snapshotter)
+	n.verifier, _ = cfg.StateMachine.(Verifier)
 	n.raftLog = n.newRaftLog(logState, pos, ms)
 	if n.incarnation, err = cfg.randomID(); err != nil {
 		return err
@@ -174,6 +181,20 @@ func openLog(log LogStore) (LogState, error) {
 		return LogState{}, fmt.Errorf("%w: the member's log is gone", ErrCorrupt)
 	}
 	return st, nil
+}
+
+// checkBeforeOpen returns ErrCorrupt if the state ends before the log begins. A database with a damaged index of
+// its files looks like that, and would delete the newer files when it opens. A salvage needs them.
+func checkBeforeOpen(ctx context.Context, cfg *Config, cur current, log LogState) error {
+	v, ok := cfg.StateMachine.(Verifier)
+	if !ok || log.Base.Index <= 1 {
+		return nil
+	}
+	pos, err := v.Check(ctx, filepath.Join(cfg.Dir, cur.Dir))
+	if err != nil || pos.Index >= log.Base.Index { // openState reports the error
+		return nil
+	}
+	return checkPositions(log, pos)
 }
 
 // openState opens the state machine, and returns its position and the result of checkContent. If the
@@ -290,6 +311,8 @@ func (n *Node) start(pos Position, id identity) (err error) {
 	n.snapshots.failures = make(map[uint64]int)
 	n.unrecorded = make(map[uint64]uint64)
 	n.levelDue = make(chan struct{}, 1)
+	n.checks.installed = make(chan struct{}, 1)
+	n.checks.due = make(chan struct{}, 1)
 	n.recentlyActive = make(map[uint64]bool)
 	n.pos = pos
 	n.setApplied(pos)
@@ -315,6 +338,11 @@ func (n *Node) launch() {
 	n.tasks.Go(n.runApplies)
 	if n.snapshotter != nil {
 		n.tasks.Go(n.runCompactor)
+	}
+	if n.verifier != nil {
+		n.tasks.Go(n.watchFailures)
+		n.tasks.Go(n.runVerify)
+		n.tasks.Go(n.runRounds)
 	}
 	n.tasks.Go(n.runLevel)
 	go n.shutdown()

@@ -183,6 +183,8 @@ const (
 	callChange  callKind = 1 // a change of membership
 	callLevel   callKind = 2 // a request for the MemberLevel of any member
 	callAnswer  callKind = 3 // a request of AskLeader
+
+	callTestimony callKind = 4 // a request for the testimony of any member
 )
 
 // call is a proposed command whose caller waits for the outcome.
@@ -547,6 +549,10 @@ func (n *Node) serveForward(ctx context.Context, requests [][]byte) []Outcome {
 		}
 		if callKind(r[0]) == callLevel {
 			outs[i].Result, outs[i].Err = json.Marshal(n.ownLevel())
+			continue
+		}
+		if callKind(r[0]) == callTestimony {
+			outs[i] = n.answerQuestion(r[1:])
 			continue
 		}
 		if callKind(r[0]) == callAnswer {

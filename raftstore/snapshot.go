@@ -112,12 +112,16 @@ func (h handler) EndSnapshot(head []byte, err error) error {
 // checkSnapshot returns an error if the state machine cannot read the received snapshot. It is
 // called before raft gets the snapshot.
 func (n *Node) checkSnapshot(meta *raftpb.SnapshotMetadata) error {
-	pos, err := n.snapshotter.Check(n.ctx, filepath.Join(n.cfg.Dir, incomingDir))
+	dir := filepath.Join(n.cfg.Dir, incomingDir)
+	pos, err := n.snapshotter.Check(n.ctx, dir)
 	if err == nil && (pos.Index != meta.GetIndex() || pos.Term != meta.GetTerm()) {
 		err = fmt.Errorf("it holds index %d of term %d, not %d of %d", pos.Index, pos.Term, meta.GetIndex(), meta.GetTerm())
 	}
 	if err == nil {
 		n.receive.level, err = n.cfg.checkState(pos)
+	}
+	if err == nil {
+		err = n.cfg.verify(n.ctx, dir) // an earlier version sends its files unread
 	}
 	if err == nil {
 		return nil
@@ -192,6 +196,7 @@ func (n *Node) replaceState(snap *raftpb.Snapshot) (Position, error) {
 	n.inDoubt.abandon(ErrOutcomeUnknown)
 	n.setMembers(ms, pos.Index)
 	n.setApplied(pos)
+	wait.Notify(n.checks.installed)
 	n.events.publish(Event{Kind: EventSnapshot, Time: time.Now(), Index: pos.Index})
 	if err := sweep(n.cfg.FS, n.cfg.Dir, filepath.Base(dir)); err != nil {
 		n.log.Warn("raftstore: old state not removed", "err", err)
@@ -276,9 +281,9 @@ func (n *Node) sendCheckpoint(m *raftpb.Message) error {
 	}
 	defer n.cfg.FS.RemoveAll(dir)
 	start := time.Now()
-	pos, err := n.snapshotter.Checkpoint(ctx, dir)
+	pos, err := n.checkpoint(ctx, dir)
 	if err != nil {
-		return fmt.Errorf("checkpoint: %w", err)
+		return err
 	}
 	if asked := m.GetSnapshot().GetMetadata().GetIndex(); pos.Index < asked {
 		return fmt.Errorf("checkpoint is at index %d, raft wants %d", pos.Index, asked)
