@@ -17,7 +17,8 @@ import (
 //	3  services: the unit options AtMostOnce=, Expose= and Host=, and moves that start first
 //	4  the key space of the v3 API
 //	5  a member may store a part of a log entry
-//	6  recovery points from before rollouts; a restored cluster has its own history of backups
+//	6  recovery points from before rollouts; a restored cluster has its own history of backups;
+//	   members compare their hashes
 const MaxLevel = 6
 
 // V3Level is the cluster level from which a cluster has the key space of the etcd v3 API.

@@ -25,6 +25,9 @@ type Dump struct {
 // Export passes the state of this member to a callback. The Dump is valid during the call, which should be
 // short: a member that receives a snapshot waits for it. Export needs the role root.
 func (s *Store) Export(ctx context.Context, use func(Dump) error) error {
+	if err := s.awaitCaughtUp(ctx); err != nil {
+		return err
+	}
 	return s.inView(ctx, func(v *view) error {
 		if err := v.checkRoot(s.caller); err != nil {
 			return err

@@ -156,10 +156,13 @@ func (s *Store) Do(ctx context.Context, o Op) (res Result, err error) {
 		}
 		return s.propose(ctx, appendOp(s.command(codeOp, int(size)), o))
 	}
-	if !serializable {
-		if err := s.Sync(ctx); err != nil {
-			return res, err
-		}
+	if serializable {
+		err = s.awaitCaughtUp(ctx)
+	} else {
+		err = s.Sync(ctx)
+	}
+	if err != nil {
+		return res, err
 	}
 	if r := o.Range; r != nil && r.single() {
 		if res, ok := s.readKey(ctx, r); ok {
@@ -177,6 +180,14 @@ func (s *Store) Do(ctx context.Context, o Op) (res Result, err error) {
 
 // Sync returns when this member has applied all writes that were acknowledged before the call.
 func (s *Store) Sync(ctx context.Context) error { return s.replicator.ReadBarrier(ctx) }
+
+// awaitCaughtUp holds back a read while a new member would answer from an empty store.
+func (s *core) awaitCaughtUp(ctx context.Context) error {
+	if member, ok := s.replicator.(interface{ AwaitCaughtUp(context.Context) error }); ok {
+		return member.AwaitCaughtUp(ctx)
+	}
+	return nil
+}
 
 // readKey reads one key without the cost of a snapshot. It gives up at an error or a concurrent write.
 func (s *Store) readKey(ctx context.Context, r *Range) (Result, bool) {
@@ -207,7 +218,7 @@ func (s *core) inView(ctx context.Context, read func(*view) error) error {
 	s.mu.RUnlock()
 	defer db.Release()
 	defer snapshot.Close()
-	return read(&v)
+	return db.NoteRead(read(&v))
 }
 
 func (s *core) currentHead() head {

@@ -58,6 +58,10 @@ type Changes struct {
 // error: ErrCompacted, ErrClosed, the error of ctx, or one of [Stream.Watch].
 func (s *Store) Watch(ctx context.Context, w Watch) iter.Seq2[Changes, error] {
 	return func(yield func(Changes, error) bool) {
+		if err := s.awaitCaughtUp(ctx); err != nil {
+			yield(Changes{}, err)
+			return
+		}
 		stream := s.NewStream()
 		defer stream.Close()
 		c, err := stream.Watch(w)

@@ -70,7 +70,8 @@ func (m *Machine) applyBatch(cmds []raftstore.Command, pos raftstore.Position, r
 		for owner > 0 && !m.sections[owner].Owns(c.Data) {
 			owner--
 		}
-		if !done.has(c) {
+		_, isOwn := CommandLevel(c.Data)
+		if !isOwn && !done.has(c) {
 			b.Meta.advance(c.Stamp, c.Wall)
 			if results, err = m.txns[owner].Apply(c, results); err != nil {
 				return nil, fmt.Errorf("apply command %d of entry %d: %w", c.Seq, c.Index, m.db.failure.or(err))

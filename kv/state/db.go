@@ -102,13 +102,16 @@ func (r *Ref) Acquire() *DB {
 // open opens or creates the database in dir.
 func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) {
 	db = &DB{cfg: c, dir: dir, failure: newFailure(c.Logger), reclaimer: &reclaimer{}}
+	if !readOnly { // the failure of a copy is not one of the Machine
+		db.failure.notify = c.failures
+	}
 	db.fs = c.guardedFS(db.failure)
 	db.closing, db.beginClose = context.WithCancel(context.Background())
 	if c.CacheBytes == 0 && !readOnly {
 		db.sizer = &sizer{}
 	}
 	if db.DB, err = db.openPebble(readOnly); err != nil {
-		return nil, meta, db.failure.or(err)
+		return nil, meta, db.failure.or(openError(db.fs, dir, err))
 	}
 	if db.marked, err = checkFormat(db); err == nil {
 		meta, err = ReadMeta(db)
@@ -193,7 +196,7 @@ func options(fsys vfs.FS, f *failure) *pebble.Options {
 		Logger:             engineLogger{f},
 		EventListener: &pebble.EventListener{
 			BackgroundError: f.report,
-			DataCorruption:  func(info pebble.DataCorruptionInfo) { f.report(info.Details) },
+			DataCorruption:  func(info pebble.DataCorruptionInfo) { f.report(fmt.Errorf("%s: %w", info.Path, info.Details)) },
 		},
 	}
 	for i := range o.Levels {
@@ -272,6 +275,7 @@ type failure struct {
 	once   sync.Once
 	err    error         // immutable once failed is closed
 	failed chan struct{} // closed by the first report
+	notify chan<- error  // gets err if it has room; may be nil
 }
 
 func newFailure(log *slog.Logger) *failure {
@@ -282,8 +286,13 @@ func newFailure(log *slog.Logger) *failure {
 // usually caused by the first.
 func (f *failure) report(err error) {
 	f.once.Do(func() {
+		err = asDamage(err)
 		f.err = fmt.Errorf("storage failed: %w", err)
 		close(f.failed)
+		select {
+		case f.notify <- f.err:
+		default:
+		}
 		// Log the text only: Pebble's errors would add their stack traces.
 		f.log.Error("state: storage failed", slog.String("err", err.Error()))
 	})
@@ -292,6 +301,7 @@ func (f *failure) report(err error) {
 // f.or(err) returns the recorded storage error if there is one, else err. Pass Pebble's
 // results through it: after a storage error, Pebble may falsely report success.
 func (f *failure) or(err error) error {
+	f.noteDamage(err)
 	select {
 	case <-f.failed:
 		return f.err

@@ -42,12 +42,16 @@ type Config struct {
 	FS vfs.FS
 	// Logger receives the messages of Pebble. Default: none.
 	Logger *slog.Logger
+
+	failures chan error // capacity 1; see Machine.Failures
 }
 
 // A Section is one key space in the database. The Machine calls one method at a time.
 //
 // If a Section has a method Shrink(), the Machine calls it when its buffers shrink after fast writes. Shrink
 // frees the caches of the section. It must not acquire the database, or wait for a reader.
+//
+// The hash covers, and Salvage repairs, only the sections of kv/tree and kv/mvcc.
 type Section interface {
 	// Owns reports whether a command is for this section. The first section gets all commands that no
 	// other section owns.
@@ -98,6 +102,7 @@ var _ raftstore.Snapshotter = (*Machine)(nil)
 // New returns a Machine. Call Open before anything else.
 func New(cfg Config, first Section, others ...Section) *Machine {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.failures = make(chan error, 1)
 	return &Machine{cfg: cfg, sections: append([]Section{first}, others...)}
 }
 
@@ -239,7 +244,7 @@ func (m *Machine) Checkpoint(ctx context.Context, dir string) (raftstore.Positio
 	defer db.Release()
 	err := db.flush(ctx)
 	if err == nil {
-		err = db.failure.or(db.Checkpoint(dir))
+		err = db.failure.or(checkpointError(db.Checkpoint(dir)))
 	}
 	if err != nil {
 		return raftstore.Position{}, fmt.Errorf("checkpoint: %w", err)

@@ -135,12 +135,12 @@ func (t *Tree) readHistory(lo, hi uint64, fn func(event) bool) error {
 	defer db.Release()
 	// Check the floor (the oldest index kept) after readEvents has taken its snapshot. Pruning
 	// raises the floor before it deletes events, so this check cannot miss a concurrent deletion.
-	return readEvents(db, lo, hi, func() error {
+	return db.NoteRead(readEvents(db, lo, hi, func() error {
 		if lo < t.floor.Load() {
 			return errHistory
 		}
 		return nil
-	}, fn)
+	}, fn))
 }
 
 // readEvents calls fn for each event with an index in [lo, hi] until fn returns false. It

@@ -88,6 +88,9 @@ func (Levels) MaxLevel() int { return kv.MaxLevel }
 
 // CommandLevel implements [raftstore.Levels].
 func (Levels) CommandLevel(cmd []byte) (int, error) {
+	if level, isOwn := state.CommandLevel(cmd); isOwn {
+		return level, nil
+	}
 	c, err := decodeCommand(cmd)
 	return c.level(), err
 }

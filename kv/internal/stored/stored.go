@@ -4,6 +4,7 @@ package stored
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -40,4 +41,12 @@ func Scan(r pebble.Reader, lower, upper []byte, fn func(k, v []byte) (bool, erro
 		}
 	}
 	return it.Close()
+}
+
+// IsDamage reports whether Pebble has failed because of a wrong checksum or a missing file.
+func IsDamage(err error) bool {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok { // Pebble does not look into these
+		return slices.ContainsFunc(joined.Unwrap(), IsDamage)
+	}
+	return err != nil && (pebble.IsCorruptionError(err) || IsDamage(errors.Unwrap(err)))
 }

@@ -1,0 +1,44 @@
+package mvcc
+
+import (
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Content has all that a client can read. It leaves out the compacted history, which is about to be deleted.
+func (section) Content(r pebble.Reader) (func(key, value []byte) ([]byte, bool), error) {
+	h, err := readHead(r)
+	return func(key, value []byte) ([]byte, bool) {
+		switch key[0] {
+		case tableCurrent, tableLease, tableAttached, headKey[0]:
+			return value, true
+		case tableUndo, tableLog:
+			return value, lastNumber(key) > h.compacted && lastNumber(key) <= h.revision
+		case settingsKey[0]:
+			return h.settings.canonical(), true
+		}
+		return nil, false
+	}, err
+}
+
+// canonical encodes the settings for the hash. Their JSON differs between an empty list and a missing one, and
+// may gain fields in a later version. Package fmt sorts the keys of a map.
+func (s *settings) canonical() []byte {
+	users := map[string]string{}
+	for name, u := range s.Access.Users {
+		users[name] = fmt.Sprintf("%x %q", u.Hash, u.Roles)
+	}
+	roles := map[string]string{}
+	for name, permissions := range s.Access.Roles {
+		roles[name] = ""
+		for _, p := range permissions {
+			roles[name] += fmt.Sprintf("%x %x %d,", p.Key, p.End, p.Rights)
+		}
+	}
+	b := fmt.Appendf(nil, "%t %d %q %q %x", s.Access.Enabled, s.Access.Revision, users, roles, s.Secret)
+	for _, a := range s.Alarms {
+		b = fmt.Appendf(b, " %d %d", a.Member, a.Type)
+	}
+	return b
+}
