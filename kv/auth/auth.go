@@ -86,8 +86,9 @@ type Authority struct {
 	mu      sync.Mutex // held while replacing current
 	current atomic.Pointer[version]
 
-	stop context.CancelFunc
-	done chan struct{} // closed when follow has returned
+	stop   context.CancelFunc
+	loaded chan struct{} // nil if Open has read the state; else closed when followLater has
+	done   chan struct{} // closed when follow has returned
 }
 
 // version is a state and the store index at which it was written.
@@ -111,6 +112,11 @@ func Open(ctx context.Context, cfg Config) (*Authority, error) {
 	a.current.Store(&version{state: &state{}})
 	watching, stop := context.WithCancel(context.Background())
 	a.stop = stop
+	if caughtUp, isBehind := behind(cfg.Store); isBehind {
+		a.loaded = make(chan struct{})
+		go a.followLater(watching, caughtUp)
+		return a, nil
+	}
 	watch, err := a.load(ctx, watching)
 	if err != nil {
 		stop()
@@ -118,6 +124,55 @@ func Open(ctx context.Context, cfg Config) (*Authority, error) {
 	}
 	go a.follow(watching, watch)
 	return a, nil
+}
+
+// behind reports whether a store is a new member that has not caught up with its cluster.
+func behind(store kv.Store) (caughtUp <-chan struct{}, isBehind bool) {
+	member, ok := store.(interface{ CaughtUp() <-chan struct{} })
+	if !ok {
+		return nil, false
+	}
+	select {
+	case <-member.CaughtUp():
+		return nil, false
+	default:
+		return member.CaughtUp(), true
+	}
+}
+
+// followLater reads the users and roles when the member has them, and then follows their changes.
+func (a *Authority) followLater(ctx context.Context, caughtUp <-chan struct{}) {
+	var watch *kv.Watch
+	select {
+	case <-ctx.Done():
+	case <-caughtUp:
+		watch = a.reload(ctx)
+	}
+	if watch == nil {
+		close(a.done)
+		return
+	}
+	close(a.loaded)
+	a.follow(ctx, watch)
+}
+
+// Ready waits until the Authority knows the users and roles. It knows them from Open on, unless the store is a
+// new member that has not caught up. CheckKey and CheckAdmin wait by themselves; Enabled is false meanwhile.
+func (a *Authority) Ready(ctx context.Context) error {
+	if a.loaded == nil {
+		return nil
+	}
+	select {
+	case <-a.loaded:
+		return nil
+	default:
+	}
+	select {
+	case <-a.loaded:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // Close stops watching for changes of users and roles. Permission checks still work, with the
@@ -152,6 +207,9 @@ type Access struct {
 // CheckKey returns nil if the operation is allowed. Otherwise it returns ErrDenied, ErrBusy
 // or the context's error.
 func (a *Authority) CheckKey(ctx context.Context, cred Credentials, access Access) error {
+	if err := a.Ready(ctx); err != nil {
+		return err
+	}
 	s := a.current.Load().state
 	if !s.enabled {
 		return nil
@@ -179,6 +237,9 @@ func (a *Authority) CheckKey(ctx context.Context, cred Credentials, access Acces
 // CheckAdmin returns nil if the sender may change users, roles and members. Its errors are
 // those of CheckKey.
 func (a *Authority) CheckAdmin(ctx context.Context, cred Credentials) error {
+	if err := a.Ready(ctx); err != nil {
+		return err
+	}
 	s := a.current.Load().state
 	if !s.enabled {
 		return nil

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -125,7 +126,8 @@ type API struct {
 	leaser    kv.Leaser // cfg.Store, if it has leases; else nil
 	clusterID []string  // value of the header X-Etcd-Cluster-Id; must not be modified
 	counts    counts
-	buffers   sync.Pool // elements are *[]byte
+	hasUsers  atomic.Bool // cfg.Auth is ready
+	buffers   sync.Pool   // elements are *[]byte
 	server    *fastpath.Server
 }
 

@@ -31,11 +31,25 @@ func (a *API) credentials(r *http.Request) auth.Credentials {
 // authEnabled reports whether requests need permissions.
 func (a *API) authEnabled() bool { return a.cfg.Auth != nil && a.cfg.Auth.Enabled() }
 
+// awaitUsers holds back a request while a new member lacks the users. It would otherwise allow each request.
+func (a *API) awaitUsers(ctx context.Context) error {
+	if a.cfg.Auth == nil || a.hasUsers.Load() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.RequestTimeout)
+	defer cancel()
+	if err := a.cfg.Auth.Ready(ctx); err != nil {
+		return &kv.Error{Code: kv.CodeRaftInternal, Cause: "etcdserver: request timed out", Err: errors.Join(kv.ErrNotApplied, err)}
+	}
+	a.hasUsers.Store(true)
+	return nil
+}
+
 // checkKey returns nil if the user of a request may access the key. key is the key as the
 // client sent it, before kv.Clean.
 func (a *API) checkKey(ctx context.Context, r *keyRequest, key string) error {
-	if !a.authEnabled() {
-		return nil
+	if err := a.awaitUsers(ctx); err != nil || !a.authEnabled() {
+		return err
 	}
 	err := a.cfg.Auth.CheckKey(ctx, r.user, auth.Access{Key: key, Write: !r.readOnly(), Recursive: r.params.recursive})
 	switch {
@@ -50,10 +64,12 @@ func (a *API) checkKey(ctx context.Context, r *keyRequest, key string) error {
 // admit reports whether a request may use an API that requires root. If not, it responds with
 // the error.
 func (a *API) admit(w http.ResponseWriter, r *http.Request) bool {
-	var err error
-	if a.authEnabled() {
+	err := a.awaitUsers(r.Context())
+	switch {
+	case err != nil:
+	case a.authEnabled():
 		err = a.cfg.Auth.CheckAdmin(r.Context(), a.credentials(r))
-	} else if a.cfg.V3 != nil {
+	case a.cfg.V3 != nil:
 		err = a.cfg.V3.CheckAdmin(r.Context(), a.credentials(r))
 	}
 	switch {

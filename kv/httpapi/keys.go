@@ -50,7 +50,7 @@ func (a *API) serveKeys(w http.ResponseWriter, r *http.Request, shutdown context
 	}
 	req := keyRequest{method: r.Method, path: r.URL.Path}
 	req.params, req.err = a.decodeHTTP(r)
-	if a.authEnabled() {
+	if a.cfg.Auth != nil {
 		req.user = a.credentials(r)
 	}
 	a.clusterHeader(w.Header())

@@ -21,6 +21,10 @@ const leasesPath = "/v2/leases"
 //	PUT    /v2/leases/ID            KeepAlive
 //	DELETE /v2/leases/ID            Revoke
 func (a *API) serveLeases(w http.ResponseWriter, r *http.Request, store kv.Leaser) {
+	if err := a.awaitUsers(r.Context()); err != nil {
+		a.writeFailure(w, r, err)
+		return
+	}
 	if a.authEnabled() && !a.admit(w, r) {
 		return
 	}

@@ -131,21 +131,26 @@ func (m *Member) promote(ctx context.Context, id uint64) {
 
 // publish stores this member's name and client URLs in the cluster. It retries until
 // that succeeds or ctx ends.
-func (m *Member) publish(ctx context.Context) {
+func (m *Member) publish(ctx context.Context, isNew bool) {
 	c := tree.Command{Op: tree.OpPutMember, Member: kv.Member{
 		ID: m.ID(), Name: m.cfg.Name, ClientURLs: m.cfg.AdvertiseClientURLs,
 	}}
 	for {
 		_, err := tree.Proposer(m.propose).Do(ctx, c)
 		if err == nil {
-			close(m.ready)
-			m.cfg.Logger.Info("member is part of the cluster", "name", m.cfg.Name, "clientURLs", m.cfg.AdvertiseClientURLs)
-			return
+			break
 		}
 		m.warnUnlessStopped(ctx, "failed to publish this member, retrying", err)
 		if wait.Sleep(ctx, m.cfg.HeartbeatInterval) != nil {
 			return
 		}
+	}
+	if isNew {
+		close(m.caughtUp)
+	}
+	if m.awaitFirstLevel(ctx) == nil {
+		close(m.ready)
+		m.cfg.Logger.Info("member is part of the cluster", "name", m.cfg.Name, "clientURLs", m.cfg.AdvertiseClientURLs)
 	}
 }
 

@@ -28,10 +28,16 @@ import (
 // The copy is the only member of a new cluster, with the Name and AdvertisePeerURLs of
 // `to`. Other fields of `to` have no effect. The copy has everything that was in the
 // state and the log of the source when CopyDir was called, including writes not
-// acknowledged yet. If CopyDir fails, it removes the copy.
+// acknowledged yet. CopyDir reads all of the copy, and fails with raftstore.ErrCorrupt if the source is
+// damaged. If CopyDir fails, it removes the copy.
 //
 // The log of the source must be in its data directory.
 func CopyDir(ctx context.Context, from string, to Config) error {
+	return copyDir(ctx, from, to, (*Config).verifyCopy)
+}
+
+// copyDir is CopyDir, with a last step that may refuse the copy.
+func copyDir(ctx context.Context, from string, to Config, check func(*Config, context.Context) error) error {
 	if has, err := Exists(from); err != nil || !has {
 		return cmp.Or(err, fmt.Errorf("%s holds no member", from))
 	}
@@ -42,6 +48,9 @@ func CopyDir(ctx context.Context, from string, to Config) error {
 	src := Config{DataDir: from}
 	for attempt := 1; ; attempt++ {
 		retry, err := to.copyOnce(ctx, src.memberDir())
+		if err == nil {
+			retry, err = false, check(&to, ctx)
+		}
 		if err == nil {
 			return nil
 		}
@@ -155,7 +164,8 @@ func (c *Config) copyOnce(ctx context.Context, from string) (retry bool, err err
 // caller must remove that directory afterwards. If Backup fails, the data written to w is unusable.
 func Backup(ctx context.Context, from, scratch string, w io.Writer) error {
 	c := Config{DataDir: scratch}
-	if err := CopyDir(ctx, from, c); err != nil {
+	noCheck := func(*Config, context.Context) error { return nil } // node.Backup reads the copy
+	if err := copyDir(ctx, from, c, noCheck); err != nil {
 		return err
 	}
 	if err := c.fill(); err != nil {

@@ -181,9 +181,13 @@ func shareURL(a, b []string) bool {
 }
 
 // bootstrappedError is returned if a member without data was started before.
-func bootstrappedError(id uint64) error {
-	return fmt.Errorf("member %x has already been bootstrapped", id)
+type bootstrappedError uint64
+
+func (e bootstrappedError) Error() string {
+	return fmt.Sprintf("member %x has already been bootstrapped", uint64(e))
 }
+
+func (bootstrappedError) Unwrap() error { return raftstore.ErrOtherStorage }
 
 // InitialID returns the ID of a member of a new cluster, computed from its peer URLs
 // and the cluster token as etcd does. Discovery needs it before the cluster exists.

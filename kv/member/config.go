@@ -85,6 +85,10 @@ type Config struct {
 	// size of the data, from 16 to 128 MiB, and the others have a few MiB.
 	CacheBytes int64
 
+	// VerifyInterval is the time between two checks, in which the member reads all its files and compares its
+	// hash with the other members. It also checks after each start. Default 24 h.
+	VerifyInterval time.Duration
+
 	// V3 has the limits of the v3 key space, and how long it keeps its history.
 	V3 mvcc.Config
 

@@ -50,12 +50,13 @@ type Member struct {
 
 	renewals renewals
 
-	opened  chan struct{}
-	ready   chan struct{} // closed by publish when it has succeeded
-	pending atomic.Int64  // number of writes in progress
-	stop    context.CancelFunc
-	tasks   sync.WaitGroup
-	done    chan struct{}
+	opened   chan struct{}
+	caughtUp chan struct{} // closed by Open, or else by publish
+	ready    chan struct{} // closed by publish when it has succeeded
+	pending  atomic.Int64  // number of writes in progress
+	stop     context.CancelFunc
+	tasks    sync.WaitGroup
+	done     chan struct{}
 }
 
 // writer makes the embedded tree.Writer an unexported field.
@@ -69,8 +70,18 @@ var (
 // Open starts a member. If the data directory holds a member, Open restarts it. Otherwise it
 // creates a member of a new cluster, or of an existing one if cfg.Existing is set. ctx applies
 // to Open only. The caller must call Close.
+//
+// A member with bad data ends with raftstore.ErrCorrupt, and Open refuses its directory from then on, see
+// [raftstore.Verifier]. Remove that member, and add it again with an empty directory. If no other member has the
+// data, use [Salvage].
 func Open(ctx context.Context, cfg Config) (*Member, error) {
-	m := &Member{cfg: cfg, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{})}
+	m := &Member{
+		cfg:      cfg,
+		opened:   make(chan struct{}),
+		caughtUp: make(chan struct{}),
+		ready:    make(chan struct{}),
+		done:     make(chan struct{}),
+	}
 	if err := m.cfg.fill(); err != nil {
 		return nil, errors.Join(err, closeAll(cfg.PeerListeners))
 	}
@@ -113,6 +124,7 @@ func (m *Member) open(ctx context.Context) error {
 		LogCapBytes:     m.cfg.LogCapBytes,
 		TailCacheBytes:  cmp.Or(m.cfg.CacheBytes/4, 2<<20),
 		FlushBytes:      2 * m.cfg.LogRetainBytes,
+		VerifyInterval:  m.cfg.VerifyInterval,
 		Now:             m.cfg.Now,
 		Logger:          m.cfg.Logger,
 	}
@@ -185,7 +197,11 @@ func (m *Member) prepareFirstStart(ctx context.Context, cfg *raftstore.Config) e
 func (m *Member) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop = cancel
-	m.tasks.Go(func() { m.publish(ctx) })
+	isNew := !m.hasRunBefore()
+	if !isNew {
+		close(m.caughtUp)
+	}
+	m.tasks.Go(func() { m.publish(ctx, isNew) })
 	m.tasks.Go(func() { m.meter.followLeader(ctx, m.node) })
 	go func() {
 		<-m.node.Done()
@@ -220,37 +236,41 @@ func (m *Member) Done() <-chan struct{} { return m.done }
 // Close, and kv.ErrMemberRemoved if the member was removed from the cluster.
 func (m *Member) Err() error { return removedError(m.node.Err()) }
 
-// Ready returns a channel that is closed when the cluster has stored this member's
-// name and client URLs, which takes a quorum.
-func (m *Member) Ready() <-chan struct{} { return m.ready }
-
 // Get implements kv.Store. Without opts.Quorum it reads the state of this member,
-// which also works without a leader.
+// which also works without a leader; but see [Member.CaughtUp].
 func (m *Member) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Event, error) {
 	if err := ctx.Err(); err != nil {
 		return kv.Event{}, err
 	}
-	if opts.Quorum {
-		if err := m.CheckHealth(ctx); err != nil {
-			return kv.Event{}, err
-		}
+	if err := m.beforeRead(ctx, opts); err != nil {
+		return kv.Event{}, err
 	}
-	return m.tree.Get(key, opts)
+	ev, err := m.tree.Get(key, opts)
+	return ev, readError(err)
+}
+
+// beforeRead waits until the state is recent enough for a read.
+func (m *Member) beforeRead(ctx context.Context, opts kv.GetOptions) error {
+	if opts.Quorum {
+		return m.CheckHealth(ctx)
+	}
+	return m.awaitCaughtUp(ctx)
 }
 
 // List implements kv.Lister. Like Get it reads the state of this member.
 func (m *Member) List(ctx context.Context, key string, opts kv.GetOptions, each func(index uint64, n kv.Node) error) error {
-	if opts.Quorum {
-		if err := m.CheckHealth(ctx); err != nil {
-			return err
-		}
+	if err := m.beforeRead(ctx, opts); err != nil {
+		return err
 	}
-	return m.tree.List(ctx, key, opts, each)
+	return readError(m.tree.List(ctx, key, opts, each))
 }
 
 // Watch implements kv.Store. It delivers the changes that this member applies. While the
 // member is cut off from the cluster, the watch gets no events.
 func (m *Member) Watch(ctx context.Context, key string, opts kv.WatchOptions) (*kv.Watch, error) {
+	if err := m.awaitCaughtUp(ctx); err != nil {
+		return nil, err
+	}
 	return m.tree.Watch(ctx, key, opts)
 }
 

@@ -96,6 +96,9 @@ func (r replicator) AskLeader(ctx context.Context, request []byte) ([]byte, erro
 	return answer, nil
 }
 
+// AwaitCaughtUp holds back the reads that need no quorum.
+func (r replicator) AwaitCaughtUp(ctx context.Context) error { return r.awaitCaughtUp(ctx) }
+
 func (r replicator) Clock() int64 { return r.node.Clock() }
 
 // RestoreV3 creates a member whose v3 key space has the content of a dump, see package kv/snapfile. Its v2

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/auth"
+	"github.com/strakeproject/strake/kv/internal/stored"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
@@ -47,6 +48,9 @@ func (s *Server) toStatus(ctx context.Context, err error) error {
 	}
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
+	}
+	if stored.IsDamage(err) { // the member is about to end, and the client should try another one
+		return rpctypes.ErrGRPCStopped
 	}
 	for _, c := range causes {
 		if errors.Is(err, c.from) {

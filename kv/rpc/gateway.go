@@ -198,6 +198,9 @@ func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request, readiness bo
 		run  func() error
 	}{
 		{"serializable_read", func() error {
+			if !readiness && !s.hasCaughtUp() { // a restart would not help
+				return nil
+			}
 			_, err := s.store.Range(ctx, mvcc.Range{Span: mvcc.Key("health"), Serializable: true})
 			return err
 		}},

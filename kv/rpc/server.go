@@ -41,6 +41,7 @@ import (
 const Version = "3.7.0"
 
 // Member is a member of a cluster. *member.Member implements it. Defragment also calls its ShrinkLog, if it has one.
+// Calls wait for its CaughtUp, if it has one.
 type Member interface {
 	V3() *mvcc.Store
 	Level() int
@@ -97,6 +98,7 @@ type Server struct {
 	cfg      Config
 	store    *mvcc.Store
 	stranger *mvcc.Store
+	caughtUp <-chan struct{} // nil if the member does not tell
 	grpc     *grpc.Server
 	routes   map[string]route // by path below /v3; immutable after New
 	tokens   tokens
@@ -130,6 +132,9 @@ func New(cfg Config) *Server {
 	s := &Server{
 		cfg: cfg, store: cfg.Member.V3(), stranger: cfg.Member.V3().As(""), routes: map[string]route{},
 		bcrypts: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
+	}
+	if member, ok := cfg.Member.(interface{ CaughtUp() <-chan struct{} }); ok {
+		s.caughtUp = member.CaughtUp()
 	}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.grpc = grpc.NewServer(
@@ -198,6 +203,11 @@ func (s *Server) admit(ctx context.Context, method string) (context.Context, err
 	if err := s.awaitLevel(ctx); err != nil {
 		return nil, err
 	}
+	if method != pb.Maintenance_Status_FullMethodName { // it shows how far the member has come
+		if err := s.awaitCaughtUp(ctx); err != nil {
+			return nil, err
+		}
+	}
 	switch method {
 	case pb.Auth_Authenticate_FullMethodName, pb.Watch_Watch_FullMethodName: // they check users
 		return ctx, nil
@@ -206,6 +216,32 @@ func (s *Server) admit(ctx context.Context, method string) (context.Context, err
 	}
 	store, err := s.identify(ctx, false)
 	return context.WithValue(ctx, storeKey{}, store), err
+}
+
+// awaitCaughtUp holds back a call while a new member lacks the keys, and the users that protect them.
+func (s *Server) awaitCaughtUp(ctx context.Context) error {
+	if !s.hasCaughtUp() {
+		select {
+		case <-s.caughtUp:
+		case <-s.stopping.Done():
+			return rpctypes.ErrGRPCStopped
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	if s.cfg.V2Auth == nil {
+		return nil
+	}
+	return s.cfg.V2Auth.Ready(ctx)
+}
+
+func (s *Server) hasCaughtUp() bool {
+	select {
+	case <-s.caughtUp:
+		return true
+	default:
+		return s.caughtUp == nil
+	}
 }
 
 // awaitLevel fails if the cluster does not serve the API. A new cluster needs a moment.

@@ -24,6 +24,7 @@ import (
 	"github.com/strakeproject/strake/kv/httpapi/apimetrics"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/rpc"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 const (
@@ -46,13 +47,26 @@ func (c *Config) run(ctx context.Context, log *slog.Logger, ready func(Info)) er
 		if c.Proxy {
 			log.Warn("ignored --proxy: the data directory belongs to a member", "dataDir", c.Member.DataDir)
 		}
-		err = c.runMember(ctx, log, ready)
+		err = c.withNextStep(c.runMember(ctx, log, ready))
 		if !errors.Is(err, discovery.ErrFull) || !c.Discovery.ProxyIfFull {
 			return err
 		}
 		log.Warn("the discovered cluster is full: running as a proxy", "discovery", c.Discovery.URL)
 	}
 	return c.runProxy(ctx, log, ready)
+}
+
+// withNextStep adds the remedy to the error of a member whose data is bad or gone.
+func (c *Config) withNextStep(err error) error {
+	const replace = `Run "etcdctl member remove" and "etcdctl member add" for this member, and start it with an empty data directory.`
+	switch {
+	case errors.Is(err, raftstore.ErrCorrupt):
+		salvage := "etcdctl restore --salvage --backup-dir " + c.Member.DataDir + " --data-dir NEW"
+		return fmt.Errorf("%w\n%s If no other member has the data, run: %s", err, replace, salvage)
+	case errors.Is(err, raftstore.ErrOtherStorage):
+		return fmt.Errorf("%w\n%s", err, replace)
+	}
+	return err
 }
 
 // isProxy reports whether to run as a proxy. The content of the data directory takes

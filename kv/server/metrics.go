@@ -50,11 +50,28 @@ func (c etcdCollector) Collect(out chan<- prometheus.Metric) {
 	s := scrape{out}
 	s.server(c.m)
 	s.gauge("strake_cluster_level", "Level of the cluster. Versions below it no longer start.", float64(c.m.Level()))
+	s.integrity(c.m.Integrity())
 	s.disk(c.m.Stats())
 	s.v3(c.m.V3().Status())
 	for _, p := range c.m.Peers() {
 		s.peer(hexID(c.m.ID()), p)
 	}
+}
+
+func (s scrape) integrity(i raftstore.Integrity) {
+	var verified, confirmed, disputed float64
+	if !i.Verified.IsZero() {
+		verified = float64(i.Verified.Unix())
+	}
+	if i.Confirmed {
+		confirmed = float64(i.Index)
+	}
+	if i.Disputed {
+		disputed = 1
+	}
+	s.gauge("strake_store_verified_timestamp_seconds", "Last time at which this member has read all its files, or 0.", verified)
+	s.gauge("strake_store_confirmed_index", "Log entry of this member's latest hash if a majority has the same one, or 0.", confirmed)
+	s.gauge("strake_store_disputed", "1 while another member has other data, and no majority agrees.", disputed)
 }
 
 func hexID(id uint64) string { return strconv.FormatUint(id, 16) }

@@ -57,6 +57,7 @@ func (f *flags) check() (*server.Config, error) {
 			CacheBytes:          int64(m.CacheMegabytes) << 20,
 			ForceNewCluster:     f.Unsafe.ForceNewCluster,
 			RollbackWindow:      f.Clustering.RollbackWindow,
+			VerifyInterval:      time.Duration(f.Clustering.CorruptCheckTime),
 			Version:             version,
 		},
 		ClientTLS: server.TLS{

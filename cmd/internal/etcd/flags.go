@@ -61,6 +61,8 @@ type clusteringFlags struct {
 	StrictReconfigCheck      bool   `default:"true" help:"No effect: membership changes that lose the quorum are always refused."`
 
 	RollbackWindow time.Duration `default:"1h" help:"Time after a start on an earlier version's data in which the cluster level cannot rise."`
+
+	CorruptCheckTime duration `placeholder:"TIME" help:"Time between two checks of all data; default 24h."`
 }
 
 type proxyFlags struct {
@@ -231,7 +233,7 @@ func isIgnored(name string) (ignored, noValue bool) {
 		"log-format", "log-rotation-config-json", "self-signed-cert-validity", "snapshot-catchup-entries", "v2-deprecation",
 		"bootstrap-defrag-threshold-megabytes", "compaction-batch-limit", "compaction-sleep-interval", "downgrade-check-time",
 		"feature-gates", "max-learners", "warning-apply-duration", "warning-unary-request-duration",
-		"corrupt-check-time", "compact-hash-check-time", "raft-read-timeout", "raft-write-timeout",
+		"compact-hash-check-time", "raft-read-timeout", "raft-write-timeout",
 		"distributed-tracing-address", "distributed-tracing-service-name", "distributed-tracing-instance-id", "distributed-tracing-sampling-rate",
 		// etcd 3.x: settings for --discovery-token, and keys of its file.
 		"discovery-dial-timeout", "discovery-request-timeout", "discovery-keepalive-time", "discovery-keepalive-timeout",

@@ -54,6 +54,7 @@ type restoreCmd struct {
 	DataDir                  string `help:"new data directory; must not contain a member"`
 	Name                     string `help:"member name; default \"default\""`
 	InitialAdvertisePeerURLs string `name:"initial-advertise-peer-urls" help:"comma-separated peer URLs of the member; default http://localhost:2380"`
+	Salvage                  bool   `help:"save the readable keys of a damaged --backup-dir"`
 }
 
 // Help returns the description and examples.
@@ -69,6 +70,8 @@ func (c *restoreCmd) Run(a *app) error {
 		return plainFailure("Please name the data directory with --data-dir")
 	case (c.BackupDir == "") == (c.BackupFile == ""):
 		return plainFailure("Please name the backup, with either --backup-dir or --backup-file")
+	case c.Salvage && c.BackupDir == "":
+		return plainFailure("--salvage needs --backup-dir")
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -76,10 +79,21 @@ func (c *restoreCmd) Run(a *app) error {
 	if err != nil {
 		return plainFailure(err.Error())
 	}
+	if c.Salvage {
+		losses, err := member.Salvage(ctx, c.BackupDir, to)
+		return a.onFiles(err, describeSalvage(c.BackupDir+" is salvaged to "+c.DataDir, losses))
+	}
 	if c.BackupDir != "" {
 		return a.onFiles(member.RestoreDir(ctx, c.BackupDir, to), c.BackupDir+" is restored to "+c.DataDir)
 	}
 	return a.onFiles(a.restoreFile(ctx, c.BackupFile, to), c.BackupFile+" is restored to "+c.DataDir)
+}
+
+func describeSalvage(done string, losses []string) string {
+	if len(losses) == 0 {
+		return done + ", and no key is lost"
+	}
+	return done + ", with losses:\n  " + strings.Join(losses, "\n  ") + "\nCheck the users and roles before you let clients in."
 }
 
 // onFiles reports the result of a backup or restore. The success message goes to stderr,

@@ -229,3 +229,39 @@ func refuseBadBackups(t *testing.T, data, file string) {
 		}
 	}
 }
+
+func TestADamagedMemberGivesNoBackupButCanBeSalvaged(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	data, file, salvaged := filepath.Join(dir, "data"), filepath.Join(dir, "file"), filepath.Join(dir, "salvaged")
+	s := startOn(t, data, "default", freeURL(t))
+	for i := range 10 {
+		if _, err := s.Set(t.Context(), fmt.Sprint("/n/", i), "v", kv.SetOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.stop(t)
+	tables, _ := filepath.Glob(filepath.Join(data, "member", "state", "*.sst"))
+	for _, table := range tables {
+		content, err := os.ReadFile(table)
+		if err != nil {
+			t.Fatal(err)
+		}
+		content[10] ^= 1
+		if err := os.WriteFile(table, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	stderr, err := etcdctl(t, "backup", "--data-dir", data, "--backup-file", file)
+	if _, missing := os.Stat(file); err == nil || missing == nil || !strings.Contains(stderr, "corrupt") {
+		t.Errorf("backup: got %v, %s; want an error and no file", err, stderr)
+	}
+	stderr, err = etcdctl(t, "restore", "--salvage", "--backup-dir", data, "--data-dir", salvaged)
+	if err != nil || !strings.Contains(stderr, "no key is lost") {
+		t.Fatalf("salvage: %v, %s", err, stderr)
+	}
+	if got := startOn(t, salvaged, "default", freeURL(t)).count(t); got != 10 {
+		t.Errorf("the salvaged member has %d keys, want 10", got)
+	}
+}
