@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // ErrWrongSecret means that a backup is from a cluster with another secret.
@@ -159,7 +160,11 @@ func (n *Node) BackupLocal(ctx context.Context, w io.Writer) error {
 }
 
 func (n *Node) serveBackup(w http.ResponseWriter, r *http.Request) {
-	if err := n.BackupLocal(r.Context(), w); err != nil {
+	err := n.BackupLocal(r.Context(), w)
+	if m := n.Member(); m != nil && errors.Is(err, raftstore.ErrCorrupt) {
+		_ = m.Verify(r.Context()) // ends the member, unless only the copy was damaged
+	}
+	if err != nil {
 		n.cfg.Logger.Error("backup failed", "err", err)
 		panic(http.ErrAbortHandler) // the status may have been sent already
 	}

@@ -15,8 +15,8 @@
 // The first machines become members, until the store has the wanted number. All further machines are
 // spares. A spare replaces a member that was removed, or that has been down for Config.ReplaceAfter.
 // The spare catches up and votes before the other member is removed. A [trust.Machine.Witness] votes, but
-// passes the leadership on. Each change needs a quorum. If a majority of the members is lost for ever, see
-// [Recovery].
+// passes the leadership on. A machine replaces its own member at once if the data is bad, see [Damage]. Each
+// change needs a quorum. If a majority of the members is lost for ever, see [Recovery].
 //
 // All connections use mutual TLS, see package trust.
 package cluster
@@ -138,6 +138,9 @@ type Node struct {
 	err       atomic.Pointer[error]       // of the last check; written by Run
 	cutOff    atomic.Bool                 // the last request of Run has failed; set earlier than err
 	running   atomic.Pointer[controller]  // nil without Run
+
+	damage     atomic.Pointer[error]  // see Damaged; written by Run
+	lastDamage atomic.Pointer[Damage] // see LastDamage; written by Run
 }
 
 // New returns a Node. It does no I/O.

@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // Recovery is a plan to go on without the machines that do not answer. The survivors keep their keys and
@@ -42,9 +43,14 @@ type Recovery struct {
 	Source trust.Machine
 	// Survivors includes Source.
 	Survivors, Lost []trust.Machine
-	// Damaged lists the survivors whose member does not start. Their data is not used.
+	// Damaged lists the survivors whose member does not start. Their data is not used, unless no other
+	// survivor has any. Source is then one of them, see Salvages.
 	Damaged []trust.Machine
 }
+
+// Salvages reports whether the only data is damaged. The new store then has what [member.Salvage] can read, and
+// [Node.LastDamage] on the source names the losses. A recent backup may have more.
+func (r Recovery) Salvages() bool { return slices.Contains(r.Damaged, r.Source) }
 
 // Errors of a recovery. A retry fails again.
 var (
@@ -79,11 +85,18 @@ type recoveryRecord struct {
 	Epoch     uint64   // of the new store
 	Position  position // of the stopped member
 	Committed bool     // only on the source
+	Losses    []string `json:",omitempty"` // of a committed plan that salvages
 	LockedOut bool     // this machine is one of the lost ones; all other fields are empty
 
 	// Replaced is the earlier plan on this machine. Its source may have committed it, so it holds again if
 	// this plan is dropped.
 	Replaced *recoveryRecord `json:",omitempty"`
+	// Wiped lists the survivors that had a voter, and have no data.
+	Wiped []trust.Machine `json:",omitempty"`
+
+	// Only planRecovery sets these.
+	corrupt []trust.Machine // the part of Damaged whose data is bad
+	empty   []trust.Machine // the survivors without data, spares included
 }
 
 func (c Config) recordFile() string { return filepath.Join(c.Dir, "recovery.json") }
@@ -134,6 +147,8 @@ func (n *Node) planRecovery(ctx context.Context, machines []trust.Machine) (r re
 			return s.Version > n.id.Version() && !s.Untrusted && !slices.Contains(s.Machines, m)
 		})
 	}
+	var bestDamaged trust.Machine
+	var readable position // of bestDamaged
 	for i, m := range machines {
 		s, err := states[i], errs[i]
 		switch {
@@ -148,12 +163,23 @@ func (n *Node) planRecovery(ctx context.Context, machines []trust.Machine) (r re
 			return r, fmt.Errorf("%s has a newer list of machines: start the recovery there", m.Name)
 		case s.Damaged:
 			r.Damaged = append(r.Damaged, m)
+			if s.Readable != (position{}) {
+				r.corrupt = append(r.corrupt, m)
+			}
+			if s.Readable.after(readable) {
+				bestDamaged, readable = m, s.Readable
+			}
+		case s.Position == position{}:
+			r.empty = append(r.empty, m)
 		case s.Position.after(r.Position):
 			r.Source, r.Position = m, s.Position
 		}
 		r.Survivors, r.Epoch = append(r.Survivors, m), max(r.Epoch, s.Version/versionsPerEpoch+1, s.PlannedEpoch+1)
 	}
 	if r.Position == (position{}) {
+		r.Source = bestDamaged
+	}
+	if r.Source == (trust.Machine{}) {
 		return r, cmp.Or(ctx.Err(), ErrNoData)
 	}
 	return r, ctx.Err()
@@ -192,6 +218,7 @@ func (c *controller) lead(ctx context.Context, plan Recovery) error {
 	if r.Source != c.id.Self() || !slices.Equal(r.Survivors, plan.Survivors) || !slices.Equal(r.Damaged, plan.Damaged) {
 		return changed
 	}
+	r.Wiped = c.votersAmong(r.empty)
 	for _, m := range r.Survivors {
 		if s, err := c.ask(ctx, m, askPause, r); err != nil {
 			return err
@@ -203,7 +230,7 @@ func (c *controller) lead(ctx context.Context, plan Recovery) error {
 		if own, err := c.cfg.readRecord(); err != nil || own == nil || own.Source != r.Source {
 			return cmp.Or(err, changed)
 		}
-		if err := c.copyStore(ctx); err != nil {
+		if r.Losses, err = c.copyStore(ctx, r.Salvages()); err != nil {
 			return fmt.Errorf("copy the store: %w", err)
 		}
 		r.Committed = true
@@ -249,20 +276,34 @@ func (c *controller) editNewStore(ctx context.Context, edit func(kv.Store) error
 	return errors.Join(edit(m), m.Close(context.WithoutCancel(ctx)))
 }
 
-// copyStore is step 2.
-func (c *controller) copyStore(ctx context.Context) error {
+// copyStore is step 2. It returns the losses of a salvage.
+func (c *controller) copyStore(ctx context.Context, salvages bool) (losses []string, err error) {
 	cfg := c.newStore()
 	if err := os.RemoveAll(cfg.DataDir); err != nil {
-		return err
+		return nil, err
 	}
-	if err := member.CopyDir(ctx, c.cfg.dataDir(), cfg); err != nil {
-		return err
+	if salvages {
+		losses, err = member.Salvage(ctx, c.cfg.dataDir(), cfg)
+	} else if err = member.CopyDir(ctx, c.cfg.dataDir(), cfg); err == nil {
+		err = member.SkipIndexes(ctx, cfg, skippedIndexes)
 	}
-	if err := member.SkipIndexes(ctx, cfg, skippedIndexes); err != nil {
-		return err
+	if err != nil {
+		return nil, err
 	}
-	return c.editNewStore(ctx, func(store kv.Store) error { return c.id.Refresh(ctx, store) }) // fails for an empty learner
+	return losses, c.editNewStore(ctx, func(store kv.Store) error {
+		if len(losses) == 0 {
+			return c.id.Refresh(ctx, store) // fails for an empty learner
+		}
+		_, err := store.Create(ctx, sizeKey, salvagedSize, kv.CreateOptions{})
+		if errors.Is(err, kv.ErrKeyExists) {
+			return nil
+		}
+		return err
+	})
 }
+
+// salvagedSize is the wanted number of members of a salvaged store that has lost its size.
+const salvagedSize = "3"
 
 // resumeRecovery completes or drops the plan on the disk. It returns nil if a member may run.
 func (c *controller) resumeRecovery(ctx context.Context) error {
@@ -278,7 +319,7 @@ func (c *controller) resumeRecovery(ctx context.Context) error {
 	case r.Committed:
 		err = c.switchStore(ctx, r, before)
 	case c.epoch() >= r.Epoch || c.refreshFrom(ctx, r.Survivors...) == nil && c.epoch() >= r.Epoch:
-		err = c.moveData(before)
+		err = c.keepOldStore(r, before)
 	default:
 		s, unknown := c.ask(ctx, r.Source, askState, recoveryRecord{})
 		if unknown != nil || s.Recovering || s.Version/versionsPerEpoch >= r.Epoch {
@@ -293,6 +334,21 @@ func (c *controller) resumeRecovery(ctx context.Context) error {
 		return fmt.Errorf("complete the recovery: %w", err)
 	}
 	return c.cfg.deleteRecord()
+}
+
+// keepOldStore moves the data away, and records it if it is bad.
+func (c *controller) keepOldStore(r *recoveryRecord, before string) error {
+	reason := c.Damaged()
+	if r.Salvages() && r.Source == c.id.Self() {
+		return c.setAside(before, Damage{Reason: cmp.Or(reason, raftstore.ErrCorrupt).Error(), Salvaged: true, Losses: r.Losses})
+	}
+	if slices.Contains(r.Wiped, c.id.Self()) {
+		reason = raftstore.ErrOtherStorage
+	}
+	if reason != nil {
+		return c.setAside(before, Damage{Reason: reason.Error()})
+	}
+	return c.moveData(before)
 }
 
 // dropPlan returns to the state before step 1.
@@ -318,7 +374,7 @@ func (c *controller) switchStore(ctx context.Context, r *recoveryRecord, before 
 	}
 	err := c.editNewStore(ctx, func(store kv.Store) error { return c.id.Replace(ctx, store, r.Survivors, r.Epoch*versionsPerEpoch) })
 	if err == nil {
-		err = c.moveData(before)
+		err = c.keepOldStore(r, before)
 	}
 	if err != nil {
 		return err

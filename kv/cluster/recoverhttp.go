@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/raftstore"
 )
 
 // RecoveryPath begins the path of each request to [Node.RecoveryHandler].
@@ -39,8 +40,10 @@ type machineState struct {
 	Position     position
 	PlannedEpoch uint64 // of its recoveryRecord
 	Damaged      bool
-	HasQuorum    bool
-	Recovering   bool // it may still commit or complete a plan
+	// Readable is the end of the readable log of a damaged member. Only a survey sets it.
+	Readable   position `json:",omitzero"`
+	HasQuorum  bool
+	Recovering bool // it may still commit or complete a plan
 }
 
 var errNoAnswer = errors.New("does not respond")
@@ -135,6 +138,10 @@ func (c *controller) survey(ctx context.Context) (s machineState, err error) {
 	hasQuorum := c.CheckQuorum(ctx) == nil
 	s, err = c.state()
 	s.HasQuorum = hasQuorum
+	if s.Damaged && errors.Is(c.Damaged(), raftstore.ErrCorrupt) {
+		last, _ := member.LastReadable(ctx, c.cfg.dataDir()) // the state may be readable without the log
+		s.Readable = position{c.epoch(), last.Term, max(last.Index, 1)}
+	}
 	return s, err
 }
 
@@ -155,6 +162,9 @@ func (c *controller) state() (s machineState, err error) {
 		return s, nil
 	}
 	if m := c.Member(); m != nil {
+		if m.Err() != nil { // the next check tells whether it starts again
+			return s, errStarting
+		}
 		last, err := m.LastEntry()
 		s.Position = position{c.epoch(), last.Term, last.Index}
 		return s, err

@@ -37,8 +37,10 @@ func (n *Node) Run(ctx context.Context) {
 	defer following.Wait()
 	following.Go(func() { n.id.Follow(ctx, n.client, n.cfg.Logger) })
 	c := &controller{Node: n, busy: make(chan struct{}, 1), stopped: ctx.Done()}
+	c.loadDamage()
 	n.running.Store(c)
 	following.Go(func() { c.watchForRecovery(ctx) })
+	following.Go(func() { c.recoverFromDamage(ctx) })
 	defer func() {
 		c.busy <- struct{}{} // never released: no recovery may touch the directory after Run
 		c.stopMember()
@@ -108,8 +110,9 @@ func (n *Node) V3() *rpc.Server {
 //     Only then do the members remove the lost one, see maintain.
 //  5. If this machine is listed as a member and has no data, fetch the data.
 //
-// A machine whose own member is broken takes the same steps, and so replaces that member. Data is
-// deleted only after a quorum has confirmed that its member is no longer a member.
+// A machine whose own member is broken takes the same steps, and so replaces that member. It does not wait if
+// the data is bad. Data is deleted, or set aside if it is bad, only after a quorum has confirmed that its member
+// is no longer a member.
 type controller struct {
 	*Node
 	stopped     <-chan struct{} // closed when Run ends
@@ -154,7 +157,9 @@ func (c *controller) interrupt(ctx context.Context, f func() error) error {
 func (c *controller) check(ctx context.Context) error {
 	self := c.id.Self()
 	localErr := c.resumeMember(ctx)
-	c.broken.Store(localErr != nil && ctx.Err() == nil)
+	if ctx.Err() == nil { // an interrupted start tells nothing
+		c.broken.Store(localErr != nil)
+	}
 	portErr := c.holdPorts(ctx)
 	if local := c.local.Load(); local != nil {
 		localErr = local.heartbeat(ctx, 5*c.cfg.Interval, c.cfg.Scale(requestTimeout))
@@ -177,7 +182,7 @@ func (c *controller) check(ctx context.Context) error {
 		return err
 	}
 	if own, _ := s.On(self); c.Member() != nil && c.Member().ID() != own.ID { // no peer has told it of its removal
-		return c.deleteData()
+		return c.dropData()
 	}
 	if own, _ := s.On(self); !own.Healthy && slices.ContainsFunc(s.Members, func(m Member) bool { return m.Healthy }) {
 		if local := c.local.Load(); local != nil {
@@ -195,13 +200,22 @@ func (c *controller) check(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, listed := s.On(self); !listed {
+	own, listed := s.On(self)
+	if !listed && c.Damaged() != nil { // a spare has taken its place
+		return c.dropData()
+	}
+	if !listed {
 		return nil
 	}
 	if hasData, err := member.Exists(c.cfg.dataDir()); err != nil || hasData {
 		return errors.Join(localErr, err)
 	}
-	return c.startMember(ctx, s.Members)
+	err = c.startMember(ctx, s.Members)
+	if own.Learner && errors.Is(err, raftstore.ErrOtherStorage) { // a peer may still list the previous member
+		return err
+	}
+	c.noteStart(ctx, err)
+	return err
 }
 
 // observe records since when members are down, and makes the client prefer the others.
@@ -235,7 +249,8 @@ func (c *controller) hasVacancy(s Status) bool {
 		return false
 	}
 	if own, listed := s.On(self); listed {
-		return isLost(own) && c.local.Load() == nil // a running member may still catch up
+		isBeyondHelp := isLost(own) || c.Damaged() != nil
+		return isBeyondHelp && c.local.Load() == nil // a running member may still catch up
 	}
 	return len(slices.DeleteFunc(slices.Clone(s.Members), func(m Member) bool { return m.Leaving || isLost(m) })) < s.Size
 }
@@ -254,7 +269,7 @@ func (c *controller) addSelf(ctx context.Context, s Status) error {
 		return fmt.Errorf("add this machine as a member: %w", err)
 	}
 	c.cfg.Logger.Info("this machine becomes a member of the store")
-	return c.deleteData()
+	return c.dropData()
 }
 
 // resumeMember starts the member in the data directory, unless it is running.
@@ -263,19 +278,27 @@ func (c *controller) resumeMember(ctx context.Context) (err error) {
 		if err = local.Err(); err != nil {
 			c.stopMember()
 		}
+		if errors.Is(err, raftstore.ErrOtherStorage) { // only a peer can tell, so each start succeeds
+			c.noteStart(ctx, err)
+		}
 	} else if hasData, _ := member.Exists(c.cfg.dataDir()); hasData { // check reports the error
 		err = c.startMember(ctx, nil)
+		c.noteStart(ctx, err)
 	}
 	if errors.Is(err, kv.ErrMemberRemoved) {
 		c.cfg.Logger.Info("this machine is no longer a member of the store")
-		return c.deleteData()
+		return c.dropData()
 	}
 	return err
 }
 
-// deleteData renames the directory first, so that a crash cannot leave half a member.
-func (c *controller) deleteData() error {
+// dropData renames the directory first, so that a crash cannot leave half a member. It keeps bad data, which
+// may have writes that the other members lack.
+func (c *controller) dropData() error {
 	c.stopMember()
+	if reason := c.Damaged(); reason != nil {
+		return c.setAside(c.cfg.dataDir()+".damaged", Damage{Reason: reason.Error()})
+	}
 	trash := c.cfg.dataDir() + ".removed"
 	if err := c.moveData(trash); err != nil {
 		return err

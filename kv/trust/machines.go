@@ -151,7 +151,11 @@ func (id *Identity) Revoke(ctx context.Context, store kv.Store, m Machine) error
 // above the given one, which must not be lower than that of any machine. Replace fails unless it has saved
 // the list on this machine. A retry is safe.
 func (id *Identity) Replace(ctx context.Context, store kv.Store, machines []Machine, version uint64) error {
-	err := id.update(ctx, store, func(l *list) error {
+	_, err := store.Create(ctx, listKey, list{}.encode(), kv.CreateOptions{}) // a salvaged store may lack it
+	if err != nil && !errors.Is(err, kv.ErrKeyExists) {
+		return fmt.Errorf("write the list of machines: %w", err)
+	}
+	err = id.update(ctx, store, func(l *list) error {
 		l.Machines, l.Tokens, l.Version = machines, nil, max(l.Version, version)
 		return nil
 	})
