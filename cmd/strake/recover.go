@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
 )
@@ -19,6 +20,13 @@ const recoverWarning = `
 Warning: this locks the lost machines out for ever. Writes that only they have are gone.
 If they still run behind a broken link, their units will run twice: turn them off first.`
 
+const damageWarning = `
+Warning: writes that only the unreadable data has are gone.`
+
+const salvageWarning = `
+Warning: all data is damaged. This saves the keys that are still readable; others are outdated or missing.
+A recent backup may have more. The damaged data stays in store.before-recovery.`
+
 func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 	plan, err := c.PlanRecovery(ctx)
 	if err != nil {
@@ -28,7 +36,15 @@ func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 	printMachines("Latest data:", plan.Source)
 	printMachines("Unreadable data:", plan.Damaged...)
 	printMachines("Lost:", plan.Lost...)
-	if fmt.Println(recoverWarning); !cmd.Yes && !terminal.Confirm(ctx, os.Stdin, os.Stdout) {
+	if plan.Salvages() {
+		fmt.Println(salvageWarning)
+	} else if len(plan.Damaged) > 0 {
+		fmt.Println(damageWarning)
+	}
+	if len(plan.Lost) > 0 || len(plan.Damaged) == 0 {
+		fmt.Println(recoverWarning)
+	}
+	if !cmd.Yes && !terminal.Confirm(ctx, os.Stdin, os.Stdout) {
 		return errors.New("nothing has changed. To go on, run: strake recover --yes")
 	}
 	lost, err := c.Recover(ctx, plan)
@@ -38,8 +54,25 @@ func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 	for _, r := range lost {
 		printData(r)
 	}
-	fmt.Println("\nThe store has a quorum again. A lost machine must run \"strake leave --force\" before it joins.")
+	fmt.Println("\nThe store has a quorum again.")
+	if len(lost) > 0 {
+		fmt.Println(`A lost machine must run "strake leave --force" before it joins.`)
+	}
+	if plan.Salvages() {
+		return printLosses(ctx, c, plan.Source)
+	}
 	return nil
+}
+
+// printLosses prints what the source of a recovery says about its damaged data.
+func printLosses(ctx context.Context, c *node.Client, source trust.Machine) error {
+	s, err := c.Status(ctx)
+	for _, w := range s.Warnings {
+		if w.Code == code.StoreReplaced && w.Machine == source.Name {
+			fmt.Printf("Warning: %s\n  %s\n", terminal.Cell(w.What), terminal.Cell(w.Advice))
+		}
+	}
+	return err
 }
 
 func printMachines(label string, all ...trust.Machine) {

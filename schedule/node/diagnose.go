@@ -26,6 +26,9 @@ func (c *Client) examine(ctx context.Context, machine trust.Machine, s cluster.S
 		return m
 	}
 	m.clockOffset = time.Until(m.Time)
+	if m.isDamaged() { // its ports come and go with each attempt to start
+		return m
+	}
 	if member, _ := s.On(machine); len(s.Members) > 0 && (!member.Healthy || member.Learner) {
 		m.portErr = c.cluster.CheckPorts(ctx, machine)
 	}

@@ -88,3 +88,23 @@ func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
 	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: syscall.ECONNREFUSED}}}, time.Now(), kept)
 	wantFindings(t, Status{Machines: []MachineStatus{{Machine: m2, Err: timeout}}, Fleet: registry.Overview{Machines: []registry.Machine{{ID: "2"}}}}, time.Now(), kept)
 }
+
+func TestADamagedMemberHasOneProblemWithTheNextStep(t *testing.T) {
+	damaged := MachineStatus{Machine: trust.Machine{Name: "m2"}, Report: Report{
+		Failures: map[Part]string{partStore: "bad block"}, StoreDamage: "bad block",
+	}}
+	const problem = `Problem: the data of the store on m2 is bad: bad block \| Strake replaces this member by itself `
+	wantFindings(t, Status{Machines: []MachineStatus{damaged}}, time.Now(), problem+"while .*\n")
+	wantFindings(t, Status{Machines: []MachineStatus{damaged}, StoreErr: errors.New("no quorum")}, time.Now(),
+		"Problem: this machine reaches no quorum.* run: strake recover\n"+problem+"when .* run: strake recover\n")
+}
+
+func TestADisputeIsOneProblem(t *testing.T) {
+	var s Status
+	for _, name := range []string{"m1", "m2"} {
+		m := MachineStatus{Machine: trust.Machine{Name: name}}
+		m.Integrity.Disputed = true
+		s.Machines = append(s.Machines, m)
+	}
+	wantFindings(t, s, time.Now(), "Problem: the members of the store have different data.* seen by m1, m2 .*\n")
+}

@@ -128,6 +128,7 @@ func (c *Config) parts() []part {
 		{name: "alerts", on: c.Alert.isSet(), run: func(n *Node, ctx context.Context) error { n.alerts.Run(ctx); return nil }},
 		{name: "events of the start", on: true, run: (*Node).recordStart},
 		{name: "events of the quorum", on: true, run: (*Node).recordOutages},
+		{name: "events of the store's data", on: true, run: (*Node).recordDamage},
 		{name: "events of reboots", on: c.Reboot != nil, run: (*Node).recordHalts, start: withStore},
 		{name: "usage", on: true, run: func(n *Node, ctx context.Context) error { n.usage.Run(ctx, n.units); return nil }},
 		{

@@ -103,7 +103,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 func (n *Node) ownWarnings() []registry.Notice {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
-	all := slices.Concat(ofDisks, n.bypassWarnings(), n.certificateWarnings(), n.repositoryWarnings())
+	all := slices.Concat(ofDisks, n.bypassWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())
 	for _, w := range n.units.WaitingAlone() {
 		w.Machine = name
 		w.Text = "on " + name + ", " + w.Text
@@ -127,6 +127,10 @@ func (n *Node) ownReport() Report {
 	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {
 		r.Applied, r.V3 = m.Status().Applied, new(m.V3().Status())
+		r.Integrity = m.Integrity()
+	}
+	if err := n.cluster.Damaged(); err != nil {
+		r.StoreDamage = err.Error()
 	}
 	if err := n.cluster.Err(); err != nil {
 		r.Failures[partStore] = err.Error()

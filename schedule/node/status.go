@@ -18,6 +18,7 @@ import (
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
@@ -84,6 +85,10 @@ type Report struct {
 	// Conditions and Warnings are not in Failures, either. Other machines get them without the store.
 	Conditions registry.Conditions `json:",omitempty"`
 	Warnings   []Problem           `json:",omitempty"`
+	// StoreDamage is the reason why the member cannot run with its data, see [cluster.Node.Damaged].
+	StoreDamage string `json:",omitempty"`
+	// Integrity is zero on a spare.
+	Integrity raftstore.Integrity `json:",omitzero"`
 	// Removed is true if the machine knows that it was removed from the cluster.
 	Removed bool `json:",omitempty"`
 	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness, and in earlier versions.
@@ -198,8 +203,10 @@ func (s Status) machineProblems() (all []registry.Notice) {
 	if s.StoreErr != nil {
 		all = append(all, s.storeProblem())
 	}
+	all = append(all, s.disputeProblems()...)
 	all = append(all, s.clockProblems()...)
 	for _, m := range s.Machines {
+		all = append(all, s.damageProblems(m)...)
 		all = append(all, s.reachProblems(m)...)
 		if m.Err == nil && m.MaxLevel < s.Level.Current {
 			text := fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current)
@@ -223,8 +230,11 @@ func (s Status) storeProblem() registry.Notice {
 		}
 	}
 	advice := "Bring back a majority of the members, or the network to them."
-	if slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && m.Machine != s.self }) {
+	switch {
+	case slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Err != nil && m.Machine != s.self }):
 		advice += "\n  Only if they are lost for ever, go on without them: strake recover"
+	case slices.ContainsFunc(s.Machines, MachineStatus.isDamaged):
+		advice = "Too few members have good data. To go on with the best data that is left, run: strake recover"
 	}
 	return registry.Notice{
 		Code:    code.NoQuorum,
@@ -246,6 +256,9 @@ func (m MachineStatus) failures() (all []registry.Notice) {
 		advice[p.name] = p.advice
 	}
 	for _, p := range slices.Sorted(maps.Keys(m.Failures)) {
+		if p == partStore && m.isDamaged() { // damageProblems explains it
+			continue
+		}
 		reason := m.Failures[p]
 		if p == partFirewall {
 			reason, advice[p], _ = strings.Cut(reason, "\n")

@@ -61,6 +61,7 @@ const (
 	EventBoot         EventKind = "boot"
 	EventUpdate       EventKind = "update" // a machine runs another version of Strake or of its operating system
 	EventQuorum       EventKind = "quorum" // the store had no quorum
+	EventStore        EventKind = "store"  // a machine has given up its bad data of the store
 	EventAlert        EventKind = "alert"  // an alert was sent
 	EventData         EventKind = "data"   // a fail-over or a restore has replaced data
 	EventUnload       EventKind = "unload" // a unit has left its machine because it is inactive
