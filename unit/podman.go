@@ -65,25 +65,47 @@ func bundleOf(name string, f *File) podman.Bundle {
 	})
 }
 
-// featureVersion returns Profile.Podman.
-func featureVersion(b podman.Bundle) (version string) {
-	for _, part := range b.Parts {
-		for _, feature := range []struct {
-			since string
-			used  bool
-		}{
-			{"5.0", part.Get("Notify") == "healthy" || part.Get("Entrypoint")+part.Get("StopTimeout") != ""},
-			{"5.2", part.Get("NetworkAlias")+part.Get("StopSignal")+part.Get("LogOpt") != ""},
-			{"5.3", part.Get("ServiceName")+part.Get("AddHost")+part.Get("StartWithPod") != "" || part.Unit != b.Parts[0].Name},
-			{"5.5", part.Get("Memory") != ""},
-			{"5.7", strings.HasSuffix(part.Name, "@.volume")},
-		} {
-			if feature.used {
-				version = max(version, feature.since)
-			}
+// newerKeys maps the keys that Podman 4.9 refuses to the first version that has them.
+var newerKeys = map[string]string{
+	"Entrypoint":   "5.0",
+	"StopTimeout":  "5.0",
+	"GroupAdd":     "5.1",
+	"LogOpt":       "5.2",
+	"NetworkAlias": "5.2",
+	"StopSignal":   "5.2",
+	"AddHost":      "5.3",
+	"ServiceName":  "5.3",
+	"StartWithPod": "5.3",
+	"Memory":       "5.5",
+}
+
+// featureVersion returns Profile.Podman and Profile.PodmanSetting.
+func featureVersion(b podman.Bundle) (version, setting string) {
+	need := func(since, name string) {
+		if since > version {
+			version = since
+			setting = name
 		}
 	}
-	return version
+	for _, part := range b.Parts {
+		for _, o := range part.Options {
+			if since := newerKeys[o.Name]; since != "" && part.Get(o.Name) != "" {
+				need(since, o.Name+"=")
+			}
+		}
+		if part.Get("Notify") == "healthy" { // Podman 4.9 takes it for "false"
+			need("5.0", "Notify=healthy")
+		}
+		for _, network := range part.All("Network") {
+			if podman.Section(network) == "Container" {
+				need("5.3", "Network="+network)
+			}
+		}
+		if strings.HasSuffix(part.Name, "@.volume") {
+			need("5.7", "Volume="+part.Name)
+		}
+	}
+	return version, setting
 }
 
 // podmanVersions maps each file type to the oldest Podman that it can run with. Versions are

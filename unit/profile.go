@@ -37,6 +37,8 @@ type Profile struct {
 	Secrets []string
 	// Podman is the oldest version that implements all settings, or "" if any version does.
 	Podman string
+	// PodmanSetting is the setting that needs this version, such as "StopSignal=" or "Notify=healthy".
+	PodmanSetting string
 	// Networks are the networks of the container or pod that span the machines.
 	Networks []Network
 	// Images, Paths and Owner are what the unit needs from its machine, see [Supplier]. Images has the
@@ -106,7 +108,8 @@ func ProfileOf(name string, f *File) Profile {
 	r := optionReader{name: Name(name), file: f}
 	b := bundleOf(name, f)
 	main := b.Parts[0]
-	p := Profile{Service: main.Service(), Podman: featureVersion(b), Networks: networksOf(b)}
+	p := Profile{Service: main.Service(), Networks: networksOf(b)}
+	p.Podman, p.PodmanSetting = featureVersion(b)
 	p.MadeNetworks = b.MadeNetworks()
 	p.Untie = texts(r.newFields("Untie"))
 	p.Volumes, p.Shares = r.volumes(b)

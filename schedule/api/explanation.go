@@ -81,7 +81,7 @@ var remedies = map[schedule.Code]string{
 	schedule.CodeMachineID:     "Check MachineID= in [X-Fleet], and that this machine is up and open.",
 	schedule.CodeDedicated:     "To use a dedicated machine, ask for its value with MachineMetadata= in [X-Fleet].",
 	schedule.CodeMetadata:      "Give a machine this metadata, or change MachineMetadata= in [X-Fleet].",
-	schedule.CodeRequire:       "Make a machine meet the condition. It comes from Require= in [X-Fleet], or from a Quadlet file that needs Podman.",
+	schedule.CodeRequire:       "Make a machine meet the condition. It comes from Require= in [X-Fleet], or from a Quadlet file: install that version of Podman or a later one, see docs/host.md.",
 	schedule.CodePeer:          "Check the unit that it needs with: fleetctl explain UNIT",
 	schedule.CodeConflict:      "Add a machine, unload a conflicting unit, or change Conflicts= in [X-Fleet].",
 	schedule.CodeReplaced:      "Add a machine, or unload the unit that replaces it.",

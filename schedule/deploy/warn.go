@@ -11,7 +11,6 @@ import (
 	"sync"
 
 	"github.com/strakeproject/strake/internal/distinct"
-	"github.com/strakeproject/strake/internal/release"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -140,7 +139,6 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 		return fmt.Errorf("list machines: %w", err)
 	}
 	var registered []registry.Machine
-	newest := ""
 	for _, m := range machines {
 		stored := m.Stored()
 		registered = append(registered, stored)
@@ -151,9 +149,6 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 					"and so control all machines: give the container another user, or set store.users: [] in /etc/strake.yaml on all machines"))
 			}
 		}
-		if release.Compare(m.Facts["podman"], newest) > 0 {
-			newest = m.Facts["podman"]
-		}
 	}
 	layout := registry.NewLayout(units, registered, nil)
 	for _, t := range layout.Ties {
@@ -162,10 +157,9 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 		}
 	}
 	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return u.DesiredState == registry.Inactive })
+	p.warnAboutPodman(units, registered)
+	p.warnAboutAppArmor(units, registered)
 	for i, u := range units {
-		if newest != "" && release.Compare(newest, u.Profile.Podman) < 0 {
-			p.Warnings = append(p.Warnings, p.units[u.Name].warn("", "", fmt.Sprintf("a setting needs Podman %s, and the newest in the cluster is %s", u.Profile.Podman, newest)))
-		}
 		if u.Global() || u.Profile.Untie != nil || unit.Name(u.Name).Suffix() == ".target" {
 			continue
 		}

@@ -13,7 +13,7 @@ func TestAPlanComparesVersionsOfPodmanByNumber(t *testing.T) {
 		{"5.10.1", "4.9.3", "4.9.3"}: "..",
 		{"10.0", "5.0", "5.1"}:       "..",
 		{"5.2", "5.0", "5.1"}:        "..",
-		{"4.9.3", "4.10.0", "4.9"}:   ".*a setting needs Podman 5.2, and the newest in the cluster is 4.10.0.",
+		{"4.9.3", "4.10.0", "4.9"}:   ".*web.container: line 3: StopSignal= needs Podman 5.2, and the newest in the cluster is 4.10.0.",
 	} {
 		simulate(t, func(w *world) {
 			w.Log(versions)
@@ -27,6 +27,55 @@ func TestAPlanComparesVersionsOfPodmanByNumber(t *testing.T) {
 			plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
 			w.ok(err)
 			w.want(plan.Warnings, want)
+		})
+	}
+}
+
+// warningsFor returns the warnings of a plan for a cluster whose machines have the given facts.
+func warningsFor(w *world, facts map[string]string, text string) []deploy.Warning {
+	w.configure = func(cfg *agent.Config) { cfg.Machine.Facts = facts }
+	for _, id := range []string{"m1", "m2", "m3"} {
+		w.powerOn(id)
+	}
+	time.Sleep(time.Second)
+	folder, err := deploy.Read(files(text))
+	w.ok(err)
+	plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
+	w.ok(err)
+	return plan.Warnings
+}
+
+func TestAPlanSaysWhatPodmanLacks(t *testing.T) {
+	const container = "-- web.container --\n[Container]\nImage=web\n"
+	for _, c := range []struct{ version, text, want string }{
+		{"4.9.3", container, ".."},
+		{"4.9.3", container + "Notify=healthy", ".web.container: line 3: Notify=healthy needs Podman 5.0, .*"},
+		{"5.0", container + "Entrypoint=sh\nGroupAdd=5", ".web.container: line 4: GroupAdd= needs Podman 5.1, .*"},
+		{"", container, ".web.container: no machine has Podman 4.9 or later: install it, see docs/host.md."},
+		{"4.6.2", container, ".web.container: no machine has Podman 4.9 or later: install it, see docs/host.md."},
+		{"", "-- web.service --\n[Service]\nExecStart=/bin/true", ".."},
+	} {
+		simulate(t, func(w *world) {
+			w.Log(c.version, c.text)
+			w.want(warningsFor(w, map[string]string{"podman": c.version}, c.text), c.want)
+		})
+	}
+}
+
+func TestAPlanWarnsIfAppArmorBlocksSignals(t *testing.T) {
+	const warning = ".web.container: line 3: AppArmor on .* blocks signals .*"
+	for _, c := range []struct{ fact, settings, want string }{
+		{"blocks-signals", "NoNewPrivileges=true", warning},
+		{"blocks-signals", "PodmanArgs=--security-opt no-new-privileges", warning},
+		{"blocks-signals", "NoNewPrivileges=false", ".."},
+		{"blocks-signals", "PodmanArgs=--security-opt=no-new-privileges=false", ".."},
+		{"blocks-signals", "NoNewPrivileges=true\nPodmanArgs=--security-opt=apparmor=unconfined", ".."},
+		{"", "NoNewPrivileges=true", ".."},
+	} {
+		simulate(t, func(w *world) {
+			w.Log(c.fact, c.settings)
+			facts := map[string]string{"podman": "5.4.2", "apparmor": c.fact}
+			w.want(warningsFor(w, facts, "-- web.container --\n[Container]\nImage=web\n"+c.settings), c.want)
 		})
 	}
 }

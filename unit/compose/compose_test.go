@@ -13,6 +13,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/txtar"
 
+	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
@@ -168,4 +169,59 @@ func FuzzAValueStaysText(f *testing.F) {
 			}
 		}
 	})
+}
+
+// keysOfPodman4 are the keys in podman-systemd.unit(5) of Podman 4.9 that work as in later versions. It takes only
+// the last Ulimit=, and knows no Notify=healthy.
+var keysOfPodman4 = map[string]string{
+	"Container": `AddCapability ContainerName DNS DNSOption DNSSearch DropCapability Environment Exec HealthCmd HealthInterval
+		HealthRetries HealthStartPeriod HealthStartupCmd HealthStartupInterval HealthStartupTimeout HealthTimeout HostName Image Label
+		LogDriver Network NoNewPrivileges PidsLimit PodmanArgs PublishPort Pull ReadOnly RunInit Secret ShmSize Sysctl Timezone Tmpfs
+		User Volume WorkingDir`,
+	"Network": "Driver Gateway IPAMDriver IPRange IPv6 Internal Label NetworkName Options Subnet",
+	"Volume":  "Device Driver Label Options PodmanArgs Type VolumeName",
+}
+
+func TestTheResultsNeedOnlyPodman4(t *testing.T) {
+	text, err := os.ReadFile("testdata/keys.txtar")
+	if err != nil {
+		t.Fatal(err)
+	}
+	section, checked := "", 0
+	for line := range strings.Lines(string(text)) {
+		line = strings.TrimSpace(line)
+		key, value, isSetting := strings.Cut(line, "=")
+		switch {
+		case line == "" || strings.HasPrefix(line, "[") || strings.HasPrefix(line, "--"):
+			section = strings.Trim(line, "[]")
+		case isSetting && keysOfPodman4[section] != "":
+			checked++
+			namesContainer := key == "Network" && strings.HasSuffix(value, ".container")
+			if !slices.Contains(strings.Fields(keysOfPodman4[section]), key) || namesContainer {
+				t.Errorf("Podman 4.9 does not know %s in [%s]", line, section)
+			}
+		}
+	}
+	if checked == 0 {
+		t.Error("found no settings")
+	}
+}
+
+func TestAServiceIsTiedToTheOneWhoseNetworkItUses(t *testing.T) {
+	dir := write(t, "compose.yaml", "services: {vpn: {image: vpn, container_name: tunnel}, app: {image: app, network_mode: 'service:vpn', depends_on: [vpn]}}")
+	p, err := compose.Load(t.Context(), dir, compose.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	entries, _, err := quadlet.ReadFolder(p.FS())
+	if err != nil || len(entries) != 2 {
+		t.Fatalf("got %d units and the error %v", len(entries), err)
+	}
+	app := unit.ProfileOf(entries[0].Name, entries[0].File)
+	vpn := unit.ProfileOf(entries[1].Name, entries[1].File)
+	for _, key := range []string{"Network", "Requires"} {
+		if !slices.ContainsFunc(app.Needs, func(l unit.Link) bool { return l.Key == key && slices.Contains(vpn.Names, l.Name) }) {
+			t.Errorf("got the needs %v, want %s= with one of %v", app.Needs, key, vpn.Names)
+		}
+	}
 }

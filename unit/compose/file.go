@@ -108,13 +108,17 @@ func (f *file) assign(origin from, key string, values map[string]string) {
 
 // list adds a list in JSON.
 func (f *file) list(origin from, key string, words []string) {
+	f.set(origin, key, f.asJSON(origin, words))
+}
+
+func (f *file) asJSON(origin from, words []string) string {
 	var b strings.Builder
 	encoder := json.NewEncoder(&b)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(append([]string{}, words...)); err != nil || !utf8.ValidString(strings.Join(words, " ")) {
 		f.fail(f.at(origin), "the value is not text in UTF-8")
 	}
-	f.set(origin, key, strings.TrimSpace(b.String()))
+	return strings.TrimSpace(b.String())
 }
 
 func quote(word string) string {

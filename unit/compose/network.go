@@ -19,9 +19,11 @@ func (s service) addNetworks() {
 	s.set("dns", "DNS", c.DNS...)
 	s.set("dns_opt", "DNSOption", c.DNSOpts...)
 	s.set("dns_search", "DNSSearch", c.DNSSearch...)
-	s.set("extra_hosts", "AddHost", slices.Sorted(slices.Values(c.ExtraHosts.AsList(":")))...)
+	for _, host := range slices.Sorted(slices.Values(c.ExtraHosts.AsList(":"))) {
+		flag(s.file, "extra_hosts", "--add-host", host)
+	}
 	if other, ok := strings.CutPrefix(c.NetworkMode, types.ServicePrefix); ok {
-		s.add("network_mode", "Network", s.stem(other)+".container")
+		s.set("network_mode", "Network", types.ContainerPrefix+s.containerName(other))
 	} else if c.NetworkMode != "default" {
 		s.set("network_mode", "Network", c.NetworkMode)
 	}

@@ -41,7 +41,7 @@ func (t *translator) containerName(service string) string {
 	return cmp.Or(t.project.Services[service].ContainerName, t.stem(service)+"-1")
 }
 
-// service is a service with its .container file.
+// service is a service with its .container file. The file has only keys of Podman 4.9, and flags for the rest.
 type service struct {
 	*translator
 	*file
@@ -80,22 +80,24 @@ func (t *translator) addService(c types.ServiceConfig) {
 func (s service) addProcess() {
 	c := s.c
 	if c.Entrypoint != nil {
-		s.list("entrypoint", "Entrypoint", c.Entrypoint)
+		flag(s.file, "entrypoint", "--entrypoint", s.asJSON("entrypoint", c.Entrypoint))
 	}
 	s.words("command", "Exec", c.Command...)
 	s.assign("environment", "Environment", c.Environment.ToMapping())
 	s.assign("labels", "Label", c.Labels)
 	s.add("", "Label", podman.KeepsVolumesLabel+"=true")
 	s.set("user", "User", c.User)
-	s.set("group_add", "GroupAdd", c.GroupAdd...)
+	for _, group := range c.GroupAdd {
+		flag(s.file, "group_add", "--group-add", group)
+	}
 	s.set("working_dir", "WorkingDir", c.WorkingDir)
-	s.set("stop_signal", "StopSignal", c.StopSignal)
+	flag(s.file, "stop_signal", "--stop-signal", c.StopSignal)
 	flag(s.file, "tty", "--tty", c.Tty)
 	if c.Init != nil && *c.Init {
 		s.add("init", "RunInit", "true")
 	}
 	if c.StopGracePeriod != nil {
-		s.add("stop_grace_period", "StopTimeout", seconds(time.Duration(*c.StopGracePeriod)))
+		flag(s.file, "stop_grace_period", "--stop-timeout", seconds(time.Duration(*c.StopGracePeriod)))
 		s.add("stop_grace_period", "Service.TimeoutStopSec", seconds(time.Duration(*c.StopGracePeriod)+30*time.Second))
 	}
 	switch {
@@ -186,7 +188,8 @@ func (s service) addResources() {
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Ulimits)) {
 		u := c.Ulimits[name]
-		s.set("ulimits", "Ulimit", fmt.Sprintf("%s=%d:%d", name, cmp.Or(u.Single, u.Soft), cmp.Or(u.Single, u.Hard)))
+		limit := fmt.Sprintf("%s=%d:%d", name, cmp.Or(u.Single, u.Soft), cmp.Or(u.Single, u.Hard))
+		flag(s.file, "ulimits", "--ulimit", limit) // Podman 4 takes only the last Ulimit=
 	}
 }
 
@@ -199,7 +202,9 @@ func (s service) addDependencies() {
 		}
 		d, key := s.c.DependsOn[name], "Unit.Wants"
 		isLink := slices.ContainsFunc(s.c.Links, func(link string) bool { return strings.HasPrefix(link+":", name+":") }) // the loader sets Restart
-		if d.Required && (d.Condition != types.ServiceConditionStarted || d.Restart && !isLink) {
+		isNeeded := d.Required && (d.Condition != types.ServiceConditionStarted || d.Restart && !isLink)
+		hasOurNetwork := s.c.NetworkMode == types.ServicePrefix+name
+		if isNeeded || hasOurNetwork {
 			key = "Unit.Requires"
 		}
 		s.add(from("depends_on "+name), key, s.stem(name)+".service")
@@ -227,7 +232,7 @@ func (s service) addLife() {
 	case limit == 0:
 		s.refuse("healthcheck", "the check is disabled, but another service waits for service_healthy")
 	default:
-		s.add("healthcheck", "Notify", "healthy")
+		flag(s.file, "healthcheck", "--sdnotify", "healthy") // it follows the generator's own flag, and replaces it
 		s.add("healthcheck", "Service.TimeoutStartSec", seconds(limit+timeToPull))
 	}
 	policy, tries, _ := strings.Cut(s.c.Restart, ":")

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/strakeproject/strake/internal/apparmor"
 )
 
 // podmanVersion is the last known version of the generator.
@@ -21,8 +23,8 @@ type podmanVersion struct {
 // DockerVolumesFact has the names of Docker's volumes on a machine, with commas between them.
 const DockerVolumesFact = "docker-volumes"
 
-// Facts implements [unit.FactFinder] with the facts "podman" and [DockerVolumesFact]. A known version stays while
-// a package manager replaces the generator, because its loss would evict all containers.
+// Facts implements [unit.FactFinder] with the facts "podman", "apparmor" and [DockerVolumesFact]. A known version
+// stays while a package manager replaces the generator, because its loss would evict all containers.
 func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error) {
 	v := &r.version
 	v.mu.Lock()
@@ -39,6 +41,9 @@ func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error)
 	facts = map[string]string{"podman": v.text}
 	if names := dockerVolumes(); names != "" {
 		facts[DockerVolumesFact] = names
+	}
+	if apparmor.BlocksSignals(os.DirFS("/")) {
+		facts[apparmor.Fact] = apparmor.Blocks
 	}
 	return facts, err
 }

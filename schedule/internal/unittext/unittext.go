@@ -88,6 +88,8 @@ func Diff(name string, old, next *unit.File) string {
 // fromCompose is a line of each container that package compose has made.
 const fromCompose = "\nLabel=strake.expects-lasting-volumes="
 
+var entrypointFlag = regexp.MustCompile(`^PodmanArgs="?--entrypoint=`)
+
 const secretWord = `(?i:pass|pwd|secret|token|key|credential|auth|salt|dsn|webhook)`
 
 var (
@@ -134,6 +136,8 @@ func mask(text string, isUnit, isEnv, isCompose bool) string {
 		return hidden
 	case isEnv, isCompose && slices.Contains([]string{"Environment", "Label", "Exec", "Entrypoint", "HealthCmd", "HealthStartupCmd"}, key):
 		return variable.FindString(text) + hidden
+	case isCompose && entrypointFlag.MatchString(text):
+		return entrypointFlag.FindString(text) + hidden
 	case isUnit && buildArgument.MatchString(text):
 		return buildArgument.FindString(text) + hidden
 	case isUnit && (key == "Secrets" || isHarmless(unit.Option{Name: key})):

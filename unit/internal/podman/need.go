@@ -55,7 +55,11 @@ var (
 // match returns the key of the first setting for which a callback accepts "SECTION.KEY=VALUE", or "".
 func (p Part) match(accepts func(string) bool) string {
 	for _, o := range slices.Concat(p.Options, p.Overrides) {
-		if accepts(o.Section + "." + o.Name + "=" + o.Text()) {
+		text := o.Text()
+		if found, rest := CutFlags(text, "--entrypoint"); o.Name == "PodmanArgs" && found != nil {
+			text = Quote(rest...) // the flags and variables of a command are not Podman's
+		}
+		if accepts(o.Section + "." + o.Name + "=" + text) {
 			return o.Name
 		}
 	}

@@ -27,3 +27,14 @@ func TestAConditionDoesNotHideAPath(t *testing.T) {
 		}
 	}
 }
+
+func TestTheWordsOfAnEntrypointAreNoFlagsOfPodman(t *testing.T) {
+	options := []podman.Option{
+		{Section: "Container", Name: "Image", Value: "example.com/web:1"},
+		{Section: "Container", Name: "PodmanArgs", Value: `"--entrypoint=[\"sh\",\"-c\",\"make --arch $$ARCH\"]"`},
+	}
+	images := podman.NewBundle("a.container", options, nil, nil).Images()
+	if len(images) != 1 || images[0].Obstacle != "" || images[0].Help != podman.NoHelp {
+		t.Errorf("got %+v, want one image without an obstacle or help", images)
+	}
+}
