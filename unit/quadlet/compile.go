@@ -115,6 +115,9 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 		return nil, nil, err
 	}
 	services, err := q.readServices(b.Bundle, compiled)
+	if err == nil {
+		err = r.addRecreation(b.Bundle, services)
+	}
 	q.describe(b.Bundle)
 	return q, services, err
 }

@@ -192,7 +192,10 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 		return &unit.RunError{Op: "prepare", Unit: u.Name, Err: err}
 	}
 	isCurrent := slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) && maps.Equal(q.Images, r.imagesFor(u))
-	if q.Format == 0 && q.isRunning(states) || q.Format > 0 && isCurrent {
+	switch {
+	case q.Format == 0 && q.isRunning(states):
+		return nil
+	case isCurrent && (q.Format >= recordFormat || q.isRunning(states)): // an upgrade does not touch a running unit
 		return nil
 	}
 	return r.load(ctx, u)

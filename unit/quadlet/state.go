@@ -67,7 +67,8 @@ type quadlet struct {
 }
 
 // recordFormat is the Format of new records. Format 0 has only Hash, Main, Containers and Shared.
-const recordFormat = 1
+// The services of Format 1 do not create their networks and volumes again, see addRecreation.
+const recordFormat = 2
 
 // describe sets the fields that come from the Quadlet files.
 func (q *quadlet) describe(b podman.Bundle) {
