@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distro"
+	"github.com/strakeproject/strake/internal/release"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
@@ -108,6 +110,9 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	fmt.Printf("%s (%s) is up. \"strake login\" prints a link to the web page.\n", self.Name, self.Addr)
 	if cfg.Reboot.Enabled {
 		fmt.Printf("It reboots by itself if an update needs that (window: %s). To change this, see %s.\n", cmp.Or(cfg.Reboot.Windows, "any time"), configFile)
+	}
+	if !self.Witness && !release.IsImage("/") {
+		fmt.Print(distro.Advice(os.DirFS("/")))
 	}
 	s, err := c.Status(ctx)
 	for _, m := range s.Machines {
