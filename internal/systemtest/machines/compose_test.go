@@ -36,3 +36,41 @@ $ for p in shop blog; do fleetctl apply -n --print $p >printed && rm $p/*compose
 $ podman untag web:2 localhost/web:2 && sed -i '/^Image=.*:2/a Environment=V=3' shop/shop.quadlets && ! fleetctl apply shop
 the image localhost/web:2 does not exist`)
 }
+
+// The fourth release wrote keys of Podman 5. The test makes its files from the present ones.
+func TestAComposeProjectOfTheFourthReleaseKeepsItsData(t *testing.T) {
+	s := bootSite(t, 1, calm)
+	m := s.machines[0]
+	run(t, m, makeImage+" && /root/strake up")
+	write(t, m, "/root/shop/compose.yaml", `
+x-common: &common {image: localhost/web, init: true, x-fleet: {HealthGrace: 1s}}
+services:
+  db:
+    <<: *common
+    command: sh -c 'echo start >>/www/starts; busybox sleep 2; exec httpd -f -h /www'
+    healthcheck: {test: [CMD, wget, -q, -O, "-", "http://127.0.0.1/starts"], interval: 1s, retries: 30}
+    stop_grace_period: 1m
+    volumes: [rows:/www]
+  sidecar:
+    <<: *common
+    command: sh -c 'wget -qO - http://127.0.0.1/starts >>/data/seen && exec busybox sleep 1000'
+    network_mode: service:db
+    depends_on: {db: {condition: service_healthy}}
+    volumes: [./data:/data]
+  other: *common
+volumes: {rows: }
+`)
+	transcript(t, m, `
+$ mkdir old && fleetctl apply -n --print shop >old/shop.quadlets
+$ sed -i 's/^PodmanArgs=--stop-timeout=/StopTimeout=/; s/^PodmanArgs=--sdnotify=/Notify=/; s/^Network=container:.*/Network=shop-db.container/' old/shop.quadlets
+$ fleetctl apply --name shop old && podman ps -q -f name=other >before && ! fleetctl diff shop
+^-StopTimeout=60$
+^\+PodmanArgs=--stop-timeout=60$
+^\+Network=container:shop-db-1$
+$ fleetctl apply shop && fleetctl apply shop && podman ps -q -f name=other | cmp - before
+^Nothing to change$
+$ podman exec shop-sidecar-1 sh -c 'wget -qO - http://127.0.0.1/starts; echo; busybox head -n 1 /data/seen' && podman inspect -f '{{.Config.StopTimeout}} {{.Config.SdNotifyMode}}' shop-db-1
+\Astart\nstart\n\nstart\n60 healthy\n\z
+$ fleetctl restart shop-db.container
+$ eventually podman exec shop-sidecar-1 wget -qO - http://127.0.0.1/starts && strake status`)
+}
