@@ -127,7 +127,7 @@ func uninstallService(ctx context.Context) error {
 	if err := removeOldNames(ctx); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(serviceFile), os.RemoveAll(hashFile), systemctl(ctx, "daemon-reload"))
+	return errors.Join(os.Remove(serviceFile), os.RemoveAll(hashFile), removeNeedrestartFile(), systemctl(ctx, "daemon-reload"))
 }
 
 func systemctl(ctx context.Context, args ...string) error {

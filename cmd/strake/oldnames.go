@@ -71,6 +71,9 @@ func installUnits(ctx context.Context, program string, skipped func(message stri
 	if err != nil || len(service) == 0 { // without the service, the daemon was started by hand
 		return false, ignoreNotExist(err)
 	}
+	if err := exemptFromNeedrestart(); err != nil {
+		return false, err
+	}
 	var changes []func() error
 	var available []string
 	for _, n := range oldNames {

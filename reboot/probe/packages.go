@@ -20,12 +20,14 @@ import (
 
 // RebootRequired succeeds if the package manager asks for a reboot, and the upgrade has finished. Debian and
 // Ubuntu create /run/reboot-required, and SUSE /run/reboot-needed. Fedora and RHEL answer
-// "dnf needs-restarting -r". root is "/", except in tests and containers.
+// "dnf needs-restarting -r". It also succeeds if needrestart finds a unit of the cluster with a replaced library.
+// root is "/", except in tests and containers.
 func RebootRequired(root string) Func {
 	d := &dnf{root: root}
+	libraries := &needrestart{root: root}
 	return All(NoUpgrade(root), func(ctx context.Context) error {
 		_, err := os.Stat(filepath.Join(root, "run/reboot-required"))
-		if exists(root, "run/reboot-needed") || err != nil && d.needsReboot(ctx) {
+		if exists(root, "run/reboot-needed") || err != nil && (d.needsReboot(ctx) || libraries.needsReboot(ctx)) {
 			return nil
 		}
 		return err

@@ -1,0 +1,36 @@
+package main
+
+import (
+	"bytes"
+	_ "embed"
+	"os"
+	"path/filepath"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/release"
+)
+
+// needrestartText keeps needrestart away from the cluster's units. The .deb has it, too, under another name.
+//
+//go:embed needrestart.conf
+var needrestartText []byte
+
+const needrestartFile = "/etc/needrestart/conf.d/strake.conf"
+
+// exemptFromNeedrestart writes the file. On Debian and Ubuntu it does not wait for needrestart, which may come later.
+func exemptFromNeedrestart() error {
+	mayRun := exists("/etc/needrestart") || exists("/etc/debian_version")
+	if !mayRun || release.IsImage("/") {
+		return nil
+	}
+	if old, _ := os.ReadFile(needrestartFile); bytes.Equal(old, needrestartText) { // a missing file differs
+		return nil
+	}
+	return writeUnit(needrestartFile, needrestartText)
+}
+
+func removeNeedrestartFile() error {
+	dir := filepath.Dir(needrestartFile)
+	defer atomicfile.RemoveEmpty(dir, filepath.Dir(dir))
+	return atomicfile.Remove(needrestartFile)
+}
