@@ -4,11 +4,13 @@ import (
 	"archive/tar"
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -179,6 +181,56 @@ func FuzzExtractStaysInItsFolder(f *testing.F) {
 		_ = buildcontext.Extract(t.Context(), &archive, parent+"/context", anySize)
 		if entries, _ := os.ReadDir(parent); len(entries) != 1 {
 			t.Errorf("beside the folder there is %v", entries)
+		}
+	})
+}
+
+func TestAStepDependsOnItsDocumentsAndMounts(t *testing.T) {
+	const dockerfile = `FROM a AS tools
+RUN --mount=type=cache,target=/c --mount=from=acme/uv,target=/uv make
+run --mount=type=bind,source=go.mod,target=go.mod \
+  # a comment
+  --mount=src=./lib,target=lib go mod download
+RUN cat <<-"END" >/a
+RUN --mount=target=. is only text
+	END
+RUN --mount=target=. go build
+`
+	keys := func(text, changed string) []string {
+		dir := fstest.MapFS{"go.mod": {}, "lib/a": {}, "main.go": {}}
+		dir[changed] = &fstest.MapFile{Data: []byte("new")}
+		marked, err := buildcontext.AddCacheKeys(t.Context(), []byte(text), dir)
+		if err != nil || cacheKey.ReplaceAllString(string(marked), "") != text {
+			t.Fatalf("got the error %v, and\n%s", err, marked)
+		}
+		return cacheKey.FindAllString(string(marked), -1)
+	}
+	before := keys(dockerfile, "other")
+	for _, c := range []struct{ text, changed, want string }{
+		{dockerfile, "other", "[false false false]"},
+		{dockerfile, "main.go", "[false false true]"},
+		{dockerfile, "lib/a", "[true false true]"},
+		{strings.Replace(dockerfile, "only", "just", 1), "other", "[false true false]"},
+		{strings.ReplaceAll(dockerfile, "\n", "\r\n"), "other", "[false true false]"},
+	} {
+		var differs []bool
+		for i, key := range keys(c.text, c.changed) {
+			differs = append(differs, i >= len(before) || key != before[i])
+		}
+		if fmt.Sprint(differs) != c.want {
+			t.Errorf("with a change of %s, the keys differ in %v, want %s, for\n%s", c.changed, differs, c.want, c.text)
+		}
+	}
+}
+
+var cacheKey = regexp.MustCompile(`ARG cache_key_[0-9a-f]{16}=1\n`)
+
+func FuzzCacheKeysOnlyAddLines(f *testing.F) {
+	f.Add("RUN <<A <<B\na\nA\nB\nRUN --mount=from=\xff,src=../x \\\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		marked, err := buildcontext.AddCacheKeys(t.Context(), []byte(text), fstest.MapFS{"a": {}})
+		if err != nil || cacheKey.ReplaceAllString(string(marked), "") != cacheKey.ReplaceAllString(text, "") {
+			t.Errorf("%q gives %q and the error %v", text, marked, err)
 		}
 	})
 }

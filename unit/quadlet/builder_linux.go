@@ -71,7 +71,7 @@ func (r *Runner) Build(ctx context.Context, b unit.Build, o BuildOptions) (id st
 	if err := job.cache.begin(ctx); err != nil {
 		return "", err
 	}
-	id, err = job.run(ctx, output)
+	id, err = job.runWithPolicy(ctx, output)
 	ending := context.WithoutCancel(ctx)
 	if err != nil {
 		return "", errors.Join(err, job.cache.removeLeftovers(ending), job.cache.dropIfDiskIsFull(ending))
@@ -113,7 +113,11 @@ func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
 	if err := buildcontext.Extract(ctx, o.Context, j.path("context"), imagearchive.Guard(j.dir).Check); err != nil {
 		return fmt.Errorf("receive the context: %w", err)
 	}
-	err := errors.Join(os.WriteFile(j.path("Dockerfile"), j.Dockerfile, 0o600), os.WriteFile(j.path("ignore"), nil, 0o600))
+	dockerfile, err := buildcontext.AddCacheKeys(ctx, j.Dockerfile, os.DirFS(j.path("context")))
+	if err != nil {
+		return fmt.Errorf("read the context: %w", err)
+	}
+	err = errors.Join(os.WriteFile(j.path("Dockerfile"), dockerfile, 0o600), os.WriteFile(j.path("ignore"), nil, 0o600))
 	if err != nil {
 		return err
 	}
@@ -142,20 +146,23 @@ func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
 // localBase matches a line or a flag that names an image of this machine.
 var localBase = regexp.MustCompile(`(?i)(\bFROM\s+(--\S+\s+)*|=["']?)(localhost/|container-image://)`)
 
-// pullFlags come last, so that they win. "always" fails for a base that no registry has, and "newer" ignores a
-// registry that is down.
-func (j *buildJob) pullFlags() []string {
-	switch {
-	case !j.Pull:
-		return nil
-	case localBase.Match(j.Dockerfile), slices.ContainsFunc(j.Flags, localBase.MatchString):
-		return []string{"--pull=newer"}
+// runWithPolicy chooses the pull policy. "always" fails for a base that no registry has, and "newer" ignores a
+// registry that is down. So "newer" is only for a build with a base of this machine.
+func (j *buildJob) runWithPolicy(ctx context.Context, output io.Writer) (string, error) {
+	if !j.Pull {
+		return j.run(ctx, output)
 	}
-	return []string{"--pull=always"}
+	if !localBase.Match(j.Dockerfile) && !slices.ContainsFunc(j.Flags, localBase.MatchString) {
+		id, err := j.run(ctx, output, "--pull=always")
+		if err == nil || !strings.Contains(err.Error(), "docker://localhost/") { // a short name may mean a local image
+			return id, err
+		}
+	}
+	return j.run(ctx, output, "--pull=newer")
 }
 
 // run returns the ID of the image.
-func (j *buildJob) run(ctx context.Context, output io.Writer) (string, error) {
+func (j *buildJob) run(ctx context.Context, output io.Writer, flags ...string) (string, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, buildTimeout, fmt.Errorf("the build has not ended in %v", buildTimeout))
 	defer cancel()
 	ctx, stop := context.WithCancelCause(ctx)
@@ -163,8 +170,9 @@ func (j *buildJob) run(ctx context.Context, output io.Writer) (string, error) {
 	killed, kill := context.WithCancel(context.WithoutCancel(ctx))
 	defer kill()
 	log := &buildLog{w: output, onError: stop}
-	cmd := command.New(killed, slices.Concat([]string{"podman", "build"}, j.flags, j.Flags, j.pullFlags(), []string{j.path("context")})...)
-	cmd.Env = append(cmd.Environ(), j.env...)
+	cmd := command.New(killed, slices.Concat([]string{"podman", "build"}, j.flags, j.Flags, flags, []string{j.path("context")})...)
+	isNotifySocket := func(variable string) bool { return strings.HasPrefix(variable, "NOTIFY_SOCKET=") } // a step is no service
+	cmd.Env = append(slices.DeleteFunc(cmd.Environ(), isNotifySocket), j.env...)
 	cmd.Stdout = log
 	cmd.Stderr = log
 	cmd.WaitDelay = time.Second
@@ -231,11 +239,15 @@ type buildLog struct {
 	tail    []byte
 }
 
+// stepDump matches the end of Podman's error for an unknown instruction. It has the values of the build arguments.
+var stepDump = regexp.MustCompile(` &imagebuilder\.Step\{.*`)
+
 func (l *buildLog) Write(p []byte) (int, error) {
 	const maxTail = 8 << 10
-	l.tail = append(l.tail, p...)
+	text := stepDump.ReplaceAll(p, nil)
+	l.tail = append(l.tail, text...)
 	l.tail = l.tail[max(0, len(l.tail)-maxTail):]
-	if _, err := l.w.Write(p); err != nil { // Podman must not die of a closed pipe
+	if _, err := l.w.Write(text); err != nil { // Podman must not die of a closed pipe
 		l.onError(fmt.Errorf("write the output: %w", err))
 	}
 	return len(p), nil

@@ -27,7 +27,7 @@ func TestAProjectIsBuiltOnceAndFailsOverWithoutARegistry(t *testing.T) {
 	const (
 		get     = "get() { curl -sf -m 2 10.77.0.2:8080/$1 || curl -sf -m 2 10.77.0.3:8080/$1; }; "
 		memory  = "awk '/VmHWM/ {print int($2 / 1024)}' /proc/$(systemctl show -P MainPID strake)/status"
-		nothing = "ps -e -o args= | grep -c '^busybox sleep 777'; podman ps -aq --external | wc -l; find /var/lib/containers/storage/strake-tmp -type f | wc -l"
+		nothing = "ps -e -o args= | grep -c '^busybox sleep 777'; podman ps -a --external | grep -c working-container; find /var/lib/containers/storage -path '*/strake-tmp/*' -type f | wc -l"
 	)
 
 	t.Log("the first apply")
@@ -53,15 +53,19 @@ $ echo v2 >shop/index.html && fleetctl apply shop/deploy && `+get+`get && get ru
 Using cache
 ^rollout of shop-web.container complete$
 ^v2$
+$ fleetctl cordon m1
+# The machine that gets the request now passes the build on.
 $ sed -i 's/^COPY \. /COPY --link . /' fresh/Dockerfile && ! fleetctl apply fresh/deploy
-^Error applying units: compose.yaml: line 3: service web: the build of localhost/shop-web for amd64 has failed, so nothing was changed: on m1: .*COPY --link is not supported.*docker save IMAGE \| fleetctl image load$
+^Error applying units: compose.yaml: line 3: service web: the build of localhost/shop-web for amd64 has failed, so nothing was changed: on m[23]: .*COPY --link is not supported.*docker save IMAGE \| fleetctl image load$
 $ sed -i 's/^COPY --link.*/RUN echo asleep; busybox sleep 777/' fresh/Dockerfile && systemd-run -q --unit=slow -p StandardOutput=file:/root/slow fleetctl apply /root/fresh/deploy
 $ eventually grep -x '  asleep' slow
 $ systemctl kill -s INT slow
 $ eventually cat slow
 ^Interrupted. The build has ended, and nothing was changed.$`)
-	awaitOutput(t, m1, "("+nothing+") | xargs", "0 0 0")
-	run(t, m1, "/root/release.sh acme/base:2 base2")
+	for _, m := range cluster.machines {
+		awaitOutput(t, m, "("+nothing+") | xargs", "0 0 0")
+	}
+	run(t, m1, "fleetctl uncordon m1 && /root/release.sh acme/base:2 base2")
 	transcript(t, laptop, `
 $ fleetctl apply shop/deploy && fleetctl apply --pull shop/deploy && `+get+`get base
 \ANothing to change\n
@@ -75,6 +79,7 @@ $ fleetctl rollout undo shop-web.container shop-worker.container && `+get+`get &
 	id := strings.TrimSpace(run(t, laptop, "fleetctl cat shop-web.container | sed -n 's/^Own=.* amd64=//p'"))
 	const running = "podman inspect --format '{{.Image}}' shop-web-1 shop-worker-1 | uniq"
 	cluster.on("shop-web", running, id)
+	cluster.on("shop-web", "podman healthcheck run shop-web-1 && echo healthy", "healthy")
 	lost := cluster.indexOf("shop-web")
 	for _, m := range cluster.machines {
 		awaitOutput(t, m, "grep -rlsa -D skip private-key-of-the-shop /run /tmp /var/tmp /var/lib/strake /var/lib/fleet /var/lib/containers", "")
@@ -88,13 +93,14 @@ $ fleetctl rollout undo shop-web.container shop-worker.container && `+get+`get &
 func TestTheCacheOfBuildsHasAnEnd(t *testing.T) {
 	s := bootSite(t, 1, "reboot: {enabled: false}\n")
 	m := s.machines[0]
-	run(t, m, "/root/strake up && "+makeImage)
+	run(t, m, "mount -t tmpfs -o size=400m disk /var/lib/containers && /root/strake up && "+makeImage)
 	write(t, m, "/root/app/compose.yaml", `
 services:
   base: {build: {dockerfile_inline: "FROM localhost/web\nRUN echo base >/www/base"}, image: base, scale: 0}
   web: {build: ., init: true, x-fleet: {HealthGrace: 1s}}
 `)
-	write(t, m, "/root/app/Dockerfile", "FROM base AS tools\nRUN --mount=type=cache,target=/cache echo >/cache/kept\nFROM base\nCOPY --from=tools /www/base /www/index.html\n")
+	write(t, m, "/root/app/Dockerfile", "FROM base AS tools\nRUN --mount=type=cache,target=/cache echo >/cache/kept\nFROM base\nCOPY --from=tools /www/base /www/index.html\n"+
+		"ARG A=1\nRUN <<END\ntrue\necho one >/www/text\nEND\n")
 	const (
 		cache  = "/var/lib/containers/storage/strake-build"
 		layers = "echo $(podman images | grep -c strake-cache) $(podman images -q --filter dangling=true | wc -l) $(find " + cache + " -name kept | wc -l)"
@@ -102,6 +108,11 @@ services:
 	transcript(t, m, `
 $ fleetctl apply app && podman exec app-web-1 wget -qO - http://127.0.0.1/ && `+layers+`
 ^base\n2 1 1$
+$ sed -i s/one/two/ app/Dockerfile && fleetctl apply app && podman exec app-web-1 busybox cat /www/text
+# Podman's own cache would overlook this change.
+^two$
+$ cp -r app typo && printf 'ARG KEY=hunter2\nCOPYY a b\n' >>typo/Dockerfile && ! fleetctl apply --name app typo >log 2>&1 && tail -n 1 log && ! grep 'Error.*hunter2' log
+Unknown instruction: "COPYY";
 $ fleetctl apply --pull app
 ^Nothing to change: the build has given the same image$
 $ cp -r app slow && echo 'RUN echo asleep; busybox sleep 777' >>slow/Dockerfile && systemd-run -q --unit=slow -p StandardOutput=file:/root/log fleetctl apply --name app /root/slow
@@ -110,12 +121,20 @@ $ systemctl kill -s KILL strake
 $ eventually test $(ps -e -o args= | grep -c '^busybox sleep 777')$(podman ps -aq --external | wc -l) = 01
 # The next daemon ends the step of a build that a crash has left.
 $ eventually `+layers+`
-^2 1 1$
+^2 [1-9] 1$
 $ for tag in $(podman images --format '{{.Repository}}:{{.Tag}}' | grep strake-cache); do podman tag $tag ${tag%:*}:1000 && podman untag $tag $tag; done
 $ touch -d '15 days ago' `+cache+`/*/last && systemctl restart strake
 $ eventually `+layers+`
 # The layers themselves are not old yet.
-^0 1 0$
+^0 [1-9] 0$
+$ eventually fleetctl list-units
+$ sed -i 's/^RUN echo asleep.*/RUN busybox dd if=\/dev\/zero of=\/big bs=1M count=200; busybox sleep 777/' slow/Dockerfile && ! fleetctl apply --name app slow
+nothing was changed: on m1: .*no space left
+$ `+layers+` && fallocate -l $(($(df --output=avail -B1 /var/lib/containers | tail -n 1) - 30000000)) /var/lib/containers/full && systemctl restart strake
+^1 [1-9] [01]$
+$ eventually `+layers+`
+^0 0 0$
+$ rm /var/lib/containers/full
 $ eventually fleetctl list-units
 $ fleetctl apply app 2>/dev/null
 \ANothing to change\n\z`)
