@@ -80,6 +80,7 @@ func TestAnIgnoreFileThatWouldMatchNothingIsRefused(t *testing.T) {
 		"\xff\xfe*\x00.\x00p\x00": "UTF-16",
 		"*.pem\r.env\r":           "carriage return",
 		"a\n\n[z\n":               `line 3: "[z" is not a valid pattern`,
+		"# \xfc\nschl\xfcssel\n":  "line 2",
 		"a\n!\n":                  "line 2",
 	} {
 		if _, err := buildcontext.ParseIgnore([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {

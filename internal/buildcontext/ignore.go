@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
@@ -17,22 +17,31 @@ type Ignore struct {
 	matcher *patternmatcher.PatternMatcher
 }
 
-var loneReturn = regexp.MustCompile(`\r[^\r\n]`)
+// CheckText refuses a Dockerfile or an ignore file in an encoding that Docker and Podman would misread.
+func CheckText(text []byte) error {
+	switch line := bytes.TrimSpace(text); {
+	case bytes.IndexByte(text, 0) >= 0:
+		return errors.New("the file is not in UTF-8, but perhaps in UTF-16: save it as UTF-8")
+	case bytes.IndexByte(line, '\r') >= 0 && bytes.IndexByte(line, '\n') < 0:
+		return errors.New("its lines end with only a carriage return: save the file with LF or CRLF")
+	}
+	return nil
+}
 
-// ParseIgnore reads a .dockerignore file. It refuses the encodings in which no pattern would match, because the
+// ParseIgnore reads a .dockerignore file. It refuses the encodings in which a pattern cannot match, because the
 // build would then get the files that the author has meant to keep.
 func ParseIgnore(text []byte) (*Ignore, error) {
-	if bytes.IndexByte(text, 0) >= 0 {
-		return nil, errors.New("the file is not in UTF-8, but perhaps in UTF-16: save it as UTF-8")
-	}
-	if loneReturn.Match(text) {
-		return nil, errors.New("a line ends with only a carriage return: save the file with LF or CRLF")
+	if err := CheckText(text); err != nil {
+		return nil, err
 	}
 	patterns, err := ignorefile.ReadAll(bytes.NewReader(text))
 	if err != nil {
 		return nil, err
 	}
 	for _, pattern := range patterns {
+		if !utf8.ValidString(pattern) {
+			return nil, fmt.Errorf("line %d: %q is not in UTF-8: save the file as UTF-8", lineOf(text, pattern), pattern)
+		}
 		if !isValid(pattern) {
 			return nil, fmt.Errorf("line %d: %q is not a valid pattern", lineOf(text, pattern), pattern)
 		}

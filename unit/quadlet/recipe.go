@@ -238,6 +238,9 @@ func findBuildFiles(folder fs.FS, dir string, p podman.Part, isCompose bool) (f 
 	if err != nil {
 		return f, reason(candidates[0], err)
 	}
+	if err := buildcontext.CheckText(f.text); err != nil {
+		return f, fmt.Errorf("%s: %w", f.dockerfile, err)
+	}
 	f.ignore, err = readIgnore(folder, f, path.Join(dir, p.Get("IgnoreFile")), p.Get("IgnoreFile") != "", isCompose)
 	return f, err
 }
