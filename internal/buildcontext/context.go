@@ -106,7 +106,8 @@ func (c Context) read(ctx context.Context, archive *tar.Writer) (string, error) 
 		}
 		defer f.Close()
 		n, err := io.CopyBuffer(io.MultiWriter(archive, hashed), cancelable{ctx, f}, buffer)
-		if errors.Is(err, tar.ErrWriteTooLong) || err == nil && n != h.Size {
+		hasShrunk := err == nil && n < h.Size
+		if hasShrunk || errors.Is(err, tar.ErrWriteTooLong) {
 			return fmt.Errorf("%s: %w", h.Name, ErrChanged)
 		}
 		return err
@@ -143,7 +144,8 @@ func (w *walker) walkFolder(ctx context.Context, dir string, parent patternmatch
 		if !isIgnored {
 			err = w.add(name)
 		}
-		if err == nil && e.IsDir() && (!isIgnored || w.Ignore.hasExceptionBelow(name)) {
+		mayHaveFiles := !isIgnored || w.Ignore.hasExceptionBelow(name)
+		if err == nil && e.IsDir() && mayHaveFiles {
 			if isIgnored {
 				w.pending = append(w.pending, name)
 			}

@@ -93,7 +93,9 @@ func (c *Client) BuildSources(ctx context.Context, ids []string) (map[string][]s
 }
 
 func explainBuild(err error) error {
-	if e, ok := errors.AsType[*Error](err); isUnknownRoute(err) || ok && e.Code == http.StatusNotImplemented {
+	e, ok := errors.AsType[*Error](err)
+	lacksBuilder := ok && e.Code == http.StatusNotImplemented
+	if lacksBuilder || isUnknownRoute(err) {
 		return fmt.Errorf("%s: %w", noBuilder, errors.ErrUnsupported)
 	}
 	return err

@@ -210,7 +210,9 @@ func (b *builds) findPulled(ctx context.Context, units []Unit, canBuild bool) (m
 			pulled[r] = true
 		case !runs(r.Image):
 			_, err := b.client.PullImages(ctx, "", units[0].Unit)
-			if e, ok := errors.AsType[*api.Error](err); err != nil && (!ok || e.Code != http.StatusBadGateway) {
+			e, ok := errors.AsType[*api.Error](err)
+			pullHasFailed := ok && e.Code == http.StatusBadGateway
+			if err != nil && !pullHasFailed {
 				return nil, fmt.Errorf("%s: pull %s: %w", units[0].Name, r.Unless, err)
 			}
 			pulled[r] = err == nil

@@ -412,6 +412,27 @@ func TestABuildFileThatDependsOnItsMachineStaysInTheUnit(t *testing.T) {
 	})
 }
 
+func TestABuildThatCannotWorkIsRefusedEarly(t *testing.T) {
+	inWorkshop(t, func(w *workshop) {
+		w.write("app/Dockerfile", "FROM shop-b", "b/Dockerfile", "FROM shop-a", "wide/Dockerfile", "F\x00R\x00", "bad/Dockerfile", "FROM a", "bad/.dockerignore", "a\n[z", "../other/Dockerfile", "FROM a")
+		w.ok(os.Symlink("../other", w.dir+"/link"))
+		for services, want := range map[string]string{
+			"a: {build: 'https://example.com/app.git'}":     "line 1: service a: build: the context https://example.com/app.git is no folder",
+			"a: {build: {context: app, dockerfile: Other}}": "app/Other does not exist",
+			"a: {build: {context: app, ssh: [default]}}":    "docker save IMAGE | fleetctl image load",
+			"a: {build: app}, b: {build: b}":                "the builds need each other as a base",
+			"a: {build: wide}":                              "wide/Dockerfile: the file is not in UTF-8",
+			"a: {build: bad}":                               "bad/.dockerignore: line 2",
+			"a: {build: link}":                              "link is a link to ../other",
+		} {
+			w.write("compose.yaml", "services: {"+services+"}")
+			if _, err := w.plan(plain); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s gives the error %v, want %q", services, err, want)
+			}
+		}
+	})
+}
+
 func TestOnlyAnAdminBuilds(t *testing.T) {
 	store := memory.New()
 	defer store.Close()

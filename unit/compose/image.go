@@ -202,7 +202,8 @@ func (s service) addBases(f *file, dockerfile string) {
 		want, err := fullName(m[1])
 		for _, name := range slices.Sorted(maps.Keys(services)) {
 			image, _ := fullName(cmp.Or(services[name].Image, s.stem(name))) // an invalid name is no base
-			if err == nil && image == want && services[name].Build != nil && name != s.c.Name {
+			isOtherBuild := services[name].Build != nil && name != s.c.Name
+			if err == nil && image == want && isOtherBuild {
 				bases[m[1]] = name
 			}
 		}

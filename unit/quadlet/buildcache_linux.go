@@ -75,11 +75,8 @@ func (c buildCache) begin(ctx context.Context) error {
 	return errors.Join(os.WriteFile(c.path("last"), nil, 0o600), os.WriteFile(c.path("running"), []byte(strings.Join(others, " ")), 0o600))
 }
 
-// keep notes the end of a build, and holds its image in place of the last one with that name.
+// keep holds an image in place of the last one with that name.
 func (c buildCache) keep(ctx context.Context, name, id string) error {
-	if err := os.Remove(c.path("running")); err != nil {
-		return err
-	}
 	repository := cacheRepository + shortName(name)
 	tag := fmt.Sprint(repository, ":", time.Now().Unix())
 	if _, err := command.Output(ctx, podmanTimeout, "podman", "tag", id, tag); err != nil {
@@ -88,8 +85,8 @@ func (c buildCache) keep(ctx context.Context, name, id string) error {
 	return untagCache(ctx, func(other string, _ time.Time) bool { return other != tag && strings.HasPrefix(other, repository+":") })
 }
 
-// removeLeftovers cleans up after a build that has not ended well. A Podman that is killed leaves its step
-// running, and keeps its containers.
+// removeLeftovers cleans up after a build whose Podman was killed. Its step still runs, and its containers
+// are the ones missing from the file "running".
 func (c buildCache) removeLeftovers(ctx context.Context) error {
 	others, err := os.ReadFile(c.path("running"))
 	if errors.Is(err, os.ErrNotExist) {
@@ -109,6 +106,11 @@ func (c buildCache) removeLeftovers(ctx context.Context) error {
 			return fmt.Errorf("remove the containers of a build: %w", err)
 		}
 	}
+	return c.end()
+}
+
+// end notes the end of a build, and removes its temporary files.
+func (c buildCache) end() error {
 	entries, err := os.ReadDir(c.dir)
 	for _, e := range entries {
 		if e.Name() != "last" && !strings.HasPrefix(e.Name(), "buildah-cache") {

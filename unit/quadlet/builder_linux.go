@@ -73,10 +73,14 @@ func (r *Runner) Build(ctx context.Context, b unit.Build, o BuildOptions) (id st
 	}
 	id, err = job.runWithPolicy(ctx, output)
 	ending := context.WithoutCancel(ctx)
-	if err != nil {
-		return "", errors.Join(err, job.cache.removeLeftovers(ending), job.cache.dropIfDiskIsFull(ending))
+	end := job.cache.end
+	if job.wasKilled {
+		end = func() error { return job.cache.removeLeftovers(ending) }
 	}
-	return id, job.cache.keep(ending, b.Image, id)
+	if err != nil {
+		return "", errors.Join(err, end(), job.cache.dropIfDiskIsFull(ending))
+	}
+	return id, errors.Join(end(), job.cache.keep(ending, b.Image, id))
 }
 
 func (r *Runner) awaitBuildTurn(ctx context.Context, output io.Writer) (release func(), _ error) {
@@ -102,6 +106,8 @@ type buildJob struct {
 	cache buildCache
 	flags []string // beside those of the Build
 	env   []string
+
+	wasKilled bool // Podman could not clean up
 }
 
 func (j *buildJob) path(name string) string { return filepath.Join(j.dir, name) }
@@ -185,6 +191,7 @@ func (j *buildJob) run(ctx context.Context, output io.Writer, flags ...string) (
 	err := cmd.Run()
 	kill()
 	<-watched
+	j.wasKilled = cmd.ProcessState != nil && !cmd.ProcessState.Exited()
 	if ctx.Err() != nil {
 		return "", context.Cause(ctx)
 	}

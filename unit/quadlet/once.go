@@ -105,7 +105,8 @@ func useBuilt(options []unit.Option, recipes []*Recipe) (result []unit.Option) {
 		value := strings.Trim(podman.Option(o).Text(), `"`)
 		switch {
 		case o.Section == "Container" && o.Name == "Image":
-			if i := slices.IndexFunc(recipes, func(r *Recipe) bool { return value == r.File || value == r.Unless && value != "" }); i >= 0 {
+			i := slices.IndexFunc(recipes, func(r *Recipe) bool { return value == r.File || value == r.Unless })
+			if i >= 0 && value != "" {
 				o.Value = recipes[i].Image
 			}
 		case o.Section == "Unit" && slices.Contains([]string{"After", "BindsTo", "Requires", "Requisite", "Wants"}, o.Name):

@@ -132,7 +132,8 @@ func isPortable(o podman.Option, isCompose bool) bool {
 		return flagOfKey[o.Name] != "" || slices.Contains(others, o.Name)
 	case "Unit":
 		isOrder := o.Name == "After" || o.Name == "Wants"
-		return o.Name == "Description" || o.Name == "Documentation" || isOrder && strings.TrimSpace(o.Text()) == "network-online.target"
+		awaitsNetwork := isOrder && strings.TrimSpace(o.Text()) == "network-online.target"
+		return awaitsNetwork || o.Name == "Description" || o.Name == "Documentation"
 	case "Service":
 		return isCompose || o.Name == "TimeoutStartSec" || o.Name == "RemainAfterExit"
 	}
@@ -202,7 +203,8 @@ type buildFiles struct {
 
 // excludes reports whether a path of the folder is in the context, but ignored.
 func (f buildFiles) excludes(name string, isDir bool) bool {
-	if f.context != "." && !strings.HasPrefix(name, f.context+"/") || name == f.context {
+	isInside := f.context == "." || podman.Within(name, f.context)
+	if !isInside || name == f.context {
 		return false
 	}
 	return f.ignore.Excludes(strings.TrimPrefix(name, f.context+"/"), isDir)
@@ -290,6 +292,9 @@ func unquoteLines(lines []string) (text []byte, _ error) {
 // readFirst reads the first file that exists.
 func readFirst(folder fs.FS, names []string) (name string, text []byte, err error) {
 	for _, name = range names {
+		if err := checkLinks(folder, name); err != nil {
+			return name, nil, err
+		}
 		var dir fs.FS
 		if dir, err = openContext(folder, path.Dir(name)); err != nil {
 			continue
@@ -299,6 +304,17 @@ func readFirst(folder fs.FS, names []string) (name string, text []byte, err erro
 		}
 	}
 	return name, text, err
+}
+
+// checkLinks refuses a path that leaves the folder by a link. A path with ".." says so itself, and is allowed.
+func checkLinks(folder fs.FS, name string) error {
+	if !fs.ValidPath(name) {
+		return nil
+	}
+	if err := infolder.Check(folder, name); err != nil {
+		return fmt.Errorf("%w: name its target instead", err)
+	}
+	return nil
 }
 
 // openContext opens a directory. For a folder on disk, that may be outside, and has no generated files.
@@ -312,14 +328,13 @@ func openContext(folder fs.FS, name string) (fs.FS, error) {
 	if !isOnDisk && !fs.ValidPath(name) {
 		return nil, fmt.Errorf("%s is outside the folder", name)
 	}
-	if fs.ValidPath(name) {
-		if err := infolder.Check(folder, name); err != nil {
-			return nil, err
-		}
+	if err := checkLinks(folder, name); err != nil {
+		return nil, err
 	}
 	dir, err := fs.Sub(folder, name)
 	if isOnDisk {
-		dir, err = os.DirFS(filepath.Join(onDisk.Name(), filepath.FromSlash(name))), nil
+		dir = os.DirFS(filepath.Join(onDisk.Name(), filepath.FromSlash(name)))
+		err = nil
 	}
 	if err == nil {
 		_, err = fs.Stat(dir, ".")

@@ -38,10 +38,10 @@ $ ! ROLE=reader fleetctl apply shop/deploy
 this needs the role admin
 $ fleetctl apply -n shop/deploy; fleetctl diff shop/deploy 2>&1 | grep -c 'hunter2\|STEP'; fleetctl list-units --no-legend | wc -l
 \Abuild localhost/shop-web for amd64 from .. \(50.0 MB\)\nstart shop-web.container\nstart shop-worker.container\n0\n0\n\z
-$ fleetctl apply shop/deploy && `+get+`get && get tool && get base && get run >run
+$ fleetctl apply shop/deploy && `+get+`get && get tool && get base && get files && get run >run
 ^  Building on m1$
 ^  the step has run$
-^v1\ntool\nbase1$`)
+^v1\ntool\nbase1\n./.dockerignore ./Dockerfile ./assets/video ./index.html$`)
 	t.Logf("peak memory of the daemon that builds: %s MiB before, %s MiB after", strings.TrimSpace(before), strings.TrimSpace(run(t, m1, memory)))
 	transcript(t, m1, "\n$ test $("+memory+") -lt $(("+strings.TrimSpace(before)+" + 40))")
 
@@ -55,7 +55,7 @@ Using cache
 ^v2$
 $ fleetctl cordon m1
 # The machine that gets the request now passes the build on.
-$ sed -i 's/^COPY \. /COPY --link . /' fresh/Dockerfile && ! fleetctl apply fresh/deploy
+$ sed -i 's/^COPY keys/COPY --link keys/' fresh/Dockerfile && ! fleetctl apply fresh/deploy
 ^Error applying units: compose.yaml: line 3: service web: the build of localhost/shop-web for amd64 has failed, so nothing was changed: on m[23]: .*COPY --link is not supported.*docker save IMAGE \| fleetctl image load$
 $ sed -i 's/^COPY --link.*/RUN echo asleep; busybox sleep 777/' fresh/Dockerfile && systemd-run -q --unit=slow -p StandardOutput=file:/root/slow fleetctl apply /root/fresh/deploy
 $ eventually grep -x '  asleep' slow
