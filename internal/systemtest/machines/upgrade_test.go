@@ -20,10 +20,10 @@ import (
 // lastRelease is the commit of version 0.1.0.
 const lastRelease = "5ace910"
 
-var buildLastRelease = sync.OnceValues(func() ([]byte, error) { return buildRelease(lastRelease) })
+var buildLastRelease = sync.OnceValues(func() ([]byte, error) { return buildRelease(lastRelease, "strake") })
 
-// buildRelease returns the program strake of a commit.
-func buildRelease(commit string) ([]byte, error) {
+// buildRelease returns a program of a commit.
+func buildRelease(commit, name string) ([]byte, error) {
 	dir, err := os.MkdirTemp("", "strake-release")
 	if err != nil {
 		return nil, err
@@ -34,8 +34,8 @@ func buildRelease(commit string) ([]byte, error) {
 	// With older versions of golang.org/x, the compiler would have to build Pebble and most other modules again.
 	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && cat ../../../go.sum >>"$1/go.sum" &&
 		go mod edit $(awk '$1 ~ /^golang.org.x/ { print "-require=" $1 "@" $2 }' ../../../go.mod) "$1/go.mod" &&
-		go build -C "$1" -mod=mod -ldflags=-s -o program ./cmd/strake`
-	if out, err := exec.CommandContext(ctx, "sh", "-c", script, commit, dir).CombinedOutput(); err != nil {
+		go build -C "$1" -mod=mod -ldflags=-s -o program "./cmd/$2"`
+	if out, err := exec.CommandContext(ctx, "sh", "-c", script, commit, dir, name).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build %s: %w\n%s", commit, err, out)
 	}
 	return os.ReadFile(filepath.Join(dir, "program"))
@@ -43,7 +43,7 @@ func buildRelease(commit string) ([]byte, error) {
 
 // withRelease makes /root/strake the program of a commit. The present version is /root/new/strake.
 func withRelease(t *testing.T, commit string) func(*machinelab.Config) {
-	old, err := buildRelease(commit)
+	old, err := buildRelease(commit, "strake")
 	ok(t, err)
 	program := t.TempDir() + "/strake"
 	ok(t, os.WriteFile(program, old, 0o755))
