@@ -76,7 +76,7 @@ func isUnfinishedDir(parent *os.Root, name string, info fs.FileInfo, user *accou
 const copyBlock = 1024
 
 // isUnfinishedCopy reports whether a killed useradd may have left an entry of a home directory.
-// The argument content is that of the file in /etc/skel.
+// The argument content comes from the file in /etc/skel.
 func isUnfinishedCopy(home *os.Root, name string, info fs.FileInfo, content string, user *account) bool {
 	uid, _ := ownerOf(info)
 	switch {

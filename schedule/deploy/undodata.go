@@ -201,10 +201,8 @@ func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed 
 	}
 	groups, err := client.VolumeGroups(ctx)
 	for _, g := range groups {
-		reason := cmp.Or(g.Fault, g.Stuck)
-		if _, isUp := status.Machines[g.Machine]; !isUp {
-			reason = "its machine is down"
-		}
+		_, isUp := status.Machines[g.Machine]
+		reason := transition.WhyNoSnapshot(g, isUp)
 		isNewFile := func(u registry.Unit) bool {
 			u.Application = cmp.Or(p.applications[u.Name], p.before.units[u.Name].Application)
 			return u.DesiredState != registry.Inactive && transition.NeedsPoint(g, u)

@@ -51,8 +51,8 @@ func (r *rollouts) putBack(ctx context.Context, u registry.Unit, v registry.Unit
 	if err != nil {
 		return false, err
 	}
-	isSettled := u.Rollout == nil || u.Rollout.State == registry.RolloutComplete && u.Rollout.New == old
-	if !isSettled {
+	hasRolledBack := u.Rollout != nil && u.Rollout.State == registry.RolloutComplete && u.Rollout.New == old
+	if u.Rollout != nil && !hasRolledBack {
 		next := *u.Rollout
 		next.State = registry.RolloutComplete
 		next.Old = u.Hash

@@ -231,7 +231,7 @@ func backupAdvice(cause, volume string) string {
 	return "The cluster retries. To try at once, " + retry
 }
 
-// relevantRisks omits the second writer in a drill, whose data is apart from that of the old machines.
+// relevantRisks omits the second writer in a drill, which shares no data with the old machines.
 func (r Repository) relevantRisks(all []Risk) []Risk {
 	return slices.DeleteFunc(all, func(risk Risk) bool { return r.History.Drill && risk.Kind == RiskTwoWriters })
 }

@@ -20,7 +20,7 @@ type RecoveryPoint struct {
 	Volume string `json:"volume"`
 	// Machine is the ID of the machine that has the data. It is empty for a backup.
 	Machine string `json:"machineID,omitempty"`
-	// Name is that of the KeptData. It is empty for a copy and for a backup.
+	// Name names the KeptData. It is empty for a copy and for a backup.
 	Name string `json:"name,omitempty"`
 	// Updated has the units that the update has changed, for PointUpdate.
 	Updated []string `json:"updated,omitempty"`

@@ -19,7 +19,7 @@ import (
 //
 // A rollback to the previous file takes no snapshot, and changes no data.
 type Update struct {
-	// Before has all units that ran on the data. After has those that the update has changed or added.
+	// Before has all units that ran on the data. After has the units that the update has changed or added.
 	Before []UnitVersion `json:"before"`
 	After  []UnitVersion `json:"after"`
 	// RetryOf names the point from before the first try, if that try had failed. This point may have its damage.
@@ -111,11 +111,10 @@ func (l *Layout) planUndo(g VolumeGroup, update *Update) *Undo {
 			undo.Units = append(undo.Units, v)
 		}
 	}
+	g.Version = update.Before
 	for _, u := range l.sorted {
 		_, isOld := versionOf(update.Before, u.Name)
-		isRelated := u.Application != "" && hasApplication(update.Before, u.Application)
-		isUser := isRelated || slices.Contains(g.Units, u.Name)
-		if isOld || !isUser || u.DesiredState == Inactive {
+		if isOld || !g.Affects(u.Unit) || u.DesiredState == Inactive {
 			continue
 		}
 		next := UnitVersion{Unit: u.Name, Application: u.Application, State: u.DesiredState}

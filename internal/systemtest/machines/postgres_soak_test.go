@@ -77,7 +77,7 @@ func TestSoakOfPostgreSQL(t *testing.T) {
 }
 
 // TestSoakBackupsOfPostgreSQL makes pairs of backups. The first one meets files that checkpoints write. The second one
-// meets the same files at rest, and reads only those that have changed. With Copies=1 the source makes the backups, and
+// meets the same files at rest, and reads only the changed files. With Copies=1 the source makes the backups, and
 // else a holder.
 func TestSoakBackupsOfPostgreSQL(t *testing.T) {
 	for _, copies := range []string{"Copies=1", "Copies=2"} {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -108,11 +109,6 @@ func (p *Progress) err() error {
 
 // sourceFault returns why no backup of a group can have its last writes, or "".
 func sourceFault(l *registry.Layout, g registry.VolumeGroup) string {
-	if reason := cmp.Or(g.Fault, g.Stuck); reason != "" {
-		return reason
-	}
-	if source, isKnown := l.Names()[g.Machine]; !isKnown || source.Down {
-		return l.MachineName(g.Machine) + " is down"
-	}
-	return ""
+	source, isKnown := l.Names()[g.Machine]
+	return transition.WhyNoSnapshot(g, isKnown && !source.Down)
 }

@@ -51,7 +51,8 @@ func (k *Keeper) catchUp(ctx context.Context, id string, report func(int64)) err
 		begin := time.Now()
 		err := k.pull(ctx, id, true, report, func(string) error { return nil })
 		took := time.Since(begin)
-		if err != nil || took < quickRound || last > 0 && took > last*9/10 {
+		hasStalled := last > 0 && took > last*9/10
+		if err != nil || took < quickRound || hasStalled {
 			return err
 		}
 		last = took
@@ -89,6 +90,7 @@ func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, a
 	if err != nil {
 		return err
 	}
-	m.Group.Snapshot, m.Group.Time = origin, at.UTC()
+	m.Group.Snapshot = origin
+	m.Group.Time = at.UTC()
 	return k.Registry.SetMove(ctx, m)
 }

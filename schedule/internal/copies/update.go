@@ -41,7 +41,10 @@ func (k *Keeper) KeepPoints(ctx context.Context, u registry.Unit) error {
 		moves, errMoves := k.Registry.Moves(ctx)
 		groups, errGroups := k.Registry.VolumeGroups(ctx)
 		machines, errMachines := k.Registry.Machines(ctx)
-		if cmp.Or(errMoves, errGroups, errMachines) != nil { // the unit waits for the store, and does not fail
+		if err := cmp.Or(errMoves, errGroups, errMachines); err != nil { // the unit waits for the store, and does not fail
+			if pause == 0 {
+				k.Logger.Warn("an update waits for its recovery point, because the store fails", "unit", u.Name, "err", err)
+			}
 			continue
 		}
 		groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return !transition.NeedsPoint(g, u) })
@@ -65,10 +68,8 @@ func isPartOfUndo(u registry.Unit, moves []registry.Move) bool {
 // askForPoint lets the update go on without a point if the group can get none. The status has a problem for such a
 // group, and the update may be its cure.
 func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u registry.Unit, machines []registry.Machine) error {
-	reason := cmp.Or(g.Fault, g.Stuck)
-	if !slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == g.Machine }) {
-		reason = "its machine is down"
-	}
+	isUp := slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == g.Machine })
+	reason := transition.WhyNoSnapshot(g, isUp)
 	if reason == "" {
 		ctx, cancel := context.WithTimeout(ctx, pointLimit)
 		defer cancel()

@@ -167,7 +167,7 @@ func (p *Pool) device(ctx context.Context) (string, error) {
 
 var errNotOnImage = errors.New("a disk of the user hides the image")
 
-// checkOnImage fails unless the file system at the folder of the pool is that of the image.
+// checkOnImage fails unless the file system at the folder of the pool comes from the image.
 func (p *Pool) checkOnImage(ctx context.Context) error {
 	device, err := p.device(ctx)
 	if err != nil {

@@ -37,7 +37,7 @@ const (
 	filesTag    = "files:"    // the number of regular files in the folder
 	bytesTag    = "bytes:"    // the space that they take
 	savedTag    = "saved:"    // the time of the call, in Unix milliseconds
-	replacesTag = "replaces:" // the ID of a backup that has the same files, and does not name those that it lacks
+	replacesTag = "replaces:" // the ID of a backup that has the same files, and does not name the files that it lacks
 )
 
 // maxLacks bounds the command line of restic.

@@ -155,3 +155,12 @@ func IsAwaitedLoss(k registry.KeptData, epoch string) bool {
 func HasKept(g registry.VolumeGroup, snapshot string) bool {
 	return slices.ContainsFunc(g.Kept, func(k registry.KeptData) bool { return k.Snapshot == snapshot })
 }
+
+// WhyNoSnapshot returns why the machine with the data of a group can take no snapshot now, or "". A backup and a
+// point from before an update both need one.
+func WhyNoSnapshot(g registry.VolumeGroup, isMachineUp bool) string {
+	if !isMachineUp {
+		return "its machine is down"
+	}
+	return cmp.Or(g.Fault, g.Stuck)
+}
