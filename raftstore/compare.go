@@ -251,7 +251,8 @@ func (n *Node) askVoter(id uint64, applied LogPosition) *testimony {
 	}
 	// A voter that only lags behind catches up. But a leader never gets an entry that it lacks, and two members
 	// that lack each other's committed entries never meet again.
-	t.hasForked = t.Lacks && (t.Leads >= applied.Term || n.lacks(t.Applied))
+	cannotCatchUp := t.Leads >= applied.Term || n.lacks(t.Applied)
+	t.hasForked = t.Lacks && cannotCatchUp
 	return &t
 }
 
@@ -266,7 +267,8 @@ func (n *Node) answerQuestion(question []byte) Outcome {
 }
 
 func (n *Node) testify(asked LogPosition) testimony {
-	pos, status := n.position.Load(), n.Status()
+	pos := n.position.Load()
+	status := n.Status()
 	t := testimony{Applied: LogPosition{Index: pos.Index, Term: pos.Term}}
 	if status.Role == Leader {
 		t.Leads = status.Term
@@ -315,7 +317,8 @@ func judge(own testimony, answers []*testimony, voters int) verdict {
 		return count > voters/2
 	}
 	confirms := func(t *testimony) bool {
-		return !t.Lacks && (own.Hash == "" || t.hasHashOf(&own))
+		hasSameHash := own.Hash == "" || t.hasHashOf(&own)
+		return !t.Lacks && hasSameHash
 	}
 	if isMajority(confirms) {
 		return confirmed

@@ -1,7 +1,6 @@
 package raftstore
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/strakeproject/strake/internal/cause"
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -143,9 +143,12 @@ func (n *Node) verifyLog(ctx context.Context) error {
 		}
 		entries, readErr := n.cfg.Log.Entries(next, last+1, maxEntryBytes)
 		after, err := n.cfg.Log.State()
+		if err != nil {
+			return err
+		}
 		isTrimmed := after.Base.Index >= next
-		if err != nil || readErr != nil && !isTrimmed {
-			return cmp.Or(err, readErr)
+		if readErr != nil && !isTrimmed {
+			return readErr
 		}
 		next += uint64(len(entries))
 	}
@@ -204,7 +207,8 @@ type mark struct {
 func (n *Node) condemn(reason error) {
 	n.fail(reason) // first, because the disk may hang
 	n.checks.marked.Do(func() {
-		content, _ := json.Marshal(mark{Time: n.cfg.Now().UTC(), Reason: reason.Error()}) // cannot fail for this type
+		proof := cause.Innermost(reason, ErrCorrupt)
+		content, _ := json.Marshal(mark{Time: n.cfg.Now().UTC(), Reason: proof.Error()}) // cannot fail for this type
 		if err := n.cfg.FS.WriteFile(filepath.Join(n.cfg.Dir, markFile), content); err != nil {
 			n.log.Error("raftstore: failed to mark the data directory as corrupt", "err", err)
 		}
@@ -225,5 +229,5 @@ func checkMark(cfg *Config) error {
 	if json.Unmarshal(content, &m) != nil || m.Reason == "" {
 		return fmt.Errorf("%w: it has the mark %s", ErrCorrupt, path)
 	}
-	return detailed{ErrCorrupt, fmt.Sprintf("stopped for good at %s: %s", m.Time.Format(time.RFC3339), m.Reason)}
+	return detailed{ErrCorrupt, fmt.Sprintf("%s (stopped for good at %s)", m.Reason, m.Time.Format(time.RFC3339))}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/cause"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
@@ -64,6 +65,7 @@ func (c *controller) noteStart(ctx context.Context, err error) {
 		c.damage.Store(nil)
 		return
 	}
+	err = cause.Innermost(err, raftstore.ErrCorrupt)
 	if c.damage.Swap(&err) == nil {
 		c.cfg.Logger.Error("the data of the store is bad on this machine, replacing the member", "err", err)
 	}

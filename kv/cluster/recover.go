@@ -167,7 +167,8 @@ func (n *Node) planRecovery(ctx context.Context, machines []trust.Machine) (r re
 				r.corrupt = append(r.corrupt, m)
 			}
 			if s.Readable.after(readable) {
-				bestDamaged, readable = m, s.Readable
+				bestDamaged = m
+				readable = s.Readable
 			}
 		case s.Position == position{}:
 			r.empty = append(r.empty, m)

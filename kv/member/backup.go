@@ -49,7 +49,8 @@ func copyDir(ctx context.Context, from string, to Config, check func(*Config, co
 	for attempt := 1; ; attempt++ {
 		retry, err := to.copyOnce(ctx, src.memberDir())
 		if err == nil {
-			retry, err = false, check(&to, ctx)
+			retry = false
+			err = check(&to, ctx)
 		}
 		if err == nil {
 			return nil

@@ -3,7 +3,9 @@ package member_test
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/member"
+	"github.com/strakeproject/strake/kv/mvcc"
 	"github.com/strakeproject/strake/raftstore"
 )
 
@@ -93,4 +96,37 @@ func benchMembers(b *testing.B, n int) *member.Member {
 	}
 	b.Fatal("no leader")
 	return nil
+}
+
+// BenchmarkVerify reads a store of 256 MiB while one caller writes. It reports the slowest write during the pass,
+// and during as long a time without one.
+func BenchmarkVerify(b *testing.B) {
+	m, random := benchMembers(b, 1), rand.New(rand.NewPCG(0, 0))
+	mustDo(b, m.WaitLevel(b.Context(), kv.MaxLevel))
+	for i := range 1 << 16 {
+		_, err := m.V3().Put(b.Context(), mvcc.Put{Key: fmt.Append(nil, i), Value: []byte(noise(random, 4<<10))})
+		mustDo(b, err)
+	}
+	mustDo(b, m.V3().Defragment(b.Context()))
+	slowestWrite := func(during func()) (slowest time.Duration) {
+		ctx, cancel := context.WithCancel(b.Context())
+		go func() { during(); cancel() }()
+		for i := 0; ctx.Err() == nil; i++ {
+			begin := time.Now()
+			benchSet(b, m, i, "v")
+			slowest = max(slowest, time.Since(begin))
+		}
+		return slowest
+	}
+	var with []time.Duration
+	for b.Loop() {
+		with = append(with, slowestWrite(func() {
+			if err := m.Verify(b.Context()); err != nil {
+				b.Error(err)
+			}
+		}))
+	}
+	without := slowestWrite(func() { time.Sleep(b.Elapsed()) })
+	b.ReportMetric(slices.Max(with).Seconds()*1000, "ms-slowest-write")
+	b.ReportMetric(without.Seconds()*1000, "ms-slowest-write-without")
 }

@@ -67,7 +67,9 @@ func (c *Config) salvage(ctx context.Context, source *Config) (losses []string, 
 	isLogWhole := len(whole) > 0 && len(whole) == len(entries) && logStart.Index+uint64(len(whole)) >= base.Index
 	switch {
 	case isLogWhole: // the log alone gives the state without a loss
-		base, rest, losses = logStart, whole, nil
+		base = logStart
+		rest = whole
+		losses = nil
 		if err := os.RemoveAll(c.memberDir()); err != nil {
 			return nil, err
 		}

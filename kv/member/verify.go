@@ -18,7 +18,7 @@ func (m *Member) Integrity() raftstore.Integrity { return m.node.Integrity() }
 
 // readError makes a client try another member after a read has met damage. This member is about to end.
 func readError(err error) error {
-	if err != nil && stored.IsDamage(err) {
+	if stored.IsDamage(err) {
 		return storeError(errors.Join(raftstore.ErrStopped, raftstore.ErrCorrupt))
 	}
 	return err

@@ -31,7 +31,8 @@ func (section) Repair(db *pebble.DB, _ *state.Meta) (dropped []string, err error
 	if err != nil {
 		return nil, err
 	}
-	h.size, h.keys = 0, 0
+	h.size = 0
+	h.keys = 0
 	orphans := 0
 	err = stored.Scan(db, []byte{tableCurrent}, tableEnd(tableCurrent), func(at, record []byte) (bool, error) {
 		v, err := decodeRecord(at[1:], record)
@@ -56,6 +57,7 @@ func (section) Repair(db *pebble.DB, _ *state.Meta) (dropped []string, err error
 	if orphans > 0 {
 		dropped = []string{fmt.Sprintf("%d v3 keys are dropped, because their lease is lost", orphans)}
 	}
-	h.compacted, h.cleaned = h.revision, h.revision
+	h.compacted = h.revision
+	h.cleaned = h.revision
 	return dropped, errors.Join(err, db.Set(headKey, h.append(nil), pebble.NoSync))
 }

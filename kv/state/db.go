@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"path/filepath"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -196,7 +197,9 @@ func options(fsys vfs.FS, f *failure) *pebble.Options {
 		Logger:             engineLogger{f},
 		EventListener: &pebble.EventListener{
 			BackgroundError: f.report,
-			DataCorruption:  func(info pebble.DataCorruptionInfo) { f.report(fmt.Errorf("%s: %w", info.Path, info.Details)) },
+			DataCorruption: func(info pebble.DataCorruptionInfo) {
+				f.report(fmt.Errorf("%s: %w", filepath.Base(info.Path), info.Details))
+			},
 		},
 	}
 	for i := range o.Levels {

@@ -177,8 +177,9 @@ func checkpointError(err error) error {
 // openError is asDamage for an error of Pebble's Open. Pebble does not mark all its complaints about files, such
 // as a missing table. So each error counts, unless it comes from the system or from the lock.
 func openError(fsys vfs.FS, dir string, err error) error {
-	_, isFromSystem := errors.AsType[syscall.Errno](err)
-	if isFromSystem && !errors.Is(err, fs.ErrNotExist) || errors.Is(err, pebble.ErrDBDoesNotExist) {
+	_, hasErrno := errors.AsType[syscall.Errno](err)
+	isFromSystem := hasErrno && !errors.Is(err, fs.ErrNotExist)
+	if isFromSystem || errors.Is(err, pebble.ErrDBDoesNotExist) {
 		return err
 	}
 	lock, lockErr := pebble.LockDirectory(dir, fsys)

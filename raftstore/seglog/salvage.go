@@ -50,7 +50,9 @@ func (seg *segment) salvage(entries []raftstore.LogEntry) []raftstore.LogEntry {
 		if isValid {
 			payload, next, isValid = r.payload(seg.data)
 		}
-		if at > synced && r.prev != prev || at >= synced && !isValid {
+		isLeftOver := at > synced && r.prev != prev
+		isTorn := at >= synced && !isValid
+		if isLeftOver || isTorn {
 			break
 		}
 		if !isValid {
@@ -61,7 +63,8 @@ func (seg *segment) salvage(entries []raftstore.LogEntry) []raftstore.LogEntry {
 		if r.kind == kindGroup && g.decode(payload, at+recordHeaderSize, 0) == nil {
 			entries = seg.appendGroup(entries, &g)
 		}
-		at, prev = next, r.sum
+		at = next
+		prev = r.sum
 	}
 	return entries
 }

@@ -28,11 +28,16 @@ func (n *Node) recentDamage() (d cluster.Damage, found bool) {
 func describeDamage(name string, d cluster.Damage) string {
 	switch {
 	case !d.Salvaged:
-		return fmt.Sprintf("%s has given up its data of the store, which was bad: %s", name, d.Reason)
+		return fmt.Sprintf("%s has given up its data of the store: %s", name, d.Reason)
 	case len(d.Losses) == 0:
 		return fmt.Sprintf("the store was recovered from damaged data on %s, and no key was lost", name)
 	}
-	return fmt.Sprintf("the store was recovered from damaged data on %s: %s", name, strings.Join(d.Losses, "; "))
+	const maxLosses = 3
+	losses := strings.Join(d.Losses[:min(len(d.Losses), maxLosses)], "; ")
+	if more := len(d.Losses) - maxLosses; more > 0 {
+		losses += fmt.Sprintf("; and %d more in the file damage.json beside the old data", more)
+	}
+	return fmt.Sprintf("the store was recovered from damaged data on %s: %s", name, losses)
 }
 
 // recordDamage records each member that this machine has given up.
@@ -75,6 +80,13 @@ func (n *Node) damageWarnings() []registry.Notice {
 }
 
 func (m MachineStatus) isDamaged() bool { return m.StoreDamage != "" }
+
+// explainsFailure reports whether damageProblems has the cause of a finding that the store fails on a machine.
+func (s Status) explainsFailure(m MachineStatus, n registry.Notice) bool {
+	hasEndedQuorum := s.StoreErr != nil && slices.ContainsFunc(s.Machines, MachineStatus.isDamaged)
+	isAboutStore := n.Code == code.PartFailed && n.Subject == string(partStore)
+	return isAboutStore && (m.isDamaged() || hasEndedQuorum)
+}
 
 // damageProblems returns what is wrong with the data of the member on a machine.
 func (s Status) damageProblems(m MachineStatus) (all []registry.Notice) {

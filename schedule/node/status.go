@@ -212,7 +212,8 @@ func (s Status) machineProblems() (all []registry.Notice) {
 			text := fmt.Sprintf("%s runs a version that is too old for cluster level %d", m.Name, s.Level.Current)
 			all = append(all, machineProblem(code.VersionTooOld, m.Name, text, "Run: strake upgrade --only "+m.Name))
 		}
-		all = append(all, m.failures()...)
+		isExplained := func(n registry.Notice) bool { return s.explainsFailure(m, n) }
+		all = append(all, slices.DeleteFunc(m.failures(), isExplained)...)
 	}
 	return append(all, s.outdatedProblems()...)
 }
@@ -256,9 +257,6 @@ func (m MachineStatus) failures() (all []registry.Notice) {
 		advice[p.name] = p.advice
 	}
 	for _, p := range slices.Sorted(maps.Keys(m.Failures)) {
-		if p == partStore && m.isDamaged() { // damageProblems explains it
-			continue
-		}
 		reason := m.Failures[p]
 		if p == partFirewall {
 			reason, advice[p], _ = strings.Cut(reason, "\n")

@@ -200,7 +200,9 @@ func (r *reader) addGap(g Gap) {
 // Overlap returns the part of a range that is in one table of the database, without the byte of that table. An
 // empty bound of the result is open.
 func Overlap(from, to []byte, table byte) (first, last string, ok bool) {
-	if len(from) > 0 && from[0] > table || len(to) > 0 && to[0] < table {
+	beginsLater := len(from) > 0 && from[0] > table
+	endsEarlier := len(to) > 0 && to[0] < table
+	if beginsLater || endsEarlier {
 		return "", "", false
 	}
 	if len(from) > 0 && from[0] == table {
@@ -214,10 +216,7 @@ func Overlap(from, to []byte, table byte) (first, last string, ok bool) {
 
 // Describe names the keys between two results of Overlap.
 func Describe(keys, first, last string) string {
-	if first == "" && last == "" {
-		return "all " + keys
-	}
-	text := "the " + keys
+	text := keys
 	if first != "" {
 		text += fmt.Sprintf(" from %.100q", first)
 	}

@@ -45,8 +45,11 @@ func Scan(r pebble.Reader, lower, upper []byte, fn func(k, v []byte) (bool, erro
 
 // IsDamage reports whether Pebble has failed because of a wrong checksum or a missing file.
 func IsDamage(err error) bool {
+	if err == nil {
+		return false
+	}
 	if joined, ok := err.(interface{ Unwrap() []error }); ok { // Pebble does not look into these
 		return slices.ContainsFunc(joined.Unwrap(), IsDamage)
 	}
-	return err != nil && (pebble.IsCorruptionError(err) || IsDamage(errors.Unwrap(err)))
+	return pebble.IsCorruptionError(err) || IsDamage(errors.Unwrap(err))
 }
