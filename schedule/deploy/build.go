@@ -462,7 +462,7 @@ func (b *builds) run(ctx context.Context, client *api.Client, build Build, o Wai
 	lines := &lineWriter{emit: func(line string) { o.report(Event{BuildOutput: line}) }}
 	image, err := client.Build(ctx, request, files, lines)
 	lines.flush()
-	files.Close()
+	_ = files.Close() // it ends the goroutine if the server has refused the context
 	if local := <-written; local != nil && !errors.Is(local, io.ErrClosedPipe) {
 		return "", local
 	}

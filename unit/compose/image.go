@@ -149,7 +149,7 @@ func (s service) buildPath(base, name string) (_ string, err error) {
 	clean := path.Join(base, filepath.ToSlash(local))
 	switch {
 	case strings.ContainsAny(clean, "%$:"):
-		return "", fmt.Errorf("the path %s must contain none of %%, $ and :", name)
+		return "", fmt.Errorf("the path %s must contain no %%, $ or colon", name)
 	case fs.ValidPath(clean):
 		return podman.Relative(clean), nil
 	}
