@@ -23,17 +23,18 @@ import (
 //  1. A member proposes Verifier.HashCommand after its start, after it has installed a snapshot, and when the
 //     last one is an interval old. The log entry with that command begins a round.
 //  2. Each member hashes its state as of that entry, in the background. It keeps only its latest round.
-//  3. Each member asks the voters for their testimonies: after a round, and after an election. It repeats
-//     the question until a majority confirms it, or proves it wrong; see judge.
+//  3. Each member asks the voters for their testimonies: at its start, after a round, and after an election.
+//     It repeats the question until a majority confirms it, or proves it wrong; see judge.
 //
 // A member judges only itself. The answers do not travel through the log, because a member with another
 // history may be unable to follow the log.
 type checks struct {
-	verifying wait.Mutex    // held by Verify
-	marked    sync.Once     // writes markFile
-	due       chan struct{} // capacity 1; wakes runComparisons
-	installed chan struct{} // capacity 1; a snapshot has replaced the state, and may have skipped a round
-	endHash   func()        // cancels the running hash; owned by the apply goroutine
+	verifying  wait.Mutex    // held by Verify
+	marked     sync.Once     // writes markFile
+	due        chan struct{} // capacity 1; wakes runComparisons
+	installed  chan struct{} // capacity 1; a snapshot has replaced the state, and may have skipped a round
+	mayReceive chan struct{} // closed by compareFirst
+	endHash    func()        // cancels the running hash; owned by the apply goroutine
 
 	mu        sync.Mutex
 	Integrity           // guarded by mu
@@ -176,7 +177,9 @@ const maxComparePause = 30 * time.Second
 func (n *Node) runComparisons() {
 	for pause := n.cfg.TickInterval; ; {
 		var retry <-chan time.Time
-		if isSettled := n.compare(); !isSettled {
+		pos := n.position.Load()
+		applied := LogPosition{Index: pos.Index, Term: pos.Term}
+		if v := n.compare(n.testify(applied), applied, 2*n.electionTimeout()); !v.isFinal() {
 			retry = time.After(pause)
 		}
 		select {
@@ -190,26 +193,28 @@ func (n *Node) runComparisons() {
 	}
 }
 
-// compare asks all voters once, and acts on the verdict. It reports whether a further question is needless.
-func (n *Node) compare() (isSettled bool) {
-	pos, ms := n.appliedPosition()
-	applied := LogPosition{Index: pos.Index, Term: pos.Term}
-	own := n.testify(applied)
-	answers := make([]*testimony, len(ms.Members))
-	var asking sync.WaitGroup
-	for i, m := range ms.Members {
-		switch {
-		case m.Learner:
-		case m.ID == n.id:
-			answers[i] = &own
-		default:
-			asking.Go(func() { answers[i] = n.askVoter(m.ID, applied) })
+// compareFirst compares a restarted member before it hears raft's messages. A member with another history may
+// have the longest log. It would win an election, and pass its entries on to the majority.
+func (n *Node) compareFirst() {
+	defer close(n.checks.mayReceive)
+	commit := n.raftLog.hard.GetCommit()
+	term, err := n.raftLog.Term(commit)
+	if err != nil || n.checkCommand(n.verifier.HashCommand()) != nil {
+		return
+	}
+	for {
+		// The others may still be hashing. Without a hash of its own, only another history gives a dispute.
+		own := testimony{}
+		v := n.compare(own, LogPosition{Index: commit, Term: term}, n.electionTimeout()/2) // no election is due earlier
+		if v != disputed || wait.Sleep(n.ctx, n.cfg.TickInterval) != nil {
+			return
 		}
 	}
-	asking.Wait()
-	answers = slices.DeleteFunc(answers, func(t *testimony) bool { return t == nil })
+}
 
-	v := judge(own, answers, ms.voters())
+// compare asks all voters about a committed entry, and acts on the verdict.
+func (n *Node) compare(own testimony, applied LogPosition, patience time.Duration) verdict {
+	v := n.askVoters(own, applied, patience)
 	switch v {
 	case otherHash:
 		n.condemn(fmt.Errorf("%w: at log entry %d, a majority of the members has other content than this one", ErrCorrupt, own.Round.Index))
@@ -219,7 +224,7 @@ func (n *Node) compare() (isSettled bool) {
 	default:
 		n.noteVerdict(own, v)
 	}
-	return v != undecided && v != disputed
+	return v
 }
 
 func (n *Node) noteVerdict(own testimony, v verdict) {
@@ -236,10 +241,38 @@ func (n *Node) noteVerdict(own testimony, v verdict) {
 	}
 }
 
-// askVoter returns nil if the voter does not answer.
-func (n *Node) askVoter(id uint64, applied LogPosition) *testimony {
-	ctx, cancel := context.WithTimeout(n.ctx, 2*n.electionTimeout())
+// askVoters returns as soon as the answers confirm this member, or prove it wrong.
+func (n *Node) askVoters(own testimony, applied LogPosition, patience time.Duration) verdict {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithTimeout(n.ctx, patience)
 	defer cancel()
+	ms := n.membership()
+	arrived := make(chan *testimony, len(ms.Members))
+	for _, m := range ms.Members {
+		switch {
+		case m.Learner:
+		case m.ID == n.id:
+			arrived <- &own
+		default:
+			asking.Go(func() { arrived <- n.askVoter(ctx, m.ID, applied) })
+		}
+	}
+	var answers []*testimony
+	v := undecided
+	for range ms.voters() {
+		if t := <-arrived; t != nil {
+			answers = append(answers, t)
+		}
+		if v = judge(own, answers, ms.voters()); v.isFinal() {
+			break
+		}
+	}
+	return v
+}
+
+// askVoter returns nil if the voter does not answer.
+func (n *Node) askVoter(ctx context.Context, id uint64, applied LogPosition) *testimony {
 	question, _ := json.Marshal(applied) // cannot fail for this type
 	outs, err := n.cfg.Transport.Forward(ctx, id, [][]byte{append([]byte{byte(callTestimony)}, question...)})
 	if err != nil || len(outs) != 1 || outs[0].Err != nil {
@@ -304,6 +337,8 @@ const (
 	otherHistory                // a majority has one hash, and has gone on without an entry that it has applied
 )
 
+func (v verdict) isFinal() bool { return v != undecided && v != disputed }
+
 // judge compares the testimony of a member with the answers of the voters, its own included. A majority has
 // each committed entry on its disks. So no majority lacks an entry that a healthy member has applied.
 func judge(own testimony, answers []*testimony, voters int) verdict {
@@ -323,15 +358,19 @@ func judge(own testimony, answers []*testimony, voters int) verdict {
 	if isMajority(confirms) {
 		return confirmed
 	}
+	lacks := func(t *testimony) bool { return t.Lacks }
 	result := undecided
 	for _, other := range answers {
 		differs := own.Hash != "" && other.Round == own.Round && other.Hash != own.Hash
+		// A majority with a leader goes on, even if its term is lower than the last one of this member.
+		leadsMajority := other.Leads > 0 && other.Lacks && isMajority(lacks)
+		hasGoneOn := other.hasForked || leadsMajority
 		switch {
 		case differs && isMajority(other.hasHashOf):
 			return otherHash
-		case other.hasForked && isMajority(func(t *testimony) bool { return t.Lacks && t.hasHashOf(other) }):
+		case hasGoneOn && isMajority(func(t *testimony) bool { return t.Lacks && t.hasHashOf(other) }):
 			return otherHistory
-		case differs || other.hasForked:
+		case differs || hasGoneOn:
 			result = disputed
 		}
 	}

@@ -312,6 +312,7 @@ func (n *Node) start(pos Position, id identity) (err error) {
 	n.unrecorded = make(map[uint64]uint64)
 	n.levelDue = make(chan struct{}, 1)
 	n.checks.installed = make(chan struct{}, 1)
+	n.checks.mayReceive = make(chan struct{})
 	n.checks.due = make(chan struct{}, 1)
 	n.recentlyActive = make(map[uint64]bool)
 	n.pos = pos
@@ -340,6 +341,7 @@ func (n *Node) launch() {
 		n.tasks.Go(n.runCompactor)
 	}
 	if n.verifier != nil {
+		n.tasks.Go(n.compareFirst)
 		n.tasks.Go(n.watchFailures)
 		n.tasks.Go(n.runVerify)
 		n.tasks.Go(n.runRounds)

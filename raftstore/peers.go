@@ -127,6 +127,9 @@ func (h handler) Receive(from uint64, data []byte) error {
 	if m.GetFrom() != from || m.GetTo() != h.n.id || m.GetType() == raftpb.MsgSnap || raft.IsLocalMsg(m.GetType()) || m.GetType() == raftpb.MsgProp {
 		return fmt.Errorf("%w: %s from %x to %x came from %x", ErrMismatch, m.GetType(), m.GetFrom(), m.GetTo(), from)
 	}
+	if h.n.verifier != nil {
+		<-h.n.checks.mayReceive
+	}
 	if h.n.ctx.Err() != nil {
 		return ErrStopped
 	}

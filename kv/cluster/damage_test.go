@@ -223,11 +223,15 @@ func (m *machine) image() (revert func()) {
 
 func TestTheMemberWithAnotherHistoryIsReplacedAndItsDataKept(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ lostWrites, lostElections, laterWrites int }{
-		"the others are ahead":          {lostWrites: 1, laterWrites: 50},
-		"the odd member is ahead":       {lostWrites: 50},
-		"the odd member has more terms": {lostWrites: 1, lostElections: 3, laterWrites: 50},
-		"it is ahead with more terms":   {lostWrites: 50, lostElections: 3},
+	for name, c := range map[string]struct {
+		lostWrites, lostElections, laterWrites int
+		isTrimmed                              bool
+	}{
+		"it is ahead and has trimmed its log": {lostWrites: 50, lostElections: 3, isTrimmed: true},
+		"the others are ahead":                {lostWrites: 1, laterWrites: 50},
+		"the odd member is ahead":             {lostWrites: 50},
+		"the odd member has more terms":       {lostWrites: 1, lostElections: 3, laterWrites: 50},
+		"it is ahead with more terms":         {lostWrites: 50, lostElections: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -250,6 +254,9 @@ func TestTheMemberWithAnotherHistoryIsReplacedAndItsDataKept(t *testing.T) {
 				}
 				for range c.lostWrites {
 					must(odd.Store().Set(ctx, "/owner", "alice", kv.SetOptions{}))
+				}
+				if c.isTrimmed {
+					s.trimLogs(odd)
 				}
 				each(stop, s.machines...)
 				reverts[0]()
