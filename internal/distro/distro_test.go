@@ -18,14 +18,18 @@ func TestTheAdviceFitsTheDistribution(t *testing.T) {
 		{ubuntu, podman + resolved + "usr/sbin/haproxy sbin/mkfs.btrfs usr/local/bin/restic", ""},
 		{ubuntu, resolved + "usr/sbin/mkfs.btrfs", "This machine lacks the programs for: containers, names of containers, init in containers, HTTPS, backups. " +
 			"To install them, run:\n    apt update && apt install aardvark-dns catatonit haproxy podman restic\n"},
-		{"ID=debian\nVERSION_ID=\"12\"\n", "usr/sbin/haproxy usr/sbin/mkfs.btrfs usr/bin/restic",
+		{
+			"ID=debian\nVERSION_ID=\"12\"\n", "usr/sbin/haproxy usr/sbin/mkfs.btrfs usr/bin/restic",
 			"Containers need Podman 4.9 or later, as in Debian 13 and Ubuntu 24.04. This system has an older one.\n" +
-				"This machine lacks the programs for: names of units. To install them, run:\n    apt update && apt install systemd-resolved\n"},
+				"This machine lacks the programs for: names of units. To install them, run:\n    apt update && apt install systemd-resolved\n",
+		},
 		{"ID=fedora\n", podman + resolved + "usr/bin/restic", "This machine lacks the programs for: HTTPS, copies. To install them, run:\n    dnf install btrfs-progs haproxy\n"},
 		{"ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n", podman + resolved + "usr/sbin/mkfs.btrfs", "Backups need restic, which is in the repository EPEL.\n" +
 			"This machine lacks the programs for: HTTPS. To install them, run:\n    dnf install haproxy\n"},
-		{"ID=opensuse-tumbleweed\nID_LIKE=\"opensuse suse\"\n", podman + resolved + "usr/sbin/haproxy usr/bin/restic",
-			"This machine lacks the programs for: copies. To install them, run:\n    zypper install btrfsprogs\n"},
+		{
+			"ID=opensuse-tumbleweed\nID_LIKE=\"opensuse suse\"\n", podman + resolved + "usr/sbin/haproxy usr/bin/restic",
+			"This machine lacks the programs for: copies. To install them, run:\n    zypper install btrfsprogs\n",
+		},
 		{"ID=flatcar\nID_LIKE=coreos\n", podman + resolved + "usr/sbin/mkfs.btrfs", "This machine lacks the programs for: HTTPS, backups. If you need them, install: haproxy restic\n"},
 	} {
 		root := fstest.MapFS{"etc/os-release": {Data: []byte(c.release)}}

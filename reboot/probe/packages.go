@@ -27,7 +27,10 @@ func RebootRequired(root string) Func {
 	libraries := &needrestart{root: root}
 	return All(NoUpgrade(root), func(ctx context.Context) error {
 		_, err := os.Stat(filepath.Join(root, "run/reboot-required"))
-		if exists(root, "run/reboot-needed") || err != nil && (d.needsReboot(ctx) || libraries.needsReboot(ctx)) {
+		if err == nil || exists(root, "run/reboot-needed") {
+			return nil
+		}
+		if d.needsReboot(ctx) || libraries.needsReboot(ctx) {
 			return nil
 		}
 		return err

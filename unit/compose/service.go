@@ -202,7 +202,9 @@ func (s service) addDependencies() {
 		}
 		d, key := s.c.DependsOn[name], "Unit.Wants"
 		isLink := slices.ContainsFunc(s.c.Links, func(link string) bool { return strings.HasPrefix(link+":", name+":") }) // the loader sets Restart
-		isNeeded := d.Required && (d.Condition != types.ServiceConditionStarted || d.Restart && !isLink)
+		hasCondition := d.Condition != types.ServiceConditionStarted
+		restartsTogether := d.Restart && !isLink
+		isNeeded := d.Required && (hasCondition || restartsTogether)
 		hasOurNetwork := s.c.NetworkMode == types.ServicePrefix+name
 		if isNeeded || hasOurNetwork {
 			key = "Unit.Requires"

@@ -195,7 +195,9 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 	switch {
 	case q.Format == 0 && q.isRunning(states):
 		return nil
-	case isCurrent && (q.Format >= recordFormat || q.isRunning(states)): // an upgrade does not touch a running unit
+	case isCurrent && q.isRunning(states): // an upgrade does not touch a running unit
+		return nil
+	case isCurrent && q.Format >= recordFormat:
 		return nil
 	}
 	return r.load(ctx, u)
