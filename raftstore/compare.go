@@ -57,8 +57,7 @@ type testimony struct {
 	Lacks bool
 	// Applied is the position of the voter's state.
 	Applied LogPosition
-	// Leads is the term in which the voter leads, or 0.
-	Leads uint64
+	Leads   bool
 
 	hasForked bool // set by the member that asks, see askVoter
 }
@@ -282,10 +281,8 @@ func (n *Node) askVoter(ctx context.Context, id uint64, applied LogPosition) *te
 	if json.Unmarshal(outs[0].Result, &t) != nil {
 		return nil
 	}
-	// A voter that only lags behind catches up. But a leader never gets an entry that it lacks, and two members
-	// that lack each other's committed entries never meet again.
-	cannotCatchUp := t.Leads >= applied.Term || n.lacks(t.Applied)
-	t.hasForked = t.Lacks && cannotCatchUp
+	// A voter that only lags behind catches up. Two members that lack each other's committed entries never do.
+	t.hasForked = t.Lacks && n.lacks(t.Applied)
 	return &t
 }
 
@@ -301,11 +298,8 @@ func (n *Node) answerQuestion(question []byte) Outcome {
 
 func (n *Node) testify(asked LogPosition) testimony {
 	pos := n.position.Load()
-	status := n.Status()
 	t := testimony{Applied: LogPosition{Index: pos.Index, Term: pos.Term}}
-	if status.Role == Leader {
-		t.Leads = status.Term
-	}
+	t.Leads = n.Status().Role == Leader
 	t.Lacks = n.lacks(asked) // last: a member that has applied the entry meanwhile has it
 	n.checks.mu.Lock()
 	defer n.checks.mu.Unlock()
@@ -362,8 +356,8 @@ func judge(own testimony, answers []*testimony, voters int) verdict {
 	result := undecided
 	for _, other := range answers {
 		differs := own.Hash != "" && other.Round == own.Round && other.Hash != own.Hash
-		// A majority with a leader goes on, even if its term is lower than the last one of this member.
-		leadsMajority := other.Leads > 0 && other.Lacks && isMajority(lacks)
+		// A majority with a leader goes on. The leader alone proves nothing: its disk may be the slowest.
+		leadsMajority := other.Leads && other.Lacks && isMajority(lacks)
 		hasGoneOn := other.hasForked || leadsMajority
 		switch {
 		case differs && isMajority(other.hasHashOf):

@@ -230,6 +230,7 @@ func TestAMemberFromAnOldImageReturnsWithoutAWrite(t *testing.T) {
 
 // A lineCounter counts the log lines that contain a text.
 type lineCounter struct {
+	t     *testing.T
 	text  string
 	count atomic.Int64
 }
@@ -237,6 +238,7 @@ type lineCounter struct {
 func (c *lineCounter) Write(line []byte) (int, error) {
 	if bytes.Contains(line, []byte(c.text)) {
 		c.count.Add(1)
+		c.t.Logf("%s", line)
 	}
 	return len(line), nil
 }
@@ -248,7 +250,7 @@ func TestNoHealthyMemberIsCondemned(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				disputes := &lineCounter{text: "other data"}
+				disputes := &lineCounter{t: t, text: "other data"}
 				c := newTunedCluster(t, 3, func(cfg *member.Config) {
 					cfg.VerifyInterval, cfg.CacheBytes, cfg.LogRetainBytes, cfg.LogCapBytes = 700*time.Millisecond, 4<<20, 32<<10, 32<<10
 					cfg.V3.Retention = time.Second
