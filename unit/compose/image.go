@@ -83,9 +83,6 @@ func (s service) addBuild(unless string) {
 	f.set("build", "ImageTag", "localhost/"+strings.ToLower(s.stem(s.c.Name)))
 	f.set("build dockerfile", "File", dockerfile)
 	f.set("build context", "SetWorkingDirectory", context)
-	line := &f.settings[len(f.settings)-1]
-	line.trouble = tooLarge
-	line.advice = ": a larger context needs this version of strake on all machines"
 	f.set("build target", "Target", b.Target)
 	f.assign("build labels", "Label", b.Labels)
 	flag(f, "build", "--format", "docker") // it keeps a HEALTHCHECK
