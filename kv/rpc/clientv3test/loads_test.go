@@ -17,6 +17,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 )
 
@@ -68,7 +69,8 @@ var loads = []struct {
 	{"put 4 KiB, 2,000 keys", func(d *driver) int { return d.put(15_000, "/medium/", 2000, 4<<10) }},
 	{"transaction of 4 puts", func(d *driver) int { return d.txn(12_000, "/small/", 10_000, 4) }},
 	{"get", func(d *driver) int { return d.get(40_000, "/small/", 10_000) }},
-	{"watch events", func(d *driver) int { return d.watch(8000, 45) }},
+	{"watch events, 256 bytes", func(d *driver) int { return d.watch(8000, "/watched/", 45, 256) }},
+	{"watch events, 4 KiB", func(d *driver) int { return d.watch(3000, "/medium/", 18, 4<<10) }},
 	{"put 64 KiB, 200 keys", func(d *driver) int { return d.put(1500, "/large/", 200, 64<<10) }},
 }
 
@@ -132,8 +134,8 @@ func (d *driver) get(requests int, prefix string, keys int) int {
 }
 
 // watch returns when each of some watches has got the events of all puts.
-func (d *driver) watch(puts, watches int) int {
-	create := &pb.WatchCreateRequest{Key: []byte("/watched/"), RangeEnd: []byte("/watched0")}
+func (d *driver) watch(puts int, prefix string, watches, size int) int {
+	create := &pb.WatchCreateRequest{Key: []byte(prefix), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(prefix))}
 	var watchers sync.WaitGroup
 	for i := range watches {
 		stream := must(pb.NewWatchClient(d.conns[i%len(d.conns)]).Watch(d.b.Context()))
@@ -145,7 +147,7 @@ func (d *driver) watch(puts, watches int) int {
 			}
 		})
 	}
-	d.put(puts, "/watched/", 1000, 256)
+	d.put(puts, prefix, 1000, size)
 	watchers.Wait()
 	return puts * watches
 }
