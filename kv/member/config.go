@@ -81,8 +81,8 @@ type Config struct {
 	// than LogRetainBytes. Beyond this cap the member gets a snapshot. Default 1 GiB.
 	LogCapBytes int64
 	// CacheBytes is the size of the database's block cache. The other caches and buffers are
-	// proportional to it. They fill up even if clients only refresh TTLs. Default: the block cache follows the
-	// size of the data, from 16 to 128 MiB, and the others have a few MiB.
+	// proportional to it. They fill up even if clients only refresh TTLs. Default: they grow to some hundred MiB
+	// during fast writes, and shrink at rest, see CacheBytes in package kv/state.
 	CacheBytes int64
 
 	// VerifyInterval is the time between two checks, in which the member reads all its files and compares its

@@ -208,9 +208,6 @@ func options(fsys vfs.FS, f *failure) *pebble.Options {
 	o.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
 	// Use large table files: creating a file costs as much as writing 100 records.
 	o.TargetFileSizes[0] = 8 << 20
-	// Compact after four flushes, not after two: a compaction rewrites much more than a flush has added.
-	o.L0CompactionThreshold = 8
-	o.L0StopWritesThreshold = 20
 	// The usual scheduler looks ten times a second whether it may run more compactions at once, which is a
 	// third of the wake-ups of an idle machine. With a fixed limit, the end of one compaction starts the next.
 	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, 1 }

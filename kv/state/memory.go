@@ -71,6 +71,9 @@ func (c *Config) setMemory(o *pebble.Options, dir string, s *sizer) {
 	if s == nil {
 		return
 	}
+	// Compact after four flushes, not after two: a compaction rewrites much more than a flush has added.
+	o.L0CompactionThreshold = 8
+	o.L0StopWritesThreshold = 20
 	var files int64
 	names, _ := o.FS.List(dir) // a new database has none
 	for _, name := range names {

@@ -29,7 +29,7 @@ type Config struct {
 	// Close discards it.
 	InMemory bool
 	// CacheBytes limits the memory for blocks read from disk. The write buffer is a quarter of it, and the recent
-	// events in memory an eighth. Default: it follows the size of the files, see [state.Config]; 4 MiB if InMemory.
+	// events in memory an eighth. Default: it follows the files and the load, see [state.Config]; 4 MiB if InMemory.
 	CacheBytes int64
 	// RecordBytes limits the cache of recently used nodes, so that commands rarely read
 	// nodes from disk. Default: half of CacheBytes, or else 32 MiB; 1 MiB if InMemory.

@@ -43,7 +43,7 @@ type memberFlags struct {
 	ListenClientHTTP  string `placeholder:"URLS" name:"listen-client-http-urls" help:"Further URLs to serve clients on."`
 	EnableV2          bool   `name:"enable-v2" env:"ETCD_ENABLE_V2" default:"true" help:"Serve the v2 API."`
 	MaxRequestBytes   int64  `default:"10485760" help:"Maximum size of a request body."`
-	CacheMegabytes    uint16 `placeholder:"N" help:"MiB of the block cache, which also sizes the buffers; by default it follows the data."`
+	CacheMegabytes    uint16 `placeholder:"N" help:"MiB of the block cache, which also sizes the buffers; by default they follow the load."`
 	CORS              string `placeholder:"ORIGINS" name:"cors" help:"Allowed origins of browser requests, or * for all; default none."`
 }
 

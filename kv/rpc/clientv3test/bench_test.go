@@ -192,10 +192,11 @@ func drain(stream pb.Watch_WatchClient, from, to string) {
 }
 
 // BenchmarkMemory reports the resident memory of one new member right after 70,000 writes of 64 clients to 10,000 keys,
-// with 50 MB of values. One iteration is one turn.
+// with 50 MB of values, and after a rest. One iteration is one turn.
 func BenchmarkMemory(b *testing.B) {
 	kinds := []string{"strake", "etcd"}
-	var started, filled [2][]float64
+	var started, filled, rested [2][]float64
+	var members [2][]*node
 	for b.Loop() {
 		for i, kind := range kinds {
 			nodes, c := startCluster(b, kind, 1)
@@ -211,10 +212,16 @@ func BenchmarkMemory(b *testing.B) {
 			writers.Wait()
 			_, after := nodes[0].usage()
 			started[i], filled[i] = append(started[i], before), append(filled[i], after)
-			nodes[0].kill()
+			members[i] = append(members[i], nodes[0])
 		}
 	}
+	time.Sleep(*rest)
 	for i, kind := range kinds {
+		for _, n := range members[i] {
+			_, mib := n.usage()
+			rested[i] = append(rested[i], mib)
+		}
+		b.ReportMetric(median(rested[i]), kind+"-MiB-rested")
 		b.ReportMetric(median(started[i]), kind+"-MiB-started")
 		b.ReportMetric(median(filled[i]), kind+"-MiB-filled")
 	}

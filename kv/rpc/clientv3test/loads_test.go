@@ -23,7 +23,7 @@ import (
 
 var (
 	servers = flag.String("servers", "strake,etcd", "servers of BenchmarkLoads: strake, etcd, or the path of a program with etcd's flags")
-	rest    = flag.Duration("rest", time.Minute, "time from the last load of BenchmarkLoads to the last look at the memory")
+	rest    = flag.Duration("rest", time.Minute, "time from the last load to the last look at the memory")
 )
 
 // BenchmarkLoads gives each server a new cluster of three, and runs all loads on it in order. So a load pays for
