@@ -25,10 +25,10 @@ type DB struct {
 	gate        sync.RWMutex
 	compactions pebble.CompactionScheduler // guarded by gate
 
-	cfg      *Config
-	dir      string
-	fs       vfs.FS
-	sections []Section
+	cfg     *Config
+	dir     string
+	fs      vfs.FS
+	machine *Machine // nil for a copy that is only read
 
 	users   sync.WaitGroup // goroutines that read the database; Close must wait for them
 	failure *failure
@@ -63,12 +63,12 @@ func (db *DB) goUser(f func()) {
 	}()
 }
 
-// Close closes Pebble, unless reopen has lost it.
-func (db *DB) Close() error {
+// closeUnlessLost closes Pebble, unless reopen has lost it.
+func (db *DB) closeUnlessLost() error {
 	if db.DB == nil {
 		return nil
 	}
-	return db.DB.Close()
+	return db.Close()
 }
 
 // awaitUsers ends a Reclaim, and waits for all readers.

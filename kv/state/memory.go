@@ -147,7 +147,7 @@ func (db *DB) shrinkAtRest() {
 	if err := db.reopen(); err != nil {
 		db.failure.report(fmt.Errorf("reopen the database: %w", err))
 	}
-	for _, s := range db.sections {
+	for _, s := range db.machine.sections {
 		if s, ok := s.(interface{ Shrink() }); ok {
 			s.Shrink()
 		}

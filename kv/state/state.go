@@ -129,7 +129,7 @@ func (m *Machine) Install(_ context.Context, dir string) (raftstore.Position, er
 		return raftstore.Position{}, fmt.Errorf("install %s: %w", dir, err)
 	}
 	old.awaitUsers()
-	if err := old.Close(); err != nil {
+	if err := old.closeUnlessLost(); err != nil {
 		// Harmless: the old database is not used any more.
 		m.cfg.Logger.Warn("failed to close the replaced state", slog.Any("err", err))
 	}
@@ -153,7 +153,7 @@ func (m *Machine) use(dir string) error {
 	if err != nil {
 		return err
 	}
-	db.sections = m.sections
+	db.machine = m
 	done, err := readProgress(db)
 	if err != nil {
 		return errors.Join(db.failure.or(err), db.Close())
@@ -274,7 +274,7 @@ func (m *Machine) Close() (err error) {
 	for _, db := range []*DB{m.db, m.partial} {
 		if db != nil {
 			db.awaitUsers()
-			err = errors.Join(err, db.failure.or(errors.Join(db.flush(context.Background()), db.Close())))
+			err = errors.Join(err, db.failure.or(errors.Join(db.flush(context.Background()), db.closeUnlessLost())))
 		}
 	}
 	m.db, m.partial, m.closed = nil, nil, true
