@@ -241,7 +241,8 @@ const fileBorders = "HILef"
 func (db *DB) storagePolicy(start []byte) (policy pebble.SpanPolicy, end []byte, err error) {
 	isChangelog := bytes.HasPrefix(start, []byte("e"))
 	isUndo := bytes.HasPrefix(start, []byte("H"))
-	if usesBlobs := isChangelog || isUndo && db.IsGrown(); !usesBlobs {
+	usesBlobs := isChangelog || isUndo && db.IsGrown()
+	if !usesBlobs {
 		policy.ValueStoragePolicy = pebble.ValueStorageLowReadLatency
 	}
 	for _, border := range []byte(fileBorders) {

@@ -26,9 +26,11 @@ import (
 //  3. After a restPeriod with few writes, the DB closes Pebble and opens it again. Pebble has no other way
 //     to shrink a memtable, and always keeps a second one as a spare.
 const (
-	restMemTable, maxMemTable = 8 << 20, 32 << 20
+	restMemTable = 8 << 20
+	maxMemTable  = 32 << 20
 	// With less than minCache, a put takes a quarter more processor time.
-	minCache, maxCache = 16 << 20, 128 << 20
+	minCache = 16 << 20
+	maxCache = 128 << 20
 
 	// stepBytes is less than half of restMemTable: Pebble doubles a memtable that is fuller at a flush.
 	stepBytes = restMemTable * 3 / 8

@@ -42,10 +42,10 @@
 //
 // # Memory
 //
-// The block cache grows with the data, up to a limit. Ten million keys of 256 bytes, on a
+// The buffers grow with the data and the load, up to a limit. Ten million keys of 256 bytes, on a
 // virtual machine with two cores of a Xeon at 2 GHz, without cgo:
 //
-//	write all, in batches of 500             36,000/s, RSS at most 138 MB
+//	write all, in batches of 500             36,000/s
 //	open                                     0.11 s, RSS 23 MB
 //	read a random key                        95 µs
 //	list all recursively                     22 s, RSS at most 603 MB
@@ -66,9 +66,9 @@
 // flushes and compactions included, in batches of ten, on the same machine; medians:
 //
 //	keys         CacheBytes    CPU time    written to disk    allocations
-//	10,000          default       21 µs              550 B              4
-//	1,000,000       default       71 µs            2,200 B              6
-//	1,000,000       128 MiB       29 µs              820 B              5
+//	10,000          default       12 µs              340 B              3
+//	1,000,000       default       20 µs              650 B              5
+//	1,000,000       128 MiB       29 µs              790 B              5
 //
 // To repeat the measurement:
 //
