@@ -252,7 +252,11 @@ func TestNoHealthyMemberIsCondemned(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				disputes := &lineCounter{t: t, text: "other data"}
 				c := newTunedCluster(t, 3, func(cfg *member.Config) {
-					cfg.VerifyInterval, cfg.CacheBytes, cfg.LogRetainBytes, cfg.LogCapBytes = 700*time.Millisecond, 4<<20, 32<<10, 32<<10
+					cfg.VerifyInterval = 700 * time.Millisecond
+					cfg.LogRetainBytes, cfg.LogCapBytes = 32<<10, 32<<10
+					if cfg.Name != "m0" { // the buffers of m0 follow the load, so it also reads from other caches
+						cfg.CacheBytes = 4 << 20
+					}
 					cfg.V3.Retention = time.Second
 					cfg.Logger = slog.New(slog.NewTextHandler(disputes, nil))
 				})
