@@ -202,7 +202,7 @@ func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed 
 	groups, err := client.VolumeGroups(ctx)
 	for _, g := range groups {
 		_, isUp := status.Machines[g.Machine]
-		reason := transition.WhyNoSnapshot(g, isUp)
+		reason := transition.WhyNoSnapshot(g, "its machine", isUp)
 		isNewFile := func(u registry.Unit) bool {
 			u.Application = cmp.Or(p.applications[u.Name], p.before.units[u.Name].Application)
 			return u.DesiredState != registry.Inactive && transition.NeedsPoint(g, u)

@@ -110,5 +110,5 @@ func (p *Progress) err() error {
 // sourceFault returns why no backup of a group can have its last writes, or "".
 func sourceFault(l *registry.Layout, g registry.VolumeGroup) string {
 	source, isKnown := l.Names()[g.Machine]
-	return transition.WhyNoSnapshot(g, isKnown && !source.Down)
+	return transition.WhyNoSnapshot(g, l.MachineName(g.Machine), isKnown && !source.Down)
 }

@@ -69,7 +69,7 @@ func isPartOfUndo(u registry.Unit, moves []registry.Move) bool {
 // group, and the update may be its cure.
 func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u registry.Unit, machines []registry.Machine) error {
 	isUp := slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == g.Machine })
-	reason := transition.WhyNoSnapshot(g, isUp)
+	reason := transition.WhyNoSnapshot(g, "its machine", isUp)
 	if reason == "" {
 		ctx, cancel := context.WithTimeout(ctx, pointLimit)
 		defer cancel()

@@ -158,9 +158,9 @@ func HasKept(g registry.VolumeGroup, snapshot string) bool {
 
 // WhyNoSnapshot returns why the machine with the data of a group can take no snapshot now, or "". A backup and a
 // point from before an update both need one.
-func WhyNoSnapshot(g registry.VolumeGroup, isMachineUp bool) string {
+func WhyNoSnapshot(g registry.VolumeGroup, machineName string, isMachineUp bool) string {
 	if !isMachineUp {
-		return "its machine is down"
+		return machineName + " is down"
 	}
 	return cmp.Or(g.Fault, g.Stuck)
 }
