@@ -322,10 +322,12 @@ func (a *archive) addImage(images []Image, names []string, configFile string, la
 // an image in the format of OCI.
 func (i Image) Select(dir string, isOCI bool) error {
 	m := manifest{SchemaVersion: 2, MediaType: "application/vnd.docker.distribution.manifest.v2+json", Layers: []descriptor{}}
-	configType, layerType := "application/vnd.docker.container.image.v1+json", "application/vnd.docker.image.rootfs.diff.tar"
+	configType := "application/vnd.docker.container.image.v1+json"
+	layerType := "application/vnd.docker.image.rootfs.diff.tar"
 	if isOCI {
 		m.MediaType = "application/vnd.oci.image.manifest.v1+json"
-		configType, layerType = "application/vnd.oci.image.config.v1+json", "application/vnd.oci.image.layer.v1.tar"
+		configType = "application/vnd.oci.image.config.v1+json"
+		layerType = "application/vnd.oci.image.layer.v1.tar"
 	}
 	m.Config = descriptor{MediaType: configType, Digest: "sha256:" + i.ID, Size: i.config.size}
 	for _, layer := range i.layers {

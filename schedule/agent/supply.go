@@ -371,7 +371,8 @@ func (s *supplies) report(ctx context.Context, u registry.Unit, p *supply, isNew
 	}
 	isAboutImage := p.found.lack == nil || !p.found.lack.Path
 	// The errors of a pull differ each time, for example in a port.
-	isSameLack := stored.Lacks == next.Lacks || p.looks > 1 && isAboutImage && gist(stored.Lacks) == gist(next.Lacks)
+	isRepeated := p.looks > 1 && isAboutImage && gist(stored.Lacks) == gist(next.Lacks)
+	isSameLack := stored.Lacks == next.Lacks || isRepeated
 	if stored.Hash == next.Hash && stored.Stays == next.Stays && isSameLack {
 		return
 	}

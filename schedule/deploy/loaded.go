@@ -34,7 +34,8 @@ func newImageChooser(ctx context.Context, client *api.Client, c cluster, pulls b
 //  3. with a pull, the latest image in the registry
 //  4. the image that the unit has
 func (ch *imageChooser) choose(ctx context.Context, u unit.Unit) (_ *unit.File, changed []unit.Image, err error) {
-	old, usual := ch.cluster.stored(u.Name), ch.cluster.version(u.Name, u.File.WithImages(nil))
+	old := ch.cluster.stored(u.Name)
+	usual := ch.cluster.version(u.Name, u.File.WithImages(nil))
 	if len(u.File.Images()) > 0 && usual.Hash() != old.Hash {
 		usual = u.File
 	}

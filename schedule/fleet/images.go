@@ -62,7 +62,8 @@ func (f *Fleet) Images() http.Handler {
 func (f *Fleet) imageMachines(ctx context.Context) ([]registry.Machine, error) {
 	machines, err := f.cfg.Registry.Machines(ctx)
 	return slices.DeleteFunc(machines, func(m registry.Machine) bool {
-		return !m.Supplies || m.Facts["podman"] == "" || m.Endpoint == "" && m.ID != f.cfg.Machine.ID
+		isReachable := m.Endpoint != "" || f.isSelf(m)
+		return !m.Supplies || m.Facts["podman"] == "" || !isReachable
 	}), err
 }
 
@@ -160,7 +161,7 @@ func (f *Fleet) sendImage(ctx context.Context, m registry.Machine, image unit.Im
 			return err
 		}
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, 1000)) // the status is enough
-		resp.Body.Close()
+		_ = resp.Body.Close()
 		if resp.StatusCode != http.StatusOK {
 			return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(string(text)))
 		}

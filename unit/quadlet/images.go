@@ -107,13 +107,14 @@ func (s *imageStore) get(ctx context.Context, use podman.ImageUse, o unit.Supply
 	isUsable := found.ID != "" && (isRunning || canRun(found.Architecture))
 	if !isUsable || o.Pull || use.Policy != "missing" {
 		image, err := s.pull(ctx, name, use, o, func(i unit.Image) bool { return canRun(architectureOf(i)) })
-		if err == nil && !canRun(architectureOf(image)) {
+		switch {
+		case err == nil && !canRun(architectureOf(image)):
 			return unit.Image{}, wrongArchitecture(name, architectureOf(image), false)
-		}
-		if err != nil && found.ID != "" && !isUsable && !o.Pull {
+		case err == nil, o.Pull, found.ID == "":
+			return image, err
+		case !isUsable:
 			return unit.Image{}, wrongArchitecture(name, found.Architecture, false)
-		}
-		if err == nil || !isUsable || o.Pull || use.Policy == "always" {
+		case use.Policy == "always":
 			return image, err
 		}
 	}

@@ -42,8 +42,10 @@ const (
 	silence = 5 * time.Minute
 	// copyTimeout limits a whole copy.
 	copyTimeout = 6 * time.Hour
-	// maxAsked peers are asked at once, and a machine sends maxSends images at once.
-	maxAsked, maxSends = 32, 2
+	// maxAsked is the number of peers that a machine asks at once.
+	maxAsked = 32
+	// maxSends is the number of images that a machine sends at once.
+	maxSends = 2
 )
 
 type offer struct {

@@ -22,9 +22,11 @@ import (
 const (
 	// pullTimeout limits the download of one image.
 	pullTimeout = time.Hour
-	// A registry counts each pull against a quota. So a pull whose image was useless, or did not fit the disk, is
-	// repeated only after uselessPause. One that the registry has limited is repeated after limitPause.
-	uselessPause, diskPause, limitPause = 6 * time.Hour, 30 * time.Minute, time.Minute
+	// A registry counts each pull against a quota. So the next pull waits if the image was useless, if it
+	// did not fit the disk, or if the registry has answered with its limit.
+	uselessPause = 6 * time.Hour
+	diskPause    = 30 * time.Minute
+	limitPause   = time.Minute
 )
 
 var (

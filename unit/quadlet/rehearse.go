@@ -58,7 +58,11 @@ func (r *Runner) rehearse(ctx context.Context, u unit.Unit, o unit.SupplyOptions
 func checkDevices(e podman.Equipment) error {
 	for _, name := range e.Devices {
 		_, err := os.Stat(name)
-		if path.IsAbs(name) && errors.Is(err, fs.ErrNotExist) || !path.IsAbs(name) && !hasCDIKind(name) {
+		isMissing := errors.Is(err, fs.ErrNotExist)
+		if !path.IsAbs(name) {
+			isMissing = !hasCDIKind(name)
+		}
+		if isMissing {
 			return doubt("the device %s does not exist", name)
 		}
 	}

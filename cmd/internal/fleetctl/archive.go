@@ -48,16 +48,12 @@ type volumeImportCmd struct {
 }
 
 // Run replaces a volume by the content of a tar file.
-func (c *volumeImportCmd) Run(ctx context.Context, a *app) (err error) {
-	in := a.in
-	if c.File != "-" {
-		if in, err = os.Open(c.File); err != nil {
-			return err
-		}
-		defer in.Close()
-	} else if isTerminal(in) {
-		return errors.New("name a file, or redirect the input")
+func (c *volumeImportCmd) Run(ctx context.Context, a *app) error {
+	in, err := a.openArchive(c.File)
+	if err != nil {
+		return err
 	}
+	defer in.Close()
 	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
 	if err != nil {
 		return err
@@ -71,6 +67,17 @@ func (c *volumeImportCmd) Run(ctx context.Context, a *app) (err error) {
 		a.say("The former ones stay there, in %s", kept)
 	}
 	return nil
+}
+
+// openArchive opens a file, or for "-" the standard input.
+func (a *app) openArchive(file string) (io.ReadCloser, error) {
+	switch {
+	case file != "-":
+		return os.Open(file)
+	case isTerminal(a.in):
+		return nil, errors.New("name a file, or redirect the input")
+	}
+	return io.NopCloser(a.in), nil
 }
 
 // meter counts the bytes that it gets, and shows them on a terminal every few seconds.

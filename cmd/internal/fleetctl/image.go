@@ -2,11 +2,9 @@ package fleetctl
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -28,16 +26,12 @@ type imageLoadCmd struct {
 	File string `arg:"" default:"-" help:"Tar file, also with gzip or zstd. Default: standard input."`
 }
 
-func (c *imageLoadCmd) Run(ctx context.Context, a *app) (err error) {
-	in := a.in
-	if c.File != "-" {
-		if in, err = os.Open(c.File); err != nil {
-			return err
-		}
-		defer in.Close()
-	} else if isTerminal(in) {
-		return errors.New("name a file, or use: docker save IMAGE | fleetctl image load")
+func (c *imageLoadCmd) Run(ctx context.Context, a *app) error {
+	in, err := a.openArchive(c.File)
+	if err != nil {
+		return err
 	}
+	defer in.Close()
 	if err := a.connect(ctx); err != nil {
 		return err
 	}

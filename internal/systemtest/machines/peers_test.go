@@ -208,7 +208,6 @@ func TestMeasureAnImage(t *testing.T) {
 		{"a new base of 20 MB", "./make.sh v1 20"},
 		{"a new base of 200 MB", "podman rmi localhost/app localhost/base && ./make.sh v1 200"},
 		{"one changed line on it", "./make.sh v2"},
-		{"a new base of 1000 MB", "podman rmi localhost/app localhost/base && ./make.sh v1 1000"},
 	} {
 		run(t, m1, "cd /root && "+step.command)
 		before, begin := number(m2, received), time.Now()

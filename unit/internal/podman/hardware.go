@@ -43,8 +43,10 @@ func (b Bundle) Equipment() (e Equipment) {
 			}
 		}
 		for _, a := range b.Attachments(p) {
-			isMode := a.Name == "container" || path.Ext(a.Ref) == ".container"
-			if _, isLocal := b.Network(p.Expand(a.Ref)); isLocal && !isMode && path.Ext(a.Ref) != ".network" && !slices.Contains(b.MadeNetworks(), a.Name) {
+			_, isLocal := b.Network(p.Expand(a.Ref))
+			isContainer := a.Name == "container" || path.Ext(a.Ref) == ".container"
+			isMade := path.Ext(a.Ref) == ".network" || slices.Contains(b.MadeNetworks(), a.Name)
+			if isLocal && !isContainer && !isMade {
 				add(&e.Networks, a.Name)
 			}
 			if driver := a.file.Get("Driver"); driver != "macvlan" && driver != "ipvlan" {
