@@ -74,14 +74,15 @@ type supply struct {
 	request uint64 // Unit.StartRequest
 	role    role
 
-	looks   int       // counts the finished looks
-	next    time.Time // of the next look
-	delay   time.Duration
-	found   *found    // result of the last look; nil before the first one
-	pending *found    // written by the chore of the running look
-	lacking time.Time // since when the unit to load lacks something
-	waits   bool      // the unit must not be loaded yet
-	retries bool      // the next look is the first one, or a user has asked for a start
+	looks     int       // counts the finished looks
+	next      time.Time // of the next look
+	delay     time.Duration
+	found     *found    // result of the last look; nil before the first one
+	pending   *found    // written by the chore of the running look
+	lookedFor uint64    // the request at the start of that look
+	lacking   time.Time // since when the unit to load lacks something
+	waits     bool      // the unit must not be loaded yet
+	retries   bool      // the next look is the first one, or a user has asked for a start
 }
 
 // lookKey identifies the chore of one look.
@@ -208,6 +209,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	key := lookKey{p, p.looks, p.role}
 	if s.chores.byKey[key] == nil {
 		p.pending = result
+		p.lookedFor = p.request
 	}
 	done, err := s.chores.result(ctx, key, func(ctx context.Context) (err error) {
 		if lane != nil {
@@ -223,6 +225,11 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	})
 	if !done {
 		return false
+	}
+	if p.lookedFor != p.request && p.pending.lack != nil { // the user has acted during the look
+		p.looks++
+		p.retries = true
+		return s.advance(ctx, u, p)
 	}
 	last := p.found
 	p.retries = false
