@@ -16,11 +16,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
+	"github.com/strakeproject/strake/schedule/internal/builds"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -29,17 +31,18 @@ import (
 // on the Dockerfile, the flags, and the files whose names end in .src. A Dockerfile with FAIL fails.
 type workshop struct {
 	*world
-	dir    string
-	server *api.Server
-	builds []string // "NAME ARCH FILE... FLAG..."
-	base   int      // version of the base in the registry; a pull takes it
-	pulled int
-	lost   bool // no machine has the built images
+	dir     string
+	server  *api.Server
+	records kv.Store
+	builds  []string // "NAME ARCH FILE... FLAG..."
+	base    int      // version of the base in the registry; a pull takes it
+	pulled  int
+	lost    bool // no machine has the built images
 }
 
 func inWorkshop(t *testing.T, test func(w *workshop)) {
 	simulate(t, func(world *world) {
-		w := &workshop{world: world, dir: filepath.Join(t.TempDir(), "shop")}
+		w := &workshop{world: world, records: memory.New(), dir: filepath.Join(t.TempDir(), "shop")}
 		w.serve(w)
 		w.restart("amd64")
 		test(w)
@@ -98,14 +101,14 @@ func (w *workshop) Build(ctx context.Context, b unit.Build, files io.Reader, out
 	}
 	id := strings.ReplaceAll(fmt.Sprintf("%x", sum.Sum(nil)), "b", "0") // an image with "bad" in it exits
 	w.lost = false
-	return unit.Image{ID: id, IDs: map[string]string{b.Arch: id}}, w.reg.AddBuildSource(ctx, id, b.Source)
+	return unit.Image{ID: id, IDs: map[string]string{b.Arch: id}}, builds.AddSource(ctx, w.records, id, b.Source)
 }
 
 func (w *workshop) BuildSources(ctx context.Context, ids []string) (all map[string][]string, err error) {
 	all = map[string][]string{}
 	for _, id := range ids {
 		if err == nil && !w.lost {
-			all[id], err = w.reg.BuildSources(ctx, id)
+			all[id], err = builds.Sources(ctx, w.records, id)
 		}
 	}
 	return all, err
@@ -452,13 +455,14 @@ func TestTheRecordOfABuildGoesWithItsImage(t *testing.T) {
 	inWorkshop(t, func(w *workshop) {
 		w.write("compose.yaml", "services: {web: {build: app}}", "app/Dockerfile", "FROM a")
 		w.expect(plain, "localhost/shop-web amd64 Dockerfile", "start shop-web.container")
-		w.ok(w.reg.AddBuildSource(w.Context(), strings.Repeat("0", 64), "unused"))
+		w.ok(builds.AddSource(w.Context(), w.records, strings.Repeat("0", 64), "unused"))
 		for _, id := range []string{"m1", "m2", "m3"} {
 			w.daemons[id]()
 		}
 		time.Sleep(25 * time.Hour)
-		_, err := w.reg.Collect(w.Context(), nil)
-		if n := w.count("/builds"); n != 1 || err != nil {
+		w.ok(builds.Collect(w.Context(), w.records, w.reg.OwnImages))
+		dir, err := w.records.Get(w.Context(), "/_coreos.com/strake/builds", kv.GetOptions{})
+		if n := len(dir.Node.Nodes); n != 1 || err != nil {
 			t.Errorf("got %d records and the error %v, want 1", n, err)
 		}
 	})

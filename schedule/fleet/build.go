@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/builds"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -27,9 +28,9 @@ type builder struct {
 	runner *quadlet.Runner
 }
 
-// newBuilder returns nil if a built image could not reach the other machines.
+// newBuilder returns nil if a built image could not reach the other machines, or could not be recorded.
 func (f *Fleet) newBuilder() api.Builder {
-	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.cfg.ShareImages {
+	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.cfg.ShareImages && f.cfg.BuildStore != nil {
 		return builder{f, runner}
 	}
 	return nil
@@ -100,13 +101,13 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	if b.Source == "" {
 		return image, nil
 	}
-	return image, f.cfg.Registry.AddBuildSource(ctx, id, b.Source)
+	return image, builds.AddSource(ctx, f.cfg.BuildStore, id, b.Source)
 }
 
 func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]string, error) {
 	all := map[string][]string{}
 	for _, id := range ids {
-		sources, err := f.cfg.Registry.BuildSources(ctx, id)
+		sources, err := builds.Sources(ctx, f.cfg.BuildStore, id)
 		if err != nil {
 			return nil, err
 		}
@@ -117,13 +118,14 @@ func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]s
 	return all, ctx.Err()
 }
 
-// sweepBuilds removes old build caches until ctx ends.
+// sweepBuilds removes old build caches and records until ctx ends.
 func (f *Fleet) sweepBuilds(ctx context.Context) error {
 	runner, ok := f.cfg.Runner.(*quadlet.Runner)
 	for ok {
 		if err := runner.SweepBuilds(ctx); err != nil && ctx.Err() == nil {
 			f.cfg.Logger.Warn("the build cache cannot be cleaned", "err", err)
 		}
+		f.collectBuilds(ctx)
 		ok = wait.Sleep(ctx, buildSweepInterval) == nil
 	}
 	return nil
@@ -143,4 +145,15 @@ func (h *headedWriter) Write(p []byte) (int, error) {
 		}
 	}
 	return h.w.Write(p)
+}
+
+func (f *Fleet) collectBuilds(ctx context.Context) {
+	if f.cfg.BuildStore == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := builds.Collect(ctx, f.cfg.BuildStore, f.cfg.Registry.OwnImages); err != nil {
+		f.cfg.Logger.Debug("failed to delete the old records of builds, retrying", "err", err)
+	}
 }

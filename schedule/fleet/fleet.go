@@ -37,6 +37,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/api"
@@ -93,6 +94,9 @@ type Config struct {
 	// ShareImages lets this machine get images from the others. All machines must serve [Fleet.Images]. It needs
 	// the default Runner. Default: off, so an image without a registry runs only on the machine that has it.
 	ShareImages bool
+	// BuildStore keeps what each image was built from. With it and ShareImages, this machine builds images.
+	// Default: each machine builds the images of its units at their start.
+	BuildStore kv.Store
 	// Pool keeps the volumes of units with Copies=. Call [Fleet.RunPool], too. Default: such units fail to load.
 	Pool *PoolConfig
 	// Facts, Conditions and Connections are those of [agent.Config]. The Fleet adds a failure of Podman.

@@ -156,7 +156,8 @@ func (n *Node) openUnits(ctx context.Context) error {
 		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), n.cfg.cluster().Scale(time.Second)), // the engine's TTL must be shorter than the machine's TTL
 		Heal:     !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
 		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client, Pool: n.poolConfig(),
-		Outdated: outdated.Source(n.findOutdated),
+		BuildStore: n.Store(),
+		Outdated:   outdated.Source(n.findOutdated),
 		// The node is not running yet, so Prometheus accepts any metrics from these collectors.
 		Collectors: []prometheus.Collector{prometheus.CollectorFunc(n.collectMember), prometheus.CollectorFunc(collectFindings)},
 	}

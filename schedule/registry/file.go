@@ -104,7 +104,7 @@ func (r *Registry) Collect(ctx context.Context, last map[string]uint64) (unused 
 	if level, err := r.Level(ctx); err != nil || level < collectLevel {
 		return nil, err
 	}
-	if err := errors.Join(r.collectLoaded(ctx), r.collectBuilds(ctx)); err != nil {
+	if err := r.collectLoaded(ctx); err != nil {
 		return last, err
 	}
 	unused = map[string]uint64{}

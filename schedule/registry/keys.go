@@ -48,7 +48,6 @@ import (
 //	<root>/engine/rebalance               request to the engine; has a TTL
 //	<root>/own-images/<hash of file>      see OwnImages
 //	<root>/loaded-images/<hash of name>   see LoadedImage
-//	<root>/builds/<ID of image>           see BuildSources
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/events/<hash of ID>            see Event
 //	<root>/roster/<machine>               the machine as the events have last described it
@@ -67,7 +66,6 @@ const (
 	groupsDir   = "groups"
 	eventsDir   = "events"
 	rosterDir   = "roster"
-	buildsDir   = "builds"
 	imagesDir   = "images"
 	ownDir      = "own-images"
 	loadedDir   = "loaded-images"
