@@ -1,6 +1,7 @@
 package quadlet
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -104,7 +105,7 @@ type buildJob struct {
 	unit.Build
 	dir   string
 	cache buildCache
-	flags []string // beside those of the Build
+	flags []string // the whole command line, without the pull policy
 	env   []string
 
 	wasKilled bool // Podman could not clean up
@@ -136,6 +137,9 @@ func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
 		"--iidfile=" + j.path("id"),
 	}
 	j.flags = append(j.flags, limitFlags()...)
+	if err := j.addOwnFlags(); err != nil {
+		return err
+	}
 	if len(o.Login) > 0 {
 		if err := writeLogins(j.path("auth.json"), o.Login); err != nil {
 			return err
@@ -147,6 +151,30 @@ func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
 		return makeDockerHome(j.path("home"))
 	}
 	return nil
+}
+
+// addOwnFlags adds the flags of the Build. It passes arguments in a file, because each user of the machine can
+// read a command line. The file cannot hold a value with several lines, or a very long one.
+func (j *buildJob) addOwnFlags() error {
+	arguments := map[string]string{} // the last one of each name
+	for _, flag := range j.Flags {
+		if argument, ok := strings.CutPrefix(flag, "--build-arg="); ok {
+			name, _, _ := strings.Cut(argument, "=")
+			arguments[name] = argument
+		} else {
+			j.flags = append(j.flags, flag)
+		}
+	}
+	var file strings.Builder
+	for _, argument := range arguments {
+		if strings.ContainsAny(argument, "\r\n") || len(argument) > bufio.MaxScanTokenSize/2 {
+			j.flags = append(j.flags, "--build-arg="+argument)
+		} else {
+			file.WriteString(argument + "\n")
+		}
+	}
+	j.flags = append(j.flags, "--build-arg-file="+j.path("arguments"))
+	return os.WriteFile(j.path("arguments"), []byte(file.String()), 0o600)
 }
 
 // localBase matches a line or a flag that names an image of this machine.
@@ -176,7 +204,7 @@ func (j *buildJob) run(ctx context.Context, output io.Writer, flags ...string) (
 	killed, kill := context.WithCancel(context.WithoutCancel(ctx))
 	defer kill()
 	log := &buildLog{w: output, onError: stop}
-	cmd := command.New(killed, slices.Concat([]string{"podman", "build"}, j.flags, j.Flags, flags, []string{j.path("context")})...)
+	cmd := command.New(killed, slices.Concat([]string{"podman", "build"}, j.flags, flags, []string{j.path("context")})...)
 	isNotifySocket := func(variable string) bool { return strings.HasPrefix(variable, "NOTIFY_SOCKET=") } // a step is no service
 	cmd.Env = append(slices.DeleteFunc(cmd.Environ(), isNotifySocket), j.env...)
 	cmd.Stdout = log
