@@ -174,7 +174,8 @@ func (s *supplies) watch(ctx context.Context) {
 			if p == nil || p.found == nil || p.hash != u.Hash {
 				continue
 			}
-			last, coming := p.found, volumesOf(s.groups, u.Name)
+			last := p.found
+			coming := volumesOf(s.groups, u.Name)
 			checks = append(checks, func() {
 				if watcher.SupplyStamp(unit.Unit{Name: u.Name, File: u.File}, unit.SupplyOptions{Images: last.images, Coming: coming}) != last.stamp {
 					*changed = append(*changed, p)

@@ -20,7 +20,7 @@ import (
 type LoadedImage struct {
 	Name  string     `json:"name"`
 	Image unit.Image `json:"image"`
-	// Time is that of the load.
+	// Time is the end of the load.
 	Time time.Time `json:"time"`
 }
 
@@ -114,7 +114,8 @@ func (r *Registry) collectLoaded(ctx context.Context) error {
 		isUsed := slices.ContainsFunc(units, func(u Unit) bool {
 			return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
 		})
-		unchanged, before := kv.Condition{PrevIndex: n.ModifiedIndex}, encode(v)
+		unchanged := kv.Condition{PrevIndex: n.ModifiedIndex}
+		before := encode(v)
 		var failed error
 		switch {
 		case isUsed:

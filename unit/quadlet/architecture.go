@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// isNative reports whether an architecture is that of the machine. An image may name none.
+// isNative reports whether the architecture of an image matches the machine. An image may name none.
 func isNative(architecture string) bool {
 	return architecture == runtime.GOARCH || architecture == ""
 }

@@ -95,7 +95,7 @@ func shellCommand(script string, args ...string) string {
 	return "-/bin/sh -c '" + script + "' " + escape.Replace(podman.Quote(args...))
 }
 
-// prepend puts commands before those that a service has for a key.
+// prepend puts commands before the commands that a service has for a key.
 func prepend(s *unit.Unit, key string, commands []string) error {
 	options := s.File.Options()
 	at := slices.IndexFunc(options, func(o unit.Option) bool { return o.Section == "Service" })
