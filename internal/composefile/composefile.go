@@ -55,3 +55,7 @@ func existing(dir fs.FS, names ...string) []string {
 
 // BuildSection is the section of a generated .build file for what Podman's keys cannot say.
 const BuildSection = "X-Build"
+
+// Section is the section of a generated file with the names Project= and Service=. A machine runs a container with
+// this section as Docker would. The services of earlier releases lack it, and run as before until their next rollout.
+const Section = "X-Compose"

@@ -148,7 +148,7 @@ func (f *file) render() (string, map[int]setting) {
 	own := unit.Name(f.name).QuadletSection()
 	lines, byLine := []string{"", "# FileName=" + strings.TrimSuffix(f.name, path.Ext(f.name))}, map[int]setting{}
 	rank := func(s setting) int {
-		return slices.Index([]string{"Unit", own, "Service", "Install", "X-Fleet", "X-Modes", "X-Build"}, s.section)
+		return slices.Index([]string{"Unit", own, "Service", "Install", "X-Fleet", "X-Modes", "X-Build", "X-Compose"}, s.section)
 	}
 	section := ""
 	for _, s := range slices.SortedStableFunc(slices.Values(f.settings), func(a, b setting) int { return cmp.Compare(rank(a), rank(b)) }) {

@@ -23,7 +23,7 @@ const hidden = "(hidden)"
 func isHarmless(o unit.Option) bool {
 	const keys = `ContainerName EnvironmentFile Image Network OnCalendar Pod PublishPort RemainAfterExit Restart RestartSec
 		Secret TimeoutStartSec Type User Volume`
-	if slices.Contains([]string{"Unit", "Install", "X-Fleet", "X-Scale", "X-Images", "X-Modes"}, o.Section) {
+	if slices.Contains([]string{"Unit", "Install", "X-Fleet", "X-Scale", "X-Images", "X-Modes", "X-Compose"}, o.Section) {
 		return o.Name != "HealthCheck"
 	}
 	return slices.Contains(strings.Fields(keys), o.Name) || o.Section == "X-Strake" && o.Name == "Command"
