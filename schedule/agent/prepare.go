@@ -22,8 +22,11 @@ func (r *reconciler) candidate(op operation, u desiredUnit, s unit.State) *candi
 	c.data = r.data.facts(u.Name)
 	c.noLease = r.missingLease(u)
 	c.pool = r.pooling.facts(u, r.desired)
-	if op == load {
+	switch op {
+	case load:
 		c.images = r.supplies.facts(r.machine, r.desired, u.Name)
+	case start:
+		c.images = r.supplies.startFacts(u.Name)
 	}
 	return c
 }

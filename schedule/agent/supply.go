@@ -74,6 +74,9 @@ type supply struct {
 	request uint64 // Unit.StartRequest
 	role    role
 
+	isLaunched bool // the desired state at the last update
+	holdsStart bool // the loaded unit must not start before the next look has ended
+
 	looks     int       // counts the finished looks
 	next      time.Time // of the next look
 	delay     time.Duration
@@ -83,6 +86,13 @@ type supply struct {
 	lacking   time.Time // since when the unit to load lacks something
 	waits     bool      // the unit must not be loaded yet
 	retries   bool      // the next look is the first one, or a user has asked for a start
+}
+
+// lookBeforeStart begins a new look at once: a prune may have taken the image while the unit was down.
+func (p *supply) lookBeforeStart() {
+	p.looks++ // a running look may be older than the prune, or wait for its lane
+	p.next = time.Time{}
+	p.holdsStart = true
 }
 
 // lookKey identifies the chore of one look.
@@ -128,9 +138,12 @@ func (s *supplies) update(ctx context.Context, machine registry.Machine, desired
 		if p == nil || p.hash != u.Hash || p.created != u.Created || p.role == asStandby && role != asStandby {
 			p = &supply{hash: u.Hash, created: u.Created, retries: true}
 		}
-		if u.StartRequest > p.request && role == isLoaded { // a prune may have taken the image of a stopped unit
-			p.next = time.Time{}
+		isLaunched := u.DesiredState == registry.Launched
+		isStartAsked := u.StartRequest > p.request || isLaunched && !p.isLaunched
+		if isStartAsked && role == isLoaded && actual[u.Name].IsDown() {
+			p.lookBeforeStart()
 		}
+		p.isLaunched = isLaunched
 		if u.StartRequest > p.request && p.delay > 0 { // the user may have mended something, so the last result is void
 			p.retries = true
 			if p.next, p.delay = (time.Time{}), 0; role == toLoad {
@@ -207,6 +220,9 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	result, lane, o := &found{}, s.lanes[p.role], unit.SupplyOptions{Adopt: p.role == isLoaded, Coming: volumesOf(s.groups, u.Name)}
 	o.Routine = p.role != toLoad && p.found != nil && p.found.complete
 	o.Retry = p.retries
+	if p.holdsStart {
+		lane = nil
+	}
 	key := lookKey{p, p.looks, p.role}
 	if s.chores.byKey[key] == nil {
 		p.pending = result
@@ -234,6 +250,7 @@ func (s *supplies) advance(ctx context.Context, u registry.Unit, p *supply) bool
 	}
 	last := p.found
 	p.retries = false
+	p.holdsStart = false
 	if p.looks++; err == nil {
 		p.found = p.pending
 	} else if ctx.Err() == nil {
@@ -406,6 +423,12 @@ func (s *supplies) facts(machine registry.Machine, desired map[string]desiredUni
 		f.lack = p.found.lack
 	}
 	return f
+}
+
+// startFacts is like facts, for a unit that is loaded.
+func (s *supplies) startFacts(name string) imageFacts {
+	p := s.byUnit[name]
+	return imageFacts{isAwaited: p != nil && p.holdsStart}
 }
 
 // checkImages lets a unit load only with its images and paths. A lack counts only when the load is due: until

@@ -341,6 +341,26 @@ func TestAFailOverNeedsNoRegistry(t *testing.T) {
 	})
 }
 
+// Only a look can get an image from another machine. The start itself would ask the registry.
+func TestAStartAfterAPruneWaitsForTheImage(t *testing.T) {
+	simulate(t, func(w *world) {
+		const name = "app.container"
+		w.deploy("-- app.container --\n[Container]\nImage=x\n")
+		w.ok(w.client.SetDesiredState(w.Context(), name, registry.Loaded))
+		time.Sleep(5 * time.Second)
+		machine := w.where(name)
+		w.locked(func() {
+			clear(w.local[machine])
+			w.lookTime = 10 * time.Second
+		})
+		w.ok(w.client.SetDesiredState(w.Context(), name, registry.Launched))
+		time.Sleep(5 * time.Second)
+		w.want(w.imagesOf("app"), "")
+		time.Sleep(10 * time.Second)
+		w.want(w.imagesOf("app"), "x-v1")
+	})
+}
+
 func TestAnEditDoesNotBringTheImageOfAUnitWithTheSameFile(t *testing.T) {
 	simulate(t, func(w *world) {
 		const file, edit = "[Container]\nImage=x\n", "Label=a\n"

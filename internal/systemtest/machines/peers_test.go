@@ -122,6 +122,9 @@ localhost/strake/notes
 $ podman system prune --all --force && ! podman images | grep notes
 $ eventually podman images
 localhost/strake/notes`)
+	transcript(t, s.machines[lost], `
+$ fleetctl stop notes.container && podman system prune --all --force && ! podman images | grep notes
+$ fleetctl start notes.container`)
 	s.powerOff(lost)
 	awaitOutput(t, m, fmt.Sprintf("curl -s -m 2 10.77.0.%d:8080", 4-lost), "v1")
 	transcript(t, m, "\n$ eventually fleetctl status notes\nImage: 10.77.0.1:5000/notes@sha256:\n$ fleetctl apply --pull notes && "+appVersion+"\n^v2$")
