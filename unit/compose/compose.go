@@ -70,7 +70,9 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	}
 	t := translator{sources: s, project: project, files: map[string]*file{}}
 	for _, name := range project.ServiceNames() {
-		t.addService(project.Services[name])
+		for i := range t.stems(name) {
+			t.addService(project.Services[name], i+1)
+		}
 	}
 	if err := errors.Join(s.errs...); err != nil {
 		return nil, err
@@ -109,7 +111,7 @@ func IsService(f *unit.File) bool {
 
 // generatedName matches "shop-db.container" and "shop-db.container: line 3". The first group is the text before
 // it, unless the name is a part of a command or of the name of data.
-var generatedName = regexp.MustCompile(`(^|\b[Uu]nit |rollout of )([\w.-]+\.(?:container|volume|network|build))(?:: line (\d+))?(:| )`)
+var generatedName = regexp.MustCompile(`(^|\b[Uu]nit |rollout of )([\w.@-]+\.(?:container|volume|network|build))(?:: line (\d+))?(:| )`)
 
 var addOption = regexp.MustCompile(`\b(add \w+)=(\S+) to \[X-Fleet\]`)
 

@@ -174,7 +174,7 @@ func FuzzAValueStaysText(f *testing.F) {
 // keysOfPodman4 are the keys in podman-systemd.unit(5) of Podman 4.8.1 that work as in later versions. It takes only
 // the last Ulimit=, and knows no Notify=healthy.
 var keysOfPodman4 = map[string]string{
-	"Container": `AddCapability ContainerName DNS DNSOption DNSSearch DropCapability Environment Exec HealthCmd HealthInterval
+	"Container": `AddCapability ContainerName DNS DNSOption DNSSearch DropCapability Environment Exec ExposeHostPort HealthCmd HealthInterval
 		HealthRetries HealthStartPeriod HealthStartupCmd HealthStartupInterval HealthStartupTimeout HealthTimeout HostName Image Label
 		LogDriver Network NoNewPrivileges PidsLimit PodmanArgs PublishPort Pull ReadOnly RunInit Secret ShmSize Sysctl Timezone Tmpfs
 		User Volume WorkingDir`,

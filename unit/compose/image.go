@@ -216,7 +216,7 @@ func (s service) addBases(f *file, dockerfile string) {
 		other := services[bases[name]]
 		file := s.stem(other.Name) + ".build"
 		if _, isEnabled := s.project.Services[other.Name]; !isEnabled && s.files[file] == nil {
-			service{s.translator, s.file, other}.addBuild("")
+			service{translator: s.translator, file: s.file, c: other}.addBuild("")
 		}
 		f.set("build", composefile.BuildSection+".Base", name+" "+file)
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,7 +48,8 @@ func (t *translator) containerName(service string) string {
 type service struct {
 	*translator
 	*file
-	c types.ServiceConfig
+	c       types.ServiceConfig
+	replica int // from 1
 }
 
 func (s service) refuse(origin from, format string, args ...any) {
@@ -57,17 +60,20 @@ func (s service) note(origin from, format string, args ...any) {
 	s.file.warn(s.at(origin), format, args...)
 }
 
-func (t *translator) addService(c types.ServiceConfig) {
-	s := service{t, t.newFile(t.stem(c.Name)+".container", "services", c.Name), c}
+func (t *translator) addService(c types.ServiceConfig, replica int) {
+	f := t.newFile(t.stems(c.Name)[replica-1]+".container", "services", c.Name)
+	s := service{translator: t, file: f, c: c, replica: replica}
 	if c.GetScale() > 1 {
 		s.refuse("deploy replicas", "a service has one container: for more, write a template such as %s@.container, and use fleetctl scale", c.Name)
 	}
 	s.add("", "Unit.Description", "Service "+c.Name+" of the project "+t.project.Name)
-	s.set("container_name", "ContainerName", t.containerName(c.Name))
+	s.set("container_name", "ContainerName", s.container())
 	s.addImage()
 	s.addProcess()
+	s.addLabels()
 	s.addNetworks()
 	s.addPorts()
+	s.addExposedPorts()
 	s.addVolumes()
 	s.addSecrets()
 	s.addPermissions()
@@ -77,7 +83,50 @@ func (t *translator) addService(c types.ServiceConfig) {
 	s.add("", "Install.WantedBy", "multi-user.target")
 	s.set("", composefile.Section+".Project", t.project.Name)
 	s.set("", composefile.Section+".Service", c.Name)
+	if replica > 1 {
+		s.set("", composefile.Section+".Replica", strconv.Itoa(replica))
+	}
 	s.addFleetOptions()
+}
+
+// addLabels also adds the labels by which tools such as Traefik know a container of Compose. It leaves out those
+// with the path of the folder, because two checkouts must give the same unit.
+func (s service) addLabels() {
+	s.assign("labels", "Label", s.c.Labels)
+	s.words("", "Label", "com.docker.compose.project="+s.project.Name)
+	s.words("", "Label", "com.docker.compose.service="+s.c.Name)
+	s.words("", "Label", "com.docker.compose.container-number="+strconv.Itoa(s.replica))
+	s.words("", "Label", "com.docker.compose.oneoff=False")
+	s.add("", "Label", podman.KeepsVolumesLabel+"=true")
+}
+
+var exposedPort = regexp.MustCompile(`^\d{1,5}(-\d{1,5})?(/tcp|/udp)?$`)
+
+// addExposedPorts opens no port. A proxy that reads the socket learns from it where the service listens.
+func (s service) addExposedPorts() {
+	for _, port := range s.c.Expose {
+		if exposedPort.MatchString(port) {
+			s.set("expose", "ExposeHostPort", port)
+		} else {
+			s.note("expose", "%q is skipped, because it is not a port such as 80 or 53/udp", port)
+		}
+	}
+}
+
+// addReadOnly takes away the writable /tmp, /var/tmp and /run that only Podman has. Podman then also protects
+// /dev/shm, which Docker does not.
+func (s service) addReadOnly() {
+	s.add("read_only", "ReadOnly", "true")
+	if s.c.Ipc != "" && s.c.Ipc != "private" {
+		s.note("read_only", "/tmp, /var/tmp and /run stay writable, because the service shares /dev/shm")
+		return
+	}
+	flag(s.file, "read_only", "--read-only-tmpfs", "false")
+	isMounted := slices.ContainsFunc(s.c.Volumes, func(v types.ServiceVolumeConfig) bool { return path.Clean(v.Target) == "/dev/shm" })
+	isTmpfs := slices.ContainsFunc(s.c.Tmpfs, func(text string) bool { return strings.HasPrefix(text+":", "/dev/shm:") })
+	if !isMounted && !isTmpfs {
+		s.set("read_only", "Tmpfs", fmt.Sprint("/dev/shm:rw,noexec,mode=1777,size=", cmp.Or(int64(s.c.ShmSize), 64<<20)))
+	}
 }
 
 func (s service) addProcess() {
@@ -87,8 +136,6 @@ func (s service) addProcess() {
 	}
 	s.words("command", "Exec", c.Command...)
 	s.assign("environment", "Environment", c.Environment.ToMapping())
-	s.assign("labels", "Label", c.Labels)
-	s.add("", "Label", podman.KeepsVolumesLabel+"=true")
 	s.set("user", "User", c.User)
 	for _, group := range c.GroupAdd {
 		flag(s.file, "group_add", "--group-add", group)
@@ -121,7 +168,7 @@ func (s service) addPermissions() {
 	s.set("cap_drop", "DropCapability", c.CapDrop...)
 	s.set("cap_add", "AddCapability", c.CapAdd...)
 	if c.ReadOnly {
-		s.add("read_only", "ReadOnly", "true")
+		s.addReadOnly()
 	}
 	for _, d := range c.Devices {
 		flag(s.file, "devices", "--device", strings.TrimRight(d.Source+":"+d.Target+":"+d.Permissions, ":"))

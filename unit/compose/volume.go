@@ -71,7 +71,7 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	case v.Type == types.VolumeTypeTmpfs:
 		s.set(origin, "Tmpfs", target)
 	case v.Type == types.VolumeTypeVolume && v.Source == "": // Compose keeps such a volume, and Quadlet would delete it
-		key := s.c.Name + notInName.ReplaceAllString(strings.ReplaceAll(v.Target, "/", "_"), "-")
+		key := s.replicaKey() + notInName.ReplaceAllString(strings.ReplaceAll(v.Target, "/", "_"), "-")
 		f := s.newFile(s.project.Name+"_"+key+".volume", s.at("volumes")...)
 		f.set("", "VolumeName", s.project.Name+"_"+key)
 		s.set(origin, "Volume", f.name+":"+target)
