@@ -235,3 +235,16 @@ func FuzzCacheKeysOnlyAddLines(f *testing.F) {
 		}
 	})
 }
+
+func TestANameWithEndlessFoldersIsRefusedAtOnce(t *testing.T) {
+	var archive bytes.Buffer
+	w := tar.NewWriter(&archive)
+	if err := errors.Join(w.WriteHeader(&tar.Header{Name: strings.Repeat("a/", 100_000) + "file"}), w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	err := buildcontext.Extract(t.Context(), &archive, dir, func(int64) error { return nil })
+	if made, _ := os.ReadDir(dir); err == nil || !strings.Contains(err.Error(), "a name of over 4096 bytes") || len(made) > 0 {
+		t.Errorf("got %.300v and the folders %v, want an error about the length, and none", err, made)
+	}
+}

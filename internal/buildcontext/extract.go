@@ -15,6 +15,9 @@ import (
 // maxFiles limits the entries of an archive, because empty files use up a disk, too.
 const maxFiles = 2_000_000
 
+// maxName is the longest path of Linux. An os.Root would create the folders of a longer one, step by step.
+const maxName = 4096
+
 // Extract unpacks a tar file into an empty folder, and reads the input to its end. It calls reserve with the size
 // of each file, and stops at its error. It writes nothing outside the folder. After an error, the caller removes it.
 func Extract(ctx context.Context, r io.Reader, dir string, reserve func(bytes int64) error) error {
@@ -34,6 +37,9 @@ func Extract(ctx context.Context, r io.Reader, dir string, reserve func(bytes in
 		}
 		if err != nil {
 			return err
+		}
+		if max(len(h.Name), len(h.Linkname)) > maxName {
+			return fmt.Errorf("entry %.60q: it has a name of over %d bytes", h.Name, maxName)
 		}
 		if h.Size > left {
 			return fmt.Errorf("the files have more than %d MiB", MaxBytes>>20)

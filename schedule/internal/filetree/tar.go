@@ -181,6 +181,8 @@ func ReadTar(ctx context.Context, r io.Reader, root, like string) (hasRoot bool,
 				return err
 			case h.Typeflag == tar.TypeXGlobalHeader:
 				continue
+			case max(len(h.Name), len(h.Linkname)) > unix.PathMax: // each folder of a name costs time
+				return fmt.Errorf("entry %.60q: it has a name of over %d bytes", h.Name, unix.PathMax)
 			}
 			f, err := fileOf(h)
 			switch {

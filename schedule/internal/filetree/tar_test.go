@@ -135,6 +135,18 @@ func TestABadTarFileIsAnErrorAndStaysInItsTree(t *testing.T) {
 	}
 }
 
+func TestANameWithEndlessFoldersIsRefusedAtOnce(t *testing.T) {
+	root := t.TempDir() + "/copy"
+	archive := archiveOf(t, regular(strings.Repeat("a/", 100_000)+"file"))
+	_, err := filetree.ReadTar(t.Context(), bytes.NewReader(archive), root, "")
+	if err == nil || !strings.Contains(err.Error(), "a name of over 4096 bytes") || len(err.Error()) > 200 {
+		t.Errorf("got %.300v, want a short error about the length", err)
+	}
+	if made, _ := os.ReadDir(root); len(made) > 0 {
+		t.Errorf("got the folders %v, want none", made)
+	}
+}
+
 func FuzzReadTar(f *testing.F) {
 	for _, archive := range badArchives(f) {
 		f.Add(archive)
