@@ -79,6 +79,8 @@ type reconciler struct {
 	retries   map[string]retry     // units whose last task failed, or had to wait
 	decisions map[string]decisions // of the checks in this iteration, by unit
 
+	leftovers leftovers
+
 	awaited    []string // see awaitsUnloads
 	awaitUntil time.Time
 }
@@ -270,6 +272,7 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	if r.save() {
 		r.serveMoves(ctx, actual)
 	}
+	r.removeLeftovers(ctx, actual)
 	r.chores.sweep()
 	if r.powerOff.begun.Load() {
 		r.stopAll(ctx, actual)

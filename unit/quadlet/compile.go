@@ -101,6 +101,7 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 	}
 	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values)), HasNames: hasNames}
 	q.Images, q.pinned = images, pinned
+	q.Input = sumOfInput(q.Hash, input[u.Name].text)
 	dir := with.dir
 	defer os.RemoveAll(dir)
 	if err := writeFiles(dir, input); err != nil {

@@ -22,6 +22,7 @@ const podmanTimeout = 30 * time.Second
 
 // container has the fields of "podman ps" that the Runner needs.
 type container struct {
+	ID             string
 	Names          []string
 	Labels         map[string]string
 	State, Status  string
@@ -64,6 +65,9 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		for _, c := range all {
 			if q.owns(c.service()) && c.Labels[podman.KeepsVolumesLabel] != "" && q.fleeting.Load() == nil {
 				q.findFleetingVolumes(ctx, c.Names[0])
+			}
+			if c.isResting() { // systemd has the result of its run
+				continue
 			}
 			if !q.owns(c.service()) || !q.Checked && !strings.Contains(c.Status, "healthy") && !c.isStarting() && !c.isAboutToRun() {
 				continue
@@ -195,9 +199,12 @@ func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, ser
 	if len(q.Containers) == 0 && len(q.Secrets) == 0 {
 		return nil
 	}
-	return r.podman.do(ctx, fmt.Sprint(name, q.Hash, q.Secrets), func(ctx context.Context) error {
+	return r.podman.do(ctx, fmt.Sprint(name, q.Hash, q.Secrets, q.Definition), func(ctx context.Context) error {
 		if err := l.check(ctx, services); err != nil {
 			r.trouble.note(err)
+			return err
+		}
+		if err := r.removeOutdated(ctx, name, q, l.containers); err != nil {
 			return err
 		}
 		return registerSecrets(ctx, q.Secrets)

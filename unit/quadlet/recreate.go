@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
@@ -91,8 +90,7 @@ func partOf(b podman.Bundle, service string) podman.Part {
 
 // shellCommand returns a command line for systemd. Its failure does not end the start, which then reports what is missing.
 func shellCommand(script string, args ...string) string {
-	escape := strings.NewReplacer("%", "%%", "$", "$$")
-	return "-/bin/sh -c '" + script + "' " + escape.Replace(podman.Quote(args...))
+	return "-/bin/sh -c '" + script + "' " + escapeForSystemd(podman.Quote(args...))
 }
 
 // prepend puts commands before the commands that a service has for a key.

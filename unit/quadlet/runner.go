@@ -192,6 +192,7 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 		return &unit.RunError{Op: "prepare", Unit: u.Name, Err: err}
 	}
 	isCurrent := slices.Equal(q.SecretNames, slices.Sorted(maps.Keys(secrets))) && maps.Equal(q.Images, r.imagesFor(u))
+	isCurrent = isCurrent && q.Definition == q.definitionWith(secrets)
 	switch {
 	case q.Format == 0 && q.isRunning(states):
 		return nil
@@ -250,6 +251,9 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	dir := r.versionDir(u.Name, u.File.Hash()) + inputSuffix
 	q, services, err := r.compile(ctx, u, b, compileOptions{dir: dir, secrets: r.secrets[u.Name], images: r.imagesFor(u)})
 	if err != nil {
+		return nil, err
+	}
+	if err := r.keepContainer(b.Bundle, q, services); err != nil {
 		return nil, err
 	}
 	users, old := r.users(), r.quadlet(u.Name)

@@ -48,6 +48,9 @@ type quadlet struct {
 	HasNames bool `json:",omitempty"`
 	// Images has REPOSITORY@DIGEST for the names of images.
 	Images map[string]string `json:",omitempty"`
+	// Input and Definition identify the container that a Compose service keeps, see definitionWith.
+	Input      string `json:",omitempty"`
+	Definition string `json:",omitempty"`
 
 	pinned    map[string]string // YAML files with these images, by name
 	inMemory  []string          // folders with data below Config.Dir, see beginRescue

@@ -1,0 +1,235 @@
+package quadlet
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// This file keeps the container of a Compose service from one run to the next, as Docker does. Quadlet would make a
+// new one at each start, and so drop the files that the container has written outside its volumes.
+//
+//	Quadlet                        a Compose service
+//	ExecStart=podman run --rm ...  podman create ..., unless the container is current; podman start
+//	ExecStop=podman rm -f          podman stop
+//
+// Podman stores the socket of sd_notify at the creation, and systemd always uses the same one. It finds the control
+// group for --cgroups=split at each start. It also opens the sources of all mounts anew, so the container follows a
+// restore of its data and a new value of a secret.
+//
+// A container goes when its unit is loaded with another definition, when it starts with another image, and in
+// RemoveContainers. Unload leaves it, because a restart unloads a unit, too.
+
+// The labels of a kept container.
+const (
+	unitLabel       = "strake.unit"       // see Runner.labelOf
+	definitionLabel = "strake.definition" // see quadlet.definitionWith
+)
+
+// startScript has the arguments PODMAN NAME IMAGE FILTERS FLAGS WORKDIR EMPTY STORAGE, and then those of "podman create".
+// The filters match the container only if it has the present definition. A copy of the empty folder creates a missing
+// working folder, which Podman would refuse. The sync keeps a power cut from leaving half a container.
+const startScript = `set -ef; podman=$0 name=$1 image=$2 filters=$3 flags=$4 workdir=$5 empty=$6 storage=$7; shift 7; ` +
+	`copy() { $podman cp --archive=false "$empty/." "$name:$1" 2>/dev/null; }; ` +
+	`folder() { [ "$1" = / ] || copy "$1" || { folder "$(dirname "$1")" && copy "$1"; }; }; ` +
+	`has=$($podman ps --all --no-trunc $filters --format "{{.ImageID}}"); ` +
+	`wants=$($podman image inspect --format "{{.Id}}" "$image" 2>/dev/null) || wants=$has; ` +
+	`if [ -z "$has" ] || [ "${has#sha256:}" != "${wants#sha256:}" ]; then ` +
+	`$podman rm --force --ignore --volumes --depend "$name" >/dev/null; ` +
+	`$podman create "$@" >/dev/null; ` +
+	`folder "$workdir" || true; ` +
+	`sync -f "$storage" || true; ` +
+	`fi; ` +
+	`exec $podman start $flags "$name"`
+
+var _ unit.ContainerKeeper = (*Runner)(nil)
+
+// labelOf returns the value of unitLabel. It tells the containers of two Runners apart.
+func (r *Runner) labelOf(name string) string { return shortName(r.cfg.Dir) + "/" + name }
+
+// unitOf returns the unit for which this Runner keeps a container, or "".
+func (r *Runner) unitOf(c container) string {
+	name, isOurs := strings.CutPrefix(c.Labels[unitLabel], r.labelOf(""))
+	if !isOurs {
+		return ""
+	}
+	return name
+}
+
+// isResting reports whether a container is kept for a later run.
+func (c container) isResting() bool {
+	return c.Labels[unitLabel] != "" && (c.State == "exited" || c.State == "stopped")
+}
+
+// sumOfInput returns quadlet.Input. It leaves out the image, which has several names, and the output of the
+// generator, which changes with Podman.
+func sumOfInput(h unit.Hash, text string) string {
+	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(line string) bool { return strings.HasPrefix(line, "Image=") })
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(h.String()+strings.Join(lines, "\n"))))
+}
+
+// definitionWith identifies all that Podman fixes when it creates the container, or is "" if the unit keeps none.
+// That includes the values of the secrets that Podman copies into the container.
+func (q *quadlet) definitionWith(secrets map[string][]byte) string {
+	if q.Input == "" {
+		return ""
+	}
+	text := q.Input
+	for _, c := range q.Secrets {
+		if c.Podman != "" {
+			text += fmt.Sprintf(" %q", secrets[c.Secret])
+		}
+	}
+	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(text)))
+}
+
+// keepContainer changes the main service of a Compose service in place. It leaves alone a command from a drop-in.
+func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit) error {
+	p := b.Parts[0]
+	isOneOff := podman.IsTrue(p.Value(composefile.Section, "OneOff"))
+	if !p.IsComposeService() || isOneOff || p.Value("Service", "ExecStart") != "" {
+		q.Input = ""
+		return nil
+	}
+	q.Definition = q.definitionWith(r.secrets[p.Name])
+	main := &services[slices.IndexFunc(services, func(s unit.Unit) bool { return s.Name == q.Main })]
+	program, arguments, isRun := strings.Cut(main.File.Value("Service", "ExecStart"), " run ")
+	if !isRun {
+		return errors.New(`podman's generator has written no "podman run"`)
+	}
+	empty := filepath.Join(r.cfg.Dir, ".empty")
+	if err := errors.Join(os.MkdirAll(empty, 0o755), os.Chmod(empty, 0o755)); err != nil {
+		return err
+	}
+	name := p.PodmanName()
+	filters := "--filter=label=" + definitionLabel + "=" + q.Definition
+	for _, source := range p.VolumeSources() { // its new container may have other mounts
+		filters += " --filter=since=" + source
+	}
+	flags := "--attach=false"
+	if p.Value("Service", "Type") == "oneshot" {
+		flags = "--attach"
+	}
+	start := []string{
+		"/bin/sh -c '" + escapeForSystemd(startScript) + "'",
+		podman.Quote(strings.Join(podman.Words(program), " ")),
+		escapeForSystemd(podman.Quote(name, imageOf(b, q.Images), filters, flags, workingFolder(p), empty, StorageDir())),
+		"--label=" + unitLabel + "=" + escapeForSystemd(r.labelOf(p.Name)),
+		"--label=" + definitionLabel + "=" + q.Definition,
+		withoutRunFlags(arguments),
+	}
+	stop := program + " stop --ignore " + name
+	options := main.File.Options()
+	for i, o := range options {
+		isRemoval := o.Section == "Service" && strings.HasPrefix(strings.TrimPrefix(o.Value, "-"), program+" rm ")
+		switch {
+		case o.Section == "Service" && o.Name == "ExecStart":
+			options[i].Value = strings.Join(start, " ")
+		case isRemoval && o.Name == "ExecStop":
+			options[i].Value = stop
+		case isRemoval && o.Name == "ExecStopPost": // systemd may have killed conmon, which would record the end
+			options[i].Value = "-" + stop
+		}
+	}
+	options = append(options, unit.Option{Section: "Service", Name: "ExecStopPost", Value: "-" + program + " container cleanup " + name})
+	var err error
+	main.File, err = unit.NewFile(options)
+	return err
+}
+
+// workingFolder returns the folder that the container's own files must have. Podman creates one on a mount.
+func workingFolder(p podman.Part) string {
+	dir := path.Join("/", strings.ReplaceAll(p.Expand(p.Get("WorkingDir")), "$$", "$"))
+	if slices.ContainsFunc(p.MountTargets(), func(target string) bool { return podman.Within(dir, target) }) {
+		return "/"
+	}
+	return dir
+}
+
+// imageOf returns the name under which the main container of a unit gets its image.
+func imageOf(b podman.Bundle, images map[string]string) string {
+	ref := b.Parts[0].Get("Image")
+	for _, p := range b.Parts {
+		if p.Name == ref && podman.Section(ref) == "Build" {
+			return p.PodmanName()
+		}
+	}
+	name := imageNameOf(b, b.Parts[0])
+	return cmp.Or(images[name], name, "none")
+}
+
+// withoutRunFlags removes the generator's flags that tie a container to one run. They come before those of the user.
+func withoutRunFlags(arguments string) string {
+	words := strings.Split(arguments, " ")
+	for _, flag := range []string{"--cidfile=%t/%N.cid", "--replace", "--rm"} {
+		if i := slices.Index(words, flag); i >= 0 {
+			words = slices.Delete(words, i, i+1)
+		}
+	}
+	i := slices.IndexFunc(words, func(word string) bool { return strings.HasPrefix(word, "--sdnotify=") })
+	if i >= 0 && i+1 < len(words) && words[i+1] == "-d" {
+		words = slices.Delete(words, i+1, i+2)
+	}
+	return strings.Join(words, " ")
+}
+
+var escapeForSystemd = strings.NewReplacer("%", "%%", "$", "$$").Replace
+
+// removeOutdated removes the stopped containers of a unit that have another definition.
+func (r *Runner) removeOutdated(ctx context.Context, name string, q *quadlet, all []container) error {
+	for _, c := range all {
+		isOutdated := r.unitOf(c) == name && c.Labels[definitionLabel] != q.Definition
+		if !isOutdated || c.State == "running" {
+			continue
+		}
+		if err := removeContainer(ctx, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RemoveContainers implements [unit.ContainerKeeper].
+func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string) bool) error {
+	all, err := listContainers(ctx)
+	if err != nil {
+		return err
+	}
+	byUnit := map[string][]container{}
+	for _, c := range all {
+		byUnit[r.unitOf(c)] = append(byUnit[r.unitOf(c)], c)
+	}
+	delete(byUnit, "")
+	for _, name := range slices.Sorted(maps.Keys(byUnit)) {
+		if r.quadlet(name) != nil || !hasLeft(name) {
+			continue
+		}
+		for _, c := range byUnit[name] {
+			removal := func(ctx context.Context) error { return removeContainer(ctx, c) }
+			err = errors.Join(err, r.podman.do(ctx, "remove "+c.ID, removal)) // a later Load must not find it
+		}
+	}
+	return err
+}
+
+// removeContainer also removes the containers in its namespaces, which cannot start without it.
+func removeContainer(ctx context.Context, c container) error {
+	_, err := command.Output(ctx, podmanTimeout, "podman", "rm", "--force", "--ignore", "--volumes", "--depend", "--", c.ID)
+	if err != nil {
+		return fmt.Errorf("remove the container %s: %w", c.Names[0], err)
+	}
+	return nil
+}
