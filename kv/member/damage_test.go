@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -469,6 +470,35 @@ func TestASalvageSavesWhatALastCopyStillHas(t *testing.T) {
 					t.Errorf("%s: %d values are not the latest, and the losses are %q; want at most %d, and a report", what, lost, losses, 2*mayLose)
 				}
 				t.Logf("%s: %d lost: %q", what, lost, losses)
+			}
+		}
+	})
+}
+
+func TestASalvageGoesOnWithoutAnyOneFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		source, written := lastCopy(t, rand.New(rand.NewPCG(0, 0)))
+		paths, err := fs.Glob(os.DirFS(source), "member/*/*")
+		mustDo(t, err)
+		for _, path := range paths {
+			for how, damage := range map[string]func(string) error{
+				"deleted": os.Remove,
+				"emptied": func(path string) error { return os.Truncate(path, 0) },
+			} {
+				damaged := filepath.Join(t.TempDir(), "damaged")
+				mustDo(t, os.CopyFS(damaged, os.DirFS(source)))
+				mustDo(t, damage(filepath.Join(damaged, path)))
+				to := member.Config{DataDir: t.TempDir()}
+				losses, err := member.Salvage(t.Context(), damaged, to)
+				if err != nil {
+					t.Errorf("%s is %s: %v", path, how, err)
+					continue
+				}
+				lost := countLost(t, to, written)
+				if lost > 0 && len(losses) == 0 {
+					t.Errorf("%s is %s: %d values are not the latest, but no loss is reported", path, how, lost)
+				}
+				t.Logf("%s is %s: %d lost: %q", path, how, lost, losses)
 			}
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"iter"
 	"slices"
 	"strings"
@@ -70,27 +71,36 @@ type reader struct {
 	deletions []rangeDeletion
 }
 
-// listTables returns the live table files, each with the bounds of its keys. Without a whole manifest, it returns
-// all table files.
+// listTables returns the live table files, each with the bounds of its keys. If the manifest is damaged, or names a
+// missing file, it returns all table files.
 func (r *reader) listTables() (tables []Gap, err error) {
 	names, err := r.options.FS.List(r.dir)
 	if err != nil {
 		return nil, err
 	}
 	if r.db == nil || !r.hasWholeManifests(names) {
-		slices.Sort(names)
-		for _, name := range slices.Backward(names) { // of two equal versions, merge takes the first
-			if strings.HasSuffix(name, TableSuffix) {
-				tables = append(tables, Gap{File: name})
-			}
-		}
-		return tables, nil
+		return allTables(names), nil
 	}
 	levels, err := r.db.SSTables()
+	if errors.Is(err, fs.ErrNotExist) { // Pebble then tells no bounds
+		r.addGap(Gap{File: "a table file is gone"})
+		return allTables(names), nil
+	}
 	for _, t := range slices.Concat(levels...) {
 		tables = append(tables, Gap{File: t.BackingSSTNum.String() + TableSuffix, From: t.Smallest.UserKey, To: t.Largest.UserKey})
 	}
 	return tables, err
+}
+
+// allTables returns the table files in a list of names, without bounds.
+func allTables(names []string) (tables []Gap) {
+	slices.Sort(names)
+	for _, name := range slices.Backward(names) { // of two equal versions, merge takes the first
+		if strings.HasSuffix(name, TableSuffix) {
+			tables = append(tables, Gap{File: name})
+		}
+	}
+	return tables
 }
 
 // hasWholeManifests reads the manifests to their ends. Pebble takes a bad record for the end of the file.
