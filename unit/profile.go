@@ -48,6 +48,8 @@ type Profile struct {
 	Owner  string
 	// MadeNetworks are the networks of Podman that the unit may create.
 	MadeNetworks []string
+	// Compose is set for a service of a Compose project.
+	Compose ComposeService
 }
 
 // NeedsSupply reports whether the unit needs images, paths or a user of its machine.
@@ -115,6 +117,7 @@ func ProfileOf(name string, f *File) Profile {
 	p.Volumes, p.Shares = r.volumes(b)
 	p.Oneshot = main.Value("Service", "Type") == "oneshot" || r.name.IsQuadlet() && !main.HasContainers()
 	p.Job = r.name.Suffix() == ".build" || main.Value("Service", "Type") == "oneshot" && !podman.IsTrue(main.Value("Service", "RemainAfterExit"))
+	p.addCompose(main)
 	p.Job = p.Job || r.once()
 	p.Persistent = r.name.Suffix() == ".timer" && podman.IsTrue(main.Value("Timer", "Persistent"))
 	p.Installed = main.Value("Install", "WantedBy")+main.Value("Install", "RequiredBy") != ""

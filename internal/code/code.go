@@ -49,6 +49,7 @@ const (
 	UnitNotReturned  = "unit-not-returned"
 	UnitEscapes      = "unit-escapes"
 	UnitNoNames      = "unit-no-names"
+	UnitSlowStart    = "unit-slow-start"
 	UnitWarning      = "unit-warning"
 	JobFailed        = "job-failed"
 	RolloutFailed    = "rollout-failed"

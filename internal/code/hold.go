@@ -9,6 +9,7 @@ const (
 	UnitNoPoint     = "unit-no-point"
 	UnitCopying     = "unit-copying"
 	UnitUnsupported = "unit-unsupported"
+	UnitWaits       = "unit-waits"
 
 	DataMissing    = "data-missing"
 	DataReplaced   = "data-replaced"

@@ -48,6 +48,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		return 0
 	}
 	v := r.judge(u, rec, "")
+	r.noteWork(u, rec, v)
 	if v.OK && h.well.IsZero() {
 		h.well = now
 	}
@@ -58,7 +59,10 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		h.illness = illness{}
 	}
 	// Without a HealthTimeout, a start may take as long as systemd allows.
-	if v.Kind != registry.Failing && v.Kind != registry.Unhealthy || v.Cause == registry.CauseHung && u.Options.HealthTimeout == 0 || h.recycle {
+	mayTakeLong := v.Cause == registry.CauseHung && u.Options.HealthTimeout == 0
+	mustStayDown := v.Cause == registry.CauseExit && !r.jobs.hasWorked(u)
+	isWell := v.Kind != registry.Failing && v.Kind != registry.Unhealthy
+	if isWell || mayTakeLong || mustStayDown || r.delayed[u.Name].IsSet() || h.recycle {
 		h.failing = time.Time{}
 		return h.heals
 	}

@@ -58,7 +58,8 @@ type healthCheck struct {
 	since  time.Time // when the unit became active
 	cancel context.CancelFunc
 
-	limit time.Duration // for the first pass; 0 leaves it to the Runner
+	limit     time.Duration // for the first pass; 0 leaves it to the Runner
+	isPatient bool          // failures before the first pass leave the unit unchecked
 
 	mu      sync.Mutex
 	result  string // see registry.UnitState.Health; guarded by mu
@@ -88,7 +89,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	}
 	if c == nil {
 		var ctx context.Context
-		c = &healthCheck{hash: s.Hash, since: s.Since, limit: u.Options.HealthTimeout}
+		c = &healthCheck{hash: s.Hash, since: s.Since, limit: u.Options.HealthTimeout, isPatient: u.IsPatient()}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
 		}
@@ -209,8 +210,9 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 func (c *healthCheck) set(result string, changed chan<- struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.result != result || !c.checked {
-		c.result, c.checked = result, true
+	checked := c.checked || !c.isPatient || result == registry.Healthy
+	if c.result != result || c.checked != checked {
+		c.result, c.checked = result, checked
 		wait.Notify(changed)
 	}
 }

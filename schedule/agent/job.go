@@ -44,6 +44,8 @@ func (js *jobs) job(u desiredUnit) *job {
 		run := u.LastRun()
 		if u.Options.Once {
 			run = u.RunOf(u.stored)
+		} else if hasEndings(u) {
+			run = lastEnding(u)
 		}
 		js.byKey[key] = &job{run: run, recorded: run}
 	}
@@ -99,6 +101,8 @@ func (js *jobs) update(ctx context.Context, desired map[string]desiredUnit, actu
 			if isOutdated {
 				outdated = append(outdated, j.Name)
 			}
+		case hasEndings(j.desiredUnit):
+			js.observeEnding(j, now)
 		case j.Profile.Job:
 			js.observeJob(j, s)
 		default:

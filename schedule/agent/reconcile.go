@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/depends"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -80,6 +81,9 @@ type reconciler struct {
 	decisions map[string]decisions // of the checks in this iteration, by unit
 
 	leftovers leftovers
+
+	delayed map[string]depends.Obstacle // starts that wait for other units in this iteration
+	remote  map[string]*remoteUnit      // the units of other machines among these
 
 	awaited    []string // see awaitsUnloads
 	awaitUntil time.Time
@@ -307,7 +311,8 @@ func (r *reconciler) read(ctx context.Context) (map[string]unit.State, error) {
 //     do supplies and the checks of data.
 //  2. Mark the units that must start again. The records must not show them as started.
 //  3. Make the records, with the health checks.
-//  4. Add the decisions of runChecks, and the failed tasks. A unit that waits has not failed, so step 5 must know.
+//  4. Add the decisions of runChecks, the failed tasks and the delayed starts. A unit that waits has not failed, so
+//     step 5 must know.
 //  5. Judge each record. Healing comes first, because the events report its restarts.
 func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) map[string]record {
 	r.wantLeases(actual)
@@ -339,6 +344,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 			records[name] = rec
 		}
 	}
+	r.delayStarts(ctx, records, actual)
 
 	for name, rec := range records {
 		if u, desired := r.desired[name]; desired {
@@ -365,6 +371,9 @@ func (r *reconciler) recordOf(s unit.State) record {
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
 		run.Unchecked, run.Images = isUnchecked, r.supplies.images(s.Name)
+		run.Hung = run.Hung || isUnchecked && u.IsPatient() && r.isPast(s.Since.Add(u.StartLimit()))
+		run = r.withEnding(u, s, run)
+		launched = launched || run.Done && !u.Global() && !isGuest
 		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
 			s.Error = "it depends on " + lacks + ", which is not active"
 		}
@@ -438,6 +447,8 @@ func (r *reconciler) isDue(t task, s unit.State, now time.Time) bool {
 		return false
 	case t.op == unload, t.op == stop:
 		return true
+	case t.op == start && (r.delayed[t.unit].IsSet() || r.jobs.isDone(u)):
+		return false
 	}
 	// Check again, because an earlier task of this iteration may have changed the facts.
 	return !slices.ContainsFunc(runChecks(r.candidate(t.op, u, s)), decision.holds)

@@ -120,6 +120,13 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 			h.Request, h.prepared, h.illness = u.StartRequest, false, illness{}
 			delete(r.retries, name)
 		}
+		if isRequested && r.jobs.isDone(u) {
+			isRequested = h.seen || u.original().MayRunOnce() // an earlier agent may have served the request
+		}
+		if isRequested && hasEndings(u) {
+			r.jobs.job(u).release()
+			h.ended = false
+		}
 		neverRan := s.Result == string(registry.CauseDependency)
 		switch {
 		case u.DesiredState != registry.Launched || s.Hash != u.Hash || !s.Started:
@@ -134,6 +141,7 @@ func (r *reconciler) resume(ctx context.Context, actual map[string]unit.State) {
 			}
 		case isRequested:
 			h.again = "a user has requested the start"
+		case r.jobs.isDone(u):
 		case h.again != "" || h.ended || u.Profile.Job && !neverRan:
 		case r.isPast(h.checked.Add(downDelay)), slices.ContainsFunc(r.needed(u), func(d string) bool { return actual[d].Since.After(h.checked) }):
 			h.checked = time.Now()
@@ -161,6 +169,9 @@ func (r *reconciler) whyResume(ctx context.Context, u desiredUnit, s unit.State,
 		isBlocked = isBlocked || d.Active == "failed" || d.Active == "activating"
 	}
 	h, last := r.history(u.Name), cmp.Or(s.LastStart, s.Since)
+	if u.Profile.Compose.IsSet() { // its network starts after LastStart, and a short run may pass unseen
+		last = latest(last, s.Since)
+	}
 	h.lacks = ""
 	for _, d := range dependencies {
 		if other := r.desired[r.named[d.Name]]; d.IsDown() && other.Name != u.Name && !other.Profile.Job {
@@ -212,7 +223,8 @@ func (r *reconciler) dependents(unloads []task, actual map[string]unit.State) (s
 	for i := 0; i < len(down); i++ {
 		for _, name := range slices.Sorted(maps.Keys(r.desired)) {
 			u, s := r.desired[name], actual[name]
-			if !slices.Contains(r.needed(u), down[i].unit) || slices.ContainsFunc(down, func(t task) bool { return t.unit == name }) {
+			follows := slices.Contains(r.needed(u), down[i].unit) || restartsWith(u, down[i].unit)
+			if !follows || slices.ContainsFunc(down, func(t task) bool { return t.unit == name }) {
 				continue
 			}
 			t := task{stop, name, "it depends on " + down[i].unit}

@@ -77,7 +77,7 @@ ExecStart=/job
 ExecStart=/plain
 [X-Fleet]
 Secrets=password`)
-		const all = `\[cache.container plain.service shop-db.container shop-migrate.container shop-web.container\]`
+		const all = `\[cache.container plain.service shop-db.container shop-web.container\]`
 		w.want(runner.Running(), all)
 
 		runner.FailIf(func(u unit.Unit) bool { return u.File.Value("Container", "Image") == "example.com/web:2" })

@@ -215,6 +215,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 			p.Warnings = distinct.Append(p.Warnings, c.warnAboutChange(u, next)...)
 		}
 	}
+	p.repeatFinished(parsed, status)
 	p.Builds = p.builds.todo
 	p.warnAboutLosses(c, parsed)
 	order := []Verb{Submit, Load, Start, Replace}
@@ -352,7 +353,7 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 		return nil
 	})
 	if err == nil {
-		err = WaitForRollouts(ctx, c, replaced, o)
+		err = waitForRollouts(ctx, c, replaced, slices.Sorted(maps.Keys(p.units)), o)
 	}
 	for ; err == nil && len(rest) > 0 && rest[0].isLate; rest = rest[1:] {
 		o.report(Event{Change: &rest[0]})

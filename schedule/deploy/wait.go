@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -199,6 +200,8 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: *failure}
 		case v.Kind == registry.Unplaced && age > placeWait:
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
+		case v.Code == code.UnitSlowStart && age > w.timeout:
+			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v}
 		case age > limit && !trial.Works(v) && (!isBusy || w.timeout > 0):
 			w.failed[key] = &UnitError{Unit: g.Name, Verdict: v, After: limit}
 		default:
@@ -209,12 +212,20 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 }
 
 // WaitForRollouts waits until the rollouts of the named units have ended. The error for a failed one is a
-// [*RolloutError]. Of the options it uses only Report.
+// [*RolloutError]. A Compose service that is not healthy in its time ends the wait with a [*UnitError], but not
+// before o.Timeout. Its rollout goes on.
 func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
+	return waitForRollouts(ctx, c, names, names, o)
+}
+
+// waitForRollouts also watches other units, for which the rollouts may wait.
+func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string, o WaitOptions) error {
 	if len(names) == 0 {
 		return nil
 	}
 	var failed error
+	var slow *UnitError
+	begin := time.Now()
 	reported := map[string]string{}
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		ended := true
@@ -234,9 +245,34 @@ func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitO
 				failed = &RolloutError{r}
 			}
 		}
-		return ended
+		if !ended && time.Since(begin) >= o.Timeout {
+			slow = findSlowStart(s, watched)
+		}
+		return ended || slow != nil
 	})
+	if slow != nil {
+		machines, _ := c.Names(ctx) // without them, the error has a short ID
+		slow.machine = machines.Of(slow.Verdict.Machine)
+		err = errors.Join(err, slow)
+	}
 	return errors.Join(err, failed)
+}
+
+// findSlowStart returns the first unit that has not become healthy with the file that it is meant to keep, or nil.
+func findSlowStart(s api.Status, names []string) *UnitError {
+	for _, name := range names {
+		u := s.Units[name]
+		isReplaced := slices.ContainsFunc(s.Rollouts, func(r api.Rollout) bool {
+			if r.Unit != name || !r.Unfinished() {
+				return false
+			}
+			return r.State != registry.RolloutUpdating || !u.Global && r.Hash != u.Hash
+		})
+		if u.Verdict.Code == code.UnitSlowStart && !isReplaced {
+			return &UnitError{Unit: name, Verdict: u.Verdict}
+		}
+	}
+	return nil
 }
 
 // The times for which a wait retries a server that does not answer.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -152,6 +153,11 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 	}
 	layout := registry.NewLayout(units, registered, nil)
 	for _, t := range layout.Ties {
+		isService := p.units[t.Unit].File.Value(composefile.Section, "Service") != ""
+		if t.State == registry.TieBroken && isService {
+			const text = "it cannot work without %s, but %s: remove that rule, or give their network driver: overlay"
+			return errors.New(p.units[t.Unit].warn("DependsOn", t.Other, fmt.Sprintf(text, t.Other, t.Reason)).String())
+		}
 		if t.State != registry.TieHolds {
 			p.Warnings = distinct.Append(p.Warnings, p.units[t.Unit].warn(t.Key, t.Value, t.String()))
 		}
@@ -171,6 +177,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 			switch {
 			case i == j || other.Global() || slices.Contains(group, other.Name):
 			case slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return names(l.Name) }): // the tie has a warning
+			case u.Profile.Compose.Awaits(other.Name) && sharedOverlay(u, other).Overlay:
 			case sharedOverlay(u, other).Overlay:
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warnAboutOrder(u, other)...)
 			case slices.ContainsFunc(u.Profile.Wants, names):

@@ -203,10 +203,17 @@ func (r *rollouts) forget(name string) {
 // application must not run after the old version of its migration.
 func (r *rollouts) failDependents(ctx context.Context, failed registry.Unit, seen map[string]bool) error {
 	seen[failed.Name] = true
-	for _, name := range r.layout.Group(failed.Name) {
+	group := r.layout.Group(failed.Name)
+	for _, other := range r.units {
+		name := other.Name
+		isAwaiting := r.awaitsNext(other, failed.Name)
+		if seen[name] || !isAwaiting && !slices.Contains(group, name) {
+			continue
+		}
 		u, _ := r.cache.Unit(name)
 		isFailed := func(name string) bool { return slices.Contains(failed.Profile.Names, name) }
-		if seen[name] || !slices.ContainsFunc(u.Profile.After, isFailed) && !slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return l.IsRequired() && isFailed(l.Name) }) {
+		requires := slices.ContainsFunc(u.Profile.Needs, func(l unit.Link) bool { return l.IsRequired() && isFailed(l.Name) })
+		if !isAwaiting && !requires && !slices.ContainsFunc(u.Profile.After, isFailed) {
 			continue
 		}
 		if err := r.failDependents(ctx, u, seen); err != nil {

@@ -266,6 +266,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 		}
 		next := *u.Rollout
 		isFetched, missing := r.fetched(u, u.Machine)
+		awaited := r.awaited(f)
 		switch next.Message = ""; {
 		case !r.isGathered(u):
 			continue
@@ -273,6 +274,10 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			return r.failGroup(ctx, u, group, u.Machine, missing)
 		case !isFetched:
 			return nil // the units keep their order
+		case awaited.IsFault():
+			return r.failGroup(ctx, u, group, "", "not replaced, because "+awaited.Unit+" "+string(awaited.Reason))
+		case awaited.IsSet():
+			next.Message = awaited.String()
 		case unavailable[u.Name] || len(unavailable) < max(f.Options.MaxUnavailable, 1):
 			if next.Message, err = r.obstacle(ctx, u); err != nil {
 				return err

@@ -70,7 +70,7 @@ type assignedValue struct {
 	Epochs       map[string]string `json:"epochs,omitempty"`
 	Services     bool              `json:"services,omitempty"` // see unitObject
 	Copies       bool              `json:"copies,omitempty"`   // likewise
-	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes
+	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes, or of a Compose service
 }
 
 // An encoded Assignment is assignmentHeader and a JSON object. With a Config.SecretKey the object is
@@ -91,7 +91,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
-		if run := u.RunOf(u.Hash); u.Options.Once && run.Result == JobSucceeded {
+		if run := u.RunOf(u.Hash); (u.Options.Once || u.Profile.Compose.MayEnd) && run.Result == JobSucceeded {
 			v.Run = run
 		}
 		values[name] = v

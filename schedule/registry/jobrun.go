@@ -31,6 +31,7 @@ const (
 	JobRunning     = "running"
 	JobSucceeded   = "success"
 	JobInterrupted = "interrupted" // the job was stopped, or its machine was lost
+	JobWorked      = "worked"      // a Compose service has been healthy, or has run for long
 	TimerStamped   = "stamped"     // the timer has elapsed, or was started for the first time
 )
 
@@ -87,10 +88,11 @@ func (u Unit) RunOf(file unit.Hash) JobRun {
 }
 
 // MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
-// a start since it has failed.
+// a start since it has failed. A Compose service that may end is also due after a request since its success.
 func (u Unit) MayRunOnce() bool {
 	run := u.RunOf(u.Hash)
-	return run.Result == "" || run.Result == JobReleased || run.Result != JobSucceeded && !run.IsOpen() && u.StartRequest > u.runs.index
+	isFinal := run.Result == JobSucceeded && !u.Profile.Compose.MayEnd
+	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.StartRequest > u.runs.index
 }
 
 // requestRetry lets the launch of a job with Once=yes repeat a failed run, as a start request does for a launched one.

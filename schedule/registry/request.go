@@ -70,7 +70,7 @@ func (h holds) has(name string) bool {
 }
 
 // RequestStart asks the agents to start a launched unit where it has stopped or failed. A job that has
-// finished does not run again. A unit that is only loaded gets the current values of its secrets.
+// finished does not run again, but a Compose service does. A unit that is only loaded gets the current values of its secrets.
 func (r *Registry) RequestStart(ctx context.Context, name string) error {
 	if err := unit.CheckName(name); err != nil {
 		return &InvalidError{Err: err}

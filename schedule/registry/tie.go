@@ -32,7 +32,7 @@ const (
 	TieHolds     TieState = "holds"
 	TieOverruled TieState = "overruled" // a rule of the files keeps the units apart
 	TieLegacy    TieState = "legacy"    // a version without ties has placed them apart, and they stay there
-	TieBroken    TieState = "broken"    // their data or a lack of room keeps them apart
+	TieBroken    TieState = "broken"    // their data or a lack of room keeps them apart, or a rule parts a Compose service from its depends_on
 )
 
 // String describes the tie.
@@ -126,11 +126,36 @@ func (l *Layout) tieAll() {
 	}
 	l.tieSharers(volumes)
 	l.tieSharers(others)
+	l.tieDependents(active)
 	seen := map[Tie]bool{} // the old and the new file of a rollout repeat links
 	l.Ties = slices.DeleteFunc(l.Ties, func(t Tie) (repeated bool) {
 		repeated, seen[t] = seen[t], true
 		return repeated
 	})
+}
+
+// tieDependents compares each Compose service with the services that it waits for. tieSharers may have compared
+// neither with the other.
+func (l *Layout) tieDependents(active []*member) {
+	for _, m := range active {
+		for _, d := range m.Profile.Compose.DependsOn {
+			other := l.members[d.Unit]
+			if other == nil || other.group == nil || other.group == m.group || other.blocked != "" {
+				continue
+			}
+			for _, link := range m.links.Shares {
+				if link.Key == "Network" && slices.Contains(other.links.Shares, link) {
+					l.Ties = append(l.Ties, l.tie(sharer{member: m, link: link}, sharer{member: other, link: link})...)
+				}
+			}
+		}
+	}
+}
+
+// cannotWorkWithout reports whether a Compose service needs its link to another unit, whatever the rules say.
+func (s sharer) cannotWorkWithout(other sharer) bool {
+	isReached := s.link.Key == "Network" && s.Profile.Compose.Awaits(other.Name)
+	return isReached || s.Profile.Compose.IsSet() && s.link.IsRequired()
 }
 
 // tieSharers ties the units that use the same thing, or a folder and a part of it.
@@ -202,6 +227,9 @@ func (l *Layout) tie(s, other sharer) []Tie {
 	t := Tie{Unit: s.Name, Other: other.Name, Key: s.link.Key, Value: s.link.Source, State: TieHolds}
 	if s.group != other.group {
 		t.State, t.Reason = l.obstacle(s, other)
+	}
+	if t.State == TieOverruled && s.cannotWorkWithout(other) {
+		t.State = TieBroken
 	}
 	if t.State == TieHolds {
 		merge(s.group, other.group).tied = true

@@ -48,18 +48,19 @@ const (
 // Cause tells programs more than Kind.
 type Cause string
 
-// The causes. All but the first three are for the kind Failing.
+// The causes. All but the first four are for the kind Failing.
 const (
-	CauseJob        Cause = "job"        // the job is running, so its result is open
-	CauseCopy       Cause = "copy"       // the start waits for a copy of data, which may take any time
-	CauseOutdated   Cause = "outdated"   // see UnitState.Outdated
-	CauseLoad       Cause = "load"       // the machine cannot load the unit
-	CauseRefused    Cause = "refused"    // the start is refused, for example because a required unit is missing
-	CauseDependency Cause = "dependency" // the start has failed on another unit
-	CauseExit       Cause = "exit"       // the unit has failed, and systemd does not restart it
-	CauseRestart    Cause = "restart"    // the unit has ended, and waits for its restart
-	CauseCrashLoop  Cause = "crash-loop" // the unit runs, but its last runs were short
-	CauseHung       Cause = "hung"       // the start takes longer than Unit.StartLimit
+	CauseJob        Cause = "job"         // the job is running, so its result is open
+	CauseCopy       Cause = "copy"        // the start waits for a copy of data, which may take any time
+	CauseOutdated   Cause = "outdated"    // see UnitState.Outdated
+	CauseFirstCheck Cause = "first-check" // a Compose service runs, but has not been healthy yet
+	CauseLoad       Cause = "load"        // the machine cannot load the unit
+	CauseRefused    Cause = "refused"     // the start is refused, for example because a required unit is missing
+	CauseDependency Cause = "dependency"  // the start has failed on another unit
+	CauseExit       Cause = "exit"        // the unit has failed, and systemd does not restart it
+	CauseRestart    Cause = "restart"     // the unit has ended, and waits for its restart
+	CauseCrashLoop  Cause = "crash-loop"  // the unit runs, but its last runs were short
+	CauseHung       Cause = "hung"        // the start takes longer than Unit.StartLimit
 )
 
 // Run is what an agent has observed of a unit over time. With it, a verdict needs no clock.
@@ -90,7 +91,8 @@ type Run struct {
 	Routes  string  `json:"routes,omitempty"`
 	// NoLease tells why the machine lacks the lease of a unit with AtMostOnce=.
 	NoLease string `json:"noLease,omitempty"`
-	// Unchecked is true while an active unit has neither passed nor failed its health check.
+	// Unchecked is true while an active unit has neither passed nor failed its health check. For a Compose
+	// service without HealthTimeout=, it is true until the first pass.
 	Unchecked bool `json:"unchecked,omitempty"`
 	// Images has REPOSITORY@DIGEST for each image of the unit, separated by spaces.
 	Images string `json:"images,omitempty"`
@@ -100,6 +102,8 @@ type Run struct {
 	Copying bool `json:"copying,omitempty"`
 	// Hold is the code of the check that keeps the unit from running on the machine. Earlier versions do not set it.
 	Hold FindingCode `json:"hold,omitempty"`
+	// Done is true if a Compose service has exited with 0, and needs no further run.
+	Done bool `json:"done,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -109,6 +113,10 @@ const crashLoop = 2
 func (u Unit) StartLimit() time.Duration {
 	return cmp.Or(u.Options.HealthTimeout, max(2*time.Minute, u.Profile.StartTimeout))
 }
+
+// IsPatient reports whether no time limit may stop the unit before it has been healthy. That holds for a Compose
+// service without HealthTimeout=: its first start may import data, which a second start would skip.
+func (u Unit) IsPatient() bool { return u.Profile.Compose.IsSet() && u.Options.HealthTimeout == 0 }
 
 // Pauses reports whether a unit ends on purpose and waits for its next run, in the manner of a timer.
 func (u Unit) Pauses(s UnitState) bool {
@@ -123,7 +131,7 @@ func Judge(u Unit, s UnitState, trigger string) Verdict {
 	if v.Kind == Working && s.Run.Heals >= crashLoop {
 		v = Verdict{Kind: Failing, Cause: CauseCrashLoop, Reason: fmt.Sprintf("keeps failing (%d restarts)", s.Run.Heals)}
 	}
-	if u.DesiredState == Launched && (v.Kind == Failing || v.Kind == Stopped) && s.Run.Known && s.Run.Request < u.StartRequest {
+	if u.DesiredState == Launched && (v.Kind == Failing || v.Kind == Stopped || s.Run.Done) && s.Run.Known && s.Run.Request < u.StartRequest {
 		v = Verdict{Kind: Starting, Reason: "waits for its start"}
 	}
 	v.Machine, v.Since, v.Restarts = s.Machine, cmp.Or(v.Since, s.State.Since), s.State.Restarts
@@ -180,6 +188,12 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Stopped}
 	case state.Result == string(CauseRefused):
 		return failing(CauseRefused, "cannot start")
+	case s.Run.Done:
+		return Verdict{Kind: Finished}
+	case s.Run.Hold == code.UnitWaits && state.Result == string(CauseDependency):
+		return failing(CauseDependency, "cannot start")
+	case s.Run.Hold == code.UnitWaits:
+		return Verdict{Kind: Starting, Reason: "has not started", Detail: state.Error}
 	case u.Pauses(s):
 		return Verdict{Kind: Waiting, Reason: "waits for its next run"}
 	case s.Run.Crashes >= crashLoop && !state.IsDown():
@@ -192,12 +206,19 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return failing(CauseRestart, "has ended ("+state.Result+") and is restarted")
 	case u.Profile.Oneshot && (state.Active == "activating" && state.Sub != "start-pre" || state.Active == "deactivating"):
 		return runningJob
+	case s.Run.Hung && u.IsPatient() && (state.Sub == "start" || s.Run.Unchecked):
+		v := failing(CauseHung, fmt.Sprintf("has not become healthy within %v", u.StartLimit()))
+		v.Code = code.UnitSlowStart
+		v.Detail = "it keeps running, because a stop could cut its first start short; see: fleetctl journal " + u.Name
+		return v
 	case s.Run.Hung:
 		return failing(CauseHung, fmt.Sprintf("hangs in its start (%s) for over %v", state.Sub, u.StartLimit()))
 	case state.Active == "activating":
 		return Verdict{Kind: Starting, Reason: "is starting (" + state.Sub + ")", Detail: state.Error}
 	case state.Active != "deactivating" && state.Pending || launched && !started:
 		return Verdict{Kind: Starting, Reason: "waits for its start"}
+	case state.IsActive() && s.Run.Unchecked && u.IsPatient():
+		return Verdict{Kind: Starting, Cause: CauseFirstCheck, Reason: "waits for its first health check"}
 	case state.IsActive() && s.Health != "" && s.Health != Healthy:
 		return Verdict{Kind: Unhealthy, Reason: "fails its health check"} // its output may be confidential
 	case state.IsActive() && s.Health == "" && (s.Run.Unchecked || (u.Options.HealthCheck != "" || u.Options.Routes != nil) && hash == u.Hash):

@@ -5,80 +5,135 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// addDependencies uses Requires= only where the start must fail without the other service, or where the file asks
-// for a common restart. It would also restart this service with each upgrade of the other one.
+// addDependencies leaves the conditions to the agent, which only delays the start. Requires= would also stop this
+// service with the other one, so only a shared namespace has it.
 func (s service) addDependencies() {
 	for _, name := range slices.Sorted(maps.Keys(s.c.DependsOn)) {
 		if _, isEnabled := s.project.Services[name]; !isEnabled {
 			continue
 		}
-		d, key := s.c.DependsOn[name], "Unit.Wants"
+		d := s.c.DependsOn[name]
+		origin := from("depends_on " + name)
 		isLink := slices.ContainsFunc(s.c.Links, func(link string) bool { return strings.HasPrefix(link+":", name+":") }) // the loader sets Restart
-		hasCondition := d.Condition != types.ServiceConditionStarted
-		restartsTogether := d.Restart && !isLink
-		isNeeded := d.Required && (hasCondition || restartsTogether)
-		hasOurNetwork := s.c.NetworkMode == types.ServicePrefix+name
-		if isNeeded || hasOurNetwork {
-			key = "Unit.Requires"
+		sharesNamespace := slices.Contains([]string{s.c.NetworkMode, s.c.Ipc, s.c.Pid, s.c.Uts}, types.ServicePrefix+name)
+		awaited := unit.Dependency{
+			Ready:    d.Condition != types.ServiceConditionStarted,
+			Optional: !d.Required,
+			Restart:  d.Restart && !isLink && !sharesNamespace,
 		}
-		s.add(from("depends_on "+name), key, s.stem(name)+".service")
-		s.add(from("depends_on "+name), "Unit.After", s.stem(name)+".service")
+		stems := s.stems(name)
+		if !awaited.Ready { // so a new replica changes no client
+			stems = stems[:1]
+		}
+		if sharesNamespace {
+			s.add(origin, "Unit.Requires", stems[0]+".service")
+		}
+		// After= also orders the stops. But it waits for the end of a start, which is too late for service_started.
+		isOrdered := awaited.Ready || sharesNamespace || !s.isJob(name) && !s.isAwaited(name, types.ServiceConditionHealthy)
+		for _, stem := range stems {
+			if isOrdered {
+				s.add(origin, "Unit.After", stem+".service")
+			}
+			awaited.Unit = stem + ".container"
+			s.add(origin, composefile.Section+".DependsOn", awaited.String())
+		}
 	}
 }
 
-// isAwaited reports whether another service waits for a condition of this one.
-func (s service) isAwaited(condition string) bool {
-	return slices.ContainsFunc(s.project.ServiceNames(), func(other string) bool {
-		return s.project.Services[other].DependsOn[s.c.Name].Condition == condition
+// isAwaited reports whether another service waits for a condition of a service.
+func (t *translator) isAwaited(name, condition string) bool {
+	return slices.ContainsFunc(t.project.ServiceNames(), func(other string) bool {
+		return t.project.Services[other].DependsOn[name].Condition == condition
 	})
+}
+
+func (t *translator) fleetOption(service, key string) any {
+	options, _ := t.project.Services[service].Extensions["x-fleet"].(map[string]any)
+	return options[key]
+}
+
+func (t *translator) isOnce(name string) bool {
+	return podman.IsTrue(fmt.Sprint(t.fleetOption(name, "Once")))
+}
+
+// isJob reports whether the file says that a service ends.
+func (t *translator) isJob(name string) bool {
+	return t.isOnce(name) || t.isAwaited(name, types.ServiceConditionCompletedSuccessfully)
+}
+
+// isServer reports whether the file says that a service must stay up. Its end is a fault, even with exit status 0.
+func (s service) isServer() bool {
+	h := s.c.HealthCheck
+	hasCheck := h != nil && !h.Disable && len(h.Test) > 1
+	isServed := cmp.Or(s.fleetOption(s.c.Name, "Host"), s.fleetOption(s.c.Name, "Expose")) != nil
+	hasPorts := len(s.project.Services[s.c.Name].Ports)+len(s.c.Expose) > 0
+	return hasCheck || isServed || hasPorts || s.isAwaited(s.c.Name, types.ServiceConditionHealthy)
 }
 
 // addLife says when the service has started, and what follows its end.
 func (s service) addLife() {
-	options, _ := s.c.Extensions["x-fleet"].(map[string]any)
-	isJob := s.isAwaited(types.ServiceConditionCompletedSuccessfully) || podman.IsTrue(fmt.Sprint(options["Once"]))
 	limit := s.addHealthCheck()
+	isJob := s.isJob(s.c.Name)
 	switch {
 	case isJob:
 		s.add("", "Service.Type", "oneshot")
-		s.add("", "Service.RemainAfterExit", "yes")
-	case !s.isAwaited(types.ServiceConditionHealthy):
+	case !s.isAwaited(s.c.Name, types.ServiceConditionHealthy):
 	case limit == 0:
 		s.refuse("healthcheck", "the check is disabled, but another service waits for service_healthy")
 	default:
 		flag(s.file, "healthcheck", "--sdnotify", "healthy") // it follows the generator's own flag, and replaces it
-		s.add("healthcheck", "Service.TimeoutStartSec", seconds(limit+timeToPull))
+		s.add("healthcheck", "Service.TimeoutStartSec", "infinity")
 	}
-	policy, tries, _ := strings.Cut(s.c.Restart, ":")
+	mayHaveCheck := s.c.HealthCheck != nil || s.isAwaited(s.c.Name, types.ServiceConditionHealthy)
+	if mayHaveCheck && limit > 0 {
+		s.add("healthcheck", composefile.Section+".HealthyWithin", seconds(limit))
+	}
+	isEndless := s.addRestart(isJob)
 	switch {
+	case s.isOnce(s.c.Name):
+		s.add("", "Service.RemainAfterExit", "yes")
+	case isJob, !isEndless && !s.isServer():
+		s.add("", composefile.Section+".MayEnd", "yes")
+	}
+}
+
+// addRestart reports whether the service also restarts after a success.
+func (s service) addRestart(isJob bool) (isEndless bool) {
+	policy, number, hasNumber := strings.Cut(s.c.Restart, ":")
+	retries, err := strconv.ParseUint(number, 10, 31)
+	switch {
+	case hasNumber && (policy != "on-failure" || err != nil), !slices.Contains([]string{"", "no", "always", "unless-stopped", "on-failure"}, policy):
+		s.refuse("restart", "%q is not no, always, unless-stopped, on-failure or on-failure:NUMBER", s.c.Restart)
+		return false
 	case policy == "":
-		return
+		return false
 	case policy == "no":
 		s.add("restart", "X-Fleet.Heal", "no")
-		return
-	case !slices.Contains([]string{"always", "unless-stopped", "on-failure"}, policy):
-		s.refuse("restart", "%q is not no, always, unless-stopped or on-failure", s.c.Restart)
+		return false
 	case policy == "on-failure" || isJob: // systemd repeats no job that has succeeded
 		s.add("restart", "Service.Restart", "on-failure")
 	default:
 		s.add("restart", "Service.Restart", "always")
+		isEndless = true
 	}
 	s.add("restart", "Service.RestartSec", "3") // with a shorter delay, systemd gives up after five starts
-	if tries != "" {
-		s.note("restart", "the number has no effect: the service is restarted until it works")
+	if retries > 0 {
+		s.add("restart", "Unit.StartLimitIntervalSec", "infinity")
+		s.add("restart", "Unit.StartLimitBurst", fmt.Sprint(retries+1))
 	}
+	return isEndless
 }
-
-// timeToPull is added to the time in which a service must get healthy.
-const timeToPull = 2 * time.Minute
 
 // addHealthCheck returns the time until the check must have passed, or 0 if it is disabled. The image may have
 // a check of its own, for which the defaults of Docker count.
@@ -119,8 +174,8 @@ func (s service) addHealthCheck() time.Duration {
 	if period > 0 {
 		s.add("healthcheck start_period", "HealthStartPeriod", period.String())
 	}
-	// Docker checks more often at first. Podman's check for that never gives up, so it needs the time limit of the start.
-	if early := or(h.StartInterval, 5*time.Second); period > 0 && early < interval && s.isAwaited(types.ServiceConditionHealthy) {
+	// Docker checks more often at first. Podman's check for that never gives up, so it suits only a start that waits for it.
+	if early := or(h.StartInterval, 5*time.Second); period > 0 && early < interval && s.isAwaited(s.c.Name, types.ServiceConditionHealthy) {
 		test("HealthStartupCmd")
 		s.add("healthcheck start_interval", "HealthStartupInterval", early.String())
 		s.add("healthcheck timeout", "HealthStartupTimeout", timeout.String())

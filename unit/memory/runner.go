@@ -276,7 +276,7 @@ func (r *Runner) start(u *loadedUnit) {
 		r.fail(u)
 	case r.mustFail(u):
 		r.fail(u)
-	case profile.Job:
+	case profile.Job, profile.Oneshot && profile.Compose.MayEnd:
 		u.enter("inactive", "dead")
 	case profile.Oneshot:
 		u.enter("active", "exited")

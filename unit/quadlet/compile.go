@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -254,12 +255,13 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 //   - It removes SourcePath=, so that units that share a volume get identical volume services.
 //   - It removes the [X-...] sections, which systemd ignores.
 //   - It adds SuccessExitStatus=143, because podman exits with 143 after an ordinary stop. A container with
-//     Type=oneshot does not get it: if it was stopped, it has not done its work.
+//     Type=oneshot or MayEnd=yes does not get it: if it was stopped, it has not done its work.
 func finish(f *unit.File, p podman.Part) *unit.File {
 	options := slices.DeleteFunc(f.Options(), func(o unit.Option) bool {
 		return o.Name == "SourcePath" || strings.HasPrefix(o.Section, "X-")
 	})
-	if !p.HasContainers() || f.Value("Service", "Type") != "oneshot" {
+	mustFinish := f.Value("Service", "Type") == "oneshot" || podman.IsTrue(p.Value(composefile.Section, "MayEnd"))
+	if !p.HasContainers() || !mustFinish {
 		options = append(options, unit.Option{Section: "Service", Name: "SuccessExitStatus", Value: "143"})
 	}
 	finished, err := unit.NewFile(options)

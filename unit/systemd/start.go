@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
@@ -79,7 +80,10 @@ func (r *Runner) Start(ctx context.Context, names ...string) error {
 	defer r.reading.Unlock()
 	return r.forEach("start", names, func(name string, u *loaded) error {
 		b := r.connection()
-		if r.states.Get(name).Active == "failed" { // else the start limit may refuse the job
+		r.mu.Lock()
+		countsAllStarts := strings.Contains(u.text, "\nStartLimitIntervalSec=infinity\n")
+		r.mu.Unlock()
+		if r.states.Get(name).Active == "failed" || countsAllStarts { // else the start limit may refuse the job
 			if err := b.ResetFailedUnitContext(ctx, name); err != nil && !isNoSuchUnit(err) {
 				return err
 			}

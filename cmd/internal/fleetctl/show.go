@@ -161,7 +161,7 @@ func (c *statusCmd) show(ctx context.Context, a *app, u api.Unit, status api.Uni
 }
 
 func showRun(ctx context.Context, a *app, run registry.JobRun) {
-	if run.Result == "" {
+	if run.Result == "" || run.Result == registry.JobWorked {
 		return
 	}
 	text := run.Result + " on " + a.machineName(ctx, run.Machine, false)

@@ -198,7 +198,7 @@ func hasFailedRun(units []registry.Unit, job registry.UnitVersion) bool {
 	if err != nil || i < 0 {
 		return false
 	}
-	return !slices.Contains([]string{"", registry.JobSucceeded, registry.JobReleased}, units[i].RunOf(file).Result)
+	return !slices.Contains([]string{"", registry.JobSucceeded, registry.JobReleased, registry.JobWorked}, units[i].RunOf(file).Result)
 }
 
 // thin drops the surplus points. It never drops the newest one, nor the one that an undo takes. A point goes first if

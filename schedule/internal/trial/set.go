@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -25,6 +26,8 @@ const StopLimit = 20 * time.Minute
 //   - They may be waiting for the changed unit. So their steps 2 and 3 count from the time when it has passed.
 //   - If the rollout does not interrupt them, the grace of the changed unit is enough.
 //   - A kept job passes if it still runs after its StartLimit, because it may always take that long.
+//
+// In a rollout, step 3 has no limit for a patient unit that runs, or that waits for another one. A rollback would kill it.
 type Set struct {
 	begin   time.Time
 	passed  time.Time // when the changed unit has first passed; zero before
@@ -128,6 +131,15 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 		return false, nil
 	case v.Cause == registry.CauseJob && !u.Changed:
 		return true, nil
+	case all[0].Changed && u.IsPatient() && isOnItsWay(u):
+		return false, nil
 	}
 	return false, &Failure{Unit: u, After: limit}
+}
+
+// isOnItsWay reports whether a unit has not yet been healthy in its present run, or waits for its turn.
+func isOnItsWay(u Unit) bool {
+	isStarting := u.State.State.Active == "activating" && u.State.State.Sub == "start"
+	isWaiting := u.Verdict.Code == code.UnitWaits && u.Verdict.Kind == registry.Starting
+	return isStarting || isWaiting || u.State.Run.Unchecked
 }

@@ -1,0 +1,123 @@
+package agent
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file decides what follows the end of a Compose service that systemd does not restart. The last run in the
+// registry has one of these results:
+//
+//   - JobSucceeded: a service with MayEnd= has exited with 0. It does not run again on this machine, also not after a
+//     reboot or the rollback of a later file.
+//   - JobReleased: a user has since started, stopped or restarted it, or it has had a move. It runs again.
+//   - JobWorked: it has worked, so healing may start it after a failure. A first run that fails may have done half
+//     of its work, such as an import that the second run would skip.
+
+// provenAfter is the time after which a service without a health check has worked.
+const provenAfter = 10 * time.Minute
+
+// hasEndings reports whether this file applies to a unit.
+func hasEndings(u desiredUnit) bool {
+	return u.Profile.Compose.IsSet() && !u.Options.Once && u.File.Value("Service", "Restart") != "always"
+}
+
+// lastEnding returns the run that counts for the present file. A return to an earlier file is an update like any
+// other, unless it is a rollback.
+func lastEnding(u desiredUnit) registry.JobRun {
+	run := u.RunOf(u.stored)
+	isRolledBack := u.Rollout != nil && u.Rollout.State == registry.RolloutFailed
+	if run.Result == registry.JobSucceeded && run != u.LastRun() && !isRolledBack {
+		return registry.JobRun{}
+	}
+	return run
+}
+
+// isDone reports whether a service has succeeded, and must not start.
+func (js *jobs) isDone(u desiredUnit) bool {
+	if !hasEndings(u) || u.DesiredState != registry.Launched {
+		return false
+	}
+	run := js.job(u).run
+	return run.Result == registry.JobSucceeded && run.Machine == js.machine
+}
+
+// release lets a service that is done run again.
+func (j *job) release() {
+	if j.run.Result == registry.JobSucceeded {
+		j.run.Result = registry.JobReleased
+	}
+}
+
+// observeEnding releases a service that is no longer meant to run here. Now is its unit, if the machine has one.
+func (js *jobs) observeEnding(j *job, now desiredUnit) {
+	isOff := now.DesiredState != registry.Launched || now.paused
+	if isOff && j.run.Machine == js.machine {
+		j.release()
+	}
+	if j.Global() { // the registry has no runs for each machine
+		j.recorded = j.run
+	}
+}
+
+// settle notes the success of a started service. It reports whether the service is done.
+func (r *reconciler) settle(u desiredUnit, s unit.State) bool {
+	if !u.Profile.Compose.MayEnd || !hasEndings(u) {
+		return false
+	}
+	h := r.history(u.Name)
+	j := r.jobs.job(u)
+	// A server also exits with 0 when the machine shuts down. h.ended rules that out.
+	isOwnEnd := h.ended || u.Profile.Oneshot
+	switch {
+	case s.Started && s.IsActive(), s.Started && s.Active == "activating":
+		j.release()
+	case r.jobs.isDone(u), h.again != "", r.powerOff.begun.Load():
+	case s.Started && hasExited(s) && isOwnEnd && !u.paused:
+		j.run = r.jobs.newRun(u, "", cmp.Or(s.LastStart, s.Since))
+		j.finish(registry.JobSucceeded, s)
+		r.isPast(time.Now().Add(time.Millisecond)) // the next iteration stores the run
+	}
+	return r.jobs.isDone(u)
+}
+
+func hasExited(s unit.State) bool {
+	return s.IsDown() && s.Active == "inactive" && s.Result == "success"
+}
+
+// withEnding corrects the Run of a service that may end.
+func (r *reconciler) withEnding(u desiredUnit, s unit.State, run registry.Run) registry.Run {
+	switch {
+	case r.settle(u, s):
+		j := r.jobs.job(u)
+		run.Done = j.run == j.recorded || r.alone // until then, a reboot would repeat the run
+		run.Started = run.Done
+	case u.Profile.Compose.MayEnd && hasExited(s) && r.history(u.Name).lacks == "":
+		run.Started = false // it is no fault, but not known to be a success yet
+	}
+	return run
+}
+
+// noteWork records that a service has worked.
+func (r *reconciler) noteWork(u desiredUnit, rec record, v registry.Verdict) {
+	if !hasEndings(u) || v.Kind != registry.Working || r.jobs.hasWorked(u) {
+		return
+	}
+	proof := provenAfter
+	if rec.health == registry.Healthy {
+		proof = trial.Grace(u.Unit)
+	}
+	if r.isPast(rec.state.Since.Add(proof)) {
+		r.jobs.job(u).run = r.jobs.newRun(u, registry.JobWorked, rec.state.Since)
+		r.isPast(time.Now().Add(time.Millisecond))
+	}
+}
+
+// hasWorked reports whether healing may repeat a unit that has failed.
+func (js *jobs) hasWorked(u desiredUnit) bool {
+	return !hasEndings(u) || js.job(u).run.Result == registry.JobWorked
+}

@@ -1,0 +1,34 @@
+package deploy
+
+import (
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// repeatFinished starts unchanged Compose services again that have exited with 0. "docker compose up" starts them all.
+// A plan starts only these, so that it has no changes for a project that runs as it should:
+//
+//   - A service that waits for a service that starts or changes, or for which such a service waits.
+//   - A service that is not known as a job, and has run for longer than its HealthGrace. It may be a server that was shut down.
+func (p *Plan) repeatFinished(units []registry.Unit, status api.Status) {
+	hasChange := func(u registry.Unit) bool {
+		return slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Unit == u.Name })
+	}
+	isDue := func(u registry.Unit) bool {
+		s := status.Units[u.Name]
+		if !u.Profile.Compose.MayEnd || u.DesiredState != registry.Launched || s.Verdict.Kind != registry.Finished || hasChange(u) {
+			return false
+		}
+		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.Grace(u)
+		return mayBeServer || slices.ContainsFunc(units, func(other registry.Unit) bool {
+			isRelated := u.Profile.Compose.Awaits(other.Name) || other.Profile.Compose.Awaits(u.Name)
+			return isRelated && hasChange(other)
+		})
+	}
+	for i := slices.IndexFunc(units, isDue); i >= 0; i = slices.IndexFunc(units, isDue) {
+		p.Changes = append(p.Changes, Change{Verb: Start, Unit: units[i].Name, isDown: true})
+	}
+}

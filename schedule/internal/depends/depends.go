@@ -1,0 +1,103 @@
+// Package depends decides whether a service of a Compose project may start. The agent asks before each start. The
+// engine asks before a rollout, so that the old version goes on while the new one would only wait.
+package depends
+
+import (
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Obstacle is why a start must wait. The zero value lets it go.
+type Obstacle struct {
+	Unit   string // that is awaited
+	Reason Reason
+}
+
+// Reason completes "the unit ...".
+type Reason string
+
+// The reasons.
+const (
+	Changing   Reason = "is about to change"
+	NotStarted Reason = "has not started yet"
+	NotReady   Reason = "is not healthy yet"
+	Running    Reason = "has not finished"
+	Missing    Reason = "does not exist"
+	Stopped    Reason = "is stopped"
+	Broken     Reason = "does not work"
+)
+
+// IsSet reports whether the start must wait.
+func (o Obstacle) IsSet() bool { return o.Unit != "" }
+
+// IsFault reports whether time alone may not end the wait.
+func (o Obstacle) IsFault() bool {
+	return o.Reason == Missing || o.Reason == Stopped || o.Reason == Broken
+}
+
+// String completes a sentence about the service that waits.
+func (o Obstacle) String() string { return "waits for " + o.Unit + ", which " + string(o.Reason) }
+
+// Lookup returns an awaited unit with the verdict on it. The unit is zero if it does not exist.
+type Lookup func(unit.Dependency) (registry.Unit, registry.Verdict)
+
+// Check returns the first fault, or else the first obstacle.
+func Check(s unit.ComposeService, lookup Lookup) (first Obstacle) {
+	for _, d := range s.DependsOn {
+		other, v := lookup(d)
+		o := Obstacle{Unit: d.Unit, Reason: whyWait(d, other, v)}
+		switch {
+		case o.Reason == "", o.IsFault() && d.Optional:
+		case o.IsFault():
+			return o
+		case !first.IsSet():
+			first = o
+		}
+	}
+	return first
+}
+
+func whyWait(d unit.Dependency, other registry.Unit, v registry.Verdict) Reason {
+	switch {
+	case other.Held, isAboutToChange(other):
+		return Changing
+	case !d.Ready:
+		return whyNotStarted(other, v)
+	case other.Name == "":
+		return Missing
+	case other.DesiredState != registry.Launched:
+		return Stopped
+	case trial.Works(v):
+		return ""
+	case v.Cause == registry.CauseJob:
+		return Running
+	case v.Kind == registry.Starting && other.Profile.Oneshot:
+		return Running
+	case v.Kind == registry.Starting, v.Cause == registry.CauseHung, other.RollingOut():
+		return NotReady
+	}
+	return Broken
+}
+
+// whyNotStarted waits only for a unit that is on its way. A unit that is stopped or fails holds up nothing, as on Docker.
+func whyNotStarted(other registry.Unit, v registry.Verdict) Reason {
+	switch {
+	case other.DesiredState != registry.Launched:
+		return ""
+	case v.Cause == registry.CauseDependency:
+		return Broken
+	case v.Kind == registry.Starting && v.Cause != registry.CauseFirstCheck:
+		return NotStarted
+	}
+	return ""
+}
+
+// isAboutToChange reports whether the verdict is about a file that a rollout will replace. In a move, the rollout
+// waits for the whole group, so the group must not wait for the rollout.
+func isAboutToChange(u registry.Unit) bool {
+	if !u.RollingOut() || u.Global() || u.Move != nil {
+		return false
+	}
+	return u.Rollout.State == registry.RolloutFailed || u.Hash != u.Rollout.New
+}

@@ -1,0 +1,109 @@
+package unit
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// ComposeService is what the section [X-Compose] says about the life of a container. It is zero for other units.
+type ComposeService struct {
+	Project, Name string
+	// DependsOn delays each start by an agent. It stops no unit, and has no effect on a restart by systemd.
+	DependsOn []Dependency
+	// MayEnd is true if the service is done when it has exited with 0.
+	MayEnd bool
+	// OneOff is true for the temporary unit of "fleetctl run".
+	OneOff bool
+}
+
+// IsSet reports whether the unit is a service of a Compose project.
+func (s ComposeService) IsSet() bool { return s.Name != "" }
+
+// Awaits reports whether DependsOn has a unit.
+func (s ComposeService) Awaits(unit string) bool {
+	return slices.ContainsFunc(s.DependsOn, func(d Dependency) bool { return d.Unit == unit })
+}
+
+// Dependency is one line DependsOn=UNIT [ready] [optional] [restart].
+type Dependency struct {
+	Unit string
+	// Ready is true if the unit must be healthy, or as a job must have succeeded. Otherwise it must have started.
+	Ready bool
+	// Optional ends the wait when the unit has failed, or does not run.
+	Optional bool
+	// Restart restarts the service with each update and each "fleetctl restart" of the unit.
+	Restart bool
+}
+
+// String returns the value of DependsOn=.
+func (d Dependency) String() string {
+	text := d.Unit
+	if d.Ready {
+		text += " ready"
+	}
+	if d.Optional {
+		text += " optional"
+	}
+	if d.Restart {
+		text += " restart"
+	}
+	return text
+}
+
+func parseDependency(line string) Dependency {
+	name, rest, _ := strings.Cut(line, " ")
+	words := strings.Fields(rest)
+	return Dependency{
+		Unit:     name,
+		Ready:    slices.Contains(words, "ready"),
+		Optional: slices.Contains(words, "optional"),
+		Restart:  slices.Contains(words, "restart"),
+	}
+}
+
+// addCompose reads [X-Compose].
+func (p *Profile) addCompose(main podman.Part) {
+	value := func(key string) string { return main.Value(composefile.Section, key) }
+	if value("Service") == "" {
+		return
+	}
+	p.Compose = ComposeService{
+		Project: value("Project"),
+		Name:    value("Service"),
+		MayEnd:  podman.IsTrue(value("MayEnd")),
+		OneOff:  podman.IsTrue(value("OneOff")),
+	}
+	for _, line := range main.Values(composefile.Section, "DependsOn") {
+		p.Compose.DependsOn = append(p.Compose.DependsOn, parseDependency(line))
+	}
+	p.StartTimeout = max(p.StartTimeout, finite(value("HealthyWithin")))
+	p.Job = p.Job && !p.Compose.MayEnd // unlike a Job, it does not hold up a move
+}
+
+// composeLevel is the first cluster level at which all agents obey DependsOn= and OneOff=.
+const composeLevel = 6
+
+// checkComposeLevel lets a plain DependsOn= pass, because After= has nearly the same effect on an older machine.
+func checkComposeLevel(f *File, level int) error {
+	if level >= composeLevel {
+		return nil
+	}
+	refuse := func(key, what string) error {
+		return &OptionError{Key: key, Reason: fmt.Sprintf("%s needs cluster level %d, and the cluster has %d: upgrade all machines first", what, composeLevel, level)}
+	}
+	var err error
+	if f.Value(composefile.Section, "OneOff") != "" {
+		err = refuse("OneOff", "a container for one command")
+	}
+	for _, line := range f.Values(composefile.Section, "DependsOn") {
+		if d := parseDependency(line); d.Ready || d.Restart {
+			err = cmp.Or(err, refuse("DependsOn", "a condition or a restart in depends_on"))
+		}
+	}
+	return err
+}
