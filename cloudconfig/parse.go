@@ -13,6 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
+	"github.com/strakeproject/strake/internal/yamllimit"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -195,6 +196,9 @@ func document(data []byte) (*yaml.Node, *Error) {
 		data = bytes.ReplaceAll(data, []byte("\r"), nil)
 	}
 	lines := countLines(data)
+	if extreme, ok := errors.AsType[*yamllimit.Error](yamllimit.CheckWithoutAliases(data)); ok {
+		return nil, &Error{Line: extreme.Line, Reason: extreme.Reason}
+	}
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {
 		return nil, syntaxError(data, err, lines)

@@ -19,6 +19,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/internal/window"
+	"github.com/strakeproject/strake/internal/yamllimit"
 )
 
 const (
@@ -89,6 +90,9 @@ func Default() (c Settings) {
 
 // Read replaces the settings that a text names, and checks the result.
 func (c *Settings) Read(text []byte) error {
+	if err := yamllimit.Check(text); err != nil {
+		return err
+	}
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
 	err := decoder.Decode(c)

@@ -10,6 +10,8 @@ import (
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/internal/yamllimit"
 )
 
 // configFile supplies flag values from the --config-file to kong, the flag parser. The command
@@ -43,6 +45,9 @@ func (c *configFile) read(args []string, env map[string]string) (ignored []strin
 	data, err := os.ReadFile(c.path)
 	if err != nil {
 		return nil, err
+	}
+	if err := yamllimit.Check(data); err != nil {
+		return nil, fmt.Errorf("%s, %w", c.path, err)
 	}
 	var doc yaml.Node
 	if err := yaml.Unmarshal(data, &doc); err != nil {

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/internal/yamllimit"
 )
 
 // Kube is what the YAML of a .kube file needs from a machine.
@@ -86,6 +88,9 @@ func (b Bundle) Kube(p Part) (k Kube, err error) {
 
 // kubeObjects returns the documents of a text, and the objects in them.
 func kubeObjects(text string) (all []kubeObject, err error) {
+	if err := yamllimit.Check([]byte(text)); err != nil {
+		return nil, err
+	}
 	for documents := yaml.NewDecoder(strings.NewReader(text)); ; {
 		var document yaml.Node
 		if err = documents.Decode(&document); err != nil {
