@@ -12,8 +12,38 @@ import (
 // Translated is a folder in which Quadlet files have replaced the Compose files.
 type Translated interface {
 	fs.FS
-	ProjectName() string
+	Project() Project
 }
+
+// Project is what a plan must know about a Compose project beyond its units.
+type Project struct {
+	Name    string
+	Idle    []string          // the units of the services with no replicas
+	Secrets map[string]Secret // by their names in the cluster; only those for which the project has a value
+	Shell   Shell
+}
+
+// Secret is the value of a secret.
+type Secret struct {
+	Source string        // "./key.txt", or "the variable KEY"
+	Value  func() []byte // a function, so that no log of a folder or a plan shows it
+}
+
+// Shell says what depends on the variables that a shell has or lacks.
+type Shell struct {
+	// PlainName is the name of the project in a shell without variables, or "" if the caller has stated the name.
+	PlainName string
+	// Mounts has the variables that decide a mount, by the unit and by the path in its container.
+	Mounts map[string]map[string][]string
+	// MayChooseFiles is true if FileVariable of the shell counts, and HasChosenFiles if the shell has it.
+	MayChooseFiles, HasChosenFiles bool
+}
+
+// FileVariable lists the Compose files.
+const FileVariable = "COMPOSE_FILE"
+
+// ConfigFolder has the texts of configs in the files of a unit. They may contain the values of variables.
+const ConfigFolder = ".compose-configs"
 
 // ServiceLabel marks the container of each service.
 const ServiceLabel = "strake.expects-lasting-volumes"
@@ -23,7 +53,7 @@ func IsService(labels []string) bool { return slices.Contains(labels, ServiceLab
 
 // Merged returns the files that Compose would merge. The variables are those of .env.
 func Merged(dir fs.FS, variables map[string]string) (names []string) {
-	if list := variables["COMPOSE_FILE"]; list != "" {
+	if list := variables[FileVariable]; list != "" {
 		for name := range strings.SplitSeq(list, cmp.Or(variables["COMPOSE_PATH_SEPARATOR"], ":")) {
 			names = append(names, path.Clean(name))
 		}

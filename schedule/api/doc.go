@@ -35,6 +35,7 @@
 //	/fleet/v1/rebalance            GET, POST: move units for a better use of machines
 //	/fleet/v1/secrets              GET: names of the secrets
 //	/fleet/v1/secrets/NAME         PUT {"value": BASE64}, DELETE
+//	/fleet/v1/secrets/NAME/check   POST {"value": BASE64}: compare it with the secret
 //	/fleet/v1/discovery            GET
 //	/metrics                       GET, if ServerConfig.Metrics is set
 //

@@ -23,6 +23,13 @@ func (c *Client) SetSecret(ctx context.Context, name string, value []byte) error
 	return c.do(ctx, http.MethodPut, "secrets/"+url.PathEscape(name), nil, secretValue{value}, nil)
 }
 
+// CompareSecret tells whether a secret has a value, and changes nothing. It needs cluster level 6.
+func (c *Client) CompareSecret(ctx context.Context, name string, value []byte) (registry.SecretComparison, error) {
+	var result registry.SecretComparison
+	err := c.do(ctx, http.MethodPost, "secrets/"+url.PathEscape(name)+"/check", nil, secretValue{value}, &result)
+	return result, err
+}
+
 // RemoveSecret removes a secret that no unit needs.
 func (c *Client) RemoveSecret(ctx context.Context, name string) error {
 	return c.do(ctx, http.MethodDelete, "secrets/"+url.PathEscape(name), nil, nil, nil)
@@ -45,6 +52,15 @@ func (s *Server) putSecret(w http.ResponseWriter, r *http.Request, name string) 
 		return err
 	}
 	return sendResult(w, http.StatusNoContent, s.record(r, s.setSecret(r.Context(), name, body.Value), "", "set the secret "+name))
+}
+
+func (s *Server) compareSecret(w http.ResponseWriter, r *http.Request, name string) error {
+	var body secretValue
+	if err := readJSON(r, &body); err != nil {
+		return err
+	}
+	result, err := s.reg.CompareSecret(r.Context(), name, body.Value)
+	return send(w, result, err)
 }
 
 func (s *Server) deleteSecret(w http.ResponseWriter, r *http.Request, name string) error {

@@ -256,6 +256,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("names"):                  {"GET": {s.listNames, RoleRead}},
 		path("secrets"):                {"GET": {s.listSecrets, RoleRead}},
 		path("secrets", "*"):           {"PUT": {s.putSecret, RoleAdmin}, "DELETE": {s.deleteSecret, RoleAdmin}},
+		path("secrets", "*", "check"):  {"POST": {s.compareSecret, RoleAdmin}},
 		path("rebalance"):              {"GET": {s.getRebalance, RoleRead}, "POST": {s.postRebalance, RoleOperate}},
 		path("discovery"):              {"GET": {s.discovery, RoleRead}},
 	}

@@ -34,7 +34,7 @@ func (f Folder) has(name string) bool {
 // PROGRAM/UNIT, or PROGRAM/FOLDER/UNIT after fs.Sub. A folder's name alone would not do: many programs embed "units".
 func inferName(dir fs.FS, firstUnit string) (string, error) {
 	if project, ok := dir.(composefile.Translated); ok {
-		return project.ProjectName(), nil
+		return project.Project().Name, nil
 	}
 	top, err := dir.Open(".")
 	if err != nil {

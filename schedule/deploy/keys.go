@@ -4,6 +4,7 @@ import (
 	"cmp"
 	_ "embed"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -102,4 +103,49 @@ func checkAtMostOnce(s quadlet.Source, owner string, isMain bool) error {
 		}
 	}
 	return nil
+}
+
+// variableName matches the names that systemd accepts.
+var variableName = regexp.MustCompile(`^[A-Za-z_]\w*=`)
+
+// checkVariables refuses a word of Environment= that systemd would skip. systemd prints such a word in the journal,
+// where each reader sees the value. So the error has only its place.
+func checkVariables(s quadlet.Source) error {
+	for i, o := range s.File.Options() {
+		if o.Name != "Environment" || !slices.Contains([]string{"Service", "Socket", "Mount", "Swap"}, o.Section) {
+			continue
+		}
+		if problem := problemOfVariables(strings.ReplaceAll(o.Value, "\\\n", " ")); problem != "" {
+			return fmt.Errorf("%s: line %d: Environment= in [%s] %s; systemd would skip it, and print it in the journal", s.Path, s.File.Line(i), o.Section, problem)
+		}
+	}
+	return nil
+}
+
+var (
+	quotedWord = regexp.MustCompile(`^\s*((?:[^\s"'\\]|\\.|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')+)(?:\s|$)`)
+	// escape matches the escapes of systemd.syntax(7), and the specifiers of systemd.unit(5).
+	escape = regexp.MustCompile(`\\([abfnrtvs\\"']|x[[:xdigit:]]{2}|[0-3][0-7]{2}|u[[:xdigit:]]{4}|U[[:xdigit:]]{8})|%[%aAbBcCdDEfgGhHiIjJlLmMnNopPqrRsStTuUvVwWyY]`)
+	// badSpecifier matches what is left of the specifiers after escape.
+	badSpecifier = regexp.MustCompile(`%[[:alnum:]]`)
+)
+
+func problemOfVariables(text string) string {
+	for strings.TrimSpace(text) != "" {
+		m := quotedWord.FindStringSubmatch(text)
+		if m == nil {
+			return "has a quote that does not end"
+		}
+		text = text[len(m[0]):]
+		plain := escape.ReplaceAllString(m[1], "_")
+		switch {
+		case strings.Contains(plain, `\`):
+			return `has an unknown escape: write \\ for a backslash`
+		case badSpecifier.MatchString(plain):
+			return "has an unknown specifier: write %% for a percent sign"
+		case !variableName.MatchString(strings.NewReplacer(`"`, "", "'", "").Replace(plain)):
+			return `has a word that is not NAME=VALUE with a name of letters, digits and _: write "NAME=two words" in quotes`
+		}
+	}
+	return ""
 }

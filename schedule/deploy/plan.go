@@ -23,6 +23,8 @@ type Plan struct {
 	Warnings []Warning
 	// Builds come before all Changes. Apply drops the change of a unit whose image has come out the same.
 	Builds []Build
+	// Secrets come after the Builds, and before all Changes. A rollback does not bring their old values back.
+	Secrets []SecretChange
 
 	builds *builds // nil after Apply has run them
 	before cluster
@@ -72,7 +74,7 @@ type PlanOptions struct {
 	// Application is the name of the application. Default: the name of the application of which the folder
 	// has all units, or Folder.Name. Without a name, new units belong to no application.
 	Application string
-	// TakeOver lets the folder replace units of other applications, and use their data.
+	// TakeOver lets the folder replace units of other applications, and use their data and the names of their secrets.
 	TakeOver bool
 	// Owner is the value of Owner= for the Quadlet files that have none. Default: a unit keeps its owner.
 	Owner string
@@ -154,8 +156,9 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	left, doubtful := c.leftovers(f, id, status.Level)
 	var spared []Warning
+	c.pruned, left = c.splitSurplus(f, left)
 	if o.Prune {
-		c.pruned = left
+		c.pruned = append(c.pruned, left...)
 		left = nil
 		spared = append(warnAboutSpared(doubtful), c.warnAboutStranger(f)...)
 	}
@@ -170,6 +173,9 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	names, errData := c.nameData(units)
 	p.Warnings = slices.Concat(skipped, spared, owners, names)
 	if err := cmp.Or(p.claim(c, id, units, o), errData); err != nil {
+		return nil, err
+	}
+	if err := p.planProject(ctx, client, c, f, units, secretRules{id, o.TakeOver, status.Level}); err != nil {
 		return nil, err
 	}
 	if status.Level < applicationLevel {
@@ -312,6 +318,9 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 		return p.scale(ctx, c, o)
 	}
 	if err := p.build(ctx, c, o); err != nil {
+		return err
+	}
+	if err := p.storeSecrets(ctx, c, o); err != nil {
 		return err
 	}
 	if err := p.apply(ctx, c, o); err != nil {

@@ -20,6 +20,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -41,8 +42,9 @@ type Folder struct {
 	// Skipped is nil unless the folder also has a Compose file. Set it to nil to ignore that file.
 	Skipped *SkippedCompose
 
-	inferredName string            // the Name that Read has set
-	environment  map[string]string // from environment.d
+	inferredName string              // the Name that Read has set
+	environment  map[string]string   // from environment.d
+	project      composefile.Project // the zero value unless the folder is a translated project
 }
 
 // Unit is a unit of a Folder.
@@ -94,6 +96,9 @@ func Read(dir fs.FS) (f Folder, err error) {
 	}
 	if len(f.Units) == 0 {
 		return f, ErrNoUnits
+	}
+	if translated, ok := dir.(composefile.Translated); ok {
+		f.project = translated.Project()
 	}
 	f.Skipped = findCompose(dir)
 	f.Name, err = inferName(dir, f.Units[0].Name)
@@ -162,7 +167,7 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 	for _, s := range e.Sources {
 		found := slices.Concat(s.Warnings, checkKeys(s))
 		isMain := s.Type() == unit.Name(e.Name).Suffix() || s.Type() == ".service"
-		if err := checkAtMostOnce(s, e.Name, isMain); err != nil {
+		if err := errors.Join(checkAtMostOnce(s, e.Name, isMain), checkVariables(s)); err != nil {
 			return u, nil, err
 		}
 		if isMain {

@@ -37,6 +37,7 @@ type Event struct {
 	Parted  *registry.Tie // is a tie of one of the units that does not hold, but is no error
 	Warning *Warning      // is about a unit that works
 	Build   *Build        // is about to begin
+	Secret  *SecretChange // is about to be stored
 	// BuildOutput is a line that the last Build has written. It may contain control characters.
 	BuildOutput string
 }

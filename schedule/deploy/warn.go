@@ -111,6 +111,7 @@ func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []reg
 			text := fmt.Sprintf("secret %s does not exist: create it with fleetctl secret set %[1]s", name)
 			switch {
 			case u.DesiredState == registry.Inactive || slices.ContainsFunc(secrets, func(s registry.SecretUse) bool { return s.Name == name }):
+			case p.storesSecret(name):
 			case i < len(u.Options.Secrets):
 				err = errors.Join(err, errors.New(p.units[u.Name].warn("Secrets", name, text).String()))
 			default:

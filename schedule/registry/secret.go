@@ -5,8 +5,10 @@ import (
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/hkdf"
+	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"slices"
 	"time"
@@ -63,6 +65,33 @@ func (r *Registry) Secret(ctx context.Context, name string) ([]byte, error) {
 		return nil, invalidf("secret %s is damaged, or was encrypted with another key: %w", name, err)
 	}
 	return value, nil
+}
+
+// SecretComparison is the result of [Registry.CompareSecret].
+type SecretComparison struct {
+	// IsStored is true if the secret has the value.
+	IsStored bool `json:"isStored"`
+	// Fingerprint is equal for equal names and values. Without Config.SecretKey, it does not help to guess the value.
+	Fingerprint string `json:"fingerprint"`
+}
+
+// CompareSecret compares a value with a secret, which may be missing. It changes nothing.
+func (r *Registry) CompareSecret(ctx context.Context, name string, value []byte) (SecretComparison, error) {
+	if _, err := r.secretCipher(name); err != nil {
+		return SecretComparison{}, err
+	}
+	stored, err := r.Secret(ctx, name)
+	if _, isUnreadable := errors.AsType[*InvalidError](err); err != nil && !isUnreadable {
+		return SecretComparison{}, err
+	}
+	isStored := err == nil && hmac.Equal(stored, value)
+	key, err := hkdf.Key(sha256.New, []byte(r.secretKey), nil, "fleet fingerprint "+name, 32)
+	if err != nil {
+		return SecretComparison{}, err
+	}
+	mac := hmac.New(sha256.New, key)
+	mac.Write(value)
+	return SecretComparison{IsStored: isStored, Fingerprint: hex.EncodeToString(mac.Sum(nil)[:12])}, nil
 }
 
 // HasSecret reports whether a secret exists.

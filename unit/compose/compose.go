@@ -6,10 +6,11 @@
 // To run the units, read the folder with package schedule/deploy/appdir.
 // In the project shop, the service db becomes shop-db.container, the volume rows shop_rows.volume, and the
 // default network shop_default.network. The data in ./data has the name shop.compose/data.
-// The result depends only on the files of the folder, and not on the environment of the process.
+// The result depends only on the files and the [Options]. To let the shell count, pass it in an [Invocation].
 package compose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -31,9 +32,25 @@ var ErrNoFile = errors.New("the folder has no Compose file")
 
 // Options change what Load does.
 type Options struct {
-	// Name is the name of the project. Default: COMPOSE_PROJECT_NAME in .env, or else name: in the file, or
+	// Name is the name of the project. Default: the variable COMPOSE_PROJECT_NAME, or else name: in the file, or
 	// else the name of the folder.
 	Name string
+	// Invocation may be nil.
+	Invocation *Invocation
+}
+
+// Invocation is what a command line and its shell add to a folder.
+type Invocation struct {
+	// Files are the Compose files, as after -f: paths of this computer, of which the later ones override the earlier.
+	// If the folder is "", it is that of the first. Default: COMPOSE_FILE, or else the usual names.
+	Files []string
+	// Shell has the form of [os.Environ]. It counts for each variable that .env does not set. A plan of package
+	// deploy refuses to let it change the name or the volumes of a project that runs.
+	Shell []string
+	// Env wins over .env and the shell. An entry is NAME=VALUE, or NAME for the value in Shell.
+	Env []string
+	// Services are enabled whatever their profiles.
+	Services []string
 }
 
 // Project is a translated Compose project.
@@ -41,7 +58,10 @@ type Project struct {
 	Name string
 	// Warnings name what does not work as with Docker, each with its file, line and service.
 	Warnings []string
+	// FromShell has the sorted names of the variables that the project has taken from Invocation.Shell.
+	FromShell []string
 
+	facts   composefile.Project
 	sources *sources
 	files   map[string]*file // generated, by name
 }
@@ -59,16 +79,24 @@ func Find(dir string) string {
 // Load reads the Compose file of a folder with its override file and .env, and translates it. The error names each
 // key without a mapping. The Compose loader logs through logrus, so Load redirects its standard logger meanwhile.
 func Load(ctx context.Context, dir string, o Options) (*Project, error) {
+	invocation := *cmp.Or(o.Invocation, &Invocation{})
+	if dir == "" && len(invocation.Files) > 0 {
+		dir = filepath.Dir(invocation.Files[0])
+	}
 	abs, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
 	}
-	s := &sources{dir: os.DirFS(abs), path: abs}
+	s := &sources{dir: os.DirFS(abs), path: abs, invocation: invocation}
+	if s.environment, err = newEnvironment(invocation, abs); err != nil {
+		return nil, err
+	}
 	project, err := s.load(ctx, o.Name)
 	if err != nil {
 		return nil, err
 	}
-	t := translator{sources: s, project: project, files: map[string]*file{}}
+	t := translator{sources: s, project: project, files: map[string]*file{}, secrets: map[string]composefile.Secret{}}
+	t.normalizeStack()
 	for _, name := range project.ServiceNames() {
 		for i := range t.stems(name) {
 			t.addService(project.Services[name], i+1)
@@ -77,7 +105,11 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	if err := errors.Join(s.errs...); err != nil {
 		return nil, err
 	}
-	return &Project{Name: project.Name, Warnings: s.warnings, sources: s, files: t.files}, nil
+	facts := composefile.Project{Name: project.Name, Secrets: t.secrets, Shell: t.describeShell(o.Name != "")}
+	for _, name := range s.idle {
+		facts.Idle = append(facts.Idle, t.stem(name)+".container")
+	}
+	return &Project{Name: project.Name, Warnings: s.warnings, FromShell: slices.Sorted(slices.Values(s.taken)), facts: facts, sources: s, files: t.files}, nil
 }
 
 // FS returns the folder with the generated files in place of the Compose files. It carries the name of the
@@ -88,7 +120,9 @@ func (p *Project) FS() fs.FS {
 		text, _ := f.render()
 		top[name] = &fstest.MapFile{Data: []byte(text), Mode: 0o644, Sys: p.sources.author.Sys()}
 	}
-	return overlay{p.sources.dir, top, p.sources.names, p.Name}
+	facts := p.facts
+	facts.Name = p.Name
+	return overlay{p.sources.dir, top, p.sources.names, facts}
 }
 
 // Quadlets returns the generated files as the text of one .quadlets file. That file gives the same units.
@@ -141,11 +175,11 @@ type overlay struct {
 	dir     fs.FS
 	top     fstest.MapFS
 	hidden  []string // are left out of the list of the top
-	project string
+	project composefile.Project
 }
 
-// ProjectName implements [composefile.Translated].
-func (o overlay) ProjectName() string { return o.project }
+// Project implements [composefile.Translated].
+func (o overlay) Project() composefile.Project { return o.project }
 
 func (o overlay) layer(name string) fs.FS {
 	if o.top[name] != nil {

@@ -184,11 +184,12 @@ var keysOfPodman4 = map[string]string{
 
 func TestTheResultsNeedOnlyPodman4(t *testing.T) {
 	text, err := os.ReadFile("testdata/keys.txtar")
-	if err != nil {
+	stacks, errStacks := os.ReadFile("testdata/stack.txtar")
+	if err := errors.Join(err, errStacks); err != nil {
 		t.Fatal(err)
 	}
 	section, checked := "", 0
-	for line := range strings.Lines(string(text)) {
+	for line := range strings.Lines(string(text) + string(stacks)) {
 		line = strings.TrimSpace(line)
 		key, value, isSetting := strings.Cut(line, "=")
 		switch {

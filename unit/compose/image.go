@@ -36,13 +36,18 @@ func fullName(image string) (string, error) {
 	return reference.TagNameOnly(name).String(), nil
 }
 
+// architecture returns the name that Go and the label arch of a machine have for an architecture.
+func architecture(name string) string {
+	return cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[name], name)
+}
+
 func (s service) addImage() {
 	c := s.c
 	if parts := strings.Split(c.Platform, "/"); c.Platform != "" {
 		arch := parts[min(1, len(parts)-1)]
-		s.add("platform", "X-Fleet.Require", "arch="+cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[arch], arch))
+		s.add("platform", "X-Fleet.Require", "arch="+architecture(arch))
 	}
-	if isBuilt(c) {
+	if isBuilt(c) && s.replica == 1 {
 		s.addBuild("")
 	}
 	for _, name := range append([]string{c.Name}, s.project.ServiceNames()...) {
@@ -56,15 +61,15 @@ func (s service) addImage() {
 		s.refuse("image", "%q is not the name of an image: %v", c.Image, err)
 	}
 	s.set("image", "Image", name)
-	if c.Build != nil {
+	if c.Build != nil && s.replica == 1 {
 		s.addBuild(name)
 	}
 	switch c.PullPolicy {
-	case "", types.PullPolicyMissing:
+	case "", types.PullPolicyMissing, types.PullPolicyIfNotPresent:
 	case types.PullPolicyAlways, types.PullPolicyNever:
 		s.set("pull_policy", "Pull", c.PullPolicy)
 	default:
-		s.refuse("pull_policy", "%s has no mapping: use fleetctl apply --pull", c.PullPolicy)
+		s.note("pull_policy", "%s has no effect: a new image comes with fleetctl apply --pull", c.PullPolicy)
 	}
 }
 

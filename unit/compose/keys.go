@@ -24,13 +24,15 @@ var knownKeys = map[string]string{
 		hostname image init ipc labels links logging mem_limit mem_reservation memswap_limit network_mode networks
 		oom_score_adj pid pids_limit platform ports privileged profiles pull_policy read_only restart scale secrets
 		security_opt shm_size stdin_open stop_grace_period stop_signal sysctls tmpfs tty ulimits user userns_mode uts
-		volumes volumes_from working_dir`,
+		volumes volumes_from working_dir annotations blkio_config cgroup cpu_count cpu_percent cpu_period cpu_quota
+		device_cgroup_rules domainname external_links gpus isolation label_file mac_address mem_swappiness oom_kill_disable
+		post_start pre_stop pull_refresh_after runtime umask`,
 	"services.*.build": `context dockerfile dockerfile_inline args target labels network extra_hosts shm_size no_cache pull
 		cache_from cache_to tags platforms secrets ssh additional_contexts`,
-	"services.*.configs":                       "source target",
-	"services.*.deploy":                        "replicas resources",
+	"services.*.configs":                       "source target uid gid mode",
+	"services.*.deploy":                        "replicas resources mode labels placement restart_policy update_config rollback_config endpoint_mode",
 	"services.*.deploy.resources.limits":       "cpus memory pids",
-	"services.*.deploy.resources.reservations": "cpus memory",
+	"services.*.deploy.resources.reservations": "cpus memory devices",
 	"services.*.networks.*":                    "aliases ipv4_address ipv6_address mac_address priority",
 	"services.*.volumes":                       "type source target read_only consistency bind volume tmpfs",
 	"services.*.volumes.bind":                  "create_host_path propagation selinux",
@@ -39,8 +41,8 @@ var knownKeys = map[string]string{
 	"networks.*":                               "name external driver driver_opts labels attachable enable_ipv6 internal ipam",
 	"networks.*.ipam":                          "driver config",
 	"networks.*.ipam.config":                   "subnet gateway ip_range",
-	"secrets.*":                                "name external file environment Content",
-	"configs.*":                                "name file",
+	"secrets.*":                                "name external file environment labels Content",
+	"configs.*":                                "name external file content environment labels",
 }
 
 // namesInUse returns the names in each collection of a loaded project.

@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"os"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -36,32 +37,26 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 			project, err = nil, fmt.Errorf("%s: the Compose loader has failed: %v", s.names[0], problem)
 		}
 	}()
-	if err := s.readVariables(); err != nil {
+	if err := s.readFiles(); err != nil {
 		return nil, err
-	}
-	s.names = composefile.Merged(s.dir, s.variables)
-	if s.names == nil {
-		return nil, ErrNoFile
 	}
 	details := types.ConfigDetails{WorkingDir: s.path, Environment: s.variables}
 	for _, name := range s.names {
-		if err := s.read(name, "."); err != nil {
-			return nil, err
-		}
 		details.ConfigFiles = append(details.ConfigFiles, types.ConfigFile{Filename: filepath.Join(s.path, name)})
 	}
-	if s.author, err = fs.Stat(s.dir, s.names[0]); err != nil {
+	if s.author, err = os.Stat(details.ConfigFiles[0].Filename); err != nil {
 		return nil, err
 	}
-	if path.Dir(s.names[0]) != "." {
-		return nil, fmt.Errorf(".env: COMPOSE_FILE begins with %s: apply the folder of that file", s.names[0])
-	}
 	s.warnAboutOtherFiles()
+	s.takeNamedVariables()
 
-	name = cmp.Or(name, s.variables["COMPOSE_PROJECT_NAME"])
+	if name == "" {
+		name = s.valueOf(projectVariable)
+	}
+	profiles := strings.Fields(strings.ReplaceAll(s.valueOf("COMPOSE_PROFILES"), ",", " "))
 	configure := func(o *loader.Options) {
 		o.SetProjectName(cmp.Or(name, loader.NormalizeProjectName(filepath.Base(s.path))), name != "")
-		o.Profiles = strings.Fields(strings.ReplaceAll(s.variables["COMPOSE_PROFILES"], ",", " "))
+		o.Profiles = slices.Concat(profiles, s.profilesOf(s.invocation.Services))
 		o.ResolvePaths, o.SkipResolveEnvironment, o.SkipResolveLabels, o.PruneUnnecessaryResources = false, true, true, true
 		o.Interpolate.Substitute = log.substitute
 	}
@@ -79,44 +74,91 @@ func (s *sources) load(ctx context.Context, name string) (project *types.Project
 		return nil, fmt.Errorf("%s: no service is enabled", s.names[0])
 	}
 	s.checkKeys(namesInUse(project), model, "", nil)
+	s.mounts = map[string]map[string][]string{}
 	for _, name := range project.ServiceNames() {
 		log.reading = s.where("services", name, "env_file")
-		project.Services[name] = s.withEnvFiles(project.Services[name])
+		project.Services[name] = s.withLabelFiles(s.withEnvFiles(project.Services[name]))
+		s.mounts[name] = s.openMounts(project, project.Services[name])
 	}
+	s.resolvePaths(project)
 	return project, nil
 }
 
-func (s *sources) readVariables() (err error) {
-	s.variables = map[string]string{}
-	if info, err := fs.Stat(s.dir, ".env"); errors.Is(err, fs.ErrNotExist) || err == nil && info.IsDir() {
-		return nil
-	}
-	text, err := s.readFile(".env")
-	if err != nil {
+// readFiles reads .env and the Compose files.
+func (s *sources) readFiles() error {
+	if err := s.readVariables(); err != nil {
 		return err
 	}
-	if s.variables, err = dotenv.Parse(bytes.NewReader(text)); err != nil {
-		return fmt.Errorf(".env: %w", err)
+	for _, file := range s.invocation.Files {
+		abs, err := filepath.Abs(file)
+		if err != nil {
+			return err
+		}
+		name, err := filepath.Rel(s.path, abs)
+		if err != nil {
+			return err
+		}
+		s.names = append(s.names, filepath.ToSlash(name))
+	}
+	if s.names == nil {
+		if s.valueOf(composefile.FileVariable) != "" {
+			s.variable("COMPOSE_PATH_SEPARATOR")
+		}
+		for _, name := range composefile.Merged(s.dir, s.variables) {
+			s.names = append(s.names, path.Clean(s.insideFolder(name)))
+		}
+		if s.names == nil {
+			return ErrNoFile
+		}
+		if path.Dir(s.names[0]) != "." {
+			return fmt.Errorf("COMPOSE_FILE begins with %s: apply the folder of that file, or name the files with -f", s.names[0])
+		}
+	}
+	for _, name := range s.names {
+		if err := s.read(name, "."); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
+// warnAboutOtherFiles leaves out the files that the user has clearly not meant.
 func (s *sources) warnAboutOtherFiles() {
-	for _, name := range slices.Concat(composefile.Candidates(s.dir)) {
+	main, overrides := composefile.Candidates(s.dir)
+	if len(s.invocation.Files) > 0 && !slices.Contains(main, s.names[0]) {
+		return
+	}
+	for _, name := range slices.Concat(main, overrides) {
 		if !slices.ContainsFunc(s.documents, func(d document) bool { return d.file == name }) {
 			s.warnings = append(s.warnings, name+": skipped: Compose reads only "+strings.Join(s.names, " and "))
 		}
 	}
 }
 
+// profilesOf returns the profiles of services, which Compose enables for a service on the command line.
+func (s *sources) profilesOf(services []string) (profiles []string) {
+	for _, d := range s.documents {
+		for _, name := range services {
+			for _, n := range items(child(child(child(d.root, "services"), name), "profiles")) {
+				profiles = append(profiles, n.Value)
+			}
+		}
+	}
+	return profiles
+}
+
 // selectServices removes the services that Compose would not start, and names them.
 func (s *sources) selectServices(project *types.Project) *types.Project {
 	for _, name := range project.DisabledServiceNames() {
-		s.warn([]string{"services", name, "profiles"}, "skipped: COMPOSE_PROFILES in .env does not name its profile")
+		s.warn([]string{"services", name, "profiles"}, "skipped: COMPOSE_PROFILES does not name its profile")
 	}
 	for _, name := range project.ServiceNames() {
-		if service := project.Services[name]; service.GetScale() == 0 {
+		if service := project.Services[name]; service.GetScale() == 0 && slices.Contains(s.invocation.Services, name) {
+			service.SetScale(1)
+			project.Services[name] = service
+		} else if service.GetScale() == 0 {
 			s.warn([]string{"services", name}, "skipped: it has no replicas")
+			s.idle = append(s.idle, name)
 			project = project.WithServicesDisabled(name)
 		}
 	}
@@ -127,10 +169,14 @@ func (s *sources) selectServices(project *types.Project) *types.Project {
 func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig {
 	at := []string{"services", service.Name, "env_file"}
 	for i, f := range service.EnvFiles {
-		name := path.Clean(filepath.ToSlash(f.Path))
-		if _, err := s.readFile(name); err != nil && (bool(f.Required) || !errors.Is(err, fs.ErrNotExist)) {
+		name := path.Clean(s.insideFolder(s.localPath(filepath.ToSlash(f.Path))))
+		text, err := s.readFile(name)
+		if err != nil && (bool(f.Required) || !errors.Is(err, fs.ErrNotExist)) {
 			s.fail(at, "%v", err)
 			return service
+		}
+		if f.Format == "" {
+			s.takeVariablesOf(text)
 		}
 		service.EnvFiles[i].Path = filepath.Join(s.path, name)
 	}
@@ -140,6 +186,41 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 		return service
 	}
 	return alone.Services[""]
+}
+
+// takeVariablesOf takes the variables of the shell that an env file names. The loader parses the file afterwards,
+// and reports its mistakes.
+func (s *sources) takeVariablesOf(text []byte) {
+	_, _ = dotenv.ParseWithLookup(bytes.NewReader(text), func(name string) (string, bool) { return cmp.Or(s.valueOf(name), "x"), true })
+}
+
+// withLabelFiles merges the files of label_file into the labels of a service.
+func (s *sources) withLabelFiles(service types.ServiceConfig) types.ServiceConfig {
+	labels := types.Labels{}
+	for _, name := range service.LabelFiles {
+		text, err := s.readFile(path.Clean(filepath.ToSlash(name)))
+		more, errParse := dotenv.Parse(bytes.NewReader(text))
+		if err := cmp.Or(err, errParse); err != nil {
+			s.fail([]string{"services", service.Name, "label_file"}, "%v", err)
+		}
+		maps.Copy(labels, more)
+	}
+	maps.Copy(labels, service.Labels)
+	service.Labels = labels
+	return service
+}
+
+// readOutside reads a file that the user has named, and that may be anywhere.
+func (s *sources) readOutside(name string) ([]byte, error) {
+	file := filepath.FromSlash(name)
+	if !filepath.IsAbs(file) {
+		file = filepath.Join(s.path, file)
+	}
+	text, err := infolder.Read(os.DirFS(filepath.Dir(file)), filepath.Base(file))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%s: %w", name, fs.ErrNotExist)
+	}
+	return text, err
 }
 
 // readFile reads a file that must be inside the folder.
@@ -186,7 +267,7 @@ func (l *loaderLog) capture() (release func()) {
 func (l *loaderLog) substitute(value string, variables template.Mapping) (string, error) {
 	l.value = value
 	defer func() { l.value = "" }()
-	return template.Substitute(value, variables)
+	return l.sources.substitute(value, variables)
 }
 
 var unsetVariable = regexp.MustCompile(`^The "(.*)" variable is not set`)
@@ -222,9 +303,9 @@ func (l *loaderLog) reportUnset(project *types.Project) {
 			switch {
 			case project != nil && len(keys) < len(at) && project.Services[at[1]].Name == "": // the service is disabled
 			case slices.ContainsFunc(keys, isVital) && !slices.Contains(keys, "environment"):
-				l.fail(at, "the variable %s is not set: add it to .env", names)
+				l.fail(at, "the variable %s is not set: add it to .env, or export it", names)
 			default:
-				l.warn(at, "the variable %s is not set in .env, so it is empty", names)
+				l.warn(at, "the variable %s is not set, so it is empty", names)
 			}
 		}
 	}

@@ -24,6 +24,7 @@ type translator struct {
 	*sources
 	project *types.Project
 	files   map[string]*file
+	secrets map[string]composefile.Secret
 }
 
 // newFile adds a file for a service, volume or network.
@@ -63,36 +64,66 @@ func (s service) note(origin from, format string, args ...any) {
 func (t *translator) addService(c types.ServiceConfig, replica int) {
 	f := t.newFile(t.stems(c.Name)[replica-1]+".container", "services", c.Name)
 	s := service{translator: t, file: f, c: c, replica: replica}
-	if c.GetScale() > 1 {
-		s.refuse("deploy replicas", "a service has one container: for more, write a template such as %s@.container, and use fleetctl scale", c.Name)
-	}
 	s.add("", "Unit.Description", "Service "+c.Name+" of the project "+t.project.Name)
 	s.set("container_name", "ContainerName", s.container())
 	s.addImage()
 	s.addProcess()
 	s.addLabels()
+	s.c = s.addNames()
 	s.addNetworks()
+	s.c.Ports = s.replicaPorts()
 	s.addPorts()
 	s.addExposedPorts()
+	s.c.Configs = s.addConfigs()
 	s.addVolumes()
 	s.addSecrets()
 	s.addPermissions()
 	s.addResources()
 	s.addDependencies()
 	s.addLife()
+	s.addHooks()
+	s.addDeploy()
 	s.add("", "Install.WantedBy", "multi-user.target")
 	s.set("", composefile.Section+".Project", t.project.Name)
 	s.set("", composefile.Section+".Service", c.Name)
-	if replica > 1 {
-		s.set("", composefile.Section+".Replica", strconv.Itoa(replica))
-	}
+	s.addReplicaRules()
 	s.addFleetOptions()
+	if isForSwarm(c) {
+		s.fillTemplates()
+	}
+}
+
+// addNames adds what names the container beside its networks. It returns the service without a host name
+// that is a template of Swarm, and so no alias.
+func (s service) addNames() types.ServiceConfig {
+	if isForSwarm(s.c) && swarmTemplate.MatchString(s.c.Hostname) {
+		s.set("hostname", "HostName", s.c.Hostname)
+		s.c.Hostname = ""
+	}
+	if keys := s.c.NetworksByPriority(); s.c.MacAddress != "" && len(keys) > 0 {
+		first := *cmp.Or(s.c.Networks[keys[0]], &types.ServiceNetworkConfig{})
+		first.MacAddress = cmp.Or(first.MacAddress, s.c.MacAddress)
+		s.c.Networks[keys[0]] = &first
+	} else {
+		flag(s.file, "mac_address", "--mac-address", s.c.MacAddress)
+	}
+	for _, link := range s.c.ExternalLinks {
+		if name, alias, _ := strings.Cut(link, ":"); alias != "" && alias != name {
+			s.refuse("external_links", "another container cannot get the name %s here: give it that alias on a common network", alias)
+		} else {
+			s.note("external_links", "it has no effect: the name %s works if that container is on a common network", name)
+		}
+	}
+	return s.c
 }
 
 // addLabels also adds the labels by which tools such as Traefik know a container of Compose. It leaves out those
 // with the path of the folder, because two checkouts must give the same unit.
 func (s service) addLabels() {
 	s.assign("labels", "Label", s.c.Labels)
+	for _, name := range slices.Sorted(maps.Keys(s.c.Annotations)) {
+		flag(s.file, "annotations", "--annotation", name+"="+s.c.Annotations[name])
+	}
 	s.words("", "Label", "com.docker.compose.project="+s.project.Name)
 	s.words("", "Label", "com.docker.compose.service="+s.c.Name)
 	s.words("", "Label", "com.docker.compose.container-number="+strconv.Itoa(s.replica))
@@ -142,6 +173,9 @@ func (s service) addProcess() {
 	}
 	s.set("working_dir", "WorkingDir", c.WorkingDir)
 	flag(s.file, "stop_signal", "--stop-signal", c.StopSignal)
+	if c.Umask != nil {
+		flag(s.file, "umask", "--umask", fmt.Sprintf("%04o", *c.Umask))
+	}
 	flag(s.file, "tty", "--tty", c.Tty)
 	if c.Init != nil && *c.Init {
 		s.add("init", "RunInit", "true")
@@ -157,7 +191,7 @@ func (s service) addProcess() {
 	case slices.Contains([]string{"", "json-file", "local", "journald"}, c.Logging.Driver):
 		s.note("logging", "it has no effect: the log goes to the journal, which has its own limits")
 	default:
-		s.refuse("logging driver", "the log goes to the journal, and cannot go to %s", c.Logging.Driver)
+		s.note("logging driver", "the log goes to the journal, and not to %s", c.Logging.Driver)
 	}
 }
 
@@ -165,14 +199,16 @@ func (s service) addPermissions() {
 	c := s.c
 	flag(s.file, "privileged", "--privileged", c.Privileged)
 	flag(s.file, "userns_mode", "--userns", c.UserNSMode)
+	flag(s.file, "cgroup", "--cgroupns", c.Cgroup)
+	if c.Isolation != "" && c.Isolation != "default" {
+		s.refuse("isolation", "%s exists only on Windows", c.Isolation)
+	}
 	s.set("cap_drop", "DropCapability", c.CapDrop...)
 	s.set("cap_add", "AddCapability", c.CapAdd...)
 	if c.ReadOnly {
 		s.addReadOnly()
 	}
-	for _, d := range c.Devices {
-		flag(s.file, "devices", "--device", strings.TrimRight(d.Source+":"+d.Target+":"+d.Permissions, ":"))
-	}
+	s.addDevices()
 	for _, option := range c.SecurityOpt {
 		name, value := option, "true"
 		if i := strings.IndexAny(option, "=:"); i >= 0 {
@@ -200,6 +236,9 @@ func (s service) addPermissions() {
 	if c.NetworkMode == "" || c.NetworkMode == "bridge" { // Docker lets each user of a container listen on port 80
 		sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
 	}
+	if c.DomainName != "" {
+		sysctls["kernel.domainname"] = c.DomainName
+	}
 	maps.Copy(sysctls, c.Sysctls)
 	s.assign("sysctls", "Sysctl", sysctls)
 }
@@ -218,6 +257,14 @@ func (s service) addResources() {
 	flag(s.file, "mem_limit", "--memory", int64(limits.MemoryBytes))
 	flag(s.file, "memswap_limit", "--memory-swap", int64(c.MemSwapLimit))
 	flag(s.file, "cpu_shares", "--cpu-shares", c.CPUShares)
+	flag(s.file, "cpu_period", "--cpu-period", c.CPUPeriod)
+	flag(s.file, "cpu_quota", "--cpu-quota", c.CPUQuota)
+	if c.CPUCount != 0 || c.CPUPercent != 0 {
+		s.note("", "cpu_count and cpu_percent have no effect on Linux: use cpus")
+	}
+	if c.MemSwappiness != 0 || c.OomKillDisable {
+		s.note("", "mem_swappiness and oom_kill_disable have no effect, as with Docker on version 2 of control groups")
+	}
 	flag(s.file, "cpuset", "--cpuset-cpus", c.CPUSet)
 	flag(s.file, "oom_score_adj", "--oom-score-adj", c.OomScoreAdj)
 	for _, n := range []struct {
@@ -268,7 +315,7 @@ func (s service) addFleetOptions() {
 			case bool:
 				s.add(origin, "X-Fleet."+key, map[bool]string{true: "yes", false: "no"}[value])
 			case string, int, float64:
-				s.add(origin, "X-Fleet."+key, fmt.Sprint(value))
+				s.add(origin, "X-Fleet."+key, s.withOwnPorts(key, fmt.Sprint(value)))
 			default:
 				s.refuse(origin, "the value must be a text, a number, true, false, or a list of these")
 			}

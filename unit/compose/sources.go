@@ -17,17 +17,23 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/yamllimit"
 )
 
 // sources are the files of a project. The loader forgets lines and reads any path, so sources keeps the
 // syntax tree of each file, and checks the paths first. A key is named by its path: services, db, ports.
 type sources struct {
+	environment
+	invocation Invocation
+
 	dir       fs.FS
-	path      string // of dir; absolute
-	variables map[string]string
+	path      string      // of dir; absolute
 	names     []string    // the files that Compose merges
 	author    fs.FileInfo // of the first
 	documents []document  // of these files, and of the files that they include or extend
+
+	idle   []string                       // the services with no replicas
+	mounts map[string]map[string][]string // by service, see openMounts
 
 	warnings []string
 	errs     []error
@@ -54,9 +60,16 @@ func (s *sources) read(name, base string) error {
 	if slices.ContainsFunc(s.documents, func(d document) bool { return d.file == name }) {
 		return nil
 	}
-	text, err := s.readFile(name)
+	read := s.readFile
+	if len(s.invocation.Files) > 0 && slices.Contains(s.names, name) {
+		read = s.readOutside
+	}
+	text, err := read(name)
 	if err != nil {
 		return err
+	}
+	if err := yamllimit.Check(text); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
 	}
 	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
 		var root yaml.Node
@@ -78,7 +91,7 @@ func (s *sources) read(name, base string) error {
 
 func (s *sources) readReferences(d document, base string) (err error) {
 	follow := func(n *yaml.Node, read func(name string) error) {
-		name, failed := template.Substitute(n.Value, func(key string) (string, bool) { return s.variables[key], true })
+		name, failed := template.Substitute(n.Value, func(key string) (string, bool) { return s.valueOf(key), true })
 		switch {
 		case failed != nil:
 		case path.IsAbs(name) || strings.Contains(name, ":"):

@@ -309,6 +309,12 @@ func (b *bundler) addRelative(p podman.Part, dir, ref string, mounted bool) (str
 	if !fs.ValidPath(target) {
 		return ref, errors.New("a relative path must not leave the directory of the file")
 	}
+	if text, m, ok := inlineFile(p, path.Clean(ref)); ok {
+		name := b.nameOf(target)
+		b.files[name] = text
+		b.modes[name] = m
+		return podman.Relative(name), b.count(int64(len(text)))
+	}
 	targets := []string{target}
 	if strings.Contains(ref, "%i") && (mounted || unit.Name(p.Name).IsTemplate()) { // the Runner makes a missing folder
 		if unit.Name(p.Name).IsTemplate() {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"testing/fstest"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
@@ -21,7 +22,11 @@ import (
 //	Directory="data" 700 999:999
 //
 // The defaults are 644 and 755. The owner 0:0 means the User= of the container. In a file of the folder,
-// Create=./data in this section makes a missing ./data an empty directory.
+// Create=./data in this section makes a missing ./data an empty directory. Such a file can also bring the text of a
+// file that it mounts:
+//
+//	Inline="app.conf" 444 0:0
+//	Line="app.conf" "the first line\n"
 const (
 	modesSection = "X-Modes"
 	modeFormat   = "%q %o %d:%d"
@@ -84,6 +89,24 @@ func readModes(f *unit.File) modes {
 		}
 	}
 	return m
+}
+
+// inlineFile returns the text and the mode of a file that a part brings itself.
+func inlineFile(p podman.Part, name string) (text string, m mode, ok bool) {
+	for _, value := range p.Values(modesSection, "Inline") {
+		file, v := "", mode{}
+		if _, err := fmt.Sscanf(value, modeFormat, &file, &v.bits, &v.uid, &v.gid); err == nil && file == name {
+			m, ok = mode{v.bits.Perm(), v.owner}, true
+		}
+	}
+	var lines strings.Builder
+	for _, value := range p.Values(modesSection, "Line") {
+		var file, line string
+		if _, err := fmt.Sscanf(value, "%q %q", &file, &line); err == nil && file == name {
+			lines.WriteString(line)
+		}
+	}
+	return lines.String(), m, ok
 }
 
 // filesystem returns the files of a bundle with their modes.

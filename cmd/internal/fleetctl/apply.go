@@ -2,6 +2,7 @@ package fleetctl
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -36,7 +37,7 @@ func (c *applyCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
 		}
 		return nil
 	}
-	if !c.Yes && !a.confirm(ctx, "These units are not in "+c.Dir, plan.Changes) {
+	if c.Prune && !c.Yes && !a.confirm(ctx, "These units are not in "+cmp.Or(c.Dir, "the project"), plan.Changes) {
 		return a.fail("Nothing was changed")
 	}
 	if a.project != nil && !isGiven(line, "timeout") {
@@ -60,17 +61,25 @@ func (c *applyCmd) print(ctx context.Context, a *app) error {
 
 // showPlan prints the warnings of a plan, and in a dry run its changes.
 func (a *app) showPlan(ctx context.Context, plan *deploy.Plan, isDryRun bool) {
-	if a.warn(plan.Warnings...); len(plan.Changes) == 0 {
+	if a.warn(plan.Warnings...); len(plan.Changes)+len(plan.Secrets) == 0 {
 		a.say("Nothing to change")
 	}
 	if !isDryRun {
 		return
 	}
+	a.showPreparations(plan)
+	for _, change := range plan.Changes {
+		a.reporter(ctx)(deploy.Event{Change: &change})
+	}
+}
+
+// showPreparations prints what a plan does before it changes units.
+func (a *app) showPreparations(plan *deploy.Plan) {
 	for _, build := range plan.Builds {
 		a.say("%s", build)
 	}
-	for _, change := range plan.Changes {
-		a.reporter(ctx)(deploy.Event{Change: &change})
+	for _, secret := range plan.Secrets {
+		a.say("%s", secret)
 	}
 }
 

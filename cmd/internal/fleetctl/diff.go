@@ -15,12 +15,10 @@ func (c *diffCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return exitCode(2)
 	}
-	if a.warn(plan.Warnings...); len(plan.Changes) == 0 {
+	if a.warn(plan.Warnings...); len(plan.Changes)+len(plan.Secrets) == 0 {
 		return nil
 	}
-	for _, build := range plan.Builds {
-		a.say("%s", build)
-	}
+	a.showPreparations(plan)
 	for _, change := range plan.Changes {
 		a.reporter(ctx)(deploy.Event{Change: &change})
 		if text := plan.Diff(change); text != "" {

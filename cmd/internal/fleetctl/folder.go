@@ -3,27 +3,57 @@ package fleetctl
 import (
 	"context"
 	"errors"
+	"os"
+	"strings"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/deploy/appdir"
+	"github.com/strakeproject/strake/unit/compose"
 )
 
 // folderFlags say how a directory becomes a plan.
 type folderFlags struct {
-	Prune    bool   `help:"Destroy the units that the directory lacks, except those of other applications."`
-	Pull     bool   `help:"Roll out the latest images, and build with the latest bases."`
-	Name     string `help:"Name of the application and of the Compose project. Default: the name of the directory."`
-	TakeOver bool   `help:"Replace units of other applications, and use their data."`
-	Owner    string `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`
-	Compose  *bool  `negatable:"" help:"Include the Compose file. Default: only if the directory has no unit files."`
-	Dir      string `arg:"" type:"existingdir" help:"Directory with unit files or a Compose file."`
+	Prune    bool     `help:"Destroy the units that the directory lacks, except those of other applications."`
+	Pull     bool     `help:"Roll out the latest images, and build with the latest bases."`
+	Name     string   `help:"Name of the application and of the Compose project. Default: the name of the directory."`
+	TakeOver bool     `help:"Replace units of other applications, and use their data and secrets."`
+	Owner    string   `placeholder:"USER[:HOME]" help:"Run Quadlet files as the rootless Podman of this user would."`
+	Compose  *bool    `negatable:"" help:"Include the Compose file. Default: only if the directory has no unit files."`
+	File     []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
+	Env      []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file that wins over .env and the shell."`
+	Dir      string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default with -f: the directory of the first file."`
+}
+
+func (c *folderFlags) invocation() *compose.Invocation {
+	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env}
+}
+
+// Validate is called by kong.
+func (c *folderFlags) Validate() error {
+	if c.Dir == "" && len(c.File) == 0 {
+		return errors.New(`expected "<dir>", or -f FILE`)
+	}
+	if c.Dir == "" {
+		return nil
+	}
+	c.Dir = kong.ExpandPath(c.Dir)
+	_, err := os.Stat(c.Dir)
+	return err
 }
 
 // read reads the directory, and prints its warnings and errors.
 func (c *folderFlags) read(ctx context.Context, a *app) (deploy.Folder, error) {
-	dir, err := appdir.Read(ctx, c.Dir, appdir.Options{Name: c.Name, Compose: c.Compose})
+	dir, err := appdir.Read(ctx, c.Dir, appdir.Options{Name: c.Name, Compose: c.Compose, Invocation: c.invocation()})
 	a.project = dir.Project
 	a.warn(dir.Warnings...)
+	if dir.Project != nil && len(dir.Project.FromShell) > 0 {
+		a.note("Variables from the shell: %s", strings.Join(dir.Project.FromShell, ", "))
+	}
+	if dir.Project == nil && err == nil && len(c.Env) > 0 {
+		a.warn(deploy.Warning{Text: "--env has no effect without a Compose file"})
+	}
 	if errors.Is(err, deploy.ErrNoUnits) {
 		return dir.Folder, a.fail("Error reading units: %s contains no unit files, and no compose.yaml", c.Dir)
 	}

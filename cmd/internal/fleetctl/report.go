@@ -43,6 +43,8 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 			}
 		case e.Build != nil:
 			a.say("%s", e.Build)
+		case e.Secret != nil:
+			a.say("%s", e.Secret)
 		case e.BuildOutput != "":
 			a.note("  %s", e.BuildOutput)
 		case e.Warning != nil:

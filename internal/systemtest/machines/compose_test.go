@@ -9,10 +9,10 @@ func TestComposeProjectsRunSideBySide(t *testing.T) {
 	write(t, s.machines[0], "/var/lib/docker/volumes/shop_rows/_data/old", "from Docker\n")
 	run(t, s.machines[0], "/root/strake up")
 	transcript(t, s.unpack("compose.txtar"), `
-$ ! fleetctl apply shop && fleetctl list-units --no-legend | wc -l
-^Error applying units: compose.yaml: line 27: service web: secrets.key: secret shop_key does not exist: create it with fleetctl secret set shop_key < /root/shop/key.txt$
+$ mv shop/key.txt . && ! fleetctl apply shop && fleetctl list-units --no-legend | wc -l
+^Error applying units: compose.yaml: line 27: service web: secrets.key: secret shop_key does not exist: write it into ./key.txt, or create it with fleetctl secret set shop_key$
 ^0$
-$ fleetctl secret set shop_key </root/shop/key.txt && fleetctl apply shop && fleetctl apply blog
+$ mv key.txt shop && fleetctl apply shop && fleetctl apply blog
 ^WARNING: compose.yaml: line 11: service db: volumes: m1 has a volume shop_rows of Docker, but Podman does not see it
 $ curl -s 10.77.0.1:8080; podman exec blog-web-1 wget -qO - http://db/ http://database/; podman exec shop-web-1 wget -qO - http://db/starts
 # The web server has started after the migration, and that after the database was healthy.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/diff"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -48,7 +49,7 @@ func Hide(f *unit.File) *unit.File {
 
 // Diff returns the changed lines of a unit, of its files and of its images, as diff -u does. A file may be nil. It hides
 //
-//   - the values in env files, and the variables, commands and labels of a Compose service, which may come from one;
+//   - the values in env files, and each value of a Compose service that is not harmless, because it may come from one;
 //   - the arguments of a build;
 //   - the value after a name such as PASSWORD= or --token, with its further lines, and the password in a URL;
 //   - the whole of a file that has such a name, a private key or a Secret of Kubernetes, or that only its owner may read.
@@ -71,10 +72,12 @@ func Diff(name string, old, next *unit.File) string {
 		switch {
 		case !utf8.ValidString(texts) || strings.Contains(texts, "\x00"):
 			b.WriteString("The file differs, and is no text.\n")
+		case path.Dir(file) == composefile.ConfigFolder:
+			b.WriteString("The file differs, and may be secret.\n")
 		case !isUnit && !isEnv && (secretName.MatchString(file) || secretText.MatchString(texts) || strings.Contains(both, fmt.Sprintf("File=%q 600", file))):
 			b.WriteString("The file differs, and may be secret.\n")
 		default:
-			masks := masksOf(texts, isUnit, isEnv)
+			masks := masksOf(texts, isUnit, isEnv, isUnit && strings.Contains(both, fromCompose))
 			lines := strings.SplitAfter(string(diff.Diff("", []byte(was), "", []byte(is))), "\n")
 			for _, line := range lines[min(3, len(lines)):max(len(lines)-1, min(3, len(lines)))] {
 				text := strings.TrimSuffix(line[1:], "\n")
@@ -88,7 +91,28 @@ func Diff(name string, old, next *unit.File) string {
 // fromCompose is a line of each container that package compose has made.
 const fromCompose = "\nLabel=strake.expects-lasting-volumes="
 
-var entrypointFlag = regexp.MustCompile(`^PodmanArgs="?--entrypoint=`)
+var (
+	podmanFlag = regexp.MustCompile(`^PodmanArgs="?--[\w-]+=`)
+	// plainSetting matches further lines of a Compose service that have only names, numbers and times.
+	plainSetting = regexp.MustCompile(`^((Add|Drop)Capability|DNS\w*|Driver|ExposeHostPort|File|Gateway|Health\w*(Interval|Timeout|Retries|Period)|` +
+		`HostName|ImageTag|Internal|IP\w+|LogDriver|NetworkName|NoNewPrivileges|Notify|PidsLimit|Pull|ReadOnly|RunInit|SetWorkingDirectory|ShmSize|` +
+		`StopTimeout|Subnet|Sysctl|Target|TimeoutStopSec|Timezone|Tmpfs|VolumeName|WorkingDir|` +
+		`PodmanArgs=--(cpu[\w-]*|memory[\w-]*|privileged|read-only-tmpfs|sdnotify|stop-signal|stop-timeout|ulimit)|Label=(com\.docker\.compose|strake)\.[\w-]+)=`)
+)
+
+// maskForCompose shows only the values that are harmless, because a variable of Compose can be in any.
+func maskForCompose(section, text string) string {
+	key, _, isSetting := strings.Cut(text, "=")
+	switch {
+	case strings.HasPrefix(text, "[") || strings.HasPrefix(text, "# "):
+		return text
+	case !isSetting:
+		return hidden
+	case isHarmless(unit.Option{Section: section, Name: key}) || plainSetting.MatchString(text):
+		return text
+	}
+	return cmp.Or(buildArgument.FindString(text), podmanFlag.FindString(text), variable.FindString(text)) + hidden
+}
 
 const secretWord = `(?i:pass|pwd|secret|token|key|credential|auth|salt|dsn|webhook)`
 
@@ -106,17 +130,24 @@ var (
 )
 
 // masksOf returns the lines that have something to hide, each with its replacement.
-func masksOf(texts string, isUnit, isEnv bool) map[string]string {
-	masks, isCompose := map[string]string{}, strings.Contains(texts, fromCompose)
+func masksOf(texts string, isUnit, isEnv, isCompose bool) map[string]string {
+	masks, section := map[string]string{}, ""
 	blockIndent, isQuoted, isContinued := math.MaxInt, false, false
 	for text := range strings.SplitSeq(texts, "\n") {
 		indent := len(text) - len(strings.TrimLeft(text, " \t"))
 		if strings.TrimSpace(text) == "" {
 			continue
 		}
+		if isCompose {
+			if strings.HasPrefix(text, "[") {
+				section = strings.Trim(text, "[]")
+			}
+			masks[text] = maskForCompose(section, text)
+			continue
+		}
 		shown := text[:indent] + hidden
 		if indent <= blockIndent && !isQuoted && !isContinued {
-			if shown, blockIndent = mask(text, isUnit, isEnv, isCompose), math.MaxInt; secretBlock.MatchString(text) {
+			if shown, blockIndent = mask(text, isUnit, isEnv), math.MaxInt; secretBlock.MatchString(text) {
 				blockIndent = indent
 			}
 		}
@@ -129,15 +160,13 @@ func masksOf(texts string, isUnit, isEnv bool) map[string]string {
 }
 
 // mask hides what a line shows without the ones before it.
-func mask(text string, isUnit, isEnv, isCompose bool) string {
+func mask(text string, isUnit, isEnv bool) string {
 	key, _, _ := strings.Cut(text, "=")
 	switch {
 	case isEnv && strings.Trim(text[len(key):], `="' `) == "": // no variable, or the last line of a value in base64
 		return hidden
-	case isEnv, isCompose && slices.Contains([]string{"Environment", "Label", "Exec", "Entrypoint", "HealthCmd", "HealthStartupCmd"}, key):
+	case isEnv:
 		return variable.FindString(text) + hidden
-	case isCompose && entrypointFlag.MatchString(text):
-		return entrypointFlag.FindString(text) + hidden
 	case isUnit && buildArgument.MatchString(text):
 		return buildArgument.FindString(text) + hidden
 	case isUnit && (key == "Secrets" || isHarmless(unit.Option{Name: key})):

@@ -1,0 +1,176 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file has what a plan does for a Compose project beyond its units. The plan leaves marks in [X-Compose], and a
+// unit keeps them when its files no longer say anything about them:
+//
+//	PlainName=shop            the shell has named the project, which would otherwise have this name
+//	FilesFrom=COMPOSE_FILE    the shell has chosen the files
+//	Secret=shop_key VERSION   see secrets.go
+const (
+	plainNameMark = "PlainName"
+	filesMark     = "FilesFrom"
+	secretMark    = "Secret"
+)
+
+// planProject checks a project against its past, finds the secrets to store, and marks the units.
+func (p *Plan) planProject(ctx context.Context, client *api.Client, c cluster, f Folder, units []Unit, s secretRules) error {
+	if err := errors.Join(c.checkProjectName(f.project), c.checkMounts(f.project.Shell, units)); err != nil {
+		return err
+	}
+	versions, err := p.planSecrets(ctx, client, c, f, s)
+	if err != nil {
+		return err
+	}
+	for i, u := range units {
+		if u.File.Value(composefile.Section, "Service") == "" {
+			continue
+		}
+		old := c.units[u.Name].File
+		marks := slices.Concat(shellMarks(f.project, u, old), secretMarks(versions, u, old))
+		if units[i].File, err = withMarks(u.File, marks); err != nil {
+			return fmt.Errorf("%s: %w", u.Name, err)
+		}
+	}
+	return nil
+}
+
+func mark(key, value string) unit.Option {
+	return unit.Option{Section: composefile.Section, Name: key, Value: value}
+}
+
+// withMarks leaves a file unchanged that has marks, as the output of fleetctl cat does.
+func withMarks(f *unit.File, marks []unit.Option) (*unit.File, error) {
+	isMarked := slices.ContainsFunc([]string{plainNameMark, filesMark, secretMark}, func(key string) bool {
+		return f.Value(composefile.Section, key) != ""
+	})
+	if isMarked || marks == nil {
+		return f, nil
+	}
+	main, files := f.SplitFiles()
+	main, err := unit.NewFile(append(main.Options(), marks...))
+	if err != nil {
+		return nil, err
+	}
+	return main.WithFiles(files)
+}
+
+func shellMarks(project composefile.Project, u Unit, old *unit.File) (marks []unit.Option) {
+	plainName := old.Value(composefile.Section, plainNameMark)
+	if old == nil && project.Shell.PlainName != project.Name {
+		plainName = project.Shell.PlainName
+	}
+	if plainName != "" {
+		marks = append(marks, mark(plainNameMark, plainName))
+	}
+	hasChosen := old.Value(composefile.Section, filesMark) != ""
+	if project.Shell.MayChooseFiles {
+		hasChosen = project.Shell.HasChosenFiles
+	}
+	if hasChosen && len(dataMounts(u.Name, u.File)) > 0 {
+		marks = append(marks, mark(filesMark, composefile.FileVariable))
+	}
+	return marks
+}
+
+// checkProjectName refuses a name that differs from that of the running project only because of the shell.
+func (c cluster) checkProjectName(project composefile.Project) error {
+	plainName := project.Shell.PlainName
+	if plainName == "" {
+		return nil
+	}
+	running := map[string]bool{}
+	for name, u := range c.units {
+		own := u.File.Value(composefile.Section, "Project")
+		isEarlier := own == "" && composefile.IsService(u.File.Values("Container", "Label"))
+		switch {
+		case own == plainName || u.File.Value(composefile.Section, plainNameMark) == plainName:
+			running[own] = true
+		case isEarlier && strings.HasPrefix(name, plainName+"-"): // an earlier version has not named the project
+			running[plainName] = true
+		}
+	}
+	if len(running) == 0 || running[project.Name] {
+		return nil
+	}
+	return fmt.Errorf("the project runs as %s, but with the variables of this shell its name is %s, and it would get other volumes: add --name %[1]s to continue it, or --name %[2]s for a second project",
+		slices.Min(slices.Collect(maps.Keys(running))), project.Name)
+}
+
+// dataMounts returns the names of the data of a container, by the paths at which it sees them.
+func dataMounts(name string, f *unit.File) map[string]string {
+	mounts := map[string]string{}
+	if f == nil {
+		return mounts
+	}
+	volumes := unit.ProfileOf(name, f).Volumes
+	for _, value := range f.Values("Container", "Volume") {
+		source, rest, _ := strings.Cut(strings.NewReplacer("%%", "%", "$$", "$").Replace(value), ":")
+		target, _, _ := strings.Cut(rest, ":")
+		if i := slices.IndexFunc(volumes, func(v unit.Volume) bool { return v.Source == source }); i >= 0 {
+			mounts[target] = volumes[i].Name
+		}
+	}
+	return mounts
+}
+
+// checkMounts refuses to take data from a service if the cause may be a variable that this shell has or lacks.
+func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) {
+	for _, u := range units {
+		old := c.units[u.Name].File
+		haveFilesChanged := shell.HasChosenFiles || shell.MayChooseFiles && old.Value(composefile.Section, filesMark) != ""
+		open := shell.Mounts[u.Name]
+		if len(open) == 0 && !haveFilesChanged {
+			continue
+		}
+		before, after := dataMounts(u.Name, old), dataMounts(u.Name, u.File)
+		for _, target := range slices.Sorted(maps.Keys(before)) {
+			causes := slices.Clone(open[target])
+			for other, variables := range open {
+				if hasMoved := after[target] == "" && before[other] == "" && after[other] != ""; hasMoved {
+					causes = append(causes, variables...)
+				}
+			}
+			if haveFilesChanged {
+				causes = append(causes, composefile.FileVariable)
+			}
+			if after[target] == before[target] || len(causes) == 0 {
+				continue
+			}
+			causes = slices.Compact(slices.Sorted(slices.Values(causes)))
+			text := fmt.Sprintf("the service runs with the data %s at %s, and would lose it, because that depends on %s in the shell: "+
+				"to keep the data, set the value that it had; to leave it, put the new value into .env, or add --env %s=VALUE",
+				before[target], target, strings.Join(causes, " and "), causes[0])
+			err = errors.Join(err, errors.New(u.warn("Volume", ":"+target, text).String()))
+		}
+	}
+	return err
+}
+
+// splitSurplus finds the replicas beyond the number that a Compose file asks for. As with Docker, they go without Prune.
+func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []string) {
+	for _, name := range leftovers {
+		file := c.units[name].File
+		first := unit.Name(name).Prefix() + ".container"
+		isReplica := file.Value(composefile.Section, "Replica") != ""
+		isIdle := slices.Contains(f.project.Idle, first) && composefile.IsService(file.Values("Container", "Label"))
+		if isIdle || isReplica && f.has(first) {
+			surplus = append(surplus, name)
+		} else {
+			others = append(others, name)
+		}
+	}
+	return surplus, others
+}

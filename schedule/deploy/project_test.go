@@ -1,0 +1,167 @@
+package deploy_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/deploy/appdir"
+	"github.com/strakeproject/strake/unit/compose"
+)
+
+// planProject reads a new checkout of the project shop. A word with "--" is a flag, and the others are the shell.
+func (w *world) planProject(text, commandLine string) (*deploy.Plan, error) {
+	w.Helper()
+	read, plan := appdir.Options{Invocation: &compose.Invocation{}}, deploy.PlanOptions{}
+	for word := range strings.FieldsSeq(commandLine) {
+		switch flag, value, _ := strings.Cut(word, "="); flag {
+		case "--name":
+			read.Name, plan.Application = value, value
+		case "--env":
+			read.Invocation.Env = append(read.Invocation.Env, value)
+		case "--take-over":
+			plan.TakeOver = true
+		default:
+			read.Invocation.Shell = append(read.Invocation.Shell, word)
+		}
+	}
+	dir, err := appdir.Read(w.Context(), w.onDisk("shop", "-- compose.yaml --\n"+text+"\n"), read)
+	w.ok(err)
+	return deploy.NewPlan(w.Context(), w.client, dir.Folder, plan)
+}
+
+// wantProject applies a project. want is its secrets and changes, or a part of its error.
+func (w *world) wantProject(text, commandLine, want string) {
+	w.Helper()
+	plan, err := w.planProject(text, commandLine)
+	if err != nil {
+		if !strings.Contains(err.Error(), want) || strings.HasPrefix(want, "[") {
+			w.Fatalf("with %q, got the error %q, want %q", commandLine, err, want)
+		}
+		return
+	}
+	if got := fmt.Sprint(plan.Secrets, plan.Changes); got != want {
+		w.Fatalf("with %q, got %s, want %s", commandLine, got, want)
+	}
+	w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+}
+
+func TestReplicasComeAndGoWithoutPrune(t *testing.T) {
+	const text = "services: {db: {image: db}, web: {image: web, volumes: [/cache], depends_on: [db], deploy: {replicas: $N}}}"
+	simulate(t, func(w *world) {
+		w.wantProject(text, "N=1", "[] [start shop-db.container start shop-web.container]")
+		w.wantProject(text, "N=3", "[] [start shop-web@2.container start shop-web@3.container]")
+		if web, db := w.where("shop-web@3.container"), w.where("shop-db.container"); web != db {
+			w.Errorf("the replica is on %s, and its network on %s", web, db)
+		}
+		w.wantProject(text, "N=1", "[] [destroy shop-web@2.container destroy shop-web@3.container]")
+		w.wantProject(text, "N=0", "[] [destroy shop-web.container]")
+	})
+}
+
+func TestTheShellKeepsTheNameOfARunningProject(t *testing.T) {
+	const text = "name: ${X:-shop}\nservices: {db: {image: db}}"
+	simulate(t, func(w *world) {
+		w.wantProject(text, "X=first", "[] [start first-db.container]")
+		w.wantProject(text, "COMPOSE_PROJECT_NAME=first", "[] []")
+		w.wantProject(text, "--name=first", "[] []")
+		w.wantProject(text, "", "the project runs as first, but with the variables of this shell its name is shop")
+		w.wantProject(text, "X=second", "add --name first to continue it, or --name second for a second project")
+		w.wantProject(text, "--env=X=second", "[] [start second-db.container]")
+	})
+	simulate(t, func(w *world) {
+		w.wantProject(text, "", "[] [start shop-db.container]")
+		w.wantProject(text, "X=other", "the project runs as shop")
+		w.wantProject(text, "COMPOSE_PROJECT_NAME=other", "the project runs as shop")
+	})
+}
+
+func TestTheShellKeepsTheDataOfARunningProject(t *testing.T) {
+	service := func(volume string) string { return "services: {db: {image: db, volumes: ['" + volume + "']}}\n" }
+	for name, c := range map[string]struct{ text, variable string }{
+		"folder":  {service("${V:-./data}:/d"), "V=./other"},
+		"home":    {service("~/data:/d"), "HOME=/home/bob"},
+		"target":  {service("rows:${V:-/d}") + "volumes: {rows: }", "V=/e"},
+		"name":    {service("rows:/d") + "volumes: {rows: {name: 'a${V:-}'}}", "V=b"},
+		"long":    {"services: {db: {image: db, volumes: [{type: bind, source: './${V:-a}', target: /d, bind: {create_host_path: true}}]}}", "V=b"},
+		"derived": {service("$DATA:/d") + "-- .env --\nDATA=./${V:-a}/data", "V=b"},
+		"files":   {service("./a:/d") + "-- more.yml --\n" + service("./b:/d"), "COMPOSE_FILE=compose.yaml:more.yml"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const lacking = "HOME=/home/ann"
+			having := lacking + " " + c.variable
+			for first, second := range map[string]string{lacking: having, having: lacking} {
+				simulate(t, func(w *world) {
+					w.wantProject(c.text, first, "[] [start shop-db.container]")
+					w.wantProject(c.text, first, "[] []")
+					w.wantProject(c.text, second, "and would lose it, because that depends on")
+					if first == lacking {
+						_, err := w.planProject(c.text, "--env="+c.variable)
+						w.ok(err)
+					}
+				})
+			}
+		})
+	}
+}
+
+func TestAProjectBringsItsSecrets(t *testing.T) {
+	const (
+		text    = "services: {db: {image: db, secrets: [key]}, web: {image: web}}\nsecrets: {key: {file: key.txt}}\n"
+		changed = "[store the changed secret shop_key from key.txt] [replace shop-db.container]"
+	)
+	with := func(value string) string { return text + "-- key.txt --\n" + value }
+	simulate(t, func(w *world) {
+		w.configure = func(cfg *agent.Config) { cfg.SecretsDir = t.TempDir() }
+		for _, id := range []string{"m1", "m2", "m3"} {
+			w.powerOn(id)
+		}
+		wantValue := func(want string) {
+			w.Helper()
+			if got, err := w.reg.Secret(w.Context(), "shop_key"); strings.TrimSpace(string(got)) != want {
+				w.Fatalf("got the secret %q and the error %v, want %q", got, err, want)
+			}
+		}
+		w.wantProject(text, "", "secret shop_key does not exist")
+		_, err := w.planProject(with("hunter1"), "")
+		w.ok(err)
+		wantValue("")
+		w.wantProject(with("hunter1"), "", "[store the new secret shop_key from key.txt] [start shop-db.container start shop-web.container]")
+		w.wantProject(with("hunter1"), "", "[] []")
+		w.wantProject(with("hunter2"), "", changed)
+		wantValue("hunter2")
+
+		// A secret from fleetctl secret set counts while the file is absent.
+		w.ok(w.client.SetSecret(w.Context(), "shop_key", []byte("by hand")))
+		w.wantProject(text, "", "[] []")
+		wantValue("by hand")
+		w.wantProject(with("hunter2"), "", changed)
+		w.wantProject(with("hunter2"), "", "[] []")
+
+		// An apply has ended after it has stored the value.
+		w.ok(w.client.SetSecret(w.Context(), "shop_key", files("-- key --\nhunter3\n")["key"].Data))
+		w.wantProject(with("hunter3"), "", "[] [replace shop-db.container]")
+
+		const other = "services: {db: {image: db, secrets: [key]}}\nsecrets: {key: {name: $NAME, environment: KEY}}"
+		w.ok(w.client.SetSecret(w.Context(), "unused", []byte("x")))
+		w.wantProject(other, "--name=blog NAME=unused KEY=y", "the project has not used it so far")
+		w.wantProject(other, "--name=blog NAME=shop_key KEY=y", "shop-db.container of another application uses it")
+		wantValue("hunter3")
+		w.wantProject(other, "--name=blog NAME=shop_key KEY=y --take-over", "[store the changed secret shop_key from the variable KEY] [start blog-db.container]")
+	})
+}
+
+func TestAVariableThatSystemdWouldPrintIsRefused(t *testing.T) {
+	for value, isValid := range map[string]bool{
+		`A=1 "B=two words" C='x y' D=%i\x20%% E= F=5%`: true, "A=1 \\\n  B=2": true, "": true, `A="a \"b\""`: true,
+		"db.password=hunter": false, "A=two hunter": false, `"A=hunter`: false, `A=hunter\q`: false, "A=hunter%z": false, "1A=hunter": false,
+	} {
+		_, err := deploy.Read(files("-- a.service --\n[Service]\nExecStart=/bin/true\nEnvironment=" + value + "\n"))
+		got := fmt.Sprint(err)
+		if isValid != (err == nil) || strings.Contains(got, "hunter") || !isValid && !strings.HasPrefix(got, "a.service: line 3: Environment=") {
+			t.Errorf("Environment=%s gives the error %v", value, err)
+		}
+	}
+}

@@ -1,0 +1,268 @@
+package compose
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/template"
+	"github.com/compose-spec/compose-go/v2/types"
+	"go.yaml.in/yaml/v4"
+
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/distinct"
+)
+
+// environment has the variables of a project. Invocation.Env wins over .env, and .env over the shell.
+//
+// A variable is open if the shell decides its value, by having it or by lacking it. The next shell may decide
+// otherwise, so a plan refuses to let an open variable change the name or the data of a project that runs.
+type environment struct {
+	given, written, shell map[string]string // from Invocation.Env, .env and Invocation.Shell
+
+	variables map[string]string   // what the loader sees: given, written, and taken
+	taken     []string            // the variables of the shell that the project has used
+	derived   map[string]bool     // the variables of .env whose values contain open ones
+	open      map[string][]string // the open variables by the text that they have given
+}
+
+const projectVariable = "COMPOSE_PROJECT_NAME"
+
+func newEnvironment(i Invocation, folder string) (environment, error) {
+	e := environment{given: map[string]string{}, shell: map[string]string{}, open: map[string][]string{}}
+	for _, entry := range i.Shell {
+		if name, value, ok := strings.Cut(entry, "="); ok {
+			e.shell[name] = value
+		}
+	}
+	if _, ok := e.shell["PWD"]; ok && len(i.Files) == 0 { // Compose would run in the folder
+		e.shell["PWD"] = filepath.ToSlash(folder)
+	}
+	for _, entry := range i.Env {
+		name, value, hasValue := strings.Cut(entry, "=")
+		if !variableName.MatchString(name) {
+			return e, errors.New("--env takes NAME or NAME=VALUE, with a name of letters, digits and _")
+		}
+		if !hasValue {
+			value, hasValue = e.shell[name]
+		}
+		if !hasValue {
+			return e, fmt.Errorf("--env %s: the shell has no such variable: export it, or write %[1]s=VALUE", name)
+		}
+		e.given[name] = value
+	}
+	return e, nil
+}
+
+var (
+	variableName = regexp.MustCompile(`^[\w.-]+$`)
+	definition   = regexp.MustCompile(`(?m)^\x{FEFF}?[ \t]*(?:export[ \t]+)?([\w.-]+)[ \t]*[=:](.*)`)
+	mention      = regexp.MustCompile(`\$\{?(\w+)`)
+)
+
+// readVariables reads .env. A line such as TAG=${TAG:-1} asks the shell.
+func (s *sources) readVariables() (err error) {
+	s.variables = maps.Collect(maps.All(s.given))
+	if info, err := fs.Stat(s.dir, ".env"); errors.Is(err, fs.ErrNotExist) || err == nil && info.IsDir() {
+		return nil
+	}
+	text, err := s.readFile(".env")
+	if err != nil {
+		return err
+	}
+	isOwn := map[string]bool{}
+	for _, m := range definition.FindAllSubmatch(text, -1) {
+		isItself := func(used [][]byte) bool { return bytes.Equal(used[1], m[1]) }
+		isOwn[string(m[1])] = isOwn[string(m[1])] || !slices.ContainsFunc(mention.FindAllSubmatch(m[2], -1), isItself)
+	}
+	parse := func(outside dotenv.LookupFn) (map[string]string, error) {
+		return dotenv.ParseWithLookup(bytes.NewReader(text), func(name string) (string, bool) {
+			if value, ok := s.given[name]; ok || isOwn[name] {
+				return value, ok
+			}
+			return outside(name)
+		})
+	}
+	if s.written, err = parse(s.variable); err != nil {
+		return fmt.Errorf(".env: %w", err)
+	}
+	inOtherShell, _ := parse(func(string) (string, bool) { return "\x01", true }) // the text is valid
+	s.derived = map[string]bool{}
+	for name, value := range inOtherShell {
+		s.derived[name] = value != s.written[name]
+	}
+	maps.Copy(s.variables, s.written)
+	maps.Copy(s.variables, s.given)
+	return nil
+}
+
+// variable returns the value of a variable that the project uses.
+func (s *sources) variable(name string) (value string, isSet bool) {
+	inShell, hasShell := s.shell[name]
+	_, isGiven := s.given[name]
+	if inFile, ok := s.written[name]; ok && hasShell && inFile != inShell && !isGiven && !s.derived[name] {
+		s.warnings = distinct.Append(s.warnings, fmt.Sprintf(".env: %s has another value in the shell, and .env wins: to use that of the shell, add --env %[1]s", name))
+	}
+	if value, isSet = s.variables[name]; isSet || !hasShell {
+		return value, isSet
+	}
+	s.variables[name] = inShell
+	s.taken = append(s.taken, name)
+	return inShell, true
+}
+
+func (s *sources) valueOf(name string) string {
+	value, _ := s.variable(name) // unset is empty
+	return value
+}
+
+func (e *environment) isOpen(name string) bool {
+	_, isGiven := e.given[name]
+	_, isWritten := e.written[name]
+	return !isGiven && (!isWritten || e.derived[name])
+}
+
+// substitute replaces the variables of a text. inLoader also knows the .env of an included file.
+func (s *sources) substitute(text string, inLoader template.Mapping) (string, error) {
+	var open []string
+	result, err := template.Substitute(text, func(name string) (string, bool) {
+		_, isOurs := s.variables[name]
+		if value, isSet := inLoader(name); isSet && (!isOurs || name == projectVariable) {
+			return value, true
+		}
+		if s.isOpen(name) {
+			open = append(open, name)
+		}
+		return s.variable(name)
+	})
+	if open != nil && result != "" {
+		s.open[result] = distinct.Append(s.open[result], open...)
+	}
+	return result, err
+}
+
+// takeNamedVariables takes the variables that a file names without a $, as in environment: [API_TOKEN].
+func (s *sources) takeNamedVariables() {
+	for _, d := range s.documents {
+		for _, service := range pairs(child(d.root, "services")) {
+			s.takeKeysWithoutValue(child(service[1], "environment"))
+			s.takeKeysWithoutValue(child(child(service[1], "build"), "args"))
+		}
+		for _, pair := range slices.Concat(pairs(child(d.root, "secrets")), pairs(child(d.root, "configs"))) {
+			if n := child(pair[1], "environment"); n != nil {
+				s.variable(n.Value)
+			}
+		}
+	}
+}
+
+func (s *sources) takeKeysWithoutValue(n *yaml.Node) {
+	for _, pair := range pairs(n) {
+		if pair[1].ShortTag() == "!!null" {
+			s.variable(pair[0].Value)
+		}
+	}
+	for _, item := range items(n) {
+		if item.Kind == yaml.ScalarNode && !strings.Contains(item.Value, "=") {
+			s.variable(item.Value)
+		}
+	}
+}
+
+// localPath replaces ~ in a path. A path from ${PWD} into the folder becomes relative, because the machines do not
+// have the folder at that place.
+func (s *sources) localPath(name string) string {
+	if name == "~" || strings.HasPrefix(name, "~/") {
+		if home := s.valueOf("HOME"); home != "" {
+			name = path.Join(filepath.ToSlash(home), name[1:])
+		}
+	}
+	if slices.Contains(s.taken, "PWD") {
+		return s.insideFolder(name)
+	}
+	return name
+}
+
+// insideFolder returns an absolute path that lies in the folder as a relative one, and other paths unchanged.
+func (s *sources) insideFolder(name string) string {
+	inside, err := filepath.Rel(s.path, filepath.FromSlash(name))
+	if err != nil || !filepath.IsLocal(inside) {
+		return name
+	}
+	return "./" + filepath.ToSlash(inside)
+}
+
+// resolvePaths applies localPath to the mounts and configs of a project.
+func (s *sources) resolvePaths(project *types.Project) {
+	for _, name := range project.ServiceNames() {
+		for i, v := range project.Services[name].Volumes {
+			if v.Type == types.VolumeTypeBind {
+				project.Services[name].Volumes[i].Source = s.localPath(v.Source)
+			}
+		}
+	}
+	for key, config := range project.Configs {
+		config.File = s.localPath(config.File)
+		project.Configs[key] = config
+	}
+}
+
+// openMounts returns the open variables that decide the mounts of a service, by the path in the container.
+func (s *sources) openMounts(project *types.Project, c types.ServiceConfig) map[string][]string {
+	mounts := map[string][]string{}
+	for _, v := range c.Volumes {
+		named := project.Volumes[v.Source]
+		for _, text := range slices.Sorted(maps.Keys(s.open)) {
+			isSource := v.Type == types.VolumeTypeBind && strings.HasSuffix(path.Clean(v.Source), path.Clean(text))
+			isEntry := strings.Contains(text+":", ":"+v.Target+":")
+			if isSource || isEntry || slices.Contains([]string{v.Source, v.Target, named.Name, named.DriverOpts["device"]}, text) {
+				mounts[v.Target] = distinct.Append(mounts[v.Target], s.open[text]...)
+			}
+		}
+		if strings.HasPrefix(v.Source, "~") && s.isOpen("HOME") {
+			mounts[v.Target] = distinct.Append(mounts[v.Target], "HOME")
+		}
+	}
+	return mounts
+}
+
+// nameWithoutShell returns the name that the project has in a shell without variables.
+func (s *sources) nameWithoutShell() string {
+	plain := &sources{dir: s.dir, path: s.path, invocation: s.invocation}
+	plain.given, plain.open = s.given, map[string][]string{}
+	defer (&loaderLog{sources: plain}).capture()()
+	_ = plain.readFiles() // the files that can be read count
+	stated := ""
+	for _, d := range plain.documents {
+		if n := child(d.root, "name"); n != nil && slices.Contains(plain.names, d.file) {
+			stated, _ = template.Substitute(n.Value, plain.variable) // a required variable gives no name
+		}
+	}
+	return cmp.Or(plain.variables[projectVariable], loader.NormalizeProjectName(stated), loader.NormalizeProjectName(filepath.Base(s.path)))
+}
+
+// describeShell returns what the shell has decided about a loaded project.
+func (t *translator) describeShell(hasName bool) composefile.Shell {
+	shell := composefile.Shell{Mounts: map[string]map[string][]string{}}
+	if _, isGiven := t.given[projectVariable]; !hasName && !isGiven {
+		shell.PlainName = t.nameWithoutShell()
+	}
+	shell.MayChooseFiles = len(t.invocation.Files) == 0 && t.isOpen(composefile.FileVariable)
+	shell.HasChosenFiles = shell.MayChooseFiles && t.variables[composefile.FileVariable] != ""
+	for _, name := range t.project.ServiceNames() {
+		for _, stem := range t.stems(name) {
+			shell.Mounts[stem+".container"] = t.mounts[name]
+		}
+	}
+	return shell
+}
