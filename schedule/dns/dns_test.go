@@ -24,7 +24,9 @@ type cluster struct {
 	address map[string]string // by network
 }
 
-func newCluster(t *testing.T) *cluster {
+func newCluster(t *testing.T) *cluster { return newClusterFor(t, nil) }
+
+func newClusterFor(t *testing.T, containers func(netip.Addr) ([]string, []netip.Addr)) *cluster {
 	store := memory.New()
 	c := &cluster{T: t, reg: registry.New(store, registry.Config{})}
 	udp, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -33,7 +35,7 @@ func newCluster(t *testing.T) *cluster {
 	c.ok(err)
 	c.address = map[string]string{"udp": udp.LocalAddr().String(), "tcp": tcp.Addr().String()}
 	ended := make(chan error)
-	go func() { ended <- dns.Serve(t.Context(), dns.Config{Registry: c.reg, Domain: "x"}, udp, tcp) }()
+	go func() { ended <- dns.Serve(t.Context(), dns.Config{Registry: c.reg, Domain: "x", Containers: containers}, udp, tcp) }()
 	t.Cleanup(func() { c.ok(<-ended); store.Close() })
 	return c
 }
