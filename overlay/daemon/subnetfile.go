@@ -102,14 +102,15 @@ func WritePodmanNetwork(subnetFile, dir, name string) error {
 		return err
 	}
 	path, id := filepath.Join(dir, name+".json"), podmanNetworkID(name)
-	if old, err := os.ReadFile(path); err == nil && !strings.Contains(string(old), id) {
+	old, err := os.ReadFile(path)
+	if err == nil && !strings.Contains(string(old), id) {
 		return fmt.Errorf("podman has another network with the name %s", name)
 	}
 	type object = map[string]any
-	var subnets []object
+	var subnets []podmanSubnet
 	for _, s := range []netip.Prefix{env.Subnet, env.IPv6Subnet} {
 		if s.IsValid() {
-			subnets = append(subnets, object{"subnet": s, "gateway": s.Addr().Next()})
+			subnets = append(subnets, podmanSubnet{s, s.Addr().Next(), leaseRange(old, s)})
 		}
 	}
 	text, err := json.MarshalIndent(object{
@@ -122,6 +123,24 @@ func WritePodmanNetwork(subnetFile, dir, name string) error {
 		return err
 	}
 	return replaceFile(path, text)
+}
+
+type podmanSubnet struct {
+	Subnet  netip.Prefix    `json:"subnet"`
+	Gateway netip.Addr      `json:"gateway"`
+	Range   json.RawMessage `json:"lease_range,omitempty"`
+}
+
+// leaseRange returns the range that a file of Podman has for a subnet. Containers may own the addresses outside of it.
+func leaseRange(file []byte, subnet netip.Prefix) json.RawMessage {
+	var network struct{ Subnets []podmanSubnet }
+	_ = json.Unmarshal(file, &network) // a new network has no file
+	for _, s := range network.Subnets {
+		if s.Subnet == subnet {
+			return s.Range
+		}
+	}
+	return nil
 }
 
 // RemovePodmanNetworks removes all networks that WritePodmanNetwork has defined in dir.
