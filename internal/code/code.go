@@ -50,6 +50,8 @@ const (
 	UnitEscapes      = "unit-escapes"
 	UnitNoNames      = "unit-no-names"
 	UnitSlowStart    = "unit-slow-start"
+	UnitNoRules      = "unit-no-rules"
+	UnitOldNetwork   = "unit-old-network"
 	UnitWarning      = "unit-warning"
 	JobFailed        = "job-failed"
 	RolloutFailed    = "rollout-failed"

@@ -89,3 +89,11 @@ const BuildSection = "X-Build"
 // Section is the section of a generated file with the names Project= and Service=. A machine runs a container with
 // this section as Docker would. The services of earlier releases lack it, and run as before until their next rollout.
 const Section = "X-Compose"
+
+// The keys of Section in a generated .network file.
+const (
+	// ExternalKey is true for a network that the project does not define. A plan puts in the cluster's definition.
+	ExternalKey = "External"
+	// IsolateKey is true if only published ports lead into the network.
+	IsolateKey = "Isolate"
+)

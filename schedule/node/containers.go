@@ -25,7 +25,7 @@ func (c *Config) containerOverlay() *quadlet.Overlay {
 	if c.Network == nil || c.DNS == nil {
 		return nil
 	}
-	return &quadlet.Overlay{Domain: c.DNS.Domain, Range: overlayRange, Define: func(network string) error {
+	return &quadlet.Overlay{Domain: c.DNS.Domain, DNS: c.DNS.Listen, Range: overlayRange, Define: func(network string) error {
 		if text, _ := os.ReadFile("/etc/resolv.conf"); c.DNS.Resolved && !usesResolved.Match(text) {
 			return errors.New("the names of containers need systemd-resolved: install it, and link /etc/resolv.conf to /run/systemd/resolve/stub-resolv.conf")
 		}
@@ -34,6 +34,10 @@ func (c *Config) containerOverlay() *quadlet.Overlay {
 		}
 		return daemon.WritePodmanNetwork(subnetFile, podmanNetworks, network)
 	}}
+}
+
+func resolverClient(addr netip.Addr) (networks []string, servers []netip.Addr) {
+	return quadlet.ResolverClient(quadlet.DefaultDir, addr)
 }
 
 func overlayRange() (netip.Prefix, error) {

@@ -139,6 +139,10 @@ func (s UnitState) notices(machine string) (all []Notice) {
 // warningAdvice returns the next step for a unit.State.WarningCode.
 func warningAdvice(name, kind string) string {
 	switch kind {
+	case code.UnitNoRules:
+		return "Install the package nftables on the machine, and run: fleetctl restart " + name
+	case code.UnitOldNetwork:
+		return "Stop all units and containers on that network, and start them again. See: podman ps --filter network=NAME"
 	case code.UnitEscapes:
 		return "Change its file. Until then it can run twice."
 	case code.DataFleeting:

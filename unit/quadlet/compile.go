@@ -55,6 +55,8 @@ type compileOptions struct {
 	dir     string // for the input of the generator
 	secrets map[string][]byte
 	images  map[string]string
+
+	isRehearsal bool
 }
 
 // compile returns the services that Podman's generator makes of a unit. It merges the drop-ins itself,
@@ -63,6 +65,11 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 	secrets := secretRewriter{dir: r.secretsDir(u.Name), values: with.secrets}
 	parts, hasNames, err := r.joinOverlay(b.Bundle)
 	if err != nil {
+		return nil, nil, err
+	}
+	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), HasNames: hasNames}
+	parts = slices.Clone(parts)
+	if err := r.joinBridges(ctx, q, b.Bundle, parts, with.isRehearsal); err != nil {
 		return nil, nil, err
 	}
 	input, images, pinned := map[string]shipped{}, with.images, map[string]string{}
@@ -100,7 +107,8 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 		// unit.File drops empty sections.
 		input[p.Name] = shipped{text: "[" + podman.Section(p.Name) + "]\n" + forPodman(f), mode: defaultMode(false)}
 	}
-	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), Secrets: secrets.copies, SecretNames: slices.Sorted(maps.Keys(secrets.values)), HasNames: hasNames}
+	q.Secrets = secrets.copies
+	q.SecretNames = slices.Sorted(maps.Keys(secrets.values))
 	q.Images, q.pinned = images, pinned
 	q.Input = sumOfInput(q.Hash, input[u.Name].text)
 	dir := with.dir

@@ -28,10 +28,12 @@ import (
 //	notes.container/data/            the folder with this unit.Volume.Name
 //	.shipped                         JSON: the shipped version of each file
 //	.kept/notes.container/data/F.V   what a container had made of version V of the shipped file F
+//	.addresses/shop_default.json     the addresses on a network, see address.go
 const (
-	shippedFile = ".shipped"
-	keptDir     = ".kept"
-	unshipped   = "local" // in place of V, for a file that the container has created
+	shippedFile  = ".shipped"
+	keptDir      = ".kept"
+	addressesDir = ".addresses"
+	unshipped    = "local" // in place of V, for a file that the container has created
 )
 
 // unpacked is a unit with its files.

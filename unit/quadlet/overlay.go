@@ -15,7 +15,7 @@ import (
 
 // Overlay lets a Runner run containers whose .network file has Driver=overlay. They join the Podman
 // network with the machine's subnet, and look up short names below Domain. The Runner reports their
-// addresses in [unit.State], from which package schedule/dns answers. All fields are required.
+// addresses in [unit.State], from which package schedule/dns answers. Only DNS is optional.
 type Overlay struct {
 	// Domain is the domain of the cluster, such as "strake.internal".
 	Domain string
@@ -24,6 +24,9 @@ type Overlay struct {
 	// Define creates or updates a Podman network with the subnet of this machine. It fails if
 	// containers would not be able to use the network or the names.
 	Define func(network string) error
+	// DNS is the IPv4 address of the cluster's DNS server on this machine. It gets the queries that services of
+	// Compose send to 127.0.0.11, see [ResolverClient]. Default: these find only the containers of one machine.
+	DNS netip.AddrPort
 }
 
 func (o *Overlay) check() error {

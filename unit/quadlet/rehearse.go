@@ -35,7 +35,7 @@ func (r *Runner) rehearse(ctx context.Context, u unit.Unit, o unit.SupplyOptions
 	defer os.RemoveAll(dir)
 	b := unpack(u)
 	if b.account, err = accountOf(b.Bundle); err == nil {
-		_, _, err = r.compile(ctx, u, b, compileOptions{dir: filepath.Join(dir, "input")})
+		_, _, err = r.compile(ctx, u, b, compileOptions{dir: filepath.Join(dir, "input"), isRehearsal: true})
 	}
 	if err != nil && ctx.Err() == nil {
 		return doubt("%v", err)

@@ -87,6 +87,8 @@ type Runner struct {
 	secrets map[string]map[string][]byte // from Prepare until Unload, by unit; guarded by files
 	rescued []string                     // folders that a rescue writes; guarded by files
 
+	addresses sync.Mutex // held while the addresses on networks change; locked after files, and before mu
+
 	mu     sync.Mutex
 	units  map[string]*quadlet          // loaded Quadlet files by name; guarded by mu
 	images map[string]map[string]string // from UseImages until Unload, by unit; guarded by mu
@@ -134,6 +136,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	if _, err := r.States(ctx); err != nil {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}
+	r.sweepNetworks(ctx)
 	return r, nil
 }
 
@@ -198,7 +201,7 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 		return nil
 	case isCurrent && q.isRunning(states): // an upgrade does not touch a running unit
 		return nil
-	case isCurrent && q.Format >= recordFormat:
+	case isCurrent && q.Format >= recordFormat && r.hasItsAddresses(u, q):
 		return nil
 	}
 	return r.load(ctx, u)

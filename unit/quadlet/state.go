@@ -51,6 +51,11 @@ type quadlet struct {
 	// Input and Definition identify the container that a Compose service keeps, see definitionWith.
 	Input      string `json:",omitempty"`
 	Definition string `json:",omitempty"`
+	// Addresses has the addresses of a service of Compose by network. LacksNft is true if these have no rules.
+	Addresses map[string][]netip.Addr `json:",omitzero"`
+	LacksNft  bool                    `json:",omitempty"`
+	// Outdated are the networks of the service that were in use with another definition at the Load.
+	Outdated []string `json:",omitempty"`
 
 	pinned    map[string]string // YAML files with these images, by name
 	inMemory  []string          // folders with data below Config.Dir, see beginRescue
@@ -190,6 +195,7 @@ func (r *Runner) merge(services []unit.State) []unit.State {
 	for name, q := range r.units {
 		s, ok := q.state(name, all)
 		r.addAddress(&s, q, all[q.Main])
+		q.warnAboutNetworks(&s)
 		ok = ok && (!q.unloading || q.owns(q.Main) || len(users[q.Main]) == 0)
 		for _, service := range q.services() {
 			delete(rest, service)
@@ -240,6 +246,7 @@ func (r *Runner) removeFiles(ctx context.Context, name string, q *quadlet) {
 	_ = os.Remove(r.recordFile(name)) // a file that remains has no effect
 	_ = os.RemoveAll(r.sourceDir(name))
 	r.removeSecrets(ctx, name, q)
+	r.leaveNetworks(ctx, q)
 }
 
 // Watch implements [unit.Runner].

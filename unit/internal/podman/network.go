@@ -53,6 +53,9 @@ type Attachment struct {
 	file Part
 }
 
+// File returns the part that defines the network. Without one, the part has no options.
+func (a Attachment) File() Part { return a.file }
+
 // Attachments returns the networks of a part.
 func (b Bundle) Attachments(p Part) (all []Attachment) {
 	if !p.HasContainers() {
