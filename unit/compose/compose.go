@@ -95,6 +95,7 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	if err != nil {
 		return nil, err
 	}
+	useBuiltinNetworks(project)
 	t := translator{sources: s, project: project, files: map[string]*file{}, secrets: map[string]composefile.Secret{}}
 	t.normalizeStack()
 	for _, name := range project.ServiceNames() {

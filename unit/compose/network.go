@@ -5,18 +5,35 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 )
+
+// useBuiltinNetworks turns Docker's own networks into modes. A stack file can name them only as external networks.
+func useBuiltinNetworks(project *types.Project) {
+	for name, c := range project.Services {
+		for key := range c.Networks {
+			n := project.Networks[key]
+			if bool(n.External) && len(c.Networks) == 1 && slices.Contains([]string{"host", "none", "bridge"}, n.Name) {
+				c.NetworkMode = n.Name
+				c.Networks = nil
+				project.Services[name] = c
+			}
+		}
+	}
+}
 
 func (s service) addNetworks() {
 	c := s.c
 	s.set("hostname", "HostName", c.Hostname)
-	s.set("dns", "DNS", c.DNS...)
+	// 127.0.0.11 stands for the server of the network, which a container asks anyway.
+	s.set("dns", "DNS", slices.DeleteFunc(slices.Clone(c.DNS), func(server string) bool { return server == "127.0.0.11" })...)
 	s.set("dns_opt", "DNSOption", c.DNSOpts...)
 	s.set("dns_search", "DNSSearch", c.DNSSearch...)
 	for _, host := range slices.Sorted(slices.Values(c.ExtraHosts.AsList(":"))) {
@@ -50,6 +67,8 @@ func (s service) addNetworks() {
 			}
 			options = distinct.Append(options, "alias="+name)
 		}
+		s.checkAddress(key, n.Ipv4Address)
+		s.checkAddress(key, n.Ipv6Address)
 		for _, option := range []string{"ip=" + n.Ipv4Address, "ip6=" + n.Ipv6Address, "mac=" + n.MacAddress} {
 			if !strings.HasSuffix(option, "=") {
 				options = append(options, option)
@@ -89,29 +108,29 @@ func (s service) checkPort(p types.ServicePortConfig) {
 	}
 }
 
-// network returns the file of a network. An external one has a file, too, so that each machine can create it.
+var networkName = regexp.MustCompile(`^[[:alnum:]][\w.-]*$`)
+
+// network returns the file of a network. An external one has a file, too, so that each machine can create it. A plan
+// of package deploy puts the cluster's definition into that file.
 func (t *translator) network(key string) string {
 	n, name := t.project.Networks[key], t.project.Name+"_"+key+".network"
 	if t.files[name] != nil {
 		return name
 	}
+	if !networkName.MatchString(n.Name) {
+		t.fail([]string{"networks", key, "name"}, "%q is not the name of a network: use letters, digits, and _ . - after the first", n.Name)
+	}
+	if slices.Contains([]string{"host", "none", "bridge", "default", "private", "container", "ns", "pasta", "slirp4netns"}, n.Name) {
+		t.fail([]string{"networks", key}, "%s is a mode for Podman, so a service can have no other network beside it: use network_mode, or another name", n.Name)
+	}
 	f := t.newFile(name, "networks", key)
 	f.set("name", "NetworkName", n.Name)
-	f.set("driver", "Driver", strings.TrimPrefix(n.Driver, "bridge"))
-	f.assign("driver_opts", "Options", n.DriverOpts)
-	f.assign("labels", "Label", n.Labels)
-	f.set("ipam driver", "IPAMDriver", strings.TrimPrefix(n.Ipam.Driver, "default"))
-	if n.Internal {
-		f.add("internal", "Internal", "true")
+	if !n.External {
+		defineNetwork(f, n)
+		return name
 	}
-	if n.EnableIPv6 != nil && *n.EnableIPv6 {
-		f.add("enable_ipv6", "IPv6", "true")
-	}
-	for _, pool := range n.Ipam.Config {
-		f.set("ipam config", "Subnet", pool.Subnet)
-		f.set("ipam config", "Gateway", pool.Gateway)
-		f.set("ipam config", "IPRange", pool.IPRange)
-	}
+	f.add("external", composefile.Section+"."+composefile.ExternalKey, "true")
+	f.add("external", composefile.Section+"."+composefile.IsolateKey, "true")
 	return name
 }
 
@@ -126,6 +145,7 @@ func (s service) addPorts() {
 			s.refuse("ports", "Podman cannot choose one of the ports %s: name one", p.Published)
 		}
 		s.checkPort(p)
+		p.HostIP = cmp.Or(p.HostIP, s.defaultHostIP())
 		addr, _ := netip.ParseAddr(strings.Trim(p.HostIP, "[]")) // the loader has checked it
 		text := strings.TrimPrefix(p.Published+":", "0:")
 		switch {
