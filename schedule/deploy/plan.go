@@ -181,6 +181,10 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	if status.Level < applicationLevel {
 		clear(p.applications)
 	}
+	guests, err := p.shareNetworks(c, units)
+	if err != nil {
+		return nil, err
+	}
 	chooser, err := newImageChooser(ctx, client, c, o.Pull)
 	if err != nil {
 		return nil, err
@@ -196,6 +200,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		return nil, err
 	}
 	p.Warnings = append(p.Warnings, warnings...)
+	followers = append(followers, guests...)
 	var parsed, changed []registry.Unit
 	for i, u := range slices.Concat(units, followers) {
 		var images []unit.Image
