@@ -102,6 +102,7 @@ func definitionsOf(name string, f *unit.File) (all []definition) {
 			d.kind = ofOwner
 		case composefile.IsService(main.Values("Container", "Label")):
 			d.kind = ofEarlierCompose
+			d.isIsolated = !d.isOverlay() // as after its next apply
 		}
 		all = append(all, d)
 	}
@@ -216,7 +217,7 @@ func (n networks) current(name string) (_ definition, isFound bool) {
 		{owners, func(d definition) bool { return d.kind == ofOwner }}, // all other owners agree with it
 		{owners, func(definition) bool { return true }},
 		{n.stored, func(d definition) bool { return d.options != nil }}, // the owner is gone
-		{n.stored, func(d definition) bool { return d.kind != ofEarlierCompose }},
+		{n.stored, func(definition) bool { return true }},
 	} {
 		for _, d := range rank.all {
 			if d.name == name && rank.test(d) {
@@ -232,8 +233,12 @@ func (n networks) join(guest definition) (err error) {
 	u := n.units[guest.unit]
 	d, isFound := n.current(guest.name)
 	if !isFound {
-		const text = "no application defines the network %s: a machine that lacks it creates a plain bridge; for a subnet or a driver, define it in one project"
-		n.plan.Warnings = distinct.Append(n.plan.Warnings, Warning{File: guest.file, Text: fmt.Sprintf(text, guest.name)})
+		outcome := "a machine that lacks it creates a plain bridge"
+		if guest.isOverlay() {
+			outcome = "it gets the driver overlay"
+		}
+		text := fmt.Sprintf("no application defines the network %s, so %s; for other settings, define it in one project", guest.name, outcome)
+		n.plan.Warnings = distinct.Append(n.plan.Warnings, Warning{File: guest.file, Text: text})
 		return nil
 	}
 	if d.isCopiedTo(guest) {

@@ -94,6 +94,15 @@ func (t *translator) isSpread() bool {
 	return slices.ContainsFunc(t.project.NetworkNames(), func(key string) bool { return t.project.Networks[key].Driver == "overlay" })
 }
 
+func (t *translator) hasFixedAddress(network string) bool {
+	for _, c := range t.project.Services {
+		if n := c.Networks[network]; n != nil && n.Ipv4Address+n.Ipv6Address != "" {
+			return true
+		}
+	}
+	return false
+}
+
 // checkPort refuses a port that an earlier service has, too. The scheduler would part the two, and their network.
 func (s service) checkPort(p types.ServicePortConfig) {
 	isAll := func(ip string) bool { return slices.Contains([]string{"", "0.0.0.0", "::"}, strings.Trim(ip, "[]")) }
@@ -130,7 +139,11 @@ func (t *translator) network(key string) string {
 		return name
 	}
 	f.add("external", composefile.Section+"."+composefile.ExternalKey, "true")
-	f.add("external", composefile.Section+"."+composefile.IsolateKey, "true")
+	if n.Driver == "overlay" { // see spreadNetworks
+		f.add("external", "Driver", n.Driver)
+	} else {
+		f.add("external", composefile.Section+"."+composefile.IsolateKey, "true")
+	}
 	return name
 }
 

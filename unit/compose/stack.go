@@ -145,11 +145,12 @@ func needsOwnMachines(c types.ServiceConfig) bool {
 	return isGlobal(c) || isLimited || c.GetScale() > 1 && areApart
 }
 
-// spreadNetworks gives the networks without a driver the default of Swarm.
+// spreadNetworks gives the networks without a driver the default of Swarm. For an external network, that counts only
+// if the cluster does not have it yet.
 func (t *translator) spreadNetworks(service string) {
 	for _, key := range t.project.NetworkNames() {
 		switch n := t.project.Networks[key]; {
-		case bool(n.External) || n.Driver != "":
+		case n.Driver != "", bool(n.External) && t.hasFixedAddress(key):
 		case n.Internal || len(n.Ipam.Config) > 0:
 			t.warn([]string{"networks", key}, "with internal or ipam, the network joins only the containers of one machine, but the service %s may need others", service)
 		default:
