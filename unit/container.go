@@ -9,3 +9,19 @@ type ContainerKeeper interface {
 	// true, it removes the container. Named volumes stay.
 	RemoveContainers(ctx context.Context, hasLeft func(name string) bool) error
 }
+
+// FolderCreator is a Runner that creates the missing absolute paths of a Compose service, as Docker does.
+type FolderCreator interface {
+	// CreateFolders creates the paths that a plan has found on no machine, if they are missing and isNew accepts
+	// them. It creates nothing below a mount point that is not mounted. Call it before Load.
+	CreateFolders(u Unit, isNew func(path string) (bool, error)) error
+}
+
+// VolumePresence tells whether a machine has an absolute path, or a volume of Podman.
+type VolumePresence struct {
+	Exists bool `json:"exists,omitempty"`
+	// IsUnmounted is true if a missing path may be on a disk that is not mounted.
+	IsUnmounted bool `json:"unmounted,omitempty"`
+	// Disk is the innermost mount point above a missing path.
+	Disk string `json:"disk,omitempty"`
+}

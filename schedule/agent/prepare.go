@@ -179,7 +179,10 @@ func (r *reconciler) takeStep(ctx context.Context, s step, c *candidate) error {
 		h.unrecorded = cmp.Or(h.unrecorded, time.Now())
 	case recordVolumes:
 		h.unrecorded = time.Time{}
-		return r.registry.RecordVolumes(ctx, c.volumes.layout, c.unit.Name, r.machine.ID)
+		if err := r.registry.RecordVolumes(ctx, c.volumes.layout, c.unit.Name, r.machine.ID); err != nil {
+			return err
+		}
+		return r.createFolders(ctx, c.unit)
 	case arrangeVolumes:
 		r.pooling.begin(c.unit.Name)
 	case keepPoints:

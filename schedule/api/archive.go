@@ -23,6 +23,13 @@ type VolumeArchiver interface {
 	ImportVolume(ctx context.Context, name, machineID string, r io.Reader) (kept string, err error)
 }
 
+// VolumeCreator is a [VolumeArchiver] that also makes new volumes. A [Client] is one.
+type VolumeCreator interface {
+	// CreateVolume makes a volume of Podman with the files of a tar file, for example an external volume of a
+	// Compose project. It fails if the machine has the volume, or a record names it.
+	CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error
+}
+
 const (
 	archivePath = "archive"
 	// resultTrailer follows an export. It is "ok", or the quoted reason of a failure.
@@ -70,6 +77,18 @@ func (c *Client) ImportVolume(ctx context.Context, name, machineID string, r io.
 		return "", fmt.Errorf("import volume %s: invalid response: %w", name, err)
 	}
 	return result.Kept, nil
+}
+
+// CreateVolume implements [VolumeCreator]. ClientConfig.Timeout does not apply.
+func (c *Client) CreateVolume(ctx context.Context, name, machineID string, r io.Reader) error {
+	resp, err := c.request(ctx, http.MethodPost, archivePath, url.Values{"name": {name}, "machineID": {machineID}}, tarBody{r})
+	if e, ok := errors.AsType[*Error](err); ok && e.Code == http.StatusMethodNotAllowed {
+		return fmt.Errorf("a machine is too old to create volumes, upgrade it: %w", errors.ErrUnsupported)
+	}
+	if err != nil {
+		return explainArchive(err)
+	}
+	return resp.Body.Close()
 }
 
 func explainArchive(err error) error {
@@ -135,6 +154,18 @@ func (s *Server) importVolume(w http.ResponseWriter, r *http.Request, _ string) 
 		return archiveFailure(name, err)
 	}
 	return send(w, importResult{kept}, s.record(r, nil, "", "imported the volume "+name))
+}
+
+func (s *Server) createVolume(w http.ResponseWriter, r *http.Request, _ string) error {
+	creator, ok := s.cfg.Archives.(VolumeCreator)
+	if !ok {
+		return failure(http.StatusNotImplemented, noArchives)
+	}
+	name := r.URL.Query().Get("name")
+	if err := creator.CreateVolume(r.Context(), name, r.URL.Query().Get("machineID"), importReader{r.Body, http.NewResponseController(w)}); err != nil {
+		return archiveFailure(name, err)
+	}
+	return send(w, importResult{}, s.record(r, nil, "", "created the volume "+name))
 }
 
 // importReader replaces the server's time limit for a whole request by one for each read.

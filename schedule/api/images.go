@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 
@@ -40,10 +39,7 @@ func (s *Server) pullImages(w http.ResponseWriter, r *http.Request, name string)
 		return failure(http.StatusBadRequest, err.Error())
 	}
 	images, err := s.cfg.Images.PullImages(r.Context(), body.MachineID, unit.Unit{Name: name, File: file})
-	if _, isPassedOn := errors.AsType[*Error](err); err != nil && !isPassedOn && !isOutage(err) {
-		return failure(http.StatusBadGateway, err.Error())
-	}
-	return send(w, images, err)
+	return send(w, images, machineFailure(err))
 }
 
 // Images returns the images that a unit must run, see [registry.Registry.Images].

@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
@@ -292,12 +293,7 @@ func (b *builds) architectures(u Unit, present unit.Image) (all []string, _ erro
 		return nil, fmt.Errorf("%s: %w", u.Name, err)
 	}
 	for _, m := range b.machines {
-		labels := m.Schedulable().Metadata
-		isAllowed := strings.HasPrefix(m.ID, rules.MachineID) && rules.Require.Matches(labels)
-		for key, values := range rules.Metadata {
-			isAllowed = isAllowed && slices.Contains(values, labels[key])
-		}
-		if isAllowed {
+		if allows(rules, m) {
 			all = append(all, m.Facts["arch"])
 		}
 	}
@@ -309,6 +305,16 @@ func (b *builds) architectures(u Unit, present unit.Image) (all []string, _ erro
 	}
 	slices.Sort(all)
 	return slices.Compact(all), nil
+}
+
+// allows reports whether a machine meets the rules of a unit that name machines and their labels.
+func allows(rules schedule.Unit, m registry.Machine) bool {
+	labels := m.Schedulable().Metadata
+	isAllowed := strings.HasPrefix(m.ID, rules.MachineID) && rules.Require.Matches(labels)
+	for key, values := range rules.Metadata {
+		isAllowed = isAllowed && slices.Contains(values, labels[key])
+	}
+	return isAllowed
 }
 
 // find returns the ID of an image of the cluster that has the wanted source, or "". The unit's own image comes first.

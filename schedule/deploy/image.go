@@ -7,7 +7,9 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/completion"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -15,7 +17,12 @@ import (
 // A pull adds its images to the file of a unit, see unit.File.WithImages. The folder does not have them, so
 // a plan compares the files without them. After an edit, the server passes them on to the new file.
 
-// stored returns a unit with the images of its last pull.
+// hasAdditions reports whether a stored file has more than its folder.
+func hasAdditions(f *unit.File) bool {
+	return len(f.Images()) > 0 || f != nil && completion.With(f, composefile.Completion{}) != f
+}
+
+// stored returns a unit with the images of its last pull, and with its completion.
 func (c cluster) stored(name string) registry.Unit {
 	if u, ok := c.pulled[name]; ok {
 		return u

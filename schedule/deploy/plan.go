@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/completion"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -26,10 +27,11 @@ type Plan struct {
 	// Secrets come after the Builds, and before all Changes. A rollback does not bring their old values back.
 	Secrets []SecretChange
 
-	builds *builds // nil after Apply has run them
-	before cluster
-	units  map[string]Unit
-	scales map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
+	builds    *builds    // nil after Apply has run them
+	completer *completer // nil if the plan is from NewScalePlan
+	before    cluster
+	units     map[string]Unit
+	scales    map[string]int // numbers of instances by template; nil unless the plan is from NewScalePlan
 
 	applications map[string]string // by unit, where it changes
 	exists       map[string]bool   // the units of the cluster
@@ -85,8 +87,8 @@ type PlanOptions struct {
 
 // cluster is what a plan knows about the cluster.
 type cluster struct {
-	units   map[string]registry.Unit // a template without its number of instances, and no file with the images of a pull
-	pulled  map[string]registry.Unit // the units with such images
+	units   map[string]registry.Unit // a template without its number of instances, and no file with the images of a pull or a completion
+	pulled  map[string]registry.Unit // the units with such additions
 	scales  map[string]int           // these numbers
 	volumes []registry.Volume
 	pruned  []string
@@ -107,9 +109,11 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 			c.scales[u.Name] = scaleOf(stored.File)
 			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
 		}
-		if stored := c.units[u.Name]; len(stored.File.Images()) > 0 {
+		if stored := c.units[u.Name]; hasAdditions(stored.File) {
+			original, _ := stored.WithFile(completion.Original(stored.File))
+			original.Profile = stored.Profile // it has the volumes of the image
 			c.pulled[u.Name] = stored
-			c.units[u.Name], _ = stored.WithFile(stored.File.WithImages(nil))
+			c.units[u.Name] = original
 		}
 	}
 	if c.volumes, err = readVolumes(ctx, client); err != nil {
@@ -201,6 +205,10 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	}
 	p.Warnings = append(p.Warnings, warnings...)
 	followers = append(followers, guests...)
+	if p.completer, err = newCompleter(ctx, client, c, status, units); err != nil {
+		return nil, err
+	}
+	p.Warnings = distinct.Append(p.Warnings, p.completer.warnings...)
 	var parsed, changed []registry.Unit
 	for i, u := range slices.Concat(units, followers) {
 		var images []unit.Image
@@ -209,6 +217,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 		if u.File, images, err = p.builds.choose(ctx, u, changeTo); err != nil {
 			return nil, err
 		}
+		u.File = p.completer.complete(u.Name, u.File)
 		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", u.Name, err)
@@ -314,7 +323,8 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 	return takes(next) && !takes(old)
 }
 
-// Apply runs the builds. After a [*BuildError], it has changed nothing. Then it sends all changes at once, and waits until the rollouts have ended and all units of the folder
+// Apply runs the builds, and lets a machine get the image of each changed Compose service. After a [*BuildError], or if
+// an image is missing, it has changed nothing. Then it sends all changes at once, and waits until the rollouts have ended and all units of the folder
 // work. Only then does it destroy the pruned units. A template changes after the rollouts. At last, the
 // ports of Expose= must be served. The cluster rolls back a replacement that fails, also
 // if ctx ends. After an error, a new plan has the remaining changes.
@@ -323,6 +333,9 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 		return p.scale(ctx, c, o)
 	}
 	if err := p.build(ctx, c, o); err != nil {
+		return err
+	}
+	if err := p.addImageVolumes(ctx, c, o); err != nil {
 		return err
 	}
 	if err := p.storeSecrets(ctx, c, o); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/completion"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -81,6 +82,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 		for _, name := range append(layout.Group(u.Name), u.Name) {
 			isStuck = isStuck || slices.Contains(noPool, o.MachineName(layout.Home(name).Machine))
 			hasData = hasData || slices.ContainsFunc(after[name].Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly })
+			hasData = hasData || completion.IsNeeded(after[name].File) && after[name].Hash != c.stored(name).Hash // its new image may have a volume
 			if layout.Home(name).Reason == "" && after[name].Profile.Volumes == nil && !after[name].Profile.Unpinned && len(unit.PossibleData(name, after[name].File)) > 0 {
 				warn("Copies", "the data of "+name+" gets no copies, and keeps the group from moving: add Pin=first or Pin=no to that unit")
 			}

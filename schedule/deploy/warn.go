@@ -60,9 +60,13 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 			warnings = append(warnings, w)
 		}
 	}
+	return append(warnings, c.warnAboutLeftData(u, next.Profile)...)
+}
+
+func (c cluster) warnAboutLeftData(u Unit, next unit.Profile) (warnings []Warning) {
 	for _, v := range dataOf(c.volumes, u.Name) {
 		has := func(w unit.Volume) bool { return w.Overlaps(v.Name) }
-		if slices.ContainsFunc(old.Profile.Volumes, has) && !slices.ContainsFunc(next.Profile.Volumes, has) {
+		if slices.ContainsFunc(c.units[u.Name].Profile.Volumes, has) && !slices.ContainsFunc(next.Volumes, has) {
 			warnings = append(warnings, u.warn("", "", fmt.Sprintf("the unit no longer mounts %s; that data stays on %s", v.Name, v.Where())))
 		}
 	}

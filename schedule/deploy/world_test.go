@@ -58,6 +58,8 @@ type world struct {
 	stale    map[string]time.Time // until when a machine may run units that it has lost
 	readOnly map[string]bool      // machines that report a condition
 	pauses   *rand.Rand           // see pause; may be nil
+
+	inspection *inspection // nil unless the server can look at the machines
 	images
 	storage
 }

@@ -43,3 +43,15 @@ func (f archiver) ImportVolume(ctx context.Context, name, machine string, r io.R
 	defer client.Close()
 	return client.ImportVolume(ctx, name, machine, r)
 }
+
+func (f archiver) CreateVolume(ctx context.Context, name, machine string, r io.Reader) error {
+	if machine == f.cfg.Machine.ID {
+		return f.copier.Create(ctx, name, r)
+	}
+	client, err := f.client(ctx, machine)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return client.CreateVolume(ctx, name, machine, r)
+}

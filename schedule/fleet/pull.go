@@ -22,30 +22,38 @@ type puller struct{ *Fleet }
 func (f puller) PullImages(ctx context.Context, machine string, u unit.Unit) (unit.Images, error) {
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
-	machines, err := f.imageMachines(ctx)
+	chosen, err := f.choose(ctx, machine)
 	if err != nil {
 		return nil, err
 	}
-	if len(machines) == 0 {
-		return nil, errNoPodman
-	}
-	chosen := machines[0].ID
-	for _, id := range []string{f.cfg.Machine.ID, machine} {
-		if slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == id }) {
-			chosen = id
-		}
-	}
-	if supplier, ok := f.cfg.Runner.(unit.Supplier); ok && chosen == f.cfg.Machine.ID {
+	if supplier, ok := f.cfg.Runner.(unit.Supplier); ok && chosen.ID == f.cfg.Machine.ID {
 		login, err := f.cfg.Registry.Login(ctx)
 		if err != nil {
 			return nil, err
 		}
 		return supplier.Supply(ctx, u, unit.SupplyOptions{Pull: true, Login: login})
 	}
-	client, err := f.client(ctx, chosen)
+	client, err := f.client(ctx, chosen.ID)
 	if err != nil {
 		return nil, err
 	}
 	defer client.Close()
-	return client.PullImages(ctx, chosen, u)
+	return client.PullImages(ctx, chosen.ID, u)
+}
+
+// choose returns the wished machine if this one can reach it, or else this machine, or any with Podman.
+func (f puller) choose(ctx context.Context, wished string) (registry.Machine, error) {
+	machines, err := f.imageMachines(ctx)
+	if err != nil {
+		return registry.Machine{}, err
+	}
+	if len(machines) == 0 {
+		return registry.Machine{}, errNoPodman
+	}
+	for _, id := range []string{wished, f.cfg.Machine.ID} {
+		if i := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.ID == id }); i >= 0 {
+			return machines[i], nil
+		}
+	}
+	return machines[0], nil
 }

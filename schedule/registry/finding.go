@@ -146,7 +146,7 @@ func warningAdvice(name, kind string) string {
 	case code.UnitEscapes:
 		return "Change its file. Until then it can run twice."
 	case code.DataFleeting:
-		return "Add the path to the volumes of the service, or to its tmpfs if the data may go. Copy the present files first, with podman cp."
+		return "Upgrade all machines and fleetctl, and then apply the project again. That keeps the data."
 	}
 	return "Run: fleetctl restart " + name
 }

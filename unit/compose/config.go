@@ -53,7 +53,7 @@ func (s service) addConfigText(origin from, index int, ref types.ServiceConfigOb
 		s.refuse(origin, "Podman cannot mount a file at %q", ref.Target)
 	}
 	mode := *cmp.Or(ref.Mode, new(types.FileMode(0o444))) & 0o777
-	name := fmt.Sprintf("%s/%d-%s", composefile.ConfigFolder, index+1, notInName.ReplaceAllString(ref.Source, "-"))
+	name := fmt.Sprintf("%s/%d-%s", composefile.ConfigFolder, index+1, composefile.NamePart(ref.Source))
 	s.set(origin, "Volume", "./"+name+":"+ref.Target+":ro")
 	s.add(origin, "X-Modes.Inline", fmt.Sprintf("%q %o %d:%d", name, int64(mode), uid, gid))
 	for line := range strings.Lines(text) {

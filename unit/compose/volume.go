@@ -7,12 +7,12 @@ import (
 	"maps"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -20,7 +20,9 @@ import (
 const tooLarge = ": use a volume or an image for large files"
 
 func (s service) addVolumes() {
-	s.set("tmpfs", "Tmpfs", s.c.Tmpfs...)
+	for _, entry := range s.c.Tmpfs {
+		s.addTmpfs(entry)
+	}
 	for _, v := range s.c.Volumes {
 		s.addVolume(v, from("volumes :"+v.Target))
 	}
@@ -38,8 +40,6 @@ func (s service) addVolumes() {
 		flag(s.file, "volumes_from", "--volumes-from", other)
 	}
 }
-
-var notInName = regexp.MustCompile(`[^\w.-]+`)
 
 func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	var options []string
@@ -71,12 +71,15 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	case v.Type == types.VolumeTypeTmpfs:
 		s.set(origin, "Tmpfs", target)
 	case v.Type == types.VolumeTypeVolume && v.Source == "": // Compose keeps such a volume, and Quadlet would delete it
-		key := s.replicaKey() + notInName.ReplaceAllString(strings.ReplaceAll(v.Target, "/", "_"), "-")
-		f := s.newFile(s.project.Name+"_"+key+".volume", s.at("volumes")...)
-		f.set("", "VolumeName", s.project.Name+"_"+key)
+		name := composefile.VolumeName(s.project.Name, s.replicaKey(), v.Target)
+		f := s.newFile(name+".volume", s.at("volumes")...)
+		f.set("", "VolumeName", name)
 		s.set(origin, "Volume", f.name+":"+target)
 	case v.Type == types.VolumeTypeVolume:
 		s.set(origin, "Volume", s.volume(v.Source)+":"+target)
+		if volume := s.project.Volumes[v.Source]; volume.External {
+			s.set(origin, composefile.Section+".External", volume.Name)
+		}
 	case v.Type != types.VolumeTypeBind:
 		s.refuse(origin, "the type %s has no mapping", v.Type)
 	case source == "/etc/timezone": // newer distributions lack this file, and Docker would create a folder
@@ -88,6 +91,9 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 		s.add(origin, "Unit.After", "podman.socket")
 	case path.IsAbs(source):
 		s.set(origin, "Volume", source+":"+target)
+		if v.Bind != nil && bool(v.Bind.CreateHostPath) {
+			s.set(origin, composefile.Section+".Create", source)
+		}
 	default:
 		source, _ = s.relativePath(origin, v.Source)
 		line := s.add(origin, "Volume", escapeForSystemd(source+":"+target))
@@ -134,7 +140,6 @@ func (s service) relativePath(origin from, name string) (_ string, ok bool) {
 func (t *translator) volume(key string) string {
 	v, name := t.project.Volumes[key], t.project.Name+"_"+key+".volume"
 	if v.External {
-		t.warn([]string{"volumes", key, "external"}, "Podman creates %s empty if the machine of the service lacks it", v.Name)
 		return v.Name
 	}
 	if f := t.files[name]; f != nil && f.origin[0] == "volumes" {

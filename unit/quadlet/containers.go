@@ -63,7 +63,8 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		all, err := r.awaitContainers(ctx)
 		var starting error
 		for _, c := range all {
-			if q.owns(c.service()) && c.Labels[podman.KeepsVolumesLabel] != "" && q.fleeting.Load() == nil {
+			expectsLastingVolumes := c.Labels[podman.KeepsVolumesLabel] != "" && c.Labels["com.docker.compose.oneoff"] != "True"
+			if q.owns(c.service()) && expectsLastingVolumes && q.fleeting.Load() == nil {
 				q.findFleetingVolumes(ctx, c.Names[0])
 			}
 			if c.isResting() { // systemd has the result of its run
@@ -109,22 +110,6 @@ func (q *quadlet) hasNoCheck() bool {
 
 // anonymousVolume matches the name that Podman or Docker gives to a volume without one.
 var anonymousVolume = regexp.MustCompile(`^[0-9a-f]{64}$`)
-
-// findFleetingVolumes records the paths at which a container has a volume that ends with it.
-func (q *quadlet) findFleetingVolumes(ctx context.Context, container string) {
-	c := inspect(ctx, container)
-	if c == nil {
-		return
-	}
-	var paths []string
-	for _, m := range c.Mounts {
-		if anonymousVolume.MatchString(m.Name) {
-			paths = append(paths, m.Destination)
-		}
-	}
-	slices.Sort(paths)
-	q.fleeting.Store(&paths)
-}
 
 func (c container) isStarting() bool {
 	return c.State == "running" && strings.Contains(c.Status, "starting")

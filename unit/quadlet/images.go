@@ -55,6 +55,7 @@ type storedImage struct {
 	Containers                   int
 	Architecture, ManifestType   string
 	RootFS                       struct{ Layers []string }
+	Config                       struct{ Volumes map[string]struct{} }
 }
 
 func (i storedImage) layers() (ids []string) {

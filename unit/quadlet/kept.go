@@ -14,7 +14,6 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
@@ -99,13 +98,15 @@ func (q *quadlet) definitionWith(secrets map[string][]byte) string {
 // keepContainer changes the main service of a Compose service in place. It leaves alone a command from a drop-in.
 func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit) error {
 	p := b.Parts[0]
-	isOneOff := podman.IsTrue(p.Value(composefile.Section, "OneOff"))
-	if !p.IsComposeService() || isOneOff || p.Value("Service", "ExecStart") != "" {
+	if !p.IsComposeService() || p.IsOneOff() || p.Value("Service", "ExecStart") != "" {
 		q.Input = ""
 		return nil
 	}
 	q.Definition = q.definitionWith(r.secrets[p.Name])
 	main := &services[slices.IndexFunc(services, func(s unit.Unit) bool { return s.Name == q.Main })]
+	if err := addMemoryFolders(b, main); err != nil {
+		return err
+	}
 	program, arguments, isRun := strings.Cut(main.File.Value("Service", "ExecStart"), " run ")
 	if !isRun {
 		return errors.New(`podman's generator has written no "podman run"`)
@@ -213,10 +214,15 @@ func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string)
 		byUnit[r.unitOf(c)] = append(byUnit[r.unitOf(c)], c)
 	}
 	delete(byUnit, "")
+	adopted, _ := os.ReadDir(r.adoptedFile("")) // most machines have none
+	for _, file := range adopted {
+		byUnit[file.Name()] = slices.Clip(byUnit[file.Name()])
+	}
 	for _, name := range slices.Sorted(maps.Keys(byUnit)) {
 		if r.quadlet(name) != nil || !hasLeft(name) {
 			continue
 		}
+		err = errors.Join(err, os.RemoveAll(r.adoptedFile(name)))
 		for _, c := range byUnit[name] {
 			removal := func(ctx context.Context) error { return removeContainer(ctx, c) }
 			err = errors.Join(err, r.podman.do(ctx, "remove "+c.ID, removal)) // a later Load must not find it

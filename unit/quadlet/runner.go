@@ -77,6 +77,7 @@ type Runner struct {
 	trouble podmanTrouble
 
 	buildTurn chan struct{} // full during a build and a sweep of its cache
+	adopting  sync.Mutex    // held in AdoptVolumes; locked before files
 
 	marks  singleflight.Group // see withFolder
 	places sync.Map           // the path of each volume of Podman that has had a look at its mark
@@ -184,6 +185,7 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 	if q == nil || q.Hash != u.File.Hash() {
 		return nil
 	}
+	q.source = u
 	states, err := r.runner.States(ctx)
 	if err == nil && q.inMemory != nil {
 		err = r.changeData(unpack(u), dataDir.noteShipped)
@@ -251,11 +253,15 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	if b.account, err = accountOf(b.Bundle); err != nil {
 		return nil, err
 	}
+	if err := r.mountAdopted(&b.Parts[0]); err != nil {
+		return nil, err
+	}
 	dir := r.versionDir(u.Name, u.File.Hash()) + inputSuffix
 	q, services, err := r.compile(ctx, u, b, compileOptions{dir: dir, secrets: r.secrets[u.Name], images: r.imagesFor(u)})
 	if err != nil {
 		return nil, err
 	}
+	q.source = u
 	if err := r.keepContainer(b.Bundle, q, services); err != nil {
 		return nil, err
 	}

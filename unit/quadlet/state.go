@@ -58,6 +58,7 @@ type quadlet struct {
 	Outdated []string `json:",omitempty"`
 
 	pinned    map[string]string // YAML files with these images, by name
+	source    unit.Unit         // zero until Load or Prepare; guarded by Runner.files
 	inMemory  []string          // folders with data below Config.Dir, see beginRescue
 	rescueErr error             // from beginRescue
 	unloading bool              // guarded by Runner.mu
@@ -143,6 +144,9 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 	} else if paths := q.fleeting.Load(); paths != nil && *paths != nil {
 		state.WarningCode = code.DataFleeting
 		state.Warning = "each stop deletes the data in " + strings.Join(*paths, ", ") + ", for which only its image has a volume"
+		if q.Definition != "" {
+			state.Warning = "the data in " + strings.Join(*paths, ", ") + " has no record and no copies, because only its image has a volume there"
+		}
 	}
 	return state, true
 }

@@ -58,6 +58,11 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 		}
 	}
 	isAhead := !o.Pull && !o.Adopt // a loaded unit has passed these checks
+	if isAhead {
+		if err := checkExternalVolumes(ctx, unpack(u).Bundle, o.Coming); err != nil {
+			return nil, err
+		}
+	}
 	if isAhead && doubt == nil {
 		doubt = checkDevices(unpack(u).Equipment())
 	}
@@ -77,6 +82,9 @@ func (r *Runner) Supply(ctx context.Context, u unit.Unit, o unit.SupplyOptions) 
 	if err == nil && isAhead {
 		err = r.rehearse(ctx, u, o)
 	}
+	if lack, isLack := errors.AsType[*unit.LackError](err); isAhead && (!isLack || lack.Doubtful) {
+		err = cmp.Or(r.adoptAhead(ctx, u), err)
+	}
 	if err == nil && !o.Pull {
 		r.mu.Lock()
 		supplied[key] = maps.Clone(images)
@@ -92,6 +100,7 @@ func checkPaths(b podman.Bundle, coming []string) *unit.LackError {
 	paths, help := b.Paths()
 	for _, name := range paths {
 		isComing := slices.ContainsFunc(coming, func(c string) bool { return podman.Within(name, c) || podman.Within(c, name) })
+		isComing = isComing || isCreated(b, name)
 		if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) && !isComing && !awaitsMount(name) {
 			return &unit.LackError{Reason: name + " does not exist", Path: true, Doubtful: help != podman.NoHelp}
 		}

@@ -45,6 +45,7 @@ func (c *volumeExportCmd) Run(ctx context.Context, a *app) error {
 type volumeImportCmd struct {
 	archiveFlags
 	File string `arg:"" default:"-" help:"Tar file, also with gzip. Default: standard input."`
+	New  bool   `help:"Create a volume that does not exist, such as an external one."`
 }
 
 // Run replaces a volume by the content of a tar file.
@@ -54,6 +55,9 @@ func (c *volumeImportCmd) Run(ctx context.Context, a *app) error {
 		return err
 	}
 	defer in.Close()
+	if c.New {
+		return c.create(ctx, a, in)
+	}
 	v, err := a.findVolume(ctx, c.Volume, c.Machine, "--machine")
 	if err != nil {
 		return err
@@ -66,6 +70,32 @@ func (c *volumeImportCmd) Run(ctx context.Context, a *app) error {
 	if kept != "" {
 		a.say("The former ones stay there, in %s", kept)
 	}
+	return nil
+}
+
+func (c *volumeImportCmd) create(ctx context.Context, a *app, in io.Reader) error {
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	machine := c.Machine
+	if machine == "" {
+		all, err := a.api.Machines(ctx)
+		if err != nil {
+			return err
+		}
+		if len(all) != 1 {
+			return errors.New("choose the machine of the new volume with --machine")
+		}
+		machine = all[0].ID
+	}
+	ids, err := findMachines(ctx, a, machine)
+	if err != nil {
+		return err
+	}
+	if err := a.api.CreateVolume(ctx, c.Volume, ids[0], io.TeeReader(in, &meter{app: a, last: time.Now()})); err != nil {
+		return withoutStatus(err)
+	}
+	a.say("Volume %s is created. It gets its record with its first unit.", c.Volume)
 	return nil
 }
 

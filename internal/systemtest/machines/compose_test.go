@@ -21,8 +21,9 @@ $ podman exec shop-web-1 sh -c 'printf "<%s>" "$TEXT" "$Q" $(busybox cat /run/se
 \A<hello \$USER 50%d \$\{x\} "quoted" it's\nline\\ two\t><two words><hunter2>\z
 $ ps -ww -o args= $(pgrep -f '^/run/podman-init.*busybox cp')
 -h /www  ; \$1 100%$
-$ eventually strake status
-blog-db.container on m1: each stop deletes the data in /var/lib/db, for which only its image has a volume
+$ fleetctl volume list
+# Only the built image names this volume.
+^blog_db_var_lib_db\s+m1\s
 $ fleetctl stop shop-web.container shop-migrate.container shop-db.container
 $ tar -C /var/lib/docker/volumes/shop_rows/_data -c . | fleetctl volume import shop_rows && fleetctl apply shop
 $ podman tag web web:2 && echo TAG=2 >>shop/.env && fleetctl apply shop

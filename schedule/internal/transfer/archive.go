@@ -24,6 +24,8 @@ import (
 
 // This file exports and imports the volumes of this machine as tar files.
 
+var errBusy = errors.New("its machine is receiving another volume; try again later")
+
 // recorded is a volume of this machine at one moment.
 type recorded struct {
 	unit.Volume
@@ -123,7 +125,7 @@ func (c *Copier) Import(ctx context.Context, name string, r io.Reader) (kept str
 	case c.busy <- struct{}{}:
 		defer func() { <-c.busy }()
 	default:
-		return "", errors.New("its machine is receiving another volume; try again later")
+		return "", errBusy
 	}
 	v, err := c.findUnused(ctx, name)
 	if err != nil {

@@ -68,6 +68,7 @@ func NewBundle(name string, main []Option, files map[string]string, parse func(t
 		return p
 	}
 	b := Bundle{Parts: []Part{merge(name, main)}, Files: files, Owner: owner}
+	b.Parts[0].addImageVolumes()
 	others := map[string]Part{}
 	for _, file := range names {
 		if Section(file) == "" || file == name || strings.Contains(file, "/") {

@@ -2,6 +2,7 @@ package podman
 
 import (
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/strakeproject/strake/internal/composefile"
@@ -10,6 +11,38 @@ import (
 // IsComposeService reports whether the part is a container that must behave as on Docker.
 func (p Part) IsComposeService() bool {
 	return Section(p.Name) == "Container" && p.Value(composefile.Section, "Service") != ""
+}
+
+// IsOneOff reports whether a Compose service is the temporary copy that runs one command.
+func (p Part) IsOneOff() bool { return IsTrue(p.Value(composefile.Section, "OneOff")) }
+
+// Completion returns what a plan has added to a Compose service.
+func (p Part) Completion() composefile.Completion { return composefile.ReadCompletion(p.Values) }
+
+// VolumeNameFor returns the name for the volume that the image of a Compose service has at a path.
+func (p Part) VolumeNameFor(target string) string {
+	key := p.Value(composefile.Section, "Service")
+	if replica := p.Value(composefile.Section, "Replica"); replica != "" {
+		key += "." + replica
+	}
+	return composefile.VolumeName(p.Value(composefile.Section, "Project"), key, target)
+}
+
+// addImageVolumes mounts the volumes of the Completion. As on Docker, a one-off container does not share them.
+func (p *Part) addImageVolumes() {
+	if !p.IsComposeService() || p.IsOneOff() {
+		return
+	}
+	for _, target := range p.Completion().Volumes {
+		p.AddVolume(p.VolumeNameFor(target), target)
+	}
+}
+
+// AddVolume mounts a volume of Podman, unless the container has another mount at that path.
+func (p *Part) AddVolume(name, target string) {
+	if !slices.Contains(p.MountTargets(), target) {
+		p.Options = p.With("Volume", name+":"+strings.NewReplacer("%", "%%", "$", "$$").Replace(target))
+	}
 }
 
 // VolumeSources returns the names of the containers in --volumes-from.

@@ -1,0 +1,79 @@
+package composefile
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// CompletionSection has what only the cluster can tell about a service. A plan adds it to the stored unit, and
+// compares units without it:
+//
+//	[X-Completion]
+//	Volume="/data"
+//	Create="/mnt/disk/app" "/mnt/disk"
+//	Existing="certificates"
+const CompletionSection = "X-Completion"
+
+// Completion is the content of a CompletionSection.
+type Completion struct {
+	// Volumes are the paths in the container for which only the image has a VOLUME. Each gets the volume of VolumeName.
+	Volumes []string
+	// Folders are the absolute paths that no machine has had. The machine of the service creates them once.
+	Folders []NewFolder
+	// Existing are the external volumes that had no record. The service runs only on a machine that has them.
+	Existing []string
+}
+
+// NewFolder is a folder to create. Disk is a mount point above it, which the machine must have.
+type NewFolder struct{ Path, Disk string }
+
+// ReadCompletion gets the values of each key from a callback. It ignores invalid lines, which no plan writes.
+func ReadCompletion(values func(section, key string) []string) (c Completion) {
+	var first, second string
+	for _, line := range values(CompletionSection, "Volume") {
+		if _, err := fmt.Sscanf(line, "%q", &first); err == nil && CanMountAt(first) {
+			c.Volumes = append(c.Volumes, first)
+		}
+	}
+	for _, line := range values(CompletionSection, "Create") {
+		if _, err := fmt.Sscanf(line, "%q %q", &first, &second); err == nil {
+			c.Folders = append(c.Folders, NewFolder{Path: first, Disk: second})
+		}
+	}
+	for _, line := range values(CompletionSection, "Existing") {
+		if _, err := fmt.Sscanf(line, "%q", &first); err == nil {
+			c.Existing = append(c.Existing, first)
+		}
+	}
+	return c
+}
+
+// Write passes each line of the section to a callback.
+func (c Completion) Write(add func(key, value string)) {
+	for _, target := range c.Volumes {
+		add("Volume", fmt.Sprintf("%q", target))
+	}
+	for _, f := range c.Folders {
+		add("Create", fmt.Sprintf("%q %q", f.Path, f.Disk))
+	}
+	for _, name := range c.Existing {
+		add("Existing", fmt.Sprintf("%q", name))
+	}
+}
+
+var mountable = regexp.MustCompile(`^/[^\pC:\\"]{0,999}[^\pC\pZ:\\"]$`)
+
+// CanMountAt reports whether a Volume= of Quadlet can have a path as its target.
+func CanMountAt(target string) bool { return mountable.MatchString(target) }
+
+var notInName = regexp.MustCompile(`[^\w.-]+`)
+
+// VolumeName returns the name of a volume that has none in the Compose file: shop_db_var_lib_db for /var/lib/db.
+// Each further replica of a service has its own: its key is "db.2".
+func VolumeName(project, replicaKey, target string) string {
+	return project + "_" + replicaKey + NamePart(strings.ReplaceAll(target, "/", "_"))
+}
+
+// NamePart replaces the characters that the name of a volume or of a generated file cannot have.
+func NamePart(text string) string { return notInName.ReplaceAllString(text, "-") }

@@ -1,0 +1,104 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// VolumeInspector looks at the images and disks of the machines, so that a plan can complete a Compose service.
+// A [Client] is one. The server uses ServerConfig.Images if that is one.
+type VolumeInspector interface {
+	// ImageVolumes returns the paths at which the image of a container has a VOLUME, and its file mounts nothing. The
+	// unit need not exist. The server chooses the machine if the ID is empty, or if it cannot reach that one.
+	//
+	// Without prepare, the machine must have the image, and nothing changes. With prepare, the file is about to be
+	// stored: the machine gets the image, and saves the anonymous volumes of the unit's present container.
+	ImageVolumes(ctx context.Context, machineID string, u unit.Unit, prepare bool) ([]string, error)
+	// FindVolumes tells for absolute paths and names of Podman's volumes whether a machine has them.
+	FindVolumes(ctx context.Context, machineID string, names []string) (map[string]unit.VolumePresence, error)
+}
+
+type imageVolumes struct {
+	Paths []string `json:"paths,omitempty"`
+}
+
+// ImageVolumes implements [VolumeInspector]. ClientConfig.Timeout does not apply. If the server cannot look, the error
+// matches [errors.ErrUnsupported].
+func (c *Client) ImageVolumes(ctx context.Context, machineID string, u unit.Unit, prepare bool) ([]string, error) {
+	body := NewUnit(u.Name, u.File, registry.Inactive)
+	body.MachineID = machineID
+	resp, err := c.request(ctx, http.MethodPost, unitPath(u.Name)+"/volumes", url.Values{"prepare": {strconv.FormatBool(prepare)}}, body)
+	if err != nil {
+		return nil, explainInspection(err)
+	}
+	defer resp.Body.Close()
+	var result imageVolumes
+	if err := json.NewDecoder(resp.Body).Decode(&result); err != nil {
+		return nil, fmt.Errorf("read the image of %s: invalid response: %w", u.Name, err)
+	}
+	return result.Paths, nil
+}
+
+// FindVolumes implements [VolumeInspector]. If the server cannot look, the error matches [errors.ErrUnsupported].
+func (c *Client) FindVolumes(ctx context.Context, machineID string, names []string) (map[string]unit.VolumePresence, error) {
+	found, err := get[map[string]unit.VolumePresence](ctx, c, "machines/"+url.PathEscape(machineID)+"/volumes", url.Values{"name": names})
+	return found, explainInspection(err)
+}
+
+func explainInspection(err error) error {
+	if e, ok := errors.AsType[*Error](err); isUnknownRoute(err) || ok && e.Code == http.StatusNotImplemented {
+		return fmt.Errorf("%s: %w", noInspector, errors.ErrUnsupported)
+	}
+	return err
+}
+
+const noInspector = "this server cannot look at the machines"
+
+func (s *Server) readImageVolumes(w http.ResponseWriter, r *http.Request, name string) error {
+	inspector, ok := s.cfg.Images.(VolumeInspector)
+	if !ok {
+		return failure(http.StatusNotImplemented, noInspector)
+	}
+	var body Unit
+	if err := readJSON(r, &body); err != nil {
+		return err
+	}
+	file, err := checkUnit(body, name)
+	if err != nil {
+		return failure(http.StatusBadRequest, err.Error())
+	}
+	if unit.Name(name).Suffix() != ".container" {
+		return failure(http.StatusBadRequest, name+" is no container")
+	}
+	paths, err := inspector.ImageVolumes(r.Context(), body.MachineID, unit.Unit{Name: name, File: file}, r.URL.Query().Get("prepare") == "true")
+	return send(w, imageVolumes{paths}, machineFailure(err))
+}
+
+func (s *Server) findVolumes(w http.ResponseWriter, r *http.Request, machineID string) error {
+	inspector, ok := s.cfg.Images.(VolumeInspector)
+	if !ok {
+		return failure(http.StatusNotImplemented, noInspector)
+	}
+	found, err := inspector.FindVolumes(r.Context(), machineID, r.URL.Query()["name"])
+	return send(w, found, machineFailure(err))
+}
+
+// machineFailure returns the error for a request that a machine could not serve.
+func machineFailure(err error) error {
+	_, isPassedOn := errors.AsType[*Error](err)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		return failure(http.StatusNotImplemented, err.Error())
+	case err == nil, isPassedOn, isOutage(err):
+		return err
+	}
+	return failure(http.StatusBadGateway, err.Error())
+}

@@ -1,0 +1,282 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/completion"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/unitfile"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// A Compose file does not tell all volumes of a service: its image may have a VOLUME. So a plan completes the unit,
+// see composefile.Completion:
+//
+//  1. NewPlan gives each service the completion that it has in the cluster. So an unchanged folder changes nothing.
+//  2. It asks the machines for the paths and external volumes that have no record, see findFolders.
+//  3. It asks for the volumes of the image that an unchanged service runs. They differ if the unit was stored in an
+//     older cluster or by another command. NewPlan pulls no image for this.
+//  4. After the builds, Apply lets a machine get the image of each changed service, and adds its volumes. Only then does
+//     it change a unit.
+
+// maxLooks limits the images that the machines get for a plan at the same time.
+const maxLooks = 4
+
+// completer has the state of these steps.
+type completer struct {
+	client   *api.Client
+	cluster  cluster
+	status   api.Status
+	machines []registry.Machine // with Podman
+	services []Unit             // the Compose services of the folder
+
+	completions map[string]composefile.Completion // by unit
+	warnings    []Warning
+}
+
+// newCompleter does steps 1 to 3.
+func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit) (*completer, error) {
+	cp := &completer{client: client, cluster: c, status: status, completions: map[string]composefile.Completion{}}
+	for _, u := range units {
+		if completion.IsNeeded(u.File) && u.DesiredState != registry.Inactive {
+			cp.services = append(cp.services, u)
+			cp.completions[u.Name] = completion.Of(c.stored(u.Name).File)
+		}
+	}
+	if cp.services == nil {
+		return cp, nil
+	}
+	if status.Level < completion.Level {
+		cp.warnAboutExternal()
+		return cp, cp.checkOldCluster(ctx)
+	}
+	machines, err := client.Machines(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list machines: %w", err)
+	}
+	for _, m := range machines {
+		if m.Facts["podman"] != "" {
+			cp.machines = append(cp.machines, m.Stored())
+		}
+	}
+	if err := cp.findFolders(ctx); err != nil {
+		return nil, err
+	}
+	cp.checkUnchanged(ctx)
+	return cp, ctx.Err()
+}
+
+// complete returns a file with the completion of its unit. A service of another project keeps the one that it has.
+func (cp *completer) complete(name string, f *unit.File) *unit.File {
+	if !completion.IsNeeded(f) {
+		return f
+	}
+	c, isOwn := cp.completions[name]
+	if !isOwn {
+		c = completion.Of(cp.cluster.stored(name).File)
+	}
+	return completion.With(f, c)
+}
+
+// isChanged reports whether the folder has another file than the cluster.
+func (cp *completer) isChanged(u Unit) bool { return cp.cluster.units[u.Name].Hash != u.File.Hash() }
+
+// checkOldCluster refuses to replace a service of an earlier release whose data no machine could save yet.
+func (cp *completer) checkOldCluster(ctx context.Context) (refusals error) {
+	upgraded := slices.DeleteFunc(slices.Clone(cp.services), func(u Unit) bool {
+		old := cp.cluster.units[u.Name].File
+		return old == nil || completion.IsNeeded(old)
+	})
+	if len(upgraded) == 0 {
+		return nil
+	}
+	findings, err := cp.client.Findings(ctx)
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		return fmt.Errorf("list findings: %w", err)
+	}
+	for _, u := range upgraded {
+		if slices.ContainsFunc(findings, func(f api.Finding) bool { return f.Code == code.DataFleeting && f.Subject == u.Name }) {
+			text := "the rollout would delete the data in a VOLUME of the image: upgrade all machines first, or give it up with fleetctl stop " + u.Name
+			refusals = errors.Join(refusals, errors.New(u.warn("Image", "", text).String()))
+		}
+	}
+	return refusals
+}
+
+// checkUnchanged does step 3. A service whose machine gives no answer stays as it is.
+func (cp *completer) checkUnchanged(ctx context.Context) {
+	var running []unit.Unit
+	files := map[string]*unit.File{}
+	for _, u := range cp.services {
+		stored := cp.cluster.stored(u.Name)
+		files[u.Name] = cp.complete(u.Name, u.File)
+		if _, isUp := cp.status.Machines[stored.Machine]; isUp && !cp.isChanged(u) {
+			running = append(running, unit.Unit{Name: u.Name, File: stored.File})
+		}
+	}
+	targets, _ := askAll(running, func(u unit.Unit) ([]string, error) {
+		ctx, cancel := context.WithTimeout(ctx, lookLimit)
+		defer cancel()
+		return cp.client.ImageVolumes(ctx, cp.cluster.stored(u.Name).Machine, u, false)
+	})
+	cp.setVolumes(targets, files)
+}
+
+// askAll returns the answers that have come without an error, by unit.
+func askAll(units []unit.Unit, ask func(unit.Unit) ([]string, error)) (map[string][]string, error) {
+	var calls errgroup.Group
+	calls.SetLimit(maxLooks)
+	var mu sync.Mutex
+	answers := map[string][]string{}
+	errs := make([]error, len(units))
+	for i, u := range units {
+		calls.Go(func() error {
+			answer, err := ask(u)
+			mu.Lock()
+			defer mu.Unlock()
+			if errs[i] = err; err == nil {
+				answers[u.Name] = answer
+			}
+			return nil
+		})
+	}
+	_ = calls.Wait() // the errors are in errs
+	return answers, errors.Join(errs...)
+}
+
+// setVolumes changes the completions of some units. As on Docker, a mount from volumes_from wins over a VOLUME.
+func (cp *completer) setVolumes(targets map[string][]string, files map[string]*unit.File) {
+	containers := map[string]unit.Unit{}
+	add := func(name string, f *unit.File) {
+		if own, isKnown := targets[name]; isKnown {
+			f = completion.WithVolumes(f, own)
+		}
+		containers[f.Value("Container", "ContainerName")] = unit.Unit{Name: name, File: f}
+	}
+	for name := range cp.cluster.units {
+		if stored := cp.cluster.stored(name); stored.File != nil && unit.Name(name).Suffix() == ".container" {
+			add(name, stored.File)
+		}
+	}
+	for name, f := range files {
+		add(name, f)
+	}
+	for name, own := range targets {
+		_, sources := quadlet.MountTargets(unit.Unit{Name: name, File: files[name]})
+		own = slices.Clone(own)
+		for i := 0; i < len(sources) && i < len(containers); i++ { // the limit ends a circle
+			if source, isKnown := containers[sources[i]]; isKnown {
+				inherited, further := quadlet.MountTargets(source)
+				own = slices.DeleteFunc(own, func(target string) bool { return slices.Contains(inherited, target) })
+				sources = append(sources, further...)
+			}
+		}
+		c := cp.completions[name]
+		c.Volumes = own
+		cp.completions[name] = c
+	}
+}
+
+// addImageVolumes does step 4.
+func (p *Plan) addImageVolumes(ctx context.Context, client *api.Client, o WaitOptions) error {
+	cp := p.completer
+	if cp == nil || cp.services == nil || cp.status.Level < completion.Level {
+		return nil
+	}
+	cp.client = client
+	var changed []unit.Unit
+	files := map[string]*unit.File{}
+	for _, u := range cp.services {
+		files[u.Name] = p.units[u.Name].File
+		if files[u.Name].Hash() != cp.cluster.stored(u.Name).Hash {
+			changed = append(changed, p.units[u.Name].Unit)
+		}
+	}
+	targets, err := askAll(changed, func(u unit.Unit) ([]string, error) {
+		targets, err := cp.prepare(ctx, u)
+		if err != nil {
+			return nil, errors.New(p.units[u.Name].warn("Image", "", reasonOf(err)).String())
+		}
+		return targets, nil
+	})
+	if err != nil {
+		return errors.Join(err, errors.New("no unit was changed"))
+	}
+	cp.setVolumes(targets, files)
+	for _, next := range changed {
+		u := p.units[next.Name]
+		u.File = cp.complete(u.Name, u.File)
+		p.units[u.Name] = u
+		for _, w := range cp.cluster.warnAboutLeftData(u, unit.ProfileOf(u.Name, u.File)) {
+			if !slices.Contains(p.Warnings, w) {
+				o.report(Event{Warning: &w})
+			}
+		}
+	}
+	return nil
+}
+
+// prepare lets the likeliest machine get the image of a unit. If that fails, another machine may have the image.
+func (cp *completer) prepare(ctx context.Context, u unit.Unit) ([]string, error) {
+	machines := cp.machinesFor(u)
+	if len(machines) == 0 {
+		machines = []string{""}
+	}
+	targets, failure := cp.client.ImageVolumes(ctx, machines[0], u, true)
+	if errors.Is(failure, errors.ErrUnsupported) {
+		return completion.Of(u.File).Volumes, nil
+	}
+	if e, ok := errors.AsType[*api.Error](failure); !ok || e.Code != http.StatusBadGateway {
+		return targets, failure
+	}
+	for _, id := range machines[1:] {
+		if targets, err := cp.client.ImageVolumes(ctx, id, u, false); err == nil {
+			return targets, nil
+		}
+	}
+	return nil, failure
+}
+
+// machinesFor returns the machine of a unit, those of the folder's other services, and then all others that its rules allow.
+func (cp *completer) machinesFor(u unit.Unit) (ids []string) {
+	rules, _, err := unitfile.Read(u.Name, u.File, unitfile.Estimate)
+	if err != nil { // the server refuses the file
+		return nil
+	}
+	rank := func(id string) int {
+		switch {
+		case id == cp.cluster.stored(u.Name).Machine:
+			return 0
+		case slices.ContainsFunc(cp.services, func(other Unit) bool { return cp.cluster.stored(other.Name).Machine == id }):
+			return 1
+		}
+		return 2
+	}
+	for _, m := range cp.machines {
+		if rank(m.ID) == 0 || allows(rules, m) {
+			ids = append(ids, m.ID)
+		}
+	}
+	slices.SortStableFunc(ids, func(a, b string) int { return rank(a) - rank(b) })
+	return ids
+}
+
+// reasonOf returns the server's own words for a failed request.
+func reasonOf(err error) string {
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Message != "" {
+		return strings.TrimSpace(e.Message)
+	}
+	return err.Error()
+}

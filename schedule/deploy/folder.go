@@ -1,0 +1,194 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Docker creates a missing absolute path, and refuses a missing external volume. In a cluster, "missing" means that
+// no record names it, and that no machine has it. So a plan asks all machines:
+//
+//	                                   a path that a service writes   one that is only read   an external volume
+//	a record names it                  the service goes there         the same                the same
+//	a machine has it                   the service goes there         the same                the same
+//	a silent machine or an unmounted
+//	disk may have it                   a warning; the service waits   the same                the same
+//	it is missing                      it is created once             a warning; it waits     an error
+//
+// A path that is only read gets no epoch, so nothing could tell an empty folder from a missing disk later.
+
+// lookLimit is the time for a machine to answer a question of a plan.
+const lookLimit = 25 * time.Second
+
+// wantedVolume is a path or an external volume of a service that has no record.
+type wantedVolume struct {
+	unit.Volume
+	service   Unit
+	mayCreate bool // the Compose file allows it
+}
+
+// presence is what all machines say about one path or volume.
+type presence struct {
+	exists bool
+	doubt  string // why it may exist all the same, or ""
+	disk   string // the innermost mount point above the path on any machine
+}
+
+// findFolders does step 2 of a completer.
+func (cp *completer) findFolders(ctx context.Context) (refusals error) {
+	var wanted []wantedVolume
+	var names []string
+	for _, u := range cp.services {
+		for _, v := range cp.unrecorded(u) {
+			wanted = append(wanted, v)
+			names = distinct.Append(names, v.Name)
+		}
+	}
+	if wanted == nil {
+		return nil
+	}
+	found, err := cp.askMachines(ctx, names)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	isWritten := func(v wantedVolume) bool {
+		return slices.ContainsFunc(wanted, func(w wantedVolume) bool { return w.mayCreate && !w.ReadOnly && w.Overlaps(v.Name) })
+	}
+	for _, v := range wanted {
+		c, p := cp.completions[v.service.Name], found[v.Name]
+		about := func(text string) Warning { return v.service.warn("Volume", v.Source, text) }
+		isExternal := !path.IsAbs(v.Name)
+		switch {
+		case isExternal && !p.exists && p.doubt == "":
+			text := fmt.Sprintf("the external volume %s exists on no machine: create it with fleetctl volume import --new %[1]s, or remove external", v.Name)
+			refusals = errors.Join(refusals, errors.New(about(text).String()))
+		case isExternal:
+			c.Existing = distinct.Append(c.Existing, v.Name)
+			if !p.exists {
+				cp.warnings = append(cp.warnings, about(fmt.Sprintf("the service waits for the external volume %s: %s", v.Name, p.doubt)))
+			}
+		case p.exists:
+		case p.doubt != "":
+			cp.warnings = append(cp.warnings, about(fmt.Sprintf("%s is not created, because %s: apply again later, or create it on one machine", v.Name, p.doubt)))
+		case !v.mayCreate || !isWritten(v):
+			cp.warnings = append(cp.warnings, about(v.Name+" exists on no machine, and no service may create it: the service waits until a machine has it"))
+		default:
+			c.Folders = slices.DeleteFunc(c.Folders, func(f composefile.NewFolder) bool { return f.Path == v.Name && f.Disk != p.disk })
+			c.Folders = distinct.Append(c.Folders, composefile.NewFolder{Path: v.Name, Disk: p.disk})
+			if !v.ReadOnly {
+				cp.warnings = append(cp.warnings, about(v.Name+" exists on no machine, so it is created as an empty folder"))
+			}
+		}
+		cp.completions[v.service.Name] = c
+	}
+	return refusals
+}
+
+// warnAboutExternal is for a cluster whose machines cannot be asked.
+func (cp *completer) warnAboutExternal() {
+	for _, u := range cp.services {
+		for _, v := range cp.unrecorded(u) {
+			if !path.IsAbs(v.Name) {
+				cp.warnings = append(cp.warnings, u.warn("Volume", v.Source, "until all machines are upgraded, Podman creates "+v.Name+" empty if the machine of the service lacks it"))
+			}
+		}
+	}
+}
+
+// unrecorded returns the paths and external volumes to ask for. It drops those from the completion that the service no longer has.
+func (cp *completer) unrecorded(u Unit) (wanted []wantedVolume) {
+	profile := unit.ProfileOf(u.Name, u.File)
+	external := u.File.Values(composefile.Section, "External")
+	c := cp.completions[u.Name]
+	c.Folders = slices.DeleteFunc(c.Folders, func(f composefile.NewFolder) bool { return !slices.Contains(profile.Paths, f.Path) })
+	c.Existing = slices.DeleteFunc(c.Existing, func(name string) bool { return !slices.Contains(external, name) })
+	cp.completions[u.Name] = c
+	if !cp.isChanged(u) && !isDown(cp.status.Units[u.Name]) {
+		return nil
+	}
+	for _, v := range profile.Volumes {
+		isRecorded := slices.ContainsFunc(cp.cluster.volumes, func(r registry.Volume) bool { return !r.Forgotten && within(r.Name, v.Name) })
+		if !isRecorded && (slices.Contains(profile.Paths, v.Name) || slices.Contains(external, v.Name)) {
+			wanted = append(wanted, wantedVolume{Volume: v, service: u, mayCreate: slices.Contains(u.File.Values(composefile.Section, "Create"), v.Source)})
+		}
+	}
+	return wanted
+}
+
+// askMachines returns a presence for each name.
+func (cp *completer) askMachines(ctx context.Context, names []string) (map[string]presence, error) {
+	answers := make([]map[string]unit.VolumePresence, len(cp.machines))
+	errs := make([]error, len(cp.machines))
+	var asking sync.WaitGroup
+	for i, m := range cp.machines {
+		asking.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, lookLimit)
+			defer cancel()
+			answers[i], errs[i] = cp.client.FindVolumes(ctx, m.ID, names)
+		})
+	}
+	asking.Wait()
+	if !slices.ContainsFunc(errs, func(err error) bool { return !errors.Is(err, errors.ErrUnsupported) }) {
+		return nil, errors.ErrUnsupported
+	}
+	downMachine := sync.OnceValues(func() (string, error) { return cp.findDownMachine(ctx) })
+	all := map[string]presence{}
+	for _, name := range names {
+		p := presence{disk: "/"}
+		for i, m := range cp.machines {
+			answer := answers[i][name]
+			p.exists = p.exists || answer.Exists
+			switch {
+			case errs[i] != nil:
+				p.doubt = cmp.Or(p.doubt, fmt.Sprintf("%s may have it (%s)", m.Name(), reasonOf(errs[i])))
+			case answer.IsUnmounted:
+				p.doubt = cmp.Or(p.doubt, "its disk is not mounted on "+m.Name())
+			case len(answer.Disk) > len(p.disk):
+				p.disk = answer.Disk
+			}
+		}
+		if !p.exists && p.doubt == "" {
+			down, err := downMachine()
+			if err != nil {
+				return nil, err
+			}
+			if down != "" {
+				p.doubt = down + " is down, and may have it"
+			}
+		}
+		all[name] = p
+	}
+	return all, ctx.Err()
+}
+
+// findDownMachine returns the name of a machine that belongs to the cluster and is not registered, or "".
+func (cp *completer) findDownMachine(ctx context.Context) (string, error) {
+	findings, err := cp.client.Findings(ctx)
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		return "", fmt.Errorf("list findings: %w", err)
+	}
+	for _, f := range findings {
+		name := cmp.Or(f.Machine, f.Subject)
+		hasAnswered := slices.ContainsFunc(cp.machines, func(m registry.Machine) bool { return strings.EqualFold(m.Name(), name) })
+		if f.Code == code.MachineUnreachable && !hasAnswered {
+			return name, nil
+		}
+	}
+	return "", nil
+}

@@ -1,0 +1,146 @@
+//go:build linux
+
+package fleet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/completion"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// lookLimit is the time for a look at the disks of a machine.
+const lookLimit = 20 * time.Second
+
+var _ api.VolumeInspector = puller{}
+
+// ImageVolumes implements [api.VolumeInspector].
+func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, prepare bool) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, pullLimit)
+	defer cancel()
+	chosen, err := f.choose(ctx, machine)
+	if errors.Is(err, errNoPodman) {
+		return nil, fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if chosen.ID != f.cfg.Machine.ID {
+		client, err := f.client(ctx, chosen.ID)
+		if err != nil {
+			return nil, err
+		}
+		defer client.Close()
+		return client.ImageVolumes(ctx, chosen.ID, u, prepare)
+	}
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	o := unit.SupplyOptions{Retry: true}
+	if o.Images, err = f.nextImages(ctx, u, prepare); err != nil {
+		return nil, err
+	}
+	if !prepare {
+		targets, _, err := runner.ImageVolumes(ctx, u, o, false)
+		return targets, err
+	}
+	o.Login, err = f.cfg.Registry.Login(ctx)
+	if _, isInvalid := errors.AsType[*registry.InvalidError](err); err != nil && !isInvalid { // a pull may work without the login
+		return nil, err
+	}
+	targets, fetched, err := runner.ImageVolumes(ctx, u, o, true)
+	if err != nil {
+		return nil, err
+	}
+	next, err := registry.Unit{Name: u.Name, DesiredState: registry.Launched}.WithFile(completion.WithVolumes(u.File, targets))
+	if err != nil {
+		return nil, err
+	}
+	// The unit must run the image that these paths are from. Its machine can then copy it from this one.
+	maps.DeleteFunc(fetched, func(name string, image unit.Image) bool { return image.IsLocal() || !o.Images[name].IsLocal() })
+	if _, err := f.cfg.Registry.PinImages(ctx, next, chosen.ID, fetched, false); err != nil {
+		return nil, err
+	}
+	return targets, f.adopt(ctx, runner, next, chosen)
+}
+
+// nextImages returns the images that a file would have as the next version of its unit.
+func (f puller) nextImages(ctx context.Context, u unit.Unit, mayRefresh bool) (unit.Images, error) {
+	images := u.File.Images()
+	stored, err := f.cfg.Registry.Unit(ctx, u.Name)
+	if errors.Is(err, registry.ErrUnitNotFound) {
+		return images, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	present, err := f.cfg.Registry.Images(ctx, stored, f.cfg.Machine.ID)
+	for _, use := range unit.ProfileOf(u.Name, u.File).Images {
+		image, isPinned := present[use.Name]
+		isRefreshed := use.Refresh && mayRefresh
+		if isPinned && !isRefreshed && images[use.Name].IsLocal() {
+			images[use.Name] = image
+		}
+	}
+	return images, err
+}
+
+// adopt saves the anonymous volumes of a unit. Their records keep its next version on this machine.
+func (f puller) adopt(ctx context.Context, runner *quadlet.Runner, next registry.Unit, self registry.Machine) error {
+	names, err := runner.AdoptVolumes(ctx, unit.Unit{Name: next.Name, File: next.File})
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	records, err := f.cfg.Registry.Volumes(ctx)
+	if err != nil {
+		return err
+	}
+	next.Profile.Volumes = slices.DeleteFunc(slices.Clone(next.Profile.Volumes), func(v unit.Volume) bool {
+		isRecorded := slices.ContainsFunc(records, func(r registry.Volume) bool { return r.Name == v.Name })
+		return isRecorded || !slices.Contains(names, v.Name)
+	})
+	layout := registry.NewLayout([]registry.Unit{next}, []registry.Machine{self}, records)
+	return f.cfg.Registry.RecordVolumes(ctx, layout, next.Name, self.ID)
+}
+
+// FindVolumes implements [api.VolumeInspector].
+func (f puller) FindVolumes(ctx context.Context, machine string, names []string) (map[string]unit.VolumePresence, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookLimit)
+	defer cancel()
+	if machine != f.cfg.Machine.ID {
+		client, err := f.client(ctx, machine)
+		if err != nil {
+			return nil, err
+		}
+		defer client.Close()
+		return client.FindVolumes(ctx, machine, names)
+	}
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	found := map[string]unit.VolumePresence{}
+	done := make(chan error, 1)
+	go func() { // a call that hangs on a disk cannot be interrupted
+		var err error
+		for i := 0; i < len(names) && err == nil; i++ {
+			found[names[i]], err = runner.FindVolume(ctx, names[i])
+		}
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return found, err
+	case <-ctx.Done():
+		return nil, errors.New("its disk or Podman does not answer")
+	}
+}

@@ -1,0 +1,46 @@
+// Package completion reads and writes the [composefile.Completion] of a unit file.
+package completion
+
+import (
+	"slices"
+
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Level is the cluster level from which all machines obey a completion.
+const Level = 6
+
+// IsNeeded reports whether a file is a Compose service that can have a completion.
+func IsNeeded(f *unit.File) bool { return f.Value(composefile.Section, "Service") != "" }
+
+// Of returns the completion of a file, which may be nil.
+func Of(f *unit.File) composefile.Completion { return composefile.ReadCompletion(f.Values) }
+
+// With returns the file with another completion. The pinned images stay last, so that the order of the two
+// additions does not change the hash.
+func With(f *unit.File, c composefile.Completion) *unit.File {
+	isCompletion := func(o unit.Option) bool { return o.Section == composefile.CompletionSection }
+	var added []unit.Option
+	c.Write(func(key, value string) {
+		added = append(added, unit.Option{Section: composefile.CompletionSection, Name: key, Value: value})
+	})
+	if added == nil && !slices.ContainsFunc(f.Options(), isCompletion) {
+		return f
+	}
+	completed, err := unit.NewFile(append(slices.DeleteFunc(f.WithImages(nil).Options(), isCompletion), added...))
+	if err != nil {
+		panic("completion: a quoted path is no valid value: " + err.Error())
+	}
+	return completed.WithImages(f.Images())
+}
+
+// Original returns a stored file as its folder has it: without a completion, and without pinned images.
+func Original(f *unit.File) *unit.File { return With(f.WithImages(nil), composefile.Completion{}) }
+
+// WithVolumes returns the file with other [composefile.Completion.Volumes].
+func WithVolumes(f *unit.File, targets []string) *unit.File {
+	c := Of(f)
+	c.Volumes = targets
+	return With(f, c)
+}

@@ -1,0 +1,84 @@
+//go:build linux
+
+package transfer
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+var podmanVolume = regexp.MustCompile(`^[a-zA-Z0-9][\w.-]{0,199}$`)
+
+// Create makes a volume of Podman from a tar file. The volume appears only after the whole file has arrived, and
+// gets its record with its first unit.
+func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
+	places, ok := c.runner.(interface {
+		VolumePath(context.Context, unit.Volume) (string, error)
+	})
+	if !ok {
+		return errors.New("this machine has no Podman")
+	}
+	if !podmanVolume.MatchString(name) {
+		return errors.New("this is no name for a volume of Podman")
+	}
+	select {
+	case c.busy <- struct{}{}:
+		defer func() { <-c.busy }()
+	default:
+		return errBusy
+	}
+	v := incoming{Volume: unit.Volume{Name: name, Source: name}}
+	if err := c.checkNew(ctx, v.Volume); err != nil {
+		return err
+	}
+	files, err := places.VolumePath(ctx, v.Volume)
+	if err != nil {
+		return err
+	}
+	beside := incoming{path: filepath.Dir(files)} // Podman creates that folder
+	if err := errors.Join(os.MkdirAll(filepath.Dir(beside.path), 0o700), os.RemoveAll(beside.staging())); err != nil {
+		return err
+	}
+	defer os.RemoveAll(beside.staging())
+	tree, err := beside.unpack(ctx, r)
+	if err != nil {
+		return err
+	}
+	if info, err := os.Lstat(tree); err == nil && !info.IsDir() { // its only file has the name of the volume
+		tree = filepath.Dir(tree)
+	}
+	if err := c.checkNew(ctx, v.Volume); err != nil {
+		return err
+	}
+	if err := c.locate(ctx, &v); err != nil {
+		return err
+	}
+	_, err = install(tree, v.path)
+	return err
+}
+
+func (c *Copier) checkNew(ctx context.Context, v unit.Volume) error {
+	records, err := c.reg.Volumes(ctx)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(records, func(r registry.Volume) bool { return r.Name == v.Name && !r.Forgotten }); i >= 0 {
+		return errors.New("it exists already, on " + records[i].Where())
+	}
+	switch _, _, err := c.inspect(ctx, v); {
+	case err == nil:
+		return errors.New("it exists already, in Podman on that machine")
+	case !errors.Is(err, fs.ErrNotExist):
+		return err
+	}
+	return nil
+}

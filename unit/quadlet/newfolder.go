@@ -1,0 +1,139 @@
+package quadlet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/atomicfile"
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// This file is about the absolute paths and external volumes of a Compose service. A plan asks each machine for
+// those without a record, and notes its result in the unit, see composefile.Completion.
+
+var _ unit.FolderCreator = (*Runner)(nil)
+
+// FindVolume tells whether this machine has an absolute path, or a volume of Podman.
+func (r *Runner) FindVolume(ctx context.Context, name string) (found unit.VolumePresence, err error) {
+	if !path.IsAbs(name) {
+		found.Exists, err = hasPodmanVolume(ctx, name)
+		return found, err
+	}
+	name = path.Clean(name)
+	_, err = os.Lstat(name) // a broken link may lead to a missing disk
+	if !errors.Is(err, fs.ErrNotExist) {
+		return unit.VolumePresence{Exists: err == nil}, err
+	}
+	return unit.VolumePresence{IsUnmounted: awaitsMount(name) || isBelowBrokenLink(name), Disk: mountPointOf(name)}, nil
+}
+
+func isBelowBrokenLink(name string) bool {
+	for ; name != "/"; name = path.Dir(name) {
+		if _, err := os.Lstat(name); err == nil {
+			_, err = os.Stat(name)
+			return err != nil
+		}
+	}
+	return false
+}
+
+// mountPointOf returns the innermost mount point above a path.
+func mountPointOf(name string) string {
+	mounts, _ := os.ReadFile("/proc/self/mounts") // without the file, all is on the root
+	for name != "/" && !strings.Contains(string(mounts), " "+strings.ReplaceAll(name, " ", `\040`)+" ") {
+		name = path.Dir(name)
+	}
+	return name
+}
+
+// CreateFolders implements [unit.FolderCreator]. As with Docker, they belong to root and have the mode 755.
+func (r *Runner) CreateFolders(u unit.Unit, isNew func(path string) (bool, error)) error {
+	for _, f := range composefile.ReadCompletion(u.File.Values).Folders {
+		if _, err := os.Stat(f.Path); !errors.Is(err, fs.ErrNotExist) || awaitsMount(f.Path) || !hasDisk(f) {
+			continue
+		}
+		mayCreate, err := isNew(f.Path)
+		if err != nil {
+			return err
+		}
+		if !mayCreate {
+			continue
+		}
+		if err := createFolder(f.Path); err != nil {
+			return &unit.RunError{Op: "load", Unit: u.Name, Err: fmt.Errorf("create %s: %w", f.Path, err)}
+		}
+	}
+	return nil
+}
+
+// createFolder ignores the umask, and returns when the folder is on the disk.
+func createFolder(name string) error {
+	if _, err := os.Stat(name); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := createFolder(path.Dir(name)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(name, 0o755); err != nil {
+		return err
+	}
+	return errors.Join(os.Chmod(name, 0o755), atomicfile.SyncDir(path.Dir(name)))
+}
+
+func hasDisk(f composefile.NewFolder) bool {
+	_, err := os.Stat(f.Disk)
+	return err == nil
+}
+
+// isCreated reports whether this machine can create a path of a unit.
+func isCreated(b podman.Bundle, name string) bool {
+	return slices.ContainsFunc(b.Parts[0].Completion().Folders, func(f composefile.NewFolder) bool { return f.Path == name && hasDisk(f) })
+}
+
+// checkExternalVolumes keeps Podman from creating an empty volume in place of one that another machine has.
+func checkExternalVolumes(ctx context.Context, b podman.Bundle, coming []string) error {
+	for _, name := range b.Parts[0].Completion().Existing {
+		if slices.Contains(coming, name) {
+			continue
+		}
+		exists, err := hasPodmanVolume(ctx, name)
+		if err != nil {
+			return err
+		}
+		if !exists {
+			return &unit.LackError{Reason: "the external volume " + name + " does not exist", Path: true}
+		}
+	}
+	return nil
+}
+
+// addMemoryFolders lets a Compose service create its paths in /run and /tmp at each start. A reboot deletes them,
+// and they have no record.
+func addMemoryFolders(b podman.Bundle, main *unit.Unit) error {
+	var commands []string
+	for _, value := range b.Parts[0].Values(composefile.Section, "Create") {
+		if name, storage := b.Locate(b.Parts[0].Expand(value)); storage == podman.Memory {
+			commands = append(commands, shellCommand(`test -e "$$0" || mkdir -p "$$0"`, name))
+		}
+	}
+	return prepend(main, "ExecStartPre", commands)
+}
+
+func hasPodmanVolume(ctx context.Context, name string) (bool, error) {
+	_, _, err := inspectPodmanVolume(ctx, name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return false, nil
+	case errors.Is(err, errMountedByPodman):
+		return true, nil
+	}
+	return err == nil, err
+}
