@@ -5,6 +5,9 @@ import "context"
 // Command is a command that a user runs in a unit.
 type Command struct {
 	Args []string `json:"args"`
+	// AsMain gives Args to the entry point of a service, in place of its command. Args may then be empty. It works only
+	// in a unit with [ComposeService.OneOff].
+	AsMain bool `json:"asMain,omitempty"`
 	// Env has further variables, as NAME=VALUE.
 	Env []string `json:"env,omitempty"`
 	// Container chooses one of the containers of a pod or a .kube file.

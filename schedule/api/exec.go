@@ -173,7 +173,7 @@ func (s *Server) exec(w http.ResponseWriter, r *http.Request, name string) error
 	control, frames := http.NewResponseController(w), json.NewDecoder(r.Body)
 	_ = control.EnableFullDuplex() // HTTP/2 has no need
 	var first execFrame
-	if err := frames.Decode(&first); err != nil || first.Command == nil || len(first.Command.Args) == 0 {
+	if err := frames.Decode(&first); err != nil || first.Command == nil || len(first.Command.Args) == 0 && !first.Command.AsMain {
 		return failure(http.StatusBadRequest, "the first line must have a command")
 	}
 	u, err := s.unit(r, name)
@@ -186,7 +186,13 @@ func (s *Server) exec(w http.ResponseWriter, r *http.Request, name string) error
 	} else if machine == "" {
 		return failure(http.StatusConflict, "the unit is on no machine, see: fleetctl status --cluster")
 	}
-	program := first.Command.Args[0]
+	if first.Command.AsMain && !u.Profile.Compose.OneOff {
+		return failure(http.StatusBadRequest, "asMain needs a unit of fleetctl run")
+	}
+	program := "its own command"
+	if len(first.Command.Args) > 0 {
+		program = first.Command.Args[0]
+	}
 	if strings.ContainsAny(program, "= \t\n") { // like the arguments, it may have a password
 		program = "a command"
 	}

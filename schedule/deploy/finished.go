@@ -12,7 +12,7 @@ import (
 // A plan starts only these, so that it has no changes for a project that runs as it should:
 //
 //   - A service that waits for a service that starts or changes, or for which such a service waits.
-//   - A service that is not known as a job, and has run for longer than its HealthGrace. It may be a server that was shut down.
+//   - A service that is not known as a job, and has run for over five seconds. It may be a server that was shut down.
 func (p *Plan) repeatFinished(units []registry.Unit, status api.Status) {
 	hasChange := func(u registry.Unit) bool {
 		return slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Unit == u.Name })
@@ -22,7 +22,7 @@ func (p *Plan) repeatFinished(units []registry.Unit, status api.Status) {
 		if !u.Profile.Compose.MayEnd || u.DesiredState != registry.Launched || s.Verdict.Kind != registry.Finished || hasChange(u) {
 			return false
 		}
-		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.Grace(u)
+		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.DefaultGrace
 		return mayBeServer || slices.ContainsFunc(units, func(other registry.Unit) bool {
 			isRelated := u.Profile.Compose.Awaits(other.Name) || other.Profile.Compose.Awaits(u.Name)
 			return isRelated && hasChange(other)

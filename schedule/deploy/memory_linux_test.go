@@ -2,17 +2,11 @@ package deploy_test
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/strakeproject/strake/kv/memory"
-	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/fleet"
-	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 	unitmemory "github.com/strakeproject/strake/unit/memory"
@@ -38,27 +32,13 @@ secrets: {password: {external: true}}
 `
 
 func TestAFleetInMemoryRunsUnitsAndComposeProjects(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := &world{T: t}
-		store := memory.New()
-		defer store.Close()
-		runner := unitmemory.New()
-		reg := registry.New(store, registry.Config{SecretKey: secretKey})
-		f, err := fleet.Open(t.Context(), fleet.Config{Registry: reg, Runner: runner, Machine: registry.Machine{ID: "m1"}})
-		w.ok(err)
-		defer f.Close()
-		listener := pipes{t.Context(), make(chan net.Conn)}
-		go f.Run(t.Context(), listener)
-		<-f.Joined()
-		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
-		w.ok(err)
-		defer w.client.Close()
-		w.ok(w.client.SetSecret(t.Context(), "password", []byte("x")))
+	withFleet(t, func(w *world, runner *unitmemory.Runner) {
+		w.ok(w.client.SetSecret(w.Context(), "password", []byte("x")))
 
 		applyShop := func(version int) error {
-			dir := t.TempDir()
+			dir := w.TempDir()
 			w.ok(os.CopyFS(dir, files(fmt.Sprintf(shopOfVersion, version))))
-			project, err := compose.Load(t.Context(), dir, compose.Options{})
+			project, err := compose.Load(w.Context(), dir, compose.Options{})
 			w.ok(err)
 			_, err = w.apply(project.FS(), deploy.PlanOptions{})
 			return err

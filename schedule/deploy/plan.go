@@ -104,7 +104,11 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 	c.units, c.pulled, c.scales = map[string]registry.Unit{}, map[string]registry.Unit{}, map[string]int{}
 	for _, u := range units {
 		c.isHidden = c.isHidden || u.HiddenHash != ""
-		c.units[u.Name], _ = u.Stored() // an invalid file differs from each file of a folder
+		c.units[u.Name], _ = u.Stored()             // an invalid file differs from each file of a folder
+		if c.units[u.Name].Profile.Compose.OneOff { // it ends with its command
+			delete(c.units, u.Name)
+			continue
+		}
 		if stored := c.units[u.Name]; unit.Name(u.Name).IsTemplate() && scaleOf(stored.File) > 0 {
 			c.scales[u.Name] = scaleOf(stored.File)
 			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
@@ -146,6 +150,10 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 // NewPlan reads each build context, and builds nothing. For a new Compose service with both image and build, it
 // waits while a machine tries to pull the image.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
+	return newPlan(ctx, client, f, o, nil)
+}
+
+func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, scope *runScope) (*Plan, error) {
 	c, rollouts, status, err := readForPlan(ctx, client)
 	if err != nil {
 		return nil, err
@@ -179,6 +187,7 @@ func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (
 	if err := cmp.Or(p.claim(c, id, units, o), errData); err != nil {
 		return nil, err
 	}
+	units = scope.narrow(units, c)
 	if err := p.planProject(ctx, client, c, f, units, secretRules{id, o.TakeOver, status.Level}); err != nil {
 		return nil, err
 	}

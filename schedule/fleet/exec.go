@@ -20,6 +20,8 @@ func (f executor) Exec(ctx context.Context, machine, name string, e api.Exec) (s
 		if !ok {
 			return 0, errors.New("the machine of the unit cannot run commands in it")
 		}
+		f.commands.add(name, 1)
+		defer f.endCommand(ctx, name)
 		return session.Run(ctx, runner, machine, name, e)
 	}
 	client, err := f.client(ctx, machine)

@@ -130,6 +130,8 @@ type Fleet struct {
 	poolErr       atomic.Pointer[error]
 	poolIsDeleted atomic.Bool
 
+	commands commandCounts
+
 	jobsDir, timersDir string // empty with the caller's Runner
 }
 
@@ -241,6 +243,7 @@ func (f *Fleet) Run(ctx context.Context, listeners ...net.Listener) error {
 		tasks.Go(func() error { <-ctx.Done(); return nil })
 	} else {
 		tasks.Go(func() error { return f.agent.Run(ctx) })
+		tasks.Go(func() error { f.sweepOneOffs(ctx); return nil })
 	}
 	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok && f.peers != nil {
 		tasks.Go(func() error { f.keepImages(ctx, runner); return nil })

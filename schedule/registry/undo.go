@@ -49,8 +49,11 @@ type Undo struct {
 }
 
 // Affects reports whether a new file of a unit may change the data: the unit runs beside it, or belongs to the
-// same application.
+// same application. The unit of "fleetctl run" is no part of a version.
 func (g VolumeGroup) Affects(u Unit) bool {
+	if u.Profile.Compose.OneOff {
+		return false
+	}
 	isRelated := u.Application != "" && hasApplication(g.Version, u.Application)
 	return isRelated || slices.Contains(g.Units, u.Name)
 }

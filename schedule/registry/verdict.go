@@ -213,6 +213,8 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return v
 	case s.Run.Hung:
 		return failing(CauseHung, fmt.Sprintf("hangs in its start (%s) for over %v", state.Sub, u.StartLimit()))
+	case state.Sub == "start" && u.Profile.Compose.IsSet() && u.Profile.StartTimeout > 0:
+		return Verdict{Kind: Starting, Reason: "is not healthy yet"}
 	case state.Active == "activating":
 		return Verdict{Kind: Starting, Reason: "is starting (" + state.Sub + ")", Detail: state.Error}
 	case state.Active != "deactivating" && state.Pending || launched && !started:

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
@@ -21,7 +22,8 @@ type Volume struct {
 	Machine string `json:"machineID"`
 	// Host is the name that the machine had. It is empty if the machine had none.
 	Host string `json:"host,omitempty"`
-	// Users are all units that have ever been placed there to write the volume.
+	// Users are all units that have ever been placed there to write the volume. The unit of an ended
+	// "fleetctl run" stays only until the next user comes.
 	Users []VolumeUser `json:"users"`
 	// Forgotten is set by ForgetVolume, and for the unused copy of a move.
 	// The record remains so that an older pin cannot bring it back.
@@ -121,7 +123,10 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 			if isGivenUp || isNew && slices.ContainsFunc(copies, func(c Volume) bool { return c.Forgotten }) {
 				here.Epoch = epoch.Any
 			}
-			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool { return u.Unit == name && u.Source == v.Source }), user)
+			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool {
+				isPastRun := composefile.MayBeOneOff(u.Unit) && l.members[u.Unit] == nil && u.Free == user.Free
+				return isPastRun || u.Unit == name && u.Source == v.Source
+			}), user)
 			here.Forgotten, here.Application = false, l.applicationOf(*here, m)
 			return copies, nil
 		})

@@ -7,12 +7,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit"
 )
 
 // Enter implements [unit.Enterer]. A unit with several containers needs Command.Container.
 func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]string, error) {
 	q := r.quadlet(name)
+	if c.AsMain && (q == nil || !composefile.MayBeOneOff(name)) {
+		return nil, fmt.Errorf("%s is not a container for one command", name)
+	}
 	if services, ok := r.runner.(unit.Enterer); q == nil && ok {
 		return services.Enter(ctx, name, c)
 	} else if q == nil {
@@ -40,6 +44,12 @@ func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]stri
 		c.Container = "systemd-" + c.Container
 	default:
 		return nil, fmt.Errorf("choose one of the running containers of %s: %s", name, strings.Join(running, ", "))
+	}
+	if c.AsMain {
+		chosen := all[slices.IndexFunc(all, func(found container) bool { return found.Names[0] == c.Container })]
+		if c.Args, err = mainCommand(ctx, chosen, c.Args); err != nil {
+			return nil, err
+		}
 	}
 	argv := []string{"podman", "exec", "--interactive", "--detach-keys=", fmt.Sprint("--tty=", c.Terminal)}
 	for _, text := range c.Env {

@@ -98,7 +98,7 @@ func (q *quadlet) definitionWith(secrets map[string][]byte) string {
 // keepContainer changes the main service of a Compose service in place. It leaves alone a command from a drop-in.
 func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit) error {
 	p := b.Parts[0]
-	if !p.IsComposeService() || p.IsOneOff() || p.Value("Service", "ExecStart") != "" {
+	if !p.IsComposeService() || p.Value("Service", "ExecStart") != "" {
 		q.Input = ""
 		return nil
 	}
@@ -133,6 +133,9 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 		withoutRunFlags(arguments),
 	}
 	stop := program + " stop --ignore " + name
+	if p.IsOneOff() { // it has no second run
+		stop = program + " rm --force --ignore --volumes " + name
+	}
 	options := main.File.Options()
 	for i, o := range options {
 		isRemoval := o.Section == "Service" && strings.HasPrefix(strings.TrimPrefix(o.Value, "-"), program+" rm ")
@@ -145,7 +148,9 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 			options[i].Value = "-" + stop
 		}
 	}
-	options = append(options, unit.Option{Section: "Service", Name: "ExecStopPost", Value: "-" + program + " container cleanup " + name})
+	if !p.IsOneOff() {
+		options = append(options, unit.Option{Section: "Service", Name: "ExecStopPost", Value: "-" + program + " container cleanup " + name})
+	}
 	var err error
 	main.File, err = unit.NewFile(options)
 	return err

@@ -17,9 +17,13 @@ import (
 //   - "help COMMAND" becomes "COMMAND --help", and "--version" becomes "version".
 //   - --l, --f, --A and --h become the full names of the flags. Old scripts use them.
 //   - Arguments of a command that takes none are removed and returned as extra.
+//   - The arguments of "run" stay as they are from the service on.
 func normalize(model *kong.Node, args []string) (normalized, extra []string, err error) {
 	if len(args) > 0 && (args[0] == "--version" || args[0] == "-v") {
 		return []string{"version"}, nil, nil
+	}
+	if protected, isRun := protectCommand(model, args); isRun {
+		return protected, nil, nil
 	}
 	fullNames := map[string]string{"--l": "--full", "--f": "--follow", "--A": "--forward-agent", "--h": "--help"}
 	args = slices.Clone(args)

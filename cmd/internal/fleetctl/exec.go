@@ -31,15 +31,19 @@ func (c *execCmd) Run(ctx context.Context, a *app) error {
 		return exitNoCommand
 	}
 	status, err := c.run(ctx, a)
-	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Message != "" {
-		a.note("Error running the command in %s: %s%s", c.Unit, refusal.Message, a.hintAtWhole(ctx, c.Unit))
-	} else if err != nil && ctx.Err() == nil {
-		a.note("Error running the command in %s: %v", c.Unit, err)
-	}
 	if err != nil {
+		a.noteExecError(ctx, c.Unit, err)
 		return exitNoCommand
 	}
 	return exitCode(status)
+}
+
+func (a *app) noteExecError(ctx context.Context, name string, err error) {
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Message != "" {
+		a.note("Error running the command in %s: %s%s", name, refusal.Message, a.hintAtWhole(ctx, name))
+	} else if ctx.Err() == nil {
+		a.note("Error running the command in %s: %v", name, err)
+	}
 }
 
 func (c *execCmd) run(ctx context.Context, a *app) (status int, err error) {
@@ -55,20 +59,25 @@ func (c *execCmd) run(ctx context.Context, a *app) (status int, err error) {
 		}
 	}
 	name := a.existingName(ctx, c.Unit)
-	if c.TTY {
-		e.Env = []string{"TERM=" + cmp.Or(os.Getenv("TERM"), "xterm")}
+	return a.attach(ctx, e, func(ctx context.Context, e api.Exec) (int, error) { return a.api.Exec(ctx, machine, name, e) })
+}
+
+// attach runs a command, and gives it the terminal of fleetctl if it wants one.
+func (a *app) attach(ctx context.Context, e api.Exec, run func(context.Context, api.Exec) (int, error)) (status int, err error) {
+	if e.Terminal {
+		e.Env = append([]string{"TERM=" + cmp.Or(os.Getenv("TERM"), "xterm")}, e.Env...)
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		e.Window, e.Resized = followWindow(ctx, int(os.Stdout.Fd()))
 	}
-	if fd := int(a.in.Fd()); c.TTY && term.IsTerminal(fd) {
+	if fd := int(a.in.Fd()); e.Terminal && term.IsTerminal(fd) {
 		before, err := term.MakeRaw(fd)
 		if err != nil {
 			return 0, err
 		}
 		defer func() { _ = term.Restore(fd, before) }() // the terminal may be gone
 	}
-	return a.api.Exec(ctx, machine, name, e)
+	return run(ctx, e)
 }
 
 // followWindow returns the size of a terminal, and its later sizes. It polls, because Windows has no signal for them.

@@ -24,10 +24,12 @@ type folderFlags struct {
 	File     []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
 	Env      []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file that wins over .env and the shell."`
 	Dir      string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default with -f: the directory of the first file."`
+
+	services []string // count whatever their profile
 }
 
 func (c *folderFlags) invocation() *compose.Invocation {
-	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env}
+	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env, Services: c.services}
 }
 
 // Validate is called by kong.

@@ -49,6 +49,7 @@ type cli struct {
 	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
 	Journal       journalCmd       `cmd:"" help:"Print the log of units or of an application."`
 	Exec          execCmd          `cmd:"" help:"Run a command in the container or the service of a unit."`
+	RunOnce       runCmd           `cmd:"" name:"run" help:"Run a command in a new container of a Compose service."`
 	Events        eventsCmd        `cmd:"" help:"Show what has happened in the cluster, and why."`
 	Explain       explainCmd       `cmd:"" help:"Explain why units are on their machines, or on none."`
 	Cordon        cordonCmd        `cmd:"" help:"Schedule no new units to machines."`

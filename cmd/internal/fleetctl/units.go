@@ -247,7 +247,7 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	if err != nil || len(units) == 0 {
 		return err
 	}
-	var names, launched []string
+	var names, launched, toLaunch []string
 	for _, u := range units {
 		switch u.DesiredState {
 		case registry.Inactive:
@@ -257,12 +257,17 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 			launched = append(launched, u.Name)
 		}
 		names = append(names, u.Name)
+		stored, _ := u.Stored() // the start reports an invalid file
+		wouldRunTwice := u.DesiredState == registry.Launched && stored.Profile.Compose.MayEnd
+		if !wouldRunTwice {
+			toLaunch = append(toLaunch, u.Name)
+		}
 	}
 	w := &waiter{app: a, attempts: c.BlockAttempts}
 	if err := w.restart(ctx, launched); err != nil {
 		return err
 	}
-	starting, err := launch(ctx, a, names, nil)
+	starting, err := launch(ctx, a, toLaunch, nil)
 	if err != nil {
 		return a.fail("Error starting units: %v", err)
 	}

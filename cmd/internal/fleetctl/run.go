@@ -1,0 +1,132 @@
+package fleetctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/unit"
+)
+
+type runCmd struct {
+	Dir        string   `short:"C" placeholder:"DIR" help:"Directory of the project. Default: the current one, or that of the first file."`
+	File       []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
+	Name       string   `help:"Name of the Compose project, as for apply."`
+	Var        []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file, as --env of apply."`
+	Env        []string `short:"e" sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the command."`
+	User       string   `short:"u" placeholder:"USER[:GROUP]" help:"User of the command."`
+	Workdir    string   `short:"w" placeholder:"DIR" help:"Working directory of the command."`
+	Entrypoint *string  `placeholder:"PROGRAM" help:"Program in place of the entry point; may be empty."`
+	NoDeps     bool     `help:"Do not start the services of depends_on."`
+	TTY        bool     `short:"t" name:"tty" xor:"tty" help:"Give the command a terminal. Default: if fleetctl has one."`
+	NoTTY      bool     `short:"T" name:"no-tty" xor:"tty" help:"Give the command no terminal."`
+
+	// Scripts for Docker have these flags. Both always hold.
+	Rm          bool `hidden:""`
+	Interactive bool `short:"i" hidden:""`
+
+	Service string   `arg:"" help:"Service of the Compose file."`
+	Command []string `arg:"" optional:"" help:"Command and its arguments. Default: the command of the service."`
+}
+
+// Run runs a command in a new container. fleetctl exits with the exit code of the command.
+func (c *runCmd) Run(ctx context.Context, a *app) error {
+	const failure = "Error running the command"
+	command, err := c.command()
+	if err != nil {
+		_ = a.failEach(ctx, failure, err)
+		return exitNoCommand
+	}
+	command.Terminal = c.TTY || !c.NoTTY && isTerminal(a.in) && isTerminal(a.out)
+	e := api.Exec{Command: command, Stdin: a.in, Stdout: a.out, Stderr: a.err}
+	a.out = a.err // only the command writes to the standard output
+	flags := folderFlags{Name: c.Name, Compose: new(true), File: c.File, Env: c.Var, Dir: c.Dir, services: []string{c.Service}}
+	if c.Dir == "" && len(c.File) == 0 {
+		flags.Dir = "."
+	}
+	folder, err := flags.read(ctx, a)
+	if err != nil || a.connect(ctx) != nil {
+		return exitNoCommand
+	}
+	o := deploy.RunOptions{NoDeps: c.NoDeps, User: c.User, WorkingDir: c.Workdir, Wait: deploy.WaitOptions{Report: a.reporter(ctx)}}
+	run, err := deploy.NewRun(ctx, a.api, folder, c.Service, o)
+	if err != nil {
+		_ = a.failEach(ctx, failure, err)
+		return exitNoCommand
+	}
+	status, err := a.attach(ctx, e, run.Exec)
+	if err := run.Close(ctx); err != nil {
+		a.note("WARNING: %s may still run, until its machine removes it: %v", run.Unit, err)
+	}
+	if err != nil {
+		a.noteExecError(ctx, run.Unit, err)
+		return exitNoCommand
+	}
+	return exitCode(status)
+}
+
+func (c *runCmd) command() (unit.Command, error) {
+	command := unit.Command{Args: c.Command, AsMain: c.Entrypoint == nil}
+	for _, text := range c.Env {
+		name, _, hasValue := strings.Cut(text, "=")
+		value, isInShell := os.LookupEnv(name)
+		switch {
+		case name == "":
+			return command, errors.New("--env needs NAME or NAME=VALUE")
+		case hasValue:
+			command.Env = append(command.Env, text)
+		case isInShell:
+			command.Env = append(command.Env, name+"="+value)
+		}
+	}
+	if c.Entrypoint == nil {
+		return command, nil
+	}
+	if strings.ContainsAny(*c.Entrypoint, `"'\`) {
+		return command, fmt.Errorf("--entrypoint takes no quotes: put the arguments after %s", c.Service)
+	}
+	command.Args = append(strings.Fields(*c.Entrypoint), c.Command...)
+	if len(command.Args) == 0 {
+		return command, errors.New("an empty --entrypoint needs a command")
+	}
+	return command, nil
+}
+
+// protectCommand puts "--" before the service in the arguments of "fleetctl run", so that the flags after it belong to
+// the command. It returns false for other commands.
+func protectCommand(model *kong.Node, args []string) ([]string, bool) {
+	at := commandIndex(model, args)
+	if at < 0 {
+		return nil, false
+	}
+	command, err := findCommand(model, args[at])
+	if err != nil || command.Name != "run" {
+		return nil, false
+	}
+	takesValue := func(arg string) bool {
+		return slices.ContainsFunc(slices.Concat(model.Flags, command.Flags), func(f *kong.Flag) bool {
+			isShort := f.Short != 0 && !strings.HasPrefix(arg, "--") && strings.IndexRune(arg, f.Short) == len(arg)-1
+			return !f.IsBool() && (arg == "--"+f.Name || slices.Contains(f.Aliases, arg[min(2, len(arg)):]) || isShort)
+		})
+	}
+	rest := slices.Delete(slices.Clone(args), at, at+1)
+	for i := 0; i < len(rest) && rest[i] != "--"; i++ {
+		if takesValue(rest[i]) && strings.HasPrefix(rest[i], "-") {
+			i++
+		} else if !strings.HasPrefix(rest[i], "-") {
+			if i+1 < len(rest) && rest[i+1] == "--" {
+				rest = slices.Delete(rest, i+1, i+2)
+			}
+			rest = slices.Insert(rest, i, "--")
+			break
+		}
+	}
+	return append([]string{command.Name}, rest...), true
+}

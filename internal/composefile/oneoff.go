@@ -1,0 +1,15 @@
+package composefile
+
+import (
+	"crypto/rand"
+	"regexp"
+	"strings"
+)
+
+// OneOffStem returns a new name, without its suffix, for the unit of "fleetctl run".
+func OneOffStem(service string) string { return service + "-run-" + strings.ToLower(rand.Text()[:8]) }
+
+var oneOffName = regexp.MustCompile(`-run-[a-z2-7]{8}\.container$`)
+
+// MayBeOneOff reports whether the name of a unit could be from OneOffStem.
+func MayBeOneOff(name string) bool { return oneOffName.MatchString(name) }

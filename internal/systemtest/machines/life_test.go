@@ -1,0 +1,65 @@
+//go:build linux
+
+package machines_test
+
+import "testing"
+
+func TestComposeServicesWaitAndEndAsOnDocker(t *testing.T) {
+	s := bootSite(t, 1, calm)
+	run(t, s.machines[0], "touch /var/log/runs && /root/strake up")
+	transcript(t, s.unpack("life.txtar"), `
+$ fleetctl apply ends && strake status && grep -v 'perms\|retried' /var/log/runs | xargs && fleetctl apply ends
+^db ready migrate app$
+^Nothing to change$
+$ fleetctl restart ends-retried.container && fleetctl start ends-retried.container
+$ grep -c perms /var/log/runs; grep -c retried /var/log/runs; : >/var/log/runs; podman kill ends-db-1 >/dev/null
+\A1\n3\n\z
+$ eventually grep -q ready /var/log/runs && strake status
+$ fleetctl stop ends-db.container && curl -s 10.77.0.1:8080 && fleetctl start ends-db.container
+^ok$
+$ eventually strake status >/dev/null && xargs </var/log/runs
+\Adb ready db ready\n\z
+$ : >/var/log/runs; echo FAULT=1 >ends/.env; ! fleetctl apply ends && rm ends/.env
+rollout of ends-migrate.container failed
+$ eventually fleetctl status --cluster | grep -q 'ends-migrate.*previous file' && curl -s 10.77.0.1:8080 && grep -v perms /var/log/runs
+# The old application has not stopped, and the old migration has not run again.
+\Aok\nmigrate\n\z
+$ : >/var/log/runs; ! fleetctl apply fails
+unit fails-seed.container .*is failed \(exit-code\)
+unit fails-site.container .*has ended
+$ eventually systemctl is-failed -q fails-thrice && ! strake status
+$ sleep 6; sort /var/log/runs | xargs
+\Aseed site thrice thrice thrice\n\z`)
+}
+
+func TestRunGivesACommandANewContainerOfAService(t *testing.T) {
+	s := bootSite(t, 2, calm)
+	run(t, s.machines[0], "/root/strake up")
+	s.join(s.machines[1], s.machines[0])
+	m := s.unpack("life.txtar")
+	transcript(t, m, `
+$ cd setup; echo typed | fleetctl run --rm -e MORE=more app sh -c 'busybox cat >/state/index.html; echo $MORE $(wget -qO - http://db/) "$@"; exit 3' - --f -- -x 2>../errors; echo $?
+\Amore ok --f -- -x\n3\n\z
+$ grep entry errors; fleetctl list-unit-files --no-legend --fields=unit,dstate; fleetctl volume list
+^entry 5% hello$
+^setup-db.container\s+launched\nsetup-front.container\s+loaded\n[^s]
+^setup_state\s+m2
+$ fleetctl apply setup && curl -s 10.77.0.2:8080
+^typed$
+$ fleetctl run -C setup tool 2>/dev/null && fleetctl run -C setup -t --no-deps -u 7 -w /www --entrypoint= app sh -c 'test -t 0 && busybox id -u && pwd'
+\Atyped$
+7\r\n/www\r\n\z
+$ fleetctl run -C setup none; echo $?
+no.* service.*none|none.*service
+^255$
+$ (exec fleetctl run -C setup app sh -c 'echo up; exec busybox sleep 1000' >out 2>&1 </dev/null) & echo $! >pid
+$ eventually grep -qx up out
+$ fleetctl apply --prune setup && curl -s 10.77.0.2:8080 && kill -9 $(cat pid)
+^Nothing to change\ntyped\n\z
+$ eventually ! fleetctl list-units | grep -e -run- && strake status`)
+	write(t, m, "/root/granted", "#!/bin/bash\nFLEETCTL_ENDPOINT=https://10.77.0.1:49153 FLEETCTL_TOKEN_FILE=/root/$1 exec -a fleetctl /root/strake run -C setup tool\n")
+	transcript(t, m, `
+$ for role in admin operate; do strake grant add $role --role $role >$role 2>/dev/null; bash granted $role; echo $?; done
+^typed\n0\n.*needs the role admin.*\n255$`)
+	awaitOutput(t, s.machines[1], "podman ps -a --format '{{.Names}}' | sort | xargs", "setup-app-1 setup-db-1 setup-front-1")
+}
