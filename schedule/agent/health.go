@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -117,13 +118,22 @@ func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, ti
 
 // checkServed adds to a check, which may be nil, that the targets take connections at the address that the
 // other machines use. A costly check keeps the pace of other units while it passes.
+//
+// A Compose file often publishes a port that its program does not use. So one open port is enough for the Expose= of
+// such a service.
 func (h *healthChecks) checkServed(u registry.Unit, check func(context.Context) error) func(context.Context) error {
 	var passed time.Time
 	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
 	isProxy := u.File.Value("X-Strake", "Command") == "https"
+	isCompose := u.File.Value(composefile.Section, "Service") != ""
 	return func(ctx context.Context) error {
+		closed := 0
 		for _, r := range routes {
 			conn, err := h.dial(ctx, "tcp", h.backendOf(r).String())
+			if isOptional := isCompose && r.Host == "" && closed+1 < len(routes); err != nil && isOptional {
+				closed++
+				continue
+			}
 			if err != nil {
 				return fmt.Errorf("health check failed: other machines cannot connect; check the port, and listen on all addresses: %w", err)
 			}

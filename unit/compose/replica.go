@@ -110,6 +110,7 @@ func (s service) replicaPorts() []types.ServicePortConfig {
 		_, errRange := fmt.Sscanf(p.Published, "%d-%d", &first, &last)
 		switch {
 		case s.c.GetScale() == 1:
+			s.warnAboutMesh(p)
 		case isBalanced(s.c, p):
 			ports[i].Published = s.ownPort(p.Published)
 			s.add("ports", "X-Fleet.Expose", p.Published+":"+ports[i].Published)
@@ -123,6 +124,15 @@ func (s service) replicaPorts() []types.ServicePortConfig {
 		}
 	}
 	return ports
+}
+
+// warnAboutMesh names a port that all machines would have in a Swarm.
+func (s service) warnAboutMesh(p types.ServicePortConfig) {
+	isServed := s.fleetOption(s.c.Name, "Host") != nil || s.fleetOption(s.c.Name, "Expose") != nil
+	isIngress := p.Mode != "host" && p.HostIP == "" && holdsPort(s.c, p)
+	if isForSwarm(s.c) && !isGlobal(s.c) && isIngress && !isServed {
+		s.note("ports", "with one replica, only its machine answers at its ports: for one address, add Host or Expose to x-fleet")
+	}
 }
 
 // routeTarget matches a word of Host= or Expose= that ends in a target.

@@ -107,6 +107,9 @@ func (s service) addNames() types.ServiceConfig {
 	} else {
 		flag(s.file, "mac_address", "--mac-address", s.c.MacAddress)
 	}
+	if s.c.DomainName != "" {
+		s.note("domainname", "it has no effect, because Podman cannot set it: write the full name into hostname")
+	}
 	for _, link := range s.c.ExternalLinks {
 		if name, alias, _ := strings.Cut(link, ":"); alias != "" && alias != name {
 			s.refuse("external_links", "another container cannot get the name %s here: give it that alias on a common network", alias)
@@ -235,9 +238,6 @@ func (s service) addPermissions() {
 	sysctls := map[string]string{}
 	if c.NetworkMode == "" || c.NetworkMode == "bridge" { // Docker lets each user of a container listen on port 80
 		sysctls["net.ipv4.ip_unprivileged_port_start"] = "0"
-	}
-	if c.DomainName != "" {
-		sysctls["kernel.domainname"] = c.DomainName
 	}
 	maps.Copy(sysctls, c.Sysctls)
 	s.assign("sysctls", "Sysctl", sysctls)
