@@ -15,6 +15,7 @@ const (
 	maxDepth  = 100
 	maxValues = 100_000
 	maxBytes  = 32 << 20
+	maxKeys   = 5000 // of one mapping; the reader compares each with all others
 	// maxMarks limits the characters that can begin a value. The parser builds all values before they can be counted.
 	maxMarks = 4 * maxValues
 )
@@ -107,6 +108,8 @@ func (c *counter) add(n *yaml.Node, depth, aliasLine int) error {
 		return &Error{line, errDepth.Error() + cause}
 	case c.values > maxValues:
 		return &Error{line, fmt.Sprintf("the YAML has more than %d values%s", maxValues, cause)}
+	case n.Kind == yaml.MappingNode && len(n.Content) > 2*maxKeys:
+		return &Error{line, fmt.Sprintf("a mapping of the YAML has more than %d keys", maxKeys)}
 	case c.bytes > maxBytes:
 		return &Error{line, fmt.Sprintf("the YAML has more than %d bytes%s", maxBytes, cause)}
 	case n.Alias != nil && c.followsAliases:

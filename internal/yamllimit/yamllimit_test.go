@@ -21,6 +21,7 @@ func TestExtremeTextsAreRefusedWithTheirLine(t *testing.T) {
 		"block":     {"a:\n" + strings.Repeat("- ", 9000) + "x", "line 2: the YAML is nested more than 100 levels deep"},
 		"list":      {"a: b\nc: [" + strings.Repeat("x,", 2<<20) + "]", "line 2: the YAML has more than 100000 values"},
 		"documents": {strings.Repeat("--- [x, x, x]\n", 20_001), "line 20001: the YAML has more than 100000 values"},
+		"keys":      {"a:\n" + strings.Repeat("  b: c\n", 5001), "line 2: a mapping of the YAML has more than 5000 keys"},
 		"bomb":      {bomb, "line 5: the YAML has more than 100000 values with its aliases"},
 		"circle":    {"a: &a [*a]", "line 1: the YAML is nested more than 100 levels deep with its aliases"},
 		"copies":    {"a: &a " + strings.Repeat("x", 1<<20) + "\nb: [" + strings.Repeat("*a,", 99) + "]", "line 2: the YAML has more than 33554432 bytes with its aliases"},

@@ -170,7 +170,7 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 	at := []string{"services", service.Name, "env_file"}
 	for i, f := range service.EnvFiles {
 		name := path.Clean(s.insideFolder(s.localPath(filepath.ToSlash(f.Path))))
-		text, err := s.readFile(name)
+		text, err := s.readEnvFile(name)
 		if err != nil && (bool(f.Required) || !errors.Is(err, fs.ErrNotExist)) {
 			s.fail(at, "%v", err)
 			return service
@@ -186,6 +186,15 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 		return service
 	}
 	return alone.Services[""]
+}
+
+// readEnvFile refuses lines that end with CR alone. The parser would take them all as the value of the first.
+func (s *sources) readEnvFile(name string) ([]byte, error) {
+	text, err := s.readFile(name)
+	if lines := bytes.TrimSpace(text); bytes.ContainsRune(lines, '\r') && !bytes.ContainsRune(lines, '\n') {
+		return nil, fmt.Errorf("%s: line 1: the lines end with CR alone: save the file with LF or CRLF", name)
+	}
+	return text, err
 }
 
 // takeVariablesOf takes the variables of the shell that an env file names. The loader parses the file afterwards,

@@ -76,7 +76,7 @@ func (s *sources) readVariables() (err error) {
 	if info, err := fs.Stat(s.dir, ".env"); errors.Is(err, fs.ErrNotExist) || err == nil && info.IsDir() {
 		return nil
 	}
-	text, err := s.readFile(".env")
+	text, err := s.readEnvFile(".env")
 	if err != nil {
 		return err
 	}

@@ -90,3 +90,14 @@ func TestExtremeYAMLIsRefusedInEachFile(t *testing.T) {
 	_, err := compose.Load(t.Context(), write(t, "compose.yaml", "include: [deep.yaml]", "deep.yaml", deep), compose.Options{})
 	wantLines(t, fmt.Sprint(err), "compose.yaml: line 1: deep.yaml: line 2: the YAML is nested more than 100 levels deep")
 }
+
+func TestAnInvisibleMistakeIsNamed(t *testing.T) {
+	for want, files := range map[string][]string{
+		"line 2 is indented with a tab, and YAML needs spaces":                     {"compose.yaml", "services:\n\tweb: {image: web}"},
+		"line 3 has a no-break space, as text from a web page can":                 {"compose.yaml", "services:\n  web:\n    image:\u00a0web\n    user: ann"},
+		".env: line 1: the lines end with CR alone: save the file with LF or CRLF": {"compose.yaml", "services: {web: {image: web}}", ".env", "A=1\rB=2\r"},
+	} {
+		_, err := compose.Load(t.Context(), write(t, files...), compose.Options{})
+		wantLines(t, fmt.Sprint(err), want)
+	}
+}

@@ -80,13 +80,31 @@ func (s *sources) read(name, base string) error {
 			err = root.Decode(&values) // refuses the anchors that would lead lookup in a circle
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
+			return fmt.Errorf("%s: %w%s", name, err, invisibleCause(text, err))
 		}
 		s.documents = append(s.documents, document{name, root.Content[0]})
 		if err := s.readReferences(document{name, root.Content[0]}, base); err != nil {
 			return err
 		}
 	}
+}
+
+// invisibleCause explains a mistake in the syntax that an editor does not show. The parser may notice it a line later.
+func invisibleCause(text []byte, err error) string {
+	at, ok := errors.AsType[*yaml.LoadError](err)
+	if !ok {
+		return ""
+	}
+	for i, line := range strings.Split(string(text), "\n") {
+		isNear := i+1 == at.Mark.Line || i+2 == at.Mark.Line
+		switch {
+		case isNear && strings.HasPrefix(strings.TrimLeft(line, " "), "\t"):
+			return fmt.Sprintf(": line %d is indented with a tab, and YAML needs spaces", i+1)
+		case isNear && strings.Contains(line, "\u00a0"):
+			return fmt.Sprintf(": line %d has a no-break space, as text from a web page can", i+1)
+		}
+	}
+	return ""
 }
 
 func (s *sources) readReferences(d document, base string) (err error) {
