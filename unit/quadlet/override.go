@@ -8,7 +8,16 @@ import (
 )
 
 // overrideText is a containers.conf(5) for the services of Compose. It has a place for the directory of the hooks.
-const overrideText = `[engine]
+//
+// The capabilities are those of Docker. AddCapability= would not do: Podman gives an added capability also to a user
+// who is not root.
+const overrideText = `[containers]
+default_capabilities = [
+  "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD",
+  "NET_BIND_SERVICE", "NET_RAW", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
+]
+
+[engine]
 hooks_dir = [%q, {append = true}]
 `
 
