@@ -130,7 +130,8 @@ func dataMounts(name string, f *unit.File) map[string]string {
 func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) {
 	for _, u := range units {
 		old := c.units[u.Name].File
-		haveFilesChanged := shell.HasChosenFiles || shell.MayChooseFiles && old.Value(composefile.Section, filesMark) != ""
+		lacksFiles := shell.MayChooseFiles && old.Value(composefile.Section, filesMark) != ""
+		haveFilesChanged := shell.HasChosenFiles || lacksFiles
 		open := shell.Mounts[u.Name]
 		if len(open) == 0 && !haveFilesChanged {
 			continue
@@ -164,9 +165,9 @@ func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []s
 	for _, name := range leftovers {
 		file := c.units[name].File
 		first := unit.Name(name).Prefix() + ".container"
-		isReplica := file.Value(composefile.Section, "Replica") != ""
+		isExtra := file.Value(composefile.Section, "Replica") != "" && f.has(first)
 		isIdle := slices.Contains(f.project.Idle, first) && composefile.IsService(file.Values("Container", "Label"))
-		if isIdle || isReplica && f.has(first) {
+		if isIdle || isExtra {
 			surplus = append(surplus, name)
 		} else {
 			others = append(others, name)

@@ -87,9 +87,10 @@ func (c cluster) otherOwnerOf(secret string, f Folder, id identity) string {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		u, application := c.units[name], c.applicationOf(name)
 		isOfProject := u.File.Value(composefile.Section, "Project") == f.project.Name
+		isOfApplication := application != "" && id.same[application]
 		switch {
 		case !slices.Contains(slices.Concat(u.Options.Secrets, u.Profile.Secrets), secret):
-		case f.has(name) || isOfProject || application != "" && id.same[application]:
+		case f.has(name) || isOfProject || isOfApplication:
 			isUsed = true
 		default:
 			return name + " of another application uses it"

@@ -51,7 +51,8 @@ const maxGPUs = 64
 func (s service) addGPUs(origin from, requests []types.DeviceRequest) {
 	var names []string
 	for _, r := range requests {
-		isNVIDIA := r.Driver == "nvidia" || r.Driver == "" && (r.Capabilities == nil || slices.Contains(r.Capabilities, "gpu"))
+		isGPU := r.Capabilities == nil || slices.Contains(r.Capabilities, "gpu")
+		isNVIDIA := r.Driver == "nvidia" || r.Driver == "" && isGPU
 		switch {
 		case r.Driver == "cdi":
 			names = distinct.Append(names, r.IDs...)

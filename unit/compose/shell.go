@@ -110,7 +110,9 @@ func (s *sources) readVariables() (err error) {
 func (s *sources) variable(name string) (value string, isSet bool) {
 	inShell, hasShell := s.shell[name]
 	_, isGiven := s.given[name]
-	if inFile, ok := s.written[name]; ok && hasShell && inFile != inShell && !isGiven && !s.derived[name] {
+	inFile, isWritten := s.written[name]
+	differs := isWritten && hasShell && inFile != inShell
+	if differs && !isGiven && !s.derived[name] {
 		s.warnings = distinct.Append(s.warnings, fmt.Sprintf(".env: %s has another value in the shell, and .env wins: to use that of the shell, add --env %[1]s", name))
 	}
 	if value, isSet = s.variables[name]; isSet || !hasShell {
