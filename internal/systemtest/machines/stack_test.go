@@ -11,8 +11,8 @@ func TestAStackScalesAndGetsItsSecrets(t *testing.T) {
 $ N=1 fleetctl apply -f shop/stack.yml
 ^Variables from the shell: N$
 ^store the new secret shop_key from ./key.txt$
-$ podman exec shop-db-1 sh -c 'echo kept >/www/row; busybox cat /run/secrets/key /app.conf /dev/shm/started; busybox touch /tmp/file 2>&1; ping -qc 1 127.0.0.1'
-\Ahunter1\nversion 1\nhook\ntouch: /tmp/file: Read-only file system\nPING
+$ podman exec shop-db-1 sh -c 'echo kept >/www/row; busybox cat /run/secrets/key /app.conf /dev/shm/started; busybox touch /run/file 2>&1; ping -qc 1 127.0.0.1'
+\Ahunter1\nversion 1\nhook\ntouch: /run/file: Read-only file system\nPING
 $ podman exec shop-db-1 busybox grep CapEff /proc/1/status; podman exec -u 1000 shop-db-1 busybox grep CapEff /proc/self/status; podman exec shop-agent-1 busybox grep CapBnd /proc/1/status
 # Root has the capabilities of Docker. Another user has none, and cap_drop wins.
 \ACapEff:\t00000000a80425fb\nCapEff:\t0{16}\nCapBnd:\t0{16}\n\z
