@@ -82,7 +82,8 @@ func (r *reconciler) lookAt(ctx context.Context, name string, u *remoteUnit) *re
 		u.last.unit = registry.Unit{Name: name, DesiredState: registry.Launched}
 		u.last.verdict.Kind = registry.Starting
 	}
-	if r.alone || u.pending == nil && !r.isPast(u.last.begun.Add(remoteDelay)) {
+	isDue := u.pending != nil || r.isPast(u.last.begun.Add(remoteDelay))
+	if r.alone || !isDue {
 		return u
 	}
 	if u.pending == nil {
@@ -116,7 +117,8 @@ func (l *remoteLook) read(ctx context.Context, reg *registry.Registry, name stri
 	l.unit = u
 	l.verdict = registry.Verdict{Kind: registry.Starting}
 	for _, s := range states {
-		if (s.Machine == u.Machine || u.Global()) && !trial.Works(l.verdict) {
+		counts := s.Machine == u.Machine || u.Global()
+		if counts && !trial.Works(l.verdict) {
 			l.verdict = registry.Judge(u, s, "")
 		}
 	}

@@ -222,7 +222,8 @@ func (c *healthCheck) set(result string, changed chan<- struct{}) {
 	defer c.mu.Unlock()
 	checked := c.checked || !c.isPatient || result == registry.Healthy
 	if c.result != result || c.checked != checked {
-		c.result, c.checked = result, checked
+		c.result = result
+		c.checked = checked
 		wait.Notify(changed)
 	}
 }

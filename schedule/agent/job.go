@@ -88,6 +88,9 @@ func (js *jobs) update(ctx context.Context, desired map[string]desiredUnit, actu
 		if (u.Profile.Job || js.stampFile(u) != "") && !u.Global() && !u.Held && actual[name].Hash == u.Hash {
 			js.job(u)
 		}
+		if u.paused && hasEndings(u) { // an undo changes its file while it is unloaded
+			js.job(u)
+		}
 	}
 	for key, j := range js.byKey {
 		s, now := actual[j.Name], desired[j.Name]

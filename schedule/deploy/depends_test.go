@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/compose"
 )
 
@@ -85,7 +86,7 @@ func (w *world) end(service, active, result string) {
 const migratedShop = `
   db: {image: db:1, healthcheck: {test: ok}, labels: [model.Check=1, model.WarmUp=20s]}
   migrate: {image: migrate:1, labels: [model.RunTime=10s], depends_on: {db: {condition: service_healthy}}}
-  app: {image: app:1, restart: always, depends_on: {migrate: {condition: service_completed_successfully}, db: {condition: service_healthy}}}
+  app: {image: app:1, restart: always, depends_on: {migrate: {condition: service_completed_successfully}}}
   web: {image: web:1, restart: always, depends_on: [app]}
 `
 
@@ -181,7 +182,12 @@ func TestNoTimeLimitKillsAFirstStart(t *testing.T) {
 			time.Sleep(2 * time.Minute)
 			w.wantServices(fmt.Sprint("db working ", i+1), fmt.Sprint("app working ", i+1))
 		}
-		limited := strings.Replace(services, "db:1", "db:3, x-fleet: {HealthTimeout: 1min}", 1)
+		w.want(w.up(strings.ReplaceAll(services, ":1", ":never")), ".*has not become healthy.*")
+		corrected := strings.NewReplacer(":1", ":3", "WarmUp=20m", "WarmUp=1s").Replace(services)
+		w.want(w.up(corrected), "<nil>")
+		w.wantServices("db working 4", "app working 3")
+
+		limited := strings.Replace(services, "db:1", "db:4, x-fleet: {HealthTimeout: 1min}", 1)
 		w.want(w.up(limited), "rollout of shop-db.container failed.*")
 	})
 }
@@ -253,4 +259,15 @@ func TestNoRulePartsAServiceFromItsDependsOn(t *testing.T) {
 		}
 		w.want(fmt.Sprint(problems), ".*shop-web.container and shop-db.container need one machine.*")
 	})
+}
+
+func TestAnOlderClusterRefusesOnlyConditions(t *testing.T) {
+	for dependsOn, want := range map[string]string{
+		"[db]":                               "<nil>",
+		"{db: {condition: service_healthy}}": ".*depends_on needs cluster level 6, and the cluster has 5.*",
+	} {
+		w := &world{T: t}
+		app := w.project("\n  db: {image: db}\n  app: {image: app, depends_on: " + dependsOn + "}").Units[0]
+		w.want(unit.CheckLevel(app.File, 5), want)
+	}
 }

@@ -19,7 +19,8 @@ func (p *Plan) repeatFinished(units []registry.Unit, status api.Status) {
 	}
 	isDue := func(u registry.Unit) bool {
 		s := status.Units[u.Name]
-		if !u.Profile.Compose.MayEnd || u.DesiredState != registry.Launched || s.Verdict.Kind != registry.Finished || hasChange(u) {
+		isDone := u.Profile.Compose.MayEnd && s.Verdict.Kind == registry.Finished
+		if !isDone || u.DesiredState != registry.Launched || hasChange(u) {
 			return false
 		}
 		mayBeServer := !u.Profile.Oneshot && s.LastRun.Finished.Sub(s.LastRun.Started) > trial.DefaultGrace

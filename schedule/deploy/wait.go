@@ -267,7 +267,8 @@ func findSlowStart(s api.Status, names []string) *UnitError {
 			if r.Unit != name || !r.Unfinished() {
 				return false
 			}
-			return r.State != registry.RolloutUpdating || !u.Global && r.Hash != u.Hash
+			hasNewFile := u.Global || r.Hash == u.Hash
+			return r.State != registry.RolloutUpdating || !hasNewFile
 		})
 		if u.Verdict.Code == code.UnitSlowStart && !isReplaced {
 			return &UnitError{Unit: name, Verdict: u.Verdict}

@@ -12,7 +12,10 @@ import (
 // awaited returns why the next file of a Compose service could not start now.
 func (r *rollouts) awaited(next registry.Unit) depends.Obstacle {
 	return depends.Check(next.Profile.Compose, func(d unit.Dependency) (registry.Unit, registry.Verdict) {
-		other, _ := r.cache.Unit(d.Unit)
+		var other registry.Unit // the cache may be ahead of the layout
+		if i := slices.IndexFunc(r.units, func(u registry.Unit) bool { return u.Name == d.Unit }); i >= 0 {
+			other = r.units[i]
+		}
 		verdicts := r.layout.Judge(d.Unit, r.cache.States(d.Unit))
 		return other, verdicts[max(0, slices.IndexFunc(verdicts, trial.Works))]
 	})

@@ -40,7 +40,8 @@ func (s service) addDependencies() {
 			s.add(origin, "Unit.Requires", stems[0]+".service")
 		}
 		// After= also orders the stops. But it waits for the end of a start, which is too late for service_started.
-		isOrdered := awaited.Ready || sharesNamespace || !s.isJob(name) && !s.isAwaited(name, types.ServiceConditionHealthy)
+		startsSlowly := s.isJob(name) || s.isAwaited(name, types.ServiceConditionHealthy)
+		isOrdered := awaited.Ready || sharesNamespace || !startsSlowly
 		for _, stem := range stems {
 			if isOrdered {
 				s.add(origin, "Unit.After", stem+".service")
@@ -112,8 +113,12 @@ func (s service) addLife() {
 func (s service) addRestart(isJob bool) (isEndless bool) {
 	policy, number, hasNumber := strings.Cut(s.c.Restart, ":")
 	retries, err := strconv.ParseUint(number, 10, 31)
+	isValid := slices.Contains([]string{"", "no", "always", "unless-stopped", "on-failure"}, policy)
+	if hasNumber {
+		isValid = policy == "on-failure" && err == nil
+	}
 	switch {
-	case hasNumber && (policy != "on-failure" || err != nil), !slices.Contains([]string{"", "no", "always", "unless-stopped", "on-failure"}, policy):
+	case !isValid:
 		s.refuse("restart", "%q is not no, always, unless-stopped, on-failure or on-failure:NUMBER", s.c.Restart)
 		return false
 	case policy == "":

@@ -44,7 +44,8 @@ func (c *runCmd) Run(ctx context.Context, a *app) error {
 		_ = a.failEach(ctx, failure, err)
 		return exitNoCommand
 	}
-	command.Terminal = c.TTY || !c.NoTTY && isTerminal(a.in) && isTerminal(a.out)
+	hasTerminal := isTerminal(a.in) && isTerminal(a.out)
+	command.Terminal = c.TTY || hasTerminal && !c.NoTTY
 	e := api.Exec{Command: command, Stdin: a.in, Stdout: a.out, Stderr: a.err}
 	a.out = a.err // only the command writes to the standard output
 	flags := folderFlags{Name: c.Name, Compose: new(true), File: c.File, Env: c.Var, Dir: c.Dir, services: []string{c.Service}}
@@ -112,20 +113,26 @@ func protectCommand(model *kong.Node, args []string) ([]string, bool) {
 	}
 	takesValue := func(arg string) bool {
 		return slices.ContainsFunc(slices.Concat(model.Flags, command.Flags), func(f *kong.Flag) bool {
-			isShort := f.Short != 0 && !strings.HasPrefix(arg, "--") && strings.IndexRune(arg, f.Short) == len(arg)-1
-			return !f.IsBool() && (arg == "--"+f.Name || slices.Contains(f.Aliases, arg[min(2, len(arg)):]) || isShort)
+			if f.IsBool() {
+				return false
+			}
+			if name, isLong := strings.CutPrefix(arg, "--"); isLong {
+				return name == f.Name || slices.Contains(f.Aliases, name)
+			}
+			return strings.TrimLeft(arg, "-itT") == string(f.Short) // switches may come first
 		})
 	}
 	rest := slices.Delete(slices.Clone(args), at, at+1)
 	for i := 0; i < len(rest) && rest[i] != "--"; i++ {
-		if takesValue(rest[i]) && strings.HasPrefix(rest[i], "-") {
-			i++
-		} else if !strings.HasPrefix(rest[i], "-") {
+		if !strings.HasPrefix(rest[i], "-") {
 			if i+1 < len(rest) && rest[i+1] == "--" {
 				rest = slices.Delete(rest, i+1, i+2)
 			}
 			rest = slices.Insert(rest, i, "--")
 			break
+		}
+		if takesValue(rest[i]) {
+			i++
 		}
 	}
 	return append([]string{command.Name}, rest...), true

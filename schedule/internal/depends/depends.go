@@ -3,6 +3,9 @@
 package depends
 
 import (
+	"slices"
+
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -43,9 +46,20 @@ func (o Obstacle) String() string { return "waits for " + o.Unit + ", which " + 
 type Lookup func(unit.Dependency) (registry.Unit, registry.Verdict)
 
 // Check returns the first fault, or else the first obstacle.
+//
+// A job that is done does not run again after a reboot, so its own conditions count in its place, as optional ones.
+// Otherwise an application that waits only for its migration would start before its database.
 func Check(s unit.ComposeService, lookup Lookup) (first Obstacle) {
-	for _, d := range s.DependsOn {
+	all := slices.Clone(s.DependsOn)
+	for i := 0; i < len(all); i++ {
+		d := all[i]
 		other, v := lookup(d)
+		if v.Kind == registry.Finished {
+			for _, inherited := range other.Profile.Compose.DependsOn {
+				inherited.Optional = true
+				all = distinct.Append(all, inherited)
+			}
+		}
 		o := Obstacle{Unit: d.Unit, Reason: whyWait(d, other, v)}
 		switch {
 		case o.Reason == "", o.IsFault() && d.Optional:
