@@ -3,6 +3,7 @@ package lastlines
 
 import (
 	"iter"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -12,13 +13,18 @@ const Searched = 100
 
 const shown = 10
 
+// killedHelper matches systemd's line for each process that is left after the main one. They would push the reason out.
+var killedHelper = regexp.MustCompile(`^\S+\.service: Killing process \d+ `)
+
 // Select returns the last ten lines. Podman's last error comes first if the lines of systemd have pushed it out.
 func Select[Entry any](journal iter.Seq2[Entry, error], message func(Entry) string) (lines []string, err error) {
 	for e, failed := range journal {
 		if err = failed; err != nil {
 			break
 		}
-		lines = append(lines, message(e))
+		if line := message(e); !killedHelper.MatchString(line) {
+			lines = append(lines, line)
+		}
 	}
 	first := max(0, len(lines)-shown)
 	for i, line := range slices.Backward(lines) {
