@@ -111,6 +111,9 @@ func (c *Config) open(dir string, readOnly bool) (db *DB, meta Meta, err error) 
 	if c.CacheBytes == 0 && !readOnly {
 		db.sizer = &sizer{}
 	}
+	if err := db.checkBlobFiles(); err != nil {
+		return nil, meta, err
+	}
 	if db.DB, err = db.openPebble(readOnly); err != nil {
 		return nil, meta, db.failure.or(openError(db.fs, dir, err))
 	}
@@ -184,7 +187,7 @@ func (c *Config) guardedFS(f *failure) vfs.FS {
 	if c.InMemory {
 		fsys = vfs.NewMem()
 	}
-	return pebbleguard.Wrap(linkFS{fsys}, f.report)
+	return blobFS{pebbleguard.Wrap(linkFS{fsys}, f.report), f}
 }
 
 // options returns the Pebble options. They disable the write-ahead log, since raft applies

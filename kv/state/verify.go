@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"hash"
 	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -170,6 +172,11 @@ func damage(err error) error {
 func checkpointError(err error) error {
 	if record.IsInvalidRecord(err) {
 		return damage(fmt.Errorf("MANIFEST: %w", err))
+	}
+	if link, ok := errors.AsType[*os.LinkError](err); ok {
+		if _, err := os.Stat(link.Old); errors.Is(err, fs.ErrNotExist) { // Pebble deletes no file during a checkpoint
+			return damage(fmt.Errorf("%s is missing", filepath.Base(link.Old)))
+		}
 	}
 	return asDamage(err)
 }
