@@ -239,7 +239,8 @@ func extract(r io.Reader, path string) (crc uint32, err error) {
 //
 // Recover applies the whole log, since the member cannot tell which of the last entries
 // were committed. So it keeps every acknowledged command that this member has, and may apply
-// commands whose callers got an error.
+// commands whose callers got an error. It fails with ErrNotCaughtUp for a new member that lacks
+// commands from before it joined.
 //
 // It uses Dir, Name, URLs, StateMachine, Levels, Log and FS of cfg, and closes StateMachine and Log.
 // The state machine must be a Snapshotter. After an error or a crash call it again.
@@ -276,8 +277,13 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 	if err := checkMark(cfg); err != nil {
 		return err
 	}
-	if _, err := readIdentity(cfg); errors.Is(err, ErrLevel) { // a missing or damaged one is replaced
+	old, err := readIdentity(cfg)
+	if errors.Is(err, ErrLevel) { // a missing or damaged one is replaced
 		return err
+	}
+	joinedAt := uint64(0)
+	if err == nil {
+		joinedAt = old.SeedsIndex
 	}
 	cur, err := loadCurrent(cfg.FS, cfg.Dir)
 	if err != nil {
@@ -290,6 +296,9 @@ func recoverDir(ctx context.Context, cfg *Config) error {
 	last, err := applyLog(ctx, cfg, cur, &pos)
 	if err != nil {
 		return err
+	}
+	if pos.Index < joinedAt {
+		return fmt.Errorf("%w: it has %d of the %d log entries from before it joined; use another member", ErrNotCaughtUp, pos.Index, joinedAt)
 	}
 	id, err := newCluster(cfg, level)
 	if err != nil {

@@ -154,7 +154,8 @@ func (c *Config) copyOnce(ctx context.Context, from string) (retry bool, err err
 		return true, err
 	}
 	err = raftstore.Recover(ctx, offline)
-	return !errors.Is(err, raftstore.ErrLevel), err
+	isFinal := errors.Is(err, raftstore.ErrLevel) || errors.Is(err, raftstore.ErrNotCaughtUp)
+	return !isFinal, err
 }
 
 // Backup writes a backup of the member in the data directory `from` to w. The member may
