@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/code"
@@ -67,8 +68,9 @@ func (cmd recoverCmd) Run(ctx context.Context, c *node.Client) error {
 // printLosses prints what the source of a recovery says about its damaged data.
 func printLosses(ctx context.Context, c *node.Client, source trust.Machine) error {
 	s, err := c.Status(ctx)
-	for _, w := range s.Warnings {
-		if w.Code == code.StoreReplaced && w.Machine == source.Name {
+	for _, w := range slices.Concat(s.Problems, s.Warnings) {
+		isAboutData := w.Code == code.StoreReplaced || w.Code == code.StoreSalvaged
+		if isAboutData && w.Machine == source.Name {
 			fmt.Printf("Warning: %s\n  %s\n", terminal.Cell(w.What), terminal.Cell(w.Advice))
 		}
 	}

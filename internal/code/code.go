@@ -32,6 +32,7 @@ const (
 	StoreDamaged     = "store-damaged"
 	StoreDiffers     = "store-differs"
 	StoreReplaced    = "store-replaced"
+	StoreSalvaged    = "store-salvaged"
 	StoreUnverified  = "store-unverified"
 	V3Corrupt        = "v3-corrupt"
 	V3Full           = "v3-full"

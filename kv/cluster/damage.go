@@ -3,6 +3,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/cause"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/kv/member"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/raftstore"
 )
@@ -62,7 +64,7 @@ func (c *controller) noteStart(ctx context.Context, err error) {
 		return
 	}
 	if !isDamage(err) {
-		c.damage.Store(nil)
+		c.forgetDamage()
 		return
 	}
 	err = cause.Innermost(err, raftstore.ErrCorrupt)
@@ -101,8 +103,52 @@ func (c *controller) setAside(folder string, d Damage) error {
 	if err := c.moveData(folder); err != nil {
 		return err
 	}
-	c.damage.Store(nil)
+	c.forgetDamage()
 	return nil
+}
+
+func (c *controller) forgetDamage() {
+	c.damage.Store(nil)
+	c.rating.Store(nil)
+}
+
+// A rating is one run of member.Remains.
+type rating struct {
+	done   chan struct{}
+	points uint64 // valid when done is closed
+}
+
+// ratingPatience keeps a survey within its time limit. Otherwise this machine would count as lost.
+const ratingPatience = 5 * time.Second
+
+// rankRemains returns the epoch and the result of member.Remains. That reads the whole store, so it runs
+// once for each damage, and may outlast a survey.
+func (c *controller) rankRemains(ctx context.Context) (position, error) {
+	fresh := &rating{done: make(chan struct{})}
+	if c.rating.CompareAndSwap(nil, fresh) {
+		go c.rate(fresh)
+	}
+	r := cmp.Or(c.rating.Load(), fresh)
+	ctx, cancel := context.WithTimeout(ctx, ratingPatience)
+	defer cancel()
+	select {
+	case <-r.done:
+		return position{c.epoch(), max(r.points, 1)}, nil
+	case <-ctx.Done():
+		return position{}, errors.New("the damaged data is still being read: try again")
+	}
+}
+
+func (c *controller) rate(r *rating) {
+	ctx, cancel := c.untilStop(context.Background())
+	defer cancel()
+	points, err := member.Remains(ctx, c.cfg.dataDir())
+	if err != nil {
+		c.rating.CompareAndSwap(r, nil)
+		return
+	}
+	r.points = points
+	close(r.done)
 }
 
 // recoverFromDamage runs a [Recovery] by itself, if bad data has ended the quorum and nothing can be lost. That

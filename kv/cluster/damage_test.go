@@ -309,6 +309,35 @@ func TestARecoveryWorksBesideTwoDamagedMembers(t *testing.T) {
 	})
 }
 
+func TestARecoverySalvagesTheCopyWithTheMostKeys(t *testing.T) {
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		s := newSite(t, 0)
+		s.write(s.machines[0], 40)
+		s.trimLogs(s.machines...)
+		for _, m := range s.machines {
+			m.stop()
+		}
+		for i, m := range s.machines {
+			pattern := "state*/*.sst"
+			if i == 1 {
+				pattern = "state*/*.blob" // these have only the history
+			}
+			for _, path := range must(filepath.Glob(filepath.Join(m.cfg.Dir, "store", "member", pattern))) {
+				must(0, os.Remove(path))
+			}
+			m.start()
+			m.await("true", func() string { return fmt.Sprint(errors.Is(m.Damaged(), raftstore.ErrCorrupt)) })
+		}
+		plan := must(s.machines[0].PlanRecovery(t.Context()))
+		if want := s.machines[1].self; plan.Source.Name != want.Name || !plan.Salvages() {
+			t.Fatalf("got %+v, want a salvage on %s", plan, want.Name)
+		}
+		must(0, s.machines[0].Recover(t.Context(), plan))
+		s.awaitEqual()
+	})
+}
+
 func TestARecoverySalvagesTheLastCopy(t *testing.T) {
 	t.Parallel()
 	clustertest.Run(t, func(t testing.TB) {

@@ -40,7 +40,7 @@ type machineState struct {
 	Position     position
 	PlannedEpoch uint64 // of its recoveryRecord
 	Damaged      bool
-	// Readable is the end of the readable log of a damaged member. Only a survey sets it.
+	// Readable ranks a member with bad data, see controller.rankRemains. Only a survey sets it.
 	Readable   position `json:",omitzero"`
 	HasQuorum  bool
 	Recovering bool // it may still commit or complete a plan
@@ -98,15 +98,8 @@ func (n *Node) answer(request *http.Request) (s machineState, err error) {
 	if c == nil {
 		return s, errStarting
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(request.Context()), recoveryTimeout)
+	ctx, cancel := c.untilStop(context.WithoutCancel(request.Context()))
 	defer cancel()
-	go func() {
-		select {
-		case <-c.stopped:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
 	switch question := path.Base(request.URL.Path); question {
 	case askLead:
 		return s, c.lead(ctx, r.Recovery)
@@ -121,6 +114,19 @@ func (n *Node) answer(request *http.Request) (s machineState, err error) {
 		return s, fmt.Errorf("unknown request %q", question)
 	}
 	return c.state()
+}
+
+// untilStop returns a context that ends with Run, or after recoveryTimeout.
+func (c *controller) untilStop(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(parent, recoveryTimeout)
+	go func() {
+		select {
+		case <-c.stopped:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
 }
 
 var errStarting = errors.New("the store is still starting: try again")
@@ -138,9 +144,8 @@ func (c *controller) survey(ctx context.Context) (s machineState, err error) {
 	hasQuorum := c.CheckQuorum(ctx) == nil
 	s, err = c.state()
 	s.HasQuorum = hasQuorum
-	if s.Damaged && errors.Is(c.Damaged(), raftstore.ErrCorrupt) {
-		last, _ := member.LastReadable(ctx, c.cfg.dataDir()) // the state may be readable without the log
-		s.Readable = position{c.epoch(), last.Term, max(last.Index, 1)}
+	if err == nil && s.Damaged && errors.Is(c.Damaged(), raftstore.ErrCorrupt) {
+		s.Readable, err = c.rankRemains(ctx)
 	}
 	return s, err
 }

@@ -117,8 +117,9 @@ type controller struct {
 	*Node
 	stopped     <-chan struct{} // closed when Run ends
 	cancelCheck atomic.Pointer[context.CancelFunc]
-	broken      atomic.Bool // the member in the directory has failed, or does not start
-	recovering  atomic.Bool // this machine is the source of a running recovery
+	rating      atomic.Pointer[rating] // of the present damage; may be nil
+	broken      atomic.Bool            // the member in the directory has failed, or does not start
+	recovering  atomic.Bool            // this machine is the source of a running recovery
 
 	busy      chan struct{}        // a lock for the directory and the fields below; waiters get it in order
 	downSince map[uint64]time.Time // by member ID; reset while the store is unavailable

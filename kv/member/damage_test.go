@@ -154,6 +154,40 @@ func TestAMemberThatReadsDamageStopsAtOnceAndForGood(t *testing.T) {
 	})
 }
 
+func TestABlobFileThatDoesNotOpenIsDamage(t *testing.T) {
+	for how, damage := range map[string]func(t *testing.T, path string, size int){
+		"deleted":    func(t *testing.T, path string, _ int) { mustDo(t, os.Remove(path)) },
+		"truncated":  func(t *testing.T, path string, size int) { mustDo(t, os.Truncate(path, int64(size/2))) },
+		"bad footer": func(t *testing.T, path string, size int) { flipBit(t, path, size-2) },
+	} {
+		for _, isStopped := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				cfg := member.Config{DataDir: t.TempDir()}
+				m, err := member.Open(t.Context(), cfg)
+				mustDo(t, err)
+				mustDo(t, m.WaitLevel(t.Context(), kv.MaxLevel))
+				set(t, m, "/large", noise(rand.New(rand.NewPCG(1, 1)), 20_000))
+				mustDo(t, m.Verify(t.Context())) // also writes the value to a file
+				if isStopped {
+					mustDo(t, m.Close(t.Context()))
+				}
+				path, content := largestFile(t, cfg.DataDir, "state/*.blob")
+				damage(t, path, len(content))
+				if isStopped {
+					wantNoBackup(t, how, cfg.DataDir)
+					m, err = member.Open(t.Context(), cfg)
+				}
+				if err == nil {
+					err = errors.Join(m.Verify(t.Context()), m.Close(t.Context()), m.Err())
+				}
+				if !errors.Is(err, raftstore.ErrCorrupt) {
+					t.Errorf("%s, stopped %v: got %v, want ErrCorrupt", how, isStopped, err)
+				}
+			})
+		}
+	}
+}
+
 func TestTheDailyCheckFindsDamageThatNoClientReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTunedCluster(t, 1, func(cfg *member.Config) {
@@ -363,6 +397,9 @@ func TestANewMemberServesNoKeyBeforeItHasCaughtUp(t *testing.T) {
 		first, err := member.Open(ctx, cfg)
 		mustDo(t, err)
 		mustDo(t, first.Close(ctx))
+		if err := member.Backup(ctx, cfg.DataDir, t.TempDir(), io.Discard); !errors.Is(err, raftstore.ErrNotCaughtUp) {
+			t.Errorf("backup of the new member: got %v, want ErrNotCaughtUp", err)
+		}
 		c.start(i) // a restart does not make it a member that has run
 		m := c.members[i]
 
@@ -500,6 +537,18 @@ func TestASalvageGoesOnWithoutAnyOneFile(t *testing.T) {
 				}
 				t.Logf("%s is %s: %d lost: %q", path, how, lost, losses)
 			}
+		}
+	})
+}
+
+func TestASalvageReportsADamagedEndOfTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		damaged, _ := lastCopy(t, rand.New(rand.NewPCG(0, 0)))
+		path, content := largestFile(t, damaged, "log/*.seg")
+		flipBit(t, path, len(bytes.TrimRight(content, "\x00"))-1)
+		losses, err := member.Salvage(t.Context(), damaged, member.Config{DataDir: t.TempDir()})
+		if err != nil || len(losses) != 1 || !strings.Contains(losses[0], "any writes after log entry") {
+			t.Errorf("got the losses %q and the error %v, want the end of the log", losses, err)
 		}
 	})
 }

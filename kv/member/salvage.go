@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/strakeproject/strake/kv/state"
 	"github.com/strakeproject/strake/raftstore"
 	"github.com/strakeproject/strake/raftstore/seglog"
 )
@@ -35,17 +36,29 @@ func Salvage(ctx context.Context, from string, to Config) (losses []string, err 
 	return losses, to.completeRestore(ctx, err)
 }
 
-// LastReadable returns the end of the readable log in the data directory of a stopped member. Of two damaged
-// members, the one with the higher term, or else the higher index, is the better source for Salvage.
-func LastReadable(ctx context.Context, dataDir string) (last raftstore.LogPosition, err error) {
+// Remains rates the data directory of a stopped member as a source for Salvage. Of the damaged members of one
+// cluster, take the one with the highest result. Each key that a member has lost, and each log entry that it lacks,
+// costs one point. Remains reads all files, and changes none.
+func Remains(ctx context.Context, dataDir string) (points uint64, err error) {
 	source := Config{DataDir: dataDir}
-	dir := filepath.Join(source.memberDir(), logName)
-	entries, err := seglog.Salvage(ctx, seglog.Config{Dir: dir})
-	if len(entries) > 0 {
-		last.Index = entries[len(entries)-1].Index
-		last.Term = entries[len(entries)-1].Term
+	var records, last uint64
+	if dir, err := source.damagedStateDir(); err == nil {
+		records, last, _ = state.CountReadable(ctx, dir) // the log may be readable without the state
 	}
-	return last, err
+	entries, _ := seglog.Salvage(ctx, seglog.Config{Dir: filepath.Join(source.memberDir(), logName)}) // and the state without the log
+	if len(entries) > 0 {
+		last = max(last, entries[len(entries)-1].Index)
+	}
+	return records + last, ctx.Err()
+}
+
+// damagedStateDir returns the directory of the state, even if the file that names it is damaged.
+func (c *Config) damagedStateDir() (string, error) {
+	dir, err := raftstore.StateDir(c.memberDir())
+	if all, _ := filepath.Glob(filepath.Join(c.memberDir(), "state-*")); err != nil && len(all) == 1 {
+		return all[0], nil
+	}
+	return dir, err
 }
 
 // logStart is the position before the first entry of a cluster that has begun empty.
@@ -93,13 +106,9 @@ func (c *Config) salvage(ctx context.Context, source *Config) (losses []string, 
 
 // salvageState fills the state of the new member.
 func (c *Config) salvageState(ctx context.Context, source *Config) (pos raftstore.Position, losses []string, err error) {
-	from, err := raftstore.StateDir(source.memberDir())
-	if err != nil { // the file that names the directory is damaged
-		all, _ := filepath.Glob(filepath.Join(source.memberDir(), "state-*"))
-		if len(all) != 1 {
-			return pos, nil, err
-		}
-		from = all[0]
+	from, err := source.damagedStateDir()
+	if err != nil {
+		return pos, nil, err
 	}
 	to, err := raftstore.StateDir(c.memberDir())
 	if err != nil {
@@ -134,5 +143,8 @@ func (c *Config) logEndsBy(ctx context.Context, index uint64) bool {
 	}
 	defer log.Close()
 	state, err := log.State()
-	return err == nil && state.Last > 0 && state.Last <= index
+	if err != nil || log.WasTorn() {
+		return false
+	}
+	return state.Last > 0 && state.Last <= index
 }

@@ -62,7 +62,7 @@ func (c *Config) withNextStep(err error) error {
 	switch {
 	case errors.Is(err, raftstore.ErrCorrupt):
 		salvage := "etcdctl restore --salvage --backup-dir " + c.Member.DataDir + " --data-dir NEW"
-		return fmt.Errorf("%w\n%s If no other member has the data, run: %s", err, replace, salvage)
+		return fmt.Errorf("%w\n%s Keep the old one. If no other member has its data, run: %s", err, replace, salvage)
 	case errors.Is(err, raftstore.ErrOtherStorage):
 		return fmt.Errorf("%w\n%s", err, replace)
 	}

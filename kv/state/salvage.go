@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/strakeproject/strake/kv/internal/salvage"
 	"github.com/strakeproject/strake/raftstore"
@@ -75,6 +77,22 @@ func (m *Machine) Salvage(ctx context.Context, from string) (pos raftstore.Posit
 	}
 	err = errors.Join(db.Set(metaState, meta.append(nil), pebble.NoSync), db.flush(ctx))
 	return pos, losses, db.failure.or(err)
+}
+
+// CountReadable returns the number of records that Salvage would keep of the database in dir, without the history.
+// The index is the position of the database in the raft log, or 0 if that is unreadable.
+func CountReadable(ctx context.Context, dir string) (records, index uint64, err error) {
+	err = salvage.Skim(ctx, dir, options(vfs.Default, newFailure(slog.New(slog.DiscardHandler))), func(r salvage.Record) error {
+		var meta Meta
+		switch {
+		case string(r.Key) == string(metaState) && meta.decode(r.Value) == nil:
+			index = meta.Position.Index
+		case !isWrittenApart(r.Key):
+			records++
+		}
+		return nil
+	})
+	return records, index, err
 }
 
 // isWrittenApart reports whether a record can be newer than the Meta of an undamaged database. A batch writes

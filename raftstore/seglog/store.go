@@ -27,6 +27,7 @@ type Store struct {
 	maxFileSize int // size at which a new segment begins, in bytes
 	lock        io.Closer
 	readOnly    bool
+	wasTorn     bool // immutable after Open
 
 	// Used only by Append, Open and Close.
 	tail    *tail
@@ -152,6 +153,10 @@ func (s *Store) open(ctx context.Context) error {
 	return s.fs.WriteFile(s.path(markerName), []byte(magic))
 }
 
+// WasTorn reports whether Open has found an incomplete end of the log. A crash leaves one. So does damage to the
+// last writes, which the member may have acknowledged.
+func (s *Store) WasTorn() bool { return s.wasTorn }
+
 // createLog creates the first segment.
 func (s *Store) createLog() (err error) {
 	if s.tail, err = s.createSegment(1, state{}); err != nil {
@@ -202,6 +207,7 @@ func (s *Store) openLog(found *scanResult) error {
 // adopt makes the entries that were found readable.
 func (s *Store) adopt(found *scanResult) {
 	s.index = found.logIndex
+	s.wasTorn = found.tail != nil && found.tail.lostBytes > 0
 	for _, number := range found.numbers {
 		s.segments = append(s.segments, segmentRef{number: number, seed: found.seeds[number]})
 	}

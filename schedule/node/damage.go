@@ -75,6 +75,7 @@ func (n *Node) damageWarnings() []registry.Notice {
 	advice := "Check the disk of " + name + ". Then delete the old data there: rm -r " + d.Kept
 	if len(d.Losses) > 0 {
 		advice = "Apply your applications and set their secrets again, or restore a backup. " + advice
+		return []registry.Notice{machineWarning(code.StoreSalvaged, name, describeDamage(name, d), advice)}
 	}
 	return []registry.Notice{machineWarning(code.StoreReplaced, name, describeDamage(name, d), advice)}
 }

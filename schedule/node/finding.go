@@ -36,7 +36,10 @@ func (s *Status) judge(now time.Time) {
 				causes = append(causes, n)
 			}
 		}
-		causes = append(causes, joinFindings(nil, m.Warnings)...)
+		for _, n := range joinFindings(nil, m.Warnings) {
+			n.Problem = n.Code == code.StoreSalvaged // no other finding knows of a unit whose record is lost
+			causes = append(causes, n)
+		}
 	}
 	s.Problems, s.Warnings = splitFindings(slices.Concat(
 		causes,

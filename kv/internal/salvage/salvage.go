@@ -61,6 +61,17 @@ func Read(ctx context.Context, dir string, o *pebble.Options, keep func(Record) 
 	return r.gaps, err
 }
 
+// Skim is like Read, but takes no lock and reports no gaps. It reads all table files, also the outdated ones.
+func Skim(ctx context.Context, dir string, o *pebble.Options, keep func(Record) error) error {
+	o.EnsureDefaults()
+	names, err := o.FS.List(dir)
+	if err != nil {
+		return err
+	}
+	r := &reader{ctx: ctx, dir: dir, options: o}
+	return r.merge(allTables(names), keep)
+}
+
 type reader struct {
 	ctx     context.Context
 	dir     string
