@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/buildcontext"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
@@ -86,12 +88,15 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 	}
 	names, _ := f.cfg.Registry.Names(ctx) // without them, it is the short ID
 	name := names.Of(f.cfg.Machine.ID)
+	if b.Flags, err = f.withLoadedBases(ctx, b); err != nil {
+		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
+	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
 	id, err := f.runner.Build(ctx, b, quadlet.BuildOptions{Context: files, Output: output, Login: login})
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
-	image, err := f.keepNewImage(ctx, b.Image, id)
+	image, err := f.keepNewImage(ctx, b.Image, id, output)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
@@ -102,6 +107,34 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 		return image, nil
 	}
 	return image, builds.AddSource(ctx, f.cfg.BuildStore, id, b.Source)
+}
+
+// withLoadedBases gets the loaded images that a Dockerfile names. It returns the flags of the build, and one for each of them.
+func (f builder) withLoadedBases(ctx context.Context, b unit.Build) (flags []string, _ error) {
+	loaded, err := f.cfg.Registry.LoadedImages(ctx)
+	if err != nil {
+		return nil, err
+	}
+	flags = slices.Clone(b.Flags)
+	for _, name := range buildcontext.Bases(string(b.Dockerfile)) {
+		prefix := "--build-context=" + name + "="
+		isOtherBuild := slices.ContainsFunc(flags, func(flag string) bool { return strings.HasPrefix(flag, prefix) })
+		i := slices.IndexFunc(loaded, func(l registry.LoadedImage) bool { return l.Matches(name) })
+		if isOtherBuild || i < 0 {
+			continue
+		}
+		base := loaded[i].Image
+		id := base.IDs[b.Arch]
+		if id == "" {
+			return nil, fmt.Errorf("the loaded base %s is not for %s: add that architecture with fleetctl image load --add", name, b.Arch)
+		}
+		base.IDs = map[string]string{b.Arch: id}
+		if err := f.runner.CopyImage(ctx, base); err != nil {
+			return nil, fmt.Errorf("get the loaded base %s: %w", name, err)
+		}
+		flags = append(flags, prefix+"container-image://"+id)
+	}
+	return flags, nil
 }
 
 func (f builder) BuildSources(ctx context.Context, ids []string) (map[string][]string, error) {

@@ -157,8 +157,11 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		}
 	}
 	cfg.Machine.Version = cmp.Or(cfg.Machine.Version, Version)
+	dialer := &sockets.Dialer{Timeout: 30 * time.Second}
+	// A request that waits for a copy is silent. With the default probes, it would wait 150 s for a machine without power.
+	dialer.KeepAliveConfig = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 5}
 	transport := &http.Transport{
-		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: (&sockets.Dialer{Timeout: 30 * time.Second}).DialContext,
+		TLSClientConfig: cfg.TLS, DisableKeepAlives: true, TLSHandshakeTimeout: 30 * time.Second, DialContext: dialer.DialContext,
 	}
 	if cfg.ShareImages {
 		f.peers = &quadlet.Peers{URLs: f.peerURLs, Client: &http.Client{Transport: transport}}

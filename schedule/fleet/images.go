@@ -109,7 +109,7 @@ func (f *Fleet) copyKeptImages(ctx context.Context, runner *quadlet.Runner) erro
 }
 
 // keepNewImage holds an image that this machine has just made, and hands it to a second machine.
-func (f *Fleet) keepNewImage(ctx context.Context, name, id string) (unit.Image, error) {
+func (f *Fleet) keepNewImage(ctx context.Context, name, id string, progress io.Writer) (unit.Image, error) {
 	runner, ok := f.cfg.Runner.(*quadlet.Runner)
 	if !ok {
 		return unit.Image{}, errors.New("this machine has no Podman")
@@ -118,7 +118,7 @@ func (f *Fleet) keepNewImage(ctx context.Context, name, id string) (unit.Image, 
 	if err != nil {
 		return image, err
 	}
-	if _, err := f.handOver(ctx, image); err != nil {
+	if _, err := f.handOver(ctx, image, progress); err != nil {
 		f.cfg.Logger.Warn("no second machine has a new image yet", "image", name, "err", err)
 	}
 	return image, ctx.Err()
@@ -131,13 +131,14 @@ func (f *Fleet) hasImage(ctx context.Context, id string) bool {
 }
 
 // handOver makes a second machine get an image of this one, and returns its name. That is "" if there is no other machine.
-func (f *Fleet) handOver(ctx context.Context, image unit.Image) (host string, _ error) {
+func (f *Fleet) handOver(ctx context.Context, image unit.Image, progress io.Writer) (host string, _ error) {
 	machines, err := f.imageMachines(ctx)
 	others := rankKeepers(slices.DeleteFunc(machines, f.isSelf), image)
 	if f.peers == nil && len(others) > 0 {
 		return "", errors.New("the machines do not share images")
 	}
 	for _, m := range others[:min(len(others), keeperCount)] {
+		fmt.Fprintln(progress, "Copying the image to", m.Name())
 		failed := f.sendImage(ctx, m, image)
 		if failed == nil {
 			return m.Name(), nil
@@ -193,7 +194,7 @@ func (f imageLoader) LoadImages(ctx context.Context, archive io.Reader, o api.Lo
 	var results []api.LoadResult
 	for _, name := range slices.Sorted(maps.Keys(images)) {
 		result := api.LoadResult{Machines: []string{machines[self].Name()}}
-		if second, err := f.handOver(ctx, images[name]); err != nil {
+		if second, err := f.handOver(ctx, images[name], io.Discard); err != nil {
 			result.Warnings = append(result.Warnings, "no second machine has it: "+err.Error())
 		} else if second != "" {
 			result.Machines = append(result.Machines, second)

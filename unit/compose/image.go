@@ -16,6 +16,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/distribution/reference"
 
+	"github.com/strakeproject/strake/internal/buildcontext"
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/unit/internal/podman"
@@ -200,13 +201,13 @@ func (s service) addBuildOptions(f *file) {
 func (s service) addBases(f *file, dockerfile string) {
 	services := s.project.AllServices()
 	bases := map[string]string{} // services by their name in the Dockerfile
-	for _, m := range baseName.FindAllStringSubmatch(dockerfile, -1) {
-		want, err := fullName(m[1])
+	for _, base := range buildcontext.Bases(dockerfile) {
+		want, err := fullName(base)
 		for _, name := range slices.Sorted(maps.Keys(services)) {
 			image, _ := fullName(cmp.Or(services[name].Image, s.stem(name))) // an invalid name is no base
 			isOtherBuild := services[name].Build != nil && name != s.c.Name
 			if err == nil && image == want && isOtherBuild {
-				bases[m[1]] = name
+				bases[base] = name
 			}
 		}
 	}
@@ -226,9 +227,6 @@ func (s service) addBases(f *file, dockerfile string) {
 		f.set("build", composefile.BuildSection+".Base", name+" "+file)
 	}
 }
-
-// baseName matches the image or the stage after FROM, and in --from=.
-var baseName = regexp.MustCompile(`(?im)(?:^\x{FEFF}?\s*FROM\s+(?:--\S+\s+)*|\s--from=)(\S+)`)
 
 // fromLine matches the base and the name of a stage in a Dockerfile.
 var fromLine = regexp.MustCompile(`(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?`)
