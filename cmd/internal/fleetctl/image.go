@@ -45,7 +45,8 @@ func (c *imageLoadCmd) Run(ctx context.Context, a *app) error {
 		for _, text := range r.Warnings {
 			a.warn(deploy.Warning{Text: r.Name + ": " + text})
 		}
-		if users := usersOf(units, r.LoadedImage); users != nil {
+		others := slices.DeleteFunc(slices.Clone(units), func(u api.Unit) bool { return hasImage(u, r.Image) })
+		if users := usersOf(others, r.LoadedImage); users != nil {
 			a.say("The next apply rolls it out to %s", strings.Join(users, ", "))
 		}
 	}
@@ -59,6 +60,16 @@ func describeIDs(image unit.Image) string {
 		texts = append(texts, fmt.Sprintf("%s %.12s", architecture, image.IDs[architecture]))
 	}
 	return strings.Join(texts, ", ")
+}
+
+// hasImage reports whether the file of a unit names just these IDs.
+func hasImage(u api.Unit, image unit.Image) bool {
+	stored, err := u.Stored()
+	if err != nil {
+		return false
+	}
+	isSame := func(own unit.Image) bool { return maps.Equal(own.IDs, image.IDs) }
+	return slices.ContainsFunc(slices.Collect(maps.Values(stored.File.Images())), isSame)
 }
 
 func usersOf(units []api.Unit, l registry.LoadedImage) (names []string) {

@@ -54,7 +54,13 @@ $ fleetctl image remove app && echo Priority=1 >>app/app.container && fleetctl a
 $ ./make.sh v3 && `+loadApp+` && fleetctl apply app && fleetctl rollout undo app && `+appVersion+`
 ^v2$
 $ curl -sk -o /dev/null -w '%{http_code}' -H "Authorization: Bearer $(cat token)" "https://10.77.0.1:49153/strake/v1/image?id=$(podman inspect --format '{{.Id}}' localhost/app)"
-^403$`)
+^403$
+$ docker save app | fleetctl image load | grep -c 'rolls it out.*each.container'; true
+# That unit has this ID already.
+^0$
+$ docker tag app base && docker save base | fleetctl image load && mkdir child && printf 'FROM base\nRUN echo on a loaded base\n' >child/Dockerfile
+$ echo 'services: {web: {build: ., init: true, x-fleet: {HealthGrace: 1s}}}' >child/compose.yaml && fleetctl apply child
+^  on a loaded base$`)
 
 	t.Log("each machine runs the ID that Docker has")
 	id := strings.TrimPrefix(run(t, laptop, "docker inspect --format '{{.Id}}' app"), "sha256:")
