@@ -102,6 +102,25 @@ func (p *pools) points() (kinds []string) {
 	return kinds
 }
 
+// A later rollout of the first file can fail before it reaches the data. The old point would undo much more.
+func TestAPointBelongsOnlyToTheLastUpdateOfAUnit(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.openShop(version("Copies=2", ""))
+		var hashes []string
+		for _, change := range []string{"Note=1", "Note=2"} {
+			p.deploy(version("Copies=2", change))
+			time.Sleep(time.Hour)
+			u, err := p.reg.Unit(p.Context(), "web.service")
+			p.ok(err)
+			hashes = append(hashes, u.Hash.String())
+		}
+		p.want(p.points(), `\[copy before-update before-update\]`)
+		_, first := p.groups().UndoPoint("web.service", hashes[0])
+		_, second := p.groups().UndoPoint("web.service", hashes[1])
+		p.want(fmt.Sprint(first, second), "false true")
+	})
+}
+
 func TestOneCommandTakesBackAFailedUpdateWithItsData(t *testing.T) {
 	old := version("Copies=2", "")
 	const bad = "Migrates=rows\nFault=exit"

@@ -75,18 +75,35 @@ func (g VolumeGroup) UndoPoint() (RecoveryPoint, bool) {
 	return g.undoPoint(func(*Update) bool { return true })
 }
 
-// UndoPoint is like [VolumeGroup.UndoPoint], for the update that has given a file to a unit.
+// UndoPoint is like [VolumeGroup.UndoPoint], for the update that has given a file to a unit. It reports false if a
+// later update has given the unit another file: the point is then from before an earlier rollout.
 func (all VolumeGroups) UndoPoint(name, hash string) (RecoveryPoint, bool) {
-	hasFile := func(u *Update) bool {
-		v, ok := versionOf(u.After, name)
-		return ok && v.Hash == hash
-	}
 	for _, g := range all {
-		if p, ok := g.undoPoint(hasFile); ok {
+		last := g.lastUpdateOf(name)
+		if last == nil {
+			continue
+		}
+		if v, _ := versionOf(last.After, name); v.Hash != hash {
+			continue
+		}
+		if p, ok := g.undoPoint(func(u *Update) bool { return u == last }); ok {
 			return p, true
 		}
 	}
 	return RecoveryPoint{}, false
+}
+
+// lastUpdateOf returns the last update with a point that has changed a unit, or nil.
+func (g VolumeGroup) lastUpdateOf(name string) *Update {
+	for _, k := range slices.Backward(g.Kept) {
+		if k.Update == nil {
+			continue
+		}
+		if _, ok := versionOf(k.Update.After, name); ok {
+			return k.Update
+		}
+	}
+	return nil
 }
 
 func (g VolumeGroup) undoPoint(matches func(*Update) bool) (RecoveryPoint, bool) {
