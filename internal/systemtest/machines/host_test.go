@@ -53,7 +53,7 @@ $ systemctl daemon-reload && ./strake up && fleetctl start www@1 plain@1 && syst
 $ systemd-run --unit=lock flock --fcntl /var/lib/containers/storage/storage.lock sh -c 'touch /root/locked; exec sleep infinity'
 $ eventually test -e locked
 $ fleetctl start --no-block web.container
-$ until pgrep -f '^podman ps' >pid; do sleep 0.1; done; systemctl stop plain@1 && fleetctl start plain@2
+$ until pgrep -f '^/usr/bin/podman ps' >pid; do sleep 0.1; done; systemctl stop plain@1 && fleetctl start plain@2
 $ until fleetctl list-units | grep 'plain@1.*dead'; do sleep 0.1; done; kill -0 $(cat pid)
 # All this has happened during one call of Podman.
 $ systemctl stop lock && until curl -sf -m 1 10.77.0.1:81; do sleep 0.2; done
