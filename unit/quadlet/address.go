@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -29,6 +30,7 @@ type member struct {
 	file      podman.Part // defines the network; empty for the overlay
 	addresses []netip.Addr
 	fixed     []netip.Addr // those that the file of the container states
+	hasMAC    bool         // that file states a hardware address
 }
 
 func (r *Runner) addressBook() bridge.Book {
@@ -102,8 +104,11 @@ func (r *Runner) members(b podman.Bundle) (all []member, _ error) {
 			continue
 		}
 		for _, option := range a.Options {
-			if key, value, _ := strings.Cut(option, "="); key == "ip" || key == "ip6" {
+			switch key, value, _ := strings.Cut(option, "="); key {
+			case "ip", "ip6":
 				m.fixed = append(m.fixed, parseAddresses(value)...)
+			case "mac":
+				m.hasMAC = true
 			}
 		}
 		m.addresses, err = m.Assign(bridge.Request{
@@ -143,6 +148,9 @@ func (m member) addTo(parts []podman.Part) {
 			more = append(more, "ip6="+addr.String())
 		}
 	}
+	if !m.hasMAC && parts[0].All("", "--mac-address") == nil {
+		more = append(more, "mac="+hardwareAddress(m.addresses[0]).String())
+	}
 	for i, o := range parts[0].Options {
 		ref, options, _ := strings.Cut(o.Value, ":")
 		if o.Section == "Container" && o.Name == "Network" && ref == m.ref && more != nil {
@@ -165,6 +173,13 @@ func (m member) addTo(parts []podman.Part) {
 	if deviceOf(m.file) == "" {
 		p.Options = p.With("Options", deviceOption+"="+m.Device)
 	}
+}
+
+// hardwareAddress is the same at each start. With a new one, the neighbours would send to the old one for half a minute.
+func hardwareAddress(addr netip.Addr) net.HardwareAddr {
+	const locallyAdministered = 0x02
+	bytes := addr.As16()
+	return append(net.HardwareAddr{locallyAdministered, 0x53}, bytes[12:]...)
 }
 
 // definitionOf reads the file of a network. It skips invalid values, which Podman reports.

@@ -11,13 +11,13 @@ func TestAServiceKeepsItsAddressOnAnIsolatedNetwork(t *testing.T) {
 	const isSame = "sh addresses.sh | cmp - before"
 	transcript(t, m, `
 $ fleetctl apply shop && fleetctl apply other && sh addresses.sh | tee before
-^shop-app-1 172.20.0.[2-5] +10.89.255.\d+ fd\S+$
-^shop-fixed-1 172.20.0.6 $
+^shop-app-1 172.20.0.[2-5]  \S+ 10.89.255.\d+ fd\S+ \S+$
+^shop-fixed-1 172.20.0.6  \S+$
 $ podman exec shop-client-1 sh -c 'busybox cat /www/first; busybox nslookup -type=a fixed. 127.0.0.11' && ip link show front
 ^Name:\s+client\n
 ^Address: 172.20.0.6$
 mtu 1400
-$ a=$(awk '/app/ { print $3 }' before); for c in shop-client-1 other-app-1; do podman exec $c busybox timeout 2 wget -qO - $a || echo none; done 2>/dev/null
+$ a=$(awk '/app/ { print $4 }' before); for c in shop-client-1 other-app-1; do podman exec $c busybox timeout 2 wget -qO - $a || echo none; done 2>/dev/null
 \Aok\nnone\n\z
 $ podman exec other-app-1 wget -qO - 10.77.0.1:8080 && curl -s 127.0.0.1:8080
 \Aok\nok\n\z
