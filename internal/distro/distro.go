@@ -22,6 +22,7 @@ var needs = []need{
 	{"podman", "containers", "usr/lib/systemd/system-generators/podman-system-generator"},
 	{"aardvark-dns", "names of containers", "usr/*/podman/aardvark-dns usr/local/*/podman/aardvark-dns"},
 	{"catatonit", "init in containers", "usr/bin/catatonit usr/*/podman/catatonit usr/local/*/podman/catatonit"},
+	{"nftables", "networks of Compose", inPath("nft")},
 	{"systemd-resolved", "names of units", inPath("resolvectl")},
 	{"haproxy", "HTTPS", inPath("haproxy")},
 	{"btrfs-progs", "copies", inPath("mkfs.btrfs")},

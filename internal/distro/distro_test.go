@@ -10,16 +10,16 @@ import (
 
 func TestTheAdviceFitsTheDistribution(t *testing.T) {
 	const (
-		podman   = "usr/lib/systemd/system-generators/podman-system-generator usr/lib/podman/aardvark-dns usr/bin/catatonit "
+		podman   = "usr/lib/systemd/system-generators/podman-system-generator usr/lib/podman/aardvark-dns usr/bin/catatonit usr/sbin/nft "
 		resolved = "usr/bin/resolvectl "
 		ubuntu   = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"24.04\"\n"
 	)
 	for _, c := range []struct{ release, files, want string }{
 		{ubuntu, podman + resolved + "usr/sbin/haproxy sbin/mkfs.btrfs usr/local/bin/restic", ""},
-		{ubuntu, resolved + "usr/sbin/mkfs.btrfs", "This machine lacks the programs for: containers, names of containers, init in containers, HTTPS, backups. " +
-			"To install them, run:\n    apt update && apt install aardvark-dns catatonit haproxy podman restic\n"},
+		{ubuntu, resolved + "usr/sbin/mkfs.btrfs", "This machine lacks the programs for: containers, names of containers, init in containers, networks of Compose, HTTPS, backups. " +
+			"To install them, run:\n    apt update && apt install aardvark-dns catatonit haproxy nftables podman restic\n"},
 		{
-			"ID=debian\nVERSION_ID=\"12\"\n", "usr/sbin/haproxy usr/sbin/mkfs.btrfs usr/bin/restic",
+			"ID=debian\nVERSION_ID=\"12\"\n", "usr/sbin/haproxy usr/sbin/mkfs.btrfs usr/bin/restic usr/sbin/nft",
 			"Containers need Podman 4.9 or later, as in Debian 13 and Ubuntu 24.04. This system has an older one.\n" +
 				"This machine lacks the programs for: names of units. To install them, run:\n    apt update && apt install systemd-resolved\n",
 		},

@@ -10,7 +10,7 @@ description: |
   etcd (v2 API), fleet, flannel, locksmith and coreos-cloudinit.
   Installing the package starts no service.
 depends: [systemd, dbus]
-recommends: [btrfs-progs, restic]
+recommends: [btrfs-progs, nftables, restic]
 suggests: [systemd-resolved, podman]
 conflicts: [etcd, etcd-server, etcd-client, flannel]
 contents:
