@@ -223,8 +223,10 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		var images []unit.Image
 		old := c.stored(u.Name)
 		changeTo := func(next registry.Unit) Change { return compare(old, next, status.Units[u.Name], rollouts) }
-		if u.File, images, err = p.builds.choose(ctx, u, changeTo); err != nil {
-			return nil, err
+		if !slices.ContainsFunc(guests, func(guest Unit) bool { return guest.Name == u.Name }) { // a guest keeps its images
+			if u.File, images, err = p.builds.choose(ctx, u, changeTo); err != nil {
+				return nil, err
+			}
 		}
 		u.File = p.completer.complete(u.Name, u.File)
 		next, err := registry.Unit{Name: u.Name}.WithFile(u.File)

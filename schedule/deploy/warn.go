@@ -29,6 +29,9 @@ func (c cluster) warnAboutChange(u Unit, next registry.Unit) (warnings []Warning
 		if _, existed := before[owner]; !existed || s.Type() != ".network" && s.Type() != ".volume" || slices.ContainsFunc(s.File.Options(), isOverlayDriver) {
 			continue
 		}
+		if s.Type() == ".network" && next.Profile.Compose.Name != "" { // see checkChange
+			continue
+		}
 		settings := func(f *unit.File) []unit.Option {
 			return slices.DeleteFunc(f.Options(), func(o unit.Option) bool { return o.Section != unit.Name(owner).QuadletSection() || isOverlayDriver(o) })
 		}

@@ -170,7 +170,7 @@ func (m member) addTo(parts []podman.Part) {
 		p.Options = p.With("Gateway", s.Gateway.String())
 		p.Options = p.With("IPRange", m.Dynamic(s).String())
 	}
-	if deviceOf(m.file) == "" {
+	if _, device := driverOptions(m.file); device == "" {
 		p.Options = p.With("Options", deviceOption+"="+m.Device)
 	}
 }
@@ -189,13 +189,12 @@ func definitionOf(a podman.Attachment) bridge.Definition {
 	d := bridge.Definition{
 		Name:     a.Name,
 		Driver:   strings.TrimPrefix(p.Get("Driver"), "bridge"),
-		Device:   deviceOf(p),
-		MTU:      networkOption(p, "mtu", "com.docker.network.driver.mtu"),
 		IPv6:     podman.IsTrue(p.Get("IPv6")) || slices.Contains(flags, "--ipv6"),
 		Internal: podman.IsTrue(p.Get("Internal")) || slices.Contains(flags, "--internal"),
 		NoDNS:    podman.IsTrue(p.Get("DisableDNS")) || slices.Contains(flags, "--disable-dns"),
 		NoIPAM:   p.Get("IPAMDriver") == "none" || p.Get("IPAMDriver") == "dhcp",
 	}
+	d.Options, d.Device = driverOptions(p)
 	gateways, ranges := parseAddresses(p.All("Gateway", "--gateway")...), p.All("IPRange", "--ip-range")
 	for i, text := range p.All("Subnet", "--subnet") {
 		prefix, err := netip.ParsePrefix(text)
@@ -217,21 +216,23 @@ func definitionOf(a podman.Attachment) bridge.Definition {
 	return d
 }
 
-func deviceOf(network podman.Part) string {
-	for _, name := range network.All("InterfaceName", "--interface-name") {
-		return name
-	}
-	return networkOption(network, deviceOption, "parent")
-}
-
-// networkOption returns the value of a driver's option that has several names.
-func networkOption(network podman.Part, names ...string) (value string) {
+// driverOptions returns the options of a network as Podman stores them, and the name of its device.
+func driverOptions(network podman.Part) (options map[string]string, device string) {
+	options = map[string]string{}
 	for _, option := range podman.Words(network.All("Options", "--opt", "-o")...) {
-		if name, v, _ := strings.Cut(option, "="); slices.Contains(names, name) {
-			value = v
+		switch name, value, _ := strings.Cut(option, "="); name {
+		case deviceOption, "parent":
+			device = value
+		case "com.docker.network.driver.mtu":
+			options["mtu"] = value
+		default:
+			options[name] = value
 		}
 	}
-	return value
+	for _, name := range network.All("InterfaceName", "--interface-name") {
+		device = name
+	}
+	return options, device
 }
 
 func parseAddresses(texts ...string) (all []netip.Addr) {
@@ -245,9 +246,9 @@ func parseAddresses(texts ...string) (all []netip.Addr) {
 
 // outdatedNetworks returns the networks of a service that Podman has with another definition.
 func (r *Runner) outdatedNetworks(b podman.Bundle) (names []string) {
-	host := r.addressBook().Podman
+	book := r.addressBook()
 	for _, a := range b.Attachments(b.Parts[0]) {
-		if a.Reach == podman.Local && a.File().Options != nil && host.Differs(definitionOf(a)) {
+		if a.Reach == podman.Local && a.File().Options != nil && book.Differs(definitionOf(a)) {
 			names = append(names, a.Name)
 		}
 	}

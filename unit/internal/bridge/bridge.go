@@ -41,9 +41,9 @@ type Book struct {
 // Definition is what a .network file states.
 type Definition struct {
 	Name     string
-	Driver   string // "" for a bridge
-	Device   string // the name of the bridge, or the parent of a macvlan network; "" for any
-	MTU      string
+	Driver   string            // "" for a bridge
+	Device   string            // the name of the bridge, or the parent of a macvlan network; "" for any
+	Options  map[string]string // of the driver, as Podman stores them
 	Subnets  []Subnet
 	IPv6     bool
 	Internal bool
@@ -67,6 +67,8 @@ type Network struct {
 	Device  string
 	Subnets []Subnet
 	Units   map[string]*Lease
+	// IsStated is true if the subnets are from a Definition.
+	IsStated bool `json:",omitempty"`
 
 	Internal bool `json:"-"`
 	HasDNS   bool `json:"-"`
@@ -106,12 +108,23 @@ func (b Book) Open(d Definition) (*Network, error) {
 	return n, nil
 }
 
+// Differs reports whether Podman has the network with another definition. "podman network create --ignore" keeps it.
+func (b Book) Differs(d Definition) bool {
+	present, _ := b.Podman.read(d.Name) // Open reports the error
+	if present == nil || d.Any {
+		return false
+	}
+	hasLostSubnets := d.Subnets == nil && b.read(d.Name).IsStated
+	return hasLostSubnets || present.differs(d)
+}
+
 // follow takes the subnets that Podman has.
 func (n *Network) follow(present *podmanNetwork, d Definition) {
 	subnets := present.subnets()
 	for i, s := range subnets {
 		// The range in Podman's file is the one that Save has narrowed, unless the subnet is new to the Book.
-		if stated := find(d.Subnets, s.Prefix); stated != nil && stated.Range.First.IsValid() {
+		if stated := find(d.Subnets, s.Prefix); stated != nil {
+			n.IsStated = true
 			subnets[i].Range = stated.Range
 		} else if known := find(n.Subnets, s.Prefix); known != nil {
 			subnets[i].Range = known.Range
@@ -128,6 +141,10 @@ func (n *Network) follow(present *podmanNetwork, d Definition) {
 func (n *Network) plan(d Definition) error {
 	used, devices := n.book.used(d.Name)
 	subnets := slices.Clone(d.Subnets)
+	if n.IsStated && !d.Any { // such a subnet was no choice
+		n.Subnets = nil
+	}
+	n.IsStated = d.Subnets != nil
 	for _, is6 := range []bool{false, true} {
 		isOfFamily := func(s Subnet) bool { return s.Prefix.Addr().Is6() == is6 }
 		if slices.ContainsFunc(subnets, isOfFamily) || is6 && !d.IPv6 {

@@ -164,15 +164,21 @@ func TestOnlyAStatedDifferenceCounts(t *testing.T) {
 		{bridge.Definition{Subnets: subnet("10.89.0.0/24")}, false},
 		{bridge.Definition{Subnets: subnet("10.89.1.0/24")}, true},
 		{bridge.Definition{Internal: true}, true},
-		{bridge.Definition{MTU: "1400"}, true},
+		{bridge.Definition{Options: map[string]string{"mtu": "1400"}}, true},
 		{bridge.Definition{Driver: "macvlan"}, true},
 		{bridge.Definition{Driver: "macvlan", Any: true}, false},
 	} {
 		c.d.Name = "shop"
-		if got := m.book().Podman.Differs(c.d); got != c.want {
+		if got := m.book().Differs(c.d); got != c.want {
 			t.Errorf("%+v: got %v, want %v", c.d, got, c.want)
 		}
 	}
+
+	// A definition that loses its subnet gets one from the pool.
+	m.assign(bridge.Definition{Name: "shop", Subnets: subnet("10.89.0.0/24")}, "web")
+	m.want(fmt.Sprint(m.book().Differs(shop)), "true")
+	m.ok(m.book().Podman.Remove("shop"))
+	m.want(m.assign(shop, "web"), "10.89.255.239")
 }
 
 // No text in a file makes the Book panic, or give an address outside the subnets.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"math/bits"
 	"net/netip"
 	"os"
@@ -172,24 +173,28 @@ func (n *podmanNetwork) subnets() (all []Subnet) {
 	return all
 }
 
-// Differs reports whether Podman has the network with another definition. "podman network create --ignore" keeps it.
-func (p Podman) Differs(d Definition) bool {
-	n, _ := p.read(d.Name) // Open reports the error
-	if n == nil || d.Any {
-		return false
-	}
+// differs compares the network with a definition.
+func (n *podmanNetwork) differs(d Definition) bool {
+	hasIPv6 := d.IPv6
 	for _, stated := range d.Subnets {
 		s := find(n.subnets(), stated.Prefix)
 		if s == nil || stated.Gateway.IsValid() && stated.Gateway != s.Gateway {
 			return true
 		}
+		hasIPv6 = hasIPv6 || stated.Prefix.Addr().Is6()
+	}
+	// Podman writes true for 1, and may add a default for isolate.
+	plain := strings.NewReplacer("true", "1", "false", "0").Replace
+	options := maps.Clone(n.Options)
+	if d.Options["isolate"] == "" {
+		delete(options, "isolate")
 	}
 	switch {
 	case n.Driver != cmp.Or(d.Driver, "bridge"):
 	case n.Internal != d.Internal:
-	case n.Options["mtu"] != d.MTU:
+	case n.HasIPv6 != hasIPv6:
 	case d.Device != "" && n.Device != d.Device:
-	case d.IPv6 && !n.HasIPv6:
+	case !maps.EqualFunc(options, d.Options, func(a, b string) bool { return plain(a) == plain(b) }):
 	default:
 		return false
 	}
