@@ -48,7 +48,8 @@ const (
 )
 
 func (d definition) isOwner() bool {
-	return d.kind != ofGuest && (d.kind != ofEarlierCompose || d.options != nil)
+	mayBeGuest := d.kind == ofEarlierCompose && d.options == nil
+	return d.kind != ofGuest && !mayBeGuest
 }
 
 func (d definition) isOverlay() bool { return slices.ContainsFunc(d.options, isOverlayDriver) }
@@ -128,7 +129,8 @@ func parseDefinition(file string, f *unit.File) definition {
 func (d definition) copyInto(f *unit.File, old definition) (*unit.File, error) {
 	options := []unit.Option{{Section: "Network", Name: "NetworkName", Value: old.name}}
 	for _, o := range d.options {
-		if o.Name != "Label" && (!d.isOverlay() || isOverlayDriver(o)) { // else each new label would restart the guests
+		hasEffect := !d.isOverlay() || isOverlayDriver(o)
+		if hasEffect && o.Name != "Label" { // else each new label would restart the guests
 			options = append(options, o)
 		}
 	}
@@ -328,10 +330,14 @@ func (n networks) checkChange(d definition) error {
 // followers does step 3. A service that the project no longer has follows, too.
 func (n networks) followers() (all []Unit, _ error) {
 	for _, old := range n.stored {
-		mayFollow := old.kind == ofGuest || old.kind == ofOwner && n.isLeftover(old)
+		isOwnLeftover := old.kind == ofOwner && n.isLeftover(old)
+		mayFollow := old.kind == ofGuest || isOwnLeftover
+		if !mayFollow || !n.isOutside(old) {
+			continue
+		}
 		isDefinedHere := slices.ContainsFunc(n.folder, func(d definition) bool { return d.name == old.name && d.isOwner() })
 		d, _ := n.current(old.name)
-		if !isDefinedHere || !mayFollow || !n.isOutside(old) || d.isCopiedTo(old) {
+		if !isDefinedHere || d.isCopiedTo(old) {
 			continue
 		}
 		if len(all) == 0 || all[len(all)-1].Name != old.unit { // the definitions of a unit are adjacent

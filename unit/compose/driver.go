@@ -12,6 +12,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/unit/internal/bridge"
 )
 
 // This file translates the definition of a network. Docker ignores an option that it does not know, and Podman
@@ -140,7 +141,8 @@ func addSubnets(f *file, pools []*types.IPAMPool) {
 			f.fail(f.at("ipam config"), "%q is not a subnet such as 172.20.0.0/24", pool.Subnet)
 			continue
 		}
-		gateway, addresses := pool.Gateway, pool.IPRange
+		gateway := pool.Gateway
+		addresses := pool.IPRange
 		if slices.ContainsFunc(pools[i:], func(p *types.IPAMPool) bool { return p.Gateway != "" }) {
 			gateway = cmp.Or(gateway, subnet.Masked().Addr().Next().String())
 		}
@@ -150,7 +152,7 @@ func addSubnets(f *file, pools []*types.IPAMPool) {
 		if addr, _ := netip.ParseAddr(gateway); gateway != "" && !subnet.Contains(addr) {
 			f.fail(f.at("ipam config"), "the gateway %q is not an address in %s", gateway, subnet)
 		}
-		if first, _ := netip.ParseAddr(strings.FieldsFunc(addresses+"/x", isRangeSeparator)[0]); addresses != "" && !subnet.Contains(first) {
+		if addresses != "" && !subnet.Contains(bridge.ParseRange(addresses).First) {
 			f.fail(f.at("ipam config"), "the ip_range %q is not a part of %s", addresses, subnet)
 		}
 		f.set("ipam config", "Subnet", pool.Subnet)
@@ -159,11 +161,10 @@ func addSubnets(f *file, pools []*types.IPAMPool) {
 	}
 }
 
-func isRangeSeparator(r rune) bool { return r == '/' || r == '-' }
-
 // checkAddress refuses a fixed address that a network of the project cannot have.
 func (s service) checkAddress(key, text string) {
-	n, origin := s.project.Networks[key], from("networks "+key)
+	n := s.project.Networks[key]
+	origin := from("networks " + key)
 	addr, err := netip.ParseAddr(text)
 	isInside := func(pool *types.IPAMPool) bool {
 		subnet, err := netip.ParsePrefix(pool.Subnet)

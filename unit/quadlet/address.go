@@ -84,7 +84,8 @@ func (r *Runner) joinBridges(ctx context.Context, q *quadlet, b podman.Bundle, p
 
 // members returns the addresses that a service must have now. It writes nothing.
 func (r *Runner) members(b podman.Bundle) (all []member, _ error) {
-	main, book := b.Parts[0], r.addressBook()
+	main := b.Parts[0]
+	book := r.addressBook()
 	for _, a := range b.Attachments(main) {
 		m := member{ref: a.Ref, file: a.File()}
 		d := definitionOf(a)
@@ -92,7 +93,7 @@ func (r *Runner) members(b podman.Bundle) (all []member, _ error) {
 			m = member{ref: podman.OverlayNetwork}
 			d = bridge.Definition{Name: podman.OverlayNetwork, NoIPAM: true} // only Overlay.Define creates it
 		}
-		hasFile := a.Reach == podman.Overlay || a.Reach == podman.Local && m.file.Options != nil
+		hasFile := a.Reach == podman.Overlay || hasLocalFile(a)
 		if !hasFile || slices.ContainsFunc(all, func(other member) bool { return other.Name == d.Name }) {
 			continue
 		}
@@ -125,6 +126,11 @@ func (r *Runner) members(b podman.Bundle) (all []member, _ error) {
 	return all, nil
 }
 
+// hasLocalFile reports whether the unit has the file of a network of one machine.
+func hasLocalFile(a podman.Attachment) bool {
+	return a.Reach == podman.Local && a.File().Options != nil
+}
+
 func addressesOf(members []member) map[string][]netip.Addr {
 	all := map[string][]netip.Addr{}
 	for _, m := range members {
@@ -153,7 +159,8 @@ func (m member) addTo(parts []podman.Part) {
 	}
 	for i, o := range parts[0].Options {
 		ref, options, _ := strings.Cut(o.Value, ":")
-		if o.Section == "Container" && o.Name == "Network" && ref == m.ref && more != nil {
+		isAttachment := o.Section == "Container" && o.Name == "Network"
+		if isAttachment && ref == m.ref && more != nil {
 			parts[0].Options[i].Value = ref + ":" + strings.TrimPrefix(options+","+strings.Join(more, ","), ",")
 		}
 	}
@@ -195,7 +202,8 @@ func definitionOf(a podman.Attachment) bridge.Definition {
 		NoIPAM:   p.Get("IPAMDriver") == "none" || p.Get("IPAMDriver") == "dhcp",
 	}
 	d.Options, d.Device = driverOptions(p)
-	gateways, ranges := parseAddresses(p.All("Gateway", "--gateway")...), p.All("IPRange", "--ip-range")
+	gateways := parseAddresses(p.All("Gateway", "--gateway")...)
+	ranges := p.All("IPRange", "--ip-range")
 	for i, text := range p.All("Subnet", "--subnet") {
 		prefix, err := netip.ParsePrefix(text)
 		if err != nil {
@@ -248,7 +256,7 @@ func parseAddresses(texts ...string) (all []netip.Addr) {
 func (r *Runner) outdatedNetworks(b podman.Bundle) (names []string) {
 	book := r.addressBook()
 	for _, a := range b.Attachments(b.Parts[0]) {
-		if a.Reach == podman.Local && a.File().Options != nil && book.Differs(definitionOf(a)) {
+		if hasLocalFile(a) && book.Differs(definitionOf(a)) {
 			names = append(names, a.Name)
 		}
 	}
@@ -314,7 +322,10 @@ func (r *Runner) sweepNetworks(ctx context.Context) {
 	r.addresses.Lock()
 	idle, _ := r.addressBook().Sweep(time.Now(), func(name, network string) bool {
 		q := r.quadlet(name)
-		return q != nil && (q.Addresses == nil || q.Addresses[network] != nil) // an earlier version has none
+		if q == nil {
+			return false
+		}
+		return q.Addresses == nil || q.Addresses[network] != nil // a service of an earlier release has none
 	})
 	r.addresses.Unlock()
 	for _, network := range idle {

@@ -147,7 +147,8 @@ func (n *Network) plan(d Definition) error {
 	n.IsStated = d.Subnets != nil
 	for _, is6 := range []bool{false, true} {
 		isOfFamily := func(s Subnet) bool { return s.Prefix.Addr().Is6() == is6 }
-		if slices.ContainsFunc(subnets, isOfFamily) || is6 && !d.IPv6 {
+		isWanted := !is6 || d.IPv6
+		if !isWanted || slices.ContainsFunc(subnets, isOfFamily) {
 			continue
 		}
 		earlier := slices.IndexFunc(n.Subnets, isOfFamily)
@@ -248,9 +249,11 @@ func (n *Network) choose(s Subnet, r Request, earlier []netip.Addr) (netip.Addr,
 		return r.Fixed[i], nil // another unit that has it gets a new one at its next start
 	}
 	isFree := func(addr netip.Addr) bool {
-		name, isTaken := n.running[addr]
-		isOpen := s.Prefix.Contains(addr) && addr != s.Gateway
-		return isOpen && n.holder(addr) == "" && (!isTaken || name == r.Container)
+		name, isRunning := n.running[addr]
+		if isRunning && name != r.Container {
+			return false
+		}
+		return s.Prefix.Contains(addr) && addr != s.Gateway && n.holder(addr) == ""
 	}
 	for _, addr := range slices.Concat(earlier, n.AddressesOf(r.Container)) {
 		if isFree(addr) {
@@ -265,7 +268,8 @@ func (n *Network) choose(s Subnet, r Request, earlier []netip.Addr) (netip.Addr,
 	var oldest *Lease
 	for _, lease := range n.Units {
 		isSpare := !lease.Unloaded.IsZero() && slices.ContainsFunc(lease.Addresses, s.Range.contains)
-		if isSpare && (oldest == nil || lease.Unloaded.Before(oldest.Unloaded)) {
+		isOlder := oldest == nil || lease.Unloaded.Before(oldest.Unloaded)
+		if isSpare && isOlder {
 			oldest = lease
 		}
 	}

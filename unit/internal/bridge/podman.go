@@ -178,7 +178,7 @@ func (n *podmanNetwork) differs(d Definition) bool {
 	hasIPv6 := d.IPv6
 	for _, stated := range d.Subnets {
 		s := find(n.subnets(), stated.Prefix)
-		if s == nil || stated.Gateway.IsValid() && stated.Gateway != s.Gateway {
+		if s == nil || cmp.Or(stated.Gateway, s.Gateway) != s.Gateway {
 			return true
 		}
 		hasIPv6 = hasIPv6 || stated.Prefix.Addr().Is6()

@@ -67,11 +67,13 @@ func (r Range) candidates() iter.Seq[netip.Addr] {
 func (r Range) largestGap(taken []netip.Addr) Range {
 	taken = slices.DeleteFunc(slices.Clone(taken), func(addr netip.Addr) bool { return !r.contains(addr) })
 	slices.SortFunc(taken, netip.Addr.Compare)
-	largest, size := r, new(big.Int)
+	largest := r
+	size := new(big.Int)
 	first := r.First
 	for _, addr := range append(taken, r.Last.Next()) {
 		if gap := (Range{first, addr.Prev()}); gap.size().Cmp(size) > 0 {
-			largest, size = gap, gap.size()
+			largest = gap
+			size = gap.size()
 		}
 		first = addr.Next()
 	}
