@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
@@ -68,7 +67,7 @@ func parseDependency(line string) Dependency {
 
 // addCompose reads [X-Compose].
 func (p *Profile) addCompose(main podman.Part) {
-	value := func(key string) string { return main.Value(composefile.Section, key) }
+	value := func(key string) string { return main.Value(podman.ComposeSection, key) }
 	if value("Service") == "" {
 		return
 	}
@@ -78,7 +77,7 @@ func (p *Profile) addCompose(main podman.Part) {
 		MayEnd:  podman.IsTrue(value("MayEnd")),
 		OneOff:  podman.IsTrue(value("OneOff")),
 	}
-	for _, line := range main.Values(composefile.Section, "DependsOn") {
+	for _, line := range main.Values(podman.ComposeSection, "DependsOn") {
 		p.Compose.DependsOn = append(p.Compose.DependsOn, parseDependency(line))
 	}
 	p.StartTimeout = max(p.StartTimeout, finite(value("HealthyWithin")))
@@ -97,10 +96,10 @@ func checkComposeLevel(f *File, level int) error {
 		return &OptionError{Key: key, Reason: fmt.Sprintf("%s needs cluster level %d, and the cluster has %d: upgrade all machines first", what, composeLevel, level)}
 	}
 	var err error
-	if f.Value(composefile.Section, "OneOff") != "" {
+	if f.Value(podman.ComposeSection, "OneOff") != "" {
 		err = refuse("OneOff", "a container for one command")
 	}
-	for _, line := range f.Values(composefile.Section, "DependsOn") {
+	for _, line := range f.Values(podman.ComposeSection, "DependsOn") {
 		if d := parseDependency(line); d.Ready || d.Restart {
 			err = cmp.Or(err, refuse("DependsOn", "a condition or a restart in depends_on"))
 		}

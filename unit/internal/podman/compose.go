@@ -8,6 +8,9 @@ import (
 	"github.com/strakeproject/strake/internal/composefile"
 )
 
+// ComposeSection is for package unit, which imports no package with I/O.
+const ComposeSection = composefile.Section
+
 // IsComposeService reports whether the part is a container that must behave as on Docker.
 func (p Part) IsComposeService() bool {
 	return Section(p.Name) == "Container" && p.Value(composefile.Section, "Service") != ""
