@@ -41,9 +41,13 @@ func buildRelease(commit, name string) ([]byte, error) {
 	return os.ReadFile(filepath.Join(dir, "program"))
 }
 
+// releaseBuilds has a function for each commit, so that tests share one build.
+var releaseBuilds sync.Map
+
 // withRelease makes /root/strake the program of a commit. The present version is /root/new/strake.
 func withRelease(t *testing.T, commit string) func(*machinelab.Config) {
-	old, err := buildRelease(commit, "strake")
+	build, _ := releaseBuilds.LoadOrStore(commit, sync.OnceValues(func() ([]byte, error) { return buildRelease(commit, "strake") }))
+	old, err := build.(func() ([]byte, error))()
 	ok(t, err)
 	program := t.TempDir() + "/strake"
 	ok(t, os.WriteFile(program, old, 0o755))
