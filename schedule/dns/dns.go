@@ -18,7 +18,7 @@
 //	db.systemd-shop.net.strake.internal  A  the containers with the name db on the network systemd-shop
 //
 // While the store is unreachable, the server answers from the last known state. It refuses names
-// outside its domain, except for the clients in [Config.Containers].
+// outside its domain, except for the clients of a [Resolver].
 package dns
 
 import (
@@ -26,7 +26,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -59,10 +58,8 @@ type Config struct {
 	Domain string
 	// Fallback lets Serve start without the store. Default: none.
 	Fallback *Fallback
-	// Containers tells the networks of the container with an address, and its DNS servers. That container gets the
-	// names of these networks without their domain, and the other names from the servers. For other clients, the
-	// function returns nothing. Default: there are no such containers.
-	Containers func(netip.Addr) (networks []string, servers []netip.Addr)
+	// Resolver lets some containers look up all names. Default: none.
+	Resolver *Resolver
 }
 
 // Serve answers queries until ctx ends, and then returns nil. It closes both sockets. Without a Fallback
@@ -70,7 +67,7 @@ type Config struct {
 func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener) error {
 	defer udp.Close()
 	defer tcp.Close()
-	z := &zone{origin: dns.CanonicalName(cmp.Or(cfg.Domain, DefaultDomain)), containers: cfg.Containers}
+	z := &zone{origin: dns.CanonicalName(cmp.Or(cfg.Domain, DefaultDomain)), resolver: cfg.Resolver}
 	if _, ok := dns.IsDomainName(z.origin); !ok {
 		return fmt.Errorf("%q is not a domain name", cfg.Domain)
 	}
@@ -103,8 +100,8 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 
 // zone has the records of the domain. The first query after a change of the cluster builds them.
 type zone struct {
-	origin     string
-	containers func(netip.Addr) ([]string, []netip.Addr) // see Config.Containers
+	origin   string
+	resolver *Resolver
 
 	mu      sync.Mutex
 	records map[string][]dns.RR // by name in lower case; nil if outdated; guarded by mu

@@ -26,7 +26,7 @@ type cluster struct {
 
 func newCluster(t *testing.T) *cluster { return newClusterFor(t, nil) }
 
-func newClusterFor(t *testing.T, containers func(netip.Addr) ([]string, []netip.Addr)) *cluster {
+func newClusterFor(t *testing.T, resolver *dns.Resolver) *cluster {
 	store := memory.New()
 	c := &cluster{T: t, reg: registry.New(store, registry.Config{})}
 	udp, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -35,7 +35,9 @@ func newClusterFor(t *testing.T, containers func(netip.Addr) ([]string, []netip.
 	c.ok(err)
 	c.address = map[string]string{"udp": udp.LocalAddr().String(), "tcp": tcp.Addr().String()}
 	ended := make(chan error)
-	go func() { ended <- dns.Serve(t.Context(), dns.Config{Registry: c.reg, Domain: "x", Containers: containers}, udp, tcp) }()
+	go func() {
+		ended <- dns.Serve(t.Context(), dns.Config{Registry: c.reg, Domain: "x", Resolver: resolver}, udp, tcp)
+	}()
 	t.Cleanup(func() { c.ok(<-ended); store.Close() })
 	return c
 }

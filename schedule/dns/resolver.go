@@ -10,20 +10,25 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// This file stands in for Docker's resolver at 127.0.0.11. A program that asks there, such as nginx, knows no search
+// Resolver stands in for Docker's resolver at 127.0.0.11. A program that asks there, such as nginx, knows no search
 // domains. So the server completes a name for it, and passes all other names on.
+type Resolver struct {
+	// Client returns the networks of the container with an address, and the DNS servers for all other names. For other
+	// clients it returns nothing. Required.
+	Client func(netip.Addr) (networks []string, servers []netip.Addr)
+}
 
 // forwardTimeout limits the wait for all servers of one query.
 const forwardTimeout = 4 * time.Second
 
-// resolve answers the query of a container from Config.Containers. It refuses other clients.
+// resolve answers the query of a client of the Resolver. It refuses other clients.
 func (z *zone) resolve(w dns.ResponseWriter, query, reply *dns.Msg) {
 	reply.Rcode = dns.RcodeRefused
 	from, err := netip.ParseAddrPort(w.RemoteAddr().String())
-	if err != nil || z.containers == nil {
+	if err != nil || z.resolver == nil {
 		return
 	}
-	networks, servers := z.containers(from.Addr().Unmap())
+	networks, servers := z.resolver.Client(from.Addr().Unmap())
 	if len(networks)+len(servers) == 0 {
 		return
 	}

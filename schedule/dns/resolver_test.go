@@ -3,10 +3,13 @@ package dns_test
 import (
 	"net/netip"
 	"testing"
+
+	"github.com/strakeproject/strake/schedule/dns"
 )
 
 func TestAKnownContainerGetsTheShortNamesOfItsNetworks(t *testing.T) {
-	c := newClusterFor(t, func(netip.Addr) ([]string, []netip.Addr) { return []string{"Blog", "systemd-shop"}, nil })
+	client := func(netip.Addr) ([]string, []netip.Addr) { return []string{"Blog", "systemd-shop"}, nil }
+	c := newClusterFor(t, &dns.Resolver{Client: client})
 	stranger := newCluster(t)
 	for _, c := range []*cluster{c, stranger} {
 		c.join("a", "10.0.0.1")

@@ -78,7 +78,8 @@ func (n *Node) serveDNS(ctx context.Context) (err error) {
 		go n.keepSockets(ctx, s)
 	}
 	n.setFailure(partDNS, "")
-	return dns.Serve(ctx, dns.Config{Registry: n.registry, Domain: n.cfg.DNS.Domain, Fallback: n.lastNames(), Containers: resolverClient}, s.udp, s.tcp)
+	resolver := &dns.Resolver{Client: resolverClient}
+	return dns.Serve(ctx, dns.Config{Registry: n.registry, Domain: n.cfg.DNS.Domain, Fallback: n.lastNames(), Resolver: resolver}, s.udp, s.tcp)
 }
 
 func (n *Node) keepSockets(ctx context.Context, s dnsSockets) {
