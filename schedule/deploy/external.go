@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -185,7 +186,7 @@ func (p *Plan) shareNetworks(c cluster, units []Unit) (guests []Unit, _ error) {
 			err = n.join(d)
 		case !checked[d.file]:
 			checked[d.file] = true
-			err = errors.Join(n.checkOwners(d), n.checkChange(d))
+			err = cmp.Or(n.checkOwners(d), n.checkChange(d))
 		}
 		if err != nil {
 			return nil, err

@@ -37,32 +37,33 @@ func (r *Runner) addressBook() bridge.Book {
 	return bridge.Book{Dir: filepath.Join(r.cfg.DataDir, addressesDir), Podman: bridge.ReadPodman("/")}
 }
 
-// joinBridges changes the parts from joinOverlay in place, and records the addresses in q.
-func (r *Runner) joinBridges(ctx context.Context, q *quadlet, b podman.Bundle, parts []podman.Part, isRehearsal bool) error {
+// joinBridges changes the parts from joinOverlay in place, and records the addresses in q. It returns further options
+// for the container, whose commands must run as root also with Owner=.
+func (r *Runner) joinBridges(ctx context.Context, q *quadlet, b podman.Bundle, parts []podman.Part, isRehearsal bool) ([]podman.Option, error) {
 	if !parts[0].IsComposeService() {
-		return nil
+		return nil, nil
 	}
 	override, err := r.overrideSettings()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	parts[0].Options = append(slices.Clone(parts[0].Options), override)
 	if !isRehearsal {
 		if err := r.removeOutdatedNetworks(ctx, b); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	r.addresses.Lock()
 	defer r.addresses.Unlock()
 	members, err := r.members(b)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, m := range members {
 		// A rehearsal comes before the stop of the previous version. That may be the last time to see its address.
 		if !isRehearsal || m.AddressesOf(b.Parts[0].PodmanName()) != nil {
 			if err := m.Save(); err != nil {
-				return fmt.Errorf("keep the address on the network %s: %w", m.Name, err)
+				return nil, fmt.Errorf("keep the address on the network %s: %w", m.Name, err)
 			}
 		}
 		m.addTo(parts)
@@ -70,16 +71,14 @@ func (r *Runner) joinBridges(ctx context.Context, q *quadlet, b podman.Bundle, p
 	q.Addresses = addressesOf(members)
 	q.Outdated = r.outdatedNetworks(b)
 	if isRehearsal {
-		return nil
+		return nil, nil
 	}
 	if q.Addresses[podman.OverlayNetwork] != nil {
 		if err := r.saveOverlayFile(); err != nil { // it has a new range
-			return err
+			return nil, err
 		}
 	}
-	rules, err := r.installRules(q, b, members)
-	parts[0].Options = append(parts[0].Options, rules...)
-	return err
+	return r.installRules(q, b, members)
 }
 
 // members returns the addresses that a service must have now. It writes nothing.

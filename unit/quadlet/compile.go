@@ -69,7 +69,8 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 	}
 	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), HasNames: hasNames}
 	parts = slices.Clone(parts)
-	if err := r.joinBridges(ctx, q, b.Bundle, parts, with.isRehearsal); err != nil {
+	rules, err := r.joinBridges(ctx, q, b.Bundle, parts, with.isRehearsal)
+	if err != nil {
 		return nil, nil, err
 	}
 	input, images, pinned := map[string]shipped{}, with.images, map[string]string{}
@@ -85,6 +86,9 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 		}
 		if err != nil {
 			return nil, nil, err
+		}
+		if i == 0 {
+			p.Options = slices.Concat(p.Options, rules)
 		}
 		var options []podman.Option
 		for _, o := range secrets.rewrite(p, b.HasUserNS(p)) {

@@ -6,7 +6,7 @@ import "testing"
 
 func TestAServiceKeepsItsAddressOnAnIsolatedNetwork(t *testing.T) {
 	s := bootSite(t, 1, calm)
-	run(t, s.machines[0], "/root/strake up")
+	run(t, s.machines[0], "useradd -m ann && /root/strake up")
 	m := s.unpack("networks.txtar")
 	const isSame = "sh addresses.sh | cmp - before"
 	transcript(t, m, `
@@ -19,6 +19,8 @@ $ podman exec shop-client-1 sh -c 'busybox cat /www/first; busybox nslookup -typ
 mtu 1400
 $ a=$(awk '/app/ { print $4 }' before); for c in shop-client-1 other-app-1; do podman exec $c busybox timeout 2 wget -qO - $a || echo none; done 2>/dev/null
 \Aok\nnone\n\z
+$ podman exec other-app-1 busybox nslookup -type=a app. 127.0.0.11
+^Address: 10.89.254.239$
 $ podman exec other-app-1 wget -qO - 10.77.0.1:8080 && curl -s 127.0.0.1:8080
 \Aok\nok\n\z
 $ sed -i 's/REV: "1"/REV: "2"/' shop/compose.yaml && fleetctl apply shop && `+isSame+`
