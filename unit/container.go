@@ -6,7 +6,7 @@ import "context"
 // next. The container also outlasts Unload and a reboot.
 type ContainerKeeper interface {
 	// RemoveContainers asks hasLeft about each unit that has a container and is not loaded. If the answer is
-	// true, it removes the container. Named volumes stay.
+	// true, it removes the container. Its volumes stay.
 	RemoveContainers(ctx context.Context, hasLeft func(name string) bool) error
 }
 

@@ -42,15 +42,17 @@ func (r *reconciler) removeLeftovers(ctx context.Context, actual map[string]unit
 	l := &r.leftovers
 	gone := l.follow(r.desired, actual)
 	if l.round == nil {
-		if len(gone) == 0 && (l.isDone || !r.isPast(l.retry)) {
+		isDue := len(gone) > 0 || !l.isDone && r.isPast(l.retry)
+		if !isDue {
 			return
 		}
 		l.round = &leftoverRound{gone: gone, desired: slices.Collect(maps.Keys(r.desired))}
 		maps.DeleteFunc(l.services, func(name string, _ uint64) bool { _, ok := gone[name]; return ok })
 	}
-	round, reg, machine := l.round, r.registry, r.machine.ID
+	round := l.round
+	machine := r.machine.ID
 	done, err := r.chores.result(ctx, round, func(ctx context.Context) error {
-		return keeper.RemoveContainers(ctx, func(name string) bool { return round.hasLeft(ctx, reg, name, machine) })
+		return keeper.RemoveContainers(ctx, func(name string) bool { return round.hasLeft(ctx, r.registry, name, machine) })
 	})
 	if !done {
 		return

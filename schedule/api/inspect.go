@@ -54,7 +54,9 @@ func (c *Client) FindVolumes(ctx context.Context, machineID string, names []stri
 }
 
 func explainInspection(err error) error {
-	if e, ok := errors.AsType[*Error](err); isUnknownRoute(err) || ok && e.Code == http.StatusNotImplemented {
+	e, isAnswer := errors.AsType[*Error](err)
+	lacksInspector := isAnswer && e.Code == http.StatusNotImplemented
+	if lacksInspector || isUnknownRoute(err) {
 		return fmt.Errorf("%s: %w", noInspector, errors.ErrUnsupported)
 	}
 	return err

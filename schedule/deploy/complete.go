@@ -93,22 +93,21 @@ func (cp *completer) complete(name string, f *unit.File) *unit.File {
 // isChanged reports whether the folder has another file than the cluster.
 func (cp *completer) isChanged(u Unit) bool { return cp.cluster.units[u.Name].Hash != u.File.Hash() }
 
-// checkOldCluster refuses to replace a service of an earlier release whose data no machine could save yet.
+// checkOldCluster refuses to replace a running service whose data in a VOLUME no plan can save yet.
 func (cp *completer) checkOldCluster(ctx context.Context) (refusals error) {
-	upgraded := slices.DeleteFunc(slices.Clone(cp.services), func(u Unit) bool {
-		old := cp.cluster.units[u.Name].File
-		return old == nil || completion.IsNeeded(old)
+	replaced := slices.DeleteFunc(slices.Clone(cp.services), func(u Unit) bool {
+		return cp.cluster.units[u.Name].DesiredState != registry.Launched || !cp.isChanged(u)
 	})
-	if len(upgraded) == 0 {
+	if len(replaced) == 0 {
 		return nil
 	}
 	findings, err := cp.client.Findings(ctx)
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		return fmt.Errorf("list findings: %w", err)
 	}
-	for _, u := range upgraded {
+	for _, u := range replaced {
 		if slices.ContainsFunc(findings, func(f api.Finding) bool { return f.Code == code.DataFleeting && f.Subject == u.Name }) {
-			text := "the rollout would delete the data in a VOLUME of the image: upgrade all machines first, or give it up with fleetctl stop " + u.Name
+			text := "the rollout would lose the data in a VOLUME of the image: upgrade all machines first, or give it up with fleetctl stop " + u.Name
 			refusals = errors.Join(refusals, errors.New(u.warn("Image", "", text).String()))
 		}
 	}

@@ -71,7 +71,8 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 		return slices.ContainsFunc(wanted, func(w wantedVolume) bool { return w.mayCreate && !w.ReadOnly && w.Overlaps(v.Name) })
 	}
 	for _, v := range wanted {
-		c, p := cp.completions[v.service.Name], found[v.Name]
+		c := cp.completions[v.service.Name]
+		p := found[v.Name]
 		about := func(text string) Warning { return v.service.warn("Volume", v.Source, text) }
 		isExternal := !path.IsAbs(v.Name)
 		switch {
@@ -124,7 +125,8 @@ func (cp *completer) unrecorded(u Unit) (wanted []wantedVolume) {
 	}
 	for _, v := range profile.Volumes {
 		isRecorded := slices.ContainsFunc(cp.cluster.volumes, func(r registry.Volume) bool { return !r.Forgotten && within(r.Name, v.Name) })
-		if !isRecorded && (slices.Contains(profile.Paths, v.Name) || slices.Contains(external, v.Name)) {
+		mustExist := slices.Contains(profile.Paths, v.Name) || slices.Contains(external, v.Name)
+		if mustExist && !isRecorded {
 			wanted = append(wanted, wantedVolume{Volume: v, service: u, mayCreate: slices.Contains(u.File.Values(composefile.Section, "Create"), v.Source)})
 		}
 	}

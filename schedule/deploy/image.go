@@ -9,7 +9,6 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completion"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,7 +18,7 @@ import (
 
 // hasAdditions reports whether a stored file has more than its folder.
 func hasAdditions(f *unit.File) bool {
-	return len(f.Images()) > 0 || f != nil && completion.With(f, composefile.Completion{}) != f
+	return len(f.Images()) > 0 || slices.ContainsFunc(f.Options(), func(o unit.Option) bool { return o.Section == composefile.CompletionSection })
 }
 
 // stored returns a unit with the images of its last pull, and with its completion.

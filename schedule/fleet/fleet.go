@@ -38,6 +38,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/api"
@@ -377,6 +378,21 @@ func (f *Fleet) PreparePowerOff(ctx context.Context) error { return f.agent.Prep
 // StopUnits unloads all units of this machine and deletes their secrets. If Run has registered the
 // machine, the machine leaves the registry. Otherwise StopUnits does not use the store.
 func (f *Fleet) StopUnits(ctx context.Context) error { return f.agent.Shutdown(ctx) }
+
+// RemoveContainers removes the containers that Compose services have kept, see [unit.ContainerKeeper]. Call it
+// after StopUnits if the machine leaves for ever.
+func (f *Fleet) RemoveContainers(ctx context.Context) error {
+	keeper, ok := f.cfg.Runner.(unit.ContainerKeeper)
+	if !ok {
+		return nil
+	}
+	remove := func() error { return keeper.RemoveContainers(ctx, func(string) bool { return true }) }
+	err := remove()
+	for errors.Is(err, unit.ErrInProgress) && wait.Sleep(ctx, time.Second) == nil {
+		err = remove()
+	}
+	return err
+}
 
 // Close closes the connection to systemd. The units keep running.
 func (f *Fleet) Close() {

@@ -242,7 +242,9 @@ func removeUnits(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	err = f.StopUnits(ctx)
+	if err = f.StopUnits(ctx); err == nil {
+		err = f.RemoveContainers(ctx)
+	}
 	f.Close()
 	if err != nil || !cfg.ownsHost() {
 		return err

@@ -98,7 +98,8 @@ func MountTargets(u unit.Unit) (targets, containers []string) {
 // AdoptVolumes gives the anonymous volumes of a loaded unit the names that they have in its next version, which is
 // a Compose service. The unit runs on. The result has these names, also from earlier calls. Supply calls it, too.
 func (r *Runner) AdoptVolumes(ctx context.Context, next unit.Unit) (names []string, _ error) {
-	q, p := r.quadlet(next.Name), unpack(next).Parts[0]
+	q := r.quadlet(next.Name)
+	p := unpack(next).Parts[0]
 	if q == nil || !p.IsComposeService() {
 		return nil, nil
 	}
@@ -150,8 +151,13 @@ func (r *Runner) noteAdopted(ctx context.Context, name string, adopted map[strin
 		return d.write(path.Join(adoptedDir, name), shipped{text: string(text), mode: mode{bits: 0o600}})
 	})
 	q := r.quadlet(name)
-	if err != nil || q == nil || q.Definition != "" || q.source.File == nil || r.users()[q.Main] == nil {
+	if err != nil || q == nil {
 		return err
+	}
+	keepsContainer := q.Definition != ""
+	isUnloading := r.users()[q.Main] == nil
+	if keepsContainer || isUnloading || q.source.File == nil {
+		return nil
 	}
 	return r.load(ctx, q.source)
 }

@@ -47,7 +47,7 @@ const startScript = `set -ef; podman=$0 name=$1 image=$2 filters=$3 flags=$4 wor
 	`has=$($podman ps --all --no-trunc $filters --format "{{.ImageID}}"); ` +
 	`wants=$($podman image inspect --format "{{.Id}}" "$image" 2>/dev/null) || wants=$has; ` +
 	`if [ -z "$has" ] || [ "${has#sha256:}" != "${wants#sha256:}" ]; then ` +
-	`$podman rm --force --ignore --volumes --depend "$name" >/dev/null; ` +
+	`$podman rm --force --ignore --depend "$name" >/dev/null; ` +
 	`$podman create "$@" >/dev/null; ` +
 	`folder "$workdir" || true; ` +
 	`sync -f "$storage" || true; ` +
@@ -70,7 +70,8 @@ func (r *Runner) unitOf(c container) string {
 
 // isResting reports whether a container is kept for a later run.
 func (c container) isResting() bool {
-	return c.Labels[unitLabel] != "" && (c.State == "exited" || c.State == "stopped")
+	hasEnded := c.State == "exited" || c.State == "stopped"
+	return hasEnded && c.Labels[unitLabel] != ""
 }
 
 // sumOfInput returns quadlet.Input. It leaves out the image, which has several names, and the output of the
@@ -236,9 +237,10 @@ func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string)
 	return err
 }
 
-// removeContainer also removes the containers in its namespaces, which cannot start without it.
+// removeContainer also removes the containers in its namespaces, which cannot start without it. As with Docker,
+// anonymous volumes stay. A service has one only if no plan has completed it.
 func removeContainer(ctx context.Context, c container) error {
-	_, err := command.Output(ctx, podmanTimeout, "podman", "rm", "--force", "--ignore", "--volumes", "--depend", "--", c.ID)
+	_, err := command.Output(ctx, podmanTimeout, "podman", "rm", "--force", "--ignore", "--depend", "--", c.ID)
 	if err != nil {
 		return fmt.Errorf("remove the container %s: %w", c.Names[0], err)
 	}
