@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -171,5 +173,32 @@ func TestAKeptContainerGoesOnlyWhenItsUnitLeaves(t *testing.T) {
 		w.want(w.up(strings.Replace(project, "m2", "m3", 1)), "<nil>")
 		w.powerOn("m2")
 		wantRemoved("a move during a power cut", true)
+	})
+}
+
+// oldCluster has level 5, and a service with data that only its image names.
+type oldCluster struct{}
+
+func (oldCluster) Level() int { return 5 }
+
+func (oldCluster) Findings(context.Context) ([]api.Finding, error) {
+	return []api.Finding{{Code: "data-fleeting", Subject: "shop-db.container", Text: "each stop deletes the data"}}, nil
+}
+
+func TestAnOldClusterRefusesARolloutThatWouldLoseAVolume(t *testing.T) {
+	simulate(t, func(w *world) {
+		const next = "\n  db: {image: db:2, restart: always}"
+		w.want(w.up("\n  db: {image: db:1, restart: always}"), "<nil>")
+		server, err := api.NewServer(api.ServerConfig{Registry: registry.New(w.store, registry.Config{Level: oldCluster{}}), Findings: oldCluster{}})
+		w.ok(err)
+		ctx := w.Context()
+		listener := pipes{ctx, make(chan net.Conn)}
+		go server.Serve(ctx, listener)
+		w.client, err = api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
+		w.ok(err)
+		defer w.client.Close()
+		w.want(w.planned(next), ".*the rollout would lose the data in a VOLUME of the image: .* fleetctl stop shop-db.container")
+		w.ok(w.client.PutUnit(ctx, api.Unit{Name: "shop-db.container", DesiredState: registry.Loaded}))
+		w.want(w.planned(next), `.*\[start shop-db.container\]`)
 	})
 }
