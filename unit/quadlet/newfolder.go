@@ -54,7 +54,8 @@ func mountPointOf(name string) string {
 	return name
 }
 
-// CreateFolders implements [unit.FolderCreator]. As with Docker, they belong to root and have the mode 755.
+// CreateFolders implements [unit.FolderCreator]. As with Docker, they have the mode 755, and belong to root or to the
+// user of Owner=.
 func (r *Runner) CreateFolders(u unit.Unit, isNew func(path string) (bool, error)) error {
 	for _, f := range composefile.ReadCompletion(u.File.Values).Folders {
 		if _, err := os.Stat(f.Path); !errors.Is(err, fs.ErrNotExist) || awaitsMount(f.Path) || !hasDisk(f) {
@@ -67,11 +68,22 @@ func (r *Runner) CreateFolders(u unit.Unit, isNew func(path string) (bool, error
 		if !mayCreate {
 			continue
 		}
-		if err := createFolder(f.Path); err != nil {
+		if err := createFolderFor(unpack(u).Bundle, f.Path); err != nil {
 			return &unit.RunError{Op: "load", Unit: u.Name, Err: fmt.Errorf("create %s: %w", f.Path, err)}
 		}
 	}
 	return nil
+}
+
+func createFolderFor(b podman.Bundle, name string) error {
+	a, err := accountOf(b)
+	if err != nil {
+		return err
+	}
+	if err := createFolder(name); err != nil || a.Name == "" {
+		return err
+	}
+	return os.Lchown(name, a.UIDs[0].First, a.GIDs[0].First)
 }
 
 // createFolder ignores the umask, and returns when the folder is on the disk.
@@ -85,7 +97,12 @@ func createFolder(name string) error {
 	if err := os.Mkdir(name, 0o755); err != nil {
 		return err
 	}
-	return errors.Join(os.Chmod(name, 0o755), atomicfile.SyncDir(path.Dir(name)))
+	parent, err := os.OpenRoot(path.Dir(name)) // a user may have replaced the new folder by a link
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+	return errors.Join(parent.Chmod(path.Base(name), 0o755), atomicfile.SyncDir(path.Dir(name)))
 }
 
 func hasDisk(f composefile.NewFolder) bool {
