@@ -37,8 +37,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/sockets"
-	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
 	"github.com/strakeproject/strake/schedule/api"
