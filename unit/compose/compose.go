@@ -49,6 +49,9 @@ type Invocation struct {
 	Shell []string
 	// Env wins over .env and the shell. An entry is NAME=VALUE, or NAME for the value in Shell.
 	Env []string
+	// EnvFile takes the place of .env. It is a path of this computer, and may lie outside the folder. A service may
+	// also have that file as its env_file.
+	EnvFile string
 	// Services are enabled whatever their profiles.
 	Services []string
 }

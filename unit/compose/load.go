@@ -30,7 +30,7 @@ import (
 
 // load runs the loader of Compose. It adds the mistakes to s.errs that do not hinder a translation.
 func (s *sources) load(ctx context.Context, name string) (project *types.Project, err error) {
-	log := &loaderLog{sources: s, reading: ".env"}
+	log := &loaderLog{sources: s, reading: s.dotEnv()}
 	defer log.capture()()
 	defer func() {
 		if problem := recover(); problem != nil { // the loader trusts the types of some values
@@ -178,7 +178,7 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 		if f.Format == "" {
 			s.takeVariablesOf(text)
 		}
-		service.EnvFiles[i].Path = filepath.Join(s.path, name)
+		service.EnvFiles[i].Path = s.onDisk(name)
 	}
 	alone, err := types.Project{Environment: s.variables, Services: types.Services{"": service}}.WithServicesEnvironmentResolved(true)
 	if err != nil {
@@ -190,11 +190,24 @@ func (s *sources) withEnvFiles(service types.ServiceConfig) types.ServiceConfig 
 
 // readEnvFile refuses lines that end with CR alone. The parser would take them all as the value of the first.
 func (s *sources) readEnvFile(name string) ([]byte, error) {
-	text, err := s.readFile(name)
+	read := s.readFile
+	if s.isNamedEnvFile(name) {
+		read = s.readOutside
+	} else if err := s.checkInside(name); err != nil {
+		return nil, fmt.Errorf("%w: to allow that file, name it with --env-file", err)
+	}
+	text, err := read(name)
 	if lines := bytes.TrimSpace(text); bytes.ContainsRune(lines, '\r') && !bytes.ContainsRune(lines, '\n') {
 		return nil, fmt.Errorf("%s: line 1: the lines end with CR alone: save the file with LF or CRLF", name)
 	}
 	return text, err
+}
+
+// isNamedEnvFile reports whether a path leads to Invocation.EnvFile.
+func (s *sources) isNamedEnvFile(name string) bool {
+	named, errNamed := os.Stat(s.invocation.EnvFile)
+	file, errFile := os.Stat(s.onDisk(name))
+	return errNamed == nil && errFile == nil && os.SameFile(named, file)
 }
 
 // takeVariablesOf takes the variables of the shell that an env file names. The loader parses the file afterwards,
@@ -219,12 +232,18 @@ func (s *sources) withLabelFiles(service types.ServiceConfig) types.ServiceConfi
 	return service
 }
 
+// onDisk returns the path on this computer for a path in a file of the project.
+func (s *sources) onDisk(name string) string {
+	file := filepath.FromSlash(name)
+	if filepath.IsAbs(file) {
+		return file
+	}
+	return filepath.Join(s.path, file)
+}
+
 // readOutside reads a file that the user has named, and that may be anywhere.
 func (s *sources) readOutside(name string) ([]byte, error) {
-	file := filepath.FromSlash(name)
-	if !filepath.IsAbs(file) {
-		file = filepath.Join(s.path, file)
-	}
+	file := s.onDisk(name)
 	text, err := infolder.Read(os.DirFS(filepath.Dir(file)), filepath.Base(file))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = fmt.Errorf("%s: %w", name, fs.ErrNotExist)
@@ -232,12 +251,16 @@ func (s *sources) readOutside(name string) ([]byte, error) {
 	return text, err
 }
 
+func (s *sources) checkInside(name string) error {
+	if !fs.ValidPath(name) || name[0] == '~' {
+		return fmt.Errorf("%s is outside the folder", name)
+	}
+	return infolder.Check(s.dir, name)
+}
+
 // readFile reads a file that must be inside the folder.
 func (s *sources) readFile(name string) ([]byte, error) {
-	if !fs.ValidPath(name) || name[0] == '~' {
-		return nil, fmt.Errorf("%s is outside the folder", name)
-	}
-	if err := infolder.Check(s.dir, name); err != nil {
+	if err := s.checkInside(name); err != nil {
 		return nil, err
 	}
 	text, err := infolder.Read(s.dir, name)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -73,10 +74,7 @@ var (
 // readVariables reads .env. A line such as TAG=${TAG:-1} asks the shell.
 func (s *sources) readVariables() (err error) {
 	s.variables = maps.Collect(maps.All(s.given))
-	if info, err := fs.Stat(s.dir, ".env"); errors.Is(err, fs.ErrNotExist) || err == nil && info.IsDir() {
-		return nil
-	}
-	text, err := s.readEnvFile(".env")
+	text, err := s.readDotEnv()
 	if err != nil {
 		return err
 	}
@@ -94,7 +92,7 @@ func (s *sources) readVariables() (err error) {
 		})
 	}
 	if s.written, err = parse(s.variable); err != nil {
-		return fmt.Errorf(".env: %w", err)
+		return fmt.Errorf("%s: %w", s.dotEnv(), err)
 	}
 	inOtherShell, _ := parse(func(string) (string, bool) { return "\x01", true }) // the text is valid
 	s.derived = map[string]bool{}
@@ -106,6 +104,27 @@ func (s *sources) readVariables() (err error) {
 	return nil
 }
 
+// dotEnv returns the name of the file with the variables of the project.
+func (s *sources) dotEnv() string { return cmp.Or(s.invocation.EnvFile, ".env") }
+
+// readDotEnv returns no text for a folder without .env.
+func (s *sources) readDotEnv() ([]byte, error) {
+	if named := s.invocation.EnvFile; named != "" {
+		if _, err := os.Stat(named); err != nil {
+			return nil, fmt.Errorf("--env-file: %w", err)
+		}
+		file, err := filepath.Abs(named)
+		if err != nil {
+			return nil, err
+		}
+		return s.readEnvFile(filepath.ToSlash(file))
+	}
+	if info, err := fs.Stat(s.dir, ".env"); errors.Is(err, fs.ErrNotExist) || err == nil && info.IsDir() {
+		return nil, nil
+	}
+	return s.readEnvFile(".env")
+}
+
 // variable returns the value of a variable that the project uses.
 func (s *sources) variable(name string) (value string, isSet bool) {
 	inShell, hasShell := s.shell[name]
@@ -113,7 +132,7 @@ func (s *sources) variable(name string) (value string, isSet bool) {
 	inFile, isWritten := s.written[name]
 	differs := isWritten && hasShell && inFile != inShell
 	if differs && !isGiven && !s.derived[name] {
-		s.warnings = distinct.Append(s.warnings, fmt.Sprintf(".env: %s has another value in the shell, and .env wins: to use that of the shell, add --env %[1]s", name))
+		s.warnings = distinct.Append(s.warnings, fmt.Sprintf("%s: %s has another value in the shell, and %[1]s wins: to use that of the shell, add --env %[2]s", s.dotEnv(), name))
 	}
 	if value, isSet = s.variables[name]; isSet || !hasShell {
 		return value, isSet

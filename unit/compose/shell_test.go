@@ -2,6 +2,7 @@ package compose_test
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -100,4 +101,30 @@ func TestAnInvisibleMistakeIsNamed(t *testing.T) {
 		_, err := compose.Load(t.Context(), write(t, files...), compose.Options{})
 		wantLines(t, fmt.Sprint(err), want)
 	}
+}
+
+func TestOnlyTheUserCanNameAnEnvFileOutsideTheFolder(t *testing.T) {
+	top := write(t, "shared.env", "TAG=shared", "other.env", "TAG=other",
+		"app/compose.yaml", "services: {web: {image: 'web:$TAG', env_file: [.env, ../shared.env]}}")
+	dir := filepath.Join(top, "app")
+	if err := os.Symlink("../shared.env", filepath.Join(dir, ".env")); err != nil {
+		t.Fatal(err)
+	}
+	load := func(file string) (*compose.Project, error) {
+		return compose.Load(t.Context(), dir, compose.Options{Invocation: &compose.Invocation{EnvFile: file}})
+	}
+	for file, want := range map[string]string{
+		"":                              "which is outside the folder: to allow that file, name it with --env-file",
+		filepath.Join(top, "other.env"): "env_file: .env is a link to ../shared.env",
+		filepath.Join(top, "no.env"):    "--env-file: stat ",
+	} {
+		if _, err := load(file); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("with %q: got %v, want %s", file, err, want)
+		}
+	}
+	p, err := load(filepath.Join(top, "shared.env"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantLines(t, p.Quadlets(), "/web:shared", "=TAG=shared")
 }

@@ -23,13 +23,14 @@ type folderFlags struct {
 	Compose  *bool    `negatable:"" help:"Include the Compose file. Default: only if the directory has no unit files."`
 	File     []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
 	Env      []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file that wins over .env and the shell."`
+	EnvFile  string   `placeholder:"FILE" help:"File in place of .env. It may lie outside the directory."`
 	Dir      string   `arg:"" optional:"" help:"Directory with unit files or a Compose file, or that file. Default with -f: the directory of the first file."`
 
 	services []string // count whatever their profile
 }
 
 func (c *folderFlags) invocation() *compose.Invocation {
-	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env, Services: c.services}
+	return &compose.Invocation{Files: c.File, Shell: os.Environ(), Env: c.Env, EnvFile: c.EnvFile, Services: c.services}
 }
 
 // Validate is called by kong.
@@ -55,6 +56,9 @@ func (c *folderFlags) read(ctx context.Context, a *app) (deploy.Folder, error) {
 	}
 	if dir.Project == nil && err == nil && len(c.Env) > 0 {
 		a.warn(deploy.Warning{Text: "--env has no effect without a Compose file"})
+	}
+	if dir.Project == nil && err == nil && c.EnvFile != "" {
+		a.warn(deploy.Warning{Text: "--env-file has no effect without a Compose file"})
 	}
 	if errors.Is(err, deploy.ErrNoUnits) {
 		return dir.Folder, a.fail("Error reading units: %s contains no unit files, and no compose.yaml", c.Dir)

@@ -20,6 +20,7 @@ type runCmd struct {
 	File       []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
 	Name       string   `help:"Name of the Compose project, as for apply."`
 	Var        []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file, as --env of apply."`
+	EnvFile    string   `placeholder:"FILE" help:"File in place of .env, as for apply."`
 	Env        []string `short:"e" sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the command."`
 	User       string   `short:"u" placeholder:"USER[:GROUP]" help:"User of the command."`
 	Workdir    string   `short:"w" placeholder:"DIR" help:"Working directory of the command."`
@@ -48,7 +49,7 @@ func (c *runCmd) Run(ctx context.Context, a *app) error {
 	command.Terminal = c.TTY || hasTerminal && !c.NoTTY
 	e := api.Exec{Command: command, Stdin: a.in, Stdout: a.out, Stderr: a.err}
 	a.out = a.err // only the command writes to the standard output
-	flags := folderFlags{Name: c.Name, Compose: new(true), File: c.File, Env: c.Var, Dir: c.Dir, services: []string{c.Service}}
+	flags := folderFlags{Name: c.Name, Compose: new(true), File: c.File, Env: c.Var, EnvFile: c.EnvFile, Dir: c.Dir, services: []string{c.Service}}
 	if c.Dir == "" && len(c.File) == 0 {
 		flags.Dir = "."
 	}
