@@ -98,6 +98,9 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 		source, _ = s.relativePath(origin, v.Source)
 		line := s.add(origin, "Volume", escapeForSystemd(source+":"+target))
 		line.trouble, line.advice = tooLarge, ": move the files away, apply the folder, and bring them in with fleetctl volume import; see docs/compose.md"
+		if source == podman.Relative(".") || v.ReadOnly { // these hold a program or its files, and no data to import
+			line.advice = ": copy the files into the image with build, and remove this mount; see docs/compose.md"
+		}
 		if !v.ReadOnly { // by default the data has the name of a unit, and a renamed service would start without it
 			s.add(origin, "X-Fleet.Data", source+":"+path.Join(s.project.Name+".compose", strings.ReplaceAll(source, `\`, "_")))
 		}
