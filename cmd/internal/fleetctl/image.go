@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -39,7 +40,7 @@ func (c *imageLoadCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return withoutStatus(err)
 	}
-	units, _ := a.api.Units(ctx) // only for the hint
+	units, _ := a.unbuiltUnits(ctx) // only for the hint
 	for _, r := range results {
 		a.say("Loaded %s (%s) on %s", r.Name, describeIDs(r.Image), strings.Join(r.Machines, " and "))
 		for _, text := range r.Warnings {
@@ -72,6 +73,28 @@ func hasImage(u api.Unit, image unit.Image) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(stored.File.Images())), isSame)
 }
 
+// unbuiltUnits leaves out the units that run the result of a build, because a loaded image of that name does not replace it.
+func (a *app) unbuiltUnits(ctx context.Context) ([]api.Unit, error) {
+	units, err := a.api.Units(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var all []string
+	own := map[string][]string{}
+	for _, u := range units {
+		stored, _ := u.Stored() // an invalid file has no images
+		for _, image := range stored.File.Images() {
+			if image.IsOwn() {
+				own[u.Name] = slices.AppendSeq(own[u.Name], maps.Values(image.IDs))
+			}
+		}
+		all = distinct.Append(all, own[u.Name]...)
+	}
+	sources, _ := a.api.BuildSources(ctx, all) // only an admin may ask, and others then see all units
+	isBuilt := func(id string) bool { return len(sources[id]) > 0 }
+	return slices.DeleteFunc(units, func(u api.Unit) bool { return slices.ContainsFunc(own[u.Name], isBuilt) }), nil
+}
+
 func usersOf(units []api.Unit, l registry.LoadedImage) (names []string) {
 	for _, u := range units {
 		stored, _ := u.Stored() // an invalid file has no images
@@ -94,7 +117,7 @@ func (c *imageListCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	units, err := a.api.Units(ctx)
+	units, err := a.unbuiltUnits(ctx)
 	if err != nil {
 		return err
 	}

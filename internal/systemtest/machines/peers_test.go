@@ -60,7 +60,10 @@ $ docker save app | fleetctl image load | grep -c 'rolls it out.*each.container'
 ^0$
 $ docker tag app base && docker save base | fleetctl image load && mkdir child && printf 'FROM base\nRUN echo on a loaded base\n' >child/Dockerfile
 $ echo 'services: {web: {build: ., init: true, x-fleet: {HealthGrace: 1s}}}' >child/compose.yaml && fleetctl apply child
-^  on a loaded base$`)
+^  on a loaded base$
+$ docker tag app child-web && docker save child-web | fleetctl image load | grep -c 'rolls it out'; true
+# A service with build does not take a loaded image of its name.
+^0$`)
 
 	t.Log("each machine runs the ID that Docker has")
 	id := strings.TrimPrefix(run(t, laptop, "docker inspect --format '{{.Id}}' app"), "sha256:")
