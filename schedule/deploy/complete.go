@@ -14,7 +14,7 @@ import (
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completion"
+	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
@@ -50,15 +50,15 @@ type completer struct {
 func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit) (*completer, error) {
 	cp := &completer{client: client, cluster: c, status: status, completions: map[string]composefile.Completion{}}
 	for _, u := range units {
-		if completion.IsNeeded(u.File) && u.DesiredState != registry.Inactive {
+		if completed.IsNeeded(u.File) && u.DesiredState != registry.Inactive {
 			cp.services = append(cp.services, u)
-			cp.completions[u.Name] = completion.Of(c.stored(u.Name).File)
+			cp.completions[u.Name] = completed.Of(c.stored(u.Name).File)
 		}
 	}
 	if cp.services == nil {
 		return cp, nil
 	}
-	if status.Level < completion.Level {
+	if status.Level < completed.Level {
 		cp.warnAboutExternal()
 		return cp, cp.checkOldCluster(ctx)
 	}
@@ -80,14 +80,14 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 
 // complete returns a file with the completion of its unit. A service of another project keeps the one that it has.
 func (cp *completer) complete(name string, f *unit.File) *unit.File {
-	if !completion.IsNeeded(f) {
+	if !completed.IsNeeded(f) {
 		return f
 	}
 	c, isOwn := cp.completions[name]
 	if !isOwn {
-		c = completion.Of(cp.cluster.stored(name).File)
+		c = completed.Of(cp.cluster.stored(name).File)
 	}
-	return completion.With(f, c)
+	return completed.With(f, c)
 }
 
 // isChanged reports whether the folder has another file than the cluster.
@@ -160,7 +160,7 @@ func (cp *completer) setVolumes(targets map[string][]string, files map[string]*u
 	containers := map[string]unit.Unit{}
 	add := func(name string, f *unit.File) {
 		if own, isKnown := targets[name]; isKnown {
-			f = completion.WithVolumes(f, own)
+			f = completed.WithVolumes(f, own)
 		}
 		containers[f.Value("Container", "ContainerName")] = unit.Unit{Name: name, File: f}
 	}
@@ -191,7 +191,7 @@ func (cp *completer) setVolumes(targets map[string][]string, files map[string]*u
 // addImageVolumes does step 4.
 func (p *Plan) addImageVolumes(ctx context.Context, client *api.Client, o WaitOptions) error {
 	cp := p.completer
-	if cp == nil || cp.services == nil || cp.status.Level < completion.Level {
+	if cp == nil || cp.services == nil || cp.status.Level < completed.Level {
 		return nil
 	}
 	cp.client = client
@@ -235,7 +235,7 @@ func (cp *completer) prepare(ctx context.Context, u unit.Unit) ([]string, error)
 	}
 	targets, failure := cp.client.ImageVolumes(ctx, machines[0], u, true)
 	if errors.Is(failure, errors.ErrUnsupported) {
-		return completion.Of(u.File).Volumes, nil
+		return completed.Of(u.File).Volumes, nil
 	}
 	if e, ok := errors.AsType[*api.Error](failure); !ok || e.Code != http.StatusBadGateway {
 		return targets, failure

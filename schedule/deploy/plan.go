@@ -12,7 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completion"
+	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -114,7 +114,7 @@ func readCluster(ctx context.Context, client *api.Client) (c cluster, err error)
 			c.units[u.Name], _ = stored.WithFile(withScale(stored.File, 0))
 		}
 		if stored := c.units[u.Name]; hasAdditions(stored.File) {
-			original, _ := stored.WithFile(completion.Original(stored.File))
+			original, _ := stored.WithFile(completed.Original(stored.File))
 			original.Profile = stored.Profile // it has the volumes of the image
 			c.pulled[u.Name] = stored
 			c.units[u.Name] = original

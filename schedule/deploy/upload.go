@@ -11,7 +11,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completion"
+	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/unitfile"
@@ -168,7 +168,7 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 	}
 	local, err := u.read(ctx, ua)
 	if existing.HiddenHash != "" && len(u.replaceable) == 0 { // the caller can compare only what it sees
-		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != completion.Original(stored).Hash() {
+		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != completed.Original(stored).Hash() {
 			return Differs, nil
 		}
 		return NoFile, nil
@@ -180,10 +180,10 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		return "", err
 	}
 	local.File = withScale(local.File, scaleOf(stored))
-	if completion.Original(stored).Hash() == local.Hash() {
+	if completed.Original(stored).Hash() == local.Hash() {
 		local.File = stored
-	} else if completion.IsNeeded(local.File) && completion.IsNeeded(stored) { // the volumes of its image stay mounted
-		local.File = completion.With(local.File, completion.Of(stored))
+	} else if completed.IsNeeded(local.File) && completed.IsNeeded(stored) { // the volumes of its image stay mounted
+		local.File = completed.With(local.File, completed.Of(stored))
 	}
 	unfinished := false // then the stored file is the old one
 	if len(u.replaceable) > 0 && existing.DesiredState == registry.Launched {

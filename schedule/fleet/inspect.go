@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completion"
+	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -61,7 +61,7 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 	if err != nil {
 		return nil, err
 	}
-	next, err := registry.Unit{Name: u.Name, DesiredState: registry.Launched}.WithFile(completion.WithVolumes(u.File, targets))
+	next, err := registry.Unit{Name: u.Name, DesiredState: registry.Launched}.WithFile(completed.WithVolumes(u.File, targets))
 	if err != nil {
 		return nil, err
 	}

@@ -1,5 +1,5 @@
-// Package completion reads and writes the [composefile.Completion] of a unit file.
-package completion
+// Package completed reads and writes the [composefile.Completion] of a unit file.
+package completed
 
 import (
 	"slices"
