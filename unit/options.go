@@ -209,7 +209,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return cmp.Or(checkOwnImages(f, level), checkSectionLevel(f, level), checkNetworkLevel(f, level), checkComposeLevel(f, level))
+	return cmp.Or(checkOwnImages(f, level), checkSectionLevel(f, level), checkNetworkLevel(f, level), checkComposeLevel(f, level), checkHostLevel(f, level))
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also

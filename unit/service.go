@@ -20,22 +20,26 @@ type Route struct {
 	// Target is the TCP port of the unit on its machine. 0 means its first dynamic port.
 	Target uint16
 	Line   int // line number in the unit file; 0 if unknown
+	// Redirect is another Host of the unit. If it is set, the proxy sends the clients there.
+	Redirect string `json:",omitempty"`
 }
 
 // Frontend is the side of a Route that clients use. It has a Host or a Port.
 type Frontend struct {
-	// Host is a DNS name for HTTPS, in lower case.
+	// Host is a DNS name for HTTPS, in lower case. Its first label may be "*", which stands for any one label.
 	Host string `json:"host,omitempty"`
+	// Path limits a Host to this path and those below it. It begins with a slash, and ends without one.
+	Path string `json:"path,omitempty"`
 	// Addr is a floating address. Without it, all machines have the Port.
 	Addr netip.Addr `json:"address,omitzero"`
 	Port uint16     `json:"port,omitempty"`
 }
 
-// String returns "https://shop.example.com", "192.0.2.10:80" or "*:80".
+// String returns "https://shop.example.com/api", "192.0.2.10:80" or "*:80".
 func (f Frontend) String() string {
 	switch {
 	case f.Host != "":
-		return "https://" + f.Host
+		return "https://" + f.Host + f.Path
 	case f.Addr.IsValid():
 		return netip.AddrPortFrom(f.Addr, f.Port).String()
 	}
@@ -58,21 +62,17 @@ func WithoutServices(f *File) *File {
 // service reads AtMostOnce=, Expose=, Host=, AllowFrom= and DrainTimeout=. It needs the ports of the unit.
 func (r *optionReader) service(o *Options) {
 	r.atMostOnce(o)
-	for _, key := range []string{"Expose", "Host"} {
-		parse := parseExpose
-		if key == "Host" {
-			parse = parseHost
+	for _, v := range r.newFields("Expose") {
+		route, err := parseExpose(v.text)
+		route.Line = v.line
+		if err == nil {
+			err = r.addRoute(o, route)
 		}
-		for _, v := range r.newFields(key) {
-			route, err := parse(v.text)
-			if route.Line = v.line; err == nil {
-				err = r.addRoute(o, route)
-			}
-			if err != nil {
-				r.fail(v, "%q %v", v.text, err)
-			}
+		if err != nil {
+			r.fail(v, "%q %v", v.text, err)
 		}
 	}
+	r.hosts(o)
 	o.AllowFrom = r.allowFrom()
 	d := r.duration("DrainTimeout")
 	if o.Routes != nil {
@@ -207,22 +207,6 @@ func parseExpose(text string) (route Route, err error) {
 	port, target, hasTarget := strings.Cut(strings.TrimSuffix(ports, "/tcp"), ":")
 	if route.Port, route.Target = portNumber(port), portNumber(target); route.Port == 0 || hasTarget && route.Target == 0 {
 		return route, errSyntax
-	}
-	return route, nil
-}
-
-var hostName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
-
-// maxHost leaves room for the prefix of the secret that has the certificate.
-const maxHost = 124
-
-// parseHost parses "NAME[:TARGET]".
-func parseHost(text string) (route Route, err error) {
-	name, target, hasTarget := strings.Cut(text, ":")
-	route.Host, route.Target = strings.TrimSuffix(name, "."), portNumber(target)
-	isASCII := !strings.ContainsFunc(name, func(c rune) bool { return c > 127 }) // some other letters have a lower case in ASCII
-	if route.Host = strings.ToLower(route.Host); !isASCII || !hostName.MatchString(route.Host) || len(route.Host) > maxHost || hasTarget && route.Target == 0 {
-		return route, fmt.Errorf("is not NAME[:TARGET], such as shop.example.com: use up to %d ASCII letters, digits, hyphens and dots", maxHost)
 	}
 	return route, nil
 }

@@ -129,7 +129,7 @@ func FuzzRoutes(f *testing.F) {
 		}
 		o, _, _ := serviceOptions(t, "a@1.service", text)
 		for _, r := range o.Routes {
-			if (r.Host == "") == (r.Port == 0) || strings.Trim(r.Host, "abcdefghijklmnopqrstuvwxyz0123456789.-") != "" {
+			if (r.Host == "") == (r.Port == 0) || strings.Trim(r.Host, "*abcdefghijklmnopqrstuvwxyz0123456789.-") != "" {
 				t.Errorf("got the route %+v", r)
 			}
 		}

@@ -87,7 +87,7 @@ func (p *Plan) warnAboutLosses(c cluster, units []registry.Unit) {
 		}
 		for _, r := range u.Options.Routes {
 			if r.Host != "" {
-				all = append(all, "Host="+r.Host+", so it no longer serves that site")
+				all = append(all, "Host="+r.Host+r.Path+", so it no longer serves that site")
 			}
 		}
 		return all

@@ -154,6 +154,8 @@ type Service struct {
 	Backends     []Backend     `json:"backends,omitempty"`
 	// AllowFrom are the networks whose clients may reach a port. If it is empty, all may.
 	AllowFrom []netip.Prefix `json:"allowFrom,omitempty"`
+	// Redirect is the name to which the proxy sends the clients of a Host, or "".
+	Redirect string `json:"redirect,omitempty"`
 	// Conflict tells why the cluster does not serve the frontend, or is "".
 	Conflict string `json:"conflict,omitempty"`
 }
@@ -189,6 +191,7 @@ func services(units []Unit, machines map[string]Machine, states func(unit string
 			i := slices.IndexFunc(all, isSame)
 			if i < 0 {
 				s := Service{Frontend: r.Frontend, Owner: ownerOf(u), Global: u.Global(), DrainTimeout: u.Options.DrainTimeout}
+				s.Redirect = r.Redirect
 				s.Conflict = conflict(u, r.Frontend, units, machines, func(other Unit) bool { return other.DesiredState == Launched && other.Created < u.Created })
 				i, all = len(all), append(all, s)
 			}
@@ -213,7 +216,7 @@ func services(units []Unit, machines map[string]Machine, states func(unit string
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Service) int {
-		return cmp.Or(cmp.Compare(a.Host, b.Host), a.Addr.Compare(b.Addr), cmp.Compare(a.Port, b.Port))
+		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.Path, b.Path), a.Addr.Compare(b.Addr), cmp.Compare(a.Port, b.Port))
 	})
 	return all
 }

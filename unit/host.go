@@ -1,0 +1,147 @@
+package unit
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+const (
+	// maxHost leaves room for the prefix of the secret that has the certificate.
+	maxHost     = 124
+	maxHostPath = 124
+
+	// hostFormsLevel is the cluster level from which Host= can have a wildcard, a path or a redirect.
+	hostFormsLevel = 6
+
+	redirectArrow = "->"
+	// proxyPath is answered by the proxy itself.
+	proxyPath = "/.well-known/strake"
+)
+
+var (
+	hostName    = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+	pathSegment = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
+
+	errHostSyntax = fmt.Errorf("is not NAME[:TARGET], such as shop.example.com, *.example.com or shop.example.com/api:8080: "+
+		"a name has up to %d ASCII letters, digits, hyphens and dots", maxHost)
+)
+
+// hosts reads Host=.
+func (r *optionReader) hosts(o *Options) {
+	values := r.newFields("Host")
+	var sites []Route
+	for _, v := range values {
+		if route, err := parseSite(v.text); err == nil {
+			sites = append(sites, route)
+		}
+	}
+	for _, v := range values {
+		route, err := parseHost(v.text, sites)
+		route.Line = v.line
+		if errors.Is(err, errNoDestination) && r.name.IsTemplate() {
+			continue // the destination may have a specifier; each instance is checked
+		}
+		if err == nil {
+			err = r.addRoute(o, route)
+		}
+		if err != nil {
+			r.fail(v, "%q %v", v.text, err)
+		}
+	}
+}
+
+var errNoDestination = errors.New("must redirect to a name that this unit serves, as in Host=example.com www.example.com->example.com")
+
+// parseHost parses a site, or the redirect "NAME->NAME" to one of the sites. A redirect gets the target of its
+// destination, so it needs no port of its own.
+func parseHost(text string, sites []Route) (Route, error) {
+	from, to, isRedirect := strings.Cut(text, redirectArrow)
+	if !isRedirect {
+		return parseSite(text)
+	}
+	source, errSource := parseHostName(from)
+	destination, errDestination := parseHostName(to)
+	switch {
+	case errSource != nil, errDestination != nil, strings.HasPrefix(destination, "*"):
+		return Route{}, errors.New("is not NAME->NAME, such as www.example.com->example.com: a redirect has no path and no port, and ends at no wildcard")
+	case source == destination:
+		return Route{}, errors.New("redirects to itself")
+	}
+	i := slices.IndexFunc(sites, func(site Route) bool { return site.Host == destination })
+	if i < 0 {
+		return Route{}, errNoDestination
+	}
+	route := sites[i]
+	route.Frontend = Frontend{Host: source}
+	route.Redirect = destination
+	return route, nil
+}
+
+// parseSite parses "NAME[/PATH][:TARGET]".
+func parseSite(text string) (route Route, err error) {
+	site, target, hasTarget := strings.Cut(text, ":")
+	route.Target = portNumber(target)
+	if hasTarget && route.Target == 0 {
+		return route, errHostSyntax
+	}
+	name, path, _ := strings.Cut(site, "/")
+	if route.Host, err = parseHostName(name); err != nil {
+		return route, err
+	}
+	route.Path, err = parseHostPath(path)
+	return route, err
+}
+
+// parseHostName returns a name in lower case, without a final dot. Its first label may be "*".
+func parseHostName(text string) (string, error) {
+	name := strings.ToLower(strings.TrimSuffix(text, "."))
+	isASCII := !strings.ContainsFunc(text, func(c rune) bool { return c > 127 }) // some other letters have a lower case in ASCII
+	domain, isWildcard := strings.CutPrefix(name, "*.")
+	switch {
+	case !isASCII, !hostName.MatchString(domain), len(name) > maxHost:
+		return "", errHostSyntax
+	case isWildcard && !strings.Contains(domain, "."): // no client accepts a certificate for it
+		return "", errHostSyntax
+	}
+	return name, nil
+}
+
+// parseHostPath parses the text after the first slash. The result is empty, or begins with a slash and ends without one.
+func parseHostPath(text string) (string, error) {
+	if text == "" {
+		return "", nil
+	}
+	text = strings.TrimSuffix(text, "/")
+	for segment := range strings.SplitSeq(text, "/") {
+		isDots := segment == "." || segment == ".."
+		if isDots || !pathSegment.MatchString(segment) {
+			return "", errors.New("has an invalid path: use ASCII letters, digits and ._- between single slashes, as in /api/v1, which includes all paths below it")
+		}
+	}
+	path := "/" + text
+	switch {
+	case len(path) > maxHostPath:
+		return "", fmt.Errorf("has a path of more than %d characters", maxHostPath)
+	case strings.HasPrefix(path+"/", proxyPath+"/"):
+		return "", fmt.Errorf("is not possible: the proxy itself answers below %s", proxyPath)
+	}
+	return path, nil
+}
+
+// checkHostLevel is the part of CheckLevel for the forms of Host= that older machines cannot read.
+func checkHostLevel(f *File, level int) error {
+	if level >= hostFormsLevel {
+		return nil
+	}
+	r := optionReader{file: f}
+	for _, v := range r.values([]string{"Host"}) {
+		if strings.ContainsAny(v.text, "*/") || strings.Contains(v.text, redirectArrow) {
+			r.fail(v, "with a wildcard, a path or a redirect needs cluster level %d, and the cluster has %d: upgrade all machines first", hostFormsLevel, level)
+			return r.err
+		}
+	}
+	return nil
+}
