@@ -106,3 +106,7 @@ func checkComposeLevel(f *File, level int) error {
 	}
 	return err
 }
+
+// IsPatient reports whether no time limit may stop a unit with these options before it has been healthy. That holds
+// for a service without HealthTimeout=: its first start may import data, which a second start would skip.
+func (c ComposeService) IsPatient(o Options) bool { return c.IsSet() && o.HealthTimeout == 0 }

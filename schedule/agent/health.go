@@ -90,7 +90,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	}
 	if c == nil {
 		var ctx context.Context
-		c = &healthCheck{hash: s.Hash, since: s.Since, limit: u.Options.HealthTimeout, isPatient: u.IsPatient()}
+		c = &healthCheck{hash: s.Hash, since: s.Since, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
 		}

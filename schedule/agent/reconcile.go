@@ -371,7 +371,7 @@ func (r *reconciler) recordOf(s unit.State) record {
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
 		run.Unchecked, run.Images = isUnchecked, r.supplies.images(s.Name)
-		run.Hung = run.Hung || isUnchecked && u.IsPatient() && r.isPast(s.Since.Add(u.StartLimit()))
+		run.Hung = run.Hung || isUnchecked && u.Profile.Compose.IsPatient(u.Options) && r.isPast(s.Since.Add(u.StartLimit()))
 		run = r.withEnding(u, s, run)
 		launched = launched || run.Done && !u.Global() && !isGuest
 		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {

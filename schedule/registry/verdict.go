@@ -114,10 +114,6 @@ func (u Unit) StartLimit() time.Duration {
 	return cmp.Or(u.Options.HealthTimeout, max(2*time.Minute, u.Profile.StartTimeout))
 }
 
-// IsPatient reports whether no time limit may stop the unit before it has been healthy. That holds for a Compose
-// service without HealthTimeout=: its first start may import data, which a second start would skip.
-func (u Unit) IsPatient() bool { return u.Profile.Compose.IsSet() && u.Options.HealthTimeout == 0 }
-
 // Pauses reports whether a unit ends on purpose and waits for its next run, in the manner of a timer.
 func (u Unit) Pauses(s UnitState) bool {
 	return strings.HasPrefix(s.State.Sub, "auto-restart") && s.State.Result == "success" && u.Profile.RestartDelay >= 10*time.Second
@@ -206,7 +202,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return failing(CauseRestart, "has ended ("+state.Result+") and is restarted")
 	case u.Profile.Oneshot && (state.Active == "activating" && state.Sub != "start-pre" || state.Active == "deactivating"):
 		return runningJob
-	case s.Run.Hung && u.IsPatient() && (state.Sub == "start" || s.Run.Unchecked):
+	case s.Run.Hung && u.Profile.Compose.IsPatient(u.Options) && (state.Sub == "start" || s.Run.Unchecked):
 		v := failing(CauseHung, fmt.Sprintf("has not become healthy within %v", u.StartLimit()))
 		v.Code = code.UnitSlowStart
 		v.Detail = "it keeps running, because a stop could cut its first start short; see: fleetctl journal " + u.Name
@@ -219,7 +215,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "is starting (" + state.Sub + ")", Detail: state.Error}
 	case state.Active != "deactivating" && state.Pending || launched && !started:
 		return Verdict{Kind: Starting, Reason: "waits for its start"}
-	case state.IsActive() && s.Run.Unchecked && u.IsPatient():
+	case state.IsActive() && s.Run.Unchecked && u.Profile.Compose.IsPatient(u.Options):
 		return Verdict{Kind: Starting, Cause: CauseFirstCheck, Reason: "waits for its first health check"}
 	case state.IsActive() && s.Health != "" && s.Health != Healthy:
 		return Verdict{Kind: Unhealthy, Reason: "fails its health check"} // its output may be confidential

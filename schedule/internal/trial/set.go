@@ -131,7 +131,7 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 		return false, nil
 	case v.Cause == registry.CauseJob && !u.Changed:
 		return true, nil
-	case all[0].Changed && u.IsPatient() && isOnItsWay(u):
+	case all[0].Changed && u.Profile.Compose.IsPatient(u.Options) && isOnItsWay(u):
 		return false, nil
 	}
 	return false, &Failure{Unit: u, After: limit}
