@@ -288,8 +288,9 @@ boot() (
 	while [ "$1" != -- ]; do echo 0 >"$1/cgroup.procs" || exit; shift; done; shift
 	if [ -n "$ENTER" ]; then # the network namespace has outlived the last boot
 		$ENTER nft flush ruleset
-		for link in $($ENTER ip -brief link | sed -E '/^(lo|eth0)[@ ]/d; s/[@ ].*//'); do $ENTER ip link delete "$link"; done
+		for link in $($ENTER ip -brief link | sed -E '/^(lo|eth0|eth1)[@ ]/d; s/[@ ].*//'); do $ENTER ip link delete "$link"; done
 		$ENTER ip address flush dev eth0 dynamic
+		$ENTER ip address flush dev lo scope global
 	fi
 	exec $ENTER systemd-nspawn "$@"
 )

@@ -12,7 +12,7 @@
 //
 // A [Host] is a network namespace with one address. You start processes in it, and dial and
 // listen from it. All packets between hosts pass through the [Network], which applies the [Link]
-// of that direction. A [Segment] connects hosts by Ethernet instead.
+// of that direction. A [Segment] connects hosts by Ethernet instead, and an [Internet] through a router.
 //
 // It needs root and Linux with /dev/net/tun, but neither netem nor nftables. When the test
 // process ends, even by SIGKILL, the kernel removes the namespaces and kills their processes.
@@ -50,7 +50,7 @@ type Network struct {
 	mu    sync.RWMutex
 	hosts map[netip.Addr]*Host
 	links map[direction]Link
-	rand  *rand.Rand // guarded by mu, locked for writing
+	wire  *wire
 	tasks sync.WaitGroup
 }
 
@@ -64,6 +64,47 @@ type Link struct {
 	Loss float64
 	// Each packet is delayed by Delay plus a random time up to Jitter. Jitter reorders packets.
 	Delay, Jitter time.Duration
+	// MaxUDP drops the IP packets of UDP that have more bytes, and sends no ICMP error. Default: no limit.
+	MaxUDP int
+}
+
+// wire applies Links to packets. It is safe for concurrent use.
+type wire struct {
+	mu   sync.Mutex
+	rand *rand.Rand // guarded by mu
+}
+
+func newWire(seed uint64) *wire { return &wire{rand: rand.New(rand.NewPCG(seed, 0))} }
+
+// send writes a packet to a device, unless the link drops it.
+func (w *wire) send(packet []byte, link Link, device *os.File) {
+	isTooLarge := link.MaxUDP > 0 && len(packet) > link.MaxUDP
+	if link.Cut || isTooLarge && isUDP(packet) {
+		return
+	}
+	delay := link.Delay
+	if link.Loss > 0 || link.Jitter > 0 {
+		w.mu.Lock()
+		lost := w.rand.Float64() < link.Loss
+		delay += time.Duration(w.rand.Int64N(int64(link.Jitter) + 1))
+		w.mu.Unlock()
+		if lost {
+			return
+		}
+	}
+	if delay == 0 {
+		_, _ = device.Write(packet) // an error is a lost packet
+		return
+	}
+	late := append([]byte(nil), packet...)
+	time.AfterFunc(delay, func() { _, _ = device.Write(late) })
+}
+
+func isUDP(packet []byte) bool {
+	if packet[0]>>4 == 4 {
+		return packet[9] == unix.IPPROTO_UDP
+	}
+	return packet[6] == unix.IPPROTO_UDP
 }
 
 // prefix is the subnet of every Network. Networks are isolated, so all can use the same.
@@ -77,7 +118,7 @@ func New(seed uint64) (*Network, error) {
 	return &Network{
 		hosts: make(map[netip.Addr]*Host),
 		links: make(map[direction]Link),
-		rand:  rand.New(rand.NewPCG(seed, 0)),
+		wire:  newWire(seed),
 	}, nil
 }
 
@@ -97,7 +138,7 @@ func (n *Network) AddHost(name string) (*Host, error) {
 		return nil, fmt.Errorf("netlab: host %s: %w", name, err)
 	}
 	n.hosts[addr] = h
-	n.tasks.Go(func() { n.read(h) })
+	n.tasks.Go(func() { readPackets(h.tun, func(packet []byte) { n.forward(h, packet) }) })
 	return h, nil
 }
 
@@ -137,14 +178,15 @@ func (n *Network) Close() {
 // maxPacket is larger than the default MTU of a tun device, 1500.
 const maxPacket = 4 << 10
 
-func (n *Network) read(h *Host) {
+// readPackets handles each packet of a tun device, until the device is closed.
+func readPackets(device *os.File, handle func(packet []byte)) {
 	buf := make([]byte, maxPacket)
 	for {
-		size, err := h.tun.Read(buf)
+		size, err := device.Read(buf)
 		if err != nil {
 			return // closed
 		}
-		n.forward(h, buf[:size])
+		handle(buf[:size])
 	}
 }
 
@@ -158,25 +200,9 @@ func (n *Network) forward(from *Host, packet []byte) {
 	h := n.hosts[to]
 	link := n.links[direction{from, h}]
 	n.mu.RUnlock()
-	if h == nil || link.Cut {
-		return
+	if h != nil {
+		n.wire.send(packet, link, h.tun)
 	}
-	delay := link.Delay
-	if link.Loss > 0 || link.Jitter > 0 {
-		n.mu.Lock()
-		lost := n.rand.Float64() < link.Loss
-		delay += time.Duration(n.rand.Int64N(int64(link.Jitter) + 1))
-		n.mu.Unlock()
-		if lost {
-			return
-		}
-	}
-	if delay == 0 {
-		_, _ = h.tun.Write(packet) // an error is a lost packet
-		return
-	}
-	late := append([]byte(nil), packet...)
-	time.AfterFunc(delay, func() { _, _ = h.tun.Write(late) })
 }
 
 // Host is a network namespace without a name. The kernel removes it when ns is closed and no
@@ -244,21 +270,9 @@ func (h *Host) setUp() (err error) {
 	if h.ns, err = os.Open("/proc/thread-self/ns/net"); err != nil {
 		return err
 	}
-	const device = "/dev/net/tun"
-	fd, err := unix.Open(device, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return fmt.Errorf("%s: %w", device, err)
-	}
-	ifr, err := unix.NewIfreq("eth0")
-	if err != nil {
+	if h.tun, err = openTun("eth0"); err != nil {
 		return err
 	}
-	ifr.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
-	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, ifr); err != nil {
-		_ = unix.Close(fd) // the ioctl error is more useful
-		return fmt.Errorf("make tun device: %w", err)
-	}
-	h.tun = os.NewFile(uintptr(fd), device)
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -276,6 +290,25 @@ func (h *Host) setUp() (err error) {
 		}
 	}
 	return nil
+}
+
+// openTun creates a tun device in the namespace of the calling thread. The device ends with the file.
+func openTun(name string) (*os.File, error) {
+	ifr, err := unix.NewIfreq(name)
+	if err != nil {
+		return nil, err
+	}
+	const device = "/dev/net/tun"
+	fd, err := unix.Open(device, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", device, err)
+	}
+	ifr.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
+	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, ifr); err != nil {
+		_ = unix.Close(fd) // the ioctl error is more useful
+		return nil, fmt.Errorf("make tun device: %w", err)
+	}
+	return os.NewFile(uintptr(fd), device), nil
 }
 
 func setAddr(socket int, request uint, addr []byte) error {
