@@ -6,7 +6,8 @@ import "testing"
 
 func TestAStackScalesAndGetsItsSecrets(t *testing.T) {
 	s := bootSite(t, 2, calm)
-	s.form()
+	run(t, s.machines[0], "/root/strake up")
+	s.join(s.machines[1], s.machines[0])
 	transcript(t, s.unpack("stack.txtar"), `
 $ N=1 fleetctl apply -f shop/stack.yml
 ^Variables from the shell: N$
