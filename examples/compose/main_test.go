@@ -19,9 +19,18 @@ func Example() {
 	// [Container]
 	// ContainerName=shop-web-1
 	// Image=docker.io/library/nginx:latest
+	// Label=com.docker.compose.project=shop
+	// Label=com.docker.compose.service=web
+	// Label=com.docker.compose.container-number=1
+	// Label=com.docker.compose.oneoff=False
 	// Label=strake.expects-lasting-volumes=true
 	// Network=host
 	//
 	// [Install]
 	// WantedBy=multi-user.target
+	//
+	// [X-Compose]
+	// MayEnd=yes
+	// Project=shop
+	// Service=web
 }
