@@ -62,10 +62,13 @@ func (c Completion) Write(add func(key, value string)) {
 	}
 }
 
-var mountable = regexp.MustCompile(`^/[^\pC:\\"]{0,999}[^\pC\pZ:\\"]$`)
+var mountable = regexp.MustCompile(`^/[^\pC:\\"]*[^\pC\pZ:\\"]$`)
 
 // CanMountAt reports whether a Volume= of Quadlet can have a path as its target.
-func CanMountAt(target string) bool { return mountable.MatchString(target) }
+func CanMountAt(target string) bool { return len(target) <= maxTarget && mountable.MatchString(target) }
+
+// maxTarget is the longest path of a mount, in bytes.
+const maxTarget = 1000
 
 var notInName = regexp.MustCompile(`[^\w.-]+`)
 

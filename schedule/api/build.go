@@ -149,7 +149,9 @@ func (s *Server) build(w http.ResponseWriter, r *http.Request, _ string) error {
 }
 
 // imageName matches the characters in the name of an image.
-var imageName = regexp.MustCompile(`^\w[\w.:/-]{0,254}$`)
+var imageName = regexp.MustCompile(`^\w[\w.:/-]*$`)
+
+const maxImageName = 255
 
 // readBuild reads the first line of a body. It returns the rest as a tar file.
 func readBuild(body io.Reader) (b unit.Build, files io.Reader, _ error) {
@@ -158,7 +160,7 @@ func readBuild(body io.Reader) (b unit.Build, files io.Reader, _ error) {
 		return b, nil, fmt.Errorf("the first line must describe the build in at most %d bytes: %w", MaxBodyBytes, err)
 	}
 	switch {
-	case !imageName.MatchString(b.Image):
+	case len(b.Image) > maxImageName || !imageName.MatchString(b.Image):
 		return b, nil, fmt.Errorf("%q is not the name of an image", b.Image)
 	case !unit.IsArchitecture(b.Arch):
 		return b, nil, fmt.Errorf("%q is not an architecture, such as amd64", b.Arch)

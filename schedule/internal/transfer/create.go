@@ -16,7 +16,9 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-var podmanVolume = regexp.MustCompile(`^[a-zA-Z0-9][\w.-]{0,199}$`)
+var podmanVolume = regexp.MustCompile(`^[a-zA-Z0-9][\w.-]*$`)
+
+const maxVolumeName = 200
 
 // Create makes a volume of Podman from a tar file. The volume appears only after the whole file has arrived, and
 // gets its record with its first unit.
@@ -27,7 +29,7 @@ func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
 	if !ok {
 		return errors.New("this machine has no Podman")
 	}
-	if !podmanVolume.MatchString(name) {
+	if len(name) > maxVolumeName || !podmanVolume.MatchString(name) {
 		return errors.New("this is no name for a volume of Podman")
 	}
 	select {
