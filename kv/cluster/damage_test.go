@@ -151,7 +151,11 @@ func TestAFlippedBitCostsAtMostOneMember(t *testing.T) {
 					s := newSite(t, seed)
 					for _, healer := range []string{"none", "away", "wiped"} {
 						for victim := range 2 {
-							s.damage(pattern, isCovered, victim, healer)
+							for tries := 1; !s.damage(pattern, isCovered, victim, healer); tries++ {
+								if tries == 10 {
+									t.Fatal("each damaged file has gone before a member read it")
+								}
+							}
 						}
 					}
 				})
@@ -161,8 +165,9 @@ func TestAFlippedBitCostsAtMostOneMember(t *testing.T) {
 }
 
 // damage flips a bit on the leader, which is victim 0, or on a follower. The third member needs a snapshot
-// meanwhile, unless the healer is "none".
-func (s *site) damage(pattern string, isCovered bool, victim int, healer string) {
+// meanwhile, unless the healer is "none". The result is false if the try has proved nothing: a compaction can replace
+// the file with sound blocks from the cache.
+func (s *site) damage(pattern string, isCovered bool, victim int, healer string) (counts bool) {
 	for _, m := range s.machines {
 		if pattern == "current.json" && !fileExists(m.cfg.Dir+"/store/member/current.json") {
 			s.healWhile(m, "away", func() {}) // the file comes with the first snapshot
@@ -172,7 +177,8 @@ func (s *site) damage(pattern string, isCovered bool, victim int, healer string)
 	m := all[victim]
 	s.t.Logf("--- %s of %s, which is victim %d; healer: %s", pattern, m.self.Name, victim, healer)
 	id := m.Member().ID()
-	s.healWhile(all[2], healer, func() { s.flipBit(m, pattern) })
+	var path string
+	s.healWhile(all[2], healer, func() { path = s.flipBit(m, pattern) })
 	// The daily check finds what the snapshot has not. A start reads the rest.
 	if member := m.Member(); member.ID() == id && member.Verify(s.t.Context()) == nil {
 		m.stop()
@@ -181,11 +187,15 @@ func (s *site) damage(pattern string, isCovered bool, victim int, healer string)
 	time.Sleep(time.Second)
 	s.awaitEqual()
 	if isCovered && m.Member().ID() == id {
+		if !fileExists(path) {
+			return false
+		}
 		s.t.Fatalf("the damaged member on %s has not been replaced", m.self.Name)
 	}
 	if last, _ := m.LastDamage(); isCovered && !fileExists(last.Kept) {
 		s.t.Errorf("got %+v, want a record with the old folder", last)
 	}
+	return true
 }
 
 // healWhile stops a machine, calls a function, and starts the machine so that it needs a snapshot. The machine
