@@ -5,6 +5,7 @@ import (
 	"encoding/pem"
 	"fmt"
 	"os"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -32,7 +33,7 @@ func (cmd grantAddCmd) Run(ctx context.Context, c *node.Client) error {
 	}
 	fmt.Println(token)
 	fmt.Fprintf(os.Stderr, "The token is shown only once. Enter it on the web page, or give it to fleetctl:\n"+
-		"  export FLEETCTL_ENDPOINT=https://%s:49153 FLEETCTL_TOKEN_FILE=FILE\n", c.Identity().Self().Addr)
+		"  export FLEETCTL_ENDPOINT=%s FLEETCTL_TOKEN_FILE=FILE\n", strings.Join(c.Endpoints(), ","))
 	return nil
 }
 

@@ -36,7 +36,8 @@ const socketBase = "http://domain-sock/fleet/v1/"
 // ClientConfig configures a Client.
 type ClientConfig struct {
 	// Endpoint is the URL of the server: unix:///path, file:///path, http://host:port or
-	// https://host:port. Default DefaultEndpoint.
+	// https://host:port. It can also be several machines of a cluster, separated by commas. The client then
+	// uses the first one that works, and changes to another one if that fails. Default DefaultEndpoint.
 	Endpoint string
 	// TLS is the configuration of https connections. Default: the system's certificate
 	// authorities and no client certificate.
@@ -63,7 +64,7 @@ type ClientConfig struct {
 // an error, errors.As finds an [*Error]. After any other error of a write, the server may
 // or may not have changed the cluster.
 type Client struct {
-	base    string // URL
+	servers endpoints
 	http    *http.Client
 	header  http.Header // of each request; immutable
 	author  func() string
@@ -85,7 +86,11 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 	if cfg.Debugf == nil {
 		cfg.Debugf = func(string, ...any) {}
 	}
-	u, err := url.Parse(cfg.Endpoint)
+	first := cfg.Endpoint
+	if strings.HasPrefix(first, "http") { // the path of a socket may have a comma
+		first, _, _ = strings.Cut(first, ",")
+	}
+	u, err := url.Parse(first)
 	if err != nil {
 		return nil, err
 	}
@@ -125,9 +130,11 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return dial(ctx, "unix", u.Path)
 		}
-		c.base = socketBase
+		c.servers.bases = []string{socketBase}
 	case (u.Scheme == "http" || u.Scheme == "https") && u.Host != "":
-		c.base = u.Scheme + "://" + u.Host + "/fleet/v1/"
+		if c.servers.bases, err = parseEndpoints(cfg.Endpoint, u.Scheme); err != nil {
+			return nil, err
+		}
 	default:
 		return nil, fmt.Errorf("unsupported endpoint %q", cfg.Endpoint)
 	}
@@ -341,8 +348,8 @@ func (c *Client) do(ctx context.Context, method, path string, query url.Values, 
 	return nil
 }
 
-// request sends a request. If the status of the response is an error, it returns an [*Error].
-func (c *Client) request(ctx context.Context, method, path string, query url.Values, in any) (*http.Response, error) {
+// requestAt is request for the server with a base URL.
+func (c *Client) requestAt(ctx context.Context, base, method, path string, query url.Values, in any) (*http.Response, error) {
 	var body io.Reader
 	contentType := "application/json"
 	if archive, ok := in.(tarBody); ok {
@@ -356,7 +363,7 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 		}
 		body = bytes.NewReader(data)
 	}
-	target := c.base + path
+	target := base + path
 	if len(query) > 0 {
 		target += "?" + query.Encode()
 	}
@@ -376,7 +383,7 @@ func (c *Client) request(ctx context.Context, method, path string, query url.Val
 	resp, err := c.http.Do(req)
 	if err != nil {
 		c.debugf("HTTP %s %s failed: %v", method, target, err)
-		if e, ok := errors.AsType[*url.Error](err); ok && c.base == socketBase {
+		if e, ok := errors.AsType[*url.Error](err); ok && base == socketBase {
 			return nil, fmt.Errorf("%s %s: %w", method, path, e.Err) // without the URL, which has no real host
 		}
 		return nil, err

@@ -39,6 +39,19 @@ func (c *Client) AddGrant(ctx context.Context, name string, role api.Role) (toke
 	return token, c.record(ctx, nil, fmt.Sprintf("added the grant %s with the role %s", name, role))
 }
 
+// Endpoints returns the URLs of the API on all machines, this machine first. Join them with commas for
+// ClientConfig.Endpoint of package api.
+func (c *Client) Endpoints() []string {
+	self := c.id.Self()
+	all := []string{c.cfg.apiURL(self)}
+	for _, m := range c.id.Machines() {
+		if m.ID != self.ID {
+			all = append(all, c.cfg.apiURL(m))
+		}
+	}
+	return all
+}
+
 // Grants returns the grants and the unused invites, sorted by name.
 func (c *Client) Grants(ctx context.Context) (all []Grant, err error) {
 	if err := c.refresh(ctx); err != nil {

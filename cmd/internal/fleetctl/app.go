@@ -30,7 +30,7 @@ const defaultEndpoint = api.DefaultEndpoint
 
 // globals are the flags that all commands have.
 type globals struct {
-	Endpoint       string  `env:"FLEETCTL_ENDPOINT" default:"${endpoint}" placeholder:"URL" help:"URL of fleetd: unix:///PATH, http://HOST:PORT or https://HOST:PORT. With --driver=etcd: URLs of etcd, separated by commas."`
+	Endpoint       string  `env:"FLEETCTL_ENDPOINT" default:"${endpoint}" placeholder:"URL" help:"URL of fleetd: unix:///PATH, http://HOST:PORT or https://HOST:PORT. Separate several machines by commas. With --driver=etcd: URLs of etcd."`
 	Driver         string  `env:"FLEETCTL_DRIVER" default:"API" help:"API to use fleetd, or etcd to use etcd directly."`
 	Tunnel         string  `env:"FLEETCTL_TUNNEL" placeholder:"HOST[:PORT]" help:"Connect through an SSH tunnel to this host."`
 	KeyFile        string  `env:"FLEETCTL_KEY_FILE,FLEETCTL_ETCD_KEYFILE" aliases:"etcd-keyfile" placeholder:"PATH" help:"Key of the TLS client certificate."`
@@ -138,10 +138,12 @@ func (a *app) createClient(ctx context.Context) (err error) {
 		a.api, err = a.localClient(cfg)
 	} else {
 		first, rest, several := strings.Cut(a.Endpoint, ",")
-		if several && rest != "" {
+		cfg.Endpoint = first
+		if isServerList(a.Endpoint) {
+			cfg.Endpoint = a.Endpoint
+		} else if several && rest != "" {
 			a.logf("WARN", "multiple endpoints provided but only the first (%s) is used", first)
 		}
-		cfg.Endpoint = first
 		if cfg.Dial == nil && (strings.HasPrefix(first, "unix:") || strings.HasPrefix(first, "file:")) {
 			cfg.Dial = dialSocket
 		}
@@ -149,6 +151,17 @@ func (a *app) createClient(ctx context.Context) (err error) {
 	}
 	a.debugf("using endpoint %s", a.Endpoint)
 	return err
+}
+
+// isServerList reports whether all endpoints of a list use HTTP, or all HTTPS.
+func isServerList(list string) bool {
+	scheme, _, _ := strings.Cut(list, "://")
+	for endpoint := range strings.SplitSeq(strings.TrimSuffix(list, ","), ",") {
+		if !strings.HasPrefix(strings.TrimSpace(endpoint), scheme+"://") {
+			return false
+		}
+	}
+	return scheme == "http" || scheme == "https"
 }
 
 // dialSocket connects to the Unix socket of fleetd.
