@@ -104,6 +104,9 @@ type Backend struct {
 	// Local means that Addr is a port of this machine. A process listens there, or a container runtime
 	// publishes it. A process must listen on an address other than loopback.
 	Local bool
+	// Private means that the machine of the backend translates Addr before it balances, as package nat does for a
+	// Forward. The backend may then have the port that is balanced.
+	Private bool
 	// Start is any text that changes when a local backend restarts.
 	Start string
 }
@@ -372,12 +375,15 @@ func (p Port) validate(all []Port) error {
 			return fmt.Errorf("backend %s is listed twice", b.Addr)
 		case hasAddr(all, addr):
 			return fmt.Errorf("backend %s has a floating address", b.Addr)
-		case !p.Addr.IsValid() && !b.Local && b.Addr.Port() == p.Port:
+		case !p.Addr.IsValid() && !b.Local && b.takes(p.Port):
 			return fmt.Errorf("backend %s has the same port, so packets would loop", b.Addr)
 		}
 	}
 	return nil
 }
+
+// takes reports whether the backend has a port on the addresses of its machine.
+func (b Backend) takes(port uint16) bool { return !b.Private && b.Addr.Port() == port }
 
 func comparePorts(p, q Port) int { return cmp.Or(p.Addr.Compare(q.Addr), cmp.Compare(p.Port, q.Port)) }
 

@@ -243,7 +243,7 @@ func (r *reconciler) conflicts(p Port) (problems []string, usable bool) {
 	if r.host.hasFixed(p.Addr) {
 		return []string{fmt.Sprintf("%s is a fixed address of this machine, and cannot float", p.Addr)}, false
 	}
-	isBackend := slices.ContainsFunc(p.Backends, func(b Backend) bool { return b.Local && b.Addr.Port() == p.Port })
+	isBackend := slices.ContainsFunc(p.Backends, func(b Backend) bool { return b.Local && b.takes(p.Port) })
 	switch {
 	case isBackend || !r.host.listens(p.Addr, p.Port):
 		return nil, true
@@ -260,7 +260,7 @@ func (r *reconciler) targetOf(b Backend, ports []Port) (_ target, problem string
 		if r.machines[b.Addr.Addr()].isSilent() {
 			return t, "does not answer, but is the last one"
 		}
-		if _, found := slices.BinarySearchFunc(ports, Port{Port: b.Addr.Port()}, comparePorts); found {
+		if _, found := slices.BinarySearchFunc(ports, Port{Port: b.Addr.Port()}, comparePorts); found && !b.Private {
 			return t, "has a port that is balanced too"
 		}
 		return t, ""

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/google/nftables"
@@ -329,7 +328,7 @@ func (p plan) clientRules(f family) (rules []*nftables.Rule) {
 	admit := verdict(expr.VerdictReturn)
 	// Podman numbers its bridges, and the bridge of the overlay is podman-ID.
 	for _, name := range append([]string{"podman*", "cni-podman*", "docker0", "docker_gwbridge"}, p.bridges...) {
-		rules = append(rules, kernel.NewRule("containers on "+name, arrivesOn(name), admit))
+		rules = append(rules, kernel.NewRule("containers on "+name, kernel.ArrivesOn(name), admit))
 	}
 	for _, s := range slices.Backward(services) { // floating addresses first, because a port without address matches them too
 		name, others, otherwise := portName(s.addr, s.port), " drops other clients", verdict(expr.VerdictDrop)
@@ -437,15 +436,6 @@ func (p plan) handoverRules(addr netip.Addr) (rules []*nftables.Rule) {
 
 func (f family) to(p netip.Prefix) []expr.Any {
 	return kernel.MatchPrefix(f.destination, expr.CmpOpEq, p)
-}
-
-// arrivesOn matches the name of the input interface. It may end with a star.
-func arrivesOn(pattern string) []expr.Any {
-	name, isPrefix := strings.CutSuffix(pattern, "*")
-	if !isPrefix {
-		name += strings.Repeat("\x00", unix.IFNAMSIZ-len(name))
-	}
-	return []expr.Any{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, &expr.Cmp{Register: 1, Data: []byte(name)}}
 }
 
 // isLocal tests whether this machine has the destination address.

@@ -12,6 +12,8 @@
 // In nftables, a table cannot accept a packet that another table drops. So the forward rules are at
 // the end of iptables' chain FORWARD, if this chain exists. Docker sets its policy to DROP. With
 // iptables-legacy you have to add these two rules yourself.
+//
+// [ApplyPrivate] lets the hosts reach containers that are not on the network.
 package nat
 
 import (
@@ -98,8 +100,11 @@ func Apply(cfg Config, network, subnet netip.Prefix) error {
 	return nil
 }
 
-// RemoveAll removes the rules of all networks.
+// RemoveAll removes the rules of all networks, and the private addresses.
 func RemoveAll() error {
+	if err := ApplyPrivate(Private{}); err != nil {
+		return err
+	}
 	conn := &nftables.Conn{}
 	chains, err := conn.ListChains()
 	for _, chain := range chains {

@@ -13,6 +13,7 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
 	"github.com/google/nftables/xt"
+	"golang.org/x/sys/unix"
 )
 
 // NewRule returns an nftables rule with a comment. SameRules compares only comments, so the comments of a
@@ -42,6 +43,15 @@ func MatchPrefix(offset uint32, op expr.CmpOp, p netip.Prefix) []expr.Any {
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: addr.Len, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, addr.Len)},
 		&expr.Cmp{Op: op, Register: 1, Data: p.Masked().Addr().AsSlice()},
 	}
+}
+
+// ArrivesOn matches the name of the input interface. It may end with a star.
+func ArrivesOn(pattern string) []expr.Any {
+	name, isPrefix := strings.CutSuffix(pattern, "*")
+	if !isPrefix {
+		name += strings.Repeat("\x00", unix.IFNAMSIZ-len(name))
+	}
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, &expr.Cmp{Register: 1, Data: []byte(name)}}
 }
 
 // ReplaceRules replaces the rules of a chain whose comments begin with prefix, unless they equal want.

@@ -1,0 +1,115 @@
+//go:build linux
+
+package balance_test
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/strakeproject/strake/overlay/balance"
+	"github.com/strakeproject/strake/overlay/nat"
+)
+
+// newTunnel returns two machines with a link of their own, whose subnets are 10.244.1.0/24 and 10.244.2.0/24.
+func newTunnel(t *testing.T) (l *lab, a, b *machine) {
+	t.Parallel()
+	l = newLab(t, ipv4)
+	a, b = l.add(1), l.add(2)
+	a.sh("ip link add flannel0 type veth peer flannel0 netns /proc/%d/fd/%d", os.Getpid(), b.ns.Fd())
+	for i, m := range []*machine{a, b} {
+		m.sh("ip link set flannel0 up; ip address add 10.244.%d.0/32 dev flannel0; echo 1 >/proc/sys/net/ipv4/ip_forward", i+1)
+		m.sh("ip route add 10.244.%d.0/24 via 10.244.%[1]d.0 dev flannel0 onlink", 2-i)
+		m.must(m.inside(func() error {
+			subnet := netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", i+1))
+			return nat.Apply(nat.Config{Masquerade: true}, netip.MustParsePrefix("10.244.0.0/16"), subnet)
+		}))
+	}
+	return l, a, b
+}
+
+func (m *machine) applyPrivate(p nat.Private) {
+	m.Helper()
+	m.must(m.inside(func() error { return nat.ApplyPrivate(p) }))
+}
+
+var private = netip.MustParseAddr("10.244.1.239")
+
+func privateAt(port uint16) netip.AddrPort { return netip.AddrPortFrom(private, port) }
+
+func TestOnlyTheClusterReachesAPrivateAddress(t *testing.T) {
+	l, a, b := newTunnel(t)
+	server, neighbor, other, far := a.container(10), a.container(11), a.containerOn("mine", 12), b.containerOn("podman1", 13)
+	server.serve(80, "web")
+	server.serve(81, "admin")
+	a.serve(80, "proxy")
+	a.serve(22, "ssh")
+	a.sh("iptables -P FORWARD DROP")
+	own := nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{79: 79, 80: 80, 8080: 80}}}}
+	a.applyPrivate(own)
+	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
+	for _, client := range []*machine{a, b, neighbor, other, far} {
+		client.expect(privateAt(80), sees("web", "10.88.0.1"))
+		client.expect(privateAt(8080), sees("web", "10.88.0.1"))
+		client.expectRefusal(privateAt(81))
+	}
+	b.expect(privateAt(22), sees("ssh", "10.244.2.0"))
+
+	stranger := l.add(3)
+	for _, gateway := range []*machine{a, b} {
+		stranger.sh("ip route replace 10.244.0.0/16 via %s", gateway.addr)
+		stranger.expectSilence(privateAt(80), privateAt(22))
+	}
+
+	open := b.connect(privateAt(80))
+	own.Others = []netip.Addr{netip.MustParseAddr("10.244.2.239")}
+	a.applyPrivate(own)
+	b.expectOn(open, sees("web", "10.88.0.1"))
+	rules := a.sh("nft -a list table ip flannel_private")
+	if a.applyPrivate(own); a.sh("nft -a list table ip flannel_private") != rules {
+		t.Errorf("the same call has replaced the rules:\n%s", rules)
+	}
+	a.sh("nft flush ruleset")
+	a.applyPrivate(own)
+	b.expect(privateAt(80), sees("web", "10.88.0.1"))
+
+	a.must(a.inside(nat.RemoveAll))
+	if rest := a.sh("nft list ruleset; ip route show table local"); strings.Contains(rest, "private") || strings.Contains(rest, private.String()) {
+		t.Errorf("after RemoveAll: got\n%swant no trace", rest)
+	}
+}
+
+func TestAPrivateBackendMayHaveTheBalancedPort(t *testing.T) {
+	l, a, b := newTunnel(t)
+	server, client := a.container(10), l.add(3)
+	server.serve(5432, "db")
+	a.applyPrivate(nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{5432: 5432, 22: 5432}}}})
+	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
+	port := func(number uint16, isLocal bool) balance.Port {
+		return balance.Port{Port: number, Backends: []balance.Backend{{Addr: privateAt(number), Local: isLocal, Private: true}}}
+	}
+	near := a.run().set(port(5432, true))
+	near.await("")
+	b.run().set(port(5432, false)).await("")
+	client.expect(a.at(5432), sees("db", client.addr))
+	client.expect(b.at(5432), sees("db", "10.88.0.1"))
+
+	a.serve(22, "ssh")
+	near.set(port(22, true)).await("already listens")
+	client.expect(a.at(22), sees("ssh", client.addr))
+}
+
+func TestAPortOnLoopbackAnswersAtTheTunnel(t *testing.T) {
+	l, a, b := newTunnel(t)
+	a.serve(3000, "app")
+	tunnel := netip.MustParseAddrPort("10.244.1.0:3000")
+	a.sh("iptables -A INPUT -p tcp --dport 3000 ! -d 127.0.0.1 -j DROP")
+	a.applyPrivate(nat.Private{Tunnel: tunnel.Addr(), Loopback: []uint16{3000}})
+	a.expect(tunnel, sees("app", a.addr))
+	b.expect(tunnel, sees("app", "10.244.2.0"))
+	stranger := l.add(3)
+	stranger.sh("ip route add 10.244.0.0/16 via %s", a.addr)
+	stranger.expectSilence(tunnel)
+}
