@@ -41,6 +41,8 @@ type Profile struct {
 	PodmanSetting string
 	// Networks are the networks of the container or pod that span the machines.
 	Networks []Network
+	// Ports are the ports of the container or pod. A published port does not occur again as an exposed one.
+	Ports []ContainerPort
 	// Images, Paths and Owner are what the unit needs from its machine, see [Supplier]. Images has the
 	// names that the files tell exactly, and Owner is "" for root.
 	Images []ImageUse
@@ -112,6 +114,7 @@ func ProfileOf(name string, f *File) Profile {
 	main := b.Parts[0]
 	p := Profile{Service: main.Service(), Networks: networksOf(b)}
 	p.Podman, p.PodmanSetting = featureVersion(b)
+	p.Ports = r.containerPorts(b)
 	p.MadeNetworks = b.MadeNetworks()
 	p.Untie = texts(r.newFields("Untie"))
 	p.Volumes, p.Shares = r.volumes(b)

@@ -112,6 +112,9 @@ type State struct {
 	WarningCode string
 	// Address is the address of a running container or pod on the overlay network, see [Network].
 	Address netip.Addr
+	// Private is the address at which the machines and containers of the cluster reach a running container or pod,
+	// without a published port. It is in the machine's subnet of the overlay, and stays the same on that machine.
+	Private netip.Addr
 }
 
 // IsActive reports whether the unit has completed its start, and has not begun to stop.

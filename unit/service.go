@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // Route is a way on which clients reach a unit: a value of Expose= or of Host=.
@@ -22,6 +20,8 @@ type Route struct {
 	Line   int // line number in the unit file; 0 if unknown
 	// Redirect is another Host of the unit. If it is set, the proxy sends the clients there.
 	Redirect string `json:",omitempty"`
+	// Private makes Target a port at the private address of a container or pod, see [State].
+	Private bool
 }
 
 // Frontend is the side of a Route that clients use. It has a Host or a Port.
@@ -218,57 +218,4 @@ func portNumber(text string) uint16 {
 		return 0
 	}
 	return uint16(n)
-}
-
-// addRoute completes the target of a route, and reserves it.
-func (r *optionReader) addRoute(o *Options, route Route) error {
-	first := slices.IndexFunc(o.Ports, func(p Port) bool { return !p.UDP })
-	if route.Target == 0 && first >= 0 {
-		route.Target = o.Ports[first].Number
-	}
-	target := Port{Number: route.Target}
-	isKnown := slices.Contains(o.Ports, target)
-	switch {
-	case !r.name.RunsProcesses() && r.name.Suffix() != ".socket":
-		return errors.New("works only in a .service, .socket, .container, .pod or .kube file")
-	case r.name.IsTemplate() && r.hasOpenPorts(): // each instance is checked
-		return nil
-	case route.Target == 0 && (o.DynamicPorts == 0 || r.name.IsQuadlet()):
-		return errors.New("needs the port of the unit on its machine: add Ports=, or PublishPort= with a port of the host")
-	case !isKnown && r.name.IsQuadlet() && !r.usesHostNetwork():
-		return fmt.Errorf("needs a published port as its target, but no PublishPort= has the host port %d", route.Target)
-	case r.isOnLoopback(route.Target):
-		return fmt.Errorf("needs port %d on all addresses: remove the address from PublishPort=", route.Target)
-	case route.Host == "" && !route.Addr.IsValid() && (route.Port == route.Target || slices.Contains(o.Ports, Port{Number: route.Port})):
-		return fmt.Errorf("takes port %d on all machines, so the unit must listen on another one", route.Port)
-	case slices.ContainsFunc(o.Routes, func(other Route) bool { return other.Frontend == route.Frontend }):
-		return errors.New("occurs twice")
-	}
-	if o.Routes = append(o.Routes, route); !isKnown && route.Target != 0 {
-		o.Ports = append(o.Ports, target)
-	}
-	return nil
-}
-
-// hasOpenPorts reports whether the ports of a template depend on the instance.
-func (r *optionReader) hasOpenPorts() bool {
-	ports := append(texts(r.values([]string{"Ports"})), bundleOf(string(r.name), r.file).Parts[0].All("PublishPort")...)
-	return strings.Contains(strings.Join(append(ports, r.file.Values("Socket", "ListenStream")...), ""), "%")
-}
-
-func (r *optionReader) usesHostNetwork() bool {
-	return slices.Contains(podman.Words(bundleOf(string(r.name), r.file).Parts[0].All("Network", "--network", "--net")...), "host")
-}
-
-// isOnLoopback reports whether only the machine itself can reach a published port.
-func (r *optionReader) isOnLoopback(port uint16) (only bool) {
-	for _, text := range bundleOf(string(r.name), r.file).Parts[0].All("PublishPort") {
-		host, _, _ := cutLast(r.expand(text), ":")
-		if a, err := netip.ParseAddrPort(host); err == nil && a.Port() == port && a.Addr().IsLoopback() {
-			only = true
-		} else if a.Port() == port || portNumber(host) == port {
-			return false
-		}
-	}
-	return only
 }

@@ -65,7 +65,11 @@ func TestWrongServiceOptionsAreRefusedWithTheirLine(t *testing.T) {
 		{"a.service", plain + "Host=\u212a.example", "is not NAME[:TARGET]"},
 		{"a.service", plain + "Expose=80\nDrainTimeout=soon", `line 4: DrainTimeout "soon" is not a time`},
 		{"a.container", published + "[X-Fleet]\nHost=a.example:80", "line 5: Host \"a.example:80\" needs a published port"},
-		{"a.container", "[Container]\nImage=a\nPublishPort=127.0.0.1:8080:80\n[X-Fleet]\nHost=a.example", "remove the address from PublishPort="},
+		{"a.kube", "[Kube]\nYaml=a.yaml\nPublishPort=127.0.0.1:8080:80\n[X-Fleet]\nHost=a.example", "remove the address from PublishPort="},
+		{"a.container", "[Container]\nImage=a\n[X-Fleet]\nHost=a.example", `line 4: Host "a.example" needs the port on which the container listens`},
+		{"a.container", "[Container]\nExposeHostPort=80-81\n[X-Fleet]\nHost=a.example", "write a.example:80 for port 80"},
+		{"a.container", "[Container]\nImage=a\n[X-Fleet]\nExpose=[2001:db8::1]:80", "private ports have only IPv4"},
+		{"a.container", published + "[X-Fleet]\nExpose=8080:9000", "must listen on another one"},
 	} {
 		if _, _, err := serviceOptions(t, c.name, c.text); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: got %v, want %s", c.text, err, c.want)

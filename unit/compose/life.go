@@ -77,9 +77,13 @@ func (t *translator) isJob(name string) bool {
 func (s service) isServer() bool {
 	h := s.c.HealthCheck
 	hasCheck := h != nil && !h.Disable && len(h.Test) > 1
-	isServed := cmp.Or(s.fleetOption(s.c.Name, "Host"), s.fleetOption(s.c.Name, "Expose")) != nil
 	hasPorts := len(s.project.Services[s.c.Name].Ports)+len(s.c.Expose) > 0
-	return hasCheck || isServed || hasPorts || s.isAwaited(s.c.Name, types.ServiceConditionHealthy)
+	return hasCheck || s.isServed() || hasPorts || s.isAwaited(s.c.Name, types.ServiceConditionHealthy)
+}
+
+// isServed reports whether the service has Host or Expose in x-fleet.
+func (s service) isServed() bool {
+	return cmp.Or(s.fleetOption(s.c.Name, "Host"), s.fleetOption(s.c.Name, "Expose")) != nil
 }
 
 // addLife says when the service has started, and what follows its end.

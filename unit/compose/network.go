@@ -170,11 +170,11 @@ func (s service) addPorts() {
 			text = strings.TrimPrefix(text, ":")
 		}
 		s.set("ports", "PublishPort", strings.TrimSuffix(fmt.Sprint(text, p.Target, "/", p.Protocol), "/tcp"))
-		if addr.IsLoopback() {
+		if addr.IsLoopback() && !s.isServed() {
 			local[addr.String()+" port "+p.Published] = true
 		}
 	}
 	for _, port := range slices.Sorted(maps.Keys(local)) {
-		s.note("ports", "only a proxy on the machine of the service reaches %s: for HTTPS from the cluster, remove the address and add Host to x-fleet", port)
+		s.note("ports", "only a proxy on the machine of the service reaches %s: for HTTPS from the cluster, add Host to x-fleet", port)
 	}
 }

@@ -128,9 +128,8 @@ func (s service) replicaPorts() []types.ServicePortConfig {
 
 // warnAboutMesh names a port that all machines would have in a Swarm.
 func (s service) warnAboutMesh(p types.ServicePortConfig) {
-	isServed := s.fleetOption(s.c.Name, "Host") != nil || s.fleetOption(s.c.Name, "Expose") != nil
 	isIngress := p.Mode != "host" && p.HostIP == "" && holdsPort(s.c, p)
-	if isForSwarm(s.c) && !isGlobal(s.c) && isIngress && !isServed {
+	if isForSwarm(s.c) && !isGlobal(s.c) && isIngress && !s.isServed() {
 		s.note("ports", "with one replica, only its machine answers at its ports: for one address, add Host or Expose to x-fleet")
 	}
 }

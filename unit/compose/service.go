@@ -136,7 +136,7 @@ func (s service) addLabels() {
 
 var exposedPort = regexp.MustCompile(`^\d{1,5}(-\d{1,5})?(/tcp|/udp)?$`)
 
-// addExposedPorts opens no port. A proxy that reads the socket learns from it where the service listens.
+// addExposedPorts opens the ports only to the cluster, at the private address. A proxy that reads the socket learns from it where the service listens.
 func (s service) addExposedPorts() {
 	for _, port := range s.c.Expose {
 		if exposedPort.MatchString(port) {

@@ -321,8 +321,8 @@ func (r *Runner) sweepNetworks(ctx context.Context) {
 	r.addresses.Lock()
 	idle, _ := r.addressBook().Sweep(time.Now(), func(name, network string) bool {
 		q := r.quadlet(name)
-		if q == nil {
-			return false
+		if q == nil || network == "" {
+			return q != nil
 		}
 		return q.Addresses == nil || q.Addresses[network] != nil // a service of an earlier release has none
 	})

@@ -9,13 +9,14 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/netns"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // Overlay lets a Runner run containers whose .network file has Driver=overlay. They join the Podman
 // network with the machine's subnet, and look up short names below Domain. The Runner reports their
-// addresses in [unit.State], from which package schedule/dns answers. Only DNS is optional.
+// addresses in [unit.State], from which package schedule/dns answers. Only DNS and Subnet are optional.
 type Overlay struct {
 	// Domain is the domain of the cluster, such as "strake.internal".
 	Domain string
@@ -27,6 +28,9 @@ type Overlay struct {
 	// DNS is the IPv4 address of the cluster's DNS server on this machine. It gets the queries that services of
 	// Compose send to 127.0.0.11, see [ResolverClient]. Default: these find only the containers of one machine.
 	DNS netip.AddrPort
+	// Subnet returns the IPv4 subnet of this machine. Each container on a bridge gets a private address from it,
+	// see [Runner.Forwards]. Default: none does.
+	Subnet func() (netip.Prefix, error)
 }
 
 func (o *Overlay) check() error {
@@ -102,32 +106,19 @@ func (r *Runner) addAddress(s *unit.State, q *quadlet, main unit.State) {
 	s.Address = q.address
 }
 
-// addressBelow returns the address of the container that a conmon process watches. It reads /proc,
-// because Podman can hang, and a state must not wait.
+// addressBelow returns the address of the container that a conmon process watches.
 func (o *Overlay) addressBelow(conmon int) (netip.Addr, error) {
 	all, err := o.Range()
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", conmon))
+	namespace, err := netns.Below(conmon)
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	host, err := os.Readlink("/proc/self/ns/net")
-	if err != nil {
-		return netip.Addr{}, err
-	}
-	for _, pid := range strings.Fields(string(children)) {
-		if namespace, err := os.Readlink("/proc/" + pid + "/ns/net"); err != nil || namespace == host {
-			continue
-		}
-		routes, _ := os.ReadFile("/proc/" + pid + "/net/fib_trie") // empty if the process has just ended
-		// An own address is a line "|-- 10.244.1.5" that is followed by "/32 host LOCAL".
-		words := strings.Fields(string(routes))
-		for i := 0; i+3 < len(words); i++ {
-			if addr, err := netip.ParseAddr(words[i]); err == nil && all.Contains(addr) && slices.Equal(words[i+1:i+4], []string{"/32", "host", "LOCAL"}) {
-				return addr, nil
-			}
+	for _, addr := range namespace.Addresses() {
+		if all.Contains(addr) {
+			return addr, nil
 		}
 	}
 	return netip.Addr{}, fmt.Errorf("the container has no address in %s", all)

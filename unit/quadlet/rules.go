@@ -260,7 +260,7 @@ func (r *Runner) leaveNetworks(ctx context.Context, q *quadlet) {
 	for _, addr := range q.Addresses[podman.OverlayNetwork] {
 		_ = os.Remove(clientFile(r.cfg.Dir, addr)) // the next service with the address replaces the file
 	}
-	if len(q.Addresses) > 0 {
+	if _, run := r.privateOf(q); len(q.Addresses) > 0 || run.addr.IsValid() {
 		r.sweepNetworks(ctx)
 	}
 }

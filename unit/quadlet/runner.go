@@ -90,6 +90,8 @@ type Runner struct {
 
 	addresses sync.Mutex // held while the addresses on networks change; locked after files, and before mu
 
+	started chan struct{} // capacity 1; wakes Forwards
+
 	mu     sync.Mutex
 	units  map[string]*quadlet          // loaded Quadlet files by name; guarded by mu
 	images map[string]map[string]string // from UseImages until Unload, by unit; guarded by mu
@@ -127,6 +129,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	r := &Runner{cfg: cfg, runner: cfg.Runner, units: map[string]*quadlet{}, secrets: map[string]map[string][]byte{}}
 	r.store.dir, r.images, r.listed.turn = cfg.Dir, map[string]map[string]string{}, make(chan struct{}, 1)
 	r.buildTurn = make(chan struct{}, 1)
+	r.started = make(chan struct{}, 1)
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	r.store.peers = cfg.Peers
 	r.store.sends = make(chan struct{}, maxSends)
@@ -186,6 +189,7 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 		return nil
 	}
 	q.source = u
+	r.upgradePrivatePorts(u, q)
 	states, err := r.runner.States(ctx)
 	if err == nil && q.inMemory != nil {
 		err = r.changeData(unpack(u), dataDir.noteShipped)
@@ -262,6 +266,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 		return nil, err
 	}
 	q.source = u
+	q.Private = privatePortsOf(u, b.Bundle)
 	if err := r.keepContainer(b.Bundle, q, services); err != nil {
 		return nil, err
 	}
@@ -303,6 +308,9 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if old != nil && q.Private != nil {
+		q.private = old.private // its container may still run
+	}
 	r.units[u.Name] = q
 	return services, nil
 }

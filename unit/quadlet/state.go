@@ -56,6 +56,8 @@ type quadlet struct {
 	LacksNft  bool                    `json:",omitempty"`
 	// Outdated are the networks of the service that were in use with another definition at the Load.
 	Outdated []string `json:",omitempty"`
+	// Private is nil for a unit without a private address. Prepare adds it to an earlier record, under Runner.mu.
+	Private *privatePorts `json:",omitempty"`
 
 	pinned    map[string]string // YAML files with these images, by name
 	source    unit.Unit         // zero until Load or Prepare; guarded by Runner.files
@@ -73,6 +75,9 @@ type quadlet struct {
 
 	address   netip.Addr // on the overlay; guarded by Runner.mu
 	addressOf int        // the main process that address belongs to; guarded by Runner.mu
+
+	private    privateRun // the last one; guarded by Runner.mu
+	privateErr error      // why the present run has no private address; guarded by Runner.mu
 }
 
 // recordFormat is the Format of new records. Format 0 has only Hash, Main, Containers and Shared.
@@ -188,17 +193,19 @@ func (q *quadlet) withMembers(pod unit.State, services map[string]unit.State) un
 // other units stay unchanged.
 func (r *Runner) merge(services []unit.State) []unit.State {
 	users := r.users()
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	rest := map[string]unit.State{}
 	for _, s := range services {
 		rest[s.Name] = s
 	}
+	r.findPrivateRuns(rest)
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	all := maps.Clone(rest)
 	var states []unit.State
 	for name, q := range r.units {
 		s, ok := q.state(name, all)
 		r.addAddress(&s, q, all[q.Main])
+		q.addPrivate(&s, all[q.Main])
 		q.warnAboutNetworks(&s)
 		ok = ok && (!q.unloading || q.owns(q.Main) || len(users[q.Main]) == 0)
 		for _, service := range q.services() {

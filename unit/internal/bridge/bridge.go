@@ -332,14 +332,18 @@ func (n *Network) Save() error {
 }
 
 // Sweep ends the lease of each unit that has not been on its network for AddressLife. A record goes with its last
-// lease, and Podman then gets its whole range back. Sweep returns the networks that have no unit now.
+// lease, and Podman then gets its whole range back. Sweep returns the networks that have no member now. For the
+// address from Reserve, isOn gets the network "".
 func (b Book) Sweep(now time.Time, isOn func(unit, network string) bool) (idle []string, err error) {
 	for _, name := range names(b.Dir) {
 		n := b.read(name)
 		isUsed := false
 		for unit, lease := range n.Units {
+			holder, isPrivate := strings.CutPrefix(unit, privatePrefix)
 			switch {
-			case isOn(unit, name):
+			case isPrivate && isOn(holder, ""):
+				lease.Unloaded = time.Time{}
+			case !isPrivate && isOn(unit, name):
 				isUsed = true
 				lease.Unloaded = time.Time{}
 			case lease.Brief:

@@ -1,0 +1,233 @@
+package unit
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// ContainerPort is a port that the files of a container or pod publish or expose.
+type ContainerPort struct {
+	// Port is the port inside the container.
+	Port Port
+	// Published is the port on the machine. Its address is 0.0.0.0 for all addresses, and its port is 0 if
+	// Podman chooses one. It is the zero value for ExposeHostPort=.
+	Published netip.AddrPort `json:",omitzero"`
+}
+
+// IsPrivate reports whether clients outside the cluster have no way to the port.
+func (p ContainerPort) IsPrivate() bool {
+	return !p.Published.IsValid() || p.Published.Addr().IsLoopback()
+}
+
+// OnMachine returns the published port with its protocol.
+func (p ContainerPort) OnMachine() Port { return Port{Number: p.Published.Port(), UDP: p.Port.UDP} }
+
+// containerPorts returns Profile.Ports. It skips invalid values, which Podman reports.
+func (r *optionReader) containerPorts(b podman.Bundle) (all []ContainerPort) {
+	if !b.Parts[0].HasContainers() {
+		return nil
+	}
+	kube, _ := b.Kube(b.Parts[0])
+	for _, text := range append(b.Parts[0].All("PublishPort", "--publish", "-p"), kube.Ports...) {
+		all = append(all, parsePublished(r.expand(text))...)
+	}
+	isPublished := map[Port]bool{}
+	for _, p := range all {
+		isPublished[p.Port] = true
+	}
+	for _, part := range b.Parts {
+		if part.Unit != string(r.name) {
+			continue
+		}
+		for _, text := range part.All("ExposeHostPort", "--expose") {
+			for _, port := range parsePortRange(r.expand(text)) {
+				if !isPublished[port] {
+					all = append(all, ContainerPort{Port: port})
+				}
+				isPublished[port] = true
+			}
+		}
+	}
+	return all
+}
+
+// parsePublished parses [[IP:][HOST-PORT]:]CONTAINER-PORT[/PROTOCOL]. Each port can be a range.
+func parsePublished(text string) (all []ContainerPort) {
+	host, inside, hasHost := cutLast(strings.Trim(text, `"`), ":")
+	if !hasHost {
+		host, inside = "", host
+	}
+	addr := netip.IPv4Unspecified()
+	if ip, port, hasIP := cutLast(host, ":"); hasIP {
+		host = port
+		if parsed, err := netip.ParseAddr(strings.Trim(ip, "[]")); err == nil {
+			addr = parsed
+		}
+	}
+	outside := parsePortRange(host)
+	for i, port := range parsePortRange(inside) {
+		var number uint16
+		if i < len(outside) {
+			number = outside[i].Number
+		}
+		all = append(all, ContainerPort{Port: port, Published: netip.AddrPortFrom(addr, number)})
+	}
+	return all
+}
+
+// parsePortRange parses FIRST[-LAST][/PROTOCOL].
+func parsePortRange(text string) (all []Port) {
+	text, protocol, _ := strings.Cut(text, "/")
+	first, last, isRange := strings.Cut(text, "-")
+	if !isRange {
+		last = first
+	}
+	for n := int(portNumber(first)); n > 0 && n <= int(portNumber(last)); n++ {
+		all = append(all, Port{Number: uint16(n), UDP: protocol == "udp"})
+	}
+	return all
+}
+
+// addRoute completes the target of a route, and reserves it.
+func (r *optionReader) addRoute(o *Options, route Route) error {
+	switch {
+	case !r.name.RunsProcesses() && r.name.Suffix() != ".socket":
+		return errors.New("works only in a .service, .socket, .container, .pod or .kube file")
+	case r.name.IsTemplate() && r.hasOpenPorts(): // each instance is checked
+		return nil
+	}
+	if first := slices.IndexFunc(o.Ports, func(p Port) bool { return !p.UDP }); route.Target == 0 && first >= 0 {
+		route.Target = o.Ports[first].Number
+	}
+	var err error
+	if r.canBePrivate() {
+		err = r.findInContainer(o, &route)
+	} else {
+		err = r.findOnMachine(o, route)
+	}
+	switch {
+	case err != nil:
+		return err
+	case r.takesOwnPort(o, route):
+		return fmt.Errorf("takes port %d on all machines, so the unit must listen on another one", route.Port)
+	case slices.ContainsFunc(o.Routes, func(other Route) bool { return other.Frontend == route.Frontend }):
+		return errors.New("occurs twice")
+	}
+	o.Routes = append(o.Routes, route)
+	if route.Target != 0 && !route.Private {
+		o.Ports = appendNew(o.Ports, Port{Number: route.Target})
+	}
+	return nil
+}
+
+// privateLevel is the first cluster level at which all machines serve a private target.
+const privateLevel = 6
+
+// CheckLevel completes the function [CheckLevel] with the rules that depend on the name of the unit.
+func (o Options) CheckLevel(level int) error {
+	i := slices.IndexFunc(o.Routes, func(r Route) bool { return r.Private })
+	if i < 0 || level >= privateLevel {
+		return nil
+	}
+	key := "Expose"
+	if o.Routes[i].Host != "" {
+		key = "Host"
+	}
+	const reason = "%s with a port that is not published on all addresses needs cluster level %d, and the cluster has %d: upgrade all machines first"
+	return &OptionError{Key: key, Line: o.Routes[i].Line, Reason: fmt.Sprintf(reason, key, privateLevel, level)}
+}
+
+// canBePrivate reports whether the unit may get a private address.
+func (r *optionReader) canBePrivate() bool {
+	isContainer := r.name.Suffix() == ".container" || r.name.Suffix() == ".pod"
+	return isContainer && !r.usesHostNetwork()
+}
+
+// findOnMachine checks a target that must be a port of the machine.
+func (r *optionReader) findOnMachine(o *Options, route Route) error {
+	isKnown := slices.Contains(o.Ports, Port{Number: route.Target})
+	switch {
+	case route.Target == 0 && (o.DynamicPorts == 0 || r.name.IsQuadlet()):
+		return errors.New("needs the port of the unit on its machine: add Ports=, or PublishPort= with a port of the host")
+	case !isKnown && r.name.IsQuadlet() && !r.usesHostNetwork():
+		return fmt.Errorf("needs a published port as its target, but no PublishPort= has the host port %d", route.Target)
+	case r.isOnLoopback(route.Target):
+		return fmt.Errorf("needs port %d on all addresses: remove the address from PublishPort=", route.Target)
+	}
+	return nil
+}
+
+// findInContainer completes the route of a container or pod. Its target is private unless the machine has it
+// on an address other than loopback.
+func (r *optionReader) findInContainer(o *Options, route *Route) error {
+	b := bundleOf(string(r.name), r.file)
+	ports := slices.DeleteFunc(r.containerPorts(b), func(p ContainerPort) bool { return p.Port.UDP })
+	switch {
+	case route.Target != 0:
+	case len(ports) == 1:
+		route.Target = ports[0].Port.Number
+	case route.Host == "":
+		route.Target = route.Port
+	default:
+		return fmt.Errorf("needs the port on which the container listens: write %s:80 for port 80", route.Host)
+	}
+	isOnMachine := slices.Contains(o.Ports, Port{Number: route.Target})
+	if isOnMachine && !r.isOnLoopback(route.Target) {
+		return nil
+	}
+	for _, p := range ports {
+		isOpen := !p.IsPrivate() && p.Published.Port() != 0
+		if !isOnMachine && isOpen && p.Port.Number == route.Target {
+			return fmt.Errorf("needs a published port as its target: write %d, or stop publishing port %d", p.Published.Port(), route.Target)
+		}
+	}
+	if route.Addr.Is6() {
+		return errors.New("needs a published port as its target, because private ports have only IPv4")
+	}
+	route.Private = true
+	return nil
+}
+
+// takesOwnPort reports whether a port on all machines would take the clients of a port of the unit.
+func (r *optionReader) takesOwnPort(o *Options, route Route) bool {
+	if route.Host != "" || route.Addr.IsValid() {
+		return false
+	}
+	isOnMachine := slices.Contains(o.Ports, Port{Number: route.Port})
+	if route.Private {
+		return isOnMachine && !r.isOnLoopback(route.Port)
+	}
+	return isOnMachine || route.Port == route.Target
+}
+
+// hasOpenPorts reports whether the ports of a template depend on the instance.
+func (r *optionReader) hasOpenPorts() bool {
+	main := bundleOf(string(r.name), r.file).Parts[0]
+	ports := slices.Concat(texts(r.values([]string{"Ports"})), main.All("PublishPort"), r.file.Values("Socket", "ListenStream"))
+	if ports == nil {
+		ports = main.All("ExposeHostPort")
+	}
+	return strings.Contains(strings.Join(ports, ""), "%")
+}
+
+func (r *optionReader) usesHostNetwork() bool {
+	return slices.Contains(podman.Words(bundleOf(string(r.name), r.file).Parts[0].All("Network", "--network", "--net")...), "host")
+}
+
+// isOnLoopback reports whether only the machine itself can reach a published port.
+func (r *optionReader) isOnLoopback(port uint16) (only bool) {
+	for _, text := range bundleOf(string(r.name), r.file).Parts[0].All("PublishPort") {
+		host, _, _ := cutLast(r.expand(text), ":")
+		if a, err := netip.ParseAddrPort(host); err == nil && a.Port() == port && a.Addr().IsLoopback() {
+			only = true
+		} else if a.Port() == port || portNumber(host) == port {
+			return false
+		}
+	}
+	return only
+}

@@ -1,0 +1,260 @@
+package quadlet
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"maps"
+	"net/netip"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/internal/podman"
+)
+
+// Forward leads ports of a private address to a container, see [unit.State].
+//
+// The container keeps its own networks. A second network would open all its ports, and change its routes and names.
+// A port of the machine would clash with the same port of another container, and a name cannot tell a port.
+type Forward struct {
+	// Addr is the private address, and To the address of the container on one of its bridges.
+	Addr, To netip.Addr
+	// TCP and UDP map ports of Addr to ports of To.
+	TCP, UDP map[uint16]uint16
+}
+
+// privatePorts are the ports of a Forward that the files of a unit name.
+type privatePorts struct {
+	TCP, UDP map[uint16]uint16
+	// IsClosed is true for an isolated container. Otherwise each TCP port on which it listens is forwarded, too.
+	IsClosed bool `json:",omitempty"`
+}
+
+// privatePortsOf returns nil for a unit that gets no private address.
+func privatePortsOf(u unit.Unit, b podman.Bundle) *privatePorts {
+	main := b.Parts[0]
+	if section := podman.Section(main.Name); section != "Container" && section != "Pod" || main.IsOneOff() {
+		return nil
+	}
+	p := &privatePorts{TCP: map[uint16]uint16{}, UDP: map[uint16]uint16{}}
+	p.IsClosed = main.IsComposeService() || slices.ContainsFunc(b.Attachments(main), isIsolated)
+	options, _, _ := unit.ParseOptions(u.Name, u.File) // an invalid file has no routes
+	for _, route := range options.Routes {
+		if route.Private {
+			p.TCP[route.Target] = route.Target
+		}
+	}
+	ports := unit.ProfileOf(u.Name, u.File).Ports
+	for _, port := range ports {
+		if port.IsPrivate() {
+			p.add(port.Port.Number, port.Port)
+		}
+	}
+	for _, port := range ports { // a published port means the same at each address
+		if number := port.Published.Port(); number != 0 {
+			p.add(number, port.Port)
+		}
+	}
+	return p
+}
+
+func (p *privatePorts) add(number uint16, to unit.Port) {
+	if to.UDP {
+		p.UDP[number] = to.Number
+	} else {
+		p.TCP[number] = to.Number
+	}
+}
+
+func isIsolated(a podman.Attachment) bool {
+	options, _ := driverOptions(a.File())
+	isolate := options["isolate"]
+	return podman.IsTrue(isolate) || isolate == "strict" || podman.IsTrue(a.File().Value(composefile.Section, composefile.IsolateKey))
+}
+
+// privateRun is one run of a container with a private address.
+type privateRun struct {
+	conmon    int
+	namespace netns.Namespace
+	addr, to  netip.Addr // zero if the container is on no bridge of the machine
+	began     time.Time
+
+	// listeners are the ports on which the container has listened. They pass to its next run: until the container
+	// listens again, the machine would get its clients.
+	listeners []uint16
+	looked    time.Time
+}
+
+const (
+	// forwardInterval is the time after which Forwards repeats itself.
+	forwardInterval = 2 * time.Second
+	// The listeners of a container are read after each youngInterval in its youth, and later after each oldInterval.
+	youth         = 30 * time.Second
+	youngInterval = 250 * time.Millisecond
+	oldInterval   = 10 * time.Second
+)
+
+// Forwards yields the Forwards of all running containers until ctx ends. The caller puts them into the kernel. It
+// yields after each change and at least every two seconds, so the caller can repair its rules. Only one loop may run.
+func (r *Runner) Forwards(ctx context.Context) iter.Seq[[]Forward] {
+	return func(yield func([]Forward) bool) {
+		var last []Forward
+		var due time.Time
+		for ctx.Err() == nil {
+			delay := wait.UntilBeat(forwardInterval)
+			states, err := r.States(ctx)
+			all, hasYoung := r.forwards(states)
+			isNews := !time.Now().Before(due) || !reflect.DeepEqual(all, last)
+			if err == nil && isNews {
+				last = all
+				due = time.Now().Add(delay)
+				if !yield(all) {
+					return
+				}
+			}
+			if hasYoung {
+				delay = min(delay, youngInterval)
+			}
+			select {
+			case <-ctx.Done():
+			case <-r.started:
+			case <-time.After(delay):
+			}
+		}
+	}
+}
+
+func (r *Runner) forwards(states []unit.State) (all []Forward, hasYoung bool) {
+	for _, s := range states {
+		q := r.quadlet(s.Name)
+		if q == nil || !s.Private.IsValid() {
+			continue
+		}
+		ports, run := r.privateOf(q)
+		if !run.addr.IsValid() { // the next run has just begun
+			continue
+		}
+		f := Forward{Addr: run.addr, To: run.to, TCP: map[uint16]uint16{}, UDP: maps.Clone(ports.UDP)}
+		if !ports.IsClosed {
+			hasYoung = hasYoung || time.Since(run.began) < youth
+			for _, port := range r.listenersOf(q, run) {
+				f.TCP[port] = port
+			}
+		}
+		maps.Copy(f.TCP, ports.TCP)
+		all = append(all, f)
+	}
+	return all, hasYoung
+}
+
+func (r *Runner) privateOf(q *quadlet) (*privatePorts, privateRun) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return q.Private, q.private
+}
+
+// listenersOf returns the ports on which a container accepts connections from outside, or has done so.
+func (r *Runner) listenersOf(q *quadlet, run privateRun) []uint16 {
+	if time.Since(run.began) > youth && time.Since(run.looked) < oldInterval {
+		return run.listeners
+	}
+	ports := slices.Clone(run.listeners)
+	if len(ports) > maxListeners {
+		ports = nil
+	}
+	for _, l := range run.namespace.Listeners() {
+		if !l.Addr().IsLoopback() && !slices.Contains(ports, l.Port()) {
+			ports = append(ports, l.Port())
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	q.private.listeners = ports
+	q.private.looked = time.Now()
+	return ports
+}
+
+// maxListeners limits the memory of a container that keeps listening on new ports, as an FTP server does.
+const maxListeners = 100
+
+// findPrivateRuns gives each container that has started its private address. The caller must not hold r.mu.
+func (r *Runner) findPrivateRuns(services map[string]unit.State) {
+	if r.cfg.Overlay == nil || r.cfg.Overlay.Subnet == nil {
+		return
+	}
+	r.mu.Lock()
+	units := maps.Clone(r.units)
+	r.mu.Unlock()
+	if len(units) == 0 {
+		return
+	}
+	subnet, err := r.cfg.Overlay.Subnet()
+	if err != nil { // the overlay reports it
+		return
+	}
+	for name, q := range units {
+		main := services[q.Main]
+		ports, run := r.privateOf(q)
+		isKnown := run.conmon == main.MainPID && (!run.addr.IsValid() || subnet.Contains(run.addr))
+		if ports == nil || isKnown || !main.IsActive() || main.MainPID == 0 {
+			continue
+		}
+		next, err := r.newPrivateRun(name, main.MainPID, subnet)
+		r.mu.Lock()
+		q.privateErr = err
+		if err == nil {
+			next.listeners = q.private.listeners
+			q.private = next
+			wait.Notify(r.started)
+		}
+		r.mu.Unlock()
+	}
+}
+
+func (r *Runner) newPrivateRun(name string, conmon int, subnet netip.Prefix) (privateRun, error) {
+	run := privateRun{conmon: conmon, began: time.Now()}
+	var err error
+	if run.namespace, err = netns.Below(conmon); err != nil {
+		return run, nil // it has no network of its own, or has just ended
+	}
+	if run.to = run.namespace.Behind(netns.Host); !run.to.IsValid() {
+		return run, nil
+	}
+	r.addresses.Lock()
+	defer r.addresses.Unlock()
+	run.addr, err = r.addressBook().Reserve(podman.OverlayNetwork, subnet, name)
+	return run, errors.Join(err, r.saveOverlayFile()) // it has a new range
+}
+
+// addPrivate completes the state of a unit, given the state of its main service. The caller must hold Runner.mu.
+func (q *quadlet) addPrivate(s *unit.State, main unit.State) {
+	switch {
+	case main.MainPID == 0 || main.IsDown():
+	case q.private.conmon == main.MainPID:
+		s.Private = q.private.addr
+	case q.privateErr != nil && s.Warning == "":
+		s.WarningCode = code.UnitNoNames
+		s.Warning = "only its published ports can be reached, because it has no private address: " + q.privateErr.Error()
+	}
+}
+
+// upgradePrivatePorts completes the record of an earlier release. The caller must hold r.files.
+func (r *Runner) upgradePrivatePorts(u unit.Unit, q *quadlet) {
+	if ports, _ := r.privateOf(q); ports != nil {
+		return
+	}
+	ports := privatePortsOf(u, unpack(u).Bundle)
+	if ports == nil {
+		return
+	}
+	r.mu.Lock()
+	q.Private = ports
+	r.mu.Unlock()
+	_ = r.saveRecord(u.Name, q) // the next Runner repeats this
+}
