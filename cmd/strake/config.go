@@ -80,7 +80,7 @@ func (c *config) node() node.Config {
 	cfg := node.Config{
 		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, ElectionTimeout: c.Store.ElectionTimeout, Gateway: &node.GatewayConfig{},
 		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.Ports, CopyInterval: c.Machine.CopyInterval, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
-		Socket: fleet.DefaultSocket, ListenAll: true, Services: true, PageReaders: c.Page.Readers, Progress: progress, Alert: node.AlertConfig(c.Alert),
+		Socket: fleet.DefaultSocket, ListenAll: c.API.ListenAll, ListenLoopback: true, Services: true, PageReaders: c.Page.Readers, Progress: progress, Alert: node.AlertConfig(c.Alert),
 		PageCertificate: c.Page.Certificate, PageKey: cmp.Or(c.Page.Key, c.Page.Certificate),
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,

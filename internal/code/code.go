@@ -93,6 +93,7 @@ const (
 	ServiceNoBackend   = "service-no-backend"
 	ServiceFailed      = "service-failed"
 	ServiceOpen        = "service-open"
+	PortPublic         = "port-public"
 	AddressNoHolder    = "address-no-holder"
 	AddressHeldTwice   = "address-held-twice"
 	ProxyFailed        = "proxy-failed"

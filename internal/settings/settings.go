@@ -63,6 +63,9 @@ type Settings struct {
 		Listen   netip.AddrPort
 		Resolved bool
 	}
+	API struct {
+		ListenAll bool `yaml:"listen-all"`
+	}
 	Page struct {
 		Readers          []netip.Prefix
 		Certificate, Key string

@@ -43,6 +43,10 @@ dns:
   ## Make systemd-resolved send the queries for the domain to this server.
   resolved: true
 
+api:
+  ## Serve port 49153 at all addresses. With false, only at this machine's address in the cluster, and 127.0.0.1.
+  listen-all: true
+
 page:
   ## Networks whose browsers may look at the page without a login.
   readers: [127.0.0.0/8]

@@ -36,6 +36,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -96,6 +97,8 @@ type Config struct {
 	// Connections counts the open TCP connections of the unit that has a port of this machine. Default: a
 	// unit with Expose= or Host= stops WithdrawTime after its withdrawal.
 	Connections func(ctx context.Context, port uint16) (int, error)
+	// PrivateConnections is Connections for a port at the private address of a container, see [unit.State].
+	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
 	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Logger logs each operation on a unit. Default: no logging.

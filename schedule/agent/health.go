@@ -10,7 +10,9 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -55,9 +57,10 @@ type healthChecks struct {
 // healthCheck checks one process of a unit. After a restart the unit gets a new
 // healthCheck.
 type healthCheck struct {
-	hash   unit.Hash
-	since  time.Time // when the unit became active
-	cancel context.CancelFunc
+	hash    unit.Hash
+	since   time.Time  // when the unit became active
+	private netip.Addr // see unit.State
+	cancel  context.CancelFunc
 
 	limit     time.Duration // for the first pass; 0 leaves it to the Runner
 	isPatient bool          // failures before the first pass leave the unit unchecked
@@ -67,20 +70,28 @@ type healthCheck struct {
 	checked bool   // the opposite of Run.Unchecked; guarded by mu
 }
 
+// isFor reports whether the check still fits the state of its unit.
+func (c *healthCheck) isFor(u registry.Unit, s unit.State) bool {
+	if c.private != s.Private && slices.ContainsFunc(u.Routes(), func(r unit.Route) bool { return r.Private }) {
+		return false
+	}
+	return c.hash == s.Hash && c.since.Equal(s.Since)
+}
+
 // result returns the result of the last health check of a unit. It starts the
 // checks when the unit becomes active, and ends them when it is not active.
 func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isUnchecked bool) {
 	c := h.checks[s.Name]
-	check, firstDelay := h.checkOf(u)
+	check, firstDelay := h.checkOf(u, s.Private)
 	lastDelay := healthyDelay
 	if u.Routes() != nil {
-		check, firstDelay, lastDelay = h.checkServed(u, check), servedDelay, servedDelay
+		check, firstDelay, lastDelay = h.checkServed(u, s.Private, check), servedDelay, servedDelay
 	}
 	if check != nil && isSimulated(h.runner) {
 		check = func(context.Context) error { return nil }
 	}
 	active := s.IsActive() && s.Hash == u.Hash && check != nil
-	if c != nil && (!active || c.hash != s.Hash || !c.since.Equal(s.Since)) {
+	if c != nil && (!active || !c.isFor(u, s)) {
 		c.cancel()
 		delete(h.checks, s.Name)
 		c = nil
@@ -90,7 +101,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	}
 	if c == nil {
 		var ctx context.Context
-		c = &healthCheck{hash: s.Hash, since: s.Since, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
+		c = &healthCheck{hash: s.Hash, since: s.Since, private: s.Private, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
 		}
@@ -106,8 +117,9 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
 // the first success. The Runner's check passes before a container has had time to crash, so it is soon repeated.
-func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, time.Duration) {
+func (h *healthChecks) checkOf(u registry.Unit, private netip.Addr) (func(context.Context) error, time.Duration) {
 	if u.Options.HealthCheck != "" {
+		u.Options.HealthCheck = atPrivateAddress(u, private)
 		return func(ctx context.Context) error { return checkHealth(ctx, u, checkTimeout) }, healthyDelay
 	}
 	if checker, ok := h.runner.(unit.HealthChecker); ok {
@@ -116,12 +128,30 @@ func (h *healthChecks) checkOf(u registry.Unit) (func(context.Context) error, ti
 	return nil, 0
 }
 
+// atPrivateAddress returns HealthCheck=. A URL such as http://127.0.0.1:80/ means the container if that port is
+// the target of a route, and is not published.
+func atPrivateAddress(u registry.Unit, private netip.Addr) string {
+	check, err := url.Parse(u.Options.HealthCheck)
+	if err != nil || check.Hostname() != "localhost" && check.Hostname() != "127.0.0.1" {
+		return u.Options.HealthCheck
+	}
+	port := cmp.Or(check.Port(), map[string]string{"http": "80", "https": "443"}[check.Scheme])
+	for _, r := range u.Routes() {
+		isPublished := slices.Contains(u.Options.Ports, unit.Port{Number: r.Target})
+		if r.Private && !isPublished && fmt.Sprint(r.Target) == port {
+			check.Host = netip.AddrPortFrom(private, r.Target).String()
+			return check.String()
+		}
+	}
+	return u.Options.HealthCheck
+}
+
 // checkServed adds to a check, which may be nil, that the targets take connections at the address that the
 // other machines use. A costly check keeps the pace of other units while it passes.
 //
 // A Compose file often publishes a port that its program does not use. So one open port is enough for the Expose= of
 // such a service.
-func (h *healthChecks) checkServed(u registry.Unit, check func(context.Context) error) func(context.Context) error {
+func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check func(context.Context) error) func(context.Context) error {
 	var passed time.Time
 	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
 	isProxy := u.File.Value("X-Strake", "Command") == "https"
@@ -129,16 +159,23 @@ func (h *healthChecks) checkServed(u registry.Unit, check func(context.Context) 
 	return func(ctx context.Context) error {
 		closed := 0
 		for _, r := range routes {
-			conn, err := h.dial(ctx, "tcp", h.backendOf(r).String())
+			backend, err := h.backendOf(r, private)
+			if err != nil {
+				return fmt.Errorf("health check failed: %w", err)
+			}
+			conn, err := h.dial(ctx, "tcp", backend.String())
 			if isOptional := isCompose && r.Host == "" && closed+1 < len(routes); err != nil && isOptional {
 				closed++
 				continue
+			}
+			if err != nil && r.Private {
+				return fmt.Errorf("health check failed: check the port, and listen on all addresses of the container: %w", err)
 			}
 			if err != nil {
 				return fmt.Errorf("health check failed: other machines cannot connect; check the port, and listen on all addresses: %w", err)
 			}
 			if isCostly && (r.Host != "" || isProxy) {
-				err = h.checkAnswers(ctx, conn, r)
+				err = h.checkAnswers(ctx, conn, backend, r)
 			}
 			if conn.Close(); err != nil {
 				return err
@@ -157,7 +194,7 @@ func (h *healthChecks) checkServed(u registry.Unit, check func(context.Context) 
 
 // checkAnswers fails if a web server hangs. Its kernel would still accept connections. Most servers close a
 // connection whose client has nothing to say, and log nothing. Otherwise any answer to a request counts.
-func (h *healthChecks) checkAnswers(ctx context.Context, conn net.Conn, r unit.Route) error {
+func (h *healthChecks) checkAnswers(ctx context.Context, conn net.Conn, backend netip.AddrPort, r unit.Route) error {
 	isSilent := func(conn net.Conn, limit time.Duration) bool {
 		_ = conn.SetReadDeadline(time.Now().Add(limit)) // fails only if the read does
 		_, err := conn.Read(make([]byte, 1))
@@ -166,7 +203,7 @@ func (h *healthChecks) checkAnswers(ctx context.Context, conn net.Conn, r unit.R
 	if tcp, ok := conn.(*net.TCPConn); !ok || tcp.CloseWrite() != nil || !isSilent(conn, time.Second) {
 		return nil
 	}
-	conn, err := h.dial(ctx, "tcp", h.backendOf(r).String())
+	conn, err := h.dial(ctx, "tcp", backend.String())
 	if err == nil {
 		defer conn.Close()
 		_, err = fmt.Fprintf(conn, "HEAD / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", cmp.Or(r.Host, "localhost"))
@@ -178,10 +215,19 @@ func (h *healthChecks) checkAnswers(ctx context.Context, conn net.Conn, r unit.R
 }
 
 // backendOf returns the address to which the other machines send the connections of a route.
-func (h *healthChecks) backendOf(r unit.Route) netip.AddrPort {
+func (h *healthChecks) backendOf(r unit.Route, private netip.Addr) (netip.AddrPort, error) {
 	m := *h.machine.Load()
+	switch {
+	case !r.Private:
+	case m.Facts[registry.OverlayFact] == "":
+		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the machine has no tunnel of the overlay network", r.Target)
+	case !private.IsValid():
+		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the container has no private address: it needs a bridge network that is not internal, and dns.enabled", r.Target)
+	default:
+		return netip.AddrPortFrom(private, r.Target), nil
+	}
 	own := netip.AddrPortFrom(cmp.Or(m.ServiceAddr(), netip.AddrFrom4([4]byte{127, 0, 0, 1})), r.Target)
-	return traffic.Of(m).Reach(registry.Backend{Machine: m.ID, Addr: own}, r.Addr)
+	return traffic.Of(m).Reach(registry.Backend{Machine: m.ID, Addr: own}, r.Addr), nil
 }
 
 // endOthers ends the checks of all units that are not loaded.

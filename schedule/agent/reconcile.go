@@ -164,7 +164,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		chores: &r.chores, alarm: &r.alarm, byKey: map[string]*job{},
 	}
 	r.copies = &servedCopies{
-		machine: m.ID, connections: a.cfg.Connections, earlier: a.saved.units(),
+		machine: m.ID, connections: a.cfg.Connections, private: a.cfg.PrivateConnections, earlier: a.saved.units(),
 		chores: &r.chores, alarm: &r.alarm, changed: r.changed, byUnit: map[string]*servedCopy{},
 	}
 	r.supplies = &supplies{

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -25,8 +26,9 @@ const WithdrawTime = 5 * time.Second
 // Meanwhile the units that it needs keep running, and the reconciler goes on with all others.
 type servedCopies struct {
 	machine     string
-	connections func(context.Context, uint16) (int, error) // may be nil
-	earlier     registry.Assignment                        // of the last agent; nil after the first update
+	connections func(context.Context, uint16) (int, error)         // may be nil
+	private     func(context.Context, netip.AddrPort) (int, error) // likewise
+	earlier     registry.Assignment                                // of the last agent; nil after the first update
 	chores      *chores
 	alarm       *alarm
 	changed     chan struct{} // gets an element if a copy is withdrawn or put back
@@ -102,7 +104,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 			}
 			wait.Notify(cs.changed)
 		}
-		if stopping && !c.withdrawn.IsZero() && !cs.isDrained(ctx, c) {
+		if stopping && !c.withdrawn.IsZero() && !cs.isDrained(ctx, c, s.Private) {
 			draining = append(draining, c)
 		}
 	}
@@ -110,7 +112,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 }
 
 // isDrained reports whether steps 2 and 3 are over.
-func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy) bool {
+func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
 	if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
 		return false
 	}
@@ -121,7 +123,7 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy) bool {
 	done, _ := cs.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn), func(ctx context.Context) error {
 		return wait.Until(ctx, func() error {
 			for _, route := range routes {
-				if n, err := cs.connections(ctx, route.Target); n > 0 || err != nil {
+				if n, err := cs.count(ctx, route, private); n > 0 || err != nil {
 					return fmt.Errorf("%d connections: %w", n, err)
 				}
 			}
@@ -129,6 +131,17 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy) bool {
 		})
 	})
 	return done
+}
+
+// count returns the number of open connections to the target of a route.
+func (cs *servedCopies) count(ctx context.Context, route unit.Route, private netip.Addr) (int, error) {
+	switch {
+	case !route.Private:
+		return cs.connections(ctx, route.Target)
+	case cs.private == nil || !private.IsValid():
+		return 0, nil
+	}
+	return cs.private(ctx, netip.AddrPortFrom(private, route.Target))
 }
 
 // withdraw withdraws the served units that the tasks would stop. It returns the units whose tasks must wait.

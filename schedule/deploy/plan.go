@@ -276,7 +276,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 func (p *Plan) checkLevel(units []registry.Unit, level int) (err error) {
 	seen := map[Warning]bool{} // units share a network
 	for _, u := range units {
-		if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(u.File, level)); ok {
+		if e, ok := errors.AsType[*unit.OptionError](cmp.Or(unit.CheckLevel(u.File, level), u.Options.CheckLevel(level))); ok {
 			w := p.units[u.Name].warn(e.Key, "", e.Reason)
 			if e.Key == "Driver" {
 				w = p.units[u.Name].warn(e.Key, "overlay", e.Reason)

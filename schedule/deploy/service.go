@@ -30,7 +30,7 @@ func commandOf(u registry.Unit) string {
 // checkServices refuses the options that the registry would refuse, before the plan changes anything.
 func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
 	if !slices.ContainsFunc(changed, func(u registry.Unit) bool {
-		return u.Options.Routes != nil || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
+		return u.Options.Routes != nil || u.Profile.Ports != nil || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
 	}) {
 		return nil
 	}
@@ -51,6 +51,8 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 				break
 			}
 		}
+		failed = errors.Join(failed, p.checkPrivatePorts(u, o.Machines))
+		p.warnAboutPublicPorts(u, o.Machines)
 		for _, r := range u.Options.Routes {
 			if r.Addr.IsValid() && !traffic.HasSubnet(o.Machines, r.Addr) {
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Expose", r.Addr.String(), "no client can reach "+r.Addr.String()+": it is in the subnet of no machine"))
@@ -63,6 +65,30 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 		}
 	}
 	return failed
+}
+
+// checkPrivatePorts refuses a route with a private target if the settings of each machine rule it out.
+func (p *Plan) checkPrivatePorts(u registry.Unit, machines []registry.Machine) error {
+	i := slices.IndexFunc(u.Options.Routes, func(r unit.Route) bool { return r.Private })
+	isAble := func(m registry.Machine) bool { return m.Facts[traffic.NoPrivatePortsFact] == "" }
+	if i < 0 || len(machines) == 0 || slices.ContainsFunc(machines, isAble) {
+		return nil
+	}
+	key := "Expose"
+	if u.Options.Routes[i].Host != "" {
+		key = "Host"
+	}
+	const reason = "%s needs a port that is published on all addresses, because %s in /etc/strake.yaml rules out private ports"
+	return errors.New(p.units[u.Name].warn(key, "", fmt.Sprintf(reason, key, machines[0].Facts[traffic.NoPrivatePortsFact])).String())
+}
+
+func (p *Plan) warnAboutPublicPorts(u registry.Unit, machines []registry.Machine) {
+	public := traffic.PublicPortsOf(u, machines)
+	if public.Ports == nil {
+		return
+	}
+	text := fmt.Sprintf("all clients can reach %s on the public address %s: %s", public, public.Addr, traffic.PrivateAdvice(u))
+	p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("PublishPort", fmt.Sprint(public.Ports[0].Published.Port()), text))
 }
 
 // portPatience is the time that an address has to find its holder after its units work.

@@ -19,7 +19,7 @@ import (
 type Fallback struct {
 	// File keeps the healthy units of the other machines. Serve writes it when they change.
 	File string
-	// Machine has the ID and the PublicIP of this machine.
+	// Machine has the ID and the PublicIP of this machine, and the registry.OverlayFact if its tunnel is up.
 	Machine registry.Machine
 	// Units returns the units that are active on this machine. Required.
 	Units func(context.Context) ([]registry.Unit, error)
@@ -36,6 +36,8 @@ type endpoint struct {
 	Machine string      `json:"machineID"`
 	Addr    netip.Addr  `json:"address"`
 	Ports   []unit.Port `json:"ports,omitempty"`
+	// Private replaces Addr for the clients on the machines.
+	Private *private `json:"private,omitempty"`
 	// Container makes this the endpoint of a container, healthy or not. Addr is then not valid.
 	Container *container `json:"container,omitempty"`
 
@@ -55,8 +57,11 @@ func (f *Fallback) endpoints(ctx context.Context) (all []endpoint) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	units, _ := f.Units(ctx)
+	states := f.states(ctx)
 	for _, u := range units {
-		all = append(all, endpointOf(u, f.Machine))
+		e := endpointOf(u, f.Machine)
+		e.Private = privateOf(u, f.Machine, states[u.Name])
+		all = append(all, e)
 	}
 	local := all
 	var saved []endpoint
@@ -65,11 +70,26 @@ func (f *Fallback) endpoints(ctx context.Context) (all []endpoint) {
 	}
 	for _, e := range saved {
 		e.isSpare = slices.ContainsFunc(local, func(l endpoint) bool { return l.Unit.Prefix() == e.Unit.Prefix() })
+		if e.Private != nil && e.Private.IsPublished && !hasTunnel(f.Machine) {
+			e.Private = nil
+		}
 		if e.Addr.IsValid() && !slices.ContainsFunc(local, func(l endpoint) bool { return l.Unit == e.Unit }) {
 			all = append(all, e)
 		}
 	}
-	return append(all, f.containers(ctx, units, saved)...)
+	return append(all, f.containers(units, states, saved)...)
+}
+
+// states returns the states of this machine by unit.
+func (f *Fallback) states(ctx context.Context) map[string]unit.State {
+	byUnit := map[string]unit.State{}
+	if f.States != nil {
+		states, _ := f.States(ctx) // some names are better than none
+		for _, s := range states {
+			byUnit[s.Name] = s
+		}
+	}
+	return byUnit
 }
 
 func (f *Fallback) save(all []endpoint) error {

@@ -1,7 +1,6 @@
 package dns
 
 import (
-	"context"
 	"net/netip"
 	"slices"
 
@@ -50,15 +49,9 @@ func withContainers(cache *registry.Cache, all []endpoint) []endpoint {
 }
 
 // containers returns the containers of the active units on this machine, and the saved ones of other units.
-func (f *Fallback) containers(ctx context.Context, units []registry.Unit, saved []endpoint) (all []endpoint) {
-	var states []unit.State
-	if f.States != nil {
-		states, _ = f.States(ctx) // some names are better than none
-	}
+func (f *Fallback) containers(units []registry.Unit, states map[string]unit.State, saved []endpoint) (all []endpoint) {
 	for _, u := range units {
-		if i := slices.IndexFunc(states, func(s unit.State) bool { return s.Name == u.Name }); i >= 0 {
-			all = append(all, containerOf(u, f.Machine.ID, states[i], true)...)
-		}
+		all = append(all, containerOf(u, f.Machine.ID, states[u.Name], true)...)
 	}
 	for _, e := range saved {
 		if e.Container != nil && e.Container.Addr.Is4() && !slices.ContainsFunc(units, func(u registry.Unit) bool { return u.Name == string(e.Unit) }) {

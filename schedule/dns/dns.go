@@ -13,6 +13,9 @@
 // [registry.Cache.Endpoints] says which units are healthy. Their ports are those of Ports= and PublishPort=. The target of an SRV record is
 // MACHINE-ID.web.strake.internal.
 //
+// The name of a container gives its private address in place of its machine, so it needs no published port, and
+// its traffic uses the tunnel. Clients outside the machines always get the machine.
+//
 // A container on a network that spans the machines also has its names of Podman, see [unit.Network]:
 //
 //	db.systemd-shop.net.strake.internal  A  the containers with the name db on the network systemd-shop
@@ -68,6 +71,7 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 	defer udp.Close()
 	defer tcp.Close()
 	z := &zone{origin: dns.CanonicalName(cmp.Or(cfg.Domain, DefaultDomain)), resolver: cfg.Resolver}
+	z.outside = &zone{origin: z.origin}
 	if _, ok := dns.IsDomainName(z.origin); !ok {
 		return fmt.Errorf("%q is not a domain name", cfg.Domain)
 	}
@@ -102,6 +106,7 @@ func Serve(ctx context.Context, cfg Config, udp net.PacketConn, tcp net.Listener
 type zone struct {
 	origin   string
 	resolver *Resolver
+	outside  *zone // the same names without private addresses; nil in that zone
 
 	mu      sync.Mutex
 	records map[string][]dns.RR // by name in lower case; nil if outdated; guarded by mu
@@ -111,6 +116,9 @@ type zone struct {
 }
 
 func (z *zone) setSource(source func() []endpoint, maxAge time.Duration) {
+	if z.outside != nil {
+		z.outside.setSource(func() []endpoint { return withoutPrivate(source()) }, maxAge)
+	}
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	z.source, z.maxAge, z.records = source, maxAge, nil
@@ -149,7 +157,7 @@ func (z *zone) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	case len(query.Question) != 1 || query.Opcode != dns.OpcodeQuery:
 		reply.Rcode = dns.RcodeRefused
 	case z.contains(query.Question[0]):
-		z.answer(reply, query.Question[0])
+		z.viewFor(w).answer(reply, query.Question[0])
 	default:
 		z.resolve(w, query, reply)
 	}
@@ -208,7 +216,11 @@ func (z *zone) build() {
 
 func healthy(cache *registry.Cache) (all []endpoint) {
 	for _, e := range cache.Endpoints() {
-		all = append(all, endpointOf(e.Unit, e.Machine))
+		next := endpointOf(e.Unit, e.Machine)
+		if hasTunnel(e.Machine) {
+			next.Private = privateOf(e.Unit, e.Machine, e.State.State)
+		}
+		all = append(all, next)
 	}
 	return withContainers(cache, all)
 }
@@ -223,7 +235,14 @@ func (z *zone) addEndpoint(e endpoint) {
 	if instance := e.Unit.Instance(); instance != "" {
 		names = append(names, instance+"."+service)
 	}
-	for _, name := range append(names, target) {
+	targets := []string{target}
+	if e.Private != nil {
+		e.Addr = e.Private.Addr
+		e.Ports = slices.Concat(e.Ports, e.Private.Ports)
+		target = e.Private.label() + "." + service
+		targets = append(targets, target)
+	}
+	for _, name := range slices.Concat(names, targets) {
 		if e.Addr.Is4() {
 			z.add(name, dns.TypeA, &dns.A{A: e.Addr.AsSlice()})
 		} else {

@@ -21,10 +21,12 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"iter"
 	"log/slog"
 	"maps"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -104,6 +106,8 @@ type Config struct {
 	Facts       func(context.Context) map[string]string
 	Conditions  func(context.Context) registry.Conditions
 	Connections func(ctx context.Context, port uint16) (int, error)
+	// PrivateConnections is that of [agent.Config].
+	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
 	// Findings is that of [api.ServerConfig].
 	Findings api.FindingSource
 	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.
@@ -191,7 +195,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
 		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
-		Conditions: f.hostConditions, Pool: keeper,
+		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.PrivateConnections,
 	})
 	if err != nil {
 		return err
@@ -357,6 +361,14 @@ func (f *Fleet) Volumes() http.Handler {
 
 // States returns the states of the units on this machine. It needs no store.
 func (f *Fleet) States(ctx context.Context) ([]unit.State, error) { return f.cfg.Runner.States(ctx) }
+
+// Forwards is [quadlet.Runner.Forwards]. With another Runner it yields nothing.
+func (f *Fleet) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
+	if runner, ok := f.cfg.Runner.(*quadlet.Runner); ok {
+		return runner.Forwards(ctx)
+	}
+	return func(func([]quadlet.Forward) bool) {}
+}
 
 // RunAlone is [agent.Agent.RunAlone].
 func (f *Fleet) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }

@@ -95,5 +95,6 @@ func (n *Node) keepSubnet(ctx context.Context) error {
 
 func (n *Node) lastNames() *dns.Fallback {
 	self := n.id.Self()
-	return &dns.Fallback{File: filepath.Join(n.cfg.Dir, namesFile), Machine: registry.Machine{ID: self.ID, PublicIP: self.Addr}, Units: n.units.ActiveUnits, States: n.units.States}
+	machine := registry.Machine{ID: self.ID, PublicIP: self.Addr, Facts: n.addFacts(map[string]string{})}
+	return &dns.Fallback{File: filepath.Join(n.cfg.Dir, namesFile), Machine: machine, Units: n.units.ActiveUnits, States: n.units.States}
 }

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
@@ -80,6 +81,8 @@ type Config struct {
 	Socket string
 	// ListenAll serves Ports.API at all addresses of the host. Default: only at Self.Addr.
 	ListenAll bool
+	// ListenLoopback serves Ports.API at 127.0.0.1, too.
+	ListenLoopback bool
 	// PageReaders are the networks whose browsers may read the web page without a login. Default: none.
 	PageReaders []netip.Prefix
 	// PageCertificate and PageKey are files in PEM, for the browsers that ask for a name of that certificate.
@@ -227,11 +230,16 @@ func (c *Config) cluster() cluster.Config {
 	}
 }
 
-func (c *Config) apiAddr(self netip.Addr) string {
+// apiAddrs returns the addresses at which a machine serves Ports.API.
+func (c *Config) apiAddrs(self netip.Addr) []string {
 	if c.ListenAll {
-		return fmt.Sprint(":", c.Ports.API)
+		return []string{fmt.Sprint(":", c.Ports.API)}
 	}
-	return netip.AddrPortFrom(self, c.Ports.API).String()
+	all := []string{netip.AddrPortFrom(self, c.Ports.API).String()}
+	if c.ListenLoopback {
+		all = distinct.Append(all, fmt.Sprint("127.0.0.1:", c.Ports.API))
+	}
+	return all
 }
 
 func (c *Config) apiURL(m trust.Machine) string {

@@ -3,6 +3,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -25,7 +26,7 @@ func (c *Config) containerOverlay() *quadlet.Overlay {
 	if c.Network == nil || c.DNS == nil {
 		return nil
 	}
-	return &quadlet.Overlay{Domain: c.DNS.Domain, DNS: c.DNS.Listen, Range: overlayRange, Define: func(network string) error {
+	return &quadlet.Overlay{Domain: c.DNS.Domain, DNS: c.DNS.Listen, Range: overlayRange, Subnet: overlaySubnet, Define: func(network string) error {
 		if text, _ := os.ReadFile("/etc/resolv.conf"); c.DNS.Resolved && !usesResolved.Match(text) {
 			return errors.New("the names of containers need systemd-resolved: install it, and link /etc/resolv.conf to /run/systemd/resolve/stub-resolv.conf")
 		}
@@ -41,10 +42,35 @@ func resolverClient(addr netip.Addr) (networks []string, servers []netip.Addr) {
 }
 
 func overlayRange() (netip.Prefix, error) {
+	env, err := readSubnetFile()
+	return env.Network, err
+}
+
+func overlaySubnet() (netip.Prefix, error) {
+	env, err := readSubnetFile()
+	return env.Subnet.Masked(), err
+}
+
+func readSubnetFile() (overlay.SubnetEnv, error) {
 	text, err := os.ReadFile(subnetFile)
 	if err != nil {
-		return netip.Prefix{}, fmt.Errorf("this machine has no subnet of the overlay network yet: %w", err)
+		return overlay.SubnetEnv{}, fmt.Errorf("this machine has no subnet of the overlay network yet: %w", err)
 	}
-	env, err := overlay.ParseSubnetEnv(text)
-	return env.Network, err
+	return overlay.ParseSubnetEnv(text)
+}
+
+// forwardPrivatePorts keeps the private addresses of the containers in the kernel.
+func (n *Node) forwardPrivatePorts(ctx context.Context) error {
+	for own := range n.units.Forwards(ctx) {
+		active, err := n.units.ActiveUnits(ctx)
+		if err != nil {
+			continue // the part "unit states" reports it
+		}
+		subnet, _ := overlaySubnet() // the overlay reports it
+		if err := n.router.Forward(own, active, subnet.Addr()); err != nil {
+			return err
+		}
+		n.setFailure(partPrivatePorts, "")
+	}
+	return nil
 }

@@ -49,6 +49,7 @@ func (s *Status) judge(now time.Time) {
 		s.rebootWarnings(),
 		s.judgeOS(),
 		s.judgeServices(now),
+		s.publicPortWarnings(),
 		effects,
 		s.judgeV3(),
 	))

@@ -229,7 +229,8 @@ func (c *Config) describe(ctx context.Context) error {
 
 // checkPorts runs before a join spends the token.
 func (c *Config) checkPorts(ctx context.Context) error {
-	all := []string{netip.AddrPortFrom(c.Self.Addr, c.Ports.Client).String(), netip.AddrPortFrom(c.Self.Addr, c.Ports.Peer).String(), c.apiAddr(c.Self.Addr)}
+	all := []string{netip.AddrPortFrom(c.Self.Addr, c.Ports.Client).String(), netip.AddrPortFrom(c.Self.Addr, c.Ports.Peer).String()}
+	all = append(all, c.apiAddrs(c.Self.Addr)...)
 	if c.Gateway != nil {
 		all = slices.Insert(all, 0, c.gatewayAddr())
 	}

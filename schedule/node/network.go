@@ -137,6 +137,7 @@ func (n *Node) addFacts(facts map[string]string) map[string]string {
 			links = append(links, link.String())
 		}
 	}
+	n.addPortFacts(facts)
 	if slices.Sort(links); links != nil {
 		facts[traffic.SubnetsFact] = strings.Join(links, ",")
 	}

@@ -116,7 +116,7 @@ func (n *Node) newRouter() *router.Router {
 }
 
 func (n *Node) listen(ctx context.Context) (err error) {
-	if n.public, err = sockets.Listen(ctx, n.cfg.apiAddr(n.id.Self().Addr)); err != nil {
+	if n.public, err = sockets.ListenAll(ctx, n.cfg.apiAddrs(n.id.Self().Addr)...); err != nil {
 		return err
 	}
 	// A flood of connections must not take the file descriptors and the memory of the store.
@@ -164,6 +164,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	if n.cfg.Services {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
 		cfg.Connections = n.router.Connections
+		cfg.PrivateConnections = router.PrivateConnections
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()

@@ -39,6 +39,8 @@ const (
 	partDocker      Part = "Docker's options"
 	partPodmanRules Part = "Podman's firewall rules"
 	partCloudConfig Part = "cloud-config"
+
+	partPrivatePorts Part = "private ports"
 	// partNetworkConfig is separate from partNetwork, so that a warning does not roll back an upgrade.
 	partNetworkConfig Part = overlay.DefaultPrefix + "/config"
 )
@@ -108,6 +110,10 @@ func (c *Config) parts() []part {
 			advice: "Install and start systemd-resolved. With another resolver, set dns.resolved to false in " + configFile + ".",
 		},
 		{name: "earlier DNS routing", on: !hasRoute && c.ownsHost(), run: func(*Node, context.Context) error { return resolved.Remove() }},
+		{
+			name: partPrivatePorts, on: hasNetwork && c.ownsHost(), run: (*Node).forwardPrivatePorts,
+			advice: "Only the published ports of its containers can be reached. On that machine, see: journalctl -u strake",
+		},
 		{name: "services", on: c.Services, remove: func(context.Context, Config) error { return router.Remove() }},
 		{
 			name: partReboot, on: c.Reboot != nil, run: (*Node).coordinateReboots, start: withAgent, inTrial: true,

@@ -35,14 +35,18 @@ func (r *Registry) Level(ctx context.Context) (int, error) {
 
 // checkLevel returns an [*InvalidError] if some machines would ignore an option of the file.
 func (r *Registry) checkLevel(ctx context.Context, f *unit.File) error {
-	if unit.CheckLevel(f, 0) == nil {
+	return r.checkLevelWith(ctx, func(level int) error { return unit.CheckLevel(f, level) })
+}
+
+func (r *Registry) checkLevelWith(ctx context.Context, check func(level int) error) error {
+	if check(0) == nil {
 		return nil
 	}
 	level, err := r.Level(ctx)
 	if err != nil {
 		return err
 	}
-	if err := unit.CheckLevel(f, level); err != nil {
+	if err := check(level); err != nil {
 		return &InvalidError{Err: err}
 	}
 	return nil

@@ -55,24 +55,20 @@ func (u Unit) Routes() (all []unit.Route) {
 	return all
 }
 
+// privateSuffix marks a route with a private target in Run.Routes.
+const privateSuffix = "/private"
+
 // FormatRoutes returns a value for Run.Routes.
 func FormatRoutes(routes []unit.Route) string {
 	var words []string
 	for _, r := range routes {
-		words = append(words, fmt.Sprint(r.Frontend, "=", r.Target))
+		word := fmt.Sprint(r.Frontend, "=", r.Target)
+		if r.Private {
+			word += privateSuffix
+		}
+		words = append(words, word)
 	}
 	return strings.Join(words, " ")
-}
-
-// target returns the port at which a copy serves a frontend, or 0.
-func (r Run) target(f unit.Frontend) uint16 {
-	for word := range strings.FieldsSeq(r.Routes) {
-		if text, ok := strings.CutPrefix(word, f.String()+"="); ok {
-			port, _ := strconv.ParseUint(text, 10, 16)
-			return uint16(port)
-		}
-	}
-	return 0
 }
 
 // Endpoint is a copy of a unit that can take connections.
@@ -81,6 +77,23 @@ type Endpoint struct {
 	Unit    Unit
 	Machine Machine
 	State   UnitState
+}
+
+// target returns the address at which a copy serves a frontend, or the zero value.
+func (e Endpoint) target(f unit.Frontend) (_ netip.AddrPort, isPrivate bool) {
+	for word := range strings.FieldsSeq(e.State.Run.Routes) {
+		text, isRoute := strings.CutPrefix(word, f.String()+"=")
+		text, isPrivate := strings.CutSuffix(text, privateSuffix)
+		port, err := strconv.ParseUint(text, 10, 16)
+		if !isRoute || err != nil {
+			continue
+		}
+		if isPrivate {
+			return netip.AddrPortFrom(e.State.State.Private, uint16(port)), true
+		}
+		return netip.AddrPortFrom(e.Machine.ServiceAddr(), uint16(port)), false
+	}
+	return netip.AddrPort{}, false
 }
 
 // reluctance is 0 for the copies that should get connections first.
@@ -165,6 +178,8 @@ type Backend struct {
 	Unit    string         `json:"unit"`
 	Machine string         `json:"machineID"`
 	Addr    netip.AddrPort `json:"address"`
+	// Private is true if Addr has the private address of a container, and not an address of its machine.
+	Private bool `json:"private,omitempty"`
 	// Since is the time of its start.
 	Since time.Time `json:"since"`
 	// Standby is true if it gets no new connections, because another copy is more willing.
@@ -207,10 +222,14 @@ func services(units []Unit, machines map[string]Machine, states func(unit string
 				copies = append(copies, copiesOf(u, states(u.Name), machines)...)
 			}
 		}
-		copies = slices.DeleteFunc(copies, func(e Endpoint) bool { return e.State.Run.Serving == "" || e.State.Run.target(s.Frontend) == 0 })
+		copies = slices.DeleteFunc(copies, func(e Endpoint) bool {
+			addr, _ := e.target(s.Frontend)
+			return e.State.Run.Serving == "" || !addr.IsValid()
+		})
 		for _, e := range copies {
+			addr, isPrivate := e.target(s.Frontend)
 			all[i].Backends = append(all[i].Backends, Backend{
-				Unit: e.Unit.Name, Machine: e.Machine.ID, Addr: netip.AddrPortFrom(e.Machine.ServiceAddr(), e.State.Run.target(s.Frontend)),
+				Unit: e.Unit.Name, Machine: e.Machine.ID, Addr: addr, Private: isPrivate,
 				Since: e.State.State.Since, Standby: e.reluctance() > leastReluctance(copies),
 			})
 		}
@@ -301,8 +320,12 @@ func checkAllowFrom(name string, f *unit.File) error {
 
 // checkServices is CheckServices with the content of the registry. It returns an [*InvalidError].
 func (r *Registry) checkServices(ctx context.Context, name string, f *unit.File) error {
-	if o, _, _ := unit.ParseOptions(name, f); o.Routes == nil && checkAllowFrom(name, f) == nil { // the caller has checked the file
+	o, _, _ := unit.ParseOptions(name, f) // the caller has checked the file
+	if o.Routes == nil && checkAllowFrom(name, f) == nil {
 		return nil
+	}
+	if err := r.checkLevelWith(ctx, o.CheckLevel); err != nil {
+		return err
 	}
 	c, err := r.snapshot(ctx)
 	if err != nil {

@@ -50,6 +50,7 @@ type stateValue struct {
 	Warning      string        `json:"warning,omitempty"`
 	WarningCode  string        `json:"warningCode,omitempty"`
 	Address      netip.Addr    `json:"address,omitzero"`
+	Private      netip.Addr    `json:"private,omitzero"`
 	Run          Run           `json:"run,omitzero"`
 }
 
@@ -70,6 +71,7 @@ func encodeState(s UnitState) string {
 		Warning:      s.State.Warning,
 		WarningCode:  s.State.WarningCode,
 		Address:      s.State.Address,
+		Private:      s.State.Private,
 		Run:          s.Run,
 	}
 	if !s.State.Since.IsZero() {
@@ -103,6 +105,7 @@ func decodeState(name, machine, value string) (UnitState, error) {
 		Warning:     v.Warning,
 		WarningCode: v.WarningCode,
 		Address:     v.Address,
+		Private:     v.Private,
 	}}
 	if v.Since != nil {
 		s.State.Since = *v.Since

@@ -199,7 +199,7 @@ func (r *Router) checkIdle(ctx context.Context) error {
 	}
 	for _, s := range r.current().Services {
 		for _, b := range slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !b.Standby || b.Machine != r.cfg.Self.ID }) {
-			if n, err := r.Connections(ctx, b.Addr.Port()); n > 0 || err != nil {
+			if n, err := r.connectionsOf(ctx, b); n > 0 || err != nil {
 				return errors.Join(fmt.Errorf("%s has %d connections", b.Unit, n), err)
 			}
 		}

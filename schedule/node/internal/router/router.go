@@ -69,6 +69,7 @@ type Router struct {
 	balancer *balance.Balancer
 	https    *https
 	trouble  trouble
+	private  privateAddresses
 
 	table   atomic.Pointer[traffic.Table] // nil until the file or the store has given one
 	changed chan struct{}                 // capacity 1; has an element if table has changed
@@ -146,6 +147,7 @@ func (r *Router) follow(ctx context.Context) {
 	defer cache.Close()
 	for isNeeded := true; ; {
 		changes := cache.TakeChanges()
+		r.private.update(cache, changes.States, r.cfg.Self.ID)
 		if isNeeded || slices.ContainsFunc(changes.Units, func(name string) bool { u, _ := cache.Unit(name); return u.Options.Routes != nil }) {
 			services := cache.Services()
 			if cache.Repository().History.Drill { // the floating addresses belong to the old cluster
@@ -217,7 +219,7 @@ func (r *Router) apply(t traffic.Table) error {
 		}
 		p := balance.Port{Addr: s.Addr, Port: s.Port, AllowFrom: s.AllowFrom}
 		for _, b := range traffic.Backends(s, self) {
-			p.Backends = append(p.Backends, balance.Backend{Addr: t.Reach(b, s.Addr), Local: b.Machine == self, Start: b.Since.String()})
+			p.Backends = append(p.Backends, balance.Backend{Addr: t.Reach(b, s.Addr), Local: b.Machine == self, Private: b.Private, Start: b.Since.String()})
 		}
 		ports = append(ports, p)
 	}

@@ -1,0 +1,80 @@
+package traffic
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// PublicFact has a public IPv4 address of a machine whose address in the cluster is private.
+	PublicFact = "public-address"
+	// NoPrivatePortsFact has the setting that keeps a machine from serving a route with a private target.
+	NoPrivatePortsFact = "no-private-ports"
+)
+
+// PublicPorts are the ports that a unit publishes at a public address.
+type PublicPorts struct {
+	// Addr is the first such address.
+	Addr  netip.Addr
+	Ports []unit.ContainerPort
+}
+
+// PublicPortsOf returns the ports of a unit that the Internet reaches if the unit runs on one of the machines.
+func PublicPortsOf(u registry.Unit, machines []registry.Machine) (p PublicPorts) {
+	ofMachines := publicAddr(machines)
+	for _, port := range u.Profile.Ports {
+		addr := port.Published.Addr()
+		if addr.IsUnspecified() {
+			addr = ofMachines
+		}
+		if !sockets.IsPublic(addr) || port.Published.Port() == 0 {
+			continue
+		}
+		if p.Ports == nil {
+			p.Addr = addr
+		}
+		p.Ports = append(p.Ports, port)
+	}
+	return p
+}
+
+func publicAddr(machines []registry.Machine) netip.Addr {
+	for _, m := range machines {
+		if sockets.IsPublic(m.PublicIP) {
+			return m.PublicIP
+		}
+		if addr, err := netip.ParseAddr(m.Facts[PublicFact]); err == nil {
+			return addr
+		}
+	}
+	return netip.Addr{}
+}
+
+// String returns "port 5432", or "ports 53/udp, 80 and more".
+func (p PublicPorts) String() string {
+	const most = 4
+	var names []string
+	for _, port := range p.Ports {
+		names = append(names, port.OnMachine().String())
+	}
+	switch names = slices.Compact(names); {
+	case len(names) == 1:
+		return "port " + names[0]
+	case len(names) > most:
+		return "ports " + strings.Join(names[:most], ", ") + " and more"
+	}
+	return "ports " + strings.Join(names, ", ")
+}
+
+// PrivateAdvice returns the step that makes a port of a unit private.
+func PrivateAdvice(u registry.Unit) string {
+	if u.Profile.Compose.IsSet() {
+		return "if only the cluster needs it, move it from ports to expose"
+	}
+	return "if only the cluster needs it, publish it on 127.0.0.1, or not at all"
+}

@@ -1,0 +1,112 @@
+//go:build linux
+
+package router
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/strakeproject/strake/internal/netns"
+	"github.com/strakeproject/strake/overlay/balance"
+	"github.com/strakeproject/strake/overlay/nat"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit/quadlet"
+)
+
+// privateAddresses has the private addresses of the containers on the other machines.
+type privateAddresses struct {
+	mu     sync.Mutex
+	byUnit map[string][]netip.Addr // nil until the first update; guarded by mu
+
+	loopback []uint16 // the last nat.Private.Loopback; owned by Forward
+}
+
+// update reads the states of the units that have changed.
+func (p *privateAddresses) update(cache *registry.Cache, changed []string, self string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.byUnit == nil {
+		p.byUnit = map[string][]netip.Addr{}
+		for _, u := range cache.Units() {
+			changed = append(changed, u.Name)
+		}
+	}
+	for _, name := range changed {
+		delete(p.byUnit, name)
+		for _, s := range cache.States(name) {
+			if s.Machine != self && s.State.Private.IsValid() {
+				p.byUnit[name] = append(p.byUnit[name], s.State.Private)
+			}
+		}
+	}
+}
+
+func (p *privateAddresses) all() (all []netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, addresses := range p.byUnit {
+		all = append(all, addresses...)
+	}
+	return all
+}
+
+// PrivateConnections is agent.Config.PrivateConnections.
+func PrivateConnections(ctx context.Context, addr netip.AddrPort) (int, error) {
+	count, err := balance.ServerConnections(ctx, addr)
+	if err != nil {
+		return 0, fmt.Errorf("count the connections of %s: %w", addr, err)
+	}
+	return count, nil
+}
+
+// connectionsOf counts the open connections of a backend on this machine.
+func (r *Router) connectionsOf(ctx context.Context, b registry.Backend) (int, error) {
+	if b.Private {
+		return PrivateConnections(ctx, b.Addr)
+	}
+	return r.Connections(ctx, b.Addr.Port())
+}
+
+// Forward puts the private addresses of the cluster into the kernel, given those of this machine, its active units,
+// and the address of its tunnel. Only one goroutine may call it.
+func (r *Router) Forward(own []quadlet.Forward, active []registry.Unit, tunnel netip.Addr) error {
+	p := nat.Private{Others: r.private.all(), Tunnel: tunnel}
+	for _, f := range own {
+		p.Forwards = append(p.Forwards, nat.Forward(f))
+	}
+	if tunnel.IsValid() {
+		// A unit that is about to stop is no longer active, but still gets requests.
+		r.private.loopback = onlyOnLoopback(append(webPorts(active), r.private.loopback...))
+		p.Loopback = r.private.loopback
+	}
+	return nat.ApplyPrivate(p)
+}
+
+// webPorts returns the ports of the machine that are targets of Host=.
+func webPorts(units []registry.Unit) (ports []uint16) {
+	for _, u := range units {
+		for _, route := range u.Routes() {
+			if route.Host != "" && !route.Private && u.Profile.Ports == nil {
+				ports = append(ports, route.Target)
+			}
+		}
+	}
+	return ports
+}
+
+// onlyOnLoopback returns the ports on which this machine listens at 127.0.0.1, and at no address of an interface.
+func onlyOnLoopback(ports []uint16) []uint16 {
+	if len(ports) == 0 {
+		return nil
+	}
+	listeners := netns.Host.Listeners()
+	slices.Sort(ports)
+	return slices.DeleteFunc(slices.Compact(ports), func(port uint16) bool {
+		isOnLoopback := slices.Contains(listeners, netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port))
+		isElsewhere := slices.ContainsFunc(listeners, func(l netip.AddrPort) bool { return l.Port() == port && !l.Addr().IsLoopback() })
+		return !isOnLoopback || isElsewhere
+	})
+}
