@@ -18,6 +18,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Secrets stores the certificates and the key of the ACME account for all machines.
@@ -30,9 +32,10 @@ type Secrets interface {
 }
 
 // SecretName returns the name of the secret with the certificate of a host: "tls-" and the host in
-// lower case. A secret's name has at most 128 characters, so a hash replaces the end of a longer one.
+// lower case, with "_" for the "*" of a wildcard. A secret's name has at most 128 characters, so a hash
+// replaces the end of a longer one.
 func SecretName(host string) string {
-	name := "tls-" + strings.ToLower(host)
+	name := SecretPrefix + strings.Replace(strings.ToLower(host), wildcard, "_.", 1)
 	if len(name) > 128 {
 		sum := "_" + hash([]byte(name)) // no host name has an underscore
 		return name[:128-len(sum)] + sum
@@ -46,6 +49,8 @@ type Certificate struct {
 	// Issuer names the CA. Issuer and Expires are zero if the host has no usable certificate.
 	Issuer  string    `json:"issuer,omitempty"`
 	Expires time.Time `json:"expires,omitzero"`
+	// Secret is set if the certificate is in another secret than the SecretName of the host.
+	Secret string `json:"secret,omitempty"`
 	// Own is true if the user has set the secret. An [Issuer] never replaces it.
 	Own bool `json:"own,omitempty"`
 	// Renews is the time of the renewal, unless the CA asks for an earlier one. It is zero unless an Issuer
@@ -90,34 +95,56 @@ func Inspect(host string, secret []byte, now time.Time) Certificate {
 	return c
 }
 
-// Certificates returns the state of each host, in the given order. It only reads, and works on any machine.
+// Certificates returns the state of each host, in the given order; see [SelectCertificates].
+// It only reads, and works on any machine.
 // It uses the fields Secrets, Store, Key and Now of cfg. A secret that is not readable is a Problem of its host.
 func Certificates(ctx context.Context, cfg IssuerConfig, hosts []string) ([]Certificate, error) {
 	i := NewIssuer(cfg)
-	attempts, err := i.attempts(ctx)
-	if err != nil {
+	all := make([]Certificate, len(hosts))
+	var attempts map[string]attempt
+	var reads errgroup.Group
+	reads.SetLimit(parallelReads)
+	reads.Go(func() (err error) {
+		attempts, err = i.attempts(ctx)
+		return err
+	})
+	for n, host := range hosts {
+		reads.Go(func() (err error) {
+			if all[n], err = i.certificate(ctx, host); err != nil {
+				all[n].Problem = err.Error()
+			}
+			return ctx.Err()
+		})
+	}
+	if err := reads.Wait(); err != nil {
 		return nil, err
 	}
-	var all []Certificate
-	for _, host := range hosts {
-		c, err := i.certificate(ctx, host)
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
+	shared := sharedCertificates{secrets: cfg.Secrets}
+	for n, c := range all {
+		if c.Expires.IsZero() || c.Problem != "" {
+			other, found, err := shared.find(ctx, c.Name, i.cfg.Now())
+			if err != nil {
+				return nil, err
+			}
+			if found {
+				c = other
+			}
 		}
-		if err != nil {
-			c.Problem = err.Error()
+		if a := attempts[strings.ToLower(c.Name)]; !c.Own || c.Secret != "" {
+			c.Failure = a.Failure
+			c.NextTry = a.NextTry
 		}
-		if a := attempts[strings.ToLower(host)]; !c.Own {
-			c.Failure, c.NextTry = a.Failure, a.NextTry
-		}
-		all = append(all, c)
+		all[n] = c
 	}
 	return all, nil
 }
 
+// parallelReads keeps the time of Certificates short if the store is far away.
+const parallelReads = 32
+
 // certificate reads the secret of a host. A missing secret is no error.
 func (i *Issuer) certificate(ctx context.Context, host string) (Certificate, error) {
-	if err := CheckName(host); err != nil {
+	if err := checkSiteName(host); err != nil {
 		return Certificate{Name: host}, err
 	}
 	secret, err := getSecret(ctx, i.cfg.Secrets, SecretName(host))
@@ -141,9 +168,20 @@ func getSecret(ctx context.Context, secrets Secrets, name string) ([]byte, error
 	return value, nil
 }
 
-// parseBundle finds the certificate that belongs to the key, and checks that it is for the host. It also
-// returns the PEM in the form that HAProxy needs: the leaf, its issuers in order, and the key.
+// parseBundle is like parsePEM, but also checks that the certificate is for the host.
 func parseBundle(host string, text []byte) (leaf *x509.Certificate, bundle []byte, err error) {
+	if leaf, bundle, err = parsePEM(text); err != nil {
+		return nil, nil, err
+	}
+	if err := leaf.VerifyHostname(host); err != nil {
+		return nil, nil, fmt.Errorf("bad certificate: %s", oneLine(err.Error()))
+	}
+	return leaf, bundle, nil
+}
+
+// parsePEM finds the certificate that belongs to the key. It also returns the PEM in the form that HAProxy
+// needs: the leaf, its issuers in order, and the key.
+func parsePEM(text []byte) (leaf *x509.Certificate, bundle []byte, err error) {
 	var certs []*x509.Certificate
 	var key []byte
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
@@ -170,9 +208,6 @@ func parseBundle(host string, text []byte) (leaf *x509.Certificate, bundle []byt
 	})
 	if err == nil {
 		leaf = certs[next]
-		err = leaf.VerifyHostname(host)
-	}
-	if err == nil {
 		key, err = encodeKey(pair.PrivateKey)
 	}
 	if err != nil {

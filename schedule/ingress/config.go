@@ -2,106 +2,152 @@ package ingress
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
+	_ "embed"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
+	"text/template"
+	"time"
 )
 
-// Routes is all that a proxy serves.
-type Routes struct {
-	Sites []Site
-	// Thumbprint is the result of [Thumbprint]. If it is empty, the proxy answers no ACME challenge.
-	Thumbprint string
-}
+//go:embed haproxy.cfg.tmpl
+var configTemplate string
 
-// Site is a host name with the servers behind it. Sites with the same name are merged.
-type Site struct {
-	// Name must pass [CheckName].
-	Name string
-	// Backends speak HTTP/1.1 without TLS. A site without backends answers 503.
-	Backends []netip.AddrPort
-	// Certificate is PEM: the chain and the key, in any order. If it is empty, the site gets a
-	// self-signed certificate. If it is unusable, the site keeps the certificate that it has.
-	Certificate []byte
-}
-
-const (
-	digits       = "0123456789"
-	alphanumeric = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ" + digits
-)
-
-// CheckName returns an error if a name is not a DNS host name. Case does not matter. Wildcards,
-// IP addresses and a final dot are not valid.
-func CheckName(name string) error {
-	labels := strings.Split(name, ".")
-	bad := func(label string) bool {
-		return label == "" || len(label) > 63 || !consistsOf(label, alphanumeric+"-") || strings.Trim(label, "-") != label
-	}
-	if len(name) > 253 || slices.ContainsFunc(labels, bad) || consistsOf(labels[len(labels)-1], digits) {
-		return fmt.Errorf("%q is not a host name: use letters, digits, dots and hyphens, as in shop.example.com", name)
-	}
-	return nil
-}
-
-// config is one configuration of HAProxy. All its values are validated, so text needs no quoting.
+// config is one configuration of HAProxy. All its values are validated, so they need no quoting.
+// haproxy.cfg.tmpl uses the exported fields and methods.
 type config struct {
 	ProxyConfig
-	listen     []netip.Addr
-	thumbprint string
-	backends   map[string][]netip.AddrPort // by site, sorted
-	certs      map[string][]byte           // by site; only the sites that have a certificate
+	Thumbprint     string
+	Behind         []netip.Prefix
+	ConnectTimeout time.Duration
+	Files          string // the directory of files; set by text
+
+	httpBinds  []string
+	httpsBinds []string
+	sites      map[string]site   // by name and path
+	certs      map[string][]byte // by name; only the names that have a certificate
 	selfSigned []byte
 }
 
-// siteProblems holds the problems of each site.
+// site is a valid Site. Its name is in lower case, and its backends are sorted.
+type site Site
+
+// frontend serves either HTTP or HTTPS.
+type frontend struct {
+	Name  string
+	Binds []string
+	TLS   string // options for a bind; empty for HTTP
+}
+
+// siteProblems holds the problems of each name.
 type siteProblems map[string]string
 
 func (p siteProblems) add(name string, err error) {
+	if strings.Contains(p[name], err.Error()) { // the paths of a name share its certificate
+		return
+	}
 	if p[name] != "" {
 		p[name] += "; "
 	}
 	p[name] += err.Error()
 }
 
-// addSites adds the valid parts of the sites, and reports the other parts. The function previous returns
-// the certificate that a site has now, or nil.
-func (c *config) addSites(sites []Site, previous func(name string) []byte) siteProblems {
+// newConfig takes the valid parts of the routes, and reports the other parts. public has the free addresses of
+// the public ports. The function previous returns the certificate that a name has now, or nil.
+func newConfig(cfg ProxyConfig, r Routes, public []netip.AddrPort, previous func(name string) []byte) (config, siteProblems) {
+	c := config{
+		ProxyConfig:    cfg,
+		Thumbprint:     r.Thumbprint,
+		Behind:         r.Behind,
+		ConnectTimeout: cmp.Or(r.ConnectTimeout, 500*time.Millisecond),
+		httpBinds:      binds(cfg, r.PrivateAddress, cfg.HTTPPort, public, r.PublicHTTPPort),
+		httpsBinds:     binds(cfg, r.PrivateAddress, cfg.HTTPSPort, public, r.PublicHTTPSPort),
+		sites:          map[string]site{},
+		certs:          map[string][]byte{},
+	}
 	problems := siteProblems{}
-	c.backends, c.certs = map[string][]netip.AddrPort{}, map[string][]byte{}
-	for _, s := range sites {
-		if err := CheckName(s.Name); err != nil {
+	addCert := func(name string, text []byte) {
+		if len(text) == 0 {
+			return
+		}
+		_, bundle, err := parseBundle(name, text)
+		if err != nil {
+			problems.add(name, err)
+			bundle = previous(name)
+		}
+		c.setCert(name, bundle)
+	}
+	for name, text := range r.Certificates {
+		if err := checkSiteName(name); err != nil {
+			problems.add(name, err)
+			continue
+		}
+		addCert(strings.ToLower(name), text)
+	}
+	for _, s := range r.Sites {
+		if err := s.check(); err != nil {
 			problems.add(s.Name, err)
 			continue
 		}
-		name := strings.ToLower(s.Name)
-		backends := c.backends[name]
-		for _, b := range s.Backends {
-			addr := b.Addr().Unmap()
-			if !addr.IsValid() || addr.IsUnspecified() || addr.IsMulticast() || addr.Zone() != "" || b.Port() == 0 {
-				problems.add(name, fmt.Errorf("%q is not the address of a backend", b))
-				continue
-			}
-			backends = append(backends, netip.AddrPortFrom(addr, b.Port()))
-		}
-		slices.SortFunc(backends, netip.AddrPort.Compare)
-		c.backends[name] = slices.Compact(backends)
-		if len(s.Certificate) == 0 {
-			continue
-		}
-		if _, bundle, err := parseBundle(name, s.Certificate); err != nil {
-			problems.add(name, err)
-			c.setCert(name, previous(name))
-		} else {
-			c.setCert(name, bundle)
+		s.Name = strings.ToLower(s.Name)
+		c.addSite(s, problems)
+		addCert(s.Name, s.Certificate)
+	}
+	if err := checkThumbprint(c.Thumbprint); err != nil {
+		c.Thumbprint = ""
+		for _, s := range c.sites {
+			problems.add(s.Name, err)
 		}
 	}
-	return problems
+	return c, problems
+}
+
+// binds returns the arguments of the lines "bind" for a port of cfg, and for its public port.
+func binds(cfg ProxyConfig, private netip.Addr, port uint16, public []netip.AddrPort, publicPort uint16) (all []string) {
+	add := func(addr netip.AddrPort, options string) {
+		if addr.Addr().Is6() {
+			options += " v6only"
+		}
+		all = append(all, addr.String()+options)
+	}
+	if private.IsValid() {
+		add(netip.AddrPortFrom(private.Unmap(), port), " transparent") // the address may be missing
+	} else {
+		for _, addr := range cfg.addresses() {
+			add(netip.AddrPortFrom(addr, port), "")
+		}
+	}
+	for _, addr := range public {
+		if addr.Port() == publicPort {
+			add(addr, "")
+		}
+	}
+	return all
+}
+
+// addSite merges a site that has passed its check into c.sites.
+func (c *config) addSite(s Site, problems siteProblems) {
+	merged := c.sites[s.Name+s.Path]
+	merged.Name = s.Name
+	merged.Path = s.Path
+	merged.Redirect = cmp.Or(merged.Redirect, strings.ToLower(s.Redirect))
+	for _, b := range s.Backends {
+		addr := b.Addr().Unmap()
+		if !addr.IsValid() || addr.IsUnspecified() || addr.IsMulticast() || addr.Zone() != "" || b.Port() == 0 {
+			problems.add(s.Name, fmt.Errorf("%q is not the address of a backend", b))
+			continue
+		}
+		merged.Backends = append(merged.Backends, netip.AddrPortFrom(addr, b.Port()))
+	}
+	slices.SortFunc(merged.Backends, netip.AddrPort.Compare)
+	merged.Backends = slices.Compact(merged.Backends)
+	c.sites[s.Name+s.Path] = merged
 }
 
 func (c *config) setCert(name string, bundle []byte) {
@@ -112,140 +158,93 @@ func (c *config) setCert(name string, bundle []byte) {
 	}
 }
 
-// certFiles returns the files that the text refers to, and their directory. The name of the directory is
-// a hash of the files. So a new certificate changes the text, and never touches a file that is in use.
-func (c *config) certFiles() (dir string, files map[string][]byte) {
-	files = map[string][]byte{selfSignedFile: c.selfSigned}
-	list := []byte(selfSignedFile + " !*\n") // the first line is the default
-	all := slices.Clone(c.selfSigned)
+// files returns the files that the text refers to, and their directory. The name of the directory is
+// a hash of the files. So a new file changes the text, and never touches a file that is in use.
+func (c config) files() (dir string, files map[string][]byte) {
+	files = map[string][]byte{selfSignedFile: c.selfSigned, sitesFile: nil}
+	files[listFile] = []byte(selfSignedFile + " !*\n") // the first line is the default
 	for _, name := range slices.Sorted(maps.Keys(c.certs)) {
 		files[certFile(name)] = c.certs[name]
-		list = fmt.Appendf(list, "%s %s\n", certFile(name), name)
-		all = append(all, c.certs[name]...)
+		files[listFile] = fmt.Appendf(files[listFile], "%s %s\n", certFile(name), name)
 	}
-	files[listFile] = list
-	return filepath.Join(c.Dir, certDirPrefix+hash(append(all, list...))), files
+	for _, s := range slices.Backward(c.Sites()) { // a path must come before its prefixes
+		files[sitesFile] = fmt.Appendf(files[sitesFile], "%s%s/ %s\n", s.Name, s.Path, s.Backend())
+	}
+	for _, network := range c.Behind {
+		files[behindFile] = fmt.Appendln(files[behindFile], network)
+	}
+	var all []byte
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		all = append(all, files[name]...)
+	}
+	return filepath.Join(c.Dir, certDirPrefix+hash(all)), files
 }
 
 // text returns the configuration file. Its description is a hash of the other lines. A worker reports the
 // description, which tells whether it needs a reload.
-func (c *config) text() []byte {
+func (c config) text() []byte {
+	c.Files, _ = c.files()
 	var b bytes.Buffer
-	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	bind := func(port uint16, options string) {
-		for _, addr := range c.listen {
-			if addr.Is6() {
-				line("  bind %s v6only%s", netip.AddrPortFrom(addr, port), options)
-			} else {
-				line("  bind %s%s", netip.AddrPortFrom(addr, port), options)
-			}
-		}
-	}
-	names := slices.Sorted(maps.Keys(c.backends))
-	certDir, _ := c.certFiles()
-	relay := filepath.Join(c.Dir, chrootDir, relaySocket)
-	relayOwner, relayFromWorker := "", relay
-
-	line("  crt-base %s", certDir)
-	if c.User != "" {
-		line("  user %[1]s\n  group %[1]s\n  chroot %s", c.User, filepath.Dir(relay))
-		relayOwner, relayFromWorker = " user "+c.User, "/"+relaySocket
-	}
-	b.WriteString(settings)
-
-	line("\nfrontend http")
-	bind(c.HTTPPort, "")
-	b.WriteString(accessLog)
-	line("  http-request set-var(txn.host) %s", hostName)
-	if c.thumbprint != "" {
-		line("  acl challenge path_reg '^/[.]well-known/acme-challenge/[-_A-Za-z0-9]+$'")
-		line("  http-request return status 200 content-type text/plain lf-string %%[path,field(4,/)].%s if challenge", c.thumbprint)
-	}
-	line("  acl known always_false")
-	for _, name := range names {
-		line("  acl known var(txn.host) -m str %s", name)
-	}
-	line("  http-request redirect prefix https://%%[var(txn.host)] code 308 if known")
-	line("  default_backend unknown")
-
-	line("\nfrontend https")
-	bind(c.HTTPSPort, " ssl alpn h2,http/1.1 crt-list "+filepath.Join(certDir, listFile))
-	line("  http-request set-var(txn.host) %s", hostName)
-	b.WriteString(accessLog + forwardedHeaders + routeByHost)
-
-	// After a reload, the old worker answers one more request on each keep-alive connection. Its backends
-	// may all be gone by then, so it relays the request to the current worker. If HAProxy is stopping,
-	// there is no such worker, and the retry goes to a backend.
-	line("\nfrontend relay\n  bind unix@%s mode 600%s", relay, relayOwner)
-	b.WriteString(routeByHost)
-
-	line("\nbackend unknown\n  http-request return status 404 content-type text/plain string \"unknown host name\\n\"")
-	for _, name := range names {
-		line("\nbackend site:%s", name)
-		line("  use-server relay if { stopping }\n  server relay unix@%s weight 0", relayFromWorker)
-		for _, addr := range c.backends[name] {
-			line("  server %s:%d %s check inter 500ms fall 2 rise 1", addr.Addr(), addr.Port(), addr)
-		}
+	if err := template.Must(template.New("").Parse(configTemplate)).Execute(&b, c); err != nil {
+		panic(err) // no input can cause it
 	}
 	return fmt.Appendf(nil, "# Strake writes this file, and undoes changes to it.\nglobal\n  description %s\n%s", hash(b.Bytes()), &b)
 }
 
-// settings ends the section global.
-const settings = `  fd-hard-limit 65536
-  ssl-default-bind-options ssl-min-ver TLSv1.2
-  ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20
-  ssl-load-extra-files none
-  # Browsers open WebSockets with HTTP/1.1, as the backends expect.
-  h2-workaround-bogus-websocket-clients
-  # WebSockets and long transfers keep old workers alive. These lines limit their number.
-  hard-stop-after 1h
-  mworker-max-reloads 100
+// Frontends returns the frontends for clients.
+func (c config) Frontends() []frontend {
+	return []frontend{
+		{Name: "http", Binds: c.httpBinds},
+		{Name: "https", Binds: c.httpsBinds, TLS: " ssl alpn h2,http/1.1 crt-list " + filepath.Join(c.Files, listFile)},
+	}
+}
 
-defaults
-  mode http
-  balance roundrobin
-  option http-ignore-probes
-  # A reload closes a keep-alive connection only after a response that announces it.
-  option idle-close-on-response
-  # Each request gets a new connection to a backend. A failure to connect is safe to retry, even for
-  # a POST. A request that is sent on an idle connection to a dead machine is lost.
-  option http-server-close
-  option redispatch 1
-  retries 5
-  timeout connect 500ms
-  # These three timeouts limit how long idle clients delay a drain.
-  timeout http-request 20s
-  timeout http-keep-alive 20s
-  timeout client-fin 20s
-  # These timeouts limit silence, not the duration of a transfer.
-  timeout client 5m
-  timeout server 5m
-  timeout tunnel 1h
-  # TCP keep-alive ends the wait for a backend whose machine has died.
-  option srvtcpka
-  srvtcpka-idle 10s
-  srvtcpka-intvl 5s
-  srvtcpka-cnt 3
-`
+// Sites returns the sites, sorted by name and path.
+func (c config) Sites() (all []site) {
+	for _, key := range slices.Sorted(maps.Keys(c.sites)) {
+		all = append(all, c.sites[key])
+	}
+	return all
+}
 
-// accessLog writes a line for each request to the journal. It leaves out the query, which may have a token. HAProxy
-// escapes control characters in the path.
-const accessLog = `  log stdout format raw local0 info
-  option dontlognull
-  log-format "client=%ci site=%[var(txn.host),json] status=%ST server=%s method=%HM path=%{+Q,+E}HPO bytes=%B ms=%Ta"
-`
+// Listen returns the arguments of "bind" for a socket over which the workers reach a frontend.
+func (c config) Listen(frontend string) string {
+	args := fmt.Sprintf("unix@%s/%s.sock mode 600", c.Chroot(), frontend)
+	if c.User != "" {
+		args += " user " + c.User
+	}
+	return args
+}
 
-// forwardedHeaders replaces what a client claims about itself. CGI does not tell "_" from "-".
-const forwardedHeaders = `  http-request del-header '^(forwarded$|x[-_]forwarded[-_]|x[-_]real[-_]ip$)' -m reg
-  http-request set-header X-Forwarded-For %[src]
-  http-request set-header X-Real-IP %[src]
-  http-request set-header X-Forwarded-Proto https
-`
+// Connect returns the address of that socket for a worker.
+func (c config) Connect(frontend string) string {
+	if c.User != "" { // the worker is in the chroot
+		return fmt.Sprintf("unix@/%s.sock", frontend)
+	}
+	return fmt.Sprintf("unix@%s/%s.sock", c.Chroot(), frontend)
+}
 
-// hostName is the header Host in lower case, without a port and a final dot.
-const hostName = "req.fhdr(host),field(1,:),rtrim(.),lower"
+func (c config) Chroot() string     { return filepath.Join(c.Dir, chrootDir) }
+func (c config) SitesFile() string  { return filepath.Join(c.Files, sitesFile) }
+func (c config) BehindFile() string { return filepath.Join(c.Files, behindFile) }
+func (c config) ReadyFile() string  { return filepath.Join(c.Dir, readyFile) }
+func (c config) ReadyPath() string  { return ReadyPath }
 
-const routeByHost = "  use_backend site:%[" + hostName + "]\n  default_backend unknown\n"
+const backendPrefix = "site:"
+
+// Backend returns the name of the site's section. Such a name has no "*" and no "/".
+func (s site) Backend() string {
+	return backendPrefix + strings.NewReplacer("*", "_", "/", ":").Replace(s.Name+s.Path)
+}
+
+// siteOfBackend is the reverse of site.Backend. It returns the name with the path.
+func siteOfBackend(backend string) (string, bool) {
+	key, ok := strings.CutPrefix(backend, backendPrefix)
+	if domain, isWildcard := strings.CutPrefix(key, "_."); isWildcard {
+		key = wildcard + domain
+	}
+	return strings.ReplaceAll(key, ":", "/"), ok
+}
 
 // setting returns the first value of a keyword in the result of text, or in the output of HAProxy.
 func setting(text []byte, keyword string) string {
@@ -257,16 +256,7 @@ func setting(text []byte, keyword string) string {
 	return ""
 }
 
-func checkThumbprint(s string) error {
-	if !consistsOf(s, alphanumeric+"-_") || len(s) > 128 {
-		return errors.New("the thumbprint of the ACME account is invalid")
-	}
-	return nil
-}
-
 func certFile(name string) string { return SecretName(name) + ".pem" }
-
-func consistsOf(s, characters string) bool { return strings.Trim(s, characters) == "" }
 
 func hash(b []byte) string {
 	sum := sha256.Sum256(b)

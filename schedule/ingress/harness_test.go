@@ -201,6 +201,11 @@ func (b bundle) all() []byte { return bytes.Join([][]byte{b.leaf, b.middle, b.ro
 // newBundle makes a certificate that expires in 2100. If key is nil, it makes one.
 func newBundle(t testing.TB, name string, key crypto.Signer) bundle {
 	t.Helper()
+	return newBundleUntil(t, name, key, time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC))
+}
+
+func newBundleUntil(t testing.TB, name string, key crypto.Signer, end time.Time) bundle {
+	t.Helper()
 	var parent *x509.Certificate
 	var parentKey crypto.Signer
 	sign := func(c *x509.Certificate, key crypto.Signer) []byte {
@@ -212,7 +217,7 @@ func newBundle(t testing.TB, name string, key crypto.Signer) bundle {
 		if parent == nil {
 			parent, parentKey = c, key
 		}
-		c.NotBefore, c.NotAfter, c.BasicConstraintsValid = time.Unix(0, 0), time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC), true
+		c.NotBefore, c.NotAfter, c.BasicConstraintsValid = time.Unix(0, 0), end, true
 		der, err := x509.CreateCertificate(rand.Reader, c, parent, key.Public(), parentKey)
 		check(t, err)
 		parent, parentKey = c, key

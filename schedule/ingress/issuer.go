@@ -23,7 +23,8 @@ import (
 // Issuer orders and renews certificates. It accepts the CA's terms of service. A name is due if it has no
 // certificate, if two thirds of the lifetime have passed, or if the certificate is from another directory.
 // It is also due if the CA's renewal information (ARI) says so, which the issuer reads twice a day.
-// A certificate that the user has set is never due. For each name that is due, the issuer
+// A certificate that the user has set is never due. Nor is a name without a secret, while the certificate in
+// another secret covers it. For each name that is due, the issuer
 //
 //  1. waits for the time of the next try in the store,
 //  2. stores the time of the try after that, by compare-and-swap,
@@ -89,8 +90,8 @@ func NewIssuer(cfg IssuerConfig) *Issuer {
 	return &Issuer{cfg: cfg, changed: make(chan struct{}, 1), ordering: map[string]bool{}, advice: map[string]advice{}}
 }
 
-// SetNames replaces the host names that need a certificate. It ignores names that fail [CheckName], and
-// never blocks. The secret of a removed name stays.
+// SetNames replaces the host names that need a certificate. It ignores names that fail [CheckName], such
+// as wildcards, and never blocks. The secret of a removed name stays.
 func (i *Issuer) SetNames(names []string) {
 	valid := []string{}
 	for _, name := range names {
@@ -153,6 +154,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 	}
 	var errs []error
 	var ask []Certificate
+	shared := sharedCertificates{secrets: i.cfg.Secrets}
 	for name, a := range attempts {
 		// A removed name keeps its back-off, because it may return.
 		if !slices.Contains(names, name) && !i.isOrdering(name) && i.cfg.Now().After(a.NextTry) {
@@ -163,7 +165,7 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		if i.isOrdering(name) {
 			continue
 		}
-		cert, err := i.certificate(ctx, name)
+		cert, err := i.ownOrShared(ctx, name, &shared)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -212,6 +214,21 @@ func (i *Issuer) startOrders(ctx context.Context, key crypto.Signer, orders *syn
 		orders.Go(func() { i.askForAdvice(ctx, ask) })
 	}
 	return delay, errors.Join(errs...)
+}
+
+// ownOrShared returns the certificate in the secret of a name. Without that secret, it returns a valid one of
+// the user that covers the name.
+func (i *Issuer) ownOrShared(ctx context.Context, name string, shared *sharedCertificates) (Certificate, error) {
+	cert, err := i.certificate(ctx, name)
+	hasSecret := cert.Own || cert.directory != ""
+	if err != nil || hasSecret {
+		return cert, err
+	}
+	other, found, err := shared.find(ctx, name, i.cfg.Now())
+	if found && other.Own && other.Problem == "" {
+		return other, nil
+	}
+	return cert, err
 }
 
 // runOrder does the steps 3 and 4.

@@ -52,6 +52,20 @@ func (s *secrets) Set(ctx context.Context, name string, value []byte) error {
 	return err
 }
 
+func (s *secrets) List(ctx context.Context, prefix string) (map[string][]byte, error) {
+	ev, err := s.store.Get(ctx, "/secrets", kv.GetOptions{})
+	if err != nil && !errors.Is(err, kv.ErrKeyNotFound) {
+		return nil, err
+	}
+	all := map[string][]byte{}
+	for _, n := range ev.Node.Nodes {
+		if name := kv.Base(n.Key); strings.HasPrefix(name, prefix) {
+			all[name] = []byte(n.Value)
+		}
+	}
+	return all, nil
+}
+
 // cluster is a store, a machine that answers challenges, and the test CA Pebble.
 type cluster struct {
 	*machine
@@ -225,6 +239,24 @@ func TestCertificateIsIssuedServedAndRenewed(t *testing.T) {
 	c.await("shop.test", "a new certificate", func(ingress.Certificate) bool { return !bytes.Equal(c.secret("shop.test"), first) })
 	c.awaitIssued("shop.test")
 	c.expectIdle()
+}
+
+func TestCoveredNameIsOrderedOnlyAfterThatCertificateHasExpired(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 90*day)
+	wildcard := newBundleUntil(t, "*.shop.test", nil, time.Now().Add(day))
+	check(t, c.secrets.Set(t.Context(), "tls-any", wildcard.all()))
+	c.runIssuer("a.shop.test", "*.shop.test", "shop.test")
+	c.awaitIssued("shop.test")
+	c.expectIdle()
+	check(t, want(c.orders.Load() == 1, "got %d orders, want one for shop.test", c.orders.Load()))
+	for _, name := range []string{"a.shop.test", "*.shop.test"} {
+		c.await(name, "the certificate in tls-any", func(cert ingress.Certificate) bool { return cert.Secret == "tls-any" && cert.Own })
+	}
+
+	c.skew.Store(int64(2 * day))
+	c.awaitIssued("a.shop.test")
+	c.await("*.shop.test", "an expired certificate", func(cert ingress.Certificate) bool { return strings.Contains(cert.Problem, "expired") })
 }
 
 func TestWrongClockDoesNotOrderWithoutEnd(t *testing.T) {

@@ -69,10 +69,10 @@ func (m *master) worker(ctx context.Context, timeout time.Duration) (w worker, e
 	for line := range strings.Lines(string(answer)) {
 		const backend, server, state, lastCheck = 1, 3, 5, 10 // columns of "show servers state"
 		f := strings.Fields(line)
-		if len(f) <= lastCheck || f[server] == "relay" {
+		if len(f) <= lastCheck || f[server] == "relay" || strings.HasPrefix(f[server], "unchecked:") {
 			continue
 		}
-		if site, ok := strings.CutPrefix(f[backend], "site:"); ok {
+		if site, ok := siteOfBackend(f[backend]); ok {
 			running, checked := f[state] == "2", f[lastCheck] != "1"
 			w.up[site] = w.up[site] || running && checked
 			w.unchecked[site] = w.unchecked[site] || !checked

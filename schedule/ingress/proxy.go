@@ -26,7 +26,7 @@ import (
 
 // Proxy configures the HAProxy of one machine. It does not start or stop HAProxy. After each change, Run
 //
-//  1. drops the invalid names, addresses and certificates,
+//  1. drops the invalid names, addresses and certificates, and the public ports that are in use,
 //  2. writes a candidate of the configuration, and tests it with haproxy -c,
 //  3. renames the candidate, so that HAProxy only ever finds a tested file,
 //  4. asks the worker which configuration it has, and reloads if that is another one.
@@ -71,11 +71,15 @@ type ProxyStatus struct {
 	// Problem concerns all sites: HAProxy is not installed, is not running, hangs, has refused the
 	// configuration, or has failed to reload; or SELinux is in its way.
 	Problem string `json:"problem,omitempty"`
-	// Sites has a text for each site with a bad name, backend or certificate.
+	// Sites has a text for each name with a bad name, backend or certificate.
 	Sites map[string]string `json:"sites,omitempty"`
 	// Unreachable has the sorted names of the sites that have backends, but none that passes the check of
-	// HAProxy. It is empty if Running is false.
+	// HAProxy. A name is followed by the path of the site. It is empty if Running is false.
 	Unreachable []string `json:"unreachable,omitempty"`
+	// Public has the addresses of the public ports on which the worker listens. It is empty if Current is false.
+	Public []netip.AddrPort `json:"public,omitempty"`
+	// Taken has the addresses of the public ports that another program has.
+	Taken []netip.AddrPort `json:"taken,omitempty"`
 }
 
 // The names in ProxyConfig.Dir.
@@ -83,11 +87,14 @@ const (
 	configFile    = "haproxy.cfg"
 	candidateFile = "candidate.cfg"
 	masterSocket  = "master.sock"
+	readyFile     = "ready.map"
 	certDirPrefix = "certs-"
 	chrootDir     = "chroot"
 
 	selfSignedFile = "self-signed.pem" // in a directory of certificates
 	listFile       = "crt-list"        // in a directory of certificates
+	sitesFile      = "sites.map"       // in a directory of certificates
+	behindFile     = "behind.acl"      // in a directory of certificates
 	relaySocket    = "relay.sock"      // in chrootDir
 )
 
@@ -116,10 +123,7 @@ func Command(cfg ProxyConfig) []string {
 
 // Set replaces the routes. It copies them and never blocks.
 func (p *Proxy) Set(r Routes) {
-	r.Sites = slices.Clone(r.Sites)
-	for i, s := range r.Sites {
-		r.Sites[i] = Site{s.Name, slices.Clone(s.Backends), slices.Clone(s.Certificate)}
-	}
+	r = r.clone()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !reflect.DeepEqual(p.routes, &r) {
@@ -134,6 +138,11 @@ func (p *Proxy) Status() ProxyStatus {
 	defer p.mu.Unlock()
 	s := p.status
 	s.Sites, s.Unreachable = maps.Clone(s.Sites), slices.Clone(s.Unreachable)
+	s.Taken = slices.Clone(s.Taken)
+	s.Public = slices.Clone(s.Public)
+	if !s.Current {
+		s.Public = nil
+	}
 	return s
 }
 
@@ -156,8 +165,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 		if err != nil {
 			return nil // ctx has ended
 		}
-		if routes != nil && (routes != last.routes || last.err != nil || !bytes.Equal(last.text, p.installedText())) {
-			last = p.install(ctx, routes)
+		if routes != nil {
+			last = p.update(ctx, routes, last)
 		}
 		status := p.activate(ctx, last)
 		if ctx.Err() != nil {
@@ -197,12 +206,24 @@ func (p *Proxy) Drain(ctx context.Context) error {
 type installation struct {
 	routes *Routes
 	text   []byte // nil if the attempt has failed
+	ports  publicPorts
 	sites  siteProblems
 	err    error
 }
 
+// update installs the routes, unless the last installation is still good.
+func (p *Proxy) update(ctx context.Context, routes *Routes, last installation) installation {
+	installed := p.installedText()
+	ports := findPublicPorts(p.cfg, *routes, installed)
+	isIntact := last.err == nil && bytes.Equal(last.text, installed)
+	if isIntact && routes == last.routes && slices.Equal(ports.free, last.ports.free) {
+		return last
+	}
+	return p.install(ctx, routes, ports)
+}
+
 // install does the steps 1 to 3. If it fails, the last good configuration stays.
-func (p *Proxy) install(ctx context.Context, routes *Routes) installation {
+func (p *Proxy) install(ctx context.Context, routes *Routes, ports publicPorts) installation {
 	defer p.removeUnused()
 	old := p.installedText()
 	previous := func(file string) []byte {
@@ -215,14 +236,12 @@ func (p *Proxy) install(ctx context.Context, routes *Routes) installation {
 	}
 	previousCert := func(name string) []byte { return previous(certFile(name)) }
 
-	c := config{ProxyConfig: p.cfg, listen: p.cfg.addresses(), thumbprint: routes.Thumbprint, selfSigned: previous(selfSignedFile)}
-	in := installation{routes: routes, sites: c.addSites(routes.Sites, previousCert)}
-	if err := checkThumbprint(c.thumbprint); err != nil {
-		c.thumbprint = ""
-		for name := range c.backends {
-			in.sites.add(name, err)
-		}
+	c, problems := newConfig(p.cfg, *routes, ports.free, previousCert)
+	in := installation{routes: routes, ports: ports, sites: problems, err: routes.checkSettings()}
+	if in.err != nil {
+		return in
 	}
+	c.selfSigned = previous(selfSignedFile)
 	if c.selfSigned == nil {
 		if c.selfSigned, in.err = selfSigned(); in.err != nil {
 			return in
@@ -267,14 +286,14 @@ func (p *Proxy) test(ctx context.Context, c config) error {
 	if err != nil {
 		return fmt.Errorf("HAProxy is not installed: install the package haproxy (%w)", err)
 	}
-	certDir, files := c.certFiles()
+	certDir, files := c.files()
 	candidate, chroot := filepath.Join(p.cfg.Dir, candidateFile), filepath.Join(p.cfg.Dir, chrootDir)
 	// The workers must reach the relay socket, whatever the umask is.
 	err = cmp.Or(os.MkdirAll(certDir, 0o700), os.MkdirAll(chroot, 0o711), os.Chmod(chroot, 0o711), writePrivate(candidate, c.text()))
 	for name, content := range files {
 		err = cmp.Or(err, writePrivate(filepath.Join(certDir, name), content))
 	}
-	if err != nil {
+	if err = cmp.Or(err, p.ensureReadyFile(ctx)); err != nil {
 		return fmt.Errorf("write the configuration of HAProxy: %w", err)
 	}
 	if p.selinuxValue(connectAny) != "" { // also if it is permissive, which can end at any time
@@ -301,7 +320,7 @@ func (p *Proxy) test(ctx context.Context, c config) error {
 // activate does step 4.
 func (p *Proxy) activate(ctx context.Context, in installation) ProxyStatus {
 	running, err := p.master.worker(ctx, hangTimeout)
-	status := ProxyStatus{Running: err == nil, Sites: in.sites}
+	status := ProxyStatus{Running: err == nil, Sites: in.sites, Public: in.ports.free, Taken: in.ports.taken}
 	if want := setting(in.text, "description"); err == nil && in.text != nil && running.description != want {
 		if err = p.master.reload(ctx); err == nil {
 			running, err = p.master.worker(ctx, socketTimeout)
