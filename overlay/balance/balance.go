@@ -96,6 +96,9 @@ type Port struct {
 	// clients, also of a family that the list lacks. This machine may always connect, and so may containers
 	// on a bridge that Podman or Docker has named. A change spares open connections. Default: all clients.
 	AllowFrom []netip.Prefix
+	// Listens means that a process of this machine is meant to listen on the port. It gets the connections
+	// untranslated while the port has no backend. So it can take the port over, and open connections continue.
+	Listens bool
 }
 
 // Backend is a server for a Port.
@@ -157,7 +160,8 @@ func (b *Balancer) Set(ports []Port) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	same := slices.EqualFunc(ports, b.want.ports, func(p, q Port) bool {
-		return comparePorts(p, q) == 0 && slices.Equal(p.Backends, q.Backends) && slices.Equal(p.AllowFrom, q.AllowFrom)
+		isSamePort := comparePorts(p, q) == 0 && p.Listens == q.Listens
+		return isSamePort && slices.Equal(p.Backends, q.Backends) && slices.Equal(p.AllowFrom, q.AllowFrom)
 	})
 	if !same || b.want.version == 0 {
 		b.want.ports = ports

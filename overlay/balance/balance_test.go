@@ -555,6 +555,24 @@ func TestTheFirstUserKeepsAPortOrAnAddress(t *testing.T) {
 	})
 }
 
+func TestAProcessTakesAPortOverWithoutLosingAConnection(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, ipv4)
+	m1, client := l.add(1), l.add(9)
+	m1.serve(443, "real")
+	b := m1.run().set(balance.Port{Port: 443, Listens: true, Backends: []balance.Backend{local(m1.serve(10443, "target"))}})
+	b.await("")
+	open := client.connect(m1.at(443))
+	client.expectOn(open, sees("target", client.addr))
+
+	b.set(balance.Port{Port: 443, Listens: true}).await("")
+	client.expect(m1.at(443), sees("real", client.addr))
+	client.expectOn(open, sees("target", client.addr))
+	if got := m1.sh("nft list ruleset"); strings.Contains(got, "dnat") {
+		t.Errorf("got\n%swant no DNAT", got)
+	}
+}
+
 func TestStatusNamesAMissingFamily(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, ipv6)

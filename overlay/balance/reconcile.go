@@ -205,7 +205,7 @@ func (r *reconciler) plan(want request) (next plan, statuses []PortStatus) {
 			if !usable || !p.serves(f) {
 				continue
 			}
-			s := service{family: f, addr: p.Addr, port: p.Port, allowFrom: p.AllowFrom}
+			s := service{family: f, addr: p.Addr, port: p.Port, allowFrom: p.AllowFrom, listens: p.Listens}
 			backends, silent := r.dropSilent(p.backendsOf(f))
 			for _, b := range backends {
 				t, problem := r.targetOf(b, want.ports)
@@ -221,9 +221,11 @@ func (r *reconciler) plan(want request) (next plan, statuses []PortStatus) {
 			}
 			next.services, status.Silent = append(next.services, s), append(status.Silent, silent...)
 		}
-		if len(p.Backends) == 0 {
+		switch f := familyOf(p.Addr); {
+		case p.Listens:
+		case len(p.Backends) == 0:
 			problems = append(problems, "no backend")
-		} else if f := familyOf(p.Addr); p.Addr.IsValid() && len(p.backendsOf(f)) == 0 {
+		case p.Addr.IsValid() && len(p.backendsOf(f)) == 0:
 			problems = append(problems, "no backend has an "+f.name+" address")
 		}
 		status.Problem = strings.Join(problems, "; ")
@@ -245,7 +247,7 @@ func (r *reconciler) conflicts(p Port) (problems []string, usable bool) {
 	}
 	isBackend := slices.ContainsFunc(p.Backends, func(b Backend) bool { return b.Local && b.takes(p.Port) })
 	switch {
-	case isBackend || !r.host.listens(p.Addr, p.Port):
+	case isBackend, p.Listens, !r.host.listens(p.Addr, p.Port):
 		return nil, true
 	case p.Addr.IsValid() || r.reserved[p.Port]:
 		return []string{fmt.Sprintf("a local program also listens on port %d, and gets no connections", p.Port)}, true

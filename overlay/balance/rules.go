@@ -45,6 +45,7 @@ type service struct {
 	port      uint16
 	targets   []target
 	allowFrom []netip.Prefix // of both families
+	listens   bool           // see Port
 }
 
 // target is the destination of a DNAT.
@@ -362,6 +363,9 @@ func (s service) match() []expr.Any {
 // connections, the second takes half of the rest, and the last takes all others.
 func (s service) rules() (rules []*nftables.Rule) {
 	name, match := portName(s.addr, s.port), s.match()
+	if len(s.targets) == 0 && s.listens {
+		return []*nftables.Rule{kernel.NewRule(name+" is left to a local process", match, verdict(expr.VerdictAccept))}
+	}
 	if len(s.targets) == 0 {
 		return []*nftables.Rule{kernel.NewRule(name+" has no backend", match, isLocal(expr.CmpOpEq), reset())}
 	}

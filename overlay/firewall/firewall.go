@@ -28,6 +28,9 @@ type Flow struct {
 	UDP bool
 	// Port is the destination port. Default: the flow is blocked only if all ports are.
 	Port uint16
+	// AnySource makes a rule that names ports apply whatever source it names. So the flow passes if the firewall
+	// opens its port to selected clients.
+	AnySource bool
 	// Allow has the sources that the commands admit. Default: all.
 	Allow netip.Prefix
 }

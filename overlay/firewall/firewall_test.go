@@ -97,6 +97,30 @@ func TestCheckNamesAChainOnlyIfItIsCertainToDrop(t *testing.T) {
 	}
 }
 
+func TestAnySourcePassesAPortThatIsOpenToSelectedClients(t *testing.T) {
+	flow := firewall.Flow{From: netip.MustParseAddr("192.0.2.2"), To: netip.MustParseAddr("192.0.2.1"), Port: 443, AnySource: true}
+	const iptables = "iptables -P INPUT DROP; iptables -A INPUT -j ACCEPT -s 198.51.100.0/24 "
+	nft := func(rule string) string {
+		return "nft 'table inet t { chain c { type filter hook input priority 0; policy drop; ip saddr 198.51.100.0/24 " + rule + " accept; }; }'"
+	}
+	for rules, isOpen := range map[string]bool{
+		iptables + "-p tcp --dport 443":                  true,
+		iptables + "-p tcp -m multiport --dports 80,443": true,
+		iptables + "-p tcp --dport 22":                   false,
+		iptables:                                         false,
+		nft("tcp dport { 80, 443 }"):                     true,
+		nft("udp dport 443"):                             false,
+		nft(""):                                          false,
+	} {
+		t.Run("", func(t *testing.T) {
+			newHost(t)(rules)
+			if err := firewall.Check(flow); (err == nil) != isOpen {
+				t.Errorf("%s\ngot %v, want it open: %v", rules, err, isOpen)
+			}
+		})
+	}
+}
+
 func TestSavedRulesOfTheOverlayAreNotAddedAgain(t *testing.T) {
 	sh := newHost(t)
 	sh("iptables -P FORWARD DROP")

@@ -144,6 +144,7 @@ func (r *ruleset) evaluate(table *nftables.Table, rule *nftables.Rule, p packet)
 		defer clear(registers)
 		return registers[register]
 	}
+	ignoresSource := p.AnySource && slices.ContainsFunc(rule.Exprs, readsPort)
 	for _, e := range rule.Exprs {
 		switch e := e.(type) {
 		case *expr.Counter, *expr.Log:
@@ -151,6 +152,9 @@ func (r *ruleset) evaluate(table *nftables.Table, rule *nftables.Rule, p packet)
 			registers[e.Register] = p.meta(e.Key)
 		case *expr.Payload:
 			registers[e.DestRegister] = p.payload(e)
+			if ignoresSource && readsSource(e) {
+				delete(registers, e.DestRegister)
+			}
 		case *expr.Ct:
 			registers[e.Register] = conntrack(e.Key)
 		case *expr.Bitwise:
@@ -193,6 +197,20 @@ func (r *ruleset) evaluate(table *nftables.Table, rule *nftables.Rule, p packet)
 		}
 	}
 	return m, expr.Verdict{Kind: expr.VerdictContinue}
+}
+
+func readsPort(e expr.Any) bool {
+	switch e := e.(type) {
+	case *expr.Payload:
+		return e.Base == expr.PayloadBaseTransportHeader && e.Offset+e.Len == 4
+	case *expr.Match:
+		return e.Name == "tcp" || e.Name == "udp" || e.Name == "multiport"
+	}
+	return false
+}
+
+func readsSource(e *expr.Payload) bool {
+	return e.Base == expr.PayloadBaseNetworkHeader && e.Offset == 12
 }
 
 func (m match) invertIf(condition bool) match {
