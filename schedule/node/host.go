@@ -58,7 +58,7 @@ func (n *Node) flows() (all []firewall.Flow) {
 			all = append(all, n.cfg.flowsBetween(m.Addr, self.Addr)...)
 		}
 	}
-	return append(all, n.probe.Flows()...)
+	return slices.Concat(all, n.probe.Flows(), n.router.BlockedFlows())
 }
 
 func (c *Config) flowsBetween(peer, self netip.Addr) (all []firewall.Flow) {

@@ -8,7 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -16,7 +19,7 @@ import (
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
-// IngressUnit is the global unit that runs HAProxy. Its file is the only record of an [HTTPSConfig].
+// IngressUnit is the global unit that runs HAProxy.
 const IngressUnit = router.ProxyUnit
 
 // HTTPSConfig configures the proxies that serve the option Host=.
@@ -29,52 +32,126 @@ type HTTPSConfig struct {
 	Directory string
 	// Roots has the certificates, in PEM, that sign the TLS certificate of Directory. Default: those of the system.
 	Roots string
+	// Behind has the networks of the balancers and CDNs in front of the cluster. Only their PROXY headers and
+	// their headers X-Forwarded-* count. It needs cluster level 6. Default: none.
+	Behind []netip.Prefix
 }
 
-// readIngress returns whether IngressUnit exists. It fails if a user's unit has this name.
-func (c *Client) readIngress(ctx context.Context) (exists bool, err error) {
+// readIngress returns IngressUnit, or the zero Unit. It fails if a user's unit has this name.
+func (c *Client) readIngress(ctx context.Context) (registry.Unit, error) {
 	u, err := c.registry.Unit(ctx, IngressUnit)
 	if errors.Is(err, registry.ErrUnitNotFound) {
-		return false, nil
+		return registry.Unit{}, nil
 	}
 	if err == nil && !router.IsProxy(u) {
 		err = fmt.Errorf("the cluster has another unit with the name %s: rename it first", IngressUnit)
 	}
-	return err == nil, err
+	return u, err
 }
 
-// EnableHTTPS starts HAProxy on all machines, or replaces its settings one machine after the other. It
-// waits until the proxies work and the addresses have a holder, but not for certificates. It changes
-// nothing if a machine lacks HAProxy, or an address is in the subnet of no machine.
+// EnableHTTPS starts HAProxy on all machines, or replaces its settings. Other addresses restart it, one machine
+// after the other. EnableHTTPS waits until the proxies work and the addresses have a holder, but not for
+// certificates. It changes nothing if a machine lacks HAProxy, or an address is in the subnet of no machine.
 func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {
-	f, err := router.ProxyFile(h.Addrs, router.ACME{Email: h.Email, Directory: h.Directory, Roots: h.Roots})
-	if err != nil {
+	settings := router.Settings{ACME: router.ACME{Email: h.Email, Directory: h.Directory, Roots: h.Roots}, Behind: h.Behind}
+	if err := settings.Check(); err != nil {
 		return err
 	}
-	if _, err := c.readIngress(ctx); err != nil {
+	present, err := c.readIngress(ctx)
+	if err != nil {
 		return err
 	}
 	s, err := c.Status(ctx)
 	if err = cmp.Or(err, s.StoreErr, s.checkHTTPS(h.Addrs)); err != nil {
 		return err
 	}
-	entry := quadlet.Entry{Unit: unit.Unit{Name: IngressUnit, File: f}}
-	plan, err := deploy.NewPlan(ctx, c.fleet, deploy.Folder{Units: []deploy.Unit{{Entry: entry, DesiredState: registry.Launched}}}, deploy.PlanOptions{})
+	if s.Level.Current < router.SettingsLevel {
+		return c.enableOldHTTPS(ctx, h.Addrs, settings, s.Level.Current)
+	}
+	f, err := router.StableProxyFile(h.Addrs, present)
 	if err != nil {
 		return err
 	}
-	c.cfg.Progress("Starting HAProxy on all machines")
+	plan, err := c.planIngress(ctx, f)
+	if err != nil {
+		return err
+	}
+	err = c.registry.SetSecret(ctx, router.SettingsSecret, settings.JSON())
+	if err := c.record(ctx, err, "changed the settings of HTTPS"); err != nil {
+		return err
+	}
+	if err := plan.Apply(ctx, c.fleet, deploy.WaitOptions{}); err != nil {
+		return err
+	}
+	return c.awaitProxies(ctx, settings)
+}
+
+// enableOldHTTPS stores the settings where machines of an earlier version read them.
+func (c *Client) enableOldHTTPS(ctx context.Context, addrs []netip.Addr, settings router.Settings, level int) error {
+	if len(settings.Behind) > 0 {
+		return fmt.Errorf("trusted proxies need cluster level %d, and the cluster has %d: upgrade all machines first", router.SettingsLevel, level)
+	}
+	f, err := router.ProxyFile(addrs, settings.ACME)
+	if err != nil {
+		return err
+	}
+	plan, err := c.planIngress(ctx, f)
+	if err != nil {
+		return err
+	}
 	return plan.Apply(ctx, c.fleet, deploy.WaitOptions{})
+}
+
+func (c *Client) planIngress(ctx context.Context, f *unit.File) (*deploy.Plan, error) {
+	c.cfg.Progress("Starting HAProxy on all machines")
+	entry := quadlet.Entry{Unit: unit.Unit{Name: IngressUnit, File: f}}
+	folder := deploy.Folder{Units: []deploy.Unit{{Entry: entry, DesiredState: registry.Launched}}}
+	return deploy.NewPlan(ctx, c.fleet, folder, deploy.PlanOptions{})
+}
+
+// awaitProxies waits until HAProxy runs with the settings on each machine that answers. The others get them when
+// they return.
+func (c *Client) awaitProxies(ctx context.Context, settings router.Settings) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	return wait.Until(ctx, func() error {
+		s, err := c.Status(ctx)
+		if err = cmp.Or(err, s.StoreErr); err != nil {
+			return err
+		}
+		for _, m := range s.Machines {
+			hasProxy := m.Traffic != nil && !m.Witness
+			if hasProxy && m.Traffic.Settings != settings.Hash() {
+				return fmt.Errorf("HAProxy on %s lacks the new settings: %s", m.Name, cmp.Or(m.Traffic.Proxy, "timeout"))
+			}
+		}
+		return nil
+	})
 }
 
 // DisableHTTPS stops HAProxy on all machines. The certificates stay among the secrets.
 func (c *Client) DisableHTTPS(ctx context.Context) error {
-	if exists, err := c.readIngress(ctx); !exists {
+	present, err := c.readIngress(ctx)
+	if err != nil {
 		return err
 	}
-	if err := c.record(ctx, c.registry.DestroyUnit(ctx, IngressUnit), "turned off HTTPS"); err != nil {
+	if present.Name != "" {
+		if err := c.record(ctx, c.registry.DestroyUnit(ctx, IngressUnit), "turned off HTTPS"); err != nil {
+			return err
+		}
+		c.cfg.Progress("Stopping HAProxy on all machines")
+		if err := deploy.WaitForRemoval(ctx, c.fleet, IngressUnit); err != nil {
+			return err
+		}
+	}
+	if exists, err := c.registry.HasSecret(ctx, router.SettingsSecret); !exists {
 		return err
 	}
-	c.cfg.Progress("Stopping HAProxy on all machines")
-	return deploy.WaitForRemoval(ctx, c.fleet, IngressUnit)
+	return c.registry.RemoveSecret(ctx, router.SettingsSecret)
+}
+
+// trafficOf is router.Config.ReportOf.
+func (c *Client) trafficOf(ctx context.Context, m trust.Machine) (*router.Report, error) {
+	r, err := c.fetchReport(ctx, m, reportPath+"?"+briefQuery)
+	return (*router.Report)(r.Traffic), err
 }

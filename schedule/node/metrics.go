@@ -44,8 +44,10 @@ func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Me
 	if l := s.Fleet.Layout; l != nil {
 		collectAges(l, gauge)
 	}
+	reported := map[string]bool{} // the paths of a name share its certificate
 	for _, service := range s.Services {
-		if c := service.Certificate; c != nil && !c.Expires.IsZero() {
+		if c := service.Certificate; c != nil && !c.Expires.IsZero() && !reported[service.Host] {
+			reported[service.Host] = true
 			gauge("strake_certificate_expiry_timestamp_seconds", "End of the certificate of a name.", float64(c.Expires.Unix()), prometheus.Labels{"host": service.Host})
 		}
 	}

@@ -111,7 +111,11 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 func (n *Node) newRouter() *router.Router {
 	return router.New(router.Config{
 		Self: n.id.Self(), Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
-		Call: n.call, Timeout: n.cfg.cluster().Scale(2 * time.Second), Withdraw: func(on bool) { n.units.Withdraw(on) }, Logger: n.cfg.Logger,
+		Call: n.call, Withdraw: func(on bool) { n.units.Withdraw(on) }, Logger: n.cfg.Logger,
+		Timeout: func() time.Duration { return n.cfg.cluster().Scale(2 * time.Second) },
+
+		ConnectTimeout: func() time.Duration { return 500 * time.Millisecond },
+		ReportOf:       n.trafficOf,
 	})
 }
 

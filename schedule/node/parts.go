@@ -93,7 +93,7 @@ func (c *Config) parts() []part {
 			advice: "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
 		},
 		{name: partLeases, on: hasNetwork, run: (*Node).releaseLeases, start: withStore, inTrial: true},
-		{name: partFirewall, on: hasNetwork, run: (*Node).checkFirewall, again: beat(time.Minute)}, // each report checks it, too
+		{name: partFirewall, on: hasNetwork || c.Services, run: (*Node).checkFirewall, again: beat(time.Minute)}, // each report checks it, too
 		{
 			name: "overlay tunnel", on: hasNetwork, run: (*Node).checkTunnel,
 			again:  func() <-chan time.Time { return time.After(hostInterval) }, // no beat: WireGuard handshakes that cross each other fail

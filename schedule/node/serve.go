@@ -85,7 +85,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 		_ = json.NewEncoder(w).Encode(n.ownReport())
 		return
 	}
-	if n.cfg.Network != nil {
+	if n.cfg.Network != nil || n.cfg.Services {
 		reason := ""
 		if err := n.checkFirewall(r.Context()); err != nil {
 			reason = err.Error()

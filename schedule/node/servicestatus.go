@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api/page"
@@ -18,6 +20,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // TrafficReport is what a machine says about its part in Expose= and Host=.
@@ -31,6 +34,10 @@ type TrafficReport struct {
 	HasHAProxy bool                  `json:",omitempty"`
 	// Proxy is a problem of HAProxy that concerns all names.
 	Proxy string `json:",omitempty"`
+	// Settings is a hash of the settings of HTTPS with which HAProxy runs. It is empty until HAProxy is up to date.
+	Settings string `json:",omitempty"`
+	// Fit is true if the machine serves well at this moment: it does not drain, and reaches the store and the backends.
+	Fit bool `json:",omitempty"`
 }
 
 // ServiceStatus is the state of a frontend.
@@ -49,13 +56,19 @@ func (c *Client) readServices(ctx context.Context, s *Status) error {
 	var hosts []string
 	for _, service := range s.Fleet.Services {
 		if s.Services = append(s.Services, ServiceStatus{Service: service}); service.Host != "" {
-			hosts = append(hosts, service.Host)
+			hosts = distinct.Append(hosts, service.Host)
 		}
 	}
 	if hosts == nil {
 		return nil
 	}
-	certificates, err := ingress.Certificates(ctx, cmp.Or(s.https(), &router.ACME{}).IssuerConfig(c.registry, c.Store(), c.cfg.Logger), hosts)
+	var settings errgroup.Group
+	settings.Go(func() (err error) {
+		s.httpsSettings, err = router.ReadSettings(ctx, c.registry)
+		return err
+	})
+	certificates, err := ingress.Certificates(ctx, router.ACME{}.IssuerConfig(c.registry, c.Store(), c.cfg.Logger), hosts)
+	err = cmp.Or(err, settings.Wait())
 	for i, service := range s.Services {
 		if j := slices.Index(hosts, service.Host); j >= 0 && err == nil {
 			s.Services[i].Certificate = &certificates[j]
@@ -66,10 +79,15 @@ func (c *Client) readServices(ctx context.Context, s *Status) error {
 
 // https returns nil while HTTPS is off.
 func (s Status) https() *router.ACME {
-	if i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == IngressUnit }); i >= 0 {
-		return router.ReadACME(s.Fleet.Units[i].Unit)
+	i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == IngressUnit })
+	if i < 0 {
+		return nil
 	}
-	return nil
+	inFile := router.ReadACME(s.Fleet.Units[i].Unit)
+	if inFile != nil && s.httpsSettings != nil {
+		return &s.httpsSettings.ACME
+	}
+	return inFile
 }
 
 // checkHTTPS returns why the proxies could not start at the addresses.
@@ -85,7 +103,7 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 	}
 	for _, addr := range addrs {
 		if !traffic.HasSubnet(s.Fleet.Machines, addr) {
-			return fmt.Errorf("%s is in the subnet of no machine", addr)
+			return fmt.Errorf("%s is in the subnet of no machine: for an address that your provider routes, use --all-machines", addr)
 		}
 	}
 	return nil
@@ -111,7 +129,7 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 		for _, n := range service.problems {
 			all = distinct.Append(all, n) // the ports of an address share its problem
 		}
-		all = append(all, service.warnings...)
+		all = distinct.Append(all, service.warnings...)
 	}
 	for _, m := range s.Machines {
 		if m.Traffic == nil || m.Traffic.Proxy == "" {
@@ -130,13 +148,20 @@ func (s *ServiceStatus) fail(kind registry.FindingCode, text, advice string) {
 	s.problems = append(s.problems, registry.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice, Problem: true})
 }
 
-func (s *ServiceStatus) warn(kind registry.FindingCode, text, advice string) {
-	s.warnings = append(s.warnings, registry.Notice{Code: kind, Subject: s.String(), Text: text, Advice: advice})
+// failName is like fail, for a problem that all paths of a name share.
+func (s *ServiceStatus) failName(kind registry.FindingCode, text, advice string) {
+	s.problems = append(s.problems, registry.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice, Problem: true})
 }
+
+func (s *ServiceStatus) warn(kind registry.FindingCode, text, advice string) {
+	s.warnings = append(s.warnings, registry.Notice{Code: kind, Subject: s.nameURL(), Text: text, Advice: advice})
+}
+
+func (s *ServiceStatus) nameURL() string { return unit.Frontend{Host: s.Host}.String() }
 
 // judgeTraffic adds the problems that the machines have with a service.
 func (s Status) judgeTraffic(service *ServiceStatus) {
-	isProxied := service.Host != "" && s.https() != nil
+	isProxied := service.Host != "" && service.Redirect == "" && s.https() != nil
 	for _, m := range s.Machines {
 		if m.Traffic == nil {
 			continue
@@ -192,34 +217,37 @@ const expiryWarning = 14 * 24 * time.Hour
 
 func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	h, c := s.https(), service.Certificate
-	about, setOwn := "the certificate of "+service.Host, "To set one, run: fleetctl secret set "+ingress.SecretName(service.Host)+" <key-and-chain.pem"
+	about, setOwn := "the certificate of "+service.Host, "To set one, run: fleetctl secret set "+cmp.Or(c.Secret, ingress.SecretName(service.Host))+" <key-and-chain.pem"
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
 	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return router.IsProxy(u.Unit) }):
 		service.fail(code.HTTPSOff, service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
 	case h == nil:
 		service.fail(code.HTTPSOff, service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
-	case c.Failure != "" && h.Email != "" && !c.Own:
+	case c.Expires.IsZero() && c.Problem == "" && strings.HasPrefix(service.Host, "*"):
+		service.failName(code.CertificateMissing, service.Host+" has no certificate, and clients get a self-signed one",
+			"A wildcard needs a DNS-01 challenge, which a program such as lego answers.\n  "+setOwn)
+	case c.Failure != "" && h.Email != "" && (!c.Own || c.Problem != ""):
 		what := fmt.Sprintf("the order of %s has failed: %s", about, strings.ReplaceAll(c.Failure, "\n", " "))
 		advice := fmt.Sprintf("The CA must reach the name at port 80. The next try is at %s.", c.NextTry.Local().Format(time.DateTime))
 		switch ends := "; the old one ends " + c.Expires.Local().Format(time.DateTime); {
 		case c.Problem != "" || c.Expires.IsZero():
-			service.fail(code.CertificateRefused, what, advice)
+			service.failName(code.CertificateRefused, what, advice)
 		case isOverdue:
-			service.fail(code.CertificateRefused, what+ends, advice)
+			service.failName(code.CertificateRefused, what+ends, advice)
 		default:
 			service.warn(code.CertificateRefused, what+ends, advice)
 		}
 	case c.Problem != "" && h.Email != "" && !c.Own:
-		service.fail(code.CertificateInvalid, about+": "+c.Problem, "A new one is being ordered. Wait two minutes.")
+		service.failName(code.CertificateInvalid, about+": "+c.Problem, "A new one is being ordered. Wait two minutes.")
 	case c.Problem != "":
-		service.fail(code.CertificateInvalid, about+": "+c.Problem, setOwn)
+		service.failName(code.CertificateInvalid, about+": "+c.Problem, setOwn)
 	case c.Expires.IsZero() && h.Email != "":
-		service.fail(code.CertificateMissing, about+" is being ordered, and clients get a self-signed one", "Wait a minute.")
+		service.failName(code.CertificateMissing, about+" is being ordered, and clients get a self-signed one", "Wait a minute.")
 	case c.Expires.IsZero():
-		service.fail(code.CertificateMissing, service.Host+" has no certificate, and clients get a self-signed one", setOwn+"\n  Or run strake https again, with --acme.")
+		service.failName(code.CertificateMissing, service.Host+" has no certificate, and clients get a self-signed one", setOwn+"\n  Or run strake https again, with --acme.")
 	case isOverdue && h.Email != "":
-		service.fail(code.CertificateEnds, about+" is not renewed, and ends "+c.Expires.Local().Format(time.DateTime), "On each machine, see: journalctl -u strake")
+		service.failName(code.CertificateEnds, about+" is not renewed, and ends "+c.Expires.Local().Format(time.DateTime), "On each machine, see: journalctl -u strake")
 	case (c.Own || h.Email == "") && c.Expires.Sub(now) < expiryWarning:
 		service.warn(code.CertificateEnds, about+" ends "+c.Expires.Local().Format(time.DateTime)+", and nothing renews it", setOwn)
 	}
@@ -258,6 +286,9 @@ func (s Status) ServiceRows() (all []page.Service) {
 				text += " (standby)"
 			}
 			row.Backends = append(row.Backends, text)
+		}
+		if service.Redirect != "" {
+			row.Backends = []string{"redirect to " + service.Redirect}
 		}
 		if slices.Sort(row.Backends); service.Certificate != nil {
 			row.Certificate = "none"

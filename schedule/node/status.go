@@ -23,6 +23,7 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -41,9 +42,10 @@ type Status struct {
 	OS       rollout.Cluster // of the machines that run the image
 	Services []ServiceStatus
 
-	reboots     []page.RebootGroup
-	self        trust.Machine
-	addressGone bool // self.Addr is no address of this host
+	httpsSettings *router.Settings // nil without router.SettingsSecret
+	reboots       []page.RebootGroup
+	self          trust.Machine
+	addressGone   bool // self.Addr is no address of this host
 }
 
 // MachineStatus is the state of one machine.

@@ -21,6 +21,30 @@ const SubnetsFact = "subnets"
 type Table struct {
 	Services []registry.Service `json:"services,omitempty"`
 	Machines []Machine          `json:"machines,omitempty"` // sorted by ID
+	// RealPorts are the ports without an address on which the proxy of this machine listens itself. They are the
+	// only part that differs between machines.
+	RealPorts []RealPort `json:"realPorts,omitempty"`
+}
+
+// RealPort is a port on which the proxy listens itself. Its clients never go to another machine.
+type RealPort struct {
+	Port uint16 `json:"port"`
+	// Translated is true if the kernel still sends the connections of IPv4 to the target of the port.
+	Translated bool `json:"translated,omitempty"`
+}
+
+// RealPort finds an element of RealPorts.
+func (t Table) RealPort(port uint16) (RealPort, bool) {
+	i := slices.IndexFunc(t.RealPorts, func(p RealPort) bool { return p.Port == port })
+	if i < 0 {
+		return RealPort{}, false
+	}
+	return t.RealPorts[i], true
+}
+
+// Backends returns the backends to which the kernel of a machine sends the connections of the port: its own, or none.
+func (p RealPort) Backends(s registry.Service, machine string) []registry.Backend {
+	return slices.DeleteFunc(slices.Clone(s.Backends), func(b registry.Backend) bool { return !p.Translated || b.Machine != machine })
 }
 
 // Machine is a machine that may hold addresses.

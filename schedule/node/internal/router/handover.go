@@ -117,7 +117,7 @@ func (r *Router) handOver(ctx context.Context, addr netip.Addr, isCutOff bool) (
 }
 
 func (r *Router) askToTake(ctx context.Context, to trust.Machine, h handover) error {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout())
 	defer cancel()
 	body, _ := json.Marshal(h) // cannot fail
 	return r.cfg.Call(ctx, to, http.MethodPost, HandoverPath, body, nil)
@@ -125,9 +125,9 @@ func (r *Router) askToTake(ctx context.Context, to trust.Machine, h handover) er
 
 // yield only logs a failure: a holder whose rules do not work must still pass its address on.
 func (r *Router) yield(ctx context.Context, addr netip.Addr) {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout())
 	defer cancel()
-	if err := r.balancer.Yield(ctx, addr, 3*r.cfg.Timeout); err != nil { // the candidate may be late
+	if err := r.balancer.Yield(ctx, addr, 3*r.cfg.Timeout()); err != nil { // the candidate may be late
 		r.cfg.Logger.Warn("the handover may reset a connection", "err", err)
 	}
 }
@@ -157,7 +157,7 @@ func (r *Router) ServeHandover(w http.ResponseWriter, req *http.Request) {
 }
 
 // Quiesce waits until a machine that drains or shuts down has no clients that another machine can serve.
-// It gives up after the longest DrainTimeout.
+// It gives up after the longest DrainTimeout, and the time for balancers.
 func (r *Router) Quiesce(ctx context.Context) {
 	limit := time.Duration(0)
 	for _, s := range r.current().Services {
@@ -166,6 +166,7 @@ func (r *Router) Quiesce(ctx context.Context) {
 	if limit == 0 {
 		return
 	}
+	r.awaitBalancers(ctx)
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := wait.Until(ctx, func() error {

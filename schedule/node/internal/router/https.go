@@ -7,14 +7,14 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
-	"io/fs"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
@@ -25,20 +25,6 @@ import (
 
 // ordersKey has the failures of ACME orders.
 const ordersKey = "/_cluster/acme"
-
-// secrets implements ingress.Secrets.
-type secrets struct{ *registry.Registry }
-
-func (s secrets) Get(ctx context.Context, name string) ([]byte, error) {
-	if exists, err := s.HasSecret(ctx, name); !exists {
-		return nil, cmp.Or(err, fs.ErrNotExist)
-	}
-	return s.Secret(ctx, name)
-}
-
-func (s secrets) Set(ctx context.Context, name string, value []byte) error {
-	return s.SetSecret(ctx, name, value)
-}
 
 // IssuerConfig returns the configuration for ordering certificates, and for reading their state.
 func (h ACME) IssuerConfig(reg *registry.Registry, store kv.Store, log *slog.Logger) ingress.IssuerConfig {
@@ -55,13 +41,19 @@ type https struct {
 	proxy   *ingress.Proxy
 	wanted  atomic.Pointer[httpsState] // nil while HTTPS is off
 	changed chan struct{}              // capacity 1; has an element if wanted has changed
+
+	settings      atomic.Pointer[Settings] // of the proxy's routes; nil before the first ones
+	lacksSettings atomic.Bool              // SettingsSecret should exist, and is not usable
 }
 
 // httpsState is immutable.
 type httpsState struct {
-	config ACME
-	issues bool           // this machine orders the certificates
-	sites  []ingress.Site // without certificates
+	inFile         ACME           // counts without SettingsSecret
+	needsSecret    bool           // the file has no settings
+	mayIssue       bool           // this machine orders the certificates
+	sites          []ingress.Site // without certificates
+	hasRealPorts   bool
+	privateAddress netip.Addr // see ingress.Routes
 }
 
 func newHTTPS(cfg Config) *https {
@@ -72,31 +64,63 @@ func newHTTPS(cfg Config) *https {
 
 // set passes on a new table.
 func (h *https) set(t traffic.Table, cache *registry.Cache) {
-	var next *httpsState
-	u, _ := cache.Unit(ProxyUnit)
-	if config := ReadACME(u); config != nil {
-		first := slices.IndexFunc(t.Machines, func(m traffic.Machine) bool { return !m.Gone })
-		isFirst := first >= 0 && t.Machines[first].ID == h.cfg.Self.ID
-		isDrill := cache.Repository().History.Drill // the names lead to the old cluster
-		next = &httpsState{config: *config, issues: config.Email != "" && isFirst && !isDrill}
-		for _, s := range slices.DeleteFunc(slices.Clone(t.Services), func(s registry.Service) bool { return s.Host == "" }) {
-			site := ingress.Site{Name: s.Host}
-			for _, b := range traffic.Backends(s, "") {
-				site.Backends = append(site.Backends, b.Addr)
-			}
-			next.sites = append(next.sites, site)
-		}
-	}
+	next := h.stateOf(t, cache)
 	if !reflect.DeepEqual(h.wanted.Swap(next), next) {
 		wait.Notify(h.changed)
 	}
 }
 
-// run calls serve while HTTPS is on, and again after each change of its settings.
+// stateOf returns nil while HTTPS is off.
+func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
+	u, _ := cache.Unit(ProxyUnit)
+	inFile := ReadACME(u)
+	if inFile == nil {
+		return nil
+	}
+	first := slices.IndexFunc(t.Machines, func(m traffic.Machine) bool { return !m.Gone })
+	isFirst := first >= 0 && t.Machines[first].ID == h.cfg.Self.ID
+	isDrill := cache.Repository().History.Drill // the names lead to the old cluster
+	state := &httpsState{
+		inFile:       *inFile,
+		needsSecret:  !hasOldFile(u),
+		mayIssue:     isFirst && !isDrill,
+		hasRealPorts: t.RealPorts != nil,
+	}
+	if state.hasRealPorts && !hasOldFile(u) {
+		state.privateAddress = h.serviceAddr(cache)
+	}
+	for _, s := range t.Services {
+		if s.Host == "" {
+			continue
+		}
+		site := ingress.Site{Name: s.Host, Path: s.Path, Redirect: s.Redirect}
+		for _, b := range traffic.Backends(s, "") {
+			site.Backends = append(site.Backends, b.Addr)
+		}
+		state.sites = append(state.sites, site)
+	}
+	return state
+}
+
+// serviceAddr returns the address at which the agent checks the proxy. While the machine is not registered,
+// the last one stays.
+func (h *https) serviceAddr(cache *registry.Cache) (addr netip.Addr) {
+	if last := h.wanted.Load(); last != nil {
+		addr = last.privateAddress
+	}
+	for _, m := range cache.Machines() {
+		if m.ID == h.cfg.Self.ID {
+			addr = m.ServiceAddr()
+		}
+	}
+	return cmp.Or(addr, netip.AddrFrom4([4]byte{127, 0, 0, 1}))
+}
+
+// run calls serve while HTTPS is on.
 func (h *https) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		if state := h.wanted.Load(); state != nil {
-			h.serve(ctx, *state)
+		if h.wanted.Load() != nil {
+			h.serve(ctx)
 			continue
 		}
 		select {
@@ -106,122 +130,122 @@ func (h *https) run(ctx context.Context) {
 	}
 }
 
-// serve returns when more than the sites has changed. A change of the backends never waits for the store.
-func (h *https) serve(ctx context.Context, first httpsState) {
-	var tasks sync.WaitGroup
-	defer tasks.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	start := func(run func(context.Context) error) {
-		tasks.Go(func() {
-			if err := run(ctx); err != nil {
-				h.cfg.Logger.Error("HTTPS has failed", "err", err)
-			}
-		})
-	}
-	start(h.proxy.Run)
-	issuer := ingress.NewIssuer(first.config.IssuerConfig(h.cfg.Registry, h.cfg.Store, h.cfg.Logger))
-	if first.issues {
-		start(issuer.Run)
-	}
+// serve returns when HTTPS is turned off. A change of the backends never waits for the store.
+func (h *https) serve(ctx context.Context) {
 	keys := newKeyring(h.cfg.Registry)
-	start(keys.run)
+	defer h.start(ctx, keys.run)()
+	defer h.start(ctx, h.proxy.Run)()
+	defer h.settings.Store(nil)
+	orders := orders{https: h, stop: func() {}}
+	defer func() { orders.stop() }()
 	for {
 		state := h.wanted.Load()
-		if state == nil || state.issues != first.issues || state.config != first.config {
+		if state == nil {
 			return
 		}
-		var names []string
-		for _, s := range state.sites {
-			names = append(names, s.Name)
-		}
-		issuer.SetNames(names)
-		keys.setNames(names)
-		if routes, ok := keys.complete(state.sites); ok {
-			h.proxy.Set(routes)
+		if loaded := keys.loaded.Load(); loaded != nil { // until then, HAProxy keeps what it has
+			settings := cmp.Or(loaded.settings, &Settings{ACME: state.inFile})
+			h.proxy.Set(h.routes(state, loaded, settings))
+			h.settings.Store(settings)
+			h.lacksSettings.Store(state.needsSecret && loaded.settings == nil)
+			orders.update(ctx, state, settings.ACME)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-h.changed:
 		case <-keys.changed:
+		case <-wait.Beat(15 * time.Second): // certificates expire, and the timing changes
 		}
 	}
 }
 
-// keyring has the secrets that a proxy needs, and follows their changes.
-type keyring struct {
-	secrets
-	names   atomic.Pointer[[]string]
-	loaded  atomic.Pointer[ingress.Routes] // its sites have no backends; nil before the first read
-	stale   chan struct{}                  // capacity 1; has an element if loaded may be outdated
-	changed chan struct{}                  // capacity 1; has an element if loaded has changed
-}
-
-func newKeyring(reg *registry.Registry) *keyring {
-	return &keyring{secrets: secrets{reg}, stale: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
-}
-
-func (k *keyring) setNames(names []string) {
-	if old := k.names.Swap(&names); old == nil || !slices.Equal(*old, names) {
-		wait.Notify(k.stale)
+func (h *https) routes(state *httpsState, loaded *proxySecrets, settings *Settings) ingress.Routes {
+	routes := ingress.Routes{
+		Sites:          state.sites,
+		Thumbprint:     loaded.thumbprint,
+		Certificates:   ingress.SelectCertificates(loaded.certificates, state.names(), time.Now()),
+		PrivateAddress: state.privateAddress,
+		Behind:         settings.Behind,
+		ConnectTimeout: h.cfg.ConnectTimeout(),
 	}
+	if state.hasRealPorts {
+		routes.PublicHTTPPort = httpPort
+		routes.PublicHTTPSPort = httpsPort
+	}
+	return routes
 }
 
-// complete adds the certificates to sites. It reports false before the first read: HAProxy then keeps what it has.
-func (k *keyring) complete(sites []ingress.Site) (ingress.Routes, bool) {
-	loaded := k.loaded.Load()
-	if loaded == nil {
-		return ingress.Routes{}, false
+func (s *httpsState) names() (all []string) {
+	for _, site := range s.sites {
+		all = append(all, site.Name)
 	}
-	routes := ingress.Routes{Thumbprint: loaded.Thumbprint}
-	for _, s := range sites {
-		if i := slices.IndexFunc(loaded.Sites, func(other ingress.Site) bool { return other.Name == s.Name }); i >= 0 {
-			s.Certificate = loaded.Sites[i].Certificate
-			routes.Sites = append(routes.Sites, s)
-		}
-	}
-	return routes, true
+	return all
 }
 
-func (k *keyring) run(ctx context.Context) error {
-	var watch sync.WaitGroup
-	defer watch.Wait()
-	watch.Go(func() { k.WatchSecrets(ctx, func() { wait.Notify(k.stale) }) })
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-k.stale:
+// start calls run in the background. stop ends it, and waits for it.
+func (h *https) start(ctx context.Context, run func(context.Context) error) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var task sync.WaitGroup
+	task.Go(func() {
+		if err := run(ctx); err != nil {
+			h.cfg.Logger.Error("HTTPS has failed", "err", err)
 		}
-		if names := k.names.Load(); names != nil {
-			_ = wait.Until(ctx, func() error { return k.read(ctx, *names) }) // fails only if ctx ends
-		}
+	})
+	return func() {
+		cancel()
+		task.Wait()
 	}
 }
 
-// read skips a secret that cannot be decrypted. The status reports it.
-func (k *keyring) read(ctx context.Context, names []string) error {
-	isFinal := func(err error) bool {
-		_, isInvalid := errors.AsType[*registry.InvalidError](err)
-		return err == nil || isInvalid || errors.Is(err, fs.ErrNotExist)
+// report adds the state of the proxy to a report.
+func (h *https) report(to *Report, t traffic.Table) {
+	if h.wanted.Load() == nil {
+		return
 	}
-	thumbprint, err := ingress.Thumbprint(ctx, k.secrets)
-	if err != nil {
-		if _, err := k.Get(ctx, ingress.AccountSecret); !isFinal(err) {
-			return err
+	settings := h.settings.Load() // before the status, which is then at least as new
+	proxy := h.proxy.Status()
+	to.Proxy = proxy.Problem
+	if h.lacksSettings.Load() {
+		to.Proxy = "the secret " + SettingsSecret + " with the settings is missing or invalid: run strake https again"
+	}
+	if settings != nil && proxy.Current {
+		to.Settings = settings.Hash()
+	}
+	for _, s := range t.Services {
+		if text := proxy.Sites[s.Host]; text != "" {
+			to.Problems[s.String()] = text
 		}
-		thumbprint, _ = ingress.Thumbprint(ctx, k.secrets) // a damaged account must not stop the sites
-	}
-	routes := ingress.Routes{Thumbprint: thumbprint}
-	for _, name := range names {
-		value, err := k.Get(ctx, ingress.SecretName(name))
-		if !isFinal(err) {
-			return err
+		isOfService := func(addr netip.AddrPort) bool { return isProxyPort(s) && addr.Port() == s.Port }
+		if i := slices.IndexFunc(proxy.Taken, isOfService); i >= 0 {
+			to.Problems[s.String()] = "HAProxy cannot listen on " + proxy.Taken[i].String() + ", because another program has that port"
 		}
-		routes.Sites = append(routes.Sites, ingress.Site{Name: name, Certificate: value})
 	}
-	k.loaded.Store(&routes)
-	wait.Notify(k.changed)
-	return nil
+}
+
+// orders runs an issuer while this machine orders the certificates. The goroutine of serve owns it.
+type orders struct {
+	*https
+	account ACME            // zero without an issuer
+	issuer  *ingress.Issuer // may be nil
+	stop    func()
+}
+
+func (o *orders) update(ctx context.Context, state *httpsState, account ACME) {
+	if !state.mayIssue {
+		account = ACME{}
+	}
+	if account != o.account {
+		o.stop()
+		o.account = account
+		o.issuer = nil
+	}
+	if account.Email == "" {
+		return
+	}
+	if o.issuer == nil {
+		o.issuer = ingress.NewIssuer(account.IssuerConfig(o.cfg.Registry, o.cfg.Store, o.cfg.Logger))
+		o.stop = o.start(ctx, o.issuer.Run)
+	}
+	o.issuer.SetNames(state.names())
 }

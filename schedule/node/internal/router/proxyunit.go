@@ -3,12 +3,8 @@
 package router
 
 import (
-	"crypto/x509"
-	"errors"
 	"fmt"
-	"net/mail"
 	"net/netip"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,37 +15,51 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// ProxyUnit is the global unit that runs HAProxy. Its file is the only record of the settings of HTTPS.
+// ProxyUnit is the global unit that runs HAProxy. Its file has the addresses of HTTPS; see also SettingsSecret.
 const ProxyUnit = "ingress.service"
-
-// ACME has the fields of node.HTTPSConfig that concern certificates.
-type ACME struct{ Email, Directory, Roots string }
 
 func proxyConfig() ingress.ProxyConfig {
 	return ingress.ProxyConfig{Dir: filepath.Join(servicesDir, "haproxy"), HTTPPort: 10080, HTTPSPort: 10443}
 }
 
-func (h ACME) check() error {
-	address, errEmail := mail.ParseAddress(h.Email)
-	directory, errURL := url.Parse(h.Directory)
-	switch {
-	case h.Email == "" && h.Directory+h.Roots != "":
-		return errors.New("an ACME directory or its roots need an e-mail address")
-	case h.Email != "" && (errEmail != nil || address.Address != h.Email):
-		return fmt.Errorf("%q is not an e-mail address", h.Email)
-	case h.Directory != "" && (errURL != nil || directory.Scheme != "https" || directory.Host == ""):
-		return fmt.Errorf("%q is not the https URL of an ACME directory", h.Directory)
-	case h.Roots != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(h.Roots)):
-		return errors.New("the roots of the ACME directory contain no certificate in PEM")
+// ProxyFile returns the file of ProxyUnit for a cluster below SettingsLevel. Without addrs, the proxies serve on
+// all machines.
+func ProxyFile(addrs []netip.Addr, h ACME) (*unit.File, error) {
+	f, err := proxyFile(addrs, [2]string{"Email", h.Email}, [2]string{"Directory", h.Directory})
+	if err != nil || h.Roots == "" {
+		return f, err
 	}
-	return nil
+	return f.WithFiles(map[string]string{"roots.pem": h.Roots})
 }
 
-// ProxyFile returns the file of ProxyUnit. Without addrs, the proxies serve on all machines.
-func ProxyFile(addrs []netip.Addr, h ACME) (*unit.File, error) {
-	if err := h.check(); err != nil {
-		return nil, err
+// StableProxyFile returns the file of ProxyUnit for a cluster with SettingsSecret. That is the file of the present
+// unit, if it has the same addresses. present may be the zero Unit.
+func StableProxyFile(addrs []netip.Addr, present registry.Unit) (*unit.File, error) {
+	f, err := proxyFile(addrs, [2]string{settingsKey, SettingsSecret})
+	if err != nil || !IsProxy(present) {
+		return f, err
 	}
+	exposed := func(f *unit.File) []string { return slices.Sorted(slices.Values(f.Values("X-Fleet", "Expose"))) }
+	if slices.Equal(exposed(f), exposed(present.File)) {
+		return present.File, nil
+	}
+	return f, nil
+}
+
+// settingsKey marks a file without settings.
+const settingsKey = "Settings"
+
+// hasOldFile reports whether the file of ProxyUnit is from before SettingsLevel.
+func hasOldFile(u registry.Unit) bool { return u.File.Value(deploy.OwnSection, settingsKey) == "" }
+
+// usesAllMachines reports whether u is ProxyUnit, is launched, and has no floating address.
+func usesAllMachines(u registry.Unit) bool {
+	isFloating := func(r unit.Route) bool { return r.Addr.IsValid() }
+	return IsProxy(u) && u.DesiredState == registry.Launched && !slices.ContainsFunc(u.Options.Routes, isFloating)
+}
+
+// proxyFile adds the settings, each a key and a value, unless the value is empty.
+func proxyFile(addrs []netip.Addr, settings ...[2]string) (*unit.File, error) {
 	cfg := proxyConfig()
 	cfg.Program = "haproxy" // each machine looks for its own
 	command := ingress.Command(cfg)
@@ -84,15 +94,12 @@ Ports=%d %d
 	for _, prefix := range prefixes {
 		options = append(options, unit.Option{Section: "X-Fleet", Name: "Expose", Value: fmt.Sprintf("%s80:%d %[1]s443:%[3]d", prefix, cfg.HTTPPort, cfg.HTTPSPort)})
 	}
-	for _, o := range [][2]string{{"Command", "https"}, {"Email", h.Email}, {"Directory", h.Directory}} {
+	for _, o := range append([][2]string{{"Command", "https"}}, settings...) {
 		if o[1] != "" {
 			options = append(options, unit.Option{Section: deploy.OwnSection, Name: o[0], Value: o[1]})
 		}
 	}
-	if f, err = unit.NewFile(options); err != nil || h.Roots == "" {
-		return f, err
-	}
-	return f.WithFiles(map[string]string{"roots.pem": h.Roots})
+	return unit.NewFile(options)
 }
 
 // ReadACME returns the ACME settings in the file of a unit, or nil if it is not ProxyUnit, or is stopped.

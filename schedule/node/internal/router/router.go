@@ -47,9 +47,13 @@ type Config struct {
 	StoreErr func() error
 	// Machine returns a machine of the cluster, or the zero Machine after its removal.
 	Machine func(id string) trust.Machine
-	// Call sends a request to another machine, which has Timeout to respond.
+	// Call sends a request to another machine, which has Timeout to respond. That time follows the timing of the cluster.
 	Call    func(ctx context.Context, to trust.Machine, method, path string, body []byte, result any) error
-	Timeout time.Duration
+	Timeout func() time.Duration
+	// ConnectTimeout is ingress.Routes.ConnectTimeout.
+	ConnectTimeout func() time.Duration
+	// ReportOf asks another machine for its Report, which is nil if it has no Router.
+	ReportOf func(context.Context, trust.Machine) (*Report, error)
 	// Withdraw takes the units of this machine out of the traffic, or puts them back.
 	Withdraw func(on bool)
 	Logger   *slog.Logger
@@ -58,7 +62,8 @@ type Config struct {
 // Router decides where the traffic goes. The kernel and HAProxy carry the packets:
 //
 //	registry ──▶ follow ──▶ table ──▶ apply ─────▶ floating.Keeper, balance.Balancer
-//	               │          │  └──▶ handOver ──▶ another machine
+//	               │          │  ├──▶ handOver ──▶ another machine
+//	               │          │  └──▶ readiness ─▶ ingress.Proxy
 //	               ▼          └─────▶ https ─────▶ ingress.Proxy, ingress.Issuer
 //	           tableFile
 //
@@ -107,10 +112,13 @@ func (r *Router) Run(ctx context.Context) {
 	handOver := make(chan struct{}, 1)
 	delayShutdown := sync.OnceFunc(func() { tasks.Go(func() { r.watchShutdown(ctx) }) })
 	tasks.Go(func() { r.keepHandingOver(ctx, handOver) })
+	readiness := make(chan struct{}, 1)
+	tasks.Go(func() { r.keepReadiness(ctx, readiness) })
 	for {
 		if t := r.table.Load(); t != nil {
 			r.applied.Store(new(r.apply(*t)))
 			wait.Notify(handOver)
+			wait.Notify(readiness)
 			if len(t.Services) > 0 {
 				delayShutdown()
 			}
@@ -155,15 +163,22 @@ func (r *Router) follow(ctx context.Context) {
 			}
 			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.cfg.Machine(m.ID).ID == "" })
 			t := traffic.New(services, cache.Machines(), earlier)
+			proxy, _ := cache.Unit(ProxyUnit)
+			t.RealPorts = r.realPorts(ctx, proxy)
 			r.setTable(t)
 			r.https.set(t, cache)
 			isNeeded = len(services) > 0 // a large cluster without services must not pay for each change
+		}
+		var again <-chan time.Time
+		if proxy, _ := cache.Unit(ProxyUnit); usesAllMachines(proxy) && hasOldFile(proxy) {
+			again = wait.Beat(5 * time.Second) // realPorts depends on the level, the proxy and the firewall
 		}
 		_ = wait.Sleep(ctx, 20*time.Millisecond)
 		select {
 		case <-ctx.Done():
 			return
 		case <-cache.Changed():
+		case <-again:
 		}
 	}
 }
@@ -218,7 +233,12 @@ func (r *Router) apply(t traffic.Table) error {
 			continue
 		}
 		p := balance.Port{Addr: s.Addr, Port: s.Port, AllowFrom: s.AllowFrom}
-		for _, b := range traffic.Backends(s, self) {
+		backends := traffic.Backends(s, self)
+		if realPort, ok := t.RealPort(s.Port); ok && isProxyPort(s) {
+			p.Listens = true
+			backends = realPort.Backends(s, self)
+		}
+		for _, b := range backends {
 			p.Backends = append(p.Backends, balance.Backend{Addr: t.Reach(b, s.Addr), Local: b.Machine == self, Private: b.Private, Start: b.Since.String()})
 		}
 		ports = append(ports, p)
@@ -242,6 +262,8 @@ type Report struct {
 	Obstacles  map[netip.Addr]string
 	HasHAProxy bool
 	Proxy      string
+	Settings   string
+	Fit        bool
 }
 
 // Report returns what this machine serves, and what it fails to serve.
@@ -267,13 +289,8 @@ func (r *Router) Report() *Report {
 			t.Problems[s.String()] = ports.Err.Error()
 		}
 	}
-	if r.https.wanted.Load() != nil {
-		proxy := r.https.proxy.Status()
-		t.Proxy = proxy.Problem
-		for name, text := range proxy.Sites {
-			t.Problems[unit.Frontend{Host: name}.String()] = text
-		}
-	}
+	r.https.report(t, r.current())
+	t.Fit = r.isFit() && !r.cfg.Self.Witness
 	return t
 }
 

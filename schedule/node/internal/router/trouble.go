@@ -63,7 +63,7 @@ func (r *Router) dismissClients(ctx context.Context) {
 	if !r.https.proxy.Status().Running {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*r.cfg.Timeout) // enough for the reload; the old worker ends by itself
+	ctx, cancel := context.WithTimeout(ctx, 3*r.cfg.Timeout()) // enough for the reload; the old worker ends by itself
 	defer cancel()
 	if err := r.https.proxy.Drain(ctx); err != nil {
 		r.cfg.Logger.Debug("the proxy still has clients", "err", err)
