@@ -226,14 +226,21 @@ func (c *NetworkConfig) setBackend(in *configJSON) error {
 
 func (c *NetworkConfig) equal(o NetworkConfig) bool {
 	return c.sameBackend(o) && c.SubnetLen == o.SubnetLen && c.SubnetMin == o.SubnetMin && c.SubnetMax == o.SubnetMax &&
-		c.IPv6SubnetMin == o.IPv6SubnetMin
+		c.IPv6SubnetMin == o.IPv6SubnetMin && reflect.DeepEqual(c.options(), o.options())
 }
 
-// sameBackend reports whether both configs need the same devices and routes.
+// sameBackend reports whether both configs need the same devices and routes. A device can change its MTU.
 func (c *NetworkConfig) sameBackend(o NetworkConfig) bool {
-	var a, b any // decoded, because blanks and the order of fields must not interrupt the traffic
-	_, _ = json.Unmarshal(c.BackendOptions, &a), json.Unmarshal(o.BackendOptions, &b)
+	a, b := c.options(), o.options()
+	delete(a, "MTU")
+	delete(b, "MTU")
 	return c.Network == o.Network && c.IPv6Network == o.IPv6Network && c.BackendType == o.BackendType && reflect.DeepEqual(a, b)
+}
+
+// options decodes BackendOptions, because blanks and the order of fields must not interrupt the traffic.
+func (c *NetworkConfig) options() (decoded map[string]any) {
+	_ = json.Unmarshal(c.BackendOptions, &decoded) // fails only if there are none
+	return decoded
 }
 
 // allows reports whether a host can lease the subnet with this config.

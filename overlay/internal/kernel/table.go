@@ -77,6 +77,8 @@ type Table struct {
 	// The entries in the kernel, as of the last Prepare and Apply.
 	addrs  map[netip.Prefix]bool
 	actual Entries
+	// foreign has the routes of other programs into the networks, as of the last Prepare.
+	foreign map[netip.Prefix]Route
 }
 
 // NewTable returns a Table for the routes into the given networks. It does not change the host.
@@ -161,17 +163,10 @@ func (t *Table) prepareDevice(d Device) error {
 
 func (t *Table) read() error {
 	t.addrs = map[netip.Prefix]bool{}
+	held := t.actual.Routes
 	t.actual = NewEntries()
-	routes, err := listRoutes()
-	if err != nil {
+	if err := t.readRoutes(held); err != nil {
 		return err
-	}
-	for _, r := range routes {
-		// The routes of flannel 0.11 have the protocol "boot".
-		own := r.Protocol == Protocol || r.Protocol == unix.RTPROT_BOOT && r.LinkIndex == t.Link.Index
-		if dst := PrefixOf(r.Dst); own && r.Type == unix.RTN_UNICAST && t.contains(dst) {
-			t.actual.Routes[dst] = Route{Link: r.LinkIndex, Gateway: AddrOf(r.Gw), OnLink: r.Flags&unix.RTNH_F_ONLINK != 0}
-		}
 	}
 	if t.Name == "" {
 		return nil
@@ -210,7 +205,7 @@ func (t *Table) contains(p netip.Prefix) bool {
 }
 
 // Apply makes the kernel match want. If it fails for one entry, it continues with the others, and the
-// next Apply tries the entry again.
+// next Apply tries the entry again. It fails for a route whose destination has a foreign route.
 func (t *Table) Apply(want Entries) error {
 	addrs := map[netip.Prefix]bool{}
 	for _, s := range want.Subnets {
@@ -221,9 +216,11 @@ func (t *Table) Apply(want Entries) error {
 	newNeighbors, oldNeighbors := diff(t.actual.Neighbors, want.Neighbors, unix.RTM_NEWNEIGH, link.encodeNeighbor, link.encodeNeighbor)
 	newForwards, oldForwards := diff(t.actual.Forwards, want.Forwards, unix.RTM_NEWNEIGH, link.encodeForward, link.encodeForward)
 	newRoutes, oldRoutes := diff(t.actual.Routes, want.Routes, unix.RTM_NEWROUTE, encodeRoute, encodeOldRoute)
+	newRoutes, conflict := t.spareForeign(newRoutes, want.Routes)
 	// Routes come last and leave first, so that no packet finds a route without its neighbor. A device
 	// loses its routes with its last address, so the new address comes before the old one leaves.
-	return send(slices.Concat(newAddrs, oldAddrs, oldRoutes, oldNeighbors, oldForwards, newNeighbors, newForwards, newRoutes))
+	err := send(slices.Concat(newAddrs, oldAddrs, oldRoutes, oldNeighbors, oldForwards, newNeighbors, newForwards, newRoutes))
+	return errors.Join(conflict, err)
 }
 
 // ApplyTunnel gives the device its addresses, and routes the whole networks into it.
@@ -271,7 +268,7 @@ func RemoveAll() error {
 	links, err := Dump(netlink.LinkList)
 	errs := []error{err}
 	for _, l := range links {
-		if strings.HasPrefix(l.Attrs().Name, "flannel") && slices.Contains([]string{"vxlan", "tuntap", "wireguard"}, l.Type()) {
+		if IsOverlayDevice(l) {
 			errs = append(errs, netlink.LinkDel(l))
 		}
 	}

@@ -18,6 +18,19 @@ prints '^600$' stat -c %a h1/state/wgkey
 restarts_without_loss
 heals 'ip route del 10.1.0.0/16'
 
+# A new MTU keeps the device.
+device=$(on h1 ip -o link show flannel-wg | cut -d: -f1)
+backend '"Type": "wireguard", "PSK": "c3RyYWtlIHRlc3Qga2V5IG9mIDMyIGJ5dGVzIC4uLi4=", "MTU": 1540'
+await prints "^$device: flannel-wg.* mtu 1460 " on h1 ip link show flannel-wg
+
+# The route of the host's own network stays.
+stop 1
+on h1 sh -c 'ip route del 10.1.0.0/16; ip address add 10.1.99.1/16 dev eth0'
+start 1
+await prints 'Error: +this host has another route to 10.1.0.0/16 through eth0' on h1 flanneld status
+prints '^10.1.0.0/16 dev eth0 proto kernel scope link src 10.1.99.1 *$' on h1 ip route show 10.1.0.0/16
+heals 'ip address del 10.1.99.1/16 dev eth0'
+
 # A host with a new key replaces its old one.
 stop 2; rm h2/state/wgkey; start 2
 patience=30 await connected
