@@ -159,13 +159,7 @@ func join(ctx context.Context, dir, address string, token Token, stored identity
 	if err != nil {
 		return nil, err
 	}
-	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
-		MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, VerifyConnection: token.verifyServer,
-	}}
-	transport.DialContext = new(sockets.Dialer).DialContext
-	if token.parts.CA == "" {
-		transport.TLSClientConfig.ServerName = joinKeyName
-	}
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: token.TLS(), DialContext: new(sockets.Dialer).DialContext}
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", address, err)
@@ -190,6 +184,15 @@ func join(ctx context.Context, dir, address string, token Token, stored identity
 	}
 	stored.Shared = joined.Shared
 	return save(dir, stored, joined.List)
+}
+
+// TLS returns the configuration for a connection to the machine that has made the token. It accepts no other server.
+func (t Token) TLS() *tls.Config {
+	c := &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, VerifyConnection: t.verifyServer}
+	if t.parts.CA == "" {
+		c.ServerName = joinKeyName
+	}
+	return c
 }
 
 func (t Token) verifyServer(c tls.ConnectionState) error {
@@ -247,6 +250,17 @@ func (id *Identity) JoinHandler(store kv.Store) http.Handler {
 			id.mu.Unlock()
 			_ = json.NewEncoder(w).Encode(response) // the client reports a lost connection
 		}
+	})
+}
+
+// CheckJoin returns [ErrRefused] if the cluster would not admit a machine with a token. The token stays valid.
+func (id *Identity) CheckJoin(ctx context.Context, store kv.Store, token Token, m Machine) error {
+	return id.update(ctx, store, func(l *list) error {
+		trial := list{Machines: slices.Clone(l.Machines), Tokens: slices.Clone(l.Tokens), Level: l.Level}
+		if err := trial.admit(joinRequest{Secret: token.parts.Secret, Machine: m, MaxLevel: l.Level}); err != nil {
+			return fmt.Errorf("%w: %w", ErrRefused, err)
+		}
+		return nil
 	})
 }
 

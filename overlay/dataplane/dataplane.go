@@ -16,7 +16,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"slices"
 
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/hostgw"
@@ -122,7 +121,7 @@ func (b *withRules) Prepare(ctx context.Context) (overlay.Publication, error) {
 func (b *withRules) Sync(ctx context.Context, own overlay.Lease, peers []overlay.Lease) (int, error) {
 	mtu, err := b.Backend.Sync(ctx, own, peers)
 	if b.cfg.Probe != nil {
-		b.cfg.Probe.synced.Store(&topology{b.network, own, slices.Clone(peers)})
+		b.cfg.Probe.synced.Store(newTopology(b.network, own, peers, mtu))
 	}
 	if b.applied != own.Subnet {
 		// A host that wants no rules only removes those of an earlier run. It may lack the permission.

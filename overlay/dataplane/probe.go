@@ -5,17 +5,19 @@ package dataplane
 import (
 	"cmp"
 	"context"
-	"encoding/json"
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/strakeproject/strake/internal/tunnel"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/firewall"
 )
@@ -24,20 +26,17 @@ import (
 // until the host has its subnet. Its methods are safe for concurrent use.
 type Probe struct{ synced atomic.Pointer[topology] }
 
-// topology is the input of the last Sync.
+// topology is the input and the result of the last Sync.
 type topology struct {
-	network overlay.NetworkConfig
-	own     overlay.Lease
-	peers   []overlay.Lease
+	network   overlay.NetworkConfig
+	tunnel    tunnel.Tunnel
+	own       overlay.Lease
+	peers     []overlay.Lease
+	deviceMTU int // 0 after a failure
 }
 
-// tunnelPort returns the UDP port of the backend, or 0 if it has no tunnel.
-func (t *topology) tunnelPort() uint16 {
-	var options struct{ Port, ListenPort uint16 }
-	_ = json.Unmarshal(t.network.BackendOptions, &options) // the backend has checked them
-	return map[string]uint16{
-		"wireguard": cmp.Or(options.ListenPort, 51820), "vxlan": cmp.Or(options.Port, 8472), "udp": cmp.Or(options.Port, 8285),
-	}[t.network.BackendType]
+func newTopology(network overlay.NetworkConfig, own overlay.Lease, peers []overlay.Lease, deviceMTU int) *topology {
+	return &topology{network, tunnel.Of(network.BackendType, network.BackendOptions), own, slices.Clone(peers), deviceMTU}
 }
 
 // Flows returns the connections that the firewall of this host must admit, for [firewall.Check]. Those of
@@ -47,7 +46,7 @@ func (p *Probe) Flows() (flows []firewall.Flow) {
 	if t == nil {
 		return nil
 	}
-	gateway, all, port := t.own.Subnet.Addr().Next(), t.network.Network, t.tunnelPort()
+	gateway, all, port := t.own.Subnet.Addr().Next(), t.network.Network, t.tunnel.Port
 	local, bridge := gateway.Next(), interfaceWith(gateway)
 	if strings.HasPrefix(bridge, "podman") { // its DNS server listens on the bridge
 		flows = append(flows, firewall.Flow{From: local, To: gateway, UDP: true, Port: 53, Allow: all})
@@ -83,20 +82,30 @@ func interfaceWith(addr netip.Addr) string {
 // answer. The call takes up to 15 seconds. The backend host-gw has no tunnel, and the result is empty.
 func (p *Probe) Unreachable(ctx context.Context, port uint16) []netip.Addr {
 	t := p.synced.Load()
-	if t == nil || t.tunnelPort() == 0 {
+	if t == nil || t.tunnel.Port == 0 {
 		return nil
 	}
 	dialer := net.Dialer{Timeout: time.Second}
-	accepts := func(addr netip.Addr) bool {
+	dial := func(addr netip.Addr) error {
 		conn, err := dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(addr, port).String())
-		return err == nil && conn.Close() == nil
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	}
+	answers := func(device netip.Addr) bool {
+		if tunnel.Ping(device) {
+			return true
+		}
+		err := dial(device)
+		return err == nil || errors.Is(err, syscall.ECONNREFUSED) // the peer may listen only at its public address
 	}
 	silent := make([]netip.Addr, len(t.peers))
 	var probes sync.WaitGroup
 	for i, peer := range t.peers {
 		probes.Go(func() {
 			for range 4 { // WireGuard repeats a lost handshake after 5 seconds
-				if device := peer.Subnet.Addr(); ping(device) || accepts(device) || !accepts(peer.Attributes.PublicIP) {
+				if answers(peer.Subnet.Addr()) || dial(peer.Attributes.PublicIP) != nil {
 					return
 				}
 			}
@@ -108,20 +117,43 @@ func (p *Probe) Unreachable(ctx context.Context, port uint16) []netip.Addr {
 	return slices.DeleteFunc(silent, func(a netip.Addr) bool { return !a.IsValid() })
 }
 
-// ping reports whether an IPv4 address answers an echo request within a second.
-func ping(addr netip.Addr) bool {
-	conn, err := net.DialIP("ip4:1", nil, &net.IPAddr{IP: addr.AsSlice()})
-	if err != nil {
-		return false
+// MTU returns the MTU that the tunnel assumes for the network below it, or 0 without a tunnel.
+func (p *Probe) MTU() int {
+	t := p.synced.Load()
+	if t == nil || t.tunnel.Port == 0 || t.deviceMTU == 0 {
+		return 0
 	}
-	defer conn.Close()
-	const echoRequest, echoReply = 8, 0
-	message := append(make([]byte, 0, 128), echoRequest, 0, 0xf7, 0xff, 0, 0, 0, 0) // type, code, checksum, ID, sequence
-	if err = conn.SetDeadline(time.Now().Add(time.Second)); err == nil {
-		_, err = conn.Write(message)
+	return t.deviceMTU + t.tunnel.Overhead
+}
+
+// Narrow finds the peers that answer small pings through the tunnel, but no full ones. It returns their public
+// addresses, each with the largest value of the backend's key MTU that works. The call takes up to 6 seconds.
+//
+// TCP adapts to a peer with a smaller MTU. So after a lost ping, Narrow asks peerMTU for the [Probe.MTU] of that
+// peer, which is 0 if it is unknown.
+func (p *Probe) Narrow(ctx context.Context, peerMTU func(netip.Addr) int) map[netip.Addr]int {
+	own := p.MTU()
+	if own == 0 {
+		return nil
 	}
-	for err == nil && message[0] != echoReply {
-		_, _, err = conn.ReadFrom(message[:cap(message)])
+	t := p.synced.Load()
+	largest := make([]int, len(t.peers))
+	var probes sync.WaitGroup
+	for i, peer := range t.peers {
+		probes.Go(func() {
+			device := peer.Subnet.Addr()
+			if !t.tunnel.Carries(device, own) && tunnel.Ping(device) {
+				full := min(own, cmp.Or(peerMTU(peer.Attributes.PublicIP), own))
+				largest[i] = t.tunnel.Narrow(ctx, device, full)
+			}
+		})
 	}
-	return err == nil
+	probes.Wait()
+	narrow := map[netip.Addr]int{}
+	for i, peer := range t.peers {
+		if largest[i] > 0 {
+			narrow[peer.Attributes.PublicIP] = largest[i]
+		}
+	}
+	return narrow
 }

@@ -1,0 +1,99 @@
+//go:build linux
+
+package underlay
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/kernel"
+)
+
+// Route is a range of IPv4 addresses that this host uses.
+type Route struct {
+	To        netip.Prefix
+	Interface string
+}
+
+// Routes returns the destinations and the gateways of the routes in all tables, and the addresses of this
+// host. It leaves out those of overlay networks.
+func Routes() ([]Route, error) {
+	links, err := kernel.Dump(netlink.LinkList)
+	if err != nil {
+		return nil, fmt.Errorf("list interfaces: %w", err)
+	}
+	names := map[int]string{}
+	for _, l := range links {
+		if !kernel.IsOverlayDevice(l) {
+			names[l.Attrs().Index] = l.Attrs().Name
+		}
+	}
+	routes, err := listRoutes(&netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
+	if err != nil {
+		return nil, err
+	}
+	var all []Route
+	for _, r := range routes {
+		if len(r.MultiPath) > 0 {
+			r.LinkIndex = r.MultiPath[0].LinkIndex
+		}
+		name, isForeign := names[r.LinkIndex]
+		leadsToHosts := r.Type == unix.RTN_UNICAST || r.Type == unix.RTN_LOCAL
+		if !isForeign || !leadsToHosts || r.Protocol == kernel.Protocol {
+			continue
+		}
+		if to := kernel.PrefixOf(r.Dst); to.IsValid() {
+			all = append(all, Route{to, name})
+		}
+		if gateway := kernel.AddrOf(r.Gw); gateway.Is4() {
+			all = append(all, Route{netip.PrefixFrom(gateway, 32), name})
+		}
+	}
+	return all, nil
+}
+
+// outerProtocol marks the route of SetOuterAddress. "ip route show table local" shows it as proto 143.
+const outerProtocol = 143
+
+// SetOuterAddress lets a host behind 1:1 NAT reach and bind its outer IPv4 address, which no interface has. Many
+// routers do not send such packets back. It replaces the address of an earlier call; the zero address removes it.
+func SetOuterAddress(addr netip.Addr) error {
+	outer := &netlink.Route{Table: unix.RT_TABLE_LOCAL, Protocol: outerProtocol}
+	routes, err := listRoutes(outer, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+	if err != nil {
+		return err
+	}
+	isMissing := addr.IsValid()
+	for _, r := range routes {
+		if kernel.PrefixOf(r.Dst).Addr() == addr {
+			isMissing = false
+		} else if err := netlink.RouteDel(&r); err != nil {
+			return fmt.Errorf("remove the local route for %s: %w", r.Dst, err)
+		}
+	}
+	if !isMissing {
+		return nil
+	}
+	const loopback = 1 // the index in each network namespace
+	outer.Dst = kernel.IPNet(netip.PrefixFrom(addr, addr.BitLen()))
+	outer.Type = unix.RTN_LOCAL
+	outer.Scope = unix.RT_SCOPE_HOST
+	outer.LinkIndex = loopback
+	// The kernel has such a route already if an interface has the address.
+	if err := netlink.RouteAdd(outer); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("add a local route for %s: %w", addr, err)
+	}
+	return nil
+}
+
+func listRoutes(filter *netlink.Route, mask uint64) ([]netlink.Route, error) {
+	routes, err := kernel.Dump(func() ([]netlink.Route, error) { return netlink.RouteListFiltered(netlink.FAMILY_V4, filter, mask) })
+	if err != nil {
+		return nil, fmt.Errorf("list routes: %w", err)
+	}
+	return routes, nil
+}
