@@ -54,6 +54,8 @@ type Strake struct {
 	// Address is its fixed IP address. Default: the static IPv4 address in the .network files of the
 	// Config, or else an address from the routes.
 	Address string
+	// AdvertiseAddress is the outer address of a machine behind 1:1 NAT. Default: no NAT.
+	AdvertiseAddress string
 }
 
 func (s Strake) isSet() bool { return s.Up || len(s.Join) > 0 }

@@ -79,6 +79,7 @@ func strakeSection(s *Strake) target {
 		{key: "witness", to: flag(&s.Witness)},
 		{key: "name", to: text(&s.Name), check: checkMachineName},
 		{key: "address", to: text(&s.Address), check: checkAddress},
+		{key: "advertise_address", to: text(&s.AdvertiseAddress), check: checkAddress},
 	})
 	return target{typeName: inner.typeName, encode: inner.encode, decode: func(d *decoder, at location) bool {
 		rejected, warned, repeated := len(d.rejected), len(d.entries[ruleStructure]), d.strakeAt.line > 0

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"syscall"
 
@@ -43,6 +44,10 @@ func (cmd enrollCmd) Run(ctx context.Context) error {
 	if err := self.Addr.UnmarshalText([]byte(s.Address)); err != nil {
 		return fmt.Errorf("%s: address: %w", cmd.File, err)
 	}
+	var advertise netip.Addr
+	if err := advertise.UnmarshalText([]byte(s.AdvertiseAddress)); err != nil {
+		return fmt.Errorf("%s: advertise-address: %w", cmd.File, err)
+	}
 	e := node.Enrollment{Dir: enrollDir, Join: s.Join, Token: s.Token, JoinKey: s.JoinKey, Peers: s.Peers, Start: startEnrolled}
 	e.Prepare = func(ctx context.Context, cfg *node.Config) error {
 		settings, err := loadConfig(configFile)
@@ -51,6 +56,7 @@ func (cmd enrollCmd) Run(ctx context.Context) error {
 		}
 		*cfg = settings.node()
 		cfg.Self = self
+		cfg.Advertise = advertise
 		if err := inspect(ctx); err != nil || self.Addr.IsValid() {
 			return err
 		}

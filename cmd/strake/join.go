@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/internal/distro"
 	"github.com/strakeproject/strake/internal/release"
 	"github.com/strakeproject/strake/internal/wait"
@@ -71,8 +72,9 @@ func (cmd joinCmd) Run(ctx context.Context) error {
 
 // machineFlags describe a machine that enters a cluster. They cannot change later.
 type machineFlags struct {
-	Name    string     `placeholder:"NAME" help:"Name of this machine. Default: the hostname."`
-	Address netip.Addr `placeholder:"IP" help:"Fixed address of this machine. Default: taken from the routes."`
+	Name             string     `placeholder:"NAME" help:"Name of this machine. Default: the hostname."`
+	Address          netip.Addr `placeholder:"IP" help:"Fixed address of this machine. Default: taken from the routes."`
+	AdvertiseAddress netip.Addr `placeholder:"IP" help:"Outer address of this machine, if it is behind 1:1 NAT."`
 }
 
 // enter has the steps that up, join and restore share. The callback creates stateDir. If it fails, the
@@ -87,6 +89,8 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	}
 	machine := cfg.node()
 	machine.Self = trust.Machine{Name: f.Name, Addr: f.Address}
+	machine.Advertise = f.AdvertiseAddress
+	machine.Notify = func(sentence string) { fmt.Println(terminal.Cell(sentence)) }
 	if err := fill(ctx, machine); errors.Is(err, node.ErrNoAddress) {
 		return nil, fmt.Errorf("%w: set --address", err)
 	} else if err != nil {

@@ -25,6 +25,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -74,6 +75,9 @@ type Config struct {
 	Dir string
 	// ClientPort and PeerPort must be equal on all machines. Default: 2379 and 2380.
 	ClientPort, PeerPort uint16
+	// InnerAddr is the address at which the connections of other machines arrive behind 1:1 NAT. The Node listens
+	// there, too. The host must also treat the address of the machine as a local one. Default: no NAT.
+	InnerAddr netip.Addr
 	// RecoveryPort is the port at which all machines serve [Node.RecoveryHandler]. Default: none, and
 	// [Node.Recover] fails.
 	RecoveryPort uint16
@@ -110,6 +114,20 @@ func (c Config) clientAddr(a netip.Addr) string {
 
 func (c Config) peerAddr(a netip.Addr) string {
 	return netip.AddrPortFrom(a, cmp.Or(c.PeerPort, 2380)).String()
+}
+
+// listenTLS listens at an address of this machine, and at the same port of InnerAddr.
+func (c Config) listenTLS(ctx context.Context, address string, settings *tls.Config) (net.Listener, error) {
+	addresses := []string{address}
+	if c.InnerAddr.IsValid() {
+		_, port, _ := net.SplitHostPort(address) // ListenAll reports a mistake
+		addresses = append(addresses, net.JoinHostPort(c.InnerAddr.String(), port))
+	}
+	l, err := sockets.ListenAll(ctx, addresses...)
+	if err != nil {
+		return nil, err
+	}
+	return tls.NewListener(l, settings), nil
 }
 
 func (c Config) peerURLs(m trust.Machine) []string {

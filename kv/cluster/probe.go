@@ -15,7 +15,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv/trust"
 )
 
@@ -129,7 +128,7 @@ func (c *controller) holdPorts(ctx context.Context) error {
 	var serving sync.WaitGroup
 	c.held = func() { cancel(); serving.Wait() }
 	for _, address := range c.cfg.ports(c.id.Self()) {
-		l, err := sockets.ListenTLS(ctx, address, settings)
+		l, err := c.cfg.listenTLS(ctx, address, settings)
 		if err != nil {
 			c.releasePorts()
 			return err

@@ -353,11 +353,11 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	}
 	settings := c.id.Server(tls.RequireAndVerifyClientCert)
 	settings.NextProtos = []string{"http/1.1", http2Protocol}
-	clients, err := sockets.ListenTLS(ctx, c.cfg.clientAddr(self.Addr), settings)
+	clients, err := c.cfg.listenTLS(ctx, c.cfg.clientAddr(self.Addr), settings)
 	if err != nil {
 		return err
 	}
-	peers, err := sockets.ListenTLS(ctx, c.cfg.peerAddr(self.Addr), cfg.PeerTLS.Server())
+	peers, err := c.cfg.listenTLS(ctx, c.cfg.peerAddr(self.Addr), cfg.PeerTLS.Server())
 	if err != nil {
 		clients.Close()
 		return err

@@ -62,7 +62,13 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if c.id, err = trust.Load(cfg.Dir); err != nil {
 		return nil, err
 	}
+	if c.cfg.found, err = loadFound(cfg.Dir); err != nil {
+		return nil, err
+	}
 	self, want := c.id.Self(), cfg.Self
+	if want.Addr == c.cfg.found.Inner {
+		want.Addr = self.Addr
+	}
 	if cfg.Systemd != nil && want.ID == "" {
 		if want.ID, err = machineid.Read("/"); err != nil {
 			return nil, fmt.Errorf("%w: %v", ErrOtherMachine, err)
@@ -75,7 +81,7 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if self.Witness {
 		c.cfg.Network, c.cfg.DNS, c.cfg.Services = nil, nil, false
 	}
-	if c.cluster, err = cluster.New(cfg.cluster(), c.id); err != nil {
+	if c.cluster, err = cluster.New(c.cfg.cluster(), c.id); err != nil {
 		return nil, err
 	}
 	c.registry = registry.New(c.Store(), registry.Config{SecretKey: c.id.Secret(), Level: c.id, Logger: cfg.Logger})

@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/reboot"
 	"github.com/strakeproject/strake/schedule/dns"
 	"github.com/strakeproject/strake/schedule/internal/lookout"
+	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/systemd"
 )
@@ -37,6 +38,9 @@ type Config struct {
 	// With Self.Witness, the machine joins only to vote in the store. It runs no units, and ignores
 	// Network and DNS.
 	Self trust.Machine
+	// Advertise is the outer IPv4 address of a new machine behind 1:1 NAT. It needs root. The cluster knows the
+	// machine only by it, and Self.Addr is the address of the interface. Default: no NAT.
+	Advertise netip.Addr
 	// Join makes a new machine join a cluster. Default: it starts a new cluster.
 	Join Invite
 	// Ports must be equal on all machines.
@@ -95,10 +99,15 @@ type Config struct {
 	Prepare func(context.Context, *Client)
 	// Progress gets a line for each long step of a call, such as "Removing m2". Default: nothing.
 	Progress func(step string)
+	// Notify gets a sentence for each result of Init that the operator should know, such as the choice of another
+	// range. Default: the Logger gets it.
+	Notify func(sentence string)
 	// Logger gets the messages of all parts. Default: no logging.
 	Logger *slog.Logger
 
-	isDaemon bool // set by Open
+	isDaemon bool         // set by Open
+	found    foundNetwork // set by enter and Connect
+	notes    []string     // for Notify, at the end of enter
 }
 
 // Ports are the TCP ports of a machine. All use TLS.
@@ -112,7 +121,8 @@ type Ports struct {
 // NetworkConfig gives the machine a subnet for containers, and connects it with the others. It needs root.
 // The first machine stores Range and Backend for all.
 type NetworkConfig struct {
-	// Range has the subnets of all machines. Default: 10.244.0.0/16.
+	// Range has the subnets of all machines. Default: 10.244.0.0/16. If the first machine uses addresses
+	// of the default, Init takes another range.
 	Range netip.Prefix
 	// Backend is "wireguard", "vxlan" or "host-gw". Default: "wireguard".
 	Backend string
@@ -161,13 +171,16 @@ func (c *Config) fill() error {
 	c.DeadAfter = cmp.Or(c.DeadAfter, lookout.MinDeadAfter)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if n := c.Network; n != nil {
-		c.Network = &NetworkConfig{cmp.Or(n.Range, netip.MustParsePrefix("10.244.0.0/16")), cmp.Or(n.Backend, "wireguard")}
+		c.Network = &NetworkConfig{cmp.Or(n.Range, netcheck.DefaultRange), cmp.Or(n.Backend, "wireguard")}
 	}
 	if d := c.DNS; d != nil {
 		c.DNS = &DNSConfig{cmp.Or(d.Domain, dns.DefaultDomain), cmp.Or(d.Listen, netip.MustParseAddrPort("127.0.0.153:53")), d.Resolved}
 	}
 	if c.Progress == nil {
 		c.Progress = func(string) {}
+	}
+	if log := c.Logger; c.Notify == nil {
+		c.Notify = func(sentence string) { log.Info("checked the network", "result", sentence) }
 	}
 	if err := c.check(); err != nil {
 		return fmt.Errorf("node config: %w", err)
@@ -225,17 +238,19 @@ func (c *NetworkConfig) encode() string {
 
 func (c *Config) cluster() cluster.Config {
 	return cluster.Config{
-		Dir: c.Dir, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter, ElectionTimeout: c.ElectionTimeout,
+		Dir: c.Dir, InnerAddr: c.found.Inner, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter, ElectionTimeout: c.ElectionTimeout,
 		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program, new(osHold)}, Logger: c.Logger,
 	}
 }
 
 // apiAddrs returns the addresses at which a machine serves Ports.API.
-func (c *Config) apiAddrs(self netip.Addr) []string {
+func (c *Config) apiAddrs(own ...netip.Addr) (all []string) {
 	if c.ListenAll {
 		return []string{fmt.Sprint(":", c.Ports.API)}
 	}
-	all := []string{netip.AddrPortFrom(self, c.Ports.API).String()}
+	for _, addr := range own {
+		all = append(all, netip.AddrPortFrom(addr, c.Ports.API).String())
+	}
 	if c.ListenLoopback {
 		all = distinct.Append(all, fmt.Sprint("127.0.0.1:", c.Ports.API))
 	}

@@ -193,10 +193,10 @@ func (r *enrollment) enter(ctx context.Context) error {
 			return err
 		}
 	}
-	if addr := cfg.Self.Addr; addr.IsValid() && lacksAddress(addr) {
-		return fmt.Errorf("no network interface has the address %s", addr)
-	}
 	cfg.Dir, cfg.Join = r.cfg.Dir, Invite{}
+	if cfg.Notify == nil {
+		cfg.Notify = r.cfg.Notify
+	}
 	atomicfile.RemoveEmpty(cfg.Dir) // only a missing directory is safe in a power cut
 	if len(r.Join) > 0 {
 		return r.join(ctx, cfg)

@@ -6,16 +6,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/command"
-	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -58,11 +55,17 @@ func (n *Node) flows() (all []firewall.Flow) {
 			all = append(all, n.cfg.flowsBetween(m.Addr, self.Addr)...)
 		}
 	}
-	return slices.Concat(all, n.probe.Flows(), n.router.BlockedFlows())
+	all = slices.Concat(all, n.probe.Flows(), n.router.BlockedFlows())
+	for i, f := range all {
+		if f.To == self.Addr {
+			all[i].To = n.cfg.localAddr()
+		}
+	}
+	return all
 }
 
 func (c *Config) flowsBetween(peer, self netip.Addr) (all []firewall.Flow) {
-	for _, port := range []uint16{c.Ports.API, c.Ports.Client, c.Ports.Peer} {
+	for _, port := range c.Ports.all() {
 		all = append(all, firewall.Flow{From: peer, To: self, Port: port})
 	}
 	return all
@@ -111,27 +114,4 @@ func (n *Node) checkTunnel(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("no answer from %s", strings.Join(names, ", "))
-}
-
-// checkJoinPath looks for a firewall between this machine and the one that has invited it. It runs
-// before a join spends the token.
-func (c *Config) checkJoinPath(ctx context.Context) error {
-	conn, err := new(sockets.Dialer).DialContext(ctx, "tcp", c.joinAddr())
-	if err != nil {
-		return fmt.Errorf("check the address, and that TCP port %d is open there: %w", c.Ports.API, err)
-	}
-	conn.Close()
-	peer := conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
-	for _, port := range []uint16{c.Ports.Client, c.Ports.Peer} {
-		conn, err := (&sockets.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", netip.AddrPortFrom(peer, port).String())
-		if err == nil {
-			conn.Close()
-		} else if !errors.Is(err, syscall.ECONNREFUSED) { // a spare does not listen
-			return fmt.Errorf("open TCP port %d in the firewall of %s: %w", port, peer, err)
-		}
-	}
-	if err := c.checkFirewall(c.flowsBetween(peer, c.Self.Addr)); err != nil {
-		return fmt.Errorf("%s on %s: %w", partFirewall, c.Self.Name, err)
-	}
-	return nil
 }

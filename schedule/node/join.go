@@ -49,11 +49,14 @@ func (c *Client) Invite(ctx context.Context, ttl time.Duration) (Invite, error) 
 }
 
 // ErrNoAddress means that Config.Self.Addr has no default on this host. Set it.
-var ErrNoAddress = errors.New("this machine has no default route")
+var ErrNoAddress = errors.New("this machine has no default route for IPv4")
 
 // Init makes a new machine in cfg.Dir without running it: it joins the cluster of cfg.Join, or creates one.
 // The directory must be empty or missing, and stays so after an error. A missing one appears complete or not
 // at all, also in a power cut. If a join is interrupted, the cluster may list the machine: see [Client.Remove].
+//
+// Init first checks the network. If that fails, neither side has changed, and the token stays valid. The error has
+// the next step after its first line.
 func Init(ctx context.Context, cfg Config) error { return initWith(ctx, cfg, "") }
 
 // initWith is Init. With a keyFile, a join is safe to retry.
@@ -68,18 +71,31 @@ func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	return cfg.enter(ctx, nil, func(ctx context.Context) (*trust.Identity, error) {
-		cfg.Progress("Connecting to " + cfg.joinAddr())
-		if err := cfg.checkJoinPath(ctx); err != nil {
-			return nil, err
-		}
-		if keyFile != "" {
-			return trust.JoinResumable(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self, keyFile)
-		}
-		return trust.Join(ctx, cfg.Dir, cfg.joinAddr(), token, cfg.Self)
+		return cfg.join(ctx, token, keyFile)
 	})
 }
 
+func (c *Config) join(ctx context.Context, token trust.Token, keyFile string) (id *trust.Identity, err error) {
+	c.Progress("Checking the network to " + c.joinAddr())
+	_, err = c.checkJoin(ctx, token)
+	if err != nil {
+		return nil, err
+	}
+	if keyFile != "" {
+		id, err = trust.JoinResumable(ctx, c.Dir, c.joinAddr(), token, c.Self, keyFile)
+	} else {
+		id, err = trust.Join(ctx, c.Dir, c.joinAddr(), token, c.Self)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return id, nil
+}
+
 func (c *Config) create(ctx context.Context) (*trust.Identity, error) {
+	if err := c.checkNewCluster(); err != nil {
+		return nil, err
+	}
 	return cluster.Create(ctx, c.cluster(), c.Self, c.Members)
 }
 
@@ -124,6 +140,9 @@ func (c *Config) enter(ctx context.Context, mark []byte, fill func(context.Conte
 		return err
 	}
 	if _, err = fill(ctx); err == nil {
+		err = c.found.save(c.Dir)
+	}
+	if err == nil {
 		err = atomicfile.Write(filepath.Join(c.Dir, newFile), bytes.NewReader(mark), atomicfile.Options{Mode: 0o600, Sync: true})
 	}
 	if err != nil {
@@ -132,6 +151,9 @@ func (c *Config) enter(ctx context.Context, mark []byte, fill func(context.Conte
 			err = errors.Join(err, os.RemoveAll(filepath.Join(c.Dir, e.Name())))
 		}
 		return err
+	}
+	for _, sentence := range c.notes {
+		c.Notify(sentence)
 	}
 	if filepath.Clean(c.Dir) == home {
 		return nil
@@ -220,17 +242,15 @@ func (c *Config) describe(ctx context.Context) error {
 		host.PublicIP = route.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	}
 	hostname, _ := os.Hostname() // package trust refuses an empty name
-	c.Self = trust.Machine{Name: cmp.Or(c.Self.Name, hostname), ID: cmp.Or(c.Self.ID, host.ID), Addr: cmp.Or(c.Self.Addr, host.PublicIP, onlyAddress()), Witness: c.Self.Witness}
-	if !c.Self.Addr.IsValid() {
-		return ErrNoAddress
-	}
-	return nil
+	c.Self = trust.Machine{Name: cmp.Or(c.Self.Name, hostname), ID: cmp.Or(c.Self.ID, host.ID), Addr: c.Self.Addr, Witness: c.Self.Witness}
+	return c.chooseAddress(host.PublicIP)
 }
 
 // checkPorts runs before a join spends the token.
 func (c *Config) checkPorts(ctx context.Context) error {
-	all := []string{netip.AddrPortFrom(c.Self.Addr, c.Ports.Client).String(), netip.AddrPortFrom(c.Self.Addr, c.Ports.Peer).String()}
-	all = append(all, c.apiAddrs(c.Self.Addr)...)
+	local := c.localAddr()
+	all := []string{netip.AddrPortFrom(local, c.Ports.Client).String(), netip.AddrPortFrom(local, c.Ports.Peer).String()}
+	all = append(all, c.apiAddrs(local)...)
 	if c.Gateway != nil {
 		all = slices.Insert(all, 0, c.gatewayAddr())
 	}
@@ -258,18 +278,4 @@ func (c *Config) checkSocket() error {
 	}
 	conn.Close()
 	return fmt.Errorf("%s is in use, so fleetd runs on this machine: disable it first", c.Socket)
-}
-
-// onlyAddress returns the IPv4 address of a machine that has exactly one.
-func onlyAddress() (only netip.Addr) {
-	all, _ := net.InterfaceAddrs() // after an error there is no address
-	for _, a := range all {
-		if p, _ := netip.ParsePrefix(a.String()); p.Addr().Is4() && p.Addr().IsGlobalUnicast() {
-			if only.IsValid() {
-				return netip.Addr{}
-			}
-			only = p.Addr()
-		}
-	}
-	return only
 }

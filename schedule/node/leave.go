@@ -104,8 +104,8 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 // HandOver moves the units of this machine to others, and then removes it like Remove. It fails if a unit
 // cannot move. After an error, the machine takes units again.
 func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
-	if lacksAddress(c.id.Self().Addr) {
-		return r, cmp.Or(c.checkOriginal(ctx), errAddressGone(c.id.Self()))
+	if lacksAddress(c.cfg.localAddr()) {
+		return r, cmp.Or(c.checkOriginal(ctx), errAddressGone(c.id.Self(), c.cfg.localAddr()))
 	}
 	if err := c.refresh(ctx); err != nil {
 		return r, err

@@ -3,8 +3,10 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -25,11 +27,12 @@ import (
 	"github.com/strakeproject/strake/overlay/nat"
 	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
 const (
-	subnetFile = "/run/flannel/subnet.env"
+	subnetFile = netcheck.SubnetFile
 	dockerFile = "/run/flannel/flannel_docker_opts.env"
 )
 
@@ -47,14 +50,28 @@ func (n *Node) awaitSubnet(ctx context.Context) {
 	}
 }
 
+// networkConfig returns the config that this machine stores if the cluster has none.
+func (c *Config) networkConfig() string {
+	network := *c.Network
+	if network.Range == netcheck.DefaultRange {
+		network.Range = cmp.Or(c.found.Range, network.Range)
+	}
+	return network.encode()
+}
+
 func (n *Node) runNetwork(ctx context.Context) error {
 	defer wait.Notify(n.networkSettled)
-	_, err := n.Store().Create(ctx, overlay.DefaultPrefix+"/config", n.cfg.Network.encode(), kv.CreateOptions{})
+	self := n.id.Self().Addr
+	if !self.Is4() {
+		return fmt.Errorf("it needs IPv4, and the address of this machine is %s", self)
+	}
+	_, err := n.Store().Create(ctx, netcheck.ConfigKey, n.cfg.networkConfig(), kv.CreateOptions{})
 	if err != nil && !errors.Is(err, kv.ErrKeyExists) {
 		return err
 	}
 	host := dataplane.Config{
-		Underlay: underlay.Options{PublicIP: n.id.Self().Addr}, Firewall: overlayRules,
+		// With the name, no other interface stands in while that of a VPN restarts.
+		Underlay: underlay.Options{Names: []string{n.cfg.localAddr().String()}, PublicIP: self}, Firewall: overlayRules,
 		KeyFile: filepath.Join(n.cfg.Dir, "wireguard.key"), Probe: &n.probe, Logger: n.cfg.Logger,
 	}
 	network, err := overlay.New(overlay.Config{

@@ -120,7 +120,10 @@ func (n *Node) newRouter() *router.Router {
 }
 
 func (n *Node) listen(ctx context.Context) (err error) {
-	if n.public, err = sockets.ListenAll(ctx, n.cfg.apiAddrs(n.id.Self().Addr)...); err != nil {
+	if err := n.cfg.routeOuterAddress(); err != nil {
+		return err
+	}
+	if n.public, err = sockets.ListenAll(ctx, n.cfg.apiAddrs(n.cfg.ownAddrs()...)...); err != nil {
 		return err
 	}
 	// A flood of connections must not take the file descriptors and the memory of the store.

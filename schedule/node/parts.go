@@ -4,6 +4,7 @@ package node
 
 import (
 	"context"
+	"net/netip"
 	"os"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/overlay/underlay"
 	"github.com/strakeproject/strake/reboot/host"
 	"github.com/strakeproject/strake/schedule/dns/resolved"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
@@ -36,6 +38,7 @@ const (
 	partJoin        Part = "join"
 	partRemovals    Part = "removal of machines"
 	partFirewall    Part = "firewall"
+	partPacketSize  Part = "packet size"
 	partDocker      Part = "Docker's options"
 	partPodmanRules Part = "Podman's firewall rules"
 	partCloudConfig Part = "cloud-config"
@@ -87,6 +90,11 @@ func (c *Config) parts() []part {
 	}
 	return []part{
 		{name: "socket", on: c.Socket != "", remove: func(_ context.Context, c Config) error { return os.RemoveAll(c.Socket) }},
+		{
+			name: "outer address", on: c.isBehindNAT(), again: beat(hostInterval),
+			run:    func(*Node, context.Context) error { return c.routeOuterAddress() },
+			remove: func(context.Context, Config) error { return underlay.SetOuterAddress(netip.Addr{}) },
+		},
 		{name: PartGateway, inTrial: true, advice: "Correct " + configFile + ", and run: systemctl restart strake"},
 		{
 			name: partNetwork, on: hasNetwork, run: (*Node).runNetwork, start: withStore, inTrial: true, remove: removeNetwork,
@@ -98,6 +106,10 @@ func (c *Config) parts() []part {
 			name: "overlay tunnel", on: hasNetwork, run: (*Node).checkTunnel,
 			again:  func() <-chan time.Time { return time.After(hostInterval) }, // no beat: WireGuard handshakes that cross each other fail
 			advice: "Containers cannot reach these machines. Open UDP port 51820 (vxlan: 8472) between them, also at your provider, and allow ping.",
+		},
+		{
+			name: partPacketSize, on: hasNetwork, run: (*Node).checkPacketSize,
+			again: func() <-chan time.Time { return time.After(time.Minute) }, // full packets cost traffic
 		},
 		{
 			name: partDNS, on: c.DNS != nil, run: (*Node).serveDNS, inTrial: true,

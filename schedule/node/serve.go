@@ -19,6 +19,7 @@ import (
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -54,6 +55,8 @@ func (n *Node) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", web)
 	mux.Handle("POST "+trust.JoinPath, n.id.JoinHandler(n.Store()))
+	mux.Handle("POST "+netcheck.DescribePath, n.inviter())
+	mux.Handle("POST "+netcheck.CallBackPath, n.inviter())
 	mux.Handle("POST "+cluster.RecoveryPath, n.cluster.RecoveryHandler())
 	mux.Handle("/fleet/", n.admit(n.units.API()))
 	mux.Handle("/metrics", n.admit(n.units.API()))
@@ -124,6 +127,7 @@ func (n *Node) ownReport() Report {
 	if last := n.units.LastOutdated(); !last.IsZero() {
 		r.CurrentFor = new(time.Since(last))
 	}
+	r.MTU = n.probe.MTU()
 	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {
 		r.Applied, r.V3 = m.Status().Applied, new(m.V3().Status())

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -45,7 +46,8 @@ type Status struct {
 	httpsSettings *router.Settings // nil without router.SettingsSecret
 	reboots       []page.RebootGroup
 	self          trust.Machine
-	addressGone   bool // self.Addr is no address of this host
+	localAddr     netip.Addr // see Config.localAddr
+	addressGone   bool       // localAddr is no address of this host
 }
 
 // MachineStatus is the state of one machine.
@@ -91,6 +93,8 @@ type Report struct {
 	StoreDamage string `json:",omitempty"`
 	// Integrity is zero on a spare.
 	Integrity raftstore.Integrity `json:",omitzero"`
+	// MTU is the MTU that the tunnel of the overlay assumes for the network below it. It is 0 without a tunnel.
+	MTU int `json:",omitempty"`
 	// Removed is true if the machine knows that it was removed from the cluster.
 	Removed bool `json:",omitempty"`
 	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness, and in earlier versions.
@@ -152,7 +156,9 @@ func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
 	if err != nil {
 		s = Status{StoreErr: err}
 	}
-	s.self, s.addressGone = c.id.Self(), lacksAddress(c.id.Self().Addr)
+	s.self = c.id.Self()
+	s.localAddr = c.cfg.localAddr()
+	s.addressGone = lacksAddress(s.localAddr)
 	var asking sync.WaitGroup
 	machines := c.id.Machines()
 	s.Machines = make([]MachineStatus, len(machines))
@@ -260,7 +266,7 @@ func (m MachineStatus) failures() (all []registry.Notice) {
 	}
 	for _, p := range slices.Sorted(maps.Keys(m.Failures)) {
 		reason := m.Failures[p]
-		if p == partFirewall {
+		if p == partFirewall || p == partPacketSize {
 			reason, advice[p], _ = strings.Cut(reason, "\n")
 		}
 		all = append(all, registry.Notice{
