@@ -60,7 +60,8 @@ func (r *optionReader) containerPorts(b podman.Bundle) (all []ContainerPort) {
 func parsePublished(text string) (all []ContainerPort) {
 	host, inside, hasHost := cutLast(strings.Trim(text, `"`), ":")
 	if !hasHost {
-		host, inside = "", host
+		inside = host
+		host = ""
 	}
 	addr := netip.IPv4Unspecified()
 	if ip, port, hasIP := cutLast(host, ":"); hasIP {

@@ -49,6 +49,7 @@ type healthChecks struct {
 	running sync.WaitGroup
 	checks  map[string]*healthCheck // by unit; owned by the reconciler
 	machine atomic.Pointer[registry.Machine]
+	alone   bool // the machine has no store, and so no facts
 	// earlier has the states that the last agent of this machine has published, by unit. Their health holds
 	// until the first check, so that a restart of the agent takes no unit out of service.
 	earlier map[string]registry.UnitState
@@ -132,7 +133,7 @@ func (h *healthChecks) checkOf(u registry.Unit, private netip.Addr) (func(contex
 // the target of a route, and is not published.
 func atPrivateAddress(u registry.Unit, private netip.Addr) string {
 	check, err := url.Parse(u.Options.HealthCheck)
-	if err != nil || check.Hostname() != "localhost" && check.Hostname() != "127.0.0.1" {
+	if err != nil || !slices.Contains([]string{"localhost", "127.0.0.1"}, check.Hostname()) {
 		return u.Options.HealthCheck
 	}
 	port := cmp.Or(check.Port(), map[string]string{"http": "80", "https": "443"}[check.Scheme])
@@ -219,7 +220,7 @@ func (h *healthChecks) backendOf(r unit.Route, private netip.Addr) (netip.AddrPo
 	m := *h.machine.Load()
 	switch {
 	case !r.Private:
-	case m.Facts[registry.OverlayFact] == "":
+	case m.Facts[registry.OverlayFact] == "" && !h.alone:
 		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the machine has no tunnel of the overlay network", r.Target)
 	case !private.IsValid():
 		return netip.AddrPort{}, fmt.Errorf("port %d is not published, and the container has no private address: it needs a bridge network that is not internal, and dns.enabled", r.Target)

@@ -155,7 +155,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
 		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
 	}
-	r.health = healthChecks{ctx: ctx, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
+	r.health = healthChecks{ctx: ctx, alone: cache == nil, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
 	defer r.health.running.Wait()
 	r.chores = chores{changed: r.changed, byKey: map[any]*chore{}}
 	defer r.chores.running.Wait()

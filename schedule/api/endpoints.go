@@ -140,5 +140,6 @@ func canRepeat(method string, in any, err error) bool {
 		return false
 	}
 	failed, isNetwork := errors.AsType[*net.OpError](err)
-	return method == http.MethodGet || isNetwork && failed.Op == "dial"
+	isUnsent := isNetwork && failed.Op == "dial"
+	return isUnsent || method == http.MethodGet
 }

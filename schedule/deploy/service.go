@@ -30,7 +30,8 @@ func commandOf(u registry.Unit) string {
 // checkServices refuses the options that the registry would refuse, before the plan changes anything.
 func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
 	if !slices.ContainsFunc(changed, func(u registry.Unit) bool {
-		return u.Options.Routes != nil || u.Profile.Ports != nil || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
+		hasPorts := u.Options.Routes != nil || u.Profile.Ports != nil
+		return hasPorts || u.Options.AtMostOnce > 0 || u.File.Value("X-Fleet", "AllowFrom") != ""
 	}) {
 		return nil
 	}
@@ -87,7 +88,7 @@ func (p *Plan) warnAboutPublicPorts(u registry.Unit, machines []registry.Machine
 	if public.Ports == nil {
 		return
 	}
-	text := fmt.Sprintf("all clients can reach %s on the public address %s: %s", public, public.Addr, traffic.PrivateAdvice(u))
+	text := fmt.Sprintf("the unit publishes %s on the public address %s: %s", public, public.Addr, traffic.PrivateAdvice(u))
 	p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("PublishPort", fmt.Sprint(public.Ports[0].Published.Port()), text))
 }
 

@@ -51,7 +51,7 @@ func (s Status) publicPortWarnings() (all []registry.Notice) {
 				Code:    code.PortPublic,
 				Subject: u.Name,
 				Text:    fmt.Sprintf("%s publishes %s on the public address %s", u.Name, p, p.Addr),
-				Advice:  "All clients can connect; " + traffic.PrivateAdvice(u.Unit) + ".",
+				Advice:  "Only a firewall keeps strangers out; " + traffic.PrivateAdvice(u.Unit) + ".",
 			})
 		}
 	}

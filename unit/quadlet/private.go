@@ -39,7 +39,8 @@ type privatePorts struct {
 // privatePortsOf returns nil for a unit that gets no private address.
 func privatePortsOf(u unit.Unit, b podman.Bundle) *privatePorts {
 	main := b.Parts[0]
-	if section := podman.Section(main.Name); section != "Container" && section != "Pod" || main.IsOneOff() {
+	hasOneNamespace := slices.Contains([]string{"Container", "Pod"}, podman.Section(main.Name))
+	if !hasOneNamespace || main.IsOneOff() {
 		return nil
 	}
 	p := &privatePorts{TCP: map[uint16]uint16{}, UDP: map[uint16]uint16{}}
@@ -201,8 +202,10 @@ func (r *Runner) findPrivateRuns(services map[string]unit.State) {
 	for name, q := range units {
 		main := services[q.Main]
 		ports, run := r.privateOf(q)
-		isKnown := run.conmon == main.MainPID && (!run.addr.IsValid() || subnet.Contains(run.addr))
-		if ports == nil || isKnown || !main.IsActive() || main.MainPID == 0 {
+		hasOldSubnet := run.addr.IsValid() && !subnet.Contains(run.addr)
+		isKnown := run.conmon == main.MainPID && !hasOldSubnet
+		isRunning := main.IsActive() && main.MainPID != 0
+		if ports == nil || isKnown || !isRunning {
 			continue
 		}
 		next, err := r.newPrivateRun(name, main.MainPID, subnet)
