@@ -95,18 +95,41 @@ func (s *site) awaitEqual() {
 		if len(slices.Compact(hashes)) > 1 {
 			return fmt.Sprint(hashes)
 		}
-		return "equal"
-	})
-	for _, m := range s.machines {
-		must(0, m.Member().CheckHealth(s.t.Context()))
-		for key, want := range s.written {
-			v2 := must(m.Member().Get(s.t.Context(), key, kv.GetOptions{})).Node.Value
-			v3 := must(m.Member().V3().Range(s.t.Context(), mvcc.Range{Span: mvcc.Key(key), Serializable: true})).KeyValues
-			if v2 != want || len(v3) != 1 || string(v3[0].Value) != want {
-				s.t.Fatalf("%s on %s: got %.20q and %.20v, want %.20q", key, m.self.Name, v2, v3, want)
+		for _, m := range s.machines {
+			if err := s.readWritten(m); err != nil { // a read may be the first to meet the damage
+				return fmt.Sprint(m.self.Name, ": ", err)
 			}
 		}
+		return "equal"
+	})
+}
+
+// readWritten ends the test if a member gives a wrong value.
+func (s *site) readWritten(m *machine) error {
+	member := m.Member()
+	if member == nil {
+		return errors.New("it is no member")
 	}
+	if err := member.CheckHealth(s.t.Context()); err != nil {
+		return err
+	}
+	for key, want := range s.written {
+		v2, err := member.Get(s.t.Context(), key, kv.GetOptions{})
+		if errors.Is(err, kv.ErrKeyNotFound) {
+			s.t.Fatalf("%s lacks %s", m.self.Name, key)
+		}
+		if err != nil {
+			return err
+		}
+		v3, err := member.V3().Range(s.t.Context(), mvcc.Range{Span: mvcc.Key(key), Serializable: true})
+		if err != nil {
+			return err
+		}
+		if v2.Node.Value != want || len(v3.KeyValues) != 1 || string(v3.KeyValues[0].Value) != want {
+			s.t.Fatalf("%s on %s: got %.20q and %.20v, want %.20q", key, m.self.Name, v2.Node.Value, v3.KeyValues, want)
+		}
+	}
+	return nil
 }
 
 // flipBit changes one bit in the largest file that matches, and returns its path. The bit is in the part of the file
