@@ -41,6 +41,7 @@ type unpacked struct {
 	podman.Bundle
 	modes   modes
 	account podman.Account    // of Owner=; set only for a Load
+	user    owner             // of a Compose service whose file has no number for it; set only for a Load
 	folders map[string]string // unit.Volume.Name by source, for the relative paths that hold data
 }
 
@@ -87,7 +88,7 @@ func (b unpacked) content(source, target string) (map[string]shipped, error) {
 			for dir := name; dir != "."; dir = path.Dir(dir) {
 				m.owner = cmp.Or(m.owner, users[dir])
 			}
-			m.owner = cmp.Or(m.owner, users["."])
+			m.owner = cmp.Or(m.owner, users["."], b.user)
 			all[path.Join(target, rest)] = shipped{b.Files[name], m, b.Parts[0].Name, isCompose}
 		}
 	}

@@ -267,6 +267,9 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	}
 	q.source = u
 	q.Private = privatePortsOf(u, b.Bundle)
+	if b.user, err = userOfService(ctx, b, q.Images); err != nil {
+		return nil, err
+	}
 	if err := r.keepContainer(b.Bundle, q, services); err != nil {
 		return nil, err
 	}
