@@ -61,12 +61,15 @@ const overlayRules = `	chain resolver {
 const (
 	serverAnnotation = "strake.resolver"
 	bridgeAnnotation = "strake.resolver.bridge"
+	// hairpinAnnotation names the bridges of a container with published ports, with + between them. If the machine has
+	// br_netfilter, a connection to the container's own port must leave the bridge where it came in.
+	hairpinAnnotation = "strake.hairpin"
 )
 
 // resolverHook reads the state of the container, see the OCI runtime specification. $0 is the program nft.
 const resolverHook = `set -e
 state=$(tr -d ' \t\n')
-field() { printf %s "$state" | sed -n "s/.*[{,]\"$1\":\"\{0,1\}\([0-9a-z.-]*\).*/\1/p"; }
+field() { printf %s "$state" | sed -n "s/.*[{,]\"$1\":\"\{0,1\}\([0-9A-Za-z._+-]*\).*/\1/p"; }
 pid=$(field pid) server=$(field ` + serverAnnotation + `) bridge=$(field ` + bridgeAnnotation + `)
 nsenter --net="/proc/$pid/ns/net" "$0" -f - <<END
 table ip strake-resolver
@@ -90,6 +93,9 @@ END
 nsenter --net="/proc/$pid/ns/net" sh -c 'echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet'
 setting=/proc/sys/net/ipv4/conf/$bridge/route_localnet
 if [ -n "$bridge" ] && [ -e "$setting" ]; then echo 1 >"$setting"; fi
+for bridge in $(field ` + hairpinAnnotation + ` | tr + ' '); do
+	for setting in /sys/class/net/"$bridge"/brif/veth*/hairpin_mode; do echo 1 >"$setting" || true; done
+done
 `
 
 const systemPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -196,6 +202,13 @@ func (r *Runner) installResolver(nft string, b podman.Bundle, members []member) 
 			podman.Option{Section: "Service", Name: "ExecStartPost", Value: again})
 	}
 	options = append(options, podman.Option{Section: "Container", Name: "Annotation", Value: serverAnnotation + "=" + best.resolver().String()})
+	if b.Parts[0].Get("PublishPort") != "" {
+		var bridges []string
+		for _, m := range members {
+			bridges = append(bridges, m.Device)
+		}
+		options = append(options, podman.Option{Section: "Container", Name: "Annotation", Value: hairpinAnnotation + "=" + strings.Join(bridges, "+")})
+	}
 	type object = map[string]any
 	hook, err := json.Marshal(object{ // see oci-hooks(5)
 		"version": "1.0.0",
