@@ -205,7 +205,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	case s.Run.Hung && u.Profile.Compose.IsPatient(u.Options) && (state.Sub == "start" || s.Run.Unchecked):
 		v := failing(CauseHung, fmt.Sprintf("has not become healthy within %v", u.StartLimit()))
 		v.Code = code.UnitSlowStart
-		v.Detail = "it keeps running, because a stop could cut its first start short; see: fleetctl journal " + u.Name
+		v.Detail = "it keeps running, because a stop could cut its first start short; see: fleetctl status " + u.Name
 		return v
 	case s.Run.Hung:
 		return failing(CauseHung, fmt.Sprintf("hangs in its start (%s) for over %v", state.Sub, u.StartLimit()))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/command"
@@ -22,6 +23,8 @@ type checkWatch struct {
 	probed   time.Time   // end of the last probe
 	failure  error       // of the last probe
 
+	output *string // of the check that has made the container unhealthy
+
 	next   time.Time // of the next look for a hang
 	result string    // end of the last check, at the last look
 	execs  []string  // commands that ran in the container then
@@ -32,7 +35,9 @@ type inspection struct {
 	ExecIDs []string
 	Mounts  []struct{ Name, Destination string }
 	State   struct {
-		Health struct{ Log []struct{ End string } }
+		Health struct {
+			Log []struct{ End, Output string }
+		}
 	}
 	Config struct {
 		StartupHealthCheck *struct{}
@@ -52,6 +57,24 @@ func inspect(ctx context.Context, container string) *inspection {
 		return nil
 	}
 	return &all[0]
+}
+
+// maxCheckOutput is the number of characters of a check's output that go into an error.
+const maxCheckOutput = 200
+
+// unhealthy returns the error for an unhealthy container. It keeps the first output, because each new text is a write
+// to the store.
+func (w *checkWatch) unhealthy(ctx context.Context) error {
+	if w.output == nil {
+		if c := inspect(ctx, w.name); c != nil && len(c.State.Health.Log) > 0 {
+			last := c.State.Health.Log[len(c.State.Health.Log)-1]
+			w.output = new(strings.Join(strings.Fields(last.Output), " "))
+		}
+	}
+	if w.output == nil || *w.output == "" {
+		return fmt.Errorf("podman reports that container %s is unhealthy", w.name)
+	}
+	return fmt.Errorf("podman reports that container %s is unhealthy: %.*q", w.name, maxCheckOutput, *w.output)
 }
 
 // retryTime returns the time that all retries of the check may take.

@@ -78,7 +78,7 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 			}
 			switch w := watches[c.Names[0]]; {
 			case strings.Contains(c.Status, "unhealthy"):
-				return fmt.Errorf("podman reports that container %s is unhealthy", c.Names[0])
+				return w.unhealthy(ctx)
 			case c.State != "running" && (c.ExitCode != 0 || q.Lasting):
 				return fmt.Errorf("container %s has exited with %d", c.Names[0], c.ExitCode)
 			case c.Restarts > 1 && time.Since(time.Unix(c.StartedAt, 0)) < 10*time.Second:
