@@ -83,7 +83,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	next, err := r.file(ctx, u.Name, u.Rollout.New)
 	if id := next.Options.MachineID; next.Options.PinFirst && u.Pinned != "" && id != u.Options.MachineID && !strings.HasPrefix(u.Pinned, id) {
 		if home := r.layout.Home(u.Name); home.Machine == u.Pinned {
-			return noMachine(home.Reason+", but it has MachineID="+id, next, home), nil
+			return r.noMachine(home.Reason+", but it has MachineID="+id, next, home), nil
 		}
 	}
 	if err != nil || u.Machine == "" || !r.layout.Affects(u.Name) && !hasLinks(next) ||
@@ -117,7 +117,7 @@ func (r *rollouts) obstacle(ctx context.Context, u registry.Unit) (string, error
 	}
 	plan, err := schedule.Compute(c, schedule.Options{})
 	if why := after.WhyUnplaced(u.Name); why != "" && slices.ContainsFunc(plan.Unplaced, func(e schedule.Explanation) bool { return e.Unit == u.Name }) {
-		return noMachine(why, next, after.Home(u.Name)), nil
+		return r.noMachine(why, next, after.Home(u.Name)), nil
 	}
 	return "", err
 }
@@ -150,7 +150,7 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	case f.After == 0:
 		return false, "unit " + f.Verdict.String() + dataHint(f.Verdict)
 	case v.Machine == "":
-		return false, noMachine(r.whyUnplaced(u.Name), next, r.layout.Home(u.Name))
+		return false, r.noMachine(r.whyUnplaced(u.Name), next, r.layout.Home(u.Name))
 	case f.State.Run.Unchecked:
 		return false, fmt.Sprintf("unit has not passed its health check after %v", f.After)
 	case v.Kind == registry.Unhealthy:
@@ -160,11 +160,18 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 }
 
 // noMachine returns the message of a rollout whose file fits nowhere. If data binds the unit, it names the ways out.
-func noMachine(why string, u registry.Unit, home registry.Home) string {
+func (r *rollouts) noMachine(why string, u registry.Unit, home registry.Home) string {
 	message := "no machine can run the unit: " + why
 	hasOnlyPin := home.Machine != "" && len(u.Profile.Volumes) == 0
 	if home.Reason == "" || hasOnlyPin {
 		return message
+	}
+	isOut := func(v registry.Volume) bool {
+		_, isUp := r.cache.Machine(v.Machine)
+		return !v.Forgotten && !isUp
+	}
+	if slices.ContainsFunc(r.cache.Volumes(), isOut) { // a fail-over may be on its way
+		return message + "; strake status has the next step: apply again when the data is back"
 	}
 	return message + `; see: fleetctl volume list; "volume move" moves the data, and "volume forget" gives it up`
 }

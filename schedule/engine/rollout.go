@@ -252,7 +252,7 @@ func (r *rollouts) completeHomeless(ctx context.Context, u registry.Unit) error 
 		return err
 	}
 	if home := r.cache.LayoutOf([]registry.Unit{next}).Home(u.Name); home.Reason != "" && home.Machine == "" {
-		return r.fail(ctx, u, "", noMachine(home.Reason, next, home))
+		return r.fail(ctx, u, "", r.noMachine(home.Reason, next, home))
 	}
 	return r.complete(ctx, u)
 }
