@@ -3,6 +3,7 @@ package composefile
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -76,6 +77,20 @@ var notInName = regexp.MustCompile(`[^\w.-]+`)
 // Each further replica of a service has its own: its key is "db.2".
 func VolumeName(project, replicaKey, target string) string {
 	return project + "_" + replicaKey + NamePart(strings.ReplaceAll(target, "/", "_"))
+}
+
+// TakenKey is a key of Section. It lists the declared volumes whose names VolumeName could also give to the service.
+const TakenKey = "Taken"
+
+// OwnSuffix tells a volume without a name from a declared one.
+const OwnSuffix = ".own"
+
+// AvoidTaken returns a result of VolumeName that no declared volume has.
+func AvoidTaken(name string, taken []string) string {
+	for slices.Contains(taken, name) {
+		name += OwnSuffix
+	}
+	return name
 }
 
 // NamePart replaces the characters that the name of a volume or of a generated file cannot have.

@@ -58,6 +58,9 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 	if cp.services == nil {
 		return cp, nil
 	}
+	if err := cp.checkTaken(); err != nil {
+		return nil, err
+	}
 	if status.Level < completed.Level {
 		cp.warnAboutExternal()
 		return cp, cp.checkOldCluster(ctx)
@@ -88,6 +91,24 @@ func (cp *completer) complete(name string, f *unit.File) *unit.File {
 		c = completed.Of(cp.cluster.stored(name).File)
 	}
 	return completed.With(f, c)
+}
+
+// checkTaken refuses a new declaration that would take a volume without a name away from its service.
+func (cp *completer) checkTaken() (refusals error) {
+	for _, u := range cp.services {
+		before := cp.cluster.stored(u.Name).Profile.Volumes
+		had := func(name string) bool {
+			return slices.ContainsFunc(before, func(v unit.Volume) bool { return v.Name == name })
+		}
+		for _, v := range unit.ProfileOf(u.Name, cp.complete(u.Name, u.File)).Volumes {
+			taken, hasAvoided := strings.CutSuffix(v.Name, composefile.OwnSuffix)
+			if hasAvoided && had(taken) && !had(v.Name) {
+				text := fmt.Sprintf("the service has data in %s, and a declared volume now has that name: give that volume another name, or mount it in this service in place of its unnamed volume", taken)
+				refusals = errors.Join(refusals, errors.New(u.warn("Image", "", text).String()))
+			}
+		}
+	}
+	return refusals
 }
 
 // isChanged reports whether the folder has another file than the cluster.

@@ -110,6 +110,28 @@ func TestAPlanAddsTheVolumesOfAnImage(t *testing.T) {
 	})
 }
 
+func TestAVolumeWithoutANameIsNoDeclaredOne(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.locked(func() { w.inspection = &inspection{volumes: map[string][]string{"db:1": {"/data"}, "web:1": nil}} })
+		const web = "\n  web: {image: web:1, volumes: ['db_data:/a', 'db_logs:/b']}\nvolumes: {db_data: , db_logs: }"
+		w.want(w.up("\n  db: {image: db:1, volumes: [/logs]}"+web), "<nil>")
+		w.wantVolumesOf("shop-db.container", "shop_db_logs.own shop_db_data.own")
+
+		const cache = "\n  cache: {image: db:1}"
+		w.want(w.up(cache), "<nil>")
+		w.want(w.planned(cache+"\n  app: {image: web:1, volumes: ['cache_data:/a']}\nvolumes: {cache_data: }"), ".*the service has data in shop_cache_data, .*")
+		w.want(w.up("\n  cache: {image: db:1, volumes: ['cache_data:/data']}\nvolumes: {cache_data: }"), "<nil>")
+		w.wantVolumesOf("shop-cache.container", "shop_cache_data")
+	})
+}
+
+func TestAPlanNamesAServiceThatItsProjectHasLost(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.want(w.up("\n  web: {image: web}"), "<nil>")
+		w.want(w.planned("\n  nginx: {image: web}"), `\[shop-web.container: .* add --prune\] \[start shop-nginx.container\]`)
+	})
+}
+
 func TestAPlanCreatesOnlyAFolderThatNoMachineMayHave(t *testing.T) {
 	simulate(t, func(w *world) {
 		for _, c := range []struct {

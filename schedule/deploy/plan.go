@@ -174,6 +174,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		left = nil
 		spared = append(warnAboutSpared(doubtful), c.warnAboutStranger(f)...)
 	}
+	spared = append(spared, c.warnAboutOrphans(left, scope)...)
 	skipped, err := c.checkSkipped(f, id)
 	if err != nil {
 		return nil, err
@@ -353,6 +354,7 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 		return err
 	}
 	if err := p.apply(ctx, c, o); err != nil {
+		p.warnAboutKeptSecrets(o)
 		return err
 	}
 	return p.awaitPorts(ctx, c)

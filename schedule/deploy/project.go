@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -174,4 +175,16 @@ func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []s
 		}
 	}
 	return surplus, others
+}
+
+// warnAboutOrphans names the services that run on, although their project no longer has them.
+func (c cluster) warnAboutOrphans(leftovers []string, scope *runScope) (warnings []Warning) {
+	for _, name := range leftovers {
+		u := c.units[name]
+		isService := u.Profile.Compose.IsSet() && !u.Profile.Compose.OneOff
+		if isService && u.DesiredState == registry.Launched && scope == nil {
+			warnings = append(warnings, Warning{File: name, Text: "the project no longer starts this service, and it keeps running: to destroy it, add --prune"})
+		}
+	}
+	return warnings
 }

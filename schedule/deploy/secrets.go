@@ -142,3 +142,13 @@ func (p *Plan) storeSecrets(ctx context.Context, c *api.Client, o WaitOptions) e
 	}
 	return nil
 }
+
+// warnAboutKeptSecrets follows a failure. A rollback brings back the file of a unit, but a secret has only one value.
+func (p *Plan) warnAboutKeptSecrets(o WaitOptions) {
+	for _, s := range p.Secrets {
+		if !s.IsNew {
+			text := fmt.Sprintf("the secret %s keeps its new value, also for a service that goes back: if it is wrong, correct %s, and apply again", s.Name, s.Source)
+			o.report(Event{Warning: &Warning{Text: text}})
+		}
+	}
+}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
 // useBuiltinNetworks turns Docker's own networks into modes. A stack file can name them only as external networks.
@@ -44,10 +45,14 @@ func (s service) addNetworks() {
 	} else if c.NetworkMode != "default" {
 		s.set("network_mode", "Network", c.NetworkMode)
 	}
-	if c.NetworkMode == "host" {
+	if c.NetworkMode == "host" || s.usesHostGateway() {
 		s.tieToProject()
 	}
 	names := []string{c.Name}
+	if s.isStack() { // the names of Swarm
+		full := s.project.Name + "_" + c.Name
+		names = append(names, full, "tasks."+c.Name, "tasks."+full)
+	}
 	if c.Hostname != "" {
 		names = distinct.Append(names, c.Hostname)
 	}
@@ -67,6 +72,9 @@ func (s service) addNetworks() {
 			}
 			options = distinct.Append(options, "alias="+name)
 		}
+		if long := c.Name + "." + s.project.Networks[key].Name; podman.IsDomain(strings.ToLower(long)) {
+			options = distinct.Append(options, "alias="+long)
+		}
 		s.checkAddress(key, n.Ipv4Address)
 		s.checkAddress(key, n.Ipv6Address)
 		for _, option := range []string{"ip=" + n.Ipv4Address, "ip6=" + n.Ipv6Address, "mac=" + n.MacAddress} {
@@ -78,14 +86,31 @@ func (s service) addNetworks() {
 	}
 }
 
-// tieToProject keeps a service on the host's network with the others, which it may reach at 127.0.0.1. It names
+// usesHostGateway reports whether a service may reach the others through the ports of its machine.
+func (t *translator) usesHostGateway() bool {
+	for _, c := range t.project.Services {
+		for _, addresses := range c.ExtraHosts {
+			if slices.Contains(addresses, "host-gateway") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// tieToProject keeps a service with the others, which it may reach at the ports of its machine. It names
 // the first service with a network, or else the first of all.
 func (s service) tieToProject() {
 	options, _ := s.c.Extensions["x-fleet"].(map[string]any)
 	isPlaced := cmp.Or(options["Global"], options["MachineID"], options["MachineOf"], options["Untie"]) != nil
 	names := s.project.ServiceNames()
 	first := names[max(0, slices.IndexFunc(names, func(name string) bool { return s.project.Services[name].NetworkMode == "" }))]
-	if !isPlaced && !s.isSpread() && first != s.c.Name && !strings.HasPrefix(s.project.Services[first].NetworkMode, types.ServicePrefix) {
+	isOnItsNetwork := slices.ContainsFunc(s.c.NetworksByPriority(), func(key string) bool {
+		_, isShared := s.project.Services[first].Networks[key]
+		return isShared
+	})
+	hasOtherTie := isOnItsNetwork || strings.HasPrefix(s.c.NetworkMode, types.ServicePrefix)
+	if !isPlaced && !hasOtherTie && !s.isSpread() && first != s.c.Name && !strings.HasPrefix(s.project.Services[first].NetworkMode, types.ServicePrefix) {
 		s.add("network_mode", "X-Fleet.MachineOf", s.stem(first)+".container")
 	}
 }

@@ -39,6 +39,11 @@ func isForSwarm(c types.ServiceConfig) bool {
 	return isGlobal(c) || isPlaced || hasRollout || len(d.Labels) > 0 || d.EndpointMode != ""
 }
 
+// isStack reports whether the project is written for Swarm.
+func (t *translator) isStack() bool {
+	return t.isSpread() || slices.ContainsFunc(slices.Collect(maps.Values(t.project.Services)), isForSwarm)
+}
+
 // normalizeStack rewrites the keys of deploy that have an equal in a plain Compose file.
 func (t *translator) normalizeStack() {
 	spreading := ""

@@ -19,7 +19,19 @@ import (
 // tooLarge begins the advice in the error for files that do not fit into a unit.
 const tooLarge = ": use a volume or an image for large files"
 
+// takenNames returns the names of the declared volumes that begin like the made-up names of this service.
+func (s service) takenNames() (names []string) {
+	prefix := composefile.VolumeName(s.project.Name, s.replicaKey(), "/")
+	for _, key := range s.project.VolumeNames() {
+		if name := s.project.Volumes[key].Name; strings.HasPrefix(name, prefix) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 func (s service) addVolumes() {
+	s.set("", composefile.Section+"."+composefile.TakenKey, s.takenNames()...)
 	for _, entry := range s.c.Tmpfs {
 		s.addTmpfs(entry)
 	}
@@ -71,7 +83,7 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	case v.Type == types.VolumeTypeTmpfs:
 		s.set(origin, "Tmpfs", target)
 	case v.Type == types.VolumeTypeVolume && v.Source == "": // Compose keeps such a volume, and Quadlet would delete it
-		name := composefile.VolumeName(s.project.Name, s.replicaKey(), v.Target)
+		name := composefile.AvoidTaken(composefile.VolumeName(s.project.Name, s.replicaKey(), v.Target), s.takenNames())
 		f := s.newFile(name+".volume", s.at("volumes")...)
 		f.set("", "VolumeName", name)
 		s.set(origin, "Volume", f.name+":"+target)

@@ -101,6 +101,12 @@ var scenarios = map[string][]scenario{
 			"cat once.out; processes setup | cut -d' ' -f1; $engine ps -aq -f name=^setup-app | wc -l", "hello PONG 3 cache 0",
 		},
 		{"the first start after that command", "up setup", "inside setup app cat /tmp/seen", "hello PONG"},
+		{"the user of an image writes its folder", "chown -R 998:998 owned && up owned", "inside owned cache redis-cli save", "OK"},
+		{
+			"a service reaches its own port, and its name on a network",
+			"up loop",
+			"inside loop web wget -T 3 -qO - http://host.docker.internal:8085 http://web.loop_default", "nginx nginx",
+		},
 		{"a service ends", "up ends", "get 8084/runs", "perms"},
 
 		{"the slow start ends the wait", "true", "cat slow.exit", "1"},

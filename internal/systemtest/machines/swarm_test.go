@@ -23,6 +23,7 @@ $ fleetctl list-units --no-legend | grep -c '^shop-agent.*running'
 ^2$
 $ N=3 fleetctl apply -f shop/stack.yml
 $ eventually sh -c 'test $(podman exec shop-db-1 busybox nslookup -type=a web | grep -c "^Address: 10\.244") = 3'
+$ for name in tasks.web shop_web web.shop_default; do podman exec shop-db-1 busybox ping -qc 1 $name >/dev/null || exit; done
 $ for i in $(seq 30); do curl -s 10.77.0.1:8080; curl -s 10.77.0.2:8080; done | sort -u
 \Areplica 1\nreplica 2\nreplica 3\n\z
 $ N=1 fleetctl apply -f shop/stack.yml && fleetctl list-units --no-legend | grep -c shop-web

@@ -28,7 +28,8 @@ func (p Part) VolumeNameFor(target string) string {
 	if replica := p.Value(composefile.Section, "Replica"); replica != "" {
 		key += "." + replica
 	}
-	return composefile.VolumeName(p.Value(composefile.Section, "Project"), key, target)
+	name := composefile.VolumeName(p.Value(composefile.Section, "Project"), key, target)
+	return composefile.AvoidTaken(name, p.Values(composefile.Section, composefile.TakenKey))
 }
 
 // addImageVolumes mounts the volumes of the Completion. As on Docker, a one-off container does not share them.
