@@ -58,6 +58,8 @@ type member struct {
 	Trial
 	begin       time.Time
 	first       registry.Verdict // at begin
+	isOverdue   bool             // a patient unit has been on its way beyond its limit
+	arrived     time.Time        // when it was first seen to be no longer on its way
 	interrupted bool             // the unit has not been OK in one run since begin
 }
 
@@ -125,13 +127,17 @@ func (s *Set) observe(now time.Time, u Unit, all []Unit, wake func(time.Time)) (
 	if v.Machine == "" {
 		limit = grace
 	}
-	switch deadline := begin.Add(limit); {
+	if m.isOverdue && m.arrived.IsZero() && !isOnItsWay(u) { // the verdict on its start takes another moment
+		m.arrived = now
+	}
+	switch deadline := cmp.Or(m.arrived, begin).Add(limit); {
 	case now.Before(deadline):
 		wake(deadline)
 		return false, nil
 	case v.Cause == registry.CauseJob && !u.Changed:
 		return true, nil
 	case all[0].Changed && u.Profile.Compose.IsPatient(u.Options) && isOnItsWay(u):
+		m.isOverdue = true
 		return false, nil
 	}
 	return false, &Failure{Unit: u, After: limit}

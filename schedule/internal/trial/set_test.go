@@ -112,3 +112,22 @@ func TestATrialWaitsForTheConfirmationOfTheMachine(t *testing.T) {
 		}
 	}
 }
+
+func TestALongMigrationHasTimeForTheVerdictOnItsEnd(t *testing.T) {
+	var set trial.Set
+	u := trial.Unit{Changed: true, Verdict: starting}
+	u.Profile.Compose.Name = "migrate"
+	u.Profile.Compose.Project = "shop"
+	observe := func(second int, active, sub string) *trial.Failure {
+		u.State.State.Active = active
+		u.State.State.Sub = sub
+		_, failure := set.Observe(start.Add(time.Duration(second)*time.Second), []trial.Unit{u}, func(time.Time) {})
+		return failure
+	}
+	if f := cmp.Or(observe(0, "activating", "start"), observe(200, "activating", "start"), observe(300, "inactive", "dead")); f != nil {
+		t.Errorf("got the failure %+v just after the end", f)
+	}
+	if observe(500, "inactive", "dead") == nil {
+		t.Error("got no failure for a verdict that never comes")
+	}
+}
