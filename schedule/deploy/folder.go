@@ -70,6 +70,7 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 	isWritten := func(v wantedVolume) bool {
 		return slices.ContainsFunc(wanted, func(w wantedVolume) bool { return w.mayCreate && !w.ReadOnly && w.Overlaps(v.Name) })
 	}
+	announced := map[string]bool{}
 	for _, v := range wanted {
 		c := cp.completions[v.service.Name]
 		p := found[v.Name]
@@ -77,7 +78,7 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 		isExternal := !path.IsAbs(v.Name)
 		switch {
 		case isExternal && !p.exists && p.doubt == "":
-			text := fmt.Sprintf("the external volume %s exists on no machine: create it with fleetctl volume import --new %[1]s, or remove external", v.Name)
+			text := fmt.Sprintf("the external volume %s exists on no machine: create it with fleetctl volume import --new --machine MACHINE %[1]s, or remove external", v.Name)
 			refusals = errors.Join(refusals, errors.New(about(text).String()))
 		case isExternal:
 			c.Existing = distinct.Append(c.Existing, v.Name)
@@ -92,7 +93,8 @@ func (cp *completer) findFolders(ctx context.Context) (refusals error) {
 		default:
 			c.Folders = slices.DeleteFunc(c.Folders, func(f composefile.NewFolder) bool { return f.Path == v.Name && f.Disk != p.disk })
 			c.Folders = distinct.Append(c.Folders, composefile.NewFolder{Path: v.Name, Disk: p.disk})
-			if !v.ReadOnly {
+			if !v.ReadOnly && !announced[v.Name] {
+				announced[v.Name] = true
 				cp.warnings = append(cp.warnings, about(v.Name+" exists on no machine, so it is created as an empty folder"))
 			}
 		}

@@ -113,7 +113,7 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 		if source == podman.Relative(".") || v.ReadOnly { // these hold a program or its files, and no data to import
 			line.advice = ": copy the files into the image with build, and remove this mount; see docs/compose.md"
 		}
-		if !v.ReadOnly { // by default the data has the name of a unit, and a renamed service would start without it
+		if s.isWritten(source) { // by default the data has the name of a unit, and a renamed service would start without it
 			s.add(origin, "X-Fleet.Data", source+":"+path.Join(s.project.Name+".compose", strings.ReplaceAll(source, `\`, "_")))
 		}
 		if v.Bind != nil && bool(v.Bind.CreateHostPath) {
@@ -125,12 +125,14 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	}
 }
 
-// isWritten reports whether a service can write a relative path, or a part of it.
+// isWritten reports whether a service can write a relative path, or a part of it. A service of another profile
+// counts, because "fleetctl run" can start it.
 func (t *translator) isWritten(source string) bool {
-	return slices.ContainsFunc(t.project.ServiceNames(), func(name string) bool {
-		return slices.ContainsFunc(t.project.Services[name].Volumes, func(v types.ServiceVolumeConfig) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(t.project.AllServices())), func(c types.ServiceConfig) bool {
+		return slices.ContainsFunc(c.Volumes, func(v types.ServiceVolumeConfig) bool {
 			other := podman.Relative(path.Clean(v.Source))
-			return v.Type == types.VolumeTypeBind && !v.ReadOnly && (podman.Within(source, other) || podman.Within(other, source))
+			isWriter := v.Type == types.VolumeTypeBind && !v.ReadOnly && !path.IsAbs(v.Source)
+			return isWriter && (podman.Within(source, other) || podman.Within(other, source))
 		})
 	})
 }
@@ -142,7 +144,7 @@ func (s service) relativePath(origin from, name string) (_ string, ok bool) {
 	case strings.HasPrefix(name, "~"):
 		s.refuse(origin, "%s depends on the user: write the absolute path that it has on the machines", name)
 	case !fs.ValidPath(clean) || strings.Contains(clean, ":"):
-		s.refuse(origin, "%s is outside the folder", name)
+		s.refuse(origin, "%s is outside the folder: move it inside, or write the absolute path that it has on the machines", name)
 	case strings.ContainsAny(clean, "%$"):
 		s.refuse(origin, "the path %s must contain neither %% nor $", name)
 	default:

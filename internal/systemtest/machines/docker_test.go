@@ -107,6 +107,11 @@ var scenarios = map[string][]scenario{
 			"up loop",
 			"inside loop web wget -T 3 -qO - http://host.docker.internal:8085 http://web.loop_default", "nginx nginx",
 		},
+		{
+			"a command writes a folder that a service only reads",
+			"up certs && once certs tool touch /certs/new.pem",
+			"inside certs web ls /certs", "new.pem old.pem",
+		},
 		{"a service ends", "up ends", "get 8084/runs", "perms"},
 
 		{"the slow start ends the wait", "true", "cat slow.exit", "1"},
