@@ -24,7 +24,21 @@ func Run(t *testing.T, test func(t testing.TB)) {
 
 type bubble struct {
 	testing.TB
-	network *memnet.Network
+	network sockets.Network
+}
+
+// Network returns the network of a test in Run.
+func Network(t testing.TB) *memnet.Network {
+	if host, ok := sockets.NetworkOf(t.Context()).(memnet.Host); ok {
+		return host.Network
+	}
+	return sockets.NetworkOf(t.Context()).(*memnet.Network)
+}
+
+// On returns the test as the machine with an address sees it. The connections from its context suffer from
+// [memnet.Network.SetLinks] and [memnet.Network.Stall].
+func On(t testing.TB, addr netip.Addr) testing.TB {
+	return bubble{t, memnet.Host{Network: Network(t), Addr: addr}}
 }
 
 func (b bubble) Context() context.Context { return sockets.WithNetwork(b.TB.Context(), b.network) }

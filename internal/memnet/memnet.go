@@ -30,6 +30,7 @@ type Network struct {
 	mu        sync.Mutex
 	listeners map[netip.AddrPort]*listener // guarded by mu
 	picked    uint16                       // counts the ports that freePort has tried; guarded by mu
+	links     links
 }
 
 // Listen is like net.Listen. Port 0 picks a free port.
@@ -56,11 +57,16 @@ func (n *Network) Listen(network, address string) (net.Listener, error) {
 
 // Dial is like net.Dialer.DialContext. The connection comes from 127.0.0.1.
 func (n *Network) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	return n.dial(ctx, netip.Addr{}, network, address)
+}
+
+// dial connects from a host. Without one, the connection has no delay.
+func (n *Network) dial(ctx context.Context, host netip.Addr, network, address string) (net.Conn, error) {
 	to, err := parse(network, address)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
-	if err := ctx.Err(); err != nil {
+	if err := n.links.handshake(ctx, host, to.Addr()); err != nil {
 		return nil, opError("dial", to, err)
 	}
 	n.mu.Lock()
@@ -70,8 +76,9 @@ func (n *Network) Dial(ctx context.Context, network, address string) (net.Conn, 
 		return nil, opError("dial", to, syscall.ECONNREFUSED)
 	}
 	from := n.freePort(netip.MustParseAddr("127.0.0.1"))
-	up := newStream()
-	down := newStream()
+	transit := func() time.Duration { return n.links.transit(host, to.Addr(), 0) }
+	up := newStream(transit)
+	down := newStream(transit)
 	l.waiting <- &conn{local: to, remote: from, in: up, out: down}
 	return &conn{local: from, remote: to, in: down, out: up}, nil
 }
@@ -120,15 +127,25 @@ func (l *listener) Close() error {
 type stream struct {
 	mu            sync.Mutex
 	changed       sync.Cond
-	data          bytes.Buffer
+	transit       func() time.Duration // of what is written now; constant
+	travelling    []segment            // in the order of writing
+	data          bytes.Buffer         // has arrived
+	ended         bool                 // the close of the writer has arrived
 	readerClosed  bool
 	writerClosed  bool
 	readDeadline  time.Time
 	writeDeadline time.Time
 }
 
-func newStream() *stream {
-	s := new(stream)
+// segment is one write, or the close of the writer.
+type segment struct {
+	data    []byte
+	isEnd   bool
+	arrival time.Time
+}
+
+func newStream(transit func() time.Duration) *stream {
+	s := &stream{transit: transit}
 	s.changed.L = &s.mu
 	return s
 }
@@ -141,11 +158,30 @@ func (s *stream) update(change func()) {
 	s.changed.Broadcast()
 }
 
-// wait returns after a change, or at the read deadline. The caller holds mu.
+// send puts a segment on its way. The caller holds mu.
+func (s *stream) send(sent segment) {
+	sent.arrival = time.Now().Add(s.transit())
+	s.travelling = append(s.travelling, sent)
+	s.changed.Broadcast()
+}
+
+// receive takes the segments that have arrived. As in TCP, a late one holds back all later ones. The caller holds mu.
+func (s *stream) receive() {
+	for len(s.travelling) > 0 && hasPassed(s.travelling[0].arrival) {
+		s.data.Write(s.travelling[0].data)
+		s.ended = s.ended || s.travelling[0].isEnd
+		s.travelling = s.travelling[1:]
+	}
+}
+
+// wait returns after a change, at the next arrival, or at the read deadline. The caller holds mu.
 func (s *stream) wait() {
+	wake := func() { s.update(func() {}) }
 	if !s.readDeadline.IsZero() {
-		timer := time.AfterFunc(time.Until(s.readDeadline), func() { s.update(func() {}) })
-		defer timer.Stop()
+		defer time.AfterFunc(time.Until(s.readDeadline), wake).Stop()
+	}
+	if len(s.travelling) > 0 {
+		defer time.AfterFunc(time.Until(s.travelling[0].arrival), wake).Stop()
 	}
 	s.changed.Wait()
 }
@@ -163,6 +199,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
+		s.receive()
 		switch {
 		case s.readerClosed:
 			return 0, opError("read", c.remote, net.ErrClosed)
@@ -170,7 +207,7 @@ func (c *conn) Read(p []byte) (int, error) {
 			return 0, opError("read", c.remote, os.ErrDeadlineExceeded)
 		case s.data.Len() > 0 || len(p) == 0:
 			return s.data.Read(p)
-		case s.writerClosed:
+		case s.ended:
 			return 0, io.EOF
 		}
 		s.wait()
@@ -189,8 +226,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	case s.readerClosed:
 		return 0, opError("write", c.remote, syscall.EPIPE)
 	}
-	s.changed.Broadcast()
-	return s.data.Write(p)
+	s.send(segment{data: bytes.Clone(p)})
+	return len(p), nil
 }
 
 func (c *conn) Close() error {
@@ -200,7 +237,10 @@ func (c *conn) Close() error {
 
 // CloseWrite is like net.TCPConn.CloseWrite.
 func (c *conn) CloseWrite() error {
-	c.out.update(func() { c.out.writerClosed = true })
+	c.out.update(func() {
+		c.out.writerClosed = true
+		c.out.send(segment{isEnd: true})
+	})
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"syscall"
 	"testing"
@@ -90,4 +91,35 @@ func TestAnAddressHasOneListenerAtATime(t *testing.T) {
 		_, err = l.Accept()
 		wantError(t, "accept after Close", err, net.ErrClosed)
 	}
+}
+
+func TestALinkDelaysDataAndAStallOutlastsItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var n memnet.Network
+		host := memnet.Host{Network: &n, Addr: netip.MustParseAddr("10.0.0.1")}
+		n.SetLinks(300*time.Millisecond, 0)
+		l, err := n.Listen("tcp", "10.0.0.2:80")
+		wantError(t, "listen", err, nil)
+		begin := time.Now()
+		wantTime := func(step string, want time.Duration) {
+			t.Helper()
+			if got := time.Since(begin); got != want {
+				t.Errorf("%s: took %v, want %v", step, got, want)
+			}
+			begin = time.Now()
+		}
+		client, err := host.Dial(t.Context(), "tcp", "10.0.0.2:80")
+		wantError(t, "dial", err, nil)
+		wantTime("dial", 300*time.Millisecond)
+		server, err := l.Accept()
+		wantError(t, "accept", err, nil)
+
+		n.Stall(host.Addr, 2*time.Second)
+		_, err = io.WriteString(client, "hello")
+		wantError(t, "write", errors.Join(err, client.Close()), nil)
+		if got, err := io.ReadAll(server); string(got) != "hello" || err != nil {
+			t.Errorf("read %q, %v, want hello", got, err)
+		}
+		wantTime("three retransmissions", (500+1000+2000+150)*time.Millisecond)
+	})
 }
