@@ -162,7 +162,7 @@ func (n *Node) storeCommit(st *loopState) {
 		st.commitAge = 0
 		return
 	}
-	if st.commitAge += n.cfg.TickInterval; st.commitAge >= maxCommitAge {
+	if st.commitAge += n.tickInterval(); st.commitAge >= maxCommitAge {
 		st.commitAge = 0
 		n.handTask(func() error { return n.raftLog.storeCommit(false) })
 	}

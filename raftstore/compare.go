@@ -174,7 +174,7 @@ const maxComparePause = 30 * time.Second
 
 // runComparisons is step 3.
 func (n *Node) runComparisons() {
-	for pause := n.cfg.TickInterval; ; {
+	for pause := n.tickInterval(); ; {
 		var retry <-chan time.Time
 		pos := n.position.Load()
 		applied := LogPosition{Index: pos.Index, Term: pos.Term}
@@ -185,7 +185,7 @@ func (n *Node) runComparisons() {
 		case <-n.ctx.Done():
 			return
 		case <-n.checks.due:
-			pause = n.cfg.TickInterval
+			pause = n.tickInterval()
 		case <-retry:
 			pause = min(2*pause, maxComparePause)
 		}
@@ -205,7 +205,7 @@ func (n *Node) compareFirst() {
 		// The others may still be hashing. Without a hash of its own, only another history gives a dispute.
 		own := testimony{}
 		v := n.compare(own, LogPosition{Index: commit, Term: term}, n.electionTimeout()/2) // no election is due earlier
-		if v != disputed || wait.Sleep(n.ctx, n.cfg.TickInterval) != nil {
+		if v != disputed || wait.Sleep(n.ctx, n.tickInterval()) != nil {
 			return
 		}
 	}

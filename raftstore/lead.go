@@ -129,7 +129,7 @@ func (n *Node) campaignAlone() {
 
 // leaderStatus holds the id of the leader. Goroutines can wait for a change.
 type leaderStatus struct {
-	grace   time.Duration // see whileLeads
+	grace   func() time.Duration // see whileLeads
 	mu      sync.Mutex
 	id      uint64
 	changed chan struct{} // closed and replaced at each change
@@ -159,7 +159,7 @@ func (b *leaderStatus) whileLeads(ctx context.Context, leader uint64) (context.C
 // startGrace starts the grace period if another member leads.
 func (b *leaderStatus) startGrace(w *leaderWatch) {
 	if w.leader != b.id && b.id != 0 && w.grace == nil {
-		w.grace = time.AfterFunc(b.grace, w.cancel)
+		w.grace = time.AfterFunc(b.grace(), w.cancel)
 	}
 }
 

@@ -76,7 +76,8 @@ func (n *Node) withLoop(f func()) {
 // runLoop is the background goroutine of the raft loop. It handles ticks, functions queued in
 // the inbox, and work that runOnce has left over.
 func (n *Node) runLoop() {
-	ticker := time.NewTicker(n.cfg.TickInterval)
+	interval := n.tickInterval()
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	n.loopMu.Lock()
 	n.withLoop(n.campaignAlone)
@@ -88,6 +89,10 @@ func (n *Node) runLoop() {
 		case <-ticker.C:
 			n.loopMu.Lock()
 			n.withLoop(func() { n.tick(&n.loop) })
+			if next := n.tickInterval(); next != interval {
+				interval = next
+				ticker.Reset(interval)
+			}
 		case <-n.delay.timer.C:
 			n.loopMu.Lock()
 			n.withLoop(func() { n.delay.expired = true })

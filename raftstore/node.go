@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,8 @@ type Node struct {
 	verifier    Verifier    // likewise
 
 	rollbackUntil time.Time // the end of Config.RollbackWindow; zero if there is none
+
+	newTickInterval atomic.Int64 // see SetTickInterval; 0 before the first call
 
 	clock    clusterClock
 	replayed uint64 // the last index in the log when the node was opened
@@ -222,8 +225,20 @@ func (n *Node) Cluster() Cluster {
 	return Cluster{ID: n.clusterID, Initial: slices.Clone(n.initial.Members), Members: ms.Members, Index: pos.Index, Level: ms.Level}
 }
 
+// SetTickInterval replaces Config.TickInterval from the next tick on, and with it the election timeout. It ignores
+// a value below 1 ms. Members with different intervals may have needless elections, but no guarantee depends on ticks.
+func (n *Node) SetTickInterval(d time.Duration) {
+	if d >= time.Millisecond {
+		n.newTickInterval.Store(int64(d))
+	}
+}
+
+func (n *Node) tickInterval() time.Duration {
+	return cmp.Or(time.Duration(n.newTickInterval.Load()), n.cfg.TickInterval)
+}
+
 func (n *Node) electionTimeout() time.Duration {
-	return time.Duration(n.cfg.ElectionTicks) * n.cfg.TickInterval
+	return time.Duration(n.cfg.ElectionTicks) * n.tickInterval()
 }
 
 // Clock returns the current time of the cluster's clock, comparable to Command.Stamp.

@@ -306,7 +306,7 @@ func (n *Node) start(pos Position, id identity) (err error) {
 	n.delay.timer = time.NewTimer(maxBatchDelay)
 	n.delay.timer.Stop()
 	n.leader.changed = make(chan struct{})
-	n.leader.grace = n.electionTimeout() / 2
+	n.leader.grace = func() time.Duration { return n.electionTimeout() / 2 }
 	n.leader.watches = make(map[*leaderWatch]struct{})
 	n.snapshots.failures = make(map[uint64]int)
 	n.unrecorded = make(map[uint64]uint64)

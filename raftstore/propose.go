@@ -161,7 +161,7 @@ func (n *Node) await(ctx context.Context, q *callQueue, c *call) Outcome {
 // awaitLeader is the pause before a dropped command is retried. It ends when the leader
 // changes, or after one tick, because a retry with the same leader may succeed too.
 func (n *Node) awaitLeader(ctx context.Context, changed <-chan struct{}) error {
-	t := time.NewTimer(n.cfg.TickInterval)
+	t := time.NewTimer(n.tickInterval())
 	defer t.Stop()
 	select {
 	case <-changed:

@@ -26,6 +26,12 @@ type Client struct {
 	transport http.RoundTripper
 	logger    *slog.Logger
 	endpoints atomic.Pointer[endpoints]
+	timeouts  atomic.Pointer[timeouts]
+}
+
+// timeouts are the current values of Config.Timeout and Config.WatchRenewal.
+type timeouts struct {
+	request, watchRenewal time.Duration
 }
 
 // endpoints is a list of URLs.
@@ -43,11 +49,10 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
-	cfg.WatchRenewal = cmp.Or(cfg.WatchRenewal, 30*time.Second)
 	c := &Client{cfg: cfg, transport: cfg.Transport, logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))}
+	c.SetTimeouts(cfg.Timeout, cfg.WatchRenewal)
 	if c.transport == nil {
-		connect := min(cfg.Timeout, maxConnectTime)
+		connect := min(c.timeouts.Load().request, maxConnectTime)
 		c.transport = &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
 			DialContext:         (&net.Dialer{Timeout: connect}).DialContext,
@@ -60,6 +65,11 @@ func New(cfg Config) (*Client, error) {
 	}
 	c.endpoints.Store(&endpoints{urls: urls})
 	return c, nil
+}
+
+// SetTimeouts replaces Config.Timeout and Config.WatchRenewal for later requests. Zero means the default.
+func (c *Client) SetTimeouts(timeout, watchRenewal time.Duration) {
+	c.timeouts.Store(&timeouts{cmp.Or(timeout, 10*time.Second), cmp.Or(watchRenewal, 30*time.Second)})
 }
 
 // maxConnectTime limits the time to connect if Config.Timeout is longer.
@@ -264,7 +274,7 @@ var errTimeout = errors.New("Config.Timeout exceeded")
 // arrived there.
 func (c *Client) sendTo(ctx context.Context, endpoint *url.URL, req request) (resp *response, sent bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	timer := time.AfterFunc(c.cfg.Timeout, func() { cancel(errTimeout) })
+	timer := time.AfterFunc(c.timeouts.Load().request, func() { cancel(errTimeout) })
 	defer func() {
 		timer.Stop()
 		if err != nil || resp.stream == nil {

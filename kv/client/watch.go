@@ -54,6 +54,7 @@ type watcher struct {
 	events    *json.Decoder // of poll
 	streams   bool          // poll has sent a progress event
 	opened    time.Time     // of poll
+	renewal   time.Duration // Config.WatchRenewal when poll began
 	polled    uint64        // store index when the current poll began
 	empty     []emptyPoll   // polls without an event since the last event or error, oldest first
 	pause     time.Duration // before the next poll
@@ -130,7 +131,7 @@ var errRenew = errors.New("no event within Config.WatchRenewal")
 func (w *watcher) read() (kv.Event, error) {
 	var expired atomic.Bool
 	poll := w.poll // the timer may fire after w.poll has changed
-	timer := time.AfterFunc(w.client.cfg.WatchRenewal, func() {
+	timer := time.AfterFunc(w.renewal, func() {
 		expired.Store(true)
 		poll.cancel()
 	})
@@ -164,7 +165,7 @@ func hasText(r io.Reader) bool {
 // several polls. So renew lags by searchTime. Example: a poll begins at store index 100. If no
 // event has arrived searchTime later, the following polls start at 101.
 func (w *watcher) renew(ctx context.Context) {
-	w.empty = append(w.empty, emptyPoll{w.polled, time.Now().Add(-w.client.cfg.WatchRenewal)})
+	w.empty = append(w.empty, emptyPoll{w.polled, time.Now().Add(-w.renewal)})
 	for len(w.empty) > 0 && time.Since(w.empty[0].began) >= searchTime {
 		w.next = max(w.next, w.empty[0].index+1)
 		w.empty = w.empty[1:]
@@ -227,7 +228,8 @@ func (w *watcher) reopen(ctx context.Context) error {
 // open starts a poll.
 func (w *watcher) open(ctx context.Context) error {
 	q := url.Values{"wait": {"true"}, "recursive": {strconv.FormatBool(w.recursive)}}
-	q.Set("progress", strconv.FormatInt(w.client.cfg.WatchRenewal.Milliseconds()*4/5, 10))
+	w.renewal = w.client.timeouts.Load().watchRenewal
+	q.Set("progress", strconv.FormatInt(w.renewal.Milliseconds()*4/5, 10))
 	if w.next > 0 {
 		q.Set("waitIndex", strconv.FormatUint(w.next, 10))
 	}

@@ -38,6 +38,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -87,9 +88,9 @@ type Config struct {
 	// Interval is the time between two checks of the members. A member counts as down after five
 	// intervals. Default: 1 s, scaled.
 	Interval time.Duration
-	// ElectionTimeout is how long a member waits for a heartbeat of the leader. Raise it on all machines if
-	// they or their network are slow: the heartbeats, the checks and the timeouts of requests grow with it.
-	// Default and minimum: [DefaultElectionTimeout].
+	// ElectionTimeout is how long a member waits for a heartbeat of the leader. The heartbeats, the checks and
+	// the timeouts of requests grow with it. Minimum: [DefaultElectionTimeout]. Default: an eighth of
+	// [trust.Identity.Timing], also after a change of the timing.
 	ElectionTimeout time.Duration
 	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level
 	// rises as soon as all machines support it.
@@ -156,6 +157,7 @@ type Node struct {
 	err       atomic.Pointer[error]       // of the last check; written by Run
 	cutOff    atomic.Bool                 // the last request of Run has failed; set earlier than err
 	running   atomic.Pointer[controller]  // nil without Run
+	retiming  sync.Mutex                  // held by applyTiming
 
 	damage     atomic.Pointer[error]  // see Damaged; written by Run
 	lastDamage atomic.Pointer[Damage] // see LastDamage; written by Run
@@ -164,7 +166,6 @@ type Node struct {
 // New returns a Node. It does no I/O.
 func New(cfg Config, id *trust.Identity) (*Node, error) {
 	cfg.ReplaceAfter = cmp.Or(cfg.ReplaceAfter, 5*time.Minute)
-	cfg.Interval = cmp.Or(cfg.Interval, cfg.Scale(time.Second))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Dir == "" || cfg.ReplaceAfter < 0 || cfg.Interval < 0 {
 		return nil, errors.New("cluster config: Dir is missing, or a duration is negative")
@@ -175,10 +176,11 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 	n := &Node{cfg: cfg, id: id}
 	n.transport = n.newTransport()
 	var err error
-	n.client, err = client.New(client.Config{
-		Endpoints: n.endpoints(id.Self()), Transport: n.transport, Quorum: true, Timeout: cfg.Scale(requestTimeout), WatchRenewal: cfg.Scale(5 * time.Second),
-	})
-	return n, err
+	if n.client, err = client.New(client.Config{Endpoints: n.endpoints(id.Self()), Transport: n.transport, Quorum: true}); err != nil {
+		return nil, err
+	}
+	n.applyTiming()
+	return n, nil
 }
 
 // requestTimeout is the time after which the client tries the next member. An election takes about
@@ -186,16 +188,31 @@ func New(cfg Config, id *trust.Identity) (*Node, error) {
 const requestTimeout = 3 * time.Second
 
 // dialer notices within three seconds that an idle connection, such as a watch, has lost its peer.
-func (c Config) dialer() *sockets.Dialer {
-	second := c.Scale(time.Second)
+func (n *Node) dialer() *sockets.Dialer {
+	second := n.scale(time.Second)
 	return &sockets.Dialer{Timeout: second * 3 / 2, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: second, Interval: second, Count: 2}}
 }
 
 func (n *Node) newTransport() *http.Transport {
-	return &http.Transport{
-		DialContext: n.cfg.dialer().DialContext, TLSClientConfig: n.id.Client(), TLSHandshakeTimeout: n.cfg.Scale(requestTimeout),
-		MaxIdleConnsPerHost: 32, IdleConnTimeout: 30 * time.Second,
+	return &http.Transport{DialTLSContext: n.dialTLS, MaxIdleConnsPerHost: 32, IdleConnTimeout: 30 * time.Second}
+}
+
+// dialTLS takes its time limits from the current timing. Those of an http.Transport cannot change.
+func (n *Node) dialTLS(ctx context.Context, network, address string) (net.Conn, error) {
+	settings := n.id.Client()
+	settings.ServerName, _, _ = net.SplitHostPort(address) // the dial reports a bad address
+	plain, err := n.dialer().DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, n.scale(requestTimeout))
+	defer cancel()
+	conn := tls.Client(plain, settings)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		plain.Close()
+		return nil, fmt.Errorf("TLS handshake with %s: %w", address, err)
+	}
+	return conn, nil
 }
 
 // endpoints returns the URLs of the given machines, and then those of all others. Any of them may
@@ -210,7 +227,7 @@ func (n *Node) endpoints(first ...trust.Machine) []string {
 	return urls
 }
 
-// Store returns the store. All its reads are linearizable. It is also a [kv.Leaser].
+// Store returns the store. All its reads are linearizable, but see ReadBarrier. It is also a [kv.Leaser].
 func (n *Node) Store() kv.Store { return nearStore{n.client, n} }
 
 // Close closes idle connections.
@@ -245,13 +262,13 @@ func (s Status) On(machine trust.Machine) (m Member, found bool) {
 
 // Status reads the members, and refreshes the list of machines. It needs a quorum.
 func (n *Node) Status(ctx context.Context) (s Status, err error) {
-	dir, err := n.client.Get(ctx, kv.Parent(sizeKey), kv.GetOptions{Recursive: true})
+	dir, err := n.remote().Get(ctx, kv.Parent(sizeKey), kv.GetOptions{Recursive: true})
 	if err != nil {
 		return s, err
 	}
 	members, err := n.members(ctx)
 	if err == nil {
-		err = n.id.Refresh(ctx, n.client) // last, so that the machine of a new member is known
+		err = n.id.Refresh(ctx, n.remote()) // last, so that the machine of a new member is known
 	}
 	if err != nil {
 		return s, err
@@ -295,7 +312,10 @@ func (n *Node) statusOf(dir kv.Node, members []kv.Member) (s Status, err error) 
 }
 
 func (n *Node) members(ctx context.Context) (all []kv.Member, err error) {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.Scale(requestTimeout))
+	if b, ok := n.barrierOf(ctx); ok {
+		return b.members, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, n.scale(requestTimeout))
 	defer cancel()
 	var body bytes.Buffer
 	if err = n.get(ctx, membersPath, &body); err == nil {

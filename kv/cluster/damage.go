@@ -160,7 +160,7 @@ func (c *controller) recoverFromDamage(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-wait.Beat(5 * c.cfg.Interval):
+		case <-wait.Beat(5 * c.interval()):
 		}
 		voters := c.votersAmong(c.id.Machines())
 		if !c.cutOff.Load() || len(voters) == 0 || len(voters)%2 != 0 {

@@ -91,9 +91,9 @@ func (n *Node) canServe(r *http.Request) bool {
 		return true
 	}
 	if needsQuorum(r) {
-		return n.findMember(r.Context(), membersPath, n.cfg.Scale(time.Second))
+		return n.findMember(r.Context(), membersPath, n.scale(time.Second))
 	}
-	return n.Member() != nil || n.findMember(r.Context(), "/version", n.cfg.Scale(time.Second))
+	return n.Member() != nil || n.findMember(r.Context(), "/version", n.scale(time.Second))
 }
 
 func needsQuorum(r *http.Request) bool {
@@ -121,7 +121,7 @@ func (n *Node) route(r *httputil.ProxyRequest) {
 
 // dialMember connects to a member. For anyMember, it tries the machines in the order of the client.
 func (n *Node) dialMember(ctx context.Context, _, address string) (net.Conn, error) {
-	d := n.cfg.dialer()
+	d := n.dialer()
 	settings := n.id.Client()
 	if address != anyMember {
 		return d.DialTLS(ctx, address, settings)

@@ -76,11 +76,11 @@ func (n *Node) forwardGRPC(ctx context.Context, w http.ResponseWriter) error {
 
 // dialGRPC tries the machines in the order of the client. It skips the members of older versions.
 func (n *Node) dialGRPC(ctx context.Context) (net.Conn, error) {
-	d := n.cfg.dialer()
+	d := n.dialer()
 	settings := n.id.Client()
 	settings.NextProtos = []string{http2Protocol}
 	// Keep-alives do not notice a dead machine while a request is on its way, and the client has no other endpoint.
-	limit := int(n.cfg.Scale(requestTimeout).Milliseconds())
+	limit := int(n.scale(requestTimeout).Milliseconds())
 	d.Control = func(_, _ string, socket syscall.RawConn) (err error) {
 		failure := socket.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, limit) })
 		return errors.Join(failure, err)

@@ -50,9 +50,9 @@ func (n *Node) Level(ctx context.Context) (Level, error) {
 
 // readLevel also returns the machines that are ready for the level after the current one.
 func (n *Node) readLevel(ctx context.Context) (l Level, ready []trust.Machine, err error) {
-	dir, err := n.client.Get(ctx, offersKey, kv.GetOptions{})
+	dir, err := n.remote().Get(ctx, offersKey, kv.GetOptions{})
 	if err == nil || errors.Is(err, kv.ErrKeyNotFound) {
-		err = n.id.Refresh(ctx, n.client)
+		err = n.id.Refresh(ctx, n.remote())
 	}
 	if err != nil {
 		return l, nil, err
@@ -81,13 +81,13 @@ func (n *Node) readLevel(ctx context.Context) (l Level, ready []trust.Machine, e
 
 // offerLevel renews this machine's offer until the cluster has its level, or ctx ends.
 func (n *Node) offerLevel(ctx context.Context) {
-	for tick := time.Tick(n.cfg.Interval); n.id.Level() < kv.MaxLevel; {
+	for tick := time.Tick(n.interval()); n.id.Level() < kv.MaxLevel; {
 		if err := n.tryLevel(ctx); err != nil {
 			n.cfg.Logger.Debug("failed to raise the cluster level, retrying", "err", err)
 		}
 		select {
 		case <-ctx.Done():
-			leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.cfg.Interval)
+			leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.interval())
 			defer cancel()
 			_, _ = n.client.Delete(leaving, offerKey(n.id.Self()), kv.DeleteOptions{}) // or it expires
 			return
@@ -97,7 +97,7 @@ func (n *Node) offerLevel(ctx context.Context) {
 }
 
 func (n *Node) tryLevel(ctx context.Context) error {
-	ttl := 5 * n.cfg.Interval
+	ttl := 5 * n.interval()
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
 	o := offer{Level: kv.MaxLevel}

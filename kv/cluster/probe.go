@@ -21,10 +21,10 @@ import (
 // ErrNoQuorum means that no member in reach has a majority behind it. Nothing has changed.
 var ErrNoQuorum = errors.New("no quorum: this machine does not reach a majority of the store's members")
 
-// CheckQuorum asks all machines at once, and returns ErrNoQuorum after at most four seconds. That is
+// CheckQuorum asks all machines at once, and returns ErrNoQuorum after at most four seconds, scaled. That is
 // enough for an election. A request to Store fails later, because it tries one machine after the other.
 func (n *Node) CheckQuorum(ctx context.Context) error {
-	if !n.findMember(ctx, membersPath, n.cfg.Scale(4*time.Second)) {
+	if !n.findMember(ctx, membersPath, n.scale(quorumTimeout)) {
 		return cmp.Or(ctx.Err(), ErrNoQuorum)
 	}
 	return nil
@@ -40,7 +40,7 @@ func (n *Node) findMember(ctx context.Context, path string, limit time.Duration)
 
 // answers reports whether the member on a machine has a quorum and all acknowledged writes.
 func (n *Node) answers(ctx context.Context, m trust.Machine) bool {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.Scale(requestTimeout))
+	ctx, cancel := context.WithTimeout(ctx, n.scale(requestTimeout))
 	defer cancel()
 	return m.Addr.IsValid() && n.serves(ctx, m, membersPath)
 }
@@ -100,17 +100,24 @@ func (c Config) ports(m trust.Machine) []string {
 // CheckPorts returns an error unless this machine reaches both ports of the store on a member or a spare.
 // A spare of version 0.1.0 does not listen.
 func (n *Node) CheckPorts(ctx context.Context, m trust.Machine) error {
-	d := n.cfg.dialer()
+	d := n.dialer()
 	settings := n.id.Client()
 	settings.NextProtos = []string{probeProtocol, "http/1.1"}
-	for _, address := range n.cfg.ports(m) {
-		conn, err := d.DialTLS(ctx, address, settings)
-		if err != nil {
-			return fmt.Errorf("connect to %s: %w", address, err)
-		}
-		conn.Close()
+	addresses := n.cfg.ports(m)
+	errs := make([]error, len(addresses))
+	var dials sync.WaitGroup
+	for i, address := range addresses {
+		dials.Go(func() {
+			conn, err := d.DialTLS(ctx, address, settings)
+			if err != nil {
+				errs[i] = fmt.Errorf("connect to %s: %w", address, err)
+				return
+			}
+			conn.Close()
+		})
 	}
-	return nil
+	dials.Wait()
+	return cmp.Or(errs...)
 }
 
 // holdPorts answers CheckPorts while no member runs.

@@ -406,7 +406,7 @@ func (c *controller) watchForRecovery(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-wait.Beat(5 * c.cfg.Interval):
+		case <-wait.Beat(5 * c.interval()):
 		}
 	}
 }

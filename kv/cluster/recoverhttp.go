@@ -49,7 +49,7 @@ type machineState struct {
 var errNoAnswer = errors.New("does not respond")
 
 func (n *Node) ask(ctx context.Context, m trust.Machine, question string, r recoveryRecord) (s machineState, err error) {
-	limits := map[string]time.Duration{askState: n.cfg.Scale(requestTimeout), askSurvey: 20 * time.Second, askPause: time.Minute, askLead: recoveryTimeout}
+	limits := map[string]time.Duration{askState: n.scale(requestTimeout), askSurvey: 20 * time.Second, askPause: time.Minute, askLead: recoveryTimeout}
 	ctx, cancel := context.WithTimeout(ctx, limits[question])
 	defer cancel()
 	body, _ := json.Marshal(r) // cannot fail for this type

@@ -150,7 +150,7 @@ func (n *Node) maintain(ctx context.Context, local *member.Member) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-wait.Beat(n.cfg.Interval):
+		case <-wait.Beat(n.interval()):
 		}
 		step, cancel := context.WithTimeout(ctx, 30*time.Second)
 		s, err := n.localStatus(step, local)

@@ -36,6 +36,7 @@ func (n *Node) Run(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	following.Go(func() { n.id.Follow(ctx, n.client, n.cfg.Logger) })
+	following.Go(func() { n.followTiming(ctx) })
 	c := &controller{Node: n, busy: make(chan struct{}, 1), stopped: ctx.Done()}
 	c.loadDamage()
 	n.running.Store(c)
@@ -50,7 +51,7 @@ func (n *Node) Run(ctx context.Context) {
 	defer offering.Wait()
 	offering.Go(func() { n.offerLevel(ctx) })
 	for {
-		next := wait.Beat(n.cfg.Interval)
+		next := wait.Beat(n.interval())
 		err := c.runCheck(ctx)
 		if last := n.err.Swap(&err); err != nil && (last == nil || *last == nil) && ctx.Err() == nil {
 			n.cfg.Logger.Warn("store check failed, retrying", "err", err)
@@ -163,7 +164,7 @@ func (c *controller) check(ctx context.Context) error {
 	}
 	portErr := c.holdPorts(ctx)
 	if local := c.local.Load(); local != nil {
-		localErr = local.heartbeat(ctx, 5*c.cfg.Interval, c.cfg.Scale(requestTimeout))
+		localErr = local.heartbeat(ctx, 5*c.interval(), c.scale(requestTimeout))
 		local.works.Store(localErr == nil)
 		if c.cutOff.Store(localErr != nil); localErr == nil {
 			c.downSince = nil
@@ -324,8 +325,9 @@ type localMember struct {
 	v3     *rpc.Server
 	cancel context.CancelFunc // ends tasks
 	tasks  sync.WaitGroup
-	lease  kv.Lease    // of the heartbeat, or zero; owned by check
-	works  atomic.Bool // no request has failed since the last heartbeat
+	lease  kv.Lease      // of the heartbeat, or zero; owned by check
+	ttl    time.Duration // for which lease was requested; owned by check
+	works  atomic.Bool   // no request has failed since the last heartbeat
 
 	watches watchGate
 }
@@ -374,7 +376,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	}
 
 	guarded := guardedMember{local.Member, c.Node}
-	v3 := rpc.New(rpc.Config{Member: guarded, ElectionTimeout: cfg.ElectionTimeout, TempDir: c.cfg.Dir, Logger: c.cfg.Logger})
+	v3 := rpc.New(rpc.Config{Member: guarded, TempDir: c.cfg.Dir, Logger: c.cfg.Logger})
 	local.v3 = v3
 	api := httpapi.New(httpapi.Config{Store: guarded, V3: v3ForMachines{v3}, Logger: c.cfg.Logger})
 	handler := c.id.Require(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -404,6 +406,7 @@ func (c *controller) startMember(ctx context.Context, members []Member) (err err
 	local.tasks.Go(func() { c.id.Follow(ctx, local.Member, c.cfg.Logger) })
 	local.tasks.Go(func() { c.maintain(ctx, local.Member) })
 	c.local.Store(local)
+	c.applyTiming()
 	return nil
 }
 
@@ -435,7 +438,7 @@ func (m *localMember) heartbeat(ctx context.Context, ttl, timeout time.Duration)
 // renewLease writes only if the lease or its key is gone.
 func (m *localMember) renewLease(ctx context.Context, ttl time.Duration) error {
 	l, err := kv.Lease{}, error(kv.ErrLeaseNotFound)
-	if m.lease.ID != 0 {
+	if m.lease.ID != 0 && m.ttl == ttl {
 		// The leader renews the lease even if KeepAlive then fails because this member is behind.
 		if !m.works.Load() {
 			if err := m.CheckHealth(ctx); err != nil {
@@ -449,7 +452,7 @@ func (m *localMember) renewLease(ctx context.Context, ttl time.Duration) error {
 	}
 	if err == nil && l != m.lease {
 		if _, err = m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{Lease: l.ID}); err == nil {
-			m.lease = l
+			m.lease, m.ttl = l, ttl
 		}
 	}
 	return err

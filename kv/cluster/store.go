@@ -29,7 +29,7 @@ type leaseStore interface {
 // the other members, unless the request may have had an effect and is not repeatable.
 func near[T any](ctx context.Context, s nearStore, repeatable bool, request func(context.Context, leaseStore) (T, error)) (T, error) {
 	if local := s.node.local.Load(); local != nil && local.works.Load() {
-		limited, cancel := context.WithTimeout(ctx, s.node.cfg.Scale(requestTimeout))
+		limited, cancel := context.WithTimeout(ctx, s.node.scale(requestTimeout))
 		defer cancel()
 		result, err := request(limited, local.Member)
 		if !errors.Is(err, kv.ErrInternal) || ctx.Err() != nil {
@@ -45,6 +45,9 @@ func near[T any](ctx context.Context, s nearStore, repeatable bool, request func
 }
 
 func (s nearStore) Get(ctx context.Context, key string, opts kv.GetOptions) (kv.Event, error) {
+	if ev, answered, err := s.node.getAfterBarrier(ctx, key, opts); answered {
+		return ev, err
+	}
 	opts.Quorum = true
 	return near(ctx, s, true, func(ctx context.Context, to leaseStore) (kv.Event, error) { return to.Get(ctx, key, opts) })
 }

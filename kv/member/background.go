@@ -38,7 +38,7 @@ func (m *Member) lead(ctx context.Context, term uint64) {
 func (m *Member) expireNodes(ctx context.Context) {
 	// Clients could not refresh their TTLs while the cluster had no leader. Give them one
 	// election timeout to catch up before anything expires.
-	if wait.Sleep(ctx, m.cfg.ElectionTimeout) != nil {
+	if wait.Sleep(ctx, m.ElectionTimeout()) != nil {
 		return
 	}
 	for {
@@ -59,7 +59,7 @@ func (m *Member) expireNodes(ctx context.Context) {
 // promoteLearners makes each learner a voter when it has caught up.
 func (m *Member) promoteLearners(ctx context.Context) {
 	for {
-		pause := wait.UntilBeat(m.cfg.ElectionTimeout)
+		pause := wait.UntilBeat(m.ElectionTimeout())
 		for _, l := range m.node.Members() {
 			if l.Learner {
 				pause = m.cfg.HeartbeatInterval

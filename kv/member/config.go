@@ -167,9 +167,6 @@ func (c *Config) fill() error {
 	return nil
 }
 
-// requestTimeout is the same as in etcd 3.4: two elections plus 5 s.
-func (c *Config) requestTimeout() time.Duration { return 5*time.Second + 2*c.ElectionTimeout }
-
 // ParseURLs parses a comma-separated list of URLs. As in etcd, each has a scheme, a host and a port, and no
 // path. With the schemes unix and unixs, host and path together name a socket.
 func ParseURLs(list string) ([]string, error) {

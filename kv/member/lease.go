@@ -56,6 +56,9 @@ func (m *Member) KeepAlive(ctx context.Context, id kv.LeaseID) (kv.Lease, error)
 	}
 }
 
+// maxRenewalPause limits the time between two rounds. A short lease cannot wait for a slow heartbeat.
+const maxRenewalPause = 250 * time.Millisecond
+
 // renewals collects the calls of KeepAlive. One round runs at a time.
 type renewals struct {
 	mu   sync.Mutex
@@ -89,7 +92,7 @@ func (m *Member) runRenewal() {
 	r.running.Lock()
 	defer r.running.Unlock()
 	select {
-	case <-time.After(time.Until(r.last.Add(m.cfg.HeartbeatInterval))):
+	case <-time.After(time.Until(r.last.Add(min(m.cfg.HeartbeatInterval, maxRenewalPause)))):
 	case <-m.node.Done():
 	}
 	r.last = time.Now()
@@ -104,7 +107,7 @@ func (m *Member) runRenewal() {
 		ids = binary.BigEndian.AppendUint64(ids, uint64(id))
 	}
 	// A request may hang in a connection that has lost packets. The callers join the next round.
-	ctx, cancel := context.WithTimeout(context.Background(), 2*m.cfg.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*m.ElectionTimeout())
 	defer cancel()
 	for ids, round.err = m.node.AskLeader(ctx, ids); len(ids) >= 8; ids = ids[8:] {
 		round.renewed[kv.LeaseID(binary.BigEndian.Uint64(ids))] = true

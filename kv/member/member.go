@@ -50,6 +50,8 @@ type Member struct {
 
 	renewals renewals
 
+	newElectionTimeout atomic.Int64 // see SetElectionTimeout; 0 before the first call
+
 	opened   chan struct{}
 	caughtUp chan struct{} // closed by Open, or else by publish
 	ready    chan struct{} // closed by publish when it has succeeded
@@ -299,15 +301,29 @@ func (m *Member) propose(ctx context.Context, cmd []byte) ([]byte, error) {
 }
 
 // RequestTimeout returns the timeout of writes and quorum reads whose context has no
-// deadline.
-func (m *Member) RequestTimeout() time.Duration { return m.cfg.requestTimeout() }
+// deadline. It is the same as in etcd 3.4: two elections plus 5 s.
+func (m *Member) RequestTimeout() time.Duration { return 5*time.Second + 2*m.ElectionTimeout() }
+
+// ElectionTimeout returns Config.ElectionTimeout, or the last value of SetElectionTimeout.
+func (m *Member) ElectionTimeout() time.Duration {
+	return cmp.Or(time.Duration(m.newElectionTimeout.Load()), m.cfg.ElectionTimeout)
+}
+
+// SetElectionTimeout replaces Config.ElectionTimeout while the member runs. The time between two heartbeats
+// changes in proportion. The timeout is at most 50 s. Change it on all members.
+func (m *Member) SetElectionTimeout(d time.Duration) {
+	ticks := m.cfg.ElectionTimeout / m.cfg.HeartbeatInterval
+	d = min(max(d, ticks*time.Millisecond), maxElection)
+	m.newElectionTimeout.Store(int64(d))
+	m.node.SetTickInterval(d / ticks)
+}
 
 // withTimeout adds the request timeout to a context without a deadline.
 func (m *Member) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, m.cfg.requestTimeout())
+	return context.WithTimeout(ctx, m.RequestTimeout())
 }
 
 // ID returns the ID of this member.

@@ -91,7 +91,7 @@ func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 func (s maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	ctx := stream.Context()
 	if s.cfg.Member.Status().Leader != 0 {
-		waiting, cancel := context.WithTimeout(ctx, 2*s.cfg.ElectionTimeout)
+		waiting, cancel := context.WithTimeout(ctx, 2*s.electionTimeout())
 		defer cancel()
 		_ = s.store.Sync(waiting)
 	}

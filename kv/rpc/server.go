@@ -57,7 +57,7 @@ type Member interface {
 // Config configures a Server. Member is required.
 type Config struct {
 	Member Member
-	// ElectionTimeout is that of the member. Default 1 s.
+	// ElectionTimeout is that of a Member without a method of this name. Default 1 s.
 	ElectionTimeout time.Duration
 
 	// V2Auth keeps the v3 API from being a way around the users of the v2 API. While those are enabled and
@@ -249,7 +249,7 @@ func (s *Server) awaitLevel(ctx context.Context) error {
 	if s.Version() != "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*s.cfg.ElectionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 3*s.electionTimeout())
 	defer cancel()
 	switch err := s.cfg.Member.WaitLevel(ctx, kv.V3Level); {
 	case err == nil:
@@ -297,7 +297,7 @@ func (s *Server) untilStopped(ctx context.Context, call func(context.Context) er
 	defer context.AfterFunc(s.stopping, func() { cancel(rpctypes.ErrGRPCStopped) })()
 	if requiresLeader(ctx) {
 		go func() {
-			for missed, tick := 0, time.Tick(s.cfg.ElectionTimeout); missed < 3; {
+			for missed, tick := 0, time.Tick(s.electionTimeout()); missed < 3; {
 				select {
 				case <-ctx.Done():
 					return
@@ -336,4 +336,11 @@ func receive[T any](ctx context.Context, recv func() (T, error), buffer int) (<-
 		}
 	}()
 	return requests, func() error { return err }
+}
+
+func (s *Server) electionTimeout() time.Duration {
+	if m, ok := s.cfg.Member.(interface{ ElectionTimeout() time.Duration }); ok {
+		return m.ElectionTimeout()
+	}
+	return s.cfg.ElectionTimeout
 }

@@ -49,7 +49,8 @@ type list struct {
 	Version  uint64    // grows with each change
 	Machines []Machine // in the order of joining
 	Tokens   []unusedToken
-	Level    int `json:",omitempty"`
+	Level    int           `json:",omitempty"`
+	Timing   time.Duration `json:",omitempty"`
 }
 
 type unusedToken struct {
@@ -112,7 +113,30 @@ func (id *Identity) RaiseLevel(ctx context.Context, store kv.Store, level int, r
 	})
 }
 
-// Changed returns a channel that is closed when the result of Machines may have changed.
+// timingLevel is the cluster level from which all machines follow the timing.
+const timingLevel = 6
+
+// Timing returns the last known value of SetTiming, or 0. It is a part of the list of machines, because a machine
+// needs it before it reaches the store.
+func (id *Identity) Timing() time.Duration {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	return id.list.Timing
+}
+
+// SetTiming stores the time after which a silent machine counts as lost. Package cluster derives its timers
+// from that time. The error matches errors.ErrUnsupported while the level of the cluster is too low. A retry is safe.
+func (id *Identity) SetTiming(ctx context.Context, store kv.Store, timing time.Duration) error {
+	return id.update(ctx, store, func(l *list) error {
+		if l.Level < timingLevel {
+			return fmt.Errorf("%w: a timing needs cluster level %d, and the cluster has level %d", errors.ErrUnsupported, timingLevel, l.Level)
+		}
+		l.Timing = timing
+		return nil
+	})
+}
+
+// Changed returns a channel that is closed when the result of Machines or Timing may have changed.
 func (id *Identity) Changed() <-chan struct{} {
 	id.mu.Lock()
 	defer id.mu.Unlock()
@@ -209,7 +233,7 @@ func (id *Identity) adopt(value string) (l list, err error) {
 		}
 	}
 	if l.Version > id.list.Version {
-		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: id.list.Level}
+		id.list = list{Version: l.Version, Machines: slices.Clone(l.Machines), Level: id.list.Level, Timing: l.Timing}
 		close(id.changed)
 		id.changed = make(chan struct{})
 	}
@@ -220,6 +244,7 @@ func (id *Identity) adopt(value string) (l list, err error) {
 	}
 	if saved.Version < id.list.Version || saved.Machines == nil {
 		saved.Version, saved.Machines = id.list.Version, id.list.Machines
+		saved.Timing = id.list.Timing
 	}
 	saved.Level = max(saved.Level, id.list.Level)
 	if err := writeFile(id.dir, machinesFile, saved); err != nil {
