@@ -45,6 +45,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -71,6 +72,9 @@ type Config struct {
 	// in the registry if the agent does not renew them. Default: DefaultTTL.
 	// Minimum: 1 s.
 	TTL time.Duration
+	// Leases is the store of the Registry. With it and StateFile, the published states outlast a restart of the
+	// agent on a slow network, see [Agent.Resume]. Default: they must be published again within the TTL.
+	Leases kv.Leaser
 	// SecretsDir gets the secrets of the loaded units. The agent deletes all other files in it.
 	// It should be below /run. The Runner must support LoadCredential=, as systemd does since
 	// version 247. Default: units with Secrets= fail to load.
@@ -110,6 +114,7 @@ type Config struct {
 // Run has these goroutines, which end with its context:
 //
 //	heartbeat ─── renew the registration ──────────────▶ registry
+//	earlier ───── renew the lease of the last process ─▶ store
 //	leases ────── renew the leases of units ───────────▶ registry, Fencer
 //	reconciler ◀─ desired units ──────────────────────── registry
 //	    │  ▲
@@ -125,6 +130,8 @@ type Agent struct {
 	powerOff  *powerOff
 	saved     *stateFile
 	leases    *leases
+	earlier   *earlierLease
+	ttl       *machineTTL
 	unsteady  atomic.Pointer[time.Time]         // end of the condition KeepsGettingLost
 	returned  chan struct{}                     // capacity 1; has an element if the machine may have been lost
 	asked     chan struct{}                     // capacity 1; has an element if a caller has seen the conditions
@@ -162,7 +169,10 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Fencer == nil {
 		cfg.Fencer, _ = cfg.Runner.(unit.Fencer)
 	}
+	ttl := newMachineTTL(cfg.TTL)
 	return &Agent{
+		ttl:     ttl,
+		earlier: newEarlierLease(cfg),
 		leases: &leases{
 			registry: cfg.Registry, fencer: cfg.Fencer, machine: cfg.Machine, log: cfg.Logger,
 			wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), byUnit: map[string]*lease{},
@@ -170,7 +180,7 @@ func New(cfg Config) (*Agent, error) {
 		powerOff:  &powerOff{wake: make(chan struct{}, 1), stopped: make(chan struct{})},
 		saved:     saved,
 		cfg:       cfg,
-		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, cfg.TTL, cfg.Logger),
+		publisher: newPublisher(cfg.Registry, cfg.Machine.ID, ttl, cfg.Logger),
 		events:    recorder.New(cfg.Registry, cfg.Logger),
 		returned:  make(chan struct{}, 1),
 		asked:     make(chan struct{}, 1),
@@ -211,6 +221,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer goroutines.Wait()
 	a.resumeLeases(ctx)
 	goroutines.Go(func() { a.leases.run(ctx) })
+	goroutines.Go(func() { a.earlier.keep(ctx, a.publisher.isCaughtUp) })
 
 	machine := a.describe(ctx)
 	stopAlone := a.startAlone(ctx)
@@ -243,7 +254,9 @@ func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Reg
 			wait.Notify(a.returned)
 		}
 		if err == nil {
-			reg, err = a.cfg.Registry.Join(ctx, m, incarnation, a.cfg.TTL)
+			ttl := a.ttl.wanted()
+			a.ttl.setRegistered(ttl)
+			reg, err = a.cfg.Registry.Join(ctx, m, incarnation, ttl)
 		}
 		return err
 	})
@@ -261,10 +274,14 @@ func (a *Agent) join(ctx context.Context, m registry.Machine) (reg *registry.Reg
 // heartbeat renews the registration until ctx ends. It returns an error if
 // another agent has registered the machine.
 func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error {
-	interval := cmp.Or((a.cfg.TTL / 3).Truncate(time.Second), a.cfg.TTL/3)
-	for delay, last := wait.UntilBeat(interval), time.Now(); ; {
-		if wait.Sleep(ctx, delay) != nil {
+	for delay, last := a.ttl.untilHeartbeat(), time.Now(); ; {
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-a.ttl.changing:
+			delay = min(delay, a.ttl.untilHeartbeat())
+			continue
+		case <-time.After(delay):
 		}
 		lease := reg.Lease()
 		switch err := reg.Heartbeat(ctx); {
@@ -272,17 +289,20 @@ func (a *Agent) heartbeat(ctx context.Context, reg *registry.Registration) error
 			if reg.Lease() != lease {
 				wait.Notify(a.publisher.changed)
 			}
-			if reg.Lease() != lease || time.Since(last) > a.cfg.TTL {
+			if reg.Lease() != lease || time.Since(last) > a.ttl.registered() {
 				wait.Notify(a.returned)
 			}
 			a.progress.heartbeat(delay)
 			last = time.Now()
-			delay = wait.UntilBeat(interval)
+			delay = a.ttl.untilHeartbeat()
+			if a.publisher.isCaughtUp() {
+				a.earlier.save(reg.Lease().ID)
+			}
 		case errors.Is(err, registry.ErrSuperseded):
 			return err
 		default:
 			a.cfg.Logger.Warn("heartbeat failed, retrying", "err", err)
-			delay = retryDelay(a.cfg.TTL)
+			delay = a.ttl.retryDelay()
 		}
 	}
 }
@@ -321,15 +341,11 @@ func (a *Agent) retry(ctx context.Context, failure string, f func() error) error
 			return ctx.Err()
 		}
 		a.cfg.Logger.Warn(failure+", retrying", "err", err)
-		if err := wait.Sleep(ctx, retryDelay(a.cfg.TTL)); err != nil {
+		if err := wait.Sleep(ctx, a.ttl.retryDelay()); err != nil {
 			return err
 		}
 	}
 }
-
-// retryDelay returns the time between a failed access to the registry and the
-// next attempt.
-func retryDelay(ttl time.Duration) time.Duration { return min(ttl/12, 3*time.Second) }
 
 // Shutdown ends Run, stops and unloads all units, and removes their states and
 // the machine from the registry. If a step fails, Shutdown continues with the
@@ -354,7 +370,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	if renewals.Wait(); err == nil {
 		a.leases.releaseAll(ctx)
 	}
-	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear())
+	err = errors.Join(err, os.RemoveAll(a.cfg.SecretsDir), a.saved.clear(), a.earlier.forget())
 	reg := a.Registration()
 	if reg == nil {
 		return err

@@ -39,9 +39,9 @@ func (a *Agent) conditions(ctx context.Context) registry.Conditions {
 // keepDescribing publishes changed facts and conditions until ctx ends. The machine m is registered.
 func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, m registry.Machine) {
 	_, finds := a.cfg.Runner.(unit.FactFinder)
-	interval := min(a.cfg.TTL, conditionInterval)
 	// The engine records a loss a moment after the return, so the events are read in two rounds.
 	for reads, described, isStored := 0, time.Now(), true; ; {
+		interval := min(a.ttl.wanted(), conditionInterval)
 		select {
 		case <-ctx.Done():
 			return
@@ -59,10 +59,11 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, 
 		} else if now := a.conditions(ctx); !maps.Equal(now, m.Conditions) {
 			m.Conditions, isStored = now, false
 		}
-		if isStored {
+		m.TTL = a.ttl.wanted()
+		if isStored && m.TTL == a.ttl.registered() {
 			continue
 		}
-		err := reg.Update(ctx, m)
+		err := a.update(ctx, reg, m)
 		if isStored = err == nil; !isStored && ctx.Err() == nil {
 			a.cfg.Logger.Warn("publishing the facts of the machine failed, retrying", "err", err)
 		}

@@ -140,9 +140,13 @@ func (ls *leases) keepAll(ctx context.Context) (delay time.Duration) {
 }
 
 func (ls *leases) keep(ctx context.Context, name string, l *lease, ttl time.Duration) {
-	limited, cancel := context.WithTimeout(ctx, ttl/8) // leaves time for several tries
-	defer cancel()
 	before, sent := ls.check(name), time.Now()
+	limit := ttl / 8 // leaves time for several tries
+	if before != nil {
+		limit = ttl / 4 // a claim takes three requests
+	}
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
 	err := ls.fencer.Permit(limited, name, ttl-leaseMargin, func(ctx context.Context) error {
 		err := l.Keep(ctx, ttl)
 		// A store gets leases a moment after its cluster has reached their level.

@@ -17,8 +17,11 @@ import (
 )
 
 // parallelWrites is the number of units that are written to the registry in
-// parallel.
-const parallelWrites = 5
+// parallel. At a round trip of 300 ms, that is 25 units a second.
+const parallelWrites = 32
+
+// maxErrors is the number of failed units after which the registry counts as unreachable.
+const maxErrors = 10
 
 // lateWrites is the time for which a write with an unknown outcome may still arrive, and undo later writes.
 // The members of the store close a silent connection well before.
@@ -29,7 +32,7 @@ const lateWrites = 30 * time.Second
 type publisher struct {
 	reg     *registry.Registry
 	machine string
-	ttl     time.Duration
+	ttl     *machineTTL
 	log     *slog.Logger
 	changed chan struct{} // capacity 1; has an element if records may have changed
 
@@ -52,6 +55,12 @@ func (a *Agent) LastOutdated() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return cmp.Or(p.caughtUp, time.Now())
+}
+
+func (p *publisher) isCaughtUp() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.caughtUp.IsZero()
 }
 
 // record is what the agent publishes about one unit. The zero record means that the unit is not
@@ -79,7 +88,7 @@ type publication struct {
 
 func (p *publication) upToDate() bool { return !p.unknown && p.published == p.current }
 
-func newPublisher(reg *registry.Registry, machine string, ttl time.Duration, log *slog.Logger) *publisher {
+func newPublisher(reg *registry.Registry, machine string, ttl *machineTTL, log *slog.Logger) *publisher {
 	return &publisher{reg: reg, machine: machine, ttl: ttl, log: log, changed: make(chan struct{}, 1), units: map[string]*publication{}}
 }
 
@@ -125,10 +134,7 @@ func (p *publisher) set(current map[string]record) {
 // run writes to the registry until ctx ends.
 func (p *publisher) run(ctx context.Context, reg *registry.Registration) {
 	p.registration = reg
-	period := p.ttl * 4 / 5
-	if p.ttl <= 10*time.Second {
-		period = p.ttl / 2
-	}
+	period := p.ttl.refreshPeriod()
 	refresh := time.NewTicker(period)
 	defer refresh.Stop()
 	var retry <-chan time.Time
@@ -143,17 +149,22 @@ func (p *publisher) run(ctx context.Context, reg *registry.Registration) {
 		case <-refresh.C:
 			all = all || reg.Lease().ID == 0
 		}
+		if next := p.ttl.refreshPeriod(); next != period {
+			period = next
+			refresh.Reset(period)
+			all = all || reg.Lease().ID == 0
+		}
 		errs := p.publish(ctx, all)
 		if len(errs) == 0 {
 			if all = false; retry == nil && p.hasDoubts() {
-				retry = time.After(retryDelay(p.ttl))
+				retry = time.After(p.ttl.retryDelay())
 			}
 			continue
 		}
 		if ctx.Err() == nil {
 			p.log.Warn("publishing unit states failed, retrying", "units", len(errs), "err", errs[0])
 		}
-		retry = time.After(retryDelay(p.ttl))
+		retry = time.After(p.ttl.retryDelay())
 	}
 }
 
@@ -213,7 +224,7 @@ func forEach(names []string, f func(name string) error) []error {
 	tooMany := func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		return len(errs) >= 2*parallelWrites
+		return len(errs) >= maxErrors
 	}
 	for _, name := range names {
 		limit <- struct{}{}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -125,22 +126,35 @@ func (a *Agent) reconcile(ctx context.Context, m registry.Machine, stopAlone fun
 		return
 	}
 	defer cache.Close()
-	published := map[string]registry.UnitState{}
-	for _, u := range cache.Units() {
-		err := a.retry(ctx, "registry read failed", func() error {
-			states, err := a.cfg.Registry.States(ctx, u.Name)
-			if i := slices.IndexFunc(states, func(s registry.UnitState) bool { return s.Machine == m.ID }); i >= 0 {
-				published[u.Name] = states[i]
-			}
-			return err
-		})
-		if err != nil {
-			return
-		}
+	published, err := a.readPublished(ctx, cache.Units())
+	if err != nil {
+		return
 	}
 	stopAlone()
 	a.publisher.inherit(slices.Collect(maps.Keys(published)))
 	a.runReconciler(ctx, m, cache, published)
+}
+
+// readPublished returns the states that an earlier agent of this machine has published. It fails only if ctx ends.
+func (a *Agent) readPublished(ctx context.Context, units []registry.Unit) (map[string]registry.UnitState, error) {
+	var names []string
+	for _, u := range units {
+		names = append(names, u.Name)
+	}
+	published := map[string]registry.UnitState{}
+	var mu sync.Mutex // guards published
+	errs := forEach(names, func(name string) error {
+		return a.retry(ctx, "registry read failed", func() error {
+			states, err := a.cfg.Registry.States(ctx, name)
+			if i := slices.IndexFunc(states, func(s registry.UnitState) bool { return s.Machine == a.cfg.Machine.ID }); i >= 0 {
+				mu.Lock()
+				defer mu.Unlock()
+				published[name] = states[i]
+			}
+			return err
+		})
+	})
+	return published, errors.Join(errs...)
 }
 
 // runReconciler returns when ctx ends. Without a cache, the machine is alone.
@@ -153,7 +167,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		events: a.events, leases: a.leases, heals: a.cfg.Heal, copier: a.cfg.Copier,
 	}
 	if r.alone { // a publisher that never runs: the states may be those of outdated units
-		r.publisher = newPublisher(r.registry, m.ID, a.cfg.TTL, r.log)
+		r.publisher = newPublisher(r.registry, m.ID, a.ttl, r.log)
 	}
 	r.health = healthChecks{ctx: ctx, alone: cache == nil, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
 	defer r.health.running.Wait()

@@ -26,6 +26,9 @@ const DefaultInterval = 2 * time.Second
 // leaseIntervals is the TTL of the lease in intervals.
 const leaseIntervals = 5
 
+// minInterval gives a lease of one second. Stores count a TTL in seconds.
+const minInterval = time.Second / leaseIntervals
+
 // Config configures an Engine.
 type Config struct {
 	// Registry stores the state of the cluster. Required.
@@ -68,13 +71,13 @@ type Registered interface {
 //
 // All goroutines of lead have ended before the engine campaigns again.
 type Engine struct {
-	cfg      Config
-	log      *slog.Logger
-	leaseTTL time.Duration
-	started  atomic.Bool // Run was called
-	store    storeHealth
-	counters counters
-	recorder *recorder.Recorder
+	cfg         Config
+	log         *slog.Logger
+	newInterval atomic.Int64 // see SetInterval; 0 before the first call
+	started     atomic.Bool  // Run was called
+	store       storeHealth
+	counters    counters
+	recorder    *recorder.Recorder
 
 	// The last leader and the last error that were logged, to avoid repeated log lines.
 	// Owned by the goroutine of Run.
@@ -92,14 +95,29 @@ func New(cfg Config) (*Engine, error) {
 		return nil, errors.New("engine config: Registry is missing")
 	case cfg.MachineID == "":
 		return nil, errors.New("engine config: MachineID is missing")
-	case cfg.Interval < time.Second/leaseIntervals: // stores count a TTL in seconds
-		return nil, fmt.Errorf("engine config: Interval %v is less than %v", cfg.Interval, time.Second/leaseIntervals)
+	case cfg.Interval < minInterval:
+		return nil, fmt.Errorf("engine config: Interval %v is less than %v", cfg.Interval, minInterval)
 	}
 	if _, err := schedule.Compute(schedule.Cluster{}, cfg.Schedule); err != nil {
 		return nil, fmt.Errorf("engine config: Schedule: %w", err)
 	}
 	cfg.Schedule.KeepExplanations = true // the engine logs only the first explanation of a unit
-	return &Engine{cfg: cfg, log: cfg.Logger, leaseTTL: leaseIntervals * cfg.Interval, recorder: recorder.New(cfg.Registry, cfg.Logger)}, nil
+	return &Engine{cfg: cfg, log: cfg.Logger, recorder: recorder.New(cfg.Registry, cfg.Logger)}, nil
+}
+
+// SetInterval replaces Config.Interval, but not by less than its minimum. If the value changes, a leader
+// releases its lease and campaigns again. No unit moves for that.
+func (e *Engine) SetInterval(d time.Duration) { e.newInterval.Store(int64(max(d, minInterval))) }
+
+func (e *Engine) interval() time.Duration {
+	return cmp.Or(time.Duration(e.newInterval.Load()), e.cfg.Interval)
+}
+
+// term is one leadership of the engine.
+type term struct {
+	lease    *registry.Lease
+	acquired time.Time     // when the TTL of the lease began
+	interval time.Duration // from which that TTL is derived
 }
 
 // Run runs the engine until ctx ends, and then returns nil. Errors of the registry are
@@ -117,26 +135,26 @@ func (e *Engine) Run(ctx context.Context) error {
 	defer recording.Wait()
 	defer stopRecording()
 	for {
-		lease, acquired := e.campaign(ctx)
-		if lease == nil {
+		t := e.campaign(ctx)
+		if t.lease == nil {
 			return nil
 		}
-		e.lead(ctx, lease, acquired)
+		e.lead(ctx, t)
 	}
 }
 
-// campaign blocks until the engine has the lease. It returns the lease and the time at
-// which the TTL of the lease began. It returns nil when ctx ends.
-func (e *Engine) campaign(ctx context.Context) (*registry.Lease, time.Time) {
+// campaign blocks until the engine has the lease. It returns the zero term when ctx ends.
+func (e *Engine) campaign(ctx context.Context) term {
 	for ctx.Err() == nil {
 		start := time.Now()
-		lease, err := e.acquireLease(ctx)
+		interval := e.interval()
+		lease, err := e.acquireLease(ctx, leaseIntervals*interval)
 		switch {
 		case err == nil:
 			e.loggedLeader, e.loggedName, e.loggedError = e.cfg.MachineID, e.cfg.Registry.MachineName(ctx, e.cfg.MachineID), ""
 			e.counters.leadershipAcquired()
 			e.log.Info("engine leadership acquired", "machine", e.loggedName)
-			return lease, start
+			return term{lease, start, interval}
 		case errors.Is(err, registry.ErrLeaseHeld):
 			e.loggedError = ""
 			if e.waitForNoLeader(ctx) {
@@ -151,9 +169,9 @@ func (e *Engine) campaign(ctx context.Context) (*registry.Lease, time.Time) {
 				e.log.Warn("engine cannot acquire the lease, retrying", "err", err)
 			}
 		}
-		_ = wait.Sleep(ctx, e.cfg.Interval)
+		_ = wait.Sleep(ctx, e.interval())
 	}
-	return nil, time.Time{}
+	return term{}
 }
 
 func (e *Engine) registration() *registry.Registration {
@@ -167,7 +185,7 @@ func (e *Engine) registration() *registry.Registration {
 // notices an outage of the store. If the watch fails earlier, it returns false, and the caller must wait
 // before it retries.
 func (e *Engine) waitForNoLeader(ctx context.Context) bool {
-	limit := e.leaseTTL
+	limit := leaseIntervals * e.interval()
 	if reg := e.registration(); reg != nil && reg.Lease().ID != 0 {
 		limit = reloadInterval // Registration.Lapsed tells of an outage
 	}
@@ -179,7 +197,7 @@ func (e *Engine) waitForNoLeader(ctx context.Context) bool {
 
 // acquireLease tries once to acquire the lease. It reads the lease first, because a read is
 // cheaper than a write that fails.
-func (e *Engine) acquireLease(ctx context.Context) (*registry.Lease, error) {
+func (e *Engine) acquireLease(ctx context.Context, ttl time.Duration) (*registry.Lease, error) {
 	me := registry.Leader{Machine: e.cfg.MachineID, Version: version}
 	holder, err := e.cfg.Registry.Leader(ctx)
 	if err != nil {
@@ -196,16 +214,16 @@ func (e *Engine) acquireLease(ctx context.Context) (*registry.Lease, error) {
 	if err := e.cfg.Registry.EnsureEngineVersion(ctx, version); err != nil {
 		return nil, err
 	}
-	return e.cfg.Registry.AcquireLease(ctx, me, e.leaseTTL)
+	return e.cfg.Registry.AcquireLease(ctx, me, ttl)
 }
 
-// lead schedules units until ctx ends or the lease is lost. If ctx ends, it releases the
+// lead schedules units until ctx ends or the lease is lost. If ctx ends or the interval changes, it releases the
 // lease.
-func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.Time) {
+func (e *Engine) lead(ctx context.Context, t term) {
 	leadCtx, stop := context.WithCancelCause(ctx)
 	renewed := make(chan error, 1)
 	go func() {
-		err := e.renewLease(leadCtx, lease, acquired)
+		err := e.renewLease(leadCtx, t)
 		stop(err)
 		renewed <- err
 	}()
@@ -213,13 +231,13 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 	var running sync.WaitGroup
 	running.Go(func() { l.rollouts.run(leadCtx) })
 	running.Go(func() { l.upkeep.run(leadCtx) })
-	running.Go(func() { l.history.followMachines(leadCtx, e.cfg.Interval) })
+	running.Go(func() { l.history.followMachines(leadCtx, e.interval()) })
 	running.Go(func() { // the next renewal may not ask the store
 		if e.cfg.Agent != nil && e.cfg.Registry.WaitForNoLeader(leadCtx) == nil {
 			stop(registry.ErrLeaseLost)
 		}
 	})
-	l.run(leadCtx, lease.Wait)
+	l.run(leadCtx, t.lease.Wait)
 	stop(nil)
 	running.Wait()
 	err := <-renewed
@@ -231,31 +249,31 @@ func (e *Engine) lead(ctx context.Context, lease *registry.Lease, acquired time.
 		e.log.Warn("engine leadership lost", "err", err)
 		return
 	}
-	// ctx has ended, so Release needs a new context. The registry adds a timeout to it.
-	if err := lease.Release(context.WithoutCancel(ctx)); err != nil {
-		e.log.Warn("engine cannot release the lease, it will expire", "after", e.leaseTTL, "err", err)
+	// ctx may have ended, so Release needs a new context. The registry adds a timeout to it.
+	if err := t.lease.Release(context.WithoutCancel(ctx)); err != nil {
+		e.log.Warn("engine cannot release the lease, it will expire", "after", leaseIntervals*t.interval, "err", err)
 		return
 	}
 	e.log.Info("engine leadership released", "machine", e.loggedName)
 }
 
-// renewLease renews the lease until ctx ends, and then returns nil. It returns an error if
+// renewLease renews the lease until ctx ends or the interval changes, and then returns nil. It returns an error if
 // the lease is lost. If renewals fail, it stops one interval before the lease expires,
 // because the clocks of the machines can differ in speed.
-func (e *Engine) renewLease(ctx context.Context, lease *registry.Lease, acquired time.Time) error {
-	next := wait.Beat(e.cfg.Interval)
-	valid := e.leaseTTL - e.cfg.Interval
-	deadline := acquired.Add(valid)
-	for {
+func (e *Engine) renewLease(ctx context.Context, t term) error {
+	next := wait.Beat(t.interval)
+	valid := (leaseIntervals - 1) * t.interval
+	deadline := t.acquired.Add(valid)
+	for e.interval() == t.interval {
 		select {
 		case <-next:
-			next = wait.Beat(e.cfg.Interval)
+			next = wait.Beat(t.interval)
 		case <-ctx.Done():
 			return nil
 		}
 		start := time.Now()
 		renewCtx, cancel := context.WithDeadline(ctx, deadline)
-		err := lease.RenewWith(renewCtx, e.registration())
+		err := t.lease.RenewWith(renewCtx, e.registration())
 		cancel()
 		switch {
 		case err == nil:
@@ -270,4 +288,5 @@ func (e *Engine) renewLease(ctx context.Context, lease *registry.Lease, acquired
 			e.log.Warn("engine cannot renew the lease, retrying", "err", err)
 		}
 	}
+	return nil
 }

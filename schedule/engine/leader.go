@@ -79,7 +79,7 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 				l.engine.counters.registryFailed()
 				l.log.Warn("engine cannot read the registry, retrying", "err", err)
 			}
-			_ = wait.Sleep(ctx, l.engine.cfg.Interval)
+			_ = wait.Sleep(ctx, l.engine.interval())
 			continue
 		}
 		l.cache = cache
@@ -102,7 +102,7 @@ func (l *leader) follow(ctx context.Context) {
 	if err := l.sched.Reset(l.cluster()); err != nil {
 		l.engine.counters.registryFailed()
 		l.log.Error("registry has invalid content, retrying", "err", err)
-		_ = wait.Sleep(ctx, l.engine.cfg.Interval)
+		_ = wait.Sleep(ctx, l.engine.interval())
 		return
 	}
 	reload := time.NewTimer(reloadInterval)
@@ -110,7 +110,7 @@ func (l *leader) follow(ctx context.Context) {
 	for {
 		var retry, machineLost <-chan time.Time
 		if !l.schedule(ctx) {
-			retry = time.After(l.engine.cfg.Interval)
+			retry = time.After(l.engine.interval())
 		}
 		wait.Notify(l.upkeep.wake)
 		// A round of a large cluster reads all units, so let changes gather: 100 ms for 1,000 machines.
@@ -244,7 +244,7 @@ func (l *leader) updateMachines(c registry.Changes) {
 	l.missing.updateTTL(machines)
 	var missingUntil time.Time
 	if len(c.Expired) > 0 {
-		missingUntil = l.missing.deadline(len(c.Expired), len(machines), l.engine.cfg.Interval, l.engine.store.lastFailure())
+		missingUntil = l.missing.deadline(len(c.Expired), len(machines), l.engine.interval(), l.engine.store.lastFailure())
 	}
 	for _, id := range c.Machines {
 		m, registered := l.cache.Machine(id)

@@ -95,7 +95,7 @@ type unitOnMachine struct{ unit, machine string }
 func newRollouts(e *Engine, h *history) *rollouts {
 	return &rollouts{
 		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
-		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.cfg.Interval, log: e.log, wake: make(chan struct{}, 1),
+		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.interval(), log: e.log, wake: make(chan struct{}, 1),
 	}
 }
 

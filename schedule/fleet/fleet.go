@@ -80,6 +80,8 @@ type Config struct {
 	StateFile string
 	// TTL is the time without a heartbeat after which the units move away. Default: [agent.DefaultTTL].
 	TTL time.Duration
+	// Leases is that of [agent.Config].
+	Leases kv.Leaser
 	// Interval is the pace of the engine. Default: [engine.DefaultInterval].
 	Interval time.Duration
 	// Heal restarts failing services, and then moves them, see [agent.Config]. Default: off.
@@ -195,7 +197,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	f.agent, err = agent.New(agent.Config{
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
 		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
-		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.PrivateConnections,
+		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.PrivateConnections, Leases: cfg.Leases,
 	})
 	if err != nil {
 		return err
@@ -372,6 +374,15 @@ func (f *Fleet) Forwards(ctx context.Context) iter.Seq[[]quadlet.Forward] {
 
 // RunAlone is [agent.Agent.RunAlone].
 func (f *Fleet) RunAlone(ctx context.Context) { f.agent.RunAlone(ctx) }
+
+// Resume is [agent.Agent.Resume].
+func (f *Fleet) Resume(ctx context.Context) { f.agent.Resume(ctx) }
+
+// SetTimers replaces Config.TTL and Config.Interval. No unit restarts or moves for that.
+func (f *Fleet) SetTimers(ttl, interval time.Duration) {
+	f.agent.SetTTL(ttl)
+	f.engine.SetInterval(interval)
+}
 
 // WaitingAlone is [agent.Agent.WaitingAlone].
 func (f *Fleet) WaitingAlone() []registry.Notice { return f.agent.WaitingAlone() }

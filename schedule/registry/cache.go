@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/unitfile"
@@ -147,12 +149,16 @@ func (s nameSet) take() []string {
 func (r *Registry) Follow(ctx context.Context, scope Scope) (*Cache, error) {
 	c := r.openCache(scope)
 	next := make([]uint64, len(c.dirs))
+	reads, reading := errgroup.WithContext(ctx)
 	for i, d := range c.dirs {
-		var err error
-		if next[i], err = c.loadDirectory(ctx, d); err != nil {
-			c.release()
-			return nil, err
-		}
+		reads.Go(func() (err error) {
+			next[i], err = c.loadDirectory(reading, d)
+			return err
+		})
+	}
+	if err := reads.Wait(); err != nil {
+		c.release()
+		return nil, err
 	}
 	c.start.Do(func() {
 		ctx := context.WithoutCancel(ctx) // other caches may outlast this one

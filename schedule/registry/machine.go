@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -196,7 +197,6 @@ func checkMachine(m Machine) error {
 type Registration struct {
 	r           *Registry
 	id          string
-	ttl         time.Duration
 	incarnation string
 	presence    atomic.Pointer[presence] // stored under mu, when the machine's key hangs on it
 
@@ -220,14 +220,14 @@ func (r *Registry) Join(ctx context.Context, m Machine, incarnation string, ttl 
 	if err := checkMachine(m); err != nil {
 		return nil, &InvalidError{Err: err}
 	}
-	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), ttl: ttl, incarnation: incarnation, name: m.Facts[nameFact]}
+	reg := &Registration{r: r, id: m.ID, value: encodeMachine(m, incarnation, ttl), incarnation: incarnation, name: m.Facts[nameFact]}
 	var ev kv.Event
-	p, err := reg.renewLease(ctx, 0)
+	p, err := reg.renewLease(ctx, 0, ttl)
 	if err == nil {
-		ev, err = r.createFor(ctx, r.keys.machineObject(m.ID), reg.value, reg.lifetime(p.Lease))
+		ev, err = r.createFor(ctx, r.keys.machineObject(m.ID), reg.value, p.lifetime())
 	}
 	if errors.Is(err, kv.ErrKeyExists) {
-		ev, err = reg.replace(ctx, m, reg.lifetime(p.Lease))
+		ev, err = reg.replace(ctx, m, p.lifetime())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("machine %s: %w", m.ID, err)
@@ -265,10 +265,10 @@ func (reg *Registration) replace(ctx context.Context, m Machine, life lifetime) 
 func (reg *Registration) Heartbeat(ctx context.Context) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	last := reg.Lease()
-	p, err := reg.renewLease(ctx, last.ID)
-	if err == nil && (p.ID == 0 || p.Lease != last || reg.inDoubt) {
-		err = reg.keep(ctx, reg.lifetime(p.Lease))
+	last := reg.presence.Load()
+	p, err := reg.renewLease(ctx, last.ID, last.ttl)
+	if err == nil && (p.ID == 0 || p.Lease != last.Lease || reg.inDoubt) {
+		err = reg.keep(ctx, p.lifetime())
 		reg.inDoubt = err != nil
 	}
 	if err != nil {
@@ -316,22 +316,32 @@ func (reg *Registration) owns(value string) bool {
 }
 
 // Update publishes a new description of the machine. It writes nothing if the description is unchanged.
-// After an error, retry after the next Heartbeat.
+// An m.TTL other than 0 replaces the TTL, and with it the [Registration.Lease]. After an error, retry after the
+// next Heartbeat.
 func (reg *Registration) Update(ctx context.Context, m Machine) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	value := encodeMachine(m, reg.incarnation, reg.ttl)
-	if value == reg.value {
+	p := *reg.presence.Load()
+	ttl := cmp.Or(m.TTL, p.ttl)
+	value := encodeMachine(m, reg.incarnation, ttl)
+	if value == reg.value && ttl == p.ttl {
 		return nil
 	}
 	if err := checkMachine(m); err != nil {
 		return &InvalidError{Err: err}
 	}
-	ev, err := reg.r.swapFor(ctx, reg.r.keys.machineObject(reg.id), value, kv.Condition{PrevIndex: reg.index}, reg.lifetime(reg.Lease()))
+	if ttl != p.ttl {
+		var err error
+		if p, err = reg.replaceLease(ctx, ttl); err != nil {
+			return fmt.Errorf("machine %s: %w", reg.id, err)
+		}
+	}
+	ev, err := reg.r.swapFor(ctx, reg.r.keys.machineObject(reg.id), value, kv.Condition{PrevIndex: reg.index}, p.lifetime())
 	if reg.inDoubt = reg.inDoubt || err != nil; err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)
 	}
 	reg.value, reg.index, reg.name = value, ev.Node.ModifiedIndex, m.Facts[nameFact]
+	reg.presence.Store(&p)
 	reg.storeName(ctx)
 	return nil
 }
@@ -357,7 +367,7 @@ func (reg *Registration) refresh(ctx context.Context, key string, life lifetime)
 func (reg *Registration) Leave(ctx context.Context) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	reg.presence.Store(&presence{Lease: reg.Lease()}) // the engine no longer relies on it
+	reg.presence.Store(&presence{Lease: reg.Lease(), ttl: reg.presence.Load().ttl}) // the engine no longer relies on it
 	record, err := reg.r.deregister(ctx, reg.id, kv.Condition{PrevValue: reg.value}, EventMachineDown, "has shut down cleanly")
 	if err != nil {
 		return fmt.Errorf("machine %s: %w", reg.id, err)

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/unit"
@@ -71,10 +73,12 @@ func (c *Cache) Overview() Overview {
 // readPart reads some keys or directories into a cache that does not watch the store, and returns a part of it.
 func readPart[T any](ctx context.Context, r *Registry, part func(*Cache) T, keys ...string) (none T, err error) {
 	c := newCache(r, Scope{States: true})
+	reads, ctx := errgroup.WithContext(ctx)
 	for _, key := range keys {
-		if err := c.load(ctx, key); err != nil {
-			return none, err
-		}
+		reads.Go(func() error { return c.load(ctx, key) })
+	}
+	if err := reads.Wait(); err != nil {
+		return none, err
 	}
 	return part(c), nil
 }

@@ -16,15 +16,16 @@ type lifetime struct {
 	lease kv.LeaseID
 }
 
-// presence is the lease of a machine. It is zero if the store has no leases.
+// presence is the lease of a machine. Its Lease is zero if the store has no leases.
 type presence struct {
 	kv.Lease
-	until  time.Time // the lease does not expire earlier
-	lapsed time.Time // see Lapsed
+	ttl    time.Duration // of the registration, also without a lease
+	until  time.Time     // the lease does not expire earlier
+	lapsed time.Time     // see Lapsed
 }
 
 // Lease returns the lease on which the machine and the reports of this Registration hang. Its ID is 0 while
-// the store has no leases: each report then has the TTL of the machine. After a Heartbeat,
+// the store has no leases: each report then has the TTL of the machine. After a Heartbeat or an Update,
 //
 //   - if the ID has changed, write all reports again;
 //   - if Detached has changed, call Refresh for all reports;
@@ -42,47 +43,61 @@ func (p *presence) lastLapse() time.Time {
 	return p.lapsed
 }
 
-func (reg *Registration) lifetime(l kv.Lease) lifetime {
-	if l.ID == 0 {
-		return lifetime{ttl: reg.ttl}
+func (p *presence) lifetime() lifetime {
+	if p.ID == 0 {
+		return lifetime{ttl: p.ttl}
 	}
-	return lifetime{lease: l.ID}
+	return lifetime{lease: p.ID}
 }
 
+func (reg *Registration) lifetime() lifetime { return reg.presence.Load().lifetime() }
+
 // renewLease renews a lease, or gets a new one.
-func (reg *Registration) renewLease(ctx context.Context, id kv.LeaseID) (presence, error) {
+func (reg *Registration) renewLease(ctx context.Context, id kv.LeaseID, ttl time.Duration) (presence, error) {
 	store, ok := reg.r.store.(kv.Leaser)
-	if !ok || reg.ttl < kv.MinLeaseTTL {
-		return presence{}, nil
+	if !ok || ttl < kv.MinLeaseTTL {
+		return presence{ttl: ttl}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, reg.r.timeout)
 	defer cancel()
-	p, err := presence{until: time.Now().Add(reg.ttl)}, error(kv.ErrLeaseNotFound)
+	p, err := presence{ttl: ttl, until: time.Now().Add(ttl)}, error(kv.ErrLeaseNotFound)
 	if id != 0 {
 		p.Lease, err = store.KeepAlive(ctx, id)
 	}
 	if errors.Is(err, kv.ErrLeaseNotFound) {
-		p.Lease, err = store.Grant(ctx, reg.ttl)
+		p.Lease, err = store.Grant(ctx, ttl)
 	}
 	if errors.Is(err, errors.ErrUnsupported) {
-		return presence{}, nil
+		return presence{ttl: ttl}, nil
 	}
+	return p, err
+}
+
+// replaceLease gets a lease with another TTL. It first renews the present lease, so the reports have a whole TTL
+// to move to the new one.
+func (reg *Registration) replaceLease(ctx context.Context, ttl time.Duration) (presence, error) {
+	old := reg.presence.Load()
+	if _, err := reg.renewLease(ctx, old.ID, old.ttl); err != nil {
+		return presence{}, err
+	}
+	p, err := reg.renewLease(ctx, 0, ttl)
+	p.lapsed = old.lastLapse()
 	return p, err
 }
 
 // PublishState is [Registry.PublishState] for a state that ends with the registration.
 func (reg *Registration) PublishState(ctx context.Context, s UnitState) error {
-	return reg.r.publishState(ctx, s, reg.lifetime(reg.Lease()))
+	return reg.r.publishState(ctx, s, reg.lifetime())
 }
 
 // SetLaunched is [Registry.SetLaunched] for a report that ends with the registration.
 func (reg *Registration) SetLaunched(ctx context.Context, unit string) error {
-	return reg.r.setLaunched(ctx, unit, reg.id, reg.lifetime(reg.Lease()))
+	return reg.r.setLaunched(ctx, unit, reg.id, reg.lifetime())
 }
 
 // SetLeaving is [Registry.SetLeaving] for a report that ends with the registration.
 func (reg *Registration) SetLeaving(ctx context.Context, unit string) error {
-	return reg.r.setLeaving(ctx, unit, reg.id, reg.lifetime(reg.Lease()))
+	return reg.r.setLeaving(ctx, unit, reg.id, reg.lifetime())
 }
 
 // Refresh keeps a published state, and the report of SetLaunched if launched is set. It writes each of
@@ -90,7 +105,7 @@ func (reg *Registration) SetLeaving(ctx context.Context, unit string) error {
 func (reg *Registration) Refresh(ctx context.Context, s UnitState, launched bool) error {
 	keep := func(key, value string) error {
 		if reg.Lease().ID == 0 {
-			return reg.r.refresh(ctx, key, reg.ttl)
+			return reg.r.refresh(ctx, key, reg.lifetime().ttl)
 		}
 		ev, err := reg.r.read(ctx, key, false)
 		if err == nil && ev.Node.Value != value {
