@@ -70,7 +70,7 @@ func (c *config) userIDs() (ids []uint32, failed error) {
 func clientConfig() node.Config {
 	cfg := node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Socket: fleet.DefaultSocket, Progress: progress}
 	if c, err := loadConfig(configFile); err == nil {
-		cfg.ElectionTimeout = c.Store.ElectionTimeout
+		cfg.ElectionTimeout = c.node().ElectionTimeout
 	}
 	return cfg
 }
@@ -78,14 +78,20 @@ func clientConfig() node.Config {
 // node returns the configuration of the node, without the users of the gateway.
 func (c *config) node() node.Config {
 	cfg := node.Config{
-		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, ElectionTimeout: c.Store.ElectionTimeout, Gateway: &node.GatewayConfig{},
-		Metadata: c.Machine.Metadata, TTL: c.Machine.TTL, DeadAfter: c.Machine.DeadAfter, PortRange: c.Ports, CopyInterval: c.Machine.CopyInterval, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
+		Dir: stateDir, Members: c.Store.Members, ReplaceAfter: c.Store.ReplaceAfter, Gateway: &node.GatewayConfig{},
+		Metadata: c.Machine.Metadata, DeadAfter: c.Machine.DeadAfter, PortRange: c.Ports, CopyInterval: c.Machine.CopyInterval, DisableHealing: !c.Machine.Heal, Systemd: &systemd.Config{},
 		Socket: fleet.DefaultSocket, ListenAll: c.API.ListenAll, ListenLoopback: true, Services: true, PageReaders: c.Page.Readers, Progress: progress, Alert: node.AlertConfig(c.Alert),
 		PageCertificate: c.Page.Certificate, PageKey: cmp.Or(c.Page.Key, c.Page.Certificate),
 		Reboot: &node.RebootConfig{
 			Off: !c.Reboot.Enabled, Windows: c.Reboot.Windows, Group: c.Reboot.Group, HealthCommand: c.Reboot.HealthCommand,
 			HealthTimeout: c.Reboot.HealthTimeout, NeedRebootCommand: c.Reboot.NeedRebootCommand,
 		},
+	}
+	if c.Own.TTL {
+		cfg.TTL = c.Machine.TTL
+	}
+	if c.Own.ElectionTimeout {
+		cfg.ElectionTimeout = c.Store.ElectionTimeout
 	}
 	if c.Network.Enabled {
 		cfg.Network = &node.NetworkConfig{Range: c.Network.Range, Backend: c.Network.Backend}
@@ -116,6 +122,7 @@ func (cmd configCmd) Run() error {
 	for _, note := range c.notes {
 		fmt.Println("#", terminal.Cell(note))
 	}
+	fmt.Println("# Unless the file sets them, ttl, dead-after and election-timeout follow the cluster. See: strake timing")
 	text, err := yaml.Dump(c)
 	fmt.Printf("%s", text)
 	return err

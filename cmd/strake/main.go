@@ -45,6 +45,7 @@ type cli struct {
 	Login       loginCmd       `cmd:"" help:"Print a login link for the web page."`
 	Grant       grantCmd       `cmd:"" help:"Give a person or a program a role, without SSH."`
 	HTTPS       httpsCmd       `cmd:"" name:"https" help:"Serve the units with Host= by HTTPS, and order their certificates."`
+	Timing      timingCmd      `cmd:"" help:"Show or change how long the machines wait for each other."`
 	Leave       leaveCmd       `cmd:"" help:"Drain this machine and take it out of the cluster."`
 	Remove      removeCmd      `cmd:"" help:"Remove a lost machine and revoke its certificate."`
 	Recover     recoverCmd     `cmd:"" help:"Go on without a lost majority of the machines."`

@@ -27,7 +27,9 @@ func TestTheManualHasEachSettingWithItsDefault(t *testing.T) {
 		key, value := row[1], row[2]
 		documented[key] = true
 		text := strings.ReplaceAll(key, ".", ": {") + ": " + value + strings.Repeat("}", strings.Count(key, "."))
-		if got, err := parseConfig([]byte(text), fstest.MapFS{}); err != nil || !reflect.DeepEqual(got, want) {
+		got, err := parseConfig([]byte(text), fstest.MapFS{})
+		got.Own = want.Own // it tells only that the text names the key
+		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %+v and %v, want the defaults %+v", text, got, err, want)
 		}
 	}

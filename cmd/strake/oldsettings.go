@@ -107,6 +107,7 @@ func (c *config) set(name string, all variables) (err error) {
 		c.Machine.Metadata = fleetd.ParseMetadata(value)
 	case "FLEET_AGENT_TTL":
 		c.Machine.TTL, err = time.ParseDuration(value)
+		c.Own.TTL = true
 	case "FLEET_VERBOSITY":
 		c.Debug = value != "0"
 	default:

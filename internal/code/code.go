@@ -22,6 +22,7 @@ const (
 	AlertFailed        = "alert-failed"
 	PageCertificate    = "page-certificate"
 	RemovalUnconfirmed = "removal-unconfirmed"
+	TimingOverridden   = "timing-overridden"
 )
 
 // The store.
@@ -60,6 +61,7 @@ const (
 	TieBroken        = "tie-broken"
 	TieIgnored       = "tie-ignored"
 	LeaseFragile     = "lease-fragile"
+	LeaseTooShort    = "lease-too-short"
 )
 
 // Data.

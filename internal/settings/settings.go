@@ -81,6 +81,8 @@ type Settings struct {
 	Debug bool
 
 	Ports [2]uint16 `yaml:"-"` // parsed from Machine.PortRange
+	// Own is true for the timers that a text has named. The others follow the timing of the cluster.
+	Own struct{ TTL, ElectionTimeout bool } `yaml:"-"`
 }
 
 // Default returns the settings of a machine without the file.
@@ -88,6 +90,7 @@ func Default() (c Settings) {
 	if err := c.Read([]byte(Defaults)); err != nil {
 		panic(err)
 	}
+	c.Own.TTL, c.Own.ElectionTimeout = false, false
 	return c
 }
 
@@ -114,7 +117,16 @@ func (c *Settings) Read(text []byte) error {
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
+	c.noteOwnTimers(text)
 	return c.Check()
+}
+
+// noteOwnTimers updates Own from a valid text. A value that equals its default counts, too.
+func (c *Settings) noteOwnTimers(text []byte) {
+	var named Settings
+	_ = yaml.NewDecoder(bytes.NewReader(text)).Decode(&named) // fails only for an empty text
+	c.Own.TTL = c.Own.TTL || named.Machine.TTL != 0
+	c.Own.ElectionTimeout = c.Own.ElectionTimeout || named.Store.ElectionTimeout != 0
 }
 
 // Check returns an error for the first wrong value, and sets Ports.

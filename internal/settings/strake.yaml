@@ -5,9 +5,10 @@
 machine:
   ## Labels by which units select machines, such as {disk: ssd}.
   metadata: {}
-  ## Time without a heartbeat after which the units of this machine move to others.
+  ## Time without a heartbeat after which the units of this machine move to others. For a far or unsteady
+  ## network, use "strake timing". It changes ttl, dead-after and election-timeout where they are not set.
   ttl: 10s
-  # Shorter time for a machine that no other machine reaches. 0s means 3.5s, unless you have raised the ttl.
+  # Shorter time for a machine that no other machine reaches. 0s means 35 % of the timing, unless you have raised the ttl.
   dead-after: 0s
   ## Ports for units with Ports=dynamic:N.
   port-range: 20000-20999
@@ -21,8 +22,8 @@ store:
   members: 3
   ## Time after which this machine replaces a member that is down.
   replace-after: 5m
-  ## Time without a heartbeat of the leader before an election. Raise it on all machines if they or their
-  ## network are slow. The other timeouts between them grow with it; machine.ttl must be 8 times as long.
+  ## Time without a heartbeat of the leader before an election. The other timeouts between
+  ## the machines grow with it; machine.ttl must be 8 times as long.
   election-timeout: 1.25s
   ## Local users who may use the etcd API at 127.0.0.1:2379. Each of them controls the cluster.
   users: [root]

@@ -49,16 +49,17 @@ type Config struct {
 	Members int
 	// ReplaceAfter is how long a member must be down before this machine replaces it. Default: 5 min.
 	ReplaceAfter time.Duration
-	// ElectionTimeout is that of [cluster.Config], for slow machines or networks. TTL must be at least
-	// eight times as long, and defaults to that.
+	// ElectionTimeout is that of [cluster.Config]. TTL must be at least eight times as long. Like TTL and
+	// DeadAfter, it overrides the timing of the cluster on this machine. Prefer [Client.SetTiming].
 	ElectionTimeout time.Duration
 
 	// Metadata are labels by which units select machines. Default: none.
 	Metadata map[string]string
-	// TTL is the time without a heartbeat after which the units move away. Default: 10 s.
+	// TTL is the time without a heartbeat after which the units move away. Default: the timing of the cluster,
+	// and at least eight election timeouts.
 	TTL time.Duration
 	// DeadAfter ends the TTL early for a machine that no other machine reaches, not even its kernel. It must be
-	// at least 3.5 s. Default: 3.5 s, but with a TTL above its default, the TTL.
+	// at least 3.5 s. Default: 35 % of the timing, but the TTL if TTL or ElectionTimeout make that longer than 10 s.
 	DeadAfter time.Duration
 	// PortRange has the ports for units with Ports=dynamic:N. Default: 20000 to 20999.
 	PortRange [2]uint16
@@ -164,11 +165,8 @@ type GatewayConfig struct {
 
 func (c *Config) fill() error {
 	c.Ports = Ports{cmp.Or(c.Ports.Client, 2379), cmp.Or(c.Ports.Peer, 2380), cmp.Or(c.Ports.API, 49153)}
-	c.Members, c.TTL, c.PortRange = cmp.Or(c.Members, 3), cmp.Or(c.TTL, c.cluster().Scale(10*time.Second)), cmp.Or(c.PortRange, [2]uint16{20000, 20999})
-	if c.DeadAfter == 0 && c.TTL > 10*time.Second {
-		c.DeadAfter = c.TTL
-	}
-	c.DeadAfter = cmp.Or(c.DeadAfter, lookout.MinDeadAfter)
+	c.Members = cmp.Or(c.Members, 3)
+	c.PortRange = cmp.Or(c.PortRange, [2]uint16{20000, 20999})
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if n := c.Network; n != nil {
 		c.Network = &NetworkConfig{cmp.Or(n.Range, netcheck.DefaultRange), cmp.Or(n.Backend, "wireguard")}
@@ -189,18 +187,18 @@ func (c *Config) fill() error {
 }
 
 func (c *Config) check() (err error) {
-	switch {
+	switch own := c.timers(DefaultTiming); {
 	case c.Dir == "":
 		return errors.New("field Dir is missing")
 	case c.Systemd != nil && c.Runner != nil:
 		return errors.New("set only one of Systemd and Runner")
 	case c.Services && !c.ownsHost():
 		return errors.New("field Services needs the Systemd of the system")
-	case c.TTL < time.Second || c.ReplaceAfter < 0:
+	case own.TTL < time.Second || c.ReplaceAfter < 0:
 		return errors.New("TTL is less than 1s, or ReplaceAfter is negative")
-	case c.ElectionTimeout > cluster.DefaultElectionTimeout && c.TTL < 8*c.ElectionTimeout:
+	case c.ElectionTimeout > cluster.DefaultElectionTimeout && own.TTL < 8*c.ElectionTimeout:
 		return errors.New("TTL is less than eight times ElectionTimeout")
-	case c.DeadAfter < lookout.MinDeadAfter:
+	case own.DeadAfter < lookout.MinDeadAfter:
 		return fmt.Errorf("DeadAfter is less than %v", lookout.MinDeadAfter)
 	case c.PortRange[0] == 0 || c.PortRange[0] > c.PortRange[1]:
 		return fmt.Errorf("%v is no range of ports", c.PortRange)

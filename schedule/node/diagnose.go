@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
@@ -19,18 +20,67 @@ import (
 // maxClockOffset is far above the error of a measurement, which is the time limit of a report.
 const maxClockOffset = time.Minute
 
+// pendingMembers is the status of the store, which is read while the machines report. It is empty after an error.
+type pendingMembers struct {
+	known  chan struct{} // closed by set
+	status cluster.Status
+}
+
+func (p *pendingMembers) set(s cluster.Status) {
+	p.status = s
+	close(p.known)
+}
+
+func (p *pendingMembers) wait() cluster.Status {
+	<-p.known
+	return p.status
+}
+
+// examineAll examines all machines at once.
+func (c *Client) examineAll(ctx context.Context, members *pendingMembers) []MachineStatus {
+	found := map[trust.Machine]*MachineStatus{}
+	var asking sync.WaitGroup
+	ask := func(machines []trust.Machine) {
+		for _, m := range machines {
+			if found[m] == nil {
+				result := new(MachineStatus)
+				found[m] = result
+				asking.Go(func() { *result = c.examine(ctx, m, members) })
+			}
+		}
+	}
+	ask(c.id.Machines())
+	members.wait() // that read also refreshes the list of machines
+	machines := c.id.Machines()
+	ask(machines)
+	asking.Wait()
+	all := make([]MachineStatus, len(machines))
+	for i, m := range machines {
+		all[i] = *found[m]
+	}
+	return all
+}
+
 // examine asks a machine for its report, compares its clock with the local one, and tests its ports.
-func (c *Client) examine(ctx context.Context, machine trust.Machine, s cluster.Status) MachineStatus {
+func (c *Client) examine(ctx context.Context, machine trust.Machine, members *pendingMembers) MachineStatus {
+	var portErr error
+	var testing sync.WaitGroup
+	testing.Go(func() {
+		s := members.wait()
+		if member, _ := s.On(machine); len(s.Members) > 0 && (!member.Healthy || member.Learner) {
+			portErr = c.cluster.CheckPorts(ctx, machine)
+		}
+	})
 	m := MachineStatus{Machine: machine}
-	if m.Report, m.Err = c.report(ctx, machine); m.Time.IsZero() { // version 0.1.0 has neither
+	m.Report, m.Err = c.report(ctx, machine)
+	m.answered = time.Now()
+	testing.Wait()
+	if m.Time.IsZero() { // version 0.1.0 has neither
 		return m
 	}
-	m.clockOffset = time.Until(m.Time)
-	if m.isDamaged() { // its ports come and go with each attempt to start
-		return m
-	}
-	if member, _ := s.On(machine); len(s.Members) > 0 && (!member.Healthy || member.Learner) {
-		m.portErr = c.cluster.CheckPorts(ctx, machine)
+	m.clockOffset = m.Time.Sub(m.answered)
+	if !m.isDamaged() { // else its ports come and go with each attempt to start
+		m.portErr = portErr
 	}
 	return m
 }

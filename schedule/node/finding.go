@@ -45,6 +45,7 @@ func (s *Status) judge(now time.Time) {
 		causes,
 		s.machineProblems(),
 		s.upgradeWarnings(),
+		s.timingWarnings(),
 		s.Fleet.Findings(),
 		s.rebootWarnings(),
 		s.judgeOS(),

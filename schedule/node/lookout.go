@@ -30,9 +30,19 @@ const (
 // pulseTimeout ends a connection for pulses that has lost its peer.
 const pulseTimeout = 10 * time.Second
 
+// runLookout connects again after each change of the timing, because the connection carries the DeadAfter.
+func (n *Node) runLookout(ctx context.Context) error {
+	n.withEachTiming(ctx, func(ctx context.Context, t Timers) {
+		if t.DeadAfter < t.TTL {
+			n.newLookout().Run(ctx)
+		}
+	})
+	return nil
+}
+
 func (n *Node) newLookout() *lookout.Lookout {
 	return &lookout.Lookout{
-		Self: n.watched(n.id.Self()), DeadAfter: n.cfg.DeadAfter, Dial: new(sockets.Dialer).DialContext, Send: n.sendPulses, Logger: n.cfg.Logger,
+		Self: n.watched(n.id.Self()), DeadAfter: n.timers().DeadAfter, Dial: new(sockets.Dialer).DialContext, Send: n.sendPulses, Logger: n.cfg.Logger,
 		Machines: func() (all []lookout.Machine) {
 			for _, m := range n.id.Machines() {
 				all = append(all, n.watched(m))
@@ -54,12 +64,13 @@ func (n *Node) watched(m trust.Machine) lookout.Machine {
 
 // sendPulses tells the receiver the DeadAfter of this machine, because its TTL is its own setting, too.
 func (n *Node) sendPulses(ctx context.Context, to lookout.Machine, pulses io.ReadCloser) error {
-	dialer := sockets.Dialer{Timeout: 2 * time.Second, Control: func(_, _ string, c syscall.RawConn) (err error) {
+	t := n.timers()
+	dialer := sockets.Dialer{Timeout: t.scale(2 * time.Second), Control: func(_, _ string, c syscall.RawConn) (err error) {
 		return errors.Join(c.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int((n.cfg.DeadAfter + pulseTimeout).Milliseconds()))
+			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int((t.DeadAfter + pulseTimeout).Milliseconds()))
 		}), err)
 	}}
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+to.Addr+pulsePath+"?dead-after="+n.cfg.DeadAfter.String(), pulses)
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+to.Addr+pulsePath+"?dead-after="+t.DeadAfter.String(), pulses)
 	if err != nil {
 		return err
 	}

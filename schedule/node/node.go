@@ -20,6 +20,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/httpserver"
 	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/server"
 	"github.com/strakeproject/strake/overlay/dataplane"
 	"github.com/strakeproject/strake/schedule/agent/hostinfo"
@@ -112,9 +113,9 @@ func (n *Node) newRouter() *router.Router {
 	return router.New(router.Config{
 		Self: n.id.Self(), Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
 		Call: n.call, Withdraw: func(on bool) { n.units.Withdraw(on) }, Logger: n.cfg.Logger,
-		Timeout: func() time.Duration { return n.cfg.cluster().Scale(2 * time.Second) },
+		Timeout: func() time.Duration { return n.timers().scale(2 * time.Second) },
 
-		ConnectTimeout: func() time.Duration { return 500 * time.Millisecond },
+		ConnectTimeout: func() time.Duration { return n.timers().scale(500 * time.Millisecond) },
 		ReportOf:       n.trafficOf,
 	})
 }
@@ -158,10 +159,12 @@ func (n *Node) openUnits(ctx context.Context) error {
 		m.Capabilities = map[string]bool{alert.Capability: true}
 	}
 	collectFindings := func(metrics chan<- prometheus.Metric) { n.collectFindings(sockets.Background(ctx), metrics) }
+	timers := n.timers()
+	leases, _ := n.Store().(kv.Leaser) // it is one
 	cfg := fleet.Config{
-		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: n.cfg.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
-		Interval: min(max(n.cfg.TTL/10, 300*time.Millisecond), n.cfg.cluster().Scale(time.Second)), // the engine's TTL must be shorter than the machine's TTL
-		Heal:     !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
+		Registry: n.registry, Machine: m, Runner: n.cfg.Runner, TTL: timers.TTL, TLS: n.id.Client(), Logger: n.cfg.Logger,
+		Interval: timers.engineInterval(), Leases: leases,
+		Heal: !n.cfg.DisableHealing, MoveVolumes: true, ShareImages: true, StateFile: filepath.Join(n.cfg.Dir, assignmentFile),
 		DisableAgent: self.Witness, DisableEngine: self.Witness, Conditions: n.conditions, Findings: n.Client, Pool: n.poolConfig(),
 		BuildStore: n.Store(),
 		Outdated:   outdated.Source(n.findOutdated),

@@ -14,15 +14,15 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// whyOutdated returns why the store may have had old states of a machine at some moment after since, or "".
-// It gets the result of the request for the report.
-func whyOutdated(r Report, err error, since time.Time) string {
+// whyOutdated returns why the store may have had old states of a machine at some moment of a span, or "".
+// The span ends with the request for the report, whose result it gets.
+func whyOutdated(r Report, err error, span time.Duration) string {
 	switch {
 	case err != nil:
 		return outdated.Silent
 	case r.CurrentFor == nil && r.Failures[PartAgent] != "": // earlier versions report only this
 		return outdated.Behind
-	case r.CurrentFor != nil && *r.CurrentFor <= time.Since(since):
+	case r.CurrentFor != nil && *r.CurrentFor <= span:
 		return outdated.Behind
 	}
 	return ""
@@ -58,7 +58,7 @@ func (n *Node) askOutdated(ctx context.Context, m trust.Machine) string {
 	return outdated.Await(ctx, func() string {
 		asked := time.Now()
 		r, err := n.fetchReport(ctx, m, reportPath+"?"+briefQuery)
-		return whyOutdated(r, err, asked)
+		return whyOutdated(r, err, time.Since(asked))
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"context"
 	"net/netip"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -149,10 +150,8 @@ func (c *Config) parts() []part {
 		{name: "events of the store's data", on: true, run: (*Node).recordDamage},
 		{name: "events of reboots", on: c.Reboot != nil, run: (*Node).recordHalts, start: withStore},
 		{name: "usage", on: true, run: func(n *Node, ctx context.Context) error { n.usage.Run(ctx, n.units); return nil }},
-		{
-			name: "lookout", on: hasUnits && c.DeadAfter < c.TTL, start: withAgent,
-			run: func(n *Node, ctx context.Context) error { n.newLookout().Run(ctx); return nil },
-		},
+		{name: "timing", on: true, run: (*Node).followTiming},
+		{name: "lookout", on: hasUnits, run: (*Node).runLookout, start: withAgent},
 		{name: partJoin, on: true, run: (*Node).completeEntry, start: withAgent},
 		{name: partRemovals, on: true, run: (*Node).followRemovals, start: withStore},
 		{name: partStore, inTrial: true, advice: "Check that it reaches all other machines on TCP ports 2379 and 2380, and check its disk."},
@@ -171,6 +170,8 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 		}
 	}
 	start(atOnce)
+	stopResuming := n.startResuming(ctx)
+	defer stopResuming()
 	if n.awaitStore(ctx) != nil {
 		return
 	}
@@ -179,6 +180,7 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 	}
 	start(withStore)
 	n.awaitSubnet(ctx)
+	stopResuming()
 	tasks.Go(func() error { return n.units.Run(ctx) })
 	select {
 	case <-ctx.Done():
@@ -186,6 +188,15 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 		n.setFailure(PartAgent, "")
 		start(withAgent)
 	}
+}
+
+// startResuming renews the leases of the last process while the agent cannot run yet. The result ends that, and
+// can be called again.
+func (n *Node) startResuming(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { n.units.Resume(ctx) })
+	return func() { cancel(); running.Wait() }
 }
 
 // runPart runs a part until it is done or ctx ends. A part that keeps running clears its own failure.

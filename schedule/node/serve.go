@@ -128,6 +128,7 @@ func (n *Node) ownReport() Report {
 		r.CurrentFor = new(time.Since(last))
 	}
 	r.MTU = n.probe.MTU()
+	r.Timers = n.timers()
 	r.NoUpdateSource = n.cfg.Reboot.lacksSource()
 	if m := n.cluster.Member(); m != nil {
 		r.Applied, r.V3 = m.Status().Applied, new(m.V3().Status())

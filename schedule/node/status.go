@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -34,6 +36,8 @@ type Status struct {
 	Problems, Warnings []Problem
 	// Machines are in the order of joining.
 	Machines []MachineStatus
+	// Timing is the last known timing of the cluster, see [Client.SetTiming].
+	Timing time.Duration
 	// StoreErr is set if the store does not answer. The fields below are then empty.
 	StoreErr error
 	Store    cluster.Status
@@ -61,6 +65,7 @@ type MachineStatus struct {
 	Report
 	Err error
 
+	answered    time.Time     // by the local clock
 	clockOffset time.Duration // from the local clock
 	portErr     error
 	outdated    string // why Status.Fleet may have its states from before a restart or an outage
@@ -99,6 +104,8 @@ type Report struct {
 	Removed bool `json:",omitempty"`
 	// CurrentFor is the time since [fleet.Fleet.LastOutdated]. It is nil on a witness, and in earlier versions.
 	CurrentFor *time.Duration `json:",omitempty"`
+	// Timers is zero in earlier versions.
+	Timers Timers `json:",omitzero"`
 
 	// Config.Program sets the other fields.
 	Version    string
@@ -110,10 +117,10 @@ type Report struct {
 // catchUpTime is the time for which Status waits until the store has the current states of all machines.
 const catchUpTime = 5 * time.Second
 
-// Status asks the store and all machines, for at most 20 seconds. A store or a machine that does not
-// answer is a problem in the result. The only error is the end of ctx.
+// Status asks the store and all machines, for at most 20 seconds, or longer with a raised timing. A store or a machine
+// that does not answer is a problem in the result. The only error is the end of ctx.
 func (c *Client) Status(ctx context.Context) (s Status, err error) {
-	reading, cancel := context.WithTimeout(ctx, 15*time.Second)
+	reading, cancel := context.WithTimeout(ctx, c.timers().scale(15*time.Second))
 	defer cancel()
 	waiting, stop := context.WithTimeout(ctx, c.catchUpTime)
 	defer stop()
@@ -128,56 +135,64 @@ func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	return s, ctx.Err()
 }
 
-// readStatus reads the store until reading ends, and then asks the machines.
+// readStatus reads the store until reading ends, and asks the machines meanwhile. On a far network its time is
+// that of its round trips, so it asks the quorum once, and does all that it can in parallel.
 func (c *Client) readStatus(ctx, reading context.Context) (s Status) {
-	var err error
 	begin := time.Now()
-	if err = c.cluster.CheckQuorum(reading); err == nil {
-		s.Store, err = c.cluster.Status(reading)
-	}
+	reading, err := c.cluster.ReadBarrier(reading)
+	members := &pendingMembers{known: make(chan struct{})}
+	var machines []MachineStatus
+	var asking sync.WaitGroup
+	asking.Go(func() { machines = c.examineAll(ctx, members) })
 	if err == nil {
-		s.Fleet, err = c.registry.Overview(reading)
+		s, err = c.readStore(reading, members)
+	} else {
+		members.set(cluster.Status{})
 	}
-	if err == nil {
-		err = c.readServices(reading, &s)
-	}
-	if err == nil {
-		s.Level, err = c.cluster.Level(reading)
-	}
-	if err == nil {
-		s.reboots, err = rebootGroups(reading, c.Store())
-	}
-	if err == nil {
-		s.OS, err = c.readOS(reading)
-	}
-	if err == nil {
-		s.Halt, err = reboot.Halted(reading, c.Store())
-	}
+	asking.Wait()
 	if err != nil {
 		s = Status{StoreErr: err}
 	}
+	s.Machines = machines
+	s.Timing = c.Timing()
 	s.self = c.id.Self()
 	s.localAddr = c.cfg.localAddr()
 	s.addressGone = lacksAddress(s.localAddr)
-	var asking sync.WaitGroup
-	machines := c.id.Machines()
-	s.Machines = make([]MachineStatus, len(machines))
-	for i, m := range machines {
-		asking.Go(func() {
-			found := c.examine(ctx, m, s.Store)
-			if s.StoreErr == nil {
-				found.outdated = whyOutdated(found.Report, found.Err, begin)
-			}
-			s.Machines[i] = found
-		})
+	for i, m := range s.Machines {
+		if s.StoreErr == nil {
+			s.Machines[i].outdated = whyOutdated(m.Report, m.Err, m.answered.Sub(begin))
+		}
 	}
-	asking.Wait()
 	for i, m := range s.Machines {
 		s.Machines[i].State, s.Machines[i].Role = s.state(m), s.role(m)
 	}
 	s.Fleet = s.outdatedMachines().Judge(s.Fleet)
 	s.judge(time.Now())
 	return s
+}
+
+// readStore returns the fields of a Status that come from the store. It sets the members as soon as it has them.
+func (c *Client) readStore(ctx context.Context, members *pendingMembers) (s Status, err error) {
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.Go(func() (err error) {
+		s.Store, err = c.cluster.Status(ctx)
+		members.set(s.Store)
+		return err
+	})
+	reads.Go(func() (err error) { s.Level, err = c.cluster.Level(ctx); return err })
+	reads.Go(func() (err error) { s.reboots, err = rebootGroups(ctx, c.Store()); return err })
+	reads.Go(func() (err error) { s.OS, err = c.readOS(ctx); return err })
+	reads.Go(func() (err error) { s.Halt, err = reboot.Halted(ctx, c.Store()); return err })
+	var units Status
+	reads.Go(func() (err error) {
+		if units.Fleet, err = c.registry.Overview(ctx); err != nil {
+			return err
+		}
+		return c.readServices(ctx, &units)
+	})
+	err = reads.Wait()
+	s.Fleet, s.Services = units.Fleet, units.Services
+	return s, err
 }
 
 func (s Status) state(m MachineStatus) string {
