@@ -82,8 +82,8 @@ linters:
         deploy:
           list-mode: lax
           files: ["${base-path}/schedule/{deploy,fleet}/**", "!$test"]
-          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
-          deny: [{pkg: github.com/strakeproject/strake, desc: deploy and fleet import only the folders schedule and unit}]
+          allow: [github.com/strakeproject/strake/schedule, github.com/strakeproject/strake/kv$, github.com/strakeproject/strake/unit, github.com/strakeproject/strake/internal]
+          deny: [{pkg: github.com/strakeproject/strake, desc: deploy and fleet import only the folders schedule and unit, and the package kv}]
         node:
           list-mode: lax
           files: ["${base-path}/schedule/**", "!${base-path}/schedule/node/**"]

@@ -203,7 +203,7 @@ func TestTheDailyCheckFindsDamageThatNoClientReads(t *testing.T) {
 		}
 		path, _ := largestFile(t, filepath.Join(c.dir, "m0"), "state/*.blob") // the history
 		flipBit(t, path, 10)
-		c.awaitCorrupt(0, 24*time.Hour)
+		_ = c.awaitCorrupt(0, 24*time.Hour) // it checks the reason
 	})
 }
 
@@ -230,7 +230,7 @@ func TestOnlyAMajorityCondemnsAMemberWithOtherContent(t *testing.T) {
 				}
 
 				c.start(2)
-				c.awaitCorrupt(1, 5*time.Second)
+				_ = c.awaitCorrupt(1, 5*time.Second) // it checks the reason
 				c.awaitOneHash()
 				if c.members[0].Integrity().Disputed {
 					t.Error("the dispute has outlasted the majority")
