@@ -110,6 +110,9 @@ func (r *Runner) AdoptVolumes(ctx context.Context, next unit.Unit) (names []stri
 		return nil, err
 	}
 	anonymous, err := q.anonymousVolumes(ctx, p.VolumeSources())
+	for tries := 1; errors.Is(err, errNoInspection) && tries < maxInspections && wait.Sleep(ctx, time.Second) == nil; tries++ {
+		anonymous, err = q.anonymousVolumes(ctx, p.VolumeSources())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -162,6 +165,11 @@ func (r *Runner) noteAdopted(ctx context.Context, name string, adopted map[strin
 	return r.load(ctx, q.source)
 }
 
+// errNoInspection may mean that a container was just being removed. A later list then lacks it.
+var errNoInspection = errors.New("cannot be inspected")
+
+const maxInspections = 10
+
 // anonymousVolumes returns their names by target, except those that belong to the named other containers.
 func (q *quadlet) anonymousVolumes(ctx context.Context, others []string) (map[string]string, error) {
 	all, err := listContainers(ctx)
@@ -177,7 +185,7 @@ func (q *quadlet) anonymousVolumes(ctx context.Context, others []string) (map[st
 		}
 		settings := inspect(ctx, c.ID)
 		if settings == nil {
-			return nil, fmt.Errorf("the container %s cannot be inspected", c.Names[0])
+			return nil, fmt.Errorf("the container %s %w", c.Names[0], errNoInspection)
 		}
 		if isOwn {
 			maps.Copy(volumes, settings.anonymousVolumes())
