@@ -155,6 +155,11 @@ func (r *Runner) install(name string, q *quadlet, b unpacked) error {
 	if err := r.changeData(b, dataDir.update); err != nil {
 		return err
 	}
+	if slices.ContainsFunc(b.Parts, func(p podman.Part) bool { return podman.HasOverlay(b.Attachments(p)) }) {
+		if err := r.saveOverlayFile(); err != nil {
+			return fmt.Errorf("network with Driver=overlay: %w", err)
+		}
+	}
 	if filepath.Ext(name) == ".kube" { // Podman resolves the paths in the YAML when the service starts
 		if err := r.linkFolders(dir, b.folders); err != nil {
 			return err

@@ -56,9 +56,6 @@ func (r *Runner) joinOverlay(b podman.Bundle) (parts []podman.Part, hasNames boo
 		if err := o.Define(podman.OverlayNetwork); err != nil {
 			return nil, false, fmt.Errorf("network with Driver=overlay: %w", err)
 		}
-		if err := r.saveOverlayFile(); err != nil {
-			return nil, false, fmt.Errorf("network with Driver=overlay: %w", err)
-		}
 	}
 	if o == nil {
 		return b.Parts, false, nil

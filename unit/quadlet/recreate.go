@@ -69,7 +69,7 @@ const overlayFile = "/etc/containers/networks/" + podman.OverlayNetwork + ".json
 
 func (r *Runner) savedOverlayFile() string { return filepath.Join(r.cfg.Dir, ".overlay-network") }
 
-// saveOverlayFile keeps a copy outside of Podman's reach.
+// saveOverlayFile keeps a copy outside of Podman's reach. The copy goes with the last unit.
 func (r *Runner) saveOverlayFile() error {
 	file, err := os.Open(overlayFile)
 	if err != nil {

@@ -276,6 +276,12 @@ func (r *Runner) leaveNetworks(ctx context.Context, q *quadlet) {
 	if _, run := r.privateOf(q); len(q.Addresses) > 0 || run.addr.IsValid() {
 		r.sweepNetworks(ctx)
 	}
+	r.mu.Lock()
+	hasUnits := len(r.units) > 0
+	r.mu.Unlock()
+	if !hasUnits {
+		_ = os.Remove(r.savedOverlayFile()) // a copy that remains has no effect
+	}
 }
 
 // removeRules deletes the table of a network without services.
