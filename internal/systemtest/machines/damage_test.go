@@ -41,6 +41,10 @@ func TestStrakeOutlivesBadDisksUnderTheStore(t *testing.T) {
 	}
 	awaitOutput(t, m, "strake status | grep -c 'the data of the store on m. is bad'", "3")
 	t.Log(run(t, m, "strake recover --yes"))
+	awaitOutput(t, m, "strake status | grep -c 'Code: store-salvaged'", "1")
+	for _, salvaged := range s.machines {
+		run(t, salvaged, "rm -rf /var/lib/strake/store.before-recovery")
+	}
 	s.awaitHealthy(m, threeMembers)
 	if after := run(t, s.machines[1], runs); after != before {
 		t.Errorf("the unit has restarted: got run %s, want %s", after, before)
