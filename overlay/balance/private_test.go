@@ -50,7 +50,7 @@ func TestOnlyTheClusterReachesAPrivateAddress(t *testing.T) {
 	own := nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{79: 79, 80: 80, 8080: 80}}}}
 	a.applyPrivate(own)
 	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
-	for _, client := range []*machine{a, b, neighbor, other, far} {
+	for _, client := range []*machine{a, b, server, neighbor, other, far} {
 		client.expect(privateAt(80), sees("web", "10.88.0.1"))
 		client.expect(privateAt(8080), sees("web", "10.88.0.1"))
 		client.expectRefusal(privateAt(81))

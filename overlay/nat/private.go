@@ -64,6 +64,7 @@ var ipv4 = familyOf(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 
 // ApplyPrivate makes the table "ip flannel_private" and the local routes match p. It writes nothing if they already
 // match, so call it regularly to repair them. Open connections continue. The zero Private removes all.
+// It sets hairpin mode on the bridges of the containers.
 func ApplyPrivate(p Private) error {
 	if len(p.Loopback) > 0 && !p.Tunnel.Is4() {
 		return errors.New("ports of the loopback address need the IPv4 address of the tunnel")
@@ -201,12 +202,17 @@ func (p Private) acceptRules() []*nftables.Rule {
 // queueTable adds the content of the table to a transaction, unless the present chain prerouting has the same checksum.
 // The chains stay, so each packet sees either the old or the new rules.
 func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarded []netip.Addr) error {
-	inner, err := innerDevices()
+	links, err := kernel.Dump(netlink.LinkList)
+	if err != nil {
+		return fmt.Errorf("list interfaces: %w", err)
+	}
+	inner, err := innerDevices(links)
 	if err != nil {
 		return err
 	}
+	ports := p.bridgePorts(links)
 	toPorts := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: "ports"}}
-	sum := sha256.Sum256(fmt.Append(nil, p.Forwards, p.Loopback, guarded, inner))
+	sum := sha256.Sum256(fmt.Append(nil, p.Forwards, p.Loopback, guarded, inner, ports))
 	entries := []*nftables.Rule{
 		kernel.NewRule("who may connect", []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: "strangers"}}),
 		kernel.NewRule(fmt.Sprintf("checksum %.8x", sum), toPorts),
@@ -215,6 +221,10 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 		if actual, err := conn.GetRules(present.Table, present); err == nil && kernel.SameRules(actual, entries) {
 			return nil
 		}
+	}
+	// With br_netfilter, a packet of a container to its own private address must leave through the port of its arrival.
+	for _, index := range ports {
+		_ = netlink.LinkSetHairpin(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: index}}, true) // its container may have ended
 	}
 
 	table := conn.AddTable(&nftables.Table{Name: privateTable, Family: ipv4.id})
@@ -254,13 +264,29 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 	return err
 }
 
+// bridgePorts returns the indexes of the veth ports of the bridges that have a container of p.
+func (p Private) bridgePorts(links []netlink.Link) (ports []int) {
+	if len(p.Forwards) == 0 {
+		return nil
+	}
+	addrs, _ := kernel.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_V4) }) // the next call tries again
+	isUsed := map[int]bool{}
+	for _, a := range addrs {
+		if slices.ContainsFunc(p.Forwards, func(f Forward) bool { return a.Contains(f.To.AsSlice()) }) {
+			isUsed[a.LinkIndex] = true
+		}
+	}
+	for _, link := range links {
+		if link.Type() == "veth" && isUsed[link.Attrs().MasterIndex] {
+			ports = append(ports, link.Attrs().Index)
+		}
+	}
+	return ports
+}
+
 // innerDevices returns patterns for the tunnel and the bridges of containers. Podman's are known before they exist.
 // A bridge with another name counts if it has only veth ports, and no default route.
-func innerDevices() ([]string, error) {
-	links, err := kernel.Dump(netlink.LinkList)
-	if err != nil {
-		return nil, fmt.Errorf("list interfaces: %w", err)
-	}
+func innerDevices(links []netlink.Link) ([]string, error) {
 	defaults, err := kernel.Dump(func() ([]netlink.Route, error) {
 		return netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{}, netlink.RT_FILTER_DST)
 	})

@@ -63,8 +63,8 @@ func TestOnlyTheClusterReachesPrivatePortsOnRentedServers(t *testing.T) {
 	t.Parallel()
 	r := bootRented(t, calm+"api: {listen-all: false}\n", []netlab.Access{netlab.Public, netlab.Public, netlab.Public})
 	m1, m2, m3 := r.unpack("private.txtar"), r.machines[1], r.machines[2]
-	run(t, m2, "ufw logging off && ufw --force enable && ufw allow 80,443/tcp\n"+firewallCommands(t, "ufw allow 2379"))
-	run(t, m3, "firewall-offline-cmd --add-service=http --add-service=https && systemctl enable --now firewalld\n"+firewallCommands(t, "firewall-cmd"))
+	run(t, m2, "ufw logging off && ufw --force enable\n"+firewallCommands(t, "ufw allow 2379"))
+	run(t, m3, "systemctl enable --now firewalld\n"+firewallCommands(t, "firewall-cmd"))
 	run(t, m2, "systemctl enable ufw")
 	r.form()
 	transcript(t, m1, `
