@@ -31,19 +31,10 @@ var (
 
 // hosts reads Host=.
 func (r *optionReader) hosts(o *Options) {
-	values := r.newFields("Host")
 	var sites []Route
-	for _, v := range values {
-		if route, err := parseSite(v.text); err == nil {
-			sites = append(sites, route)
-		}
-	}
-	for _, v := range values {
-		route, err := parseHost(v.text, sites)
+	var redirects []value
+	add := func(v value, route Route, err error) {
 		route.Line = v.line
-		if errors.Is(err, errNoDestination) && r.name.IsTemplate() {
-			continue // the destination may have a specifier; each instance is checked
-		}
 		if err == nil {
 			err = r.addRoute(o, route)
 		}
@@ -51,17 +42,33 @@ func (r *optionReader) hosts(o *Options) {
 			r.fail(v, "%q %v", v.text, err)
 		}
 	}
+	for _, v := range r.newFields("Host") {
+		if strings.Contains(v.text, redirectArrow) {
+			redirects = append(redirects, v)
+			continue
+		}
+		route, err := parseSite(v.text)
+		sites = append(sites, route)
+		add(v, route, err)
+	}
+	if r.err != nil { // a redirect would repeat the error of its destination
+		return
+	}
+	for _, v := range redirects {
+		route, err := parseRedirect(v.text, sites)
+		if errors.Is(err, errNoDestination) && r.name.IsTemplate() {
+			continue // the destination may have a specifier; each instance is checked
+		}
+		add(v, route, err)
+	}
 }
 
 var errNoDestination = errors.New("must redirect to a name that this unit serves, as in Host=example.com www.example.com->example.com")
 
-// parseHost parses a site, or the redirect "NAME->NAME" to one of the sites. A redirect gets the target of its
-// destination, so it needs no port of its own.
-func parseHost(text string, sites []Route) (Route, error) {
-	from, to, isRedirect := strings.Cut(text, redirectArrow)
-	if !isRedirect {
-		return parseSite(text)
-	}
+// parseRedirect parses "NAME->NAME", which must end at one of the sites. The route gets the target of that site,
+// so it needs no port of its own.
+func parseRedirect(text string, sites []Route) (Route, error) {
+	from, to, _ := strings.Cut(text, redirectArrow)
 	source, errSource := parseHostName(from)
 	destination, errDestination := parseHostName(to)
 	switch {

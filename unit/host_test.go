@@ -17,7 +17,7 @@ func TestHostTakesAWildcardAPathAndARedirect(t *testing.T) {
 		"shop.test/":                                "https://shop.test>8080",
 		"shop.test shop.test/API/v1.0/:81":          "https://shop.test>8080 https://shop.test/API/v1.0>81",
 		"*.shop.test/.well-known/matrix":            "https://*.shop.test/.well-known/matrix>8080",
-		"WWW.shop.test->Shop.test shop.test:81":     "https://www.shop.test>81shop.test https://shop.test>81",
+		"WWW.shop.test->Shop.test shop.test:81":     "https://shop.test>81 https://www.shop.test>81shop.test",
 		"shop.test/a\nHost=*.shop.test->shop.test.": "https://shop.test/a>8080 https://*.shop.test>8080shop.test",
 	} {
 		o, _, err := serviceOptions(t, "a.service", hostOption+text)
@@ -37,6 +37,18 @@ func TestRedirectOfATemplateMayEndAtANameOfTheInstance(t *testing.T) {
 		if _, _, err := serviceOptions(t, name, text); (err == nil) != isValid {
 			t.Errorf("%s: got %v, want it valid: %v", name, err, isValid)
 		}
+	}
+}
+
+func TestRedirectSharesThePrivatePortOfItsDestination(t *testing.T) {
+	const container = "[Container]\nImage=web\n[X-Fleet]\nHost=www.a.test->a.test a.test/api"
+	o, _, err := serviceOptions(t, "a.container", container+":80")
+	if err != nil || !o.Routes[1].Private || o.Routes[1].Target != 80 {
+		t.Errorf("got %+v, %v, want two routes to the private port 80", o.Routes, err)
+	}
+	_, _, err = serviceOptions(t, "a.container", container)
+	if want := "write a.test/api:80"; !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("without a port: got %v, want %s", err, want)
 	}
 }
 

@@ -175,7 +175,7 @@ func (r *optionReader) findInContainer(o *Options, route *Route) error {
 	case route.Host == "":
 		route.Target = route.Port
 	default:
-		return fmt.Errorf("needs the port on which the container listens: write %s:80 for port 80", route.Host)
+		return fmt.Errorf("needs the port on which the container listens: write %s:80 for port 80", route.Host+route.Path)
 	}
 	isOnMachine := slices.Contains(o.Ports, Port{Number: route.Target})
 	if isOnMachine && !r.isOnLoopback(route.Target) {
