@@ -109,6 +109,9 @@ func (p packet) remedy(owner string, base *nftables.Chain) (name string, command
 		if p.isForwarded {
 			verb = "route allow"
 		}
+		if p.admitsAll() {
+			return owner, []string{"ufw " + verb + port(" %[2]d/%[1]s")}
+		}
 		return owner, []string{"ufw " + verb + " from " + from + port(" proto %s to any port %d")}
 	case "firewalld": // without --reload, which would remove Podman's rules
 		option := "--zone=trusted --add-source=" + from
@@ -131,5 +134,12 @@ func (p packet) remedy(owner string, base *nftables.Chain) (name string, command
 	if base.Table.Family == nftables.TableFamilyINet {
 		chain = "inet " + table + " " + base.Name
 	}
-	return "nftables chain " + chain, []string{"nft insert rule " + chain + " ip saddr " + from + port(" %s dport %d") + " accept # also in nftables.conf"}
+	source := " ip saddr " + from
+	if p.admitsAll() {
+		source = ""
+	}
+	return "nftables chain " + chain, []string{"nft insert rule " + chain + source + port(" %s dport %d") + " accept # also in nftables.conf"}
 }
+
+// admitsAll reports whether the commands should open the port for IPv6, too.
+func (p packet) admitsAll() bool { return p.AnySource && p.Port != 0 && !p.Allow.IsValid() }
