@@ -25,9 +25,11 @@ type httpsCmd struct {
 
 func (cmd httpsCmd) Run(ctx context.Context, c *node.Client) error {
 	h := node.HTTPSConfig{Addrs: cmd.Addresses, Email: cmd.ACME, Directory: cmd.Directory, Behind: cmd.Behind}
+	hasAddress := len(h.Addrs) > 0
+	hasPlace := hasAddress || cmd.AllMachines
 	hasSettings := cmd.ACME+cmd.Directory+cmd.Roots != "" || cmd.Behind != nil
-	switch hasAddress := len(h.Addrs) > 0; {
-	case cmd.Off && (hasAddress || cmd.AllMachines || hasSettings):
+	switch {
+	case cmd.Off && hasPlace, cmd.Off && hasSettings:
 		return errors.New("--off takes no other argument")
 	case cmd.Off:
 		return c.DisableHTTPS(ctx)

@@ -30,7 +30,8 @@ func (p *Proxy) SetReady(ctx context.Context, d time.Duration) error {
 	if d > 0 {
 		until = time.Now().Add(d).Unix() + 1
 	}
-	file, value := filepath.Join(p.cfg.Dir, readyFile), strconv.FormatInt(until, 10)
+	file := filepath.Join(p.cfg.Dir, readyFile)
+	value := strconv.FormatInt(until, 10)
 	err := p.master.locked(ctx, func() error {
 		if err := p.writeReady(until); err != nil {
 			return err

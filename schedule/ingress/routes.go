@@ -108,7 +108,7 @@ func (s Site) check() error {
 	}
 	segments := strings.Split(s.Path, "/")
 	isBad := func(segment string) bool {
-		return segment == "" || segment == "." || segment == ".." || !consistsOf(segment, alphanumeric+"._-")
+		return slices.Contains([]string{"", ".", ".."}, segment) || !consistsOf(segment, alphanumeric+"._-")
 	}
 	if segments[0] != "" || len(s.Path) > 255 || slices.ContainsFunc(segments[1:], isBad) {
 		return fmt.Errorf("%q is not a path such as /api/v1", s.Path)

@@ -120,8 +120,7 @@ func (c *Client) awaitProxies(ctx context.Context, settings router.Settings) err
 			return err
 		}
 		for _, m := range s.Machines {
-			hasProxy := m.Traffic != nil && !m.Witness
-			if hasProxy && m.Traffic.Settings != settings.Hash() {
+			if m.Traffic != nil && m.Traffic.Settings != settings.Hash() {
 				return fmt.Errorf("HAProxy on %s lacks the new settings: %s", m.Name, cmp.Or(m.Traffic.Proxy, "timeout"))
 			}
 		}

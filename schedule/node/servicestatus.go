@@ -217,17 +217,20 @@ const expiryWarning = 14 * 24 * time.Hour
 
 func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	h, c := s.https(), service.Certificate
-	about, setOwn := "the certificate of "+service.Host, "To set one, run: fleetctl secret set "+cmp.Or(c.Secret, ingress.SecretName(service.Host))+" <key-and-chain.pem"
+	about := "the certificate of " + service.Host
+	setOwn := "To set one, run: fleetctl secret set " + cmp.Or(c.Secret, ingress.SecretName(service.Host)) + " <key-and-chain.pem"
+	isMissing := c.Expires.IsZero() && c.Problem == ""
+	isOrdered := !c.Own || c.Problem != "" // an expired certificate of another name does not hold an order back
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
 	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return router.IsProxy(u.Unit) }):
 		service.fail(code.HTTPSOff, service.String()+" is not served: "+IngressUnit+" is stopped", "Run: fleetctl start "+IngressUnit)
 	case h == nil:
 		service.fail(code.HTTPSOff, service.String()+" is not served: HTTPS is off", "Install the package haproxy on all machines, and run: strake https ADDRESS --acme EMAIL")
-	case c.Expires.IsZero() && c.Problem == "" && strings.HasPrefix(service.Host, "*"):
+	case isMissing && strings.HasPrefix(service.Host, "*"):
 		service.failName(code.CertificateMissing, service.Host+" has no certificate, and clients get a self-signed one",
 			"A wildcard needs a DNS-01 challenge, which a program such as lego answers.\n  "+setOwn)
-	case c.Failure != "" && h.Email != "" && (!c.Own || c.Problem != ""):
+	case c.Failure != "" && h.Email != "" && isOrdered:
 		what := fmt.Sprintf("the order of %s has failed: %s", about, strings.ReplaceAll(c.Failure, "\n", " "))
 		advice := fmt.Sprintf("The CA must reach the name at port 80. The next try is at %s.", c.NextTry.Local().Format(time.DateTime))
 		switch ends := "; the old one ends " + c.Expires.Local().Format(time.DateTime); {

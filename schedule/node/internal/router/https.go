@@ -52,7 +52,7 @@ type httpsState struct {
 	needsSecret    bool           // the file has no settings
 	mayIssue       bool           // this machine orders the certificates
 	sites          []ingress.Site // without certificates
-	hasRealPorts   bool
+	realPorts      []uint16
 	privateAddress netip.Addr // see ingress.Routes
 }
 
@@ -81,12 +81,14 @@ func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
 	isFirst := first >= 0 && t.Machines[first].ID == h.cfg.Self.ID
 	isDrill := cache.Repository().History.Drill // the names lead to the old cluster
 	state := &httpsState{
-		inFile:       *inFile,
-		needsSecret:  !hasOldFile(u),
-		mayIssue:     isFirst && !isDrill,
-		hasRealPorts: t.RealPorts != nil,
+		inFile:      *inFile,
+		needsSecret: !hasOldFile(u),
+		mayIssue:    isFirst && !isDrill,
 	}
-	if state.hasRealPorts && !hasOldFile(u) {
+	for _, p := range t.RealPorts {
+		state.realPorts = append(state.realPorts, p.Port)
+	}
+	if usesAllMachines(u) && !hasOldFile(u) {
 		state.privateAddress = h.serviceAddr(cache)
 	}
 	for _, s := range t.Services {
@@ -169,8 +171,10 @@ func (h *https) routes(state *httpsState, loaded *proxySecrets, settings *Settin
 		Behind:         settings.Behind,
 		ConnectTimeout: h.cfg.ConnectTimeout(),
 	}
-	if state.hasRealPorts {
+	if slices.Contains(state.realPorts, httpPort) {
 		routes.PublicHTTPPort = httpPort
+	}
+	if slices.Contains(state.realPorts, httpsPort) {
 		routes.PublicHTTPSPort = httpsPort
 	}
 	return routes

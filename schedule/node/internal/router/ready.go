@@ -12,8 +12,6 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 // readiness is the answer of ingress.ReadyPath.
@@ -41,8 +39,7 @@ func (r *Router) keepReadiness(ctx context.Context, wake <-chan struct{}) {
 	var told readiness
 	var toldAt time.Time
 	for reached := time.Now(); ; {
-		hasProxy := slices.ContainsFunc(r.current().Services, func(s registry.Service) bool { return s.Owner == unit.Name(ProxyUnit).Prefix() })
-		hasProxy = hasProxy && !r.cfg.Self.Witness
+		hasProxy := slices.ContainsFunc(r.current().Services, isOfProxy)
 		if r.cfg.StoreErr() == nil || !hasProxy {
 			reached = time.Now()
 		}
@@ -80,8 +77,8 @@ func (r *Router) readiness(ctx context.Context, isCutOff bool) readiness {
 	}
 	machines := r.current().Machines
 	answers, hasFit := r.askOthers(ctx, machines)
-	isInMinority := 2*(answers+1) <= len(machines)
-	if hasFit || isCutOff && isInMinority {
+	isInMinority := isCutOff && 2*(answers+1) <= len(machines)
+	if hasFit || isInMinority {
 		return notReady
 	}
 	return ready

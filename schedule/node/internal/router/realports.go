@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/overlay/firewall"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -32,12 +33,15 @@ const (
 
 // isProxyPort reports whether a service is a port of the proxies on all machines.
 func isProxyPort(s registry.Service) bool {
-	return s.Owner == unit.Name(ProxyUnit).Prefix() && s.Host == "" && !s.Addr.IsValid()
+	return isOfProxy(s) && s.Host == "" && !s.Addr.IsValid()
 }
 
-// realPorts returns the value for Table.RealPorts. proxy is ProxyUnit, or the zero Unit.
-func (r *Router) realPorts(ctx context.Context, proxy registry.Unit) (all []traffic.RealPort) {
-	if !usesAllMachines(proxy) || r.cfg.Self.Witness { // a witness has no proxy, and forwards the connections
+func isOfProxy(s registry.Service) bool { return s.Owner == unit.Name(ProxyUnit).Prefix() }
+
+// realPorts returns the value for t.RealPorts. proxy is ProxyUnit, or the zero Unit. The table lacks a port of
+// the proxy if another unit has it.
+func (r *Router) realPorts(ctx context.Context, t traffic.Table, proxy registry.Unit) (all []traffic.RealPort) {
+	if !usesAllMachines(proxy) {
 		return nil
 	}
 	level, _ := r.cfg.Registry.Level(ctx) // a node knows it without the store
@@ -45,7 +49,10 @@ func (r *Router) realPorts(ctx context.Context, proxy registry.Unit) (all []traf
 		return nil
 	}
 	for _, route := range proxy.Options.Routes {
-		all = append(all, traffic.RealPort{Port: route.Port, Translated: hasOldFile(proxy) && r.needsTranslation(route)})
+		isServed := slices.ContainsFunc(t.Services, func(s registry.Service) bool { return isProxyPort(s) && s.Port == route.Port })
+		if isServed {
+			all = append(all, traffic.RealPort{Port: route.Port, Translated: hasOldFile(proxy) && r.needsTranslation(route)})
+		}
 	}
 	return all
 }
@@ -99,7 +106,7 @@ func (r *Router) flowOfAnyClient(port uint16) firewall.Flow {
 	addrs, _ := net.InterfaceAddrs() // without them, the neighbor must do
 	for _, a := range addrs {
 		link, _ := netip.ParsePrefix(a.String())
-		if addr := link.Addr(); addr.Is4() && addr.IsGlobalUnicast() && !addr.IsPrivate() {
+		if addr := link.Addr(); addr.Is4() && sockets.IsPublic(addr) {
 			flow.From = stranger
 		}
 	}

@@ -164,7 +164,7 @@ func (r *Router) follow(ctx context.Context) {
 			earlier := slices.DeleteFunc(slices.Clone(r.current().Machines), func(m traffic.Machine) bool { return r.cfg.Machine(m.ID).ID == "" })
 			t := traffic.New(services, cache.Machines(), earlier)
 			proxy, _ := cache.Unit(ProxyUnit)
-			t.RealPorts = r.realPorts(ctx, proxy)
+			t.RealPorts = r.realPorts(ctx, t, proxy)
 			r.setTable(t)
 			r.https.set(t, cache)
 			isNeeded = len(services) > 0 // a large cluster without services must not pay for each change
@@ -290,7 +290,7 @@ func (r *Router) Report() *Report {
 		}
 	}
 	r.https.report(t, r.current())
-	t.Fit = r.isFit() && !r.cfg.Self.Witness
+	t.Fit = r.isFit()
 	return t
 }
 
