@@ -46,8 +46,7 @@ func (r *Router) keepReadiness(ctx context.Context, wake <-chan struct{}) {
 		var again <-chan time.Time
 		if hasProxy {
 			again = wait.Beat(readyInterval)
-			isCutOff := time.Since(reached) > max(cutOffAfter, 2*r.cfg.Timeout())
-			answer := r.readiness(ctx, isCutOff)
+			answer := r.readiness(ctx, time.Since(reached) > max(cutOffAfter, 2*r.cfg.Timeout()))
 			isDue := answer != told || time.Since(toldAt) >= renewInterval
 			if answer != undecided && isDue && r.tellProxy(ctx, answer) {
 				told = answer
@@ -65,21 +64,30 @@ func (r *Router) keepReadiness(ctx context.Context, wake <-chan struct{}) {
 
 // readiness decides the answer. If a fault hits all machines, a balancer must keep them: they may still serve
 // some sites, and traffic needs no quorum.
-func (r *Router) readiness(ctx context.Context, isCutOff bool) readiness {
+func (r *Router) readiness(ctx context.Context, lacksStoreForLong bool) readiness {
 	hasTrouble := r.Trouble() != ""
+	hasStore := r.cfg.StoreErr() == nil
 	switch {
 	case r.isDraining():
 		return notReady
 	case r.isFit():
 		return ready
-	case !isCutOff && !hasTrouble:
+	case hasStore && !hasTrouble:
 		return undecided
 	}
 	machines := r.current().Machines
 	answers, hasFit := r.askOthers(ctx, machines)
-	isInMinority := isCutOff && 2*(answers+1) <= len(machines)
-	if hasFit || isInMinority {
+	reached := 1 + answers
+	missed := len(machines) - reached
+	switch isLasting := hasTrouble || lacksStoreForLong; {
+	case hasFit && isLasting:
 		return notReady
+	case hasFit:
+		return undecided
+	case missed > reached, missed == reached && !hasStore: // it is cut off
+		return notReady
+	case !isLasting:
+		return undecided
 	}
 	return ready
 }
@@ -95,7 +103,7 @@ func (r *Router) isDraining() bool {
 	})
 }
 
-// askOthers counts the other machines that answer, and reports whether one of them is fit.
+// askOthers counts the other machines that answer, and reports whether one of them is fit. The count ends there.
 func (r *Router) askOthers(ctx context.Context, machines []traffic.Machine) (answers int, hasFit bool) {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout())
 	defer cancel()
