@@ -87,6 +87,7 @@ func (c *Config) chooseAddress(suggested netip.Addr) error {
 	local := cmp.Or(c.Self.Addr, suggested, onlyAddress())
 	c.Self.Addr = cmp.Or(c.Advertise, local)
 	isNAT := c.Self.Addr != local
+	canTranslate := local.Is4() && c.Advertise.Is4() && c.Advertise.IsGlobalUnicast()
 	const withoutOverlay = "Or set network.enabled to false in " + configFile
 	switch {
 	case !local.IsValid() && c.hasOverlay() && hasOnlyIPv6():
@@ -96,7 +97,7 @@ func (c *Config) chooseAddress(suggested netip.Addr) error {
 		return ErrNoAddress
 	case lacksAddress(local):
 		return fmt.Errorf("no network interface has the address %s\nIf 1:1 NAT leads from there to this machine, give it as the advertised address: --advertise-address %[1]s", local)
-	case isNAT && !(local.Is4() && c.Advertise.Is4() && c.Advertise.IsGlobalUnicast()):
+	case isNAT && !canTranslate:
 		return fmt.Errorf("cannot advertise %s for %s: 1:1 NAT needs two IPv4 addresses of single hosts", c.Advertise, local)
 	case c.hasOverlay() && !local.Is4():
 		return fmt.Errorf("the overlay network needs IPv4, and the address of this machine is %s\n"+

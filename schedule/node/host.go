@@ -86,9 +86,10 @@ func (c *Config) checkFirewall(flows []firewall.Flow) error {
 // connections, so the rules for the host's own ports do not see them.
 func (n *Node) bypassWarnings() (all []registry.Notice) {
 	self := n.id.Self()
-	stranger, neighbor := netip.AddrFrom4([4]byte{198, 51, 100, 1}), self.Addr.Next() // a host may have no default route
+	local := n.cfg.localAddr()
+	stranger, neighbor := netip.AddrFrom4([4]byte{198, 51, 100, 1}), local.Next() // a host may have no default route
 	for _, s := range n.router.OpenPorts() {
-		err := firewall.Check(firewall.Flow{From: stranger, To: self.Addr, Port: s.Port}, firewall.Flow{From: neighbor, To: self.Addr, Port: s.Port})
+		err := firewall.Check(firewall.Flow{From: stranger, To: local, Port: s.Port}, firewall.Flow{From: neighbor, To: local, Port: s.Port})
 		if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {
 			all = append(all, registry.Notice{
 				Code:    code.ServiceOpen,

@@ -33,9 +33,10 @@ func (t *Table) readRoutes(held map[netip.Prefix]Route) error {
 		route := Route{Link: r.LinkIndex, Gateway: AddrOf(r.Gw), OnLink: r.Flags&unix.RTNH_F_ONLINK != 0}
 		isUnicast := r.Type == unix.RTN_UNICAST
 		isOfFlannel := r.Protocol == unix.RTPROT_BOOT && r.LinkIndex == t.Link.Index // as version 0.11 writes them
+		isOwn := r.Protocol == Protocol || isOfFlannel
 		switch {
 		case !t.contains(dst):
-		case isUnicast && (r.Protocol == Protocol || isOfFlannel):
+		case isUnicast && isOwn:
 			t.actual.Routes[dst] = route
 		case isUnicast || r.Priority == 0: // a blackhole with a metric is meant to lie behind other routes
 			t.foreign[dst] = route
@@ -67,7 +68,8 @@ func (t *Table) spareForeign(requests []request, want map[netip.Prefix]Route) (s
 		default:
 			if err := checkTakeover(dst, other, want[dst]); err != nil {
 				if conflict == nil || dst.Compare(first) < 0 { // each retry must return the same text
-					first, conflict = dst, err
+					first = dst
+					conflict = err
 				}
 				continue
 			}

@@ -245,7 +245,8 @@ func (c *check) judgeMachines(ctx context.Context, attempts map[netip.AddrPort]a
 		var times []time.Duration
 		for _, port := range c.Ports {
 			to := netip.AddrPortFrom(m.Addr, port)
-			a, isNeeded := attempts[to], slices.Contains(needed, to)
+			a := attempts[to]
+			isNeeded := slices.Contains(needed, to)
 			if isNeeded && errors.Is(a.err, syscall.ECONNREFUSED) { // its daemon may have been starting
 				a = dial(ctx, to)
 			}
@@ -279,7 +280,8 @@ func (c *check) errUnreachable(m trust.Machine, closed []uint16) error {
 }
 
 func (c *check) judgeCallBack(closed []uint16) error {
-	inviter, source := c.cluster.Inviter.Name, c.cluster.Source
+	inviter := c.cluster.Inviter.Name
+	source := c.cluster.Source
 	switch {
 	case len(closed) == 0:
 		return nil

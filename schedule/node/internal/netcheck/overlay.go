@@ -64,7 +64,8 @@ func findOverlap(network netip.Prefix, routes []underlay.Route) (worst overlap, 
 		o := overlap{r, r.To.Bits() < network.Bits()}
 		isClearer := !o.isWider && o.To.Bits() < worst.To.Bits() // a subnet says more than one of its addresses
 		if !found || worst.isWider || isClearer {
-			worst, found = o, true
+			worst = o
+			found = true
 		}
 	}
 	return worst, found
