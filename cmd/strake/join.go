@@ -62,7 +62,7 @@ func (cmd joinCmd) Run(ctx context.Context) error {
 		cfg.Join = node.Invite{Address: cmd.Server, Token: cmd.Token}
 		cfg.Self.Witness = cmd.Witness
 		err := node.Init(ctx, cfg)
-		if err != nil && !errors.Is(err, syscall.EADDRINUSE) {
+		if err != nil && !errors.Is(err, node.ErrTokenUnused) {
 			err = fmt.Errorf("%w\nIn the cluster, \"strake token\" prints a new line, and \"strake remove\" removes a machine whose join was interrupted", err)
 		}
 		return err
@@ -92,7 +92,7 @@ func (f machineFlags) enter(ctx context.Context, fill func(context.Context, node
 	machine.Advertise = f.AdvertiseAddress
 	machine.Notify = func(sentence string) { fmt.Println(terminal.Cell(sentence)) }
 	if err := fill(ctx, machine); errors.Is(err, node.ErrNoAddress) {
-		return nil, fmt.Errorf("%w: set --address", err)
+		return nil, fmt.Errorf("%w: set --address", node.ErrNoAddress)
 	} else if err != nil {
 		return nil, err
 	}

@@ -51,12 +51,15 @@ func (c *Client) Invite(ctx context.Context, ttl time.Duration) (Invite, error) 
 // ErrNoAddress means that Config.Self.Addr has no default on this host. Set it.
 var ErrNoAddress = errors.New("this machine has no default route for IPv4")
 
+// ErrTokenUnused marks the errors of a join that has failed before it has spent its token. A retry is safe.
+var ErrTokenUnused = errors.New("This attempt has changed nothing, and has not used the token") //nolint:staticcheck // a line of its own
+
 // Init makes a new machine in cfg.Dir without running it: it joins the cluster of cfg.Join, or creates one.
 // The directory must be empty or missing, and stays so after an error. A missing one appears complete or not
 // at all, also in a power cut. If a join is interrupted, the cluster may list the machine: see [Client.Remove].
 //
-// Init first checks the network. If that fails, neither side has changed, and the token stays valid. The error has
-// the next step after its first line.
+// Init first checks the network. If that fails, neither side has changed: see [ErrTokenUnused]. The error has the
+// next step after its first line.
 func Init(ctx context.Context, cfg Config) error { return initWith(ctx, cfg, "") }
 
 // initWith is Init. With a keyFile, a join is safe to retry.
@@ -70,26 +73,31 @@ func initWith(ctx context.Context, cfg Config, keyFile string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return cfg.enter(ctx, nil, func(ctx context.Context) (*trust.Identity, error) {
-		return cfg.join(ctx, token, keyFile)
+	hasPassed := false
+	err = cfg.enter(ctx, nil, func(ctx context.Context) (*trust.Identity, error) {
+		cfg.Progress("Checking the network to " + cfg.joinAddr())
+		measured, err := cfg.checkJoin(ctx, token)
+		if err != nil {
+			return nil, err
+		}
+		hasPassed = true
+		id, err := cfg.spendToken(ctx, token, keyFile)
+		if err == nil {
+			cfg.proposeTiming(measured, id.Timing())
+		}
+		return id, err
 	})
+	if err != nil && !hasPassed {
+		return fmt.Errorf("%w\n%w", err, ErrTokenUnused)
+	}
+	return err
 }
 
-func (c *Config) join(ctx context.Context, token trust.Token, keyFile string) (id *trust.Identity, err error) {
-	c.Progress("Checking the network to " + c.joinAddr())
-	_, err = c.checkJoin(ctx, token)
-	if err != nil {
-		return nil, err
-	}
+func (c *Config) spendToken(ctx context.Context, token trust.Token, keyFile string) (*trust.Identity, error) {
 	if keyFile != "" {
-		id, err = trust.JoinResumable(ctx, c.Dir, c.joinAddr(), token, c.Self, keyFile)
-	} else {
-		id, err = trust.Join(ctx, c.Dir, c.joinAddr(), token, c.Self)
+		return trust.JoinResumable(ctx, c.Dir, c.joinAddr(), token, c.Self, keyFile)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return id, nil
+	return trust.Join(ctx, c.Dir, c.joinAddr(), token, c.Self)
 }
 
 func (c *Config) create(ctx context.Context) (*trust.Identity, error) {

@@ -3,11 +3,13 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/internal/tunnel"
 	"github.com/strakeproject/strake/kv/trust"
@@ -63,6 +65,14 @@ func (c *Config) checkJoin(ctx context.Context, token trust.Token) (netcheck.Res
 		c.note(text)
 	}
 	return result, err
+}
+
+// proposeTiming notes the round trip, if it asks for a longer timing than the cluster has.
+func (c *Config) proposeTiming(r netcheck.Result, timing time.Duration) {
+	if proposed := ProposeTiming(r.RoundTrip); proposed > cmp.Or(timing, DefaultTiming) {
+		const text = "The round trip to %s takes %v. On such a network, run: strake timing %vs"
+		c.note(fmt.Sprintf(text, r.Farthest, r.RoundTrip.Round(time.Millisecond), proposed.Seconds()))
+	}
 }
 
 // note keeps a sentence for Config.Notify. A failed entry drops it.

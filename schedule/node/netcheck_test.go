@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -71,8 +72,9 @@ func TestAJoinNeedsBothDirectionsAndKeepsItsTokenOtherwise(t *testing.T) {
 			begin, version := time.Now(), a.Identity().Version()
 			err := node.Init(onC.Context(), c)
 			wantError(t, err, step.want)
-			if took := time.Since(begin); took > 15*time.Second || errors.Is(err, trust.ErrRefused) {
-				t.Errorf("got %v after %v, want an error within 15s after which an Enrollment retries", err, took)
+			isFinal := errors.Is(err, trust.ErrRefused) // an Enrollment would give up
+			if took := time.Since(begin); took > 15*time.Second || isFinal || !errors.Is(err, node.ErrTokenUnused) {
+				t.Errorf("got %v after %v, want ErrTokenUnused within 15s", err, took)
 			}
 			if files := must(os.ReadDir(c.Dir)); len(files) > 0 || a.Identity().Version() != version {
 				t.Errorf("got the files %v and the machines %v, want no change", files, a.Identity().Machines())
@@ -95,6 +97,32 @@ func TestAMachineThatIsDownKeepsNoOtherFromJoining(t *testing.T) {
 		onAll.dropped.Store(new(c.Identity().Self().Addr.String() + ":"))
 		start(onAll, config(t, "d"), a)
 		awaitStatus(t, a, "a up; b up; c unreachable; d up.*")
+	})
+}
+
+func TestAJoinOverAFarNetworkProposesATiming(t *testing.T) {
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		first := config(t, "a")
+		a := start(clustertest.On(t, first.Self.Addr), first, nil)
+		for _, c := range []struct {
+			name      string
+			roundTrip time.Duration
+			want      []string
+		}{
+			{"near", time.Millisecond, nil},
+			{"far", 150 * time.Millisecond, []string{"The round trip to a takes 150ms. On such a network, run: strake timing 30s"}},
+		} {
+			clustertest.Network(t).SetLinks(c.roundTrip, 0)
+			var got []string
+			cfg := config(t, c.name)
+			cfg.Join = must(a.Invite(t.Context(), time.Hour))
+			cfg.Notify = func(sentence string) { got = append(got, sentence) }
+			check(node.Init(clustertest.On(t, cfg.Self.Addr).Context(), cfg))
+			if !slices.Equal(got, c.want) {
+				t.Errorf("at %v: got %q, want %q", c.roundTrip, got, c.want)
+			}
+		}
 	})
 }
 

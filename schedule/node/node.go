@@ -110,8 +110,10 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 }
 
 func (n *Node) newRouter() *router.Router {
+	self := n.id.Self()
+	self.Addr = n.cfg.localAddr() // the packets of clients arrive there
 	return router.New(router.Config{
-		Self: n.id.Self(), Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
+		Self: self, Registry: n.registry, Store: n.Store(), StoreErr: n.cluster.Err, Machine: n.machineByID,
 		Call: n.call, Withdraw: func(on bool) { n.units.Withdraw(on) }, Logger: n.cfg.Logger,
 		Timeout: func() time.Duration { return n.timers().scale(2 * time.Second) },
 
