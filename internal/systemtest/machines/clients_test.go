@@ -131,7 +131,7 @@ func (r *rack) client(trust *tls.Config) *http.Client {
 
 // load sends ten requests a second to each URL.
 type load struct {
-	*rack
+	*site
 	mu       sync.Mutex
 	requests []*request // guarded by mu; since the last check
 }
@@ -159,17 +159,22 @@ func post(client *http.Client, url string) error {
 
 // startClients waits until the URLs answer, and then sends requests until the end of the test.
 func (r *rack) startClients(urls ...string) *load {
-	l, client := &load{rack: r}, r.client(&tls.Config{InsecureSkipVerify: true})
+	return r.startRequests(r.client(&tls.Config{InsecureSkipVerify: true}), urls...)
+}
+
+// startRequests is startClients with a client of your own.
+func (s *site) startRequests(client *http.Client, urls ...string) *load {
+	l := &load{site: s}
 	var sending sync.WaitGroup
-	r.Cleanup(sending.Wait)
+	s.Cleanup(sending.Wait)
 	for _, url := range urls {
 		for deadline := time.Now().Add(enough); post(client, url) != nil; time.Sleep(100 * time.Millisecond) {
 			if time.Now().After(deadline) {
-				r.Fatal(post(client, url))
+				s.Fatal(post(client, url))
 			}
 		}
 		sending.Go(func() {
-			for ; r.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
+			for ; s.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
 				req := &request{url: url, sent: time.Now(), done: make(chan struct{})}
 				l.mu.Lock()
 				l.requests = append(l.requests, req)
