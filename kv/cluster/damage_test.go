@@ -69,6 +69,14 @@ func (s *site) trimLogs(machines ...*machine) {
 	}
 }
 
+// flush adds table files to each member. So the next compaction comes at another step of a test.
+func (s *site) flush(times int) {
+	for range times {
+		s.write(s.machines[0], 1)
+		s.trimLogs(s.machines...)
+	}
+}
+
 // byRole returns the machine of the leader first.
 func (s *site) byRole() []*machine {
 	i := slices.IndexFunc(s.machines, func(m *machine) bool { return m.Member().Leader() == m.Member().ID() })
@@ -135,6 +143,7 @@ func (s *site) readWritten(m *machine) error {
 // flipBit changes one bit in the largest file that matches, and returns its path. The bit is in the part of the file
 // that is in use.
 func (s *site) flipBit(m *machine, pattern string) (path string) {
+	time.Sleep(time.Second) // lets the compactions end, which delete files
 	var content []byte
 	for _, match := range must(filepath.Glob(filepath.Join(m.cfg.Dir, "store", "member", pattern))) {
 		if b, err := os.ReadFile(match); err == nil && len(b) >= len(content) {
@@ -178,6 +187,7 @@ func TestAFlippedBitCostsAtMostOneMember(t *testing.T) {
 								if tries == 10 {
 									t.Fatal("each damaged file has gone before a member read it")
 								}
+								s.flush(tries)
 							}
 						}
 					}
