@@ -39,7 +39,7 @@ func (r *rented) awaitInnerAnswers(event string) {
 	for i := range r.machines {
 		addr := fmt.Sprint("203.0.113.", i+1)
 		for _, path := range []string{"", "local", "plain", "app"} {
-			r.awaitFromOutside(fmt.Sprintf("curl -skm 3 --resolve %[1]s:443:%s https://%[1]s/%s", shopName, addr, path), "inner-text\n")
+			r.awaitFromOutside(fmt.Sprintf("curl -skm 3 --resolve %[1]s:443:%[2]s https://%[1]s/%[3]s", shopName, addr, path), "inner-text\n")
 		}
 		r.awaitFromOutside("curl -sm 3 "+addr+":9000", "inner-text\n")
 	}
