@@ -18,32 +18,39 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/strakeproject/strake/examples/lab/netlab"
 	"github.com/strakeproject/strake/internal/certtest"
 )
 
-// startCA runs the test CA Pebble outside the cluster. It returns the flags for strake https, and the
-// root of the certificates, which live for a minute.
-func (r *rack) startCA() (flags, root string) {
+// startPebble runs the test CA Pebble on a host with the address own. For the CA, each name has the address site.
+func startPebble(t *testing.T, host *netlab.Host, own, site string, life time.Duration) (*certtest.Authority, *netlab.Process) {
 	var conn net.PacketConn
-	ok(r.T, r.outside.Do(func() (err error) { conn, err = net.ListenPacket("udp", "127.0.0.1:53"); return err }))
-	r.Cleanup(func() { conn.Close() })
+	ok(t, host.Do(func() (err error) { conn, err = net.ListenPacket("udp", "127.0.0.1:53"); return err }))
+	t.Cleanup(func() { conn.Close() })
 	go dns.ActivateAndServe(nil, conn, dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
 		reply := new(dns.Msg).SetReply(query)
 		if q := query.Question[0]; q.Qtype == dns.TypeA {
-			reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(floatingAddr)}}
+			reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(site)}}
 		}
 		_ = w.WriteMsg(reply) // the CA retries
 	}))
 
-	authority := certtest.New(r.T)
-	cert, key := authority.Issue(r.T, "pebble", outsideAddr)
-	config := filepath.Join(r.TempDir(), "pebble.json")
-	ok(r.T, os.WriteFile(config, fmt.Appendf(nil, `{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000",
-		"certificate": %q, "privateKey": %q, "httpPort": 80, "certificateValidityPeriod": 60}}`, cert, key), 0o600))
+	authority := certtest.New(t)
+	cert, key := authority.Issue(t, "pebble", own)
+	config := filepath.Join(t.TempDir(), "pebble.json")
+	ok(t, os.WriteFile(config, fmt.Appendf(nil, `{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000",
+		"certificate": %q, "privateKey": %q, "httpPort": 80, "certificateValidityPeriod": %.0f}}`, cert, key, life.Seconds()), 0o600))
 	cmd := exec.Command("pebble", "-config", config, "-dnsserver", "127.0.0.1:53")
 	cmd.Env = []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"}
-	pebble, err := r.outside.Start(cmd, nil)
-	ok(r.T, err)
+	pebble, err := host.Start(cmd, nil)
+	ok(t, err)
+	return authority, pebble
+}
+
+// startCA runs the test CA Pebble outside the cluster. It returns the flags for strake https, and the
+// root of the certificates, which live for a minute.
+func (r *rack) startCA() (flags, root string) {
+	authority, pebble := startPebble(r.T, r.outside, outsideAddr, floatingAddr, time.Minute)
 	r.stopCA = pebble.Kill
 
 	signer, err := os.ReadFile(authority.File())

@@ -1,0 +1,148 @@
+//go:build linux
+
+package machines_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/examples/lab/netlab"
+)
+
+var (
+	pageCommand  = regexp.MustCompile(`(?m)^    (all|m\d)# (.*)`)
+	pageOverride = regexp.MustCompile(`(?m)^    services:\n(    .*\n)+`)
+)
+
+// followPage runs the commands of docs/rented.md, with a test CA and a mock provider.
+func (p *provider) followPage(withFirewall bool) {
+	text, err := os.ReadFile("../../../docs/rented.md")
+	ok(p.T, err)
+	m1 := p.machines[0]
+	write(p.T, m1, "/root/shop/compose.override.yaml", pageOverride.FindString(string(text)))
+	for _, name := range []string{"floating-address.service", "claim-address.service"} {
+		unit := example(p.T, "units/rented/"+name)
+		write(p.T, m1, "/root/rented/"+name, strings.ReplaceAll(unit, "https://api.provider.example", "http://"+providerAddr))
+	}
+	const caAddr = "198.51.100.1"
+	authority, _ := startPebble(p.T, p.outside, caAddr, "203.0.113.1", 90*24*time.Hour)
+	signer, err := os.ReadFile(authority.File())
+	ok(p.T, err)
+	write(p.T, m1, "/root/ca.pem", string(signer))
+	inLab := strings.NewReplacer(
+		"--acme ", "--acme-directory https://"+caAddr+":14000/dir --acme-roots ca.pem --acme ",
+		"apt install", "dpkg -s",
+		"TOKEN", "sesame",
+		"strake status", "eventually strake status",
+	)
+
+	var joins []string
+	for _, line := range pageCommand.FindAllStringSubmatch(string(text), -1) {
+		command := inLab.Replace(line[2])
+		machines := p.machines
+		if n, err := strconv.Atoi(line[1][1:]); err == nil {
+			machines = machines[n-1 : n]
+		}
+		switch {
+		case strings.HasPrefix(command, "ufw") && !withFirewall:
+		case command == "./strake up":
+			joins = regexp.MustCompile("(?m)^strake join .*").FindAllString(run(p.T, m1, "/root/strake up"), -1)
+		case strings.HasPrefix(command, "./strake join"):
+			run(p.T, machines[0], "/root/"+joins[0])
+			joins = joins[1:]
+		default:
+			for _, m := range machines {
+				transcript(p.T, m, "\n$ "+command)
+			}
+		}
+	}
+}
+
+// openPorts tries the well-known ports of an address from outside, and each port that a process in the lab listens on.
+func (r *rented) openPorts(addr string) (open []int) {
+	var ports []int
+	for port := range 1024 {
+		ports = append(ports, port+1)
+	}
+	for _, m := range r.machines {
+		const listening = `for pid in 1 $(podman ps --format '{{.Pid}}'); do nsenter -t $pid -n ss -Hltn; done | awk '{sub(/.*:/, "", $4); print $4}'`
+		for word := range strings.FieldsSeq(run(r.T, m, listening)) {
+			port, err := strconv.Atoi(word)
+			ok(r.T, err)
+			ports = append(ports, port)
+		}
+	}
+	var mu sync.Mutex
+	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ports))), 400) {
+		var dials sync.WaitGroup
+		for _, port := range batch {
+			dials.Go(func() {
+				ctx, cancel := context.WithTimeout(r.Context(), 4*time.Second)
+				defer cancel()
+				conn, err := r.outside.DialContext(ctx, "tcp", net.JoinHostPort(addr, strconv.Itoa(port)))
+				if err != nil {
+					return
+				}
+				conn.Close()
+				mu.Lock()
+				defer mu.Unlock()
+				open = append(open, port)
+			})
+		}
+		dials.Wait()
+	}
+	slices.Sort(open)
+	return open
+}
+
+func TestThePageForRentedServersOpensOnlyItsPorts(t *testing.T) {
+	t.Parallel()
+	for name, withFirewall := range map[string]bool{"open": false, "ufw": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := bootRented(t, calm, []netlab.Access{netlab.Public, netlab.Public, netlab.Public}, withLoopDevices, withImages(t))
+			r.unpack("docker.txtar")
+			for _, m := range r.machines {
+				run(t, m, "podman load -q </images/servers.tar && ufw logging off && systemctl unmask ssh && systemctl start ssh")
+			}
+			stop := r.internet.Capture()
+			startProvider(r).followPage(withFirewall)
+			for i, addr := range []string{"203.0.113.1", "203.0.113.2", "203.0.113.3", rentedAddr} {
+				r.awaitFromOutside(fmt.Sprintf("curl -skm 5 --connect-to ::%s: https://%s | cut -d ' ' -f 1", addr, shopName), "php=1\n")
+				order := fmt.Sprintf("curl -skm 20 --connect-to ::%s: https://%s/order", addr, shopName)
+				r.awaitFromOutside(order, fmt.Sprintf("php=1 rows=%d key=%[1]d note=no\n", i+1))
+			}
+			transcript(t, r.machines[0], "\n$ eventually "+allCopied+"\n$ eventually strake status >status && ! grep port-public status")
+
+			packets := stop()
+			for _, plain := range []string{"php=1", "GET /", "orders", shopName + "\r\n"} {
+				if i := slices.IndexFunc(packets, func(p []byte) bool { return bytes.Contains(p, []byte(plain)) }); i >= 0 {
+					t.Errorf("a packet between the machines has %q in plain text: %q", plain, packets[i])
+				}
+			}
+			if len(packets) < 1000 {
+				t.Errorf("the capture has %d packets, want the traffic of the cluster", len(packets))
+			}
+			for i := 1; i <= 3; i++ {
+				for addr, want := range map[string][]int{
+					fmt.Sprint("203.0.113.", i):      {22, 80, 443, 2379, 2380, 49153},
+					fmt.Sprintf("2001:db8:%d::1", i): {22, 80, 443, 49153},
+				} {
+					if got := r.openPorts(addr); !slices.Equal(got, want) {
+						t.Errorf("%s has the open ports %v, want %v", addr, got, want)
+					}
+				}
+			}
+		})
+	}
+}
