@@ -23,12 +23,15 @@ func CheckPortIsFree(port uint16) error {
 	if err == nil {
 		return conn.Close()
 	}
-	all, _ := net.Interfaces() // after an error there is none
-	isOverlay := func(i net.Interface) bool { return strings.HasPrefix(i.Name, "flannel") }
-	if !errors.Is(err, syscall.EADDRINUSE) || slices.ContainsFunc(all, isOverlay) { // the node takes such a device over
+	if !errors.Is(err, syscall.EADDRINUSE) || hasOverlayDevice() { // the node takes such a device over
 		return nil
 	}
 	return fmt.Errorf("the overlay network needs UDP port %d: %w\nIf a VPN has that port, give the VPN another one", port, syscall.EADDRINUSE)
+}
+
+func hasOverlayDevice() bool {
+	all, _ := net.Interfaces() // after an error there is none
+	return slices.ContainsFunc(all, func(i net.Interface) bool { return strings.HasPrefix(i.Name, "flannel") })
 }
 
 // PrivateAddressNote returns a sentence if a machine gets a public address although it has a private network, or "".
