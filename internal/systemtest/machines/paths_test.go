@@ -55,16 +55,21 @@ $ strake leave --force && strake up --advertise-address 203.0.113.1
 
 	run(t, m1, "cd /root && fleetctl start www@1 www@2 www@3")
 	pingContainers(t, r.machines[:3])
+	write(t, m1, "/root/web.container", "[Container]\nImage=localhost/web\nRunInit=yes\n[X-Fleet]\nExpose=81:80\nMachineMetadata=hostname=m1\n")
+	run(t, m1, "fleetctl start /root/web.container")
 	r.powerOff(0)
 	r.powerOn(0)
 	r.awaitHealthy(m1, threeMembers)
 	for _, m := range r.machines[:3] {
 		awaitOutput(t, m, askByName+" | cut -c-10", "hello from")
 	}
+	if out, err := r.fromOutside("curl -sSf -m 2 --fail-early --retry 30 --retry-delay 1 --retry-all-errors 'http://203.0.113.[1-3]:81/'"); err != nil {
+		t.Errorf("a client outside gets %v: %s", err, out)
+	}
 	transcript(t, m1, `
 $ ip route del local 203.0.113.1 table local
 $ eventually curl -skf -m 1 https://203.0.113.1:49153/login
-$ fleetctl destroy www@1 www@2 www@3 && strake leave && ! ip route show table all | grep 203.0.113.1`)
+$ fleetctl destroy www@1 www@2 www@3 web.container && strake leave && ! ip route show table all | grep 203.0.113.1`)
 }
 
 func TestUpAndJoinCheckTheRangeTheTunnelAndTheRoundTrip(t *testing.T) {
@@ -117,9 +122,8 @@ key MTU
 $ `+followAdvice)
 	t.Log(run(t, m1, "cat /root/advice"))
 	r.awaitHealthy(m1, "m1 member m2 member")
-	transcript(t, m1, `
-$ . /run/flannel/subnet.env && echo ${FLANNEL_SUBNET%.*}.0 >device`)
-	transcript(t, m2, "\n$ . /run/flannel/subnet.env && ping -c 1 -M do -s $((FLANNEL_MTU - 28)) "+run(t, m1, "cat /root/device"))
+	device := run(t, m1, ". /run/flannel/subnet.env && echo ${FLANNEL_SUBNET%.*}.0")
+	transcript(t, m2, "\n$ eventually . /run/flannel/subnet.env && ping -c 1 -M do -s $((FLANNEL_MTU - 28)) "+device)
 }
 
 // filter sets the rules of the provider's firewall for the packets between machines.
