@@ -75,7 +75,12 @@ func (n *Node) openingMore(ctx context.Context, url string) context.Context {
 			return
 		}
 		for range warmConnections {
-			go func() { _, _, _ = n.send(ctx, http.MethodGet, url+"/version", nil) }() // the transport completes the dial after ctx
+			go func() {
+				// The request ends before its handshake. The transport completes that, and keeps the connection.
+				brief, cancel := context.WithTimeout(ctx, slowConnect/2)
+				defer cancel()
+				_, _, _ = n.send(brief, http.MethodGet, url+"/version", nil)
+			}()
 		}
 	}})
 }

@@ -89,7 +89,7 @@ type Config struct {
 	// intervals. Default: 1 s, scaled.
 	Interval time.Duration
 	// ElectionTimeout is how long a member waits for a heartbeat of the leader. The heartbeats, the checks and
-	// the timeouts of requests grow with it. Minimum: [DefaultElectionTimeout]. Default: an eighth of
+	// the timeouts of requests grow with it. Minimum: [DefaultElectionTimeout]. Default: a sixteenth of
 	// [trust.Identity.Timing], also after a change of the timing.
 	ElectionTimeout time.Duration
 	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level

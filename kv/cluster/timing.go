@@ -8,16 +8,19 @@ import (
 	"time"
 )
 
-// electionsPerTiming is the ratio of the cluster's timing to its election timeout.
-const electionsPerTiming = 8
+// electionsPerTiming is the ratio of the cluster's timing to its election timeout. A small ratio does not help: a stall
+// then ends in the middle of an election, and two more timeouts without a leader can outlast the lease of a unit.
+const electionsPerTiming = 16
 
-// ElectionTimeout returns the value that is in effect now, see Config.ElectionTimeout.
-func (n *Node) ElectionTimeout() time.Duration {
-	return max(cmp.Or(n.cfg.ElectionTimeout, n.id.Timing()/electionsPerTiming), DefaultElectionTimeout)
+// ElectionTimeoutFor returns the election timeout of a machine with this Config, at a timing of the cluster.
+func (c Config) ElectionTimeoutFor(timing time.Duration) time.Duration {
+	return max(cmp.Or(c.ElectionTimeout, timing/electionsPerTiming), DefaultElectionTimeout)
 }
 
+func (n *Node) electionTimeout() time.Duration { return n.cfg.ElectionTimeoutFor(n.id.Timing()) }
+
 func (n *Node) scale(d time.Duration) time.Duration {
-	return Config{ElectionTimeout: n.ElectionTimeout()}.Scale(d)
+	return Config{ElectionTimeout: n.electionTimeout()}.Scale(d)
 }
 
 func (n *Node) interval() time.Duration { return cmp.Or(n.cfg.Interval, n.scale(time.Second)) }
@@ -41,6 +44,6 @@ func (n *Node) applyTiming() {
 	defer n.retiming.Unlock()
 	n.client.SetTimeouts(n.scale(requestTimeout), n.scale(5*time.Second))
 	if m := n.Member(); m != nil {
-		m.SetElectionTimeout(n.ElectionTimeout())
+		m.SetElectionTimeout(n.electionTimeout())
 	}
 }

@@ -51,13 +51,12 @@ type Timers struct {
 
 // timers derives the values. Each field of the Config wins over the timing.
 func (c *Config) timers(timing time.Duration) Timers {
-	ofCluster := cluster.Config{ElectionTimeout: timing / (DefaultTiming / cluster.DefaultElectionTimeout)}
 	ownTTL := cmp.Or(c.TTL, c.cluster().Scale(DefaultTiming))
 	t := Timers{
 		Timing:          timing,
 		TTL:             cmp.Or(c.TTL, max(ownTTL, timing)),
-		DeadAfter:       cmp.Or(c.DeadAfter, ofCluster.Scale(lookout.MinDeadAfter)),
-		ElectionTimeout: max(cmp.Or(c.ElectionTimeout, ofCluster.ElectionTimeout), cluster.DefaultElectionTimeout),
+		DeadAfter:       cmp.Or(c.DeadAfter, grow(lookout.MinDeadAfter, timing)),
+		ElectionTimeout: c.cluster().ElectionTimeoutFor(timing),
 	}
 	if c.DeadAfter == 0 && ownTTL > DefaultTiming {
 		t.DeadAfter = t.TTL
@@ -65,9 +64,14 @@ func (c *Config) timers(timing time.Duration) Timers {
 	return t
 }
 
-// scale returns a time that suits a local network, grown in proportion to the election timeout.
+// grow returns a time that suits a local network, in proportion to a timing.
+func grow(d, timing time.Duration) time.Duration {
+	return d * (timing / time.Second) / (DefaultTiming / time.Second)
+}
+
+// scale is like grow, but also respects a long election timeout of the machine.
 func (t Timers) scale(d time.Duration) time.Duration {
-	return cluster.Config{ElectionTimeout: t.ElectionTimeout}.Scale(d)
+	return max(grow(d, t.Timing), cluster.Config{ElectionTimeout: t.ElectionTimeout}.Scale(d))
 }
 
 // engineInterval keeps the TTL of the engine shorter than the TTL of the machine.

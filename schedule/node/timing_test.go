@@ -34,10 +34,13 @@ type farCluster struct {
 
 	mu     sync.Mutex
 	starts []string // "UNIT on MACHINE", and "UNIT fenced on MACHINE"; guarded by mu
+
+	deadlines map[string]time.Time // by unit; guarded by mu
+	closest   time.Duration        // least time that was left at a renewal; guarded by mu
 }
 
 func newFarCluster(t testing.TB, machines int, adjust ...func(*node.Config)) *farCluster {
-	c := &farCluster{t: t}
+	c := &farCluster{t: t, deadlines: map[string]time.Time{}, closest: time.Hour}
 	for i := range machines {
 		cfg := config(t, string(rune('a'+i)))
 		cfg.Runner = &guardedRunner{Runner: memory.New(), cluster: c, machine: cfg.Self.Name, guards: map[string]*time.Timer{}, fenced: map[string]bool{}}
@@ -82,6 +85,15 @@ func (c *farCluster) note(event string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.starts = append(c.starts, event)
+}
+
+func (c *farCluster) noteRenewal(name string, deadline time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if last, ok := c.deadlines[name]; ok {
+		c.closest = min(c.closest, time.Until(last))
+	}
+	c.deadlines[name] = deadline
 }
 
 func (c *farCluster) takeStarts() (all []string) {
@@ -159,6 +171,7 @@ func (r *guardedRunner) Permit(ctx context.Context, name string, d time.Duration
 	if err := renew(ctx); err != nil {
 		return err
 	}
+	r.cluster.noteRenewal(name, deadline)
 	r.setDeadline(name, deadline)
 	return nil
 }
@@ -221,6 +234,9 @@ func TestTenMinutesOfDelayLossAndStallsMoveNoUnit(t *testing.T) {
 			}
 			clustertest.Network(t).SetLinks(0, 0)
 		})
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		t.Logf("the latest renewal came %v before its deadline", c.closest)
 	})
 }
 
@@ -292,9 +308,9 @@ func TestAllMachinesFollowTheTiming(t *testing.T) {
 			wantError(t, c.nodes[0].SetTiming(t.Context(), bad), "from 10s to 2m")
 		}
 		for i, want := range []node.Timers{
-			{Timing: 2 * time.Minute, TTL: 2 * time.Minute, DeadAfter: 42 * time.Second, ElectionTimeout: 15 * time.Second},
+			{Timing: 2 * time.Minute, TTL: 2 * time.Minute, DeadAfter: 42 * time.Second, ElectionTimeout: 7500 * time.Millisecond},
 			{Timing: 10 * time.Second, TTL: 10 * time.Second, DeadAfter: 3500 * time.Millisecond, ElectionTimeout: 1250 * time.Millisecond},
-			{Timing: 40 * time.Second, TTL: 40 * time.Second, DeadAfter: 14 * time.Second, ElectionTimeout: 5 * time.Second},
+			{Timing: 80 * time.Second, TTL: 80 * time.Second, DeadAfter: 28 * time.Second, ElectionTimeout: 5 * time.Second},
 		} {
 			c.wantCalm(fmt.Sprint("change to ", want.Timing), func() {
 				check(c.nodes[i].SetTiming(limited(t), want.Timing))
@@ -318,8 +334,8 @@ func TestAllMachinesFollowTheTiming(t *testing.T) {
 		for _, cfg := range []node.Config{newcomer, c.configs[1]} {
 			command := must(node.Connect(cfg))
 			defer command.Close()
-			if got := command.Timing(); got != 40*time.Second {
-				t.Errorf("%s has the timing %v on its disk, want 40s", cfg.Self.Name, got)
+			if got := command.Timing(); got != 80*time.Second {
+				t.Errorf("%s has the timing %v on its disk, want 80s", cfg.Self.Name, got)
 			}
 		}
 	})
@@ -347,10 +363,10 @@ func TestTheStoreFollowsTheTiming(t *testing.T) {
 			time.Sleep(2 * time.Minute)
 			return longest
 		}
-		if got := outage(80 * time.Second); got < 8*time.Second {
-			t.Errorf("an election has ended after %v, want an election timeout of 10s", got)
+		if got := outage(node.MaxTiming); got < 6*time.Second {
+			t.Errorf("an election has ended after %v, want an election timeout of 7.5s", got)
 		}
-		if got := outage(node.DefaultTiming); got > 8*time.Second {
+		if got := outage(node.DefaultTiming); got > 6*time.Second {
 			t.Errorf("an election has ended after %v, want an election timeout of 1.25s again", got)
 		}
 	})
@@ -375,7 +391,7 @@ func TestTheSettingsOfAMachineWinOverTheTiming(t *testing.T) {
 		for _, m := range s.Machines {
 			got = append(got, fmt.Sprint(m.Timers))
 		}
-		if want := []string{"{20s 1m0s 1m0s 2.5s}", "{20s 10s 4s 2.5s}", "{20s 40s 40s 5s}"}; !slices.Equal(got, want) {
+		if want := []string{"{20s 1m0s 1m0s 1.25s}", "{20s 10s 4s 1.25s}", "{20s 40s 40s 5s}"}; !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 		if w := s.Warnings; len(w) != 1 || w[0].Code != code.TimingOverridden || !strings.HasSuffix(w[0].What, ": machine.ttl, machine.dead-after") {

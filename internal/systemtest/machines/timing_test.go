@@ -109,8 +109,8 @@ $ ! strake timing 5s
 from 10s to 2m
 $ strake timing 30s
 ^Timing: 30s$
-^m1 +30s +10.5s +3.75s$
-^m3 +30s +10.5s +3.75s$
+^m1 +30s +10.5s +1.875s$
+^m3 +30s +10.5s +1.875s$
 $ eventually strake status`)
 	for i, m := range r.machines {
 		begin := time.Now()
