@@ -181,7 +181,7 @@ func (c *Client) report(ctx context.Context, m trust.Machine) (Report, error) {
 }
 
 func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) (r Report, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.timers().scale(3*time.Second), errors.New("timeout"))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.timers().reportTimeout(), errors.New("timeout"))
 	defer cancel()
 	err = c.call(ctx, m, http.MethodGet, path, nil, &r)
 	return r, err

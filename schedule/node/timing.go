@@ -74,6 +74,11 @@ func (t Timers) scale(d time.Duration) time.Duration {
 	return max(grow(d, t.Timing), cluster.Config{ElectionTimeout: t.ElectionTimeout}.Scale(d))
 }
 
+// reportTimeout grows only with the election timeout, because each status waits that long for a dead machine.
+func (t Timers) reportTimeout() time.Duration {
+	return cluster.Config{ElectionTimeout: t.ElectionTimeout}.Scale(3 * time.Second)
+}
+
 // engineInterval keeps the TTL of the engine shorter than the TTL of the machine.
 func (t Timers) engineInterval() time.Duration {
 	return min(max(t.TTL/10, 300*time.Millisecond), t.scale(time.Second))
@@ -84,7 +89,7 @@ func (c *Client) Timing() time.Duration { return cmp.Or(c.id.Timing(), DefaultTi
 
 func (c *Client) timers() Timers { return c.cfg.timers(c.Timing()) }
 
-// followTime is the time for which SetTiming waits for the machines.
+// followTime is the time for which SetTiming waits for the machines, beside two reports that time out.
 const followTime = 30 * time.Second
 
 // SetTiming changes the timing of the cluster, and waits until the machines in reach follow it. The others follow
@@ -110,9 +115,12 @@ func (c *Client) SetTiming(ctx context.Context, timing time.Duration) error {
 		}
 	}
 	c.cfg.Progress("Waiting for the machines")
-	ctx, cancel := context.WithTimeout(ctx, followTime)
+	ctx, cancel := context.WithTimeout(ctx, followTime+2*c.timers().reportTimeout())
 	defer cancel()
-	err := wait.Until(ctx, func() error { return c.readStatus(ctx, ctx).checkFollows(timing) })
+	err := wait.Until(ctx, func() error {
+		s := c.readStatus(ctx, ctx)
+		return cmp.Or(s.checkFollows(timing), ctx.Err()) // at the end of ctx, each machine seems out of reach
+	})
 	if err != nil {
 		return fmt.Errorf("the timing is stored, but %w", err)
 	}
