@@ -90,7 +90,7 @@ func Default() (c Settings) {
 	if err := c.Read([]byte(Defaults)); err != nil {
 		panic(err)
 	}
-	c.Own.TTL, c.Own.ElectionTimeout = false, false
+	c.Own = Settings{}.Own // the defaults name all keys
 	return c
 }
 

@@ -452,7 +452,8 @@ func (m *localMember) renewLease(ctx context.Context, ttl time.Duration) error {
 	}
 	if err == nil && l != m.lease {
 		if _, err = m.Set(ctx, heartbeatKey(m.ID()), "", kv.SetOptions{Lease: l.ID}); err == nil {
-			m.lease, m.ttl = l, ttl
+			m.lease = l
+			m.ttl = ttl
 		}
 	}
 	return err

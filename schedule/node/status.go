@@ -191,7 +191,8 @@ func (c *Client) readStore(ctx context.Context, members *pendingMembers) (s Stat
 		return c.readServices(ctx, &units)
 	})
 	err = reads.Wait()
-	s.Fleet, s.Services = units.Fleet, units.Services
+	s.Fleet = units.Fleet
+	s.Services = units.Services
 	return s, err
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/memory"
 )
 
@@ -424,4 +425,25 @@ func TestAChangeOfTheTimingWhileAMachineIsCutOffRunsNoUnitTwice(t *testing.T) {
 			}
 		})
 	}
+}
+
+// blindRunner cannot list its units.
+type blindRunner struct{ unit.Runner }
+
+func (blindRunner) States(context.Context) ([]unit.State, error) { return nil, errors.New("no list") }
+
+func TestTheStatesOfTheLastProcessPassNoTrial(t *testing.T) {
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		c := newFarCluster(t, 1)
+		c.deploy(1)
+		check(c.nodes[0].SetTiming(limited(t), time.Minute))
+		before := must(c.nodes[0].Baseline(t.Context()))
+		check(c.nodes[0].Trial(limited(t), before))
+
+		check(c.nodes[0].Close(limited(t)))
+		cfg := c.configs[0]
+		cfg.Runner = blindRunner{cfg.Runner}
+		wantError(t, start(t, cfg, nil).Trial(limited(t), before), "has not reported the current states")
+	})
 }

@@ -16,8 +16,7 @@ import (
 )
 
 // A new version passes its trial when all that worked before has worked for trialTime without a break.
-// That is longer than the default TTL of a unit's state. It fails if something stays broken for
-// twice that time, or if it has not passed after trialLimit.
+// It fails if something stays broken for twice that time, or if it has not passed after trialLimit.
 const (
 	trialTime  = 15 * time.Second
 	trialLimit = 90 * time.Second
@@ -79,6 +78,11 @@ func (c *Client) compare(ctx context.Context, b Baseline, r Report) error {
 		if reason := r.Failures[p]; reason != "" {
 			return fmt.Errorf("%s: %s", p, reason)
 		}
+	}
+	// The states of the last process can outlast a trial, and prove nothing about this one.
+	isBehind := r.Failures[PartAgent] == "" && whyOutdated(r, nil, time.Second) != ""
+	if isBehind && len(b.Units) > 0 {
+		return fmt.Errorf("%s: it has not reported the current states of its units", PartAgent)
 	}
 	o, err := c.registry.Overview(ctx)
 	if err != nil {
