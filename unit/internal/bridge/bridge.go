@@ -393,6 +393,9 @@ func (n *Network) write() error {
 	if err != nil {
 		return err
 	}
+	if err := os.MkdirAll(n.book.Dir, 0o700); err != nil { // its parent may be new, too, and gets the data of units
+		return err
+	}
 	return update(n.book.file(n.Name), text)
 }
 

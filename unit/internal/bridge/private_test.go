@@ -3,6 +3,7 @@ package bridge_test
 import (
 	"fmt"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
@@ -39,4 +40,12 @@ func TestPrivateAddressesTakeAtMostHalfOfASubnet(t *testing.T) {
 	m.ok(err)
 	m.want(fmt.Sprint(idle), "[overlay]")
 	m.want(m.reserve(subnet, "late"), "10.244.1.5")
+}
+
+func TestTheBookCreatesNoFolderThatOthersCanRead(t *testing.T) {
+	m := newMachine(t)
+	m.reserve("10.244.1.0/24", "db")
+	info, err := os.Stat(m.book().Dir)
+	m.ok(err)
+	m.want(info.Mode().String(), "drwx------")
 }
