@@ -220,7 +220,7 @@ func (s Status) judgeHost(service *ServiceStatus, now time.Time) {
 	about := "the certificate of " + service.Host
 	setOwn := "To set one, run: fleetctl secret set " + cmp.Or(c.Secret, ingress.SecretName(service.Host)) + " <key-and-chain.pem"
 	isMissing := c.Expires.IsZero() && c.Problem == ""
-	isOrdered := !c.Own || c.Problem != "" // an expired certificate of another name does not hold an order back
+	isOrdered := !c.Own || c.Problem != ""                                    // an expired certificate of another name does not hold an order back
 	isOverdue := !c.Renews.IsZero() && now.Sub(c.Renews) > c.Expires.Sub(now) // half of the time for a renewal has passed
 	switch {
 	case h == nil && slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return router.IsProxy(u.Unit) }):

@@ -193,6 +193,7 @@ func (c *Client) readStore(ctx context.Context, members *pendingMembers) (s Stat
 	err = reads.Wait()
 	s.Fleet = units.Fleet
 	s.Services = units.Services
+	s.httpsSettings = units.httpsSettings
 	return s, err
 }
 
