@@ -28,6 +28,7 @@ type config struct {
 	ConnectTimeout time.Duration
 	Files          string // the directory of files; set by text
 
+	httpPort   uint16 // the public one
 	httpBinds  []string
 	httpsBinds []string
 	sites      map[string]site   // by name and path
@@ -66,6 +67,7 @@ func newConfig(cfg ProxyConfig, r Routes, public []netip.AddrPort, previous func
 		Thumbprint:     r.Thumbprint,
 		Behind:         r.Behind,
 		ConnectTimeout: cmp.Or(r.ConnectTimeout, 500*time.Millisecond),
+		httpPort:       r.PublicHTTPPort,
 		httpBinds:      binds(cfg, r.PrivateAddress, cfg.HTTPPort, public, r.PublicHTTPPort),
 		httpsBinds:     binds(cfg, r.PrivateAddress, cfg.HTTPSPort, public, r.PublicHTTPSPort),
 		sites:          map[string]site{},
@@ -205,6 +207,20 @@ func (c config) Sites() (all []site) {
 		all = append(all, c.sites[key])
 	}
 	return all
+}
+
+// LoopAddresses returns the backends that have the public port for HTTP. If a machine has such an address and has
+// lost the rule that leads to the container, its proxy gets the request. A redirect would be a loop that clients cache.
+func (c config) LoopAddresses() (all []netip.Addr) {
+	for _, s := range c.Sites() {
+		for _, b := range s.Backends {
+			if b.Port() == c.httpPort {
+				all = append(all, b.Addr())
+			}
+		}
+	}
+	slices.SortFunc(all, netip.Addr.Compare)
+	return slices.Compact(all)
 }
 
 // Listen returns the arguments of "bind" for a socket over which the workers reach a frontend.

@@ -108,6 +108,14 @@ func TestPublicPortIsLeftToAnotherProgramUntilItEnds(t *testing.T) {
 	m.expect("https://shop.test/", "200 shop")
 }
 
+func TestProxyThatReachesItselfDoesNotRedirect(t *testing.T) {
+	t.Parallel()
+	own := netip.AddrPortFrom(loopback, freePort(t))
+	routes := shop(own)
+	routes.PublicHTTPPort = own.Port()
+	serve(t, routes).expect("https://shop.test/", "503 the proxy has reached itself")
+}
+
 func TestPrivateAddressLimitsTheOwnPorts(t *testing.T) {
 	t.Parallel()
 	routes := shop()
