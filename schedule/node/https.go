@@ -8,11 +8,15 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/node/internal/netcheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -65,6 +69,9 @@ func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {
 	if err = cmp.Or(err, s.StoreErr, s.checkHTTPS(h.Addrs)); err != nil {
 		return err
 	}
+	if err := c.checkBehind(ctx, h.Behind); err != nil {
+		return err
+	}
 	if s.Level.Current < router.SettingsLevel {
 		return c.enableOldHTTPS(ctx, h.Addrs, settings, s.Level.Current)
 	}
@@ -84,6 +91,25 @@ func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {
 		return err
 	}
 	return c.awaitProxies(ctx, settings)
+}
+
+// checkBehind refuses a network that would make the containers of the overlay trusted proxies.
+func (c *Client) checkBehind(ctx context.Context, behind []netip.Prefix) error {
+	stored, err := c.Store().Get(ctx, netcheck.ConfigKey, kv.GetOptions{})
+	if errors.Is(err, kv.ErrKeyNotFound) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("read the range of the overlay: %w", err)
+	}
+	config, _ := overlay.ParseConfig([]byte(stored.Node.Value)) // an invalid one gives no container an address
+	for _, own := range config.Networks() {
+		containsOwn := func(network netip.Prefix) bool { return network.Overlaps(own) && network.Bits() <= own.Bits() }
+		if i := slices.IndexFunc(behind, containsOwn); i >= 0 {
+			return fmt.Errorf("%s contains the overlay network %s, so each container could pose as any client: name only the addresses of your proxies", behind[i], own)
+		}
+	}
+	return nil
 }
 
 // enableOldHTTPS stores the settings where machines of an earlier version read them.

@@ -135,6 +135,8 @@ $ curl -fsSk --connect-to ::127.0.0.1: `+who+` && nft list table ip strake >rule
 	const asBalancer = viaM2 + "-H 'X-Forwarded-For: 192.0.2.7' -H 'X-Forwarded-Proto: https' http://shop.test/cgi-bin/who"
 	r.expectOutside(asBalancer, "308 "+who)
 	transcript(t, m1, `
+$ ! strake https --all-machines --behind 10.0.0.0/8
+10.0.0.0/8 contains the overlay network 10.244.0.0/16
 $ systemctl show -P InvocationID ingress >before && strake https --all-machines --behind 198.51.100.0/24 2001:db8:fe::/48
 $ systemctl show -P InvocationID ingress | cmp - before`)
 	r.expectOutside(asBalancer, "^web sees 192.0.2.7\n200")
