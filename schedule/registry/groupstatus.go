@@ -62,6 +62,9 @@ func (l *Layout) keptNotice(k KeptData) Notice {
 	if k.Snapshot == "" || l.checkUp(k.Machine) != nil {
 		n.Advice = fmt.Sprintf("If %s returns with its disk, it keeps these writes. To give them up: fleetctl volume forget --kept %s", host, k.Name)
 	}
+	if n.Problem && len(k.Volumes) > 1 {
+		n.Advice = "This covers all of these volumes: " + strings.Join(k.Volumes, ", ") + "\n  " + n.Advice
+	}
 	return n
 }
 

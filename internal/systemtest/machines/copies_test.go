@@ -81,6 +81,7 @@ m2 is up, and has the data`)
 	transcript(t, m, `
 $ eventually ! strake status
 ^Problem: volume \S+ has failed over at .*: it lacks what was written on m3 after
+^  This covers all of these volumes: .*, rows\b
 ^db.container .* active on m2 +working`)
 	s.on("db", read, want("a b c"))
 	add("d")
