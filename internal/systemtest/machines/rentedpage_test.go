@@ -124,6 +124,14 @@ func TestThePageForRentedServersOpensOnlyItsPorts(t *testing.T) {
 			}
 			transcript(t, r.machines[0], "\n$ eventually "+allCopied+"\n$ eventually strake status >status && ! grep port-public status")
 
+			if withFirewall {
+				home := run(t, r.machines[0], "fleetctl list-units --fields=unit,host | awk '/^shop-db/ {print $2}'")
+				transcript(t, r.machines[home[1]-'1'], `
+$ ufw delete allow in on podman+ to any port 53 && ! strake status
+^Problem: firewall on m.: ufw blocks UDP port 53$
+$ strake status | grep '^ *ufw allow from 10.89.0.0/16' | sh -e && strake status`)
+			}
+
 			packets := stop()
 			for _, plain := range []string{"php=1", "GET /", "orders", shopName + "\r\n"} {
 				if i := slices.IndexFunc(packets, func(p []byte) bool { return bytes.Contains(p, []byte(plain)) }); i >= 0 {
