@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -89,7 +90,8 @@ func (p *Plan) warnAboutPublicPorts(u registry.Unit, machines []registry.Machine
 		return
 	}
 	text := fmt.Sprintf("the unit publishes %s on the public address %s: %s", public, public.Addr, traffic.PrivateAdvice(u))
-	p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("PublishPort", fmt.Sprint(public.Ports[0].Published.Port()), text))
+	written := cmp.Or(public.Ports[0].Published.Port(), public.Ports[0].Port.Number)
+	p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("PublishPort", fmt.Sprint(written), text))
 }
 
 // portPatience is the time that an address has to find its holder after its units work.

@@ -32,7 +32,7 @@ func PublicPortsOf(u registry.Unit, machines []registry.Machine) (p PublicPorts)
 		if addr.IsUnspecified() {
 			addr = ofMachines
 		}
-		if !sockets.IsPublic(addr) || port.Published.Port() == 0 {
+		if !sockets.IsPublic(addr) {
 			continue
 		}
 		if p.Ports == nil {
@@ -60,7 +60,11 @@ func (p PublicPorts) String() string {
 	const most = 4
 	var names []string
 	for _, port := range p.Ports {
-		names = append(names, port.OnMachine().String())
+		name := port.OnMachine().String()
+		if port.Published.Port() == 0 {
+			name = port.Port.String() + " (under a random number)"
+		}
+		names = append(names, name)
 	}
 	switch names = slices.Compact(names); {
 	case len(names) == 1:
