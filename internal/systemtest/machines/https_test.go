@@ -103,6 +103,7 @@ $ eventually ! strake status
 ^Problem: firewall on m2: ufw blocks TCP port 80; ufw blocks TCP port 443$
 ^ +ufw allow 443/tcp$
 ^Problem: \*\.shop\.test has no certificate.*\n  A wildcard needs a DNS-01 challenge`)
+	awaitOutput(t, m2, "curl -s 127.0.0.1"+ingress.ReadyPath, "not ready")
 	run(t, m2, "ufw allow 80,443/tcp")
 	orderWildcard(t, m1)
 	transcript(t, m1, `

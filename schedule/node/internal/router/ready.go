@@ -25,8 +25,9 @@ const (
 )
 
 const (
-	readyInterval = time.Second
-	renewInterval = 5 * time.Second
+	readyInterval    = time.Second
+	renewInterval    = 5 * time.Second
+	firewallInterval = 10 * time.Second
 	// readyLease is the time for which HAProxy stays ready without the daemon, in multiples of Config.Timeout. It
 	// outlasts a restart.
 	readyLease = 15
@@ -37,7 +38,7 @@ const (
 // keepReadiness tells the proxy whether this machine is ready, until ctx ends. It needs no store.
 func (r *Router) keepReadiness(ctx context.Context, wake <-chan struct{}) {
 	var told readiness
-	var toldAt time.Time
+	var toldAt, checkedAt time.Time
 	for reached := time.Now(); ; {
 		hasProxy := slices.ContainsFunc(r.current().Services, isOfProxy)
 		if r.cfg.StoreErr() == nil || !hasProxy {
@@ -46,6 +47,10 @@ func (r *Router) keepReadiness(ctx context.Context, wake <-chan struct{}) {
 		var again <-chan time.Time
 		if hasProxy {
 			again = wait.Beat(readyInterval)
+			if time.Since(checkedAt) >= firewallInterval {
+				r.blocked.Store(r.BlockedFlows() != nil)
+				checkedAt = time.Now()
+			}
 			answer := r.readiness(ctx, time.Since(reached) > max(cutOffAfter, 2*r.cfg.Timeout()))
 			isDue := answer != told || time.Since(toldAt) >= renewInterval
 			if answer != undecided && isDue && r.tellProxy(ctx, answer) {
@@ -65,7 +70,7 @@ func (r *Router) keepReadiness(ctx context.Context, wake <-chan struct{}) {
 // readiness decides the answer. If a fault hits all machines, a balancer must keep them: they may still serve
 // some sites, and traffic needs no quorum.
 func (r *Router) readiness(ctx context.Context, lacksStoreForLong bool) readiness {
-	hasTrouble := r.Trouble() != ""
+	hasTrouble := r.Trouble() != "" || r.blocked.Load()
 	hasStore := r.cfg.StoreErr() == nil
 	switch {
 	case r.isDraining():
@@ -94,7 +99,8 @@ func (r *Router) readiness(ctx context.Context, lacksStoreForLong bool) readines
 
 // isFit reports whether this machine serves well at this moment.
 func (r *Router) isFit() bool {
-	return !r.isDraining() && r.cfg.StoreErr() == nil && r.findTrouble() == ""
+	hasFault := r.blocked.Load() || r.findTrouble() != ""
+	return !hasFault && !r.isDraining() && r.cfg.StoreErr() == nil
 }
 
 func (r *Router) isDraining() bool {

@@ -79,6 +79,7 @@ type Router struct {
 	table   atomic.Pointer[traffic.Table] // nil until the file or the store has given one
 	changed chan struct{}                 // capacity 1; has an element if table has changed
 	leaving atomic.Bool                   // the host shuts down
+	blocked atomic.Bool                   // the firewall closes a real port
 	applied atomic.Pointer[error]         // result of the last apply
 }
 
