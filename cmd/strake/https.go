@@ -46,6 +46,9 @@ func (cmd httpsCmd) Run(ctx context.Context, c *node.Client) error {
 		return err
 	}
 	fmt.Println("HTTPS is on for the units with Host=. For their certificates, see: strake status")
+	if h.Email == "" {
+		fmt.Println("Without --acme, Strake orders and renews no certificates, also if an earlier call had that flag.")
+	}
 	return nil
 }
 
