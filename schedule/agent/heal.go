@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/readiness"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -87,6 +89,13 @@ func (r *reconciler) judge(u desiredUnit, rec record, trigger string) registry.V
 	return registry.Judge(u.original(), r.publisher.unitState(u.Name, rec), trigger)
 }
 
+// failsWithTheProxy reports whether a unit is unhealthy because its check asks whether this machine can serve.
+// Such a unit leads clients here, and a restart cannot help it.
+func (r *reconciler) failsWithTheProxy(u desiredUnit, v registry.Verdict) bool {
+	asksProxy := strings.HasSuffix(u.Options.HealthCheck, readiness.Path)
+	return asksProxy && v.Kind == registry.Unhealthy && r.machine.Conditions[registry.CannotServe] != ""
+}
+
 // treat takes the next step for a unit that does not work, if it is due.
 func (r *reconciler) treat(ctx context.Context, u desiredUnit, s unit.State, v registry.Verdict) {
 	h := r.history(u.Name)
@@ -109,7 +118,8 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, s unit.State, v r
 		last = registry.Move{}
 	}
 	patience := doubled(moveAfter, 2*last.Rounds, maxMoveAfter)
-	if r.machine.Conditions.BreaksUnits() && last.Rounds == 0 {
+	isMachineAtFault := r.machine.Conditions.BreaksUnits() || r.failsWithTheProxy(u, v)
+	if isMachineAtFault && last.Rounds == 0 {
 		isHopeless, patience = true, minHeal
 	}
 	if isHopeless && !r.alone && !u.Global() && u.Move == nil && r.isPast(h.since.Add(patience)) {

@@ -23,6 +23,7 @@ type provider struct {
 	*rented
 	mu     sync.Mutex
 	claims []string // the names of the machines, in the order of their requests; guarded by mu
+	holder int      // index of the machine that has the address; guarded by mu
 	record string   // guarded by mu
 }
 
@@ -37,6 +38,7 @@ func startProvider(r *rented) *provider {
 			return
 		}
 		p.claims = append(p.claims, name)
+		p.holder = i
 	})
 	mux.HandleFunc("PUT /records/"+shopName, func(_ http.ResponseWriter, request *http.Request) {
 		p.record = request.FormValue("value")
@@ -62,6 +64,12 @@ func (p *provider) resolve() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.record
+}
+
+func (p *provider) currentHolder() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.holder
 }
 
 // takeClaims returns the machines that have sent requests since the last call, without repetitions in a row.
@@ -101,6 +109,9 @@ func TestASiteSurvivesItsMachineWithTheAPIOfAProvider(t *testing.T) {
 		text := example(t, "units/rented/"+name)
 		write(t, m, "/root/rented/"+name, strings.ReplaceAll(text, "https://api.provider.example", "http://"+providerAddr))
 	}
+	for _, m := range p.machines { // as behind 1:1 NAT, until the next boot
+		run(t, m, "ip address add 192.168.9.9/32 dev lo && ip route add 192.0.2.1 dev eth0 src 192.168.9.9")
+	}
 	transcript(t, m, `
 $ ! strake https `+rentedAddr+`
 --all-machines
@@ -109,6 +120,8 @@ $ for s in provider dns; do echo 'Authorization: Bearer sesame' | fleetctl secre
 $ fleetctl apply rented
 $ eventually strake status`)
 	p.awaitShop("start", time.Now())
+	run(t, p.machines[p.currentHolder()], "ip address delete "+rentedAddr+"/32 dev lo")
+	p.awaitShop("loss of the address", time.Now())
 
 	// The worst case: the machine also has the site, and leads the store. The lease of its claim then starts again.
 	leader := strings.TrimSpace(run(t, m, `etcdctl member list | sed -n 's/.*name=\(m.\).*isLeader=true/\1/p'`))
@@ -147,4 +160,17 @@ $ eventually strake status`)
 		t.Errorf("%s is back: got the claims %v, want none of it", leader, got)
 	}
 	l.wantNoLoss("return")
+
+	// The holder has the store, but no tunnel to the site.
+	run(t, m, "echo Require=hostname="+leader+" >>/root/shop/web.service && fleetctl apply /root/shop")
+	holder, broken := p.currentHolder(), time.Now()
+	run(t, p.machines[holder], `nft 'table inet lab { chain in { type filter hook input priority 0; ip saddr `+p.hosts[first].Addr().String()+` udp dport 51820 drop; }; }'`)
+	for p.currentHolder() == holder && time.Since(broken) < enough {
+		time.Sleep(100 * time.Millisecond)
+	}
+	took := time.Since(broken)
+	if t.Logf("the address leaves a machine that cannot serve after %.1f s", took.Seconds()); took > 35*time.Second {
+		t.Error("want at most 35 s")
+	}
+	p.awaitShop("broken tunnel", broken)
 }
