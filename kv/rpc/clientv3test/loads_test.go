@@ -186,7 +186,7 @@ func (t *table) add(row, column string, figure float64) {
 
 func (t *table) print() {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	defer w.Flush()
+	defer func() { _ = w.Flush() }() // it writes to the terminal
 	for _, column := range t.columns {
 		fmt.Fprintf(w, "%s\t", filepath.Base(column))
 	}
