@@ -72,7 +72,7 @@ $ fleetctl apply notes && fleetctl apply notes && ! ls /opt/appdata /srv/media
 ^WARNING: compose.yaml: line 5: service app: volumes: /opt/appdata/notes exists on no machine, so it is created as an empty folder$
 ^Nothing to change$
 $ ! fleetctl apply films
-the external volume shared exists on no machine: create it with fleetctl volume import --new shared
+the external volume shared exists on no machine: create it with fleetctl volume import --new --machine MACHINE shared
 $ ! echo junk | fleetctl volume import --new --machine m2 shared && ! fleetctl apply -n films
 the tar file is incomplete
 $ tar -C notes -c . | fleetctl volume import --new --machine m2 shared && fleetctl apply films

@@ -46,7 +46,8 @@ $ grep entry errors; fleetctl list-unit-files --no-legend --fields=unit,dstate; 
 ^setup_state\s+m2
 $ fleetctl apply setup && curl -s 10.77.0.2:8080
 ^typed$
-$ fleetctl run -C setup tool 2>/dev/null && fleetctl run -C setup -t --no-deps -u 7 -w /www --entrypoint= app sh -c 'test -t 0 && busybox id -u && pwd'
+$ fleetctl run -C setup tool 2>/dev/null && fleetctl run -C setup -t --no-deps -u 7 -w /www --entrypoint= app sh -c 'test -t 0 && busybox id -u && pwd' < <(exec sleep 60 2>&-)
+# The input stays open, because a terminal can echo its end.
 \Atyped$
 7\r\n/www\r\n\z
 $ fleetctl run -C setup none; echo $?
