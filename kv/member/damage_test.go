@@ -569,6 +569,7 @@ func countLost(t *testing.T, cfg member.Config, written history) (lost int) {
 	m, err := member.Open(t.Context(), cfg)
 	mustDo(t, err)
 	defer func() { mustDo(t, m.Close(t.Context())) }()
+	mustDo(t, m.WaitLevel(t.Context(), kv.MaxLevel)) // the record of the level can be lost, too; the member raises it again
 	for key, values := range written {
 		ev, _ := m.Get(t.Context(), key, kv.GetOptions{})
 		res, err := m.V3().Range(t.Context(), mvcc.Range{Span: mvcc.Key(key)})
