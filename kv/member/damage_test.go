@@ -589,6 +589,9 @@ func countLost(t *testing.T, cfg member.Config, written history) (lost int) {
 	}
 	for _, dir := range []string{"/d0", "/d1", "/d2"} {
 		_, v2Err := m.Delete(t.Context(), dir, kv.DeleteOptions{Dir: true, Recursive: true})
+		if errors.Is(v2Err, kv.ErrKeyNotFound) { // one table file can hold a whole directory; its keys are counted above
+			v2Err = nil
+		}
 		_, v3Err := m.V3().Delete(t.Context(), mvcc.Delete{Span: mvcc.Prefix(dir)})
 		mustDo(t, errors.Join(v2Err, v3Err))
 	}
