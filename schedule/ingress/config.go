@@ -12,12 +12,17 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"text/template"
 	"time"
 )
 
 //go:embed haproxy.cfg.tmpl
 var configTemplate string
+
+var parsedTemplate = sync.OnceValue(func() *template.Template {
+	return template.Must(template.New("").Parse(configTemplate))
+})
 
 // config is one configuration of HAProxy. All its values are validated, so they need no quoting.
 // haproxy.cfg.tmpl uses the exported fields and methods.
@@ -27,6 +32,7 @@ type config struct {
 	Behind         []netip.Prefix
 	ConnectTimeout time.Duration
 	Files          string // the directory of files; set by text
+	HasLua         bool   // without it, no request is held
 
 	httpPort   uint16 // the public one
 	httpBinds  []string
@@ -139,6 +145,7 @@ func (c *config) addSite(s Site, problems siteProblems) {
 	merged.Name = s.Name
 	merged.Path = s.Path
 	merged.Redirect = cmp.Or(merged.Redirect, strings.ToLower(s.Redirect))
+	merged.Local = append(merged.Local, s.Local...)
 	for _, b := range s.Backends {
 		addr := b.Addr().Unmap()
 		if !addr.IsValid() || addr.IsUnspecified() || addr.IsMulticast() || addr.Zone() != "" || b.Port() == 0 {
@@ -165,6 +172,7 @@ func (c *config) setCert(name string, bundle []byte) {
 func (c config) files() (dir string, files map[string][]byte) {
 	files = map[string][]byte{selfSignedFile: c.selfSigned, sitesFile: nil}
 	files[listFile] = []byte(selfSignedFile + " !*\n") // the first line is the default
+	files[scriptFile] = fmt.Appendf(nil, "local holdFile = %q\n%s", c.HoldFile(), holdScript)
 	for _, name := range slices.Sorted(maps.Keys(c.certs)) {
 		files[certFile(name)] = c.certs[name]
 		files[listFile] = fmt.Appendf(files[listFile], "%s %s\n", certFile(name), name)
@@ -187,7 +195,7 @@ func (c config) files() (dir string, files map[string][]byte) {
 func (c config) text() []byte {
 	c.Files, _ = c.files()
 	var b bytes.Buffer
-	if err := template.Must(template.New("").Parse(configTemplate)).Execute(&b, c); err != nil {
+	if err := parsedTemplate().Execute(&b, c); err != nil {
 		panic(err) // no input can cause it
 	}
 	return fmt.Appendf(nil, "# Strake writes this file, and undoes changes to it.\nglobal\n  description %s\n%s", hash(b.Bytes()), &b)
@@ -244,17 +252,46 @@ func (c config) Chroot() string     { return filepath.Join(c.Dir, chrootDir) }
 func (c config) SitesFile() string  { return filepath.Join(c.Files, sitesFile) }
 func (c config) BehindFile() string { return filepath.Join(c.Files, behindFile) }
 func (c config) ReadyFile() string  { return filepath.Join(c.Dir, readyFile) }
+func (c config) HoldFile() string   { return filepath.Join(c.Dir, holdFile) }
+func (c config) ScriptFile() string { return filepath.Join(c.Files, scriptFile) }
 func (c config) ReadyPath() string  { return ReadyPath }
 
 const backendPrefix = "site:"
+
+// A site has two more sections, whose names begin with these prefixes.
+const (
+	reusePrefix  = "reuse:"  // requests that may share a connection
+	streamPrefix = "stream:" // WebSockets and server-sent events, which do not end by themselves
+)
+
+// section is a backend of HAProxy for some requests of a site.
+type section struct {
+	site
+	Prefix string
+}
+
+// Sections returns the sections of the site. Only the first one checks the servers.
+func (s site) Sections() []section {
+	return []section{{s, ""}, {s, reusePrefix}, {s, streamPrefix}}
+}
+
+// Reuses reports whether the section keeps idle connections to a backend.
+func (s section) Reuses(backend netip.AddrPort) bool {
+	return s.Prefix == reusePrefix && slices.Contains(s.Local, backend)
+}
+
+// KeepsAlive reports whether the section keeps idle connections to some backend.
+func (s section) KeepsAlive() bool { return slices.ContainsFunc(s.Backends, s.Reuses) }
 
 // Backend returns the name of the site's section. Such a name has no "*" and no "/".
 func (s site) Backend() string {
 	return backendPrefix + strings.NewReplacer("*", "_", "/", ":").Replace(s.Name+s.Path)
 }
 
-// siteOfBackend is the reverse of site.Backend. It returns the name with the path.
+// siteOfBackend is the reverse of site.Backend, for each section of the site. It returns the name with the path.
 func siteOfBackend(backend string) (string, bool) {
+	backend = strings.TrimPrefix(backend, reusePrefix)
+	backend = strings.TrimPrefix(backend, streamPrefix)
 	key, ok := strings.CutPrefix(backend, backendPrefix)
 	if domain, isWildcard := strings.CutPrefix(key, "_."); isWildcard {
 		key = wildcard + domain

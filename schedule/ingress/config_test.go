@@ -19,9 +19,10 @@ func FuzzConfig(f *testing.F) {
 	f.Add("shop.test", "", "", "[fe80::1%a\nb]:80", "a b\nc")
 	f.Add("shop.test", "", "", "[::ffff:0.0.0.0]:80", "%[src]")
 	const backendName = `site:[a-z0-9_][a-z0-9.-]*(:[\w.-]+)*`
-	harmless := regexp.MustCompile(`^(|  description [0-9a-f]+|backend ` + backendName +
+	harmless := regexp.MustCompile(`^(|  description [0-9a-f]+|backend (reuse:|stream:)?` + backendName +
 		`|[a-z0-9*][a-z0-9.-]*/([\w.-]+/)* ` + backendName +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ check inter 500ms fall 2 rise 1` +
+		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ track ` + backendName + `/[0-9a-f:.]+` +
 		`|  server unchecked:[0-9a-f:.]+ [][0-9a-f:.]+ backup` +
 		`|  http-request redirect prefix https://[a-z0-9.-]+ code 308` +
 		`|  http-request return status 200 content-type text/plain lf-string %\[path,field\(4,/\)\]\.[\w-]+ if challenge)$`)

@@ -72,7 +72,8 @@ func (m *master) worker(ctx context.Context, timeout time.Duration) (w worker, e
 		if len(f) <= lastCheck || f[server] == "relay" || strings.HasPrefix(f[server], "unchecked:") {
 			continue
 		}
-		if site, ok := siteOfBackend(f[backend]); ok {
+		isChecking := strings.HasPrefix(f[backend], backendPrefix) // the other sections follow this one
+		if site, ok := siteOfBackend(f[backend]); ok && isChecking {
 			running, checked := f[state] == "2", f[lastCheck] != "1"
 			w.up[site] = w.up[site] || running && checked
 			w.unchecked[site] = w.unchecked[site] || !checked
@@ -223,7 +224,7 @@ func (m *master) ask(ctx context.Context, command string) ([]byte, error) {
 		defer conn.Close()
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
 		if _, err = io.WriteString(conn, command+"; quit\n"); err == nil {
-			answer, err = io.ReadAll(io.LimitReader(conn, 1<<20))
+			answer, err = io.ReadAll(io.LimitReader(conn, 16<<20))
 		}
 	}
 	if err == nil && len(answer) == 0 {

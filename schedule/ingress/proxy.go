@@ -31,12 +31,14 @@ import (
 //  3. renames the candidate, so that HAProxy only ever finds a tested file,
 //  4. asks the worker which configuration it has, and reloads if that is another one.
 //
-// Step 4 also repeats without a change, because HAProxy may start at any time.
+// Step 4 also repeats without a change, because HAProxy may start at any time. A hold begins before these steps,
+// and ends after them.
 type Proxy struct {
 	cfg     ProxyConfig // immutable
 	master  *master
 	selinux string // the mount point of selinuxfs
 	changed chan struct{}
+	holds   holds // owned by Run
 
 	mu     sync.Mutex
 	routes *Routes     // guarded by mu; nil before the first Set; the value is immutable
@@ -58,6 +60,10 @@ type ProxyConfig struct {
 	// User is the user and the group of the workers. Default: haproxy if this process runs as root;
 	// otherwise the workers keep the user of HAProxy.
 	User string
+	// HoldTime is the longest wait of a request for a Site with Hold. HoldRequests is the number of requests that
+	// can wait, for all sites together. A request beyond these limits gets the status 503. Default: one minute, 1000.
+	HoldTime     time.Duration
+	HoldRequests int
 	// Logger receives reloads and problems. Default: no log.
 	Logger *slog.Logger
 }
@@ -80,6 +86,10 @@ type ProxyStatus struct {
 	Public []netip.AddrPort `json:"public,omitempty"`
 	// Taken has the addresses of the public ports that another program has.
 	Taken []netip.AddrPort `json:"taken,omitempty"`
+	// Held has the sites whose new requests wait, each with the number of its requests that are still open at a
+	// backend. WebSockets and server-sent events do not count. A name is followed by the path of the site.
+	// It is empty if HAProxy is built without Lua.
+	Held map[string]int `json:"held,omitempty"`
 }
 
 // The names in ProxyConfig.Dir.
@@ -88,6 +98,7 @@ const (
 	candidateFile = "candidate.cfg"
 	masterSocket  = "master.sock"
 	readyFile     = "ready.map"
+	holdFile      = "hold.map"
 	certDirPrefix = "certs-"
 	chrootDir     = "chroot"
 
@@ -95,6 +106,7 @@ const (
 	listFile       = "crt-list"        // in a directory of certificates
 	sitesFile      = "sites.map"       // in a directory of certificates
 	behindFile     = "behind.acl"      // in a directory of certificates
+	scriptFile     = "hold.lua"        // in a directory of certificates
 	relaySocket    = "relay.sock"      // in chrootDir
 )
 
@@ -107,6 +119,8 @@ const (
 // keeps its routes.
 func NewProxy(cfg ProxyConfig) *Proxy {
 	cfg.HTTPPort, cfg.HTTPSPort = cmp.Or(cfg.HTTPPort, 10080), cmp.Or(cfg.HTTPSPort, 10443)
+	cfg.HoldTime = cmp.Or(cfg.HoldTime, time.Minute)
+	cfg.HoldRequests = cmp.Or(cfg.HoldRequests, 1000)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.User == "" && os.Geteuid() == 0 {
 		cfg.User = "haproxy"
@@ -139,6 +153,7 @@ func (p *Proxy) Status() ProxyStatus {
 	s := p.status
 	s.Sites, s.Unreachable = maps.Clone(s.Sites), slices.Clone(s.Unreachable)
 	s.Taken = slices.Clone(s.Taken)
+	s.Held = maps.Clone(s.Held)
 	s.Public = slices.Clone(s.Public)
 	if !s.Current {
 		s.Public = nil
@@ -152,6 +167,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	if err := p.cfg.check(); err != nil {
 		return err
 	}
+	p.inheritHolds()
 	var last installation
 	for {
 		var routes *Routes
@@ -166,17 +182,26 @@ func (p *Proxy) Run(ctx context.Context) error {
 			return nil // ctx has ended
 		}
 		if routes != nil {
+			p.beginHolds(ctx, routes)
 			last = p.update(ctx, routes, last)
 		}
 		status := p.activate(ctx, last)
+		if routes != nil {
+			p.settleHolds(ctx, last, &status)
+		}
 		if ctx.Err() != nil {
 			return nil
 		}
 		p.setStatus(status, routes)
 
 		interval := pollInterval
-		if last.text != nil && !status.Running {
-			interval = time.Second // HAProxy is probably starting
+		switch {
+		case status.awaitsRequests():
+			interval = holdInterval
+		case last.text != nil && !status.Running: // HAProxy is probably starting
+			interval = time.Second
+		case len(status.Unreachable) > 0: // the next check may find a server that has just started
+			interval = time.Second
 		}
 		select {
 		case <-ctx.Done():
@@ -206,6 +231,7 @@ func (p *Proxy) Drain(ctx context.Context) error {
 type installation struct {
 	routes *Routes
 	text   []byte // nil if the attempt has failed
+	hasLua bool
 	ports  publicPorts
 	sites  siteProblems
 	err    error
@@ -216,7 +242,9 @@ func (p *Proxy) update(ctx context.Context, routes *Routes, last installation) i
 	installed := p.installedText()
 	ports := findPublicPorts(p.cfg, *routes, installed)
 	isIntact := last.err == nil && bytes.Equal(last.text, installed)
-	if isIntact && routes == last.routes && slices.Equal(ports.free, last.ports.free) {
+	isSame := routes == last.routes || last.routes != nil && reflect.DeepEqual(routes.withoutHolds(), last.routes.withoutHolds())
+	if isIntact && isSame && slices.Equal(ports.free, last.ports.free) {
+		last.routes = routes
 		return last
 	}
 	return p.install(ctx, routes, ports)
@@ -241,6 +269,8 @@ func (p *Proxy) install(ctx context.Context, routes *Routes, ports publicPorts) 
 	if in.err != nil {
 		return in
 	}
+	c.HasLua = hasLua(ctx, p.cfg.program())
+	in.hasLua = c.HasLua
 	c.selfSigned = previous(selfSignedFile)
 	if c.selfSigned == nil {
 		if c.selfSigned, in.err = selfSigned(); in.err != nil {
@@ -293,7 +323,7 @@ func (p *Proxy) test(ctx context.Context, c config) error {
 	for name, content := range files {
 		err = cmp.Or(err, writePrivate(filepath.Join(certDir, name), content))
 	}
-	if err = cmp.Or(err, p.ensureReadyFile(ctx)); err != nil {
+	if err = cmp.Or(err, p.ensureReadyFile(ctx), p.ensureHoldFile()); err != nil {
 		return fmt.Errorf("write the configuration of HAProxy: %w", err)
 	}
 	if p.selinuxValue(connectAny) != "" { // also if it is permissive, which can end at any time
@@ -398,6 +428,8 @@ func (c ProxyConfig) check() error {
 		return fmt.Errorf("user %q of the proxy: use letters, digits and ._-", c.User)
 	case c.Address.Zone() != "":
 		return fmt.Errorf("address %q of the proxy: a zone is not supported", c.Address)
+	case c.HoldTime < time.Millisecond || c.HoldRequests < 1:
+		return fmt.Errorf("the proxy cannot hold %d requests for %v: use positive limits", c.HoldRequests, c.HoldTime)
 	case c.HTTPPort == c.HTTPSPort:
 		return fmt.Errorf("port %d of the proxy cannot serve both HTTP and HTTPS", c.HTTPPort)
 	}

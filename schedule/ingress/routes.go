@@ -47,6 +47,12 @@ type Site struct {
 	Path string
 	// Redirect is a host name. If it is set, the site sends its clients there, and uses no backends.
 	Redirect string
+	// Hold makes new requests wait until a later Set clears it, within the limits of [ProxyConfig]. Open
+	// requests continue. A change of Hold alone needs no reload, so keep the Backends that may return.
+	Hold bool
+	// Local has the Backends on this machine. Requests with the method GET share connections to them. Other
+	// backends get a new connection for each request: an idle connection to a dead machine would lose one.
+	Local []netip.AddrPort
 }
 
 const (
@@ -132,6 +138,7 @@ func (r Routes) clone() Routes {
 	r.Sites = slices.Clone(r.Sites)
 	for i, s := range r.Sites {
 		r.Sites[i].Backends = slices.Clone(s.Backends)
+		r.Sites[i].Local = slices.Clone(s.Local)
 		r.Sites[i].Certificate = slices.Clone(s.Certificate)
 	}
 	r.Certificates = maps.Clone(r.Certificates)

@@ -1,0 +1,261 @@
+package ingress_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/ingress"
+)
+
+func held(routes ingress.Routes) ingress.Routes {
+	routes.Sites = []ingress.Site{routes.Sites[0]}
+	routes.Sites[0].Hold = true
+	return routes
+}
+
+func (m *machine) awaitHeld(open int) {
+	m.t.Helper()
+	eventually(m.t, func() error {
+		s := m.Status()
+		got, isHeld := s.Held["shop.test"]
+		return want(isHeld && got == open, "status %+v, want the site held with %d open requests", s, open)
+	})
+}
+
+// orderBook is a server that counts the requests with each body.
+type orderBook struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+func (l *orderBook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.counts[strings.TrimRight(string(body), " ")]++
+	fmt.Fprint(w, "booked", r.Header.Get("X-Strake-Deadline"))
+}
+
+func (l *orderBook) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return fmt.Sprint(l.counts)
+}
+
+func TestHeldRequestsOutlastReloadsAndReachTheNewServerOnce(t *testing.T) {
+	t.Parallel()
+	old := says(t, "old")
+	m := serve(t, shop(old.addr))
+	early := m.client(false) // its connection stays with the first worker
+	post(early, "https://shop.test/")
+	m.apply(held(shop(old.addr)))
+	m.awaitHeld(0)
+	old.Close()
+
+	var clients sync.WaitGroup
+	send := func(client *http.Client, order string, padding int) {
+		clients.Go(func() {
+			body := strings.NewReader(order + strings.Repeat(" ", padding))
+			if got := answer(client.Post("https://shop.test/", "text/plain", body)); got != "200 booked" {
+				t.Errorf("order %s: got %q, want the answer of the new server", order, got)
+			}
+		})
+	}
+	send(m.client(false), "a", 0)
+	send(m.client(true), "b", 3e6)
+	send(m.client(false), "c", 3e6)
+	routes := held(shop())
+	routes.Sites = append(routes.Sites, ingress.Site{Name: "other.test", Backends: []netip.AddrPort{says(t, "other").addr}})
+	m.apply(routes)
+	m.expect("https://other.test/", "200 other")
+	send(early, "d", 0)
+	send(m.client(true), "e", 0)
+	time.Sleep(200 * time.Millisecond) // the orders arrive
+	m.awaitHeld(0)
+
+	orders := &orderBook{counts: map[string]int{}}
+	m.apply(shop(newBackend(t, orders.ServeHTTP).addr))
+	clients.Wait()
+	got := orders.String()
+	check(t, want(got == "map[a:1 b:1 c:1 d:1 e:1]", "got the orders %s, want each once", got))
+}
+
+func TestHoldNeedsNoReloadAndLosesNoRequest(t *testing.T) {
+	t.Parallel()
+	server := says(t, "0")
+	routes := shop(server.addr)
+	m := serve(t, routes)
+	stop := m.load()
+	for range 3 {
+		m.apply(held(routes))
+		m.awaitHeld(0)
+		server.Close()
+		time.Sleep(1200 * time.Millisecond) // HAProxy misses two checks
+		l, err := net.Listen("tcp", server.addr.String())
+		check(t, err)
+		server.Server = &httptest.Server{Listener: l, Config: &http.Server{Handler: server.Config.Handler}}
+		server.Start()
+		t.Cleanup(server.Close)
+		m.apply(routes)
+	}
+	stop()
+	count, err := m.Reloads(t.Context())
+	check(t, err)
+	check(t, want(count == "0", "got %s reloads, want none", count))
+}
+
+func TestHeldSiteCountsOpenRequestsButNoStreams(t *testing.T) {
+	t.Parallel()
+	finish := make(chan struct{})
+	var begun atomic.Int64
+	routes := shop(newBackend(t, func(w http.ResponseWriter, r *http.Request) {
+		begun.Add(1)
+		if r.URL.Path == "/events" {
+			<-r.Context().Done()
+			return
+		}
+		<-finish
+		fmt.Fprint(w, "done")
+	}).addr)
+	m := serve(t, routes)
+	ctx, endStream := context.WithCancel(t.Context())
+	defer endStream()
+	stream, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://shop.test/events", nil)
+	check(t, err)
+	stream.Header.Set("Accept", "text/event-stream")
+	answers := make(chan string, 3)
+	go func() { answers <- answer(m.client(false).Do(stream)) }()
+	go func() { answers <- post(m.client(true), "https://shop.test/") }()
+	eventually(t, func() error { return want(begun.Load() == 2, "the requests have not begun") })
+	routes.Thumbprint = "new" // the first two requests stay in the old worker
+	m.apply(routes)
+	go func() { answers <- answer(m.client(false).Get("https://shop.test/")) }()
+	eventually(t, func() error { return want(begun.Load() == 3, "the third request has not begun") })
+
+	m.apply(held(routes))
+	m.awaitHeld(2)
+	close(finish)
+	m.awaitHeld(0)
+	for range 2 {
+		got := <-answers
+		check(t, want(got == "200 done", "got %q, want the end of an open request", got))
+	}
+}
+
+func TestHoldHasLimitsInTimeAndNumber(t *testing.T) {
+	t.Parallel()
+	const limit = 3 * time.Second
+	orders := &orderBook{counts: map[string]int{}}
+	routes := shop(newBackend(t, orders.ServeHTTP).addr)
+	m := newMachine(t, func(c *ingress.ProxyConfig) { c.HoldTime, c.HoldRequests = limit, 2 })
+	m.Set(held(routes))
+	m.startHAProxy()
+
+	waits := make(chan time.Duration, 3)
+	for range cap(waits) {
+		go func() {
+			begin := time.Now()
+			if got := post(m.client(false), "https://shop.test/"); got != "503 the site is being updated\n" {
+				t.Errorf("got %q, want a refusal", got)
+			}
+			waits <- time.Since(begin)
+		}()
+	}
+	first, second := <-waits, <-waits
+	<-waits
+	check(t, want(first < limit && second >= limit-10*time.Millisecond, "got the waits %v and %v, want only the first below %v", first, second, limit))
+	m.apply(routes)
+	m.expect("https://shop.test/", "200 booked")
+	got := orders.String()
+	check(t, want(got == "map[:1]", "got the requests %s, want none of the refused ones", got))
+}
+
+func TestRequestOfABrowserThatHasGivenUpIsNotSent(t *testing.T) {
+	t.Parallel()
+	orders := &orderBook{counts: map[string]int{}}
+	routes := shop(newBackend(t, orders.ServeHTTP).addr)
+	m := serve(t, held(routes))
+	client := m.client(true)
+	client.Timeout = time.Second
+	got := post(client, "https://shop.test/")
+	check(t, want(strings.Contains(got, "Client.Timeout"), "got %q, want a timeout", got))
+	time.Sleep(200 * time.Millisecond) // HAProxy learns of the end
+	m.apply(routes)
+	time.Sleep(200 * time.Millisecond) // it would send them now
+	m.expect("https://shop.test/", "200 booked")
+	got = orders.String()
+	check(t, want(got == "map[:1]", "got the requests %s, want only the last one", got))
+}
+
+func TestNextProcessEndsTheHoldsOfTheLast(t *testing.T) {
+	t.Parallel()
+	routes := shop(says(t, "shop").addr)
+	m := serve(t, held(routes))
+	m.stopProxy()
+	m.runProxy()
+	m.apply(routes)
+	client := m.client(false)
+	client.Timeout = 10 * time.Second // less than is left of the lease
+	got := post(client, "https://shop.test/")
+	check(t, want(got == "200 shop", "got %q, want an answer", got))
+}
+
+func TestHAProxyWithoutLuaServesAndSaysThatItCannotHold(t *testing.T) {
+	real := ingress.Command(ingress.ProxyConfig{})[0]
+	program := script(t, "haproxy", `[ $1 = -vv ] && exec echo "Feature list : -LUA +OPENSSL"; exec `+real+` "$@"`)
+	m := newMachine(t, func(c *ingress.ProxyConfig) { c.Program = program })
+	routes := shop(says(t, "shop").addr)
+	m.Set(routes)
+	m.startHAProxy()
+	m.apply(held(routes))
+	m.awaitProblem("built without Lua")
+	m.expect("https://shop.test/", "200 shop")
+	check(t, want(m.Status().Held == nil, "got %+v, want no held site", m.Status()))
+}
+
+func TestOnlyGETsToALocalBackendShareConnections(t *testing.T) {
+	t.Parallel()
+	port := func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RemoteAddr) }
+	local, remote, quiet := newBackend(t, port).addr, newBackend(t, port).addr, says(t, "local").addr
+	m := serve(t, ingress.Routes{Sites: []ingress.Site{
+		{Name: "local.test", Backends: []netip.AddrPort{local}, Local: []netip.AddrPort{local}},
+		{Name: "remote.test", Backends: []netip.AddrPort{remote}},
+		{Name: "both.test", Backends: []netip.AddrPort{remote, quiet}, Local: []netip.AddrPort{quiet}},
+	}})
+	const requests = 40
+	for _, c := range []struct {
+		method, host, body string
+		shares             bool
+	}{
+		{"GET", "local.test", "", true},
+		{"GET", "local.test", "body", false},
+		{"POST", "local.test", "", false},
+		{"GET", "remote.test", "", false},
+		{"GET", "both.test", "", false},
+	} {
+		client := m.client(false)
+		connections := map[string]bool{}
+		sent := 0
+		for sent < requests {
+			request, err := http.NewRequestWithContext(t.Context(), c.method, "https://"+c.host+"/", strings.NewReader(c.body))
+			check(t, err)
+			if got := answer(client.Do(request)); got != "200 local" {
+				connections[got] = true
+				sent++
+			}
+		}
+		if shares := len(connections) < requests*3/4; shares != c.shares {
+			t.Errorf("%+v: got %d connections for %d requests", c, len(connections), requests)
+		}
+	}
+}
