@@ -4,37 +4,41 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"maps"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/strakeproject/strake/internal/logorder"
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/internal/podman"
 )
 
-// Journal implements [unit.Runner]. The log of a Quadlet file contains the lines of all its services,
+// serviceRecheck is the time after which a followed journal has the lines of a further service.
+const serviceRecheck = 250 * time.Millisecond
+
+// Journal implements [unit.Runner]. The log of a Quadlet file contains the lines of all its services by time,
 // because a container does not start if its image or volume fails. It omits podman's log of events.
 func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 	if !unit.Name(name).IsQuadlet() {
 		return r.runner.Journal(ctx, name, opts)
 	}
-	services := []string{podman.Part{Name: name}.Service()} // of a unit that has left this machine
-	if q := r.quadlet(name); q != nil {
-		services = q.services()
-	}
-	limit, read := cmp.Or(opts.Lines, 10), r.readJournals
-	if !opts.Follow {
-		opts.Lines, read = 4*limit, r.mergeJournals // some of them are events
-	}
+	limit := cmp.Or(opts.Lines, 10)
+	pastOpts := opts
+	pastOpts.Follow = false
+	pastOpts.Lines = 4 * limit // some of them are events
 	return func(yield func(unit.JournalEntry, error) bool) {
+		begin := time.Now()
+		cursors := map[string]*logorder.Cursor{}
+		for _, service := range r.loggingServices(name) {
+			cursors[service] = new(logorder.Cursor)
+		}
 		var past []unit.JournalEntry
-		for line, err := range read(ctx, services, opts) {
-			line.Unit = name
-			if err == nil && line.Identifier == "podman" {
-				continue
-			}
-			if err == nil && !opts.Follow && limit > 0 {
+		for line, err := range linesOf(name, r.mergeJournals(ctx, cursors, pastOpts)) {
+			if err == nil && limit > 0 {
 				past = append(past, line)
-			} else if !yield(line, err) {
+			} else if !yield(line, err) || err != nil && opts.Follow {
 				return
 			}
 		}
@@ -43,29 +47,56 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 				return
 			}
 		}
+		if opts.Follow {
+			linesOf(name, r.followJournals(ctx, name, cursors, opts.Since, begin))(yield)
+		}
 	}
 }
 
-// mergeJournals yields the past lines of several services by time. It keeps only one line of each in memory.
-func (r *Runner) mergeJournals(ctx context.Context, services []string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
+// loggingServices returns the services whose lines are the log of a Quadlet file.
+func (r *Runner) loggingServices(name string) []string {
+	if q := r.quadlet(name); q != nil {
+		return q.services()
+	}
+	return []string{podman.Part{Name: name}.Service()} // the unit has left this machine, or is about to come
+}
+
+// linesOf turns the lines of services into those of their Quadlet file.
+func linesOf(name string, lines iter.Seq2[unit.JournalEntry, error]) iter.Seq2[unit.JournalEntry, error] {
+	return func(yield func(unit.JournalEntry, error) bool) {
+		for line, err := range lines {
+			line.Unit = name
+			isEvent := err == nil && line.Identifier == "podman"
+			if !isEvent && !yield(line, err) {
+				return
+			}
+		}
+	}
+}
+
+// mergeJournals yields the past lines of several services by time, and advances their cursors. It keeps only one line
+// of each in memory.
+func (r *Runner) mergeJournals(ctx context.Context, cursors map[string]*logorder.Cursor, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 	type head struct {
-		line unit.JournalEntry
-		next func() (unit.JournalEntry, error, bool)
+		line   unit.JournalEntry
+		cursor *logorder.Cursor
+		next   func() (unit.JournalEntry, error, bool)
 	}
 	return func(yield func(unit.JournalEntry, error) bool) {
 		var heads []head // sorted by time
 		advance := func(h head) bool {
 			line, err, ok := h.next()
 			if ok && err == nil {
-				heads = append(heads, head{line, h.next})
+				h.cursor.Advance(line.Time, line.Message)
+				heads = append(heads, head{line, h.cursor, h.next})
 				slices.SortStableFunc(heads, func(a, b head) int { return a.line.Time.Compare(b.line.Time) })
 			}
 			return err == nil || yield(line, err)
 		}
-		for _, service := range services {
+		for _, service := range slices.Sorted(maps.Keys(cursors)) {
 			next, stop := iter.Pull2(r.runner.Journal(ctx, service, opts))
 			defer stop()
-			if !advance(head{next: next}) {
+			if !advance(head{cursor: cursors[service], next: next}) {
 				return
 			}
 		}
@@ -78,41 +109,45 @@ func (r *Runner) mergeJournals(ctx context.Context, services []string, opts unit
 	}
 }
 
-// readJournals reads the journals of several services at the same time. It yields each line as soon
-// as it has been read.
-func (r *Runner) readJournals(ctx context.Context, services []string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
-	type result struct {
-		line unit.JournalEntry
-		err  error
-	}
+// followJournals yields the lines behind the cursors by time. A service that the unit gets later starts at begin.
+// The sequence ends with the journal of any service, so that the caller can notice the gap.
+func (r *Runner) followJournals(ctx context.Context, name string, cursors map[string]*logorder.Cursor, since, begin time.Time) iter.Seq2[unit.JournalEntry, error] {
 	return func(yield func(unit.JournalEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
-		results := make(chan result)
+		lines := make(chan logorder.Line[unit.JournalEntry])
 		var readers sync.WaitGroup
-		for _, service := range services {
-			readers.Go(func() {
-				for line, err := range r.runner.Journal(ctx, service, opts) {
-					select {
-					case results <- result{line, err}:
-					case <-ctx.Done():
-						return
-					}
+		follow := func(service string, cursor *logorder.Cursor) {
+			defer cancel()
+			opts := unit.JournalOptions{Lines: -1, Follow: true, Since: cmp.Or(cursor.Time(), since)}
+			isNew := cursor.Resume()
+			for line, err := range r.runner.Journal(ctx, service, opts) {
+				if err != nil || isNew(line.Time, line.Message) {
+					lines <- logorder.Line[unit.JournalEntry]{Value: line, Time: line.Time, Err: err}
 				}
-			})
+			}
+		}
+		for service, cursor := range cursors {
+			readers.Go(func() { follow(service, cursor) })
 		}
 		go func() {
+			for wait.Sleep(ctx, serviceRecheck) == nil {
+				for _, service := range r.loggingServices(name) {
+					if cursors[service] == nil {
+						cursor := new(logorder.Cursor)
+						cursor.Advance(begin, "")
+						cursors[service] = cursor
+						readers.Go(func() { follow(service, cursor) })
+					}
+				}
+			}
 			readers.Wait()
-			close(results)
+			close(lines)
 		}()
 		defer func() {
 			cancel()
-			for range results { // wait for the readers
+			for range lines { // until the readers have ended
 			}
 		}()
-		for next := range results {
-			if !yield(next.line, next.err) {
-				return
-			}
-		}
+		logorder.Sort(lines, true)(yield)
 	}
 }

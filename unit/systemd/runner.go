@@ -344,6 +344,11 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 	if r.cfg.User {
 		filter = "--user-unit="
 	}
+	var until time.Time
+	if opts.Lines < 0 { // the first later entry may say that journald has dropped lines of the period
+		until = opts.Until
+		opts.Until = time.Time{}
+	}
 	argv := journalCommand(filter+name, opts)
 	return func(yield func(unit.JournalEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -363,7 +368,12 @@ func (r *Runner) Journal(ctx context.Context, name string, opts unit.JournalOpti
 			if err = failed; err != nil {
 				break
 			}
-			if !yield(entry, nil) {
+			isLate := !until.IsZero() && entry.Time.After(until)
+			wantsMore := false
+			if !isLate || entry.Dropped() > 0 {
+				wantsMore = yield(entry, nil)
+			}
+			if isLate || !wantsMore {
 				cancel()
 				_ = cmd.Wait() // killed by cancel
 				return

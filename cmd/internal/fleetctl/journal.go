@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/alecthomas/kong"
@@ -31,7 +32,7 @@ type journalCmd struct {
 	Until       string   `placeholder:"TIME" help:"End, in the same form."`
 	Grep        string   `short:"g" placeholder:"PATTERN" help:"Regular expression for the lines. Without a capital letter it ignores case."`
 	Application string   `placeholder:"NAME" help:"All units of this application."`
-	Follow      bool     `short:"f" help:"Print new lines until interrupted."`
+	Follow      bool     `short:"f" help:"Print new lines until interrupted, also after a move."`
 	Output      string   `default:"short" help:"Format: short, short-iso, short-precise, json or cat. Other formats of journalctl need SSH."`
 	Sudo        bool     `help:"Run journalctl with sudo if fleetctl reads the journal with SSH."`
 	Units       []string `arg:"" optional:"" name:"unit" help:"Units, applications, or patterns such as 'web@*'."`
@@ -58,6 +59,8 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 	}
 	var logs, movable []api.UnitLog
 	var global []string
+	var selectors []func(api.Unit) bool
+	mayCome := false // a unit is between two machines
 	args := c.Units
 	if c.Application != "" {
 		args = append(args, "")
@@ -70,7 +73,9 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 		if err != nil {
 			return err
 		}
+		selectors = append(selectors, c.selector(arg, units))
 		for _, u := range units {
+			mayCome = mayCome || u.DesiredState == registry.Launched && !unit.Name(u.Name).IsTemplate()
 			some, err := logsOf(ctx, a, u)
 			if err != nil {
 				return err
@@ -88,11 +93,15 @@ func (c *journalCmd) Run(ctx context.Context, a *app, line *kong.Context) error 
 	if !c.hasOwnFormat() && logs != nil {
 		return c.runJournalctl(ctx, a, logs)
 	}
-	if !c.Follow {
-		if err := c.findEarlier(ctx, a, movable, global); err != nil && c.isSearch() {
-			c.isPartial = true
-			a.note("Error retrieving the earlier machines: %v", err)
-		}
+	if c.Follow && (logs != nil || mayCome) && c.hasOwnFormat() {
+		return c.follow(ctx, a, selectors)
+	}
+	if c.Follow {
+		return exitCode(1)
+	}
+	if err := c.findEarlier(ctx, a, movable, global); err != nil && c.isSearch() {
+		c.isPartial = true
+		a.note("Error retrieving the earlier machines: %v", err)
 	}
 	if len(logs)+len(c.earlier) == 0 {
 		return exitCode(1)
@@ -209,6 +218,18 @@ func (c *journalCmd) matchingUnits(ctx context.Context, a *app, arg string) ([]a
 	return nil, a.fail("Unit %s does not exist%s.", name, a.hintAtWhole(ctx, arg))
 }
 
+// selector returns a test for the units of an argument, which also knows later ones. The units are from matchingUnits.
+func (c *journalCmd) selector(arg string, units []api.Unit) func(api.Unit) bool {
+	isOneUnit := arg != "" && len(units) == 1 && len(api.MatchUnits(units, arg)) == 1
+	switch {
+	case isPattern(arg):
+		return func(u api.Unit) bool { return len(api.MatchUnits([]api.Unit{u}, arg)) > 0 }
+	case isOneUnit:
+		return func(u api.Unit) bool { return u.Name == units[0].Name }
+	}
+	return func(u api.Unit) bool { return u.Application == cmp.Or(arg, c.Application) || u.Name == units[0].Name }
+}
+
 func logsOf(ctx context.Context, a *app, u api.Unit) ([]api.UnitLog, error) {
 	var logs []api.UnitLog
 	if !u.IsGlobal() {
@@ -232,15 +253,19 @@ type journals struct {
 	*app
 	port int // of SSH
 	sudo bool
+	// served has the IDs of the machines whose journals fleetd has sent. Their errors are outages, so SSH is no help.
+	served *sync.Map
 }
+
+func newJournals(a *app, port int, sudo bool) journals { return journals{a, port, sudo, new(sync.Map)} }
 
 // Journal returns the log lines of a unit on a machine. If fleetd does not have them, for example
 // because it is fleet 1.0, Journal runs journalctl on the machine.
 func (j journals) Journal(ctx context.Context, machine, name string, opts unit.JournalOptions) iter.Seq2[unit.JournalEntry, error] {
 	return func(yield func(unit.JournalEntry, error) bool) {
-		first := true
 		for e, err := range j.api.Journal(ctx, machine, name, opts) {
-			if err != nil && first && ctx.Err() == nil && !j.hasGrant {
+			_, isServed := j.served.Load(machine)
+			if err != nil && !isServed && ctx.Err() == nil && !j.hasGrant {
 				j.debugf("cannot get the journal of %s from fleetd: %v", name, err)
 				j.remoteJournal(ctx, machine, name, opts)(func(e unit.JournalEntry, other error) bool {
 					if other != nil {
@@ -250,7 +275,10 @@ func (j journals) Journal(ctx context.Context, machine, name string, opts unit.J
 				})
 				return
 			}
-			if first = false; !yield(e, err) {
+			if err == nil && !isServed {
+				j.served.Store(machine, true)
+			}
+			if !yield(e, err) {
 				return
 			}
 		}
@@ -330,27 +358,71 @@ func checkUnread(a *app, logs []api.UnitLog, unread map[api.UnitLog]bool) (err e
 	return err
 }
 
+// follow prints the lines of the selected units until ctx ends.
+func (c *journalCmd) follow(ctx context.Context, a *app, selectors []func(api.Unit) bool) error {
+	watch := a.api.WatchLogs(func(u api.Unit) bool {
+		return slices.ContainsFunc(selectors, func(selects func(api.Unit) bool) bool { return selects(u) })
+	})
+	for l, err := range api.FollowJournals(ctx, newJournals(a, c.SSHPort, c.Sudo), watch, c.options) {
+		switch {
+		case err != nil && l.Log.Unit == "":
+			return a.fail("Error following the journal: %v", err)
+		case err != nil:
+			noteUnread(ctx, a, l.Log, err)
+		default:
+			a.say("%s", c.format(l, a.nameColumn(ctx, l.Log.MachineID)))
+		}
+	}
+	return cmp.Or[error](ctx.Err(), exitCode(1))
+}
+
+func noteUnread(ctx context.Context, a *app, l api.UnitLog, err error) {
+	a.note("Error reading journal of %s on %s: %v", l.Unit, a.machineName(ctx, l.MachineID, false), err)
+}
+
+// countDropped adds up the lines that journald has dropped from each journal.
+func countDropped(lines iter.Seq2[api.LogLine, error], dropped map[api.UnitLog]int) iter.Seq2[api.LogLine, error] {
+	return func(yield func(api.LogLine, error) bool) {
+		for l, err := range lines {
+			if n := l.Entry.Dropped(); n > 0 {
+				dropped[l.Log] += n
+			}
+			if !yield(l, err) {
+				return
+			}
+		}
+	}
+}
+
 // print merges the journals and prints their lines in timestamp order.
 func (c *journalCmd) print(ctx context.Context, a *app, logs []api.UnitLog) error {
-	if c.Lines == 0 && !c.Follow {
+	if c.Lines == 0 {
 		return nil
 	}
 	unread := map[api.UnitLog]bool{}
-	lines := api.MergeJournals(ctx, journals{a, c.SSHPort, c.Sudo}, slices.Concat(logs, c.earlier), c.options)
+	dropped := map[api.UnitLog]int{}
+	lines := countDropped(api.MergeJournals(ctx, newJournals(a, c.SSHPort, c.Sudo), slices.Concat(logs, c.earlier), c.options), dropped)
 	cut := c.earlier
-	if c.options.Lines < 0 && !c.Follow {
+	if c.options.Lines < 0 {
 		cut = slices.Concat(logs, c.earlier)
 	}
 	for l, err := range api.LastLines(lines, c.Lines, cut) {
 		if err != nil {
 			unread[l.Log] = true
-			a.note("Error reading journal of %s on %s: %v", l.Log.Unit, a.machineName(ctx, l.Log.MachineID, false), err)
+			noteUnread(ctx, a, l.Log, err)
 			continue
 		}
 		a.say("%s", c.format(l, a.nameColumn(ctx, l.Log.MachineID)))
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
+	}
+	for _, l := range slices.Concat(logs, c.earlier) {
+		if dropped[l] > 0 && c.isSearch() {
+			c.isPartial = true
+			a.note("journald on %s has dropped %d lines of %s, because the unit logged too fast. See LogRateLimitBurst= in systemd.exec(5).",
+				a.machineName(ctx, l.MachineID, false), dropped[l], l.Unit)
+		}
 	}
 	if c.isSearch() && (c.isPartial || len(unread) > 0) {
 		return a.fail("The search is incomplete.")

@@ -213,7 +213,7 @@ func (c *statusCmd) showState(ctx context.Context, a *app, u api.Unit, s api.Uni
 		a.say(" Main PID: %d", s.MainPID)
 	}
 	n := 0
-	for e, err := range (journals{app: a, port: c.SSHPort}).Journal(ctx, s.MachineID, u.Name, unit.JournalOptions{}) {
+	for e, err := range newJournals(a, c.SSHPort, false).Journal(ctx, s.MachineID, u.Name, unit.JournalOptions{}) {
 		if err != nil {
 			a.note("Error reading journal of %s: %v", u.Name, err)
 			return
