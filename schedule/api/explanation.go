@@ -24,6 +24,8 @@ type Explanation struct {
 	Ties []registry.Tie `json:"ties,omitempty"`
 	// Names has the machines that have a name.
 	Names registry.Names `json:"names,omitempty"`
+	// IsCompose is true if the unit is generated from a service of a Compose project.
+	IsCompose bool `json:"compose,omitempty"`
 }
 
 // maxCandidates is the largest number of candidates in the text of an explanation.
@@ -53,7 +55,7 @@ func (e Explanation) String() string {
 		fmt.Fprintf(&b, "It is pinned: %s.\n", e.Pinned)
 	}
 	for _, t := range e.Ties {
-		fmt.Fprintf(&b, "%s; %s.\n", t, t.Advice())
+		fmt.Fprintf(&b, "%s; %s.\n", t, e.adviceOn(t))
 	}
 	for _, line := range e.advice() {
 		b.WriteString(line + "\n")
@@ -76,19 +78,38 @@ func (e Explanation) name(id string) string {
 	return e.Names.Of(id)
 }
 
-// remedies says how to lift the refusal of a machine.
+// remedies says how to lift the refusal of a machine. OPTIONS stands for the result of optionsPlace.
 var remedies = map[schedule.Code]string{
-	schedule.CodeMachineID:     "Check MachineID= in [X-Fleet], and that this machine is up and open.",
-	schedule.CodeDedicated:     "To use a dedicated machine, ask for its value with MachineMetadata= in [X-Fleet].",
-	schedule.CodeMetadata:      "Give a machine this metadata, or change MachineMetadata= in [X-Fleet].",
-	schedule.CodeRequire:       "Make a machine meet the condition. It comes from Require= in [X-Fleet], or from a Quadlet file: install that version of Podman or a later one, see docs/host.md.",
+	schedule.CodeMachineID:     "Check MachineID= in OPTIONS, and that this machine is up and open.",
+	schedule.CodeDedicated:     "To use a dedicated machine, ask for its value with MachineMetadata= in OPTIONS.",
+	schedule.CodeMetadata:      "Give a machine this metadata, or change MachineMetadata= in OPTIONS.",
+	schedule.CodeRequire:       "Make a machine meet the condition. It comes from Require= in OPTIONS, or from a Quadlet file: install that version of Podman or a later one, see docs/host.md.",
 	schedule.CodePeer:          "Check the unit that it needs with: fleetctl explain UNIT",
-	schedule.CodeConflict:      "Add a machine, unload a conflicting unit, or change Conflicts= in [X-Fleet].",
+	schedule.CodeConflict:      "Add a machine, unload a conflicting unit, or change Conflicts= in OPTIONS.",
 	schedule.CodeReplaced:      "Add a machine, or unload the unit that replaces it.",
-	schedule.CodeMaxPerMachine: "Add a machine, or raise MaxPerMachine= in [X-Fleet].",
+	schedule.CodeMaxPerMachine: "Add a machine, or raise MaxPerMachine= in OPTIONS.",
 	schedule.CodePort:          "Add a machine, use another port, or unload a unit that has the port.",
-	schedule.CodeResource:      "Add a machine, unload other units, or ask for less in [X-Fleet].",
-	schedule.CodeSpread:        "Add a machine where the fewest instances run, or relax Spread= in [X-Fleet].",
+	schedule.CodeResource:      "Add a machine, unload other units, or ask for less in OPTIONS.",
+	schedule.CodeSpread:        "Add a machine where the fewest instances run, or relax Spread= in OPTIONS.",
+}
+
+// optionsPlace says where a user sets the options of the unit.
+func (e Explanation) optionsPlace() string {
+	if e.IsCompose {
+		return "x-fleet of the Compose file"
+	}
+	return "[X-Fleet]"
+}
+
+// adviceOn says how to lift a tie. It names no generated file, because the next apply would undo an edit.
+func (e Explanation) adviceOn(t registry.Tie) string {
+	switch {
+	case !e.IsCompose:
+		return t.Advice()
+	case t.Key == "Network" && strings.HasSuffix(t.Value, ".network"):
+		return `to let them run apart, give the network "driver: overlay" in the Compose file`
+	}
+	return "to let them run apart, remove from the Compose file what they share"
 }
 
 // advice says what to do if the unit has no machine to go to.
@@ -111,7 +132,7 @@ func (e Explanation) advice() (lines []string) {
 				lines = append(lines, "It waits for that machine. To move or give up data, see: fleetctl volume --help")
 			}
 		case remedies[r.Code] != "":
-			lines = append(lines, remedies[r.Code])
+			lines = append(lines, strings.ReplaceAll(remedies[r.Code], "OPTIONS", e.optionsPlace()))
 		case (r.Code == schedule.CodeCordoned || r.Code == schedule.CodeDraining) && len(closed) > 0 && r.Alone > 0:
 			machine := "MACHINE"
 			if len(closed) == 1 {
@@ -123,13 +144,20 @@ func (e Explanation) advice() (lines []string) {
 	return lines
 }
 
-// AddLayout sets Pinned, Ties and Names.
+// AddLayout sets Pinned, IsCompose, Ties and Names.
 func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
 	e.Names = maps.Clone(l.Names())
 	maps.DeleteFunc(e.Names, func(_ string, m registry.NamedMachine) bool { return m.Name == "" })
 	home := l.Home(u.Name)
-	if e.Pinned = home.Reason; home.Machine != "" && u.Options.LocalVolume != "" {
-		e.Pinned += "; with Pin=no in [X-Fleet] the unit can move without its data"
+	e.Pinned = home.Reason
+	e.IsCompose = u.Profile.Compose.IsSet()
+	isPooled := slices.ContainsFunc(l.VolumeGroups(), func(g registry.VolumeGroup) bool { return slices.Contains(g.Units, u.Name) })
+	switch {
+	case home.Machine == "" || u.Options.LocalVolume == "":
+	case isPooled || u.Options.Copies > 0:
+		e.Pinned += "; to move the unit with its data, see: fleetctl volume move --help"
+	default:
+		e.Pinned += "; with Pin=no in " + e.optionsPlace() + " the unit can move without its data"
 	}
 	e.Ties = slices.DeleteFunc(slices.Clone(l.Ties), func(t registry.Tie) bool { return t.Unit != u.Name && t.Other != u.Name })
 }
