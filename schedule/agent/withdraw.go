@@ -24,10 +24,14 @@ const WithdrawTime = 5 * time.Second
 //  3. The agent waits until the unit has no connections, or for its DrainTimeout.
 //
 // Meanwhile the units that it needs keep running, and the reconciler goes on with all others.
+//
+// Step 2 cannot help the clients of the last instance. That instance waits only until the proxies hold the requests
+// for its Host=, and have none open. Step 3 then counts the connections of its other ports.
 type servedCopies struct {
 	machine     string
 	connections func(context.Context, uint16) (int, error)         // may be nil
 	private     func(context.Context, netip.AddrPort) (int, error) // likewise
+	awaitLast   func(context.Context, string) error                // likewise
 	earlier     registry.Assignment                                // of the last agent; nil after the first update
 	chores      *chores
 	alarm       *alarm
@@ -113,14 +117,18 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 
 // isDrained reports whether steps 2 and 3 are over.
 func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
-	if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
+	routes := c.Routes()
+	isLast := cs.isLast(ctx, c)
+	if isLast {
+		routes = withoutSites(routes)
+	} else if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
 		return false
 	}
-	if cs.connections == nil || cs.alarm.isPast(c.withdrawn.Add(WithdrawTime+c.Options.DrainTimeout)) {
+	hasNoneToCount := cs.connections == nil || len(routes) == 0
+	if hasNoneToCount || cs.alarm.isPast(c.withdrawn.Add(WithdrawTime+c.Options.DrainTimeout)) {
 		return true
 	}
-	routes := c.Routes()
-	done, _ := cs.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn), func(ctx context.Context) error {
+	done, _ := cs.chores.result(ctx, fmt.Sprint(c.Name, c.withdrawn, isLast), func(ctx context.Context) error {
 		return wait.Until(ctx, func() error {
 			for _, route := range routes {
 				if n, err := cs.count(ctx, route, private); n > 0 || err != nil {
@@ -131,6 +139,26 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private ne
 		})
 	})
 	return done
+}
+
+// isLast reports whether Config.AwaitLastInstance has returned for a withdrawn copy.
+func (cs *servedCopies) isLast(ctx context.Context, c *servedCopy) bool {
+	if cs.awaitLast == nil {
+		return false
+	}
+	name := c.Name
+	done, err := cs.chores.result(ctx, fmt.Sprint("last ", name, c.withdrawn), func(ctx context.Context) error {
+		return cs.awaitLast(ctx, name)
+	})
+	return done && err == nil
+}
+
+// withoutSites returns the routes whose target is no target of Host=. The connections that are left at such a
+// target are idle ones and WebSockets, and the held requests must not wait for them.
+func withoutSites(routes []unit.Route) []unit.Route {
+	return slices.DeleteFunc(slices.Clone(routes), func(r unit.Route) bool {
+		return slices.ContainsFunc(routes, func(site unit.Route) bool { return site.Host != "" && site.Target == r.Target })
+	})
 }
 
 // count returns the number of open connections to the target of a route.

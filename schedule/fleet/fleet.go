@@ -108,8 +108,9 @@ type Config struct {
 	Facts       func(context.Context) map[string]string
 	Conditions  func(context.Context) registry.Conditions
 	Connections func(ctx context.Context, port uint16) (int, error)
-	// PrivateConnections is that of [agent.Config].
+	// PrivateConnections and AwaitLastInstance are those of [agent.Config].
 	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
+	AwaitLastInstance  func(ctx context.Context, unit string) error
 	// Findings is that of [api.ServerConfig].
 	Findings api.FindingSource
 	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.
@@ -198,6 +199,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		Registry: reg, Runner: cfg.Runner, Machine: cfg.Machine, TTL: cfg.TTL, Heal: cfg.Heal, Copier: copier, SecretsDir: cfg.SecretsDir, Logger: log,
 		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
 		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.PrivateConnections, Leases: cfg.Leases,
+		AwaitLastInstance: cfg.AwaitLastInstance,
 	})
 	if err != nil {
 		return err

@@ -177,6 +177,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
 		cfg.Connections = n.router.Connections
 		cfg.PrivateConnections = router.PrivateConnections
+		cfg.AwaitLastInstance = n.router.AwaitLastInstance
 	}
 	if n.cfg.Systemd != nil {
 		cfg.Systemd, cfg.Overlay = *n.cfg.Systemd, n.cfg.containerOverlay()

@@ -38,6 +38,10 @@ type TrafficReport struct {
 	Settings string `json:",omitempty"`
 	// Fit is true if the machine serves well at this moment: it does not drain, and reaches the store and the backends.
 	Fit bool `json:",omitempty"`
+	// HeldSites has the frontends whose requests wait while their only instance is replaced, by their String. The
+	// value is the number of requests that the old instance still works on. A site is left out after a minute,
+	// because its requests then begin to fail.
+	HeldSites map[string]int `json:",omitempty"`
 }
 
 // ServiceStatus is the state of a frontend.
@@ -169,7 +173,7 @@ func (s Status) judgeTraffic(service *ServiceStatus) {
 		reason := m.Traffic.Problems[service.String()]
 		wantsBackend := isProxied || reason != ""
 		switch {
-		case wantsBackend && service.Backends == nil:
+		case wantsBackend && service.Backends == nil && !s.isHeld(service.Service):
 			text := fmt.Sprintf("%s has no backend, because no instance of %s works", service.Frontend, service.Owner)
 			service.fail(code.ServiceNoBackend, text, "See: fleetctl list-units")
 			return
@@ -184,6 +188,17 @@ func (s Status) judgeTraffic(service *ServiceStatus) {
 			})
 		}
 	}
+}
+
+// isHeld reports whether a proxy holds the requests of a service.
+func (s Status) isHeld(service registry.Service) bool {
+	return slices.ContainsFunc(s.Machines, func(m MachineStatus) bool {
+		if m.Traffic == nil {
+			return false
+		}
+		_, isHeld := m.Traffic.HeldSites[service.String()]
+		return isHeld
+	})
 }
 
 func (s Status) judgeAddress(service *ServiceStatus) {

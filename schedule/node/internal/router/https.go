@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // ordersKey has the failures of ACME orders.
@@ -42,6 +43,8 @@ type https struct {
 	wanted  atomic.Pointer[httpsState] // nil while HTTPS is off
 	changed chan struct{}              // capacity 1; has an element if wanted has changed
 
+	holds traffic.Holds // owned by the caller of set
+
 	settings      atomic.Pointer[Settings] // of the proxy's routes; nil before the first ones
 	lacksSettings atomic.Bool              // SettingsSecret should exist, and is not usable
 }
@@ -52,6 +55,7 @@ type httpsState struct {
 	needsSecret    bool           // the file has no settings
 	mayIssue       bool           // this machine orders the certificates
 	sites          []ingress.Site // without certificates
+	heldSince      map[unit.Frontend]time.Time
 	realPorts      []uint16
 	privateAddress netip.Addr // see ingress.Routes
 }
@@ -64,6 +68,7 @@ func newHTTPS(cfg Config) *https {
 
 // set passes on a new table.
 func (h *https) set(t traffic.Table, cache *registry.Cache) {
+	h.holds.Update(time.Now(), h.cfg.Self.ID, t.Services, cache, h.cfg.StoreErr() == nil)
 	next := h.stateOf(t, cache)
 	if !reflect.DeepEqual(h.wanted.Swap(next), next) {
 		wait.Notify(h.changed)
@@ -84,6 +89,7 @@ func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
 		inFile:      *inFile,
 		needsSecret: !hasOldFile(u),
 		mayIssue:    isFirst && !isDrill,
+		heldSince:   map[unit.Frontend]time.Time{},
 	}
 	for _, p := range t.RealPorts {
 		state.realPorts = append(state.realPorts, p.Port)
@@ -95,11 +101,18 @@ func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
 		if s.Host == "" {
 			continue
 		}
-		site := ingress.Site{Name: s.Host, Path: s.Path, Redirect: s.Redirect}
-		for _, b := range traffic.Backends(s, "") {
-			site.Backends = append(site.Backends, b.Addr)
+		targets := h.holds.Of(s.Frontend)
+		if !targets.HeldSince.IsZero() {
+			state.heldSince[s.Frontend] = targets.HeldSince
 		}
-		state.sites = append(state.sites, site)
+		state.sites = append(state.sites, ingress.Site{
+			Name:     s.Host,
+			Path:     s.Path,
+			Redirect: s.Redirect,
+			Backends: targets.Backends,
+			Local:    targets.Local,
+			Hold:     !targets.HeldSince.IsZero(),
+		})
 	}
 	return state
 }
@@ -204,12 +217,14 @@ func (h *https) start(ctx context.Context, run func(context.Context) error) (sto
 
 // report adds the state of the proxy to a report.
 func (h *https) report(to *Report, t traffic.Table) {
-	if h.wanted.Load() == nil {
+	state := h.wanted.Load()
+	if state == nil {
 		return
 	}
 	settings := h.settings.Load() // before the status, which is then at least as new
 	proxy := h.proxy.Status()
 	to.Proxy = proxy.Problem
+	to.HeldSites = map[string]int{}
 	if h.lacksSettings.Load() {
 		to.Proxy = "the secret " + SettingsSecret + " with the settings is missing or invalid: run strake https again"
 	}
@@ -219,6 +234,12 @@ func (h *https) report(to *Report, t traffic.Table) {
 	for _, s := range t.Services {
 		if text := proxy.Sites[s.Host]; text != "" {
 			to.Problems[s.String()] = text
+		}
+		open, isHeld := proxy.Held[s.Host+s.Path]
+		since, isWanted := state.heldSince[s.Frontend]
+		losesRequests := isWanted && time.Since(since) > holdTime
+		if isHeld && !losesRequests {
+			to.HeldSites[s.String()] = open
 		}
 		isOfService := func(addr netip.AddrPort) bool { return isProxyPort(s) && addr.Port() == s.Port }
 		if i := slices.IndexFunc(proxy.Taken, isOfService); i >= 0 {

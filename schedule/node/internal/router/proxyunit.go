@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/ingress"
@@ -18,8 +19,11 @@ import (
 // ProxyUnit is the global unit that runs HAProxy. Its file has the addresses of HTTPS; see also SettingsSecret.
 const ProxyUnit = "ingress.service"
 
+// holdTime is the longest wait of a request. Balancers and CDNs give up soon after it.
+const holdTime = time.Minute
+
 func proxyConfig() ingress.ProxyConfig {
-	return ingress.ProxyConfig{Dir: filepath.Join(servicesDir, "haproxy"), HTTPPort: 10080, HTTPSPort: 10443}
+	return ingress.ProxyConfig{Dir: filepath.Join(servicesDir, "haproxy"), HTTPPort: 10080, HTTPSPort: 10443, HoldTime: holdTime}
 }
 
 // ProxyFile returns the file of ProxyUnit for a cluster below SettingsLevel. Without addrs, the proxies serve on

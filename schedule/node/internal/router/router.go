@@ -174,6 +174,9 @@ func (r *Router) follow(ctx context.Context) {
 		if proxy, _ := cache.Unit(ProxyUnit); usesAllMachines(proxy) && hasOldFile(proxy) {
 			again = wait.Beat(5 * time.Second) // realPorts depends on the level, the proxy and the firewall
 		}
+		if r.https.holds.IsHolding() {
+			again = wait.Beat(time.Second)
+		}
 		_ = wait.Sleep(ctx, 20*time.Millisecond)
 		select {
 		case <-ctx.Done():
@@ -265,6 +268,7 @@ type Report struct {
 	Proxy      string
 	Settings   string
 	Fit        bool
+	HeldSites  map[string]int
 }
 
 // Report returns what this machine serves, and what it fails to serve.
