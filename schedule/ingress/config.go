@@ -248,13 +248,14 @@ func (c config) Connect(frontend string) string {
 	return fmt.Sprintf("unix@%s/%s.sock", c.Chroot(), frontend)
 }
 
-func (c config) Chroot() string     { return filepath.Join(c.Dir, chrootDir) }
-func (c config) SitesFile() string  { return filepath.Join(c.Files, sitesFile) }
-func (c config) BehindFile() string { return filepath.Join(c.Files, behindFile) }
-func (c config) ReadyFile() string  { return filepath.Join(c.Dir, readyFile) }
-func (c config) HoldFile() string   { return filepath.Join(c.Dir, holdFile) }
-func (c config) ScriptFile() string { return filepath.Join(c.Files, scriptFile) }
-func (c config) ReadyPath() string  { return ReadyPath }
+func (c config) Chroot() string       { return filepath.Join(c.Dir, chrootDir) }
+func (c config) SitesFile() string    { return filepath.Join(c.Files, sitesFile) }
+func (c config) BehindFile() string   { return filepath.Join(c.Files, behindFile) }
+func (c config) ReadyFile() string    { return filepath.Join(c.Dir, readyFile) }
+func (c config) HoldFile() string     { return filepath.Join(c.Dir, holdFile) }
+func (c config) ScriptFile() string   { return filepath.Join(c.Files, scriptFile) }
+func (c config) WorkerSocket() string { return filepath.Join(c.Dir, workerSocket) }
+func (c config) ReadyPath() string    { return ReadyPath }
 
 const backendPrefix = "site:"
 

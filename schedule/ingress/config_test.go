@@ -24,6 +24,7 @@ func FuzzConfig(f *testing.F) {
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ check inter 500ms fall 2 rise 1` +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ track ` + backendName + `/[0-9a-f:.]+` +
 		`|  server unchecked:[0-9a-f:.]+ [][0-9a-f:.]+ backup` +
+		`|  http-request track-sc0 base32\+src table ` + backendName +
 		`|  http-request redirect prefix https://[a-z0-9.-]+ code 308` +
 		`|  http-request return status 200 content-type text/plain lf-string %\[path,field\(4,/\)\]\.[\w-]+ if challenge)$`)
 	text := func(thumbprint string, sites ...Site) string {

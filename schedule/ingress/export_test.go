@@ -19,3 +19,9 @@ func (p *Proxy) Reloads(ctx context.Context) (count string, err error) {
 	})
 	return count, err
 }
+
+// The parsers of the output of HAProxy.
+var (
+	ParseCounters = parseCounters
+	ParsePages    = parsePages
+)

@@ -19,7 +19,8 @@ import (
 
 // master is a client of the socket of HAProxy's master process.
 type master struct {
-	dir string
+	dir   string
+	meter *meter
 	// lock is a mutex that a context can interrupt. A reload closes all connections to the socket, so no
 	// question may overlap with it.
 	lock       chan struct{}
@@ -38,7 +39,9 @@ var (
 	errReload     = errors.New("HAProxy has failed to reload")
 )
 
-func newMaster(dir string) *master { return &master{dir: dir, lock: make(chan struct{}, 1)} }
+func newMaster(dir string) *master {
+	return &master{dir: dir, meter: newMeter(dir), lock: make(chan struct{}, 1)}
+}
 
 // worker is the state of the current worker.
 type worker struct {
@@ -97,8 +100,10 @@ func (w worker) unreachable(last []string) (sites []string) {
 // reload returns when a new worker has replaced the current one. Only HAProxy 2.7 and later answer the
 // command with a result, so reload watches the list of processes.
 func (m *master) reload(ctx context.Context) error {
-	return m.whenReloadable(ctx, func() error {
+	return m.whenReloadable(ctx, func() (err error) {
 		defer func() { m.lastReload = time.Now() }()
+		afterReload := m.meter.beforeReload(ctx)
+		defer func() { afterReload(err == nil) }()
 		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 		defer cancel()
 		before, err := m.processes(ctx)

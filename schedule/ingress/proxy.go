@@ -97,6 +97,7 @@ const (
 	configFile    = "haproxy.cfg"
 	candidateFile = "candidate.cfg"
 	masterSocket  = "master.sock"
+	workerSocket  = "worker.sock"
 	readyFile     = "ready.map"
 	holdFile      = "hold.map"
 	certDirPrefix = "certs-"

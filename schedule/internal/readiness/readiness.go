@@ -3,3 +3,10 @@ package readiness
 
 // Path answers with status 200 while a machine can serve the sites.
 const Path = "/.well-known/strake/ready"
+
+// SiteHeader in a request for Path names a site, as in "example.com/api/". The response has this header, too. Its
+// value is NoSite if the proxy lacks the site.
+const (
+	SiteHeader = "Strake-Site"
+	NoSite     = "none"
+)

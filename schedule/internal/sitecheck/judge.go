@@ -1,0 +1,124 @@
+// Package sitecheck finds out whether a site answers. It has three sources, and writes to no store:
+//
+//	visits  the proxy of each machine counts the requests of the visitors, and their results
+//	root    each machine asks its own instances for the root of the site
+//	way     each machine asks the proxy of another one at its real port, with the name of a site
+//
+// Visits are the truth, but a site may have none. The root is always there, but an API may not care about it. So
+// [Judge] weighs one against the other. No probe counts as a visit, and none repeats the request of a visitor.
+package sitecheck
+
+import (
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/usage"
+)
+
+// Window is the time for which a visit counts.
+const Window = 30 * time.Second
+
+const (
+	// minErrors keeps a single error from deciding.
+	minErrors = 3
+	// minWaiting is the same for requests without a response, which may only be slow.
+	minWaiting = 5
+)
+
+// Report is what one machine knows. Other versions read it as JSON.
+type Report struct {
+	// Sites is by unit.Frontend.String. It lacks the sites about which the machine knows nothing.
+	Sites map[string]SiteReport `json:",omitempty"`
+	Ways  []WayReport           `json:",omitempty"`
+}
+
+// SiteReport is what one machine knows about a site.
+type SiteReport struct {
+	// Visits are those of the last Window.
+	Visits usage.Visits `json:",omitzero"`
+	// Instances are those of the machine that get requests.
+	Instances []Instance `json:",omitempty"`
+	// RootHasWorked is true if an instance of the machine has answered a probe at some time.
+	RootHasWorked bool `json:",omitempty"`
+}
+
+// Instance is the state of the root of one copy of a unit.
+type Instance struct {
+	Unit    string
+	Machine string // its ID
+	// Result is zero until the first answer, or the second failure.
+	Result Result `json:",omitzero"`
+	// IsNew is true if it has started or recovered within the last Window.
+	IsNew bool `json:",omitempty"`
+}
+
+// Reason tells why a site does not answer.
+type Reason int
+
+// The reasons.
+const (
+	Answers       Reason = iota
+	VisitsFail           // nearly all requests of the visitors fail
+	RootFails            // no instance answers a probe, and no visits show that the rest works
+	InstanceFails        // some instances answer a probe, and others do not
+)
+
+// Verdict is the result of Judge.
+type Verdict struct {
+	Reason Reason
+	Visits usage.Visits // of all machines
+	Failed []Instance
+}
+
+// Judge decides from the reports of all machines whether a site answers.
+func Judge(reports []SiteReport) Verdict {
+	var v Verdict
+	var working []Instance
+	rootHasWorked := false
+	for _, r := range reports {
+		v.Visits = v.Visits.Add(r.Visits)
+		rootHasWorked = rootHasWorked || r.RootHasWorked
+		for _, i := range r.Instances {
+			if i.Result.Fails() {
+				v.Failed = append(v.Failed, i)
+			} else {
+				working = append(working, i)
+			}
+		}
+	}
+	rootSucceeds := slices.ContainsFunc(working, func(i Instance) bool { return i.Result.Succeeds() })
+	visitsAreOld := slices.ContainsFunc(working, func(i Instance) bool { return i.IsNew })
+	othersAnswer := slices.ContainsFunc(working, func(i Instance) bool { return i.Result != Result{} })
+	switch {
+	case v.Failed != nil && othersAnswer:
+		v.Reason = InstanceFails
+	case !visitsAreOld && DoVisitsFail(v.Visits, rootSucceeds, Window/3):
+		v.Reason = VisitsFail
+	case v.Failed == nil:
+	case v.Visits.Successes >= minErrors && v.Visits.Successes > 2*v.Visits.Errors: // a file such as favicon.ico proves nothing
+	case v.Visits.HasWorked && !rootHasWorked && v.Failed[0].Result.Status == http.StatusInternalServerError: // an API without a root
+	default:
+		v.Reason = RootFails
+	}
+	return v
+}
+
+// DoVisitsFail reports whether nine of ten requests have failed or hang. One client that repeats one request does
+// not count while there is a sign that the rest of the site works.
+//
+// Requests that only wait must have kept coming for minSpread. Clients that poll all return at once after a restart.
+func DoVisitsFail(v usage.Visits, rootSucceeds bool, minSpread time.Duration) bool {
+	haveFailed := min(v.Errors, v.Requests) >= minErrors
+	hang := v.Requests-v.Answers >= minWaiting && v.Spread >= minSpread
+	if !haveFailed && !hang || v.Answers*10 > v.Requests {
+		return false
+	}
+	for _, page := range v.Pages {
+		if isDominant := page.Requests*5 >= v.Requests*4; isDominant {
+			othersHaveWorked := v.HasWorked && !page.HasWorked
+			return !rootSucceeds && v.Successes == 0 && !othersHaveWorked
+		}
+	}
+	return true
+}

@@ -1,0 +1,76 @@
+package sitecheck_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/usage"
+)
+
+// visits are on many pages.
+func visits(successes, errors int64) sitecheck.SiteReport {
+	return sitecheck.SiteReport{Visits: usage.Visits{
+		Requests:  successes + errors,
+		Answers:   successes,
+		Successes: successes,
+		Errors:    errors,
+		HasWorked: successes > 0,
+	}}
+}
+
+// repeats is one client whose requests for one page all fail.
+func repeats(count int64, hasWorked bool) sitecheck.SiteReport {
+	r := visits(0, count)
+	r.Visits.Pages = map[uint64]usage.PageVisits{7: {Requests: count, HasWorked: hasWorked}}
+	return r
+}
+
+func waiting(count int64, spread time.Duration) sitecheck.SiteReport {
+	return sitecheck.SiteReport{Visits: usage.Visits{Requests: count, Spread: spread}}
+}
+
+func root(status int) sitecheck.SiteReport {
+	return sitecheck.SiteReport{Instances: []sitecheck.Instance{{Result: sitecheck.Result{Status: status}}}}
+}
+
+func TestTheVerdictWeighsVisitsAgainstTheRoot(t *testing.T) {
+	type reports = []sitecheck.SiteReport
+	hadVisitors := sitecheck.SiteReport{Visits: usage.Visits{HasWorked: true}}
+	hadRoot := sitecheck.SiteReport{RootHasWorked: true}
+	recovered := sitecheck.SiteReport{Instances: []sitecheck.Instance{{Result: sitecheck.Result{Status: 200}, IsNew: true}}}
+	silent := sitecheck.SiteReport{Instances: []sitecheck.Instance{{Result: sitecheck.Result{Failure: "timeout"}}}}
+	for name, c := range map[string]struct {
+		reports reports
+		want    sitecheck.Reason
+	}{
+		"machines of an earlier version":     {reports{{}, {}}, sitecheck.Answers},
+		"an idle site":                       {reports{root(200)}, sitecheck.Answers},
+		"an idle API":                        {reports{root(404)}, sitecheck.Answers},
+		"a server that refuses GET":          {reports{root(501)}, sitecheck.Answers},
+		"an idle gateway without a backend":  {reports{root(502), hadVisitors}, sitecheck.RootFails},
+		"a gateway that has only its icon":   {reports{root(502), visits(2, 2)}, sitecheck.RootFails},
+		"an idle site that hangs":            {reports{silent}, sitecheck.RootFails},
+		"a site that has lost its database":  {reports{root(500), hadRoot, hadVisitors}, sitecheck.RootFails},
+		"a site that has never answered":     {reports{root(500)}, sitecheck.RootFails},
+		"an idle API without a root":         {reports{root(500), hadVisitors}, sitecheck.Answers},
+		"a busy site with a broken root":     {reports{root(503), hadRoot, visits(50, 2)}, sitecheck.Answers},
+		"an API without a root that fails":   {reports{root(500), hadVisitors, visits(0, 9)}, sitecheck.VisitsFail},
+		"a static root before a dead server": {reports{root(200), visits(1, 10), visits(1, 10)}, sitecheck.VisitsFail},
+		"many errors among many answers":     {reports{root(200), visits(0, 40), visits(10, 0)}, sitecheck.Answers},
+		"two errors":                         {reports{root(200), visits(0, 2)}, sitecheck.Answers},
+		"errors from before a recovery":      {reports{recovered, visits(0, 50)}, sitecheck.Answers},
+		"requests that hang":                 {reports{root(200), waiting(8, 20*time.Second)}, sitecheck.VisitsFail},
+		"clients that begin a long poll":     {reports{root(200), waiting(80, 0)}, sitecheck.Answers},
+		"one broken page":                    {reports{root(200), repeats(500, true), repeats(500, true)}, sitecheck.Answers},
+		"one broken page of a busy API":      {reports{root(404), repeats(999, true), visits(1, 0)}, sitecheck.Answers},
+		"one broken page of an idle API":     {reports{root(404), repeats(999, false), hadVisitors}, sitecheck.Answers},
+		"the only page of an API breaks":     {reports{root(404), repeats(999, true), hadVisitors}, sitecheck.VisitsFail},
+		"one client of a dead gateway":       {reports{root(502), repeats(9, false), hadVisitors}, sitecheck.RootFails},
+		"one of two instances":               {reports{root(200), root(502), visits(50, 10)}, sitecheck.InstanceFails},
+	} {
+		if got := sitecheck.Judge(c.reports); got.Reason != c.want {
+			t.Errorf("%s: got %+v, want the reason %d", name, got, c.want)
+		}
+	}
+}
