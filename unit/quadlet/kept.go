@@ -38,21 +38,39 @@ const (
 	definitionLabel = "strake.definition" // see quadlet.definitionWith
 )
 
-// startScript has the arguments PODMAN NAME IMAGE FILTERS FLAGS WORKDIR EMPTY STORAGE, and then those of "podman create".
+// startScript has the arguments PODMAN NAME IMAGE FILTERS FLAGS WORKDIR EMPTY STORAGE NOTES, and then those of "podman create".
 // The filters match the container only if it has the present definition. A copy of the empty folder creates a missing
 // working folder, which Podman would refuse. The sync keeps a power cut from leaving half a container.
-const startScript = `set -ef; podman=$0 name=$1 image=$2 filters=$3 flags=$4 workdir=$5 empty=$6 storage=$7; shift 7; ` +
+const startScript = `set -ef; podman=$0 name=$1 image=$2 filters=$3 flags=$4 workdir=$5 empty=$6 storage=$7 notes=$8; shift 8; ` +
 	`copy() { $podman cp --archive=false "$empty/." "$name:$1" 2>/dev/null; }; ` +
 	`folder() { [ "$1" = / ] || copy "$1" || { folder "$(dirname "$1")" && copy "$1"; }; }; ` +
+	`finish() { folder "$workdir" || true; sync -f "$storage" || true; }; ` +
+	`rm -f "$notes` + stoppedNote + `"; ` +
+	`if rm "$notes` + absentNote + `" 2>/dev/null && $podman create "$@" >/dev/null; then finish; exec $podman start $flags "$name"; fi; ` +
 	`has=$($podman ps --all --no-trunc $filters --format "{{.ImageID}}"); ` +
 	`wants=$($podman image inspect --format "{{.Id}}" "$image" 2>/dev/null) || wants=$has; ` +
 	`if [ -z "$has" ] || [ "${has#sha256:}" != "${wants#sha256:}" ]; then ` +
 	`$podman rm --force --ignore --depend "$name" >/dev/null; ` +
 	`$podman create "$@" >/dev/null; ` +
-	`folder "$workdir" || true; ` +
-	`sync -f "$storage" || true; ` +
+	`finish; ` +
 	`fi; ` +
 	`exec $podman start $flags "$name"`
+
+// Each call of Podman takes 40 ms or more, and clients wait meanwhile. So two empty files note what is known about
+// a container. Their names are Runner.notesOf with these endings. A missing note only costs time.
+const (
+	absentNote  = ".absent"  // Load has found no container, so the next start can create one at once
+	stoppedNote = ".stopped" // "podman stop" has succeeded, so nothing is left to clean up
+)
+
+// stopScript and cleanUpScript have the arguments PODMAN NAME NOTES. Without a stop, systemd may have killed
+// conmon, which would record the end.
+const (
+	stopScript    = `$0 stop --ignore "$1" && { touch "$2` + stoppedNote + `" || true; }`
+	cleanUpScript = `rm "$2` + stoppedNote + `" 2>/dev/null || { $0 stop --ignore "$1"; $0 container cleanup "$1"; }`
+)
+
+func (r *Runner) notesOf(name string) string { return filepath.Join(r.cfg.Dir, "."+name) }
 
 var _ unit.ContainerKeeper = (*Runner)(nil)
 
@@ -125,17 +143,24 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 	if p.Value("Service", "Type") == "oneshot" {
 		flags = "--attach"
 	}
+	notes := r.notesOf(p.Name)
+	shell := func(script string, arguments ...string) string {
+		return strings.Join([]string{
+			"/bin/sh -c '" + escapeForSystemd(script) + "'",
+			podman.Quote(strings.Join(podman.Words(program), " ")),
+			escapeForSystemd(podman.Quote(arguments...)),
+		}, " ")
+	}
 	start := []string{
-		"/bin/sh -c '" + escapeForSystemd(startScript) + "'",
-		podman.Quote(strings.Join(podman.Words(program), " ")),
-		escapeForSystemd(podman.Quote(name, imageOf(b, q.Images), filters, flags, workingFolder(p), empty, StorageDir())),
+		shell(startScript, name, imageOf(b, q.Images), filters, flags, workingFolder(p), empty, StorageDir(), notes),
 		"--label=" + unitLabel + "=" + escapeForSystemd(r.labelOf(p.Name)),
 		"--label=" + definitionLabel + "=" + q.Definition,
 		withoutRunFlags(arguments),
 	}
-	stop := program + " stop --ignore " + name
+	stop, cleanUp := shell(stopScript, name, notes), shell(cleanUpScript, name, notes)
 	if p.IsOneOff() { // it has no second run
 		stop = program + " rm --force --ignore --volumes " + name
+		cleanUp = stop
 	}
 	options := main.File.Options()
 	for i, o := range options {
@@ -145,12 +170,9 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 			options[i].Value = strings.Join(start, " ")
 		case isRemoval && o.Name == "ExecStop":
 			options[i].Value = stop
-		case isRemoval && o.Name == "ExecStopPost": // systemd may have killed conmon, which would record the end
-			options[i].Value = "-" + stop
+		case isRemoval && o.Name == "ExecStopPost":
+			options[i].Value = "-" + cleanUp
 		}
-	}
-	if !p.IsOneOff() {
-		options = append(options, unit.Option{Section: "Service", Name: "ExecStopPost", Value: "-" + program + " container cleanup " + name})
 	}
 	var err error
 	main.File, err = unit.NewFile(options)
@@ -195,16 +217,21 @@ func withoutRunFlags(arguments string) string {
 
 var escapeForSystemd = strings.NewReplacer("%", "%%", "$", "$$").Replace
 
-// removeOutdated removes the stopped containers of a unit that have another definition.
+// removeOutdated removes the stopped containers of a unit that have another definition. It leaves an absentNote.
 func (r *Runner) removeOutdated(ctx context.Context, name string, q *quadlet, all []container) error {
+	isAbsent := q.Definition != ""
 	for _, c := range all {
 		isOutdated := r.unitOf(c) == name && c.Labels[definitionLabel] != q.Definition
 		if !isOutdated || c.State == "running" {
+			isAbsent = isAbsent && !q.owns(c.service())
 			continue
 		}
 		if err := removeContainer(ctx, c); err != nil {
 			return err
 		}
+	}
+	if isAbsent {
+		_ = os.WriteFile(r.notesOf(name)+absentNote, nil, 0o600) // a missing note only costs time
 	}
 	return nil
 }

@@ -21,6 +21,9 @@ import (
 // The check is in the service, because a timer and Restart= start a container without the Runner. A pod needs no
 // check: its service creates it at each start.
 
+// noFile is a path that cannot exist.
+const noFile = "/dev/null/none"
+
 // objectKinds maps the section of a Quadlet file to Podman's command for its object.
 var objectKinds = map[string]string{"Network": "network", "Volume": "volume", "Build": "image"}
 
@@ -41,7 +44,12 @@ func (r *Runner) addRecreation(b podman.Bundle, services []unit.Unit) error {
 		if err := prepend(&services[i], "ExecReload", reload); err != nil {
 			return err
 		}
-		checks[s.Name] = shellCommand(`"$$0" $$1 exists "$$2" || systemctl reload "$$3"`, program[0], kind, p.PodmanName(), s.Name)
+		proof := noFile // a file that saves the call of Podman
+		if kind == "network" {
+			proof = r.addressBook().Podman.File(p.PodmanName())
+		}
+		const check = `test -e "$$4" || "$$0" $$1 exists "$$2" || systemctl reload "$$3"`
+		checks[s.Name] = shellCommand(check, program[0], kind, p.PodmanName(), s.Name, proof)
 	}
 	for i, s := range services {
 		p := partOf(b, s.Name)

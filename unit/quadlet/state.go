@@ -256,6 +256,7 @@ func (r *Runner) removeUnloaded(ctx context.Context, services []unit.State) {
 func (r *Runner) removeFiles(ctx context.Context, name string, q *quadlet) {
 	_ = os.Remove(r.recordFile(name)) // a file that remains has no effect
 	_ = os.RemoveAll(r.sourceDir(name))
+	_ = os.Remove(r.notesOf(name) + absentNote)
 	r.removeSecrets(ctx, name, q)
 	r.leaveNetworks(ctx, q)
 }

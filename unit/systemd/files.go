@@ -286,22 +286,24 @@ func (r *Runner) Unload(ctx context.Context, names ...string) error {
 	return errors.Join(errs...)
 }
 
-// removeDelay is the time between the stop of a unit and its removal. Units that stop in the
-// meantime are removed together.
+// removeDelay is the time between the stop of a unit and its removal, if others are still stopping. Units that stop
+// in the meantime are removed together.
 const removeDelay = 100 * time.Millisecond
 
-// stoppedUnits returns the units that Unload has stopped, by name.
-func (r *Runner) stoppedUnits() []string {
+// stoppedUnits returns the units that Unload has stopped, by name, and whether no other one is still stopping.
+func (r *Runner) stoppedUnits() (stopped []string, areAll bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var stopped []string
+	areAll = true
 	for name, u := range r.units {
 		if active := r.states.Get(name).Active; u.unloading && !r.dirty[name] && (active == "inactive" || active == "failed") {
 			stopped = append(stopped, name)
+		} else if u.unloading {
+			areAll = false
 		}
 	}
 	slices.Sort(stopped)
-	return stopped
+	return stopped, areAll
 }
 
 // removeStopped completes Unload by removing the units that have stopped. If systemd returns an
@@ -309,7 +311,7 @@ func (r *Runner) stoppedUnits() []string {
 func (r *Runner) removeStopped(ctx context.Context) {
 	r.files.Lock()
 	defer r.files.Unlock()
-	stopped := r.stoppedUnits()
+	stopped, _ := r.stoppedUnits()
 	if len(stopped) == 0 {
 		return
 	}

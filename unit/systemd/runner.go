@@ -187,7 +187,11 @@ func (r *Runner) run(ctx context.Context) {
 			r.markDirty(update.UnitName)
 		case <-r.wake:
 			r.readStates(ctx)
-			if remove == nil && len(r.stoppedUnits()) > 0 {
+			switch stopped, areAll := r.stoppedUnits(); {
+			case len(stopped) == 0:
+			case areAll:
+				remove = time.After(0)
+			case remove == nil:
 				remove = time.After(removeDelay)
 			}
 		case <-remove:

@@ -135,11 +135,12 @@ type leaseRange struct {
 	Last  netip.Addr `json:"end_ip"`
 }
 
-func (p Podman) file(name string) string { return filepath.Join(p.ConfigDir, name+".json") }
+// File returns the path of the file that defines a network.
+func (p Podman) File(name string) string { return filepath.Join(p.ConfigDir, name+".json") }
 
 // read returns nil for a missing network.
 func (p Podman) read(name string) (*podmanNetwork, error) {
-	text, err := os.ReadFile(p.file(name))
+	text, err := os.ReadFile(p.File(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -148,7 +149,7 @@ func (p Podman) read(name string) (*podmanNetwork, error) {
 		err = json.Unmarshal(text, n)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", p.file(name), err)
+		return nil, fmt.Errorf("read %s: %w", p.File(name), err)
 	}
 	return n, nil
 }
@@ -203,7 +204,7 @@ func (n *podmanNetwork) differs(d Definition) bool {
 
 // Remove deletes a network on which no container runs. Unlike "podman network rm", it spares the stopped containers.
 // They find the next network with this name.
-func (p Podman) Remove(name string) error { return os.Remove(p.file(name)) }
+func (p Podman) Remove(name string) error { return os.Remove(p.File(name)) }
 
 // setRanges changes the ranges in Podman's file, and keeps all its other fields.
 func (p Podman) setRanges(name string, ranges map[netip.Prefix]Range) error {
@@ -213,12 +214,12 @@ func (p Podman) setRanges(name string, ranges map[netip.Prefix]Range) error {
 	}
 	var fields map[string]json.RawMessage
 	var subnets []map[string]json.RawMessage
-	text, err := os.ReadFile(p.file(name))
+	text, err := os.ReadFile(p.File(name))
 	if err == nil {
 		err = errors.Join(json.Unmarshal(text, &fields), json.Unmarshal(fields["subnets"], &subnets))
 	}
 	if err != nil || len(subnets) != len(n.Subnets) {
-		return fmt.Errorf("read the subnets in %s: %w", p.file(name), cmp.Or(err, errors.New("the file has changed")))
+		return fmt.Errorf("read the subnets in %s: %w", p.File(name), cmp.Or(err, errors.New("the file has changed")))
 	}
 	isChanged := false
 	for i, s := range n.subnets() {
@@ -236,7 +237,7 @@ func (p Podman) setRanges(name string, ranges map[netip.Prefix]Range) error {
 	if text, err = json.MarshalIndent(fields, "", "  "); err != nil {
 		return err
 	}
-	return update(p.file(name), text)
+	return update(p.File(name), text)
 }
 
 // running returns the names of the running containers by address. After a line with the gateways, the file of a
