@@ -37,7 +37,25 @@ const (
 	servedDelay = 2 * time.Second
 	// checkTimeout limits the time of one health check.
 	checkTimeout = 5 * time.Second
+
+	// Clients may be waiting for a served unit that has not passed yet. So for eagerTime, a closed port is tried again
+	// after closedPortDelay, and a failed HealthCheck= after warmUpDelay.
+	eagerTime       = time.Minute
+	closedPortDelay = 20 * time.Millisecond
+	warmUpDelay     = 200 * time.Millisecond
+	// The first packet to a new container can come before its address, and TCP would repeat it only after a second.
+	// So the first connections have a time limit, which doubles from minDialLimit to maxDialLimit.
+	minDialLimit = 50 * time.Millisecond
+	maxDialLimit = 800 * time.Millisecond
 )
+
+// cheapFailure is the error of a check that costs so little that it can soon be repeated.
+type cheapFailure struct {
+	error
+	delay time.Duration
+}
+
+func (f cheapFailure) Unwrap() error { return f.error }
 
 // healthChecks runs the health checks of active units. Each unit has a goroutine
 // from its start until its end.
@@ -157,6 +175,7 @@ func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check fu
 	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
 	isProxy := u.File.Value("X-Strake", "Command") == "https"
 	isCompose := u.File.Value(composefile.Section, "Service") != ""
+	dial := h.impatientDial()
 	return func(ctx context.Context) error {
 		closed := 0
 		for _, r := range routes {
@@ -164,16 +183,13 @@ func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check fu
 			if err != nil {
 				return fmt.Errorf("health check failed: %w", err)
 			}
-			conn, err := h.dial(ctx, "tcp", backend.String())
+			conn, err := dial(ctx, backend)
 			if isOptional := isCompose && r.Host == "" && closed+1 < len(routes); err != nil && isOptional {
 				closed++
 				continue
 			}
-			if err != nil && r.Private {
-				return fmt.Errorf("health check failed: check the port, and listen on all addresses of the container: %w", err)
-			}
 			if err != nil {
-				return fmt.Errorf("health check failed: other machines cannot connect; check the port, and listen on all addresses: %w", err)
+				return cheapFailure{explainClosedPort(r, err), closedPortDelay}
 			}
 			if isCostly && (r.Host != "" || isProxy) {
 				err = h.checkAnswers(ctx, conn, backend, r)
@@ -186,10 +202,38 @@ func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check fu
 			return nil
 		}
 		err := check(ctx)
-		if err == nil {
+		switch {
+		case err == nil:
 			passed = time.Now()
+		case !isCostly:
+			return cheapFailure{err, warmUpDelay}
 		}
 		return err
+	}
+}
+
+func explainClosedPort(r unit.Route, err error) error {
+	if r.Private {
+		return fmt.Errorf("health check failed: check the port, and listen on all addresses of the container: %w", err)
+	}
+	return fmt.Errorf("health check failed: other machines cannot connect; check the port, and listen on all addresses: %w", err)
+}
+
+// impatientDial returns the function that connects to one run of a unit. See minDialLimit.
+func (h *healthChecks) impatientDial() func(context.Context, netip.AddrPort) (net.Conn, error) {
+	limit, hasConnected := minDialLimit, false
+	return func(ctx context.Context, backend netip.AddrPort) (net.Conn, error) {
+		for ; !hasConnected && limit <= maxDialLimit; limit *= 2 {
+			begin := time.Now()
+			attempt, cancel := context.WithTimeout(ctx, limit)
+			conn, err := h.dial(attempt, "tcp", backend.String())
+			cancel()
+			hasConnected = err == nil
+			if hasConnected || time.Since(begin) < limit {
+				return conn, err
+			}
+		}
+		return h.dial(ctx, "tcp", backend.String())
 	}
 }
 
@@ -244,12 +288,19 @@ func (h *healthChecks) endOthers(loaded map[string]unit.State) {
 
 // run checks the unit until ctx ends.
 func (c *healthCheck) run(ctx context.Context, check func(context.Context) error, pause, maxPause time.Duration, changed chan<- struct{}) {
+	hasPassed := false
 	for delay, begin := minCheckDelay, time.Now(); ; {
 		result, next, err := registry.Healthy, pause, check(ctx)
-		if err != nil {
+		cheap, isCheap := errors.AsType[cheapFailure](err)
+		isEager := !hasPassed && time.Since(begin) < eagerTime
+		switch {
+		case isCheap && isEager:
+			result, next = err.Error(), cheap.delay
+		case err != nil:
 			result, next = err.Error(), delay
 			delay = min(2*delay, maxCheckDelay)
-		} else {
+		default:
+			hasPassed = true
 			delay, pause = minCheckDelay, min(2*pause, maxPause)
 		}
 		if ctx.Err() != nil {
