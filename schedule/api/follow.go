@@ -28,8 +28,10 @@ const (
 	maxSilence = 15 * time.Second
 	// rereadAfter limits the harm of a watch that hangs without an error.
 	rereadAfter = 30 * time.Second
-	// recheck is the pace of conditions that depend on the time, and of the poll of an old server.
-	recheck = 250 * time.Millisecond
+	// recheck is the pace of conditions that depend on the time, such as the end of a trial.
+	recheck = 50 * time.Millisecond
+	// pollInterval is the time between two requests to an old server.
+	pollInterval = 250 * time.Millisecond
 )
 
 // FollowStatus yields the status, and again after each change, until ctx ends. The first one has all writes
@@ -140,7 +142,7 @@ func (c *Client) pollStatus(ctx context.Context, publish func(Status)) error {
 			return err
 		}
 		publish(s)
-		if err := wait.Sleep(ctx, recheck); err != nil {
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}

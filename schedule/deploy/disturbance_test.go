@@ -40,17 +40,23 @@ func (w *world) limited() context.Context {
 func (w *world) startsOf(n string) int { w.mu.Lock(); defer w.mu.Unlock(); return w.starts[n] }
 
 func (w *world) awaitPhase(p registry.MovePhase) registry.Move {
-	for range 6000 {
-		all, _ := w.reg.Moves(w.Context())
-		for _, m := range all {
+	cache, err := w.reg.Follow(w.Context(), registry.Scope{})
+	w.ok(err)
+	defer cache.Close()
+	for timeout := time.After(2 * time.Minute); ; {
+		cache.TakeChanges()
+		for _, m := range cache.Moves() {
 			if m.Phase == p {
 				return m
 			}
 		}
-		time.Sleep(20 * time.Millisecond)
+		select {
+		case <-cache.Changed():
+			time.Sleep(time.Millisecond) // the agents see the phase, too
+		case <-timeout:
+			w.Fatal("no move is ", p)
+		}
 	}
-	w.Fatal("no move is ", p)
-	return registry.Move{}
 }
 
 func (w *world) cutAll(cut bool) {

@@ -21,6 +21,29 @@ func (r *rollouts) awaited(next registry.Unit) depends.Obstacle {
 	})
 }
 
+// mayFollowNow reports whether a unit may stop already, because all that its next file awaits is about to start. Its
+// stop and its load then take no extra time. The agent still keeps the order of the starts.
+func (r *rollouts) mayFollowNow(u, next registry.Unit) bool {
+	next.Profile.Compose.DependsOn = slices.DeleteFunc(slices.Clone(next.Profile.Compose.DependsOn), func(d unit.Dependency) bool {
+		return !d.Ready && r.isAboutToStart(d.Unit, u, next)
+	})
+	return !r.awaited(next).IsSet()
+}
+
+// isAboutToStart reports whether the rollout of a unit beside a follower has left only a short start. A stop may
+// take minutes, so the old copy must be gone.
+func (r *rollouts) isAboutToStart(name string, follower, next registry.Unit) bool {
+	u, _ := r.cache.Unit(name)
+	isReplaced := u.RollingOut() && u.Rollout.State == registry.RolloutUpdating && u.Hash == u.Rollout.New
+	if !isReplaced || u.Machine != follower.Machine {
+		return false
+	}
+	state := r.states(u)[u.Machine].State
+	hasStopped := state.Hash == u.Hash || state.Hash.IsZero() || state.IsDown()
+	startsAtOnce := slices.Contains(next.Profile.After, u.Profile.Service) // Compose omits After= for a slow start
+	return hasStopped && startsAtOnce && r.verdict(name).Kind == registry.Starting
+}
+
 // awaitsNext reports whether a unit, or the file that its rollout brings, has another unit in DependsOn=.
 func (r *rollouts) awaitsNext(u registry.Unit, other string) bool {
 	if u.RollingOut() && r.files[fileOfUnit{u.Name, u.Rollout.New}].Profile.Compose.Awaits(other) {

@@ -28,9 +28,10 @@ type JournalSource interface {
 }
 
 const (
-	// rolloutDelay is the time between a change and the next iteration of rollouts. It limits their
-	// CPU time in a large cluster, where unit states change all the time.
-	rolloutDelay = 100 * time.Millisecond
+	// The time between a change and the next iteration of rollouts is rolloutDelay for each 100 units, up to
+	// maxRolloutDelay. It limits their CPU time in a large cluster, where unit states change all the time.
+	rolloutDelay    = 10 * time.Millisecond
+	maxRolloutDelay = 100 * time.Millisecond
 	// journalTimeout limits reading the journal of a failed unit, because the read delays the
 	// rollback.
 	journalTimeout = 5 * time.Second
@@ -130,7 +131,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 	r.cache, r.files, r.updates = cache, map[fileOfUnit]registry.Unit{}, map[unitOnMachine]*update{}
 	r.watches = map[string]*phaseWatch{}
 	for {
-		_ = wait.Sleep(ctx, rolloutDelay)
+		_ = wait.Sleep(ctx, min(time.Duration(1+len(r.units)/100)*rolloutDelay, maxRolloutDelay))
 		cache.TakeChanges()
 		r.now, r.next = time.Now(), time.Time{}
 		r.survey()
@@ -276,7 +277,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			return nil // the units keep their order
 		case awaited.IsFault():
 			return r.failGroup(ctx, u, group, "", "not replaced, because "+awaited.Unit+" "+string(awaited.Reason))
-		case awaited.IsSet():
+		case awaited.IsSet() && !r.mayFollowNow(u, f):
 			next.Message = awaited.String()
 		case unavailable[u.Name] || len(unavailable) < max(f.Options.MaxUnavailable, 1):
 			if next.Message, err = r.obstacle(ctx, u); err != nil {
@@ -290,10 +291,14 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 				if err != nil {
 					return err
 				}
+				if obstacle == "" && awaited.IsSet() { // the move takes the awaited unit along
+					next.Message = awaited.String()
+					break
+				}
 				if obstacle == "" {
 					return r.reg.AddMove(ctx, m)
 				}
-				next.Message = "requests fail until it works again, because " + obstacle
+				next.Message = describeGap(u, obstacle)
 			}
 			r.forget(u.Name)
 			next.State, next.Keeps = registry.RolloutUpdating, r.keeps(u)
@@ -309,6 +314,15 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 		}
 	}
 	return nil
+}
+
+// describeGap tells what happens to the clients while the last instance of a unit is replaced in place.
+func describeGap(u registry.Unit, obstacle string) string {
+	hasPort := slices.ContainsFunc(u.Options.Routes, func(route unit.Route) bool { return route.Host == "" })
+	if hasPort {
+		return "requests fail until it works again, because " + obstacle
+	}
+	return "the proxy holds its requests until it works again, each for up to 60 s"
 }
 
 // update gives a unit its new file, and then checks whether the unit works. It reports whether the
