@@ -43,6 +43,7 @@ const (
 // Units. See also hold.go.
 const (
 	UnitDown         = "unit-down"
+	UnitChanging     = "unit-changing"
 	UnitUnplaced     = "unit-unplaced"
 	UnitNoStandby    = "unit-no-standby"
 	UnitHealed       = "unit-healed"

@@ -83,7 +83,9 @@ func (s Status) alertView() alert.View {
 		}
 	}
 	for _, p := range s.Warnings {
-		v.Warnings = append(v.Warnings, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
+		if p.Code != code.UnitChanging {
+			v.Warnings = append(v.Warnings, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
+		}
 	}
 	return v
 }

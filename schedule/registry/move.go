@@ -70,8 +70,16 @@ type Move struct {
 	// Risks is set only in the dry run of a Recovery, and is then not nil. It is never stored.
 	Risks []Risk `json:"risks,omitzero"`
 
+	changed time.Time // of the last write while it stops units on purpose; zero if an earlier version has written it
+
 	index  uint64 // ModifiedIndex of the key; 0 in a new move
 	stored string // value of the key
+}
+
+// moveValue is the value of a move's key.
+type moveValue struct {
+	Move
+	Changed time.Time `json:"changed,omitzero"`
 }
 
 // MoveCause is the reason for a Move.
@@ -237,9 +245,13 @@ func (r *Registry) AddMove(ctx context.Context, m Move) error {
 
 // SetMove stores a modified copy of a move, with compare-and-swap. It fails with ErrMoveChanged.
 func (r *Registry) SetMove(ctx context.Context, m Move) (err error) {
-	key, value := r.keys.key(movesDir, m.Key()), encode(m)
+	next := moveValue{Move: m}
+	if m.stopsUnitsOnPurpose() && !m.Finished() {
+		next.Changed = time.Now().UTC()
+	}
+	key, value := r.keys.key(movesDir, m.Key()), encode(next)
 	if old := decodeMove(&kv.Node{Value: m.stored}); old != nil {
-		value = kv.KeepUnknownFields(m.stored, encode(old), value)
+		value = kv.KeepUnknownFields(m.stored, encode(moveValue{*old, old.changed}), value)
 	}
 	if m.index == 0 {
 		_, err = r.create(ctx, key, value, m.ttl())
@@ -254,10 +266,12 @@ func (r *Registry) SetMove(ctx context.Context, m Move) (err error) {
 
 // decodeMove returns nil if the value is missing or invalid.
 func decodeMove(n *kv.Node) *Move {
-	var m Move
-	if n == nil || json.Unmarshal([]byte(n.Value), &m) != nil || m.subject() == "" {
+	var v moveValue
+	if n == nil || json.Unmarshal([]byte(n.Value), &v) != nil || v.subject() == "" {
 		return nil
 	}
+	m := v.Move
+	m.changed = v.Changed
 	m.index, m.stored = n.ModifiedIndex, n.Value
 	return &m
 }

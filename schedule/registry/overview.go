@@ -35,7 +35,8 @@ type UnitSummary struct {
 	Unit
 	// States has one state for each machine that should have the unit and has reported it.
 	States []UnitState
-	// Problem is the reason why the unit does not work as desired, or "".
+	// Problem is the reason why the unit does not work as desired, or "". It is also "" while a rollout, its rollback,
+	// a restart or a move keeps the unit down within its limits. Overview.Notices then has the code "unit-changing".
 	Problem string
 	// Verdicts has a verdict for each machine that should have the unit, and at least one. Verdict
 	// is the worst of them.
@@ -140,6 +141,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 		o.Notices = append(append(o.Notices, l.recentWork(s)...), l.failedRun(s)...)
 		o.Units = append(o.Units, s)
 	}
+	o.excuseWork(time.Now())
 	return o
 }
 

@@ -37,6 +37,8 @@ type Rollout struct {
 	// Failed is the time at which the unit itself has failed.
 	Failed time.Time
 
+	changed time.Time // of the last write in the states updating and failed; zero if an earlier version has written it
+
 	links  *unit.Links // of the new file; nil if they are unchanged
 	index  uint64      // ModifiedIndex of the key
 	stored string      // value of the key; "" in a new rollout
@@ -82,11 +84,13 @@ type rolloutValue struct {
 	ID       string            `json:",omitempty"`
 	Failed   time.Time         `json:",omitzero"`
 	Links    *unit.Links       `json:",omitempty"`
+	Changed  time.Time         `json:",omitzero"`
 }
 
 func (r Rollout) encode() string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
 	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.links, r.ID, r.Failed
+	v.Changed = r.changed
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
@@ -105,6 +109,7 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 	}
 	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}, index: n.ModifiedIndex}
 	r.Keeps, r.links, r.stored, r.ID, r.Failed = v.Keeps, v.Links, n.Value, v.ID, v.Failed
+	r.changed = v.Changed
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -206,6 +211,10 @@ func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) 
 // has changed the rollout since it was read, SetRollout fails with ErrRolloutChanged.
 func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
 	key := r.keys.rollout(next.Unit)
+	next.changed = time.Time{}
+	if next.State == RolloutUpdating || next.State == RolloutFailed {
+		next.changed = time.Now().UTC()
+	}
 	var err error
 	if next.index == 0 {
 		if _, err = r.create(ctx, key, next.encode(), 0); err == nil {

@@ -1,0 +1,118 @@
+package registry
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+)
+
+// This file tells a unit that is down for planned work from a unit that has a problem.
+
+// stopPatience is the time for which planned work may wait for a stop, apart from the unit's DrainTimeout.
+const stopPatience = 3 * time.Minute
+
+// work is a rollout, a rollback or a move that is under way.
+type work struct {
+	name  string // such as "rollout"
+	unit  string
+	keeps []string // may go down with the unit
+	// isJudged is true if the engine acts on a failure. Otherwise the failure is the result.
+	isJudged bool
+}
+
+// workOn returns the planned work on a unit. Work whose record has not changed for too long is stuck, and does not count.
+func workOn(u Unit, now time.Time) (_ work, isRunning bool) {
+	w, changed := work{unit: u.Name}, time.Time{}
+	switch r, m := u.Rollout, u.Move; {
+	case m != nil && m.stopsUnitsOnPurpose():
+		w.name = string(m.Cause)
+		w.isJudged = m.Phase != MoveRestoring
+		w.keeps, changed = m.Keeps, m.changed
+	case r != nil && r.State == RolloutUpdating:
+		w.name = "rollout"
+		w.isJudged = true
+		w.keeps, changed = r.Keeps, r.changed
+	case r != nil && r.State == RolloutFailed:
+		w.name = "rollback"
+		w.isJudged = u.RollingOut()
+		w.keeps, changed = r.Keeps, r.changed
+	}
+	limit := u.Options.DrainTimeout + stopPatience + u.StartLimit()
+	return w, now.Before(changed.Add(limit))
+}
+
+// stopsUnitsOnPurpose reports whether the move has begun to stop its units, and is no answer to a fault.
+func (m Move) stopsUnitsOnPurpose() bool {
+	hasBegun := m.Phase != MovePending && m.Phase != MovePreparing && m.Phase != MoveOverlapping
+	return hasBegun && m.Cause != MoveHeal && !m.IsRecovery()
+}
+
+// explains reports whether the verdict on a unit that the work affects is a normal step of that work.
+func (w work) explains(u Unit, v Verdict, now time.Time) bool {
+	switch {
+	case v.OK, v.Kind == Starting:
+		return true
+	case v.Kind == Unknown, v.Kind == Unplaced, v.Cause == CauseHung:
+		return false
+	case v.Kind == Unhealthy: // a server fails its check until it listens
+		return w.isJudged || now.Before(v.Since.Add(u.StartLimit()))
+	}
+	return w.isJudged
+}
+
+// excuseWork replaces the Problem of each unit that is down only for planned work with a notice.
+func (o *Overview) excuseWork(now time.Time) {
+	affected := map[string]work{}
+	for _, u := range o.Units {
+		w, isRunning := workOn(u.Unit, now)
+		if !isRunning {
+			continue
+		}
+		affected[u.Name] = w
+		for _, name := range w.keeps {
+			if _, hasOwn := affected[name]; !hasOwn {
+				affected[name] = w
+			}
+		}
+	}
+	o.addWaitingUnits(affected)
+	for i, u := range o.Units {
+		w, isAffected := affected[u.Name]
+		isUnexplained := func(v Verdict) bool { return !w.explains(u.Unit, v, now) }
+		if !isAffected || u.Problem == "" || slices.ContainsFunc(u.Verdicts, isUnexplained) {
+			continue
+		}
+		whose := "its " + w.name
+		if w.unit != u.Name {
+			whose = fmt.Sprintf("the %s of %s", w.name, w.unit)
+		}
+		o.Units[i].Problem = ""
+		o.Notices = append(o.Notices, Notice{
+			Code:    code.UnitChanging,
+			Subject: u.Name,
+			Text:    fmt.Sprintf("%s: %s is running; the unit %s", u.Name, whose, cmp.Or(u.Verdict.Reason, "is "+string(u.Verdict.Kind))),
+			Advice:  "Wait. See: fleetctl status " + u.Name,
+		})
+	}
+}
+
+// addWaitingUnits adds the Compose services that wait for an affected unit, directly or not.
+func (o *Overview) addWaitingUnits(affected map[string]work) {
+	for hasGrown := len(affected) > 0; hasGrown; {
+		hasGrown = false
+		for _, u := range o.Units {
+			if _, isKnown := affected[u.Name]; isKnown || u.Verdict.Kind != Starting {
+				continue
+			}
+			for _, d := range u.Profile.Compose.DependsOn {
+				if w, isAffected := affected[d.Unit]; isAffected {
+					affected[u.Name] = w
+					hasGrown = true
+				}
+			}
+		}
+	}
+}
