@@ -339,7 +339,7 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 // an image is missing, it has changed nothing. Then it sends all changes at once, and waits until the rollouts have ended and all units of the folder
 // work. Only then does it destroy the pruned units. A template changes after the rollouts. At last, the
 // ports of Expose= must be served. The cluster rolls back a replacement that fails, also
-// if ctx ends. After an error, a new plan has the remaining changes.
+// if ctx ends. Apply then waits until the previous version works, or has failed too; see [Event].Result. After an error, a new plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if p.scales != nil {
 		return p.scale(ctx, c, o)
@@ -392,29 +392,31 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 		}
 		return nil
 	})
+	t := &tracker{units: p.launched(), changes: changes, report: o.report, replaced: map[string]bool{}}
 	if err == nil {
-		err = waitForRollouts(ctx, c, replaced, slices.Sorted(maps.Keys(p.units)), o)
+		err = waitForRollouts(ctx, c, replaced, slices.Sorted(maps.Keys(p.units)), o, t.look)
 	}
 	for ; err == nil && len(rest) > 0 && rest[0].isLate; rest = rest[1:] {
 		o.report(Event{Change: &rest[0]})
 		err = putLate(ctx, c, p.units[rest[0].Unit])
 	}
 	if err == nil {
-		err = p.wait(ctx, c, changes, o)
+		err = p.wait(ctx, c, changes, o, t.look)
 	}
 	if len(rest) == 0 {
-		return err
+		return t.finish(ctx, c, p, o, err)
 	}
 	if err != nil {
-		return errors.Join(err, fmt.Errorf("not done because of the error: %v", rest))
+		return errors.Join(t.finish(ctx, c, p, o, err), fmt.Errorf("not done because of the error: %v", rest))
 	}
 	if _, err := destroy(ctx, c, rest, o); err != nil {
 		return err
 	}
-	return p.wait(ctx, c, nil, o) // a unit may have required a pruned one
+	err = p.wait(ctx, c, nil, o, t.look) // a unit may have required a pruned one
+	return t.finish(ctx, c, p, o, err)
 }
 
-func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Change, o WaitOptions) error {
+func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Change, o WaitOptions, look lookFunc) error {
 	var goals []goal
 	for _, name := range slices.Sorted(maps.Keys(p.units)) {
 		if u := p.units[name]; u.DesiredState != registry.Inactive {
@@ -427,7 +429,7 @@ func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Chang
 			goals = append(goals, g)
 		}
 	}
-	return wait(ctx, c, goals, o)
+	return wait(ctx, c, goals, o, look)
 }
 
 // destroy carries out the first changes as long as their verb is Destroy, and waits until these units

@@ -133,7 +133,7 @@ func (r *Run) start(ctx context.Context, f *unit.File, application string, o Wai
 	if err := r.client.PutUnit(ctx, next); err != nil {
 		return fmt.Errorf("start %s: %w", r.Unit, err)
 	}
-	return wait(ctx, r.client, []goal{{Unit: stored}}, o)
+	return wait(ctx, r.client, []goal{{Unit: stored}}, o, ignoreLook)
 }
 
 // Exec runs the command, and returns its exit status. Call it once. Set e.AsMain for the entry point of the service.

@@ -28,6 +28,10 @@ func commandOf(u registry.Unit) string {
 	return u.File.Value(OwnSection, "Command")
 }
 
+func (c cluster) hasHTTPS() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(c.units)), func(u registry.Unit) bool { return commandOf(u) == "https" })
+}
+
 // checkServices refuses the options that the registry would refuse, before the plan changes anything.
 func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster, changed []registry.Unit) (failed error) {
 	if !slices.ContainsFunc(changed, func(u registry.Unit) bool {
@@ -40,7 +44,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 	if err != nil {
 		return err
 	}
-	hasHTTPS := slices.ContainsFunc(slices.Collect(maps.Values(c.units)), func(u registry.Unit) bool { return commandOf(u) == "https" })
+	hasHTTPS := c.hasHTTPS()
 	after := maps.Clone(c.units)
 	for _, u := range changed {
 		after[u.Name] = u

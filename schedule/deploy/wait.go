@@ -40,6 +40,10 @@ type Event struct {
 	Secret  *SecretChange // is about to be stored
 	// BuildOutput is a line that the last Build has written. It may contain control characters.
 	BuildOutput string
+	// Progress has each launched unit of a plan. [Plan.Apply] sends it after each change of one of them.
+	Progress []Progress
+	// Result is the last Progress, and tells what runs now. Apply sends it also if a unit has failed, after the rollback.
+	Result []Progress
 }
 
 func (o WaitOptions) report(e Event) {
@@ -100,7 +104,7 @@ func Wait(ctx context.Context, c *api.Client, names []string, o WaitOptions) err
 	if err != nil {
 		return err
 	}
-	return wait(ctx, c, goals, o)
+	return wait(ctx, c, goals, o, ignoreLook)
 }
 
 // goal is a unit as it should be.
@@ -111,15 +115,20 @@ type goal struct {
 	sources []quadlet.Source
 }
 
+// lookFunc gets each status that a wait sees, with the units that have not passed their trial.
+type lookFunc func(s api.Status, waiting map[string]bool)
+
+func ignoreLook(api.Status, map[string]bool) {}
+
 // placeWait is the time for which a unit may be without a machine: room may be about to become free.
 const placeWait = 5 * time.Second
 
 // wait returns when all units pass at the same time. After a failure, it waits a little for the others.
-func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error {
+func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look lookFunc) error {
 	if len(goals) == 0 {
 		return nil
 	}
-	w := waiter{begin: time.Now(), worked: map[[2]string]bool{}, timeout: o.Timeout, trials: map[[2]string]*trial.Trial{}, failed: map[[2]string]*UnitError{}}
+	w := newWaiter(o.Timeout)
 	var status api.Status
 	var firstFailure time.Time
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
@@ -128,6 +137,11 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions) error
 		for _, g := range goals {
 			waiting = append(waiting, w.observe(g, status.Units[g.Name])...)
 		}
+		names := map[string]bool{}
+		for _, e := range waiting {
+			names[e.Unit] = true
+		}
+		look(s, names)
 		if waiting != nil {
 			o.report(Event{Waiting: waiting})
 		}
@@ -169,6 +183,10 @@ type waiter struct {
 	timeout time.Duration
 	trials  map[[2]string]*trial.Trial
 	failed  map[[2]string]*UnitError
+}
+
+func newWaiter(timeout time.Duration) *waiter {
+	return &waiter{begin: time.Now(), worked: map[[2]string]bool{}, timeout: timeout, trials: map[[2]string]*trial.Trial{}, failed: map[[2]string]*UnitError{}}
 }
 
 // observe records the failures of a unit, and returns the verdicts whose result is open.
@@ -216,11 +234,11 @@ func (w *waiter) observe(g goal, s api.UnitStatus) (waiting []*UnitError) {
 // [*RolloutError]. A Compose service that is not healthy in its time ends the wait with a [*UnitError], but not
 // before o.Timeout. Its rollout goes on.
 func WaitForRollouts(ctx context.Context, c *api.Client, names []string, o WaitOptions) error {
-	return waitForRollouts(ctx, c, names, names, o)
+	return waitForRollouts(ctx, c, names, names, o, ignoreLook)
 }
 
 // waitForRollouts also watches other units, for which the rollouts may wait.
-func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string, o WaitOptions) error {
+func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string, o WaitOptions, look lookFunc) error {
 	if len(names) == 0 {
 		return nil
 	}
@@ -229,6 +247,7 @@ func waitForRollouts(ctx context.Context, c *api.Client, names, watched []string
 	begin := time.Now()
 	reported := map[string]string{}
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
+		look(s, nil)
 		ended := true
 		for _, r := range s.Rollouts { // a unit has none if it was destroyed, or replaced without a rollout
 			if !slices.Contains(names, r.Unit) {

@@ -43,11 +43,48 @@ func (c *applyCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
 	if a.project != nil && !isGiven(line, "timeout") {
 		c.Timeout = 0 // a migration or a start period may take longer
 	}
-	err = plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: a.reporter(ctx)})
-	if err == nil && len(plan.Builds) > 0 && len(plan.Changes) == 0 {
+	result, err := c.apply(ctx, a, plan)
+	if err != nil {
+		err = a.failEach(ctx, "Error applying units", err)
+		a.printResult(ctx, result)
+		return err
+	}
+	if len(plan.Builds) > 0 && len(plan.Changes) == 0 {
 		a.say("Nothing to change: the build has given the same image")
 	}
-	return a.failEach(ctx, "Error applying units", err)
+	for _, url := range plan.Sites() {
+		a.say("Site: %s", url)
+	}
+	return nil
+}
+
+// apply carries out a plan, and prints its progress. It returns what runs in the end, or nil if it cannot tell.
+func (c *applyCmd) apply(ctx context.Context, a *app, plan *deploy.Plan) (result []deploy.Progress, err error) {
+	report, live := a.reporter(ctx), a.newLiveLines()
+	if live != nil {
+		report = a.liveReporter(ctx, live)
+	}
+	err = plan.Apply(ctx, a.api, deploy.WaitOptions{Timeout: c.Timeout, Report: func(e deploy.Event) {
+		if e.Result != nil {
+			result = e.Result
+		}
+		report(e)
+	}})
+	if live != nil && err != nil && result != nil {
+		live.show(nil) // printResult has the same lines, in full length
+	}
+	return result, err
+}
+
+// printResult tells what runs after a failure.
+func (a *app) printResult(ctx context.Context, result []deploy.Progress) {
+	if result == nil {
+		return
+	}
+	a.note("This runs now:")
+	for _, line := range a.progressLines(ctx, result) {
+		a.note("  %s", line)
+	}
 }
 
 // print needs no cluster.
