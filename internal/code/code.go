@@ -96,6 +96,8 @@ const (
 	ServiceNoBackend   = "service-no-backend"
 	ServiceFailed      = "service-failed"
 	ServiceOpen        = "service-open"
+	SiteFailing        = "site-failing"
+	SiteUnreachable    = "site-unreachable"
 	PortPublic         = "port-public"
 	AddressNoHolder    = "address-no-holder"
 	AddressHeldTwice   = "address-held-twice"

@@ -49,6 +49,7 @@ var hiddenBy = map[string][]string{
 	BackupUntested:     {BackupOff, BackupOld, BackupTestFailed, BackupIncomplete},
 	ServiceNoBackend:   {ServiceConflict, HTTPSOff},
 	ServiceFailed:      {ServiceConflict, HTTPSOff, ServiceNoBackend},
+	SiteFailing:        {ServiceConflict, HTTPSOff, ServiceNoBackend},
 	AddressNoHolder:    {AddressHeldTwice},
 	AddressHeldTwice:   {AddressNoHolder},
 	HTTPSOff:           {ServiceConflict},

@@ -84,13 +84,17 @@ func familyOf(a netip.Addr) family {
 	return ipv6
 }
 
+// BypassMark is the value of SO_MARK with which a socket of this machine reaches the holder of an address. Without
+// it, the rules of this machine choose a backend.
+const BypassMark = 0x10000000
+
 const (
 	// These bits are in the conntrack mark.
 	markBalanced   = 0x10000000
 	markMasquerade = 0x20000000
 	markPublished  = 0x1000 // netavark lets such a connection pass between isolated networks
 	// markProbe is the packet mark of sendSYN. The chain output does not balance such a packet.
-	markProbe = 0x10000000
+	markProbe = BypassMark
 
 	// These bits are in the flags of TCP.
 	syn, ack = 0x02, 0x10

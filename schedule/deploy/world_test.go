@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule/agent"
@@ -58,6 +59,8 @@ type world struct {
 	stale    map[string]time.Time // until when a machine may run units that it has lost
 	readOnly map[string]bool      // machines that report a condition
 	pauses   *rand.Rand           // see pause; may be nil
+
+	sites *modelSites // nil unless engines that start look at sites
 
 	inspection *inspection // nil unless the server can look at the machines
 	images
@@ -160,9 +163,14 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	a, err := agent.New(cfg)
 	w.machines[id].agent = a
 	w.ok(err)
-	e, err := engine.New(engine.Config{Registry: reg, MachineID: id, Interval: time.Second, Agent: a, Images: w, Logger: log})
-	w.ok(err)
 	ctx, cancel := context.WithCancel(w.Context())
+	engineCfg := engine.Config{Registry: reg, MachineID: id, Interval: time.Second, Agent: a, Images: w, Logger: log}
+	if w.sites != nil {
+		engineCfg.Visits = w.sites
+		ctx = sockets.WithNetwork(ctx, w.sites)
+	}
+	e, err := engine.New(engineCfg)
+	w.ok(err)
 	var running sync.WaitGroup
 	running.Go(func() { _ = a.Run(ctx) })
 	if beside := w.beside; beside != nil {

@@ -27,6 +27,7 @@ type phaseWatch struct {
 	phase registry.MovePhase
 	begin time.Time
 	trial trial.Set
+	sites siteTrial
 
 	progress registry.MoveProgress // at begin
 	switched bool                  // the records of the volumes name Move.To
@@ -431,6 +432,10 @@ func (r *rollouts) observeMove(m registry.Move, machine string, w *phaseWatch) (
 	passed, f := w.trial.Observe(r.now, units, r.continueAt)
 	if f != nil {
 		return false, f.Name + " " + f.Verdict.On(r.layout.MachineName(machine)) + dataHint(f.Verdict)
+	}
+	if isReturning := machine != m.To; m.Cause == registry.MoveRollout && !isReturning {
+		changed, _ := r.cache.Unit(m.Units[0])
+		return r.observeSites(&w.sites, changed, units, passed)
 	}
 	return passed, ""
 }

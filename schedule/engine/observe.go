@@ -22,6 +22,7 @@ import (
 // update tracks a unit with a new file on one machine. It is kept only in the leader's memory.
 type update struct {
 	trial.Set
+	sites  siteTrial
 	hash   unit.Hash
 	passed bool
 }
@@ -144,7 +145,8 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	up.passed, f = up.Observe(r.now, units, r.continueAt)
 	switch {
 	case f == nil:
-		return up.passed, ""
+		up.passed, problem = r.observeSites(&up.sites, next, units, up.passed)
+		return up.passed, problem
 	case !f.Changed:
 		return false, fmt.Sprintf("%s worked before, but now %s", f.Name, f.Verdict) + dataHint(f.Verdict)
 	case f.After == 0:

@@ -83,7 +83,8 @@ type rollouts struct {
 	moves   []registry.Move        // of this iteration
 	busy    map[string]int         // units with a move or a rollout under way, by groupOf
 	watches map[string]*phaseWatch // by Move.Key
-	next    time.Time              // of the next iteration if nothing changes; zero if there is none
+	sites   siteTrials
+	next    time.Time // of the next iteration if nothing changes; zero if there is none
 }
 
 type fileOfUnit struct {
@@ -97,6 +98,7 @@ func newRollouts(e *Engine, h *history) *rollouts {
 	return &rollouts{
 		strategy: e.cfg.Schedule.Strategy, counters: &e.counters, store: &e.store, history: h,
 		reg: e.cfg.Registry, journal: e.cfg.Journal, interval: e.interval(), log: e.log, wake: make(chan struct{}, 1),
+		sites: siteTrials{visits: e.cfg.Visits},
 	}
 }
 
@@ -128,6 +130,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 		return err
 	}
 	defer cache.Close()
+	defer r.sites.start(ctx)()
 	r.cache, r.files, r.updates = cache, map[fileOfUnit]registry.Unit{}, map[unitOnMachine]*update{}
 	r.watches = map[string]*phaseWatch{}
 	for {
@@ -135,6 +138,7 @@ func (r *rollouts) follow(ctx context.Context) error {
 		cache.TakeChanges()
 		r.now, r.next = time.Now(), time.Time{}
 		r.survey()
+		r.forgetSites()
 		moving := r.advanceMoves(ctx)
 		groups := r.groups()
 		if len(groups) == 0 && !moving {
@@ -286,6 +290,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			if next.Message != "" {
 				return r.fail(ctx, u, "", next.Message)
 			}
+			r.noteSites(u)
 			if r.isLastInstance(u, group, unavailable) {
 				m, obstacle, err := r.moveForRollout(ctx, u)
 				if err != nil {
@@ -424,6 +429,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 				return nil
 			}
 		}
+		r.noteSites(u)
 		r.forget(u.Name)
 		next.State = registry.RolloutUpdating
 	}

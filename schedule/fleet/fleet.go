@@ -111,6 +111,8 @@ type Config struct {
 	// PrivateConnections and AwaitLastInstance are those of [agent.Config].
 	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
 	AwaitLastInstance  func(ctx context.Context, unit string) error
+	// Visits is that of [engine.Config].
+	Visits engine.VisitSource
 	// Findings is that of [api.ServerConfig].
 	Findings api.FindingSource
 	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.
@@ -204,7 +206,7 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Images: puller{f}, Logger: log}); err != nil {
+	if f.engine, err = engine.New(engine.Config{Registry: reg, MachineID: cfg.Machine.ID, Interval: cfg.Interval, Agent: f.agent, Journal: f, Images: puller{f}, Visits: cfg.Visits, Logger: log}); err != nil {
 		return err
 	}
 	metrics := prometheus.NewRegistry()

@@ -180,11 +180,13 @@ func (c *Client) report(ctx context.Context, m trust.Machine) (Report, error) {
 	return c.fetchReport(ctx, m, reportPath)
 }
 
-func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) (r Report, err error) {
+func (c *Client) fetchReport(ctx context.Context, m trust.Machine, path string) (Report, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.timers().reportTimeout(), errors.New("timeout"))
 	defer cancel()
-	err = c.call(ctx, m, http.MethodGet, path, nil, &r)
-	return r, err
+	var r reportWithSites
+	err := c.call(ctx, m, http.MethodGet, path, nil, &r)
+	r.sites = r.Sites
+	return r.Report, err
 }
 
 // call sends a request to the daemon of a machine, and decodes its response into result.

@@ -24,6 +24,7 @@ func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Me
 	}
 	ctx, cancel := context.WithTimeout(ctx, scrapeLimit)
 	defer cancel()
+	n.collectRequests(ctx, metrics)
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
 	gauge := func(name, help string, value float64, labels prometheus.Labels) {
 		metrics <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), prometheus.GaugeValue, value)
@@ -44,12 +45,34 @@ func (n *Node) collectFindings(ctx context.Context, metrics chan<- prometheus.Me
 	if l := s.Fleet.Layout; l != nil {
 		collectAges(l, gauge)
 	}
+	for _, service := range s.Services {
+		if service.Host == "" || service.Conflict != "" { // the other owner has the name
+			continue
+		}
+		value := 0.0
+		if service.Answers() {
+			value = 1
+		}
+		gauge("strake_site_up", "1 if a site answers, and 0 if not.", value, prometheus.Labels{"site": service.String()})
+	}
 	reported := map[string]bool{} // the paths of a name share its certificate
 	for _, service := range s.Services {
 		if c := service.Certificate; c != nil && !c.Expires.IsZero() && !reported[service.Host] {
 			reported[service.Host] = true
 			gauge("strake_certificate_expiry_timestamp_seconds", "End of the certificate of a name.", float64(c.Expires.Unix()), prometheus.Labels{"host": service.Host})
 		}
+	}
+}
+
+// collectRequests reports what the proxy of this machine has served.
+func (n *Node) collectRequests(ctx context.Context, metrics chan<- prometheus.Metric) {
+	for site, totals := range n.router.Sites().Totals(ctx) {
+		counter := func(name, help string, value int64) {
+			description := prometheus.NewDesc(name, help, nil, prometheus.Labels{"site": site})
+			metrics <- prometheus.MustNewConstMetric(description, prometheus.CounterValue, float64(value))
+		}
+		counter("strake_site_requests_total", "Number of requests for a site at the proxy of this machine.", totals.Requests)
+		counter("strake_site_errors_total", "Number of those requests that have ended with a status 5xx.", totals.Errors)
 	}
 }
 

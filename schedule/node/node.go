@@ -175,6 +175,7 @@ func (n *Node) openUnits(ctx context.Context) error {
 	}
 	if n.cfg.Services {
 		cfg.Facts = func(context.Context) map[string]string { return n.addFacts(m.Facts) }
+		cfg.Visits = visitSource{n.Client}
 		cfg.Connections = n.router.Connections
 		cfg.PrivateConnections = router.PrivateConnections
 		cfg.AwaitLastInstance = n.router.AwaitLastInstance

@@ -63,6 +63,8 @@ func (n *Node) handler() http.Handler {
 	for pattern, forMachines := range map[string]http.HandlerFunc{
 		"GET " + reportPath:   n.serveReport,
 		"GET " + usagePath:    n.serveUsage,
+		"GET " + requestsPath: n.serveRequests,
+		"GET " + visitsPath:   n.serveVisits,
 		"POST " + loginPath:   login,
 		"POST " + pulsePath:   n.receivePulses,
 		"GET " + silentPath:   n.serveSilent,
@@ -99,7 +101,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	_, report.Warnings = splitFindings(n.ownWarnings())
 	report.Conditions = n.units.Conditions(r.Context())
 	describeOS(r.Context(), &report)
-	_ = json.NewEncoder(w).Encode(report)
+	_ = json.NewEncoder(w).Encode(reportWithSites{report, n.router.Sites().Report()})
 }
 
 // ownWarnings returns the warnings that only this machine can find.

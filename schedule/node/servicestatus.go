@@ -53,6 +53,7 @@ type ServiceStatus struct {
 	Certificate *ingress.Certificate
 
 	problems, warnings []registry.Notice
+	isHeld             bool
 }
 
 // readServices sets s.Services, without what the machines report.
@@ -115,8 +116,10 @@ func (s Status) checkHTTPS(addrs []netip.Addr) error {
 
 // judgeServices completes s.Services with the reports of the machines, and returns all findings.
 func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
+	faults := s.wayFaults()
 	for i := range s.Services {
 		service := &s.Services[i]
+		service.isHeld = s.isHeld(service.Service)
 		switch {
 		case service.Conflict != "":
 			service.fail(code.ServiceConflict, fmt.Sprintf("%s of %s is not served: %s", service.Frontend, service.Owner, service.Conflict), "Change Expose=, Host= or Ports= in one of the units.")
@@ -129,6 +132,10 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 		}
 		if service.Conflict == "" {
 			s.judgeTraffic(service)
+		}
+		if service.Conflict == "" && service.Host != "" && s.https() != nil {
+			s.judgeSite(service)
+			s.judgeWays(service, faults)
 		}
 		for _, n := range service.problems {
 			all = distinct.Append(all, n) // the ports of an address share its problem
@@ -173,7 +180,7 @@ func (s Status) judgeTraffic(service *ServiceStatus) {
 		reason := m.Traffic.Problems[service.String()]
 		wantsBackend := isProxied || reason != ""
 		switch {
-		case wantsBackend && service.Backends == nil && !s.isHeld(service.Service):
+		case wantsBackend && service.Backends == nil && !service.isHeld:
 			text := fmt.Sprintf("%s has no backend, because no instance of %s works", service.Frontend, service.Owner)
 			service.fail(code.ServiceNoBackend, text, "See: fleetctl list-units")
 			return

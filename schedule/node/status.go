@@ -26,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -112,6 +113,8 @@ type Report struct {
 	Program    string // SHA-256 of the file
 	Switching  bool   // an upgrade may still be rolled back
 	RolledBack string // completes "the new version ..." if the last upgrade was rolled back
+
+	sites sitecheck.Report // see reportWithSites
 }
 
 // catchUpTime is the time for which Status waits until the store has the current states of all machines.

@@ -124,13 +124,13 @@ func (m *Monitor) Run(ctx context.Context, changed <-chan struct{}) {
 	defer tasks.Wait()
 	for {
 		m.follow(ctx, m.cfg.Targets(), &tasks)
+		m.count(ctx)
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
 		case <-wait.Beat(countInterval):
 		}
-		m.count(ctx)
 	}
 }
 
@@ -186,7 +186,10 @@ func (m *Monitor) count(ctx context.Context) {
 	m.counting.Lock()
 	defer m.counting.Unlock()
 	begin := m.counted
-	if time.Since(begin) < freshTime {
+	m.mu.Lock()
+	hasSites := len(m.sites) > 0
+	m.mu.Unlock()
+	if !hasSites || time.Since(begin) < freshTime {
 		return
 	}
 	m.counted = time.Now()

@@ -53,6 +53,8 @@ type Machine struct {
 	// Links are its own addresses, each with the length of its subnet.
 	Links []netip.Prefix        `json:"links,omitempty"`
 	State schedule.MachineState `json:"state,omitempty"`
+	// Public is its address in the Internet. It is zero if it has none.
+	Public netip.Addr `json:"public,omitzero"`
 	// Gone is true if it is no longer registered. Its kernel may still answer for an address.
 	Gone bool `json:"gone,omitempty"`
 	// Unfit is true if it has a registry.Condition, and CannotServe if it has that one.
@@ -80,6 +82,7 @@ func New(services []registry.Service, machines []registry.Machine, earlier []Mac
 func Of(machines ...registry.Machine) (t Table) {
 	for _, m := range machines {
 		next := Machine{ID: m.ID, State: m.State, Unfit: len(m.Conditions) > 0, CannotServe: m.Conditions[registry.CannotServe] != ""}
+		next.Public = publicAddr([]registry.Machine{m})
 		for text := range strings.SplitSeq(m.Facts[SubnetsFact], ",") {
 			if link, err := netip.ParsePrefix(text); err == nil {
 				next.Links = append(next.Links, link)

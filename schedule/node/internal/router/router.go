@@ -28,6 +28,7 @@ import (
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/overlay/floating"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -63,6 +64,7 @@ type Config struct {
 //
 //	registry ──▶ follow ──▶ table ──▶ apply ─────▶ floating.Keeper, balance.Balancer
 //	               │          │  ├──▶ handOver ──▶ another machine
+//	               │          │  ├──▶ sites ─────▶ sitecheck.Monitor
 //	               │          │  └──▶ readiness ─▶ ingress.Proxy
 //	               ▼          └─────▶ https ─────▶ ingress.Proxy, ingress.Issuer
 //	           tableFile
@@ -73,6 +75,7 @@ type Router struct {
 	keeper   *floating.Keeper
 	balancer *balance.Balancer
 	https    *https
+	sites    *sitecheck.Monitor
 	trouble  trouble
 	private  privateAddresses
 
@@ -85,10 +88,12 @@ type Router struct {
 
 // New returns a Router. It does no I/O.
 func New(cfg Config) *Router {
-	return &Router{
+	r := &Router{
 		cfg: cfg, https: newHTTPS(cfg), changed: make(chan struct{}, 1),
 		keeper: floating.New(floating.Config{Logger: cfg.Logger}), balancer: balance.New(balance.Config{Logger: cfg.Logger}),
 	}
+	r.sites = r.newMonitor()
+	return r
 }
 
 // current returns the zero Table if there is none yet.
@@ -115,11 +120,14 @@ func (r *Router) Run(ctx context.Context) {
 	tasks.Go(func() { r.keepHandingOver(ctx, handOver) })
 	readiness := make(chan struct{}, 1)
 	tasks.Go(func() { r.keepReadiness(ctx, readiness) })
+	sites := make(chan struct{}, 1)
+	tasks.Go(func() { r.sites.Run(ctx, sites) })
 	for {
 		if t := r.table.Load(); t != nil {
 			r.applied.Store(new(r.apply(*t)))
 			wait.Notify(handOver)
 			wait.Notify(readiness)
+			wait.Notify(sites)
 			if len(t.Services) > 0 {
 				delayShutdown()
 			}

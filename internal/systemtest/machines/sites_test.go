@@ -1,0 +1,107 @@
+//go:build linux
+
+package machines_test
+
+import (
+	"testing"
+)
+
+// faultyServer answers /broken with 500. The variable FAULT, or a file in /run, makes more paths fail.
+const faultyServer = `import http.server, os
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        def has(fault):
+            return os.environ.get("FAULT") == fault or os.path.exists("/run/fault-" + fault)
+        status = 200
+        if has("all") or has("paths") and self.path != "/":
+            status = 502
+        if self.path == "/broken":
+            status = 500
+        self.send_response(status)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
+`
+
+func faultyUnit(fault string) string {
+	return "[Service]\nExecStart=/usr/bin/python3 /srv/server.py\nEnvironment=FAULT=" + fault +
+		"\n[X-Fleet]\nPorts=8080\nHealthTimeout=15s\nHost=" + shopName + "\n"
+}
+
+func TestGreenMeansThatTheSiteAnswers(t *testing.T) {
+	t.Parallel()
+	r := bootRack(t, 2, calm)
+	m1 := r.machines[0]
+	onAll := func(command string) {
+		for _, m := range r.machines {
+			run(t, m, command)
+		}
+	}
+	for _, m := range r.machines {
+		write(t, m, "/srv/server.py", faultyServer)
+	}
+	for _, fault := range []string{"none", "other", "all", "paths"} {
+		write(t, m1, "/root/"+fault+"/shop/web.service", faultyUnit(fault))
+	}
+	r.form()
+	transcript(t, m1, "\n$ eventually strake status\n^Cluster level: [6-9]")
+	r.ownCertificate()
+	const (
+		site    = "https://" + shopName
+		metrics = "curl -fsS --unix-socket /run/fleet.sock http://fleet/metrics"
+		// A probe that ended at the proxy of its own machine would pass this rule.
+		closeWay = "nft 'table inet lab { chain out { type filter hook postrouting priority 0; oifname != lo tcp dport 443 drop; }; }'"
+		openWay  = "nft delete table inet lab"
+	)
+	transcript(t, m1, `
+$ fleetctl apply none/shop
+$ eventually strake status`)
+
+	// The site has no visitors.
+	onAll("touch /run/fault-all && " + closeWay)
+	transcript(t, m1, `
+$ eventually ! strake status
+^Problem: `+site+` does not answer: GET / gets the status 502\n  See: fleetctl journal web.service
+^Problem: m. does not reach the sites at the floating address `+floatingAddr+`:443: timeout$
+$ `+metrics+`
+^strake_site_up\{site="`+site+`"\} 0$
+^strake_site_requests_total\{site="`+site+`"\} 0$
+^strake_finding\{code="site-failing",.*subject="`+site+`"\} 1$`)
+	t.Log(run(t, m1, "! strake status"))
+	onAll("rm /run/fault-all && " + openWay + " && ! journalctl -u ingress | grep client=")
+	transcript(t, m1, `
+$ eventually strake status
+$ for page in a b c broken broken; do curl -sk `+site+`/$page; done; `+metrics+`
+^strake_site_up\{site="`+site+`"\} 1$
+^strake_site_requests_total\{site="`+site+`"\} 5$
+^strake_site_errors_total\{site="`+site+`"\} 2$
+$ ! fleetctl apply all/shop
+`+site+` worked before, but has failed for 15s: GET / gets the status 502
+$ strake status && fleetctl cat web.service
+FAULT=none
+$ systemd-run --unit=client sh -c 'while sleep 0.1; do curl -sk `+site+`/broken; done'
+$ fleetctl apply other/shop && strake status && systemctl stop client
+$ systemd-run --unit=clients sh -c 'while sleep 0.2; do curl -sk `+site+`/a `+site+`/b; done'
+$ eventually journalctl -u ingress -n 3 | grep -c status=200
+^3$
+$ ! fleetctl apply paths/shop
+`+site+` worked before, but has failed for 15s: nearly all requests
+$ eventually strake status && fleetctl cat web.service
+FAULT=other
+$ strake https --all-machines && sed -i 's/^`+floatingAddr+`/127.0.0.1/' /etc/hosts`)
+
+	// Only the root works.
+	onAll("touch /run/fault-paths")
+	run(t, m1, closeWay)
+	transcript(t, m1, `
+$ eventually ! strake status
+^Problem: `+site+` does not answer: \d+ of its last \d+ requests have ended with a status 5xx
+^Problem: m1 does not reach the sites at 10.77.0.2:443 on m2: timeout$`)
+	t.Log(run(t, m1, "! strake status"))
+	onAll("rm /run/fault-paths")
+	transcript(t, m1, `
+$ strake https --all-machines --behind `+outsideAddr+`
+$ eventually strake status`)
+}

@@ -1,0 +1,176 @@
+package deploy_test
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/usage"
+)
+
+// modelSites is the network of the engines, and counts the visits of shop.example. Its units have these keys in [X-Model]:
+//
+//	Root=STATUS  the answer for /, or "hang"; default: that of api.service, or else 200
+//	Until=TIME   from then on after its start, the unit is as without Root= and Visits=
+//	Visits=KIND  "good", "bad", or "page" for one client that asks for a broken page; default: none
+type modelSites struct{ *world }
+
+func (modelSites) Listen(string, string) (net.Listener, error) { return nil, syscall.ENOTSUP }
+
+func (s modelSites) Dial(_ context.Context, _, address string) (net.Conn, error) {
+	machine := fmt.Sprint("m", netip.MustParseAddrPort(address).Addr().As4()[3])
+	status := s.setting("Root", machine)
+	client, server := net.Pipe()
+	go func() {
+		defer server.Close()
+		if _, err := http.ReadRequest(bufio.NewReader(server)); err != nil {
+			return
+		}
+		switch status {
+		case "hang":
+			_, _ = io.Copy(io.Discard, server)
+		case "":
+			fmt.Fprint(server, "HTTP/1.0 200 OK\r\n\r\n")
+		default:
+			fmt.Fprintf(server, "HTTP/1.0 %s Other\r\n\r\n", status)
+		}
+	}()
+	return client, nil
+}
+
+func (s modelSites) Visits(context.Context, time.Duration) map[string]usage.Visits {
+	machine, _, _ := strings.Cut(s.where("web.service"), " ")
+	kinds := map[string]usage.Visits{
+		"good": {Requests: 50, Answers: 50, Successes: 50, HasWorked: true},
+		"bad":  {Requests: 50, Errors: 50, HasWorked: true},
+		"page": {Requests: 50, Errors: 50, HasWorked: true, Pages: map[uint64]usage.PageVisits{1: {Requests: 50}}},
+	}
+	return map[string]usage.Visits{"https://shop.example": kinds[s.setting("Visits", machine)]}
+}
+
+// setting returns a key of web.service on a machine, or else of api.service on any.
+func (s modelSites) setting(key, machine string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var units []*modelUnit
+	if m := s.machines[machine]; m != nil {
+		units = append(units, m.units["web.service"])
+	}
+	for _, m := range s.machines {
+		units = append(units, m.units["api.service"])
+	}
+	for _, u := range units {
+		if u == nil || u.get(key) == nil {
+			continue
+		}
+		if until, err := time.ParseDuration(u.file.Value("X-Model", "Until")); err != nil || time.Since(u.Since) < until {
+			return u.get(key)[0]
+		}
+	}
+	return ""
+}
+
+// siteFiles returns an application whose units are not tied. The arguments continue [X-Model].
+func siteFiles(web, api string) string {
+	return "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nPorts=8080\nHost=shop.example\n[X-Model]\nStateless=yes\n" + web +
+		"\n-- api.service --\n[Service]\nExecStart=/api\n[X-Model]\n" + api + "\n"
+}
+
+func (w *world) deploySite(web, api string) {
+	w.sites = &modelSites{w}
+	w.folderName = "shop"
+	w.enableServices(nil)
+	w.deploy(siteFiles(web, api))
+	time.Sleep(time.Minute)
+}
+
+func TestARolloutFailsIfItBreaksASite(t *testing.T) {
+	t.Parallel()
+	const (
+		passes  = "<nil>"
+		inPlace = "\n[X-Fleet]\nMovable=no"
+		next    = "\n[Service]\nEnvironment=V=2"
+	)
+	fails := func(name, fault string) string {
+		return "(?s)rollout of " + name + " failed.* https://shop.example worked before, but has failed for 30s: " + fault + ".*"
+	}
+	type version struct{ web, api string }
+	for name, c := range map[string]struct {
+		old, next version
+		want      string
+	}{
+		"in place":                 {version{web: inPlace}, version{web: "Root=502" + inPlace}, fails("web.service", "GET / gets the status 502")},
+		"on another machine":       {version{}, version{web: "Root=500"}, fails("web.service", "GET / gets the status 500")},
+		"a version that hangs":     {version{}, version{web: "Root=hang"}, fails("web.service", "GET / gets no response: timeout")},
+		"a unit behind the site":   {version{}, version{api: "Root=502"}, fails("api.service", "GET / gets the status 502")},
+		"an API whose paths fail":  {version{"Root=404", "Visits=good"}, version{"Root=404", "Visits=bad"}, fails("api.service", "nearly all requests")},
+		"visits after the switch":  {version{web: "Visits=good"}, version{web: "Visits=bad"}, fails("web.service", "nearly all requests")},
+		"an API without a root":    {version{"Root=500", "Visits=good"}, version{"Root=500", "Visits=bad"}, fails("api.service", "nearly all requests")},
+		"a good one without root":  {version{web: "Root=500\nVisits=good"}, version{web: "Root=500\nVisits=good" + next}, passes},
+		"one broken page":          {version{api: "Visits=good"}, version{api: "Visits=page"}, passes},
+		"a warm-up":                {version{}, version{web: "Root=503\nUntil=20s"}, passes},
+		"a warm-up under visits":   {version{api: "Visits=good"}, version{api: "Visits=bad\nUntil=20s"}, passes},
+		"a long warm-up":           {version{}, version{api: "Root=503\nUntil=45s\n[X-Fleet]\nHealthTimeout=50s"}, passes},
+		"a site that was broken":   {version{api: "Root=502\nVisits=bad"}, version{web: next, api: "Root=502\nVisits=bad"}, passes},
+		"a site that used to hang": {version{api: "Root=hang"}, version{web: next, api: "Root=hang"}, passes},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				w.deploySite(c.old.web, c.old.api)
+				_, err := w.apply(files(siteFiles(c.next.web, c.next.api)), deploy.PlanOptions{})
+				w.want(err, c.want)
+				if err == nil {
+					return
+				}
+				time.Sleep(time.Minute)
+				if root := w.sites.setting("Root", w.where("web.service")); root != "" && !strings.Contains(c.old.web, root) {
+					w.Errorf("got Root=%s after the failure, want the old version", root)
+				}
+			})
+		})
+	}
+}
+
+func TestTheTrialOfASiteAddsNoTimeToAGoodRollout(t *testing.T) {
+	t.Parallel()
+	measure := func(hasTrial bool) (took time.Duration) {
+		simulate(t, func(w *world) {
+			w.deploySite("Visits=good\n[X-Fleet]\nMovable=no", "")
+			if !hasTrial {
+				w.sites = nil
+			}
+			w.enableServices(nil)
+			time.Sleep(time.Minute)
+			begin := time.Now()
+			w.deploy(siteFiles("Visits=good\nVersion=2\n[X-Fleet]\nMovable=no", "Version=2"))
+			took = time.Since(begin)
+		})
+		return took
+	}
+	if with, without := measure(true), measure(false); with > without {
+		t.Errorf("got %v with the trial of sites, want at most the %v without it", with, without)
+	}
+}
+
+func TestANewLeaderContinuesTheTrialOfASite(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		w.deploySite("", "")
+		time.AfterFunc(10*time.Second, func() {
+			for _, id := range []string{"m1", "m2", "m3"} {
+				w.powerOn(id)
+			}
+		})
+		_, err := w.apply(files(siteFiles("", "Root=502")), deploy.PlanOptions{})
+		w.want(err, "(?s)rollout of api.service failed.* gets the status 502.*")
+	})
+}

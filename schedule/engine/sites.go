@@ -1,0 +1,419 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/usage"
+	"github.com/strakeproject/strake/unit"
+)
+
+// VisitSource reads what the proxies of all machines have counted.
+type VisitSource interface {
+	// Visits returns the visits of each site in the last time d, by [unit.Frontend.String]. It leaves out the
+	// machines that do not answer soon.
+	Visits(ctx context.Context, d time.Duration) map[string]usage.Visits
+}
+
+const (
+	// baselineWait is how long the look at the old version may delay a rollout. A later answer still counts.
+	baselineWait = 250 * time.Millisecond
+	// baselineTimeout is short, because the old version does not stop while it has the request.
+	baselineTimeout = 3 * time.Second
+
+	// visitsWindow is the time for which a failed visit counts in a trial.
+	visitsWindow = 10 * time.Second
+	visitsSpread = 2 * time.Second
+)
+
+// siteTrials fails a rollout that breaks a site. The relatives of a unit are the units of its group and of its
+// application, and their sites are on trial with it:
+//
+//  1. Before the first relative changes, the leader notes what works: the root of each instance, and the visits.
+//  2. While the units of the trial work, the leader repeats these looks in the background. It asks the new copy
+//     directly, because that may have no visitors yet.
+//  3. The trial passes only while all that worked before works. It fails after trial.WarmUpOf.
+//
+// The notes are only in memory. A new leader assumes that the sites have worked.
+//
+// The goroutine of rollouts owns all fields. It starts a goroutine for each look.
+type siteTrials struct {
+	visits VisitSource // nil turns the trials off
+	ctx    context.Context
+	looks  sync.WaitGroup
+	before map[unit.Frontend]*siteBaseline
+	noted  map[string]bool // the units whose rollouts have begun under this leader
+}
+
+// siteBaseline is the state of a site before a change. It goes when no relative is rolling out.
+type siteBaseline struct {
+	relatives []string
+	roots     map[string]*look[sitecheck.Result] // by unit; nil if the state is assumed
+	visits    *look[map[string]usage.Visits]
+}
+
+// siteTrial has the looks of one trial. It is zero while a unit of the trial does not work.
+type siteTrial struct {
+	visitsFrom time.Time // earlier visits have met the old version, or one that was not ready
+	roots      map[siteBackend]*rootSeries
+	visits     map[unit.Frontend]*trial.Check
+	counting   *look[map[string]usage.Visits] // may be nil
+	nextCount  time.Time
+}
+
+// siteBackend has no address if the site lacks a backend.
+type siteBackend struct {
+	site unit.Frontend
+	addr netip.AddrPort
+}
+
+// rootSeries has the looks at the root of one backend.
+type rootSeries struct {
+	trial.Check
+	open *look[sitecheck.Result] // may be nil
+	last sitecheck.Result
+}
+
+// look is a question in the background. Its result and its end are valid when done is closed.
+type look[T any] struct {
+	begin, end time.Time
+	done       chan struct{}
+	result     T
+}
+
+func startLook[T any](s *siteTrials, ask func(context.Context) T) *look[T] {
+	l := &look[T]{begin: time.Now(), done: make(chan struct{})}
+	s.looks.Go(func() {
+		defer close(l.done)
+		l.result = ask(s.ctx)
+		l.end = time.Now()
+	})
+	return l
+}
+
+func (l *look[T]) isDone() bool {
+	select {
+	case <-l.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// start forgets all notes. stop ends the looks, and waits for them.
+func (s *siteTrials) start(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	s.ctx = ctx
+	s.before = map[unit.Frontend]*siteBaseline{}
+	s.noted = map[string]bool{}
+	return func() {
+		cancel()
+		s.looks.Wait()
+	}
+}
+
+// forgetSites drops the notes of the changes that have ended.
+func (r *rollouts) forgetSites() {
+	isRollingOut := func(name string) bool {
+		u, _ := r.cache.Unit(name)
+		return u.RollingOut()
+	}
+	maps.DeleteFunc(r.sites.before, func(_ unit.Frontend, b *siteBaseline) bool { return !slices.ContainsFunc(b.relatives, isRollingOut) })
+	maps.DeleteFunc(r.sites.noted, func(name string, _ bool) bool { return !isRollingOut(name) })
+}
+
+// noteSites takes step 1 for a rollout that is about to begin.
+func (r *rollouts) noteSites(u registry.Unit) {
+	s := &r.sites
+	if s.visits == nil {
+		return
+	}
+	s.noted[u.Name] = true
+	relatives := r.relatives(u)
+	var visits *look[map[string]usage.Visits]
+	var roots []*look[sitecheck.Result]
+	for _, site := range r.sitesOf(relatives) {
+		if s.before[site.Frontend] != nil {
+			continue
+		}
+		if visits == nil {
+			visits = startLook(s, func(ctx context.Context) map[string]usage.Visits { return s.visits.Visits(ctx, sitecheck.Window) })
+		}
+		b := &siteBaseline{relatives: namesOf(relatives), roots: map[string]*look[sitecheck.Result]{}, visits: visits}
+		s.before[site.Frontend] = b
+		for _, backend := range site.Backends {
+			if backend.Standby || b.roots[backend.Unit] != nil {
+				continue
+			}
+			b.roots[backend.Unit] = startLook(s, func(ctx context.Context) sitecheck.Result {
+				ctx, cancel := context.WithTimeout(ctx, baselineTimeout)
+				defer cancel()
+				return sitecheck.AskRoot(ctx, site.Frontend, backend.Addr)
+			})
+			roots = append(roots, b.roots[backend.Unit])
+		}
+	}
+	waiting, cancel := context.WithTimeout(s.ctx, baselineWait)
+	defer cancel()
+	for _, root := range roots {
+		select {
+		case <-root.done:
+		case <-waiting.Done():
+		}
+	}
+}
+
+// rootWorked reports whether an instance has answered before.
+func (b *siteBaseline) rootWorked(name string) bool {
+	root := b.roots[name]
+	return b.roots == nil || root != nil && root.isDone() && !root.result.Fails()
+}
+
+// visitsWorked reports whether the visitors of a site have got answers before.
+func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
+	if b.roots == nil {
+		return true
+	}
+	if len(b.roots) == 0 || !b.visits.isDone() {
+		return false
+	}
+	rootSucceeded, rootWorked := false, false
+	for name, root := range b.roots {
+		rootWorked = rootWorked || b.rootWorked(name)
+		rootSucceeded = rootSucceeded || root.isDone() && root.result.Succeeds()
+	}
+	visits := b.visits.result[site.String()]
+	hasEvidence := visits.Successes > 0 || visits.HasWorked && rootWorked
+	return hasEvidence && !sitecheck.DoVisitsFail(visits, rootSucceeded, visitsSpread)
+}
+
+// observeSites takes steps 2 and 3 for the rollout of u. unitsPassed is the result of the trial of the units.
+func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
+	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == registry.ServingWithdrawn }
+	if r.sites.visits == nil || !unitsPassed && slices.ContainsFunc(units, isDown) {
+		*t = siteTrial{}
+		return unitsPassed, ""
+	}
+	if t.roots == nil {
+		*t = siteTrial{
+			visitsFrom: r.now,
+			roots:      map[siteBackend]*rootSeries{},
+			visits:     map[unit.Frontend]*trial.Check{},
+		}
+	}
+	relatives := r.relatives(u)
+	isUnsettled := slices.ContainsFunc(relatives, r.isRestarting)
+	limit := trial.WarmUpOf(units)
+	passed = unitsPassed
+	judge := func(c *trial.Check, site unit.Frontend, fault string) {
+		if isUnsettled {
+			c.Excuse(r.now)
+		}
+		if c.HasFailed(r.now, limit) {
+			const format = "%s worked before, but has failed for %v: %s; if it needs longer to start, set HealthTimeout="
+			problem = cmp.Or(problem, fmt.Sprintf(format, site, limit, fault))
+		}
+		passed = passed && !c.IsFailing()
+	}
+	rootSucceeds := map[unit.Frontend]bool{} // of the sites whose visits count
+	for _, site := range r.sitesOf(relatives) {
+		b := r.baselineOf(site.Frontend, u, relatives)
+		if b == nil || r.isLeftToOthers(site, u, relatives) {
+			continue
+		}
+		succeeds := false
+		for _, addr := range backendsOnTrial(site, b, units) {
+			root := r.askRoot(t, siteBackend{site.Frontend, addr})
+			judge(&root.Check, site.Frontend, fmt.Sprint("GET ", sitecheck.Root(site.Frontend), " ", root.last))
+			passed = passed && root.HasPassed(r.now)
+			succeeds = succeeds || root.last.Succeeds()
+		}
+		if b.visitsWorked(site.Frontend) {
+			rootSucceeds[site.Frontend] = succeeds
+		}
+	}
+	r.countVisits(t, rootSucceeds)
+	for site := range rootSucceeds {
+		judge(t.visits[site], site, "nearly all requests end with an error or a timeout")
+	}
+	return passed, problem
+}
+
+// baselineOf returns nil for a site that did not exist before.
+func (r *rollouts) baselineOf(site unit.Frontend, u registry.Unit, relatives []registry.Unit) *siteBaseline {
+	if r.sites.before[site] == nil && !r.sites.noted[u.Name] {
+		r.sites.before[site] = &siteBaseline{relatives: namesOf(relatives)}
+	}
+	return r.sites.before[site]
+}
+
+// isLeftToOthers reports whether the trial of a relative judges a site in place of the trial of u:
+//
+//   - A relative that waits for u may be needed to make the site work again, as if both change their port.
+//   - If u and a relative both change and have sites, each answers for its own.
+func (r *rollouts) isLeftToOthers(site registry.Service, u registry.Unit, relatives []registry.Unit) bool {
+	if site.Owner == ownerOf(u) {
+		return false
+	}
+	return slices.ContainsFunc(relatives, func(other registry.Unit) bool {
+		if !other.RollingOut() || ownerOf(other) == ownerOf(u) {
+			return false
+		}
+		isWaiting := other.Rollout.State == registry.RolloutPending && other.Move == nil
+		return isWaiting || ownerOf(other) == site.Owner && hasSite(u)
+	})
+}
+
+// isRestarting reports whether a unit is down for a change. Its own trial has the limit for that.
+func (r *rollouts) isRestarting(u registry.Unit) bool {
+	isDown := func(v registry.Verdict) bool { return !trial.Works(v) }
+	return isBusy(u) && slices.ContainsFunc(r.layout.Judge(u.Name, r.cache.States(u.Name)), isDown)
+}
+
+// backendsOnTrial returns the backends of a site that have answered before. If units of the trial serve the
+// site, these are their copies, and otherwise all that get requests. The zero address stands for a missing one.
+func backendsOnTrial(site registry.Service, b *siteBaseline, units []trial.Unit) (all []netip.AddrPort) {
+	isOwn := false
+	for _, u := range units {
+		if ownerOf(u.Unit) != site.Owner {
+			continue
+		}
+		isOwn = true
+		isItsCopy := func(other registry.Backend) bool { return other.Unit == u.Name && other.Machine == u.Verdict.Machine }
+		if i := slices.IndexFunc(site.Backends, isItsCopy); i >= 0 && b.rootWorked(u.Name) { // the new file may lack the site
+			all = append(all, site.Backends[i].Addr)
+		}
+	}
+	if isOwn {
+		return all
+	}
+	if site.Backends == nil && slices.ContainsFunc(slices.Collect(maps.Keys(b.roots)), b.rootWorked) {
+		return []netip.AddrPort{{}}
+	}
+	for _, backend := range site.Backends {
+		if !backend.Standby && b.rootWorked(backend.Unit) {
+			all = append(all, backend.Addr)
+		}
+	}
+	return all
+}
+
+// askRoot takes the result of the open look at a backend, and starts the next one when it is due.
+func (r *rollouts) askRoot(t *siteTrial, b siteBackend) *rootSeries {
+	root := t.roots[b]
+	if root == nil {
+		root = new(rootSeries)
+		t.roots[b] = root
+	}
+	if l := root.open; l != nil && l.isDone() {
+		root.Observe(l.begin, l.end, !l.result.Fails())
+		root.last = l.result
+		root.open = nil
+		if l.result.Fails() {
+			t.visitsFrom = r.now
+		}
+	}
+	if root.open == nil && r.isPast(root.Next()) {
+		root.open = startLook(&r.sites, func(ctx context.Context) sitecheck.Result {
+			if !b.addr.IsValid() {
+				return sitecheck.Result{Failure: "no instance works"}
+			}
+			return sitecheck.AskRoot(ctx, b.site, b.addr)
+		})
+	}
+	if root.open != nil {
+		r.awaitLook(root.open.begin)
+	}
+	return root
+}
+
+// countVisits is like askRoot, for the visits of some sites. One look has them all.
+func (r *rollouts) countVisits(t *siteTrial, rootSucceeds map[unit.Frontend]bool) {
+	if len(rootSucceeds) == 0 {
+		return
+	}
+	isDone := t.counting != nil && t.counting.isDone()
+	for site, succeeds := range rootSucceeds {
+		c := cmp.Or(t.visits[site], new(trial.Check))
+		t.visits[site] = c
+		if l := t.counting; isDone {
+			c.Observe(l.begin, l.end, !sitecheck.DoVisitsFail(l.result[site.String()], succeeds, visitsSpread))
+			if t.nextCount.IsZero() || c.Next().Before(t.nextCount) {
+				t.nextCount = c.Next()
+			}
+		}
+	}
+	if isDone {
+		t.counting = nil
+	}
+	if t.counting == nil && r.isPast(t.nextCount) {
+		window := min(r.now.Sub(t.visitsFrom), visitsWindow)
+		source := r.sites.visits
+		t.counting = startLook(&r.sites, func(ctx context.Context) map[string]usage.Visits { return source.Visits(ctx, window) })
+		t.nextCount = time.Time{}
+	}
+	if t.counting != nil {
+		r.awaitLook(t.counting.begin)
+	}
+}
+
+// awaitLook requests an iteration for the result of a look. Most take a moment, and a few many seconds.
+func (r *rollouts) awaitLook(begin time.Time) {
+	pause := min(max(time.Since(begin)/2, 10*time.Millisecond), 250*time.Millisecond)
+	r.continueAt(time.Now().Add(pause))
+}
+
+// relatives returns a unit, and the others of its group and its application.
+func (r *rollouts) relatives(u registry.Unit) (all []registry.Unit) {
+	group := r.layout.Group(u.Name)
+	application := r.applicationOf(u)
+	for _, other := range r.units {
+		isInApplication := application != "" && r.applicationOf(other) == application
+		if other.Name == u.Name || isInApplication || slices.Contains(group, other.Name) {
+			all = append(all, other)
+		}
+	}
+	return all
+}
+
+func (r *rollouts) applicationOf(u registry.Unit) string {
+	if template := unit.Name(u.Name).Template(); u.Application == "" && template != "" {
+		u, _ = r.cache.Unit(string(template))
+	}
+	return u.Application
+}
+
+// sitesOf returns the sites that some units serve.
+func (r *rollouts) sitesOf(units []registry.Unit) []registry.Service {
+	units = slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return !hasSite(u) })
+	if len(units) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(r.cache.Services(), func(s registry.Service) bool {
+		isTheirs := slices.ContainsFunc(units, func(u registry.Unit) bool { return ownerOf(u) == s.Owner })
+		return !isTheirs || s.Host == "" || s.Redirect != "" || s.Conflict != ""
+	})
+}
+
+func hasSite(u registry.Unit) bool {
+	return slices.ContainsFunc(u.Options.Routes, func(route unit.Route) bool { return route.Host != "" })
+}
+
+// ownerOf returns registry.Service.Owner for the services of a unit.
+func ownerOf(u registry.Unit) string { return unit.Name(u.Name).Prefix() }
+
+func namesOf(units []registry.Unit) (names []string) {
+	for _, u := range units {
+		names = append(names, u.Name)
+	}
+	return names
+}

@@ -1,0 +1,211 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/schedule/usage"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file has what the machines see of the sites, see package sitecheck.
+
+const (
+	requestsPath = "/strake/v1/requests"
+	visitsPath   = "/strake/v1/visits"
+)
+
+// Requests returns the requests of each site in the last hour, by [unit.Frontend.String], summed over all machines
+// that answer. A site without requests has no entry. A machine counts since the start of its daemon.
+func (c *Client) Requests(ctx context.Context) map[string]usage.Requests {
+	return sumOfMachines[usage.Requests](ctx, c, requestsPath, c.timers().reportTimeout())
+}
+
+// visitSource is an engine.VisitSource.
+type visitSource struct{ *Client }
+
+func (s visitSource) Visits(ctx context.Context, d time.Duration) map[string]usage.Visits {
+	query := url.Values{"last": {d.String()}}
+	return sumOfMachines[usage.Visits](ctx, s.Client, visitsPath+"?"+query.Encode(), s.timers().scale(time.Second))
+}
+
+// sumOfMachines asks all machines at once for a value of each site. An earlier version answers with an error.
+func sumOfMachines[T interface{ Add(T) T }](ctx context.Context, c *Client, path string, timeout time.Duration) map[string]T {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	machines := c.id.Machines()
+	answers := make([]map[string]T, len(machines))
+	var asking sync.WaitGroup
+	for i, m := range machines {
+		asking.Go(func() { _ = c.call(ctx, m, http.MethodGet, path, nil, &answers[i]) }) // the status reports a silent machine
+	}
+	asking.Wait()
+	sum := map[string]T{}
+	for _, answer := range answers {
+		for site, value := range answer {
+			sum[site] = sum[site].Add(value)
+		}
+	}
+	return sum
+}
+
+func (n *Node) serveRequests(w http.ResponseWriter, r *http.Request) {
+	_ = json.NewEncoder(w).Encode(n.router.Sites().Requests(r.Context()))
+}
+
+func (n *Node) serveVisits(w http.ResponseWriter, r *http.Request) {
+	last, err := time.ParseDuration(r.URL.Query().Get("last"))
+	if err != nil {
+		http.Error(w, "parameter last: "+err.Error(), http.StatusBadRequest)
+		return
+	}
+	_ = json.NewEncoder(w).Encode(n.router.Sites().Visits(r.Context(), last))
+}
+
+// reportWithSites is a Report as the machines send it.
+type reportWithSites struct {
+	Report
+	Sites sitecheck.Report `json:",omitzero"`
+}
+
+// Answers reports whether clients get answers: the service has a backend, and no problem except of its certificate.
+func (s ServiceStatus) Answers() bool {
+	ofCertificate := []registry.FindingCode{code.CertificateMissing, code.CertificateInvalid, code.CertificateRefused, code.CertificateEnds}
+	isFault := func(n registry.Notice) bool { return !slices.Contains(ofCertificate, n.Code) }
+	hasTarget := s.Backends != nil || s.Redirect != "" || s.isHeld
+	return hasTarget && !slices.ContainsFunc(s.problems, isFault)
+}
+
+// judgeSite adds the problem of a site that has a backend, and does not answer.
+func (s Status) judgeSite(service *ServiceStatus) {
+	if service.Redirect != "" || service.Backends == nil || service.isHeld || s.isChanging(service.Service) {
+		return
+	}
+	var reports []sitecheck.SiteReport
+	for _, m := range s.Machines {
+		reports = append(reports, m.sites.Sites[service.String()])
+	}
+	v := sitecheck.Judge(reports)
+	root := "GET " + sitecheck.Root(service.Frontend)
+	name := service.Backends[0].Unit
+	if v.Failed != nil {
+		name = v.Failed[0].Unit
+	}
+	advice := "See: fleetctl journal " + name + ", and the journals of the units behind it"
+	var text string
+	switch v.Reason {
+	case sitecheck.Answers:
+		return
+	case sitecheck.VisitsFail:
+		const format = "%s does not answer: %d of its last %d requests have ended with a status 5xx, or still wait"
+		text = fmt.Sprintf(format, service.Frontend, v.Visits.Requests-v.Visits.Answers, v.Visits.Requests)
+		advice += "\n  The requests are in: fleetctl journal " + IngressUnit
+	case sitecheck.RootFails:
+		text = fmt.Sprint(service.Frontend, " does not answer: ", root, " ", v.Failed[0].Result)
+		if v.Failed[0].Result.Status == http.StatusInternalServerError {
+			advice += "\n  If this path has never worked, one good request for another path ends this problem."
+		}
+	case sitecheck.InstanceFails:
+		const format = "%s does not answer from %s on %s: %s %s"
+		text = fmt.Sprintf(format, service.Frontend, name, s.Fleet.MachineName(v.Failed[0].Machine), root, v.Failed[0].Result)
+	}
+	service.fail(code.SiteFailing, text, advice)
+}
+
+// isChanging reports whether a unit of a site, or of its application, is on trial. That trial judges the site.
+func (s Status) isChanging(service registry.Service) bool {
+	i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == service.Backends[0].Unit })
+	if i < 0 {
+		return false
+	}
+	own := s.Fleet.Units[i]
+	group := s.Fleet.Layout.Group(own.Name)
+	return slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool {
+		isReplaced := u.RollingOut() && u.Rollout.State != registry.RolloutPending
+		isMoving := u.Move != nil && u.Move.Phase != registry.MovePending
+		isInApplication := own.Application != "" && u.Application == own.Application
+		isRelated := u.Name == own.Name || isInApplication || slices.Contains(group, u.Name)
+		return isRelated && (isReplaced || isMoving)
+	})
+}
+
+// wayFault is a way on which clients do not reach the sites.
+type wayFault struct {
+	sitecheck.WayReport
+	from string // the name of the machine that has tried it
+}
+
+// wayFaults returns the ways that fail for all machines that try them, unless another finding has the cause.
+func (s Status) wayFaults() (all []wayFault) {
+	var working []sitecheck.Way
+	for _, m := range s.Machines {
+		for _, w := range m.sites.Ways {
+			isKnown := slices.ContainsFunc(all, func(f wayFault) bool { return f.Way == w.Way })
+			if w.Fault == "" {
+				working = append(working, w.Way)
+			} else if !isKnown {
+				all = append(all, wayFault{w, m.Name})
+			}
+		}
+	}
+	isBehindProxy := s.httpsSettings != nil && len(s.httpsSettings.Behind) > 0
+	return slices.DeleteFunc(all, func(f wayFault) bool {
+		mayBeMeant := isBehindProxy && f.Fault == sitecheck.NoConnection // a firewall may admit only the balancer
+		return mayBeMeant || slices.Contains(working, f.Way) || !s.shouldServe(f.Way)
+	})
+}
+
+// shouldServe reports whether a machine has the address of a way, and knows of nothing that closes it.
+func (s Status) shouldServe(w sitecheck.Way) bool {
+	i := slices.IndexFunc(s.Machines, func(m MachineStatus) bool {
+		return m.Traffic != nil && (m.ID == w.Machine || slices.Contains(m.Traffic.Held, w.Addr.Addr()))
+	})
+	if i < 0 {
+		return false
+	}
+	m := s.Machines[i]
+	port := unit.Frontend{Port: w.Addr.Port()}
+	if w.Machine == "" {
+		port.Addr = w.Addr.Addr()
+	}
+	return m.Traffic.Proxy == "" && m.Traffic.Problems[port.String()] == "" && m.Failures[partFirewall] == ""
+}
+
+// judgeWays adds the problems of the ways to a site. All sites share those that do not depend on the name.
+func (s Status) judgeWays(service *ServiceStatus, faults []wayFault) {
+	for _, f := range faults {
+		n := registry.Notice{Code: code.SiteUnreachable, Subject: f.Addr.String(), Problem: true}
+		way := "the floating address " + f.Addr.String()
+		if f.Machine != "" {
+			n.Machine = s.Fleet.MachineName(f.Machine)
+			way = fmt.Sprintf("%s on %s", f.Addr, n.Machine)
+		}
+		n.Text = fmt.Sprintf("%s does not reach the sites at %s: ", f.from, way)
+		n.Advice = "Check what else has this address, and the NAT in front of it."
+		switch f.Fault {
+		case sitecheck.UnknownSite:
+			if f.Site != service.String() {
+				continue
+			}
+			n.Text = fmt.Sprintf("%s does not reach %s at %s: the proxy there lacks this site", f.from, f.Site, way)
+		case sitecheck.OtherServer:
+			n.Text += "another server answers with " + f.Detail
+		default:
+			n.Text += f.Detail
+			n.Advice = "Open TCP port 443 there, also for the other machines, and also at your provider." +
+				"\n  If only a balancer may connect, name it: strake https --behind"
+		}
+		service.problems = append(service.problems, n)
+	}
+}
