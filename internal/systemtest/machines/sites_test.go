@@ -32,7 +32,7 @@ func faultyUnit(fault string) string {
 
 func TestGreenMeansThatTheSiteAnswers(t *testing.T) {
 	t.Parallel()
-	r := bootRack(t, 2, calm)
+	r := bootRack(t, 3, calm)
 	m1 := r.machines[0]
 	onAll := func(command string) {
 		for _, m := range r.machines {
@@ -98,7 +98,7 @@ $ strake https --all-machines && sed -i 's/^`+floatingAddr+`/127.0.0.1/' /etc/ho
 	transcript(t, m1, `
 $ eventually ! strake status
 ^Problem: `+site+` does not answer: \d+ of its last \d+ requests have ended with a status 5xx
-^Problem: m1 does not reach the sites at 10.77.0.2:443 on m2: timeout$`)
+^Problem: m1 does not reach the sites at 10.77.0.[23]:443 on m[23]: timeout$`)
 	t.Log(run(t, m1, "! strake status"))
 	onAll("rm /run/fault-paths")
 	transcript(t, m1, `
