@@ -17,6 +17,7 @@ import (
 func (n *Node) pageStatus(ctx context.Context) page.Status {
 	s, _ := n.Status(ctx) // if ctx has ended, s has that error for the store or the machines
 	result := page.Status{StoreErr: s.StoreErr, Overview: s.Fleet, Reboots: s.reboots, Systems: s.Systems(), Services: s.ServiceRows()}
+	result.Applications = s.Applications()
 	result.Findings = joinFindings(s.Problems, s.Warnings)
 	for _, m := range s.Machines {
 		card := page.Machine{

@@ -50,6 +50,7 @@ type Status struct {
 
 	httpsSettings *router.Settings // nil without router.SettingsSecret
 	reboots       []page.RebootGroup
+	volumes       []registry.Volume
 	self          trust.Machine
 	localAddr     netip.Addr // see Config.localAddr
 	addressGone   bool       // localAddr is no address of this host
@@ -186,6 +187,7 @@ func (c *Client) readStore(ctx context.Context, members *pendingMembers) (s Stat
 	reads.Go(func() (err error) { s.reboots, err = rebootGroups(ctx, c.Store()); return err })
 	reads.Go(func() (err error) { s.OS, err = c.readOS(ctx); return err })
 	reads.Go(func() (err error) { s.Halt, err = reboot.Halted(ctx, c.Store()); return err })
+	reads.Go(func() (err error) { s.volumes, err = c.registry.Volumes(ctx); return err })
 	var units Status
 	reads.Go(func() (err error) {
 		if units.Fleet, err = c.registry.Overview(ctx); err != nil {

@@ -103,6 +103,30 @@ func newPlot(label string, ages []time.Duration, series []int64, minScale int64,
 	return p
 }
 
+// requestPlot shows the requests of the last hour as a bar for each minute, and the errors as a part of each bar.
+type requestPlot struct {
+	Total, Errors, Peak  int64
+	TotalPath, ErrorPath string
+}
+
+func newRequestPlot(r usage.Requests) *requestPlot {
+	p := &requestPlot{Peak: slices.Max(r.Total)}
+	draw := func(counts []int64) (sum int64, _ string) {
+		var path strings.Builder
+		for minute, n := range counts {
+			if n > 0 {
+				sum += n
+				height := max(plotHeight*float64(n)/float64(max(p.Peak, n)), 1.5) // one error among thousands is visible
+				fmt.Fprintf(&path, "M%d.1 %dv-%.1fh.8V%[2]dz", minute, plotHeight, height)
+			}
+		}
+		return sum, path.String()
+	}
+	p.Total, p.TotalPath = draw(r.Total)
+	p.Errors, p.ErrorPath = draw(r.Errors)
+	return p
+}
+
 // isFresh reports whether the latest sample describes the present.
 func isFresh(ages []time.Duration) bool { return len(ages) > 0 && ages[len(ages)-1] < staleAfter }
 

@@ -16,6 +16,17 @@ type finding struct {
 	Unit string
 }
 
+// Label is the word before the text.
+func (f finding) Label() string {
+	switch {
+	case f.Problem:
+		return "Problem"
+	case f.Code == code.UnitChanging:
+		return "Running"
+	}
+	return "Warning"
+}
+
 func (s *snapshot) findingOf(n registry.Notice, loggedIn bool) finding {
 	id := code.ID{Code: string(n.Code), Subject: n.Subject}
 	if id.Code == "" { // from a Config.Status that was written for an earlier release
@@ -41,7 +52,7 @@ func findingQuotesFile(id code.ID, v registry.Verdict) bool {
 	switch id.Fault().Code {
 	case code.UnitDown:
 		return verdictQuotesFile(v)
-	case code.UnitNoStandby, code.UnitKeepsFailing, code.UnitNotDrained, code.UnitNotReturned, code.RolloutFailed:
+	case code.UnitNoStandby, code.UnitKeepsFailing, code.UnitNotDrained, code.UnitNotReturned, code.RolloutFailed, code.UnitChanging:
 		return true
 	}
 	return false

@@ -1,5 +1,5 @@
-// Package page is the web page of a cluster. It shows the problems, a card for each machine with its units
-// and their CPU and memory, events, volumes, journals, rollouts and reboot slots. It updates itself with
+// Package page is the web page of a cluster. It shows the problems, a row and a page for each application, a card
+// for each machine with its units and their CPU and memory, events, journals and reboot slots. It updates itself with
 // server-sent events:
 //
 //	p := page.New(page.Config{Registry: reg})
@@ -27,14 +27,12 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
-	"github.com/strakeproject/strake/unit"
 )
 
 //go:embed *.html page.css page.js
@@ -51,6 +49,8 @@ type Config struct {
 	// Usage fetches the samples of a machine. Without recent samples, the page shows its figures as unknown.
 	// Default: all figures are unknown.
 	Usage func(ctx context.Context, machineID string) (usage.History, error)
+	// Requests fetches the counts of all proxies, by [unit.Frontend.String]. Default: no plot of requests.
+	Requests func(context.Context) map[string]usage.Requests
 	// Reboots reads the reboot semaphores, for the default Status. Default: the page shows none.
 	Reboots func(context.Context) ([]RebootGroup, error)
 	// Expected returns all machines of the cluster, for the default Status. If one of them is not in
@@ -80,7 +80,7 @@ func New(cfg Config) *Page {
 		cfg.Status = cfg.registryStatus
 	}
 	p := &Page{cfg: cfg, templates: template.Must(template.New("").Funcs(template.FuncMap{
-		"pathEscape": url.PathEscape, "stateText": stateText,
+		"pathEscape": url.PathEscape, "stateText": stateText, "count": count, "applicationPath": applicationPath,
 	}).ParseFS(files, "*.html"))}
 	p.cluster.cfg, p.cluster.turn = cfg, make(chan struct{}, 1)
 	p.cluster.render = func(s *snapshot, role api.Role) string { return p.render("cluster", s.clusterView(role, "")) }
@@ -91,6 +91,8 @@ func New(cfg Config) *Page {
 	mux.HandleFunc("POST /login", p.login)
 	mux.HandleFunc("POST /logout", p.logout)
 	mux.HandleFunc("GET /{$}", p.show)
+	mux.HandleFunc("GET /applications/{application}", p.show)
+	mux.HandleFunc("GET /applications/{application}/journal/{machine}", p.journal)
 	mux.HandleFunc("GET /units/{unit}", p.show)
 	mux.HandleFunc("GET /units/{unit}/journal/{machine}", p.journal)
 	mux.HandleFunc("POST /units/{unit}", p.change)
@@ -118,19 +120,30 @@ type view struct {
 	Content template.HTML // the output of another template
 }
 
-// read returns the view of the whole cluster, or of the unit in the path.
+// read returns the view of the whole cluster, or of the application or the unit in the path.
 func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 	name, role, filter := r.PathValue("unit"), p.roleOf(r), strings.TrimSpace(r.FormValue("filter"))
 	v, status = view{Title: name, User: api.CallerOf(r.Context()), Live: true}, http.StatusOK
 	if s.StoreErr != nil {
 		v.Error, status = fmt.Sprintf("The store is unavailable (%v). Units without AtMostOnce= keep running.", s.StoreErr), http.StatusServiceUnavailable
 	}
-	if name == "" && filter != "" {
+	if segment := r.PathValue("application"); segment != "" {
+		if a := s.application(segment); a != nil {
+			application := s.applicationView(*a, role, p.cfg.Journal != nil)
+			v.Title = application.Title
+			v.Content = p.html("application", application)
+		} else if s.StoreErr == nil {
+			v.Error, status = "The application "+segment+" does not exist.", http.StatusNotFound
+		}
+	} else if name == "" && filter != "" {
 		v.Content = p.html("cluster", s.clusterView(role, filter))
 	} else if name == "" {
 		v.Content = template.HTML(s.content[role]())
 	} else if u, ok := s.unitView(name, role); ok {
-		if u.HasJournal = p.cfg.Journal != nil; u.LoggedIn && u.Rollout != nil {
+		if u.LoggedIn && p.cfg.Journal != nil {
+			u.Journals = s.journalChoices([]registry.UnitSummary{u.UnitSummary})
+		}
+		if u.LoggedIn && u.Rollout != nil {
 			u.Diff = p.diff(r, name, u.Rollout.Old, u.Rollout.New)
 		}
 		v.Content = p.html("unit", u)
@@ -183,33 +196,6 @@ func (p *Page) follow(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// journal sends one event for each log line.
-func (p *Page) journal(w http.ResponseWriter, r *http.Request) {
-	if p.roleOf(r) == "" || p.cfg.Journal == nil {
-		http.Error(w, "log in to read journals", http.StatusForbidden)
-		return
-	}
-	u, err := p.cfg.Registry.Unit(r.Context(), r.PathValue("unit")) // not the other units of the machine
-	if err != nil {
-		sendEvent(w, err.Error())
-		return
-	}
-	opts := unit.JournalOptions{Lines: 100, Follow: true, Grep: regexp.QuoteMeta(r.FormValue("search"))}
-	if opts.Grep != "" {
-		opts.Lines = searchedLines
-	}
-	for e, err := range opts.Filter(p.cfg.Journal.Journal(r.Context(), r.PathValue("machine"), u.Name, opts)) {
-		switch {
-		case p.roleOf(r) == "":
-			return
-		case err != nil:
-			sendEvent(w, err.Error())
-		default:
-			sendEvent(w, fmt.Sprintf("%s %s: %s", e.Time.Format(time.Stamp), e.Identifier, e.Message))
-		}
-	}
-}
-
 func (p *Page) html(name string, v any) template.HTML { return template.HTML(p.render(name, v)) }
 
 func (p *Page) render(name string, v any) string {
@@ -229,7 +215,6 @@ func (p *Page) send(w http.ResponseWriter, status int, v view) {
 const (
 	eventStream       = "text/event-stream"
 	heartbeatInterval = 5 * time.Second
-	searchedLines     = 10000
 )
 
 // sendEvent ignores errors: if the client disconnects, the context of the request ends.

@@ -66,7 +66,7 @@ function update(node, next) {
   for (const child of old.slice(wanted.length)) child.remove();
 }
 
-// followJournal shows the journal on the selected machine. If the unit moves, it follows the unit.
+// followJournal shows the journal on the selected machines. The server follows the units when they move.
 function followJournal() {
   const place = main.querySelector("#journal-place");
   if (place && journal.parentNode !== place) place.append(journal);

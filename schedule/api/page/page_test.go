@@ -51,6 +51,10 @@ func TestEachClientHasOnlyItsLevelOfAccess(t *testing.T) {
 		want(reader, "GET /units/db.service", 200)
 		want(reader, "GET /units/other.service", 404)
 		want(reader, "GET /units/db.service/journal/m1", 403)
+		want(stranger, "GET /applications/-", 303)
+		want(reader, "GET /applications/-", 200)
+		want(reader, "GET /applications/other", 404)
+		want(reader, "GET /applications/-/journal/all", 403)
 		want(reader, "POST /units/db.service action=loaded", 403)
 		want(reader, "POST /machines/m1 action=draining", 403)
 

@@ -39,3 +39,28 @@ func safetyOf(l *registry.Layout, g registry.VolumeGroup, name func(id string) s
 	}
 	return lines
 }
+
+// pointRow is a recovery point, with the command that takes it.
+type pointRow struct{ Text, Age, Obstacle, Command string }
+
+// pointRows returns the recovery points of each group that has one of the volumes, newest first.
+func (s *snapshot) pointRows(volumes []registry.Volume) (all []pointRow) {
+	l := s.Overview.Layout
+	seen := map[string]bool{"": true}
+	for _, v := range volumes {
+		g := l.VolumeGroups().Of(v.Name, v.Machine)
+		if seen[g.ID] {
+			continue
+		}
+		seen[g.ID] = true
+		for _, p := range l.RecoveryPoints(g, nil) {
+			all = append(all, pointRow{
+				Text:     p.Volume + ": " + p.Describe(s.MachineName),
+				Age:      max(time.Since(p.Time), 0).Round(time.Second).String(),
+				Obstacle: p.Obstacle,
+				Command:  p.Command(s.MachineName),
+			})
+		}
+	}
+	return all
+}

@@ -1,6 +1,7 @@
 package page
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -26,6 +27,7 @@ const (
 type snapshot struct {
 	Status
 	usage                 map[string]fetched // by machine ID
+	requests              requestCounts
 	events                []registry.Event
 	volumes               []registry.Volume
 	eventsErr, volumesErr error
@@ -36,6 +38,12 @@ type snapshot struct {
 	layoutMu sync.Mutex // held while Overview.Layout is in use
 	// content has the start page for each role, and for readers (""), rendered at the first call.
 	content map[api.Role]func() string
+}
+
+// requestCounts is a result of Config.Requests. The time is zero if there is none.
+type requestCounts struct {
+	bySite map[string]usage.Requests
+	at     time.Time
 }
 
 // fetched is the last answer of a machine, with the ages at the time of the last request.
@@ -76,11 +84,7 @@ func (e *evaluator) get(ctx context.Context) (*snapshot, error) {
 	if last != nil && time.Now().Before(last.expires) && last.changes == e.changes.Load() {
 		return last, nil
 	}
-	var known map[string]fetched
-	if last != nil {
-		known = last.usage
-	}
-	s := e.evaluate(ctx, known)
+	s := e.evaluate(ctx, cmp.Or(last, new(snapshot)))
 	if ctx.Err() != nil { // the viewer has left, so the errors in s say nothing about the cluster
 		return nil, ctx.Err()
 	}
@@ -94,7 +98,8 @@ func (e *evaluator) get(ctx context.Context) (*snapshot, error) {
 	return s, nil
 }
 
-func (e *evaluator) evaluate(ctx context.Context, known map[string]fetched) *snapshot {
+func (e *evaluator) evaluate(ctx context.Context, last *snapshot) *snapshot {
+	known := last.usage
 	start, s := time.Now(), &snapshot{changes: e.changes.Load(), usage: map[string]fetched{}}
 	asking, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -119,6 +124,10 @@ func (e *evaluator) evaluate(ctx context.Context, known map[string]fetched) *sna
 			})
 		}
 	}
+	s.requests = last.requests
+	if e.cfg.Requests != nil && time.Since(s.requests.at) >= usageMaxAge {
+		reading.Go(func() { s.requests = requestCounts{e.cfg.Requests(ctx), time.Now()} })
+	}
 	if s.StoreErr == nil {
 		s.volumes, s.volumesErr = e.cfg.Registry.Volumes(ctx)
 		s.events, s.eventsErr = e.cfg.Registry.Events(ctx, time.Time{})
@@ -126,6 +135,10 @@ func (e *evaluator) evaluate(ctx context.Context, known map[string]fetched) *sna
 	reading.Wait()
 	for i, m := range s.Machines {
 		s.usage[m.ID] = answers[i]
+	}
+
+	if s.Applications == nil {
+		s.Applications = s.judgeApplications()
 	}
 
 	s.content = map[api.Role]func() string{}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -22,6 +23,9 @@ type Status struct {
 	Reboots  []RebootGroup
 	Systems  []System
 	Services []Service
+	// Applications is the result of [api.ClusterView.Applications]. Default: that of the other fields, which do not
+	// tell whether the store survives a machine.
+	Applications []api.Application
 }
 
 // Service is a frontend: an address with a port, a port of all machines, or a name for HTTPS.

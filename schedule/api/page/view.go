@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/unittext"
@@ -77,14 +78,15 @@ type clusterView struct {
 	Filter              string
 	UnitCount           int // with the units that the filter hides
 	Problems, Warnings  folded[finding]
+	IsChanging          bool // planned work keeps a unit down
 	Cards               []card
 	HasIndex            bool
 	MachinesUp          int
 	Units               folded[unitRow]
 	UnitsOK             int
-	Rollouts            []registry.UnitSummary
+	Rows                []applicationRow
+	OtherServices       []Service
 	Timeline            timeline
-	Volumes             folded[volumeRow]
 	VolumesErr          error
 }
 
@@ -138,11 +140,13 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	v := clusterView{
 		MayChange: role.Allows(api.RoleOperate), Filter: filter, UnitCount: len(s.Overview.Units),
 		snapshot: s, LoggedIn: loggedIn, Cards: s.cards(), HasIndex: len(s.Machines) > manyMachines,
-		Timeline: s.timeline("", loggedIn), Volumes: fold(s.volumeRows(""), shownRows), VolumesErr: s.volumesErr,
+		Timeline: s.timeline(func(string) bool { return true }, loggedIn), VolumesErr: s.volumesErr,
 	}
+	v.Rows, v.OtherServices = s.applicationRows(loggedIn)
 	var problems, unreachable, warnings []finding
 	for _, n := range s.Findings {
 		f := s.findingOf(n, loggedIn)
+		v.IsChanging = v.IsChanging || n.Code == code.UnitChanging
 		switch {
 		case !n.Problem:
 			warnings = append(warnings, f)
@@ -160,7 +164,7 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 	}
 	var rows []unitRow
 	for _, u := range s.Overview.Units {
-		row := unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)}
+		row := s.unitRow(u)
 		text := strings.ToLower(fmt.Sprint(u.Name, " ", row.Application, " ", u.Verdict.Kind, " ", row.Actual))
 		if !slices.ContainsFunc(strings.Fields(strings.ToLower(filter)), func(word string) bool { return !strings.Contains(text, word) }) {
 			rows = append(rows, row)
@@ -168,15 +172,16 @@ func (s *snapshot) clusterView(role api.Role, filter string) clusterView {
 		if u.Verdict.OK {
 			v.UnitsOK++
 		}
-		if u.Rollout != nil {
-			v.Rollouts = append(v.Rollouts, u)
-		}
 	}
 	sortByUrgency(rows, func(r unitRow) (tone, string) { return r.Tone, r.Name })
 	if v.Units = fold(byApplication(rows), shownRows); filter != "" {
 		v.Units = fold(rows, len(rows))
 	}
 	return v
+}
+
+func (s *snapshot) unitRow(u registry.UnitSummary) unitRow {
+	return unitRow{UnitSummary: u, Tone: verdictTone(u.Verdict), Actual: s.actual(u)}
 }
 
 // byApplication groups sorted rows in place. The application with the most urgent unit comes first.
@@ -188,7 +193,7 @@ func byApplication(rows []unitRow) []unitRow {
 	slices.SortStableFunc(rows, func(a, b unitRow) int { return first[a.Application] - first[b.Application] })
 	for i, r := range rows {
 		if (i == 0 || r.Application != rows[i-1].Application) && (r.Application != "" || len(first) > 1) {
-			rows[i].Heading = cmp.Or(r.Application, "In no application")
+			rows[i].Heading = cmp.Or(r.Application, noApplicationTitle)
 		}
 	}
 	return rows
@@ -318,12 +323,12 @@ func stateText(u registry.UnitSummary, s registry.UnitState) string {
 	return s.State.Active + " (" + s.State.Sub + ")"
 }
 
-// timeline returns the events of a unit, or all events for the name "". The newest is first.
-func (s *snapshot) timeline(name string, loggedIn bool) timeline {
+// timeline returns the events whose unit is selected, which may be "". The newest is first.
+func (s *snapshot) timeline(selects func(unit string) bool, loggedIn bool) timeline {
 	var all []event
 	above := ""
 	for _, e := range slices.Backward(s.events) {
-		if name != "" && e.Unit != name || len(all) == maxEvents {
+		if !selects(e.Unit) || len(all) == maxEvents {
 			continue
 		}
 		if !loggedIn && eventQuotesFile(e) {
@@ -338,12 +343,8 @@ func (s *snapshot) timeline(name string, loggedIn bool) timeline {
 	return timeline{Events: fold(all, shownEvents), Err: s.eventsErr, Zone: time.Now().Format("MST")}
 }
 
-// volumeRows returns the volumes of a unit, or all volumes for the name "".
-func (s *snapshot) volumeRows(name string) (all []volumeRow) {
-	for _, v := range s.volumes {
-		if v.Forgotten || name != "" && !v.UsedBy(name) {
-			continue
-		}
+func (s *snapshot) volumeRows(volumes []registry.Volume) (all []volumeRow) {
+	for _, v := range volumes {
 		row := volumeRow{Name: v.Name, Machine: s.MachineName(v.Machine)}
 		row.IsDown = !slices.ContainsFunc(s.Machines, func(m Machine) bool { return m.ID == v.Machine && !m.Down })
 		for _, u := range v.Users {
@@ -369,14 +370,15 @@ func (s *snapshot) volumeRows(name string) (all []volumeRow) {
 type unitView struct {
 	*snapshot
 	unitRow
-	LoggedIn, MayChange, HasJournal bool
-	Earlier                         map[string]string // the names of the other machines that have had the unit, by ID
-	Diff                            []diffLine        // of the last rollout
-	Placed                          []placedUnit
-	File                            *unit.File // without bundled files
-	Explanation                     string
-	Timeline                        timeline
-	Volumes                         []volumeRow
+	LoggedIn, MayChange bool
+	Journals            []journalChoice
+	Diff                []diffLine // of the last rollout
+	Placed              []placedUnit
+	// File has only harmless values. WholeFile is set for an admin. Both lack the bundled files.
+	File, WholeFile *unit.File
+	Explanation     string
+	Timeline        timeline
+	Volumes         []volumeRow
 }
 
 // unitView returns false if the unit does not exist.
@@ -393,25 +395,19 @@ func (s *snapshot) unitView(name string, role api.Role) (v unitView, ok bool) {
 	}
 	full := api.Explanation{Explanation: e}
 	full.AddLayout(s.Overview.Layout, u.Unit)
+	volumes := slices.DeleteFunc(slices.Clone(s.volumes), func(v registry.Volume) bool { return v.Forgotten || !v.UsedBy(name) })
 	v = unitView{
 		snapshot: s, unitRow: unitRow{UnitSummary: *u, Tone: verdictTone(u.Verdict)}, LoggedIn: loggedIn,
-		Explanation: full.String(), Timeline: s.timeline(name, loggedIn), Volumes: s.volumeRows(name),
+		Explanation: full.String(), Timeline: s.timeline(func(other string) bool { return other == name }, loggedIn), Volumes: s.volumeRows(volumes),
 	}
 	if !loggedIn && verdictQuotesFile(u.Verdict) {
 		v.Problem = hideReason(v.Problem)
 	}
-	v.File, _ = u.File.SplitFiles()
-	v.MayChange, v.Earlier = role.Allows(api.RoleOperate), map[string]string{}
-	if !role.Allows(api.RoleAdmin) {
-		v.File = unittext.Hide(v.File)
-	}
-	for _, e := range s.events {
-		for _, id := range []string{e.From, e.Machine} {
-			isUp := slices.ContainsFunc(s.Overview.Machines, func(m registry.Machine) bool { return m.ID == id })
-			if e.Unit == name && isUp && !slices.ContainsFunc(u.States, func(state registry.UnitState) bool { return state.Machine == id }) {
-				v.Earlier[id] = s.MachineName(id)
-			}
-		}
+	file, _ := u.File.SplitFiles()
+	v.File = unittext.Hide(file)
+	v.MayChange = role.Allows(api.RoleOperate)
+	if role.Allows(api.RoleAdmin) {
+		v.WholeFile = file
 	}
 	for _, verdict := range u.Verdicts {
 		if p := s.placedUnit(name, verdict); verdict.Machine != "" && p.Plots != nil {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
@@ -216,4 +217,25 @@ func TestAVolumeShowsTheAgeOfItsCopiesAndItsBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantPage(t, page.New(cfg), http.StatusOK, "before an update, on attic as k: 1m", "copy on m2: behind, 1h0m", "backup: 2h0m", "old, untested", "the copy of volume rows on m2 is behind")
+}
+
+func TestAReaderSeesTheRowOfAnApplicationButNoValueOfItsFiles(t *testing.T) {
+	cfg := oneMachine(t)
+	cfg.Status = func(ctx context.Context) (s page.Status) {
+		s.Overview, s.StoreErr = cfg.Registry.Overview(ctx)
+		s.Applications = []api.Application{{
+			Name:     "a/<b>",
+			Units:    []string{"web.service"},
+			URLs:     []string{"https://shop.example.com", "https://*.example.com"},
+			Survival: api.Survival{Outcome: api.SurvivesNo, Caveats: []api.Caveat{{Kind: api.CaveatNoPlace, Detail: "hunter2"}}},
+		}}
+		return s
+	}
+	p := page.New(cfg)
+	got := wantPage(t, p, http.StatusOK, `href="/applications/a%2F%3Cb%3E"`, `href="https://shop.example.com"`, "log in to read the reason")
+	w := httptest.NewRecorder()
+	p.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/applications/a%2F%3Cb%3E", nil))
+	if !strings.Contains(w.Body.String(), "<h1>a/&lt;b&gt;</h1>") || regexp.MustCompile(`hunter2|href="https://\*`).MatchString(got+w.Body.String()) {
+		t.Errorf("got\n%s\nand\n%s", got, w.Body)
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -43,6 +44,7 @@ func TestThePageShowsSmallAndLargeClustersAtAGlance(t *testing.T) {
 	small.record(49*time.Minute, false, "web@2.container works again on cellar")
 	small.record(20*time.Minute, false, "the rollout of proxy.container is complete")
 	visit(small)
+	b.unfold("2 volumes")
 	b.read("Everything runs as desired", `cellar up store: member .*? Memory [\d.]+G of 16G 5.5G reserved .*? db.container working CPU \d+% Mem \d+M`,
 		"rollout of proxy.container is complete .* garage has joined", "photos on garage photos.container")
 	b.checkLooks("3-machines")
@@ -51,6 +53,7 @@ func TestThePageShowsSmallAndLargeClustersAtAGlance(t *testing.T) {
 	b.checkLooks("3-machines-unit")
 	b.click("Strake")
 
+	b.unfold("2 volumes")
 	small.lose("garage")
 	small.record(0, true, `garage is lost <img src=x> <b>bold</b>`)
 	b.read("Problem: garage does not respond", `plots: the last hour garage unreachable store: member \(down\) .*? CPU unknown .*? photos.container unknown CPU unknown`,
@@ -107,7 +110,8 @@ func newModel(t *testing.T, names ...string) *model {
 		if i < 3 {
 			m.Role = "member"
 		}
-		must(c.reg.Join(t.Context(), registry.Machine{ID: m.ID, Facts: map[string]string{"hostname": name, "podman": "5.4.2"}}, "1", time.Hour))
+		facts := map[string]string{"hostname": name, "podman": "5.4.2", "btrfs": "yes", "services": "yes"}
+		must(c.reg.Join(t.Context(), registry.Machine{ID: m.ID, PublicIP: m.Addr, Facts: facts}, "1", time.Hour))
 		c.machines = append(c.machines, m)
 	}
 	return c
@@ -137,7 +141,8 @@ func (c *model) fail(name, machine string) {
 
 func (c *model) publish(name, machine string, s unit.State) {
 	s.Name, s.Hash, s.Load = name, must(c.reg.Unit(c.Context(), name)).Hash, "loaded"
-	state := registry.UnitState{Unit: name, Machine: c.id(machine), State: s, Run: registry.Run{Known: true, Started: true}}
+	state := registry.UnitState{Unit: name, Machine: c.id(machine), State: s, Health: "healthy", Run: registry.Run{Known: true, Started: true}}
+	state.Run.Images = "example@sha256:5a1f09c2e7b4" + strings.Repeat("0", 52)
 	must(0, c.reg.PublishState(c.Context(), state, time.Hour))
 }
 

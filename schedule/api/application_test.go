@@ -1,0 +1,303 @@
+package api_test
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// estate is a cluster without agents. Each of its machines m1, m2, ... is a healthy member, and has 4G.
+type estate struct {
+	testing.TB
+	reg  *registry.Registry
+	view api.ClusterView
+}
+
+func newEstate(t testing.TB, machines int) *estate {
+	store := memory.New()
+	t.Cleanup(func() { store.Close() })
+	e := &estate{TB: t, reg: registry.New(store, registry.Config{})}
+	for i := range machines {
+		name := fmt.Sprint("m", i+1)
+		_, err := e.reg.Join(t.Context(), registry.Machine{
+			ID:       name,
+			PublicIP: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}),
+			Facts:    map[string]string{"hostname": name, "podman": "5.4.2", "btrfs": "yes", "restic": "yes", "services": "yes"},
+			Capacity: &schedule.Resources{CPU: 4000, Memory: 4 << 30, Disk: 1 << 40},
+		}, "1", time.Hour)
+		e.check(err)
+		e.view.Voters = append(e.view.Voters, api.Voter{MachineID: name, IsHealthy: true})
+	}
+	return e
+}
+
+func (e *estate) check(errs ...error) {
+	e.Helper()
+	if err := errors.Join(errs...); err != nil {
+		e.Fatal(err)
+	}
+}
+
+// run adds a working unit. A container has its image on its own machine, and on the further ones.
+func (e *estate) run(application, name, text string, machines ...string) {
+	e.Helper()
+	ctx := e.Context()
+	prefix := "[Container]\nImage=example.com/app\n"
+	if !unit.Name(name).IsQuadlet() {
+		prefix = "[Service]\nExecStart=/bin/app\n"
+	}
+	file, err := unit.Parse([]byte(prefix + text))
+	e.check(err, e.reg.CreateUnit(ctx, name, file, registry.Launched), e.reg.Schedule(ctx, name, machines[0]), e.reg.SetApplication(ctx, name, application))
+	if strings.Contains(text, "Volume=") {
+		layout, err := e.reg.Layout(ctx)
+		e.check(err, e.reg.RecordVolumes(ctx, layout, name, machines[0]))
+	}
+	for _, id := range machines {
+		e.supply(name, id, "")
+	}
+	e.publish(name, "active")
+}
+
+func (e *estate) supply(name, machine, lacks string) {
+	u, err := e.reg.Unit(e.Context(), name)
+	e.check(err, e.reg.SetSupply(e.Context(), name, machine, registry.Supply{Hash: u.Hash.String(), Lacks: lacks}))
+}
+
+func (e *estate) publish(name, active string) {
+	u, err := e.reg.Unit(e.Context(), name)
+	state := unit.State{Name: name, Hash: u.Hash, Load: "loaded", Active: active}
+	e.check(err, e.reg.PublishState(e.Context(), registry.UnitState{Unit: name, Machine: u.Machine, State: state, Health: "healthy", Run: registry.Run{Known: true, Started: true}}, time.Hour))
+}
+
+// database runs on m1, with a current copy on m2 and an automatic fail-over, unless change says otherwise.
+func (e *estate) database(change func(*registry.VolumeGroup)) {
+	e.run("shop", "db.container", "Volume=rows:/rows\n[X-Fleet]\nCopies=2\nMemory=3G", "m1", "m2", "m3")
+	e.check(e.reg.UpdateVolumeGroup(e.Context(), "g", func(g *registry.VolumeGroup) error {
+		*g = registry.VolumeGroup{
+			ID: "g", Machine: "m1", Epoch: "e", Volumes: []unit.Volume{{Name: "rows"}},
+			GroupRules: registry.GroupRules{Units: []string{"db.container"}, Copies: 2, Failover: time.Minute},
+			Holders:    []registry.Holder{{Machine: "m2", Snapshot: "g/snap-e-1-1", Time: time.Unix(0, 0)}},
+		}
+		if change != nil {
+			change(g)
+		}
+		return nil
+	}))
+}
+
+func (e *estate) turnBackupsOn() {
+	e.check(e.reg.UpdateRepository(e.Context(), func(r *registry.Repository) { r.Address = "/backup" }))
+}
+
+func (e *estate) applications() []api.Application {
+	var errs [2]error
+	e.view.Overview, errs[0] = e.reg.Overview(e.Context())
+	e.view.Volumes, errs[1] = e.reg.Volumes(e.Context())
+	e.check(errs[:]...)
+	return e.view.Applications()
+}
+
+func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
+	const lastWrites = "m2 would go on with its copy of volume rows, without the writes since the last snapshot"
+	for _, c := range []struct {
+		name          string
+		machines      int
+		build         func(*estate)
+		want, because string
+	}{
+		{"a standby has the image", 3, func(e *estate) { e.run("shop", "web.container", "", "m1", "m3") }, "yes", ""},
+		{"no machine has confirmed", 3, func(e *estate) { e.run("shop", "web.container", "", "m1") }, "unknown", "has not confirmed the images and paths of web.container"},
+		{"all lack the image", 3, func(e *estate) {
+			e.run("shop", "web.container", "", "m1")
+			e.supply("web.container", "m2", "no image")
+			e.supply("web.container", "m3", "no image")
+		}, "no", "no image"},
+		{"a plain service", 3, func(e *estate) { e.run("shop", "web.service", "", "m1") }, "unknown", "nothing has checked its program"},
+		{"instances on all machines", 3, func(e *estate) {
+			for _, id := range []string{"m1", "m2", "m3"} {
+				e.run("shop", "web@"+id+".service", "[X-Fleet]\nConflicts=web@*", id)
+			}
+		}, "yes", ""},
+		{"one machine", 1, func(e *estate) { e.run("shop", "web.container", "", "m1") }, "no", "no second machine is in reach"},
+		{"two members", 2, func(e *estate) { e.run("shop", "web.container", "", "m1", "m2") }, "by command", `without m1, the store has no quorum; after the loss it needs "strake recover"`},
+		{"an unhealthy member", 3, func(e *estate) {
+			e.run("shop", "web.container", "", "m1", "m2")
+			e.view.Voters[2].IsHealthy = false
+		}, "by command", "no quorum"},
+		{"unknown members", 3, func(e *estate) {
+			e.run("shop", "web.container", "", "m1", "m2")
+			e.view.Voters = nil
+		}, "unknown", "the members of the store are unknown"},
+		{"a rule", 3, func(e *estate) { e.run("shop", "web.container", "[X-Fleet]\nMachineID=m1", "m1", "m2") }, "no", "without m1, no machine could run web.container"},
+		{"room for each unit, but not for both", 3, func(e *estate) {
+			e.run("shop", "a.container", "[X-Fleet]\nMemory=2G", "m1", "m2")
+			e.run("shop", "b.container", "[X-Fleet]\nMemory=2G", "m1", "m2")
+			e.run("wiki", "c.container", "[X-Fleet]\nMemory=1G", "m2")
+			e.run("wiki", "d.container", "[X-Fleet]\nMemory=3G", "m3")
+		}, "no", "without m1, no machine could run"},
+		{"data without a copy", 3, func(e *estate) { e.run("shop", "db.container", "Volume=rows:/rows", "m1", "m2") }, "no", "db.container cannot leave m1: the data of rows is only on m1"},
+		{"data that stays behind", 3, func(e *estate) { e.run("shop", "db.container", "Volume=rows:/rows\n[X-Fleet]\nPin=no", "m1", "m2") }, "without its data", "would leave its data on m1"},
+		{"a current copy", 3, func(e *estate) { e.database(nil) }, "yes, loses last writes", lastWrites},
+		{"a unit that is tied to the data", 3, func(e *estate) {
+			e.database(nil)
+			e.run("shop", "web.container", "[Unit]\nRequires=db.service", "m1", "m2")
+		}, "yes, loses last writes", lastWrites},
+		{"no Failover=", 3, func(e *estate) {
+			e.database(func(g *registry.VolumeGroup) { g.Failover = 0 })
+		}, "by command, loses last writes", `needs "fleetctl volume failover rows m2"`},
+		{"a copy that is behind", 3, func(e *estate) {
+			e.database(func(g *registry.VolumeGroup) { g.Holders[0].Behind = true })
+		}, "by command, from an old copy", "lacks the writes after 1970-01-01"},
+		{"no new snapshots", 3, func(e *estate) {
+			e.database(func(g *registry.VolumeGroup) { g.Stuck = "full" })
+		}, "by command, from an old copy", "lacks the writes after"},
+		{"a damaged copy", 3, func(e *estate) {
+			e.database(func(g *registry.VolumeGroup) { g.Holders[0].Filling, g.Holders[0].Damaged = true, true })
+		}, "no", "the copy on m2 is not ready"},
+		{"no room beside the copy", 3, func(e *estate) {
+			e.database(nil)
+			e.run("wiki", "wiki.container", "[X-Fleet]\nMemory=2G", "m2")
+		}, "no", "m2 has no room"},
+		{"a silent holder", 5, func(e *estate) {
+			e.database(nil)
+			e.view.Silent = []string{"m2"}
+		}, "no", "m2"},
+		{"only a backup", 3, func(e *estate) {
+			e.turnBackupsOn()
+			e.database(func(g *registry.VolumeGroup) { g.Holders, g.Backup.Time = nil, time.Unix(60, 0) })
+		}, "from backup", "fleetctl volume restore rows --at 1970-01-01T00:01:00Z"},
+		{"a name without proxies", 3, func(e *estate) {
+			e.run("shop", "web.container", "PublishPort=8080:80\n[X-Fleet]\nHost=shop.example.com", "m1", "m2")
+		}, "no", "no second machine is ready for HTTPS"},
+		{"an address with one holder", 3, func(e *estate) {
+			e.run("shop", "web.container", "PublishPort=8080:80\n[X-Fleet]\nExpose=10.0.0.9:80", "m1", "m2")
+			e.view.AddressHolders = map[netip.Addr][]string{netip.MustParseAddr("10.0.0.9"): {"m1"}}
+		}, "no", "the address 10.0.0.9"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			e := newEstate(t, c.machines)
+			c.build(e)
+			s := e.applications()[0].Survival
+			because := fmt.Sprint(s.Caveats)
+			if s.String() != c.want || !strings.Contains(because, c.because) || strings.Contains(because, "%!") {
+				t.Errorf("got %q %s, want %q because %s", s, because, c.want, c.because)
+			}
+		})
+	}
+}
+
+func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
+	e := newEstate(t, 3)
+	e.database(nil)
+	for _, id := range []string{"m1", "m2"} {
+		e.run("shop", "web@"+id+".container", "PublishPort=8080:80\n[X-Fleet]\nHost=shop.example.com\nExpose=10.0.0.9:80", id)
+	}
+	e.run("", "tool.container", "PublishPort=8081:80\nPublishPort=127.0.0.1:8082:80", "m3")
+	want := func(rows string) {
+		t.Helper()
+		var got []string
+		for _, a := range e.applications() {
+			got = append(got, fmt.Sprintf("%s: %s (%s) %v", a.Name, a.Health.State, a.Health.Describe(), a.URLs))
+		}
+		const urls = " [https://shop.example.com http://10.0.0.9]; : yes () [10.0.0.3:8081]"
+		if text := strings.Join(got, "; "); text != rows+urls {
+			t.Errorf("got %q, want %q", text, rows+urls)
+		}
+	}
+	want("shop: yes ()")
+	for finding, rows := range map[*api.Finding]string{
+		{Code: "site-failing", Subject: "https://shop.example.com", Problem: true}:                     "shop: no (https://shop.example.com: site-failing)",
+		{Code: "site-failing", Subject: "https://other.example.com", Problem: true}:                    "shop: yes ()",
+		{Code: "service-failed", Subject: "10.0.0.9:80", Machine: "m1", Problem: true}:                 "shop: partly (10.0.0.9:80: service-failed)",
+		{Code: "certificate-invalid", Subject: "https://shop.example.com", Problem: true}:              "shop: partly (https://shop.example.com: certificate-invalid)",
+		{Code: "certificate-ends", Subject: "https://shop.example.com"}:                                "shop: yes ()",
+		{Code: "backup-old", Subject: "rows", Problem: true}:                                           "shop: yes ()",
+		{Code: "machine-unreachable", Subject: "db.container", Machine: "db.container", Problem: true}: "shop: yes ()",
+	} {
+		e.view.Findings = []api.Finding{*finding}
+		want(rows)
+	}
+	e.view.Findings = nil
+	e.publish("web@m1.container", "failed")
+	want("shop: partly (web@m1.container: failing)")
+	e.view.Findings = []api.Finding{{Code: "unit-changing", Subject: "web@m1.container"}}
+	want("shop: updating (web@m1.container)")
+	e.view.Findings = nil
+	e.publish("web@m2.container", "failed")
+	want("shop: no (web@m1.container: failing)")
+	for _, name := range []string{"web@m1.container", "web@m2.container"} {
+		e.check(e.reg.SetDesiredState(t.Context(), name, registry.Inactive))
+	}
+	want("shop: partly (web@m1.container: stopped)")
+	e.check(e.reg.SetDesiredState(t.Context(), "db.container", registry.Inactive))
+	want("shop: stopped ()")
+}
+
+func TestTheBackupOfAnApplicationCoversAllItsVolumes(t *testing.T) {
+	e, now := newEstate(t, 3), time.Now()
+	want := func(text string) {
+		t.Helper()
+		if got := e.applications()[0].Backup.Describe(now); got != text {
+			t.Errorf("got %q, want %q", got, text)
+		}
+	}
+	change := func(f func(*registry.Backup)) {
+		e.check(e.reg.UpdateVolumeGroup(t.Context(), "g", func(g *registry.VolumeGroup) error { f(&g.Backup); return nil }))
+	}
+	e.run("shop", "web.container", "", "m1")
+	want("no data")
+	e.database(nil)
+	want("none")
+	change(func(b *registry.Backup) { b.Time = now.Add(-3 * time.Hour) })
+	want("3h old, turned off")
+	e.turnBackupsOn()
+	want("3h old, current")
+	change(func(b *registry.Backup) { b.Lacks = now })
+	want("3h old")
+	e.run("shop", "files.container", "Volume=files:/files", "m2")
+	change(func(b *registry.Backup) { b.Error = "no route" })
+	want("3h old, failing, lacks 1 of 2 volumes")
+
+	for _, name := range []string{"web.container", "db.container", "files.container"} {
+		e.check(e.reg.DestroyUnit(t.Context(), name))
+	}
+	if all := e.applications(); len(all) != 1 || len(all[0].Volumes) != 2 {
+		t.Errorf("without units: got %+v, want a row with both volumes", all)
+	}
+}
+
+func BenchmarkApplicationsOnFiftyMachines(b *testing.B) {
+	e := newEstate(b, 50)
+	for i := range 500 {
+		e.run(fmt.Sprint("app", i/5), fmt.Sprintf("u%d.container", i), "", fmt.Sprint("m", 1+i%50), fmt.Sprint("m", 1+(i+1)%50))
+	}
+	e.applications()
+	for b.Loop() {
+		e.view.Applications()
+	}
+}
+
+func TestTheExplanationOfPooledDataDoesNotAdviseToLeaveItBehind(t *testing.T) {
+	e := newEstate(t, 3)
+	e.database(nil)
+	u, errUnit := e.reg.Unit(t.Context(), "db.container")
+	layout, err := e.reg.Layout(t.Context())
+	e.check(errUnit, err)
+	var explanation api.Explanation
+	explanation.AddLayout(layout, u)
+	explanation.IsCompose = true
+	explanation.Ties = []registry.Tie{{Unit: u.Name, Other: "web.container", Key: "Network", Value: "shop.network"}}
+	got := explanation.String()
+	if strings.Contains(got, "Pin=no") || strings.Contains(got, "[X-Fleet]") || !strings.Contains(got, "fleetctl volume move") {
+		t.Errorf("got %q, want a move with the data, and no edit of a generated file", got)
+	}
+}

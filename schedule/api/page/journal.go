@@ -1,0 +1,157 @@
+package page
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+const (
+	// allMachines stands in the path of a journal for each machine that has or gets the units.
+	allMachines = "all"
+
+	shownLines, searchedLines = 100, 10000 // of each unit
+	// maxJournals limits the journals that one browser follows, because each takes a process on its machine.
+	maxJournals = 100
+)
+
+// journalChoice is an entry in the list of machines above a journal.
+type journalChoice struct{ ID, Name string }
+
+// journalChoices returns nil if no machine has the units.
+func (s *snapshot) journalChoices(units []registry.UnitSummary) (all []journalChoice) {
+	places := s.logPlaces(units)
+	for _, l := range places.Present {
+		all = distinct.Append(all, journalChoice{l.MachineID, s.MachineName(l.MachineID)})
+	}
+	for _, l := range places.Earlier {
+		if !slices.ContainsFunc(all, func(c journalChoice) bool { return c.ID == l.MachineID }) {
+			all = append(all, journalChoice{l.MachineID, s.MachineName(l.MachineID) + " (earlier)"})
+		}
+	}
+	if all == nil {
+		return nil
+	}
+	slices.SortFunc(all, func(a, b journalChoice) int { return strings.Compare(a.Name, b.Name) })
+	return slices.Insert(all, 0, journalChoice{allMachines, "all machines"})
+}
+
+// logPlaces returns the machines that have the units now, and the registered machines that their events name.
+func (s *snapshot) logPlaces(units []registry.UnitSummary) (p api.LogPlaces) {
+	selected, seen := map[string]bool{}, map[api.UnitLog]bool{}
+	add := func(list *[]api.UnitLog, name, machine string) {
+		l := api.UnitLog{Unit: name, MachineID: machine}
+		if selected[name] && machine != "" && !seen[l] {
+			seen[l] = true
+			*list = append(*list, l)
+		}
+	}
+	for _, u := range units {
+		selected[u.Name] = true
+		for _, v := range u.Verdicts {
+			add(&p.Present, u.Name, v.Machine)
+		}
+	}
+	for _, state := range s.Overview.States {
+		add(&p.Present, state.Unit, state.Machine)
+	}
+	for _, e := range s.events {
+		for _, id := range []string{e.From, e.Machine} {
+			if slices.ContainsFunc(s.Overview.Machines, func(m registry.Machine) bool { return m.ID == id }) {
+				add(&p.Earlier, e.Unit, id)
+			}
+		}
+	}
+	return p
+}
+
+// placesFor returns the journals that the path of a request selects. The store must be available.
+func (s *snapshot) placesFor(r *http.Request) (api.LogPlaces, error) {
+	var units []registry.UnitSummary
+	machine := r.PathValue("machine")
+	switch u, a := s.unit(r.PathValue("unit")), s.application(r.PathValue("application")); {
+	case u != nil && machine != allMachines:
+		return api.LogPlaces{Present: []api.UnitLog{{Unit: u.Name, MachineID: machine}}}, nil
+	case u != nil:
+		units = append(units, *u)
+	case a != nil:
+		units = s.unitsOf(*a)
+	default: // a machine also has units that are not of the cluster
+		return api.LogPlaces{}, registry.ErrUnitNotFound
+	}
+	p := s.logPlaces(units)
+	isElsewhere := func(l api.UnitLog) bool { return machine != allMachines && l.MachineID != machine }
+	p.Present = slices.DeleteFunc(p.Present, isElsewhere)
+	p.Earlier = slices.DeleteFunc(p.Earlier, isElsewhere)
+	if len(p.Present) > maxJournals {
+		return p, fmt.Errorf("%d journals are too many for the page: choose a machine or a unit, or use fleetctl journal", len(p.Present))
+	}
+	return p, nil
+}
+
+// watchLogs follows the snapshots for a request, and stores the latest one that has the units.
+func (p *Page) watchLogs(r *http.Request, latest *atomic.Pointer[snapshot]) api.LogWatch {
+	return func(ctx context.Context) iter.Seq2[api.LogPlaces, error] {
+		return func(yield func(api.LogPlaces, error) bool) {
+			for {
+				s, err := p.cluster.get(ctx)
+				switch {
+				case err != nil:
+					return
+				case s.StoreErr == nil:
+					latest.Store(s)
+					places, err := s.placesFor(r)
+					if !yield(places, err) || err != nil {
+						return
+					}
+				case latest.Load() == nil:
+					yield(api.LogPlaces{}, s.StoreErr)
+					return
+				}
+				_ = wait.Sleep(ctx, time.Until(s.expires)) // get notices the end of ctx
+			}
+		}
+	}
+}
+
+// journal sends one event for each log line of a unit or an application.
+func (p *Page) journal(w http.ResponseWriter, r *http.Request) {
+	if p.roleOf(r) == "" || p.cfg.Journal == nil {
+		http.Error(w, "log in to read journals", http.StatusForbidden)
+		return
+	}
+	opts := unit.JournalOptions{Lines: shownLines, Grep: regexp.QuoteMeta(r.FormValue("search"))}
+	if opts.Grep != "" {
+		opts.Lines = searchedLines
+	}
+	var latest atomic.Pointer[snapshot]
+	for l, err := range api.FollowJournals(r.Context(), p.cfg.Journal, p.watchLogs(r, &latest), opts) {
+		source := l.Entry.Identifier
+		if r.PathValue("application") != "" {
+			source = l.Log.Unit
+		}
+		switch {
+		case p.roleOf(r) == "":
+			return
+		case err != nil && l.Log.Unit == "":
+			sendEvent(w, err.Error())
+		case err != nil:
+			sendEvent(w, fmt.Sprintf("The journal of %s on %s is out of reach: %v", l.Log.Unit, latest.Load().MachineName(l.Log.MachineID), err))
+		default:
+			machine := latest.Load().MachineName(l.Log.MachineID)
+			sendEvent(w, fmt.Sprintf("%s %s %s: %s", l.Entry.Time.Local().Format(time.Stamp), machine, source, strings.TrimSuffix(l.Entry.Message, "\n")))
+		}
+	}
+}

@@ -1,0 +1,47 @@
+//go:build linux
+
+package node
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+)
+
+// Applications tells for each application whether it works, its URLs, whether it would survive its machine, and the
+// age of its backup. It is empty if the store does not answer. It plans the loss of each machine, and must not run
+// beside another use of the Layout in Fleet.
+func (s Status) Applications() []api.Application {
+	v := api.ClusterView{Overview: s.Fleet, Volumes: s.volumes, Findings: s.Findings(), AddressHolders: map[netip.Addr][]string{}}
+	for _, m := range s.Store.Members {
+		if !m.Learner {
+			v.Voters = append(v.Voters, api.Voter{MachineID: m.Machine.ID, IsHealthy: m.Healthy})
+		}
+	}
+	for _, m := range s.Machines {
+		if m.Err != nil {
+			v.Silent = append(v.Silent, m.ID)
+		}
+	}
+	for _, service := range s.Services {
+		if service.Addr.IsValid() {
+			v.AddressHolders[service.Addr] = s.possibleHolders(service.Addr)
+		}
+	}
+	return v.Applications()
+}
+
+// possibleHolders returns the IDs of the machines in the subnet of an address that report no obstacle.
+func (s Status) possibleHolders(addr netip.Addr) (ids []string) {
+	for _, c := range traffic.Of(s.Fleet.Machines...).Candidates(addr) {
+		isReady := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool {
+			return m.ID == c.ID && m.Traffic != nil && m.Traffic.Obstacles[addr] == ""
+		})
+		if isReady {
+			ids = append(ids, c.ID)
+		}
+	}
+	return ids
+}
