@@ -34,7 +34,7 @@ func (m *Machine) Salvage(ctx context.Context, from string) (pos raftstore.Posit
 	defer db.Release()
 	var metaSequence, contentSequence uint64
 	hasContent := false
-	gaps, err := salvage.Read(ctx, from, options(db.fs, newFailure(m.cfg.Logger)), func(r salvage.Record) error {
+	damage, err := salvage.Read(ctx, from, options(db.fs, newFailure(m.cfg.Logger)), func(r salvage.Record) error {
 		switch {
 		case string(r.Key) == string(metaState):
 			metaSequence = r.Sequence
@@ -59,7 +59,7 @@ func (m *Machine) Salvage(ctx context.Context, from string) (pos raftstore.Posit
 		if !ok {
 			continue
 		}
-		for _, gap := range gaps {
+		for _, gap := range damage.Gaps {
 			for _, content := range section.Affected(gap.From, gap.To) {
 				losses = append(losses, fmt.Sprintf("%s may be outdated or missing (%s)", content, gap.File))
 			}
@@ -70,7 +70,9 @@ func (m *Machine) Salvage(ctx context.Context, from string) (pos raftstore.Posit
 		}
 		losses = append(losses, dropped...)
 	}
-	if contentSequence <= metaSequence && meta.Position.Index > 0 {
+	// A compaction can reset the sequence number of the Meta, and leave those of older records.
+	isLatest := damage.Spares(metaState) || contentSequence <= metaSequence
+	if isLatest && meta.Position.Index > 0 {
 		pos = meta.Position
 	} else {
 		losses = append(losses, "the writes of the last minutes may be missing, because the position in the log is lost")

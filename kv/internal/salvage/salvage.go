@@ -36,12 +36,26 @@ type Gap struct {
 	From, To []byte
 }
 
+// Damage is what Read could not read.
+type Damage struct {
+	Gaps []Gap
+
+	hasAllTables bool // the manifest names the live tables, so Gaps is complete
+}
+
+// Spares reports whether Read has certainly seen the latest version of a key.
+func (d Damage) Spares(key []byte) bool {
+	return d.hasAllTables && !slices.ContainsFunc(d.Gaps, func(g Gap) bool {
+		return bytes.Compare(g.From, key) <= 0 && (g.To == nil || bytes.Compare(key, g.To) <= 0)
+	})
+}
+
 // Read passes each readable record of the database in dir to keep, in the order of the keys. The record is valid
 // during the call. Values in blob files count as lost, because the store keeps only its history there. Read changes no file of the database, and fails if another process has the database open.
-func Read(ctx context.Context, dir string, o *pebble.Options, keep func(Record) error) ([]Gap, error) {
+func Read(ctx context.Context, dir string, o *pebble.Options, keep func(Record) error) (Damage, error) {
 	lock, err := pebble.LockDirectory(dir, o.FS)
 	if err != nil {
-		return nil, fmt.Errorf("the database is in use or missing: %w", err)
+		return Damage{}, fmt.Errorf("the database is in use or missing: %w", err)
 	}
 	defer lock.Close()
 	o.Lock = lock
@@ -55,10 +69,10 @@ func Read(ctx context.Context, dir string, o *pebble.Options, keep func(Record) 
 	}
 	tables, err := r.listTables()
 	if err != nil {
-		return nil, err
+		return Damage{}, err
 	}
 	err = r.merge(tables, keep)
-	return r.gaps, err
+	return Damage{Gaps: r.gaps, hasAllTables: r.hasAllTables}, err
 }
 
 // Skim is like Read, but takes no lock and reports no gaps. It reads all table files, also the outdated ones.
@@ -78,8 +92,9 @@ type reader struct {
 	options *pebble.Options
 	db      *pebble.DB // nil if the database does not open
 
-	gaps      []Gap
-	deletions []rangeDeletion
+	hasAllTables bool // see Damage
+	gaps         []Gap
+	deletions    []rangeDeletion
 }
 
 // listTables returns the live table files, each with the bounds of its keys. If the manifest is damaged, or names a
@@ -97,6 +112,7 @@ func (r *reader) listTables() (tables []Gap, err error) {
 		r.addGap(Gap{File: "a table file is gone"})
 		return allTables(names), nil
 	}
+	r.hasAllTables = err == nil
 	for _, t := range slices.Concat(levels...) {
 		tables = append(tables, Gap{File: t.BackingSSTNum.String() + TableSuffix, From: t.Smallest.UserKey, To: t.Largest.UserKey})
 	}
