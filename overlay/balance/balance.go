@@ -50,6 +50,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/overlay/internal/conntrack"
 )
 
 // Balancer keeps balanced ports in the kernel. Its methods are safe for concurrent use.
@@ -283,13 +284,13 @@ func (b *Balancer) Connections(ctx context.Context, addr netip.Addr) (int, error
 		return 0, errors.New("count connections: the address is missing")
 	}
 	addr = addr.Unmap()
-	flows, err := balancedFlows(ctx, familyOf(addr))
+	flows, err := conntrack.Marked(ctx, familyOf(addr).id, markBalanced)
 	if err != nil {
 		return 0, fmt.Errorf("count connections to %s: %w", addr, err)
 	}
 	n := 0
 	for _, f := range flows {
-		if f.original.to.Addr() == addr && f.isOpen() {
+		if f.Original.To.Addr() == addr && f.IsOpen() {
 			n++
 		}
 	}

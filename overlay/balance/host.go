@@ -20,6 +20,8 @@ import (
 	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 // host describes this machine, as of the last inspection that has succeeded.
@@ -61,7 +63,7 @@ func (h *host) inspect(ctx context.Context) error {
 	for _, f := range families {
 		// The request is an inet_diag_req_v2, and each answer is an inet_diag_msg. See sock_diag(7).
 		request := slices.Concat([]byte{byte(f.id), unix.IPPROTO_TCP, 0, 0}, native(1<<netlink.TCP_LISTEN), make([]byte, 48))
-		answers, err := execute(ctx, unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, mdnetlink.Dump, request)
+		answers, err := kernel.Execute(ctx, unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, mdnetlink.Dump, request)
 		if err != nil && !errors.Is(err, unix.ENOENT) { // a kernel without tcp_diag can still balance
 			return fmt.Errorf("list listening sockets: %w", err)
 		}

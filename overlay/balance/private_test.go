@@ -81,6 +81,22 @@ func TestOnlyTheClusterReachesAPrivateAddress(t *testing.T) {
 	}
 }
 
+func TestAnAttemptBeforeTheStartOfAContainerMisleadsNoLaterConnection(t *testing.T) {
+	_, a, b := newTunnel(t)
+	server := a.container(10)
+	server.serve(80, "web")
+	a.serve(80, "proxy")
+	a.sh("ip route add 10.244.1.0/24 dev flannel0")
+	for _, m := range []*machine{a, b} {
+		m.sh("echo 40000 40000 >/proc/sys/net/ipv4/ip_local_port_range")
+		m.expectSilence(privateAt(80))
+	}
+	a.applyPrivate(nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{80: 80}}}})
+	for _, m := range []*machine{a, b} {
+		m.expectOn(m.connect(privateAt(80)), sees("web", "10.88.0.1"))
+	}
+}
+
 func TestAPrivateBackendMayHaveTheBalancedPort(t *testing.T) {
 	l, a, b := newTunnel(t)
 	server, client := a.container(10), l.add(3)

@@ -12,6 +12,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/conntrack"
 )
 
 // maxMisses is the number of unanswered rounds after which a machine is silent.
@@ -28,9 +30,9 @@ type machine struct {
 	backends []netip.AddrPort
 	misses   int
 
-	started bool    // a round is running
-	ping    int     // the socket of this round, or -1
-	syns    []tuple // of this round
+	started bool              // a round is running
+	ping    int               // the socket of this round, or -1
+	syns    []conntrack.Tuple // of this round
 }
 
 func (m *machine) isSilent() bool { return m != nil && m.misses >= maxMisses }
@@ -77,8 +79,8 @@ func (m *machine) nextRound(ctx context.Context, addr netip.Addr) {
 	answered := !pingMissed
 	for _, t := range m.syns {
 		// The kernel deletes the entry if the answer is a reset. An error is no evidence of silence.
-		f, found, _ := takeFlow(ctx, t)
-		answered = answered || !found || f.answered
+		f, found, _ := conntrack.Take(ctx, t)
+		answered = answered || !found || f.Answered
 	}
 	if m.misses++; answered {
 		m.misses = 0
@@ -160,13 +162,13 @@ func (l *local) find(ctx context.Context, published netip.AddrPort, h *host) err
 	if err != nil {
 		return err
 	}
-	f, found, err := takeFlow(ctx, t)
+	f, found, err := conntrack.Take(ctx, t)
 	if err != nil {
 		return err
 	}
 	switch {
-	case found && f.reply.from != published:
-		if next := h.localTarget(f.reply.from); next != l.target {
+	case found && f.Reply.From != published:
+		if next := h.localTarget(f.Reply.From); next != l.target {
 			l.target, l.hairpin = next, false
 		}
 	case !l.target.addr.IsValid():
@@ -182,10 +184,10 @@ func (l *local) find(ctx context.Context, published netip.AddrPort, h *host) err
 
 // sendSYN sends the first packet of a connection, and returns the key of its conntrack entry. It never
 // completes the handshake, so the server logs nothing and counts no failed client.
-func sendSYN(to netip.AddrPort) (tuple, error) {
+func sendSYN(to netip.AddrPort) (conntrack.Tuple, error) {
 	fd, err := unix.Socket(int(familyOf(to.Addr()).id), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return tuple{}, fmt.Errorf("probe: %w", err)
+		return conntrack.Tuple{}, fmt.Errorf("probe: %w", err)
 	}
 	defer unix.Close(fd)
 	dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
@@ -197,16 +199,16 @@ func sendSYN(to netip.AddrPort) (tuple, error) {
 		err = unix.Connect(fd, sockaddr(to))
 	}
 	if err != nil && !errors.Is(err, unix.EINPROGRESS) {
-		return tuple{}, fmt.Errorf("probe: %w", err)
+		return conntrack.Tuple{}, fmt.Errorf("probe: %w", err)
 	}
 	name, err := unix.Getsockname(fd)
 	switch from := name.(type) {
 	case *unix.SockaddrInet4:
-		return tuple{netip.AddrPortFrom(netip.AddrFrom4(from.Addr), uint16(from.Port)), to}, nil
+		return conntrack.Tuple{From: netip.AddrPortFrom(netip.AddrFrom4(from.Addr), uint16(from.Port)), To: to}, nil
 	case *unix.SockaddrInet6:
-		return tuple{netip.AddrPortFrom(netip.AddrFrom16(from.Addr), uint16(from.Port)), to}, nil
+		return conntrack.Tuple{From: netip.AddrPortFrom(netip.AddrFrom16(from.Addr), uint16(from.Port)), To: to}, nil
 	}
-	return tuple{}, fmt.Errorf("probe: %w", err)
+	return conntrack.Tuple{}, fmt.Errorf("probe: %w", err)
 }
 
 // sendPing returns a socket that receives only the ICMP packets of addr, or -1 if it cannot send.

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/overlay/internal/conntrack"
 	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
@@ -24,8 +25,6 @@ const (
 	tickInterval = 500 * time.Millisecond
 	// repairPause limits the load if another program undoes each repair.
 	repairPause = 100 * time.Millisecond
-	// kernelTimeout limits a netlink request.
-	kernelTimeout = 30 * time.Second
 )
 
 // reconciler makes the kernel match a request. The goroutine of Run owns it, and opens all sockets.
@@ -300,9 +299,9 @@ func (r *reconciler) deleteUnanswered(ctx context.Context) error {
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(r.unanswered)), func(a netip.AddrPort) bool { return familyOf(a.Addr()) == f }) {
 			continue
 		}
-		flows, err := balancedFlows(ctx, f)
+		flows, err := conntrack.Marked(ctx, f.id, markBalanced)
 		if err == nil {
-			err = deleteFlows(ctx, slices.DeleteFunc(flows, func(f flow) bool { return f.answered || !r.unanswered[f.reply.from] }))
+			err = conntrack.Delete(ctx, slices.DeleteFunc(flows, func(f conntrack.Flow) bool { return f.Answered || !r.unanswered[f.Reply.From] }))
 		}
 		if err != nil {
 			return fmt.Errorf("delete unanswered connections: %w", err)
@@ -318,18 +317,18 @@ func (r *reconciler) deleteUnanswered(ctx context.Context) error {
 func (r *reconciler) sweep(ctx context.Context) {
 	isDue := r.sweepIn == 1
 	r.sweepIn = max(r.sweepIn-1, 0)
-	isAstray := func(f flow) bool {
-		return !f.answered && slices.ContainsFunc(r.written.services, func(s service) bool {
-			return f.original.to == netip.AddrPortFrom(s.addr, s.port) && !slices.ContainsFunc(s.targets, func(t target) bool { return t.addr == f.reply.from })
+	isAstray := func(f conntrack.Flow) bool {
+		return !f.Answered && slices.ContainsFunc(r.written.services, func(s service) bool {
+			return f.Original.To == netip.AddrPortFrom(s.addr, s.port) && !slices.ContainsFunc(s.targets, func(t target) bool { return t.addr == f.Reply.From })
 		})
 	}
 	for _, f := range families {
 		if !isDue || !slices.ContainsFunc(r.written.services, func(s service) bool { return s.family == f && s.addr.IsValid() }) {
 			continue
 		}
-		flows, err := unansweredFlows(ctx, f)
+		flows, err := conntrack.Unanswered(ctx, f.id)
 		if err == nil {
-			err = deleteFlows(ctx, slices.DeleteFunc(flows, func(f flow) bool { return !isAstray(f) }))
+			err = conntrack.Delete(ctx, slices.DeleteFunc(flows, func(f conntrack.Flow) bool { return !isAstray(f) }))
 		}
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("failed to delete outdated connections", "err", err)

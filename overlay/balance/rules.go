@@ -207,7 +207,7 @@ func parseHandover(comment string) (_ netip.Addr, _ handover, ok bool) {
 func listChains() (*nftables.Conn, []*nftables.Chain, error) {
 	conn, err := nftables.New(nftables.WithSockOptions(func(c *netlink.Conn) error { // for each request
 		// In a user namespace the kernel grants less, which is enough for about a hundred rules.
-		return errors.Join(c.SetDeadline(time.Now().Add(kernelTimeout)), c.SetReadBuffer(bufferSize), c.SetWriteBuffer(bufferSize))
+		return errors.Join(c.SetDeadline(time.Now().Add(kernel.Timeout)), c.SetReadBuffer(bufferSize), c.SetWriteBuffer(bufferSize))
 	}))
 	var chains []*nftables.Chain
 	if err == nil {

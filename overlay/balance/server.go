@@ -14,6 +14,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/conntrack"
+	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 // ServerConnections counts the open TCP connections of the server behind a port of this machine, whoever
@@ -23,13 +26,13 @@ func ServerConnections(ctx context.Context, published netip.AddrPort) (int, erro
 	if err != nil {
 		return 0, err
 	}
-	f, found, err := takeFlow(ctx, probe)
-	if err != nil || !found || f.reply.from == published { // without conntrack, no container has the port
+	f, found, err := conntrack.Take(ctx, probe)
+	if err != nil || !found || f.Reply.From == published { // without conntrack, no container has the port
 		return openSockets(ctx, published.Port())
 	}
-	flows, err := conntrack(ctx, familyOf(published.Addr()), nl.IPCTNL_MSG_CT_GET, mdnetlink.Dump, func(*mdnetlink.AttributeEncoder) {})
-	return len(slices.DeleteFunc(flows, func(other flow) bool {
-		return other.reply.from != f.reply.from || !other.isOpen() || other.state == nl.TCP_CONNTRACK_SYN_RECV // the probes of a Balancer
+	flows, err := conntrack.All(ctx, familyOf(published.Addr()).id)
+	return len(slices.DeleteFunc(flows, func(other conntrack.Flow) bool {
+		return other.Reply.From != f.Reply.From || !other.IsOpen() || other.State == nl.TCP_CONNTRACK_SYN_RECV // the probes of a Balancer
 	})), err
 }
 
@@ -37,7 +40,7 @@ func ServerConnections(ctx context.Context, published netip.AddrPort) (int, erro
 func openSockets(ctx context.Context, port uint16) (n int, err error) {
 	for _, f := range families {
 		request := slices.Concat([]byte{byte(f.id), unix.IPPROTO_TCP, 0, 0}, native(1<<netlink.TCP_ESTABLISHED|1<<netlink.TCP_CLOSE_WAIT), make([]byte, 48))
-		answers, err := execute(ctx, unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, mdnetlink.Dump, request)
+		answers, err := kernel.Execute(ctx, unix.NETLINK_SOCK_DIAG, unix.SOCK_DIAG_BY_FAMILY, mdnetlink.Dump, request)
 		if err != nil && (f == ipv4 || !errors.Is(err, unix.ENOENT)) {
 			return 0, fmt.Errorf("list sockets: %w", err)
 		}

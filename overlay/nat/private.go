@@ -3,6 +3,7 @@
 package nat
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -21,6 +22,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/strakeproject/strake/overlay/internal/conntrack"
 	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
@@ -89,10 +91,10 @@ func ApplyPrivate(p Private) error {
 	if err := p.writeRules(own); err != nil {
 		return fmt.Errorf("nftables rules of the private addresses: %w", err)
 	}
-	for _, addr := range own {
-		if !slices.Contains(routes, addr) {
-			err = errors.Join(err, netlink.RouteReplace(localRoute(addr)))
-		}
+	added := slices.DeleteFunc(own, func(addr netip.Addr) bool { return slices.Contains(routes, addr) })
+	err = errors.Join(err, forgetAttempts(added))
+	for _, addr := range added {
+		err = errors.Join(err, netlink.RouteReplace(localRoute(addr)))
 	}
 	if err != nil {
 		return fmt.Errorf("routes of the private addresses: %w", err)
@@ -101,6 +103,22 @@ func ApplyPrivate(p Private) error {
 		return routeLoopback(p.Tunnel)
 	}
 	return nil
+}
+
+// forgetAttempts deletes the unanswered connections to addresses that have had no rules. The kernel keeps them for two
+// minutes. A new connection from the same port would follow such an entry, and reach the host instead of the container.
+func forgetAttempts(addrs []netip.Addr) error {
+	if len(addrs) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), kernel.Timeout)
+	defer cancel()
+	flows, err := conntrack.Unanswered(ctx, ipv4.id)
+	if err != nil {
+		return err
+	}
+	isOther := func(f conntrack.Flow) bool { return f.Answered || !slices.Contains(addrs, f.Original.To.Addr()) }
+	return conntrack.Delete(ctx, slices.DeleteFunc(flows, isOther))
 }
 
 // routeLoopback lets the device with an address carry the translated packets of 127.0.0.1.

@@ -1,6 +1,8 @@
 //go:build linux
 
-package balance
+// Package conntrack reads and deletes the kernel's records of TCP connections. It speaks netlink itself, because the
+// library can neither read one entry nor let the kernel filter the table.
+package conntrack
 
 import (
 	"context"
@@ -9,23 +11,25 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
+	"github.com/google/nftables"
 	"github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
-// flow is the conntrack entry of a TCP connection. This file speaks netlink itself, because the library
-// can neither read one entry nor let the kernel filter the table.
-type flow struct {
-	original, reply tuple // after a DNAT, reply.from is the target
+// Flow is the entry of a TCP connection.
+type Flow struct {
+	Original, Reply Tuple // after a DNAT, Reply.From is the target
 	id              uint32
-	answered        bool
-	state           uint8
+	Answered        bool
+	State           uint8
 }
 
-type tuple struct{ from, to netip.AddrPort }
+// Tuple is one direction of a Flow.
+type Tuple struct{ From, To netip.AddrPort }
 
 // These constants are from the kernel's nfnetlink_conntrack.h and nf_conntrack_common.h.
 const (
@@ -34,43 +38,50 @@ const (
 	ipsSeenReply  = 2
 )
 
-func (f flow) isOpen() bool {
-	return f.answered && f.state >= nl.TCP_CONNTRACK_SYN_RECV && f.state <= nl.TCP_CONNTRACK_CLOSE_WAIT
+// IsOpen reports whether both sides have the connection.
+func (f Flow) IsOpen() bool {
+	return f.Answered && f.State >= nl.TCP_CONNTRACK_SYN_RECV && f.State <= nl.TCP_CONNTRACK_CLOSE_WAIT
 }
 
-// balancedFlows returns the connections that a Balancer has sent to a backend.
-func balancedFlows(ctx context.Context, f family) ([]flow, error) {
+// All returns the connections of an address family.
+func All(ctx context.Context, f nftables.TableFamily) ([]Flow, error) {
+	return conntrack(ctx, f, nl.IPCTNL_MSG_CT_GET, netlink.Dump, func(*netlink.AttributeEncoder) {})
+}
+
+// Marked returns the connections whose mark has these bits.
+func Marked(ctx context.Context, f nftables.TableFamily, bits uint32) ([]Flow, error) {
 	return conntrack(ctx, f, nl.IPCTNL_MSG_CT_GET, netlink.Dump, func(e *netlink.AttributeEncoder) {
-		e.Uint32(nl.CTA_MARK, markBalanced)
-		e.Uint32(ctaMarkMask, markBalanced)
+		e.Uint32(nl.CTA_MARK, bits)
+		e.Uint32(ctaMarkMask, bits)
 	})
 }
 
-// unansweredFlows returns the connections without an answer. Before Linux 5.15 it also returns all others.
-func unansweredFlows(ctx context.Context, f family) ([]flow, error) {
+// Unanswered returns the connections without an answer. Before Linux 5.15 it also returns all others.
+func Unanswered(ctx context.Context, f nftables.TableFamily) ([]Flow, error) {
 	return conntrack(ctx, f, nl.IPCTNL_MSG_CT_GET, netlink.Dump, func(e *netlink.AttributeEncoder) {
 		e.Uint32(nl.CTA_STATUS, 0)
 		e.Uint32(ctaStatusMask, ipsSeenReply)
 	})
 }
 
-// takeFlow reads and deletes the entry of a probe. A later probe with the same source port would reuse it.
-func takeFlow(ctx context.Context, t tuple) (_ flow, found bool, _ error) {
+// Take reads and deletes the entry of a probe. A later probe with the same source port would reuse it.
+func Take(ctx context.Context, t Tuple) (_ Flow, found bool, _ error) {
 	// The kernel marks the answer as one of several. Only the acknowledgement ends the wait for more.
-	flows, err := conntrack(ctx, familyOf(t.to.Addr()), nl.IPCTNL_MSG_CT_GET, netlink.Acknowledge, t.encode)
+	flows, err := conntrack(ctx, familyOf(t.To.Addr()), nl.IPCTNL_MSG_CT_GET, netlink.Acknowledge, t.encode)
 	if errors.Is(err, unix.ENOENT) {
-		return flow{}, false, nil
+		return Flow{}, false, nil
 	}
 	if err != nil || len(flows) == 0 {
-		return flow{}, false, err
+		return Flow{}, false, err
 	}
-	return flows[0], true, deleteFlows(ctx, flows)
+	return flows[0], true, Delete(ctx, flows)
 }
 
-func deleteFlows(ctx context.Context, flows []flow) error {
+// Delete removes entries. It ignores those that have ended.
+func Delete(ctx context.Context, flows []Flow) error {
 	for _, f := range flows {
-		_, err := conntrack(ctx, familyOf(f.original.to.Addr()), nl.IPCTNL_MSG_CT_DELETE, netlink.Acknowledge, func(e *netlink.AttributeEncoder) {
-			f.original.encode(e)
+		_, err := conntrack(ctx, familyOf(f.Original.To.Addr()), nl.IPCTNL_MSG_CT_DELETE, netlink.Acknowledge, func(e *netlink.AttributeEncoder) {
+			f.Original.encode(e)
 			e.Uint32(nl.CTA_ID, f.id) // spares a newer connection with the same ports
 		})
 		if err != nil && !errors.Is(err, unix.ENOENT) {
@@ -81,7 +92,7 @@ func deleteFlows(ctx context.Context, flows []flow) error {
 }
 
 // conntrack sends one request, and returns the TCP connections in the answer.
-func conntrack(ctx context.Context, f family, kind uint16, flags netlink.HeaderFlags, encode func(*netlink.AttributeEncoder)) ([]flow, error) {
+func conntrack(ctx context.Context, f nftables.TableFamily, kind uint16, flags netlink.HeaderFlags, encode func(*netlink.AttributeEncoder)) ([]Flow, error) {
 	e := netlink.NewAttributeEncoder()
 	e.ByteOrder = binary.BigEndian
 	encode(e)
@@ -89,12 +100,12 @@ func conntrack(ctx context.Context, f family, kind uint16, flags netlink.HeaderF
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: %w", err)
 	}
-	header := []byte{byte(f.id), unix.NFNETLINK_V0, 0, 0}
-	answers, err := execute(ctx, unix.NETLINK_NETFILTER, unix.NFNL_SUBSYS_CTNETLINK<<8|kind, flags, slices.Concat(header, attributes))
+	header := []byte{byte(f), unix.NFNETLINK_V0, 0, 0}
+	answers, err := kernel.Execute(ctx, unix.NETLINK_NETFILTER, unix.NFNL_SUBSYS_CTNETLINK<<8|kind, flags, slices.Concat(header, attributes))
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: %w", err)
 	}
-	var flows []flow
+	var flows []Flow
 	for _, m := range answers {
 		if m.Header.Type == netlink.Error || len(m.Data) < len(header) { // an acknowledgement
 			continue
@@ -103,57 +114,42 @@ func conntrack(ctx context.Context, f family, kind uint16, flags netlink.HeaderF
 		if err != nil {
 			return nil, fmt.Errorf("conntrack: %w", err)
 		}
-		if entry.state != nl.TCP_CONNTRACK_NONE {
+		if entry.State != nl.TCP_CONNTRACK_NONE {
 			flows = append(flows, entry)
 		}
 	}
 	return flows, nil
 }
 
-// execute sends one netlink request, and returns the answers.
-func execute(ctx context.Context, protocol int, kind uint16, flags netlink.HeaderFlags, data []byte) ([]netlink.Message, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
+func familyOf(addr netip.Addr) nftables.TableFamily {
+	if addr.Is4() {
+		return nftables.TableFamilyIPv4
 	}
-	conn, err := netlink.Dial(protocol, nil)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(kernelTimeout)); err != nil {
-		return nil, err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) }) // fails only after Close
-	defer stop()
-	answers, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: netlink.HeaderType(kind), Flags: netlink.Request | flags}, Data: data})
-	if err != nil && ctx.Err() != nil {
-		return nil, ctx.Err()
-	}
-	return answers, err
+	return nftables.TableFamilyIPv6
 }
 
-func (t tuple) encode(e *netlink.AttributeEncoder) {
+func (t Tuple) encode(e *netlink.AttributeEncoder) {
 	source, destination := uint16(nl.CTA_IP_V4_SRC), uint16(nl.CTA_IP_V4_DST)
-	if t.to.Addr().Is6() {
+	if t.To.Addr().Is6() {
 		source, destination = nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
 	}
 	e.Nested(nl.CTA_TUPLE_ORIG, func(e *netlink.AttributeEncoder) error {
 		e.Nested(nl.CTA_TUPLE_IP, func(e *netlink.AttributeEncoder) error {
-			e.Bytes(source, t.from.Addr().AsSlice())
-			e.Bytes(destination, t.to.Addr().AsSlice())
+			e.Bytes(source, t.From.Addr().AsSlice())
+			e.Bytes(destination, t.To.Addr().AsSlice())
 			return nil
 		})
 		e.Nested(nl.CTA_TUPLE_PROTO, func(e *netlink.AttributeEncoder) error {
 			e.Uint8(nl.CTA_PROTO_NUM, unix.IPPROTO_TCP)
-			e.Uint16(nl.CTA_PROTO_SRC_PORT, t.from.Port())
-			e.Uint16(nl.CTA_PROTO_DST_PORT, t.to.Port())
+			e.Uint16(nl.CTA_PROTO_SRC_PORT, t.From.Port())
+			e.Uint16(nl.CTA_PROTO_DST_PORT, t.To.Port())
 			return nil
 		})
 		return nil
 	})
 }
 
-func decodeFlow(data []byte) (f flow, err error) {
+func decodeFlow(data []byte) (f Flow, err error) {
 	d, err := netlink.NewAttributeDecoder(data)
 	if err != nil {
 		return f, err
@@ -162,17 +158,17 @@ func decodeFlow(data []byte) (f flow, err error) {
 	for d.Next() {
 		switch d.Type() {
 		case nl.CTA_TUPLE_ORIG:
-			f.original = decodeTuple(d)
+			f.Original = decodeTuple(d)
 		case nl.CTA_TUPLE_REPLY:
-			f.reply = decodeTuple(d)
+			f.Reply = decodeTuple(d)
 		case nl.CTA_ID:
 			f.id = d.Uint32()
 		case nl.CTA_STATUS:
-			f.answered = d.Uint32()&ipsSeenReply != 0
+			f.Answered = d.Uint32()&ipsSeenReply != 0
 		case nl.CTA_PROTOINFO:
 			eachLeaf(d, func(group uint16, d *netlink.AttributeDecoder) {
 				if group == nl.CTA_PROTOINFO_TCP && d.Type() == nl.CTA_PROTOINFO_TCP_STATE {
-					f.state = d.Uint8()
+					f.State = d.Uint8()
 				}
 			})
 		}
@@ -180,7 +176,7 @@ func decodeFlow(data []byte) (f flow, err error) {
 	return f, d.Err()
 }
 
-func decodeTuple(d *netlink.AttributeDecoder) tuple {
+func decodeTuple(d *netlink.AttributeDecoder) Tuple {
 	var from, to netip.Addr
 	var fromPort, toPort uint16
 	eachLeaf(d, func(group uint16, d *netlink.AttributeDecoder) {
@@ -195,7 +191,7 @@ func decodeTuple(d *netlink.AttributeDecoder) tuple {
 			toPort = d.Uint16()
 		}
 	})
-	return tuple{netip.AddrPortFrom(from, fromPort), netip.AddrPortFrom(to, toPort)}
+	return Tuple{netip.AddrPortFrom(from, fromPort), netip.AddrPortFrom(to, toPort)}
 }
 
 // eachLeaf visits the attributes two levels below the current one. Errors appear in d.Err.
