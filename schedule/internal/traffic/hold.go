@@ -21,6 +21,10 @@ type Cluster interface {
 // works again after a rollback.
 const HoldAfterWork = time.Minute
 
+// failingFor is the time for which the units must fail to end a hold. The state of a unit whose file has just
+// been swapped can still tell of the other file.
+const failingFor = 3 * time.Second
+
 // Holds decides for which sites a proxy holds the requests. It reads no clock, and its zero value is ready.
 //
 //  1. A hold begins when planned work takes the last healthy instance of a site. A site that was down gets none.
@@ -36,8 +40,13 @@ type Holds struct {
 type site struct {
 	backends []netip.AddrPort // the last ones
 	local    []netip.AddrPort // those on this machine
-	since    time.Time        // begin of the hold; zero without one
-	until    time.Time        // its end; likewise
+	hold
+}
+
+// hold is zero for a site that is not held.
+type hold struct {
+	since, until time.Time
+	hoped        time.Time // when the units were last on their way
 }
 
 // Targets is where the proxy of a machine sends the requests of a site.
@@ -77,7 +86,7 @@ func (h *Holds) Update(now time.Time, self string, services []registry.Service, 
 		mayHaveBeenUp := wasUp || h.sites == nil // the daemon may have restarted during a hold
 		s := site{}
 		if !hasHealthyBackend(service, c) && mayHaveBeenUp {
-			s.until = holdUntil(now, last.until, replacementOf(service, c), hasStore)
+			s.hold = last.next(now, replacementOf(service, c), hasStore)
 		}
 		for _, b := range Backends(service, "") {
 			s.backends = append(s.backends, b.Addr)
@@ -86,9 +95,6 @@ func (h *Holds) Update(now time.Time, self string, services []registry.Service, 
 			}
 		}
 		isHeld := !s.until.IsZero()
-		if isHeld {
-			s.since = cmp.Or(last.since, now)
-		}
 		if isHeld && s.backends == nil {
 			s.backends = last.backends
 			s.local = last.local
@@ -100,17 +106,20 @@ func (h *Holds) Update(now time.Time, self string, services []registry.Service, 
 	h.sites = next
 }
 
-// holdUntil returns the end of the hold of a site without a healthy backend, or zero. last is its end so far.
-func holdUntil(now, last time.Time, r replacement, hasStore bool) time.Time {
+// next returns the hold of a site without a healthy backend.
+func (h hold) next(now time.Time, r replacement, hasStore bool) hold {
+	isWorking := r.isPlanned || r.isRollback && h.since.IsZero()
 	switch {
-	case r.isPlanned && hasStore:
-		return now.Add(HoldAfterWork)
-	case r.isRollback && hasStore && last.IsZero():
-		return now.Add(HoldAfterWork)
-	case r.mayReturn && now.Before(last):
-		return last
+	case isWorking && hasStore:
+		return hold{since: cmp.Or(h.since, now), until: now.Add(HoldAfterWork), hoped: now}
+	case !now.Before(h.until):
+		return hold{}
+	case r.mayReturn:
+		h.hoped = now
+	case now.Sub(h.hoped) >= failingFor:
+		return hold{}
 	}
-	return time.Time{}
+	return h
 }
 
 func hasHealthyBackend(s registry.Service, c Cluster) bool {

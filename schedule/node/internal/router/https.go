@@ -70,8 +70,22 @@ func newHTTPS(cfg Config) *https {
 func (h *https) set(t traffic.Table, cache *registry.Cache) {
 	h.holds.Update(time.Now(), h.cfg.Self.ID, t.Services, cache, h.cfg.StoreErr() == nil)
 	next := h.stateOf(t, cache)
-	if !reflect.DeepEqual(h.wanted.Swap(next), next) {
-		wait.Notify(h.changed)
+	last := h.wanted.Swap(next)
+	if reflect.DeepEqual(last, next) {
+		return
+	}
+	wait.Notify(h.changed)
+	if last != nil && next != nil {
+		h.logEndedHolds(last, next)
+	}
+}
+
+func (h *https) logEndedHolds(last, next *httpsState) {
+	for site, since := range last.heldSince {
+		if _, isHeld := next.heldSince[site]; !isHeld {
+			duration := time.Since(since).Round(time.Millisecond)
+			h.cfg.Logger.Info("held the requests of a site", "site", site.String(), "duration", duration, "backends", h.holds.Of(site).Backends)
+		}
 	}
 }
 
