@@ -1,0 +1,167 @@
+//go:build linux
+
+package machines_test
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/strakeproject/strake/examples/lab/machinelab"
+	"github.com/strakeproject/strake/examples/lab/netlab"
+)
+
+// shoppers send GET and POST from outside to all machines, with HTTP/1.1 and HTTP/2. Each POST has its own body.
+type shoppers struct {
+	*rented
+	clients []*http.Client
+
+	mu      sync.Mutex
+	orders  []string // the bodies of the POSTs that have succeeded; guarded by mu
+	longest time.Duration
+}
+
+func newShoppers(r *rented) *shoppers {
+	s := &shoppers{rented: r}
+	for i := range 2 * len(r.machines) {
+		addr := fmt.Sprintf("203.0.113.%d:443", 1+i/2)
+		transport := &http.Transport{
+			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
+			ForceAttemptHTTP2: i%2 == 0,
+			DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
+				return r.outside.DialContext(ctx, network, addr)
+			},
+		}
+		r.Cleanup(transport.CloseIdleConnections)
+		s.clients = append(s.clients, &http.Client{Transport: transport, Timeout: enough})
+	}
+	return s
+}
+
+// during sends ten requests a second while work runs. No request may fail.
+func (s *shoppers) during(event string, work func()) {
+	s.Helper()
+	ctx, stop := context.WithCancel(s.Context())
+	var sending sync.WaitGroup
+	sent := 0
+	sending.Go(func() {
+		for ; ctx.Err() == nil; sent++ {
+			client := s.clients[sent%len(s.clients)]
+			isOrder := sent/len(s.clients)%2 == 0
+			id := fmt.Sprint(event, " ", sent)
+			sending.Go(func() { s.send(client, isOrder, id) })
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+	defer func() {
+		stop()
+		sending.Wait()
+		s.Logf("%s: %d requests, and the longest wait was %.1f s", event, sent, s.longest.Seconds())
+		s.longest = 0
+	}()
+	work()
+	time.Sleep(time.Second) // for late effects
+}
+
+func (s *shoppers) send(client *http.Client, isOrder bool, id string) {
+	begin := time.Now()
+	page, err := s.fetch(client, isOrder, id)
+	if err != nil || !strings.HasPrefix(page, "200 version ") {
+		s.Errorf("request %s, sent at %s: got %.100q, %v", id, begin.Format(time.StampMilli), page, err)
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.longest = max(s.longest, time.Since(begin))
+	if isOrder {
+		s.orders = append(s.orders, id)
+	}
+}
+
+// fetch returns the status and the page.
+func (s *shoppers) fetch(client *http.Client, isOrder bool, id string) (string, error) {
+	method, body := http.MethodGet, ""
+	if isOrder {
+		method, body = http.MethodPost, id
+	}
+	request, err := http.NewRequestWithContext(s.Context(), method, "https://"+shopName, strings.NewReader(body))
+	if err != nil {
+		return "", err
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	page, err := io.ReadAll(response.Body)
+	return fmt.Sprint(response.StatusCode, " ", string(page)), err
+}
+
+func (s *shoppers) wantPage(want string) {
+	s.Helper()
+	if got, err := s.fetch(s.clients[0], false, ""); !strings.HasPrefix(got, want) {
+		s.Errorf("got %.100q, %v, want %q", got, err, want)
+	}
+}
+
+func TestTheOnlyInstanceBesideItsDataLosesNoRequest(t *testing.T) {
+	t.Parallel()
+	r := bootRented(t, quickCopies, []netlab.Access{netlab.Public, netlab.Public, netlab.Public}, withLoopDevices, withImages(t))
+	r.form()
+	m := r.unpack("hold.txtar")
+	for _, m := range r.machines {
+		run(t, m, "podman load -q </images/servers.tar")
+	}
+	run(t, m, "strake https --all-machines && cd /root && REV=0 fleetctl apply shop")
+	for i := range r.machines {
+		r.expectOutside(fmt.Sprintf("--connect-to ::203.0.113.%d: https://%s", i+1, shopName), "^version 0")
+	}
+	s := newShoppers(r)
+	t.Cleanup(func() {
+		for i, m := range r.machines {
+			if t.Failed() {
+				log, _ := m.Run(context.Background(), "", "sh", "-c", "journalctl -o short-precise -u strake -u shop-web -n 150 | cut -c-250") // it may be off
+				t.Logf("m%d:\n%s", i+1, log)
+			}
+		}
+	})
+	homeOfData := func() int {
+		return slices.IndexFunc(r.machines, func(m *machinelab.Machine) bool { return run(t, m, "podman ps -qf name=shop-db") != "" })
+	}
+
+	s.during("ten updates", func() {
+		for version := 1; version <= 10; version++ {
+			run(t, m, fmt.Sprintf("cd /root && REV=%d fleetctl apply shop", version))
+			s.wantPage(fmt.Sprint("200 version ", version))
+		}
+	})
+	s.during("a version that does not start", func() {
+		transcript(t, m, "\n$ ! REV=broken fleetctl apply shop 2>&1\nrollout of shop-web.container failed")
+		s.wantPage("200 version 10")
+	})
+	s.during("a restart", func() { run(t, m, "fleetctl restart shop-web.container") })
+	from := homeOfData()
+	s.during("a drain", func() { run(t, m, fmt.Sprintf("fleetctl drain m%d", from+1)) })
+	to := homeOfData()
+	if to == from {
+		t.Fatalf("the data is still on m%d", from+1)
+	}
+
+	stored := strings.Split(strings.TrimSpace(run(t, r.machines[to], "podman exec shop-db-1 psql -U postgres -Atc 'SELECT id FROM orders'")), "\n")
+	slices.Sort(stored)
+	slices.Sort(s.orders)
+	if !slices.Equal(stored, s.orders) {
+		t.Errorf("got %d rows, want each of the %d orders once", len(stored), len(s.orders))
+	}
+
+	run(t, m, "fleetctl stop shop-web.container")
+	r.expectOutside("--connect-to ::203.0.113.1: https://"+shopName, "(503|404) $") // within curl's three seconds
+}
