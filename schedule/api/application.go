@@ -257,7 +257,8 @@ func (j *judge) urlsOf(units []registry.UnitSummary) []string {
 				addr = j.machine(u.Machine).PublicIP
 			}
 			isReachable := !p.IsPrivate() && !p.Port.UDP && p.Published.Port() != 0
-			if isReachable && (addr.IsValid() || u.Global()) {
+			hasAddress := addr.IsValid() || u.Global()
+			if isReachable && hasAddress {
 				published = distinct.Append(published, urlOf(addr, p.Published.Port()))
 			}
 		}
@@ -330,8 +331,11 @@ func (j *judge) findingsOf(a Application) (all []Finding) {
 	for _, f := range j.Findings {
 		first, second, _ := strings.Cut(f.Subject, " ") // a tie has two units
 		isOwn := subjects[f.Subject] || slices.Contains(a.Units, first) || slices.Contains(a.Units, second)
-		isAboutMachine := f.Subject == f.Machine
-		if isOwn && !isAboutMachine || isAboutSite(f, entrances) {
+		switch {
+		case isAboutSite(f, entrances):
+			all = append(all, f)
+		case f.Subject == f.Machine: // a machine may have the name of a volume
+		case isOwn:
 			all = append(all, f)
 		}
 	}

@@ -127,7 +127,7 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 				e.run("shop", "web@"+id+".service", "[X-Fleet]\nConflicts=web@*", id)
 			}
 		}, "yes", ""},
-		{"one machine", 1, func(e *estate) { e.run("shop", "web.container", "", "m1") }, "no", "no second machine is in reach"},
+		{"one machine", 1, func(e *estate) { e.run("shop", "web.container", "", "m1") }, "no", "just one machine is in reach"},
 		{"two members", 2, func(e *estate) { e.run("shop", "web.container", "", "m1", "m2") }, "by command", `without m1, the store has no quorum; after the loss it needs "strake recover"`},
 		{"an unhealthy member", 3, func(e *estate) {
 			e.run("shop", "web.container", "", "m1", "m2")
@@ -137,13 +137,13 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			e.run("shop", "web.container", "", "m1", "m2")
 			e.view.Voters = nil
 		}, "unknown", "the members of the store are unknown"},
-		{"a rule", 3, func(e *estate) { e.run("shop", "web.container", "[X-Fleet]\nMachineID=m1", "m1", "m2") }, "no", "without m1, no machine could run web.container"},
+		{"a rule", 3, func(e *estate) { e.run("shop", "web.container", "[X-Fleet]\nMachineID=m1", "m1", "m2") }, "no", "web.container would find no place without m1"},
 		{"room for each unit, but not for both", 3, func(e *estate) {
 			e.run("shop", "a.container", "[X-Fleet]\nMemory=2G", "m1", "m2")
 			e.run("shop", "b.container", "[X-Fleet]\nMemory=2G", "m1", "m2")
 			e.run("wiki", "c.container", "[X-Fleet]\nMemory=1G", "m2")
 			e.run("wiki", "d.container", "[X-Fleet]\nMemory=3G", "m3")
-		}, "no", "without m1, no machine could run"},
+		}, "no", "would find no place without m1"},
 		{"data without a copy", 3, func(e *estate) { e.run("shop", "db.container", "Volume=rows:/rows", "m1", "m2") }, "no", "db.container cannot leave m1: the data of rows is only on m1"},
 		{"data that stays behind", 3, func(e *estate) { e.run("shop", "db.container", "Volume=rows:/rows\n[X-Fleet]\nPin=no", "m1", "m2") }, "without its data", "would leave its data on m1"},
 		{"a current copy", 3, func(e *estate) { e.database(nil) }, "yes, loses last writes", lastWrites},
@@ -177,7 +177,7 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 		}, "from backup", "fleetctl volume restore rows --at 1970-01-01T00:01:00Z"},
 		{"a name without proxies", 3, func(e *estate) {
 			e.run("shop", "web.container", "PublishPort=8080:80\n[X-Fleet]\nHost=shop.example.com", "m1", "m2")
-		}, "no", "no second machine is ready for HTTPS"},
+		}, "no", "HTTPS depends on a single machine"},
 		{"an address with one holder", 3, func(e *estate) {
 			e.run("shop", "web.container", "PublishPort=8080:80\n[X-Fleet]\nExpose=10.0.0.9:80", "m1", "m2")
 			e.view.AddressHolders = map[netip.Addr][]string{netip.MustParseAddr("10.0.0.9"): {"m1"}}

@@ -107,13 +107,13 @@ var caveatKinds = map[CaveatKind]struct {
 	losesData bool
 	text      string
 }{
-	CaveatOneMachine:    {SurvivesNo, false, "no second machine is in reach"},
+	CaveatOneMachine:    {SurvivesNo, false, "just one machine is in reach"},
 	CaveatNoMachine:     {SurvivesNo, false, "%[3]s is on no machine in reach"},
 	CaveatOnlyMember:    {SurvivesNo, false, "%[1]s has the only healthy member of the store"},
 	CaveatBound:         {SurvivesNo, false, "%[3]s cannot leave %[1]s"},
 	CaveatNoFailover:    {SurvivesNo, true, "volume %[3]s could not leave %[1]s"},
-	CaveatNoPlace:       {SurvivesNo, false, "without %[1]s, no machine could run %[3]s"},
-	CaveatOneEntrance:   {SurvivesNo, false, "no second machine is ready for %[3]s"},
+	CaveatNoPlace:       {SurvivesNo, false, "%[3]s would find no place without %[1]s"},
+	CaveatOneEntrance:   {SurvivesNo, false, "%[3]s depends on a single machine"},
 	CaveatDataLeft:      {SurvivesWithoutData, true, "%[3]s would leave its data on %[1]s"},
 	CaveatRestore:       {SurvivesFromBackup, true, "without %[1]s, volume %[3]s has only its backup from %[4]s"},
 	CaveatQuorum:        {SurvivesByCommand, false, "without %[1]s, the store has no quorum"},

@@ -22,7 +22,9 @@ const (
 	// allMachines stands in the path of a journal for each machine that has or gets the units.
 	allMachines = "all"
 
-	shownLines, searchedLines = 100, 10000 // of each unit
+	// These are the numbers of past lines of each unit.
+	shownLines    = 100
+	searchedLines = 10000
 	// maxJournals limits the journals that one browser follows, because each takes a process on its machine.
 	maxJournals = 100
 )
@@ -50,7 +52,8 @@ func (s *snapshot) journalChoices(units []registry.UnitSummary) (all []journalCh
 
 // logPlaces returns the machines that have the units now, and the registered machines that their events name.
 func (s *snapshot) logPlaces(units []registry.UnitSummary) (p api.LogPlaces) {
-	selected, seen := map[string]bool{}, map[api.UnitLog]bool{}
+	selected := map[string]bool{}
+	seen := map[api.UnitLog]bool{}
 	add := func(list *[]api.UnitLog, name, machine string) {
 		l := api.UnitLog{Unit: name, MachineID: machine}
 		if selected[name] && machine != "" && !seen[l] {

@@ -133,7 +133,8 @@ func (p *Page) read(r *http.Request, s *snapshot) (v view, status int) {
 			v.Title = application.Title
 			v.Content = p.html("application", application)
 		} else if s.StoreErr == nil {
-			v.Error, status = "The application "+segment+" does not exist.", http.StatusNotFound
+			v.Error = "The application " + segment + " does not exist."
+			status = http.StatusNotFound
 		}
 	} else if name == "" && filter != "" {
 		v.Content = p.html("cluster", s.clusterView(role, filter))
