@@ -101,7 +101,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 	_, report.Warnings = splitFindings(n.ownWarnings())
 	report.Conditions = n.units.Conditions(r.Context())
 	describeOS(r.Context(), &report)
-	_ = json.NewEncoder(w).Encode(reportWithSites{report, n.router.Sites().Report()})
+	_ = json.NewEncoder(w).Encode(reportWithSites{report, n.router.Sites().Report(r.Context())})
 }
 
 // ownWarnings returns the warnings that only this machine can find.

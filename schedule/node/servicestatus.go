@@ -134,7 +134,7 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 			s.judgeTraffic(service)
 		}
 		if service.Conflict == "" && service.Host != "" && s.https() != nil {
-			s.judgeSite(service)
+			s.judgeSite(service, now)
 			s.judgeWays(service, faults)
 		}
 		for _, n := range service.problems {

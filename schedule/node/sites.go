@@ -88,15 +88,20 @@ func (s ServiceStatus) Answers() bool {
 }
 
 // judgeSite adds the problem of a site that has a backend, and does not answer.
-func (s Status) judgeSite(service *ServiceStatus) {
-	if service.Redirect != "" || service.Backends == nil || service.isHeld || s.isChanging(service.Service) {
+func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
+	if service.Redirect != "" || service.Backends == nil || service.isHeld {
+		return
+	}
+	units := s.unitsBehind(service.Backends[0])
+	if slices.ContainsFunc(units, s.isChanging) {
 		return
 	}
 	var reports []sitecheck.SiteReport
 	for _, m := range s.Machines {
 		reports = append(reports, m.sites.Sites[service.String()])
 	}
-	v := sitecheck.Judge(reports)
+	isUpdated := slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return isFreshFromRollout(u, now) })
+	v := sitecheck.Judge(reports, isUpdated)
 	root := "GET " + sitecheck.Root(service.Frontend)
 	name := service.Backends[0].Unit
 	if v.Failed != nil {
@@ -123,21 +128,38 @@ func (s Status) judgeSite(service *ServiceStatus) {
 	service.fail(code.SiteFailing, text, advice)
 }
 
-// isChanging reports whether a unit of a site, or of its application, is on trial. That trial judges the site.
-func (s Status) isChanging(service registry.Service) bool {
-	i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == service.Backends[0].Unit })
+// unitsBehind returns the unit of a backend, and the others of its group and its application.
+func (s Status) unitsBehind(b registry.Backend) (all []registry.UnitSummary) {
+	i := slices.IndexFunc(s.Fleet.Units, func(u registry.UnitSummary) bool { return u.Name == b.Unit })
 	if i < 0 {
-		return false
+		return nil
 	}
-	own := s.Fleet.Units[i]
-	group := s.Fleet.Layout.Group(own.Name)
-	return slices.ContainsFunc(s.Fleet.Units, func(u registry.UnitSummary) bool {
-		isReplaced := u.RollingOut() && u.Rollout.State != registry.RolloutPending
-		isMoving := u.Move != nil && u.Move.Phase != registry.MovePending
-		isInApplication := own.Application != "" && u.Application == own.Application
-		isRelated := u.Name == own.Name || isInApplication || slices.Contains(group, u.Name)
-		return isRelated && (isReplaced || isMoving)
-	})
+	application := s.Fleet.Units[i].Application
+	group := s.Fleet.Layout.Group(b.Unit)
+	for _, u := range s.Fleet.Units {
+		isInApplication := application != "" && u.Application == application
+		if u.Name == b.Unit || isInApplication || slices.Contains(group, u.Name) {
+			all = append(all, u)
+		}
+	}
+	return all
+}
+
+// isChanging reports whether a unit is down for planned work, or on trial after it.
+func (s Status) isChanging(u registry.UnitSummary) bool {
+	switch {
+	case u.RollingOut() && u.Rollout.State != registry.RolloutPending:
+		return true
+	case u.Move != nil && u.Move.Phase == registry.MoveStarting:
+		return true
+	}
+	return slices.ContainsFunc(s.Fleet.Notices, func(n registry.Notice) bool { return n.Code == code.UnitChanging && n.Subject == u.Name })
+}
+
+// isFreshFromRollout reports whether a service has just started, and a rollout or its rollback may be the reason.
+func isFreshFromRollout(u registry.UnitSummary, now time.Time) bool {
+	isFirstRun := u.Verdict.Kind == registry.Working && u.Verdict.Restarts == 0 && !u.Profile.Job
+	return u.Rollout != nil && isFirstRun && now.Sub(u.Verdict.Since).Abs() < sitecheck.Window
 }
 
 // wayFault is a way on which clients do not reach the sites.

@@ -83,7 +83,7 @@ $ strake status && fleetctl cat web.service
 FAULT=none
 $ systemd-run --unit=client sh -c 'while sleep 0.1; do curl -sk `+site+`/broken; done'
 $ fleetctl apply other/shop && strake status && systemctl stop client
-$ systemd-run --unit=clients sh -c 'while sleep 0.2; do curl -sk `+site+`/a `+site+`/b; done'
+$ systemd-run --unit=clients sh -c 'while sleep 0.2; do curl -sk -m 2 `+site+`/a `+site+`/b; done'
 $ eventually journalctl -u ingress -n 3 | grep -c status=200
 ^3$
 $ ! fleetctl apply paths/shop

@@ -71,8 +71,9 @@ type Verdict struct {
 	Failed []Instance
 }
 
-// Judge decides from the reports of all machines whether a site answers.
-func Judge(reports []SiteReport) Verdict {
+// Judge decides from the reports of all machines whether a site answers. isUpdated is true if a unit behind the
+// site has got another version within the last Window, so that the visits may have met the earlier one.
+func Judge(reports []SiteReport, isUpdated bool) Verdict {
 	var v Verdict
 	var working []Instance
 	rootHasWorked := false
@@ -88,7 +89,7 @@ func Judge(reports []SiteReport) Verdict {
 		}
 	}
 	rootSucceeds := slices.ContainsFunc(working, func(i Instance) bool { return i.Result.Succeeds() })
-	visitsAreOld := slices.ContainsFunc(working, func(i Instance) bool { return i.IsNew })
+	visitsAreOld := isUpdated || slices.ContainsFunc(working, func(i Instance) bool { return i.IsNew })
 	othersAnswer := slices.ContainsFunc(working, func(i Instance) bool { return i.Result != Result{} })
 	switch {
 	case v.Failed != nil && othersAnswer:

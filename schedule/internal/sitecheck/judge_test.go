@@ -69,8 +69,16 @@ func TestTheVerdictWeighsVisitsAgainstTheRoot(t *testing.T) {
 		"one client of a dead gateway":       {reports{root(502), repeats(9, false), hadVisitors}, sitecheck.RootFails},
 		"one of two instances":               {reports{root(200), root(502), visits(50, 10)}, sitecheck.InstanceFails},
 	} {
-		if got := sitecheck.Judge(c.reports); got.Reason != c.want {
+		if got := sitecheck.Judge(c.reports, false); got.Reason != c.want {
 			t.Errorf("%s: got %+v, want the reason %d", name, got, c.want)
+		}
+	}
+}
+
+func TestAnUpdateExcusesOnlyTheVisitsBeforeIt(t *testing.T) {
+	for status, want := range map[int]sitecheck.Reason{200: sitecheck.Answers, 502: sitecheck.RootFails} {
+		if got := sitecheck.Judge([]sitecheck.SiteReport{root(status), visits(0, 50)}, true); got.Reason != want {
+			t.Errorf("a root with the status %d: got %+v, want the reason %d", status, got, want)
 		}
 	}
 }

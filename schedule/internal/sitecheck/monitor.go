@@ -25,6 +25,8 @@ const (
 	rootInterval = 30 * time.Second
 	minRetry     = time.Second
 	maxRetry     = 10 * time.Second
+	// reportPatience limits a probe for which a report waits.
+	reportPatience = 250 * time.Millisecond
 
 	// wayInterval is the time between two probes of a way. Each one takes the next site.
 	wayInterval = 10 * time.Second
@@ -101,6 +103,7 @@ type backendState struct {
 	stop   context.CancelFunc
 	result Result
 	since  time.Time // its start or its recovery
+	asked  time.Time // the last probe that a report has caused
 }
 
 type wayState struct {
@@ -214,23 +217,18 @@ func (m *Monitor) watchBackend(ctx context.Context, b Backend, state *backendSta
 			return
 		}
 		m.mu.Lock()
-		site := m.site(b.Site.String())
 		pause := rootInterval
 		switch {
 		case !result.Fails():
-			if state.result.Fails() {
-				state.since = time.Now()
-			}
 			failedAt = time.Time{}
-			state.result = result
-			site.rootHasWorked = true
+			m.noteAnswer(b, state, result)
 		case failedAt.IsZero():
 			failedAt = time.Now()
 			pause = minRetry
 		default:
 			state.result = result
 			limit := maxRetry
-			if !site.rootHasWorked && result.Status == http.StatusInternalServerError { // it may stay so for ever
+			if m.lacksRoot(b, result) {
 				limit = rootInterval
 			}
 			pause = min(max(time.Since(failedAt)/4, minRetry), limit)
@@ -239,6 +237,44 @@ func (m *Monitor) watchBackend(ctx context.Context, b Backend, state *backendSta
 		if wait.Sleep(ctx, pause) != nil {
 			return
 		}
+	}
+}
+
+// noteAnswer records a probe that has not failed. The caller has mu.
+func (m *Monitor) noteAnswer(b Backend, state *backendState, result Result) {
+	if state.result.Fails() {
+		state.since = time.Now()
+	}
+	state.result = result
+	m.site(b.Site.String()).rootHasWorked = true
+}
+
+// lacksRoot reports whether a failure may be normal, and so last for ever. The caller has mu.
+func (m *Monitor) lacksRoot(b Backend, result Result) bool {
+	return result.Status == http.StatusInternalServerError && !m.site(b.Site.String()).rootHasWorked
+}
+
+// retryFailed gives each backend that fails one more chance, so that a status right after a repair is green.
+func (m *Monitor) retryFailed(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, reportPatience)
+	defer cancel()
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for b, state := range m.backends {
+		if !state.result.Fails() || m.lacksRoot(b, state.result) || time.Since(state.asked) < minRetry {
+			continue
+		}
+		state.asked = time.Now()
+		probes.Go(func() {
+			result := AskRoot(ctx, b.Site, b.Addr)
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			if !result.Fails() {
+				m.noteAnswer(b, state, result)
+			}
+		})
 	}
 }
 
@@ -277,8 +313,9 @@ func (m *Monitor) watchWay(ctx context.Context, w Way, state *wayState) {
 	}
 }
 
-// Report does not wait.
-func (m *Monitor) Report() Report {
+// Report waits only if a backend fails, and then for at most a quarter of a second.
+func (m *Monitor) Report(ctx context.Context) Report {
+	m.retryFailed(ctx)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	r := Report{Sites: map[string]SiteReport{}}

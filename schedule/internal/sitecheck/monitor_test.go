@@ -71,9 +71,9 @@ func within(t testing.TB, limit time.Duration, event string, isThere func() bool
 	}
 }
 
-func hasReason(m *sitecheck.Monitor, want sitecheck.Reason) func() bool {
+func hasReason(t testing.TB, m *sitecheck.Monitor, want sitecheck.Reason) func() bool {
 	return func() bool {
-		return sitecheck.Judge([]sitecheck.SiteReport{m.Report().Sites[shop.String()]}).Reason == want
+		return sitecheck.Judge([]sitecheck.SiteReport{m.Report(t.Context()).Sites[shop.String()]}, false).Reason == want
 	}
 }
 
@@ -100,10 +100,10 @@ func TestRareProbesFindAFaultWithinAMinute(t *testing.T) {
 		}
 		for _, fault := range []int64{http.StatusBadGateway, hang} {
 			status.Store(fault)
-			within(t, 55*time.Second, fmt.Sprint("fault ", fault), hasReason(m, sitecheck.RootFails))
+			within(t, 55*time.Second, fmt.Sprint("fault ", fault), hasReason(t, m, sitecheck.RootFails))
 			time.Sleep(time.Hour)
 			status.Store(http.StatusNotFound)
-			within(t, 20*time.Second, fmt.Sprint("end of fault ", fault), hasReason(m, sitecheck.Answers))
+			within(t, 0, fmt.Sprint("end of fault ", fault), hasReason(t, m, sitecheck.Answers))
 		}
 	})
 }
@@ -122,9 +122,9 @@ func TestVisitsBecomeAFindingASeriesAndCounters(t *testing.T) {
 		})
 		time.Sleep(2*time.Hour + time.Second)
 		isBroken.Store(true)
-		within(t, 40*time.Second, "errors", hasReason(m, sitecheck.VisitsFail))
+		within(t, 40*time.Second, "errors", hasReason(t, m, sitecheck.VisitsFail))
 		isBroken.Store(false)
-		within(t, 6*time.Second, "answers", hasReason(m, sitecheck.Answers))
+		within(t, 6*time.Second, "answers", hasReason(t, m, sitecheck.Answers))
 
 		const earlier = 10 // the first reading has the time before the monitor
 		got := m.Totals(t.Context())[shop.String()]
@@ -151,10 +151,10 @@ func TestAWayFailsOnlyAfterAWhile(t *testing.T) {
 		}
 		m := monitor(t, sitecheck.Targets{Ways: []sitecheck.Way{{Addr: port}}}, nil)
 		has := func(want sitecheck.WayFault) func() bool {
-			return func() bool { ways := m.Report().Ways; return len(ways) == 1 && ways[0].Fault == want }
+			return func() bool { ways := m.Report(t.Context()).Ways; return len(ways) == 1 && ways[0].Fault == want }
 		}
 		time.Sleep(10 * time.Second)
-		if ways := m.Report().Ways; ways != nil {
+		if ways := m.Report(t.Context()).Ways; ways != nil {
 			t.Errorf("got %+v while the proxy starts, want no result", ways)
 		}
 		stop := answer("ready") // as an earlier version does

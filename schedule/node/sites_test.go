@@ -1,0 +1,86 @@
+//go:build linux
+
+package node
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"testing"
+
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/node/internal/router"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+func TestAWayIsAProblemUnlessSomethingElseExplainsIt(t *testing.T) {
+	floating := sitecheck.Way{Addr: netip.MustParseAddrPort("192.0.2.10:443")}
+	ofMachine := sitecheck.Way{Addr: netip.MustParseAddrPort("192.0.2.3:443"), Machine: "m3"}
+	closed := sitecheck.WayResult{Fault: sitecheck.NoConnection, Detail: "timeout"}
+	stranger := sitecheck.WayResult{Fault: sitecheck.OtherServer, Detail: "status 404"}
+	behind := func(s *Status) {
+		s.httpsSettings = &router.Settings{Behind: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}}
+	}
+	for name, c := range map[string]struct {
+		seen   sitecheck.WayReport // by m1
+		change func(*Status)
+		want   string
+	}{
+		"a floating address": {
+			seen: sitecheck.WayReport{Way: floating, WayResult: closed},
+			want: "[m1 does not reach the sites at the floating address 192.0.2.10:443: timeout]",
+		},
+		"another machine reaches it": {
+			seen:   sitecheck.WayReport{Way: floating, WayResult: closed},
+			change: func(s *Status) { s.Machines[1].sites.Ways = []sitecheck.WayReport{{Way: floating}} },
+			want:   "[]",
+		},
+		"a machine that is down": {
+			seen: sitecheck.WayReport{Way: ofMachine, WayResult: closed},
+			change: func(s *Status) {
+				s.Machines[2] = MachineStatus{Machine: s.Machines[2].Machine, Err: errors.New("timeout")}
+			},
+			want: "[]",
+		},
+		"a port that another program has": {
+			seen:   sitecheck.WayReport{Way: ofMachine, WayResult: stranger},
+			change: func(s *Status) { s.Machines[2].Traffic.Problems = map[string]string{"*:443": "taken"} },
+			want:   "[]",
+		},
+		"a firewall for the balancer": {seen: sitecheck.WayReport{Way: ofMachine, WayResult: closed}, change: behind, want: "[]"},
+		"another server behind the balancer": {
+			seen:   sitecheck.WayReport{Way: ofMachine, WayResult: stranger},
+			change: behind,
+			want:   "[m1 does not reach the sites at 192.0.2.3:443 on m3: another server answers with status 404]",
+		},
+		"a proxy without the site": {
+			seen: sitecheck.WayReport{Way: ofMachine, WayResult: sitecheck.WayResult{Fault: sitecheck.UnknownSite}, Site: "https://shop.test"},
+			want: "[m1 does not reach https://shop.test at 192.0.2.3:443 on m3: the proxy there lacks this site]",
+		},
+		"a proxy without another site": {
+			seen: sitecheck.WayReport{Way: ofMachine, WayResult: sitecheck.WayResult{Fault: sitecheck.UnknownSite}, Site: "https://other.test"},
+			want: "[]",
+		},
+	} {
+		var s Status
+		for _, id := range []string{"m1", "m2", "m3"} {
+			s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: id, Name: id}, Report: Report{Traffic: &TrafficReport{}}})
+		}
+		s.Machines[0].sites.Ways = []sitecheck.WayReport{c.seen}
+		s.Machines[2].Traffic.Held = []netip.Addr{floating.Addr.Addr()}
+		if c.change != nil {
+			c.change(&s)
+		}
+		service := ServiceStatus{Service: registry.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []registry.Backend{{}}}}
+		s.judgeWays(&service, s.wayFaults())
+		var texts []string
+		for _, n := range service.problems {
+			texts = append(texts, n.Text)
+		}
+		if got := fmt.Sprint(texts); got != c.want || service.Answers() != (texts == nil) {
+			t.Errorf("%s: got %s, and answers is %v, want %s", name, got, service.Answers(), c.want)
+		}
+	}
+}
