@@ -2,6 +2,7 @@ package deploy_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -27,8 +28,11 @@ type modelSites struct{ *world }
 func (modelSites) Listen(string, string) (net.Listener, error) { return nil, syscall.ENOTSUP }
 
 func (s modelSites) Dial(_ context.Context, _, address string) (net.Conn, error) {
-	machine := fmt.Sprint("m", netip.MustParseAddrPort(address).Addr().As4()[3])
-	status := s.setting("Root", machine)
+	backend := netip.MustParseAddrPort(address)
+	status := ""
+	if backend.Port() == 8080 { // other sites work
+		status = s.setting("Root", fmt.Sprint("m", backend.Addr().As4()[3]))
+	}
 	client, server := net.Pipe()
 	go func() {
 		defer server.Close()
@@ -82,7 +86,7 @@ func (s modelSites) setting(key, machine string) string {
 // siteFiles returns an application whose units are not tied. The arguments continue [X-Model].
 func siteFiles(web, api string) string {
 	return "-- web.service --\n[Service]\nExecStart=/web\n[X-Fleet]\nPorts=8080\nHost=shop.example\n[X-Model]\nStateless=yes\n" + web +
-		"\n-- api.service --\n[Service]\nExecStart=/api\n[X-Model]\n" + api + "\n"
+		"\n-- api.service --\n[Service]\nExecStart=/api\n[X-Model]\nStateless=yes\n" + api + "\n"
 }
 
 func (w *world) deploySite(web, api string) {
@@ -140,6 +144,49 @@ func TestARolloutFailsIfItBreaksASite(t *testing.T) {
 	}
 }
 
+func TestUnitsThatChangeTogetherLeaveASiteThatWorks(t *testing.T) {
+	t.Parallel()
+	const (
+		inPlace = "\n[X-Fleet]\nMovable=no"
+		inTurn  = "\n[X-Fleet]\nSpreadGroup=shop" // web.service waits until api.service has passed
+		tied    = "\n[Unit]\nRequires=api.service"
+		ownSite = "\n[X-Fleet]\nPorts=8081\nHost=api.example"
+		broken  = "Root=502"
+	)
+	for name, c := range map[string]struct {
+		webRest, apiRest string // in both versions
+		web, api         string // in the new one
+		want             string // the versions at the end
+	}{
+		"at once":                      {inPlace, "", "", broken, "web (old|new), api old"},
+		"one after the other":          {inTurn, inTurn, "", broken, "web old, api old"},
+		"in one group":                 {tied, "", "", broken, "web old, api old"},
+		"the second one mends it":      {inTurn, inTurn, "Root=200", broken, "web new, api new"},
+		"the second one crashes":       {inTurn, inTurn, "Fault=exit", broken, "web old, api old"},
+		"only the second one is bad":   {inTurn, inTurn, broken, "", "web old, api new"},
+		"a good unit beside a crash":   {inPlace, "", "Fault=exit", "", "web old, api new"},
+		"a good site beside a bad one": {inPlace, ownSite + inPlace, broken, "", "web old, api new"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				const next = "\n[Service]\nEnvironment=V=new"
+				w.deploySite(c.webRest, c.apiRest)
+				begin := time.Now()
+				_, err := w.apply(files(siteFiles(c.web+c.webRest+next, c.api+c.apiRest+next)), deploy.PlanOptions{})
+				if isGood := !strings.Contains(c.want, "old"); isGood != (err == nil) || time.Since(begin) > 70*time.Second {
+					w.Errorf("got %v after %v, want %s after one warm-up", err, time.Since(begin), c.want)
+				}
+				versionOf := func(name string) string {
+					u, err := w.reg.Unit(w.Context(), name)
+					w.ok(err)
+					return cmp.Or(strings.TrimPrefix(u.File.Value("Service", "Environment"), "V="), "old")
+				}
+				w.want("web "+versionOf("web.service")+", api "+versionOf("api.service"), c.want)
+			})
+		})
+	}
+}
+
 func TestTheTrialOfASiteAddsNoTimeToAGoodRollout(t *testing.T) {
 	t.Parallel()
 	measure := func(hasTrial bool) (took time.Duration) {
@@ -156,7 +203,8 @@ func TestTheTrialOfASiteAddsNoTimeToAGoodRollout(t *testing.T) {
 		})
 		return took
 	}
-	if with, without := measure(true), measure(false); with > without {
+	const jitter = 50 * time.Millisecond // the engine pauses after each look
+	if with, without := measure(true), measure(false); with > without+jitter {
 		t.Errorf("got %v with the trial of sites, want at most the %v without it", with, without)
 	}
 }

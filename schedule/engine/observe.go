@@ -145,7 +145,7 @@ func (r *rollouts) observe(u, next registry.Unit, v registry.Verdict) (done bool
 	up.passed, f = up.Observe(r.now, units, r.continueAt)
 	switch {
 	case f == nil:
-		up.passed, problem = r.observeSites(&up.sites, next, units, up.passed)
+		up.passed, problem = r.observeSites(&up.sites, u, units, up.passed)
 		return up.passed, problem
 	case !f.Changed:
 		return false, fmt.Sprintf("%s worked before, but now %s", f.Name, f.Verdict) + dataHint(f.Verdict)

@@ -383,6 +383,9 @@ func (r *rollouts) fail(ctx context.Context, u registry.Unit, machine, problem s
 	if next.Failed = r.now.UTC(); u.Rollout.State != registry.RolloutPending || u.Guest != nil {
 		next.Journal = r.lastLines(ctx, machine, u.Name)
 	}
+	if err := r.failSuspects(ctx, u); err != nil {
+		return err
+	}
 	if err := r.failDependents(ctx, u, map[string]bool{}); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -42,6 +43,8 @@ const (
 //  2. While the units of the trial work, the leader repeats these looks in the background. It asks the new copy
 //     directly, because that may have no visitors yet.
 //  3. The trial passes only while all that worked before works. It fails after trial.WarmUpOf.
+//  4. If a site fails while a relative still waits for its turn, the unit passes as a suspect. It goes back with the
+//     next relative that fails, unless a trial has seen the site work before that.
 //
 // The notes are only in memory. A new leader assumes that the sites have worked.
 //
@@ -59,10 +62,15 @@ type siteBaseline struct {
 	relatives []string
 	roots     map[string]*look[sitecheck.Result] // by unit; nil if the state is assumed
 	visits    *look[map[string]usage.Visits]
+
+	suspects []fileOfUnit
+	failed   time.Time // when the site has last failed a trial
+	problem  string    // of that trial
 }
 
 // siteTrial has the looks of one trial. It is zero while a unit of the trial does not work.
 type siteTrial struct {
+	begin      time.Time
 	visitsFrom time.Time // earlier visits have met the old version, or one that was not ready
 	roots      map[siteBackend]*rootSeries
 	visits     map[unit.Frontend]*trial.Check
@@ -196,15 +204,17 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 	return hasEvidence && !sitecheck.DoVisitsFail(visits, rootSucceeded, visitsSpread)
 }
 
-// observeSites takes steps 2 and 3 for the rollout of u. unitsPassed is the result of the trial of the units.
+// observeSites takes steps 2 to 4 for the rollout of u. unitsPassed is the result of the trial of the units.
 func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
 	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == registry.ServingWithdrawn }
-	if r.sites.visits == nil || !unitsPassed && slices.ContainsFunc(units, isDown) {
+	isOff := r.sites.visits == nil || u.Rollout == nil // a move can outlive its unit
+	if isOff || !unitsPassed && slices.ContainsFunc(units, isDown) {
 		*t = siteTrial{}
 		return unitsPassed, ""
 	}
 	if t.roots == nil {
 		*t = siteTrial{
+			begin:      r.now,
 			visitsFrom: r.now,
 			roots:      map[siteBackend]*rootSeries{},
 			visits:     map[unit.Frontend]*trial.Check{},
@@ -214,38 +224,107 @@ func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Uni
 	isUnsettled := slices.ContainsFunc(relatives, r.isRestarting)
 	limit := trial.WarmUpOf(units)
 	passed = unitsPassed
-	judge := func(c *trial.Check, site unit.Frontend, fault string) {
-		if isUnsettled {
-			c.Excuse(r.now)
-		}
-		if c.HasFailed(r.now, limit) {
-			const format = "%s worked before, but has failed for %v: %s; if it needs longer to start, set HealthTimeout="
-			problem = cmp.Or(problem, fmt.Sprintf(format, site, limit, fault))
-		}
-		passed = passed && !c.IsFailing()
-	}
-	rootSucceeds := map[unit.Frontend]bool{} // of the sites whose visits count
-	for _, site := range r.sitesOf(relatives) {
-		b := r.baselineOf(site.Frontend, u, relatives)
-		if b == nil || r.isLeftToOthers(site, u, relatives) {
+	for _, site := range r.lookAtSites(t, u, relatives, units) {
+		b := site.before
+		blame := blameFor(site.Service, u, relatives)
+		if site.failing == nil {
+			passed = passed && site.isFresh
+			if site.isFresh && unitsPassed {
+				b.suspects = nil
+			}
 			continue
 		}
+		if blame == blameLater {
+			b.suspects = distinct.Append(b.suspects, fileOfUnit{u.Name, u.Rollout.New})
+			continue
+		}
+		passed = false
+		for _, c := range site.failing {
+			if isUnsettled || blame == blameOwner {
+				c.Excuse(r.now)
+			}
+			switch {
+			case c.HasFailed(r.now, limit):
+				b.failed = r.now
+				const format = "%s worked before, but has failed for %v: %s; if it needs longer to start, set HealthTimeout="
+				b.problem = fmt.Sprintf(format, site.Frontend, limit, site.fault)
+				return false, b.problem
+			case b.failed.After(t.begin) && !hasSite(u): // the site would stay down for a second limit
+				return false, b.problem
+			}
+		}
+	}
+	return passed, ""
+}
+
+// siteState is the result of the looks at a site.
+type siteState struct {
+	registry.Service
+	before  *siteBaseline
+	failing []*trial.Check
+	fault   string // of the first failing check
+	isFresh bool   // each root has passed a recent look
+}
+
+func (s *siteState) add(c *trial.Check, fault string) {
+	if c.IsFailing() {
+		s.failing = append(s.failing, c)
+		s.fault = cmp.Or(s.fault, fault)
+	}
+}
+
+// lookAtSites takes step 2.
+func (r *rollouts) lookAtSites(t *siteTrial, u registry.Unit, relatives []registry.Unit, units []trial.Unit) (all []*siteState) {
+	rootSucceeds := map[unit.Frontend]bool{} // of the sites whose visits count
+	for _, service := range r.sitesOf(relatives) {
+		site := &siteState{Service: service, before: r.baselineOf(service.Frontend, u, relatives), isFresh: true}
+		if site.before == nil {
+			continue
+		}
+		all = append(all, site)
 		succeeds := false
-		for _, addr := range backendsOnTrial(site, b, units) {
+		for _, addr := range backendsOnTrial(service, site.before, units) {
 			root := r.askRoot(t, siteBackend{site.Frontend, addr})
-			judge(&root.Check, site.Frontend, fmt.Sprint("GET ", sitecheck.Root(site.Frontend), " ", root.last))
-			passed = passed && root.HasPassed(r.now)
+			site.add(&root.Check, fmt.Sprint("GET ", sitecheck.Root(site.Frontend), " ", root.last))
+			site.isFresh = site.isFresh && root.HasPassed(r.now)
 			succeeds = succeeds || root.last.Succeeds()
 		}
-		if b.visitsWorked(site.Frontend) {
+		if site.before.visitsWorked(site.Frontend) {
 			rootSucceeds[site.Frontend] = succeeds
 		}
 	}
 	r.countVisits(t, rootSucceeds)
-	for site := range rootSucceeds {
-		judge(t.visits[site], site, "nearly all requests end with an error or a timeout")
+	for _, site := range all {
+		if _, counts := rootSucceeds[site.Frontend]; counts {
+			site.add(t.visits[site.Frontend], "nearly all requests end with an error or a timeout")
+		}
 	}
-	return passed, problem
+	return all
+}
+
+// failSuspects takes back the rollouts that have left a site to a unit whose rollout now fails.
+func (r *rollouts) failSuspects(ctx context.Context, failed registry.Unit) error {
+	for site, b := range r.sites.before {
+		if !slices.Contains(b.relatives, failed.Name) {
+			continue
+		}
+		for len(b.suspects) > 0 {
+			u, _ := r.cache.Unit(b.suspects[0].unit)
+			isCurrent := u.Rollout != nil && u.Rollout.New == b.suspects[0].hash && u.Rollout.State != registry.RolloutFailed
+			if isCurrent && u.Name != failed.Name {
+				next := *u.Rollout
+				next.State = registry.RolloutFailed
+				next.Failed = r.now.UTC()
+				next.Message = fmt.Sprintf("%s worked before, but not since this change, and the rollout of %s has failed", site, failed.Name)
+				r.log.Warn("rollout has failed, the old file returns", "unit", u.Name, "reason", next.Message)
+				if err := r.endRollout(ctx, next); err != nil {
+					return err
+				}
+			}
+			b.suspects = b.suspects[1:]
+		}
+	}
+	return nil
 }
 
 // baselineOf returns nil for a site that did not exist before.
@@ -256,22 +335,35 @@ func (r *rollouts) baselineOf(site unit.Frontend, u registry.Unit, relatives []r
 	return r.sites.before[site]
 }
 
-// isLeftToOthers reports whether the trial of a relative judges a site in place of the trial of u:
-//
-//   - A relative that waits for u may be needed to make the site work again, as if both change their port.
-//   - If u and a relative both change and have sites, each answers for its own.
-func (r *rollouts) isLeftToOthers(site registry.Service, u registry.Unit, relatives []registry.Unit) bool {
-	if site.Owner == ownerOf(u) {
-		return false
-	}
-	return slices.ContainsFunc(relatives, func(other registry.Unit) bool {
-		if !other.RollingOut() || ownerOf(other) == ownerOf(u) {
-			return false
+// blame tells what a failing site means for the rollout of a unit.
+type blame int
+
+const (
+	// blameUnit fails the rollout after the warm-up.
+	blameUnit blame = iota
+	// blameOwner waits for the rollout of the site's own unit, which is the more likely cause.
+	blameOwner
+	// blameLater lets the rollout pass as a suspect. A relative waits for it, and may mend the site, as when
+	// both change their port.
+	blameLater
+)
+
+func blameFor(site registry.Service, u registry.Unit, relatives []registry.Unit) blame {
+	result := blameUnit
+	for _, other := range relatives {
+		switch {
+		case site.Owner == ownerOf(u), !other.RollingOut(), ownerOf(other) == ownerOf(u):
+		case other.Rollout.State == registry.RolloutPending && !hasRolloutMove(other):
+			return blameLater
+		case ownerOf(other) == site.Owner && hasSite(u):
+			result = blameOwner
 		}
-		isWaiting := other.Rollout.State == registry.RolloutPending && other.Move == nil
-		return isWaiting || ownerOf(other) == site.Owner && hasSite(u)
-	})
+	}
+	return result
 }
+
+// hasRolloutMove reports whether a unit is starting its new file on another machine.
+func hasRolloutMove(u registry.Unit) bool { return u.Move != nil && awaitsMove(u, *u.Move) }
 
 // isRestarting reports whether a unit is down for a change. Its own trial has the limit for that.
 func (r *rollouts) isRestarting(u registry.Unit) bool {
