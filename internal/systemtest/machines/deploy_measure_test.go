@@ -28,10 +28,12 @@ var comparedRelease = flag.String("release", "762f4f21", "commit that TestMeasur
 
 // The rows of TestMeasureADeploy.
 const (
-	rowFirst    = "first deploy, until the command ends"
-	rowUpdate   = "update of two services, until the command ends"
-	rowAnswers  = "update of two services, until the new version answers"
-	rowRequests = "HTTPS requests a second"
+	rowFirst        = "first deploy, until the command ends"
+	rowUpdate       = "update of web and cache, until the command ends"
+	rowAnswers      = "update of web and cache, until the new version answers"
+	rowChain        = "update of web and the app that it depends on, until the command ends"
+	rowChainAnswers = "update of web and the app that it depends on, until both answer"
+	rowRequests     = "HTTPS requests a second"
 )
 
 // TestMeasureADeploy compares Strake with Docker Compose and Caddy, and with its last release. Each has one machine
@@ -55,7 +57,7 @@ func TestMeasureADeploy(t *testing.T) {
 	})
 	t.Run("https", func(t *testing.T) {
 		for _, who := range c.contenders {
-			c.deploy(t, who, "shop", 1)
+			c.deploy(t, who, "shop", versions{web: 1, app: 1, cache: 1})
 		}
 		time.Sleep(settleTime)
 		for range 3 {
@@ -68,7 +70,7 @@ func TestMeasureADeploy(t *testing.T) {
 }
 
 // settleTime keeps the end of one step, such as the first start of PostgreSQL, out of the next measurement.
-const settleTime = 5 * time.Second
+const settleTime = 3 * time.Second
 
 // A contest has a machine for each contender, and one for the clients.
 type contest struct {
@@ -145,27 +147,34 @@ func withPeers(t *testing.T) func(*machinelab.Config) {
 }
 
 func (c *contest) measureDeploy(t *testing.T, who *contender, project string) {
-	ends, _ := c.deploy(t, who, project, 1)
+	ends, _ := c.deploy(t, who, project, versions{web: 1, app: 1, cache: 1})
 	who.record(t, rowFirst, ends.Seconds())
 	time.Sleep(settleTime)
-	ends, answers := c.deploy(t, who, project, 2)
+	ends, answers := c.deploy(t, who, project, versions{web: 2, app: 1, cache: 2})
 	who.record(t, rowUpdate, ends.Seconds())
 	who.record(t, rowAnswers, answers.Seconds())
+	time.Sleep(settleTime)
+	ends, answers = c.deploy(t, who, project, versions{web: 3, app: 2, cache: 2})
+	who.record(t, rowChain, ends.Seconds())
+	who.record(t, rowChainAnswers, answers.Seconds())
 	who.call(t, "down "+project)
 }
 
-// deploy returns the times until the command has ended, and until both changed services answer with the version.
-func (c *contest) deploy(t *testing.T, who *contender, project string, version int) (ends, answers time.Duration) {
+// versions has the value of a variable of each service that changes.
+type versions struct{ web, app, cache int }
+
+// deploy returns the times until the command has ended, and until web and app answer with their versions.
+func (c *contest) deploy(t *testing.T, who *contender, project string, v versions) (ends, answers time.Duration) {
 	ctx, cancel := context.WithTimeout(t.Context(), enough)
 	defer cancel()
 	begin := time.Now()
 	answered := make(chan time.Time, 1)
-	go func() { answered <- c.awaitPage(ctx, t, who, fmt.Sprintf("web=%d app=%[1]d", version)) }()
-	who.call(t, fmt.Sprintf("export REV=%d; up %s", version, project))
+	go func() { answered <- c.awaitPage(ctx, t, who, fmt.Sprintf("web=%d app=%d", v.web, v.app)) }()
+	who.call(t, fmt.Sprintf("export WEB=%d APP=%d CACHE=%d; up %s", v.web, v.app, v.cache, project))
 	ends = time.Since(begin)
 	at := <-answered
 	if at.IsZero() {
-		t.Fatalf("%s: version %d does not answer", who.name, version)
+		t.Fatalf("%s: the versions %+v do not answer", who.name, v)
 	}
 	return ends, at.Sub(begin)
 }
@@ -236,7 +245,7 @@ func (c *contest) print(t *testing.T) {
 	for _, who := range c.contenders {
 		fmt.Fprint(table, "\t", who.name)
 	}
-	for _, row := range []string{rowFirst, rowUpdate, rowAnswers, rowRequests} {
+	for _, row := range []string{rowFirst, rowUpdate, rowAnswers, rowChain, rowChainAnswers, rowRequests} {
 		if slices.ContainsFunc(c.contenders, func(who *contender) bool { return len(who.results[row]) < 3 }) {
 			continue
 		}
