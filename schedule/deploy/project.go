@@ -181,8 +181,7 @@ func (c cluster) splitSurplus(f Folder, leftovers []string) (surplus, others []s
 func (c cluster) warnAboutOrphans(leftovers []string, scope *runScope) (warnings []Warning) {
 	for _, name := range leftovers {
 		u := c.units[name]
-		isService := u.Profile.Compose.IsSet() && !u.Profile.Compose.OneOff
-		if isService && u.DesiredState == registry.Launched && scope == nil {
+		if u.Profile.Compose.IsSet() && u.DesiredState == registry.Launched && scope == nil {
 			warnings = append(warnings, Warning{File: name, Text: "the project no longer starts this service, and it keeps running: to destroy it, add --prune"})
 		}
 	}
