@@ -48,6 +48,13 @@ const ConfigFolder = ".compose-configs"
 // ServiceLabel marks the container of each service.
 const ServiceLabel = "strake.expects-lasting-volumes"
 
+// HasService reports whether a unit file describes a service of a Compose project in its Section.
+func HasService(f interface {
+	Value(section, key string) string
+}) bool {
+	return f.Value(Section, "Service") != ""
+}
+
 // IsService reports whether a container with these values of Label= is a service of a Compose file.
 func IsService(labels []string) bool { return slices.Contains(labels, ServiceLabel+"=true") }
 

@@ -174,7 +174,7 @@ func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check fu
 	var passed time.Time
 	routes, isCostly := u.Routes(), u.Options.HealthCheck == ""
 	isProxy := u.File.Value("X-Strake", "Command") == "https"
-	isCompose := u.File.Value(composefile.Section, "Service") != ""
+	isCompose := composefile.HasService(u.File)
 	dial := h.impatientDial()
 	return func(ctx context.Context) error {
 		closed := 0

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/strakeproject/strake/schedule/internal/completed"
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -72,7 +72,7 @@ func (l *leftovers) follow(desired map[string]desiredUnit, actual map[string]uni
 		l.services = map[string]uint64{}
 	}
 	for name, u := range desired {
-		if l.services[name] != u.Created && unit.Name(name).IsQuadlet() && completed.IsNeeded(u.File) {
+		if l.services[name] != u.Created && unit.Name(name).IsQuadlet() && composefile.HasService(u.File) {
 			l.services[name] = u.Created
 		}
 	}

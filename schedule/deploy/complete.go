@@ -50,7 +50,7 @@ type completer struct {
 func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit) (*completer, error) {
 	cp := &completer{client: client, cluster: c, status: status, completions: map[string]composefile.Completion{}}
 	for _, u := range units {
-		if completed.IsNeeded(u.File) && u.DesiredState != registry.Inactive {
+		if composefile.HasService(u.File) && u.DesiredState != registry.Inactive {
 			cp.services = append(cp.services, u)
 			cp.completions[u.Name] = completed.Of(c.stored(u.Name).File)
 		}
@@ -83,7 +83,7 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 
 // complete returns a file with the completion of its unit. A service of another project keeps the one that it has.
 func (cp *completer) complete(name string, f *unit.File) *unit.File {
-	if !completed.IsNeeded(f) {
+	if !composefile.HasService(f) {
 		return f
 	}
 	c, isOwn := cp.completions[name]

@@ -97,7 +97,7 @@ func definitionsOf(name string, f *unit.File) (all []definition) {
 		}
 		d := parseDefinition(file, network)
 		d.unit = name
-		switch isService := main.Value(composefile.Section, "Service") != ""; {
+		switch isService := composefile.HasService(main); {
 		case network.Value(composefile.Section, composefile.ExternalKey) == "true":
 			d.kind = ofGuest
 		case isService:

@@ -36,7 +36,7 @@ func (p *Plan) planProject(ctx context.Context, client *api.Client, c cluster, f
 		return err
 	}
 	for i, u := range units {
-		if u.File.Value(composefile.Section, "Service") == "" {
+		if !composefile.HasService(u.File) {
 			continue
 		}
 		old := c.units[u.Name].File

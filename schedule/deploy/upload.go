@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/infolder"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/completed"
@@ -182,7 +183,7 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 	local.File = withScale(local.File, scaleOf(stored))
 	if completed.Original(stored).Hash() == local.Hash() {
 		local.File = stored
-	} else if completed.IsNeeded(local.File) && completed.IsNeeded(stored) { // the volumes of its image stay mounted
+	} else if composefile.HasService(local.File) && composefile.HasService(stored) { // the volumes of its image stay mounted
 		local.File = completed.With(local.File, completed.Of(stored))
 	}
 	unfinished := false // then the stored file is the old one

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
-	"github.com/strakeproject/strake/schedule/internal/completed"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -82,7 +82,7 @@ func (p *Plan) checkCopies(ctx context.Context, client *api.Client, c cluster, c
 		for _, name := range append(layout.Group(u.Name), u.Name) {
 			isStuck = isStuck || slices.Contains(noPool, o.MachineName(layout.Home(name).Machine))
 			hasData = hasData || slices.ContainsFunc(after[name].Profile.Volumes, func(v unit.Volume) bool { return !v.ReadOnly })
-			mayGetImageVolume := completed.IsNeeded(after[name].File) && after[name].Hash != c.stored(name).Hash
+			mayGetImageVolume := composefile.HasService(after[name].File) && after[name].Hash != c.stored(name).Hash
 			hasData = hasData || mayGetImageVolume
 			if layout.Home(name).Reason == "" && after[name].Profile.Volumes == nil && !after[name].Profile.Unpinned && len(unit.PossibleData(name, after[name].File)) > 0 {
 				warn("Copies", "the data of "+name+" gets no copies, and keeps the group from moving: add Pin=first or Pin=no to that unit")

@@ -161,7 +161,7 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 	}
 	layout := registry.NewLayout(units, registered, nil)
 	for _, t := range layout.Ties {
-		isService := p.units[t.Unit].File.Value(composefile.Section, "Service") != ""
+		isService := composefile.HasService(p.units[t.Unit].File)
 		if t.State == registry.TieBroken && isService {
 			const text = "it cannot work without %s, but %s: remove that rule, or give their network driver: overlay"
 			return errors.New(p.units[t.Unit].warn("DependsOn", t.Other, fmt.Sprintf(text, t.Other, t.Reason)).String())

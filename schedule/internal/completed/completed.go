@@ -11,9 +11,6 @@ import (
 // Level is the cluster level from which all machines obey a completion.
 const Level = 6
 
-// IsNeeded reports whether a file is a Compose service that can have a completion.
-func IsNeeded(f *unit.File) bool { return f.Value(composefile.Section, "Service") != "" }
-
 // Of returns the completion of a file, which may be nil.
 func Of(f *unit.File) composefile.Completion { return composefile.ReadCompletion(f.Values) }
 

@@ -13,7 +13,7 @@ const ComposeSection = composefile.Section
 
 // IsComposeService reports whether the part is a container that must behave as on Docker.
 func (p Part) IsComposeService() bool {
-	return Section(p.Name) == "Container" && p.Value(composefile.Section, "Service") != ""
+	return Section(p.Name) == "Container" && composefile.HasService(p)
 }
 
 // IsOneOff reports whether a Compose service is the temporary copy that runs one command.
