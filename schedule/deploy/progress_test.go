@@ -255,3 +255,21 @@ func TestAPlanListsItsSitesIfTheClusterHasHTTPS(t *testing.T) {
 		w.want(sites(), `\[https://a.example/api https://shop.example\]`)
 	})
 }
+
+func TestARefusedRolloutAdvisesToWaitOnlyForItsOwnData(t *testing.T) {
+	file := func(name, machine string) string {
+		return fmt.Sprintf("-- %s.container --\n[Container]\nImage=db\nVolume=%[1]s:/data\n[X-Fleet]\nMachineMetadata=hostname=%s\n", name, machine)
+	}
+	for down, want := range map[string]string{"m1": "apply again when the data is back", "m2": `"volume forget" gives it up`} {
+		simulate(t, func(w *world) {
+			w.deploy(file("db", "m1") + file("other", "m2"))
+			w.powerOff(down)
+			defer w.powerOn(down)
+			time.Sleep(3 * ttl)
+			f, err := unit.Parse(files(file("db", "m3")+"MachineID=m3")["db.container"].Data)
+			w.ok(err)
+			w.ok(w.reg.RollOut(w.Context(), "db.container", f))
+			w.want(deploy.WaitForRollouts(w.limited(), w.client, []string{"db.container"}, deploy.WaitOptions{}), ".*"+want)
+		})
+	}
+}

@@ -170,7 +170,9 @@ func (r *rollouts) noMachine(why string, u registry.Unit, home registry.Home) st
 	}
 	isOut := func(v registry.Volume) bool {
 		_, isUp := r.cache.Machine(v.Machine)
-		return !v.Forgotten && !isUp
+		isOfGroup := v.UsedBy(u.Name) || slices.ContainsFunc(r.layout.Group(u.Name), v.UsedBy)
+		isWanted := slices.ContainsFunc(u.Profile.Volumes, func(w unit.Volume) bool { return w.Name == v.Name })
+		return (isOfGroup || isWanted) && !v.Forgotten && !isUp
 	}
 	if slices.ContainsFunc(r.cache.Volumes(), isOut) { // a fail-over may be on its way
 		return message + "; strake status has the next step: apply again when the data is back"
