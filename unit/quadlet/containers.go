@@ -65,7 +65,7 @@ func (r *Runner) HealthCheck(name string) func(context.Context) error {
 		for _, c := range all {
 			expectsLastingVolumes := c.Labels[podman.KeepsVolumesLabel] != "" && c.Labels["com.docker.compose.oneoff"] != "True"
 			if q.owns(c.service()) && expectsLastingVolumes && q.fleeting.Load() == nil {
-				q.findFleetingVolumes(ctx, c.Names[0])
+				r.findFleetingVolumes(ctx, q, c.Names[0])
 			}
 			if c.isResting() { // systemd has the result of its run
 				continue
@@ -179,6 +179,14 @@ type listing struct {
 	isRead     bool
 }
 
+func (l *listing) read(ctx context.Context) (err error) {
+	if !l.isRead {
+		l.containers, err = listContainers(ctx)
+		l.isRead = err == nil
+	}
+	return err
+}
+
 // preparePodman does all that a unit needs from Podman before it is loaded.
 func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, services []unit.Unit, l *listing) error {
 	if len(q.Containers) == 0 && len(q.Secrets) == 0 {
@@ -187,9 +195,6 @@ func (r *Runner) preparePodman(ctx context.Context, name string, q *quadlet, ser
 	return r.podman.do(ctx, fmt.Sprint(name, q.Hash, q.Secrets, q.Definition), func(ctx context.Context) error {
 		if err := l.check(ctx, services); err != nil {
 			r.trouble.note(err)
-			return err
-		}
-		if err := r.removeOutdated(ctx, name, q, l.containers); err != nil {
 			return err
 		}
 		return registerSecrets(ctx, q.Secrets)
@@ -211,10 +216,7 @@ func (l *listing) check(ctx context.Context, services []unit.Unit) (err error) {
 	if len(owners) == 0 {
 		return nil
 	}
-	if !l.isRead {
-		l.containers, err = listContainers(ctx)
-		l.isRead = err == nil
-	}
+	err = l.read(ctx)
 	for _, c := range l.containers {
 		if service := owners[c.Names[0]]; service != "" && service != c.service() {
 			return fmt.Errorf("this machine has another container with the name %s", c.Names[0])

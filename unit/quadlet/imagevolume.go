@@ -81,7 +81,7 @@ func (s *imageStore) findVersion(ctx context.Context, name string, image unit.Im
 		candidates = []string{name}
 	}
 	for _, candidate := range slices.DeleteFunc(candidates, func(c string) bool { return c == "" }) {
-		if found, err := inspectImage(ctx, candidate); err != nil || found.ID != "" {
+		if found, err := s.find(ctx, candidate); err != nil || found.ID != "" {
 			return found, err
 		}
 	}
@@ -108,6 +108,9 @@ func (r *Runner) AdoptVolumes(ctx context.Context, next unit.Unit) (names []stri
 	adopted, err := r.adoptedVolumes(next.Name)
 	if err != nil {
 		return nil, err
+	}
+	if !r.mayHaveAnonymousVolumes(ctx) {
+		return slices.Sorted(maps.Values(adopted)), nil
 	}
 	anonymous, err := q.anonymousVolumes(ctx, p.VolumeSources())
 	for tries := 1; errors.Is(err, errNoInspection) && tries < maxInspections && wait.Sleep(ctx, time.Second) == nil; tries++ {
@@ -163,6 +166,16 @@ func (r *Runner) noteAdopted(ctx context.Context, name string, adopted map[strin
 		return nil
 	}
 	return r.load(ctx, q.source)
+}
+
+// mayHaveAnonymousVolumes is false if the machine has none at all. That saves the look at each container.
+func (r *Runner) mayHaveAnonymousVolumes(ctx context.Context) bool {
+	dir, err := r.findVolumesDir(ctx)
+	if err != nil {
+		return true
+	}
+	all, err := os.ReadDir(dir)
+	return err != nil || slices.ContainsFunc(all, func(e fs.DirEntry) bool { return anonymousVolume.MatchString(e.Name()) })
 }
 
 // errNoInspection may mean that a container was just being removed. A later list then lacks it.
@@ -264,8 +277,10 @@ func (r *Runner) mountAdopted(p *podman.Part) error {
 }
 
 // findFleetingVolumes records the paths at which a container has a volume that ends with it.
-func (q *quadlet) findFleetingVolumes(ctx context.Context, container string) {
-	if c := inspect(ctx, container); c != nil {
+func (r *Runner) findFleetingVolumes(ctx context.Context, q *quadlet, container string) {
+	if !r.mayHaveAnonymousVolumes(ctx) {
+		q.fleeting.Store(new([]string))
+	} else if c := inspect(ctx, container); c != nil {
 		q.fleeting.Store(new(slices.Sorted(maps.Keys(c.anonymousVolumes()))))
 	}
 }

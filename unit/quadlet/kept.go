@@ -217,23 +217,52 @@ func withoutRunFlags(arguments string) string {
 
 var escapeForSystemd = strings.NewReplacer("%", "%%", "$", "$$").Replace
 
-// removeOutdated removes the stopped containers of a unit that have another definition. It leaves an absentNote.
-func (r *Runner) removeOutdated(ctx context.Context, name string, q *quadlet, all []container) error {
-	isAbsent := q.Definition != ""
-	for _, c := range all {
-		isOutdated := r.unitOf(c) == name && c.Labels[definitionLabel] != q.Definition
-		if !isOutdated || c.State == "running" {
-			isAbsent = isAbsent && !q.owns(c.service())
-			continue
+// removeOutdated removes the stopped containers of the named units that have another definition, and leaves an
+// absentNote. Its failure is no failure of Load: without the note, startScript removes such a container, or reports why not.
+func (r *Runner) removeOutdated(ctx context.Context, names []string, l *listing) {
+	units := map[string]*quadlet{}
+	for _, name := range names {
+		if q := r.quadlet(name); q != nil && len(q.Containers) > 0 {
+			units[name] = q
 		}
-		if err := removeContainer(ctx, c); err != nil {
+	}
+	if len(units) == 0 {
+		return
+	}
+	_ = r.podman.do(ctx, fmt.Sprint("remove outdated ", names), func(ctx context.Context) error {
+		if err := l.read(ctx); err != nil {
 			return err
 		}
+		var outdated []container
+		var absent []string
+		for name, q := range units {
+			own, hasOther := r.outdatedContainers(name, q, l.containers)
+			outdated = append(outdated, own...)
+			if !hasOther && q.Definition != "" {
+				absent = append(absent, name)
+			}
+		}
+		err := removeContainers(ctx, outdated...)
+		for _, name := range absent {
+			if err == nil {
+				err = os.WriteFile(r.notesOf(name)+absentNote, nil, 0o600)
+			}
+		}
+		return err
+	})
+}
+
+// outdatedContainers also reports whether the unit has a container that stays.
+func (r *Runner) outdatedContainers(name string, q *quadlet, all []container) (outdated []container, hasOther bool) {
+	for _, c := range all {
+		isOutdated := r.unitOf(c) == name && c.Labels[definitionLabel] != q.Definition
+		if isOutdated && c.State != "running" {
+			outdated = append(outdated, c)
+		} else if q.owns(c.service()) {
+			hasOther = true
+		}
 	}
-	if isAbsent {
-		_ = os.WriteFile(r.notesOf(name)+absentNote, nil, 0o600) // a missing note only costs time
-	}
-	return nil
+	return outdated, hasOther
 }
 
 // RemoveContainers implements [unit.ContainerKeeper].
@@ -257,19 +286,27 @@ func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string)
 		}
 		err = errors.Join(err, os.RemoveAll(r.adoptedFile(name)))
 		for _, c := range byUnit[name] {
-			removal := func(ctx context.Context) error { return removeContainer(ctx, c) }
+			removal := func(ctx context.Context) error { return removeContainers(ctx, c) }
 			err = errors.Join(err, r.podman.do(ctx, "remove "+c.ID, removal)) // a later Load must not find it
 		}
 	}
 	return err
 }
 
-// removeContainer also removes the containers in its namespaces, which cannot start without it. As with Docker,
+// removeContainers also removes the containers in their namespaces, which cannot start without them. As with Docker,
 // anonymous volumes stay. A service has one only if no plan has completed it.
-func removeContainer(ctx context.Context, c container) error {
-	_, err := command.Output(ctx, podmanTimeout, "podman", "rm", "--force", "--ignore", "--depend", "--", c.ID)
-	if err != nil {
-		return fmt.Errorf("remove the container %s: %w", c.Names[0], err)
+func removeContainers(ctx context.Context, all ...container) error {
+	if len(all) == 0 {
+		return nil
+	}
+	argv := []string{"podman", "rm", "--force", "--ignore", "--depend", "--"}
+	var names []string
+	for _, c := range all {
+		argv = append(argv, c.ID)
+		names = append(names, c.Names[0])
+	}
+	if _, err := command.Output(ctx, podmanTimeout, argv...); err != nil {
+		return fmt.Errorf("remove the container %s: %w", strings.Join(names, ", "), err)
 	}
 	return nil
 }

@@ -224,6 +224,7 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 	}
 	var errs []error
 	var services []unit.Unit
+	var added []string
 	var containers listing
 	for _, u := range units {
 		compiled, err := []unit.Unit{u}, error(nil)
@@ -239,11 +240,15 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 			}
 			continue
 		}
+		added = append(added, u.Name)
 		for _, next := range compiled { // the owner of a borrowed service comes last
 			services = append(slices.DeleteFunc(services, func(s unit.Unit) bool { return s.Name == next.Name }), next)
 		}
 	}
+	var removal sync.WaitGroup // it takes as long as systemd's reload
+	removal.Go(func() { r.removeOutdated(ctx, added, &containers) })
 	errs = append(errs, r.renameErrors(r.runner.Load(ctx, services...)))
+	removal.Wait()
 	if states, err = r.runner.States(ctx); err == nil {
 		r.removeUnloaded(ctx, states)
 	}

@@ -76,14 +76,23 @@ func (r *Runner) VolumePath(ctx context.Context, v unit.Volume) (string, error) 
 		return filepath.Join(r.cfg.DataDir, v.Name), r.checkOnDisk()
 	case filepath.IsAbs(v.Name):
 		return v.Name, nil
-	case r.volumesDir.Load() == nil:
+	}
+	dir, err := r.findVolumesDir(ctx)
+	if err != nil {
+		return "", err
+	}
+	return filepath.Join(dir, v.Name, "_data"), nil
+}
+
+func (r *Runner) findVolumesDir(ctx context.Context) (string, error) {
+	if r.volumesDir.Load() == nil {
 		out, err := command.Output(ctx, podmanTimeout, "podman", "info", "--format={{.Store.VolumePath}}")
 		if err != nil {
 			return "", fmt.Errorf("find podman's volumes: %w", err)
 		}
 		r.volumesDir.Store(new(strings.TrimSpace(string(out))))
 	}
-	return filepath.Join(*r.volumesDir.Load(), v.Name, "_data"), nil
+	return *r.volumesDir.Load(), nil
 }
 
 // ShipFolder creates a folder beside the file of a unit, as Load would.
