@@ -31,7 +31,7 @@ const (
 	// baselineTimeout is short, because the old version does not stop while it has the request.
 	baselineTimeout = 3 * time.Second
 
-	// visitsWindow is the time for which a failed visit counts in a trial.
+	// visitsWindow is the time for which a visit counts in a trial, and before it.
 	visitsWindow = 10 * time.Second
 	visitsSpread = 2 * time.Second
 )
@@ -154,7 +154,7 @@ func (r *rollouts) noteSites(u registry.Unit) {
 			continue
 		}
 		if visits == nil {
-			visits = startLook(s, func(ctx context.Context) map[string]usage.Visits { return s.visits.Visits(ctx, sitecheck.Window) })
+			visits = startLook(s, func(ctx context.Context) map[string]usage.Visits { return s.visits.Visits(ctx, visitsWindow) })
 		}
 		b := &siteBaseline{relatives: namesOf(relatives), roots: map[string]*look[sitecheck.Result]{}, visits: visits}
 		s.before[site.Frontend] = b
@@ -182,8 +182,11 @@ func (r *rollouts) noteSites(u registry.Unit) {
 
 // rootWorked reports whether an instance has answered before.
 func (b *siteBaseline) rootWorked(name string) bool {
+	if b.roots == nil {
+		return true
+	}
 	root := b.roots[name]
-	return b.roots == nil || root != nil && root.isDone() && !root.result.Fails()
+	return root != nil && root.isDone() && !root.result.Fails()
 }
 
 // visitsWorked reports whether the visitors of a site have got answers before.
@@ -194,13 +197,16 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 	if len(b.roots) == 0 || !b.visits.isDone() {
 		return false
 	}
-	rootSucceeded, rootWorked := false, false
+	var rootWorked, rootSucceeded bool
 	for name, root := range b.roots {
-		rootWorked = rootWorked || b.rootWorked(name)
-		rootSucceeded = rootSucceeded || root.isDone() && root.result.Succeeds()
+		if b.rootWorked(name) {
+			rootWorked = true
+			rootSucceeded = rootSucceeded || root.result.Succeeds()
+		}
 	}
 	visits := b.visits.result[site.String()]
-	hasEvidence := visits.Successes > 0 || visits.HasWorked && rootWorked
+	isQuiet := visits.HasWorked && rootWorked && visits.Errors == 0
+	hasEvidence := visits.Successes > 0 || isQuiet
 	return hasEvidence && !sitecheck.DoVisitsFail(visits, rootSucceeded, visitsSpread)
 }
 
@@ -208,7 +214,8 @@ func (b *siteBaseline) visitsWorked(site unit.Frontend) bool {
 func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Unit, unitsPassed bool) (passed bool, problem string) {
 	isDown := func(u trial.Unit) bool { return !u.Verdict.OK || u.State.Run.Serving == registry.ServingWithdrawn }
 	isOff := r.sites.visits == nil || u.Rollout == nil // a move can outlive its unit
-	if isOff || !unitsPassed && slices.ContainsFunc(units, isDown) {
+	isTooEarly := !unitsPassed && slices.ContainsFunc(units, isDown)
+	if isOff || isTooEarly {
 		*t = siteTrial{}
 		return unitsPassed, ""
 	}
@@ -479,7 +486,7 @@ func (r *rollouts) relatives(u registry.Unit) (all []registry.Unit) {
 
 func (r *rollouts) applicationOf(u registry.Unit) string {
 	if template := unit.Name(u.Name).Template(); u.Application == "" && template != "" {
-		u, _ = r.cache.Unit(string(template))
+		u, _ = r.cache.Unit(template)
 	}
 	return u.Application
 }
@@ -492,7 +499,8 @@ func (r *rollouts) sitesOf(units []registry.Unit) []registry.Service {
 	}
 	return slices.DeleteFunc(r.cache.Services(), func(s registry.Service) bool {
 		isTheirs := slices.ContainsFunc(units, func(u registry.Unit) bool { return ownerOf(u) == s.Owner })
-		return !isTheirs || s.Host == "" || s.Redirect != "" || s.Conflict != ""
+		isProxied := s.Host != "" && s.Redirect == "" && s.Conflict == ""
+		return !isTheirs || !isProxied
 	})
 }
 

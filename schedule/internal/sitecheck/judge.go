@@ -112,7 +112,8 @@ func Judge(reports []SiteReport, isUpdated bool) Verdict {
 func DoVisitsFail(v usage.Visits, rootSucceeds bool, minSpread time.Duration) bool {
 	haveFailed := min(v.Errors, v.Requests) >= minErrors
 	hang := v.Requests-v.Answers >= minWaiting && v.Spread >= minSpread
-	if !haveFailed && !hang || v.Answers*10 > v.Requests {
+	areEnough := haveFailed || hang
+	if !areEnough || v.Answers*10 > v.Requests {
 		return false
 	}
 	for _, page := range v.Pages {

@@ -39,7 +39,8 @@ type Result struct {
 
 // Fails reports whether a visitor would get an error of the server. A server that only refuses GET has answered.
 func (r Result) Fails() bool {
-	return r.Failure != "" || r.Status >= http.StatusInternalServerError && r.Status != http.StatusNotImplemented
+	isServerError := r.Status >= http.StatusInternalServerError && r.Status != http.StatusNotImplemented
+	return isServerError || r.Failure != ""
 }
 
 // Succeeds reports whether a visitor would get a page or a redirect.
@@ -136,7 +137,7 @@ func get(ctx context.Context, conn net.Conn, site unit.Frontend, path string, he
 		}
 		_ = conn.SetReadDeadline(time.Now().Add(bodyTime)) // fails only if the read does
 		text, _ := io.ReadAll(response.Body)               // the status has arrived
-		response.Body.Close()
+		_ = response.Body.Close()
 		return response, string(text), nil
 	}
 }
