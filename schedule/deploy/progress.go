@@ -96,11 +96,14 @@ func (t *tracker) look(s api.Status, waiting map[string]bool) {
 }
 
 func (t *tracker) hasNewFile(r api.Rollout) bool {
-	return len(r.Machines) > 0 || t.status.Units[r.Unit].Hash == r.Hash && r.Hash != r.PreviousHash
+	isSwapped := t.status.Units[r.Unit].Hash == r.Hash && r.Hash != r.PreviousHash
+	return isSwapped || len(r.Machines) > 0
 }
 
 func (t *tracker) stageOf(name string) Stage {
 	r := t.rollouts[name]
+	isGoingBack := t.hasNewFile(r) || t.waiting[name]
+	hasResult := t.waiting != nil && !t.waiting[name]
 	switch {
 	case t.changes[name].Verb == "":
 		return Unchanged
@@ -108,11 +111,11 @@ func (t *tracker) stageOf(name string) Stage {
 		return Pending
 	case r.State == registry.RolloutUpdating:
 		return OnTrial
-	case r.State == registry.RolloutFailed && (t.hasNewFile(r) || t.waiting[name]):
+	case r.State == registry.RolloutFailed && isGoingBack:
 		return RollingBack
 	case r.State == registry.RolloutFailed:
 		return RolledBack
-	case r.State == "" && (t.waiting == nil || t.waiting[name]):
+	case r.State == "" && !hasResult:
 		return OnTrial
 	case t.changes[name].Verb == Start:
 		return Started
@@ -156,7 +159,8 @@ func (t *tracker) awaitRollback(ctx context.Context, c *api.Client, p *Plan, o W
 // and has the time limit for each of them.
 func (t *tracker) awaitPreviousFiles(ctx context.Context, c *api.Client, limit time.Duration) error {
 	var left []string
-	steps, begin := 0, time.Now()
+	steps := 0
+	begin := time.Now()
 	err := c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
 		t.look(s, nil)
 		left = nil
@@ -168,7 +172,8 @@ func (t *tracker) awaitPreviousFiles(ctx context.Context, c *api.Client, limit t
 			}
 		}
 		if stepsNow != steps {
-			steps, begin = stepsNow, time.Now()
+			steps = stepsNow
+			begin = time.Now()
 		}
 		return left == nil || time.Since(begin) > limit
 	})

@@ -25,20 +25,24 @@ type work struct {
 
 // workOn returns the planned work on a unit. Work whose record has not changed for too long is stuck, and does not count.
 func workOn(u Unit, now time.Time) (_ work, isRunning bool) {
-	w, changed := work{unit: u.Name}, time.Time{}
+	w := work{unit: u.Name}
+	var changed time.Time
 	switch r, m := u.Rollout, u.Move; {
 	case m != nil && m.stopsUnitsOnPurpose():
 		w.name = string(m.Cause)
 		w.isJudged = m.Phase != MoveRestoring
-		w.keeps, changed = m.Keeps, m.changed
+		w.keeps = m.Keeps
+		changed = m.changed
 	case r != nil && r.State == RolloutUpdating:
 		w.name = "rollout"
 		w.isJudged = true
-		w.keeps, changed = r.Keeps, r.changed
+		w.keeps = r.Keeps
+		changed = r.changed
 	case r != nil && r.State == RolloutFailed:
 		w.name = "rollback"
 		w.isJudged = u.RollingOut()
-		w.keeps, changed = r.Keeps, r.changed
+		w.keeps = r.Keeps
+		changed = r.changed
 	}
 	limit := u.Options.DrainTimeout + stopPatience + u.StartLimit()
 	return w, now.Before(changed.Add(limit))

@@ -157,7 +157,8 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 		"--label=" + definitionLabel + "=" + q.Definition,
 		withoutRunFlags(arguments),
 	}
-	stop, cleanUp := shell(stopScript, name, notes), shell(cleanUpScript, name, notes)
+	stop := shell(stopScript, name, notes)
+	cleanUp := shell(cleanUpScript, name, notes)
 	if p.IsOneOff() { // it has no second run
 		stop = program + " rm --force --ignore --volumes " + name
 		cleanUp = stop

@@ -60,7 +60,8 @@ func (c *applyCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
 
 // apply carries out a plan, and prints its progress. It returns what runs in the end, or nil if it cannot tell.
 func (c *applyCmd) apply(ctx context.Context, a *app, plan *deploy.Plan) (result []deploy.Progress, err error) {
-	report, live := a.reporter(ctx), a.newLiveLines()
+	report := a.reporter(ctx)
+	live := a.newLiveLines()
 	if live != nil {
 		report = a.liveReporter(ctx, live)
 	}

@@ -26,7 +26,8 @@ type liveLines struct {
 // newLiveLines returns nil unless all output goes to a terminal that can move its cursor.
 func (a *app) newLiveLines() *liveLines {
 	f, isFile := a.out.(*os.File)
-	if !isFile || !isTerminal(f) || !isTerminal(a.err) || !movesCursor() {
+	areTerminals := isFile && isTerminal(f) && isTerminal(a.err)
+	if !areTerminals || !movesCursor() {
 		return nil
 	}
 	return &liveLines{out: f, size: func() (int, int) {
