@@ -45,9 +45,7 @@ func (c *applyCmd) Run(ctx context.Context, a *app, line *kong.Context) error {
 	}
 	result, err := c.apply(ctx, a, plan)
 	if err != nil {
-		err = a.failEach(ctx, "Error applying units", err)
-		a.printResult(ctx, result)
-		return err
+		return a.failWithResult(ctx, "Error applying units", err, result)
 	}
 	if len(plan.Builds) > 0 && len(plan.Changes) == 0 {
 		a.say("Nothing to change: the build has given the same image")

@@ -83,6 +83,11 @@ func isTerminal(w io.Writer) bool {
 
 // failEach prints one line for each joined error, and the last log lines of failed units.
 func (a *app) failEach(ctx context.Context, prefix string, err error) error {
+	return a.failWithResult(ctx, prefix, err, nil)
+}
+
+// failWithResult is like failEach, and also prints what runs now. The command for an undo stays the last line, for scripts.
+func (a *app) failWithResult(ctx context.Context, prefix string, err error, result []deploy.Progress) error {
 	if _, isBuild := errors.AsType[*deploy.BuildError](err); isBuild && ctx.Err() != nil {
 		a.note("Interrupted. The build has ended, and nothing was changed.")
 	} else if err != nil && ctx.Err() != nil {
@@ -113,6 +118,7 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 	if _, ok := errors.AsType[*deploy.RolloutError](err); ok {
 		a.note("A unit whose rollout has failed goes back to its previous file. See: fleetctl status")
 	}
+	a.printResult(ctx, result)
 	a.printUndo(ctx, err)
 	return exitCode(1)
 }
