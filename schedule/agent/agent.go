@@ -104,8 +104,9 @@ type Config struct {
 	// PrivateConnections is Connections for a port at the private address of a container, see [unit.State].
 	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
 	// AwaitLastInstance lets a withdrawn unit stop before WithdrawTime has passed. It returns nil when clients have no
-	// other instance to turn to, and all proxies hold the requests for the unit's Host= and have none open.
-	// Otherwise it waits until ctx ends. Default: each unit waits for WithdrawTime.
+	// other instance to turn to, and all proxies hold the sites that need the unit, and have no open request for them.
+	// Otherwise it waits until ctx ends. A Compose service that is not served also waits for it before a planned stop,
+	// for at most WithdrawTime. Default: each served unit waits for WithdrawTime.
 	AwaitLastInstance func(ctx context.Context, unit string) error
 	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -37,6 +38,7 @@ type servedCopies struct {
 	alarm       *alarm
 	changed     chan struct{} // gets an element if a copy is withdrawn or put back
 	byUnit      map[string]*servedCopy
+	behind      map[string]time.Time // the other units that are about to stop, and since when; see awaitSites
 }
 
 type servedCopy struct {
@@ -118,7 +120,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 // isDrained reports whether steps 2 and 3 are over.
 func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
 	routes := c.Routes()
-	isLast := cs.isLast(ctx, c)
+	isLast := cs.isLast(ctx, c.Name, c.withdrawn)
 	if isLast {
 		routes = withoutSites(routes)
 	} else if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
@@ -141,13 +143,12 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private ne
 	return done
 }
 
-// isLast reports whether Config.AwaitLastInstance has returned for a withdrawn copy.
-func (cs *servedCopies) isLast(ctx context.Context, c *servedCopy) bool {
+// isLast reports whether Config.AwaitLastInstance has returned for a unit that has been about to stop since a time.
+func (cs *servedCopies) isLast(ctx context.Context, name string, since time.Time) bool {
 	if cs.awaitLast == nil {
 		return false
 	}
-	name := c.Name
-	done, err := cs.chores.result(ctx, fmt.Sprint("last ", name, c.withdrawn), func(ctx context.Context) error {
+	done, err := cs.chores.result(ctx, fmt.Sprint("last ", name, since), func(ctx context.Context) error {
 		return cs.awaitLast(ctx, name)
 	})
 	return done && err == nil
@@ -174,14 +175,36 @@ func (cs *servedCopies) count(ctx context.Context, route unit.Route, private net
 
 // withdraw withdraws the served units that the tasks would stop. It returns the units whose tasks must wait.
 func (r *reconciler) withdraw(ctx context.Context, tasks []task, actual map[string]unit.State) (waiting map[string]bool) {
-	if len(r.copies.byUnit) == 0 {
-		return nil
-	}
 	stops := slices.DeleteFunc(slices.Clone(tasks), func(t task) bool { return t.op != unload && t.op != stop })
-	stops, waiting = append(stops, r.dependents(stops, actual)...), map[string]bool{}
+	waiting = r.awaitSites(ctx, stops, actual)
+	if len(r.copies.byUnit) == 0 {
+		return waiting
+	}
+	stops = append(stops, r.dependents(stops, actual)...)
 	for _, c := range r.copies.withdraw(ctx, stops, r.powerOff.announced.Load(), actual) {
 		r.keepFor(c, waiting)
 	}
+	return waiting
+}
+
+// awaitSites returns the Compose services that are not served, and must not stop yet: a site that depends on them may
+// have open requests. Only a rollout, its rollback and a move make the proxies hold a site.
+func (r *reconciler) awaitSites(ctx context.Context, stops []task, actual map[string]unit.State) (waiting map[string]bool) {
+	cs := r.copies
+	waiting = map[string]bool{}
+	behind := map[string]time.Time{}
+	for _, t := range stops {
+		u, s := r.desired[t.unit], actual[t.unit]
+		isReplaced := u.Move != nil || u.Rollout != nil && s.Hash != u.Hash
+		mayBeBehindSite := u.Profile.Compose.IsSet() && cs.byUnit[t.unit] == nil && s.IsActive()
+		if cs.awaitLast == nil || !isReplaced || !mayBeBehindSite {
+			continue
+		}
+		since := cmp.Or(cs.behind[t.unit], behind[t.unit], time.Now())
+		behind[t.unit] = since
+		waiting[t.unit] = !cs.isLast(ctx, t.unit, since) && !cs.alarm.isPast(since.Add(WithdrawTime))
+	}
+	cs.behind = behind
 	return waiting
 }
 

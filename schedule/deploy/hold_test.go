@@ -41,6 +41,9 @@ func (w *world) visit(v *visitor) {
 		var holds traffic.Holds
 		for ; ctx.Err() == nil; time.Sleep(30 * time.Millisecond) {
 			holds.Update(time.Now(), "m1", cache.Services(), cache, true)
+			for _, site := range holds.Unconfirmed() {
+				holds.Confirm(site)
+			}
 			v.note(holds.Of(unit.Frontend{Host: "shop.example"}))
 		}
 	})
@@ -84,6 +87,10 @@ func (v *visitor) awaitHold(ctx context.Context, _ string) error {
 }
 
 func (w *world) serveOnlyInstance() *visitor {
+	return w.serveVisitor(func() { w.deploy(onlyInstance("", "")) })
+}
+
+func (w *world) serveVisitor(deploy func()) *visitor {
 	v := &visitor{}
 	w.enableServices(nil)
 	configure := w.configure
@@ -94,7 +101,7 @@ func (w *world) serveOnlyInstance() *visitor {
 	for _, id := range []string{"m1", "m2", "m3"} {
 		w.powerOn(id)
 	}
-	w.deploy(onlyInstance("", ""))
+	deploy()
 	w.visit(v)
 	return v
 }
@@ -130,6 +137,37 @@ func TestTheOnlyInstanceIsHeldThroughPlannedWork(t *testing.T) {
 					w.Errorf("got a hold of %v, want at most %v", longest, c.limit)
 				}
 			})
+		})
+	}
+}
+
+func TestASiteIsHeldOnlyForTheServicesThatItDependsOn(t *testing.T) {
+	t.Parallel()
+	const project = `
+  web: {image: web, restart: always, ports: ["8080:80"], depends_on: [app], x-fleet: {Host: shop.example}}
+  app:
+    image: app
+    restart: always
+    labels: {model.Revision: app1}
+    depends_on: {db: {condition: service_started}, migrate: {condition: service_completed_successfully}}
+  db: {image: db, restart: always, labels: {model.Revision: db1}}
+  migrate: {image: app, labels: {model.Revision: migrate1}}
+  worker: {image: app, restart: always, depends_on: [db], labels: {model.Revision: worker1}}
+`
+	for _, c := range []struct{ old, next, result, outcomes string }{
+		{"app1", "app2", "<nil>", "served held served"},
+		{"db1", "db2", "<nil>", "served held served"},
+		{"Revision: app1", "Fault: exit", "rollout of shop-app.container failed: .*", "served( held served)+"},
+		{"migrate1", "migrate2", "<nil>", "served"},
+		{"worker1", "worker2", "<nil>", "served"},
+	} {
+		simulate(t, func(w *world) {
+			w.Log(c)
+			v := w.serveVisitor(func() { w.want(w.up(project), "<nil>") })
+			w.want(w.up(strings.Replace(project, c.old, c.next, 1)), c.result)
+			time.Sleep(2 * time.Minute)
+			outcomes, _ := v.take()
+			w.want(outcomes, c.outcomes)
 		})
 	}
 }

@@ -266,7 +266,7 @@ func TestARefusedRolloutAdvisesToWaitOnlyForItsOwnData(t *testing.T) {
 			w.powerOff(down)
 			defer w.powerOn(down)
 			time.Sleep(3 * ttl)
-			f, err := unit.Parse(files(file("db", "m3")+"MachineID=m3")["db.container"].Data)
+			f, err := unit.Parse(files(file("db", "m3") + "MachineID=m3")["db.container"].Data)
 			w.ok(err)
 			w.ok(w.reg.RollOut(w.Context(), "db.container", f))
 			w.want(deploy.WaitForRollouts(w.limited(), w.client, []string{"db.container"}, deploy.WaitOptions{}), ".*"+want)

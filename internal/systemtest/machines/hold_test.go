@@ -22,6 +22,7 @@ import (
 // shoppers send GET and POST from outside to all machines, with HTTP/1.1 and HTTP/2. Each POST has its own body.
 type shoppers struct {
 	*rented
+	url     string
 	clients []*http.Client
 
 	mu      sync.Mutex
@@ -29,8 +30,8 @@ type shoppers struct {
 	longest time.Duration
 }
 
-func newShoppers(r *rented) *shoppers {
-	s := &shoppers{rented: r}
+func newShoppers(r *rented, url string) *shoppers {
+	s := &shoppers{rented: r, url: url}
 	for i := range 2 * len(r.machines) {
 		addr := fmt.Sprintf("203.0.113.%d:443", 1+i/2)
 		transport := &http.Transport{
@@ -92,7 +93,7 @@ func (s *shoppers) fetch(client *http.Client, isOrder bool, id string) (string, 
 	if isOrder {
 		method, body = http.MethodPost, id
 	}
-	request, err := http.NewRequestWithContext(s.Context(), method, "https://"+shopName, strings.NewReader(body))
+	request, err := http.NewRequestWithContext(s.Context(), method, s.url, strings.NewReader(body))
 	if err != nil {
 		return "", err
 	}
@@ -112,27 +113,49 @@ func (s *shoppers) wantPage(want string) {
 	}
 }
 
-func TestTheOnlyInstanceBesideItsDataLosesNoRequest(t *testing.T) {
+// openWithShoppers boots rented servers, and applies a project of hold.txtar with REV=0.
+func openWithShoppers(t *testing.T, machines int, project string) *shoppers {
 	t.Parallel()
-	r := bootRented(t, quickCopies, []netlab.Access{netlab.Public, netlab.Public, netlab.Public}, withLoopDevices, withImages(t))
-	r.form()
-	m := r.unpack("hold.txtar")
-	for _, m := range r.machines {
-		run(t, m, "podman load -q </images/servers.tar")
+	r := bootRented(t, quickCopies, slices.Repeat([]netlab.Access{netlab.Public}, machines), withLoopDevices, withImages(t))
+	run(t, r.machines[0], "/root/strake up")
+	for _, m := range r.machines[1:] {
+		r.join(m, r.machines[0])
 	}
-	run(t, m, "strake https --all-machines && cd /root && REV=0 fleetctl apply shop")
-	for i := range r.machines {
-		r.expectOutside(fmt.Sprintf("--connect-to ::203.0.113.%d: https://%s", i+1, shopName), "^version 0")
-	}
-	s := newShoppers(r)
 	t.Cleanup(func() {
 		for i, m := range r.machines {
 			if t.Failed() {
-				log, _ := m.Run(context.Background(), "", "sh", "-c", "journalctl -o short-precise -u strake -u shop-web -n 150 | cut -c-250") // it may be off
+				log, _ := m.Run(context.Background(), "", "sh", "-c", "journalctl -o short-precise -u strake -u "+project+"-web -n 150 | cut -c-250") // it may be off
 				t.Logf("m%d:\n%s", i+1, log)
 			}
 		}
 	})
+	for _, m := range r.machines {
+		run(t, m, "podman load -q </images/servers.tar")
+	}
+	run(t, r.unpack("hold.txtar"), "strake https --all-machines && cd /root && WEB=0 REV=0 fleetctl apply "+project)
+	s := newShoppers(r, "https://"+project+".example.com")
+	for i := range r.machines {
+		r.expectOutside(fmt.Sprintf("--connect-to ::203.0.113.%d: %s", i+1, s.url), "^version 0")
+	}
+	return s
+}
+
+func TestASiteIsHeldWhileTheProgramBehindItsWebServerIsReplaced(t *testing.T) {
+	s := openWithShoppers(t, 1, "blog")
+	m := s.machines[0]
+	s.during("an update of the program", func() { run(t, m, "cd /root && WEB=0 REV=1 fleetctl apply blog") })
+	s.wantPage("200 version 1")
+	s.during("an update of both", func() { run(t, m, "cd /root && WEB=2 REV=2 fleetctl apply blog") })
+	s.during("a restart of the program", func() { run(t, m, "fleetctl restart blog-app.container") })
+	s.during("a program that does not listen", func() {
+		transcript(t, m, "\n$ ! WEB=2 REV=deaf fleetctl apply blog 2>&1\nrollout of blog-app.container failed")
+	})
+	s.wantPage("200 version 2")
+}
+
+func TestTheOnlyInstanceBesideItsDataLosesNoRequest(t *testing.T) {
+	s := openWithShoppers(t, 3, "shop")
+	r, m := s.rented, s.machines[0]
 	homeOfData := func() int {
 		return slices.IndexFunc(r.machines, func(m *machinelab.Machine) bool { return run(t, m, "podman ps -qf name=shop-db") != "" })
 	}

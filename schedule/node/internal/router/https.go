@@ -43,7 +43,7 @@ type https struct {
 	wanted  atomic.Pointer[httpsState] // nil while HTTPS is off
 	changed chan struct{}              // capacity 1; has an element if wanted has changed
 
-	holds traffic.Holds // owned by the caller of set
+	holds traffic.Holds // owned by the caller of updateHolds and set
 
 	settings      atomic.Pointer[Settings] // of the proxy's routes; nil before the first ones
 	lacksSettings atomic.Bool              // SettingsSecret should exist, and is not usable
@@ -56,6 +56,7 @@ type httpsState struct {
 	mayIssue       bool           // this machine orders the certificates
 	sites          []ingress.Site // without certificates
 	heldSince      map[unit.Frontend]time.Time
+	sitesBefore    map[string][]unit.Frontend // the sites that depend on a unit
 	realPorts      []uint16
 	privateAddress netip.Addr // see ingress.Routes
 }
@@ -68,7 +69,6 @@ func newHTTPS(cfg Config) *https {
 
 // set passes on a new table.
 func (h *https) set(t traffic.Table, cache *registry.Cache) {
-	h.holds.Update(time.Now(), h.cfg.Self.ID, t.Services, cache, h.cfg.StoreErr() == nil)
 	next := h.stateOf(t, cache)
 	last := h.wanted.Swap(next)
 	if reflect.DeepEqual(last, next) {
@@ -77,15 +77,6 @@ func (h *https) set(t traffic.Table, cache *registry.Cache) {
 	wait.Notify(h.changed)
 	if last != nil && next != nil {
 		h.logEndedHolds(last, next)
-	}
-}
-
-func (h *https) logEndedHolds(last, next *httpsState) {
-	for site, since := range last.heldSince {
-		if _, isHeld := next.heldSince[site]; !isHeld {
-			duration := time.Since(since).Round(time.Millisecond)
-			h.cfg.Logger.Info("held the requests of a site", "site", site.String(), "duration", duration, "backends", h.holds.Of(site).Backends)
-		}
 	}
 }
 
@@ -104,6 +95,7 @@ func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
 		needsSecret: !hasOldFile(u),
 		mayIssue:    isFirst && !isDrill,
 		heldSince:   map[unit.Frontend]time.Time{},
+		sitesBefore: map[string][]unit.Frontend{},
 	}
 	for _, p := range t.RealPorts {
 		state.realPorts = append(state.realPorts, p.Port)
@@ -118,6 +110,9 @@ func (h *https) stateOf(t traffic.Table, cache *registry.Cache) *httpsState {
 		targets := h.holds.Of(s.Frontend)
 		if !targets.HeldSince.IsZero() {
 			state.heldSince[s.Frontend] = targets.HeldSince
+		}
+		for _, name := range targets.Behind {
+			state.sitesBefore[name] = append(state.sitesBefore[name], s.Frontend)
 		}
 		state.sites = append(state.sites, ingress.Site{
 			Name:     s.Host,

@@ -163,6 +163,7 @@ func (r *Router) follow(ctx context.Context) {
 	}
 	defer cache.Close()
 	for isNeeded := true; ; {
+		var holdDelay time.Duration
 		changes := cache.TakeChanges()
 		r.private.update(cache, changes.States, r.cfg.Self.ID)
 		if isNeeded || slices.ContainsFunc(changes.Units, func(name string) bool { u, _ := cache.Unit(name); return u.Options.Routes != nil }) {
@@ -175,6 +176,7 @@ func (r *Router) follow(ctx context.Context) {
 			proxy, _ := cache.Unit(ProxyUnit)
 			t.RealPorts = r.realPorts(ctx, t, proxy)
 			r.setTable(t)
+			holdDelay = r.https.updateHolds(ctx, t, cache)
 			r.https.set(t, cache)
 			isNeeded = len(services) > 0 // a large cluster without services must not pay for each change
 		}
@@ -182,8 +184,8 @@ func (r *Router) follow(ctx context.Context) {
 		if proxy, _ := cache.Unit(ProxyUnit); usesAllMachines(proxy) && hasOldFile(proxy) {
 			again = wait.Beat(5 * time.Second) // realPorts depends on the level, the proxy and the firewall
 		}
-		if r.https.holds.IsHolding() {
-			again = wait.Beat(time.Second)
+		if holdDelay > 0 {
+			again = time.After(holdDelay)
 		}
 		_ = wait.Sleep(ctx, 20*time.Millisecond)
 		select {

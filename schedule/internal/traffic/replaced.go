@@ -1,0 +1,147 @@
+package traffic
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// view answers the questions of one Holds.Update about the units of a cluster.
+type view struct {
+	Cluster
+	now      time.Time
+	hasStore bool
+
+	launched map[string][]registry.Unit // by prefix; nil until the first use
+	rollouts []registry.Unit            // the units with the record of a rollout
+}
+
+// unitsOf returns a launched unit, or the launched instances of a template.
+func (v *view) unitsOf(prefix string) []registry.Unit {
+	if v.launched != nil {
+		return v.launched[prefix]
+	}
+	v.launched = map[string][]registry.Unit{}
+	for _, u := range v.Units() {
+		if u.DesiredState == registry.Launched {
+			v.launched[prefixOf(u.Name)] = append(v.launched[prefixOf(u.Name)], u)
+		}
+		if u.Rollout != nil {
+			v.rollouts = append(v.rollouts, u)
+		}
+	}
+	return v.launched[prefix]
+}
+
+func prefixOf(name string) string { return unit.Name(name).Prefix() }
+
+func namesOf(units []registry.Unit) (names []string) {
+	for _, u := range units {
+		names = append(names, u.Name)
+	}
+	return names
+}
+
+// unitsBehind returns the Compose services that a site depends on, directly or not, without jobs. A unit with
+// Requires= needs no such list: it stops with the other unit.
+func (v *view) unitsBehind(s registry.Service) (all []registry.Unit) {
+	prefixes := []string{s.Owner}
+	for i := 0; i < len(prefixes); i++ {
+		for _, u := range v.unitsOf(prefixes[i]) {
+			if i > 0 && !u.Profile.Job && !u.Profile.Oneshot {
+				all = append(all, u)
+			}
+			for _, d := range u.Profile.Compose.DependsOn {
+				if !slices.Contains(prefixes, prefixOf(d.Unit)) {
+					prefixes = append(prefixes, prefixOf(d.Unit))
+				}
+			}
+		}
+	}
+	return all
+}
+
+func (v *view) hasHealthyBackend(s registry.Service) bool {
+	return slices.ContainsFunc(s.Backends, func(b registry.Backend) bool {
+		return slices.ContainsFunc(v.States(b.Unit), func(state registry.UnitState) bool {
+			isHealthy := state.Run.Serving == registry.ServingReady || state.Run.Serving == registry.ServingTrial
+			return isHealthy && state.Machine == b.Machine
+		})
+	})
+}
+
+// isAvailable reports whether a unit or another instance of it works, and is not about to stop.
+func (v *view) isAvailable(u registry.Unit) bool {
+	return slices.ContainsFunc(v.unitsOf(prefixOf(u.Name)), func(instance registry.Unit) bool {
+		if instance.Move != nil && instance.Move.StartFirst { // one of its two copies works
+			return true
+		}
+		return slices.ContainsFunc(v.States(instance.Name), func(s registry.UnitState) bool {
+			return registry.Judge(instance, s, "").Kind == registry.Working && !isAboutToStop(instance, s)
+		})
+	})
+}
+
+func isAboutToStop(u registry.Unit, s registry.UnitState) bool {
+	isUpdating := u.Rollout != nil && u.Rollout.State == registry.RolloutUpdating && !u.Global()
+	return isUpdating && s.State.Hash != u.Rollout.New || hasFailedFile(u, s)
+}
+
+func hasFailedFile(u registry.Unit, s registry.UnitState) bool {
+	r := u.Rollout
+	return r != nil && r.State == registry.RolloutFailed && r.New != r.Old && s.State.Hash == r.New
+}
+
+// rolloutsAround returns the units whose last rollout concerns a unit: itself, and those that may take it down.
+func (v *view) rolloutsAround(u registry.Unit) []registry.Unit {
+	return slices.DeleteFunc(slices.Clone(v.rollouts), func(other registry.Unit) bool {
+		return other.Name != u.Name && !slices.Contains(other.Rollout.Keeps, u.Name)
+	})
+}
+
+// isReplaced reports whether a rollout or a move that concerns a unit is under way.
+func (v *view) isReplaced(u registry.Unit) bool {
+	hasBegun := func(other registry.Unit) bool {
+		return other.RollingOut() && other.Rollout.State != registry.RolloutPending
+	}
+	isMoved := func(m registry.Move) bool { return stops(m, u.Name) }
+	return slices.ContainsFunc(v.rolloutsAround(u), hasBegun) || slices.ContainsFunc(v.Moves(), isMoved)
+}
+
+// isRolledBack reports whether a unit is about to stop, and a rollout that concerned it has failed.
+func (v *view) isRolledBack(u registry.Unit) bool {
+	isLeaving := func(s registry.UnitState) bool {
+		return s.Run.Serving == registry.ServingWithdrawn || hasFailedFile(u, s)
+	}
+	hasFailed := func(other registry.Unit) bool { return other.Rollout.State == registry.RolloutFailed }
+	return slices.ContainsFunc(v.States(u.Name), isLeaving) && slices.ContainsFunc(v.rolloutsAround(u), hasFailed)
+}
+
+// stops reports whether a move has a unit down that has worked before.
+func stops(m registry.Move, name string) bool {
+	isKept := slices.Contains(m.Keeps, name)
+	isMoved := slices.Contains(m.Units, name) && m.Cause != registry.MoveHeal
+	if m.Cause == registry.MoveFailover || !isKept && !isMoved {
+		return false
+	}
+	switch m.Phase {
+	case registry.MoveStopping, registry.MoveCopying, registry.MoveStarting, registry.MoveReturning, registry.MoveRestoring:
+		return true
+	}
+	return false
+}
+
+// mayReturn reports whether a unit is on its way. A server that has just started fails its first checks.
+func (v *view) mayReturn(u registry.Unit) bool {
+	states := v.States(u.Name)
+	if states == nil {
+		return cmp.Or(u.Machine, u.Leaving) != "" || u.Global()
+	}
+	return slices.ContainsFunc(states, func(s registry.UnitState) bool {
+		kind := registry.Judge(u, s, "").Kind
+		return kind != registry.Failing && kind != registry.Stopped
+	})
+}

@@ -1,0 +1,127 @@
+//go:build linux
+
+package router
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// updateHolds decides which sites are held. It returns the time after which the caller must repeat it, or 0.
+func (h *https) updateHolds(ctx context.Context, t traffic.Table, cache *registry.Cache) time.Duration {
+	h.holds.Update(time.Now(), h.cfg.Self.ID, t.Services, cache, h.cfg.StoreErr() == nil)
+	unconfirmed := h.holds.Unconfirmed()
+	isWaiting := make([]bool, len(unconfirmed))
+	var probes sync.WaitGroup
+	for i, site := range unconfirmed {
+		probes.Go(func() { isWaiting[i] = h.waitsForItsProgram(ctx, site) })
+	}
+	probes.Wait()
+	for i, site := range unconfirmed {
+		if !isWaiting[i] {
+			h.holds.Confirm(site)
+		}
+	}
+	switch {
+	case slices.Contains(isWaiting, true):
+		return 100 * time.Millisecond
+	case h.holds.IsHolding():
+		return time.Second
+	}
+	return 0
+}
+
+// waitsForItsProgram reports whether the web server of a site says at once that it reaches nothing behind it.
+func (h *https) waitsForItsProgram(ctx context.Context, site unit.Frontend) bool {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(h.cfg.ConnectTimeout(), time.Second))
+	defer cancel()
+	backends := h.holds.Of(site).Backends
+	if backends == nil || h.wanted.Load() == nil {
+		return false
+	}
+	status := sitecheck.AskRoot(ctx, site, backends[0]).Status
+	return status == http.StatusBadGateway || status == http.StatusServiceUnavailable || status == http.StatusGatewayTimeout
+}
+
+func (h *https) logEndedHolds(last, next *httpsState) {
+	for site, since := range last.heldSince {
+		if _, isHeld := next.heldSince[site]; !isHeld {
+			h.cfg.Logger.Info("held the requests of a site", "site", site.String(), "duration", time.Since(since).Round(time.Millisecond))
+		}
+	}
+}
+
+// AwaitLastInstance is agent.Config.AwaitLastInstance.
+func (r *Router) AwaitLastInstance(ctx context.Context, name string) error {
+	var services []registry.Service
+	err := awaitQuickly(ctx, func() bool {
+		services = r.servicesOf(name)
+		hasOther := func(s registry.Service) bool { return len(s.Backends) > 1 }
+		return r.table.Load() != nil && !slices.ContainsFunc(services, hasOther)
+	})
+	https := r.https.wanted.Load()
+	if err != nil || https == nil {
+		return err
+	}
+	sites := slices.Clone(https.sitesBefore[name])
+	for _, s := range services {
+		if s.Host != "" && s.Redirect == "" {
+			sites = append(sites, s.Frontend)
+		}
+	}
+	if len(sites) == 0 {
+		return nil
+	}
+	var proxies errgroup.Group
+	for _, m := range r.current().Machines {
+		if !m.Gone {
+			proxies.Go(func() error { return awaitQuickly(ctx, func() bool { return r.isQuiet(ctx, m.ID, sites) }) })
+		}
+	}
+	return proxies.Wait()
+}
+
+// servicesOf returns the services that have the copy of a unit on this machine as a backend.
+func (r *Router) servicesOf(name string) (all []registry.Service) {
+	isCopy := func(b registry.Backend) bool { return b.Unit == name && b.Machine == r.cfg.Self.ID }
+	for _, s := range r.current().Services {
+		if slices.ContainsFunc(s.Backends, isCopy) {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// isQuiet reports whether the proxy of a machine holds the sites, and has no open request for them.
+func (r *Router) isQuiet(ctx context.Context, machine string, sites []unit.Frontend) bool {
+	report, err := r.cfg.ReportOf(ctx, r.cfg.Machine(machine))
+	if err != nil || report == nil {
+		return err == nil
+	}
+	return !slices.ContainsFunc(sites, func(s unit.Frontend) bool {
+		open, isHeld := report.HeldSites[s.String()]
+		return !isHeld || open > 0
+	})
+}
+
+// awaitQuickly repeats a check until it passes. Clients wait meanwhile, so each pause is a small part of the time so far.
+func awaitQuickly(ctx context.Context, check func() bool) error {
+	for begin := time.Now(); !check(); {
+		if err := wait.Sleep(ctx, 10*time.Millisecond+time.Since(begin)/10); err != nil {
+			return err
+		}
+	}
+	return nil
+}
