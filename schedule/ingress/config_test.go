@@ -19,7 +19,7 @@ func FuzzConfig(f *testing.F) {
 	f.Add("shop.test", "", "", "[fe80::1%a\nb]:80", "a b\nc")
 	f.Add("shop.test", "", "", "[::ffff:0.0.0.0]:80", "%[src]")
 	const backendName = `site:[a-z0-9_][a-z0-9.-]*(:[\w.-]+)*`
-	harmless := regexp.MustCompile(`^(|  description [0-9a-f]+|backend (reuse:|stream:)?` + backendName +
+	harmless := regexp.MustCompile(`^(|  description [0-9a-f]+|backend (reuse:|stream:|hold:)?` + backendName +
 		`|[a-z0-9*][a-z0-9.-]*/([\w.-]+/)* ` + backendName +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ check inter 500ms fall 2 rise 1` +
 		`|  server [0-9a-f:.]+ [][0-9a-f:.]+ track ` + backendName + `/[0-9a-f:.]+` +

@@ -22,7 +22,7 @@ import (
 
 // The requests of a Site with Hold wait in HAProxy:
 //
-//	client ──▶ frontend ──▶ backend "hold" ──▶ frontend "relay" of the current worker ──▶ site
+//	client ──▶ frontend ──▶ backend "hold:" ──▶ frontend "relay" of the current worker ──▶ site
 //
 // A request waits before HAProxy has chosen a server, and is sent once. The relay lets it outlast a reload, and
 // so reach a server that was unknown at its arrival. The held sites are in a map, which changes without a reload.

@@ -2,10 +2,6 @@
 -- It gives up at txn.deadline. An old worker gets no news, so it leaves the wait to the current one.
 local holds = Map.new(holdFile, Map._str)
 
--- Requests leave one after the other. A burst could overflow the listen queue of a server that has just started.
-local spacing = 2 -- ms
-local lastTurn = 0
-
 local function now()
   local t = core.now()
   return t.sec * 1000 + t.usec // 1000
@@ -21,9 +17,7 @@ core.register_action("hold", { "http-req" }, function(txn)
     if now() >= txn:get_var("txn.deadline") then
       return
     end
-    core.msleep(40)
+    core.msleep(25)
   end
-  lastTurn = math.max(now(), lastTurn + spacing)
-  core.msleep(math.max(1, lastTurn - now()))
   txn:set_var("txn.released", 1)
 end)

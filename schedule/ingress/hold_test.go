@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"net/netip"
 	"strings"
 	"sync"
@@ -178,6 +179,37 @@ func TestHoldHasLimitsInTimeAndNumber(t *testing.T) {
 	m.expect("https://shop.test/", "200 booked")
 	got := orders.String()
 	check(t, want(got == "map[:1]", "got the requests %s, want none of the refused ones", got))
+}
+
+func TestHeldRequestsLeaveAtThePaceOfTheServer(t *testing.T) {
+	t.Parallel()
+	var open, excess atomic.Int64
+	routes := shop(newBackend(t, func(w http.ResponseWriter, _ *http.Request) {
+		if open.Add(1) > 32 {
+			excess.Add(1)
+		}
+		time.Sleep(200 * time.Millisecond)
+		open.Add(-1)
+		fmt.Fprint(w, "done")
+	}).addr)
+	m := serve(t, held(routes))
+	client := m.client(true)
+	var sent atomic.Int64
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { sent.Add(1) }})
+	var clients sync.WaitGroup
+	for i := range int64(80) {
+		request, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://shop.test/", nil)
+		check(t, err)
+		clients.Go(func() {
+			if got := answer(client.Do(request)); got != "200 done" {
+				t.Errorf("got %q, want an answer", got)
+			}
+		})
+		eventually(t, func() error { return want(sent.Load() > i, "request %d is not sent", i) })
+	}
+	m.apply(routes)
+	clients.Wait()
+	check(t, want(excess.Load() == 0, "got %d requests beside 32 open ones, want none", excess.Load()))
 }
 
 func TestRequestOfABrowserThatHasGivenUpIsNotSent(t *testing.T) {

@@ -61,7 +61,7 @@ type ProxyConfig struct {
 	// otherwise the workers keep the user of HAProxy.
 	User string
 	// HoldTime is the longest wait of a request for a Site with Hold. HoldRequests is the number of requests that
-	// can wait, for all sites together. A request beyond these limits gets the status 503. Default: one minute, 1000.
+	// can wait for it. A request beyond these limits gets the status 503. Default: one minute, 1000.
 	HoldTime     time.Duration
 	HoldRequests int
 	// Logger receives reloads and problems. Default: no log.
