@@ -310,6 +310,9 @@ func (c *Client) Journal(ctx context.Context, machineID, name string, opts unit.
 			if err == nil && e.Error != "" {
 				err = fmt.Errorf("journal of %s: %s", name, e.Error)
 			}
+			if e.NotLoaded {
+				err = fmt.Errorf("journal of %s: %w", name, unit.ErrNotLoaded)
+			}
 			entry := unit.JournalEntry{Time: e.Time, Unit: e.Unit, Identifier: e.Identifier, PID: e.PID, Message: e.Message}
 			if !yield(entry, err) || err != nil {
 				return

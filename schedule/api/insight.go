@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -99,7 +100,7 @@ func sendJournal(ctx context.Context, w http.ResponseWriter, entries iter.Seq2[u
 	for entry, err := range opts.Filter(entries) {
 		line := journalLine{Time: entry.Time, Unit: entry.Unit, Identifier: entry.Identifier, PID: entry.PID, Message: entry.Message}
 		if err != nil {
-			line = journalLine{Error: err.Error()}
+			line = journalLine{Error: err.Error(), NotLoaded: errors.Is(err, unit.ErrNotLoaded)}
 		}
 		if enc.Encode(line) != nil || err != nil {
 			return

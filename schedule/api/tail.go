@@ -155,8 +155,10 @@ func (r pastReader) Journal(ctx context.Context, machineID, name string, opts un
 		t := r.tails[UnitLog{name, machineID}]
 		fail := func(err error) {
 			t.hasCursor = false
-			t.isFailing = true
-			yield(unit.JournalEntry{}, err)
+			if !errors.Is(err, unit.ErrNotLoaded) {
+				t.isFailing = true
+				yield(unit.JournalEntry{}, err)
+			}
 		}
 		// The last line shows that the machine answers. It is also the cursor if the filter selects no later line.
 		brief, cancel := context.WithTimeout(ctx, lastLinesTimeout)
@@ -234,6 +236,10 @@ func (f *follower) follow(ctx context.Context, t *tail) {
 		case wasPresent && !isPresent:
 			retry = time.After(0)
 		case errors.Is(err, registry.ErrUnitNotFound) && !isPresent: // it was destroyed
+		case errors.Is(err, unit.ErrNotLoaded): // some runners have a journal only while the unit is loaded
+			if isPresent {
+				retry = time.After(minTailPause)
+			}
 		case err != nil:
 			if !t.isFailing && ctx.Err() == nil {
 				f.lines <- arrivalOf(t.log, unit.JournalEntry{}, err)

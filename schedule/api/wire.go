@@ -346,6 +346,8 @@ type journalLine struct {
 	// Error is set in the last line if reading the journal has failed. The other fields
 	// are then empty.
 	Error string `json:"error,omitempty"`
+	// NotLoaded is true if the error is unit.ErrNotLoaded.
+	NotLoaded bool `json:"notLoaded,omitempty"`
 }
 
 // Error is an error response of the server.

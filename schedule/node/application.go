@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 )
 
@@ -14,10 +15,10 @@ import (
 // age of its backup. It is empty if the store does not answer. It plans the loss of each machine, and must not run
 // beside another use of the Layout in Fleet.
 func (s Status) Applications() []api.Application {
-	v := api.ClusterView{Overview: s.Fleet, Volumes: s.volumes, Findings: s.Findings(), AddressHolders: map[netip.Addr][]string{}}
+	v := applications.View{Overview: s.Fleet, Volumes: s.volumes, Findings: s.Findings(), AddressHolders: map[netip.Addr][]string{}}
 	for _, m := range s.Store.Members {
 		if !m.Learner {
-			v.Voters = append(v.Voters, api.Voter{MachineID: m.Machine.ID, IsHealthy: m.Healthy})
+			v.Voters = append(v.Voters, applications.Voter{MachineID: m.Machine.ID, IsHealthy: m.Healthy})
 		}
 	}
 	for _, m := range s.Machines {
@@ -30,7 +31,7 @@ func (s Status) Applications() []api.Application {
 			v.AddressHolders[service.Addr] = s.possibleHolders(service.Addr)
 		}
 	}
-	return v.Applications()
+	return v.Judge()
 }
 
 // possibleHolders returns the IDs of the machines in the subnet of an address that report no obstacle.

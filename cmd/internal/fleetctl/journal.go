@@ -265,7 +265,8 @@ func (j journals) Journal(ctx context.Context, machine, name string, opts unit.J
 	return func(yield func(unit.JournalEntry, error) bool) {
 		for e, err := range j.api.Journal(ctx, machine, name, opts) {
 			_, isServed := j.served.Load(machine)
-			if err != nil && !isServed && ctx.Err() == nil && !j.hasGrant {
+			isRefused := err != nil && !isServed && !errors.Is(err, unit.ErrNotLoaded)
+			if isRefused && ctx.Err() == nil && !j.hasGrant {
 				j.debugf("cannot get the journal of %s from fleetd: %v", name, err)
 				j.remoteJournal(ctx, machine, name, opts)(func(e unit.JournalEntry, other error) bool {
 					if other != nil {

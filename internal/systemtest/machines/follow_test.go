@@ -33,7 +33,7 @@ $ eventually grep ': tick 9$' lines | awk '{print $4}' | xargs
 ^m2 m3 m2$
 $ eventually ! strake status
 ^shop +yes +- +no
-^  shop, wiki: without m2, the store has no quorum`)
+^  shop, wiki: without m2, the store would lose its quorum`)
 	s.powerOn(2)
 
 	// The followed journal has the same lines as a later read. Only those of the lost machine may be late.

@@ -23,13 +23,14 @@ func TestPicture(t *testing.T) {
 	}
 	chromium, err := exec.LookPath("chromium")
 	ok(t, err)
-	s := bootSite(t, 3, calm)
+	s := bootPools(t, 3, quickCopies)
 	s.form()
 	m := s.unpack("picture.txtar")
 	for _, m := range s.machines {
 		run(t, m, makeDebianImage)
 	}
-	run(t, m, "cd /root && fleetctl apply shop && fleetctl scale web=3")
+	run(t, m, "cd /root && fleetctl apply shop && fleetctl scale web=3 && fleetctl apply photos && fleetctl apply clients")
+	run(t, m, "strake backup --to /mnt/backup/restic && strake backup --now")
 	run(t, m, "cd /root && sed -i 's/^PublishPort=.*/&\\nEnvironment=RELEASE=2/' shop/web@.container && fleetctl apply shop")
 	time.Sleep(*picture)
 	// The bars of a lab machine show its host. Give other work on the host some time to end.
@@ -46,7 +47,7 @@ func TestPicture(t *testing.T) {
 	file := filepath.Join(dir, "page.png")
 	cmd := exec.CommandContext(limited(t), chromium, "--headless", "--no-sandbox", "--user-data-dir="+dir, "--ignore-certificate-errors",
 		"--disable-background-networking", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-		"--disable-lcd-text", "--hide-scrollbars", "--window-size=1280,820", "--screenshot="+file, "https://127.0.0.1:49153")
+		"--disable-lcd-text", "--hide-scrollbars", "--window-size=1280,1000", "--screenshot="+file, "https://127.0.0.1:49153")
 	var output bytes.Buffer
 	cmd.Stderr = &output
 	browser, err := s.hosts[0].Start(cmd, nil)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -54,7 +55,7 @@ func applicationPath(name string) string {
 
 // judgeApplications is the default of Status.Applications.
 func (s *snapshot) judgeApplications() []api.Application {
-	v := api.ClusterView{Overview: s.Overview, Volumes: s.volumes}
+	v := applications.View{Overview: s.Overview, Volumes: s.volumes}
 	for _, n := range s.Findings {
 		v.Findings = append(v.Findings, api.Finding{Code: n.Code, Subject: n.Subject, Machine: n.Machine, Text: n.Text, Advice: n.Advice, Problem: n.Problem})
 	}
@@ -63,7 +64,7 @@ func (s *snapshot) judgeApplications() []api.Application {
 			v.Silent = append(v.Silent, m.ID)
 		}
 	}
-	return v.Applications()
+	return v.Judge()
 }
 
 // application returns the application for a segment of a path, or nil.
@@ -169,7 +170,7 @@ func survivalCell(s api.Survival, loggedIn bool) cell {
 	tones := map[api.Outcome]tone{"": idle, api.SurvivesYes: good, api.SurvivesUnknown: unsure, api.SurvivesNo: bad}
 	c := cell{Tone: cmp.Or(tones[s.Outcome], busy), Text: s.String()}
 	for _, caveat := range s.Caveats {
-		if !loggedIn && caveat.Detail != "" && caveat.Kind != api.CaveatBound { // each visitor sees where the data is
+		if !loggedIn && caveat.Detail != "" {
 			caveat.Detail = "log in to read the reason"
 		}
 		c.Notes = append(c.Notes, caveat.String())

@@ -23,7 +23,7 @@ type Status struct {
 	Reboots  []RebootGroup
 	Systems  []System
 	Services []Service
-	// Applications is the result of [api.ClusterView.Applications]. Default: that of the other fields, which do not
+	// Applications has the rows of the first table. Default: what follows from the other fields, which do not
 	// tell whether the store survives a machine.
 	Applications []api.Application
 }

@@ -227,7 +227,7 @@ func TestAReaderSeesTheRowOfAnApplicationButNoValueOfItsFiles(t *testing.T) {
 			Name:     "a/<b>",
 			Units:    []string{"web.service"},
 			URLs:     []string{"https://shop.example.com", "https://*.example.com"},
-			Survival: api.Survival{Outcome: api.SurvivesNo, Caveats: []api.Caveat{{Kind: api.CaveatNoPlace, Detail: "hunter2"}}},
+			Survival: api.Survival{Outcome: api.SurvivesNo, Caveats: []api.Caveat{{Text: "no place", Detail: "hunter2"}}},
 		}}
 		return s
 	}

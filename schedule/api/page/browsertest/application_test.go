@@ -15,6 +15,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
@@ -136,15 +137,15 @@ func (c *shops) status(ctx context.Context) page.Status {
 		})
 	}
 	s.Findings = append(s.Findings, slices.DeleteFunc(s.Overview.Findings(), func(n registry.Notice) bool { return n.Code != "copy-behind" })...)
-	view := api.ClusterView{Overview: s.Overview}
+	view := applications.View{Overview: s.Overview}
 	view.Volumes, _ = c.reg.Volumes(ctx) // it fails only if the browser has left
 	for _, n := range s.Findings {
 		view.Findings = append(view.Findings, api.Finding{Code: n.Code, Subject: n.Subject, Machine: n.Machine, Text: n.Text, Advice: n.Advice, Problem: n.Problem})
 	}
 	for _, m := range c.machines {
-		view.Voters = append(view.Voters, api.Voter{MachineID: m.ID, IsHealthy: true})
+		view.Voters = append(view.Voters, applications.Voter{MachineID: m.ID, IsHealthy: true})
 	}
-	s.Applications = view.Applications()
+	s.Applications = view.Judge()
 	return s
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/engine"
@@ -110,6 +111,12 @@ func TestAnOperatorFindsAndFixesProblems(t *testing.T) {
 	b.checkLooks("drain")
 	b.click("Drain")
 	b.read("cellar draining 10.0.0.1", `web@1.service launched active \(running\) on attic`)
+	b.click("shop")
+	b.read(`Journal all machines attic cellar \(earlier\) \w+ \d+ [\d:]+ attic web@1.service: Started`)
+	must(0, c.reg.SetMachineState(t.Context(), c.machines[0].ID, schedule.Open))
+	must(0, c.reg.SetMachineState(t.Context(), c.machines[1].ID, schedule.Draining))
+	b.read(`attic web@1.service: listening .* cellar web@1.service: listening`) // the open journal follows the unit
+	b.click("Strake")
 	must(0, c.agents[0].Shutdown(t.Context()))
 	b.read("Problem: cellar is down", "cellar down 10.0.0.1")
 	b.checkLooks("cluster")

@@ -1,4 +1,4 @@
-package api_test
+package applications_test
 
 import (
 	"errors"
@@ -11,6 +11,7 @@ import (
 	"github.com/strakeproject/strake/kv/memory"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/applications"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,7 +20,7 @@ import (
 type estate struct {
 	testing.TB
 	reg  *registry.Registry
-	view api.ClusterView
+	view applications.View
 }
 
 func newEstate(t testing.TB, machines int) *estate {
@@ -35,7 +36,7 @@ func newEstate(t testing.TB, machines int) *estate {
 			Capacity: &schedule.Resources{CPU: 4000, Memory: 4 << 30, Disk: 1 << 40},
 		}, "1", time.Hour)
 		e.check(err)
-		e.view.Voters = append(e.view.Voters, api.Voter{MachineID: name, IsHealthy: true})
+		e.view.Voters = append(e.view.Voters, applications.Voter{MachineID: name, IsHealthy: true})
 	}
 	return e
 }
@@ -98,12 +99,12 @@ func (e *estate) turnBackupsOn() {
 	e.check(e.reg.UpdateRepository(e.Context(), func(r *registry.Repository) { r.Address = "/backup" }))
 }
 
-func (e *estate) applications() []api.Application {
+func (e *estate) rows() []api.Application {
 	var errs [2]error
 	e.view.Overview, errs[0] = e.reg.Overview(e.Context())
 	e.view.Volumes, errs[1] = e.reg.Volumes(e.Context())
 	e.check(errs[:]...)
-	return e.view.Applications()
+	return e.view.Judge()
 }
 
 func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
@@ -128,11 +129,11 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			}
 		}, "yes", ""},
 		{"one machine", 1, func(e *estate) { e.run("shop", "web.container", "", "m1") }, "no", "just one machine is in reach"},
-		{"two members", 2, func(e *estate) { e.run("shop", "web.container", "", "m1", "m2") }, "by command", `without m1, the store has no quorum; after the loss it needs "strake recover"`},
+		{"two members", 2, func(e *estate) { e.run("shop", "web.container", "", "m1", "m2") }, "by command", `without m1, the store would lose its quorum; after the loss it needs "strake recover"`},
 		{"an unhealthy member", 3, func(e *estate) {
 			e.run("shop", "web.container", "", "m1", "m2")
 			e.view.Voters[2].IsHealthy = false
-		}, "by command", "no quorum"},
+		}, "by command", "lose its quorum"},
 		{"unknown members", 3, func(e *estate) {
 			e.run("shop", "web.container", "", "m1", "m2")
 			e.view.Voters = nil
@@ -186,7 +187,7 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			e := newEstate(t, c.machines)
 			c.build(e)
-			s := e.applications()[0].Survival
+			s := e.rows()[0].Survival
 			because := fmt.Sprint(s.Caveats)
 			if s.String() != c.want || !strings.Contains(because, c.because) || strings.Contains(because, "%!") {
 				t.Errorf("got %q %s, want %q because %s", s, because, c.want, c.because)
@@ -205,7 +206,7 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 	want := func(rows string) {
 		t.Helper()
 		var got []string
-		for _, a := range e.applications() {
+		for _, a := range e.rows() {
 			got = append(got, fmt.Sprintf("%s: %s (%s) %v", a.Name, a.Health.State, a.Health.Describe(), a.URLs))
 		}
 		const urls = " [https://shop.example.com http://10.0.0.9]; : yes () [10.0.0.3:8081]"
@@ -246,7 +247,7 @@ func TestTheBackupOfAnApplicationCoversAllItsVolumes(t *testing.T) {
 	e, now := newEstate(t, 3), time.Now()
 	want := func(text string) {
 		t.Helper()
-		if got := e.applications()[0].Backup.Describe(now); got != text {
+		if got := e.rows()[0].Backup.Describe(now); got != text {
 			t.Errorf("got %q, want %q", got, text)
 		}
 	}
@@ -270,7 +271,7 @@ func TestTheBackupOfAnApplicationCoversAllItsVolumes(t *testing.T) {
 	for _, name := range []string{"web.container", "db.container", "files.container"} {
 		e.check(e.reg.DestroyUnit(t.Context(), name))
 	}
-	if all := e.applications(); len(all) != 1 || len(all[0].Volumes) != 2 {
+	if all := e.rows(); len(all) != 1 || len(all[0].Volumes) != 2 {
 		t.Errorf("without units: got %+v, want a row with both volumes", all)
 	}
 }
@@ -280,9 +281,9 @@ func BenchmarkApplicationsOnFiftyMachines(b *testing.B) {
 	for i := range 500 {
 		e.run(fmt.Sprint("app", i/5), fmt.Sprintf("u%d.container", i), "", fmt.Sprint("m", 1+i%50), fmt.Sprint("m", 1+(i+1)%50))
 	}
-	e.applications()
+	e.rows()
 	for b.Loop() {
-		e.view.Applications()
+		e.view.Judge()
 	}
 }
 

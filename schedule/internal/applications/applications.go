@@ -1,0 +1,325 @@
+// Package applications decides the row of each application, for "strake status" and the web page.
+package applications
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// View is what a caller has seen of a cluster.
+type View struct {
+	Overview registry.Overview
+	Volumes  []registry.Volume
+	Findings []api.Finding
+	// Voters are the voting members of the store. Without them, no application gets SurvivesYes.
+	Voters []Voter
+	// Silent has the IDs of the machines that do not answer, but may still be registered.
+	Silent []string
+	// AddressHolders has the IDs of the machines that could hold each floating address.
+	AddressHolders map[netip.Addr][]string
+}
+
+// Voter is a voting member of the store.
+type Voter struct {
+	MachineID string
+	IsHealthy bool
+}
+
+// Judge returns a row for each application. The result is sorted by name, but the row without a name is last.
+// It does no I/O, reads no clock, and uses the Layout of the overview.
+func (v View) Judge() []api.Application {
+	if v.Overview.Layout == nil {
+		return nil
+	}
+	members := map[string][]registry.UnitSummary{}
+	owners := map[string]string{}
+	for _, u := range v.Overview.Units {
+		members[u.Application] = append(members[u.Application], u)
+		owners[u.Name] = u.Application
+	}
+	volumes := map[string][]registry.Volume{}
+	for _, volume := range v.Volumes {
+		for _, name := range applicationsOf(volume, owners) {
+			volumes[name] = append(volumes[name], volume)
+		}
+	}
+	names := slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(members)), maps.Keys(volumes)))))
+	if len(names) > 0 && names[0] == "" {
+		names = append(names[1:], "")
+	}
+
+	j := newJudge(v)
+	var all []api.Application
+	for _, name := range names {
+		a := api.Application{Name: name, Volumes: volumes[name]}
+		for _, u := range members[name] {
+			a.Units = append(a.Units, u.Name)
+			for _, r := range u.Options.Routes {
+				a.Sites = distinct.Append(a.Sites, r.Frontend)
+			}
+		}
+		a.URLs = j.urlsOf(members[name])
+		a.Findings = j.findingsOf(a)
+		a.Health = j.healthOf(a, members[name])
+		a.Survival = j.survivalOf(a, members[name])
+		a.Backup = j.backupOf(a)
+		all = append(all, a)
+	}
+	return all
+}
+
+// applicationsOf returns the applications that write a volume, or else the one that has written it.
+func applicationsOf(v registry.Volume, owners map[string]string) (names []string) {
+	if v.Forgotten {
+		return nil
+	}
+	for _, user := range v.Users {
+		if name, exists := owners[user.Unit]; exists && !user.Left {
+			names = distinct.Append(names, name)
+		}
+	}
+	if names == nil {
+		return []string{v.Application}
+	}
+	return names
+}
+
+// judge has what the rows of all applications share.
+type judge struct {
+	View
+	layout *registry.Layout
+	proxy  registry.UnitSummary // serves the sites with a Host; zero if there is none
+	// working has the IDs of the machines in reach on which a unit, or an instance of a template, works.
+	working map[string][]string
+	losses  map[string]*loss // by machine ID; filled on demand
+}
+
+func newJudge(v View) *judge {
+	j := &judge{View: v, layout: v.Overview.Layout, working: map[string][]string{}, losses: map[string]*loss{}}
+	for _, u := range v.Overview.Units {
+		if u.File != nil && u.File.Value("X-Strake", "Command") == "https" {
+			j.proxy = u
+		}
+		for _, verdict := range u.Verdicts {
+			if verdict.Kind == registry.Working && !slices.Contains(v.Silent, verdict.Machine) {
+				j.working[familyOf(u)] = distinct.Append(j.working[familyOf(u)], verdict.Machine)
+			}
+		}
+	}
+	return j
+}
+
+// familyOf returns the name that the instances of a template share.
+func familyOf(u registry.UnitSummary) string { return cmp.Or(unit.Name(u.Name).Template(), u.Name) }
+
+func isStopped(u registry.UnitSummary) bool {
+	return u.Verdict.OK && u.Verdict.Kind == registry.Stopped
+}
+
+func hasHost(f unit.Frontend) bool { return f.Host != "" }
+
+// urlsOf returns the names for HTTPS first. Without any frontend, it returns the published ports.
+func (j *judge) urlsOf(units []registry.UnitSummary) []string {
+	var names, ports, published []string
+	for _, u := range units {
+		if u.Name == j.proxy.Name { // its ports are no site
+			continue
+		}
+		for _, r := range u.Options.Routes {
+			switch {
+			case r.Redirect != "":
+			case r.Host != "":
+				names = distinct.Append(names, r.Frontend.String())
+			default:
+				ports = distinct.Append(ports, urlOf(r.Addr, r.Port))
+			}
+		}
+		for _, p := range u.Profile.Ports {
+			addr := p.Published.Addr()
+			if addr.IsUnspecified() {
+				addr = j.machine(u.Machine).PublicIP
+			}
+			isReachable := !p.IsPrivate() && !p.Port.UDP && p.Published.Port() != 0
+			hasAddress := addr.IsValid() || u.Global()
+			if isReachable && hasAddress {
+				published = distinct.Append(published, urlOf(addr, p.Published.Port()))
+			}
+		}
+	}
+	if len(names)+len(ports) == 0 {
+		return published
+	}
+	return append(names, ports...)
+}
+
+// urlOf has a scheme only if the port tells it. The zero address stands for all machines.
+func urlOf(addr netip.Addr, port uint16) string {
+	text := unit.Frontend{Addr: addr, Port: port}.String()
+	switch {
+	case addr.IsValid() && port == 80:
+		return "http://" + strings.TrimSuffix(text, ":80")
+	case addr.IsValid() && port == 443:
+		return "https://" + strings.TrimSuffix(text, ":443")
+	}
+	return text
+}
+
+// machine returns a registered machine, or the zero value.
+func (j *judge) machine(id string) registry.Machine {
+	i, found := slices.BinarySearchFunc(j.Overview.Machines, id, func(m registry.Machine, id string) int { return strings.Compare(m.ID, id) })
+	if !found {
+		return registry.Machine{}
+	}
+	return j.Overview.Machines[i]
+}
+
+// entrancesOf returns the frontends that the clients of an application pass.
+func (j *judge) entrancesOf(a api.Application) []unit.Frontend {
+	all := slices.Clone(a.Sites)
+	if slices.ContainsFunc(a.Sites, hasHost) {
+		for _, r := range j.proxy.Options.Routes {
+			all = distinct.Append(all, r.Frontend)
+		}
+	}
+	return all
+}
+
+func isAboutSite(f api.Finding, sites []unit.Frontend) bool {
+	return slices.ContainsFunc(sites, func(site unit.Frontend) bool {
+		isAboutName := site.Host != "" && f.Subject == unit.Frontend{Host: site.Host}.String() && isAboutCertificate(f)
+		return isAboutName || f.Subject == site.String() || slices.Contains(f.Frontends, site)
+	})
+}
+
+func isAboutCertificate(f api.Finding) bool {
+	return slices.Contains([]registry.FindingCode{code.CertificateEnds, code.CertificateInvalid, code.CertificateMissing, code.CertificateRefused}, f.Code)
+}
+
+func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
+	subjects := map[string]bool{}
+	for _, name := range a.Units {
+		subjects[name] = true
+	}
+	for _, v := range a.Volumes {
+		subjects[v.Name] = true
+		g := j.layout.VolumeGroups().Of(v.Name, v.Machine)
+		for _, other := range g.Volumes {
+			subjects[other.Name] = true
+		}
+		for _, kept := range g.Kept {
+			subjects[kept.Name] = true
+		}
+	}
+	entrances := j.entrancesOf(a)
+	for _, f := range j.Findings {
+		first, second, _ := strings.Cut(f.Subject, " ") // a tie has two units
+		isOwn := subjects[f.Subject] || slices.Contains(a.Units, first) || slices.Contains(a.Units, second)
+		switch {
+		case isAboutSite(f, entrances):
+			all = append(all, f)
+		case f.Subject == f.Machine: // a machine may have the name of a volume
+		case isOwn:
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+func (j *judge) healthOf(a api.Application, units []registry.UnitSummary) api.Health {
+	h := api.Health{State: api.HealthStopped}
+	if !slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return !isStopped(u) }) {
+		return h
+	}
+	for _, u := range units {
+		isChanging := slices.ContainsFunc(a.Findings, func(f api.Finding) bool { return f.Code == code.UnitChanging && f.Subject == u.Name })
+		worsen(&h, j.healthOfUnit(u, isChanging))
+	}
+	if slices.ContainsFunc(a.Sites, hasHost) && j.proxy.Name != "" && j.working[j.proxy.Name] == nil {
+		worsen(&h, api.Health{State: api.HealthNo, Subject: j.proxy.Name, Verdict: j.proxy.Verdict.Kind})
+	}
+	// The lack of a backend follows from a unit, so the unit decides what it means.
+	isExplained := h.State == api.HealthStarting || h.State == api.HealthUpdating || h.State == api.HealthUnknown
+	entrances := j.entrancesOf(a)
+	for _, f := range a.Findings {
+		isSite := isAboutSite(f, entrances)
+		switch {
+		case !f.Problem:
+		case f.Code == code.ServiceNoBackend && isExplained:
+		case isSite && f.Machine == "" && !isAboutCertificate(f):
+			worsen(&h, api.Health{State: api.HealthNo, Subject: f.Subject, Code: f.Code})
+		case isSite:
+			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
+		case slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return u.Name == f.Subject && u.Verdict.OK }):
+			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Subject, Code: f.Code})
+		}
+	}
+	return h
+}
+
+// worsen sets h to the other health if that is worse.
+func worsen(h *api.Health, other api.Health) {
+	order := []api.HealthState{api.HealthStopped, api.HealthYes, api.HealthUpdating, api.HealthStarting, api.HealthPartly, api.HealthUnknown, api.HealthNo}
+	if slices.Index(order, other.State) > slices.Index(order, h.State) {
+		*h = other
+	}
+}
+
+func (j *judge) healthOfUnit(u registry.UnitSummary, isChanging bool) api.Health {
+	h := api.Health{Subject: u.Name, Verdict: u.Verdict.Kind}
+	hasSubstitute := j.working[familyOf(u)] != nil
+	switch {
+	case isStopped(u) && u.Options.Routes != nil && !hasSubstitute:
+		h.State = api.HealthPartly
+	case isChanging, u.Verdict.OK && u.RollingOut():
+		return api.Health{State: api.HealthUpdating, Subject: u.Name}
+	case u.Verdict.OK:
+		return api.Health{State: api.HealthYes}
+	case u.Verdict.Kind == registry.Starting:
+		h.State = api.HealthStarting
+	case hasSubstitute || u.Profile.Job:
+		h.State = api.HealthPartly
+	case u.Verdict.Kind == registry.Unknown:
+		h.State = api.HealthUnknown
+	default:
+		h.State = api.HealthNo
+	}
+	return h
+}
+
+func (j *judge) backupOf(a api.Application) api.BackupAge {
+	b := api.BackupAge{IsCurrent: true, IsOff: !j.layout.Repository().IsOn()}
+	for _, v := range a.Volumes {
+		isBinding := slices.ContainsFunc(v.Users, func(u registry.VolumeUser) bool { return !u.Free })
+		if !isBinding { // a global unit or Pin=no does without it
+			continue
+		}
+		b.Volumes++
+		g := j.layout.VolumeGroups().Of(v.Name, v.Machine)
+		b.IsFailing = b.IsFailing || g.Backup.Error+g.Backup.TestError+g.Backup.Unreadable != ""
+		if g.Backup.Time.IsZero() {
+			b.Unsaved = append(b.Unsaved, v.Name)
+			continue
+		}
+		seesWrites := g.Stuck+g.Fault == "" && j.isInReach(g.Machine)
+		b.IsCurrent = b.IsCurrent && seesWrites && g.Backup.Lacks.IsZero()
+		if b.Time.IsZero() || g.Backup.Time.Before(b.Time) {
+			b.Time = g.Backup.Time
+		}
+	}
+	b.IsCurrent = b.IsCurrent && !b.IsOff && !b.Time.IsZero()
+	b.IsFailing = b.IsFailing || slices.ContainsFunc(a.Findings, func(f api.Finding) bool { return f.Code == code.BackupOld })
+	return b
+}
+
+func (j *judge) isInReach(machine string) bool {
+	return j.machine(machine).ID != "" && !slices.Contains(j.Silent, machine)
+}

@@ -1,0 +1,352 @@
+package applications
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// caveat is the typed form of an api.Caveat.
+type caveat struct {
+	Kind caveatKind
+	// Machine is the name of the lost machine, and Target that of the machine that would take over. Both may be "".
+	Machine, Target string
+	// Subject is a unit, a volume or an address, or "".
+	Subject         string
+	Detail, Command string
+	Time            time.Time
+}
+
+type caveatKind int
+
+const (
+	caveatOneMachine    caveatKind = iota + 1 // no second machine is in reach
+	caveatNoMachine                           // the unit has no machine in reach now
+	caveatOnlyMember                          // no healthy member of the store would be left
+	caveatQuorum                              // too few would be left
+	caveatBound                               // data without copies, or Pin=first, binds the unit
+	caveatNoFailover                          // no copy and no backup can be used
+	caveatNoPlace                             // no other machine could run the unit
+	caveatOneEntrance                         // the proxy or a floating address has no second machine
+	caveatDataLeft                            // the unit would move without its volume
+	caveatRestore                             // only a backup is left
+	caveatOldCopy                             // the copy is behind, or gets no new snapshots
+	caveatManual                              // the copy is current, but the units lack Failover=
+	caveatLastWrites                          // the fail-over is automatic
+	caveatUnconfirmed                         // no second machine has confirmed the images and paths
+	caveatPlainService                        // no machine checks the programs of a service
+	caveatUnknownStore                        // View has no Voters
+	caveatTooManyLosses                       // the cluster is too large for a plan of each loss
+)
+
+// caveatKinds has the meaning of each kind. The arguments of its text are Machine, Target, Subject and Time.
+var caveatKinds = map[caveatKind]struct {
+	outcome   api.Outcome
+	losesData bool
+	text      string
+}{
+	caveatOneMachine:    {api.SurvivesNo, false, "just one machine is in reach"},
+	caveatNoMachine:     {api.SurvivesNo, false, "%[3]s is on no machine in reach"},
+	caveatOnlyMember:    {api.SurvivesNo, false, "%[1]s has the only healthy member of the store"},
+	caveatBound:         {api.SurvivesNo, false, "%[3]s cannot leave %[1]s"},
+	caveatNoFailover:    {api.SurvivesNo, true, "volume %[3]s could not leave %[1]s"},
+	caveatNoPlace:       {api.SurvivesNo, false, "%[3]s would find no place without %[1]s"},
+	caveatOneEntrance:   {api.SurvivesNo, false, "%[3]s depends on a single machine"},
+	caveatDataLeft:      {api.SurvivesWithoutData, true, "%[3]s would leave its data on %[1]s"},
+	caveatRestore:       {api.SurvivesFromBackup, true, "without %[1]s, volume %[3]s has only its backup from %[4]s"},
+	caveatQuorum:        {api.SurvivesByCommand, false, "without %[1]s, the store would lose its quorum"},
+	caveatOldCopy:       {api.SurvivesByCommand, true, "the copy of volume %[3]s on %[2]s lacks the writes after %[4]s"},
+	caveatManual:        {api.SurvivesByCommand, true, "%[2]s has a current copy of volume %[3]s, but no unit has Failover="},
+	caveatUnconfirmed:   {api.SurvivesUnknown, false, "%[2]s has not confirmed the images and paths of %[3]s"},
+	caveatPlainService:  {api.SurvivesUnknown, false, "%[2]s would take %[3]s, but nothing has checked its program there"},
+	caveatUnknownStore:  {api.SurvivesUnknown, false, "the members of the store are unknown"},
+	caveatTooManyLosses: {api.SurvivesUnknown, false, "the cluster is too large for a plan of each loss"},
+	caveatLastWrites:    {api.SurvivesYes, true, "%[2]s would go on with its copy of volume %[3]s, without the writes since the last snapshot"},
+}
+
+func (c caveat) describe() api.Caveat {
+	kind := caveatKinds[c.Kind]
+	// An indexed verb keeps Sprintf from reporting unused arguments.
+	text := fmt.Sprintf(kind.text+"%.0[1]s", c.Machine, c.Target, c.Subject, c.Time.UTC().Format(time.DateTime+" UTC"))
+	if c.Kind == caveatBound { // each visitor of the page may see where the data is
+		text += ": " + c.Detail
+		c.Detail = ""
+	}
+	return api.Caveat{Outcome: kind.outcome, LosesData: kind.losesData, Time: c.Time, Text: text, Detail: c.Detail, Command: c.Command}
+}
+
+// maxPlanned limits the product of machines and units up to which each loss gets a plan.
+const maxPlanned = 100_000
+
+// survivalOf says what the loss of any one of its machines would do to an application. For each such machine:
+//
+//  1. The store must keep its quorum.
+//  2. Each group of volumes there must have a copy that a fail-over can use, or else a backup.
+//  3. The scheduler must find a place for all units of that machine at once, with the data at its new place.
+//  4. The new machine of each unit must have confirmed its images and paths, or be able to copy the images.
+//
+// An instance without data needs no new place if another instance works elsewhere. The sites need a second
+// proxy, and a second machine for each floating address.
+func (j *judge) survivalOf(a api.Application, units []registry.UnitSummary) api.Survival {
+	if a.Health.State == api.HealthStopped {
+		return api.Survival{}
+	}
+	s := api.Survival{Outcome: api.SurvivesYes}
+	seen := map[caveatKind]bool{}
+	for _, c := range j.caveatsOf(a, units) {
+		if !seen[c.Kind] {
+			seen[c.Kind] = true
+			s.Caveats = append(s.Caveats, c.describe())
+		}
+	}
+	order := []api.Outcome{api.SurvivesNo, api.SurvivesWithoutData, api.SurvivesFromBackup, api.SurvivesByCommand, api.SurvivesUnknown, api.SurvivesYes}
+	slices.SortStableFunc(s.Caveats, func(a, b api.Caveat) int { return slices.Index(order, a.Outcome) - slices.Index(order, b.Outcome) })
+	if len(s.Caveats) > 0 {
+		s.Outcome = s.Caveats[0].Outcome
+	}
+	return s
+}
+
+func (j *judge) caveatsOf(a api.Application, units []registry.UnitSummary) (all []caveat) {
+	if len(j.machinesWithout("")) < 2 {
+		return []caveat{{Kind: caveatOneMachine}}
+	}
+	var machines []string
+	for _, u := range units {
+		if isStopped(u) {
+			continue
+		}
+		for _, v := range u.Verdicts {
+			switch {
+			case j.isInReach(v.Machine):
+				machines = distinct.Append(machines, v.Machine)
+				all = append(all, j.caveatsOfUnit(u, v.Machine)...)
+			case j.working[familyOf(u)] == nil || j.layout.Home(u.Name).Reason != "":
+				all = append(all, caveat{Kind: caveatNoMachine, Subject: u.Name})
+			}
+		}
+	}
+	for _, id := range machines {
+		all = append(all, j.caveatsOfStore(id)...)
+	}
+	if slices.ContainsFunc(a.Sites, hasHost) && len(j.working[j.proxy.Name]) < 2 {
+		all = append(all, caveat{Kind: caveatOneEntrance, Subject: "HTTPS"})
+	}
+	for _, f := range j.entrancesOf(a) {
+		if f.Addr.IsValid() && j.Voters != nil && len(j.AddressHolders[f.Addr]) < 2 {
+			all = append(all, caveat{Kind: caveatOneEntrance, Subject: "the address " + f.Addr.String()})
+		}
+	}
+	return all
+}
+
+// machinesWithout returns the machines in reach, except one.
+func (j *judge) machinesWithout(lost string) []registry.Machine {
+	return slices.DeleteFunc(slices.Clone(j.Overview.Machines), func(m registry.Machine) bool {
+		return m.ID == lost || slices.Contains(j.Silent, m.ID)
+	})
+}
+
+func (j *judge) caveatsOfStore(lost string) []caveat {
+	left := 0
+	for _, v := range j.Voters {
+		if v.IsHealthy && v.MachineID != lost && !slices.Contains(j.Silent, v.MachineID) {
+			left++
+		}
+	}
+	switch name := j.Overview.MachineName(lost); {
+	case j.Voters == nil:
+		return []caveat{{Kind: caveatUnknownStore}}
+	case left == 0:
+		return []caveat{{Kind: caveatOnlyMember, Machine: name}}
+	case left <= len(j.Voters)/2:
+		return []caveat{{Kind: caveatQuorum, Machine: name, Command: "strake recover"}}
+	}
+	return nil
+}
+
+func (j *judge) caveatsOfUnit(u registry.UnitSummary, lost string) (all []caveat) {
+	about := func(kind caveatKind, detail string) caveat {
+		return caveat{Kind: kind, Machine: j.Overview.MachineName(lost), Subject: u.Name, Detail: detail}
+	}
+	hasSubstitute := slices.ContainsFunc(j.working[familyOf(u)], func(id string) bool { return id != lost })
+	if u.Global() { // its data belongs to its machine
+		hasOtherCopy := slices.ContainsFunc(u.Verdicts, func(v registry.Verdict) bool { return v.OK && v.Machine != lost && j.isInReach(v.Machine) })
+		if hasOtherCopy {
+			return nil
+		}
+		return []caveat{about(caveatNoPlace, "it works on no other machine")}
+	}
+
+	l := j.lossOf(lost)
+	data, isPooled := l.data[u.Name]
+	home := j.layout.Home(u.Name)
+	switch {
+	case data.Kind == caveatNoFailover:
+		return []caveat{data}
+	case isPooled:
+		all = append(all, data)
+	case home.Reason != "":
+		return []caveat{about(caveatBound, home.Reason)}
+	}
+	if home.Machine == "" && len(unit.PossibleData(u.Name, u.File)) > 0 {
+		all = append(all, about(caveatDataLeft, ""))
+	}
+	if hasSubstitute && !isPooled {
+		return all
+	}
+
+	if len(j.Overview.Machines)*len(j.Overview.Units) > maxPlanned {
+		return append(all, caveat{Kind: caveatTooManyLosses})
+	}
+	j.plan(l)
+	target := j.machine(l.targets[u.Name])
+	c := caveat{Machine: j.Overview.MachineName(lost), Subject: u.Name}
+	c.Target = target.Name()
+	supply := u.Supplies[target.ID]
+	switch {
+	case target.ID == "":
+		return append(all, about(caveatNoPlace, l.after.WhyUnplaced(u.Name)))
+	case target.Conditions.BreaksUnits():
+		c.Kind = caveatNoPlace
+		c.Detail = target.Conditions.Findings(c.Target)[0].Text
+	case supply.Lacks != "" && supply.Hash == u.Hash.String():
+		c.Kind = caveatNoPlace
+		c.Detail = "on " + c.Target + ": " + supply.Lacks
+	case u.Profile.NeedsSupply() && !j.canSupply(u, target, lost):
+		c.Kind = caveatUnconfirmed
+	case !u.Profile.NeedsSupply() && runsProgram(u.Name):
+		c.Kind = caveatPlainService
+	default:
+		return all
+	}
+	return append(all, c)
+}
+
+// runsProgram reports whether a unit may need files of its machine. A timer, a volume or a network does not.
+func runsProgram(name string) bool {
+	return !slices.Contains([]string{".timer", ".socket", ".path", ".target", ".volume", ".network", ".pod"}, unit.Name(name).Suffix())
+}
+
+// canSupply reports whether a machine has all that a unit needs, or can copy it from a machine that is left.
+func (j *judge) canSupply(u registry.UnitSummary, target registry.Machine, lost string) bool {
+	if u.IsSupplied(target.ID) {
+		return true
+	}
+	needsOnlyImages := len(u.Profile.Paths) == 0 && u.Profile.Owner == ""
+	return needsOnlyImages && slices.ContainsFunc(slices.Collect(maps.Keys(u.Supplies)), func(id string) bool {
+		isSource := id != lost && j.isInReach(id) && u.IsSupplied(id)
+		return isSource && j.machine(id).Facts["arch"] == target.Facts["arch"]
+	})
+}
+
+// loss is the cluster after the loss of one machine.
+type loss struct {
+	machine string
+	data    map[string]caveat // by the units that must stay beside a pool of the machine
+	volumes []registry.Volume // those of the pool are at their new places
+
+	// plan sets the other fields.
+	after   *registry.Layout
+	targets map[string]string // the new machines by unit
+}
+
+func (j *judge) lossOf(machine string) *loss {
+	if l := j.losses[machine]; l != nil {
+		return l
+	}
+	l := &loss{machine: machine, data: map[string]caveat{}, volumes: slices.Clone(j.Volumes)}
+	j.losses[machine] = l
+	for _, g := range j.layout.VolumeGroups() {
+		if g.Machine != machine || len(g.Volumes) == 0 {
+			continue
+		}
+		move, fate := j.recoveryOf(g)
+		for _, name := range slices.Concat(g.Units, move.Units) {
+			l.data[name] = fate
+		}
+		for i, v := range l.volumes {
+			if fate.Kind != caveatNoFailover && v.Machine == machine && g.Has(v.Name) {
+				l.volumes[i].Machine = move.To
+			}
+		}
+	}
+	return l
+}
+
+// recoveryOf returns the best way on for a group without its source.
+func (j *judge) recoveryOf(g registry.VolumeGroup) (registry.Move, caveat) {
+	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: g.Volumes[0].Name}
+	isStale := g.Stuck+g.Fault != ""
+	g.Fault = "supposed"
+	move, obstacle := j.layout.PlanGroupMove(g, registry.MoveFailover, "")
+	points := j.layout.RecoveryPoints(g, nil)
+	if obstacle == nil {
+		i := slices.IndexFunc(points, func(p registry.RecoveryPoint) bool { return p.Kind == registry.PointCopy && p.Machine == move.To })
+		c.Target = j.Overview.MachineName(move.To)
+		if points[i].Obstacle == "" {
+			switch {
+			case isStale || !g.Holder(move.To).IsCurrent():
+				c.Kind = caveatOldCopy
+				c.Time = points[i].Time
+			case g.Failover == 0:
+				c.Kind = caveatManual
+			default:
+				c.Kind = caveatLastWrites
+				return move, c
+			}
+			c.Command = points[i].Command(j.Overview.MachineName)
+			return move, c
+		}
+		obstacle = fmt.Errorf("the copy on %s is not ready: %s", c.Target, points[i].Obstacle)
+	}
+
+	i := slices.IndexFunc(points, func(p registry.RecoveryPoint) bool { return p.Kind == registry.PointBackup && p.Obstacle == "" })
+	isRestorable := i >= 0 && g.Backup.TestError == "" && j.layout.Repository().Address != ""
+	for _, id := range j.layout.RankTargets(g) {
+		_, unfit := j.layout.CheckHolder(g, id)
+		canRestore := unfit == nil && j.isInReach(id) && j.machine(id).Facts[registry.ResticFact] != ""
+		if isRestorable && canRestore {
+			move.To = id
+			c.Kind = caveatRestore
+			c.Target = j.Overview.MachineName(id)
+			c.Time = points[i].Time
+			c.Command = points[i].Command(j.Overview.MachineName)
+			return move, c
+		}
+	}
+	c.Kind = caveatNoFailover
+	c.Detail = obstacle.Error()
+	return move, c
+}
+
+// plan lets the scheduler place the units of the lost machine, unless it has done so.
+func (j *judge) plan(l *loss) {
+	if l.after != nil {
+		return
+	}
+	var units []registry.Unit
+	for _, u := range j.Overview.Units {
+		if u.File == nil { // its entry is unreadable
+			continue
+		}
+		u.Move = nil // the loss would end it
+		if u.Machine != l.machine && j.isInReach(u.Machine) {
+			u.Supplies = nil // the unit stays, and its supplies would take half of the time
+		}
+		units = append(units, u.Unit)
+	}
+	l.after = registry.NewLayout(units, j.machinesWithout(l.machine), l.volumes)
+	plan, _ := schedule.Compute(l.after.Cluster(), schedule.Options{}) // the registry has only valid entries
+	l.targets = map[string]string{}
+	for _, step := range plan.Steps {
+		l.targets[step.Unit] = step.To
+	}
+}
