@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
-	"github.com/strakeproject/strake/schedule/usage"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 )
 
 // modelSites is the network of the engines, and counts the visits of shop.example. Its units have these keys in [X-Model]:
@@ -51,14 +51,14 @@ func (s modelSites) Dial(_ context.Context, _, address string) (net.Conn, error)
 	return client, nil
 }
 
-func (s modelSites) Visits(context.Context, time.Duration) map[string]usage.Visits {
+func (s modelSites) Visits(context.Context, time.Duration) map[string]sitecheck.Visits {
 	machine, _, _ := strings.Cut(s.where("web.service"), " ")
-	kinds := map[string]usage.Visits{
+	kinds := map[string]sitecheck.Visits{
 		"good": {Requests: 50, Answers: 50, Successes: 50, HasWorked: true},
 		"bad":  {Requests: 50, Errors: 50, HasWorked: true},
-		"page": {Requests: 50, Errors: 50, HasWorked: true, Pages: map[uint64]usage.PageVisits{1: {Requests: 50}}},
+		"page": {Requests: 50, Errors: 50, HasWorked: true, Pages: map[uint64]sitecheck.PageVisits{1: {Requests: 50}}},
 	}
-	return map[string]usage.Visits{"https://shop.example": kinds[s.setting("Visits", machine)]}
+	return map[string]sitecheck.Visits{"https://shop.example": kinds[s.setting("Visits", machine)]}
 }
 
 // setting returns a key of web.service on a machine, or else of api.service on any.

@@ -13,6 +13,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/recorder"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -51,8 +52,8 @@ type Config struct {
 	// Images pulls the images for AutoUpdate=registry. Default: no such updates.
 	Images ImageSource
 	// Visits lets a rollout fail that breaks a site with Host=. The leader then sends requests to the backends of
-	// such sites. Default: a trial looks only at units.
-	Visits VisitSource
+	// such sites. Package node sets it. Default: a trial looks only at units.
+	Visits sitecheck.VisitSource
 	// Logger logs changes of leadership and each scheduled unit. Default: no logging.
 	Logger *slog.Logger
 }

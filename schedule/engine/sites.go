@@ -14,16 +14,8 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
-
-// VisitSource reads what the proxies of all machines have counted.
-type VisitSource interface {
-	// Visits returns the visits of each site in the last time d, by [unit.Frontend.String]. It leaves out the
-	// machines that do not answer soon.
-	Visits(ctx context.Context, d time.Duration) map[string]usage.Visits
-}
 
 const (
 	// baselineWait is how long the look at the old version may delay a rollout. A later answer still counts.
@@ -50,7 +42,7 @@ const (
 //
 // The goroutine of rollouts owns all fields. It starts a goroutine for each look.
 type siteTrials struct {
-	visits VisitSource // nil turns the trials off
+	visits sitecheck.VisitSource // nil turns the trials off
 	ctx    context.Context
 	looks  sync.WaitGroup
 	before map[unit.Frontend]*siteBaseline
@@ -61,7 +53,7 @@ type siteTrials struct {
 type siteBaseline struct {
 	relatives []string
 	roots     map[string]*look[sitecheck.Result] // by unit; nil if the state is assumed
-	visits    *look[map[string]usage.Visits]
+	visits    *look[map[string]sitecheck.Visits]
 
 	suspects []fileOfUnit
 	failed   time.Time // when the site has last failed a trial
@@ -74,7 +66,7 @@ type siteTrial struct {
 	visitsFrom time.Time // earlier visits have met the old version, or one that was not ready
 	roots      map[siteBackend]*rootSeries
 	visits     map[unit.Frontend]*trial.Check
-	counting   *look[map[string]usage.Visits] // may be nil
+	counting   *look[map[string]sitecheck.Visits] // may be nil
 	nextCount  time.Time
 }
 
@@ -147,14 +139,14 @@ func (r *rollouts) noteSites(u registry.Unit) {
 	}
 	s.noted[u.Name] = true
 	relatives := r.relatives(u)
-	var visits *look[map[string]usage.Visits]
+	var visits *look[map[string]sitecheck.Visits]
 	var roots []*look[sitecheck.Result]
 	for _, site := range r.sitesOf(relatives) {
 		if s.before[site.Frontend] != nil {
 			continue
 		}
 		if visits == nil {
-			visits = startLook(s, func(ctx context.Context) map[string]usage.Visits { return s.visits.Visits(ctx, visitsWindow) })
+			visits = startLook(s, func(ctx context.Context) map[string]sitecheck.Visits { return s.visits.Visits(ctx, visitsWindow) })
 		}
 		b := &siteBaseline{relatives: namesOf(relatives), roots: map[string]*look[sitecheck.Result]{}, visits: visits}
 		s.before[site.Frontend] = b
@@ -457,7 +449,7 @@ func (r *rollouts) countVisits(t *siteTrial, rootSucceeds map[unit.Frontend]bool
 	if t.counting == nil && r.isPast(t.nextCount) {
 		window := min(r.now.Sub(t.visitsFrom), visitsWindow)
 		source := r.sites.visits
-		t.counting = startLook(&r.sites, func(ctx context.Context) map[string]usage.Visits { return source.Visits(ctx, window) })
+		t.counting = startLook(&r.sites, func(ctx context.Context) map[string]sitecheck.Visits { return source.Visits(ctx, window) })
 		t.nextCount = time.Time{}
 	}
 	if t.counting != nil {

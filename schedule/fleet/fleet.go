@@ -50,6 +50,7 @@ import (
 	"github.com/strakeproject/strake/schedule/internal/outdated"
 	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/schedule/internal/session"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -112,7 +113,7 @@ type Config struct {
 	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
 	AwaitLastInstance  func(ctx context.Context, unit string) error
 	// Visits is that of [engine.Config].
-	Visits engine.VisitSource
+	Visits sitecheck.VisitSource
 	// Findings is that of [api.ServerConfig].
 	Findings api.FindingSource
 	// Outdated is like the field of [api.ServerConfig], for the other machines. The Fleet adds this machine.

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/usage"
+	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 )
 
 // TakeVisits returns what HAProxy has counted since the last call, for each site with news. A name is followed by
@@ -25,7 +25,7 @@ import (
 //
 // Each request counts once, also across reloads. After an error, the result lacks the current worker, and the next
 // call makes up for that.
-func (p *Proxy) TakeVisits(ctx context.Context) (map[string]usage.Visits, error) {
+func (p *Proxy) TakeVisits(ctx context.Context) (map[string]sitecheck.Visits, error) {
 	return p.master.meter.take(ctx)
 }
 
@@ -36,15 +36,15 @@ func (p *Proxy) TakeVisits(ctx context.Context) (map[string]usage.Visits, error)
 type meter struct {
 	socket string
 
-	mu      sync.Mutex              // held during each reading
-	workers []*workerCounts         // the latest ones; during a reload, two of them accept connections
-	untaken map[string]usage.Visits // by site
+	mu      sync.Mutex                  // held during each reading
+	workers []*workerCounts             // the latest ones; during a reload, two of them accept connections
+	untaken map[string]sitecheck.Visits // by site
 }
 
 // workerCounts has the last counters of a worker, by site.
 type workerCounts struct {
 	pid   string
-	sites map[string]usage.Visits
+	sites map[string]sitecheck.Visits
 }
 
 const (
@@ -56,10 +56,10 @@ const (
 )
 
 func newMeter(dir string) *meter {
-	return &meter{socket: filepath.Join(dir, workerSocket), untaken: map[string]usage.Visits{}}
+	return &meter{socket: filepath.Join(dir, workerSocket), untaken: map[string]sitecheck.Visits{}}
 }
 
-func (m *meter) take(ctx context.Context) (map[string]usage.Visits, error) {
+func (m *meter) take(ctx context.Context) (map[string]sitecheck.Visits, error) {
 	s, err := m.open(ctx)
 	if err == nil {
 		err = m.read(s)
@@ -68,7 +68,7 @@ func (m *meter) take(ctx context.Context) (map[string]usage.Visits, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	taken := m.untaken
-	m.untaken = map[string]usage.Visits{}
+	m.untaken = map[string]sitecheck.Visits{}
 	if err != nil {
 		return taken, fmt.Errorf("read the counters of HAProxy: %w", err)
 	}
@@ -121,7 +121,7 @@ func (m *meter) read(s *session) error {
 	}
 	for name, now := range parseCounters(table) {
 		last := s.counts.sites[name]
-		news := usage.Visits{
+		news := sitecheck.Visits{
 			Requests:  advance(&last.Requests, now.Requests),
 			Answers:   advance(&last.Answers, now.Answers),
 			Successes: advance(&last.Successes, now.Successes),
@@ -149,8 +149,8 @@ func advance(last *int64, now int64) int64 {
 }
 
 // newPages returns the difference of two readings of a table.
-func newPages(last, now map[uint64]usage.PageVisits) map[uint64]usage.PageVisits {
-	news := map[uint64]usage.PageVisits{}
+func newPages(last, now map[uint64]sitecheck.PageVisits) map[uint64]sitecheck.PageVisits {
+	news := map[uint64]sitecheck.PageVisits{}
 	for key, page := range now {
 		if page.Requests >= last[key].Requests { // else the entry has begun again
 			page.Requests -= last[key].Requests
@@ -167,7 +167,7 @@ func newPages(last, now map[uint64]usage.PageVisits) map[uint64]usage.PageVisits
 // A backend counts a request at its begin, and its status at its end, also one of HAProxy's own. A server counts a
 // status as it arrives, so a download or a WebSocket has its answer at once. A relayed request counts only in the
 // worker that gets it.
-func parseCounters(table string) map[string]usage.Visits {
+func parseCounters(table string) map[string]sitecheck.Visits {
 	reader := csv.NewReader(strings.NewReader(table))
 	reader.FieldsPerRecord = -1
 	reader.LazyQuotes = true
@@ -177,7 +177,7 @@ func parseCounters(table string) map[string]usage.Visits {
 	for i, name := range header {
 		columns[name] = i
 	}
-	sites := map[string]usage.Visits{}
+	sites := map[string]sitecheck.Visits{}
 	for {
 		row, err := reader.Read()
 		if err != nil {
@@ -212,8 +212,8 @@ func parseCounters(table string) map[string]usage.Visits {
 // parsePages reads the output of "show table", whose entries have this form:
 //
 //	0x7f3c2c02: key=8D0D5C1B7F000001 use=0 exp=29500 http_req_cnt=12
-func parsePages(entries string) map[uint64]usage.PageVisits {
-	pages := map[uint64]usage.PageVisits{}
+func parsePages(entries string) map[uint64]sitecheck.PageVisits {
+	pages := map[uint64]sitecheck.PageVisits{}
 	for line := range strings.Lines(entries) {
 		_, rest, _ := strings.Cut(line, " key=")
 		key, _, _ := strings.Cut(rest, " ")
@@ -221,7 +221,7 @@ func parsePages(entries string) map[uint64]usage.PageVisits {
 		if n, err := strconv.ParseInt(strings.TrimSpace(count), 10, 64); err == nil {
 			sum := fnv.New64a()
 			sum.Write([]byte(key))
-			pages[sum.Sum64()] = usage.PageVisits{Requests: n}
+			pages[sum.Sum64()] = sitecheck.PageVisits{Requests: n}
 		}
 	}
 	return pages
@@ -261,7 +261,7 @@ func (m *meter) countsOf(pid string) *workerCounts {
 	if i := slices.IndexFunc(m.workers, func(w *workerCounts) bool { return w.pid == pid }); i >= 0 {
 		return m.workers[i]
 	}
-	counts := &workerCounts{pid: pid, sites: map[string]usage.Visits{}}
+	counts := &workerCounts{pid: pid, sites: map[string]sitecheck.Visits{}}
 	m.workers = append(m.workers[max(0, len(m.workers)-keptWorkers+1):], counts)
 	return counts
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/ingress"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -24,12 +23,12 @@ func statusOfPath(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(status)
 }
 
-func countsOf(v usage.Visits) string {
+func countsOf(v sitecheck.Visits) string {
 	return fmt.Sprintf("%d requests, %d answers, %d successes, %d errors", v.Requests, v.Answers, v.Successes, v.Errors)
 }
 
 // awaitVisits adds the visits of a site to sum, until it has the wanted counts.
-func (m *machine) awaitVisits(site string, sum *usage.Visits, counts usage.Visits) {
+func (m *machine) awaitVisits(site string, sum *sitecheck.Visits, counts sitecheck.Visits) {
 	m.t.Helper()
 	eventually(m.t, func() error {
 		taken, err := m.TakeVisits(m.t.Context())
@@ -64,8 +63,8 @@ func TestVisitsTellErrorsAndWaitingRequestsFromAnswers(t *testing.T) {
 	post(m.client(true), url+"500")
 	var slow sync.WaitGroup
 	slow.Go(func() { m.expect(url+"slow/200", "200") })
-	var sum usage.Visits
-	m.awaitVisits(site, &sum, usage.Visits{Requests: 7, Answers: 2, Successes: 1, Errors: 4})
+	var sum sitecheck.Visits
+	m.awaitVisits(site, &sum, sitecheck.Visits{Requests: 7, Answers: 2, Successes: 1, Errors: 4})
 	most := int64(0)
 	for _, page := range sum.Pages {
 		most = max(most, page.Requests)
@@ -78,10 +77,10 @@ func TestVisitsTellErrorsAndWaitingRequestsFromAnswers(t *testing.T) {
 	m.apply(ingress.Routes{Sites: []ingress.Site{{Name: "empty.test"}}})
 	close(release)
 	slow.Wait()
-	m.awaitVisits(site, &sum, usage.Visits{Requests: 7, Answers: 3, Successes: 2, Errors: 4})
+	m.awaitVisits(site, &sum, sitecheck.Visits{Requests: 7, Answers: 3, Successes: 2, Errors: 4})
 
 	m.expect("https://empty.test/", "503")
-	m.awaitVisits("empty.test", new(usage.Visits), usage.Visits{Requests: 1, Errors: 1})
+	m.awaitVisits("empty.test", new(sitecheck.Visits), sitecheck.Visits{Requests: 1, Errors: 1})
 }
 
 func TestEachRequestCountsOnceAcrossReloadsAndHolds(t *testing.T) {
@@ -112,8 +111,8 @@ func TestEachRequestCountsOnceAcrossReloadsAndHolds(t *testing.T) {
 	}
 	stop()
 	clients.Wait()
-	var sum usage.Visits
-	sent := usage.Visits{Requests: good.Load() + bad.Load(), Answers: good.Load(), Successes: good.Load(), Errors: bad.Load()}
+	var sum sitecheck.Visits
+	sent := sitecheck.Visits{Requests: good.Load() + bad.Load(), Answers: good.Load(), Successes: good.Load(), Errors: bad.Load()}
 	m.awaitVisits("shop.test", &sum, sent)
 	if len(sum.Pages) != 2 {
 		t.Errorf("got the pages %v, want two", sum.Pages)

@@ -32,12 +32,12 @@ func (c *Client) Requests(ctx context.Context) map[string]usage.Requests {
 	return sumOfMachines[usage.Requests](ctx, c, requestsPath, c.timers().reportTimeout())
 }
 
-// visitSource is an engine.VisitSource.
+// visitSource is a sitecheck.VisitSource.
 type visitSource struct{ *Client }
 
-func (s visitSource) Visits(ctx context.Context, d time.Duration) map[string]usage.Visits {
+func (s visitSource) Visits(ctx context.Context, d time.Duration) map[string]sitecheck.Visits {
 	query := url.Values{"last": {d.String()}}
-	return sumOfMachines[usage.Visits](ctx, s.Client, visitsPath+"?"+query.Encode(), s.timers().scale(time.Second))
+	return sumOfMachines[sitecheck.Visits](ctx, s.Client, visitsPath+"?"+query.Encode(), s.timers().scale(time.Second))
 }
 
 // sumOfMachines asks all machines at once for a value of each site. An earlier version answers with an error.

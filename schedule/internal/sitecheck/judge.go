@@ -12,8 +12,6 @@ import (
 	"net/http"
 	"slices"
 	"time"
-
-	"github.com/strakeproject/strake/schedule/usage"
 )
 
 // Window is the time for which a visit counts.
@@ -36,7 +34,7 @@ type Report struct {
 // SiteReport is what one machine knows about a site.
 type SiteReport struct {
 	// Visits are those of the last Window.
-	Visits usage.Visits `json:",omitzero"`
+	Visits Visits `json:",omitzero"`
 	// Instances are those of the machine that get requests.
 	Instances []Instance `json:",omitempty"`
 	// RootHasWorked is true if an instance of the machine has answered a probe at some time.
@@ -67,7 +65,7 @@ const (
 // Verdict is the result of Judge.
 type Verdict struct {
 	Reason Reason
-	Visits usage.Visits // of all machines
+	Visits Visits // of all machines
 	Failed []Instance
 }
 
@@ -109,7 +107,7 @@ func Judge(reports []SiteReport, isUpdated bool) Verdict {
 // not count while there is a sign that the rest of the site works.
 //
 // Requests that only wait must have kept coming for minSpread. Clients that poll all return at once after a restart.
-func DoVisitsFail(v usage.Visits, rootSucceeds bool, minSpread time.Duration) bool {
+func DoVisitsFail(v Visits, rootSucceeds bool, minSpread time.Duration) bool {
 	haveFailed := min(v.Errors, v.Requests) >= minErrors
 	hang := v.Requests-v.Answers >= minWaiting && v.Spread >= minSpread
 	areEnough := haveFailed || hang

@@ -5,12 +5,11 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/usage"
 )
 
 // visits are on many pages.
 func visits(successes, errors int64) sitecheck.SiteReport {
-	return sitecheck.SiteReport{Visits: usage.Visits{
+	return sitecheck.SiteReport{Visits: sitecheck.Visits{
 		Requests:  successes + errors,
 		Answers:   successes,
 		Successes: successes,
@@ -22,12 +21,12 @@ func visits(successes, errors int64) sitecheck.SiteReport {
 // repeats is one client whose requests for one page all fail.
 func repeats(count int64, hasWorked bool) sitecheck.SiteReport {
 	r := visits(0, count)
-	r.Visits.Pages = map[uint64]usage.PageVisits{7: {Requests: count, HasWorked: hasWorked}}
+	r.Visits.Pages = map[uint64]sitecheck.PageVisits{7: {Requests: count, HasWorked: hasWorked}}
 	return r
 }
 
 func waiting(count int64, spread time.Duration) sitecheck.SiteReport {
-	return sitecheck.SiteReport{Visits: usage.Visits{Requests: count, Spread: spread}}
+	return sitecheck.SiteReport{Visits: sitecheck.Visits{Requests: count, Spread: spread}}
 }
 
 func root(status int) sitecheck.SiteReport {
@@ -36,7 +35,7 @@ func root(status int) sitecheck.SiteReport {
 
 func TestTheVerdictWeighsVisitsAgainstTheRoot(t *testing.T) {
 	type reports = []sitecheck.SiteReport
-	hadVisitors := sitecheck.SiteReport{Visits: usage.Visits{HasWorked: true}}
+	hadVisitors := sitecheck.SiteReport{Visits: sitecheck.Visits{HasWorked: true}}
 	hadRoot := sitecheck.SiteReport{RootHasWorked: true}
 	recovered := sitecheck.SiteReport{Instances: []sitecheck.Instance{{Result: sitecheck.Result{Status: 200}, IsNew: true}}}
 	silent := sitecheck.SiteReport{Instances: []sitecheck.Instance{{Result: sitecheck.Result{Failure: "timeout"}}}}

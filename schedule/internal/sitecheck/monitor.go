@@ -40,7 +40,7 @@ type Config struct {
 	// Targets returns what to watch now.
 	Targets func() Targets
 	// Count returns the visits since its last call, by unit.Frontend.String.
-	Count func(context.Context) (map[string]usage.Visits, error)
+	Count func(context.Context) (map[string]Visits, error)
 	// Dialer connects to the real ports.
 	Dialer *sockets.Dialer
 }
@@ -340,9 +340,9 @@ func (m *Monitor) Report(ctx context.Context) Report {
 }
 
 // Visits returns the visits of the last time d, which is at most Window. It lacks the sites without any.
-func (m *Monitor) Visits(ctx context.Context, d time.Duration) map[string]usage.Visits {
+func (m *Monitor) Visits(ctx context.Context, d time.Duration) map[string]Visits {
 	begin := time.Now().Add(-min(d, Window))
-	return collect(ctx, m, func(s *siteState) (usage.Visits, bool) {
+	return collect(ctx, m, func(s *siteState) (Visits, bool) {
 		visits := s.since(begin)
 		return visits, visits.Requests > 0 || visits.HasWorked
 	})

@@ -17,7 +17,6 @@ import (
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
-	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -44,16 +43,16 @@ func listen(t testing.TB, addr netip.AddrPort) net.Listener {
 }
 
 // monitor runs a Monitor for shop. Each reading of the proxy gives the result of count.
-func monitor(t testing.TB, targets sitecheck.Targets, count func() usage.Visits) *sitecheck.Monitor {
+func monitor(t testing.TB, targets sitecheck.Targets, count func() sitecheck.Visits) *sitecheck.Monitor {
 	targets.Sites = []unit.Frontend{shop}
 	m := sitecheck.NewMonitor(sitecheck.Config{
 		Targets: func() sitecheck.Targets { return targets },
 		Dialer:  new(sockets.Dialer),
-		Count: func(context.Context) (map[string]usage.Visits, error) {
+		Count: func(context.Context) (map[string]sitecheck.Visits, error) {
 			if count == nil {
 				return nil, nil
 			}
-			return map[string]usage.Visits{shop.String(): count()}, nil
+			return map[string]sitecheck.Visits{shop.String(): count()}, nil
 		},
 	})
 	var running sync.WaitGroup
@@ -112,13 +111,13 @@ func TestVisitsBecomeAFindingASeriesAndCounters(t *testing.T) {
 	clustertest.Run(t, func(t testing.TB) {
 		var isBroken atomic.Bool
 		var requests, errors atomic.Int64
-		m := monitor(t, sitecheck.Targets{}, func() usage.Visits {
+		m := monitor(t, sitecheck.Targets{}, func() sitecheck.Visits {
 			requests.Add(10)
 			if isBroken.Load() {
 				errors.Add(10)
-				return usage.Visits{Requests: 10, Errors: 10}
+				return sitecheck.Visits{Requests: 10, Errors: 10}
 			}
-			return usage.Visits{Requests: 10, Answers: 10, Successes: 10}
+			return sitecheck.Visits{Requests: 10, Answers: 10, Successes: 10}
 		})
 		time.Sleep(2*time.Hour + time.Second)
 		isBroken.Store(true)

@@ -14,7 +14,6 @@ import (
 	"github.com/strakeproject/strake/overlay/balance"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
-	"github.com/strakeproject/strake/schedule/usage"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -89,12 +88,12 @@ func (r *Router) leaveMachine(_, address string, conn syscall.RawConn) error {
 }
 
 // countVisits is sitecheck.Config.Count.
-func (r *Router) countVisits(ctx context.Context) (map[string]usage.Visits, error) {
+func (r *Router) countVisits(ctx context.Context) (map[string]sitecheck.Visits, error) {
 	if r.https.wanted.Load() == nil {
 		return nil, nil
 	}
 	taken, err := r.https.proxy.TakeVisits(ctx)
-	bySite := map[string]usage.Visits{}
+	bySite := map[string]sitecheck.Visits{}
 	for name, visits := range taken {
 		bySite[unit.Frontend{Host: name}.String()] = visits // the name has the path
 	}
