@@ -105,7 +105,7 @@ func TestARolloutFailsIfItBreaksASite(t *testing.T) {
 		next    = "\n[Service]\nEnvironment=V=2"
 	)
 	fails := func(name, fault string) string {
-		return "(?s)rollout of " + name + " failed.* https://shop.example worked before, but has failed for 30s: " + fault + ".*"
+		return "(?s)rollout of " + name + " failed.* https://shop.example worked before, but has failed for 30s \\(HealthTimeout=.*\\): " + fault + ".*"
 	}
 	type version struct{ web, api string }
 	for name, c := range map[string]struct {

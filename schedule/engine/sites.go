@@ -245,7 +245,7 @@ func (r *rollouts) observeSites(t *siteTrial, u registry.Unit, units []trial.Uni
 			switch {
 			case c.HasFailed(r.now, limit):
 				b.failed = r.now
-				const format = "%s worked before, but has failed for %v: %s; if it needs longer to start, set HealthTimeout="
+				const format = "%s worked before, but has failed for %v (HealthTimeout= sets this time): %s"
 				b.problem = fmt.Sprintf(format, site.Frontend, limit, site.fault)
 				return false, b.problem
 			case b.failed.After(t.begin) && !hasSite(u): // the site would stay down for a second limit

@@ -107,7 +107,7 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 	if v.Failed != nil {
 		name = v.Failed[0].Unit
 	}
-	advice := "See: fleetctl journal " + name + ", and the journals of the units behind it"
+	advice := siteAdvice(name, units)
 	var text string
 	switch v.Reason {
 	case sitecheck.Answers:
@@ -126,6 +126,21 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 		text = fmt.Sprintf(format, service.Frontend, name, s.Fleet.MachineName(v.Failed[0].Machine), root, v.Failed[0].Result)
 	}
 	service.fail(code.SiteFailing, text, advice)
+}
+
+// siteAdvice returns the next step for a site that the named unit serves. A unit behind it that is down comes first.
+func siteAdvice(name string, behind []registry.UnitSummary) string {
+	for _, u := range behind {
+		isNoCause := u.Profile.Job || unit.Name(u.Name).Prefix() == unit.Name(name).Prefix()
+		switch {
+		case isNoCause:
+		case u.Verdict.Kind == registry.Stopped:
+			return fmt.Sprintf("%[1]s is stopped. If the site needs it, run: fleetctl start %[1]s\n  Or see: fleetctl journal %s", u.Name, name)
+		case u.Problem != "":
+			return fmt.Sprintf("%[1]s does not work. See: fleetctl journal %[1]s, and fleetctl journal %s", u.Name, name)
+		}
+	}
+	return "See: fleetctl journal " + name + ", and the journals of the units behind it"
 }
 
 // unitsBehind returns the unit of a backend, and the others of its group and its application.

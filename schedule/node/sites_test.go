@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
@@ -81,6 +83,54 @@ func TestAWayIsAProblemUnlessSomethingElseExplainsIt(t *testing.T) {
 		}
 		if got := fmt.Sprint(texts); got != c.want || service.Answers() != (texts == nil) {
 			t.Errorf("%s: got %s, and answers is %v, want %s", name, got, service.Answers(), c.want)
+		}
+	}
+}
+
+func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) {
+	now := time.Now()
+	const text = "https://shop.test does not answer: 9 of its last 9 requests have ended with a status 5xx, or still wait. "
+	for name, c := range map[string]struct {
+		db   registry.UnitSummary
+		want string
+	}{
+		"it works": {
+			registry.UnitSummary{Verdict: registry.Verdict{Kind: registry.Working, Since: now}},
+			text + "See: fleetctl journal web.service, and",
+		},
+		"it is stopped": {
+			registry.UnitSummary{Verdict: registry.Verdict{Kind: registry.Stopped}},
+			text + "db.service is stopped. If the site needs it, run: fleetctl start db.service\n  Or see: fleetctl journal web.service\n",
+		},
+		"it fails": {
+			registry.UnitSummary{Problem: "has failed"},
+			text + "db.service does not work. See: fleetctl journal db.service, and fleetctl journal web.service\n",
+		},
+		"it is back from a failed rollout": {
+			registry.UnitSummary{
+				Unit:    registry.Unit{Rollout: &registry.Rollout{State: registry.RolloutFailed, New: unit.Hash{1}}},
+				Verdict: registry.Verdict{Kind: registry.Working, Since: now.Add(-10 * time.Second)},
+			},
+			"",
+		},
+	} {
+		c.db.Name = "db.service"
+		c.db.Application = "shop"
+		web := registry.UnitSummary{Unit: registry.Unit{Name: "web.service", Application: "shop"}}
+		seen := map[string]sitecheck.SiteReport{"https://shop.test": {Visits: sitecheck.Visits{Requests: 9, Errors: 9}}}
+		s := Status{
+			Fleet:    registry.Overview{Units: []registry.UnitSummary{c.db, web}, Layout: new(registry.Layout)},
+			Machines: []MachineStatus{{Report: Report{sites: sitecheck.Report{Sites: seen}}}},
+		}
+		backends := []registry.Backend{{Unit: web.Name}}
+		service := ServiceStatus{Service: registry.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: backends}}
+		s.judgeSite(&service, now)
+		got := ""
+		for _, n := range service.problems {
+			got += n.Text + ". " + n.Advice
+		}
+		if !strings.HasPrefix(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
 }

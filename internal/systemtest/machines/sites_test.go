@@ -78,7 +78,7 @@ $ for page in a b c broken broken; do curl -sk `+site+`/$page; done; `+metrics+`
 ^strake_site_requests_total\{site="`+site+`"\} 5$
 ^strake_site_errors_total\{site="`+site+`"\} 2$
 $ ! fleetctl apply all/shop
-`+site+` worked before, but has failed for 15s: GET / gets the status 502
+`+site+` worked before, but has failed for 15s .*: GET / gets the status 502
 $ strake status && fleetctl cat web.service
 FAULT=none
 $ systemd-run --unit=client sh -c 'while sleep 0.1; do curl -sk `+site+`/broken; done'
@@ -87,7 +87,7 @@ $ systemd-run --unit=clients sh -c 'while sleep 0.2; do curl -sk -m 2 `+site+`/a
 $ eventually journalctl -u ingress -n 3 | grep -c status=200
 ^3$
 $ ! fleetctl apply paths/shop
-`+site+` worked before, but has failed for 15s: nearly all requests
+`+site+` worked before, but has failed for 15s .*: nearly all requests
 $ eventually strake status && fleetctl cat web.service
 FAULT=other
 $ strake https --all-machines && sed -i 's/^`+floatingAddr+`/127.0.0.1/' /etc/hosts`)

@@ -107,8 +107,11 @@ type backendState struct {
 }
 
 type wayState struct {
-	stop   context.CancelFunc
-	report WayReport // zero before the first result
+	stop     context.CancelFunc
+	report   WayReport     // zero before the first result
+	failedAt time.Time     // the first failure in a row
+	site     unit.Frontend // of the last probe
+	asked    time.Time     // the last probe that a report has caused
 }
 
 // NewMonitor does no I/O.
@@ -254,7 +257,7 @@ func (m *Monitor) lacksRoot(b Backend, result Result) bool {
 	return result.Status == http.StatusInternalServerError && !m.site(b.Site.String()).rootHasWorked
 }
 
-// retryFailed gives each backend that fails one more chance, so that a status right after a repair is green.
+// retryFailed gives each backend and each way that fails one more chance, so that a status right after a repair is green.
 func (m *Monitor) retryFailed(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reportPatience)
 	defer cancel()
@@ -276,11 +279,25 @@ func (m *Monitor) retryFailed(ctx context.Context) {
 			}
 		})
 	}
+	for w, state := range m.ways {
+		if state.report.Fault == "" || time.Since(state.asked) < minRetry {
+			continue
+		}
+		state.asked = time.Now()
+		site := state.site
+		probes.Go(func() {
+			result := AskProxy(ctx, m.cfg.Dialer, site, w.Addr)
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			if result.Fault == "" {
+				state.noteAnswer(w)
+			}
+		})
+	}
 }
 
 // watchWay probes a way until ctx ends. It stays with a site while that one fails.
 func (m *Monitor) watchWay(ctx context.Context, w Way, state *wayState) {
-	var failedAt time.Time // the first failure in a row
 	// The ways begin with different sites, so together they soon have tried all.
 	turn := int(w.Addr.Addr().As16()[15])
 	for {
@@ -295,15 +312,15 @@ func (m *Monitor) watchWay(ctx context.Context, w Way, state *wayState) {
 		result := AskProxy(ctx, m.cfg.Dialer, site, w.Addr)
 		pause := wayRetry
 		m.mu.Lock()
+		state.site = site
 		switch {
 		case result.Fault == "":
-			failedAt = time.Time{}
-			state.report = WayReport{Way: w}
+			state.noteAnswer(w)
 			pause = wait.UntilBeat(wayInterval)
 			turn++
-		case failedAt.IsZero():
-			failedAt = begin
-		case time.Since(failedAt) >= wayPatience:
+		case state.failedAt.IsZero():
+			state.failedAt = begin
+		case time.Since(state.failedAt) >= wayPatience:
 			state.report = WayReport{Way: w, WayResult: result, Site: site.String()}
 		}
 		m.mu.Unlock()
@@ -313,7 +330,12 @@ func (m *Monitor) watchWay(ctx context.Context, w Way, state *wayState) {
 	}
 }
 
-// Report waits only if a backend fails, and then for at most a quarter of a second.
+func (s *wayState) noteAnswer(w Way) {
+	s.failedAt = time.Time{}
+	s.report = WayReport{Way: w}
+}
+
+// Report waits only if a probe fails, and then for at most a quarter of a second.
 func (m *Monitor) Report(ctx context.Context) Report {
 	m.retryFailed(ctx)
 	m.mu.Lock()

@@ -160,7 +160,11 @@ func TestAWayFailsOnlyAfterAWhile(t *testing.T) {
 		within(t, 5*time.Second, "a proxy", has(""))
 		stop()
 		within(t, 30*time.Second, "a closed port", has(sitecheck.NoConnection))
-		answer("Welcome")
+		stop = answer("Welcome")
 		within(t, 5*time.Second, "another server", has(sitecheck.OtherServer))
+		time.Sleep(time.Second)
+		stop()
+		answer("not ready")
+		within(t, 0, "the first report after a repair", has(""))
 	})
 }
