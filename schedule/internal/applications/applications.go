@@ -200,6 +200,12 @@ func isAboutSite(f api.Finding, sites []unit.Frontend) bool {
 	})
 }
 
+// hampersProxy reports whether a machine may fail the clients of each name. Such a finding stands in for those of the sites.
+func hampersProxy(f api.Finding) bool {
+	isFirewall := f.Code == code.PartFailed && f.Subject == "firewall"
+	return isFirewall || f.Code == code.ProxyFailed || f.Code == code.CannotServe
+}
+
 func isAboutCertificate(f api.Finding) bool {
 	return slices.Contains([]registry.FindingCode{code.CertificateEnds, code.CertificateInvalid, code.CertificateMissing, code.CertificateRefused}, f.Code)
 }
@@ -224,7 +230,7 @@ func (j *judge) findingsOf(a api.Application) (all []api.Finding) {
 		first, second, _ := strings.Cut(f.Subject, " ") // a tie has two units
 		isOwn := subjects[f.Subject] || slices.Contains(a.Units, first) || slices.Contains(a.Units, second)
 		switch {
-		case isAboutSite(f, entrances):
+		case isAboutSite(f, entrances), hampersProxy(f) && slices.ContainsFunc(a.Sites, hasHost):
 			all = append(all, f)
 		case f.Subject == f.Machine: // a machine may have the name of a volume
 		case isOwn:
@@ -254,6 +260,8 @@ func (j *judge) healthOf(a api.Application, units []registry.UnitSummary) api.He
 		switch {
 		case !f.Problem:
 		case f.Code == code.ServiceNoBackend && isExplained:
+		case hampersProxy(f):
+			worsen(&h, api.Health{State: api.HealthPartly, Subject: f.Machine, Code: f.Code})
 		case isSite && f.Machine == "" && !isAboutCertificate(f):
 			worsen(&h, api.Health{State: api.HealthNo, Subject: f.Subject, Code: f.Code})
 		case isSite:
@@ -277,7 +285,7 @@ func (j *judge) healthOfUnit(u registry.UnitSummary, isChanging bool) api.Health
 	h := api.Health{Subject: u.Name, Verdict: u.Verdict.Kind}
 	hasSubstitute := j.working[familyOf(u)] != nil
 	switch {
-	case isStopped(u) && u.Options.Routes != nil && !hasSubstitute:
+	case isStopped(u) && !hasSubstitute && j.isNeeded(u):
 		h.State = api.HealthPartly
 	case isChanging, u.Verdict.OK && u.RollingOut():
 		return api.Health{State: api.HealthUpdating, Subject: u.Name}
@@ -293,6 +301,14 @@ func (j *judge) healthOfUnit(u registry.UnitSummary, isChanging bool) api.Health
 		h.State = api.HealthNo
 	}
 	return h
+}
+
+// isNeeded reports whether a unit has a site, or a Compose service that is not stopped depends on it.
+func (j *judge) isNeeded(u registry.UnitSummary) bool {
+	isDependency := func(d unit.Dependency) bool { return d.Unit == u.Name }
+	return u.Options.Routes != nil || slices.ContainsFunc(j.Overview.Units, func(other registry.UnitSummary) bool {
+		return !isStopped(other) && slices.ContainsFunc(other.Profile.Compose.DependsOn, isDependency)
+	})
 }
 
 func (j *judge) backupOf(a api.Application) api.BackupAge {

@@ -172,6 +172,10 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			e.database(nil)
 			e.view.Silent = []string{"m2"}
 		}, "no", "m2"},
+		{"a fail-over is due", 3, func(e *estate) {
+			e.database(nil)
+			e.check(e.reg.Deregister(e.Context(), "m1"))
+		}, "unknown, loses last writes", "waits for its automatic fail-over"},
 		{"only a backup", 3, func(e *estate) {
 			e.turnBackupsOn()
 			e.database(func(g *registry.VolumeGroup) { g.Holders, g.Backup.Time = nil, time.Unix(60, 0) })
@@ -221,6 +225,7 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 		{Code: "service-failed", Subject: "10.0.0.9:80", Machine: "m1", Problem: true}:                 "shop: partly (10.0.0.9:80: service-failed)",
 		{Code: "certificate-invalid", Subject: "https://shop.example.com", Problem: true}:              "shop: partly (https://shop.example.com: certificate-invalid)",
 		{Code: "certificate-ends", Subject: "https://shop.example.com"}:                                "shop: yes ()",
+		{Code: "part-failed", Subject: "firewall", Machine: "m2", Problem: true}:                       "shop: partly (m2: part-failed)",
 		{Code: "backup-old", Subject: "rows", Problem: true}:                                           "shop: yes ()",
 		{Code: "machine-unreachable", Subject: "db.container", Machine: "db.container", Problem: true}: "shop: yes ()",
 	} {
@@ -241,6 +246,20 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 	want("shop: partly (web@m1.container: stopped)")
 	e.check(e.reg.SetDesiredState(t.Context(), "db.container", registry.Inactive))
 	want("shop: stopped ()")
+}
+
+func TestAStoppedDependencyMakesAnApplicationWorkPartly(t *testing.T) {
+	e := newEstate(t, 3)
+	e.run("shop", "db.container", "", "m1")
+	e.run("shop", "web.container", "", "m1")
+	e.check(e.reg.SetDesiredState(t.Context(), "db.container", registry.Inactive))
+	if got := e.rows()[0].Health.State; got != api.HealthYes {
+		t.Errorf("without a dependency: got %s, want yes", got)
+	}
+	e.view.Overview.Units[1].Profile.Compose.DependsOn = []unit.Dependency{{Unit: "db.container"}}
+	if got := e.view.Judge()[0].Health; got.State != api.HealthPartly || got.Describe() != "db.container: stopped" {
+		t.Errorf("got %+v, want partly because of db.container", got)
+	}
 }
 
 func TestTheBackupOfAnApplicationCoversAllItsVolumes(t *testing.T) {

@@ -29,6 +29,7 @@ type caveatKind int
 const (
 	caveatOneMachine    caveatKind = iota + 1 // no second machine is in reach
 	caveatNoMachine                           // the unit has no machine in reach now
+	caveatFailingOver                         // the same, and an automatic fail-over is due
 	caveatOnlyMember                          // no healthy member of the store would be left
 	caveatQuorum                              // too few would be left
 	caveatBound                               // data without copies, or Pin=first, binds the unit
@@ -66,6 +67,7 @@ var caveatKinds = map[caveatKind]struct {
 	caveatManual:        {api.SurvivesByCommand, true, "%[2]s has a current copy of volume %[3]s, but no unit has Failover="},
 	caveatUnconfirmed:   {api.SurvivesUnknown, false, "%[2]s has not confirmed the images and paths of %[3]s"},
 	caveatPlainService:  {api.SurvivesUnknown, false, "%[2]s would take %[3]s, but nothing has checked its program there"},
+	caveatFailingOver:   {api.SurvivesUnknown, true, "%[3]s has lost its machine, and waits for its automatic fail-over"},
 	caveatUnknownStore:  {api.SurvivesUnknown, false, "the members of the store are unknown"},
 	caveatTooManyLosses: {api.SurvivesUnknown, false, "the cluster is too large for a plan of each loss"},
 	caveatLastWrites:    {api.SurvivesYes, true, "%[2]s would go on with its copy of volume %[3]s, without the writes since the last snapshot"},
@@ -128,6 +130,8 @@ func (j *judge) caveatsOf(a api.Application, units []registry.UnitSummary) (all 
 			case j.isInReach(v.Machine):
 				machines = distinct.Append(machines, v.Machine)
 				all = append(all, j.caveatsOfUnit(u, v.Machine)...)
+			case j.awaitsFailover(u.Name):
+				all = append(all, caveat{Kind: caveatFailingOver, Subject: u.Name})
 			case j.working[familyOf(u)] == nil || j.layout.Home(u.Name).Reason != "":
 				all = append(all, caveat{Kind: caveatNoMachine, Subject: u.Name})
 			}
@@ -145,6 +149,13 @@ func (j *judge) caveatsOf(a api.Application, units []registry.UnitSummary) (all 
 		}
 	}
 	return all
+}
+
+// awaitsFailover reports whether the data of a unit is out of reach, and a copy will take over by itself.
+func (j *judge) awaitsFailover(name string) bool {
+	return slices.ContainsFunc(j.layout.VolumeGroups(), func(g registry.VolumeGroup) bool {
+		return !j.isInReach(g.Machine) && slices.Contains(g.Units, name) && j.lossOf(g.Machine).data[name].Kind == caveatLastWrites
+	})
 }
 
 // machinesWithout returns the machines in reach, except one.
