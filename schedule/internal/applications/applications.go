@@ -70,11 +70,21 @@ func (v View) Judge() []api.Application {
 		a.URLs = j.urlsOf(members[name])
 		a.Findings = j.findingsOf(a)
 		a.Health = j.healthOf(a, members[name])
+		if j.isQuietProxy(a) {
+			continue
+		}
 		a.Survival = j.survivalOf(a, members[name])
 		a.Backup = j.backupOf(a)
 		all = append(all, a)
 	}
 	return all
+}
+
+// isQuietProxy reports whether a row would have nothing but the proxy of the cluster, without a fault.
+func (j *judge) isQuietProxy(a api.Application) bool {
+	hasOnlyProxy := a.Name == "" && len(a.Volumes) == 0 && slices.Equal(a.Units, []string{j.proxy.Name})
+	isWell := a.Health.State == api.HealthYes || a.Health.State == api.HealthUpdating
+	return hasOnlyProxy && isWell
 }
 
 // applicationsOf returns the applications that write a volume, or else the one that has written it.

@@ -176,6 +176,18 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			e.database(nil)
 			e.check(e.reg.Deregister(e.Context(), "m1"))
 		}, "unknown, loses last writes", "waits for its automatic fail-over"},
+		{"a backup and a new copy", 3, func(e *estate) {
+			e.turnBackupsOn()
+			e.database(func(g *registry.VolumeGroup) {
+				g.Holders = []registry.Holder{{Machine: "m3", Filling: true}}
+				g.Backup.Time = time.Unix(60, 0)
+			})
+		}, "from backup", "a new copy is on its way to m3"},
+		{"a backup and a drained holder", 3, func(e *estate) {
+			e.turnBackupsOn()
+			e.database(func(g *registry.VolumeGroup) { g.Backup.Time = time.Unix(60, 0) })
+			e.check(e.reg.SetMachineState(e.Context(), "m2", schedule.Draining))
+		}, "from backup", "fleetctl uncordon m2"},
 		{"only a backup", 3, func(e *estate) {
 			e.turnBackupsOn()
 			e.database(func(g *registry.VolumeGroup) { g.Holders, g.Backup.Time = nil, time.Unix(60, 0) })
@@ -259,6 +271,18 @@ func TestAStoppedDependencyMakesAnApplicationWorkPartly(t *testing.T) {
 	e.view.Overview.Units[1].Profile.Compose.DependsOn = []unit.Dependency{{Unit: "db.container"}}
 	if got := e.view.Judge()[0].Health; got.State != api.HealthPartly || got.Describe() != "db.container: stopped" {
 		t.Errorf("got %+v, want partly because of db.container", got)
+	}
+}
+
+func TestTheProxyAloneHasARowOnlyIfItFails(t *testing.T) {
+	e := newEstate(t, 3)
+	e.run("", "ingress.service", "[X-Strake]\nCommand=https", "m1")
+	if got := e.rows(); len(got) != 0 {
+		t.Errorf("got %+v, want no row", got)
+	}
+	e.publish("ingress.service", "failed")
+	if got := e.rows(); len(got) != 1 {
+		t.Errorf("got %+v, want one row", got)
 	}
 }
 

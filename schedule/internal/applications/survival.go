@@ -319,6 +319,12 @@ func (j *judge) recoveryOf(g registry.VolumeGroup) (registry.Move, caveat) {
 		obstacle = fmt.Errorf("the copy on %s is not ready: %s", c.Target, points[i].Obstacle)
 	}
 
+	c.Detail = obstacle.Error()
+	for _, h := range g.Holders {
+		if h.Filling && h.Error == "" && j.isInReach(h.Machine) {
+			c.Detail += "; a new copy is on its way to " + j.Overview.MachineName(h.Machine)
+		}
+	}
 	i := slices.IndexFunc(points, func(p registry.RecoveryPoint) bool { return p.Kind == registry.PointBackup && p.Obstacle == "" })
 	isRestorable := i >= 0 && g.Backup.TestError == "" && j.layout.Repository().Address != ""
 	for _, id := range j.layout.RankTargets(g) {
@@ -334,7 +340,6 @@ func (j *judge) recoveryOf(g registry.VolumeGroup) (registry.Move, caveat) {
 		}
 	}
 	c.Kind = caveatNoFailover
-	c.Detail = obstacle.Error()
 	return move, c
 }
 

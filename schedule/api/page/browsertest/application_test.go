@@ -33,7 +33,7 @@ func TestEachApplicationHasARowAndAPage(t *testing.T) {
 	b.do(chromedp.Navigate(server.URL))
 	b.read("Everything runs as desired. Applications .* photos 1 unit yes 10.0.0.3:2342 no photos.container cannot leave garage: .* none",
 		"shop 2 units yes "+shopURL+" yes, loses last writes attic would go on with its copy .* 12m old 1 service, 1 volume",
-		"wiki 1 unit yes https://wiki.example.com yes no data", "In no application 1 unit yes none yes no data Machines")
+		"wiki 1 unit yes https://wiki.example.com yes no data 1 service Machines")
 	b.click("shop")
 	b.read("Log in to read the journal")
 
