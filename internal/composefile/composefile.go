@@ -48,10 +48,13 @@ const ConfigFolder = ".compose-configs"
 // ServiceLabel marks the container of each service.
 const ServiceLabel = "strake.expects-lasting-volumes"
 
-// HasService reports whether a unit file describes a service of a Compose project in its Section.
-func HasService(f interface {
+// valuer is a unit file, or a part of one.
+type valuer interface {
 	Value(section, key string) string
-}) bool {
+}
+
+// HasService reports whether a unit file describes a service of a Compose project in its Section.
+func HasService(f valuer) bool {
 	return f.Value(Section, "Service") != ""
 }
 
