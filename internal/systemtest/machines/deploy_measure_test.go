@@ -105,7 +105,7 @@ func bootContest(t *testing.T) *contest {
 	c.contenders = []*contender{{name: "Docker Compose and Caddy", script: "docker.sh"}, {name: "Strake", script: "strake.sh"}}
 	adjust := map[string]func(*machinelab.Config){"m1": withPeers(t)}
 	if *comparedRelease != "" {
-		c.contenders = append(c.contenders, &contender{name: "Strake " + *comparedRelease, script: "strake.sh"})
+		c.contenders = append(c.contenders, &contender{name: "Strake " + *comparedRelease, script: "release.sh"})
 		adjust["m3"] = withRelease(t, *comparedRelease)
 	}
 	cert, key := c.authority.Issue(t, "shop", shopName)
@@ -170,7 +170,7 @@ func (c *contest) deploy(t *testing.T, who *contender, project string, v version
 	begin := time.Now()
 	answered := make(chan time.Time, 1)
 	go func() { answered <- c.awaitPage(ctx, t, who, fmt.Sprintf("web=%d app=%d", v.web, v.app)) }()
-	who.call(t, fmt.Sprintf("export WEB=%d APP=%d CACHE=%d; up %s", v.web, v.app, v.cache, project))
+	who.call(t, fmt.Sprintf("printf '%%s\\n' WEB=%d APP=%d CACHE=%d >shop/.env; up %s", v.web, v.app, v.cache, project))
 	ends = time.Since(begin)
 	at := <-answered
 	if at.IsZero() {
