@@ -38,6 +38,10 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 	advice := "See: fleetctl rollout status " + u.Name
 	if p, ok := l.groups.UndoPoint(u.Name, r.New.String()); ok {
 		advice += fmt.Sprintf("\n  If the update has damaged the data, go back to %s: %s", timeText(p.Time), p.Command(l.MachineName))
+		if retry, ok := l.groups.LastRetry(p); ok {
+			const format = "\n  That is before an earlier failed update. To keep the writes since then, go back only to %s: %s"
+			advice += fmt.Sprintf(format, timeText(retry.Time), retry.Command(l.MachineName))
+		}
 	}
 	isAhead := func(m *member) bool { return m.Hash == r.New && m.Name != u.Name && m.DesiredState == Launched }
 	if i := slices.IndexFunc(l.sorted, isAhead); i >= 0 && r.New != r.Old {

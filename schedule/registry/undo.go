@@ -93,6 +93,21 @@ func (all VolumeGroups) UndoPoint(name, hash string) (RecoveryPoint, bool) {
 	return RecoveryPoint{}, false
 }
 
+// LastRetry returns the point from before the last retry of the update that has left a point, if there was a retry.
+// It keeps the writes between the tries, and also any damage from the earlier ones.
+func (all VolumeGroups) LastRetry(first RecoveryPoint) (RecoveryPoint, bool) {
+	for _, g := range all {
+		for _, k := range slices.Backward(g.Kept) {
+			if k.Update != nil && !k.Update.Closed && k.Update.RetryOf == first.Name && first.Name != "" {
+				p := g.keptPoint(k)
+				p.Volume = first.Volume
+				return p, true
+			}
+		}
+	}
+	return RecoveryPoint{}, false
+}
+
 // lastUpdateOf returns the last update with a point that has changed a unit, or nil.
 func (g VolumeGroup) lastUpdateOf(name string) *Update {
 	for _, k := range slices.Backward(g.Kept) {

@@ -100,10 +100,21 @@ func (a *app) printUndo(ctx context.Context, failure error) {
 	if err != nil {
 		a.note("Cannot tell whether the data has a recovery point from before the update: %v", err)
 	}
-	if ok {
-		a.note("The update may have changed the data. To bring back the old version with the data from %s, run:", localTime(point.Time))
-		a.note("  %s", point.Command(a.namer(ctx)))
+	if !ok {
+		return
 	}
+	groups, err := a.api.VolumeGroups(ctx)
+	if err != nil {
+		a.note("Cannot tell whether the data has a later recovery point: %v", err)
+	}
+	if retry, isRetry := groups.LastRetry(point); isRetry {
+		a.note("The update may have changed the data, and so may an earlier one that has failed. If only this one has, go back to %s:", localTime(retry.Time))
+		a.note("  %s", retry.Command(a.namer(ctx)))
+		a.note("To take back both, and all writes since %s, run:", localTime(point.Time))
+	} else {
+		a.note("The update may have changed the data. To bring back the old version with the data from %s, run:", localTime(point.Time))
+	}
+	a.note("  %s", point.Command(a.namer(ctx)))
 }
 
 func (a *app) printUndoneUnits(undo *registry.Undo) {

@@ -21,7 +21,8 @@ relation "customers" does not exist
 ^  fleetctl volume undo shop_rows --kept \w+$
 $ ! `+sql+`'SELECT address FROM orders'
 column "address" does not exist
-$ ! fleetctl apply shop >retry 2>&1 && tail -1 retry >a && tail -1 failure | cmp - a
+$ ! fleetctl apply shop >retry 2>&1 && tail -1 retry >a && tail -1 failure | cmp - a && grep 'volume undo' retry | sort -u | wc -l
+^2$
 $ strake status; fleetctl volume points shop_rows
 If the update has damaged the data, .*fleetctl volume undo shop_rows
 before-update\s+m1\s+fleetctl volume undo shop_rows --kept \w+\s+update of shop-migrate.container,shop-web.container$
