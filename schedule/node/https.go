@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/schedule/deploy"
@@ -95,14 +94,11 @@ func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {
 
 // checkBehind refuses a network that would make the containers of the overlay trusted proxies.
 func (c *Client) checkBehind(ctx context.Context, behind []netip.Prefix) error {
-	stored, err := c.Store().Get(ctx, netcheck.ConfigKey, kv.GetOptions{})
-	if errors.Is(err, kv.ErrKeyNotFound) {
-		return nil
-	}
+	stored, err := netcheck.ReadNetwork(ctx, c.Store())
 	if err != nil {
 		return fmt.Errorf("read the range of the overlay: %w", err)
 	}
-	config, _ := overlay.ParseConfig([]byte(stored.Node.Value)) // an invalid one gives no container an address
+	config, _ := overlay.ParseConfig([]byte(stored)) // a missing or invalid one gives no container an address
 	for _, own := range config.Networks() {
 		containsOwn := func(network netip.Prefix) bool { return network.Overlaps(own) && network.Bits() <= own.Bits() }
 		if i := slices.IndexFunc(behind, containsOwn); i >= 0 {
