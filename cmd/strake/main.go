@@ -37,31 +37,38 @@ import (
 	"github.com/strakeproject/strake/cmd/internal/updateclient"
 )
 
+// cli has the commands. The help keeps their order, so the daily ones come first.
 type cli struct {
-	Up          upCmd          `cmd:"" help:"Start a new cluster on this machine."`
-	Join        joinCmd        `cmd:"" help:"Add this machine to a cluster."`
-	Token       tokenCmd       `cmd:"" help:"Print the join command for one more machine."`
-	Status      statusCmd      `cmd:"" help:"Show what runs, what is wrong, and what to do."`
-	Login       loginCmd       `cmd:"" help:"Print a login link for the web page."`
-	Grant       grantCmd       `cmd:"" help:"Give a person or a program a role, without SSH."`
-	HTTPS       httpsCmd       `cmd:"" name:"https" help:"Serve the units with Host= by HTTPS, and order their certificates."`
-	Timing      timingCmd      `cmd:"" help:"Show or change how long the machines wait for each other."`
-	Leave       leaveCmd       `cmd:"" help:"Drain this machine and take it out of the cluster."`
-	Remove      removeCmd      `cmd:"" help:"Remove a lost machine and revoke its certificate."`
-	Recover     recoverCmd     `cmd:"" help:"Go on without a lost majority of the machines."`
-	Backup      backupCmd      `cmd:"" help:"Back up the store to a file, or all data to a repository."`
-	RecoveryKey recoveryKeyCmd `cmd:"" help:"Print the key that decrypts the backups of this cluster."`
-	Restore     restoreCmd     `cmd:"" help:"Start a new cluster from a backup."`
-	Upgrade     upgradeCmd     `cmd:"" help:"Install a version of strake on all machines, one by one."`
-	OS          osCmd          `cmd:"" name:"os" help:"Show and control the updates of the operating system."`
-	Netboot     netbootCmd     `cmd:"" help:"Install empty machines from the network, and let them join."`
-	Install     installCmd     `cmd:"" help:"Install strake, with links for etcdctl, fleetctl and the others."`
-	Config      configCmd      `cmd:"" help:"Check the configuration file and print the effective settings."`
-	TestAlert   testAlertCmd   `cmd:"" help:"Send a test message to alert.url and alert.command."`
-	Daemon      daemonCmd      `cmd:"" help:"Run in the foreground, as strake.service does."`
-	Enroll      enrollCmd      `cmd:"" hidden:""`
-	AwaitReady  awaitReadyCmd  `cmd:"" hidden:""`
-	TryVersion  tryVersionCmd  `cmd:"" hidden:""`
+	Status statusCmd `cmd:"" group:"daily" help:"Show what runs, what is wrong, and what to do."`
+	Login  loginCmd  `cmd:"" group:"daily" help:"Print a login link for the web page."`
+
+	Up    upCmd    `cmd:"" group:"setup" help:"Start a new cluster on this machine."`
+	Join  joinCmd  `cmd:"" group:"setup" help:"Add this machine to a cluster."`
+	Token tokenCmd `cmd:"" group:"setup" help:"Print the join command for one more machine."`
+	HTTPS httpsCmd `cmd:"" name:"https" group:"setup" help:"Serve the units with Host= by HTTPS, and order their certificates."`
+	Grant grantCmd `cmd:"" group:"setup" help:"Give a person or a program a role, without SSH."`
+
+	Backup      backupCmd      `cmd:"" group:"backup" help:"Back up the store to a file, or all data to a repository."`
+	RecoveryKey recoveryKeyCmd `cmd:"" group:"backup" help:"Print the key that decrypts the backups of this cluster."`
+	Restore     restoreCmd     `cmd:"" group:"backup" help:"Start a new cluster from a backup."`
+	Recover     recoverCmd     `cmd:"" group:"backup" help:"Go on without a lost majority of the machines."`
+
+	Upgrade upgradeCmd `cmd:"" group:"machines" help:"Install a version of strake on all machines, one by one."`
+	Leave   leaveCmd   `cmd:"" group:"machines" help:"Drain this machine and take it out of the cluster."`
+	Remove  removeCmd  `cmd:"" group:"machines" help:"Remove a lost machine and revoke its certificate."`
+	Timing  timingCmd  `cmd:"" group:"machines" help:"Show or change how long the machines wait for each other."`
+
+	OS      osCmd      `cmd:"" name:"os" group:"os" help:"Show and control the updates of the operating system."`
+	Netboot netbootCmd `cmd:"" group:"os" help:"Install empty machines from the network, and let them join."`
+
+	Config    configCmd    `cmd:"" group:"host" help:"Check the configuration file and print the effective settings."`
+	TestAlert testAlertCmd `cmd:"" group:"host" help:"Send a test message to alert.url and alert.command."`
+	Install   installCmd   `cmd:"" group:"host" help:"Install strake, with links for etcdctl, fleetctl and the others."`
+	Daemon    daemonCmd    `cmd:"" group:"host" help:"Run in the foreground, as strake.service does."`
+
+	Enroll     enrollCmd     `cmd:"" hidden:""`
+	AwaitReady awaitReadyCmd `cmd:"" hidden:""`
+	TryVersion tryVersionCmd `cmd:"" hidden:""`
 
 	Version kong.VersionFlag `help:"Print the version."`
 }
@@ -87,8 +94,7 @@ func main() {
 }
 
 func run(args []string) int {
-	parser := kong.Must(&cli{}, kong.Name("strake"), kong.Description("Run systemd units and containers on a cluster of machines."),
-		kong.Vars{"version": build.Line(), "config": configFile}, kong.ConfigureHelp(kong.HelpOptions{Compact: true}))
+	parser := newParser()
 	if completion.Print(os.Stdout, parser.Model, os.Getenv) {
 		return 0
 	}
@@ -115,4 +121,14 @@ func run(args []string) int {
 		return 1
 	}
 	return 0
+}
+
+func newParser() *kong.Kong {
+	return kong.Must(&cli{},
+		kong.Name("strake"),
+		kong.Description("Run systemd units and containers on a cluster of machines.\n\nTo deploy an application, see fleetctl --help."),
+		kong.Vars{"version": build.Line(), "config": configFile},
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, FlagsLast: true}),
+		groupTitles(),
+	)
 }

@@ -22,45 +22,52 @@ import (
 const version = "1.0.0"
 
 // cli has the flags and commands of fleetctl. Each global flag can also be set with the
-// environment variable FLEETCTL_<NAME>.
+// environment variable FLEETCTL_<NAME>. The help keeps the order of the commands, so the daily ones come first.
 type cli struct {
 	globals
 
-	ListMachines  listMachinesCmd  `cmd:"" help:"List the machines of the cluster."`
-	ListUnits     listUnitsCmd     `cmd:"" help:"List the systemd state of each unit on each machine."`
-	ListUnitFiles listUnitFilesCmd `cmd:"" help:"List the units with their desired and actual states."`
-	Submit        submitCmd        `cmd:"" help:"Store units in the cluster without starting them."`
-	Load          loadCmd          `cmd:"" help:"Schedule units to machines without starting them."`
-	Start         startCmd         `cmd:"" help:"Schedule units to machines and start them."`
-	Stop          stopCmd          `cmd:"" help:"Stop units. They stay on their machines."`
-	Restart       restartCmd       `cmd:"" help:"Stop units and start them again on the same machines."`
-	Unload        unloadCmd        `cmd:"" help:"Stop units and remove them from their machines."`
-	Destroy       destroyCmd       `cmd:"" help:"Stop units and remove them from the cluster."`
-	Apply         applyCmd         `cmd:"" help:"Make the cluster run the unit files or the Compose file of a directory."`
-	Diff          diffCmd          `cmd:"" help:"Show the lines that apply would change, and what would restart."`
-	Application   applicationCmd   `cmd:"" help:"List or destroy the applications that apply has made."`
-	Scale         scaleCmd         `cmd:"" help:"Set the number of instances of templates."`
-	Rollout       rolloutCmd       `cmd:"" help:"Show or undo the replacement of unit files."`
-	Image         imageCmd         `cmd:"" help:"Load, list and remove images that no registry has."`
-	Secret        secretCmd        `cmd:"" help:"Store, list and remove the secrets of units."`
-	Volume        volumeCmd        `cmd:"" help:"Show and forget which machine has which data."`
-	Backup        backupCmd        `cmd:"" help:"Back up the store and the volumes now, and test the restore."`
-	Cat           catCmd           `cmd:"" help:"Print the unit file of a unit."`
-	Status        statusCmd        `cmd:"" help:"Show the state and the last log lines of units."`
-	Journal       journalCmd       `cmd:"" help:"Print the log of units or of an application."`
-	Exec          execCmd          `cmd:"" help:"Run a command in the container or the service of a unit."`
-	RunOnce       runCmd           `cmd:"" name:"run" help:"Run a command in a new container of a Compose service."`
-	Events        eventsCmd        `cmd:"" help:"Show what has happened in the cluster, and why."`
-	Explain       explainCmd       `cmd:"" help:"Explain why units are on their machines, or on none."`
-	Cordon        cordonCmd        `cmd:"" help:"Schedule no new units to machines."`
-	Uncordon      uncordonCmd      `cmd:"" help:"Undo cordon or drain."`
-	Drain         drainCmd         `cmd:"" help:"Move all units of machines to other machines."`
-	Rebalance     rebalanceCmd     `cmd:"" help:"Move units for a better use of the machines."`
-	SSH           sshCmd           `cmd:"" name:"ssh" help:"Run a command or a shell on a machine."`
-	FDForward     fdForwardCmd     `cmd:"" name:"fd-forward" help:"Connect stdin and stdout to a Unix socket."`
-	Verify        verifyCmd        `cmd:"" hidden:""`
-	Version       versionCmd       `cmd:"" help:"Print the version of fleetctl."`
-	Help          helpCmd          `cmd:"" help:"Show help for a command."`
+	Apply       applyCmd       `cmd:"" group:"deploy" help:"Make the cluster run the unit files or the Compose file of a directory."`
+	Diff        diffCmd        `cmd:"" group:"deploy" help:"Show the lines that apply would change, and what would restart."`
+	Scale       scaleCmd       `cmd:"" group:"deploy" help:"Set the number of instances of templates."`
+	Rollout     rolloutCmd     `cmd:"" group:"deploy" help:"Show or undo the replacement of unit files."`
+	Application applicationCmd `cmd:"" group:"deploy" help:"List or destroy the applications that apply has made."`
+	Secret      secretCmd      `cmd:"" group:"deploy" help:"Store, list and remove the secrets of units."`
+	Image       imageCmd       `cmd:"" group:"deploy" help:"Load, list and remove images that no registry has."`
+
+	Status        statusCmd        `cmd:"" group:"inspect" help:"Show the state and the last log lines of units."`
+	ListUnits     listUnitsCmd     `cmd:"" group:"inspect" help:"List the systemd state of each unit on each machine."`
+	Journal       journalCmd       `cmd:"" group:"inspect" help:"Print the log of units or of an application."`
+	Events        eventsCmd        `cmd:"" group:"inspect" help:"Show what has happened in the cluster, and why."`
+	Explain       explainCmd       `cmd:"" group:"inspect" help:"Explain why units are on their machines, or on none."`
+	ListUnitFiles listUnitFilesCmd `cmd:"" group:"inspect" help:"List the units with their desired and actual states."`
+	Cat           catCmd           `cmd:"" group:"inspect" help:"Print the unit file of a unit."`
+
+	Exec    execCmd `cmd:"" group:"run" help:"Run a command in the container or the service of a unit."`
+	RunOnce runCmd  `cmd:"" name:"run" group:"run" help:"Run a command in a new container of a Compose service."`
+	SSH     sshCmd  `cmd:"" name:"ssh" group:"run" help:"Run a command or a shell on a machine."`
+
+	Restart restartCmd `cmd:"" group:"units" help:"Stop units and start them again on the same machines."`
+	Stop    stopCmd    `cmd:"" group:"units" help:"Stop units. They stay on their machines."`
+	Start   startCmd   `cmd:"" group:"units" help:"Schedule units to machines and start them."`
+	Destroy destroyCmd `cmd:"" group:"units" help:"Stop units and remove them from the cluster."`
+	Submit  submitCmd  `cmd:"" group:"units" help:"Store units in the cluster without starting them."`
+	Load    loadCmd    `cmd:"" group:"units" help:"Schedule units to machines without starting them."`
+	Unload  unloadCmd  `cmd:"" group:"units" help:"Stop units and remove them from their machines."`
+
+	Volume volumeCmd `cmd:"" group:"data" help:"List, move and restore the data of units."`
+	Backup backupCmd `cmd:"" group:"data" help:"Back up the store and the volumes now, and test the restore."`
+
+	ListMachines listMachinesCmd `cmd:"" group:"machines" help:"List the machines of the cluster."`
+	Drain        drainCmd        `cmd:"" group:"machines" help:"Move all units of machines to other machines."`
+	Cordon       cordonCmd       `cmd:"" group:"machines" help:"Schedule no new units to machines."`
+	Uncordon     uncordonCmd     `cmd:"" group:"machines" help:"Undo cordon or drain."`
+	Rebalance    rebalanceCmd    `cmd:"" group:"machines" help:"Move units for a better use of the machines."`
+
+	FDForward fdForwardCmd `cmd:"" name:"fd-forward" group:"other" help:"Connect stdin and stdout to a Unix socket."`
+	Version   versionCmd   `cmd:"" group:"other" help:"Print the version of fleetctl."`
+	Help      helpCmd      `cmd:"" group:"other" help:"Show help for a command."`
+
+	Verify verifyCmd `cmd:"" hidden:""`
 }
 
 // Main runs the program and exits.
@@ -72,15 +79,7 @@ func run(args []string) int {
 	defer stop()
 	goflags.UnsetEmptyVariables("FLEETCTL_")
 	var c cli
-	parser, err := kong.New(&c,
-		kong.Name("fleetctl"),
-		kong.Description("Start, stop and show the systemd units of a cluster.\n\nfleetctl version "+version),
-		kong.Exit(os.Exit),
-		kong.Vars{"endpoint": defaultEndpoint},
-	)
-	if err != nil {
-		panic(fmt.Sprintf("fleetctl: invalid declaration of flags: %v", err))
-	}
+	parser := newParser(&c)
 	if completion.Print(os.Stdout, parser.Model, os.Getenv) {
 		return 0
 	}
@@ -116,6 +115,18 @@ func run(args []string) int {
 		a.note("%v", err)
 		return 1
 	}
+}
+
+// newParser returns the parser that fills c.
+func newParser(c *cli) *kong.Kong {
+	return kong.Must(c,
+		kong.Name("fleetctl"),
+		kong.Description("Start, stop and show the systemd units of a cluster.\n\nfleetctl version "+version),
+		kong.Exit(os.Exit),
+		kong.Vars{"endpoint": defaultEndpoint},
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, FlagsLast: true}),
+		groupTitles(),
+	)
 }
 
 // usageError reports an invalid command line and returns the exit code.
