@@ -76,9 +76,10 @@ func TestGoBlocksOfAllPagesQuoteCodeThatTestsRun(t *testing.T) {
 // codeThatTestsRun returns the Examples that check their output, and each main.go whose main_test.go calls
 // main or builds the program.
 func codeThatTestsRun(t *testing.T) (code []string) {
+	runsProgram := regexp.MustCompile(`\t(go )?main\(\)\n|"go", "build"`)
 	files := filesEndingIn(t, ".go")
 	for name, text := range files {
-		if path.Base(name) == "main_test.go" && (strings.Contains(text, "\tmain()\n") || strings.Contains(text, `"go", "build"`)) {
+		if path.Base(name) == "main_test.go" && runsProgram.MatchString(text) {
 			code = append(code, unindent(files[path.Dir(name)+"/main.go"]))
 		}
 		if !strings.HasSuffix(name, "_test.go") || !strings.Contains(text, "\nfunc Example") {

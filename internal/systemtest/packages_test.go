@@ -30,7 +30,8 @@ func TestTheManualSortsEachPublicPackageOnce(t *testing.T) {
 		}
 	}
 
-	_, tables, _ := strings.Cut(read(t, "../../docs/embedding.md"), "\n## Packages\n")
+	_, tables, _ := strings.Cut(read(t, "../../docs/embedding-reference.md"), "\n## Packages\n")
+	tables, _, _ = strings.Cut(tables, "\n## ")
 	listed := map[string]int{}
 	for _, row := range submatches(`(?m)^(\| .*)`, tables) {
 		for _, name := range submatches("`([^`]+)`", row) {
@@ -42,7 +43,7 @@ func TestTheManualSortsEachPublicPackageOnce(t *testing.T) {
 	}
 	for _, dir := range slices.Sorted(maps.Keys(public)) {
 		if listed[dir] != 1 {
-			t.Errorf("the tables of embedding.md have %s %d times, want once", dir, listed[dir])
+			t.Errorf("the tables of embedding-reference.md have %s %d times, want once", dir, listed[dir])
 		}
 	}
 }
