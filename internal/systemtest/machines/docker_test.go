@@ -122,6 +122,12 @@ var scenarios = map[string][]scenario{
 	},
 }
 
+const (
+	// Without dns, Docker would pass unknown names to a public server.
+	dockerInLab = `{"data-root": "/var/lib/containers/docker", "dns": ["10.77.0.2"]}`
+	startDocker = "systemctl unmask containerd docker docker.socket && systemctl add-wants lab.target docker.service && systemctl start docker"
+)
+
 // The judge is docker-compose, which must be in PATH.
 func TestComposeProjectsBehaveAsOnDocker(t *testing.T) {
 	t.Parallel()
@@ -134,8 +140,7 @@ func TestComposeProjectsBehaveAsOnDocker(t *testing.T) {
 				withImages(t)(c)
 				c.Programs["/usr/bin/docker-compose"] = compose
 				c.Files["/etc/strake.yaml"] = machinelab.File{Content: calm}
-				// Without dns, Docker would pass unknown names to a public server.
-				c.Files["/etc/docker/daemon.json"] = machinelab.File{Content: `{"data-root": "/var/lib/containers/docker", "dns": ["10.77.0.2"]}`}
+				c.Files["/etc/docker/daemon.json"] = machinelab.File{Content: dockerInLab}
 			})
 			strake := newComposeHost(t, s.machines[0], "strake")
 			docker := newComposeHost(t, s.machines[1], "docker")
@@ -143,7 +148,7 @@ func TestComposeProjectsBehaveAsOnDocker(t *testing.T) {
 			if name == "networks" {
 				load += " && $engine load -q </images/traefik.tar"
 			}
-			run(t, docker.machine, "systemctl unmask containerd docker docker.socket && systemctl add-wants lab.target docker.service && systemctl start docker")
+			run(t, docker.machine, startDocker)
 			run(t, strake.machine, "/root/strake up")
 			playOn(t, scenario{do: load, see: "true"}, docker, strake)
 			for _, row := range list {
