@@ -194,8 +194,10 @@ func (r *reconciler) awaitSites(ctx context.Context, stops []task, actual map[st
 	waiting = map[string]bool{}
 	behind := map[string]time.Time{}
 	for _, t := range stops {
-		u, s := r.desired[t.unit], actual[t.unit]
-		isReplaced := u.Move != nil || u.Rollout != nil && s.Hash != u.Hash
+		u := r.desired[t.unit]
+		s := actual[t.unit]
+		getsOtherFile := u.Rollout != nil && s.Hash != u.Hash
+		isReplaced := getsOtherFile || u.Move != nil
 		mayBeBehindSite := u.Profile.Compose.IsSet() && cs.byUnit[t.unit] == nil && s.IsActive()
 		if cs.awaitLast == nil || !isReplaced || !mayBeBehindSite {
 			continue

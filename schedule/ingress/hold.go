@@ -12,6 +12,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,7 +51,14 @@ func (r Routes) heldSites() (backends []string) {
 	return slices.Compact(backends)
 }
 
-// withoutHolds returns the part of the routes that needs a reload.
+// differOnlyInHolds reports whether the change from earlier routes, which may be nil, needs no reload.
+func (r *Routes) differOnlyInHolds(earlier *Routes) bool {
+	if earlier == nil {
+		return false
+	}
+	return r == earlier || reflect.DeepEqual(r.withoutHolds(), earlier.withoutHolds())
+}
+
 func (r Routes) withoutHolds() Routes {
 	r.Sites = slices.Clone(r.Sites)
 	for i := range r.Sites {

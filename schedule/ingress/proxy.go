@@ -243,8 +243,7 @@ func (p *Proxy) update(ctx context.Context, routes *Routes, last installation) i
 	installed := p.installedText()
 	ports := findPublicPorts(p.cfg, *routes, installed)
 	isIntact := last.err == nil && bytes.Equal(last.text, installed)
-	isSame := routes == last.routes || last.routes != nil && reflect.DeepEqual(routes.withoutHolds(), last.routes.withoutHolds())
-	if isIntact && isSame && slices.Equal(ports.free, last.ports.free) {
+	if isIntact && routes.differOnlyInHolds(last.routes) && slices.Equal(ports.free, last.ports.free) {
 		last.routes = routes
 		return last
 	}

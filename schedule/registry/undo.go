@@ -98,7 +98,8 @@ func (all VolumeGroups) UndoPoint(name, hash string) (RecoveryPoint, bool) {
 func (all VolumeGroups) LastRetry(first RecoveryPoint) (RecoveryPoint, bool) {
 	for _, g := range all {
 		for _, k := range slices.Backward(g.Kept) {
-			if k.Update != nil && !k.Update.Closed && k.Update.RetryOf == first.Name && first.Name != "" {
+			isOpenRetry := k.Update != nil && !k.Update.Closed && k.Update.RetryOf != ""
+			if isOpenRetry && k.Update.RetryOf == first.Name {
 				p := g.keptPoint(k)
 				p.Volume = first.Volume
 				return p, true

@@ -46,7 +46,9 @@ type Damage struct {
 // Spares reports whether Read has certainly seen the latest version of a key.
 func (d Damage) Spares(key []byte) bool {
 	return d.hasAllTables && !slices.ContainsFunc(d.Gaps, func(g Gap) bool {
-		return bytes.Compare(g.From, key) <= 0 && (g.To == nil || bytes.Compare(key, g.To) <= 0)
+		beginsBefore := bytes.Compare(g.From, key) <= 0
+		endsAfter := g.To == nil || bytes.Compare(key, g.To) <= 0
+		return beginsBefore && endsAfter
 	})
 }
 

@@ -171,9 +171,10 @@ func (v *view) withBackend(service registry.Service, last site) (s site) {
 // continueHold returns the hold of a site that lacks some units.
 func (v *view) continueHold(h hold, lacking []registry.Unit) hold {
 	h.isUnconfirmed = false
-	isWorking := slices.ContainsFunc(lacking, v.isReplaced) || !h.isOn() && slices.ContainsFunc(lacking, v.isRolledBack)
+	beginsRollback := !h.isOn() && slices.ContainsFunc(lacking, v.isRolledBack)
+	isPlanned := beginsRollback || slices.ContainsFunc(lacking, v.isReplaced)
 	switch {
-	case isWorking && v.hasStore:
+	case isPlanned && v.hasStore:
 		return hold{since: cmp.Or(h.since, v.now), until: v.now.Add(afterWork), hoped: v.now}
 	case !v.now.Before(h.until):
 		return hold{}

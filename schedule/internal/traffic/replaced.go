@@ -87,12 +87,16 @@ func (v *view) isAvailable(u registry.Unit) bool {
 
 func isAboutToStop(u registry.Unit, s registry.UnitState) bool {
 	isUpdating := u.Rollout != nil && u.Rollout.State == registry.RolloutUpdating && !u.Global()
-	return isUpdating && s.State.Hash != u.Rollout.New || hasFailedFile(u, s)
+	hasOldFile := isUpdating && s.State.Hash != u.Rollout.New
+	return hasOldFile || hasFailedFile(u, s)
 }
 
 func hasFailedFile(u registry.Unit, s registry.UnitState) bool {
 	r := u.Rollout
-	return r != nil && r.State == registry.RolloutFailed && r.New != r.Old && s.State.Hash == r.New
+	if r == nil || r.State != registry.RolloutFailed {
+		return false
+	}
+	return r.New != r.Old && s.State.Hash == r.New
 }
 
 // rolloutsAround returns the units whose last rollout concerns a unit: itself, and those that may take it down.
@@ -124,7 +128,8 @@ func (v *view) isRolledBack(u registry.Unit) bool {
 func stops(m registry.Move, name string) bool {
 	isKept := slices.Contains(m.Keeps, name)
 	isMoved := slices.Contains(m.Units, name) && m.Cause != registry.MoveHeal
-	if m.Cause == registry.MoveFailover || !isKept && !isMoved {
+	isConcerned := isKept || isMoved
+	if !isConcerned || m.Cause == registry.MoveFailover {
 		return false
 	}
 	switch m.Phase {
