@@ -232,7 +232,12 @@ func (r *rollouts) failDependents(ctx context.Context, failed registry.Unit, see
 		}
 		if u.RollingOut() && u.Rollout.State != registry.RolloutFailed {
 			next := *u.Rollout
-			next.State, next.Message = registry.RolloutFailed, "not replaced, because "+failed.Name+" has failed"
+			outcome := "not replaced"
+			if next.State == registry.RolloutUpdating {
+				outcome = "taken back"
+			}
+			next.State = registry.RolloutFailed
+			next.Message = outcome + ", because " + failed.Name + " has failed"
 			if err := r.reg.SetRollout(ctx, next); err != nil {
 				return err
 			}

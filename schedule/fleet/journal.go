@@ -46,5 +46,5 @@ func (f *Fleet) client(ctx context.Context, id string) (*api.Client, error) {
 			return api.NewClient(api.ClientConfig{Endpoint: m.Endpoint, TLS: f.cfg.TLS, Token: f.cfg.Token, IsRelay: true})
 		}
 	}
-	return nil, fmt.Errorf("machine %s is not in the cluster", id)
+	return nil, fmt.Errorf("machine %s is down, or is not in the cluster", id)
 }
