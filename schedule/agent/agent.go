@@ -106,8 +106,8 @@ type Config struct {
 	// AwaitLastInstance lets a withdrawn unit stop before WithdrawTime has passed. It returns nil when clients have no
 	// other instance to turn to, and all proxies hold the sites that need the unit, and have no open request for them.
 	// Otherwise it waits until ctx ends. A Compose service that is not served also waits for it before a planned stop,
-	// for at most WithdrawTime. Default: each served unit waits for WithdrawTime.
-	AwaitLastInstance func(ctx context.Context, unit string) error
+	// for at most WithdrawTime. The routes are those of the running copy. Default: each served unit waits for WithdrawTime.
+	AwaitLastInstance func(ctx context.Context, name string, routes []unit.Route) error
 	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Logger logs each operation on a unit. Default: no logging.

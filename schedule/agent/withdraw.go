@@ -32,7 +32,7 @@ type servedCopies struct {
 	machine     string
 	connections func(context.Context, uint16) (int, error)         // may be nil
 	private     func(context.Context, netip.AddrPort) (int, error) // likewise
-	awaitLast   func(context.Context, string) error                // likewise
+	awaitLast   func(context.Context, string, []unit.Route) error  // likewise
 	earlier     registry.Assignment                                // of the last agent; nil after the first update
 	chores      *chores
 	alarm       *alarm
@@ -120,7 +120,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 // isDrained reports whether steps 2 and 3 are over.
 func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
 	routes := c.Routes()
-	isLast := cs.isLast(ctx, c.Name, c.withdrawn)
+	isLast := cs.isLast(ctx, c.Name, c.Routes(), c.withdrawn)
 	if isLast {
 		routes = withoutSites(routes)
 	} else if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {
@@ -144,12 +144,12 @@ func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private ne
 }
 
 // isLast reports whether Config.AwaitLastInstance has returned for a unit that has been about to stop since a time.
-func (cs *servedCopies) isLast(ctx context.Context, name string, since time.Time) bool {
+func (cs *servedCopies) isLast(ctx context.Context, name string, routes []unit.Route, since time.Time) bool {
 	if cs.awaitLast == nil {
 		return false
 	}
 	done, err := cs.chores.result(ctx, fmt.Sprint("last ", name, since), func(ctx context.Context) error {
-		return cs.awaitLast(ctx, name)
+		return cs.awaitLast(ctx, name, routes)
 	})
 	return done && err == nil
 }
@@ -204,7 +204,7 @@ func (r *reconciler) awaitSites(ctx context.Context, stops []task, actual map[st
 		}
 		since := cmp.Or(cs.behind[t.unit], behind[t.unit], time.Now())
 		behind[t.unit] = since
-		waiting[t.unit] = !cs.isLast(ctx, t.unit, since) && !cs.alarm.isPast(since.Add(WithdrawTime))
+		waiting[t.unit] = !cs.isLast(ctx, t.unit, nil, since) && !cs.alarm.isPast(since.Add(WithdrawTime))
 	}
 	cs.behind = behind
 	return waiting

@@ -74,7 +74,7 @@ func (v *visitor) take() (string, time.Duration) {
 	return outcomes, longest
 }
 
-func (v *visitor) awaitHold(ctx context.Context, _ string) error {
+func (v *visitor) awaitHold(ctx context.Context, _ string, _ []unit.Route) error {
 	for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
 		v.mu.Lock()
 		isHeld := v.isHeld

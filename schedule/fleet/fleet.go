@@ -111,7 +111,7 @@ type Config struct {
 	Connections func(ctx context.Context, port uint16) (int, error)
 	// PrivateConnections and AwaitLastInstance are those of [agent.Config].
 	PrivateConnections func(context.Context, netip.AddrPort) (int, error)
-	AwaitLastInstance  func(ctx context.Context, unit string) error
+	AwaitLastInstance  func(ctx context.Context, name string, routes []unit.Route) error
 	// Visits is that of [engine.Config].
 	Visits sitecheck.VisitSource
 	// Findings is that of [api.ServerConfig].

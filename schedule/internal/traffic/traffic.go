@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // SubnetsFact is the fact that has Machine.Links, separated by commas.
@@ -121,6 +122,21 @@ func Backends(s registry.Service, machine string) []registry.Backend {
 		return all[i : i+1]
 	}
 	return all
+}
+
+// IsOnlyBackend reports whether the copy of a unit on a machine serves all these routes, and no other copy does.
+// It is false for a copy that has left the table, as after a destroy: other instances may have its clients.
+func (t Table) IsOnlyBackend(name, machine string, routes []unit.Route) bool {
+	for _, route := range routes {
+		i := slices.IndexFunc(t.Services, func(s registry.Service) bool { return s.Frontend == route.Frontend })
+		if i < 0 || len(t.Services[i].Backends) != 1 {
+			return false
+		}
+		if b := t.Services[i].Backends[0]; b.Unit != name || b.Machine != machine {
+			return false
+		}
+	}
+	return true
 }
 
 // Candidate is a machine in the subnet of an address.

@@ -70,3 +70,23 @@ func TestAnIPv6AddressReachesItsBackendsByIPv6(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+func TestACopyThatHasLeftTheTableIsNotTheOnlyBackend(t *testing.T) {
+	site := unit.Frontend{Host: "shop.example"}
+	own := registry.Backend{Unit: "web@2.service", Machine: "m2"}
+	other := registry.Backend{Unit: "web@1.service", Machine: "m1"}
+	for name, c := range map[string]struct {
+		services []registry.Service
+		want     bool
+	}{
+		"alone":             {[]registry.Service{{Frontend: site, Backends: []registry.Backend{own}}}, true},
+		"beside another":    {[]registry.Service{{Frontend: site, Backends: []registry.Backend{own, other}}}, false},
+		"destroyed":         {[]registry.Service{{Frontend: site, Backends: []registry.Backend{other}}}, false},
+		"without its route": {nil, false},
+	} {
+		got := traffic.Table{Services: c.services}.IsOnlyBackend(own.Unit, own.Machine, []unit.Route{{Frontend: site}})
+		if got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}

@@ -64,21 +64,16 @@ func (h *https) logEndedHolds(last, next *httpsState) {
 }
 
 // AwaitLastInstance is agent.Config.AwaitLastInstance.
-func (r *Router) AwaitLastInstance(ctx context.Context, name string) error {
-	var services []registry.Service
-	err := awaitQuickly(ctx, func() bool {
-		services = r.servicesOf(name)
-		hasOther := func(s registry.Service) bool { return len(s.Backends) > 1 }
-		return r.table.Load() != nil && !slices.ContainsFunc(services, hasOther)
-	})
+func (r *Router) AwaitLastInstance(ctx context.Context, name string, routes []unit.Route) error {
+	err := awaitQuickly(ctx, func() bool { return r.current().IsOnlyBackend(name, r.cfg.Self.ID, routes) })
 	https := r.https.wanted.Load()
 	if err != nil || https == nil {
 		return err
 	}
 	sites := slices.Clone(https.sitesBefore[name])
-	for _, s := range services {
-		if s.Host != "" && s.Redirect == "" {
-			sites = append(sites, s.Frontend)
+	for _, route := range routes {
+		if route.Host != "" && route.Redirect == "" {
+			sites = append(sites, route.Frontend)
 		}
 	}
 	if len(sites) == 0 {
@@ -91,17 +86,6 @@ func (r *Router) AwaitLastInstance(ctx context.Context, name string) error {
 		}
 	}
 	return proxies.Wait()
-}
-
-// servicesOf returns the services that have the copy of a unit on this machine as a backend.
-func (r *Router) servicesOf(name string) (all []registry.Service) {
-	isCopy := func(b registry.Backend) bool { return b.Unit == name && b.Machine == r.cfg.Self.ID }
-	for _, s := range r.current().Services {
-		if slices.ContainsFunc(s.Backends, isCopy) {
-			all = append(all, s)
-		}
-	}
-	return all
 }
 
 // isQuiet reports whether the proxy of a machine holds the sites, and has no open request for them.
