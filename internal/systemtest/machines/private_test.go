@@ -116,7 +116,7 @@ $ curl -sk https://127.0.0.1:49153/login -o /dev/null`)
 	}
 	transcript(t, m1, `
 $ sed -i '/^Image/a Environment=V=2' inner/web@.container && fleetctl apply inner
-$ systemctl stop requests && sort answers | uniq -c
+$ systemctl stop requests 2>stop.log && sort answers | uniq -c
 \A *\d+ inner-text\n\z
 $ sed -i s/:80/:82/ inner/web@.container && echo HealthTimeout=10s >>inner/web@.container && ! fleetctl apply inner
 listen on all addresses of the container`)
