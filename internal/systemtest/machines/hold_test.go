@@ -113,14 +113,24 @@ func (s *shoppers) wantPage(want string) {
 	}
 }
 
-// openWithShoppers boots rented servers, and applies a project of hold.txtar with REV=0.
-func openWithShoppers(t *testing.T, machines int, project string) *shoppers {
-	t.Parallel()
-	r := bootRented(t, quickCopies, slices.Repeat([]netlab.Access{netlab.Public}, machines), withLoopDevices, withImages(t))
-	run(t, r.machines[0], "/root/strake up")
-	for _, m := range r.machines[1:] {
-		r.join(m, r.machines[0])
+// drainHomeOf drains the machine of a container, and returns its new machine.
+func (s *shoppers) drainHomeOf(container string) *machinelab.Machine {
+	s.Helper()
+	hasContainer := func(m *machinelab.Machine) bool { return run(s.T, m, "podman ps -qf name="+container) != "" }
+	from := slices.IndexFunc(s.machines, hasContainer)
+	s.during("a drain", func() { run(s.T, s.machines[0], fmt.Sprintf("fleetctl drain m%d", from+1)) })
+	to := slices.IndexFunc(s.machines, hasContainer)
+	if to == from || to < 0 {
+		s.Fatalf("%s has not left m%d for another machine", container, from+1)
 	}
+	return s.machines[to]
+}
+
+// openWithShoppers boots rented servers, and applies a project of hold.txtar with REV=0.
+func openWithShoppers(t *testing.T, project string) *shoppers {
+	t.Parallel()
+	r := bootRented(t, quickCopies, slices.Repeat([]netlab.Access{netlab.Public}, 3), withLoopDevices, withImages(t))
+	r.form()
 	t.Cleanup(func() {
 		for i, m := range r.machines {
 			if t.Failed() {
@@ -141,7 +151,7 @@ func openWithShoppers(t *testing.T, machines int, project string) *shoppers {
 }
 
 func TestASiteIsHeldWhileTheProgramBehindItsWebServerIsReplaced(t *testing.T) {
-	s := openWithShoppers(t, 1, "blog")
+	s := openWithShoppers(t, "blog")
 	m := s.machines[0]
 	s.during("an update of the program", func() { run(t, m, "cd /root && WEB=0 REV=1 fleetctl apply blog") })
 	s.wantPage("200 version 1")
@@ -151,14 +161,12 @@ func TestASiteIsHeldWhileTheProgramBehindItsWebServerIsReplaced(t *testing.T) {
 		transcript(t, m, "\n$ ! WEB=2 REV=deaf fleetctl apply blog 2>&1\nrollout of blog-app.container failed")
 	})
 	s.wantPage("200 version 2")
+	s.drainHomeOf("blog-app")
 }
 
 func TestTheOnlyInstanceBesideItsDataLosesNoRequest(t *testing.T) {
-	s := openWithShoppers(t, 3, "shop")
+	s := openWithShoppers(t, "shop")
 	r, m := s.rented, s.machines[0]
-	homeOfData := func() int {
-		return slices.IndexFunc(r.machines, func(m *machinelab.Machine) bool { return run(t, m, "podman ps -qf name=shop-db") != "" })
-	}
 
 	s.during("ten updates", func() {
 		for version := 1; version <= 10; version++ {
@@ -171,14 +179,9 @@ func TestTheOnlyInstanceBesideItsDataLosesNoRequest(t *testing.T) {
 		s.wantPage("200 version 10")
 	})
 	s.during("a restart", func() { run(t, m, "fleetctl restart shop-web.container") })
-	from := homeOfData()
-	s.during("a drain", func() { run(t, m, fmt.Sprintf("fleetctl drain m%d", from+1)) })
-	to := homeOfData()
-	if to == from {
-		t.Fatalf("the data is still on m%d", from+1)
-	}
+	home := s.drainHomeOf("shop-db")
 
-	stored := strings.Split(strings.TrimSpace(run(t, r.machines[to], "podman exec shop-db-1 psql -U postgres -Atc 'SELECT id FROM orders'")), "\n")
+	stored := strings.Split(strings.TrimSpace(run(t, home, "podman exec shop-db-1 psql -U postgres -Atc 'SELECT id FROM orders'")), "\n")
 	slices.Sort(stored)
 	slices.Sort(s.orders)
 	if !slices.Equal(stored, s.orders) {
