@@ -196,6 +196,7 @@ func TestTheDailyCheckFindsDamageThatNoClientReads(t *testing.T) {
 		m := c.members[0]
 		time.Sleep(time.Hour)
 		set(t, m, "/old", noise(rand.New(rand.NewPCG(1, 1)), 1000))
+		synctest.Wait() // the status follows the response
 		first, applied := m.Integrity(), m.Status().Applied
 		time.Sleep(24 * time.Hour)
 		if next := m.Integrity(); next.Index != applied+1 || next.Verified.Sub(first.Verified) != 24*time.Hour || !next.Confirmed {

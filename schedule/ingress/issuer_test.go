@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
+	"net/http/httputil"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -151,7 +152,16 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 			return resp, err
 		}
 	}
-	return c.transport.RoundTrip(r)
+	resp, err := c.transport.RoundTrip(r)
+	if err == nil && r.URL.Path == "/order-plz" && hasBadNonce(resp) { // Pebble refuses some at random, and the client repeats them
+		c.orders.Add(-1)
+	}
+	return resp, err
+}
+
+func hasBadNonce(resp *http.Response) bool {
+	dump, _ := httputil.DumpResponse(resp, true) // the client sees the error, too
+	return bytes.Contains(dump, []byte("acme:error:badNonce"))
 }
 
 // on handles the requests to the CA whose path has the prefix. It replaces the previous handler.
