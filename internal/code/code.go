@@ -97,6 +97,7 @@ const (
 	ServiceFailed      = "service-failed"
 	ServiceOpen        = "service-open"
 	SiteFailing        = "site-failing"
+	SiteRootError      = "site-root-error"
 	SiteUnreachable    = "site-unreachable"
 	PortPublic         = "port-public"
 	AddressNoHolder    = "address-no-holder"

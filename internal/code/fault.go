@@ -24,6 +24,8 @@ func (id ID) Fault() ID {
 	case UnitUnplaced, UnitNoLease, UnitNoImage, UnitNoPath, UnitNoSecret, UnitNoPoint, UnitCopying, UnitUnsupported, UnitWaits, UnitSlowStart,
 		DataMissing, DataReplaced, DataMoved, DataElsewhere, DataUnreadable, DataNotInPool:
 		id.Code = UnitDown
+	case SiteRootError:
+		id.Code = SiteFailing
 	}
 	return id
 }
@@ -49,7 +51,8 @@ var hiddenBy = map[string][]string{
 	BackupUntested:     {BackupOff, BackupOld, BackupTestFailed, BackupIncomplete},
 	ServiceNoBackend:   {ServiceConflict, HTTPSOff},
 	ServiceFailed:      {ServiceConflict, HTTPSOff, ServiceNoBackend},
-	SiteFailing:        {ServiceConflict, HTTPSOff, ServiceNoBackend},
+	SiteFailing:        {ServiceConflict, HTTPSOff, ServiceNoBackend, UnitChanging},
+	SiteRootError:      {ServiceConflict, HTTPSOff, ServiceNoBackend, UnitChanging},
 	AddressNoHolder:    {AddressHeldTwice},
 	AddressHeldTwice:   {AddressNoHolder},
 	HTTPSOff:           {ServiceConflict},

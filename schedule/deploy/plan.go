@@ -35,6 +35,8 @@ type Plan struct {
 
 	applications map[string]string // by unit, where it changes
 	exists       map[string]bool   // the units of the cluster
+
+	doubtfulSites []string // the URLs that Apply has warned about
 }
 
 // Change is one step of a Plan.
@@ -338,7 +340,7 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 // Apply runs the builds, and lets a machine get the image of each changed Compose service. After a [*BuildError], or if
 // an image is missing, it has changed nothing. Then it sends all changes at once, and waits until the rollouts have ended and all units of the folder
 // work. Only then does it destroy the pruned units. A template changes after the rollouts. At last, the
-// ports of Expose= must be served. The cluster rolls back a replacement that fails, also
+// sites of Host= must answer, and the ports of Expose= must be served. The cluster rolls back a replacement that fails, also
 // if ctx ends. Apply then waits until the previous version works, or has failed too; see [Event].Result. After an error, a new plan has the remaining changes.
 func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if p.scales != nil {
@@ -353,14 +355,15 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if err := p.storeSecrets(ctx, c, o); err != nil {
 		return err
 	}
-	if err := p.apply(ctx, c, o); err != nil {
+	if err := p.apply(ctx, c, p.sites(), o); err != nil {
 		p.warnAboutKeptSecrets(o)
 		return err
 	}
 	return p.awaitPorts(ctx, c)
 }
 
-func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
+// apply carries out the changes, and waits for the units and the given sites.
+func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, o WaitOptions) error {
 	rest, err := p.Changes, p.recordApplications(ctx, c)
 	if err != nil {
 		return err
@@ -403,16 +406,18 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 	if err == nil {
 		err = p.wait(ctx, c, changes, o, t.look)
 	}
-	if len(rest) == 0 {
-		return t.finish(ctx, c, p, o, err)
+	if len(rest) > 0 {
+		if err != nil {
+			return errors.Join(t.finish(ctx, c, p, o, err), fmt.Errorf("not done because of the error: %v", rest))
+		}
+		if _, err := destroy(ctx, c, rest, o); err != nil {
+			return err
+		}
+		err = p.wait(ctx, c, nil, o, t.look) // a unit may have required a pruned one
 	}
-	if err != nil {
-		return errors.Join(t.finish(ctx, c, p, o, err), fmt.Errorf("not done because of the error: %v", rest))
+	if err == nil {
+		err = p.awaitSites(ctx, c, sites, o, t.look)
 	}
-	if _, err := destroy(ctx, c, rest, o); err != nil {
-		return err
-	}
-	err = p.wait(ctx, c, nil, o, t.look) // a unit may have required a pruned one
 	return t.finish(ctx, c, p, o, err)
 }
 

@@ -9,10 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 // Progress tells how far [Plan.Apply] has come with one launched unit.
@@ -37,24 +35,6 @@ const (
 	RollingBack Stage = "rolling back"     // the previous file is on its way
 	RolledBack  Stage = "previous version" // the unit has got its previous file back, or has never lost it
 )
-
-// Sites returns the URLs of Host= in the launched units of the plan, without redirections and wildcards. It returns
-// none if the cluster has no HTTPS.
-func (p *Plan) Sites() (urls []string) {
-	if !p.before.hasHTTPS() {
-		return nil
-	}
-	for _, name := range p.launched() {
-		o, _, _ := unit.ParseOptions(name, p.units[name].File) // NewPlan has checked it
-		for _, r := range o.Routes {
-			if r.Host != "" && r.Redirect == "" && !strings.HasPrefix(r.Host, "*") {
-				urls = distinct.Append(urls, r.Frontend.String())
-			}
-		}
-	}
-	slices.Sort(urls)
-	return urls
-}
 
 func (p *Plan) launched() []string {
 	isResting := func(name string) bool { return p.units[name].DesiredState != registry.Launched }

@@ -77,7 +77,7 @@ func NewRun(ctx context.Context, c *api.Client, f Folder, service string, o RunO
 	if err := p.storeSecrets(ctx, c, o.Wait); err != nil {
 		return nil, err
 	}
-	if err := p.apply(ctx, c, o.Wait); err != nil {
+	if err := p.apply(ctx, c, nil, o.Wait); err != nil {
 		return nil, err
 	}
 	r := &Run{Unit: oneOff.Name, client: c}

@@ -197,7 +197,7 @@ func (p *Plan) scale(ctx context.Context, c *api.Client, o WaitOptions) error {
 		return fmt.Errorf("list unit states: %w", err)
 	}
 	leaving = slices.DeleteFunc(leaving, func(s api.UnitState) bool { return !p.isSurplus(s.Name) })
-	if err := p.apply(ctx, c, o); err != nil {
+	if err := p.apply(ctx, c, nil, o); err != nil {
 		return err
 	}
 	if err := p.record(ctx, c, func(_, desired int) int { return desired }); err != nil || len(leaving) == 0 {

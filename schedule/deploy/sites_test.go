@@ -14,8 +14,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/registry"
 )
 
 // modelSites is the network of the engines, and counts the visits of shop.example. Its units have these keys in [X-Model]:
@@ -220,5 +222,113 @@ func TestANewLeaderContinuesTheTrialOfASite(t *testing.T) {
 		})
 		_, err := w.apply(files(siteFiles("", "Root=502")), deploy.PlanOptions{})
 		w.want(err, "(?s)rollout of api.service failed.* gets the status 502.*")
+	})
+}
+
+// siteFinding is an api.FindingSource with one finding, which may end.
+type siteFinding struct {
+	api.Finding
+	until time.Time
+}
+
+func (f *siteFinding) Findings(context.Context) ([]api.Finding, error) {
+	if f.Code == "" || time.Now().After(f.until) {
+		return nil, nil
+	}
+	return []api.Finding{f.Finding}, nil
+}
+
+// serveFindings turns HTTPS on, and lets the client use a server with these findings.
+func (w *world) serveFindings(source api.FindingSource) (stop func()) {
+	w.enableServices(nil)
+	w.deploy("-- ingress.service --\n[Service]\nExecStart=/proxy\n[X-Strake]\nCommand=https")
+	server, err := api.NewServer(api.ServerConfig{Registry: w.reg, Images: w, Findings: source})
+	w.ok(err)
+	listener := pipes{w.Context(), make(chan net.Conn)}
+	go server.Serve(w.Context(), listener)
+	client, err := api.NewClient(api.ClientConfig{Endpoint: "http://pipe", Dial: listener.dial})
+	w.ok(err)
+	w.client = client
+	return func() { client.Close() }
+}
+
+func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
+	t.Parallel()
+	const (
+		site    = "https://shop.example"
+		ever    = time.Hour
+		grace   = 5 * time.Second
+		success = `<nil> \[` + site + `\]`
+		waits   = `\[it is down. Waiting up to \w+, because the site may still be starting. Look\]`
+		quiet   = `\[\]`
+		hurried = "[X-Fleet]\nHealthTimeout=20s"
+	)
+	timeout := func(limit string) string {
+		return "timed out after " + limit + " .*: the units run, but it is down. Look .*"
+	}
+	for name, c := range map[string]struct {
+		code           registry.FindingCode
+		subject        string // default: site
+		lasts, takes   time.Duration
+		web, api       string
+		want, warnings string
+	}{
+		"it works":             {takes: grace, want: success, warnings: quiet},
+		"a wrong backend":      {code: "site-failing", lasts: ever, takes: grace + 10*time.Minute, want: timeout("10m0s"), warnings: waits},
+		"no backend":           {code: "service-no-backend", lasts: ever, takes: grace + 10*time.Minute, want: timeout("10m0s"), warnings: waits},
+		"a limit of its own":   {code: "site-failing", lasts: ever, web: hurried, api: hurried, takes: grace + 20*time.Second, want: timeout("20s"), warnings: waits},
+		"a long migration":     {code: "site-failing", lasts: 8 * time.Minute, web: hurried, takes: 8 * time.Minute, want: success, warnings: waits},
+		"a slow first answer":  {code: "unit-changing", lasts: 9 * time.Second, takes: 9 * time.Second, want: success, warnings: quiet},
+		"a root with an error": {code: "site-root-error", lasts: ever, takes: grace, want: `<nil> \[\]`, warnings: `\[it is down. Look\]`},
+		"no certificate yet":   {code: "certificate-missing", lasts: ever, takes: grace, want: success, warnings: quiet},
+		"another site":         {code: "site-failing", subject: "https://other.example", lasts: ever, takes: grace, want: success, warnings: quiet},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				finding := &siteFinding{Finding: api.Finding{Code: c.code, Subject: cmp.Or(c.subject, site), Text: "it is down", Advice: "Look"}}
+				finding.Problem = c.code != "unit-changing"
+				defer w.serveFindings(finding)()
+				begin := time.Now()
+				finding.until = begin.Add(c.lasts)
+				sites, warnings, err := w.applySite(siteFiles(c.web, c.api))
+				w.want(fmt.Sprint(err, " ", sites), c.want)
+				w.want(warnings, c.warnings)
+				if took := time.Since(begin); took < c.takes || took > c.takes+max(c.takes/8, time.Second) {
+					w.Errorf("got the result after %v, want %v", took, c.takes)
+				}
+			})
+		})
+	}
+}
+
+func (w *world) applySite(text string) (sites, warnings []string, err error) {
+	folder, err := deploy.Read(files(text))
+	w.ok(err)
+	folder.Name = "shop"
+	plan, err := deploy.NewPlan(w.Context(), w.client, folder, deploy.PlanOptions{})
+	w.ok(err)
+	err = plan.Apply(w.Context(), w.client, deploy.WaitOptions{Timeout: time.Minute, Report: func(e deploy.Event) {
+		if e.Warning != nil {
+			warnings = append(warnings, e.Warning.Text)
+		}
+	}})
+	return plan.Sites(), warnings, err
+}
+
+func TestTheWaitForASiteIsShortIfNoUnitCanStillMendIt(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(w *world) {
+		finding := api.Finding{Code: "site-failing", Subject: "https://shop.example", Text: "it is down", Problem: true}
+		defer w.serveFindings(&siteFinding{finding, time.Now().Add(time.Hour)})()
+		time.AfterFunc(time.Minute, func() { _ = w.reg.DestroyUnit(w.Context(), "api.service") }) // the result shows it
+		begin := time.Now()
+		_, _, err := w.applySite(siteFiles("", ""))
+		w.want(err, "unit api.service was stopped, changed or destroyed in the meantime")
+		if took := time.Since(begin); took > 90*time.Second {
+			w.Errorf("got the failure of a unit after %v, want it soon after a minute", took)
+		}
+		unchanged, _, _ := strings.Cut(siteFiles("", ""), "-- api.service")
+		_, _, err = w.applySite(strings.TrimSuffix(unchanged, "\n"))
+		w.want(err, "timed out after 1m0s.*it is down.*")
 	})
 }

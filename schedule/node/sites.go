@@ -89,7 +89,11 @@ func (s ServiceStatus) Answers() bool {
 
 // judgeSite adds the problem of a site that has a backend, and does not answer.
 func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
-	if service.Redirect != "" || service.Backends == nil || service.isHeld {
+	if service.Redirect != "" || service.Backends == nil {
+		return
+	}
+	if service.isHeld {
+		service.noteStart()
 		return
 	}
 	units := s.unitsBehind(service.Backends[0])
@@ -108,24 +112,39 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 		name = v.Failed[0].Unit
 	}
 	advice := siteAdvice(name, units)
+	kind := registry.FindingCode(code.SiteFailing)
 	var text string
 	switch v.Reason {
 	case sitecheck.Answers:
+		return
+	case sitecheck.Untried:
+		service.noteStart()
 		return
 	case sitecheck.VisitsFail:
 		const format = "%s does not answer: %d of its last %d requests have ended with a status 5xx, or still wait"
 		text = fmt.Sprintf(format, service.Frontend, v.Visits.Requests-v.Visits.Answers, v.Visits.Requests)
 		advice += "\n  The requests are in: fleetctl journal " + IngressUnit
-	case sitecheck.RootFails:
+	case sitecheck.RootFails, sitecheck.RootErrs:
 		text = fmt.Sprint(service.Frontend, " does not answer: ", root, " ", v.Failed[0].Result)
-		if v.Failed[0].Result.Status == http.StatusInternalServerError {
+		if v.Reason == sitecheck.RootErrs {
+			kind = code.SiteRootError
 			advice += "\n  If this path has never worked, one good request for another path ends this problem."
 		}
 	case sitecheck.InstanceFails:
 		const format = "%s does not answer from %s on %s: %s %s"
 		text = fmt.Sprintf(format, service.Frontend, name, s.Fleet.MachineName(v.Failed[0].Machine), root, v.Failed[0].Result)
 	}
-	service.fail(code.SiteFailing, text, advice)
+	service.fail(kind, text, advice)
+}
+
+// noteStart adds the notice for a site that is not known to answer or to fail. A deploy waits for its end.
+func (s *ServiceStatus) noteStart() {
+	s.warnings = append(s.warnings, registry.Notice{
+		Code:    code.UnitChanging,
+		Subject: s.String(),
+		Text:    s.String() + " has not answered yet",
+		Advice:  "Wait. If that lasts, see: fleetctl journal " + s.Backends[0].Unit,
+	})
 }
 
 // siteAdvice returns the next step for a site that the named unit serves. A unit behind it that is down comes first.

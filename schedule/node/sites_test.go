@@ -134,3 +134,45 @@ func TestAFailingSiteNamesTheUnitBehindItUnlessThatWasJustUpdated(t *testing.T) 
 		}
 	}
 }
+
+// siteFindings returns the codes for a site of web.service, whose application has one more unit.
+func siteFindings(other registry.UnitSummary, seen sitecheck.SiteReport, isHeld bool) string {
+	other.Application = "shop"
+	web := registry.UnitSummary{Unit: registry.Unit{Name: "web.service", Application: "shop"}}
+	report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://shop.test": seen}}
+	s := Status{
+		Fleet:    registry.Overview{Units: []registry.UnitSummary{other, web}, Layout: new(registry.Layout)},
+		Machines: []MachineStatus{{Report: Report{sites: report}}},
+	}
+	site := registry.Service{Frontend: unit.Frontend{Host: "shop.test"}, Backends: []registry.Backend{{Unit: web.Name}}}
+	service := ServiceStatus{Service: site, isHeld: isHeld}
+	s.judgeSite(&service, time.Now())
+	var found []string
+	for _, n := range append(service.problems, service.warnings...) {
+		found = append(found, fmt.Sprint(n.Code, " ", n.Subject, " ", n.Problem))
+	}
+	return strings.Join(found, ", ")
+}
+
+func rootWith(status int) sitecheck.SiteReport {
+	return sitecheck.SiteReport{Instances: []sitecheck.Instance{{Unit: "web.service", Result: sitecheck.Result{Status: status}}}}
+}
+
+func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
+	for name, c := range map[string]struct {
+		seen   sitecheck.SiteReport
+		isHeld bool
+		want   string
+	}{
+		"the first probe is open": {seen: rootWith(0), want: "unit-changing https://shop.test false"},
+		"its requests wait":       {seen: rootWith(502), isHeld: true, want: "unit-changing https://shop.test false"},
+		"a wrong backend":         {seen: rootWith(502), want: "site-failing https://shop.test true"},
+		"perhaps an API":          {seen: rootWith(500), want: "site-root-error https://shop.test true"},
+		"an API":                  {seen: rootWith(401)},
+		"an earlier version":      {},
+	} {
+		if got := siteFindings(registry.UnitSummary{}, c.seen, c.isHeld); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}

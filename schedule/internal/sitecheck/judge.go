@@ -60,6 +60,8 @@ const (
 	VisitsFail           // nearly all requests of the visitors fail
 	RootFails            // no instance answers a probe, and no visits show that the rest works
 	InstanceFails        // some instances answer a probe, and others do not
+	RootErrs             // like RootFails, but the root has only ever had the status 500, as in some APIs that work
+	Untried              // the first probes are still open, and no visits show that the site works
 )
 
 // Verdict is the result of Judge.
@@ -89,14 +91,20 @@ func Judge(reports []SiteReport, isUpdated bool) Verdict {
 	rootSucceeds := slices.ContainsFunc(working, func(i Instance) bool { return i.Result.Succeeds() })
 	visitsAreOld := isUpdated || slices.ContainsFunc(working, func(i Instance) bool { return i.IsNew })
 	othersAnswer := slices.ContainsFunc(working, func(i Instance) bool { return i.Result != Result{} })
+	visitsSucceed := v.Visits.Successes >= minErrors && v.Visits.Successes > 2*v.Visits.Errors // a file such as favicon.ico proves nothing
+	mayLackRoot := v.Failed != nil && !rootHasWorked && v.Failed[0].Result.Status == http.StatusInternalServerError
 	switch {
 	case v.Failed != nil && othersAnswer:
 		v.Reason = InstanceFails
 	case !visitsAreOld && DoVisitsFail(v.Visits, rootSucceeds, Window/3):
 		v.Reason = VisitsFail
+	case visitsSucceed:
+	case v.Failed == nil && working != nil && !othersAnswer:
+		v.Reason = Untried
 	case v.Failed == nil:
-	case v.Visits.Successes >= minErrors && v.Visits.Successes > 2*v.Visits.Errors: // a file such as favicon.ico proves nothing
-	case v.Visits.HasWorked && !rootHasWorked && v.Failed[0].Result.Status == http.StatusInternalServerError: // an API without a root
+	case mayLackRoot && v.Visits.HasWorked: // an API without a root
+	case mayLackRoot:
+		v.Reason = RootErrs
 	default:
 		v.Reason = RootFails
 	}

@@ -1,0 +1,125 @@
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/distinct"
+	waiting "github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/trial"
+	"github.com/strakeproject/strake/unit"
+)
+
+// siteStartLimit is the time that a unit without HealthTimeout= has to make its sites answer. A program that migrates
+// data before it listens looks like a wrong address, so only time tells them apart.
+const siteStartLimit = 10 * time.Minute
+
+// Sites returns the URLs of Host= in the launched units of the plan, without redirections and wildcards. It returns
+// none if the cluster has no HTTPS. After [Plan.Apply], it lacks the sites whose root has only given the status 500.
+func (p *Plan) Sites() (urls []string) {
+	for _, site := range p.sites() {
+		if !strings.HasPrefix(site.Host, "*") && !slices.Contains(p.doubtfulSites, site.String()) {
+			urls = append(urls, site.String())
+		}
+	}
+	slices.Sort(urls)
+	return urls
+}
+
+// sites is like Sites, with the wildcards.
+func (p *Plan) sites() (all []unit.Frontend) {
+	if !p.before.hasHTTPS() {
+		return nil
+	}
+	for _, name := range p.launched() {
+		o, _, _ := unit.ParseOptions(name, p.units[name].File) // NewPlan has checked it
+		for _, r := range o.Routes {
+			if r.Host != "" && r.Redirect == "" {
+				all = distinct.Append(all, r.Frontend)
+			}
+		}
+	}
+	return all
+}
+
+// awaitSites waits until the cluster has seen the sites answer. It ends early if a unit fails meanwhile.
+func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Frontend, o WaitOptions, look lookFunc) error {
+	if len(sites) == 0 {
+		return nil
+	}
+	limit := p.siteLimit(o)
+	begin := time.Now()
+	isAnnounced := false
+	for {
+		findings, err := c.Findings(ctx)
+		if errors.Is(err, errors.ErrUnsupported) { // an earlier version cannot tell
+			return nil
+		}
+		findings = slices.DeleteFunc(findings, func(f api.Finding) bool { return !isAboutOneOf(sites, f) })
+		obstacle, hasObstacle := siteObstacle(findings)
+		switch isLate := time.Since(begin) >= limit; {
+		case err == nil && !hasObstacle:
+			p.warnAboutRoots(findings, o)
+			return nil
+		case err != nil && isLate:
+			return fmt.Errorf("the units run, but the state of their sites is unknown: %w", err)
+		case isLate:
+			const format = "timed out after %v (HealthTimeout= sets this time): the units run, but %s. %s"
+			return fmt.Errorf(format, limit, obstacle.Text, obstacle.Advice)
+		case obstacle.Problem && !isAnnounced:
+			isAnnounced = true
+			text := fmt.Sprintf("%s. Waiting up to %v, because the site may still be starting. %s", obstacle.Text, limit, obstacle.Advice)
+			o.report(Event{Warning: &Warning{Text: text}})
+		}
+		if err := waiting.Sleep(ctx, min(100*time.Millisecond+time.Since(begin)/10, 2*time.Second)); err != nil {
+			return err
+		}
+		if err := p.wait(ctx, c, nil, WaitOptions{Timeout: o.Timeout}, look); err != nil { // it has reported its warnings before
+			return err
+		}
+	}
+}
+
+// siteLimit returns the time that the sites get after the units work. Each unit that the plan starts may be the slow one.
+func (p *Plan) siteLimit(o WaitOptions) (limit time.Duration) {
+	for _, change := range p.Changes {
+		if change.Verb == Start || change.Verb == Replace {
+			options, _, _ := unit.ParseOptions(change.Unit, p.units[change.Unit].File) // NewPlan has checked it
+			limit = max(limit, cmp.Or(options.HealthTimeout, siteStartLimit))
+		}
+	}
+	return cmp.Or(limit, max(o.Timeout, trial.WarmUp))
+}
+
+func isAboutOneOf(sites []unit.Frontend, f api.Finding) bool {
+	return slices.ContainsFunc(sites, func(site unit.Frontend) bool { return site.String() == f.Subject })
+}
+
+// siteObstacle returns the first finding that says that a site does not answer, or not yet. A certificate and a
+// firewall are no part of a plan.
+func siteObstacle(findings []api.Finding) (_ api.Finding, ok bool) {
+	for _, f := range findings {
+		switch f.Code {
+		case code.SiteFailing, code.ServiceNoBackend, code.UnitChanging:
+			return f, true
+		}
+	}
+	return api.Finding{}, false
+}
+
+// warnAboutRoots reports the sites that may be broken, or may be an API without a root. Only a visitor can tell.
+func (p *Plan) warnAboutRoots(findings []api.Finding, o WaitOptions) {
+	for _, f := range findings {
+		if f.Code == code.SiteRootError {
+			p.doubtfulSites = append(p.doubtfulSites, f.Subject)
+			o.report(Event{Warning: &Warning{Text: f.Text + ". " + f.Advice}})
+		}
+	}
+}
