@@ -87,7 +87,8 @@ func (s ServiceStatus) Answers() bool {
 	return hasTarget && !slices.ContainsFunc(s.problems, isFault)
 }
 
-// judgeSite adds the problem of a site that has a backend, and does not answer.
+// judgeSite adds the problem of a site that has a backend, and does not answer. Planned work excuses a site only
+// while the proxies hold its requests: otherwise the visitors get the errors.
 func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 	if service.Redirect != "" || service.Backends == nil {
 		return
@@ -97,15 +98,13 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 		return
 	}
 	units := s.unitsBehind(service.Backends[0])
-	if slices.ContainsFunc(units, s.isChanging) {
-		return
-	}
 	var reports []sitecheck.SiteReport
 	for _, m := range s.Machines {
 		reports = append(reports, m.sites.Sites[service.String()])
 	}
 	isUpdated := slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return isFreshFromRollout(u, now) })
-	v := sitecheck.Judge(reports, isUpdated)
+	isUpdating := slices.ContainsFunc(units, registry.UnitSummary.RollingOut) // a long rollout always has a fresh unit
+	v := sitecheck.Judge(reports, isUpdated && !isUpdating)
 	root := "GET " + sitecheck.Root(service.Frontend)
 	name := service.Backends[0].Unit
 	if v.Failed != nil {
@@ -177,17 +176,6 @@ func (s Status) unitsBehind(b registry.Backend) (all []registry.UnitSummary) {
 		}
 	}
 	return all
-}
-
-// isChanging reports whether a unit is down for planned work, or on trial after it.
-func (s Status) isChanging(u registry.UnitSummary) bool {
-	switch {
-	case u.RollingOut() && u.Rollout.State != registry.RolloutPending:
-		return true
-	case u.Move != nil && u.Move.Phase == registry.MoveStarting:
-		return true
-	}
-	return slices.ContainsFunc(s.Fleet.Notices, func(n registry.Notice) bool { return n.Code == code.UnitChanging && n.Subject == u.Name })
 }
 
 // isFreshFromRollout reports whether a service has just started, and a rollout or its rollback may be the reason.

@@ -176,3 +176,20 @@ func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 		}
 	}
 }
+
+func TestPlannedWorkOnAnotherUnitHidesNoFailingSite(t *testing.T) {
+	const want = "site-failing https://shop.test true"
+	fresh := registry.Verdict{Kind: registry.Working, Since: time.Now()}
+	failingVisits := rootWith(404)
+	failingVisits.Visits = sitecheck.Visits{Requests: 9, Errors: 9}
+	for work, worker := range map[string]registry.Unit{
+		"rollout": {Name: "worker.service", Rollout: &registry.Rollout{State: registry.RolloutUpdating}},
+		"move":    {Name: "worker.service", Move: &registry.Move{Phase: registry.MoveStarting}},
+	} {
+		for source, seen := range map[string]sitecheck.SiteReport{"root": rootWith(502), "visits": failingVisits} {
+			if got := siteFindings(registry.UnitSummary{Unit: worker, Verdict: fresh}, seen, false); got != want {
+				t.Errorf("failing %s during a %s: got %q, want %q", source, work, got, want)
+			}
+		}
+	}
+}

@@ -59,6 +59,9 @@ type Backend struct {
 	Unit, Machine string
 	Addr          netip.AddrPort
 	Start         int64 // tells its runs apart
+	// IsHeld is true while the requests of the site wait for planned work. The backend gets no probes meanwhile, and
+	// counts as new afterwards.
+	IsHeld bool
 }
 
 // Way is a real port.
@@ -166,7 +169,9 @@ func (m *Monitor) follow(ctx context.Context, t Targets, tasks *sync.WaitGroup) 
 			ctx, stop := context.WithCancel(ctx)
 			state := &backendState{stop: stop, since: time.Now()}
 			m.backends[b] = state
-			tasks.Go(func() { m.watchBackend(ctx, b, state) })
+			if !b.IsHeld {
+				tasks.Go(func() { m.watchBackend(ctx, b, state) })
+			}
 		}
 	}
 	for _, w := range t.Ways {

@@ -168,3 +168,36 @@ func TestAWayFailsOnlyAfterAWhile(t *testing.T) {
 		within(t, 0, "the first report after a repair", has(""))
 	})
 }
+
+func TestAHoldLeavesNoFailureBehind(t *testing.T) {
+	clustertest.Run(t, func(t testing.TB) {
+		var isHeld atomic.Bool
+		serve(t, listen(t, backend), func(w http.ResponseWriter, _ *http.Request) {
+			if isHeld.Load() {
+				w.WriteHeader(http.StatusBadGateway)
+				return
+			}
+			time.Sleep(time.Second) // longer than a report waits
+		})
+		m := sitecheck.NewMonitor(sitecheck.Config{
+			Targets: func() sitecheck.Targets {
+				b := sitecheck.Backend{Site: shop, Addr: backend, IsHeld: isHeld.Load()}
+				return sitecheck.Targets{Sites: []unit.Frontend{shop}, Backends: []sitecheck.Backend{b}}
+			},
+			Dialer: new(sockets.Dialer),
+			Count:  func(context.Context) (map[string]sitecheck.Visits, error) { return nil, nil },
+		})
+		changed := make(chan struct{})
+		var running sync.WaitGroup
+		running.Go(func() { m.Run(t.Context(), changed) })
+		t.Cleanup(running.Wait)
+		within(t, 2*time.Second, "the first answer", hasReason(t, m, sitecheck.Answers))
+		isHeld.Store(true)
+		changed <- struct{}{}
+		time.Sleep(40 * time.Second)
+		within(t, 0, "no result during the hold", hasReason(t, m, sitecheck.Untried))
+		isHeld.Store(false)
+		changed <- struct{}{}
+		within(t, 2*time.Second, "an answer after the hold", hasReason(t, m, sitecheck.Answers))
+	})
+}

@@ -67,17 +67,18 @@ func newHTTPS(cfg Config) *https {
 	return &https{cfg: cfg, proxy: ingress.NewProxy(proxy), changed: make(chan struct{}, 1)}
 }
 
-// set passes on a new table.
-func (h *https) set(t traffic.Table, cache *registry.Cache) {
+// set passes on a new table, and reports whether the wanted state has changed.
+func (h *https) set(t traffic.Table, cache *registry.Cache) (isChanged bool) {
 	next := h.stateOf(t, cache)
 	last := h.wanted.Swap(next)
 	if reflect.DeepEqual(last, next) {
-		return
+		return false
 	}
 	wait.Notify(h.changed)
 	if last != nil && next != nil {
 		h.logEndedHolds(last, next)
 	}
+	return true
 }
 
 // stateOf returns nil while HTTPS is off.

@@ -84,6 +84,8 @@ type Router struct {
 	leaving atomic.Bool                   // the host shuts down
 	blocked atomic.Bool                   // the firewall closes a real port
 	applied atomic.Pointer[error]         // result of the last apply
+
+	sitesChanged chan struct{} // capacity 1; has an element if siteTargets may have changed
 }
 
 // New returns a Router. It does no I/O.
@@ -93,6 +95,7 @@ func New(cfg Config) *Router {
 		keeper: floating.New(floating.Config{Logger: cfg.Logger}), balancer: balance.New(balance.Config{Logger: cfg.Logger}),
 	}
 	r.sites = r.newMonitor()
+	r.sitesChanged = make(chan struct{}, 1)
 	return r
 }
 
@@ -120,14 +123,13 @@ func (r *Router) Run(ctx context.Context) {
 	tasks.Go(func() { r.keepHandingOver(ctx, handOver) })
 	readiness := make(chan struct{}, 1)
 	tasks.Go(func() { r.keepReadiness(ctx, readiness) })
-	sites := make(chan struct{}, 1)
-	tasks.Go(func() { r.sites.Run(ctx, sites) })
+	tasks.Go(func() { r.sites.Run(ctx, r.sitesChanged) })
 	for {
 		if t := r.table.Load(); t != nil {
 			r.applied.Store(new(r.apply(*t)))
 			wait.Notify(handOver)
 			wait.Notify(readiness)
-			wait.Notify(sites)
+			wait.Notify(r.sitesChanged)
 			if len(t.Services) > 0 {
 				delayShutdown()
 			}
@@ -177,7 +179,10 @@ func (r *Router) follow(ctx context.Context) {
 			t.RealPorts = r.realPorts(ctx, t, proxy)
 			r.setTable(t)
 			holdDelay = r.https.updateHolds(ctx, t, cache)
-			r.https.set(t, cache)
+			isHTTPSChanged := r.https.set(t, cache)
+			if isHTTPSChanged { // a hold can begin or end without a change of the table
+				wait.Notify(r.sitesChanged)
+			}
 			isNeeded = len(services) > 0 // a large cluster without services must not pay for each change
 		}
 		var again <-chan time.Time

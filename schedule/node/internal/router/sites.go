@@ -30,7 +30,8 @@ func (r *Router) newMonitor() *sitecheck.Monitor {
 
 // siteTargets is sitecheck.Config.Targets.
 func (r *Router) siteTargets() (t sitecheck.Targets) {
-	if r.https.wanted.Load() == nil {
+	https := r.https.wanted.Load()
+	if https == nil {
 		return t
 	}
 	table := r.current()
@@ -49,6 +50,7 @@ func (r *Router) siteTargets() (t sitecheck.Targets) {
 		for _, b := range traffic.Backends(s, "") {
 			if s.Host != "" && s.Redirect == "" && b.Machine == self {
 				backend := sitecheck.Backend{Site: s.Frontend, Unit: b.Unit, Machine: self, Addr: b.Addr, Start: b.Since.UnixNano()}
+				_, backend.IsHeld = https.heldSince[s.Frontend]
 				t.Backends = append(t.Backends, backend)
 			}
 		}
