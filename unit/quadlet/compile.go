@@ -273,6 +273,7 @@ func (q *quadlet) readServices(b podman.Bundle, dir string) (services []unit.Uni
 //   - It removes the [X-...] sections, which systemd ignores.
 //   - It adds SuccessExitStatus=143, because podman exits with 143 after an ordinary stop. A container with
 //     Type=oneshot or MayEnd=yes does not get it: if it was stopped, it has not done its work.
+//   - It lets the journal get the lines of a job only once.
 func finish(f *unit.File, p podman.Part) *unit.File {
 	options := slices.DeleteFunc(f.Options(), func(o unit.Option) bool {
 		return o.Name == "SourcePath" || strings.HasPrefix(o.Section, "X-")
@@ -281,9 +282,32 @@ func finish(f *unit.File, p podman.Part) *unit.File {
 	if !p.HasContainers() || !mustFinish {
 		options = append(options, unit.Option{Section: "Service", Name: "SuccessExitStatus", Value: "143"})
 	}
+	for i, o := range options {
+		if o.Section == "Service" && o.Name == "ExecStart" && printsToJournal(f, p) {
+			options[i].Value = withLogFile(o.Value)
+		}
+	}
 	finished, err := unit.NewFile(options)
 	if err != nil {
 		panic("quadlet: options of a valid file are invalid: " + err.Error())
 	}
 	return finished
+}
+
+// printsToJournal reports whether Podman stays attached to the container of a service, and so prints its lines to the journal.
+func printsToJournal(service *unit.File, p podman.Part) bool {
+	isJob := podman.Section(p.Name) == "Container" && service.Value("Service", "Type") == "oneshot"
+	hasOwnCommand := p.Value("Service", "ExecStart") != ""
+	isRedirected := service.Value("Service", "StandardOutput") != "" || service.Value("Service", "StandardError") != ""
+	return isJob && !hasOwnCommand && !isRedirected
+}
+
+// withLogFile replaces the default log driver of "podman run", which would write each line to the journal, too. The
+// file serves "podman logs". Its other name, k8s-file, fails if containers.conf has a log_tag.
+func withLogFile(command string) string {
+	hasOwnLog := strings.Contains(command, " --log-driver") || strings.Contains(command, " --log-opt")
+	if hasOwnLog {
+		return command
+	}
+	return strings.Replace(command, " run ", " run --log-driver=json-file --log-opt=max-size=10mb ", 1)
 }

@@ -64,10 +64,10 @@ const (
 )
 
 // stopScript and cleanUpScript have the arguments PODMAN NAME NOTES. Without a stop, systemd may have killed
-// conmon, which would record the end.
+// conmon, which would record the end. Podman prints the name of the container, which is no line for the journal.
 const (
-	stopScript    = `$0 stop --ignore "$1" && { touch "$2` + stoppedNote + `" || true; }`
-	cleanUpScript = `rm "$2` + stoppedNote + `" 2>/dev/null || { $0 stop --ignore "$1"; $0 container cleanup "$1"; }`
+	stopScript    = `$0 stop --ignore "$1" >/dev/null && { touch "$2` + stoppedNote + `" || true; }`
+	cleanUpScript = `rm "$2` + stoppedNote + `" 2>/dev/null || { $0 stop --ignore "$1"; $0 container cleanup "$1"; } >/dev/null`
 )
 
 func (r *Runner) notesOf(name string) string { return filepath.Join(r.cfg.Dir, "."+name) }

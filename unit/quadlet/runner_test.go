@@ -66,6 +66,11 @@ func generate(dir, out string) error {
 			service = s + ".service"
 		}
 		text = fmt.Appendf(nil, "[Unit]\nSourcePath=%s\n[X-%s]\nA=b\n[Service]\nExecStart=%s\n", path, section, command)
+		for _, key := range []string{"Type", "StandardOutput"} {
+			if value := f.Value("Service", key); value != "" {
+				text = fmt.Appendf(text, "%s=%s\n", key, value)
+			}
+		}
 		if err := os.WriteFile(filepath.Join(out, service), text, 0o600); err != nil {
 			return err
 		}
@@ -199,6 +204,30 @@ func TestAQuadletRunsUnderItsOwnName(t *testing.T) {
 	}
 	if rest, err := os.ReadDir(b.cfg.Dir); err != nil || len(rest) > 0 {
 		t.Errorf("files remain: %v, %v", rest, err)
+	}
+}
+
+func TestOnlyAJobThatPrintsToTheJournalGetsAnotherLogDriver(t *testing.T) {
+	const job = "\n[Service]\nType=oneshot\n"
+	for text, want := range map[string]string{
+		"image --log-level=1" + job:          "run --log-driver=json-file --log-opt=max-size=10mb image --log-level=1",
+		"--log-driver none image" + job:      "run --log-driver none image",
+		"image" + job + "StandardOutput=tty": "run image",
+		"image":                              "run image",
+	} {
+		b := newBench(t)
+		b.must(b.load("job.container", "[Container]\nExec=/bin/echo run "+text))
+		b.must(b.Start(t.Context(), "job.container"))
+		for line, err := range b.Journal(t.Context(), "job.container", unit.JournalOptions{Follow: true}) {
+			b.must(err)
+			if !strings.HasPrefix(line.Message, "run ") {
+				continue
+			}
+			if line.Message != want {
+				t.Errorf("%q: got the arguments %q, want %q", text, line.Message, want)
+			}
+			break
+		}
 	}
 }
 

@@ -11,6 +11,8 @@ func TestComposeServicesWaitAndEndAsOnDocker(t *testing.T) {
 $ fleetctl apply ends && strake status && grep -v 'perms\|retried' /var/log/runs | xargs && fleetctl apply ends
 ^db ready migrate app$
 ^Nothing to change$
+$ fleetctl journal --lines 100 ends-migrate.container | grep -o 'to-std...$\|: ends-migrate-1$' | sort | xargs
+\Ato-stderr to-stdout\n\z
 $ fleetctl restart ends-retried.container && fleetctl start ends-retried.container
 $ grep -c perms /var/log/runs; grep -c retried /var/log/runs; : >/var/log/runs; podman kill ends-db-1 >/dev/null
 \A1\n3\n\z
