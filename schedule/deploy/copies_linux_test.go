@@ -224,10 +224,27 @@ func TestAMachineThatIsBackInTimeLosesNothing(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open(withFailover)
 		p.powerOff("m1")
-		p.want(p.problems(), ".*After 1m0s, its units start from the copy on m2.*")
+		p.want(p.problems(), "volume .* fails over to m2 at about .*, because it is out of reach on m1: the machine is down .*volume failover.*")
 		p.powerOn("m1")
 		time.Sleep(2 * time.Minute)
 		p.wantWhole("m1")
+	})
+}
+
+func TestTheStatusTellsTheTimeOfAFailOver(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		source := p.group().Machine
+		p.powerOff(source)
+		defer p.powerOn(source)
+		_, rest, _ := strings.Cut(p.problems(), " at about ")
+		text, _, _ := strings.Cut(rest, " UTC")
+		announced, err := time.Parse(time.DateTime, text)
+		p.ok(err)
+		time.Sleep(time.Until(announced) - 5*time.Second)
+		p.want(p.group().Machine, source)
+		time.Sleep(15 * time.Second)
+		p.want(p.group().Machine, "m2")
 	})
 }
 

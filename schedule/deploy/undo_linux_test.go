@@ -169,6 +169,28 @@ func TestAPointHasTheLastWriteOfTheOldUnit(t *testing.T) {
 	})
 }
 
+func TestNoAdviceLeadsToAPointOnADeadMachine(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.openShop(version(withFailover, ""))
+		_, failure := p.apply(files(version(withFailover, "Migrates=rows\nFault=exit")), deploy.PlanOptions{})
+		offers := func() string {
+			o, err := p.reg.Overview(p.Context())
+			p.ok(err)
+			_, ok, err := deploy.UndoPointAfter(p.Context(), p.client, failure)
+			p.ok(err)
+			return fmt.Sprint("status ", strings.Contains(fmt.Sprint(o.Notices), "volume undo"), ", apply ", ok)
+		}
+		time.Sleep(40 * time.Second)
+		p.want(offers(), "status true, apply true")
+		p.powerOff("m1")
+		defer p.powerOn("m1")
+		time.Sleep(2 * ttl)
+		p.want(offers(), "status false, apply false")
+		time.Sleep(2 * time.Minute)
+		p.want(p.group().Machine+": "+offers(), "m2: status false, apply false")
+	})
+}
+
 func TestAnUpdateThatHasPassedItsTrialCanBeUndoneAndRepeated(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		const worker = "-- worker.service --\n[Service]\nExecStart=/worker\n"

@@ -154,7 +154,7 @@ func startAgain(ctx context.Context, c *api.Client, names []string) error {
 }
 
 // UndoPointAfter returns the point that takes back the update behind an error of [Plan.Apply], [WaitForRollouts] or
-// [Wait]. It reports false if no new file has reached data with Copies=.
+// [Wait]. It reports false if no new file has reached data with Copies=, or if the machine with the point is down.
 func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ registry.RecoveryPoint, ok bool, _ error) {
 	rollout, hasRollout := errors.AsType[*RolloutError](failure)
 	_, hasUnit := errors.AsType[*UnitError](failure)
@@ -165,9 +165,13 @@ func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ regist
 	if err != nil || len(groups) == 0 {
 		return registry.RecoveryPoint{}, false, err
 	}
+	machines, err := c.Names(ctx)
+	if err != nil {
+		return registry.RecoveryPoint{}, false, err
+	}
 	if hasRollout {
 		p, ok := groups.UndoPoint(rollout.Rollout.Unit, rollout.Rollout.Hash)
-		return p, ok, nil
+		return p, ok && !machines[p.Machine].Down, nil
 	}
 	// A new unit has no rollout. It counts only for a while, because a later failure has other causes.
 	status, err := c.Status(ctx)
@@ -176,7 +180,7 @@ func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ regist
 	}
 	groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return time.Since(g.LastUpdate) > sameUpdate })
 	for _, name := range failedUnits(failure) {
-		if p, ok := groups.UndoPoint(name, status.Units[name].Hash); ok {
+		if p, ok := groups.UndoPoint(name, status.Units[name].Hash); ok && !machines[p.Machine].Down {
 			return p, true, nil
 		}
 	}

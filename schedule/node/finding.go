@@ -24,7 +24,8 @@ type Problem struct {
 }
 
 // judge sets Problems and Warnings. It is the only list of findings: the command, the page, the API, alerts and
-// metrics all show it. A cause comes before its effects.
+// metrics all show it. A cause comes before its effects. Only the data of a silent machine comes before that machine,
+// because its finding tells what happens next.
 func (s *Status) judge(now time.Time) {
 	var causes, effects []registry.Notice
 	for _, m := range s.Machines {
@@ -41,12 +42,21 @@ func (s *Status) judge(now time.Time) {
 			causes = append(causes, n)
 		}
 	}
+	var ofLostData, ofFleet []registry.Notice
+	for _, n := range s.Fleet.Findings() {
+		if n.Code == code.VolumeUnreachable {
+			ofLostData = append(ofLostData, n)
+		} else {
+			ofFleet = append(ofFleet, n)
+		}
+	}
 	s.Problems, s.Warnings = splitFindings(slices.Concat(
 		causes,
+		ofLostData,
 		s.machineProblems(),
 		s.upgradeWarnings(),
 		s.timingWarnings(),
-		s.Fleet.Findings(),
+		ofFleet,
 		s.rebootWarnings(),
 		s.judgeOS(),
 		s.judgeServices(now),

@@ -81,6 +81,17 @@ func TestAHungProxyComesBeforeItsEffects(t *testing.T) {
 	wantFindings(t, s, time.Now(), "Problem: m1 cannot serve: HAProxy hangs.*\nProblem: web.service: is down.*\n")
 }
 
+func TestTheDataOfADeadMachineComesFirst(t *testing.T) {
+	s := Status{
+		Machines: []MachineStatus{{Machine: trust.Machine{Name: "m1"}, Err: errors.New("timeout")}},
+		Fleet: registry.Overview{
+			Units:   []registry.UnitSummary{{Unit: registry.Unit{Name: "db.service"}, Problem: "is down"}},
+			Notices: []registry.Notice{{Code: "volume-unreachable", Text: "volume rows fails over", Problem: true}},
+		},
+	}
+	wantFindings(t, s, time.Now(), "Problem: volume rows fails over.*\nProblem: m1 does not respond.*\nProblem: db.service: is down.*\n")
+}
+
 func TestNoAdviceRemovesAMachineThatAnswers(t *testing.T) {
 	m2, timeout := trust.Machine{Name: "m2", ID: "2"}, errors.New("timeout")
 	const kept = `Problem: m2 does not respond.*"systemctl status strake".\n`

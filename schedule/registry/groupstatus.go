@@ -68,13 +68,34 @@ func (l *Layout) keptNotice(k KeptData) Notice {
 	return n
 }
 
+// unreachableNotice returns the problem of a group whose source is lost. It begins with a fail-over that comes by itself.
+func (l *Layout) unreachableNotice(g VolumeGroup) Notice {
+	n := Notice{Code: code.VolumeUnreachable, Subject: g.Volumes[0].Name, Problem: true}
+	cause := fmt.Sprintf("is out of reach on %s: %s", l.MachineName(g.Machine), cmp.Or(g.Fault, "the machine is down"))
+	failover, obstacle := l.PlanGroupMove(g, MoveFailover, "")
+	lastTry := l.lastFailure(failover)
+	comesByItself := obstacle == nil && g.Failover > 0 && g.Holder(failover.To).IsCurrent()
+	if !comesByItself || lastTry.Message != "" {
+		n.Text = g.subject() + " " + cause
+		n.Advice = l.recoveryAdvice(g, obstacle, lastTry)
+		return n
+	}
+	when := fmt.Sprint("within ", g.Failover)
+	if since, isKnown := l.downSince[g.Machine]; isKnown {
+		when = "at about " + timeText(since.Add(g.Failover)) // a new leader starts its timer again
+	}
+	n.Text = fmt.Sprintf("%s fails over to %s %s, because it %s", g.subject(), l.MachineName(failover.To), when, cause)
+	n.Advice = fmt.Sprintf("Its units then start from the copy from %s. To do that now: fleetctl volume failover %s",
+		timeText(g.Holder(failover.To).Time), shellWord(n.Subject))
+	return n
+}
+
 // copyNotices returns the findings about the source and the holders of a group.
 func (l *Layout) copyNotices(g VolumeGroup) (all []Notice) {
 	volume := g.Volumes[0].Name
 	source := l.MachineName(g.Machine)
 	if l.checkUp(g.Machine) != nil || g.Fault != "" {
-		text := fmt.Sprintf("%s is out of reach on %s: %s", g.subject(), source, cmp.Or(g.Fault, "the machine is down"))
-		return []Notice{{Code: code.VolumeUnreachable, Subject: volume, Text: text, Advice: l.recoveryAdvice(g), Problem: true}}
+		return []Notice{l.unreachableNotice(g)}
 	}
 	if g.Stuck != "" {
 		return []Notice{{

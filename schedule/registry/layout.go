@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/constraint"
@@ -36,6 +37,8 @@ type Layout struct {
 	volumes  map[string][]Volume  // by name
 	below    map[string][]Volume  // by each folder that contains them
 	on       map[string][]*member // by machine ID; the global units under ""
+
+	downSince map[string]time.Time // by machine ID; it may lack machines that are down
 
 	groups     VolumeGroups
 	repository Repository

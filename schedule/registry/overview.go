@@ -52,11 +52,39 @@ func (r *Registry) Overview(ctx context.Context) (o Overview, err error) {
 	if err != nil {
 		return o, err
 	}
-	return c.Overview(), nil
+	downSince, err := r.departures(ctx, c)
+	if err != nil {
+		return o, err
+	}
+	return c.overview(downSince), nil
+}
+
+// departures returns Layout.downSince. It reads the events only while a group with Failover= lacks its machine.
+func (r *Registry) departures(ctx context.Context, c *Cache) (map[string]time.Time, error) {
+	awaitsFailover := func(g VolumeGroup) bool {
+		_, isUp := c.Machine(g.Machine)
+		return g.Failover > 0 && !isUp
+	}
+	if !slices.ContainsFunc(c.VolumeGroups(), awaitsFailover) {
+		return nil, nil
+	}
+	events, err := r.Events(ctx, time.Time{})
+	downSince := map[string]time.Time{}
+	for _, e := range events {
+		switch e.Kind {
+		case EventMachineLost, EventMachineDown:
+			downSince[e.Machine] = e.Time
+		case EventMachineUp:
+			delete(downSince, e.Machine)
+		}
+	}
+	return downSince, err
 }
 
 // Overview is like [Registry.Overview]. The cache needs Scope.States.
-func (c *Cache) Overview() Overview {
+func (c *Cache) Overview() Overview { return c.overview(nil) }
+
+func (c *Cache) overview(downSince map[string]time.Time) Overview {
 	var unreadable []UnitSummary
 	c.mu.Lock() // units, states and moves are from one moment
 	units := c.allUnits(func(name string, err error) {
@@ -65,7 +93,9 @@ func (c *Cache) Overview() Overview {
 	})
 	states, moves := c.allStates(), c.records.moves.sorted()
 	c.mu.Unlock()
-	o := c.LayoutOf(units).Overview(states)
+	l := c.LayoutOf(units)
+	l.downSince = downSince
+	o := l.Overview(states)
 	o.Units, o.Moves = append(o.Units, unreadable...), moves
 	slices.SortFunc(o.Units, func(a, b UnitSummary) int { return strings.Compare(a.Name, b.Name) })
 	return o

@@ -183,16 +183,10 @@ func (g VolumeGroup) backupTime() time.Time {
 	return slices.MinFunc(bounds, time.Time.Compare)
 }
 
-// recoveryAdvice returns the next step for a group whose source is lost. It leads to the newest point.
-func (l *Layout) recoveryAdvice(g VolumeGroup) string {
+// recoveryAdvice returns the next step for a group whose source is lost. It leads to the newest point. The obstacle
+// and the last try are those of a fail-over.
+func (l *Layout) recoveryAdvice(g VolumeGroup, obstacle error, lastTry Move) string {
 	volume := shellWord(g.Volumes[0].Name)
-	failover, obstacle := l.PlanGroupMove(g, MoveFailover, "")
-	lastTry := l.lastFailure(failover)
-	comesByItself := obstacle == nil && g.Failover > 0 && g.Holder(failover.To).IsCurrent()
-	if comesByItself && lastTry.Message == "" {
-		return fmt.Sprintf("After %v, its units start from the copy on %s. To do that now: fleetctl volume failover %s", g.Failover, l.MachineName(failover.To), volume)
-	}
-
 	points := l.RecoveryPoints(g, nil)
 	var top RecoveryPoint
 	var more string
