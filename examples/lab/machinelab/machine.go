@@ -291,6 +291,7 @@ boot() (
 		for link in $($ENTER ip -brief link | sed -E '/^(lo|eth0|eth1)[@ ]/d; s/[@ ].*//'); do $ENTER ip link delete "$link"; done
 		$ENTER ip address flush dev eth0 dynamic
 		$ENTER ip address flush dev lo scope global
+		$ENTER ip route flush table local proto 144 # the private addresses of containers
 	fi
 	exec $ENTER systemd-nspawn "$@"
 )
