@@ -140,6 +140,23 @@ func TestAFailedMigrationLeavesTheOldVersionRunning(t *testing.T) {
 	})
 }
 
+func TestARolloutAfterAnOutageWaitsUntilASilentMachineIsLost(t *testing.T) {
+	const services = `
+  db: {image: db, healthcheck: {test: check}}
+  web: {image: web%d, depends_on: {db: {condition: service_healthy}}}`
+	simulate(t, func(w *world) {
+		w.want(w.up(fmt.Sprintf(services, 1)), "<nil>")
+		first := w.where("shop-db.container")
+		w.cutAll(true)
+		w.powerOff(first)
+		time.Sleep(3 * ttl)
+		w.cutAll(false)
+		time.Sleep(ttl / 3)
+		w.want(w.up(fmt.Sprintf(services, 2)), "<nil>")
+		w.wantServices("db working 2", "web working .")
+	})
+}
+
 func TestRestartInDependsOnFollowsOnlyAnUpdate(t *testing.T) {
 	const services = `
   db: {image: db:1, healthcheck: {test: ok}, labels: [model.Check=1]}

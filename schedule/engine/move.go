@@ -21,6 +21,9 @@ import (
 // taskLimit ends a move whose agent does not complete its task.
 const taskLimit = 20 * time.Minute
 
+// silentMachine is what planned work waits for while isMissing reports true.
+const silentMachine = "a silent machine, which may return after the outage of the store"
+
 // phaseWatch has the timers of a move in one phase. A new leader starts them again.
 type phaseWatch struct {
 	batch string
@@ -101,7 +104,7 @@ func (r *rollouts) nextPhase(ctx context.Context, m registry.Move, w *phaseWatch
 	if r.isMissing(m.From) || m.To != "" && r.isMissing(m.To) {
 		w.begin, w.trial = r.now, trial.Set{}
 		if m.Phase == registry.MoveRequested { // later, the progress belongs to an agent
-			m = waitFor(m, "a silent machine, which may return after the outage of the store")
+			m = waitFor(m, silentMachine)
 		}
 		return m, nil
 	}

@@ -277,6 +277,8 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			continue
 		case missing != "":
 			return r.failGroup(ctx, u, group, u.Machine, missing)
+		case u.Machine != "" && r.isMissing(u.Machine): // its states say nothing about the units that it awaits
+			next.Message = "waits for " + silentMachine
 		case !isFetched:
 			return nil // the units keep their order
 		case awaited.IsFault():
