@@ -94,19 +94,10 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 			m.Message = err.Error()
 		}
 	}
-	for i := 0; m.Phase == registry.MovePreparing && i < len(m.Units) && m.Message == ""; i++ {
-		err := r.fetch(ctx, m.Volumes, func() (registry.Unit, error) {
-			u, err := r.registry.Unit(ctx, m.Units[i])
-			if err == nil && u.DesiredState == registry.Inactive { // it will not start
-				err = registry.ErrUnitNotFound
-			}
-			if err == nil && i == 0 && m.Cause == registry.MoveRollout && u.RollingOut() {
-				return withFile(ctx, r.registry, u, u.Rollout.New)
-			}
-			return u, err
-		})
-		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
-			m.Message = m.Units[i] + " cannot be prepared: " + err.Error()
+	if m.Phase == registry.MovePreparing && m.Message == "" {
+		err := r.prepareUnits(ctx, m)
+		if err != nil && !r.rescuesData(ctx, m) {
+			m.Message = err.Error()
 		}
 	}
 	return persist(ctx, func() error {
@@ -117,6 +108,40 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 		now.Done, now.Message, now.Progress = true, m.Message, m.Progress
 		return r.registry.SetMove(ctx, now)
 	})
+}
+
+// prepareUnits fetches what the units of a move need, up to the first unit that lacks something.
+func (r *reconciler) prepareUnits(ctx context.Context, m registry.Move) error {
+	for i, name := range m.Units {
+		err := r.fetch(ctx, m.Volumes, func() (registry.Unit, error) {
+			u, err := r.registry.Unit(ctx, name)
+			if err == nil && u.DesiredState == registry.Inactive { // it will not start
+				err = registry.ErrUnitNotFound
+			}
+			if err == nil && i == 0 && m.Cause == registry.MoveRollout && u.RollingOut() {
+				return withFile(ctx, r.registry, u, u.Rollout.New)
+			}
+			return u, err
+		})
+		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+			return fmt.Errorf("%s cannot be prepared: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// rescuesData reports whether a user has asked to go on without a machine that is down. The data then comes back even
+// if a unit cannot start: the units are down already, and a rollout that mends them needs the data for its trial.
+func (r *reconciler) rescuesData(ctx context.Context, m registry.Move) bool {
+	if !m.IsRecovery() || m.Group.Automatic {
+		return false
+	}
+	var machines []registry.Machine
+	err := persist(ctx, func() (err error) {
+		machines, err = r.registry.Machines(ctx)
+		return err
+	})
+	return err == nil && !slices.ContainsFunc(machines, func(up registry.Machine) bool { return up.ID == m.From })
 }
 
 // isSteady returns Run.Steady.

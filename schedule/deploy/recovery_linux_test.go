@@ -129,3 +129,25 @@ func TestRestoreAllRestoresOnlyLostDataAndAsksFirst(t *testing.T) {
 		p.want(p.where(db), "m[23]")
 	})
 }
+
+func TestOnlyLostDataComesBackWithoutItsImage(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.enableBackups()
+		p.locked(func() { p.isDown = true }) // only m1 has the image
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1", To: "m2"}
+		_, err := p.client.RecoverVolume(p.limited(), q, nil)
+		p.want(err, ".*failed: db.container cannot be prepared: no such image")
+		p.wantWhole("m1")
+
+		p.powerOff("m1")
+		time.Sleep(time.Minute)
+		_, err = p.client.RecoverVolume(p.limited(), q, nil)
+		p.want(err, ".*failed: the data from .* UTC is back, but .*no such image.*")
+		p.want(p.group().Machine, "m2")
+
+		p.locked(func() { p.isDown = false })
+		p.deploy(strings.Replace(shopWith("Copies=1"), "Image=db", "Image=rebuilt", 1))
+		p.want(p.where(db)+" "+p.where("app.service"), "m2 m2")
+	})
+}

@@ -113,7 +113,7 @@ func (r *rollouts) startOnCopy(ctx context.Context, m registry.Move, w *phaseWat
 	switch {
 	case m.Phase != registry.MoveFailed || kind == procedure.WayBack:
 	case m.IsRecovery():
-		m.Message += "; the volumes have the data from " + m.Group.Time.Format(time.DateTime) + " UTC all the same"
+		m.Message = "the data from " + m.Group.Time.Format(time.DateTime) + " UTC is back, but " + m.Message
 	case kind == procedure.CopyPool && r.isUp(m.From) && r.isUp(m.To):
 		m = beginWayBack(m)
 	default:

@@ -144,7 +144,7 @@ func (s *imageStore) getOwn(ctx context.Context, name string, want unit.Image) (
 	}
 	reason := fmt.Sprintf("the image %s (%.12s) is not on this machine: %v", name, id, err)
 	if errors.Is(err, errNoPeer) {
-		reason += "; build or load it again"
+		reason += "; to build it again, run fleetctl apply, or else load it again"
 	}
 	return unit.Image{}, finalLack{&unit.LackError{Reason: reason}}
 }
