@@ -38,7 +38,7 @@ const (
 // Config connects a Monitor with its machine. All fields are required.
 type Config struct {
 	// Targets returns what to watch now.
-	Targets func() Targets
+	Targets func(context.Context) Targets
 	// Count returns the visits since its last call, by unit.Frontend.String.
 	Count func(context.Context) (map[string]Visits, error)
 	// Dialer connects to the real ports.
@@ -132,7 +132,7 @@ func (m *Monitor) Run(ctx context.Context, changed <-chan struct{}) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	for {
-		m.follow(ctx, m.cfg.Targets(), &tasks)
+		m.follow(ctx, m.cfg.Targets(ctx), &tasks)
 		m.count(ctx)
 		select {
 		case <-ctx.Done():

@@ -46,7 +46,7 @@ func listen(t testing.TB, addr netip.AddrPort) net.Listener {
 func monitor(t testing.TB, targets sitecheck.Targets, count func() sitecheck.Visits) *sitecheck.Monitor {
 	targets.Sites = []unit.Frontend{shop}
 	m := sitecheck.NewMonitor(sitecheck.Config{
-		Targets: func() sitecheck.Targets { return targets },
+		Targets: func(context.Context) sitecheck.Targets { return targets },
 		Dialer:  new(sockets.Dialer),
 		Count: func(context.Context) (map[string]sitecheck.Visits, error) {
 			if count == nil {
@@ -180,7 +180,7 @@ func TestAHoldLeavesNoFailureBehind(t *testing.T) {
 			time.Sleep(time.Second) // longer than a report waits
 		})
 		m := sitecheck.NewMonitor(sitecheck.Config{
-			Targets: func() sitecheck.Targets {
+			Targets: func(context.Context) sitecheck.Targets {
 				b := sitecheck.Backend{Site: shop, Addr: backend, IsHeld: isHeld.Load()}
 				return sitecheck.Targets{Sites: []unit.Frontend{shop}, Backends: []sitecheck.Backend{b}}
 			},

@@ -105,7 +105,7 @@ func AskProxy(ctx context.Context, dialer *sockets.Dialer, site unit.Frontend, p
 		return WayResult{NoResponse, describe(ctx, err)}
 	case body != "ready\n" && body != "not ready\n":
 		return WayResult{OtherServer, fmt.Sprint("status ", response.StatusCode)}
-	case response.Header.Get(readiness.SiteHeader) == readiness.NoSite: // earlier versions send no such header
+	case response.Header.Get(readiness.SiteHeader) == readiness.NoSite:
 		return WayResult{Fault: UnknownSite}
 	}
 	return WayResult{}

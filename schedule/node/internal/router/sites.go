@@ -17,6 +17,10 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
+// wayLevel is the cluster level from which each proxy answers ingress.ReadyPath. The proxy of an earlier release
+// passes that request to the site, whose response would count as that of another server.
+const wayLevel = 6
+
 // Sites returns what this machine sees of the sites.
 func (r *Router) Sites() *sitecheck.Monitor { return r.sites }
 
@@ -29,7 +33,7 @@ func (r *Router) newMonitor() *sitecheck.Monitor {
 }
 
 // siteTargets is sitecheck.Config.Targets.
-func (r *Router) siteTargets() (t sitecheck.Targets) {
+func (r *Router) siteTargets(ctx context.Context) (t sitecheck.Targets) {
 	https := r.https.wanted.Load()
 	if https == nil {
 		return t
@@ -55,7 +59,11 @@ func (r *Router) siteTargets() (t sitecheck.Targets) {
 			}
 		}
 	}
-	t.Ways = slices.DeleteFunc(t.Ways, func(w sitecheck.Way) bool { return t.Sites == nil || !w.Addr.IsValid() })
+	level, _ := r.cfg.Registry.Level(ctx) // a node knows it without the store
+	if t.Sites == nil || level < wayLevel {
+		t.Ways = nil
+	}
+	t.Ways = slices.DeleteFunc(t.Ways, func(w sitecheck.Way) bool { return !w.Addr.IsValid() })
 	return t
 }
 

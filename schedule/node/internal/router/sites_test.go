@@ -1,0 +1,40 @@
+//go:build linux
+
+package router
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+
+	"github.com/strakeproject/strake/kv/trust"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+type fixedLevel int
+
+func (l fixedLevel) Level() int { return int(l) }
+
+func TestNoMachineTriesAProxyThatMayBeOfAnEarlierRelease(t *testing.T) {
+	for level, want := range map[fixedLevel]string{5: "[]", 6: "[{192.0.2.2:443 m2}]"} {
+		r := New(Config{
+			Self:     trust.Machine{ID: "m1"},
+			Registry: registry.New(nil, registry.Config{Level: level}),
+			Machine:  func(id string) trust.Machine { return trust.Machine{ID: id, Addr: netip.MustParseAddr("192.0.2.2")} },
+		})
+		r.https.wanted.Store(new(httpsState))
+		r.table.Store(&traffic.Table{
+			Machines: []traffic.Machine{{ID: "m1"}, {ID: "m2"}},
+			Services: []registry.Service{
+				{Frontend: unit.Frontend{Port: httpsPort}, Owner: unit.Name(ProxyUnit).Prefix()},
+				{Frontend: unit.Frontend{Host: "shop.test"}},
+			},
+		})
+		targets := r.siteTargets(t.Context())
+		if got := fmt.Sprint(targets.Ways); got != want || len(targets.Sites) != 1 {
+			t.Errorf("level %d: got the ways %s and the sites %v, want the ways %s and one site", level, got, targets.Sites, want)
+		}
+	}
+}
