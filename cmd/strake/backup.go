@@ -164,6 +164,7 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 	}
 	if cmd.Drill {
 		fmt.Println("This cluster is a drill. Run \"fleetctl volume restore --all\", and check the data. \"strake leave --force\" ends the drill.")
+		printTimeOfVolumes(at)
 		return nil
 	}
 	if err := warnOfOldCluster(ctx, c); err != nil {
@@ -172,8 +173,16 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 	fmt.Println("Machines of the old cluster must run \"strake leave --force\" before they join.")
 	if cmd.From != "" {
 		fmt.Println("When the machines have joined, run \"fleetctl volume restore --all\", and then \"strake backup --to\" again.")
+		printTimeOfVolumes(at)
 	}
 	return invite(ctx, c)
+}
+
+// printTimeOfVolumes says that the time of --at has counted only for the store.
+func printTimeOfVolumes(at time.Time) {
+	if !at.IsZero() {
+		fmt.Println("The volumes then get their latest backups. To take them back in time, too, add: --at", at.UTC().Format(time.RFC3339))
+	}
 }
 
 func warnOfOldCluster(ctx context.Context, c *node.Client) error {

@@ -148,7 +148,7 @@ func trustCluster(g jointoken.Grant) *tls.Config {
 		VerifyConnection: func(c tls.ConnectionState) error {
 			chain := c.PeerCertificates
 			if len(chain) != 2 || jointoken.Hash(chain[1].Raw) != g.CA || chain[0].CheckSignatureFrom(chain[1]) != nil {
-				return errors.New("the server is not a machine of the cluster that has made the grant")
+				return errors.New("the server is not a machine of the cluster that has made the grant; a restored cluster needs new grants")
 			}
 			return nil
 		},
