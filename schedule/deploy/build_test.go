@@ -362,6 +362,15 @@ func TestInstancesGetTheImageOfTheirTemplate(t *testing.T) {
 		if first, second := w.stored("web@1.container"), w.stored("web@2.container"); first.Hash() != second.Hash() || len(second.Images()) != 1 {
 			t.Errorf("got\n%s\nand\n%s", first, second)
 		}
+
+		t.Log("an undo gives the template the previous image")
+		built := w.stored("web@.container").Images()
+		w.write("src/a.src", "undone")
+		w.expect(plain, "localhost/app amd64 Dockerfile a.src", "replace web@1.container", "replace web@2.container", "submit web@.container")
+		w.ok(w.undoRollouts("web@1.container", "web@2.container"))
+		if got := w.stored("web@.container").Images(); !got.Has(built) {
+			w.Errorf("got the images %v, want %v", got, built)
+		}
 	})
 }
 

@@ -213,6 +213,19 @@ func TestAnUpdateThatHasPassedItsTrialCanBeUndoneAndRepeated(t *testing.T) {
 	})
 }
 
+func TestAnUndoOfTheDataTakesBackTheTemplates(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		const tie = "[Unit]\nRequires=db.container\n"
+		p.openShop(shopWith("Copies=2") + webRunning("/good") + tie)
+		p.scaleTo("web=2")
+		time.Sleep(time.Hour)
+		p.deploy(shopWith("Copies=2") + webRunning("/bad") + tie)
+		p.ok(p.undo(""))
+		p.scaleTo("web=3")
+		p.want(p.programs("web@1.service", "web@2.service", "web@3.service"), "/good /good /good")
+	})
+}
+
 func TestRetriesDoNotPushOutTheGoodPoint(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		old := version("Copies=1", "Version=good")

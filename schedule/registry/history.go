@@ -61,17 +61,13 @@ func (l *Layout) outdatedTemplates() (all []Notice) {
 			instances[t] = append(instances[t], m)
 		}
 	}
-	// Only scaling adds the one section, and only a pull the other.
-	content := func(f *unit.File) []unit.Option {
-		return slices.DeleteFunc(f.WithImages(nil).Options(), func(o unit.Option) bool { return o.Section == "X-Scale" })
-	}
 	for _, name := range slices.Sorted(maps.Keys(instances)) {
 		isCurrent := func(m *member) bool { return m.Rollout == nil || m.Rollout.State != RolloutComplete }
 		if slices.ContainsFunc(instances[name], isCurrent) {
 			continue
 		}
-		template, _ := unit.NewFile(content(l.members[name].File)) // from a valid file
-		first, _ := unit.NewFile(content(instances[name][0].File))
+		template, _ := unit.NewFile(contentOf(l.members[name].File)) // from a valid file
+		first, _ := unit.NewFile(contentOf(instances[name][0].File))
 		if h := template.Hash(); first.Hash() != h && instances[name][0].Rollout.Old == h {
 			all = append(all, Notice{
 				Code:    code.TemplateOutdated,

@@ -39,6 +39,7 @@ type Rollout struct {
 
 	changed time.Time // of the last write in the states updating and failed; zero if an earlier version has written it
 
+	isUndo bool        // UndoRollout has requested it
 	links  *unit.Links // of the new file; nil if they are unchanged
 	index  uint64      // ModifiedIndex of the key
 	stored string      // value of the key; "" in a new rollout
@@ -85,12 +86,14 @@ type rolloutValue struct {
 	Failed   time.Time         `json:",omitzero"`
 	Links    *unit.Links       `json:",omitempty"`
 	Changed  time.Time         `json:",omitzero"`
+	Undo     bool              `json:",omitempty"`
 }
 
 func (r Rollout) encode() string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
 	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.links, r.ID, r.Failed
 	v.Changed = r.changed
+	v.Undo = r.isUndo
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
@@ -110,6 +113,7 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}, index: n.ModifiedIndex}
 	r.Keeps, r.links, r.stored, r.ID, r.Failed = v.Keeps, v.Links, n.Value, v.ID, v.Failed
 	r.changed = v.Changed
+	r.isUndo = v.Undo
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -142,7 +146,7 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 		if err != nil {
 			return err
 		}
-		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash}
+		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash, isUndo: isUndo}
 		if links := unit.ProfileOf(name, f).Links; !sameLinks(links, u.Profile.Links) {
 			next.links = &links
 		}
@@ -173,7 +177,8 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 
 // UndoRollout requests that the engine gives a unit its previous file again. If there is none, it
 // fails with an [*InvalidError]. An instance that was added after a rollout has the previous file of the
-// other instances, as long as one of these is not undone.
+// other instances, as long as one of these is not undone. When the last instance works with its previous file,
+// a template with the undone file gets the previous one, too.
 func (r *Registry) UndoRollout(ctx context.Context, name string) error {
 	u, err := r.Unit(ctx, name)
 	if err == nil && u.Rollout == nil && unit.Name(name).Instance() != "" {
@@ -210,6 +215,11 @@ func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) 
 // SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process
 // has changed the rollout since it was read, SetRollout fails with ErrRolloutChanged.
 func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
+	if next.isUndo && next.State == RolloutComplete { // first, because a client may scale as soon as the undo is complete
+		if err := r.takeBackTemplate(ctx, next); err != nil {
+			return err
+		}
+	}
 	key := r.keys.rollout(next.Unit)
 	next.changed = time.Time{}
 	if next.State == RolloutUpdating || next.State == RolloutFailed {

@@ -183,6 +183,9 @@ func (r *Registry) switchWithUnits(ctx context.Context, l *Layout, m Move) (err 
 	for _, v := range m.Group.Undo.Units {
 		if u := l.members[v.Unit]; u != nil {
 			err = errors.Join(err, r.forgetRuns(ctx, u.Unit, v.Hash, m.Group.Time))
+			if u.Rollout != nil && u.Rollout.New.String() == v.Hash {
+				err = errors.Join(err, r.takeBackTemplate(ctx, *u.Rollout))
+			}
 		} else if v.Hash != "" {
 			missing = append(missing, v.Unit)
 		}
