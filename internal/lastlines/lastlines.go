@@ -22,7 +22,8 @@ func Select[Entry any](journal iter.Seq2[Entry, error], message func(Entry) stri
 		if err = failed; err != nil {
 			break
 		}
-		if line := message(e); !killedHelper.MatchString(line) {
+		line := strings.TrimSuffix(message(e), "\n") // the journal keeps the end of a container's line
+		if !killedHelper.MatchString(line) {
 			lines = append(lines, line)
 		}
 	}

@@ -11,6 +11,7 @@ func TestTheLastErrorOfPodmanIsAmongTheLines(t *testing.T) {
 	const ten = "0,1,2,3,4,5,6,7,8,9"
 	for journal, want := range map[string]string{
 		"a,b":                             "a,b",
+		"a\n,\n,b\n":                      "a,,b",
 		"a," + ten:                        ten,
 		"Error: old,Error: x,a," + ten:    "Error: x," + ten,
 		"Error: old," + ten + ",Error: x": ten[2:] + ",Error: x",
