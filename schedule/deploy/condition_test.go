@@ -96,6 +96,16 @@ func TestAMachineThatKeepsGettingLostGetsNoUnitsForAWhile(t *testing.T) {
 	}
 }
 
+func TestAReasonNamesAVolumeAsTheCommandsDo(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy("-- db.container --\n[Container]\nImage=x\nVolume=data.volume:/data\n-- data.volume --\n[Volume]\nVolumeName=shop_data\n")
+		machine := w.where(db)
+		w.powerOff(machine)
+		time.Sleep(time.Minute)
+		w.want(w.problems(), ".*the data of shop_data is only on "+machine+".*")
+	})
+}
+
 func TestAUnitThatADrainHasKeptReturnsAfterABoot(t *testing.T) {
 	for _, state := range []schedule.MachineState{schedule.Draining, schedule.Cordoned} {
 		simulate(t, func(w *world) {

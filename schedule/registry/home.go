@@ -54,13 +54,13 @@ func (l *Layout) findOwnData(m *member, isRecorded bool) {
 		switch {
 		case m.isFree():
 		case latest != nil:
-			l.setHome(m, v.Source, m.choose(latest))
+			l.setHome(m, nameInReasons(v), m.choose(latest))
 		case earlier != nil:
-			l.setHome(m, v.Source, m.choose(earlier))
+			l.setHome(m, nameInReasons(v), m.choose(earlier))
 		case isKnown || v.ReadOnly:
 		case m.provenance.isOld(v.Name) && m.Machine+m.Pinned != "", m.Pinned != "" && m.Options.LocalVolume != "" && !isRecorded:
 			m.adopted = true
-			l.setHome(m, v.Source, Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
+			l.setHome(m, nameInReasons(v), Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
 		}
 	}
 }
@@ -84,7 +84,7 @@ func (l *Layout) findOthersData(m *member) {
 				return c.Forgotten || !c.UsedBy(m.Name) && (!c.binds() || l.isKeptFrom(m, volumeLink(v), c)) || isWeak && !l.canFollow(m, c.Machine)
 			})
 			if len(found) > 0 {
-				l.setHome(m, v.Source, m.choose(found))
+				l.setHome(m, nameInReasons(v), m.choose(found))
 			}
 		}
 	}
@@ -129,13 +129,22 @@ func (m *member) choose(copies []Volume) Volume {
 	return copies[max(0, slices.IndexFunc(copies, func(c Volume) bool { return c.Machine == cmp.Or(m.home, m.Machine, m.Pinned) }))]
 }
 
-func (l *Layout) setHome(m *member, source string, c Volume) {
+// nameInReasons returns a volume as the user knows it. Commands do not take the name of a .volume file, and
+// a Compose project has no such file.
+func nameInReasons(v unit.Volume) string {
+	if !v.IsFolder() && strings.HasSuffix(v.Source, ".volume") {
+		return v.Name
+	}
+	return v.Source
+}
+
+func (l *Layout) setHome(m *member, data string, c Volume) {
 	host := l.MachineName(c.Machine)
 	if m.home != "" && m.home != c.Machine {
-		m.blocked = fmt.Sprintf("%s, but the data of %s is on %s", m.whyHome(), source, host)
+		m.blocked = fmt.Sprintf("%s, but the data of %s is on %s", m.whyHome(), data, host)
 		return
 	}
-	if m.home, m.host, m.data = c.Machine, host, cmp.Or(m.data, source); m.group != nil {
+	if m.home, m.host, m.data = c.Machine, host, cmp.Or(m.data, data); m.group != nil {
 		m.group.homed = m
 	}
 	if id := m.Options.MachineID; m.data != "" && !strings.HasPrefix(m.home, id) {
