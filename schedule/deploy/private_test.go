@@ -35,7 +35,7 @@ func TestAPlanNamesThePortsThatTheInternetReaches(t *testing.T) {
 		w.addFact(traffic.PublicFact, "203.0.113.1")
 		const advice = ": if only the cluster needs it, publish it on 127.0.0.1, or not at all"
 		for lines, want := range map[string]string{
-			"PublishPort=5432:5432":           "db.container: line 3: the unit publishes port 5432 on the public address 203.0.113.1" + advice,
+			"PublishPort=5432:5432":           "db.container: line 3: the unit publishes port 5432 on the public address of its machine" + advice,
 			"PublishPort=203.0.113.9:1-9:1-9": ".* ports 1, 2, 3, 4 and more on the public address 203.0.113.9" + advice,
 			"PublishPort=5432":                `db.container: line 3: the unit publishes port 5432 \(under a random number\) on .*`,
 			"PublishPort=10.0.0.1:5432:5432":  "",

@@ -93,7 +93,11 @@ func (p *Plan) warnAboutPublicPorts(u registry.Unit, machines []registry.Machine
 	if public.Ports == nil {
 		return
 	}
-	text := fmt.Sprintf("the unit publishes %s on the public address %s: %s", public, public.Addr, traffic.PrivateAdvice(u))
+	addr := public.Addr.String()
+	if public.Ports[0].Published.Addr().IsUnspecified() { // the scheduler chooses the machine later
+		addr = "of its machine"
+	}
+	text := fmt.Sprintf("the unit publishes %s on the public address %s: %s", public, addr, traffic.PrivateAdvice(u))
 	written := cmp.Or(public.Ports[0].Published.Port(), public.Ports[0].Port.Number)
 	p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("PublishPort", fmt.Sprint(written), text))
 }

@@ -74,7 +74,7 @@ $ strake https --all-machines && openssl req -x509 -newkey ec -pkeyopt ec_paramg
 $ for i in 1 2 3; do ln -s cache@.container inner/cache@$i.container; done; ln -s web@.container inner/web@1.container
 $ fleetctl apply inner >log 2>&1 && fleetctl apply project >>log 2>&1; result=$?; cat log; ! grep 'public address' log && exit $result
 $ fleetctl apply open
-^WARNING: open.container: line 4: the unit publishes port 8081 on the public address 203.0.113.\d: .*127.0.0.1
+^WARNING: open.container: line 4: the unit publishes port 8081 on the public address of its machine: .*127.0.0.1
 $ eventually strake status
 ^Warning: open.container publishes port 8081 on the public address 203.0.113.1\n.*\n  Code: port-public$
 $ curl -sk https://127.0.0.1:49153/login -o /dev/null`)
