@@ -252,6 +252,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	p.repeatFinished(parsed, status)
 	p.Builds = p.builds.todo
 	p.warnAboutLosses(c, parsed)
+	p.warnAboutIdleTemplates(c)
 	order := []Verb{Submit, Load, Start, Replace}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return slices.Index(order, a.Verb) - slices.Index(order, b.Verb) })
 	late := slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return !c.isLate })

@@ -179,6 +179,41 @@ func warnIfNameIsFixed(template registry.Unit, instances int) []Warning {
 	return nil
 }
 
+// warnAboutIdleTemplates names each template that the plan stores without an instance.
+func (p *Plan) warnAboutIdleTemplates(c cluster) {
+	for _, change := range p.Changes {
+		name := unit.Name(change.Unit)
+		if !name.IsTemplate() || p.usesTemplate(c, name) {
+			continue
+		}
+		text := fmt.Sprintf("the template has no instance: to start one, run fleetctl scale %s=1", name.Prefix())
+		p.Warnings = append(p.Warnings, p.units[change.Unit].warn("", "", text))
+	}
+}
+
+// usesTemplate reports whether a template has an instance after the plan, or a unit of the folder may start one.
+func (p *Plan) usesTemplate(c cluster, template unit.Name) bool {
+	for name := range c.units {
+		isInstance := unit.Name(name).Instance() != "" && unit.Name(name).Template() == string(template)
+		if isInstance && !slices.Contains(c.pruned, name) {
+			return true
+		}
+	}
+	namesInstance := func(o unit.Option) bool { // as in OnFailure=mail@%n.service
+		return o.Section == "Unit" && strings.Contains(o.Value, template.Prefix()+"@")
+	}
+	for name, u := range p.units {
+		switch {
+		case name == string(template):
+		case unit.Name(name).Prefix() == template.Prefix(): // an instance, or its socket or timer
+			return true
+		case slices.ContainsFunc(u.File.Options(), namesInstance):
+			return true
+		}
+	}
+	return false
+}
+
 // isSurplus reports whether a unit is an instance beyond the number of a scale plan.
 func (p *Plan) isSurplus(name string) bool {
 	n, isScaled := p.scales[unit.Name(name).Template()]

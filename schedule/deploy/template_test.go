@@ -99,3 +99,23 @@ func TestAnUndoKeepsATemplateThatHasAnotherFile(t *testing.T) {
 		w.want(w.programs("web@.service", "web@1.service"), "/third /good")
 	})
 }
+
+func TestAPlanSaysHowToStartATemplateWithoutInstances(t *testing.T) {
+	simulate(t, func(w *world) {
+		warningsOf := func(text string) []deploy.Warning {
+			plan, err := w.planFor(text)
+			w.ok(err)
+			return plan.Warnings
+		}
+		w.want(warningsOf(webRunning("/good")), `\[web@.service: the template has no instance: .* fleetctl scale web=1\]`)
+		for _, user := range []string{
+			"-- web@1.service --\n[Service]\nExecStart=/good\n",
+			"-- db.service --\n[Unit]\nOnFailure=web@%n.service\n[Service]\nExecStart=/db\n",
+		} {
+			w.want(warningsOf(webRunning("/good")+user), `\[\]`)
+		}
+		w.deploy(webRunning("/good"))
+		w.scaleTo("web=1")
+		w.want(warningsOf(webRunning("/better")), `\[\]`)
+	})
+}
