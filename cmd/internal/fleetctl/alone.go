@@ -6,12 +6,15 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 )
 
-const noQuorum = `The cluster has no quorum, or this machine cannot reach it. Units without AtMostOnce= keep running.
-Start the machines that are down. For their names and other ways out, run "strake status" or "etcdctl cluster-health".`
+// outageHint follows status 503. A server also sends that status until it has registered its machine, so the
+// client does not know the cause.
+const outageHint = `The server cannot use the store, or has not registered its machine yet. Units without AtMostOnce= keep running.
+Run "strake status" or "etcdctl cluster-health". If the store has no quorum, start the machines that are down.
+If the store is healthy, the journal of fleetd or strake on the server has the cause.`
 
 // printLocal prints the journals that the server can read without a quorum.
 func (c *journalCmd) printLocal(ctx context.Context, a *app) (failure error) {
-	a.note("%s\nShowing only the journal of this machine.", noQuorum)
+	a.note("%s\nShowing only the journal of this machine.", outageHint)
 	var logs []api.UnitLog
 	for _, name := range unitNames(c.Units) {
 		logs = append(logs, api.UnitLog{Unit: name, MachineID: api.ThisMachine})

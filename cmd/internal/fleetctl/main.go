@@ -107,7 +107,7 @@ func run(args []string) int {
 		return 130
 	default:
 		if a.api != nil && a.api.SawOutage() {
-			defer a.note(noQuorum)
+			defer a.note(outageHint)
 		}
 		if code, ok := errors.AsType[exitCode](err); ok {
 			return int(code)

@@ -47,6 +47,7 @@ func TestMain(m *testing.M) {
 //	pool VOLUME DIGIT DIGIT  record a group with backups, its source and the holder of a current copy
 //	leave DIGIT              remove the machine
 //	break ROUTE              set $BROKEN to an endpoint at which this route fails
+//	unregistered             set $BROKEN to a server that has not registered its machine
 //	sshd IP                  start an SSH server on $SSHPORT for the key in $WORK/.ssh
 //	await UNIT DIGIT STATE   wait until systemd on the machine reports this state of the unit
 func TestScripts(t *testing.T) {
@@ -83,6 +84,13 @@ func TestScripts(t *testing.T) {
 				proxy := ts.Value("cluster").(*cluster).breakRoute(args[0])
 				ts.Defer(proxy.Close)
 				ts.Setenv("BROKEN", proxy.URL)
+			},
+			"unregistered": func(ts *testscript.TestScript, neg bool, args []string) {
+				handler, err := api.NewServer(api.ServerConfig{Registry: ts.Value("cluster").(*cluster).reg, Ready: make(chan struct{})})
+				ts.Check(err)
+				server := httptest.NewServer(handler)
+				ts.Defer(server.Close)
+				ts.Setenv("BROKEN", server.URL)
 			},
 			"sshd": func(ts *testscript.TestScript, neg bool, args []string) { startSSHD(ts, args[0]) },
 			"await": func(ts *testscript.TestScript, neg bool, args []string) {
