@@ -64,6 +64,7 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 		return errors.Join(errs...)
 	}
 
+	r.linksChanged = time.Now()
 	b := r.connection()
 	batch(replaced, fail, func(names []string) error { // the new file may have another [Install] section
 		_, err := b.DisableUnitFilesContext(ctx, names, true)
@@ -111,6 +112,29 @@ func needsReload(ctx context.Context, b *bus, names []string) bool {
 	}
 	all, err := b.ListUnitsByNamesContext(ctx, names)
 	return err != nil || slices.ContainsFunc(all, func(u dbus.UnitStatus) bool { return u.LoadState != "loaded" })
+}
+
+// restDelay is the time without a change of links before reloadAtRest acts.
+const restDelay = 5 * time.Second
+
+// reloadAtRest makes up for the reloads that Load and removeStopped have saved. After any change of a link, a newer
+// systemd calls all units of the machine outdated until the next reload, and systemctl warns of that.
+func (r *Runner) reloadAtRest(ctx context.Context) {
+	if !r.files.TryLock() { // a Load is at work
+		return
+	}
+	defer r.files.Unlock()
+	if r.linksChanged.IsZero() || time.Since(r.linksChanged) < restDelay {
+		return
+	}
+	r.linksChanged = time.Time{}
+	b := r.connection()
+	if !needsReload(ctx, b, []string{"init.scope"}) { // it has no file that could have changed
+		return
+	}
+	if err := b.ReloadContext(ctx); err != nil {
+		r.log.Warn("failed to reload unit files", "err", err)
+	}
 }
 
 // patterns returns patterns for systemd that match only these names.
@@ -315,6 +339,7 @@ func (r *Runner) removeStopped(ctx context.Context) {
 	if len(stopped) == 0 {
 		return
 	}
+	r.linksChanged = time.Now()
 	b := r.connection()
 	if _, err := b.DisableUnitFilesContext(ctx, stopped, true); err != nil {
 		r.log.Warn("unloading units failed", "units", stopped, "err", err)

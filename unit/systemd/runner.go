@@ -75,6 +75,8 @@ type Runner struct {
 	reading sync.Mutex
 
 	files sync.Mutex // held while unit files change; locked before mu
+	// linksChanged is the time of the last change of a link, or zero after reloadAtRest; guarded by files
+	linksChanged time.Time
 
 	guard singleflight.Group // runs installGuard
 
@@ -206,6 +208,7 @@ func (r *Runner) run(ctx context.Context) {
 			if restore = wait.Beat(restoreInterval); changed.check(r.cfg.Dir, r.startedFile("")) {
 				r.restoreFiles(ctx)
 			}
+			r.reloadAtRest(ctx)
 		}
 	}
 }

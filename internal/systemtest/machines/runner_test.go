@@ -225,6 +225,30 @@ func TestTheSystemdRunner(t *testing.T) {
 	})
 }
 
+func TestTheRunnerLeavesNoReloadToTheUser(t *testing.T) {
+	t.Parallel()
+	if !inDebianMachine(t) { // an older systemd does not ask for one
+		return
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), enough)
+	defer cancel()
+	r := openRunner(ctx, t)
+	defer r.Close()
+	isReloaded := func() error {
+		out, err := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property=NeedDaemonReload", "dbus.service").Output()
+		if err == nil && string(out) != "no\n" {
+			return fmt.Errorf("got NeedDaemonReload=%s, want no", out)
+		}
+		return err
+	}
+	ok(t, r.Load(ctx, unit.Unit{Name: "web.service", File: parseUnit(t, "[Service]\nExecStart=/bin/sleep 1000\n")}))
+	ok(t, r.Start(ctx, "web.service"))
+	ok(t, wait.Until(ctx, isReloaded))
+	awaitUnit(ctx, t, r, "web.service", "active/running")
+	unload(ctx, t, r, "web.service")
+	ok(t, wait.Until(ctx, isReloaded))
+}
+
 func openRunner(ctx context.Context, t *testing.T) *systemd.Runner {
 	t.Helper()
 	r, err := systemd.Open(ctx, systemd.Config{})
