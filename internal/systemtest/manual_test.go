@@ -32,6 +32,18 @@ func TestTheREADMEIsShortAndComplete(t *testing.T) {
 	}
 }
 
+func TestTheREADMEHasTheTenCommandsOfTheTutorial(t *testing.T) {
+	commandsOf := func(page string) []string {
+		page = regexp.MustCompile(`S1\.\S+`).ReplaceAllString(page, "TOKEN")
+		return submatches(`(?m)^    ((?:\$|all#|m\d#) .*)`, page)
+	}
+	steps, _, _ := strings.Cut(read(t, "../../docs/tutorial.md"), "\n## Check the result\n")
+	want := commandsOf(steps)
+	if got := commandsOf(read(t, "../../README.md")); !slices.Equal(got, want) || len(got) != 10 {
+		t.Errorf("got the commands %q, want ten, and those of the tutorial: %q", got, want)
+	}
+}
+
 func TestLinksAndFilesOfAllPagesExist(t *testing.T) {
 	const inRepository = "(?m)(?:^|[`\\s])(?:\\./)?((?:kv|raftstore|schedule|unit|overlay|reboot|cloudconfig|cmd|internal|docs|examples|\\.ci)/[\\w./@-]*)"
 	pages := filesEndingIn(t, ".md")

@@ -19,10 +19,7 @@ import (
 	"github.com/strakeproject/strake/examples/lab/netlab"
 )
 
-var (
-	pageCommand  = regexp.MustCompile(`(?m)^    (all|m\d)# (.*)`)
-	pageOverride = regexp.MustCompile(`(?m)^    services:\n(    .*\n)+`)
-)
+var pageOverride = regexp.MustCompile(`(?m)^    services:\n(    .*\n)+`)
 
 // followPage runs the commands of docs/rented.md, with a test CA and a mock provider.
 func (p *provider) followPage(withFirewall bool) {
@@ -39,33 +36,18 @@ func (p *provider) followPage(withFirewall bool) {
 	signer, err := os.ReadFile(authority.File())
 	ok(p.T, err)
 	write(p.T, m1, "/root/ca.pem", string(signer))
-	inLab := strings.NewReplacer(
-		"--acme ", "--acme-directory https://"+caAddr+":14000/dir --acme-roots ca.pem --acme ",
-		"apt install", "dpkg -s",
-		"TOKEN", "sesame",
-		"strake status", "eventually strake status",
-	)
 
-	var joins []string
-	for _, line := range pageCommand.FindAllStringSubmatch(string(text), -1) {
-		command := inLab.Replace(line[2])
-		machines := p.machines
-		if n, err := strconv.Atoi(line[1][1:]); err == nil {
-			machines = machines[n-1 : n]
-		}
-		switch {
-		case strings.HasPrefix(command, "ufw") && !withFirewall:
-		case command == "./strake up":
-			joins = regexp.MustCompile("(?m)^strake join .*").FindAllString(run(p.T, m1, "/root/strake up"), -1)
-		case strings.HasPrefix(command, "./strake join"):
-			run(p.T, machines[0], "/root/"+joins[0])
-			joins = joins[1:]
-		default:
-			for _, m := range machines {
-				transcript(p.T, m, "\n$ "+command)
-			}
-		}
+	inLab := []string{"TOKEN", "sesame"}
+	if !withFirewall {
+		inLab = append(inLab, "# ufw ", "# true ")
 	}
+	r := reader{site: p.site, inLab: strings.NewReplacer(inLab...)}
+	r.follow("rented.md", map[string]func(){
+		"Keep ports private": func() {
+			p.form()
+			run(p.T, m1, "strake https --all-machines --acme admin@example.com --acme-directory https://"+caAddr+":14000/dir --acme-roots /root/ca.pem")
+		},
+	})
 }
 
 // openPorts tries the well-known ports of an address from outside, and each port that a process in the lab listens on.

@@ -8,11 +8,10 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"strings"
 	"testing"
 	"time"
 
@@ -56,17 +55,25 @@ func (r *rack) startCA() (flags, root string) {
 	signer, err := os.ReadFile(authority.File())
 	ok(r.T, err)
 	write(r.T, r.machines[0], "/root/ca.pem", string(signer))
-	for deadline := time.Now().Add(enough); root == ""; time.Sleep(100 * time.Millisecond) {
-		response, err := r.client(authority.Client(r.T, "")).Get("https://" + outsideAddr + ":15000/roots/0")
+	flags = " --acme-directory https://" + outsideAddr + ":14000/dir --acme-roots /root/ca.pem"
+	return flags, rootOfPebble(r.T, r.outside, outsideAddr, authority)
+}
+
+// rootOfPebble waits for the CA, and returns the root of the certificates that it issues.
+func rootOfPebble(t *testing.T, host *netlab.Host, own string, authority *certtest.Authority) string {
+	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DialContext: host.DialContext, TLSClientConfig: authority.Client(t, "")}}
+	defer client.CloseIdleConnections()
+	for deadline := time.Now().Add(enough); ; time.Sleep(100 * time.Millisecond) {
+		response, err := client.Get("https://" + own + ":15000/roots/0")
 		if err == nil {
 			text, _ := io.ReadAll(response.Body) // an incomplete root fails later
-			root = string(text)
 			response.Body.Close()
-		} else if time.Now().After(deadline) {
-			r.Fatal(err)
+			return string(text)
+		}
+		if time.Now().After(deadline) {
+			t.Fatal(err)
 		}
 	}
-	return " --acme-directory https://" + outsideAddr + ":14000/dir --acme-roots /root/ca.pem", root
 }
 
 // serial returns the number of the certificate that a client gets, after it has verified it.
@@ -83,40 +90,30 @@ func (r *rack) serial(root string) (string, error) {
 	return response.TLS.PeerCertificates[0].SerialNumber.String(), nil
 }
 
-// The test runs the page with the addresses, the image and the CA of the lab.
-func TestTheShopOfTheManualSurvivesAPulledPlug(t *testing.T) {
+func TestAFloatingAddressSurvivesAPulledPlug(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/shop.md")
-	ok(t, err)
 	r := bootRack(t, 3, "machine: {copy-interval: 2s}\n", withLoopDevices)
 	flags, root := r.startCA()
+	m := r.machines[0]
 	const tags = "registry.example.com/shop:1 registry.example.com/shop:2 registry.example.com/db:1"
-	image := run(t, r.machines[0], "podman tag web "+tags+" && podman save -q -m "+tags+" | base64")
+	image := run(t, m, "podman tag web "+tags+" && podman save -q -m "+tags+" | base64")
 	for _, m := range r.machines { // all have the same image, as from a registry
 		write(t, m, "/tmp/shop", image)
 		run(t, m, "base64 -d /tmp/shop | podman load -q")
-		write(t, m, "/root/root.pem", root)
 	}
-	text := strings.NewReplacer("192.0.2.", "10.77.0.", "apt install", "dpkg -s", "--acme admin@example.com", "--acme admin@example.com"+flags,
-		"# strake status", "# eventually strake status", "# curl", "# curl -f --cacert root.pem").Replace(string(page))
-	for _, file := range regexp.MustCompile(`(?m)^    # (\S+)\n((?:    .*\n|\n)+)`).FindAllStringSubmatch(text, -1) {
-		write(t, r.machines[0], "/root/"+file[1], regexp.MustCompile(`(?m)^    `).ReplaceAllString(file[2], ""))
-	}
-	var l *load
-	for _, line := range regexp.MustCompile(`(?m)^    (all|m\d)# (.*)`).FindAllStringSubmatch(text, -1) {
-		command := line[2]
-		if strings.HasSuffix(command, "TOKEN") {
-			command = strings.Replace(command, "TOKEN", strings.Fields(run(t, r.machines[0], "strake token"))[3], 1)
-		}
-		for i, m := range r.machines {
-			if line[1] == "all" || line[1] == fmt.Sprint("m", i+1) {
-				transcript(t, m, "\n$ "+command)
-			}
-		}
-		if strings.HasPrefix(command, "curl") {
-			l = r.startClients(byName)
-		}
-	}
+	const container = "[Container]\nRunInit=yes\nImage=registry.example.com/"
+	write(t, m, "/root/root.pem", root)
+	write(t, m, "/root/shop/web@.container", container+"shop:1\n[X-Fleet]\nHost=shop.example.com:80\n")
+	write(t, m, "/root/shop/invoices.container", container+"shop:1\n[X-Fleet]\nAtMostOnce=yes\n")
+	write(t, m, "/root/shop/db.container", container+"db:1\nVolume=orders:/data\n[X-Fleet]\nCopies=2\nFailover=30s\n")
+	r.form()
+	transcript(t, m, `
+$ strake https `+floatingAddr+` --acme admin@example.com`+flags+`
+$ fleetctl apply shop && fleetctl scale web=2
+$ eventually strake status
+$ curl -f --cacert root.pem https://`+shopName)
+	l := r.startClients(byName)
+	transcript(t, m, "\n$ sed -i s/shop:1/shop:2/ shop/web@.container && fleetctl apply shop")
 	l.wantNoLoss("the new image")
 
 	first, err := r.serial(root)

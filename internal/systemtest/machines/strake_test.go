@@ -66,10 +66,14 @@ func (s *site) bootAll(n int, addHost func(name string) (*netlab.Host, error), a
 			Programs: map[string]string{"/root/strake": program, "/usr/bin/wireguard-go": wireguard},
 		}
 		adjust(&c)
-		m := boot(t, c)
-		run(t, m, "systemctl unmask systemd-resolved && systemctl start systemd-resolved")
-		s.hosts, s.machines = append(s.hosts, host), append(s.machines, m)
+		s.hosts, s.machines = append(s.hosts, host), append(s.machines, bootWithResolver(t, c))
 	}
+}
+
+func bootWithResolver(t *testing.T, c machinelab.Config) *machinelab.Machine {
+	m := boot(t, c)
+	run(t, m, "systemctl unmask systemd-resolved && systemctl start systemd-resolved")
+	return m
 }
 
 // form runs strake up on the first machine, and the lines that it prints on the next two.
