@@ -181,12 +181,6 @@ func (r *optionReader) findInContainer(o *Options, route *Route) error {
 	if isOnMachine && !r.isOnLoopback(route.Target) {
 		return nil
 	}
-	for _, p := range ports {
-		isOpen := !p.IsPrivate() && p.Published.Port() != 0
-		if !isOnMachine && isOpen && p.Port.Number == route.Target {
-			return fmt.Errorf("needs a published port as its target: write %d, or stop publishing port %d", p.Published.Port(), route.Target)
-		}
-	}
 	if route.Addr.Is6() {
 		return errors.New("needs a published port as its target, because private ports have only IPv4")
 	}

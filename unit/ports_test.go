@@ -16,6 +16,7 @@ func TestATargetThatIsNotPublishedOnAllAddressesIsPrivate(t *testing.T) {
 		{"a.container", "ExposeHostPort=3000", "Expose=80", "3000 private []"},
 		{"a.container", "PublishPort=127.0.0.1:8080:80", "Host=a.example", "8080 private [8080]"},
 		{"a.container", "PublishPort=127.0.0.1:8080:80", "Expose=8080", "8080 private [8080]"},
+		{"a.container", "PublishPort=8080:80", "Host=a.example:80", "80 private [8080]"},
 		{"a.container", "PublishPort=2222:22", "Host=a.example:3000", "3000 private [2222]"},
 		{"a.container", "PublishPort=2222:22\nExposeHostPort=3000", "Host=a.example", "2222 published [2222]"},
 		{"a.container", "Network=container:vpn", "Ports=8080\nHost=a.example", "8080 published [8080]"},

@@ -64,7 +64,6 @@ func TestWrongServiceOptionsAreRefusedWithTheirLine(t *testing.T) {
 		{"a.service", plain + "Host=a.example}#", "is not NAME[:TARGET]"},
 		{"a.service", plain + "Host=\u212a.example", "is not NAME[:TARGET]"},
 		{"a.service", plain + "Expose=80\nDrainTimeout=soon", `line 4: DrainTimeout "soon" is not a time`},
-		{"a.container", published + "[X-Fleet]\nHost=a.example:80", "line 5: Host \"a.example:80\" needs a published port"},
 		{"a.kube", "[Kube]\nYaml=a.yaml\nPublishPort=127.0.0.1:8080:80\n[X-Fleet]\nHost=a.example", "remove the address from PublishPort="},
 		{"a.container", "[Container]\nImage=a\n[X-Fleet]\nHost=a.example", `line 4: Host "a.example" needs the port on which the container listens`},
 		{"a.container", "[Container]\nExposeHostPort=80-81\n[X-Fleet]\nHost=a.example", "write a.example:80 for port 80"},
