@@ -560,7 +560,7 @@ func TestARestoredStoreDeletesNoNewerData(t *testing.T) {
 func TestBackupsFollowTheDataAndThenRest(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=2")
-		p.want(p.notices(), `\[volume \S+ gets no backups\]`)
+		p.want(p.notices(), `\[volume \S+ \(with \S+, \S+\) gets no backups\]`)
 		p.enableBackups()
 		p.want(p.notices(), `\[\]`)
 		first := time.Now()

@@ -300,7 +300,7 @@ func TestAPointEnds(t *testing.T) {
 		for try := range 3 {
 			p.deploy(version("Copies=1", fmt.Sprint("Try=", try)))
 		}
-		p.want(p.notices(), `\[volume \S+ gets no backups\]`)
+		p.want(p.notices(), `\[volume \S+ \(with \S+, \S+\) gets no backups\]`)
 		p.ok(p.client.ForgetKept(p.Context(), p.group().Kept[0].Name))
 		p.want(p.kinds(), "m1:live m1:snap m1:undo m1:undo")
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/internal/groupname"
 )
 
 // Backup is the state of the backups of a VolumeGroup, or of the store.
@@ -129,7 +130,7 @@ func (l *Layout) groupBackupNotices(g VolumeGroup, now time.Time) []Notice {
 	return []Notice{{
 		Code:    code.BackupOff,
 		Subject: g.Volumes[0].Name,
-		Text:    g.subject() + " gets no backups",
+		Text:    "volume " + groupname.Of(g.Volumes) + " gets no backups",
 		Advice:  "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY")),
 	}}
 }

@@ -121,7 +121,7 @@ wiki.container: line 10: m1 lacks btrfs-progs$
 $ mv mkfs.btrfs /usr/sbin && systemctl restart strake
 $ eventually fleetctl apply -n wiki
 $ fleetctl apply wiki && strake status
-^Warning: volume \S+ gets no backups
+^Warning: volume .+ gets no backups
 $ strake backup --to /mnt/backup/restic && strake recovery-key >/mnt/backup/key && date '+%F %T' >first && sleep 1
 $ podman exec wiki sh -c 'echo two >>/pages/page' && strake backup --now && fleetctl volume list
 old, tested

@@ -32,7 +32,7 @@ func (s *site) backUpAndRestore(right, wrong, refusal string) {
 $ ./strake up && echo Copies=1 >>wiki/wiki.container && fleetctl apply wiki && podman exec wiki sh -c 'echo one >/pages/page'
 $ ! strake backup --to `+wrong+` >refusal 2>&1 && cat refusal && strake status
 `+refusal+`
-^Warning: volume \S+ gets no backups
+^Warning: volume .+ gets no backups
 $ strake backup --to `+right+` && fleetctl volume list
 old, tested
 $ podman exec wiki sh -c 'echo two >>/pages/page' && fleetctl volume restore systemd-pages && `+read+`

@@ -9,6 +9,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/groupname"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -294,7 +295,7 @@ func (j *judge) lossOf(machine string) *loss {
 
 // recoveryOf returns the best way on for a group without its source.
 func (j *judge) recoveryOf(g registry.VolumeGroup) (registry.Move, caveat) {
-	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: g.Volumes[0].Name}
+	c := caveat{Machine: j.Overview.MachineName(g.Machine), Subject: groupname.Of(g.Volumes)}
 	isStale := g.Stuck+g.Fault != ""
 	g.Fault = "supposed"
 	move, obstacle := j.layout.PlanGroupMove(g, registry.MoveFailover, "")
