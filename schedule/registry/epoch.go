@@ -121,7 +121,7 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 	l := c.Layout()
 	for _, m := range c.Moves() {
 		if !m.Finished() && m.Carries(name) {
-			return invalidf("wait for the %s", m.Describe(l.MachineName))
+			return l.busyWith(m)
 		}
 	}
 	m, err := l.gatherVolumes(name, from, to)

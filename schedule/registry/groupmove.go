@@ -99,7 +99,7 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 	}
 	for _, o := range c.Moves() {
 		if !o.Finished() && o.Group.ID == m.Group.ID {
-			return m, invalidf("wait for the %s", o.Describe(l.MachineName))
+			return m, l.busyWith(o)
 		}
 	}
 	if q.DryRun {

@@ -69,7 +69,7 @@ func (r *Registry) RequestVolumeMove(ctx context.Context, name, from, to string)
 		case m.To == to && (m.From == from || from == to):
 			return m.Batch, nil
 		default:
-			return "", invalidf("wait for the %s", m.Describe(l.MachineName))
+			return "", l.busyWith(m)
 		}
 	}
 	if from == to {
@@ -305,4 +305,9 @@ func (r *Registry) switchVolumes(ctx context.Context, l *Layout, m Move, epochOf
 		}
 	}
 	return err
+}
+
+// busyWith refuses a request about data that an unfinished move changes.
+func (l *Layout) busyWith(m Move) error {
+	return invalidf("nothing has changed: first wait for the %s", m.Describe(l.MachineName))
 }

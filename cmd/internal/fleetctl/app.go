@@ -68,6 +68,8 @@ type app struct {
 	warned   []string         // texts of the printed warnings
 	dialing  sync.Mutex       // held by dialSSH
 
+	onInterrupt string // printed if a signal ends the command
+
 	mu       sync.Mutex
 	machines map[string]api.Machine // by ID; nil until the first call of the method machine; guarded by mu
 	names    registry.Names         // nil until the first call of the method named; guarded by mu

@@ -104,6 +104,9 @@ func run(args []string) int {
 	case err == nil:
 		return 0
 	case ctx.Err() != nil:
+		if a.onInterrupt != "" {
+			a.note("%s", a.onInterrupt)
+		}
 		return 130
 	default:
 		if a.api != nil && a.api.SawOutage() {

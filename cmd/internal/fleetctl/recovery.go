@@ -125,7 +125,10 @@ func (a *app) recoverOptions(ctx context.Context, isConfirmed bool) deploy.Recov
 			}
 			return isConfirmed || terminal.Confirm(ctx, a.in, a.err)
 		},
-		Report: func(step string) { a.note("%s", step) },
+		Report: func(step string) {
+			a.onInterrupt = "Interrupted. The cluster goes on with what it has begun. For the result, see: fleetctl events"
+			a.note("%s", step)
+		},
 	}
 }
 
@@ -150,6 +153,11 @@ func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk re
 		}
 	case registry.RiskUndo:
 		a.note("Volume %s goes back to %s. Its later writes remain only in kept data.", v.Name, localTime(plan.Move.Group.Time))
+		for _, other := range plan.Move.Volumes {
+			if other.Name != v.Name {
+				a.note("  volume %s goes back with it", other.Name)
+			}
+		}
 		a.printUndoneUnits(plan.Move.Group.Undo)
 	default:
 		a.note("This has the risk %q. A newer fleetctl explains it.", risk.Kind)
