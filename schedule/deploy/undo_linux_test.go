@@ -226,6 +226,43 @@ func TestAnUndoOfTheDataTakesBackTheTemplates(t *testing.T) {
 	})
 }
 
+// Only the application of their template connects these instances with the data.
+func TestAnUpdateOfScaledInstancesLeavesAPoint(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		good := shopWith("Copies=2") + webRunning("/good")
+		p.openShop(good)
+		p.scaleTo("web=2")
+		time.Sleep(time.Hour)
+		before := len(p.group().Kept)
+		p.scaleTo("web=3")
+		p.want(len(p.group().Kept)-before, "0")
+
+		rows := p.acknowledged("rows")
+		p.deploy(shopWith("Copies=2") + webRunning("/bad") + "[X-Model]\nMigrates=rows\n")
+		p.want(len(p.group().Kept)-before, "1")
+		p.scaleTo("web=4")
+		p.ok(p.undo(""))
+		p.want(p.programs("web@1.service", "web@3.service", "web@4.service"), "/good /good /good")
+		p.wantUndone(good, rows)
+
+		p.powerOff(p.group().Machine)
+		time.Sleep(time.Minute)
+		out, _ := p.apply(files(shopWith("Copies=2")+webRunning("/next")), deploy.PlanOptions{})
+		p.want(out, ".*gets no recovery point from before this update: its machine is down.*")
+	})
+}
+
+func TestTheDataOfAScaledInstanceBelongsToItsApplication(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.folderName = "shop"
+		w.deploy("-- cache@.container --\n[Container]\nImage=db\nVolume=cache-%i:/c\n")
+		w.scaleTo("cache=1")
+		volumes, err := w.client.Volumes(w.Context())
+		w.ok(err)
+		w.want(volumes[0].Name+" "+volumes[0].Application, "cache-1 shop")
+	})
+}
+
 func TestRetriesDoNotPushOutTheGoodPoint(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		old := version("Copies=1", "Version=good")

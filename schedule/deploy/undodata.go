@@ -208,7 +208,7 @@ func (p *Plan) warnAboutPoints(ctx context.Context, client *api.Client, changed 
 		_, isUp := status.Machines[g.Machine]
 		reason := transition.WhyNoSnapshot(g, "its machine", isUp)
 		isNewFile := func(u registry.Unit) bool {
-			u.Application = cmp.Or(p.applications[u.Name], p.before.units[u.Name].Application)
+			u.Application = cmp.Or(p.applications[u.Name], p.before.applicationOf(u.Name))
 			return u.DesiredState != registry.Inactive && transition.NeedsPoint(g, u)
 		}
 		if reason != "" && slices.ContainsFunc(changed, isNewFile) {

@@ -466,21 +466,14 @@ func (r *rollouts) awaitLook(begin time.Time) {
 // relatives returns a unit, and the others of its group and its application.
 func (r *rollouts) relatives(u registry.Unit) (all []registry.Unit) {
 	group := r.layout.Group(u.Name)
-	application := r.applicationOf(u)
+	application := u.EffectiveApplication()
 	for _, other := range r.units {
-		isInApplication := application != "" && r.applicationOf(other) == application
+		isInApplication := application != "" && other.EffectiveApplication() == application
 		if other.Name == u.Name || isInApplication || slices.Contains(group, other.Name) {
 			all = append(all, other)
 		}
 	}
 	return all
-}
-
-func (r *rollouts) applicationOf(u registry.Unit) string {
-	if template := unit.Name(u.Name).Template(); u.Application == "" && template != "" {
-		u, _ = r.cache.Unit(template)
-	}
-	return u.Application
 }
 
 // sitesOf returns the sites that some units serve.

@@ -108,6 +108,7 @@ type unitVersion struct {
 	desired, scheduled, launched, pin, portsOnMachine string
 	start, moves, runs                                uint64
 	leaving, application, supplies                    string
+	templateApplication                               string
 	guest                                             *Guest
 	held                                              bool
 }
@@ -665,6 +666,7 @@ func (c *Cache) noteMoves(all ...*Move) {
 
 // noteUnit queues a unit for TakeChanges if readers can see a difference.
 func (c *Cache) noteUnit(name string) {
+	c.noteInstances(name)
 	var now unitVersion
 	if rec := c.records.units[name]; rec != nil && c.inScope(rec) {
 		hash := rec.hash(c.scope.Machine)
@@ -677,6 +679,7 @@ func (c *Cache) noteUnit(name string) {
 			if now.application = rec.application; rec.supplies != nil {
 				now.supplies = fmt.Sprint(rec.supplies)
 			}
+			now.templateApplication = c.templateApplication(name)
 			if c.scope.States {
 				now.launched = rec.launched
 			}
@@ -692,6 +695,27 @@ func (c *Cache) noteUnit(name string) {
 		delete(c.units, name)
 	}
 	c.note(func(s *changeSet) { s.units.add(name) })
+}
+
+// noteInstances calls noteUnit for the instances of a template, because they inherit its application.
+func (c *Cache) noteInstances(template string) {
+	if !unit.Name(template).IsTemplate() {
+		return
+	}
+	for name := range c.units {
+		if name != template && unit.Name(name).Template() == template {
+			c.noteUnit(name)
+		}
+	}
+}
+
+// templateApplication returns the application of the template of a unit, or "". The caller must hold mu.
+func (c *Cache) templateApplication(name string) string {
+	template := c.records.units[unit.Name(name).Template()]
+	if template == nil || template.object == nil {
+		return ""
+	}
+	return template.application
 }
 
 // noteMachine queues a machine for TakeChanges if readers can see a difference. With
@@ -790,6 +814,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		provenance:   rec.object.provenance,
 		runs:         rec.runs.since(rec.created),
 	}
+	u.templateApplication = c.templateApplication(name)
 	c.records.moves.addTo(&u)
 	if rec.desired != "" {
 		var err error

@@ -118,6 +118,9 @@ func newLayout(units []Unit, machines []Machine, volumes []Volume, names Names) 
 		}
 	}
 	for _, m := range l.sorted {
+		if template := l.members[unit.Name(m.Name).Template()]; template != nil { // the units may not be from a Cache
+			m.templateApplication = template.Application
+		}
 		l.findOwnData(m, recorded[m.Name])
 	}
 	for _, m := range l.sorted {

@@ -139,9 +139,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			continue
 		}
 		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
-		if template := l.members[unit.Name(m.Name).Template()]; template != nil && s.Application == "" {
-			s.Application = template.Application
-		}
+		s.Application = m.EffectiveApplication()
 		s.States = slices.DeleteFunc(states[m.Name], func(s UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == CauseOutdated: // the problem of the machine stands for its units

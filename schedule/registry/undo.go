@@ -54,7 +54,8 @@ func (g VolumeGroup) Affects(u Unit) bool {
 	if u.Profile.Compose.OneOff {
 		return false
 	}
-	isRelated := u.Application != "" && hasApplication(g.Version, u.Application)
+	application := u.EffectiveApplication()
+	isRelated := application != "" && hasApplication(g.Version, application)
 	return isRelated || slices.Contains(g.Units, u.Name)
 }
 
@@ -153,7 +154,7 @@ func (l *Layout) planUndo(g VolumeGroup, update *Update) *Undo {
 		if isOld || !g.Affects(u.Unit) || u.DesiredState == Inactive {
 			continue
 		}
-		next := UnitVersion{Unit: u.Name, Application: u.Application, State: u.DesiredState}
+		next := UnitVersion{Unit: u.Name, Application: u.EffectiveApplication(), State: u.DesiredState}
 		if i := slices.IndexFunc(update.Before, func(v UnitVersion) bool { return areSiblings(v.Unit, u.Name) }); i >= 0 {
 			next.Hash = update.Before[i].Hash
 		}
@@ -206,6 +207,9 @@ func (r *Registry) switchWithUnits(ctx context.Context, l *Layout, m Move) (err 
 	}
 	for _, name := range missing {
 		v, _ := versionOf(m.Group.Undo.Units, name)
+		if template := l.members[unit.Name(name).Template()]; template != nil && template.Application == v.Application {
+			v.Application = "" // the instance inherits it
+		}
 		err = errors.Join(err, r.recreate(ctx, v))
 	}
 	return err

@@ -10,11 +10,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/unit"
 )
 
 // unitList saves an agent from watching all units. It has the version of each unit that one
-// machine needs: the units that are scheduled to it, and the global units. The version is the
-// index of the unit's last change.
+// machine needs: the units that are scheduled to it, the global units, and the templates that
+// give them an application. The version is the index of the unit's last change.
 //
 // In fleet's key layout an agent has to watch all units to find its own. With 1,000 machines, the
 // store then sends each change 1,000 times. Large clusters therefore work like this:
@@ -108,7 +109,20 @@ func (c *Cache) desiredLists() map[string]unitList {
 			lists[g.Machine][name] = rec.version
 		}
 	}
+	for _, list := range lists {
+		c.addTemplates(list)
+	}
 	return lists
+}
+
+// addTemplates adds the templates that give a listed unit its application. The caller must hold mu.
+func (c *Cache) addTemplates(list unitList) {
+	for name := range list {
+		if c.records.units[name].application == "" && c.templateApplication(name) != "" {
+			template := unit.Name(name).Template()
+			list[template] = c.records.units[template].version
+		}
+	}
 }
 
 // followOwnUnits keeps the units of Scope.Machine up to date until ctx ends. It switches between a
@@ -135,7 +149,7 @@ func (c *Cache) followList(ctx context.Context, d *directory) {
 		d.unwatched, d.local = true, localWrites{}
 		clear(c.records.holds) // a list brings all units of a plan at once
 		for name, rec := range c.records.units {
-			if c.inScope(rec) {
+			if c.inScope(rec) || unit.Name(name).IsTemplate() {
 				read[name] = 0
 			} else {
 				delete(c.records.units, name)
@@ -178,7 +192,9 @@ func (c *Cache) readListed(ctx context.Context, list, read unitList) error {
 	}
 	c.update(files, func() {
 		for name := range changed {
-			if rec := loaded.units[name]; rec != nil && c.inScope(rec) {
+			rec := loaded.units[name]
+			isListedTemplate := unit.Name(name).IsTemplate() && list[name] != 0
+			if rec != nil && (c.inScope(rec) || isListedTemplate) {
 				c.records.units[name], read[name] = rec, list[name]
 			} else {
 				delete(c.records.units, name)

@@ -78,3 +78,39 @@ func TestAnAgentSeesItsUnitsWithAndWithoutUnitLists(t *testing.T) {
 		})
 	})
 }
+
+func TestAnAgentSeesTheApplicationOfATemplate(t *testing.T) {
+	for _, machines := range []int{1, 64} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, store := t.Context(), memory.New()
+			defer store.Close()
+			r := registry.New(store, registry.Config{})
+			for i := range machines {
+				_, err := r.Join(ctx, registry.Machine{ID: fmt.Sprint("m", i)}, "first", time.Hour)
+				ok(t, err)
+			}
+			engine, err := r.Follow(ctx, registry.Scope{})
+			ok(t, err)
+			defer engine.Close()
+			agent, err := r.Follow(ctx, registry.Scope{Machine: "m0"})
+			ok(t, err)
+			defer agent.Close()
+			ok(t, r.CreateUnit(ctx, "web@.service", parse(t, sleeper), registry.Inactive))
+			ok(t, r.CreateUnit(ctx, "web@1.service", parse(t, sleeper), registry.Launched))
+			ok(t, r.Schedule(ctx, "web@1.service", "m0"))
+			for _, want := range []string{"shop", "wiki"} {
+				ok(t, r.SetApplication(ctx, "web@.service", want))
+				ok(t, engine.PublishUnitLists(ctx))
+				time.Sleep(2 * time.Second)
+				changed := agent.TakeChanges().Units
+				units := agent.Units()
+				if len(changed) != 1 || len(units) != 1 {
+					t.Fatalf("%d machines: got the changes %v and %d units, want only the instance", machines, changed, len(units))
+				}
+				if got := units[0].EffectiveApplication(); got != want || units[0].Application != "" {
+					t.Errorf("%d machines: got the application %q, and %q as its own; want %q, and none", machines, got, units[0].Application, want)
+				}
+			}
+		})
+	}
+}

@@ -140,11 +140,12 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 
 // applicationOf returns Volume.Application with a further user. Of two applications, the first one stays.
 func (l *Layout) applicationOf(v Volume, user *member) string {
-	if user.Application == "" || user.Application == v.Application ||
+	application := user.EffectiveApplication()
+	if application == "" || application == v.Application ||
 		v.Application != "" && slices.ContainsFunc(l.sorted, func(m *member) bool { return m.Application == v.Application }) {
 		return v.Application
 	}
-	return user.Application
+	return application
 }
 
 // ForgetVolume ends the record that a machine has a volume. The data stays on its disk, and the users of

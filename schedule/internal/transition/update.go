@@ -64,7 +64,7 @@ func with(version []registry.UnitVersion, v registry.UnitVersion) []registry.Uni
 }
 
 func entryOf(u registry.Unit, file unit.Hash) registry.UnitVersion {
-	return registry.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.Application}
+	return registry.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.EffectiveApplication()}
 }
 
 // previousFile returns the file that a unit has last worked with.
