@@ -229,7 +229,7 @@ func (c cluster) checkStrangers(m *mount, mounts []*mount) error {
 }
 
 // warnIfOrphaned points to data that a new folder may be meant to continue. The best guess wins: a
-// name that Data= misspells, an equal or pruned unit, and then any data without a unit.
+// name that Data= misspells, an equal or former unit, and then the data of a doubtful unit or of none.
 func (c cluster) warnIfOrphaned(m *mount) []Warning {
 	if !m.written || isInstance(m) || slices.ContainsFunc(c.volumes, func(v registry.Volume) bool { return unit.Volume{Name: m.name}.Overlaps(v.Name) }) {
 		return nil
@@ -239,14 +239,16 @@ func (c cluster) warnIfOrphaned(m *mount) []Warning {
 		var found [2][]Warning // of several users, one is enough
 		for _, u := range v.Users {
 			isMisspelt := m.settled && unit.Suggest(m.name, []string{v.Name}) != "" && (u.Unit == m.unit.Name || !c.isUsed(v))
-			isLikely := slices.Contains(c.pruned, u.Unit) || c.twin(*m.unit, []string{u.Unit}) != "" || isMisspelt
+			isRenamed := !m.settled && slices.Contains(c.former, u.Unit)
+			isLikely := isRenamed || c.twin(*m.unit, []string{u.Unit}) != "" || isMisspelt
+			mayBeLeft := slices.Contains(c.doubtful, u.Unit) || !c.isUsed(v)
 			w := m.unit.warn("Volume", m.source, fmt.Sprintf(
 				"%s starts with only the files of the folder; to use the data that %s has left on %s, add Data=%[1]s:%[4]s to [X-Fleet]", m.source, u.Unit, v.Where(), v.Name))
 			switch {
 			case u.Source != m.source || v.Forgotten:
 			case isLikely:
 				found[0] = []Warning{w}
-			case !m.settled && !c.isUsed(v):
+			case !m.settled && mayBeLeft:
 				found[1] = []Warning{w}
 			}
 		}

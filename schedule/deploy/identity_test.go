@@ -187,3 +187,25 @@ func TestAFolderThatPrunesAWholeApplicationGetsAWarning(t *testing.T) {
 		w.want(out, "warning: the folder shares no unit with the application blog.*destroy wordpress.service.*")
 	})
 }
+
+func TestARenamedUnitIsToldOfItsDataWithAndWithoutPrune(t *testing.T) {
+	const folder = "-- %s.container --\n[Container]\nImage=x\nContainerName=%[1]s\nVolume=./data:/data\n-- data/a --\na"
+	// Without a given name, the new folder shares no unit with the old one, and may be another application.
+	for _, application := range []string{"notes", ""} {
+		for _, prune := range []bool{false, true} {
+			t.Run(fmt.Sprintf("name=%s,prune=%v", application, prune), func(t *testing.T) {
+				simulate(t, func(w *world) {
+					w.folderName = "notes"
+					apply := func(name string) string {
+						dir := os.DirFS(w.onDisk("notes", fmt.Sprintf(folder, name)))
+						out, err := w.apply(dir, deploy.PlanOptions{Application: application, Prune: prune})
+						w.ok(err)
+						return out
+					}
+					apply("notes")
+					w.want(apply("wiki"), `.*wiki.container: line 4: ./data starts with only .* add Data=./data:notes.container/data to .*`)
+				})
+			})
+		}
+	}
+}

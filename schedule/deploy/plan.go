@@ -95,6 +95,8 @@ type cluster struct {
 	volumes []registry.Volume
 	pruned  []string
 
+	former, doubtful []string // the results of leftovers, with or without Prune
+
 	isHidden bool // the caller does not see the whole files
 }
 
@@ -169,6 +171,8 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		p.exists[name] = true
 	}
 	left, doubtful := c.leftovers(f, id, status.Level)
+	c.former = left
+	c.doubtful = doubtful
 	var spared []Warning
 	c.pruned, left = c.splitSurplus(f, left)
 	if o.Prune {
