@@ -298,3 +298,16 @@ func TestACacheMayBeLost(t *testing.T) {
 		w.want(w.problems()+w.where(db), "m1")
 	})
 }
+
+func TestTheStatusNamesTheWaysOutWhenDataWithoutCopiesIsLost(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(dbOnM1 + appOfDB + onM1("pin", "Pin=first"))
+		w.powerOff("m1")
+		time.Sleep(time.Minute)
+		const waysOut = `[^\n]*\| Bring m1 back\.[^\n]*volume accept [^\n]*volume import [^\n]*volume forget [^\n]*: /srv/wal, rows\n`
+		w.want(w.problems(), "app.service: "+waysOut+"db.container: "+waysOut+"pin.service: .*See: fleetctl explain pin.service")
+
+		w.ok(w.reg.ForgetVolume(w.Context(), "/srv/wal", "m1"))
+		w.want(w.problems(), ".*volume accept rows MACHINE.*volume import rows FILE.*volume forget rows\n.*")
+	})
+}

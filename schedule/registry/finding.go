@@ -2,8 +2,10 @@ package registry
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/internal/code"
 )
@@ -85,12 +87,54 @@ func (o Overview) Findings() (all []Notice) {
 				Code:    cmp.Or(u.Verdict.Code, code.UnitDown),
 				Subject: u.Name,
 				Text:    u.Name + ": " + u.Problem,
-				Advice:  u.advice(),
+				Advice:  cmp.Or(o.Layout.lostDataAdvice(u.Name), u.advice()),
 				Problem: true,
 			})
 		}
 	}
 	return append(all, o.Notices[first:]...)
+}
+
+// lostDataAdvice returns the ways out for a unit that waits for a machine that is down, because only that machine
+// has its volumes. It returns "" for other units. A volume with Copies= has a finding of its own.
+func (l *Layout) lostDataAdvice(name string) string {
+	machine, volumes := l.lostVolumes(name)
+	if len(volumes) == 0 {
+		return ""
+	}
+	volume := shellWord(volumes[0])
+	lines := []string{
+		fmt.Sprintf("Bring %s back. Only if it is lost for good, choose a way:", l.MachineName(machine)),
+		fmt.Sprintf("To go on with an export, stop the units, and run: fleetctl volume accept %s MACHINE && fleetctl volume import %[1]s FILE", volume),
+		"To go on without the data, run: fleetctl volume forget " + volume,
+	}
+	if len(volumes) > 1 {
+		lines = append(lines, "Import or forget each of these volumes: "+strings.Join(volumes, ", "))
+	}
+	return strings.Join(lines, "\n  ")
+}
+
+// lostVolumes returns the home of the group of a unit if it is down, and the sorted names of the group's volumes there
+// that have no copies. The layout may be nil.
+func (l *Layout) lostVolumes(name string) (machine string, volumes []string) {
+	if l == nil || l.members[name] == nil {
+		return "", nil
+	}
+	g := l.members[name].group
+	if g == nil || g.homed == nil || l.checkUp(g.homed.home) == nil {
+		return "", nil
+	}
+	machine = g.homed.home
+	for _, m := range g.members {
+		for _, v := range m.Profile.Volumes {
+			bindsThere := slices.ContainsFunc(l.volumes[v.Name], func(c Volume) bool { return c.Machine == machine && c.binds() })
+			if bindsThere && l.groups.Of(v.Name, machine).ID == "" {
+				volumes = append(volumes, v.Name)
+			}
+		}
+	}
+	slices.Sort(volumes)
+	return machine, slices.Compact(volumes)
 }
 
 func (s UnitSummary) advice() string {
