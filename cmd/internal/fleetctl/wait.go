@@ -133,7 +133,18 @@ func (w *waiter) working(ctx context.Context, names []string) error {
 	if failed := w.failEach(ctx, "Error waiting for units", err); failed == nil || ctx.Err() != nil {
 		return failed
 	}
-	return w.fail("%s: %s", runningFailed, w.describe(ctx, flatten(err)[0]))
+	return w.fail("%s: %s", runningFailed, w.describe(ctx, withoutDetail(flatten(err)[0])))
+}
+
+// withoutDetail shortens the error of a unit for the last line, because an earlier line has the whole error.
+func withoutDetail(err error) error {
+	e, ok := errors.AsType[*deploy.UnitError](err)
+	if !ok {
+		return err
+	}
+	short := *e
+	short.Verdict.Detail = ""
+	return &short
 }
 
 // stopped returns a function that waits for the end of a stop.
