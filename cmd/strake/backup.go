@@ -91,9 +91,18 @@ func (cmd backupCmd) toRepository(ctx context.Context, c *node.Client) error {
 	return nil
 }
 
+func turnOffBackups(ctx context.Context, c *node.Client) error {
+	if err := c.DisableBackups(ctx); err != nil {
+		return err
+	}
+	fmt.Println("The cluster makes no more backups. Any old backups stay in their repository, and you can still restore them.")
+	fmt.Println("To turn backups on, run: strake backup --to REPOSITORY")
+	return nil
+}
+
 func (cmd backupCmd) Run(ctx context.Context, c *node.Client) error {
 	if cmd.Off {
-		return c.DisableBackups(ctx)
+		return turnOffBackups(ctx, c)
 	} else if cmd.File == "" {
 		return cmd.toRepository(ctx, c)
 	}
