@@ -98,6 +98,7 @@ func simulatePools(t *testing.T, test func(p *pools)) {
 			})
 			p.keepers[id], cfg.Pool, cfg.Fencer, cfg.StateFile = k, k, fences[w.machines[id]], filepath.Join(dir, id)
 			cfg.JobsDir = fmt.Sprint(dir, "/", id, "-jobs-", w.machines[id].booted.UnixNano())
+			cfg.SecretsDir = cfg.JobsDir + "-secrets"
 			store := copies.Store{Dir: filepath.Join(dir, id+".store"), Write: func(_ context.Context, w io.Writer) error { _, err := w.Write([]byte("keys")); return err }}
 			store.Version = func(ctx context.Context) (uint64, int64, error) {
 				root, err := w.store.Get(ctx, "/", kv.GetOptions{})

@@ -6,10 +6,12 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -149,5 +151,66 @@ func TestOnlyLostDataComesBackWithoutItsImage(t *testing.T) {
 		p.locked(func() { p.isDown = false })
 		p.deploy(strings.Replace(shopWith("Copies=1"), "Image=db", "Image=rebuilt", 1))
 		p.want(p.where(db)+" "+p.where("app.service"), "m2 m2")
+	})
+}
+
+// loseImages leaves the images only on m1.
+func (p *pools) loseImages() {
+	p.locked(func() {
+		p.isDown = true
+		clear(p.local["m2"])
+		clear(p.local["m3"])
+	})
+}
+
+func TestRestoreAllBringsBackEachGroupOnceWhateverItsUnitsLack(t *testing.T) {
+	for want, lose := range map[string]func(p *pools){
+		"no such image":              (*pools).loseImages,
+		"/etc/db.env does not exist": func(p *pools) { p.locked(func() { p.paths["/etc/db.env"] = "m1" }) },
+		"secret.* password": func(p *pools) { // no command removes a secret that is in use
+			_, err := p.store.Delete(p.Context(), registry.DefaultPrefix+"secrets/password", kv.DeleteOptions{})
+			p.ok(err)
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			simulatePools(t, func(p *pools) {
+				const needs = "Secrets=password\n[Container]\nEnvironmentFile=/etc/db.env\n"
+				p.ok(p.reg.SetSecret(p.Context(), "password", []byte("x")))
+				p.openShop(shopWith("Copies=1\n"+needs) + wiki + needs)
+				p.enableBackups()
+				p.powerOff("m1")
+				lose(p)
+				time.Sleep(time.Minute)
+				restoreAll := func() (outcomes []string) {
+					acceptAll := deploy.RecoverOptions{Accept: func(deploy.VolumeRecovery) bool { return true }}
+					for r, err := range deploy.RestoreAll(p.limited(), p.client, time.Time{}, acceptAll) {
+						outcomes = append(outcomes, fmt.Sprintf("intact=%v %v", r.Intact, err))
+					}
+					return outcomes
+				}
+				isBack := "intact=false [^\n]*failed: the data from [^\n]* UTC is back, but [^\n]*" + want + "[^\n]*"
+				p.want(strings.Join(restoreAll(), "\n"), isBack+"\n"+isBack)
+				restored := p.group()
+				p.want(restored.Machine, "m[23]")
+				p.want(len(p.rowsOn("rows", "rows")) > 0, "true")
+
+				p.want(restoreAll(), `\[intact=true <nil> intact=true <nil>\]`)
+				p.want(p.group().Machine+" "+p.group().Epoch, restored.Machine+" "+regexp.QuoteMeta(restored.Epoch))
+			})
+		})
+	}
+}
+
+func TestAnAutomaticFailOverRefusesAMachineWithoutTheImage(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.loseImages()
+		p.powerOff("m1")
+		time.Sleep(10 * time.Minute)
+		p.want(p.group().Machine, "m1")
+		p.want(p.problems(), "volume .* is out of reach on m1.*no such image.*")
+
+		p.want(p.failOver(), ".*failed: the data from .* UTC is back, but .*no such image.*")
+		p.want(p.group().Machine, "m2")
 	})
 }
