@@ -107,6 +107,19 @@ func (c *controller) setAside(folder string, d Damage) error {
 	return nil
 }
 
+// noteDeletedData takes the folder out of the last record if the user has deleted it. Otherwise the good data that
+// a later recovery puts there would count as the damaged data.
+func (c *controller) noteDeletedData() {
+	d, found := c.LastDamage()
+	if !found || d.Kept == "" {
+		return
+	}
+	if _, err := os.Stat(d.Kept); errors.Is(err, os.ErrNotExist) {
+		d.Kept = ""
+		c.recordDamage(d)
+	}
+}
+
 func (c *controller) forgetDamage() {
 	c.damage.Store(nil)
 	c.rating.Store(nil)

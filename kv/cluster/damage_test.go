@@ -349,6 +349,18 @@ func TestARecoveryWorksBesideTwoDamagedMembers(t *testing.T) {
 		}
 		must(0, bad[0].Recover(t.Context(), plan))
 		s.awaitEqual()
+
+		last := bad[0] // its user deletes the damaged data, and a later recovery puts good data into that folder
+		damage, _ := last.LastDamage()
+		must(0, os.RemoveAll(damage.Kept))
+		time.Sleep(time.Minute)
+		good.stop()
+		bad[1].stop()
+		time.Sleep(time.Minute)
+		must(0, last.Recover(t.Context(), must(last.PlanRecovery(t.Context()))))
+		if now, _ := last.LastDamage(); now.Kept != "" || !fileExists(damage.Kept) {
+			t.Errorf("got %+v, want no folder in the record, and new data in %q", now, damage.Kept)
+		}
 	})
 }
 

@@ -349,6 +349,7 @@ func (c *controller) keepOldStore(r *recoveryRecord, before string) error {
 	if reason != nil {
 		return c.setAside(before, Damage{Reason: reason.Error()})
 	}
+	c.noteDeletedData()
 	return c.moveData(before)
 }
 

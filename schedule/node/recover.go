@@ -44,7 +44,7 @@ func (c *Client) PlanRecovery(ctx context.Context) (cluster.Recovery, error) {
 	plan, err := c.cluster.PlanRecovery(ctx)
 	switch {
 	case errors.Is(err, cluster.ErrHasQuorum):
-		err = fmt.Errorf("%w\nTo take out a lost machine, run: strake remove NAME", err)
+		err = fmt.Errorf("%w\nIt needs no recovery. If strake status still lists a lost machine, run: strake remove NAME", err)
 	case errors.Is(err, cluster.ErrNoData):
 		err = fmt.Errorf("%w\nBring back one member, or use a backup: strake restore", err)
 	case errors.Is(err, errors.ErrUnsupported):
