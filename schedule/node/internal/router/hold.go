@@ -3,17 +3,13 @@
 package router
 
 import (
-	"cmp"
 	"context"
-	"net/http"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/strakeproject/strake/internal/wait"
-	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -22,37 +18,25 @@ import (
 // updateHolds decides which sites are held. It returns the time after which the caller must repeat it, or 0.
 func (h *https) updateHolds(ctx context.Context, t traffic.Table, cache *registry.Cache) time.Duration {
 	h.holds.Update(time.Now(), h.cfg.Self.ID, t.Services, cache, h.cfg.StoreErr() == nil)
-	unconfirmed := h.holds.Unconfirmed()
-	isWaiting := make([]bool, len(unconfirmed))
-	var probes sync.WaitGroup
-	for i, site := range unconfirmed {
-		probes.Go(func() { isWaiting[i] = h.waitsForItsProgram(ctx, site) })
-	}
-	probes.Wait()
-	for i, site := range unconfirmed {
-		if !isWaiting[i] {
+	var unconfirmed []rootOfSite
+	for _, site := range h.holds.Unconfirmed() {
+		backends := h.holds.Of(site).Backends
+		if backends == nil || h.wanted.Load() == nil {
 			h.holds.Confirm(site)
+			continue
 		}
+		unconfirmed = append(unconfirmed, rootOfSite{site, backends[0]})
+	}
+	for _, root := range h.probes.ready(ctx, unconfirmed) {
+		h.holds.Confirm(root.site)
 	}
 	switch {
-	case slices.Contains(isWaiting, true):
+	case h.holds.Unconfirmed() != nil:
 		return 100 * time.Millisecond
 	case h.holds.IsHolding():
 		return time.Second
 	}
 	return 0
-}
-
-// waitsForItsProgram reports whether the web server of a site says at once that it reaches nothing behind it.
-func (h *https) waitsForItsProgram(ctx context.Context, site unit.Frontend) bool {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(h.cfg.ConnectTimeout(), time.Second))
-	defer cancel()
-	backends := h.holds.Of(site).Backends
-	if backends == nil || h.wanted.Load() == nil {
-		return false
-	}
-	status := sitecheck.AskRoot(ctx, site, backends[0]).Status
-	return status == http.StatusBadGateway || status == http.StatusServiceUnavailable || status == http.StatusGatewayTimeout
 }
 
 func (h *https) logEndedHolds(last, next *httpsState) {

@@ -43,7 +43,8 @@ type https struct {
 	wanted  atomic.Pointer[httpsState] // nil while HTTPS is off
 	changed chan struct{}              // capacity 1; has an element if wanted has changed
 
-	holds traffic.Holds // owned by the caller of updateHolds and set
+	holds  traffic.Holds // owned by the caller of updateHolds and set
+	probes holdProbes    // owned by the caller of updateHolds
 
 	settings      atomic.Pointer[Settings] // of the proxy's routes; nil before the first ones
 	lacksSettings atomic.Bool              // SettingsSecret should exist, and is not usable
