@@ -54,7 +54,7 @@ func (c Condition) describe() (_ FindingCode, advice string) {
 	case CannotContain:
 		return code.CannotContain, "On that machine, see: podman ps, df -h, and journalctl -k"
 	case CannotServe:
-		return code.CannotServe, "If it reaches no server, check its network. On that machine, see: journalctl -u strake -u ingress"
+		return code.CannotServe, "If it reaches no server, the machine of that server is down, or the network between them fails. On the machine that cannot serve, see: journalctl -u strake -u ingress"
 	case KeepsGettingLost:
 		return code.MachineUnsteady, "Check its power, its network and its load. It gets new units again after half an hour without a loss. See: fleetctl events"
 	}
