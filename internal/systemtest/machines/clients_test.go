@@ -117,9 +117,11 @@ func (r *rack) awaitGreen(m *machinelab.Machine) {
 
 // ownCertificate turns on HTTPS with a certificate that no CA has signed.
 func (r *rack) ownCertificate() {
-	run(r.T, r.machines[0], "strake https "+floatingAddr+" && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -keyout - "+
-		"-subj /CN="+shopName+" -addext subjectAltName=DNS:"+shopName+" 2>/dev/null | fleetctl secret set tls-"+shopName)
+	run(r.T, r.machines[0], "strake https "+floatingAddr+" && "+setOwnCertificate)
 }
+
+const setOwnCertificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -keyout - " +
+	"-subj /CN=" + shopName + " -addext subjectAltName=DNS:" + shopName + " 2>/dev/null | fleetctl secret set tls-" + shopName
 
 // client is outside the cluster. It keeps its connections alive, and never repeats a POST.
 func (r *rack) client(trust *tls.Config) *http.Client {
@@ -175,19 +177,27 @@ func (s *site) startRequests(client *http.Client, urls ...string) *load {
 		}
 		sending.Go(func() {
 			for ; s.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
-				req := &request{url: url, sent: time.Now(), done: make(chan struct{})}
-				l.mu.Lock()
-				l.requests = append(l.requests, req)
-				l.mu.Unlock()
-				sending.Go(func() {
-					defer close(req.done)
-					req.err = post(client, url)
-					req.took = time.Since(req.sent)
-				})
+				req := l.add(url)
+				sending.Go(func() { req.end(post(client, url)) })
 			}
 		})
 	}
 	return l
+}
+
+// add notes a request that is about to be sent. The caller must end it.
+func (l *load) add(url string) *request {
+	req := &request{url: url, sent: time.Now(), done: make(chan struct{})}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.requests = append(l.requests, req)
+	return req
+}
+
+func (req *request) end(err error) {
+	req.err = err
+	req.took = time.Since(req.sent)
+	close(req.done)
 }
 
 // take waits for the results of all requests since the last call, logs them, and returns the failures.
