@@ -38,22 +38,24 @@ const (
 	definitionLabel = "strake.definition" // see quadlet.definitionWith
 )
 
-// startScript has the arguments PODMAN NAME IMAGE FILTERS FLAGS WORKDIR EMPTY STORAGE NOTES, and then those of "podman create".
+// startScript has the arguments PODMAN NAME IMAGE FILTERS FLAGS WORKDIR EMPTY STORAGE NOTES, then those of
+// emptyVolumeArguments, and then those of "podman create".
 // The filters match the container only if it has the present definition. A copy of the empty folder creates a missing
 // working folder, which Podman would refuse. The sync keeps a power cut from leaving half a container.
 const startScript = `set -ef; podman=$0 name=$1 image=$2 filters=$3 flags=$4 workdir=$5 empty=$6 storage=$7 notes=$8; shift 8; ` +
+	`. "$1"; volumes=$2 mounted=$3 given=$4; shift 4; ` +
 	`copy() { $podman cp --archive=false "$empty/." "$name:$1" 2>/dev/null; }; ` +
 	`folder() { [ "$1" = / ] || copy "$1" || { folder "$(dirname "$1")" && copy "$1"; }; }; ` +
 	`finish() { folder "$workdir" || true; sync -f "$storage" || true; }; ` +
 	`rm -f "$notes` + stoppedNote + `"; ` +
-	`if rm "$notes` + absentNote + `" 2>/dev/null && $podman create "$@" >/dev/null; then finish; exec $podman start $flags "$name"; fi; ` +
+	`if rm "$notes` + absentNote + `" 2>/dev/null && $podman create "$@" >/dev/null; then prepare new; exec $podman start $flags "$name"; fi; ` +
 	`has=$($podman ps --all --no-trunc $filters --format "{{.ImageID}}"); ` +
 	`wants=$($podman image inspect --format "{{.Id}}" "$image" 2>/dev/null) || wants=$has; ` +
 	`if [ -z "$has" ] || [ "${has#sha256:}" != "${wants#sha256:}" ]; then ` +
 	`$podman rm --force --ignore --depend "$name" >/dev/null; ` +
 	`$podman create "$@" >/dev/null; ` +
-	`finish; ` +
-	`fi; ` +
+	`prepare new; ` +
+	`else prepare kept; fi; ` +
 	`exec $podman start $flags "$name"`
 
 // Each call of Podman takes 40 ms or more, and clients wait meanwhile. So two empty files note what is known about
@@ -115,7 +117,7 @@ func (q *quadlet) definitionWith(secrets map[string][]byte) string {
 }
 
 // keepContainer changes the main service of a Compose service in place. It leaves alone a command from a drop-in.
-func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit) error {
+func (r *Runner) keepContainer(ctx context.Context, b podman.Bundle, q *quadlet, services []unit.Unit) error {
 	p := b.Parts[0]
 	if !p.IsComposeService() || p.Value("Service", "ExecStart") != "" {
 		q.Input = ""
@@ -132,6 +134,10 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 	}
 	empty := filepath.Join(r.cfg.Dir, ".empty")
 	if err := errors.Join(os.MkdirAll(empty, 0o755), os.Chmod(empty, 0o755)); err != nil {
+		return err
+	}
+	forVolumes, err := r.emptyVolumeArguments(ctx, b)
+	if err != nil {
 		return err
 	}
 	name := p.PodmanName()
@@ -153,6 +159,7 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 	}
 	start := []string{
 		shell(startScript, name, imageOf(b, q.Images), filters, flags, workingFolder(p), empty, StorageDir(), notes),
+		escapeForSystemd(podman.Quote(forVolumes...)),
 		"--label=" + unitLabel + "=" + escapeForSystemd(r.labelOf(p.Name)),
 		"--label=" + definitionLabel + "=" + q.Definition,
 		withoutRunFlags(arguments),
@@ -175,7 +182,6 @@ func (r *Runner) keepContainer(b podman.Bundle, q *quadlet, services []unit.Unit
 			options[i].Value = "-" + cleanUp
 		}
 	}
-	var err error
 	main.File, err = unit.NewFile(options)
 	return err
 }
@@ -291,7 +297,7 @@ func (r *Runner) RemoveContainers(ctx context.Context, hasLeft func(name string)
 			err = errors.Join(err, r.podman.do(ctx, "remove "+c.ID, removal)) // a later Load must not find it
 		}
 	}
-	return err
+	return errors.Join(err, r.forgetGivenAccess(ctx))
 }
 
 // removeContainers also removes the containers in their namespaces, which cannot start without them. As with Docker,

@@ -275,7 +275,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 	if b.user, err = userOfService(ctx, b, q.Images); err != nil {
 		return nil, err
 	}
-	if err := r.keepContainer(b.Bundle, q, services); err != nil {
+	if err := r.keepContainer(ctx, b.Bundle, q, services); err != nil {
 		return nil, err
 	}
 	users, old := r.users(), r.quadlet(u.Name)

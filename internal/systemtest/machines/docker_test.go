@@ -28,6 +28,11 @@ const (
 	seeShop       = "get 8080; restarted shop; green"
 	countImported = "inside slow db psql -U postgres -Atc 'select count(*) from imported'"
 	threeOrders   = "get 8080/order && get 8080/order && get 8080/order"
+
+	seeUploads  = "access uploads app /var/www/html; processes uploads | wc -l; green"
+	uploadsOf33 = "33:33 1777 4 green"
+	seeChosen   = "access chown app /new /var/lib/nginx /var/www/html"
+	chosenByJob = "1000:1000 2770 1000:1000 2770 1000:1000 2770"
 )
 
 // scenarios has a list for each pair of machines. A scenario begins where the one before it has ended.
@@ -86,6 +91,26 @@ var scenarios = map[string][]scenario{
 			"reboot_soon",
 			"rebooted && get 8083 -H Host:app.proxy.test && inside guest client wget -T 3 -qO - http://172.29.5.10", "app 2 nginx",
 		},
+	},
+	"owners": {
+		{"readers leave an empty volume to its writer", "up uploads", seeUploads, uploadsOf33},
+		{"a reader restarts", "stop uploads web && start uploads web", seeUploads, uploadsOf33},
+		{"a reader with a user restarts", "stop uploads reader && start uploads reader", seeUploads, uploadsOf33},
+		{"a reader with volumes_from restarts", "stop uploads heir && start uploads heir", seeUploads, uploadsOf33},
+		{"the writer restarts", "stop uploads app && start uploads app", seeUploads, uploadsOf33},
+		{"a reader is updated", "update uploads web", seeUploads, uploadsOf33},
+		{"a command of a reader", "once uploads web true", seeUploads, uploadsOf33},
+		{"a job chooses the owner", "up chown", seeChosen, chosenByJob},
+		{"the service after that job restarts", "stop chown app && start chown app", seeChosen, chosenByJob},
+		{"a reader with a user comes first", "up late", "access late app /var/www/html", "33:33 1777"},
+		{"the owners after a reboot", "reboot_soon", "rebooted && access late app /var/www/html && " + seeUploads, "33:33 1777 " + uploadsOf33},
+		{"a new image has another owner", "printf 'IMAGE=redis\\nFOLDER=/data\\n' >late/.env && up late", "access late app /data", "998:998 755"},
+		{
+			"a reader fails to start",
+			"! up broken",
+			"access broken app /var/www/html; echo $(($(grep -c /merged /proc/mounts) - $($engine ps -q | wc -l))) leaks", "33:33 1777 0 leaks",
+		},
+		{"the writer writes", "inside uploads app touch /var/www/html/photo", "inside uploads web ls -A /uploads", "photo"},
 	},
 	"starts": {
 		{"a slow first start begins", "(up slow; echo $? >slow.exit) >slow.log 2>&1 &", countImported, "12"},
@@ -160,13 +185,7 @@ func TestComposeProjectsBehaveAsOnDocker(t *testing.T) {
 
 // The project joins the network of another one. Both must come up on a machine that has never had that network.
 func TestAComposeProjectFailsOverWithTheVolumesOfItsImages(t *testing.T) {
-	s := bootPools(t, 3, quickCopies, withImages(t))
-	s.form()
-	var hosts []*composeHost
-	for _, m := range s.machines {
-		hosts = append(hosts, newComposeHost(t, m, "strake"))
-	}
-	playOn(t, scenario{do: "podman load -q </images/servers.tar", see: "true"}, hosts...)
+	s, hosts := bootComposeCluster(t)
 	playOn(t, scenario{do: "cp failover.yaml shop/compose.override.yaml && up lan && up shop", see: "green", want: "green"}, hosts[0])
 
 	lost := s.indexOf("shop-db")
@@ -179,6 +198,24 @@ func TestAComposeProjectFailsOverWithTheVolumesOfItsImages(t *testing.T) {
 		see:  "get 8081; inside shop php wget -T 3 -qO - http://172.29.5.10",
 		want: "php=1 rows=4 key=4 note=no nginx",
 	}, hosts[s.indexOf("shop-db")])
+}
+
+// Docker leaves the new volume of a user to root, so it is no judge here.
+func TestEmptyComposeVolumesWithCopiesKeepTheirOwners(t *testing.T) {
+	s, hosts := bootComposeCluster(t)
+	playOn(t, scenario{do: "cp pooled.yaml uploads/compose.override.yaml && up uploads", see: "true"}, hosts[0])
+
+	const (
+		see      = "readlink /var/lib/containers/storage/volumes/uploads_files | grep -c strake-pool; access uploads app /var/www/html; access uploads reader /own"
+		want     = "1 33:33 1777 101:101 755"
+		restarts = "for s in reader web app; do stop uploads $s && start uploads $s || exit; done"
+	)
+	first := s.indexOf("uploads-app")
+	second := (first + 1) % 3
+	playOn(t, scenario{do: "true", see: see, want: want}, hosts[first])
+	playOn(t, scenario{do: restarts, see: see, want: want}, hosts[first])
+	playOn(t, scenario{do: fmt.Sprint("fleetctl volume move uploads_files m", second+1), see: see, want: want}, hosts[second])
+	playOn(t, scenario{do: restarts, see: see, want: want}, hosts[second])
 }
 
 func TestAComposeProjectOfTheLastReleaseKeepsItsDataThroughAnUpgrade(t *testing.T) {
@@ -206,6 +243,18 @@ func TestAComposeProjectOfTheLastReleaseKeepsItsDataThroughAnUpgrade(t *testing.
 	} {
 		t.Run(row.name, func(t *testing.T) { playOn(t, row, strake) })
 	}
+}
+
+// bootComposeCluster returns three machines with pools and the images of the servers.
+func bootComposeCluster(t *testing.T) (*site, []*composeHost) {
+	s := bootPools(t, 3, quickCopies, withImages(t))
+	s.form()
+	var hosts []*composeHost
+	for _, m := range s.machines {
+		hosts = append(hosts, newComposeHost(t, m, "strake"))
+	}
+	playOn(t, scenario{do: "podman load -q </images/servers.tar", see: "true"}, hosts...)
+	return s, hosts
 }
 
 // withImages gives a machine the archives of examples/lab/images in /images.
