@@ -66,7 +66,7 @@ func TestContainersRunFromQuadletFiles(t *testing.T) {
 	transcript(t, machines[0], `
 $ fleetctl apply shop
 $ fleetctl explain db.container
-data.volume
+the data of systemd-data is only on
 $ printf '[Container]\nImage=localhost/web\nColor=red\n' >bad.container && ! fleetctl start bad.container && fleetctl destroy bad.container
 bad.container: line 3: unsupported key 'Color'
 `)
