@@ -105,7 +105,9 @@ func (r *reconciler) finishTask(ctx context.Context, m registry.Move) error {
 		if err != nil {
 			return err
 		}
-		now.Done, now.Message, now.Progress = true, m.Message, m.Progress
+		now.Done = true
+		now.Message = m.Message
+		now.Progress = m.Progress
 		return r.registry.SetMove(ctx, now)
 	})
 }

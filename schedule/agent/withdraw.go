@@ -120,7 +120,7 @@ func (cs *servedCopies) withdraw(ctx context.Context, stops []task, all bool, ac
 // isDrained reports whether steps 2 and 3 are over.
 func (cs *servedCopies) isDrained(ctx context.Context, c *servedCopy, private netip.Addr) bool {
 	routes := c.Routes()
-	isLast := cs.isLast(ctx, c.Name, c.Routes(), c.withdrawn)
+	isLast := cs.isLast(ctx, c.Name, routes, c.withdrawn)
 	if isLast {
 		routes = withoutSites(routes)
 	} else if !cs.alarm.isPast(c.withdrawn.Add(WithdrawTime)) {

@@ -193,8 +193,9 @@ func (c *Cache) readListed(ctx context.Context, list, read unitList) error {
 	c.update(files, func() {
 		for name := range changed {
 			rec := loaded.units[name]
-			isListedTemplate := unit.Name(name).IsTemplate() && list[name] != 0
-			if rec != nil && (c.inScope(rec) || isListedTemplate) {
+			isListedTemplate := rec != nil && unit.Name(name).IsTemplate() && list[name] != 0
+			isInScope := rec != nil && c.inScope(rec)
+			if isInScope || isListedTemplate {
 				c.records.units[name], read[name] = rec, list[name]
 			} else {
 				delete(c.records.units, name)
