@@ -12,6 +12,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
+	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/internal/trial"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -466,9 +467,13 @@ func (r *rollouts) awaitLook(begin time.Time) {
 // relatives returns a unit, and the others of its group and its application.
 func (r *rollouts) relatives(u registry.Unit) (all []registry.Unit) {
 	group := r.layout.Group(u.Name)
-	application := u.EffectiveApplication()
-	for _, other := range r.units {
-		isInApplication := application != "" && other.EffectiveApplication() == application
+	units := transition.WithApplications(r.units)
+	var application string
+	if i := slices.IndexFunc(units, func(other registry.Unit) bool { return other.Name == u.Name }); i >= 0 {
+		application = units[i].Application
+	}
+	for _, other := range units {
+		isInApplication := application != "" && other.Application == application
 		if other.Name == u.Name || isInApplication || slices.Contains(group, other.Name) {
 			all = append(all, other)
 		}

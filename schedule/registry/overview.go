@@ -139,7 +139,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			continue
 		}
 		s := UnitSummary{Unit: m.Unit, Verdicts: l.Judge(m.Name, states[m.Name])}
-		s.Application = m.EffectiveApplication()
+		s.Application = m.application()
 		s.States = slices.DeleteFunc(states[m.Name], func(s UnitState) bool { return !m.Global() && s.Machine != m.Machine })
 		switch s.Verdict = worst(s.Verdicts); {
 		case s.Verdict.Cause == CauseOutdated: // the problem of the machine stands for its units

@@ -54,7 +54,7 @@ func (g VolumeGroup) Affects(u Unit) bool {
 	if u.Profile.Compose.OneOff {
 		return false
 	}
-	application := u.EffectiveApplication()
+	application := u.application()
 	isRelated := application != "" && hasApplication(g.Version, application)
 	return isRelated || slices.Contains(g.Units, u.Name)
 }
@@ -154,7 +154,7 @@ func (l *Layout) planUndo(g VolumeGroup, update *Update) *Undo {
 		if isOld || !g.Affects(u.Unit) || u.DesiredState == Inactive {
 			continue
 		}
-		next := UnitVersion{Unit: u.Name, Application: u.EffectiveApplication(), State: u.DesiredState}
+		next := UnitVersion{Unit: u.Name, Application: u.application(), State: u.DesiredState}
 		if i := slices.IndexFunc(update.Before, func(v UnitVersion) bool { return areSiblings(v.Unit, u.Name) }); i >= 0 {
 			next.Hash = update.Before[i].Hash
 		}

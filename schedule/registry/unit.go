@@ -86,7 +86,8 @@ type Unit struct {
 	Guest *Guest
 	// Supplies is by machine ID. It must not be changed.
 	Supplies map[string]Supply
-	// Application is the name that SetApplication has given, or "". See also EffectiveApplication.
+	// Application is the name that SetApplication has given, or "". An instance without one belongs to the
+	// application of its template.
 	Application string
 
 	templateApplication string
@@ -100,9 +101,9 @@ type Unit struct {
 // Global reports whether the unit runs on all machines that match its options.
 func (u Unit) Global() bool { return u.Options.Global }
 
-// EffectiveApplication returns the application that the unit belongs to: its own, or else that of its template.
+// application returns the application that the unit belongs to: its own, or else that of its template.
 // [Registry.Unit] reads no template, so its result knows only the unit's own application.
-func (u Unit) EffectiveApplication() string { return cmp.Or(u.Application, u.templateApplication) }
+func (u Unit) application() string { return cmp.Or(u.Application, u.templateApplication) }
 
 // Schedulable returns the unit in the form that package schedule uses. Engine and agents
 // both call it, so that they make the same decisions.

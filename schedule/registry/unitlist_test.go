@@ -107,8 +107,9 @@ func TestAnAgentSeesTheApplicationOfATemplate(t *testing.T) {
 				if len(changed) != 1 || len(units) != 1 {
 					t.Fatalf("%d machines: got the changes %v and %d units, want only the instance", machines, changed, len(units))
 				}
-				if got := units[0].EffectiveApplication(); got != want || units[0].Application != "" {
-					t.Errorf("%d machines: got the application %q, and %q as its own; want %q, and none", machines, got, units[0].Application, want)
+				group := registry.VolumeGroup{Version: []registry.UnitVersion{{Unit: "db.service", Application: want}}}
+				if got := group.Affects(units[0]); !got || units[0].Application != "" {
+					t.Errorf("%d machines: affects the data of %s: got %v, and the own application %q; want true, and none", machines, want, got, units[0].Application)
 				}
 			}
 		})

@@ -140,7 +140,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 
 // applicationOf returns Volume.Application with a further user. Of two applications, the first one stays.
 func (l *Layout) applicationOf(v Volume, user *member) string {
-	application := user.EffectiveApplication()
+	application := user.application()
 	if application == "" || application == v.Application ||
 		v.Application != "" && slices.ContainsFunc(l.sorted, func(m *member) bool { return m.Application == v.Application }) {
 		return v.Application

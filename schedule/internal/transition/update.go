@@ -1,6 +1,7 @@
 package transition
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -64,7 +65,22 @@ func with(version []registry.UnitVersion, v registry.UnitVersion) []registry.Uni
 }
 
 func entryOf(u registry.Unit, file unit.Hash) registry.UnitVersion {
-	return registry.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.EffectiveApplication()}
+	return registry.UnitVersion{Unit: u.Name, Hash: file.String(), State: u.DesiredState, Application: u.Application}
+}
+
+// WithApplications returns a copy of all units, in which each instance without an application has that of its template.
+func WithApplications(units []registry.Unit) []registry.Unit {
+	ofTemplate := map[string]string{}
+	for _, u := range units {
+		if unit.Name(u.Name).IsTemplate() {
+			ofTemplate[u.Name] = u.Application
+		}
+	}
+	units = slices.Clone(units)
+	for i, u := range units {
+		units[i].Application = cmp.Or(u.Application, ofTemplate[unit.Name(u.Name).Template()])
+	}
+	return units
 }
 
 // previousFile returns the file that a unit has last worked with.
@@ -86,6 +102,7 @@ func NextFile(u registry.Unit) unit.Hash {
 // UnitsSeen lets the version follow all changes of the units that are no update. A group without a version gets its
 // first one.
 func UnitsSeen(g *registry.VolumeGroup, units []registry.Unit, now time.Time) {
+	units = WithApplications(units)
 	isFirst := len(g.Version) == 0
 	for range 2 { // the first round may bring in an application
 		for _, u := range units {
@@ -137,6 +154,7 @@ func isRelated(g registry.VolumeGroup, u registry.Unit) bool {
 // UpdateBegan puts the requested files of all units into the version. It records the snapshot of point as the data
 // from before them, unless there is none.
 func UpdateBegan(g *registry.VolumeGroup, units []registry.Unit, point registry.KeptData) {
+	units = WithApplications(units)
 	UnitsSeen(g, units, point.Time)
 	update := &registry.Update{Before: g.Version, Expires: point.Time.Add(PointLife)}
 	for _, u := range units {
