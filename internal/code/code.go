@@ -98,6 +98,7 @@ const (
 	ServiceOpen        = "service-open"
 	SiteFailing        = "site-failing"
 	SiteRootError      = "site-root-error"
+	SiteStarting       = "site-starting"
 	SiteUnreachable    = "site-unreachable"
 	PortPublic         = "port-public"
 	AddressNoHolder    = "address-no-holder"

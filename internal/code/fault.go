@@ -30,6 +30,9 @@ func (id ID) Fault() ID {
 	return id
 }
 
+// IsProgress reports whether a code tells of work under way, which needs no attention.
+func IsProgress(code string) bool { return code == UnitChanging || code == SiteStarting }
+
 // Hides reports whether the status shows this finding in place of another one, whose fault may go on.
 func (id ID) Hides(other ID) bool {
 	if id.Fault() == other.Fault() { // a problem has become a warning, or the reverse
@@ -51,8 +54,8 @@ var hiddenBy = map[string][]string{
 	BackupUntested:     {BackupOff, BackupOld, BackupTestFailed, BackupIncomplete},
 	ServiceNoBackend:   {ServiceConflict, HTTPSOff},
 	ServiceFailed:      {ServiceConflict, HTTPSOff, ServiceNoBackend},
-	SiteFailing:        {ServiceConflict, HTTPSOff, ServiceNoBackend, UnitChanging},
-	SiteRootError:      {ServiceConflict, HTTPSOff, ServiceNoBackend, UnitChanging},
+	SiteFailing:        {ServiceConflict, HTTPSOff, ServiceNoBackend, SiteStarting},
+	SiteRootError:      {ServiceConflict, HTTPSOff, ServiceNoBackend, SiteStarting},
 	AddressNoHolder:    {AddressHeldTwice},
 	AddressHeldTwice:   {AddressNoHolder},
 	HTTPSOff:           {ServiceConflict},

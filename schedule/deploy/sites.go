@@ -107,7 +107,7 @@ func isAboutOneOf(sites []unit.Frontend, f api.Finding) bool {
 func siteObstacle(findings []api.Finding) (_ api.Finding, ok bool) {
 	for _, f := range findings {
 		switch f.Code {
-		case code.SiteFailing, code.ServiceNoBackend, code.UnitChanging:
+		case code.SiteFailing, code.ServiceNoBackend, code.SiteStarting:
 			return f, true
 		}
 	}

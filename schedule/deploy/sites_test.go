@@ -278,7 +278,7 @@ func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
 		"no backend":           {code: "service-no-backend", lasts: ever, takes: grace + 10*time.Minute, want: timeout("10m0s"), warnings: waits},
 		"a limit of its own":   {code: "site-failing", lasts: ever, web: hurried, api: hurried, takes: grace + 20*time.Second, want: timeout("20s"), warnings: waits},
 		"a long migration":     {code: "site-failing", lasts: 8 * time.Minute, web: hurried, takes: 8 * time.Minute, want: success, warnings: waits},
-		"a slow first answer":  {code: "unit-changing", lasts: 9 * time.Second, takes: 9 * time.Second, want: success, warnings: quiet},
+		"a slow first answer":  {code: "site-starting", lasts: 9 * time.Second, takes: 9 * time.Second, want: success, warnings: quiet},
 		"a root with an error": {code: "site-root-error", lasts: ever, takes: grace, want: `<nil> \[\]`, warnings: `\[it is down. Look\]`},
 		"no certificate yet":   {code: "certificate-missing", lasts: ever, takes: grace, want: success, warnings: quiet},
 		"another site":         {code: "site-failing", subject: "https://other.example", lasts: ever, takes: grace, want: success, warnings: quiet},
@@ -286,7 +286,7 @@ func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
 				finding := &siteFinding{Finding: api.Finding{Code: c.code, Subject: cmp.Or(c.subject, site), Text: "it is down", Advice: "Look"}}
-				finding.Problem = c.code != "unit-changing"
+				finding.Problem = c.code != "site-starting"
 				defer w.serveFindings(finding)()
 				begin := time.Now()
 				finding.until = begin.Add(c.lasts)

@@ -83,7 +83,7 @@ func (s Status) alertView() alert.View {
 		}
 	}
 	for _, p := range s.Warnings {
-		if p.Code != code.UnitChanging {
+		if !code.IsProgress(string(p.Code)) {
 			v.Warnings = append(v.Warnings, alert.Problem{ID: p.id(), What: p.What, Advice: p.Advice})
 		}
 	}

@@ -139,7 +139,7 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 // noteStart adds the notice for a site that is not known to answer or to fail. A deploy waits for its end.
 func (s *ServiceStatus) noteStart() {
 	s.warnings = append(s.warnings, registry.Notice{
-		Code:    code.UnitChanging,
+		Code:    code.SiteStarting,
 		Subject: s.String(),
 		Text:    s.String() + " has not answered yet",
 		Advice:  "Wait. If that lasts, see: fleetctl journal " + s.Backends[0].Unit,

@@ -164,8 +164,8 @@ func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 		isHeld bool
 		want   string
 	}{
-		"the first probe is open": {seen: rootWith(0), want: "unit-changing https://shop.test false"},
-		"its requests wait":       {seen: rootWith(502), isHeld: true, want: "unit-changing https://shop.test false"},
+		"the first probe is open": {seen: rootWith(0), want: "site-starting https://shop.test false"},
+		"its requests wait":       {seen: rootWith(502), isHeld: true, want: "site-starting https://shop.test false"},
 		"a wrong backend":         {seen: rootWith(502), want: "site-failing https://shop.test true"},
 		"perhaps an API":          {seen: rootWith(500), want: "site-root-error https://shop.test true"},
 		"an API":                  {seen: rootWith(401)},

@@ -21,7 +21,7 @@ func (f finding) Label() string {
 	switch {
 	case f.Problem:
 		return "Problem"
-	case f.Code == code.UnitChanging:
+	case code.IsProgress(string(f.Code)):
 		return "Running"
 	}
 	return "Warning"
