@@ -86,14 +86,21 @@ func (a *app) failEach(ctx context.Context, prefix string, err error) error {
 	return a.failWithResult(ctx, prefix, err, nil)
 }
 
+// interruptionOf says what a signal leaves of the changes that have ended with err.
+func interruptionOf(err error) string {
+	if _, isBuild := errors.AsType[*deploy.BuildError](err); isBuild {
+		return "Interrupted. The build has ended, and nothing was changed."
+	}
+	return "Interrupted. The cluster goes on with the changes that it has received. For the rest, run the command again."
+}
+
 // failWithResult is like failEach, and also prints what runs now. The command for an undo stays the last line, for scripts.
 func (a *app) failWithResult(ctx context.Context, prefix string, err error, result []deploy.Progress) error {
-	if _, isBuild := errors.AsType[*deploy.BuildError](err); isBuild && ctx.Err() != nil {
-		a.note("Interrupted. The build has ended, and nothing was changed.")
-	} else if err != nil && ctx.Err() != nil {
-		a.note("Interrupted. The cluster goes on with the changes that it has received. For the rest, run the command again.")
+	if err == nil {
+		return nil
 	}
-	if err == nil || ctx.Err() != nil {
+	if ctx.Err() != nil {
+		a.onInterrupt = interruptionOf(err)
 		return err
 	}
 	for _, err := range flatten(err) {

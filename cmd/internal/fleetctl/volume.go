@@ -109,8 +109,8 @@ func (c *volumeMoveCmd) Run(ctx context.Context, a *app) error {
 	}
 	left, err := deploy.MoveVolume(ctx, a.api, v.Name, v.Machine, to[0], func(step string) { a.note("%s", step) })
 	if _, isUnitDown := errors.AsType[*deploy.UnitError](err); err != nil && !isUnitDown {
-		if ctx.Err() != nil && left == nil {
-			a.note("The move goes on. To stop the copy, run: fleetctl cordon %s", c.Machine)
+		if left == nil {
+			a.onInterrupt = "The move goes on. To stop the copy, run: fleetctl cordon " + c.Machine
 		}
 		return withoutStatus(err)
 	}
