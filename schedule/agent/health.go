@@ -87,6 +87,7 @@ type healthCheck struct {
 	mu      sync.Mutex
 	result  string // see registry.UnitState.Health; guarded by mu
 	checked bool   // the opposite of Run.Unchecked; guarded by mu
+	isBusy  bool   // all checks since the last success have failed by isSilentSite; guarded by mu
 }
 
 // isFor reports whether the check still fits the state of its unit.
@@ -123,6 +124,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 		c = &healthCheck{hash: s.Hash, since: s.Since, private: s.Private, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
+			c.isBusy = e.Health != "" && e.Run.Serving == registry.ServingUnchecked
 		}
 		delete(h.earlier, s.Name)
 		ctx, c.cancel = context.WithCancel(h.ctx)
@@ -132,6 +134,17 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.result, !c.checked
+}
+
+// isBusy reports whether a unit fails its check, but may only be slow to answer.
+func (h *healthChecks) isBusy(name string) bool {
+	c := h.checks[name]
+	if c == nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.isBusy
 }
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after
@@ -176,9 +189,13 @@ func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check fu
 	isProxy := u.File.Value("X-Strake", "Command") == "https"
 	isCompose := composefile.HasService(u.File)
 	dial := h.impatientDial()
+	var answers []answerCheck
+	for _, r := range routes {
+		answers = append(answers, newAnswerCheck(r))
+	}
 	return func(ctx context.Context) error {
 		closed := 0
-		for _, r := range routes {
+		for i, r := range routes {
 			backend, err := h.backendOf(r, private)
 			if err != nil {
 				return fmt.Errorf("health check failed: %w", err)
@@ -192,7 +209,7 @@ func (h *healthChecks) checkServed(u registry.Unit, private netip.Addr, check fu
 				return cheapFailure{explainClosedPort(r, err), closedPortDelay}
 			}
 			if isCostly && (r.Host != "" || isProxy) {
-				err = h.checkAnswers(ctx, conn, backend, r)
+				err = answers[i].run(ctx, conn, func() (net.Conn, error) { return h.dial(ctx, "tcp", backend.String()) })
 			}
 			if conn.Close(); err != nil {
 				return err
@@ -235,28 +252,6 @@ func (h *healthChecks) impatientDial() func(context.Context, netip.AddrPort) (ne
 		}
 		return h.dial(ctx, "tcp", backend.String())
 	}
-}
-
-// checkAnswers fails if a web server hangs. Its kernel would still accept connections. Most servers close a
-// connection whose client has nothing to say, and log nothing. Otherwise any answer to a request counts.
-func (h *healthChecks) checkAnswers(ctx context.Context, conn net.Conn, backend netip.AddrPort, r unit.Route) error {
-	isSilent := func(conn net.Conn, limit time.Duration) bool {
-		_ = conn.SetReadDeadline(time.Now().Add(limit)) // fails only if the read does
-		_, err := conn.Read(make([]byte, 1))
-		return errors.Is(err, os.ErrDeadlineExceeded)
-	}
-	if tcp, ok := conn.(*net.TCPConn); !ok || tcp.CloseWrite() != nil || !isSilent(conn, time.Second) {
-		return nil
-	}
-	conn, err := h.dial(ctx, "tcp", backend.String())
-	if err == nil {
-		defer conn.Close()
-		_, err = fmt.Fprintf(conn, "HEAD / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", cmp.Or(r.Host, "localhost"))
-	}
-	if err != nil || isSilent(conn, checkTimeout) {
-		return fmt.Errorf("health check failed: port %d takes connections, but does not answer", r.Target)
-	}
-	return nil
 }
 
 // backendOf returns the address to which the other machines send the connections of a route.
@@ -307,7 +302,7 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 			return
 		}
 		if !errors.Is(err, unit.ErrStarting) || c.limit > 0 && time.Since(begin) >= c.limit { // else the last result holds
-			c.set(result, changed)
+			c.set(result, isSilentSite(err), changed)
 		}
 		if wait.Sleep(ctx, next) != nil {
 			return
@@ -315,10 +310,11 @@ func (c *healthCheck) run(ctx context.Context, check func(context.Context) error
 	}
 }
 
-func (c *healthCheck) set(result string, changed chan<- struct{}) {
+func (c *healthCheck) set(result string, isSilent bool, changed chan<- struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	checked := c.checked || !c.isPatient || result == registry.Healthy
+	c.isBusy = isSilent && (c.isBusy || c.result == registry.Healthy)
 	if c.result != result || c.checked != checked {
 		c.result = result
 		c.checked = checked

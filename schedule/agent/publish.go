@@ -71,6 +71,7 @@ type record struct {
 	run      registry.Run
 	launched bool
 	leaving  bool // it is launched, but no longer desired here
+	isBusy   bool // see healthChecks.isBusy
 }
 
 // publication contains the current record of a unit, and the record that the

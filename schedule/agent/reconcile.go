@@ -394,7 +394,7 @@ func (r *reconciler) recordOf(s unit.State) record {
 		}
 	}
 	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
-	return record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired}
+	return record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired, isBusy: r.health.isBusy(s.Name)}
 }
 
 // publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows

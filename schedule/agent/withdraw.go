@@ -43,7 +43,7 @@ type servedCopies struct {
 
 type servedCopy struct {
 	desiredUnit           // as it was loaded
-	isUnhealthy bool      // it gets no connections anyway
+	isUnhealthy bool      // it stops without a drain
 	withdrawn   time.Time // zero while it stays
 }
 
@@ -81,8 +81,13 @@ func (cs *servedCopies) report(records map[string]record, desired map[string]des
 			c.isUnhealthy = rec.health != registry.Healthy && s.IsActive()
 		}
 		isOnTrial := c.Move != nil && c.Move.IsTrial(cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
+		isLastResort := rec.isBusy && s.Hash == desired[name].Hash // a slow answer is better than none
 		switch {
-		case !s.IsActive() || !s.Started || c.isUnhealthy:
+		case !s.IsActive() || !s.Started:
+			continue
+		case isLastResort:
+			rec.run.Serving = registry.ServingUnchecked
+		case c.isUnhealthy:
 			continue
 		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
 			rec.run.Serving = registry.ServingWithdrawn

@@ -1,0 +1,128 @@
+package agent_test
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/strakeproject/strake/internal/memnet"
+	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/agent"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+// slowSite is an agent with one web server, which begins with each connection after a delay.
+type slowSite struct {
+	*env
+	listener net.Listener
+	delay    atomic.Int64 // a time.Duration
+}
+
+func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
+	synctest.Test(t, func(t *testing.T) {
+		store := memory.New()
+		t.Cleanup(func() { store.Close() })
+		s := &slowSite{env: &env{T: t, reg: registry.New(store, registry.Config{}), runner: newFaultyRunner()}}
+		s.delay.Store(int64(delay))
+		var network memnet.Network
+		var err error
+		s.listener, err = network.Listen("tcp", "10.0.0.1:8080")
+		s.ok(err)
+		defer s.listener.Close()
+		go s.serve(t.Context())
+		a, err := agent.New(agent.Config{
+			Registry: s.reg,
+			Runner:   s.runner,
+			Machine:  registry.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{registry.ServicesFact: "yes"}},
+			Dial:     network.Dial,
+			Heal:     true,
+			TTL:      ttl,
+		})
+		s.ok(err)
+		go a.Run(t.Context())
+		synctest.Wait()
+		s.create("web.service", registry.Launched, "[Service]\nExecStart=/web\n[X-Fleet]\nHost=shop.example:8080\n")
+		s.ok(s.reg.Schedule(t.Context(), "web.service", "m1"))
+		f(s)
+	})
+}
+
+func (s *slowSite) serve(ctx context.Context) {
+	for {
+		conn, err := s.listener.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer conn.Close()
+			if wait.Sleep(ctx, time.Duration(s.delay.Load())) == nil {
+				_, _ = io.CopyN(io.Discard, conn, 1)
+			}
+		}()
+	}
+}
+
+func (s *slowSite) state() registry.UnitState {
+	s.Helper()
+	synctest.Wait()
+	states, err := s.reg.States(s.Context(), "web.service")
+	if s.ok(err); len(states) != 1 {
+		s.Fatalf("got the states %+v, want one", states)
+	}
+	return states[0]
+}
+
+func (s *slowSite) wantState(when string, isHealthy bool, serving registry.Serving) {
+	s.Helper()
+	if got := s.state(); (got.Health == registry.Healthy) != isHealthy || got.Run.Serving != serving {
+		s.Fatalf("%s: got the health %q and serving %q, want healthy: %v, and %q", when, got.Health, got.Run.Serving, isHealthy, serving)
+	}
+}
+
+func TestABusyServerStaysTheLastResortOfItsSite(t *testing.T) {
+	withSlowSite(t, 0, func(s *slowSite) {
+		time.Sleep(time.Second)
+		s.wantState("started", true, registry.ServingReady)
+		s.delay.Store(int64(time.Hour))
+		time.Sleep(8 * time.Second)
+		s.wantState("silent", false, registry.ServingUnchecked)
+		s.ok(s.listener.Close())
+		time.Sleep(7 * time.Second)
+		s.wantState("its port is closed", false, "")
+	})
+}
+
+func TestAServerThatHasNeverAnsweredGetsNoRequests(t *testing.T) {
+	withSlowSite(t, time.Hour, func(s *slowSite) {
+		time.Sleep(8 * time.Second)
+		s.wantState("silent", false, "")
+	})
+}
+
+func TestOnlyAServerWithoutAnyAnswerIsHealed(t *testing.T) {
+	for delay, wantHeal := range map[time.Duration]bool{7 * time.Second: false, 12 * time.Second: false, 19 * time.Second: false, time.Hour: true} {
+		withSlowSite(t, 0, func(s *slowSite) {
+			time.Sleep(time.Second)
+			first := s.state().State.Since
+			s.delay.Store(int64(delay))
+			isHealed := false
+			for range 300 {
+				time.Sleep(time.Second)
+				now := s.state()
+				isHealed = isHealed || !now.State.Since.Equal(first)
+				if !isHealed && now.Run.Serving == "" {
+					s.Fatalf("answers after %v: got no serving with the health %q", delay, now.Health)
+				}
+			}
+			if isHealed != wantHeal {
+				s.Errorf("answers after %v: got a restart: %v, want %v", delay, isHealed, wantHeal)
+			}
+		})
+	}
+}
