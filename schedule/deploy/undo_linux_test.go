@@ -115,9 +115,11 @@ func TestAPointBelongsOnlyToTheLastUpdateOfAUnit(t *testing.T) {
 			hashes = append(hashes, u.Hash.String())
 		}
 		p.want(p.points(), `\[copy before-update before-update\]`)
-		_, first := p.groups().UndoPoint("web.service", hashes[0])
-		_, second := p.groups().UndoPoint("web.service", hashes[1])
-		p.want(fmt.Sprint(first, second), "false true")
+		isUp := func(string) bool { return true }
+		_, first := p.groups().UndoPoint("web.service", hashes[0], isUp)
+		_, second := p.groups().UndoPoint("web.service", hashes[1], isUp)
+		_, lost := p.groups().UndoPoint("web.service", hashes[1], func(string) bool { return false })
+		p.want(fmt.Sprint(first, second, lost), "false true false")
 	})
 }
 

@@ -169,9 +169,10 @@ func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ regist
 	if err != nil {
 		return registry.RecoveryPoint{}, false, err
 	}
+	isUp := func(machine string) bool { return !machines[machine].Down }
 	if hasRollout {
-		p, ok := groups.UndoPoint(rollout.Rollout.Unit, rollout.Rollout.Hash)
-		return p, ok && !machines[p.Machine].Down, nil
+		p, ok := groups.UndoPoint(rollout.Rollout.Unit, rollout.Rollout.Hash, isUp)
+		return p, ok, nil
 	}
 	// A new unit has no rollout. It counts only for a while, because a later failure has other causes.
 	status, err := c.Status(ctx)
@@ -180,7 +181,7 @@ func UndoPointAfter(ctx context.Context, c *api.Client, failure error) (_ regist
 	}
 	groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return time.Since(g.LastUpdate) > sameUpdate })
 	for _, name := range failedUnits(failure) {
-		if p, ok := groups.UndoPoint(name, status.Units[name].Hash); ok && !machines[p.Machine].Down {
+		if p, ok := groups.UndoPoint(name, status.Units[name].Hash, isUp); ok {
 			return p, true, nil
 		}
 	}

@@ -36,7 +36,7 @@ func (l *Layout) recentWork(u UnitSummary) (all []Notice) {
 		return all
 	}
 	advice := "See: fleetctl rollout status " + u.Name
-	if p, ok := l.groups.UndoPoint(u.Name, r.New.String()); ok && l.isUp(p.Machine) {
+	if p, ok := l.groups.UndoPoint(u.Name, r.New.String(), l.isUp); ok {
 		advice += fmt.Sprintf("\n  If the update has damaged the data, go back to %s: %s", timeText(p.Time), p.Command(l.MachineName))
 		if retry, ok := l.groups.LastRetry(p); ok && l.isUp(retry.Machine) {
 			const format = "\n  That is before an earlier failed update. To keep the writes since then, go back only to %s: %s"

@@ -77,8 +77,9 @@ func (g VolumeGroup) UndoPoint() (RecoveryPoint, bool) {
 }
 
 // UndoPoint is like [VolumeGroup.UndoPoint], for the update that has given a file to a unit. It reports false if a
-// later update has given the unit another file: the point is then from before an earlier rollout.
-func (all VolumeGroups) UndoPoint(name, hash string) (RecoveryPoint, bool) {
+// later update has given the unit another file: the point is then from before an earlier rollout. It also reports
+// false if the machine with the point is down. The callback gets a machine ID.
+func (all VolumeGroups) UndoPoint(name, hash string, isUp func(machine string) bool) (RecoveryPoint, bool) {
 	for _, g := range all {
 		last := g.lastUpdateOf(name)
 		if last == nil {
@@ -87,7 +88,7 @@ func (all VolumeGroups) UndoPoint(name, hash string) (RecoveryPoint, bool) {
 		if v, _ := versionOf(last.After, name); v.Hash != hash {
 			continue
 		}
-		if p, ok := g.undoPoint(func(u *Update) bool { return u == last }); ok {
+		if p, ok := g.undoPoint(func(u *Update) bool { return u == last }); ok && isUp(p.Machine) {
 			return p, true
 		}
 	}
