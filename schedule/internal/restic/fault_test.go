@@ -3,6 +3,7 @@
 package restic_test
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -54,6 +55,21 @@ func restoreLoss(t *testing.T, r restic.Repository, s restic.Snapshot) (*restic.
 		names = append(names, e.Name())
 	}
 	return loss, strings.Join(names, "|")
+}
+
+func TestTheErrorOfAnInterruptedResticIsPlainText(t *testing.T) {
+	needRestic(t)
+	ctx, interrupt := context.WithCancel(t.Context())
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		interrupt()
+		<-r.Context().Done()
+	}))
+	defer server.Close()
+	err := restic.Repository{Address: "rest:" + server.URL, Password: "hush"}.Reach(ctx)
+	wantError(t, err, "interrupt")
+	if strings.Contains(err.Error(), "\x1b") {
+		t.Errorf("got %q, want no escape sequence", err)
+	}
 }
 
 func TestAnUnreadableFileCostsOnlyItself(t *testing.T) {

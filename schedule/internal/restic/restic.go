@@ -169,6 +169,9 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 // exitError matches the last words of a restic from version 0.18 on, if it has the flag --json.
 var exitError = regexp.MustCompile(`\{"message_type":"exit_error".*\}`)
 
+// clearLine is what restic prints before it reports a signal, also without a terminal.
+const clearLine = "\x1b[2K"
+
 // failure returns one short line without passwords.
 func failure(subcommand, text string) error {
 	text = exitError.ReplaceAllStringFunc(text, func(line string) string {
@@ -176,6 +179,7 @@ func failure(subcommand, text string) error {
 		_ = json.Unmarshal([]byte(line), &e) // the line stays as it is
 		return cmp.Or(e.Message, line)
 	})
+	text = strings.ReplaceAll(text, clearLine, "")
 	return fmt.Errorf("restic %s: %.400s", subcommand, strings.Join(strings.Fields(Redact(text)), " "))
 }
 
