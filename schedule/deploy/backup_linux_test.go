@@ -315,6 +315,17 @@ func TestAClusterRestoresOnlyItsOwnHistory(t *testing.T) {
 	})
 }
 
+func TestARestoredClusterSaysHowToTurnItsBackupsOn(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open("Copies=1")
+		p.rest()
+		p.changeRepository(func(r *registry.Repository) { r.Paused = true })
+		o, err := p.reg.Overview(p.Context())
+		p.ok(err)
+		p.want(o.Notices, `(?s).*gets no backups.*Run: strake backup --to \S+\n  Add --env-file PATH.*`)
+	})
+}
+
 func TestOnlyADrillRestoresBesideTheOldMachine(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")

@@ -127,11 +127,15 @@ func (l *Layout) groupBackupNotices(g VolumeGroup, now time.Time) []Notice {
 	if l.repository.History.Drill {
 		return nil
 	}
+	advice := "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY"))
+	if l.repository.Address != "" {
+		advice += "\n  Add --env-file PATH if the repository needs a login."
+	}
 	return []Notice{{
 		Code:    code.BackupOff,
 		Subject: g.Volumes[0].Name,
 		Text:    "volume " + groupname.Of(g.Volumes) + " gets no backups",
-		Advice:  "Run: strake backup --to " + shellWord(cmp.Or(l.repository.Address, "REPOSITORY")),
+		Advice:  advice,
 	}}
 }
 
