@@ -13,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/tree"
 	"github.com/strakeproject/strake/raftstore"
@@ -26,30 +27,30 @@ func TestACheckpointTakenUnderLoadIsAPrefix(t *testing.T) {
 		dir string
 		pos raftstore.Position
 	}
-	copies := make(chan copied, len(batches))
-	var done atomic.Bool
+	var copies []copied
+	applying := make(chan struct{}, 1) // at most one checkpoint for each batch
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for i := 0; !done.Load(); i++ {
-			dir := fmt.Sprintf("out-%d", i)
+		for range applying {
+			dir := fmt.Sprintf("out-%d", len(copies))
 			pos, err := tr.Checkpoint(t.Context(), dir)
 			if err != nil {
 				t.Error(err)
 				return
 			}
-			copies <- copied{dir, pos}
+			copies = append(copies, copied{dir, pos})
 		}
 	})
 	digests := make(map[uint64]string)
 	for _, b := range batches {
+		wait.Notify(applying)
 		apply(t, tr, b)
 		digests[b.pos.Index] = digest(t, tr)
 	}
-	done.Store(true)
+	close(applying)
 	wg.Wait()
-	close(copies)
 	tr.Close()
-	for c := range copies {
+	for _, c := range copies {
 		got, pos := open(t, small.WithFS(fs), c.dir)
 		if !reflect.DeepEqual(pos, c.pos) {
 			t.Errorf("%s is at %+v, said to be at %+v", c.dir, pos, c.pos)
