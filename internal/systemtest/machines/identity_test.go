@@ -132,8 +132,7 @@ func TestTheAddressLeavesAMachineThatCannotServe(t *testing.T) {
 $ pkill -STOP -x httpd
 $ eventually ! strake status
 ^Problem: web.container: health check failed
-^Problem: https://`+shopName+` does not answer
-$ (sleep 2; pkill -CONT -x httpd) & curl -sk -m 10 -o /dev/null -w '%{http_code}\n' --resolve `+shopName+`:443:`+floatingAddr+` https://`+shopName+`/
-^200$
+^Problem: https://`+shopName+` has no backend
+$ pkill -CONT -x httpd
 $ eventually strake status`)
 }

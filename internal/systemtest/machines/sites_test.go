@@ -105,3 +105,35 @@ $ eventually ! strake status
 $ strake https --all-machines --behind `+outsideAddr+`
 $ eventually strake status`)
 }
+
+// oneWorkerServer handles one request at a time, as gunicorn does by default. /report takes 14 seconds.
+const oneWorkerServer = `import http.server, time
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path == "/report":
+            time.sleep(14)
+        self.send_response(200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+http.server.HTTPServer.request_queue_size = 128
+http.server.HTTPServer(("", 8080), Handler).serve_forever()
+`
+
+func TestVisitorsWaitForTheOnlyInstanceWhileItIsBusy(t *testing.T) {
+	t.Parallel()
+	r := bootRack(t, 1, calm)
+	m := r.machines[0]
+	write(t, m, "/srv/server.py", oneWorkerServer)
+	write(t, m, "/root/shop/web.service", faultyUnit("none"))
+	run(t, m, "/root/strake up")
+	r.ownCertificate()
+	const get = `curl -sk -m 30 -w '%{http_code}\n' https://` + shopName
+	transcript(t, m, `
+$ fleetctl apply shop
+$ eventually strake status && systemctl show -P MainPID web >pid
+$ (`+get+`/report & for i in $(seq 13); do sleep 1; `+get+`/ & done; wait) | sort | uniq -c
+\A *14 200\n\z
+$ eventually strake status && systemctl show -P MainPID web | cmp - pid`)
+}
