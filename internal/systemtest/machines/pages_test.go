@@ -31,6 +31,8 @@ var (
 	// variable matches what differs between two runs: tokens, times, ages, names of machines, and long words, which count if they have a digit.
 	variable = regexp.MustCompile(`S1\.\S+|\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d)?|(\d+[hms])+ old(, current)?|\bm\d\b|\b[0-9a-z]{6,}(-\d+)?\b`)
 	spaces   = regexp.MustCompile(`[ \t]+`)
+	// commitOfBuild follows the version in a build from a checkout without the tag of the release.
+	commitOfBuild = regexp.MustCompile(`\+[0-9a-f]{12}(-dirty)?`)
 	// terminalNoise is what a terminal does not show.
 	terminalNoise = regexp.MustCompile("\r|\x1b\\[[0-9;?]*[A-Za-z]")
 )
@@ -104,8 +106,9 @@ func patternOfValue(value string) string {
 	return `\S+?`
 }
 
-// normalize removes the differences of layout: empty lines, widths of columns, and the echo of an answer.
+// normalize removes the differences of layout and build: empty lines, widths of columns, the echo of an answer, and the commit.
 func normalize(output string) string {
+	output = commitOfBuild.ReplaceAllString(output, "")
 	output = terminalNoise.ReplaceAllString(output, "")
 	output = strings.ReplaceAll(output, question+"yes", question)
 	output = strings.ReplaceAll(output, question, question+"\n")
