@@ -314,7 +314,8 @@ func (c *healthCheck) set(result string, isSilent bool, changed chan<- struct{})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	checked := c.checked || !c.isPatient || result == registry.Healthy
-	c.isBusy = isSilent && (c.isBusy || c.result == registry.Healthy)
+	hasWorked := c.isBusy || c.result == registry.Healthy
+	c.isBusy = isSilent && hasWorked
 	if c.result != result || c.checked != checked {
 		c.result = result
 		c.checked = checked
