@@ -40,7 +40,7 @@ echo 0123456789abcdef0123456789abcdef >"$root/etc/machine-id"
 cat >"$root/test" <<'END'
 #!/bin/sh
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
-if [ $$ = 1 ]; then mount -t proc none /proc; mount -t sysfs none /sys; mount -t devtmpfs none /dev; modprobe loop; fi
+if [ $$ = 1 ]; then mount -t proc none /proc; mount -t sysfs none /sys; mount -t devtmpfs none /dev; mkdir /dev/shm; modprobe loop; fi
 echo $(uname -r) $(btrfs --version | head -1)
 /pool.test -test.v -test.run "$RUN" -test.skip KernelsOfDebian
 if [ $$ = 1 ]; then sync; echo b >/proc/sysrq-trigger; fi
