@@ -98,9 +98,16 @@ func (c *healthCheck) isFor(u registry.Unit, s unit.State) bool {
 	return c.hash == s.Hash && c.since.Equal(s.Since)
 }
 
+// checkResult is what the health checks of a unit have found at one moment.
+type checkResult struct {
+	health      string // see registry.UnitState.Health
+	isUnchecked bool   // see registry.Run.Unchecked
+	isBusy      bool   // the unit fails its check, but may only be slow to answer
+}
+
 // result returns the result of the last health check of a unit. It starts the
 // checks when the unit becomes active, and ends them when it is not active.
-func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isUnchecked bool) {
+func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
 	c := h.checks[s.Name]
 	check, firstDelay := h.checkOf(u, s.Private)
 	lastDelay := healthyDelay
@@ -117,7 +124,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 		c = nil
 	}
 	if !active {
-		return "", false
+		return checkResult{}
 	}
 	if c == nil {
 		var ctx context.Context
@@ -133,18 +140,7 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) (health string, isU
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.result, !c.checked
-}
-
-// isBusy reports whether a unit fails its check, but may only be slow to answer.
-func (h *healthChecks) isBusy(name string) bool {
-	c := h.checks[name]
-	if c == nil {
-		return false
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.isBusy
+	return checkResult{health: c.result, isUnchecked: !c.checked, isBusy: c.isBusy}
 }
 
 // checkOf returns HealthCheck=, or else the check of the Runner, or nil. It also returns the delay after

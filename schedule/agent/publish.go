@@ -71,7 +71,7 @@ type record struct {
 	run      registry.Run
 	launched bool
 	leaving  bool // it is launched, but no longer desired here
-	isBusy   bool // see healthChecks.isBusy
+	isBusy   bool // see checkResult
 }
 
 // publication contains the current record of a unit, and the record that the

@@ -381,12 +381,12 @@ func (r *reconciler) recordOf(s unit.State) record {
 	// A unit that leaves stays launched until it has stopped: the next machine waits for that.
 	isGuest := u.Guest != nil && u.Machine != r.machine.ID
 	launched := desired && !u.Global() && !isGuest && (s.Started || r.unloading[s.Name]) || !desired && !s.IsDown()
-	health, isUnchecked := r.health.result(u.Unit, s)
+	check := r.health.result(u.Unit, s)
 	run := registry.Run{Known: true}
 	if desired && s.Hash == u.Hash {
 		run, s.Hash = r.observe(u, s), u.stored
-		run.Unchecked, run.Images = isUnchecked, r.supplies.images(s.Name)
-		run.Hung = run.Hung || isUnchecked && u.Profile.Compose.IsPatient(u.Options) && r.isPast(s.Since.Add(u.StartLimit()))
+		run.Unchecked, run.Images = check.isUnchecked, r.supplies.images(s.Name)
+		run.Hung = run.Hung || check.isUnchecked && u.Profile.Compose.IsPatient(u.Options) && r.isPast(s.Since.Add(u.StartLimit()))
 		run = r.withEnding(u, s, run)
 		launched = launched || run.Done && !u.Global() && !isGuest
 		if lacks := r.history(s.Name).lacks; lacks != "" && s.IsDown() && s.Error == "" {
@@ -394,7 +394,7 @@ func (r *reconciler) recordOf(s unit.State) record {
 		}
 	}
 	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
-	return record{state: s, health: health, run: run, launched: launched, leaving: launched && !desired, isBusy: r.health.isBusy(s.Name)}
+	return record{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isBusy: check.isBusy}
 }
 
 // publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows
