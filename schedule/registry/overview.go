@@ -257,7 +257,7 @@ func (l *Layout) WhyUnplaced(name string) string {
 		if home.Reason != "" {
 			reasons = append(reasons, home.Reason)
 		}
-		if m.group != nil && m.group.require != nil {
+		if isSteered := m.group != nil && m.group.require != nil; isSteered && l.lacks(m) != "" {
 			reasons = append(reasons, l.lacks(m))
 		}
 		for _, r := range e.Rejected {

@@ -122,6 +122,10 @@ func TestAnApplicationSurvivesOnlyIfEachLookSaysSo(t *testing.T) {
 			e.supply("web.container", "m2", "no image")
 			e.supply("web.container", "m3", "no image")
 		}, "no", "no image"},
+		{"only its own machine lacks the image", 3, func(e *estate) {
+			e.run("shop", "web.container", "[X-Fleet]\nRequire=machine=none", "m1")
+			e.supply("web.container", "m1", "no image")
+		}, "no", "would find no place without m1: m2"},
 		{"a plain service", 3, func(e *estate) { e.run("shop", "web.service", "", "m1") }, "unknown", "nothing has checked its program"},
 		{"instances on all machines", 3, func(e *estate) {
 			for _, id := range []string{"m1", "m2", "m3"} {
