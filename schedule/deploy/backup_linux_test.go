@@ -282,6 +282,28 @@ func TestARestoreSaysWhatItWaitsFor(t *testing.T) {
 	})
 }
 
+func TestTheFilesOfABackupAreInReachWithoutTheMachineOfTheVolume(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		p.open(withFailover)
+		p.rest()
+		p.setRows(1, 2)
+		p.enableBackups()
+		holder := p.holders()[0]
+		p.setCut("m1", true)
+		time.Sleep(ttl + time.Second)
+
+		p.locked(func() { p.stepTime = 20 * time.Second }) // the fail-over comes meanwhile
+		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
+		q.Dir = "/old"
+		m, err := p.client.RecoverVolume(p.limited(), q, nil)
+		p.ok(err)
+		p.want(m.To, holder)
+		p.locked(func() { p.want(p.extracted.Rows["rows"], `\[1 2\]`) })
+		p.want(p.group().Machine, holder)
+		p.want(p.liveRows(), `\[1 2\]`)
+	})
+}
+
 // A drill shares the repository with the live cluster. One simulated cluster plays both in turn.
 func TestAClusterRestoresOnlyItsOwnHistory(t *testing.T) {
 	simulatePools(t, func(p *pools) {

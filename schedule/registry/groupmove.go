@@ -141,7 +141,7 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 	case g.ID == "" && q.Dir == "":
 		return m, invalidf("volume %s is not in a pool, because none of its units has Copies=. For earlier backups, use restore with --to", q.Volume)
 	case q.Dir != "":
-		to := cmp.Or(q.To, kept.Machine, q.From)
+		to := cmp.Or(q.To, kept.Machine, l.readerOfBackups(g, q.From))
 		m = Move{Cause: MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
 		m.Group.ID, err = cmp.Or(keptIn, g.ID, epoch.Name()), l.checkUp(to)
 	default:
@@ -156,6 +156,21 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		m.Group.Time = kept.Time
 	}
 	return m, err
+}
+
+// readerOfBackups returns the machine that puts a backup into a folder: that of the volume, or while it is down,
+// the best other one that can.
+func (l *Layout) readerOfBackups(g VolumeGroup, from string) string {
+	if l.isUp(from) {
+		return from
+	}
+	for _, id := range l.RankTargets(g) {
+		facts := l.machines[id].Facts
+		if facts[PoolFact] != "" && facts[ResticFact] != "" {
+			return id
+		}
+	}
+	return from
 }
 
 // PlanGroupMove returns the move of a group to a machine, or to the best one if to is empty. An [*InvalidError]

@@ -36,7 +36,7 @@ type volumeRestoreCmd struct {
 	Kept    string `placeholder:"NAME" xor:"data,all" help:"Use kept data from volume list."`
 	All     bool   `xor:"all,to" help:"Restore each volume whose machine or pool is lost."`
 	Partial bool   `xor:"all" help:"Go on if some files of the backup are missing or damaged."`
-	To      string `placeholder:"DIR" xor:"to" help:"Only put the files into a folder, on the machine of the data."`
+	To      string `placeholder:"DIR" xor:"to" help:"Only put the files into a folder, on the machine of the data if it is up."`
 	From    string `placeholder:"NAME" help:"Host name or ID in volume list, if several machines have the volume."`
 	Yes     bool   `short:"y" help:"Do not ask. You confirm that a lost machine is off."`
 	Volume  string `arg:"" optional:"" help:"Name from volume list. All volumes of its group go with it."`
