@@ -15,13 +15,17 @@ import (
 var recordRelease = flag.String("record", "", "`commit` whose machines TestRecordMachines records")
 
 // releasesWithPools have the files of two machines in ../testdata/releases.
-var releasesWithPools = []string{"762f4f21"}
+var releasesWithPools = []string{"762f4f21", "b5be10c5"}
+
+// hasWiki reports whether the record of a release has the Compose project wiki, which needs cluster level 6.
+func hasWiki(release string) bool { return release != "762f4f21" }
 
 const (
 	// storedFiles has all that Strake stores on a machine, with the data of Podman and of the registry.
 	storedFiles = "etc/strake.yaml var/lib/strake* var/lib/fleet var/lib/plain var/lib/containers"
 	exactTar    = "tar --xattrs --xattrs-include='*' --numeric-owner --sparse -C /"
 	readShop    = "fleetctl exec db -- busybox cat /version /password /files/logo /rows/rows | xargs"
+	readWiki    = "fleetctl exec wiki-web -- busybox cat /edition /pages/page | xargs"
 	withGrant   = "fleetctl --endpoint https://10.77.0.1:49153 --token-file /mnt/backup/"
 )
 
@@ -48,6 +52,10 @@ func (s *site) extract(release string, machine int, paths string) {
 //	one two        in the last backup
 //	one two kept   in kept data
 //	one two live   in the live data on m1, and in its copy on m2
+//
+// The project wiki has had one update of its built image. Its file page has "old" in the point from before that
+// update, and "old new" in the live data and in the backups. The point would expire after a week, so the record
+// has it with a later end.
 func TestRecordMachines(t *testing.T) {
 	if *recordRelease == "" {
 		t.Skip("needs the flag -record")
@@ -59,6 +67,9 @@ func TestRecordMachines(t *testing.T) {
 	s.join(s.machines[1], m)
 	add := func(row string) string { return "podman exec db busybox sh -c 'echo " + row + " >>/rows/rows'" }
 	transcript(t, m, `
+$ fleetctl apply wiki && podman exec wiki-web-1 busybox sh -c 'echo old >/pages/page'
+$ echo second >wiki/edition && fleetctl apply wiki && podman exec wiki-web-1 busybox sh -c 'echo new >>/pages/page'
+$ eventually ./keep-point.sh
 $ ./release.sh v1 && fleetctl secret set registry-auth <auth.json && echo hunter2 | fleetctl secret set db-password
 $ fleetctl apply shop && echo written >/var/lib/plain/note && ./release.sh v2
 $ for role in admin operate; do strake grant add $role --role $role >/mnt/backup/$role || exit; done
@@ -118,8 +129,22 @@ $ fleetctl stop plain && rm -r /var/lib/plain && mkdir /var/lib/plain && fleetct
 $ eventually ! strake status
 # The new folder lacks the recorded epoch.
 fleetctl volume accept /var/lib/plain`)
+			if hasWiki(release) {
+				useRecordedWiki(t, m)
+			}
 		})
 	}
+}
+
+// useRecordedWiki uses the record of a build, the images that m2 keeps, and the point from before an update.
+func useRecordedWiki(t *testing.T, m *machinelab.Machine) {
+	transcript(t, m, `
+$ echo second >wiki/edition && fleetctl apply wiki
+\ANothing to change\n\z
+$ fleetctl volume move wiki_pages m2 && `+readWiki+`
+^second old new$
+$ fleetctl volume move wiki_pages m1 && fleetctl volume undo wiki_pages && `+readWiki+`
+^first old$`)
 }
 
 func TestTheRepositoryOfEachReleaseRestoresWithoutAWrite(t *testing.T) {
@@ -128,7 +153,8 @@ func TestTheRepositoryOfEachReleaseRestoresWithoutAWrite(t *testing.T) {
 		t.Run(release, func(t *testing.T) {
 			s := bootPools(t, 1, quickCopies)
 			s.extract(release, 0, "mnt/backup var/lib/containers/registry")
-			transcript(t, s.serveImages(), `
+			m := s.serveImages()
+			transcript(t, m, `
 $ mount -o remount,bind,ro /mnt/backup && ./strake restore --from /mnt/backup/restic --key-file /mnt/backup/key
 $ fleetctl volume points rows --fields time,kind | awk '/backup/ {print "It is from", $1, $2; exit}' >last && test -s last
 $ eventually strake status | grep -Ff last
@@ -139,6 +165,11 @@ $ fleetctl volume restore --yes rows && `+readShop+` && podman exec db busybox s
 ^70:71 640$
 $ fleetctl volume restore rows --at $(cat /mnt/backup/first) --to /root/first && xargs <first/rows/rows
 ^one$`)
+			if hasWiki(release) {
+				transcript(t, m, `
+$ fleetctl volume restore wiki_pages --to /root/pages && xargs <pages/wiki_pages/page
+^old new$`)
+			}
 		})
 	}
 }
