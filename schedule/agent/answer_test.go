@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -22,6 +23,7 @@ type slowSite struct {
 	*env
 	listener net.Listener
 	delay    atomic.Int64 // a time.Duration
+	clients  atomic.Int64 // the open connections
 }
 
 func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
@@ -37,12 +39,13 @@ func withSlowSite(t *testing.T, delay time.Duration, f func(*slowSite)) {
 		defer s.listener.Close()
 		go s.serve(t.Context())
 		a, err := agent.New(agent.Config{
-			Registry: s.reg,
-			Runner:   s.runner,
-			Machine:  registry.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{registry.ServicesFact: "yes"}},
-			Dial:     network.Dial,
-			Heal:     true,
-			TTL:      ttl,
+			Registry:    s.reg,
+			Runner:      s.runner,
+			Machine:     registry.Machine{ID: "m1", PublicIP: netip.MustParseAddr("10.0.0.1"), Facts: map[string]string{registry.ServicesFact: "yes"}},
+			Dial:        network.Dial,
+			Heal:        true,
+			TTL:         ttl,
+			Connections: func(context.Context, uint16) (int, error) { return int(s.clients.Load()), nil },
 		})
 		s.ok(err)
 		go a.Run(t.Context())
@@ -92,9 +95,46 @@ func TestABusyServerStaysTheLastResortOfItsSite(t *testing.T) {
 		s.delay.Store(int64(time.Hour))
 		time.Sleep(8 * time.Second)
 		s.wantState("silent", false, registry.ServingUnchecked)
+		overview, err := s.reg.Overview(s.Context())
+		s.ok(err)
+		if got := overview.Units[0].Problem; !strings.Contains(got, "it is busy, or hangs") {
+			s.Errorf("got the problem %q, want both causes", got)
+		}
 		s.ok(s.listener.Close())
 		time.Sleep(7 * time.Second)
 		s.wantState("its port is closed", false, "")
+	})
+}
+
+func TestABusyServerFinishesItsRequestsBeforeAStop(t *testing.T) {
+	for _, busyFor := range []time.Duration{time.Second, 9 * time.Second} { // its check fails after the stop, or before
+		withSlowSite(t, 0, func(s *slowSite) {
+			time.Sleep(time.Second)
+			s.delay.Store(int64(time.Hour))
+			s.clients.Store(1)
+			time.Sleep(busyFor)
+			s.ok(s.reg.SetDesiredState(s.Context(), "web.service", registry.Loaded))
+			time.Sleep(20 * time.Second)
+			s.wantState("with a client", false, registry.ServingWithdrawn)
+			s.clients.Store(0)
+			time.Sleep(5 * time.Second)
+			if got := s.state().State; got.IsActive() {
+				s.Errorf("without a client: got %+v, want a stopped unit", got)
+			}
+		})
+	}
+}
+
+func TestHealingDoesNotWaitForTheClientsOfAFrozenServer(t *testing.T) {
+	withSlowSite(t, 0, func(s *slowSite) {
+		time.Sleep(time.Second)
+		first := s.state().State.Since
+		s.delay.Store(int64(time.Hour))
+		s.clients.Store(1)
+		time.Sleep(70 * time.Second)
+		if got := s.state().State; got.Since.Equal(first) {
+			s.Errorf("got %+v, want a restart", got)
+		}
 	})
 }
 
@@ -106,7 +146,7 @@ func TestAServerThatHasNeverAnsweredGetsNoRequests(t *testing.T) {
 }
 
 func TestOnlyAServerWithoutAnyAnswerIsHealed(t *testing.T) {
-	for delay, wantHeal := range map[time.Duration]bool{7 * time.Second: false, 12 * time.Second: false, 19 * time.Second: false, time.Hour: true} {
+	for delay, wantHeal := range map[time.Duration]bool{7 * time.Second: false, 12 * time.Second: false, 55 * time.Second: false, time.Hour: true} {
 		withSlowSite(t, 0, func(s *slowSite) {
 			time.Sleep(time.Second)
 			first := s.state().State.Since

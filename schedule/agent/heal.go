@@ -10,7 +10,6 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/internal/readiness"
 	"github.com/strakeproject/strake/schedule/registry"
-	"github.com/strakeproject/strake/unit"
 )
 
 const (
@@ -78,7 +77,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 		h.cure, h.well = max(h.cure, minCalm), time.Time{}
 	}
 	if !isOnTrial && r.registry.CanMove(nil) { // below cluster level 1, a unit could not opt out
-		r.treat(ctx, u, rec.state, v)
+		r.treat(ctx, u, rec, v)
 	}
 	return h.heals
 }
@@ -97,12 +96,14 @@ func (r *reconciler) failsWithTheProxy(u desiredUnit, v registry.Verdict) bool {
 }
 
 // treat takes the next step for a unit that does not work, if it is due.
-func (r *reconciler) treat(ctx context.Context, u desiredUnit, s unit.State, v registry.Verdict) {
+func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec record, v registry.Verdict) {
 	h := r.history(u.Name)
 	var delay time.Duration // stays 0 if systemd or the reconciler retries the unit anyway
 	switch {
 	case v.Cause == registry.CauseExit || v.Cause == registry.CauseHung:
 		delay = minHeal
+	case v.Kind == registry.Unhealthy && rec.isBusy: // a restart would drop all requests in its queue
+		delay = lateAnswerLimit
 	case v.Kind == registry.Unhealthy && h.healthyRun.Equal(v.Since):
 		delay = minUnhealthy
 	case v.Kind == registry.Unhealthy:
@@ -136,7 +137,7 @@ func (r *reconciler) treat(ctx context.Context, u desiredUnit, s unit.State, v r
 		if v.Cause == registry.CauseExit {
 			h.again = "it " + v.String()
 		} else {
-			h.recycle = !r.prepare(ctx, load, u, s).holds() // without the store, it might not load again
+			h.recycle = !r.prepare(ctx, load, u, rec.state).holds() // without the store, it might not load again
 		}
 		wait.Notify(r.changed)
 	}

@@ -131,7 +131,8 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
 		c = &healthCheck{hash: s.Hash, since: s.Since, private: s.Private, limit: u.Options.HealthTimeout, isPatient: u.Profile.Compose.IsPatient(u.Options)}
 		if e := h.earlier[s.Name]; e.State.Since.Equal(s.Since) && !s.Since.IsZero() {
 			c.result, c.checked = e.Health, !e.Run.Unchecked
-			c.isBusy = e.Health != "" && e.Run.Serving == registry.ServingUnchecked
+			isFailing := e.Health != "" && e.Health != registry.Healthy
+			c.isBusy = isFailing && e.Run.Serving != ""
 		}
 		delete(h.earlier, s.Name)
 		ctx, c.cancel = context.WithCancel(h.ctx)

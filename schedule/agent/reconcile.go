@@ -364,6 +364,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	for name, rec := range records {
 		if u, desired := r.desired[name]; desired {
 			rec.run.Heals = r.heal(ctx, u, rec)
+			rec.isBusy = rec.isBusy && !r.history(name).recycle // else it hangs, and its clients wait in vain
 			r.recordFailures(u, rec)
 			rec.run.Steady = r.isSteady(u, rec)
 			r.fetchNext(ctx, u, &rec.run)

@@ -78,20 +78,16 @@ func (cs *servedCopies) report(records map[string]record, desired map[string]des
 	for name, c := range cs.byUnit {
 		rec, s := records[name], actual[name]
 		if rec.health != "" || !s.IsActive() {
-			c.isUnhealthy = rec.health != registry.Healthy && s.IsActive()
+			mayAnswer := rec.health == registry.Healthy || rec.isBusy
+			c.isUnhealthy = !mayAnswer && s.IsActive()
 		}
 		isOnTrial := c.Move != nil && c.Move.IsTrial(cs.machine) || c.RollingOut() && c.stored == c.Rollout.New
-		isLastResort := rec.isBusy && s.Hash == desired[name].Hash // a slow answer is better than none
 		switch {
-		case !s.IsActive() || !s.Started:
-			continue
-		case isLastResort:
-			rec.run.Serving = registry.ServingUnchecked
-		case c.isUnhealthy:
+		case !s.IsActive() || !s.Started || c.isUnhealthy:
 			continue
 		case !c.withdrawn.IsZero() || s.Hash != desired[name].Hash:
 			rec.run.Serving = registry.ServingWithdrawn
-		case rec.health == "":
+		case rec.health == "" || rec.isBusy: // a slow answer is better than none
 			rec.run.Serving = registry.ServingUnchecked
 		case isOnTrial && !rec.run.Steady:
 			rec.run.Serving = registry.ServingTrial

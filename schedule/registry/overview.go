@@ -152,6 +152,9 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == Unhealthy:
 			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
+			if s.state().Run.Serving == ServingUnchecked {
+				s.Problem += ": it is busy, or hangs"
+			}
 		case !s.Verdict.OK:
 			s.Problem = s.Verdict.On(o.MachineName(s.Verdict.Machine))
 		}

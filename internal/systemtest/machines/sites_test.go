@@ -129,11 +129,26 @@ func TestVisitorsWaitForTheOnlyInstanceWhileItIsBusy(t *testing.T) {
 	write(t, m, "/root/shop/web.service", faultyUnit("none"))
 	run(t, m, "/root/strake up")
 	r.ownCertificate()
-	const get = `curl -sk -m 30 -w '%{http_code}\n' https://` + shopName
+	const (
+		get      = `curl -sk -m 45 -w '%{http_code}\n' https://` + shopName
+		visitors = get + `/report & for i in $(seq 13); do sleep 1; ` + get + `/ & done; wait`
+	)
 	transcript(t, m, `
 $ fleetctl apply shop
 $ eventually strake status && systemctl show -P MainPID web >pid
-$ (`+get+`/report & for i in $(seq 13); do sleep 1; `+get+`/ & done; wait) | sort | uniq -c
+$ (`+visitors+`) | sort | uniq -c
 \A *14 200\n\z
-$ eventually strake status && systemctl show -P MainPID web | cmp - pid`)
+$ eventually strake status && systemctl show -P MainPID web | cmp - pid
+
+# Two reports take longer than a failing check may last.
+$ (`+get+`/report & `+get+`/report & for i in $(seq 13); do sleep 2; `+get+`/ & done; wait) | sort | uniq -c
+\A *15 200\n\z
+$ eventually strake status && systemctl show -P MainPID web | cmp - pid
+
+# The check fails during the restart, and before the rollout.
+$ (`+visitors+`) >codes & sleep 2 && fleetctl restart web && wait && sort codes | uniq -c
+^ *14 200$
+$ eventually strake status
+$ (`+visitors+`) >codes & sleep 9 && echo Priority=1 >>shop/web.service && fleetctl apply shop && wait && sort codes | uniq -c
+^ *14 200$`)
 }
