@@ -290,9 +290,10 @@ func TestTheFilesOfABackupAreInReachWithoutTheMachineOfTheVolume(t *testing.T) {
 		p.enableBackups()
 		holder := p.holders()[0]
 		p.setCut("m1", true)
-		time.Sleep(ttl + time.Second)
+		tooEarly := p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}) // m1 still counts as up
+		p.want(tooEarly, ".*the machine is out of reach, repeat the command")
 
-		p.locked(func() { p.stepTime = 20 * time.Second }) // the fail-over comes meanwhile
+		p.locked(func() { p.stepTime = 30 * time.Second }) // the fail-over comes meanwhile
 		q := registry.Recovery{Cause: registry.MoveRestore, Volume: "rows", From: "m1"}
 		q.Dir = "/old"
 		m, err := p.client.RecoverVolume(p.limited(), q, nil)

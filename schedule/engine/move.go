@@ -221,6 +221,8 @@ func (r *rollouts) whyCancel(m registry.Move) string {
 	switch {
 	case !isFromUp && !m.IsRecovery():
 		return "the old machine is out of reach"
+	case !isToUp && m.To == m.From:
+		return "the machine is out of reach, repeat the command"
 	case !isToUp:
 		return "the new machine is out of reach"
 	case !r.reg.CanMove(r.cache.Machines()):
