@@ -122,10 +122,10 @@ func (r *rollouts) judgeGuest(u registry.Unit) registry.Verdict {
 }
 
 // isLastInstance reports whether clients would lack an instance while a unit restarts in place.
-func (r *rollouts) isLastInstance(u registry.Unit, group []registry.Unit, unavailable map[string]bool) bool {
+func (r *rollouts) isLastInstance(u registry.Unit, group []registry.Unit, unavailable shortfall) bool {
 	return u.Hash != u.Rollout.New && r.isServing(u) && !slices.ContainsFunc(group, func(other registry.Unit) bool {
 		isSibling := other.Name != u.Name && unit.Name(other.Name).Prefix() == unit.Name(u.Name).Prefix()
-		return isSibling && !unavailable[other.Name] && r.states(other)[other.Machine].Run.Serving == registry.ServingReady
+		return isSibling && unavailable[other.Name] == available && r.states(other)[other.Machine].Run.Serving == registry.ServingReady
 	})
 }
 

@@ -214,13 +214,13 @@ func (r *rollouts) groups() map[string][]registry.Unit {
 // rollOutGroup advances the rollouts of a group by one step. Its writes to the registry trigger
 // the iteration that takes the next step.
 func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) error {
-	unavailable, updating := map[string]bool{}, false
+	unavailable, updating := shortfall{}, false
 	var pending []registry.Unit
 	for _, u := range units {
 		if u.RollingOut() {
 			switch {
 			case u.Rollout.State == registry.RolloutFailed:
-				unavailable[u.Name] = true
+				unavailable[u.Name] = down
 				if err := r.reg.SwapFile(ctx, u.Name, u.Hash, u.Rollout.Old); err != nil {
 					return err
 				}
@@ -231,7 +231,7 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 				}
 				continue
 			case u.Rollout.State == registry.RolloutUpdating:
-				unavailable[u.Name], updating = true, true
+				unavailable[u.Name], updating = down, true
 				if ended, err := r.update(ctx, u, units); ended || err != nil {
 					return err
 				}
@@ -239,8 +239,11 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 			}
 			pending = append(pending, u)
 		}
-		if now, _ := r.cache.Unit(u.Name); isMoving(now) || u.DesiredState == registry.Launched && !trial.Works(r.verdict(u.Name)) && !r.isHomeless(u) {
-			unavailable[u.Name] = true
+		switch now, _ := r.cache.Unit(u.Name); {
+		case isMoving(now):
+			unavailable[u.Name] = down
+		case u.DesiredState == registry.Launched && !trial.Works(r.verdict(u.Name)) && !r.isHomeless(u):
+			unavailable[u.Name] = availabilityOf(r.verdict(u.Name), r.states(u)[u.Machine])
 		}
 	}
 	// No trial is possible without a machine. Such units get the file when it has worked for the others.
@@ -263,7 +266,7 @@ func (r *rollouts) completeHomeless(ctx context.Context, u registry.Unit) error 
 }
 
 // begin starts as many pending rollouts of a group as MaxUnavailable allows.
-func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, unavailable map[string]bool, updating bool) error {
+func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, unavailable shortfall, updating bool) error {
 	for _, u := range pending {
 		f, err := r.file(ctx, u.Name, u.Rollout.New)
 		if err != nil {
@@ -285,7 +288,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			return r.failGroup(ctx, u, group, "", "not replaced, because "+awaited.Unit+" "+string(awaited.Reason))
 		case awaited.IsSet() && !r.mayFollowNow(u, f):
 			next.Message = awaited.String()
-		case unavailable[u.Name] || len(unavailable) < max(f.Options.MaxUnavailable, 1):
+		case unavailable.mayReplace(u.Name, f.Options.MaxUnavailable):
 			if next.Message, err = r.obstacle(ctx, u); err != nil {
 				return err
 			}
@@ -309,7 +312,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			}
 			r.forget(u.Name)
 			next.State, next.Keeps = registry.RolloutUpdating, r.keeps(u)
-			unavailable[u.Name], updating = true, true
+			unavailable[u.Name], updating = down, true
 		case !updating:
 			next.Message = "waits for " + strings.Join(slices.Sorted(maps.Keys(unavailable)), ", ")
 		}
@@ -438,7 +441,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		r.forget(u.Name)
 		next.State = registry.RolloutUpdating
 	}
-	unavailable, remaining := map[string]bool{}, []string{}
+	unavailable, remaining := shortfall{}, []string{}
 	states := r.states(u)
 	machines := r.machinesOf(u, f, states)
 	for _, id := range machines {
@@ -449,7 +452,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		}
 		v := registry.Judge(current, cmp.Or(states[id], registry.UnitState{Machine: id}), "")
 		if !trial.Works(v) {
-			unavailable[id] = true
+			unavailable[id] = availabilityOf(v, states[id])
 		}
 		if hash != target {
 			remaining = append(remaining, id)
@@ -463,17 +466,17 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 			return r.fail(ctx, u, id, problem)
 		}
 		if !done {
-			unavailable[id] = true
+			unavailable[id] = down
 		}
 	}
 	if next.State == registry.RolloutUpdating && len(remaining)+len(unavailable) == 0 {
 		return r.complete(ctx, u)
 	}
 	for _, id := range remaining {
-		if !unavailable[id] && len(unavailable) >= max(f.Options.MaxUnavailable, 1) {
+		if !unavailable.mayReplace(id, f.Options.MaxUnavailable) {
 			continue
 		}
-		unavailable[id] = true
+		unavailable[id] = down
 		next.Machines[id] = target
 		r.log.Info("global unit gets another file", "unit", u.Name, "machine", r.cache.MachineName(id), "hash", target.Short())
 	}

@@ -15,6 +15,7 @@ import (
 // at once and starts within a second. Then its HealthCheck determines its state:
 //
 //	HealthCheck=sick       active but not healthy
+//	HealthCheck=busy       the same, but it still gets requests
 //	HealthCheck=crash      failed
 //	HealthCheck=loop       restarted every two seconds
 //	HealthCheck=typo       not loaded, because its file is invalid
@@ -75,6 +76,8 @@ func stateOf(u registry.Unit, machine string) registry.UnitState {
 	case "":
 	case "sick":
 		s.Health = "status 503 Service Unavailable"
+	case "busy":
+		s.Health, s.Run.Serving = "does not answer", registry.ServingUnchecked
 	case "crash":
 		s.State.Active, s.State.Sub, s.State.Result = "failed", "failed", "exit-code"
 	case "typo":
