@@ -128,8 +128,14 @@ func newJudge(v View) *judge {
 	return j
 }
 
-// familyOf returns the name that the instances of a template share.
-func familyOf(u registry.UnitSummary) string { return cmp.Or(unit.Name(u.Name).Template(), u.Name) }
+// familyOf returns the name that the instances of a template share, or the replicas of a Compose service.
+func familyOf(u registry.UnitSummary) string {
+	name := unit.Name(u.Name)
+	if u.Profile.Compose.IsSet() { // the first replica has no "@"
+		return name.Prefix() + name.Suffix()
+	}
+	return cmp.Or(name.Template(), u.Name)
+}
 
 func isStopped(u registry.UnitSummary) bool {
 	return u.Verdict.OK && u.Verdict.Kind == registry.Stopped

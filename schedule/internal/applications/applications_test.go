@@ -264,6 +264,20 @@ func TestAnApplicationWorksOnlyIfItsUnitsAndSitesDo(t *testing.T) {
 	want("shop: stopped ()")
 }
 
+func TestTheReplicasOfAComposeServiceStandInForEachOther(t *testing.T) {
+	replicas := []string{"shop-web.container", "shop-web@2.container"}
+	for _, failed := range replicas {
+		e := newEstate(t, 3)
+		for _, name := range replicas {
+			e.run("shop", name, "[X-Compose]\nProject=shop\nService=web", "m1")
+		}
+		e.publish(failed, "failed")
+		if got := e.rows()[0].Health.State; got != api.HealthPartly {
+			t.Errorf("without %s: got %s, want partly", failed, got)
+		}
+	}
+}
+
 func TestAStoppedDependencyMakesAnApplicationWorkPartly(t *testing.T) {
 	e := newEstate(t, 3)
 	e.run("shop", "db.container", "", "m1")
