@@ -152,7 +152,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == Unhealthy:
 			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
-			if s.state().Run.Serving == ServingUnchecked {
+			if s.isBusy() {
 				s.Problem += ": it is busy, or hangs"
 			}
 		case !s.Verdict.OK:
@@ -182,6 +182,11 @@ func (s UnitSummary) state() UnitState {
 		return s.States[i]
 	}
 	return UnitState{}
+}
+
+// isBusy reports whether the unit has worked in its present run, and is now too slow for its check.
+func (s UnitSummary) isBusy() bool {
+	return s.Verdict.Kind == Unhealthy && s.state().Run.Serving == ServingUnchecked
 }
 
 // MachineName is like [Names.Of]. Without a Layout it knows only the registered machines.

@@ -55,14 +55,15 @@ func (m Move) stopsUnitsOnPurpose() bool {
 }
 
 // explains reports whether the verdict on a unit that the work affects is a normal step of that work.
-func (w work) explains(u Unit, v Verdict, now time.Time) bool {
+func (w work) explains(u UnitSummary, v Verdict, now time.Time) bool {
 	switch {
 	case v.OK, v.Kind == Starting:
 		return true
 	case v.Kind == Unknown, v.Kind == Unplaced, v.Cause == CauseHung:
 		return false
 	case v.Kind == Unhealthy: // a server fails its check until it listens
-		return w.isJudged || now.Before(v.Since.Add(u.StartLimit()))
+		mayBeStarting := !u.isBusy() && now.Before(v.Since.Add(u.StartLimit()))
+		return w.isJudged || mayBeStarting
 	}
 	return w.isJudged
 }
@@ -85,7 +86,7 @@ func (o *Overview) excuseWork(now time.Time) {
 	o.addWaitingUnits(affected)
 	for i, u := range o.Units {
 		w, isAffected := affected[u.Name]
-		isUnexplained := func(v Verdict) bool { return !w.explains(u.Unit, v, now) }
+		isUnexplained := func(v Verdict) bool { return !w.explains(u, v, now) }
 		if !isAffected || u.Problem == "" || slices.ContainsFunc(u.Verdicts, isUnexplained) {
 			continue
 		}
