@@ -185,6 +185,18 @@ func TestAConditionHoldsAcrossMachines(t *testing.T) {
 	})
 }
 
+// adviceFor returns the advice of the findings with a code.
+func (w *world) adviceFor(code registry.FindingCode) (advice string) {
+	o, err := w.reg.Overview(w.Context())
+	w.ok(err)
+	for _, n := range o.Findings() {
+		if n.Code == code {
+			advice += n.Advice
+		}
+	}
+	return advice
+}
+
 func TestNoTimeLimitKillsAFirstStart(t *testing.T) {
 	const services = `
   db: {image: db:1, healthcheck: {test: ok, interval: 5s, timeout: 5s, retries: 5}, labels: [model.Check=1, model.WarmUp=20m]}
@@ -196,6 +208,7 @@ func TestNoTimeLimitKillsAFirstStart(t *testing.T) {
 			w.want(w.up(text), "unit shop-db.container has not become healthy within 2m0s on m.: it keeps running.*")
 			time.Sleep(time.Until(begin.Add(19 * time.Minute)))
 			w.wantServices(fmt.Sprint("db failing ", i+1, " unit-slow-start"), []string{"app starting 0 unit-waits", "app working 1"}[i])
+			w.want(w.adviceFor("unit-slow-start"), []string{"See: .*", "This update does not go back by itself.*"}[i])
 			time.Sleep(2 * time.Minute)
 			w.wantServices(fmt.Sprint("db working ", i+1), fmt.Sprint("app working ", i+1))
 		}

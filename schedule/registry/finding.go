@@ -143,6 +143,8 @@ func (s UnitSummary) advice() string {
 		return "See: fleetctl explain " + s.Name
 	case state.Run.Data.Volume != "":
 		return state.Run.Data.Advice()
+	case s.Verdict.Code == code.UnitSlowStart && s.RollingOut() && s.Hash == s.Rollout.New:
+		return "This update does not go back by itself. Wait, or apply a correction or the previous version. See: fleetctl status " + s.Name
 	case s.Verdict.Kind == Stopped && !state.Run.Known: // its agent ignores a start
 		return "To start it again: fleetctl restart " + s.Name
 	case s.Verdict.Kind == Stopped:

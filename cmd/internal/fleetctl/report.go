@@ -126,8 +126,16 @@ func (a *app) failWithResult(ctx context.Context, prefix string, err error, resu
 		a.note("A unit whose rollout has failed goes back to its previous file. See: fleetctl status")
 	}
 	a.printResult(ctx, result)
+	if slices.ContainsFunc(flatten(err), isSlowStart) {
+		a.printWayBack(ctx, result)
+	}
 	a.printUndo(ctx, err)
 	return exitCode(1)
+}
+
+func isSlowStart(err error) bool {
+	e, ok := errors.AsType[*deploy.UnitError](err)
+	return ok && e.Verdict.Code == code.UnitSlowStart
 }
 
 func flatten(err error) (all []error) {

@@ -133,6 +133,27 @@ func (c *rolloutUndoCmd) Run(ctx context.Context, a *app) error {
 	return w.rolledOut(ctx, names)
 }
 
+// printWayBack prints the command that takes back the unfinished rollouts of a result, if there are any.
+// It includes the pending ones, which would otherwise begin next.
+func (a *app) printWayBack(ctx context.Context, result []deploy.Progress) {
+	rollouts, err := a.api.Rollouts(ctx)
+	if err != nil {
+		a.note("Cannot tell whether the update goes on: %v", err)
+	}
+	var names []string
+	for _, r := range rollouts {
+		isOwn := slices.ContainsFunc(result, func(p deploy.Progress) bool { return p.Unit == r.Unit })
+		if isOwn && r.Unfinished() {
+			names = append(names, r.Unit)
+		}
+	}
+	if names == nil {
+		return
+	}
+	a.note("The update does not go back by itself, because it may be migrating data. If it hangs, bring back the old version with the present data:")
+	a.note("  fleetctl rollout undo %s", strings.Join(names, " "))
+}
+
 // rolledOut waits until the rollouts of units have ended. It prints each step, and the errors.
 func (w *waiter) rolledOut(ctx context.Context, names []string) error {
 	limited, cancel := w.limit(ctx, fmt.Errorf("timed out waiting for the rollout of unit %s", strings.Join(names, ", ")))

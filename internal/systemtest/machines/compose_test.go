@@ -75,3 +75,27 @@ $ podman exec shop-sidecar-1 sh -c 'wget -qO - http://127.0.0.1/starts; echo; bu
 $ fleetctl restart shop-db.container
 $ eventually podman exec shop-sidecar-1 wget -qO - http://127.0.0.1/starts && strake status`)
 }
+
+func TestAComposeUpdateThatHangsNamesTheWayBack(t *testing.T) {
+	s := bootSite(t, 1, "reboot: {enabled: false}\n")
+	run(t, s.machines[0], "/root/strake up")
+	m := s.unpack("compose.txtar")
+	write(t, m, "/root/hang/compose.yaml", `services:
+  web:
+    image: localhost/web
+    init: true
+    entrypoint: [busybox, sleep, "9999"]
+    healthcheck: {test: [CMD, busybox, "true"], interval: 1s}
+    deploy: {replicas: 2}
+`)
+	transcript(t, m, `
+$ fleetctl apply hang && podman inspect -f '{{.Id}}' hang-web-2 >second
+$ sed -i 's/"true"/"false"/' hang/compose.yaml && ! fleetctl apply hang 2>error && cat error
+^  fleetctl rollout undo hang-web.container hang-web@2.container$
+$ ! strake status
+^  This update does not go back by itself
+$ $(grep 'fleetctl rollout undo' error)
+$ eventually strake status
+# The second replica has never had the new version.
+$ podman inspect -f '{{.Id}}' hang-web-2 | cmp - second`)
+}
