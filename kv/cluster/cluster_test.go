@@ -53,6 +53,7 @@ type machine struct {
 	stop, stopRun func()
 	// afterPause runs when a recovery has stopped the member, before the source gets the response.
 	afterPause atomic.Pointer[func()]
+	runDelay   time.Duration // the recovery port answers for this long before Run begins
 }
 
 func newMachine(t testing.TB, name string) *machine {
@@ -76,7 +77,12 @@ func (m *machine) start() {
 	m.Node = must(cluster.New(m.cfg, m.id))
 	ctx, cancel := context.WithCancel(m.t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { m.Run(ctx); m.Close() })
+	delay := m.runDelay
+	running.Go(func() {
+		time.Sleep(delay)
+		m.Run(ctx)
+		m.Close()
+	})
 	recovery := m.RecoveryHandler()
 	server := &http.Server{ErrorLog: log.New(io.Discard, "", 0), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		recovery.ServeHTTP(w, r)

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/strakeproject/strake/internal/clustertest"
 	"github.com/strakeproject/strake/kv"
@@ -23,6 +24,22 @@ func (d diskImager) Write(line []byte) (int, error) {
 		must(0, exec.Command("cp", "-a", d.from, d.to).Run())
 	}
 	return len(line), nil
+}
+
+func TestAPlanWaitsForAMachineThatListensBeforeItRuns(t *testing.T) {
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		a := create(t, 2)
+		b := a.admit("b")
+		a.awaitMembers("a b")
+		b.stop()
+		a.stop()
+		a.runDelay = time.Second
+		a.start()
+		if _, err := a.PlanRecovery(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 func TestARecoverySurvivesACrashAtEachRename(t *testing.T) {

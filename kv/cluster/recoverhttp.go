@@ -94,13 +94,17 @@ func (n *Node) answer(request *http.Request) (s machineState, err error) {
 	if err := json.NewDecoder(io.LimitReader(request.Body, 4<<20)).Decode(&r); err != nil {
 		return s, err
 	}
+	question := path.Base(request.URL.Path)
+	if question == askSurvey {
+		n.awaitStart(request.Context())
+	}
 	c := n.running.Load()
 	if c == nil {
 		return s, errStarting
 	}
 	ctx, cancel := c.untilStop(context.WithoutCancel(request.Context()))
 	defer cancel()
-	switch question := path.Base(request.URL.Path); question {
+	switch question {
 	case askLead:
 		return s, c.lead(ctx, r.Recovery)
 	case askSurvey:
@@ -131,16 +135,23 @@ func (c *controller) untilStop(parent context.Context) (context.Context, context
 
 var errStarting = errors.New("the store is still starting: try again")
 
-// survey waits for a member that starts, because it may complete the quorum or have the most data.
-func (c *controller) survey(ctx context.Context) (s machineState, err error) {
+// awaitStart waits for a member that starts, because it may complete the quorum or have the most data.
+func (n *Node) awaitStart(ctx context.Context) {
 	starting, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	_ = wait.Until(starting, func() error {
+		c := n.running.Load()
+		if c == nil {
+			return errStarting
+		}
 		if _, err := c.state(); errors.Is(err, errStarting) {
 			return err
 		}
 		return nil
 	})
+}
+
+func (c *controller) survey(ctx context.Context) (s machineState, err error) {
 	hasQuorum := c.CheckQuorum(ctx) == nil
 	s, err = c.state()
 	s.HasQuorum = hasQuorum
