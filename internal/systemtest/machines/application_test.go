@@ -4,6 +4,7 @@ package machines_test
 
 import (
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -32,7 +33,11 @@ func (s *site) unpack(name string) *machinelab.Machine {
 func (s *site) indexOf(unit string) int {
 	s.Helper()
 	const list = "for try in $(seq 30); do fleetctl list-unit-files --fields=unit,target && break; sleep 1; done" // a daemon may have just restarted
-	out := strings.TrimSpace(run(s.T, s.machines[0], list+" | grep '^"+unit+".*/10'"))
+	running := slices.IndexFunc(s.machines, func(m *machinelab.Machine) bool {
+		_, err := m.PID()
+		return err == nil
+	})
+	out := strings.TrimSpace(run(s.T, s.machines[running], list+" | grep '^"+unit+".*/10'"))
 	return int(out[len(out)-1] - '1')
 }
 
