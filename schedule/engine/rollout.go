@@ -214,7 +214,8 @@ func (r *rollouts) groups() map[string][]registry.Unit {
 // rollOutGroup advances the rollouts of a group by one step. Its writes to the registry trigger
 // the iteration that takes the next step.
 func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) error {
-	unavailable, updating := shortfall{}, false
+	unavailable := shortfall{}
+	updating := false
 	var pending []registry.Unit
 	for _, u := range units {
 		if u.RollingOut() {
@@ -231,7 +232,8 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 				}
 				continue
 			case u.Rollout.State == registry.RolloutUpdating:
-				unavailable[u.Name], updating = down, true
+				unavailable[u.Name] = down
+				updating = true
 				if ended, err := r.update(ctx, u, units); ended || err != nil {
 					return err
 				}
@@ -239,11 +241,16 @@ func (r *rollouts) rollOutGroup(ctx context.Context, units []registry.Unit) erro
 			}
 			pending = append(pending, u)
 		}
-		switch now, _ := r.cache.Unit(u.Name); {
-		case isMoving(now):
+		now, _ := r.cache.Unit(u.Name)
+		if isMoving(now) {
 			unavailable[u.Name] = down
-		case u.DesiredState == registry.Launched && !trial.Works(r.verdict(u.Name)) && !r.isHomeless(u):
-			unavailable[u.Name] = availabilityOf(r.verdict(u.Name), r.states(u)[u.Machine])
+			continue
+		}
+		if u.DesiredState != registry.Launched {
+			continue
+		}
+		if v := r.verdict(u.Name); !trial.Works(v) && !r.isHomeless(u) {
+			unavailable[u.Name] = availabilityOf(v, r.states(u)[u.Machine])
 		}
 	}
 	// No trial is possible without a machine. Such units get the file when it has worked for the others.
@@ -312,7 +319,8 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			}
 			r.forget(u.Name)
 			next.State, next.Keeps = registry.RolloutUpdating, r.keeps(u)
-			unavailable[u.Name], updating = down, true
+			unavailable[u.Name] = down
+			updating = true
 		case !updating:
 			next.Message = "waits for " + strings.Join(slices.Sorted(maps.Keys(unavailable)), ", ")
 		}
@@ -441,7 +449,8 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 		r.forget(u.Name)
 		next.State = registry.RolloutUpdating
 	}
-	unavailable, remaining := shortfall{}, []string{}
+	unavailable := shortfall{}
+	var remaining []string
 	states := r.states(u)
 	machines := r.machinesOf(u, f, states)
 	for _, id := range machines {
