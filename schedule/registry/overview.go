@@ -152,7 +152,7 @@ func (l *Layout) Overview(all []UnitState) Overview {
 			s.Problem = "no machine can run it; " + s.Verdict.Detail
 		case s.Verdict.Kind == Unhealthy:
 			s.Problem = "health check failed on " + o.MachineName(s.Verdict.Machine)
-			if s.isBusy() {
+			if s.isBusy(s.Verdict) {
 				s.Problem += ": it is busy, or hangs"
 			}
 		case !s.Verdict.OK:
@@ -177,16 +177,18 @@ func (l *Layout) Overview(all []UnitState) Overview {
 }
 
 // state returns the state that the Verdict is about, or the zero state.
-func (s UnitSummary) state() UnitState {
-	if i := slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == s.Verdict.Machine }); i >= 0 {
+func (s UnitSummary) state() UnitState { return s.stateOn(s.Verdict.Machine) }
+
+func (s UnitSummary) stateOn(machine string) UnitState {
+	if i := slices.IndexFunc(s.States, func(state UnitState) bool { return state.Machine == machine }); i >= 0 {
 		return s.States[i]
 	}
 	return UnitState{}
 }
 
-// isBusy reports whether the unit has worked in its present run, and is now too slow for its check.
-func (s UnitSummary) isBusy() bool {
-	return s.Verdict.Kind == Unhealthy && s.state().Run.Serving == ServingUnchecked
+// isBusy reports whether the run that a verdict is about has worked, and is now too slow for its check.
+func (s UnitSummary) isBusy(v Verdict) bool {
+	return v.Kind == Unhealthy && s.stateOn(v.Machine).Run.Serving == ServingUnchecked
 }
 
 // MachineName is like [Names.Of]. Without a Layout it knows only the registered machines.

@@ -62,7 +62,7 @@ func (w work) explains(u UnitSummary, v Verdict, now time.Time) bool {
 	case v.Kind == Unknown, v.Kind == Unplaced, v.Cause == CauseHung:
 		return false
 	case v.Kind == Unhealthy: // a server fails its check until it listens
-		mayBeStarting := !u.isBusy() && now.Before(v.Since.Add(u.StartLimit()))
+		mayBeStarting := !u.isBusy(v) && now.Before(v.Since.Add(u.StartLimit()))
 		return w.isJudged || mayBeStarting
 	}
 	return w.isJudged
