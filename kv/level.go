@@ -19,7 +19,8 @@ import (
 //	5  a member may store a part of a log entry
 //	6  recovery points from before rollouts; a restored cluster has its own history of backups;
 //	   members compare their hashes
-const MaxLevel = 6
+//	7  the options and records behind the safe defaults, such as backups of each volume
+const MaxLevel = 7
 
 // V3Level is the cluster level from which a cluster has the key space of the etcd v3 API.
 const V3Level = 4

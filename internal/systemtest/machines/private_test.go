@@ -69,7 +69,7 @@ func TestOnlyTheClusterReachesPrivatePortsOnRentedServers(t *testing.T) {
 	r.form()
 	transcript(t, m1, `
 $ eventually strake status
-^Cluster level: 6
+^Cluster level: 7
 $ strake https --all-machines && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -keyout - -subj /CN=shop -addext subjectAltName=DNS:`+shopName+` 2>/dev/null | fleetctl secret set tls-`+shopName+`
 $ for i in 1 2 3; do ln -s cache@.container inner/cache@$i.container; done; ln -s web@.container inner/web@1.container
 $ fleetctl apply inner >log 2>&1 && fleetctl apply project >>log 2>&1; result=$?; cat log; ! grep 'public address' log && exit $result
