@@ -105,6 +105,9 @@ type Options struct {
 	AllowFrom []netip.Prefix
 	// DrainTimeout is the longest wait for open connections before a served unit stops.
 	DrainTimeout time.Duration
+	// Admit are the applications whose containers may reach the private ports, beside the machines and the containers
+	// of the unit's own application and networks. See [AdmitOwn] and [AdmitAll]. If it is empty, all containers may.
+	Admit []string
 
 	// Copies is the number of machines that have the volumes of the unit's group. 1 gives only backups.
 	Copies int
@@ -189,10 +192,18 @@ var newKeys = []string{
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
 	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom", "Copies", "Failover",
+	"Admit",
+	"PrivatePorts",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
-var keyLevels = map[string]int{"Untie": 1, "Data": 1, "Heal": 1, "Once": 1, "AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3, "Owner": 5, "AllowFrom": 5, "Copies": 5, "Failover": 5}
+var keyLevels = map[string]int{
+	"Untie": 1, "Data": 1, "Heal": 1, "Once": 1,
+	"AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3,
+	"Owner": 5, "AllowFrom": 5, "Copies": 5, "Failover": 5,
+	"Admit":        7,
+	"PrivatePorts": 7,
+}
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
 // given cluster level. Some machines of such a cluster would ignore the option. The same holds for
@@ -252,6 +263,7 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	r.podman(&o)
 	r.rollout(&o)
 	r.service(&o)
+	o.Admit = r.admit()
 	r.copies(&o)
 	o.Secrets = r.secrets()
 	r.checkNewRules(o)

@@ -185,12 +185,16 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	if err != nil {
 		return nil, err
 	}
+	defaults, err := c.addDefaults(units, status.Level)
+	if err != nil {
+		return nil, err
+	}
 	owners, err := c.giveOwners(units, f, o.Owner)
 	if err != nil {
 		return nil, err
 	}
 	names, errData := c.nameData(units)
-	p.Warnings = slices.Concat(skipped, spared, owners, names)
+	p.Warnings = slices.Concat(skipped, spared, defaults, owners, names)
 	if err := cmp.Or(p.claim(c, id, units, o), errData); err != nil {
 		return nil, err
 	}

@@ -106,17 +106,28 @@ func Read(dir fs.FS) (f Folder, err error) {
 	return f, err
 }
 
-// ReadUnit reads one unit, see [quadlet.ReadEntry]. It asks the cluster where the data of its relative
-// folders is and who owns it, as NewPlan does. If the file is missing, the error matches [fs.ErrNotExist].
+// ReadUnit reads one unit, see [quadlet.ReadEntry]. It adds the safe defaults, and asks the cluster where the data of
+// its relative folders is and who owns it, as NewPlan does. If the file is missing, the error matches [fs.ErrNotExist].
 func ReadUnit(ctx context.Context, c *api.Client, dir fs.FS, name string) (Unit, []Warning, error) {
 	e, err := quadlet.ReadEntry(dir, name)
 	if err != nil {
 		return Unit{}, nil, err
 	}
+	return completeEntry(ctx, c, dir, e)
+}
+
+// completeEntry does the steps of ReadUnit that follow the reading of the files.
+func completeEntry(ctx context.Context, c *api.Client, dir fs.FS, e quadlet.Entry) (Unit, []Warning, error) {
+	name := e.Name
 	u, warnings, err := check(e)
 	if err != nil {
 		return u, warnings, err
 	}
+	var notes []Warning
+	if u.File, notes, err = readDefaults(ctx, c, u); err != nil {
+		return Unit{}, nil, err
+	}
+	warnings = append(warnings, notes...)
 	if unit.Name(name).IsQuadlet() {
 		old, err := c.Unit(ctx, name)
 		if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {

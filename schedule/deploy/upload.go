@@ -168,6 +168,9 @@ func (u *uploader) replaceIfDifferent(ctx context.Context, ua unitArg, existing 
 		return "", err
 	}
 	local, err := u.read(ctx, ua)
+	if err == nil && !slices.Contains(u.replaceable, existing.DesiredState) { // a new default is no change of the file
+		local.File = withoutNewDefaults(local.File, local.original, stored)
+	}
 	if existing.HiddenHash != "" && len(u.replaceable) == 0 { // the caller can compare only what it sees
 		if err == nil && unittext.Hide(withScale(local.File, scaleOf(stored))).Hash() != completed.Original(stored).Hash() {
 			return Differs, nil
@@ -207,7 +210,11 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 	if u.dirErr != nil {
 		return f, u.dirErr
 	}
-	local, warnings, err := ReadUnit(ctx, u.api, u.Dir, ua.name)
+	var local Unit
+	entry, err := quadlet.ReadEntry(u.Dir, ua.name)
+	if err == nil {
+		local, f.warnings, err = completeEntry(ctx, u.api, u.Dir, entry)
+	}
 	if invalid, ok := errors.AsType[*unit.ParseError](err); ok && !unit.Name(ua.name).IsQuadlet() && u.hasSyntaxError(ua.name) {
 		// Begin with the reason, as fleet 1.0 does: scripts match this text.
 		return f, fmt.Errorf("%s (%s, line %d)", invalid.Reason, ua.path, invalid.Line)
@@ -219,7 +226,7 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 		return f, err
 	}
 	u.FromTemplate = local.Sources[0].Name != ua.name
-	return localFile{local.File, warnings}, nil
+	return localFile{local.File, entry.File, f.warnings}, nil
 }
 
 // hasSyntaxError reports whether a line of the unit's own file is invalid, and not of a drop-in or its template.
@@ -233,6 +240,7 @@ func (u *uploader) hasSyntaxError(name string) bool {
 // localFile is a file to upload.
 type localFile struct {
 	*unit.File
+	original *unit.File // as its author wrote it
 	warnings []Warning
 }
 
