@@ -33,6 +33,8 @@ type Flow struct {
 	AnySource bool
 	// Allow has the sources that the commands admit. Default: all.
 	Allow netip.Prefix
+
+	isReply bool // the packet answers a connection in the other direction
 }
 
 // BlockedError tells which firewalls drop flows.
@@ -61,11 +63,17 @@ func Check(flows ...Flow) error {
 			continue
 		}
 		for _, base := range rules.chains {
-			if last := rules.drops(base, p); last != "" {
-				name, commands := p.remedy(rules.owner(base, last, p), base)
-				blocked.Reasons = distinct.Append(blocked.Reasons, name+" blocks "+p.String())
-				blocked.Commands = distinct.Append(blocked.Commands, commands...)
+			last := rules.drops(base, p)
+			if last == "" {
+				continue
 			}
+			owner := rules.owner(base, last, p)
+			if p.isReply && owner != "iptables" && owner != "nftables" {
+				continue // the others admit replies themselves, and their commands would admit all sources
+			}
+			name, commands := p.remedy(owner, base)
+			blocked.Reasons = distinct.Append(blocked.Reasons, name+" blocks "+p.String())
+			blocked.Commands = distinct.Append(blocked.Commands, commands...)
 		}
 	}
 	if rules.err != nil || blocked.Reasons == nil {
@@ -85,7 +93,7 @@ func (r *ruleset) owner(base *nftables.Chain, last string, p packet) string {
 	case table.Family != nftables.TableFamilyIPv4 || base.Name != strings.ToUpper(base.Name) ||
 		!slices.Contains([]string{"filter", "mangle", "raw", "security"}, table.Name):
 		return "nftables"
-	case slices.ContainsFunc(r.chains, func(c *nftables.Chain) bool { return *c.Table == *table && c.Name == "ufw-user-input" }):
+	case hasUfw(r.chains, table):
 		return "ufw"
 	}
 	return "iptables"
@@ -126,8 +134,12 @@ func (p packet) remedy(owner string, base *nftables.Chain) (name string, command
 		}
 		return owner, []string{"iptables -I DOCKER-USER -s " + from + " -j ACCEPT # also as ExecStartPost= of docker.service"}
 	case "iptables":
+		match := "-s " + from + port(" -p %s --dport %d")
+		if p.isReply {
+			match = "-m conntrack --ctstate ESTABLISHED,RELATED"
+		}
 		return "iptables chain " + base.Name, []string{
-			fmt.Sprintf("iptables -t %s -I %s -s %s%s -j ACCEPT # also in your saved rules", table, base.Name, from, port(" -p %s --dport %d")),
+			fmt.Sprintf("iptables -t %s -I %s %s -j ACCEPT # also in your saved rules", table, base.Name, match),
 		}
 	}
 	chain := "ip " + table + " " + base.Name
@@ -137,6 +149,8 @@ func (p packet) remedy(owner string, base *nftables.Chain) (name string, command
 	source := " ip saddr " + from
 	if p.admitsAll() {
 		source = ""
+	} else if p.isReply {
+		source = " ct state established,related"
 	}
 	return "nftables chain " + chain, []string{"nft insert rule " + chain + source + port(" %s dport %d") + " accept # also in nftables.conf"}
 }

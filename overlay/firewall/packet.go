@@ -51,6 +51,9 @@ func (p packet) protocol() string {
 }
 
 func (p packet) String() string {
+	if p.isReply {
+		return fmt.Sprintf("replies from %s to %s", p.in.Name, p.out.Name)
+	}
 	if p.Port == 0 {
 		return fmt.Sprintf("packets from %s to %s", p.in.Name, p.out.Name)
 	}
@@ -93,11 +96,18 @@ func (p packet) payload(e *expr.Payload) []byte {
 	return nil
 }
 
-func conntrack(key expr.CtKey) []byte {
-	switch key {
-	case expr.CtKeySTATE:
-		return binary.NativeEndian.AppendUint32(nil, expr.CtStateBitNEW)
-	case expr.CtKeySTATUS:
+func (p packet) state() uint32 {
+	if p.isReply {
+		return expr.CtStateBitESTABLISHED
+	}
+	return expr.CtStateBitNEW
+}
+
+func (p packet) conntrack(key expr.CtKey) []byte {
+	switch {
+	case key == expr.CtKeySTATE:
+		return binary.NativeEndian.AppendUint32(nil, p.state())
+	case key == expr.CtKeySTATUS && !p.isReply:
 		return make([]byte, 4)
 	default:
 		return nil
@@ -112,7 +122,7 @@ func (p packet) extension(e *expr.Match) match {
 	case *xt.Comment:
 		return always
 	case *xt.ConntrackMtinfo3:
-		differs = info.MatchFlags&uint16(xt.ConntrackState) != 0 && info.InvertFlags == 0 && uint32(info.StateMask)&expr.CtStateBitNEW == 0
+		differs = info.MatchFlags&uint16(xt.ConntrackState) != 0 && info.InvertFlags == 0 && uint32(info.StateMask)&p.state() == 0
 	case *xt.Tcp:
 		differs = info.InvFlags == 0 && isOutside(info.DstPorts)
 	case *xt.Udp:

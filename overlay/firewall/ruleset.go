@@ -156,7 +156,7 @@ func (r *ruleset) evaluate(table *nftables.Table, rule *nftables.Rule, p packet)
 				delete(registers, e.DestRegister)
 			}
 		case *expr.Ct:
-			registers[e.Register] = conntrack(e.Key)
+			registers[e.Register] = p.conntrack(e.Key)
 		case *expr.Bitwise:
 			registers[e.DestRegister] = mask(take(e.SourceRegister), e)
 		case *expr.Cmp:

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -56,37 +55,13 @@ func (n *Node) flows() (all []firewall.Flow) {
 			all = append(all, n.cfg.flowsBetween(m.Addr, self.Addr)...)
 		}
 	}
-	all = slices.Concat(all, n.probe.Flows(), n.router.BlockedFlows(), composeFlows())
+	all = slices.Concat(all, n.probe.Flows(), n.router.BlockedFlows(), firewall.PodmanBridges{Dir: podmanNetworks}.Flows())
 	for i, f := range all {
 		if f.To == self.Addr {
 			all[i].To = n.cfg.localAddr()
 		}
 	}
 	return all
-}
-
-// composeFlows returns the queries of containers to the DNS server on each bridge of Compose that is in use.
-func composeFlows() (flows []firewall.Flow) {
-	pool := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 89, 0, 0}), 16) // Podman's default
-	links, _ := net.Interfaces()                                         // without them, no flow has a route
-	for _, link := range links {
-		if !strings.HasPrefix(link.Name, "podman-") || link.Flags&net.FlagRunning == 0 {
-			continue
-		}
-		addrs, _ := link.Addrs() // the bridge may just have gone
-		for _, addr := range addrs {
-			gateway, err := netip.ParsePrefix(addr.String())
-			if err != nil || !gateway.Addr().Is4() {
-				continue
-			}
-			query := firewall.Flow{From: gateway.Addr().Next(), To: gateway.Addr(), UDP: true, Port: 53, Allow: gateway.Masked()}
-			if pool.Contains(query.To) {
-				query.Allow = pool
-			}
-			flows = append(flows, query)
-		}
-	}
-	return flows
 }
 
 func (c *Config) flowsBetween(peer, self netip.Addr) (all []firewall.Flow) {

@@ -42,6 +42,7 @@ const (
 	partPacketSize  Part = "packet size"
 	partDocker      Part = "Docker's options"
 	partPodmanRules Part = "Podman's firewall rules"
+	partBridges     Part = "Podman's bridges beside Docker"
 	partCloudConfig Part = "cloud-config"
 
 	partPrivatePorts Part = "private ports"
@@ -85,6 +86,7 @@ const (
 func (c *Config) parts() []part {
 	var route resolved.Keeper
 	var podman firewall.PodmanRules
+	bridges := firewall.PodmanBridges{Dir: podmanNetworks}
 	hasNetwork, hasUnits, hasRoute := c.Network != nil, !c.Self.Witness, c.DNS != nil && c.DNS.Resolved
 	beat := func(d time.Duration) func() <-chan time.Time {
 		return func() <-chan time.Time { return wait.Beat(d) }
@@ -102,7 +104,7 @@ func (c *Config) parts() []part {
 			advice: "Containers cannot reach other machines. If you need no overlay, set network.enabled to false in " + configFile + ".",
 		},
 		{name: partLeases, on: hasNetwork, run: (*Node).releaseLeases, start: withStore, inTrial: true},
-		{name: partFirewall, on: hasNetwork || c.Services, run: (*Node).checkFirewall, again: beat(time.Minute)}, // each report checks it, too
+		{name: partFirewall, on: hasNetwork || c.ownsHost(), run: (*Node).checkFirewall, again: beat(time.Minute)}, // each report checks it, too
 		{
 			name: "overlay tunnel", on: hasNetwork, run: (*Node).checkTunnel,
 			again:  func() <-chan time.Time { return time.After(hostInterval) }, // no beat: WireGuard handshakes that cross each other fail
@@ -140,6 +142,13 @@ func (c *Config) parts() []part {
 		{name: partPodmanRules, on: c.ownsHost(), run: func(n *Node, ctx context.Context) error {
 			return podman.Keep(ctx, hostInterval, func() { n.setFailure(partPodmanRules, "") })
 		}},
+		{
+			name: partBridges, on: c.ownsHost() && hasUnits,
+			run: func(n *Node, ctx context.Context) error {
+				return bridges.Keep(ctx, time.Minute, func() { n.setFailure(partBridges, "") })
+			},
+			remove: func(context.Context, Config) error { return bridges.Remove() },
+		},
 		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return n.units.Err() }, again: beat(hostInterval)},
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
 		{name: "copies and backups", on: c.hasPool(), run: (*Node).runPool, remove: removePool},

@@ -8,13 +8,20 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
 	"github.com/google/nftables/xt"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
+
+// Nftables returns a connection that gives each request a deadline.
+func Nftables() (*nftables.Conn, error) {
+	return nftables.New(nftables.WithSockOptions(func(c *netlink.Conn) error { return c.SetDeadline(time.Now().Add(Timeout)) }))
+}
 
 // NewRule returns an nftables rule with a comment. SameRules compares only comments, so the comments of a
 // chain must contain all its parameters.
@@ -46,12 +53,17 @@ func MatchPrefix(offset uint32, op expr.CmpOp, p netip.Prefix) []expr.Any {
 }
 
 // ArrivesOn matches the name of the input interface. It may end with a star.
-func ArrivesOn(pattern string) []expr.Any {
+func ArrivesOn(pattern string) []expr.Any { return matchInterface(expr.MetaKeyIIFNAME, pattern) }
+
+// LeavesOn is like ArrivesOn, for the output interface.
+func LeavesOn(pattern string) []expr.Any { return matchInterface(expr.MetaKeyOIFNAME, pattern) }
+
+func matchInterface(key expr.MetaKey, pattern string) []expr.Any {
 	name, isPrefix := strings.CutSuffix(pattern, "*")
 	if !isPrefix {
 		name += strings.Repeat("\x00", unix.IFNAMSIZ-len(name))
 	}
-	return []expr.Any{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, &expr.Cmp{Register: 1, Data: []byte(name)}}
+	return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Register: 1, Data: []byte(name)}}
 }
 
 // ReplaceRules replaces the rules of a chain whose comments begin with prefix, unless they equal want.
