@@ -40,7 +40,7 @@ func (r *optionReader) podman(o *Options) {
 	}
 	o.Ports = appendNew(o.Ports, r.publishedPorts(b)...)
 	o.Request.Memory = cmp.Or(o.Request.Memory, memory)
-	volumes, _ := r.volumes(b)
+	volumes, _ := r.volumes(b, false)
 	i := slices.IndexFunc(volumes, func(v Volume) bool { return !v.ReadOnly })
 	if i >= 0 && !o.Global && len(r.values([]string{"Pin"})) == 0 {
 		o.PinFirst, o.LocalVolume = true, volumes[i].Source

@@ -28,6 +28,14 @@ type Profile struct {
 	Persistent bool
 	// Unpinned is true for Pin=no in [X-Fleet]: the unit may move without its data.
 	Unpinned bool
+	// State has the data of a unit without Pin= that only [Service] names: StateDirectory=, and the mounts of
+	// "podman run" and "docker run". By the rule of fleet it binds no unit, so it is not in Volumes, see WithState.
+	// A global unit has none.
+	State []Volume
+	// StateDirectories are the absolute paths of StateDirectory=.
+	StateDirectories []string
+	// NetworkVolumes are the names of the volumes on NFS and the like that the unit writes. They bind no unit.
+	NetworkVolumes []string
 	// Installed is true if [Install] makes another unit start this one.
 	Installed bool
 	// RestartDelay and StartTimeout are RestartSec= and TimeoutStartSec=; 0 if unset or infinite.
@@ -56,6 +64,13 @@ type Profile struct {
 
 // NeedsSupply reports whether the unit needs images, paths or a user of its machine.
 func (p Profile) NeedsSupply() bool { return len(p.Images)+len(p.Paths) > 0 || p.Owner != "" }
+
+// WithState returns the profile in which State is a part of Volumes.
+func (p Profile) WithState() Profile {
+	p.Volumes = slices.Concat(p.Volumes, p.State)
+	p.State = nil
+	return p
+}
 
 // Links connect a unit with other units, and with data.
 type Links struct {
@@ -117,7 +132,17 @@ func ProfileOf(name string, f *File) Profile {
 	p.Ports = r.containerPorts(b)
 	p.MadeNetworks = b.MadeNetworks()
 	p.Untie = texts(r.newFields("Untie"))
-	p.Volumes, p.Shares = r.volumes(b)
+	p.Volumes, p.Shares = r.volumes(b, main.IsPinned())
+	if main.Value(fleetSection, "Pin") == "" && !r.boolean(globalKeys) {
+		all, _ := r.volumes(b, true)
+		for _, v := range all {
+			if !slices.Contains(p.Volumes, v) {
+				p.State = append(p.State, v)
+			}
+		}
+	}
+	p.StateDirectories = stateDirectories(main)
+	p.NetworkVolumes = networkVolumes(b)
 	p.Oneshot = main.Value("Service", "Type") == "oneshot" || r.name.IsQuadlet() && !main.HasContainers()
 	p.Job = r.name.Suffix() == ".build" || main.Value("Service", "Type") == "oneshot" && !podman.IsTrue(main.Value("Service", "RemainAfterExit"))
 	p.addCompose(main)
@@ -227,10 +252,14 @@ func (p *Profile) addNetworks(b podman.Bundle, part podman.Part) {
 	}
 }
 
-// volumes returns the data that a unit mounts, and the mounts in the memory of its machine.
-func (r *optionReader) volumes(b podman.Bundle) (volumes []Volume, shares []Link) {
+// volumes returns the data that a unit mounts, and the mounts in the memory of its machine. withState adds those
+// that only [Service] names.
+func (r *optionReader) volumes(b podman.Bundle, withState bool) (volumes []Volume, shares []Link) {
 	named := r.dataNames()
 	for _, part := range b.Parts {
+		if !withState && !part.HasContainers() {
+			continue
+		}
 		for _, m := range b.Mounts(part) {
 			v, storage := Volume{Source: part.Expand(m.Source), ReadOnly: m.ReadOnly}, podman.Disk
 			if v.IsFolder() {
@@ -252,9 +281,8 @@ func (r *optionReader) volumes(b podman.Bundle) (volumes []Volume, shares []Link
 			}
 		}
 	}
-	if main := b.Parts[0]; main.IsPinned() {
-		for _, word := range podman.Words(main.Values("Service", "StateDirectory")...) {
-			dir, _, _ := strings.Cut(path.Join("/var/lib", main.Expand(word)), ":")
+	if withState {
+		for _, dir := range stateDirectories(b.Parts[0]) {
 			volumes = appendNew(volumes, Volume{Name: dir, Source: dir})
 		}
 	}
@@ -263,6 +291,29 @@ func (r *optionReader) volumes(b podman.Bundle) (volumes []Volume, shares []Link
 		isWritten := slices.ContainsFunc(volumes, func(w Volume) bool { return !w.ReadOnly && w.Overlaps(v.Name) })
 		return v.IsFolder() && !isWritten && named[v.Source] == ""
 	}), shares
+}
+
+func stateDirectories(main podman.Part) (all []string) {
+	for _, word := range podman.Words(main.Values("Service", "StateDirectory")...) {
+		dir, _, _ := strings.Cut(main.Expand(word), ":")
+		all = appendNew(all, path.Join(main.Expand("%S"), dir))
+	}
+	return all
+}
+
+func networkVolumes(b podman.Bundle) (names []string) {
+	for _, part := range b.Parts {
+		if podman.Section(part.Name) == "Kube" {
+			k, _ := b.Kube(part) // Podman reports errors
+			names = appendNew(names, k.Remote...)
+		}
+		for _, m := range b.Mounts(part) {
+			if name, storage := b.Locate(part.Expand(m.Source)); storage == podman.Remote && !m.ReadOnly {
+				names = appendNew(names, name)
+			}
+		}
+	}
+	return names
 }
 
 // dataNames parses Data=./PATH:NAME.

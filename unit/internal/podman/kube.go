@@ -19,6 +19,8 @@ type Kube struct {
 	Mounts []Mount
 	Images []Image
 	Ports  []string // in the syntax of PublishPort=
+	// Remote has the claims on the network that a container writes. They are not in Mounts.
+	Remote []string
 	// MayExit is true if a container can end on purpose.
 	MayExit bool
 }
@@ -125,14 +127,17 @@ func (k *Kube) add(pod kubeObject, objects []kubeObject, dir string) {
 		}
 	}
 	for _, v := range pod.Spec.Volumes {
-		isRemote := func(o kubeObject) bool {
-			a := o.Metadata.Annotations
-			return o.Kind == "PersistentVolumeClaim" && o.Metadata.Name == v.Claim.Name &&
-				storageOf(a["volume.podman.io/driver"], a["volume.podman.io/type"]) != Disk
+		storage := Disk
+		for _, o := range objects {
+			if a := o.Metadata.Annotations; o.Kind == "PersistentVolumeClaim" && o.Metadata.Name == v.Claim.Name {
+				storage = StorageOf(a["volume.podman.io/driver"], a["volume.podman.io/type"])
+			}
 		}
 		switch source := v.HostPath.Path; {
-		case v.Claim.Name != "" && !slices.ContainsFunc(objects, isRemote):
+		case v.Claim.Name != "" && storage == Disk:
 			k.Mounts = append(k.Mounts, Mount{Source: v.Claim.Name})
+		case storage == Remote && written[v.Name]:
+			k.Remote = append(k.Remote, v.Claim.Name)
 		case source == "":
 		case path.IsAbs(source):
 			k.Mounts = append(k.Mounts, Mount{source, !written[v.Name]})

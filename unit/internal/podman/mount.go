@@ -95,8 +95,7 @@ func MapWords(o Option, replace func(string) string) Option {
 	return o
 }
 
-// Mounts returns the mounts of a part. Their specifiers are not expanded. The mounts in the command of
-// a service count only with Pin=first, because such services have always moved freely.
+// Mounts returns the mounts of a part, or those in the commands of a service. Their specifiers are not expanded.
 func (b Bundle) Mounts(p Part) (all []Mount) {
 	if Section(p.Name) == "Kube" {
 		k, _ := b.Kube(p) // Podman refuses invalid YAML, so it has no data
@@ -108,13 +107,11 @@ func (b Bundle) Mounts(p Part) (all []Mount) {
 		}
 	}
 	if !p.HasContainers() {
-		for _, line := range p.Values("Service", "ExecStart") {
-			if _, arguments, ok := strings.Cut(line, " run "); ok && p.IsPinned() && (strings.Contains(line, "podman") || strings.Contains(line, "docker")) {
-				volumes, _ := CutFlags(arguments, "-v", "--volume")
-				mounts, _ := CutFlags(arguments, "--mount")
-				add("Volume", volumes)
-				add("Mount", mounts)
-			}
+		for _, arguments := range slices.Concat(p.containerCommands("ExecStartPre", "create"), p.containerCommands("ExecStart", "run")) {
+			volumes, _ := CutFlags(arguments, "-v", "--volume")
+			mounts, _ := CutFlags(arguments, "--mount")
+			add("Volume", volumes)
+			add("Mount", mounts)
 		}
 		return slices.DeleteFunc(all, func(m Mount) bool { return IsRelative(m.Source) })
 	}
@@ -126,14 +123,26 @@ func (b Bundle) Mounts(p Part) (all []Mount) {
 	return all
 }
 
+// containerCommands returns the arguments of each command of Podman or Docker with a verb such as "run".
+func (p Part) containerCommands(key, verb string) (all []string) {
+	for _, line := range p.Values("Service", key) {
+		_, arguments, hasVerb := strings.Cut(line, " "+verb+" ")
+		if hasVerb && (strings.Contains(line, "podman") || strings.Contains(line, "docker")) {
+			all = append(all, arguments)
+		}
+	}
+	return all
+}
+
 // Storage tells where the content of a mount is.
 type Storage int
 
 // The kinds of storage.
 const (
-	Everywhere Storage = iota // on the network, in an image, or a part of each machine's system
+	Everywhere Storage = iota // in an image, or a part of each machine's system
 	Memory                    // on one machine, until it reboots
 	Disk                      // on one machine
+	Remote                    // on the network, so that several machines can write it at once
 )
 
 // Locate returns the name of a volume in Podman or an absolute path, and its storage. The source
@@ -149,14 +158,17 @@ func (b Bundle) Locate(source string) (string, Storage) {
 	if device := p.Expand(p.Get("Device")); path.IsAbs(device) && strings.Contains(p.Get("Type")+p.Get("Options"), "bind") {
 		return locatePath(path.Clean(device))
 	}
-	return name, storageOf(p.Get("Driver"), p.Get("Type"))
+	return name, StorageOf(p.Get("Driver"), p.Get("Type"))
 }
 
-func storageOf(driver, filesystem string) Storage {
+// StorageOf returns the storage of a volume of Podman.
+func StorageOf(driver, filesystem string) Storage {
 	shared := []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "9p", "virtiofs"}
 	switch {
-	case driver != "" && driver != "local", slices.Contains(shared, filesystem):
+	case driver == "image":
 		return Everywhere
+	case driver != "" && driver != "local", slices.Contains(shared, filesystem):
+		return Remote
 	case filesystem == "tmpfs":
 		return Memory
 	}
