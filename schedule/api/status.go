@@ -19,6 +19,8 @@ type Status struct {
 	Parted []registry.Tie `json:"parted,omitempty"`
 	// Level is the level of the cluster, see [unit.CheckLevel].
 	Level int `json:"level"`
+	// GuardsData is the result of [registry.Registry.GuardsData].
+	GuardsData bool `json:"guardsData,omitempty"`
 
 	// An old server lacks the other fields, and UnitStatus.ActualState. [Client.FollowStatus] adds them.
 
@@ -69,6 +71,7 @@ func statusOf(o registry.Overview) Status {
 func (s *Server) statusOf(o registry.Overview, level int, rebalancing bool) (Status, error) {
 	status := statusOf(o)
 	status.Level, status.Rebalancing = level, rebalancing
+	status.GuardsData = s.reg.GuardsData(level)
 	if !slices.ContainsFunc(o.Machines, func(m registry.Machine) bool { return m.State == schedule.Draining }) {
 		return status, nil
 	}

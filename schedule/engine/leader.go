@@ -53,6 +53,8 @@ type leader struct {
 	layout   *registry.Layout
 	arranged map[string]registry.Unit
 	linked   bool
+	// hasLooseState is true while bindState may have work.
+	hasLooseState bool
 }
 
 func newLeader(e *Engine) *leader {
@@ -94,6 +96,7 @@ func (l *leader) run(ctx context.Context, delay time.Duration) {
 // registry must be read again.
 func (l *leader) follow(ctx context.Context) {
 	l.sched, l.linked = schedule.New(l.engine.cfg.Schedule), true
+	l.hasLooseState = true
 	l.cache.TakeChanges()
 	if slices.ContainsFunc(l.cache.Units(), registry.Unit.RollingOut) || len(l.cache.Moves()) > 0 {
 		wait.Notify(l.rollouts.wake)
@@ -109,7 +112,7 @@ func (l *leader) follow(ctx context.Context) {
 	defer reload.Stop()
 	for {
 		var retry, machineLost <-chan time.Time
-		if !l.schedule(ctx) {
+		if !l.schedule(ctx) || l.hasLooseState { // the cache does not report a new level
 			retry = time.After(l.engine.interval())
 		}
 		wait.Notify(l.upkeep.wake)
@@ -149,6 +152,10 @@ func (l *leader) follow(ctx context.Context) {
 // succeeded.
 func (l *leader) schedule(ctx context.Context) bool {
 	request, rebalance := l.cache.Rebalance()
+	if err := l.bindState(ctx); err != nil {
+		l.logPostponed(ctx, err)
+		return false
+	}
 	if err := l.arrange(ctx); err != nil {
 		l.logPostponed(ctx, err)
 		return false
@@ -300,6 +307,7 @@ func (l *leader) updateUnit(name string) {
 		return
 	}
 	l.linked = l.linked || hasLinks(u)
+	l.hasLooseState = l.hasLooseState || u.Profile.State != nil
 	l.setUnit(u, u.Schedulable())
 }
 

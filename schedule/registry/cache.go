@@ -110,7 +110,7 @@ type unitVersion struct {
 	leaving, application, supplies                    string
 	templateApplication                               string
 	guest                                             *Guest
-	held                                              bool
+	held, bindsState                                  bool
 }
 
 // directory is one watched directory of the registry.
@@ -679,6 +679,7 @@ func (c *Cache) noteUnit(name string) {
 			if now.application = rec.application; rec.supplies != nil {
 				now.supplies = fmt.Sprint(rec.supplies)
 			}
+			now.bindsState = rec.object.State
 			now.templateApplication = c.templateApplication(name)
 			if c.scope.States {
 				now.launched = rec.launched
@@ -792,7 +793,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		if err != nil {
 			return Unit{}, fmt.Errorf("%w: %w", errCorrupt, err)
 		}
-		rec.options, rec.profile = &o, new(unit.ProfileOf(name, f))
+		rec.options, rec.profile = &o, new(rec.object.profileOf(name, f))
 	}
 	u := Unit{
 		Name:         name,

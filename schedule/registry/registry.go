@@ -36,6 +36,10 @@ type Config struct {
 	// Level is the source of the cluster's level. The registry refuses unit options above that level.
 	// Default: the lowest level of the machines that are up.
 	Level Leveler
+	// GuardData gives up two rules of fleet that lose data, from cluster level 7 on. A service stays with its
+	// [unit.Profile.State], and a plan gives AtMostOnce= to the only writer of a network volume, so the store must have
+	// leases. All programs of a cluster must use the same value. Package node sets it. Default: off.
+	GuardData bool
 	// Logger receives warnings about unreadable entries and failed watches. Default:
 	// no logging.
 	Logger *slog.Logger
@@ -50,6 +54,7 @@ type Registry struct {
 	timeout   time.Duration
 	secretKey string
 	level     Leveler
+	guardData bool
 	derive    unitfile.Derive
 	log       *slog.Logger
 	recorded  atomic.Uint64 // weighs the events that this Registry has written, see trimEvery
@@ -71,6 +76,7 @@ func New(store kv.Store, cfg Config) *Registry {
 		timeout:   cfg.Timeout,
 		secretKey: cfg.SecretKey,
 		level:     cfg.Level,
+		guardData: cfg.GuardData,
 		derive:    cfg.Derive,
 		log:       cfg.Logger,
 		caches:    make(map[*replica]*Cache),

@@ -141,13 +141,20 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 	if _, err := r.writeFile(ctx, name, f, Launched); err != nil {
 		return err
 	}
+	mustBind, err := r.mustBindState(ctx, name, f)
+	if err == nil && mustBind { // the engine must know the volumes of the new file
+		err = r.BindState(ctx, name)
+	}
+	if err != nil {
+		return err
+	}
 	for {
 		u, err := r.Unit(ctx, name)
 		if err != nil {
 			return err
 		}
 		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash, isUndo: isUndo}
-		if links := unit.ProfileOf(name, f).Links; !sameLinks(links, u.Profile.Links) {
+		if links := u.provenance.profileOf(name, f).Links; !sameLinks(links, u.Profile.Links) {
 			next.links = &links
 		}
 		if changed, _ := u.WithFile(f); len(changed.Options.Secrets) > 0 || unit.Name(name).IsQuadlet() { // writeFile has checked it
@@ -269,7 +276,7 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	p := o.after(unit.ProfileOf(name, old).Links, unit.ProfileOf(name, f).Links)
+	p := o.after(o.profileOf(name, old).Links, o.profileOf(name, f).Links)
 	object, err := objectOf(name, f, true, true, p)
 	if err != nil { // a failed rollout returns to the file of an earlier version
 		object, err = objectOf(name, f, true, false, p)

@@ -355,6 +355,8 @@ type provenance struct {
 	// Tied is false if all links are old. Otherwise Old has the names of the old ones.
 	Tied bool     `json:",omitempty"`
 	Old  []string `json:",omitempty"`
+	// State is true if unit.Profile.State counts among the links, see BindState.
+	State bool `json:",omitempty"`
 }
 
 func (p provenance) isOld(name string) bool { return !p.Tied || slices.Contains(p.Old, name) }
@@ -362,7 +364,7 @@ func (p provenance) isOld(name string) bool { return !p.Tied || slices.Contains(
 // after returns the provenance after a change of the unit's file.
 func (p provenance) after(old, next unit.Links) provenance {
 	if !p.Tied && !sameLinks(old, next) {
-		p = provenance{Tied: true, Old: linkNames(old)}
+		p = provenance{Tied: true, Old: linkNames(old), State: p.State}
 	}
 	return p
 }

@@ -69,7 +69,7 @@ type Unit struct {
 	Ports []uint16
 	// Rollout is the last rollout of the unit, or nil. It must not be changed.
 	Rollout *Rollout
-	// Profile is the profile of File.
+	// Profile is the profile of File. After BindState, its Volumes include its State.
 	Profile unit.Profile
 	// StartRequest grows with each call of RequestStart. It is 0 when the request has expired.
 	StartRequest uint64
@@ -138,7 +138,7 @@ func ClusterOf(units []Unit, machines []Machine) schedule.Cluster {
 // WithFile returns the unit as it would be with another file. An error is a [*unit.OptionError].
 func (u Unit) WithFile(f *unit.File) (_ Unit, err error) {
 	old := u.Profile.Links
-	u.File, u.Hash, u.Profile = f, f.Hash(), unit.ProfileOf(u.Name, f)
+	u.File, u.Hash, u.Profile = f, f.Hash(), u.provenance.profileOf(u.Name, f)
 	u.provenance = u.provenance.after(old, u.Profile.Links)
 	u.Options, _, err = unit.ParseOptions(u.Name, f)
 	return u, err
@@ -237,7 +237,11 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	if object, err = objectOf(name, f, true, true, provenance{}.after(unit.Links{}, unit.ProfileOf(name, f).Links)); err != nil {
+	var p provenance
+	if p.State, err = r.mustBindState(ctx, name, f); err != nil {
+		return "", err
+	}
+	if object, err = objectOf(name, f, true, true, p.after(unit.Links{}, p.profileOf(name, f).Links)); err != nil {
 		return "", err
 	}
 	if err := r.checkLevel(ctx, f); err != nil {
