@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/schedule/internal/solewriter"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -17,13 +18,13 @@ import (
 // startsFirst reports whether a move takes a working served unit to another machine, and may run two copies.
 func (r *rollouts) startsFirst(m registry.Move) bool {
 	units := r.unitsOf(m)
-	return m.From != m.To && m.Volumes == nil && whyOneCopy(units) == "" && slices.ContainsFunc(units, r.isServing)
+	return m.From != m.To && m.Volumes == nil && r.whyOneCopy(units) == "" && slices.ContainsFunc(units, r.isServing)
 }
 
 func (r *rollouts) isServing(u registry.Unit) bool { return r.states(u)[u.Machine].Run.Serving != "" }
 
 // whyOneCopy returns why the units of a group must stop before they start elsewhere, or "".
-func whyOneCopy(units []registry.Unit) string {
+func (r *rollouts) whyOneCopy(units []registry.Unit) string {
 	for _, u := range units {
 		switch {
 		case u.Options.AtMostOnce > 0:
@@ -32,6 +33,8 @@ func whyOneCopy(units []registry.Unit) string {
 			return u.Name + " has MachineOf="
 		case len(unit.PossibleData(u.Name, u.File)) > 0:
 			return u.Name + " writes data"
+		case solewriter.Volume(u, r.units) != "":
+			return u.Name + " writes a network volume"
 		case u.Profile.Job:
 			return u.Name + " is a job"
 		}
@@ -141,7 +144,7 @@ func (r *rollouts) moveForRollout(ctx context.Context, u registry.Unit) (m regis
 		From: u.Machine, Phase: registry.MovePreparing, StartFirst: true, Hash: next.Hash.String(),
 	}
 	units := append(r.unitsOf(m), next)
-	switch obstacle = cmp.Or(r.layout.Home(u.Name).Reason, whyOneCopy(units)); {
+	switch obstacle = cmp.Or(r.layout.Home(u.Name).Reason, r.whyOneCopy(units)); {
 	case obstacle != "":
 		return m, obstacle, nil
 	case !reflect.DeepEqual(u.Profile.Links, next.Profile.Links):

@@ -1,0 +1,33 @@
+// Package solewriter finds the units that must not run twice because they write a network volume. No record keeps such
+// a unit on one machine, and most programs damage files that a second copy of them writes.
+package solewriter
+
+import (
+	"slices"
+
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// Volume returns a network volume that a unit writes, and that none of its replicas among the other units writes.
+// It returns "" if there is none, and for a unit that is global or has its own value of AtMostOnce=.
+func Volume(u registry.Unit, others []registry.Unit) string {
+	if u.Profile.NetworkVolumes == nil || u.Global() || u.File.Value("X-Fleet", "AtMostOnce") != "" {
+		return ""
+	}
+	for _, volume := range u.Profile.NetworkVolumes {
+		isShared := slices.ContainsFunc(others, func(other registry.Unit) bool {
+			return slices.Contains(other.Profile.NetworkVolumes, volume) && isReplica(other, u)
+		})
+		if !isShared {
+			return volume
+		}
+	}
+	return ""
+}
+
+// isReplica reports whether the other unit is a further instance of u. The first replica of a Compose service has no "@".
+func isReplica(other, u registry.Unit) bool {
+	a, b := unit.Name(other.Name), unit.Name(u.Name)
+	return a != b && a.Prefix() == b.Prefix() && a.Suffix() == b.Suffix() && other.DesiredState != registry.Inactive
+}
