@@ -49,12 +49,8 @@ const (
 // Keep looks after each change of the rules or the interfaces, and at least once in each interval, which must be
 // positive. It calls intact after each success. It returns the first error, or nil when ctx ends. The rules stay.
 func (b PodmanBridges) Keep(ctx context.Context, interval time.Duration, intact func()) error {
-	watcher := kernel.NewWatcher()
+	watcher := watchRulesAndLinks()
 	defer watcher.Close()
-	isRelevant := func(uint16, []byte) bool { return true }
-	// After a failure of these calls, the interval remains.
-	_ = watcher.SubscribeNftables(isRelevant)
-	_ = watcher.Subscribe(unix.NETLINK_ROUTE, unix.RTMGRP_LINK, isRelevant)
 	for ctx.Err() == nil {
 		if err := writeForwardRules(b.rules); err != nil {
 			return err
@@ -68,6 +64,15 @@ func (b PodmanBridges) Keep(ctx context.Context, interval time.Duration, intact 
 		}
 	}
 	return nil
+}
+
+// watchRulesAndLinks ignores its failures, so the caller needs a timer, too.
+func watchRulesAndLinks() *kernel.Watcher {
+	watcher := kernel.NewWatcher()
+	isRelevant := func(uint16, []byte) bool { return true }
+	_ = watcher.SubscribeNftables(isRelevant)
+	_ = watcher.Subscribe(unix.NETLINK_ROUTE, unix.RTMGRP_LINK, isRelevant)
+	return watcher
 }
 
 // Remove deletes the rules of Keep.
@@ -117,8 +122,7 @@ func (b PodmanBridges) rules() (rules []*nftables.Rule) {
 	state.StateMask = uint16(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED | stateDNAT)
 	isInvited := []expr.Any{&expr.Match{Name: "conntrack", Rev: 3, Info: state}}
 	add := func(comment string, kind expr.VerdictKind, matches ...[]expr.Any) {
-		verdict := []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: kind}}
-		rules = append(rules, kernel.NewRule(bridgeComment+comment, slices.Concat(matches...), verdict))
+		rules = append(rules, kernel.NewRule(bridgeComment+comment, slices.Concat(matches...), []expr.Any{&expr.Counter{}}, verdict(kind)))
 	}
 
 	patterns := []string{bridgePrefix + "*"}

@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/google/nftables"
@@ -224,7 +223,7 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 	if err != nil {
 		return fmt.Errorf("list interfaces: %w", err)
 	}
-	inner, err := innerDevices(links)
+	inner, err := kernel.InnerDevices(links)
 	if err != nil {
 		return err
 	}
@@ -300,34 +299,6 @@ func (p Private) bridgePorts(links []netlink.Link) (ports []int) {
 		}
 	}
 	return ports
-}
-
-// innerDevices returns patterns for the tunnel and the bridges of containers. Podman's are known before they exist.
-// A bridge with another name counts if it has only veth ports, and no default route.
-func innerDevices(links []netlink.Link) ([]string, error) {
-	defaults, err := kernel.Dump(func() ([]netlink.Route, error) {
-		return netlink.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{}, netlink.RT_FILTER_DST)
-	})
-	if err != nil {
-		return nil, fmt.Errorf("list default routes: %w", err)
-	}
-	isUplink := map[int]bool{}
-	for _, r := range defaults {
-		isUplink[r.LinkIndex] = true
-	}
-	for _, link := range links {
-		if link.Type() != "veth" {
-			isUplink[link.Attrs().MasterIndex] = true
-		}
-	}
-	names := []string{owner + "*", "podman*"}
-	for _, link := range links {
-		name := link.Attrs().Name
-		if link.Type() == "bridge" && !isUplink[link.Attrs().Index] && !strings.HasPrefix(name, "podman") {
-			names = append(names, name)
-		}
-	}
-	return names, nil
 }
 
 func strangerRules(inner []string, guarded *nftables.Set) (rules []*nftables.Rule) {
