@@ -42,6 +42,9 @@ type BuildOptions struct {
 	Output io.Writer
 	// Login is the content of a containers-auth.json(5). For other registries, the logins of the machine count.
 	Login []byte
+	// Bridge gives the steps a network of their own, with this name and on a bridge with this name. A firewall can then
+	// tell them from other containers. It has no effect with --network=host or none. Default: Podman's network.
+	Bridge string
 }
 
 // Build builds an image on this machine, and returns its ID. Pass the ID to [Runner.HoldImage]. The machine runs
@@ -69,6 +72,11 @@ func (r *Runner) Build(ctx context.Context, b unit.Build, o BuildOptions) (id st
 		return "", err
 	}
 	defer release()
+	removeBridge, err := job.useBridge(ctx, o.Bridge)
+	if err != nil {
+		return "", err
+	}
+	defer removeBridge()
 	if err := job.cache.begin(ctx); err != nil {
 		return "", err
 	}
@@ -175,6 +183,22 @@ func (j *buildJob) addOwnFlags() error {
 	}
 	j.flags = append(j.flags, "--build-arg-file="+j.path("arguments"))
 	return os.WriteFile(j.path("arguments"), []byte(file.String()), 0o600)
+}
+
+// useBridge creates the network of BuildOptions.Bridge. The caller must have the turn to build.
+func (j *buildJob) useBridge(ctx context.Context, name string) (remove func(), _ error) {
+	if name == "" || slices.Contains(j.Flags, "--network=host") || slices.Contains(j.Flags, "--network=none") {
+		return func() {}, nil
+	}
+	_, err := command.Output(ctx, podmanTimeout, "podman", "network", "create", "--ignore", "--disable-dns", "--interface-name="+name, "--", name)
+	if err != nil {
+		return nil, fmt.Errorf("create the network of the build: %w", err)
+	}
+	j.flags = append(j.flags, "--network="+name)
+	return func() {
+		// After a failure, the next build uses the network, and removes it.
+		_, _ = command.Output(context.WithoutCancel(ctx), podmanTimeout, "podman", "network", "rm", "--", name)
+	}, nil
 }
 
 // localBase matches a line or a flag that names an image of this machine.

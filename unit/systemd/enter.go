@@ -15,6 +15,7 @@ import (
 func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]string, error) {
 	r.mu.Lock()
 	isLoaded := r.units[name] != nil
+	slice := r.slice
 	r.mu.Unlock()
 	if !isLoaded {
 		return nil, &unit.RunError{Op: "enter", Unit: name, Err: unit.ErrNotLoaded}
@@ -34,6 +35,9 @@ func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]stri
 		argv = append(argv, "--user")
 	}
 	set := func(key string, value any) { argv = append(argv, fmt.Sprint("--property=", key, "=", value)) }
+	if slice != "" {
+		set("Slice", slice)
+	}
 	set("JoinsNamespaceOf", name)
 	set("IgnoreSIGPIPE", false) // as in a terminal: otherwise "yes | head" complains
 	set(map[bool]string{true: "PartOf", false: "BindsTo"}[service["MainPID"] == uint32(0)], name)

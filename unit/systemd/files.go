@@ -44,14 +44,15 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 		if path := foreign[u.Name]; path != "" {
 			err = fmt.Errorf("this machine has another unit with this name: %s", path)
 		}
+		text := r.textOf(u)
 		if err == nil {
-			err = writeFile(r.path(u.Name), u.File.String())
+			err = writeFile(r.path(u.Name), text)
 		}
 		if err != nil {
 			fail(u.Name, err)
 			continue
 		}
-		if r.define(u) {
+		if r.define(u, text) {
 			replaced = append(replaced, u.Name)
 		}
 		if slices.ContainsFunc(u.File.Options(), func(o unit.Option) bool { return o.Section == "Install" }) {
@@ -161,7 +162,7 @@ func (r *Runner) changedUnits(units []unit.Unit) []unit.Unit {
 }
 
 // define records a unit's new file. It reports whether the unit was already loaded.
-func (r *Runner) define(u unit.Unit) (replaced bool) {
+func (r *Runner) define(u unit.Unit, text string) (replaced bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l, replaced := r.units[u.Name]
@@ -169,7 +170,7 @@ func (r *Runner) define(u unit.Unit) (replaced bool) {
 		l = &loaded{}
 		r.units[u.Name] = l
 	}
-	l.hash, l.text, l.unloading = u.File.Hash(), u.File.String(), false
+	l.hash, l.text, l.unloading = u.File.Hash(), text, false
 	l.guarded = r.isGuarded(u.Name, l.text)
 	return replaced
 }

@@ -85,6 +85,7 @@ type Runner struct {
 	busErr error              // set while attempts to connect fail
 	units  map[string]*loaded // by name
 	dirty  map[string]bool    // units whose state has to be read
+	slice  string             // see SetSlice
 }
 
 // loaded is a unit with a file in Dir.
@@ -147,7 +148,7 @@ func (r *Runner) findUnits() error {
 			return err
 		}
 		u := &loaded{text: string(text), guarded: r.isGuarded(name, string(text))}
-		if f, err := unit.Parse(text); err == nil {
+		if f, err := unit.Parse(addedSlice.ReplaceAll(text, nil)); err == nil {
 			u.hash = f.Hash() // after an error the hash is zero, so the file will be replaced
 		}
 		u.start = r.readStart(name)
