@@ -23,7 +23,7 @@ const provenAfter = 10 * time.Minute
 
 // hasEndings reports whether this file applies to a unit.
 func hasEndings(u desiredUnit) bool {
-	return u.Profile.Compose.IsSet() && !u.Options.Once && u.File.Value("Service", "Restart") != "always"
+	return u.Profile.Compose.IsSet() && !u.Profile.Job && !u.Options.Once && u.File.Value("Service", "Restart") != "always"
 }
 
 // lastEnding returns the run that counts for the present file. A return to an earlier file is an update like any

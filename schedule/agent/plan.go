@@ -89,6 +89,8 @@ type desiredUnit struct {
 	stored unit.Hash  // of the file in the registry; the agent publishes it
 	source *unit.File // the file in the registry
 	paused bool       // a move keeps it off this machine for now
+
+	successor string // see loadedFile
 }
 
 func desire(u registry.Unit, machine string) desiredUnit {

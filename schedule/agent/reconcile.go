@@ -82,6 +82,7 @@ type reconciler struct {
 	decisions map[string]decisions // of the checks in this iteration, by unit
 
 	leftovers leftovers
+	previous  previousFiles
 
 	delayed map[string]depends.Obstacle // starts that wait for other units in this iteration
 	remote  map[string]*remoteUnit      // the units of other machines among these
@@ -197,6 +198,10 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 	if !r.alone {
 		r.supplies.supplier, _ = r.runner.(unit.Supplier)
 	}
+	r.previous.loaded = map[string]*loadedFile{}
+	if !r.alone {
+		r.previous.recall(ctx, r.registry, cache.Units(), r.assignment, published)
+	}
 	watch := make(chan struct{})
 	go func() {
 		defer close(watch)
@@ -229,6 +234,9 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 			err := r.iterate(ctx)
 			if a.progress.end(); r.alone {
 				a.waiting.Store(new(r.dataNotices()))
+			}
+			if r.previous.changed && ctx.Err() == nil {
+				break
 			}
 			var retry <-chan time.Time
 			if !r.wake.IsZero() {
@@ -265,8 +273,13 @@ func (r *reconciler) readDesired(cache *registry.Cache) <-chan struct{} {
 	if m, ok := cache.Machine(r.machine.ID); ok {
 		r.machine = m
 	}
-	r.supplies.units, r.supplies.layout = cache.Units(), nil
+	r.supplies.units, r.supplies.layout = r.previous.substitute(cache.Units(), r.machine.ID), nil
 	r.desired, r.moves, r.unsaved = desiredUnits(r.machine, r.supplies.units), cache.Moves(), true
+	for name, u := range r.desired {
+		if u.successor = r.previous.successor(name); u.successor != "" {
+			r.desired[name] = u
+		}
+	}
 	r.pooling.groups = cache.VolumeGroups()
 	r.supplies.groups = r.pooling.groups
 	return cache.Changed()
@@ -281,6 +294,13 @@ func (r *reconciler) iterate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if !r.alone {
+		r.keepFiles(actual)
+	}
+	if r.previous.changed {
+		return nil
+	}
+	defer r.previous.releaseFiles(actual)
 	records := r.decide(ctx, actual)
 	r.publish(records, actual)
 	if !r.alone {
@@ -401,6 +421,7 @@ func (r *reconciler) recordOf(s unit.State) record {
 // publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows
 // from the health and from Run.Steady.
 func (r *reconciler) publish(records map[string]record, actual map[string]unit.State) {
+	r.showRuns(records)
 	r.copies.report(records, r.desired, actual)
 	r.publisher.set(records)
 }
@@ -490,7 +511,7 @@ func (r *reconciler) tasks(actual map[string]unit.State) []task {
 			tasks = append(tasks, task{prepare, name, "unit is loaded"})
 		}
 	}
-	tasks = r.obey(tasks, actual)
+	tasks = r.spareRuns(r.obey(tasks, actual), actual)
 	if r.alone {
 		return onlyAdditions(tasks, r.desired, actual)
 	}

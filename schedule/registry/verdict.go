@@ -104,6 +104,8 @@ type Run struct {
 	Hold FindingCode `json:"hold,omitempty"`
 	// Done is true if a Compose service has exited with 0, and needs no further run.
 	Done bool `json:"done,omitempty"`
+	// Finishing is true for a job whose present run keeps the previous file, and for its timers, which pause meanwhile.
+	Finishing bool `json:"finishing,omitempty"`
 }
 
 // crashLoop is the number of short runs that make a loop.
@@ -149,6 +151,7 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 	}
 	started := s.Run.Started || !s.Run.Known && (u.Global() || u.LaunchedOn == s.Machine || state.Active != "inactive")
 	isRestarting := strings.HasPrefix(state.Sub, "auto-restart")
+	isTimer := strings.HasSuffix(u.Name, ".timer")
 	runningJob := Verdict{Kind: Working, Cause: CauseJob, Reason: "has not finished"}
 	failing := func(cause Cause, reason string) Verdict {
 		return Verdict{Kind: Failing, Cause: cause, Reason: reason, Detail: state.Error}
@@ -160,6 +163,10 @@ func judge(u Unit, s UnitState, trigger string) Verdict {
 		return Verdict{Kind: Starting, Reason: "finishes its connections before a stop"}
 	case u.PausedOn(s.Machine):
 		return Verdict{Kind: Starting, Reason: "is stopped for a " + string(u.Move.Cause)}
+	case s.Run.Finishing && isTimer && state.Hash == hash && state.Load == "loaded":
+		return Verdict{Kind: Waiting, Reason: "waits for the end of its job"}
+	case s.Run.Finishing && !isTimer && state.Hash != hash:
+		return Verdict{Kind: Working, Cause: CauseJob, Reason: "finishes a run with its previous file"}
 	case state.Hash != hash && u.Leaving != "":
 		return Verdict{Kind: Starting, Reason: "waits until its old copy has stopped"}
 	case state.Hash != hash && u.Profile.Images != nil && u.Machine == s.Machine && u.Supplies[s.Machine].Hash != hash.String():
