@@ -55,6 +55,8 @@ const (
 // A rollout is complete only when the units that are tied to the unit work again. A file that would
 // part a unit from its data or its group fails before anything stops.
 //
+// A rollout stays pending while it would cut a running job short.
+//
 // The last instance of a served unit stays pending while a move starts its new file on another machine.
 //
 // A global unit has one rollout for all its machines. They get the new file one after the
@@ -80,6 +82,7 @@ type rollouts struct {
 	units   []registry.Unit  // of this iteration
 	files   map[fileOfUnit]registry.Unit
 	updates map[unitOnMachine]*update
+	jobs    []runningJob           // of this iteration
 	moves   []registry.Move        // of this iteration
 	busy    map[string]int         // units with a move or a rollout under way, by groupOf
 	watches map[string]*phaseWatch // by Move.Key
@@ -180,6 +183,7 @@ func (r *rollouts) continueAt(t time.Time) {
 func (r *rollouts) survey() {
 	r.units, r.busy = r.cache.Units(), map[string]int{}
 	r.layout = r.cache.LayoutOf(r.units)
+	r.jobs = r.findRunningJobs()
 	for _, u := range r.units {
 		if isBusy(u) {
 			r.busy[groupOf(u)]++
@@ -282,6 +286,7 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 		next := *u.Rollout
 		isFetched, missing := r.fetched(u, u.Machine)
 		awaited := r.awaited(f)
+		forJob := r.jobInTheWay(u, u.Machine)
 		switch next.Message = ""; {
 		case !r.isGathered(u):
 			continue
@@ -293,6 +298,8 @@ func (r *rollouts) begin(ctx context.Context, pending, group []registry.Unit, un
 			return nil // the units keep their order
 		case awaited.IsFault():
 			return r.failGroup(ctx, u, group, "", "not replaced, because "+awaited.Unit+" "+string(awaited.Reason))
+		case forJob != "":
+			next.Message = forJob
 		case awaited.IsSet() && !r.mayFollowNow(u, f):
 			next.Message = awaited.String()
 		case unavailable.mayReplace(u.Name, f.Options.MaxUnavailable):
@@ -481,7 +488,14 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 	if next.State == registry.RolloutUpdating && len(remaining)+len(unavailable) == 0 {
 		return r.complete(ctx, u)
 	}
+	if next.State == registry.RolloutUpdating {
+		next.Message = ""
+	}
 	for _, id := range remaining {
+		if forJob := r.jobInTheWay(u, id); forJob != "" && next.State == registry.RolloutUpdating {
+			next.Message = forJob
+			continue
+		}
 		if !unavailable.mayReplace(id, f.Options.MaxUnavailable) {
 			continue
 		}
@@ -492,7 +506,7 @@ func (r *rollouts) rollOutGlobal(ctx context.Context, u registry.Unit) error {
 	maps.DeleteFunc(next.Machines, func(id string, h unit.Hash) bool {
 		return h == u.Hash || next.State == registry.RolloutFailed && !slices.Contains(machines, id)
 	})
-	if maps.Equal(next.Machines, u.Rollout.Machines) && next.State == u.Rollout.State {
+	if maps.Equal(next.Machines, u.Rollout.Machines) && next.State == u.Rollout.State && next.Message == u.Rollout.Message {
 		return nil
 	}
 	return r.reg.SetRollout(ctx, next)

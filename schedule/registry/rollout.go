@@ -45,6 +45,9 @@ type Rollout struct {
 	stored string      // value of the key; "" in a new rollout
 }
 
+// IsUndo reports whether [Registry.UndoRollout] has requested the rollout.
+func (r Rollout) IsUndo() bool { return r.isUndo }
+
 // RolloutState is the state of a Rollout.
 type RolloutState string
 
