@@ -29,6 +29,7 @@ type backupCmd struct {
 
 	AppendOnly bool `help:"Delete no old backups in the repository of --to."`
 	envFlag
+	Unset []string `placeholder:"NAME" enum:"append-only,env-file" help:"Remove settings of the present repository: append-only, env-file."`
 }
 
 type envFlag struct {
@@ -44,6 +45,7 @@ func (f envFlag) repository(address string) (node.Repository, error) {
 	}
 	text, errRead := os.ReadFile(f.EnvFile)
 	lines, err := conffile.Parse(string(text), "#")
+	r.Env = []string{}
 	if errRead != nil || err != nil {
 		return r, cmp.Or(errRead, fmt.Errorf("%s: %w", f.EnvFile, err))
 	}
@@ -63,23 +65,31 @@ func (f envFlag) repository(address string) (node.Repository, error) {
 func (cmd backupCmd) Validate() error {
 	hasFile := cmd.File != ""
 	isAboutRepository := cmd.To != "" || cmd.Now || cmd.Off
-	needsTo := cmd.EnvFile != "" || cmd.AppendOnly
+	needsTo := cmd.EnvFile != "" || cmd.AppendOnly || len(cmd.Unset) > 0
 	switch {
 	case hasFile == isAboutRepository, cmd.Local && !hasFile, needsTo && cmd.To == "":
 		return errors.New("want [--local] FILE, --to REPOSITORY [--env-file PATH] [--append-only], --now or --off")
+	case cmd.AppendOnly && cmd.unsets("append-only"), cmd.EnvFile != "" && cmd.unsets("env-file"):
+		return errors.New("--unset names a flag that the command sets")
 	}
 	return nil
 }
+
+func (cmd backupCmd) unsets(flag string) bool { return slices.Contains(cmd.Unset, flag) }
 
 // toRepository handles --to and --now.
 func (cmd backupCmd) toRepository(ctx context.Context, c *node.Client) error {
 	if cmd.To != "" {
 		r, err := cmd.repository(cmd.To)
-		if err == nil {
-			r.AppendOnly = cmd.AppendOnly
-			err = c.EnableBackups(ctx, r)
-		}
 		if err != nil {
+			return err
+		}
+		r.AppendOnly = cmd.AppendOnly
+		r.MayDelete = cmd.unsets("append-only")
+		if cmd.unsets("env-file") {
+			r.Env = []string{}
+		}
+		if err := c.EnableBackups(ctx, r); err != nil {
 			return err
 		}
 		fmt.Println("Hourly backups are on. A restore needs the output of \"strake recovery-key\": keep it outside the cluster.")
@@ -87,7 +97,7 @@ func (cmd backupCmd) toRepository(ctx context.Context, c *node.Client) error {
 	if err := c.BackupNow(ctx); err != nil {
 		return err
 	}
-	fmt.Println("The store and each volume with Copies= have a backup, and its restore is tested.")
+	fmt.Println("The store and the volumes have a backup, and its restore is tested.")
 	return nil
 }
 
@@ -127,9 +137,8 @@ func (cmd backupCmd) Run(ctx context.Context, c *node.Client) error {
 
 type recoveryKeyCmd struct{}
 
-func (recoveryKeyCmd) Run(c *node.Client) error {
-	_, err := fmt.Println(c.Identity().Secret())
-	return err
+func (recoveryKeyCmd) Run(ctx context.Context, c *node.Client) error {
+	return c.WriteRecoveryKey(ctx, os.Stdout)
 }
 
 type restoreCmd struct {

@@ -67,7 +67,8 @@ func (*grantAddCmd) Help() string {
 func (*backupCmd) Help() string {
 	return `Examples:
 
-  # Keep hourly backups of the store, and of the volumes with Copies=.
+  # Keep hourly backups of the store and of all volumes. A restore needs the key.
+  strake recovery-key > key
   strake backup --to s3:https://s3.example.com/strake --env-file s3.env
 
   # Write one backup of the store, without volumes.

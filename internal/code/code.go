@@ -80,6 +80,8 @@ const (
 	CopiesMissing     = "copies-missing"
 	BackupOff         = "backup-off"
 	BackupPartial     = "backup-partial"
+	BackupNoKey       = "backup-no-key"
+	BackupNotWhole    = "backup-not-whole"
 	BackupOld         = "backup-old"
 	BackupFailed      = "backup-failed"
 	BackupTestFailed  = "backup-test-failed"

@@ -118,7 +118,11 @@ func (p *pools) kinds() string {
 
 func (p *pools) enableBackups() {
 	p.ok(p.reg.SetSecret(p.Context(), copies.SecretName, []byte("{}")))
-	p.ok(p.reg.UpdateRepository(p.Context(), func(r *registry.Repository) { r.Address, r.Round = "there", r.Round+1 }))
+	p.ok(p.reg.UpdateRepository(p.Context(), func(r *registry.Repository) {
+		r.Address = "there"
+		r.KeyFetched = true
+		r.Round++
+	}))
 	time.Sleep(10 * time.Second)
 }
 

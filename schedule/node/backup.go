@@ -31,10 +31,13 @@ const poolDir, cacheDir = "/var/lib/strake-pool", "/var/cache/strake"
 type Repository struct {
 	// Address is any that restic knows, such as "sftp:backup@host:/srv/strake". All machines must reach it.
 	Address string
-	// Env has the variables for restic, such as credentials, as NAME=VALUE.
+	// Env has the variables for restic, such as credentials, as NAME=VALUE. If it is nil and the address is the
+	// present one, the cluster keeps its variables. An empty slice removes them.
 	Env []string
 	// AppendOnly keeps the cluster from deleting old backups. It needs cluster level 6, and a restore ignores it.
+	// It lasts until the address changes, or MayDelete is set.
 	AppendOnly bool
+	MayDelete  bool
 }
 
 func (r Repository) open(key string) restic.Repository {
@@ -44,8 +47,9 @@ func (r Repository) open(key string) restic.Repository {
 	return restic.Repository{Address: r.Address, Env: r.Env, Password: key}
 }
 
-// EnableBackups makes the cluster keep hourly backups of the store, and of the volumes with Copies=. It creates
-// a missing repository, and changes nothing else unless all machines that are up reach it. See [Client.BackupNow].
+// EnableBackups makes the cluster keep hourly backups of the store and of the volumes. It creates a missing
+// repository, and changes nothing else unless all machines that are up reach it. It fails with [ErrKeyNotFetched]
+// before the first [Client.WriteRecoveryKey]. See [Client.BackupNow].
 func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	if err := c.refresh(ctx); err != nil {
 		return err
@@ -55,6 +59,16 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	}
 	if r.AppendOnly && c.id.Level() < epoch.PointLevel {
 		return fmt.Errorf("an append-only repository needs cluster level %d, and the cluster has %d: upgrade all machines first", epoch.PointLevel, c.id.Level())
+	}
+	record, err := c.registry.Repository(ctx)
+	if err != nil {
+		return err
+	}
+	if !record.KeyFetched {
+		return ErrKeyNotFetched
+	}
+	if r, err = c.keepSettings(ctx, r, record); err != nil {
+		return err
 	}
 	settings := r.open(c.id.Secret())
 	c.cfg.Progress("Opening the repository")
@@ -83,6 +97,20 @@ func (c *Client) EnableBackups(ctx context.Context, r Repository) error {
 	return c.record(ctx, err, "turned on the backups to "+restic.Redact(settings.Address))
 }
 
+// keepSettings adds the present settings that r does not name, if r has the present address.
+func (c *Client) keepSettings(ctx context.Context, r Repository, record registry.Repository) (Repository, error) {
+	if restic.Redact(r.open("").Address) != record.Address {
+		return r, nil
+	}
+	r.AppendOnly = r.AppendOnly || record.AppendOnly && !r.MayDelete
+	if r.Env != nil {
+		return r, nil
+	}
+	present, err := copies.ReadSettings(ctx, c.registry)
+	r.Env = present.Env
+	return r, err
+}
+
 func (n *Node) serveRepository(w http.ResponseWriter, r *http.Request) {
 	var settings restic.Repository
 	err := json.NewDecoder(r.Body).Decode(&settings)
@@ -106,6 +134,7 @@ func (c *Client) useRepository(ctx context.Context, settings restic.Repository, 
 		next.Address = restic.Redact(settings.Address)
 		next.Round = r.Round + 1
 		next.History = r.History
+		next.KeyFetched = r.KeyFetched
 		*r = next
 	})
 }
@@ -117,7 +146,7 @@ func (c *Client) DisableBackups(ctx context.Context) error {
 
 func pauseBackups(r *registry.Repository) { r.Paused = r.Address != "" }
 
-// BackupNow asks for a backup of the store and of each volume group, and waits until the restore of each is
+// BackupNow asks for a backup of the store and of each volume, and waits until the restore of each is
 // tested. The cluster goes on if ctx ends.
 func (c *Client) BackupNow(ctx context.Context) error {
 	round, err := c.startRound(ctx)

@@ -46,7 +46,9 @@ func (c scene) status(t *testing.T) (s Status) {
 		check(err)
 		s.Machines = append(s.Machines, MachineStatus{Machine: trust.Machine{ID: name, Name: name}, Report: Report{Time: time.Now()}})
 	}
-	check(reg.UpdateRepository(ctx, func(r *registry.Repository) { *r = registry.Repository{Address: "/backups", Store: c.store} }))
+	check(reg.UpdateRepository(ctx, func(r *registry.Repository) {
+		*r = registry.Repository{Address: "/backups", KeyFetched: true, Store: c.store}
+	}))
 	for _, g := range c.groups {
 		check(reg.UpdateVolumeGroup(ctx, g.ID, func(stored *registry.VolumeGroup) error {
 			*stored = g

@@ -172,6 +172,7 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 			parent.End = end.UTC()
 			next.Parent = &parent
 			r.History = next
+			r.KeyFetched = !o.NewKey
 		})
 	}
 	if o.NewKey {

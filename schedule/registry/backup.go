@@ -51,6 +51,8 @@ type Repository struct {
 	ThinError  string `json:"thinError,omitempty"`
 	// History stays when the address changes.
 	History BackupHistory `json:"history,omitzero"`
+	// KeyFetched is true if a user has got the recovery key. It stays when the address changes.
+	KeyFetched bool `json:"keyFetched,omitempty"`
 }
 
 // BackupHistory names the backups of one cluster. Each restore of a cluster begins a new history. A cluster saves and
@@ -150,6 +152,13 @@ func (l *Layout) otherBackupNotices(now time.Time) (all []Notice) {
 	}
 	if !l.repository.IsOn() {
 		return all
+	}
+	if !l.repository.KeyFetched {
+		all = append(all, Notice{
+			Code:   code.BackupNoKey,
+			Text:   "the cluster does not know that you have its recovery key, without which no backup can be restored",
+			Advice: "Run this, and keep the file outside the cluster: strake recovery-key >key",
+		})
 	}
 	if reason := l.repository.ThinError; reason != "" {
 		all = append(all, Notice{

@@ -12,6 +12,6 @@ func (*backupCmd) Run(ctx context.Context, a *app) error {
 	if err := a.api.BackupNow(ctx, func(step string) { a.note("%s", step) }); err != nil {
 		return withoutStatus(err)
 	}
-	a.say("The store and each volume with Copies= have a backup, and its restore is tested.")
+	a.say("The store and the volumes have a backup, and its restore is tested.")
 	return nil
 }

@@ -238,7 +238,7 @@ func (c *cluster) leave(digit string) error {
 
 func (c *cluster) recordGroup(volume, source, holder string) error {
 	ctx := context.Background()
-	err := c.reg.UpdateRepository(ctx, func(r *registry.Repository) { r.Address = "/backup" })
+	err := c.reg.UpdateRepository(ctx, func(r *registry.Repository) { *r = registry.Repository{Address: "/backup", KeyFetched: true} })
 	return errors.Join(err, c.reg.UpdateVolumeGroup(ctx, "group", func(g *registry.VolumeGroup) error {
 		*g = registry.VolumeGroup{
 			ID: "group", Epoch: "epoch", Machine: source, Volumes: []unit.Volume{{Name: volume}},

@@ -15,7 +15,7 @@ const (
 	notes = "[Service]\nStateDirectory=notes\nExecStart=/bin/busybox httpd -f -p 8080 -h /var/lib/notes\n" +
 		"[X-Fleet]\nHealthGrace=1s\nPin=first\nCopies=1\n"
 	fromRepository = "--from /mnt/backup/restic --key-file /mnt/backup/key"
-	toRepository   = "strake backup --to /mnt/backup/restic && strake recovery-key >/mnt/backup/key"
+	toRepository   = "strake recovery-key >/mnt/backup/key && strake backup --to /mnt/backup/restic"
 )
 
 func TestADrillLeavesTheLiveClusterAlone(t *testing.T) {
@@ -108,7 +108,10 @@ Nothing has changed.*--partial
 $ fleetctl volume restore /var/lib/notes --partial && ls /var/lib/notes | xargs
 ^WARNING: the restore lacks "\S+/big"
 ^big.damaged good$
-$ cp big /var/lib/notes && strake backup --to /mnt/backup/second --append-only && strake status`)
+$ cp big /var/lib/notes && strake backup --to /mnt/backup/second --append-only && strake status
+$ strake backup --to /mnt/backup/second && etcdctl get /_coreos.com/fleet/groups/repository
+"appendOnly":true
+$ strake backup --to /mnt/backup/second --unset append-only && ! etcdctl get /_coreos.com/fleet/groups/repository | grep appendOnly`)
 
 	run(t, late, "mount -t tmpfs none /mnt/backup")
 	s.join(late, m)
@@ -131,7 +134,7 @@ func TestABadBlockInThePoolCostsOneFile(t *testing.T) {
 $ ./strake up && fleetctl apply app && cd /var/lib/notes && seq 777777770 777877770 >old && echo one >good && sync -f .`)
 	run(t, m, rotBlock)
 	transcript(t, m, `
-$ ! strake backup --to /mnt/backup/restic && ! strake status
+$ strake recovery-key >/root/key && ! strake backup --to /mnt/backup/restic && ! strake status
 ^Problem: the backup of volume /var/lib/notes lacks files that are unreadable in the pool: "\S+/old"$
 $ echo two >>/var/lib/notes/good && ! strake backup --now && ! fleetctl volume restore /var/lib/notes --to /root/out && cat out/*/* | xargs
 the backup lacks "\S+/old". All other files are in /root/out

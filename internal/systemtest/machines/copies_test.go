@@ -122,7 +122,7 @@ $ mv mkfs.btrfs /usr/sbin && systemctl restart strake
 $ eventually fleetctl apply -n wiki
 $ fleetctl apply wiki && strake status
 ^Warning: volume .+ gets no backups
-$ strake backup --to /mnt/backup/restic && strake recovery-key >/mnt/backup/key && date '+%F %T' >first && sleep 1
+$ strake recovery-key >/mnt/backup/key && strake backup --to /mnt/backup/restic && date '+%F %T' >first && sleep 1
 $ podman exec wiki sh -c 'echo two >>/pages/page' && strake backup --now && fleetctl volume list
 old, tested
 $ sed -i '/^Image/a Environment=V=2' wiki/wiki.container && fleetctl apply wiki

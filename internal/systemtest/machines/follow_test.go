@@ -16,7 +16,7 @@ $ eventually strake status
 ^shop +yes +- +yes, loses last writes +none$
 ^wiki +yes +\*:8080 +yes +no data$
 ^  shop: m3 would go on with its copy of volume
-$ strake backup --to /mnt/backup/restic && strake backup --now && strake status
+$ strake recovery-key >/root/key && strake backup --to /mnt/backup/restic && strake backup --now && strake status
 ^shop +yes .* \d+[sm] old, current$
 $ fleetctl drain m2 && strake status
 ^shop +yes +- +no

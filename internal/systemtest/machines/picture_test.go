@@ -30,7 +30,7 @@ func TestPicture(t *testing.T) {
 		run(t, m, makeDebianImage)
 	}
 	run(t, m, "cd /root && fleetctl apply shop && fleetctl scale web=3 && fleetctl apply photos && fleetctl apply clients")
-	run(t, m, "strake backup --to /mnt/backup/restic && strake backup --now")
+	run(t, m, "strake recovery-key >/root/key && strake backup --to /mnt/backup/restic && strake backup --now")
 	run(t, m, "cd /root && sed -i 's/^PublishPort=.*/&\\nEnvironment=RELEASE=2/' shop/web@.container && fleetctl apply shop")
 	time.Sleep(*picture)
 	// The bars of a lab machine show its host. Give other work on the host some time to end.

@@ -215,7 +215,7 @@ func measureIdlePostgres(t *testing.T) {
 		c.Devices["/mnt/backup"] = repository
 	})
 	p.deploy(1, withFailover+"\n[Container]\nEnvironment=SETTINGS=--autovacuum=off") // else PostgreSQL writes some minutes later
-	run(t, p.machines[0], "strake backup --to /mnt/backup/restic")
+	run(t, p.machines[0], "strake recovery-key >/root/key && strake backup --to /mnt/backup/restic")
 	p.query(p.indexOf("db"), postgresPort, "CHECKPOINT")
 	time.Sleep(50 * time.Second) // for the last record of the WAL, and its copy
 	t.Log(run(t, p.machines[0], "strake backup --now && strake status && fleetctl volume list"))

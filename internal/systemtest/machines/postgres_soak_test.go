@@ -89,7 +89,7 @@ func TestSoakBackupsOfPostgreSQL(t *testing.T) {
 			s.source = s.indexOf("db")
 			m := s.machines[s.source]
 			const login = " -h 127.0.0.1 -U postgres -d postgres "
-			run(t, m, postgresBin+"pgbench"+login+"-iq --partitions 100 && strake backup --to /mnt/backup/restic")
+			run(t, m, postgresBin+"pgbench"+login+"-iq --partitions 100 && strake recovery-key >/root/key && strake backup --to /mnt/backup/restic")
 			write(t, m, "/root/checkpoints.sql", "CHECKPOINT \\watch 0.1\n")
 			for range *postgresBackups {
 				stopLoad := s.startLoad(100)
@@ -143,7 +143,7 @@ func TestSoakBackupsOfMappedFiles(t *testing.T) {
 				"[X-Fleet]\nHealthGrace=1s\nPin=first\nRequire=hostname=m1\n"+copies+"\n")
 			run(t, m, "/root/strake up")
 			s.join(s.machines[1], m)
-			run(t, m, "cd /root && fleetctl apply app && strake backup --to /mnt/backup/restic")
+			run(t, m, "cd /root && fleetctl apply app && strake recovery-key >/root/key && strake backup --to /mnt/backup/restic")
 			for range *postgresBackups {
 				run(t, m, "touch /root/go && sleep 1")
 				done := make(chan error, 1)

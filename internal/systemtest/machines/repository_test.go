@@ -5,6 +5,7 @@ package machines_test
 import (
 	"fmt"
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/strakeproject/strake/examples/lab/machinelab"
@@ -30,11 +31,12 @@ func (s *site) backUpAndRestore(right, wrong, refusal string) {
 	const read = "podman exec wiki busybox cat /pages/page /files/logo | xargs"
 	transcript(s.T, m, `
 $ ./strake up && echo Copies=1 >>wiki/wiki.container && fleetctl apply wiki && podman exec wiki sh -c 'echo one >/pages/page'
-$ ! strake backup --to `+wrong+` >refusal 2>&1 && cat refusal && strake status
+$ strake recovery-key >key && ! strake backup --to `+wrong+` >refusal 2>&1 && cat refusal && strake status
 `+refusal+`
 ^Warning: volume .+ gets no backups
 $ strake backup --to `+right+` && fleetctl volume list
 old, tested
+$ strake backup --to `+strings.Fields(right)[0]+`
 $ podman exec wiki sh -c 'echo two >>/pages/page' && fleetctl volume restore systemd-pages && `+read+`
 ^one logo$
 $ ! { cat refusal; strake status; journalctl; } | grep hush-`)

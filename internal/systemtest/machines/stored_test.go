@@ -74,7 +74,7 @@ $ ./release.sh v1 && fleetctl secret set registry-auth <auth.json && echo hunter
 $ fleetctl apply shop && echo written >/var/lib/plain/note && ./release.sh v2
 $ for role in admin operate; do strake grant add $role --role $role >/mnt/backup/$role || exit; done
 $ `+add("one")+` && podman exec db busybox sh -c 'chown 70:71 /rows/rows && chmod 640 /rows/rows'
-$ strake backup --to /mnt/backup/restic && strake recovery-key >/mnt/backup/key && date -u +%FT%TZ >/mnt/backup/first && sleep 1
+$ strake recovery-key >/mnt/backup/key && strake backup --to /mnt/backup/restic && date -u +%FT%TZ >/mnt/backup/first && sleep 1
 $ `+add("two")+` && strake backup --now
 $ `+add("kept")+` && fleetctl volume restore rows && `+add("live")+`
 $ eventually `+allCopied+`

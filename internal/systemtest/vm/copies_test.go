@@ -47,7 +47,7 @@ func TestCopiesAndBackupsOutliveAnUpdateAndARollback(t *testing.T) {
 		key := m.sh("mkdir -p /root/.ssh; cd /root/.ssh; echo StrictHostKeyChecking accept-new >config; ssh-keygen -q -t ed25519 -N '' -f id_ed25519; cat id_ed25519.pub")
 		m2.sh("echo " + key + " >>/home/core/.ssh/authorized_keys")
 	}
-	m1.sh("strake backup --to sftp:core@" + m2.addr + ":/home/core/backup")
+	m1.sh("strake recovery-key >/dev/null && strake backup --to sftp:core@" + m2.addr + ":/home/core/backup")
 	first := m1.sh("date '+%F %T'")
 
 	s.promote("2")

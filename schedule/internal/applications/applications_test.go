@@ -96,7 +96,7 @@ func (e *estate) database(change func(*registry.VolumeGroup)) {
 }
 
 func (e *estate) turnBackupsOn() {
-	e.check(e.reg.UpdateRepository(e.Context(), func(r *registry.Repository) { r.Address = "/backup" }))
+	e.check(e.reg.UpdateRepository(e.Context(), func(r *registry.Repository) { *r = registry.Repository{Address: "/backup", KeyFetched: true} }))
 }
 
 func (e *estate) rows() []api.Application {

@@ -107,7 +107,7 @@ func newShops(t *testing.T) *shops {
 		c.publish("ingress.service", m.Name, unit.State{Active: "active", Sub: "running"})
 		c.units[m.ID] = append(c.units[m.ID], "ingress.service")
 	}
-	must(0, c.reg.UpdateRepository(ctx, func(r *registry.Repository) { r.Address = "/backup" }))
+	must(0, c.reg.UpdateRepository(ctx, func(r *registry.Repository) { *r = registry.Repository{Address: "/backup", KeyFetched: true} }))
 	must(0, c.reg.UpdateVolumeGroup(ctx, "g", func(g *registry.VolumeGroup) error {
 		saved := c.begin.Add(-12 * time.Minute)
 		*g = registry.VolumeGroup{
