@@ -20,7 +20,11 @@ type FolderCreator interface {
 // VolumePresence tells whether a machine has an absolute path, or a volume of Podman.
 type VolumePresence struct {
 	Exists bool `json:"exists,omitempty"`
-	// IsUnmounted is true if a missing path may be on a disk that is not mounted.
+	// IsEmpty is true if it exists, and has no files.
+	IsEmpty bool `json:"empty,omitempty"`
+	// IsShared is true if it exists on NFS or the like, so that other machines may have the same files.
+	IsShared bool `json:"shared,omitempty"`
+	// IsUnmounted is true if a missing or empty path may be on a disk that is not mounted.
 	IsUnmounted bool `json:"unmounted,omitempty"`
 	// Disk is the innermost mount point above a missing path.
 	Disk string `json:"disk,omitempty"`

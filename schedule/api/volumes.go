@@ -72,11 +72,18 @@ type volumeMove struct {
 	Name string `json:"name"`
 	From string `json:"from"`
 	To   string `json:"to"`
+	// User is set in place of From for a volume without a record.
+	User registry.VolumeUser `json:"user,omitzero"`
 }
 
 // AcceptVolume declares the files of a machine to be the data of a volume. See [registry.Registry.AcceptVolume].
 func (c *Client) AcceptVolume(ctx context.Context, name, from, to string) error {
-	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{name, from, to}, nil)
+	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, From: from, To: to}, nil)
+}
+
+// AdoptVolume records that a machine has the data of a new volume. See [registry.Registry.AdoptVolume].
+func (c *Client) AdoptVolume(ctx context.Context, name, machineID string, user registry.VolumeUser) error {
+	return c.do(ctx, http.MethodPut, "volumes", nil, volumeMove{Name: name, To: machineID, User: user}, nil)
 }
 
 // MoveVolume stops the users of a volume, copies all their data from one machine ID to another, starts
@@ -91,7 +98,7 @@ func (c *Client) MoveVolume(ctx context.Context, name, from, to string, report f
 // later move of the volume replaces the record, so its phase may be an early one. The result is the zero
 // Move if nothing had to move, or if the record was replaced before the first look.
 func (c *Client) RunVolumeMove(ctx context.Context, name, from, to string, report func(step string)) (registry.Move, error) {
-	m, err := c.move(ctx, moveRequest{Volume: &volumeMove{name, from, to}}, report)
+	m, err := c.move(ctx, moveRequest{Volume: &volumeMove{Name: name, From: from, To: to}}, report)
 	if err != nil {
 		return m, err
 	}
@@ -139,6 +146,10 @@ func (s *Server) acceptVolume(w http.ResponseWriter, r *http.Request, _ string) 
 	var v volumeMove
 	if err := readJSON(r, &v); err != nil {
 		return err
+	}
+	if v.User.Unit != "" {
+		err := s.reg.AdoptVolume(r.Context(), v.Name, v.To, v.User)
+		return sendResult(w, http.StatusNoContent, s.record(r, err, "", "found the volume "+v.Name+" on "+s.machineName(r, v.To)))
 	}
 	return sendResult(w, http.StatusNoContent, s.record(r, s.reg.AcceptVolume(r.Context(), v.Name, v.From, v.To), "", "accepted the volume "+v.Name+" on "+s.machineName(r, cmp.Or(v.To, v.From))))
 }

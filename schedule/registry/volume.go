@@ -138,6 +138,32 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 	return nil
 }
 
+// AdoptVolume records that a machine has the data of a volume, before the first unit writes it. That unit need not
+// exist yet. It will run on this machine, and so will later users. AdoptVolume fails with an [*InvalidError] if the
+// machine is down, or if the unit has this volume on another machine. A retry is safe.
+func (r *Registry) AdoptVolume(ctx context.Context, name, machine string, user VolumeUser) error {
+	if name == "" || user.Source == "" || unit.CheckName(user.Unit) != nil {
+		return invalidf("to record a volume, set its name, and the unit and the source of its user")
+	}
+	c, err := r.snapshot(ctx)
+	if err != nil {
+		return err
+	}
+	records := c.Volumes()
+	for _, v := range records {
+		if v.Name == name && v.Machine != machine && !v.Forgotten && v.UsedBy(user.Unit) {
+			return invalidf("%s has its volume %s on %s", user.Unit, name, v.Where())
+		}
+	}
+	u := Unit{Name: user.Unit, DesiredState: Launched}
+	u.Profile.Volumes = []unit.Volume{{Name: name, Source: user.Source}}
+	l := newLayout([]Unit{u}, c.Machines(), records, c.Names())
+	if err := l.checkUp(machine); err != nil {
+		return err
+	}
+	return r.RecordVolumes(ctx, l, u.Name, machine)
+}
+
 // applicationOf returns Volume.Application with a further user. Of two applications, the first one stays.
 func (l *Layout) applicationOf(v Volume, user *member) string {
 	application := user.application()

@@ -204,7 +204,7 @@ func (l *Layout) checkVolumeMove(m Move) error {
 		case !m.has(u.Name) || m.To == m.From:
 		case !l.allowed(u)[m.To]:
 			return invalidf("the rules of %s exclude %s, see: fleetctl cat %[1]s", u.Name, target)
-		case u.hasDockerVolume():
+		case u.HasDockerVolume():
 			return invalidf("%s has a volume of Docker, which must be copied by hand", u.Name)
 		case u.home != "" && u.data == "":
 			return invalidf("%s would have to move, too, but %s", u.Name, u.whyHome())
@@ -217,8 +217,8 @@ func (l *Layout) checkVolumeMove(m Move) error {
 
 var dockerRun = regexp.MustCompile(`\bdocker (.* )?run `)
 
-// hasDockerVolume reports whether a name may mean other files than it does to Podman.
-func (u Unit) hasDockerVolume() bool {
+// HasDockerVolume reports whether the name of a volume of the unit may mean other files than it does to Podman.
+func (u Unit) HasDockerVolume() bool {
 	isNamed := func(v unit.Volume) bool { return !v.IsFolder() && !strings.HasPrefix(v.Name, "/") }
 	runsDocker := func(o unit.Option) bool { return o.Section == "Service" && dockerRun.MatchString(o.Value) }
 	return slices.ContainsFunc(u.Profile.Volumes, isNamed) && slices.ContainsFunc(u.File.Options(), runsDocker)

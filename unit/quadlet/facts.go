@@ -35,13 +35,14 @@ func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error)
 			v.text, v.modified = text, info.ModTime()
 		}
 	}
-	if v.text == "" {
-		return nil, err
-	}
-	facts = map[string]string{"podman": v.text}
-	if names := dockerVolumes(); names != "" {
+	facts = map[string]string{}
+	if names := dockerVolumes(); names != "" { // a service with "docker run" needs no Podman
 		facts[DockerVolumesFact] = names
 	}
+	if v.text == "" {
+		return facts, err
+	}
+	facts["podman"] = v.text
 	if apparmor.BlocksSignals(os.DirFS("/")) {
 		facts[apparmor.Fact] = apparmor.Blocks
 	}

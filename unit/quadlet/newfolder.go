@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -24,15 +26,62 @@ var _ unit.FolderCreator = (*Runner)(nil)
 // FindVolume tells whether this machine has an absolute path, or a volume of Podman.
 func (r *Runner) FindVolume(ctx context.Context, name string) (found unit.VolumePresence, err error) {
 	if !path.IsAbs(name) {
-		found.Exists, err = hasPodmanVolume(ctx, name)
-		return found, err
+		return findPodmanVolume(ctx, name)
 	}
 	name = path.Clean(name)
 	_, err = os.Lstat(name) // a broken link may lead to a missing disk
-	if !errors.Is(err, fs.ErrNotExist) {
-		return unit.VolumePresence{Exists: err == nil}, err
+	if errors.Is(err, fs.ErrNotExist) {
+		return unit.VolumePresence{IsUnmounted: awaitsMount(name) || isBelowBrokenLink(name), Disk: mountPointOf(name)}, nil
 	}
-	return unit.VolumePresence{IsUnmounted: awaitsMount(name) || isBelowBrokenLink(name), Disk: mountPointOf(name)}, nil
+	if err != nil {
+		return found, err
+	}
+	found.Exists = true
+	found.IsEmpty = isEmptyFolder(name)
+	found.IsShared = isOnNetwork(name)
+	found.IsUnmounted = found.IsEmpty && awaitsMount(name)
+	return found, nil
+}
+
+func findPodmanVolume(ctx context.Context, name string) (unit.VolumePresence, error) {
+	v, err := readPodmanVolume(ctx, name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return unit.VolumePresence{}, nil
+	}
+	if err != nil {
+		return unit.VolumePresence{}, err
+	}
+	return unit.VolumePresence{
+		Exists:   true,
+		IsEmpty:  !v.isMountedByPodman() && isEmptyFolder(v.Mountpoint),
+		IsShared: podman.StorageOf(v.Driver, v.Options["type"]) == podman.Remote,
+	}, nil
+}
+
+// isEmptyFolder ignores the folder that each new file system has. A folder that cannot be read may have files.
+func isEmptyFolder(name string) bool {
+	dir, err := os.Open(name + "/.") // the open of a pipe would wait
+	if err != nil {
+		return false
+	}
+	defer dir.Close()
+	names, err := dir.Readdirnames(2)
+	return errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})
+}
+
+// isOnNetwork reports whether a path that exists is on NFS or the like.
+func isOnNetwork(name string) (isRemote bool) {
+	if real, err := filepath.EvalSymlinks(name); err == nil {
+		name = real
+	}
+	point := strings.ReplaceAll(mountPointOf(name), " ", `\040`)
+	mounts, _ := os.ReadFile("/proc/self/mounts") // without the file, all is local
+	for line := range strings.Lines(string(mounts)) {
+		if fields := strings.Fields(line); len(fields) > 2 && fields[1] == point { // the last one hides the others
+			isRemote = podman.StorageOf("", fields[2]) == podman.Remote
+		}
+	}
+	return isRemote
 }
 
 func isBelowBrokenLink(name string) bool {
@@ -121,11 +170,11 @@ func checkExternalVolumes(ctx context.Context, b podman.Bundle, coming []string)
 		if slices.Contains(coming, name) {
 			continue
 		}
-		exists, err := hasPodmanVolume(ctx, name)
+		found, err := findPodmanVolume(ctx, name)
 		if err != nil {
 			return err
 		}
-		if !exists {
+		if !found.Exists {
 			return &unit.LackError{Reason: "the external volume " + name + " does not exist", Path: true}
 		}
 	}
@@ -142,15 +191,4 @@ func addMemoryFolders(b podman.Bundle, main *unit.Unit) error {
 		}
 	}
 	return prepend(main, "ExecStartPre", commands)
-}
-
-func hasPodmanVolume(ctx context.Context, name string) (bool, error) {
-	_, _, err := inspectPodmanVolume(ctx, name)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return false, nil
-	case errors.Is(err, errMountedByPodman):
-		return true, nil
-	}
-	return err == nil, err
 }

@@ -134,25 +134,38 @@ func (r *Runner) checkOnDisk() error {
 
 var errMountedByPodman = errors.New("podman mounts it from a device or a driver, so it cannot be copied")
 
-func inspectPodmanVolume(ctx context.Context, name string) (path string, s volumeSettings, err error) {
-	type volume struct {
-		Name, Driver, Mountpoint string
-		Labels, Options          map[string]string
-	}
-	var all []volume
+// podmanVolume is an entry of "podman volume ls".
+type podmanVolume struct {
+	Name, Driver, Mountpoint string
+	Labels, Options          map[string]string
+}
+
+func (v podmanVolume) isMountedByPodman() bool {
+	return v.Driver != "local" || v.Options["device"]+v.Options["type"] != ""
+}
+
+func readPodmanVolume(ctx context.Context, name string) (podmanVolume, error) {
+	var all []podmanVolume
 	out, err := command.Output(ctx, podmanTimeout, "podman", "volume", "ls", "--format=json") // "inspect" also accepts a prefix
 	if err == nil {
 		err = json.Unmarshal(out, &all)
 	}
 	if err != nil {
-		return "", s, fmt.Errorf("list podman's volumes: %w", err)
+		return podmanVolume{}, fmt.Errorf("list podman's volumes: %w", err)
 	}
-	i := slices.IndexFunc(all, func(v volume) bool { return v.Name == name })
+	i := slices.IndexFunc(all, func(v podmanVolume) bool { return v.Name == name })
 	if i < 0 {
-		return "", s, fmt.Errorf("podman volume %s: %w", name, fs.ErrNotExist)
+		return podmanVolume{}, fmt.Errorf("podman volume %s: %w", name, fs.ErrNotExist)
 	}
-	v := all[i]
-	if v.Driver != "local" || v.Options["device"]+v.Options["type"] != "" {
+	return all[i], nil
+}
+
+func inspectPodmanVolume(ctx context.Context, name string) (path string, s volumeSettings, err error) {
+	v, err := readPodmanVolume(ctx, name)
+	if err != nil {
+		return "", s, err
+	}
+	if v.isMountedByPodman() {
 		return "", s, errMountedByPodman
 	}
 	s = volumeSettings{Labels: v.Labels, Options: v.Options["o"]}
