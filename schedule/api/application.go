@@ -65,6 +65,8 @@ type BackupAge struct {
 	// Volumes counts the volumes with data. Unsaved has those that are in no backup.
 	Volumes int
 	Unsaved []string
+	// OnNetwork has the volumes on NFS and the like that the units write. The cluster never saves them.
+	OnNetwork []string
 	// Time is that of the oldest among the last backups of the others. IsCurrent is true if none has changed since.
 	Time      time.Time
 	IsCurrent bool
@@ -75,6 +77,8 @@ type BackupAge struct {
 // Describe returns a few words, such as "12m old", "none" or "no data".
 func (b BackupAge) Describe(now time.Time) string {
 	switch {
+	case b.Volumes == 0 && b.OnNetwork != nil:
+		return "none, data on the network"
 	case b.Volumes == 0:
 		return "no data"
 	case len(b.Unsaved) == b.Volumes && b.IsFailing:
@@ -93,6 +97,9 @@ func (b BackupAge) Describe(now time.Time) string {
 	}
 	if b.Unsaved != nil {
 		text += fmt.Sprintf(", lacks %d of %d volumes", len(b.Unsaved), b.Volumes)
+	}
+	if b.OnNetwork != nil {
+		text += ", lacks the data on the network"
 	}
 	return text
 }

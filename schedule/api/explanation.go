@@ -153,7 +153,7 @@ func (e *Explanation) AddLayout(l *registry.Layout, u registry.Unit) {
 	e.IsCompose = u.Profile.Compose.IsSet()
 	isPooled := slices.ContainsFunc(l.VolumeGroups(), func(g registry.VolumeGroup) bool { return slices.Contains(g.Units, u.Name) })
 	switch {
-	case home.Machine == "" || u.Options.LocalVolume == "":
+	case home.Machine == "" || u.Options.PinFirst && u.Options.LocalVolume == "":
 	case isPooled || u.Options.Copies > 0:
 		e.Pinned += "; to move the unit with its data, see: fleetctl volume move --help"
 	default:

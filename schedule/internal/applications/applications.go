@@ -75,6 +75,9 @@ func (v View) Judge() []api.Application {
 		}
 		a.Survival = j.survivalOf(a, members[name])
 		a.Backup = j.backupOf(a)
+		for _, u := range members[name] {
+			a.Backup.OnNetwork = distinct.Append(a.Backup.OnNetwork, u.Profile.NetworkVolumes...)
+		}
 		all = append(all, a)
 	}
 	return all
