@@ -41,6 +41,7 @@ type completer struct {
 	status   api.Status
 	machines []registry.Machine // with Podman
 	services []Unit             // the Compose services of the folder
+	survey   *survey            // nil unless step 2 has asked the machines
 
 	completions map[string]composefile.Completion // by unit
 	warnings    []Warning

@@ -168,12 +168,10 @@ func (m *mount) derive(mounts []*mount) (name string) {
 // checkRenames refuses a new unit that would write the data of a running one with the same image, which the folder no
 // longer has. Two database servers on one folder lose rows, and between containers their lock file does not stop them.
 func (p *Plan) checkRenames(changed []registry.Unit, left []string, remedy string) (err error) {
-	written := func(u registry.Unit) (pairs []string) { // "IMAGE VOLUME", without registry and tag
-		for _, v := range u.Profile.Volumes {
-			for _, image := range u.Profile.Images {
-				if name, _, _ := strings.Cut(path.Base(image.Name), ":"); !v.ReadOnly {
-					pairs = append(pairs, strings.TrimSuffix(name, "@sha256")+" "+v.Name)
-				}
+	written := func(u registry.Unit) (pairs []string) { // "IMAGE VOLUME"
+		for _, volume := range writtenData(u) {
+			for _, image := range imageNames(u) {
+				pairs = append(pairs, image+" "+volume)
 			}
 		}
 		return pairs
@@ -190,6 +188,26 @@ func (p *Plan) checkRenames(changed []registry.Unit, left []string, remedy strin
 		}
 	}
 	return err
+}
+
+// writtenData returns the names of all volumes that a unit writes: also its state, and those on the network.
+func writtenData(u registry.Unit) []string {
+	names := slices.Clone(u.Profile.NetworkVolumes)
+	for _, v := range u.Profile.WithState().Volumes {
+		if !v.ReadOnly {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// imageNames returns the images of a unit without registry and tag.
+func imageNames(u registry.Unit) (names []string) {
+	for _, image := range u.Profile.Images {
+		name, _, _ := strings.Cut(path.Base(image.Name), ":")
+		names = append(names, strings.TrimSuffix(name, "@sha256"))
+	}
+	return names
 }
 
 // twin returns one of the named units that has the same file as a new unit, apart from [X-Fleet], or "".

@@ -30,6 +30,26 @@ type safeDefault struct {
 	note string
 	// cause is the key of the line at which the note points. It may be empty.
 	cause string
+	// needsGuard drops the default in a cluster without api.Status.GuardsData, as under fleetd.
+	needsGuard bool
+	// unless drops the default because of the other units of the folder. It may be nil.
+	unless func(folder []Unit) bool
+}
+
+// surroundings is what a safeDefault may ask about, beside its unit.
+type surroundings struct {
+	guardsData bool
+	folder     []Unit // nil for a single file
+}
+
+func (d safeDefault) appliesIn(s surroundings) bool {
+	switch {
+	case d.value == "", d.needsGuard && !s.guardsData:
+		return false
+	case d.unless != nil:
+		return !d.unless(s.folder)
+	}
+	return true
 }
 
 // defaultRules run in this order, and each sees the lines of the earlier ones. A rule does not run if the file
@@ -39,16 +59,17 @@ var defaultRules = []struct {
 	rule   defaultRule
 }{
 	{"Admit", admitOwn},
+	{"AtMostOnce", leaseSoleWriter},
 }
 
 // addDefaults writes the safe defaults into the units, if the cluster has their level. It returns the notes.
-func (c cluster) addDefaults(units []Unit, clusterLevel int) (notes []Warning, err error) {
-	if clusterLevel < level.SafeDefaults {
+func (c cluster) addDefaults(units []Unit, status api.Status) (notes []Warning, err error) {
+	if status.Level < level.SafeDefaults {
 		return nil, nil
 	}
 	for i, u := range units {
 		var more []Warning
-		if units[i].File, more, err = withDefaults(u, c.units[u.Name]); err != nil {
+		if units[i].File, more, err = withDefaults(u, c.units[u.Name], surroundings{status.GuardsData, units}); err != nil {
 			return nil, fmt.Errorf("%s: %w", u.Name, err)
 		}
 		notes = distinct.Append(notes, more...)
@@ -57,7 +78,7 @@ func (c cluster) addDefaults(units []Unit, clusterLevel int) (notes []Warning, e
 }
 
 // withDefaults returns the file of a unit with its safe defaults.
-func withDefaults(u Unit, stored registry.Unit) (_ *unit.File, notes []Warning, err error) {
+func withDefaults(u Unit, stored registry.Unit, s surroundings) (_ *unit.File, notes []Warning, err error) {
 	next, err := registry.Unit{Name: u.Name, DesiredState: u.DesiredState}.WithFile(u.File)
 	if err != nil {
 		return nil, nil, err
@@ -67,7 +88,7 @@ func withDefaults(u Unit, stored registry.Unit) (_ *unit.File, notes []Warning, 
 			continue
 		}
 		d := r.rule(next, stored)
-		if d.value == "" {
+		if !d.appliesIn(s) {
 			continue
 		}
 		f, err := withOption(next.File, r.option, d.value)
@@ -96,7 +117,7 @@ func withOption(f *unit.File, name, value string) (*unit.File, error) {
 
 // readDefaults is addDefaults for one unit. It asks for the level of the cluster only if a rule concerns the unit.
 func readDefaults(ctx context.Context, c *api.Client, u Unit) (*unit.File, []Warning, error) {
-	f, _, err := withDefaults(u, registry.Unit{})
+	f, _, err := withDefaults(u, registry.Unit{}, surroundings{guardsData: true})
 	if err != nil || f == u.File {
 		return u.File, nil, err
 	}
@@ -107,15 +128,16 @@ func readDefaults(ctx context.Context, c *api.Client, u Unit) (*unit.File, []War
 	if status.Level < level.SafeDefaults {
 		return u.File, nil, nil
 	}
+	s := surroundings{guardsData: status.GuardsData}
 	old, err := c.Unit(ctx, u.Name)
 	if errors.Is(err, registry.ErrUnitNotFound) {
-		return withDefaults(u, registry.Unit{})
+		return withDefaults(u, registry.Unit{}, s)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	stored, _ := old.Stored() // an invalid file has no defaults
-	return withDefaults(u, stored)
+	return withDefaults(u, stored, s)
 }
 
 // withoutNewDefaults returns a local file without the defaults that the stored file lacks. The original is the

@@ -5,13 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
-	"strings"
-	"sync"
-	"time"
 
-	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/composefile"
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -29,9 +26,6 @@ import (
 //	it is missing                      it is created once             a warning; it waits     an error
 //
 // A path that is only read gets no epoch, so nothing could tell an empty folder from a missing disk later.
-
-// lookLimit is the time for a machine to answer a question of a plan.
-const lookLimit = 25 * time.Second
 
 // wantedVolume is a path or an external volume of a service that has no record.
 type wantedVolume struct {
@@ -136,63 +130,35 @@ func (cp *completer) unrecorded(u Unit) (wanted []wantedVolume) {
 }
 
 // askMachines returns a presence for each name.
-func (cp *completer) askMachines(ctx context.Context, names []string) (map[string]presence, error) {
-	answers := make([]map[string]unit.VolumePresence, len(cp.machines))
-	errs := make([]error, len(cp.machines))
-	var asking sync.WaitGroup
-	for i, m := range cp.machines {
-		asking.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, lookLimit)
-			defer cancel()
-			answers[i], errs[i] = cp.client.FindVolumes(ctx, m.ID, names)
-		})
+func (cp *completer) askMachines(ctx context.Context, names []string) (_ map[string]presence, err error) {
+	if cp.survey, err = newSurvey(ctx, cp.client); err != nil {
+		return nil, err
 	}
-	asking.Wait()
-	if !slices.ContainsFunc(errs, func(err error) bool { return !errors.Is(err, errors.ErrUnsupported) }) {
+	if err := cp.survey.ask(ctx, cp.client, names); err != nil {
+		return nil, err
+	}
+	if len(cp.machines) == 0 || !cp.survey.hasAnswers() {
 		return nil, errors.ErrUnsupported
 	}
-	downMachine := sync.OnceValues(func() (string, error) { return cp.findDownMachine(ctx) })
 	all := map[string]presence{}
 	for _, name := range names {
 		p := presence{disk: "/"}
-		for i, m := range cp.machines {
-			answer := answers[i][name]
+		for _, m := range cp.machines {
+			answer := cp.survey.answers[m.ID][name]
 			p.exists = p.exists || answer.Exists
-			switch {
-			case errs[i] != nil:
-				p.doubt = cmp.Or(p.doubt, fmt.Sprintf("%s may have it (%s)", m.Name(), reasonOf(errs[i])))
+			switch err := cp.survey.failures[m.ID]; {
+			case err != nil:
+				p.doubt = cmp.Or(p.doubt, fmt.Sprintf("%s may have it (%s)", m.Name(), reasonOf(err)))
 			case answer.IsUnmounted:
 				p.doubt = cmp.Or(p.doubt, "its disk is not mounted on "+m.Name())
 			case len(answer.Disk) > len(p.disk):
 				p.disk = answer.Disk
 			}
 		}
-		if !p.exists && p.doubt == "" {
-			down, err := downMachine()
-			if err != nil {
-				return nil, err
-			}
-			if down != "" {
-				p.doubt = down + " is down, and may have it"
-			}
+		for _, down := range slices.Sorted(maps.Values(cp.survey.down)) {
+			p.doubt = cmp.Or(p.doubt, down+" is down, and may have it")
 		}
 		all[name] = p
 	}
-	return all, ctx.Err()
-}
-
-// findDownMachine returns the name of a machine that belongs to the cluster and is not registered, or "".
-func (cp *completer) findDownMachine(ctx context.Context) (string, error) {
-	findings, err := cp.client.Findings(ctx)
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		return "", fmt.Errorf("list findings: %w", err)
-	}
-	for _, f := range findings {
-		name := cmp.Or(f.Machine, f.Subject)
-		hasAnswered := slices.ContainsFunc(cp.machines, func(m registry.Machine) bool { return strings.EqualFold(m.Name(), name) })
-		if f.Code == code.MachineUnreachable && !hasAnswered {
-			return name, nil
-		}
-	}
-	return "", nil
+	return all, nil
 }

@@ -36,6 +36,9 @@ type Plan struct {
 	applications map[string]string // by unit, where it changes
 	exists       map[string]bool   // the units of the cluster
 
+	search   *dataSearch // nil if the plan only destroys units
+	searched []string    // the units that it examines
+
 	doubtfulSites []string // the URLs that Apply has warned about
 }
 
@@ -85,6 +88,8 @@ type PlanOptions struct {
 	// Pull asks the registries for the latest images. NewPlan then waits while the machines pull them. Apply runs
 	// each build again, with the latest bases.
 	Pull bool
+	// StartEmpty lets a unit start on an empty volume where the plan would fail with [ErrEmptyStart].
+	StartEmpty bool
 }
 
 // cluster is what a plan knows about the cluster.
@@ -151,6 +156,9 @@ func readForPlan(ctx context.Context, client *api.Client) (c cluster, rollouts [
 // or a higher cluster level, or if it belongs to another application. A changed template is rolled out to
 // the instances that were made from it. See also [ErrSkippedCompose].
 //
+// A unit with a new volume goes to the machine that has files under that name. NewPlan fails if several machines have
+// them. See also [ErrEmptyStart].
+//
 // NewPlan reads each build context, and builds nothing. For a new Compose service with both image and build, it
 // waits while a machine tries to pull the image.
 func NewPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions) (*Plan, error) {
@@ -185,7 +193,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	if err != nil {
 		return nil, err
 	}
-	defaults, err := c.addDefaults(units, status.Level)
+	defaults, err := c.addDefaults(units, status)
 	if err != nil {
 		return nil, err
 	}
@@ -279,6 +287,10 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	if err := errors.Join(errRenames, p.checkLevel(changed, status.Level), p.checkServices(ctx, client, c, changed), p.checkCopies(ctx, client, c, changed), p.checkSecrets(ctx, client, changed), p.checkPlacement(ctx, client, c, parsed), p.checkNetworks(c, changed, parsed)); err != nil {
 		return nil, err
 	}
+	search := &dataSearch{client: client, cluster: c, id: id, guardsData: status.GuardsData, startEmpty: o.StartEmpty, survey: p.completer.survey}
+	if err := p.planSearch(ctx, search, changed); err != nil {
+		return nil, err
+	}
 	if err := p.warnAboutPoints(ctx, client, changed, status); err != nil {
 		return nil, err
 	}
@@ -339,9 +351,7 @@ func isInTheWay(pruned, old, next registry.Unit) bool {
 		isBound := len(u.Profile.Volumes)+len(u.Profile.Shares) > 0 // else another machine may have the port free
 		return slices.ContainsFunc(pruned.Profile.Names, func(name string) bool { return slices.Contains(u.Profile.Names, name) }) ||
 			isBound && slices.ContainsFunc(pruned.Options.Ports, func(p unit.Port) bool { return slices.Contains(u.Options.Ports, p) }) ||
-			slices.ContainsFunc(pruned.Profile.Volumes, func(v unit.Volume) bool {
-				return !v.ReadOnly && slices.ContainsFunc(u.Profile.Volumes, func(w unit.Volume) bool { return !w.ReadOnly && w.Name == v.Name })
-			})
+			firstCommon(writtenData(pruned), writtenData(u)) != ""
 	}
 	return takes(next) && !takes(old)
 }
@@ -373,6 +383,9 @@ func (p *Plan) Apply(ctx context.Context, c *api.Client, o WaitOptions) error {
 
 // apply carries out the changes, and waits for the units and the given sites.
 func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, o WaitOptions) error {
+	if err := p.recordFoundData(ctx, c, o); err != nil {
+		return err
+	}
 	rest, err := p.Changes, p.recordApplications(ctx, c)
 	if err != nil {
 		return err

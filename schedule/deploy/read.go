@@ -194,7 +194,7 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 			warnings = append(warnings, Warning{s.Path, w.Line, w.Text})
 		}
 	}
-	rules, _, err := unitfile.Read(e.Name, e.File, unitfile.Estimate)
+	_, _, err = unitfile.Read(e.Name, e.File, unitfile.Estimate)
 	body, _ := json.Marshal(api.NewUnit(e.Name, e.File, u.DesiredState)) // cannot fail
 	switch {
 	case err != nil:
@@ -212,26 +212,7 @@ func check(e quadlet.Entry) (u Unit, warnings []Warning, err error) {
 	if err != nil {
 		return u, nil, fmt.Errorf("%s: %w", e.Sources[0].Path, err)
 	}
-	if !rules.Global && rules.MachineID == "" && e.File.Value("X-Fleet", "Pin") == "" && len(unit.ProfileOf(e.Name, e.File).Volumes) == 0 {
-		warnings = append(warnings, u.warnIfUnpinned()...)
-	}
 	return u, warnings, nil
-}
-
-// warnIfUnpinned finds the data that binds a unit only with Pin=first.
-func (u Unit) warnIfUnpinned() []Warning {
-	main, _ := u.File.SplitFiles()
-	if unit.Name(u.Name).IsQuadlet() && main.Value("Service", "StateDirectory") == "" {
-		return nil
-	}
-	if all := unit.PossibleData(u.Name, main); len(all) > 0 {
-		key, data := "ExecStart", all[0].Source
-		if main.Value("Service", "StateDirectory") != "" {
-			key, data = "StateDirectory", "its StateDirectory="
-		}
-		return []Warning{u.warn(key, "", "the unit can move without "+data+": set Pin=first in [X-Fleet] to keep it with its data, or Pin=no")}
-	}
-	return nil
 }
 
 // relate checks the units against each other, and finds the units that must only be loaded.

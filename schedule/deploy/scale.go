@@ -33,6 +33,8 @@ type Scale struct {
 	// Template is a name such as "web@.container". "web" is enough if only one template has that name.
 	Template  string
 	Instances int
+	// StartEmpty is that of [PlanOptions]. It counts for the whole plan.
+	StartEmpty bool
 }
 
 // ParseScale parses a text such as "web=3".
@@ -45,7 +47,7 @@ func ParseScale(text string) (Scale, error) {
 	if err != nil || n > MaxInstances {
 		return Scale{}, fmt.Errorf("%s: %q is not a whole number from 0 to %d", text, number, MaxInstances)
 	}
-	return Scale{name, int(n)}, nil
+	return Scale{Template: name, Instances: int(n)}, nil
 }
 
 // NewScalePlan returns the changes after which the instances 1 to N of stored templates work, and no higher
@@ -108,6 +110,11 @@ func NewScalePlan(ctx context.Context, client *api.Client, scales ...Scale) (*Pl
 		p.Changes = append(p.Changes, Change{Verb: Destroy, Unit: name, Leaves: dataOf(c.volumes, name)})
 	}
 	if err := errors.Join(p.checkLevel(changed, status.Level), p.checkSecrets(ctx, client, changed), p.checkNetworks(c, changed, changed)); err != nil {
+		return nil, err
+	}
+	search := &dataSearch{client: client, cluster: c, guardsData: status.GuardsData}
+	search.startEmpty = slices.ContainsFunc(scales, func(s Scale) bool { return s.StartEmpty })
+	if err := p.planSearch(ctx, search, changed); err != nil {
 		return nil, err
 	}
 	return p, nil

@@ -21,7 +21,7 @@ import (
 
 // Each file of testdata/cluster runs in a cluster of its own. Each command is followed by the status.
 //
-//	apply [prune]        apply the folder in the input; also: dir=NAME, name=NAME, take-over, owner=USER, cat=UNIT
+//	apply [prune]        apply the folder in the input; also: dir=NAME, name=NAME, take-over, start-empty, owner=USER, cat=UNIT
 //	applications         list them; destroy-application NAME
 //	append               append the input to the files of the last folder, and apply it
 //	scale                set the numbers of instances in the input, such as web=3
@@ -48,7 +48,7 @@ func (w *world) command(d *datadriven.TestData, last *application) (out string, 
 	switch ctx := w.Context(); d.Cmd {
 	case "apply":
 		last.dir = files(d.Input)
-		o, cat := deploy.PlanOptions{Prune: d.HasArg("prune"), TakeOver: d.HasArg("take-over")}, ""
+		o, cat := deploy.PlanOptions{Prune: d.HasArg("prune"), TakeOver: d.HasArg("take-over"), StartEmpty: d.HasArg("start-empty")}, ""
 		w.folderName = ""
 		for key, value := range map[string]*string{"dir": &w.folderName, "name": &o.Application, "owner": &o.Owner, "cat": &cat} {
 			d.MaybeScanArgs(w.T, key, value)

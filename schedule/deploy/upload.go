@@ -24,6 +24,8 @@ import (
 type UploadOptions struct {
 	// Replace lists the desired states in which a unit may be replaced.
 	Replace []registry.State
+	// StartEmpty is that of [PlanOptions].
+	StartEmpty bool
 }
 
 // Uploaded is the result of Upload.
@@ -55,13 +57,15 @@ const (
 //  2. the local unit file
 //  3. for an instance: its template in the registry
 //  4. for an instance: the local file of its template
+//
+// Like [NewPlan], it looks for the data of new volumes on all machines. It also does so for a stored unit that is inactive.
 func Upload(ctx context.Context, c *api.Client, path string, o UploadOptions) (Uploaded, error) {
 	return upload(ctx, c, path, o, func() (cluster, error) { return readCluster(ctx, c) })
 }
 
 func upload(ctx context.Context, c *api.Client, path string, o UploadOptions, siblings func() (cluster, error)) (Uploaded, error) {
 	ua := parseUnitArg(path)
-	u := uploader{api: c, siblings: siblings, replaceable: o.Replace, Uploaded: Uploaded{Name: ua.name}}
+	u := uploader{api: c, siblings: siblings, replaceable: o.Replace, startEmpty: o.StartEmpty, Uploaded: Uploaded{Name: ua.name}}
 	if err := unit.CheckName(ua.name); err != nil {
 		return u.Uploaded, err
 	}
@@ -75,6 +79,11 @@ func upload(ctx context.Context, c *api.Client, path string, o UploadOptions, si
 	default:
 		u.Previous = existing.DesiredState
 		u.Outcome, err = u.replaceIfDifferent(ctx, ua, existing)
+		isKept := err == nil && u.Outcome != Stored && u.Outcome != RollingOut
+		if isKept && existing.DesiredState == registry.Inactive && existing.HiddenHash == "" { // only an admin may ask the machines
+			f, _ := existing.File() // replaceIfDifferent has checked it
+			err = u.findData(ctx, ua.name, localFile{File: f})
+		}
 	}
 	if err != nil {
 		u.Outcome = ""
@@ -100,6 +109,7 @@ type uploader struct {
 	api         *api.Client
 	siblings    func() (cluster, error) // reads the instances whose images a new one takes
 	replaceable []registry.State
+	startEmpty  bool
 	dirErr      error // why Dir is nil; it matters only if the local file is needed
 }
 
@@ -153,6 +163,9 @@ func (u *uploader) put(ctx context.Context, name string, f localFile, desired re
 			return err
 		}
 		f.File = c.version(name, f.File)
+	}
+	if err := u.findData(ctx, name, f); err != nil {
+		return err
 	}
 	if err := u.api.PutUnit(ctx, api.NewUnit(name, f.File, desired)); err != nil {
 		return fmt.Errorf("failed creating unit %s: %w", name, err)
@@ -226,7 +239,7 @@ func (u *uploader) read(ctx context.Context, ua unitArg) (f localFile, err error
 		return f, err
 	}
 	u.FromTemplate = local.Sources[0].Name != ua.name
-	return localFile{local.File, entry.File, f.warnings}, nil
+	return localFile{local.File, entry.File, local.Sources, f.warnings}, nil
 }
 
 // hasSyntaxError reports whether a line of the unit's own file is invalid, and not of a drop-in or its template.
@@ -241,6 +254,7 @@ func (u *uploader) hasSyntaxError(name string) bool {
 type localFile struct {
 	*unit.File
 	original *unit.File // as its author wrote it
+	sources  []quadlet.Source
 	warnings []Warning
 }
 

@@ -129,18 +129,6 @@ func (p *Plan) checkSecrets(ctx context.Context, client *api.Client, units []reg
 	return err
 }
 
-// warnAboutDocker names the new volumes of a unit that have their data in Docker.
-func (p *Plan) warnAboutDocker(c cluster, u registry.Unit, m registry.Machine) {
-	inDocker := strings.Split(m.Facts[quadlet.DockerVolumesFact], ",")
-	for _, v := range u.Profile.Volumes {
-		isNew := !slices.ContainsFunc(c.volumes, func(known registry.Volume) bool { return known.Name == v.Name && !known.Forgotten })
-		if isNew && unit.Name(u.Name).IsQuadlet() && slices.Contains(inDocker, v.Name) {
-			p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Volume", v.Source, fmt.Sprintf(
-				"%s has a volume %s of Docker, but Podman does not see it, and starts with an empty one: copy it with fleetctl volume import, see docs/compose.md", m.Name(), v.Name)))
-		}
-	}
-}
-
 // checkPlacement warns about units that may belong together, but will not be placed together.
 func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster, units []registry.Unit) error {
 	machines, err := client.Machines(ctx)
@@ -152,7 +140,6 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 		stored := m.Stored()
 		registered = append(registered, stored)
 		for _, u := range units {
-			p.warnAboutDocker(c, u, stored)
 			if m.Facts[registry.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && usesHostNetwork(u) && mayBeRoot(u) {
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
 					"and so control all machines: give the container another user, or set store.users: [] in /etc/strake.yaml on all machines"))

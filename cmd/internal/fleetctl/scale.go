@@ -8,6 +8,7 @@ import (
 )
 
 type scaleCmd struct {
+	emptyFlag
 	DryRun  bool          `short:"n" help:"Print the changes, but do not make them."`
 	Timeout time.Duration `default:"1m" help:"Time for a new instance to work."`
 	Scales  []string      `arg:"" name:"name=number" help:"Stored templates with their numbers of instances, such as web=3."`
@@ -21,6 +22,7 @@ func (c *scaleCmd) Run(ctx context.Context, a *app) error {
 		if err != nil {
 			return exitCode(usageError(err))
 		}
+		s.StartEmpty = c.StartEmpty
 		scales = append(scales, s)
 	}
 	if err := a.connect(ctx); err != nil {

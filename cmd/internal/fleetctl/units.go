@@ -13,8 +13,14 @@ import (
 // This file has the commands that change units. They print their errors themselves and return
 // an exit code.
 
+// emptyFlag is a flag of the commands that give units new volumes.
+type emptyFlag struct {
+	StartEmpty bool `help:"Start on a new, empty volume although its data may exist elsewhere."`
+}
+
 // uploadFlags are the flags of commands that upload unit files.
 type uploadFlags struct {
+	emptyFlag
 	Replace bool     `help:"Replace units that differ from the local files."`
 	Sign    bool     `hidden:""` // always fails; fleet 1.0 has this flag
 	Units   []string `arg:"" optional:"" name:"unit" help:"Units or paths of unit files."`
@@ -50,7 +56,7 @@ func (f *uploadFlags) upload(ctx context.Context, a *app, attempts int, replacea
 		replaceable = nil
 	}
 	var uploaded []string
-	results, err := deploy.UploadAll(ctx, a.api, f.Units, deploy.UploadOptions{Replace: replaceable})
+	results, err := deploy.UploadAll(ctx, a.api, f.Units, deploy.UploadOptions{Replace: replaceable, StartEmpty: f.StartEmpty})
 	for i, u := range results {
 		arg := f.Units[i]
 		a.files[u.Name] = u.Dir

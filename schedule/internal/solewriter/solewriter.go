@@ -10,9 +10,9 @@ import (
 )
 
 // Volume returns a network volume that a unit writes, and that none of its replicas among the other units writes.
-// It returns "" if there is none, and for a unit that is global or has its own value of AtMostOnce=.
+// It returns "" if there is none, and for a unit that is global, runs only once, or has its own value of AtMostOnce=.
 func Volume(u registry.Unit, others []registry.Unit) string {
-	if u.Profile.NetworkVolumes == nil || u.Global() || u.File.Value("X-Fleet", "AtMostOnce") != "" {
+	if u.Profile.NetworkVolumes == nil || u.Global() || u.Options.Once || u.File.Value("X-Fleet", "AtMostOnce") != "" {
 		return ""
 	}
 	for _, volume := range u.Profile.NetworkVolumes {
