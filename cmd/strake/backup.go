@@ -151,10 +151,15 @@ type restoreCmd struct {
 	KeyFile []byte   `required:"" type:"filecontent" placeholder:"PATH" help:"File with the output of strake recovery-key."`
 	NewKey  bool     `help:"Replace the recovery key, for example after a theft."`
 	envFlag
+
+	DrillAllow networks `placeholder:"NETWORK" help:"Let the units of a drill reach these addresses or networks."`
 }
 
 // Validate implements a hook of kong.
 func (cmd restoreCmd) Validate() error {
+	if cmd.DrillAllow != nil && !cmd.Drill {
+		return errors.New("--drill-allow needs --drill")
+	}
 	hasOneSource := (cmd.File == nil) != (cmd.From == "")
 	needsFrom := cmd.At+cmd.History+cmd.EnvFile != ""
 	lacksFrom := needsFrom && cmd.From == ""
@@ -172,6 +177,7 @@ func (cmd restoreCmd) Run(ctx context.Context) error {
 	}
 	c, err := cmd.enter(ctx, func(ctx context.Context, cfg node.Config) error {
 		o := node.RestoreOptions{Key: strings.TrimSpace(string(cmd.KeyFile)), NewKey: cmd.NewKey, Drill: cmd.Drill, History: cmd.History}
+		o.DrillAllow = cmd.DrillAllow
 		if cmd.From != "" {
 			return restoreFrom(ctx, cfg, r, at, o)
 		}

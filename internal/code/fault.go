@@ -21,7 +21,7 @@ func Compare(a, b ID) int {
 // fault, however often the reason changes.
 func (id ID) Fault() ID {
 	switch id.Code {
-	case UnitUnplaced, UnitNoLease, UnitNoImage, UnitNoPath, UnitNoSecret, UnitNoPoint, UnitCopying, UnitUnsupported, UnitWaits, UnitSlowStart,
+	case UnitUnplaced, UnitNoLease, UnitNoImage, UnitNoPath, UnitNoSecret, UnitNoPoint, UnitCopying, UnitUnconfined, UnitUnsupported, UnitWaits, UnitSlowStart,
 		DataMissing, DataReplaced, DataMoved, DataElsewhere, DataUnreadable, DataNotInPool:
 		id.Code = UnitDown
 	case SiteRootError:

@@ -8,6 +8,7 @@ const (
 	UnitNoSecret    = "unit-no-secret"
 	UnitNoPoint     = "unit-no-point"
 	UnitCopying     = "unit-copying"
+	UnitUnconfined  = "unit-unconfined"
 	UnitUnsupported = "unit-unsupported"
 	UnitWaits       = "unit-waits"
 

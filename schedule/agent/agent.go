@@ -108,6 +108,10 @@ type Config struct {
 	// Otherwise it waits until ctx ends. A Compose service that is not served also waits for it before a planned stop,
 	// for at most WithdrawTime. The routes are those of the running copy. Default: each served unit waits for WithdrawTime.
 	AwaitLastInstance func(ctx context.Context, name string, routes []unit.Route) error
+	// Barrier returns why a unit must not run on this machine, or "". Such a unit stays loaded, and its state has the
+	// reason. It must not wait. The agent asks after each change of its units, and every few seconds while it holds
+	// one. Default: all units may run.
+	Barrier func(unit.Unit) string
 	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Logger logs each operation on a unit. Default: no logging.

@@ -18,6 +18,7 @@ import (
 func runChecks(c *candidate) (all decisions) {
 	for _, check := range [...]func(*candidate) decision{
 		checkData,
+		checkBarrier,
 		checkLease,
 		checkImages,
 		checkStore,

@@ -90,6 +90,8 @@ type desiredUnit struct {
 	source *unit.File // the file in the registry
 	paused bool       // a move keeps it off this machine for now
 
+	barrier string // see Config.Barrier
+
 	successor string // see loadedFile
 }
 

@@ -194,9 +194,6 @@ func (n *Node) completeEntry(ctx context.Context) error {
 	if !n.cfg.has(newFile) {
 		return nil
 	}
-	if err := n.markDrill(ctx); err != nil {
-		return err
-	}
 	if mark, err := os.ReadFile(filepath.Join(n.cfg.Dir, newFile)); err != nil || len(mark) > 0 {
 		if err = cmp.Or(err, n.pauseData(ctx, mark)); err != nil {
 			return err

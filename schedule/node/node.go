@@ -55,6 +55,7 @@ type Node struct {
 	events    *recorder.Recorder
 	alerts    *alert.Watcher
 	router    *router.Router
+	drill     drill
 	usage     usage.Recorder
 	disks     disk.Watcher
 	ownDisks  atomic.Pointer[[]ownDisk]  // nil before the first look
@@ -77,6 +78,7 @@ type Node struct {
 // and Open does not wait for one: see [Client.Ready]. The context limits only the call.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{done: make(chan struct{}), networkSettled: make(chan struct{}, 1), failures: map[Part]string{PartAgent: "waiting for the store"}}
+	n.drill.begun = make(chan struct{})
 	var err error
 	cfg.isDaemon = true
 	if n.Client, err = Connect(cfg); errors.Is(err, fs.ErrNotExist) {
@@ -93,6 +95,9 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	// The ports come first: if this machine runs already, its units and its socket must stay.
 	if err = n.listen(ctx); err == nil {
 		err = n.openUnits(ctx)
+	}
+	if err == nil {
+		err = n.confine()
 	}
 	if err != nil {
 		return nil, errors.Join(err, n.release())
@@ -247,6 +252,7 @@ func (n *Node) release() (err error) {
 	if n.units != nil {
 		n.units.Close()
 	}
+	n.drill.rules.Close()
 	for _, l := range []net.Listener{n.public, n.gateway, n.socket} {
 		if l != nil {
 			l.Close()

@@ -43,6 +43,7 @@ const (
 	partDocker      Part = "Docker's options"
 	partPodmanRules Part = "Podman's firewall rules"
 	partBridges     Part = "Podman's bridges beside Docker"
+	partDrill       Part = "confinement of the drill"
 	partCloudConfig Part = "cloud-config"
 
 	partPrivatePorts Part = "private ports"
@@ -149,6 +150,10 @@ func (c *Config) parts() []part {
 			},
 			remove: func(context.Context, Config) error { return bridges.Remove() },
 		},
+		{
+			name: partDrill, on: c.ownsHost(), run: (*Node).keepConfined, remove: removeConfinement,
+			advice: "A drill needs nftables, cgroup v2, and Linux 5.13 or newer.",
+		},
 		{name: "unit states", on: true, run: func(n *Node, _ context.Context) error { return n.units.Err() }, again: beat(hostInterval)},
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
 		{name: "copies and backups", on: c.hasPool(), run: (*Node).runPool, remove: removePool},
@@ -181,7 +186,7 @@ func (n *Node) runParts(ctx context.Context, tasks *errgroup.Group) {
 	start(atOnce)
 	stopResuming := n.startResuming(ctx)
 	defer stopResuming()
-	if n.awaitStore(ctx) != nil {
+	if n.awaitStore(ctx) != nil || n.learnOfDrill(ctx) != nil {
 		return
 	}
 	if n.cfg.Prepare != nil {

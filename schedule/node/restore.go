@@ -10,13 +10,11 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/kv/cluster"
@@ -28,9 +26,6 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// drillFile marks the directory of a machine in a drill, for the time in which it cannot read the store.
-const drillFile = "drill"
-
 // RestoreOptions tell Restore how to read a backup.
 type RestoreOptions struct {
 	// Key is the [trust.Identity.Secret] of the old cluster. Required.
@@ -39,7 +34,13 @@ type RestoreOptions struct {
 	NewKey bool
 	// Drill makes a cluster that can run beside the old one. It holds no floating address, orders no certificate, and
 	// sends no alert. It restores volumes while their old machines run. It stays a drill for good.
+	//
+	// Its units cannot open connections to the outside. That needs the Systemd of the system, with Linux 5.13 and
+	// cgroup v2. A unit that cannot be confined stays loaded, and the Status has the reason.
 	Drill bool
+	// DrillAllow has the networks that the units of a drill reach nevertheless. With 0.0.0.0/0 and ::/0, all units run
+	// unconfined. Default: none.
+	DrillAllow []netip.Prefix
 	// History is the [History.Name] that RestoreFrom takes. Default: the one with the newest backup, see [HistoryError].
 	History string
 }
@@ -147,6 +148,10 @@ func historiesOf(all []restic.Snapshot) (histories []History) {
 
 // restore notes in the mark of the new machine where the backup is from. It gets the backups of the old history, newest first.
 func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions, from restic.Repository, history []restic.Snapshot) error {
+	next, err := o.history()
+	if err != nil {
+		return err
+	}
 	end := time.Now()
 	if len(history) > 0 && history[0].Time.After(end) { // the clock of this machine is behind those of the old ones
 		end = history[0].Time
@@ -156,8 +161,12 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 	var steps cluster.RestoreSteps
 	// The record comes before the first start, so that no part of a drill ever takes itself for the old cluster.
 	steps.Prepare = func(store kv.Store) error {
-		next := registry.BackupHistory{Name: "strake-" + epoch.Name(), Drill: o.Drill}
-		if !o.Drill {
+		next.Name = "strake-" + epoch.Name()
+		if o.Drill {
+			if err := forgetOldMachines(ctx, store, open(store)); err != nil {
+				return err
+			}
+		} else {
 			old, err := trust.ReadMachines(ctx, store)
 			if err != nil {
 				return err
@@ -180,7 +189,11 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 	}
 	return cfg.enter(ctx, mark, func(ctx context.Context) (*trust.Identity, error) {
 		cfg.Progress("Reading the backup")
-		return cluster.RestoreWith(ctx, cfg.cluster(), cfg.Self, backup, o.Key, steps)
+		id, err := cluster.RestoreWith(ctx, cfg.cluster(), cfg.Self, backup, o.Key, steps)
+		if err != nil {
+			return nil, err
+		}
+		return id, markDrill(cfg.Dir, next)
 	})
 }
 
@@ -235,18 +248,4 @@ func (n *Node) pauseData(ctx context.Context, entry []byte) error {
 		err = errors.Join(err, n.registry.UpdateRepository(ctx, pauseBackups))
 	}
 	return n.Client.record(ctx, err, "restored the cluster from a backup, and writes no backups")
-}
-
-// markDrill is the part of completeEntry that writes drillFile.
-func (n *Node) markDrill(ctx context.Context) error {
-	r, err := n.registry.Repository(ctx)
-	if err != nil || !r.History.Drill {
-		return err
-	}
-	return atomicfile.Write(filepath.Join(n.cfg.Dir, drillFile), strings.NewReader(""), atomicfile.Options{Mode: 0o600, Sync: true})
-}
-
-// isDrill is false while the store is unknown.
-func (s Status) isDrill() bool {
-	return s.Fleet.Layout != nil && s.Fleet.Layout.Repository().History.Drill
 }

@@ -65,6 +65,8 @@ type BackupHistory struct {
 	Name string `json:"name,omitempty"`
 	// Drill is true if the cluster only tries a restore. It then leaves the cluster of its parent undisturbed.
 	Drill bool `json:"drill,omitempty"`
+	// Confinement is nil outside of a drill, and in a drill whose units can act on the outside. It must not be modified.
+	Confinement *Confinement `json:"confinement,omitempty"`
 	// Beside names the machines of the parent's cluster that were running at the restore, unless it was a Drill. If
 	// there were any, later restores take the backups for a drill's. Warn the user of that.
 	Beside string `json:"beside,omitempty"`
@@ -144,11 +146,7 @@ func (l *Layout) groupBackupNotices(g VolumeGroup, now time.Time) []Notice {
 // otherBackupNotices returns the findings about the backups of the store, and about the volumes outside the pool.
 func (l *Layout) otherBackupNotices(now time.Time) (all []Notice) {
 	if l.repository.History.Drill {
-		all = append(all, Notice{
-			Code:   code.Drill,
-			Text:   "this cluster is a restore drill: it holds no floating address, orders no certificate, and sends no alert",
-			Advice: "To end the drill, run on each of its machines: strake leave --force",
-		})
+		all = append(all, drillNotice(l.repository.History.Confinement))
 	}
 	if !l.repository.IsOn() {
 		return all
