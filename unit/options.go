@@ -86,6 +86,8 @@ type Options struct {
 	LocalVolume string
 	// Secrets are the names of the secrets that the unit gets as systemd credentials.
 	Secrets []string
+	// Store says whether the unit's containers may use the store of the cluster.
+	Store StoreAccess
 
 	// MaxUnavailable is how many units of SpreadGroup may be unavailable while the
 	// cluster replaces their files. For a global unit it counts machines. 0 means 1.
@@ -93,6 +95,8 @@ type Options struct {
 	// HealthCheck is an http or https URL, or a shell command. The unit is healthy
 	// if the URL returns a status from 200 to 299, or if the command succeeds.
 	HealthCheck string
+	// ImageCheck gives a container without HealthCmd= the HEALTHCHECK of its image, also where Podman would drop it.
+	ImageCheck bool
 	// When its file is replaced, a unit must become healthy within HealthTimeout (0 means 2 min)
 	// and stay healthy for HealthGrace (0 means 5 s). Otherwise the file is rolled back.
 	HealthTimeout, HealthGrace time.Duration
@@ -194,6 +198,8 @@ var newKeys = []string{
 	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom", "Copies", "Failover",
 	"Admit",
 	"PrivatePorts",
+	"Store",
+	"ImageCheck",
 }
 
 // keyLevels has the cluster level that an option needs, if that is not 0.
@@ -203,6 +209,8 @@ var keyLevels = map[string]int{
 	"Owner": 5, "AllowFrom": 5, "Copies": 5, "Failover": 5,
 	"Admit":        7,
 	"PrivatePorts": 7,
+	"Store":        7,
+	"ImageCheck":   7,
 }
 
 // CheckLevel returns an [*OptionError] if the [X-Fleet] section has an option that is newer than the
@@ -266,6 +274,7 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	o.Admit = r.admit()
 	r.copies(&o)
 	o.Secrets = r.secrets()
+	o.Store = r.store(o)
 	r.checkNewRules(o)
 	if r.err != nil {
 		return Options{}, r.warnings, r.err
@@ -567,6 +576,7 @@ func (r *optionReader) rollout(o *Options) {
 			r.fail(value{key: "HealthCheck", line: line}, "is empty")
 		}
 	}
+	o.ImageCheck = r.enabled("ImageCheck")
 	o.HealthTimeout = r.duration("HealthTimeout")
 	o.HealthGrace = r.duration("HealthGrace")
 }
@@ -616,6 +626,9 @@ func (r *optionReader) number(key string, least, most int) int {
 	}
 	return n
 }
+
+// enabled reports whether the last value is "yes".
+func (r *optionReader) enabled(key string) bool { return len(r.newValues(key)) > 0 && !r.disabled(key) }
 
 // disabled reports whether the last value is "no".
 func (r *optionReader) disabled(key string) bool {
