@@ -19,7 +19,9 @@ var (
 func (b Bundle) MayUseHostNetwork() bool {
 	return slices.ContainsFunc(b.Parts, func(p Part) bool {
 		if !p.HasContainers() {
-			return p.match(func(line string) bool { return strings.HasPrefix(line, "Service.Exec") && commandOnHost.MatchString(line) }) != ""
+			return p.match(func(line string) bool {
+				return strings.HasPrefix(line, "Service.Exec") && commandOnHost.MatchString(line)
+			}) != ""
 		}
 		for _, name := range Words(p.All("Yaml")...) {
 			if text, isBundled := b.Files[path.Clean(p.Expand(name))]; !isBundled || kubeOnHost.MatchString(text) {
