@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"go.etcd.io/raft/v3"
-
 	"github.com/strakeproject/strake/internal/wait"
 )
 
@@ -49,14 +47,14 @@ type round struct {
 	Stamp int64
 }
 
-// A testimony is the answer of a voter to a member that has sent the position of its state.
+// A testimony is the answer of a voter to a member that has sent the last entry that it has committed.
 type testimony struct {
 	Round round
 	Hash  string // "" if the voter has no round
-	// Lacks is true if the voter's log certainly lacks the entry at that position.
+	// Lacks is true if the voter's log certainly lacks that entry.
 	Lacks bool
-	// Applied is the position of the voter's state.
-	Applied LogPosition
+	// Applied is the last entry that the voter has committed.
+	Applied landmark
 	Leads   bool
 
 	hasForked bool // set by the member that asks, see askVoter
@@ -176,8 +174,7 @@ const maxComparePause = 30 * time.Second
 func (n *Node) runComparisons() {
 	for pause := n.tickInterval(); ; {
 		var retry <-chan time.Time
-		pos := n.position.Load()
-		applied := LogPosition{Index: pos.Index, Term: pos.Term}
+		applied := n.committed()
 		if v := n.compare(n.testify(applied), applied, 2*n.electionTimeout()); !v.isFinal() {
 			retry = time.After(pause)
 		}
@@ -192,19 +189,17 @@ func (n *Node) runComparisons() {
 	}
 }
 
-// compareFirst compares a restarted member before it hears raft's messages. A member with another history may
-// have the longest log. It would win an election, and pass its entries on to the majority.
+// compareFirst compares a restarted member before it hears raft's messages. A member with another history would
+// mix the entries of the majority into its data.
 func (n *Node) compareFirst() {
 	defer close(n.checks.mayReceive)
-	commit := n.raftLog.hard.GetCommit()
-	term, err := n.raftLog.Term(commit)
-	if err != nil || n.checkCommand(n.verifier.HashCommand()) != nil {
+	if n.checkCommand(n.verifier.HashCommand()) != nil {
 		return
 	}
 	for {
 		// The others may still be hashing. Without a hash of its own, only another history gives a dispute.
 		own := testimony{}
-		v := n.compare(own, LogPosition{Index: commit, Term: term}, n.electionTimeout()/2) // no election is due earlier
+		v := n.compare(own, n.committed(), n.electionTimeout()/2) // no election is due earlier
 		if v != disputed || wait.Sleep(n.ctx, n.tickInterval()) != nil {
 			return
 		}
@@ -212,7 +207,7 @@ func (n *Node) compareFirst() {
 }
 
 // compare asks all voters about a committed entry, and acts on the verdict.
-func (n *Node) compare(own testimony, applied LogPosition, patience time.Duration) verdict {
+func (n *Node) compare(own testimony, applied landmark, patience time.Duration) verdict {
 	v := n.askVoters(own, applied, patience)
 	switch v {
 	case otherHash:
@@ -241,7 +236,7 @@ func (n *Node) noteVerdict(own testimony, v verdict) {
 }
 
 // askVoters returns as soon as the answers confirm this member, or prove it wrong.
-func (n *Node) askVoters(own testimony, applied LogPosition, patience time.Duration) verdict {
+func (n *Node) askVoters(own testimony, applied landmark, patience time.Duration) verdict {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(n.ctx, patience)
@@ -271,7 +266,7 @@ func (n *Node) askVoters(own testimony, applied LogPosition, patience time.Durat
 }
 
 // askVoter returns nil if the voter does not answer.
-func (n *Node) askVoter(ctx context.Context, id uint64, applied LogPosition) *testimony {
+func (n *Node) askVoter(ctx context.Context, id uint64, applied landmark) *testimony {
 	question, _ := json.Marshal(applied) // cannot fail for this type
 	outs, err := n.cfg.Transport.Forward(ctx, id, [][]byte{append([]byte{byte(callTestimony)}, question...)})
 	if err != nil || len(outs) != 1 || outs[0].Err != nil {
@@ -288,7 +283,7 @@ func (n *Node) askVoter(ctx context.Context, id uint64, applied LogPosition) *te
 
 // answerQuestion is the voter's side of askVoter.
 func (n *Node) answerQuestion(question []byte) Outcome {
-	var applied LogPosition
+	var applied landmark
 	if json.Unmarshal(question, &applied) != nil {
 		return Outcome{Err: ErrDropped}
 	}
@@ -296,9 +291,8 @@ func (n *Node) answerQuestion(question []byte) Outcome {
 	return Outcome{Result: answer}
 }
 
-func (n *Node) testify(asked LogPosition) testimony {
-	pos := n.position.Load()
-	t := testimony{Applied: LogPosition{Index: pos.Index, Term: pos.Term}}
+func (n *Node) testify(asked landmark) testimony {
+	t := testimony{Applied: n.committed()}
 	t.Leads = n.Status().Role == Leader
 	t.Lacks = n.lacks(asked) // last: a member that has applied the entry meanwhile has it
 	n.checks.mu.Lock()
@@ -306,18 +300,6 @@ func (n *Node) testify(asked LogPosition) testimony {
 	t.Round = n.checks.round
 	t.Hash = n.checks.Hash
 	return t
-}
-
-// lacks reports whether the log on this member's disk certainly lacks an entry. A trimmed entry is uncertain.
-func (n *Node) lacks(entry LogPosition) bool {
-	if n.receive.now.Load() == installing { // the log follows the state a moment later
-		return false
-	}
-	term, err := n.raftLog.Term(entry.Index)
-	if err != nil {
-		return errors.Is(err, raft.ErrUnavailable)
-	}
-	return term != entry.Term
 }
 
 // A verdict is what the testimonies say about the data of one member.

@@ -156,6 +156,9 @@ func (n *Node) step() {
 			continue
 		}
 		n.recorder.message("in ", m)
+		if n.isFromOtherHistory(m) {
+			continue
+		}
 		n.stepPeer(m)
 	}
 }

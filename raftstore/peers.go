@@ -263,6 +263,7 @@ func (a *acks) repeats(m *raftpb.Message) bool {
 // send gives a message for a peer to the transport. The append goroutine calls it too.
 func (n *Node) send(m *raftpb.Message) {
 	n.acks.note(m)
+	n.markVote(m)
 	n.recorder.message("out", m)
 	data, err := proto.Marshal(m)
 	if err != nil {

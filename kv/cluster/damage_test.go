@@ -264,66 +264,97 @@ func (m *machine) image() (revert func()) {
 	return func() { must(0, errors.Join(os.RemoveAll(store), os.Rename(image, store))) }
 }
 
+// A fork describes two histories: the odd member has the lost one, and the two others have gone on from old disks.
+type fork struct {
+	lostWrites, lostElections, laterWrites int
+	isTrimmed                              bool // the log of the odd member
+	areOthersTrimmed                       bool
+	startsFirst                            bool // the odd member gets no answer at its start
+}
+
 func TestTheMemberWithAnotherHistoryIsReplacedAndItsDataKept(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		lostWrites, lostElections, laterWrites int
-		isTrimmed                              bool
-	}{
+	runForks(t, map[string]fork{
 		"it is ahead and has trimmed its log": {lostWrites: 50, lostElections: 3, isTrimmed: true},
 		"the others are ahead":                {lostWrites: 1, laterWrites: 50},
 		"the odd member is ahead":             {lostWrites: 50},
 		"the odd member has more terms":       {lostWrites: 1, lostElections: 3, laterWrites: 50},
 		"it is ahead with more terms":         {lostWrites: 50, lostElections: 3},
-	} {
+	})
+}
+
+func TestTheMemberWithAnotherHistoryWinsNoElection(t *testing.T) {
+	t.Parallel()
+	runForks(t, map[string]fork{
+		"it starts first with the longest log": {lostWrites: 50, startsFirst: true},
+		"it starts first with more terms":      {lostWrites: 1, lostElections: 5, laterWrites: 50, startsFirst: true},
+		"the others have trimmed their logs":   {lostWrites: 1, lostElections: 3, laterWrites: 50, areOthersTrimmed: true},
+	})
+}
+
+func runForks(t *testing.T, forks map[string]fork) {
+	for name, f := range forks {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			clustertest.Run(t, func(t testing.TB) {
-				s, ctx := newSite(t, 0), t.Context()
-				odd, rest := s.machines[0], s.machines[1:]
-				each := func(do func(*machine), machines ...*machine) {
-					for _, m := range machines {
-						do(m)
-					}
-				}
-				stop := func(m *machine) { m.stop() }
-				each(stop, s.machines...)
-				reverts := []func(){rest[0].image(), rest[1].image()}
-				each((*machine).start, s.machines...)
-				s.awaitEqual()
-				for range c.lostElections {
-					all := s.byRole()
-					must(0, all[0].Member().TransferLeadership(ctx, all[1].Member().ID()))
-				}
-				for range c.lostWrites {
-					must(odd.Store().Set(ctx, "/owner", "alice", kv.SetOptions{}))
-				}
-				if c.isTrimmed {
-					s.trimLogs(odd)
-				}
-				each(stop, s.machines...)
-				reverts[0]()
-				reverts[1]()
-				each((*machine).start, rest...)
-				rest[0].awaitMembers("a? b c")
-				must(rest[0].Store().Set(ctx, "/owner", "bob", kv.SetOptions{}))
-				s.write(rest[0], c.laterWrites)
-
-				odd.start()
-				odd.await("true", func() string { _, found := odd.LastDamage(); return fmt.Sprint(found) })
-				s.awaitEqual()
-				for _, m := range s.machines {
-					_, wasReplaced := m.LastDamage()
-					owner := must(m.Member().Get(ctx, "/owner", kv.GetOptions{Quorum: true})).Node.Value
-					if owner != "bob" || wasReplaced != (m == odd) {
-						t.Errorf("%s has the owner %s, and was replaced: %t; want bob, and only a replaced", m.self.Name, owner, wasReplaced)
-					}
-				}
-				if last, _ := odd.LastDamage(); !strings.Contains(last.Reason, "majority") || !fileExists(last.Kept+"/member/corrupt.json") {
-					t.Errorf("got %+v, want the reason and the old folder", last)
-				}
-			})
+			clustertest.Run(t, f.run)
 		})
+	}
+}
+
+func (f fork) run(t testing.TB) {
+	s, ctx := newSite(t, 0), t.Context()
+	odd, rest := s.machines[0], s.machines[1:]
+	each := func(do func(*machine), machines ...*machine) {
+		for _, m := range machines {
+			do(m)
+		}
+	}
+	stop := func(m *machine) { m.stop() }
+	each(stop, s.machines...)
+	reverts := []func(){rest[0].image(), rest[1].image()}
+	each((*machine).start, s.machines...)
+	s.awaitEqual()
+	for range f.lostElections {
+		all := s.byRole()
+		must(0, all[0].Member().TransferLeadership(ctx, all[1].Member().ID()))
+	}
+	for range f.lostWrites {
+		must(odd.Store().Set(ctx, "/owner", "alice", kv.SetOptions{}))
+	}
+	if f.isTrimmed {
+		s.trimLogs(odd)
+	}
+	each(stop, s.machines...)
+	reverts[0]()
+	reverts[1]()
+	each((*machine).start, rest...)
+	rest[0].awaitMembers("a? b c")
+	must(rest[0].Store().Set(ctx, "/owner", "bob", kv.SetOptions{}))
+	s.write(rest[0], f.laterWrites)
+	if f.areOthersTrimmed {
+		time.Sleep(5 * time.Second) // a new leader keeps the log for each member
+		s.trimLogs(rest...)
+	}
+
+	if f.startsFirst {
+		each(stop, rest...)
+		odd.start()
+		time.Sleep(10 * time.Second)
+		each((*machine).start, rest...)
+	} else {
+		odd.start()
+	}
+	odd.await("true", func() string { _, found := odd.LastDamage(); return fmt.Sprint(found) })
+	s.awaitEqual()
+	for _, m := range s.machines {
+		_, wasReplaced := m.LastDamage()
+		owner := must(m.Member().Get(ctx, "/owner", kv.GetOptions{Quorum: true})).Node.Value
+		if owner != "bob" || wasReplaced != (m == odd) {
+			t.Errorf("%s has the owner %s, and was replaced: %t; want bob, and only a replaced", m.self.Name, owner, wasReplaced)
+		}
+	}
+	if last, _ := odd.LastDamage(); !strings.Contains(last.Reason, "majority") || !fileExists(last.Kept+"/member/corrupt.json") {
+		t.Errorf("got %+v, want the reason and the old folder", last)
 	}
 }
 
