@@ -40,6 +40,9 @@ type Config struct {
 	V3 V3
 	// NoV2 answers all paths below /v2 with status 404. Default: they are served.
 	NoV2 bool
+	// OpenV2 admits each client to the v2 keys, leases and statistics while only V3 has authentication.
+	// Default: the client must pass V3.CheckAdmin.
+	OpenV2 bool
 	// Version is the server version in /version, unless V3 has one. Default "3.4.0".
 	Version string
 	// Metrics serves GET /metrics. Default: status 404.

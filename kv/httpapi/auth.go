@@ -31,6 +31,10 @@ func (a *API) credentials(r *http.Request) auth.Credentials {
 // authEnabled reports whether requests need permissions.
 func (a *API) authEnabled() bool { return a.cfg.Auth != nil && a.cfg.Auth.Enabled() }
 
+// isGuardedByV3 reports whether the users of v3 decide who reaches the data of v2. etcd 3.4 serves no v2 API by
+// default, so its operators expect that authentication in v3 closes the whole server.
+func (a *API) isGuardedByV3() bool { return a.cfg.V3 != nil && !a.cfg.OpenV2 && !a.authEnabled() }
+
 // awaitUsers holds back a request while a new member lacks the users. It would otherwise allow each request.
 func (a *API) awaitUsers(ctx context.Context) error {
 	if a.cfg.Auth == nil || a.hasUsers.Load() {
@@ -48,13 +52,22 @@ func (a *API) awaitUsers(ctx context.Context) error {
 // checkKey returns nil if the user of a request may access the key. key is the key as the
 // client sent it, before kv.Clean.
 func (a *API) checkKey(ctx context.Context, r *keyRequest, key string) error {
-	if err := a.awaitUsers(ctx); err != nil || !a.authEnabled() {
-		return err
-	}
-	err := a.cfg.Auth.CheckKey(ctx, r.user, auth.Access{Key: key, Write: !r.readOnly(), Recursive: r.params.recursive})
+	err := a.awaitUsers(ctx)
+	refusal := "Insufficient credentials"
 	switch {
+	case err != nil:
+		return err
+	case a.authEnabled():
+		err = a.cfg.Auth.CheckKey(ctx, r.user, auth.Access{Key: key, Write: !r.readOnly(), Recursive: r.params.recursive})
+	case a.isGuardedByV3():
+		err = a.cfg.V3.CheckAdmin(ctx, r.user)
+		refusal = "v3 has authentication: use its root user, or open the v2 API on the server"
+	}
+	switch {
+	case err == nil:
+		return nil
 	case errors.Is(err, auth.ErrDenied):
-		return &kv.Error{Code: kv.CodeUnauthorized, Cause: "Insufficient credentials"}
+		return &kv.Error{Code: kv.CodeUnauthorized, Cause: refusal}
 	case errors.Is(err, auth.ErrBusy):
 		return &kv.Error{Code: kv.CodeRaftInternal, Cause: "etcdserver: too many requests", Err: err}
 	}

@@ -25,7 +25,8 @@ func (a *API) serveLeases(w http.ResponseWriter, r *http.Request, store kv.Lease
 		a.writeFailure(w, r, err)
 		return
 	}
-	if a.authEnabled() && !a.admit(w, r) {
+	needsRoot := a.authEnabled() || a.isGuardedByV3()
+	if needsRoot && !a.admit(w, r) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.RequestTimeout)

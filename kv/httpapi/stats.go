@@ -18,6 +18,9 @@ func (a *API) serveStats(w http.ResponseWriter, r *http.Request, what string) {
 		methodNotAllowed(w, "GET")
 		return
 	}
+	if a.isGuardedByV3() && !a.admit(w, r) {
+		return
+	}
 	var err error
 	switch what {
 	case "store":

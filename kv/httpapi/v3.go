@@ -15,7 +15,7 @@ type V3 interface {
 	// ServeConn serves a connection with HTTP/2 until it ends. It passes clients without gRPC to the handler
 	// of others.
 	ServeConn(c net.Conn, others *http.Server)
-	// CheckAdmin decides who may change members and v2 users while the v2 API has no authentication. Its
+	// CheckAdmin decides who may use the v2 API while that has no authentication, see Config.OpenV2. Its
 	// errors are those of [auth.Authority.CheckAdmin].
 	CheckAdmin(context.Context, auth.Credentials) error
 	// Close ends all connections. Serve calls it when its context ends.

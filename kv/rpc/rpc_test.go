@@ -172,7 +172,7 @@ func TestTheUsersOfV2ProtectV3(t *testing.T) {
 	wantError(t, "a token of the old password", failure(s.Put(root, &pb.PutRequest{Key: []byte("a")})), rpctypes.ErrGRPCInvalidAuthToken)
 }
 
-func TestTheUsersOfV3ProtectTheMembersInV2(t *testing.T) {
+func TestTheUsersOfV3ProtectV2(t *testing.T) {
 	s, ctx := start(t, nil), t.Context()
 	users := pb.NewAuthClient(s)
 	for _, name := range []string{"root", "app"} {
@@ -181,6 +181,10 @@ func TestTheUsersOfV3ProtectTheMembersInV2(t *testing.T) {
 	must(users.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}))
 	must(users.AuthEnable(ctx, &pb.AuthEnableRequest{}))
 	for _, c := range [][4]string{
+		{"PUT", "/v2/keys/x?value=1", "", "201"},
+		{"GET", "/v2/keys/x", "", "200"},
+		{"POST", "/v2/leases?ttl=60", "", "200"},
+		{"GET", "/v2/stats/store", "", "200"},
 		{"POST", "/v2/members", `{"peerURLs":["http://127.0.0.1:1"]}`, "201"},
 		{"PUT", "/v2/auth/users/root", `{"user":"root","password":"new"}`, "201"},
 	} {

@@ -219,7 +219,7 @@ func (c *Config) serve(ctx context.Context, m *member.Member, ls listeners, log 
 	api := httpapi.New(httpapi.Config{
 		Store: m, Auth: authority, ClientCertAuth: c.ClientTLS.ClientCertAuth, CORS: c.CORS, HostWhitelist: c.HostWhitelist,
 		Version: version, Metrics: metrics, Profiler: c.Profiler, LogLevel: c.LogLevel, Logger: log,
-		MaxBodyBytes: c.MaxRequestBytes, V3: v3, NoV2: c.NoV2,
+		MaxBodyBytes: c.MaxRequestBytes, V3: v3, NoV2: c.NoV2, OpenV2: c.OpenV2,
 	})
 	registry.MustRegister(apimetrics.New(api), v3.Collector())
 	g, ctx := errgroup.WithContext(ctx)

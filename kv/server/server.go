@@ -65,6 +65,9 @@ type Config struct {
 	// NoV2 turns the v2 API of a member off. Its keys stay in the store. A proxy only logs a warning.
 	// Default: both APIs are served.
 	NoV2 bool
+	// OpenV2 admits each client to the v2 keys while only v3 has authentication. Default: the client needs a
+	// v3 user with the role root.
+	OpenV2 bool
 
 	// Proxy makes the server forward requests to the initial cluster. A data directory that is in use
 	// keeps its role, regardless of this field. Default: the server is a member.
@@ -96,7 +99,8 @@ type TLS struct {
 	// ClientCertAuth requires a certificate for each incoming connection, and makes its common name the
 	// user. CAFile alone also requires one. Default: any host may connect.
 	ClientCertAuth bool
-	// AllowAnonymous lets any host connect although CAFile is set. The server logs a warning. Default: off.
+	// AllowAnonymous lets any host connect although CAFile is set, unless ClientCertAuth is true. The server logs
+	// a warning. Default: off.
 	AllowAnonymous bool
 	// AllowedNames are the accepted names in the required certificates, in any field. Default: all.
 	AllowedNames []string

@@ -74,7 +74,7 @@ func (c *Config) clientTLS(log *slog.Logger) (*tls.Config, error) {
 // isOpen reports whether a listener accepts connections without a certificate. prefix begins its flags.
 func (f *TLS) isOpen(prefix string, log *slog.Logger) bool {
 	if !f.ClientCertAuth && f.CAFile != "" && f.AllowAnonymous {
-		log.Warn("--" + prefix + "client-cert-auth=false lets hosts without a certificate connect: etcd would refuse them, because --" + prefix + "trusted-ca-file is set")
+		log.Warn("--" + prefix + "client-cert-optional lets hosts without a certificate connect")
 	}
 	return !f.ClientCertAuth && (f.CAFile == "" || f.AllowAnonymous)
 }

@@ -62,13 +62,13 @@ func (f *flags) check() (*server.Config, error) {
 		},
 		ClientTLS: server.TLS{
 			CertFile: s.CertFile, KeyFile: s.KeyFile, CAFile: s.TrustedCAFile, CRLFile: s.ClientCRLFile, Auto: s.AutoTLS,
-			ClientCertAuth: is(s.ClientCertAuth, true), AllowAnonymous: is(s.ClientCertAuth, false),
+			ClientCertAuth: s.ClientCertAuth, AllowAnonymous: s.ClientCertOptional,
 			AllowedCNs: splitList(s.ClientCertAllowedCN), AllowedHostnames: splitList(s.ClientCertAllowedHostname),
 			ClientCertFile: s.ClientCertFile, ClientKeyFile: s.ClientKeyFile,
 		},
 		PeerTLS: server.TLS{
 			CertFile: s.PeerCertFile, KeyFile: s.PeerKeyFile, CAFile: s.PeerTrustedCAFile, CRLFile: s.PeerCRLFile, Auto: s.PeerAutoTLS,
-			ClientCertAuth: is(s.PeerClientCertAuth, true), AllowAnonymous: is(s.PeerClientCertAuth, false), AnyHost: s.PeerAnyHost || s.OldPeerAnyHost,
+			ClientCertAuth: s.PeerClientCertAuth, AllowAnonymous: s.PeerClientCertOptional, AnyHost: s.PeerAnyHost || s.OldPeerAnyHost,
 			AllowedCNs: splitList(s.PeerCertAllowedCN), AllowedHostnames: splitList(s.PeerCertAllowedHostname),
 			ClientCertFile: s.PeerClientCertFile, ClientKeyFile: s.PeerClientKeyFile,
 		},
@@ -117,10 +117,10 @@ func (s *securityFlags) applyVersions(cfg *server.Config) error {
 func (f *flags) applyDeprecated() error {
 	old, s := &f.Deprecated, &f.Security
 	if old.CAFile != "" {
-		s.TrustedCAFile, s.ClientCertAuth = cmp.Or(s.TrustedCAFile, old.CAFile), new(true)
+		s.TrustedCAFile, s.ClientCertAuth = cmp.Or(s.TrustedCAFile, old.CAFile), true
 	}
 	if old.PeerCAFile != "" {
-		s.PeerTrustedCAFile, s.PeerClientCertAuth = cmp.Or(s.PeerTrustedCAFile, old.PeerCAFile), new(true)
+		s.PeerTrustedCAFile, s.PeerClientCertAuth = cmp.Or(s.PeerTrustedCAFile, old.PeerCAFile), true
 	}
 	if old.LogOutput != "" && f.Logging.LogOutputs == "default" {
 		f.Logging.LogOutputs = old.LogOutput
@@ -178,9 +178,6 @@ func splitList(s string) []string {
 	}
 	return nonEmpty(items...)
 }
-
-// is reports whether a flag is given, and has the value.
-func is(flag *bool, value bool) bool { return flag != nil && *flag == value }
 
 func nonEmpty(all ...string) []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })

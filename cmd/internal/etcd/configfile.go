@@ -169,6 +169,14 @@ func (c *configFile) overrides(parsed *kong.Context) (names []string) {
 	return names
 }
 
+// isGiven reports whether the command line, a variable or the file sets a flag.
+func isGiven(parsed *kong.Context, env map[string]string, name string) bool {
+	flags := parsed.Flags()
+	flag := flags[slices.IndexFunc(flags, func(f *kong.Flag) bool { return f.Name == name })]
+	hasVariable := slices.ContainsFunc(flag.Envs, func(v string) bool { return env[v] != "" })
+	return hasVariable || slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag == flag })
+}
+
 // locate adds the file and the line to a parser error about a value in the file. It returns false
 // for other errors.
 func (c *configFile) locate(err error) (located error, ok bool) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -88,20 +89,54 @@ func TestACAFileDemandsCertificatesUnlessTheOperatorSaysNo(t *testing.T) {
 			"--data-dir", t.TempDir(), "--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca.File(), "--log-outputs", "stderr," + log,
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 			"--peer-cert-file", peerCert, "--peer-key-file", peerKey, "--peer-trusted-ca-file", ca.File(),
+			"--client-cert-auth=false", "--peer-client-cert-auth=false", // as in the sample file of etcd
 		})
 		if isOpen {
-			args = append(args, "--client-cert-auth=false", "--peer-client-cert-auth=false")
+			args = append(args, "--client-cert-optional", "--peer-client-cert-optional")
 		}
 		s := launch(t, nil, ca.Client(t, "user"), args...).await(t)
 		for _, url := range []string{s.url, peer} {
 			if err := certtest.Handshake(url, ca.Client(t, "")); (err == nil) != isOpen {
-				t.Errorf("%s, with client-cert-auth=false: %v: a client without a certificate gets the error %v", url, isOpen, err)
+				t.Errorf("%s, with client-cert-optional: %v: a client without a certificate gets the error %v", url, isOpen, err)
 			}
 		}
 		s.terminate(t)
 		if got := strings.Count(string(orFail(os.ReadFile(log))), "lets hosts without a certificate connect"); isOpen && got != 2 || !isOpen && got != 0 {
-			t.Errorf("with client-cert-auth=false: %v: got %d warnings", isOpen, got)
+			t.Errorf("with client-cert-optional: %v: got %d warnings", isOpen, got)
 		}
+	}
+}
+
+func TestAuthenticationInV3ClosesV2UnlessTheOperatorHasEnabledIt(t *testing.T) {
+	t.Parallel()
+	file := t.TempDir() + "/etcd.yml"
+	orFail(0, os.WriteFile(file, []byte("enable-v2: true\n"), 0o600))
+	for name, c := range map[string]struct {
+		env, args []string
+		want      error
+	}{
+		"default":  {want: kv.ErrUnauthorized},
+		"flag":     {args: []string{"--enable-v2"}},
+		"variable": {env: []string{"ETCD_ENABLE_V2=true"}},
+		"file":     {args: []string{"--config-file", file}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ctx := t.Context()
+			args := slices.Concat(anyPort("http"), quick(), c.args, []string{"--data-dir", t.TempDir(), "--listen-peer-urls=http://127.0.0.1:0"})
+			s := launch(t, c.env, nil, args...).await(t)
+			defer s.terminate(t)
+			orFail(s.Set(ctx, "/before", "1", kv.SetOptions{}))
+			conn := orFail(grpc.NewClient(strings.TrimPrefix(s.url, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials())))
+			defer conn.Close()
+			users := pb.NewAuthClient(conn)
+			orFail(users.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "root", Password: "secret"}))
+			orFail(users.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}))
+			orFail(users.AuthEnable(ctx, &pb.AuthEnableRequest{}))
+			if _, err := s.Set(ctx, "/after", "1", kv.SetOptions{}); !errors.Is(err, c.want) {
+				t.Errorf("an anonymous write to v2: got %v, want %v", err, c.want)
+			}
+		})
 	}
 }
 

@@ -41,7 +41,7 @@ type memberFlags struct {
 	ListenPeerURLs    string `name:"listen-peer-urls" default:"${peerURLs}" help:"URLs to serve peers on: IP addresses or localhost."`
 	ListenClientURLs  string `placeholder:"URLS" name:"listen-client-urls" help:"URLs to serve clients on; default ${clientURLs}."`
 	ListenClientHTTP  string `placeholder:"URLS" name:"listen-client-http-urls" help:"Further URLs to serve clients on."`
-	EnableV2          bool   `name:"enable-v2" env:"ETCD_ENABLE_V2" default:"true" help:"Serve the v2 API."`
+	EnableV2          bool   `name:"enable-v2" env:"ETCD_ENABLE_V2" default:"true" help:"Serve the v2 API. If given, the users of v3 do not guard it."`
 	MaxRequestBytes   int64  `default:"10485760" help:"Maximum size of a request body."`
 	CacheMegabytes    uint16 `placeholder:"N" help:"MiB of the block cache, which also sizes the buffers; by default they follow the load."`
 	CORS              string `placeholder:"ORIGINS" name:"cors" help:"Allowed origins of browser requests, or * for all; default none."`
@@ -78,7 +78,8 @@ type securityFlags struct {
 	HostWhitelist             string `default:"*" placeholder:"HOSTS" help:"Allowed Host headers over http, or * for all. Prevents DNS rebinding."`
 	CertFile                  string `placeholder:"FILE" help:"Certificate for https client URLs; reloaded when it changes."`
 	KeyFile                   string `placeholder:"FILE" help:"Private key of --cert-file."`
-	ClientCertAuth            *bool  `help:"Make the common name of a certificate the default user. With false, require none."`
+	ClientCertAuth            bool   `help:"Make the common name of a certificate the default user."`
+	ClientCertOptional        bool   `help:"Admit clients without a certificate, although --trusted-ca-file is set."`
 	TrustedCAFile             string `placeholder:"FILE" name:"trusted-ca-file" help:"CA certificates for clients. Each client then needs a certificate."`
 	ClientCertAllowedHostname string `placeholder:"NAMES" help:"Hosts; a client certificate must be valid for one."`
 	ClientCertAllowedCN       string `name:"client-cert-allowed-cn" hidden:""` // etcd has it only in its file
@@ -92,7 +93,8 @@ type securityFlags struct {
 	PeerKeyFile               string `placeholder:"FILE" help:"Private key of --peer-cert-file."`
 	PeerClientCertFile        string `placeholder:"FILE" help:"Certificate for connections to peers; default --peer-cert-file."`
 	PeerClientKeyFile         string `placeholder:"FILE" help:"Private key of --peer-client-cert-file."`
-	PeerClientCertAuth        *bool  `help:"Require peer certificates. With false, any host can act as a member."`
+	PeerClientCertAuth        bool   `help:"Require peer certificates, as --peer-trusted-ca-file does."`
+	PeerClientCertOptional    bool   `help:"Admit peers without a certificate. Any host can then act as a member."`
 	PeerTrustedCAFile         string `placeholder:"FILE" name:"peer-trusted-ca-file" help:"CA certificates for peers. Each peer then needs a certificate."`
 	PeerCertAllowedCN         string `placeholder:"NAMES" name:"peer-cert-allowed-cn" help:"Common names; a peer certificate must have one."`
 	PeerCertAllowedHostname   string `placeholder:"NAMES" help:"Hosts; a peer certificate must be valid for one."`

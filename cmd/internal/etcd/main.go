@@ -74,6 +74,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	if err != nil {
 		return fail(1, err)
 	}
+	c.OpenV2 = isGiven(parsed, env, "enable-v2")
 	log, level, err := f.Logging.logger(stdout, stderr)
 	if err != nil {
 		return fail(1, err)
