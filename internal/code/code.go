@@ -62,6 +62,7 @@ const (
 	TieBroken        = "tie-broken"
 	TieIgnored       = "tie-ignored"
 	LeaseFragile     = "lease-fragile"
+	LeaseMissing     = "lease-missing"
 	LeaseTooShort    = "lease-too-short"
 )
 

@@ -17,6 +17,7 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api/page"
 	"github.com/strakeproject/strake/schedule/ingress"
+	"github.com/strakeproject/strake/schedule/internal/solewriter"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -152,7 +153,7 @@ func (s Status) judgeServices(now time.Time) (all []registry.Notice) {
 			all = append(all, machineProblem(code.ProxyFailed, m.Name, text, "See: fleetctl status "+IngressUnit))
 		}
 	}
-	return append(all, s.leaseWarnings()...)
+	return slices.Concat(all, s.leaseWarnings(), solewriter.Findings(s.Fleet.Units))
 }
 
 func (s *ServiceStatus) fail(kind registry.FindingCode, text, advice string) {

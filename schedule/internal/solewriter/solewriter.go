@@ -5,6 +5,7 @@ package solewriter
 import (
 	"slices"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -24,6 +25,34 @@ func Volume(u registry.Unit, others []registry.Unit) string {
 		}
 	}
 	return ""
+}
+
+// Findings names the sole writers that lack a lease. A plan gives none to an instance of a template, and an upgrade
+// changes no stored unit.
+func Findings(units []registry.UnitSummary) (all []registry.Notice) {
+	var writers []registry.Unit
+	for _, u := range units {
+		if u.Profile.NetworkVolumes != nil && u.DesiredState != registry.Inactive && !u.Profile.Compose.OneOff {
+			writers = append(writers, u.Unit)
+		}
+	}
+	for _, u := range writers {
+		volume := Volume(u, writers)
+		if volume == "" || !unit.Name(u.Name).RunsProcesses() {
+			continue
+		}
+		advice := "Apply it again, which adds AtMostOnce=yes. If two copies may write at once, set AtMostOnce=no."
+		if unit.Name(u.Name).Instance() != "" {
+			advice = "Set AtMostOnce=yes. If two copies may write at once, set AtMostOnce=no."
+		}
+		all = append(all, registry.Notice{
+			Code:    code.LeaseMissing,
+			Subject: u.Name,
+			Text:    u.Name + " writes the network volume " + volume + ", and would run twice if its machine were cut off",
+			Advice:  advice,
+		})
+	}
+	return all
 }
 
 // isReplica reports whether the other unit is a further instance of u. The first replica of a Compose service has no "@".
