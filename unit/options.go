@@ -112,6 +112,9 @@ type Options struct {
 	// Admit are the applications whose containers may reach the private ports, beside the machines and the containers
 	// of the unit's own application and networks. See [AdmitOwn] and [AdmitAll]. If it is empty, all containers may.
 	Admit []string
+	// PrivatePorts are the published ports that a machine does not open at a public address. With PrivatePorts=yes,
+	// these are the ports without an address that Host= serves, or that have the number of a common database.
+	PrivatePorts []ContainerPort
 
 	// Copies is the number of machines that have the volumes of the unit's group. 1 gives only backups.
 	Copies int

@@ -32,8 +32,7 @@ func (r *optionReader) containerPorts(b podman.Bundle) (all []ContainerPort) {
 	if !b.Parts[0].HasContainers() {
 		return nil
 	}
-	kube, _ := b.Kube(b.Parts[0])
-	for _, text := range append(b.Parts[0].All("PublishPort", "--publish", "-p"), kube.Ports...) {
+	for _, text := range publishedTexts(b) {
 		all = append(all, parsePublished(r.expand(text))...)
 	}
 	isPublished := map[Port]bool{}
@@ -56,27 +55,21 @@ func (r *optionReader) containerPorts(b podman.Bundle) (all []ContainerPort) {
 	return all
 }
 
-// parsePublished parses [[IP:][HOST-PORT]:]CONTAINER-PORT[/PROTOCOL]. Each port can be a range.
+// publishedTexts returns the published ports of a unit in the syntax of PublishPort=.
+func publishedTexts(b podman.Bundle) []string {
+	kube, _ := b.Kube(b.Parts[0]) // Podman reports errors
+	return append(b.Parts[0].Published(), kube.Ports...)
+}
+
+// parsePublished parses a value of PublishPort=.
 func parsePublished(text string) (all []ContainerPort) {
-	host, inside, hasHost := cutLast(strings.Trim(text, `"`), ":")
-	if !hasHost {
-		inside = host
-		host = ""
+	p := podman.ParsePublish(text)
+	addr, err := netip.ParseAddr(strings.Trim(p.Address, "[]"))
+	if err != nil {
+		addr = netip.IPv4Unspecified()
 	}
-	addr := netip.IPv4Unspecified()
-	if ip, port, hasIP := cutLast(host, ":"); hasIP {
-		host = port
-		if parsed, err := netip.ParseAddr(strings.Trim(ip, "[]")); err == nil {
-			addr = parsed
-		}
-	}
-	outside := parsePortRange(host)
-	for i, port := range parsePortRange(inside) {
-		var number uint16
-		if i < len(outside) {
-			number = outside[i].Number
-		}
-		all = append(all, ContainerPort{Port: port, Published: netip.AddrPortFrom(addr, number)})
+	for _, m := range p.Mappings() {
+		all = append(all, ContainerPort{Port: Port{Number: m.Container, UDP: p.Protocol == "udp"}, Published: netip.AddrPortFrom(addr, m.Host)})
 	}
 	return all
 }
@@ -84,12 +77,8 @@ func parsePublished(text string) (all []ContainerPort) {
 // parsePortRange parses FIRST[-LAST][/PROTOCOL].
 func parsePortRange(text string) (all []Port) {
 	text, protocol, _ := strings.Cut(text, "/")
-	first, last, isRange := strings.Cut(text, "-")
-	if !isRange {
-		last = first
-	}
-	for n := int(portNumber(first)); n > 0 && n <= int(portNumber(last)); n++ {
-		all = append(all, Port{Number: uint16(n), UDP: protocol == "udp"})
+	for _, number := range podman.PortRange(text) {
+		all = append(all, Port{Number: number, UDP: protocol == "udp"})
 	}
 	return all
 }

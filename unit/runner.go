@@ -115,6 +115,8 @@ type State struct {
 	// Private is the address at which the machines and containers of the cluster reach a running container or pod,
 	// without a published port. It is in the machine's subnet of the overlay, and stays the same on that machine.
 	Private netip.Addr
+	// KeepsPortsPrivate is true if the machine has a public address, and so has closed [Options.PrivatePorts] there.
+	KeepsPortsPrivate bool
 }
 
 // IsActive reports whether the unit has completed its start, and has not begun to stop.

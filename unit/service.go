@@ -22,6 +22,8 @@ type Route struct {
 	Redirect string `json:",omitempty"`
 	// Private makes Target a port at the private address of a container or pod, see [State].
 	Private bool
+	// Inner closes the Port to the Internet on each machine with a public address, see [Options.PrivatePorts].
+	Inner bool `json:",omitempty"`
 }
 
 // Frontend is the side of a Route that clients use. It has a Host or a Port.
@@ -59,7 +61,7 @@ func WithoutServices(f *File) *File {
 	return without(f, func(key string) bool { return keyLevels[key] == 3 || key == "AllowFrom" })
 }
 
-// service reads AtMostOnce=, Expose=, Host=, AllowFrom= and DrainTimeout=. It needs the ports of the unit.
+// service reads AtMostOnce=, Expose=, Host=, AllowFrom=, PrivatePorts= and DrainTimeout=. It needs the ports of the unit.
 func (r *optionReader) service(o *Options) {
 	r.atMostOnce(o)
 	for _, v := range r.newFields("Expose") {
@@ -74,6 +76,7 @@ func (r *optionReader) service(o *Options) {
 	}
 	r.hosts(o)
 	o.AllowFrom = r.allowFrom()
+	r.privatePorts(o)
 	d := r.duration("DrainTimeout")
 	if o.Routes != nil {
 		o.DrainTimeout = cmp.Or(d, DefaultDrainTimeout)

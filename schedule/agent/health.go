@@ -108,6 +108,7 @@ type checkResult struct {
 // result returns the result of the last health check of a unit. It starts the
 // checks when the unit becomes active, and ends them when it is not active.
 func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
+	u = h.asServed(u, s)
 	c := h.checks[s.Name]
 	check, firstDelay := h.checkOf(u, s.Private)
 	lastDelay := healthyDelay

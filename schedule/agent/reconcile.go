@@ -182,6 +182,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		machine: m.ID, connections: a.cfg.Connections, private: a.cfg.PrivateConnections, earlier: a.saved.units(),
 		chores: &r.chores, alarm: &r.alarm, changed: r.changed, byUnit: map[string]*servedCopy{},
 		awaitLast: a.cfg.AwaitLastInstance,
+		health:    &r.health,
 	}
 	r.supplies = &supplies{
 		registry: r.registry, machine: m.ID, chores: &r.chores, alarm: &r.alarm, log: r.log, settled: map[string]bool{},

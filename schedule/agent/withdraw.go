@@ -34,6 +34,7 @@ type servedCopies struct {
 	private     func(context.Context, netip.AddrPort) (int, error) // likewise
 	awaitLast   func(context.Context, string, []unit.Route) error  // likewise
 	earlier     registry.Assignment                                // of the last agent; nil after the first update
+	health      *healthChecks
 	chores      *chores
 	alarm       *alarm
 	changed     chan struct{} // gets an element if a copy is withdrawn or put back
@@ -67,6 +68,9 @@ func (cs *servedCopies) update(desired map[string]desiredUnit, actual map[string
 			cs.byUnit[name] = &servedCopy{desiredUnit: u}
 		case c == nil && earlier.Options.Routes != nil: // its file has changed while no agent ran
 			cs.byUnit[name] = &servedCopy{desiredUnit: desiredUnit{Unit: earlier}}
+		}
+		if c := cs.byUnit[name]; c != nil {
+			c.Unit = cs.health.asServed(c.Unit, s)
 		}
 	}
 	maps.DeleteFunc(cs.byUnit, func(name string, _ *servedCopy) bool { return actual[name].Name == "" })

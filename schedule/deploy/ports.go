@@ -1,13 +1,76 @@
 package deploy
 
 import (
+	"fmt"
 	"slices"
 
+	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
 
 // This file has the safe defaults of ports, see defaults.go.
+
+// keepPortsPrivate closes the ports of databases and sites at public addresses. It does not ask whether the cluster has
+// such an address: the unit may later move to a new machine. See notePrivatePorts for its note.
+func keepPortsPrivate(next, _ registry.Unit) safeDefault {
+	f, err := withOption(next.File, "PrivatePorts", "yes")
+	if err != nil {
+		return safeDefault{}
+	}
+	name := next.Name
+	if unit.Name(name).IsTemplate() { // its ports may depend on the instance
+		name = instanceName(name, 1)
+	}
+	o, _, _ := unit.ParseOptions(name, f) // an invalid instance has no ports
+	if !keepsPorts(o) {
+		return safeDefault{}
+	}
+	return safeDefault{value: "yes"}
+}
+
+func keepsPorts(o unit.Options) bool {
+	return o.PrivatePorts != nil || slices.ContainsFunc(o.Routes, func(r unit.Route) bool { return r.Inner })
+}
+
+// notePrivatePorts names the ports that the next file closes at the public addresses of the machines.
+func (u Unit) notePrivatePorts(next, stored registry.Unit, machines []registry.Machine) (notes []Warning) {
+	if !traffic.HasPublic(machines) {
+		return nil
+	}
+	balanced := map[unit.Port]bool{} // the ports of the machine behind an inner port
+	for _, r := range next.Options.Routes {
+		if !r.Inner {
+			continue
+		}
+		balanced[unit.Port{Number: r.Target}] = next.Profile.Compose.IsSet()
+		wasInner := slices.ContainsFunc(stored.Options.Routes, func(old unit.Route) bool { return old.Inner && old.Frontend == r.Frontend })
+		if !wasInner {
+			text := fmt.Sprintf("port %d of all machines stays private on a public address: to open it, name its clients in the option AllowFrom, or set that to all", r.Port)
+			notes = append(notes, u.warn("Expose", fmt.Sprint(r.Port), text))
+		}
+	}
+	for _, p := range next.Options.PrivatePorts {
+		if balanced[p.OnMachine()] || slices.Contains(stored.Options.PrivatePorts, p) {
+			continue
+		}
+		name, opened := p.OnMachine(), fmt.Sprint(p.Published, ":", p.Port)
+		if name.Number == 0 {
+			name, opened = p.Port, fmt.Sprint("0.0.0.0::", p.Port)
+		}
+		text := fmt.Sprintf("port %s stays private on a public address: to open it to the Internet, write %s", name, opened)
+		notes = append(notes, u.warn("PublishPort", fmt.Sprint(name.Number), text))
+	}
+	return notes
+}
+
+// losesTarget reports whether the machines would reach the target of a route only at a port that stays private.
+func losesTarget(u registry.Unit, r unit.Route, machines []registry.Machine) bool {
+	isTarget := func(p unit.ContainerPort) bool { return p.OnMachine() == unit.Port{Number: r.Target} }
+	talksInPublic := func(m registry.Machine) bool { return sockets.IsPublic(m.PublicIP) }
+	return slices.ContainsFunc(u.Options.PrivatePorts, isTarget) && slices.ContainsFunc(machines, talksInPublic)
+}
 
 // admitOwn closes the private ports of a container to the containers of other applications.
 func admitOwn(next, stored registry.Unit) safeDefault {
@@ -30,6 +93,8 @@ func hasPrivatePorts(u registry.Unit) bool {
 	case suffix != ".container" && suffix != ".pod", usesHostNetwork(u):
 		return false
 	case slices.ContainsFunc(u.Profile.Ports, unit.ContainerPort.IsPrivate), slices.ContainsFunc(u.Options.Routes, isRoutePrivate):
+		return true
+	case u.Options.PrivatePorts != nil:
 		return true
 	case u.Profile.Job: // it serves no port, and a new line would run it again
 		return false

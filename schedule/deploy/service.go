@@ -58,6 +58,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 			}
 		}
 		failed = errors.Join(failed, p.checkPrivatePorts(u, o.Machines))
+		p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].notePrivatePorts(u, c.units[u.Name], o.Machines)...)
 		p.warnAboutPublicPorts(u, o.Machines)
 		for _, r := range u.Options.Routes {
 			if r.Addr.IsValid() && !traffic.HasSubnet(o.Machines, r.Addr) {
@@ -75,7 +76,7 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 
 // checkPrivatePorts refuses a route with a private target if the settings of each machine rule it out.
 func (p *Plan) checkPrivatePorts(u registry.Unit, machines []registry.Machine) error {
-	i := slices.IndexFunc(u.Options.Routes, func(r unit.Route) bool { return r.Private })
+	i := slices.IndexFunc(u.Options.Routes, func(r unit.Route) bool { return r.Private || losesTarget(u, r, machines) })
 	isAble := func(m registry.Machine) bool { return m.Facts[traffic.NoPrivatePortsFact] == "" }
 	if i < 0 || len(machines) == 0 || slices.ContainsFunc(machines, isAble) {
 		return nil
@@ -84,12 +85,12 @@ func (p *Plan) checkPrivatePorts(u registry.Unit, machines []registry.Machine) e
 	if u.Options.Routes[i].Host != "" {
 		key = "Host"
 	}
-	const reason = "%s needs a port that is published on all addresses, because %s in /etc/strake.yaml rules out private ports"
+	const reason = "%s needs a port that is published on all addresses, because %s in /etc/strake.yaml rules out private ports: write 0.0.0.0: before the port"
 	return errors.New(p.units[u.Name].warn(key, "", fmt.Sprintf(reason, key, machines[0].Facts[traffic.NoPrivatePortsFact])).String())
 }
 
 func (p *Plan) warnAboutPublicPorts(u registry.Unit, machines []registry.Machine) {
-	public := traffic.PublicPortsOf(u, machines)
+	public := traffic.PublicPortsOf(u, machines, true)
 	if public.Ports == nil {
 		return
 	}

@@ -242,7 +242,7 @@ func (f *Fleet) openSystemd(ctx context.Context) (err error) {
 	if f.services, err = systemd.Open(ctx, cfg.Systemd); err != nil {
 		return err
 	}
-	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay, Peers: f.peers})
+	cfg.Runner, err = quadlet.Open(ctx, quadlet.Config{Runner: f.services, Patience: 2 * time.Second, Overlay: cfg.Overlay, Address: cfg.Machine.PublicIP, Peers: f.peers})
 	return err
 }
 

@@ -46,7 +46,14 @@ func (s Status) publicPortWarnings() (all []registry.Notice) {
 		machines := slices.DeleteFunc(slices.Clone(s.Fleet.Machines), func(m registry.Machine) bool {
 			return !slices.ContainsFunc(u.States, func(state registry.UnitState) bool { return state.Machine == m.ID })
 		})
-		if p := traffic.PublicPortsOf(u.Unit, machines); p.Ports != nil {
+		// A machine may have got its public address after the start of the unit.
+		areKept := !slices.ContainsFunc(u.States, func(state registry.UnitState) bool {
+			isOnPublic := slices.ContainsFunc(machines, func(m registry.Machine) bool {
+				return m.ID == state.Machine && traffic.HasPublic([]registry.Machine{m})
+			})
+			return isOnPublic && !state.State.KeepsPortsPrivate
+		})
+		if p := traffic.PublicPortsOf(u.Unit, machines, areKept); p.Ports != nil {
 			all = append(all, registry.Notice{
 				Code:    code.PortPublic,
 				Subject: u.Name,

@@ -168,6 +168,8 @@ type Service struct {
 	Backends     []Backend     `json:"backends,omitempty"`
 	// AllowFrom are the networks whose clients may reach a port. If it is empty, all may.
 	AllowFrom []netip.Prefix `json:"allowFrom,omitempty"`
+	// Inner is true if a machine with a public address closes the port to the Internet.
+	Inner bool `json:"inner,omitempty"`
 	// Redirect is the name to which the proxy sends the clients of a Host, or "".
 	Redirect string `json:"redirect,omitempty"`
 	// Conflict tells why the cluster does not serve the frontend, or is "".
@@ -213,6 +215,7 @@ func services(units []Unit, machines map[string]Machine, states func(unit string
 			}
 			if r.Host == "" {
 				all[i].AllowFrom = mergeSources(all[i].AllowFrom, u.Options.AllowFrom)
+				all[i].Inner = all[i].Inner || r.Inner
 			}
 		}
 	}

@@ -52,6 +52,8 @@ type stateValue struct {
 	Address      netip.Addr    `json:"address,omitzero"`
 	Private      netip.Addr    `json:"private,omitzero"`
 	Run          Run           `json:"run,omitzero"`
+
+	KeepsPortsPrivate bool `json:"keepsPortsPrivate,omitempty"`
 }
 
 func encodeState(s UnitState) string {
@@ -73,6 +75,8 @@ func encodeState(s UnitState) string {
 		Address:      s.State.Address,
 		Private:      s.State.Private,
 		Run:          s.Run,
+
+		KeepsPortsPrivate: s.State.KeepsPortsPrivate,
 	}
 	if !s.State.Since.IsZero() {
 		since := s.State.Since.UTC()
@@ -106,6 +110,8 @@ func decodeState(name, machine, value string) (UnitState, error) {
 		WarningCode: v.WarningCode,
 		Address:     v.Address,
 		Private:     v.Private,
+
+		KeepsPortsPrivate: v.KeepsPortsPrivate,
 	}}
 	if v.Since != nil {
 		s.State.Since = *v.Since

@@ -200,6 +200,6 @@ func (s service) addPorts() {
 		}
 	}
 	for _, port := range slices.Sorted(maps.Keys(local)) {
-		s.note("ports", "only a proxy on the machine of the service reaches %s: for HTTPS from the cluster, add Host to x-fleet", port)
+		s.note("ports", "no client outside the cluster reaches %s: for HTTPS from the cluster, add Host to x-fleet", port)
 	}
 }

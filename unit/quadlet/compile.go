@@ -69,6 +69,10 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 	}
 	q := &quadlet{Format: recordFormat, Hash: u.File.Hash(), HasNames: hasNames}
 	parts = slices.Clone(parts)
+	if q.PublishedAt, err = r.innerAddresses(u); err != nil {
+		return nil, nil, fmt.Errorf("list the addresses of the machine: %w", err)
+	}
+	parts[0].Options = publishAt(q.PublishedAt, u, b.Bundle, parts[0])
 	rules, err := r.joinBridges(ctx, q, b.Bundle, parts, with.isRehearsal)
 	if err != nil {
 		return nil, nil, err

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -55,6 +56,9 @@ type Config struct {
 	Patience time.Duration
 	// Overlay connects containers across machines. Default: Load refuses networks with Driver=overlay.
 	Overlay *Overlay
+	// Address is the address of the machine in its cluster, see [unit.Options.PrivatePorts]. It may be one that a
+	// router translates. Default: only the addresses of the interfaces tell whether the machine is public.
+	Address netip.Addr
 	// Peers have the images that this machine lacks. Default: an own image runs only on the machine that has it.
 	Peers *Peers
 }
@@ -207,7 +211,7 @@ func (r *Runner) Prepare(ctx context.Context, u unit.Unit, secrets map[string][]
 		return nil
 	case isCurrent && q.isRunning(states): // an upgrade does not touch a running unit
 		return nil
-	case isCurrent && q.Format >= recordFormat && r.hasItsAddresses(u, q):
+	case isCurrent && q.Format >= recordFormat && r.hasItsAddresses(u, q) && r.publishesAsBefore(u, q):
 		return nil
 	}
 	return r.load(ctx, u)

@@ -56,6 +56,8 @@ type quadlet struct {
 	LacksNft  bool                    `json:",omitempty"`
 	// Outdated are the networks of the service that were in use with another definition at the Load.
 	Outdated []string `json:",omitempty"`
+	// PublishedAt has the addresses of the unit's PrivatePorts. It is nil if they are published as written.
+	PublishedAt []netip.Addr `json:",omitempty"`
 	// Private is nil for a unit without a private address. Prepare adds it to an earlier record, under Runner.mu.
 	Private *privatePorts `json:",omitempty"`
 
@@ -133,6 +135,7 @@ func (q *quadlet) state(name string, services map[string]unit.State) (unit.State
 		state.Active, state.Sub, state.Result = "inactive", "dead", "success"
 	}
 	state.Name, state.Hash = name, q.Hash
+	state.KeepsPortsPrivate = q.PublishedAt != nil
 	if !state.Since.Equal(q.since) || state.Restarts != q.restarts {
 		q.since, q.restarts = state.Since, state.Restarts
 		q.run.Add(1)

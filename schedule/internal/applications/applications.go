@@ -10,6 +10,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/internal/distinct"
+	"github.com/strakeproject/strake/internal/sockets"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -167,7 +168,8 @@ func (j *judge) urlsOf(units []registry.UnitSummary) []string {
 			if addr.IsUnspecified() {
 				addr = j.machine(u.Machine).PublicIP
 			}
-			isReachable := !p.IsPrivate() && !p.Port.UDP && p.Published.Port() != 0
+			isKept := sockets.IsPublic(addr) && slices.Contains(u.Options.PrivatePorts, p)
+			isReachable := !p.IsPrivate() && !isKept && !p.Port.UDP && p.Published.Port() != 0
 			hasAddress := addr.IsValid() || u.Global()
 			if isReachable && hasAddress {
 				published = distinct.Append(published, urlOf(addr, p.Published.Port()))

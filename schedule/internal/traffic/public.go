@@ -25,14 +25,15 @@ type PublicPorts struct {
 }
 
 // PublicPortsOf returns the ports of a unit that the Internet reaches if the unit runs on one of the machines.
-func PublicPortsOf(u registry.Unit, machines []registry.Machine) (p PublicPorts) {
+// It leaves out the PrivatePorts of the unit if areKept is true.
+func PublicPortsOf(u registry.Unit, machines []registry.Machine, areKept bool) (p PublicPorts) {
 	ofMachines := publicAddr(machines)
 	for _, port := range u.Profile.Ports {
 		addr := port.Published.Addr()
 		if addr.IsUnspecified() {
 			addr = ofMachines
 		}
-		if !sockets.IsPublic(addr) {
+		if !sockets.IsPublic(addr) || areKept && slices.Contains(u.Options.PrivatePorts, port) {
 			continue
 		}
 		if p.Ports == nil {
@@ -41,6 +42,33 @@ func PublicPortsOf(u registry.Unit, machines []registry.Machine) (p PublicPorts)
 		p.Ports = append(p.Ports, port)
 	}
 	return p
+}
+
+// HasPublic reports whether one of the machines has a public address.
+func HasPublic(machines []registry.Machine) bool { return publicAddr(machines).IsValid() }
+
+// Clients returns the networks from which a machine accepts the connections of a service, or nil for all. On a
+// machine with a public address, an inner port admits the machines and the private subnets of this one.
+func (t Table) Clients(s registry.Service, machine string) (all []netip.Prefix) {
+	isPublic := slices.ContainsFunc(t.Machines, func(m Machine) bool { return m.ID == machine && m.Public.IsValid() })
+	if !s.Inner || !isPublic || s.AllowFrom != nil {
+		return s.AllowFrom
+	}
+	single := func(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, addr.BitLen()) }
+	for _, m := range t.Machines {
+		if m.Public.IsValid() {
+			all = append(all, single(m.Public))
+		}
+		for _, link := range m.Links {
+			if m.ID == machine && !sockets.IsPublic(link.Addr()) {
+				all = append(all, link.Masked())
+			} else {
+				all = append(all, single(link.Addr()))
+			}
+		}
+	}
+	slices.SortFunc(all, netip.Prefix.Compare)
+	return slices.Compact(all)
 }
 
 func publicAddr(machines []registry.Machine) netip.Addr {

@@ -54,8 +54,10 @@ type kubeContainer struct {
 	Image  string
 	Policy string `yaml:"imagePullPolicy"`
 	Ports  []struct {
-		Host     string `yaml:"hostPort"`
-		Protocol string
+		Address   string `yaml:"hostIP"`
+		Host      string `yaml:"hostPort"`
+		Container string `yaml:"containerPort"`
+		Protocol  string
 	}
 	Mounts []struct {
 		Name     string
@@ -120,7 +122,9 @@ func (k *Kube) add(pod kubeObject, objects []kubeObject, dir string) {
 	for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
 		k.Images = append(k.Images, Image{c.Image, c.Policy})
 		for _, p := range c.Ports {
-			k.Ports = append(k.Ports, p.Host+":0/"+strings.ToLower(p.Protocol))
+			if PortRange(p.Host) != nil {
+				k.Ports = append(k.Ports, Publish{p.Address, p.Host, cmp.Or(p.Container, p.Host), strings.ToLower(p.Protocol)}.String())
+			}
 		}
 		for _, m := range c.Mounts {
 			written[m.Name] = written[m.Name] || !m.ReadOnly

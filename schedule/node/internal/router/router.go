@@ -251,7 +251,7 @@ func (r *Router) apply(t traffic.Table) error {
 		if s.Host != "" || s.Addr.IsValid() && !usable[s.Addr] {
 			continue
 		}
-		p := balance.Port{Addr: s.Addr, Port: s.Port, AllowFrom: s.AllowFrom}
+		p := balance.Port{Addr: s.Addr, Port: s.Port, AllowFrom: t.Clients(s, self)}
 		backends := traffic.Backends(s, self)
 		if realPort, ok := t.RealPort(s.Port); ok && isProxyPort(s) {
 			p.Listens = true

@@ -1,0 +1,33 @@
+package traffic_test
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+
+	"github.com/strakeproject/strake/schedule/internal/traffic"
+	"github.com/strakeproject/strake/schedule/registry"
+)
+
+func TestOnlyAPublicMachineLimitsTheClientsOfAnInnerPort(t *testing.T) {
+	machine := func(id, addr, subnets, public string) registry.Machine {
+		return registry.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{traffic.SubnetsFact: subnets, traffic.PublicFact: public}}
+	}
+	table := traffic.Of(
+		machine("public", "203.0.113.1", "203.0.113.1/24", ""),
+		machine("both", "10.0.0.2", "10.0.0.2/24,203.0.113.2/24", "203.0.113.2"),
+		machine("private", "10.0.0.3", "10.0.0.3/24", ""),
+	)
+	for id, want := range map[string]string{
+		"public":  "[10.0.0.2/32 10.0.0.3/32 203.0.113.1/32 203.0.113.2/32]",
+		"both":    "[10.0.0.0/24 10.0.0.3/32 203.0.113.1/32 203.0.113.2/32]",
+		"private": "[]",
+	} {
+		if got := fmt.Sprint(table.Clients(registry.Service{Inner: true}, id)); got != want {
+			t.Errorf("%s: got %s, want %s", id, got, want)
+		}
+		if got := table.Clients(registry.Service{}, id); got != nil {
+			t.Errorf("%s, another port: got %s, want all clients", id, got)
+		}
+	}
+}
