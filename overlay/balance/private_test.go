@@ -81,6 +81,45 @@ func TestOnlyTheClusterReachesAPrivateAddress(t *testing.T) {
 	}
 }
 
+func TestAServerAdmitsOnlyTheMachinesAndItsGroups(t *testing.T) {
+	_, a, b := newTunnel(t)
+	server, neighbor, friend, stranger := a.container(10), a.container(11), b.container(12), b.container(13)
+	a.sh("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables || true")
+	server.serve(80, "web")
+	a.applyPrivate(nat.Private{Forwards: []nat.Forward{{Addr: private, To: server.addr, TCP: map[uint16]uint16{80: 80, 8080: 80}}}})
+	b.applyPrivate(nat.Private{Others: []netip.Addr{private}})
+	admit := func(m *machine, clients ...netip.Addr) {
+		rules := nat.Admission{
+			Servers: []nat.Server{{Addr: private, TCP: []uint16{8080}}, {Addr: server.addr}},
+			Groups:  []nat.Group{{Clients: clients, Servers: []netip.Addr{private, server.addr}}},
+		}
+		m.must(m.inside(func() error { return nat.ApplyAdmission(rules) }))
+	}
+	answer := sees("web", "10.88.0.1")
+	open := stranger.connect(privateAt(80))
+	admit(a)
+	admit(b, friend.addr)
+	stranger.expectOn(open, answer)
+	for _, client := range []*machine{a, b, friend} {
+		client.expect(privateAt(80), answer)
+	}
+	stranger.expectSilence(privateAt(80))
+	stranger.expect(privateAt(8080), answer)
+	neighbor.expectSilence(privateAt(80), server.at(80))
+	admit(a, neighbor.addr)
+	neighbor.expect(server.at(80), sees("web", neighbor.addr))
+
+	const list = "nft -a list table ip flannel_admission | grep -v counter"
+	rules := b.sh(list)
+	if admit(b, friend.addr); b.sh(list) != rules {
+		t.Errorf("the same call has replaced the rules:\n%s", rules)
+	}
+	b.must(b.inside(nat.RemoveAll))
+	if rest := b.sh("nft list ruleset"); strings.Contains(rest, "admission") {
+		t.Errorf("after RemoveAll: got\n%swant no trace", rest)
+	}
+}
+
 func TestAnAttemptBeforeTheStartOfAContainerMisleadsNoLaterConnection(t *testing.T) {
 	_, a, b := newTunnel(t)
 	server := a.container(10)

@@ -13,7 +13,8 @@
 // the end of iptables' chain FORWARD, if this chain exists. Docker sets its policy to DROP. With
 // iptables-legacy you have to add these two rules yourself.
 //
-// [ApplyPrivate] lets the hosts reach containers that are not on the network.
+// [ApplyPrivate] lets the hosts reach containers that are not on the network. [ApplyAdmission] limits which containers
+// reach each other.
 package nat
 
 import (
@@ -102,7 +103,7 @@ func Apply(cfg Config, network, subnet netip.Prefix) error {
 
 // RemoveAll removes the rules of all networks, and the private addresses.
 func RemoveAll() error {
-	if err := ApplyPrivate(Private{}); err != nil {
+	if err := errors.Join(ApplyPrivate(Private{}), ApplyAdmission(Admission{})); err != nil {
 		return err
 	}
 	conn := &nftables.Conn{}

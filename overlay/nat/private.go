@@ -166,11 +166,16 @@ func listLocalRoutes() (all []netip.Addr, _ error) {
 	return all, err
 }
 
-func (p Private) writeRules(own []netip.Addr) error {
-	conn, err := nftables.New(nftables.WithSockOptions(func(c *mdnetlink.Conn) error { // for each request
+// largeTransactions returns a connection for rules with the addresses of a whole cluster.
+func largeTransactions() (*nftables.Conn, error) {
+	return nftables.New(nftables.WithSockOptions(func(c *mdnetlink.Conn) error { // for each request
 		const wholeTransaction = 256 << 20 // the kernel allocates only what it uses
 		return errors.Join(c.SetDeadline(time.Now().Add(30*time.Second)), c.SetReadBuffer(wholeTransaction), c.SetWriteBuffer(wholeTransaction))
 	}))
+}
+
+func (p Private) writeRules(own []netip.Addr) error {
+	conn, err := largeTransactions()
 	if err != nil {
 		return err
 	}
