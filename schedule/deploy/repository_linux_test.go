@@ -2,7 +2,6 @@ package deploy_test
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -26,6 +25,7 @@ type repositoryState struct {
 	stepTime    time.Duration // of each step of a restore
 	isRotten    bool          // the repository has lost the volume rows of each backup
 	thinFailure error
+	needless    int // the backups that each thinning deletes
 	extracted   *tree
 }
 
@@ -74,9 +74,14 @@ func (d *poolDisk) Extract(_ context.Context, name, _ string, _ func(int64)) err
 
 func (d *poolDisk) Save(_ context.Context, dir string, o restic.SaveOptions) (restic.Snapshot, error) {
 	b := savedBackup{machine: d.id, isIncremental: o.Parent != ""}
-	b.Time = o.Time
-	b.Tags = append(slices.Clip(o.Tags), fmt.Sprint("bytes:", 4<<20))
-	b.History = cmp.Or(o.History, restic.FirstHistory)
+	var earlier []restic.Snapshot
+	d.p.locked(func() {
+		for _, old := range d.p.backups {
+			earlier = append(earlier, old.Snapshot)
+		}
+	})
+	b.Snapshot = o.Next(earlier)
+	b.Tags = append(b.Tags, fmt.Sprint("bytes:", 4<<20))
 	if strings.HasSuffix(dir, ".store") {
 		b.file, _ = os.ReadFile(filepath.Join(dir, copies.StoreFile)) // its test notices an error
 		dir = ""
@@ -114,7 +119,7 @@ func (d *poolDisk) Snapshots(_ context.Context, tags ...string) (all []restic.Sn
 			all = append(all, b.Snapshot)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b restic.Snapshot) int { return b.Time.Compare(a.Time) })
+	restic.Sort(all, time.Time{})
 	return all, nil
 }
 
@@ -158,12 +163,12 @@ func (d *poolDisk) Forget(_ context.Context, id string) error {
 	})
 }
 
-func (d *poolDisk) Thin(ctx context.Context, history string) error {
+func (d *poolDisk) Thin(ctx context.Context, history string, _ time.Time) (int, error) {
 	record, err := d.p.reg.Repository(ctx)
 	if err == nil && history != record.History.Name {
 		d.p.Errorf("%s thins the history %q, want %q", d.id, history, record.History.Name)
 	}
-	return d.use("", func(*tree) error {
+	return d.p.needless, d.use("", func(*tree) error {
 		d.p.thinned++
 		return d.p.thinFailure
 	})

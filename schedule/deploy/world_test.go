@@ -60,11 +60,22 @@ type world struct {
 	readOnly map[string]bool      // machines that report a condition
 	pauses   *rand.Rand           // see pause; may be nil
 
+	clocks wallClocks
+
 	sites *modelSites // nil unless engines that start look at sites
 
 	inspection *inspection // nil unless the server can look at the machines
 	images
 	storage
+}
+
+// wallClocks has the errors of the clocks, by machine.
+type wallClocks struct{ offsets sync.Map }
+
+func (c *wallClocks) read(id string) time.Time {
+	stored, _ := c.offsets.Load(id)
+	offset, _ := stored.(time.Duration)
+	return time.Now().Add(offset)
 }
 
 func simulate(t *testing.T, test func(w *world)) {
@@ -154,7 +165,9 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	if *verbose {
 		log = slog.New(slog.NewTextHandler(w.Output(), nil)).With("on", id)
 	}
-	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey})
+	now := func() time.Time { return w.clocks.read(id) }
+	readClock := func(_ context.Context, other string) (time.Time, error) { return w.clocks.read(other), nil }
+	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey, Now: now, ReadClock: readClock})
 	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
 	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
 	if w.configure != nil {

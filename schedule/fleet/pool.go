@@ -51,6 +51,10 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,
 		Open: func(r restic.Repository) copies.Repository {
 			r.CacheDir = filepath.Join(cfg.Pool.CacheDir, "restic")
+			r.ClocksAgree = func(ctx context.Context) bool {
+				now, err := cfg.Registry.AgreedTime(ctx)
+				return err == nil && now.IsUnanimous
+			}
 			return r
 		},
 	})

@@ -84,7 +84,7 @@ func Connect(cfg Config) (_ *Client, err error) {
 	if c.cluster, err = cluster.New(c.cfg.cluster(), c.id); err != nil {
 		return nil, err
 	}
-	c.registry = registry.New(c.Store(), registry.Config{SecretKey: c.id.Secret(), Level: c.id, GuardData: true, Logger: cfg.Logger})
+	c.registry = registry.New(c.Store(), registry.Config{SecretKey: c.id.Secret(), Level: c.id, GuardData: true, ReadClock: c.readClock, Logger: cfg.Logger})
 	c.grants, c.author = grant.New(c.Store(), jointoken.Hash(c.id.CA())), author.Self()
 	if cfg.isDaemon {
 		c.author = "the daemon on " + self.Name

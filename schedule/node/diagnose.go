@@ -17,9 +17,6 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// maxClockOffset is far above the error of a measurement, which is the time limit of a report.
-const maxClockOffset = time.Minute
-
 // pendingMembers is the status of the store, which is read while the machines report. It is empty after an error.
 type pendingMembers struct {
 	known  chan struct{} // closed by set
@@ -139,7 +136,7 @@ func (s Status) clockProblems() (all []registry.Notice) {
 	slices.SortFunc(known, func(a, b MachineStatus) int { return cmp.Compare(a.clockOffset, b.clockOffset) })
 	for _, m := range known {
 		median := known[len(known)/2]
-		if (m.clockOffset - median.clockOffset).Abs() > maxClockOffset {
+		if (m.clockOffset - median.clockOffset).Abs() > registry.MaxClockOffset {
 			text := fmt.Sprintf("the clock of %s shows %s UTC, but the clock of %s shows %s", m.Name, m.Time.UTC().Format(time.DateTime), median.Name, median.Time.UTC().Format(time.DateTime))
 			advice := "Timers and reboot windows need the right time. On the machine that is wrong, run: timedatectl set-ntp true"
 			all = append(all, machineProblem(code.ClockWrong, m.Name, text, advice))

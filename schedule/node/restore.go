@@ -99,6 +99,7 @@ func RestoreFrom(ctx context.Context, cfg Config, r Repository, at time.Time, o 
 		cfg.Progress("Using the backup from " + s.Time.Local().Format(time.DateTime))
 	}
 	history := slices.DeleteFunc(all, func(o restic.Snapshot) bool { return o.History != s.History })
+	restic.Sort(history, slices.MaxFunc([]time.Time{time.Now(), s.Time}, time.Time.Compare))
 	backup, w := io.Pipe()
 	defer backup.Close()
 	go func() { w.CloseWithError(settings.Dump(ctx, w, s.ID, copies.StoreFile)) }()
@@ -118,16 +119,39 @@ func chooseBackup(all []restic.Snapshot, history string, at time.Time) (restic.S
 		}
 		all = slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool { return s.History != history })
 	}
+	all = slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool { return !s.HasTag(copies.StoreTag) })
 	s, err := restic.Find(all, copies.StoreTag, at)
-	if err != nil || history != "" {
+	if err != nil {
 		return s, err
 	}
+	credible := slices.IndexFunc(all, func(s restic.Snapshot) bool { return !s.IsMisplaced(time.Now()) })
+	if at.IsZero() && credible > 0 {
+		const format = "the backup from %s is from the future, and may not be the latest: " +
+			"check the clock of this machine, or choose that backup or the one from %s by its time"
+		return restic.Snapshot{}, fmt.Errorf(format, s.Time.Local().Format(time.DateTime), all[credible].Time.Local().Format(time.DateTime))
+	}
 	own := histories[slices.IndexFunc(histories, func(h History) bool { return h.Name == s.History })]
-	overlaps := func(h History) bool { return h != own && !h.First.After(own.Last) && !h.Last.Before(own.First) }
-	if own.Drill || slices.ContainsFunc(histories, overlaps) {
+	if history == "" && (own.Drill || overlaps(all, s.History)) {
 		return restic.Snapshot{}, &HistoryError{histories}
 	}
 	return s, nil
+}
+
+// overlaps reports whether another cluster has made backups between those of a history, or before and after them.
+func overlaps(all []restic.Snapshot, history string) bool {
+	first, last := map[string]int{}, map[string]int{}
+	for i, s := range all {
+		if _, isKnown := first[s.History]; !isKnown {
+			first[s.History] = i
+		}
+		last[s.History] = i
+	}
+	for other := range first {
+		if other != history && first[other] < last[history] && last[other] > first[history] {
+			return true
+		}
+	}
+	return false
 }
 
 // historiesOf keeps the order of the backups, which is newest first.
@@ -153,8 +177,10 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 		return err
 	}
 	end := time.Now()
-	if len(history) > 0 && history[0].Time.After(end) { // the clock of this machine is behind those of the old ones
-		end = history[0].Time
+	for _, s := range history {
+		if s.Time.After(end) { // the clock of this machine is behind those of the old ones
+			end = s.Time
+		}
 	}
 	mark, _ := json.Marshal(from) // cannot fail
 	open := func(store kv.Store) *registry.Registry { return registry.New(store, registry.Config{SecretKey: o.Key}) }
@@ -179,6 +205,9 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 		return open(store).UpdateRepository(ctx, func(r *registry.Repository) {
 			parent := r.History
 			parent.End = end.UTC()
+			if history != nil {
+				parent.EndNumber = restic.LastNumber(history) + 1
+			}
 			next.Parent = &parent
 			r.History = next
 			r.KeyFetched = !o.NewKey
@@ -206,7 +235,7 @@ func noteLastBackups(ctx context.Context, reg *registry.Registry, history []rest
 			continue
 		}
 		err = errors.Join(err, reg.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
-			transition.BackupFound(g, last.Time.UTC())
+			transition.BackupFound(g, last.Origin(), last.Time.UTC())
 			return nil
 		}))
 	}

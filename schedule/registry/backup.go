@@ -19,6 +19,10 @@ type Backup struct {
 	Tested time.Time `json:"tested,omitzero"`
 	// Data is the time of the snapshot in the last backup of a group. It is zero below cluster level 6.
 	Data time.Time `json:"data,omitzero"`
+	// Snapshot names that snapshot. It counts only if it has the time Data, because release 0.4.0 does not renew it.
+	Snapshot string `json:"snapshot,omitempty"`
+	// Ahead is the time of an earlier backup that claims to be after the last one. Only a wrong clock causes that.
+	Ahead time.Time `json:"ahead,omitzero"`
 	// Lacks is the time from which writes may be in no backup. It is zero if there are none.
 	Lacks time.Time `json:"lacks,omitzero"`
 	// Round is the last Repository.Round that it has answered.
@@ -74,6 +78,9 @@ type BackupHistory struct {
 	Parent *BackupHistory `json:"parent,omitempty"`
 	// End is set in a Parent. Its later backups are not from an ancestor of this cluster.
 	End time.Time `json:"end,omitzero"`
+	// EndNumber replaces End for the backups that have a number: it is the first number that does not count. It is 0
+	// after a restore from a file.
+	EndNumber int64 `json:"endNumber,omitempty"`
 }
 
 // IsOn reports whether the cluster makes backups.

@@ -63,7 +63,7 @@ const (
 	EventQuorum       EventKind = "quorum" // the store had no quorum
 	EventStore        EventKind = "store"  // a machine has given up its bad data of the store
 	EventAlert        EventKind = "alert"  // an alert was sent
-	EventData         EventKind = "data"   // a fail-over or a restore has replaced data
+	EventData         EventKind = "data"   // a fail-over or a restore has replaced data, or old data has gone
 	EventUnload       EventKind = "unload" // a unit has left its machine because it is inactive
 	EventChange       EventKind = "change" // a person or a program has asked for something
 )
@@ -78,19 +78,41 @@ const (
 	trimEvery           = 25
 )
 
-// Events reads the events at or after since, oldest first. The history has about the last 2,000 events,
-// and the last 100 of one unit or machine. It also has about the last 2,000 events of EventChange.
+// Events reads the events at or after since, oldest first, also if a clock is wrong. The history has about the last
+// 2,000 events, and the last 100 of one unit or machine. It also has about the last 2,000 events of EventChange.
 func (r *Registry) Events(ctx context.Context, since time.Time) ([]Event, error) {
 	all, _, err := r.readEvents(ctx)
-	return byTime(all, since), err
+	return inOrder(all, since), err
 }
 
-func byTime(all []Event, since time.Time) []Event {
-	all = slices.DeleteFunc(all, func(e Event) bool { return e.Time.Before(since) })
-	for i := range all {
-		all[i].ID = ""
+// storedEvent is the value of a key in the history.
+type storedEvent struct {
+	Event
+	// Delay is the time from the occurrence to its record, in milliseconds, as the recording machine has measured it.
+	Delay int64 `json:"delay,omitempty"`
+}
+
+const (
+	// maxEventDelay bounds storedEvent.Delay. An older stamp may be from before the jump of a clock.
+	maxEventDelay = 10 * time.Minute
+	// eventWriteTime is added to each delay, for the write itself.
+	eventWriteTime = time.Second
+)
+
+// inOrder keeps the order of the records. A late record moves only before the events from the time of its delay.
+func inOrder(stored []storedEvent, since time.Time) (all []Event) {
+	for _, e := range stored {
+		if e.Time.Before(since) {
+			continue
+		}
+		recorded := e.Time.Add(time.Duration(e.Delay)*time.Millisecond + eventWriteTime)
+		i := len(all)
+		for i > 0 && all[i-1].Time.After(e.Time) && !all[i-1].Time.After(recorded) {
+			i--
+		}
+		e.ID = ""
+		all = slices.Insert(all, i, e.Event)
 	}
-	slices.SortStableFunc(all, func(a, b Event) int { return a.Time.Compare(b.Time) })
 	return all
 }
 
@@ -105,7 +127,7 @@ func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[E
 			if err != nil {
 				continue
 			}
-			for _, e := range byTime(all, since) {
+			for _, e := range inOrder(all, since) {
 				if e.Index > last && !yield(e) {
 					return
 				}
@@ -130,33 +152,36 @@ func (r *Registry) FollowEvents(ctx context.Context, since time.Time) iter.Seq[E
 
 // readEvents returns the events in the order of their records, with the key as the ID, and the index of
 // the store. It skips unreadable entries.
-func (r *Registry) readEvents(ctx context.Context) (all []Event, index uint64, err error) {
+func (r *Registry) readEvents(ctx context.Context) (all []storedEvent, index uint64, err error) {
 	ev, err := r.read(ctx, r.keys.key(eventsDir), false)
 	if e, ok := errors.AsType[*kv.Error](err); ok && e.Code == kv.CodeKeyNotFound {
 		return nil, e.Index, nil
 	}
 	for _, n := range ev.Node.Nodes {
-		var e Event
+		var e storedEvent
 		if json.Unmarshal([]byte(n.Value), &e) == nil {
 			e.Index, e.ID = n.CreatedIndex, n.Key
 			all = append(all, e)
 		}
 	}
-	slices.SortFunc(all, func(a, b Event) int { return cmp.Compare(a.Index, b.Index) })
+	slices.SortFunc(all, func(a, b storedEvent) int { return cmp.Compare(a.Index, b.Index) })
 	return all, ev.Index, err
 }
 
 // RecordEvent adds an event to the history, and removes the oldest ones. A zero Time means now.
 func (r *Registry) RecordEvent(ctx context.Context, e Event) error {
+	var delay time.Duration
 	if e.Time.IsZero() {
-		e.Time = time.Now()
+		e.Time = r.Now()
+	} else if age := time.Since(e.Time); age > 0 && age < maxEventDelay {
+		delay = age
 	}
 	if len(e.Text) > maxEventText {
 		e.Text = strings.ToValidUTF8(e.Text[:maxEventText], "") + "..."
 	}
 	e.Index, e.Time = 0, e.Time.UTC()
 	name := sha256.Sum256([]byte(cmp.Or(e.ID, rand.Text())))
-	_, err := r.create(ctx, r.keys.key(eventsDir, hex.EncodeToString(name[:10])), encode(e), 0)
+	_, err := r.create(ctx, r.keys.key(eventsDir, hex.EncodeToString(name[:10])), encode(storedEvent{e, delay.Milliseconds()}), 0)
 	if errors.Is(err, kv.ErrKeyExists) {
 		return nil
 	}

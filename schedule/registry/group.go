@@ -25,6 +25,8 @@ type VolumeGroup struct {
 	Endpoint string `json:"endpoint,omitempty"`
 	// Epoch names the live data. Each move, fail-over and restore makes a new one.
 	Epoch string `json:"epoch,omitempty"`
+	// PastEpochs has the last earlier ones, oldest first. It lacks the epochs that release 0.4.0 or an earlier one has ended.
+	PastEpochs []string `json:"pastEpochs,omitempty"`
 	// Fault is the reason why the source cannot use the live data, or "".
 	Fault string `json:"fault,omitempty"`
 	// Latest is the newest snapshot on the source. Stuck is the reason why it gets no newer one, or "".

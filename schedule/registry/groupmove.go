@@ -276,9 +276,9 @@ func (l *Layout) RankTargets(g VolumeGroup) []string {
 	for id, m := range l.machines {
 		rank := []int64{2, 0, int64(m.State), int64(len(m.Conditions)), 0}
 		if h := g.Holder(id); h != nil && h.IsCurrent() {
-			rank[0], rank[1] = 0, -h.Time.Unix()
+			rank[0], rank[1] = 0, g.newerCopies(*h)
 		} else if h != nil {
-			rank[0], rank[1] = 1, -h.Time.Unix()
+			rank[0], rank[1] = 1, g.newerCopies(*h)
 		}
 		for _, o := range l.groups {
 			if o.Machine == id || o.Holder(id) != nil {
@@ -328,7 +328,7 @@ func (r *Registry) switchGroup(ctx context.Context, l *Layout, m Move) error {
 		if _, err := r.CurrentMove(ctx, m); err != nil || g.Epoch == m.Group.Epoch {
 			return err
 		}
-		g.switchTo(m, l.machines[m.To].Endpoint, time.Now().UTC())
+		g.switchTo(m, l.machines[m.To].Endpoint, r.Now())
 		return nil
 	})
 }

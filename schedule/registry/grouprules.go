@@ -129,6 +129,7 @@ func (g *VolumeGroup) switchTo(m Move, endpoint string, now time.Time) {
 	}
 	g.Machine = m.To
 	g.Endpoint = endpoint
+	g.endEpoch()
 	g.Epoch = m.Group.Epoch
 	g.Fault = ""
 	g.Latest = ""

@@ -40,6 +40,7 @@ func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 			continue
 		}
 		all = append(all, l.copyNotices(g)...)
+		all = append(all, l.futureNotices(g, now)...)
 		all = append(all, l.groupBackupNotices(g, now)...)
 	}
 	return append(all, l.otherBackupNotices(now)...)

@@ -87,6 +87,19 @@ func (u Unit) RunOf(file unit.Hash) JobRun {
 	return JobRun{}
 }
 
+// EndedRuns identifies the runs of the unit that have ended, see Update.Runs.
+func (u Unit) EndedRuns() (ids []string) {
+	for _, run := range u.runs.Runs {
+		if !run.IsOpen() && !run.Started.IsZero() {
+			ids = append(ids, run.id())
+		}
+	}
+	return ids
+}
+
+// id uses the start only to tell the runs of one file apart.
+func (r JobRun) id() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.UnixMilli()) }
+
 // MayRunOnce reports whether a job with Once=yes is due: its file has never run, or a user has requested
 // a start since it has failed. A Compose service that may end is also due after a request since its success.
 func (u Unit) MayRunOnce() bool {

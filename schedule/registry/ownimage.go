@@ -40,8 +40,9 @@ func plainImageName(name string) string {
 
 type loadedValue struct {
 	LoadedImage
-	// Used is a recent time at which a unit had the name.
-	Used time.Time `json:"used"`
+	// Used is a recent time at which a unit had the name. It counts only if IsDated, as in Update.
+	Used    time.Time `json:"used"`
+	IsDated bool      `json:"dated,omitempty"`
 }
 
 const (
@@ -96,39 +97,65 @@ func (r *Registry) LoadedImages(ctx context.Context) (all []LoadedImage, _ error
 	return all, ignoreMissing(err)
 }
 
-// collectLoaded deletes the names that no unit has had for loadedLife.
+// collectLoaded deletes the names that no unit has had for loadedLife. They all stay while the clocks differ.
 func (r *Registry) collectLoaded(ctx context.Context) error {
 	dir, err := r.read(ctx, r.keys.key(loadedDir), false)
-	var units []Unit
-	for _, n := range dir.Node.Nodes {
-		var v loadedValue
-		_ = json.Unmarshal([]byte(n.Value), &v) // a damaged record was never used
-		if time.Since(v.Used) < 24*time.Hour {
-			continue
-		}
-		if units == nil {
-			if units, err = r.Units(ctx); err != nil {
-				return err
-			}
-		}
-		isUsed := slices.ContainsFunc(units, func(u Unit) bool {
-			return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
-		})
-		unchanged := kv.Condition{PrevIndex: n.ModifiedIndex}
-		before := encode(v)
-		var failed error
-		switch {
-		case isUsed:
-			v.Used = time.Now().UTC()
-			_, failed = r.compareAndSwap(ctx, n.Key, kv.KeepUnknownFields(n.Value, before, encode(v)), unchanged, 0)
-		case time.Since(v.Used) > loadedLife:
-			failed = r.compareAndDelete(ctx, n.Key, unchanged)
-		}
-		if failed != nil && !conditionFailed(failed) {
-			return failed
+	isRecent := func(n kv.Node) bool {
+		v := decodeLoaded(n)
+		return v.IsDated && r.Now().Sub(v.Used).Abs() < 24*time.Hour
+	}
+	due := slices.DeleteFunc(slices.Clone(dir.Node.Nodes), isRecent)
+	if len(due) == 0 {
+		return ignoreMissing(err)
+	}
+	now, err := r.AgreedTime(ctx)
+	if errors.Is(err, ErrClocksDiffer) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	units, err := r.Units(ctx)
+	if err != nil {
+		return err
+	}
+	for _, n := range due {
+		if err := r.ageLoaded(ctx, n, units, now); err != nil && !conditionFailed(err) {
+			return err
 		}
 	}
-	return ignoreMissing(err)
+	return nil
+}
+
+func decodeLoaded(n kv.Node) (v loadedValue) {
+	_ = json.Unmarshal([]byte(n.Value), &v) // a damaged record has no image
+	return v
+}
+
+// ageLoaded renews or deletes one name.
+func (r *Registry) ageLoaded(ctx context.Context, n kv.Node, units []Unit, now AgreedTime) error {
+	v := decodeLoaded(n)
+	isUsed := slices.ContainsFunc(units, func(u Unit) bool {
+		return slices.ContainsFunc(u.Profile.Images, func(use unit.ImageUse) bool { return v.Matches(use.Name) })
+	})
+	unchanged := kv.Condition{PrevIndex: n.ModifiedIndex}
+	switch {
+	case !v.Image.IsOwn():
+		return r.compareAndDelete(ctx, n.Key, unchanged)
+	case isUsed || !v.IsDated || isInFuture(v.Used, now.Now):
+		before := encode(v)
+		v.Used = now.Now
+		v.IsDated = true
+		_, err := r.compareAndSwap(ctx, n.Key, kv.KeepUnknownFields(n.Value, before, encode(v)), unchanged, 0)
+		return err
+	case now.Age(v.Used) <= loadedLife:
+		return nil
+	}
+	text := "the loaded image " + v.Name + " is forgotten: no unit has had it for a week"
+	if err := r.RecordEvent(ctx, Event{ID: fmt.Sprint("end of ", n.Key, n.ModifiedIndex), Kind: EventData, Text: text}); err != nil {
+		return err
+	}
+	return r.compareAndDelete(ctx, n.Key, unchanged)
 }
 
 // OwnImages returns the images that no registry has, and that the cluster still needs: the loaded ones, and the

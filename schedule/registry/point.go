@@ -22,6 +22,8 @@ type RecoveryPoint struct {
 	Machine string `json:"machineID,omitempty"`
 	// Name names the KeptData. It is empty for a copy and for a backup.
 	Name string `json:"name,omitempty"`
+	// Snapshot names the data in a pool. It has the counters that order the points. It is empty if they are unknown.
+	Snapshot string `json:"snapshot,omitempty"`
 	// Updated has the units that the update has changed, for PointUpdate.
 	Updated []string `json:"updated,omitempty"`
 	// RetryOf is as in Update.
@@ -35,7 +37,7 @@ type RecoveryPoint struct {
 // PointKind is the origin of a RecoveryPoint.
 type PointKind string
 
-// The kinds of recovery points. Of two points with one time, the earlier kind comes first.
+// The kinds of recovery points. Of two points with the same data, the earlier kind comes first.
 const (
 	PointCopy   PointKind = "copy"
 	PointUpdate PointKind = "before-update"
@@ -76,8 +78,8 @@ func (p RecoveryPoint) Describe(name func(id string) string) string {
 // isAdvisable reports whether advice may lead to the point.
 func (p RecoveryPoint) isAdvisable() bool { return p.Obstacle == "" && !p.SetAside }
 
-// RecoveryPoints returns the points of a group, newest first. The record knows only the last backup, which stands in
-// if backups is nil. The callback gets a machine ID.
+// RecoveryPoints returns the points of a group, newest first. The backups must have that order. The record knows only
+// the last backup, which stands in if backups is nil. The callback gets a machine ID.
 func (g VolumeGroup) RecoveryPoints(backups []RecoveryPoint, isUp func(machine string) bool) (all []RecoveryPoint) {
 	if len(g.Volumes) == 0 {
 		return nil
@@ -90,20 +92,16 @@ func (g VolumeGroup) RecoveryPoints(backups []RecoveryPoint, isUp func(machine s
 	for _, k := range g.Kept {
 		all = append(all, g.keptPoint(k))
 	}
-	all = append(all, backups...)
 	if backups == nil && !g.Backup.Time.IsZero() {
-		all = append(all, g.backupPoint())
+		backups = []RecoveryPoint{g.backupPoint()}
 	}
+	all = g.sortPoints(all, backups)
 	for i, p := range all {
 		all[i].Volume = g.Volumes[0].Name
 		if p.Machine != "" && !isUp(p.Machine) {
 			all[i].Obstacle = "its machine is down"
 		}
 	}
-	kinds := []PointKind{PointCopy, PointUpdate, PointKept, PointBackup}
-	slices.SortStableFunc(all, func(a, b RecoveryPoint) int {
-		return cmp.Or(b.Time.Compare(a.Time), slices.Index(kinds, a.Kind)-slices.Index(kinds, b.Kind))
-	})
 	return all
 }
 
@@ -115,7 +113,7 @@ func (l *Layout) RecoveryPoints(g VolumeGroup, backups []RecoveryPoint) []Recove
 func (l *Layout) isUp(machine string) bool { return l.checkUp(machine) == nil }
 
 func (g VolumeGroup) copyPoint(h Holder) RecoveryPoint {
-	p := RecoveryPoint{Kind: PointCopy, Time: h.Time, Machine: h.Machine}
+	p := RecoveryPoint{Kind: PointCopy, Time: h.Time, Machine: h.Machine, Snapshot: h.Snapshot}
 	switch {
 	case h.Damaged:
 		p.Obstacle = "it differs from its original"
@@ -128,7 +126,7 @@ func (g VolumeGroup) copyPoint(h Holder) RecoveryPoint {
 }
 
 func (g VolumeGroup) keptPoint(k KeptData) RecoveryPoint {
-	p := RecoveryPoint{Kind: PointKept, Time: k.Time, Machine: k.Machine, Name: k.Name}
+	p := RecoveryPoint{Kind: PointKept, Time: k.Time, Machine: k.Machine, Name: k.Name, Snapshot: k.Snapshot}
 	if k.Update != nil {
 		p.Kind = PointUpdate
 		p.SetAside = k.Update.Closed
@@ -161,6 +159,9 @@ func (g VolumeGroup) isStranger(k KeptData) bool {
 
 func (g VolumeGroup) backupPoint() RecoveryPoint {
 	p := RecoveryPoint{Kind: PointBackup, Time: g.backupTime()}
+	if epoch.IsFrom(g.Backup.Snapshot, g.Backup.Data) {
+		p.Snapshot = g.Backup.Snapshot
+	}
 	if g.Backup.Unreadable != "" {
 		p.Obstacle = "it lacks " + g.Backup.Unreadable
 	}

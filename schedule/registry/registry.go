@@ -36,6 +36,10 @@ type Config struct {
 	// Level is the source of the cluster's level. The registry refuses unit options above that level.
 	// Default: the lowest level of the machines that are up.
 	Level Leveler
+	// Now is the wall clock of this machine. Default: time.Now.
+	Now func() time.Time
+	// ReadClock asks a machine for its wall clock, see [AgreedTime]. Default: this machine counts as the only one.
+	ReadClock func(ctx context.Context, machineID string) (time.Time, error)
 	// GuardData gives up two rules of fleet that lose data, from cluster level 7 on. A service stays with its
 	// [unit.Profile.State], and a plan gives AtMostOnce= to the only writer of a network volume, so the store must have
 	// leases. All programs of a cluster must use the same value. Package node sets it. Default: off.
@@ -54,6 +58,7 @@ type Registry struct {
 	timeout   time.Duration
 	secretKey string
 	level     Leveler
+	clock     *wallClock
 	guardData bool
 	derive    unitfile.Derive
 	log       *slog.Logger
@@ -76,6 +81,7 @@ func New(store kv.Store, cfg Config) *Registry {
 		timeout:   cfg.Timeout,
 		secretKey: cfg.SecretKey,
 		level:     cfg.Level,
+		clock:     newWallClock(cfg),
 		guardData: cfg.GuardData,
 		derive:    cfg.Derive,
 		log:       cfg.Logger,

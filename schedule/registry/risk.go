@@ -2,7 +2,6 @@ package registry
 
 import (
 	"slices"
-	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 )
@@ -58,15 +57,15 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 		risks = append(risks, Risk{Kind: RiskUndo, Reversible: !isLost})
 	}
 	points := g.RecoveryPoints(nil, isUp)
-	taken := timeTaken(m, points)
+	taken := pointTaken(m, points)
 	if kept, _, err := groups.Kept(m.Group.Kept); err == nil && g.isStranger(kept) { // each other point may be newer
-		taken = time.Time{}
+		taken = RecoveryPoint{}
 	}
 	replaced := Risk{Kind: RiskNewerCopies}
 	older := Risk{Kind: RiskOlderPoint, Reversible: !isLost}
 	for _, p := range points {
 		switch {
-		case !p.Time.After(taken):
+		case g.compareData(p, taken) <= 0:
 		case p.Kind != PointCopy || m.Cause == MoveFailover:
 			if p.isAdvisable() {
 				older.Newer = append(older.Newer, p)
@@ -87,18 +86,18 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 	return risks
 }
 
-// timeTaken returns the time of the point that a recovery takes, or a later one for a restore with At.
-func timeTaken(m Move, points []RecoveryPoint) (taken time.Time) {
+// pointTaken returns the point that a recovery takes. For a restore with At, the result may have only that time.
+func pointTaken(m Move, points []RecoveryPoint) (taken RecoveryPoint) {
 	for _, p := range points {
 		switch {
 		case m.Cause == MoveFailover && p.Kind == PointCopy && p.Machine == m.To,
 			m.Cause == MoveRestore && m.Group.Kept != "" && p.Name == m.Group.Kept,
 			m.Cause == MoveRestore && m.Group.Kept == "" && p.Kind == PointBackup:
-			taken = p.Time
+			taken = p
 		}
 	}
-	if at := m.Group.At; !at.IsZero() && at.Before(taken) {
-		return at
+	if at := m.Group.At; !at.IsZero() && at.Before(taken.Time) {
+		return RecoveryPoint{Time: at}
 	}
 	return taken
 }

@@ -26,8 +26,11 @@ type Update struct {
 	RetryOf string `json:"retryOf,omitempty"`
 	// Closed is true if a restore or an undo has replaced the data since.
 	Closed bool `json:"closed,omitempty"`
-	// Expires is when the cluster deletes the point at the latest.
+	// Expires is when the point is old enough to go. It counts only if IsDated, which means that it is from an [AgreedTime].
 	Expires time.Time `json:"expires"`
+	IsDated bool      `json:"dated,omitempty"`
+	// Runs has the runs of jobs that the data has seen, see [Unit.EndedRuns]. It is nil for a point of release 0.4.0.
+	Runs []string `json:"runs,omitzero"`
 }
 
 // UnitVersion is a unit with one of its files.
@@ -46,6 +49,8 @@ type Undo struct {
 	Units []UnitVersion `json:"units"`
 	// Changed names the units that do not have that file now.
 	Changed []string `json:"changed,omitempty"`
+	// Runs is as in Update.
+	Runs []string `json:"runs,omitzero"`
 }
 
 // Affects reports whether a new file of a unit may change the data: the unit runs beside it, or belongs to the
@@ -142,7 +147,7 @@ func (g VolumeGroup) undoPoint(matches func(*Update) bool) (RecoveryPoint, bool)
 
 // planUndo returns the files that go with a point.
 func (l *Layout) planUndo(g VolumeGroup, update *Update) *Undo {
-	undo := &Undo{}
+	undo := &Undo{Runs: update.Runs}
 	for _, v := range update.Before {
 		hasSibling := slices.ContainsFunc(l.sorted, func(u *member) bool { return areSiblings(u.Name, v.Unit) })
 		if l.members[v.Unit] != nil || !hasSibling { // an instance that scaling has removed stays away
@@ -184,7 +189,7 @@ func (r *Registry) switchWithUnits(ctx context.Context, l *Layout, m Move) (err 
 	var missing []string
 	for _, v := range m.Group.Undo.Units {
 		if u := l.members[v.Unit]; u != nil {
-			err = errors.Join(err, r.forgetRuns(ctx, u.Unit, v.Hash, m.Group.Time))
+			err = errors.Join(err, r.forgetRuns(ctx, u.Unit, v.Hash, m.Group))
 			if u.Rollout != nil && u.Rollout.New.String() == v.Hash {
 				err = errors.Join(err, r.takeBackTemplate(ctx, *u.Rollout))
 			}
@@ -231,15 +236,19 @@ func (r *Registry) recreate(ctx context.Context, v UnitVersion) error {
 	return r.SetApplication(ctx, v.Unit, v.Application)
 }
 
-// clockSkew is how far the clock of a job's machine may be behind the clock of the source.
-const clockSkew = time.Minute
+// hasSeen reports whether the data of an undo has had a run. A point of release 0.4.0 has only its time for that.
+func (m GroupMove) hasSeen(run JobRun) bool {
+	if m.Undo.Runs != nil {
+		return slices.Contains(m.Undo.Runs, run.id())
+	}
+	return !run.Started.IsZero() && run.Started.Before(m.Time.Add(-MaxClockOffset))
+}
 
 // forgetRuns deletes the runs of other files that the restored data has not seen. Otherwise a migration with Once=yes
 // would count as done at the next update.
-func (r *Registry) forgetRuns(ctx context.Context, u Unit, keptHash string, since time.Time) error {
+func (r *Registry) forgetRuns(ctx context.Context, u Unit, keptHash string, undo GroupMove) error {
 	next := jobRuns{Runs: slices.DeleteFunc(slices.Clone(u.runs.Runs), func(run JobRun) bool {
-		isEarlier := !run.Started.IsZero() && run.Started.Before(since.Add(-clockSkew))
-		return run.Hash != keptHash && !isEarlier
+		return run.Hash != keptHash && !undo.hasSeen(run)
 	})}
 	if len(next.Runs) == len(u.runs.Runs) {
 		return nil

@@ -41,7 +41,7 @@ type Repository interface {
 	Restore(ctx context.Context, s restic.Snapshot, dir string, report func(restic.Step)) error
 	Dump(ctx context.Context, w io.Writer, id, file string) error
 	Forget(ctx context.Context, id string) error
-	Thin(ctx context.Context, history string) error
+	Thin(ctx context.Context, history string, now time.Time) (deleted int, _ error)
 	Verify(ctx context.Context) error
 }
 
@@ -137,7 +137,8 @@ func (s *saver) step(ctx context.Context, g registry.VolumeGroup) error {
 
 // plan reports whether a backup is due, and whether its test is.
 func (k *Keeper) plan(b registry.Backup, round int, hasChanged bool, last attempt) (isDue, withTest bool) {
-	isPast := func(t time.Time, d time.Duration) bool { return time.Since(t) > d-k.Interval/2 || time.Until(t) > d } // a clock may have jumped
+	now := k.Registry.Now()
+	isPast := func(t time.Time, d time.Duration) bool { return now.Sub(t) > d-k.Interval/2 || t.Sub(now) > d } // a clock may have jumped
 	switch {
 	case b.Round < round:
 		withTest = true
@@ -161,7 +162,7 @@ func testPause(failures int) time.Duration {
 
 // conclude remembers a try, and returns it for the record.
 func (k *Keeper) conclude(last *attempt, round int, isTest bool, err error) transition.Outcome {
-	o := transition.Outcome{Round: round, Time: time.Now().UTC(), IsTest: isTest}
+	o := transition.Outcome{Round: round, Time: k.Registry.Now(), IsTest: isTest}
 	if err != nil {
 		o.Error = k.reasonOf(err)
 		o.Cause = causeOf(err)
@@ -254,7 +255,7 @@ func (s *saver) backUp(ctx context.Context, g registry.VolumeGroup, withTest boo
 // makeClone clones a fresh snapshot. While the source is lost, a holder clones its copy.
 func (r *backupRun) makeClone(ctx context.Context) error {
 	g := r.g
-	r.begin = time.Now().UTC()
+	r.begin = r.Registry.Now()
 	clone := func(snapshot string) error {
 		r.snapshot = parse(snapshot)
 		readOnly := r.base.id == "" // see markChanges
@@ -297,6 +298,7 @@ func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
 	}
 	knowsPoints := level >= epoch.PointLevel // an earlier version would restore a backup without naming what it lacks
 	o := restic.SaveOptions{History: r.record.History.Name, Time: r.snapshot.time, Tags: []string{GroupTag(r.g)}, MayLack: knowsPoints}
+	o.Origin = r.snapshot.name
 	for _, v := range volumes {
 		o.Tags = append(o.Tags, transfer.Folder(v.Name))
 	}
@@ -317,6 +319,7 @@ func (r *backupRun) save(ctx context.Context) (restic.Snapshot, error) {
 		Name:        r.snapshot.name,
 		Time:        r.snapshot.time,
 		Begin:       r.begin,
+		Ahead:       saved.Ahead,
 		Volumes:     len(volumes),
 		Unreadable:  nameFiles(saved.Lacks, len(saved.Lacks)),
 		KnowsPoints: knowsPoints,

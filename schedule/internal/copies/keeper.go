@@ -11,6 +11,7 @@
 //	backup.go       gives snapshots to restic, and tests the restore
 //	storebackup.go  does the same for the store, and thins the repository
 //	update.go       takes a snapshot before each update of the units
+//	expiry.go       deletes these snapshots and the backups by age
 //	units.go        brings volumes into the pool, and to their units
 //
 // The folder of a group in the pool has these subvolumes. VERSION grows with each change, and TIME is in seconds:
@@ -114,7 +115,7 @@ type local struct {
 	lock chan struct{} // has an element while subvolumes of the group change
 	// These fields are guarded by Keeper.mu.
 	sent     map[string]string // the last snapshot for each machine, which may still record it
-	checked  time.Time         // begin of the last look after which Latest had all writes
+	checked  time.Time         // begin of the last look after which Latest had all writes; monotonic
 	failures int               // of copies in a row
 	dropping []unit.Volume     // see dropOthers
 }

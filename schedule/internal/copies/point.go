@@ -18,7 +18,7 @@ import (
 func (k *Keeper) BackupPoints(ctx context.Context, g registry.VolumeGroup) (points []registry.RecoveryPoint, _ error) {
 	all, err := k.Backups(ctx, g)
 	for _, s := range slices.CompactFunc(all, func(a, b restic.Snapshot) bool { return a.Time.Equal(b.Time) }) {
-		p := registry.RecoveryPoint{Kind: registry.PointBackup, Time: s.Time.UTC()}
+		p := registry.RecoveryPoint{Kind: registry.PointBackup, Time: s.Time.UTC(), Snapshot: s.Origin()}
 		missing := slices.IndexFunc(g.Volumes, func(v unit.Volume) bool { return !s.HasTag(transfer.Folder(v.Name)) })
 		switch {
 		case missing >= 0:

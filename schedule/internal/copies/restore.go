@@ -97,6 +97,8 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 		const next = "Bring the repository back, or mend the login or the route of that machine, and repeat the command"
 		return nil, fmt.Errorf("%s cannot read the repository: %w. %s", k.Machine.Name(), err, next)
 	}
+	// A stamp is from the future only if neither this machine nor the last backup has come so far.
+	restic.Sort(all, slices.MaxFunc([]time.Time{k.Registry.Now(), g.Backup.Time}, time.Time.Compare))
 	var usable []restic.Snapshot
 	hasJoined := map[string]bool{} // by tag: an older backup of this group has the volume
 	for _, s := range slices.Backward(all) {
@@ -120,6 +122,9 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 func continues(history registry.BackupHistory, s restic.Snapshot) bool {
 	for h := &history; h != nil; h = h.Parent {
 		isInTime := h.End.IsZero() || !s.Time.After(h.End)
+		if h.EndNumber > 0 && s.Number() > 0 {
+			isInTime = s.Number() < h.EndNumber
+		}
 		if isInTime && s.History == cmp.Or(h.Name, restic.FirstHistory) {
 			return true
 		}
@@ -127,7 +132,7 @@ func continues(history registry.BackupHistory, s restic.Snapshot) bool {
 	return false
 }
 
-// findBackup returns the backup for a restore, and the last whole one up to its time, if there is one.
+// findBackup returns the backup for a restore, and the last whole one up to it, if there is one.
 func (k *Keeper) findBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup) (found, whole restic.Snapshot, _ error) {
 	volume := m.Volumes[0] // with Dir, it may be inside a volume of the group, or have left the group
 	for _, v := range g.Volumes {
@@ -142,9 +147,13 @@ func (k *Keeper) findBackup(ctx context.Context, m registry.Move, g registry.Vol
 	}
 	tag := transfer.Folder(volume.Name)
 	found, err = restic.Find(all, tag, m.Group.At)
-	all = slices.DeleteFunc(all, func(s restic.Snapshot) bool { return len(s.Lacks) > 0 })
-	whole, _ = restic.Find(all, tag, found.Time) // it only adds to an advice
-	return found, whole, err
+	if err != nil {
+		return found, whole, err
+	}
+	earlier := all[slices.IndexFunc(all, func(s restic.Snapshot) bool { return s.ID == found.ID }):]
+	earlier = slices.DeleteFunc(earlier, func(s restic.Snapshot) bool { return len(s.Lacks) > 0 })
+	whole, _ = restic.Find(earlier, tag, time.Time{}) // it only adds to an advice
+	return found, whole, nil
 }
 
 // restoreBackup makes the next epoch. It goes on after the loss of files only for a folder, or if a user has asked

@@ -56,7 +56,7 @@ func (k *Keeper) open(ctx context.Context, g registry.VolumeGroup) (version uint
 func (k *Keeper) snapshot(ctx context.Context, live, kind string) (name string, err error) {
 	s := parse(live)
 	work := s.group + "/work-" + epoch.Name()
-	s.time = time.Now()
+	s.time = k.Registry.Now()
 	if err := k.Disk.Clone(ctx, live, work, true); err != nil {
 		return "", err
 	}
@@ -69,7 +69,7 @@ func (k *Keeper) snapshot(ctx context.Context, live, kind string) (name string, 
 // take makes VolumeGroup.Latest a snapshot with all writes so far, and returns it. For unchanged data it writes nothing.
 func (k *Keeper) take(ctx context.Context, id string) (latest string, err error) {
 	err = k.current(ctx, id, func(g registry.VolumeGroup) error {
-		begin := time.Now().UTC()
+		begin, stamp := time.Now(), k.Registry.Now()
 		version, err := k.open(ctx, g)
 		all, _ := k.list(ctx, id) // open has the error
 		if latest = g.Latest; err == nil && (all[latest].name == "" || all[latest].version != version) {
@@ -81,10 +81,10 @@ func (k *Keeper) take(ctx context.Context, id string) (latest string, err error)
 			return cmp.Or(ctx.Err(), err)
 		}
 		// The new writes are from after the last look.
-		since := begin.Add(-k.Interval)
+		since := stamp.Add(-k.Interval)
 		k.with(id, func(l *local) {
-			if g.Latest != "" {
-				since = cmp.Or(l.checked, since)
+			if g.Latest != "" && !l.checked.IsZero() {
+				since = stamp.Add(l.checked.Sub(begin))
 			}
 		})
 		_, isFault := errors.AsType[faultError](err)
@@ -127,7 +127,10 @@ func (k *Keeper) judgements() job {
 		k.with(g.ID, func(l *local) { checked = l.checked })
 		isLate := func(t time.Time) bool { return !t.IsZero() && time.Since(t) >= lateAfter }
 		isStuck := isLate(begun) && (checked.IsZero() || isLate(checked))
-		isBehind := func(h registry.Holder) bool { return isStuck || isLate(h.Lacks) || h.Behind && checked.Before(begun) }
+		isBehind := func(h registry.Holder) bool {
+			hasWaited := !h.Lacks.IsZero() && k.Registry.Now().Sub(h.Lacks).Abs() >= lateAfter // a clock may have jumped back
+			return isStuck || hasWaited || h.Behind && checked.Before(begun)
+		}
 		isWrong := func(h registry.Holder) bool { return h.Behind != isBehind(h) }
 		if g.Fault != "" || !slices.ContainsFunc(g.Holders, isWrong) && (!isStuck || g.Stuck != "") {
 			return nil

@@ -67,11 +67,11 @@ func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 	if !isDue || !r.IsOn() || !s.isInCharge() {
 		return nil
 	}
-	begin := time.Now().UTC()
+	begin := s.Registry.Now()
 	index, revision, err := s.store.Version(ctx)
 	isNeedless := !withTest && r.Store.Error == "" && r.StoreVersion == fmt.Sprint(index, revision)
 	if err != nil || isNeedless {
-		s.unchanged = begin
+		s.unchanged = time.Now()
 		return err
 	}
 	// write changes the record. The version of the backup includes these writes, so that they cause no further backup.
@@ -113,7 +113,7 @@ func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 	var thinError string
 	errTest := testStore(ctx, repository, id, sum)
 	if errTest == nil && !r.AppendOnly {
-		if err := repository.Thin(ctx, r.History.Name); err != nil {
+		if err := s.thin(ctx, repository, r.History.Name); err != nil {
 			thinError = s.reasonOf(err)
 		}
 	}
@@ -136,7 +136,7 @@ func (s *storeSaver) save(ctx context.Context) (_ Repository, id string, sum []b
 		return nil, "", nil, err
 	}
 	defer os.RemoveAll(s.store.Dir)
-	o := restic.SaveOptions{History: record.History.Name, Time: time.Now(), Tags: []string{StoreTag}}
+	o := restic.SaveOptions{History: record.History.Name, Time: s.Registry.Now(), Tags: []string{StoreTag}}
 	if record.History.Drill || record.History.Beside != "" {
 		o.Tags = append(o.Tags, DrillTag)
 	}

@@ -37,7 +37,8 @@ type sweep struct {
 	g     registry.VolumeGroup
 	moves []registry.Move
 	all   map[string]subvolume
-	// orphans has the time since which a snapshot is the last of its epoch. Its source usually keeps a later one.
+	// orphans has the monotonic time since which a snapshot is the last of its epoch, or a point has no record. The
+	// source of such a snapshot usually keeps a later one.
 	orphans map[string]time.Time
 }
 
@@ -106,6 +107,12 @@ func (s sweep) hasRecovered(h registry.Holder) bool {
 
 func (s sweep) visit(ctx context.Context, o subvolume) error {
 	switch f := fateOf(s.evidenceOf(o)); {
+	case f == goesAsEnded && !s.wasRecorded(o):
+		point, _ := s.describeKept(o.name, o) // the volumes only add to the text
+		if err := s.recordEnd(ctx, point, "it has had no record for seven days"); err != nil {
+			return err
+		}
+		return s.Disk.Delete(ctx, o.name)
 	case f.deletes():
 		return s.Disk.Delete(ctx, o.name)
 	case f == becomesLive:
@@ -142,14 +149,22 @@ func (s sweep) evidenceOf(o subvolume) evidence {
 	}
 }
 
-// hasEnded reports whether the time of a point is over. A point that is newer than the record has never been in it.
+// hasEnded reports whether the time of a point is over.
 func (s sweep) hasEnded(o subvolume) bool {
-	wasRecorded := !o.time.After(s.g.LastUpdate)
-	isExpired := time.Since(o.time) > transition.PointLife
-	if transition.HasKept(s.g, o.name) {
+	if o.kind != "undo" || transition.HasKept(s.g, o.name) {
 		return false
 	}
-	return wasRecorded || isExpired
+	if s.wasRecorded(o) {
+		return true
+	}
+	s.orphans[o.name] = cmp.Or(s.orphans[o.name], time.Now())
+	return time.Since(s.orphans[o.name]) > transition.PointLife
+}
+
+// wasRecorded is false for a point that is newer than the record, as after a restore of the store.
+func (s sweep) wasRecorded(o subvolume) bool {
+	isLater := func(k registry.KeptData) bool { return k.Update != nil && parse(k.Snapshot).covers(o) }
+	return slices.ContainsFunc(s.g.Kept, isLater) || !o.time.After(s.g.LastUpdate)
 }
 
 // isInUse first forgets the parents that no machine needs any more.

@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"reflect"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -80,7 +79,7 @@ func (k *Keeper) askForPoint(ctx context.Context, g registry.VolumeGroup, u regi
 	if err != nil {
 		return err
 	}
-	now := time.Now().UTC()
+	now := k.Registry.Now()
 	err = k.Registry.RecordEvent(ctx, registry.Event{
 		ID:      "no point " + g.ID + u.Name + u.Hash.String(),
 		Time:    now,
@@ -117,10 +116,10 @@ func (k *Keeper) takePoint(ctx context.Context, id, name, file string) error {
 		next := units[i]
 		next.Hash = transition.NextFile(next)
 		if len(g.Version) == 0 {
-			transition.UnitsSeen(&g, units, time.Now().UTC())
+			transition.UnitsSeen(&g, units, k.Registry.Now())
 		}
 		if !transition.NeedsPoint(g, next) {
-			return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, time.Now().UTC()) })
+			return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
 		}
 		point, err := k.snapshotBeforeUpdate(ctx, g)
 		if err != nil {
@@ -136,7 +135,7 @@ func (k *Keeper) snapshotBeforeUpdate(ctx context.Context, g registry.VolumeGrou
 		return point, err
 	}
 	// Two snapshots of unchanged data differ only in their second.
-	if err := wait.Sleep(ctx, min(time.Until(g.LastUpdate.Add(time.Second)), time.Second)); err != nil {
+	if err := wait.Sleep(ctx, min(g.LastUpdate.Add(time.Second).Sub(k.Registry.Now()), time.Second)); err != nil {
 		return point, err
 	}
 	name, err := k.snapshot(ctx, liveOf(g), "undo")
@@ -152,7 +151,7 @@ func (k *Keeper) followUnits(ctx context.Context, g registry.VolumeGroup) error 
 		return err
 	}
 	cached := g
-	transition.UnitsSeen(&cached, k.cache.Load().Units(), time.Now().UTC())
+	transition.UnitsSeen(&cached, k.cache.Load().Units(), k.Registry.Now())
 	if reflect.DeepEqual(cached.Version, g.Version) {
 		return nil
 	}
@@ -161,7 +160,7 @@ func (k *Keeper) followUnits(ctx context.Context, g registry.VolumeGroup) error 
 		if err != nil {
 			return err
 		}
-		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, time.Now().UTC()) })
+		return k.update(ctx, g, func(g *registry.VolumeGroup) { transition.UnitsSeen(g, units, k.Registry.Now()) })
 	})
 }
 
@@ -171,24 +170,6 @@ func (k *Keeper) level(ctx context.Context, g registry.VolumeGroup) (int, error)
 		return epoch.PointLevel, nil
 	}
 	return k.Registry.Level(ctx)
-}
-
-// endPoints is the job that drops the points of a group. Each machine has it, because theirs may be lost.
-func (k *Keeper) endPoints(ctx context.Context, g registry.VolumeGroup) error {
-	hasPoint := slices.ContainsFunc(g.Kept, func(p registry.KeptData) bool { return p.Update != nil && p.Machine == k.self })
-	isFull := hasPoint && errors.Is(k.Disk.MakeRoom(ctx, nil), syscall.ENOSPC)
-	end := func(g *registry.VolumeGroup) {
-		transition.PointsExpired(g, time.Now())
-		if isFull {
-			transition.PoolFilled(g, k.self)
-		}
-	}
-	cached := g
-	end(&cached)
-	if len(cached.Kept) == len(g.Kept) {
-		return nil
-	}
-	return k.update(ctx, g, end)
 }
 
 // addNewVolumes completes the next epoch of an undo. The volumes that have joined the group since the point keep

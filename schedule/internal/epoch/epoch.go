@@ -8,6 +8,7 @@ package epoch
 
 import (
 	"crypto/rand"
+	"strconv"
 	"strings"
 	"time"
 
@@ -44,6 +45,21 @@ func Of(subvolume string) string {
 	_, rest, _ := strings.Cut(subvolume, "-")
 	name, _, _ := strings.Cut(rest, "-")
 	return name
+}
+
+// Version returns the counter in the name of a snapshot. It grows with each change of the data in one epoch.
+func Version(snapshot string) (version uint64, ok bool) {
+	parts := strings.Split(snapshot, "-")
+	if len(parts) != 4 {
+		return 0, false
+	}
+	version, err := strconv.ParseUint(parts[2], 10, 64)
+	return version, err == nil
+}
+
+// IsFrom reports whether the name of a snapshot has a time.
+func IsFrom(snapshot string, t time.Time) bool {
+	return strings.HasSuffix(snapshot, "-"+strconv.FormatInt(t.Unix(), 10))
 }
 
 // IsLive reports whether an epoch is from Live.

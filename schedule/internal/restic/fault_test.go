@@ -153,14 +153,16 @@ func TestThinLeavesOtherHistoriesAlone(t *testing.T) {
 	r := restic.Repository{Address: emptyRepository(t), Password: "hush"}
 	start := time.Date(2024, 5, 1, 12, 0, 0, 0, time.UTC)
 	for _, history := range []string{"", "second"} {
-		for _, after := range []time.Duration{-time.Hour, 0, time.Minute, 72 * time.Hour} {
+		for _, after := range []time.Duration{0, time.Minute, 24 * time.Hour, 72 * time.Hour} {
 			o := rowsAt(start.Add(after))
 			o.History = history
 			_, err := r.Save(t.Context(), "testdata", o)
 			ok(t, err)
 		}
 	}
-	ok(t, r.Thin(t.Context(), "second"))
+	if deleted, err := r.Thin(t.Context(), "second", time.Now()); deleted != 1 || err != nil {
+		t.Errorf("got %d deletions and %v, want 1", deleted, err)
+	}
 	counts := map[string]int{}
 	for _, s := range list(t, r) {
 		counts[s.History]++
@@ -208,11 +210,12 @@ func TestAnAppendOnlyRepositoryRefusesOnlyTheThinning(t *testing.T) {
 	ctx := t.Context()
 	r := restic.Repository{Address: "rest:" + serveAppendOnly(t).String(), Password: "hush"}
 	start := time.Date(2024, 5, 1, 12, 0, 0, 0, time.UTC)
-	for _, after := range []time.Duration{-time.Hour, 0, time.Minute, 72 * time.Hour} {
+	for _, after := range []time.Duration{0, time.Minute, 24 * time.Hour, 72 * time.Hour} {
 		_, err := r.Save(ctx, "testdata", rowsAt(start.Add(after)))
 		ok(t, err)
 	}
-	wantError(t, r.Thin(ctx, ""), "403")
+	_, err := r.Thin(ctx, "", time.Now())
+	wantError(t, err, "403")
 	all := list(t, r)
 	if len(all) != 4 {
 		t.Fatalf("got %d backups, want 4", len(all))
@@ -246,5 +249,36 @@ func TestARestoreReportsItsSteps(t *testing.T) {
 	}))
 	if want := []restic.Step{restic.Downloading, restic.Retrying, restic.Verifying}; !slices.Equal(steps, want) {
 		t.Errorf("got the steps %v, want %v", steps, want)
+	}
+}
+
+func TestResticReturnsTheBackupsInTheOrderOfTheirSaves(t *testing.T) {
+	needRestic(t)
+	r := restic.Repository{Address: emptyRepository(t), Password: "hush"}
+	future := time.Now().Add(8 * 24 * time.Hour).Truncate(time.Second)
+	_, errFirst := r.Save(t.Context(), "testdata", rowsAt(future))
+	second, errSecond := r.Save(t.Context(), "testdata", rowsAt(time.Now()))
+	ok(t, errFirst, errSecond)
+	if got, err := restic.Find(list(t, r), "rows", time.Time{}); !strings.HasPrefix(got.ID, second.ID) || !second.Ahead.Equal(future) {
+		t.Errorf("got %v and %v, want %v, behind %v", got, err, second, future)
+	}
+}
+
+func TestALockStaysWhileTheClocksDiffer(t *testing.T) {
+	needRestic(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	r := restic.Repository{Address: emptyRepository(t), Password: "hush"}
+	lock := leaveLock(t, r, "backup", "--stdin")
+	asked := 0
+	r.ClocksAgree = func(context.Context) bool {
+		if _, err := os.Stat(lock); err != nil {
+			t.Errorf("the lock has gone while the clocks differed: %v", err)
+		}
+		asked++
+		return asked > 1
+	}
+	if _, err := r.Thin(ctx, "", time.Now()); err != nil || asked != 2 {
+		t.Errorf("got %v after %d questions, want a thinning after 2", err, asked)
 	}
 }

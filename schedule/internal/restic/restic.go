@@ -4,6 +4,8 @@
 //
 //	restic.go    the calls of the program, and the care of the repository
 //	snapshot.go  saves and lists backups
+//	order.go     tells which backup is the latest
+//	thin.go      deletes old backups
 //	restore.go   reads a backup, and names the files that it has lost
 //
 // Only the calls that write take a lock. So a restore needs no right to write, and waits for no dead machine.
@@ -56,6 +58,9 @@ type Repository struct {
 	Password string   `json:"password"`
 	// CacheDir is for this machine. Default: no cache.
 	CacheDir string `json:"-"`
+	// ClocksAgree reports whether all machines have the same time. restic judges a lock by its age, so with a wrong clock
+	// it would remove a live one, and prune the data of a running backup. Default: they agree.
+	ClocksAgree func(context.Context) bool `json:"-"`
 }
 
 // Check returns an error if this machine lacks restic.
@@ -93,16 +98,6 @@ func (r Repository) Forget(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*reachLimit) // also for the lock
 	defer cancel()
 	return r.forget(ctx, id)
-}
-
-// Thin deletes the backups that a history does not need. It leaves other histories alone.
-func (r Repository) Thin(ctx context.Context, history string) error {
-	err := r.forget(ctx, hostFlag(history), "--keep-within=24h", "--keep-hourly=24", "--keep-daily=14", "--keep-monthly=12")
-	if err != nil {
-		return err
-	}
-	// With "forget --prune", version 0.18.0 also prunes the data of the backups that it has failed to delete.
-	return r.run(ctx, dataLimit, command.Stream{}, "prune")
 }
 
 // forget notices a refusal, after which version 0.18.0 exits with 0.
@@ -159,6 +154,9 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 		}
 		if !strings.Contains(err.Error(), "already locked") || time.Now().After(end) || wait.Sleep(ctx, 3*time.Second) != nil {
 			return failure(args[0], strings.TrimPrefix(err.Error(), "nice "))
+		}
+		if r.ClocksAgree != nil && !r.ClocksAgree(ctx) {
+			continue
 		}
 		if err := r.run(ctx, reachLimit, command.Stream{}, "unlock"); err != nil {
 			return err

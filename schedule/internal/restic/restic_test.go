@@ -114,9 +114,10 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 		}
 	}
 	want, err := filetree.Sum(ctx, dir)
-	// The history needs only the last backup of an hour. Newer versions of restic also keep the oldest of all.
+	// The history needs only the last backup of an hour.
 	oldest, needless, hourly := save(-time.Hour), save(0), save(time.Minute)
 	ok(t, err, os.WriteFile(dir+"/file", []byte("two\n"), 0))
+	save(24 * time.Hour)
 	latest := save(72 * time.Hour)
 
 	t.Run("Find takes the last backup up to a time", func(t *testing.T) {
@@ -129,7 +130,8 @@ func TestARepositoryReturnsTheFilesOfEachTime(t *testing.T) {
 		leaveLock(t, r, "backup", "--stdin")
 		ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 		defer cancel()
-		ok(t, r.Thin(ctx, ""), r.Verify(ctx))
+		_, err := r.Thin(ctx, "", time.Now())
+		ok(t, err, r.Verify(ctx))
 		find(t, start, oldest)
 	})
 	t.Run("Restore gives equal files", func(t *testing.T) {

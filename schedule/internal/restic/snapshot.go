@@ -30,6 +30,10 @@ type Snapshot struct {
 	Tags    []string  `json:"tags"`
 	// Lacks has up to maxLacks files that were unreadable, relative to the saved folder.
 	Lacks []string `json:"-"`
+	// Ahead is set by Save: the latest time among the earlier backups with the same first tag, if that is after Time.
+	Ahead time.Time `json:"-"`
+
+	path string
 }
 
 // Save adds these tags, each with a value. Backups of release 762f4f21 have none of them.
@@ -39,6 +43,9 @@ const (
 	savedTag    = "saved:"    // the time of the call, in Unix milliseconds
 	replacesTag = "replaces:" // the ID of a backup that has the same files, and does not name the files that it lacks
 )
+
+// listLimit is the time for a list of all backups.
+const listLimit = 2 * reachLimit
 
 // maxLacks bounds the command line of restic.
 const maxLacks = 200
@@ -69,6 +76,8 @@ type SaveOptions struct {
 	History string
 	Time    time.Time
 	Tags    []string
+	// Origin is the name of the snapshot in a pool that the folder is from, or "".
+	Origin string
 	// Parent is the ID of an earlier backup of the folder. restic then skips each file whose size, inode and times are
 	// unchanged, so the caller must give a new ctime to each changed file. By default restic reads all files.
 	Parent string
@@ -93,11 +102,11 @@ func (r Repository) Save(ctx context.Context, dir string, o SaveOptions) (Snapsh
 	if err != nil {
 		return Snapshot{}, err
 	}
-	s := Snapshot{
-		Time:    o.Time.UTC().Truncate(time.Second),
-		History: cmp.Or(o.History, FirstHistory),
-		Tags:    append(slices.Clip(o.Tags), fmt.Sprint(filesTag, files), fmt.Sprint(bytesTag, size), fmt.Sprint(savedTag, time.Now().UnixMilli())),
+	s := o.unnumbered() // a list that fails must not keep the data from being saved
+	if all, err := r.list(ctx, listLimit); err == nil {
+		s = o.Next(all)
 	}
+	s.Tags = append(s.Tags, fmt.Sprint(filesTag, files), fmt.Sprint(bytesTag, size), fmt.Sprint(savedTag, time.Now().UnixMilli()))
 	first, err := r.backUp(ctx, dir, s, o.Parent)
 	if first.ID == "" && o.Parent != "" && ctx.Err() == nil { // the parent may be gone
 		first, err = r.backUp(ctx, dir, s, "")
@@ -110,7 +119,7 @@ func (r Repository) Save(ctx context.Context, dir string, o SaveOptions) (Snapsh
 	case !o.MayLack || len(first.Lacks) == 0:
 		return Snapshot{}, errors.Join(err, r.Forget(ctx, first.ID))
 	}
-	s.Time = s.Time.Add(time.Millisecond) // Thin keeps the later of the two
+	s.Time = s.Time.Add(time.Millisecond) // the policy of restic keeps the later of the two
 	s.Tags = append(s.Tags, replacesTag+first.ID)
 	s.Lacks = first.Lacks
 	second, err := r.backUp(ctx, dir, s, first.ID)
@@ -194,15 +203,22 @@ func measure(ctx context.Context, dir string) (files, size int64, _ error) {
 	return files, size, err
 }
 
-// Snapshots returns the backups of all histories that have one of some tags, or all backups without tags. The
-// newest data comes first. Among backups of the same data, a whole one and then the last one comes first.
+// Snapshots returns the backups of all histories that have one of some tags, or all backups without tags. The latest
+// comes first, see Sort.
 func (r Repository) Snapshots(ctx context.Context, tags ...string) ([]Snapshot, error) {
-	args := []string{"snapshots", "--json", "--no-lock"}
+	var filters []string
 	for _, tag := range tags {
-		args = append(args, "--tag="+tag)
+		filters = append(filters, "--tag="+tag)
 	}
+	all, err := r.list(ctx, listLimit, filters...)
+	all, _ = splitReplaced(all)
+	Sort(all, time.Time{})
+	return all, err
+}
+
+func (r Repository) list(ctx context.Context, limit time.Duration, filters ...string) (all []Snapshot, _ error) {
 	var out bytes.Buffer
-	if err := r.run(ctx, 2*reachLimit, command.Stream{Out: &out}, args...); err != nil {
+	if err := r.run(ctx, limit, command.Stream{Out: &out}, append([]string{"snapshots", "--json", "--no-lock"}, filters...)...); err != nil {
 		return nil, err
 	}
 	var listed []struct {
@@ -212,42 +228,13 @@ func (r Repository) Snapshots(ctx context.Context, tags ...string) ([]Snapshot, 
 	if err := json.Unmarshal(out.Bytes(), &listed); err != nil {
 		return nil, fmt.Errorf("restic snapshots: %w", err)
 	}
-	var all []Snapshot
-	var replaced []string // version 0.14 reports only the start of an ID
 	for _, s := range listed {
 		for _, pattern := range s.Excludes {
 			s.Lacks = append(s.Lacks, strings.TrimPrefix(escaped.ReplaceAllString(pattern, "$1"), cmp.Or(s.Paths...)+"/"))
 		}
-		if id := s.value(replacesTag); id != "" {
-			replaced = append(replaced, id)
-		}
+		s.path = strings.Join(s.Paths, " ")
 		s.Time = s.Time.Truncate(time.Second)
 		all = append(all, s.Snapshot)
 	}
-	all = slices.DeleteFunc(all, func(s Snapshot) bool {
-		return slices.ContainsFunc(replaced, func(id string) bool { return strings.HasPrefix(s.ID, id) })
-	})
-	slices.SortStableFunc(all, func(a, b Snapshot) int {
-		return cmp.Or(b.Time.Compare(a.Time), len(a.Lacks)-len(b.Lacks), cmp.Compare(b.number(savedTag), a.number(savedTag)))
-	})
 	return all, nil
-}
-
-// Find returns the last backup with a tag up to a time, or the last of all if the time is zero. The list has the
-// newest backup first.
-func Find(all []Snapshot, tag string, at time.Time) (Snapshot, error) {
-	var oldest Snapshot
-	for _, s := range all {
-		if !s.HasTag(tag) {
-			continue
-		}
-		if at.IsZero() || !s.Time.After(at) {
-			return s, nil
-		}
-		oldest = s
-	}
-	if oldest.ID == "" {
-		return Snapshot{}, fmt.Errorf("the repository has no backup with the tag %s", tag)
-	}
-	return Snapshot{}, fmt.Errorf("the oldest backup is from %s UTC", oldest.Time.UTC().Format(time.DateTime))
 }

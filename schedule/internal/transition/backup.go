@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
@@ -13,6 +14,8 @@ type SavedSnapshot struct {
 	Name string
 	// Time is when the source has taken the snapshot, and Begin when the backup has begun.
 	Time, Begin time.Time
+	// Ahead is as in registry.Backup.
+	Ahead time.Time
 	// Volumes is the number of volumes in the snapshot.
 	Volumes int
 	// Unreadable names the files that the backup lacks.
@@ -33,9 +36,22 @@ func Saved(g *registry.VolumeGroup, s SavedSnapshot) {
 	if g.Latest == s.Name {
 		b.Lacks = time.Time{}
 	}
-	if s.KnowsPoints && s.Time.After(b.Data) { // the holder of a lost source may save an older snapshot
+	b.Ahead = s.Ahead
+	if s.KnowsPoints && !hasNewerBackup(*g, s) {
 		b.Data = s.Time
+		b.Snapshot = s.Name
 	}
+}
+
+// hasNewerBackup is true if the holder of a lost source has saved an older snapshot.
+func hasNewerBackup(g registry.VolumeGroup, s SavedSnapshot) bool {
+	b := g.Backup
+	if !epoch.IsFrom(b.Snapshot, b.Data) { // an earlier release has recorded only the time
+		return s.Name != g.Latest && b.Data.After(s.Time) && !b.Data.After(s.Begin)
+	}
+	known, _ := epoch.Version(b.Snapshot)
+	version, _ := epoch.Version(s.Name)
+	return epoch.Of(b.Snapshot) == epoch.Of(s.Name) && known > version
 }
 
 // Outcome is the end of one try to back up a group or the store.
@@ -89,12 +105,13 @@ func SavedDamagedCopy(g *registry.VolumeGroup, machine, reason string, snapshotT
 }
 
 // BackupFound records the last backup of a group in a restored cluster, whose store is usually older than that.
-func BackupFound(g *registry.VolumeGroup, data time.Time) {
+func BackupFound(g *registry.VolumeGroup, snapshot string, data time.Time) {
 	b := &g.Backup
-	if len(g.Volumes) == 0 || !data.After(b.Data) {
+	if len(g.Volumes) == 0 {
 		return
 	}
 	b.Data = data
+	b.Snapshot = snapshot
 	if data.After(b.Time) {
 		b.Time = data
 	}

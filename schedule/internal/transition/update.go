@@ -156,8 +156,11 @@ func isRelated(g registry.VolumeGroup, u registry.Unit) bool {
 func UpdateBegan(g *registry.VolumeGroup, units []registry.Unit, point registry.KeptData) {
 	units = WithApplications(units)
 	UnitsSeen(g, units, point.Time)
-	update := &registry.Update{Before: g.Version, Expires: point.Time.Add(PointLife)}
+	update := &registry.Update{Before: g.Version, Expires: point.Time.Add(PointLife), Runs: []string{}}
 	for _, u := range units {
+		if g.Affects(u) {
+			update.Runs = append(update.Runs, u.EndedRuns()...)
+		}
 		if !g.Affects(u) || u.DesiredState == registry.Inactive {
 			continue
 		}
@@ -195,7 +198,7 @@ func lastPoint(g registry.VolumeGroup) (registry.KeptData, bool) {
 
 // isRetry reports whether the update after the last point has failed, or is being taken back.
 func isRetry(last registry.KeptData, next *registry.Update, units []registry.Unit, now time.Time) bool {
-	if last.Update.Closed || now.Sub(last.Time) > retryWindow {
+	if last.Update.Closed || now.Sub(last.Time).Abs() > retryWindow {
 		return false
 	}
 	for _, tried := range last.Update.After {
@@ -240,7 +243,7 @@ func thin(g *registry.VolumeGroup) {
 		case k.Update.RetryOf != "":
 			worth = -1
 		case i > 0:
-			worth = k.Time.Sub(points[i-1].Time)
+			worth = max(0, k.Update.Expires.Sub(points[i-1].Update.Expires)) // these are agreed times
 		}
 		if least == "" || worth < leastWorth {
 			least = k.Name
@@ -250,9 +253,34 @@ func thin(g *registry.VolumeGroup) {
 	dropPoints(g, func(k registry.KeptData) bool { return k.Name == least })
 }
 
-// PointsExpired drops the points whose time is over.
-func PointsExpired(g *registry.VolumeGroup, now time.Time) {
-	dropPoints(g, func(k registry.KeptData) bool { return now.After(k.Update.Expires) })
+// NeedsTime reports whether PointsAged would have work at a time.
+func NeedsTime(g registry.VolumeGroup, now time.Time) bool {
+	return slices.ContainsFunc(g.Kept, func(k registry.KeptData) bool {
+		return k.Update != nil && (needsDate(*k.Update, now) || now.After(k.Update.Expires))
+	})
+}
+
+// needsDate is also true if the clocks have gone back since they have dated a point.
+func needsDate(u registry.Update, now time.Time) bool {
+	return !u.IsDated || u.Expires.Sub(now) > PointLife+2*registry.MaxClockOffset
+}
+
+// PointsAged begins the life of each new point, and drops the points whose life is over. The stamp of the source
+// counts only if it fits the agreed time.
+func PointsAged(g *registry.VolumeGroup, now registry.AgreedTime) {
+	g.Kept = slices.Clone(g.Kept)
+	for i, k := range g.Kept {
+		if k.Update == nil || !needsDate(*k.Update, now.Now) {
+			continue
+		}
+		dated := *k.Update
+		dated.IsDated = true
+		if end := now.Now.Add(PointLife); end.Sub(dated.Expires).Abs() > registry.MaxClockOffset {
+			dated.Expires = end
+		}
+		g.Kept[i].Update = &dated
+	}
+	dropPoints(g, func(k registry.KeptData) bool { return now.Age(k.Update.Expires.Add(-PointLife)) > PointLife })
 }
 
 // PoolFilled drops the points on a machine, except the one that an undo takes. The live data needs their room.

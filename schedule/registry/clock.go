@@ -1,0 +1,133 @@
+package registry
+
+import (
+	"context"
+	"errors"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// AgreedTime is the time on which most machines agree. Each deletion by age needs one, and follows these rules:
+//
+//  1. More than half of the machines that are up must confirm the clock of this machine. So both of two machines must.
+//  2. An age counts only from an agreed time. The clock of one machine may have written any stamp.
+//  3. All clocks may jump together, and the clock of a single machine has no witness. So an age counts only for the time
+//     that this process has measured since the jump. On a single machine, the start of the process counts as a jump.
+type AgreedTime struct {
+	Now time.Time
+	// IsUnanimous is true if each machine that was asked has confirmed the time.
+	IsUnanimous bool
+
+	measured time.Duration // bounds each age, see rule 3
+}
+
+// Age returns how much time has certainly passed since an earlier agreed time.
+func (t AgreedTime) Age(since time.Time) time.Duration { return min(t.Now.Sub(since), t.measured) }
+
+// MaxClockOffset is the largest difference between two clocks that agree.
+const MaxClockOffset = time.Minute
+
+const (
+	// maxVoters bounds the requests in a large cluster.
+	maxVoters = 9
+	// voteLimit is the time for the answer of a machine.
+	voteLimit = 15 * time.Second
+)
+
+// ErrClocksDiffer means that too few machines confirm the clock of this one. A retry is safe.
+var ErrClocksDiffer = errors.New("most machines do not confirm the clock of this machine")
+
+// AgreedTime asks the machines for their clocks, see Config.ReadClock. An error may be [ErrClocksDiffer].
+func (r *Registry) AgreedTime(ctx context.Context) (AgreedTime, error) {
+	voters, err := r.voters(ctx)
+	if err != nil {
+		return AgreedTime{}, err
+	}
+	votes := r.countVotes(ctx, voters)
+	if voters != nil && 2*votes <= len(voters) {
+		return AgreedTime{}, ErrClocksDiffer
+	}
+	now, steady, hasJumped := r.clock.read()
+	t := AgreedTime{Now: now, IsUnanimous: votes == len(voters), measured: steady}
+	if voters != nil && !hasJumped {
+		t.measured = math.MaxInt64
+	}
+	return t, nil
+}
+
+// Now returns the time by the clock of this machine, see Config.Now. It is for stamps, and proves no order and no age.
+func (r *Registry) Now() time.Time {
+	now, _, _ := r.clock.read()
+	return now
+}
+
+// voters returns nil if the clock of this machine has no witness.
+func (r *Registry) voters(ctx context.Context) ([]Machine, error) {
+	if r.clock.ask == nil {
+		return nil, nil
+	}
+	machines, err := r.Machines(ctx)
+	if len(machines) < 2 {
+		return nil, err
+	}
+	return machines[:min(len(machines), maxVoters)], err
+}
+
+// countVotes counts the machines that answer, and whose clocks agree with the one of this machine.
+func (r *Registry) countVotes(ctx context.Context, voters []Machine) int {
+	ctx, cancel := context.WithTimeout(ctx, voteLimit)
+	defer cancel()
+	var votes atomic.Int64
+	var asking sync.WaitGroup
+	for _, m := range voters {
+		asking.Go(func() {
+			theirs, err := r.clock.ask(ctx, m.ID)
+			if err == nil && r.Now().Sub(theirs).Abs() <= MaxClockOffset {
+				votes.Add(1)
+			}
+		})
+	}
+	asking.Wait()
+	return int(votes.Load())
+}
+
+// isInFuture reports whether only a wrong clock can explain a stamp.
+func isInFuture(stamp, now time.Time) bool { return stamp.Sub(now) > MaxClockOffset }
+
+// wallClock notices the jumps of a clock. It compares each reading with the last one, by the monotonic clock.
+type wallClock struct {
+	now func() time.Time
+	ask func(ctx context.Context, machineID string) (time.Time, error) // may be nil
+
+	mu        sync.Mutex // guards the other fields
+	last      time.Time  // the last reading
+	lastAt    time.Time  // monotonic
+	steadyAt  time.Time  // monotonic: the start, or the last jump forward
+	hasJumped bool
+}
+
+func newWallClock(cfg Config) *wallClock {
+	c := &wallClock{now: cfg.Now, ask: cfg.ReadClock, lastAt: time.Now(), steadyAt: time.Now()}
+	if c.now == nil {
+		c.now = time.Now
+	}
+	c.last = c.now().Round(0)
+	return c
+}
+
+// read also returns for how long the clock has not jumped forward. A jump back makes nothing older.
+func (c *wallClock) read() (now time.Time, steady time.Duration, hasJumped bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now, at := c.now().Round(0).UTC(), time.Now()
+	expected := c.last.Add(at.Sub(c.lastAt))
+	if isInFuture(now, expected) {
+		c.steadyAt = at
+		c.hasJumped = true
+	}
+	c.last = now
+	c.lastAt = at
+	return now, at.Sub(c.steadyAt), c.hasJumped
+}
