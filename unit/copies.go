@@ -2,7 +2,10 @@ package unit
 
 import (
 	"slices"
+	"strconv"
 	"time"
+
+	"github.com/strakeproject/strake/internal/level"
 )
 
 // maxCopies is the largest value of Copies=.
@@ -23,11 +26,25 @@ func without(f *File, match func(key string) bool) *File {
 	return rest
 }
 
+// checkCopiesLevel refuses Copies=0 while some machines would take it for an invalid value.
+func checkCopiesLevel(f *File, clusterLevel int) error {
+	r := optionReader{file: f}
+	for _, v := range r.values([]string{"Copies"}) {
+		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < level.SafeDefaults {
+			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
+			return r.err
+		}
+	}
+	return nil
+}
+
 // copies reads Copies= and Failover=.
 func (r *optionReader) copies(o *Options) {
-	o.Copies, o.Failover = r.number("Copies", 1, maxCopies), r.duration("Failover")
+	o.Copies, o.Failover = r.number("Copies", 0, maxCopies), r.duration("Failover")
 	for _, v := range r.newValues("Copies") {
+		o.NoCopies = o.Copies == 0
 		switch p := ProfileOf(string(r.name), r.file); {
+		case o.NoCopies:
 		case o.Global:
 			r.fail(v, "cannot be used with Global")
 		case p.Unpinned:

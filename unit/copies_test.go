@@ -11,8 +11,8 @@ func TestCopiesAndFailover(t *testing.T) {
 	for _, c := range [][3]string{
 		{"db.container", db + "Copies=1", "1 0s <nil>"},
 		{"db.container", db + "Failover=2min\nCopies=3", "3 2m0s <nil>"},
-		{"db.container", db + "Copies=two", `line 5: Copies "two" is not a number from 1 to 9`},
-		{"db.container", db + "Copies=0", `line 5: Copies "0" is not a number`},
+		{"db.container", db + "Copies=two", `line 5: Copies "two" is not a number from 0 to 9`},
+		{"db.container", db + "Copies=-1", `line 5: Copies "-1" is not a number`},
 		{"db.container", db + "Copies=1\nFailover=2min", "line 6: Failover needs Copies=2"},
 		{"db.container", db + "Copies=2\nFailover=5s", `line 6: Failover "5s" is not a time from 20s to 7d`},
 		{"db.container", db + "Copies=2\nFailover=yes", `line 6: Failover "yes" is not a time`},

@@ -120,6 +120,13 @@ type Options struct {
 	Copies int
 	// Failover is how long the machine of the data must be lost before the group starts from a copy. 0 means never.
 	Failover time.Duration
+	// NoCopies is true for Copies=0: the volumes that the unit writes get no backups, and stay outside the pool.
+	NoCopies bool
+	// AutoPool is true for Pool=auto: the own volumes of the unit enter the pool if its machine has a suitable one. With
+	// NoPool they leave it.
+	AutoPool, NoPool bool
+	// Backup and NoBackup are the outside folders that get backups, and those that get none. See [Options.AsksFor].
+	Backup, NoBackup []string
 }
 
 // Condition is a condition on machine metadata. Package schedule/constraint
@@ -199,6 +206,7 @@ var newKeys = []string{
 	"Spread", "SpreadGroup", "MaxPerMachine", "SoftConflicts", "Prefer", "Require", "Pin",
 	"MaxUnavailable", "HealthCheck", "HealthTimeout", "HealthGrace", "Secrets", "Untie", "Data", "Heal", "Once",
 	"AtMostOnce", "Expose", "Host", "DrainTimeout", "Owner", "AllowFrom", "Copies", "Failover",
+	"Pool", "Backup", "NoBackup",
 	"Admit",
 	"PrivatePorts",
 	"Store",
@@ -210,6 +218,7 @@ var keyLevels = map[string]int{
 	"Untie": 1, "Data": 1, "Heal": 1, "Once": 1,
 	"AtMostOnce": 3, "Expose": 3, "Host": 3, "DrainTimeout": 3,
 	"Owner": 5, "AllowFrom": 5, "Copies": 5, "Failover": 5,
+	"Pool": 7, "Backup": 7, "NoBackup": 7,
 	"Admit":        7,
 	"PrivatePorts": 7,
 	"Store":        7,
@@ -231,7 +240,7 @@ func CheckLevel(f *File, level int) error {
 	if r.err != nil {
 		return r.err
 	}
-	return cmp.Or(checkOwnImages(f, level), checkSectionLevel(f, level), checkNetworkLevel(f, level), checkComposeLevel(f, level), checkHostLevel(f, level))
+	return cmp.Or(checkOwnImages(f, level), checkSectionLevel(f, level), checkNetworkLevel(f, level), checkComposeLevel(f, level), checkHostLevel(f, level), checkCopiesLevel(f, level))
 }
 
 // ParseOptions parses and checks the [X-Fleet] section of a unit file. It also
@@ -276,6 +285,7 @@ func ParseOptions(name string, f *File) (Options, []Warning, error) {
 	r.service(&o)
 	o.Admit = r.admit()
 	r.copies(&o)
+	r.backups(&o)
 	o.Secrets = r.secrets()
 	o.Store = r.store(o)
 	r.checkNewRules(o)
