@@ -72,6 +72,7 @@ const (
 	DataInMemory      = "data-in-memory"
 	DataFleeting      = "data-fleeting"
 	DataKept          = "data-kept"
+	PointInFuture     = "point-in-future"
 	WritesLost        = "writes-lost"
 	VolumeSplit       = "volume-split"
 	VolumeUnreachable = "volume-unreachable"

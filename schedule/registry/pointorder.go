@@ -89,7 +89,7 @@ func (l *Layout) futureNotices(g VolumeGroup, now time.Time) []Notice {
 	}
 	volume := g.Volumes[0].Name
 	return []Notice{{
-		Code:    code.ClockWrong,
+		Code:    code.PointInFuture,
 		Subject: volume,
 		Text:    g.subject() + " has a recovery point from the future: " + points[i].Describe(l.MachineName),
 		Advice:  "A clock is wrong, or was. Choose a point by its place in the list, and not by its time: fleetctl volume points " + shellWord(volume),
