@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -38,6 +37,9 @@ type config struct {
 
 func loadConfig(path string) (*config, error) {
 	text, err := os.ReadFile(path)
+	if path == configFile && errors.Is(err, fs.ErrPermission) {
+		return nil, fmt.Errorf("%w, to read %s", errNotRoot, path)
+	}
 	if err != nil && (path != configFile || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, err
 	}
@@ -46,6 +48,18 @@ func loadConfig(path string) (*config, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
+}
+
+// hideReceiver takes the file away from other users if it has a receiver of alerts. Up to 0.4.0, all could read it.
+func (c *config) hideReceiver(path string) error {
+	if c.Alert.URL == "" && c.Alert.Command == "" {
+		return nil
+	}
+	info, err := os.Stat(path)
+	if err != nil || info.Mode()&0o007 == 0 {
+		return err
+	}
+	return os.Chmod(path, settings.Mode)
 }
 
 func parseConfig(text []byte, root fs.FS) (*config, error) {
@@ -71,6 +85,7 @@ func clientConfig() node.Config {
 	cfg := node.Config{Dir: stateDir, Systemd: &systemd.Config{}, Socket: fleet.DefaultSocket, Progress: progress}
 	if c, err := loadConfig(configFile); err == nil {
 		cfg.ElectionTimeout = c.node().ElectionTimeout
+		cfg.Alert = c.node().Alert
 	}
 	return cfg
 }
@@ -125,18 +140,5 @@ func (cmd configCmd) Run() error {
 	fmt.Println("# Unless the file sets them, ttl, dead-after and election-timeout follow the cluster. See: strake timing")
 	text, err := yaml.Dump(c)
 	fmt.Printf("%s", text)
-	return err
-}
-
-type testAlertCmd struct{}
-
-func (testAlertCmd) Run(ctx context.Context) error {
-	c, err := loadConfig(configFile)
-	if err == nil {
-		err = node.AlertConfig(c.Alert).Test(ctx)
-	}
-	if err == nil {
-		fmt.Println("The test alert was delivered. To apply a new setting, run: systemctl restart strake")
-	}
 	return err
 }

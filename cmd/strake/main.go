@@ -42,11 +42,12 @@ type cli struct {
 	Status statusCmd `cmd:"" group:"daily" help:"Show what runs, what is wrong, and what to do."`
 	Login  loginCmd  `cmd:"" group:"daily" help:"Print a login link for the web page."`
 
-	Up    upCmd    `cmd:"" group:"setup" help:"Start a new cluster on this machine."`
-	Join  joinCmd  `cmd:"" group:"setup" help:"Add this machine to a cluster."`
-	Token tokenCmd `cmd:"" group:"setup" help:"Print the join command for one more machine."`
-	HTTPS httpsCmd `cmd:"" name:"https" group:"setup" help:"Serve the units with Host= by HTTPS, and order their certificates."`
-	Grant grantCmd `cmd:"" group:"setup" help:"Give a person or a program a role, without SSH."`
+	Up     upCmd     `cmd:"" group:"setup" help:"Start a new cluster on this machine."`
+	Join   joinCmd   `cmd:"" group:"setup" help:"Add this machine to a cluster."`
+	Token  tokenCmd  `cmd:"" group:"setup" help:"Print the join command for one more machine."`
+	HTTPS  httpsCmd  `cmd:"" name:"https" group:"setup" help:"Serve the units with Host= by HTTPS, and order their certificates."`
+	Alerts alertsCmd `cmd:"" group:"setup" help:"Set, show or test the receiver of alerts."`
+	Grant  grantCmd  `cmd:"" group:"setup" help:"Give a person or a program a role, without SSH."`
 
 	Backup      backupCmd      `cmd:"" group:"backup" help:"Back up the store to a file, or all data to a repository."`
 	RecoveryKey recoveryKeyCmd `cmd:"" group:"backup" help:"Print the key that decrypts the backups of this cluster."`

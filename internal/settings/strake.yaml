@@ -70,6 +70,7 @@ reboot:
   need-reboot-command: ""
 
 alert:
+  ## "strake alerts" sets the receiver of the whole cluster. A receiver that you add here replaces it.
   ## Webhook that gets JSON when a problem begins and when it ends. Try it with "strake test-alert".
   url: ""
   ## Shell command for the same. It gets $STRAKE_ALERT_TEXT, and the JSON as its input.

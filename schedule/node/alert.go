@@ -3,9 +3,9 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/settings"
 	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/trial"
@@ -20,7 +21,7 @@ import (
 )
 
 // AlertConfig names the receiver of a message when a problem begins and when it ends, and when a warning begins.
-// One of the machines that have a receiver sends it, so give all the same one.
+// One of the machines sends it. See [Client.SetAlerts].
 type AlertConfig struct {
 	// URL gets a POST with JSON. Its field "text" suits the webhooks of chats. Default: none.
 	URL string
@@ -37,13 +38,79 @@ func (c AlertConfig) Check() error { return settings.Alert(c).Check() }
 // Test sends a message with the status "test". It needs no cluster.
 func (c AlertConfig) Test(ctx context.Context) error {
 	if !c.isSet() {
-		return errors.New("neither alert.url nor alert.command is set")
+		return errors.New("alerts have no receiver: set one with strake alerts --url URL")
 	}
 	name, _ := os.Hostname() // only for the text
 	r := alert.Receiver{URL: c.URL, Command: c.Command, Machine: name}
 	p := alert.Problem{ID: code.ID{Code: code.Test}, What: "alerts from " + name + " arrive here", Since: time.Now().UTC()}
 	return r.Send(ctx, alert.NewMessage(alert.StatusTest, p))
 }
+
+// Alerts returns the receiver of the cluster, or Config.Alert while the cluster has no such setting.
+func (c *Client) Alerts(ctx context.Context) (AlertConfig, error) {
+	stored, err := alert.Read(ctx, c.registry)
+	switch {
+	case err != nil:
+		return AlertConfig{}, fmt.Errorf("read the receiver of alerts: %w", err)
+	case stored == nil:
+		return c.cfg.Alert, nil
+	}
+	return AlertConfig(stored.Settings), nil
+}
+
+// SetAlerts replaces the receiver of the cluster. Without URL and Command, it turns the alerts off. The setting is
+// encrypted, and machines that join and a restored cluster have it. It needs cluster level 7.
+//
+// A new URL or Command first gets a test message from this process. If that fails, nothing changes.
+func (c *Client) SetAlerts(ctx context.Context, a AlertConfig) error {
+	if err := a.Check(); err != nil {
+		return err
+	}
+	if err := c.refresh(ctx); err != nil {
+		return err
+	}
+	if now := c.id.Level(); now < level.SafeDefaults {
+		const format = "this setting needs cluster level %d, and the cluster has %d: upgrade all machines, or set alert in %s"
+		return fmt.Errorf(format, level.SafeDefaults, now, configFile)
+	}
+	old, err := c.Alerts(ctx)
+	if err != nil {
+		return err
+	}
+	var untested AlertConfig
+	if a.URL != old.URL {
+		untested.URL = a.URL
+	}
+	if a.Command != old.Command {
+		untested.Command = a.Command
+	}
+	if untested.isSet() {
+		if err := c.testReceiver(ctx, untested); err != nil {
+			return fmt.Errorf("nothing has changed, because the test message has failed: %w", err)
+		}
+	}
+	err = alert.Write(ctx, c.registry, &alert.Stored{Settings: alert.Settings(a)})
+	return c.record(ctx, err, "changed the receiver of alerts")
+}
+
+// TestAlerts sends a message with the status "test" from this process to the result of [Client.Alerts].
+func (c *Client) TestAlerts(ctx context.Context) error {
+	a, err := c.Alerts(ctx)
+	if err != nil {
+		return err
+	}
+	return c.testReceiver(ctx, a)
+}
+
+func (c *Client) testReceiver(ctx context.Context, a AlertConfig) error {
+	if c.cfg.has(drillFile) {
+		return errDrillIsSilent
+	}
+	c.cfg.Progress("Sending a test message")
+	return a.Test(ctx)
+}
+
+var errDrillIsSilent = errors.New("a drill sends no alerts")
 
 // AlertReport is what a node says about its alerts.
 type AlertReport struct {
@@ -56,18 +123,45 @@ type AlertReport struct {
 func (c AlertConfig) isSet() bool { return c.URL != "" || c.Command != "" }
 
 func (n *Node) newAlerter() *alert.Watcher {
-	cfg, self := n.cfg.Alert, n.id.Self()
 	return alert.NewWatcher(alert.Config{
-		Receiver: alert.Receiver{URL: cfg.URL, Command: cfg.Command, Machine: self.Name}, After: cmp.Or(cfg.After, 2*time.Minute),
-		MachineID: self.ID, Registry: n.registry, Store: n.Store(), File: filepath.Join(n.cfg.Dir, "alerts.json"),
-		Look: n.lookForAlerts, Record: n.events.Add, Logger: n.cfg.Logger,
+		Own:          alert.Settings(n.cfg.Alert),
+		MachineID:    n.id.Self().ID,
+		MachineName:  n.id.Self().Name,
+		Registry:     n.registry,
+		Level:        n.id.Level,
+		SettingsFile: filepath.Join(n.cfg.Dir, "alert-receiver"),
+		SecretKey:    n.id.Secret(),
+		Store:        n.Store(),
+		File:         filepath.Join(n.cfg.Dir, "alerts.json"),
+		Look:         n.lookForAlerts,
+		Record:       n.events.Add,
+		Logger:       n.cfg.Logger,
 	})
+}
+
+// alertWarnings warns if a cluster has something to lose, and its problems would reach no person.
+func (s Status) alertWarnings() []registry.Notice {
+	hasReceiver := slices.ContainsFunc(s.Machines, func(m MachineStatus) bool { return m.Alerts != nil })
+	if s.alerts != nil {
+		hasReceiver = s.alerts.HasReceiver()
+	}
+	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" })
+	hasData := slices.ContainsFunc(s.volumes, func(v registry.Volume) bool { return !v.Forgotten })
+	canSet := s.Level.Current >= level.SafeDefaults && !s.isDrill()
+	if hasReceiver || !canSet || !hasSite && !hasData {
+		return nil
+	}
+	return []registry.Notice{{
+		Code:   code.AlertsOff,
+		Text:   "alerts have no receiver, so you get no message when something breaks",
+		Advice: "Run: strake alerts --url WEBHOOK, or see strake alerts --help",
+	}}
 }
 
 func (n *Node) lookForAlerts(ctx context.Context) (alert.View, error) {
 	s, err := n.Status(ctx)
 	if s.isDrill() || n.cfg.has(drillFile) { // an empty view would resolve the open alerts of the old cluster
-		return alert.View{}, errors.New("a drill sends no alerts")
+		return alert.View{}, errDrillIsSilent
 	}
 	return s.alertView(), err
 }

@@ -80,7 +80,8 @@ type Config struct {
 	// Services carries out the options Expose= and Host=, with nftables and HAProxy. It needs Systemd.
 	// Default: the cluster refuses these options.
 	Services bool
-	// Alert names a receiver for the problems of [Client.Status]. Default: no alerts.
+	// Alert names a receiver for the problems of [Client.Status]. It becomes that of the cluster, but replaces one
+	// from [Client.SetAlerts] only if it differs from that of the last start. Default: the receiver of the cluster.
 	Alert AlertConfig
 	// Socket is the path of a Unix socket for fleetctl, such as [fleet.DefaultSocket]. Default: none.
 	Socket string

@@ -63,6 +63,7 @@ func (s *Status) judge(now time.Time) {
 		s.publicPortWarnings(),
 		effects,
 		s.judgeV3(),
+		s.alertWarnings(),
 	))
 	if cause := s.rootCause(); cause != nil {
 		s.Problems, _ = splitFindings(cause)

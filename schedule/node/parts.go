@@ -158,7 +158,7 @@ func (c *Config) parts() []part {
 		{name: "disks", on: c.Systemd != nil, run: (*Node).lookAtDisks, again: beat(hostInterval)},
 		{name: "copies and backups", on: c.hasPool(), run: (*Node).runPool, remove: removePool},
 		{name: "check of the repository", on: c.hasPool(), run: (*Node).tryRepository, start: withAgent, again: beat(time.Minute)},
-		{name: "alerts", on: c.Alert.isSet(), run: func(n *Node, ctx context.Context) error { n.alerts.Run(ctx); return nil }},
+		{name: "alerts", on: true, run: func(n *Node, ctx context.Context) error { n.alerts.Run(ctx); return nil }},
 		{name: "events of the start", on: true, run: (*Node).recordStart},
 		{name: "events of the quorum", on: true, run: (*Node).recordOutages},
 		{name: "events of the store's data", on: true, run: (*Node).recordDamage},

@@ -143,9 +143,7 @@ func (n *Node) ownReport() Report {
 		r.Failures[partStore] = err.Error()
 		r.Removed = errors.Is(err, cluster.ErrRemoved)
 	}
-	if n.cfg.Alert.isSet() {
-		r.Alerts = (*AlertReport)(n.alerts.Report())
-	}
+	r.Alerts = (*AlertReport)(n.alerts.Report())
 	if n.cfg.Services {
 		r.Traffic = (*TrafficReport)(n.router.Report())
 	}

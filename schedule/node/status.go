@@ -26,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/reboot/rollout"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/api/page"
+	"github.com/strakeproject/strake/schedule/internal/alert"
 	"github.com/strakeproject/strake/schedule/internal/sitecheck"
 	"github.com/strakeproject/strake/schedule/node/internal/router"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -48,6 +49,7 @@ type Status struct {
 	OS       rollout.Cluster // of the machines that run the image
 	Services []ServiceStatus
 
+	alerts        *alert.Stored    // nil without this setting
 	httpsSettings *router.Settings // nil without router.SettingsSecret
 	reboots       []page.RebootGroup
 	volumes       []registry.Volume
@@ -188,6 +190,7 @@ func (c *Client) readStore(ctx context.Context, members *pendingMembers) (s Stat
 	reads.Go(func() (err error) { s.OS, err = c.readOS(ctx); return err })
 	reads.Go(func() (err error) { s.Halt, err = reboot.Halted(ctx, c.Store()); return err })
 	reads.Go(func() (err error) { s.volumes, err = c.registry.Volumes(ctx); return err })
+	reads.Go(func() (err error) { s.alerts, err = alert.Read(ctx, c.registry); return err })
 	var units Status
 	reads.Go(func() (err error) {
 		if units.Fleet, err = c.registry.Overview(ctx); err != nil {
@@ -302,7 +305,7 @@ func (m MachineStatus) failures() (all []registry.Notice) {
 	}
 	if m.Alerts != nil && m.Alerts.Err != "" {
 		text := "alerts on " + m.Name + ": " + m.Alerts.Err
-		all = append(all, machineProblem(code.AlertFailed, m.Name, text, "It retries. Check alert in "+configFile+" there, and run: strake test-alert"))
+		all = append(all, machineProblem(code.AlertFailed, m.Name, text, "It retries. On that machine, run: strake alerts --test"))
 	}
 	return all
 }

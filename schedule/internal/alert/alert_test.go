@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -63,6 +64,66 @@ func TestOneMessageBeginsAProblemAndOneEndsIt(t *testing.T) {
 	}
 }
 
+// The timelines are as above, but only the webhook is down.
+func TestAReceiverThatIsDownRepeatsAndDelaysNothingAtTheOther(t *testing.T) {
+	for timeline, want := range map[string]string{
+		"XXXXXx...":        "map[command:[2 problem 8 resolved] webhook:[5 problem 8 resolved]]",
+		"XXX______.":       "map[command:[2 problem 5 resolved] webhook:[9 problem 9 resolved]]",
+		"xxx____XXXXx....": "map[command:[2 problem 5 resolved 9 problem 14 resolved] webhook:[2 problem 14 resolved]]",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var mu sync.Mutex
+			var state string
+			got := map[string][]string{}
+			for minute, c := range timeline {
+				tracker := alert.Tracker{
+					After: 2 * time.Minute,
+					Load:  func(context.Context) (string, error) { return state, nil },
+					Save:  func(_ context.Context, s string) error { state = s; return nil },
+					Send: func(_ context.Context, m alert.Message) error {
+						if m.To == "webhook" && (c == 'X' || c == '_') {
+							return errors.New("down")
+						}
+						mu.Lock()
+						defer mu.Unlock()
+						got[m.To] = append(got[m.To], fmt.Sprint(minute, " ", m.Status))
+						return nil
+					},
+				}
+				check := alert.Check{Delay: tracker.After, Receivers: []string{"command", "webhook"}}
+				if c == 'x' || c == 'X' {
+					check.Problems = []alert.Problem{{ID: code.ID{Code: code.UnitDown}, What: "web.service: failed"}}
+				}
+				_, _ = tracker.Update(t.Context(), check)
+				time.Sleep(time.Minute)
+			}
+			if fmt.Sprint(got) != want || state != "{}" {
+				t.Errorf("%s: got %v and the state %s, want %s and no state", timeline, got, state, want)
+			}
+		})
+	}
+}
+
+func TestAnAlertThatNamesNoReceiverCountsForAll(t *testing.T) {
+	const stateOf040 = `{"a": {"code": "unit-down", "what": "a", "since": "2020-01-01T00:00:00Z", "due": true, "sent": true}}`
+	var sent atomic.Int32
+	tracker := alert.Tracker{
+		Load: func(context.Context) (string, error) { return stateOf040, nil },
+		Save: func(context.Context, string) error { return nil },
+		Send: func(context.Context, alert.Message) error { sent.Add(1); return nil },
+	}
+	open := []alert.Problem{{ID: code.ID{Code: code.UnitDown}, What: "a"}}
+	for _, step := range []struct {
+		problems []alert.Problem
+		want     int32
+	}{{open, 0}, {nil, 2}} {
+		_, err := tracker.Update(t.Context(), alert.Check{Problems: step.problems, Receivers: []string{"command", "webhook"}})
+		if err != nil || sent.Load() != step.want {
+			t.Errorf("the problems %v: got %d messages and %v, want %d", step.problems, sent.Load(), err, step.want)
+		}
+	}
+}
+
 func TestAWarningIsSentOnceAndHasNoEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got, state string
@@ -102,7 +163,7 @@ func TestAStoreThatTakesNoWritesRepeatsNoMessage(t *testing.T) {
 	}
 }
 
-func TestTextIsDataAndARetrySkipsTheReceiverThatHasIt(t *testing.T) {
+func TestTextIsDataAndAnErrorHidesTheURL(t *testing.T) {
 	var status atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
 	defer server.Close()
@@ -118,7 +179,7 @@ func TestTextIsDataAndARetrySkipsTheReceiverThatHasIt(t *testing.T) {
 			t.Errorf("status %d: got %s, want %s", step.status, got, step.want)
 		}
 	}
-	const want = "unit-down Problem: '$(echo a)\"  [2J\n" + `{"text":`
+	want := strings.Repeat("unit-down Problem: '$(echo a)\"  [2J\n"+`{"text":`, 2)
 	if got, _ := os.ReadFile(file); string(got) != want {
 		t.Errorf("the command got %q, want %q", got, want)
 	}

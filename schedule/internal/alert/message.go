@@ -29,6 +29,8 @@ type Message struct {
 	Status   string    `json:"status"`
 	Machine  string    `json:"machine"`
 	Problems []Problem `json:"problems"`
+	// To is one of Check.Receivers.
+	To string `json:"-"`
 }
 
 // NewMessage returns a message without a Machine.

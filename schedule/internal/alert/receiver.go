@@ -5,6 +5,7 @@ package alert
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,44 +24,51 @@ import (
 // callTimeout limits one request or one run of the command.
 const callTimeout = 15 * time.Second
 
-// Receiver is a webhook, a command, or both. One goroutine uses it.
+// Receiver is a webhook, a command, or both.
 type Receiver struct {
 	URL, Command string
 	// Machine is the name of the sender.
 	Machine string
-
-	// posted and run are the last messages that the webhook and the command have accepted. If only one
-	// of them fails, the retry skips the other.
-	posted, run string
 }
 
 // Send delivers a message. Its error does not contain the URL, which is often a secret.
-func (r *Receiver) Send(ctx context.Context, m Message) error {
+func (r Receiver) Send(ctx context.Context, m Message) error {
 	m.Machine = r.Machine
 	body, _ := json.Marshal(m) // cannot fail
-	deliver := func(target string, last *string, call func(context.Context) error) error {
-		if target == "" || *last == string(body) {
+	deliver := func(target string, call func(context.Context) error) error {
+		if target == "" {
 			return nil
 		}
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		err := call(ctx)
-		if err == nil {
-			*last = string(body)
-		} else if ctx.Err() != nil {
+		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("timeout: %w", err)
 		}
 		return err
 	}
 	urlErr := make(chan error, 1) // a webhook that hangs must not delay the command
 	go func() {
-		urlErr <- deliver(r.URL, &r.posted, func(ctx context.Context) error { return r.post(ctx, body) })
+		urlErr <- deliver(r.URL, func(ctx context.Context) error { return r.post(ctx, body) })
 	}()
-	commandErr := deliver(r.Command, &r.run, func(ctx context.Context) error { return r.execute(ctx, m, body) })
+	commandErr := deliver(r.Command, func(ctx context.Context) error { return r.execute(ctx, m, body) })
 	return errors.Join(<-urlErr, commandErr)
 }
 
-func (r *Receiver) post(ctx context.Context, body []byte) error {
+// split returns the webhook and the command apart. Their names are the same on all machines, and reveal no secret.
+func (r Receiver) split() map[string]Receiver {
+	name := func(kind, target string) string { return fmt.Sprintf("%s-%.4x", kind, sha256.Sum256([]byte(target))) }
+	all := map[string]Receiver{}
+	if r.URL != "" {
+		all[name("webhook", r.URL)] = Receiver{URL: r.URL, Machine: r.Machine}
+	}
+	if r.Command != "" {
+		all[name("command", r.Command)] = Receiver{Command: r.Command, Machine: r.Machine}
+	}
+	return all
+}
+
+func (r Receiver) post(ctx context.Context, body []byte) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, r.URL, bytes.NewReader(body))
 	if err != nil {
 		return errors.New("the URL of the webhook is invalid")
@@ -84,7 +92,7 @@ func (r *Receiver) post(ctx context.Context, body []byte) error {
 	return nil
 }
 
-func (r *Receiver) execute(ctx context.Context, m Message, body []byte) error {
+func (r Receiver) execute(ctx context.Context, m Message, body []byte) error {
 	var stderr head
 	cmd := command.New(ctx, "/bin/sh", "-c", r.Command)
 	cmd.Env = append(os.Environ(), "STRAKE_ALERT_STATUS="+m.Status, "STRAKE_ALERT_TEXT="+m.Text, "STRAKE_ALERT_MACHINE="+m.Machine, "STRAKE_ALERT_CODES="+m.codes())

@@ -3,11 +3,11 @@
 package alert
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -22,7 +22,7 @@ import (
 	"github.com/strakeproject/strake/schedule/registry"
 )
 
-// Capability marks the registration of a machine that runs a Watcher.
+// Capability marks the registration of a machine that has a receiver in Config.Own.
 const Capability = "ALERTS"
 
 const (
@@ -34,17 +34,24 @@ const (
 	interval = time.Minute
 	// grace lets a node that stops complete a call and save it. Otherwise the next sender would repeat it.
 	grace = 2 * time.Second
-	// rebootPatience replaces Config.After during a planned reboot.
+	// storeTimeout limits a read or a write of the state.
+	storeTimeout = 5 * time.Second
+	// handoverTime is the time in which the last sender completes a call and saves it.
+	handoverTime = callTimeout + storeTimeout
+	// rebootPatience replaces Settings.After during a planned reboot.
 	rebootPatience = 15 * time.Minute
 )
 
 // Config configures a Watcher. All fields are required.
 type Config struct {
-	Receiver Receiver
-	// After is the time for which a problem must last, or be gone.
-	After     time.Duration
-	MachineID string
-	Registry  *registry.Registry
+	// Own is the configuration of this machine. It may be empty.
+	Own                    Settings
+	MachineID, MachineName string
+	Registry               *registry.Registry
+	// Level returns the cluster level.
+	Level func() int
+	// SettingsFile keeps the setting of the cluster, encrypted with SecretKey.
+	SettingsFile, SecretKey string
 	// Store keeps the state of the alerts, and File the state of the alert about the quorum.
 	Store  kv.Store
 	File   string
@@ -69,18 +76,23 @@ type Report struct {
 	NoQuorum bool
 }
 
-// Watcher runs on each machine that has a receiver. It looks at the cluster after an event, and otherwise
+// Watcher runs on each machine. While there is a receiver, it looks at the cluster after an event, and otherwise
 // once a minute:
 //
-//   - With a quorum, the first registered machine with a receiver looks. It keeps the state of the alerts in
-//     the store, so the next one continues it.
+//   - With a quorum, one machine looks, see isSender. It keeps the state of the alerts in the store, so the next one
+//     continues it.
 //   - Without a quorum, each looks. The first that responds reports the quorum, and keeps that state in a file.
 type Watcher struct {
 	cfg             Config
+	follower        follower
 	cluster, quorum Tracker
 	warnings        Tracker
-	sendErr         error         // of this check
-	wake            chan struct{} // capacity 1
+	wake            chan struct{}       // capacity 1
+	receivers       map[string]Receiver // of this check
+	registered      time.Time           // the first of the checks in a row that have found this machine registered
+
+	mu       sync.Mutex
+	sendErrs map[string]error // of this check, by receiver; guarded by mu
 
 	report     atomic.Pointer[Report]
 	lastReboot atomic.Pointer[registry.Event] // the last event of a reboot or a boot
@@ -89,9 +101,12 @@ type Watcher struct {
 // NewWatcher returns a Watcher. It does no I/O.
 func NewWatcher(cfg Config) *Watcher {
 	w := &Watcher{cfg: cfg, wake: make(chan struct{}, 1)}
-	w.cluster, w.warnings = w.inStore(problemsKey, Tracker{After: cfg.After}), w.inStore(warningsKey, Tracker{After: warningMemory, Warns: true})
+	w.follower.cfg = cfg
+	w.keepInStore(&w.cluster, problemsKey)
+	w.warnings = Tracker{After: warningMemory, Warns: true}
+	w.keepInStore(&w.warnings, warningsKey)
 	w.quorum = Tracker{
-		After: cfg.After, Send: w.send,
+		Send: w.send,
 		Save: func(_ context.Context, state string) error {
 			return atomicfile.Write(cfg.File, strings.NewReader(state), atomicfile.Options{Mode: 0o600, Sync: true})
 		},
@@ -107,8 +122,13 @@ func NewWatcher(cfg Config) *Watcher {
 	return w
 }
 
-// Report returns the result of the last check.
-func (w *Watcher) Report() *Report { return w.report.Load() }
+// Report returns the result of the last check, or nil if there is no receiver.
+func (w *Watcher) Report() *Report {
+	if s, _ := w.follower.settings(); !s.HasReceiver() {
+		return nil
+	}
+	return w.report.Load()
+}
 
 // Notify requests a check.
 func (w *Watcher) Notify() { wait.Notify(w.wake) }
@@ -117,20 +137,27 @@ func (w *Watcher) Notify() { wait.Notify(w.wake) }
 func (w *Watcher) Run(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
-	following.Go(func() { w.followEvents(ctx) })
-	for next := time.Now(); wait.Sleep(ctx, min(w.cfg.After, 10*time.Second)) == nil; next = w.check(ctx) { // many events cause one check
+	following.Go(func() { w.follower.run(ctx, w.Notify) })
+	followEvents := sync.OnceFunc(func() { following.Go(func() { w.followEvents(ctx) }) })
+	var due <-chan time.Time
+	for s, _ := w.follower.settings(); wait.Sleep(ctx, min(s.After, 10*time.Second)) == nil; { // many events cause one check
 		select {
 		case <-ctx.Done():
 			return
 		case <-w.wake:
-		case <-time.After(time.Until(next)):
+		case <-due:
+		}
+		s, _ = w.follower.settings()
+		if s.HasReceiver() {
+			followEvents()
+			due = time.After(time.Until(w.check(ctx, s)))
 		}
 	}
 }
 
 func (w *Watcher) followEvents(ctx context.Context) {
 	for e := range w.cfg.Registry.FollowEvents(ctx, time.Now().Add(-rebootPatience)) {
-		if last := w.lastReboot.Load(); (e.Kind == registry.EventReboot || e.Kind == registry.EventBoot) && (last == nil || e.Time.After(last.Time)) {
+		if e.Kind == registry.EventReboot || e.Kind == registry.EventBoot {
 			w.lastReboot.Store(&e)
 		}
 		w.Notify()
@@ -138,10 +165,15 @@ func (w *Watcher) followEvents(ctx context.Context) {
 }
 
 // check sends the messages that are due, and returns the time of the next check.
-func (w *Watcher) check(ctx context.Context) (next time.Time) {
-	next, w.sendErr = time.Now().Add(interval), nil
+func (w *Watcher) check(ctx context.Context, s Settings) (next time.Time) {
+	next = time.Now().Add(interval)
+	w.receivers = Receiver{URL: s.URL, Command: s.Command, Machine: w.cfg.MachineName}.split()
+	w.sendErrs = map[string]error{}
+	w.cluster.After = s.After
+	w.quorum.After = s.After
 	update := func(t *Tracker, c Check, isRebooting bool) {
-		c.Delay = w.cfg.After
+		c.Receivers = slices.Sorted(maps.Keys(w.receivers))
+		c.Delay = s.After
 		if isRebooting {
 			c.Delay = max(c.Delay, rebootPatience)
 		}
@@ -151,56 +183,109 @@ func (w *Watcher) check(ctx context.Context) (next time.Time) {
 		due, err := t.Update(finishing, c)
 		if err != nil && ctx.Err() == nil {
 			w.cfg.Logger.Warn("alert failed, retrying", "err", err)
-			due = time.Now().Add(min(w.cfg.After, interval))
+			due = time.Now().Add(min(s.After, interval))
 		}
 		if !due.IsZero() && due.Before(next) {
 			next = due
 		}
 	}
 	var v View
-	machines, err := w.cfg.Registry.Machines(ctx)
-	first := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.Capabilities[Capability] })
-	isSender := first < 0 || machines[first].ID == w.cfg.MachineID // a witness is never registered
-	if isSender || err != nil {
+	machines, storeErr := w.cfg.Registry.Machines(ctx)
+	_, isShared := w.follower.settings()
+	sends := storeErr == nil && isSender(machines, w.cfg.MachineID, isShared)
+	turn := w.earliestTurn(machines)
+	if sends || storeErr != nil {
+		var err error
 		if v, err = w.cfg.Look(ctx); err != nil {
 			return next
 		}
 	}
 	if v.NoQuorum {
 		e := w.lastReboot.Load()
-		isRebooting := e != nil && e.Kind == registry.EventReboot && !e.Problem && time.Since(e.Time) < rebootPatience
+		isRebooting := e != nil && e.Kind == registry.EventReboot && !e.Problem && time.Since(e.Time).Abs() < rebootPatience
 		update(&w.quorum, Check{Problems: v.Problems, IsHidden: func(code.ID) bool { return true }}, isRebooting)
 	} else {
 		update(&w.quorum, Check{}, false)
 	}
-	if !isSender {
+	switch {
+	case v.NoQuorum:
+	case storeErr != nil: // the store is back
+		next = time.Now()
+	case !sends:
 		w.cluster.Reset()
 		w.warnings.Reset()
-	} else if !v.NoQuorum {
+	case time.Now().Before(turn):
+		next = turn
+	default:
 		update(&w.cluster, Check{Problems: v.Problems, IsHidden: v.IsHidden}, v.Rebooting)
 		update(&w.warnings, Check{Problems: v.Warnings, IsHidden: v.IsHidden}, v.Rebooting)
 	}
-	report := Report{NoQuorum: w.quorum.HasSent()}
-	if w.sendErr != nil {
-		report.Err = strings.ReplaceAll(w.sendErr.Error(), "\n", "; ")
+	var failures []string
+	for _, to := range slices.Sorted(maps.Keys(w.sendErrs)) {
+		failures = append(failures, w.sendErrs[to].Error())
 	}
-	w.report.Store(&report)
+	w.report.Store(&Report{NoQuorum: w.quorum.HasSent(), Err: strings.Join(failures, "; ")})
 	return next
 }
 
-func (w *Watcher) send(ctx context.Context, m Message) error {
-	err := w.cfg.Receiver.Send(ctx, m)
-	if w.sendErr = cmp.Or(w.sendErr, err); err == nil {
-		w.cfg.Record(registry.Event{Kind: registry.EventAlert, Text: w.cfg.Receiver.Machine + " has sent an alert: " + strings.ReplaceAll(m.Text, "\n", "; ")})
+// isSender reports whether a machine sends the alerts. That is the first one with a receiver of its own, because
+// a command may work only there. If there is none, it is the first machine that knows the receiver.
+func isSender(machines []registry.Machine, id string, isShared bool) bool {
+	if i := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.Capabilities[Capability] }); i >= 0 {
+		return machines[i].ID == id
 	}
-	return err
+	if isShared && len(machines) > 0 {
+		return machines[0].ID == id
+	}
+	return true // a witness is never registered
 }
 
-// inStore completes a Tracker whose state is a key of the store.
-func (w *Watcher) inStore(key string, t Tracker) Tracker {
-	t.Send = w.send
+// earliestTurn returns the time from which this machine may send. Its registration ends the turn of another
+// machine, which may be in the middle of a call.
+func (w *Watcher) earliestTurn(machines []registry.Machine) time.Time {
+	if !slices.ContainsFunc(machines, func(m registry.Machine) bool { return m.ID == w.cfg.MachineID }) {
+		w.registered = time.Time{}
+	} else if w.registered.IsZero() {
+		w.registered = time.Now()
+	}
+	if len(machines) == 1 {
+		return time.Time{}
+	}
+	return w.registered.Add(handoverTime)
+}
+
+func (w *Watcher) send(ctx context.Context, m Message) error {
+	if err := w.receivers[m.To].Send(ctx, m); err != nil {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.sendErrs[m.To] = err
+		return err
+	}
+	text := w.cfg.MachineName + " has sent an alert"
+	if len(w.receivers) > 1 && w.receivers[m.To].Command != "" {
+		text += " to the command"
+	}
+	w.cfg.Record(registry.Event{Kind: registry.EventAlert, Text: text + ": " + strings.ReplaceAll(m.Text, "\n", "; ")})
+	return nil
+}
+
+// sendInTurn is like send, unless another machine has become the sender since the check began.
+func (w *Watcher) sendInTurn(ctx context.Context, m Message) error {
+	machines, err := w.cfg.Registry.Machines(ctx)
+	if err != nil {
+		return err
+	}
+	if _, isShared := w.follower.settings(); !isSender(machines, w.cfg.MachineID, isShared) {
+		return errors.New("another machine sends the alerts now")
+	}
+	return w.send(ctx, m)
+}
+
+// keepInStore completes a Tracker whose state is a key of the store.
+func (w *Watcher) keepInStore(t *Tracker, key string) {
+	t.Send = w.sendInTurn
 	t.Load = func(ctx context.Context) (string, error) {
-		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
 		ev, err := w.cfg.Store.Get(ctx, key, kv.GetOptions{})
 		if errors.Is(err, kv.ErrKeyNotFound) {
@@ -209,10 +294,9 @@ func (w *Watcher) inStore(key string, t Tracker) Tracker {
 		return ev.Node.Value, err
 	}
 	t.Save = func(ctx context.Context, state string) error {
-		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
 		_, err := w.cfg.Store.Set(ctx, key, state, kv.SetOptions{})
 		return err
 	}
-	return t
 }

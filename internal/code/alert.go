@@ -1,0 +1,4 @@
+package code
+
+// AlertsOff is the warning of a cluster whose alerts have no receiver.
+const AlertsOff = "alerts-off"
