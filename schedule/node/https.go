@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/overlay"
@@ -52,7 +53,28 @@ func (c *Client) readIngress(ctx context.Context) (registry.Unit, error) {
 	return u, err
 }
 
-// EnableHTTPS starts HAProxy on all machines, or replaces its settings. Other addresses restart it, one machine
+// HTTPS returns the settings of the proxies, or nil if HTTPS is off. To change one setting and keep the others,
+// edit the result and pass it to [Client.EnableHTTPS].
+func (c *Client) HTTPS(ctx context.Context) (*HTTPSConfig, error) {
+	present, err := c.readIngress(ctx)
+	if err != nil {
+		return nil, err
+	}
+	settings, err := router.ReadSettings(ctx, c.registry)
+	if err != nil || present.Name == "" {
+		return nil, err
+	}
+	settings = cmp.Or(settings, &router.Settings{ACME: router.ACMEInFile(present)})
+	h := &HTTPSConfig{Email: settings.Email, Directory: settings.Directory, Roots: settings.Roots, Behind: settings.Behind}
+	for _, route := range present.Options.Routes {
+		if route.Addr.IsValid() {
+			h.Addrs = distinct.Append(h.Addrs, route.Addr)
+		}
+	}
+	return h, nil
+}
+
+// EnableHTTPS starts HAProxy on all machines, or replaces all its settings. Other addresses restart it, one machine
 // after the other. EnableHTTPS waits until the proxies work and the addresses have a holder, but not for
 // certificates. It changes nothing if a machine lacks HAProxy, or an address is in the subnet of no machine.
 func (c *Client) EnableHTTPS(ctx context.Context, h HTTPSConfig) error {

@@ -111,8 +111,13 @@ func ReadACME(u registry.Unit) *ACME {
 	if !IsProxy(u) || u.DesiredState != registry.Launched {
 		return nil
 	}
+	return new(ACMEInFile(u))
+}
+
+// ACMEInFile returns the ACME settings in the file of ProxyUnit, also if it is stopped.
+func ACMEInFile(u registry.Unit) ACME {
 	_, files := u.File.SplitFiles()
-	return &ACME{Email: u.File.Value(deploy.OwnSection, "Email"), Directory: u.File.Value(deploy.OwnSection, "Directory"), Roots: files["roots.pem"]}
+	return ACME{Email: u.File.Value(deploy.OwnSection, "Email"), Directory: u.File.Value(deploy.OwnSection, "Directory"), Roots: files["roots.pem"]}
 }
 
 // IsProxy tells ProxyUnit from a user's unit with its name.
