@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -105,6 +106,10 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 	isUpdated := slices.ContainsFunc(units, func(u registry.UnitSummary) bool { return isFreshFromRollout(u, now) })
 	isUpdating := slices.ContainsFunc(units, registry.UnitSummary.RollingOut) // a long rollout always has a fresh unit
 	v := sitecheck.Judge(reports, isUpdated && !isUpdating)
+	isWildcard := strings.HasPrefix(service.Host, "*")
+	if isWildcard && v.Reason == sitecheck.RootErrs && v.Visits.HasWorked { // it may only lack the name of the probe
+		return
+	}
 	root := "GET " + sitecheck.Root(service.Frontend)
 	name := service.Backends[0].Unit
 	if v.Failed != nil {
@@ -127,7 +132,7 @@ func (s Status) judgeSite(service *ServiceStatus, now time.Time) {
 		text = fmt.Sprint(service.Frontend, " does not answer: ", root, " ", v.Failed[0].Result)
 		if v.Reason == sitecheck.RootErrs {
 			kind = code.SiteRootError
-			advice += "\n  If this path has never worked, one good request for another path ends this problem."
+			advice += "\n  If the site has no such page, let it answer with 404."
 		}
 	case sitecheck.InstanceFails:
 		const format = "%s does not answer from %s on %s: %s %s"

@@ -158,6 +158,25 @@ func rootWith(status int) sitecheck.SiteReport {
 	return sitecheck.SiteReport{Instances: []sitecheck.Instance{{Unit: "web.service", Result: sitecheck.Result{Status: status}}}}
 }
 
+func withVisitors(r sitecheck.SiteReport) sitecheck.SiteReport {
+	r.Visits = sitecheck.Visits{Requests: 6, Answers: 6, Successes: 6, HasWorked: true}
+	return r
+}
+
+func TestAWildcardMayRefuseTheNameOfTheProbe(t *testing.T) {
+	for _, rootHasWorked := range []bool{false, true} {
+		seen := withVisitors(rootWith(500))
+		seen.RootHasWorked = rootHasWorked
+		report := sitecheck.Report{Sites: map[string]sitecheck.SiteReport{"https://*.shop.test": seen}}
+		s := Status{Machines: []MachineStatus{{Report: Report{sites: report}}}}
+		service := ServiceStatus{Service: registry.Service{Frontend: unit.Frontend{Host: "*.shop.test"}, Backends: []registry.Backend{{}}}}
+		s.judgeSite(&service, time.Now())
+		if service.Answers() == rootHasWorked {
+			t.Errorf("the probe has worked before: %v; got the problems %v, want one only then", rootHasWorked, service.problems)
+		}
+	}
+}
+
 func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 	for name, c := range map[string]struct {
 		seen   sitecheck.SiteReport
@@ -168,6 +187,8 @@ func TestASiteHasAFindingUntilItHasAnswered(t *testing.T) {
 		"its requests wait":       {seen: rootWith(502), isHeld: true, want: "site-starting https://shop.test false"},
 		"a wrong backend":         {seen: rootWith(502), want: "site-failing https://shop.test true"},
 		"perhaps an API":          {seen: rootWith(500), want: "site-root-error https://shop.test true"},
+		"another path works":      {seen: withVisitors(rootWith(500)), want: "site-root-error https://shop.test true"},
+		"an API with visitors":    {seen: withVisitors(rootWith(404))},
 		"an API":                  {seen: rootWith(401)},
 		"an earlier version":      {},
 	} {

@@ -4,8 +4,9 @@
 //	root    each machine asks its own instances for the root of the site
 //	way     each machine asks the proxy of another one at its real port, with the name of a site
 //
-// Visits are the truth, but a site may have none. The root is always there, but an API may not care about it. So
-// [Judge] weighs one against the other. No probe counts as a visit, and none repeats the request of a visitor.
+// Visits find a fault of any path, but a site may have none, or only those of a monitor. The root is always there,
+// and a status such as 404 counts as an answer. [Judge] needs both to be good.
+// No probe counts as a visit, and none repeats the request of a visitor.
 package sitecheck
 
 import (
@@ -58,9 +59,9 @@ type Reason int
 const (
 	Answers       Reason = iota
 	VisitsFail           // nearly all requests of the visitors fail
-	RootFails            // no instance answers a probe, and no visits show that the rest works
+	RootFails            // no instance answers a probe
 	InstanceFails        // some instances answer a probe, and others do not
-	RootErrs             // like RootFails, but the root has only ever had the status 500, as in some APIs that work
+	RootErrs             // like RootFails, but the root has only ever had the status 500, so the rest of an API may work
 	Untried              // the first probes are still open, and no visits show that the site works
 )
 
@@ -98,15 +99,12 @@ func Judge(reports []SiteReport, isUpdated bool) Verdict {
 		v.Reason = InstanceFails
 	case !visitsAreOld && DoVisitsFail(v.Visits, rootSucceeds, Window/3):
 		v.Reason = VisitsFail
-	case visitsSucceed:
-	case v.Failed == nil && working != nil && !othersAnswer:
-		v.Reason = Untried
-	case v.Failed == nil:
-	case mayLackRoot && v.Visits.HasWorked: // an API without a root
 	case mayLackRoot:
 		v.Reason = RootErrs
-	default:
+	case v.Failed != nil:
 		v.Reason = RootFails
+	case working != nil && !othersAnswer && !visitsSucceed:
+		v.Reason = Untried
 	}
 	return v
 }

@@ -3,7 +3,6 @@ package sitecheck
 import (
 	"context"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
@@ -235,11 +234,7 @@ func (m *Monitor) watchBackend(ctx context.Context, b Backend, state *backendSta
 			pause = minRetry
 		default:
 			state.result = result
-			limit := maxRetry
-			if m.lacksRoot(b, result) {
-				limit = rootInterval
-			}
-			pause = min(max(time.Since(failedAt)/4, minRetry), limit)
+			pause = min(max(time.Since(failedAt)/4, minRetry), maxRetry)
 		}
 		m.mu.Unlock()
 		if wait.Sleep(ctx, pause) != nil {
@@ -257,11 +252,6 @@ func (m *Monitor) noteAnswer(b Backend, state *backendState, result Result) {
 	m.site(b.Site.String()).rootHasWorked = true
 }
 
-// lacksRoot reports whether a failure may be normal, and so last for ever. The caller has mu.
-func (m *Monitor) lacksRoot(b Backend, result Result) bool {
-	return result.Status == http.StatusInternalServerError && !m.site(b.Site.String()).rootHasWorked
-}
-
 // retryFailed gives each backend and each way that fails one more chance, so that a status right after a repair is green.
 func (m *Monitor) retryFailed(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reportPatience)
@@ -271,7 +261,7 @@ func (m *Monitor) retryFailed(ctx context.Context) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for b, state := range m.backends {
-		if !state.result.Fails() || m.lacksRoot(b, state.result) || time.Since(state.asked) < minRetry {
+		if !state.result.Fails() || time.Since(state.asked) < minRetry {
 			continue
 		}
 		state.asked = time.Now()
