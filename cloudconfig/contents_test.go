@@ -3,6 +3,7 @@ package cloudconfig_test
 import (
 	"crypto/ed25519"
 	"fmt"
+	"io/fs"
 	"strings"
 	"testing"
 
@@ -49,6 +50,10 @@ func TestValidateChecksTheSettingsOfStrake(t *testing.T) {
 		slow:                                                    "line 3: error: /etc/strake.yaml: with this store.election-timeout, machine.ttl must be at least 24s",
 		`content: "machine:\n  tll: 30s"}`:                      "line 3: error: /etc/strake.yaml: line 2: unknown setting tll",
 		`content: "machine: {ttl: 20}"}`:                        "line 3: error: /etc/strake.yaml: line 1: 20 is not a time such as 20s",
+		`content: 'store: {members: "3"}'}`:                     `line 3: error: /etc/strake.yaml: line 1: got the text "3", want a whole number without quotes`,
+		`content: 'debug: "true"'}`:                             `line 3: error: /etc/strake.yaml: line 1: got the text "true", want true or false without quotes`,
+		`content: 'store: {users: root}'}`:                      `line 3: error: /etc/strake.yaml: line 1: got the text "root", want a list such as [A, B]`,
+		`content: 'alert: [a]'}`:                                "line 3: error: /etc/strake.yaml: line 1: got a list, want a section",
 		`content: "machine.ttl: 20s"}`:                          "line 3: error: /etc/strake.yaml: line 1: unknown setting machine.ttl: write machine: {ttl: VALUE}",
 		`content: "reboot: {windows: at night}"}`:               "line 3: error: /etc/strake.yaml: reboot.windows: ",
 		`content: "alert: {url: example.com}"}`:                 "line 3: error: /etc/strake.yaml: alert.url must be",
@@ -58,6 +63,28 @@ func TestValidateChecksTheSettingsOfStrake(t *testing.T) {
 		got := cloudconfig.Validate([]byte("#cloud-config\nwrite_files:\n  - {path: /etc/strake.yaml, " + rest + "\n")).String()
 		if !strings.HasPrefix(got, want) || want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", rest, got, want)
+		}
+	}
+}
+
+func TestOnlyRootReadsTheSettingsOfStrakeByDefault(t *testing.T) {
+	for rest, want := range map[string]fs.FileMode{"": 0o600, ", permissions: '0644'": 0o644} {
+		config, err := cloudconfig.Parse([]byte("#cloud-config\nwrite_files:\n  - {path: /etc/strake.yaml, content: 'debug: true'" + rest + "}\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := config.WriteFiles[0].Mode; got != want {
+			t.Errorf("%q: got the mode %v, want %v", rest, got, want)
+		}
+	}
+}
+
+func TestLineEndsOfCRAreNamed(t *testing.T) {
+	text := []byte("#cloud-config\rhostname: a\r")
+	_, err := cloudconfig.Parse(text)
+	for _, got := range []string{fmt.Sprint(err), cloudconfig.Validate(text).String()} {
+		if want := "the lines end with CR"; !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

@@ -480,6 +480,14 @@ const (
 	maxDecoded = 64 << 20
 )
 
+// defaultModeOf returns the mode of a new file of write_files that has no permissions.
+func defaultModeOf(name string) fs.FileMode {
+	if name == settings.File {
+		return settings.Mode
+	}
+	return defaultMode
+}
+
 // fileText is an item of write_files before decoding.
 type fileText struct {
 	at                                          location // of the item
@@ -518,7 +526,7 @@ func fileTexts(files *[]File) target {
 	}, encode: func() *yaml.Node {
 		return listNode(*files, func(file File) *yaml.Node {
 			f = fileText{path: file.Path, owner: file.Owner, append: file.Append, deferred: file.Defer, content: file.Content}
-			if file.Mode != defaultMode && !file.Append || file.Mode != 0 && file.Append {
+			if file.Mode != defaultModeOf(file.Path) && !file.Append || file.Mode != 0 && file.Append {
 				f.permissions = fmt.Sprintf("%04o", file.Mode)
 			}
 			if !isText(f.content) {
@@ -560,8 +568,12 @@ func (d *decoder) finishFiles() {
 			continue
 		}
 		mode, _ := parsePermissions(f.permissions) // validated by checkPermissions
-		if f.append && f.permissions == "" {
+		switch {
+		case f.permissions != "":
+		case f.append:
 			mode = 0
+		default:
+			mode = defaultModeOf(name)
 		}
 		d.config.WriteFiles = append(d.config.WriteFiles, File{Path: name, Content: content, Mode: mode, Owner: f.owner, Append: f.append, Defer: f.deferred})
 		if name == settings.File {

@@ -85,7 +85,7 @@ func (p *planner) file(f File) error {
 		}
 		text = now.content
 		w.keep = now.kind != absent && !p.before.Files[w.path].Made
-		w.file.Mode = cmp.Or(f.Mode, now.mode, defaultMode)
+		w.file.Mode = cmp.Or(f.Mode, now.mode, defaultModeOf(f.Path))
 		if f.Owner == "" && now.kind == regular && now.uid >= 0 {
 			w.file.Owner = fmt.Sprintf("%d:%d", now.uid, now.gid)
 		}

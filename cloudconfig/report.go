@@ -84,6 +84,9 @@ func Validate(data []byte) Report {
 		case KindEmpty, KindScript:
 		case KindUnknown:
 			entries = Report{{Severity: SeverityError, Line: 1, Message: unknownKind}}
+			if hasCarriageReturns([]byte(p.Text)) {
+				entries[0].Message = wrongLineEnds
+			}
 		default:
 			entries = decode([]byte(p.Text)).report()
 		}

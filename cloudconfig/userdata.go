@@ -527,6 +527,9 @@ func kindError(data []byte, kind Kind) *Error {
 	case KindIgnition:
 		return &Error{Line: 1, Reason: "Ignition configs are not supported; write a cloud-config"}
 	}
+	if hasCarriageReturns(data) {
+		return &Error{Line: 1, Reason: wrongLineEnds}
+	}
 	first, _, _ := bytes.Cut(data, []byte("\n"))
 	const most = 40
 	if len(first) > most {
@@ -534,6 +537,14 @@ func kindError(data []byte, kind Kind) *Error {
 	}
 	return &Error{Line: 1, Reason: fmt.Sprintf("first line is %q, %s", first, unknownKind)}
 }
+
+// hasCarriageReturns reports whether a text of an unknown kind is a cloud-config whose first line ends with CR alone.
+func hasCarriageReturns(data []byte) bool {
+	first, _, _ := bytes.Cut(data, []byte("\r"))
+	return KindOf(first) == KindCloudConfig
+}
+
+const wrongLineEnds = `the lines end with CR alone; convert them to LF, as with: tr '\r' '\n'`
 
 // unknownKind is the message for user-data of an unknown kind.
 const unknownKind = `must be "#cloud-config" or begin with "#!"`

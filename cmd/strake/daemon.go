@@ -37,6 +37,9 @@ func (daemonCmd) Run(ctx context.Context, _ *node.Client) error { // without a c
 	if d.program, err = runningProgram(); err != nil {
 		return err
 	}
+	if err := settings.hideReceiver(configFile); err != nil {
+		d.log.Warn("failed to hide the receiver of alerts from local users", "err", err)
+	}
 	cfg := settings.node()
 	cfg.Program, cfg.Prepare, cfg.Logger = d, d.selfTrial, d.log
 	cfg.Gateway.Users, err = settings.userIDs()

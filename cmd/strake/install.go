@@ -48,7 +48,7 @@ func install(ctx context.Context) error {
 	if _, err := os.Stat(configFile); err != nil {
 		// Comment out the settings, so that a later version can change a default.
 		text := regexp.MustCompile(`(?m)^( +|)([a-z-]+: )`).ReplaceAll([]byte(settings.Defaults), []byte("$1#$2"))
-		if err := os.WriteFile(configFile, text, 0o644); err != nil {
+		if err := os.WriteFile(configFile, text, settings.Mode); err != nil {
 			return err
 		}
 	}

@@ -25,6 +25,8 @@ import (
 const (
 	// File is the path of the settings on a machine.
 	File = "/etc/strake.yaml"
+	// Mode is that of a new File, which can have the secret URL of a webhook.
+	Mode = 0o600
 	// minElectionTimeout equals cluster.DefaultElectionTimeout, whose package has the whole store.
 	minElectionTimeout = 1250 * time.Millisecond
 )
@@ -112,13 +114,43 @@ func (c *Settings) Read(text []byte) error {
 		reason := regexp.MustCompile(`^field (.*) not found in type .*`).ReplaceAllString(at.Message, "unknown setting $1")
 		reason = regexp.MustCompile(`^unknown setting (\w+)\.(\S+)$`).ReplaceAllString(reason, "$0: write $1: {$2: VALUE}")
 		reason = regexp.MustCompile("^cannot construct .*`(.*)` into time.Duration$").ReplaceAllString(reason, "$1 is not a time such as 20s or 5m")
-		return fmt.Errorf("line %d: %s", at.Mark.Line, reason)
+		return fmt.Errorf("line %d: %s", at.Mark.Line, explainType(reason))
 	}
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
 	c.noteOwnTimers(text)
 	return c.Check()
+}
+
+// explainType rewords the error of the decoder for a value of the wrong type. It returns other errors as they are.
+func explainType(reason string) string {
+	found := regexp.MustCompile("(?s)^cannot construct !!(\\w+)(?: `(.*)`)? into (.*)$").FindStringSubmatch(reason)
+	if found == nil {
+		return reason
+	}
+	tag, goType := found[1], found[3]
+	got := found[2]
+	switch tag {
+	case "str":
+		got = "the text " + strconv.Quote(got)
+	case "seq":
+		got = "a list"
+	case "map":
+		got = "a section"
+	}
+	want := "a single value"
+	switch {
+	case goType == "int":
+		want = "a whole number without quotes"
+	case goType == "bool":
+		want = "true or false without quotes"
+	case strings.HasPrefix(goType, "[]"):
+		want = "a list such as [A, B]"
+	case strings.HasPrefix(goType, "map["), strings.HasPrefix(goType, "struct"), strings.HasPrefix(goType, "settings."):
+		want = "a section with lines such as KEY: VALUE"
+	}
+	return fmt.Sprintf("got %s, want %s", got, want)
 }
 
 // noteOwnTimers updates Own from a valid text. A value that equals its default counts, too.
