@@ -20,6 +20,7 @@ const (
 	DiskFilling        = "disk-filling"
 	PoolFull           = "pool-full"
 	AlertFailed        = "alert-failed"
+	AlertsOff          = "alerts-off"
 	PageCertificate    = "page-certificate"
 	RemovalUnconfirmed = "removal-unconfirmed"
 	TimingOverridden   = "timing-overridden"

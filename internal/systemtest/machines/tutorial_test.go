@@ -57,6 +57,8 @@ func (n *newcomer) begin(s *site, outside *netlab.Host, caIP, shopIP string, inL
 		"CGO_ENABLED=0 GOOS=linux GOARCH=amd64 go build ./cmd/strake", "test -x strake",
 		"apt install --update --yes", "dpkg --status >/dev/null",
 		" unattended-upgrades\n", " && install -D /bin/true /etc/kernel/postinst.d/unattended-upgrades\n",
+		"strake alerts --url https://chat.example.com/hooks/XXXX", "strake alerts --command 'cat >>/root/alerts'",
+		"the webhook at chat.example.com", "the command: cat >>/root/alerts",
 		" --acme admin", " --acme-directory https://"+caIP+":14000/dir --acme admin",
 	)...)
 
