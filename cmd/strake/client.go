@@ -24,8 +24,10 @@ var (
 	errNoCluster = errors.New("this machine is in no cluster")
 )
 
-func openClient() (*node.Client, error) {
-	c, err := node.Connect(clientConfig())
+func openClient() (*node.Client, error) { return connect(clientConfig()) }
+
+func connect(cfg node.Config) (*node.Client, error) {
+	c, err := node.Connect(cfg)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, explainNoCluster()
@@ -60,9 +62,11 @@ func (loginCmd) Run(ctx context.Context, c *node.Client) error {
 // progress tells a user at a terminal what a command waits for.
 func progress(step string) {
 	if term.IsTerminal(int(os.Stderr.Fd())) {
-		fmt.Fprintln(os.Stderr, terminal.Cell(step), "...")
+		printStep(step)
 	}
 }
+
+func printStep(step string) { fmt.Fprintln(os.Stderr, terminal.Cell(step), "...") }
 
 // execute runs a program. The time limit allows for a job of systemd that waits for other units.
 func execute(ctx context.Context, argv ...string) error {

@@ -5,21 +5,26 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/cmd/internal/terminal"
 	"github.com/strakeproject/strake/kv/cluster"
+	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule/node"
 )
 
 type leaveCmd struct {
-	Force   bool          `help:"Leave without a drain, also if the store fails."`
-	Timeout time.Duration `default:"10m" help:"Time limit for moving the units."`
+	Force       bool          `help:"Leave without a drain, also if the store fails."`
+	FewerCopies bool          `help:"Leave also if the other machines cannot hold all copies."`
+	Timeout     time.Duration `default:"10m" help:"Time limit for moving the units."`
 }
 
 func (cmd leaveCmd) Run(ctx context.Context) error {
 	var removal node.Removal
-	c, err := openClient()
+	cfg := clientConfig()
+	cfg.Progress = printStep // also in a script: the copies can take hours
+	c, err := connect(cfg)
 	switch {
 	case errors.Is(err, errNoCluster), errors.Is(err, errNotRoot):
 		return err
@@ -27,9 +32,7 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	case cmd.Force:
 		removal, err = c.Withdraw(ctx)
 	default:
-		moving, cancel := context.WithTimeout(ctx, cmd.Timeout)
-		defer cancel()
-		removal, err = c.HandOver(moving)
+		removal, err = c.HandOverWith(ctx, node.HandOverOptions{FewerCopies: cmd.FewerCopies, MoveTimeout: cmd.Timeout})
 	}
 	if errors.Is(err, cluster.ErrRemoved) { // by another machine, or by a leave that was interrupted
 		err = nil
@@ -38,6 +41,10 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	case err == nil || cmd.Force:
 	case errors.Is(err, cluster.ErrNoQuorum): // --force could take the last copy of the store away
 		return err
+	case ctx.Err() != nil:
+		return fmt.Errorf("interrupted: %w\nTo go on, run strake leave again", err)
+	case errors.Is(err, node.ErrFewerCopies):
+		return fmt.Errorf("%w\nJoin or repair another machine first. To accept fewer copies, run: strake leave --fewer-copies", err)
 	case errors.Is(err, cluster.ErrWouldLoseQuorum):
 		return fmt.Errorf("%w\nRepair the other machines first, or remove them, see: strake status", err)
 	default:
@@ -45,8 +52,11 @@ func (cmd leaveCmd) Run(ctx context.Context) error {
 	}
 	removed, isCopy := err == nil, errors.Is(err, node.ErrOtherMachine)
 	printData(removal)
+	if !cmd.Force {
+		remindOfDNS(c.Identity().Self(), removal.Sites)
+	}
 
-	progress("Stopping the units of this machine")
+	printStep("Stopping the units of this machine")
 	if err := uninstallService(ctx); err != nil {
 		return err
 	}
@@ -83,15 +93,29 @@ func (cmd removeCmd) Run(ctx context.Context, c *node.Client) error {
 	if err != nil {
 		return err
 	}
-	printData(r)
 	fmt.Printf("%s is removed. Its certificate and all unused tokens are revoked.\n", r.Machine.Name)
+	printData(r)
+	remindOfDNS(r.Machine, r.Sites)
 	fmt.Println("If it still runs, it keeps its units and their secrets until you run there: strake leave --force")
 	fmt.Println("If it was stolen, change all secrets. Its disk also decrypts future backups, until: strake restore --new-key")
 	printProblems("Problem", r.Unconfirmed)
 	return nil
 }
 
+func remindOfDNS(m trust.Machine, sites []string) {
+	switch {
+	case sites != nil:
+		fmt.Printf("Remove the addresses of %s (%s) from your balancer, or from the DNS records of: %s\n", m.Name, m.Addr, terminal.Cell(strings.Join(sites, ", ")))
+	case !m.Witness:
+		fmt.Printf("If a DNS record or a balancer has an address of %s (%s), remove it there.\n", m.Name, m.Addr)
+	}
+}
+
 func printData(r node.Removal) {
+	name := func(string) string { return r.Machine.Name }
+	for _, p := range r.Points {
+		fmt.Println(terminal.Cell(fmt.Sprintf("The recovery point %s of volume %s stays behind: %s", p.Name, p.Volume, p.Describe(name))))
+	}
 	for _, v := range r.Data {
 		fmt.Println(terminal.Cell(fmt.Sprintf("Data stays on %s: %s", r.Machine.Name, v.Name)))
 	}

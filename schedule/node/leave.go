@@ -12,15 +12,19 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/internal/code"
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv/cluster"
 	"github.com/strakeproject/strake/kv/trust"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/fleet"
+	"github.com/strakeproject/strake/schedule/internal/leaving"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
@@ -32,9 +36,26 @@ type Removal struct {
 	// Data stays on its disk. Units with this data wait until the machine joins again, or until
 	// [api.Client.ForgetVolume].
 	Data []registry.Volume
+	// Points are the recovery points from before updates, and the kept data, that stay on its disk.
+	Points []registry.RecoveryPoint
+	// Sites are the names whose DNS records may have its address, because HTTPS is served on all machines.
+	Sites []string
 	// Unconfirmed has a problem for each machine that may still trust it.
 	Unconfirmed []Problem
 }
+
+// HandOverOptions configure [Client.HandOverWith].
+type HandOverOptions struct {
+	// FewerCopies goes on if the other machines cannot hold all copies that Copies= asks for. Default: the
+	// error [ErrFewerCopies].
+	FewerCopies bool
+	// MoveTimeout limits the move of the units, but not the wait for the copies. Default: no limit.
+	MoveTimeout time.Duration
+}
+
+// ErrFewerCopies means that a volume would have fewer copies without this machine than Copies= asks for. The
+// machine stays in the cluster, and a retry is safe.
+var ErrFewerCopies = leaving.ErrFewerCopies
 
 // Leave takes the machine out of the cluster for good: it calls [Client.HandOver], Close and [Cleanup].
 // Afterwards Open and Connect refuse Config.Dir with [cluster.ErrRemoved], and you can delete it.
@@ -101,9 +122,15 @@ func (c *Client) Remove(ctx context.Context, name string) (Removal, error) {
 	return r, err
 }
 
-// HandOver moves the units of this machine to others, and then removes it like Remove. It fails if a unit
-// cannot move. After an error, the machine takes units again.
+// HandOver is [Client.HandOverWith] with the default options.
 func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
+	return c.HandOverWith(ctx, HandOverOptions{})
+}
+
+// HandOverWith moves the units of this machine to others, waits until its copies of volumes have current
+// replacements, and then removes it like Remove. It fails if a unit cannot move. After an error, the machine takes
+// units again. After a crash it stays drained, and the next call goes on. [Node.ForceLeave] then ends the node.
+func (c *Client) HandOverWith(ctx context.Context, o HandOverOptions) (r Removal, err error) {
 	if lacksAddress(c.cfg.localAddr()) {
 		return r, cmp.Or(c.checkOriginal(ctx), errAddressGone(c.id.Self(), c.cfg.localAddr()))
 	}
@@ -120,30 +147,87 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 	if !slices.ContainsFunc(c.id.Machines(), func(m trust.Machine) bool { return m != self && !m.Witness }) {
 		return r, errors.New("this is the last machine of the cluster that can run units")
 	}
+	copies := leaving.Copies{Registry: c.registry, Machine: self.ID, AllowFewer: o.FewerCopies}
+	if err := copies.Check(ctx); err != nil {
+		return r, err
+	}
 	defer func() {
 		if err != nil {
+			c.cfg.Progress("This machine stays, and takes its units back")
 			err = errors.Join(err, c.fleet.Undrain(context.WithoutCancel(ctx), self.ID))
 		}
 	}()
-	c.cfg.Progress("Moving the units to other machines")
-	if err := c.fleet.Drain(ctx, self.ID); err != nil {
+	if err := c.moveAway(ctx, o.MoveTimeout); err != nil {
 		return r, err
 	}
-	status, err := c.fleet.MachineStatus(ctx, self.ID)
-	if err != nil {
+	if err := copies.Await(ctx, c.showWaiting()); err != nil {
 		return r, err
+	}
+	c.cfg.Progress("Waiting for the last clients of this machine")
+	_ = c.call(ctx, self, http.MethodPost, quiescePath, nil, nil) // a daemon that does not answer has no address
+	if err := copies.Await(ctx, c.showWaiting()); err != nil {    // another machine may have failed meanwhile
+		return r, err
+	}
+	return c.remove(context.WithoutCancel(ctx), self) // it has a time limit, and must not end halfway
+}
+
+// moveAway moves the units of this machine, and its volumes with copies.
+func (c *Client) moveAway(ctx context.Context, timeout time.Duration) error {
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	id := c.id.Self().ID
+	c.cfg.Progress("Moving the units to other machines")
+	if err := c.drainWithProgress(ctx, id); err != nil {
+		return err
+	}
+	status, err := c.fleet.MachineStatus(ctx, id)
+	if err != nil {
+		return err
 	}
 	if len(status.Blocked) > 0 {
-		if advice := c.fleet.VolumeAdvice(ctx, self.ID, status.Units); advice != "" {
-			return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s\n%s", status.Blocked[0].Unit, advice)
+		if advice := c.fleet.VolumeAdvice(ctx, id, status.Units); advice != "" {
+			return fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s\n%s", status.Blocked[0].Unit, advice)
 		}
-		return r, fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
+		return fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
 	}
-	if err := c.handOverGroups(ctx); err != nil {
-		return r, err
+	return c.handOverGroups(ctx)
+}
+
+func (c *Client) drainWithProgress(ctx context.Context, id string) error {
+	var showing sync.WaitGroup
+	defer showing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	showing.Go(func() {
+		for show := c.showWaiting(); wait.Sleep(ctx, time.Second) == nil; {
+			if status, err := c.fleet.MachineStatus(ctx, id); err == nil && status.Drain == api.DrainRunning {
+				show("The drain is " + status.Reason)
+			}
+		}
+	})
+	return c.fleet.Drain(ctx, id)
+}
+
+// showWaiting returns a function for the state of a long wait. Progress gets each change, and a reminder twice a minute.
+func (c *Client) showWaiting() func(state string) {
+	var last string
+	var since, shown time.Time
+	return func(state string) {
+		switch {
+		case state != last:
+			last = state
+			since = time.Now()
+			c.cfg.Progress(state)
+		case time.Since(shown) >= 30*time.Second:
+			c.cfg.Progress(fmt.Sprintf("%s (%v)", state, time.Since(since).Round(time.Second)))
+		default:
+			return
+		}
+		shown = time.Now()
 	}
-	_ = c.call(ctx, self, http.MethodPost, quiescePath, nil, nil) // a daemon that does not answer has no address
-	return c.remove(context.WithoutCancel(ctx), self)             // it has a time limit, and must not end halfway
 }
 
 // handOverGroups moves the volumes with copies that a drain leaves behind, because no loaded unit uses them.
@@ -153,7 +237,7 @@ func (c *Client) handOverGroups(ctx context.Context) error {
 		return err
 	}
 	for _, g := range l.VolumeGroups() {
-		if m, obstacle := l.PlanGroupMove(g, registry.MoveVolume, ""); obstacle == nil && g.Copies > 1 && g.Machine == c.id.Self().ID { // else the Removal names them
+		if m, obstacle := l.PlanGroupMove(g, registry.MoveVolume, ""); obstacle == nil && g.Copies > 1 && g.Machine == c.id.Self().ID { // else leaving.Copies reports them
 			err = errors.Join(err, c.fleet.MoveVolume(ctx, g.Volumes[0].Name, m.From, m.To, c.cfg.Progress))
 		}
 	}
@@ -164,7 +248,7 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	c.cfg.Progress("Removing " + m.Name)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	volumes, err := c.registry.Volumes(ctx)
+	r, err := c.describeRemoval(ctx, m)
 	if err == nil && m == c.id.Self() { // earlier versions on the other machines do not run followRemovals
 		err = c.registry.ForgetName(ctx, m.ID)
 	}
@@ -177,7 +261,41 @@ func (c *Client) remove(ctx context.Context, m trust.Machine) (Removal, error) {
 	if m != c.id.Self() {
 		_ = c.completeRemoval(ctx, m) // after an error, followRemovals does it
 	}
-	return removalOf(m, volumes), nil
+	return r, nil
+}
+
+// describeRemoval returns what a machine would leave behind now.
+func (c *Client) describeRemoval(ctx context.Context, m trust.Machine) (Removal, error) {
+	volumes, err := c.registry.Volumes(ctx)
+	if err != nil {
+		return Removal{}, err
+	}
+	o, err := c.registry.Overview(ctx)
+	if err != nil {
+		return Removal{}, err
+	}
+	r := removalOf(m, volumes)
+	for _, g := range o.Layout.VolumeGroups() {
+		for _, k := range g.Kept { // RecoveryPoints omits those of a group that has ended
+			if k.Machine != m.ID {
+				continue
+			}
+			p := registry.RecoveryPoint{Kind: registry.PointKept, Time: k.Time, Volume: cmp.Or(k.Volumes...), Machine: k.Machine, Name: k.Name}
+			if k.Update != nil {
+				p.Kind = registry.PointUpdate
+			}
+			r.Points = append(r.Points, p)
+		}
+	}
+	isOnAllMachines := func(s registry.Service) bool { return s.Owner+".service" == IngressUnit && !s.Addr.IsValid() }
+	if !m.Witness && slices.ContainsFunc(o.Services, isOnAllMachines) {
+		for _, service := range o.Services {
+			if service.Host != "" {
+				r.Sites = distinct.Append(r.Sites, service.Host)
+			}
+		}
+	}
+	return r, nil
 }
 
 func removalOf(m trust.Machine, all []registry.Volume) Removal {

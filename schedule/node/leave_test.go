@@ -3,6 +3,7 @@
 package node_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/schedule/node"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 // departures returns the kinds of the events in which a machine has gone.
@@ -55,6 +57,41 @@ func TestEachWayOutIsRecordedAsARemoval(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+		}
+	})
+}
+
+func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		ctx := limited(t)
+		a := start(t, config(t, "a"), nil)
+		b := start(t, config(t, "b"), a)
+		check(registry.New(a.Store(), registry.Config{}).UpdateVolumeGroup(ctx, "rows", func(g *registry.VolumeGroup) error {
+			*g = registry.VolumeGroup{
+				ID:         "rows",
+				Volumes:    []unit.Volume{{Name: "rows"}},
+				GroupRules: registry.GroupRules{Copies: 2},
+				Machine:    "a",
+				Epoch:      "e",
+				Holders:    []registry.Holder{{Machine: "b", Snapshot: "rows/snap-e-1-1"}},
+				Kept: []registry.KeptData{
+					{Name: "on-a", Machine: "a", Volumes: []string{"rows"}, Snapshot: "rows/kept-c-1-1"},
+					{Name: "on-b", Machine: "b", Volumes: []string{"rows"}, Snapshot: "rows/kept-d-1-1"},
+				},
+			}
+			return nil
+		}))
+		if err := b.Leave(ctx); !errors.Is(err, node.ErrFewerCopies) {
+			t.Fatalf("got %v, want %v", err, node.ErrFewerCopies)
+		}
+		awaitStatus(t, a, "a up; b up")
+		r := must(b.HandOverWith(ctx, node.HandOverOptions{FewerCopies: true}))
+		if len(r.Points) != 1 || r.Points[0].Name != "on-b" || r.Points[0].Volume != "rows" {
+			t.Errorf("got the points %+v, want on-b of the volume rows", r.Points)
+		}
+		if !must(b.ForceLeave(ctx)) {
+			t.Error("the cluster may still list b")
 		}
 	})
 }
