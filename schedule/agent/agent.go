@@ -112,6 +112,9 @@ type Config struct {
 	// reason. It must not wait. The agent asks after each change of its units, and every few seconds while it holds
 	// one. Default: all units may run.
 	Barrier func(unit.Unit) string
+	// CheckSlice returns the slice of systemd for the commands of HealthCheck=. Default, and for "": they run in the
+	// control group of the agent.
+	CheckSlice func() string
 	// Dial connects to the ports of such a unit, to check its health. Default: a net.Dialer.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Logger logs each operation on a unit. Default: no logging.

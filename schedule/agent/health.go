@@ -68,6 +68,8 @@ type healthChecks struct {
 	checks  map[string]*healthCheck // by unit; owned by the reconciler
 	machine atomic.Pointer[registry.Machine]
 	alone   bool // the machine has no store, and so no facts
+	// slice is Config.CheckSlice.
+	slice func() string
 	// earlier has the states that the last agent of this machine has published, by unit. Their health holds
 	// until the first check, so that a restart of the agent takes no unit out of service.
 	earlier map[string]registry.UnitState
@@ -150,6 +152,9 @@ func (h *healthChecks) result(u registry.Unit, s unit.State) checkResult {
 func (h *healthChecks) checkOf(u registry.Unit, private netip.Addr) (func(context.Context) error, time.Duration) {
 	if u.Options.HealthCheck != "" {
 		u.Options.HealthCheck = atPrivateAddress(u, private)
+		if h.slice != nil && !isURL(u.Options.HealthCheck) {
+			u.Options.HealthCheck = inSlice(h.slice(), u.Options.HealthCheck)
+		}
 		return func(ctx context.Context) error { return checkHealth(ctx, u, checkTimeout) }, healthyDelay
 	}
 	if checker, ok := h.runner.(unit.HealthChecker); ok {
@@ -327,7 +332,7 @@ func checkHealth(ctx context.Context, u registry.Unit, timeout time.Duration) er
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	check := requestURL
-	if !strings.HasPrefix(u.Options.HealthCheck, "http://") && !strings.HasPrefix(u.Options.HealthCheck, "https://") {
+	if !isURL(u.Options.HealthCheck) {
 		check = runCommand
 	}
 	err := check(ctx, u)
@@ -335,6 +340,20 @@ func checkHealth(ctx context.Context, u registry.Unit, timeout time.Duration) er
 		return fmt.Errorf("health check timed out after %v", timeout)
 	}
 	return err
+}
+
+func isURL(check string) bool {
+	return strings.HasPrefix(check, "http://") || strings.HasPrefix(check, "https://")
+}
+
+// inSlice makes a shell command run in a slice of systemd, unless that is "". The command is the input of its shell,
+// because some versions of systemd-run replace the variables in an argument.
+func inSlice(slice, command string) string {
+	if slice == "" {
+		return command
+	}
+	const script = "exec systemd-run --quiet --collect --scope --slice=%s /bin/sh <<'END OF CHECK'\n{\n%s\n} </dev/null\nEND OF CHECK\n"
+	return fmt.Sprintf(script, slice, command)
 }
 
 // checkClient sends each request over a new connection, so that a check fails if the unit stops

@@ -171,6 +171,7 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 		r.publisher = newPublisher(r.registry, m.ID, a.ttl, r.log)
 	}
 	r.health = healthChecks{ctx: ctx, alone: cache == nil, runner: r.runner, dial: a.cfg.Dial, changed: r.changed, checks: map[string]*healthCheck{}, earlier: published}
+	r.health.slice = a.cfg.CheckSlice
 	defer r.health.running.Wait()
 	r.chores = chores{changed: r.changed, byKey: map[any]*chore{}}
 	defer r.chores.running.Wait()
@@ -226,6 +227,9 @@ func (a *Agent) runReconciler(ctx context.Context, m registry.Machine, cache *re
 			r.pooling.wish(r.machine, r.desired)
 		}
 		r.addGuards()
+		if r.addBarriers(a.cfg.Barrier) && recheck == nil {
+			recheck = time.After(maxRetry)
+		}
 		r.health.machine.Store(new(r.machine))
 		maps.DeleteFunc(r.retries, func(name string, retry retry) bool {
 			return retry.hash != r.desired[name].Hash || r.desired[name].paused

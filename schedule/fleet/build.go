@@ -92,7 +92,8 @@ func (f builder) buildHere(ctx context.Context, b unit.Build, files io.Reader, o
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}
 	output = &headedWriter{w: output, heading: "Building on " + name + "\n"}
-	id, err := f.runner.Build(ctx, b, quadlet.BuildOptions{Context: files, Output: output, Login: login})
+	o := quadlet.BuildOptions{Context: files, Output: output, Login: login, Bridge: f.confinement().BuildBridge}
+	id, err := f.runner.Build(ctx, b, o)
 	if err != nil {
 		return unit.Image{}, fmt.Errorf("on %s: %w", name, err)
 	}

@@ -142,6 +142,7 @@ type Fleet struct {
 	poolIsDeleted atomic.Bool
 
 	commands commandCounts
+	confined atomic.Pointer[Confinement] // nil before Confine
 
 	jobsDir, timersDir string // empty with the caller's Runner
 }
@@ -203,6 +204,8 @@ func (f *Fleet) open(ctx context.Context) (err error) {
 		StateFile: cfg.StateFile, JobsDir: f.jobsDir, TimersDir: f.timersDir, Fencer: fencer, Facts: cfg.Facts, Connections: cfg.Connections,
 		Conditions: f.hostConditions, Pool: keeper, PrivateConnections: cfg.PrivateConnections, Leases: cfg.Leases,
 		AwaitLastInstance: cfg.AwaitLastInstance,
+		Barrier:           f.barrier,
+		CheckSlice:        func() string { return f.confinement().Slice },
 	})
 	if err != nil {
 		return err

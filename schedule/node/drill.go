@@ -22,6 +22,7 @@ import (
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/firewall"
+	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
@@ -138,6 +139,7 @@ func (n *Node) confine() error {
 	} else if err := n.applyConfinement(); err != nil {
 		n.drill.lack.Store(&err)
 	}
+	n.units.Confine(fleet.Confinement{Slice: drillSlice, BuildBridge: buildBridge, Barrier: n.drill.barrier})
 	close(n.drill.begun)
 	return nil
 }
