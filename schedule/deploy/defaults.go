@@ -60,6 +60,8 @@ var defaultRules = []struct {
 }{
 	{"Admit", admitOwn},
 	{"AtMostOnce", leaseSoleWriter},
+	{"Store", closeStore},
+	{"ImageCheck", useImageCheck},
 }
 
 // addDefaults writes the safe defaults into the units, if the cluster has their level. It returns the notes.

@@ -140,9 +140,9 @@ func (p *Plan) checkPlacement(ctx context.Context, client *api.Client, c cluster
 		stored := m.Stored()
 		registered = append(registered, stored)
 		for _, u := range units {
-			if m.Facts[registry.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && usesHostNetwork(u) && mayBeRoot(u) {
+			if m.Facts[registry.OpenStoreFact] != "" && u.Hash != c.stored(u.Name).Hash && u.Options.Store == unit.StoreUnstated && mayBeRoot(u) { // below level 7
 				p.Warnings = distinct.Append(p.Warnings, p.units[u.Name].warn("Network", "host", "root in a container on the network of the host can write the store, "+
-					"and so control all machines: give the container another user, or set store.users: [] in /etc/strake.yaml on all machines"))
+					"and so control all machines: upgrade all machines, and apply again"))
 			}
 		}
 	}
