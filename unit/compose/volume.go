@@ -109,7 +109,7 @@ func (s service) addVolume(v types.ServiceVolumeConfig, origin from) {
 	default:
 		source, _ = s.relativePath(origin, v.Source)
 		line := s.add(origin, "Volume", escapeForSystemd(source+":"+target))
-		line.trouble, line.advice = tooLarge, ": move the files away, apply the folder, and bring them in with fleetctl volume import; see docs/compose.md"
+		line.trouble, line.advice = tooLarge, ": move the files away, and bring them in with fleetctl volume import --new before you apply the folder; see docs/compose.md"
 		if source == podman.Relative(".") || v.ReadOnly { // these hold a program or its files, and no data to import
 			line.advice = ": copy the files into the image with build, and remove this mount; see docs/compose.md"
 		}

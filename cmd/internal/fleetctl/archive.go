@@ -45,7 +45,7 @@ func (c *volumeExportCmd) Run(ctx context.Context, a *app) error {
 type volumeImportCmd struct {
 	archiveFlags
 	File string `arg:"" default:"-" help:"Tar file, also with gzip. Default: standard input."`
-	New  bool   `help:"Create a volume that does not exist, such as an external one."`
+	New  bool   `help:"Create the volume, before the first start of its unit."`
 }
 
 // Run replaces a volume by the content of a tar file.

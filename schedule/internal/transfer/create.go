@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -20,7 +21,21 @@ var podmanVolume = regexp.MustCompile(`^[a-zA-Z0-9][\w.-]*$`)
 
 const maxVolumeName = 200
 
-// Create makes a volume of Podman from a tar file. The volume appears only after the whole file has arrived, and
+// newVolume returns the volume that a name means. A name with a slash, such as "shop.compose/data", is a folder
+// beside a unit's file.
+func newVolume(name string) (unit.Volume, error) {
+	first, _, isFolder := strings.Cut(name, "/")
+	switch {
+	case len(name) > maxVolumeName:
+	case !isFolder && podmanVolume.MatchString(name):
+		return unit.Volume{Name: name, Source: name}, nil
+	case isFolder && fs.ValidPath(name) && first[0] != '.' && !strings.ContainsAny(name, `:\`):
+		return unit.Volume{Name: name, Source: "./" + filepath.Base(name)}, nil
+	}
+	return unit.Volume{}, errors.New("this is no name for a volume of Podman, nor for a folder such as shop.compose/data")
+}
+
+// Create makes a volume from a tar file. The volume appears only after the whole file has arrived, and
 // gets its record with its first unit.
 func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
 	places, ok := c.runner.(interface {
@@ -29,8 +44,9 @@ func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
 	if !ok {
 		return errors.New("this machine has no Podman")
 	}
-	if len(name) > maxVolumeName || !podmanVolume.MatchString(name) {
-		return errors.New("this is no name for a volume of Podman")
+	volume, err := newVolume(name)
+	if err != nil {
+		return err
 	}
 	select {
 	case c.busy <- struct{}{}:
@@ -38,7 +54,7 @@ func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
 	default:
 		return errBusy
 	}
-	v := incoming{Volume: unit.Volume{Name: name, Source: name}}
+	v := incoming{Volume: volume}
 	if err := c.checkNew(ctx, v.Volume); err != nil {
 		return err
 	}
@@ -46,7 +62,10 @@ func (c *Copier) Create(ctx context.Context, name string, r io.Reader) error {
 	if err != nil {
 		return err
 	}
-	beside := incoming{path: filepath.Dir(files)} // Podman creates that folder
+	beside := incoming{path: files}
+	if isPodmans(volume) {
+		beside.path = filepath.Dir(files) // Podman creates that folder
+	}
 	if err := errors.Join(os.MkdirAll(filepath.Dir(beside.path), 0o700), os.RemoveAll(beside.staging())); err != nil {
 		return err
 	}
@@ -73,10 +92,16 @@ func (c *Copier) checkNew(ctx context.Context, v unit.Volume) error {
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(records, func(r registry.Volume) bool { return r.Name == v.Name && !r.Forgotten }); i >= 0 {
+	if i := slices.IndexFunc(records, func(r registry.Volume) bool { return v.Overlaps(r.Name) && !r.Forgotten }); i >= 0 {
 		return errors.New("it exists already, on " + records[i].Where())
 	}
-	switch _, _, err := c.inspect(ctx, v); {
+	path, _, err := c.inspect(ctx, v)
+	if err == nil && v.IsFolder() {
+		_, err = os.Lstat(path)
+	}
+	switch {
+	case err == nil && v.IsFolder():
+		return errors.New("it exists already, in " + path + " on that machine")
 	case err == nil:
 		return errors.New("it exists already, in Podman on that machine")
 	case !errors.Is(err, fs.ErrNotExist):
