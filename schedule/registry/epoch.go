@@ -46,7 +46,7 @@ func (f DataFault) Advice() string {
 	case code.DataReplaced:
 		return "The record names other files. Put those back, or go on with these: " + accept
 	}
-	return "Mount its disk, or put the data back.\n  To go on with the files that you have restored from a backup, or with none, run: " + accept
+	return "Mount its disk, or put the data back.\n  To go on with the files that you have restored from a backup, run: " + accept
 }
 
 func (f DataFault) code() FindingCode {

@@ -156,6 +156,7 @@ func withoutStatus(err error) error {
 }
 
 type volumeAcceptCmd struct {
+	emptyFlag
 	From    string `placeholder:"NAME" help:"Host name or ID in volume list, if several machines have the volume."`
 	Volume  string `arg:"" help:"Name from volume list."`
 	Machine string `arg:"" optional:"" help:"Other machine that has the files of this volume, and of those beside it."`
@@ -164,7 +165,7 @@ type volumeAcceptCmd struct {
 // Help implements kong.HelpProvider.
 func (*volumeAcceptCmd) Help() string {
 	return "A unit waits if its volume is missing, or is an old copy. First try to mount its disk, or to put the data back. " +
-		"Without a machine, this command lets the units start on all that their machine has now, even on nothing."
+		"Without a machine, this command lets the units start on the files that their machine has now."
 }
 
 // Run changes the record of a volume. It does not wait for the units.
@@ -177,7 +178,7 @@ func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	if err := a.api.AcceptVolume(ctx, v.Name, v.Machine, to[0]); err != nil {
+	if err := deploy.AcceptVolume(ctx, a.api, v, to[0], deploy.AcceptOptions{StartEmpty: c.StartEmpty}); err != nil {
 		return withoutStatus(err)
 	}
 	a.say("Volume %s is now what %s has in %s. Its units start there.", v.Name, a.nameColumn(ctx, to[0]), location(v))
