@@ -64,6 +64,8 @@ type world struct {
 
 	sites *modelSites // nil unless engines that start look at sites
 
+	guarded registry.Leveler // nil unless guardData has set it
+
 	inspection *inspection // nil unless the server can look at the machines
 	images
 	storage
@@ -137,7 +139,8 @@ func (w *world) noteStart(machine string, u *modelUnit) {
 	for id, m := range w.machines {
 		old := m.units[u.Name]
 		mustWait := isSure(id) && isSure(machine) && u.file.Value("X-Fleet", "Global") == "" && u.get("Stateless") == nil
-		if id != machine && old != nil && !old.IsDown() && (mustWait || u.file.Value("X-Fleet", "AtMostOnce") != "") {
+		hasLease := !slices.Contains([]string{"", "no"}, u.file.Value("X-Fleet", "AtMostOnce"))
+		if id != machine && old != nil && !old.IsDown() && (mustWait || hasLease) {
 			w.Errorf("%s starts on %s, but is still %s on %s", u.Name, machine, old.Active, id)
 		}
 	}
@@ -167,7 +170,7 @@ func (w *world) startDaemon(id string, withEngine bool) {
 	}
 	now := func() time.Time { return w.clocks.read(id) }
 	readClock := func(_ context.Context, other string) (time.Time, error) { return w.clocks.read(other), nil }
-	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey, Now: now, ReadClock: readClock})
+	reg := registry.New(link{w.store, w, id}, registry.Config{SecretKey: secretKey, Now: now, ReadClock: readClock, GuardData: w.guarded != nil, Level: w.guarded})
 	machine := registry.Machine{ID: id, Identity: id, PortRange: [2]uint16{20000, 20999}, Facts: map[string]string{"podman": "5.4", "hostname": id}}
 	cfg := agent.Config{Registry: reg, Runner: w.machines[id], Machine: machine, TTL: ttl, Heal: w.heals, Conditions: w.machines[id].conditions, Logger: log}
 	if w.configure != nil {
