@@ -12,8 +12,10 @@ func TestComposeProjectsRunSideBySide(t *testing.T) {
 $ mv shop/key.txt . && ! fleetctl apply shop && fleetctl list-units --no-legend | wc -l
 ^Error applying units: compose.yaml: line 27: service web: secrets.key: secret shop_key does not exist: write it into ./key.txt, or create it with fleetctl secret set shop_key$
 ^0$
-$ mv key.txt shop && fleetctl apply shop && fleetctl apply blog
-^WARNING: compose.yaml: line 11: service db: volumes: m1 has a volume shop_rows of Docker, but Podman does not see it
+$ mv key.txt shop && ! fleetctl apply shop
+^Error applying units: compose.yaml: line 11: service db: volumes: Docker has a volume shop_rows on m1, .* fleetctl volume import --new --machine m1 shop_rows;
+$ tar -C /var/lib/docker/volumes/shop_rows/_data -c . | fleetctl volume import --new --machine m1 shop_rows
+$ fleetctl apply shop && fleetctl apply blog
 $ curl -s 10.77.0.1:8080; podman exec blog-web-1 wget -qO - http://db/ http://database/; podman exec shop-web-1 wget -qO - http://db/starts
 # The web server has started after the migration, and that after the database was healthy.
 \Ashop\nblog\nblog\nstart\n\z
@@ -24,8 +26,6 @@ $ ps -ww -o args= $(pgrep -f '^/run/podman-init.*busybox cp')
 $ fleetctl volume list
 # Only the built image names this volume.
 ^blog_db_var_lib_db\s+m1\s
-$ fleetctl stop shop-web.container shop-migrate.container shop-db.container
-$ tar -C /var/lib/docker/volumes/shop_rows/_data -c . | fleetctl volume import shop_rows && fleetctl apply shop
 $ podman tag web web:2 && echo TAG=2 >>shop/.env && fleetctl apply shop
 ^rollout of shop-db.container complete$
 $ podman exec shop-web-1 sh -c 'wget -qO - http://db/old http://db/starts; busybox cat /cache/file'
