@@ -33,10 +33,33 @@ type Secret struct {
 type Shell struct {
 	// PlainName is the name of the project in a shell without variables, or "" if the caller has stated the name.
 	PlainName string
+	// NamedBy has the variables through which a shell can change that name.
+	NamedBy []string
 	// Mounts has the variables that decide a mount, by the unit and by the path in its container.
 	Mounts map[string]map[string][]string
+	// Variables describes the variables that a file or a flag names.
+	Variables map[string]Variable
 	// MayChooseFiles is true if FileVariable of the shell counts, and HasChosenFiles if the shell has it.
 	MayChooseFiles, HasChosenFiles bool
+}
+
+// Variable says where the value of a variable comes from. It does not have the value, which may be a password.
+type Variable struct {
+	Place     string // ".env: line 3", or ""
+	IsStated  bool   // a flag gives the value, so it is meant
+	Overrides bool   // the shell or a flag has replaced the value of .env
+}
+
+// Describe returns "TAG (.env: line 3) and HOME".
+func (s Shell) Describe(variables []string) string {
+	var all []string
+	for _, name := range variables {
+		if place := s.Variables[name].Place; place != "" {
+			name += " (" + place + ")"
+		}
+		all = append(all, name)
+	}
+	return strings.Join(all, " and ")
 }
 
 // FileVariable lists the Compose files.

@@ -19,10 +19,12 @@ import (
 //
 //	PlainName=shop            the shell has named the project, which would otherwise have this name
 //	FilesFrom=COMPOSE_FILE    the shell has chosen the files
+//	MountFrom=DATA /data      the shell or a flag has replaced a value of .env that decides this mount
 //	Secret=shop_key VERSION   see secrets.go
 const (
 	plainNameMark = "PlainName"
 	filesMark     = "FilesFrom"
+	mountMark     = "MountFrom"
 	secretMark    = "Secret"
 )
 
@@ -40,7 +42,7 @@ func (p *Plan) planProject(ctx context.Context, client *api.Client, c cluster, f
 			continue
 		}
 		old := c.units[u.Name].File
-		marks := slices.Concat(shellMarks(f.project, u, old), secretMarks(versions, u, old))
+		marks := slices.Concat(shellMarks(f.project, u, old), mountMarks(f.project.Shell, u, old), secretMarks(versions, u, old))
 		if units[i].File, err = withMarks(u.File, marks); err != nil {
 			return fmt.Errorf("%s: %w", u.Name, err)
 		}
@@ -54,7 +56,7 @@ func mark(key, value string) unit.Option {
 
 // withMarks leaves a file unchanged that has marks, as the output of fleetctl cat does.
 func withMarks(f *unit.File, marks []unit.Option) (*unit.File, error) {
-	isMarked := slices.ContainsFunc([]string{plainNameMark, filesMark, secretMark}, func(key string) bool {
+	isMarked := slices.ContainsFunc([]string{plainNameMark, filesMark, mountMark, secretMark}, func(key string) bool {
 		return f.Value(composefile.Section, key) != ""
 	})
 	if isMarked || marks == nil {
@@ -86,6 +88,32 @@ func shellMarks(project composefile.Project, u Unit, old *unit.File) (marks []un
 	return marks
 }
 
+// mountMarks notes the mounts that .env alone would not give. Without the marks, a later shell that lacks the
+// variable would look like an edit of .env. A mount keeps its marks while it keeps its data, so they cause no restart.
+func mountMarks(shell composefile.Shell, u Unit, old *unit.File) (marks []unit.Option) {
+	before, after := dataMounts(u.Name, old), dataMounts(u.Name, u.File)
+	for _, target := range slices.Sorted(maps.Keys(after)) {
+		variables := markedVariables(old, target)
+		if before[target] != after[target] {
+			variables = slices.DeleteFunc(slices.Clone(shell.Mounts[u.Name][target]), func(name string) bool { return !shell.Variables[name].Overrides })
+		}
+		for _, name := range variables {
+			marks = append(marks, mark(mountMark, name+" "+target))
+		}
+	}
+	return marks
+}
+
+// markedVariables returns the variables of the mountMarks for one path in the container.
+func markedVariables(f *unit.File, target string) (variables []string) {
+	for _, value := range f.Values(composefile.Section, mountMark) {
+		if name, at, _ := strings.Cut(value, " "); at == target {
+			variables = append(variables, name)
+		}
+	}
+	return variables
+}
+
 // checkProjectName refuses a name that differs from that of the running project only because of the shell.
 func (c cluster) checkProjectName(project composefile.Project) error {
 	plainName := project.Shell.PlainName
@@ -106,8 +134,8 @@ func (c cluster) checkProjectName(project composefile.Project) error {
 	if len(running) == 0 || running[project.Name] {
 		return nil
 	}
-	return fmt.Errorf("the project runs as %s, but with the variables of this shell its name is %s, and it would get other volumes: add --name %[1]s to continue it, or --name %[2]s for a second project",
-		slices.Min(slices.Collect(maps.Keys(running))), project.Name)
+	return fmt.Errorf("the project runs as %s, but with the variables of this shell its name is %s, because that depends on %s, and it would get other volumes: add --name %[1]s to continue it, or --name %[2]s for a second project",
+		slices.Min(slices.Collect(maps.Keys(running))), project.Name, project.Shell.Describe(project.Shell.NamedBy))
 }
 
 // dataMounts returns the names of the data of a container, by the paths at which it sees them.
@@ -134,12 +162,9 @@ func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) 
 		lacksFiles := shell.MayChooseFiles && old.Value(composefile.Section, filesMark) != ""
 		haveFilesChanged := shell.HasChosenFiles || lacksFiles
 		open := shell.Mounts[u.Name]
-		if len(open) == 0 && !haveFilesChanged {
-			continue
-		}
 		before, after := dataMounts(u.Name, old), dataMounts(u.Name, u.File)
 		for _, target := range slices.Sorted(maps.Keys(before)) {
-			causes := slices.Clone(open[target])
+			causes := slices.Concat(open[target], markedVariables(old, target))
 			for other, variables := range open {
 				if hasMoved := after[target] == "" && before[other] == "" && after[other] != ""; hasMoved {
 					causes = append(causes, variables...)
@@ -148,13 +173,14 @@ func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) 
 			if haveFilesChanged {
 				causes = append(causes, composefile.FileVariable)
 			}
+			causes = slices.DeleteFunc(causes, func(name string) bool { return shell.Variables[name].IsStated })
 			if after[target] == before[target] || len(causes) == 0 {
 				continue
 			}
 			causes = slices.Compact(slices.Sorted(slices.Values(causes)))
 			text := fmt.Sprintf("the service runs with the data %s at %s, and would lose it, because that depends on %s in the shell: "+
-				"to keep the data, set the value that it had; to leave it, put the new value into .env, or add --env %s=VALUE",
-				before[target], target, strings.Join(causes, " and "), causes[0])
+				"to keep the data, give the variable the value that it had; to leave the data, add --env %s=VALUE",
+				before[target], target, shell.Describe(causes), causes[0])
 			err = errors.Join(err, errors.New(u.warn("Volume", ":"+target, text).String()))
 		}
 	}

@@ -21,6 +21,8 @@ func (w *world) planProject(text, commandLine string) (*deploy.Plan, error) {
 			read.Name, plan.Application = value, value
 		case "--env":
 			read.Invocation.Env = append(read.Invocation.Env, value)
+		case "--compose":
+			read.Compose = new(true)
 		case "--take-over":
 			plan.TakeOver = true
 		default:
@@ -105,6 +107,49 @@ func TestTheShellKeepsTheDataOfARunningProject(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTheShellWinsOverEnvButKeepsTheNameAndTheData(t *testing.T) {
+	project := func(top, volume, env string) string {
+		return top + "\nservices: {db: {image: 'db:${TAG:-1}', volumes: ['" + volume + "']}}\n-- .env --\n# comment\n" + env
+	}
+	const started = "[] [start shop-db.container]"
+	simulate(t, func(w *world) {
+		text := project("", "./data:/d", "TAG=v1")
+		w.wantProject(text, "", started)
+		w.wantProject(text, "TAG=v2", "[] [replace shop-db.container]")
+		w.wantProject(text, "TAG=v2", "[] []")
+	})
+	for _, c := range []struct{ text, shell, cause string }{
+		{project("", "./a:/d", "COMPOSE_PROJECT_NAME=shop"), "COMPOSE_PROJECT_NAME=other", "COMPOSE_PROJECT_NAME (.env: line 2)"},
+		{project("name: ${X}", "./a:/d", "X=shop"), "X=other", "X (.env: line 2)"},
+		{project("name: ${USER:-shop}", "./a:/d", ""), "USER=ann", "USER (compose.yaml: line 1)"},
+		{project("", "./$USER:/d", "USER=app"), "USER=ann", "USER (.env: line 2)"},
+		{project("", "~/a:/d", "HOME=/srv"), "HOME=/home/ann", "HOME (.env: line 2)"},
+		{project("volumes: {rows: {name: $V}}", "rows:/d", "V=aa"), "V=bb", "V (.env: line 2)"},
+		{project("", "$DATA:/d", "V=a\nDATA=./$V/data"), "V=b", "DATA (.env: line 3)"},
+		{project("", "./a:/d", "COMPOSE_FILE=compose.yaml\n-- b.yml --\nservices: {db: {volumes: [./b:/d]}}"), "COMPOSE_FILE=compose.yaml:b.yml", "COMPOSE_FILE (.env: line 2)"},
+		{"services: {db: {extends: {file: $F, service: db}}}\n-- .env --\nF=a.yml\n-- a.yml --\nservices: {db: {image: db, volumes: [./a:/d]}}\n" +
+			"-- b.yml --\nservices: {db: {image: db, volumes: [./b:/d]}}", "F=b.yml", "F (.env: line 1)"},
+	} {
+		for first, second := range map[string]string{"": c.shell, c.shell: ""} {
+			simulate(t, func(w *world) {
+				plan, err := w.planProject(c.text, first)
+				w.ok(err)
+				w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+				w.wantProject(c.text, first, "[] []")
+				w.wantProject(c.text, second, "that depends on "+c.cause)
+			})
+		}
+	}
+	simulate(t, func(w *world) {
+		const replaced = "[] [replace shop-db.container]"
+		with := func(value string) string { return project("", "./$V:/d", "V="+value) }
+		w.wantProject(with("a"), "V=b", started)
+		w.wantProject(with("b"), "", "[] []")
+		w.wantProject(with("c"), "--env=V=c", replaced)
+		w.wantProject(with("d"), "V=d", replaced) // an edit of .env is meant
+	})
 }
 
 func TestAProjectBringsItsSecrets(t *testing.T) {

@@ -44,7 +44,7 @@ type Invocation struct {
 	// Files are the Compose files, as after -f: paths of this computer, of which the later ones override the earlier.
 	// If the folder is "", it is that of the first. Default: COMPOSE_FILE, or else the usual names.
 	Files []string
-	// Shell has the form of [os.Environ]. It counts for each variable that .env does not set. A plan of package
+	// Shell has the form of [os.Environ]. It wins over .env. A plan of package
 	// deploy refuses to let it change the name or the volumes of a project that runs.
 	Shell []string
 	// Env wins over .env and the shell. An entry is NAME=VALUE, or NAME for the value in Shell.

@@ -24,17 +24,19 @@ import (
 	"github.com/strakeproject/strake/internal/distinct"
 )
 
-// environment has the variables of a project. Invocation.Env wins over .env, and .env over the shell.
+// environment has the variables of a project. Invocation.Env wins over the shell, and the shell over .env.
 //
 // A variable is open if the shell decides its value, by having it or by lacking it. The next shell may decide
 // otherwise, so a plan refuses to let an open variable change the name or the data of a project that runs.
 type environment struct {
 	given, written, shell map[string]string // from Invocation.Env, .env and Invocation.Shell
 
-	variables map[string]string   // what the loader sees: given, written, and taken
+	variables map[string]string   // what the loader sees: the values for given, written and taken
+	overrides map[string]bool     // the variables whose value is not that of .env
+	places    map[string]string   // of the variables of .env: ".env: line 3"
 	taken     []string            // the variables of the shell that the project has used
 	derived   map[string]bool     // the variables of .env whose values contain open ones
-	open      map[string][]string // the open variables by the text that they have given
+	open      map[string][]string // the open and the overriding variables, by the text that they have given
 }
 
 const projectVariable = "COMPOSE_PROJECT_NAME"
@@ -74,34 +76,71 @@ var (
 // readVariables reads .env. A line such as TAG=${TAG:-1} asks the shell.
 func (s *sources) readVariables() (err error) {
 	s.variables = maps.Collect(maps.All(s.given))
+	s.overrides = map[string]bool{}
+	s.places = map[string]string{}
 	text, err := s.readDotEnv()
 	if err != nil {
 		return err
 	}
 	isOwn := map[string]bool{}
-	for _, m := range definition.FindAllSubmatch(text, -1) {
-		isItself := func(used [][]byte) bool { return bytes.Equal(used[1], m[1]) }
-		isOwn[string(m[1])] = isOwn[string(m[1])] || !slices.ContainsFunc(mention.FindAllSubmatch(m[2], -1), isItself)
+	for _, at := range definition.FindAllSubmatchIndex(text, -1) {
+		name, value := string(text[at[2]:at[3]]), string(text[at[4]:at[5]])
+		isOwn[name] = isOwn[name] || !slices.Contains(mentionedIn(value), name)
+		s.places[name] = fmt.Sprintf("%s: line %d", s.dotEnv(), 1+bytes.Count(text[:at[2]], []byte("\n")))
 	}
-	parse := func(outside dotenv.LookupFn) (map[string]string, error) {
-		return dotenv.ParseWithLookup(bytes.NewReader(text), func(name string) (string, bool) {
+	parse := func(lookup dotenv.LookupFn) (map[string]string, error) {
+		return dotenv.ParseWithLookup(bytes.NewReader(text), lookup)
+	}
+	ownFirst := func(outside dotenv.LookupFn) dotenv.LookupFn {
+		return func(name string) (string, bool) {
 			if value, ok := s.given[name]; ok || isOwn[name] {
 				return value, ok
 			}
 			return outside(name)
-		})
+		}
 	}
-	if s.written, err = parse(s.variable); err != nil {
+	if s.written, err = parse(ownFirst(s.variable)); err != nil {
 		return fmt.Errorf("%s: %w", s.dotEnv(), err)
 	}
-	inOtherShell, _ := parse(func(string) (string, bool) { return "\x01", true }) // the text is valid
+	inOtherShell, _ := parse(ownFirst(func(string) (string, bool) { return "\x01", true })) // the text is valid
 	s.derived = map[string]bool{}
 	for name, value := range inOtherShell {
 		s.derived[name] = value != s.written[name]
 	}
-	maps.Copy(s.variables, s.written)
-	maps.Copy(s.variables, s.given)
+	inThisShell, err := parse(func(name string) (string, bool) {
+		value, isSet := s.fromCaller(name)
+		if _, isGiven := s.given[name]; isSet && !isGiven && value != s.written[name] {
+			s.taken = distinct.Append(s.taken, name)
+		}
+		return value, isSet
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", s.dotEnv(), err)
+	}
+	for name, value := range inThisShell {
+		if preferred, ok := s.fromCaller(name); ok {
+			value = preferred
+		}
+		s.variables[name] = value
+		s.overrides[name] = value != s.written[name]
+	}
 	return nil
+}
+
+// mentionedIn returns the variables of a text.
+func mentionedIn(text string) (names []string) {
+	for _, m := range mention.FindAllStringSubmatch(text, -1) {
+		names = distinct.Append(names, m[1])
+	}
+	return names
+}
+
+// fromCaller returns the value that a flag or the shell gives to a variable.
+func (e *environment) fromCaller(name string) (value string, isSet bool) {
+	if value, isSet = e.given[name]; !isSet {
+		value, isSet = e.shell[name]
+	}
+	return value, isSet
 }
 
 // dotEnv returns the name of the file with the variables of the project.
@@ -129,16 +168,12 @@ func (s *sources) readDotEnv() ([]byte, error) {
 func (s *sources) variable(name string) (value string, isSet bool) {
 	inShell, hasShell := s.shell[name]
 	_, isGiven := s.given[name]
-	inFile, isWritten := s.written[name]
-	differs := isWritten && hasShell && inFile != inShell
-	if differs && !isGiven && !s.derived[name] {
-		s.warnings = distinct.Append(s.warnings, fmt.Sprintf("%s: %s has another value in the shell, and %[1]s wins: to use that of the shell, add --env %[2]s", s.dotEnv(), name))
-	}
-	if value, isSet = s.variables[name]; isSet || !hasShell {
+	value, isSet = s.variables[name]
+	if isGiven || !hasShell || isSet && !s.overrides[name] {
 		return value, isSet
 	}
 	s.variables[name] = inShell
-	s.taken = append(s.taken, name)
+	s.taken = distinct.Append(s.taken, name)
 	return inShell, true
 }
 
@@ -150,7 +185,7 @@ func (s *sources) valueOf(name string) string {
 func (e *environment) isOpen(name string) bool {
 	_, isGiven := e.given[name]
 	_, isWritten := e.written[name]
-	return !isGiven && (!isWritten || e.derived[name])
+	return !isGiven && (!isWritten || e.derived[name] || e.overrides[name])
 }
 
 // substitute replaces the variables of a text. inLoader also knows the .env of an included file.
@@ -158,10 +193,16 @@ func (s *sources) substitute(text string, inLoader template.Mapping) (string, er
 	var open []string
 	result, err := template.Substitute(text, func(name string) (string, bool) {
 		_, isOurs := s.variables[name]
-		if value, isSet := inLoader(name); isSet && (!isOurs || name == projectVariable) {
+		value, isSet := inLoader(name)
+		inShell, hasShell := s.shell[name]
+		switch {
+		case !isSet, isOurs && name != projectVariable:
+		case name == projectVariable, !hasShell, inShell == value:
 			return value, true
+		default:
+			s.overrides[name] = true
 		}
-		if s.isOpen(name) {
+		if s.isOpen(name) || s.overrides[name] {
 			open = append(open, name)
 		}
 		return s.variable(name)
@@ -238,7 +279,7 @@ func (s *sources) resolvePaths(project *types.Project) {
 	}
 }
 
-// openMounts returns the open variables that decide the mounts of a service, by the path in the container.
+// openMounts returns the open and the overriding variables that decide the mounts of a service, by the path in the container.
 func (s *sources) openMounts(project *types.Project, c types.ServiceConfig) map[string][]string {
 	mounts := map[string][]string{}
 	for _, v := range c.Volumes {
@@ -246,11 +287,12 @@ func (s *sources) openMounts(project *types.Project, c types.ServiceConfig) map[
 		for _, text := range slices.Sorted(maps.Keys(s.open)) {
 			isSource := v.Type == types.VolumeTypeBind && strings.HasSuffix(path.Clean(v.Source), path.Clean(text))
 			isEntry := strings.Contains(text+":", ":"+v.Target+":")
-			if isSource || isEntry || slices.Contains([]string{v.Source, v.Target, named.Name, named.DriverOpts["device"]}, text) {
+			isFile := slices.ContainsFunc(s.documents, func(d document) bool { return d.file == path.Clean(text) }) // of include or extends
+			if isSource || isEntry || isFile || slices.Contains([]string{v.Source, v.Target, named.Name, named.DriverOpts["device"]}, text) {
 				mounts[v.Target] = distinct.Append(mounts[v.Target], s.open[text]...)
 			}
 		}
-		if strings.HasPrefix(v.Source, "~") && s.isOpen("HOME") {
+		if strings.HasPrefix(v.Source, "~") && (s.isOpen("HOME") || s.overrides["HOME"]) {
 			mounts[v.Target] = distinct.Append(mounts[v.Target], "HOME")
 		}
 	}
@@ -272,14 +314,38 @@ func (s *sources) nameWithoutShell() string {
 	return cmp.Or(plain.variables[projectVariable], loader.NormalizeProjectName(stated), loader.NormalizeProjectName(filepath.Base(s.path)))
 }
 
+// nameVariables returns the variables through which a shell can name the project. It gives the place of name: to
+// those that have none.
+func (s *sources) nameVariables(described map[string]composefile.Variable) (names []string) {
+	for _, d := range s.documents {
+		if n := child(d.root, "name"); n != nil && slices.Contains(s.names, d.file) {
+			names = mentionedIn(n.Value)
+			for _, name := range names {
+				v := described[name]
+				v.Place = cmp.Or(s.places[name], fmt.Sprintf("%s: line %d", d.file, n.Line))
+				described[name] = v
+			}
+		}
+	}
+	if names == nil || cmp.Or(s.shell[projectVariable], s.written[projectVariable]) != "" {
+		return []string{projectVariable}
+	}
+	return names
+}
+
 // describeShell returns what the shell has decided about a loaded project.
 func (t *translator) describeShell(hasName bool) composefile.Shell {
-	shell := composefile.Shell{Mounts: map[string]map[string][]string{}}
+	shell := composefile.Shell{Mounts: map[string]map[string][]string{}, Variables: map[string]composefile.Variable{}}
+	for name := range t.variables {
+		_, isGiven := t.given[name]
+		shell.Variables[name] = composefile.Variable{Place: t.places[name], IsStated: isGiven, Overrides: t.overrides[name]}
+	}
 	if _, isGiven := t.given[projectVariable]; !hasName && !isGiven {
 		shell.PlainName = t.nameWithoutShell()
+		shell.NamedBy = t.nameVariables(shell.Variables)
 	}
-	shell.MayChooseFiles = len(t.invocation.Files) == 0 && t.isOpen(composefile.FileVariable)
-	shell.HasChosenFiles = shell.MayChooseFiles && t.variables[composefile.FileVariable] != ""
+	shell.MayChooseFiles = len(t.invocation.Files) == 0 && !shell.Variables[composefile.FileVariable].IsStated
+	shell.HasChosenFiles = shell.MayChooseFiles && t.isOpen(composefile.FileVariable) && t.variables[composefile.FileVariable] != ""
 	for _, name := range t.project.ServiceNames() {
 		for _, stem := range t.stems(name) {
 			shell.Mounts[stem+".container"] = t.mounts[name]

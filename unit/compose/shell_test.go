@@ -20,7 +20,7 @@ func wantLines(t *testing.T, got string, lines ...string) {
 	}
 }
 
-func TestTheShellCountsWhereEnvIsSilent(t *testing.T) {
+func TestTheShellWinsOverEnv(t *testing.T) {
 	dir := write(t, "main.yml", `
 include: [sub/compose.yaml]
 services:
@@ -36,18 +36,18 @@ services:
 `, ".env", "BOTH=file\nFORCED=file\nGIVEN=file\nURL=http://$HOST/$BOTH\nLEVEL=${LEVEL:-info}\n", "web.env", "BARE\nLONG=a${PART}\n",
 		"sub/compose.yaml", "services: {sub: {image: 'sub:$OWN'}}", "sub/.env", "OWN=file")
 	shell := strings.Fields(`TAG=v2 TOKEN=t BOTH=shell FORCED=shell HOST=h LEVEL=debug BARE=b PART=p HOME=/home/ann PWD=/elsewhere VERSION=7
-		MAPPED=m UNUSED=shell OWN=shell COMPOSE_PROFILES=front COMPOSE_FILE=main.yml`)
+		MAPPED=m GIVEN=shell UNUSED=shell OWN=shell COMPOSE_PROFILES=front COMPOSE_FILE=main.yml`)
 	p, err := compose.Load(t.Context(), dir, compose.Options{Invocation: &compose.Invocation{Shell: shell, Env: []string{"FORCED", "GIVEN=a=b"}}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantLines(t, p.Quadlets(), "/web:v2", "=TOKEN=t", "=BOTH=file", "=FORCED=shell", "=GIVEN=a=b", "=URL=http://h/file", "=LEVEL=debug", "=BARE=b", "=LONG=ap",
-		"=/home/ann/a:/a", "=/home/ann/b:/b", "=./c:/c", "--build-arg=VERSION=7", "=MAPPED=m", "=UNUSED=own", "/sub:file")
-	if got, want := fmt.Sprint(p.FromShell), "[BARE COMPOSE_FILE COMPOSE_PROFILES HOME HOST LEVEL MAPPED PART PWD TAG TOKEN VERSION]"; got != want {
+	wantLines(t, p.Quadlets(), "/web:v2", "=TOKEN=t", "=BOTH=shell", "=FORCED=shell", "=GIVEN=a=b", "=URL=http://h/shell", "=LEVEL=debug", "=BARE=b", "=LONG=ap",
+		"=/home/ann/a:/a", "=/home/ann/b:/b", "=./c:/c", "--build-arg=VERSION=7", "=MAPPED=m", "=UNUSED=own", "/sub:shell")
+	if got, want := fmt.Sprint(p.FromShell), "[BARE BOTH COMPOSE_FILE COMPOSE_PROFILES HOME HOST LEVEL MAPPED OWN PART PWD TAG TOKEN VERSION]"; got != want {
 		t.Errorf("got the names %s, want %s", got, want)
 	}
-	if got, want := fmt.Sprint(p.Warnings), "[.env: BOTH has another value in the shell, and .env wins: to use that of the shell, add --env BOTH]"; got != want {
-		t.Errorf("got the warnings %s, want %s", got, want)
+	if p.Warnings != nil {
+		t.Errorf("got the warnings %s, want none", p.Warnings)
 	}
 }
 
