@@ -28,7 +28,7 @@ func main() {
 	var o options
 	flags := flag.NewFlagSet("deploy", flag.ExitOnError)
 	flags.BoolVar(&o.dryRun, "n", false, "print the changes, but do not make them")
-	flags.BoolVar(&o.prune, "prune", false, "destroy the units that the folder lacks, if they belong to its application or to none")
+	flags.BoolVar(&o.prune, "prune", false, "destroy the units of the application that the folder lacks")
 	flags.BoolFunc("compose", "include the Compose file, even beside unit files", func(text string) error {
 		include, err := strconv.ParseBool(text)
 		o.compose = &include

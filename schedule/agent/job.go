@@ -66,6 +66,7 @@ func (j *job) finish(result string, s unit.State) {
 	if result == registry.JobSucceeded && s.ExitCode == exitTerminated && j.File.Value("Service", "SuccessExitStatus") == "" {
 		result = registry.JobInterrupted
 	}
+	j.run.Successor = j.successor
 	j.run.Result, j.run.ExitCode, j.run.Finished = result, s.ExitCode, latest(j.run.Started, s.Since, s.LastRun, s.LastStart).UTC()
 }
 

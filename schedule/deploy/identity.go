@@ -119,25 +119,32 @@ func (f Folder) freeName(byName map[string][]string) (name, origin string) {
 	return name, origin
 }
 
-// isOfOtherProject reports whether a unit is a service of a Compose project with another name than the folder.
-func (f Folder) isOfOtherProject(u registry.Unit) bool {
-	isService := u.File != nil && composefile.IsService(u.File.Values("Container", "Label"))
-	return isService && !strings.HasPrefix(u.Name, f.Name+"-")
+// isOfProject reports whether a unit is a service of the Compose project that has the name of the folder.
+func (f Folder) isOfProject(u registry.Unit) bool {
+	return f.Name != "" && projectOf(u) == f.Name
+}
+
+// projectOf returns the Compose project of a unit, or "". The service of an earlier release has only a label.
+func projectOf(u registry.Unit) string {
+	labels := u.File.Values("Container", "Label")
+	for _, label := range labels {
+		if name, ok := strings.CutPrefix(label, "com.docker.compose.project="); ok && composefile.IsService(labels) {
+			return cmp.Or(u.Profile.Compose.Project, name)
+		}
+	}
+	return u.Profile.Compose.Project
 }
 
 // leftovers returns the units that a folder lacks. Prune destroys the former ones. The doubtful ones may be
-// former units, too, but they may also be another application.
-func (c cluster) leftovers(f Folder, id identity, level int) (former, doubtful []string) {
-	needsProof := id.isInferred && level >= applicationLevel // an older cluster records no applications
+// former units, too, but nothing proves that.
+func (c cluster) leftovers(f Folder, id identity) (former, doubtful []string) {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		application := c.applicationOf(name)
 		hasTemplate := f.has(unit.Name(name).Template())
 		switch {
 		case f.has(name), isOwn(c.units[name]):
 		case hasTemplate && c.isScaled(name):
-		case needsProof && application == "" && !hasTemplate:
-			doubtful = append(doubtful, name)
-		case application == "" && f.isOfOtherProject(c.units[name]):
+		case application == "" && !hasTemplate && !f.isOfProject(c.units[name]):
 			doubtful = append(doubtful, name)
 		case id.same[application]:
 			former = append(former, name)
@@ -148,21 +155,33 @@ func (c cluster) leftovers(f Folder, id identity, level int) (former, doubtful [
 	return former, doubtful
 }
 
-func warnAboutSpared(doubtful []string) (warnings []Warning) {
-	const text = "not pruned, because it may be part of another application: if it is obsolete, run fleetctl destroy "
+func (c cluster) warnAboutSpared(doubtful []string) (warnings []Warning) {
 	for _, name := range doubtful {
-		warnings = append(warnings, Warning{File: name, Text: text + name})
+		reason := "it may be part of another application"
+		if c.applicationOf(name) == "" {
+			reason = "it belongs to no application"
+		}
+		warnings = append(warnings, Warning{File: name, Text: "not pruned, because " + reason + ": if it is obsolete, run fleetctl destroy " + name})
 	}
 	return warnings
 }
 
-// warnAboutStranger notices a folder that may have the name of an application only by chance.
-func (c cluster) warnAboutStranger(f Folder) []Warning {
+// checkStranger refuses to prune a whole application for a folder that may have its name only by chance. A common
+// unit, common data or PlanOptions.Application shows that they are one.
+func (c cluster) checkStranger(f Folder, o PlanOptions, next []registry.Unit) error {
+	if !o.Prune || o.Application != "" {
+		return nil
+	}
+	isContinued := func(name string) bool {
+		hasItsData := func(u registry.Unit) bool { return firstCommon(writtenData(c.units[name]), writtenData(u)) != "" }
+		return f.has(name) || slices.ContainsFunc(next, hasItsData)
+	}
+	byName := c.applications()
 	for _, name := range c.pruned {
 		application := c.applicationOf(name)
-		if application != "" && !slices.ContainsFunc(c.applications()[application], f.has) {
-			const text = "the folder shares no unit with the application %s, and replaces all of it: if it is another application, give it another name"
-			return []Warning{{Text: fmt.Sprintf(text, application)}}
+		if application != "" && !slices.ContainsFunc(byName[application], isContinued) {
+			const text = "the folder shares no unit with the application %s, and would replace all of it: if that is meant, add --name %[1]s; otherwise give the folder another name"
+			return fmt.Errorf(text, application)
 		}
 	}
 	return nil

@@ -144,6 +144,21 @@ func TestAStatedNameKeepsAnotherProjectThatHasNoApplication(t *testing.T) {
 	})
 }
 
+func TestPruneKeepsToItsApplication(t *testing.T) {
+	simulate(t, func(w *world) {
+		_, err := w.apply(asProject(w, "shop-staging", "v1", "web"), deploy.PlanOptions{})
+		w.ok(err)
+		w.deploy(asQuadlets("shop", "v1", []string{"tool"}))
+		w.folderName = "blog"
+		w.deploy(asQuadlets("blog", "v1", []string{"web"}))
+		w.folderName = "shop"
+		w.deploy(asQuadlets("shop", "v1", []string{"db", "web"}))
+		out, err := w.apply(files(asQuadlets("shop", "v1", []string{"web"})), deploy.PlanOptions{Prune: true})
+		w.ok(err)
+		w.want(out, `(warning: shop-(staging-web|tool).container: not pruned, because it belongs to no application[^\n]*\n){2}destroy shop-db.container\n`)
+	})
+}
+
 func TestASparedUnitGetsNoSecondWriter(t *testing.T) {
 	simulate(t, func(w *world) {
 		const database = ".container --\n[Container]\nImage=db\nVolume=rows:/rows"
@@ -178,13 +193,16 @@ func TestAPlanRefusesToSkipAComposeFileThatRuns(t *testing.T) {
 	}
 }
 
-func TestAFolderThatPrunesAWholeApplicationGetsAWarning(t *testing.T) {
+func TestAFolderPrunesAWholeApplicationOnlyWithItsName(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.folderName = "blog"
 		w.deploy("-- wordpress.service --\n[Service]\nExecStart=/bin/php")
-		out, err := w.apply(files("-- ghost.service --\n[Service]\nExecStart=/bin/node"), deploy.PlanOptions{Prune: true})
+		ghost := files("-- ghost.service --\n[Service]\nExecStart=/bin/node")
+		_, err := w.apply(ghost, deploy.PlanOptions{Prune: true})
+		w.want(err, "the folder shares no unit with the application blog.*add --name blog.*")
+		out, err := w.apply(ghost, deploy.PlanOptions{Prune: true, Application: "blog"})
 		w.ok(err)
-		w.want(out, "warning: the folder shares no unit with the application blog.*destroy wordpress.service.*")
+		w.want(out, "start ghost.service\ndestroy wordpress.service\n")
 	})
 }
 
@@ -198,7 +216,7 @@ func TestARenamedUnitIsToldOfItsDataWithAndWithoutPrune(t *testing.T) {
 					w.folderName = "notes"
 					apply := func(name string) string {
 						dir := os.DirFS(w.onDisk("notes", fmt.Sprintf(folder, name)))
-						out, err := w.apply(dir, deploy.PlanOptions{Application: application, Prune: prune})
+						out, err := w.apply(dir, deploy.PlanOptions{Application: application, Prune: prune, StartEmpty: true})
 						w.ok(err)
 						return out
 					}

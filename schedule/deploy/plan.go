@@ -39,6 +39,7 @@ type Plan struct {
 	search   *dataSearch // nil if the plan only destroys units
 	searched []string    // the units that it examines
 
+	runByHand     []string // the jobs that a user has started; Apply does not wait for them
 	doubtfulSites []string // the URLs that Apply has warned about
 }
 
@@ -72,11 +73,9 @@ func (c Change) String() string { return string(c.Verb) + " " + c.Unit }
 
 // PlanOptions change a Plan.
 type PlanOptions struct {
-	// Prune destroys the units that the folder does not have, except those of other applications. It keeps
-	// the instances that [NewScalePlan] has given to a template of the folder.
-	//
-	// Units without an application are destroyed only if the caller has stated the name: with Application, [ReadDir]
-	// or [Folder.SetName]. With a name that [Read] has inferred, they stay, and get a warning.
+	// Prune destroys the units of the application that the folder does not have, after their running jobs have
+	// finished. It keeps the instances that [NewScalePlan] has given to a template of the folder. Units without an
+	// application stay, and get a warning.
 	Prune bool
 	// Application is the name of the application. Default: the name of the application of which the folder
 	// has all units, or Folder.Name. Without a name, new units belong to no application.
@@ -178,7 +177,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	for name := range c.units {
 		p.exists[name] = true
 	}
-	left, doubtful := c.leftovers(f, id, status.Level)
+	left, doubtful := c.leftovers(f, id)
 	c.former = left
 	c.doubtful = doubtful
 	var spared []Warning
@@ -186,7 +185,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	if o.Prune {
 		c.pruned = append(c.pruned, left...)
 		left = nil
-		spared = append(warnAboutSpared(doubtful), c.warnAboutStranger(f)...)
+		spared = c.warnAboutSpared(doubtful)
 	}
 	spared = append(spared, c.warnAboutOrphans(left, scope)...)
 	skipped, err := c.checkSkipped(f, id)
@@ -256,6 +255,9 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		isRunning := old.DesiredState == registry.Launched && mayWork
 		if u.DesiredState == registry.Loaded && isRunning && (!next.Profile.Job || old.Hash == next.Hash) {
 			u.DesiredState = registry.Launched // a user has started it, and Load would stop it
+			if next.Profile.Job {
+				p.runByHand = append(p.runByHand, u.Name)
+			}
 		}
 		next.DesiredState, p.units[u.Name] = u.DesiredState, u
 		parsed = append(parsed, next)
@@ -264,6 +266,9 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 			p.Changes, changed = append(p.Changes, change), append(changed, next)
 			p.Warnings = distinct.Append(p.Warnings, c.warnAboutChange(u, next)...)
 		}
+	}
+	if err := c.checkStranger(f, o, parsed); err != nil {
+		return nil, err
 	}
 	p.repeatFinished(parsed, status)
 	p.Builds = p.builds.todo
@@ -391,7 +396,7 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, 
 		return err
 	}
 	if p.scales == nil { // a scale plan destroys nothing before the other instances work
-		if rest, err = destroy(ctx, c, rest, o); err != nil {
+		if rest, err = p.prune(ctx, c, rest, o); err != nil {
 			return err
 		}
 	}
@@ -432,7 +437,7 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, 
 		if err != nil {
 			return errors.Join(t.finish(ctx, c, p, o, err), fmt.Errorf("not done because of the error: %v", rest))
 		}
-		if _, err := destroy(ctx, c, rest, o); err != nil {
+		if _, err := p.prune(ctx, c, rest, o); err != nil {
 			return err
 		}
 		err = p.wait(ctx, c, nil, o, t.look) // a unit may have required a pruned one
@@ -446,7 +451,7 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, 
 func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Change, o WaitOptions, look lookFunc) error {
 	var goals []goal
 	for _, name := range slices.Sorted(maps.Keys(p.units)) {
-		if u := p.units[name]; u.DesiredState != registry.Inactive {
+		if u := p.units[name]; u.DesiredState != registry.Inactive && !slices.Contains(p.runByHand, name) {
 			g := goal{}
 			g.Unit, _ = registry.Unit{Name: name, DesiredState: u.DesiredState}.WithFile(u.File) // NewPlan has checked it
 			if changes[name].Verb == Start {

@@ -88,7 +88,7 @@ func Read(dir fs.FS) (f Folder, err error) {
 			errs = append(errs, err)
 		}
 	}
-	if err := errors.Join(append(errs, f.relate(), f.readEnvironment(dir, ""))...); err != nil {
+	if err := errors.Join(append(errs, f.makeJobs(), f.relate(), f.readEnvironment(dir, ""))...); err != nil {
 		return Folder{}, err
 	}
 	for _, s := range skipped {

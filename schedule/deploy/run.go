@@ -5,24 +5,35 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/distinct"
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
-// Run is a new container of a Compose service for one command, as with "docker compose run --rm". The service need
-// not exist in the cluster, and does not change.
+// Run is a new container of a Compose service for one command, as with "docker compose run --rm". It changes no file
+// of a unit and no secret that the cluster has.
 //
-//  1. [NewRun] builds the image, and applies the services that the service depends on.
+//  1. [NewRun] finds the file of the service, and starts the services that it depends on.
 //  2. It starts a temporary unit, whose container only waits. So the rules of all units give it its machine, its data,
 //     its image and its secrets.
 //  3. [Run.Exec] runs the command in that container.
 //  4. [Run.Close] destroys the unit. Its machine does so too: when the command ends or loses its client, or if
 //     no command arrives for a minute.
+//
+// Step 1 depends on what is deployed:
+//
+//	deployed           file and image                                 depends_on
+//	the service        as deployed; with Build, from the folder       stopped servers start with their deployed files
+//	only its project   from the folder; a build needs Build           the same; a missing service is an error
+//	nothing            from the folder                                are deployed
 //
 // It needs the role admin, and cluster level 6.
 type Run struct {
@@ -36,56 +47,239 @@ type Run struct {
 type RunOptions struct {
 	// NoDeps leaves the services of depends_on as they are.
 	NoDeps bool
+	// Build takes the service from the folder, and builds its image. Only the container of the Run gets that image.
+	Build bool
+	// StartEmpty is PlanOptions.StartEmpty, for a service from the folder.
+	StartEmpty bool
 	// User and WorkingDir replace those of the service.
 	User, WorkingDir string
 	// Wait controls the waits for the other services and for the container. Its Report also gets the warnings.
 	Wait WaitOptions
 }
 
+// ErrNotDeployed means that [NewRun] needs the units of a folder, because the cluster lacks the service.
+var ErrNotDeployed = errors.New("not deployed")
+
 // closeTimeout limits the removal of a container after the caller's context has ended.
 const closeTimeout = 30 * time.Second
 
 // NewRun returns when the container is ready for its command. The caller must call Close.
+//
+// For a deployed service, the Folder needs only its Name, which is that of the project. It may lack that, too, if
+// only one project has the service.
 func NewRun(ctx context.Context, c *api.Client, f Folder, service string, o RunOptions) (*Run, error) {
-	own, err := f.findService(service)
+	state, _, status, err := readForPlan(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	with := quadlet.OneOffOptions{User: o.User, WorkingDir: o.WorkingDir}
-	if err := checkOneOff(ctx, c, own, with); err != nil {
-		return nil, err
+	start := runStart{client: c, cluster: state, status: status, RunOptions: o}
+	var source runSource
+	deployed, err := state.findDeployed(f.projectName(), service)
+	switch {
+	case len(f.Units) > 0 && (o.Build || errors.Is(err, ErrNotDeployed)):
+		source, err = start.fromFolder(ctx, f, service)
+	case o.Build:
+		err = errors.New("a build needs the folder of the project")
+	case err == nil:
+		source, err = start.fromCluster(ctx, deployed)
 	}
-	p, err := newPlan(ctx, c, f, PlanOptions{}, &runScope{service: own.Name, noDeps: o.NoDeps})
 	if err != nil {
 		return nil, err
 	}
-	for _, w := range p.Warnings {
-		o.Wait.report(Event{Warning: &w})
-	}
-	if err := p.build(ctx, c, o.Wait); err != nil {
-		return nil, err
-	}
-	if err := p.addImageVolumes(ctx, c, o.Wait); err != nil {
-		return nil, err
-	}
-	oneOff, err := quadlet.OneOff(p.units[own.Name].Unit, with)
+	oneOff, err := start.oneOff(source.Unit)
 	if err != nil {
-		return nil, err
-	}
-	delete(p.units, own.Name)
-	p.Changes = slices.DeleteFunc(p.Changes, func(c Change) bool { return c.Unit == own.Name || c.Verb == Destroy })
-	if err := p.storeSecrets(ctx, c, o.Wait); err != nil {
-		return nil, err
-	}
-	if err := p.apply(ctx, c, nil, o.Wait); err != nil {
 		return nil, err
 	}
 	r := &Run{Unit: oneOff.Name, client: c}
-	application := cmp.Or(p.applications[own.Name], p.before.applicationOf(own.Name))
-	if err := r.start(ctx, oneOff.File, application, o.Wait); err != nil {
+	if err := r.start(ctx, oneOff.File, source.application, o.Wait); err != nil {
 		return nil, errors.Join(err, r.Close(ctx))
 	}
 	return r, nil
+}
+
+// runStart does step 1 of a Run.
+type runStart struct {
+	RunOptions
+	client  *api.Client
+	cluster cluster
+	status  api.Status
+}
+
+// runSource is the service of a Run, with its images.
+type runSource struct {
+	unit.Unit
+	application string
+}
+
+// projectName returns the Compose project that a folder means, or "".
+func (f Folder) projectName() string {
+	for _, u := range f.Units {
+		if project := u.File.Value(composefile.Section, "Project"); project != "" {
+			return project
+		}
+	}
+	return f.Name
+}
+
+// findDeployed returns the unit of a service as it is stored. The project may be "".
+func (c cluster) findDeployed(project, service string) (registry.Unit, error) {
+	var found, projects, known []string
+	for _, name := range slices.Sorted(maps.Keys(c.units)) {
+		s := c.units[name].Profile.Compose
+		switch {
+		case !s.IsSet() || unit.Name(name).Instance() != "" || project != "" && s.Project != project:
+		case s.Name == service || name == service:
+			found = append(found, name)
+			projects = append(projects, s.Project)
+		default:
+			known = distinct.Append(known, s.Name)
+		}
+	}
+	switch {
+	case len(found) > 1:
+		return registry.Unit{}, fmt.Errorf("the projects %s have the service %s: add --name", strings.Join(projects, " and "), service)
+	case len(found) == 1:
+		return c.stored(found[0]), nil
+	case project == "":
+		return registry.Unit{}, fmt.Errorf("the service %q is %w", service, ErrNotDeployed)
+	case known == nil:
+		return registry.Unit{}, fmt.Errorf("the project %s is %w", project, ErrNotDeployed)
+	}
+	return registry.Unit{}, fmt.Errorf("the service %q is %w; the project %s has %v", service, ErrNotDeployed, project, known)
+}
+
+// fromCluster returns a deployed service. Its tags may mean other images by now, so the file gets those that it runs.
+func (s runStart) fromCluster(ctx context.Context, service registry.Unit) (runSource, error) {
+	source := runSource{unit.Unit{Name: service.Name, File: service.File}, s.cluster.applicationOf(service.Name)}
+	if _, err := s.oneOff(source.Unit); err != nil {
+		return source, err
+	}
+	running, err := s.client.Images(ctx, service.Name)
+	if err != nil {
+		return source, fmt.Errorf("read the images of %s: %w", service.Name, err)
+	}
+	images := service.File.Images()
+	maps.Copy(images, running)
+	source.File = service.File.WithImages(images)
+	return source, s.startDependencies(ctx, service.Profile.Compose)
+}
+
+// fromFolder builds a service of a folder. It deploys other services only for a project that the cluster lacks.
+func (s runStart) fromFolder(ctx context.Context, f Folder, service string) (source runSource, _ error) {
+	own, err := f.findService(service)
+	if err != nil {
+		return source, err
+	}
+	if _, err := s.oneOff(own.Unit); err != nil {
+		return source, err
+	}
+	scope := &runScope{service: own.Name, noDeps: s.NoDeps, isDeployed: s.cluster.hasProject(f)}
+	p, err := newPlan(ctx, s.client, f, PlanOptions{StartEmpty: s.StartEmpty}, scope)
+	if err != nil {
+		return source, err
+	}
+	if scope.isDeployed && len(p.Builds) > 0 && !s.Build {
+		return source, fmt.Errorf("the project %s has no deployed image of %s: to build it from the folder, add --build", f.projectName(), service)
+	}
+	p.keepNewSecrets()
+	for _, w := range p.Warnings {
+		s.Wait.report(Event{Warning: &w})
+	}
+	if err := p.build(ctx, s.client, s.Wait); err != nil {
+		return source, err
+	}
+	if err := p.addImageVolumes(ctx, s.client, s.Wait); err != nil {
+		return source, err
+	}
+	if err := p.recordFoundData(ctx, s.client, s.Wait); err != nil {
+		return source, err
+	}
+	p.search = nil // the plan is about to lose the service
+	source = runSource{p.units[own.Name].Unit, cmp.Or(p.applications[own.Name], p.before.applicationOf(own.Name))}
+	if scope.isDeployed {
+		if err := s.startDependencies(ctx, unit.ProfileOf(own.Name, own.File).Compose); err != nil {
+			return source, err
+		}
+		return source, p.storeSecrets(ctx, s.client, s.Wait)
+	}
+	delete(p.units, own.Name)
+	maps.DeleteFunc(p.units, func(name string, _ Unit) bool { return p.exists[name] })
+	p.Changes = slices.DeleteFunc(p.Changes, func(c Change) bool { return p.units[c.Unit].Name == "" })
+	if err := p.storeSecrets(ctx, s.client, s.Wait); err != nil {
+		return source, err
+	}
+	return source, p.apply(ctx, s.client, nil, s.Wait)
+}
+
+// hasProject reports whether the cluster has a part of the project of a folder.
+func (c cluster) hasProject(f Folder) bool {
+	project := f.projectName()
+	for name, u := range c.units {
+		if f.has(name) || projectOf(u) == project {
+			return true
+		}
+	}
+	return false
+}
+
+// keepNewSecrets drops the secrets of a plan that the cluster has, or that none of its units needs.
+func (p *Plan) keepNewSecrets() {
+	var needed []string
+	for _, u := range p.units {
+		needed = append(needed, u.File.Values("X-Fleet", "Secrets")...)
+	}
+	var kept []SecretChange
+	for _, s := range p.Secrets {
+		switch {
+		case !slices.Contains(needed, s.Name):
+		case s.IsNew:
+			kept = append(kept, s)
+		default:
+			p.Warnings = append(p.Warnings, Warning{Text: fmt.Sprintf("the command gets the stored secret %s, which differs from %s", s.Name, s.Source)})
+		}
+	}
+	p.Secrets = kept
+}
+
+// startDependencies starts the stopped servers that a service depends on, directly or not, and waits for those that
+// are on their way. It repeats no job. A failing service is no error, because the command may be meant to mend it.
+func (s runStart) startDependencies(ctx context.Context, service unit.ComposeService) error {
+	if s.NoDeps {
+		return nil
+	}
+	var stopped, starting, seen []string
+	all := slices.Clone(service.DependsOn)
+	for i := 0; i < len(all); i++ {
+		name := all[i].Unit
+		u, exists := s.cluster.units[name]
+		if !exists && i < len(service.DependsOn) && !all[i].Optional {
+			return fmt.Errorf("%s depends on %s, which the cluster lacks: apply the project first, or add --no-deps", service.Name, name)
+		}
+		if !exists || slices.Contains(seen, name) {
+			continue
+		}
+		seen = append(seen, name)
+		all = append(all, u.Profile.Compose.DependsOn...)
+		status := s.status.Units[name]
+		hasEndedBefore := status.LastRun.Result == registry.JobSucceeded || status.LastRun.Result == registry.JobReleased
+		isJob := u.Profile.Oneshot || hasEndedBefore
+		isStopped := status.Verdict.Kind == registry.Stopped
+		switch {
+		case isStopped && !isJob:
+			stopped = append(stopped, name)
+		case status.Verdict.Kind == registry.Starting, status.Verdict.Cause == registry.CauseJob:
+			starting = append(starting, name)
+		case !status.Verdict.OK:
+			s.Wait.report(Event{Warning: &Warning{File: name, Text: "the service " + status.Verdict.String()}})
+		}
+	}
+	for _, name := range stopped {
+		s.Wait.report(Event{Change: &Change{Verb: Start, Unit: name}})
+	}
+	if _, err := Launch(ctx, s.client, stopped); err != nil {
+		return err
+	}
+	return Wait(ctx, s.client, slices.Concat(stopped, starting), s.Wait)
 }
 
 // findService returns the unit of a Compose service. Of several replicas it returns the first.
@@ -107,20 +301,16 @@ func (f Folder) findService(service string) (Unit, error) {
 	return Unit{}, fmt.Errorf("the project has no service %q; it has %v", service, known)
 }
 
-// checkOneOff finds the mistakes in a request before anything changes.
-func checkOneOff(ctx context.Context, c *api.Client, service Unit, o quadlet.OneOffOptions) error {
-	oneOff, err := quadlet.OneOff(service.Unit, o)
+// oneOff returns the temporary unit. An early call finds the mistakes in a request before anything changes.
+func (s runStart) oneOff(service unit.Unit) (unit.Unit, error) {
+	oneOff, err := quadlet.OneOff(service, quadlet.OneOffOptions{User: s.User, WorkingDir: s.WorkingDir})
 	if err != nil {
-		return err
+		return oneOff, err
 	}
-	status, err := c.Status(ctx)
-	if err != nil {
-		return fmt.Errorf("read the status: %w", err)
+	if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(oneOff.File, s.status.Level)); ok {
+		return oneOff, errors.New(e.Reason)
 	}
-	if e, ok := errors.AsType[*unit.OptionError](unit.CheckLevel(oneOff.File, status.Level)); ok {
-		return errors.New(e.Reason)
-	}
-	return nil
+	return oneOff, nil
 }
 
 func (r *Run) start(ctx context.Context, f *unit.File, application string, o WaitOptions) error {
@@ -151,8 +341,9 @@ func (r *Run) Close(ctx context.Context) error {
 
 // runScope limits a plan to what a Run needs.
 type runScope struct {
-	service string // the name of its unit
-	noDeps  bool
+	service    string // the name of its unit
+	noDeps     bool
+	isDeployed bool // the project exists, so the plan has only the service
 }
 
 // narrow returns the units for the plan. A nil scope has all units.
@@ -162,6 +353,9 @@ type runScope struct {
 func (s *runScope) narrow(units []Unit, c cluster) (narrowed []Unit) {
 	if s == nil {
 		return units
+	}
+	if s.isDeployed {
+		return slices.DeleteFunc(units, func(u Unit) bool { return u.Name != s.service })
 	}
 	parsed := map[string]registry.Unit{}
 	var all []registry.Unit

@@ -274,7 +274,7 @@ func TestVolumesMoveWithoutLoadedUsers(t *testing.T) {
 		d.deploy(shopWithData)
 		d.want(d.site(), "m2")
 
-		_, err := d.apply(files(webOnM1), deploy.PlanOptions{Prune: true})
+		err := errors.Join(d.client.DestroyUnit(d.Context(), "app.service"), d.client.DestroyUnit(d.Context(), "db.container"))
 		d.ok(errors.Join(err, d.move("m2", "m3"), d.client.MoveVolume(d.Context(), "/var/lib/app", "m2", "m3", nil)))
 		d.deploy(shopWithData)
 		d.want(d.site(), "m3")

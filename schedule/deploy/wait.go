@@ -38,6 +38,8 @@ type Event struct {
 	Warning *Warning      // is about a unit that works
 	Build   *Build        // is about to begin
 	Secret  *SecretChange // is about to be stored
+	// Finishing is a job whose present run keeps its previous file. The new file counts from the next run on.
+	Finishing string
 	// BuildOutput is a line that the last Build has written. It may contain control characters.
 	BuildOutput string
 	// Progress has each launched unit of a plan. [Plan.Apply] sends it after each change of one of them.
@@ -150,6 +152,7 @@ func wait(ctx context.Context, c *api.Client, goals []goal, o WaitOptions, look 
 		}
 		return waiting == nil || len(w.failed) > 0 && time.Since(firstFailure) > placeWait+time.Second
 	})
+	reportFinishing(goals, status, o)
 	errs := []error{err}
 	var names registry.Names
 	if len(w.failed) > 0 {

@@ -22,6 +22,8 @@ type JobRun struct {
 	ExitCode int       `json:"exitCode,omitempty"`
 	Started  time.Time `json:"started,omitzero"`
 	Finished time.Time `json:"finished,omitzero"`
+	// Successor is the hash of a file that the unit has got during the run, or "".
+	Successor string `json:"successor,omitempty"`
 }
 
 // Results of a JobRun.
@@ -163,6 +165,9 @@ func judgeOnce(u Unit, s unit.State, v Verdict) Verdict {
 // reboot. The verdict stays OK, because they have not broken the job.
 func (l *Layout) failedRun(u UnitSummary) []Notice {
 	run := u.RunOf(u.Hash)
+	if last := u.LastRun(); last.Successor == u.Hash.String() { // the new file was no answer to that failure
+		run = last
+	}
 	if !u.Profile.Job || u.Verdict.Kind != Waiting || run.IsOpen() || slices.Contains([]string{"", JobSucceeded, JobReleased, "exec-condition"}, run.Result) {
 		return nil
 	}

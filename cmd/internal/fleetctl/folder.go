@@ -15,7 +15,8 @@ import (
 
 // folderFlags say how a directory becomes a plan.
 type folderFlags struct {
-	Prune    bool     `help:"Destroy the units that the directory lacks, except those of other applications."`
+	emptyFlag
+	Prune    bool     `help:"Destroy the units of this application that the directory lacks."`
 	Pull     bool     `help:"Roll out the latest images, and build with the latest bases."`
 	Name     string   `help:"Name of the application and of the Compose project. Default: the name of the directory."`
 	TakeOver bool     `help:"Replace units of other applications, and use their data and secrets."`
@@ -46,9 +47,13 @@ func (c *folderFlags) Validate() error {
 	return err
 }
 
+func (c *folderFlags) readQuietly(ctx context.Context) (appdir.Dir, error) {
+	return appdir.Read(ctx, c.Dir, appdir.Options{Name: c.Name, Compose: c.Compose, Invocation: c.invocation()})
+}
+
 // read reads the directory, and prints its warnings and errors.
 func (c *folderFlags) read(ctx context.Context, a *app) (deploy.Folder, error) {
-	dir, err := appdir.Read(ctx, c.Dir, appdir.Options{Name: c.Name, Compose: c.Compose, Invocation: c.invocation()})
+	dir, err := c.readQuietly(ctx)
 	a.project = dir.Project
 	a.warn(dir.Warnings...)
 	if dir.Project != nil && len(dir.Project.FromShell) > 0 {
@@ -79,7 +84,7 @@ func (c *folderFlags) plan(ctx context.Context, a *app, failure string) (*deploy
 		a.progress("Pulling the latest images")
 	}
 	plan, err := deploy.NewPlan(ctx, a.api, folder, deploy.PlanOptions{
-		Prune: c.Prune, Pull: c.Pull, Application: c.Name, TakeOver: c.TakeOver, Owner: c.Owner,
+		Prune: c.Prune, Pull: c.Pull, Application: c.Name, TakeOver: c.TakeOver, Owner: c.Owner, StartEmpty: c.StartEmpty,
 	})
 	return plan, a.failEach(ctx, failure, err)
 }

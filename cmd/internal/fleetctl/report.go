@@ -45,6 +45,8 @@ func (a *app) reporter(ctx context.Context) func(deploy.Event) {
 			a.say("%s", e.Build)
 		case e.Secret != nil:
 			a.say("%s", e.Secret)
+		case e.Finishing != "":
+			a.say("%s finishes its run with the previous file; the new file counts from the next run on", e.Finishing)
 		case e.BuildOutput != "":
 			a.note("  %s", e.BuildOutput)
 		case e.Warning != nil:

@@ -13,19 +13,22 @@ import (
 	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/unit"
+	"github.com/strakeproject/strake/unit/compose"
 )
 
 type runCmd struct {
+	emptyFlag
 	Dir        string   `short:"C" placeholder:"DIR" help:"Directory of the project. Default: the current one, or that of the first file."`
 	File       []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file; a later one overrides an earlier one."`
-	Name       string   `help:"Name of the Compose project, as for apply."`
+	Name       string   `help:"Name of the Compose project. A deployed one needs no directory."`
+	Build      bool     `help:"Use the service of the directory and build it, for this container only."`
 	Var        []string `sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the Compose file, as --env of apply."`
 	EnvFile    string   `placeholder:"FILE" help:"File in place of .env, as for apply."`
 	Env        []string `short:"e" sep:"none" placeholder:"NAME[=VALUE]" help:"Variable for the command."`
 	User       string   `short:"u" placeholder:"USER[:GROUP]" help:"User of the command."`
 	Workdir    string   `short:"w" placeholder:"DIR" help:"Working directory of the command."`
 	Entrypoint *string  `placeholder:"PROGRAM" help:"Program in place of the entry point; may be empty."`
-	NoDeps     bool     `help:"Do not start the services of depends_on."`
+	NoDeps     bool     `help:"Do not start the stopped services of depends_on."`
 	TTY        bool     `short:"t" name:"tty" xor:"tty" help:"Give the command a terminal. Default: if fleetctl has one."`
 	NoTTY      bool     `short:"T" name:"no-tty" xor:"tty" help:"Give the command no terminal."`
 
@@ -37,30 +40,21 @@ type runCmd struct {
 	Command []string `arg:"" optional:"" help:"Command and its arguments. Default: the command of the service."`
 }
 
+const runFailure = "Error running the command"
+
 // Run runs a command in a new container. fleetctl exits with the exit code of the command.
 func (c *runCmd) Run(ctx context.Context, a *app) error {
-	const failure = "Error running the command"
 	command, err := c.command()
 	if err != nil {
-		_ = a.failEach(ctx, failure, err)
+		_ = a.failEach(ctx, runFailure, err)
 		return exitNoCommand
 	}
 	hasTerminal := isTerminal(a.in) && isTerminal(a.out)
 	command.Terminal = c.TTY || hasTerminal && !c.NoTTY
 	e := api.Exec{Command: command, Stdin: a.in, Stdout: a.out, Stderr: a.err}
 	a.out = a.err // only the command writes to the standard output
-	flags := folderFlags{Name: c.Name, Compose: new(true), File: c.File, Env: c.Var, EnvFile: c.EnvFile, Dir: c.Dir, services: []string{c.Service}}
-	if c.Dir == "" && len(c.File) == 0 {
-		flags.Dir = "."
-	}
-	folder, err := flags.read(ctx, a)
-	if err != nil || a.connect(ctx) != nil {
-		return exitNoCommand
-	}
-	o := deploy.RunOptions{NoDeps: c.NoDeps, User: c.User, WorkingDir: c.Workdir, Wait: deploy.WaitOptions{Report: a.reporter(ctx)}}
-	run, err := deploy.NewRun(ctx, a.api, folder, c.Service, o)
+	run, err := c.start(ctx, a)
 	if err != nil {
-		_ = a.failEach(ctx, failure, err)
 		return exitNoCommand
 	}
 	status, err := a.attach(ctx, e, run.Exec)
@@ -72,6 +66,42 @@ func (c *runCmd) Run(ctx context.Context, a *app) error {
 		return exitNoCommand
 	}
 	return exitCode(status)
+}
+
+// start makes the container, and prints its errors. It uses the files of the directory only for --build, or for a
+// service that is not deployed. Otherwise the directory gives at most the name of the project.
+func (c *runCmd) start(ctx context.Context, a *app) (*deploy.Run, error) {
+	flags := folderFlags{Name: c.Name, Compose: new(true), File: c.File, Env: c.Var, EnvFile: c.EnvFile, Dir: c.Dir, services: []string{c.Service}}
+	isDirStated := c.Dir != "" || len(c.File) > 0
+	if !isDirStated {
+		flags.Dir = "."
+	}
+	dir, errDir := flags.readQuietly(ctx)
+	hasDir := isDirStated || !errors.Is(errDir, compose.ErrNoFile)
+	project := c.Name
+	if dir.Project != nil {
+		project = dir.Project.Name
+	}
+	o := deploy.RunOptions{NoDeps: c.NoDeps, Build: c.Build, StartEmpty: c.StartEmpty, User: c.User, WorkingDir: c.Workdir}
+	o.Wait.Report = a.reporter(ctx)
+	if err := a.connect(ctx); err != nil {
+		return nil, err
+	}
+	if isNameKnown := project != "" || !hasDir; isNameKnown && !c.Build {
+		run, err := deploy.NewRun(ctx, a.api, deploy.Folder{Name: project}, c.Service, o)
+		if err == nil && hasDir {
+			a.note("Using the deployed version of %s. For the version in the directory, add --build", c.Service)
+		}
+		if !hasDir || !errors.Is(err, deploy.ErrNotDeployed) {
+			return run, a.failEach(ctx, runFailure, err)
+		}
+	}
+	folder, err := flags.read(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	run, err := deploy.NewRun(ctx, a.api, folder, c.Service, o)
+	return run, a.failEach(ctx, runFailure, err)
 }
 
 func (c *runCmd) command() (unit.Command, error) {

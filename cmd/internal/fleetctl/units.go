@@ -131,7 +131,7 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	changed, err := launch(ctx, a, unitNames(c.Units), rollouts)
+	changed, before, err := launch(ctx, a, unitNames(c.Units), rollouts)
 	if err != nil {
 		return a.fail("Error starting units: %v", err)
 	}
@@ -150,15 +150,27 @@ func (c *startCmd) Run(ctx context.Context, a *app) error {
 	if err := w.rolledOut(ctx, rollouts); err != nil {
 		return err
 	}
-	return w.working(ctx, unitNames(c.Units))
+	return w.started(ctx, unitNames(c.Units), before)
 }
 
 // launch sets the desired state of units together, and starts the launched ones that are down. It returns
-// the same names as setDesiredState.
-func launch(ctx context.Context, a *app, names, rollouts []string) (changed []string, err error) {
+// the same names as setDesiredState, and the units as they were.
+func launch(ctx context.Context, a *app, names, rollouts []string) (changed []string, before []api.Unit, err error) {
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(rollouts, name) })
-	before, err := deploy.Launch(ctx, a.api, names)
-	return changedUnits(a, before, registry.Launched, "start"), err
+	before, err = deploy.Launch(ctx, a.api, names)
+	return changedUnits(a, before, registry.Launched, "start"), before, err
+}
+
+// started is working after a launch. Afterwards, the job of a timer waits for its timer again.
+func (w *waiter) started(ctx context.Context, names []string, before []api.Unit) error {
+	failed := w.working(ctx, names)
+	if ctx.Err() != nil {
+		return failed
+	}
+	if err := deploy.ReturnToTimers(ctx, w.api, before); err != nil {
+		return w.fail("Error starting units: %v", err)
+	}
+	return failed
 }
 
 type stopCmd struct {
@@ -273,14 +285,14 @@ func (c *restartCmd) Run(ctx context.Context, a *app) error {
 	if err := w.restart(ctx, launched); err != nil {
 		return err
 	}
-	starting, err := launch(ctx, a, toLaunch, nil)
+	starting, before, err := launch(ctx, a, toLaunch, nil)
 	if err != nil {
 		return a.fail("Error starting units: %v", err)
 	}
 	if err := w.each(ctx, starting, statesFailed, w.state(registry.Launched)); err != nil {
 		return err
 	}
-	return w.working(ctx, names)
+	return w.started(ctx, names, before)
 }
 
 // restart restarts launched units, and prints the result.

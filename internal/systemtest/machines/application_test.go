@@ -217,15 +217,17 @@ $ eventually test -e `+backups+`begun`)
 $ eventually fleetctl status backup.container | grep 'Last run: running'
 $ ! fleetctl stop backup.container
 unit backup.container still runs on m\d: .* systemctl stop backup.service$
-$ echo Environment=OPTIONS=-N60 >>guestbook/db.container && ! fleetctl apply guestbook
-# The update stops the running backup, and says so.
-^rollout of db.container complete$
-unit backup.container .*failed .* to run it now: fleetctl start backup.container$
-$ ! strake status
-^Problem: backup.container
-$ eventually fleetctl status backup.container | grep Last
-Last run: exit-code .* status 143
-$ fleetctl start backup.container && fleetctl stop backup.container
+$ printf '[Container]\nEnvironment=VERSION=2\n' >>guestbook/backup.container && fleetctl apply guestbook
+^backup.container finishes its run with the previous file
+$ echo Environment=OPTIONS=-N60 >>guestbook/db.container; fleetctl apply guestbook >applied 2>&1 </dev/null &
+$ eventually grep 'waits until the job backup.container has finished' applied`)
+	run(t, s.machines[home], "systemctl restart strake && eventually strake status && systemctl status backup | grep activating && rm "+backups+"begun")
+	awaitOutput(t, m, "fleetctl rollout status | grep -c '^db.container.*complete'", "1")
+	transcript(t, m, `
+$ eventually fleetctl diff guestbook && fleetctl status backup.container | grep Last
+Last run: success
+$ eventually ! pgrep -f '^fleetctl apply' && fleetctl start backup.container && fleetctl list-unit-files --fields=unit,dstate
+^backup.container\s+loaded$
 $ sed -i 's|OnActiveSec=1d|OnCalendar=*:*:0/10|' guestbook/backup.timer && fleetctl apply guestbook
 $ cp -a guestbook bad && echo Environment=OPTIONS=--wrong >>bad/db.container && ! fleetctl apply bad
 ^rollout of db.container failed`)

@@ -452,7 +452,7 @@ $ eventually fleetctl journal 'hello@*' | grep -c ': bye$'
 ^3$
 $ fleetctl rollout undo 'hello@*' && fleetctl cat hello@2
 echo hello
-$ mv hello.service app && rm app/hello@.service && fleetctl apply --prune app && fleetctl list-unit-files --no-legend --fields=unit,state | xargs
+$ mv hello.service app && fleetctl apply app && rm app/hello@.service && fleetctl apply --prune app && fleetctl list-unit-files --no-legend --fields=unit,state | xargs
 ^hello.service launched$
 `)
 }

@@ -34,6 +34,34 @@ $ sleep 6; sort /var/log/runs | xargs
 \Aseed site thrice thrice thrice\n\z`)
 }
 
+func TestADeployLetsTheJobOfAComposeProjectFinish(t *testing.T) {
+	s := bootSite(t, 1, calm)
+	m := s.machines[0]
+	run(t, m, "/root/strake up && mkdir /root/cron /var/log/cron")
+	write(t, m, "/root/cron/.env", "VERSION=1\n")
+	write(t, m, "/root/cron/cron-job.timer", "[Timer]\nOnCalendar=*:*:*\nAccuracySec=1ms\n") // it is overdue at the end of each run
+	write(t, m, "/root/cron/compose.yaml", `
+services:
+  job:
+    image: localhost/web
+    volumes: [/var/log/cron:/log]
+    command: [sh, -c, 'echo begin $VERSION >>/log/runs; until busybox rm /log/end 2>/dev/null; do busybox sleep 0.2; done; echo end $VERSION >>/log/runs; exit 3']
+`)
+	transcript(t, m, `
+$ fleetctl apply --compose cron && eventually grep -q begin /var/log/cron/runs
+$ VERSION=2 fleetctl apply --compose cron
+^cron-job.container finishes its run with the previous file
+$ systemctl restart strake && eventually strake status && touch /var/log/cron/end
+$ eventually grep -q 'begin 2' /var/log/cron/runs && xargs </var/log/cron/runs
+\Abegin 1 end 1 begin 2\n\z
+$ eventually fleetctl events | grep 'cron-job.container.*exit code 3'
+$ rm cron/*.timer && echo 'services: {web: {image: localhost/web, init: true}}' >cron/compose.yaml
+$ fleetctl apply --prune cron >pruned 2>&1 </dev/null &
+$ eventually grep -q 'the prune waits' pruned && eventually ! systemctl is-active cron-job.timer && touch /var/log/cron/end
+$ eventually ! fleetctl cat cron-job.container && xargs </var/log/cron/runs
+\Abegin 1 end 1 begin 2 end 2\n\z`)
+}
+
 func TestRunGivesACommandANewContainerOfAService(t *testing.T) {
 	s := bootSite(t, 2, calm)
 	run(t, s.machines[0], "/root/strake up")
@@ -52,6 +80,12 @@ $ fleetctl run -C setup tool 2>/dev/null && fleetctl run -C setup -t --no-deps -
 # The input stays open, because a terminal can echo its end.
 \Atyped$
 7\r\n/www\r\n\z
+$ cp -r setup next && sed -i 's/GREETING: hello/GREETING: next/; s/interval: 1s/interval: 2s/' next/compose.yaml
+$ fleetctl run app sh -c 'echo $GREETING' 2>/dev/null; for flag in --rm --build; do fleetctl run -C next --name setup $flag app sh -c 'echo $GREETING' 2>/dev/null; done
+\Ahello\nhello\nnext\n\z
+$ fleetctl diff setup && fleetctl stop setup-db.container && fleetctl run --name setup app wget -qO - http://db/
+^start setup-db.container$
+^ok$
 $ fleetctl run -C setup none; echo $?
 no.* service.*none|none.*service
 ^255$

@@ -1,0 +1,154 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/depends"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+// This file has what a plan does for jobs. The cluster itself lets a running job finish when a file changes.
+
+// makeJobs gives Type=oneshot to each Compose service that a timer starts, because a Compose file cannot say that.
+// Its runs are then recorded, and a drain waits for them.
+func (f *Folder) makeJobs() error {
+	if !slices.ContainsFunc(f.Units, func(u Unit) bool { return unit.Name(u.Name).Suffix() == ".timer" }) {
+		return nil
+	}
+	var all []registry.Unit
+	for _, u := range f.Units {
+		all = append(all, registry.Unit{Name: u.Name, File: u.File, Profile: unit.ProfileOf(u.Name, u.File)})
+	}
+	for i, u := range all {
+		hasHook := u.File.Value("Service", "ExecStartPost") != "" // it would run after the end
+		if !u.Profile.Compose.MayEnd || hasHook || !depends.IsJob(u, all) {
+			continue
+		}
+		main, files := u.File.SplitFiles()
+		options := slices.DeleteFunc(main.Options(), func(o unit.Option) bool { return o.Section == composefile.Section && o.Name == "MayEnd" })
+		if !u.Profile.Oneshot {
+			options = append(options, unit.Option{Section: "Service", Name: "Type", Value: "oneshot"})
+		}
+		job, err := unit.NewFile(options)
+		if err == nil {
+			job, err = job.WithFiles(files)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", u.Name, err)
+		}
+		if unit.ProfileOf(u.Name, job).Job { // a drop-in may have another type
+			f.Units[i].File = job
+		}
+	}
+	return nil
+}
+
+// prune is destroy for a plan. It first lets the jobs finish that it would cut short.
+func (p *Plan) prune(ctx context.Context, c *api.Client, changes []Change, o WaitOptions) ([]Change, error) {
+	var doomed []registry.Unit
+	for _, change := range changes {
+		if change.Verb != Destroy {
+			break
+		}
+		if slices.Contains(p.before.pruned, change.Unit) {
+			doomed = append(doomed, p.before.units[change.Unit])
+		}
+	}
+	if doomed != nil {
+		if err := p.awaitJobs(ctx, c, doomed, o); err != nil {
+			return nil, err
+		}
+	}
+	return destroy(ctx, c, changes, o)
+}
+
+// awaitJobs waits while a job runs that is doomed, or uses a doomed unit. It stops the doomed timers meanwhile.
+func (p *Plan) awaitJobs(ctx context.Context, c *api.Client, doomed []registry.Unit, o WaitOptions) error {
+	all := slices.Collect(maps.Values(p.before.units))
+	findJob := func(s api.Status) (job registry.Unit, machine string) {
+		for _, job := range all {
+			isCutShort := func(u registry.Unit) bool { return u.Name == job.Name || depends.Uses(job, u, all) }
+			job.DesiredState = s.Units[job.Name].DesiredState
+			for _, v := range s.Units[job.Name].Verdicts {
+				if depends.IsRunningJob(job, v, all) && slices.ContainsFunc(doomed, isCutShort) {
+					return job, v.Machine
+				}
+			}
+		}
+		return registry.Unit{}, ""
+	}
+	status, err := c.Status(ctx)
+	if err != nil {
+		return fmt.Errorf("read the status: %w", err)
+	}
+	job, machine := findJob(status)
+	if job.Name == "" {
+		return nil
+	}
+	o.report(Event{Warning: &Warning{Text: "the prune " + depends.DescribeWait(job, c.MachineName(ctx, machine))}})
+	for _, u := range doomed {
+		if unit.Name(u.Name).Suffix() == ".timer" && u.DesiredState == registry.Launched {
+			if err := c.SetDesiredState(ctx, u.Name, registry.Loaded); err != nil {
+				return fmt.Errorf("stop %s: %w", u.Name, err)
+			}
+		}
+	}
+	return c.WaitForStatus(ctx, maxOutage, func(s api.Status) bool {
+		job, _ := findJob(s)
+		return job.Name == ""
+	})
+}
+
+// reportFinishing names the jobs whose new file is not loaded yet.
+func reportFinishing(goals []goal, s api.Status, o WaitOptions) {
+	for _, g := range goals {
+		isRunning := slices.ContainsFunc(s.Units[g.Name].Verdicts, func(v registry.Verdict) bool { return v.Cause == registry.CauseJob })
+		hasOldFile := slices.ContainsFunc(s.States[g.Name], func(state api.UnitState) bool { return state.Hash != g.Hash.String() })
+		if isRunning && hasOldFile {
+			o.report(Event{Finishing: g.Name})
+		}
+	}
+}
+
+// ReturnToTimers follows [Launch] and [Wait], and takes the result of Launch. It sets each job of a timer back to
+// Loaded whose run has ended. As a launched unit, the job would run again after each reboot and each move.
+func ReturnToTimers(ctx context.Context, c *api.Client, before []api.Unit) error {
+	var jobs []registry.Unit
+	for _, u := range before {
+		if stored, err := u.Stored(); err == nil && stored.Profile.Job && u.DesiredState == registry.Loaded {
+			jobs = append(jobs, stored)
+		}
+	}
+	if jobs == nil {
+		return nil
+	}
+	state, err := readCluster(ctx, c)
+	if err != nil {
+		return err
+	}
+	status, err := c.Status(ctx)
+	if err != nil {
+		return fmt.Errorf("read the status: %w", err)
+	}
+	all := slices.Collect(maps.Values(state.units))
+	isOpen := func(v registry.Verdict) bool {
+		return v.Kind != registry.Finished && v.Kind != registry.Waiting && v.Kind != registry.Failing
+	}
+	for _, job := range jobs {
+		hasTimer := slices.ContainsFunc(all, func(u registry.Unit) bool { return depends.IsTimerOf(u, job) })
+		now := status.Units[job.Name]
+		if !hasTimer || now.DesiredState != registry.Launched || slices.ContainsFunc(now.Verdicts, isOpen) {
+			continue
+		}
+		if err := c.SetDesiredState(ctx, job.Name, registry.Loaded); err != nil {
+			return fmt.Errorf("return %s to its timer: %w", job.Name, err)
+		}
+	}
+	return nil
+}
