@@ -74,7 +74,8 @@ func (a *Agent) keepDescribing(ctx context.Context, reg *registry.Registration, 
 func (a *Agent) countLosses(ctx context.Context) error {
 	events, err := a.cfg.Registry.Events(ctx, time.Now().Add(-lossWindow))
 	events = slices.DeleteFunc(events, func(e registry.Event) bool {
-		return e.Kind != registry.EventMachineLost || e.Machine != a.cfg.Machine.ID
+		isInFuture := time.Until(e.Time) > registry.MaxClockOffset // it would count for as long as its clock was ahead
+		return e.Kind != registry.EventMachineLost || e.Machine != a.cfg.Machine.ID || isInFuture
 	})
 	if len(events) >= maxLosses {
 		a.unsteady.Store(new(events[len(events)-1].Time.Add(lossWindow)))

@@ -124,7 +124,7 @@ func (n *Node) ownWarnings() []registry.Notice {
 
 func (n *Node) ownReport() Report {
 	n.mu.Lock()
-	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel, Time: time.Now()}
+	r := Report{PID: os.Getpid(), Trusts: n.id.Machines(), Failures: maps.Clone(n.failures), MaxLevel: kv.MaxLevel, Time: n.registry.Now()}
 	n.mu.Unlock()
 	if last := n.units.LastOutdated(); !last.IsZero() {
 		r.CurrentFor = new(time.Since(last))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
@@ -42,6 +43,12 @@ func (c *volumePointsCmd) Run(ctx context.Context, a *app) error {
 		return withoutStatus(err)
 	}
 	printTable(ctx, a.out, c.tableFlags, fields, columns, list.Points)
+	for _, p := range list.Points {
+		if p.IsInFuture(time.Now()) {
+			a.note("Warning: %s is from the future, so a clock is or was wrong. The rows are in their true order.", p.Describe(a.namer(ctx)))
+			break
+		}
+	}
 	if list.BackupError != "" {
 		return a.fail("The list may lack backups: %s", list.BackupError)
 	}

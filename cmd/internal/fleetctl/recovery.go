@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -195,7 +194,7 @@ func (a *app) copiesColumn(ctx context.Context, holders []registry.Holder) strin
 	return strings.Join(all, ", ")
 }
 
-// printKept prints a table of the kept data, if there is any.
+// printKept prints a table of the kept data, if there is any. The data of a group is in the order of its records.
 func (a *app) printKept(ctx context.Context, groups registry.VolumeGroups) {
 	var rows []registry.KeptData
 	for _, g := range groups {
@@ -204,7 +203,6 @@ func (a *app) printKept(ctx context.Context, groups registry.VolumeGroups) {
 	if rows == nil {
 		return
 	}
-	slices.SortFunc(rows, func(a, b registry.KeptData) int { return a.Time.Compare(b.Time) })
 	a.say("")
 	printTable(ctx, a.out, tableFlags{}, []string{"kept", "host", "since", "volumes", "content"}, map[string]column[registry.KeptData]{
 		"kept":    func(_ context.Context, k registry.KeptData) string { return k.Name },
