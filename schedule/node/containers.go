@@ -8,10 +8,12 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"regexp"
 
 	"github.com/strakeproject/strake/overlay"
 	"github.com/strakeproject/strake/overlay/daemon"
+	"github.com/strakeproject/strake/schedule/node/internal/admission"
 	"github.com/strakeproject/strake/unit/quadlet"
 )
 
@@ -73,4 +75,19 @@ func (n *Node) forwardPrivatePorts(ctx context.Context) error {
 		n.setFailure(partPrivatePorts, "")
 	}
 	return nil
+}
+
+// partAdmission carries out Admit=.
+const partAdmission Part = "clients of private ports"
+
+// admissionFile is in Config.Dir.
+const admissionFile = "admission.json"
+
+func (n *Node) admitContainers(ctx context.Context) error {
+	return admission.Run(ctx, admission.Config{
+		Machine:  n.id.Self().ID,
+		Registry: n.registry,
+		File:     filepath.Join(n.cfg.Dir, admissionFile),
+		Works:    func() { n.setFailure(partAdmission, "") },
+	})
 }

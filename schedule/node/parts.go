@@ -130,6 +130,10 @@ func (c *Config) parts() []part {
 			name: partPrivatePorts, on: hasNetwork && c.ownsHost(), run: (*Node).forwardPrivatePorts,
 			advice: "Only the published ports of its containers can be reached. On that machine, see: journalctl -u strake",
 		},
+		{
+			name: partAdmission, on: hasNetwork && c.ownsHost(), run: (*Node).admitContainers,
+			advice: "Its containers may reach the private ports of other applications, or miss their own. On that machine, see: journalctl -u strake",
+		},
 		{name: "services", on: c.Services, remove: func(context.Context, Config) error { return router.Remove() }},
 		{
 			name: partReboot, on: c.Reboot != nil, run: (*Node).coordinateReboots, start: withAgent, inTrial: true,
