@@ -58,6 +58,7 @@ var defaultRules = []struct {
 	option string
 	rule   defaultRule
 }{
+	{"PrivatePorts", keepPortsPrivate},
 	{"Admit", admitOwn},
 	{"AtMostOnce", leaseSoleWriter},
 	{"Store", closeStore},
@@ -130,16 +131,19 @@ func readDefaults(ctx context.Context, c *api.Client, u Unit) (*unit.File, []War
 	if status.Level < level.SafeDefaults {
 		return u.File, nil, nil
 	}
-	s := surroundings{guardsData: status.GuardsData}
-	old, err := c.Unit(ctx, u.Name)
-	if errors.Is(err, registry.ErrUnitNotFound) {
-		return withDefaults(u, registry.Unit{}, s)
+	var stored registry.Unit
+	switch old, err := c.Unit(ctx, u.Name); {
+	case err == nil:
+		stored, _ = old.Stored() // an invalid file has no defaults
+	case !errors.Is(err, registry.ErrUnitNotFound):
+		return nil, nil, err
 	}
+	f, notes, err := withDefaults(u, stored, surroundings{guardsData: status.GuardsData})
 	if err != nil {
 		return nil, nil, err
 	}
-	stored, _ := old.Stored() // an invalid file has no defaults
-	return withDefaults(u, stored, s)
+	more, err := u.askAboutPrivatePorts(ctx, c, f, stored)
+	return f, append(notes, more...), err
 }
 
 // withoutNewDefaults returns a local file without the defaults that the stored file lacks. The original is the

@@ -1,10 +1,12 @@
 package deploy
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
 	"github.com/strakeproject/strake/internal/sockets"
+	"github.com/strakeproject/strake/schedule/api"
 	"github.com/strakeproject/strake/schedule/internal/traffic"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -63,6 +65,23 @@ func (u Unit) notePrivatePorts(next, stored registry.Unit, machines []registry.M
 		notes = append(notes, u.warn("PublishPort", fmt.Sprint(name.Number), text))
 	}
 	return notes
+}
+
+// askAboutPrivatePorts is notePrivatePorts for ReadUnit.
+func (u Unit) askAboutPrivatePorts(ctx context.Context, c *api.Client, f *unit.File, stored registry.Unit) ([]Warning, error) {
+	next, err := registry.Unit{Name: u.Name}.WithFile(f)
+	if err != nil || !keepsPorts(next.Options) {
+		return nil, err
+	}
+	all, err := c.Machines(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list machines: %w", err)
+	}
+	var machines []registry.Machine
+	for _, m := range all {
+		machines = append(machines, m.Stored())
+	}
+	return u.notePrivatePorts(next, stored, machines), nil
 }
 
 // losesTarget reports whether the machines would reach the target of a route only at a port that stays private.
