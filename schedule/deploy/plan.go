@@ -267,9 +267,6 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 			p.Warnings = distinct.Append(p.Warnings, c.warnAboutChange(u, next)...)
 		}
 	}
-	if err := c.checkStranger(f, o, parsed); err != nil {
-		return nil, err
-	}
 	p.repeatFinished(parsed, status)
 	p.Builds = p.builds.todo
 	p.warnAboutLosses(c, parsed)
@@ -294,6 +291,9 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	}
 	search := &dataSearch{client: client, cluster: c, id: id, guardsData: status.GuardsData, startEmpty: o.StartEmpty, survey: p.completer.survey}
 	if err := p.planSearch(ctx, search, changed); err != nil {
+		return nil, err
+	}
+	if err := c.checkStranger(f, o, parsed); err != nil {
 		return nil, err
 	}
 	if err := p.warnAboutPoints(ctx, client, changed, status); err != nil {

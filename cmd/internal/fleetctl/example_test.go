@@ -58,6 +58,7 @@ func TestTheExampleMakesThePlanOfApply(t *testing.T) {
 	}
 
 	const refusal = "both-old.container is a service of the skipped Compose file"
+	const stranger = "the folder shares no unit with the application both"
 	plan := func(dir, flags, program string, args ...string) string {
 		var stderr strings.Builder
 		cmd := exec.CommandContext(t.Context(), program, append(args, strings.Fields(flags)...)...)
@@ -68,6 +69,8 @@ func TestTheExampleMakesThePlanOfApply(t *testing.T) {
 		switch {
 		case err != nil && strings.Contains(stderr.String(), refusal):
 			return refusal
+		case err != nil && strings.Contains(stderr.String(), stranger):
+			return stranger
 		case err != nil:
 			return fmt.Sprint(err, ": ", stderr.String())
 		}
@@ -76,17 +79,17 @@ func TestTheExampleMakesThePlanOfApply(t *testing.T) {
 	}
 	for _, test := range []struct{ dir, flags, want string }{
 		{"units", "", "start web.service"},
-		{"units", "--prune", "start web.service destroy old.service destroy x.service"},
+		{"units", "--prune", "start web.service destroy old.service"},
 		{"shop", "", "start shop-web.container"},
-		{"shop", "--prune", "start shop-web.container destroy shop-old.container destroy x.service"},
+		{"shop", "--prune", "start shop-web.container destroy shop-old.container"},
 		{"new", "", "start side.service"},
-		{"new", "--prune", "start side.service destroy x.service"},
+		{"new", "--prune", "start side.service"},
 		{"both", "", refusal},
 		{"both", "--prune", refusal},
 		{"both", "--compose", "start both-web.container start side.service"},
-		{"both", "--compose --prune", "start both-web.container start side.service destroy both-old.container destroy x.service"},
+		{"both", "--compose --prune", "start both-web.container start side.service destroy both-old.container"},
 		{"both", "--compose=false", "start side.service"},
-		{"both", "--compose=false --prune", "start side.service destroy both-old.container destroy both-web.container destroy x.service"},
+		{"both", "--compose=false --prune", stranger},
 	} {
 		ofCommand := plan(test.dir, test.flags, "fleetctl", "apply", ".", "-n")
 		ofExample := plan(test.dir, test.flags, example, "-n")
