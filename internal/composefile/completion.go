@@ -14,6 +14,7 @@ import (
 //	Volume="/data"
 //	Create="/mnt/disk/app" "/mnt/disk"
 //	Existing="certificates"
+//	Check="HealthRetries=5"
 const CompletionSection = "X-Completion"
 
 // Completion is the content of a CompletionSection.
@@ -24,6 +25,8 @@ type Completion struct {
 	Folders []NewFolder
 	// Existing are the external volumes that had no record. The service runs only on a machine that has them.
 	Existing []string
+	// Check has the settings of [Container] that come from the HEALTHCHECK of the image. They need cluster level 7.
+	Check []string
 }
 
 // NewFolder is a folder to create. Disk is a mount point above it, which the machine must have.
@@ -47,8 +50,15 @@ func ReadCompletion(values func(section, key string) []string) (c Completion) {
 			c.Existing = append(c.Existing, first)
 		}
 	}
+	for _, line := range values(CompletionSection, "Check") {
+		if _, err := fmt.Sscanf(line, "%q", &first); err == nil && checkSetting.MatchString(first) {
+			c.Check = append(c.Check, first)
+		}
+	}
 	return c
 }
+
+var checkSetting = regexp.MustCompile(`^Health\w+=.+$`)
 
 // Write passes each line of the section to a callback.
 func (c Completion) Write(add func(key, value string)) {
@@ -60,6 +70,9 @@ func (c Completion) Write(add func(key, value string)) {
 	}
 	for _, name := range c.Existing {
 		add("Existing", fmt.Sprintf("%q", name))
+	}
+	for _, setting := range c.Check {
+		add("Check", fmt.Sprintf("%q", setting))
 	}
 }
 

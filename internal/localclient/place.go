@@ -3,6 +3,7 @@
 package localclient
 
 import (
+	"errors"
 	"regexp"
 	"strings"
 )
@@ -46,4 +47,12 @@ func Locate(cgroup string) (p Place) {
 		}
 	}
 	return p
+}
+
+// RefuseContainer returns an error for the control group of a container.
+func RefuseContainer(cgroup string) error {
+	if Locate(cgroup).InContainer {
+		return errors.New("a container may not use the store")
+	}
+	return nil
 }

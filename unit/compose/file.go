@@ -15,12 +15,14 @@ import (
 )
 
 // file is a generated Quadlet file. A value passes Podman's generator and then systemd, and must reach
-// Podman unchanged. Only the methods set, words and list make that sure.
+// Podman unchanged. Only the methods set and words make that sure.
 type file struct {
 	*sources
 	name     string
 	origin   []string // the service, volume or network
 	settings []setting
+	// defaulted are the keys of the health check whose values the service does not state.
+	defaulted []string
 }
 
 type setting struct {
@@ -104,11 +106,6 @@ func (f *file) assign(origin from, key string, values map[string]string) {
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		f.words(origin+from(" "+name), key, name+"="+values[name])
 	}
-}
-
-// list adds a list in JSON.
-func (f *file) list(origin from, key string, words []string) {
-	f.set(origin, key, f.asJSON(origin, words))
 }
 
 func (f *file) asJSON(origin from, words []string) string {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
@@ -159,30 +160,21 @@ func (s service) addHealthCheck() time.Duration {
 	retries := cmp.Or(*cmp.Or(h.Retries, new(uint64)), 3)
 	limit := period + time.Duration(retries)*(interval+timeout)
 	if len(h.Test) < 2 {
-		if h.Retries != nil || cmp.Or(h.Interval, h.Timeout, h.StartPeriod) != nil {
-			s.note("healthcheck", "Podman keeps the times of the image's check: to change them, add test")
-		}
+		s.addCheckTimes(h, nil)
 		return limit
 	}
 	test := func(key string) {
-		switch { // Podman 5.4 misreads a list that begins with CMD, and gives a list of one word to a shell
-		case h.Test[0] != "CMD":
-			s.list("healthcheck test", key, []string{"CMD-SHELL", strings.Join(h.Test[1:], " ")})
-		case len(h.Test) > 2:
-			s.list("healthcheck test", key, h.Test[1:])
-		case len(strings.Fields(h.Test[1])) == 1:
-			s.set("healthcheck test", key, "CMD "+h.Test[1])
-		default:
+		switch {
+		case h.Test[0] == "CMD" && len(h.Test) == 2 && len(strings.Fields(h.Test[1])) != 1:
 			s.refuse("healthcheck test", "CMD needs the program and each argument as an element of the list; or use CMD-SHELL")
+		case !utf8.ValidString(strings.Join(h.Test, " ")):
+			s.refuse("healthcheck test", "the value is not text in UTF-8")
+		default:
+			s.set("healthcheck test", key, composefile.HealthCmd(h.Test))
 		}
 	}
 	test("HealthCmd")
-	s.add("healthcheck interval", "HealthInterval", interval.String())
-	s.add("healthcheck timeout", "HealthTimeout", timeout.String())
-	s.add("healthcheck retries", "HealthRetries", fmt.Sprint(retries))
-	if period > 0 {
-		s.add("healthcheck start_period", "HealthStartPeriod", period.String())
-	}
+	s.addCheckTimes(h, map[string]string{"HealthInterval": interval.String(), "HealthTimeout": timeout.String(), "HealthRetries": fmt.Sprint(retries)})
 	// Docker checks more often at first. Podman's check for that never gives up, so it suits only a start that waits for it.
 	if early := or(h.StartInterval, 5*time.Second); period > 0 && early < interval && s.isAwaited(s.c.Name, types.ServiceConditionHealthy) {
 		test("HealthStartupCmd")
@@ -190,4 +182,25 @@ func (s service) addHealthCheck() time.Duration {
 		s.add("healthcheck timeout", "HealthStartupTimeout", timeout.String())
 	}
 	return limit
+}
+
+// addCheckTimes adds the fields that a check states, and else their defaults. A plan lets the image win over these.
+func (s service) addCheckTimes(h types.HealthCheckConfig, defaults map[string]string) {
+	add := func(origin from, key string, value any, isStated bool) {
+		if isStated {
+			s.add(origin, key, fmt.Sprint(value))
+		} else if defaults[key] != "" {
+			s.add(origin, key, defaults[key])
+			s.defaulted = append(s.defaulted, key)
+		}
+	}
+	addTime := func(origin from, key string, d *types.Duration) {
+		value := time.Duration(*cmp.Or(d, new(types.Duration)))
+		add(origin, key, value, value != 0)
+	}
+	retries := *cmp.Or(h.Retries, new(uint64))
+	addTime("healthcheck interval", "HealthInterval", h.Interval)
+	addTime("healthcheck timeout", "HealthTimeout", h.Timeout)
+	add("healthcheck retries", "HealthRetries", retries, retries != 0)
+	addTime("healthcheck start_period", "HealthStartPeriod", h.StartPeriod)
 }

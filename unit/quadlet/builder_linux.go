@@ -132,6 +132,7 @@ func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
 	if err != nil {
 		return fmt.Errorf("read the context: %w", err)
 	}
+	dockerfile, j.Flags = protectLabels(dockerfile, j.Flags)
 	err = errors.Join(os.WriteFile(j.path("Dockerfile"), dockerfile, 0o600), os.WriteFile(j.path("ignore"), nil, 0o600))
 	if err != nil {
 		return err
@@ -162,7 +163,7 @@ func (j *buildJob) prepare(ctx context.Context, o BuildOptions) error {
 }
 
 // addOwnFlags adds the flags of the Build. It passes arguments in a file, because each user of the machine can
-// read a command line. The file cannot hold a value with several lines, or a very long one.
+// read a command line. The file cannot hold a value with several lines, or a very long one: the environment does.
 func (j *buildJob) addOwnFlags() error {
 	arguments := map[string]string{} // the last one of each name
 	for _, flag := range j.Flags {
@@ -174,11 +175,15 @@ func (j *buildJob) addOwnFlags() error {
 		}
 	}
 	var file strings.Builder
-	for _, argument := range arguments {
-		if strings.ContainsAny(argument, "\r\n") || len(argument) > bufio.MaxScanTokenSize/2 {
-			j.flags = append(j.flags, "--build-arg="+argument)
-		} else {
+	for name, argument := range arguments {
+		switch {
+		case !strings.ContainsAny(argument, "\r\n") && len(argument) <= bufio.MaxScanTokenSize/2:
 			file.WriteString(argument + "\n")
+		case mayExport(name):
+			j.env = append(j.env, argument)
+			j.flags = append(j.flags, "--build-arg="+name)
+		default:
+			j.flags = append(j.flags, "--build-arg="+argument)
 		}
 	}
 	j.flags = append(j.flags, "--build-arg-file="+j.path("arguments"))

@@ -78,7 +78,13 @@ func (r *Runner) compile(ctx context.Context, u unit.Unit, b unpacked, with comp
 		return nil, nil, err
 	}
 	input, images, pinned := map[string]shipped{}, with.images, map[string]string{}
+	fleetOptions, _, _ := unit.ParseOptions(u.Name, u.File) // invalid options are zero
 	for i, p := range parts {
+		if fleetOptions.ImageCheck && p.Unit == u.Name && !with.isRehearsal {
+			if p.Options, err = r.withImageCheck(ctx, b.Bundle, p, images); err != nil {
+				return nil, nil, err
+			}
+		}
 		if p.Options, err = pin(b.Bundle, p, images, pinned); err == nil && b.Owner != "" && p.Unit == u.Name {
 			var unknown error
 			p, err = b.AsOwner(p, b.account, func() (hasUser bool) {

@@ -52,8 +52,9 @@ func (r *Runner) Enter(ctx context.Context, name string, c unit.Command) ([]stri
 		}
 	}
 	argv := []string{"podman", "exec", "--interactive", "--detach-keys=", fmt.Sprint("--tty=", c.Terminal)}
-	for _, text := range c.Env {
-		argv = append(argv, "--env="+text)
+	launcher, flags, err := r.hideInCommand(c.Env)
+	if err != nil {
+		return nil, err
 	}
-	return slices.Concat(argv, []string{"--", c.Container}, c.Args), nil
+	return slices.Concat(launcher, argv, flags, []string{"--", c.Container}, c.Args), nil
 }

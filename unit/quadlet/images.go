@@ -56,6 +56,7 @@ type storedImage struct {
 	Architecture, ManifestType   string
 	RootFS                       struct{ Layers []string }
 	Config                       struct{ Volumes map[string]struct{} }
+	HealthCheck                  *imageCheck
 }
 
 func (i storedImage) layers() (ids []string) {

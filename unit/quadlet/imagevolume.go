@@ -68,10 +68,13 @@ func (r *Runner) ImageVolumes(ctx context.Context, u unit.Unit, o unit.SupplyOpt
 }
 
 // listedTargets returns the paths at which a container has a mount without its completion.
-func listedTargets(u unit.Unit) []string {
+func listedTargets(u unit.Unit) []string { return uncompleted(u).MountTargets() }
+
+// uncompleted returns the container of a unit without its completion.
+func uncompleted(u unit.Unit) podman.Part {
 	main, files := u.File.SplitFiles()
 	listed, _ := unit.NewFile(slices.DeleteFunc(main.Options(), func(o unit.Option) bool { return o.Section == composefile.CompletionSection })) // from a valid file
-	return openBundle(u.Name, listed, files).Parts[0].MountTargets()
+	return openBundle(u.Name, listed, files).Parts[0]
 }
 
 // findVersion inspects the image for a name. It pulls nothing.

@@ -94,7 +94,7 @@ func oneOffSettings(stem string, o OneOffOptions) ([]unit.Option, error) {
 // keptInOneOff has the sections of which a one-off keeps only some keys.
 var keptInOneOff = map[string][]string{
 	"Install": nil,
-	"X-Fleet": {"AtMostOnce", "Data", "MachineID", "MachineMetadata", "MachineOf", "Owner", "Pin", "Require", "Secrets", "Untie"},
+	"X-Fleet": {"AtMostOnce", "Data", "MachineID", "MachineMetadata", "MachineOf", "Owner", "Pin", "Require", "Secrets", "Store", "Untie"},
 }
 
 // droppedInOneOff has the keys about the life and the ports of the service, by section.

@@ -13,6 +13,7 @@ package quadlet
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -80,6 +81,9 @@ type Runner struct {
 	listed  sharedList
 	trouble podmanTrouble
 
+	salt   string                            // keeps the name of a folder from telling the values in it, see hide
+	makers atomic.Pointer[map[string]string] // see serviceOf
+
 	buildTurn chan struct{} // full during a build and a sweep of its cache
 	adopting  sync.Mutex    // held in AdoptVolumes; locked before files
 
@@ -134,6 +138,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 	r.store.dir, r.images, r.listed.turn = cfg.Dir, map[string]map[string]string{}, make(chan struct{}, 1)
 	r.buildTurn = make(chan struct{}, 1)
 	r.started = make(chan struct{}, 1)
+	r.salt = rand.Text()
 	r.podman.patience, r.podman.jobs = cfg.Patience, map[string]*podmanJob{}
 	r.store.peers = cfg.Peers
 	r.store.sends = make(chan struct{}, maxSends)
@@ -145,6 +150,8 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}
 	r.sweepNetworks(ctx)
+	closeDatabase()
+	_ = r.hideLoaded(ctx) // the units work as before, and the next Runner tries again
 	return r, nil
 }
 
@@ -234,6 +241,9 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 		compiled, err := []unit.Unit{u}, error(nil)
 		if unit.Name(u.Name).IsQuadlet() {
 			compiled, err = r.add(ctx, u, states, &containers)
+			for i := 0; i < len(compiled) && err == nil; i++ {
+				compiled[i], err = r.hide(compiled[i])
+			}
 		} else if users := r.users()[u.Name]; len(users) > 0 {
 			err = fmt.Errorf("this machine runs %s, which has the same service", users[0])
 		}
@@ -251,8 +261,9 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 	}
 	var removal sync.WaitGroup // it takes as long as systemd's reload
 	removal.Go(func() { r.removeOutdated(ctx, added, &containers) })
-	errs = append(errs, r.renameErrors(r.runner.Load(ctx, services...)))
+	errs = append(errs, r.renameErrors(r.loadServices(ctx, services)))
 	removal.Wait()
+	closeDatabase()
 	if states, err = r.runner.States(ctx); err == nil {
 		r.removeUnloaded(ctx, states)
 	}
@@ -275,6 +286,7 @@ func (r *Runner) add(ctx context.Context, u unit.Unit, states []unit.State, cont
 		return nil, err
 	}
 	q.source = u
+	q.describeStoreAccess(u, b.Bundle)
 	q.Private = privatePortsOf(u, b.Bundle)
 	if b.user, err = userOfService(ctx, b, q.Images); err != nil {
 		return nil, err
@@ -387,6 +399,7 @@ func (r *Runner) renameErrors(err error) error {
 
 // Start implements [unit.Runner].
 func (r *Runner) Start(ctx context.Context, names ...string) error {
+	closeDatabase()
 	for _, name := range names {
 		if q := r.quadlet(name); q != nil {
 			q.run.Add(1) // a local image may be a new one

@@ -58,6 +58,10 @@ type quadlet struct {
 	Outdated []string `json:",omitempty"`
 	// PublishedAt has the addresses of the unit's PrivatePorts. It is nil if they are published as written.
 	PublishedAt []netip.Addr `json:",omitempty"`
+	// IsStoreClosed is true if the containers may not use the store. WithoutCgroup has the services whose
+	// containers have no control group of their own.
+	IsStoreClosed bool     `json:",omitempty"`
+	WithoutCgroup []string `json:",omitempty"`
 	// Private is nil for a unit without a private address. Prepare adds it to an earlier record, under Runner.mu.
 	Private *privatePorts `json:",omitempty"`
 
@@ -261,6 +265,7 @@ func (r *Runner) removeFiles(ctx context.Context, name string, q *quadlet) {
 	_ = os.RemoveAll(r.sourceDir(name))
 	_ = os.Remove(r.notesOf(name) + absentNote)
 	r.removeSecrets(ctx, name, q)
+	r.removeHidden()
 	r.leaveNetworks(ctx, q)
 }
 

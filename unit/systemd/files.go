@@ -147,6 +147,20 @@ func patterns(names []string) []string {
 	return escaped
 }
 
+// File returns the file of a loaded unit, also if an earlier Runner has loaded it, or nil.
+func (r *Runner) File(name string) *unit.File {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.units[name] == nil {
+		return nil
+	}
+	f, err := unit.Parse([]byte(r.units[name].text))
+	if err != nil { // the next Load replaces it
+		return nil
+	}
+	return f
+}
+
 // changedUnits returns the units that are not loaded with the same file.
 func (r *Runner) changedUnits(units []unit.Unit) []unit.Unit {
 	r.mu.Lock()

@@ -69,6 +69,7 @@ func NewBundle(name string, main []Option, files map[string]string, parse func(t
 	}
 	b := Bundle{Parts: []Part{merge(name, main)}, Files: files, Owner: owner}
 	b.Parts[0].addImageVolumes()
+	b.Parts[0].addImageCheck()
 	others := map[string]Part{}
 	for _, file := range names {
 		if Section(file) == "" || file == name || strings.Contains(file, "/") {

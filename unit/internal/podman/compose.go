@@ -42,6 +42,27 @@ func (p *Part) addImageVolumes() {
 	}
 }
 
+// addImageCheck applies the health check of the Completion. A one-off container has none.
+func (p *Part) addImageCheck() {
+	if !p.IsComposeService() || p.IsOneOff() {
+		return
+	}
+	settings := p.Completion().Check
+	// An upload keeps the completion of the last file, which may have lacked a command.
+	isOutdated := len(settings) > 0 && strings.HasPrefix(settings[0], "HealthCmd=") && p.Get("HealthCmd") != ""
+	if !isOutdated {
+		p.AddSettings(settings)
+	}
+}
+
+// AddSettings adds lines such as "HealthRetries=5" to Podman's section.
+func (p *Part) AddSettings(settings []string) {
+	for _, setting := range settings {
+		key, value, _ := strings.Cut(setting, "=")
+		p.Options = p.With(key, value)
+	}
+}
+
 // AddVolume mounts a volume of Podman, unless the container has another mount at that path.
 func (p *Part) AddVolume(name, target string) {
 	if !slices.Contains(p.MountTargets(), target) {
