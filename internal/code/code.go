@@ -52,6 +52,7 @@ const (
 	UnitNotDrained   = "unit-not-drained"
 	UnitNotReturned  = "unit-not-returned"
 	UnitEscapes      = "unit-escapes"
+	UnitHasStore     = "unit-has-store"
 	UnitNoNames      = "unit-no-names"
 	UnitSlowStart    = "unit-slow-start"
 	UnitNoRules      = "unit-no-rules"

@@ -95,6 +95,9 @@ type Config struct {
 	// LevelHolder keeps the way back to the previous version open, see [Level]. Default: the level
 	// rises as soon as all machines support it.
 	LevelHolder LevelHolder
+	// CheckCgroup returns an error if a client of [Node.ServeGateway] may not use the store. It gets the client's control
+	// group, without the part that this process shares. Default: the gateway refuses all containers.
+	CheckCgroup func(ctx context.Context, cgroup string) error
 	// Logger receives changes of the members, and errors. Default: no logging.
 	Logger *slog.Logger
 }

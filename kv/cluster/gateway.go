@@ -4,11 +4,9 @@ package cluster
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -17,10 +15,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
-	"github.com/mdlayher/netlink"
-	"golang.org/x/sys/unix"
+	"github.com/strakeproject/strake/internal/localclient"
 )
 
 const (
@@ -40,11 +38,9 @@ func (c Config) gatewayURL(member netip.Addr) string {
 // It forwards the requests to a member. The listener should be at 127.0.0.1 and Config.ClientPort.
 //
 // A client can change everything, including the list of machines. So the gateway refuses all
-// processes except those of the given user IDs.
+// processes except those of the given user IDs. It also refuses containers, see Config.CheckCgroup.
 func (n *Node) ServeGateway(ctx context.Context, l net.Listener, users []uint32) {
-	// The first lookup after a boot makes the kernel load two modules. This one finds no socket, but it
-	// spares the first client that wait, which on a slow machine can exceed the two seconds of etcdctl.
-	_, _ = socketUser(netip.AddrPort{}, netip.AddrPort{})
+	localclient.Prepare()
 	transport := n.newTransport()
 	transport.DialTLSContext = n.dialMember
 	defer transport.CloseIdleConnections()
@@ -55,8 +51,15 @@ func (n *Node) ServeGateway(ctx context.Context, l net.Listener, users []uint32)
 			refuse(w, http.StatusBadGateway, err)
 		},
 	}
-	n.serve(ctx, l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := checkClient(r, users); err != nil {
+	var cgroups localclient.Cgroups
+	server := n.newServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isAdmitted := r.Context().Value(admittedKey{}).(*atomic.Bool)
+		err := checkRequest(r)
+		if err == nil && !isAdmitted.Load() {
+			err = n.checkClient(r, users, &cgroups)
+			isAdmitted.Store(err == nil)
+		}
+		if err != nil {
 			refuse(w, http.StatusForbidden, err)
 			return
 		}
@@ -72,6 +75,10 @@ func (n *Node) ServeGateway(ctx context.Context, l net.Listener, users []uint32)
 		}
 		proxy.ServeHTTP(w, r)
 	}))
+	server.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
+		return context.WithValue(ctx, admittedKey{}, new(atomic.Bool))
+	}
+	n.runServer(ctx, l, server)
 }
 
 // refuse responds with an error in the form that clients of etcd print.
@@ -137,65 +144,32 @@ func (n *Node) dialMember(ctx context.Context, _, address string) (net.Conn, err
 	return nil, fmt.Errorf("%w (%w)", ErrNoQuorum, errors.Join(errs...))
 }
 
-// checkClient refuses other users, and the requests that a web site can make a browser send.
-func checkClient(r *http.Request, users []uint32) error {
+// admittedKey leads to an *atomic.Bool in the context of a connection. It is true once checkClient has passed.
+type admittedKey struct{}
+
+// checkRequest refuses the requests that a web site can make a browser send.
+func checkRequest(r *http.Request) error {
 	if host := (&url.URL{Host: r.Host}).Hostname(); r.Header.Get("Origin") != "" || host != "localhost" && net.ParseIP(host) == nil && !startsHTTP2(r) {
 		return errors.New("the store refuses requests with an Origin, or with a Host other than localhost or an address")
-	}
-	client, err := netip.ParseAddrPort(r.RemoteAddr)
-	server, isTCP := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-	if err != nil || !isTCP || !client.Addr().Is4() {
-		return errors.New("the gateway needs TCP over IPv4")
-	}
-	user, err := socketUser(client, server.AddrPort())
-	if err != nil {
-		return fmt.Errorf("find the user of the connection: %w", err)
-	}
-	if !slices.Contains(users, user) {
-		return fmt.Errorf("user %d may not use the store", user)
 	}
 	return nil
 }
 
-// socketUser asks the kernel which user owns a TCP socket, see sock_diag(7). netlink.SocketGet is no
-// substitute: it compares only the ports, and a user can bind the port of root at another address.
-func socketUser(local, remote netip.AddrPort) (uint32, error) {
-	type socketID struct {
-		LocalPort, RemotePort [2]byte
-		Local, Remote         [16]byte
-		Interface             uint32
-		Cookie                uint64
-	}
-	id := socketID{Cookie: math.MaxUint64} // any
-	binary.BigEndian.PutUint16(id.LocalPort[:], local.Port())
-	binary.BigEndian.PutUint16(id.RemotePort[:], remote.Port())
-	copy(id.Local[:], local.Addr().Unmap().AsSlice())
-	copy(id.Remote[:], remote.Addr().Unmap().AsSlice())
-	request, err := binary.Append([]byte{unix.AF_INET, unix.IPPROTO_TCP, 7: 0}, binary.NativeEndian, id) // inet_diag_req_v2
+// checkClient refuses other users, containers, and each client that it cannot identify.
+func (n *Node) checkClient(r *http.Request, users []uint32, cgroups *localclient.Cgroups) error {
+	socket, err := localclient.SocketOf(r)
 	if err != nil {
-		return 0, err
+		return fmt.Errorf("find the user of the connection: %w", err)
 	}
-	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
-	if err != nil {
-		return 0, err
+	if !slices.Contains(users, socket.User) {
+		return fmt.Errorf("user %d may not use the store", socket.User)
 	}
-	defer conn.Close()
-	replies, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: unix.SOCK_DIAG_BY_FAMILY, Flags: netlink.Request}, Data: request})
-	if err != nil {
-		return 0, err
+	cgroup, err := cgroups.Of(socket)
+	switch {
+	case err != nil:
+		return fmt.Errorf("find the control group of the connection: %w", err)
+	case n.cfg.CheckCgroup != nil:
+		return n.cfg.CheckCgroup(r.Context(), cgroup)
 	}
-	var socket struct { // inet_diag_msg
-		_           [4]byte
-		ID          socketID
-		_           [12]byte
-		User, Inode uint32
-	}
-	if _, err := binary.Decode(replies[0].Data, binary.NativeEndian, &socket); err != nil {
-		return 0, err
-	}
-	// For a closed socket, the kernel reports the user root, or a listener at the same port.
-	if socket.Inode == 0 || socket.ID.RemotePort != id.RemotePort {
-		return 0, net.ErrClosed
-	}
-	return socket.User, nil
+	return localclient.RefuseContainer(cgroup)
 }

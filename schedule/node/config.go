@@ -107,9 +107,10 @@ type Config struct {
 	// Logger gets the messages of all parts. Default: no logging.
 	Logger *slog.Logger
 
-	isDaemon bool         // set by Open
-	found    foundNetwork // set by enter and Connect
-	notes    []string     // for Notify, at the end of enter
+	checkCgroup func(ctx context.Context, cgroup string) error // set by Open
+	isDaemon    bool                                           // set by Open
+	found       foundNetwork                                   // set by enter and Connect
+	notes       []string                                       // for Notify, at the end of enter
 }
 
 // Ports are the TCP ports of a machine. All use TLS.
@@ -239,6 +240,7 @@ func (c *Config) cluster() cluster.Config {
 	return cluster.Config{
 		Dir: c.Dir, InnerAddr: c.found.Inner, ClientPort: c.Ports.Client, PeerPort: c.Ports.Peer, ReplaceAfter: c.ReplaceAfter, ElectionTimeout: c.ElectionTimeout,
 		RecoveryPort: c.Ports.API, LevelHolder: levelHolder{c.Program, new(osHold)}, Logger: c.Logger,
+		CheckCgroup: c.checkCgroup,
 	}
 }
 

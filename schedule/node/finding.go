@@ -61,6 +61,7 @@ func (s *Status) judge(now time.Time) {
 		s.judgeOS(),
 		s.judgeServices(now),
 		s.publicPortWarnings(),
+		s.storeAccessWarnings(),
 		effects,
 		s.judgeV3(),
 		s.alertWarnings(),

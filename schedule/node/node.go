@@ -81,6 +81,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.drill.begun = make(chan struct{})
 	var err error
 	cfg.isDaemon = true
+	cfg.checkCgroup = n.checkCgroup
 	if n.Client, err = Connect(cfg); errors.Is(err, fs.ErrNotExist) {
 		if err = Init(ctx, cfg); err == nil {
 			n.Client, err = Connect(cfg)

@@ -94,8 +94,12 @@ func (p *Page) roleOf(r *http.Request) api.Role {
 }
 
 func (p *Page) mayRead(r *http.Request) bool {
+	if p.roleOf(r) != "" {
+		return true
+	}
 	client, _ := netip.ParseAddrPort(r.RemoteAddr) // an invalid address is in no network
-	return p.roleOf(r) != "" || slices.ContainsFunc(p.cfg.Readers, func(n netip.Prefix) bool { return n.Contains(client.Addr()) })
+	isReader := slices.ContainsFunc(p.cfg.Readers, func(n netip.Prefix) bool { return n.Contains(client.Addr()) })
+	return isReader && (p.cfg.MustLogIn == nil || !p.cfg.MustLogIn(r))
 }
 
 // tokenSet has random tokens that expire. It keeps their hashes, so that the time of a lookup

@@ -58,6 +58,8 @@ type Config struct {
 	Expected func() []registry.Machine
 	// Readers are the networks whose clients may look without a login. Default: none.
 	Readers []netip.Prefix
+	// MustLogIn reports whether a client in Readers needs a login nevertheless. Default: none does.
+	MustLogIn func(*http.Request) bool
 	// Grants lets users log in with the token of a grant. Default: only with a code.
 	Grants api.Gate
 	// Logger receives logins and changes. Default: no logging.
