@@ -26,6 +26,18 @@ type VolumeInspector interface {
 	FindVolumes(ctx context.Context, machineID string, names []string) (map[string]unit.VolumePresence, error)
 }
 
+// CheckInspector reads the HEALTHCHECK of an image, so that a plan can complete a Compose service. A [Client] is one.
+// The server uses ServerConfig.Images if that is one.
+type CheckInspector interface {
+	// ImageCheck returns the settings that a container must take from the check of its image, such as "HealthRetries=5".
+	// The defaulted keys count as missing in the file. The machine must have the image, and nothing changes.
+	ImageCheck(ctx context.Context, machineID string, u unit.Unit, defaulted []string) ([]string, error)
+}
+
+type imageCheck struct {
+	Settings []string `json:"settings,omitempty"`
+}
+
 type imageVolumes struct {
 	Paths []string `json:"paths,omitempty"`
 }
@@ -33,18 +45,28 @@ type imageVolumes struct {
 // ImageVolumes implements [VolumeInspector]. ClientConfig.Timeout does not apply. If the server cannot look, the error
 // matches [errors.ErrUnsupported].
 func (c *Client) ImageVolumes(ctx context.Context, machineID string, u unit.Unit, prepare bool) ([]string, error) {
+	result, err := askAboutImage[imageVolumes](ctx, c, machineID, u, "/volumes", url.Values{"prepare": {strconv.FormatBool(prepare)}})
+	return result.Paths, err
+}
+
+// ImageCheck implements [CheckInspector]. If the server cannot look, the error matches [errors.ErrUnsupported].
+func (c *Client) ImageCheck(ctx context.Context, machineID string, u unit.Unit, defaulted []string) ([]string, error) {
+	result, err := askAboutImage[imageCheck](ctx, c, machineID, u, "/check", url.Values{"defaulted": defaulted})
+	return result.Settings, err
+}
+
+func askAboutImage[T any](ctx context.Context, c *Client, machineID string, u unit.Unit, topic string, query url.Values) (result T, _ error) {
 	body := NewUnit(u.Name, u.File, registry.Inactive)
 	body.MachineID = machineID
-	resp, err := c.request(ctx, http.MethodPost, unitPath(u.Name)+"/volumes", url.Values{"prepare": {strconv.FormatBool(prepare)}}, body)
+	resp, err := c.request(ctx, http.MethodPost, unitPath(u.Name)+topic, query, body)
 	if err != nil {
-		return nil, explainInspection(err)
+		return result, explainInspection(err)
 	}
 	defer resp.Body.Close()
-	var result imageVolumes
 	if err := json.NewDecoder(resp.Body).Decode(&result); err != nil {
-		return nil, fmt.Errorf("read the image of %s: invalid response: %w", u.Name, err)
+		return result, fmt.Errorf("read the image of %s: invalid response: %w", u.Name, err)
 	}
-	return result.Paths, nil
+	return result, nil
 }
 
 // FindVolumes implements [VolumeInspector]. If the server cannot look, the error matches [errors.ErrUnsupported].
@@ -69,19 +91,41 @@ func (s *Server) readImageVolumes(w http.ResponseWriter, r *http.Request, name s
 	if !ok {
 		return failure(http.StatusNotImplemented, noInspector)
 	}
+	u, machineID, err := readContainer(r, name)
+	if err != nil {
+		return err
+	}
+	paths, err := inspector.ImageVolumes(r.Context(), machineID, u, r.URL.Query().Get("prepare") == "true")
+	return send(w, imageVolumes{paths}, machineFailure(err))
+}
+
+func (s *Server) readImageCheck(w http.ResponseWriter, r *http.Request, name string) error {
+	inspector, ok := s.cfg.Images.(CheckInspector)
+	if !ok {
+		return failure(http.StatusNotImplemented, noInspector)
+	}
+	u, machineID, err := readContainer(r, name)
+	if err != nil {
+		return err
+	}
+	settings, err := inspector.ImageCheck(r.Context(), machineID, u, r.URL.Query()["defaulted"])
+	return send(w, imageCheck{settings}, machineFailure(err))
+}
+
+// readContainer reads the body of a request about the image of a container.
+func readContainer(r *http.Request, name string) (u unit.Unit, machineID string, _ error) {
 	var body Unit
 	if err := readJSON(r, &body); err != nil {
-		return err
+		return u, "", err
 	}
 	file, err := checkUnit(body, name)
 	if err != nil {
-		return failure(http.StatusBadRequest, err.Error())
+		return u, "", failure(http.StatusBadRequest, err.Error())
 	}
 	if unit.Name(name).Suffix() != ".container" {
-		return failure(http.StatusBadRequest, name+" is no container")
+		return u, "", failure(http.StatusBadRequest, name+" is no container")
 	}
-	paths, err := inspector.ImageVolumes(r.Context(), body.MachineID, unit.Unit{Name: name, File: file}, r.URL.Query().Get("prepare") == "true")
-	return send(w, imageVolumes{paths}, machineFailure(err))
+	return unit.Unit{Name: name, File: file}, body.MachineID, nil
 }
 
 func (s *Server) findVolumes(w http.ResponseWriter, r *http.Request, machineID string) error {

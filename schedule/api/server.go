@@ -237,6 +237,7 @@ func (s *Server) newRoutes() map[string]methods {
 		path("units", "*", "journal"):    {"GET": {s.journal, RoleRead}},
 		path("units", "*", "rollout"):    {"GET": {s.getRollout, RoleRead}, "POST": {s.undoRollout, RoleOperate}},
 		path("units", "*", "start"):      {"POST": {s.requestStart, RoleOperate}},
+		path("units", "*", "check"):      {"POST": {s.readImageCheck, RoleAdmin}},
 		path("units", "*", "volumes"):    {"POST": {s.readImageVolumes, RoleAdmin}},
 		path("status"):                   {"GET": {s.getStatus, RoleRead}},
 		path("volumes"):                  {"GET": {s.listVolumes, RoleRead}, "PUT": {s.acceptVolume, RoleAdmin}, "DELETE": {s.forgetVolume, RoleAdmin}},

@@ -44,6 +44,7 @@ type completer struct {
 	survey   *survey            // nil unless step 2 has asked the machines
 
 	completions map[string]composefile.Completion // by unit
+	defaulted   map[string][]string               // see composefile.Project
 	warnings    []Warning
 }
 
@@ -153,6 +154,7 @@ func (cp *completer) checkUnchanged(ctx context.Context) {
 		return cp.client.ImageVolumes(ctx, cp.cluster.stored(u.Name).Machine, u, false)
 	})
 	cp.setVolumes(targets, files)
+	cp.findRunningChecks(ctx, running)
 }
 
 // askAll returns the answers that have come without an error, by unit.
@@ -225,17 +227,23 @@ func (p *Plan) addImageVolumes(ctx context.Context, client *api.Client, o WaitOp
 			changed = append(changed, p.units[u.Name].Unit)
 		}
 	}
+	explain := func(name string, err error) error {
+		return errors.New(p.units[name].warn("Image", "", reasonOf(err)).String())
+	}
 	targets, err := askAll(changed, func(u unit.Unit) ([]string, error) {
 		targets, err := cp.prepare(ctx, u)
 		if err != nil {
-			return nil, errors.New(p.units[u.Name].warn("Image", "", reasonOf(err)).String())
+			return nil, explain(u.Name, err)
 		}
 		return targets, nil
 	})
+	if err == nil {
+		cp.setVolumes(targets, files)
+		err = cp.findNextChecks(ctx, changed, explain)
+	}
 	if err != nil {
 		return errors.Join(err, errors.New("no unit was changed"))
 	}
-	cp.setVolumes(targets, files)
 	for _, next := range changed {
 		u := p.units[next.Name]
 		u.File = cp.complete(u.Name, u.File)

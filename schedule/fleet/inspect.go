@@ -20,7 +20,44 @@ import (
 // lookLimit is the time for a look at the disks of a machine.
 const lookLimit = 20 * time.Second
 
-var _ api.VolumeInspector = puller{}
+var _ interface {
+	api.VolumeInspector
+	api.CheckInspector
+} = puller{}
+
+// ImageCheck implements [api.CheckInspector].
+func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, defaulted []string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookLimit)
+	defer cancel()
+	chosen, err := f.choose(ctx, machine)
+	if errors.Is(err, errNoPodman) {
+		return nil, fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if chosen.ID != f.cfg.Machine.ID {
+		client, err := f.client(ctx, chosen.ID)
+		if err != nil {
+			return nil, err
+		}
+		defer client.Close()
+		return client.ImageCheck(ctx, chosen.ID, u, defaulted)
+	}
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	stored, err := f.cfg.Registry.Unit(ctx, u.Name)
+	if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
+		return nil, err
+	}
+	images, err := f.nextImages(ctx, u, stored.Hash != u.File.Hash())
+	if err != nil {
+		return nil, err
+	}
+	return runner.ImageCheck(ctx, u, unit.SupplyOptions{Images: images}, defaulted)
+}
 
 // ImageVolumes implements [api.VolumeInspector].
 func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, prepare bool) ([]string, error) {
