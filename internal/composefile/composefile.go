@@ -21,6 +21,8 @@ type Project struct {
 	Idle    []string          // the units of the services with no replicas
 	Secrets map[string]Secret // by their names in the cluster; only those for which the project has a value
 	Shell   Shell
+	// Defaulted has the keys of each unit's health check that its service does not state. The image may state them.
+	Defaulted map[string][]string
 }
 
 // Secret is the value of a secret.

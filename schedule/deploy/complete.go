@@ -49,8 +49,8 @@ type completer struct {
 }
 
 // newCompleter does steps 1 to 3.
-func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit) (*completer, error) {
-	cp := &completer{client: client, cluster: c, status: status, completions: map[string]composefile.Completion{}}
+func newCompleter(ctx context.Context, client *api.Client, c cluster, status api.Status, units []Unit, defaulted map[string][]string) (*completer, error) {
+	cp := &completer{client: client, cluster: c, status: status, defaulted: defaulted, completions: map[string]composefile.Completion{}}
 	for _, u := range units {
 		if composefile.HasService(u.File) && u.DesiredState != registry.Inactive {
 			cp.services = append(cp.services, u)

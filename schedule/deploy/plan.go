@@ -232,7 +232,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 	}
 	p.Warnings = append(p.Warnings, warnings...)
 	followers = append(followers, guests...)
-	if p.completer, err = newCompleter(ctx, client, c, status, units); err != nil {
+	if p.completer, err = newCompleter(ctx, client, c, status, units, f.project.Defaulted); err != nil {
 		return nil, err
 	}
 	p.Warnings = distinct.Append(p.Warnings, p.completer.warnings...)

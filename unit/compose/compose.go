@@ -113,6 +113,10 @@ func Load(ctx context.Context, dir string, o Options) (*Project, error) {
 	for _, name := range s.idle {
 		facts.Idle = append(facts.Idle, t.stem(name)+".container")
 	}
+	facts.Defaulted = map[string][]string{}
+	for name, f := range t.files {
+		facts.Defaulted[name] = f.defaulted
+	}
 	return &Project{Name: project.Name, Warnings: s.warnings, FromShell: slices.Sorted(slices.Values(s.taken)), facts: facts, sources: s, files: t.files}, nil
 }
 
