@@ -152,7 +152,7 @@ type restoreCmd struct {
 	NewKey  bool     `help:"Replace the recovery key, for example after a theft."`
 	envFlag
 
-	DrillAllow networks `placeholder:"NETWORK" help:"Let the units of a drill reach these addresses or networks."`
+	DrillAllow networkList `placeholder:"NETWORK" help:"Let the units of a drill reach these addresses or networks."`
 }
 
 // Validate implements a hook of kong.

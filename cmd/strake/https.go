@@ -131,7 +131,15 @@ func (n *networks) Decode(ctx *kong.DecodeContext) error {
 	for ctx.Scan.Peek().IsValue() && strings.Contains(ctx.Scan.Peek().String(), "/") {
 		text += " " + ctx.Scan.Pop().String()
 	}
-	words := strings.Fields(strings.ReplaceAll(text, ",", " "))
+	return (*networkList)(n).UnmarshalText([]byte(text))
+}
+
+// networkList is like networks, but takes one word, because a path may follow.
+type networkList []netip.Prefix
+
+// UnmarshalText adds to the list.
+func (n *networkList) UnmarshalText(text []byte) error {
+	words := strings.Fields(strings.ReplaceAll(string(text), ",", " "))
 	if len(words) == 0 {
 		return errors.New("expected a network such as 192.0.2.0/24")
 	}

@@ -112,7 +112,8 @@ func (s *storeSaver) step(ctx context.Context, _ registry.VolumeGroup) error {
 
 	var thinError string
 	errTest := testStore(ctx, repository, id, sum)
-	if errTest == nil && !r.AppendOnly {
+	mayThin := !r.AppendOnly && !r.History.Drill // a prune would lock and rewrite the repository of the live cluster
+	if errTest == nil && mayThin {
 		if err := s.thin(ctx, repository, r.History.Name); err != nil {
 			thinError = s.reasonOf(err)
 		}
