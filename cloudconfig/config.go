@@ -137,8 +137,8 @@ type File struct {
 	Path string
 	// Content is the decoded content of the file.
 	Content string
-	// Mode holds the permission bits. Parse sets 0644 if the cloud-config contains no
-	// permissions. In a Config that is built by hand, 0 means that only root can read the file.
+	// Mode holds the permission bits. Parse sets 0644 if the cloud-config contains no permissions, but 0600
+	// for /etc/strake.yaml. In a Config that is built by hand, 0 means that only root can read the file.
 	// With Append, 0 keeps the mode of the file.
 	Mode fs.FileMode
 	// Owner is "user", "user:group" or numeric IDs, as in chown(1). Empty means root:root. With

@@ -26,6 +26,7 @@ import (
 	"github.com/strakeproject/strake/schedule/fleet"
 	"github.com/strakeproject/strake/schedule/internal/leaving"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 	"github.com/strakeproject/strake/unit/quadlet"
 	"github.com/strakeproject/strake/unit/systemd"
 )
@@ -128,8 +129,9 @@ func (c *Client) HandOver(ctx context.Context) (r Removal, err error) {
 }
 
 // HandOverWith moves the units of this machine to others, waits until its copies of volumes have current
-// replacements, and then removes it like Remove. It fails if a unit cannot move. After an error, the machine takes
-// units again. After a crash it stays drained, and the next call goes on. [Node.ForceLeave] then ends the node.
+// replacements, and then removes it like Remove. It fails if a unit cannot move, or needs data that would stay. After
+// an error, the machine takes units again. After a crash it stays drained, and the next call goes on.
+// [Node.ForceLeave] then ends the node.
 func (c *Client) HandOverWith(ctx context.Context, o HandOverOptions) (r Removal, err error) {
 	if lacksAddress(c.cfg.localAddr()) {
 		return r, cmp.Or(c.checkOriginal(ctx), errAddressGone(c.id.Self(), c.cfg.localAddr()))
@@ -193,7 +195,34 @@ func (c *Client) moveAway(ctx context.Context, timeout time.Duration) error {
 		}
 		return fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
 	}
-	return c.handOverGroups(ctx)
+	if err := c.handOverGroups(ctx); err != nil {
+		return err
+	}
+	return c.checkNoUnitNeedsData(ctx, id)
+}
+
+// checkNoUnitNeedsData fails if a unit could not start without a machine. A drain knows only the loaded units.
+func (c *Client) checkNoUnitNeedsData(ctx context.Context, id string) error {
+	volumes, err := c.registry.Volumes(ctx)
+	if err != nil {
+		return err
+	}
+	units, err := c.registry.Units(ctx)
+	if err != nil {
+		return err
+	}
+	for _, v := range removalOf(trust.Machine{ID: id}, volumes).Data {
+		for _, user := range v.Users {
+			isItsVolume := func(own unit.Volume) bool { return own.Source == user.Source }
+			needsIt := func(u registry.Unit) bool {
+				return u.Name == user.Unit && slices.ContainsFunc(u.Profile.Volumes, isItsVolume)
+			}
+			if !user.Free && slices.ContainsFunc(units, needsIt) {
+				return fmt.Errorf("%s needs the volume %s, which would stay on this machine\nRun: fleetctl volume move %[2]s MACHINE", user.Unit, v.Name)
+			}
+		}
+	}
+	return nil
 }
 
 func (c *Client) drainWithProgress(ctx context.Context, id string) error {

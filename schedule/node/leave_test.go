@@ -96,6 +96,25 @@ func TestALeaveKeepsTheCopiesAndNamesThePointsThatStay(t *testing.T) {
 	})
 }
 
+func TestALeaveStrandsNoDataOfAUnitThatIsNotLoaded(t *testing.T) {
+	t.Parallel()
+	clustertest.Run(t, func(t testing.TB) {
+		ctx := limited(t)
+		a := start(t, config(t, "a"), nil)
+		deployWeb(t, a, "Pin=first\n[Service]\nStateDirectory=rows\n")
+		b := start(t, config(t, "b"), a)
+		check(registry.New(b.Store(), registry.Config{}).SetDesiredState(ctx, "web.service", registry.Inactive))
+		time.Sleep(10 * time.Second)
+		_, err := a.HandOver(ctx)
+		wantError(t, err, "web.service needs the volume /var/lib/rows")
+
+		check(b.Fleet().DestroyUnit(ctx, "web.service"))
+		if data := must(a.HandOver(ctx)).Data; len(data) != 1 {
+			t.Errorf("got the data %+v, want the volume of the destroyed unit", data)
+		}
+	})
+}
+
 // The program strake calls Init, and another process calls Open.
 func TestAMachineThatJoinsAgainTakesUnitsAndMovesNone(t *testing.T) {
 	t.Parallel()

@@ -56,3 +56,30 @@ $ ! fleetctl events | grep machine-lost`)
 		t.Errorf("after the second join of m3, the units are\n%swant them where they were:\n%s", got, moved)
 	}
 }
+
+func TestALeaveEndsWhenTheCopiesAreCurrent(t *testing.T) {
+	s := bootPools(t, 3, quickCopies)
+	s.form()
+	m := s.unpack("copies.txtar")
+	run(t, s.machines[1], "mkdir /srv/shop")
+	transcript(t, m, `
+$ fleetctl cordon m1 && fleetctl apply shop
+$ eventually fleetctl volume list
+^rows\s+m2\s.*m3 \(current`)
+	transcript(t, s.machines[1], `
+$ podman exec db sh -c 'busybox head -c 20000000 /dev/urandom >/rows/big; echo last >/rows/mine'`)
+	run(t, m, "sed -i '/^Image/a Environment=V=2' /root/shop/db.container && fleetctl apply /root/shop")
+	out := run(t, s.machines[1], "strake leave 2>&1")
+	t.Log(out)
+	write(t, m, "/root/out", out)
+	transcript(t, m, `
+$ fleetctl volume list && cat out
+^rows\s+m3\s.*m1 \(current
+^Waiting for the copy of volume \S+ on m1
+^The recovery point \S+ of volume \S+ stays behind: the data on m2 from before the update
+^If a DNS record or a balancer has an address of m2
+$ fleetctl volume export rows | tar -xO ./mine
+^last$
+$ ! strake leave
+has Copies=2, and the other machines can hold 1\n.* strake leave --fewer-copies$`)
+}

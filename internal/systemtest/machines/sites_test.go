@@ -16,7 +16,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         status = 200
         if has("all") or has("paths") and self.path != "/":
             status = 502
-        if self.path == "/broken":
+        if self.path == "/broken" or has("root") and self.path == "/":
             status = 500
         self.send_response(status)
         self.send_header("Content-Length", "0")
