@@ -16,8 +16,8 @@ func TestAUserWithAGrantNeedsNoSSH(t *testing.T) {
 	write(t, laptop, "/root/token", run(t, m1, "strake grant add ann --role admin"))
 	write(t, laptop, "/usr/bin/fleetctl", "#!/bin/bash\nFLEETCTL_ENDPOINT=https://10.77.0.1:49153 FLEETCTL_TOKEN_FILE=/root/token exec -a fleetctl /root/strake \"$@\"\n")
 	transcript(t, laptop, `
-$ chmod +x /usr/bin/fleetctl && printf hunter2 | fleetctl secret set key && fleetctl apply shop && fleetctl apply -n host
-^WARNING: probe.container: line 3: root in a container on the network of the host can write the store.*store.users: \[\]
+$ chmod +x /usr/bin/fleetctl && printf hunter2 | fleetctl secret set key && fleetctl apply shop && ! fleetctl diff host
+^\+Store=no$
 $ echo in | fleetctl exec web -- sh -c 'busybox cat; echo $COLOR; exit 3'; echo $?
 \Ain\nred\n3\n\z
 $ echo in | fleetctl exec worker -- sh -c 'cat; id -un; pwd; echo "$GREETING" $0 $(cat $CREDENTIALS_DIRECTORY/key); exit 4' '%h${x}'; echo $?
