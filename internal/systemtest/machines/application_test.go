@@ -221,7 +221,8 @@ $ printf '[Container]\nEnvironment=VERSION=2\n' >>guestbook/backup.container && 
 ^backup.container finishes its run with the previous file
 $ echo Environment=OPTIONS=-N60 >>guestbook/db.container; fleetctl apply guestbook >applied 2>&1 </dev/null &
 $ eventually grep 'waits until the job backup.container has finished' applied`)
-	run(t, s.machines[home], "systemctl restart strake && eventually strake status && systemctl status backup | grep activating && rm "+backups+"begun")
+	transcript(t, s.machines[home], `
+$ systemctl restart strake && eventually strake status && systemctl status backup | grep activating && rm `+backups+`begun`)
 	awaitOutput(t, m, "fleetctl rollout status | grep -c '^db.container.*complete'", "1")
 	transcript(t, m, `
 $ eventually fleetctl diff guestbook && fleetctl status backup.container | grep Last

@@ -37,6 +37,7 @@ $ sleep 6; sort /var/log/runs | xargs
 func TestADeployLetsTheJobOfAComposeProjectFinish(t *testing.T) {
 	s := bootSite(t, 1, calm)
 	m := s.machines[0]
+	run(t, m, makeImage)
 	run(t, m, "/root/strake up && mkdir /root/cron /var/log/cron")
 	write(t, m, "/root/cron/.env", "VERSION=1\n")
 	write(t, m, "/root/cron/cron-job.timer", "[Timer]\nOnCalendar=*:*:*\nAccuracySec=1ms\n") // it is overdue at the end of each run
