@@ -53,20 +53,21 @@ func (r *optionReader) privatePorts(o *Options) {
 	}
 	b := bundleOf(string(r.name), r.file)
 	all := r.containerPorts(b)
-	var sites []Port  // of the container
+	var served []Port // of the container; a route makes each a site or a database
 	var needed []Port // of the machine; their routes cannot have a private target
 	for _, route := range o.Routes {
-		if route.Addr.Is6() || !r.canBePrivate() {
+		switch {
+		case route.Addr.Is6() || !r.canBePrivate():
 			needed = append(needed, Port{Number: route.Target})
-		} else if route.Host != "" {
-			sites = append(sites, targetIn(all, route))
+		case route.Host != "" || isDatabasePort(route.Port):
+			served = append(served, targetIn(all, route))
 		}
 	}
 	var stated []ContainerPort // published at an address that the file names
 	for _, text := range publishedTexts(b) {
 		text = r.expand(text)
 		ports := parsePublished(text)
-		if podman.ParsePublish(text).Address != "" {
+		if podman.ParsePublish(text).Address != "" || r.usesHostNetwork() { // Podman publishes nothing on that network
 			stated = append(stated, ports...)
 			continue
 		}
@@ -75,7 +76,7 @@ func (r *optionReader) privatePorts(o *Options) {
 			if p.Port.UDP { // a range of UDP carries calls or games
 				isDatabase = len(ports) == 1 && (p.Port.Number == memcachedPort || p.Published.Port() == memcachedPort)
 			}
-			if (isDatabase || slices.Contains(sites, p.Port)) && !slices.Contains(needed, p.OnMachine()) {
+			if (isDatabase || slices.Contains(served, p.Port)) && !slices.Contains(needed, p.OnMachine()) {
 				o.PrivatePorts = append(o.PrivatePorts, p)
 			}
 		}

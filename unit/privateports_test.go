@@ -21,6 +21,7 @@ func TestPrivatePortsAreThoseOfDatabasesAndSites(t *testing.T) {
 		{"PublishPort=10000-12000:10000-12000/udp", "", ""},
 		{"PublishPort=25:25\nPublishPort=2222:22", "", ""},
 		{"PublishPort=0.0.0.0:5432:5432\nPublishPort=[::]:6379:6379\nPublishPort=10.0.0.1:3306:3306", "", ""},
+		{"PublishPort=5432:5432\nNetwork=host", "", ""},
 		{"PublishPort=5432:5432", "PrivatePorts=no", ""},
 
 		{"PublishPort=8080:80\nPublishPort=2222:22", "Host=a.example", "8080>80"},
@@ -33,6 +34,7 @@ func TestPrivatePortsAreThoseOfDatabasesAndSites(t *testing.T) {
 		{"", "Expose=5432\nAllowFrom=all", ""},
 		{"", "Expose=192.0.2.7:5432", ""},
 		{"PublishPort=21001:6379", "Expose=7000:21001", "21001>6379 *:7000"},
+		{"PublishPort=21001:80", "Expose=5672:21001", "21001>80 *:5672"},
 		{"PublishPort=21001:80", "Expose=8080:21001\nHost=a.example", "21001>80 *:8080"},
 		{"PublishPort=0.0.0.0:21001:6379", "Expose=6379:21001", ""},
 		{"PublishPort=15432:5432", "Expose=[2001:db8::7]:5432:15432", ""},
