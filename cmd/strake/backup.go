@@ -29,7 +29,7 @@ type backupCmd struct {
 
 	AppendOnly bool `help:"Delete no old backups in the repository of --to."`
 	envFlag
-	Unset []string `placeholder:"NAME" enum:"append-only,env-file" help:"Remove settings of the present repository: append-only, env-file."`
+	Unset []string `placeholder:"FLAG" enum:"append-only,env-file" help:"Remove settings of the present repository: append-only, env-file."`
 }
 
 type envFlag struct {
@@ -69,10 +69,8 @@ func (cmd backupCmd) Validate() error {
 	switch {
 	case hasFile == isAboutRepository, cmd.Local && !hasFile, needsTo && cmd.To == "":
 		return errors.New("want [--local] FILE, --to REPOSITORY [--env-file PATH] [--append-only], --now or --off")
-	case cmd.AppendOnly && cmd.unsets("append-only"), cmd.EnvFile != "" && cmd.unsets("env-file"):
-		return errors.New("--unset names a flag that the command sets")
 	}
-	return nil
+	return checkUnset(cmd.Unset, map[string]bool{"append-only": cmd.AppendOnly, "env-file": cmd.EnvFile != ""})
 }
 
 func (cmd backupCmd) unsets(flag string) bool { return slices.Contains(cmd.Unset, flag) }

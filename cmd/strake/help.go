@@ -67,8 +67,7 @@ func (*grantAddCmd) Help() string {
 func (*backupCmd) Help() string {
 	return `Examples:
 
-  # Keep hourly backups of the store and of all volumes. A restore needs the key.
-  strake recovery-key > key
+  # Keep hourly backups of the store and of all volumes, after "strake recovery-key".
   strake backup --to s3:https://s3.example.com/strake --env-file s3.env
 
   # Write one backup of the store, without volumes.
