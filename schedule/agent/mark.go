@@ -244,6 +244,13 @@ func (m *marks) eachTaken(ctx context.Context, move registry.Move, do func(regis
 // checkSource keeps a move from passing other files off as the data.
 func (m *marks) checkSource(ctx context.Context, move registry.Move) error {
 	return m.eachTaken(ctx, move, func(c registry.Volume, place unit.Volume) error {
+		groups, err := m.registry.VolumeGroups(ctx)
+		if err != nil {
+			return err
+		}
+		if g := groups.Of(c.Name, m.machine); g.ID != "" {
+			c.Epoch = epoch.Live(g.ID, g.Epoch)
+		}
 		if fault := m.compare(ctx, place, c.Epoch); fault.Volume != "" && !c.Forgotten {
 			return fmt.Errorf("on the source: %s; see: fleetctl volume accept --help", fault)
 		}

@@ -14,12 +14,14 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// Pool keeps the volumes of the units with Copies=, see [registry.VolumeGroup]. Package fleet has one.
+// Pool keeps the volumes of the units with Copies= or Pool=auto, see [registry.VolumeGroup]. Package fleet has one.
 type Pool interface {
-	// Copier does the tasks for the moves of such volumes.
+	// Copier does the tasks for the moves of such volumes, and for all restores.
 	Copier
 	// Check returns why some volumes could not enter the pool. Their units may be running.
 	Check(ctx context.Context, volumes []unit.Volume) error
+	// Accept is like Check for Pool=auto. It also refuses volumes that the pool would serve worse than their place.
+	Accept(ctx context.Context, volumes []unit.Volume) error
 	// Arrange brings want.Volumes of a unit into a group, and records its rules. Without an ID the group is
 	// new, and without Copies the volumes leave the pool. No loaded unit uses them.
 	Arrange(ctx context.Context, u unit.Unit, want registry.VolumeGroup) error
@@ -32,7 +34,10 @@ type Pool interface {
 	Flush(ctx context.Context) error
 }
 
-var errNoPool = errors.New("this machine does not support Copies=, which needs strake with systemd")
+var (
+	errNoPool  = errors.New("this machine does not support Copies=, which needs strake with systemd")
+	errOwnDisk = errors.New("the start of the unit may mount a disk there")
+)
 
 // pooling keeps the records of this machine's volume groups as its units ask:
 //
@@ -49,6 +54,8 @@ type pooling struct {
 	groups  registry.VolumeGroups
 	wishes  map[string]registry.VolumeGroup // by unit; Volumes has its misplaced ones
 	byUnit  map[string]*arrangement
+	offers  map[string][]unit.Volume // by unit, see autoWish
+	refused map[string]bool          // by the name of an offered volume
 }
 
 // arrangement is step 3 for one unit.
@@ -58,6 +65,8 @@ type arrangement struct {
 	working context.Context
 	err     error
 	retry   time.Time
+	// isTentative is true for an offer that the pool has not accepted yet.
+	isTentative bool
 }
 
 // arrangementKey identifies the chore of one attempt.
@@ -74,14 +83,25 @@ func (a *arrangement) serves(want registry.VolumeGroup) bool {
 }
 
 // begin requests step 3 for a unit.
-func (p *pooling) begin(name string) { p.byUnit[name] = &arrangement{want: p.wishes[name]} }
+func (p *pooling) begin(name string) {
+	p.byUnit[name] = &arrangement{want: p.wishes[name], isTentative: p.isOffered(name)}
+}
+
+// isOffered reports whether a unit wishes to bring volumes into the pool that may also stay outside.
+func (p *pooling) isOffered(name string) bool {
+	return p.offers[name] != nil && len(p.wishes[name].Volumes) > 0
+}
 
 // wish sets the wishes, and adds the leases to the desired units.
 func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit) {
 	p.wishes = map[string]registry.VolumeGroup{}
+	p.offers = map[string][]unit.Volume{}
+	if p.refused == nil {
+		p.refused = map[string]bool{}
+	}
 	isAsked := len(p.groups) > 0
 	for _, u := range desired {
-		isAsked = isAsked || u.Options.Copies > 0
+		isAsked = isAsked || u.Options.Copies > 0 || u.Options.AutoPool
 	}
 	if !isAsked {
 		return
@@ -98,6 +118,10 @@ func (p *pooling) wish(machine registry.Machine, desired map[string]desiredUnit)
 	for _, want := range p.groups.Wishes(machine, units) {
 		for _, name := range want.Units {
 			u := desired[name]
+			if want.Auto {
+				p.wishes[name] = p.autoWish(want, u, machine, desired)
+				continue
+			}
 			want.Volumes = slices.DeleteFunc(slices.Clone(u.Profile.Volumes), func(v unit.Volume) bool {
 				id := p.groups.Of(v.Name, p.machine).ID
 				return v.ReadOnly || u.Profile.Unpinned || want.Copies == 0 && id == "" || want.Copies > 0 && id != "" && id == want.ID
@@ -120,7 +144,7 @@ func (p *pooling) isRecorded(name string) bool {
 		return true
 	}
 	recorded := p.groups.WithID(want.ID)
-	hasSameUnits := slices.Equal(want.Units, recorded.Units) && want.Asker == recorded.Asker
+	hasSameUnits := slices.Equal(want.Units, recorded.Units) && want.Asker == recorded.Asker && want.Auto == recorded.Auto
 	return hasSameUnits && want.Copies == recorded.Copies && want.Failover == recorded.Failover
 }
 
@@ -131,7 +155,7 @@ func (p *pooling) isDisturbed(u desiredUnit, desired map[string]desiredUnit) boo
 			continue
 		}
 		a := p.byUnit[name]
-		hasBegun := a != nil && a.err == nil
+		hasBegun := a != nil && a.err == nil && !a.isTentative
 		if name == u.Name || hasBegun {
 			return true
 		}
@@ -164,6 +188,8 @@ func (p *pooling) touches(u desiredUnit, volumes []unit.Volume) bool {
 // arrangePool runs the chores of step 3. A chore whose wish has changed is cancelled, and awaited.
 func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.State) {
 	p := r.pooling
+	p.wishOffers(r.desired, actual)
+	defer p.wishOffers(r.desired, actual) // without the refused ones
 	for name, want := range p.wishes {
 		onlyRulesDiffer := len(want.Volumes) == 0 && !p.isRecorded(name)
 		if onlyRulesDiffer && p.byUnit[name] == nil && p.pool != nil {
@@ -173,6 +199,9 @@ func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.Sta
 	for name, a := range p.byUnit {
 		want, u := p.wishes[name], r.desired[name]
 		isVoid := p.isRecorded(name) || u.paused || !a.serves(want)
+		if a.isTentative && !isVoid {
+			r.tryOffer(ctx, u, a)
+		}
 		switch {
 		case isVoid && a.cancel == nil:
 			delete(p.byUnit, name)
@@ -180,7 +209,7 @@ func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.Sta
 		case isVoid:
 			a.cancel()
 		case a.cancel != nil:
-		case !r.isPast(a.retry) || !r.mayArrange(want, actual):
+		case a.isTentative || !r.isPast(a.retry) || !r.mayArrange(want, actual):
 			continue
 		default:
 			a.want = want
@@ -197,6 +226,9 @@ func (r *reconciler) arrangePool(ctx context.Context, actual map[string]unit.Sta
 			a.retry = time.Now().Add(maxRetry)
 			r.isPast(a.retry)
 			maps.DeleteFunc(r.retries, func(_ string, retry retry) bool { return retry.op == load })
+			if err != nil && !isVoid && p.isOffered(name) {
+				r.refuseOffer(name, a, err)
+			}
 		}
 	}
 }
@@ -233,7 +265,7 @@ type groupFacts struct {
 
 func (p *pooling) facts(u desiredUnit, desired map[string]desiredUnit) poolFacts {
 	if p.pool == nil {
-		return poolFacts{isUnsupported: p.wishes[u.Name].Copies > 0}
+		return poolFacts{isUnsupported: p.wishes[u.Name].Copies > 0 && !p.wishes[u.Name].Auto}
 	}
 	f := poolFacts{isDisturbed: p.isDisturbed(u, desired), isUnrecorded: !p.isRecorded(u.Name)}
 	if a := p.byUnit[u.Name]; a != nil {

@@ -24,6 +24,7 @@ func dropHostOptions(desired map[string]desiredUnit) {
 		u.Options.Once = false
 		u.Options.AtMostOnce = 0
 		u.Options.Copies = 0
+		u.Options.AutoPool = false
 		u.Options.Failover = 0
 		desired[name] = u
 	}

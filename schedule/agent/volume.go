@@ -26,7 +26,7 @@ const progressInterval = 2 * time.Second
 func (r *reconciler) copyVolumes(ctx context.Context, m registry.Move) registry.Move {
 	failure, progress, written := errors.New("the target cannot copy volumes: that needs the mutual TLS of strake"), m.Progress, time.Now()
 	copier := r.copier
-	if m.Group.ID != "" {
+	if m.Group.ID != "" || m.IsRecovery() {
 		copier = r.pooling.pool
 	}
 	if copier != nil {

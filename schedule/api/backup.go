@@ -15,7 +15,7 @@ type startedBackup struct {
 	Round int `json:"round"`
 }
 
-// BackupNow asks for a backup of the store and of each volume with Copies=, and waits until the restore of each is
+// BackupNow asks for a backup of the store and of each volume, and waits until the restore of each is
 // tested. It needs [RoleAdmin]. report may be nil. The cluster goes on if ctx ends, and a retry is safe.
 //
 // The error names each backup that has failed. If backups are off, it is an [*Error] with code 409. If the server is

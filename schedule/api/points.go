@@ -46,8 +46,13 @@ func (s *Server) listPoints(w http.ResponseWriter, r *http.Request, _ string) er
 	}
 	volume := r.URL.Query().Get("volume")
 	g := l.VolumeGroups().Of(volume, r.URL.Query().Get("machineID"))
-	if g.ID == "" {
-		return failure(http.StatusBadRequest, fmt.Sprintf("volume %s is in no pool of that machine; only volumes with Copies= have recovery points", volume))
+	for _, v := range l.Volumes() {
+		if v.Name == volume && v.Machine == r.URL.Query().Get("machineID") {
+			g = l.BackupsOf(v)
+		}
+	}
+	if g.Volumes == nil {
+		return failure(http.StatusBadRequest, fmt.Sprintf("volume %s is in no pool of that machine and gets no backups, so it has no recovery points", volume))
 	}
 	var list PointList
 	var backups []registry.RecoveryPoint

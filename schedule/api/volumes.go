@@ -27,7 +27,7 @@ func (c *Client) Volumes(ctx context.Context) ([]registry.Volume, error) {
 	return list.Volumes, err
 }
 
-// VolumeGroups lists the records of the volumes with Copies=. An old server has none.
+// VolumeGroups lists the records of the volumes in a pool. An old server has none.
 func (c *Client) VolumeGroups(ctx context.Context) (registry.VolumeGroups, error) {
 	list, err := get[volumeList](ctx, c, "volumes", nil)
 	return list.Groups, ignoreUnknownRoute(err)

@@ -145,7 +145,7 @@ func TestABadFileCostsOnlyItself(t *testing.T) {
 		p.setRows(1)
 		p.locked(func() { p.disks["m1"].hasBadBlock = true })
 		p.want(p.client.BackupNow(p.limited(), nil), `volume \S+: the backup lacks unreadable files: "rows/table"`)
-		p.want(p.problems(), `the backup of volume \S+ lacks files that are unreadable in the pool: "rows/table" \| Check the disk [^\n]*`)
+		p.want(p.problems(), `the backup of volume \S+ lacks unreadable files: "rows/table" \| Check the disk [^\n]*`)
 
 		count := len(p.savedRows())
 		p.setRows(2)

@@ -15,7 +15,7 @@ import (
 var (
 	// ErrRisky means that RecoverOptions.Accept has not accepted the risks. Nothing has changed.
 	ErrRisky = errors.New("the risks of the recovery are not accepted")
-	// ErrNoBackup means that a volume without Copies= is only on a lost machine. A retry does not help.
+	// ErrNoBackup means that a volume without backups is only on a lost machine. A retry does not help.
 	ErrNoBackup = errors.New("the volume has no backup")
 )
 
@@ -82,19 +82,25 @@ func Recover(ctx context.Context, c *api.Client, q registry.Recovery, o RecoverO
 	return r, nil
 }
 
-// RestoreAll calls [Recover] for each group whose machine or pool is lost, with the last backup up to a time. The
+// RestoreAll calls [Recover] for the volumes whose machine or pool is lost, with the last backup up to a time. The
 // zero time means the latest backup. The work happens while the caller iterates, and goes on after an error.
 //
-// It yields one result for each group, and [ErrNoBackup] for each lost volume outside a group. If it cannot read
-// the cluster, it yields only that error, without a Volume.
+// It yields one result for the volumes that are restored together, and at the end [ErrNoBackup] for each lost volume
+// that is left. If it cannot read the cluster, it yields only that error, without a Volume.
 func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptions) iter.Seq2[VolumeRecovery, error] {
 	return func(yield func(VolumeRecovery, error) bool) {
 		groups, errGroups := c.VolumeGroups(ctx)
 		volumes, errVolumes := c.Volumes(ctx)
 		status, errStatus := c.Status(ctx)
-		if err := cmp.Or(errStatus, errGroups, errVolumes); err != nil {
+		overview, errOverview := c.Overview(ctx)
+		if err := cmp.Or(errStatus, errGroups, errVolumes, errOverview); err != nil {
 			yield(VolumeRecovery{}, err)
 			return
+		}
+		var unsaved []registry.Volume
+		var tried, done []registry.Move
+		isIn := func(moves []registry.Move, v registry.Volume) bool {
+			return slices.ContainsFunc(moves, func(m registry.Move) bool { return m.From == v.Machine && m.From != m.To && m.Takes(v.Name) })
 		}
 		for _, v := range volumes {
 			_, isUp := status.Machines[v.Machine]
@@ -103,11 +109,12 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 			r := VolumeRecovery{Volume: v}
 			var err error
 			switch {
-			case v.Forgotten:
+			case v.Forgotten, g.ID == "" && (isUp || !binds):
 				continue
-			case g.ID == "" && !isUp && binds:
-				err = ErrNoBackup
-			case g.ID == "" || g.Volumes[0].Name != v.Name: // the first volume stands for its group
+			case g.ID == "" && (v.Backup.ID == "" || overview.Layout.Coverage(v) != registry.CoveredInPlace):
+				unsaved = append(unsaved, v)
+				continue
+			case isIn(tried, v), g.ID != "" && g.Volumes[0].Name != v.Name: // the first volume stands for its group
 				continue
 			case isUp && g.Fault == "":
 				r.Intact = true
@@ -115,8 +122,17 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 				q := registry.Recovery{Cause: registry.MoveRestore, Volume: v.Name, From: v.Machine}
 				q.At = at
 				r, err = Recover(ctx, c, q, o)
+				tried = append(tried, r.Move)
+				if err == nil {
+					done = append(done, r.Move)
+				}
 			}
 			if !yield(r, err) {
+				return
+			}
+		}
+		for _, v := range unsaved {
+			if !isIn(done, v) && !yield(VolumeRecovery{Volume: v}, ErrNoBackup) {
 				return
 			}
 		}

@@ -92,7 +92,7 @@ func (d *poolDisk) Save(_ context.Context, dir string, o restic.SaveOptions) (re
 		switch {
 		case d.p.repoFailure != nil:
 			return d.p.repoFailure
-		case b.isIncremental && (!isTouched || since > d.p.backup(o.Parent).tree.Version):
+		case b.isIncremental && o.Mounts == nil && (!isTouched || since > d.p.backup(o.Parent).tree.Version):
 			d.p.Errorf("%s lets restic skip files that have changed since backup %s", d.id, o.Parent)
 		case t != nil && d.hasBadBlock && !o.MayLack:
 			return syscall.EIO

@@ -90,7 +90,7 @@ func undoRequests(ctx context.Context, c *api.Client, q registry.Recovery, o Rec
 	point, _, err := registry.VolumeGroups{first}.Kept(cmp.Or(q.Kept, advised.Name))
 	switch {
 	case first.ID == "":
-		return nil, fmt.Errorf("volume %s has %w, because none of its units has Copies=", q.Volume, ErrNoPoint)
+		return nil, fmt.Errorf("volume %s has %w, because it is not in the pool", q.Volume, ErrNoPoint)
 	case err != nil && q.Kept == "":
 		return nil, fmt.Errorf("volume %s has %w since its last restore, see: fleetctl volume points %[1]s", q.Volume, ErrNoPoint)
 	case err != nil || point.Update == nil:

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -160,7 +161,7 @@ func (h *history) recordRecovery(m registry.Move) {
 		if m.Group.Undo != nil {
 			text += ", and with the units of that time"
 		}
-		h.add(registry.Event{ID: m.Group.Epoch, Kind: registry.EventData, Machine: m.To, From: m.From, Text: text, Problem: m.Cause == registry.MoveFailover})
+		h.add(registry.Event{ID: cmp.Or(m.Group.Epoch, "data "+m.Batch), Kind: registry.EventData, Machine: m.To, From: m.From, Text: text, Problem: m.Cause == registry.MoveFailover})
 	}
 }
 

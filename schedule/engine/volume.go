@@ -56,11 +56,14 @@ func (r *rollouts) whyKeepVolumes(m registry.Move) string {
 	}
 	g := r.layout.VolumeGroups().Of(m.Volumes[0].Name, m.From)
 	now, err := r.layout.PlanVolumeMove(m.Volumes[0].Name, m.From, m.To)
+	if g.ID == "" {
+		g = registry.VolumeGroup{Machine: m.From, Volumes: m.Volumes[:1]}
+	}
 	if m.IsRecovery() {
 		now, err = r.layout.PlanGroupMove(g, m.Cause, m.To)
 	}
 	switch {
-	case g.ID != m.Group.ID:
+	case m.Group.ID != "" && g.ID != m.Group.ID, err == nil && now.Group.ID != m.Group.ID:
 		return "the data has changed its place"
 	case err != nil:
 		return err.Error()

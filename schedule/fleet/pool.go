@@ -46,8 +46,9 @@ func (f *Fleet) openPool(ctx context.Context, transport http.RoundTripper) error
 		return errors.New("fleet config: Pool needs the default Runner and MoveVolumes")
 	}
 	f.pool = &pool.Pool{Dir: cfg.Pool.Dir}
+	disk := transfer.Pooled{Pool: f.pool, ViewDir: filepath.Join(cfg.Pool.CacheDir, "volumes"), Copier: f.copier, Runner: runner}
 	f.keeper = copies.New(copies.Config{
-		Registry: cfg.Registry, Machine: cfg.Machine, Runner: runner, Disk: transfer.Pooled{Pool: f.pool, Copier: f.copier, Runner: runner},
+		Registry: cfg.Registry, Machine: cfg.Machine, Runner: runner, Disk: disk,
 		Transport: transport, Answers: answers, Interval: cfg.Pool.Interval, Logger: cfg.Logger,
 		Open: func(r restic.Repository) copies.Repository {
 			r.CacheDir = filepath.Join(cfg.Pool.CacheDir, "restic")

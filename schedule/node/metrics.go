@@ -102,7 +102,13 @@ func collectAges(l *registry.Layout, gauge func(name, help string, value float64
 			}
 		}
 	}
-	if l.Repository().IsOn() {
-		backup(l.Repository().Store, prometheus.Labels{"group": "store", "volume": ""})
+	if !l.Repository().IsOn() {
+		return
+	}
+	backup(l.Repository().Store, prometheus.Labels{"group": "store", "volume": ""})
+	for _, v := range l.Volumes() {
+		if l.Coverage(v) == registry.CoveredInPlace {
+			backup(v.Backup.Backup, prometheus.Labels{"group": "machine:" + v.Machine, "volume": v.Name})
+		}
 	}
 }

@@ -199,7 +199,7 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 			}
 			next.Beside = strings.Join(cfg.findRunning(ctx, old), ", ")
 		}
-		if err := noteLastBackups(ctx, open(store), history); err != nil {
+		if err := errors.Join(noteLastBackups(ctx, open(store), history), noteBackupsInPlace(ctx, open(store), history)); err != nil {
 			return err
 		}
 		return open(store).UpdateRepository(ctx, func(r *registry.Repository) {
@@ -237,6 +237,21 @@ func noteLastBackups(ctx context.Context, reg *registry.Registry, history []rest
 		err = errors.Join(err, reg.UpdateVolumeGroup(ctx, g.ID, func(g *registry.VolumeGroup) error {
 			transition.BackupFound(g, last.Origin(), last.Time.UTC())
 			return nil
+		}))
+	}
+	return err
+}
+
+// noteBackupsInPlace is noteLastBackups for the volumes outside the pool. The store may be older than their first backup.
+func noteBackupsInPlace(ctx context.Context, reg *registry.Registry, history []restic.Snapshot) error {
+	volumes, err := reg.Volumes(ctx)
+	for _, v := range volumes {
+		last, missing := copies.LastInPlace(history, v)
+		if missing != nil {
+			continue
+		}
+		err = errors.Join(err, reg.UpdateInPlaceBackup(ctx, v.Name, v.Machine, func(b *registry.InPlaceBackup) {
+			transition.FoundInPlace(b, last.ID, last.Time.UTC())
 		}))
 	}
 	return err

@@ -173,19 +173,7 @@ func (l *Layout) otherBackupNotices(now time.Time) (all []Notice) {
 				"If the repository is append-only, run \"strake backup --to\" again, with --append-only",
 		})
 	}
-	var unsaved []string
-	for _, v := range l.allVolumes() {
-		if v.binds() && l.groups.Of(v.Name, v.Machine).ID == "" {
-			unsaved = append(unsaved, v.Name)
-		}
-	}
-	if unsaved != nil {
-		all = append(all, Notice{
-			Code:   code.BackupPartial,
-			Text:   "some volumes have no backups: " + strings.Join(unsaved, ", "),
-			Advice: "Add Copies=1 to [X-Fleet] of their units",
-		})
-	}
+	all = append(all, l.inPlaceNotices(now)...)
 	return append(all, l.repository.Store.notices("", now)...)
 }
 
@@ -207,8 +195,11 @@ func (b Backup) notices(volume string, now time.Time) (all []Notice) {
 	if !b.Lacks.IsZero() && now.Sub(b.Lacks) > oldBackup {
 		add(code.BackupOld, "is old: it lacks the writes after "+timeText(b.Lacks), b.Error, b.Cause)
 	}
+	if b.Cause == backupfault.Changing || b.Cause == backupfault.Unsavable {
+		add(code.BackupNotWhole, "cannot be made whole", b.Error, b.Cause)
+	}
 	if b.Unreadable != "" {
-		add(code.BackupIncomplete, "lacks files that are unreadable in the pool", b.Unreadable, backupfault.BadFile)
+		add(code.BackupIncomplete, "lacks unreadable files", b.Unreadable, backupfault.BadFile)
 	}
 	isExplained := b.Unreadable != "" && b.TestCause == backupfault.BadFile
 	if b.TestError != "" && !isExplained {
@@ -244,6 +235,11 @@ func backupAdvice(cause, volume string) string {
 			"\n  To get them from an earlier backup: fleetctl volume restore " + shellWord(volume) + " --at TIME --to DIR"
 	case backupfault.BadCopy:
 		return "Check the disk of that machine. When \"fleetctl volume list\" shows the copy as current, " + retry
+	case backupfault.Changing:
+		return backupfault.ChangingAdvice
+	case backupfault.Unsavable:
+		return "Bring its files back, or give the unit a volume of Podman or a folder. Then " + retry +
+			"\n  If the data needs no backup, set Copies=0 for its unit"
 	case backupfault.NoRoom:
 		return "The test needs room for the volumes a second time. Free some space on that machine, and " + retry
 	}

@@ -142,7 +142,7 @@ func (r *Registry) AcceptVolume(ctx context.Context, name, from, to string) erro
 			return invalidf("%s writes the data on %s: stop it first, or see: fleetctl volume move --help", u.Name, l.MachineName(from))
 		}
 	}
-	if err := l.checkVolumeMove(m); err != nil {
+	if err := l.checkVolumeMove(l.asFiles(m)); err != nil {
 		return err
 	}
 	if err := r.leaveGroups(ctx, l, m); err != nil {

@@ -103,11 +103,18 @@ func (l *Layout) lostDataAdvice(name string) string {
 		return ""
 	}
 	volume := shellWord(volumes[0])
-	lines := []string{
-		fmt.Sprintf("Bring %s back. Only if it is lost for good, choose a way:", l.MachineName(machine)),
-		fmt.Sprintf("To go on with an export, stop the units, and run: fleetctl volume accept %s MACHINE && fleetctl volume import %[1]s FILE", volume),
-		"To go on without the data, run: fleetctl volume forget " + volume,
+	lines := []string{fmt.Sprintf("Bring %s back. Only if it is lost for good, choose a way:", l.MachineName(machine))}
+	isSaved := func(v Volume) bool {
+		return v.Machine == machine && slices.Contains(volumes, v.Name) && l.Coverage(v) == CoveredInPlace
 	}
+	all := l.allVolumes()
+	if i := slices.IndexFunc(all, isSaved); i >= 0 && l.repository.Address != "" {
+		lines = append(lines, "To go on with the last backup, run: fleetctl volume restore "+shellWord(all[i].Name))
+	}
+	lines = append(lines,
+		fmt.Sprintf("To go on with an export, stop the units, and run: fleetctl volume accept %s MACHINE && fleetctl volume import %[1]s FILE", volume),
+		"To go on without the data, run: fleetctl volume forget "+volume,
+	)
 	if len(volumes) > 1 {
 		lines = append(lines, "Import or forget each of these volumes: "+strings.Join(volumes, ", "))
 	}

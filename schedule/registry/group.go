@@ -13,8 +13,8 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// VolumeGroup records volumes that are in the pool of a machine, because a unit has Copies=. They are one
-// subvolume of btrfs, so each snapshot has them all at one moment. The records of the volumes stay beside it.
+// VolumeGroup records volumes that are in the pool of a machine, because a unit has Copies= or Pool=auto. They
+// are one subvolume of btrfs, so each snapshot has them all at one moment. The records of the volumes stay beside it.
 type VolumeGroup struct {
 	ID string `json:"id"`
 	// Volumes omits the volumes that are inside another one. Without volumes, the group has ended, and has no Epoch.
@@ -55,6 +55,9 @@ type GroupRules struct {
 	Failover time.Duration `json:"failover,omitempty"`
 	// Asker is a unit with Copies=. While it is unloaded or destroyed, the rules stay.
 	Asker string `json:"asker,omitempty"`
+	// Auto is true if no unit has Copies=. Copies is then 1, and the units may have further volumes outside the group.
+	// It is set from cluster level 7 on.
+	Auto bool `json:"auto,omitempty"`
 }
 
 // Holder is a machine that copies the snapshots of a VolumeGroup.
@@ -130,51 +133,6 @@ func (all VolumeGroups) Kept(name string) (_ KeptData, group string, _ error) {
 		}
 	}
 	return KeptData{}, "", invalidf("no kept data has the name %s, see: fleetctl volume list", name)
-}
-
-// Wishes returns the rules that the units of one machine ask for, with the ID of the record that should have them.
-// Units belong together if they are tied, or write volumes of one record. Without Copies, their volumes must leave
-// the pool.
-func (all VolumeGroups) Wishes(machine Machine, units []Unit) (wishes []VolumeGroup) {
-	units = slices.SortedFunc(slices.Values(units), func(a, b Unit) int { return cmp.Compare(a.Name, b.Name) })
-	l, records, seen := NewLayout(units, []Machine{machine}, nil), map[string][]string{}, map[string]bool{}
-	for _, u := range l.sorted {
-		for _, v := range u.Profile.Volumes {
-			if id := all.Of(v.Name, machine.ID).ID; id != "" && !v.ReadOnly && !u.isFree() {
-				records[u.Name] = append(records[u.Name], id)
-			}
-		}
-	}
-	for _, first := range units {
-		var want VolumeGroup
-		var ids []string
-		for queue := []string{first.Name}; len(queue) > 0; queue = queue[1:] {
-			u := l.members[queue[0]]
-			if seen[u.Name] {
-				continue
-			}
-			seen[u.Name], want.Units, ids = true, append(want.Units, u.Name), append(ids, records[u.Name]...)
-			queue = append(queue, l.Group(u.Name)...)
-			for other, theirs := range records {
-				if slices.ContainsFunc(theirs, func(id string) bool { return slices.Contains(records[u.Name], id) }) {
-					queue = append(queue, other)
-				}
-			}
-			if o := u.Options; o.Copies > 0 {
-				want.Copies, want.Failover, want.Asker = max(want.Copies, o.Copies), max(want.Failover, o.Failover), max(want.Asker, u.Name)
-			}
-		}
-		if slices.Sort(want.Units); ids != nil {
-			want.ID = slices.Min(ids)
-		}
-		if g := all.WithID(want.ID); want.Copies == 0 && (l.members[g.Asker] == nil || l.members[g.Asker].Options.Copies > 0) {
-			want.Copies, want.Failover, want.Asker = g.Copies, g.Failover, g.Asker
-		}
-		if want.Copies > 0 || want.ID != "" {
-			wishes = append(wishes, want)
-		}
-	}
-	return wishes
 }
 
 // VolumeGroups reads the records of all groups.

@@ -5,11 +5,13 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
@@ -49,6 +51,8 @@ type GroupMove struct {
 	Automatic bool `json:"automatic,omitempty"`
 	// Back is the failure of the trial, on the way back.
 	Back string `json:"back,omitempty"`
+	// Of is the ID of the machine whose volume a restore puts into a folder, if that volume is outside the pool.
+	Of string `json:"of,omitempty"`
 	// Lost names the files that a restore could not read.
 	Lost string `json:"lost,omitempty"`
 	// Undo is set if a restore also brings back the units. It must not be modified.
@@ -97,8 +101,15 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 	if err != nil {
 		return m, err
 	}
+	if m.Group.ID == "" {
+		if err := r.checkLevelWith(ctx, allowsRestoreAsFiles); err != nil {
+			return m, err
+		}
+	}
 	for _, o := range c.Moves() {
-		if !o.Finished() && o.Group.ID == m.Group.ID {
+		sharesVolume := slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return o.Carries(v.Name) })
+		hasSameData := m.Group.ID != "" && o.Group.ID == m.Group.ID || sharesVolume && (m.Group.ID == "" || o.Group.ID == "")
+		if !o.Finished() && hasSameData {
 			return m, l.busyWith(o)
 		}
 	}
@@ -112,8 +123,21 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 	return m, r.AddMove(ctx, m)
 }
 
+func allowsRestoreAsFiles(clusterLevel int) error {
+	if clusterLevel < level.SafeDefaults {
+		return fmt.Errorf("a restore outside the pool needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
+	}
+	return nil
+}
+
 func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 	g := l.groups.Of(q.Volume, q.From)
+	var record Volume
+	if i := slices.IndexFunc(l.volumes[q.Volume], func(v Volume) bool { return v.Machine == q.From }); i >= 0 {
+		record = l.volumes[q.Volume][i]
+		g = l.groups.For(record)
+	}
+	isOutside := g.ID == "" && q.Dir == ""
 	kept, keptIn, errKept := l.groups.Kept(q.Kept)
 	switch {
 	case q.Cause != MoveRestore && (q.Cause != MoveFailover || q.RestoreOptions != RestoreOptions{}):
@@ -134,20 +158,33 @@ func (l *Layout) planRecovery(q Recovery) (m Move, err error) {
 		return m, invalidf("the kept data %s has only %s", q.Kept, strings.Join(kept.Volumes, ", "))
 	case q.Kept == "" && q.Cause == MoveRestore && l.repository.Address == "":
 		return m, invalidf("the cluster has no backups, see: strake backup --help")
-	case g.ID == "" && q.Dir == "" && l.volumes[q.Volume] == nil:
+	case isOutside && l.volumes[q.Volume] == nil:
 		return m, invalidf("no volume has the name %s, see: fleetctl volume list", q.Volume)
-	case g.ID == "" && q.Dir == "" && !slices.ContainsFunc(l.volumes[q.Volume], func(v Volume) bool { return v.Machine == q.From }):
+	case isOutside && record.Name == "":
 		return m, invalidf("volume %s has no record on a machine with the ID %q, see: fleetctl volume list", q.Volume, q.From)
-	case g.ID == "" && q.Dir == "":
-		return m, invalidf("volume %s is not in a pool, because none of its units has Copies=. For earlier backups, use restore with --to", q.Volume)
+	case isOutside && (q.Cause == MoveFailover || q.Kept != ""):
+		return m, invalidf("volume %s is not in a pool, so only its backups can replace it, see: fleetctl volume points %[1]s", q.Volume)
+	case isOutside && l.Coverage(record) != CoveredInPlace:
+		return m, invalidf("volume %s gets no backups. For earlier ones, use restore with --to", q.Volume)
+	case isOutside && !record.binds():
+		return m, invalidf("volume %s belongs to a global unit: use restore with --to, and then fleetctl volume import", q.Volume)
 	case q.Dir != "":
 		to := cmp.Or(q.To, kept.Machine, l.readerOfBackups(g, q.From))
 		m = Move{Cause: MoveRestore, From: to, To: to, Volumes: []unit.Volume{{Name: q.Volume}}}
 		m.Group.ID, err = cmp.Or(keptIn, g.ID, epoch.Name()), l.checkUp(to)
+		if g.ID == "" && to != q.From {
+			m.Group.Of = q.From
+		}
 	default:
 		m, err = l.PlanGroupMove(g, q.Cause, cmp.Or(q.To, kept.Machine))
 		if errors.Is(err, ErrNoRoom) {
 			err = invalidf("%w. %s, or add a machine", err, mendingOf(err))
+		}
+		if err == nil && m.Group.ID == "" && q.Kept != "" {
+			err = invalidf("the units of volume %s have further volumes on %s, which the kept data lacks: use restore with --to", q.Volume, l.MachineName(q.From))
+		}
+		if err == nil && m.Group.ID == "" {
+			m.Skipped = l.skippedVolumes(m)
 		}
 	}
 	m.Group.RestoreOptions = q.RestoreOptions
@@ -166,7 +203,7 @@ func (l *Layout) readerOfBackups(g VolumeGroup, from string) string {
 	}
 	for _, id := range l.RankTargets(g) {
 		facts := l.machines[id].Facts
-		if facts[PoolFact] != "" && facts[ResticFact] != "" {
+		if (g.ID == "" || facts[PoolFact] != "") && facts[ResticFact] != "" {
 			return id
 		}
 	}
@@ -174,7 +211,7 @@ func (l *Layout) readerOfBackups(g VolumeGroup, from string) string {
 }
 
 // PlanGroupMove returns the move of a group to a machine, or to the best one if to is empty. An [*InvalidError]
-// tells why there is none.
+// tells why there is none. A restore also takes a result of [VolumeGroups.For] without an ID.
 func (l *Layout) PlanGroupMove(g VolumeGroup, cause MoveCause, to string) (Move, error) {
 	m, err := l.gatherGroup(g)
 	m.Cause = cause
@@ -201,6 +238,10 @@ func (l *Layout) PlanGroupMove(g VolumeGroup, cause MoveCause, to string) (Move,
 		targets = slices.Insert(targets, 0, g.Machine)
 	}
 	for _, m.To = range targets {
+		m.Group.ID = g.ID
+		if cause == MoveRestore {
+			m = l.asFiles(m)
+		}
 		obstacle := l.checkVolumeMove(m)
 		if h := g.Holder(m.To); cause == MoveFailover && (h == nil || h.Snapshot == "") {
 			obstacle = invalidf("%s has no copy of %s", l.MachineName(m.To), g.subject())
@@ -239,7 +280,9 @@ func (l *Layout) gatherGroup(g VolumeGroup) (Move, error) {
 // checkPool is the part of checkVolumeMove for a group.
 func (l *Layout) checkPool(m Move) error {
 	for _, v := range m.Volumes {
-		if l.groups.Of(v.Name, m.From).ID != m.Group.ID && m.From != m.To {
+		g := l.groups.Of(v.Name, m.From)
+		travelsAsFiles := g.Auto && m.Group.ID == ""
+		if g.ID != m.Group.ID && m.From != m.To && !travelsAsFiles {
 			return invalidf("volume %s is not in one pool with %s. If its units only read it, give the other machines its files, and forget it", v.Name, m.Volumes[0].Name)
 		}
 	}
@@ -296,6 +339,7 @@ func (l *Layout) RankTargets(g VolumeGroup) []string {
 func (l *Layout) CheckHolder(g VolumeGroup, machine string) (isAllowed bool, _ error) {
 	m, err := l.gatherGroup(g)
 	m.To = machine
+	m = l.asFiles(m)
 	isAllowed = l.machines[machine].Facts[PoolFact] != "" &&
 		!slices.ContainsFunc(m.Units, func(name string) bool { return l.members[name] != nil && !l.allowed(l.members[name])[machine] })
 	return isAllowed, cmp.Or(err, l.checkVolumeMove(m), l.checkRoom(m))

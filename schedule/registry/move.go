@@ -53,6 +53,9 @@ type Move struct {
 	Progress MoveProgress  `json:"progress,omitzero"`
 	// Group is set if the Volumes are in a pool.
 	Group GroupMove `json:"group,omitzero"`
+	// Skipped names the Volumes for which a restore without a Group reads no backup. They stay as they are, or begin
+	// empty on another machine. It is set from cluster level 7 on.
+	Skipped []string `json:"skipped,omitempty"`
 	// Keeps are the units that worked before. They must work afterwards, too.
 	Keeps []string `json:"keeps,omitempty"`
 	// Done is set by the Actor when its task has ended. A failed task also sets Message.
@@ -170,6 +173,9 @@ func (m Move) IsTrial(machine string) bool {
 func (m Move) Key() string {
 	if m.Cause == MoveVolume {
 		return fmt.Sprintf("%.16x,volume", sha256.Sum256([]byte(m.Volumes[0].Name)))
+	}
+	if m.IsRecovery() && m.Group.ID == "" {
+		return fmt.Sprintf("%.16x,%s", sha256.Sum256([]byte(m.Volumes[0].Name)), m.Cause)
 	}
 	if m.IsRecovery() {
 		return fmt.Sprint(m.Group.ID, ",", m.Cause)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/unit"
 )
 
 // Risk is a harm that a fail-over or a restore may do. A person should accept it first.
@@ -13,6 +14,8 @@ type Risk struct {
 	Copies []Holder `json:"copies,omitempty"`
 	// Applications is set for RiskSharedData, and sorted.
 	Applications []string `json:"applications,omitempty"`
+	// Volumes is set for RiskNoBackup.
+	Volumes []string `json:"volumes,omitempty"`
 	// Newer is set for RiskOlderPoint, newest first. It has at most one backup.
 	Newer []RecoveryPoint `json:"newer,omitempty"`
 	// Reversible is true if the present data is intact, and becomes kept data.
@@ -29,6 +32,7 @@ const (
 	RiskTwoWriters  RiskKind = "two-writers"  // the source may run behind a broken link, and no lease stops it
 	RiskNewerCopies RiskKind = "newer-copies" // the restore replaces newer copies, from which a fail-over could start
 	RiskOlderPoint  RiskKind = "older-point"  // a newer recovery point is within reach
+	RiskNoBackup    RiskKind = "no-backup"    // some volumes of the units get no backups, and stay behind on the source
 	RiskUndo        RiskKind = "undo"         // the writes since the update leave the live data, and the units of Undo.Changed change
 )
 
@@ -39,6 +43,13 @@ func RecoveryRisks(m Move, groups VolumeGroups, volumes []Volume, isUp func(mach
 		return risks
 	}
 	g := groups.WithID(m.Group.ID)
+	if m.Group.ID == "" {
+		isSkipped := func(v unit.Volume) bool { return slices.Contains(m.Skipped, v.Name) }
+		g = VolumeGroup{Machine: m.From, Volumes: slices.DeleteFunc(slices.Clone(m.Volumes), isSkipped)}
+	}
+	if m.Skipped != nil && m.From != m.To {
+		risks = append(risks, Risk{Kind: RiskNoBackup, Volumes: m.Skipped})
+	}
 	if m.Cause == MoveFailover {
 		risk := Risk{Kind: RiskLostWrites}
 		if h := g.Holder(m.To); h != nil {

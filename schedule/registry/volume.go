@@ -32,6 +32,8 @@ type Volume struct {
 	Application string `json:"application,omitempty"`
 	// Epoch identifies the data, see [unit.VolumeMarker]. Each move gives it a new one.
 	Epoch string `json:"epoch,omitempty"`
+	// Backup counts only while the volume is outside the pool. See [VolumeGroups.For].
+	Backup InPlaceBackup `json:"backup,omitzero"`
 }
 
 // VolumeUser is a unit that writes a Volume.
@@ -42,6 +44,8 @@ type VolumeUser struct {
 	Free bool `json:"free,omitempty"`
 	// Left is true if the unit has since written the volume on another machine.
 	Left bool `json:"left,omitempty"`
+	// NoBackup is true if the unit keeps the volume out of the backups. That choice outlasts the unit.
+	NoBackup bool `json:"noBackup,omitempty"`
 }
 
 // UsedBy reports whether a unit is one of the users.
@@ -98,6 +102,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 	}
 	for _, v := range m.Profile.Volumes {
 		user, known := VolumeUser{Unit: name, Source: v.Source, Free: m.isFree()}, l.volumes[v.Name]
+		user.NoBackup = m.Options.LeavesOut(v.Name)
 		isHere := func(c Volume) bool { return c.Machine == machine }
 		if i := slices.IndexFunc(known, isHere); v.ReadOnly || i >= 0 && !known[i].Forgotten && slices.Contains(known[i].Users, user) && l.applicationOf(known[i], m) == known[i].Application {
 			continue
@@ -122,6 +127,7 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 			here := &copies[slices.IndexFunc(copies, isHere)]
 			if isGivenUp || isNew && slices.ContainsFunc(copies, func(c Volume) bool { return c.Forgotten }) {
 				here.Epoch = epoch.Any
+				here.Backup = InPlaceBackup{}
 			}
 			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool {
 				isPastRun := composefile.MayBeOneOff(u.Unit) && l.members[u.Unit] == nil && u.Free == user.Free

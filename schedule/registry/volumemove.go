@@ -91,6 +91,7 @@ func (l *Layout) PlanVolumeMove(name, from, to string) (Move, error) {
 	if err != nil {
 		return m, err
 	}
+	m = l.asFiles(m)
 	return m, cmp.Or(l.checkUp(from), l.checkVolumeMove(m))
 }
 
@@ -111,11 +112,12 @@ func (l *Layout) gatherVolumes(name, from, to string) (Move, error) {
 	}
 	ifLoaded, pooled := l.withAllLoaded(), l.groups.Of(name, from)
 	// A pool has the volumes of loaded units. The data and the ties of other units must not block its fail-over.
+	hasAllVolumes := pooled.ID != "" && !pooled.Auto
 	counts := func(name string) bool {
-		return pooled.ID == "" || l.members[name] != nil && l.members[name].DesiredState != Inactive
+		return !hasAllVolumes || l.members[name] != nil && l.members[name].DesiredState != Inactive
 	}
 	tied := ifLoaded
-	if m.Group.ID = pooled.ID; pooled.ID != "" {
+	if m.Group.ID = pooled.ID; hasAllVolumes {
 		tied = l
 	}
 	l.addVolume(&m, here[first])
@@ -264,6 +266,10 @@ func (r *Registry) SwitchVolumes(ctx context.Context, m Move) error {
 		err = r.switchWithUnits(ctx, l, m)
 	case m.Group.ID != "":
 		err = r.switchGroup(ctx, l, m)
+	case m.From != m.To: // see asFiles
+		if _, err = r.CurrentMove(ctx, m); err == nil {
+			err = r.leaveGroups(ctx, l, m)
+		}
 	}
 	if err != nil || m.From == m.To {
 		return err

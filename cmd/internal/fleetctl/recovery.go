@@ -143,6 +143,8 @@ func (a *app) printRisk(ctx context.Context, plan deploy.VolumeRecovery, risk re
 		a.note("This replaces the data of the applications %s, which are one group.", strings.Join(risk.Applications, " and "))
 	case registry.RiskTwoWriters:
 		a.note("%s must be off, until it can reach the cluster again. If it runs behind a broken link, volume %s gets two writers.", from, v.Name)
+	case registry.RiskNoBackup:
+		a.note("These volumes get no backups, so their units go on without their data: %s", strings.Join(risk.Volumes, ", "))
 	case registry.RiskNewerCopies:
 		a.note("This also replaces the copies of volume %s, which are newer: %s. See: fleetctl volume failover --help", v.Name, a.copiesColumn(ctx, risk.Copies))
 	case registry.RiskOlderPoint:
@@ -175,6 +177,9 @@ func (a *app) printRecovery(ctx context.Context, r deploy.VolumeRecovery) {
 		return
 	}
 	a.say("Volume %s is on %s, with the data from %s", r.Volume.Name, to, origin)
+	if data.ID == "" && r.Move.From == r.Move.To {
+		a.say("The former files stay beside it, in a folder whose name ends with .kept-1 or a later number")
+	}
 	if r.NewerErr != nil {
 		a.note("WARNING: cannot tell whether the units are newer than this data: %v", r.NewerErr)
 	}

@@ -135,7 +135,7 @@ $ ./strake up && fleetctl apply app && cd /var/lib/notes && seq 777777770 777877
 	run(t, m, rotBlock)
 	transcript(t, m, `
 $ strake recovery-key >/root/key && ! strake backup --to /mnt/backup/restic && ! strake status
-^Problem: the backup of volume /var/lib/notes lacks files that are unreadable in the pool: "\S+/old"$
+^Problem: the backup of volume /var/lib/notes lacks unreadable files: "\S+/old"$
 $ echo two >>/var/lib/notes/good && ! strake backup --now && ! fleetctl volume restore /var/lib/notes --to /root/out && cat out/*/* | xargs
 the backup lacks "\S+/old". All other files are in /root/out
 ^one two$

@@ -46,13 +46,13 @@ type pointRow struct{ Text, Age, Obstacle, Command string }
 // pointRows returns the recovery points of each group that has one of the volumes, newest first.
 func (s *snapshot) pointRows(volumes []registry.Volume) (all []pointRow) {
 	l := s.Overview.Layout
-	seen := map[string]bool{"": true}
+	seen := map[string]bool{}
 	for _, v := range volumes {
-		g := l.VolumeGroups().Of(v.Name, v.Machine)
+		g := l.BackupsOf(v)
 		if seen[g.ID] {
 			continue
 		}
-		seen[g.ID] = true
+		seen[g.ID] = g.ID != ""
 		for _, p := range l.RecoveryPoints(g, nil) {
 			all = append(all, pointRow{
 				Text:     p.Volume + ": " + p.Describe(s.MachineName),

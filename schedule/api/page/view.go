@@ -353,7 +353,7 @@ func (s *snapshot) volumeRows(volumes []registry.Volume) (all []volumeRow) {
 			}
 		}
 		if l := s.Overview.Layout; l != nil {
-			row.Safety = safetyOf(l, l.VolumeGroups().Of(v.Name, v.Machine), s.MachineName)
+			row.Safety = safetyOf(l, l.BackupsOf(v), s.MachineName)
 		}
 		all = append(all, row)
 	}

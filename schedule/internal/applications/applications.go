@@ -340,13 +340,13 @@ func (j *judge) backupOf(a api.Application) api.BackupAge {
 			continue
 		}
 		b.Volumes++
-		g := j.layout.VolumeGroups().Of(v.Name, v.Machine)
+		g := j.layout.BackupsOf(v)
 		b.IsFailing = b.IsFailing || g.Backup.Error+g.Backup.TestError+g.Backup.Unreadable != ""
 		if g.Backup.Time.IsZero() {
 			b.Unsaved = append(b.Unsaved, v.Name)
 			continue
 		}
-		seesWrites := g.Stuck+g.Fault == "" && j.isInReach(g.Machine)
+		seesWrites := g.ID != "" && g.Stuck+g.Fault == "" && j.isInReach(g.Machine)
 		b.IsCurrent = b.IsCurrent && seesWrites && g.Backup.Lacks.IsZero()
 		if b.Time.IsZero() || g.Backup.Time.Before(b.Time) {
 			b.Time = g.Backup.Time

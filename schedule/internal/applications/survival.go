@@ -290,6 +290,21 @@ func (j *judge) lossOf(machine string) *loss {
 			}
 		}
 	}
+	for i, v := range j.Volumes {
+		if v.Machine != machine || v.Backup.ID == "" || j.layout.Coverage(v) != registry.CoveredInPlace {
+			continue
+		}
+		move, fate := j.recoveryOf(j.layout.VolumeGroups().For(v))
+		if fate.Kind != caveatRestore {
+			continue
+		}
+		l.volumes[i].Machine = move.To
+		for _, name := range move.Units {
+			if _, isKnown := l.data[name]; !isKnown {
+				l.data[name] = fate
+			}
+		}
+	}
 	return l
 }
 

@@ -1,7 +1,7 @@
 // Package backupround asks a cluster for backups at once, and waits for them.
 //
 //  1. Start raises registry.Repository.Round.
-//  2. The machines save and test the store and each volume group, and note that number with each result.
+//  2. The machines save and test the store and each volume, and note that number with each result.
 //  3. Wait reads the Progress until all results are there.
 package backupround
 
@@ -9,10 +9,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/internal/wait"
+	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/transition"
 	"github.com/strakeproject/strake/schedule/registry"
 )
@@ -64,8 +68,47 @@ func Read(ctx context.Context, reg *registry.Registry, round int) (p Progress, _
 		}
 		p.add("volume "+g.Volumes[0].Name, result, round)
 	}
+	if err := p.addInPlace(ctx, reg, l, round); err != nil {
+		return p, err
+	}
 	p.add("the store", l.Repository().Store, round)
 	return p, nil
+}
+
+// addInPlace adds the volumes outside the pool.
+func (p *Progress) addInPlace(ctx context.Context, reg *registry.Registry, l *registry.Layout, round int) error {
+	machines, errMachines := reg.Machines(ctx)
+	clusterLevel, errLevel := reg.Level(ctx)
+	if err := cmp.Or(errMachines, errLevel); err != nil {
+		return err
+	}
+	for _, v := range l.Volumes() {
+		coverage := l.Coverage(v)
+		_, binds := v.Place()
+		host := l.MachineName(v.Machine)
+		at := slices.IndexFunc(machines, func(m registry.Machine) bool { return m.ID == v.Machine })
+		result := registry.Backup{Round: round}
+		switch {
+		case coverage == registry.NotCovered, coverage == registry.CoveredInPool, at < 0 && !binds:
+			continue
+		case at < 0:
+			result.Error = host + " is down"
+		case clusterLevel < level.SafeDefaults:
+			result.Error = fmt.Sprintf("a backup outside the pool needs cluster level %d: upgrade all machines first", level.SafeDefaults)
+		case machines[at].Facts[registry.PoolFact]+machines[at].Facts[registry.PoolLacksFact] == "":
+			result.Error = host + " makes no backups, which need strake with systemd"
+		case coverage == registry.CoverageUndecided:
+			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)
+			result = registry.Backup{Round: v.Backup.Round, Error: text + "\n  " + advice}
+		default:
+			result = v.Backup.Backup
+		}
+		if result.Cause == backupfault.Changing {
+			result.Error += "\n  " + backupfault.ChangingAdvice
+		}
+		p.add("volume "+v.Name, result, round)
+	}
+	return nil
 }
 
 // Wait returns the failures of a round when it has ended. It reports each change of the waiting subjects.

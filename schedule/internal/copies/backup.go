@@ -16,6 +16,7 @@ import (
 
 	"github.com/strakeproject/strake/schedule/internal/backupfault"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
+	"github.com/strakeproject/strake/schedule/internal/filetree"
 	"github.com/strakeproject/strake/schedule/internal/restic"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/internal/transition"
@@ -41,6 +42,7 @@ type Repository interface {
 	Restore(ctx context.Context, s restic.Snapshot, dir string, report func(restic.Step)) error
 	Dump(ctx context.Context, w io.Writer, id, file string) error
 	Forget(ctx context.Context, id string) error
+	Withdraw(ctx context.Context, s restic.Snapshot, mayDelete bool) error
 	Thin(ctx context.Context, history string, now time.Time) (deleted int, _ error)
 	Verify(ctx context.Context) error
 }
@@ -189,6 +191,10 @@ func causeOf(err error) string {
 		return backupfault.BadFile
 	case errors.As(err, new(badCopyError)):
 		return backupfault.BadCopy
+	case errors.Is(err, filetree.ErrChanged):
+		return backupfault.Changing
+	case errors.As(err, new(unsavableError)):
+		return backupfault.Unsavable
 	}
 	return ""
 }
@@ -350,11 +356,11 @@ func (r *backupRun) test(ctx context.Context, saved restic.Snapshot, others *com
 	if want == "" {
 		return errCopies
 	}
-	download := func(name string) error {
+	restore := func(name string) error {
 		if err := r.Disk.Grow(ctx, saved.Size()); err != nil {
 			return noRoomError{err}
 		}
-		return r.unpack(ctx, r.repository, saved, name, func(registry.MoveProgress) {})
+		return download(ctx, r.repository, saved, r.subvolume(name), func(registry.MoveProgress) {})
 	}
 	compare := func(name string) error {
 		got, err := r.Disk.Sum(ctx, name)
@@ -363,7 +369,7 @@ func (r *backupRun) test(ctx context.Context, saved restic.Snapshot, others *com
 		}
 		return err
 	}
-	err := r.withWork(ctx, r.g.ID, "test", download, compare)
+	err := r.withWork(ctx, r.g.ID, "test", restore, compare)
 	if loss, isLoss := errors.AsType[*restic.LossError](err); isLoss {
 		err = describeLoss(loss)
 	}

@@ -9,6 +9,9 @@
 //	sweep.go        deletes what the records no longer name, and keeps what exists nowhere else
 //	compare.go      finds the copies that differ from their source
 //	backup.go       gives snapshots to restic, and tests the restore
+//	inplace.go      does the same for the volumes outside the pool
+//	restorefiles.go restores volumes outside the pool
+//	reading.go      downloads a backup
 //	storebackup.go  does the same for the store, and thins the repository
 //	update.go       takes a snapshot before each update of the units
 //	expiry.go       deletes these snapshots and the backups by age
@@ -49,6 +52,8 @@ const DefaultInterval = 30 * time.Second
 
 // Disk is the pool of a machine. transfer.Pooled implements and documents it.
 type Disk interface {
+	Places
+
 	Path(name string) string
 	List(ctx context.Context) ([]string, error)
 	Create(ctx context.Context, name string) error
@@ -67,6 +72,7 @@ type Disk interface {
 	Describe(ctx context.Context, live string) error
 	Expect(ctx context.Context, v unit.Volume) error
 	MakeRoom(ctx context.Context, volumes []unit.Volume) error
+	Accept(ctx context.Context, volumes []unit.Volume) error
 	Adopt(ctx context.Context, name string, u unit.Unit, v unit.Volume) error
 	Release(ctx context.Context, live string, v unit.Volume) error
 	Shows(ctx context.Context, live string, v unit.Volume) error
@@ -104,6 +110,8 @@ type Keeper struct {
 	turn  chan struct{}                  // has an element while restic makes a backup
 	// testTurn has an element while a backup is tested. The backups of other groups go on meanwhile.
 	testTurn chan struct{}
+	// placeTurns has an element for each backup in place and each test of one. A huge folder must not delay all others.
+	placeTurns chan struct{}
 
 	mu     sync.Mutex
 	groups map[string]*local // by ID; guarded by mu
@@ -123,7 +131,15 @@ type local struct {
 // New returns a Keeper. It does no I/O.
 func New(cfg Config) *Keeper {
 	cfg.Interval, cfg.Logger = cmp.Or(cfg.Interval, DefaultInterval), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	return &Keeper{Config: cfg, self: cfg.Machine.ID, turn: make(chan struct{}, 1), testTurn: make(chan struct{}, 1), groups: map[string]*local{}, pins: map[string]int{}}
+	return &Keeper{
+		Config:     cfg,
+		self:       cfg.Machine.ID,
+		turn:       make(chan struct{}, 1),
+		testTurn:   make(chan struct{}, 1),
+		placeTurns: make(chan struct{}, 2),
+		groups:     map[string]*local{},
+		pins:       map[string]int{},
+	}
 }
 
 // job is one step of a goroutine. It runs at each Interval, and after each change of a record.
@@ -174,10 +190,17 @@ func (k *Keeper) Run(ctx context.Context, store Store) error {
 // eachJob is the table of all jobs.
 func (k *Keeper) eachJob(cache *registry.Cache, store Store, add func(name string, _ registry.VolumeGroup, _ job)) {
 	add("search", registry.VolumeGroup{}, k.findStrays)
+	add("cleanup after a restore", registry.VolumeGroup{}, k.discards())
+	groups := cache.VolumeGroups()
 	if cache.Repository().IsOn() {
 		add("backup of the store", registry.VolumeGroup{}, k.storeBackups(store))
+		for _, v := range cache.Volumes() {
+			if v.Machine == k.self && !v.Forgotten && groups.Of(v.Name, k.self).ID == "" {
+				add("backup of volume "+v.Name, registry.VolumeGroup{}, k.backupsInPlace(v.Name))
+			}
+		}
 	}
-	for _, g := range cache.VolumeGroups() {
+	for _, g := range groups {
 		add("sweep", g, k.sweeps())
 		add("end of recovery points", g, k.endPoints)
 		if _, isUp := cache.Machine(g.Machine); isUp && g.Holder(k.self) != nil {

@@ -22,6 +22,9 @@ func (k *Keeper) Copy(ctx context.Context, m registry.Move, progress func(regist
 	case procedure.ReadPoint:
 		return k.restore(ctx, m, progress)
 	case procedure.Fence:
+		if m.Group.ID == "" {
+			return k.locked(ctx, filesLock, func() error { return k.installFiles(ctx, m) })
+		}
 		if err := k.fence(ctx, m, progress); err != nil || m.Group.Undo == nil {
 			return err
 		}
@@ -84,9 +87,15 @@ func (k *Keeper) makeNext(ctx context.Context, m registry.Move, origin string, a
 	if err == nil && mustBeComplete {
 		err = k.checkComplete(next, groups.WithID(m.Group.ID).Volumes)
 	}
-	if err == nil {
-		m, err = k.Registry.CurrentMove(ctx, m)
+	if err != nil {
+		return err
 	}
+	return k.nameOrigin(ctx, m, origin, at)
+}
+
+// nameOrigin records the data that the target of a move has chosen.
+func (k *Keeper) nameOrigin(ctx context.Context, m registry.Move, origin string, at time.Time) error {
+	m, err := k.Registry.CurrentMove(ctx, m)
 	if err != nil {
 		return err
 	}

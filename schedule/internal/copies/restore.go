@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/strakeproject/strake/internal/wait"
@@ -34,6 +33,12 @@ func (k *Keeper) restore(ctx context.Context, m registry.Move, progress func(reg
 		return err
 	}
 	g := groups.WithID(m.Group.ID)
+	switch {
+	case m.Group.ID == "":
+		return k.locked(ctx, filesLock, func() error { return k.fetchFiles(ctx, m, groups, progress) })
+	case g.ID == "" && m.Group.Dir != "":
+		return k.extractFiles(ctx, m, progress)
+	}
 	if m.From != m.To {
 		for _, v := range g.Volumes {
 			if err := k.Disk.Expect(ctx, v); err != nil {
@@ -57,10 +62,7 @@ func (k *Keeper) restore(ctx context.Context, m registry.Move, progress func(reg
 	if err := k.Disk.Extract(ctx, nextOf(m.Group.ID, m.Group.Epoch), m.Group.Dir, report); err != nil {
 		return errors.Join(err, loss)
 	}
-	if loss != nil && !m.Group.Partial {
-		return fmt.Errorf("%w. All other files are in %s", loss, m.Group.Dir)
-	}
-	return nil
+	return explainLoss(m, loss)
 }
 
 func (k *Keeper) restoreKept(ctx context.Context, m registry.Move, groups registry.VolumeGroups) error {
@@ -77,6 +79,9 @@ func (k *Keeper) restoreKept(ctx context.Context, m registry.Move, groups regist
 // A volume may have been in another group before. The backups of that group count if they are older than all
 // backups of the volume in this group, and if no other group has a volume with that name now.
 func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.Snapshot, error) {
+	if g.ID == "" {
+		return k.backupsOfPlace(ctx, g)
+	}
 	groups, err := k.Registry.VolumeGroups(ctx)
 	if err != nil {
 		return nil, err
@@ -92,13 +97,10 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 			tags = append(tags, transfer.Folder(v.Name))
 		}
 	}
-	all, err := repository.Snapshots(ctx, tags...)
+	all, err := k.snapshotsOf(ctx, repository, g, tags...)
 	if err != nil {
-		const next = "Bring the repository back, or mend the login or the route of that machine, and repeat the command"
-		return nil, fmt.Errorf("%s cannot read the repository: %w. %s", k.Machine.Name(), err, next)
+		return nil, err
 	}
-	// A stamp is from the future only if neither this machine nor the last backup has come so far.
-	restic.Sort(all, slices.MaxFunc([]time.Time{k.Registry.Now(), g.Backup.Time}, time.Time.Compare))
 	var usable []restic.Snapshot
 	hasJoined := map[string]bool{} // by tag: an older backup of this group has the volume
 	for _, s := range slices.Backward(all) {
@@ -116,6 +118,18 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 	}
 	slices.Reverse(usable)
 	return usable, nil
+}
+
+// snapshotsOf lists the backups of all histories that have one of some tags, the latest first.
+func (k *Keeper) snapshotsOf(ctx context.Context, repository Repository, g registry.VolumeGroup, tags ...string) ([]restic.Snapshot, error) {
+	all, err := repository.Snapshots(ctx, tags...)
+	if err != nil {
+		const next = "Bring the repository back, or mend the login or the route of that machine, and repeat the command"
+		return nil, fmt.Errorf("%s cannot read the repository: %w. %s", k.Machine.Name(), err, next)
+	}
+	// A stamp is from the future only if neither this machine nor the last backup has come so far.
+	restic.Sort(all, slices.MaxFunc([]time.Time{k.Registry.Now(), g.Backup.Time}, time.Time.Compare))
+	return all, nil
 }
 
 // continues reports whether a backup is from a history, or from an ancestor before its end.
@@ -156,88 +170,15 @@ func (k *Keeper) findBackup(ctx context.Context, m registry.Move, g registry.Vol
 	return found, whole, nil
 }
 
-// restoreBackup makes the next epoch. It goes on after the loss of files only for a folder, or if a user has asked
-// for that. It then returns the loss, and names it in the move.
+// restoreBackup makes the next epoch. It returns an accepted loss of files.
 func (k *Keeper) restoreBackup(ctx context.Context, m registry.Move, g registry.VolumeGroup, progress func(registry.MoveProgress)) (loss, _ error) {
 	progress(registry.MoveProgress{Step: stepLooking})
-	repository, _, err := k.repository(ctx)
+	r, err := k.beginReading(ctx, m, g, m.Volumes[0], false)
 	if err != nil {
 		return nil, err
 	}
-	s, whole, err := k.findBackup(ctx, m, g)
-	if err != nil {
-		return nil, err
-	}
-	acceptsLoss := m.Group.Partial || m.Group.Dir != ""
-	refuse := func(loss error) error {
-		other := "To take an earlier backup, add --at"
-		if len(s.Lacks) > 0 && whole.ID != "" {
-			other = "To take the last whole backup, add --at " + whole.Time.UTC().Format(time.RFC3339)
-		}
-		return fmt.Errorf("%w. Nothing has changed. To restore all other files, add --partial. %s", loss, other)
-	}
-	if len(s.Lacks) > 0 && !acceptsLoss {
-		return nil, refuse(describeLoss(&restic.LossError{Files: s.Lacks, Count: len(s.Lacks)}))
-	}
-	err = k.makeNext(ctx, m, s.ID, s.Time, func(next string) error {
-		err := k.unpack(ctx, repository, s, next, progress)
-		lost, isLoss := errors.AsType[*restic.LossError](err)
-		if !isLoss {
-			return err
-		}
-		for _, file := range lost.Files {
-			k.Logger.Warn("failed to restore a file", "group", m.Group.ID, "backup", s.ID, "file", file)
-		}
-		loss = describeLoss(lost)
-		if !acceptsLoss {
-			return refuse(loss)
-		}
-		now, err := k.Registry.CurrentMove(ctx, m)
-		if err != nil {
-			return err
-		}
-		now.Group.Lost = nameFiles(lost.Files, lost.Count)
-		return k.Registry.SetMove(ctx, now)
-	})
-	return loss, err
-}
-
-// unpack restores a backup into a new subvolume. After a *restic.LossError, the subvolume has all other files.
-func (k *Keeper) unpack(ctx context.Context, repository Repository, s restic.Snapshot, name string, progress func(registry.MoveProgress)) error {
-	if err := k.locked(ctx, parse(name).group, func() error { return k.Disk.Create(ctx, name) }); err != nil {
-		return err
-	}
-	var step atomic.Int64 // a restic.Step
-	var done int64
-	report := func(bytes int64) {
-		if bytes > done { // restic says nothing after a successful retry
-			step.CompareAndSwap(int64(restic.Retrying), int64(restic.Downloading))
-		}
-		done = max(done, bytes)
-		switch restic.Step(step.Load()) {
-		case restic.Downloading:
-			progress(registry.MoveProgress{Step: stepDownloading, Size: s.Size(), Done: done})
-		case restic.Retrying:
-			progress(registry.MoveProgress{Step: stepRetrying, Size: s.Size(), Done: done})
-		case restic.Verifying:
-			progress(registry.MoveProgress{Step: stepVerifying})
-		}
-	}
-	report(0)
-	isStopped := true // by the Guard, which then returns its own error
-	err := k.Disk.Guard(ctx, report, func(guarded context.Context) error {
-		err := repository.Restore(guarded, s, k.Disk.Path(name), func(now restic.Step) { step.Store(int64(now)) })
-		isStopped = guarded.Err() != nil
-		return err
-	})
-	switch {
-	case err != nil && isStopped && ctx.Err() == nil:
-		return noRoomError{err}
-	case err != nil && !errors.As(err, new(*restic.LossError)):
-		return err
-	}
-	_, errFlush := k.Disk.Version(name)
-	return cmp.Or(errFlush, err)
+	err = k.makeNext(ctx, m, r.backup.ID, r.backup.Time, func(next string) error { return r.read(ctx, k.subvolume(next), progress) })
+	return r.loss, err
 }
 
 // checkSourceIsOff fails if the lost source of a group without Failover= may be writing. A drill runs beside it.

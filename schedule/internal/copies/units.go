@@ -22,6 +22,11 @@ func (k *Keeper) Check(ctx context.Context, volumes []unit.Volume) error {
 	return k.Disk.MakeRoom(ctx, volumes)
 }
 
+// Accept implements agent.Pool.
+func (k *Keeper) Accept(ctx context.Context, volumes []unit.Volume) error {
+	return k.Disk.Accept(ctx, volumes)
+}
+
 // Arrange implements agent.Pool. A volume of another group first leaves that one.
 func (k *Keeper) Arrange(ctx context.Context, u unit.Unit, want registry.VolumeGroup) error {
 	return k.locked(ctx, "", func() error { // two units must not both begin their group
@@ -47,8 +52,10 @@ func (k *Keeper) arrange(ctx context.Context, u unit.Unit, v unit.Volume, want *
 		return err
 	}
 	groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return g.Machine != k.self })
+	isWished := func(name string) bool { return slices.Contains(want.Units, name) }
 	for _, g := range groups {
-		if want.ID == "" && want.Copies > 0 && slices.Contains(g.Units, u.Name) {
+		isBegun := slices.Contains(g.Units, u.Name) || want.Auto && g.Auto && slices.ContainsFunc(g.Units, isWished)
+		if want.ID == "" && want.Copies > 0 && isBegun {
 			want.ID = g.ID
 		}
 	}

@@ -204,6 +204,18 @@ func (p *Pool) hostRoom() int64 {
 	return free - hostReserve
 }
 
+// Room returns the bytes that the pool could still take. It creates no pool.
+func (p *Pool) Room() int64 {
+	if !p.isMounted() {
+		return p.hostRoom()
+	}
+	size, free := space(p.Dir)
+	if image, err := os.Stat(p.image()); err == nil && image.Size() >= size {
+		return free + max(0, p.hostRoom())
+	}
+	return free
+}
+
 // Grow enlarges a mounted image early, and fills the holes that fstrim has made. It fails unless the pool then has
 // room for more bytes, beside the reserve of live data. If more exceeds that reserve, Shrink leaves the room for a while.
 func (p *Pool) Grow(ctx context.Context, more int64) error {

@@ -182,12 +182,12 @@ func Find(all []Snapshot, tag string, at time.Time) (found Snapshot, _ error) {
 	case found.ID != "":
 		return found, nil
 	case oldest.ID == "":
-		return found, fmt.Errorf("the repository has no backup with the tag %s", tag)
+		return found, fmt.Errorf("%w with the tag %s", ErrNoBackup, tag)
 	}
 	return found, fmt.Errorf("the oldest backup is from %s UTC", oldest.Time.UTC().Format(time.DateTime))
 }
 
-// splitReplaced separates the backups that a second one replaces, see Save.
+// splitReplaced separates the backups that a second one replaces, see Save and Withdraw.
 func splitReplaced(all []Snapshot) (valid, replaced []Snapshot) {
 	var ids []string // version 0.14 reports only the start of an ID
 	for _, s := range all {
@@ -196,7 +196,7 @@ func splitReplaced(all []Snapshot) (valid, replaced []Snapshot) {
 		}
 	}
 	for _, s := range all {
-		if slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(s.ID, id) }) {
+		if s.HasTag(withdrawnTag) || slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(s.ID, id) }) {
 			replaced = append(replaced, s)
 		} else {
 			valid = append(valid, s)

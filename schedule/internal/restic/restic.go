@@ -7,6 +7,7 @@
 //	order.go     tells which backup is the latest
 //	thin.go      deletes old backups
 //	restore.go   reads a backup, and names the files that it has lost
+//	inplace.go   saves folders that are in no snapshot
 //
 // Only the calls that write take a lock. So a restore needs no right to write, and waits for no dead machine.
 package restic
@@ -47,6 +48,8 @@ const (
 var (
 	// ErrUnreachable means that this machine cannot open the repository. A retry is safe.
 	ErrUnreachable = errors.New("the repository is unreachable")
+	// ErrNoBackup means that no backup has the tag that Find looks for.
+	ErrNoBackup = errors.New("the repository has no backup")
 	// ErrDamaged means that the repository has lost data. New backups there may depend on the same data.
 	ErrDamaged = errors.New("the repository is damaged")
 )
@@ -61,6 +64,8 @@ type Repository struct {
 	// ClocksAgree reports whether all machines have the same time. restic judges a lock by its age, so with a wrong clock
 	// it would remove a live one, and prune the data of a running backup. Default: they agree.
 	ClocksAgree func(context.Context) bool `json:"-"`
+
+	wrapper []string // runs restic, see bindCommand
 }
 
 // Check returns an error if this machine lacks restic.
@@ -143,7 +148,7 @@ func (r Repository) run(ctx context.Context, limit time.Duration, s command.Stre
 		"RESTIC_REPOSITORY=" + r.Address, "RESTIC_PASSWORD=" + r.Password, "TZ=UTC",
 		"RESTIC_REPOSITORY_FILE=", "RESTIC_PASSWORD_FILE=", "RESTIC_PASSWORD_COMMAND=",
 	})
-	argv := []string{"nice", "restic", "--quiet", "--no-cache"}
+	argv := slices.Concat([]string{"nice"}, r.wrapper, []string{"restic", "--quiet", "--no-cache"})
 	if r.CacheDir != "" {
 		argv = append(argv[:len(argv)-1], "--cleanup-cache", "--cache-dir="+r.CacheDir)
 	}

@@ -66,7 +66,7 @@ func (r Repository) Restore(ctx context.Context, s Snapshot, dir string, report 
 		return kindError{err, ErrUnreachable}
 	}
 	for try := 1; ; try++ {
-		bad, failed := r.restoreOnce(ctx, s.ID, dir, report)
+		bad, failed := r.restoreOnce(ctx, s, dir, report)
 		if failed == nil {
 			return findLoss(ctx, s, dir, nil, nil)
 		}
@@ -96,7 +96,7 @@ func (r Repository) indexFiles(ctx context.Context) ([]string, error) {
 }
 
 // restoreOnce returns the files that have failed, but only if restic has tried all others.
-func (r Repository) restoreOnce(ctx context.Context, id, dir string, report func(Step)) (bad []string, _ error) {
+func (r Repository) restoreOnce(ctx context.Context, s Snapshot, dir string, report func(Step)) (bad []string, _ error) {
 	var complaints []string
 	var isDamaged, hasEnded bool
 	var stream command.Stream
@@ -118,7 +118,10 @@ func (r Repository) restoreOnce(ctx context.Context, id, dir string, report func
 		}
 	}}
 	report(Downloading)
-	args := []string{"restore", id, "--quiet=false", "--no-lock", "--verify", "--target=" + dir}
+	args := []string{"restore", s.ID, "--quiet=false", "--no-lock", "--verify", "--target=" + dir}
+	if s.Folder != "" {
+		args = append(args, "--include=/"+s.Folder)
+	}
 	err := r.run(ctx, dataLimit, stream, append(args, "--sparse")...)
 	if err != nil && strings.Contains(err.Error(), "unknown flag") { // version 0.14
 		err = r.run(ctx, dataLimit, stream, args...)
@@ -194,7 +197,7 @@ func setAside(path string) error {
 	return os.Remove(path)
 }
 
-// Dump writes one file of a backup. The error matches ErrDamaged if the repository has lost a part of it.
+// Dump writes one file of a backup, or without a name all files as a tar file. The error matches ErrDamaged if the repository has lost a part of it.
 func (r Repository) Dump(ctx context.Context, w io.Writer, id, file string) error {
 	var complaints strings.Builder
 	err := r.run(ctx, dataLimit, command.Stream{Out: w, Err: &complaints}, "dump", "--no-lock", id, "/"+file)

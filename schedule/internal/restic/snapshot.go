@@ -32,6 +32,8 @@ type Snapshot struct {
 	Lacks []string `json:"-"`
 	// Ahead is set by Save: the latest time among the earlier backups with the same first tag, if that is after Time.
 	Ahead time.Time `json:"-"`
+	// Folder is set by Part.
+	Folder string `json:"-"`
 
 	path string
 }
@@ -81,6 +83,8 @@ type SaveOptions struct {
 	// Parent is the ID of an earlier backup of the folder. restic then skips each file whose size, inode and times are
 	// unchanged, so the caller must give a new ctime to each changed file. By default restic reads all files.
 	Parent string
+	// Mounts has the paths that restic sees in place of some entries of the folder. Its keys are relative to the folder.
+	Mounts map[string]string
 	// MayLack keeps a backup without the files that are unreadable. By default these make Save fail.
 	MayLack bool
 }
@@ -98,7 +102,7 @@ func (r Repository) Save(ctx context.Context, dir string, o SaveOptions) (Snapsh
 	if err != nil {
 		return Snapshot{}, err
 	}
-	files, size, err := measure(ctx, dir)
+	files, size, err := measureWith(ctx, dir, o.Mounts)
 	if err != nil {
 		return Snapshot{}, err
 	}
@@ -107,6 +111,7 @@ func (r Repository) Save(ctx context.Context, dir string, o SaveOptions) (Snapsh
 		s = o.Next(all)
 	}
 	s.Tags = append(s.Tags, fmt.Sprint(filesTag, files), fmt.Sprint(bytesTag, size), fmt.Sprint(savedTag, time.Now().UnixMilli()))
+	r.wrapper = bindCommand(dir, o.Mounts)
 	first, err := r.backUp(ctx, dir, s, o.Parent)
 	if first.ID == "" && o.Parent != "" && ctx.Err() == nil { // the parent may be gone
 		first, err = r.backUp(ctx, dir, s, "")

@@ -96,14 +96,8 @@ func (c *Copier) Export(ctx context.Context, name string, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if marker, ok := c.runner.(unit.VolumeMarker); ok && !epoch.IsOpen(v.epoch) && v.epoch != epoch.Unmarked {
-		mark, err := marker.VolumeMark(ctx, v.Volume)
-		if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-			return err
-		}
-		if difference := epoch.Compare(v.epoch, mark, true).Reason; difference != "" {
-			return errors.New("it " + difference + "; see: strake status")
-		}
+	if err := c.checkEpoch(ctx, v.Volume, v.epoch); err != nil {
+		return err
 	}
 	err = filetree.WriteTar(ctx, w, path, v.writers != nil)
 	switch {
@@ -113,6 +107,24 @@ func (c *Copier) Export(ctx context.Context, name string, w io.Writer) error {
 		return fmt.Errorf("%w, by a job or a program outside of the cluster", err)
 	}
 	return err
+}
+
+// checkEpoch fails unless the files of a volume are the data that its record names. The files must exist.
+func (c *Copier) checkEpoch(ctx context.Context, v unit.Volume, recorded string) error {
+	marker, ok := c.runner.(unit.VolumeMarker)
+	if !ok || epoch.IsOpen(recorded) {
+		return nil
+	}
+	mark, err := marker.VolumeMark(ctx, v)
+	if errors.Is(err, errors.ErrUnsupported) {
+		mark = epoch.Unmarked
+	} else if err != nil {
+		return err
+	}
+	if difference := epoch.Compare(recorded, mark, true).Reason; difference != "" {
+		return errors.New("it " + difference + "; see: strake status")
+	}
+	return nil
 }
 
 // Import replaces the files of a volume, and returns the path of the former ones, or "" if there were none:

@@ -36,8 +36,10 @@ import (
 // Each other place is a bind mount, because StateDirectory= and the options :U and :Z follow no link.
 type Pooled struct {
 	*pool.Pool
-	Copier *Copier
-	Runner interface {
+	// ViewDir is a folder for Present.
+	ViewDir string
+	Copier  *Copier
+	Runner  interface {
 		VolumePath(context.Context, unit.Volume) (string, error)
 		ShipFolder(unit.Unit, unit.Volume) error
 	}
@@ -185,6 +187,13 @@ func (p Pooled) Expect(ctx context.Context, v unit.Volume) error {
 	return cmp.Or(checkPlace(place), p.Copier.checkUnused(ctx, incoming{Volume: v, path: place}))
 }
 
+func checkName(v unit.Volume) error {
+	if strings.Contains(v.Name, "$") || isPodmans(v) && strings.Contains(v.Name, "/") {
+		return errors.New("the files do not tell its place")
+	}
+	return nil
+}
+
 // MakeRoom prepares Adopt for some volumes, and fails if that would. Their units may still run.
 func (p Pooled) MakeRoom(ctx context.Context, volumes []unit.Volume) error {
 	if err := p.Mount(ctx, true); err != nil {
@@ -193,10 +202,7 @@ func (p Pooled) MakeRoom(ctx context.Context, volumes []unit.Volume) error {
 	var size int64
 	for _, v := range volumes {
 		place, _, err := p.Copier.inspect(ctx, v)
-		if strings.Contains(v.Name, "$") || isPodmans(v) && strings.Contains(v.Name, "/") {
-			err = errors.New("the files do not tell its place")
-		}
-		if err == nil {
+		if err = cmp.Or(checkName(v), err); err == nil {
 			err = checkPlace(place)
 		}
 		if err == nil {

@@ -86,6 +86,37 @@ func Concluded(b *registry.Backup, o Outcome) {
 	b.TestFailures = 0
 }
 
+// SavedInPlace records a whole backup of a volume outside the pool.
+func SavedInPlace(b *registry.InPlaceBackup, saved registry.InPlaceBackup) {
+	b.ID = saved.ID
+	b.Stamp = saved.Stamp
+	b.Endpoint = saved.Endpoint
+	b.Time = saved.Time
+	b.Data = saved.Time
+	b.Ahead = saved.Ahead
+	b.Unreadable = saved.Unreadable
+	b.Size = 0
+}
+
+// FoundInPlace is BackupFound for a volume outside the pool.
+func FoundInPlace(b *registry.InPlaceBackup, id string, data time.Time) {
+	b.ID = id
+	b.Stamp = ""
+	b.Time = data
+	b.Data = data
+}
+
+// ConcludedInPlace is Concluded for a volume outside the pool. Only a look at its files shows a write, so the backup may
+// lack writes from the first failure on.
+func ConcludedInPlace(b *registry.InPlaceBackup, o Outcome) {
+	Concluded(&b.Backup, o)
+	if b.Error == "" {
+		b.Lacks = time.Time{}
+	} else {
+		b.Lacks = cmp.Or(b.Lacks, o.Time)
+	}
+}
+
 // CopyDamaged makes a holder begin again, because its copy differs from the source.
 func CopyDamaged(g *registry.VolumeGroup, machine string) {
 	if h := g.Holder(machine); h != nil {
