@@ -154,7 +154,7 @@ func TestDataEntersAndLeavesThePoolWithAllRows(t *testing.T) {
 		p.ok(err)
 		plan, err := deploy.NewPlan(p.Context(), p.client, folder, deploy.PlanOptions{})
 		p.ok(err)
-		p.want(plan.Warnings, ".*the unit loses Copies=, so its volumes get no more copies and backups.*")
+		p.want(plan.Warnings, ".*the unit loses Copies=, so its volumes leave the pool.*")
 		for _, options := range []string{withFailover, "Copies=3", ""} {
 			p.open(options)
 			p.wantWhole("m1")

@@ -63,6 +63,8 @@ var defaultRules = []struct {
 	{"AtMostOnce", leaseSoleWriter},
 	{"Store", closeStore},
 	{"ImageCheck", useImageCheck},
+	{"Pool", poolOwnData},
+	{"Backup", saveNewFolders},
 }
 
 // addDefaults writes the safe defaults into the units, if the cluster has their level. It returns the notes.

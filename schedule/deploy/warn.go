@@ -78,9 +78,13 @@ func (c cluster) warnAboutLeftData(u Unit, next unit.Profile) (warnings []Warnin
 
 // warnAboutLosses names the protections and sites that the folder no longer has, as in a checkout without its override file.
 func (p *Plan) warnAboutLosses(c cluster, units []registry.Unit) {
+	const leavesPool = "Copies=, so its volumes leave the pool, and their units restart"
 	settings := func(u registry.Unit) (all []string) {
 		if u.Options.Copies > 0 {
-			all = append(all, "Copies=, so its volumes get no more copies and backups, and their units restart")
+			all = append(all, leavesPool)
+		}
+		if u.Options.Copies > 1 {
+			all = append(all, "Copies=2 or more, so no other machine keeps its volumes")
 		}
 		if u.Options.Failover > 0 {
 			all = append(all, "Failover=, so it waits for a lost machine")
@@ -95,6 +99,9 @@ func (p *Plan) warnAboutLosses(c cluster, units []registry.Unit) {
 	var kept []string
 	for _, u := range units {
 		kept = append(kept, settings(u)...)
+		if u.Options.AutoPool {
+			kept = append(kept, leavesPool)
+		}
 	}
 	for _, u := range units {
 		for _, lost := range settings(c.units[u.Name]) {
