@@ -176,3 +176,15 @@ func TestTheCountersOrderThePointsAndChooseTheCopy(t *testing.T) {
 		t.Errorf("got the targets %s, want %s", got, want)
 	}
 }
+
+func TestTheStatusNamesABackupInPlaceFromTheFuture(t *testing.T) {
+	for ahead, want := range map[time.Duration]bool{8 * oneDay: true, -oneDay: false} {
+		v := registry.Volume{Name: "/mnt/media", Machine: "m1"}
+		v.Backup.Time = time.Now()
+		v.Backup.Ahead = time.Now().Add(ahead)
+		notices := registry.NewLayout(nil, []registry.Machine{{ID: "m1"}}, []registry.Volume{v}).Overview(nil).Notices
+		if got := strings.Contains(fmt.Sprint(notices), "/mnt/media has a recovery point from the future"); got != want {
+			t.Errorf("with a backup that is %v ahead: got %v, want the warning: %v", ahead, notices, want)
+		}
+	}
+}

@@ -40,10 +40,9 @@ func (l *Layout) groupNotices(now time.Time) (all []Notice) {
 			continue
 		}
 		all = append(all, l.copyNotices(g)...)
-		all = append(all, l.futureNotices(g, now)...)
 		all = append(all, l.groupBackupNotices(g, now)...)
 	}
-	return append(all, l.otherBackupNotices(now)...)
+	return slices.Concat(all, l.futureNotices(now), l.otherBackupNotices(now))
 }
 
 func (l *Layout) keptNotice(k KeptData) Notice {

@@ -80,18 +80,32 @@ func (g VolumeGroup) newerCopies(h Holder) (n int64) {
 // IsInFuture reports whether the time of the point is after now, so that one of the two clocks is wrong.
 func (p RecoveryPoint) IsInFuture(now time.Time) bool { return isInFuture(p.Time, now) }
 
-// futureNotices reports a recovery point of a group whose time has not come yet.
-func (l *Layout) futureNotices(g VolumeGroup, now time.Time) []Notice {
-	points := append(l.RecoveryPoints(g, nil), RecoveryPoint{Kind: PointBackup, Time: g.Backup.Ahead})
-	i := slices.IndexFunc(points, func(p RecoveryPoint) bool { return p.IsInFuture(now) })
-	if i < 0 {
-		return nil
+// futureNotices reports each group, and each volume outside the pool, with a recovery point whose time has not come yet.
+func (l *Layout) futureNotices(now time.Time) (all []Notice) {
+	check := func(volume string, points []RecoveryPoint, backups ...time.Time) {
+		for _, t := range backups {
+			points = append(points, RecoveryPoint{Kind: PointBackup, Time: t})
+		}
+		i := slices.IndexFunc(points, func(p RecoveryPoint) bool { return p.IsInFuture(now) })
+		if i < 0 {
+			return
+		}
+		all = append(all, Notice{
+			Code:    code.PointInFuture,
+			Subject: volume,
+			Text:    "volume " + volume + " has a recovery point from the future: " + points[i].Describe(l.MachineName),
+			Advice:  "A clock is wrong, or was. Choose a point by its place in the list, and not by its time: fleetctl volume points " + shellWord(volume),
+		})
 	}
-	volume := g.Volumes[0].Name
-	return []Notice{{
-		Code:    code.PointInFuture,
-		Subject: volume,
-		Text:    g.subject() + " has a recovery point from the future: " + points[i].Describe(l.MachineName),
-		Advice:  "A clock is wrong, or was. Choose a point by its place in the list, and not by its time: fleetctl volume points " + shellWord(volume),
-	}}
+	for _, g := range l.groups {
+		if len(g.Volumes) > 0 {
+			check(g.Volumes[0].Name, l.RecoveryPoints(g, nil), g.Backup.Ahead)
+		}
+	}
+	for _, v := range l.allVolumes() {
+		if l.groups.Of(v.Name, v.Machine).ID == "" && !v.Forgotten {
+			check(v.Name, nil, v.Backup.Time, v.Backup.Ahead)
+		}
+	}
+	return all
 }

@@ -29,7 +29,8 @@ func (k *Keeper) endPoints(ctx context.Context, g registry.VolumeGroup) error {
 	}
 	machines := k.cache.Load().Machines()
 	isTimekeeper := slices.ContainsFunc(machines[:min(len(machines), timekeepers)], func(m registry.Machine) bool { return m.ID == k.self })
-	if !transition.NeedsTime(g, k.Registry.Now()) || !hasPoint && !isTimekeeper {
+	isInCharge := hasPoint || isTimekeeper
+	if !transition.NeedsTime(g, k.Registry.Now()) || !isInCharge { // each look at the clock also notices its jumps
 		return nil
 	}
 	now, err := k.Registry.AgreedTime(ctx)

@@ -69,7 +69,8 @@ func (k *Keeper) snapshot(ctx context.Context, live, kind string) (name string, 
 // take makes VolumeGroup.Latest a snapshot with all writes so far, and returns it. For unchanged data it writes nothing.
 func (k *Keeper) take(ctx context.Context, id string) (latest string, err error) {
 	err = k.current(ctx, id, func(g registry.VolumeGroup) error {
-		begin, stamp := time.Now(), k.Registry.Now()
+		begin := time.Now()
+		stamp := k.Registry.Now()
 		version, err := k.open(ctx, g)
 		all, _ := k.list(ctx, id) // open has the error
 		if latest = g.Latest; err == nil && (all[latest].name == "" || all[latest].version != version) {
