@@ -34,7 +34,8 @@ func checkHasFiles(ctx context.Context, c *api.Client, v registry.Volume, machin
 		return fmt.Errorf("list volumes: %w", err)
 	}
 	files, hasPlace := v.Place()
-	if !hasPlace || machine == v.Machine && groups.Of(v.Name, machine).ID != "" { // the server says why it refuses them
+	isPooled := machine == v.Machine && groups.Of(v.Name, machine).ID != ""
+	if !hasPlace || isPooled { // the server says why it refuses them
 		return nil
 	}
 	answers := map[string]unit.VolumePresence{}

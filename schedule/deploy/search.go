@@ -404,7 +404,8 @@ func (q question) checkLeftData() error {
 			if q.volume.IsFolder() && strings.HasPrefix(old.Source, ".") && !q.user.Profile.Compose.IsSet() {
 				advice = fmt.Sprintf("add Data=%s:%s to [X-Fleet]", q.volume.Source, r.Name)
 			}
-			if !old.Free && !old.Left && (q.isRenamed(r, old) || q.replaces(r, old)) {
+			hasWritten := !old.Free && !old.Left
+			if hasWritten && (q.isRenamed(r, old) || q.replaces(r, old)) {
 				const text = "%s would start without the data that %s has left on %s in %s: to use it, %s; %w"
 				return fmt.Errorf(text, q.shownName(), old.Unit, r.Where(), r.Name, advice, ErrEmptyStart)
 			}
@@ -424,7 +425,8 @@ func (q question) shownName() string {
 func (q question) isRenamed(r registry.Volume, old registry.VolumeUser) bool {
 	isNamed := slices.ContainsFunc(q.source.Sources, func(s quadlet.Source) bool { return s.File.Value("X-Fleet", "Data") != "" })
 	isNew := q.cluster.units[q.user.Name].File == nil && unit.Name(q.user.Name).Instance() == ""
-	if !isNew || isNamed || !q.volume.IsFolder() || old.Source != q.volume.Source || r.Name == q.volume.Name {
+	isSameFolder := q.volume.IsFolder() && old.Source == q.volume.Source && r.Name != q.volume.Name
+	if !isNew || isNamed || !isSameFolder {
 		return false
 	}
 	isDestroyed := q.cluster.units[old.Unit].File == nil
@@ -437,7 +439,7 @@ func (q question) isRenamed(r registry.Volume, old registry.VolumeUser) bool {
 	return r.Application == "" && q.cluster.twin(q.source, []string{old.Unit}) != ""
 }
 
-// replaces reports whether the unit drops a volume that it had, or that a former unit with the same image had.
+// replaces reports whether the unit drops a volume that it had, or that it had under a former name.
 func (q question) replaces(r registry.Volume, old registry.VolumeUser) bool {
 	before := q.cluster.stored(old.Unit)
 	hadVolume := slices.ContainsFunc(q.bound(before.Profile).Volumes, func(v unit.Volume) bool { return v.Name == r.Name })
@@ -445,8 +447,17 @@ func (q question) replaces(r registry.Volume, old registry.VolumeUser) bool {
 		return false
 	}
 	isNew := q.cluster.units[q.user.Name].File == nil
-	isPredecessor := isNew && slices.Contains(q.cluster.former, old.Unit) && firstCommon(imageNames(before), imageNames(q.user)) != ""
+	isPredecessor := isNew && slices.Contains(q.cluster.former, old.Unit) && isAlike(before, q.user)
 	return old.Unit == q.user.Name || isPredecessor
+}
+
+// isAlike reports whether two containers have the same image, and their mounts at the same paths.
+func isAlike(a, b registry.Unit) bool {
+	targets := func(u registry.Unit) []string {
+		own, _ := quadlet.MountTargets(unit.Unit{Name: u.Name, File: u.File})
+		return slices.Sorted(slices.Values(own))
+	}
+	return firstCommon(imageNames(a), imageNames(b)) != "" && slices.Equal(targets(a), targets(b))
 }
 
 // isMounted reports whether a unit that stays in its application mounts a volume.
@@ -469,7 +480,6 @@ func namesOf(machines []registry.Machine) string {
 	for _, m := range machines {
 		names = append(names, m.Name())
 	}
-	slices.Sort(names)
 	return strings.Join(names, ", ")
 }
 

@@ -214,16 +214,16 @@ func TestANewNameForDataIsRefused(t *testing.T) {
 				if c.destroy {
 					w.ok(w.client.DestroyUnit(w.Context(), "notes.container"))
 				}
-				_, err := w.apply(files(c.after), deploy.PlanOptions{Prune: c.prune})
+				_, err := w.apply(files(c.after), deploy.PlanOptions{Application: "notes", Prune: c.prune})
 				w.want(err, c.want)
-				_, err = w.apply(files(c.after), deploy.PlanOptions{Prune: c.prune, StartEmpty: true})
+				_, err = w.apply(files(c.after), deploy.PlanOptions{Application: "notes", Prune: c.prune, StartEmpty: true})
 				w.ok(err)
 			})
 		})
 	}
 }
 
-func TestAnImageThatKeepsItsDataElsewhereIsRefused(t *testing.T) {
+func TestTheVolumeOfAnImageGetsNoNewNameInSilence(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.guardData()
 		w.locked(func() {
@@ -231,6 +231,7 @@ func TestAnImageThatKeepsItsDataElsewhereIsRefused(t *testing.T) {
 		})
 		w.want(w.up("\n  db: {image: db:1, restart: always}"), "<nil>")
 		starts := w.countStarts()
+		w.want(w.up("\n  rows: {image: db:1, restart: always}"), ".*shop_rows_db_data would start without the data .* in shop_db_db_data.*")
 		w.want(w.up("\n  db: {image: db:2, restart: always}"), ".*shop_db_db would start without the data .* in shop_db_db_data.*no unit was changed")
 		if got := w.countStarts(); got != starts {
 			t.Errorf("starts: got %s, want %s", got, starts)

@@ -23,7 +23,7 @@ const lookLimit = 25 * time.Second
 
 // survey has what the machines say about places: absolute paths, and names of Podman's volumes.
 type survey struct {
-	machines []registry.Machine                        // the registered ones
+	machines []registry.Machine                        // the registered ones, by name
 	down     map[string]string                         // the names of the others, by ID
 	answers  map[string]map[string]unit.VolumePresence // by machine ID and place
 	failures map[string]error                          // by machine ID; such a machine is not asked again
@@ -39,6 +39,7 @@ func newSurvey(ctx context.Context, client *api.Client) (*survey, error) {
 		s.machines = append(s.machines, m.Stored())
 		s.answers[m.ID] = map[string]unit.VolumePresence{}
 	}
+	slices.SortFunc(s.machines, func(a, b registry.Machine) int { return cmp.Compare(a.Name(), b.Name()) })
 	s.down, err = findDownMachines(ctx, client)
 	return s, err
 }
@@ -81,7 +82,8 @@ func (s *survey) ask(ctx context.Context, client *api.Client, places []string) e
 		answers := s.answers[m.ID]
 		open := slices.DeleteFunc(slices.Clone(places), func(place string) bool {
 			_, isKnown := answers[place]
-			return isKnown || !path.IsAbs(place) && m.Facts["podman"] == ""
+			canHave := path.IsAbs(place) || m.Facts["podman"] != ""
+			return isKnown || !canHave
 		})
 		errs[i] = s.failures[m.ID]
 		asking.Go(func() {
