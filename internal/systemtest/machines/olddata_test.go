@@ -18,7 +18,8 @@ func TestNoUnitStartsWithoutTheDataThatTheClusterHas(t *testing.T) {
 		run(t, machine, "podman volume create nas_files")
 	}
 	transcript(t, m, `
-$ podman volume create old_rows && eventually strake status
+$ podman volume create old_rows
+$ eventually strake status
 $ fleetctl apply ledger && fleetctl volume list
 ^/var/lib/ledger\s+m2\s
 ^plain\s+m2\s
