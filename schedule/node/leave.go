@@ -232,8 +232,8 @@ func (c *Client) drainWithProgress(ctx context.Context, id string) error {
 	defer cancel()
 	showing.Go(func() {
 		for show := c.showWaiting(); wait.Sleep(ctx, time.Second) == nil; {
-			if status, err := c.fleet.MachineStatus(ctx, id); err == nil && status.Drain == api.DrainRunning {
-				show("The drain is " + status.Reason)
+			if status, err := c.fleet.MachineStatus(ctx, id); err == nil && status.Drain == api.DrainRunning && status.Reason != "" {
+				show(strings.ToUpper(status.Reason[:1]) + status.Reason[1:])
 			}
 		}
 	})
@@ -310,6 +310,9 @@ func (c *Client) describeRemoval(ctx context.Context, m trust.Machine) (Removal,
 				continue
 			}
 			p := registry.RecoveryPoint{Kind: registry.PointKept, Time: k.Time, Volume: cmp.Or(k.Volumes...), Machine: k.Machine, Name: k.Name}
+			if len(g.Volumes) > 0 {
+				p.Volume = g.Volumes[0].Name
+			}
 			if k.Update != nil {
 				p.Kind = registry.PointUpdate
 			}

@@ -14,14 +14,14 @@ $ rm /etc/strake.yaml && sed -i 's/^`+floatingAddr+`/127.0.0.1/' /etc/hosts && .
 ^600$
 $ runuser -u nobody -- sh -c 'strake --version && fleetctl --version && ! strake config'
 needs root, to read /etc/strake.yaml$
-$ strake https --all-machines --acme admin@example.com --acme-directory https://127.0.0.1:1/dir && strake https --behind 192.0.2.7
-^Its settings are now: --all-machines --acme admin@example.com --acme-directory https://127.0.0.1:1/dir --behind 192.0.2.7/32$
-$ strake https --unset acme && `+setOwnCertificate+` && fleetctl apply shop
+$ strake https `+floatingAddr+` --acme admin@example.com --acme-directory https://127.0.0.1:1/dir && strake https --behind 192.0.2.7
+^Its settings are now: `+floatingAddr+` --acme admin@example.com --acme-directory https://127.0.0.1:1/dir --behind 192.0.2.7/32$
+$ strake https --all-machines --unset acme && `+setOwnCertificate+` && fleetctl apply shop
 ^Its settings are now: --all-machines --behind 192.0.2.7/32$
 $ eventually strake status
 ^  Code: alerts-off$
 
-$ echo 'alert: {after: 1s, url: "http://127.0.0.1:1/sesame", command: "echo \"$STRAKE_ALERT_TEXT\" >>/root/alerts"}' >>/etc/strake.yaml
+$ echo 'alert: {after: 1s, url: "http://127.0.0.1:1/sesame", command: "echo \"$STRAKE_ALERT_TEXT\" >>/root/alerts"}' >/etc/strake.yaml
 $ chmod 644 /etc/strake.yaml && systemctl restart strake && stat -c %a /etc/strake.yaml
 ^600$
 $ eventually fleetctl secret list
