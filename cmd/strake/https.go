@@ -61,7 +61,9 @@ func (cmd httpsCmd) Run(ctx context.Context, c *node.Client) error {
 func (cmd httpsCmd) change(present *node.HTTPSConfig) (node.HTTPSConfig, error) {
 	h := *cmp.Or(present, &node.HTTPSConfig{})
 	hasPlace := cmd.Addresses != nil || cmd.AllMachines
-	if cmd.Addresses != nil && cmd.AllMachines || !hasPlace && present == nil {
+	hasTwoPlaces := cmd.Addresses != nil && cmd.AllMachines
+	lacksPlace := !hasPlace && present == nil
+	if hasTwoPlaces || lacksPlace {
 		return h, errors.New("give either an address or --all-machines, see strake https --help")
 	}
 	isGiven := map[string]bool{"acme": cmd.ACME != "", "acme-directory": cmd.Directory != "", "acme-roots": cmd.Roots != "", "behind": cmd.Behind != nil}

@@ -148,7 +148,8 @@ func (s Status) alertWarnings() []registry.Notice {
 	hasSite := slices.ContainsFunc(s.Services, func(service ServiceStatus) bool { return service.Host != "" })
 	hasData := slices.ContainsFunc(s.volumes, func(v registry.Volume) bool { return !v.Forgotten })
 	canSet := s.Level.Current >= level.SafeDefaults && !s.isDrill()
-	if hasReceiver || !canSet || !hasSite && !hasData {
+	needsReceiver := hasSite || hasData
+	if hasReceiver || !canSet || !needsReceiver {
 		return nil
 	}
 	return []registry.Notice{{

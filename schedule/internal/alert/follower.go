@@ -121,10 +121,14 @@ func (f *follower) refresh(ctx context.Context) error {
 
 // exchange returns the setting of the cluster, after it has stored Config.Own if that is due.
 func (f *follower) exchange(ctx context.Context) (*Stored, error) {
-	reg, own := f.cfg.Registry, f.cfg.Own
+	reg := f.cfg.Registry
+	own := f.cfg.Own
 	stored, err := Read(ctx, reg)
-	if err != nil || stored == nil && !own.HasReceiver() {
+	if err != nil {
 		return nil, err
+	}
+	if stored == nil && !own.HasReceiver() {
+		return nil, nil
 	}
 	repository, err := reg.Repository(ctx)
 	if err != nil || repository.History.Drill { // a drill has the receiver of the live cluster

@@ -45,7 +45,9 @@ func (c *Copies) Check(ctx context.Context) error {
 		return err
 	}
 	for _, g := range v.groups {
-		if _, isUp := v.machines[g.Machine]; g.Machine != c.Machine && (!isUp || g.Fault != "") {
+		_, isUp := v.machines[g.Machine]
+		isLost := !isUp || g.Fault != ""
+		if isLost && g.Machine != c.Machine {
 			return fmt.Errorf("volume %s is out of reach on %s, and this machine has a copy, see: strake status", g.Volumes[0].Name, v.MachineName(g.Machine))
 		}
 		if _, err := c.wanted(v, g); err != nil {
@@ -103,7 +105,8 @@ func (c *Copies) advance(ctx context.Context) (reasons []string, _ error) {
 
 // pendingHolders returns the machines whose copies a group still needs. They may not be holders yet.
 func (c *Copies) pendingHolders(v view, g registry.VolumeGroup) (pending []string, _ error) {
-	volume, source := g.Volumes[0].Name, v.MachineName(g.Machine)
+	volume := g.Volumes[0].Name
+	source := v.MachineName(g.Machine)
 	switch {
 	case g.Machine == c.Machine && c.AllowFewer: // the data stays behind, and the caller names it
 		return nil, nil
@@ -144,7 +147,8 @@ func (c *Copies) pendingHolders(v view, g registry.VolumeGroup) (pending []strin
 
 // isSafe reports whether a copy is current, and has the writes from before the last move of its group.
 func isSafe(g registry.VolumeGroup, h registry.Holder) bool {
-	return h.IsCurrent() && (h.Lacks.IsZero() || epoch.Of(h.Snapshot) == g.Epoch)
+	isAfterMove := h.Lacks.IsZero() || epoch.Of(h.Snapshot) == g.Epoch
+	return h.IsCurrent() && isAfterMove
 }
 
 // wanted returns the number of copies that must remain, with the live data.
