@@ -46,6 +46,15 @@ const memcachedPort = 11211
 
 func isDatabasePort(number uint16) bool { return slices.Contains(databasePorts, number) }
 
+// hasDatabaseNumber looks at both numbers of a port. A range of UDP carries calls or games, and never counts.
+func hasDatabaseNumber(p ContainerPort, isInRange bool) bool {
+	numbers := []uint16{p.Port.Number, p.Published.Port()}
+	if p.Port.UDP {
+		return !isInRange && slices.Contains(numbers, memcachedPort)
+	}
+	return slices.ContainsFunc(numbers, isDatabasePort)
+}
+
 // privatePorts reads PrivatePorts=. It needs the routes of the unit.
 func (r *optionReader) privatePorts(o *Options) {
 	if len(r.newValues("PrivatePorts")) == 0 || r.disabled("PrivatePorts") {
@@ -72,11 +81,8 @@ func (r *optionReader) privatePorts(o *Options) {
 			continue
 		}
 		for _, p := range ports {
-			isDatabase := isDatabasePort(p.Port.Number) || isDatabasePort(p.Published.Port())
-			if p.Port.UDP { // a range of UDP carries calls or games
-				isDatabase = len(ports) == 1 && (p.Port.Number == memcachedPort || p.Published.Port() == memcachedPort)
-			}
-			if (isDatabase || slices.Contains(served, p.Port)) && !slices.Contains(needed, p.OnMachine()) {
+			isSensitive := hasDatabaseNumber(p, len(ports) > 1) || slices.Contains(served, p.Port)
+			if isSensitive && !slices.Contains(needed, p.OnMachine()) {
 				o.PrivatePorts = append(o.PrivatePorts, p)
 			}
 		}

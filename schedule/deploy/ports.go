@@ -57,9 +57,11 @@ func (u Unit) notePrivatePorts(next, stored registry.Unit, machines []registry.M
 		if balanced[p.OnMachine()] || slices.Contains(stored.Options.PrivatePorts, p) {
 			continue
 		}
-		name, opened := p.OnMachine(), fmt.Sprint(p.Published, ":", p.Port)
+		name := p.OnMachine()
+		opened := fmt.Sprint(p.Published, ":", p.Port)
 		if name.Number == 0 {
-			name, opened = p.Port, fmt.Sprint("0.0.0.0::", p.Port)
+			name = p.Port
+			opened = fmt.Sprint("0.0.0.0::", p.Port)
 		}
 		text := fmt.Sprintf("port %s stays private on a public address: to open it to the Internet, write %s", name, opened)
 		notes = append(notes, u.warn("PublishPort", fmt.Sprint(name.Number), text))

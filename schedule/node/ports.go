@@ -47,11 +47,9 @@ func (s Status) publicPortWarnings() (all []registry.Notice) {
 			return !slices.ContainsFunc(u.States, func(state registry.UnitState) bool { return state.Machine == m.ID })
 		})
 		// A machine may have got its public address after the start of the unit.
-		areKept := !slices.ContainsFunc(u.States, func(state registry.UnitState) bool {
-			isOnPublic := slices.ContainsFunc(machines, func(m registry.Machine) bool {
-				return m.ID == state.Machine && traffic.HasPublic([]registry.Machine{m})
-			})
-			return isOnPublic && !state.State.KeepsPortsPrivate
+		areKept := !slices.ContainsFunc(machines, func(m registry.Machine) bool {
+			isOpen := func(state registry.UnitState) bool { return state.Machine == m.ID && !state.State.KeepsPortsPrivate }
+			return traffic.HasPublic([]registry.Machine{m}) && slices.ContainsFunc(u.States, isOpen)
 		})
 		if p := traffic.PublicPortsOf(u.Unit, machines, areKept); p.Ports != nil {
 			all = append(all, registry.Notice{

@@ -33,7 +33,8 @@ func PublicPortsOf(u registry.Unit, machines []registry.Machine, areKept bool) (
 		if addr.IsUnspecified() {
 			addr = ofMachines
 		}
-		if !sockets.IsPublic(addr) || areKept && slices.Contains(u.Options.PrivatePorts, port) {
+		isKept := areKept && slices.Contains(u.Options.PrivatePorts, port)
+		if isKept || !sockets.IsPublic(addr) {
 			continue
 		}
 		if p.Ports == nil {
@@ -48,27 +49,27 @@ func PublicPortsOf(u registry.Unit, machines []registry.Machine, areKept bool) (
 func HasPublic(machines []registry.Machine) bool { return publicAddr(machines).IsValid() }
 
 // Clients returns the networks from which a machine accepts the connections of a service, or nil for all. On a
-// machine with a public address, an inner port admits the machines and the private subnets of this one.
+// machine with a public address, an inner port admits the machines and all private addresses.
 func (t Table) Clients(s registry.Service, machine string) (all []netip.Prefix) {
 	isPublic := slices.ContainsFunc(t.Machines, func(m Machine) bool { return m.ID == machine && m.Public.IsValid() })
 	if !s.Inner || !isPublic || s.AllowFrom != nil {
 		return s.AllowFrom
 	}
-	single := func(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, addr.BitLen()) }
+	all = slices.Clone(privateNetworks)
 	for _, m := range t.Machines {
 		if m.Public.IsValid() {
-			all = append(all, single(m.Public))
-		}
-		for _, link := range m.Links {
-			if m.ID == machine && !sockets.IsPublic(link.Addr()) {
-				all = append(all, link.Masked())
-			} else {
-				all = append(all, single(link.Addr()))
-			}
+			all = append(all, netip.PrefixFrom(m.Public, m.Public.BitLen()))
 		}
 	}
-	slices.SortFunc(all, netip.Prefix.Compare)
-	return slices.Compact(all)
+	return all
+}
+
+// privateNetworks are the IPv4 addresses that the Internet does not route. A port of all machines has only IPv4.
+var privateNetworks = []netip.Prefix{
+	netip.MustParsePrefix("10.0.0.0/8"),
+	netip.MustParsePrefix("100.64.0.0/10"),
+	netip.MustParsePrefix("172.16.0.0/12"),
+	netip.MustParsePrefix("192.168.0.0/16"),
 }
 
 func publicAddr(machines []registry.Machine) netip.Addr {

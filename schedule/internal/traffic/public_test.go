@@ -10,17 +10,14 @@ import (
 )
 
 func TestOnlyAPublicMachineLimitsTheClientsOfAnInnerPort(t *testing.T) {
-	machine := func(id, addr, subnets, public string) registry.Machine {
-		return registry.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{traffic.SubnetsFact: subnets, traffic.PublicFact: public}}
+	machine := func(id, addr, public string) registry.Machine {
+		return registry.Machine{ID: id, PublicIP: netip.MustParseAddr(addr), Facts: map[string]string{traffic.PublicFact: public}}
 	}
-	table := traffic.Of(
-		machine("public", "203.0.113.1", "203.0.113.1/24", ""),
-		machine("both", "10.0.0.2", "10.0.0.2/24,203.0.113.2/24", "203.0.113.2"),
-		machine("private", "10.0.0.3", "10.0.0.3/24", ""),
-	)
+	table := traffic.Of(machine("public", "203.0.113.1", ""), machine("both", "10.0.0.2", "203.0.113.2"), machine("private", "10.0.0.3", ""))
+	const limited = "[10.0.0.0/8 100.64.0.0/10 172.16.0.0/12 192.168.0.0/16 203.0.113.1/32 203.0.113.2/32]"
 	for id, want := range map[string]string{
-		"public":  "[10.0.0.2/32 10.0.0.3/32 203.0.113.1/32 203.0.113.2/32]",
-		"both":    "[10.0.0.0/24 10.0.0.3/32 203.0.113.1/32 203.0.113.2/32]",
+		"public":  limited,
+		"both":    limited,
 		"private": "[]",
 	} {
 		if got := fmt.Sprint(table.Clients(registry.Service{Inner: true}, id)); got != want {

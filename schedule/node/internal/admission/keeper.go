@@ -73,7 +73,8 @@ func Run(ctx context.Context, cfg Config) error {
 			clients.update(netns.Containers(), p)
 		}
 		next := p.admission(clients)
-		if isKnown && (!time.Now().Before(repairAt) || !reflect.DeepEqual(next, applied)) {
+		isDue := !time.Now().Before(repairAt) || !reflect.DeepEqual(next, applied)
+		if isKnown && isDue {
 			if err := nat.ApplyAdmission(next); err != nil {
 				return err
 			}
@@ -132,7 +133,8 @@ func follow(ctx context.Context, cfg Config, p policy, updates chan<- news) {
 		changes := cache.TakeChanges()
 		changed := slices.Concat(changes.Units, changes.States)
 		// A large cluster without such units must not pay for each change.
-		if isFirst || len(changed) > 0 && len(p.Servers) > 0 || slices.ContainsFunc(changed, isLimited) {
+		mayMatter := len(changed) > 0 && len(p.Servers) > 0
+		if isFirst || mayMatter || slices.ContainsFunc(changed, isLimited) {
 			p = newPolicy(cfg.Machine, cache.Units(), cache.States, p)
 			select {
 			case updates <- news{p, slices.ContainsFunc(changed, isLocal)}:

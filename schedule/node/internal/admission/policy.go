@@ -73,7 +73,8 @@ func newPolicy(self string, units []registry.Unit, states func(unit string) []re
 				inUse[addr] = true
 				delete(servers, addr)
 				isPrivate := addr == s.State.Private
-				if !addr.IsValid() || u.Options.AdmitsAll() || !isPrivate && isOnFlannel(u) {
+				isShared := !isPrivate && isOnFlannel(u)
+				if !addr.IsValid() || isShared || u.Options.AdmitsAll() {
 					continue
 				}
 				servers[addr] = server{
@@ -136,7 +137,8 @@ func admitted(u registry.Unit, own []string) []string {
 func openPorts(u registry.Unit, s unit.State) (open []unit.Port) {
 	var closed []unit.Port
 	for _, p := range u.Profile.Ports {
-		if p.IsPrivate() || s.KeepsPortsPrivate && slices.Contains(u.Options.PrivatePorts, p) {
+		isKept := s.KeepsPortsPrivate && slices.Contains(u.Options.PrivatePorts, p)
+		if p.IsPrivate() || isKept {
 			closed = append(closed, p.OnMachine())
 		} else {
 			open = append(open, p.OnMachine(), p.Port)
