@@ -58,6 +58,42 @@ func (r *rented) awaitFromOutside(command, want string) {
 	}
 }
 
+// checkProjectWithoutOptions applies a project that publishes its ports as it would on a laptop.
+func (r *rented) checkProjectWithoutOptions() {
+	transcript(r.T, r.machines[0], `
+$ fleetctl apply pay
+port 5432 stays private on a public address: to open it to the Internet, write 0.0.0.0:5432:80$
+port 8085 stays private
+port 5672 of all machines stays private
+publishes port 2525 on the public address
+$ fleetctl apply pay
+Nothing to change
+$ curl -sSm 3 127.0.0.1:5432 pay-db.strake.internal:5432 203.0.113.2:5672 | grep -c inner-text
+\A3$
+$ podman exec pay-site-1 busybox wget -q -T 9 -O - db pay-db.strake.internal:5432 pay-cache.strake.internal:6379 | grep -c inner-text
+\A3$
+$ strake status | grep ^Warning:.pay
+\AWarning: pay-db.container publishes port 2525 on the public address 203.0.113.1\n\z`)
+	for _, addr := range []string{"203.0.113.1", "203.0.113.3"} {
+		r.awaitFromOutside(fmt.Sprintf("curl -skm 3 --resolve %[1]s:443:%[2]s https://%[1]s/pay", shopName, addr), "inner-text\n")
+	}
+	r.awaitFromOutside("curl -sm 3 203.0.113.1:2525", "inner-text\n")
+	probes := "for at in 203.0.113.1:{5432,8085,5672} 203.0.113.2:5672 [2001:db8:1::1]:{5432,8085}; do curl -gsm 1 $at; [[ $? =~ ^(7|28)$ ]] || echo $at; done"
+	if got, _ := r.fromOutside(probes); got != "" {
+		r.Errorf("from outside: got %q, want no connection", got)
+	}
+	r.checkStrangers()
+}
+
+// checkStrangers lets the containers of another application try the project pay, from its machine and from another one.
+func (r *rented) checkStrangers() {
+	const ask = "for url in pay-db.strake.internal:2525 pay-db.strake.internal:5432 pay-cache.strake.internal:6379 pay-site.strake.internal:8085; " +
+		"do busybox timeout 2 busybox wget -q -O /dev/null $url 2>/dev/null && echo $url; done"
+	for i, m := range r.machines[:2] {
+		awaitOutput(r.T, m, fmt.Sprintf("podman exec systemd-cache_%d sh -c '%s'; true", i+1, ask), "pay-db.strake.internal:2525")
+	}
+}
+
 // m1 has no firewall, m2 has ufw, and m3 has firewalld.
 func TestOnlyTheClusterReachesPrivatePortsOnRentedServers(t *testing.T) {
 	t.Parallel()
@@ -78,6 +114,7 @@ $ fleetctl apply open
 $ eventually strake status
 ^Warning: open.container publishes port 8081 on the public address 203.0.113.1\n.*\n  Code: port-public$
 $ curl -sk https://127.0.0.1:49153/login -o /dev/null`)
+	r.checkProjectWithoutOptions()
 
 	stop := r.internet.Capture()
 	r.awaitInnerAnswers("at first")
@@ -132,7 +169,54 @@ listen on all addresses of the container`)
 	run(t, m3, "timeout 8 fleetctl --token-file /root/token --endpoint "+strings.Join(list, ",")+" list-units")
 	r.powerOn(1)
 	r.awaitInnerAnswers("after a flush, a reload and a power cut")
+	r.checkStrangers()
 	if after := run(t, m1, "getent ahostsv4 2.cache.strake.internal"); after != before {
 		t.Errorf("after the boot: got %q, want the same address %q", after, before)
 	}
+}
+
+// All machines talk over a private network, and m2 also has a public address.
+func TestPortsKeepToThemselvesInAMixedCluster(t *testing.T) {
+	s := bootSite(t, 3, calm)
+	m1, m2 := s.unpack("mixed.txtar"), s.machines[1]
+	s.form()
+	transcript(t, m1, `
+$ eventually strake status
+^Cluster level: 7
+$ fleetctl apply near >log 2>&1; result=$?; cat log; ! grep -i 'public address' log && exit $result
+$ ip address add 10.9.9.1/32 dev eth0 && curl -sSm 3 10.9.9.1:5432
+inner-text`)
+	run(t, m2, "ip address add 203.0.113.2/32 dev eth0")
+	transcript(t, m1, `
+$ fleetctl apply far && fleetctl apply stack && fleetctl apply other
+$ curl -sSm 3 `+s.hosts[1].Addr().String()+`:{3305,3306,5672,6379,27017} | grep -c inner-text
+\A5$
+$ eventually strake status | grep ^Warning.*publishes
+\AWarning: range.container publishes port 3305 on the public address 203.0.113.2\n\z
+
+# A job reaches its application on another machine with its first call.
+$ fleetctl apply job`)
+	transcript(t, m2, `
+$ for at in 127.0.0.1:3306 203.0.113.2:{3305,3306,6379,27017}; do curl -so /dev/null -m 3 $at; echo $?; done | xargs
+\A0 0 7 7 7$`)
+
+	store := strings.TrimSpace(run(t, m2, "podman inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' stack-store-1"))
+	get := func(container string) string {
+		return "podman exec " + container + " busybox timeout 3 busybox wget -q -O - " + store + " 2>/dev/null || echo closed"
+	}
+	check := func() {
+		awaitOutput(t, m1, get("stack-app-1"), "inner-text")
+		awaitOutput(t, m1, get("other-far-1"), "closed")
+		awaitOutput(t, m2, get("other-near-1"), "closed")
+	}
+	run(t, m2, "echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables || true")
+	check()
+	for _, m := range s.machines {
+		run(t, m, "systemctl stop strake")
+	}
+	run(t, m1, "systemctl restart stack-app")
+	check()
+	// Without a quorum, the daemon has only its file.
+	run(t, m1, "nft delete table ip flannel_admission && nft delete table bridge flannel_admission && systemctl start --no-block strake")
+	check()
 }
