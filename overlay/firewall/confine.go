@@ -334,9 +334,11 @@ func isOrdinaryUser() (matches []expr.Any) {
 }
 
 func toNetwork(p netip.Prefix) []expr.Any {
-	family, offset := byte(unix.NFPROTO_IPV6), uint32(24)
+	family := byte(unix.NFPROTO_IPV6)
+	offset := uint32(24) // of the destination in the header
 	if p.Addr().Is4() {
-		family, offset = unix.NFPROTO_IPV4, 16
+		family = unix.NFPROTO_IPV4
+		offset = 16
 	}
 	isOfFamily := []expr.Any{&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals(family)}
 	return append(isOfFamily, kernel.MatchPrefix(offset, expr.CmpOpEq, p)...)

@@ -44,7 +44,8 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 	h, now := r.history(u.Name), time.Now()
 	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != registry.MovePending && u.Move.Phase != registry.MovePreparing ||
 		u.RollingOut() && u.Rollout.State != registry.RolloutPending
-	if !r.heals || u.barrier != "" || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != registry.Launched || u.paused || rec.run.Data.Volume != "" {
+	isHeld := u.paused || u.barrier != "" || rec.run.Data.Volume != ""
+	if !r.heals || u.Options.NoHeal || u.Profile.Oneshot || u.Profile.Job || u.DesiredState != registry.Launched || isHeld {
 		h.illness = illness{}
 		return 0
 	}

@@ -123,7 +123,8 @@ func (n *Node) learnOfDrill(ctx context.Context) error {
 func (n *Node) confine() error {
 	path := filepath.Join(n.cfg.Dir, drillFile)
 	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && len(text) == 0 {
+	isUnconfined := err == nil && len(text) == 0
+	if isUnconfined || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	var c registry.Confinement

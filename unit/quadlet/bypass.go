@@ -54,16 +54,20 @@ var (
 )
 
 func remoteMount(p podman.Part, allow []netip.Prefix) string {
-	section, source := "Mount", "What"
+	section := "Mount"
+	device := p.Expand(p.Value(section, "What"))
 	if podman.Section(p.Name) == "Volume" {
-		section, source = "Volume", "Device"
+		section = "Volume"
+		device = p.Expand(p.Get("Device"))
 		if driver := p.Get("Driver"); !slices.Contains([]string{"", "local", "image"}, driver) {
 			return fmt.Sprintf("the driver %s of its volume %s may connect to a server", driver, p.PodmanName())
 		}
 	}
 	kind := p.Value(section, "Type")
-	device := p.Expand(p.Value(section, source))
-	isRemote := remoteType.MatchString(kind) || kind == "" && remoteSource.MatchString(device)
+	isRemote := remoteType.MatchString(kind)
+	if kind == "" {
+		isRemote = remoteSource.MatchString(device)
+	}
 	if !isRemote || isAllowedServer(allow, p.Expand(p.Value(section, "Options")), device) {
 		return ""
 	}
