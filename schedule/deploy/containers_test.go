@@ -1,10 +1,14 @@
 package deploy_test
 
 import (
+	"context"
+	"errors"
+	"strings"
 	"testing"
 
 	"github.com/strakeproject/strake/schedule/deploy"
 	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
 )
 
 func TestTheNextApplyTakesTheStoreFromAContainerOnTheHostsNetwork(t *testing.T) {
@@ -32,5 +36,38 @@ func TestOnlyAContainerThatCouldLoseTheCheckOfItsImageGetsALine(t *testing.T) {
 		w.want(w.storedText("pulled.container"), `(?s).*\nImageCheck=yes\n.*`)
 		w.want(w.storedText("own.container"), `\[X-Fleet\]\nAdmit=all\n\n(?s).*`)
 		w.want(w.storedText("local.container"), `\[X-Fleet\]\nAdmit=all\n\n(?s).*`)
+	})
+}
+
+// ImageCheck finds a check in each image whose name ends with "checked".
+func (w *world) ImageCheck(_ context.Context, _ string, u unit.Unit, _ []string) ([]string, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.inspection == nil:
+		return nil, errors.ErrUnsupported
+	case strings.HasSuffix(u.File.Value("Container", "Image"), "checked"):
+		return []string{"HealthCmd=CMD /check", "HealthStartPeriod=1h0m0s"}, nil
+	}
+	return nil, nil
+}
+
+func TestAPlanAddsTheCheckOfAnImage(t *testing.T) {
+	simulate(t, func(w *world) {
+		const services = "\n  db: {image: db:checked}\n  web: {image: db:1}"
+		startTimeout := func() string {
+			u, err := w.reg.Unit(w.Context(), "shop-db.container")
+			w.ok(err)
+			return u.Profile.StartTimeout.String()
+		}
+		w.want(w.up(services), "<nil>") // the server cannot look yet
+		w.locked(func() { w.inspection = &inspection{volumes: map[string][]string{"db:1": nil, "db:checked": nil}} })
+		w.want(w.planned(services), `\[\] \[replace shop-db.container\]`)
+		w.want(w.up(services), "<nil>")
+		w.want(startTimeout(), "1h1m0s")
+		w.want(w.planned(services), `\[\] \[\]`)
+
+		w.want(w.up("\n  db: {image: db:1}\n  web: {image: db:1}"), "<nil>")
+		w.want(startTimeout(), "0s")
 	})
 }
