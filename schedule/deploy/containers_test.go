@@ -62,7 +62,10 @@ func TestAPlanAddsTheCheckOfAnImage(t *testing.T) {
 		}
 		w.want(w.up(services), "<nil>") // the server cannot look yet
 		w.locked(func() { w.inspection = &inspection{volumes: map[string][]string{"db:1": nil, "db:checked": nil}} })
-		w.want(w.planned(services), `\[\] \[replace shop-db.container\]`)
+		plan, err := deploy.NewPlan(w.Context(), w.client, w.project(services), deploy.PlanOptions{})
+		w.ok(err)
+		w.want(plan.Changes, `\[replace shop-db.container\]`)
+		w.want(plan.Diff(plan.Changes[0]), `(?s).*\+Check="HealthCmd=CMD /check"\n.*`)
 		w.want(w.up(services), "<nil>")
 		w.want(startTimeout(), "1h1m0s")
 		w.want(w.planned(services), `\[\] \[\]`)

@@ -130,9 +130,13 @@ func removeOthers(dir string, needed ...string) {
 	}
 }
 
-// closeDatabase takes Podman's database, which has the variables of all containers, from the other users.
-func closeDatabase() {
-	_ = os.Chmod(StorageDir()+"/db.sql", 0o600) // Podman may not have run yet, or have a database that is closed already
+// closeFiles takes from the other users what other programs create with an open mode. Podman's database has the
+// variables of all containers, and a folder with data can have an env file. Each may not exist yet.
+func (r *Runner) closeFiles() {
+	_ = os.Chmod(StorageDir()+"/db.sql", 0o600)
+	if r.cfg.DataDir == DefaultDataDir { // the start of a service creates it for givenDir
+		_ = os.Chmod(DefaultDataDir, 0o700)
+	}
 }
 
 // hider collects the values of one service.

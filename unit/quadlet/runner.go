@@ -150,7 +150,7 @@ func Open(ctx context.Context, cfg Config) (*Runner, error) {
 		return nil, fmt.Errorf("quadlet runner: %w", err)
 	}
 	r.sweepNetworks(ctx)
-	closeDatabase()
+	r.closeFiles()
 	_ = r.hideLoaded(ctx) // the units work as before, and the next Runner tries again
 	return r, nil
 }
@@ -263,7 +263,7 @@ func (r *Runner) load(ctx context.Context, units ...unit.Unit) error {
 	removal.Go(func() { r.removeOutdated(ctx, added, &containers) })
 	errs = append(errs, r.renameErrors(r.loadServices(ctx, services)))
 	removal.Wait()
-	closeDatabase()
+	r.closeFiles()
 	if states, err = r.runner.States(ctx); err == nil {
 		r.removeUnloaded(ctx, states)
 	}
@@ -399,7 +399,7 @@ func (r *Runner) renameErrors(err error) error {
 
 // Start implements [unit.Runner].
 func (r *Runner) Start(ctx context.Context, names ...string) error {
-	closeDatabase()
+	r.closeFiles()
 	for _, name := range names {
 		if q := r.quadlet(name); q != nil {
 			q.run.Add(1) // a local image may be a new one

@@ -97,6 +97,7 @@ var (
 	plainSetting = regexp.MustCompile(`^((Add|Drop)Capability|DNS\w*|Driver|ExposeHostPort|File|Gateway|Health\w*(Interval|Timeout|Retries|Period)|` +
 		`HostName|ImageTag|Internal|IP\w+|LogDriver|NetworkName|NoNewPrivileges|Notify|PidsLimit|Pull|ReadOnly|RunInit|SetWorkingDirectory|ShmSize|` +
 		`StopTimeout|Subnet|Sysctl|Target|TimeoutStopSec|Timezone|Tmpfs|VolumeName|WorkingDir|` +
+		`Check="Health\w+|` + // it comes from the image
 		`PodmanArgs=--(cpu[\w-]*|memory[\w-]*|privileged|read-only-tmpfs|sdnotify|stop-signal|stop-timeout|ulimit)|Label=(com\.docker\.compose|strake)\.[\w-]+)=`)
 )
 
