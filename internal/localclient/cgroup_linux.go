@@ -49,20 +49,23 @@ func (c *Cgroups) byID(id uint64) (group string, isKnown bool) {
 	defer c.mu.Unlock()
 	if c.paths[id] == "" {
 		c.paths = map[uint64]string{}
-		c.walk("/")
+		if hasOnlyVersion2() {
+			c.walk("/")
+		}
 	}
 	return c.paths[id], c.paths[id] != ""
 }
 
-// cgroupRoot has the groups if the machine uses only version 2. A runtime may leave a container out of a second tree.
 const cgroupRoot = "/sys/fs/cgroup"
+
+// hasOnlyVersion2 is false for the hybrid layout, too: there, a runtime may leave a container out of version 2.
+func hasOnlyVersion2() bool {
+	var system unix.Statfs_t
+	return unix.Statfs(cgroupRoot, &system) == nil && system.Type == unix.CGROUP2_SUPER_MAGIC
+}
 
 // walk records a group and all below it. The ID of a group is the inode of its directory.
 func (c *Cgroups) walk(group string) {
-	var system unix.Statfs_t
-	if group == "/" && (unix.Statfs(cgroupRoot, &system) != nil || system.Type != unix.CGROUP2_SUPER_MAGIC) {
-		return
-	}
 	var dir unix.Stat_t
 	if unix.Lstat(cgroupRoot+group, &dir) != nil { // it has just ended
 		return

@@ -254,7 +254,10 @@ func (h *hider) command(line string) string {
 
 // makesProcess reports whether a command of Podman has --env-file.
 func makesProcess(before, verb string) bool {
-	return verb == "run" || verb == "exec" || verb == "create" && !slices.Contains([]string{"pod", "volume", "network", "secret"}, before)
+	if verb == "create" {
+		return !slices.Contains([]string{"pod", "volume", "network", "secret"}, before)
+	}
+	return verb == "run" || verb == "exec"
 }
 
 // flagName matches what stays visible of an argument.

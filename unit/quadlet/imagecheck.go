@@ -82,8 +82,9 @@ func checkSettings(p podman.Part, image storedImage, defaulted []string) (settin
 		settings = append(settings, "HealthCmd="+escapeForSystemd(composefile.HealthCmd(check.Test)))
 	}
 	add := func(key string, value any, isSet bool) {
-		own, text := p.Get(key), fmt.Sprint(value)
-		if isSet && own != text && (own == "" || slices.Contains(defaulted, key)) {
+		text := fmt.Sprint(value)
+		isLacking := p.Get(key) == "" || slices.Contains(defaulted, key)
+		if isSet && isLacking && p.Get(key) != text {
 			settings = append(settings, key+"="+text)
 		}
 	}

@@ -40,10 +40,15 @@ func (r *Runner) CheckStoreAccess(ctx context.Context, cgroup string) error {
 		}
 	}
 	name, q := r.unitWith(place.Service)
+	if q != nil && slices.Contains(q.WithoutCgroup, place.Service) {
+		place.InContainer = true
+	}
 	switch {
-	case q != nil && q.IsStoreClosed && (place.InContainer || slices.Contains(q.WithoutCgroup, place.Service)):
+	case !place.InContainer:
+		return nil
+	case q != nil && q.IsStoreClosed:
 		return fmt.Errorf("the containers of %s may not use the store: to let them control all machines, set the option Store=yes", name)
-	case q != nil, !place.InContainer:
+	case q != nil:
 		return nil
 	}
 	states, err := r.States(ctx)
@@ -67,7 +72,10 @@ func (r *Runner) unitWith(service string) (name string, found *quadlet) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for other, q := range r.units {
-		if q.owns(service) || found == nil && slices.Contains(q.Containers, service) {
+		if q.owns(service) {
+			return other, q
+		}
+		if slices.Contains(q.Borrowed, service) {
 			name = other
 			found = q
 		}

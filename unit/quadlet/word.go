@@ -50,7 +50,8 @@ func firstWord(line string) word {
 		rest = rest[size:]
 	}
 	w := word{raw: line[:len(line)-len(rest)]}
-	if isValid && quote == 0 && w.raw != ";" && fitsVariable(text.String()) { // a semicolon begins another command
+	isSeparator := w.raw == ";" // it begins another command
+	if isValid && quote == 0 && !isSeparator && fitsVariable(text.String()) {
 		w.text = text.String()
 	}
 	return w
