@@ -264,7 +264,7 @@ func (p Pooled) makePlace(ctx context.Context, m manifest) (string, error) {
 		return "", err
 	}
 	if m.Private {
-		if err := os.MkdirAll(privateDir, 0o700); err != nil {
+		if err := makeWayForPrivate(m.Volume); err != nil {
 			return "", err
 		}
 	}

@@ -330,7 +330,7 @@ func (p Pooled) Attach(ctx context.Context, live string, v unit.Volume) error {
 		err = p.Copier.define(ctx, incoming{Volume: v, summary: summary{Settings: m.Settings}})
 	}
 	if err == nil && m.Private {
-		err = os.MkdirAll(privateDir, 0o700)
+		err = makeWayForPrivate(v)
 	}
 	if isPodmans(v) {
 		_ = unix.Rmdir(place) // succeeds only if it is empty
@@ -356,6 +356,17 @@ func (p Pooled) Attach(ctx context.Context, live string, v unit.Volume) error {
 		err = os.NewSyscallError("mount "+place, unix.Mount(p.data(live, v), place, "", unix.MS_BIND, ""))
 	}
 	return err
+}
+
+// makeWayForPrivate prepares the place of a volume below privateDir. A move leaves a real folder where systemd wants its
+// link, and systemd would fail to rename that folder.
+func makeWayForPrivate(v unit.Volume) error {
+	if info, err := os.Lstat(v.Name); err == nil && info.IsDir() {
+		if _, err := setAside(v.Name); err != nil {
+			return err
+		}
+	}
+	return os.MkdirAll(privateDir, 0o700)
 }
 
 // detach empties a place that shows any subvolume.
