@@ -19,6 +19,12 @@ import (
 //  3. The pool accepts the volumes before another unit stops.
 //  4. After a refusal or a failure, the unit is loaded with its volumes in place. Its next load tries again.
 
+// offerTaker is a Pool that supports Pool=auto.
+type offerTaker interface {
+	// Accept is like Check. It also refuses volumes that the pool would serve worse than their place.
+	Accept(ctx context.Context, volumes []unit.Volume) error
+}
+
 // autoWish returns the wish of a unit in a group without Copies=, and notes its offers.
 func (p *pooling) autoWish(want registry.VolumeGroup, u desiredUnit, machine registry.Machine, desired map[string]desiredUnit) registry.VolumeGroup {
 	var leaving, merging, offered []unit.Volume
@@ -44,7 +50,8 @@ func (p *pooling) autoWish(want registry.VolumeGroup, u desiredUnit, machine reg
 		want.Volumes = leaving
 		want.Copies = 0
 	}
-	if want.Volumes == nil && offered != nil && p.pool != nil && machine.Facts[registry.PoolFact] != "" {
+	_, takesOffers := p.pool.(offerTaker)
+	if want.Volumes == nil && offered != nil && takesOffers && machine.Facts[registry.PoolFact] != "" {
 		p.offers[u.Name] = offered
 	}
 	return want
@@ -103,7 +110,9 @@ type offerKey struct{ arrangement *arrangement }
 
 // tryOffer does step 3.
 func (r *reconciler) tryOffer(ctx context.Context, u desiredUnit, a *arrangement) {
-	pool, marker, volumes := r.pooling.pool, r.data.marker, a.want.Volumes
+	pool := r.pooling.pool.(offerTaker) // only such a pool gets offers
+	marker := r.data.marker
+	volumes := a.want.Volumes
 	done, err := r.chores.result(ctx, offerKey{a}, func(ctx context.Context) error {
 		for _, v := range volumes {
 			if marker != nil && marker.MayMount(unit.Unit{Name: u.Name, File: u.File}, v) {

@@ -20,8 +20,6 @@ type Pool interface {
 	Copier
 	// Check returns why some volumes could not enter the pool. Their units may be running.
 	Check(ctx context.Context, volumes []unit.Volume) error
-	// Accept is like Check for Pool=auto. It also refuses volumes that the pool would serve worse than their place.
-	Accept(ctx context.Context, volumes []unit.Volume) error
 	// Arrange brings want.Volumes of a unit into a group, and records its rules. Without an ID the group is
 	// new, and without Copies the volumes leave the pool. No loaded unit uses them.
 	Arrange(ctx context.Context, u unit.Unit, want registry.VolumeGroup) error

@@ -239,6 +239,7 @@ func backupAdvice(cause, volume string) string {
 		return backupfault.ChangingAdvice
 	case backupfault.Unsavable:
 		return "Bring its files back, or give the unit a volume of Podman or a folder. Then " + retry +
+			"\n  If the files are lost: fleetctl volume restore " + shellWord(volume) +
 			"\n  If the data needs no backup, set Copies=0 for its unit"
 	case backupfault.NoRoom:
 		return "The test needs room for the volumes a second time. Free some space on that machine, and " + retry

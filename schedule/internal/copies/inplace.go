@@ -139,7 +139,7 @@ func (s *placeSaver) planSet(set []registry.Volume, round int) (isDue, withTest 
 	}
 	isDue, withTest = s.plan(b.Backup, round, rest >= backupInterval-s.Interval/2, s.last)
 	if b.ID == "" && b.Error == "" { // the first files do not wait for their hour
-		return isDue || rest >= retryIntervals*s.Interval, true
+		isDue = isDue || rest >= retryIntervals*s.Interval
 	}
 	return isDue, withTest
 }
@@ -247,6 +247,7 @@ func (s *placeSaver) backUp(ctx context.Context, set []registry.Volume, withTest
 		case before.stamp == last.Stamp && !withTest && last.Error+last.Unreadable == "":
 			return false, nil
 		}
+		withTest = withTest || last.ID == ""
 		if withTest { // the times may not show each write on each file system
 			last.ID = ""
 		}

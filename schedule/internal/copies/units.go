@@ -22,7 +22,7 @@ func (k *Keeper) Check(ctx context.Context, volumes []unit.Volume) error {
 	return k.Disk.MakeRoom(ctx, volumes)
 }
 
-// Accept implements agent.Pool.
+// Accept lets the agent ask whether some volumes should enter the pool for Pool=auto.
 func (k *Keeper) Accept(ctx context.Context, volumes []unit.Volume) error {
 	return k.Disk.Accept(ctx, volumes)
 }
