@@ -114,7 +114,8 @@ func TestAClusterReturnsFromItsRepository(t *testing.T) {
 	m, fresh := s.unpack("copies.txtar"), s.machines[1]
 	const read = "podman exec wiki busybox cat /pages/page /files/logo | xargs"
 	transcript(t, m, `
-$ ./strake up && fleetctl apply wiki && podman exec wiki sh -c 'echo one >/pages/page' && echo Copies=1 >>wiki/wiki.container
+$ ./strake up && echo Pool=no >>wiki/wiki.container && fleetctl apply wiki
+$ podman exec wiki sh -c 'echo one >/pages/page' && sed -i s/Pool=no/Copies=1/ wiki/wiki.container
 $ mv /usr/sbin/mkfs.btrfs . && systemctl restart strake
 $ eventually ! fleetctl apply -n wiki
 wiki.container: line 10: m1 lacks btrfs-progs$
@@ -147,7 +148,7 @@ $ fleetctl volume restore --all --yes && podman volume ls -q --filter label=team
 ^systemd-pages$
 ^one two three imported$
 $ mkdir -p wiki/files && echo logo >wiki/files/logo && printf '[Volume]\nLabel=team=wiki\n' >wiki/pages.volume`)
-	write(t, fresh, "/root/wiki/wiki.container", "[Container]\nImage=localhost/web\nContainerName=wiki\nRunInit=yes\nVolume=pages.volume:/pages\nVolume=./files:/files\n[X-Fleet]\nHealthGrace=1s\n")
+	write(t, fresh, "/root/wiki/wiki.container", "[Container]\nImage=localhost/web\nContainerName=wiki\nRunInit=yes\nVolume=pages.volume:/pages\nVolume=./files:/files\n[X-Fleet]\nHealthGrace=1s\nPool=no\n")
 	transcript(t, fresh, `
 $ fleetctl apply wiki && ! podman exec wiki busybox grep btrfs /proc/mounts && `+read+`
 ^one two three imported$

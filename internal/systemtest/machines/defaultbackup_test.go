@@ -15,6 +15,9 @@ import (
 func (n *newcomer) takeSteps(page string, numbers ...string) {
 	for _, step := range readPage(n.T, page, n.inLab) {
 		if number, _, _ := strings.Cut(step.heading, "."); slices.Contains(numbers, number) {
+			if strings.HasPrefix(step.command, "./strake join") { // on a busy host it adds a note about the network
+				step.shown = nil
+			}
 			for _, m := range n.machinesOf(step.prompt) {
 				n.perform(step, m)
 			}

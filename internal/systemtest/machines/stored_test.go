@@ -113,8 +113,9 @@ $ eventually `+readShop+`
 $ eventually strake status && systemctl is-active plain && cat /var/lib/plain/note
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$
 ^written$
-$ fleetctl apply shop && fleetctl application list --no-legend
-^Nothing to change$
+$ fleetctl apply -n shop && fleetctl application list --no-legend
+# The next apply writes the new defaults.
+^replace plain.service$
 ^shop\s.*db.container,plain.service$
 $ fleetctl volume restore rows --to /root/kept --kept $(fleetctl volume list | awk '/former data/ {print $1}') && xargs <kept/rows/rows
 ^one two kept$
