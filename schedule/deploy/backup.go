@@ -14,8 +14,12 @@ import (
 func poolOwnData(next, stored registry.Unit) safeDefault {
 	o := next.Options
 	isOwn := func(v unit.Volume) bool { return !next.Profile.IsOutside(v.Name) && !o.LeavesOut(v.Name) }
+	hasData := slices.ContainsFunc(writtenVolumes(next), isOwn)
+	if next.Profile.Compose.IsSet() && !next.Profile.Job { // only a later step of the plan finds the volumes of its image
+		hasData = hasData || stored.Name == "" || stored.Options.AutoPool || slices.ContainsFunc(writtenVolumes(stored), isOwn)
+	}
 	switch {
-	case o.Global, next.Profile.Unpinned, o.Copies > 0, !slices.ContainsFunc(writtenVolumes(next), isOwn):
+	case o.Global, next.Profile.Unpinned, o.Copies > 0, o.NoCopies, !hasData:
 		return safeDefault{}
 	case next.Profile.Job && stored.Name != "" && !stored.Options.AutoPool: // a new line would run it again
 		return safeDefault{}
@@ -37,7 +41,10 @@ func saveNewFolders(next, stored registry.Unit) safeDefault {
 		})
 	}
 	wasSaved := stored.Options.Copies > 0 || slices.Contains(stored.Options.Backup, unit.BackupAll)
-	if next.Options.Copies > 0 || next.Profile.Unpinned || !hasFolder(next) || hasFolder(stored) && !wasSaved {
+	switch {
+	case next.Options.Copies > 0, next.Profile.Unpinned, !hasFolder(next):
+		return safeDefault{}
+	case hasFolder(stored) && !wasSaved:
 		return safeDefault{}
 	}
 	return safeDefault{value: unit.BackupAll, needsGuard: true}

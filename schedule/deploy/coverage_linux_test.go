@@ -287,6 +287,17 @@ func TestAUnitOptsOut(t *testing.T) {
 	})
 }
 
+func TestTheVolumeOfAnImageStartsInThePool(t *testing.T) {
+	simulateStrake(t, func(p *pools) {
+		p.locked(func() { p.inspection = &inspection{volumes: map[string][]string{"db:1": {"/data"}}} })
+		const services = "\n  db: {image: db:1}\n"
+		for range 2 {
+			p.want(p.up(services), "<nil>")
+			p.want(fmt.Sprint(p.coverages(), "; ", p.startsOf("shop-db.container")), `\S+ in the pool; 1`)
+		}
+	})
+}
+
 func TestAnUpgradeUploadsNoOutsideFolderUnasked(t *testing.T) {
 	for choice, want := range map[string]string{
 		"Backup":   `/mnt/media in place, rows in the pool; \[/mnt/media rows\]`,
