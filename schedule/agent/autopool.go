@@ -35,13 +35,15 @@ func (p *pooling) autoWish(want registry.VolumeGroup, u desiredUnit, machine reg
 		writers := writersOf(v, desired)
 		refuses := func(w desiredUnit) bool { return w.Options.NoPool || w.Options.LeavesOut(v.Name) }
 		asks := func(w desiredUnit) bool { return w.Options.AutoPool && !w.Profile.IsOutside(v.Name) }
-		objects := func(w desiredUnit) bool { return refuses(w) || !w.Options.AutoPool && !w.Profile.Job }
+		agrees := func(w desiredUnit) bool { return w.Options.AutoPool || w.Profile.Job }
+		objects := func(w desiredUnit) bool { return refuses(w) || !agrees(w) }
+		isAgreed := slices.ContainsFunc(writers, asks) && !slices.ContainsFunc(writers, objects)
 		switch g := p.groups.Of(v.Name, p.machine); {
 		case g.ID != "" && slices.ContainsFunc(writers, refuses):
 			leaving = append(leaving, v)
 		case g.ID != "" && g.ID != want.ID && !g.Auto: // its record has outdated rules
 			merging = append(merging, v)
-		case g.ID == "" && slices.ContainsFunc(writers, asks) && !slices.ContainsFunc(writers, objects) && u.WhyNotPooled(v) == "":
+		case g.ID == "" && isAgreed && u.WhyNotPooled(v) == "":
 			offered = append(offered, v)
 		}
 	}
@@ -51,7 +53,8 @@ func (p *pooling) autoWish(want registry.VolumeGroup, u desiredUnit, machine reg
 		want.Copies = 0
 	}
 	_, takesOffers := p.pool.(offerTaker)
-	if want.Volumes == nil && offered != nil && takesOffers && machine.Facts[registry.PoolFact] != "" {
+	hasPool := takesOffers && machine.Facts[registry.PoolFact] != ""
+	if hasPool && want.Volumes == nil && offered != nil {
 		p.offers[u.Name] = offered
 	}
 	return want
@@ -98,7 +101,9 @@ func (p *pooling) wouldDisturb(u desiredUnit, volumes []unit.Volume, desired map
 		s := actual[name]
 		isRunning := name != u.Name && s.Name != "" && !s.IsDown()
 		wouldBeCut := other.Profile.Job || other.Profile.Compose.OneOff
-		if isRunning && p.touches(other, volumes) && (wouldBeCut || !isUpdate && s.Hash == other.Hash) {
+		mayStop := isUpdate || s.Hash != other.Hash
+		mustGoOn := wouldBeCut || !mayStop
+		if isRunning && mustGoOn && p.touches(other, volumes) {
 			return true
 		}
 	}

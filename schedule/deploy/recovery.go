@@ -106,12 +106,14 @@ func RestoreAll(ctx context.Context, c *api.Client, at time.Time, o RecoverOptio
 			_, isUp := status.Machines[v.Machine]
 			_, binds := v.Place()
 			g := groups.Of(v.Name, v.Machine)
+			isLost := binds && !isUp
+			isSavedInPlace := v.Backup.ID != "" && overview.Layout.Coverage(v) == registry.CoveredInPlace
 			r := VolumeRecovery{Volume: v}
 			var err error
 			switch {
-			case v.Forgotten, g.ID == "" && (isUp || !binds):
+			case v.Forgotten, g.ID == "" && !isLost:
 				continue
-			case g.ID == "" && (v.Backup.ID == "" || overview.Layout.Coverage(v) != registry.CoveredInPlace):
+			case g.ID == "" && !isSavedInPlace:
 				unsaved = append(unsaved, v)
 				continue
 			case isIn(tried, v), g.ID != "" && g.Volumes[0].Name != v.Name: // the first volume stands for its group

@@ -64,7 +64,8 @@ func (v Volume) coverage(groups VolumeGroups, find func(name string) (Unit, bool
 	wasSaved := v.Backup.ID != ""
 	if len(writers) == 0 {
 		wasLeftOut := slices.ContainsFunc(v.Users, func(u VolumeUser) bool { return u.NoBackup })
-		if !v.binds() || wasLeftOut || strings.HasPrefix(v.Name, "/") && !wasSaved {
+		wasNeverChosen := strings.HasPrefix(v.Name, "/") && !wasSaved
+		if !v.binds() || wasLeftOut || wasNeverChosen {
 			return NotCovered
 		}
 		return CoveredInPlace

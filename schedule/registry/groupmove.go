@@ -108,7 +108,10 @@ func (r *Registry) RequestRecovery(ctx context.Context, q Recovery) (Move, error
 	}
 	for _, o := range c.Moves() {
 		sharesVolume := slices.ContainsFunc(m.Volumes, func(v unit.Volume) bool { return o.Carries(v.Name) })
-		hasSameData := m.Group.ID != "" && o.Group.ID == m.Group.ID || sharesVolume && (m.Group.ID == "" || o.Group.ID == "")
+		hasSameData := o.Group.ID == m.Group.ID
+		if m.Group.ID == "" || o.Group.ID == "" {
+			hasSameData = sharesVolume
+		}
 		if !o.Finished() && hasSameData {
 			return m, l.busyWith(o)
 		}

@@ -35,7 +35,8 @@ func (k *Keeper) backupsOfPlace(ctx context.Context, g registry.VolumeGroup) ([]
 	all, err := k.snapshotsOf(ctx, repository, g, transfer.Folder(name))
 	hasNamesake := slices.ContainsFunc(records, func(v registry.Volume) bool { return v.Name == name && v.Machine != g.Machine && !v.Forgotten })
 	return slices.DeleteFunc(all, func(s restic.Snapshot) bool {
-		return !continues(record.History, s) || hasNamesake && !s.HasTag(machineTag(g.Machine))
+		isOfNamesake := hasNamesake && !s.HasTag(machineTag(g.Machine))
+		return isOfNamesake || !continues(record.History, s)
 	}), err
 }
 
@@ -130,7 +131,8 @@ func (k *Keeper) installFiles(ctx context.Context, m registry.Move) error {
 	for _, v := range outermost(restored) {
 		records := slices.DeleteFunc(slices.Concat(restored, skipped), func(o registry.Volume) bool { return !strings.HasPrefix(o.Name+"/", v.Name+"/") })
 		err := k.Disk.Install(ctx, placeOf(v), records)
-		if err != nil && (!errors.Is(err, fs.ErrNotExist) || !hasNeverHadFiles(v, groups)) {
+		staysEmpty := errors.Is(err, fs.ErrNotExist) && hasNeverHadFiles(v, groups)
+		if err != nil && !staysEmpty {
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
 	}
@@ -143,25 +145,32 @@ func (k *Keeper) discards() job {
 	return func(ctx context.Context, _ registry.VolumeGroup) (err error) {
 		for _, m := range k.cache.Load().Moves() {
 			hasFailed := m.Finished() && m.Phase != registry.MoveComplete
-			if !hasFailed || m.Cause != registry.MoveRestore || m.Group.ID != "" || m.To != k.self || isClean[m.Batch] {
+			if !hasFailed || !k.restoresFiles(m) || isClean[m.Batch] {
 				continue
 			}
-			var isBusy bool
-			failed := k.locked(ctx, filesLock, func() (err error) {
-				moves, err := k.Registry.Moves(ctx) // a retry of the move has the same downloads
-				isBusy = err != nil || slices.ContainsFunc(moves, func(o registry.Move) bool { return !o.Finished() && o.Cause == m.Cause && o.To == k.self })
-				for _, v := range m.Volumes {
-					if !isBusy {
-						err = errors.Join(err, k.Disk.Discard(ctx, v))
-					}
-				}
+			err = errors.Join(err, k.locked(ctx, filesLock, func() (err error) {
+				isClean[m.Batch], err = k.discard(ctx, m)
 				return err
-			})
-			isClean[m.Batch] = failed == nil && !isBusy
-			err = errors.Join(err, failed)
+			}))
 		}
 		return err
 	}
+}
+
+func (k *Keeper) restoresFiles(m registry.Move) bool {
+	return m.Cause == registry.MoveRestore && m.Group.ID == "" && m.To == k.self
+}
+
+// discard removes the downloads of a move, unless a retry may be using the same folders.
+func (k *Keeper) discard(ctx context.Context, m registry.Move) (isDone bool, _ error) {
+	moves, err := k.Registry.Moves(ctx)
+	if err != nil || slices.ContainsFunc(moves, func(o registry.Move) bool { return !o.Finished() && k.restoresFiles(o) }) {
+		return false, err
+	}
+	for _, v := range m.Volumes {
+		err = errors.Join(err, k.Disk.Discard(ctx, v))
+	}
+	return err == nil, err
 }
 
 // filesLock stands in for the ID of a group. Each step holds this lock.
