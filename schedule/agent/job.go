@@ -33,6 +33,7 @@ type job struct {
 	desiredUnit
 	run, recorded registry.JobRun
 	wasStarted    bool      // the agent has started the open run, not a timer
+	wasRunning    bool      // this agent has seen the open run
 	claiming      bool      // the response to a claim may have been lost
 	down          time.Time // see observeOnce
 }
@@ -164,9 +165,15 @@ func (js *jobs) observeJob(j *job, s unit.State) {
 		began = cmp.Or(began, s.Since)
 	}
 	isOwn := j.run.Machine == js.machine
+	// systemd forgets a successful run at once if no timer refers to the job, and spareRuns stops the timers.
+	if began.IsZero() && j.wasRunning && j.successor != "" && s.Name != "" && s.IsDown() {
+		began = j.run.Started
+		s.Since = time.Now()
+	}
 	hasRun := !began.IsZero() && s.Result != string(registry.CauseDependency)
 	switch {
 	case s.Active == "activating":
+		j.wasRunning = true
 		if j.wasStarted = j.wasStarted || s.Started; !isOwn || !j.run.IsOpen() || s.Since.After(j.run.Started) {
 			j.run = js.newRun(j.desiredUnit, registry.JobRunning, s.Since)
 		}
@@ -182,6 +189,7 @@ func (js *jobs) observeJob(j *job, s unit.State) {
 		j.finish(s.Result, s)
 	}
 	j.wasStarted = false
+	j.wasRunning = false
 }
 
 // stampFile returns the file whose time tells systemd when a Persistent= timer has last elapsed, or "".

@@ -100,6 +100,7 @@ func TestADeployLetsARunningJobFinish(t *testing.T) {
 				w.wantJob("working running m1 1 .*")
 				w.want(w.loadedJob(), "VERSION=1 activating, timer inactive")
 				w.want(w.notices(), `\[\]`)
+				w.locked(func() { w.machines["m1"].units["job.service"].LastStart = time.Time{} }) // systemd forgets a job without a timer
 				time.Sleep(4 * time.Minute)
 				w.wantJob("waiting success m1 1 .*")
 				w.want(w.loadedJob(), "VERSION=2 inactive, timer active")

@@ -222,12 +222,16 @@ $ printf '[Container]\nEnvironment=VERSION=2\n' >>guestbook/backup.container && 
 $ echo Environment=OPTIONS=-N60 >>guestbook/db.container; fleetctl apply guestbook >applied 2>&1 </dev/null &
 $ eventually grep 'waits until the job backup.container has finished' applied`)
 	transcript(t, s.machines[home], `
-$ systemctl restart strake && eventually strake status && systemctl status backup | grep activating && rm `+backups+`begun`)
+$ systemctl restart strake
+$ eventually strake status
+$ systemctl is-active backup | grep activating && rm `+backups+`begun`)
 	awaitOutput(t, m, "fleetctl rollout status | grep -c '^db.container.*complete'", "1")
 	transcript(t, m, `
-$ eventually fleetctl diff guestbook && fleetctl status backup.container | grep Last
+$ eventually fleetctl diff guestbook
+$ fleetctl status backup.container | grep Last
 Last run: success
-$ eventually ! pgrep -f '^fleetctl apply' && fleetctl start backup.container && fleetctl list-unit-files --fields=unit,dstate
+$ eventually ! pgrep -f '^fleetctl apply'
+$ fleetctl start backup.container && fleetctl list-unit-files --fields=unit,dstate
 ^backup.container\s+loaded$
 $ sed -i 's|OnActiveSec=1d|OnCalendar=*:*:0/10|' guestbook/backup.timer && fleetctl apply guestbook
 $ cp -a guestbook bad && echo Environment=OPTIONS=--wrong >>bad/db.container && ! fleetctl apply bad

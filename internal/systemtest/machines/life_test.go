@@ -49,16 +49,21 @@ services:
     command: [sh, -c, 'echo begin $VERSION >>/log/runs; until busybox rm /log/end 2>/dev/null; do busybox sleep 0.2; done; echo end $VERSION >>/log/runs; exit 3']
 `)
 	transcript(t, m, `
-$ fleetctl apply --compose cron && eventually grep -q begin /var/log/cron/runs
+$ fleetctl apply --compose cron
+$ eventually grep -q begin /var/log/cron/runs
 $ VERSION=2 fleetctl apply --compose cron
 ^cron-job.container finishes its run with the previous file
-$ systemctl restart strake && eventually strake status && touch /var/log/cron/end
+$ systemctl restart strake
+$ eventually strake status
+$ touch /var/log/cron/end
 $ eventually grep -q 'begin 2' /var/log/cron/runs && xargs </var/log/cron/runs
 \Abegin 1 end 1 begin 2\n\z
 $ eventually fleetctl events | grep 'cron-job.container.*exit code 3'
 $ rm cron/*.timer && echo 'services: {web: {image: localhost/web, init: true}}' >cron/compose.yaml
-$ fleetctl apply --prune cron >pruned 2>&1 </dev/null &
-$ eventually grep -q 'the prune waits' pruned && eventually ! systemctl is-active cron-job.timer && touch /var/log/cron/end
+$ fleetctl apply --prune --name cron cron >pruned 2>&1 </dev/null &
+$ eventually grep -q 'the prune waits' pruned
+$ eventually ! systemctl is-active cron-job.timer
+$ touch /var/log/cron/end
 $ eventually ! fleetctl cat cron-job.container && xargs </var/log/cron/runs
 \Abegin 1 end 1 begin 2 end 2\n\z`)
 }
