@@ -100,9 +100,15 @@ func (p *previousFiles) units() (all []registry.Unit) {
 func isInUse(u registry.Unit, all []registry.Unit, actual map[string]unit.State) bool {
 	return slices.ContainsFunc(all, func(job registry.Unit) bool {
 		s := actual[job.Name]
-		hasRun := s.Active == "activating" || s.Active == "deactivating" || s.IsActive() && !job.Profile.Oneshot
+		hasRun := s.Active == "activating" || s.Active == "deactivating"
+		if s.IsActive() {
+			hasRun = !job.Profile.Oneshot
+		}
 		mayBeJob := job.Profile.Job || job.DesiredState == registry.Loaded
-		return hasRun && mayBeJob && depends.IsJob(job, all) && (job.Name == u.Name || depends.Uses(job, u, all))
+		if !hasRun || !mayBeJob || !depends.IsJob(job, all) {
+			return false
+		}
+		return job.Name == u.Name || depends.Uses(job, u, all)
 	})
 }
 
@@ -112,7 +118,9 @@ func (r *reconciler) keepFiles(actual map[string]unit.State) {
 	maps.DeleteFunc(p.loaded, func(name string, _ *loadedFile) bool {
 		_, isUnloading := r.unloading[name]
 		isGone := isUnloading || actual[name].Name == "" || r.desired[name].Name == ""
-		p.changed = p.changed || isGone && p.successor(name) != ""
+		if isGone && p.successor(name) != "" {
+			p.changed = true
+		}
 		return isGone
 	})
 	var outdated []string
@@ -123,7 +131,7 @@ func (r *reconciler) keepFiles(actual map[string]unit.State) {
 			if f != nil && f.mayStay(u.original(), r.machine.ID) {
 				outdated = append(outdated, name)
 			}
-		case f == nil || f.Hash != u.stored || f.DesiredState != u.DesiredState || f.Created != u.Created || f.isSettled:
+		case f == nil, f.Hash != u.stored, f.DesiredState != u.DesiredState, f.Created != u.Created, f.isSettled:
 			p.loaded[name] = &loadedFile{Unit: u.original()}
 		}
 	}
@@ -134,7 +142,8 @@ func (r *reconciler) keepFiles(actual map[string]unit.State) {
 	for _, name := range outdated {
 		f := p.loaded[name]
 		f.wasInUse = isInUse(f.Unit, all, actual)
-		if f.wasInUse || !f.isSettled && depends.IsJob(f.Unit, all) {
+		mayHaveEnded := !f.isSettled && depends.IsJob(f.Unit, all)
+		if f.wasInUse || mayHaveEnded {
 			f.successor = r.desired[name].stored.String()
 			p.changed = true
 		}

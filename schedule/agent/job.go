@@ -166,7 +166,8 @@ func (js *jobs) observeJob(j *job, s unit.State) {
 	}
 	isOwn := j.run.Machine == js.machine
 	// systemd forgets a successful run at once if no timer refers to the job, and spareRuns stops the timers.
-	if began.IsZero() && j.wasRunning && j.successor != "" && s.Name != "" && s.IsDown() {
+	isForgotten := began.IsZero() && s.Name != "" && s.IsDown()
+	if isForgotten && j.wasRunning && j.successor != "" {
 		began = j.run.Started
 		s.Since = time.Now()
 	}

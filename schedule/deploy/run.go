@@ -127,7 +127,8 @@ func (c cluster) findDeployed(project, service string) (registry.Unit, error) {
 	for _, name := range slices.Sorted(maps.Keys(c.units)) {
 		s := c.units[name].Profile.Compose
 		switch {
-		case !s.IsSet() || unit.Name(name).Instance() != "" || project != "" && s.Project != project:
+		case !s.IsSet(), unit.Name(name).Instance() != "":
+		case project != "" && s.Project != project:
 		case s.Name == service || name == service:
 			found = append(found, name)
 			projects = append(projects, s.Project)

@@ -87,7 +87,8 @@ func (c *runCmd) start(ctx context.Context, a *app) (*deploy.Run, error) {
 	if err := a.connect(ctx); err != nil {
 		return nil, err
 	}
-	if isNameKnown := project != "" || !hasDir; isNameKnown && !c.Build {
+	isNameLost := project == "" && hasDir // the directory has a mistake, which read prints
+	if !isNameLost && !c.Build {
 		run, err := deploy.NewRun(ctx, a.api, deploy.Folder{Name: project}, c.Service, o)
 		if err == nil && hasDir {
 			a.note("Using the deployed version of %s. For the version in the directory, add --build", c.Service)

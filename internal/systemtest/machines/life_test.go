@@ -64,7 +64,7 @@ $ fleetctl apply --prune --name cron cron >pruned 2>&1 </dev/null &
 $ eventually grep -q 'the prune waits' pruned
 $ eventually ! systemctl is-active cron-job.timer
 $ touch /var/log/cron/end
-$ eventually ! fleetctl cat cron-job.container && xargs </var/log/cron/runs
+$ eventually ! fleetctl cat cron-job.container &>/dev/null && xargs </var/log/cron/runs
 \Abegin 1 end 1 begin 2 end 2\n\z`)
 }
 
