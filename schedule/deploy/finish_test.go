@@ -143,6 +143,7 @@ func TestADeployDoesNotWaitForAnUnchangedJobThatAUserHasStarted(t *testing.T) {
 		w.ok(deploy.Wait(w.Context(), w.client, []string{"job.service"}, deploy.WaitOptions{}))
 
 		w.ok(deploy.ReturnToTimers(w.Context(), w.client, before))
+		w.wantJob("waiting success m1 1 .*")
 		w.powerOff("m1")
 		w.powerOn("m1")
 		w.wantJob("waiting success m1 1 .*")
