@@ -24,7 +24,7 @@ $ for folder in store watch books; do fleetctl apply $folder || exit; done
 $ fleetctl exec store-db -- sh -c 'echo row >/rows/first' && fleetctl exec store-web -- sh -c 'echo photo >/uploads/photo'
 $ `+toRepository+`
 $ eventually ./reach.sh
-\Astore\ndb\nend\n\z`)
+\Astore\ncache\nend\n\z`)
 	runs := func() (all []string) {
 		for _, m := range r.machines {
 			all = append(all, run(t, m, "systemctl show -p Id,InvocationID 'store-*' 'watch-*' ledger ingress | sort"))
@@ -52,7 +52,7 @@ $ ! fleetctl backup && ! restic -r /mnt/backup/restic -p /mnt/backup/key find fi
 $ strake alerts
 ^Alerts go to the command: true
 $ ./reach.sh
-\Astore\ndb\nend\n\z`)
+\Astore\ncache\nend\n\z`)
 	visitors.wantNoLoss("the upgrade")
 	if got := runs(); !slices.Equal(got, before) {
 		t.Errorf("the upgrade has restarted units: got the runs\n%s\nwant\n%s", got, before)
