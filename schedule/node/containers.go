@@ -43,6 +43,10 @@ func resolverClient(addr netip.Addr) (networks []string, servers []netip.Addr) {
 	return quadlet.ResolverClient(quadlet.DefaultDir, addr)
 }
 
+func (*Node) restoreIsolation(ctx context.Context) error {
+	return quadlet.RestoreRules(ctx, quadlet.DefaultDir)
+}
+
 func overlayRange() (netip.Prefix, error) {
 	env, err := readSubnetFile()
 	return env.Network, err

@@ -43,6 +43,7 @@ const (
 	partDocker      Part = "Docker's options"
 	partPodmanRules Part = "Podman's firewall rules"
 	partBridges     Part = "Podman's bridges beside Docker"
+	partIsolation   Part = "isolation of projects"
 	partDrill       Part = "confinement of the drill"
 	partCloudConfig Part = "cloud-config"
 
@@ -147,6 +148,7 @@ func (c *Config) parts() []part {
 		{name: partPodmanRules, on: c.ownsHost(), run: func(n *Node, ctx context.Context) error {
 			return podman.Keep(ctx, hostInterval, func() { n.setFailure(partPodmanRules, "") })
 		}},
+		{name: partIsolation, on: c.ownsHost() && hasUnits, run: (*Node).restoreIsolation, again: beat(hostInterval)},
 		{
 			name: partBridges, on: c.ownsHost() && hasUnits,
 			run: func(n *Node, ctx context.Context) error {

@@ -112,9 +112,11 @@ func nftProgram() string {
 
 func (r *Runner) hooksDir() string { return filepath.Join(r.cfg.Dir, ".hooks") }
 
-func (r *Runner) rulesFile(network string) string {
-	return filepath.Join(r.cfg.Dir, ".rules", network+".nft")
-}
+const rulesSuffix = ".nft"
+
+func rulesDir(dir string) string { return filepath.Join(dir, ".rules") }
+
+func rulesFile(dir, network string) string { return filepath.Join(rulesDir(dir), network+rulesSuffix) }
 
 func tableOf(network string) string { return "inet strake-network-" + bridge.Tag(network) }
 
@@ -131,10 +133,10 @@ func (r *Runner) installRules(q *quadlet, b podman.Bundle, members []member) (op
 			return nil, err
 		}
 		text := fmt.Sprintf("table %[1]s\ndelete table %[1]s\ntable %[1]s {\n%s}\n", tableOf(m.Name), chains)
-		if err := writeRuntimeFile(r.rulesFile(m.Name), []byte(text)); err != nil {
+		if err := writeRuntimeFile(rulesFile(r.cfg.Dir, m.Name), []byte(text)); err != nil {
 			return nil, err
 		}
-		load := escapeSpecifiers(podman.Quote(nft, "-f", r.rulesFile(m.Name)))
+		load := escapeSpecifiers(podman.Quote(nft, "-f", rulesFile(r.cfg.Dir, m.Name)))
 		options = append(options, podman.Option{Section: "Service", Name: "ExecStartPre", Value: load})
 	}
 	resolver, err := r.installResolver(nft, b, members)
@@ -286,7 +288,7 @@ func (r *Runner) leaveNetworks(ctx context.Context, q *quadlet) {
 
 // removeRules deletes the table of a network without services.
 func (r *Runner) removeRules(ctx context.Context, network string) {
-	if os.Remove(r.rulesFile(network)) == nil {
+	if os.Remove(rulesFile(r.cfg.Dir, network)) == nil {
 		// The table is missing if no service has started.
 		_, _ = command.Output(ctx, podmanTimeout, nftProgram(), "delete table "+tableOf(network))
 	}

@@ -9,6 +9,7 @@ func TestAServiceKeepsItsAddressOnAnIsolatedNetwork(t *testing.T) {
 	run(t, s.machines[0], "useradd -m ann && /root/strake up")
 	m := s.unpack("networks.txtar")
 	const isSame = "sh addresses.sh | cmp - before"
+	const askApp = "a=$(awk '/app/ { print $4 }' before); for c in shop-client-1 other-app-1; do podman exec $c busybox timeout 2 wget -qO - $a || echo none; done 2>/dev/null"
 	transcript(t, m, `
 $ fleetctl apply shop && fleetctl apply other && sh addresses.sh | tee before
 ^shop-app-1 172.20.0.[2-5]  \S+ 10.89.255.\d+ fd\S+ \S+$
@@ -17,8 +18,11 @@ $ podman exec shop-client-1 sh -c 'busybox cat /www/first; busybox nslookup -typ
 ^Name:\s+client\n
 ^Address: 172.20.0.6$
 mtu 1400
-$ a=$(awk '/app/ { print $4 }' before); for c in shop-client-1 other-app-1; do podman exec $c busybox timeout 2 wget -qO - $a || echo none; done 2>/dev/null
+$ `+askApp+`
 \Aok\nnone\n\z
+$ nft flush ruleset
+$ eventually curl -s 127.0.0.1:8080 && `+askApp+`
+\Aok\nok\nnone\n\z
 $ podman exec other-app-1 busybox nslookup -type=a app. 127.0.0.11
 ^Address: 10.89.254.239$
 $ podman exec other-app-1 wget -qO - 10.77.0.1:8080 && curl -s 127.0.0.1:8080
