@@ -3,6 +3,7 @@
 package machines_test
 
 import (
+	"crypto/tls"
 	"slices"
 	"testing"
 
@@ -32,7 +33,9 @@ $ eventually ./reach.sh
 		return all
 	}
 	before := runs()
-	visitors := r.startClients(byName)
+	client := r.client(&tls.Config{InsecureSkipVerify: true})
+	client.Timeout = enough // the proxies hold requests during an update
+	visitors := r.startRequests(client, byName)
 
 	transcript(t, m, `
 $ new/strake upgrade --only m1 && fleetctl apply store && fleetctl apply watch && fleetctl apply books

@@ -187,7 +187,9 @@ func TestCopiesAndBackupsGoOnThroughAnUpgradeFromLevel5(t *testing.T) {
 $ echo Copies=3 >>wiki/wiki.container && fleetctl apply wiki && fleetctl exec wiki -- sh -c 'echo one >/pages/page'
 $ strake backup --to /mnt/backup/restic && ! (exec -a fleetctl new/strake backup)
 the server is too old to start a backup
-$ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && fleetctl backup
+$ new/strake upgrade --only m1 && fleetctl exec wiki -- sh -c 'echo two >>/pages/page' && ! fleetctl backup
+# Only the volumes outside the pool have no backup yet.
+^Saving and testing .*\n(volume rows\d: a backup outside the pool needs cluster level 7.*\n){3}\z
 $ fleetctl volume move systemd-pages m2 && fleetctl exec wiki -- sh -c 'echo three >>/pages/page'
 $ eventually `+allCopied+`
 $ strake upgrade /root/strake --only m1 && cmp strake /usr/bin/strake && new/strake upgrade
