@@ -36,6 +36,16 @@ var releases = map[string]string{
 	"0.4.0.txt":    "fac8b8f711f2f1d3f5dba0f664be54dadc4331d02ef533379ca106cd3026507d",
 }
 
+// dropped has the recorded features that are gone. No user doc of their release relies on them, and the changelog
+// names them.
+var dropped = []string{
+	"go kv/cluster.Config: comparable",
+	"go kv/cluster.Node: comparable",
+	"go schedule/node.RestoreOptions: comparable",
+	"go schedule/registry.Config: comparable",
+	"go schedule/registry.Options: comparable",
+}
+
 var (
 	update   = flag.Bool("update", false, "append new features to "+nextRecord)
 	checkout = flag.String("record", "", "write api.txt into this `checkout` of a release, and compare nothing")
@@ -108,9 +118,11 @@ func (a *api) check(t *testing.T, dir string, releases map[string]string, update
 	return problems
 }
 
-// lost returns the recorded features that the API does not have.
+// lost returns the recorded features that the API does not have, except the dropped ones.
 func (a *api) lost(recorded []string) []string {
-	return slices.DeleteFunc(slices.Clone(recorded), func(line string) bool { return a.features[a.resolve(line)] })
+	return slices.DeleteFunc(slices.Clone(recorded), func(line string) bool {
+		return a.features[a.resolve(line)] || slices.Contains(dropped, line)
+	})
 }
 
 // except returns the features that are not recorded, sorted.
