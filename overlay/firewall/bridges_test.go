@@ -83,8 +83,10 @@ func TestAnotherFirewallOfTheBridgesStaysAndIsNamed(t *testing.T) {
 	nft := func(rules string) string {
 		return "nft 'table inet t { chain c { type filter hook forward priority 0; " + rules + "; }; }'"
 	}
+	const ownRules = "nft 'table ip flannel_admission { chain entry { type filter hook prerouting priority -140; ip daddr 10.89.0.3 drop; }; }'"
 	for rules, want := range map[string]string{
-		"iptables -P FORWARD DROP":                                    "iptables chain FORWARD blocks packets from podman1 to eth0",
+		ownRules:                   "",
+		"iptables -P FORWARD DROP": "iptables chain FORWARD blocks packets from podman1 to eth0",
 		dockerRules + "; iptables -A DOCKER-USER -i shop0 -j DROP":    "iptables chain FORWARD blocks packets from shop0 to eth0",
 		dockerRules + "; iptables -N ufw-user-input":                  "ufw blocks packets from podman1 to eth0",
 		nft("policy drop; iifname { podman1, shop0 } accept"):         "nftables chain inet t c blocks replies from eth0 to podman1",

@@ -15,6 +15,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/strakeproject/strake/overlay/internal/kernel"
 )
 
 // ruleset follows a packet through the chains, as the kernel would:
@@ -76,7 +78,8 @@ func readRuleset() (*ruleset, error) {
 	}
 	for _, t := range tables {
 		isDormant := (t.Flags|bits.ReverseBytes32(t.Flags))&unix.NFT_TABLE_F_DORMANT != 0 // the library keeps the byte order
-		if isDormant || t.Family != nftables.TableFamilyIPv4 && t.Family != nftables.TableFamilyINet {
+		seesIPv4 := t.Family == nftables.TableFamilyIPv4 || t.Family == nftables.TableFamilyINet
+		if isDormant || !seesIPv4 || t.Name == kernel.AdmissionTable {
 			r.chains = slices.DeleteFunc(r.chains, func(c *nftables.Chain) bool { return c.Table.Name == t.Name && c.Table.Family == t.Family })
 		}
 	}

@@ -43,7 +43,7 @@ type Group struct {
 
 // admissionTable exists in the families ip and bridge. The second has the containers on one bridge, whose packets
 // the host does not route. The kernel may not track their connections, so that table only drops the SYN of TCP.
-const admissionTable = owner + "_admission"
+const admissionTable = kernel.AdmissionTable
 
 // ApplyAdmission makes the tables "flannel_admission" match a. It writes nothing if they already match, so call it
 // regularly to repair them. Open connections continue. A refused client gets no answer, so that a retry of TCP

@@ -103,3 +103,7 @@ func AddRules(conn *nftables.Conn, chain *nftables.Chain, rules []*nftables.Rule
 		conn.AddRule(r)
 	}
 }
+
+// AdmissionTable has the rules with which package nat closes addresses to some containers. Package firewall must
+// not take them for the fault of another program.
+const AdmissionTable = "flannel_admission"
