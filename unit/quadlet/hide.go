@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/strakeproject/strake/internal/atomicfile"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -118,7 +119,9 @@ func (r *Runner) removeHidden() {
 		}
 	}
 	r.mu.Unlock()
-	removeOthers(filepath.Join(r.cfg.Dir, hiddenDir), needed...)
+	dir := filepath.Join(r.cfg.Dir, hiddenDir)
+	removeOthers(dir, needed...)
+	atomicfile.RemoveEmpty(dir)
 }
 
 func removeOthers(dir string, needed ...string) {
