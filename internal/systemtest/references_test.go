@@ -26,7 +26,7 @@ func TestTheManualHasEachUnitOption(t *testing.T) {
 		} else if strings.HasPrefix(line, "Failover=") {
 			line += "\nCopies=2"
 		}
-		f, err := unit.Parse([]byte("[Container]\nImage=web\nPublishPort=8080:8080\nVolume=./data:/data\n[Service]\nType=oneshot\n[X-Fleet]\n" + line + "\n"))
+		f, err := unit.Parse([]byte("[Container]\nImage=web\nPublishPort=8080:8080\nVolume=./data:/data\nVolume=/mnt/media:/media\n[Service]\nType=oneshot\n[X-Fleet]\n" + line + "\n"))
 		must(t, err)
 		_, warnings, err := unitfile.Read("web@1.container", f, unitfile.Estimate)
 		return warnings, err
