@@ -48,13 +48,16 @@ $ new/strake upgrade
 $ eventually strake status
 ^Cluster level: `+fmt.Sprint(kv.MaxLevel)+`$
 $ eventually sh -c "fleetctl status notes | grep Image:.10.77.0.1:5000/notes@sha256:"
-$ fleetctl apply shop && fleetctl apply notes && fleetctl application list
-^notes\s
-^shop\s
 $ eventually tar --xattrs --xattrs-include='*' -cP /var/lib/containers/storage/volumes/rows | grep -qa trusted.strake`+whole)
 	if l.wantNoLoss("upgrade"); !slices.Equal(runs(), before) {
 		t.Errorf("the upgrade has restarted units: got the runs %q, want %q", runs(), before)
 	}
+	transcript(t, m, `
+$ fleetctl apply shop && fleetctl apply notes && fleetctl application list
+# This apply writes the safe defaults, and so replaces the containers.
+^notes\s
+^shop\s`+whole)
+	l.wantNoLoss("the next apply")
 	r.powerOff(1)
 	r.powerOff(2)
 	transcript(t, m, "\n$ strake leave --force && strake restore --key-file key backup"+whole)
