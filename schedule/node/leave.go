@@ -190,15 +190,24 @@ func (c *Client) moveAway(ctx context.Context, timeout time.Duration) error {
 		return err
 	}
 	if len(status.Blocked) > 0 {
-		if advice := c.fleet.VolumeAdvice(ctx, id, status.Units); advice != "" {
-			return fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s\n%s", status.Blocked[0].Unit, advice)
-		}
-		return fmt.Errorf("%s cannot move to another machine, see: fleetctl explain %[1]s", status.Blocked[0].Unit)
+		return c.explainBlocked(ctx, id, status.Blocked)
 	}
 	if err := c.handOverGroups(ctx); err != nil {
 		return err
 	}
 	return c.checkNoUnitNeedsData(ctx, id)
+}
+
+// explainBlocked names each unit that stays on a machine, with the command that moves its own data.
+func (c *Client) explainBlocked(ctx context.Context, id string, blocked []schedule.Explanation) error {
+	var lines []string
+	for _, b := range blocked {
+		lines = append(lines, fmt.Sprintf("%s cannot move to another machine, see: fleetctl explain %[1]s", b.Unit))
+		if advice := c.fleet.VolumeAdvice(ctx, id, []string{b.Unit}); advice != "" {
+			lines = distinct.Append(lines, advice)
+		}
+	}
+	return errors.New(strings.Join(lines, "\n"))
 }
 
 // checkNoUnitNeedsData fails if a unit could not start without a machine. A drain knows only the loaded units.
