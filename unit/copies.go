@@ -4,8 +4,6 @@ import (
 	"slices"
 	"strconv"
 	"time"
-
-	"github.com/strakeproject/strake/internal/level"
 )
 
 // maxCopies is the largest value of Copies=.
@@ -30,8 +28,8 @@ func without(f *File, match func(key string) bool) *File {
 func checkCopiesLevel(f *File, clusterLevel int) error {
 	r := optionReader{file: f}
 	for _, v := range r.values([]string{"Copies"}) {
-		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < level.SafeDefaults {
-			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", level.SafeDefaults, clusterLevel)
+		if n, err := strconv.Atoi(v.text); err == nil && n == 0 && clusterLevel < noCopiesLevel {
+			r.fail(v, "0 needs cluster level %d, and the cluster has %d: upgrade all machines first", noCopiesLevel, clusterLevel)
 			return r.err
 		}
 	}
@@ -64,3 +62,6 @@ func (r *optionReader) copies(o *Options) {
 		}
 	}
 }
+
+// noCopiesLevel is the first cluster level at which all machines know Copies=0.
+const noCopiesLevel = 7

@@ -393,7 +393,7 @@ func (q question) checkDocker() error {
 	}
 	const text = "Docker has a volume %s on %s, which Podman does not see: stop its containers, and run there: " +
 		`tar -C "$(docker volume inspect -f '{{.Mountpoint}}' %[1]s)" --numeric-owner -c . | fleetctl volume import --new --machine %[3]s %[1]s; %[4]w`
-	return fmt.Errorf(text, q.volume.Name, namesOf(owners), target.Name(), ErrEmptyStart)
+	return fmt.Errorf(text, q.volume.Name, namesOf(owners), target.Name(), ErrEmptyStart) //nolint:staticcheck // Docker is a name
 }
 
 // checkLeftData refuses a volume that takes the place of one with data.

@@ -200,7 +200,8 @@ func guardDisk(ctx context.Context, dir string, report func(bytes int64), fill F
 			if err := cmp.Or(unix.Statfs(dir, &disk), demand{}.check(dir, &disk)); err != nil {
 				cancel(fmt.Errorf("the disk is down to its reserve: %w", err))
 			}
-			report(max(0, int64(before.Bfree)-int64(disk.Bfree)) * int64(disk.Bsize))
+			used := before.Bfree - min(before.Bfree, disk.Bfree)
+			report(int64(used * uint64(disk.Bsize)))
 		}
 	}
 }
