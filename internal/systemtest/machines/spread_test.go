@@ -39,11 +39,7 @@ $ fleetctl rebalance && `+countMachines+`
 
 	// Each application has its own db, also while the other one is on the same machine.
 	run(t, m, "cd /root && fleetctl apply blog")
-	cache := "none"
-	if s.indexOf("cache.pod") == s.indexOf("blog.container") { // Podman knows the container names of its own machine
-		cache = "cache"
-	}
-	s.awaitAnswers("blog.container", "systemd-blog", "db cache", "blog-db "+cache)
+	s.awaitAnswers("blog.container", "systemd-blog", "db cache", "blog-db none")
 	s.awaitAnswers("blog-db", "systemd-blog-db", "systemd-blog 10.77.0.2:8080", "ok ok")
 	shopWorks()
 	transcript(t, m, `
