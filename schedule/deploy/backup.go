@@ -16,7 +16,9 @@ func poolOwnData(next, stored registry.Unit) safeDefault {
 	isOwn := func(v unit.Volume) bool { return !next.Profile.IsOutside(v.Name) && !o.LeavesOut(v.Name) }
 	hasData := slices.ContainsFunc(writtenVolumes(next), isOwn)
 	if next.Profile.Compose.IsSet() && !next.Profile.Job { // only a later step of the plan finds the volumes of its image
-		hasData = hasData || stored.Name == "" || stored.Options.AutoPool || slices.ContainsFunc(writtenVolumes(stored), isOwn)
+		wasCompleted := stored.Profile.Compose.IsSet() // false for a new service, and for one of version 0.3.0
+		hadData := stored.Options.AutoPool || slices.ContainsFunc(writtenVolumes(stored), isOwn)
+		hasData = hasData || hadData || !wasCompleted
 	}
 	switch {
 	case o.Global, next.Profile.Unpinned, o.Copies > 0, o.NoCopies, !hasData:
