@@ -123,8 +123,13 @@ func (r *Runner) AdoptVolumes(ctx context.Context, next unit.Unit) (names []stri
 		return nil, err
 	}
 	for target, volume := range anonymous {
+		wasAdopted := adopted[target] != ""
 		adopted[target] = p.VolumeNameFor(target)
-		if err := r.renameVolume(ctx, volume, adopted[target]); err != nil {
+		err := r.renameVolume(ctx, volume, adopted[target])
+		if wasAdopted && errors.Is(err, fs.ErrNotExist) { // Podman is removing the container, and has removed the link
+			continue
+		}
+		if err != nil {
 			return nil, fmt.Errorf("the data in %s cannot be kept: %w", target, err)
 		}
 	}
