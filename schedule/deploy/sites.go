@@ -22,10 +22,10 @@ import (
 const siteStartLimit = 10 * time.Minute
 
 // Sites returns the URLs of Host= in the launched units of the plan, without redirections and wildcards. It returns
-// none if the cluster has no HTTPS. After [Plan.Apply], it lacks the sites whose root has only given the status 500.
+// none if the cluster has no HTTPS.
 func (p *Plan) Sites() (urls []string) {
 	for _, site := range p.sites() {
-		if !strings.HasPrefix(site.Host, "*") && !slices.Contains(p.doubtfulSites, site.String()) {
+		if !strings.HasPrefix(site.Host, "*") {
 			urls = append(urls, site.String())
 		}
 	}
@@ -66,7 +66,6 @@ func (p *Plan) awaitSites(ctx context.Context, c *api.Client, sites []unit.Front
 		obstacle, hasObstacle := siteObstacle(findings)
 		switch isLate := time.Since(begin) >= limit; {
 		case err == nil && !hasObstacle:
-			p.warnAboutRoots(findings, o)
 			return nil
 		case err != nil && isLate:
 			return fmt.Errorf("the units run, but the state of their sites is unknown: %w", err)
@@ -107,19 +106,9 @@ func isAboutOneOf(sites []unit.Frontend, f api.Finding) bool {
 func siteObstacle(findings []api.Finding) (_ api.Finding, ok bool) {
 	for _, f := range findings {
 		switch f.Code {
-		case code.SiteFailing, code.ServiceNoBackend, code.SiteStarting:
+		case code.SiteFailing, code.SiteRootError, code.ServiceNoBackend, code.SiteStarting:
 			return f, true
 		}
 	}
 	return api.Finding{}, false
-}
-
-// warnAboutRoots reports the sites that may be broken, or may be an API without a root. Only a visitor can tell.
-func (p *Plan) warnAboutRoots(findings []api.Finding, o WaitOptions) {
-	for _, f := range findings {
-		if f.Code == code.SiteRootError {
-			p.doubtfulSites = append(p.doubtfulSites, f.Subject)
-			o.report(Event{Warning: &Warning{Text: f.Text + ". " + f.Advice}})
-		}
-	}
 }

@@ -279,7 +279,7 @@ func TestAFirstApplySucceedsOnlyWhenItsSiteAnswers(t *testing.T) {
 		"a limit of its own":   {code: "site-failing", lasts: ever, web: hurried, api: hurried, takes: grace + 20*time.Second, want: timeout("20s"), warnings: waits},
 		"a long migration":     {code: "site-failing", lasts: 8 * time.Minute, web: hurried, takes: 8 * time.Minute, want: success, warnings: waits},
 		"a slow first answer":  {code: "site-starting", lasts: 9 * time.Second, takes: 9 * time.Second, want: success, warnings: quiet},
-		"a root with an error": {code: "site-root-error", lasts: ever, takes: grace, want: `<nil> \[\]`, warnings: `\[it is down. Look\]`},
+		"a root with an error": {code: "site-root-error", lasts: ever, takes: grace + 10*time.Minute, want: timeout("10m0s"), warnings: waits},
 		"no certificate yet":   {code: "certificate-missing", lasts: ever, takes: grace, want: success, warnings: quiet},
 		"another site":         {code: "site-failing", subject: "https://other.example", lasts: ever, takes: grace, want: success, warnings: quiet},
 	} {
