@@ -39,8 +39,7 @@ type Plan struct {
 	search   *dataSearch // nil if the plan only destroys units
 	searched []string    // the units that it examines
 
-	runByHand     []string // the jobs that a user has started; Apply does not wait for them
-	doubtfulSites []string // the URLs that Apply has warned about
+	runByHand []string // the jobs that a user has started; Apply does not wait for them
 }
 
 // Change is one step of a Plan.
@@ -350,11 +349,12 @@ func isDown(status api.UnitStatus) bool {
 	return slices.ContainsFunc(status.Verdicts, func(v registry.Verdict) bool { return v.Kind == registry.Stopped || v.Kind == registry.Failing })
 }
 
-// isInTheWay reports whether the change of a unit takes over a name, a port or the data of a pruned one.
+// isInTheWay reports whether the change of a unit takes over a name, a frontend, a port or the data of a pruned one.
 func isInTheWay(pruned, old, next registry.Unit) bool {
 	takes := func(u registry.Unit) bool {
 		isBound := len(u.Profile.Volumes)+len(u.Profile.Shares) > 0 // else another machine may have the port free
 		return slices.ContainsFunc(pruned.Profile.Names, func(name string) bool { return slices.Contains(u.Profile.Names, name) }) ||
+			sharesFrontend(pruned, u) ||
 			isBound && slices.ContainsFunc(pruned.Options.Ports, func(p unit.Port) bool { return slices.Contains(u.Options.Ports, p) }) ||
 			firstCommon(writtenData(pruned), writtenData(u)) != ""
 	}

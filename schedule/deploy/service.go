@@ -45,15 +45,22 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 		return err
 	}
 	hasHTTPS := c.hasHTTPS()
-	after := maps.Clone(c.units)
+	before := maps.Clone(c.units)
+	for _, change := range p.Changes {
+		if change.Verb != Destroy {
+			break
+		}
+		delete(before, change.Unit)
+	}
+	after := maps.Clone(before)
 	for _, u := range changed {
 		after[u.Name] = u
 	}
 	for _, u := range changed {
 		// A frontend must be free before and after: the plan writes the units one by one.
-		for _, units := range []map[string]registry.Unit{c.units, after} {
+		for _, units := range []map[string]registry.Unit{before, after} {
 			if e, ok := errors.AsType[*unit.OptionError](registry.CheckServices(u.Name, u.File, slices.Collect(maps.Values(units)), o.Machines)); ok {
-				failed = errors.Join(failed, errors.New(p.units[u.Name].warn(e.Key, "", e.Reason).String()))
+				failed = errors.Join(failed, errors.New(p.units[u.Name].warn(e.Key, "", e.Reason+c.adviseOnFrontend(u, after)).String()))
 				break
 			}
 		}
@@ -72,6 +79,30 @@ func (p *Plan) checkServices(ctx context.Context, client *api.Client, c cluster,
 		}
 	}
 	return failed
+}
+
+// sharesFrontend reports whether two units want the same Host= or Expose=, and are no instances of one template.
+func sharesFrontend(a, b registry.Unit) bool {
+	if unit.Name(a.Name).Prefix() == unit.Name(b.Name).Prefix() {
+		return false
+	}
+	return slices.ContainsFunc(a.Options.Routes, func(r unit.Route) bool {
+		return slices.ContainsFunc(b.Options.Routes, func(s unit.Route) bool { return s.Frontend == r.Frontend })
+	})
+}
+
+// adviseOnFrontend returns the next step if a unit wants a frontend that its folder takes from another unit, or "".
+func (c cluster) adviseOnFrontend(u registry.Unit, after map[string]registry.Unit) string {
+	for _, name := range slices.Sorted(maps.Keys(c.units)) {
+		switch {
+		case !sharesFrontend(c.units[name], u), slices.Contains(c.pruned, name):
+		case slices.Contains(c.former, name):
+			return ", which the folder no longer has: add --prune to destroy it first"
+		case !sharesFrontend(after[name], u):
+			return ": apply the folder once without this line, and then with it"
+		}
+	}
+	return ""
 }
 
 // checkPrivatePorts refuses a route with a private target if the settings of each machine rule it out.

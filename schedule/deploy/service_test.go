@@ -268,6 +268,29 @@ func TestAFrontendOfAnotherUnitIsRefusedAndNothingChanges(t *testing.T) {
 	})
 }
 
+func TestAUnitWithASiteIsRenamedInOneApply(t *testing.T) {
+	service := func(name, more string) string {
+		return "-- " + name + ".service --\n[Service]\nExecStart=/web\n[X-Fleet]\nPorts=dynamic:1\n" + more + "\n"
+	}
+	const host = "Host=shop.example"
+	simulate(t, func(w *world) {
+		w.enableServices(nil)
+		w.folderName = "shop"
+		w.deploy(service("db", "") + service("web", host))
+
+		_, err := w.apply(files(service("db", host)+service("web", "")), deploy.PlanOptions{})
+		w.want(err, "db.service: line 5: .* belongs to web.service: apply the folder once without this line, and then with it")
+		renamed := files(service("db", "") + service("site", host))
+		_, err = w.apply(renamed, deploy.PlanOptions{})
+		w.want(err, "site.service: line 5: .* belongs to web.service, which the folder no longer has: add --prune to destroy it first")
+		w.want(w.countStarts(), "map.db.service:1 web.service:1.")
+
+		out, err := w.apply(renamed, deploy.PlanOptions{Prune: true})
+		w.ok(err)
+		w.want(out, "(?s).*destroy web.service\nstart site.service\n.*")
+	})
+}
+
 const guardedDB = "-- db.service --\n[Service]\nExecStart=/db\n[X-Model]\nStopTime=25s\n[X-Fleet]\nPrefer=hostname=m1\nAtMostOnce=yes\n"
 
 func TestAUnitWaitsForAStoreThatGetsLeasesSoon(t *testing.T) {
