@@ -54,7 +54,7 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 	for _, u := range units {
 		if composefile.HasService(u.File) && u.DesiredState != registry.Inactive {
 			cp.services = append(cp.services, u)
-			cp.completions[u.Name] = completed.Of(c.stored(u.Name).File)
+			cp.completions[u.Name] = c.knownCompletion(u)
 		}
 	}
 	if cp.services == nil {
@@ -81,6 +81,19 @@ func newCompleter(ctx context.Context, client *api.Client, c cluster, status api
 	}
 	cp.checkUnchanged(ctx)
 	return cp, ctx.Err()
+}
+
+// knownCompletion does step 1. A renamed service gets the volumes that its image has under the former name.
+func (c cluster) knownCompletion(u Unit) composefile.Completion {
+	if stored := c.stored(u.Name).File; stored != nil {
+		return completed.Of(stored)
+	}
+	for _, name := range c.former {
+		if c.units[name].File.Value("Container", "Image") == u.File.Value("Container", "Image") {
+			return composefile.Completion{Volumes: completed.Of(c.stored(name).File).Volumes}
+		}
+	}
+	return composefile.Completion{}
 }
 
 // complete returns a file with the completion of its unit. A service of another project keeps the one that it has.

@@ -178,8 +178,8 @@ func (c cluster) checkMounts(shell composefile.Shell, units []Unit) (err error) 
 				continue
 			}
 			causes = slices.Compact(slices.Sorted(slices.Values(causes)))
-			text := fmt.Sprintf("the service runs with the data %s at %s, and would lose it, because that depends on %s in the shell: "+
-				"to keep the data, give the variable the value that it had; to leave the data, add --env %s=VALUE",
+			text := fmt.Sprintf("the service runs with the data %s at %s, and would lose it, because that depends on %s: "+
+				"to keep the data, give the variable the value that it had, in the shell or as its default; to leave the data, add --env %s=VALUE",
 				before[target], target, shell.Describe(causes), causes[0])
 			err = errors.Join(err, errors.New(u.warn("Volume", ":"+target, text).String()))
 		}

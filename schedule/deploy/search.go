@@ -400,18 +400,26 @@ func (q question) checkDocker() error {
 func (q question) checkLeftData() error {
 	for _, r := range q.records {
 		for _, old := range r.Users {
-			advice := "mount that volume again"
-			if q.volume.IsFolder() && strings.HasPrefix(old.Source, ".") && !q.user.Profile.Compose.IsSet() {
-				advice = fmt.Sprintf("add Data=%s:%s to [X-Fleet]", q.volume.Source, r.Name)
-			}
 			hasWritten := !old.Free && !old.Left
 			if hasWritten && (q.isRenamed(r, old) || q.replaces(r, old)) {
 				const text = "%s would start without the data that %s has left on %s in %s: to use it, %s; %w"
-				return fmt.Errorf(text, q.shownName(), old.Unit, r.Where(), r.Name, advice, ErrEmptyStart)
+				return fmt.Errorf(text, q.shownName(), old.Unit, r.Where(), r.Name, q.wayToUse(r, old), ErrEmptyStart)
 			}
 		}
 	}
 	return nil
+}
+
+// wayToUse tells how the unit gets the data of a record.
+func (q question) wayToUse(r registry.Volume, old registry.VolumeUser) string {
+	isService := q.user.Profile.Compose.IsSet()
+	switch {
+	case isService && !strings.Contains(r.Name, "/"):
+		return fmt.Sprintf(`declare a volume with "name: %s", and mount it at the same path`, r.Name)
+	case !isService && q.volume.IsFolder() && strings.HasPrefix(old.Source, "."):
+		return fmt.Sprintf("add Data=%s:%s to [X-Fleet]", q.volume.Source, r.Name)
+	}
+	return "mount that volume again"
 }
 
 func (q question) shownName() string {

@@ -231,11 +231,18 @@ func TestTheVolumeOfAnImageGetsNoNewNameInSilence(t *testing.T) {
 		})
 		w.want(w.up("\n  db: {image: db:1, restart: always}"), "<nil>")
 		starts := w.countStarts()
-		w.want(w.up("\n  rows: {image: db:1, restart: always}"), ".*shop_rows_db_data would start without the data .* in shop_db_db_data.*")
+		const renamed = `.*shop_rows_db_data would start without the data .* declare a volume with "name: shop_db_db_data".*`
+		w.want(w.planned("\n  rows: {image: db:1, restart: always}"), renamed)
 		w.want(w.up("\n  db: {image: db:2, restart: always}"), ".*shop_db_db would start without the data .* in shop_db_db_data.*no unit was changed")
 		if got := w.countStarts(); got != starts {
 			t.Errorf("starts: got %s, want %s", got, starts)
 		}
+
+		const advised = "\n  rows: {image: db:1, restart: always, volumes: ['old:/db/data']}\nvolumes: {old: {name: shop_db_db_data}}"
+		plan, err := deploy.NewPlan(w.Context(), w.client, w.project(advised), deploy.PlanOptions{Prune: true, Application: "shop"})
+		w.ok(err)
+		w.ok(plan.Apply(w.Context(), w.client, deploy.WaitOptions{}))
+		w.wantVolumesOf("shop-rows.container", "shop_db_db_data")
 	})
 }
 
