@@ -3,12 +3,14 @@
 package machines_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -25,6 +27,8 @@ type provider struct {
 	claims []string // the names of the machines, in the order of their requests; guarded by mu
 	holder int      // index of the machine that has the address; guarded by mu
 	record string   // guarded by mu
+
+	moves []time.Time // of the address; guarded by mu
 }
 
 func startProvider(r *rented) *provider {
@@ -38,6 +42,9 @@ func startProvider(r *rented) *provider {
 			return
 		}
 		p.claims = append(p.claims, name)
+		if p.holder != i {
+			p.moves = append(p.moves, time.Now())
+		}
 		p.holder = i
 	})
 	mux.HandleFunc("PUT /records/"+shopName, func(_ http.ResponseWriter, request *http.Request) {
@@ -80,6 +87,26 @@ func (p *provider) takeClaims() []string {
 	p.claims = nil
 	return all
 }
+
+// wantOnlyResets allows one kind of loss: the reset of a connection that was open when the address moved.
+func (p *provider) wantOnlyResets(l *load, event string) {
+	p.Helper()
+	lost := l.take(event)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, req := range lost {
+		wasOpen := slices.ContainsFunc(p.moves, func(move time.Time) bool {
+			return req.sent.Before(move) && move.Before(req.sent.Add(req.took+routeDelay))
+		})
+		isReset := errors.Is(req.err, syscall.ECONNRESET) || errors.Is(req.err, syscall.EPIPE)
+		if !wasOpen || !isReset {
+			p.Errorf("%s: a loss at %s: %v", event, req.sent.Format(time.StampMilli), req.err)
+		}
+	}
+}
+
+// routeDelay is the time from the effect of a new route until the provider notes it.
+const routeDelay = 500 * time.Millisecond
 
 // gatherOn moves all units to a machine.
 func (p *provider) gatherOn(name string) {
@@ -142,7 +169,7 @@ $ eventually strake status`)
 	if got := p.takeClaims(); len(got) == 0 || got[len(got)-1] != leader || p.resolve() != p.hosts[first].Addr().String() {
 		t.Errorf("after the drain of the others: got the claims %v and the record %s, want %s", got, p.resolve(), leader)
 	}
-	l.wantNoLoss("drain")
+	p.wantOnlyResets(l, "drain")
 
 	// This machine reaches the provider and the clients, but no other machine.
 	run(t, p.machines[first], `nft 'table inet lab { chain in { type filter hook input priority 0; iifname eth0 ip saddr 203.0.113.0/24 drop; }; }'`)
@@ -159,7 +186,7 @@ $ eventually strake status`)
 	if got := p.takeClaims(); slices.Contains(got, leader) {
 		t.Errorf("%s is back: got the claims %v, want none of it", leader, got)
 	}
-	l.wantNoLoss("return")
+	p.wantOnlyResets(l, "return")
 
 	// The holder has the store, but no tunnel to the site.
 	run(t, m, "echo Require=hostname="+leader+" >>/root/shop/web.service && fleetctl apply /root/shop")
