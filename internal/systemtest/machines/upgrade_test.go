@@ -32,10 +32,12 @@ func buildRelease(commit, name string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	// With older versions of golang.org/x, the compiler would have to build Pebble and most other modules again.
-	const script = `git -C ../../.. archive "$0" | tar -x -C "$1" && cat ../../../go.sum >>"$1/go.sum" &&
-		go mod edit $(awk '$1 ~ /^golang.org.x/ { print "-require=" $1 "@" $2 }' ../../../go.mod) "$1/go.mod" &&
-		go build -C "$1" -mod=mod -ldflags=-s -o program "./cmd/$2"`
-	if out, err := exec.CommandContext(ctx, "sh", "-c", script, commit, dir, name).CombinedOutput(); err != nil {
+	// The source has the same path each time, or Go's cache would not know it.
+	const script = `source=/var/tmp/strake-source-$0 && trap 'rm -rf "$source"' EXIT && mkdir -p "$source" &&
+		git -C ../../.. archive "$0" | tar -x -C "$source" && cat ../../../go.sum >>"$source/go.sum" &&
+		go mod edit $(awk '$1 ~ /^golang.org.x/ { print "-require=" $1 "@" $2 }' ../../../go.mod) "$source/go.mod" &&
+		go build -C "$source" -mod=mod -ldflags=-s -o "$1/program" "./cmd/$2"`
+	if out, err := exec.CommandContext(ctx, "flock", "/var/tmp/strake-source.lock", "sh", "-c", script, commit, dir, name).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build %s: %w\n%s", commit, err, out)
 	}
 	return os.ReadFile(filepath.Join(dir, "program"))
