@@ -338,6 +338,32 @@ func TestAClusterRestoresOnlyItsOwnHistory(t *testing.T) {
 	})
 }
 
+func TestARestoreFromAFileWithASlowClockHidesNoBackup(t *testing.T) {
+	simulatePools(t, func(p *pools) {
+		restored := func() (rows []int) {
+			p.ok(p.recover(registry.MoveRestore, registry.RestoreOptions{Dir: "/old"}))
+			p.locked(func() { rows = p.extracted.Rows["rows"] })
+			return rows
+		}
+		p.open("Copies=1")
+		p.rest()
+		p.setRows(1)
+		p.enableBackups()
+		next := registry.BackupHistory{Name: "second", Parent: &registry.BackupHistory{End: time.Now(), IsOpen: true}}
+		time.Sleep(time.Minute)
+		p.setRows(2)
+		p.enableBackups()
+		p.changeRepository(func(r *registry.Repository) { r.History = next })
+		p.want(restored(), `\[2\]`)
+
+		p.changeRepository(func(r *registry.Repository) { next, r.History = r.History, registry.BackupHistory{} })
+		p.setRows(3) // the old cluster returns
+		p.enableBackups()
+		p.changeRepository(func(r *registry.Repository) { r.History = next })
+		p.want(restored(), `\[2\]`)
+	})
+}
+
 func TestARestoredClusterSaysHowToTurnItsBackupsOn(t *testing.T) {
 	simulatePools(t, func(p *pools) {
 		p.open("Copies=1")

@@ -115,7 +115,7 @@ func (d *poolDisk) Snapshots(_ context.Context, tags ...string) (all []restic.Sn
 	d.p.mu.Lock()
 	defer d.p.mu.Unlock()
 	for _, b := range slices.Backward(d.p.backups) {
-		if !b.isForgotten && slices.ContainsFunc(tags, b.HasTag) {
+		if !b.isForgotten && (len(tags) == 0 || slices.ContainsFunc(tags, b.HasTag)) {
 			all = append(all, b.Snapshot)
 		}
 	}

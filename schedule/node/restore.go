@@ -176,12 +176,6 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 	if err != nil {
 		return err
 	}
-	end := time.Now()
-	for _, s := range history {
-		if s.Time.After(end) { // the clock of this machine is behind those of the old ones
-			end = s.Time
-		}
-	}
 	mark, _ := json.Marshal(from) // cannot fail
 	open := func(store kv.Store) *registry.Registry { return registry.New(store, registry.Config{SecretKey: o.Key}) }
 	var steps cluster.RestoreSteps
@@ -204,10 +198,9 @@ func restore(ctx context.Context, cfg Config, backup io.Reader, o RestoreOptions
 		}
 		return open(store).UpdateRepository(ctx, func(r *registry.Repository) {
 			parent := r.History
-			parent.End = end.UTC()
-			if history != nil {
-				parent.EndNumber = restic.LastNumber(history) + 1
-			}
+			parent.End = time.Now().UTC()
+			copies.EndHistory(&parent, history)
+			parent.IsOpen = history == nil
 			next.Parent = &parent
 			r.History = next
 			r.KeyFetched = !o.NewKey

@@ -99,8 +99,8 @@ func TestEachRestoreBeginsAHistory(t *testing.T) {
 		if third.Beside != "" || third.Name == "" || third.Name == second.Name {
 			t.Errorf("got %+v after the loss of %s, want a new name and no drill", third, second.Name)
 		}
-		if p := third.Parent; p.Name != second.Name || p.End.IsZero() || *p.Parent != *second.Parent {
-			t.Errorf("got the parent %+v, want %+v with an end", p, second)
+		if p := third.Parent; p.Name != second.Name || p.End.IsZero() || !p.IsOpen || *p.Parent != *second.Parent {
+			t.Errorf("got the parent %+v, want %+v with an open end", p, second)
 		}
 	})
 }

@@ -79,8 +79,10 @@ type BackupHistory struct {
 	// End is set in a Parent. Its later backups are not from an ancestor of this cluster.
 	End time.Time `json:"end,omitzero"`
 	// EndNumber replaces End for the backups that have a number: it is the first number that does not count. It is 0
-	// after a restore from a file.
+	// if the repository had no backup of the Parent.
 	EndNumber int64 `json:"endNumber,omitempty"`
+	// IsOpen is true in a Parent after a restore from a file. The first use of the repository then sets the end.
+	IsOpen bool `json:"open,omitempty"`
 }
 
 // IsOn reports whether the cluster makes backups.

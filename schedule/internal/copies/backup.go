@@ -61,7 +61,11 @@ func ReadSettings(ctx context.Context, reg *registry.Registry) (settings restic.
 func (k *Keeper) repository(ctx context.Context) (Repository, registry.Repository, error) {
 	record, errRecord := k.Registry.Repository(ctx)
 	settings, err := ReadSettings(ctx, k.Registry)
-	return k.Open(settings), record, cmp.Or(errRecord, err)
+	repository := k.Open(settings)
+	if err = cmp.Or(errRecord, err); err == nil {
+		err = k.endOpenHistories(ctx, repository, &record)
+	}
+	return repository, record, err
 }
 
 // saverOf returns the machine that backs up a group. A holder spares the source that work.

@@ -124,12 +124,16 @@ func (k *Keeper) Backups(ctx context.Context, g registry.VolumeGroup) ([]restic.
 func (k *Keeper) snapshotsOf(ctx context.Context, repository Repository, g registry.VolumeGroup, tags ...string) ([]restic.Snapshot, error) {
 	all, err := repository.Snapshots(ctx, tags...)
 	if err != nil {
-		const next = "Bring the repository back, or mend the login or the route of that machine, and repeat the command"
-		return nil, fmt.Errorf("%s cannot read the repository: %w. %s", k.Machine.Name(), err, next)
+		return nil, k.explainUnreadable(err)
 	}
 	// A stamp is from the future only if neither this machine nor the last backup has come so far.
 	restic.Sort(all, slices.MaxFunc([]time.Time{k.Registry.Now(), g.Backup.Time}, time.Time.Compare))
 	return all, nil
+}
+
+func (k *Keeper) explainUnreadable(err error) error {
+	const next = "Bring the repository back, or mend the login or the route of that machine, and repeat the command"
+	return fmt.Errorf("%s cannot read the repository: %w. %s", k.Machine.Name(), err, next)
 }
 
 // continues reports whether a backup is from a history, or from an ancestor before its end.
