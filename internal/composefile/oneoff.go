@@ -13,3 +13,6 @@ var oneOffName = regexp.MustCompile(`-run-[a-z2-7]{8}\.container$`)
 
 // MayBeOneOff reports whether the name of a unit could be from OneOffStem.
 func MayBeOneOff(name string) bool { return oneOffName.MatchString(name) }
+
+// ServiceOfOneOff returns the name of the unit from which a one-off unit was made.
+func ServiceOfOneOff(name string) string { return oneOffName.ReplaceAllString(name, ".container") }

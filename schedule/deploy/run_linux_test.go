@@ -78,6 +78,22 @@ func TestARunStartsOnlyWhatItsServiceNeeds(t *testing.T) {
 		volumes, err := w.reg.Volumes(w.Context())
 		w.ok(err)
 		w.want(len(volumes[0].Users), "1") // the record does not grow with each run
+		w.want(volumes[0].Users[0].Unit, "shop-app.container")
+		if _, binds := volumes[0].Place(); !binds {
+			t.Errorf("got %+v after the run, want a record that binds units", volumes[0])
+		}
+	})
+}
+
+func TestAnEndedRunIsNoUserOfAVolume(t *testing.T) {
+	simulate(t, func(w *world) {
+		const services = "\n  app: {image: app, restart: always, volumes: [./state:/state]}"
+		w.want(w.up(services), "<nil>")
+		w.runFile(w.project(services), "app", deploy.RunOptions{})
+		time.Sleep(ttl)
+		volumes, err := w.reg.Volumes(w.Context())
+		w.ok(err)
+		w.want(volumes[0].Users, `\[{shop-app.container [^{]*}\]`)
 	})
 }
 

@@ -340,7 +340,14 @@ func (r *Registry) DestroyUnit(ctx context.Context, name string) error {
 	if err := r.checkExists(ctx, name); err != nil {
 		return err
 	}
-	return about("unit "+name, r.delete(ctx, r.keys.unit(name), kv.DeleteOptions{Dir: true, Recursive: true}))
+	isRun, err := r.isRun(ctx, name)
+	if err == nil {
+		err = r.delete(ctx, r.keys.unit(name), kv.DeleteOptions{Dir: true, Recursive: true})
+	}
+	if err == nil && isRun {
+		err = r.dropRun(ctx, name)
+	}
+	return about("unit "+name, err)
 }
 
 // SetApplication records the application that a unit belongs to, until the unit is destroyed.
