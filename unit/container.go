@@ -26,6 +26,8 @@ type VolumePresence struct {
 	IsShared bool `json:"shared,omitempty"`
 	// IsUnmounted is true if a missing or empty path may be on a disk that is not mounted.
 	IsUnmounted bool `json:"unmounted,omitempty"`
+	// Mark is the mark of its files, see [VolumeMarker], or "".
+	Mark string `json:"mark,omitempty"`
 	// Disk is the innermost mount point above a missing path.
 	Disk string `json:"disk,omitempty"`
 }

@@ -39,7 +39,7 @@ func (m *marks) isNewFolder(ctx context.Context, path string, groups registry.Vo
 			recorded = epoch.Live(g.ID, g.Epoch)
 		}
 		switch place := (unit.Volume{Name: c.Name, Source: c.Name}); {
-		case recorded == "" || recorded == epoch.Any:
+		case epoch.MayBeEmpty(recorded):
 		case strings.HasPrefix(path, c.Name+"/"):
 			if m.compare(ctx, place, recorded).Volume != "" {
 				return false, nil

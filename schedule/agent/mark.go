@@ -41,6 +41,7 @@ type dataLook struct {
 	fault      registry.DataFault
 	unattached registry.DataFault // result of attach
 	isDoubtful bool               // the start of the unit may end the fault
+	mayGuard   bool               // see guard
 }
 
 // look reads the store only if the last look was incomplete, or a volume differs from it. After an error, the
@@ -166,6 +167,7 @@ func (m *marks) compare(ctx context.Context, v unit.Volume, recorded string) reg
 		return registry.DataFault{}
 	}
 	fault := registry.DataFault{Volume: v.Name, Code: registry.FindingCode(difference.Code), Reason: difference.Reason}
+	fault.GivenUp = difference.IsGivenUp
 	if difference.MovedTo != "" {
 		fault.MovedTo = m.registry.MachineName(ctx, difference.MovedTo)
 	}

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/schedule/api"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
 )
@@ -19,13 +22,65 @@ type AcceptOptions struct {
 // AcceptVolume declares the files on the machine with the ID to to be the data of a record, see
 // [api.Client.AcceptVolume]. It fails with [ErrEmptyStart] if the units would then start on an empty volume, as
 // when its disk is not mounted. On another machine, they wait for a volume that is missing, so an import can follow.
-func AcceptVolume(ctx context.Context, c *api.Client, v registry.Volume, to string, o AcceptOptions) error {
+//
+// The result names each volume whose accepted files are other data than the record had, such as an old copy.
+func AcceptVolume(ctx context.Context, c *api.Client, v registry.Volume, to string, o AcceptOptions) ([]registry.DataFault, error) {
 	if !o.StartEmpty {
 		if err := checkHasFiles(ctx, c, v, to); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return c.AcceptVolume(ctx, v.Name, v.Machine, to)
+	others, err := findOtherData(ctx, c, v, to) // the agent replaces the marks after the accept
+	if err != nil {
+		return nil, err
+	}
+	if err := c.AcceptVolume(ctx, v.Name, v.Machine, to); err != nil {
+		return nil, err
+	}
+	if to == v.Machine || len(others) == 0 {
+		return others, nil
+	}
+	records, err := c.Volumes(ctx)
+	if err != nil {
+		return others, fmt.Errorf("the volume is accepted, but the list of volumes fails: %w", err)
+	}
+	return slices.DeleteFunc(others, func(f registry.DataFault) bool {
+		hasStayed := func(r registry.Volume) bool { return r.Name == f.Volume && r.Machine == v.Machine && !r.Forgotten }
+		return slices.ContainsFunc(records, hasStayed)
+	}), nil
+}
+
+// findOtherData compares the files on a machine with the records that an accept may give to it.
+func findOtherData(ctx context.Context, c *api.Client, v registry.Volume, machine string) (others []registry.DataFault, _ error) {
+	records := []registry.Volume{v}
+	if machine != v.Machine {
+		all, err := c.Volumes(ctx)
+		if err != nil {
+			return nil, fmt.Errorf("list volumes: %w", err)
+		}
+		records = slices.DeleteFunc(all, func(r registry.Volume) bool { return r.Machine != v.Machine || r.Forgotten })
+	}
+	for _, r := range records {
+		files, hasPlace := r.Place()
+		if !hasPlace {
+			continue
+		}
+		answers := map[string]unit.VolumePresence{}
+		err := askMachine(ctx, c, machine, []string{placeOf(files)}, answers)
+		if errors.Is(err, errors.ErrUnsupported) {
+			return nil, nil
+		}
+		if err != nil {
+			unknown := registry.DataFault{Volume: v.Name, Code: code.DataUnreadable, Unreadable: true}
+			unknown.Reason = "may be an old copy: the machine does not tell (" + reasonOf(err) + ")"
+			return append(others, unknown), nil
+		}
+		difference := epoch.Compare(r.Epoch, answers[placeOf(files)].Mark, true)
+		if difference.Code == code.DataMoved || difference.Code == code.DataReplaced {
+			others = append(others, registry.DataFault{Volume: r.Name, Code: registry.FindingCode(difference.Code), Reason: difference.Reason})
+		}
+	}
+	return others, nil
 }
 
 func checkHasFiles(ctx context.Context, c *api.Client, v registry.Volume, machine string) error {

@@ -268,7 +268,8 @@ func TestAnAcceptOfNoFilesIsRefused(t *testing.T) {
 			w.haveFiles(c.found, "")
 			records, err := w.client.Volumes(w.Context())
 			w.ok(err)
-			w.want(deploy.AcceptVolume(w.Context(), w.client, records[0], c.to, deploy.AcceptOptions{StartEmpty: c.startEmpty}), c.want)
+			_, err = deploy.AcceptVolume(w.Context(), w.client, records[0], c.to, deploy.AcceptOptions{StartEmpty: c.startEmpty})
+			w.want(err, c.want)
 		})
 	}
 }

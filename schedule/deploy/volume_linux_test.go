@@ -21,6 +21,7 @@ import (
 	"github.com/strakeproject/strake/schedule"
 	"github.com/strakeproject/strake/schedule/agent"
 	"github.com/strakeproject/strake/schedule/deploy"
+	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/schedule/internal/transfer"
 	"github.com/strakeproject/strake/schedule/registry"
 	"github.com/strakeproject/strake/unit"
@@ -401,6 +402,61 @@ func TestARestoredStoreStartsNoUnitOnTheCopyThatAMoveHasLeft(t *testing.T) {
 			d.want(d.problems()+d.site(), "m2")
 		})
 	}
+}
+
+func TestNoUnitStartsOnAnOldCopyOfForgottenData(t *testing.T) {
+	const waits = `.*db.container: waits for its data on m1: volume rows is an old copy of forgotten data \| To start empty, remove .*fleetctl volume accept rows`
+	leaves := map[string]func(w *world){
+		"the copy has its epoch": func(*world) {},
+		"a move has marked it":   func(w *world) { w.swap("m1", "rows", dataCopy{mark: epoch.Left("m2")}) },
+	}
+	waysOn := map[string]func(w *world){
+		"remove": func(w *world) { w.swap("m1", "rows") },
+		"accept": func(w *world) { w.ok(w.client.AcceptVolume(w.Context(), "rows", "m1", "m1")) },
+	}
+	for how, leave := range leaves {
+		for way, goOn := range waysOn {
+			t.Run(how+"/"+way, func(t *testing.T) {
+				simulate(t, func(w *world) {
+					w.deploy(strings.Replace(dbOnM1, "Volume=/srv/wal:/wal\n", "", 1))
+					w.powerOff("m1")
+					time.Sleep(2 * ttl)
+					w.swap("m2", "rows", dataCopy{})
+					w.ok(w.client.AcceptVolume(w.Context(), "rows", "m1", "m2"))
+					leave(w)
+					w.powerOn("m1")
+					w.want(w.problems()+w.where(db), "m2")
+
+					w.powerOff("m2")
+					time.Sleep(2 * ttl)
+					w.ok(w.client.ForgetVolume(w.Context(), "rows", "m2"))
+					w.want(w.problems(), "(?s)"+waits+".*")
+					w.want(w.startsOf(db), "2")
+					goOn(w)
+					time.Sleep(time.Minute)
+					w.want(w.where(db)+fmt.Sprint(w.startsOf(db)), "m13")
+				})
+			})
+		}
+	}
+}
+
+func TestAnAcceptNamesTheOldCopiesThatItTakes(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.deploy(dbOnM1 + strings.NewReplacer("db", "other", "rows", "pages", "wal", "log").Replace(dbOnM1))
+		w.ok(w.client.SetDesiredState(w.Context(), db, registry.Loaded))
+		time.Sleep(ttl)
+		w.haveFiles(presences{
+			"m2 rows":     {Exists: true, Mark: epoch.Left("m1")},
+			"m2 /srv/wal": {Exists: true, Mark: "1999-12-31T00:00:00Z/X"},
+			"m2 pages":    {Exists: true, Mark: epoch.Left("m1")},
+		}, "")
+		records, err := w.client.Volumes(w.Context())
+		w.ok(err)
+		others, err := deploy.AcceptVolume(w.Context(), w.client, records[len(records)-1], "m2", deploy.AcceptOptions{})
+		w.ok(err)
+		w.want(others, `\[volume /srv/wal is an old copy, which came here at 1999-12-31T00:00:00Z volume rows is an old copy\]`)
+	})
 }
 
 func TestDataThatAMoveHasBroughtIsMissedBeforeItsFirstStart(t *testing.T) {

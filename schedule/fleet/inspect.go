@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/strakeproject/strake/schedule/api"
@@ -170,7 +171,7 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 	go func() { // a call that hangs on a disk cannot be interrupted
 		var err error
 		for i := 0; i < len(names) && err == nil; i++ {
-			found[names[i]], err = runner.FindVolume(ctx, names[i])
+			found[names[i]], err = findVolume(ctx, runner, names[i])
 		}
 		done <- err
 	}()
@@ -180,4 +181,18 @@ func (f puller) FindVolumes(ctx context.Context, machine string, names []string)
 	case <-ctx.Done():
 		return nil, errors.New("its disk or Podman does not answer")
 	}
+}
+
+// findVolume adds the mark to the answer about an absolute path, or a volume of Podman.
+func findVolume(ctx context.Context, runner *quadlet.Runner, place string) (unit.VolumePresence, error) {
+	found, err := runner.FindVolume(ctx, place)
+	if err != nil || !found.Exists || found.IsEmpty {
+		return found, err
+	}
+	v := unit.Volume{Name: place, Source: place}
+	if name, isFolder := strings.CutPrefix(place, quadlet.DefaultDataDir+"/"); isFolder {
+		v = unit.Volume{Name: name, Source: "./" + name}
+	}
+	found.Mark, _ = runner.VolumeMark(ctx, v) // many files have none
+	return found, nil
 }

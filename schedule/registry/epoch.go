@@ -21,6 +21,8 @@ type DataFault struct {
 	MovedTo string `json:"movedTo,omitempty"`
 	// Unreadable is true if the machine cannot tell what it has.
 	Unreadable bool `json:"unreadable,omitempty"`
+	// GivenUp is true if the files are an old copy, and a user has forgotten the newer data.
+	GivenUp bool `json:"givenUp,omitempty"`
 	// Code is the kind of the fault. Earlier versions do not set it.
 	Code FindingCode `json:"code,omitempty"`
 }
@@ -36,6 +38,9 @@ func (f DataFault) String() string {
 // Advice returns the next step.
 func (f DataFault) Advice() string {
 	accept := "fleetctl volume accept " + shellWord(f.Volume)
+	if f.GivenUp {
+		return "To start empty, remove that volume on the machine, or put an empty folder in its place.\n  To go on with the old copy, run: " + accept
+	}
 	switch f.code() {
 	case code.DataUnreadable:
 		return "Check the disk and Podman on that machine."

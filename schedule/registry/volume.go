@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/internal/composefile"
+	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule/internal/epoch"
 	"github.com/strakeproject/strake/unit"
@@ -22,8 +23,8 @@ type Volume struct {
 	Machine string `json:"machineID"`
 	// Host is the name that the machine had. It is empty if the machine had none.
 	Host string `json:"host,omitempty"`
-	// Users are all units that have ever been placed there to write the volume. The unit of an ended
-	// "fleetctl run" stays only until the next user comes.
+	// Users are all units that have ever been placed there to write the volume. The unit of a
+	// "fleetctl run" goes when it is destroyed. If it was the only user, its service takes its place.
 	Users []VolumeUser `json:"users"`
 	// Forgotten is set by ForgetVolume, and for the unused copy of a move.
 	// The record remains so that an older pin cannot bring it back.
@@ -125,9 +126,11 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 				copies = append(copies, Volume{Name: v.Name, Machine: machine, Host: l.names[machine].Name})
 			}
 			here := &copies[slices.IndexFunc(copies, isHere)]
-			if isGivenUp || isNew && slices.ContainsFunc(copies, func(c Volume) bool { return c.Forgotten }) {
-				here.Epoch = epoch.Any
+			if isGivenUp {
 				here.Backup = InPlaceBackup{}
+			}
+			if isGivenUp && !epoch.IsExcept(here.Epoch) {
+				here.Epoch = epoch.Any
 			}
 			here.Users = append(slices.DeleteFunc(here.Users, func(u VolumeUser) bool {
 				isPastRun := composefile.MayBeOneOff(u.Unit) && l.members[u.Unit] == nil && u.Free == user.Free
@@ -181,13 +184,18 @@ func (l *Layout) applicationOf(v Volume, user *member) string {
 }
 
 // ForgetVolume ends the record that a machine has a volume. The data stays on its disk, and the users of
-// the volume may start on any machine, without that data. It fails with an [*InvalidError] if there is
+// the volume may start on any machine, without that data. On a machine with an older copy, they wait until
+// that copy is removed or accepted. It fails with an [*InvalidError] if there is
 // no such record, or if the machine is up and has a unit that writes the volume.
 func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error {
 	if name == "" || machine == "" {
 		return invalidf("to forget a volume, set its name and its machineID")
 	}
 	l, err := r.Layout(ctx)
+	if err != nil {
+		return err
+	}
+	clusterLevel, err := r.Level(ctx)
 	if err != nil {
 		return err
 	}
@@ -218,10 +226,22 @@ func (r *Registry) ForgetVolume(ctx context.Context, name, machine string) error
 				return nil, err
 			}
 		}
+		if !copies[i].Forgotten && clusterLevel >= level.SafeDefaults {
+			shunOldCopies(copies)
+		}
 		copies[i].forget()
 		return copies, nil
 	})
 	return err
+}
+
+// shunOldCopies keeps units from starting on the files of the records that are forgotten already.
+func shunOldCopies(copies []Volume) {
+	for i, c := range copies {
+		if c.Forgotten && !epoch.IsExcept(c.Epoch) {
+			copies[i].Epoch = epoch.Except(c.Epoch)
+		}
+	}
 }
 
 // updateVolume changes the key of a volume with compare-and-swap, and returns its new content.

@@ -179,7 +179,11 @@ func (c *volumeAcceptCmd) Run(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	if err := deploy.AcceptVolume(ctx, a.api, v, to[0], deploy.AcceptOptions{StartEmpty: c.StartEmpty}); err != nil {
+	others, err := deploy.AcceptVolume(ctx, a.api, v, to[0], deploy.AcceptOptions{StartEmpty: c.StartEmpty})
+	for _, other := range others {
+		a.note("WARNING: on %s, %s", a.nameColumn(ctx, to[0]), other)
+	}
+	if err != nil {
 		return withoutStatus(err)
 	}
 	a.say("Volume %s is now what %s has in %s. Its units start there.", v.Name, a.nameColumn(ctx, to[0]), location(v))

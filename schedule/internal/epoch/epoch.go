@@ -4,6 +4,7 @@
 //	first start   the record has no epoch; the agent marks the files, and then writes the record
 //	move          the target marks its copy, and the record takes that epoch; the source marks its copy as left
 //	accept        the record gets Any or Present, and the agent goes on as at the first start
+//	forget        the records of older copies get Except, so a first start on their machines does not take them
 package epoch
 
 import (
@@ -28,7 +29,10 @@ const (
 	Unmarked = "unmarked" // the file system keeps no marks; it is the mark of all its files, too
 )
 
-const leftPrefix = "left for "
+const (
+	leftPrefix   = "left for "
+	exceptPrefix = "except "
+)
 
 // New returns a random epoch. It begins with the time, which serves only to word a difference.
 func New(now time.Time) string { return now.UTC().Format(time.RFC3339) + "/" + rand.Text() }
@@ -68,20 +72,36 @@ func IsLive(recorded string) bool { return strings.Contains(recorded, "/live-") 
 // Left returns the mark of a copy that a move to a machine has left behind.
 func Left(machineID string) string { return leftPrefix + machineID }
 
+// Except stands in place of an epoch. It takes all that the machine has, but not its old copy with the given epoch.
+func Except(old string) string { return exceptPrefix + old }
+
+// IsExcept reports whether an epoch is from Except.
+func IsExcept(recorded string) bool { return strings.HasPrefix(recorded, exceptPrefix) }
+
+// MayBeEmpty reports whether the volume of a record need not exist.
+func MayBeEmpty(recorded string) bool { return recorded == "" || recorded == Any || IsExcept(recorded) }
+
 // IsOpen reports whether a record still waits for its epoch.
-func IsOpen(recorded string) bool { return recorded == "" || recorded == Any || recorded == Present }
+func IsOpen(recorded string) bool { return MayBeEmpty(recorded) || recorded == Present }
 
 // Difference says why files are not the data of a record. The zero value means that they are.
 type Difference struct {
-	Code    string
-	Reason  string // the end of a sentence about the volume
-	MovedTo string // ID of the machine to which the data has moved, if the mark tells it
+	Code      string
+	Reason    string // the end of a sentence about the volume
+	MovedTo   string // ID of the machine to which the data has moved, if the mark tells it
+	IsGivenUp bool   // the newer data is forgotten
 }
 
 // Compare compares the mark of files with their record.
 func Compare(recorded, mark string, exists bool) Difference {
 	movedTo, isLeft := strings.CutPrefix(mark, leftPrefix)
+	isEpoch := mark != "" && mark != Unmarked
+	isOld := isLeft || isEpoch && recorded == Except(mark)
 	switch {
+	case IsExcept(recorded) && isOld:
+		return Difference{Code: code.DataReplaced, Reason: "is an old copy of forgotten data", IsGivenUp: true}
+	case IsExcept(recorded):
+		return Difference{}
 	case recorded == Any, recorded == Present && exists, recorded == "" && !isLeft, exists && mark == recorded:
 		return Difference{}
 	case !exists:

@@ -112,7 +112,8 @@ func (c *Copier) Export(ctx context.Context, name string, w io.Writer) error {
 // checkEpoch fails unless the files of a volume are the data that its record names. The files must exist.
 func (c *Copier) checkEpoch(ctx context.Context, v unit.Volume, recorded string) error {
 	marker, ok := c.runner.(unit.VolumeMarker)
-	if !ok || epoch.IsOpen(recorded) {
+	takesAnyFiles := epoch.IsOpen(recorded) && !epoch.IsExcept(recorded)
+	if !ok || takesAnyFiles {
 		return nil
 	}
 	mark, err := marker.VolumeMark(ctx, v)
