@@ -203,6 +203,15 @@ type VolumeMarker interface {
 	MayMount(u Unit, v Volume) bool
 }
 
+// VolumeGuard is a VolumeMarker that checks the volumes of a unit in each start. That includes the starts for a timer
+// or for Restart=, also after the program has ended.
+type VolumeGuard interface {
+	// GuardVolumes lets each start of a loaded unit fail unless the volumes have the files that they have now. If isRight
+	// rejects these files, the start fails unless it mounts others. The guard lasts until the next call, or Unload.
+	// GuardVolumes neither stops nor starts the unit.
+	GuardVolumes(ctx context.Context, u Unit, volumes []Volume, isRight func(Volume) bool) error
+}
+
 // FactFinder is a Runner that knows what its machine can run, such as the version of Podman.
 type FactFinder interface {
 	// Facts returns labels by which units select machines. With an error it returns the last known ones.

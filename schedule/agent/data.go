@@ -19,7 +19,8 @@ const dataBeat = time.Minute
 //
 //  1. Each change of a unit voids the last look at its volumes. The unit is loaded or started only after a new one.
 //  2. A unit with a fault is unloaded, so that no other unit can start it. Its timer stops, because it would fail.
-//  3. systemd also starts units by itself. Such a run ends after its look. A run that has passed one only gets a report.
+//  3. systemd also starts units by itself. Each look leaves a guard in the unit for these starts. A run that gets
+//     past the guard ends after its look. A run that has passed a look only gets a report.
 //  4. While data enters or leaves the pool, its places and records change one by one. A fault then only voids the look.
 //
 // It is owned by the reconciler. Without a VolumeMarker it does nothing.
@@ -113,6 +114,14 @@ func (d *dataChecks) advance(ctx context.Context, u desiredUnit, s unit.State, c
 	result, last := c.pending, c.last
 	done, err := d.chores.result(ctx, c.pending, func(ctx context.Context) (err error) {
 		*result, err = d.look(ctx, u.original(), s, last)
+		result.mayGuard = last.mayGuard
+		if s.Name == "" {
+			return err
+		}
+		if failure := d.guard(ctx, u.original(), result); failure != nil && ctx.Err() == nil {
+			d.log.Warn("failed to guard the volumes of a unit, retrying", "unit", u.Name, "err", failure)
+			result.isCalm = false
+		}
 		return err
 	})
 	if !done {

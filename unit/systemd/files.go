@@ -44,7 +44,7 @@ func (r *Runner) Load(ctx context.Context, units ...unit.Unit) error {
 		if path := foreign[u.Name]; path != "" {
 			err = fmt.Errorf("this machine has another unit with this name: %s", path)
 		}
-		text := r.textOf(u)
+		text := withPrecondition(r.textOf(u), r.Precondition(u.Name))
 		if err == nil {
 			err = writeFile(r.path(u.Name), text)
 		}
@@ -154,7 +154,7 @@ func (r *Runner) File(name string) *unit.File {
 	if r.units[name] == nil {
 		return nil
 	}
-	f, err := unit.Parse([]byte(r.units[name].text))
+	f, err := unit.Parse([]byte(withPrecondition(r.units[name].text, "")))
 	if err != nil { // the next Load replaces it
 		return nil
 	}

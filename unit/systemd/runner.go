@@ -96,6 +96,8 @@ type loaded struct {
 	unloading bool   // run removes the unit when it has stopped
 	guarded   bool   // see isGuarded
 	escaped   int    // the main process for which findEscapes has found an escape, or 0
+
+	precondition string // the one that systemd has read, see SetPrecondition
 }
 
 var _ unit.Runner = (*Runner)(nil)
@@ -148,7 +150,9 @@ func (r *Runner) findUnits() error {
 			return err
 		}
 		u := &loaded{text: string(text), guarded: r.isGuarded(name, string(text))}
-		if f, err := unit.Parse(addedSlice.ReplaceAll(text, nil)); err == nil {
+		u.precondition = preconditionIn(u.text)
+		own := addedSlice.ReplaceAllString(withPrecondition(u.text, ""), "")
+		if f, err := unit.Parse([]byte(own)); err == nil {
 			u.hash = f.Hash() // after an error the hash is zero, so the file will be replaced
 		}
 		u.start = r.readStart(name)

@@ -30,14 +30,30 @@ func TestMachinesAndDataMatchTheirRecords(t *testing.T) {
 	write(t, m2, "/root/new/new.container", "[Container]\nImage=localhost/web\nRunInit=yes\n[X-Fleet]\nPrefer=hostname=m2\nHealthGrace=1s\n")
 	write(t, m2, "/root/db/dump.container", "[Container]\nImage=localhost/web\nVolume=/srv/wal:/wal\n[Service]\nType=oneshot\n")
 	write(t, m2, "/root/db/dump.timer", "[Timer]\nOnActiveSec=1d\n")
+	write(t, m2, "/root/db/tick.service", "[Service]\nType=oneshot\nDynamicUser=yes\nStateDirectory=tick\nExecStart=touch /var/lib/tick/ran\n[X-Fleet]\nMachineMetadata=hostname=m2\n")
+	write(t, m2, "/root/db/tick.timer", "[Timer]\nOnActiveSec=1\nOnUnitActiveSec=3\nAccuracySec=1ms\n")
 	transcript(t, m2, `
 $ eventually strake status
-^Cluster level: [5-9]
+^Cluster level: [7-9]
 $ mkdir /srv/wal /root/disk && mount -t tmpfs -o size=2g disk /root/disk && mount --bind /root/disk /srv/wal && fleetctl apply db
 $ eventually curl -s --unix-socket /run/fleet.sock http://fleet/fleet/v1/volumes
 "epoch":"20.*"epoch":"20
 $ podman exec db busybox find /rows /wal -mindepth 1
 \A\z
+$ eventually systemctl cat db.service dump.service tick.service
+(?s)check-data .*/rows/_data = .*check-data .*/srv/wal = .*check-data .*/var/lib/tick =
+$ systemctl show -P InvocationID db >run && systemctl restart strake && sleep 3 && systemctl show -P InvocationID db | cmp - run
+$ systemctl stop strake && umount /srv/wal && ! systemctl restart db && ! systemctl start dump && test -z "$(podman ps -q)"
+$ eventually journalctl -u db.service
+The data in /srv/wal is missing or replaced
+$ mount --bind /root/disk /srv/wal && systemctl reset-failed && systemctl start db && systemctl stop db
+$ dir=$(podman volume inspect -f '{{.Mountpoint}}' rows) && mv $dir $dir.away && mkdir $dir && ! systemctl start db && rmdir $dir && mv $dir.away $dir
+$ cd /var/lib/private && mv tick tick.away && sleep 4 && systemctl is-failed tick && ! test -e tick/ran && rm tick.away/ran && mv -T tick.away tick
+$ eventually test -e /var/lib/tick/ran
+$ systemctl reset-failed && systemctl start db strake && sleep 3
+$ eventually fleetctl destroy tick.timer tick.service
+$ eventually fleetctl start db.container
+$ eventually strake status
 $ fleetctl stop db.container && umount /srv/wal && ! fleetctl start db.container && ! strake status
 ^Problem: db.container: waits for its data on m2: volume /srv/wal is missing
 fleetctl volume accept /srv/wal$
