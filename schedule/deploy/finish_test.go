@@ -173,6 +173,32 @@ func TestARolloutWaitsForTheJobsThatItWouldCutShort(t *testing.T) {
 	})
 }
 
+func TestATimerStartsAfterTheRolloutOfWhatItsJobUses(t *testing.T) {
+	db := func(version string) string {
+		return "-- db.service --\n[Service]\nExecStart=/bin/db " + version + "\n[X-Model]\nStopTime=25s\n"
+	}
+	needsDB := nightly("1", "[Unit]\nRequires=db.service\n[X-Model]\nNeeds=db.service")
+	for name, before := range map[string]string{"stopped": needsDB, "new": ""} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				w.applyAndTell(db("1")+before, deploy.PlanOptions{})
+				if before != "" {
+					w.ok(w.client.SetDesiredState(w.Context(), "job.timer", registry.Loaded))
+					time.Sleep(5 * time.Second)
+				}
+				var duringRollout string
+				time.AfterFunc(10*time.Second, func() {
+					seen := w.loadedJob()
+					w.locked(func() { duringRollout = seen })
+				})
+				w.applyAndTell(db("2")+needsDB, deploy.PlanOptions{})
+				w.locked(func() { w.want(duringRollout, "(VERSION=1 inactive(, timer inactive)?)?") })
+				w.want(w.loadedJob(), "VERSION=1 inactive, timer active")
+			})
+		})
+	}
+}
+
 func TestAPruneLetsARunningJobFinish(t *testing.T) {
 	simulate(t, func(w *world) {
 		web := onM1("web", "") + "\n"

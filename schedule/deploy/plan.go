@@ -51,7 +51,7 @@ type Change struct {
 	// Images are the new images that PlanOptions.Pull has found, or that Apply has built.
 	Images []unit.Image
 
-	isLate bool // it changes a template or a stopped copy, which must wait until instances have proved the file
+	isLate bool // it waits for the rollouts: a template or a stopped copy needs a proved file; see also delayTimers
 	isDown bool // the unit is launched with this file, but has stopped or failed
 }
 
@@ -267,6 +267,7 @@ func newPlan(ctx context.Context, client *api.Client, f Folder, o PlanOptions, s
 		}
 	}
 	p.repeatFinished(parsed, status)
+	p.delayTimers(parsed)
 	p.Builds = p.builds.todo
 	p.warnAboutLosses(c, parsed)
 	p.warnAboutIdleTemplates(c)
@@ -405,17 +406,11 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, 
 	for ; len(rest) > 0 && rest[0].Verb != Destroy && !rest[0].isLate; rest = rest[1:] {
 		names, changes[rest[0].Unit] = append(names, rest[0].Unit), rest[0]
 	}
-	err = c.Together(ctx, names, func(name string) (err error) {
-		change, u := changes[name], p.units[name]
-		if o.report(Event{Change: &change}); change.isDown {
-			err = c.RequestStart(ctx, name)
-		} else {
-			next := api.NewUnit(name, u.File, u.DesiredState)
-			next.Application = p.applications[name]
-			err = c.PutUnit(ctx, next)
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %w", change, err)
+	err = c.Together(ctx, names, func(name string) error {
+		change := changes[name]
+		o.report(Event{Change: &change})
+		if err := p.send(ctx, c, change); err != nil {
+			return err
 		}
 		if change.Verb == Replace {
 			replaced = append(replaced, name)
@@ -428,7 +423,12 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, 
 	}
 	for ; err == nil && len(rest) > 0 && rest[0].isLate; rest = rest[1:] {
 		o.report(Event{Change: &rest[0]})
-		err = putLate(ctx, c, p.units[rest[0].Unit])
+		if rest[0].Verb == Start {
+			changes[rest[0].Unit] = rest[0]
+			err = p.send(ctx, c, rest[0])
+		} else {
+			err = putLate(ctx, c, p.units[rest[0].Unit])
+		}
 	}
 	if err == nil {
 		err = p.wait(ctx, c, changes, o, t.look)
@@ -446,6 +446,21 @@ func (p *Plan) apply(ctx context.Context, c *api.Client, sites []unit.Frontend, 
 		err = p.awaitSites(ctx, c, sites, o, t.look)
 	}
 	return t.finish(ctx, c, p, o, err)
+}
+
+// send stores one change.
+func (p *Plan) send(ctx context.Context, c *api.Client, change Change) (err error) {
+	if u := p.units[change.Unit]; change.isDown {
+		err = c.RequestStart(ctx, u.Name)
+	} else {
+		next := api.NewUnit(u.Name, u.File, u.DesiredState)
+		next.Application = p.applications[u.Name]
+		err = c.PutUnit(ctx, next)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", change, err)
+	}
+	return nil
 }
 
 func (p *Plan) wait(ctx context.Context, c *api.Client, changes map[string]Change, o WaitOptions, look lookFunc) error {
