@@ -389,3 +389,27 @@ func TestAMixedClusterSavesNothingInPlaceAndSaysSo(t *testing.T) {
 		p.want(fmt.Sprint(p.coverages(), p.uploaded()), `rows in place\[\]`)
 	})
 }
+
+func TestTheStatusAdvisesNoRestoreWhileOneRuns(t *testing.T) {
+	simulateStrake(t, func(p *pools) {
+		p.runAsBefore(db, container("rows:/rows"))
+		p.setIdle(true)
+		p.enableBackups()
+		p.ok(p.backUp())
+		p.powerOff("m1")
+		time.Sleep(time.Minute)
+		p.slowVolumes.Store(true)
+		result := make(chan error, 1)
+		go func() {
+			_, err := p.restoreLost()
+			result <- err
+		}()
+		var seen string
+		for len(result) == 0 {
+			seen += p.problems()
+			time.Sleep(50 * time.Millisecond)
+		}
+		p.ok(<-result)
+		p.want(seen, `(?s).*out of reach on m1[^\n]*Wait: its restore to m. is running.*`)
+	})
+}

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -216,7 +217,7 @@ func (l *Layout) outOfReachNotice(v Volume) Notice {
 		Code:    code.VolumeUnreachable,
 		Subject: v.Name,
 		Text:    fmt.Sprintf("volume %s gets no backups, because it is out of reach on %s: the machine is down", v.Name, host),
-		Advice:  "Bring " + host + " back. " + next,
+		Advice:  cmp.Or(l.adviceDuringRecovery(v.Name), "Bring "+host+" back. "+next),
 		Problem: true,
 	}
 }

@@ -77,7 +77,7 @@ func (l *Layout) unreachableNotice(g VolumeGroup) Notice {
 	comesByItself := obstacle == nil && g.Failover > 0 && g.Holder(failover.To).IsCurrent()
 	if !comesByItself || lastTry.Message != "" {
 		n.Text = g.subject() + " " + cause
-		n.Advice = l.recoveryAdvice(g, obstacle, lastTry)
+		n.Advice = cmp.Or(l.adviceDuringRecovery(n.Subject), l.recoveryAdvice(g, obstacle, lastTry))
 		return n
 	}
 	when := fmt.Sprint("within ", g.Failover)
@@ -88,6 +88,16 @@ func (l *Layout) unreachableNotice(g VolumeGroup) Notice {
 	n.Advice = fmt.Sprintf("Its units then start from the copy from %s. To do that now: fleetctl volume failover %s",
 		timeText(g.Holder(failover.To).Time), shellWord(n.Subject))
 	return n
+}
+
+// adviceDuringRecovery returns the advice for a volume whose restore or fail-over is under way, or "".
+func (l *Layout) adviceDuringRecovery(volume string) string {
+	for _, u := range l.sorted {
+		if m := u.Move; m != nil && m.IsRecovery() && m.Takes(volume) {
+			return fmt.Sprintf("Wait: its %s to %s is running", m.Cause, l.MachineName(m.To))
+		}
+	}
+	return ""
 }
 
 // copyNotices returns the findings about the source and the holders of a group.
