@@ -52,9 +52,9 @@ func (k *Keeper) arrange(ctx context.Context, u unit.Unit, v unit.Volume, want *
 		return err
 	}
 	groups = slices.DeleteFunc(groups, func(g registry.VolumeGroup) bool { return g.Machine != k.self })
-	isWished := func(name string) bool { return slices.Contains(want.Units, name) }
+	isMember := func(name string) bool { return slices.Contains(want.Units, name) }
 	for _, g := range groups {
-		isBegun := slices.Contains(g.Units, u.Name) || want.Auto && g.Auto && slices.ContainsFunc(g.Units, isWished)
+		isBegun := slices.Contains(g.Units, u.Name) || want.Auto && g.Auto && slices.ContainsFunc(g.Units, isMember)
 		if want.ID == "" && want.Copies > 0 && isBegun {
 			want.ID = g.ID
 		}

@@ -13,58 +13,58 @@ import (
 //
 // If none of these units has Copies=, a tie counts only inside an application, or between users of one volume. So a
 // restore for one application leaves alone the others behind the same proxy.
-func (all VolumeGroups) Wishes(machine Machine, units []Unit) (wishes []VolumeGroup) {
+func (all VolumeGroups) Wishes(machine Machine, units []Unit) (desired []VolumeGroup) {
 	units = slices.SortedFunc(slices.Values(units), func(a, b Unit) int { return cmp.Compare(a.Name, b.Name) })
-	w := wisher{groups: all, layout: NewLayout(units, []Machine{machine}, nil), records: map[string][]string{}}
+	gr := grouper{groups: all, layout: NewLayout(units, []Machine{machine}, nil), records: map[string][]string{}}
 	var names []string
-	for _, u := range w.layout.sorted {
+	for _, u := range gr.layout.sorted {
 		names = append(names, u.Name)
 		for _, v := range u.Profile.Volumes {
 			if id := all.Of(v.Name, machine.ID).ID; id != "" && !v.ReadOnly && !u.isFree() {
-				w.records[u.Name] = append(w.records[u.Name], id)
+				gr.records[u.Name] = append(gr.records[u.Name], id)
 			}
 		}
 	}
-	for _, tied := range w.partition(names, func(_, _ *member) bool { return true }) {
-		if want := w.wishOf(tied); want.Copies > 0 && !want.Auto {
-			wishes = append(wishes, want)
+	for _, tied := range gr.partition(names, func(_, _ *member) bool { return true }) {
+		if want := gr.rulesOf(tied); want.Copies > 0 && !want.Auto {
+			desired = append(desired, want)
 			continue
 		}
-		for _, part := range w.partition(tied, haveCommonData) {
-			if want := w.wishOf(part); want.Copies > 0 || want.ID != "" {
-				wishes = append(wishes, want)
+		for _, part := range gr.partition(tied, haveCommonData) {
+			if want := gr.rulesOf(part); want.Copies > 0 || want.ID != "" {
+				desired = append(desired, want)
 			}
 		}
 	}
-	return wishes
+	return desired
 }
 
-// wisher has the input of Wishes.
-type wisher struct {
+// grouper has the input of Wishes.
+type grouper struct {
 	groups  VolumeGroups
 	layout  *Layout
 	records map[string][]string // by unit: the IDs of the groups whose volumes it writes
 }
 
 // partition splits some units into those that belong together. A function decides which ties count.
-func (w wisher) partition(names []string, counts func(a, b *member) bool) (parts [][]string) {
+func (gr grouper) partition(names []string, counts func(a, b *member) bool) (parts [][]string) {
 	seen := map[string]bool{}
 	for _, first := range names {
 		var part []string
 		for queue := []string{first}; len(queue) > 0; queue = queue[1:] {
-			u := w.layout.members[queue[0]]
+			u := gr.layout.members[queue[0]]
 			if seen[u.Name] {
 				continue
 			}
 			seen[u.Name] = true
 			part = append(part, u.Name)
-			for _, other := range w.layout.Group(u.Name) {
-				if counts(u, w.layout.members[other]) {
+			for _, other := range gr.layout.Group(u.Name) {
+				if counts(u, gr.layout.members[other]) {
 					queue = append(queue, other)
 				}
 			}
-			for other, theirs := range w.records {
-				if slices.ContainsFunc(theirs, func(id string) bool { return slices.Contains(w.records[u.Name], id) }) {
+			for other, theirs := range gr.records {
+				if slices.ContainsFunc(theirs, func(id string) bool { return slices.Contains(gr.records[u.Name], id) }) {
 					queue = append(queue, other)
 				}
 			}
@@ -82,14 +82,14 @@ func haveCommonData(a, b *member) bool {
 	})
 }
 
-// wishOf returns the wish of units that belong together.
-func (w wisher) wishOf(names []string) (want VolumeGroup) {
+// rulesOf returns the rules that some units ask for. The units must belong together.
+func (gr grouper) rulesOf(names []string) (want VolumeGroup) {
 	want.Units = names
 	var ids []string
 	var hasAuto, hasRefusal bool
 	for _, name := range names {
-		o := w.layout.members[name].Options
-		ids = append(ids, w.records[name]...)
+		o := gr.layout.members[name].Options
+		ids = append(ids, gr.records[name]...)
 		hasAuto = hasAuto || o.AutoPool
 		hasRefusal = hasRefusal || o.NoCopies
 		if o.Copies > 0 {
@@ -101,8 +101,8 @@ func (w wisher) wishOf(names []string) (want VolumeGroup) {
 	if ids != nil {
 		want.ID = slices.Min(ids)
 	}
-	g := w.groups.WithID(want.ID)
-	asker := w.layout.members[g.Asker]
+	g := gr.groups.WithID(want.ID)
+	asker := gr.layout.members[g.Asker]
 	keepsRules := g.Copies > 0 && !g.Auto && !hasRefusal && (asker == nil || asker.Options.Copies > 0)
 	switch {
 	case want.Copies > 0:
