@@ -30,24 +30,13 @@ var _ interface {
 func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, defaulted []string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookLimit)
 	defer cancel()
-	chosen, err := f.choose(ctx, machine)
-	if errors.Is(err, errNoPodman) {
-		return nil, fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
-	}
+	chosen, client, runner, err := f.inspector(ctx, machine)
 	if err != nil {
 		return nil, err
 	}
-	if chosen.ID != f.cfg.Machine.ID {
-		client, err := f.client(ctx, chosen.ID)
-		if err != nil {
-			return nil, err
-		}
+	if client != nil {
 		defer client.Close()
 		return client.ImageCheck(ctx, chosen.ID, u, defaulted)
-	}
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	if !ok {
-		return nil, errors.ErrUnsupported
 	}
 	stored, err := f.cfg.Registry.Unit(ctx, u.Name)
 	if err != nil && !errors.Is(err, registry.ErrUnitNotFound) {
@@ -64,24 +53,13 @@ func (f puller) ImageCheck(ctx context.Context, machine string, u unit.Unit, def
 func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, prepare bool) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
-	chosen, err := f.choose(ctx, machine)
-	if errors.Is(err, errNoPodman) {
-		return nil, fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
-	}
+	chosen, client, runner, err := f.inspector(ctx, machine)
 	if err != nil {
 		return nil, err
 	}
-	if chosen.ID != f.cfg.Machine.ID {
-		client, err := f.client(ctx, chosen.ID)
-		if err != nil {
-			return nil, err
-		}
+	if client != nil {
 		defer client.Close()
 		return client.ImageVolumes(ctx, chosen.ID, u, prepare)
-	}
-	runner, ok := f.cfg.Runner.(*quadlet.Runner)
-	if !ok {
-		return nil, errors.ErrUnsupported
 	}
 	o := unit.SupplyOptions{Retry: true}
 	if o.Images, err = f.nextImages(ctx, u, prepare); err != nil {
@@ -109,6 +87,26 @@ func (f puller) ImageVolumes(ctx context.Context, machine string, u unit.Unit, p
 		return nil, err
 	}
 	return targets, f.adopt(ctx, runner, next, chosen)
+}
+
+// inspector chooses a machine with Podman. It returns the runner if that is this machine, and else a client to close.
+func (f puller) inspector(ctx context.Context, machine string) (registry.Machine, *api.Client, *quadlet.Runner, error) {
+	chosen, err := f.choose(ctx, machine)
+	if errors.Is(err, errNoPodman) {
+		err = fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
+	}
+	if err != nil {
+		return chosen, nil, nil, err
+	}
+	if chosen.ID != f.cfg.Machine.ID {
+		client, err := f.client(ctx, chosen.ID)
+		return chosen, client, nil, err
+	}
+	runner, ok := f.cfg.Runner.(*quadlet.Runner)
+	if !ok {
+		return chosen, nil, nil, errors.ErrUnsupported
+	}
+	return chosen, nil, runner, nil
 }
 
 // nextImages returns the images that a file would have as the next version of its unit.
