@@ -199,6 +199,15 @@ func space(dir string) (size, free int64) {
 	return int64(s.Blocks * uint64(s.Bsize)), int64(s.Bavail * uint64(s.Bsize))
 }
 
+// FreeAt returns the free bytes on the disk on which a path is, or would be created.
+func FreeAt(path string) int64 {
+	size, free := space(path)
+	if size == 0 && path != filepath.Dir(path) {
+		return FreeAt(filepath.Dir(path))
+	}
+	return free
+}
+
 func (p *Pool) hostRoom() int64 {
 	_, free := space(filepath.Dir(p.Dir))
 	return free - hostReserve

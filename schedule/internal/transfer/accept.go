@@ -7,11 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/strakeproject/strake/schedule/internal/filetree"
+	"github.com/strakeproject/strake/schedule/internal/pool"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -38,7 +36,7 @@ func (p Pooled) Accept(ctx context.Context, volumes []unit.Volume) error {
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
 		size += usage.Space(0)
-		ownRoom = max(ownRoom, roomAt(place))
+		ownRoom = max(ownRoom, pool.FreeAt(place))
 	}
 	if err := judgeEntry(size, p.Room(), ownRoom); err != nil {
 		return err
@@ -57,13 +55,4 @@ func judgeEntry(size, poolRoom, ownRoom int64) error {
 		return fmt.Errorf("the disk of the volumes has %d GiB free, and the pool only %d GiB", ownRoom>>30, poolRoom>>30)
 	}
 	return nil
-}
-
-// roomAt returns the free bytes on the disk on which a path is, or would be created.
-func roomAt(path string) int64 {
-	var disk unix.Statfs_t
-	for unix.Statfs(path, &disk) != nil && path != filepath.Dir(path) {
-		path = filepath.Dir(path)
-	}
-	return int64(disk.Bavail * uint64(disk.Bsize))
 }
