@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/strakeproject/strake/internal/labtest"
 	"github.com/strakeproject/strake/overlay/firewall"
 )
 
@@ -115,6 +116,32 @@ func TestAnotherFirewallOfTheBridgesStaysAndIsNamed(t *testing.T) {
 			sh(commands)
 			if err := firewall.Check(bridges.Flows()...); err != nil {
 				t.Errorf("%s\n%s\ngot %v, want an open firewall", rules, commands, err)
+			}
+		})
+	}
+}
+
+func TestThePolicyOfDockerInIptablesLegacyIsNamed(t *testing.T) {
+	labtest.Require(t, "iptables-legacy")
+	const docker = dockerRules + `; iptables -A DOCKER-USER -j RETURN
+		iptables -A FORWARD -o docker0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+		iptables -A FORWARD -i docker0 ! -o docker0 -m comment --comment 'not -j DROP' -j ACCEPT; `
+	const out = "iptables -I DOCKER-USER -i podman+ -j ACCEPT; iptables -I DOCKER-USER -s 172.29.0.0/24 -j ACCEPT; "
+	for rules, want := range map[string]string{
+		docker:       "iptables-legacy blocks packets from podman1 to eth0",
+		docker + out: "iptables-legacy blocks replies from eth0 to podman1",
+		docker + out + "iptables -A FORWARD -m state --state ESTABLISHED -j ACCEPT": "",
+		docker + "iptables -A FORWARD -m mark --mark 1 -j ACCEPT":                   "",
+		docker + "iptables -A FORWARD ! -i docker0 -j ACCEPT":                       "",
+		docker + "iptables -P FORWARD ACCEPT":                                       "",
+		"iptables -A FORWARD -i shop0 -j REJECT":                                    "iptables-legacy blocks packets from shop0 to eth0",
+	} {
+		t.Run("", func(t *testing.T) {
+			sh, bridges := newPodmanHost(t)
+			sh(strings.ReplaceAll(rules, "iptables", "iptables-legacy -w"))
+			err := firewall.Check(bridges.Flows()...)
+			if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+				t.Errorf("%s\ngot %v, want %q", rules, err, want)
 			}
 		})
 	}

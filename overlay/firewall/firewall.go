@@ -6,10 +6,11 @@
 //	blocked, ok := errors.AsType[*firewall.BlockedError](err)
 //
 // It reads the IPv4 rules in nftables, which include those of ufw, firewalld, Docker and iptables-nft.
-// It does not see iptables-legacy. Check changes nothing. All of it needs the capability CAP_NET_ADMIN.
+// Of iptables-legacy it reads the chain FORWARD. Check changes nothing. All of it needs the capability CAP_NET_ADMIN.
 package firewall
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -57,10 +58,14 @@ func Check(flows ...Flow) error {
 	}
 	defer rules.close()
 	var blocked BlockedError
+	var forwarded []packet
 	for _, f := range flows {
 		p, ok := route(f)
 		if !ok {
 			continue
+		}
+		if p.isForwarded {
+			forwarded = append(forwarded, p)
 		}
 		for _, base := range rules.chains {
 			last := rules.drops(base, p)
@@ -72,14 +77,19 @@ func Check(flows ...Flow) error {
 				continue // the others admit replies themselves, and their commands would admit all sources
 			}
 			name, commands := p.remedy(owner, base)
-			blocked.Reasons = distinct.Append(blocked.Reasons, name+" blocks "+p.String())
-			blocked.Commands = distinct.Append(blocked.Commands, commands...)
+			blocked.add(name, p, commands)
 		}
 	}
+	errLegacy := blocked.addLegacy(forwarded)
 	if rules.err != nil || blocked.Reasons == nil {
-		return rules.err
+		return cmp.Or(rules.err, errLegacy)
 	}
 	return &blocked
+}
+
+func (e *BlockedError) add(firewall string, p packet, commands []string) {
+	e.Reasons = distinct.Append(e.Reasons, firewall+" blocks "+p.String())
+	e.Commands = distinct.Append(e.Commands, commands...)
 }
 
 // owner returns the program that manages a base chain. last is the chain that has dropped the packet.
