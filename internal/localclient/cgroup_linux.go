@@ -82,13 +82,22 @@ func (c *Cgroups) walk(group string) {
 	}
 }
 
-// byHolder returns the group of a process that has a socket open. It looks at the newest processes first.
+// byHolder returns the group of a process that has a socket open.
 func byHolder(inode uint32) (string, error) {
+	pid, err := processWith(inode)
+	if err != nil {
+		return "", err
+	}
+	return cgroupOf(pid)
+}
+
+// processWith returns the PID of a process that has a socket open. It looks at the newest processes first.
+func processWith(inode uint32) (string, error) {
 	link := fmt.Sprintf("socket:[%d]", inode)
 	for _, pid := range slices.Backward(namesIn("/proc")) {
 		for _, fd := range namesIn("/proc/" + pid + "/fd") {
 			if target, _ := os.Readlink("/proc/" + pid + "/fd/" + fd); target == link {
-				return cgroupOf(pid)
+				return pid, nil
 			}
 		}
 	}

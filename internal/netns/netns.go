@@ -102,12 +102,26 @@ func (n Namespace) routes() (gateways []netip.Addr, subnets []netip.Prefix) {
 
 // Listeners returns the addresses at which the namespace accepts TCP connections.
 func (n Namespace) Listeners() (all []netip.AddrPort) {
+	for _, s := range n.Sockets() {
+		all = append(all, s.Addr)
+	}
+	return all
+}
+
+// Socket is a TCP socket that listens.
+type Socket struct {
+	Addr  netip.AddrPort
+	Inode uint32
+}
+
+// Sockets is like Listeners, with the inodes.
+func (n Namespace) Sockets() []Socket {
 	return append(n.listeners("net/tcp"), n.listeners("net/tcp6")...)
 }
 
 // listeners stops at the first connection: the kernel lists them last, and a server can have very many.
-func (n Namespace) listeners(name string) (all []netip.AddrPort) {
-	const local, state, listening = 1, 3, "0A"
+func (n Namespace) listeners(name string) (all []Socket) {
+	const local, state, inode, listening = 1, 3, 9, "0A"
 	file, err := os.Open(n.file(name))
 	if err != nil {
 		return nil
@@ -117,13 +131,14 @@ func (n Namespace) listeners(name string) (all []netip.AddrPort) {
 	lines.Scan() // the heading
 	for lines.Scan() {
 		fields := strings.Fields(lines.Text())
-		if len(fields) <= state || fields[state] != listening {
+		if len(fields) <= inode || fields[state] != listening {
 			break
 		}
 		addr, port, _ := strings.Cut(fields[local], ":")
 		number, err := strconv.ParseUint(port, 16, 16)
+		id, _ := strconv.ParseUint(fields[inode], 10, 32) // no socket has the inode 0
 		if at := netip.AddrPortFrom(parseAddr(addr), uint16(number)); err == nil && at.IsValid() {
-			all = append(all, at)
+			all = append(all, Socket{at, uint32(id)})
 		}
 	}
 	return all

@@ -82,12 +82,15 @@ func (c *Config) checkFirewall(flows []firewall.Flow) error {
 	return nil
 }
 
+// stranger stands for a client on the Internet when the rules of a firewall are read. No packet goes there.
+var stranger = netip.AddrFrom4([4]byte{198, 51, 100, 1})
+
 // bypassWarnings finds the exposed ports that the firewall of this host seems to close. The kernel forwards their
 // connections, so the rules for the host's own ports do not see them.
 func (n *Node) bypassWarnings() (all []registry.Notice) {
 	self := n.id.Self()
 	local := n.cfg.localAddr()
-	stranger, neighbor := netip.AddrFrom4([4]byte{198, 51, 100, 1}), local.Next() // a host may have no default route
+	neighbor := local.Next() // a host may have no default route
 	for _, s := range n.router.OpenPorts() {
 		err := firewall.Check(firewall.Flow{From: stranger, To: local, Port: s.Port}, firewall.Flow{From: neighbor, To: local, Port: s.Port})
 		if blocked, ok := errors.AsType[*firewall.BlockedError](err); ok {

@@ -61,6 +61,9 @@ type Node struct {
 	ownDisks  atomic.Pointer[[]ownDisk]  // nil before the first look
 	reach     atomic.Pointer[reachCheck] // nil while the cluster needs no repository
 
+	// publicDatabases has the warnings of lookAtListeners. It is nil before the first look.
+	publicDatabases atomic.Pointer[[]registry.Notice]
+
 	keptSockets    dnsSockets    // owned by serveDNS
 	networkSettled chan struct{} // capacity 1; gets an element when the machine has its subnet, or the network has failed
 

@@ -108,7 +108,7 @@ func (n *Node) serveReport(w http.ResponseWriter, r *http.Request) {
 func (n *Node) ownWarnings() []registry.Notice {
 	name := n.id.Self().Name
 	_, ofDisks := n.judgeDisks()
-	all := slices.Concat(ofDisks, n.bypassWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())
+	all := slices.Concat(ofDisks, n.bypassWarnings(), n.publicDatabaseWarnings(), n.certificateWarnings(), n.repositoryWarnings(), n.damageWarnings())
 	for _, w := range n.units.WaitingAlone() {
 		w.Machine = name
 		w.Text = "on " + name + ", " + w.Text

@@ -27,22 +27,31 @@ type PublicPorts struct {
 // PublicPortsOf returns the ports of a unit that the Internet reaches if the unit runs on one of the machines.
 // It leaves out the PrivatePorts of the unit if areKept is true.
 func PublicPortsOf(u registry.Unit, machines []registry.Machine, areKept bool) (p PublicPorts) {
-	ofMachines := publicAddr(machines)
 	for _, port := range u.Profile.Ports {
-		addr := port.Published.Addr()
-		if addr.IsUnspecified() {
-			addr = ofMachines
-		}
 		isKept := areKept && slices.Contains(u.Options.PrivatePorts, port)
-		if isKept || !sockets.IsPublic(addr) {
-			continue
+		if addr := publicAddrOf(port, machines); addr.IsValid() && !isKept {
+			p.add(port, addr)
 		}
-		if p.Ports == nil {
-			p.Addr = addr
-		}
-		p.Ports = append(p.Ports, port)
 	}
 	return p
+}
+
+func (p *PublicPorts) add(port unit.ContainerPort, addr netip.Addr) {
+	if p.Ports == nil {
+		p.Addr = addr
+	}
+	p.Ports = append(p.Ports, port)
+}
+
+// publicAddrOf returns the public address at which one of the machines would have a port, or the zero value.
+func publicAddrOf(port unit.ContainerPort, machines []registry.Machine) netip.Addr {
+	switch addr := port.Published.Addr(); {
+	case addr.IsUnspecified():
+		return publicAddr(machines)
+	case sockets.IsPublic(addr):
+		return addr
+	}
+	return netip.Addr{}
 }
 
 // HasPublic reports whether one of the machines has a public address.
