@@ -40,6 +40,9 @@ type InPlaceBackup struct {
 	Endpoint string `json:"endpoint,omitempty"`
 	// Size is the number of bytes in a folder with CoverageUndecided, or 0 if it is unknown.
 	Size int64 `json:"size,omitempty"`
+	// InGroup is the last backup that a VolumeGroup has made of the volume, if the group no longer records it. The next
+	// backup in place clears it.
+	InGroup Backup `json:"inGroup,omitzero"`
 }
 
 // Coverage returns the coverage of a record.
@@ -153,12 +156,15 @@ func (all VolumeGroups) For(v Volume) VolumeGroup {
 	return VolumeGroup{Volumes: []unit.Volume{place}, Machine: v.Machine, Endpoint: v.Backup.Endpoint, Backup: v.Backup.Backup}
 }
 
-// BackupsOf is like [VolumeGroups.For]. It returns the zero value for a volume that gets no backups.
+// BackupsOf is like [VolumeGroups.For], with [VolumeGroups.LastBackup]. It returns the zero value for a volume that
+// gets no backups.
 func (l *Layout) BackupsOf(v Volume) VolumeGroup {
 	if coverage := l.Coverage(v); coverage != CoveredInPool && coverage != CoveredInPlace {
 		return VolumeGroup{}
 	}
-	return l.groups.For(v)
+	g := l.groups.For(v)
+	g.Backup = l.groups.LastBackup(v)
+	return g
 }
 
 // Volumes returns the records that the layout was made with, sorted by name. Forgotten ones are included.

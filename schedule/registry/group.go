@@ -166,7 +166,10 @@ func (r *Registry) UpdateVolumeGroup(ctx context.Context, id string, change func
 			return 0, err
 		}
 		ttl := g.tidy()
-		return ttl, checkTransition(id, before, *g)
+		if err := checkTransition(id, before, *g); err != nil {
+			return 0, err
+		}
+		return ttl, r.handOverBackup(ctx, before, *g)
 	}, "name", "machineID", "Name")
 }
 

@@ -42,7 +42,7 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 			return a.copiesColumn(ctx, groups.Of(v.Name, v.Machine).Holders)
 		},
 		"backup": func(_ context.Context, v registry.Volume) string {
-			return groups.For(v).Backup.Describe(time.Now())
+			return groups.LastBackup(v).Describe(time.Now())
 		},
 		"volume":   func(_ context.Context, v registry.Volume) string { return v.Name },
 		"machine":  func(ctx context.Context, v registry.Volume) string { return a.machineColumn(ctx, v.Machine, c.Full) },
@@ -80,7 +80,7 @@ func (c *volumeListCmd) Run(ctx context.Context, a *app) error {
 		printTable(ctx, a.out, c.tableFlags, nil, nil, rows)
 		return nil
 	}
-	isProtected := len(groups) > 0 || slices.ContainsFunc(volumes, func(v registry.Volume) bool { return v.Backup.ID != "" })
+	isProtected := len(groups) > 0 || slices.ContainsFunc(volumes, func(v registry.Volume) bool { return !groups.LastBackup(v).Time.IsZero() })
 	isForPeople := c.Fields == "volume,host,machine,units,location" && !c.NoLegend && isProtected // scripts keep their columns
 	if isForPeople {
 		fields = append(fields, "copies", "backup")

@@ -96,6 +96,7 @@ func SavedInPlace(b *registry.InPlaceBackup, saved registry.InPlaceBackup) {
 	b.Ahead = saved.Ahead
 	b.Unreadable = saved.Unreadable
 	b.Size = 0
+	b.InGroup = registry.Backup{}
 }
 
 // FoundInPlace is BackupFound for a volume outside the pool.
@@ -104,6 +105,9 @@ func FoundInPlace(b *registry.InPlaceBackup, id string, data time.Time) {
 	b.Stamp = ""
 	b.Time = data
 	b.Data = data
+	if data.After(b.InGroup.Time) {
+		b.InGroup = registry.Backup{}
+	}
 }
 
 // ConcludedInPlace is Concluded for a volume outside the pool. Only a look at its files shows a write, so the backup may
