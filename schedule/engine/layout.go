@@ -67,6 +67,9 @@ func (l *leader) recordVolumes(ctx context.Context, steps []schedule.Step) error
 		if err := l.reg.RecordVolumes(ctx, l.layout, name, machine); err != nil {
 			return err
 		}
+		if err := l.reg.RecordOwnerIDs(ctx, l.layout, name, machine); err != nil {
+			return err
+		}
 		if u.Options.LocalVolume != "" && u.Pinned != machine {
 			if err := l.reg.Repin(ctx, name, machine); err != nil {
 				return err

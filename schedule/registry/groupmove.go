@@ -245,7 +245,7 @@ func (l *Layout) PlanGroupMove(g VolumeGroup, cause MoveCause, to string) (Move,
 		if cause == MoveRestore {
 			m = l.asFiles(m)
 		}
-		obstacle := l.checkVolumeMove(m)
+		obstacle := cmp.Or(l.checkVolumeMove(m), l.checkOwnerIDs(m))
 		if h := g.Holder(m.To); cause == MoveFailover && (h == nil || h.Snapshot == "") {
 			obstacle = invalidf("%s has no copy of %s", l.MachineName(m.To), g.subject())
 		} else if obstacle == nil && to == "" {
@@ -345,7 +345,7 @@ func (l *Layout) CheckHolder(g VolumeGroup, machine string) (isAllowed bool, _ e
 	m = l.asFiles(m)
 	isAllowed = l.machines[machine].Facts[PoolFact] != "" &&
 		!slices.ContainsFunc(m.Units, func(name string) bool { return l.members[name] != nil && !l.allowed(l.members[name])[machine] })
-	return isAllowed, cmp.Or(err, l.checkVolumeMove(m), l.checkRoom(m))
+	return isAllowed, cmp.Or(err, l.checkVolumeMove(m), l.checkOwnerIDs(m), l.checkRoom(m))
 }
 
 // GroupDrains returns a move for each group with copies that can leave a draining machine. The scheduler

@@ -33,6 +33,8 @@ type Volume struct {
 	Application string `json:"application,omitempty"`
 	// Epoch identifies the data, see [unit.VolumeMarker]. Each move gives it a new one.
 	Epoch string `json:"epoch,omitempty"`
+	// OwnerIDs has the numeric IDs of each Owner= of its users, by name. It is set from cluster level 7 on.
+	OwnerIDs map[string]string `json:"ownerIDs,omitempty"`
 	// Backup counts only while the volume is outside the pool. See [VolumeGroups.For].
 	Backup InPlaceBackup `json:"backup,omitzero"`
 }

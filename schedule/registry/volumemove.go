@@ -92,7 +92,7 @@ func (l *Layout) PlanVolumeMove(name, from, to string) (Move, error) {
 		return m, err
 	}
 	m = l.asFiles(m)
-	return m, cmp.Or(l.checkUp(from), l.checkVolumeMove(m))
+	return m, cmp.Or(l.checkUp(from), l.checkVolumeMove(m), l.checkOwnerIDs(m))
 }
 
 func (l *Layout) allVolumes() (all []Volume) {

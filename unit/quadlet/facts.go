@@ -23,8 +23,8 @@ type podmanVersion struct {
 // DockerVolumesFact has the names of Docker's volumes on a machine, with commas between them.
 const DockerVolumesFact = "docker-volumes"
 
-// Facts implements [unit.FactFinder] with the facts "podman", "apparmor" and [DockerVolumesFact]. A known version
-// stays while a package manager replaces the generator, because its loss would evict all containers.
+// Facts implements [unit.FactFinder] with the facts "podman", "apparmor", [DockerVolumesFact] and [OwnerIDsFact].
+// A known version stays while a package manager replaces the generator, because its loss would evict all containers.
 func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error) {
 	v := &r.version
 	v.mu.Lock()
@@ -43,6 +43,9 @@ func (r *Runner) Facts(ctx context.Context) (facts map[string]string, err error)
 		return facts, err
 	}
 	facts["podman"] = v.text
+	if ids := ownerIDs(); ids != "" {
+		facts[OwnerIDsFact] = ids
+	}
 	if apparmor.BlocksSignals(os.DirFS("/")) {
 		facts[apparmor.Fact] = apparmor.Blocks
 	}
