@@ -272,8 +272,8 @@ $ for d in data volume tied/network tied/sidecar tied/requires; do fleetctl appl
 	before := containers()
 	run(t, m, "/root/strake upgrade")
 	transcript(t, m, `
-$ for d in data volume tied/network tied/sidecar; do fleetctl apply $d || exit; done >out && grep -c '^Nothing to change$' out
-^4$
+$ for d in data volume tied/network tied/sidecar; do fleetctl diff $d; done | grep '^[-+][A-Za-z]' | sort -u | xargs
+^\+Admit=own \+Pool=auto$
 $ fleetctl start web.container && ! strake status
 ^Warning: notes@1.container on m1: ./data is in memory
 ^  Code: data-in-memory$
