@@ -68,6 +68,9 @@ func (r *Runner) joinBridges(ctx context.Context, q *quadlet, b podman.Bundle, p
 		}
 		m.addTo(parts)
 	}
+	if err := r.defineBorrowedNetworks(b, parts, members); err != nil {
+		return nil, err
+	}
 	q.Addresses = addressesOf(members)
 	q.Outdated = r.outdatedNetworks(b)
 	if isRehearsal {
@@ -79,6 +82,29 @@ func (r *Runner) joinBridges(ctx context.Context, q *quadlet, b podman.Bundle, p
 		}
 	}
 	return r.installRules(q, b, members)
+}
+
+// defineBorrowedNetworks writes the subnets into the networks that a service has only for another container, as for
+// Network=db.container. All units share the service that creates a network, and the last load writes it.
+func (r *Runner) defineBorrowedNetworks(b podman.Bundle, parts []podman.Part, members []member) error {
+	defined := slices.Clone(members)
+	for _, p := range b.Parts[1:] {
+		for _, a := range b.Attachments(p) {
+			if !hasLocalFile(a) || slices.ContainsFunc(defined, func(m member) bool { return m.Name == a.Name }) {
+				continue
+			}
+			network, err := r.addressBook().Open(definitionOf(a))
+			if err != nil {
+				return err
+			}
+			if network != nil {
+				m := member{Network: network, file: a.File()}
+				m.addSubnetsTo(parts)
+				defined = append(defined, m)
+			}
+		}
+	}
+	return nil
 }
 
 // members returns the addresses that a service must have now. It writes nothing.
@@ -163,6 +189,10 @@ func (m member) addTo(parts []podman.Part) {
 			parts[0].Options[i].Value = ref + ":" + strings.TrimPrefix(options+","+strings.Join(more, ","), ",")
 		}
 	}
+	m.addSubnetsTo(parts)
+}
+
+func (m member) addSubnetsTo(parts []podman.Part) {
 	i := slices.IndexFunc(parts, func(p podman.Part) bool { return p.Name == m.file.Name })
 	if i < 0 {
 		return

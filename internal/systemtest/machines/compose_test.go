@@ -68,6 +68,8 @@ $ fleetctl apply --name shop old && podman ps -q -f name=other >before && ! flee
 ^-StopTimeout=60$
 ^\+PodmanArgs=--stop-timeout=60$
 ^\+Network=container:shop-db-1$
+$ fleetctl unload shop-sidecar.container && fleetctl start shop-sidecar.container && systemctl cat shop_default-network
+^ExecStart=.* network create .*--subnet 
 $ fleetctl apply shop && fleetctl apply shop && podman ps -q -f name=other | cmp - before
 ^Nothing to change$
 $ podman exec shop-sidecar-1 sh -c 'wget -qO - http://127.0.0.1/starts; echo; busybox head -n 1 /data/seen' && podman inspect -f '{{.Config.StopTimeout}} {{.Config.SdNotifyMode}}' shop-db-1
