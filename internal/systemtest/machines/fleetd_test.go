@@ -346,7 +346,11 @@ func TestAnUpgradeIsRolledOutMachineByMachine(t *testing.T) {
 // runLimited runs a command with a shell, and kills it after the time enough. A context would end only
 // nsenter, and Run would still wait for the output of the command.
 func runLimited(t *testing.T, m *machinelab.Machine, shell, command string) (string, error) {
-	return m.Run(t.Context(), "", "timeout", "--signal=KILL", fmt.Sprint(enough.Seconds()), shell, "-c", command)
+	return runWithin(t, enough, m, shell, command)
+}
+
+func runWithin(t *testing.T, limit time.Duration, m *machinelab.Machine, shell, command string) (string, error) {
+	return m.Run(t.Context(), "", "timeout", "--signal=KILL", fmt.Sprint(limit.Seconds()), shell, "-c", command)
 }
 
 // pause waits between two attempts of a command. The pauses grow, because each attempt starts several

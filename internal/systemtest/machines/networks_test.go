@@ -21,7 +21,7 @@ mtu 1400
 $ `+askApp+`
 \Aok\nnone\n\z
 $ nft flush ruleset
-$ eventually curl -s 127.0.0.1:8080 && `+askApp+`
+$ eventually curl -s -m 5 127.0.0.1:8080 && `+askApp+`
 \Aok\nok\nnone\n\z
 $ podman exec other-app-1 busybox nslookup -type=a app. 127.0.0.11
 ^Address: 10.89.254.239$

@@ -155,6 +155,9 @@ func (r *reader) machinesOf(prompt string) []*machinelab.Machine {
 	return []*machinelab.Machine{r.machines[prompt[1]-'1']}
 }
 
+// stepLimit ends a command that hangs. On a busy host, one apply builds and starts the shop in two and a half minutes.
+const stepLimit = 10 * time.Minute
+
 func (r *reader) perform(step pageStep, m *machinelab.Machine) {
 	command := variable.ReplaceAllStringFunc(step.command, func(value string) string {
 		isMachine := len(value) == len("m1") // the tests put the data where the pages have it
@@ -168,7 +171,7 @@ func (r *reader) perform(step pageStep, m *machinelab.Machine) {
 	}
 	pattern, values := step.pattern()
 	for start := time.Now(); ; pause(start) {
-		out, err := runLimited(r.T, m, "bash", "exec 2>&1; cd /root; "+command)
+		out, err := runWithin(r.T, stepLimit, m, "bash", "exec 2>&1; cd /root; "+command)
 		found := pattern.FindStringSubmatch(normalize(out))
 		isAsShown := found != nil || step.shown == nil
 		if isAsShown && (err != nil) == step.mustFail() {
