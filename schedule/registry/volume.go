@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -103,6 +104,9 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 	if m == nil {
 		return nil
 	}
+	if isGone, err := r.hasLeftForgottenData(ctx, l, m.Unit, machine); isGone || err != nil {
+		return err
+	}
 	for _, v := range m.Profile.Volumes {
 		user, known := VolumeUser{Unit: name, Source: v.Source, Free: m.isFree()}, l.volumes[v.Name]
 		user.NoBackup = m.Options.LeavesOut(v.Name)
@@ -147,6 +151,22 @@ func (r *Registry) RecordVolumes(ctx context.Context, l *Layout, name, machine s
 		l.volumes[v.Name] = copies
 	}
 	return nil
+}
+
+// hasLeftForgottenData reports whether a layout has seen a forget, but not yet the end of the unit before it. Its
+// records would undo the forget.
+func (r *Registry) hasLeftForgottenData(ctx context.Context, l *Layout, u Unit, machine string) (bool, error) {
+	isForgotten := func(v unit.Volume) bool {
+		return slices.ContainsFunc(l.volumes[v.Name], func(c Volume) bool { return c.Machine == machine && c.Forgotten })
+	}
+	if u.Machine != machine || !slices.ContainsFunc(u.Profile.Volumes, isForgotten) {
+		return false, nil
+	}
+	present, err := r.Unit(ctx, u.Name)
+	if errors.Is(err, ErrUnitNotFound) {
+		return true, nil
+	}
+	return present.Machine != machine, err
 }
 
 // AdoptVolume records that a machine has the data of a volume, before the first unit writes it. That unit need not

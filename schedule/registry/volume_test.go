@@ -1,0 +1,36 @@
+package registry_test
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/strakeproject/strake/kv/memory"
+	"github.com/strakeproject/strake/schedule/registry"
+	"github.com/strakeproject/strake/unit"
+)
+
+func TestALayoutWithAnEndedUnitUndoesNoForget(t *testing.T) {
+	ctx, store := t.Context(), memory.New()
+	defer store.Close()
+	reg := registry.New(store, registry.Config{})
+	check := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const db = "db.container"
+	file, err := unit.Parse([]byte("[Container]\nImage=example.com/app\nVolume=rows:/rows"))
+	check(err, reg.CreateUnit(ctx, db, file, registry.Launched), reg.Schedule(ctx, db, "m1"))
+	units, err := reg.Units(ctx)
+	check(err, reg.RecordVolumes(ctx, registry.NewLayout(units, nil, nil), db, "m1"))
+	check(reg.DestroyUnit(ctx, db), reg.ForgetVolume(ctx, "rows", "m1"))
+
+	forgotten, err := reg.Volumes(ctx)
+	check(err, reg.RecordVolumes(ctx, registry.NewLayout(units, nil, forgotten), db, "m1"))
+	got, err := reg.Volumes(ctx)
+	check(err)
+	if len(got) != 1 || !got[0].Forgotten {
+		t.Errorf("got the records %+v, want one that is forgotten", got)
+	}
+}
