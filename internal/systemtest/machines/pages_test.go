@@ -33,6 +33,8 @@ var (
 	spaces   = regexp.MustCompile(`[ \t]+`)
 	// commitOfBuild follows the version in a build from a checkout without the tag of the release.
 	commitOfBuild = regexp.MustCompile(`\+[0-9a-f]{12}(-dirty)?`)
+	// hostDelay is the advice of a join whose packets have waited for a processor of the host.
+	hostDelay = regexp.MustCompile(`The round trip to \S+ takes .*\n`)
 	// terminalNoise is what a terminal does not show.
 	terminalNoise = regexp.MustCompile("\r|\x1b\\[[0-9;?]*[A-Za-z]")
 )
@@ -109,6 +111,7 @@ func patternOfValue(value string) string {
 // normalize removes the differences of layout and build: empty lines, widths of columns, the echo of an answer, and the commit.
 func normalize(output string) string {
 	output = commitOfBuild.ReplaceAllString(output, "")
+	output = hostDelay.ReplaceAllString(output, "")
 	output = terminalNoise.ReplaceAllString(output, "")
 	output = strings.ReplaceAll(output, question+"yes", question)
 	output = strings.ReplaceAll(output, question, question+"\n")
