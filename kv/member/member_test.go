@@ -387,8 +387,15 @@ func TestActivityShowsWhatPassesBetweenMembers(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, onSockets(), 3, nil) // on the fake clock, a round trip takes no time
 	begun := time.Now()
-	for i := range 20 {
-		if _, err := c.members[0].Set(t.Context(), fmt.Sprintf("/k%d", i), "v", kv.SetOptions{TTL: time.Second}); err != nil {
+	var doubtful uint64 // on the real clock, a busy host can cause an election in the middle of a write
+	for i := 0; i < 20; {
+		_, err := c.members[0].Set(t.Context(), fmt.Sprintf("/k%d", i), "v", kv.SetOptions{TTL: time.Second})
+		switch {
+		case err == nil:
+			i++
+		case errors.Is(err, kv.ErrOutcomeUnknown) && doubtful < 5:
+			doubtful++
+		default:
 			t.Fatal(err)
 		}
 	}
@@ -396,7 +403,8 @@ func TestActivityShowsWhatPassesBetweenMembers(t *testing.T) {
 		waitFor(t, func() bool {
 			leads := m.ID() == m.Leader() // the leader may change while waitFor polls
 			a := m.Activity()
-			if len(a.Peers) != 2 || a.Expired != 20 || a.Leading != leads {
+			haveAllExpired := a.Expired >= 20 && a.Expired <= 20+doubtful
+			if len(a.Peers) != 2 || !haveAllExpired || a.Leading != leads {
 				return false
 			}
 			for _, p := range a.Peers {
