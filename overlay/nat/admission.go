@@ -144,8 +144,10 @@ func entryOf(table *nftables.Table, bridges []string) (*nftables.Chain, []*nftab
 
 // queueSets adds the sets to a transaction, and returns the rules of the chain "admit".
 func (a Admission) queueSets(conn *nftables.Conn, table *nftables.Table) (rules []*nftables.Rule, err error) {
+	var lastID uint32 // package nftables would count the sets of all goroutines without a lock
 	lookUp := func(name string, keyType nftables.SetDatatype, keys [][]byte) *expr.Lookup {
-		set := &nftables.Set{Table: table, Name: name, KeyType: keyType}
+		lastID++
+		set := &nftables.Set{Table: table, ID: lastID, Name: name, KeyType: keyType}
 		err = errors.Join(err, conn.AddSet(set, nil))
 		for some := range slices.Chunk(keys, 1000) { // the length of a netlink attribute has 16 bits
 			var elements []nftables.SetElement

@@ -250,7 +250,8 @@ func (p Private) queueTable(conn *nftables.Conn, present *nftables.Chain, guarde
 	}
 
 	table := conn.AddTable(&nftables.Table{Name: privateTable, Family: ipv4.id})
-	set := &nftables.Set{Table: table, Name: "addresses", KeyType: nftables.TypeIPAddr}
+	// Without an ID, package nftables counts one in a variable that has no lock.
+	set := &nftables.Set{Table: table, ID: 1, Name: "addresses", KeyType: nftables.TypeIPAddr}
 	err = conn.AddSet(set, nil)
 	conn.FlushSet(set)
 	for some := range slices.Chunk(guarded, 1000) { // the length of a netlink attribute has 16 bits
