@@ -13,3 +13,5 @@ func CloudSigmaAt(root string, open func() (io.ReadWriteCloser, error), addresse
 
 // VMwareAt returns the VMware source for a simulated machine.
 var VMwareAt = newVMware
+
+var Vmtoolsd = vmtoolsd

@@ -452,7 +452,7 @@ func TestGuestinfoIsReadThroughVmtoolsd(t *testing.T) {
 	if err := os.WriteFile(path, []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	tools := datasource.Vmtoolsd{Path: path}.Get
+	tools := datasource.Vmtoolsd(path)
 	for key, want := range map[string]string{"guestinfo.hostname": "tools", "guestinfo.other": ""} {
 		if got, err := tools(t.Context(), key); err != nil || got != want {
 			t.Errorf("Get(%q) = %q, %v, want %q", key, got, err, want)
@@ -461,11 +461,11 @@ func TestGuestinfoIsReadThroughVmtoolsd(t *testing.T) {
 	if _, err := tools(t.Context(), "guestinfo.broken"); err == nil || !strings.Contains(err.Error(), "Failed to send") {
 		t.Errorf("Get() of what fails = %v, want what the program said", err)
 	}
-	if _, err := (datasource.Vmtoolsd{Path: path + "x"}).Get(t.Context(), "guestinfo.hostname"); !errors.Is(err, os.ErrNotExist) {
+	if _, err := datasource.Vmtoolsd(path+"x")(t.Context(), "guestinfo.hostname"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("Get() without the program = %v, want that there is none", err)
 	}
 	t.Setenv("PATH", t.TempDir())
-	if _, err := (datasource.Vmtoolsd{Path: "vmtoolsd"}).Get(t.Context(), "guestinfo.hostname"); err == nil || !strings.Contains(err.Error(), "open-vm-tools") {
+	if _, err := datasource.Vmtoolsd("vmtoolsd")(t.Context(), "guestinfo.hostname"); err == nil || !strings.Contains(err.Error(), "open-vm-tools") {
 		t.Errorf("Get() without the program = %v, want the package that has it", err)
 	}
 }

@@ -71,8 +71,14 @@ func (t *Tree) Digest() (string, error) {
 	return fmt.Sprintf("%x", h.Sum(nil)[:8]), err
 }
 
+type Result = result
+
+var DecodeCommand = decodeCommand
+
+func (c *Command) DecodeResult(b []byte) (Result, error) { return c.decodeResult(b) }
+
 // Encode returns the result as Apply does.
-func (r *Result) Encode() []byte { return (*result)(r).append(nil) }
+func (r *result) Encode() []byte { return r.append(nil) }
 
 func IsClean(key string) bool { return isClean(key) }
 

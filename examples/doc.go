@@ -1,2 +1,0 @@
-// Package examples contains runnable programs, one in each folder.
-package examples

@@ -1,8 +1,0 @@
-package httppeer
-
-// Stop is an old name.
-//
-// Deprecated: Use [Transport.Close].
-func (t *Transport) Stop() {
-	t.Close()
-}

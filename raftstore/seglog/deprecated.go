@@ -1,6 +1,0 @@
-package seglog
-
-// Options is an old name.
-//
-// Deprecated: Use [Config].
-type Options = Config
