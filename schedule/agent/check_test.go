@@ -90,7 +90,7 @@ func TestTheStateHasTheCodeAndTheFieldsOfEarlierVersions(t *testing.T) {
 	c := newCandidate(load)
 	want := func(load string, run registry.Run) {
 		t.Helper()
-		got := record{state: c.state}.show(c.unit, registry.Run{}, runChecks(c), retry{})
+		got := unitReport{state: c.state}.show(c.unit, registry.Run{}, runChecks(c), retry{})
 		if got.state.Load != load || got.run != run {
 			t.Errorf("got %q with %+v, want %q with %+v", got.state.Load, got.run, load, run)
 		}

@@ -32,7 +32,7 @@ type remoteUnit struct {
 }
 
 // delayStarts sets r.delayed, and adds the reasons to the records.
-func (r *reconciler) delayStarts(ctx context.Context, records map[string]record, actual map[string]unit.State) {
+func (r *reconciler) delayStarts(ctx context.Context, records map[string]unitReport, actual map[string]unit.State) {
 	known := r.remote
 	r.remote = map[string]*remoteUnit{}
 	lookup := func(d unit.Dependency) (registry.Unit, registry.Verdict) {
@@ -65,7 +65,7 @@ func (r *reconciler) delayStarts(ctx context.Context, records map[string]record,
 }
 
 // waiting returns the record of a unit whose start is delayed.
-func (rec record) waiting(o depends.Obstacle) record {
+func (rec unitReport) waiting(o depends.Obstacle) unitReport {
 	rec.run.Hold = code.UnitWaits
 	rec.state.Error = o.String()
 	rec.state.Result = "success"

@@ -103,7 +103,7 @@ func (r *reconciler) withEnding(u desiredUnit, s unit.State, run registry.Run) r
 }
 
 // noteWork records that a service has worked.
-func (r *reconciler) noteWork(u desiredUnit, rec record, v registry.Verdict) {
+func (r *reconciler) noteWork(u desiredUnit, rec unitReport, v registry.Verdict) {
 	if !hasEndings(u) || v.Kind != registry.Working || r.jobs.hasWorked(u) {
 		return
 	}

@@ -36,7 +36,7 @@ type failureSeries struct {
 }
 
 // recordFailures records when a unit fails, is healed, and works again.
-func (r *reconciler) recordFailures(u desiredUnit, rec record) {
+func (r *reconciler) recordFailures(u desiredUnit, rec unitReport) {
 	s, state, now := &r.history(u.Name).series, rec.state, time.Now()
 	// A unit with a long delay may end on purpose. If it fails, the verdict says so during the delay.
 	hasRestarted := s.isSeen && state.Restarts > s.restarts && u.Profile.RestartDelay < 10*time.Second

@@ -182,7 +182,7 @@ func (r *reconciler) finishing() (kept, timers []string) {
 }
 
 // showRuns sets Run.Finishing.
-func (r *reconciler) showRuns(records map[string]record) {
+func (r *reconciler) showRuns(records map[string]unitReport) {
 	kept, timers := r.finishing()
 	for _, name := range slices.Concat(kept, timers) {
 		if rec, ok := records[name]; ok {

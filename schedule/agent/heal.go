@@ -40,7 +40,7 @@ func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
 
 // heal restarts a unit that fails or stays unhealthy, and asks for another machine if that does not help.
 // It returns Run.Heals. Rollouts and moves judge their units themselves.
-func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
+func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec unitReport) int {
 	h, now := r.history(u.Name), time.Now()
 	isOnTrial := u.Move != nil && u.Move.Site() != "" && u.Move.Phase != registry.MovePending && u.Move.Phase != registry.MovePreparing ||
 		u.RollingOut() && u.Rollout.State != registry.RolloutPending
@@ -84,7 +84,7 @@ func (r *reconciler) heal(ctx context.Context, u desiredUnit, rec record) int {
 }
 
 // judge returns the verdict on a record as if the agent had not healed the unit.
-func (r *reconciler) judge(u desiredUnit, rec record, trigger string) registry.Verdict {
+func (r *reconciler) judge(u desiredUnit, rec unitReport, trigger string) registry.Verdict {
 	rec.run.Heals = 0
 	return registry.Judge(u.original(), r.publisher.unitState(u.Name, rec), trigger)
 }
@@ -97,7 +97,7 @@ func (r *reconciler) failsWithTheProxy(u desiredUnit, v registry.Verdict) bool {
 }
 
 // treat takes the next step for a unit that does not work, if it is due.
-func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec record, v registry.Verdict) {
+func (r *reconciler) treat(ctx context.Context, u desiredUnit, rec unitReport, v registry.Verdict) {
 	h := r.history(u.Name)
 	var delay time.Duration // stays 0 if systemd or the reconciler retries the unit anyway
 	switch {

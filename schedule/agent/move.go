@@ -147,7 +147,7 @@ func (r *reconciler) rescuesData(ctx context.Context, m registry.Move) bool {
 }
 
 // isSteady returns Run.Steady.
-func (r *reconciler) isSteady(u desiredUnit, rec record) bool {
+func (r *reconciler) isSteady(u desiredUnit, rec unitReport) bool {
 	h := r.history(u.Name)
 	if u.Move == nil && !u.RollingOut() || !rec.state.IsActive() || rec.run.Unchecked || rec.health != "" && rec.health != registry.Healthy {
 		h.steadyAt = time.Time{}

@@ -98,7 +98,7 @@ func (r *reconciler) obey(tasks []task, actual map[string]unit.State) []task {
 
 // show adds the decisions on a unit, and the result of its last attempt, to its record. A unit that is not
 // loaded gets a record with the given Run, but only if there is a finding to publish.
-func (rec record) show(u desiredUnit, run registry.Run, all decisions, last retry) record {
+func (rec unitReport) show(u desiredUnit, run registry.Run, all decisions, last retry) unitReport {
 	isLoaded := rec.state.Name != ""
 	lastLoadCounts := last.op == load && !isLoaded
 	if lastLoadCounts {

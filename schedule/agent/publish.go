@@ -63,9 +63,9 @@ func (p *publisher) isCaughtUp() bool {
 	return !p.caughtUp.IsZero()
 }
 
-// record is what the agent publishes about one unit. The zero record means that the unit is not
+// unitReport is what the agent publishes about one unit. The zero value means that the unit is not
 // loaded and has no entries in the registry.
-type record struct {
+type unitReport struct {
 	state    unit.State
 	health   string // see registry.UnitState.Health
 	run      registry.Run
@@ -77,8 +77,8 @@ type record struct {
 // publication contains the current record of a unit, and the record that the
 // publisher wrote last.
 type publication struct {
-	current   record
-	published record
+	current   unitReport
+	published unitReport
 	lease     kv.Lease // of the machine, before the last write or refresh
 	// unknown is true if the registry may not hold the last published record, for example after
 	// a failed write.
@@ -102,7 +102,7 @@ func (p *publisher) inherit(names []string) {
 }
 
 // set replaces the current records of all units.
-func (p *publisher) set(current map[string]record) {
+func (p *publisher) set(current map[string]unitReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for name, rec := range current {
@@ -120,10 +120,10 @@ func (p *publisher) set(current map[string]record) {
 	upToDate := p.isSet
 	p.isSet = true
 	for name, pub := range p.units {
-		if _, loaded := current[name]; !loaded && pub.current != (record{}) {
+		if _, loaded := current[name]; !loaded && pub.current != (unitReport{}) {
 			// Set pub.unknown to force the removal: an earlier agent of this machine may have
 			// left entries in the registry.
-			pub.current, pub.unknown = record{}, true
+			pub.current, pub.unknown = unitReport{}, true
 		}
 		upToDate = upToDate && pub.upToDate()
 	}
@@ -258,7 +258,7 @@ func (p *publisher) publishUnit(ctx context.Context, name string, lease kv.Lease
 	if isChanged {
 		err = p.write(ctx, name, before)
 	}
-	if err == nil && !before.unknown && before.current != (record{}) && (!isChanged || before.lease != lease) {
+	if err == nil && !before.unknown && before.current != (unitReport{}) && (!isChanged || before.lease != lease) {
 		err = p.refresh(ctx, name, before.current)
 	}
 
@@ -270,14 +270,14 @@ func (p *publisher) publishUnit(ctx context.Context, name string, lease kv.Lease
 	if errors.Is(err, kv.ErrOutcomeUnknown) {
 		pub.doubted = time.Now().Add(lateWrites)
 	}
-	if pub.upToDate() && pub.current == (record{}) && pub.doubted.IsZero() {
+	if pub.upToDate() && pub.current == (unitReport{}) && pub.doubted.IsZero() {
 		delete(p.units, name)
 	}
 	return err
 }
 
 func (p *publisher) write(ctx context.Context, name string, pub publication) error {
-	if pub.current == (record{}) {
+	if pub.current == (unitReport{}) {
 		return p.remove(ctx, name)
 	}
 	if pub.unknown || p.unitState(name, pub.published) != p.unitState(name, pub.current) {
@@ -297,14 +297,14 @@ func (p *publisher) write(ctx context.Context, name string, pub publication) err
 	return p.reg.ClearLaunched(ctx, name, p.machine)
 }
 
-func (p *publisher) refresh(ctx context.Context, name string, rec record) error {
+func (p *publisher) refresh(ctx context.Context, name string, rec unitReport) error {
 	if err := p.registration.Refresh(ctx, p.unitState(name, rec), rec.launched && !rec.leaving); err != nil || !rec.leaving {
 		return err
 	}
 	return p.registration.SetLeaving(ctx, name)
 }
 
-func (p *publisher) unitState(name string, rec record) registry.UnitState {
+func (p *publisher) unitState(name string, rec unitReport) registry.UnitState {
 	return registry.UnitState{Unit: name, Machine: p.machine, State: rec.state, Health: rec.health, Run: rec.run}
 }
 

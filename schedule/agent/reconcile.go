@@ -354,7 +354,7 @@ func (r *reconciler) read(ctx context.Context) (map[string]unit.State, error) {
 //  4. Add the decisions of runChecks, the failed tasks and the delayed starts. A unit that waits has not failed, so
 //     step 5 must know.
 //  5. Judge each record. Healing comes first, because the events report its restarts.
-func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) map[string]record {
+func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) map[string]unitReport {
 	r.wantLeases(actual)
 	r.copies.update(r.desired, actual)
 	for _, name := range r.jobs.update(ctx, r.desired, actual, r.powerOff.begun.Load()) {
@@ -372,7 +372,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 	r.keepPoints(ctx, actual)
 	r.unsaved = r.data.update(ctx, r, actual) || r.unsaved
 
-	records := make(map[string]record, len(actual))
+	records := make(map[string]unitReport, len(actual))
 	for name, s := range actual {
 		records[name] = r.recordOf(s)
 	}
@@ -400,7 +400,7 @@ func (r *reconciler) decide(ctx context.Context, actual map[string]unit.State) m
 }
 
 // recordOf returns the record of a loaded unit.
-func (r *reconciler) recordOf(s unit.State) record {
+func (r *reconciler) recordOf(s unit.State) unitReport {
 	// Global units are never reported as launched, because the registry can record only one
 	// launching machine per unit.
 	u, desired := r.desired[s.Name]
@@ -420,12 +420,12 @@ func (r *reconciler) recordOf(s unit.State) record {
 		}
 	}
 	s.Started, s.LastStart, s.LastRun = false, time.Time{}, time.Time{} // not part of the published state
-	return record{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isBusy: check.isBusy}
+	return unitReport{state: s, health: check.health, run: run, launched: launched, leaving: launched && !desired, isBusy: check.isBusy}
 }
 
 // publish tells the cluster all that an iteration has found. Run.Serving comes last, because it follows
 // from the health and from Run.Steady.
-func (r *reconciler) publish(records map[string]record, actual map[string]unit.State) {
+func (r *reconciler) publish(records map[string]unitReport, actual map[string]unit.State) {
 	r.showRuns(records)
 	r.copies.report(records, r.desired, actual)
 	r.publisher.set(records)

@@ -78,7 +78,7 @@ func (cs *servedCopies) update(desired map[string]desiredUnit, actual map[string
 }
 
 // report sets Run.Serving and Run.Routes.
-func (cs *servedCopies) report(records map[string]record, desired map[string]desiredUnit, actual map[string]unit.State) {
+func (cs *servedCopies) report(records map[string]unitReport, desired map[string]desiredUnit, actual map[string]unit.State) {
 	for name, c := range cs.byUnit {
 		rec, s := records[name], actual[name]
 		if rec.health != "" || !s.IsActive() {

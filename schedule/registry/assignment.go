@@ -70,7 +70,7 @@ type assignedValue struct {
 	Epochs       map[string]string `json:"epochs,omitempty"`
 	Services     bool              `json:"services,omitempty"` // see unitObject
 	Copies       bool              `json:"copies,omitempty"`   // likewise
-	State        bool              `json:"state,omitempty"`    // see provenance
+	State        bool              `json:"state,omitempty"`    // see stored.Provenance
 	Run          JobRun            `json:"run,omitzero"`       // the success of a job with Once=yes, or of a Compose service
 }
 
@@ -89,7 +89,7 @@ func (r *Registry) EncodeAssignment(a Assignment, previous []byte) ([]byte, erro
 		u := e.Unit
 		v := assignedValue{File: []byte(u.File.String()), DesiredState: u.DesiredState, Created: u.Created, Ports: u.Ports, Images: e.Images, Bound: e.Bound, Epochs: e.Epochs}
 		v.Copies = u.Options.Copies > 0
-		v.State = u.provenance.State
+		v.State = u.Stored.Provenance.State
 		if v.Services = u.Options.Routes != nil || u.Options.AtMostOnce > 0; e.Bound && r.hasSecretKey() {
 			v.Secrets = e.Secrets
 		}
@@ -124,9 +124,9 @@ func (r *Registry) DecodeAssignment(data []byte) (Assignment, error) {
 	}
 	a := Assignment{}
 	for name, v := range values {
-		u := Unit{Name: name, DesiredState: v.DesiredState, Created: v.Created, Ports: v.Ports, derive: r.derive}
-		u.provenance.State = v.State
-		u.runs.Runs = []JobRun{v.Run}
+		u := Unit{Name: name, DesiredState: v.DesiredState, Created: v.Created, Ports: v.Ports, Runs: []JobRun{v.Run}}
+		u.Stored.Derive = r.derive
+		u.Stored.Provenance.State = v.State
 		f, err := unit.Parse(v.File)
 		if err == nil {
 			u, err = u.WithFile(unitObject{Services: v.Services, Copies: v.Copies}.effective(f))

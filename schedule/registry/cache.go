@@ -14,6 +14,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/wait"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
@@ -674,7 +675,7 @@ func (c *Cache) noteUnit(name string) {
 			now = unitVersion{
 				hash: hash, created: rec.created, desired: rec.desired, scheduled: rec.scheduled, pin: rec.pin,
 				portsOnMachine: rec.ports[rec.scheduled], start: rec.start, held: c.records.holds.has(name),
-				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.index, guest: rec.guest,
+				moves: c.records.moves.version(name), leaving: rec.leaving(), runs: rec.runs.key.Index, guest: rec.guest,
 			}
 			if now.application = rec.application; rec.supplies != nil {
 				now.supplies = fmt.Sprint(rec.supplies)
@@ -685,7 +686,7 @@ func (c *Cache) noteUnit(name string) {
 				now.launched = rec.launched
 			}
 			if rec.rollout != nil {
-				now.rollout = rec.rollout.index
+				now.rollout = rec.rollout.Stored.Index
 			}
 		}
 	}
@@ -793,7 +794,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 		if err != nil {
 			return Unit{}, fmt.Errorf("%w: %w", errCorrupt, err)
 		}
-		rec.options, rec.profile = &o, new(rec.object.profileOf(name, f))
+		rec.options, rec.profile = &o, new(rec.object.ProfileOf(name, f))
 	}
 	u := Unit{
 		Name:         name,
@@ -811,9 +812,8 @@ func (c *Cache) unit(name string) (Unit, error) {
 		Leaving:      rec.leaving(),
 		Supplies:     rec.supplies,
 		Application:  rec.application,
-		derive:       c.reg.derive,
-		provenance:   rec.object.provenance,
-		runs:         rec.runs.since(rec.created),
+		Runs:         rec.runs.since(rec.created),
+		Stored:       stored.Unit{Derive: c.reg.derive, Provenance: rec.object.Provenance, Runs: rec.runs.key},
 	}
 	u.templateApplication = c.templateApplication(name)
 	c.records.moves.addTo(&u)
@@ -830,7 +830,7 @@ func (c *Cache) unit(name string) (Unit, error) {
 	if u.Options.DynamicPorts > 0 {
 		u.Ports = parsePorts(rec.ports[u.Machine])
 		if u.Move != nil {
-			u.portsBack = parsePorts(rec.ports[u.Move.From])
+			u.Stored.PortsBack = parsePorts(rec.ports[u.Move.From])
 		}
 	}
 	if g := rec.guest; g != nil {

@@ -131,13 +131,13 @@ func TestEventsAreInTrueOrder(t *testing.T) {
 		r := withClocks(t, offsets)
 		for i, offset := range []time.Duration{0, 8 * oneDay, 0, -8 * oneDay, 30 * time.Second, -30 * time.Second, 0} {
 			offsets[0] = offset
-			record(t, r, registry.Event{Text: fmt.Sprint(i)})
+			recordEvent(t, r, registry.Event{Text: fmt.Sprint(i)})
 			time.Sleep(2 * time.Second)
 		}
 		lost := time.Now()
 		time.Sleep(5 * time.Second)
-		record(t, r, registry.Event{Text: "moved"})
-		record(t, r, registry.Event{Text: "lost", Time: lost})
+		recordEvent(t, r, registry.Event{Text: "moved"})
+		recordEvent(t, r, registry.Event{Text: "lost", Time: lost})
 		events, err := r.Events(t.Context(), time.Time{})
 		var got []string
 		for _, e := range events {

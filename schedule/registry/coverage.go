@@ -167,9 +167,6 @@ func (l *Layout) BackupsOf(v Volume) VolumeGroup {
 	return g
 }
 
-// Volumes returns the records that the layout was made with, sorted by name. Forgotten ones are included.
-func (l *Layout) Volumes() []Volume { return l.allVolumes() }
-
 // UpdateInPlaceBackup changes Volume.Backup with compare-and-swap, unless the record is gone or forgotten.
 func (r *Registry) UpdateInPlaceBackup(ctx context.Context, name, machine string, change func(*InPlaceBackup)) error {
 	_, err := r.updateVolume(ctx, name, func(copies []Volume) ([]Volume, error) {
@@ -198,7 +195,7 @@ func (u Unit) WhyNotPooled(v unit.Volume) string {
 
 // inPlaceNotices returns the findings about the volumes outside the pool, while backups are on.
 func (l *Layout) inPlaceNotices(now time.Time) (all []Notice) {
-	for _, v := range l.allVolumes() {
+	for _, v := range l.Volumes() {
 		switch coverage := l.Coverage(v); {
 		case coverage == CoverageUndecided:
 			text, advice := backupfault.Undecided(v.Name, v.Backup.Size)
@@ -247,7 +244,7 @@ func (l *Layout) asFiles(m Move) Move {
 
 // skippedVolumes returns Move.Skipped for a restore as plain files.
 func (l *Layout) skippedVolumes(m Move) (skipped []string) {
-	here := slices.DeleteFunc(l.allVolumes(), func(v Volume) bool { return v.Machine != m.From })
+	here := slices.DeleteFunc(l.Volumes(), func(v Volume) bool { return v.Machine != m.From })
 	_, set := inPlace(here, m.Volumes[0].Name, l.Coverage)
 	for _, v := range here {
 		coverage := l.Coverage(v)

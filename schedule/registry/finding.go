@@ -107,7 +107,7 @@ func (l *Layout) lostDataAdvice(name string) string {
 	isSaved := func(v Volume) bool {
 		return v.Machine == machine && slices.Contains(volumes, v.Name) && l.Coverage(v) == CoveredInPlace
 	}
-	all := l.allVolumes()
+	all := l.Volumes()
 	if i := slices.IndexFunc(all, isSaved); i >= 0 && l.repository.Address != "" {
 		lines = append(lines, "To go on with the last backup, run: fleetctl volume restore "+shellWord(all[i].Name))
 	}

@@ -58,7 +58,7 @@ func (l *Layout) findOwnData(m *member, isRecorded bool) {
 		case earlier != nil:
 			l.setHome(m, nameInReasons(v), m.choose(earlier))
 		case isKnown || v.ReadOnly:
-		case m.provenance.isOld(v.Name) && m.Machine+m.Pinned != "", m.Pinned != "" && m.Options.LocalVolume != "" && !isRecorded:
+		case m.Stored.Provenance.IsOld(v.Name) && m.Machine+m.Pinned != "", m.Pinned != "" && m.Options.LocalVolume != "" && !isRecorded:
 			m.adopted = true
 			l.setHome(m, nameInReasons(v), Volume{Machine: cmp.Or(m.Machine, m.Pinned)})
 		}
@@ -77,7 +77,7 @@ func (l *Layout) findOthersData(m *member) {
 	for _, isWeak := range []bool{false, true} {
 		for _, v := range m.Profile.Volumes {
 			isOwn := slices.ContainsFunc(l.volumes[v.Name], func(c Volume) bool { return c.UsedBy(m.Name) && !c.Forgotten })
-			if isOwn || isWeak != (v.ReadOnly && !v.IsFolder()) || isWeak && (m.home != "" || m.provenance.isOld(v.Name)) {
+			if isOwn || isWeak != (v.ReadOnly && !v.IsFolder()) || isWeak && (m.home != "" || m.Stored.Provenance.IsOld(v.Name)) {
 				continue
 			}
 			found := slices.DeleteFunc(l.overlapping(v.Name), func(c Volume) bool {

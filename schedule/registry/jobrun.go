@@ -9,6 +9,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/code"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -50,8 +51,7 @@ const maxRuns = 20
 type jobRuns struct {
 	Runs []JobRun `json:"runs"` // one for each unit file, latest first
 
-	index  uint64 // ModifiedIndex of the key
-	stored string
+	key stored.Key
 }
 
 func decodeRuns(n *kv.Node) (v jobRuns) {
@@ -61,37 +61,37 @@ func decodeRuns(n *kv.Node) (v jobRuns) {
 	if json.Unmarshal([]byte(n.Value), &v) != nil {
 		v.Runs = nil
 	}
-	v.index, v.stored = n.ModifiedIndex, n.Value
+	v.key = keyOf(n)
 	return v
 }
 
 // since drops the runs of a destroyed unit with the same name.
-func (v jobRuns) since(created uint64) jobRuns {
-	if v.index < created {
-		v.Runs = nil
+func (v jobRuns) since(created uint64) []JobRun {
+	if v.key.Index < created {
+		return nil
 	}
-	return v
+	return v.Runs
 }
 
 // LastRun returns the last run of the unit, or the zero JobRun. Global units have none.
 func (u Unit) LastRun() JobRun {
-	if len(u.runs.Runs) == 0 {
+	if len(u.Runs) == 0 {
 		return JobRun{}
 	}
-	return u.runs.Runs[0]
+	return u.Runs[0]
 }
 
 // RunOf is like LastRun, for one file of the unit.
 func (u Unit) RunOf(file unit.Hash) JobRun {
-	if i := slices.IndexFunc(u.runs.Runs, func(r JobRun) bool { return r.Hash == file.String() }); i >= 0 {
-		return u.runs.Runs[i]
+	if i := slices.IndexFunc(u.Runs, func(r JobRun) bool { return r.Hash == file.String() }); i >= 0 {
+		return u.Runs[i]
 	}
 	return JobRun{}
 }
 
 // EndedRuns identifies the runs of the unit that have ended, see Update.Runs.
 func (u Unit) EndedRuns() (ids []string) {
-	for _, run := range u.runs.Runs {
+	for _, run := range u.Runs {
 		if !run.IsOpen() && !run.Started.IsZero() {
 			ids = append(ids, run.id())
 		}
@@ -107,7 +107,7 @@ func (r JobRun) id() string { return fmt.Sprintf("%.8s@%d", r.Hash, r.Started.Un
 func (u Unit) MayRunOnce() bool {
 	run := u.RunOf(u.Hash)
 	isFinal := run.Result == JobSucceeded && !u.Profile.Compose.MayEnd
-	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.StartRequest > u.runs.index
+	return run.Result == "" || run.Result == JobReleased || !isFinal && !run.IsOpen() && u.StartRequest > u.Stored.Runs.Index
 }
 
 // requestRetry lets the launch of a job with Once=yes repeat a failed run, as a start request does for a launched one.
@@ -128,16 +128,16 @@ func (r *Registry) SetRun(ctx context.Context, u Unit, run JobRun) (err error) {
 		return err
 	}
 	next := jobRuns{Runs: []JobRun{run}}
-	for _, old := range u.runs.Runs {
+	for _, old := range u.Runs {
 		if old.Hash != run.Hash && len(next.Runs) < maxRuns {
 			next.Runs = append(next.Runs, old)
 		}
 	}
-	if key := r.keys.key(unitsDir, u.Name, runsKey); u.runs.index == 0 {
+	if key := r.keys.key(unitsDir, u.Name, runsKey); u.Stored.Runs.Index == 0 {
 		_, err = r.create(ctx, key, encode(next), 0)
 	} else {
-		value := kv.KeepUnknownFields(u.runs.stored, encode(u.runs), encode(next), "hash")
-		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: u.runs.index}, 0)
+		value := kv.KeepUnknownFields(u.Stored.Runs.Value, encode(jobRuns{Runs: u.Runs}), encode(next), "hash")
+		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: u.Stored.Runs.Index}, 0)
 	}
 	return err
 }

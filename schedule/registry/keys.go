@@ -10,7 +10,7 @@ import (
 	"github.com/strakeproject/strake/unit"
 )
 
-// layout builds and parses the keys of the registry. Its value is the root key.
+// keyLayout builds and parses the keys of the registry. Its value is the root key.
 //
 // The keys of fleet 1.0:
 //
@@ -51,7 +51,7 @@ import (
 //	<root>/secrets/<name>                 encrypted value of a secret
 //	<root>/events/<hash of ID>            see Event
 //	<root>/roster/<machine>               the machine as the events have last described it
-type layout string
+type keyLayout string
 
 // The directories below the root.
 const (
@@ -96,34 +96,38 @@ const (
 	repositoryKey = "repository"
 )
 
-func (l layout) key(segments ...string) string { return string(l) + "/" + strings.Join(segments, "/") }
+func (l keyLayout) key(segments ...string) string {
+	return string(l) + "/" + strings.Join(segments, "/")
+}
 
-func (l layout) files() string                     { return l.key(filesDir) }
-func (l layout) file(h unit.Hash) string           { return l.key(filesDir, h.String()) }
-func (l layout) units() string                     { return l.key(unitsDir) }
-func (l layout) unit(name string) string           { return l.key(unitsDir, name) }
-func (l layout) object(unit string) string         { return l.key(unitsDir, unit, objectKey) }
-func (l layout) desiredState(unit string) string   { return l.key(unitsDir, unit, desiredStateKey) }
-func (l layout) scheduled(unit string) string      { return l.key(unitsDir, unit, scheduledKey) }
-func (l layout) launched(unit string) string       { return l.key(unitsDir, unit, launchedKey) }
-func (l layout) pin(unit string) string            { return l.key(unitsDir, unit, pinKey) }
-func (l layout) ports(unit, machine string) string { return l.key(unitsDir, unit, portsKey, machine) }
-func (l layout) rollout(unit string) string        { return l.key(unitsDir, unit, rolloutKey) }
-func (l layout) states() string                    { return l.key(statesDir) }
-func (l layout) unitStates(unit string) string     { return l.key(statesDir, unit) }
-func (l layout) state(unit, machine string) string { return l.key(statesDir, unit, machine) }
-func (l layout) machines() string                  { return l.key(machinesDir) }
-func (l layout) machine(id string) string          { return l.key(machinesDir, id) }
-func (l layout) machineObject(id string) string    { return l.key(machinesDir, id, objectKey) }
-func (l layout) machineName(id string) string      { return l.key(machinesDir, id, machineNameKey) }
-func (l layout) machineState(id string) string     { return l.key(machinesDir, id, machineStateKey) }
+func (l keyLayout) files() string                   { return l.key(filesDir) }
+func (l keyLayout) file(h unit.Hash) string         { return l.key(filesDir, h.String()) }
+func (l keyLayout) units() string                   { return l.key(unitsDir) }
+func (l keyLayout) unit(name string) string         { return l.key(unitsDir, name) }
+func (l keyLayout) object(unit string) string       { return l.key(unitsDir, unit, objectKey) }
+func (l keyLayout) desiredState(unit string) string { return l.key(unitsDir, unit, desiredStateKey) }
+func (l keyLayout) scheduled(unit string) string    { return l.key(unitsDir, unit, scheduledKey) }
+func (l keyLayout) launched(unit string) string     { return l.key(unitsDir, unit, launchedKey) }
+func (l keyLayout) pin(unit string) string          { return l.key(unitsDir, unit, pinKey) }
+func (l keyLayout) ports(unit, machine string) string {
+	return l.key(unitsDir, unit, portsKey, machine)
+}
+func (l keyLayout) rollout(unit string) string        { return l.key(unitsDir, unit, rolloutKey) }
+func (l keyLayout) states() string                    { return l.key(statesDir) }
+func (l keyLayout) unitStates(unit string) string     { return l.key(statesDir, unit) }
+func (l keyLayout) state(unit, machine string) string { return l.key(statesDir, unit, machine) }
+func (l keyLayout) machines() string                  { return l.key(machinesDir) }
+func (l keyLayout) machine(id string) string          { return l.key(machinesDir, id) }
+func (l keyLayout) machineObject(id string) string    { return l.key(machinesDir, id, objectKey) }
+func (l keyLayout) machineName(id string) string      { return l.key(machinesDir, id, machineNameKey) }
+func (l keyLayout) machineState(id string) string     { return l.key(machinesDir, id, machineStateKey) }
 
-func (l layout) metadata(id, key string) string { return l.key(machinesDir, id, metadataKey, key) }
-func (l layout) unitList(id string) string      { return l.key(machinesDir, id, unitListKey) }
-func (l layout) engine() string                 { return l.key(engineDir) }
-func (l layout) engineVersion() string          { return l.key(engineDir, "version") }
-func (l layout) rebalance() string              { return l.key(engineDir, rebalanceKey) }
-func (l layout) lease() string                  { return l.key("lease", "engine-leader") }
+func (l keyLayout) metadata(id, key string) string { return l.key(machinesDir, id, metadataKey, key) }
+func (l keyLayout) unitList(id string) string      { return l.key(machinesDir, id, unitListKey) }
+func (l keyLayout) engine() string                 { return l.key(engineDir) }
+func (l keyLayout) engineVersion() string          { return l.key(engineDir, "version") }
+func (l keyLayout) rebalance() string              { return l.key(engineDir, rebalanceKey) }
+func (l keyLayout) lease() string                  { return l.key("lease", "engine-leader") }
 
 // path is a key below the root, split into its segments. Missing segments are empty.
 type path struct {
@@ -135,7 +139,7 @@ type path struct {
 
 // parse splits a key. It returns the zero path if the key is not below the root or has too
 // many segments.
-func (l layout) parse(key string) path {
+func (l keyLayout) parse(key string) path {
 	if !kv.Below(key, string(l)) || key == string(l) {
 		return path{}
 	}

@@ -155,7 +155,15 @@ func (c *Cache) Layout() *Layout { return c.LayoutOf(c.Units()) }
 // LayoutOf is like Layout, with the given units. Unlike [NewLayout], it knows the names of machines that are down.
 func (c *Cache) LayoutOf(units []Unit) *Layout {
 	l := newLayout(units, c.Machines(), c.Volumes(), c.Names())
-	l.closed, l.groups, l.repository = map[string]bool{}, c.VolumeGroups(), c.Repository()
+	l.addRecords(c.VolumeGroups(), c.Repository(), c.KeepsUnits)
+	return l
+}
+
+// addRecords adds what a scheduling decision does not need. keepsUnits is true for a machine that is cordoned or draining.
+func (l *Layout) addRecords(groups VolumeGroups, repository Repository, keepsUnits func(machine string) bool) {
+	l.closed = map[string]bool{}
+	l.groups = groups
+	l.repository = repository
 	for _, g := range l.groups {
 		for _, name := range g.Units {
 			if m := l.members[name]; m != nil {
@@ -164,9 +172,8 @@ func (c *Cache) LayoutOf(units []Unit) *Layout {
 		}
 	}
 	for id := range l.on {
-		l.closed[id] = c.KeepsUnits(id)
+		l.closed[id] = keepsUnits(id)
 	}
-	return l
 }
 
 // KeepsUnits reports whether a machine is cordoned or draining, also while it is down. It would not get units back,
@@ -183,11 +190,11 @@ func (l *Layout) Names() Names { return l.names }
 
 func newMember(u Unit) *member {
 	m := &member{Unit: u, links: u.Profile.Links}
-	if r := u.Rollout; r != nil && r.links != nil && u.Hash != r.New && (r.State == RolloutPending || r.State == RolloutUpdating) {
+	if r := u.Rollout; r != nil && r.Links != nil && u.Hash != r.New && (r.State == RolloutPending || r.State == RolloutUpdating) {
 		// The group forms before the file changes, so that a new unit does not put its data elsewhere.
-		m.provenance, m.links.Untie = m.provenance.after(m.links, *r.links), r.links.Untie
-		m.links.Names, m.links.Needs = slices.Concat(m.links.Names, r.links.Names), slices.Concat(m.links.Needs, r.links.Needs)
-		m.links.Shares, m.links.Volumes = slices.Concat(m.links.Shares, r.links.Shares), slices.Concat(m.links.Volumes, r.links.Volumes)
+		m.Stored.Provenance, m.links.Untie = m.Stored.Provenance.After(m.links, *r.Links), r.Links.Untie
+		m.links.Names, m.links.Needs = slices.Concat(m.links.Names, r.Links.Names), slices.Concat(m.links.Needs, r.Links.Needs)
+		m.links.Shares, m.links.Volumes = slices.Concat(m.links.Shares, r.Links.Shares), slices.Concat(m.links.Volumes, r.Links.Volumes)
 	}
 	if m.isActive() && !u.Global() {
 		m.group = &group{members: []*member{m}}
@@ -364,7 +371,7 @@ func (l *Layout) Schedulable(name string) schedule.Unit {
 		case m.Move.To:
 			s.Given = m.Move.Ports[name]
 		default:
-			s.Given = m.portsBack
+			s.Given = m.Stored.PortsBack
 		}
 	} else if m.Machine == "" && m.group != nil && slices.ContainsFunc(m.group.members, (*member).isTravelling) {
 		s.Active = false // it joins its group when that has arrived

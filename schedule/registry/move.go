@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -73,10 +74,11 @@ type Move struct {
 	// Risks is set only in the dry run of a Recovery, and is then not nil. It is never stored.
 	Risks []Risk `json:"risks,omitzero"`
 
-	changed time.Time // of the last write while it stops units on purpose; zero if an earlier version has written it
+	// Changed is the time of the last write while the move stops units on purpose.
+	Changed time.Time `json:"-"`
 
-	index  uint64 // ModifiedIndex of the key; 0 in a new move
-	stored string // value of the key
+	// Stored is for the registry.
+	Stored stored.Key `json:"-"`
 }
 
 // moveValue is the value of a move's key.
@@ -245,7 +247,7 @@ func (r *Registry) AddMove(ctx context.Context, m Move) error {
 		return fmt.Errorf("%s: %w", m.subject(), ErrMoveChanged)
 	}
 	m.Batch, m.Phase = cmp.Or(m.Batch, rand.Text()), cmp.Or(m.Phase, MoveRequested)
-	m.index, m.stored = ev.Node.ModifiedIndex, ""
+	m.Stored = stored.Key{Index: ev.Node.ModifiedIndex}
 	return r.SetMove(ctx, m)
 }
 
@@ -256,13 +258,13 @@ func (r *Registry) SetMove(ctx context.Context, m Move) (err error) {
 		next.Changed = time.Now().UTC()
 	}
 	key, value := r.keys.key(movesDir, m.Key()), encode(next)
-	if old := decodeMove(&kv.Node{Value: m.stored}); old != nil {
-		value = kv.KeepUnknownFields(m.stored, encode(moveValue{*old, old.changed}), value)
+	if old := decodeMove(&kv.Node{Value: m.Stored.Value}); old != nil {
+		value = kv.KeepUnknownFields(m.Stored.Value, encode(moveValue{*old, old.Changed}), value)
 	}
-	if m.index == 0 {
+	if m.Stored.Index == 0 {
 		_, err = r.create(ctx, key, value, m.ttl())
 	} else {
-		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: m.index}, m.ttl())
+		_, err = r.compareAndSwap(ctx, key, value, kv.Condition{PrevIndex: m.Stored.Index}, m.ttl())
 	}
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
 		return fmt.Errorf("%s: %w", m.subject(), ErrMoveChanged)
@@ -277,8 +279,8 @@ func decodeMove(n *kv.Node) *Move {
 		return nil
 	}
 	m := v.Move
-	m.changed = v.Changed
-	m.index, m.stored = n.ModifiedIndex, n.Value
+	m.Changed = v.Changed
+	m.Stored = keyOf(n)
 	return &m
 }
 
@@ -328,19 +330,19 @@ func (ms moves) set(key string, n *kv.Node) {
 func (ms moves) addTo(u *Unit) {
 	for _, m := range ms.byUnit[u.Name] {
 		switch {
-		case m.Finished() && m.index > u.Created: // else it is about a destroyed unit
+		case m.Finished() && m.Stored.Index > u.Created: // else it is about a destroyed unit
 			u.Moved = append(u.Moved, *m)
 		case !m.Finished() && m.Phase != MoveRequested:
 			u.Move = m
 		}
 	}
-	slices.SortFunc(u.Moved, func(a, b Move) int { return cmp.Compare(b.index, a.index) })
+	slices.SortFunc(u.Moved, func(a, b Move) int { return cmp.Compare(b.Stored.Index, a.Stored.Index) })
 }
 
 // version changes with each change of a unit's moves.
 func (ms moves) version(unit string) (sum uint64) {
 	for _, m := range ms.byUnit[unit] {
-		sum += m.index
+		sum += m.Stored.Index
 	}
 	return sum
 }

@@ -102,7 +102,7 @@ func (l *Layout) futureNotices(now time.Time) (all []Notice) {
 			check(g.Volumes[0].Name, l.RecoveryPoints(g, nil), g.Backup.Ahead)
 		}
 	}
-	for _, v := range l.allVolumes() {
+	for _, v := range l.Volumes() {
 		if l.groups.Of(v.Name, v.Machine).ID == "" && !v.Forgotten {
 			check(v.Name, nil, v.Backup.Time, v.Backup.Ahead)
 		}

@@ -68,7 +68,7 @@ type machineRecord struct {
 }
 
 // addTree adds a node and all nodes below it.
-func (r *records) addTree(keys layout, n kv.Node) {
+func (r *records) addTree(keys keyLayout, n kv.Node) {
 	if !n.Dir {
 		r.set(keys.parse(n.Key), &n)
 	}

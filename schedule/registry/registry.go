@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
@@ -54,7 +55,7 @@ type Config struct {
 // package kv, or of the context.
 type Registry struct {
 	store     kv.Store
-	keys      layout
+	keys      keyLayout
 	timeout   time.Duration
 	secretKey string
 	level     Leveler
@@ -77,7 +78,7 @@ func New(store kv.Store, cfg Config) *Registry {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Registry{
 		store:     store,
-		keys:      layout(strings.TrimSuffix(kv.Clean(cfg.Prefix), "/")),
+		keys:      keyLayout(strings.TrimSuffix(kv.Clean(cfg.Prefix), "/")),
 		timeout:   cfg.Timeout,
 		secretKey: cfg.SecretKey,
 		level:     cfg.Level,
@@ -257,3 +258,5 @@ func (r *Registry) deleteIfEmpty(ctx context.Context, key string) error {
 func conditionFailed(err error) bool {
 	return errors.Is(err, kv.ErrCompareFailed) || errors.Is(err, kv.ErrKeyNotFound)
 }
+
+func keyOf(n *kv.Node) stored.Key { return stored.Key{Index: n.ModifiedIndex, Value: n.Value} }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -36,17 +37,16 @@ type Rollout struct {
 	ID string
 	// Failed is the time at which the unit itself has failed.
 	Failed time.Time
+	// Changed is the time of the last write in the states updating and failed.
+	Changed time.Time `json:"-"`
+	// IsUndo is true if the rollout takes back the one before it.
+	IsUndo bool `json:"-"`
+	// Links are those of the new file. They are nil if they are unchanged.
+	Links *unit.Links `json:"-"`
 
-	changed time.Time // of the last write in the states updating and failed; zero if an earlier version has written it
-
-	isUndo bool        // UndoRollout has requested it
-	links  *unit.Links // of the new file; nil if they are unchanged
-	index  uint64      // ModifiedIndex of the key
-	stored string      // value of the key; "" in a new rollout
+	// Stored is for the registry.
+	Stored stored.Key `json:"-"`
 }
-
-// IsUndo reports whether [Registry.UndoRollout] has requested the rollout.
-func (r Rollout) IsUndo() bool { return r.isUndo }
 
 // RolloutState is the state of a Rollout.
 type RolloutState string
@@ -94,17 +94,17 @@ type rolloutValue struct {
 
 func (r Rollout) encode() string {
 	v := rolloutValue{State: r.State, New: r.New.String(), Old: r.Old.String(), Message: r.Message, Machine: r.Machine, Journal: r.Journal, Machines: map[string]string{}}
-	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.links, r.ID, r.Failed
-	v.Changed = r.changed
-	v.Undo = r.isUndo
+	v.Keeps, v.Links, v.ID, v.Failed = r.Keeps, r.Links, r.ID, r.Failed
+	v.Changed = r.Changed
+	v.Undo = r.IsUndo
 	for id, h := range r.Machines {
 		v.Machines[id] = h.String()
 	}
 	var old rolloutValue
-	if json.Unmarshal([]byte(r.stored), &old) != nil {
+	if json.Unmarshal([]byte(r.Stored.Value), &old) != nil {
 		return encode(v)
 	}
-	return kv.KeepUnknownFields(r.stored, encode(old), encode(v))
+	return kv.KeepUnknownFields(r.Stored.Value, encode(old), encode(v))
 }
 
 // decodeRollout returns nil if the value is invalid.
@@ -113,10 +113,11 @@ func decodeRollout(name string, n kv.Node) *Rollout {
 	if json.Unmarshal([]byte(n.Value), &v) != nil {
 		return nil
 	}
-	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}, index: n.ModifiedIndex}
-	r.Keeps, r.links, r.stored, r.ID, r.Failed = v.Keeps, v.Links, n.Value, v.ID, v.Failed
-	r.changed = v.Changed
-	r.isUndo = v.Undo
+	r := &Rollout{Unit: name, State: v.State, Message: v.Message, Machine: v.Machine, Journal: v.Journal, Machines: map[string]unit.Hash{}}
+	r.Keeps, r.Links, r.ID, r.Failed = v.Keeps, v.Links, v.ID, v.Failed
+	r.Stored = keyOf(&n)
+	r.Changed = v.Changed
+	r.IsUndo = v.Undo
 	var errs [2]error
 	r.New, errs[0] = unit.ParseHash(v.New)
 	r.Old, errs[1] = unit.ParseHash(v.Old)
@@ -156,16 +157,16 @@ func (r *Registry) rollOut(ctx context.Context, name string, f *unit.File, isUnd
 		if err != nil {
 			return err
 		}
-		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash, isUndo: isUndo}
-		if links := u.provenance.profileOf(name, f).Links; !sameLinks(links, u.Profile.Links) {
-			next.links = &links
+		next := Rollout{Unit: name, State: RolloutPending, New: f.Hash(), Old: u.Hash, IsUndo: isUndo}
+		if links := u.Stored.Provenance.ProfileOf(name, f).Links; !stored.SameLinks(links, u.Profile.Links) {
+			next.Links = &links
 		}
 		if changed, _ := u.WithFile(f); len(changed.Options.Secrets) > 0 || unit.Name(name).IsQuadlet() { // writeFile has checked it
 			next.ID = rand.Text()
 		}
 		expected := u.Hash // the file that the unit will have without this rollout
 		if u.Rollout != nil {
-			next.index = u.Rollout.index
+			next.Stored.Index = u.Rollout.Stored.Index
 		}
 		if u.RollingOut() {
 			next.Old, next.Machines, next.Keeps = u.Rollout.Old, u.Rollout.Machines, u.Rollout.Keeps
@@ -215,7 +216,7 @@ func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) 
 	all, err := r.Units(ctx)
 	for _, other := range all {
 		past := other.Rollout
-		if past != nil && past.State == RolloutComplete && past.New == u.Hash && past.index < u.Created && unit.Name(other.Name).Template() == unit.Name(u.Name).Template() {
+		if past != nil && past.State == RolloutComplete && past.New == u.Hash && past.Stored.Index < u.Created && unit.Name(other.Name).Template() == unit.Name(u.Name).Template() {
 			return past, nil
 		}
 	}
@@ -225,18 +226,18 @@ func (r *Registry) rolloutBefore(ctx context.Context, u Unit) (*Rollout, error) 
 // SetRollout stores a modified copy of Unit.Rollout, with compare-and-swap. If another process
 // has changed the rollout since it was read, SetRollout fails with ErrRolloutChanged.
 func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
-	if next.isUndo && next.State == RolloutComplete { // first, because a client may scale as soon as the undo is complete
+	if next.IsUndo && next.State == RolloutComplete { // first, because a client may scale as soon as the undo is complete
 		if err := r.takeBackTemplate(ctx, next); err != nil {
 			return err
 		}
 	}
 	key := r.keys.rollout(next.Unit)
-	next.changed = time.Time{}
+	next.Changed = time.Time{}
 	if next.State == RolloutUpdating || next.State == RolloutFailed {
-		next.changed = time.Now().UTC()
+		next.Changed = time.Now().UTC()
 	}
 	var err error
-	if next.index == 0 {
+	if next.Stored.Index == 0 {
 		if _, err = r.create(ctx, key, next.encode(), 0); err == nil {
 			// Delete the key again if the unit was just destroyed. Otherwise a later unit with
 			// the same name would inherit the rollout.
@@ -245,7 +246,7 @@ func (r *Registry) SetRollout(ctx context.Context, next Rollout) error {
 			}
 		}
 	} else {
-		_, err = r.compareAndSwap(ctx, key, next.encode(), kv.Condition{PrevIndex: next.index}, 0)
+		_, err = r.compareAndSwap(ctx, key, next.encode(), kv.Condition{PrevIndex: next.Stored.Index}, 0)
 	}
 	if conditionFailed(err) || errors.Is(err, kv.ErrKeyExists) {
 		err = ErrRolloutChanged
@@ -279,7 +280,7 @@ func (r *Registry) SwapFile(ctx context.Context, name string, from, to unit.Hash
 	if err != nil {
 		return fmt.Errorf("unit %s: %w", name, err)
 	}
-	p := o.after(o.profileOf(name, old).Links, o.profileOf(name, f).Links)
+	p := o.After(o.ProfileOf(name, old).Links, o.ProfileOf(name, f).Links)
 	object, err := objectOf(name, f, true, true, p)
 	if err != nil { // a failed rollout returns to the file of an earlier version
 		object, err = objectOf(name, f, true, false, p)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/strakeproject/strake/internal/level"
 	"github.com/strakeproject/strake/kv"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -58,20 +59,11 @@ func (r *Registry) tryBindState(ctx context.Context, name string) error {
 	after := before
 	after.State = true
 	if after.Tied { // else all links are old
-		after.Old = append(linkNames(unit.Links{Volumes: unit.ProfileOf(name, f).State}), before.Old...)
+		after.Old = append(stored.LinkNames(unit.Links{Volumes: unit.ProfileOf(name, f).State}), before.Old...)
 	}
 	value := kv.KeepUnknownFields(ev.Node.Value, encode(before), encode(after))
 	_, err = r.write(ctx, "swap", key, f, func(ctx context.Context) (kv.Event, error) {
 		return r.store.CompareAndSwap(ctx, key, value, kv.Condition{PrevIndex: ev.Node.ModifiedIndex}, kv.UpdateOptions{})
 	})
 	return err
-}
-
-// profileOf returns the profile that a unit of this provenance has with a file.
-func (p provenance) profileOf(name string, f *unit.File) unit.Profile {
-	profile := unit.ProfileOf(name, f)
-	if p.State {
-		return profile.WithState()
-	}
-	return profile
 }

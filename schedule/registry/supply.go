@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -112,13 +113,19 @@ func (g *group) addSteering(s *schedule.Unit) {
 	if g.prefer != nil {
 		s.Prefer = append(slices.Clip(s.Prefer), schedule.Preference{Weight: 1, Expr: g.prefer})
 	}
-	if s.Require == nil {
-		s.Require = g.require
-	} else if g.require != nil {
-		if both, err := constraint.Parse(fmt.Sprintf("(%s) && %s", s.Require, g.require)); err == nil { // else it is nested too deeply
-			s.Require = both
-		}
+	s.Require = bothOf(s.Require, g.require)
+}
+
+// bothOf returns a requirement that needs two others, which may be nil.
+func bothOf(own, added *constraint.Expr) *constraint.Expr {
+	if own == nil || added == nil {
+		return cmp.Or(own, added)
 	}
+	both, err := constraint.Parse(fmt.Sprintf("(%s) && %s", own, added))
+	if err != nil { // it is nested too deeply
+		return own
+	}
+	return both
 }
 
 // NeedsStandby reports whether a unit works on its machine, could fail over, and no second machine has or gets

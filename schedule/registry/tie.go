@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/unit"
 )
 
@@ -66,13 +67,13 @@ type sharer struct {
 	readOnly bool
 }
 
-func (s sharer) isOld() bool { return s.link.Name == "" || s.provenance.isOld(s.link.Name) }
+func (s sharer) isOld() bool { return s.link.Name == "" || s.Stored.Provenance.IsOld(s.link.Name) }
 
 // isProposed reports whether the link is only in the next file of the unit. It then moves no running unit,
 // except to a new volume as soon as the engine has accepted the file.
 func (s sharer) isProposed() bool {
 	return s.Rollout != nil && (s.Rollout.State == RolloutPending || s.link.Key != "Volume") &&
-		s.link.Name != "" && !slices.Contains(linkNames(s.Profile.Links), s.link.Name)
+		s.link.Name != "" && !slices.Contains(stored.LinkNames(s.Profile.Links), s.link.Name)
 }
 
 func volumeLink(v unit.Volume) unit.Link {
@@ -347,39 +348,4 @@ func matchesAny(patterns []string, names ...string) bool {
 		}
 	}
 	return false
-}
-
-// provenance tells which links of a unit are from a version without ties and volume records. Such a link
-// moves no running unit, and its data is where the unit runs.
-type provenance struct {
-	// Tied is false if all links are old. Otherwise Old has the names of the old ones.
-	Tied bool     `json:",omitempty"`
-	Old  []string `json:",omitempty"`
-	// State is true if unit.Profile.State counts among the links, see BindState.
-	State bool `json:",omitempty"`
-}
-
-func (p provenance) isOld(name string) bool { return !p.Tied || slices.Contains(p.Old, name) }
-
-// after returns the provenance after a change of the unit's file.
-func (p provenance) after(old, next unit.Links) provenance {
-	if !p.Tied && !sameLinks(old, next) {
-		p = provenance{Tied: true, Old: linkNames(old), State: p.State}
-	}
-	return p
-}
-
-func linkNames(l unit.Links) (names []string) {
-	for _, link := range slices.Concat(l.Needs, l.Shares) {
-		names = append(names, link.Name)
-	}
-	for _, v := range l.Volumes {
-		names = append(names, v.Name)
-	}
-	return names
-}
-
-// sameLinks reports whether two files of a unit refer to the same units, networks and volumes.
-func sameLinks(a, b unit.Links) bool {
-	return slices.Equal(a.Needs, b.Needs) && slices.Equal(a.Shares, b.Shares) && slices.Equal(a.Volumes, b.Volumes)
 }

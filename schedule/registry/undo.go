@@ -247,14 +247,14 @@ func (m GroupMove) hasSeen(run JobRun) bool {
 // forgetRuns deletes the runs of other files that the restored data has not seen. Otherwise a migration with Once=yes
 // would count as done at the next update.
 func (r *Registry) forgetRuns(ctx context.Context, u Unit, keptHash string, undo GroupMove) error {
-	next := jobRuns{Runs: slices.DeleteFunc(slices.Clone(u.runs.Runs), func(run JobRun) bool {
+	next := jobRuns{Runs: slices.DeleteFunc(slices.Clone(u.Runs), func(run JobRun) bool {
 		return run.Hash != keptHash && !undo.hasSeen(run)
 	})}
-	if len(next.Runs) == len(u.runs.Runs) {
+	if len(next.Runs) == len(u.Runs) {
 		return nil
 	}
-	value := kv.KeepUnknownFields(u.runs.stored, encode(u.runs), encode(next), "hash")
-	_, err := r.compareAndSwap(ctx, r.keys.key(unitsDir, u.Name, runsKey), value, kv.Condition{PrevIndex: u.runs.index}, 0)
+	value := kv.KeepUnknownFields(u.Stored.Runs.Value, encode(jobRuns{Runs: u.Runs}), encode(next), "hash")
+	_, err := r.compareAndSwap(ctx, r.keys.key(unitsDir, u.Name, runsKey), value, kv.Condition{PrevIndex: u.Stored.Runs.Index}, 0)
 	return about("runs of unit "+u.Name, err)
 }
 

@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/strakeproject/strake/schedule/constraint"
-
 	"github.com/strakeproject/strake/kv"
 	"github.com/strakeproject/strake/schedule"
+	"github.com/strakeproject/strake/schedule/constraint"
+	"github.com/strakeproject/strake/schedule/internal/stored"
 	"github.com/strakeproject/strake/schedule/unitfile"
 	"github.com/strakeproject/strake/unit"
 )
@@ -89,13 +89,13 @@ type Unit struct {
 	// Application is the name that SetApplication has given, or "". An instance without one belongs to the
 	// application of its template.
 	Application string
+	// Runs has the last run of each of the unit's files, latest first. It must not be changed.
+	Runs []JobRun `json:"-"`
 
 	templateApplication string
 
-	portsBack  []uint16 // on Move.From
-	derive     unitfile.Derive
-	provenance provenance
-	runs       jobRuns
+	// Stored is for the registry.
+	Stored stored.Unit `json:"-"`
 }
 
 // Global reports whether the unit runs on all machines that match its options.
@@ -109,7 +109,7 @@ func (u Unit) application() string { return cmp.Or(u.Application, u.templateAppl
 // both call it, so that they make the same decisions.
 func (u Unit) Schedulable() schedule.Unit {
 	// The registry returns only units that Convert accepts.
-	s, _ := unitfile.Convert(u.Name, u.Options, u.derive)
+	s, _ := unitfile.Convert(u.Name, u.Options, u.Stored.Derive)
 	s.Active = u.DesiredState != Inactive
 	s.Generation = u.Created
 	s.Given = u.Ports
@@ -121,7 +121,7 @@ func (u Unit) Schedulable() schedule.Unit {
 	}
 	if u.Options.Copies > 0 && u.Machine+u.Pinned == "" { // only a first placement: a lost fact must evict no unit
 		pool, _ := constraint.Parse(PoolFact + "=yes") // it is valid
-		(&group{require: pool}).addSteering(&s)
+		s.Require = bothOf(s.Require, pool)
 	}
 	if u.Options.PinFirst {
 		s.MachineID = cmp.Or(u.Pinned, s.MachineID)
@@ -138,8 +138,8 @@ func ClusterOf(units []Unit, machines []Machine) schedule.Cluster {
 // WithFile returns the unit as it would be with another file. An error is a [*unit.OptionError].
 func (u Unit) WithFile(f *unit.File) (_ Unit, err error) {
 	old := u.Profile.Links
-	u.File, u.Hash, u.Profile = f, f.Hash(), u.provenance.profileOf(u.Name, f)
-	u.provenance = u.provenance.after(old, u.Profile.Links)
+	u.File, u.Hash, u.Profile = f, f.Hash(), u.Stored.Provenance.ProfileOf(u.Name, f)
+	u.Stored.Provenance = u.Stored.Provenance.After(old, u.Profile.Links)
 	u.Options, _, err = unit.ParseOptions(u.Name, f)
 	return u, err
 }
@@ -156,7 +156,7 @@ type unitObject struct {
 	Services bool `json:",omitempty"`
 	// Copies is like Services, for Copies= and Failover=.
 	Copies bool `json:",omitempty"`
-	provenance
+	stored.Provenance
 }
 
 func decodeUnitObject(value string) (unitObject, error) {
@@ -237,11 +237,11 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 	if err := checkDesiredState(name, desired); err != nil {
 		return "", err
 	}
-	var p provenance
+	var p stored.Provenance
 	if p.State, err = r.mustBindState(ctx, name, f); err != nil {
 		return "", err
 	}
-	if object, err = objectOf(name, f, true, true, p.after(unit.Links{}, p.profileOf(name, f).Links)); err != nil {
+	if object, err = objectOf(name, f, true, true, p.After(unit.Links{}, p.ProfileOf(name, f).Links)); err != nil {
 		return "", err
 	}
 	if err := r.checkLevel(ctx, f); err != nil {
@@ -262,8 +262,8 @@ func (r *Registry) writeFile(ctx context.Context, name string, f *unit.File, des
 
 // objectOf returns the value for the object key of a unit with this file. If the options of the
 // file are invalid, it returns an [*InvalidError].
-func objectOf(name string, f *unit.File, services, copies bool, p provenance) (string, error) {
-	o := unitObject{Name: name, UnitHash: f.Hash(), Services: services && unit.WithoutServices(f) != f, provenance: p}
+func objectOf(name string, f *unit.File, services, copies bool, p stored.Provenance) (string, error) {
+	o := unitObject{Name: name, UnitHash: f.Hash(), Services: services && unit.WithoutServices(f) != f, Provenance: p}
 	o.Copies = copies && unit.WithoutCopies(f) != f
 	u, _, err := unitfile.Read(name, o.effective(f), unitfile.Estimate)
 	if err != nil {

@@ -78,7 +78,7 @@ type volumeValue struct {
 	Copies []Volume `json:"copies"`
 }
 
-func (l layout) volume(name string) string {
+func (l keyLayout) volume(name string) string {
 	return l.key(volumesDir, fmt.Sprintf("%.16x", sha256.Sum256([]byte(name))))
 }
 

@@ -95,7 +95,7 @@ func (l *Layout) PlanVolumeMove(name, from, to string) (Move, error) {
 	return m, cmp.Or(l.checkUp(from), l.checkVolumeMove(m), l.checkOwnerIDs(m))
 }
 
-func (l *Layout) allVolumes() (all []Volume) {
+func (l *Layout) Volumes() (all []Volume) {
 	for _, name := range slices.Sorted(maps.Keys(l.volumes)) {
 		all = append(all, l.volumes[name]...)
 	}
@@ -104,7 +104,7 @@ func (l *Layout) allVolumes() (all []Volume) {
 
 // gatherVolumes is PlanVolumeMove without the checks of the machines.
 func (l *Layout) gatherVolumes(name, from, to string) (Move, error) {
-	m, all := Move{Cause: MoveVolume, From: from, To: to}, l.allVolumes()
+	m, all := Move{Cause: MoveVolume, From: from, To: to}, l.Volumes()
 	here := slices.DeleteFunc(slices.Clone(all), func(c Volume) bool { return c.Machine != from || !c.binds() })
 	first := slices.IndexFunc(here, func(c Volume) bool { return c.Name == name })
 	if first < 0 {
@@ -149,7 +149,7 @@ func (l *Layout) withAllLoaded() *Layout {
 				units = append(units, loaded)
 			}
 		}
-		l.ifLoaded = NewLayout(units, slices.Collect(maps.Values(l.machines)), l.allVolumes())
+		l.ifLoaded = NewLayout(units, slices.Collect(maps.Values(l.machines)), l.Volumes())
 	}
 	return l.ifLoaded
 }
@@ -193,7 +193,7 @@ func (l *Layout) checkVolumeMove(m Move) error {
 	if l.machines[m.To].State != schedule.Open && m.To != m.From {
 		return invalidf("%s takes no units, see: fleetctl uncordon %[1]s", target)
 	}
-	for _, c := range l.allVolumes() {
+	for _, c := range l.Volumes() {
 		if c.Machine == m.To && m.To != m.From && !c.Forgotten && m.Carries(c.Name) {
 			return invalidf("%s has its own data in %s, see: fleetctl volume forget --help", target, c.Name)
 		}

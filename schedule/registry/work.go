@@ -32,17 +32,17 @@ func workOn(u Unit, now time.Time) (_ work, isRunning bool) {
 		w.name = string(m.Cause)
 		w.isJudged = m.Phase != MoveRestoring
 		w.keeps = m.Keeps
-		changed = m.changed
+		changed = m.Changed
 	case r != nil && r.State == RolloutUpdating:
 		w.name = "rollout"
 		w.isJudged = true
 		w.keeps = r.Keeps
-		changed = r.changed
+		changed = r.Changed
 	case r != nil && r.State == RolloutFailed:
 		w.name = "rollback"
 		w.isJudged = u.RollingOut()
 		w.keeps = r.Keeps
-		changed = r.changed
+		changed = r.Changed
 	}
 	limit := u.Options.DrainTimeout + stopPatience + u.StartLimit()
 	return w, now.Before(changed.Add(limit))

@@ -1,0 +1,18 @@
+// Package stored has the parts of a record that only the store and the layout read.
+package stored
+
+import "github.com/strakeproject/strake/schedule/unitfile"
+
+// Key is the version of the key from which a record was read. A conditional write names it.
+type Key struct {
+	Index uint64 // ModifiedIndex; 0 in a new record
+	Value string // a write keeps its unknown fields
+}
+
+// Unit is the part of a unit that its file and its states do not give.
+type Unit struct {
+	Derive     unitfile.Derive
+	Provenance Provenance
+	PortsBack  []uint16 // on the source of its move
+	Runs       Key
+}
